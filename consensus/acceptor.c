@@ -186,7 +186,7 @@ static void on_query(struct acceptor *a, struct acceptor_effects *fx,
 {
     struct msg *m = answer(a, fx, ev, MSG_QUERY_ACK, 0);
     fill_holder(a, ev->now_ns, m);
-    m->u.holder.membership = a->committed; /* tells the proposer which replicas to ask */
+    m->u.holder.membership = &a->committed; /* tells the proposer which replicas to ask */
 }
 
 static void on_prepare(struct acceptor *a, struct acceptor_effects *fx,
@@ -569,8 +569,8 @@ const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
     if (acceptor_is_voter(a) && a->committed.n_voters == 1 && !a->has_uncommitted)
         return "it is the group's only voter already";
     if (current_lease(a, now_ns).holder)
-        return "a front end holds a lease of it: end that front end, and try again when the lease "
-               "has run out";
+        return "a front end or a manager holds a lease of it: stop that daemon, and try again when "
+               "the lease has run out";
     if (a->log.n == RUNS_MAX || !acceptor_has_room(a))
         return "its log is busy: try again";
     return NULL;
@@ -600,7 +600,8 @@ void acceptor_init(struct acceptor *a, const struct acceptor_state *s, acceptor_
         memcpy(a->lost, s->lost, s->n_lost * sizeof a->lost[0]);
     a->committed = s->committed;
     a->retired = s->retired && !acceptor_is_voter(a);
-    if (s->uncommitted) {
+    /* A learner's log has memberships that are older than the one that it was created with. */
+    if (s->uncommitted && membership_is_later(s->uncommitted, &s->committed)) {
         a->uncommitted = *s->uncommitted;
         a->has_uncommitted = true;
     }

@@ -147,9 +147,9 @@ enum acceptor_event_type {
     ACCEPTOR_RESYNC_START,
     /* An operator's last resort (docs/internals/resync.md#10-recovery). The local log, up to its
      * first LOST entry, becomes the group's log, and this replica becomes the only voter.
-     * entries[0] is an ENTRY_MEMBER with only this voter; the acceptor sets its slot, e and
-     * size. `ballot` must be above `promised`, and acceptor_may_recover() must have returned
-     * NULL. */
+     * entries[0] is an ENTRY_MEMBER with only this voter, the new token and the new count of
+     * recoveries. The acceptor sets its slot, e, size and the rest of its label. `ballot` must be
+     * above `promised`, and acceptor_may_recover() must have returned NULL. */
     ACCEPTOR_RECOVER,
     /* The resync is durably complete. The replica counts from now on and tells the proposer. */
     ACCEPTOR_COMPLETE,

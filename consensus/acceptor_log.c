@@ -435,9 +435,17 @@ void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx,
     e->e = ev->ballot;
     if (a->committed.slot >= e->slot)
         a->committed.slot = e->slot - 1; /* the membership's entry was truncated too */
-    e->u[0].membership.slot = e->slot;
-    e->u[0].membership.size_blocks =
-        a->has_uncommitted ? a->uncommitted.size_blocks : a->committed.size_blocks;
+    const struct membership *last = &a->memberships[a->has_uncommitted];
+    struct membership *m = &e->u[0].membership;
+    struct label label = last->label;
+    label.recoveries = m->label.recoveries;
+    label.token = m->label.token;
+    /* A manager would delete a volume that seems unfinished, and the other members with it. */
+    if (label.state == LABEL_CREATING)
+        label.state = LABEL_LIVE;
+    m->slot = e->slot;
+    m->size_blocks = last->size_blocks;
+    m->label = label;
     append(a, fx, e);
     acceptor_commit_to(a, e->slot);
     acceptor_find_durable(a);

@@ -11,7 +11,7 @@
 
 #include "base/proto/msg.h"
 
-/* Limits on the durations that a proposer may request. A mistake in a configuration must not
+/* Limits on the durations that a proposer may request. A mistake in a setting must not
  * lock a group for a year. */
 #define PAXOS_LEASE_MAX_NS (600 * NS_PER_S)
 #define PAXOS_FORCE_MAX_NS (3600 * NS_PER_S)

@@ -179,7 +179,8 @@ static void on_msg(struct step *x, uint32_t i, const struct msg *m)
     if ((m->type == MSG_QUERY_ACK || m->type == MSG_NACK) &&
         !hear_round(x, i, &m->u.holder.promised))
         return;
-    if (m->type == MSG_QUERY_ACK) {
+    if (m->type == MSG_QUERY_ACK ||
+        (m->type == MSG_NACK && m->u.holder.unknown && m->ballot.round == 0)) {
         if (p->state == PROPOSER_QUERYING && uuid_equal(&m->ballot.proposer, &p->params.id))
             proposer_on_query_ack(x, i, m);
         return;
@@ -228,7 +229,7 @@ static void on_link_up(struct step *x, uint32_t i)
         return;
     struct proposer_replica *r = &p->replica[i];
     r->stream = STREAM_IDLE;
-    r->answered_query = r->said_free = r->refused = false;
+    r->answered_query = r->said_free = r->said_unknown = r->refused = false;
     r->reopen_at_ns = 0;
     switch (p->state) {
     case PROPOSER_QUERYING:
@@ -316,6 +317,16 @@ static void on_tick(struct step *x)
     if (x->now_ns >= p->next_beat_ns)
         proposer_beat(x);
     proposer_retry_streams(x);
+}
+
+static void on_retry(struct step *x)
+{
+    struct proposer *p = x->p;
+    if (p->state == PROPOSER_QUERYING || p->state == PROPOSER_WAITING)
+        proposer_query(x);
+    for (uint32_t i = 0; p->state == PROPOSER_SERVING && i < p->params.n_replicas; i++)
+        if (p->replica[i].learner && p->replica[i].stream == STREAM_IDLE)
+            proposer_open(x, i);
 }
 
 static void on_session_entry(struct step *x, struct entry *e)
@@ -416,8 +427,18 @@ void proposer_step(struct proposer *p, const struct proposer_event *ev, struct p
         if (p->state != PROPOSER_FENCED)
             proposer_set_state(&x, PROPOSER_IDLE);
         break;
+    case PROPOSER_UNCHECKED:
+        proposer_set_unchecked(&x, ev->links);
+        break;
     case PROPOSER_TICK:
         on_tick(&x);
+        break;
+    case PROPOSER_BEAT:
+        if (p->state == PROPOSER_SERVING)
+            proposer_beat(&x);
+        break;
+    case PROPOSER_RETRY:
+        on_retry(&x);
         break;
     case PROPOSER_LINK_UP:
         on_link_up(&x, ev->link);
@@ -463,10 +484,13 @@ void proposer_init(struct proposer *p, const struct proposer_params *params)
     assert(params->n_replicas > 0 && params->n_replicas <= PROPOSER_REPLICAS_MAX);
     assert(params->ring_slots >= 16 && (params->ring_slots & (params->ring_slots - 1)) == 0);
     assert(!uuid_is_zero(&params->id));
-    memset(params->ring, 0, params->ring_slots * sizeof params->ring[0]);
+    if (!params->ring_is_zero)
+        memset(params->ring, 0, params->ring_slots * sizeof params->ring[0]);
     p->next = 1;
-    for (uint32_t i = 0; i < params->n_replicas; i++)
-        p->replica[i].configured = true;
+    for (uint32_t i = 0; i < params->n_replicas; i++) {
+        p->replica[i].initial = !uuid_is_zero(&params->identity[i]);
+        p->n_initial += p->replica[i].initial;
+    }
 }
 
 bool proposer_can_read(const struct proposer *p, uint64_t now_ns, uint64_t *ret_watermark)

@@ -62,8 +62,9 @@ struct proposer_replica {
     enum proposer_stream stream;
     bool has_promised; /* under the current ballot */
     bool answered_query, said_free;
-    bool refused;  /* It sent a NACK because another proposer has its lease. */
-    uint64_t next; /* the next slot to send */
+    bool said_unknown; /* It answered the query by saying that it has no such member. */
+    bool refused;      /* It sent a NACK because another proposer has its lease. */
+    uint64_t next;     /* the next slot to send */
     /* The highest `through` of an ACCEPTED under the current ballot, since the replica last
      * reported that it needs a resync. */
     uint64_t acked;
@@ -90,7 +91,7 @@ struct proposer_replica {
     uint64_t size_blocks;
     /* It was in the initial params.identity. These replicas form the majority while no
      * membership is known. */
-    bool configured;
+    bool initial;
     bool learner; /* It receives all entries even if it is not a voter (PROPOSER_ADD_LINK). */
     bool retired; /* It reports that it is no longer a voter. */
     /* It is incomplete. It receives all entries, but its replies do not count
@@ -140,6 +141,7 @@ struct proposer_params {
      * least 16. */
     struct proposer_slot *ring;
     uint32_t ring_slots;
+    bool ring_is_zero; /* The ring needs no clearing, so its unused pages take no memory. */
 };
 
 struct proposer {
@@ -147,6 +149,7 @@ struct proposer {
     enum proposer_state state;
     struct ballot ballot;
     uint64_t max_round; /* the highest round seen in any ballot */
+    uint32_t n_initial; /* the number of initial links, including those removed since */
     struct membership committed, uncommitted;
     bool has_membership, has_uncommitted;
     /* The link number of each voter of `committed` and `uncommitted`, or PROPOSER_NOBODY. */
@@ -179,6 +182,7 @@ struct proposer {
     uint64_t waiting_slot, waiting_ns;
     uint64_t size_blocks; /* the group's size at creation */
     uint64_t attempt_deadline_ns, retry_at_ns, next_beat_ns;
+    uint32_t unchecked; /* see PROPOSER_UNCHECKED */
     uint32_t attempts;
     bool want_attach, want_session_entry;
     bool want_links;             /* A membership names a voter that has no link. */
@@ -209,6 +213,13 @@ enum proposer_event_type {
     PROPOSER_ADD_LINK,
     /* Frees the link number. A voter whose link is removed counts as unreachable. */
     PROPOSER_REMOVE_LINK,
+    PROPOSER_BEAT, /* In SERVING: sends an additional beat now. */
+    /* In QUERYING or WAITING: queries the replicas again now. In SERVING: opens the streams that
+       learners have refused. */
+    PROPOSER_RETRY,
+    /* The promises of `links` do not count until the next such event, because their disks may have
+     * gone back in time (docs/internals/stamps.md). */
+    PROPOSER_UNCHECKED,
 };
 
 struct proposer_event {
@@ -220,6 +231,7 @@ struct proposer_event {
     struct entry *entry;
     struct uuid identity; /* for ADD_LINK */
     bool learner;
+    uint32_t links; /* for UNCHECKED: a mask */
 };
 
 enum proposer_effect_type {
@@ -292,6 +304,10 @@ bool proposer_refresh_credits(struct proposer *p, uint64_t now_ns, uint64_t slot
  * - For a membership, any error of proposer_may_change(). */
 MUST_USE int proposer_submit(struct proposer *p, uint64_t now_ns, struct entry *entry,
                              struct proposer_sink *sink);
+
+/* Changes params.retain_bytes, and forgets the chosen entries that exceed it. */
+void proposer_set_retention(struct proposer *p, uint64_t now_ns, uint64_t bytes,
+                            struct proposer_sink *sink);
 
 /* Returns the size in blocks that entries must stay within. It is the committed size, or the
  * size in an uncommitted membership if that is smaller (docs/guide/resize.md#how-it-works). It

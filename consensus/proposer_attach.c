@@ -31,7 +31,7 @@ void proposer_query(struct step *x)
     p->has_uncommitted = false; /* the promises will report it again */
     proposer_links_changed(p);  /* requests the missing links again */
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        p->replica[i].answered_query = p->replica[i].said_free = false;
+        p->replica[i].answered_query = p->replica[i].said_free = p->replica[i].said_unknown = false;
     proposer_set_state(x, PROPOSER_QUERYING);
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
         if (proposer_linked(p, i))
@@ -106,10 +106,10 @@ void proposer_prepare_replica(struct step *x, uint32_t i)
 }
 
 /* Returns true if these replies suffice to decide about a PREPARE. The known membership may be
- * out of date, so a majority of the configured replicas suffices too. */
+ * out of date, so a majority of the initial replicas suffices too. */
 static bool is_enough(const struct proposer *p, uint32_t mask)
 {
-    return proposer_is_configured_majority(p, mask) || proposer_is_quorum(p, mask);
+    return proposer_is_initial_majority(p, mask) || proposer_is_quorum(p, mask);
 }
 
 /* P1: send PREPARE only when a majority reports that the group is free. */
@@ -121,7 +121,7 @@ void proposer_judge_query(struct step *x, bool late)
         const struct proposer_replica *r = &p->replica[i];
         free_mask |= (uint32_t)r->said_free << i;
         answered |= (uint32_t)r->answered_query << i;
-        linked |= (uint32_t)proposer_linked(p, i) << i;
+        linked |= (uint32_t)(proposer_linked(p, i) && !r->said_unknown) << i;
     }
     if (is_enough(p, free_mask)) {
         prepare(x);
@@ -147,8 +147,8 @@ void proposer_judge_query(struct step *x, bool late)
 static void note_voters(struct step *x, uint32_t i, const struct msg *m)
 {
     struct proposer *p = x->p;
-    const struct membership *who = &m->u.holder.membership;
-    if (who->n_voters == 0 || who->n_voters > MEMBERS_MAX)
+    const struct membership *who = m->u.holder.membership;
+    if (!who || who->n_voters > MEMBERS_MAX)
         return;
     if (m->u.holder.retired || membership_has_voter(who, &p->params.identity[i])) {
         if (p->has_membership && who->slot <= p->committed.slot)
@@ -164,8 +164,11 @@ static void note_voters(struct step *x, uint32_t i, const struct msg *m)
 void proposer_on_query_ack(struct step *x, uint32_t i, const struct msg *m)
 {
     struct proposer_replica *r = &x->p->replica[i];
-    if (m->u.holder.unknown)
+    r->said_unknown = m->u.holder.unknown;
+    if (r->said_unknown) {
+        proposer_judge_query(x, false);
         return;
+    }
     note_voters(x, i, m);
     const struct uuid *holder = &m->u.holder.holder;
     r->answered_query = true;

@@ -109,7 +109,7 @@ static uint32_t voting_mask(const struct proposer *p)
     uint32_t mask = 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++)
         mask |= (uint32_t)(p->replica[i].has_promised && !p->replica[i].needs_resync) << i;
-    return mask;
+    return mask & ~p->unchecked;
 }
 
 static const struct paxos_log *best_log(struct proposer *p, uint32_t mask)
@@ -341,6 +341,16 @@ void proposer_on_promise(struct step *x, uint32_t i, const struct msg *m)
     memcpy(r->memberships, m->u.promise.memberships, n * sizeof r->memberships[0]);
     proposer_count_lease(x, r, m->u.promise.t_ns, m->u.promise.lease_ns);
     select_log(x);
+}
+
+void proposer_set_unchecked(struct step *x, uint32_t links)
+{
+    struct proposer *p = x->p;
+    uint32_t before = voting_mask(p);
+    p->unchecked = links;
+    if ((p->state == PROPOSER_PREPARING || p->state == PROPOSER_RECOVERING) &&
+        voting_mask(p) != before)
+        select_log(x);
 }
 
 /* ---- values (P3) and the start ---- */

@@ -62,10 +62,10 @@ bool proposer_is_voter(const struct proposer *p, uint32_t i);
 /* Returns true if replica i should receive entries. A retired replica should not, unless it is
  * wanted as a learner. */
 bool proposer_wants_stream(const struct proposer *p, uint32_t i);
-/* Returns true if `mask` contains a majority of the configured replicas. */
-bool proposer_is_configured_majority(const struct proposer *p, uint32_t mask);
+/* Returns true if `mask` contains a majority of the initial replicas. */
+bool proposer_is_initial_majority(const struct proposer *p, uint32_t mask);
 /* Returns true if `mask` contains a majority of the membership, or of both memberships while one
- * is uncommitted. While no membership is known, the configured replicas are used. */
+ * is uncommitted. While no membership is known, the initial replicas are used. */
 bool proposer_is_quorum(const struct proposer *p, uint32_t mask);
 /* Returns the highest v such that a quorum has value[i] >= v. */
 uint64_t proposer_quorum_value(const struct proposer *p, const uint64_t *value);
@@ -94,6 +94,7 @@ void proposer_forget_entry(struct step *x, uint64_t slot);
 
 /* ---- proposer_choose.c ---- */
 void proposer_on_promise(struct step *x, uint32_t i, const struct msg *m);
+void proposer_set_unchecked(struct step *x, uint32_t links);
 void proposer_on_value(struct step *x, uint32_t i, const struct msg *m);
 /* Requests missing values, truncates the log by P3, and starts the session when no value is
  * missing. */

@@ -51,14 +51,12 @@ bool proposer_wants_stream(const struct proposer *p, uint32_t i)
            (!r->retired || r->learner || proposer_is_voter(p, i));
 }
 
-bool proposer_is_configured_majority(const struct proposer *p, uint32_t mask)
+bool proposer_is_initial_majority(const struct proposer *p, uint32_t mask)
 {
-    unsigned n = 0, of = 0;
-    for (uint32_t i = 0; i < p->params.n_replicas; i++) {
-        of += p->replica[i].configured;
-        n += p->replica[i].configured && (mask >> i & 1);
-    }
-    return n >= of / 2 + 1;
+    unsigned n = 0;
+    for (uint32_t i = 0; i < p->params.n_replicas; i++)
+        n += p->replica[i].initial && (mask >> i & 1);
+    return n >= p->n_initial / 2 + 1;
 }
 
 static const struct membership *membership_of(const struct proposer *p, unsigned which)
@@ -80,7 +78,7 @@ static bool is_majority(const struct proposer *p, unsigned which, uint32_t mask)
 bool proposer_is_quorum(const struct proposer *p, uint32_t mask)
 {
     if (!p->has_membership)
-        return proposer_is_configured_majority(p, mask);
+        return proposer_is_initial_majority(p, mask);
     return is_majority(p, 0, mask) && (!p->has_uncommitted || is_majority(p, 1, mask));
 }
 

@@ -295,6 +295,15 @@ static void forget(struct step *x)
     forget_through(x, slot);
 }
 
+void proposer_set_retention(struct proposer *p, uint64_t now_ns, uint64_t bytes,
+                            struct proposer_sink *sink)
+{
+    struct step x = {.p = p, .sink = sink, .now_ns = now_ns};
+    p->params.retain_bytes = bytes;
+    if (p->state == PROPOSER_SERVING && p->retained_bytes > bytes)
+        forget(&x);
+}
+
 static uint64_t quorum_acked(const struct proposer *p)
 {
     uint64_t acked[PROPOSER_REPLICAS_MAX];
@@ -423,6 +432,8 @@ int proposer_check_credit(const struct proposer *p, uint64_t now_ns, enum propos
                           uint32_t charge)
 {
     uint32_t room = 0, hope = 0;
+    if (p->committed.label.flags & LABEL_CATALOG)
+        charge = 0; /* The replicas have reserved the catalog's space. */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         const struct proposer_replica *r = &p->replica[i];
         if (r->needs_resync)

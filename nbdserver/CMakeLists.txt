@@ -2,12 +2,13 @@
 add_compile_options(${QBD_COVERAGE_OPTIONS})
 
 add_library(qbd_nbdserver STATIC
-  admin.c relay.c service.c threads.c
+  access.c admin.c admission.c lookup.c orders.c relay.c served.c service.c status.c threads.c
+  nbd/name.c nbd/select.c
   nbd/client.c nbd/conn.c nbd/export.c nbd/fairness.c nbd/handshake.c nbd/meta_context.c
   nbd/reply.c nbd/tls.c nbd/transmit.c
   volume/block_lock.c volume/block_status.c volume/members.c volume/read.c volume/replica_link.c
   volume/report.c volume/route.c volume/space.c volume/status.c volume/trace.c volume/volume.c
-  volume/write.c)
+  volume/observer.c volume/order.c volume/state.c volume/write.c)
 target_link_libraries(qbd_nbdserver PUBLIC qbd_consensus qbd_base)
 
 add_executable(qbd-nbdserver main.c)

@@ -1,47 +1,39 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The socket on which operators talk to a front end. A connection begins with HELLO. STATUS is
- * answered with JSON text, and ADDRESS and MEMBERS are answered with DONE
- * (docs/internals/resync.md#6-membership).
+ * The listener on which other daemons and operators talk to a front end. A connection begins with
+ * HELLO. Any peer may then send STATUS and BOOK, and a manager may send ORDER
+ * (docs/internals/cluster.md).
  *
- * Access to this socket allows changing which replicas store a volume. It therefore belongs on a
- * unix socket that only the operator can open. With TLS, it also requires an operator's
- * certificate.
+ * Without TLS, a peer's role is not verified. The listener then belongs on a unix socket or on a
+ * trusted network, because an order can change which disks store a volume.
  */
 #ifndef QBD_NBDSERVER_ADMIN_H
 #define QBD_NBDSERVER_ADMIN_H
 
+#include "base/cluster/book.h"
 #include "base/proto/pending_conn.h"
 
-#define OPERATOR_CONNECTIONS_MAX 16u
+#define OPERATOR_CONNECTIONS_MAX 512u
+/* A connection with this many unanswered orders is not read. */
+#define OPERATOR_ORDERS_MAX 1024u
 
+/* Identifies a request until it is answered. */
 struct operator_caller {
-    uint64_t connection, cookie;
+    uint64_t connection, cookie, group;
 };
 
 struct operator_server {
     struct reactor *reactor;
-    struct uuid cluster, identity; /* The server sends these in its HELLO. */
-    struct tls *tls;               /* NULL selects plain text. */
+    struct book *book;
+    struct uuid identity; /* If it is zero, the server draws one. */
+    struct tls *tls;      /* NULL selects plain text. */
     char name[NAME_MAX_BYTES];
-    /* Writes the status as JSON into buf, which has WIRE_BODY_MAX bytes, and returns its length. */
-    size_t (*render)(void *user, char *buf);
-    /*
-     * Optional. Returns true if the owner will answer the STATUS later with
-     * operator_server_status(), passing `who`. Otherwise the server calls render().
+    /* The owner answers each request once with operator_server_reply(), during the call or later.
      */
-    bool (*status)(void *user, struct operator_caller who);
-    /*
-     * Reports the address of a replica. Returns 0 or a positive errno, or -EINPROGRESS if the owner
-     * will answer later with operator_server_address().
-     */
-    int (*address)(void *user, struct operator_caller who, const struct uuid *identity,
-                   const char *name, const char *address);
-    /* The owner answers with operator_server_done(request), during the call or later. */
-    void (*members)(void *user, uint64_t request, uint64_t group, enum members_verb verb,
-                    const struct membership *m);
+    void (*status)(void *user, struct operator_caller who);
+    void (*order)(void *user, struct operator_caller who, const struct order *order);
     void *user;
-    uint64_t n_requests, n_callers;
+    uint64_t n_callers;
     struct listener *listener;
     struct list connections;
     uint32_t n_connections;
@@ -49,18 +41,11 @@ struct operator_server {
     struct timer timer; /* Runs while a connection has too many unsent replies. */
 };
 
-/* Answers a MEMBERS request, unless its connection is gone. error is 0 or a positive errno. */
-void operator_server_done(struct operator_server *s, uint64_t request, int error, const char *text);
+/* Sends a STATUS_REPLY or an ORDER_REPLY, unless the caller's connection is gone. */
+void operator_server_reply(struct operator_server *s, struct operator_caller who, struct msg *m);
 /*
- * These functions send the answers that status() and address() deferred. They do nothing if the
- * caller's connection is gone.
- */
-void operator_server_status(struct operator_server *s, struct operator_caller who, const char *text,
-                            size_t len);
-void operator_server_address(struct operator_server *s, struct operator_caller who, int error);
-/*
- * Starts listening. Set cluster, name, the callbacks and user first. Returns 0, or -errno if the
- * address cannot be bound.
+ * Starts listening. Set the fields from `book` to `user` first. Returns 0, or -errno if the address
+ * cannot be bound.
  */
 MUST_USE int operator_server_open(struct operator_server *s, struct reactor *r,
                                   const char *address);

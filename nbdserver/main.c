@@ -8,14 +8,16 @@
  * reloads the TLS credentials. */
 #include <argp.h>
 #include <errno.h>
+#include <malloc.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/daemon/daemon.h"
+#include "base/daemon/node.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
+#include "base/util/parse.h"
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
 #include "nbdserver/threads.h"
@@ -23,13 +25,12 @@
 #define PAYLOAD_LIMIT_DEFAULT (UINT64_C(128) << 20)
 #define PAYLOAD_LIMIT_MIN (UINT64_C(34) << 20) /* one request of 32 MiB at any offset must fit */
 #define RETAIN_BYTES (UINT64_C(64) << 20)
+#define RETAIN_TOTAL_BYTES (4 * RETAIN_BYTES) /* for all volumes of one thread */
 
 struct frontend_arguments {
-    const char *config, *name, *status, *tls_as, *user;
-    const char *listen[SERVICE_LISTENERS_MAX];
+    const char *state, *user;
+    const char *listen[SERVICE_LISTENERS_MAX - 1];
     unsigned n_listen;
-    const char *volume[CONFIG_VOLUMES_MAX];
-    unsigned n_volumes;
     enum log_level log_level;
     unsigned threads;
     bool no_polling;
@@ -42,8 +43,8 @@ struct frontend {
     struct frontend_arguments *arguments;
     struct uring_pool *threads;
     unsigned n; /* the number of services, each of which has its own thread */
-    struct cluster_config config;
-    struct daemon_tls cluster_tls, client_tls;
+    struct daemon_node node;
+    struct daemon_tls client_tls;
     bool client_tls_is_cluster;
     struct service service[REACTORS_MAX];
     struct thread_pool pool;
@@ -51,7 +52,7 @@ struct frontend {
 };
 
 enum {
-    OPT_STATUS = 256,
+    OPT_STATE = 256,
     OPT_LOG,
     OPT_NO_POLLING,
     OPT_PAYLOAD,
@@ -61,27 +62,18 @@ enum {
     OPT_CERTIFICATES,
     OPT_PSK,
     OPT_ANY_CLIENT,
-    OPT_TLS_AS,
     OPT_USER
 };
 
 static const struct argp_option options[] = {
-    {"config", 'c', "FILE", 0, "Read the cluster's configuration from FILE (required)", 0},
-    {"volume", 'v', "NAME", 0,
-     "Serve this volume (repeatable; default: all volumes in the configuration)", 0},
-    {"name", 'n', "NAME", 0,
-     "Set the name under which this front end appears as a volume's holder (default: the host "
-     "name)",
-     0},
-    {"listen", 'l', "ADDR", 0, "Accept NBD clients on unix:PATH or HOST:PORT (repeatable)", 0},
-    {"status", OPT_STATUS, "ADDR", 0,
-     "Accept status requests and commands from qbd on unix:PATH or HOST:PORT", 0},
+    {"state", OPT_STATE, "DIR", 0, DAEMON_STATE_HELP " (required)", 0},
+    {"listen", 'l', "ADDR", 0, "Also accept NBD clients on unix:PATH or HOST:PORT (repeatable)", 0},
     {"log-level", OPT_LOG, "LEVEL", 0,
      "Set the log level: error, warning, info or debug (default: info)", 0},
     {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"no-polling", OPT_NO_POLLING, NULL, 0, DAEMON_NO_POLLING_HELP, 0},
     {"threads", OPT_THREADS, "N", 0,
-     "Spread the volumes over N threads, at most one thread per volume (default: 1)", 0},
+     "Spread the volumes over N threads (default: as in the state directory, or 1)", 0},
     {"payload-limit", OPT_PAYLOAD, "SIZE", 0,
      "Keep up to SIZE bytes of client data in memory, but at least 34M per thread (default: 128M)",
      0},
@@ -89,17 +81,13 @@ static const struct argp_option options[] = {
      "Fail requests with EIO after MS milliseconds without a quorum, or without an intact copy of "
      "the data to read (default: wait indefinitely)",
      0},
-    {"tls-as", OPT_TLS_AS, "NAME", 0,
-     "Use the credentials of NAME in the configuration's `tls` directory (default: this front "
-     "end's name)",
-     0},
     {"tls", OPT_TLS, "MODE", 0,
      "Set the TLS mode for NBD clients: off, on (TLS is optional) or required (default: on if the "
-     "configuration sets `tls`, otherwise off)",
+     "cluster has TLS, otherwise off)",
      0},
     {"tls-certificates", OPT_CERTIFICATES, "DIR", 0,
      "Use ca-cert.pem, server-cert.pem and server-key.pem in DIR for NBD clients (default: this "
-     "front end's credentials in the configuration's `tls` directory)",
+     "host's credentials)",
      0},
     {"tls-psk", OPT_PSK, "FILE", 0,
      "Read the clients' pre-shared keys from FILE, one NAME:HEX per line", 0},
@@ -133,24 +121,13 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 {
     struct frontend_arguments *a = state->input;
     switch (key) {
-    case 'c':
-        a->config = arg;
-        return 0;
-    case 'v':
-        if (a->n_volumes == ARRAY_LEN(a->volume))
-            argp_error(state, "--volume can be given at most %zu times", ARRAY_LEN(a->volume));
-        daemon_take_name(state, "--volume", arg, &a->volume[a->n_volumes++]);
-        return 0;
-    case 'n':
-        daemon_take_name(state, "--name", arg, &a->name);
+    case OPT_STATE:
+        a->state = arg;
         return 0;
     case 'l':
-        if (a->n_listen == SERVICE_LISTENERS_MAX)
-            argp_error(state, "--listen can be given at most %d times", SERVICE_LISTENERS_MAX);
+        if (a->n_listen == ARRAY_LEN(a->listen))
+            argp_error(state, "--listen can be given at most %zu times", ARRAY_LEN(a->listen));
         a->listen[a->n_listen++] = arg;
-        return 0;
-    case OPT_STATUS:
-        a->status = arg;
         return 0;
     case OPT_USER:
         a->user = arg;
@@ -167,15 +144,12 @@ static error_t parse(int key, char *arg, struct argp_state *state)
             argp_error(state, "--threads must be at least 1");
         return 0;
     case OPT_PAYLOAD:
-        if (config_parse_size(arg, &a->payload_limit) < 0 || a->payload_limit < PAYLOAD_LIMIT_MIN)
+        if (parse_size(arg, &a->payload_limit) < 0 || a->payload_limit < PAYLOAD_LIMIT_MIN)
             argp_error(state, "--payload-limit must be a size of at least %lluM, not '%s'",
                        (unsigned long long)PAYLOAD_LIMIT_MIN >> 20, arg);
         return 0;
     case OPT_FAIL:
         a->fail_after_ms = parse_number(state, "--fail-after", arg, UINT32_MAX);
-        return 0;
-    case OPT_TLS_AS:
-        daemon_take_name(state, "--tls-as", arg, &a->tls_as);
         return 0;
     case OPT_TLS:
         take_tls_mode(a, arg, state);
@@ -190,14 +164,11 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         a->any_client = true;
         return 0;
     case ARGP_KEY_END:
-        if (!a->config)
-            argp_error(state, "--config is required");
+        if (!a->state)
+            argp_error(state, "--state is required");
         if (!a->tls && (a->certificates || a->psk || a->any_client))
             argp_error(state, "--tls-certificates, --tls-psk and --tls-any-client need --tls on or "
                               "--tls required");
-        if (a->n_listen == 0 && !a->status)
-            argp_error(state, "specify the address for NBD clients with --listen, or use --status "
-                              "alone to serve only operators' commands");
         return 0;
     default:
         return ARGP_ERR_UNKNOWN;
@@ -211,81 +182,21 @@ static const struct argp argp = {
            "sends them to the replicas.",
 };
 
-static void frontend_arguments(int argc, char **argv, struct frontend_arguments *ret)
-{
-    static char host[NAME_MAX_BYTES];
-    *ret = (struct frontend_arguments){
-        .log_level = LOG_INFO, .payload_limit = PAYLOAD_LIMIT_DEFAULT, .threads = 1};
-    daemon_arguments(&argp, argc, argv, ret);
-    if (!ret->name) {
-        if (gethostname(host, sizeof host - 1) < 0 || !config_name_is_valid(host))
-            strcpy(host, "nbdserver");
-        ret->name = host;
-    }
-    if (!ret->tls_as)
-        ret->tls_as = ret->name;
-}
-
 /* ---- setup before the thread pool starts ---- */
-
-/* Selects the volumes to serve: those given with --volume, without duplicates, or else all
- * volumes. */
-static int choose_volumes(struct frontend *f)
-{
-    struct frontend_arguments *a = f->arguments;
-    unsigned n = 0;
-    if (a->n_volumes == 0) {
-        if (f->config.n_volumes == 0)
-            log_error("%s defines no volume; add a [volume NAME] section", a->config);
-        for (uint32_t i = 0; i < f->config.n_volumes; i++)
-            a->volume[a->n_volumes++] = f->config.volumes[i].name;
-    }
-    for (unsigned i = 0; i < a->n_volumes; i++) {
-        /* Check the name now, before this front end becomes the holder of any other volume. */
-        if (!config_find_volume(&f->config, a->volume[i])) {
-            log_error("volume %s is not in the configuration; check --volume", a->volume[i]);
-            return -1;
-        }
-        bool again = false;
-        for (unsigned k = 0; k < n; k++)
-            again |= strcmp(a->volume[k], a->volume[i]) == 0;
-        if (!again)
-            a->volume[n++] = a->volume[i];
-    }
-    a->n_volumes = n;
-    return n > 0 ? 0 : -1;
-}
-
-/* Refuses to serve a volume with a client list without TLS. Only TLS identifies clients, so no
- * client could use that volume. */
-static int check_clients(const struct frontend *f)
-{
-    const struct frontend_arguments *a = f->arguments;
-    for (unsigned i = 0; i < a->n_volumes && a->n_listen > 0 && !a->tls; i++) {
-        if (config_client_may(&f->config, a->volume[i], "", ""))
-            continue;
-        log_error("%s restricts the clients of volume %s, which needs TLS; use --tls on or --tls "
-                  "required",
-                  a->config, a->volume[i]);
-        return -1;
-    }
-    return 0;
-}
 
 static int open_client_tls(struct frontend *f)
 {
     const struct frontend_arguments *a = f->arguments;
-    char own[CONFIG_TLS_MAX_BYTES + NAME_MAX_BYTES + 1], why[TLS_WHY_MAX];
+    char why[TLS_WHY_MAX];
     struct tls_options o = {
         .certificates = a->certificates, .psk_file = a->psk, .any_client = a->any_client};
     if (!a->tls)
-        return check_clients(f);
-    snprintf(own, sizeof own, "%s/%s", f->config.tls, a->tls_as);
-    f->client_tls_is_cluster = !o.certificates && f->config.tls[0];
+        return 0;
+    f->client_tls_is_cluster = !o.certificates && f->node.config.tls[0];
     if (f->client_tls_is_cluster)
-        o.certificates = own;
+        o.certificates = f->node.config.tls;
     if (!o.certificates && !o.psk_file) {
-        log_error("--tls needs --tls-certificates or --tls-psk, or `tls` in %s", a->config);
+        log_error("--tls needs --tls-certificates or --tls-psk, because the cluster has no TLS");
         return -1;
     }
     f->client_tls.what = "the NBD listener's";
@@ -304,29 +215,27 @@ static uint64_t payload_share(const struct frontend *f)
 
 static uint64_t frontend_arena_bytes(const struct frontend *f)
 {
-    return 4 * payload_share(f) + (f->arguments->n_volumes + f->n - 1) / f->n * RETAIN_BYTES;
+    return 4 * payload_share(f) + RETAIN_TOTAL_BYTES;
+}
+
+static void on_renewed(struct daemon_node *n)
+{
+    struct frontend *f = container_of(n, struct frontend, node);
+    daemon_tls_reload(&f->client_tls, uring_pool_reactor(f->threads, 0));
 }
 
 static int frontend_load(struct frontend *f, struct frontend_arguments *a)
 {
-    char why[256];
+    const struct node_config *c = &f->node.config;
     f->arguments = a;
-    int err = config_load(a->config, &f->config, why);
-    if (err < 0) {
-        log_error("%s", why);
-        return err;
-    }
-    /* In a cluster with TLS, standbys use TLS to forward requests, so enable it by default. */
-    if (!a->tls_said && a->n_listen > 0)
-        a->tls = f->config.tls[0];
-    if (choose_volumes(f) < 0 || daemon_tls_open(&f->cluster_tls, &f->config, a->tls_as) < 0 ||
-        open_client_tls(f) < 0)
+    if (daemon_node_open(&f->node, a->state, ROLE_FRONTEND) < 0)
         return -1;
-    f->n = a->threads < a->n_volumes ? a->threads : a->n_volumes;
-    if (f->n < a->threads)
-        log_warning("--threads %u: using only %u, because each volume uses only one thread",
-                    a->threads, f->n);
-    return 0;
+    log_open(c->node.name, a->log_level);
+    f->node.on_renewed = on_renewed;
+    f->n = a->threads ? a->threads : (unsigned)min_u64(max_u64(c->threads, 1), REACTORS_MAX);
+    if (!a->tls_said)
+        a->tls = c->tls[0];
+    return open_client_tls(f);
 }
 
 /* ---- running ---- */
@@ -337,39 +246,39 @@ static void stop_now(void *user)
     uring_pool_reactor(f->threads, 0)->stopping = true; /* the other reactors stop with it */
 }
 
-/* Opens the service and the volumes of one thread. Runs in that thread's context. */
+/* Opens the service of one thread. Runs in that thread's context. */
 static int open_service(void *user, unsigned thread)
 {
     struct frontend *f = user;
     struct frontend_arguments *a = f->arguments;
     struct service_options o = {
-        .config = &f->config,
-        .name = a->name,
+        .book = f->node.book,
+        .name = f->node.config.node.name,
+        .identity = f->node.config.node.identity,
         .pid = (int)getpid(),
         .payload_limit_bytes = payload_share(f),
         .retain_bytes = RETAIN_BYTES,
+        .retain_total_bytes = RETAIN_TOTAL_BYTES,
         .fail_after_ns = a->fail_after_ms * NS_PER_MS,
-        .cluster_tls = f->cluster_tls.tls,
+        .cluster_tls = f->node.tls.tls,
         .client_tls = f->client_tls.tls,
         .client_tls_is_cluster = f->client_tls_is_cluster,
         .tls_required = a->tls_required,
     };
     struct service_callbacks cb = {.on_stopped = stop_now, .user = f};
     service_init(&f->service[thread], uring_pool_reactor(f->threads, thread), &o, &cb);
-    for (unsigned i = 0; i < a->n_volumes; i++)
-        if (pool_index(i, f->n) == thread &&
-            service_add_volume(&f->service[thread], a->volume[i]) < 0)
-            return -1;
     return 0;
 }
 
 static int open_listeners(struct frontend *f)
 {
     struct frontend_arguments *a = f->arguments;
+    if (service_listen(&f->service[0], f->node.client_listen) < 0)
+        return -1;
     for (unsigned i = 0; i < a->n_listen; i++)
         if (service_listen(&f->service[0], a->listen[i]) < 0)
             return -1;
-    return a->status ? service_listen_status(&f->service[0], a->status) : 0;
+    return service_listen_status(&f->service[0], f->node.listen);
 }
 
 static int frontend_start(struct frontend *f)
@@ -384,7 +293,7 @@ static int frontend_start(struct frontend *f)
     err = open_listeners(f);
     if (err < 0)
         return err;
-    daemon_tls_watch(&f->cluster_tls, uring_pool_reactor(f->threads, 0));
+    daemon_node_start(&f->node, uring_pool_reactor(f->threads, 0));
     daemon_tls_watch(&f->client_tls, uring_pool_reactor(f->threads, 0));
     return 0;
 }
@@ -393,13 +302,14 @@ static void on_signal(int signo, void *user)
 {
     struct frontend *f = user;
     if (signo == SIGHUP) {
-        daemon_tls_reload(&f->cluster_tls, uring_pool_reactor(f->threads, 0));
+        daemon_tls_reload(&f->node.tls, uring_pool_reactor(f->threads, 0));
         daemon_tls_reload(&f->client_tls, uring_pool_reactor(f->threads, 0));
     } else if (f->stopping) {
         stop_now(f);
     } else {
         log_info("stopping (%s)", strsignal(signo));
         f->stopping = true;
+        daemon_node_stop(&f->node);
         pool_stop(&f->pool);
     }
 }
@@ -407,10 +317,10 @@ static void on_signal(int signo, void *user)
 static int run(struct frontend_arguments *a)
 {
     static const int signals[] = {SIGTERM, SIGINT, SIGHUP};
-    static struct frontend frontend; /* too large for the stack: it contains the configuration */
+    static struct frontend frontend; /* Helper threads may use it until the process exits. */
     const char *why;
     daemon_prepare();
-    if (daemon_become(a->user) < 0 || log_start_writer() < 0 || frontend_load(&frontend, a) < 0)
+    if (daemon_become(a->user) < 0 || frontend_load(&frontend, a) < 0 || log_start_writer() < 0)
         return 1;
     struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend),
                               .polling = !a->no_polling};
@@ -426,23 +336,28 @@ static int run(struct frontend_arguments *a)
     }
     if (frontend_start(&frontend) < 0)
         return 1;
-    daemon_finish_setup(uring_pool_reactor(frontend.threads, 0), frontend.n, &frontend.cluster_tls);
+    daemon_finish_setup(uring_pool_reactor(frontend.threads, 0), frontend.n, &frontend.node.tls);
     signal(SIGPIPE, SIG_IGN); /* the log's reader may exit before this daemon */
-    /* The listeners are open. Clients that connect now wait until their volume is attached. */
     daemon_tell_ready();
     rc = uring_pool_run(frontend.threads);
     if (rc < 0) {
         log_error("the event loop failed: %s", strerror(-rc));
         return 1;
     }
+    char problem[NODE_WHY_MAX];
+    if (book_save(a->state, frontend.node.book, problem) < 0)
+        log_warning("%s", problem);
     log_info("stopped");
     return 0;
 }
 
 int main(int argc, char **argv)
 {
-    struct frontend_arguments a;
-    frontend_arguments(argc, argv, &a);
-    log_open(a.name, a.log_level);
+    /* An open volume has large arrays that stay mostly untouched. With glibc's adaptive threshold,
+     * they would come from the heap once a volume was freed, and would then be resident. */
+    mallopt(M_MMAP_THRESHOLD, 512 << 10);
+    struct frontend_arguments a = {.log_level = LOG_INFO, .payload_limit = PAYLOAD_LIMIT_DEFAULT};
+    daemon_arguments(&argp, argc, argv, &a);
+    log_open("qbd-nbdserver", a.log_level);
     return run(&a);
 }

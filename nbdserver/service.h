@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * A front end without its process: the NBD server, the volumes and the operators' socket.
+ * A front end without its process: the NBD server, the open volumes and the admin listener.
  *
  * main.c runs the service on io_uring, and the simulator runs it on its own reactor. Both therefore
  * use the same object code between a client's socket and a volume.
  *
- * The listeners are open from the start. A client that connects before its volume is attached waits
- * in the handshake. service_stop() stops reading requests, lets the requests in flight complete and
- * releases the leases. If no majority of replicas answers, it stops waiting after
- * SERVICE_DRAIN_TIMEOUT_NS.
+ * A volume is opened when a client names it or a manager orders it, and is released when neither
+ * needs it. A client waits in its handshake meanwhile. service_stop() stops reading requests, lets
+ * the requests in flight complete and releases the leases. If no majority of replicas answers, it
+ * stops waiting after SERVICE_DRAIN_TIMEOUT_NS.
  *
  * A front end with several threads has one service and one reactor per thread
  * (nbdserver/threads.h).
@@ -16,26 +16,35 @@
 #ifndef QBD_NBDSERVER_SERVICE_H
 #define QBD_NBDSERVER_SERVICE_H
 
-#include "nbdserver/nbd/conn.h"
+#include "base/cluster/rpc.h"
+#include "base/util/hash.h"
 #include "nbdserver/admin.h"
-#include "nbdserver/relay.h"
+#include "nbdserver/nbd/conn.h"
 #include "nbdserver/volume/volume.h"
 
 #define SERVICE_LISTENERS_MAX 16
 #define SERVICE_DRAIN_TIMEOUT_NS (5 * NS_PER_S)
+/* A volume stays open for this long after its last client, and after its last order. */
+#define SERVICE_CLIENT_LINGER_NS (2 * NS_PER_S)
+#define SERVICE_ORDER_LINGER_NS (10 * NS_PER_S)
+/* A service keeps at most this many volumes open that have no client and no unanswered order. */
+#define SERVICE_IDLE_VOLUMES_MAX 64u
 
 struct service_options {
-    const struct cluster_config *config; /* Must live as long as the service. */
+    struct book *book; /* Must live as long as the service. */
     /* The name that other front ends see as the holder. Must live as long as the service. */
     const char *name;
+    struct uuid identity;         /* The identity of this front end in the book. */
     int pid;                      /* The process ID to show in the status. */
     uint64_t payload_limit_bytes; /* The limit for client data in memory. 0 selects the default. */
     uint64_t retain_bytes, inflight_bytes, fail_after_ns; /* See struct volume_options. */
-    /* The credentials for replicas, operators and other front ends. NULL selects plain text. */
+    uint64_t
+        retain_total_bytes; /* The limit for the retained entries of all volumes, or 0 for none. */
+    /* The credentials for the other daemons and for operators. NULL selects plain text. */
     struct tls *cluster_tls;
     struct tls *client_tls;     /* The credentials for NBD clients, or NULL. */
     bool client_tls_is_cluster; /* See tls_is_cluster in nbdserver/nbd/conn.h. */
-    bool tls_required;          /* NBD clients must use TLS. */
+    bool tls_required;          /* NBD clients must use TLS, whatever the cluster's settings say. */
 };
 
 struct service_callbacks { /* Each callback may be NULL. */
@@ -46,17 +55,8 @@ struct service_callbacks { /* Each callback may be NULL. */
     void *user;
 };
 
-struct service;
 struct thread_pool;
 struct pool_call;
-
-struct served_volume {
-    struct service *service;
-    struct volume *volume;
-    bool has_relay; /* The configuration names other front ends, which may hold the volume. */
-    struct relay relay;
-    uint32_t clients_at_stop;
-};
 
 struct service {
     struct reactor *reactor;
@@ -67,14 +67,18 @@ struct service {
     struct service_callbacks cb;
     /* Its limits may be changed between service_init() and the first service_listen(). */
     struct nbd_server nbd;
+    struct export_directory directory;
     struct operator_server operators;
     bool has_status;
-    struct served_volume volume[CONFIG_VOLUMES_MAX];
-    struct export *export[CONFIG_VOLUMES_MAX];
-    uint32_t n_volumes, n_closed;
+    struct rpc *rpc;
+    struct volume_budget budget;
+    struct hash by_group; /* The open volumes (nbdserver/served.h). */
+    struct list volumes;  /* The same volumes. The least recently used is the first. */
+    struct list closing;  /* The volumes that were released and are not freed yet. */
+    struct list seekers;  /* The clients that wait for a lookup. */
     struct listener *listener[SERVICE_LISTENERS_MAX];
     unsigned n_listeners;
-    struct timer drain_timer, report_timer;
+    struct timer drain_timer, report_timer, sweep_timer;
     uint64_t started_ns;
     bool stopping, closing_volumes, stopped;
 };
@@ -83,15 +87,16 @@ struct service {
 void service_init(struct service *s, struct reactor *r, const struct service_options *o,
                   const struct service_callbacks *cb);
 /*
- * Adds a volume of the configuration. Adding it again has no effect. Returns 0, or logs the error
- * and returns -errno.
+ * Opens a volume as a client would, and keeps it open until the service stops. `hint` says where
+ * its members are. In a pool, s must be the service that pool_index() selects. Returns the volume,
+ * which is valid until service_free(), or logs the error and returns NULL.
  */
-MUST_USE int service_add_volume(struct service *s, const char *name);
-/*
- * Listens for NBD clients. Add the volumes first. Returns 0, or logs the error and returns -errno.
- */
+struct volume *service_keep_open(struct service *s, uint64_t group, const struct membership *hint);
+/* Returns the volume of the group, or NULL if this service does not have it open. */
+struct volume *service_find_group(const struct service *s, uint64_t group);
+/* Listens for NBD clients. Returns 0, or logs the error and returns -errno. */
 MUST_USE int service_listen(struct service *s, const char *address);
-/* Listens for operators. Returns 0, or logs the error and returns -errno. */
+/* Listens for BOOK, ORDER and STATUS. Returns 0, or logs the error and returns -errno. */
 MUST_USE int service_listen_status(struct service *s, const char *address);
 /*
  * Stops reading requests and lets the requests in flight complete. Then it closes the volumes and
@@ -104,28 +109,5 @@ void service_stop(struct service *s);
  */
 bool service_free(struct service *s);
 bool service_is_idle(const struct service *s); /* Returns true if service_free() would succeed. */
-
-/* ---- for nbdserver/threads.c ---- */
-
-struct service_sums {
-    uint64_t clients, requests, errors, payload_bytes, memory_bytes, memory_reserved_bytes;
-};
-void service_add_sums(const struct service *s, struct service_sums *to);
-/*
- * Writes the status up to the start of its list of volumes, and returns the length. `missing` lists
- * the numbers of the threads that did not answer, separated by commas. buf has WIRE_BODY_MAX bytes.
- */
-size_t service_status_head(const struct service *s, const struct service_sums *sums,
-                           unsigned threads, const char *missing, char *buf);
-/*
- * Returns how many bytes of the status each of n_volumes volumes may use. The status is a single
- * message and must include every volume.
- */
-size_t service_status_share(uint32_t n_volumes);
-/* Returns the volume of the group, or NULL if this service does not have it. */
-struct volume *service_find_group(const struct service *s, uint64_t group);
-/* Passes a replica's address to all volumes of the service. Returns 0 or a positive errno. */
-int service_learn_address(struct service *s, const struct uuid *identity, const char *name,
-                          const char *address);
 
 #endif

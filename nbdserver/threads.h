@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The thread pool makes the services of several threads act as one front end
- * (docs/internals/threads.md). It assigns volumes to services, merges their status, forwards
- * operators' commands and stops all services.
+ * (docs/internals/threads.md). It assigns volumes to services, carries calls between them
+ * and stops all services.
  *
  * Invariants:
  * - A service is accessed only from its own event loop. Work for another service travels there as a
@@ -17,11 +17,10 @@
 /* A thread that does not supply its status within this time is reported as missing. */
 #define POOL_STATUS_WAIT_NS NS_PER_S
 
-/* A call from the first service to another service. */
+/* A call from the first service to any service. */
 struct pool_call {
     struct reactor_msg msg;
-    struct thread_pool *pool;
-    struct service *to;
+    struct service *from, *to;
     /* Runs in the loop of `to`. It must call pool_return(c), at once or later. */
     void (*there)(struct pool_call *c);
     void (*back)(struct pool_call *c); /* Runs afterwards in the first service's loop. */
@@ -30,8 +29,6 @@ struct pool_call {
 struct thread_pool {
     unsigned n;
     struct service *service[REACTORS_MAX];
-    struct nbd_directory directory;
-    struct nbd_place place[CONFIG_VOLUMES_MAX];
     struct pool_call stop[REACTORS_MAX];
     unsigned n_stopped;
     /*
@@ -41,15 +38,15 @@ struct thread_pool {
     uint32_t n_calls; /* The number of calls that have not returned. */
 };
 
-/* Returns which of n services has the front end's volume with this index. */
-static inline unsigned pool_index(uint32_t volume, unsigned n)
+/* Returns which of n services opens the volume of a group. */
+static inline unsigned pool_index(uint64_t group, unsigned n)
 {
-    return volume % n;
+    return shard_of_group(group, n);
 }
 
 /*
- * Joins n services into a pool. Each must have at least one volume already, and none of their loops
- * may be running. A single service is left unchanged and works alone.
+ * Joins n services into a pool. None of their loops may be running. A single service is left
+ * unchanged and works alone.
  */
 void pool_init(struct thread_pool *t, struct service *const *services, unsigned n);
 /*
@@ -64,13 +61,13 @@ void pool_stop(struct thread_pool *t);
  */
 bool pool_free(struct thread_pool *t);
 
-/* ---- for service.c ---- */
-bool pool_status(struct thread_pool *t, struct operator_caller who);
-int pool_learn_address(struct thread_pool *t, struct operator_caller who,
-                       const struct uuid *identity, const char *name, const char *address);
-/* Forwards a MEMBERS request. Returns false if no service has the group. */
-bool pool_members(struct thread_pool *t, uint64_t request, uint64_t group, enum members_verb verb,
-                  const struct membership *m);
+/* ---- for the services ---- */
+
+/* Returns the service that opens the volume of a group. It may be s itself. */
+struct service *pool_service_of(struct service *s, uint64_t group);
+/* Starts a call. If `to` is `from`, both functions may run before it returns. */
+void pool_call(struct pool_call *c, struct service *from, struct service *to,
+               void (*there)(struct pool_call *), void (*back)(struct pool_call *));
 void pool_service_stopped(struct service *s);
 void pool_return(struct pool_call *c);
 

@@ -7,12 +7,14 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/auxv.h>
 #include <time.h>
 #include <unistd.h>
 
-#include "base/daemon/daemon.h"
+#include "base/daemon/node.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
+#include "base/util/parse.h"
 #include "base/util/thread.h"
 #include "replica/store/datadir.h"
 #include "replica/shards.h"
@@ -25,7 +27,7 @@
 
 struct arguments {
     bool format;
-    const char *dir, *name, *config, *listen;
+    const char *dir, *name, *state;
     struct uuid cluster, identity;
     bool have_cluster, have_identity, direct_reads, keep_space, no_polling;
     struct datadir_geometry geometry;
@@ -38,6 +40,7 @@ struct arguments {
 
 enum {
     OPT_CLUSTER = 256,
+    OPT_STATE,
     OPT_IDENTITY,
     OPT_WAL,
     OPT_EXTENT,
@@ -57,13 +60,7 @@ enum {
 };
 
 static const struct argp_option options[] = {
-    {"dir", 'd', "DIR", 0, "Use DIR as the data directory (required)", 0},
-    {"name", 'n', "NAME", 0, "Set the replica's name, as in the cluster's configuration (required)",
-     0},
-    {"config", 'c', "FILE", 0,
-     "Read the cluster's configuration from FILE (required, except for format)", 0},
-    {"listen", 'l', "ADDR", 0,
-     "Listen on unix:PATH or HOST:PORT (default: the replica's address in the configuration)", 0},
+    {"state", OPT_STATE, "DIR", 0, DAEMON_STATE_HELP, 0},
     {"log-level", OPT_LOG, "LEVEL", 0,
      "Set the log level: error, warning, info or debug (default: info)", 0},
     {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
@@ -89,7 +86,11 @@ static const struct argp_option options[] = {
      0},
     {"no-polling", OPT_NO_POLLING, NULL, 0, DAEMON_NO_POLLING_HELP, 0},
     {"threads", OPT_THREADS, "N", 0,
-     "Spread the shards over N threads, at most one thread per shard (default: 1)", 0},
+     "Spread the shards over N threads, at most one thread per shard (default: as in the state "
+     "directory, or 1)",
+     0},
+    {"dir", 'd', "DIR", 0, "Create the data directory DIR (for format; required)", 1},
+    {"name", 'n', "NAME", 0, "Set the disk's name (for format; required)", 1},
     {"cluster", OPT_CLUSTER, "UUID", 0,
      "Set the ID of the cluster that the disk belongs to (for format; required)", 1},
     {"identity", OPT_IDENTITY, "UUID", 0,
@@ -112,9 +113,9 @@ static const struct argp_option options[] = {
     {0},
 };
 
-static void parse_size(struct argp_state *state, const char *name, const char *arg, uint64_t *ret)
+static void take_size(struct argp_state *state, const char *name, const char *arg, uint64_t *ret)
 {
-    if (config_parse_size(arg, ret) < 0)
+    if (parse_size(arg, ret) < 0)
         argp_error(state, "%s: '%s' is not a size (use 64M, 1G, ...)", name, arg);
 }
 
@@ -165,15 +166,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case 'n':
         daemon_take_name(state, "--name", arg, &a->name);
         return 0;
-    case 'c':
-        a->config = arg;
-        return 0;
-    case 'l':
-        if (strlen(arg) >= CONFIG_ADDRESS_MAX)
-            argp_error(state, "--listen: %s",
-                       strncmp(arg, "unix:", 5) == 0 ? error_text_listen(-ENAMETOOLONG)
-                                                     : "the address is too long");
-        a->listen = arg;
+    case OPT_STATE:
+        a->state = arg;
         return 0;
     case OPT_USER:
         a->user = arg;
@@ -190,13 +184,13 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     }
     case OPT_WAL:
-        parse_size(state, "--wal-size", arg, &a->geometry.wal_bytes);
+        take_size(state, "--wal-size", arg, &a->geometry.wal_bytes);
         return 0;
     case OPT_EXTENT:
-        parse_size(state, "--extent-size", arg, &a->geometry.extent_bytes);
+        take_size(state, "--extent-size", arg, &a->geometry.extent_bytes);
         return 0;
     case OPT_CAPACITY:
-        parse_size(state, "--capacity", arg, &a->geometry.capacity_bytes);
+        take_size(state, "--capacity", arg, &a->geometry.capacity_bytes);
         return 0;
     case OPT_NO_POLLING:
         a->no_polling = true;
@@ -208,19 +202,19 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         a->geometry.shards = parse_count(state, "--shards", arg, SHARDS_MAX);
         return 0;
     case OPT_MEMORY:
-        parse_size(state, "--memory", arg, &a->memory_bytes);
+        take_size(state, "--memory", arg, &a->memory_bytes);
         if (a->memory_bytes < MEMORY_MIN)
             argp_error(state, "--memory: '%s' is too small; the daemon needs at least %lluM", arg,
                        (unsigned long long)MEMORY_MIN >> 20);
         return 0;
     case OPT_OVERLAY:
-        parse_size(state, "--overlay", arg, &a->overlay_bytes);
+        take_size(state, "--overlay", arg, &a->overlay_bytes);
         return 0;
     case OPT_MAP_CACHE:
-        parse_size(state, "--map-cache", arg, &a->map_cache_bytes);
+        take_size(state, "--map-cache", arg, &a->map_cache_bytes);
         return 0;
     case OPT_SCRUB:
-        parse_size(state, "--scrub-rate", arg, &a->scrub_bytes_per_s);
+        take_size(state, "--scrub-rate", arg, &a->scrub_bytes_per_s);
         return 0;
     case OPT_KEEP_SPACE:
         a->keep_space = true;
@@ -237,12 +231,15 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         a->format = true;
         return 0;
     case ARGP_KEY_END:
-        if (!a->dir || !a->name)
-            argp_error(state, "--dir and --name are required");
+        if (a->format && (!a->dir || !a->name))
+            argp_error(state, "--dir and --name are required for format");
         if (a->format && !a->have_cluster)
             argp_error(state, "--cluster is required for format");
-        if (!a->format && !a->config)
-            argp_error(state, "--config is required");
+        if (!a->format && !a->state)
+            argp_error(state, "--state is required");
+        if (!a->format && (a->dir || a->name))
+            argp_error(state,
+                       "--dir and --name are only for format; the daemon takes them from --state");
         return 0;
     default:
         return ARGP_ERR_UNKNOWN;
@@ -331,11 +328,11 @@ struct daemon {
     struct uring_pool *pool;
     struct reactor *reactor[REACTORS_MAX];
     unsigned n; /* the number of threads */
-    struct cluster_config config;
+    struct daemon_node node;
     struct datadir data;
     struct shards shards;
-    struct daemon_tls tls;
     bool open, stopping;
+    bool restarting; /* The process executes its program again after it has stopped. */
     /* The reason that the status reports if the replica has lost durable state. Empty otherwise. */
     char lost[512];
     int exit_status;
@@ -348,27 +345,39 @@ static void stop_now(void *user)
     d->reactor[0]->stopping = true;
 }
 
+static void announce(struct daemon *d)
+{
+    d->node.config.node.identity = d->data.superblock.identity;
+    daemon_node_start(&d->node, d->reactor[0]);
+    daemon_tell_ready();
+}
+
 /* Answers status requests with `reason` and refuses everything else. */
 static int stay_up_failed(struct daemon *d, const char *reason)
 {
     d->open = false;
-    int err = replica_open_failed(d->reactor[0], &d->data.superblock, d->arguments->listen,
-                                  d->tls.tls, getpid(), reason);
+    struct replica_options o = {.book = d->node.book,
+                                .superblock = &d->data.superblock,
+                                .listen_address = d->node.listen,
+                                .tls = d->node.tls.tls,
+                                .pid = getpid()};
+    int err = replica_open_failed(d->reactor[0], &o, reason);
     if (err) {
-        log_error("cannot listen on %s to report the failure: %s", d->arguments->listen,
+        log_error("cannot listen on %s to report the failure: %s", d->node.listen,
                   error_text_listen(err));
         return err;
     }
-    daemon_tell_ready(); /* startup is over, although the replica cannot serve */
+    announce(d); /* startup is over, although the replica cannot serve */
     return 0;
 }
 
 static void note_lost_state(struct daemon *d, const char *evidence)
 {
-    snprintf(d->lost, sizeof d->lost,
-             "state lost, does not vote: %s. Stop this daemon, give it an empty disk, and run `qbd "
-             "rebuild --lost %s`",
-             evidence, d->arguments->name);
+    snprintf(
+        d->lost, sizeof d->lost,
+        "state lost, does not vote: %s. Add an empty disk with `qbd disk add DIR`, and run `qbd "
+        "rebuild --lost %s`",
+        evidence, d->arguments->name);
     log_error("%s", d->lost);
 }
 
@@ -390,7 +399,8 @@ static void on_ready(void *user, int err, const char *why)
         return;
     }
     log_info("ready, listening on %s", replica_bound_address(d->shards.replica[0]));
-    daemon_tell_ready();
+    if (!d->stopping)
+        announce(d);
 }
 
 /* May run in any thread. A fatal error in one shard ends the whole process. */
@@ -405,11 +415,26 @@ static void on_fatal(void *user, int err, const char *what)
     _exit(1); /* nothing more may be written or answered */
 }
 
+static void begin_stop(struct daemon *d)
+{
+    d->stopping = true;
+    daemon_node_stop(&d->node);
+    shards_close(&d->shards, stop_now, d);
+}
+
+/* A restart leaves no connection and no member that uses the former identity. */
+static void on_went_back(void *user)
+{
+    struct daemon *d = user;
+    d->restarting = true;
+    begin_stop(d);
+}
+
 static void on_signal(int signo, void *user)
 {
     struct daemon *d = user;
     if (signo == SIGHUP) {
-        daemon_tls_reload(&d->tls, d->reactor[0]);
+        daemon_tls_reload(&d->node.tls, d->reactor[0]);
         return;
     }
     /* Exit directly if the shards are not open. Nothing has been written or answered, and the code
@@ -419,13 +444,13 @@ static void on_signal(int signo, void *user)
         log_flush();
         _exit(0);
     }
+    d->restarting = false;
     if (d->stopping) {
         stop_now(d);
         return;
     }
     log_info("stopping (%s)", strsignal(signo));
-    d->stopping = true;
-    shards_close(&d->shards, stop_now, d);
+    begin_stop(d);
 }
 
 static void on_switch(int signo, void *user)
@@ -454,11 +479,10 @@ static int open_shards(void *user, unsigned thread)
     struct daemon *d = user;
     const struct arguments *a = d->arguments;
     struct replica_options o = {
-        .config = &d->config,
-        .config_path = a->config,
+        .book = d->node.book,
         .superblock = &d->data.superblock,
-        .listen_address = a->listen,
-        .tls = d->tls.tls,
+        .listen_address = d->node.listen,
+        .tls = d->node.tls.tls,
         .pid = getpid(),
         .scrub_bytes_per_s = a->scrub_bytes_per_s,
         .scrub_interval_ns = SCRUB_INTERVAL_NS,
@@ -482,11 +506,9 @@ static int open_shards(void *user, unsigned thread)
 static int open_data(struct daemon *d)
 {
     const struct arguments *a = d->arguments;
-    const struct replica_config *self = config_find_replica(&d->config, a->name);
     char why[256];
-    /* Do not require the configured identity. It may belong to a lost disk whose replacement starts
-     * under the same name. The new disk then starts without any group and logs a warning. */
-    int err = datadir_open(d->reactor, d->n, a->dir, &d->config.id, a->name, &d->data, why);
+    int err =
+        datadir_open(d->reactor, d->n, a->dir, &d->node.config.cluster, a->name, &d->data, why);
     if ((err == -ENOENT || err == -EBADMSG) && datadir_peek(a->dir, &d->data.superblock)) {
         note_lost_state(d, why);
         return 0;
@@ -500,12 +522,8 @@ static int open_data(struct daemon *d)
         log_warning("%s %s", a->dir, warning);
     if (d->n < a->threads)
         log_warning("--threads %u: using only %u, because a shard is served by one thread (see "
-                    "--shards of qbd-replica format)",
+                    "--shards of qbd disk add)",
                     a->threads, d->n);
-    if (self && !uuid_equal(&self->identity, &d->data.superblock.identity))
-        log_warning("this disk's identity differs from the identity of %s in the configuration; if "
-                    "the disk is new, update the configuration and add the disk with qbd rebuild",
-                    a->name);
     err = make_slow(d);
     if (err)
         log_error("cannot set up signal handling: %s", error_text(err));
@@ -515,7 +533,8 @@ static int open_data(struct daemon *d)
 static int serve(struct daemon *d)
 {
     struct arguments *a = d->arguments;
-    struct replica_callbacks cb = {.on_ready = on_ready, .on_fatal = on_fatal, .user = d};
+    struct replica_callbacks cb = {
+        .on_ready = on_ready, .on_fatal = on_fatal, .on_went_back = on_went_back, .user = d};
     if (d->lost[0])
         return stay_up_failed(d, d->lost);
     char *failed = failed_too_often(a);
@@ -559,33 +578,47 @@ static int make_threads(struct daemon *d)
     return err;
 }
 
-static int run_daemon(struct arguments *a)
+/* The book may have changed since the node last saved it. */
+static void save_book(const struct daemon *d)
 {
-    static struct daemon d; /* too large for the stack: it contains the configuration */
-    char why[256];
+    char why[NODE_WHY_MAX];
+    if (book_save(d->node.dir, d->node.book, why) < 0)
+        log_warning("%s; after a restart, this daemon may begin with outdated addresses", why);
+}
+
+/* Returns only if it fails. The process keeps its ID, so a supervisor notices nothing. */
+static int restart(char **argv)
+{
+    const char *program = (const char *)getauxval(AT_EXECFN);
+    log_info("restarting under the disk's new identity");
+    log_flush();
+    execv(program, argv);
+    log_error("cannot execute %s: %s; start this daemon again", program, strerror(errno));
+    return 1;
+}
+
+static int run_daemon(struct arguments *a, char **argv)
+{
+    static struct daemon d; /* too large for the stack */
     d.arguments = a;
-    if (config_load(a->config, &d.config, why) < 0) {
-        log_error("%s", why);
+    if (daemon_node_open(&d.node, a->state, ROLE_REPLICA) < 0)
         return 1;
-    }
-    const struct replica_config *self = config_find_replica(&d.config, a->name);
-    if (!a->listen && self)
-        a->listen = self->address;
-    if (!a->listen) {
-        log_error("replica %s is not in %s; add it there, or give its address with --listen",
-                  a->name, a->config);
+    a->dir = d.node.config.data;
+    a->name = d.node.config.node.name;
+    if (a->threads == 0)
+        a->threads = (unsigned)max_u64(d.node.config.threads, 1);
+    log_open(a->name, a->log_level);
+    if (log_start_writer() < 0 || make_threads(&d) < 0 || open_data(&d) < 0 || serve(&d) < 0)
         return 1;
-    }
-    if (daemon_tls_open(&d.tls, &d.config, a->name) < 0 || make_threads(&d) < 0 ||
-        open_data(&d) < 0 || serve(&d) < 0)
-        return 1;
-    daemon_tls_watch(&d.tls, d.reactor[0]);
-    daemon_finish_setup(d.reactor[0], d.n, &d.tls);
+    daemon_finish_setup(d.reactor[0], d.n, &d.node.tls);
     int err = uring_pool_run(d.pool);
     if (err < 0) {
         log_error("the event loop failed: %s", strerror(-err));
         return 1;
     }
+    save_book(&d);
+    if (d.restarting)
+        return restart(argv);
     log_info("stopped");
     return d.exit_status;
 }
@@ -627,19 +660,18 @@ int main(int argc, char **argv)
     struct arguments a = {
         .log_level = LOG_INFO,
         .geometry = {.wal_bytes = 1ull << 30},
-        .threads = 1,
         .memory_bytes = 2ull << 30,
         .overlay_bytes = 256ull << 20,
         .map_cache_bytes = 512ull << 20,
         .scrub_bytes_per_s = 8ull << 20,
     };
     daemon_arguments(&argp, argc, argv, &a);
-    log_open(a.name, a.log_level);
+    log_open(a.name ? a.name : "qbd-replica", a.log_level);
     daemon_prepare();
     if (daemon_become(a.user) < 0)
         return 1;
     if (a.format)
         return run_format(&a);
     signal(SIGPIPE, SIG_IGN);
-    return log_start_writer() < 0 ? 1 : run_daemon(&a);
+    return run_daemon(&a, argv);
 }

@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/stamp.h"
 #include "base/util/mark.h"
 #include "replica/shards.h"
 
@@ -20,9 +21,47 @@ struct replica_group *replica_find_group(struct replica *r, uint64_t group)
     return hash_get(&r->groups_by_id, group);
 }
 
+struct replica_group *replica_find_member(struct replica *r, uint64_t group)
+{
+    struct replica_group *g = replica_find_group(r, group);
+    return g ? g : hash_get(&r->quarantined_by_id, group);
+}
+
 struct connection *replica_find_connection(struct replica *r, uint32_t id)
 {
     return hash_get(&r->connections_by_id, id);
+}
+
+static void name_group(struct replica_group *g)
+{
+    const char *name = g->acceptor.committed.label.name;
+    if (name[0])
+        snprintf(g->label, sizeof g->label, "volume %s", name);
+    else
+        snprintf(g->label, sizeof g->label, "group %llu", (unsigned long long)g->id);
+}
+
+/* ---- the address book ---- */
+
+static void take_settings(struct replica *r, struct cluster_settings s)
+{
+    r->settings = s;
+    pace_init(&r->pace, s.resync_floor_bytes_per_s, s.resync_ceiling_bytes_per_s,
+              io_now(r->reactor));
+    pace_share(&r->pace, r->superblock.shard_count);
+}
+
+void replica_follow_book(struct replica *r)
+{
+    uint64_t digest = book_digest(r->book);
+    if (digest == r->book_digest)
+        return;
+    r->book_digest = digest;
+    peers_follow_book(r);
+    struct cluster_settings s = book_settings(r->book);
+    if (s.resync_floor_bytes_per_s != r->settings.resync_floor_bytes_per_s ||
+        s.resync_ceiling_bytes_per_s != r->settings.resync_ceiling_bytes_per_s)
+        take_settings(r, s);
 }
 
 /* ---- answers ---- */
@@ -76,6 +115,11 @@ static void send_or_defer(struct replica_group *g, const struct acceptor_effect 
     replica_defer(g, e->link, &e->msg, e->after);
 }
 
+void replica_reply_when_durable(struct replica_group *g, struct connection *s, const struct msg *m)
+{
+    send_or_defer(g, &(struct acceptor_effect){.after = g->acceptor.seq, .link = s->id, .msg = *m});
+}
+
 static void deferred_free(struct deferred *d)
 {
     buf_unref(d->frame);
@@ -97,6 +141,8 @@ void replica_send_deferred(struct replica_group *g, uint64_t through)
         list_remove(&d->link);
         struct connection *s = replica_find_connection(g->replica, d->connection);
         if (s && s->peer.conn) {
+            /* The stamp must cover the record that the reply has waited for. */
+            stamp_frame(d->frame->data, store_stamp(g->replica->store));
             struct segment seg = {.buf = d->frame, .ptr = d->frame->data, .len = d->frame_len};
             conn_send(s->peer.conn, &seg, 1);
         }
@@ -123,6 +169,7 @@ static void run_effect(struct replica_group *g, struct acceptor_effect *e)
         store_refill(r->store, e->entry, e->seq);
         break;
     case ACCEPTOR_SEND:
+        stamp_message(&e->msg, store_stamp(r->store));
         if (e->msg.type == MSG_BEAT_ACK)
             tell_durable_membership(g, &e->msg);
         send_or_defer(g, e);
@@ -135,6 +182,7 @@ static void run_effect(struct replica_group *g, struct acceptor_effect *e)
         catchup_wanted(g, &e->target);
         break;
     case ACCEPTOR_MEMBERSHIP:
+        name_group(g);
         log_info("%s: membership changed to %u voters and %u learners%s", g->label,
                  g->acceptor.committed.n_voters, g->acceptor.committed.n_learners,
                  g->acceptor.has_uncommitted ? "; another change is in progress" : "");
@@ -152,6 +200,7 @@ void replica_run_effects(struct replica_group *g)
     for (uint32_t i = 0; i < fx->n; i++)
         run_effect(g, &fx->effect[i]);
     fx->n = 0;
+    roster_watch(g);
     divergence_note_commit(g);
 }
 
@@ -178,7 +227,7 @@ static void on_store_group(void *user, const struct store_group_state *st)
     struct replica *r = user;
     struct acceptor_state s = {
         .group = st->group,
-        .identity = r->superblock.identity,
+        .identity = st->identity,
         .size_blocks = st->size_blocks,
         .promised = st->promised,
         .max_lease_ns = st->max_lease_ns,
@@ -193,16 +242,21 @@ static void on_store_group(void *user, const struct store_group_state *st)
         .retired = st->retired,
     };
     struct replica_group *g = replica_add_group(r, &s);
-    g->recovered = true;
+    /* A disk that takes a new identity thereby quarantines the members of all its shards. */
+    if (st->quarantined || !uuid_same_disk(&st->identity, &r->superblock.identity))
+        quarantine_set(g, true);
     /* Thousands of lines about idle groups would bury all others. */
-    if (r->groups_by_id.n > STATUS_GROUPS_MAX && !st->n_lost && !st->needs_resync)
+    if (r->groups_by_id.n + r->quarantined_by_id.n > STATUS_GROUPS_MAX && !st->n_lost &&
+        !st->needs_resync)
         return;
     struct log_pos last = paxos_log_last(st->log);
     log_info("%s: loaded from disk: committed and applied through slot %llu, log %llu..%llu%s%s",
              g->label, (unsigned long long)st->commit, (unsigned long long)st->log->base.slot + 1,
              (unsigned long long)last.slot,
              st->n_lost ? "; some entries are lost and will be fetched from peers" : "",
-             st->needs_resync ? "; needs resync" : "");
+             g->life == GROUP_QUARANTINED ? "; quarantined"
+             : st->needs_resync           ? "; needs resync"
+                                          : "");
 }
 
 int replica_listen(struct replica *r, char why[256])
@@ -241,6 +295,7 @@ void replica_begin(struct replica *r)
     if (r->closing)
         return;
     r->ready = true;
+    stamps_start(r);
     scrub_start(r);
     storage_watch_start(r);
     struct log_pos unknown = {0};
@@ -255,7 +310,7 @@ void replica_begin(struct replica *r)
 static void on_store_durable(void *user, uint64_t group, uint64_t seq)
 {
     struct replica *r = user;
-    struct replica_group *g = replica_find_group(r, group);
+    struct replica_group *g = replica_find_member(r, group);
     if (!g)
         return;
     uint64_t heard_ns = trace_waits(g) ? io_now(r->reactor) : 0;
@@ -281,7 +336,7 @@ static void on_store_applied(void *user, uint64_t group, uint64_t slot)
 
 static void on_store_trimmed(void *user, uint64_t group, uint64_t floor)
 {
-    struct replica_group *g = replica_find_group(user, group);
+    struct replica_group *g = replica_find_member(user, group);
     if (!g)
         return;
     struct acceptor_event ev = {.type = ACCEPTOR_TRIM, .trim = floor};
@@ -313,6 +368,7 @@ static void on_store_bad(void *user, uint64_t group, uint64_t block, uint32_t nb
     snprintf(r->last_error, sizeof r->last_error, "%s: blocks %llu..%llu are damaged", g->label,
              (unsigned long long)block, (unsigned long long)(block + nblocks - 1));
     r->last_error_ns = io_now(r->reactor);
+    roster_watch(g);
     repair_wanted(g, block, nblocks);
 }
 
@@ -330,17 +386,6 @@ static void on_store_fatal(void *user, int err, const char *what)
 
 /* ---- groups ---- */
 
-const char *replica_group_label(const struct replica *r, uint64_t group,
-                                char label[GROUP_LABEL_BYTES])
-{
-    const struct volume_config *volume = config_find_group(r->config, group);
-    if (volume)
-        snprintf(label, GROUP_LABEL_BYTES, "volume %s", volume->name);
-    else
-        snprintf(label, GROUP_LABEL_BYTES, "group %llu", (unsigned long long)group);
-    return label;
-}
-
 struct replica_group *replica_add_group(struct replica *r, const struct acceptor_state *s)
 {
     struct replica_group *g = calloc(1, sizeof *g);
@@ -350,12 +395,13 @@ struct replica_group *replica_add_group(struct replica *r, const struct acceptor
     }
     g->replica = r;
     g->id = s->group;
-    replica_group_label(r, g->id, g->label);
     list_init(&g->starved_link);
     list_init(&g->peer_user_link);
     list_init(&g->deferred);
     list_init(&g->waiting_reads);
     acceptor_init(&g->acceptor, s, realloc_must, io_now(r->reactor));
+    name_group(g);
+    roster_add(g);
     catchup_init(g);
     resync_init(g);
     reports_init(&g->reports);
@@ -380,158 +426,9 @@ void replica_free_group(struct replica_group *g)
     resync_free(g);
     acceptor_free(&g->acceptor);
     reports_free(&g->reports);
+    free(g->contacts.contact);
     free(g->trace.sample);
     free(g);
-}
-
-static bool has_learner(const struct membership *m, const struct uuid *identity)
-{
-    for (unsigned i = 0; i < m->n_learners; i++)
-        if (uuid_equal(&m->learner[i], identity))
-            return true;
-    return false;
-}
-
-static int refuse_create(struct replica *r, const struct replica_group *g, const struct msg *m)
-{
-    const struct membership *want = &m->u.create.membership;
-    /* This is a former voter that will vote again, or a repeated CREATE. */
-    if (g && has_learner(want, &r->superblock.identity))
-        return 0;
-    if (g) {
-        bool same = acceptor_size_blocks(&g->acceptor) == m->u.create.size_blocks &&
-                    g->acceptor.committed.n_voters == want->n_voters;
-        for (unsigned i = 0; same && i < want->n_voters; i++)
-            same = membership_has_voter(&g->acceptor.committed, &want->voter[i]);
-        return same ? 0 : EEXIST;
-    }
-    if (m->group == 0 || m->u.create.size_blocks == 0 ||
-        m->u.create.size_blocks > GROUP_BLOCKS_MAX || want->n_voters == 0)
-        return EINVAL;
-    /*
-     * A founding member votes from the start. A replica joins a group that has a history as a
-     * learner, because the data is elsewhere and any earlier promises of this identity are unknown
-     * here.
-     */
-    if (membership_has_voter(want, &r->superblock.identity)
-            ? want->slot != 0
-            : !has_learner(want, &r->superblock.identity))
-        return EPERM;
-    if (!store_can_create(r->store, m->group))
-        return ENOSPC;
-    return store_can_promise(r->store) ? 0 : EAGAIN;
-}
-
-/*
- * CREATE is answered once the group's record is durable. No other request for the group is answered
- * before that, because those replies depend on later records.
- */
-void replica_create_group(struct connection *s, const struct msg *m)
-{
-    struct replica *r = s->replica;
-    struct replica_group *g = replica_find_group(r, m->group);
-    int err = refuse_create(r, g, m);
-    struct msg answer = {
-        .type = MSG_CREATED, .cookie = m->cookie, .group = m->group, .u.created = {.error = err}};
-    if (err) {
-        wire_peer_send(&s->peer, &answer);
-        return;
-    }
-    if (!g) {
-        struct wal_group rec = {.group = m->group,
-                                .size_blocks = m->u.create.size_blocks,
-                                .membership = m->u.create.membership};
-        if (has_learner(&rec.membership, &r->superblock.identity))
-            /*
-             * Record the current size. A replica whose membership has no size uses the size that
-             * its group was created with, and the others may have been created with another size.
-             */
-            rec.membership.size_blocks = rec.size_blocks;
-        static const struct paxos_log empty;
-        struct acceptor_state st = {
-            .group = m->group,
-            .identity = r->superblock.identity,
-            .size_blocks = rec.size_blocks,
-            .log = &empty,
-            .committed = rec.membership,
-            .needs_resync = has_learner(&rec.membership, &r->superblock.identity),
-        };
-        g = replica_add_group(r, &st);
-        g->acceptor.seq++; /* This record is the group's first. */
-        store_create_group(r->store, &rec, g->acceptor.seq);
-        /* Without a checkpoint, a zeroed WAL looks like the WAL of a new disk. */
-        store_checkpoint(r->store);
-        divergence_start(g);
-        log_info("%s: created%s: %llu bytes, %u voters", g->label,
-                 st.needs_resync ? " as a learner" : "",
-                 (unsigned long long)rec.size_blocks * BLOCK_SIZE, rec.membership.n_voters);
-    }
-    if (has_learner(&m->u.create.membership, &r->superblock.identity)) {
-        MARK_IF(g->acceptor.needs_resync, "replica: a new learner starts its own catch-up");
-        g->resync.invited = true;
-        /*
-         * The learner starts its own catch-up, as after a restart. Otherwise a stream that begins
-         * at slot 1 could deliver every entry, and no step would declare the learner complete.
-         */
-        if (g->acceptor.needs_resync)
-            catchup_wanted(g, &(struct log_pos){0});
-    }
-    /*
-     * If this process created the group, its record has seq 1. The record of a recovered group is
-     * already durable.
-     */
-    struct acceptor_effect e = {
-        .type = ACCEPTOR_SEND, .after = g->recovered ? 0 : 1, .link = s->id, .msg = answer};
-    send_or_defer(g, &e);
-}
-
-/* ---- recovery by an operator ---- */
-
-static void answer_recover(struct replica_group *g, struct connection *s, const struct msg *m,
-                           int err, const char *why)
-{
-    struct acceptor_effect e = {
-        .type = ACCEPTOR_SEND,
-        .after = err ? 0 : g->acceptor.seq,
-        .link = s->id,
-        .msg = {.type = MSG_DONE, .cookie = m->cookie, .group = g->id, .u.done.error = err}};
-    snprintf(e.msg.u.done.text, sizeof e.msg.u.done.text, "%s", why);
-    if (err)
-        wire_peer_send(&s->peer, &e.msg);
-    else
-        send_or_defer(g, &e);
-}
-
-void replica_recover_group(struct connection *s, struct replica_group *g, const struct msg *m)
-{
-    struct replica *r = g->replica;
-    uint64_t now = io_now(r->reactor);
-    const char *why = s->role != ROLE_TOOL ? "only the qbd tool may request a recovery"
-                                           : acceptor_may_recover(&g->acceptor, now);
-    if (!why && !store_has_room(r->store))
-        why = "its log is full; try again";
-    if (why) {
-        answer_recover(g, s, m, EPERM, why);
-        return;
-    }
-    struct entry *e = entry_new(r->reactor->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
-    e->group = g->id;
-    e->u[0].membership = (struct membership){.n_voters = 1, .voter = {r->superblock.identity}};
-    uint64_t was = paxos_log_last(&g->acceptor.log).slot, lost = g->acceptor.n_lost;
-    struct acceptor_event ev = {
-        .type = ACCEPTOR_RECOVER,
-        .now_ns = now,
-        .entries = &e,
-        .n_entries = 1,
-        .ballot = {.round = g->acceptor.promised.round + 1, .proposer = m->ballot.proposer}};
-    replica_step(g, &ev);
-    log_warning(
-        "%s: RECOVERED by qbd recover: this replica is now the only voter, at slot %llu (its log "
-        "ended at slot %llu and had %llu lost entries); writes that only other replicas had "
-        "acknowledged are lost; check the data, and add replicas with qbd rebuild --add",
-        g->label, (unsigned long long)e->slot, (unsigned long long)was, (unsigned long long)lost);
-    entry_unref(e);
-    answer_recover(g, s, m, 0, "");
 }
 
 /* ---- lifecycle ---- */
@@ -543,12 +440,12 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     if (!r)
         return -ENOMEM;
     r->reactor = reactor;
-    r->config = o->config;
-    r->config_path = o->config_path ? o->config_path : "FILE";
+    r->book = o->book;
     r->superblock = *o->superblock;
     r->shards = o->shards;
     r->shard = o->devices.shard;
     r->storage.dir = o->devices.dir;
+    r->storage.free_bytes = UINT64_MAX;
     r->cb = *cb;
     r->pid = o->pid;
     r->started_ns = io_now(reactor);
@@ -565,6 +462,9 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     list_init(&r->blocked_catchups);
     list_init(&r->groups);
     list_init(&r->dropped);
+    list_init(&r->quarantined);
+    roster_init(r);
+    peers_init(r);
     list_init(&r->spare_reads);
     r->scratch = malloc(sizeof(struct wire_header) + WIRE_BODY_MAX);
     r->effects.cap = EFFECTS_MAX;
@@ -573,11 +473,8 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
         replica_free(r);
         return -ENOMEM;
     }
-    peers_init(r);
     repair_init(r);
-    pace_init(&r->pace, o->config->resync_floor_bytes_per_s, o->config->resync_ceiling_bytes_per_s,
-              r->started_ns);
-    pace_share(&r->pace, r->superblock.shard_count);
+    take_settings(r, book_settings(r->book));
     if (!scrub_init(r, o->scrub_bytes_per_s, o->scrub_interval_ns)) {
         replica_free(r);
         return -ENOMEM;
@@ -612,7 +509,8 @@ static void on_store_closed(void *user)
 
 void replica_close_poll(struct replica *r)
 {
-    if (r->store_closed && !scrub_is_busy(r) && !r->storage.checking)
+    if (r->store_closed && !scrub_is_busy(r) && !r->storage.checking && !r->stamps.writing &&
+        !r->level.writing)
         r->closed(r->closed_user);
 }
 
@@ -631,6 +529,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     timer_cancel(r->reactor, &r->transfers_timer);
     scrub_stop(r);
     storage_watch_stop(r);
+    stamps_stop(r);
     list_for_each(p, &r->groups)
         replica_stop_group(container_of(p, struct replica_group, link));
     peers_close(r);
@@ -640,12 +539,19 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     store_close(r->store, on_store_closed, r);
 }
 
+static void free_groups(struct list *groups)
+{
+    for (struct list *l; (l = list_pop_front(groups));)
+        replica_free_group(container_of(l, struct replica_group, link));
+}
+
 void replica_free(struct replica *r)
 {
-    while (!list_empty(&r->groups))
-        replica_free_group(container_of(list_pop_front(&r->groups), struct replica_group, link));
-    while (!list_empty(&r->dropped))
-        replica_free_group(container_of(list_pop_front(&r->dropped), struct replica_group, link));
+    roster_free(r);
+    free_groups(&r->groups);
+    free_groups(&r->quarantined);
+    free_groups(&r->dropped);
+    hash_free(&r->quarantined_by_id);
     peers_free(r);
     hash_free(&r->groups_by_id);
     hash_free(&r->connections_by_id);

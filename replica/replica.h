@@ -15,7 +15,7 @@
 #ifndef QBD_REPLICA_REPLICA_H
 #define QBD_REPLICA_REPLICA_H
 
-#include "base/daemon/config.h"
+#include "base/cluster/book.h"
 #include "base/io/io.h"
 #include "replica/store/store.h"
 
@@ -23,10 +23,8 @@ struct replica;
 struct shards;
 
 struct replica_options {
-    /* Supplies the addresses of the peers. It is not copied and must outlive the replica. */
-    const struct cluster_config *config;
-    /* The file that `config` came from, for the commands in messages. Not copied. May be NULL. */
-    const char *config_path;
+    /* Has the addresses of the peers and the bounds of resyncs. It must outlive the replica. */
+    struct book *book;
     const struct superblock *superblock; /* Identifies this replica. It is copied. */
     const char *listen_address;
     struct tls *tls; /* Used for all connections. NULL means plain text. */
@@ -52,6 +50,11 @@ struct replica_callbacks {
      * the next start (docs/internals/store.md#errors).
      */
     void (*on_fatal)(void *user, int err, const char *what);
+    /*
+     * The disk went back in time and has durably taken a new identity. The replica refuses all
+     * requests until it is opened again. Called in the first shard's loop. It may be NULL.
+     */
+    void (*on_went_back)(void *user);
     void *user;
 };
 
@@ -68,11 +71,11 @@ void replica_free(struct replica *r);
 
 /*
  * Starts a listener for a replica that has lost durable state or has failed too often in a short
- * time. It answers STATUS with the reason `why` and refuses all other requests. `why` is not copied
- * and must live as long as the reactor. Returns 0, or -errno if it cannot listen.
+ * time. It answers STATUS with the reason `why`, INVENTORY without any member, and BOOK. It uses
+ * neither the devices nor the store. `why` is not copied and must live as long as the reactor.
+ * Returns 0, or -errno if it cannot listen.
  */
-MUST_USE int replica_open_failed(struct reactor *r, const struct superblock *sb,
-                                 const char *listen_address, struct tls *tls, int pid,
+MUST_USE int replica_open_failed(struct reactor *r, const struct replica_options *o,
                                  const char *why);
 
 #endif

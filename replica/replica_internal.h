@@ -15,6 +15,9 @@
 #include "replica/storage_watch.h"
 #include "replica/store/common/util.h"
 #include "replica/group/reports.h"
+#include "replica/server/inventory.h"
+#include "replica/server/level.h"
+#include "replica/server/stamps.h"
 
 #define CATCHUP_PIECE_BYTES (4u << 20)
 #define CATCHUP_PIECE_ENTRIES 1024u
@@ -38,6 +41,8 @@
 #define FULL_RESYNC_WAIT_NS (10 * NS_PER_S)
 #define PEER_CONNECT_TIMEOUT_NS (2 * NS_PER_S)
 #define PEER_PROBLEM_BYTES 256u
+/* A timeout closes a connection on which no message has arrived for this long. */
+#define PEER_SILENT_NS (4 * NS_PER_S)
 /* The limit on open repairs. A group may use at most as many as it leaves free. */
 #define REPAIRS_MAX 512u
 #define REPAIR_TRIES_MAX 64u
@@ -58,6 +63,7 @@ struct connection {
     struct replica *replica;
     uint32_t id; /* The acceptor's `link`. It is never reused while the process runs. */
     bool greeted;
+    uint64_t book_digest;   /* Of the last book in which its host was not removed. */
     uint64_t probed_ns;     /* When its last PROBE was answered. */
     uint64_t not_before_ns; /* Messages that arrive from now on were sent after this time. */
     /*
@@ -91,6 +97,9 @@ struct connection {
     struct hash transfers_by_group;
     struct list transfers_link; /* In replica.transferring while `transfers` is not empty. */
     bool takes_log;             /* A piece of the log is being sent. */
+    bool inventory_continues;   /* Its last INVENTORY_REPLY did not have all rows. */
+    bool checked;               /* It has sent a CHECK. */
+    bool awaits_manager;        /* Reading is paused until a manager has checked the shard. */
     enum node_role role;
     struct uuid identity;
     char name[NAME_MAX_BYTES];
@@ -123,7 +132,8 @@ struct pending_read {
 struct peer {
     struct wire_peer wire;
     struct replica *replica;
-    uint32_t index; /* The other replica's index in replica.peers. */
+    struct peer *first; /* The connection to the first shard, which is in replica.peers. */
+    struct list link;
     /*
      * Only in the elements of replica.peers, which serve the first shard: the number of shards,
      * which is 1 until a HELLO has arrived, and the connections to the other shards, or NULL.
@@ -132,18 +142,57 @@ struct peer {
     struct peer *to_shard[SHARDS_MAX];
     /* The scrub pass that last tried to connect, and the earliest time of its next attempt. */
     uint64_t scrub_pass, scrub_connect_ns;
-    uint64_t gave_log_ns;         /* When the peer last sent a catch-up entry, for any group. */
-    struct replica_config config; /* From the configuration, or from an ADDRESS message. */
+    uint64_t gave_log_ns; /* When the peer last sent a catch-up entry, for any group. */
+    uint64_t heard_ns;    /* When its last message arrived. */
+    struct node
+        node; /* From the address book. The address is "" if the disk is unknown or removed. */
     enum { PEER_DOWN, PEER_CONNECTING, PEER_UP } state;
     uint64_t retry_at_ns;
     struct timer timeout;
-    bool established; /* The current attempt has connected and waits for the HELLO. */
-    bool refused;     /* The peer has sent REFUSED and will close the connection. */
+    bool established;  /* The current attempt has connected and waits for the HELLO. */
+    bool refused;      /* The peer has sent REFUSED and will close the connection. */
+    bool unresponsive; /* A request has timed out, and none was answered since. */
     /* Why the last attempt or request failed. It is empty once the peer answers. */
     char problem[PEER_PROBLEM_BYTES];
     struct error_filter log_filter;
     bool problem_logged;
 };
+
+/* What a group knows about its member on another disk (contacts.c). */
+struct contact {
+    struct peer *first;
+    struct uuid member;
+    /* The latest membership that is known to list the member. */
+    uint64_t slot;
+    uint32_t recoveries;
+    /* Since the last progress of catch-up: the member has answered, its log no longer reaches back,
+     * or it is not ahead of this replica. */
+    bool asked, too_old, behind;
+    bool absent;          /* Its disk has answered that it does not have the member. */
+    bool owes_history;    /* Its HISTORY is still to come. */
+    const char *obstacle; /* Why its last reply did not help, or NULL. */
+    /* The member as a source of the running resync. */
+    struct resync_source {
+        uint64_t asked_bytes;
+        uint64_t avoid_until_ns;
+        /* The member hangs or needs a resync itself. Until this time, no request waits for blocks
+         * that it may have later. */
+        uint64_t hopeless_until_ns;
+    } source;
+};
+
+struct contacts {
+    struct contact *contact;
+    uint32_t n;
+    /* The search for a later membership. */
+    uint32_t search_cursor; /* For book_next(). */
+    bool search_repeats;    /* The next step asks the same disks again. */
+    uint64_t search_at_ns;
+};
+
+#define contacts_for_each(c, g)                     \
+    for (struct contact *c = (g)->contacts.contact; \
+         c && c < (g)->contacts.contact + (g)->contacts.n; c++)
 
 struct catchup {
     enum {
@@ -151,6 +200,7 @@ struct catchup {
         CATCHUP_CONNECTING,
         CATCHUP_RECEIVING,
         CATCHUP_BLOCKED,
+        CATCHUP_THROTTLED,
         CATCHUP_PAUSING,
         CATCHUP_SUSPENDED
     } state;
@@ -161,17 +211,11 @@ struct catchup {
     unsigned next_peer;    /* The index of the peer to try next. */
     unsigned failed_peers; /* The number of consecutive peers that brought no progress. */
     /*
-     * Ask every replica in the configuration, because the voters of the committed membership did
+     * Ask every member that can be found, because the voters of the committed membership did
      * not help. That membership may be old, and all its other voters may have been replaced.
      */
     bool anybody;
     uint64_t stalled_ns; /* Since when no voter has helped, or 0. */
-    /*
-     * Bit sets over the indices of replica.peers, since the last progress: the peers that were
-     * asked, those of them whose logs no longer reach back, and those that are not ahead of this
-     * replica.
-     */
-    uint32_t asked, too_old, behind;
     uint64_t too_old_ns; /* When a peer first reported that its log does not reach back. */
     /* Of the too_old peers, the peer with the highest commit, as an index for peer_of_group(). */
     unsigned best_peer;
@@ -181,6 +225,7 @@ struct catchup {
     struct log_pos from;
     struct log_pos target; /* The highest position that the group is known to have reached. */
     uint64_t received_bytes, total_entries;
+    uint64_t learned_bytes; /* The data that a new learner has taken from logs. */
     uint32_t n_entries;
     struct entry **entries; /* The piece that is arriving, or NULL while n_entries is 0. */
     struct timer timer;
@@ -233,14 +278,13 @@ enum group_state {
     GROUP_RESYNCING,
     GROUP_DIVERGED,
     GROUP_RETIRED,
+    GROUP_IN_QUARANTINE,
     GROUP_STORAGE_LOST
 };
 #define GROUP_STATES (GROUP_STORAGE_LOST + 1)
 
 /* The volatile state of divergence.c. The findings are durable: see store_divergence(). */
 struct divergence {
-    /* A bit for each index of replica.peers: the peer's HISTORY is still to come. */
-    uint32_t unanswered;
     uint64_t compared; /* The commit slot at the time when all voters were last asked. */
     /* The slot at which the last BEAT contradicted the local committed log, or 0. */
     uint64_t frontend_slot;
@@ -250,12 +294,11 @@ struct divergence {
 #define GROUP_LABEL_BYTES (sizeof "volume " + NAME_MAX_BYTES)
 
 struct replica_group {
-    struct list link; /* In replica.groups or replica.dropped. */
-    enum { GROUP_LIVE, GROUP_DROPPING, GROUP_DROPPED } life; /* See drop.c. */
+    struct list link; /* In replica.groups, replica.quarantined or replica.dropped. */
+    enum { GROUP_LIVE, GROUP_QUARANTINED, GROUP_DROPPING, GROUP_DROPPED } life; /* See drop.c. */
     struct replica *replica;
     uint64_t id;
-    char label[GROUP_LABEL_BYTES]; /* The result of replica_group_label(), for messages. */
-    bool recovered;                /* The group was found on disk, not created by this process. */
+    char label[GROUP_LABEL_BYTES]; /* "volume NAME", for messages. */
     struct acceptor acceptor;
     bool streaming;            /* The group counts in replica.n_streams. */
     struct list starved_link;  /* In replica.starved, or linked to itself. */
@@ -265,8 +308,7 @@ struct replica_group {
     uint32_t n_waiting_reads;
     uint32_t n_store_reads;     /* The front ends' requests that the store is working on. */
     struct list peer_user_link; /* In replica.peer_users, or linked to itself. */
-    /* Indexed like replica.peers: why the peer's last reply did not help, or NULL. */
-    const char *peer_obstacle[CONFIG_REPLICAS_MAX];
+    struct contacts contacts;
     uint64_t peer_helped_ns; /* When a peer last sent a useful reply. */
     struct catchup catchup;
     struct resync resync;
@@ -276,6 +318,7 @@ struct replica_group {
     uint64_t state_since_ns;
     struct accept_trace trace;
     struct reports reports;
+    struct roster_member roster;
 };
 
 /* The latency of the local WAL (latency.c). */
@@ -288,10 +331,11 @@ struct replica {
     struct reactor *reactor;
     struct shards *shards; /* NULL if the replica has only one shard. */
     unsigned shard;
-    const struct cluster_config *config;
-    const char *config_path;
+    struct book *book;
+    uint64_t book_digest;             /* When the peers were last updated from the book. */
+    struct cluster_settings settings; /* Those that `pace` follows. */
     struct superblock superblock;
-    char listen_address[CONFIG_ADDRESS_MAX];
+    char listen_address[ADDRESS_MAX_BYTES];
     struct tls *tls;
     struct replica_callbacks cb;
     struct store *store;
@@ -308,6 +352,9 @@ struct replica {
     struct timer transfers_timer;
     struct list groups;
     struct hash groups_by_id;
+    struct list quarantined;
+    struct hash quarantined_by_id;
+    struct roster roster;
     struct list dropped;     /* Newest first. */
     uint32_t n_streams;      /* The number of groups that have an open stream. */
     uint32_t warned_streams; /* n_streams at the last warning that the WAL is too small. */
@@ -326,9 +373,8 @@ struct replica {
     int pid;
     bool ready, closing;
     struct acceptor_effects effects;
-    uint8_t *scratch; /* An encoding buffer for a header and WIRE_BODY_MAX bytes. */
-    struct peer peers[CONFIG_REPLICAS_MAX];
-    uint32_t n_peers;
+    uint8_t *scratch;       /* An encoding buffer for a header and WIRE_BODY_MAX bytes. */
+    struct list peers;      /* One element for each disk that was ever needed. */
     struct list peer_users; /* It has at least the groups that are catching up or resyncing. */
     struct list repairs;
     uint32_t n_repairs;
@@ -337,6 +383,8 @@ struct replica {
     struct pace pace;
     struct scrub *scrub;
     struct storage_watch storage;
+    struct stamp_checks stamps;
+    struct level_note level;
     bool store_closed;
     void (*closed)(void *user);
     void *closed_user;
@@ -350,6 +398,10 @@ struct replica {
 
 /* replica.c */
 struct replica_group *replica_find_group(struct replica *r, uint64_t group);
+/* Like replica_find_group(), but also finds a quarantined member. */
+struct replica_group *replica_find_member(struct replica *r, uint64_t group);
+/* Takes over changed addresses and settings. It is cheap if the book has not changed. */
+void replica_follow_book(struct replica *r);
 struct connection *replica_find_connection(struct replica *r, uint32_t id);
 /* Executes the effects in replica->effects, in order. */
 void replica_run_effects(struct replica_group *g);
@@ -363,34 +415,39 @@ void replica_free_group(struct replica_group *g);
  */
 void replica_defer(struct replica_group *g, uint32_t connection, const struct msg *m,
                    uint64_t after);
+/* Sends a reply once all records of the group so far are durable. */
+void replica_reply_when_durable(struct replica_group *g, struct connection *s, const struct msg *m);
 void replica_send_deferred(struct replica_group *g, uint64_t through);
 void replica_discard_deferred(struct replica_group *g);
-/*
- * Names a group for the operator: "volume NAME", or "group NUMBER" if the configuration that the
- * daemon read at its start lacks the volume. Returns `label`.
- */
-const char *replica_group_label(const struct replica *r, uint64_t group,
-                                char label[GROUP_LABEL_BYTES]);
 /*
  * Stores the applied slot and its ballot in *ret. Returns false if the log does not reach back to
  * that slot.
  */
 bool replica_applied_pos(const struct replica_group *g, struct log_pos *ret);
+
+/* group/create.c */
 /*
  * Handles CREATE, which is idempotent for the same content. Replies once the group's record is
  * durable.
  */
 void replica_create_group(struct connection *s, const struct msg *m);
 /* Handles RECOVER. Replies once the recovery is durable. */
-void replica_recover_group(struct connection *s, struct replica_group *g, const struct msg *m);
+void replica_recover_group(struct connection *s, const struct msg *m);
 
-/* Opens the listener. Returns 0, or -errno with a sentence in `why`. */
+/* replica.c. Opens the listener. Returns 0, or -errno with a sentence in `why`. */
 int replica_listen(struct replica *r, char why[256]);
 /* Starts normal operation. Call it when all shards have recovered. */
 void replica_begin(struct replica *r);
 
 /* group/drop.c */
+/* Handles MEMBER_ORDER. */
 void drop_on_request(struct connection *s, const struct msg *m);
+/* Returns true if the member has its initial membership and no data. */
+bool drop_is_unused(const struct replica_group *g);
+/* Makes a live member unknown at once, moves it to replica.quarantined, and records that. */
+void quarantine_member(struct replica_group *g);
+/* Moves a member between replica.groups and replica.quarantined, and does nothing else. */
+void quarantine_set(struct replica_group *g, bool on);
 /* Frees the group if it was dropped and nothing refers to it any more. */
 void drop_poll(struct replica_group *g);
 
@@ -416,7 +473,9 @@ void backlog_release(struct replica *r);
 struct json_t;
 void connection_accept(struct listener *l, struct conn *c);
 void connection_send_status(struct connection *s, uint64_t cookie, struct json_t *status);
-void connection_send_address_done(struct connection *s, uint64_t cookie, int err);
+/* Answers the request with DONE. `err` is a positive errno, or 0. */
+void connection_send_done(struct connection *s, const struct msg *request, int err,
+                          const char *why);
 void connection_close_frontends(struct replica *r);
 void connection_hello(const struct replica *r, struct msg *m);
 /* Pauses or resumes reading according to `paused`, `slow` and `asking`. */
@@ -479,31 +538,41 @@ static inline bool trace_waits(const struct replica_group *g)
 /* peer.c */
 void peers_init(struct replica *r);
 void peers_close(struct replica *r);
-/*
- * Records the address of a replica until the daemon exits. Returns 0, or ENOSPC (positive) if there
- * are too many peers.
- */
-int peers_learn(struct replica *r, const struct uuid *identity, const char *name,
-                const char *address);
-/*
- * Returns the i-th peer that may have data that this replica lacks, or NULL. The candidates are the
- * configured replicas that vote in the committed membership, or all of them if catchup.anybody is
- * set.
- */
-struct peer *peer_of_group(struct replica_group *g, unsigned i);
-unsigned peers_of_group(const struct replica_group *g);
-/* Returns the connection that this group uses for replica.peers[index]. */
-struct peer *peer_at(struct replica_group *g, uint32_t index);
+/* Returns the connection to the first shard of a disk, or of a member's disk. */
+struct peer *peer_of_disk(struct replica *r, const struct uuid *identity);
+/* Updates the addresses, and closes the connections whose address has changed. */
+void peers_follow_book(struct replica *r);
+/* Returns the connection that this group uses for the contact. */
+struct peer *peer_at(struct replica_group *g, const struct contact *c);
 /* Starts to connect if the peer is down, unless an attempt has just failed. */
 void peer_want(struct peer *p);
 void peers_free(struct replica *r);
 /* Like peer_at(), but it changes nothing. Returns NULL if that connection was never needed. */
-const struct peer *peer_find(const struct replica_group *g, uint32_t index);
+const struct peer *peer_find(const struct replica_group *g, const struct contact *c);
+
+/* contacts.c. A pointer to a contact is valid until the group's contacts are updated. */
+/* Adds the members of the group's memberships, and follows the address book. */
+void contacts_update(struct replica_group *g);
+/* Returns the group's contact on the peer's disk. It is NULL only if the group never used it. */
+struct contact *contact_of(const struct replica_group *g, const struct peer *p);
+/* Returns true if the member is a committed voter, and the address book has its disk. */
+bool contact_votes(const struct replica_group *g, const struct contact *c);
+/* Asks the next few disks of the cluster for a later membership. It limits its own rate. */
+void contacts_search(struct replica_group *g);
+void contacts_on_found(struct replica *r, const struct find_reply *reply);
+/* Updates the contacts, and returns the number of peers that may have data that this replica lacks.
+ * They are the committed voters, or all contacts if catchup.anybody is set. */
+unsigned peers_of_group(struct replica_group *g);
+/* Returns the i-th of those peers, or NULL. */
+struct peer *peer_of_group(struct replica_group *g, unsigned i);
 
 /* peer_problem.c */
+#define PEER_UNRESPONSIVE_TEXT                                                                \
+    "it is connected but does not answer requests (its disk or daemon hangs, or the network " \
+    "drops large packets)"
 /* Records why the peer cannot be used, and logs it unless the same cause was logged before. */
 PRINTF_LIKE(2, 3) void peer_set_problem(struct peer *p, const char *fmt, ...);
-/* Records that a request got no reply in time. */
+/* Records that a request got no reply in time, and closes the connection if it is silent. */
 void peer_timed_out(struct peer *p);
 /* Call it for each answer, before the answer is processed. g is NULL if this replica does not have
  * the message's group. */
@@ -638,6 +707,8 @@ void scrub_stop(struct replica *r);
 /* Call it before the group is removed from replica.groups. */
 void scrub_forget_group(struct replica_group *g);
 bool scrub_is_busy(const struct replica *r);
+/* Returns true if the last pass has left damaged or undecided blocks in the group. */
+bool scrub_has_findings(const struct replica_group *g);
 void scrub_on_request(struct connection *s, const struct msg *m);
 /* Requests the pass number `id` over the metadata and one group, or all groups if `group` is 0. */
 void scrub_command(struct replica *r, uint64_t id, uint64_t group, bool full_rate);
@@ -669,6 +740,9 @@ void repair_forget_all(struct replica *r);
 
 /* Returns the group's current state, and records the time if the state has changed. */
 enum group_state status_note_state(struct replica_group *g);
+/* These return true if the status has a fault of this one group, or of the shard. */
+bool status_group_has_problem(const struct replica_group *g);
+bool status_shard_has_problem(const struct replica *r);
 /*
  * status.c. Returns the shard's status, in which `groups` has only the group `only`, or a selection
  * if that is 0. The caller owns the reference.

@@ -56,15 +56,10 @@ void shard_return(struct shard_call *c)
 
 /* ---- placement of groups ---- */
 
-static bool concerns_all(uint16_t type)
-{
-    return type == MSG_STATUS || type == MSG_ADDRESS || type == MSG_SCRUB;
-}
-
 struct replica *shards_home(struct replica *r, const struct wire_header *h)
 {
     struct shards *sh = r->shards;
-    return sh->replica[concerns_all(h->type) ? 0 : shard_of_group(h->group, sh->n)];
+    return sh->replica[shard_of_message(h->type, h->group, sh->n)];
 }
 
 /* ---- startup ---- */

@@ -43,7 +43,7 @@ struct shards {
     struct replica *replica[SHARDS_MAX];
     struct replica_callbacks cb;
     /* This field and those below belong to the first shard, unless their comments say otherwise. */
-    atomic_uint moving;      /* The number of connections in migration. All shards update it. */
+    atomic_uint moving;      /* Counts connections and messages in transit. All shards update it. */
     atomic_ullong last_pass; /* The last scrub pass number. All shards update it. */
     /* Each shard writes its own element, and all shards read them. */
     _Atomic enum dir_fault storage_fault[SHARDS_MAX];
@@ -83,9 +83,9 @@ struct connection;
 void shards_recovered(struct replica *r, int err, const char *why);
 /* Returns the shard that must handle a frame. */
 struct replica *shards_home(struct replica *r, const struct wire_header *h);
-/* The first shard handles STATUS, ADDRESS and SCRUB for all shards with these functions. */
+/* The first shard handles STATUS, FIND and SCRUB for all shards with these functions. */
 void shards_status(struct connection *s, const struct msg *m);
-void shards_address(struct connection *s, const struct msg *m);
+void shards_find(struct connection *s, const struct msg *m);
 void shards_scrub(struct connection *s, const struct msg *m);
 
 static inline uint64_t shards_next_pass(struct shards *sh)

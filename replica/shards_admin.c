@@ -11,15 +11,6 @@
 #include "replica/replica_internal.h"
 #include "replica/shards_internal.h"
 
-static void *must(void *p)
-{
-    if (!p) {
-        log_error("out of memory for an operator's request; exiting");
-        abort();
-    }
-    return p;
-}
-
 /*
  * Each request uses memory and space in the queues of other threads. So stop reading from the
  * connection until the request is answered.
@@ -128,7 +119,7 @@ void shards_status(struct connection *s, const struct msg *m)
 {
     struct replica *r = s->replica;
     unsigned n = r->shards->n;
-    struct gathering *g = must(calloc(1, sizeof *g));
+    struct gathering *g = calloc_must(1, sizeof *g);
     g->shards = r->shards;
     g->connection = s->id;
     g->cookie = m->cookie;
@@ -144,62 +135,48 @@ void shards_status(struct connection *s, const struct msg *m)
         shard_call(r->shards, &g->part[i].call, i, on_say, on_part);
 }
 
-/* ---- replica addresses ---- */
+/* ---- FIND, which visits one shard after the other ---- */
 
-struct address_command;
-
-struct address_call {
+struct find_call {
     struct shard_call call;
-    struct address_command *command;
-    int err;
-};
-
-struct address_command {
     uint32_t connection;
     uint64_t cookie;
-    struct uuid identity;
-    char name[NAME_MAX_BYTES], address[ADDRESS_MAX_BYTES];
-    unsigned left;
-    int err;
-    struct address_call to[SHARDS_MAX];
+    struct find_request request;
+    struct find_reply *reply;
 };
 
-static void on_learn(struct shard_call *c)
+static void on_search(struct shard_call *c)
 {
-    struct address_call *a = container_of(c, struct address_call, call);
-    a->err = peers_learn(c->to, &a->command->identity, a->command->name, a->command->address);
+    struct find_call *f = container_of(c, struct find_call, call);
+    roster_find(c->to, &f->request, f->reply);
     shard_return(c);
 }
 
-static void on_learned(struct shard_call *c)
+static void on_searched(struct shard_call *c)
 {
-    struct address_call *a = container_of(c, struct address_call, call);
-    struct address_command *o = a->command;
-    if (a->err)
-        o->err = a->err;
-    if (--o->left > 0)
+    struct find_call *f = container_of(c, struct find_call, call);
+    if (f->request.group == 0 && c->to->shard + 1 < c->shards->n) {
+        shard_call(c->shards, c, c->to->shard + 1, on_search, on_searched);
         return;
-    struct connection *s = end_asking(c->shards, o->connection);
+    }
+    struct connection *s = end_asking(c->shards, f->connection);
     if (s)
-        connection_send_address_done(s, o->cookie, o->err);
-    free(o);
+        wire_peer_send(&s->peer,
+                       &(struct msg){.type = MSG_FOUND, .cookie = f->cookie, .u.found = f->reply});
+    free(f->reply);
+    free(f);
 }
 
-void shards_address(struct connection *s, const struct msg *m)
+void shards_find(struct connection *s, const struct msg *m)
 {
     struct shards *sh = s->replica->shards;
-    struct address_command *o = must(calloc(1, sizeof *o));
-    o->connection = s->id;
-    o->cookie = m->cookie;
-    o->identity = m->u.address.identity;
-    snprintf(o->name, sizeof o->name, "%s", m->u.address.name);
-    snprintf(o->address, sizeof o->address, "%s", m->u.address.address);
-    o->left = sh->n;
-    for (unsigned i = 0; i < sh->n; i++)
-        o->to[i].command = o;
+    struct find_call *f = calloc_must(1, sizeof *f);
+    *f = (struct find_call){.connection = s->id,
+                            .cookie = m->cookie,
+                            .request = *m->u.find,
+                            .reply = calloc_must(1, FIND_REPLY_BYTES)};
     begin_asking(s);
-    for (unsigned i = sh->n; i-- > 0;)
-        shard_call(sh, &o->to[i].call, i, on_learn, on_learned);
+    shard_call(sh, &f->call, shard_of_group(f->request.group, sh->n), on_search, on_searched);
 }
 
 /* ---- scrub ---- */
@@ -237,7 +214,7 @@ static void start_scrub(struct connection *s, const struct msg *m)
     struct shards *sh = s->replica->shards;
     uint64_t id = shards_next_pass(sh);
     for (unsigned i = 0; i < sh->n; i++) {
-        struct scrub_call *o = must(calloc(1, sizeof *o));
+        struct scrub_call *o = calloc_must(1, sizeof *o);
         *o = (struct scrub_call){.connection = s->id, .request = *m, .id = id};
         begin_asking(s);
         shard_call(sh, &o->call, i, on_scrub, on_scrub_back);
@@ -266,7 +243,7 @@ static void on_found(struct shard_call *c)
 void shards_scrub(struct connection *s, const struct msg *m)
 {
     struct shards *sh = s->replica->shards;
-    struct scrub_call *o = must(calloc(1, sizeof *o));
+    struct scrub_call *o = calloc_must(1, sizeof *o);
     *o = (struct scrub_call){.connection = s->id, .request = *m};
     begin_asking(s);
     shard_call(sh, &o->call, shard_of_group(m->group, sh->n), on_find, on_found);

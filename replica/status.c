@@ -14,7 +14,9 @@ static enum group_state state_of(const struct replica_group *g)
     bool voter = membership_has_voter(&g->acceptor.committed, &g->acceptor.identity);
     if (g->replica->storage.lost)
         return GROUP_STORAGE_LOST;
-    if (g->resync.retired || g->acceptor.retired)
+    if (g->life == GROUP_QUARANTINED)
+        return GROUP_IN_QUARANTINE;
+    if (g->resync.retired || !membership_lists(&g->acceptor.committed, &g->acceptor.identity))
         return GROUP_RETIRED;
     /* A replica in a front end's stream is on the side that is being served. */
     if (g->acceptor.stream == ACCEPTOR_NO_LINK &&
@@ -34,6 +36,7 @@ enum group_state status_note_state(struct replica_group *g)
     enum group_state state = state_of(g);
     if (g->state != state) {
         g->state = state;
+        roster_watch(g);
         g->state_since_ns = io_now(g->replica->reactor);
     }
     return state;
@@ -48,6 +51,7 @@ static const char *state_text(enum group_state state)
         [GROUP_NEEDS_RESYNC] = "needs resync",
         [GROUP_RESYNCING] = "resyncing",
         [GROUP_RETIRED] = "not a member",
+        [GROUP_IN_QUARANTINE] = "quarantined",
         [GROUP_STORAGE_LOST] = "storage lost",
         [GROUP_DIVERGED] = "diverged",
     };
@@ -147,14 +151,26 @@ static json_t *whole_json(const struct acceptor *a)
 }
 
 /* The faults that concern one volume on this replica. */
-static json_t *group_problems(const struct replica_group *g)
+static json_t *member_problems(const struct replica_group *g)
 {
     json_t *problems = json_array();
     divergence_report(g, problems);
     peer_add_problems(g, problems);
+    if (g->resync.phase != RESYNC_NONE && g->resync.waits_for_space)
+        problem_add(problems, "resync_stalled",
+                    "Free space on its file system, or trim or delete volumes. The resync then "
+                    "continues by itself.",
+                    "its resync waits for free space");
     if (g->resync.phase != RESYNC_NONE && g->resync.refused)
-        problem_add(problems, "resync_refused", "Replace this replica with qbd rebuild.",
+        problem_add(problems, "resync_refused", "Replace this replica with qbd volume move.",
                     "cannot resync the volume: %s", g->resync.refused);
+    return problems;
+}
+
+/* Adds the shard's lack of space. */
+static json_t *group_problems(const struct replica_group *g)
+{
+    json_t *problems = member_problems(g);
     if (store_is_out_of_regions(g->replica->store))
         problem_add(
             problems, "disk_full",
@@ -171,6 +187,12 @@ static json_t *replica_problems(const struct replica *r)
 {
     json_t *problems = json_array();
     storage_watch_add_problem(r, problems);
+    if (stamps_has_former_members(r))
+        problem_add(problems, "went_back",
+                    "The manager replaces its replicas. If a volume stays without a majority, "
+                    "start its other disks or run qbd recover. Never restore or copy a disk.",
+                    "its disk went back in time, so its replicas are quarantined; if it voted "
+                    "before that was noticed, acknowledged writes may be lost");
     const char *grow_error = store_grow_error(r->store);
     if (grow_error)
         problem_add(problems, "cannot_grow",
@@ -197,6 +219,24 @@ static json_t *replica_problems(const struct replica *r)
     return problems;
 }
 
+/* Takes over the reference. */
+static bool has_any(json_t *problems)
+{
+    bool any = json_array_size(problems) > 0;
+    json_decref(problems);
+    return any;
+}
+
+bool status_group_has_problem(const struct replica_group *g)
+{
+    return g->life == GROUP_LIVE && (has_any(member_problems(g)) || scrub_has_findings(g));
+}
+
+bool status_shard_has_problem(const struct replica *r)
+{
+    return has_any(replica_problems(r));
+}
+
 /* The status of all volumes has to fit into one message. */
 static void set_unless_empty(json_t *o, const char *key, json_t *array)
 {
@@ -221,6 +261,10 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
         (json_int_t)a->n_lost, "in_stream", a->match_valid && a->stream != ACCEPTOR_NO_LINK);
     json_object_set_new(o, "used_bytes",
                         json_integer((json_int_t)store_used_bytes(g->replica->store, g->id)));
+    char id[37];
+    json_object_set_new(o, "name", json_string(a->committed.label.name));
+    json_object_set_new(o, "member", json_string(uuid_format(&a->identity, id)));
+    json_object_set_new(o, "recoveries", json_integer(a->committed.label.recoveries));
     json_object_set_new(o, "whole", whole_json(a));
     json_object_set_new(o, "holder", lease_json(g, now));
     json_object_set_new(o, "state_ms",
@@ -293,26 +337,14 @@ static json_t *store_json(struct replica *r)
     return o;
 }
 
-/*
- * An empty disk that has taken the name of another replica is not a member until a rebuild adds it.
- */
-static const char *daemon_state(const struct replica *r)
-{
-    if (r->storage.lost)
-        return "storage lost";
-    const struct replica_config *c = config_find_replica(r->config, r->superblock.name);
-    bool another = c && !uuid_equal(&c->identity, &r->superblock.identity);
-    return another && list_empty(&r->groups) ? "not a member: needs rebuild" : "up";
-}
-
 /* The status lists the groups with the lowest rank. */
 #define RANKS 3u
 
 static unsigned rank_of(const struct replica_group *g)
 {
-    if (config_find_group(g->replica->config, g->id))
+    if (g->state != GROUP_UP_TO_DATE)
         return 0;
-    return g->state != GROUP_UP_TO_DATE || g->streaming || g->reports.n > 0 ? 1 : 2;
+    return g->streaming || g->reports.n > 0 ? 1 : 2;
 }
 
 /* Stores the groups to list in `listed`, and returns their number. */
@@ -321,7 +353,7 @@ static unsigned select_groups(struct replica *r, uint64_t only,
 {
     unsigned n = 0, most = STATUS_GROUPS_MAX;
     if (only) {
-        listed[0] = replica_find_group(r, only);
+        listed[0] = replica_find_member(r, only);
         return listed[0] != NULL;
     }
     if (r->shards)
@@ -339,7 +371,7 @@ static unsigned select_groups(struct replica *r, uint64_t only,
 /* Returns the number of groups in each state that occurs. */
 static json_t *states_json(struct replica *r)
 {
-    json_int_t count[GROUP_STATES] = {0};
+    json_int_t count[GROUP_STATES] = {[GROUP_IN_QUARANTINE] = r->quarantined_by_id.n};
     json_t *o = json_object();
     list_for_each(l, &r->groups)
         count[status_note_state(container_of(l, struct replica_group, link))]++;
@@ -385,13 +417,15 @@ json_t *replica_status_of(struct replica *r, uint64_t only)
     unsigned n = select_groups(r, only, listed);
     for (unsigned i = 0; i < n; i++)
         json_array_append_new(groups, group_json(listed[i], now));
-    json_t *o = json_pack(
-        "{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:I, s:o, s:o, s:o}", "name", r->superblock.name,
-        "role", "replica", "identity", uuid_format(&r->superblock.identity, identity), "cluster",
-        uuid_format(&r->superblock.cluster, cluster), "version", QBD_VERSION, "pid", r->pid,
-        "state", daemon_state(r), "uptime_ms", (json_int_t)((now - r->started_ns) / NS_PER_MS),
-        "groups", groups, "store", store_json(r), "counters", counters_json(r));
-    json_object_set_new(o, "groups_omitted", json_integer(r->groups_by_id.n - n));
+    json_t *o = json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:I, s:o, s:o, s:o}", "name",
+                          r->superblock.name, "role", "replica", "identity",
+                          uuid_format(&r->superblock.identity, identity), "cluster",
+                          uuid_format(&r->superblock.cluster, cluster), "version", QBD_VERSION,
+                          "pid", r->pid, "state", r->storage.lost ? "storage lost" : "up",
+                          "uptime_ms", (json_int_t)((now - r->started_ns) / NS_PER_MS), "groups",
+                          groups, "store", store_json(r), "counters", counters_json(r));
+    json_object_set_new(o, "groups_omitted",
+                        json_integer(r->groups_by_id.n + r->quarantined_by_id.n - n));
     json_object_set_new(o, "group_states", states);
     if (r->last_error_ns)
         json_object_set_new(o, "last_disk_error",

@@ -32,7 +32,7 @@ static const char *first_advice(enum dir_fault fault)
 
 static void advise(const struct replica *r, char advice[ADVICE_BYTES])
 {
-    char rescue[400] = "", cluster[37];
+    char rescue[400] = "";
     if (r->storage.finding.fault == DIR_DELETED)
         snprintf(rescue, sizeof rescue,
                  "Do not stop or restart this daemon or its host yet: that destroys the data. To "
@@ -41,13 +41,9 @@ static void advise(const struct replica *r, char advice[ADVICE_BYTES])
                  "(docs/guide/disaster-recovery.md, \"Rescue deleted files\"). ",
                  r->pid, r->pid, r->pid);
     snprintf(advice, ADVICE_BYTES,
-             "%s%s: stop this daemon, provide an empty directory, run `qbd-replica format --dir %s "
-             "--name %s --cluster %s`, put the new identity into the configuration, start the "
-             "daemon, and run `qbd rebuild --cluster %s --lost %s --frontend STATUS_ADDRESS` "
-             "(docs/guide/replace-a-disk.md).",
-             rescue, first_advice(r->storage.finding.fault), r->storage.dir->path,
-             r->superblock.name, uuid_format(&r->superblock.cluster, cluster), r->config_path,
-             r->superblock.name);
+             "%s%s: add an empty directory with `qbd disk add DIR`, and run `qbd rebuild --lost "
+             "%s` (docs/guide/replace-a-disk.md).",
+             rescue, first_advice(r->storage.finding.fault), r->superblock.name);
 }
 
 static void describe(const struct replica *r, char message[MESSAGE_BYTES])
@@ -152,6 +148,7 @@ static void finish_check(struct replica *r, int err)
         log_warning("cannot check that the files in %s still exist: %s; trying again every second",
                     w->dir->path, error_text_thread(err));
     w->check_err = err;
+    w->free_bytes = w->check.free_bytes;
     /* An incomplete check can prove a fault, but not the absence of one. */
     if (!err || w->check.finding.fault > w->finding.fault)
         take_finding(r, &w->check.finding);
@@ -168,7 +165,7 @@ static void on_timer(struct timer *t)
 {
     struct replica *r = container_of(t, struct replica, storage.timer);
     struct storage_watch *w = &r->storage;
-    w->check = (struct dir_check_op){.op.fn = on_checked};
+    w->check = (struct dir_check_op){.op.fn = on_checked, .free_bytes = w->free_bytes};
     w->check.devs = store_list_devs(r->store, &w->check.n_devs);
     w->checking = true;
     w->started_ns = io_now(r->reactor);
@@ -185,7 +182,8 @@ uint64_t storage_watch_wait_ns(const struct replica *r)
 void storage_watch_start(struct replica *r)
 {
     r->storage.timer.fn = on_timer;
-    timer_set(r->reactor, &r->storage.timer, io_now(r->reactor) + STORAGE_CHECK_NS);
+    /* The first check also measures the free space, which placement needs. */
+    timer_set(r->reactor, &r->storage.timer, io_now(r->reactor));
 }
 
 void storage_watch_stop(struct replica *r)

@@ -22,6 +22,7 @@ struct storage_watch {
     struct dir *dir;
     struct timer timer;
     struct dir_check_op check;
+    uint64_t free_bytes; /* Of the file system at the last check, or UINT64_MAX. */
     bool checking;
     uint64_t started_ns;        /* When the last check started. */
     int check_err;              /* -errno if the last check was incomplete. */

@@ -14,21 +14,27 @@ if(NOT MNL_FOUND)
   message(FATAL_ERROR "qbd attach needs libmnl, which is missing. "
     "Run 'tools/install-packages build' (Debian package: libmnl-dev).")
 endif()
+pkg_check_modules(CURL REQUIRED IMPORTED_TARGET libcurl>=7.77)
 find_package(Threads REQUIRED)
 
 # All but main.c, so that tests can link it.
 add_library(qbd_tools STATIC
-  admin/client.c admin/cluster_args.c admin/cluster_dir.c admin/health.c admin/pki.c
-  admin/rebuild.c admin/rebuild_config.c admin/rebuild_plan.c admin/rebuild_progress.c
-  admin/rebuild_session.c admin/stream.c admin/view.c
-  attach/attach.c attach/disk_user.c attach/netlink.c
+  admin/api_client.c admin/client.c admin/cluster.c
+  admin/report.c
+  admin/stream.c admin/recovery.c admin/survey.c
+  attach/attach.c attach/attachment.c attach/disk_user.c attach/frontends.c attach/netlink.c
+  attach/refresh.c qbd/detach.c
   bench/histogram.c bench/journal.c bench/report.c bench/run.c bench/verify.c
   common/cli.c common/clock.c common/outcome.c common/process.c common/table.c
-  local/local.c local/start.c local/status.c local/tls.c
-  metrics/collect.c metrics/http.c metrics/metrics.c metrics/table.c metrics/text.c
-  qbd/attach.c qbd/bench.c qbd/metrics.c qbd/pki.c qbd/rebuild.c qbd/recover.c qbd/scrub.c
-  qbd/status.c qbd/trace.c qbd/volume.c)
-target_link_libraries(qbd_tools PUBLIC qbd_base PkgConfig::JANSSON PkgConfig::SMARTCOLS
-  PkgConfig::MICROHTTPD PkgConfig::LIBNBD PkgConfig::MNL Threads::Threads m)
+  local/components.c local/create.c local/dir.c local/launch.c local/local.c local/start.c
+  local/status.c local/tls.c
+  manage/output.c manage/progress.c manage/verb.c
+  metrics/http.c
+  qbd/cluster.c qbd/disk.c qbd/host.c qbd/status_text.c
+  qbd/attach.c qbd/bench.c qbd/metrics.c qbd/pki.c qbd/recover.c qbd/scrub.c
+  qbd/status.c qbd/trace.c qbd/volume.c qbd/setup.c
+  setup/address.c setup/credentials.c setup/host.c setup/nodes.c setup/service.c setup/setup.c)
+target_link_libraries(qbd_tools PUBLIC qbd_health PkgConfig::JANSSON PkgConfig::SMARTCOLS
+  PkgConfig::MICROHTTPD PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL Threads::Threads m)
 add_executable(qbd qbd/main.c)
 target_link_libraries(qbd PRIVATE qbd_tools)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Startup code that both daemons share. See daemon.h. */
+/* Startup code that all daemons share. See daemon.h. */
 #include "base/daemon/daemon.h"
 
 #include <errno.h>
@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
+#include "base/util/parse.h"
 #include "base/util/thread.h"
 #include "base/uring/uring.h"
 #include "base/util/version.h"
@@ -27,7 +28,7 @@
 void daemon_arguments(const struct argp *argp, int argc, char **argv, void *input)
 {
     argp_err_exit_status = 2;
-    argp_program_version = VERSION_TEXT;
+    argp_program_version = version_text();
     argp_parse(argp, argc, argv, 0, NULL, input);
 }
 
@@ -51,7 +52,7 @@ void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_l
 void daemon_take_name(struct argp_state *state, const char *option, const char *arg,
                       const char **ret)
 {
-    if (!config_name_is_valid(arg))
+    if (!name_is_valid(arg))
         argp_error(state,
                    "%s: '%s' is not a valid name; use 1 to %d letters, digits, '-', '_' and '.', "
                    "and do not begin with '-' or '.'",
@@ -67,7 +68,7 @@ static void on_day(struct timer *t)
         const char *name, *help;
         int warn_days; /* short for revocation lists, which are reissued every few days or weeks */
     } parts[TLS_PARTS] = {
-        [TLS_CERTIFICATE] = {"certificate", "issue a new certificate (qbd pki issue)", 30},
+        [TLS_CERTIFICATE] = {"certificate", "renew it (qbd cluster renew)", 30},
         [TLS_AUTHORITY] = {"CA (ca-cert.pem)",
                            "create a new CA and reissue all certificates (see docs/guide/tls.md)",
                            30},
@@ -86,25 +87,6 @@ static void on_day(struct timer *t)
                         (long long)days, parts[i].help);
     }
     timer_set(d->reactor, t, io_now(d->reactor) + DAY_NS);
-}
-
-int daemon_tls_open(struct daemon_tls *d, const struct cluster_config *config, const char *name)
-{
-    char dir[CONFIG_TLS_MAX_BYTES + NAME_MAX_BYTES], why[TLS_WHY_MAX];
-    struct tls_options o = {.certificates = dir, .cluster = true};
-    d->what = "the cluster's";
-    if (!config->tls[0])
-        return 0;
-    snprintf(dir, sizeof dir, "%s/%s", config->tls, name);
-    int err = tls_new(&o, &d->tls, why);
-    if (err == -EACCES)
-        log_error("%s; make %s readable for the user that runs %s (see docs/guide/tls.md)", why,
-                  dir, name);
-    else if (err)
-        log_error(
-            "%s; the configuration enables TLS, so create the credentials of %s with qbd pki issue",
-            why, name);
-    return err;
 }
 
 void daemon_tls_watch(struct daemon_tls *d, struct reactor *r)
@@ -187,6 +169,8 @@ int daemon_become(const char *user)
     }
     uid_t uid = who->pw_uid;
     gid_t gid = who->pw_gid;
+    if (uid != 0 && getuid() == uid && geteuid() == uid) /* The daemon has restarted itself. */
+        return 0;
     /* Raise the limit now, because daemon_lock_memory() will lack the privilege. */
     (void)setrlimit(RLIMIT_MEMLOCK, &(struct rlimit){RLIM_INFINITY, RLIM_INFINITY});
     if (initgroups(user, gid) == 0 && setresgid(gid, gid, gid) == 0 &&

@@ -1,16 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Startup code that the main() functions of both daemons share. */
+/* Startup code that the main() functions of all daemons share. */
 #ifndef QBD_BASE_DAEMON_DAEMON_H
 #define QBD_BASE_DAEMON_DAEMON_H
 
 #include <argp.h>
 
-#include "base/daemon/config.h"
 #include "base/io/io.h"
 #include "base/util/log.h"
 #include "base/tls/tls.h"
 
-/* These functions parse the command line, including --version and the options that both daemons
+/* These functions parse the command line, including --version and the options that all daemons
  * have. On an invalid argument, they print a message and exit with status 2. */
 void daemon_arguments(const struct argp *argp, int argc, char **argv, void *input);
 void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret);
@@ -31,10 +30,6 @@ struct daemon_tls {
     int reload_err;               /* the thread's result, with its reason */
     char reload_why[TLS_WHY_MAX];
 };
-/* Loads the credentials of the daemon called `name`, if the configuration sets `tls`. Returns 0, or
- * -errno after logging it. */
-MUST_USE int daemon_tls_open(struct daemon_tls *d, const struct cluster_config *config,
-                             const char *name);
 void daemon_tls_watch(struct daemon_tls *d, struct reactor *r);
 /* Handles SIGHUP: reloads the files in another thread and logs the outcome. Call it in r's loop. */
 void daemon_tls_reload(struct daemon_tls *d, struct reactor *r);

@@ -167,3 +167,11 @@ void *realloc_must(void *p, size_t bytes)
         error_out_of_memory();
     return p;
 }
+
+void *calloc_must(size_t n, size_t size)
+{
+    void *p = calloc(n ? n : 1, size ? size : 1);
+    if (!p)
+        error_out_of_memory();
+    return p;
+}

@@ -48,5 +48,7 @@ bool error_filter_admits(struct error_filter *f, uint64_t now_ns, const char *te
 /* Like realloc(), but calls error_out_of_memory() instead of failing. With 0 bytes, it frees p and
  * returns NULL. */
 void *realloc_must(void *p, size_t bytes);
+/* Returns n zeroed elements, or calls error_out_of_memory(). It never returns NULL. */
+void *calloc_must(size_t n, size_t size);
 
 #endif

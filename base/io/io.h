@@ -156,6 +156,7 @@ struct dir_check_op {
     struct dev **devs;
     uint32_t n_devs;
     struct dir_finding finding;
+    uint64_t free_bytes; /* The file system's free space. It is unchanged if that is not known. */
 };
 
 /* ---- the other reactors of the process ---- */

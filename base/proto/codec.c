@@ -9,6 +9,7 @@
  * - wire_encode() trusts its input. A bad length fails an assertion. */
 #include "base/util/crc32c.h"
 #include "base/proto/wire.h"
+#include "base/proto/cluster.h"
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
 
@@ -37,7 +38,8 @@ static size_t wire_encode_hello(const struct msg *m, uint8_t *to)
     struct wire_hello w = {
         .version = m->u.hello.version,
         .role = m->u.hello.role,
-        .features = m->u.hello.features,
+        .level_min = m->u.hello.level_min,
+        .level_max = m->u.hello.level_max,
         .n_shards = m->u.hello.n_shards,
         .cluster = m->u.hello.cluster,
         .identity = m->u.hello.identity,
@@ -50,11 +52,12 @@ static size_t wire_encode_hello(const struct msg *m, uint8_t *to)
 static const char *wire_decode_hello(const struct body *b, struct msg *m)
 {
     const struct wire_hello *w = (const void *)b->p;
-    if (w->role < ROLE_FRONTEND || w->role > ROLE_TOOL)
+    if (w->role < ROLE_FRONTEND || w->role > ROLE_MANAGER)
         return "a HELLO with an unknown role";
     m->u.hello.version = w->version;
     m->u.hello.role = w->role;
-    m->u.hello.features = w->features;
+    m->u.hello.level_min = w->level_min;
+    m->u.hello.level_max = w->level_max;
     m->u.hello.n_shards = w->n_shards;
     m->u.hello.cluster = w->cluster;
     m->u.hello.identity = w->identity;
@@ -77,6 +80,10 @@ static const char *wire_decode_refused(const struct body *b, struct msg *m)
 #define FIXED(what)                                                                \
     sizeof(struct wire_##what), sizeof(struct wire_##what), 0, wire_encode_##what, \
         wire_decode_##what
+/* For the bodies of base/proto/cluster.h, without and with a list at their end. */
+#define STRUCT(what) \
+    sizeof(struct what), sizeof(struct what), 0, wire_encode_##what, wire_decode_##what
+#define LIST(what) sizeof(struct what), WIRE_BODY_MAX, 0, wire_encode_##what, wire_decode_##what
 #define EMPTY 0, 0, 0, encode_empty, decode_empty
 
 static const struct codec codecs[] = {
@@ -103,6 +110,9 @@ static const struct codec codecs[] = {
     [MSG_BEAT_ACK] = {"BEAT_ACK", FIXED(beat_ack)},
     [MSG_RELEASE] = {"RELEASE", EMPTY},
     [MSG_FORCE] = {"FORCE", FIXED(force)},
+    [MSG_CHECK] = {"CHECK", FIXED(check)},
+    [MSG_CHECKED] = {"CHECKED", FIXED(checked)},
+    [MSG_STAMPS] = {"STAMPS", STRUCT(peer_stamps)},
     [MSG_READ] = {"READ", FIXED(read)},
     [MSG_DATA] = {"DATA", sizeof(struct wire_data),
                   sizeof(struct wire_data) + ENTRY_MAX_BLOCKS * sizeof(uint32_t), WIRE_PAYLOAD_MAX,
@@ -150,12 +160,18 @@ static const struct codec codecs[] = {
     [MSG_STATUS] = {"STATUS", EMPTY},
     [MSG_STATUS_REPLY] = {"STATUS_REPLY", 0, WIRE_BODY_MAX, 0, wire_encode_status_reply,
                           wire_decode_status_reply},
-    [MSG_ADDRESS] = {"ADDRESS", FIXED(address)},
-    [MSG_MEMBERS] = {"MEMBERS", FIXED(members)},
     [MSG_DONE] = {"DONE", FIXED(done)},
     [MSG_SCRUB] = {"SCRUB", FIXED(scrub)},
-    [MSG_RECOVER] = {"RECOVER", EMPTY},
-    [MSG_DROP] = {"DROP", EMPTY},
+    [MSG_RECOVER] = {"RECOVER", FIXED(recover)},
+    [MSG_BOOK] = {"BOOK", STRUCT(book_request)},
+    [MSG_BOOK_REPLY] = {"BOOK_REPLY", LIST(book_reply)},
+    [MSG_INVENTORY] = {"INVENTORY", STRUCT(inventory_request)},
+    [MSG_INVENTORY_REPLY] = {"INVENTORY_REPLY", LIST(inventory_reply)},
+    [MSG_FIND] = {"FIND", STRUCT(find_request)},
+    [MSG_FOUND] = {"FOUND", LIST(find_reply)},
+    [MSG_ORDER] = {"ORDER", STRUCT(order)},
+    [MSG_ORDER_REPLY] = {"ORDER_REPLY", STRUCT(order_reply)},
+    [MSG_MEMBER_ORDER] = {"MEMBER_ORDER", STRUCT(member_order)},
 };
 
 const char *wire_type_name(uint16_t type)

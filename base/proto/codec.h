@@ -62,6 +62,11 @@ WIRE_CODEC(beat);
 WIRE_CODEC(beat_ack);
 WIRE_CODEC(force);
 
+/* base/proto/codec_stamps.c */
+WIRE_CODEC(check);
+WIRE_CODEC(checked);
+WIRE_CODEC(peer_stamps);
+
 /* base/proto/codec_read.c */
 WIRE_CODEC(read);
 WIRE_CODEC(data);
@@ -90,12 +95,22 @@ WIRE_CODEC(crcs);
 WIRE_CODEC(crcs_reply);
 WIRE_CODEC(scrub);
 
+/* base/proto/codec_cluster.c */
+WIRE_CODEC(book_request);
+WIRE_CODEC(book_reply);
+WIRE_CODEC(inventory_request);
+WIRE_CODEC(inventory_reply);
+WIRE_CODEC(find_request);
+WIRE_CODEC(find_reply);
+WIRE_CODEC(order);
+WIRE_CODEC(order_reply);
+WIRE_CODEC(member_order);
+
 /* base/proto/codec_admin.c */
+WIRE_CODEC(recover);
 WIRE_CODEC(create);
 WIRE_CODEC(created);
 WIRE_CODEC(status_reply);
-WIRE_CODEC(address);
-WIRE_CODEC(members);
 WIRE_CODEC(done);
 
 #endif

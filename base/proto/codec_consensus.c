@@ -19,8 +19,8 @@ size_t wire_encode_holder(const struct msg *m, uint8_t *to)
         .retired = m->u.holder.retired ? 1 : 0,
     };
     wire_encode_name(w.name, m->u.holder.holder_name, sizeof w.name);
-    if (m->u.holder.membership.n_voters > 0)
-        wire_encode_membership((uint8_t *)&w.membership, &m->u.holder.membership);
+    if (m->u.holder.membership)
+        wire_encode_membership((uint8_t *)&w.membership, m->u.holder.membership);
     memcpy(to, &w, sizeof w);
     return sizeof w;
 }
@@ -41,7 +41,7 @@ const char *wire_decode_holder(const struct body *b, struct msg *m)
     if (w->membership.n_voters == 0 ? memcmp(&w->membership, &none, sizeof none) != 0
                                     : !membership_is_valid(&w->membership))
         return "a QUERY_ACK or NACK with a malformed membership";
-    m->u.holder.membership = w->membership;
+    m->u.holder.membership = w->membership.n_voters > 0 ? &w->membership : NULL;
     return wire_decode_name(m->u.holder.holder_name, w->name, sizeof w->name);
 }
 
@@ -76,6 +76,7 @@ size_t wire_encode_promise(const struct msg *m, uint8_t *to)
         .n_memberships = m->u.promise.n_memberships,
         .needs_resync = m->u.promise.needs_resync ? 1 : 0,
         .retired = m->u.promise.retired ? 1 : 0,
+        .stamp = m->u.promise.stamp,
     };
     assert(w.n_memberships <= WIRE_MEMBERSHIPS_MAX);
     memcpy(to, &w, sizeof w);
@@ -106,6 +107,7 @@ const char *wire_decode_promise(const struct body *b, struct msg *m)
     m->u.promise.last = w->last;
     m->u.promise.size_blocks = w->size_blocks;
     m->u.promise.credits = w->credits;
+    m->u.promise.stamp = w->stamp;
     m->u.promise.n_runs = w->n_runs;
     m->u.promise.n_lost = w->n_lost;
     m->u.promise.n_memberships = w->n_memberships;
@@ -261,6 +263,7 @@ size_t wire_encode_accepted(const struct msg *m, uint8_t *to)
         .through = m->u.accepted.through,
         .credits = wire_encode_credits(&m->u.accepted.credits),
         .needs_resync = m->u.accepted.needs_resync ? 1 : 0,
+        .stamp = m->u.accepted.stamp,
     };
     memcpy(to, &w, sizeof w);
     return sizeof w;
@@ -271,6 +274,7 @@ const char *wire_decode_accepted(const struct body *b, struct msg *m)
     const struct wire_accepted *w = (const void *)b->p;
     m->u.accepted.through = w->through;
     m->u.accepted.credits = w->credits;
+    m->u.accepted.stamp = w->stamp;
     m->u.accepted.needs_resync = w->needs_resync;
     m->u.accepted.reserved = 0;
     if (w->needs_resync > 1 || w->reserved != 0)
@@ -306,6 +310,7 @@ size_t wire_encode_beat_ack(const struct msg *m, uint8_t *to)
         .credits = wire_encode_credits(&m->u.beat_ack.credits),
         .needs_resync = m->u.beat_ack.needs_resync ? 1 : 0,
         .retired = m->u.beat_ack.retired ? 1 : 0,
+        .stamp = m->u.beat_ack.stamp,
     };
     memcpy(to, &w, sizeof w);
     return sizeof w;
@@ -320,6 +325,7 @@ const char *wire_decode_beat_ack(const struct body *b, struct msg *m)
     m->u.beat_ack.applied = w->applied;
     m->u.beat_ack.last = w->last;
     m->u.beat_ack.credits = w->credits;
+    m->u.beat_ack.stamp = w->stamp;
     m->u.beat_ack.needs_resync = w->needs_resync;
     m->u.beat_ack.retired = w->retired;
     if (w->needs_resync > 1 || w->retired > 1)

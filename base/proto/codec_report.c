@@ -1,15 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The codecs of the health messages: REPORT, PROBE and PROBE_ACK (docs/guide/health.md). */
 #include "base/proto/codec.h"
-
-/* The texts quote peers and the operating system, so they may hold control characters. */
-static void encode_text(char *to, const char *from, size_t size)
-{
-    wire_encode_name(to, from, size);
-    for (; *to; to++)
-        if ((uint8_t)*to < ' ' || *to == 0x7f)
-            *to = ' ';
-}
+#include "base/util/text.h"
 
 size_t wire_encode_report(const struct msg *m, uint8_t *to)
 {
@@ -22,11 +14,11 @@ size_t wire_encode_report(const struct msg *m, uint8_t *to)
                        .error = r->error,
                        .n_stalls = r->n_stalls};
     w.accept_error = r->accept_error;
-    encode_text(w.cause, r->cause, sizeof w.cause);
+    text_set(w.cause, r->cause, sizeof w.cause);
     for (uint32_t i = 0; i < r->n_stalls; i++) {
         w.stall[i].replica = r->stall[i].replica;
         w.stall[i].for_ns = r->stall[i].for_ns;
-        encode_text(w.stall[i].reason, r->stall[i].reason, sizeof w.stall[i].reason);
+        text_set(w.stall[i].reason, r->stall[i].reason, sizeof w.stall[i].reason);
     }
     memcpy(to, &w, report_bytes(&w));
     return report_bytes(&w);

@@ -48,12 +48,12 @@ size_t wire_encode_regions_reply(const struct msg *m, uint8_t *to)
     assert(w.status <= SOURCE_BUSY);
     if (w.status == SOURCE_OK) {
         assert(m->u.regions_reply.n <= REGIONS_PER_MESSAGE &&
-               membership_is_valid(&m->u.regions_reply.membership));
+               membership_is_valid(m->u.regions_reply.membership));
         assert(regions_are_valid(m->u.regions_reply.region, m->u.regions_reply.n));
         w.n = m->u.regions_reply.n;
         w.more = m->u.regions_reply.more ? 1 : 0;
         w.at = m->u.regions_reply.at;
-        w.membership = m->u.regions_reply.membership;
+        w.membership = *m->u.regions_reply.membership;
         if (w.n)
             memcpy(to + sizeof w, m->u.regions_reply.region, w.n * sizeof(struct listed_region));
     }
@@ -78,7 +78,7 @@ const char *wire_decode_regions_reply(const struct body *b, struct msg *m)
     m->u.regions_reply.more = w->more;
     m->u.regions_reply.reserved = 0;
     m->u.regions_reply.at = w->at;
-    m->u.regions_reply.membership = w->membership;
+    m->u.regions_reply.membership = w->status == SOURCE_OK ? &w->membership : NULL;
     m->u.regions_reply.region = region;
     return NULL;
 }

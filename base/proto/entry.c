@@ -11,6 +11,8 @@
 #include <errno.h>
 
 #include "base/util/crc32c.h"
+#include "base/util/text.h"
+#include "base/util/version.h"
 
 /* Returns the number of bytes after the fixed part, both in memory and in the encoding. */
 static size_t tail_bytes(enum entry_kind kind, uint32_t nblocks)
@@ -49,10 +51,22 @@ static bool range_is_valid(unsigned kind, uint64_t block, uint32_t nblocks)
     return nblocks >= 1 && nblocks <= max && block <= GROUP_BLOCKS_MAX - nblocks;
 }
 
+/* A label of a higher level may use further flags and fields. It is valid, so that it can be
+ * reported, and the daemons refuse to use its group. */
+static bool label_is_valid(const struct label *l)
+{
+    if (!TEXT_IS_ASCII(l->name) || !TEXT_IS_ASCII(l->attached_to) || !TEXT_IS_ASCII(l->clients) ||
+        l->state > LABEL_DELETED || l->n_replicas > MEMBERS_MAX)
+        return false;
+    return l->level > LEVEL_MIN || ((l->flags & ~(LABEL_READ_ONLY | LABEL_CATALOG)) == 0 &&
+                                    bytes_are_zero(l->reserved_clone, sizeof l->reserved_clone) &&
+                                    bytes_are_zero(l->reserved_wide, sizeof l->reserved_wide));
+}
+
 bool membership_is_valid(const struct membership *m)
 {
     if (m->n_voters < 1 || m->n_voters > MEMBERS_MAX || m->n_learners > MEMBERS_MAX ||
-        m->size_blocks > GROUP_BLOCKS_MAX)
+        m->size_blocks > GROUP_BLOCKS_MAX || !label_is_valid(&m->label))
         return false;
     const struct uuid *seen[2 * MEMBERS_MAX];
     unsigned n = 0;

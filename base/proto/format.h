@@ -23,7 +23,7 @@ static_assert(sizeof(struct uuid) == 16 && sizeof(struct ballot) == 24 &&
 struct wire_hello {
     uint32_t version;
     uint32_t role;
-    uint32_t features;
+    uint16_t level_min, level_max;
     uint32_t n_shards;
     struct uuid cluster;
     struct uuid identity;
@@ -48,7 +48,7 @@ struct wire_holder {
     char name[NAME_MAX_BYTES];
     struct membership membership;
 };
-static_assert(sizeof(struct wire_holder) == 368, "wire_holder has no padding");
+static_assert(sizeof(struct wire_holder) == 880, "wire_holder has no padding");
 
 struct wire_prepare {
     uint64_t lease_ns;
@@ -72,8 +72,9 @@ struct wire_promise {
     uint32_t needs_resync;
     uint32_t retired;
     uint32_t reserved;
+    struct stamp stamp;
 };
-static_assert(sizeof(struct wire_promise) == 168, "wire_promise has no padding");
+static_assert(sizeof(struct wire_promise) == 192, "wire_promise has no padding");
 static_assert(sizeof(struct wire_promise) + RUNS_MAX * sizeof(struct run) +
                       LOST_MAX * sizeof(uint64_t) +
                       WIRE_MEMBERSHIPS_MAX * sizeof(struct membership) <=
@@ -129,8 +130,9 @@ struct wire_accepted {
     struct credits credits;
     uint32_t needs_resync;
     uint32_t reserved;
+    struct stamp stamp;
 };
-static_assert(sizeof(struct wire_accepted) == 40, "wire_accepted has no padding");
+static_assert(sizeof(struct wire_accepted) == 64, "wire_accepted has no padding");
 
 struct wire_beat {
     uint64_t t_ns;
@@ -148,13 +150,24 @@ struct wire_beat_ack {
     struct credits credits;
     uint32_t needs_resync;
     uint32_t retired;
+    struct stamp stamp;
 };
-static_assert(sizeof(struct wire_beat_ack) == 72, "wire_beat_ack has no padding");
+static_assert(sizeof(struct wire_beat_ack) == 96, "wire_beat_ack has no padding");
 
 struct wire_force {
     uint64_t expiry_ns;
 };
 static_assert(sizeof(struct wire_force) == 8, "wire_force has no padding");
+
+struct wire_check {
+    struct stamp stamp;
+};
+static_assert(sizeof(struct wire_check) == 24, "wire_check has no padding");
+
+struct wire_checked {
+    struct stamp passed, stamp;
+};
+static_assert(sizeof(struct wire_checked) == 48, "wire_checked has no padding");
 
 /* The body of READ, CACHE and BLOCK_STATUS. */
 struct wire_read {
@@ -219,7 +232,7 @@ struct wire_regions_reply {
     struct log_pos at;
     struct membership membership;
 };
-static_assert(sizeof(struct wire_regions_reply) == 288, "wire_regions_reply has no padding");
+static_assert(sizeof(struct wire_regions_reply) == 800, "wire_regions_reply has no padding");
 static_assert(sizeof(struct wire_regions_reply) +
                       REGIONS_PER_MESSAGE * sizeof(struct listed_region) <=
                   WIRE_BODY_MAX,
@@ -313,32 +326,23 @@ struct wire_scrub {
 };
 static_assert(sizeof(struct wire_scrub) == 8, "wire_scrub has no padding");
 
+struct wire_recover {
+    uint32_t recoveries;
+    uint32_t reserved;
+};
+static_assert(sizeof(struct wire_recover) == 8, "wire_recover has no padding");
+
 struct wire_create {
     uint64_t size_blocks;
     struct membership membership;
 };
-static_assert(sizeof(struct wire_create) == 248, "wire_create has no padding");
+static_assert(sizeof(struct wire_create) == 760, "wire_create has no padding");
 
 struct wire_created {
     int32_t error;
     uint32_t reserved;
 };
 static_assert(sizeof(struct wire_created) == 8, "wire_created has no padding");
-
-struct wire_address {
-    struct uuid identity;
-    char name[NAME_MAX_BYTES];
-    char address[ADDRESS_MAX_BYTES];
-};
-static_assert(sizeof(struct wire_address) == 16 + NAME_MAX_BYTES + ADDRESS_MAX_BYTES,
-              "wire_address has no padding");
-
-struct wire_members {
-    uint32_t verb;
-    uint32_t reserved;
-    struct membership membership;
-};
-static_assert(sizeof(struct wire_members) == 248, "wire_members has no padding");
 
 struct wire_done {
     int32_t error;

@@ -33,6 +33,10 @@ enum msg_type {
     MSG_BEAT_ACK,
     MSG_RELEASE,
     MSG_FORCE,
+    /* disks that go back in time (docs/internals/stamps.md) */
+    MSG_CHECK = 40, /* a disk that fails the check answers nothing more */
+    MSG_CHECKED,
+    MSG_STAMPS, /* between a holder and a member, in both directions; it is not answered */
     /* reads */
     MSG_READ = 48,
     MSG_DATA,
@@ -65,30 +69,27 @@ enum msg_type {
     MSG_CREATED,
     MSG_STATUS, /* with a group other than 0, a replica lists only that group */
     MSG_STATUS_REPLY,
-    MSG_ADDRESS, /* gives a replica's address to a daemon whose configuration lacks it */
-    MSG_MEMBERS, /* sent to the group's holder */
-    MSG_DONE,    /* answers ADDRESS, MEMBERS and SCRUB */
-    MSG_SCRUB,   /* starts a scrub pass of this group, or of all groups if the group is 0 */
+    MSG_DONE = 86, /* answers SCRUB, RECOVER and MEMBER_ORDER */
+    MSG_SCRUB,     /* starts a scrub pass of this group, or of all groups if the group is 0 */
     /* The last resort: makes this replica the only voter and its log the group's log.
      * ballot.proposer is any fresh ID. The reply is DONE. */
     MSG_RECOVER,
-    /* Removes the group and its data from this replica. The reply is DONE, also if the replica does
-     * not have the group. */
-    MSG_DROP,
-};
-
-enum members_verb {
-    MEMBERS_LEARN = 1,  /* adds voter[0] as a learner: it receives the log but does not vote yet */
-    MEMBERS_FORGET = 2, /* removes the learner voter[0] */
-    MEMBERS_CHANGE = 3, /* proposes these voters; DONE follows when the change is committed */
-    MEMBERS_GROW = 4,   /* like CHANGE, but sets only size_blocks, to at least the current size */
-    MEMBERS_SHRINK = 5, /* like GROW, but to at most the current size; the rest is discarded */
+    /* cluster management (base/proto/cluster.h) */
+    MSG_BOOK = 96,
+    MSG_BOOK_REPLY,
+    MSG_INVENTORY,
+    MSG_INVENTORY_REPLY,
+    MSG_FIND,
+    MSG_FOUND,
+    MSG_ORDER,
+    MSG_ORDER_REPLY,
+    MSG_MEMBER_ORDER, /* the reply is DONE */
 };
 
 #define DONE_TEXT_BYTES 240u
 #define SCRUB_AT_FULL_RATE 1u
 
-enum node_role { ROLE_FRONTEND = 1, ROLE_REPLICA = 2, ROLE_TOOL = 3 };
+enum node_role { ROLE_FRONTEND = 1, ROLE_REPLICA = 2, ROLE_TOOL = 3, ROLE_MANAGER = 4 };
 
 /* Consecutive slots whose entries were first proposed under the same ballot. */
 struct run {
@@ -96,6 +97,16 @@ struct run {
     uint64_t first, last;
 };
 static_assert(sizeof(struct run) == 40, "run has no padding");
+
+/* The stamps that a member keeps of the other voters. An unused element is all zero. The layout is
+ * fixed: it is used on the wire and on disk. */
+struct peer_stamps {
+    struct peer_stamp {
+        struct uuid member;
+        struct stamp stamp;
+    } peer[MEMBERS_MAX];
+};
+static_assert(sizeof(struct peer_stamps) == 280, "peer_stamps has no padding");
 
 #define HISTORY_RUNS 32u
 
@@ -209,11 +220,14 @@ static_assert(sizeof(struct chunk_digest) == 16, "chunk_digest has no padding");
 
 #define REGIONS_PER_MESSAGE 2048u
 
+/* A group's id is a random allocation times this number, plus an index. */
+#define GROUPS_PER_ALLOCATION 1024u
+
 /* Returns the shard that has a group on a replica with n_shards shards. A connection to a replica
  * serves one shard at a time. A message for another shard loses the outstanding replies. */
 static inline unsigned shard_of_group(uint64_t group, unsigned n_shards)
 {
-    return (unsigned)(group % n_shards);
+    return (unsigned)((group / GROUPS_PER_ALLOCATION + group % GROUPS_PER_ALLOCATION) % n_shards);
 }
 
 struct msg {
@@ -227,8 +241,9 @@ struct msg {
     union {
         struct {
             uint32_t version;
-            uint32_t role;     /* enum node_role */
-            uint32_t features; /* none is defined, and unknown bits are ignored */
+            uint32_t role; /* enum node_role */
+            /* The format levels at which the sender can work. 0 stands for the first level. */
+            uint16_t level_min, level_max;
             uint32_t n_shards; /* of a replica; 0 from other senders */
             struct uuid cluster;
             struct uuid identity;
@@ -249,8 +264,7 @@ struct msg {
             uint32_t retired;
             uint32_t reserved;
             char holder_name[NAME_MAX_BYTES];
-            /* The committed membership. n_voters is 0 if it is not reported. */
-            struct membership membership;
+            const struct membership *membership; /* committed; NULL if it is not reported */
         } holder;
         struct {
             uint64_t lease_ns; /* 0 requests no lease */
@@ -276,6 +290,7 @@ struct msg {
             const struct run *runs; /* slots > base.slot, ascending, without gaps */
             const uint64_t *lost;
             const struct membership *memberships;
+            struct stamp stamp;
         } promise;
         struct {
             struct log_pos at;
@@ -315,6 +330,7 @@ struct msg {
             struct credits credits;
             uint32_t needs_resync; /* 0 also means that its acknowledgements count from now on */
             uint32_t reserved;
+            struct stamp stamp;
         } accepted;
         struct {
             uint64_t t_ns;
@@ -332,12 +348,21 @@ struct msg {
             struct credits credits;
             uint32_t needs_resync;
             uint32_t retired; /* as in promise */
+            struct stamp stamp;
         } beat_ack;
         struct {
             /* For this long after receipt, the acceptor refuses PREPAREs of other proposers, and
              * `ballot.proposer` may break the lease. */
             uint64_t expiry_ns;
         } force;
+        struct {
+            struct stamp stamp;
+        } check;
+        struct {
+            struct stamp passed; /* that of the request */
+            struct stamp stamp;  /* the current one */
+        } checked;
+        const struct peer_stamps *stamps;
         /* READ, CACHE and BLOCK_STATUS */
         struct {
             uint64_t block;
@@ -396,8 +421,8 @@ struct msg {
             uint32_t more; /* 1 if another reply follows, with higher regions */
             uint32_t reserved;
             struct log_pos at; /* the source's applied position, which the listing describes */
-            struct membership membership;       /* the committed membership at that position */
-            const struct listed_region *region; /* n regions in ascending order */
+            const struct membership *membership; /* committed at that position */
+            const struct listed_region *region;  /* n regions in ascending order */
         } regions_reply;
         struct {
             struct log_pos at;
@@ -479,23 +504,17 @@ struct msg {
         } history;
         struct {
             uint64_t size_blocks;
-            struct membership membership; /* its slot is 0 */
+            /* It lists the message's target, as a learner or as a voter of slot 0. */
+            const struct membership *membership;
         } create;
+        struct {
+            /* The new count, which must be above that of every known member of the group. */
+            uint32_t recoveries;
+        } recover;
         struct {
             int32_t error; /* 0 or an errno */
             uint32_t reserved;
         } created;
-        struct {
-            struct uuid identity;
-            char name[NAME_MAX_BYTES];
-            char address[ADDRESS_MAX_BYTES];
-        } address;
-        struct {
-            uint32_t verb; /* enum members_verb */
-            uint32_t reserved;
-            /* Its slot is that of the committed membership from which the change starts. */
-            struct membership membership;
-        } members;
         struct {
             int32_t error; /* 0 or an errno */
             uint32_t reserved;
@@ -510,7 +529,19 @@ struct msg {
             uint32_t len;
         } status_reply;
         const struct report *report;
+        /* base/proto/cluster.h defines the bodies below. */
+        const struct book_request *book;
+        const struct book_reply *book_reply;
+        const struct inventory_request *inventory;
+        const struct inventory_reply *inventory_reply;
+        const struct find_request *find;
+        const struct find_reply *found;
+        const struct order *order;
+        const struct order_reply *order_reply;
+        const struct member_order *member_order;
     } u;
 };
+/* Messages are zeroed and copied for each write, so large bodies must be pointers. */
+static_assert(sizeof(struct msg) <= 320, "msg is small");
 
 #endif

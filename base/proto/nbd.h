@@ -60,7 +60,8 @@ enum nbd_info_type {
     NBD_INFO_EXPORT = 0,
     NBD_INFO_NAME = 1,
     NBD_INFO_DESCRIPTION = 2,
-    NBD_INFO_BLOCK_SIZE = 3
+    NBD_INFO_BLOCK_SIZE = 3,
+    NBD_INFO_QBD_TOKEN = 0x7162 /* Not in the specification. Only a standby gets it. */
 };
 
 enum nbd_transmission_flag {
@@ -122,6 +123,16 @@ struct nbd_info_block_size {
     uint32_t maximum_payload;
 } NBD_PACKED;
 static_assert(sizeof(struct nbd_info_block_size) == 14, "NBD_INFO_BLOCK_SIZE: length MUST be 14");
+
+/* Begins the refusal of a token that will never be valid again. qbd attach recognizes it. */
+#define NBD_STALE_TOKEN_TEXT "stale token"
+
+/* The fencing token under which the holder has admitted a standby's client. */
+struct NBD_PACKED nbd_info_token {
+    uint16_t type;
+    uint64_t token;
+};
+static_assert(sizeof(struct nbd_info_token) == 10, "nbd_info_token has no padding");
 
 /* The size constraints that this server advertises. They are the specification's defaults, so the
  * server need not refuse clients that do not ask for them. */

@@ -15,6 +15,8 @@
 #define REPORT_STALL_NS (5 * NS_PER_S)
 /* A front end counts as silent if its newest report is older than this. */
 #define REPORT_FRESH_NS (4 * NS_PER_S)
+/* After this time, the clients of a front end that has disappeared are taken to be gone too. */
+#define REPORT_FORGET_NS (15 * NS_PER_S * 60)
 /* A failed request is reported for this long. */
 #define REPORT_FAILURE_NS (10 * NS_PER_S)
 static_assert(REPORT_STALL_NS + REPORT_FRESH_NS < 10 * NS_PER_S,

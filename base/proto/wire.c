@@ -14,6 +14,7 @@
 #include <stdio.h>
 
 #include "base/tls/tls.h"
+#include "base/proto/cluster.h"
 #include "base/proto/format.h"
 
 /* An unaligned body of up to this many bytes is copied to the stack. Only a few bodies are larger,
@@ -22,8 +23,7 @@
 
 /* ---- sending ---- */
 
-/* Returns an upper bound in bytes for m's header and body. */
-static size_t frame_bound(const struct msg *m)
+size_t wire_frame_bound(const struct msg *m)
 {
     switch (m->type) {
     case MSG_PROMISE:
@@ -34,6 +34,15 @@ static size_t frame_bound(const struct msg *m)
     case MSG_PROBE:
     case MSG_PROBE_ACK:
         return sizeof(struct wire_header) + WIRE_BODY_MAX;
+    case MSG_BOOK_REPLY:
+        return sizeof(struct wire_header) + sizeof(struct book_reply) +
+               m->u.book_reply->n * sizeof(struct node);
+    case MSG_INVENTORY_REPLY:
+        return sizeof(struct wire_header) + sizeof(struct inventory_reply) +
+               m->u.inventory_reply->n * sizeof(struct member_row);
+    case MSG_FOUND:
+        return sizeof(struct wire_header) + sizeof(struct find_reply) +
+               m->u.found->n * sizeof(struct found_group);
     case MSG_CHUNKS_REPLY:
         return sizeof(struct wire_header) + sizeof(struct wire_chunks_reply) +
                REGION_CHUNKS * sizeof(uint64_t);
@@ -85,8 +94,8 @@ void wire_send(struct conn *c, const struct msg *m, const struct segment *data_p
         for (unsigned i = 0; i < n_data_payload; i++)
             payload_len += data_payload[i].len;
     }
-    if (frame_bound(m) > sizeof(struct wire_header) + BODY_SCRATCH) {
-        struct buf *b = buf_alloc_must(c->reactor->arena, frame_bound(m));
+    if (wire_frame_bound(m) > sizeof(struct wire_header) + BODY_SCRATCH) {
+        struct buf *b = buf_alloc_must(c->reactor->arena, wire_frame_bound(m));
         send_frame(c, m, b->data, data_payload, n_data_payload, payload_len);
         buf_unref(b);
     } else {
@@ -330,16 +339,9 @@ void wire_peer_refuse(struct wire_peer *p, const char *fmt, ...)
 
 const char *wire_check_identity(const struct tls_identity *who, const struct msg *hello)
 {
-    uint32_t role = hello->u.hello.role;
-    if (!who || strcmp(who->unit, "operator") == 0)
-        return who && role == ROLE_REPLICA ? "its certificate is an operator's, not a replica's"
-                                           : NULL;
-    if (role != ROLE_REPLICA && role != ROLE_FRONTEND)
-        return "its certificate is not an operator's";
-    if (strcmp(who->unit, role == ROLE_REPLICA ? "replica" : "frontend") != 0)
-        return role == ROLE_REPLICA ? "its certificate is not a replica's"
-                                    : "its certificate is not a front end's";
-    return strncmp(who->name, hello->u.hello.name, sizeof who->name) == 0
-               ? NULL
-               : "its certificate is for another name";
+    if (!who)
+        return NULL;
+    if (hello->u.hello.role == ROLE_MANAGER && strcmp(who->unit, "manager") != 0)
+        return "its certificate is not a manager's";
+    return tls_is_cluster_host(who) ? NULL : "its certificate is not a storage host's";
 }

@@ -107,9 +107,9 @@ static inline bool wire_peer_awaits_payload(const struct wire_peer *p)
  * wire_peer_close() ends the wait. */
 void wire_peer_refuse(struct wire_peer *p, const char *fmt, ...) PRINTF_LIKE(2, 3);
 
-/* Checks a peer's HELLO against its certificate. A replica or a front end must match in role and
- * name. A tool needs an operator's certificate, which may also act as a front end. Returns NULL if
- * they match or if there is no TLS (who is NULL), and otherwise a sentence about the mismatch. */
+/* Checks a peer's HELLO against its certificate. A manager's host may have any role, a storage host
+ * any but ROLE_MANAGER, and a client host none. Returns NULL if they match or if there is no TLS
+ * (who is NULL), and otherwise a sentence about the mismatch. */
 const char *wire_check_identity(const struct tls_identity *who, const struct msg *hello);
 
 /* The following functions work without a connection, for tests and fuzzers.
@@ -117,6 +117,8 @@ const char *wire_check_identity(const struct tls_identity *who, const struct msg
  * wire_encode() writes the header and the body, but not the payload, and returns their length in
  * bytes. `to` must have room for sizeof(struct wire_header) + WIRE_BODY_MAX bytes. */
 size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to);
+/* Returns an upper bound in bytes for m's header and body. */
+size_t wire_frame_bound(const struct msg *m);
 /* Checks the magic number, the CRC and the bounds. Returns NULL or a description of the error. */
 const char *wire_check_header(const struct wire_header *h);
 /* Checks the body's CRC and decodes the body. h must have passed wire_check_header(). `body` must

@@ -39,6 +39,12 @@ struct tls_identity {
     char how[128];
 };
 
+/* Returns true for the certificate of a host that runs daemons of the cluster. */
+static inline bool tls_is_cluster_host(const struct tls_identity *who)
+{
+    return strcmp(who->unit, "manager") == 0 || strcmp(who->unit, "storage") == 0;
+}
+
 /* The secrets from which each side derives its keys after a TLS 1.3 handshake
  * (application_traffic_secret_0 in RFC 8446 section 7.1). */
 struct tls_secrets {

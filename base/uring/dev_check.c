@@ -52,6 +52,8 @@ static void check_directory(struct dir_check_op *op, const struct uring_dir *d)
         set_finding(op, DIR_REPLACED, "", 0);
     else if (fs.f_flag & ST_RDONLY)
         set_finding(op, DIR_READ_ONLY, "", 0);
+    else if (fs.f_blocks > 0)
+        op->free_bytes = (uint64_t)fs.f_bavail * fs.f_frsize;
 }
 
 /* *probed is the file system that was probed last. Files may be symbolic links to other file

@@ -210,22 +210,35 @@ static int bind_any(struct ulistener *ul, const struct addresses *as)
     return err;
 }
 
-int uring_listen(struct reactor *r, const char *address,
-                 void (*on_accept)(struct listener *, struct conn *), void *user,
-                 struct listener **ret)
+static int bind_address(struct ulistener *ul, const char *address)
 {
     struct addresses as;
     int err = address_parse(address, ADDRESS_LISTEN, &as);
     if (err < 0)
         return err;
-    struct ulistener *ul = calloc(1, sizeof *ul);
-    if (!ul)
-        return -ENOMEM;
     err = bind_any(ul, &as);
     for (unsigned ms = 0; err == -EADDRINUSE && ms < IN_USE_WAIT_MS; ms += IN_USE_LOOK_MS) {
         nanosleep(&(struct timespec){.tv_nsec = IN_USE_LOOK_MS * NS_PER_MS}, NULL);
         err = bind_any(ul, &as);
     }
+    return err;
+}
+
+int uring_listen_socket(const char *address)
+{
+    struct ulistener ul = {0};
+    int err = bind_address(&ul, address);
+    return err < 0 ? err : ul.fd;
+}
+
+int uring_listen(struct reactor *r, const char *address,
+                 void (*on_accept)(struct listener *, struct conn *), void *user,
+                 struct listener **ret)
+{
+    struct ulistener *ul = calloc(1, sizeof *ul);
+    if (!ul)
+        return -ENOMEM;
+    int err = bind_address(ul, address);
     if (err < 0) {
         free(ul);
         return err;

@@ -34,6 +34,12 @@ MUST_USE int uring_on_signals(struct reactor *r, const int *signals, unsigned n,
 MUST_USE int uring_run_blocking(struct reactor *r, void (*run)(void *arg), void (*done)(void *arg),
                                 void *arg);
 
+/* Returns an eventfd, or -errno. After any thread has written to it, the loop of r calls fn(arg).
+ * uring_reactor_free() closes it. */
+MUST_USE int uring_wakeup_new(struct reactor *r, void (*fn)(void *arg), void *arg);
+/* Returns a listening socket for a library that does its own I/O, or an error of io_listen(). */
+MUST_USE int uring_listen_socket(const char *address);
+
 /* The reactors of a process. The first runs in the calling thread, and each other reactor has
  * its own thread. With n == 1 there are no extra threads, and the pool behaves like
  * uring_reactor_new(). A failure after the start ends the process, so a daemon never runs with

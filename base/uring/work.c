@@ -9,6 +9,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
+#include "base/io/error.h"
 #include "base/util/thread.h"
 
 struct work {
@@ -75,4 +76,30 @@ int uring_run_blocking(struct reactor *r, void (*run)(void *arg), void (*done)(v
     }
     poll_event(w);
     return 0;
+}
+
+static void on_wakeup(struct ureq *q, int res, unsigned flags)
+{
+    struct work *w = container_of(q, struct work, req);
+    eventfd_t count;
+    if (w->u->draining) {
+        close(w->event);
+        free(w);
+        return;
+    }
+    if (eventfd_read(w->event, &count) == 0)
+        w->done(w->arg);
+    poll_event(w);
+}
+
+int uring_wakeup_new(struct reactor *r, void (*fn)(void *arg), void *arg)
+{
+    int event = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    if (event < 0)
+        return -errno;
+    struct work *w = calloc_must(1, sizeof *w);
+    *w = (struct work){
+        .req.fn = on_wakeup, .u = uring_of(r), .done = fn, .arg = arg, .event = event};
+    poll_event(w);
+    return event;
 }

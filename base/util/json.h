@@ -24,4 +24,20 @@ static inline json_t *json_lossy_string(const char *text)
     return json_stringn(valid, len);
 }
 
+/* The following functions accept NULL, and a value of the wrong type counts as missing. */
+
+static inline int64_t json_number_or(json_t *o, const char *key, int64_t otherwise)
+{
+    json_t *v = json_object_get(o, key);
+    if (json_is_real(v) && json_real_value(v) > -9e18 && json_real_value(v) < 9e18)
+        return (int64_t)json_real_value(v);
+    return json_is_integer(v) ? json_integer_value(v) : otherwise;
+}
+
+static inline const char *json_text_or(json_t *o, const char *key, const char *otherwise)
+{
+    const char *s = json_string_value(json_object_get(o, key));
+    return s ? s : otherwise;
+}
+
 #endif

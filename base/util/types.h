@@ -83,8 +83,60 @@ struct log_pos {
 /* The largest size of a group, in blocks. It is limited by the region numbers on disk. */
 #define GROUP_BLOCKS_MAX (UINT64_C(1) << 46)
 
-/* A group's voters, learners and size from a given slot on. The layout is fixed, because a MEMBER
- * entry contains this struct on the wire and on disk. */
+/* A member is one disk's replica of one group. Its identity begins with this many bytes of its
+ * disk's identity. The remaining bytes are drawn for this member alone, so an identity that has
+ * left a membership never returns. */
+#define MEMBER_DISK_BYTES 12
+
+/* Returns true if two identities, of members or of disks, belong to the same disk. */
+static inline bool uuid_same_disk(const struct uuid *a, const struct uuid *b)
+{
+    return memcmp(a->b, b->b, MEMBER_DISK_BYTES) == 0;
+}
+
+enum label_state {
+    LABEL_LIVE = 0,
+    LABEL_CREATING = 1, /* The volume admits no client yet. */
+    LABEL_DELETED = 2,  /* This state is final. */
+};
+
+enum label_flag {
+    LABEL_READ_ONLY = 1,
+    LABEL_CATALOG = 2, /* The volume is the managers' catalog, and is never exported. */
+};
+
+#define LABEL_CLIENTS_BYTES 168
+
+/* A group's description of itself (docs/internals/cluster.md). Texts are padded with NULs. */
+struct label {
+    char name[NAME_MAX_BYTES];
+    /* The host to which the volume is attached exclusively, or "" if the volume is shared. */
+    char attached_to[NAME_MAX_BYTES];
+    uint64_t token;      /* The fencing token. Client connections end when it changes. */
+    uint64_t generation; /* Only for a catalog: managers use the highest generation. */
+    uint32_t recoveries; /* `qbd recover` raises it. Slots are comparable only at equal counts. */
+    uint8_t state;       /* enum label_state */
+    uint8_t flags;       /* enum label_flag */
+    uint8_t n_replicas;  /* The number of voters that the operator wants. */
+    uint8_t level;       /* The format level that a daemon needs to use the group. */
+    /* The clients that may use the volume, separated by commas, or "" to admit all clients. An
+     * element is the common name of a certificate, or "psk:" and the name of a pre-shared key. */
+    char clients[LABEL_CLIENTS_BYTES];
+    uint8_t reserved_clone[88]; /* For a clone's base, and a running flatten or rollback. */
+    uint8_t reserved_wide[104]; /* For a layout, a width, 11 allocations and the volume's id. */
+};
+static_assert(sizeof(struct label) == 512, "label has no padding");
+
+/* Says how far a shard had durably come. A disk that was restored or copied cannot confirm a newer
+ * stamp of itself. All zeroes mean "none". */
+struct stamp {
+    uint64_t incarnation; /* Counts the shard's starts. */
+    uint64_t nonce;       /* Drawn at that start. */
+    uint64_t batch;       /* The last durable WAL batch. */
+};
+
+/* A group's voters, learners, size and label from a given slot on. The layout is fixed, because a
+ * MEMBER entry contains this struct on the wire and on disk. */
 struct membership {
     uint64_t slot; /* the entry's slot; 0 for the group's initial membership */
     uint8_t n_voters;
@@ -92,8 +144,10 @@ struct membership {
     uint64_t size_blocks : 48; /* 0 means the size at creation (docs/guide/resize.md) */
     struct uuid voter[MEMBERS_MAX];
     struct uuid learner[MEMBERS_MAX];
+    struct label label;
 };
-static_assert(sizeof(struct membership) == 16 + 2 * MEMBERS_MAX * 16, "membership has no padding");
+static_assert(sizeof(struct membership) == 16 + 2 * MEMBERS_MAX * 16 + sizeof(struct label),
+              "membership has no padding");
 
 static inline unsigned membership_majority(const struct membership *m)
 {
@@ -106,6 +160,27 @@ static inline bool membership_has_voter(const struct membership *m, const struct
         if (uuid_equal(&m->voter[i], identity))
             return true;
     return false;
+}
+
+static inline bool membership_has_learner(const struct membership *m, const struct uuid *identity)
+{
+    for (unsigned i = 0; i < m->n_learners && i < MEMBERS_MAX; i++)
+        if (uuid_equal(&m->learner[i], identity))
+            return true;
+    return false;
+}
+
+static inline bool membership_lists(const struct membership *m, const struct uuid *identity)
+{
+    return membership_has_voter(m, identity) || membership_has_learner(m, identity);
+}
+
+/* Returns true if `a` supersedes `b`. Both are committed memberships of one group. */
+static inline bool membership_is_later(const struct membership *a, const struct membership *b)
+{
+    if (a->label.recoveries != b->label.recoveries)
+        return a->label.recoveries > b->label.recoveries;
+    return a->slot > b->slot;
 }
 
 /* Returns true if both memberships have the same voters, in any order. */

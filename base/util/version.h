@@ -4,13 +4,18 @@
 #ifndef QBD_BASE_UTIL_VERSION_H
 #define QBD_BASE_UTIL_VERSION_H
 
-#define WIRE_VERSION 5 /* the protocol between daemons and tools (base/proto/wire.h) */
-#define DISK_VERSION 4 /* a replica's disk format (replica/store/disk/format.h) */
+#include <stdint.h>
 
-/* This extra level expands the macros, so that the text has their values instead of their names. */
-#define VERSION_TEXT_OF(protocol, disk) \
-    "qbd " QBD_VERSION ", protocol " #protocol ", disk format " #disk
-#define VERSION_TEXT_WITH(protocol, disk) VERSION_TEXT_OF(protocol, disk)
-#define VERSION_TEXT VERSION_TEXT_WITH(WIRE_VERSION, DISK_VERSION)
+#define WIRE_VERSION 6 /* the protocol between daemons and tools (base/proto/wire.h) */
+#define DISK_VERSION 5 /* a replica's disk format (replica/store/disk/format.h) */
+
+/* The format levels that this build supports. A daemon uses nothing above the cluster's level, so
+ * daemons can be upgraded one by one (docs/guide/upgrade.md). */
+#define LEVEL_MIN 1
+#define LEVEL_MAX version_level_max
+extern const uint16_t version_level_max;
+
+/* Returns the text for --version in a static buffer. Call it before other threads start. */
+const char *version_text(void);
 
 #endif

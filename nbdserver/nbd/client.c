@@ -102,8 +102,8 @@ static void send_context(struct nbd_link *l)
 
 static void send_go(struct nbd_link *l)
 {
-    uint16_t infos = 0;
-    send_named(l, NBD_OPT_GO, &infos, sizeof infos, NBD_LINK_GO);
+    uint16_t infos[] = {htobe16(1), htobe16(NBD_INFO_QBD_TOKEN)};
+    send_named(l, NBD_OPT_GO, infos, sizeof infos, NBD_LINK_GO);
 }
 
 static size_t on_greeting(struct nbd_link *l, const uint8_t *data, size_t len)
@@ -136,7 +136,9 @@ static void refused(struct nbd_link *l, const char *what, const uint8_t *text, u
 static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *data, uint32_t len)
 {
     struct nbd_info_export e;
+    struct nbd_info_token t;
     if (type & NBD_REP_ERR(0)) {
+        l->refusal = l->state == NBD_LINK_GO ? type : 0;
         refused(l, l->state == NBD_LINK_STARTTLS ? "cannot start TLS: " : "", data, len);
     } else if (l->state == NBD_LINK_STARTTLS) {
         conn_start_tls(l->conn, l->tls);
@@ -150,7 +152,14 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
         memcpy(&e, data, sizeof e);
         if (be16toh(e.type) == NBD_INFO_EXPORT) {
             l->size_bytes = be64toh(e.size_bytes);
+            l->read_only = be16toh(e.flags) & NBD_FLAG_READ_ONLY;
             l->told = true;
+        }
+    } else if (type == NBD_REP_INFO && len == sizeof t) {
+        memcpy(&t, data, sizeof t);
+        if (be16toh(t.type) == NBD_INFO_QBD_TOKEN) {
+            l->token = be64toh(t.token);
+            l->has_token = true;
         }
     } else if (type == NBD_REP_ACK && l->told) {
         timer_cancel(l->reactor, &l->timer);
@@ -166,7 +175,7 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
 static bool is_secure(struct nbd_link *l)
 {
     const struct tls_identity *who = l->conn->identity;
-    if (who && strcmp(who->unit, "frontend") != 0)
+    if (who && !tls_is_cluster_host(who))
         fail(l, "its certificate is not a front end certificate");
     return who && l->state != NBD_LINK_CLOSING;
 }
@@ -503,7 +512,8 @@ bool nbd_link_open(struct nbd_link *l, const char *address, const char *export)
     }
     l->conn->abrupt = true; /* R4: requests in transit must end with their client. */
     l->export = export;
-    l->told = l->finishing = l->doubted = false;
+    l->refusal = 0;
+    l->has_token = l->told = l->finishing = l->doubted = false;
     l->state = NBD_LINK_CONNECTING;
     timer_set(l->reactor, &l->timer, io_now(l->reactor) + NBD_LINK_ANSWER_NS);
     return true;

@@ -51,7 +51,12 @@ struct nbd_link {
     struct tls *tls;
     enum nbd_link_state state;
     uint64_t size_bytes;
-    char problem[160]; /* The reason why the link was last closed, or "". */
+    bool told; /* The server has reported the size. */
+    bool read_only;
+    bool has_token; /* The holder has reported the token to which the link is bound. */
+    uint64_t token;
+    uint32_t refusal;  /* The type of the error reply to the last GO, or 0. */
+    char problem[256]; /* The reason why the link was last closed, or "". */
     /* The remaining fields are private. */
     const char *export;
     struct conn *conn;
@@ -60,7 +65,6 @@ struct nbd_link {
     uint64_t cookie;
     struct export_request *reading; /* The READ whose data is arriving. */
     uint32_t piece;                 /* The index of its piece that is being received. */
-    bool told;                      /* The server has reported the size. */
     bool finishing;
     /*
      * The server has asked whether the client is alive. No request is sent until that is settled.

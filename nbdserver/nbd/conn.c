@@ -55,6 +55,7 @@ void nbd_request_charge(struct nbd_request *r, struct export *volume, uint64_t b
     r->charge = bytes;
     r->server->payload_bytes += bytes;
     volume->payload_bytes += bytes;
+    volume->n_requests++;
 }
 
 void nbd_request_put(struct nbd_request *r)
@@ -64,8 +65,10 @@ void nbd_request_put(struct nbd_request *r)
         buf_unref(r->x.data[i]);
     assert(s->payload_bytes >= r->charge && s->requests_out > 0);
     s->payload_bytes -= r->charge;
-    if (r->volume)
+    if (r->volume) {
         r->volume->payload_bytes -= r->charge;
+        r->volume->n_requests--;
+    }
     s->requests_out--;
     /* Reuse the request that is warm in the cache first. */
     list_push_front(&s->free_requests, &r->link);
@@ -282,10 +285,12 @@ static void serve_memory_waiters(struct nbd_server *s)
 {
     if (list_empty(&s->memory_waiters))
         return;
-    list_for_each_safe(n, &s->connections)
-        count_unsent(container_of(n, struct nbd_conn, link));
-    for (uint32_t i = 0; i < s->exports.n; i++)
-        nbd_volume_of(s->exports.export[i])->waits_for_memory = false;
+    list_for_each_safe(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        count_unsent(c);
+        if (nbd_in_transmission(c))
+            nbd_volume_of(c->export)->waits_for_memory = false;
+    }
     for (struct list *n = s->memory_waiters.next; n != &s->memory_waiters;) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, memory_link);
         struct export *volume = nbd_volume_of(c->export);
@@ -365,21 +370,22 @@ static uint64_t waiting_since(const struct nbd_conn *c)
     return c->state == NBD_ADMISSION ? c->header_ns : 0;
 }
 
-struct nbd_waiters nbd_server_waiters(const struct nbd_server *s, const struct export *session)
+void nbd_client_count(const struct export_client *client, struct nbd_waiters *sum)
 {
-    struct nbd_waiters w = {0};
-    list_for_each(n, &s->connections) {
-        const struct nbd_conn *c = container_of(n, struct nbd_conn, link);
-        struct export *x = c->state == NBD_ATTACHING ? c->go.export : c->export;
-        if (c->state == NBD_CLOSED || !x || nbd_volume_of(x) != session)
-            continue;
-        uint64_t since = waiting_since(c);
-        w.n_connected += !c->relayed;
-        w.waits_for_memory |= c->state == NBD_ADMISSION;
-        if (since != 0 && (w.oldest_ns == 0 || since < w.oldest_ns))
-            w.oldest_ns = since;
-    }
-    return w;
+    const struct nbd_conn *c = container_of(client, struct nbd_conn, client);
+    if (c->state == NBD_CLOSED)
+        return;
+    uint64_t since = waiting_since(c);
+    sum->n_connected += !client->asked.standby;
+    sum->waits_for_memory |= c->state == NBD_ADMISSION;
+    if (since != 0 && (sum->oldest_ns == 0 || since < sum->oldest_ns))
+        sum->oldest_ns = since;
+}
+
+bool nbd_client_is_active(const struct export_client *client)
+{
+    const struct nbd_conn *c = container_of(client, struct nbd_conn, client);
+    return nbd_in_transmission(c) && c->state < NBD_FINISHING;
 }
 
 /* ---- closing ---- */
@@ -437,6 +443,16 @@ void nbd_fail(struct nbd_conn *c, const char *fmt, ...)
     va_end(ap);
     log_warning("NBD client %s: %s; connection closed", c->conn->peer, why);
     nbd_close(c);
+}
+
+void nbd_client_drop(struct export_client *client, const char *why)
+{
+    struct nbd_conn *c = container_of(client, struct nbd_conn, client);
+    c->said_disc = false;
+    if (client->asked.scout)
+        nbd_close(c);
+    else
+        nbd_fail(c, "%s", why);
 }
 
 void nbd_finish(struct nbd_conn *c)
@@ -554,6 +570,7 @@ static void on_closed(struct conn *conn, int err)
     }
     if (c->payload)
         nbd_request_put(c->payload);
+    nbd_leave_directory(c);
     list_remove(&c->link);
     s->n_connections--;
     free(c);
@@ -671,20 +688,26 @@ static void on_moved(struct conn *conn)
     struct nbd_conn *c = conn->user;
     struct nbd_server *s = c->server;
     const char *why = why_refused(s);
-    atomic_fetch_sub(&s->directory->moving, 1);
+    atomic_fetch_sub(&s->n_arriving, 1);
     if (why) {
+        nbd_leave_directory(c);
         free(c);
         refuse(conn, why);
         return;
     }
     take_over(s, c);
+    nbd_client_wake(&c->client);
 }
 
 void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to)
 {
     struct nbd_server *from = c->server;
-    assert(to != from && c->state == NBD_OPTION && c->paused == 0 && c->in_flight == 0 &&
-           !c->payload);
+    assert(to != from && c->state == NBD_ATTACHING && c->in_flight == 0 && !c->payload);
+    if (conn_has_ended(c->conn)) {
+        nbd_close(c);
+        return;
+    }
+    nbd_resume(c, NBD_PAUSE_ATTACHING);
     timer_cancel(from->reactor, &c->timer);
     list_remove(&c->link);
     from->n_connections--;
@@ -692,7 +715,7 @@ void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to)
     from->payload_bytes -= c->unsent_charge;
     c->unsent_charge = 0;
     c->server = to;
-    atomic_fetch_add(&to->directory->moving, 1);
+    atomic_fetch_add(&to->n_arriving, 1);
     conn_move(c->conn, to->reactor, on_moved);
 }
 
@@ -774,15 +797,6 @@ void nbd_server_free(struct nbd_server *s)
     }
 }
 
-void nbd_server_export_changed(struct nbd_server *s, const struct export *x)
-{
-    list_for_each_safe(n, &s->connections) {
-        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
-        if (c->state == NBD_ATTACHING && c->go.export == x)
-            nbd_attach_check(c);
-    }
-}
-
 void nbd_server_drop(struct nbd_server *s, const struct export *x, const char *why)
 {
     list_for_each_safe(n, &s->connections) {
@@ -805,6 +819,6 @@ void nbd_server_shutdown(struct nbd_server *s, void (*drained)(struct nbd_server
         if (nbd_in_transmission(c) && c->state < NBD_DISC_SEEN)
             nbd_end_when_idle(c);
         else if (c->state == NBD_ATTACHING)
-            nbd_attach_check(c);
+            nbd_attach_check(c, false);
     }
 }

@@ -13,40 +13,23 @@
 #include <stdatomic.h>
 
 #include "base/io/io.h"
-#include "nbdserver/nbd/export.h"
+#include "nbdserver/nbd/directory.h"
 
-struct nbd_server;
-struct cluster_config;
-
-/*
- * Maps each export of a front end with several threads to the server that has it
- * (docs/internals/threads.md). The mapping is fixed before the first client connects.
- */
-struct nbd_directory {
-    struct nbd_place {
-        const char *name, *description;
-        struct nbd_server *server;
-    } * place;
-    uint32_t n;
-    atomic_uint moving; /* The number of connections that are migrating between servers. */
+/* The successful requests of clients. A forwarded request counts only at the standby. */
+struct nbd_counters {
+    uint64_t reads, writes, read_bytes, written_bytes;
 };
 
 struct nbd_server {
     struct reactor *reactor;
-    struct export_list exports;
-    struct nbd_directory *directory; /* NULL if `exports` lists all exports. */
-    struct tls *tls;                 /* NULL if STARTTLS is not offered. */
+    struct export_directory *directory;
+    struct tls *tls; /* NULL if STARTTLS is not offered. */
     bool tls_required;
     /*
-     * `tls` uses the cluster's certificate authority, so a front end's certificate identifies a
-     * front end of this cluster.
+     * `tls` uses the cluster's certificate authority, so a certificate tells the role of a
+     * host of this cluster.
      */
     bool tls_is_cluster;
-    /*
-     * Defines which clients may use each export, and its public name. NULL allows every client to
-     * use every export.
-     */
-    const struct cluster_config *access;
     /* Limits. nbd_server_init() sets defaults, which may be changed before the first connection. */
     /*
      * The limit for the payloads and replies in memory, over all connections. Above it, sockets are
@@ -66,12 +49,14 @@ struct nbd_server {
     /* State. */
     struct list connections;
     uint32_t n_connections;
-    uint64_t refused_ns; /* The time when a client was last refused for lack of room. */
-    int refused_error;   /* EUSERS or ENOMEM, or 0 if no client was ever refused. */
+    atomic_uint n_arriving; /* The connections that are migrating to this server. */
+    uint64_t refused_ns;    /* The time when a client was last refused for lack of room. */
+    int refused_error;      /* EUSERS or ENOMEM, or 0 if no client was ever refused. */
     uint64_t payload_bytes;
     uint64_t busy_counted_ns; /* The time when the exports' n_busy was last counted. */
     bool shutting_down;
     uint64_t requests, errors; /* Counters for the status. */
+    struct nbd_counters counters;
     void (*drained)(struct nbd_server *s);
     struct list memory_waiters; /* The connections that wait for memory, oldest first. */
     /* Once per iteration, gives memory to waiting connections and advances a shutdown. */
@@ -101,20 +86,6 @@ void nbd_server_init(struct nbd_server *s, struct reactor *r);
 void nbd_server_free(struct nbd_server *s);
 /* Takes ownership of an accepted connection. A refused connection is logged and closed. */
 void nbd_server_accept(struct nbd_server *s, struct conn *c);
-/*
- * Call this when attached, refused or state of x has changed. It checks the clients that wait for x
- * at once. Otherwise a slow poll finds the change.
- */
-void nbd_server_export_changed(struct nbd_server *s, const struct export *x);
-/* The clients of one volume, for its health report. */
-struct nbd_waiters {
-    uint32_t n_connected;
-    /* The time since which the oldest request or handshake has waited for the server, or 0. */
-    uint64_t oldest_ns;
-    bool waits_for_memory; /* A request waits for admission. */
-};
-/* `session` is the volume's own export, not a relay in front of it. */
-struct nbd_waiters nbd_server_waiters(const struct nbd_server *s, const struct export *session);
 /*
  * Closes all connections that use export x in the transmission phase, for example after fencing
  * (P7). If x is NULL, it closes those of all exports.

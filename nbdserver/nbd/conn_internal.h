@@ -4,6 +4,7 @@
  *
  * - conn.c: accepting, reading, limits and the connections that wait for them, closing, shutdown.
  * - handshake.c: options.
+ * - select.c: the options that select or list exports.
  * - meta_context.c: the options for metadata contexts.
  * - tls.c: TLS requirements and access control.
  * - transmit.c: request checks, admission, payloads and submission to the export.
@@ -29,7 +30,7 @@ enum nbd_state {
     NBD_OPTION,       /* An option comes next. */
     NBD_STARTTLS,     /* The TLS handshake comes next, and then an option. */
     NBD_OPTION_SKIP,  /* An option's data is being skipped. Its reply is known. */
-    NBD_ATTACHING,    /* INFO, GO or EXPORT_NAME waits for the export to be attached. */
+    NBD_ATTACHING,    /* INFO, GO, EXPORT_NAME or LIST waits for the directory. */
     NBD_REQUEST,      /* Transmission: a request header comes next. */
     NBD_ADMISSION,    /* A request waits for memory. */
     NBD_PAYLOAD,      /* A WRITE's payload is being received. */
@@ -78,8 +79,7 @@ enum nbd_pause {
 #define NBD_PARTING_MAX 4096u /* The most requests that are kept for a client that has hung up. */
 #define NBD_SLAB_REQUESTS 64u
 #define NBD_ZEROES_BYTES (256u << 10)
-#define NBD_MESSAGE_MAX 256u   /* The size limit for the server's error messages. */
-#define NBD_FORBIDDEN_MAX 512u /* The same for messages that name a client and an export. */
+#define NBD_MESSAGE_MAX 256u /* The size limit for the server's error messages. */
 
 /* The longest well-formed option: GO with the longest name and every information request. */
 #define NBD_OPTION_MAX (4u + NBD_STRING_MAX + 2u + 2u * 65535u)
@@ -108,12 +108,10 @@ struct nbd_request {
     uint64_t charge; /* The bytes counted in server->payload_bytes. */
 };
 
-/* A parsed INFO, GO or EXPORT_NAME option. */
+/* A parsed INFO, GO, EXPORT_NAME or LIST option. */
 struct nbd_go {
     uint32_t option;
-    bool want_name, want_description, want_block_size;
-    bool holder_only; /* The name was NAME@holder or NAME@standby. */
-    bool relayed;     /* The name was NAME@standby. */
+    bool want_name, want_description, want_block_size, want_token;
     struct export *export;
     uint64_t deadline_ns; /* The end of the wait for the export. */
     uint64_t since_ns;
@@ -122,8 +120,9 @@ struct nbd_go {
 /* The features that options have negotiated. */
 struct nbd_agreed {
     bool structured_replies;
-    bool extended_headers;     /* Takes precedence over structured_replies. */
-    const char *allocation_of; /* The export whose base:allocation was selected, or NULL. */
+    bool extended_headers; /* Takes precedence over structured_replies. */
+    bool allocation;       /* base:allocation was selected for the volume below. */
+    char allocation_of[NAME_MAX_BYTES];
 };
 
 struct nbd_conn {
@@ -187,7 +186,7 @@ struct nbd_conn {
     uint64_t stall_mark, stall_since_ns;
 };
 
-/* Returns the session's export, so that NAME and NAME@holder count as one volume. */
+/* Returns the session's export, so that NAME and NAME+holder count as one volume. */
 static inline struct export *nbd_volume_of(struct export *x)
 {
     return x->session ? x->session : x;
@@ -197,6 +196,11 @@ static inline struct export *nbd_volume_of(struct export *x)
 static inline uint64_t nbd_own_bytes(const struct nbd_server *s)
 {
     return s->payload_limit_bytes / 1024;
+}
+
+static inline bool nbd_is_read_only(const struct nbd_conn *c, const struct export *x)
+{
+    return x->read_only || c->client.read_only;
 }
 
 /* Returns true if replies may consist of chunks. */
@@ -226,7 +230,7 @@ void nbd_ask_standby(struct nbd_conn *c); /* Asks a standby whether its client i
 void nbd_after_send(struct nbd_conn *c);
 /*
  * Migrates the connection to the server that has the requested export. That server owns c from now
- * on and reads the unconsumed input again.
+ * on and repeats the question to the directory. Call it only from a timer.
  */
 void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to);
 bool nbd_in_transmission(const struct nbd_conn *c);
@@ -245,20 +249,21 @@ size_t nbd_transmit_data(struct nbd_conn *c, const uint8_t *data, size_t len);
 /* ---- nbdserver/nbd/handshake.c ---- */
 void nbd_greet(struct nbd_conn *c);
 void nbd_handshake_timer(struct nbd_conn *c);
-/* In NBD_ATTACHING: answers the option if the export's state allows a decision. */
-void nbd_attach_check(struct nbd_conn *c);
+
+/* ---- nbdserver/nbd/select.c ---- */
+/* In NBD_ATTACHING: asks the directory, and answers the option if there is a decision. */
+void nbd_attach_check(struct nbd_conn *c, bool may_move);
+void nbd_leave_directory(struct nbd_conn *c);
 
 /* ---- nbdserver/nbd/tls.c ---- */
 bool nbd_offers_tls(const struct nbd_conn *c);
 /* Returns true if only STARTTLS and ABORT are allowed now. */
 bool nbd_needs_tls(const struct nbd_conn *c);
 void nbd_tls_is_up(struct nbd_conn *c);
-bool nbd_may_use(const struct nbd_conn *c, const char *export_name);
-/*
- * Returns 0 if the client may use the export. Otherwise it returns the type of the error reply and
- * writes the reason into `why`.
- */
-uint32_t nbd_forbids(struct nbd_conn *c, const struct export *x, char why[NBD_FORBIDDEN_MAX]);
+/* Sets the identity of c->client, whose export name is known. */
+void nbd_identify(struct nbd_conn *c);
+/* Returns the type of the error reply for EXPORT_DENIED. It may change the reason. */
+uint32_t nbd_deny(struct nbd_conn *c, char why[EXPORT_WHY_MAX]);
 
 /* ---- nbdserver/nbd/transmit.c ---- */
 void nbd_payload_filled(struct nbd_conn *c);

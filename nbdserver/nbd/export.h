@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The interface between the NBD server and a volume. The server knows nothing else about volumes.
- * nbdserver/volume/volume.c implements it. So does nbdserver/relay.c, which clients use when there
- * are other front ends, and which passes requests to the local or a remote session.
+ * nbdserver/volume/volume.c implements it. So does nbdserver/relay.c, which
+ * passes requests to the local or a remote session.
  *
  * Offsets and lengths are in bytes and need no alignment. The NBD server has checked that they lie
  * within the export. Requests may complete in any order. Each completes exactly once, through
@@ -12,9 +12,9 @@
 #define QBD_NBDSERVER_NBD_EXPORT_H
 
 #include "base/util/buf.h"
-#include "base/daemon/config.h"
 #include "base/util/list.h"
 #include "base/proto/msg.h"
+#include "nbdserver/nbd/name.h"
 
 /*
  * BLOCK_STATUS asks which ranges are allocated and which read as zeroes. CACHE announces that a
@@ -44,7 +44,15 @@ struct export_extent {
 
 /* Identifies the connection that a request came from. It lives until export->client_gone(). */
 struct export_client {
-    void *data; /* For the export's use. It is initially NULL. */
+    void *data;      /* For the export's use. It is initially NULL. */
+    void *admission; /* For the directory's use. It is initially NULL. */
+    struct export_name asked;
+    struct client_identity who;      /* Behind a trusted standby, this is the standby's client. */
+    const struct tls_identity *peer; /* The other end of the connection. NULL without TLS. */
+    bool peer_is_cluster_host;
+    /* The directory sets these fields when it admits the client. */
+    uint64_t token; /* The fencing token to which the connection is bound. */
+    bool read_only;
 };
 
 /*
@@ -125,7 +133,8 @@ struct export
      */
     bool stands_by;
     void (*submit)(struct export * x, struct export_request * r);
-    /* The NBD server maintains the next five fields. */
+    /* The NBD server maintains the next six fields. */
+    uint32_t n_requests;    /* The requests that point to this export. */
     uint32_t n_busy;        /* The number of connections that are busy with this export. */
     uint64_t payload_bytes; /* This export's part of the server's payload_bytes. */
     bool waits_for_memory;  /* Some of its clients wait for memory, or did in the last iteration. */
@@ -137,16 +146,10 @@ struct export
      */
     void (*client_gone)(struct export * x, struct export_client * client);
     /*
-     * The export that NAME@holder selects, which is always the local session. NULL means this
+     * The export that NAME+holder selects, which is always the local session. NULL means this
      * export itself.
      */
     struct export *session;
-};
-
-struct export_list {
-    struct export **export;
-    uint32_t n;
-    const char *default_export; /* The export that the empty name selects, or NULL. */
 };
 
 /*

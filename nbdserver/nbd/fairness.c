@@ -49,8 +49,11 @@ static uint32_t load_of(const struct nbd_header *h)
 static void count_busy(struct nbd_server *s, uint64_t now)
 {
     s->busy_counted_ns = now;
-    for (uint32_t i = 0; i < s->exports.n; i++)
-        nbd_volume_of(s->exports.export[i])->n_busy = 0;
+    list_for_each(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        if (nbd_in_transmission(c))
+            nbd_volume_of(c->export)->n_busy = 0;
+    }
     list_for_each(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (nbd_in_transmission(c) && (c->in_flight > 0 || now - c->submitted_ns < BUSY_NS))

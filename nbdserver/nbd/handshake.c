@@ -90,7 +90,7 @@ const char *option_check_string(struct bytes s)
  */
 void option_error(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why)
 {
-    uint8_t text[NBD_FORBIDDEN_MAX];
+    uint8_t text[EXPORT_WHY_MAX];
     size_t len = strlen(why);
     assert(len < sizeof text);
     memcpy(text, why, len);
@@ -102,318 +102,7 @@ void option_error(struct nbd_conn *c, uint32_t option, uint32_t type, const char
     option_reply(c, option, type, text, len);
 }
 
-static bool take_suffix(struct bytes *name, const char *suffix)
-{
-    const size_t len = strlen(suffix);
-    if (name->len <= len || memcmp(name->at + name->len - len, suffix, len) != 0)
-        return false;
-    name->len -= len;
-    return true;
-}
-
-/*
- * Translates the client's export name into the volume's own name. NAME@holder means NAME, but
- * served only by this front end's own session (docs/guide/failover.md). NAME@standby, which other
- * front ends ask for, means the same.
- */
-static void resolve_name(const struct nbd_server *s, struct bytes *name, struct nbd_go *go)
-{
-    go->relayed = take_suffix(name, EXPORT_STANDBY_SUFFIX);
-    go->holder_only = go->relayed || take_suffix(name, EXPORT_HOLDER_SUFFIX);
-    const struct volume_config *v =
-        s->access ? config_find_export(s->access, name->at, name->len) : NULL;
-    if (v)
-        *name = (struct bytes){(const uint8_t *)v->name, strlen(v->name)};
-}
-
-/* Translates a volume's own name into the name that clients see. */
-static const char *public_name(const struct nbd_server *s, const char *name)
-{
-    const struct volume_config *v = s->access ? config_find_volume(s->access, name) : NULL;
-    return v && v->export_name[0] ? v->export_name : name;
-}
-
-/* Sets go->export, to NULL if no export has that name. */
-static bool find_export(const struct nbd_server *s, struct bytes name, struct nbd_go *go)
-{
-    resolve_name(s, &name, go);
-    go->export = NULL;
-    /* "A special, 'empty', name is reserved for a 'default' export". */
-    if (name.len == 0) {
-        if (!s->exports.default_export)
-            return false;
-        name = (struct bytes){(const uint8_t *)s->exports.default_export,
-                              strlen(s->exports.default_export)};
-    }
-    for (uint32_t i = 0; i < s->exports.n; i++) {
-        struct export *x = s->exports.export[i];
-        if (strlen(x->name) == name.len && memcmp(x->name, name.at, name.len) == 0)
-            go->export = go->holder_only && x->session ? x->session : x;
-    }
-    return go->export;
-}
-
-/* ---- the exports of the other threads ---- */
-
-const char *option_export_name(const struct nbd_conn *c, struct bytes name)
-{
-    const struct nbd_directory *all = c->server->directory;
-    struct nbd_go named = {0};
-    if (all)
-        resolve_name(c->server, &name, &named);
-    for (uint32_t i = 0; all && i < all->n; i++)
-        if (strlen(all->place[i].name) == name.len &&
-            memcmp(all->place[i].name, name.at, name.len) == 0)
-            return all->place[i].name;
-    const struct export *x = all || !find_export(c->server, name, &named) ? NULL : named.export;
-    return x ? x->name : NULL;
-}
-
-/*
- * Extracts the export's name from an option. Returns false if the option names no export, or is
- * malformed, which its handler reports.
- */
-static bool option_names(const struct nbd_server *s, uint32_t option, struct bytes d,
-                         struct bytes *ret)
-{
-    *ret = d;
-    if (option != NBD_OPT_EXPORT_NAME) {
-        if ((option != NBD_OPT_INFO && option != NBD_OPT_GO) || d.len < 4 ||
-            take_be32(d.at) > d.len - 4)
-            return false;
-        *ret = (struct bytes){d.at + 4, take_be32(d.at)};
-    }
-    resolve_name(s, ret, &(struct nbd_go){0});
-    return true;
-}
-
-/* Returns the server that has the option's export, or NULL unless that is another server. */
-static struct nbd_server *other_server(const struct nbd_conn *c, uint32_t option, struct bytes data)
-{
-    const struct nbd_directory *all = c->server->directory;
-    struct bytes name;
-    for (uint32_t i = 0; all && option_names(c->server, option, data, &name) && i < all->n; i++)
-        if (strlen(all->place[i].name) == name.len &&
-            memcmp(all->place[i].name, name.at, name.len) == 0)
-            return all->place[i].server == c->server ? NULL : all->place[i].server;
-    return NULL;
-}
-
-/* "The final time it was sent, it referred to the same export name that was ultimately selected".
- */
-static bool selected_allocation(const struct nbd_conn *c, const struct export *x)
-{
-    return c->agreed.allocation_of && strcmp(c->agreed.allocation_of, x->name) == 0;
-}
-
-static uint16_t transmission_flags(const struct nbd_conn *c, const struct export *x)
-{
-    /* CAN_MULTI_CONN: a write is answered when it is chosen, hence durable and seen by every later
-     * read; FLUSH and FUA add nothing to that on any connection. */
-    uint16_t flags = NBD_FLAG_HAS_FLAGS | NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA |
-                     NBD_FLAG_CAN_MULTI_CONN | NBD_FLAG_SEND_CACHE;
-    if (x->read_only)
-        flags |= NBD_FLAG_READ_ONLY;
-    else /* "MUST set [FAST_ZERO] to 0 if WRITE_ZEROES is not set" */
-        flags |= NBD_FLAG_SEND_TRIM | NBD_FLAG_SEND_WRITE_ZEROES | NBD_FLAG_SEND_FAST_ZERO;
-    /* SEND_DF: "MUST leave this flag clear if structured replies have not been negotiated". */
-    if (nbd_has_chunks(c))
-        flags |= NBD_FLAG_SEND_DF;
-    /* "MUST NOT advertise this bit unless the client successfully negotiates extended headers ...,
-     * and SHOULD NOT ... if the client does not negotiate metacontexts". */
-    if (c->agreed.extended_headers && selected_allocation(c, x))
-        flags |= NBD_FLAG_BLOCK_STATUS_PAYLOAD;
-    return flags;
-}
-
-/* ---- INFO, GO, EXPORT_NAME ---- */
-
-static void enter_transmission(struct nbd_conn *c)
-{
-    timer_cancel(c->server->reactor, &c->timer);
-    c->export = c->go.export;
-    nbd_volume_of(c->export)->payload_bytes += c->unsent_charge;
-    c->tells_allocation = selected_allocation(c, c->export);
-    c->relayed = c->go.relayed;
-    c->state = NBD_REQUEST;
-    log_info("NBD client %s uses %s (%s%s)", c->conn->peer, c->export->name,
-             c->agreed.extended_headers     ? "extended headers"
-             : c->agreed.structured_replies ? "structured replies"
-                                            : "simple replies",
-             c->export->read_only ? ", read-only" : "");
-}
-
-static void send_infos(struct nbd_conn *c)
-{
-    const struct nbd_go *go = &c->go;
-    const struct export *x = go->export;
-    /* "The server MUST send an NBD_INFO_EXPORT at some point before sending an NBD_REP_ACK". */
-    struct nbd_info_export e = {
-        .type = htobe16(NBD_INFO_EXPORT),
-        .size_bytes = htobe64(x->size_bytes),
-        .flags = htobe16(transmission_flags(c, x)),
-    };
-    option_reply(c, go->option, NBD_REP_INFO, &e, sizeof e);
-    if (go->want_block_size) {
-        struct nbd_info_block_size b = {
-            .type = htobe16(NBD_INFO_BLOCK_SIZE),
-            .minimum = htobe32(NBD_BLOCK_MINIMUM),
-            .preferred = htobe32(NBD_BLOCK_PREFERRED),
-            .maximum_payload = htobe32(NBD_PAYLOAD_MAX),
-        };
-        option_reply(c, go->option, NBD_REP_INFO, &b, sizeof b);
-    }
-    if (go->want_name) {
-        uint16_t type = htobe16(NBD_INFO_NAME);
-        const char *name = public_name(c->server, x->name);
-        option_reply_2(c, go->option, NBD_REP_INFO,
-                       (struct bytes){(const uint8_t *)&type, sizeof type},
-                       (struct bytes){(const uint8_t *)name, strlen(name)});
-    }
-    if (go->want_description && x->description) {
-        uint16_t type = htobe16(NBD_INFO_DESCRIPTION);
-        option_reply_2(c, go->option, NBD_REP_INFO,
-                       (struct bytes){(const uint8_t *)&type, sizeof type},
-                       (struct bytes){(const uint8_t *)x->description, strlen(x->description)});
-    }
-    option_ack(c, go->option);
-}
-
-static void go_accept(struct nbd_conn *c)
-{
-    c->state = NBD_OPTION;
-    if (c->go.option == NBD_OPT_EXPORT_NAME) {
-        struct nbd_export_name_reply r = {
-            .size_bytes = htobe64(c->go.export->size_bytes),
-            .flags = htobe16(transmission_flags(c, c->go.export)),
-        };
-        /* "124 bytes, zeroes (reserved) (unless NBD_FLAG_C_NO_ZEROES was negotiated)". */
-        size_t len = c->no_zeroes ? offsetof(struct nbd_export_name_reply, zeroes) : sizeof r;
-        conn_send(c->conn, &(struct segment){NULL, &r, (uint32_t)len}, 1);
-    } else {
-        send_infos(c); /* GO: "MUST NOT send any zero padding bytes after the NBD_REP_ACK data" */
-    }
-    if (c->go.option != NBD_OPT_INFO && c->state != NBD_CLOSED)
-        enter_transmission(c);
-}
-
-/*
- * "NBD_REP_ERR_UNKNOWN: the server SHOULD NOT send NBD_REP_INFO replies", and negotiation
- * continues. EXPORT_NAME has no error reply: "MUST terminate the session".
- */
-static void go_refuse(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why)
-{
-    c->state = NBD_OPTION;
-    if (option == NBD_OPT_EXPORT_NAME)
-        nbd_fail(c, "EXPORT_NAME cannot be served: %s", why);
-    else
-        option_error(c, option, type, why);
-}
-
-static void set_attach_timer(struct nbd_conn *c)
-{
-    uint64_t at = io_now(c->server->reactor) + NBD_ATTACH_POLL_NS;
-    timer_set(c->server->reactor, &c->timer, at < c->go.deadline_ns ? at : c->go.deadline_ns);
-}
-
-void nbd_attach_check(struct nbd_conn *c)
-{
-    assert(c->state == NBD_ATTACHING);
-    struct nbd_server *s = c->server;
-    const struct export *x = c->go.export;
-    uint64_t now = io_now(s->reactor);
-    if (!x->attached && !x->refused && !s->shutting_down && now < c->go.deadline_ns) {
-        set_attach_timer(c);
-        return;
-    }
-    /* The server's wait does not count against the client's deadline. */
-    c->handshake_deadline_ns += now - c->go.since_ns;
-    timer_set(s->reactor, &c->timer, c->handshake_deadline_ns);
-    char why[NBD_MESSAGE_MAX];
-    snprintf(why, sizeof why, "%.64s is not available: %s", x->name,
-             x->state[0] ? x->state : "the front end has not attached it yet");
-    if (s->shutting_down)
-        go_refuse(c, c->go.option, NBD_REP_ERR_SHUTDOWN, "the server is shutting down");
-    else if (x->attached)
-        go_accept(c);
-    else
-        /*
-         * Allowing only one writer is a policy. A volume without a majority is merely unavailable.
-         */
-        go_refuse(c, c->go.option, x->refused ? NBD_REP_ERR_POLICY : NBD_REP_ERR_UNKNOWN, why);
-    if (c->state != NBD_CLOSED)
-        nbd_resume(c, NBD_PAUSE_ATTACHING);
-}
-
-static void go_start(struct nbd_conn *c, const struct nbd_go *go)
-{
-    char why[NBD_FORBIDDEN_MAX];
-    uint32_t forbidden = nbd_forbids(c, go->export, why);
-    if (forbidden) {
-        go_refuse(c, go->option, forbidden, why);
-        return;
-    }
-    uint64_t now = io_now(c->server->reactor);
-    c->go = *go;
-    c->go.since_ns = now;
-    c->go.deadline_ns = now + c->server->attach_wait_ns;
-    c->state = NBD_ATTACHING;
-    nbd_attach_check(c);
-}
-
-static void on_export_name(struct nbd_conn *c, uint32_t option, struct bytes name)
-{
-    /* "Once extended headers are successfully requested, a client MUST NOT use
-     * NBD_OPT_EXPORT_NAME." */
-    const char *wrong =
-        c->agreed.extended_headers ? "extended headers need NBD_OPT_GO" : option_check_string(name);
-    struct nbd_go go = {.option = option};
-    if (wrong || !find_export(c->server, name, &go))
-        go_refuse(c, option, 0, wrong ? wrong : "no such export");
-    else
-        go_start(c, &go);
-}
-
-/* Data: 32 bits length of name, name, 16 bits number of information requests, 16 bits each. */
-static void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
-{
-    const uint32_t fixed = 4 + 2;
-    /* "length of name: MUST be no larger than the option data length - 6" */
-    if (d.len < fixed || take_be32(d.at) > d.len - fixed) {
-        option_error(c, option, NBD_REP_ERR_INVALID, "the name is longer than the option's data");
-        return;
-    }
-    struct bytes name = {d.at + 4, take_be32(d.at)};
-    const uint8_t *requests = name.at + name.len + 2;
-    size_t n = take_be16(name.at + name.len);
-    if (d.len != fixed + name.len + 2 * n) {
-        option_error(c, option, NBD_REP_ERR_INVALID,
-                     "the number of information requests does not match the option's data");
-        return;
-    }
-    const char *wrong = option_check_string(name);
-    if (wrong) {
-        option_error(c, option, NBD_REP_ERR_INVALID, wrong);
-        return;
-    }
-    struct nbd_go go = {.option = option};
-    if (!find_export(c->server, name, &go)) {
-        option_error(c, option, NBD_REP_ERR_UNKNOWN,
-                     name.len ? "no such export" : "there is no default export");
-        return;
-    }
-    /* "The server MUST ignore any information requests it does not understand." A repeated one is
-     * answered once. */
-    for (size_t i = 0; i < n; i++) {
-        uint16_t type = take_be16(requests + 2 * i);
-        go.want_name |= type == NBD_INFO_NAME;
-        go.want_description |= type == NBD_INFO_DESCRIPTION;
-        go.want_block_size |= type == NBD_INFO_BLOCK_SIZE;
-    }
-    go_start(c, &go);
-}
-
-/* ---- the other options ---- */
+/* ---- options that name no export ---- */
 
 static void on_abort(struct nbd_conn *c, uint32_t option, struct bytes data)
 {
@@ -422,36 +111,6 @@ static void on_abort(struct nbd_conn *c, uint32_t option, struct bytes data)
     option_ack(c, option);
     if (c->state != NBD_CLOSED)
         nbd_finish(c);
-}
-
-static void send_server(struct nbd_conn *c, uint32_t option, const char *x_name,
-                        const char *description)
-{
-    /* 32 bits length of name, name, the rest is "suitable for direct display to a human being". */
-    uint8_t name[4 + NBD_STRING_MAX];
-    uint32_t len = (uint32_t)strlen(x_name);
-    assert(len <= NBD_STRING_MAX);
-    uint32_t be = htobe32(len);
-    memcpy(name, &be, 4);
-    memcpy(name + 4, x_name, len);
-    const char *text = description ? description : "";
-    option_reply_2(c, option, NBD_REP_SERVER, (struct bytes){name, 4 + len},
-                   (struct bytes){(const uint8_t *)text, strlen(text)});
-}
-
-/* Lists only the exports that the client may use. */
-static void on_list(struct nbd_conn *c, uint32_t option, struct bytes data)
-{
-    const struct export_list *l = &c->server->exports;
-    const struct nbd_directory *all = c->server->directory;
-    for (uint32_t i = 0; i < (all ? all->n : l->n) && c->state != NBD_CLOSED; i++) {
-        const char *name = all ? all->place[i].name : l->export[i] -> name;
-        if (nbd_may_use(c, name))
-            send_server(c, option, public_name(c->server, name),
-                        all ? all->place[i].description : l->export[i] -> description);
-    }
-    if (c->state != NBD_CLOSED)
-        option_ack(c, option);
 }
 
 static void on_structured_reply(struct nbd_conn *c, uint32_t option, struct bytes data)
@@ -582,11 +241,11 @@ static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
     }
     if (number == NBD_OPT_SET_META_CONTEXT) /* "replaces all previously-set metadata contexts
                                                (including when this command fails)" */
-        c->agreed.allocation_of = NULL;
+        c->agreed.allocation = false;
     if (number == NBD_OPT_EXPORT_NAME && (length > NBD_STRING_MAX || c->server->shutting_down)) {
-        go_refuse(c, number, 0,
-                  c->server->shutting_down ? "the server is shutting down"
-                                           : "the export name is longer than 4096 bytes");
+        option_refuse(c, number, 0,
+                      c->server->shutting_down ? "the server is shutting down"
+                                               : "the export name is longer than 4096 bytes");
         return sizeof h;
     }
     if (c->server->shutting_down && !(o && o->in_shutdown)) {
@@ -603,13 +262,7 @@ static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
     } else if (len - sizeof h < length) {
         return 0; /* Wait for the whole option. */
     } else {
-        struct bytes d = {data + sizeof h, length};
-        struct nbd_server *other = other_server(c, number, d);
-        if (other) {
-            nbd_conn_move(c, other); /* The other server reads and answers this option. */
-            return 0;
-        }
-        o->handle(c, number, d);
+        o->handle(c, number, (struct bytes){data + sizeof h, length});
         return sizeof h + length;
     }
     return sizeof h;
@@ -656,7 +309,7 @@ size_t nbd_handshake_data(struct nbd_conn *c, const uint8_t *data, size_t len)
 void nbd_handshake_timer(struct nbd_conn *c)
 {
     if (c->state == NBD_ATTACHING)
-        nbd_attach_check(c);
+        nbd_attach_check(c, true);
     else
         nbd_fail(c, "the handshake took longer than %llu s",
                  (unsigned long long)(c->server->handshake_timeout_ns / NS_PER_S));

@@ -10,6 +10,7 @@
 
 struct queries {
     struct bytes export_name;
+    struct export_name name;
     uint32_t n;
     const uint8_t *at, *end;
 };
@@ -69,18 +70,21 @@ static bool finds_allocation(struct queries *q, bool wildcard)
     return found;
 }
 
-/* Returns the export's name, or NULL if the option was answered with an error. */
-static const char *begin(struct nbd_conn *c, uint32_t option, struct bytes data, struct queries *q)
+/*
+ * Returns false if the option was answered with an error. Every volume has the same context, so the
+ * volume is not looked up.
+ */
+static bool begin(struct nbd_conn *c, uint32_t option, struct bytes data, struct queries *q)
 {
     const char *wrong = parse(data, q);
     if (wrong) {
         option_error(c, option, NBD_REP_ERR_INVALID, wrong);
-        return NULL;
+        return false;
     }
-    const char *name = option_export_name(c, q->export_name);
-    if (!name)
-        option_error(c, option, NBD_REP_ERR_UNKNOWN, "no such export");
-    return name;
+    wrong = export_name_parse(q->export_name.at, q->export_name.len, &q->name);
+    if (wrong)
+        option_error(c, option, NBD_REP_ERR_UNKNOWN, wrong);
+    return !wrong;
 }
 
 static void send_allocation(struct nbd_conn *c, uint32_t option, uint32_t id)
@@ -113,11 +117,11 @@ void on_set_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data)
         option_error(c, option, NBD_REP_ERR_INVALID, "metadata contexts need structured replies");
         return;
     }
-    const char *name = begin(c, option, data, &q);
-    if (!name)
+    if (!begin(c, option, data, &q))
         return;
     if (finds_allocation(&q, false)) {
-        c->agreed.allocation_of = name;
+        c->agreed.allocation = true;
+        memcpy(c->agreed.allocation_of, q.name.volume, sizeof q.name.volume);
         send_allocation(c, option, NBD_BASE_ALLOCATION_ID);
     }
     if (c->state != NBD_CLOSED)

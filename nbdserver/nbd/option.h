@@ -39,8 +39,13 @@ void option_error(struct nbd_conn *c, uint32_t option, uint32_t type, const char
  * than 4096 bytes. Returns NULL if s is valid, and otherwise a description of the fault.
  */
 const char *option_check_string(struct bytes s);
-/* Returns the volume's own name for an export on any thread, or NULL if there is no such export. */
-const char *option_export_name(const struct nbd_conn *c, struct bytes name);
+
+/* ---- nbdserver/nbd/select.c: EXPORT_NAME, INFO, GO and LIST ---- */
+void on_export_name(struct nbd_conn *c, uint32_t option, struct bytes name);
+void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d);
+void on_list(struct nbd_conn *c, uint32_t option, struct bytes data);
+/* Sends an error reply, or closes the connection if the option is EXPORT_NAME. */
+void option_refuse(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why);
 
 /* ---- nbdserver/nbd/meta_context.c: LIST_META_CONTEXT and SET_META_CONTEXT ---- */
 void on_list_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data);

@@ -1,14 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * TLS for NBD clients (docs/guide/tls.md): when it is required, and which client may use which
- * export.
+ * TLS for NBD clients (docs/guide/tls.md): when it is required, and who a client is.
  *
  * In the NBD specification's terms, a server without credentials is in NOTLS mode. A server with
  * credentials is in SELECTIVETLS mode, or in FORCEDTLS mode if it requires TLS.
  */
 #include <stdio.h>
 
-#include "base/daemon/config.h"
 #include "base/tls/tls.h"
 #include "nbdserver/nbd/conn_internal.h"
 
@@ -31,44 +29,36 @@ void nbd_tls_is_up(struct nbd_conn *c)
              tls_identity_text(c->conn->identity, who), c->conn->identity->how);
 }
 
-/*
- * Another front end may use every export. It acts for its own clients, which it has checked against
- * the same list (docs/guide/failover.md#access-control). An operator's certificate counts as a
- * front end's, as it does at the replicas.
- */
-static bool is_front_end(const struct nbd_server *s, const struct tls_identity *who)
+/* Only a host of the cluster may speak for a client (docs/guide/failover.md#access-control). */
+void nbd_identify(struct nbd_conn *c)
 {
-    return s->tls_is_cluster &&
-           (strcmp(who->unit, "frontend") == 0 || strcmp(who->unit, "operator") == 0);
+    struct export_client *k = &c->client;
+    k->peer = c->conn->identity;
+    k->peer_is_cluster_host = k->peer && c->server->tls_is_cluster && tls_is_cluster_host(k->peer);
+    k->who = (struct client_identity){.is_operator = k->peer_is_cluster_host};
+    if (k->asked.standby && !k->asked.scout && k->peer_is_cluster_host) {
+        k->who = k->asked.client;
+    } else if (k->peer) {
+        memcpy(k->who.host, k->peer->name, sizeof k->who.host);
+        memcpy(k->who.psk, k->peer->psk, sizeof k->who.psk);
+    }
+    /* The address only appears in messages, so any standby may supply it. */
+    const char *address = k->asked.client.address[0] ? k->asked.client.address : c->conn->peer;
+    memcpy(k->who.address, address, sizeof k->who.address);
 }
 
-static const struct tls_identity *identity_of(const struct nbd_conn *c)
+uint32_t nbd_deny(struct nbd_conn *c, char why[EXPORT_WHY_MAX])
 {
-    static const struct tls_identity nobody;
-    return c->conn->identity ? c->conn->identity : &nobody;
-}
-
-bool nbd_may_use(const struct nbd_conn *c, const char *export_name)
-{
-    const struct cluster_config *config = c->server->access;
-    const struct tls_identity *who = identity_of(c);
-    return !config || is_front_end(c->server, who) ||
-           config_client_may(config, export_name, who->subject, who->psk);
-}
-
-uint32_t nbd_forbids(struct nbd_conn *c, const struct export *x, char why[NBD_FORBIDDEN_MAX])
-{
-    char text[TLS_SUBJECT_MAX];
-    if (nbd_may_use(c, x->name))
-        return 0;
-    snprintf(why, NBD_FORBIDDEN_MAX, "access to volume %s is denied for %s", x->name,
-             tls_identity_text(identity_of(c), text));
+    const struct export_name *asked = &c->client.asked;
+    if (asked->standby)
+        return NBD_REP_ERR_TLS_REQD; /* The standby knows whether its client can start TLS. */
     if (c->conn->identity || !nbd_offers_tls(c)) {
         if (!c->said_forbidden)
             log_warning("NBD client %s: %s", c->conn->peer, why);
         c->said_forbidden = true;
         return NBD_REP_ERR_POLICY;
     }
-    snprintf(why, NBD_FORBIDDEN_MAX, "volume %s requires TLS", x->name);
+    snprintf(why, EXPORT_WHY_MAX, "%s%s requires TLS", asked->volume[0] ? "volume " : "the volume",
+             asked->volume);
     return NBD_REP_ERR_TLS_REQD;
 }

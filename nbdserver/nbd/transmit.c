@@ -85,7 +85,7 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
     /* "If this flag [READ_ONLY] is set, the server MUST error subsequent write operations", "SHOULD
      * return EPERM". */
     *why = "the export is read-only";
-    if (k->writes && x->read_only)
+    if (k->writes && nbd_is_read_only(c, x))
         return NBD_EPERM;
     *why = "a flush must have offset 0 and length 0";
     if (h->type == NBD_CMD_FLUSH)
@@ -118,6 +118,17 @@ static void note_failure(const struct nbd_conn *c, const struct nbd_request *r)
     volume->failed_error = error;
 }
 
+static void count_success(struct nbd_counters *n, const struct export_request *x)
+{
+    if (x->op == EXPORT_READ) {
+        n->reads++;
+        n->read_bytes += x->length;
+    } else if (x->op == EXPORT_WRITE) {
+        n->writes++;
+        n->written_bytes += x->length;
+    }
+}
+
 static void on_done(struct export_request *x)
 {
     struct nbd_request *r = container_of(x, struct nbd_request, x);
@@ -127,6 +138,8 @@ static void on_done(struct export_request *x)
         nbd_share_give(c, &r->header);
         if (x->error)
             note_failure(c, r);
+        else if (!c->relayed)
+            count_success(&c->server->counters, x);
         if (x->error == EXPORT_IN_DOUBT)
             /* The write may or may not have happened. */
             nbd_abandon(c, "the connection to the volume's holder was lost during a write, so its "

@@ -25,10 +25,26 @@
 void read_init(struct volume_group *g)
 {
     list_init(&g->attempts_free);
-    for (uint32_t i = 0; i < READ_ATTEMPTS_MAX; i++)
-        list_push_back(&g->attempts_free, &g->attempts[i].link);
     for (uint32_t i = 0; i < VOLUME_LINKS_MAX; i++)
-        list_init(&g->replica[i].outstanding);
+        read_forget_replica(g, i);
+}
+
+void read_forget_replica(struct volume_group *g, uint32_t replica)
+{
+    assert(g->replica[replica].n_outstanding == 0);
+    g->replica[replica] = (struct read_replica){0};
+    list_init(&g->replica[replica].outstanding);
+}
+
+/* Attempts are initialized on demand, so that the unused part of the array takes no memory. */
+static bool has_free_attempt(struct volume_group *g)
+{
+    if (list_empty(&g->attempts_free) && g->n_attempts < READ_ATTEMPTS_MAX) {
+        struct read_attempt *a = &g->attempts[g->n_attempts++];
+        *a = (struct read_attempt){0};
+        list_push_back(&g->attempts_free, &a->link);
+    }
+    return !list_empty(&g->attempts_free);
 }
 
 static uint64_t attempt_cookie(const struct volume_group *g, const struct read_attempt *a)
@@ -40,7 +56,7 @@ static struct read_attempt *attempt_find(struct volume_group *g, uint32_t replic
 {
     static_assert(READ_ATTEMPTS_MAX <= 1u << 16, "an attempt's index has 16 bits of the cookie");
     uint32_t index = cookie & 0xffff;
-    if (!(cookie & COOKIE_MARK) || index >= READ_ATTEMPTS_MAX)
+    if (!(cookie & COOKIE_MARK) || index >= g->n_attempts)
         return NULL;
     struct read_attempt *a = &g->attempts[index];
     return a->in_use && a->replica == replica && attempt_cookie(g, a) == cookie ? a : NULL;
@@ -142,7 +158,7 @@ static void read_send(struct volume_group *g, struct volume_read *r, uint32_t re
                     .cookie = attempt_cookie(g, a),
                     .group = g->id,
                     .ballot = g->proposer->ballot};
-    m.target = g->volume->link[replica].replica->identity;
+    m.target = g->volume->link[replica].member;
     m.u.read.block = range_block(r);
     m.u.read.nblocks = range_nblocks(r);
     m.u.read.most = r->most;
@@ -182,8 +198,7 @@ static void read_try(struct volume_group *g, struct volume_read *r, uint64_t now
         }
         return;
     }
-    uint32_t replica =
-        list_empty(&g->attempts_free) ? VOLUME_LINKS_MAX : route_choose(g, r, watermark, now);
+    uint32_t replica = has_free_attempt(g) ? route_choose(g, r, watermark, now) : VOLUME_LINKS_MAX;
     if (replica < VOLUME_LINKS_MAX) {
         if (r->n_attempts == 0)
             read_move(r, &g->reads_active);
@@ -408,7 +423,7 @@ static void data_ok(struct volume_group *g, struct volume_read *r, uint32_t repl
         log_warning("volume %s: block %llu from %s does not match its checksum; reading it from "
                     "another replica",
                     g->volume->name, (unsigned long long)(m->u.data.block + (unsigned)bad),
-                    g->volume->link[replica].replica->name);
+                    g->volume->link[replica].name);
         if (!read_bad(g, r, replica))
             read_try(g, r, io_now(g->volume->reactor));
         return;
@@ -461,7 +476,7 @@ static bool answer_bad(struct volume_group *g, struct volume_read *r, uint32_t r
     MARK("volume: replica says that a block is damaged");
     if (r->retry_delay_ns == 0) /* Log only the first round of attempts. */
         log_warning("volume %s: %s has a damaged block in %llu..%llu; reading from another replica",
-                    g->volume->name, g->volume->link[replica].replica->name,
+                    g->volume->name, g->volume->link[replica].name,
                     (unsigned long long)range_block(r),
                     (unsigned long long)(range_block(r) + range_nblocks(r) - 1));
     return read_bad(g, r, replica);

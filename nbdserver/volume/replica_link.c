@@ -6,8 +6,10 @@
 #include <stdarg.h>
 #include <stdio.h>
 
+#include "base/cluster/hello.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"
+#include "base/util/text.h"
 
 static void link_connect(struct replica_link *l);
 
@@ -19,8 +21,7 @@ PRINTF_LIKE(2, 3) static void link_problem(struct replica_link *l, const char *f
     vsnprintf(l->problem, sizeof l->problem, fmt, ap);
     va_end(ap);
     if (error_filter_admits(&l->log_filter, io_now(l->reactor), l->problem))
-        log_warning("volume %s: %s (%s): %s", l->volume, l->replica->name, l->replica->address,
-                    l->problem);
+        log_warning("volume %s: %s (%s): %s", l->volume, l->name, l->address, l->problem);
 }
 
 static void link_retry_later(struct replica_link *l)
@@ -59,43 +60,24 @@ static void on_open(struct wire_peer *p)
     if (l->state != LINK_CONNECTING)
         return;
     l->state = LINK_HELLO;
-    struct msg m = {.type = MSG_HELLO};
-    m.u.hello.version = WIRE_VERSION;
-    m.u.hello.role = ROLE_FRONTEND;
-    m.u.hello.cluster = l->cluster;
-    m.u.hello.identity = l->self;
-    memcpy(m.u.hello.name, l->self_name, sizeof m.u.hello.name);
+    struct msg m = hello_make(l->book, ROLE_FRONTEND, &l->self, l->self_name);
     wire_peer_send(p, &m);
 }
 
-/* Returns true if the HELLO comes from the replica that the configuration names. */
+/* Returns true if the HELLO comes from the member's disk. */
 static bool link_check_hello(struct replica_link *l, const struct msg *m)
 {
-    char have[37], want[37];
-    if (m->type != MSG_HELLO)
-        link_problem(l, "its first message has type %u instead of HELLO", m->type);
-    else if (m->u.hello.version != WIRE_VERSION)
-        link_problem(l,
-                     "it uses protocol version %u, but this front end uses %u; run the same "
-                     "version of qbd on all hosts",
-                     m->u.hello.version, WIRE_VERSION);
-    else if (!uuid_equal(&m->u.hello.cluster, &l->cluster))
-        link_problem(l,
-                     "it belongs to cluster %s, not to %s; check the address in the configuration",
-                     uuid_format(&m->u.hello.cluster, have), uuid_format(&l->cluster, want));
+    char have[37];
+    const char *wrong = hello_check(l->book, l->peer.conn->identity, m);
+    if (wrong)
+        link_problem(l, "%s", wrong);
     else if (m->u.hello.role != ROLE_REPLICA)
-        link_problem(l, "it is not a replica; check the address in the configuration");
-    else if (wire_check_identity(l->peer.conn->identity, m))
-        link_problem(l, "%s", wire_check_identity(l->peer.conn->identity, m));
-    else if (l->tls && strcmp(m->u.hello.name, l->replica->name) != 0)
-        link_problem(l, "its name is %.63s; check the address in the configuration",
-                     m->u.hello.name);
-    else if (!uuid_equal(&m->u.hello.identity, &l->replica->identity))
+        link_problem(l, "it is not a replica; another daemon has taken the disk's address");
+    else if (!uuid_same_disk(&m->u.hello.identity, &l->member))
         link_problem(l,
-                     "its identity is %s, but the configuration says %s, so it is not used; check "
-                     "the address, or run qbd rebuild if the disk is new",
-                     uuid_format(&m->u.hello.identity, have),
-                     uuid_format(&l->replica->identity, want));
+                     "another disk answers at its address (identity %s); if the disk was replaced, "
+                     "run qbd rebuild --lost %s",
+                     uuid_format(&m->u.hello.identity, have), l->name);
     else
         return true;
     return false;
@@ -110,7 +92,8 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         link_close(l);
     } else if (l->state == LINK_UP) {
         l->heard_ns = io_iteration_now(l->reactor);
-        l->handler->msg(l, m, payload);
+        if (!l->stopping)
+            l->handler->msg(l, m, payload);
     } else if (l->state == LINK_HELLO) {
         if (!link_check_hello(l, m)) {
             link_close(l);
@@ -123,8 +106,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         l->connects++;
         l->problem[0] = 0;
         l->log_filter = (struct error_filter){0};
-        log_info("volume %s: connected to %s (%s)", l->volume, l->replica->name,
-                 l->peer.conn->peer);
+        log_info("volume %s: connected to %s (%s)", l->volume, l->name, l->peer.conn->peer);
         l->handler->up(l);
     }
 }
@@ -132,7 +114,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
 static struct buf *on_payload_buf(struct wire_peer *p, const struct msg *m, uint32_t len)
 {
     struct replica_link *l = p->user;
-    return l->state == LINK_UP ? l->handler->payload_buf(l, m, len) : NULL;
+    return l->state == LINK_UP && !l->stopping ? l->handler->payload_buf(l, m, len) : NULL;
 }
 
 static void on_closed(struct wire_peer *p, int err, const char *reason)
@@ -168,11 +150,30 @@ static const struct wire_handler link_wire = {
     .on_closed = on_closed,
 };
 
+/* Copies the disk's name and address from the book. Returns true if the address has changed. */
+static bool link_look_up(struct replica_link *l)
+{
+    struct node disk;
+    if (!book_find(l->book, &l->member, &disk))
+        return false;
+    const char *address = disk.flags & NODE_REMOVED ? "" : disk.address;
+    bool changed = strcmp(l->address, address) != 0;
+    TEXT_SET(l->name, disk.name);
+    TEXT_SET(l->address, address);
+    return changed;
+}
+
 static void link_connect(struct replica_link *l)
 {
+    link_look_up(l);
+    if (!l->address[0]) {
+        link_problem(l, "its disk was removed, or is not in the address book yet");
+        link_retry_later(l);
+        return;
+    }
     memset(&l->peer, 0, sizeof l->peer);
     l->state = LINK_CONNECTING;
-    int rc = wire_peer_connect(&l->peer, l->reactor, l->replica->address, &link_wire, l);
+    int rc = wire_peer_connect(&l->peer, l->reactor, l->address, &link_wire, l);
     if (rc < 0) {
         link_problem(l, "cannot connect: %s", error_text_connect(rc));
         link_retry_later(l);
@@ -212,17 +213,19 @@ static void on_timer(struct timer *t)
     }
 }
 
-void replica_link_init(struct replica_link *l, struct reactor *r,
-                       const struct replica_config *replica, const struct uuid *cluster,
-                       const struct replica_link_handler *handler, void *user, uint32_t index)
+void replica_link_init(struct replica_link *l, struct reactor *r, const struct book *book,
+                       const struct uuid *member, const struct replica_link_handler *handler,
+                       void *user, uint32_t index)
 {
     memset(l, 0, sizeof *l);
     l->reactor = r;
     l->handler = handler;
     l->user = user;
     l->index = index;
-    l->replica = replica;
-    l->cluster = *cluster;
+    l->in_use = true;
+    l->book = book;
+    l->member = *member;
+    uuid_format(member, l->name);
     l->volume = "?";
     l->timer.fn = on_timer;
     l->state = LINK_STOPPED;
@@ -253,11 +256,27 @@ void replica_link_drop(struct replica_link *l, const char *why)
     link_close(l);
 }
 
+void replica_link_reconnect(struct replica_link *l, const char *why)
+{
+    l->backoff_ns = LINK_BACKOFF_MIN_NS;
+    if (l->state == LINK_BACKOFF)
+        timer_set(l->reactor, &l->timer, io_now(l->reactor));
+    else
+        replica_link_drop(l, why);
+}
+
+void replica_link_follow_book(struct replica_link *l)
+{
+    if (!link_look_up(l))
+        return;
+    MARK("link: the disk has a new address");
+    replica_link_reconnect(l, "its address has changed");
+}
+
 void replica_link_rename(struct replica_link *l, const struct uuid *self)
 {
     l->self = *self;
-    l->backoff_ns = LINK_BACKOFF_MIN_NS;
-    replica_link_drop(l, NULL);
+    replica_link_reconnect(l, NULL);
 }
 
 void replica_link_stop(struct replica_link *l)

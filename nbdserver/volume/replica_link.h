@@ -13,7 +13,7 @@
 #ifndef QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
 #define QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
 
-#include "base/daemon/config.h"
+#include "base/cluster/book.h"
 #include "base/io/error.h"
 #include "base/proto/wire.h"
 
@@ -50,10 +50,14 @@ struct replica_link {
     const struct replica_link_handler *handler;
     void *user;
     uint32_t index; /* The owner's index of this link. */
-    const struct replica_config *replica;
+    bool in_use;    /* Set by replica_link_init(), and cleared by the owner. */
+    const struct book *book;
+    struct uuid member;
+    /* The member's disk, as the book last described it. The address is "" if it is unknown. */
+    char name[NAME_MAX_BYTES], address[ADDRESS_MAX_BYTES];
     const char *volume; /* The volume's name, for log messages. */
     struct tls *tls;    /* The owner's credentials. NULL selects plain text. */
-    struct uuid cluster, self;
+    struct uuid self;
     char self_name[NAME_MAX_BYTES];
     /* state */
     enum replica_link_state state;
@@ -71,9 +75,9 @@ struct replica_link {
     struct error_filter log_filter;
 };
 
-void replica_link_init(struct replica_link *l, struct reactor *r,
-                       const struct replica_config *replica, const struct uuid *cluster,
-                       const struct replica_link_handler *handler, void *user, uint32_t index);
+void replica_link_init(struct replica_link *l, struct reactor *r, const struct book *book,
+                       const struct uuid *member, const struct replica_link_handler *handler,
+                       void *user, uint32_t index);
 /* Connects with this identity and name, and keeps reconnecting until the link is stopped. */
 void replica_link_start(struct replica_link *l, const struct uuid *self, const char *self_name);
 /* Sends the message if the link is up, and otherwise does nothing. */
@@ -83,6 +87,10 @@ void replica_link_send(struct replica_link *l, const struct msg *m);
  * called before this function returns. `why` is logged unless it is NULL.
  */
 void replica_link_drop(struct replica_link *l, const char *why);
+/* Like replica_link_drop(), but also ends the backoff. */
+void replica_link_reconnect(struct replica_link *l, const char *why);
+/* Reconnects if the book has another address for the disk. */
+void replica_link_follow_book(struct replica_link *l);
 /* Changes the front end's identity and reconnects. */
 void replica_link_rename(struct replica_link *l, const struct uuid *self);
 /*

@@ -19,8 +19,7 @@
 static void probe(struct volume *v, uint32_t i, uint64_t now)
 {
     struct link_progress *p = &v->health.link[i];
-    struct msg m = {
-        .type = MSG_PROBE, .group = v->group[0].id, .target = v->link[i].replica->identity};
+    struct msg m = {.type = MSG_PROBE, .group = v->group[0].id, .target = v->link[i].member};
     replica_link_send(&v->link[i], &m);
     p->probed_ns = now;
     p->connection_is_new = false;
@@ -95,7 +94,7 @@ static bool describe_stall(const struct volume *v, uint32_t i, uint64_t now,
         reason = l->problem[0] ? l->problem : "it is not connected";
     else if (silent)
         reason = "it is connected but does not answer";
-    ret->replica = l->replica->identity;
+    ret->replica = l->member;
     ret->for_ns = now - (silent ? p->unanswered_since_ns : p->lagging_since_ns);
     snprintf(ret->reason, sizeof ret->reason, "%.*s", (int)sizeof ret->reason - 1, reason);
     MARK("report: a replica makes no progress");
@@ -105,9 +104,9 @@ static bool describe_stall(const struct volume *v, uint32_t i, uint64_t now,
 static bool is_voter(const struct volume *v, uint32_t i)
 {
     const struct proposer *p = v->group[0].proposer;
-    const struct uuid *id = &v->link[i].replica->identity;
+    const struct uuid *id = &v->link[i].member;
     if (!p->has_membership)
-        return i < v->n_configured;
+        return membership_has_voter(&v->membership, id);
     return membership_has_voter(&p->committed, id) ||
            (p->has_uncommitted && membership_has_voter(&p->uncommitted, id));
 }
@@ -179,7 +178,7 @@ static void send_report(struct volume *v, uint32_t i)
     struct msg m = {
         .type = MSG_REPORT,
         .group = v->group[0].id,
-        .target = v->link[i].replica->identity,
+        .target = v->link[i].member,
         .ballot = v->group[0].proposer->ballot,
         .u.report = &v->health.report,
     };
@@ -189,7 +188,7 @@ static void send_report(struct volume *v, uint32_t i)
 static void send_to_all(struct volume *v)
 {
     for (uint32_t i = 0; i < v->n_links; i++)
-        if (v->link[i].replica)
+        if (volume_has_link(v, i))
             send_report(v, i);
 }
 
@@ -212,7 +211,7 @@ void volume_report(struct volume *v, const struct volume_clients *clients)
     *r = (struct report){.t_ns = now, .role = role_of(v)};
     describe_clients(v, clients, now, r);
     for (uint32_t i = 0; i < v->n_links; i++) {
-        if (!v->link[i].replica)
+        if (!volume_has_link(v, i))
             continue;
         watch_link(v, i, overdue, now);
         if (r->n_stalls < MEMBERS_MAX && is_voter(v, i))

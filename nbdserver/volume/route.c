@@ -123,7 +123,7 @@ static uint32_t soonest(const struct volume_group *g, uint32_t among, enum read_
 static uint64_t weight(const struct volume_group *g, uint32_t replica, uint64_t block)
 {
     uint64_t identity[2];
-    memcpy(identity, &g->volume->link[replica].replica->identity, sizeof identity);
+    memcpy(identity, &g->volume->link[replica].member, sizeof identity);
     return mix_u64(mix_u64(mix_u64(g->id ^ identity[0]) ^ identity[1]) ^ block / ENTRY_MAX_BLOCKS);
 }
 

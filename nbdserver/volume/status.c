@@ -109,7 +109,7 @@ static void put_voters(struct json *j, const char *key, const struct membership 
 
 static void put_membership(struct json *j, const struct volume *v, const struct proposer *p)
 {
-    static const char *const change[] = {"none", "emptying", "waiting", "proposed", "done"};
+    static const char *const change[] = {"none", "received", "emptying", "waiting", "proposed"};
     if (p->has_membership) {
         put_u64(j, "membership_slot", p->committed.slot);
         put_voters(j, "voters", &p->committed);
@@ -160,9 +160,9 @@ static void put_trace(struct json *j, const struct volume *v)
             put(j, "null,null,{");
         bool first = true;
         for (uint32_t k = 0; k < v->n_links; k++) {
-            if (!v->link[k].replica || !s->acked_ns[k])
+            if (!v->link[k].in_use || !s->acked_ns[k])
                 continue;
-            put(j, "%s\"%s\":%llu", first ? "" : ",", v->link[k].replica->name,
+            put(j, "%s\"%s\":%llu", first ? "" : ",", v->link[k].name,
                 (unsigned long long)us_between(s->placed_ns, s->acked_ns[k]));
             first = false;
         }
@@ -197,13 +197,13 @@ static void put_replica(struct json *j, const struct volume *v, uint32_t i)
     const struct replica_link *l = &v->link[i];
     const struct volume_group *g = &v->group[0];
     const struct proposer_replica *pr = &g->proposer->replica[i];
-    const struct uuid *id = &l->replica->identity;
+    const struct uuid *id = &l->member;
     bool voter = g->proposer->has_membership && membership_has_voter(&g->proposer->committed, id);
     char identity[37];
     put(j, "{");
-    put_key_string(j, "name", l->replica->name);
-    put_key_string(j, "address", l->replica->address);
-    put_key_string(j, "identity", uuid_format(&l->replica->identity, identity));
+    put_key_string(j, "name", l->name);
+    put_key_string(j, "address", l->address);
+    put_key_string(j, "identity", uuid_format(&l->member, identity));
     put_key_string(j, "link", link_name(l->state));
     put_key_string(j, "problem", l->problem);
     put_key_string(j, "stream", stream_name(pr->stream));
@@ -227,7 +227,7 @@ static void put_replicas(struct json *j, const struct volume *v)
 {
     put(j, "\"replicas\":[");
     for (uint32_t i = 0, n = 0; i < v->n_links; i++) {
-        if (!v->link[i].replica || (v->removing >> i & 1))
+        if (!volume_has_link(v, i))
             continue;
         if (n++ > 0)
             put(j, ",");

@@ -11,19 +11,13 @@
  */
 #include "nbdserver/volume/volume_internal.h"
 
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/util/mark.h"
 
 #define RETAIN_DEFAULT_BYTES (UINT64_C(64) << 20)
-#define LEASE_DEFAULT_MS 2000u
-/*
- * The replicas are asked about the holder again at about the end of its lease. Their answer may
- * take this long.
- */
-#define LEASED_GRACE_NS (200 * NS_PER_MS)
+
 #define LINK_SILENT_LEASES 5u
 /* The limit while the volume is not served, when replicas are asked only every second or two. */
 #define LINK_SILENT_STANDBY_NS (10 * NS_PER_S)
@@ -45,6 +39,7 @@ static void on_effect(struct proposer_sink *sink, const struct proposer_effect *
     struct volume *v = g->volume;
     switch (e->type) {
     case PROPOSER_SEND:
+        observer_before_send(g, e->link, &e->msg);
         replica_link_send(&v->link[e->link], &e->msg);
         break;
     case PROPOSER_DISCONNECT:
@@ -69,7 +64,7 @@ static void on_effect(struct proposer_sink *sink, const struct proposer_effect *
     case PROPOSER_UNPLACED:
         if (e->entry->kind == ENTRY_MEMBER) {
             entry_unref(e->entry);
-            members_unplaced(v);
+            orders_unplaced(v);
         } else {
             write_unplaced(g, e->entry);
         }
@@ -136,7 +131,8 @@ static void volume_submit(struct export *x, struct export_request *r)
     list_push_back(&v->requests, &r->link);
     v->n_requests++;
     v->reactor->queue_depth++;
-    if (v->fencing || v->closing)
+    if (v->fencing || v->closing ||
+        (r != &v->change.trim && (v->change.evicted || v->membership.label.state == LABEL_DELETED)))
         r->error = ESHUTDOWN;
     else if (is_beyond_end(v, r))
         r->error = r->op == EXPORT_WRITE || r->op == EXPORT_ZERO ? ENOSPC : EINVAL;
@@ -175,21 +171,6 @@ static void fail_all(struct volume *v, int error)
 }
 
 /*
- * Returns true if requests can be answered now. Leases from a quorum show that a quorum has
- * answered within the last seconds.
- */
-static bool volume_has_majority(const struct volume *v)
-{
-    uint64_t watermark, now = io_now(v->reactor);
-    for (uint32_t i = 0; i < v->n_groups; i++) {
-        const struct proposer *p = v->group[i].proposer;
-        if (p->state != PROPOSER_SERVING || !proposer_can_read(p, now, &watermark))
-            return false;
-    }
-    return true;
-}
-
-/*
  * Drops abandoned requests (P11). This includes requests that wait for a block that no replica
  * delivers, or for the lock of such a block, because they could wait forever.
  */
@@ -201,6 +182,8 @@ static void drop_abandoned(struct volume *v)
             continue;
         MARK("volume: request of a client that is gone, some time ago");
         request_refuse(v, r, ESHUTDOWN);
+        if (v->closing)
+            return;
     }
 }
 
@@ -250,191 +233,18 @@ static void fail_overdue(struct volume *v)
     }
 }
 
-/* ---- state and log messages ---- */
-
-static unsigned links_up(const struct volume *v)
-{
-    unsigned n = 0;
-    for (uint32_t i = 0; i < v->n_configured; i++)
-        n += replica_link_is_up(&v->link[i]);
-    return n;
-}
-
-static const char *first_problem(const struct volume *v, const char **ret_name)
-{
-    for (uint32_t i = 0; i < v->n_configured; i++) {
-        if (!replica_link_is_up(&v->link[i]) && v->link[i].problem[0]) {
-            *ret_name = v->link[i].replica->name;
-            return v->link[i].problem;
-        }
-    }
-    return NULL;
-}
-
-/*
- * Returns the proposer of the first group that does not serve, or NULL. All groups must serve
- * before any client is served (P6).
- */
-static const struct proposer *volume_laggard(const struct volume *v)
-{
-    for (uint32_t i = 0; i < v->n_groups; i++)
-        if (v->group[i].proposer->state != PROPOSER_SERVING)
-            return v->group[i].proposer;
-    return NULL;
-}
-
-PRINTF_LIKE(2, 3) static void say(struct volume *v, const char *fmt, ...)
-{
-    va_list ap;
-    va_start(ap, fmt);
-    vsnprintf(v->export.state, sizeof v->export.state, fmt, ap);
-    va_end(ap);
-}
-
-/* Remembers which other front end holds the volume. The proposer forgets it between attempts. */
-static void volume_note_holder(struct volume *v, const struct proposer *p, uint64_t now)
-{
-    bool asking = p && (p->state == PROPOSER_WAITING || p->state == PROPOSER_QUERYING);
-    if (!asking || now > v->leased_until_ns + LEASED_GRACE_NS)
-        v->leased_since_ns = 0;
-    if (!asking || uuid_is_zero(&p->holder) || p->holder_until_ns <= now)
-        return;
-    if (v->leased_since_ns == 0)
-        v->leased_since_ns = now;
-    v->leased_until_ns = p->holder_until_ns;
-    snprintf(v->holder_name, sizeof v->holder_name, "%.*s", (int)sizeof p->holder_name - 1,
-             p->holder_name[0] ? p->holder_name : "another front end");
-}
-
-/*
- * Sets export.state. Returns true if waiting is useless because another live front end holds the
- * volume. Names are unique, so a holder with this front end's name is an earlier run of it, which
- * will not renew its lease.
- */
-static bool volume_say(struct volume *v, const struct proposer *p)
-{
-    uint64_t now = io_now(v->reactor);
-    const char *name = "", *problem;
-    volume_note_holder(v, p, now);
-    v->absent = false;
-    if (v->closing) {
-        say(v, "volume %s is being released", v->name);
-    } else if (!p && v->majority_lost_ns != 0) {
-        say(v, "volume %s: no majority of the replicas answers; requests wait", v->name);
-    } else if (!p) {
-        say(v, "volume %s is being served", v->name);
-    } else if (v->leased_since_ns != 0) {
-        uint64_t tenths =
-            v->leased_until_ns > now ? (v->leased_until_ns - now) / (NS_PER_S / 10) : 0;
-        say(v, "volume %s is held by %s; its lease ends in %llu.%llu s", v->name, v->holder_name,
-            (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
-        /*
-         * Restarted replicas do not know the holder's name. Until the lease is seen to be renewed,
-         * it may belong to an earlier run of this front end.
-         */
-        return p->holder_name[0] ? strcmp(v->holder_name, v->frontend_name) != 0
-                                 : v->leased_until_ns - v->leased_since_ns > 2 * v->lease_ns;
-    } else if ((unsigned)__builtin_popcount(v->unknown_at & ((1u << v->n_configured) - 1)) >=
-               v->n_configured / 2 + 1) {
-        v->absent = true;
-        say(v,
-            "volume %s does not exist on a majority of its replicas: see qbd status. If it is new, "
-            "run qbd volume create --cluster FILE %s",
-            v->name, v->name);
-    } else if (links_up(v) < v->n_configured / 2 + 1) {
-        problem = first_problem(v, &name);
-        say(v, "volume %s waits for a majority of its replicas: %u of %u are connected%s%s%s%s",
-            v->name, links_up(v), v->n_configured, problem ? "; " : "", name, problem ? ": " : "",
-            problem ? problem : "");
-    } else {
-        say(v, "volume %s is being attached", v->name);
-    }
-    return false;
-}
-
-static void volume_serves(struct volume *v)
-{
-    v->export.size_bytes = members_size_bytes(v);
-    if (v->export.size_bytes != v->config->size_bytes)
-        log_warning("volume %s: its size is %llu bytes, but the configuration says %llu; update "
-                    "the configuration",
-                    v->name, (unsigned long long)v->export.size_bytes,
-                    (unsigned long long)v->config->size_bytes);
-    log_info("volume %s: %s (the session starts at slot %llu)", v->name,
-             v->served ? "attached again" : "attached",
-             (unsigned long long)v->group[0].proposer->session_slot);
-    v->served = true;
-    v->warned_of[0] = 0;
-}
-
-/*
- * Logs one line when the majority is lost and one when it is back. Before the first majority,
- * export.state says what the volume waits for.
- */
-static void volume_note_majority(struct volume *v, const struct proposer *laggard)
-{
-    bool has = volume_has_majority(v), lost = v->has_majority && !has;
-    uint64_t now = io_now(v->reactor);
-    v->has_majority = has;
-    if (lost) {
-        v->majority_lost_ns = now;
-        MARK("volume: majority lost");
-        if (laggard)
-            log_warning("%s; requests wait", v->export.state);
-        else
-            log_warning("volume %s: no majority of the replicas answers; requests wait", v->name);
-    } else if (has && v->majority_lost_ns != 0) {
-        uint64_t tenths = (now - v->majority_lost_ns) / (NS_PER_S / 10);
-        v->majority_lost_ns = 0;
-        log_info("volume %s is available again after %llu.%llu s", v->name,
-                 (unsigned long long)tenths / 10, (unsigned long long)tenths % 10);
-    }
-}
-
-/*
- * The export is attached only while the volume serves. At other times, new clients wait in their
- * handshake, and the requests of connected clients wait.
- */
-static void volume_update_state(struct volume *v)
-{
-    const struct proposer *laggard = volume_laggard(v);
-    bool was_attached = v->export.attached, was_refused = v->export.refused, was_absent = v->absent;
-    bool refused = volume_say(v, laggard);
-    v->export.attached = !laggard && !v->closing;
-    v->export.refused = refused;
-    if (v->export.attached && !was_attached)
-        volume_serves(v);
-    if (!v->closing)
-        volume_note_majority(v, laggard);
-    bool news = refused && strcmp(v->warned_of, v->holder_name) != 0;
-    if (news)
-        memcpy(v->warned_of, v->holder_name, sizeof v->warned_of);
-    if (news || (v->absent && !was_absent))
-        log_warning("%s", v->export.state);
-    if ((v->export.attached != was_attached || refused != was_refused) && v->cb.on_state)
-        v->cb.on_state(v->cb.user, v);
-}
-
-/* Updates the export's size. A standby learns of a new size from the replicas. */
-static void volume_update_size(struct volume *v)
-{
-    uint64_t size = v->export.size_bytes,
-             told = v->group[0].proposer->committed.size_blocks * BLOCK_SIZE;
-    if (v->export.attached)
-        size = members_size_bytes(v);
-    else if (!v->served && told != 0)
-        size = told;
-    if (size == v->export.size_bytes)
-        return;
-    v->export.size_bytes = size;
-    log_info("volume %s: its size is now %llu bytes", v->name,
-             (unsigned long long)v->export.size_bytes);
-    v->pump_again = true; /* Work that waits for the new size can continue. */
-    if (v->cb.on_state)
-        v->cb.on_state(v->cb.user, v);
-}
-
 /* ---- fenced (P7) ---- */
+
+static void session_restart(struct volume *v)
+{
+    v->fencing = true;
+    for (uint32_t i = 0; i < v->n_groups; i++)
+        /* The proposer releases its entries. */
+        volume_group_step(&v->group[i], (struct proposer_event){.type = PROPOSER_DETACH});
+    session_begin(v);
+    v->fencing = false;
+    v->pump_again = true;
+}
 
 static void volume_fence(struct volume *v)
 {
@@ -445,18 +255,16 @@ static void volume_fence(struct volume *v)
         v->name, v->leased_since_ns ? ", " : "", v->leased_since_ns ? v->holder_name : "");
     v->fencing = true;
     v->export.attached = false;
-    members_fail(v,
-                 "another front end has taken over the volume; send the request to that front end");
-    say(v, "volume %s was taken over by another front end", v->name);
+    orders_fail(v,
+                "another front end has taken over the volume; send the request to that front end");
+    snprintf(v->export.state, sizeof v->export.state,
+             "volume %s was taken over by another front end", v->name);
     fail_all(v, ESHUTDOWN);
-    if (v->cb.on_fenced)
+    if (v->cb.on_fenced && !v->closing)
         v->cb.on_fenced(v->cb.user, v);
     fail_all(v, ESHUTDOWN); /* Keep requests that arrived meanwhile out of the next session. */
-    for (uint32_t i = 0; i < v->n_groups; i++)
-        /* The proposer releases its entries. */
-        volume_group_step(&v->group[i], (struct proposer_event){.type = PROPOSER_DETACH});
-    session_begin(v);
-    v->fencing = false;
+    if (!v->closing)
+        session_restart(v);
 }
 
 /*
@@ -513,11 +321,59 @@ static void group_pump(struct volume_group *g)
          * another proposer's entry.
          */
         return;
+    members_follow_log(v);
+    if (g->state_changed || v->membership_is_new) {
+        g->state_changed = false;
+        volume_update_state(v);
+    }
     write_chosen(g);
-    members_pump(v);
-    if (!members_block_writes(v))
+    orders_pump(v);
+    if (!orders_block_writes(v))
         write_pump(g);
     read_pump(g);
+}
+
+/* Books the retained entries in the common budget, and applies this volume's share. */
+static void share_budget(struct volume *v)
+{
+    struct volume_budget *b = v->options.budget;
+    struct volume_group *g = &v->group[0];
+    if (!b)
+        return;
+    uint64_t bytes = g->proposer->retained_bytes, share = v->options.retain_bytes;
+    b->used_bytes = b->used_bytes - v->budget_bytes + bytes;
+    b->n_users = b->n_users - (v->budget_bytes > 0) + (bytes > 0);
+    v->budget_bytes = bytes;
+    if (b->used_bytes > b->limit_bytes)
+        share = min_u64(share, b->limit_bytes / b->n_users);
+    if (share == g->proposer->params.retain_bytes)
+        return;
+    proposer_set_retention(g->proposer, io_now(v->reactor), share, &g->sink);
+    v->pump_again = true;
+}
+
+static void pump_once(struct volume *v)
+{
+    bool recovered = v->hint.label.recoveries > v->recoveries;
+    if (v->links_are_stale && !recovered)
+        members_update_links(v);
+    for (uint32_t i = 0; i < v->n_groups && !recovered; i++)
+        group_pump(&v->group[i]);
+    if (v->closing)
+        return;
+    MARK_IF(recovered, "volume: a recovery ends the session");
+    if (volume_is_fenced(v) || (recovered && v->served))
+        volume_fence(v);
+    else if (recovered)
+        session_restart(v);
+    volume_update_access(v);
+    share_budget(v);
+    v->pump_again |= v->links_are_stale;
+}
+
+void volume_pump_soon(struct volume *v)
+{
+    timer_set(v->reactor, &v->orders.timer, io_now(v->reactor));
 }
 
 void volume_pump(struct volume *v)
@@ -528,21 +384,7 @@ void volume_pump(struct volume *v)
     v->pumping = true;
     while (v->pump_again && !v->closing) {
         v->pump_again = false;
-        bool changed = false;
-        if (v->n_wanted > 0)
-            members_link_wanted(v);
-        for (uint32_t i = 0; i < v->n_groups; i++) {
-            group_pump(&v->group[i]);
-            changed |= v->group[i].state_changed;
-            v->group[i].state_changed = false;
-        }
-        if (volume_is_fenced(v)) {
-            volume_fence(v);
-            changed = v->pump_again = true;
-        }
-        if (changed)
-            volume_update_state(v);
-        volume_update_size(v);
+        pump_once(v);
     }
     for (uint32_t i = 0; i < v->n_groups && !v->closing; i++)
         set_due_timer(&v->group[i]);
@@ -554,6 +396,8 @@ void volume_pump(struct volume *v)
 static void link_up(struct replica_link *l)
 {
     struct volume *v = l->user;
+    for (uint32_t i = 0; i < v->n_groups; i++)
+        observer_link_up(&v->group[i], l->index);
     report_link_up(v, l->index);
     for (uint32_t i = 0; i < v->n_groups; i++)
         volume_group_step(&v->group[i],
@@ -582,6 +426,17 @@ static struct volume_group *group_find(struct volume *v, uint64_t id)
     return NULL;
 }
 
+/* Returns the highest format level in the labels that a reply reports. */
+static uint64_t level_of(const struct msg *m)
+{
+    uint64_t level = 0;
+    if (m->type == MSG_QUERY_ACK && m->u.holder.membership)
+        level = m->u.holder.membership->label.level;
+    for (uint32_t i = 0; m->type == MSG_PROMISE && i < m->u.promise.n_memberships; i++)
+        level = max_u64(level, m->u.promise.memberships[i].label.level);
+    return level;
+}
+
 static void link_msg(struct replica_link *l, const struct msg *m, struct buf *payload)
 {
     struct volume *v = l->user;
@@ -591,6 +446,14 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
         replica_link_drop(l, "it sent a message for a group that does not belong to this volume");
         return;
     }
+    if (level_of(m) > LEVEL_MAX) {
+        replica_link_drop(l, "the volume needs a higher format level; upgrade qbd on this host");
+        return;
+    }
+    if (observer_on_msg(g, l->index, m)) {
+        volume_pump(v);
+        return;
+    }
     report_heard(v, l->index, m);
     if (m->type == MSG_PROBE_ACK)
         return;
@@ -598,6 +461,10 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
         v->unknown_at |= 1u << l->index;
     else
         v->unknown_at &= ~(1u << l->index);
+    if (!members_screen(v, l->index, m)) {
+        volume_pump(v);
+        return;
+    }
     switch (m->type) {
     case MSG_DATA:
     case MSG_BLOCK_STATUS_REPLY:
@@ -648,8 +515,8 @@ static void link_stopped(struct replica_link *l)
         return;
     }
     assert(v->links_open > 0);
-    if (--v->links_open == 0 && v->close_done)
-        v->close_done(v->close_user);
+    if (--v->links_open == 0)
+        timer_set(v->reactor, &v->tick, io_now(v->reactor));
 }
 
 const struct replica_link_handler volume_link_handler = {
@@ -673,13 +540,37 @@ static void drop_silent_links(struct volume *v, bool serving)
     if (!serving && most < LINK_SILENT_STANDBY_NS)
         most = LINK_SILENT_STANDBY_NS;
     for (uint32_t i = 0; i < v->n_links && now - v->awake_ns > most; i++)
-        if (v->link[i].replica && replica_link_is_up(&v->link[i]) &&
+        if (!v->closing && volume_has_link(v, i) && replica_link_is_up(&v->link[i]) &&
             now - v->link[i].heard_ns > most) {
             MARK("volume: silent link dropped");
             replica_link_drop(
                 &v->link[i],
                 "it stopped answering (its host or daemon hangs, or the network drops packets)");
         }
+}
+
+/* A new length of the lease is safe at any time, because each grant states its own length. */
+static void follow_book(struct volume *v)
+{
+    v->book_digest = book_digest(v->options.book);
+    v->lease_ns = book_settings(v->options.book).lease_ms * NS_PER_MS;
+    v->beat_ns = v->lease_ns / 5;
+    for (uint32_t i = 0; i < v->n_groups; i++) {
+        v->group[i].proposer->params.lease_ns = v->lease_ns;
+        v->group[i].proposer->params.beat_ns = v->beat_ns;
+    }
+    members_follow_book(v);
+}
+
+/* A standby spends most of its time waiting for the end of a lease, and can sleep until then. */
+static uint64_t next_tick_ns(const struct volume *v, bool serving)
+{
+    const struct proposer *p = v->group[0].proposer;
+    uint64_t now = io_now(v->reactor), latest = now + v->beat_ns / 2;
+    if (serving)
+        return latest;
+    uint64_t needed = p->state == PROPOSER_WAITING ? p->retry_at_ns : 0;
+    return min_u64(latest, max_u64(needed, now + VOLUME_TICK_BUSY_NS));
 }
 
 static void on_tick(struct timer *t)
@@ -703,12 +594,14 @@ static void on_tick(struct timer *t)
     drop_silent_links(v, serving);
     drop_abandoned(v);
     fail_overdue(v);
-    volume_update_state(v); /* This refreshes the holder's remaining lease time. */
+    if (book_digest(v->options.book) != v->book_digest)
+        follow_book(v);
+    v->group[0].state_changed = true; /* This refreshes the holder's remaining lease time. */
+    v->links_are_stale = true;        /* A former member may no longer need its link. */
     volume_pump(v);
-    uint64_t interval = v->beat_ns / 2;
-    if (!serving && interval > VOLUME_TICK_BUSY_NS)
-        interval = VOLUME_TICK_BUSY_NS;
-    timer_set(v->reactor, t, io_now(v->reactor) + interval);
+    if (v->closing)
+        return;
+    timer_set(v->reactor, t, next_tick_ns(v, serving));
 }
 
 /* ---- sessions ---- */
@@ -724,13 +617,16 @@ static void group_begin(struct volume_group *g)
         .timeout_ns = ATTACH_TIMEOUT_NS,
         .retain_bytes = v->options.retain_bytes,
         .inflight_bytes = v->options.inflight_bytes,
-        .n_replicas = v->n_configured,
+        .n_replicas = v->n_links,
         .ring = g->ring,
         .ring_slots = g->ring_slots,
+        .ring_is_zero = v->sessions == 1,
     };
     snprintf(p.name, sizeof p.name, "%s", v->frontend_name);
-    for (uint32_t i = 0; i < v->n_configured; i++)
-        p.identity[i] = v->link[i].replica->identity;
+    uint32_t voters = members_voter_links(v);
+    for (uint32_t i = 0; i < v->n_links; i++)
+        if (voters >> i & 1)
+            p.identity[i] = v->link[i].member;
     g->chosen = 0;
     g->disconnect = 0;
     g->want_session = false;
@@ -738,7 +634,7 @@ static void group_begin(struct volume_group *g)
     g->state_changed = true;
     trace_forget(&g->trace);
     proposer_init(g->proposer, &p);
-    members_begin(v, g);
+    members_update_links(v);
     volume_group_step(g, (struct proposer_event){.type = PROPOSER_ATTACH});
 }
 
@@ -748,22 +644,20 @@ static void group_begin(struct volume_group *g)
  */
 static void session_begin(struct volume *v)
 {
-    bool first = v->sessions++ == 0;
+    v->sessions++;
     do
         io_random(v->reactor, v->proposer_id.b, sizeof v->proposer_id.b);
     while (uuid_is_zero(&v->proposer_id));
     v->served = v->has_majority = false;
     v->majority_lost_ns = 0;
     v->leased_since_ns = v->leased_until_ns = 0;
-    for (uint32_t i = 0; i < v->n_links && !first; i++)
-        if (v->link[i].replica && !(v->removing >> i & 1))
+    for (uint32_t i = 0; i < v->n_links; i++)
+        if (volume_has_link(v, i))
             replica_link_rename(&v->link[i], &v->proposer_id);
+    members_begin(v);
     /* P6: with several groups the first is acquired before the others are asked for. */
     for (uint32_t i = 0; i < v->n_groups; i++)
         group_begin(&v->group[i]);
-    if (first)
-        for (uint32_t i = 0; i < v->n_links; i++)
-            replica_link_start(&v->link[i], &v->proposer_id, v->frontend_name);
     timer_set(v->reactor, &v->tick, io_now(v->reactor) + VOLUME_TICK_BUSY_NS);
 }
 
@@ -781,10 +675,10 @@ static int group_init(struct volume_group *g, struct volume *v, uint64_t id)
     g->id = id;
     g->sink.fn = on_effect;
     g->ring_slots = ring_slots_for(v->options.retain_bytes);
-    /* proposer_init() clears the ring and the proposer at the start of each session. */
-    g->ring = malloc(g->ring_slots * sizeof *g->ring);
+    /* Only the pages of these arrays that are used take memory. */
+    g->ring = calloc(g->ring_slots, sizeof *g->ring);
     g->proposer = malloc(sizeof *g->proposer);
-    g->attempts = calloc(READ_ATTEMPTS_MAX, sizeof *g->attempts);
+    g->attempts = malloc(READ_ATTEMPTS_MAX * sizeof *g->attempts);
     if (!g->ring || !g->proposer || !g->attempts)
         return -ENOMEM;
     block_locks_init(&g->locks);
@@ -799,53 +693,41 @@ static int group_init(struct volume_group *g, struct volume *v, uint64_t id)
 }
 
 static void volume_init(struct volume *v, struct reactor *r, const struct volume_options *o,
-                        const struct volume_callbacks *cb, const struct volume_config *vc)
+                        const struct volume_callbacks *cb)
 {
-    char id[37];
     v->reactor = r;
     v->options = *o;
     if (v->options.retain_bytes == 0)
         v->options.retain_bytes = RETAIN_DEFAULT_BYTES;
     if (cb)
         v->cb = *cb;
-    v->config = vc;
-    snprintf(v->name, sizeof v->name, "%s", vc->name);
+    v->options.hint = NULL;
+    v->hint = *o->hint;
+    members_adopt(v, o->hint);
+    orders_init(v);
     snprintf(v->frontend_name, sizeof v->frontend_name, "%s", o->frontend_name);
-    v->lease_ns = (o->config->lease_ms ? o->config->lease_ms : LEASE_DEFAULT_MS) * NS_PER_MS;
-    v->beat_ns = v->lease_ns / 5;
     io_random(r, &v->random_state, sizeof v->random_state);
     v->tick.fn = on_tick;
     list_init(&v->requests);
     list_init(&v->ops_free);
     v->export.name = v->name;
-    snprintf(v->description, sizeof v->description, "qbd %s %s", uuid_format(&o->config->id, id),
-             v->name);
-    /* `qbd attach` recognizes the volume by this description. */
     v->export.description = v->description;
-    v->export.size_bytes = vc->size_bytes;
-    v->export.read_only = vc->read_only;
+    v->export.size_bytes = (uint64_t)o->hint->size_blocks * BLOCK_SIZE;
     v->export.submit = volume_submit;
     snprintf(v->export.state, sizeof v->export.state, "volume %s is being attached", v->name);
-    v->n_links = v->n_configured = vc->n_replicas;
-    for (uint32_t i = 0; i < v->n_links; i++)
-        volume_link_init(v, i, &o->config->replicas[vc->replica[i]]);
 }
 
 int volume_open(struct reactor *r, const struct volume_options *o,
                 const struct volume_callbacks *cb, struct volume **ret)
 {
-    const struct volume_config *vc = config_find_volume(o->config, o->volume_name);
-    if (!vc)
-        return -ENOENT;
-    if (vc->n_replicas == 0 || vc->n_replicas > MEMBERS_MAX || vc->size_bytes == 0 ||
-        vc->size_bytes % BLOCK_SIZE != 0)
+    if (!membership_is_valid(o->hint) || o->hint->size_blocks == 0)
         return -EINVAL;
     struct volume *v = calloc(1, sizeof *v);
     if (!v)
         return -ENOMEM;
-    volume_init(v, r, o, cb, vc);
+    volume_init(v, r, o, cb);
     v->n_groups = 1;
-    int rc = group_init(&v->group[0], v, vc->group);
+    int rc = group_init(&v->group[0], v, o->group);
     if (rc < 0) {
         v->n_groups = 0;
         free(v->group[0].ring);
@@ -854,6 +736,7 @@ int volume_open(struct reactor *r, const struct volume_options *o,
         free(v);
         return rc;
     }
+    follow_book(v);
     session_begin(v);
     *ret = v;
     return 0;
@@ -869,27 +752,76 @@ const char *volume_holder(const struct volume *v)
     return v->export.refused ? v->holder_name : NULL;
 }
 
+const struct membership *volume_membership(const struct volume *v)
+{
+    return &v->membership;
+}
+
+bool volume_has_lease(const struct volume *v)
+{
+    return v->export.attached && volume_has_majority(v);
+}
+
+bool volume_needs_hint(const struct volume *v)
+{
+    return v->needs_hint;
+}
+
+void volume_retry(struct volume *v)
+{
+    if (v->closing || v->export.attached)
+        return;
+    v->unknown_at = 0; /* The members may have been created since they last answered. */
+    v->absent = false;
+    volume_group_step(&v->group[0], (struct proposer_event){.type = PROPOSER_RETRY});
+    volume_pump_soon(v);
+}
+
+void volume_hint(struct volume *v, const struct membership *hint)
+{
+    if (v->closing || !members_take_hint(v, hint))
+        return;
+    MARK("volume: a hint names a later membership");
+    volume_retry(v);
+    volume_pump_soon(v);
+}
+
+static void on_closed(struct timer *t)
+{
+    struct volume *v = container_of(t, struct volume, tick);
+    orders_deliver(v);
+    if (v->close_done)
+        v->close_done(v->close_user);
+}
+
 void volume_close(struct volume *v, void (*done)(void *user), void *user)
 {
     assert(!v->closing);
     v->closing = true;
     v->close_done = done;
     v->close_user = user;
-    members_fail(v, "this front end is stopping; send the request to the volume's next holder");
+    orders_fail(v, "the front end has released the volume");
     fail_all(v, ESHUTDOWN);
     timer_cancel(v->reactor, &v->tick);
+    v->tick.fn = on_closed;
     for (uint32_t i = 0; i < v->n_groups; i++) {
         timer_cancel(v->reactor, &v->group[i].read_timer);
         timer_cancel(v->reactor, &v->group[i].due_timer);
+        /* Without this beat, the last entries would stay uncommitted in the members' logs. */
+        volume_group_step(&v->group[i], (struct proposer_event){.type = PROPOSER_BEAT});
         volume_group_step(&v->group[i], (struct proposer_event){.type = PROPOSER_DETACH});
     }
     volume_update_state(v);
+    share_budget(v);
     report_stopped(v);
     for (uint32_t i = 0; i < v->n_links; i++)
-        v->links_open += v->link[i].replica != NULL;
+        v->links_open += v->link[i].in_use;
+    if (v->links_open == 0)
+        timer_set(v->reactor, &v->tick, io_now(v->reactor));
     for (uint32_t i = 0; i < v->n_links; i++)
-        if (v->link[i].replica && !(v->removing >> i & 1))
+        if (volume_has_link(v, i))
             replica_link_stop(&v->link[i]);
+    orders_deliver(v);
 }
 
 /*
@@ -903,7 +835,7 @@ void volume_free(struct volume *v)
         return;
     timer_cancel(v->reactor, &v->tick);
     for (uint32_t i = 0; i < v->n_links; i++)
-        if (v->link[i].replica)
+        if (v->link[i].in_use)
             timer_cancel(v->reactor, &v->link[i].timer);
     for (uint32_t i = 0; i < v->n_groups; i++) {
         struct volume_group *g = &v->group[i];
@@ -913,6 +845,7 @@ void volume_free(struct volume *v)
         free(g->proposer);
         free(g->attempts);
     }
+    orders_free(v);
     while (v->op_chunks) {
         struct op_chunk *chunk = v->op_chunks;
         v->op_chunks = chunk->next;

@@ -9,21 +9,36 @@
 #ifndef QBD_NBDSERVER_VOLUME_VOLUME_H
 #define QBD_NBDSERVER_VOLUME_VOLUME_H
 
-#include "base/daemon/config.h"
+#include "base/cluster/book.h"
 #include "base/io/io.h"
 #include "base/proto/msg.h"
 #include "nbdserver/nbd/export.h"
 
 struct volume;
 
+/*
+ * A common limit for the entries that the volumes of one reactor keep for slow replicas. While it
+ * is exceeded, each volume that keeps entries gets an equal share. Set only limit_bytes.
+ */
+struct volume_budget {
+    uint64_t limit_bytes, used_bytes;
+    uint32_t n_users;
+};
+
 struct volume_options {
-    const struct cluster_config *config;
-    const char *volume_name;
+    const struct book *book; /* Gives addresses and the lease. It must outlive the volume. */
+    uint64_t group;
+    /*
+     * Any committed membership of the group, with its size. It is copied. It says whom to ask
+     * first, and the log decides who the members are.
+     */
+    const struct membership *hint;
     const char *frontend_name; /* The name that other front ends see as the holder. */
     /* How many bytes of entries are kept for slow replicas. 0 selects 64 MiB. */
     uint64_t retain_bytes;
-    uint64_t inflight_bytes; /* See struct proposer_params, also for the meaning of 0. */
-    struct tls *tls;         /* The credentials for the replicas. NULL selects plain text. */
+    struct volume_budget *budget; /* Optional. It must outlive the volume. */
+    uint64_t inflight_bytes;      /* See struct proposer_params, also for the meaning of 0. */
+    struct tls *tls;              /* The credentials for the replicas. NULL selects plain text. */
     /*
      * A request fails with EIO after waiting this long for a majority or for an intact block. With
      * 0, it waits forever.
@@ -31,10 +46,12 @@ struct volume_options {
     uint64_t fail_after_ns;
 };
 
+/* All callbacks are optional. None is called from volume_open() or after volume_close(). */
 struct volume_callbacks {
     /*
-     * Called when the export's attached, refused or size_bytes has changed. export->state says what
-     * the volume is waiting for.
+     * Called when the export's attached, refused or size_bytes has changed, or the result of
+     * volume_membership(), volume_admits() or volume_needs_hint(). export->state says what the
+     * volume is waiting for.
      */
     void (*on_state)(void *user, struct volume *v);
     /*
@@ -42,14 +59,69 @@ struct volume_callbacks {
      * must close the clients' connections. The volume then attaches again as a new session.
      */
     void (*on_fenced)(void *user, struct volume *v);
+    /*
+     * Called once before an order changes the token or deletes the volume. volume_admits() is
+     * false from this call until the outcome is known.
+     *
+     * To refuse the order, describe the connected clients in `why` and return false. Otherwise,
+     * close all client connections, submit no further requests of theirs and return true. The
+     * volume then fails the requests that have no slot with ESHUTDOWN (P11).
+     */
+    bool (*evict_clients)(void *user, struct volume *v, const struct order *order,
+                          char why[DONE_TEXT_BYTES]);
     void *user;
 };
 
+/* Starts to attach the volume. Returns 0, -EINVAL if the hint is not valid, or -ENOMEM. */
 MUST_USE int volume_open(struct reactor *r, const struct volume_options *o,
                          const struct volume_callbacks *cb, struct volume **ret);
 struct export *volume_export(struct volume *v);
 /* Returns the name of another live front end that holds the volume, or NULL. */
 const char *volume_holder(const struct volume *v);
+
+/*
+ * Returns the committed membership and label while the export is attached. At other times it
+ * returns the latest that a member or a hint has reported. Its size_blocks is never 0. The export's
+ * name, description and read_only follow the label.
+ */
+const struct membership *volume_membership(const struct volume *v);
+/* Returns true if the volume serves and has leases from a quorum at this moment (P8). */
+bool volume_has_lease(const struct volume *v);
+/*
+ * Returns true if the owner may judge a new client by the label. Otherwise the client must wait:
+ * the export is not attached, or a change of the label is under way. The label itself may still
+ * refuse the client, for example because its state is not LABEL_LIVE.
+ */
+bool volume_admits(const struct volume *v);
+
+/*
+ * Returns true if a majority of the known voters is unreachable or does not have the volume. The
+ * owner should then ask where the volume is, about once a second, and call volume_hint().
+ */
+bool volume_needs_hint(const struct volume *v);
+/* Offers a committed membership. It is ignored unless it is later than volume_membership(). */
+void volume_hint(struct volume *v, const struct membership *hint);
+/* Asks the members for the lease again now, for example because the holder has released it. */
+void volume_retry(struct volume *v);
+
+/*
+ * Executes an order (base/proto/cluster.h). `done` is called once, never from inside this call,
+ * and at the latest from inside volume_close(). The reply is valid during the callback.
+ *
+ * ORDER_OPEN takes the membership as a hint. It succeeds when the volume serves and a majority
+ * durably knows the committed membership. It fails with EREMOTE if there is another holder, and
+ * with ENOTCONN if there is no majority. Any number of these orders may be pending.
+ *
+ * Only one ORDER_CHANGE may be pending (EBUSY). Besides the errors of struct order_reply:
+ * - EINVAL: the change is not allowed. For example, a new voter is not a listed learner.
+ * - EIDRM: the volume is deleted.
+ * - EUSERS: evict_clients() refused, or the order deletes a volume that is attached to a host.
+ * - EAGAIN: for example, a new voter does not have all data yet.
+ */
+typedef void volume_order_fn(void *user, const struct order_reply *reply);
+void volume_order(struct volume *v, const struct order *order, volume_order_fn *done, void *user);
+/* Cancels the callbacks of the orders with this `user`. The orders themselves continue. */
+void volume_order_cancel(struct volume *v, void *user);
 
 /* The state of a volume's NBD clients. Times are those of io_now(), and 0 means "none". */
 struct volume_clients {
@@ -66,36 +138,12 @@ struct volume_clients {
  * REPORT_INTERVAL_NS, and after on_state. */
 void volume_report(struct volume *v, const struct volume_clients *clients);
 
-/* Fails all requests and releases the leases. Calls `done` when the release has been sent. */
+/*
+ * Fails all requests and orders, and releases the leases. It may be called from any callback. When
+ * the release has been sent, `done` is called from a timer, and may call volume_free().
+ */
 void volume_close(struct volume *v, void (*done)(void *user), void *user);
 void volume_free(struct volume *v);
-/* ---- membership, for the operators' socket (docs/internals/resync.md#6-membership) ---- */
-
-/*
- * Records the address of a learner, or of a voter that the configuration does not name. Returns 0
- * or -ENOSPC.
- */
-MUST_USE int volume_learn_address(struct volume *v, const struct uuid *identity, const char *name,
-                                  const char *address);
-
-/*
- * Executes a MEMBERS request. LEARN and FORGET apply to m->learner[0], or to the only voter in m.
- * GROW and SHRINK use m->size_blocks. Every request may be repeated.
- *
- * Returns 0 or -errno, with an explanation in *text. If a CHANGE, GROW or SHRINK has begun, it
- * returns -EINPROGRESS and calls done(user, err, text) once, never from inside this call. `text` is
- * valid during that callback and explains the result. The values of err include:
- * - 0: a committed membership has the requested voters or size.
- * - -ENODATA: a new voter does not have all data.
- * - -ENOLINK: a new voter is not receiving the stream of entries.
- * - -EAGAIN: a new voter did not catch up within one second, during which writes waited.
- * - -EBUSY: another change is not committed yet.
- * - -ETIMEDOUT: the change may be proposed, and its outcome is unknown. The status shows it, and
- *   repeating the request continues it.
- */
-MUST_USE int volume_members(struct volume *v, enum members_verb verb, const struct membership *m,
-                            void (*done)(void *user, int err, const char *text), void *user,
-                            const char **text);
 
 /*
  * Writes the session's state (proposer, links, latencies) as JSON into buf and returns its length.

@@ -30,6 +30,7 @@
 #include "base/util/log.h"
 #include "consensus/proposer.h"
 #include "nbdserver/volume/block_lock.h"
+#include "nbdserver/volume/observer.h"
 #include "nbdserver/volume/replica_link.h"
 #include "nbdserver/volume/volume.h"
 
@@ -245,6 +246,7 @@ struct volume_group {
     struct proposer_slot *ring;
     uint32_t ring_slots;
     struct proposer_sink sink;
+    struct observer observer;
     /* The sink records these fields, and the pump acts on them. */
     uint64_t chosen;     /* The highest chosen slot that the sink reported. */
     uint64_t chosen_ns;  /* The time of that report. */
@@ -265,6 +267,7 @@ struct volume_group {
     struct list reads_active;
     struct read_replica replica[VOLUME_LINKS_MAX];
     struct read_attempt *attempts;
+    uint32_t n_attempts; /* The number of initialized elements. */
     struct list attempts_free;
     struct timer read_timer;
     uint64_t read_timer_ns; /* 0 if the timer is not set. */
@@ -273,21 +276,38 @@ struct volume_group {
     struct write_trace trace;
 };
 
-/* A requested change of the voters or of the size. */
+/* The ORDER_CHANGE that is under way. */
 struct member_change {
-    /* In CHANGE_EMPTYING, the data beyond the new end of a shrinking volume is trimmed. */
-    enum { CHANGE_NONE, CHANGE_EMPTYING, CHANGE_WAITING, CHANGE_PROPOSED, CHANGE_TELLING } state;
-    /* If n_voters is 0, the voters stay and size_blocks is the requested size. */
-    struct membership membership;
-    /* In CHANGE_EMPTYING, trim.done is set once the TRIM was submitted. */
+    enum {
+        CHANGE_NONE,
+        CHANGE_RECEIVED, /* It is judged when the volume serves. */
+        CHANGE_EMPTYING, /* The data beyond the new end of a shrinking volume is trimmed. */
+        CHANGE_WAITING,  /* It waits for the conditions of P9. */
+        CHANGE_PROPOSED,
+    } state;
+    struct order order;
+    struct pending_order *pending;
+    bool relabels; /* It changes the label. */
+    bool evicted;  /* The clients were disconnected for it. */
+                   /* In CHANGE_EMPTYING, trim.done is set once the TRIM was submitted. */
     struct export_request trim;
     /* blocking_since_ns is the time since which writes wait for the change, or 0. */
     uint64_t since_ns, blocking_since_ns;
     const char *why; /* In CHANGE_WAITING: the reason for waiting. */
-    int err;
-    char text[160];
-    void (*done)(void *user, int err, const char *text);
-    void *user;
+};
+
+struct volume_orders {
+    struct list opening, answered; /* struct pending_order */
+    struct timer timer;            /* Runs the pump and delivers the replies. */
+    /* The schedule of the additional beats that ask about the membership at asked_slot. */
+    uint64_t asked_slot, ask_at_ns, ask_interval_ns;
+    struct timer learner_timer; /* Runs for a short time after an order has listed a learner. */
+    uint64_t learner_interval_ns;
+};
+
+struct member_set {
+    uint32_t n;
+    struct uuid member[VOLUME_LINKS_MAX];
 };
 
 /* nbdserver/volume/report.c: the progress of one replica. Times are 0 while the condition does not
@@ -316,7 +336,6 @@ struct volume {
     struct reactor *reactor;
     struct volume_options options;
     struct volume_callbacks cb;
-    const struct volume_config *config;
     char name[NAME_MAX_BYTES];
     char frontend_name[NAME_MAX_BYTES];
     char description[4 + 37 + NAME_MAX_BYTES]; /* "qbd CLUSTER NAME" */
@@ -324,19 +343,22 @@ struct volume {
     struct uuid proposer_id;
     uint64_t lease_ns, beat_ns;
     uint64_t random_state;
-    /*
-     * The first n_configured links come from the configuration. The others may be unused (replica
-     * == NULL).
-     */
-    uint32_t n_configured, n_links;
+    struct membership membership; /* See volume_membership(). */
+    /* The latest membership from any source. It is later than `membership` if the session has
+     * been replaced without noticing it. */
+    struct membership hint;
+    uint32_t recoveries;       /* The count of recoveries that the session belongs to. */
+    bool membership_is_new;    /* The owner was not told yet. */
+    bool admitted, needs_hint; /* As the owner was last told. */
+    uint64_t book_digest;
+    char own_address[ADDRESS_MAX_BYTES];
+    uint32_t n_links; /* Some of them may be unused. */
     struct replica_link link[VOLUME_LINKS_MAX];
-    struct replica_config peer[VOLUME_LINKS_MAX]; /* The replica that each link leads to. */
-    uint32_t learners, removing;                  /* Bit masks of links. */
-    struct replica_config known[2 * MEMBERS_MAX]; /* Addresses from volume_learn_address(). */
-    uint32_t n_known;
-    struct uuid wanted[2 * MEMBERS_MAX]; /* The voters without a link, as the sink recorded them. */
-    uint32_t n_wanted;
-    struct uuid said_missing;
+    uint32_t removing; /* A bit mask of links. */
+    bool links_are_stale;
+    struct member_set wanted; /* The voters for which the proposer has asked for a link. */
+    uint64_t budget_bytes;    /* This volume's part of options.budget->used_bytes. */
+    struct volume_orders orders;
     struct member_change change;
     uint32_t n_groups;
     struct volume_group group[VOLUME_GROUPS_MAX];
@@ -368,6 +390,11 @@ struct volume {
     struct volume_health health;
 };
 
+static inline bool volume_has_link(const struct volume *v, uint32_t i)
+{
+    return v->link[i].in_use && !(v->removing >> i & 1);
+}
+
 /* ---- volume.c ---- */
 uint64_t volume_random(struct volume *v);
 /*
@@ -375,6 +402,8 @@ uint64_t volume_random(struct volume *v);
  * work.
  */
 void volume_pump(struct volume *v);
+/* Runs the pump from a timer, so that the caller sees no callback. */
+void volume_pump_soon(struct volume *v);
 /* Steps the group's proposer and records its effects for the pump. */
 void volume_group_step(struct volume_group *g, struct proposer_event ev);
 extern const struct replica_link_handler volume_link_handler;
@@ -392,28 +421,55 @@ void report_heard(struct volume *v, uint32_t link, const struct msg *m);
 /* Sends the last report, if any was sent before. */
 void report_stopped(struct volume *v);
 
+/* ---- nbdserver/volume/state.c ---- */
+/* Returns true if all groups serve and have leases from a quorum. */
+bool volume_has_majority(const struct volume *v);
+/* Updates the export's state, and tells the owner of changes. */
+void volume_update_state(struct volume *v);
+/* Does the same for the size and for volume_admits(). It is cheap enough for every pump. */
+void volume_update_access(struct volume *v);
+
 /* ---- nbdserver/volume/members.c ---- */
-void volume_link_init(struct volume *v, uint32_t i, const struct replica_config *replica);
+/* Sets v->membership, and the export's fields that follow the label. */
+void members_adopt(struct volume *v, const struct membership *m);
+/* Adopts the proposer's committed membership, if the proposer serves. */
+void members_follow_log(struct volume *v);
+/* Returns true if the hint is later than all that is known. */
+bool members_take_hint(struct volume *v, const struct membership *m);
+/* Takes the hint in a message. Returns false if the proposer must not see the message. */
+bool members_screen(struct volume *v, uint32_t link, const struct msg *m);
+/* Returns a bit mask of the links to the voters of v->membership. */
+uint32_t members_voter_links(const struct volume *v);
 /* Returns the index of the link to this replica, or VOLUME_LINKS_MAX. */
 uint32_t volume_find_link(const struct volume *v, const struct uuid *identity);
 /* Frees the place of a removed link after the link has stopped. */
 void volume_link_removed(struct volume *v, uint32_t i);
 void members_wanted(struct volume *v, const struct uuid *identity);
-void members_link_wanted(struct volume *v);
-/* Tells a group's new proposer about the links that are not in the configuration. */
-void members_begin(struct volume *v, struct volume_group *g);
-/* Advances the requested change. */
-void members_pump(struct volume *v);
+/* Adds and removes links, and tells the proposer. */
+void members_update_links(struct volume *v);
+/* Prepares the membership and the first links for a new session. */
+void members_begin(struct volume *v);
+/* Reconnects the links that have a new address at either end. */
+void members_follow_book(struct volume *v);
+
+/* ---- nbdserver/volume/order.c ---- */
+void orders_init(struct volume *v);
+void orders_free(struct volume *v);
+/* Calls the callbacks of the answered orders. */
+void orders_deliver(struct volume *v);
+/* Advances the orders. It runs before any write gets a slot. */
+void orders_pump(struct volume *v);
 /* Returns true while a change keeps writes from getting slots. */
-bool members_block_writes(const struct volume *v);
-void members_unplaced(struct volume *v);
+bool orders_block_writes(const struct volume *v);
+/* P7: the change that this session proposed is not in the log of its new ballot. */
+void orders_unplaced(struct volume *v);
 /*
  * Returns the size that is enforced for clients (S3 and S4 in docs/guide/resize.md#how-it-works).
  * The volume must be serving.
  */
-uint64_t members_size_bytes(const struct volume *v);
-/* Ends a pending change with -ESHUTDOWN and calls its `done` at once. */
-void members_fail(struct volume *v, const char *text);
+uint64_t orders_size_bytes(const struct volume *v);
+/* Fails the change under way. If the volume is closing, it fails all orders. */
+void orders_fail(struct volume *v, const char *text);
 
 /* ---- nbdserver/volume/write.c ---- */
 struct volume_op *op_new(struct volume *v, struct volume_group *g, struct export_request *r);
@@ -479,6 +535,8 @@ void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns);
 
 /* ---- nbdserver/volume/read.c ---- */
 void read_init(struct volume_group *g);
+/* Clears the latencies and counters of a link that gets another member. */
+void read_forget_replica(struct volume_group *g, uint32_t replica);
 void read_submit(struct volume *v, struct export_request *r);
 /* Starts a read. read->done is called later, from a message or a timer, never from this call. */
 void volume_read_start(struct volume_group *g, struct volume_read *read, uint64_t block,

@@ -35,6 +35,8 @@ static void warn_of_small_log(struct replica *r)
 static void set_streaming(struct replica_group *g, bool streaming)
 {
     struct replica *r = g->replica;
+    /* The catalog spends no credits, and has little data in flight. */
+    streaming &= !(g->acceptor.committed.label.flags & LABEL_CATALOG);
     if (g->streaming == streaming)
         return;
     g->streaming = streaming;

@@ -63,6 +63,7 @@ static bool save_record(struct replica_group *g, const struct divergence_record 
     if (memcmp(d, store_divergence(g->replica->store, g->id), sizeof *d) == 0)
         return false;
     store_set_divergence(g->replica->store, g->id, d);
+    roster_watch(g);
     status_note_state(g);
     return true;
 }
@@ -91,12 +92,11 @@ bool divergence_excludes(const struct replica_group *g, const struct uuid *ident
 
 /* ---- reporting ---- */
 
-static const char *name_of(const struct replica *r, const struct uuid *identity, char text[37])
+static const char *name_of(const struct replica *r, const struct uuid *identity,
+                           struct node *buffer)
 {
-    for (uint32_t i = 0; i < r->n_peers; i++)
-        if (uuid_equal(&r->peers[i].config.identity, identity))
-            return r->peers[i].config.name;
-    return uuid_format(identity, text);
+    return book_find(r->book, identity, buffer) ? buffer->name
+                                                : uuid_format(identity, buffer->name);
 }
 
 #define DESCRIPTION_BYTES (MEMBERS_MAX * (NAME_MAX_BYTES + 2) + 400)
@@ -104,11 +104,12 @@ static const char *name_of(const struct replica *r, const struct uuid *identity,
 static void describe(const struct replica_group *g, const struct divergence_record *d,
                      char text[DESCRIPTION_BYTES])
 {
-    char names[MEMBERS_MAX * (NAME_MAX_BYTES + 2)] = "", id[37];
+    char names[MEMBERS_MAX * (NAME_MAX_BYTES + 2)] = "";
+    struct node disk;
     size_t used = 0;
     for (unsigned i = 0; i < d->n_peers; i++)
         used += (size_t)snprintf(names + used, sizeof names - used, "%s%s", i ? ", " : "",
-                                 name_of(g->replica, &d->peer[i], id));
+                                 name_of(g->replica, &d->peer[i], &disk));
     const char *consequence =
         d->outvoted ? "this replica keeps its data unchanged, and no longer votes or serves"
         : divergence_is_unresolved(g) ? "no data is exchanged between the two sides"
@@ -122,13 +123,13 @@ static void describe(const struct replica_group *g, const struct divergence_reco
 
 /* Returns the name of a replica on the side that has no majority, or NULL if that is not known. */
 static const char *outvoted_name(const struct replica_group *g, const struct divergence_record *d,
-                                 char text[37])
+                                 struct node *buffer)
 {
     if (d->outvoted)
         return g->replica->superblock.name;
     for (unsigned i = 0; i < d->n_peers; i++)
         if (d->peer_outvoted[i])
-            return name_of(g->replica, &d->peer[i], text);
+            return name_of(g->replica, &d->peer[i], buffer);
     return NULL;
 }
 
@@ -137,25 +138,22 @@ static const char *outvoted_name(const struct replica_group *g, const struct div
 static void advise(const struct replica_group *g, const struct divergence_record *d,
                    char text[ADVICE_BYTES])
 {
-    const struct replica *r = g->replica;
-    const struct volume_config *volume = config_find_group(r->config, g->id);
-    char id[37];
-    const char *name = outvoted_name(g, d, id);
+    const struct label *label = &g->acceptor.committed.label;
+    struct node disk;
+    const char *name = outvoted_name(g, d, &disk);
     if (!name) {
         snprintf(text, ADVICE_BYTES,
                  "Acknowledged writes may be missing on each side. Start all replicas, so that "
                  "they can find the side that has the majority. Then follow the advice of `qbd "
-                 "status --cluster %s` (docs/guide/disaster-recovery.md, \"Diverged replicas\").",
-                 r->config_path);
+                 "status` (docs/guide/disaster-recovery.md, \"Diverged replicas\").");
         return;
     }
     snprintf(text, ADVICE_BYTES,
              "Acknowledged writes may be missing on each side. Decide which side to keep "
              "(docs/guide/disaster-recovery.md, \"Diverged replicas\"). To discard the data of %s, "
-             "give it a newly formatted disk and run `qbd rebuild --cluster %s --lost %s "
-             "--frontend STATUS_ADDRESS`. To keep its data instead, stop the front ends and the "
-             "other replicas, and run `qbd recover --cluster %s --volume %s --from %s`.",
-             name, r->config_path, name, r->config_path, volume ? volume->name : "VOLUME", name);
+             "run `qbd volume move %s --from %s`. To keep its data instead, stop the front ends "
+             "and the other replicas, and run `qbd recover --volume %s --from %s`.",
+             name, label->name, name, label->name, name);
 }
 
 static void log_record(const struct replica_group *g, const struct divergence_record *d)
@@ -222,12 +220,13 @@ static void send_history(struct replica_group *g, struct wire_peer *to, const st
 
 void divergence_ask(struct replica_group *g, struct peer *p)
 {
-    send_history(g, &p->wire, &p->config.identity);
+    send_history(g, &p->wire, &contact_of(g, p)->member);
 }
 
 void divergence_peer_is_up(struct replica_group *g, struct peer *p)
 {
-    if (g->divergence.unanswered >> p->index & 1 && peer_find(g, p->index) == p)
+    const struct contact *c = contact_of(g, p);
+    if (c && c->owes_history && peer_find(g, c) == p)
         divergence_ask(g, p);
 }
 
@@ -240,7 +239,7 @@ static void compare_in(struct replica_group *g, uint64_t ns)
     g->divergence.timer.fn = on_timer;
     if (ns > NS_PER_S)
         at_ns -= at_ns % NS_PER_S;
-    if (!g->replica->closing)
+    if (!g->replica->closing && g->life == GROUP_LIVE)
         timer_set(g->replica->reactor, &g->divergence.timer, at_ns);
 }
 
@@ -260,16 +259,16 @@ static void on_timer(struct timer *t)
         log_info("%s: no voter contradicts this replica's log any more; no action needed",
                  g->label);
     bool suspect = d.n_peers > 0 || g->divergence.frontend_slot != 0;
-    uint32_t to_ask = suspect || g->acceptor.commit != g->divergence.compared
-                          ? UINT32_MAX
-                          : g->divergence.unanswered;
+    bool ask_all = suspect || g->acceptor.commit != g->divergence.compared, unanswered = false;
     g->divergence.compared = g->acceptor.commit;
-    g->divergence.unanswered = 0;
-    for (uint32_t i = 0; i < g->replica->n_peers && acceptor_is_voter(&g->acceptor); i++) {
-        if (!(to_ask >> i & 1) || !is_voter(g, &g->replica->peers[i].config.identity))
+    contacts_update(g);
+    contacts_for_each(c, g) {
+        c->owes_history =
+            (ask_all || c->owes_history) && acceptor_is_voter(&g->acceptor) && contact_votes(g, c);
+        if (!c->owes_history)
             continue;
-        struct peer *p = peer_at(g, i);
-        g->divergence.unanswered |= UINT32_C(1) << i;
+        struct peer *p = peer_at(g, c);
+        unanswered = true;
         if (p->state == PEER_UP)
             divergence_ask(g, p);
         else
@@ -277,7 +276,7 @@ static void on_timer(struct timer *t)
     }
     if (divergence_is_unresolved(g) || g->divergence.frontend_slot != 0)
         compare_in(g, COMPARE_UNRESOLVED_NS);
-    else if (suspect || g->divergence.unanswered != 0)
+    else if (suspect || unanswered)
         compare_in(g, COMPARE_INTERVAL_NS);
 }
 
@@ -334,10 +333,20 @@ static void compare_with(struct replica_group *g, const struct uuid *identity, c
     }
 }
 
+/* A connection names only a disk. Returns the voter on that disk, or else the disk. */
+static const struct uuid *sender(const struct replica_group *g, const struct connection *s)
+{
+    const struct membership *m = &g->acceptor.committed;
+    for (unsigned i = 0; i < m->n_voters; i++)
+        if (uuid_same_disk(&m->voter[i], &s->identity))
+            return &m->voter[i];
+    return &s->identity;
+}
+
 void divergence_on_history(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     if (s->role == ROLE_REPLICA)
-        compare_with(g, &s->identity, m);
+        compare_with(g, sender(g, s), m);
     send_history(g, &s->peer, &s->identity);
 }
 
@@ -386,7 +395,7 @@ static void check_beat(struct replica_group *g, const struct msg *m)
 
 bool divergence_admits_request(struct connection *s, struct replica_group *g, const struct msg *m)
 {
-    if (m->type == MSG_HISTORY || m->type == MSG_RECOVER)
+    if (m->type == MSG_HISTORY)
         return true;
     if (s->role != ROLE_REPLICA) {
         if (divergence_is_outvoted(g))
@@ -398,8 +407,8 @@ bool divergence_admits_request(struct connection *s, struct replica_group *g, co
     const struct log_pos *pos = committed_position(m);
     uint64_t slot = pos ? conflict_at(g, pos) : 0;
     if (slot != 0)
-        note_conflict(g, &s->identity, slot, false);
-    if (!divergence_excludes(g, &s->identity))
+        note_conflict(g, sender(g, s), slot, false);
+    if (!divergence_excludes(g, sender(g, s)))
         return true;
     send_history(g, &s->peer, &s->identity); /* The requester may not have the proof yet. */
     return false;
@@ -408,16 +417,16 @@ bool divergence_admits_request(struct connection *s, struct replica_group *g, co
 bool divergence_admits_answer(struct peer *p, struct replica_group *g, const struct msg *m)
 {
     if (m->type == MSG_HISTORY || (m->type == MSG_NACK && m->u.holder.unknown))
-        g->divergence.unanswered &= ~(UINT32_C(1) << p->index);
+        contact_of(g, p)->owes_history = false;
     if (m->type == MSG_HISTORY) {
-        compare_with(g, &p->config.identity, m);
+        compare_with(g, &contact_of(g, p)->member, m);
         return true;
     }
     const struct log_pos *pos = committed_position(m);
     uint64_t slot = pos ? conflict_at(g, pos) : 0;
     if (slot != 0)
-        note_conflict(g, &p->config.identity, slot, false);
-    return !divergence_excludes(g, &p->config.identity);
+        note_conflict(g, &contact_of(g, p)->member, slot, false);
+    return !divergence_excludes(g, &contact_of(g, p)->member);
 }
 
 /* ---- lifecycle ---- */

@@ -1,16 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Removes a group from this replica at an operator's request (DROP).
+ * Drops or quarantines a member at a manager's request (MEMBER_ORDER). A quarantined member keeps
+ * its data for `qbd recover`.
  *
  * Invariants:
- * - The group is unknown from the moment of the request, and its id may be used again.
- * - No DROP of that id is answered before the drop is durable.
+ * - The group is unknown from the moment of the request. After a drop, its id may be used again.
+ * - No order for that id is answered before its effect is durable.
  * - The struct of a dropped group stays in replica.dropped until the drop is durable and the store
  *   has finished the group's reads. All other work refers to a group by its id, or is ended here.
  */
 #include "replica/replica_internal.h"
-
-#include <stdio.h>
 
 #include "base/util/mark.h"
 
@@ -28,22 +27,62 @@ static void on_durable(void *user, int err)
     if (err)
         return; /* The store has failed, and the daemon exits soon. */
     g->life = GROUP_DROPPED;
+    roster_note_drop(g->replica, g->id);
     replica_send_deferred(g, UINT64_MAX);
     drop_poll(g);
+}
+
+static void stop_member(struct replica_group *g)
+{
+    backlog_drop_group(g);
+    replica_stop_group(g);
+    scrub_forget_group(g);
+    serve_refuse_reads(g);
+    replica_discard_deferred(g);
+    list_remove(&g->peer_user_link);
+}
+
+static void unlist(struct replica_group *g)
+{
+    struct replica *r = g->replica;
+    hash_remove(g->life == GROUP_LIVE ? &r->groups_by_id : &r->quarantined_by_id, g->id);
+    list_remove(&g->link);
+}
+
+void quarantine_set(struct replica_group *g, bool on)
+{
+    struct replica *r = g->replica;
+    unlist(g);
+    g->life = on ? GROUP_QUARANTINED : GROUP_LIVE;
+    list_push_back(on ? &r->quarantined : &r->groups, &g->link);
+    hash_put(on ? &r->quarantined_by_id : &r->groups_by_id, g->id, g);
+    roster_watch(g);
+}
+
+void quarantine_member(struct replica_group *g)
+{
+    struct acceptor *a = &g->acceptor;
+    if (g->resync.phase != RESYNC_NONE) /* The store may have the mark before the acceptor. */
+        acceptor_set_needs_resync(a, true);
+    replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = a->stream});
+    stop_member(g);
+    quarantine_set(g, true);
+    reports_free(&g->reports);
+    store_quarantine(g->replica->store,
+                     &(struct wal_quarantine){.group = g->id, .on = 1, .identity = a->identity},
+                     ++a->seq);
+    repair_forget_group(g);
+    store_checkpoint(g->replica->store);
 }
 
 static void drop(struct replica_group *g)
 {
     struct replica *r = g->replica;
     MARK("replica: a group is dropped");
-    backlog_drop_group(g);
-    replica_stop_group(g);
-    scrub_forget_group(g);
-    serve_refuse_reads(g);
-    replica_discard_deferred(g);
-    hash_remove(&r->groups_by_id, g->id);
-    list_remove(&g->link);
-    list_remove(&g->peer_user_link);
+    if (g->life == GROUP_LIVE)
+        stop_member(g);
+    unlist(g);
+    roster_remove(g);
     list_push_front(&r->dropped, &g->link);
     g->life = GROUP_DROPPING;
     store_drop_group(r->store, g->id, on_durable, g);
@@ -63,32 +102,54 @@ static struct replica_group *find_dropping(struct replica *r, uint64_t id)
     return NULL;
 }
 
-static void refuse(struct connection *s, struct msg *done, int err, const char *why)
+bool drop_is_unused(const struct replica_group *g)
 {
-    done->u.done.error = err;
-    snprintf(done->u.done.text, sizeof done->u.done.text, "%s", why);
-    wire_peer_send(&s->peer, done);
+    const struct acceptor *a = &g->acceptor;
+    return a->committed.slot == 0 && !a->has_uncommitted && a->n_lost == 0 && !a->needs_resync &&
+           store_next_region(g->replica->store, g->id, 0) == UINT32_MAX;
+}
+
+/* Returns false after it has refused the order. */
+static bool check_order(struct connection *s, const struct replica_group *g, const struct msg *m)
+{
+    const struct member_order *o = m->u.member_order;
+    if (s->role != ROLE_MANAGER)
+        connection_send_done(s, m, EPERM, "only a manager may drop or quarantine a member");
+    else if (g && g->acceptor.committed.label.recoveries != o->recoveries)
+        connection_send_done(s, m, ESTALE, "the member was recovered in the meantime");
+    else if (g && o->verb == MEMBER_DROP_UNUSED && !drop_is_unused(g))
+        connection_send_done(s, m, ENOTEMPTY, "the member has been used");
+    else if (g && !store_can_promise(s->replica->store))
+        connection_send_done(s, m, EAGAIN, "its log is full; try again");
+    else
+        return true;
+    return false;
 }
 
 void drop_on_request(struct connection *s, const struct msg *m)
 {
-    struct replica *r = s->replica;
-    struct replica_group *g = replica_find_group(r, m->group);
+    struct replica_group *g = replica_find_member(s->replica, m->group);
     struct msg done = {.type = MSG_DONE, .cookie = m->cookie, .group = m->group};
-    if (s->role != ROLE_TOOL) {
-        refuse(s, &done, EPERM, "only the qbd tool may drop a volume");
+    if (g && !uuid_equal(&g->acceptor.identity, &m->u.member_order->identity))
+        g = NULL;
+    if (!check_order(s, g, m))
         return;
-    }
-    if (g && !store_can_promise(r->store)) {
-        refuse(s, &done, EAGAIN, "its log is full; try again");
+    if (g && m->u.member_order->verb == MEMBER_QUARANTINE) {
+        if (g->life == GROUP_LIVE) {
+            log_warning("%s: quarantined at the request of %s; this replica keeps its data, but no "
+                        "longer votes; see qbd status",
+                        g->label, s->name);
+            quarantine_member(g);
+        }
+        replica_reply_when_durable(g, s, &done);
         return;
     }
     if (g) {
         log_info("%s: dropped at the request of %s; its space is freed in the background", g->label,
-                 s->name[0] ? s->name : "a tool");
+                 s->name);
         drop(g);
     }
-    g = find_dropping(r, m->group);
+    g = find_dropping(s->replica, m->group);
     if (g)
         replica_defer(g, s->id, &done, UINT64_MAX);
     else

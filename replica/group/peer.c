@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/cluster/hello.h"
 #include "base/util/mark.h"
 
 /* A connection comes up rarely, but attempts to reach an absent peer fail several times a second.
@@ -41,13 +42,14 @@ static void learn_shards(struct peer *p, unsigned n_shards)
     p->n_shards = n_shards;
     list_for_each(l, &p->replica->groups) {
         struct replica_group *g = container_of(l, struct replica_group, link);
-        struct peer *own = peer_at(g, p->index);
+        const struct contact *c = contact_of(g, p);
+        struct peer *own = c ? peer_at(g, c) : p;
         if (own == p)
             continue;
         catchup_peer_replaced(g, p, own);
         resync_list_peer_replaced(g, p, own);
         scrub_peer_replaced(g, p, own);
-        if (g->divergence.unanswered >> p->index & 1)
+        if (c->owes_history)
             peer_want(own);
     }
 }
@@ -64,19 +66,15 @@ static void on_open(struct wire_peer *w)
 /* NULL if the HELLO comes from the expected replica. */
 static const char *check_hello(const struct peer *p, const struct msg *m)
 {
-    if (m->u.hello.version != WIRE_VERSION)
-        return "it uses another protocol version; run the same version of qbd on all hosts";
-    if (!uuid_equal(&m->u.hello.cluster, &p->replica->superblock.cluster))
-        return "it belongs to another cluster; check the address in the configuration";
-    if (!uuid_equal(&m->u.hello.identity, &p->config.identity))
-        return "its identity differs from the configuration: another daemon or a newly formatted "
+    const char *wrong = hello_check(p->replica->book, p->wire.conn->identity, m);
+    if (wrong)
+        return wrong;
+    if (!uuid_equal(&m->u.hello.identity, &p->node.identity))
+        return "its identity differs from the address book: another daemon or a newly formatted "
                "disk answers at this address";
     if (m->u.hello.n_shards > SHARDS_MAX)
         return "it has too many shards; run the same version of qbd on all hosts";
-    const char *wrong = wire_check_identity(p->wire.conn->identity, m);
-    if (p->replica->tls && !wrong && strcmp(m->u.hello.name, p->config.name) != 0)
-        return "another replica answers at this address; check the configuration";
-    return wrong;
+    return m->u.hello.role == ROLE_REPLICA ? NULL : "it is not a replica";
 }
 
 static void on_hello(struct peer *p, const struct msg *m)
@@ -87,7 +85,7 @@ static void on_hello(struct peer *p, const struct msg *m)
         wire_peer_close(&p->wire);
         return;
     }
-    p->problem[0] = 0;
+    snprintf(p->problem, sizeof p->problem, "%s", p->unresponsive ? PEER_UNRESPONSIVE_TEXT : "");
     if (p->n_shards == 1 && m->u.hello.n_shards > 1)
         learn_shards(p, m->u.hello.n_shards);
     p->state = PEER_UP;
@@ -98,6 +96,7 @@ static void on_hello(struct peer *p, const struct msg *m)
 static void on_msg(struct wire_peer *w, const struct msg *m, struct buf *payload)
 {
     struct peer *p = w->user;
+    p->heard_ns = io_iteration_now(p->replica->reactor);
     if (m->type == MSG_REFUSED) {
         peer_set_problem(p, "refused: %s", m->u.refused.reason);
         p->refused = true;
@@ -108,7 +107,13 @@ static void on_msg(struct wire_peer *w, const struct msg *m, struct buf *payload
             on_hello(p, m);
         return;
     }
+    if (m->type == MSG_FOUND) {
+        contacts_on_found(p->replica, m->u.found);
+        return;
+    }
     struct replica_group *g = replica_find_group(p->replica, m->group);
+    if (g && !contact_of(g, p))
+        g = NULL; /* The request came from a member that was dropped since. */
     struct msg refusal;
     if (g && !divergence_admits_answer(p, g, m)) {
         /* Every requester already handles a NACK as "this peer cannot help". */
@@ -168,12 +173,11 @@ static void on_timeout(struct timer *t)
 void peer_want(struct peer *p)
 {
     uint64_t now = io_now(p->replica->reactor);
-    if (p->state != PEER_DOWN || now < p->retry_at_ns || p->replica->closing)
+    if (p->state != PEER_DOWN || now < p->retry_at_ns || !p->node.address[0] || p->replica->closing)
         return;
-    p->config = p->replica->peers[p->index].config; /* The address may have changed. */
     p->wire.verify_payload = true;
     p->established = p->refused = false;
-    int err = wire_peer_connect(&p->wire, p->replica->reactor, p->config.address, &handler, p);
+    int err = wire_peer_connect(&p->wire, p->replica->reactor, p->node.address, &handler, p);
     if (err < 0) {
         peer_set_problem(p, "cannot connect: %s", error_text_connect(err));
         p->retry_at_ns = now + PEER_CONNECT_TIMEOUT_NS;
@@ -187,45 +191,53 @@ void peer_want(struct peer *p)
 
 void peers_init(struct replica *r)
 {
+    list_init(&r->peers);
     list_init(&r->peer_users);
-    for (uint32_t i = 0; i < r->config->n_replicas; i++) {
-        const struct replica_config *c = &r->config->replicas[i];
-        if (uuid_equal(&c->identity, &r->superblock.identity))
-            continue;
-        r->peers[r->n_peers] = (struct peer){.replica = r,
-                                             .index = r->n_peers,
-                                             .n_shards = 1,
-                                             .config = *c,
-                                             .timeout.fn = on_timeout};
-        r->n_peers++;
-    }
 }
 
-int peers_learn(struct replica *r, const struct uuid *identity, const char *name,
-                const char *address)
+static void set_node(struct peer *p, const struct node *n)
 {
-    if (uuid_equal(identity, &r->superblock.identity))
-        return 0;
-    struct peer *p = NULL;
-    for (uint32_t i = 0; i < r->n_peers && !p; i++)
-        if (uuid_equal(&r->peers[i].config.identity, identity))
-            p = &r->peers[i];
-    if (!p && r->n_peers == CONFIG_REPLICAS_MAX)
-        return ENOSPC;
-    if (!p) {
-        p = &r->peers[r->n_peers];
-        *p = (struct peer){.replica = r,
-                           .index = r->n_peers++,
-                           .n_shards = 1,
-                           .config.identity = *identity,
-                           .timeout.fn = on_timeout};
+    if (!p)
+        return;
+    if (p->state != PEER_DOWN && strcmp(p->node.address, n->address) != 0)
+        wire_peer_close(&p->wire);
+    p->node = *n;
+}
+
+static void look_up(struct peer *first)
+{
+    struct node n;
+    if (!book_find(first->replica->book, &first->node.identity, &n) || n.role != ROLE_REPLICA)
+        return;
+    if (n.flags & NODE_REMOVED)
+        n.address[0] = 0;
+    set_node(first, &n);
+    for (unsigned shard = 1; shard < SHARDS_MAX; shard++)
+        set_node(first->to_shard[shard], &n);
+}
+
+void peers_follow_book(struct replica *r)
+{
+    list_for_each(l, &r->peers)
+        look_up(container_of(l, struct peer, link));
+}
+
+struct peer *peer_of_disk(struct replica *r, const struct uuid *identity)
+{
+    list_for_each(l, &r->peers) {
+        struct peer *known = container_of(l, struct peer, link);
+        if (uuid_same_disk(&known->node.identity, identity))
+            return known;
     }
-    if (strcmp(p->config.address, address) != 0)
-        /* An existing connection stays open until it ends by itself. */
-        log_info("peer %s has the address %s", name, address);
-    snprintf(p->config.name, sizeof p->config.name, "%s", name);
-    snprintf(p->config.address, sizeof p->config.address, "%s", address);
-    return 0;
+    struct peer *p = calloc_must(1, sizeof *p);
+    *p = (struct peer){.replica = r,
+                       .first = p,
+                       .n_shards = 1,
+                       .node.identity = *identity,
+                       .timeout.fn = on_timeout};
+    list_push_back(&r->peers, &p->link);
+    look_up(p);
+    return p;
 }
 
 static void close_peer(struct peer *p)
@@ -239,38 +251,35 @@ static void close_peer(struct peer *p)
 
 void peers_close(struct replica *r)
 {
-    for (uint32_t i = 0; i < r->n_peers; i++) {
-        close_peer(&r->peers[i]);
+    list_for_each(l, &r->peers) {
+        struct peer *first = container_of(l, struct peer, link);
+        close_peer(first);
         for (unsigned shard = 1; shard < SHARDS_MAX; shard++)
-            close_peer(r->peers[i].to_shard[shard]);
+            close_peer(first->to_shard[shard]);
     }
 }
 
 void peers_free(struct replica *r)
 {
-    for (uint32_t i = 0; i < r->n_peers; i++)
+    for (struct list *l; (l = list_pop_front(&r->peers));) {
+        struct peer *first = container_of(l, struct peer, link);
         for (unsigned shard = 1; shard < SHARDS_MAX; shard++)
-            free(r->peers[i].to_shard[shard]);
+            free(first->to_shard[shard]);
+        free(first);
+    }
 }
 
-static bool may_help(const struct replica_group *g, const struct peer *p)
+const struct peer *peer_find(const struct replica_group *g, const struct contact *c)
 {
-    if (divergence_excludes(g, &p->config.identity))
-        return false;
-    return g->catchup.anybody || membership_has_voter(&g->acceptor.committed, &p->config.identity);
-}
-
-const struct peer *peer_find(const struct replica_group *g, uint32_t index)
-{
-    const struct peer *first = &g->replica->peers[index];
+    const struct peer *first = c->first;
     unsigned shard = shard_of_group(g->id, first->n_shards);
     return shard == 0 ? first : first->to_shard[shard];
 }
 
-struct peer *peer_at(struct replica_group *g, uint32_t index)
+struct peer *peer_at(struct replica_group *g, const struct contact *c)
 {
     struct replica *r = g->replica;
-    struct peer *first = &r->peers[index];
+    struct peer *first = c->first;
     unsigned shard = shard_of_group(g->id, first->n_shards);
     if (list_empty(&g->peer_user_link))
         list_push_back(&r->peer_users, &g->peer_user_link);
@@ -281,24 +290,7 @@ struct peer *peer_at(struct replica_group *g, uint32_t index)
         if (!p)
             error_out_of_memory();
         *p = (struct peer){
-            .replica = r, .index = index, .config = first->config, .timeout.fn = on_timeout};
+            .replica = r, .first = first, .node = first->node, .timeout.fn = on_timeout};
     }
     return first->to_shard[shard];
-}
-
-struct peer *peer_of_group(struct replica_group *g, unsigned i)
-{
-    struct replica *r = g->replica;
-    for (uint32_t k = 0; k < r->n_peers; k++)
-        if (may_help(g, &r->peers[k]) && i-- == 0)
-            return peer_at(g, k);
-    return NULL;
-}
-
-unsigned peers_of_group(const struct replica_group *g)
-{
-    unsigned n = 0;
-    for (uint32_t k = 0; k < g->replica->n_peers; k++)
-        n += may_help(g, &g->replica->peers[k]);
-    return n;
 }

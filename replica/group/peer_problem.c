@@ -3,7 +3,7 @@
  * Explains in the log and in the status why other replicas do not help this replica.
  *
  * A connection fault is kept in struct peer. An unhelpful reply concerns one volume and is kept in
- * struct replica_group. This file has no influence on which peer is asked.
+ * struct contact.
  */
 #include "replica/replica_internal.h"
 
@@ -15,31 +15,29 @@
 /* Longer than a peer takes to restart, and long enough to have tried each peer. */
 #define STALLED_NS (10 * NS_PER_S)
 
-/* A sharded peer has a connection for each shard. They share one filter, so that a fault is logged
- * once for all of them. */
-static struct peer *common_peer(struct peer *p)
-{
-    return &p->replica->peers[p->index];
-}
-
+/* The connections to all shards of a peer share one filter, so that a fault is logged once. */
 void peer_set_problem(struct peer *p, const char *fmt, ...)
 {
     va_list ap;
     va_start(ap, fmt);
     vsnprintf(p->problem, sizeof p->problem, fmt, ap);
     va_end(ap);
-    struct peer *common = common_peer(p);
+    struct peer *common = p->first;
     if (!error_filter_admits(&common->log_filter, io_now(p->replica->reactor), p->problem))
         return;
     common->problem_logged = true;
-    log_warning("peer %s (%s): %s", p->config.name, p->config.address, p->problem);
+    log_warning("peer %s (%s): %s", p->node.name, p->node.address, p->problem);
 }
 
 void peer_timed_out(struct peer *p)
 {
-    if (p->state == PEER_UP)
-        peer_set_problem(p, "it is connected but does not answer requests (its disk or daemon "
-                            "hangs, or the network drops large packets)");
+    if (p->state != PEER_UP)
+        return;
+    p->unresponsive = true;
+    peer_set_problem(p, PEER_UNRESPONSIVE_TEXT);
+    /* If its host has lost power, TCP would notice that only after many minutes. */
+    if (io_now(p->replica->reactor) - p->heard_ns >= PEER_SILENT_NS)
+        wire_peer_close(&p->wire);
 }
 
 static const char *source_obstacle(uint32_t status)
@@ -80,22 +78,24 @@ static const char *blocks_obstacle(const struct msg *m)
 
 static void note_obstacle(struct replica_group *g, const struct peer *p, const char *obstacle)
 {
-    g->peer_obstacle[p->index] = obstacle;
+    contact_of(g, p)->obstacle = obstacle;
     if (!obstacle)
         g->peer_helped_ns = io_iteration_now(g->replica->reactor);
 }
 
 void peer_note_answer(struct peer *p, struct replica_group *g, const struct msg *m)
 {
-    struct peer *common = common_peer(p);
+    struct peer *common = p->first;
     p->problem[0] = 0;
+    p->unresponsive = false;
     if (common->problem_logged) {
-        log_info("peer %s (%s) answers again", p->config.name, p->config.address);
+        log_info("peer %s (%s) answers again", p->node.name, p->node.address);
         common->problem_logged = false;
         common->log_filter = (struct error_filter){0};
     }
     if (!g)
         return;
+    contact_of(g, p)->absent = m->type == MSG_NACK && m->u.holder.unknown;
     switch (m->type) {
     case MSG_NACK:
         note_obstacle(
@@ -122,32 +122,30 @@ void peer_note_answer(struct peer *p, struct replica_group *g, const struct msg 
 }
 
 /* NULL if nothing is known against the peer. */
-static const char *obstacle_of(const struct replica_group *g, uint32_t index)
+static const char *obstacle_of(const struct replica_group *g, const struct contact *c)
 {
-    const struct peer *p = peer_find(g, index);
-    return p && p->problem[0] ? p->problem : g->peer_obstacle[index];
+    const struct peer *p = peer_find(g, c);
+    return p && p->problem[0] ? p->problem : c->obstacle;
 }
 
 /* Lists each other voter with the reason why it does not help. Returns false if some voter may
  * help, because then the peers are not the cause. */
 static bool list_obstacles(const struct replica_group *g, char *text, size_t size)
 {
-    const struct replica *r = g->replica;
     unsigned unknown = g->acceptor.committed.n_voters - acceptor_is_voter(&g->acceptor);
     size_t n = 0;
-    for (uint32_t i = 0; i < r->n_peers && n < size; i++) {
-        const struct replica_config *c = &r->peers[i].config;
-        if (!membership_has_voter(&g->acceptor.committed, &c->identity))
+    contacts_for_each(c, g) {
+        if (n >= size || !contact_votes(g, c))
             continue;
-        if (!obstacle_of(g, i))
+        if (!obstacle_of(g, c))
             return false;
         unknown--;
-        n += (size_t)snprintf(text + n, size - n, "%s%s (%s): %s", n ? "; " : "", c->name,
-                              c->address, obstacle_of(g, i));
+        n += (size_t)snprintf(text + n, size - n, "%s%s (%s): %s", n ? "; " : "",
+                              c->first->node.name, c->first->node.address, obstacle_of(g, c));
     }
     if (unknown > 0 && n < size)
         n += (size_t)snprintf(text + n, size - n,
-                              "%sits configuration has no address for %u of the voters",
+                              "%sits address book has no address for %u of the voters",
                               n ? "; " : "", unknown);
     return n > 0;
 }
@@ -168,7 +166,7 @@ void peer_add_problems(const struct replica_group *g, json_t *problems)
     static const char advice[] = "Start the named replicas, or remove the cause given for them. "
                                  "Replicas must be able to connect to each other. "
                                  "This replica then continues by itself.";
-    char peers[MEMBERS_MAX * (sizeof(struct replica_config) + PEER_PROBLEM_BYTES)];
+    char peers[MEMBERS_MAX * (sizeof(struct node) + PEER_PROBLEM_BYTES)];
     uint64_t now = io_now(g->replica->reactor);
     if (now < g->peer_helped_ns + STALLED_NS || g->state == GROUP_RETIRED ||
         !list_obstacles(g, peers, sizeof peers))

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/cluster.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 
@@ -17,7 +18,8 @@ struct frontend_report {
     uint32_t connection;
     bool connected;
     uint64_t round;
-    uint64_t made_ns; /* When the front end made the report, on this replica's clock. */
+    uint64_t made_ns;       /* When the front end made the report, on this replica's clock. */
+    uint64_t role_since_ns; /* Since when it has reported its role without a pause. */
     struct report report;
 };
 
@@ -92,6 +94,9 @@ void reports_take(struct reports *all, const struct report_sender *from, const s
         if (made_ns < from->not_before_ns)
             made_ns = from->not_before_ns;
     }
+    if (!f->connected || f->report.role != m->u.report->role ||
+        made_ns >= f->made_ns + REPORT_FRESH_NS)
+        f->role_since_ns = made_ns;
     f->identity = *from->identity;
     f->connection = from->connection;
     f->connected = true;
@@ -109,6 +114,48 @@ void reports_disconnected(struct reports *all, uint32_t connection)
         if (f->connection == connection)
             f->connected = false;
     }
+}
+
+/* A holder names a silent voter only after REPORT_STALL_NS, so its first reports prove nothing. */
+static uint32_t voters_heard(const struct frontend_report *f, const struct membership *m)
+{
+    uint32_t heard = (1u << m->n_voters) - 1;
+    if (f->report.role != REPORT_SERVING || f->made_ns < f->role_since_ns + 2 * REPORT_STALL_NS)
+        return 0;
+    for (unsigned v = 0; v < m->n_voters; v++)
+        for (uint32_t i = 0; i < f->report.n_stalls; i++)
+            if (uuid_same_disk(&m->voter[v], &f->report.stall[i].replica))
+                heard &= ~(1u << v);
+    return heard;
+}
+
+struct reports_summary reports_summarize(const struct reports *all, const struct membership *m,
+                                         uint64_t now_ns)
+{
+    struct reports_summary sum = {0};
+    list_for_each(l, &all->frontends) {
+        const struct frontend_report *f = container_of(l, struct frontend_report, link);
+        const struct report *r = &f->report;
+        if (!f->connected || r->role == REPORT_STOPPED || now_ns - f->made_ns >= REPORT_FRESH_NS) {
+            /* A front end that is cut off may have got clients after its last report. */
+            bool has_clients = r->n_clients > 0 || (f->connected && r->role == REPORT_SERVING);
+            /* After a disconnection, a newer report means that the clients could move on. */
+            if (has_clients && (f->connected || l == all->frontends.next) &&
+                now_ns - f->made_ns < REPORT_FORGET_NS) {
+                sum.flags |= MEMBER_FRONTEND_SILENT;
+                sum.is_fresh = true;
+            }
+            continue;
+        }
+        sum.is_fresh = true;
+        sum.n_clients += r->n_clients;
+        sum.voters_heard |= voters_heard(f, m);
+        if (r->waiting_ns >= REPORT_STALL_NS || r->error)
+            sum.flags |= MEMBER_HAS_PROBLEM | MEMBER_CLIENTS_WAIT;
+        if (r->role == REPORT_WAITING || r->accept_error || r->n_stalls > 0)
+            sum.flags |= MEMBER_HAS_PROBLEM;
+    }
+    return sum;
 }
 
 static json_t *ms_json(uint64_t ns)

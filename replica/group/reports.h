@@ -33,6 +33,14 @@ void reports_free(struct reports *all);
 void reports_take(struct reports *all, const struct report_sender *from, const struct msg *m,
                   uint64_t now_ns);
 void reports_disconnected(struct reports *all, uint32_t connection);
+
+struct reports_summary {
+    uint32_t n_clients, voters_heard; /* As in struct member_row. */
+    uint32_t flags;                   /* enum member_flag */
+    bool is_fresh;                    /* The summary will change when a report ages. */
+};
+struct reports_summary reports_summarize(const struct reports *all, const struct membership *m,
+                                         uint64_t now_ns);
 /* Returns an array with one object for each front end. The caller owns the reference. */
 struct json_t *reports_json(const struct reports *all, uint64_t now_ns);
 /* These two shorten such an array when the status is too large. The first removes the stalls that

@@ -9,6 +9,7 @@
  * - CONNECTING: the connection to a peer is being opened.
  * - RECEIVING: a request is outstanding.
  * - BLOCKED: the store has no space. catchup_continue() resumes.
+ * - THROTTLED: a learner waits until the resync's rate allows the next piece.
  * - PAUSING: no peer could help. The timer tries again.
  * - SUSPENDED: a resync is beginning.
  *
@@ -59,36 +60,71 @@ static void become_idle(struct replica_group *g)
     status_note_state(g);
 }
 
-static void forget_round(struct catchup *c)
+static void forget_round(struct replica_group *g)
 {
+    struct catchup *c = &g->catchup;
     c->failed_peers = 0;
-    c->asked = c->too_old = c->behind = 0;
+    contacts_for_each(other, g)
+        other->asked = other->too_old = other->behind = false;
     c->too_old_ns = c->stalled_ns = 0;
     c->best_commit = 0;
+}
+
+/* The number of contacts that have each property. */
+struct tally {
+    unsigned asked, too_old, behind, voters, too_old_voters;
+};
+
+static struct tally count_contacts(struct replica_group *g)
+{
+    struct tally t = {0};
+    contacts_update(g);
+    contacts_for_each(c, g) {
+        bool votes = contact_votes(g, c) && !c->absent;
+        t.asked += c->asked;
+        t.too_old += c->too_old;
+        t.behind += c->behind;
+        t.voters += votes;
+        t.too_old_voters += votes && c->too_old;
+    }
+    return t;
+}
+
+/* A new learner may copy a whole volume from the logs, so the bounds of a resync apply. */
+static bool is_paced(const struct replica_group *g)
+{
+    return g->resync.phase == RESYNC_WAITING && !acceptor_is_voter(&g->acceptor);
 }
 
 /*
  * A piece must fit into the margin that wal_room() leaves, because space is not checked again while
  * the piece is appended.
  */
-static uint64_t piece_bytes(const struct replica *r)
+static uint64_t piece_bytes(const struct replica_group *g)
 {
-    uint64_t most = r->superblock.wal_bytes / 4;
-    return most < CATCHUP_PIECE_BYTES ? most : CATCHUP_PIECE_BYTES;
+    uint64_t most = min_u64(g->replica->superblock.wal_bytes / 4, CATCHUP_PIECE_BYTES);
+    return is_paced(g) ? min_u64(most, g->replica->pace.rate / 4 + BLOCK_SIZE) : most;
 }
 
 static void ask(struct replica_group *g)
 {
     struct catchup *c = &g->catchup;
     drop_piece(c);
+    uint64_t now = io_now(g->replica->reactor);
+    replica_follow_book(g->replica);
+    if (is_paced(g) && !pace_allows(&g->replica->pace, now)) {
+        c->state = CATCHUP_THROTTLED;
+        set_timer(g, min_u64(pace_next(&g->replica->pace, now) - now, NS_PER_S));
+        return;
+    }
     c->state = CATCHUP_RECEIVING;
     c->cookie = g->replica->next_cookie++;
     c->from = acceptor_commit_pos(&g->acceptor);
     struct msg m = {.type = MSG_CATCHUP,
                     .cookie = c->cookie,
                     .group = g->id,
-                    .target = c->peer->config.identity,
-                    .u.catchup = {.from = c->from, .max_bytes = piece_bytes(g->replica)}};
+                    .target = contact_of(g, c->peer)->member,
+                    .u.catchup = {.from = c->from, .max_bytes = piece_bytes(g)}};
     wire_peer_send(&c->peer->wire, &m);
     wait_for_answer(g);
 }
@@ -100,16 +136,10 @@ static void ask(struct replica_group *g)
 static bool must_resync(struct replica_group *g)
 {
     const struct catchup *c = &g->catchup;
-    unsigned asked = (unsigned)__builtin_popcount(c->asked), voters = 0, too_old = 0;
-    if (c->too_old == 0 || divergence_is_unresolved(g))
+    struct tally t = count_contacts(g);
+    if (t.too_old == 0 || divergence_is_unresolved(g))
         return false;
-    for (uint32_t i = 0; i < g->replica->n_peers; i++) {
-        bool votes =
-            membership_has_voter(&g->acceptor.committed, &g->replica->peers[i].config.identity);
-        voters += votes;
-        too_old += votes && (c->too_old & UINT32_C(1) << i);
-    }
-    if (too_old == voters && too_old + 1 >= g->acceptor.committed.n_voters)
+    if (t.too_old_voters == t.voters && t.voters + 1 >= g->acceptor.committed.n_voters)
         return true;
     /*
      * A replica that already needs a resync does not wait. Otherwise a replica that restarts
@@ -117,25 +147,22 @@ static bool must_resync(struct replica_group *g)
      */
     bool decided = g->resync.phase == RESYNC_WAITING || g->resync.phase == RESYNC_FILLING ||
                    io_now(g->replica->reactor) - c->too_old_ns >= CATCHUP_DECIDE_NS;
-    return decided && asked + 1 >= membership_majority(&g->acceptor.committed);
+    return decided && t.asked + 1 >= membership_majority(&g->acceptor.committed);
 }
 
 /*
  * Returns true if most of the voters that this replica knows have been replaced. It must then find
  * the current voters, or they lack its vote.
  */
-static bool is_cut_off(const struct replica_group *g)
+static bool is_cut_off(struct replica_group *g)
 {
-    const struct membership *m = &g->acceptor.committed;
-    unsigned known = acceptor_is_voter(&g->acceptor);
-    for (uint32_t i = 0; i < g->replica->n_peers; i++)
-        known += membership_has_voter(m, &g->replica->peers[i].config.identity);
-    return known < membership_majority(m);
+    unsigned known = acceptor_is_voter(&g->acceptor) + count_contacts(g).voters;
+    return known < membership_majority(&g->acceptor.committed);
 }
 
-static bool looks_around(const struct replica_group *g)
+static bool looks_around(struct replica_group *g)
 {
-    return g->catchup.asked == 0 && is_cut_off(g);
+    return count_contacts(g).asked == 0 && is_cut_off(g);
 }
 
 /* A voter that restarts must not make all its groups ask the whole cluster. */
@@ -149,17 +176,19 @@ static void widen_search(struct replica_group *g)
         return;
     MARK_IF(!c->anybody, "catchup: no voter that it knows of could help");
     c->anybody = true;
+    contacts_search(g);
 }
 
 static void pause_or_finish(struct replica_group *g)
 {
     struct catchup *c = &g->catchup;
+    struct tally t = count_contacts(g);
     /*
      * A peer that is not ahead of this replica has a log that reaches back far enough. It just
      * cannot confirm that for a slot that it does not know to be committed.
      */
     bool ahead =
-        g->resync.phase == RESYNC_WAITING && c->behind != 0 && c->too_old == 0 && !is_cut_off(g);
+        g->resync.phase == RESYNC_WAITING && t.behind != 0 && t.too_old == 0 && !is_cut_off(g);
     MARK_IF(ahead, "catchup: needs a resync, and is ahead of who answers");
     bool met = (c->target.slot > 0 || ahead) && c->target.slot <= g->acceptor.commit;
     if (met || ahead) {
@@ -182,7 +211,8 @@ static void pause_or_finish(struct replica_group *g)
     c->cookie = 0;
     c->failed_peers = 0;
     if (must_resync(g)) {
-        if (!g->resync.waits_for_space && !resync_fill_is_freeing(g)) /* That is logged once. */
+        /* A learner is expected to be behind, and a lack of space is logged once. */
+        if (!is_paced(g) && !g->resync.waits_for_space && !resync_fill_is_freeing(g))
             log_error("%s: too far behind for log catch-up (slot %llu); starting resync, no action "
                       "needed",
                       g->label, (unsigned long long)g->acceptor.commit);
@@ -202,11 +232,10 @@ static void try_next_peer(struct replica_group *g);
  * The peer may be gone permanently. Forget its reports about its log, or the remaining replicas
  * would wait for it.
  */
-static void forget_peer(struct catchup *c, const struct peer *p)
+static void forget_peer(struct contact *c)
 {
-    MARK_IF(c->too_old & UINT32_C(1) << p->index, "catchup: whose log does not reach back is gone");
-    c->too_old &= ~(UINT32_C(1) << p->index);
-    c->behind &= ~(UINT32_C(1) << p->index);
+    MARK_IF(c->too_old, "catchup: whose log does not reach back is gone");
+    c->too_old = c->behind = false;
 }
 
 static void try_peer(struct replica_group *g, struct peer *p)
@@ -219,7 +248,7 @@ static void try_peer(struct replica_group *g, struct peer *p)
     }
     peer_want(p);
     if (p->state != PEER_CONNECTING) {
-        forget_peer(c, p);
+        forget_peer(contact_of(g, p));
         c->failed_peers++;
         try_next_peer(g);
         return;
@@ -249,7 +278,7 @@ static void peer_failed(struct replica_group *g)
 
 static void peer_is_silent(struct replica_group *g)
 {
-    forget_peer(&g->catchup, g->catchup.peer);
+    forget_peer(contact_of(g, g->catchup.peer));
     peer_failed(g);
 }
 
@@ -272,6 +301,8 @@ static void on_timer(struct timer *t)
     if (c->state == CATCHUP_PAUSING && c->target.slot <= g->acceptor.commit &&
         g->resync.phase == RESYNC_NONE && !looks_around(g))
         become_idle(g); /* The replica has rejoined the stream by itself. */
+    else if (c->state == CATCHUP_THROTTLED)
+        try_peer(g, c->peer);
     else if (c->state == CATCHUP_PAUSING)
         try_next_peer(g);
     else if (c->state == CATCHUP_RECEIVING && waited_ns < CATCHUP_TIMEOUT_NS)
@@ -298,11 +329,13 @@ void catchup_init(struct replica_group *g)
 void catchup_wanted(struct replica_group *g, const struct log_pos *target)
 {
     struct catchup *c = &g->catchup;
+    roster_watch(g);
     if (target->slot > c->target.slot)
         c->target = *target;
-    if (c->state != CATCHUP_IDLE || g->replica->closing || divergence_is_outvoted(g))
+    if (c->state != CATCHUP_IDLE || g->replica->closing || g->life != GROUP_LIVE ||
+        divergence_is_outvoted(g))
         return;
-    forget_round(c);
+    forget_round(g);
     try_next_peer(g);
 }
 
@@ -346,7 +379,7 @@ static void take_entry(struct replica_group *g, const struct msg *m)
         c->n_entries == CATCHUP_PIECE_ENTRIES) {
         log_warning("%s: %s sent an entry out of order; catch-up stops using this peer for now, no "
                     "action needed",
-                    g->label, c->peer->config.name);
+                    g->label, c->peer->node.name);
         wire_peer_close(&c->peer->wire); /* peer_failed follows */
         return;
     }
@@ -354,6 +387,11 @@ static void take_entry(struct replica_group *g, const struct msg *m)
         error_out_of_memory();
     c->entries[c->n_entries++] = entry_ref(e);
     c->received_bytes += entry_payload_bytes(e);
+    if (is_paced(g)) {
+        pace_take(&g->replica->pace, entry_payload_bytes(e));
+        c->learned_bytes += entry_payload_bytes(e);
+        g->replica->n_bytes_resynced += entry_payload_bytes(e);
+    }
     wait_for_answer(g);
 }
 
@@ -475,7 +513,7 @@ static void take_piece(struct replica_group *g, const struct msg *m)
     r->n_catchup_entries += n;
     c->total_entries += n;
     c->full_since_ns = 0;
-    forget_round(c);
+    forget_round(g);
     if (store_has_room(r->store) || has_tail(g)) {
         ask(g);
         return;
@@ -489,7 +527,7 @@ static void note_too_old(struct replica_group *g, const struct msg *m)
     struct catchup *c = &g->catchup;
     if (c->too_old_ns == 0)
         c->too_old_ns = io_now(g->replica->reactor);
-    c->too_old |= UINT32_C(1) << c->peer->index;
+    contact_of(g, c->peer)->too_old = true;
     note_source(g, &m->u.catchup_end.commit);
 }
 
@@ -507,17 +545,17 @@ static void on_end(struct replica_group *g, const struct msg *m)
         uint64_t before = g->acceptor.commit;
         replica_step(g, &ev);
         if (g->acceptor.commit > before) {
-            forget_round(c);
+            forget_round(g);
             ask(g);
             return;
         }
         note_too_old(g, m);
     }
-    c->asked |= UINT32_C(1) << c->peer->index;
+    contact_of(g, c->peer)->asked = true;
     if (m->u.catchup_end.status != CATCHUP_TOO_OLD &&
         m->u.catchup_end.commit.slot <= g->acceptor.commit &&
-        membership_has_voter(&g->acceptor.committed, &c->peer->config.identity))
-        c->behind |= UINT32_C(1) << c->peer->index;
+        contact_votes(g, contact_of(g, c->peer)))
+        contact_of(g, c->peer)->behind = true;
     if (m->u.catchup_end.status == CATCHUP_OK && m->u.catchup_end.commit.slot > c->target.slot)
         /* The peer has more entries but could not send them now. */
         c->target = m->u.catchup_end.commit;
@@ -579,7 +617,7 @@ void catchup_release(struct replica_group *g, uint64_t in_ns)
     struct catchup *c = &g->catchup;
     if (c->state != CATCHUP_SUSPENDED || g->replica->closing)
         return;
-    forget_round(c);
+    forget_round(g);
     c->state = CATCHUP_PAUSING;
     set_timer(g, in_ns);
 }

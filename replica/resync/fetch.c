@@ -65,7 +65,7 @@ static uint64_t round_bytes(uint32_t data_blocks)
 static void end_round(struct resync_request *rq)
 {
     if (rq->state == RESYNC_ASKED)
-        rq->fill->source[rq->peer->index].asked_bytes -= round_bytes(rq->c.most);
+        resync_source(rq->fill, rq->peer)->asked_bytes -= round_bytes(rq->c.most);
     rq->fill->n_rounds--;
     rq->state = RESYNC_TO_ASK;
     rq->peer = NULL;
@@ -83,6 +83,7 @@ void resync_blocks_abandon(struct resync_request *rq)
         abandon_round(rq);
     list_remove(&rq->link);
     rq->fill->n_requests--;
+    free(rq->damage);
     free(rq);
 }
 
@@ -106,10 +107,27 @@ void resync_blocks_want(struct resync_fill *f, const struct store_stale *u)
 
 /* ---- choosing a source ---- */
 
-static bool said_all_bad(const struct resync_request *rq, unsigned peer)
+static struct source_damage *damage_at(const struct resync_request *rq, const struct uuid *member)
 {
+    for (unsigned i = 0; i < rq->n_damage; i++)
+        if (uuid_equal(&rq->damage[i].member, member))
+            return &rq->damage[i];
+    return NULL;
+}
+
+/* Returns the bitmap of the blocks that the member has reported as damaged. */
+static const uint64_t *said_bad(const struct resync_request *rq, const struct uuid *member)
+{
+    static const struct source_damage none;
+    const struct source_damage *d = damage_at(rq, member);
+    return d ? d->bad : none.bad;
+}
+
+static bool said_all_bad(const struct resync_request *rq, const struct peer *p)
+{
+    const uint64_t *bad = said_bad(rq, &contact_of(rq->fill->group, p)->member);
     for (unsigned i = 0; i < CHUNK_BLOCKS / 64; i++)
-        if (rq->c.want[i] & ~rq->said_bad[peer][i])
+        if (rq->c.want[i] & ~bad[i])
             return false;
     return true;
 }
@@ -126,17 +144,16 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
     for (unsigned i = 0; i < n; i++) {
         /* Rotate among equally good peers. */
         struct peer *p = peer_of_group(g, (unsigned)((i + g->replica->next_cookie) % n));
-        unsigned k = p->index;
         peer_want(p);
-        if (said_all_bad(rq, k)) {
+        if (said_all_bad(rq, p)) {
             asked = true;
             continue;
         }
-        hope |= p->state == PEER_UP && now >= f->source[k].hopeless_until_ns;
-        if (p->state != PEER_UP || now < f->source[k].avoid_until_ns ||
-            f->source[k].asked_bytes >= RESYNC_PER_SOURCE_BYTES)
+        hope |= p->state == PEER_UP && now >= resync_source(f, p)->hopeless_until_ns;
+        if (p->state != PEER_UP || now < resync_source(f, p)->avoid_until_ns ||
+            resync_source(f, p)->asked_bytes >= RESYNC_PER_SOURCE_BYTES)
             continue;
-        if (!best || f->source[k].asked_bytes < f->source[best->index].asked_bytes)
+        if (!best || resync_source(f, p)->asked_bytes < resync_source(f, best)->asked_bytes)
             best = p;
     }
     *ret_exhausted = asked && !hope;
@@ -145,20 +162,16 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
 
 /*
  * Returns true if every other voter of every known membership has reported the block as damaged. A
- * voter that is missing from the configuration cannot have reported it.
+ * voter that is missing from the address book cannot have reported it.
  */
 static bool all_voters_said(const struct resync_request *rq, uint32_t block)
 {
     const struct acceptor *a = &rq->fill->group->acceptor;
-    const struct replica *r = rq->fill->group->replica;
     for (unsigned k = 0; k < 1u + a->has_uncommitted; k++) {
         const struct membership *m = &a->memberships[k];
         for (unsigned v = 0; v < m->n_voters; v++) {
-            bool said = uuid_equal(&m->voter[v], &a->identity);
-            for (uint32_t i = 0; !said && i < r->n_peers; i++)
-                said = uuid_equal(&m->voter[v], &r->peers[i].config.identity) &&
-                       bit_get(rq->said_bad[i], block);
-            if (!said)
+            if (!uuid_equal(&m->voter[v], &a->identity) &&
+                !bit_get(said_bad(rq, &m->voter[v]), block))
                 return false;
         }
     }
@@ -251,8 +264,9 @@ static void choose_blocks(struct resync_request *rq, const struct peer *p, struc
                     : rq->compared                               ? CHUNK_BLOCKS
                                                                  : rq->fill->expected_blocks;
     uint32_t n = 0;
+    const uint64_t *bad = said_bad(rq, &contact_of(rq->fill->group, p)->member);
     bits_for_each(i, rq->c.want, CHUNK_BLOCKS) {
-        if (bit_get(rq->said_bad[p->index], i) || (rq->compared && n == most))
+        if (bit_get(bad, i) || (rq->compared && n == most))
             continue;
         if (n++ == 0)
             rq->first = i;
@@ -269,7 +283,7 @@ static void choose_blocks(struct resync_request *rq, const struct peer *p, struc
 static bool ask(struct resync_request *rq, struct peer *p)
 {
     struct replica_group *g = rq->fill->group;
-    struct msg m = {.type = MSG_BLOCKS, .group = g->id, .target = p->config.identity};
+    struct msg m = {.type = MSG_BLOCKS, .group = g->id, .target = contact_of(g, p)->member};
     memset(&m.u.blocks, 0, sizeof m.u.blocks);
     choose_blocks(rq, p, &m);
     if (!begin_round(rq, m.u.blocks.most))
@@ -278,7 +292,7 @@ static bool ask(struct resync_request *rq, struct peer *p)
     rq->state = RESYNC_ASKED;
     rq->peer = p;
     rq->cookie = m.cookie = g->replica->next_cookie++;
-    rq->fill->source[p->index].asked_bytes += round_bytes(rq->c.most);
+    resync_source(rq->fill, p)->asked_bytes += round_bytes(rq->c.most);
     pace_take(&g->replica->pace, round_bytes(rq->c.most));
     MARK_IF(rq->newer, "resync: asks for a newer block range");
     if (!rq->newer || !replica_applied_pos(g, &m.u.blocks.at))
@@ -322,7 +336,12 @@ static void note_damage_at_source(struct resync_request *rq)
     for (uint32_t i = rq->first; i < rq->first + rq->nblocks; i++) {
         if (!bit_get(c->want, i) || !bit_get(c->bad, i))
             continue;
-        bit_set(rq->said_bad[rq->peer->index], i);
+        const struct uuid *member = &contact_of(rq->fill->group, rq->peer)->member;
+        if (!damage_at(rq, member)) {
+            rq->damage = realloc_must(rq->damage, (rq->n_damage + 1) * sizeof *rq->damage);
+            rq->damage[rq->n_damage++] = (struct source_damage){.member = *member};
+        }
+        bit_set(damage_at(rq, member)->bad, i);
         if (rq->said_at == 0 || c->blocks_slot < rq->said_at)
             rq->said_at = c->blocks_slot;
     }
@@ -334,7 +353,7 @@ static void note_rejection(struct resync_request *rq)
     /* Reports as of older slots prove nothing about damage that was found later. */
     if (!rq->newer || !rq->peer) {
         MARK_IF(rq->said_at > 0, "resync: damaged at sources, as of before the damage here");
-        memset(rq->said_bad, 0, sizeof rq->said_bad);
+        rq->n_damage = 0;
         rq->said_at = 0;
         rq->exhausted_ns = 0;
     }
@@ -417,7 +436,7 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
     g->resync.source_ns = m->u.blocks_reply.wal_ns;
     r->n_bytes_resynced += m->u.blocks_reply.payload_len;
     pace_refund(&r->pace, (uint64_t)rq->c.most * BLOCK_SIZE - m->u.blocks_reply.payload_len);
-    f->source[rq->peer->index].asked_bytes -= round_bytes(rq->c.most);
+    resync_source(f, rq->peer)->asked_bytes -= round_bytes(rq->c.most);
     rq->state = RESYNC_INSTALLING;
     copy_reply(rq, m, payload);
     store_resync_install(r->store, &rq->c); /* This may free rq. */
@@ -433,7 +452,7 @@ void resync_blocks_on_msg(struct resync_request *rq, const struct msg *m, struct
     if (status != SOURCE_OK) {
         MARK("resync: a source that can't give a block range");
         if (status == SOURCE_INCOMPLETE)
-            f->source[rq->peer->index].hopeless_until_ns =
+            resync_source(f, rq->peer)->hopeless_until_ns =
                 io_now(f->group->replica->reactor) + RESYNC_HOPELESS_NS;
         resync_blocks_failed(rq, resync_avoid_ns(status));
     } else if (m->u.blocks_reply.block != rq->c.block + rq->first ||

@@ -29,7 +29,7 @@ static void walk(struct resync_fill *f);
 
 void resync_avoid(struct resync_fill *f, const struct peer *p, uint64_t ns)
 {
-    f->source[p->index].avoid_until_ns = io_now(f->group->replica->reactor) + ns;
+    resync_source(f, p)->avoid_until_ns = io_now(f->group->replica->reactor) + ns;
 }
 
 /*
@@ -103,7 +103,7 @@ static struct peer *delta_source(struct resync_fill *f)
     for (unsigned i = 0; i < peers_of_group(g); i++) {
         struct peer *p = peer_of_group(g, i);
         peer_want(p);
-        if (!found && p->state == PEER_UP && now >= f->source[p->index].avoid_until_ns)
+        if (!found && p->state == PEER_UP && now >= resync_source(f, p)->avoid_until_ns)
             found = p;
     }
     return found;
@@ -122,7 +122,7 @@ static void ask_delta(struct resync_fill *f)
     struct msg m = {.type = MSG_CHUNKS,
                     .cookie = f->delta.cookie,
                     .group = g->id,
-                    .target = p->config.identity,
+                    .target = contact_of(g, p)->member,
                     .u.chunks.region = f->delta.chunks.region};
     resync_confirm(g, &m.u.chunks.at);
     wire_peer_send(&p->wire, &m);
@@ -316,7 +316,7 @@ static void tick_request(struct resync_request *rq, uint64_t now)
     if (rq->state == RESYNC_ASKED && now - rq->asked_ns >= RESYNC_ANSWER_NS) {
         MARK("resync: a source did not answer in time");
         peer_timed_out(rq->peer);
-        rq->fill->source[rq->peer->index].hopeless_until_ns = now + RESYNC_HOPELESS_NS;
+        resync_source(rq->fill, rq->peer)->hopeless_until_ns = now + RESYNC_HOPELESS_NS;
         resync_blocks_failed(rq, RESYNC_INCOMPLETE_NS);
     }
     /*
@@ -417,6 +417,8 @@ void resync_fill_begin(struct replica_group *g)
     f->delta.chunks = (struct store_chunks){.group = g->id, .fn = on_taken, .user = f};
     f->expected_blocks = RESYNC_SMALL_BLOCKS;
     list_init(&f->requests);
+    contacts_for_each(c, g)
+        c->source = (struct resync_source){0};
     f->counted_ns = io_now(g->replica->reactor);
     store_resync_state(g->replica->store, g->id, &f->counted);
     g->resync.phase = RESYNC_FILLING;
@@ -441,7 +443,10 @@ void resync_fill_stop(struct replica_group *g)
 void resync_fill_free(struct replica_group *g)
 {
     struct resync_fill *f = g->resync.fill;
-    for (struct list *l; f && (l = list_pop_front(&f->requests));)
-        free(container_of(l, struct resync_request, link));
+    for (struct list *l; f && (l = list_pop_front(&f->requests));) {
+        struct resync_request *rq = container_of(l, struct resync_request, link);
+        free(rq->damage);
+        free(rq);
+    }
     free(f);
 }

@@ -20,6 +20,12 @@
 /* How long not to count on a source that hangs or needs a resync itself. */
 #define RESYNC_HOPELESS_NS (10 * NS_PER_S)
 
+/* The blocks of a chunk that were damaged at a member, at or after the start slot. */
+struct source_damage {
+    struct uuid member;
+    uint64_t bad[CHUNK_BLOCKS / 64];
+};
+
 /* The fetching of one chunk's stale blocks, in rounds. All bitmaps start at c.block. */
 struct resync_request {
     struct list link; /* In resync_fill.requests. */
@@ -30,8 +36,8 @@ struct resync_request {
     uint64_t since; /* From store_stale_next(). */
     /* A reply has been compared with the local blocks, so those still wanted need their data. */
     bool compared;
-    /* By peer index: the blocks that were damaged there at or after the start slot. */
-    uint64_t said_bad[CONFIG_REPLICAS_MAX][CHUNK_BLOCKS / 64];
+    struct source_damage *damage; /* One element for each source that has reported damage. */
+    unsigned n_damage;
     uint64_t said_at; /* The lowest slot of the replies that reported such damage, or 0. */
     /*
      * A reply was older than damage that has since been found here. The next reply must be as of
@@ -73,15 +79,6 @@ struct resync_fill {
      * that it asks for, so small rounds let many sparse chunks be in flight.
      */
     uint32_t expected_blocks;
-    struct {
-        uint64_t asked_bytes;
-        uint64_t avoid_until_ns;
-        /*
-         * The peer hangs or needs a resync itself. Until this time, no request waits for blocks
-         * that the peer may have later.
-         */
-        uint64_t hopeless_until_ns;
-    } source[CONFIG_REPLICAS_MAX]; /* Indexed like replica.peers. */
     /* Since when received blocks have waited for slots that are missing here, or 0. */
     uint64_t ahead_ns;
     struct log_pos ahead;
@@ -89,6 +86,11 @@ struct resync_fill {
     uint64_t counted_ns;
     struct store_resync_state counted;
 };
+
+static inline struct resync_source *resync_source(const struct resync_fill *f, const struct peer *p)
+{
+    return &contact_of(f->group, p)->source;
+}
 
 /* Returns how long to avoid a source that has replied with this enum source_status. */
 static inline uint64_t resync_avoid_ns(uint32_t status)

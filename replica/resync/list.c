@@ -31,7 +31,7 @@ static void ask(struct replica_group *g)
     struct msg m = {.type = MSG_REGIONS,
                     .cookie = c->cookie,
                     .group = g->id,
-                    .target = c->source->config.identity,
+                    .target = contact_of(g, c->source)->member,
                     .u.regions.at = acceptor_commit_pos(&g->acceptor)};
     wire_peer_send(&c->source->wire, &m);
     resync_set_timer(g, RESYNC_ANSWER_NS);
@@ -119,26 +119,20 @@ static void listed(struct replica_group *g, const struct msg *m)
 {
     struct resync_listing *c = g->resync.listing;
     c->at = m->u.regions_reply.at;
-    c->membership = m->u.regions_reply.membership;
+    c->membership = *m->u.regions_reply.membership;
     if (c->at.slot <= g->acceptor.commit || c->at.slot > UINT64_MAX - 2 ||
         c->membership.slot > c->at.slot) {
         MARK("resync: a source that is not ahead");
         try_next(g);
         return;
     }
-    /*
-     * A learner is in no membership, so it accepts any listing until it votes. The same holds for a
-     * former voter that will vote again, whether or not it knows of its retirement.
-     */
-    MARK_IF(g->resync.invited && acceptor_is_voter(&g->acceptor) &&
-                !membership_has_voter(&c->membership, &g->acceptor.identity),
-            "resync: a former voter is a learner");
-    if (!g->resync.invited && acceptor_is_voter(&g->acceptor) &&
-        !membership_has_voter(&c->membership, &g->acceptor.identity)) {
+    /* A source that is behind may not know yet that this learner is listed. */
+    if (!membership_is_later(&g->acceptor.committed, &c->membership) &&
+        !membership_lists(&c->membership, &g->acceptor.identity)) {
         MARK_IF(!g->resync.retired, "resync: retired, the membership names it no more");
         if (!g->resync.retired)
-            log_error("%s: resync stopped, because this replica is no longer a voter; to use this "
-                      "disk again, format it and add it with qbd rebuild --add",
+            log_error("%s: resync stopped, because this replica is no longer a member; the manager "
+                      "will remove it, no action needed",
                       g->label);
         g->resync.retired = true;
         resync_give_way(g, RESYNC_REFUSED_NS);

@@ -36,6 +36,12 @@ void resync_set_timer(struct replica_group *g, uint64_t in_ns)
     timer_set(g->replica->reactor, &g->resync.timer, io_now(g->replica->reactor) + in_ns);
 }
 
+/* The store still finishes the steps that it has begun for such a group. */
+static bool is_stopped(const struct replica_group *g)
+{
+    return g->replica->closing || g->life != GROUP_LIVE;
+}
+
 /* ---- queued OPENs ---- */
 
 bool resync_defers_open(struct connection *s, struct replica_group *g, const struct msg *m)
@@ -87,7 +93,7 @@ static void process_deferred_opens(struct replica_group *g)
 static void on_marked(void *user, int err)
 {
     struct replica_group *g = user;
-    if (err || g->replica->closing)
+    if (err || is_stopped(g))
         return; /* The store has failed, and the daemon exits soon. */
     acceptor_set_needs_resync(&g->acceptor, true);
     status_note_state(g);
@@ -123,6 +129,7 @@ static void be_complete(struct replica_group *g)
     struct resync *c = &g->resync;
     c->phase = RESYNC_NONE;
     c->since_ns = c->rate = c->progress_rate = 0;
+    g->catchup.learned_bytes = 0;
     timer_cancel(g->replica->reactor, &c->timer);
     struct acceptor_event ev = {.type = ACCEPTOR_COMPLETE};
     replica_step(g, &ev);
@@ -136,7 +143,7 @@ static void be_complete(struct replica_group *g)
 static void on_unmarked(void *user, int err)
 {
     struct replica_group *g = user;
-    if (err || g->replica->closing)
+    if (err || is_stopped(g))
         return;
     log_info("%s: resync canceled, because the peers' logs are sufficient for catch-up; no action "
              "needed",
@@ -178,7 +185,7 @@ void resync_give_way(struct replica_group *g, uint64_t in_ns)
 static void on_resync_started(void *user)
 {
     struct replica_group *g = user;
-    if (g->replica->closing)
+    if (is_stopped(g))
         return;
     assert(g->resync.phase == RESYNC_BEGINNING);
     MARK("resync: started");
@@ -193,9 +200,9 @@ static void on_resync_started(void *user)
 
 /*
  * A replica that missed an operator's recovery (docs/internals/resync.md#10-recovery) may have
- * applied entries that were discarded with the lost disks, in slots that were then reused. A voter
- * from that time is not invited until it is formatted, but no list names the learners. A learner's
- * only sign of a recovery is that the voters differ from those that it knows.
+ * applied entries that were discarded with the lost disks, in slots that were then reused. A
+ * recovery unlists all learners. As a second defense, a learner keeps no data if the voters differ
+ * from those that it knows.
  */
 static bool is_history_doubtful(const struct replica_group *g)
 {
@@ -233,7 +240,7 @@ static void resync_start(struct replica_group *g)
     if (err) {
         c->refused = err == -ENOSPC ? "this disk's region table is too small for the volume"
                                     : "the source sent an unusable list of regions";
-        log_error("%s: cannot resync: %s; replace this replica with qbd rebuild", g->label,
+        log_error("%s: cannot resync: %s; replace this replica with qbd volume move", g->label,
                   c->refused);
         resync_give_way(g, RESYNC_REFUSED_NS);
         return;
@@ -252,7 +259,7 @@ static void resync_start(struct replica_group *g)
 static void on_drained(void *user)
 {
     struct replica_group *g = user;
-    if (g->replica->closing)
+    if (is_stopped(g))
         return;
     if (g->resync.phase == RESYNC_REDRAINING)
         resync_start(g);
@@ -278,7 +285,7 @@ void resync_listed(struct replica_group *g)
 static void on_complete(void *user, int err)
 {
     struct replica_group *g = user;
-    if (g->replica->closing || g->resync.phase != RESYNC_COMPLETING)
+    if (is_stopped(g) || g->resync.phase != RESYNC_COMPLETING)
         return;
     if (err) {
         resync_fill_begin(g);

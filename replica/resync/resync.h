@@ -12,7 +12,6 @@
 #ifndef QBD_REPLICA_RESYNC_H
 #define QBD_REPLICA_RESYNC_H
 
-#include "base/daemon/config.h"
 #include "replica/store/store.h"
 
 #define RESYNC_ANSWER_NS (5 * NS_PER_S) /* The timeout for a source's reply. */
@@ -54,9 +53,7 @@ struct resync {
      * While a state change was being made durable, catch-up found that the logs do not reach back.
      */
     bool wanted_again;
-    bool retired; /* A source's membership no longer includes this replica. */
-    /* CREATE named this replica as a learner, so it is resynced even though it was voted out. */
-    bool invited;
+    bool retired;         /* A source's membership no longer includes this replica. */
     bool waits_for_space; /* The disk had no space for the blocks that were last requested. */
     const char *refused;  /* Why the resync cannot begin, or NULL. */
     uint64_t since_ns;    /* When the need for a resync was detected. */

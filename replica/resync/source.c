@@ -67,7 +67,7 @@ static void send_listing(struct connection *s, struct replica_group *g, const st
                             .u.regions_reply = {.n = n,
                                                 .more = n == REGIONS_PER_MESSAGE,
                                                 .at = *at,
-                                                .membership = g->acceptor.committed,
+                                                .membership = &g->acceptor.committed,
                                                 .region = page}};
         wire_peer_send(&s->peer, &reply);
         from = n > 0 ? page[n - 1].region + 1 : 0;

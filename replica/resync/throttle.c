@@ -28,7 +28,7 @@ void pace_init(struct pace *p, uint64_t floor, uint64_t ceiling, uint64_t now_ns
                        .at_ns = now_ns,
                        .adjusted_ns = now_ns};
     if (p->ceiling < p->floor)
-        p->ceiling = p->floor;
+        p->floor = p->ceiling;
     p->rate = p->ceiling;
 }
 

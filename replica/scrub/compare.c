@@ -32,19 +32,20 @@ static bool meet(uint64_t changed_a, uint64_t applied_a, uint64_t changed_b, uin
 static void ask(struct scrub *sc, struct scrub_answer *a)
 {
     struct replica *r = sc->replica;
+    struct replica_group *g = scrub_group(sc);
+    if (!g || !contact_of(g, a->peer))
+        return;
     struct msg m = {.type = sc->state == SCRUB_DIGESTS ? MSG_DIGESTS : MSG_CRCS,
                     .cookie = r->next_cookie++,
                     .group = sc->group,
-                    .target = a->peer->config.identity};
+                    .target = contact_of(g, a->peer)->member};
     if (sc->state == SCRUB_DIGESTS)
         m.u.digests.region = sc->region;
     else
         m.u.crcs.block = (uint64_t)sc->region * REGION_BLOCKS + sc->chunk * CHUNK_BLOCKS;
     a->cookie = m.cookie;
-    struct replica_group *g = scrub_group(sc);
-    if (g &&
-        sc->state ==
-            SCRUB_CRCS) /* Data that differs because the logs differ must not be repaired (D2). */
+    /* Data that differs because the logs differ must not be repaired (D2). */
+    if (sc->state == SCRUB_CRCS)
         divergence_ask(g, a->peer);
     wire_peer_send(&a->peer->wire, &m);
 }
@@ -68,7 +69,7 @@ static void ask_all(struct scrub *sc)
     sc->asks++;
     for (unsigned i = 0; g && i < peers_of_group(g) && sc->n_answers < MEMBERS_MAX; i++) {
         struct peer *p = peer_of_group(g, i);
-        if (!membership_has_voter(&g->acceptor.committed, &p->config.identity))
+        if (!contact_votes(g, contact_of(g, p)))
             continue;
         struct scrub_answer *a = &sc->answer[sc->n_answers++];
         a->peer = p;
@@ -174,7 +175,7 @@ static struct tally judge(const struct scrub *sc, const struct replica_group *g,
     unsigned n = 0, votes[MEMBERS_MAX + 1] = {0};
     struct tally v = {0};
     value[n] = sc->crcs.crc[i];
-    votes[n++] = membership_has_voter(&g->acceptor.committed, &sc->replica->superblock.identity);
+    votes[n++] = membership_has_voter(&g->acceptor.committed, &g->acceptor.identity);
     for (unsigned k = 0; k < sc->n_answers; k++) {
         if (!sc->answer[k].here)
             continue;

@@ -101,7 +101,7 @@ static void ask(struct repair *rp, struct peer *p)
     struct msg m = {.type = MSG_BLOCKS,
                     .cookie = rp->cookie,
                     .group = rp->group->id,
-                    .target = p->config.identity,
+                    .target = contact_of(rp->group, p)->member,
                     .u.blocks = {.block = rp->block, .nblocks = rp->nblocks, .most = rp->nblocks}};
     for (uint32_t i = 0; i < rp->nblocks; i++)
         bit_set(m.u.blocks.want, i);
@@ -189,7 +189,7 @@ static void on_installed(void *user, int err)
         r->n_repaired++;
         MARK("repair: block repaired from a peer");
         log_info("%s: block %llu repaired from %s", rp->group->label, (unsigned long long)in->block,
-                 rp->peer ? rp->peer->config.name : "a peer");
+                 rp->peer ? rp->peer->node.name : "a peer");
     }
     free(in);
     /*

@@ -15,7 +15,7 @@ void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m)
 {
     struct repair_denial *d = NULL;
     for (unsigned i = 0; i < rp->n_denials && !d; i++)
-        if (uuid_equal(&rp->denial[i].who, &p->config.identity))
+        if (uuid_equal(&rp->denial[i].who, &contact_of(rp->group, p)->member))
             d = &rp->denial[i];
     uint64_t now = io_now(rp->group->replica->reactor);
     if (!d && rp->n_denials == ARRAY_LEN(rp->denial))
@@ -25,7 +25,7 @@ void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m)
     if (!d)
         d = &rp->denial[rp->n_denials++];
     d->said_ns = now;
-    d->who = p->config.identity;
+    d->who = contact_of(rp->group, p)->member;
     d->at = m->u.blocks_reply.at.slot;
     for (uint32_t i = 0; i < rp->nblocks; i++) {
         bool bad = bit_get(m->u.blocks_reply.bad, i) || bit_get(m->u.blocks_reply.lost, i);
@@ -39,7 +39,7 @@ void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m)
 static bool all_deny(const struct repair *rp, const struct membership *members, uint32_t i,
                      uint64_t *at)
 {
-    const struct uuid *self = &rp->group->replica->superblock.identity;
+    const struct uuid *self = &rp->group->acceptor.identity;
     unsigned others = 0;
     for (unsigned v = 0; v < members->n_voters; v++) {
         const struct repair_denial *d = NULL;

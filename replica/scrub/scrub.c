@@ -222,6 +222,8 @@ static void end_pass(struct scrub *sc)
     sc->now.found = sc->still;
     sc->now.finished_at = io_wall_clock(sc->replica->reactor) / NS_PER_S;
     sc->last = sc->now;
+    list_for_each(l, &sc->replica->groups)
+        roster_watch(container_of(l, struct replica_group, link));
     say_findings(&sc->last);
     MARK("scrub: a pass is over");
     MARK_IF(sc->last.bad_blocks > 0 && sc->last.found.blocks == 0,
@@ -276,12 +278,11 @@ static void note_found(struct scrub *sc, const struct store_scrub *c)
         scrub_list_add(&sc->now.found, c->group, c->chunk_block + i, 1, false);
         MARK_IF(lost, "scrub: a block that no replica has");
     }
-    char label[GROUP_LABEL_BYTES];
+    const struct replica_group *g = replica_find_member(sc->replica, c->group);
     if (c->page_rewritten)
         log_warning("%s: the map of blocks %llu to %llu is damaged on this disk; rewriting it from "
                     "memory; replace the disk if this happens often",
-                    replica_group_label(sc->replica, c->group, label),
-                    (unsigned long long)c->chunk_block,
+                    g ? g->label : "a dropped volume", (unsigned long long)c->chunk_block,
                     (unsigned long long)(c->chunk_block + CHUNK_BLOCKS - 1));
     sc->now.rewritten_pages += c->page_rewritten;
 }

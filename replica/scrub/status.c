@@ -43,6 +43,20 @@ static json_t *last_json(const struct scrub_report *rep)
     return o;
 }
 
+static bool names_group(const struct scrub_list *l, uint64_t group)
+{
+    for (uint32_t i = 0; i < l->n && i < SCRUB_NAMED_MAX; i++)
+        if (l->range[i].group == group)
+            return true;
+    return false;
+}
+
+bool scrub_has_findings(const struct replica_group *g)
+{
+    const struct scrub_report *last = &g->replica->scrub->last;
+    return names_group(&last->found, g->id) || names_group(&last->undecided, g->id);
+}
+
 json_t *scrub_json(const struct replica *r, struct replica_group *const *listed, unsigned n)
 {
     const struct scrub *sc = r->scrub;

@@ -84,11 +84,10 @@ static void log_waiting(struct replica *r)
         log_error("the map's region table is full, so this replica falls behind; replace it with a "
                   "replica that has more --shards (each shard has its own map)");
     else if (full)
-        log_error(
-            "no space is left for writes, so this replica falls behind: %s",
-            store_grow_error(r->store)
-                ? store_grow_error(r->store)
-                : "the store has reached its capacity (see --capacity of qbd-replica format)");
+        log_error("no space is left for writes, so this replica falls behind: %s",
+                  store_grow_error(r->store)
+                      ? store_grow_error(r->store)
+                      : "the store has reached its capacity (see --capacity of qbd disk add)");
     else if (store_has_room(r->store))
         log_info("no block is free: new writes wait until the store has grown or a checkpoint "
                  "frees space; no action needed");
@@ -103,7 +102,7 @@ static void log_waiting(struct replica *r)
  *
  * Checkpoints may be waiting for a takeover. So the entries of a takeover use the log's reserve
  * while it lasts: the session start (or new voters), and before it the entries that an earlier
- * session proposed.
+ * session proposed. The catalog's entries use it too, because the manager ends such a wait.
  */
 static bool goes_on(const struct connection *s, const struct replica_group *g, const struct msg *m)
 {
@@ -113,11 +112,12 @@ static bool goes_on(const struct connection *s, const struct replica_group *g, c
     if (g->acceptor.stream != s->id || acceptor_holds(&g->acceptor, e))
         return true;
     bool of_a_start = e->nblocks == 0 || !ballot_equal(&e->e, &m->ballot);
+    bool urgent = of_a_start || (g->acceptor.committed.label.flags & LABEL_CATALOG);
     /* The volume can do without this replica if the entry is known to be chosen. */
     bool needed = of_a_start && e->slot > m->u.accept.commit;
     return acceptor_has_room(&g->acceptor) &&
            (needed ? store_can_take_recovered(store, e) : store_can_take(store, &e, 1) == 1) &&
-           (store_has_room(store) || (of_a_start && store_has_reserve(store, e)));
+           (store_has_room(store) || (urgent && store_has_reserve(store, e)));
 }
 
 bool backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m)

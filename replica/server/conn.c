@@ -4,8 +4,8 @@
  *
  * Invariants:
  * - A pending connection may send only HELLO.
- * - A message for another identity ends the connection (docs/internals/protocol.md#messages).
- * - A message for an unknown group gets a NACK with `unknown` set. It is never answered as if the
+ * - A message for another disk ends the connection (docs/internals/protocol.md#messages).
+ * - A message for an unknown member gets a NACK with `unknown` set. It is never answered as if the
  *   log were empty.
  */
 #include "replica/replica_internal.h"
@@ -15,6 +15,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/cluster/hello.h"
+#include "base/cluster/discovery.h"
+#include "base/tls/tls.h"
 #include "base/util/mark.h"
 #include "replica/shards.h"
 
@@ -60,18 +63,13 @@ static bool has_room(struct replica *r)
 
 void connection_pause(struct connection *s)
 {
-    wire_peer_pause(&s->peer, s->paused || s->slow || s->asking > 0);
+    wire_peer_pause(&s->peer, s->paused || s->slow || s->asking > 0 || s->awaits_manager);
 }
 
 void connection_hello(const struct replica *r, struct msg *m)
 {
-    *m = (struct msg){.type = MSG_HELLO,
-                      .u.hello = {.version = WIRE_VERSION,
-                                  .role = ROLE_REPLICA,
-                                  .cluster = r->superblock.cluster,
-                                  .identity = r->superblock.identity}};
+    *m = hello_make(r->book, ROLE_REPLICA, &r->superblock.identity, r->superblock.name);
     m->u.hello.n_shards = r->shards ? r->shards->n : 1;
-    memcpy(m->u.hello.name, r->superblock.name, sizeof m->u.hello.name);
 }
 
 /* The address is no part of the cause, because each attempt comes from another port. */
@@ -117,33 +115,25 @@ static bool needs_storage(const struct msg *m)
 {
     return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_PREPARE ||
            m->type == MSG_OPEN || m->type == MSG_ACCEPT || m->type == MSG_BEAT ||
-           m->type == MSG_FORCE || m->type == MSG_DROP;
+           m->type == MSG_FORCE || m->type == MSG_MEMBER_ORDER;
 }
 
 static void on_hello(struct connection *s, const struct msg *m)
 {
     struct replica *r = s->replica;
-    if (m->u.hello.version != WIRE_VERSION) {
-        refuse(s, "the protocol versions differ; run the same version of qbd on all hosts");
-        return;
-    }
-    const char *wrong = wire_check_identity(s->peer.conn->identity, m);
+    memcpy(s->name, m->u.hello.name, sizeof s->name);
+    const char *wrong = hello_check(r->book, s->peer.conn->identity, m);
     if (wrong) {
         refuse(s, wrong);
         return;
     }
-    memcpy(s->name, m->u.hello.name, sizeof s->name);
     /* A tool may ask any replica for its status. All other senders must belong to this cluster. */
     s->foreign = !uuid_equal(&m->u.hello.cluster, &r->superblock.cluster);
-    if (m->u.hello.role != ROLE_TOOL && s->foreign) {
-        refuse(s, "it belongs to another cluster");
-        return;
-    }
     if (r->storage.lost && m->u.hello.role == ROLE_FRONTEND) {
         refuse_without_storage(s);
         return;
     }
-    if (m->u.hello.role != ROLE_TOOL && s->accept_error) {
+    if (m->u.hello.role != ROLE_TOOL && m->u.hello.role != ROLE_MANAGER && s->accept_error) {
         refuse(s, error_text(s->accept_error));
         return;
     }
@@ -322,6 +312,10 @@ static bool refuse_full(struct connection *s, struct replica_group *g, const str
 
 static void on_consensus(struct connection *s, struct replica_group *g, const struct msg *m)
 {
+    if (!level_admits(g, m)) {
+        refuse(s, "the volume needs a higher format level; upgrade qbd on this disk's host");
+        return;
+    }
     if (m->type == MSG_ACCEPT) {
         const struct entry *e = m->u.accept.entry;
         if (e->group != g->id) {
@@ -334,6 +328,8 @@ static void on_consensus(struct connection *s, struct replica_group *g, const st
     }
     if (refuse_full(s, g, m))
         return;
+    if (m->type == MSG_PREPARE)
+        stamps_send(s, g);
     if (m->type == MSG_OPEN)
         hash_put(&s->groups, g->id, s);
     if (resync_defers_open(s, g, m))
@@ -350,27 +346,19 @@ static void on_consensus(struct connection *s, struct replica_group *g, const st
         trace_accept(g, m->u.accept.entry->slot);
 }
 
-void connection_send_address_done(struct connection *s, uint64_t cookie, int err)
+void connection_send_done(struct connection *s, const struct msg *request, int err, const char *why)
 {
-    struct msg done = {.type = MSG_DONE, .cookie = cookie, .u.done.error = err};
-    if (done.u.done.error)
-        snprintf(done.u.done.text, sizeof done.u.done.text, "%s",
-                 done.u.done.error == EPERM ? "only the qbd tool may set the address of a replica"
-                                            : "its table of peers is full; remove unused replicas "
-                                              "from the configuration and restart it");
+    struct msg done = {
+        .type = MSG_DONE, .cookie = request->cookie, .group = request->group, .u.done.error = err};
+    snprintf(done.u.done.text, sizeof done.u.done.text, "%s", why);
     wire_peer_send(&s->peer, &done);
 }
 
-static void on_address(struct connection *s, const struct msg *m)
+/* Returns the live member that the message is meant for, or NULL. */
+static struct replica_group *find_target(struct connection *s, const struct msg *m)
 {
-    if (s->role != ROLE_TOOL)
-        connection_send_address_done(s, m->cookie, EPERM);
-    else if (s->replica->shards)
-        shards_address(s, m);
-    else
-        connection_send_address_done(s, m->cookie,
-                                     peers_learn(s->replica, &m->u.address.identity,
-                                                 m->u.address.name, m->u.address.address));
+    struct replica_group *g = replica_find_group(s->replica, m->group);
+    return g && uuid_equal(&m->target, &g->acceptor.identity) ? g : NULL;
 }
 
 static void on_probe(struct connection *s, const struct msg *m)
@@ -385,30 +373,56 @@ static void on_probe(struct connection *s, const struct msg *m)
 
 static void on_report(struct connection *s, const struct msg *m)
 {
-    struct replica_group *g = replica_find_group(s->replica, m->group);
+    struct replica_group *g = find_target(s, m);
     struct report_sender from = {.name = s->name,
                                  .identity = &s->identity,
                                  .connection = s->id,
                                  .not_before_ns = s->not_before_ns};
-    if (s->role != ROLE_FRONTEND) {
+    if (s->role != ROLE_FRONTEND && s->role != ROLE_MANAGER) {
         refuse(s, "only a front end may send a health report");
     } else if (g) {
         hash_put(&s->groups, g->id, s);
+        roster_watch(g);
         reports_take(&g->reports, &from, m, io_now(s->replica->reactor));
     }
 }
 
+static void on_stamps(struct connection *s, const struct msg *m)
+{
+    struct replica_group *g = find_target(s, m);
+    if (g)
+        stamps_save(g, m);
+}
+
 static bool is_for_us(struct connection *s, const struct msg *m)
 {
-    return uuid_equal(&m->target, &s->replica->superblock.identity);
+    return uuid_same_disk(&m->target, &s->replica->superblock.identity);
 }
 
 /* Handles the messages that do not need an existing group. Returns false for all others. */
 static bool dispatch_without_group(struct connection *s, const struct msg *m)
 {
     switch (m->type) {
-    case MSG_ADDRESS:
-        on_address(s, m);
+    case MSG_BOOK:
+        discovery_answer(s->replica->book, &s->peer, m);
+        return true;
+    case MSG_FIND:
+        serve_find(s, m);
+        return true;
+    case MSG_INVENTORY:
+        if (s->role == ROLE_MANAGER || s->role == ROLE_TOOL)
+            serve_inventory(s, m);
+        else
+            refuse(s, "only a manager or the qbd tool may ask for the inventory");
+        return true;
+    case MSG_RECOVER:
+        replica_recover_group(s, m);
+        return true;
+    case MSG_CHECK:
+        stamps_on_check(s, find_target(s, m), m);
+        return true;
+    case MSG_STAMPS:
+        on_stamps(s, m);
         return true;
     case MSG_PROBE:
         on_probe(s, m);
@@ -425,7 +439,7 @@ static bool dispatch_without_group(struct connection *s, const struct msg *m)
     case MSG_CREATE:
         replica_create_group(s, m);
         return true;
-    case MSG_DROP:
+    case MSG_MEMBER_ORDER:
         drop_on_request(s, m);
         return true;
     default:
@@ -446,7 +460,7 @@ static void dispatch(struct connection *s, const struct msg *m)
     }
     if (!is_for_us(s, m)) {
         refuse(s, "a message was meant for another identity: this replica's disk is not the disk "
-                  "that the sender expects; check the identity in the configuration");
+                  "that the sender expects");
         return;
     }
     if (r->storage.lost && (s->role == ROLE_FRONTEND || needs_storage(m))) {
@@ -455,7 +469,7 @@ static void dispatch(struct connection *s, const struct msg *m)
     }
     if (dispatch_without_group(s, m))
         return;
-    struct replica_group *g = replica_find_group(r, m->group);
+    struct replica_group *g = find_target(s, m);
     if (!g) {
         nack_unknown(s, m);
         return;
@@ -471,9 +485,6 @@ static void dispatch(struct connection *s, const struct msg *m)
     switch (m->type) {
     case MSG_HISTORY:
         divergence_on_history(s, g, m);
-        return;
-    case MSG_RECOVER:
-        replica_recover_group(s, g, m);
         return;
     case MSG_QUERY:
     case MSG_PREPARE:
@@ -515,11 +526,26 @@ static void dispatch(struct connection *s, const struct msg *m)
     }
 }
 
+/* Otherwise a removed host would keep its leases and its access to all data. */
+static bool host_was_removed(struct connection *s)
+{
+    const struct tls_identity *who = s->peer.conn->identity;
+    uint64_t digest = book_digest(s->replica->book);
+    if (who && digest != s->book_digest && book_host_is_removed(s->replica->book, who->name))
+        return true;
+    s->book_digest = digest;
+    return false;
+}
+
 static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
 {
     struct connection *s = p->user;
     (void)payload;
-    if (s->greeted)
+    if (stamps_have_failed(s->replica))
+        refuse(s, "this disk went back in time, and restarts under a new identity");
+    else if (s->greeted && host_was_removed(s))
+        refuse(s, "its host was removed from the cluster");
+    else if (s->greeted)
         dispatch(s, m);
     else if (m->type == MSG_HELLO)
         on_hello(s, m);

@@ -9,8 +9,13 @@
 #include <jansson.h>
 #include <stdlib.h>
 
+#include "base/cluster/hello.h"
+#include "base/cluster/discovery.h"
+
 struct failed {
     struct superblock superblock;
+    struct book *book;
+    uint64_t epoch;
     const char *why;
     int pid;
     struct listener *listener;
@@ -20,9 +25,10 @@ struct failed {
 
 struct failed_connection {
     struct wire_peer peer;
-    /* Stays pending until it closes, because one request and its reply fit within that timeout. */
+    /* A tool's connection stays pending, because its requests fit within that timeout. */
     struct pending_conn pending_conn;
     bool greeted;
+    bool foreign; /* It belongs to another cluster, and may only request the status. */
     struct failed *failed;
 };
 
@@ -45,28 +51,54 @@ static void send_status(struct failed_connection *s, const struct msg *m)
     free(text);
 }
 
+static void send_inventory(struct failed_connection *s, const struct msg *m)
+{
+    struct inventory_reply reply = {
+        .epoch = s->failed->epoch,
+        .shard = {.flags = SHARD_HAS_PROBLEM | SHARD_STORAGE_LOST, .n_shards = 1}};
+    wire_peer_send(&s->peer, &(struct msg){.type = MSG_INVENTORY_REPLY,
+                                           .cookie = m->cookie,
+                                           .group = m->group,
+                                           .u.inventory_reply = &reply});
+}
+
+/* Returns false if a failed replica does not answer this request. */
+static bool answer(struct failed_connection *s, const struct msg *m)
+{
+    if (m->type == MSG_STATUS)
+        send_status(s, m);
+    else if (m->type == MSG_INVENTORY && !s->foreign)
+        send_inventory(s, m);
+    else if (m->type == MSG_BOOK && !s->foreign)
+        discovery_answer(s->failed->book, &s->peer, m);
+    else
+        return false;
+    return true;
+}
+
 static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
 {
     struct failed_connection *s = p->user;
     (void)payload;
-    if (m->type == MSG_STATUS && s->greeted) {
-        s->greeted = false; /* Allow one STATUS for each HELLO. */
-        send_status(s, m);
+    if (conn_unsent(p->conn) > 4 * WIRE_BODY_MAX) { /* The client does not read its replies. */
+        wire_peer_close(p);
         return;
     }
-    if (m->type != MSG_HELLO || m->u.hello.role != ROLE_TOOL ||
-        wire_check_identity(p->conn->identity, m)) {
+    if (s->greeted && answer(s, m))
+        return;
+    if (m->type != MSG_HELLO || (m->u.hello.role != ROLE_TOOL && m->u.hello.role != ROLE_MANAGER) ||
+        hello_check(s->failed->book, p->conn->identity, m)) {
         wire_peer_refuse(p, "%s has failed: %s", s->failed->superblock.name, s->failed->why);
         return;
     }
-    struct msg hello = {.type = MSG_HELLO,
-                        .u.hello = {.version = WIRE_VERSION,
-                                    .role = ROLE_REPLICA,
-                                    .cluster = s->failed->superblock.cluster,
-                                    .identity = s->failed->superblock.identity}};
-    memcpy(hello.u.hello.name, s->failed->superblock.name, sizeof hello.u.hello.name);
+    const struct superblock *sb = &s->failed->superblock;
+    struct msg hello = hello_make(s->failed->book, ROLE_REPLICA, &sb->identity, sb->name);
+    hello.u.hello.n_shards = 1;
     wire_peer_send(p, &hello);
     s->greeted = true;
+    s->foreign = !uuid_equal(&m->u.hello.cluster, &s->failed->superblock.cluster);
+    if (m->u.hello.role == ROLE_MANAGER && !s->foreign)
+        pending_conn_left(&s->failed->pending_conns, &s->pending_conn);
 }
 
 static void on_closed(struct wire_peer *p, int err, const char *reason)
@@ -90,15 +122,16 @@ static void on_accept(struct listener *l, struct conn *c)
         conn_start_tls(c, s->failed->tls);
 }
 
-int replica_open_failed(struct reactor *r, const struct superblock *sb, const char *listen_address,
-                        struct tls *tls, int pid, const char *why)
+int replica_open_failed(struct reactor *r, const struct replica_options *o, const char *why)
 {
     /* The buffer lives as long as the reactor. */
     struct buf *b = buf_alloc_must(r->arena, sizeof(struct failed));
     struct failed *f = (void *)b->data;
-    *f = (struct failed){.superblock = *sb, .why = why, .pid = pid, .tls = tls};
+    *f = (struct failed){
+        .superblock = *o->superblock, .book = o->book, .why = why, .pid = o->pid, .tls = o->tls};
+    io_random(r, &f->epoch, sizeof f->epoch);
     pending_conns_init(&f->pending_conns, r);
-    int err = io_listen(r, listen_address, on_accept, f, &f->listener);
+    int err = io_listen(r, o->listen_address, on_accept, f, &f->listener);
     if (err)
         buf_unref(b);
     return err;

@@ -2,7 +2,8 @@
 add_library(qbd_replica_store STATIC
   datadir.c mkfs.c open.c replay.c store.c store_log.c store_requests.c
   common/util.c
-  disk/meta.c disk/probe.c disk/salvage.c disk/superblock.c disk/superblock_writer.c
+  disk/meta.c disk/probe.c disk/salvage.c disk/starts.c disk/superblock.c
+  disk/superblock_writer.c
   log/groups.c log/large.c log/slot_index.c
   map/damage.c map/map.c map/overlay.c map/page_cache.c
   read/block_status.c read/blocks.c read/read.c

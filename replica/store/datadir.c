@@ -501,12 +501,13 @@ static int check_owner(const struct superblock *sb, const char *path, const stru
 {
     char id[37];
     if (!uuid_equal(&sb->cluster, cluster)) {
-        snprintf(why, 256, "%s belongs to another cluster (%s); check --dir and --config", path,
-                 uuid_format(&sb->cluster, id));
+        snprintf(why, 256, "%s belongs to another cluster (%s); check which disk is mounted there",
+                 path, uuid_format(&sb->cluster, id));
         return -EPERM;
     }
     if (strcmp(sb->name, name) != 0) {
-        snprintf(why, 256, "%s belongs to another replica (%s, not %s); check --dir and --name",
+        snprintf(why, 256,
+                 "%s belongs to another replica (%s, not %s); check which disk is mounted there",
                  path, sb->name, name);
         return -EPERM;
     }
@@ -594,7 +595,7 @@ static int open_superblock(struct datadir *d, const char *path, char why[256])
     if (blank == 1)
         snprintf(why, 256,
                  "%s is not formatted (%s): if its file system is not mounted, mount it; otherwise "
-                 "run qbd-replica format",
+                 "run qbd disk add",
                  path, text ? text : "it has no superblock");
     if (blank == 0)
         snprintf(why + strlen(why), 256 - strlen(why),

@@ -62,6 +62,27 @@ void opening_on_loaded(void *user, int err, const char *why)
         replay_begin(s);
 }
 
+static void on_start_noted(struct starts *starts, int err)
+{
+    struct store *s = container_of(starts, struct store, starts);
+    env_end_operation(&s->env);
+    if (err) {
+        replay_refuse(s, err, "meta: cannot update the list of starts: %s", strerror(-err));
+        return;
+    }
+    s->opening.provisioning = true;
+    env_kick(&s->env);
+}
+
+void opening_note_start(struct store *s)
+{
+    struct wal_stats wal;
+    wal_get_stats(s->wal, &wal);
+    env_begin_operation(&s->env);
+    starts_add(&s->starts, s->meta.dev, meta_starts_offset(&s->meta.geometry), wal.incarnation,
+               wal.recovered_seq, on_start_noted);
+}
+
 static void on_superblock_flushed(struct superblock_writer_request *q)
 {
     struct store *s = container_of(q, struct store, opening.flush);

@@ -213,6 +213,16 @@ static void on_drop(void *user, uint64_t group)
     store_forget_group(s, g);
 }
 
+static void on_quarantine(void *user, const struct wal_quarantine *q)
+{
+    struct store *s = user;
+    struct group *g = group_of_record(s, q->group);
+    if (!g || wal_replay_is_covered(s->wal))
+        return;
+    g->quarantined = q->on;
+    g->identity = q->identity;
+}
+
 static void on_promise(void *user, const struct wal_promise *p)
 {
     struct group *g = group_of_record(user, p->group);
@@ -398,19 +408,18 @@ static void settle(struct store *s)
         return;
     }
     allocator_make_young(&s->allocator);
-    s->opening.provisioning = true;
-    env_kick(&s->env);
+    opening_note_start(s);
 }
 
 /* P9: a membership is proposed only after the previous membership is committed. A later membership
  * therefore proves that commit, even if the commit is not on disk. */
-static void derive_memberships(const struct store *s, const struct group *g,
-                               struct store_group_state *st)
+static void derive_memberships(const struct group *g, struct store_group_state *st)
 {
-    const struct uuid *self = &s->groups.identity;
+    const struct uuid *self = &g->identity;
     for (uint64_t slot = g->applied + 1; slot < g->uncommitted.slot; slot++) {
         const struct entry *e = slot_at(&g->log, slot)->entry;
-        if (!e || e->kind != ENTRY_MEMBER)
+        if (!e || e->kind != ENTRY_MEMBER ||
+            membership_is_later(&st->committed, &e->u[0].membership))
             continue;
         MARK("replay: a membership that another one confirms");
         st->retired |= membership_has_voter(&st->committed, self);
@@ -437,11 +446,13 @@ static void report_group(struct store *s, const struct group *g, uint64_t lost[L
         .commit = g->applied,
         .needs_resync = g->resync.needed,
         .retired = g->retired,
+        .identity = g->identity,
+        .quarantined = g->quarantined,
     };
     for (uint64_t slot = g->log.base.slot + 1; st.n_lost < g->n_lost; slot++)
         if (slot_at(&g->log, slot)->state == SLOT_LOST)
             lost[st.n_lost++] = slot;
-    derive_memberships(s, g, &st);
+    derive_memberships(g, &st);
     s->cb.on_group(s->cb.user, &st);
 }
 
@@ -559,6 +570,7 @@ void replay_begin(struct store *s)
     struct wal_replay replay = {
         .on_group = on_group,
         .on_drop = on_drop,
+        .on_quarantine = on_quarantine,
         .on_promise = on_promise,
         .on_cut = on_cut,
         .on_entry = on_entry,

@@ -211,7 +211,7 @@ static void init_contents(struct store *s, const struct superblock *sb)
     overlay_init(&s->overlay);
     large_init(&s->large, &s->env, s->wal, s->wal_dev->size_bytes, &s->extents, &s->prober,
                store_on_large_rewritten, s);
-    groups_init(&s->groups, &s->large, &sb->identity, sb->meta.group_pages);
+    groups_init(&s->groups, &s->large, sb->meta.group_pages);
     s->blocks = (struct blocks){.env = &s->env,
                                 .groups = &s->groups,
                                 .map = &s->map,
@@ -317,6 +317,7 @@ void store_free(struct store *s)
     allocator_free(&s->allocator);
     wal_free(s->wal);
     prober_free(&s->prober);
+    starts_free(&s->starts);
     meta_free(&s->meta);
     free(s->awaited.record);
     free(s);
@@ -346,6 +347,16 @@ struct dev **store_list_devs(const struct store *s, uint32_t *ret_n)
 void store_checkpoint(struct store *s)
 {
     env_request_checkpoint(&s->env);
+}
+
+const struct stamp *store_stamp(const struct store *s)
+{
+    return &s->starts.now;
+}
+
+bool store_check_stamp(const struct store *s, const struct stamp *stamp)
+{
+    return starts_check(&s->starts, stamp);
 }
 
 void store_note_client(struct store *s)
@@ -384,6 +395,7 @@ void store_get_stats(const struct store *s, struct store_stats *ret)
     *ret = (struct store_stats){
         .capacity_bytes = s->extents.n_max * s->extents.extent_blocks * BLOCK_SIZE,
         .provisioned_bytes = provisioned,
+        .held_back_bytes = budget_reserve(&s->budget) * BLOCK_SIZE,
         .free_bytes = provisioned - allocator_used(a) * BLOCK_SIZE,
         .reserved_bytes = budget_reserved(&s->budget) * BLOCK_SIZE,
         .pending_bytes = a->pending_blocks * BLOCK_SIZE,

@@ -47,6 +47,8 @@ struct store_devices {
  * callback. */
 struct store_group_state {
     uint64_t group;
+    struct uuid identity; /* The member's. */
+    bool quarantined;
     uint64_t size_blocks;
     struct ballot promised;
     uint64_t max_lease_ns;
@@ -132,6 +134,9 @@ void store_create_group(struct store *s, const struct wal_group *g, uint64_t seq
  * are freed in the background, also after a restart. This needs no free space. The caller must have
  * checked store_can_promise(). */
 void store_drop_group(struct store *s, uint64_t group, void (*fn)(void *user, int err), void *user);
+/* Records that the member is quarantined or revived. Its waiting repairs end with -ECANCELED. The
+ * caller should check store_can_promise(). */
+void store_quarantine(struct store *s, const struct wal_quarantine *q, uint64_t seq);
 void store_promise(struct store *s, uint64_t group, const struct ballot *b, uint64_t max_lease_ns,
                    uint64_t seq);
 void store_cut(struct store *s, uint64_t group, uint64_t slot, uint64_t seq);
@@ -311,7 +316,8 @@ struct store_stats {
      * rest is free. Reserved bytes are a part of the free bytes, and pending bytes, which the next
      * root frees, a part of the used bytes. The store never provisions more than capacity_bytes. */
     uint64_t capacity_bytes, provisioned_bytes, free_bytes, reserved_bytes, pending_bytes;
-    /* Used bytes that hold nothing, because a write to them failed. */
+    uint64_t held_back_bytes; /* The size of the reserve, which new data cannot use. */
+                              /* Used bytes that hold nothing, because a write to them failed. */
     uint64_t retired_bytes;
     /* The number of damaged map pages that were replaced. Each leaves up to 1 MiB (a leaf) or
      * 257 MiB (a page of heads) used, until the disk is formatted again. */
@@ -341,6 +347,11 @@ const char *store_grow_error(const struct store *s);
 /* Returns the slot of the current membership if it would still be known as committed after a power
  * cut. Returns 0 until then. */
 uint64_t store_durable_membership(const struct store *s, uint64_t group);
+/* Returns true if a finished checkpoint covers all changes of the group, which must exist. */
+bool store_is_checkpointed(const struct store *s, uint64_t group);
+/* Returns the payload of the group's entries that are in the WAL and not applied. The group must
+ * exist. The call takes time for each such entry. */
+uint64_t store_unapplied_bytes(const struct store *s, uint64_t group);
 /* Returns the applied slot of a group, or 0 for an unknown group. */
 uint64_t store_applied(const struct store *s, uint64_t group);
 /* The newest runs of the log that this replica has applied. The group must exist. The pointer is
@@ -350,6 +361,14 @@ const struct log_history *store_history(const struct store *s, uint64_t group);
  * the group is dropped. Setting the record starts the checkpoint that makes it durable. */
 const struct divergence_record *store_divergence(const struct store *s, uint64_t group);
 void store_set_divergence(struct store *s, uint64_t group, const struct divergence_record *d);
+/* Returns the shard's current stamp (docs/internals/stamps.md). It covers all records that the
+ * store has reported as durable. This function and the next may be called from on_ready on. */
+const struct stamp *store_stamp(const struct store *s);
+/* Returns false if the stamp proves that the shard has gone back in time. */
+bool store_check_stamp(const struct store *s, const struct stamp *stamp);
+/* Gets or sets the stamps of an existing group's other voters. The next checkpoint saves them. */
+const struct peer_stamps *store_peer_stamps(const struct store *s, uint64_t group);
+void store_set_peer_stamps(struct store *s, uint64_t group, const struct peer_stamps *stamps);
 /* Requests a checkpoint, which starts as soon as possible. */
 void store_checkpoint(struct store *s);
 

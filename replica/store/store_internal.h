@@ -7,6 +7,7 @@
 #ifndef QBD_REPLICA_STORE_STORE_INTERNAL_H
 #define QBD_REPLICA_STORE_STORE_INTERNAL_H
 
+#include "replica/store/disk/starts.h"
 #include "replica/store/repair/resync.h"
 #include "replica/store/repair/scrub.h"
 #include "replica/store/store.h"
@@ -38,6 +39,7 @@ struct store {
 
     /* The modules, from the bottom up. Each refers only to modules before it. */
     struct meta meta;
+    struct starts starts;
     struct prober prober;
     struct wal *wal;
     struct allocator allocator;
@@ -87,6 +89,8 @@ void opening_begin(struct store *s);
 /* The callbacks for meta_load(). */
 const char *opening_load_page(void *user, uint32_t page, const void *bytes);
 void opening_on_loaded(void *user, int err, const char *why);
+/* Adds this start to the list of starts, once replay has ended. */
+void opening_note_start(struct store *s);
 
 /* replay.c */
 /* Prepares the replay of a group that has a page in meta. */

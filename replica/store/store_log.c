@@ -79,6 +79,9 @@ void store_on_wal_durable(void *user, uint64_t token)
         if (list_empty(&r->group->durable_link))
             list_push_back(&changed, &r->group->durable_link);
     }
+    /* No reply depends on the other batches, so losing them at the end of the log is harmless. */
+    if (!list_empty(&changed))
+        s->starts.now.batch = wal_durable_seq(s->wal);
     for (struct list *n; (n = list_pop_front(&changed));)
         if (!s->env.dead)
             report_durable(s, container_of(n, struct group, durable_link));
@@ -152,6 +155,17 @@ void store_drop_group(struct store *s, uint64_t group, void (*fn)(void *user, in
     /* A successor with the same id must begin in a later batch (group_page.created_lsn). */
     wal_cut_position(s->wal);
     store_forget_group(s, g);
+}
+
+void store_quarantine(struct store *s, const struct wal_quarantine *q, uint64_t seq)
+{
+    if (s->env.dead)
+        return;
+    struct group *g = changed_group(s, q->group);
+    g->quarantined = q->on;
+    g->identity = q->identity;
+    wal_append_quarantine(s->wal, await_record(s, g, seq), q);
+    repairs_cancel(&s->repairs, g);
 }
 
 /* ---- persistence ---- */
@@ -274,13 +288,25 @@ void store_set_divergence(struct store *s, uint64_t group, const struct divergen
     store_checkpoint(s);
 }
 
+const struct peer_stamps *store_peer_stamps(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    assert(g);
+    return &g->stamps;
+}
+
+void store_set_peer_stamps(struct store *s, uint64_t group, const struct peer_stamps *stamps)
+{
+    changed_group(s, group)->stamps = *stamps;
+}
+
 /* ---- apply ---- */
 
-static void apply_membership(struct store *s, struct group *g, const struct entry *e)
+static void apply_membership(struct group *g, const struct entry *e)
 {
     struct membership m = e->u[0].membership;
     m.slot = e->slot;
-    group_set_committed(&s->groups, g, &m);
+    group_set_committed(g, &m);
     if (g->uncommitted.slot <= e->slot)
         memset(&g->uncommitted, 0, sizeof g->uncommitted);
 }
@@ -293,7 +319,7 @@ void store_apply(struct store *s, struct group *g, uint64_t through)
         struct entry *e = i->entry;
         assert(i->state == SLOT_VALUE && e);
         if (e->kind == ENTRY_MEMBER)
-            apply_membership(s, g, e);
+            apply_membership(g, e);
         else if (e->nblocks > 0)
             blocks_apply(&s->blocks, g, e, i->large);
         g->applied++;
@@ -315,10 +341,12 @@ void store_commit(struct store *s, uint64_t group, uint64_t slot)
     struct group *g = changed_group(s, group);
     assert(slot <= g->log.last && g->resync.starting == RESYNC_START_NONE);
     uint64_t membership = g->committed.slot;
+    uint32_t recoveries = g->committed.label.recoveries;
     store_apply(s, g, slot);
     /* Log the commit at once. The voter that is being replaced may be gone, and only a commit
      * replaces it (docs/internals/resync.md#6-membership). */
-    if (g->committed.slot != membership && !s->env.dead) {
+    if ((g->committed.slot != membership || g->committed.label.recoveries != recoveries) &&
+        !s->env.dead) {
         append_commit(s, g);
         g->membership_token = s->env.token;
     }
@@ -336,6 +364,24 @@ uint64_t store_durable_membership(const struct store *s, uint64_t group)
     bool durable =
         g && g->resync.starting == RESYNC_START_NONE && g->membership_token <= s->env.durable_token;
     return durable ? g->committed.slot : 0;
+}
+
+bool store_is_checkpointed(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return !g->dirty && !g->image;
+}
+
+uint64_t store_unapplied_bytes(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    uint64_t bytes = 0;
+    for (uint64_t slot = g->applied + 1; slot <= g->log.last; slot++) {
+        const struct slot_info *i = slot_at(&g->log, slot);
+        if (i->entry && !i->large)
+            bytes += entry_payload_bytes(i->entry);
+    }
+    return bytes;
 }
 
 uint64_t store_applied(const struct store *s, uint64_t group)

@@ -18,3 +18,7 @@ foreach(name slow_replica memory)
   set_tests_properties(bench/${name}_runs PROPERTIES LABELS bench
     ENVIRONMENT "${environment};QBD_SECONDS=0.25;QBD_ROUNDS=1;QBD_MINUTES=0.2;QBD_SIZE=256M")
 endforeach()
+
+python_test(bench/many_volumes_runs 600 many_volumes.py)
+set_tests_properties(bench/many_volumes_runs PROPERTIES LABELS bench
+  ENVIRONMENT "${environment};QBD_SECONDS=0.25;QBD_ROUNDS=1;QBD_VOLUMES=40")

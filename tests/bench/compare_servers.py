@@ -86,7 +86,7 @@ class QemuNbd(Server):
 
 
 class Qbd(Server):
-    """A front end and three replicas with the default settings.
+    """A front end, a manager and three replicas with the default settings.
 
     The daemons are stopped with SIGSTOP outside of running(). So their deferred work, such as
     write-back, counts toward their own next round and does not slow down another server.

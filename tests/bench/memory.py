@@ -57,7 +57,7 @@ def metrics(c):
     """{(name, replica or front end): value} without the volumes' own."""
     got = {}
     for line in run([QBD, "metrics", "--dir", c.dir, "--once"]).stdout.splitlines():
-        if line.startswith("#") or 'volume="' in line:
+        if line.startswith("#") or "{" not in line or 'volume="' in line:
             continue
         name, rest = line.split("{", 1)
         labels, value = rest.rsplit("} ", 1)
@@ -108,7 +108,7 @@ def burst(t, uri, k, seconds):
 
 def watch(t, c, uri):
     seconds = MINUTES * 60
-    pids = {n: c.pid(n) for n in c.names()}
+    pids = {n: c.pid(n) for n in c.names() if not n.startswith("manager")}
     load = t.popen(
         [
             QBD,
@@ -139,7 +139,7 @@ def watch(t, c, uri):
     require(load.returncode == 0, f"the load failed: {out[-500:]}")
     if last:
         last.wait()
-    require(pids == {n: c.pid(n) for n in c.names()}, "a daemon was replaced meanwhile")
+    require(pids == {n: c.pid(n) for n in pids}, "a daemon was replaced meanwhile")
     return samples, json.loads(out)
 
 

@@ -31,16 +31,6 @@ SLOWNESS = os.environ.get("QBD_INJECT", "wal-slow=50")
 SLOW = "replica-3"
 
 
-def wait_up_to_date(c):
-    """By the daemons' own words: qbd local does not know the one that was started by hand."""
-
-    def all_are():
-        r = run([os.path.join(BIN, "qbd"), "status", "--cluster", c.config(), "--json"])
-        return json.loads(r.stdout)["volumes"][0]["up_to_date"] == 3
-
-    wait_until("all replicas are up to date", all_are, 120, 0.1)
-
-
 def bench(uri, depth, seconds):
     r = json.loads(
         run(
@@ -100,7 +90,7 @@ class SlowLog:
         self.log = t.path("slow.log")
         with open(self.log, "a") as f:
             self.process = t.popen([*argv, "--inject", SLOWNESS], cwd=c.dir, stderr=f, stdout=f)
-        wait_up_to_date(c)
+        c.wait_up_to_date(3, 120)
         self.slow = True
         self.end()
 
@@ -143,7 +133,7 @@ def measure(c, uri, trouble, depth):
         trouble.begin()
         after.append(bench(uri, depth, trouble.seconds))
         trouble.end()
-        wait_up_to_date(c)
+        c.wait_up_to_date(3, 120)
     b, a = median(before), median(after)
     pairs = [{k: y[k] / x[k] if x[k] else 0 for k in x} for x, y in zip(before, after)]
     ratios, quartiles = median(pairs), {

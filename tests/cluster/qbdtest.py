@@ -5,7 +5,7 @@ Every test works in its own directory and always stops, by pid, the processes th
 
 Environment:
 
-  QBD_BIN     the directory of qbd, qbd-replica and qbd-nbdserver (default: the release build)
+  QBD_BIN     the directory of qbd and its daemons (default: the release build)
   QBD_KEEP=1  keeps the directory of a failed test
   QBD_ROUNDS  the number of rounds in tests that repeat a step
   QBD_SCALE   multiplies time limits, for sanitizer builds
@@ -24,6 +24,8 @@ import sys
 import tempfile
 import time
 import traceback
+
+import nbd
 
 BIN = os.environ.get("QBD_BIN") or os.path.join(
     os.path.dirname(os.path.abspath(__file__)), "..", "..", "build", "release", "bin"
@@ -121,6 +123,7 @@ class Cluster:
     def __init__(self, base, name="cluster"):
         self.dir = os.path.join(base, name)
         self.uri = None
+        self.clients = []
 
     def qbd(self, command, *args, check=True, timeout=120.0):
         return run(
@@ -132,10 +135,32 @@ class Cluster:
     def tool(self, command, *args, check=True, timeout=120.0):
         """Any other command of qbd, on this cluster."""
         return run(
-            [os.path.join(BIN, "qbd"), command, "--dir", self.dir, *map(str, args)],
+            [os.path.join(BIN, "qbd"), command, *map(str, args), "--dir", self.dir],
             check=check,
             timeout=timeout,
         )
+
+    def json(self, *command):
+        return json.loads(self.tool(*command, "--json").stdout)
+
+    def create(self, volume, size="64M", *args):
+        """Creates a volume and returns its URI."""
+        self.tool("volume", "create", volume, size, *args)
+        return self.uri_of(volume)
+
+    def uri_of(self, volume):
+        return self.qbd("uri", "--volume", volume).stdout.strip()
+
+    def set(self, key, value):
+        self.tool("cluster", "set", key, value)
+
+    def hold(self, uri=None):
+        """Connects an idle client, which keeps the volume open until its shutdown()."""
+        client = nbd.NBD()
+        client.set_uri_allow_local_file(True)
+        client.connect_uri(uri or self.uri)
+        self.clients.append(client)
+        return client
 
     def follow(self, advice):
         """Runs the commands that a message quotes, and returns the output of the last one."""
@@ -192,11 +217,20 @@ class Cluster:
     def component(self, name):
         return next(c for c in self.local_status()["components"] if c["name"] == name)
 
-    def status(self):
-        return json.loads(self.tool("status", "--json").stdout)["volumes"][0]
+    def read(self, *path):
+        """Returns the contents of a JSON file in the cluster's directory."""
+        with open(os.path.join(self.dir, *path)) as f:
+            return json.load(f)
 
-    def replica(self, name):
-        return next(r for r in self.status()["replicas"] if r["name"] == name)
+    def state_dir(self, name):
+        return os.path.join(self.dir, "nodes", name)
+
+    def status(self, volume=None):
+        """Describes a volume, by default the first one. This needs no manager."""
+        return self.json("volume", "show", volume or self.read("local.json")["volume"])
+
+    def replica(self, name, volume=None):
+        return next(m for m in self.status(volume)["members"] if m["disk"] == name)
 
     def kill(self, name):
         say(f"kill -9 {name}")
@@ -217,16 +251,6 @@ class Cluster:
         wait_until(
             f"{n} replicas up to date", lambda: self.status()["up_to_date"] >= n, timeout, 0.1
         )
-
-    def config(self):
-        return os.path.join(self.dir, "cluster.conf")
-
-    def edit_config(self, old, new):
-        """For daemons that are started from now on."""
-        with open(self.config()) as f:
-            text = f.read()
-        with open(self.config(), "w") as f:
-            f.write(text.replace(old, new, 1))
 
     def log(self, name):
         with open(os.path.join(self.dir, "logs", name + ".log"), errors="replace") as f:
@@ -268,53 +292,22 @@ class Cluster:
 
 
 class FrontEnd:
-    """A front end of two threads that serves more volumes on a cluster's replicas."""
+    """Creates more volumes, and a further front end with two threads that the test controls."""
 
     def __init__(self, t, c, volumes):
         self.t, self.volumes = t, volumes
-        run_dir = os.path.realpath(os.path.join(c.dir, "run"))  # short enough for a socket's path
-        self.sock, self.status_sock = os.path.join(run_dir, "many"), os.path.join(
-            run_dir, "many.status"
-        )
-        self.conf = t.path("many.conf")
+        for volume in volumes:
+            c.tool("volume", "create", volume, "64M")
+        self.name = c.qbd("add", "nbdserver").stdout.strip()
+        node = c.read("nodes", self.name, "node.json")["node"]
+        self.sock = node["client_address"].removeprefix("unix:")
+        self.status_sock = node["address"].removeprefix("unix:")
+        self.argv = [*c.take(self.name), "--threads", "2"]
         self.process = None
-        self.configure(c)
-        for n in volumes:
-            run([os.path.join(BIN, "qbd"), "volume", "create", "--cluster", self.conf, n])
-
-    def configure(self, c):
-        """The cluster's configuration as it is now, with the other volumes."""
-        with open(c.config()) as f:
-            text = f.read()
-        replicas = text.split("replicas = ", 1)[1].splitlines()[0]
-        with open(self.conf, "w") as f:
-            f.write(
-                text
-                + "".join(
-                    f"\n[volume {n}]\ngroup = {100 + i}\nsize = 64M\nreplicas = {replicas}\n"
-                    for i, n in enumerate(self.volumes)
-                )
-            )
 
     def start(self):
-        log = open(self.t.path("many.log"), "a")
-        self.process = self.t.popen(
-            [
-                os.path.join(BIN, "qbd-nbdserver"),
-                "--config",
-                self.conf,
-                "--name",
-                "many",
-                "--listen",
-                f"unix:{self.sock}",
-                "--status",
-                f"unix:{self.status_sock}",
-                "--threads",
-                "2",
-                *[x for n in self.volumes for x in ("--volume", n)],
-            ],
-            stderr=log,
-        )
+        with open(self.t.path("many.log"), "a") as log:
+            self.process = self.t.popen(self.argv, stderr=log)
         for n in self.volumes:
             wait_until(
                 f"{n} is served",

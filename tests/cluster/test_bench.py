@@ -116,7 +116,7 @@ def wrong_command_lines(t, c, uri):
     )
     require(not os.path.exists(t.path("x")), "a refused run left a journal")
     refused("cannot open", "--check", "--journal", t.path("x"))
-    refused("is not a journal", "--check", "--journal", c.config())
+    refused("is not a journal", "--check", "--journal", os.path.join(c.dir, "book.json"))
 
 
 def consent(uri):

@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs tests/nbd/check_clients.py on a real volume, through the holder and through a standby.
 
-It also tests features that need a real volume: UTF-8 names, CACHE and read-only access.
+It also tests features that need a real volume: the list of exports, CACHE and read-only access.
 """
 import errno
 import os
@@ -12,7 +12,7 @@ import nbd
 from qbdtest import extents, main, require, run, say, socket_path
 
 CHECK = os.path.join(os.path.dirname(os.path.abspath(__file__)), "../nbd/check_clients.py")
-EXPORT = "Büro/データ 💾"
+EXPORT = "vol0"
 MIB = 1 << 20
 
 
@@ -97,6 +97,7 @@ def scenario(t):
         "nbdserver-2", "nbdserver-1"
     )  # either may serve first
     uris = (first, first.replace("nbdserver-1", "nbdserver-2"))
+    c.hold(first)  # so that the second front end stays a standby
     for uri in uris:
         r = run([sys.executable, CHECK, "--uri", uri], timeout=600, check=False)
         say(r.stdout + r.stderr)
@@ -106,10 +107,11 @@ def scenario(t):
     h.connect_uri(first)
     h.pwrite(data, 0)
     h.shutdown()
-    c.edit_config("size =", f"export = {EXPORT}\nread_only = yes\nsize =")
+    c.tool("volume", "set", "vol0", "read-only", "on")
     who_comes_early_is_served(c, uris)
+    c.hold(first)
     for uri in uris:
-        for name in (EXPORT, "vol0", ""):
+        for name in (EXPORT, EXPORT + "+ro", ""):
             h = connect(uri, name)
             is_only_read(h)
             require(h.pread(len(data), 0) == data, f"'{name}' has other data")

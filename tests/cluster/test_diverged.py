@@ -10,16 +10,34 @@ import json
 import os
 import shutil
 
-from qbdtest import main, require, run, say, wait_until
+from qbdtest import BLOCK, REPLICAS, main, require, run, say, wait_until
 
 
 def group(c, name):
-    return c.component(name)["status"]["groups"][0]
+    return next(g for g in c.component(name)["status"]["groups"] if g["name"] == "vol0")
 
 
 def reports(c, name, state):
     g = group(c, name)
     return g["state"] == state and any(p["code"] == "log_diverged" for p in g.get("problems", []))
+
+
+def wait_healthy(c):
+    wait_until(
+        "no problem is reported",
+        lambda: c.tool("status", "--check", check=False).returncode == 0,
+        60,
+        0.2,
+    )
+
+
+def evade_the_stamps(c, name):
+    """Begins a new list of starts behind all stamps, which then give no verdict."""
+    c.restart(name)
+    c.kill(name)
+    with open(os.path.join(c.dir, "data", name, "meta"), "r+b") as f:
+        f.seek(-2 * BLOCK, os.SEEK_END)
+        f.write(bytes(2 * BLOCK))
 
 
 def diverge(t, c):
@@ -28,8 +46,9 @@ def diverge(t, c):
     c.qbd("stop")
     directory, image = os.path.join(c.dir, "data", "replica-2"), t.path("image")
     run(["cp", "-a", "--sparse=always", directory, image])
-    c.start()
-    c.kill("replica-3")
+    # The manager stays down, so that the catalog does not diverge as well.
+    for name in ("replica-1", "replica-2", "nbdserver-1"):
+        c.restart(name)
     t.write_random(uri, "lost", 2)
     wait_until(
         "replica-1 knows that the writes are committed",
@@ -40,10 +59,12 @@ def diverge(t, c):
     c.qbd("stop")
     shutil.rmtree(directory)
     os.rename(image, directory)
+    evade_the_stamps(c, "replica-2")
     for name in ("replica-2", "replica-3", "nbdserver-1"):
         c.restart(name)
     t.write_random(uri, "kept", 2)
     c.restart("replica-1")
+    c.restart("manager-1")
     wait_until(
         "all replicas report the contradiction",
         lambda: reports(c, "replica-1", "diverged")
@@ -52,8 +73,8 @@ def diverge(t, c):
     )
     for words in (
         "volume vol0: DIVERGED",
-        "/cluster.conf --lost replica-1 ",
-        "/cluster.conf --volume vol0 --from replica-1`",
+        "qbd volume move vol0 --from replica-1",
+        "qbd recover ",
     ):
         wait_until(f"the log has '{words}'", lambda: words in c.log("replica-1"))
     require(
@@ -68,16 +89,14 @@ def keep_the_majority(t):
     c = t.cluster("majority")
     uri = diverge(t, c)
     require(
-        "behind" not in c.replica("replica-1")
-        and c.status()["commit"] <= group(c, "replica-2")["last"],
+        not c.replica("replica-1").get("behind"),
         f"the two logs are compared: {c.status()}",
     )
-    c.follow(c.tool("rebuild", "--lost", "replica-1", "--dry-run", check=False).stderr)
+    c.qbd("add", "replica")
+    require(reports(c, "replica-1", "diverged"), "the manager has decided without the operator")
+    c.tool("volume", "move", "vol0", "--from", "replica-1")
     c.wait_up_to_date(3)
-    require(
-        not any(group(c, f"replica-{i}").get("problems") for i in (1, 2, 3)),
-        "a problem is still reported after the rebuild",
-    )
+    wait_healthy(c)
     t.compare(uri, "kept")
     c.qbd("stop")
     say("the majority was kept")
@@ -86,21 +105,19 @@ def keep_the_majority(t):
 def keep_the_outvoted_replica(t):
     c = t.cluster("outvoted")
     uri = diverge(t, c)
-    plan = c.follow(c.tool("recover", "--from", "replica-1", check=False).stderr)
+    c.qbd("stop")
+    c.restart("replica-1")
     require(
         reports(c, "replica-1", "diverged"), "a restart without peers forgets the contradiction"
     )
-    c.follow(c.follow(plan))
-    require(
-        c.pid("replica-2") is None and c.pid("replica-3") is None,
-        "a retired disk has been started",
-    )
+    c.follow(c.tool("recover", "--from", "replica-1", "--volume", "vol0").stdout)
+    for name in (*REPLICAS[1:], "manager-1", "nbdserver-1"):
+        c.restart(name)
     t.compare(uri, "lost")
-    c.follow(c.qbd("restart", "replica-2", check=False).stderr)
-    c.wait_up_to_date(4)
-    require(
-        not group(c, "replica-1").get("problems"), "a problem is still reported after the recovery"
-    )
+    c.wait_up_to_date(3)
+    wait_healthy(c)
+    c.kill("replica-1")
+    t.compare(uri, "lost")
     say("the outvoted replica was kept, with the writes that the others had lost")
 
 

@@ -4,35 +4,37 @@
 
 Each table row provokes a failure and gives the words that the operator must see.
 """
+import json
 import os
 import resource
-import shlex
 import socket
 import subprocess
 import uuid
 
-from qbdtest import BIN, MIB, main, require, run, say, wait_until
+from qbdtest import BIN, MIB, extents, main, nbd_go, require, run, say, socket_path, wait_until
 
 CLUSTER = str(uuid.uuid4())
 FORMAT = f"qbd-replica format --name r1 --cluster {CLUSTER} --wal-size 64M --extent-size 64M"
-REPLICA = "qbd-replica --config conf --dir data --name r1"
-FRONTEND = "qbd-nbdserver --config conf --name fe"
+REPLICA = "qbd-replica --state r1"
+FRONTEND = "qbd-nbdserver --state fe"
+SMALL = ("--wal-size", "64M", "--extent-size", "64M")
 
 # Shell commands, run in a directory with a formatted replica.
 COMMANDS = [
     (f"prlimit --fsize=1000000 {FORMAT} --dir new", "File too large", "ulimit -f"),
     (f"prlimit --fsize=1000000 {REPLICA}", "may only write the first 1000000", "ulimit -f"),
     (f"prlimit --nofile=8 {REPLICA}", "Too many open files", "ulimit -n"),
-    (f"{FORMAT} --dir conf/x", "Not a directory"),
+    (f"{FORMAT} --dir fe/node.json/x", "Not a directory"),
     (
         f"mkdir pipe && mkfifo pipe/superblock && {FORMAT} --dir pipe",
         "neither a regular file nor a block device",
     ),
-    ("qbd-replica --config data --dir data --name r1", "Is a directory"),
+    ("mkdir -p odd/node.json && qbd-replica --state odd", "Is a directory"),
+    ("qbd-manager --state data", "data/node.json", "No such file"),
     (f"{FRONTEND} --listen unix:{'x' * 120}", "too long for a unix socket"),
     (f"{FRONTEND} --listen unix:missing/socket", "directory does not exist"),
-    (f"{FRONTEND} --listen unix:conf", "a file that is not a socket"),
-    (f"{FRONTEND} --listen unix:twice --status unix:twice", "in use"),
+    (f"{FRONTEND} --listen unix:fe/node.json", "a file that is not a socket"),
+    (f"{FRONTEND} --listen unix:twice --listen unix:twice", "in use"),
     (f"{FRONTEND} --listen no-port", "not a valid address"),
 ]
 
@@ -40,35 +42,38 @@ COMMANDS = [
 WRONG_USAGE = [
     ("qbd", "Usage: qbd COMMAND"),
     ("qbd nonsense", "unknown command"),
-    ("qbd-replica --dir data", "--name"),
-    (f"{REPLICA} --listen unix:{'x' * 120}", "too long for a unix socket"),
+    ("qbd help nonsense", 'unknown command "nonsense"'),
+    ("qbd --dir missing status", "expected a command before --dir"),
+    ("qbd cluster stop --dir missing", "use qbd local"),
+    ("qbd-replica", "--state"),
     ("qbd-replica format --nonsense", "--nonsense"),
     (f"{FRONTEND} --nonsense", "--nonsense"),
     (f"{FRONTEND} --payload-limit 1K", "at least 34M, not '1K'"),
-    ("qbd attach --cluster conf vol0 /dev/sda", "not an NBD device"),
+    ("qbd attach --dir missing vol0 /dev/sda", "not an NBD device"),
     ("qbd detach /dev/sda", "not an NBD device"),
     ("qbd local start --dir new --log-level loud", "--log-level must be"),
-    ("qbd volume resize --cluster conf vol0 1000", "multiple of 4K"),
+    ("qbd volume resize --dir missing vol0 1000", "multiple of 4K"),
 ] + [
     (f"qbd {command} --nonsense", "--nonsense")
     for command in (
-        "attach bench detach local metrics pki rebuild recover scrub status trace volume"
+        "attach bench cluster detach disk host local metrics pki rebuild recover scrub status "
+        "trace volume"
     ).split()
 ]
 
 # For qbd status --check, 2 means a warning. A check that cannot run must report an error instead.
 WRONG_CHECKS = [
-    ("qbd status --check", "specify the cluster"),
-    ("qbd status --nonsense --cluster conf --check", "--nonsense"),
+    ("qbd status --check --root missing", "not in a cluster"),
+    ("qbd status --nonsense --dir missing --check", "--nonsense"),
 ]
 
 # These run in mount and network namespaces of their own.
 PRIVATE_COMMANDS = [
     (f"mount -t ramfs none mnt && {FORMAT} --dir mnt/r", "no direct I/O (O_DIRECT)"),
     (f"mount -t tmpfs -o nr_inodes=2 none mnt && {FORMAT} --dir mnt/r", "no free inode"),
-    (f"mount --bind -o ro data mnt && {REPLICA} --dir mnt", "Read-only file system"),
+    (f"mount --bind -o ro data data && {REPLICA}", "Read-only file system"),
     (
-        f"ip link set lo up && {REPLICA} --listen 192.0.2.1:7000",
+        f"ip link set lo up && {REPLICA}",
         "no network interface of this machine has that address",
     ),
     (f"{FRONTEND} --listen name.invalid:7000", "host name cannot be resolved"),
@@ -113,22 +118,22 @@ def check_file_systems(t):
     )
 
 
-def write_config(t, identity, address):
-    with open(t.path("conf"), "w") as f:
-        f.write(
-            f"[cluster]\nid = {CLUSTER}\n[replica r1]\nidentity = {identity}\n"
-            f"address = {address}\n[volume vol0]\ngroup = 1\nsize = 1G\nreplicas = r1\n"
-        )
+def write_state(t, role, name, identity, **addresses):
+    node = {"id": identity, "role": role, "name": name, "host": "h", **addresses}
+    os.mkdir(t.path(name))
+    with open(t.path(f"{name}/node.json"), "w") as f:
+        json.dump({"cluster": CLUSTER, "node": node, "data": "../data"}, f)
+    with open(t.path(f"{name}/book.json"), "w") as f:
+        json.dump({**t.clusters[0].read("book.json"), "cluster": CLUSTER, "nodes": []}, f)
 
 
 class Daemon:
-    def __init__(self, t, command):
-        program, *arguments = shlex.split(command)
-        self.path = t.path(program + ".log")
+    """A daemon of a local cluster that the test starts by itself."""
+
+    def __init__(self, t, argv):
+        self.path = t.path(os.path.basename(argv[0]) + ".log")
         with open(self.path, "w") as log:
-            self.process = t.popen(
-                [os.path.join(os.path.abspath(BIN), program), *arguments], cwd=t.dir, stderr=log
-            )
+            self.process = t.popen(argv, stderr=log)
 
     def log(self):
         with open(self.path) as f:
@@ -148,7 +153,20 @@ class Daemon:
         self.process.wait()
 
 
-def check_link_problems(t, identity):
+def misdirect(c, disk, address):
+    """Puts a wrong address into the book of the stopped front end."""
+    book = c.read("nodes", "nbdserver-1", "book.json")
+    node = next(n for n in book["nodes"] if n["name"] == disk)
+    node.update(address=address, version=node["version"] + 100)
+    with open(os.path.join(c.state_dir("nbdserver-1"), "book.json"), "w") as f:
+        json.dump(book, f)
+
+
+def check_link_problems(t):
+    c = t.cluster("links")
+    c.start(*SMALL)
+    c.kill("replica-3")
+    argv = c.take("nbdserver-1")
     with socket.socket() as silent, socket.socket() as closed:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
@@ -158,14 +176,17 @@ def check_link_problems(t, identity):
             (f"127.0.0.1:{closed.getsockname()[1]}", "Connection refused"),
             (f"127.0.0.1:{silent.getsockname()[1]}", "accepts the connection but does not answer"),
         ]:
-            write_config(t, identity, address)
-            frontend = Daemon(t, f"{FRONTEND} --listen unix:nbd")
+            misdirect(c, "replica-3", address)
+            frontend = Daemon(t, argv)
+            frontend.expect("for NBD clients")
+            c.hold()
             frontend.expect(words)
             frontend.end()
 
 
-def check_running_replica(t, identity):
-    replica = Daemon(t, f"{REPLICA} --listen 127.0.0.1:0 --threads 4 --no-polling")
+def check_running_replica(t, c):
+    frontend_argv = c.take("nbdserver-1")
+    replica = Daemon(t, [*c.take("replica-1"), "--threads", "4", "--no-polling"])
     for words in (
         "--threads 4: using only 1",
         "running with 1 thread,",
@@ -174,42 +195,44 @@ def check_running_replica(t, identity):
         "ready, listening on",
     ):
         replica.expect(words)
-    address = replica.log().split("ready, listening on ")[1].split()[0]
-    write_config(t, identity, address)  # the rest works only if the log has the real port
-    require(
-        shell(t, "qbd volume create --cluster conf vol0").returncode == 0,
-        f"the replica does not answer at {address}",
-    )
 
     def status():
-        return shell(t, "qbd status --cluster conf --json").stdout
+        return c.tool("status", "--json").stdout
 
     # With this limit the only descriptor that the replica can get is its reserve.
     descriptors = f"/proc/{replica.process.pid}/fd"
+    c.kill("manager-1")
     wait_until(
-        "the tool's connections are closed",
+        "all connections are closed",
         lambda: sum("socket:" in link for link in links(descriptors).values()) == 1,
     )
     used = links(descriptors)
     limit = replica.set_limit(resource.RLIMIT_NOFILE, min(set(range(len(used) + 1)) - set(used)))
     wait_until("the status has the problem", lambda: "cannot_accept" in status())
-    frontend = Daemon(t, f"{FRONTEND} --listen 127.0.0.1:0")
-    frontend.expect("refused: r1: Too many open files")
+    frontend = Daemon(t, [*frontend_argv, "--listen", "127.0.0.1:0"])
+    frontend.expect("for NBD clients")
+
+    def is_refused():
+        nbd_go(socket_path(c.uri), "vol0", 0.5)
+        return "replica-1: Too many open files" in frontend.log()
+
+    wait_until("the front end logs the cause", is_refused)
     replica.set_limit(resource.RLIMIT_NOFILE, limit)
-    frontend.expect("connected to r1")
+    c.hold()
+    frontend.expect("connected to replica-1")
     wait_until("the problem is gone", lambda: "cannot_accept" not in status())
-    for line in ("cannot accept connections", "refused fe"):
+    for line in ("cannot accept connections", "refused nbdserver-1"):
         require(
             replica.log().count(line) == 1, f"'{line}' is not logged exactly once: {replica.log()}"
         )
 
-    # An empty store has three extents of 64 MiB for its reserve and for the next writes.
-    os.mkdir(t.path("data/extents/00003.tmp"))
+    extent = f"extents/{sum(not e.endswith('.tmp') for e in extents(c, 'replica-1')):05}"
+    os.mkdir(os.path.join(c.dir, "data", "replica-1", extent + ".tmp"))
     port = frontend.log().split("listening on 127.0.0.1:")[1].split()[0]
     with open(t.path("image"), "wb") as f:
-        f.write(os.urandom(MIB) * 64)
+        f.write(os.urandom(MIB) * 128)
     t.popen(["nbdcopy", t.path("image"), f"nbd://127.0.0.1:{port}/vol0"], stderr=subprocess.DEVNULL)
-    words = "cannot create the extent file extents/00003: Is a directory"
+    words = f"cannot create the extent file {extent}: Is a directory"
     replica.expect(words)
     require(words in status(), f"the status lacks the extent file's error: {status()}")
 
@@ -228,14 +251,16 @@ def scenario(t):
     os.mkdir(t.path("mnt"))
     r = shell(t, f"{FORMAT} --dir data")
     require(r.returncode == 0, r.stderr)
-    identity = r.stdout.strip()
-    write_config(t, identity, "127.0.0.1:1")
+    c = t.cluster()
+    c.start(*SMALL, "--replicas", 1)
+    write_state(t, "replica", "r1", r.stdout.strip(), address="192.0.2.1:7000")
+    write_state(t, "frontend", "fe", str(uuid.uuid4()), address="unix:s", client_address="unix:nbd")
     check_failures(t, COMMANDS)
     check_failures(t, WRONG_USAGE, status=2)
     check_failures(t, WRONG_CHECKS)
     check_file_systems(t)
-    check_link_problems(t, identity)
-    check_running_replica(t, identity)
+    check_running_replica(t, c)
+    check_link_problems(t)
 
 
 main(scenario)

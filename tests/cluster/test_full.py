@@ -267,7 +267,7 @@ def space_is_gone_after_a_restart(t):
             run(["cp", "--sparse=always", t.path("copy"), extent])
         run(["fallocate", "-l", "300M", f"{home}.other"], check=False)
     client.connect(c.start())
-    for r in wire.replicas_of(c.config()):
+    for r in wire.replicas_of(c.dir):
         wait_until("write-back waits", lambda r=r: r.status()["store"]["checkpointing"], 60, 1)
     client.verify()
     require(not client.write(100 * MIB, MIB), "the disk is not full")

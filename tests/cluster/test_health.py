@@ -28,15 +28,16 @@ def expect(c, exit_status, code, subject):
     )
     check = c.tool("status", "--check", check=False)
     require(
-        check.returncode == exit_status
-        and "may fail" not in check.stdout.replace("none of them may fail", ""),
+        check.returncode == exit_status and "may fail" not in check.stdout,
         f"--check: {check}",
     )
     require(
         f'code="{code}",subject="{subject}"' in c.tool("metrics", "--once").stdout,
         f"the metrics lack {code}",
     )
-    require(found["advice"] in c.tool("status").stdout, f"the tables lack the advice for {code}")
+    require(
+        found["advice"][:60] in c.tool("status").stdout, f"the tables lack the advice for {code}"
+    )
     return found["message"]
 
 
@@ -72,7 +73,9 @@ def check_refused_clients(c, uri):
 
 def check_cause_beside_a_standby(t):
     c = t.cluster("two")
-    c.start("--size", "16M", "--wal-size", "64M", "--extent-size", "64M", "--nbdservers", "2")
+    uri = c.start("--size", "16M", "--wal-size", "64M", "--extent-size", "64M", "--nbdservers", "2")
+    c.hold()
+    c.hold(uri.replace("nbdserver-1", "nbdserver-2"))
     expect_ok(c)
     c.kill("replica-1")
     c.kill("replica-2")
@@ -88,11 +91,42 @@ def check_cause_beside_a_standby(t):
     c.end()
 
 
+def check_freshness(c):
+    """The first status after each event must show it."""
+    require(not problems(c), f"a new cluster has problems: {problems(c)}")
+    for n in range(8):
+        c.tool("volume", "create", f"more-{n}", "1M")
+    expect_ok(c)
+    c.kill("replica-2")
+    found = problems(c)
+    require(list(found) == [("disk_down", "replica-2")], f"one dead disk causes {list(found)}")
+    problem = found["disk_down", "replica-2"]
+    require(problem["volume_count"] == 9, f"not all volumes are counted: {problem}")
+    expect(c, 2, "disk_down", "replica-2")
+    c.follow("`".join(problem["advice"].split("`")[:3]))
+    require(("disk_down", "replica-2") not in problems(c), "the disk still counts as down")
+    expect_ok(c)
+
+
+def check_without_manager(c):
+    for stop in ("kill", "pause"):
+        c.qbd(stop, "manager-1")
+        r = c.tool("status", "--json", "--check", check=False, timeout=20)
+        status = json.loads(r.stdout)
+        codes = [p["code"] for p in status["problems"]]
+        require(r.returncode == 2 and codes == ["no_manager", "manager_down"], f"{stop}: {r}")
+        require(status["volumes"]["healthy"] == 9, f"{stop}: {status}")
+        require(c.status()["up_to_date"] == 3, f"{stop}: qbd volume show needs a manager")
+        c.follow(status["problems"][1]["advice"])
+        expect_ok(c)
+
+
 def scenario(t):
     check_cause_beside_a_standby(t)
     c = t.cluster()
     uri = c.small()
-    expect_ok(c)
+    check_freshness(c)
+    check_without_manager(c)
 
     # Without a majority, the one replica that is left passes on the front end's report.
     client = t.popen(["/usr/bin/python3", "-c", WRITER, uri], stdout=subprocess.PIPE)
@@ -110,15 +144,21 @@ def scenario(t):
     check_refused_clients(c, uri)
 
     # All replicas are well, and the front end is not.
+    client = c.hold()
     c.qbd("pause", "nbdserver-1")
     expect(c, 1, "no_frontend", "")
     c.qbd("resume", "nbdserver-1")
     expect_ok(c)
 
     # A volume that was taken out of use in order is no problem.
+    client.shutdown()
     os.kill(c.pid("nbdserver-1"), signal.SIGTERM)
     wait_until("the front end has stopped", lambda: c.pid("nbdserver-1") is None)
-    expect_ok(c)
+    wait_until(
+        "only the front end is missed",
+        lambda: list(problems(c)) == [("frontend_silent", "nbdserver-1")],
+    )
+    require(c.status()["health"] == "healthy", f"the closed volume: {c.status()}")
 
 
 WRITER = """

@@ -9,7 +9,8 @@ def scenario(t):
     c.small()
     c.tool("bench", "--workload", "mixed", "--overwrite", "--depth", 1, "--ops", 1000)
     for name in c.names():
-        wait_until(f"{name} logs that polling is on", lambda: "polling on" in c.log(name))
+        if not name.startswith("manager"):  # A manager is not on the data path.
+            wait_until(f"{name} logs that polling is on", lambda: "polling on" in c.log(name))
         pid = c.pid(name)
         wait_until(f"{name} sleeps", lambda: is_asleep(name, pid))
 

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Every acknowledged write survives when all four daemons get SIGKILL during a write load.
+"""Every acknowledged write survives when all daemons get SIGKILL during a write load.
 
 `qbd local start` restarts them. The test repeats this QBD_ROUNDS times (default 5; the acceptance
 run uses 50).

@@ -2,8 +2,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Every acknowledged write survives SIGKILL of each daemon in turn, and then of all together.
 
-The daemons are killed during a write load and restarted at once. The death of a replica must not
-cause a lost connection or an error for the client.
+The daemons are killed during a write load and restarted at once. The death of a replica or
+of the manager must not cause a lost connection or an error for the client.
 """
 from qbdtest import REPLICAS, main, require, say, verify
 
@@ -13,7 +13,7 @@ def scenario(t):
     uri = c.small()
     load = t.load(uri, "--depth", 8, "--rate", 500)
     load.wait_progress(200)
-    for name in REPLICAS:
+    for name in (*REPLICAS, "manager-1"):
         before = load.connects()
         c.kill(name)
         load.wait_progress(200)

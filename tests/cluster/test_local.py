@@ -8,7 +8,7 @@ import signal
 import socket
 import time
 
-from qbdtest import BIN, SCALE, main, nbd_go, require, run, say, socket_path, wait_until
+from qbdtest import BIN, MIB, QBD, SCALE, main, nbd_go, require, run, say, socket_path, wait_until
 
 
 def fails(c, *args, status=1):
@@ -32,19 +32,24 @@ def start_and_look(c):
     uri = c.small("--volume", "db", "--no-polling")
     require(c.qbd("uri").stdout.strip() == uri and "/db?socket=" in uri, f"the URI: {uri}")
     require(
-        c.names() == ["replica-1", "replica-2", "replica-3", "nbdserver-1"],
+        c.names() == ["replica-1", "replica-2", "replica-3", "nbdserver-1", "manager-1"],
         f"the components' names: {c.names()}",
     )
     for s in c.local_status()["components"]:
         require(s["state"] == "running" and s["pid"] == c.pid(s["name"]), f"{s['name']} runs: {s}")
-        require("polling off" in c.log(s["name"]), f"{s['name']} does not poll")
+        require(
+            s["kind"] == "manager" or "polling off" in c.log(s["name"]),
+            f"{s['name']} does not poll",
+        )
         require(os.getsid(s["pid"]) == s["pid"], f"{s['name']} has a session of its own")
         require(os.readlink(f"/proc/{s['pid']}/fd/0") == "/dev/null", "stdin is /dev/null")
     table = c.qbd("status").stdout
     require("replica-2" in table and "nbdserver-1" in table, f"the table: {table}")
     say("\n" + table)
-    text = c.tool("status").stdout
-    require("3 of 3 replicas up to date" in text and "nbdserver-1" in text, f"qbd status: {text}")
+    client = c.hold()
+    text = c.tool("volume", "show", "db").stdout
+    client.shutdown()
+    require("3 of 3 replicas up to date" in text and "nbdserver-1" in text, f"the volume: {text}")
     say("\n" + text)
     return uri
 
@@ -85,11 +90,11 @@ def processes(t, c, uri):
 
 
 def service_manager(c):
-    """Whoever started a daemon with NOTIFY_SOCKET hears when it serves."""
+    """A daemon reports to NOTIFY_SOCKET when it serves."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(f"\0qbd-test-{os.getpid()}")
         manager.settimeout(30 * SCALE)
-        for name in ("replica-1", "nbdserver-1"):
+        for name in ("replica-1", "nbdserver-1", "manager-1"):
             c.kill(name)
             run(
                 [os.path.join(BIN, "qbd"), "local", "restart", "--dir", c.dir, name],
@@ -108,10 +113,10 @@ def health_check(c):
             f"--check, not {status}, {words}: {r.returncode}, {r.stdout}",
         )
 
-    wait_until("the restarted front end serves", lambda: c.status()["health"] == "healthy")
-    check(0, "any 1 may fail")
+    wait_until("the restarted daemons work", lambda: c.json("status")["health"] == "ok")
+    check(0, "any 1 disk may fail")
     c.kill("replica-3")
-    check(2, "none of them may fail")
+    check(2, "the failure of a disk can stop a volume")
     c.kill("replica-2")
     check(1, "requests wait")
     c.restart("replica-2")
@@ -124,21 +129,18 @@ def which_cluster(c):
     commands = (
         ("status",),
         ("scrub",),
-        ("rebuild", "--add", "replica-4"),
-        ("recover", "--from", "replica-1"),
-        ("volume", "create", "db"),
+        ("rebuild", "--lost", "replica-4"),
+        ("recover", "--from", "replica-1", "--all"),
+        ("volume", "create", "db", "1G"),
+        ("disk", "list"),
+        ("bench", "db"),
     )
     for command in commands:
         for given, status, words in (
-            ((), 2, "specify the cluster with --dir DIR or --cluster FILE"),
-            (("--dir", ""), 2, "specify the cluster with --dir DIR or --cluster FILE"),
-            (
-                ("--dir", c.dir, "--cluster", c.config()),
-                2,
-                "specify the cluster with --dir DIR or --cluster FILE",
-            ),
-            (("--cluster", c.dir), 1, "is a directory; specify the configuration with --cluster"),
-            (("--cluster", os.path.join(c.dir, "local.json")), 1, "local.json:2: "),
+            (("--dir", ""), 2, "either --dir DIR or --root DIR"),
+            (("--dir", c.dir, "--root", c.dir), 2, "either --dir DIR or --root DIR"),
+            (("--root", os.path.join(c.dir, "logs")), 1, "this host is not in a cluster"),
+            (("--dir", os.path.join(c.dir, "local.json")), 1, "Not a directory"),
             (("--dir", os.path.join(c.dir, "logs")), 1, "logs contains no local cluster"),
         ):
             r = run([os.path.join(BIN, "qbd"), *command, *given], check=False)
@@ -149,42 +151,58 @@ def which_cluster(c):
                 f"{command} {given}: {r.returncode}, {r.stderr}",
             )
             require(r.stdout == "", f"{command} {given}: {r.stdout}")
-    by_file, by_dir = (
-        json.loads(run([os.path.join(BIN, "qbd"), "status", "--json", *given]).stdout)
-        for given in (("-c", c.config()), ("-d", c.dir))
-    )
-    require(
-        by_file["volumes"][0]["up_to_date"] == by_dir["volumes"][0]["up_to_date"],
-        "both ways lead to the same cluster",
-    )
+    for variable in ("QBD_DIR", "QBD_ROOT"):
+        r = run([QBD, "status", "--json"], env={variable: c.dir})
+        require(json.loads(r.stdout)["cluster"] == c.read("host.json")["cluster"], variable)
+        run([QBD, "bench", "db", "--ops", "10"], env={variable: c.dir})
+    require(run([QBD, "local", "uri"], env={"QBD_DIR": c.dir}).stdout.strip() == c.uri, "QBD_DIR")
 
 
-def by_hand(c):
-    """What somebody wrote into cluster.conf outlives the commands that write it anew."""
-    with open(c.config()) as f:
-        text = f.read()
-    with open(c.config(), "w") as f:
-        f.write(
-            text.replace("size =", "read_only = yes\nsize =")
-            + "\n[frontend elsewhere]\naddress = 192.0.2.21:10809\n"
-        )
+def without_manager(c):
+    """Components are added and restarted without a manager, which finds them later."""
+    other = c.create("other")
+    c.kill("manager-1")
     require(c.qbd("add", "replica").stdout.strip() == "replica-4", "add prints the name")
-    with open(c.config()) as f:
-        text = f.read()
-    for words in (
-        "[replica replica-4]",
-        "read_only = yes\n",
-        "[frontend elsewhere]\naddress = 192.0.2.21:10809\n",
-        "[frontend nbdserver-1]\n",
-    ):
-        require(text.count(words) == 1, f"{words!r} is not in cluster.conf once: {text}")
+    for name in ("replica-1", "nbdserver-1"):
+        c.kill(name)
+        c.restart(name)
+    require(c.uri_of("other") == other, "the URI needs no manager")
+    require("/other%40monday?" in c.uri_of("other@monday"), "the URI of a snapshot")
+    fails(c, "uri", "--volume", "missing")
+    c.hold(other).shutdown()
+    require(c.qbd("add", "manager").stdout.strip() == "manager-2", "add prints the name")
+    wait_until("four hosts", lambda: len({d["host"] for d in c.json("disk", "list")}) == 4)
+    c.restart("manager-1")
+
+
+def other_shape(t):
+    """A cluster of one limited disk gets a new address and lease, and loses its first volume."""
+    c = t.cluster("single")
+    c.start("--replicas", 1, "--managers", 3, "--capacity", "1G", "--wal-size", "64M")
+    (disk,) = c.json("disk", "list")
+    require(512 * MIB < disk["capacity_bytes"] <= 1024 * MIB, f"the capacity: {disk}")
+    roles = [s["detail"] for s in c.local_status()["components"] if s["kind"] == "manager"]
+    require(sorted(roles) == ["leader", "standby", "standby"], f"the managers: {roles}")
+    fails(c, "add", "manager")
+    fails(c, "start", "--listen", "127.0.0.1:0")
+    c.tool("volume", "rename", "vol0", "renamed")
+    c.qbd("stop")
+    said = c.qbd("start", "--listen", "127.0.0.1:0", "--lease-ms", 3000).stderr
+    require("vol0 no longer exists" in said, f"the start said: {said}")
+    require(c.tool("cluster", "get", "lease").stdout.strip() == "3000ms", "the new lease")
+    require(c.uri_of("renamed").startswith("nbd://127.0.0.1:"), "the new address")
+    c.hold(c.uri_of("renamed")).shutdown()
+    c.qbd("stop")
+
+
+def configuration(c):
+    return c.read("local.json"), [c.read("nodes", name, "node.json") for name in c.names()]
 
 
 def data_out_of_reach(c):
     """DIR/data is not mounted: nothing is formatted in its place, and nothing is changed."""
     data = os.path.join(c.dir, "data")
-    with open(c.config()) as f:
-        before = f.read()
+    before = configuration(c)
     os.rename(data, data + ".away")
     fails(c, "start")
     require(
@@ -192,8 +210,7 @@ def data_out_of_reach(c):
     )
     fails(c, "add", "replica")
     require(not os.path.exists(data), "nothing is made where the data were")
-    with open(c.config()) as f:
-        require(f.read() == before, "the configuration was changed")
+    require(configuration(c) == before, "the configuration was changed")
     os.mkdir(data)  # an empty mount point
     fails(c, "start")
     os.rename(data + ".away", data)
@@ -207,16 +224,14 @@ def disk_out_of_reach(t, c):
     data, disk = os.path.join(c.dir, "data", "replica-2"), t.path("disk")
     os.rename(data, disk)
     os.symlink(disk, data)
-    with open(c.config()) as f:
-        before = f.read()
+    before = configuration(c)
     os.rename(disk, disk + ".away")
     said = c.qbd("start", check=False).stderr
     require(
         "not all of its replicas have started: replica-2 exited with" in said,
         f"the start said: {said}",
     )
-    with open(c.config()) as f:
-        require(f.read() == before, "the configuration was changed")
+    require(configuration(c) == before, "the configuration was changed")
     os.rename(disk + ".away", disk)
     c.restart("replica-2")
     c.wait_up_to_date()
@@ -267,7 +282,10 @@ def a_copy(t, c):
         [
             "cp",
             "-a",
-            *[os.path.join(c.dir, name) for name in ("local.json", "cluster.conf", "run")],
+            *[
+                os.path.join(c.dir, name)
+                for name in ("local.json", "host.json", "book.json", "run")
+            ],
             copy.dir,
         ]
     )
@@ -290,12 +308,13 @@ def scenario(t):
     c = t.cluster("a directory; with a name that is long enough for no socket " + "x" * 60)
     somebody_elses(t)
     interrupted(t)
+    other_shape(t)
     uri = start_and_look(c)
     processes(t, c, uri)
     service_manager(c)
     health_check(c)
     which_cluster(c)
-    by_hand(c)
+    without_manager(c)
     a_copy(t, c)
     require(c.component("replica-4")["state"] == "running", "and it runs")
     fails(c, "add", "volume", status=2)

@@ -6,12 +6,11 @@ time. The tools still see every volume, and dropping the groups frees all their 
 The time of a restart is only printed, because it depends on the machine.
 """
 import contextlib
-import json
 import resource
 import time
 
 import wire
-from qbdtest import BLOCK, QBD, FrontEnd, is_asleep, main, require, run, say, wait_until
+from qbdtest import BLOCK, is_asleep, main, require, say, wait_until
 
 GROUPS = range(1000, 5000)
 NAME = "replica-3"
@@ -81,20 +80,32 @@ def check_connections(c, replica):
         wait_until("the connections return their memory", have_shrunk, 60, 2)
 
 
-def check_tools(t, c, replica):
-    """The replicas' configuration lacks the new volume, so their lists omit it."""
-    front = FrontEnd(t, c, ["late"])
+def check_tools(c, replica):
+    """The manager adopts the volumes. Its polls must not keep the replica busy."""
+    c.restart("manager-1")
+    # The new record waits behind those of the adopted volumes, so the request may time out.
+    wait_until(
+        "a volume is created",
+        lambda: c.tool("volume", "create", "late", "64M", check=False).returncode == 0,
+        180,
+        1,
+    )
     status = replica.status()
-    require(100 not in [g["group"] for g in status["groups"]], "the list has the new volume")
-    require(len(status["groups"]) + status["groups_omitted"] == len(GROUPS) + 2, "the sum differs")
-    volumes = json.loads(run([QBD, "status", "--cluster", front.conf, "--json"]).stdout)["volumes"]
-    require([v["up_to_date"] for v in volumes] == [3, 3], f"qbd status says {volumes}")
+    require(len(status["groups"]) + status["groups_omitted"] == len(GROUPS) + 3, "the sum differs")
+
+    def all_are_healthy():
+        return [v["health"] for v in c.json("volume", "list")] == ["healthy"] * (len(GROUPS) + 2)
+
+    wait_until("the manager lists all volumes", all_are_healthy, 120, 1)
+    wait_until(f"{NAME} sleeps", lambda: is_asleep(NAME, c.pid(NAME)), 120)
+    c.kill("manager-1")
 
 
 def check_drop(replica):
     def store():
         return replica.status()["store"]
 
+    wait_until("the catalog is written back", lambda: is_written_back(replica), 120, 0.2)
     before = store()
     require(replica.status(GROUPS[-1])["groups"][0]["used_bytes"] == BLOCK, "a group has no data")
     replica.drop_groups(GROUPS)
@@ -102,24 +113,27 @@ def check_drop(replica):
     wait_until("the groups' pages are free", lambda: store()["dropped_groups"] == 0, 60, 0.2)
     after = store()
     say(f"the drop has reduced the used bytes from {before['used_bytes']} to {after['used_bytes']}")
-    require(after["regions"] == 0 and after["used_bytes"] == 0, f"the store still has {after}")
+    catalog = next(g for g in replica.status()["groups"] if g["name"] == ".catalog")
+    map_bytes = after["used_bytes"] - catalog["used_bytes"]  # The catalog has 64 chunks.
+    require(after["regions"] == 1 and map_bytes <= 65 * BLOCK, f"the store still has {after}")
 
 
 def scenario(t):
     c = t.cluster()
     c.small()
-    replica = wire.replicas_of(c.config())[2]
-    alone = restart(c, replica, 1)
-    wire.create_idle_groups(c.config(), GROUPS)
+    c.kill("manager-1")
+    replica = wire.replicas_of(c.dir)[2]
+    alone = restart(c, replica, 2)  # the catalog and vol0
+    wire.create_idle_groups(c.dir, GROUPS)
     say("the groups exist")
-    more = restart(c, replica, len(GROUPS) + 1) - alone
+    more = restart(c, replica, len(GROUPS) + 2) - alone
     require(has_sanitizer(c) or more <= GROUPS_MIB, f"the groups take {more:.0f} MiB")
     wait_until(f"{NAME} sleeps", lambda: is_asleep(NAME, c.pid(NAME)))
     check_connections(c, replica)
-    check_tools(t, c, replica)
+    check_tools(c, replica)
     check_drop(replica)
-    replica.create_used_groups(GROUPS, wire.replicas_of(c.config()))
-    c.tool("bench", "--workload", "mixed", "--overwrite", "--ops", 1000)
+    replica.create_used_groups(GROUPS, wire.replicas_of(c.dir))
+    c.tool("bench", "--volume", "vol0", "--workload", "mixed", "--overwrite", "--ops", 1000)
 
 
 main(scenario)

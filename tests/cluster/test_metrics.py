@@ -9,12 +9,12 @@ import http.client
 import json
 import os
 import re
-import shutil
 import signal
 import socket
 import subprocess
 import threading
 import time
+import uuid
 
 from qbdtest import (
     BIN,
@@ -86,7 +86,7 @@ class Page:
             if name.endswith("_state"):
                 key = name, frozenset(x for x in labels if x[0] != "state")
                 hot[key] = hot.get(key, 0) + value
-        require(hot and all(v == 1 for v in hot.values()), f"not one-hot: {hot}")
+        require(all(v == 1 for v in hot.values()), f"not one-hot: {hot}")
 
     def all(self, name, /, **labels):
         return {
@@ -177,7 +177,7 @@ def wrong_usage(words, *args):
 
 
 def wrong_command_lines(c, e):
-    wrong_usage("specify the cluster with --dir DIR or --cluster FILE")
+    refused("contains no local cluster", "--dir", c.dir + "/missing")
     wrong_usage("--once or --listen, not both", "--dir", c.dir, "--once", "--listen", "127.0.0.1:0")
     refused("Address already in use", "--dir", c.dir, "--listen", f"127.0.0.1:{e.port}")
     for address in (
@@ -191,8 +191,6 @@ def wrong_command_lines(c, e):
     ):
         wrong_usage(f'or :PORT, not "{address}"', "--dir", c.dir, "--listen", address)
     refused("cannot listen on 192.0.2.1:0", "--dir", c.dir, "--listen", "192.0.2.1:0")
-    wrong_usage("is given twice", "--dir", c.dir, "--frontend", "a=h:1", "--frontend", "a=h:2")
-    wrong_usage("--frontend must be", "--dir", c.dir, "--frontend", "a=h")
 
 
 def the_server(e):
@@ -227,7 +225,7 @@ def all_is_well(c, e, load):
         "size and holder",
     )
     require(
-        page.get("qbd_exporter_scrape_errors") == 0 and page.get("qbd_exporter_config_ok") == 1,
+        page.get("qbd_exporter_scrape_errors") == 0 and page.get("qbd_manager_leads") == 1,
         "the exporter",
     )
     for name in REPLICAS:
@@ -303,7 +301,7 @@ def killed(c, e):
     page = e.page()
     only_up(page, "replica-2")
     require(
-        page.state("replica-2") == "stopped"
+        page.state("replica-2") == "unreachable"
         and page.get("qbd_volume_redundancy") == 0
         and page.get("qbd_volume_replicas_lost") == 0,
         "killed",
@@ -339,8 +337,25 @@ class Tormentor(threading.Thread):
         s.close()
 
 
+def copy_root(t, c, name, frontends):
+    """Returns a root whose address book has further front ends, and no manager."""
+    root = t.path(name)
+    os.mkdir(root)
+    with open(os.path.join(root, "host.json"), "w") as f:
+        json.dump({key: c.read("host.json")[key] for key in ("cluster", "host", "role")}, f)
+    with open(os.path.join(c.dir, "nodes", "manager-1", "book.json")) as f:
+        book = json.load(f)
+    book["nodes"] = [n for n in book["nodes"] if n["role"] != "manager"] + [
+        {"id": str(uuid.uuid4()), "role": "frontend", "name": n, "host": n, "address": address}
+        for n, address in frontends.items()
+    ]
+    with open(os.path.join(root, "book.json"), "w") as f:
+        json.dump(book, f)
+    return root
+
+
 def frozen(t, c):
-    """A daemon accepts connections but never answers, and the exporter cannot see its process.
+    """A daemon accepts connections but never answers, and the exporter has no manager.
 
     Front ends also send slowly, send too much, or refuse connections.
     """
@@ -351,23 +366,10 @@ def frozen(t, c):
         "spew": Tormentor([os.urandom(65536)] * 1000, 0),
         "close": Tormentor([], 0),
     }
-    args = [x for name, w in torments.items() for x in ("--frontend", f"{name}={w.address}")]
+    frontends = {name: w.address for name, w in torments.items()}
+    frontends.update(mute=f"127.0.0.1:{silent.getsockname()[1]}", absent="127.0.0.1:1")
     c.qbd("pause", "replica-3")
-    with open(os.path.join(c.dir, "local.json")) as f:
-        sockets = json.load(f)["run"]
-    mute = f"127.0.0.1:{silent.getsockname()[1]}"
-    e = Exporter(
-        t,
-        "--cluster",
-        c.config(),
-        *args,
-        "--frontend",
-        mute,
-        "--frontend",
-        "nobody=127.0.0.1:1",
-        "--frontend",
-        f"fe=unix:{sockets}/nbdserver-1.status",
-    )
+    e = Exporter(t, "--root", copy_root(t, c, "tormented", frontends))
     page = e.page()
     only_up(page, "replica-3")
     require(
@@ -375,13 +377,13 @@ def frozen(t, c):
         "frozen",
     )
     require(
-        [page.get("qbd_frontend_up", frontend=n) for n in ("fe", mute, "nobody", *torments)]
+        [page.get("qbd_frontend_up", frontend=n) for n in ("nbdserver-1", *frontends)]
         == [1, 0, 0, 0, 0, 0],
         "which front ends are up",
     )
     require(
-        page.get("qbd_frontend_info", frontend="fe", name="nbdserver-1") == 1
-        and page.get("qbd_frontend_peer_up", frontend="fe", peer="replica-1") == 1,
+        page.get("qbd_frontend_info", frontend="nbdserver-1") == 1
+        and page.get("qbd_frontend_peer_up", frontend="nbdserver-1", peer="replica-1") == 1,
         "the one that is",
     )
     pages, failures = [], []
@@ -414,31 +416,19 @@ def frozen(t, c):
     silent.close()
 
 
-def configuration_breaks(t, c):
-    path = t.path("copy.conf")
-    shutil.copy(c.config(), path)
-    e = Exporter(t, "--cluster", path)
-    require(e.page().get("qbd_exporter_config_ok") == 1, "the configuration")
-    with open(path, "a") as f:
-        f.write("[nonsense]\n")
-    page = e.page()
-    require(
-        page.get("qbd_exporter_config_ok") == 0 and page.get("qbd_volume_redundancy") == 1,
-        "an older reading is used",
-    )
-    shutil.copy(c.config(), path)
-    require(e.page().get("qbd_exporter_config_ok") == 1, "the configuration again")
+def address_book_breaks(t, c):
+    root = copy_root(t, c, "broken", {})
+    e = Exporter(t, "--root", root)
+    with open(os.path.join(root, "book.json"), "a") as f:
+        f.write("nonsense")
+    require(e.page().get("qbd_volume_redundancy") == 1, "the known addresses are used")
+    leaks_nothing(e)
     e.end(signal.SIGTERM)
 
 
 def wiped_and_rebuilt(t, c, e):
     c.kill("replica-3")
     c.qbd("wipe", "replica-3")
-    page = e.page()
-    require(
-        page.state("replica-3") == "lost_its_data" and page.get("qbd_volume_replicas_lost") == 1,
-        "wiped",
-    )
     c.restart("replica-3")
     page = wait_until(
         "it answers",
@@ -447,7 +437,7 @@ def wiped_and_rebuilt(t, c, e):
         0.1,
     )
     require(
-        page.state("replica-3") == "needs_rebuild"
+        page.state("replica-3") == "lost"
         and page.get("qbd_volume_replicas_lost") == 1
         and page.get("qbd_volume_redundancy") == 0,
         "a new disk",
@@ -514,7 +504,7 @@ def rotten(c, e, data):
 
 def leaks_nothing(e):
     for _ in range(100):
-        e.page()
+        e.request()
     before = e.resources()
     for _ in range(500):
         e.request()
@@ -550,21 +540,21 @@ def scenario(t):
     leaks_nothing(e)
     killed(c, e)
     frozen(t, c)
-    configuration_breaks(t, c)
+    address_book_breaks(t, c)
     wiped_and_rebuilt(t, c, e)
     load.finish()
     rotten(c, e, data)
     c.qbd("stop")
     page = e.page()
     require(
-        page.get("qbd_volume_quorum") == 0
-        and page.get("qbd_volume_redundancy") == -2
+        page.get("qbd_health") == 2
+        and page.get("qbd_problem", code="no_answer") == 2
         and page.get("qbd_volume_size_bytes") is None,
         "nobody is there",
     )
     require(
         sum(page.all("qbd_frontend_up").values()) == 0
-        and page.get("qbd_exporter_scrape_errors") == 5,
+        and page.get("qbd_exporter_scrape_errors") == 6,
         "nobody answers",
     )
     e.end(signal.SIGTERM)

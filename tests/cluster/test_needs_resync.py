@@ -21,6 +21,8 @@ def incomplete(c, name):
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", "512M", "--wal-size", "64M", "--extent-size", "128M")
+    for bound in ("resync-floor", "resync-ceiling"):
+        c.set(bound, "4M")  # The resync must last long enough to be observed.
     load = t.load(uri, "--depth", 4, "--rate", 200, "--offset", 256 * MIB, "--size", 16 * MIB)
     load.wait_progress(100)
     t.write_random(uri, "bulk", 250)
@@ -30,9 +32,6 @@ def scenario(t):
     # 100 MiB of the 250 change, more than logs of 64 MiB reach back
     t.write_random(uri, "more", 100)
     run(["dd", f"if={t.path('more')}", f"of={t.path('bulk')}", "bs=1M", "conv=notrunc"])
-    c.edit_config(
-        "lease_ms", f"resync_floor = {4 * MIB}\nresync_ceiling = {4 * MIB}\nlease_ms"
-    )  # it takes long enough to be looked at
     c.restart("replica-3")
     wait_until("replica-3 copies", lambda: incomplete(c, "replica-3"), 40, 0.05)
     c.kill("replica-1")

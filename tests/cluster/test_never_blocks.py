@@ -7,7 +7,7 @@ import re
 import signal
 import socket
 
-from qbdtest import BIN, main, require, run, wait_until
+from qbdtest import main, require, wait_until
 
 FLOOD = 300  # connections, each of which costs the replica a debug line in the log
 
@@ -49,21 +49,9 @@ def full_datagram_socket(path):
                 return manager
 
 
-def dropped(c, frontend, name):
+def dropped(c, name):
     """The daemon's metric of dropped lines, or None if it does not answer."""
-    status = frontend.argv[frontend.argv.index("--status") + 1]
-    page = run(
-        [
-            os.path.join(BIN, "qbd"),
-            "metrics",
-            "--once",
-            "--cluster",
-            c.config(),
-            "--frontend",
-            f"nbdserver-1={status}",
-        ],
-        check=False,
-    ).stdout
+    page = c.tool("metrics", "--once", check=False).stdout
     found = re.search(rf'^qbd_\w+_log_lines_dropped_total{{.*"{name}".*}} (\d+)', page, re.M)
     return int(found.group(1)) if found else None
 
@@ -90,14 +78,15 @@ def scenario(t):
     )
     wait_until(
         "both daemons answer",
-        lambda: dropped(c, frontend, "replica-1") == 0 and dropped(c, frontend, "nbdserver-1") == 0,
+        lambda: dropped(c, "replica-1") == 0 and dropped(c, "nbdserver-1") == 0,
     )
     for name, daemon in (("replica-1", replica), ("nbdserver-1", frontend)):
-        key = f"{c.dir}/pki/{name}/server-key.pem"
+        credentials = c.read(f"nodes/{name}/node.json")["tls"]
+        key = os.path.join(c.state_dir(name), credentials, "server-key.pem")
         os.remove(key)
         os.mkfifo(key)  # opening it blocks, as on a file server that does not answer
         daemon.process.send_signal(signal.SIGHUP)
-    wait_until("replica-1 drops lines", lambda: flood(c) or dropped(c, frontend, "replica-1"), 60)
+    wait_until("replica-1 drops lines", lambda: flood(c) or dropped(c, "replica-1"), 60)
     c.kill("replica-3")  # writes now need replica-1
     t.write_random(uri, "data", 1)
     t.compare(uri, "data")

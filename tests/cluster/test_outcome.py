@@ -1,8 +1,11 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
 """A failed command names the cause, says what it changed, and suggests a safe way to retry."""
+import contextlib
+import json
 import os
 import resource
+import select
 import shlex
 import signal
 import socket
@@ -43,35 +46,70 @@ def fake_replica(t, script):
 
 
 def resize_without_majority(c):
-    c.kill("replica-2")
-    c.kill("replica-3")
+    """The volume has a single replica, so that the catalog keeps its majority."""
+    created = c.tool("volume", "create", "single", "64M", "--replicas", 1, "--json").stdout
+    (disk,) = json.loads(created)["disks"]
+    c.kill(disk)
+    wait_until("the manager has noticed it", lambda: "no majority" in c.tool("status").stdout)
     fails(
-        c.tool("volume", "resize", "vol0", "+64M", check=False),
-        "no majority",
-        "replica-2",
-        "replica-3",
-        "nothing was changed",
+        c.tool("volume", "resize", "single", "+64M", check=False), "majority", "nothing was changed"
     )
-    c.restart("replica-2")
-    c.restart("replica-3")
+    c.restart(disk)
     c.wait_up_to_date()
-    wait_until(
-        "the volume serves", lambda: run(["nbdinfo", "--size", c.uri], check=False).returncode == 0
-    )
-    require(size_mib(c) == 64, "the refused resize took effect")
+    size = run(["nbdinfo", "--size", c.uri.replace("/vol0", "/single")]).stdout
+    require(int(size) == 64 * MIB, "the refused resize took effect")
 
 
-def resize_with_late_failure(c):
-    """The resize succeeds, and the configuration cannot be written."""
-    obstacle = c.config() + ".new"
-    os.mkdir(obstacle)
+def address_of(c, name, key):
+    with open(os.path.join(c.dir, "nodes", name, "book.json")) as f:
+        node = next(n for n in json.load(f)["nodes"] if n["name"] == name)
+    return node[key].removeprefix("unix:")
+
+
+@contextlib.contextmanager
+def impostor(path):
+    """Listens in place of a daemon, whose socket is at PATH.x meanwhile."""
+    os.rename(path, path + ".x")
+    try:
+        with socket.create_server(path, family=socket.AF_UNIX) as server:
+            server.settimeout(30 * SCALE)
+            yield server
+    finally:
+        os.rename(path + ".x", path)
+
+
+def relay_unless_patch(client, path):
+    """Relays one connection. Returns False after it has dropped the reply to a PATCH."""
+    request = b""
+    with client, socket.socket(socket.AF_UNIX) as manager:
+        manager.connect(path)
+        while True:
+            source = select.select([client, manager], [], [])[0][0]
+            data = source.recv(65536)
+            if not data or (source is manager and request.startswith(b"PATCH")):
+                return not data
+            request = request or data
+            (manager if source is client else client).sendall(data)
+
+
+def resize_with_late_failure(t, c):
+    """The resize succeeds, and the manager's reply is lost."""
+    path = address_of(c, "manager-1", "client_address")
+    with impostor(path) as server:
+        command = t.popen(
+            [QBD, "volume", "resize", "vol0", "+64M", "--dir", c.dir],
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+        while relay_unless_patch(server.accept()[0], path + ".x"):
+            pass
+    stderr = command.communicate(timeout=30 * SCALE)[1]
     message = fails(
-        c.tool("volume", "resize", "vol0", "+64M", check=False),
-        "is resized",
-        "Is a directory",
+        subprocess.CompletedProcess(command.args, command.returncode, "", stderr),
+        "may still take effect",
         f"vol0 {128 * MIB} --dir",
     )
-    os.rmdir(obstacle)
+    require(size_mib(c) == 128, "the resize did not take effect")
     run(suggested_command(message))
     require(size_mib(c) == 128, "the suggested command changed the size again")
 
@@ -143,22 +181,19 @@ def add_that_fails(t, c):
     )
 
 
+def accept_from(server, pid):
+    while True:
+        connection = server.accept()[0]
+        if connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED) == pid:
+            return connection
+        connection.close()
+
+
 def interrupted_scrub(t, c):
     """The signal arrives while the command waits for a daemon that has accepted its connection."""
-    with socket.create_server(("127.0.0.1", 0)) as server, open(c.config()) as f:
-        lines = [
-            f"address = 127.0.0.1:{server.getsockname()[1]}\n"
-            if line.startswith("address") and "replica-1" in line
-            else line
-            for line in f
-        ]
-        with open(t.path("mute.conf"), "w") as out:
-            out.writelines(lines)
-        command = t.popen(
-            [QBD, "scrub", "--cluster", t.path("mute.conf")], stderr=subprocess.PIPE, text=True
-        )
-        server.settimeout(30 * SCALE)
-        with server.accept()[0]:
+    with impostor(address_of(c, "replica-1", "address")) as server:
+        command = t.popen([QBD, "scrub", "--dir", c.dir], stderr=subprocess.PIPE, text=True)
+        with accept_from(server, command.pid):
             command.send_signal(signal.SIGTERM)
             message = command.communicate(timeout=30 * SCALE)[1]
     require(
@@ -230,7 +265,7 @@ def scenario(t):
     c = t.cluster("it's a cluster")
     c.start("--size", "64M", "--wal-size", "64M", "--extent-size", "64M")
     resize_without_majority(c)
-    resize_with_late_failure(c)
+    resize_with_late_failure(t, c)
     lost_output(c)
     interrupted_scrub(t, c)
     unreadable_pid_file(c)

@@ -6,7 +6,7 @@ The test wipes a replica, runs `qbd rebuild` onto a new one, and then loses anot
 replica. No data may be lost.
 
 It runs QBD_ROUNDS rounds (default 2) on one cluster. In every round except the first, the target,
-its sources, the front end and the command are killed at random moments and restarted.
+its sources, the front end, the manager and the command are killed at random moments and restarted.
 """
 import os
 import subprocess
@@ -46,7 +46,8 @@ class Rebuild:
                 self.process.wait(120 * SCALE)
             except subprocess.TimeoutExpired:
                 raise Failure(f"the rebuild does not end: {self.text()[-1500:]}") from None
-            if self.process.returncode == 0:
+            # A command that was killed may have finished the work, and the name is the new disk's.
+            if self.process.returncode == 0 or " is running" in self.text().splitlines()[-1]:
                 return
             say(f"again: {self.text().strip().splitlines()[-1]}")
             self.begin()
@@ -55,7 +56,7 @@ class Rebuild:
 
 def trouble(t, c, rebuild, names):
     """One random blow while the rebuild runs, and its mending."""
-    what = t.random.choice(names + ["nbdserver-1", "command"])
+    what = t.random.choice(names + ["nbdserver-1", "manager-1", "command"])
     if what == "command":
         say("kill -9 qbd rebuild")
         rebuild.kill()
@@ -69,19 +70,16 @@ def trouble(t, c, rebuild, names):
 
 def replace(t, c, lost, blows):
     old = c.component(lost)["status"]["identity"]
+    member = c.replica(lost)["id"]
     c.kill(lost)
     c.qbd("wipe", lost)
     t.load_now.wait_progress(50)
     c.restart(lost)
-    require(
-        c.replica(lost)["state"] == "not a member: needs rebuild",
-        f"a fresh disk is no member: {c.replica(lost)}",
-    )
+    wait_until("the old replica counts as lost", lambda: c.replica(lost)["state"] == "lost")
     plan = c.tool("rebuild", "--lost", lost, "--dry-run").stdout
-    require(
-        old in plan and "voters afterwards" in plan, f"the plan names the lost identity: {plan}"
-    )
-    require(c.replica(lost)["state"] == "not a member: needs rebuild", "a dry run changes nothing")
+    require(old in plan and "vol0" in plan, f"the plan names the lost identity: {plan}")
+    members = [m["id"] for m in c.status()["members"]]
+    require(len(members) == 3 and member in members, "a dry run changes nothing")
     rebuild = Rebuild(t, c, "--lost", lost)
     others = [n for n in REPLICAS if n != lost]
     for _ in range(blows):
@@ -97,11 +95,12 @@ def replace(t, c, lost, blows):
     # as stalled.
     def membership():
         return [
-            {k: v for k, v in r.get("group", {}).items() if k != "frontends"}
-            for r in c.status()["replicas"]
+            {k: v for k, v in r.get("detail", {}).items() if k != "frontends"}
+            for r in c.status()["members"]
         ]
 
-    wait_until("no replica names the lost identity", lambda: old not in str(membership()))
+    wait_until("no replica names the lost identity", lambda: member not in str(membership()))
+    require(old not in c.tool("disk", "list").stdout, "the lost disk was not removed")
     say(f"{lost} was replaced")
 
 

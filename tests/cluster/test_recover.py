@@ -3,15 +3,14 @@
 """Recovers a volume that has lost two of its three disks.
 
 The volume refuses to serve, gives the reason, and leaves the surviving disk unchanged. After
-explicit confirmation, `qbd recover` makes the survivor's data the volume. Then new replicas are
-added.
+explicit confirmation, `qbd recover` makes the survivor's data the volume. The manager then adds
+replicas.
 
 In a second case all replicas are killed and one disk is lost. The other two serve the volume, and
-the lost disk is rebuilt.
+the lost disk is rebuilt. In a third case the disks that were given up return, and do no harm.
 """
-import time
-
-from qbdtest import MIB, main, require, say, verify
+import wire
+from qbdtest import MIB, REPLICAS, main, require, say, verify, wait_until
 
 
 def one_disk_of_all_killed(t, c):
@@ -24,11 +23,13 @@ def one_disk_of_all_killed(t, c):
     say("all killed, one disk lost: served at once, then rebuilt")
 
 
-def scenario(t):
-    c = t.cluster()
-    uri = c.start("--size", "256M", "--wal-size", "64M", "--extent-size", "64M")
-    t.write_random(uri, "first", 48)
-    one_disk_of_all_killed(t, c)
+def refused(c, words, *args):
+    r = c.tool("recover", *args, "--i-accept-data-loss", check=False)
+    require(r.returncode == 1 and words in r.stderr, f"expected '{words}': {r.stdout} {r.stderr}")
+
+
+def two_disks_lost(t, c):
+    refused(c, "no recovery is needed", "--from", "replica-1", "--volume", "vol0")
     c.kill("all")
     c.qbd("wipe", "replica-2")
     c.qbd("wipe", "replica-3")
@@ -37,44 +38,52 @@ def scenario(t):
     text = c.tool("status").stdout
     require("majority" in text, f"the status says what is missing: {text}")
     r = c.tool("rebuild", "--lost", "replica-2", check=False)
+    require(r.returncode == 1 and "majority" in r.stderr, f"the rebuild says: {r.stderr}")
+    refused(c, "has no data", "--from", "replica-2", "--volume", "vol0")
+    preview = c.tool("recover", "--from", "replica-1", "--volume", "vol0").stdout
+    say(preview)
     require(
-        r.returncode == 1 and "majority" in r.stderr,
-        f"a rebuild without a majority is refused: {r.stderr}",
+        "nothing was changed" in preview and "RECOVERED" not in c.log("replica-1"),
+        "it is no preview",
     )
-    r = c.tool("recover", "--from", "replica-2", "--i-accept-data-loss", check=False)
-    require(r.returncode == 1, f"an empty disk is no survivor: {r.stdout} {r.stderr}")
-    r = c.tool("recover", "--from", "replica-1")
-    require("nothing was changed" in r.stdout, f"without the word nothing happens: {r.stdout}")
-    r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", check=False)
-    require(
-        r.returncode == 1 and "--retired" in r.stderr,
-        f"disks that the configuration does not name any more are retired one by one: {r.stderr}",
-    )
-    survivor = c.component("replica-1")["status"]
-    lost = [
-        x
-        for v in survivor["groups"][0]["voters"]
-        if v != survivor["identity"]
-        for x in ("--retired", v)
-    ]
-    require(len(lost) == 4, f"it says who votes: {survivor}")
-    for _ in range(60):
-        r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", *lost, check=False)
-        if r.returncode == 0 or "lease" not in r.stderr:
-            break
-        time.sleep(0.5)  # the dead front end's
-    require(r.returncode == 0, f"the recovery: {r.stdout} {r.stderr}")
-    uri = c.start()
-    t.compare(uri, "first")
-    say("what the survivor held is served")
-    r = c.tool("recover", "--from", "replica-1", "--i-accept-data-loss", check=False)
-    require(
-        r.returncode == 1 and "only voter" in r.stderr,
-        f"there is nothing more to recover: {r.stderr}",
-    )
-    c.tool("rebuild", "--add", "replica-2")
-    c.tool("rebuild", "--add", "replica-3")
+    c.follow(preview)
+    t.compare(c.uri, "first")
+    say("the survivor's data is served without a manager")
+    refused(c, "only voter", "--from", "replica-1", "--volume", "vol0")
+    c.tool("recover", "--from", "replica-1", "--catalog", "--i-accept-data-loss")
+    wait_for_three_voters(c)
+
+
+def wait_for_three_voters(c):
+    def has_them(name):
+        groups = wire.groups_of(c.dir, name)
+        return [(len(g["voters"]), g["state"]) for g in groups] == [(3, "up to date")] * 2
+
+    wait_until("the catalog and vol0 have grown", lambda: all(map(has_them, REPLICAS)), 90, 0.3)
     c.wait_up_to_date(3)
+
+
+def given_up_disks_return(t, c):
+    c.kill("all")
+    c.restart("replica-2")
+    refused(c, "does not answer", "--from", "replica-1", "--all")
+    say(c.tool("recover", "--from", "replica-2", "--all", "--i-accept-data-loss").stdout)
+    refused(c, "nothing to recover", "--from", "replica-2", "--all")
+    c.restart("nbdserver-1")
+    t.write_random(c.uri, "second", 8)
+    t.compare(c.start(), "second")
+    wait_for_three_voters(c)
+    require("vol0: quarantined" in c.log("replica-1"), "the old member was not quarantined")
+    c.kill("replica-2")
+    t.compare(c.uri, "second")
+
+
+def scenario(t):
+    c = t.cluster()
+    uri = c.start("--size", "256M", "--wal-size", "64M", "--extent-size", "64M")
+    t.write_random(uri, "first", 48)
+    one_disk_of_all_killed(t, c)
+    two_disks_lost(t, c)
     load = t.load(uri, "--depth", 4, "--rate", 300, "--offset", 64 * MIB, "--size", 32 * MIB)
     load.wait_progress(100)
     c.kill("replica-1")
@@ -82,13 +91,7 @@ def scenario(t):
     t.compare(uri, "first")
     load.finish()
     verify(uri, t.path("model"))
-    c.restart("replica-1")
-    c.wait_up_to_date(3)
-    c.tool("rebuild", "--remove", "replica-2")
-    require(c.status()["up_to_date"] == 2, f"two voters are left: {c.status()}")
-    c.kill("all")
-    uri = c.start()
-    t.compare(uri, "first")
+    given_up_disks_return(t, c)
     verify(uri, t.path("model"))
 
 

@@ -9,7 +9,7 @@ import os
 import subprocess
 import time
 
-from qbdtest import BIN, MIB, REPLICAS, SCALE, main, require, run, say, verify
+from qbdtest import BIN, MIB, REPLICAS, SCALE, main, require, run, say, verify, wait_until
 
 FULL = 384
 
@@ -38,10 +38,10 @@ def trouble(t, c, uri):
         to = t.random.randrange(160, FULL)
         say(f"resize to {to} MiB, and a blow")
         argv = [os.path.join(BIN, "qbd"), "volume", "resize", "--dir", c.dir, "vol0", f"{to}M"]
-        argv += ["--shrink"] if to < size(uri) else []
+        argv += ["--shrink", "--yes"] if to < size(uri) else []
         command = t.popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         time.sleep(t.random.random() * 0.1)
-        what = t.random.choice([*REPLICAS, "nbdserver-1", "nbdserver-1", "command"])
+        what = t.random.choice([*REPLICAS, "nbdserver-1", "nbdserver-1", "manager-1", "command"])
         if what == "command":
             command.kill()
         else:
@@ -51,7 +51,7 @@ def trouble(t, c, uri):
         command.wait(60 * SCALE)
         now = size(uri)
         if now != to:
-            resize(c, f"{to}M", *(["--shrink"] if to < now else []))
+            resize(c, f"{to}M", *(["--shrink", "--yes"] if to < now else []))
         require(size(uri) == to, f"it has {size(uri)} MiB")
 
 
@@ -64,7 +64,7 @@ def scenario(t):
     connects = load.connects()
     resize(c, "+128M")
     require(size(uri) == 256, "a new connection sees what was added")
-    require("warning" not in c.tool("status").stdout, "the configuration says so, too")
+    require(c.status()["size_bytes"] == 256 * MIB, "the manager says so, too")
     beyond = t.load(
         uri, "--depth", 4, "--rate", 300, "--offset", 160 * MIB, "--size", 64 * MIB, model="beyond"
     )
@@ -78,7 +78,8 @@ def scenario(t):
         r.returncode == 1 and "--shrink" in r.stderr and size(uri) == 256,
         f"nothing shrinks by accident: {r.stderr}",
     )
-    resize(c, "128M", "--shrink")
+    require("--yes" in resize(c, "128M", "--shrink", check=False).stderr, "it must be confirmed")
+    resize(c, "128M", "--shrink", "--yes")
     require(
         size(uri) == 128 and load.connects() == connects,
         "it shrank, and who was connected noticed nothing",
@@ -89,10 +90,8 @@ def scenario(t):
     load.wait_progress(100)
     load.finish()
 
-    say("nobody holds it")
-    c.kill("nbdserver-1")
+    wait_until("the volume is closed", lambda: not c.status()["holder"])
     resize(c, "512M")
-    c.restart("nbdserver-1")
     require(size(uri) == 512, f"it has {size(uri)} MiB")
     c.kill("all")
     uri = c.start()

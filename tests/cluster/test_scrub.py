@@ -30,7 +30,7 @@ def scrub(c, *args):
 
 
 def last(c, name):
-    return c.replica(name)["scrub"]["last"]
+    return c.component(name)["status"]["scrub"]["last"]
 
 
 def found(c, name):

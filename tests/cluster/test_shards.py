@@ -9,31 +9,30 @@ import json
 import os
 import signal
 
-from qbdtest import BIN, REPLICAS, FrontEnd, main, reactor_threads, require, run, say, verify
+import wire
+from qbdtest import REPLICAS, FrontEnd, main, reactor_threads, require, say, verify
 
-QBD = os.path.join(BIN, "qbd")
 VOLUMES = [f"many{i}" for i in range(5)]
 
 
-def tool(front, *args, timeout=120.0):
-    return run([QBD, args[0], "--cluster", front.conf, *args[1:]], timeout=timeout).stdout
+def shard_of(group, n):
+    return (group // 1024 + group % 1024) % n
 
 
-def shards(front):
-    """{replica: {volume: shard}} as they say themselves."""
-    got = {}
-    for v in json.loads(tool(front, "status", "--json"))["volumes"]:
-        for r in v["replicas"]:
-            if r.get("group"):
-                got.setdefault(r["name"], {})[v["name"]] = r["group"]["shard"]
-    return got
+def volumes_in_both_shards(c):
+    """Ids are random, so this creates volumes until each of two shards has one."""
+    volumes = list(VOLUMES)
+    while len({shard_of(int(c.status(name)["id"]), 2) for name in volumes}) < 2:
+        volumes.append(f"many{len(volumes)}")
+        c.create(volumes[-1])
+    return volumes
 
 
-def check_spread(front, name, n):
-    where = shards(front)[name]
-    require(set(where) >= set(VOLUMES), f"{name} has every volume: {where}")
-    most = max(list(where.values()).count(k) for k in range(n))
-    require(most <= len(where) // n + 1, f"the volumes are spread evenly over {n} shards: {where}")
+def check_spread(c, name, n):
+    groups = wire.groups_of(c.dir, name)
+    require({g["name"] for g in groups} >= set(VOLUMES), f"{name} lacks a volume: {groups}")
+    for g in groups:
+        require(g["shard"] == shard_of(g["group"], n), f"{name} uses the wrong shard for {g}")
 
 
 def more_shards(c, n):
@@ -51,7 +50,7 @@ def scenario(t):
     front = FrontEnd(t, c, VOLUMES)
     front.start()
     for name in REPLICAS:
-        check_spread(front, name, 2)
+        check_spread(c, name, 2)
         files = sorted(os.listdir(os.path.join(c.dir, "data", name)))
         require(
             files == ["extents.0", "extents.1", "meta.0", "meta.1", "superblock", "wal.0", "wal.1"],
@@ -60,7 +59,7 @@ def scenario(t):
         require(reactor_threads(c.pid(name)) >= 2, f"{name} has two threads")
     loads = {
         n: t.load(front.uri(n), "--depth", 4, "--block-size", "65536", "--rate", 200, model=n)
-        for n in VOLUMES
+        for n in volumes_in_both_shards(c)
     }
 
     def progress(n=150):
@@ -81,17 +80,8 @@ def scenario(t):
     progress(50)
     more_shards(c, 3)
     c.restart("replica-3")
-    front.configure(c)  # with the new disk's identity
-    addresses = [
-        x
-        for s in (
-            front.status_sock,
-            os.path.join(os.path.dirname(front.sock), "nbdserver-1.status"),
-        )
-        for x in ("--frontend", f"unix:{s}")
-    ]
-    tool(front, "rebuild", "--lost", "replica-3", *addresses, timeout=300)
-    check_spread(front, "replica-3", 3)
+    c.tool("rebuild", "--lost", "replica-3", timeout=300)
+    check_spread(c, "replica-3", 3)
     c.kill("replica-1")  # from now on, reads depend on replica-3's resynced data
     progress()
     c.restart("replica-1")
@@ -101,12 +91,13 @@ def scenario(t):
     front.end(signal.SIGKILL)
     c.kill("all")
     c.start()
+    c.kill(front.name)
     front.start()
     progress(50)
     for n, load in loads.items():
         load.finish()
         verify(front.uri(n), t.path(n))
-    tool(front, "scrub", "--now", timeout=300)  # fails when replicas differ
+    c.tool("scrub", "--now", timeout=300)  # fails when replicas differ
     require(front.end(signal.SIGTERM) == 0, "the front end ends by itself")
     front.check_log()
     c.qbd("stop")

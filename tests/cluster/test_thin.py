@@ -25,10 +25,10 @@ def allocated_mib(c, name):
 
 def is_written_back(c):
     """All replicas have applied every write, and have it in their extents."""
-    replicas = c.status()["replicas"]
-    if len({r["group"][key] for r in replicas for key in ("applied", "last")}) > 1:
+    replicas = [c.component(name)["status"] for name in REPLICAS]
+    if len({r["groups"][0][key] for r in replicas for key in ("applied", "last")}) > 1:
         return False
-    stores = [c.component(name)["status"]["store"] for name in REPLICAS]
+    stores = [r["store"] for r in replicas]
     return not any(store["overlay_bytes"] or store["checkpointing"] for store in stores)
 
 

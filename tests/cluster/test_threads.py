@@ -9,9 +9,8 @@ import json
 import os
 import signal
 
-from qbdtest import BIN, FrontEnd, main, require, run, say, verify
+from qbdtest import FrontEnd, main, require, run, say, verify, wait_until
 
-QBD = os.path.join(BIN, "qbd")
 VOLUMES = [f"many{i}" for i in range(5)]
 
 
@@ -25,6 +24,9 @@ def scenario(t):
     c = t.cluster()
     c.small()
     front = FrontEnd(t, c, VOLUMES)
+    while len({int(c.status(n)["id"]) // 1024 % 2 for n in VOLUMES}) < 2:  # ids are random
+        c.tool("volume", "delete", VOLUMES[0], "--yes")
+        c.tool("volume", "create", VOLUMES[0], "64M")
     front.start()
     require(front.threads() >= 2, "it has two threads")
     require(
@@ -35,7 +37,8 @@ def scenario(t):
         run(["nbdinfo", "--list", "--json", f"nbd+unix://?socket={front.sock}"]).stdout
     )["exports"]
     require(
-        [x["export-name"] for x in listed] == VOLUMES, f"every volume is listed, in order: {listed}"
+        sorted(x["export-name"] for x in listed) == [*VOLUMES, "vol0"],
+        f"every volume is listed: {listed}",
     )
     loads = {
         n: t.load(front.uri(n), "--depth", 4, "--block-size", "65536", model=n) for n in VOLUMES
@@ -43,25 +46,16 @@ def scenario(t):
     for load in loads.values():
         load.wait_progress(300)
 
-    text = run(
-        [
-            QBD,
-            "metrics",
-            "--once",
-            "--cluster",
-            front.conf,
-            "--frontend",
-            f"unix:{front.status_sock}",
-        ]
-    ).stdout
-    told = [
-        line
-        for line in text.splitlines()
-        if line.startswith("qbd_frontend_volume_state{") and 'state="attached"' in line
-    ]
-    require(
-        all(any(f'"{n}"' in line and line.endswith(" 1") for line in told) for n in VOLUMES),
-        f"all are attached: {text}",
+    require(all(c.status(n)["holder"] == front.name for n in VOLUMES), "it holds all volumes")
+    connections = 2 * len(VOLUMES)
+    wait_until(
+        "its status counts the clients of both threads",
+        lambda: any(
+            line.startswith("qbd_frontend_clients{")
+            and front.name in line
+            and line.endswith(f" {connections}")
+            for line in c.tool("metrics", "--once").stdout.splitlines()
+        ),
     )
 
     say("a replica dies and returns")

@@ -8,47 +8,47 @@ role that the peer claims.
 """
 import json
 import os
+import re
 import shutil
+import signal
 import socket
 import ssl
 
-from qbdtest import BIN, REPLICAS, main, require, run, say, verify, wait_until
+from qbdtest import QBD, REPLICAS, main, require, run, say, verify, wait_until
+
+
+def issue(c, unit, name, to):
+    """Replaces the credentials in the directory `to` as a renewal does, but with a new key."""
+    run([QBD, "pki", "issue", "--pki", f"{c.dir}/ca", unit, name, "--host", "127.0.0.1"])
+    for file in os.listdir(f"{c.dir}/ca/{name}"):
+        os.renames(f"{c.dir}/ca/{name}/{file}", f"{c.dir}/{to}/{file}")
 
 
 def renewed(t, c, load):
-    """SIGHUP: new certificates for new connections, and those that stand go on."""
-    before = load.connects()
-    for unit, name in [("replica", n) for n in REPLICAS] + [("frontend", "nbdserver-1")]:
-        run(
-            [
-                os.path.join(BIN, "qbd"),
-                "pki",
-                "issue",
-                "--pki",
-                c.dir + "/pki",
-                unit,
-                name,
-                "--host",
-                "127.0.0.1",
-            ]
-        )
-        os.kill(c.pid(name), 1)
-        wait_until(
-            f"{name} has read them", lambda: "reloaded the cluster's TLS credentials" in c.log(name)
-        )
+    """New certificates apply to new connections, and the existing connections go on."""
+    before, reloaded = load.connects(), "reloaded the cluster's TLS credentials"
+    counts = {name: c.log(name).count(reloaded) for name in c.names()}
+    for i in 1, 2, 3:
+        issue(c, "storage", f"host-{i}", f"pki/host-{i}")
+    issue(c, "manager", "local", "tls")
+    for name, count in counts.items():
+        wait_until(f"{name} has read them", lambda: c.log(name).count(reloaded) > count)
     load.wait_progress(200)
     require(load.connects() == before, "the client lost its connection")
-    # What is no good is refused, and the old stays.
-    with open(c.dir + "/pki/replica-1/server-key.pem", "w") as f:
+    # Invalid files are refused, and the old credentials stay.
+    with open(c.dir + "/pki/host-1/server-key.pem", "w") as f:
         f.write("nonsense")
-    os.kill(c.pid("replica-1"), 1)
+    os.kill(c.pid("replica-1"), signal.SIGHUP)
     wait_until("replica-1 says so", lambda: "the old credentials stay in use" in c.log("replica-1"))
-    require(c.replica("replica-1")["state"] == "up to date", "replica-1 no longer answers")
-    run([os.path.join(BIN, "qbd"), "pki", "issue", "--pki", c.dir + "/pki", "replica", "replica-1"])
+    c.kill("manager-1")  # The next status then needs a new connection to the replica.
+    c.restart("manager-1")
+    c.wait_up_to_date()
+    issue(c, "storage", "host-1", "pki/host-1")
 
 
 def every_command(t, c, uri):
-    require("replica-3" in c.tool("status").stdout, "status")
+    client = c.hold()
+    require(c.json("status")["disks"]["up"] == 3, "status")
     page = c.tool("metrics", "--once").stdout
     for name in REPLICAS + ("nbdserver-1",):
         require(f'"{name}"' in page, f"the metrics say nothing of {name}")
@@ -56,30 +56,28 @@ def every_command(t, c, uri):
     c.tool("bench", "--runtime", "1")
     c.tool("scrub", "--now")
     name = c.qbd("add", "replica").stdout.strip()
-    c.tool("rebuild", "--add", name)
-    require(c.status()["of"] == 4, "four voters")
-    c.tool("rebuild", "--remove", name)
+    c.tool("volume", "move", "vol0", "--from", "replica-3", "--to", name)
+    require(name in c.status()["disks"], "the replica has not moved")
+    client.shutdown()
 
 
 def detached_rebuild(t, c):
-    """If no front end holds the volume, qbd rebuild acts as one, with an operator's certificate."""
-    c.kill("nbdserver-1")
+    """If no front end holds the volume, the manager has one open it."""
     c.kill("replica-2")
     c.qbd("wipe", "replica-2")
     c.restart("replica-2")
-    c.tool("rebuild", "--lost", "replica-2")
-    c.restart("nbdserver-1")
+    c.tool("rebuild", "--lost", "replica-2", "--yes")
     c.wait_up_to_date()
 
 
 def clients_without_a_key(t, c):
-    """Whoever has no certificate, one of another authority, or one for something else."""
+    """A peer has no certificate, one of another authority, or one for another role."""
     address = c.dir + "/run/replica-1.sock"
 
     def says(party):
         x = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         x.check_hostname = False
-        x.load_verify_locations(c.dir + "/pki/ca-cert.pem")
+        x.load_verify_locations(c.dir + "/ca/ca-cert.pem")
         if party:
             x.load_cert_chain(party + "/client-cert.pem", party + "/client-key.pem")
         with socket.socket(socket.AF_UNIX) as s:
@@ -105,39 +103,29 @@ def clients_without_a_key(t, c):
         "replica-1 speaks of a peer without TLS",
         lambda: "it does not use TLS" in c.log("replica-1"),
     )
-    run([os.path.join(BIN, "qbd"), "pki", "init", "--pki", t.path("foreign")])
-    run([os.path.join(BIN, "qbd"), "pki", "issue", "--pki", t.path("foreign"), "operator", "qbd"])
+    run([QBD, "pki", "init", "--pki", t.path("foreign")])
+    run([QBD, "pki", "issue", "--pki", t.path("foreign"), "manager", "qbd"])
     for party in None, t.path("foreign/qbd"):
         answer = says(party)
         require("alert" in answer.lower() or "reset" in answer.lower(), f"{party}: {answer}")
     # A client's certificate is of the right authority, and opens no replica.
-    shutil.copytree(c.dir + "/pki", t.path("stolen"))
-    shutil.rmtree(t.path("stolen/qbd"))
-    shutil.copytree(c.dir + "/pki/client", t.path("stolen/qbd"))
-    with open(c.config()) as f, open(t.path("stolen.conf"), "w") as g:
-        g.write(f.read().replace("tls = pki", "tls = stolen"))
-    r = run(
-        [os.path.join(BIN, "qbd"), "status", "--cluster", t.path("stolen.conf"), "--json"],
-        check=False,
-    )
-    require(
-        '"up_to_date": 0' in json.dumps(json.loads(r.stdout)["volumes"][0])
-        if r.stdout
-        else r.returncode != 0,
-        f"a client's certificate is enough: {r.stdout}",
-    )
+    shutil.copytree(c.dir + "/pki/client", t.path("stolen/tls"))
+    shutil.copy(f"{c.dir}/book.json", t.path("stolen"))
+    with open(t.path("stolen/host.json"), "w") as f:
+        json.dump({"cluster": c.read("host.json")["cluster"], "role": "storage"}, f)
+    c.kill("manager-1")  # qbd status then asks the disks.
+    status = [QBD, "status", "--root", t.path("stolen")]
+    r = run(status, check=False)
+    require("no disk answers" in r.stdout, f"a client's certificate is enough: {r}")
     wait_until(
         "replica-1 speaks of it",
-        lambda: "its certificate is not an operator's" in c.log("replica-1"),
+        lambda: "its certificate is not a storage host's" in c.log("replica-1"),
     )
     # Without TLS the tool hears nothing either.
-    with open(c.config()) as f, open(t.path("plain.conf"), "w") as g:
-        g.write(f.read().replace("tls = pki\n", ""))
-    r = run([os.path.join(BIN, "qbd"), "status", "--cluster", t.path("plain.conf")], check=False)
-    require(
-        "the state is unknown: no replica answers" in r.stdout and "unreachable" in r.stdout,
-        r.stdout,
-    )
+    shutil.rmtree(t.path("stolen/tls"))
+    r = run(status, check=False)
+    require("the state is unknown: no disk answers" in r.stdout and "unreachable" in r.stdout, r)
+    c.restart("manager-1")
 
 
 def passed_on(t, c, uri):
@@ -152,22 +140,15 @@ def passed_on(t, c, uri):
         for i in range(2)
     ]
     standby = uri.replace(address[0], address[1])
-    run([os.path.join(BIN, "qbd"), "pki", "issue", "--pki", c.dir + "/pki", "client", "other"])
-    with open(c.config()) as f:
-        text = f.read()
-    with open(c.config(), "w") as f:
-        f.write(text.replace("\ngroup = ", "\nclient = subject CN=client,OU=client\ngroup = "))
-    c.kill("nbdserver-2")
-    c.kill("nbdserver-1")
-    c.restart("nbdserver-1")
-    run(["nbdinfo", "--size", uri])  # it holds the volume
-    c.restart("nbdserver-2")
+    issue(c, "client", "other", "pki/other")
+    c.tool("volume", "set", "vol0", "clients", "client")
+    c.hold()
     run(["nbdinfo", "--size", standby])
     other = run(["nbdinfo", "--size", standby.replace("/pki/client", "/pki/other")], check=False)
     require(other.returncode != 0, "a client that is not on the list was let in")
     wait_until(
         "nbdserver-2 logs the refusal",
-        lambda: "denied for CN=other,OU=client" in c.log("nbdserver-2"),
+        lambda: re.search("denied for (CN=)?other", c.log("nbdserver-2")),
     )
     load = t.load(standby, "--depth", 8, "--read-percent", 40)
     load.wait_progress(300)

@@ -77,8 +77,8 @@ def scenario(t):
     text = run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "500"]).stdout
     require("replica-2" in text and "sampled writes" in text, f"for people: {text}")
 
-    # qbd local does not know a daemon that it did not start, so use the configuration file.
-    which = ["--cluster", c.config(), "--frontend", f"unix:{c.dir}/run/nbdserver-1.status"]
+    # With --root, the command does not assume that all daemons share a clock.
+    which = ["--root", c.dir]
     delay_us = 20000 + 10 * round(
         max(r["disk_us"] for r in replicas.values())
     )  # on a slow disk, too, it is the slowest

@@ -14,7 +14,7 @@ from qbdtest import main, nbd_go, require, say, socket_path, verify, wait_until
 
 
 def holds(path):
-    return nbd_go(path, "vol0@holder")
+    return nbd_go(path, "vol0+holder")
 
 
 def stands_by(path, holder):
@@ -28,11 +28,8 @@ def stands_by(path, holder):
 def scenario(t):
     c = t.cluster()
     uri1 = c.small("--nbdservers", 2)
-    if "nbdserver-1" not in uri1:  # both want it at the beginning
-        c.kill("nbdserver-2")
-        uri1 = uri1.replace("nbdserver-2", "nbdserver-1")
-        wait_until("nbdserver-1 holds the volume", lambda: holds(socket_path(uri1))[0], 30)
-        c.restart("nbdserver-2")
+    uri1 = uri1.replace("nbdserver-2", "nbdserver-1")
+    c.hold(uri1)
     r = c.qbd("add", "nbdserver")
     require(r.stdout.strip() == "nbdserver-3", f"add prints the name: {r.stdout}")
     c.kill("nbdserver-3")
@@ -41,6 +38,7 @@ def scenario(t):
     uri2 = uri1.replace("nbdserver-1", "nbdserver-2")
     require(os.path.exists(path2), f"{path2} is there")
     stands_by(path2, "nbdserver-1")
+    c.kill("manager-1")  # failover needs no manager
     require(c.status()["holder"] == "nbdserver-1", "the status tells the holder")
 
     through = t.load(
@@ -80,6 +78,7 @@ def scenario(t):
     c.qbd("pause", "nbdserver-2")
     load.kill()  # so that its unanswered requests stay unanswered
     wait_until("nbdserver-1 takes over", lambda: holds(path1)[0], 30)
+    c.hold(uri1)
     load = t.load(uri1, "--depth", 8, "--read-percent", 40)
     load.wait_progress(500)
     say("SIGCONT nbdserver-2")

@@ -35,13 +35,14 @@ def has_no_privileges(pid):
 
 def serve(t, c):
     uri = c.small("--replicas", 1, "--threads", 2)
-    lines = [c.take(name) for name in ("replica-1", "nbdserver-1")]
+    lines = [c.take(name) for name in ("replica-1", "nbdserver-1", "manager-1")]
     run(["chown", "-R", "nobody", os.path.dirname(c.dir)])
     for argv in lines:
         r = run([*argv, "--user", "no-such-user"], check=False)
         require(r.returncode == 1 and "no such user" in r.stderr, r.stderr)
     daemons = [t.popen([*argv, "--user", "nobody"]) for argv in lines]
     wait_until("it serves", lambda: nbd_go(socket_path(uri), "vol0")[0])
+    c.tool("cluster", "get")
     for p in daemons:
         has_no_privileges(p.pid)
     t.write_random(uri, "image", 8)

@@ -4,9 +4,12 @@
 
 A daemon refuses a data directory that is foreign, locked or unknown, and gives the reason.
 """
+import json
 import os
+import shutil
 import time
 
+import wire
 from qbdtest import BIN, main, require, run, say, verify
 
 
@@ -15,21 +18,11 @@ def refusal(c, data, name, *words):
 
     It may also report that it waits for a lock.
     """
-    r = run(
-        [
-            os.path.join(BIN, "qbd-replica"),
-            "--config",
-            c.config(),
-            "--dir",
-            data,
-            "--name",
-            name,
-            "--listen",
-            "unix:" + os.path.join(c.dir, "x.sock"),
-        ],
-        check=False,
-        timeout=20,
-    )
+    state = os.path.join(c.dir, "other-nodes", name)
+    shutil.copytree(c.state_dir(name), state, dirs_exist_ok=True)
+    with open(os.path.join(state, "node.json"), "w") as f:
+        json.dump(c.read("nodes", name, "node.json") | {"data": data}, f)
+    r = run([os.path.join(BIN, "qbd-replica"), "--state", state], check=False, timeout=20)
     lines = [line for line in r.stderr.strip().splitlines() if " info: waiting up to " not in line]
     require(r.returncode == 1, f"{data} as {name}: exit status {r.returncode}, not 1: {r.stderr}")
     require(len(lines) == 1, f"one line was promised: {r.stderr}")
@@ -61,6 +54,13 @@ def data_directories(t, c):
     c.restart("replica-2")
 
 
+def require_no_member(c):
+    groups = wire.groups_of(c.dir, "replica-2")
+    require(groups == [], f"the new disk has {groups}")
+    status = c.tool("status").stdout
+    require("rebuild --lost replica-2" in status, f"the status gives no advice: {status}")
+
+
 def scenario(t):
     c = t.cluster()
     uri = c.small()
@@ -82,10 +82,7 @@ def scenario(t):
     c.restart("replica-2")
     new = c.component("replica-2")["status"]["identity"]
     require(new != old, "a wiped replica has a new identity")
-    require(
-        c.replica("replica-2")["state"] == "not a member: needs rebuild",
-        f"the status says so: {c.replica('replica-2')}",
-    )
+    require_no_member(c)
     require(c.status()["up_to_date"] == 2, "it does not count as a copy")
     load.wait_progress(100)
 
@@ -105,10 +102,7 @@ def scenario(t):
     c.kill("all")
     c.start()
     verify(uri, t.path("model"))
-    require(
-        c.replica("replica-2")["state"] == "not a member: needs rebuild",
-        "a restart makes it no member",
-    )
+    require_no_member(c)
 
 
 main(scenario)

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """A small client of the replicas' protocol (docs/internals/formats.md#wire), without TLS.
 
-It manages groups that no configuration names, because a configuration has at most 64 volumes.
+It acts as a manager and as a front end, to create thousands of used volumes within seconds.
 """
-import configparser
 import functools
+import glob
 import json
 import os
 import re
@@ -16,8 +16,9 @@ with open(os.path.join(os.path.dirname(__file__), "..", "..", "base", "util", "v
     VERSION = int(re.search(r"#define WIRE_VERSION (\d+)", f.read())[1])
 HELLO, REFUSED, QUERY, QUERY_ACK = 1, 2, 16, 17
 OPEN, ACCEPT, ACCEPTED, BEAT, BEAT_ACK, RELEASE = 23, 26, 27, 28, 29, 30
-CREATE, CREATED, STATUS, STATUS_REPLY, DONE, DROP = 80, 81, 82, 83, 86, 89
-ROLE_TOOL, ENTRY_WRITE, MEMBERS_MAX = 3, 1, 7
+CREATE, CREATED, STATUS, STATUS_REPLY, DONE, MEMBER_ORDER = 80, 81, 82, 83, 86, 104
+ROLE_MANAGER, ENTRY_WRITE, MEMBER_DROP, MEMBERS_MAX, LEVEL = 4, 1, 1, 7, 1
+INVENTORY, INVENTORY_REPLY, ROW_LABEL_OFFSET = 98, 99, 392
 HEADER = struct.Struct("<4sIHHIIIQQ16s24s")
 BALLOT = struct.pack("<Q16s", 1, b"\1" * 16)
 BLOCK = b"\x5a" * 4096
@@ -41,16 +42,20 @@ def crc32c(data):
     return crc ^ 0xFFFFFFFF
 
 
-def replicas_of(config_path):
-    """Returns a Replica for each replica in the configuration."""
-    config = configparser.ConfigParser(interpolation=None)
-    config.read(config_path)
-    cluster = uuid.UUID(config["cluster"]["id"]).bytes
-    return [
-        Replica(cluster, uuid.UUID(section["identity"]).bytes, section["address"])
-        for name, section in config.items()
-        if name.startswith("replica ")
-    ]
+def replicas_of(root):
+    """Returns a Replica for each disk of the local cluster in this directory."""
+    replicas = []
+    for path in sorted(glob.glob(os.path.join(root, "nodes", "replica-*", "node.json"))):
+        with open(path) as f:
+            config = json.load(f)
+        cluster, node = uuid.UUID(config["cluster"]).bytes, config["node"]
+        replicas.append(Replica(cluster, uuid.UUID(node["id"]).bytes, node["address"]))
+    return replicas
+
+
+def groups_of(root, name):
+    """Returns the groups in the status of the disk replica-N."""
+    return replicas_of(root)[int(name.removeprefix("replica-")) - 1].status()["groups"]
 
 
 class Replica:
@@ -73,7 +78,9 @@ class Replica:
         s.settimeout(120)
         with s:
             stream = s.makefile("rwb")
-        hello = struct.pack("<IIII16s16s64s", VERSION, ROLE_TOOL, 0, 0, self.cluster, b"", b"test")
+        hello = struct.pack(
+            "<IIHHI16s16s64s", VERSION, ROLE_MANAGER, LEVEL, LEVEL, 0, self.cluster, b"", b"test"
+        )
         self.call(stream, [self.frame(HELLO, 0, hello)], HELLO)
         return stream
 
@@ -105,8 +112,12 @@ class Replica:
     def create_used_groups(self, groups, voters):
         """Creates groups of 1 GiB, and commits a write of one block in each."""
         members = b"".join(v.identity for v in voters).ljust(2 * MEMBERS_MAX * 16, b"\0")
-        create = struct.pack("<QQB7x", 1 << 18, 0, len(voters)) + members
+        head = struct.pack("<QQB7x", 1 << 18, 0, len(voters)) + members
         beat = struct.pack("<QQQ24s", 0, 0, 1, BALLOT)
+
+        def create(group):
+            label = struct.pack("<128sQ14xBB360x", b"idle-%d" % group, 1, len(voters), LEVEL)
+            return self.frame(CREATE, group, head + label)
 
         def write(group):
             entry = struct.pack("<QQ24sQIB3xI", group, 1, BALLOT, 0, 1, ENTRY_WRITE, crc32c(BLOCK))
@@ -115,20 +126,31 @@ class Replica:
 
         self.for_each(
             groups,
-            (lambda group: self.frame(CREATE, group, create), CREATED),
+            (create, CREATED),
             (write, ACCEPTED),
             (lambda group: self.frame(BEAT, group, beat), BEAT_ACK),
         )
 
     def drop_groups(self, groups):
-        self.for_each(groups, (lambda group: self.frame(DROP, group), DONE))
+        order = struct.pack("<II16s", MEMBER_DROP, 0, self.identity)
+        self.for_each(groups, (lambda group: self.frame(MEMBER_ORDER, group, order), DONE))
+
+    def destroy(self, name):
+        """Drops this disk's member of the group with this name."""
+        with self.connect() as stream:
+            request = self.frame(INVENTORY, 0, bytes(40))
+            rows = self.call(stream, [request], INVENTORY_REPLY)[0]
+        row = rows.index(name.encode().ljust(64, b"\0")) - ROW_LABEL_OFFSET
+        group, member = struct.unpack_from("<Q16s", rows, row)
+        order = struct.pack("<II16s", MEMBER_DROP, 0, member)
+        self.for_each([group], (lambda group: self.frame(MEMBER_ORDER, group, order), DONE))
 
     def status(self, group=0):
         with self.connect() as stream:
             return json.loads(self.call(stream, [self.frame(STATUS, group)], STATUS_REPLY)[0])
 
 
-def create_idle_groups(config_path, groups):
-    replicas = replicas_of(config_path)
+def create_idle_groups(root, groups):
+    replicas = replicas_of(root)
     for replica in replicas:
         replica.create_used_groups(groups, replicas)

@@ -4,6 +4,7 @@
  *
  * Whatever the answers are, each request is answered once, no write succeeds that fewer than two
  * replicas said they have, and nothing of the volume is left when it is closed. */
+#include "base/proto/pending_conn.h"
 #include "tests/fuzz/frames.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
@@ -24,8 +25,6 @@ struct world {
     unsigned n_requests;
 };
 
-static const struct conn_handler nobody;
-
 static void on_accept(struct listener *l, struct conn *c)
 {
     struct world *w = l->user;
@@ -33,8 +32,7 @@ static void on_accept(struct listener *l, struct conn *c)
     while (w->listener[i] != l)
         i++;
     if (w->talker[i].peer.conn) { /* it comes again before the old one is known to be gone */
-        c->handler = &nobody;
-        conn_close(c);
+        pending_conn_refuse(c);
         return;
     }
     talker_accept(&w->talker[i], c);
@@ -46,8 +44,8 @@ static void begin(struct world *w)
     w->replicas = sim_reactor_new(w->rig->world, "replicas", UINT64_C(256) << 20);
     for (unsigned i = 0; i < REPLICAS; i++) {
         w->talker[i].user = w;
-        MUST(io_listen(sim_reactor_io(w->replicas), w->rig->config.replicas[i].address, on_accept,
-                       w, &w->listener[i]) == 0);
+        MUST(io_listen(sim_reactor_io(w->replicas), w->rig->disk[i].address, on_accept, w,
+                       &w->listener[i]) == 0);
     }
     rig_start_frontend(w->rig, 0, 0);
     sim_run_for(w->rig->world, NS_PER_MS);

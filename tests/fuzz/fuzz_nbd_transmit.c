@@ -134,7 +134,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     s.disk = mode & 2 ? &s.h.ro : &s.h.disk;
     if (mode & 2) {
         memory_export_free(&s.h.ro);
-        memory_export_init(&s.h.ro, sim_reactor_io(s.h.server_host), "ro-é", SMALL_BYTES);
+        memory_export_init(&s.h.ro, sim_reactor_io(s.h.server_host), "ro-e1", SMALL_BYTES);
         s.h.ro.x.read_only = true;
     }
     memset(s.model, 0, sizeof s.model);

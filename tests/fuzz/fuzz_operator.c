@@ -25,7 +25,7 @@ static void on_stopped(void *user)
 
 static bool is_attached(void *user)
 {
-    return volume_export(((struct world *)user)->service.volume[0].volume)->attached;
+    return volume_export(service_find_group(&((struct world *)user)->service, GROUP))->attached;
 }
 
 static bool is_stopped(void *user)
@@ -38,13 +38,11 @@ static void begin(struct world *w)
     w->rig = rig_new(1);
     w->frontend = sim_reactor_new(w->rig->world, "frontend-1", UINT64_C(1) << 30);
     w->operators = sim_reactor_new(w->rig->world, "operators", UINT64_C(1) << 28);
-    struct service_options o = {.config = &w->rig->config,
-                                .name = "frontend-1",
-                                .pid = 4711,
-                                .payload_limit_bytes = 64u << 20};
+    struct service_options o = {
+        .book = w->rig->book, .name = "frontend-1", .pid = 4711, .payload_limit_bytes = 64u << 20};
     struct service_callbacks cb = {.on_stopped = on_stopped, .user = w};
     service_init(&w->service, sim_reactor_io(w->frontend), &o, &cb);
-    MUST(service_add_volume(&w->service, "vol0") == 0);
+    MUST(service_keep_open(&w->service, GROUP, &w->rig->members));
     MUST(service_listen_status(&w->service, ADDRESS) == 0);
     MUST(sim_run_until(w->rig->world, is_attached, w, 20 * NS_PER_S));
 }

@@ -15,7 +15,7 @@ struct world {
     struct talker talker[FRAME_LINKS];
     struct listener *listener[2];
     uint64_t promised; /* the highest round that it said so of, for RR_GROUP */
-    bool dropped;      /* a DROP of RR_GROUP was sent */
+    bool dropped;      /* a MEMBER_ORDER for RR_GROUP was sent */
 };
 
 /* Formatted once; each input gets a copy. */
@@ -66,7 +66,7 @@ static void begin(struct world *w)
     for (unsigned i = 0; i < FRAME_LINKS; i++)
         w->talker[i] = (struct talker){.user = w, .heard = heard};
     for (unsigned i = 0; i < 2; i++)
-        MUST(io_listen(sim_reactor_io(rr->others), rr->config.replicas[i + 1].address, on_accept, w,
+        MUST(io_listen(sim_reactor_io(rr->others), rr->disk[i + 1].address, on_accept, w,
                        &w->listener[i]) == 0);
 }
 
@@ -75,16 +75,21 @@ static void say(struct world *w, struct frame *f)
     unsigned link = f->flags & FRAME_LINK;
     struct talker *t = &w->talker[link];
     rr_run(w->rr, frame_wait_ns(f));
+    /* A recording may have more connections than links. A HELLO without a cookie begins the next.
+     */
+    if (link < 2 && f->header.type == MSG_HELLO && f->header.cookie == 0) {
+        wire_peer_close(&t->peer);
+        rr_run(w->rr, NS_PER_MS);
+    }
     if (link < 2 && !t->peer.conn) {
-        MUST(talker_connect(t, sim_reactor_io(w->rr->others), w->rr->config.replicas[0].address) ==
-             0);
+        MUST(talker_connect(t, sim_reactor_io(w->rr->others), w->rr->disk[0].address) == 0);
         rr_run(w->rr, NS_PER_MS);
     }
     if (!t->peer.conn)
         return;
     if (link >= 2)
         talker_answer(t, f);
-    w->dropped |= f->header.type == MSG_DROP && f->header.group == RR_GROUP;
+    w->dropped |= f->header.type == MSG_MEMBER_ORDER && f->header.group == RR_GROUP;
     talker_say(t, f);
     rr_run(w->rr, 20000);
     MUST(arena_used_bytes(w->rr->r->arena) <= MEMORY_MAX);

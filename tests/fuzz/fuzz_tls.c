@@ -89,7 +89,8 @@ static void set_up(void)
     MUST(uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 256u << 20}, &reactor,
                            &why) == 0);
     nbd_server_init(&server, reactor);
-    server.exports = (struct export_list){.export = exports, .n = 1, .default_export = "memory"};
+    static struct memory_directory directory;
+    server.directory = memory_directory_init(&directory, exports, 1);
     server.tls_required = true;
     MUST(tls_new(&(struct tls_options){.psk_file = keys}, &server.tls, text) == 0);
     MUST(io_listen(reactor, "127.0.0.1:0", on_accept, NULL, &listener) == 0);

@@ -86,7 +86,7 @@ def main():
         address, proxy = f"{folder}/server", f"{folder}/proxy"
         qbd, pki, keys = Path(server).with_name("qbd"), f"{folder}/pki", Path(folder, "keys")
         keys.write_text(f"fuzz:{'cd' * 16}\n")
-        for words in (["init"], ["issue", "frontend", "server"], ["issue", "client", "client"]):
+        for words in (["init"], ["issue", "storage", "server"], ["issue", "client", "client"]):
             subprocess.run(
                 [qbd, "pki", *words, "--pki", pki], check=True, stdout=subprocess.DEVNULL
             )

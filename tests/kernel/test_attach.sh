@@ -2,8 +2,10 @@
 # shellcheck shell=sh
 # Runs in the guest. qbd attach keeps a block device working while the host kills its front ends.
 # The host sets FIO.
+restore() { mkdir -p /var/lib/qbd/attach && cp -n /stored/* /var/lib/qbd/attach; }
 start_agent() {
-    qbd attach vol0 /dev/nbd0 --cluster /cluster.conf 2>>/tmp/agent &
+    restore
+    qbd attach vol0 /dev/nbd0 --shared --foreground 2>>/tmp/agent &
     agent=$!
     i=0
     while [ "$(cat /sys/block/nbd0/size)" = 0 ]; do
@@ -44,7 +46,7 @@ mkdir -p /run
 refused "is not attached" qbd detach /dev/nbd0
 start_agent
 say "attached"
-refused "another qbd attach" qbd attach vol0 /dev/nbd0 --cluster /cluster.conf
+refused "another qbd attach" qbd attach vol0 /dev/nbd0 --shared --foreground
 exec 9<>/dev/nbd0 # as a virtual machine does, without claiming it for itself
 refused "in use: .* (pid [0-9]*) has it open" qbd detach /dev/nbd0
 exec 9>&-
@@ -66,7 +68,7 @@ kill -9 $agent
 load second &
 loading=$!
 wait_for_load 500
-ask "end the holder"
+ask "end the holder without an agent"
 usleep 1000000
 start_agent
 wait $loading || fail "the second load"
@@ -89,7 +91,7 @@ say "detached"
 # Detaching waits while nothing serves the device, and says why.
 start_agent
 kill -9 $agent
-ask "kill the holder"
+ask "kill the holder without an agent"
 qbd detach /dev/nbd0 2>/tmp/said &
 detaching=$!
 i=0
@@ -106,15 +108,16 @@ say "detached when it was served again"
 
 # By force while somebody has it open: neither this agent nor the next one brings it back to life.
 wants=/etc/systemd/system/multi-user.target.wants
-mkdir -p $wants && : >$wants/qbd-attach@nbd0.service
+mkdir -p $wants && : >$wants/qbd-attach@vol0.service
 start_agent
 exec 9<>/dev/nbd0
 qbd detach --force /dev/nbd0 2>/tmp/said || fail "qbd detach --force: $(cat /tmp/said)"
 grep -q "now get I/O errors" /tmp/said || fail "it says: $(cat /tmp/said)"
-grep -q "systemctl disable qbd-attach@nbd0" /tmp/said ||
+grep -q "systemctl disable qbd-attach@vol0" /tmp/said ||
     fail "it says nothing of the next boot: $(cat /tmp/said)"
 wait $agent || fail "the agent ended with $?"
-refused "detached by force" qbd attach vol0 /dev/nbd0 --cluster /cluster.conf
+restore
+refused "detached by force" qbd attach vol0 /dev/nbd0 --shared --foreground
 dd if=/dev/zero of=/dev/nbd0 bs=4096 count=1 seek=1000 conv=fsync,notrunc 2>/tmp/said &&
     fail "it can be written to still"
 exec 9>&-

@@ -12,9 +12,10 @@ harness(record base/record.c USES qbd_sim)
 harness(wire_samples base/wire_samples.c USES record)
 harness(px_cluster consensus/px_cluster.c consensus/px_front.c consensus/px_message.c
   consensus/px_node.c consensus/px_resync.c USES qbd_consensus qbd_base)
+harness(health_rig manager/health_rig.c USES qbd_health)
 harness(nbd_harness nbdserver/nbd_harness.c ../nbd/memory_export.c USES qbd_nbdserver qbd_sim)
-harness(volume_harness nbdserver/byte_history.c nbdserver/fake_replica.c nbdserver/volume_harness.c
-  USES qbd_nbdserver record)
+harness(volume_harness nbdserver/byte_history.c nbdserver/fake_finder.c nbdserver/fake_replica.c
+  nbdserver/volume_harness.c USES qbd_nbdserver record)
 harness(replica_harness replica/replica_harness.c USES qbd_replica record)
 harness(store_harness store/large_harness.c store/store_audit.c store/store_check.c
   store/store_forge.c store/store_harness.c store/store_model.c store/store_random.c

@@ -53,7 +53,7 @@ class Context:
             "issue",
             "--pki",
             self.path("pki"),
-            "frontend",
+            "storage",
             "server",
             "--host",
             "localhost",

@@ -6,6 +6,8 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "nbdserver/access.h"
+
 #define MUST(cond)                                                                                 \
     do {                                                                                           \
         if (!(cond)) {                                                                             \
@@ -228,4 +230,62 @@ void memory_export_free(struct memory_export *m)
     MUST(m->n_held == 0);
     munmap(m->bytes, m->x.size_bytes);
     close(m->fd);
+}
+
+/* ---- the directory ---- */
+
+static void on_select(struct export_directory *d, struct export_client *c,
+                      struct export_answer *ret)
+{
+    struct memory_directory *m = container_of(d, struct memory_directory, directory);
+    const char *name = c->asked.volume[0] ? c->asked.volume : m->default_export;
+    export_answer_set(ret, EXPORT_UNKNOWN, name ? "no such export" : "there is no default export");
+    for (uint32_t i = 0; name && !c->asked.snapshot[0] && i < m->n; i++) {
+        struct export *x = m->export[i];
+        if (strcmp(x->name, name) != 0)
+            continue;
+        if ((c->asked.holder || c->asked.standby) && x->session)
+            x = x->session;
+        ret->export = x;
+        export_answer_set(ret,
+                          x->attached  ? EXPORT_ADMIT
+                          : x->refused ? EXPORT_ELSEWHERE
+                                       : EXPORT_WAIT,
+                          "%s is not available: %s", name,
+                          x->state[0] ? x->state : "the front end has not attached it yet");
+        if (ret->verdict == EXPORT_WAIT)
+            m->waiting = c;
+        if (x->attached && strcmp(m->label.name, name) == 0)
+            access_check(&m->label, c, true, ret);
+    }
+}
+
+static void on_list(struct export_directory *d, struct export_client *c, struct export_answer *ret)
+{
+    struct memory_directory *m = container_of(d, struct memory_directory, directory);
+    for (uint32_t i = 0; i < m->n; i++) {
+        const struct export *x = m->export[i];
+        if (strcmp(m->label.name, x->name) != 0 || access_is_listed(&m->label, &c->who))
+            nbd_client_list(c, x->name, x->description);
+    }
+    ret->verdict = EXPORT_ADMIT;
+}
+
+static void on_leave(struct export_directory *d, struct export_client *c)
+{
+    struct memory_directory *m = container_of(d, struct memory_directory, directory);
+    if (m->waiting == c)
+        m->waiting = NULL;
+}
+
+struct export_directory *memory_directory_init(struct memory_directory *m, struct export **list,
+                                               uint32_t n)
+{
+    *m = (struct memory_directory){
+        .directory = {.select = on_select, .list = on_list, .leave = on_leave},
+        .export = list,
+        .n = n,
+        .default_export = list[0]->name,
+    };
+    return &m->directory;
 }

@@ -5,7 +5,7 @@
 #define QBD_TESTS_NBD_MEMORY_EXPORT_H
 
 #include "base/io/io.h"
-#include "nbdserver/nbd/export.h"
+#include "nbdserver/nbd/directory.h"
 
 enum memory_mode {
     MEMORY_AT_ONCE, /* done() is called before submit() returns */
@@ -34,6 +34,20 @@ struct memory_export {
         uint64_t length;
     } last;
 };
+
+/* A directory with a fixed list of exports. */
+struct memory_directory {
+    struct export_directory directory;
+    struct export **export;
+    uint32_t n;
+    const char *default_export;    /* The export that the empty name selects, or NULL. */
+    struct label label;            /* Judges the clients of the export with its name. */
+    struct export_client *waiting; /* The client that last had to wait, or NULL. */
+};
+
+/* The first export is the default. Returns the directory for the server. */
+struct export_directory *memory_directory_init(struct memory_directory *m, struct export **list,
+                                               uint32_t n);
 
 void memory_export_init(struct memory_export *m, struct reactor *r, const char *name,
                         uint64_t size_bytes);

@@ -12,7 +12,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/daemon/config.h"
 #include "base/util/log.h"
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
@@ -23,6 +22,7 @@
 
 static struct nbd_server server;
 static struct memory_export exports[N_EXPORTS];
+static struct memory_directory directory;
 static struct listener *listener;
 
 static void on_accept(struct listener *l, struct conn *c)
@@ -75,21 +75,14 @@ static void make_exports(struct reactor *r, uint64_t size_bytes, uint64_t max_de
     exports[2].x.read_only = true;
     exports[2].x.description = "what nobody may change";
     memset(exports[2].bytes + 4096, 0x5a, 4096);
-    server.exports =
-        (struct export_list){.export = list, .n = N_EXPORTS, .default_export = "memory"};
+    server.directory = memory_directory_init(&directory, list, N_EXPORTS);
 }
 
 static int start_tls(int argc, char **argv)
 {
-    static struct cluster_config access = {
-        .n_volumes = 1,
-        .volumes = {{.name = "readonly"}},
-        .n_clients = 2,
-        .clients = {{.name = "CN=app-1,OU=client"}, {.psk = true, .name = "backup"}},
-    };
     char text[TLS_WHY_MAX];
     struct tls_options o = {.certificates = argv[5], .psk_file = argc > 6 ? argv[6] : NULL};
-    server.access = &access;
+    directory.label = (struct label){.name = "readonly", .clients = "app-1,psk:backup"};
     server.tls_required = strcmp(argv[4], "required") == 0;
     int err = tls_new(&o, &server.tls, text);
     if (err)

@@ -5,21 +5,20 @@ add_library(qbd_sim STATIC
   world/reactor.c world/space.c world/world.c)
 target_link_libraries(qbd_sim PUBLIC qbd_base)
 
-# qbd-sim runs a whole cluster. It includes the logic of `qbd rebuild` and `qbd status`.
-set(tool_sources admin/health.c admin/rebuild.c admin/rebuild_plan.c admin/view.c common/cli.c
-  common/outcome.c)
-list(TRANSFORM tool_sources PREPEND ${CMAKE_SOURCE_DIR}/tools/)
-add_executable(qbd-sim main.c ${tool_sources}
+# qbd-sim runs a whole cluster. It includes the logic of `qbd status`.
+add_executable(qbd-sim main.c
   campaign.c cluster.c memory.c run.c shrink.c stats.c trace.c
   checks/audit.c checks/checks.c checks/disk.c checks/frontend.c checks/history.c checks/image.c
   checks/members.c checks/memory.c checks/messages.c checks/resync.c checks/slots.c
   checks/status.c checks/wal.c
   faults/alter.c faults/atlas.c faults/disk.c faults/faults.c faults/full.c faults/lost.c
   faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c faults/storm.c
+  managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
+  managed/run.c
   workload/cells.c workload/members.c workload/nbd_client.c workload/operators.c
-  workload/rebuild_tool.c workload/requests.c workload/resizes.c workload/side_groups.c
+  workload/mover.c workload/requests.c workload/resizes.c workload/side_groups.c
   workload/workload.c)
-target_link_libraries(qbd-sim PRIVATE qbd_sim qbd_replica qbd_nbdserver PkgConfig::JANSSON)
+target_link_libraries(qbd-sim PRIVATE qbd_sim qbd_replica qbd_nbdserver qbd_manager)
 # The campaign runs fixed seeds, and sim/fresh runs seeds derived from the commit. A sanitizer build
 # is ten times slower.
 set(campaign 1..300)
@@ -39,14 +38,21 @@ add_test(NAME sim/beyond COMMAND qbd-sim --beyond --seeds ${campaign} --jobs 2)
 add_test(NAME sim/members COMMAND qbd-sim --scenario members --seeds ${some} --jobs 2)
 add_test(NAME sim/resize COMMAND qbd-sim --scenario resize --seeds ${some} --jobs 2)
 add_test(NAME sim/restore COMMAND qbd-sim --scenario restore --seeds ${some} --jobs 2)
+add_test(NAME sim/stamps COMMAND qbd-sim --scenario stamps --seeds ${some} --jobs 2)
 add_test(NAME sim/lost COMMAND qbd-sim --scenario lost --seeds ${some} --jobs 2)
 add_test(NAME sim/full COMMAND qbd-sim --scenario full --seeds ${few} --jobs 2)
 add_test(NAME sim/status COMMAND qbd-sim --scenario status --seeds ${some} --jobs 2)
 add_test(NAME sim/threads COMMAND qbd-sim --threads --seeds ${some} --jobs 2)
 add_test(NAME sim/beyond_resync COMMAND qbd-sim --beyond --scenario resync --seeds ${some} --jobs 2)
-set_tests_properties(sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore
-  sim/full sim/status sim/threads sim/beyond_resync PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)
-set_tests_properties(sim/fresh PROPERTIES TIMEOUT 86400) # its length depends on QBD_FRESH_SEEDS
+add_test(NAME sim/managers COMMAND qbd-sim --managers --seeds ${some} --jobs 2)
+add_test(NAME sim/fresh_managers COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:qbd-sim>
+  ${CMAKE_SOURCE_DIR} ${fresh} --managers --jobs 2)
+set_tests_properties(sim/managers sim/fresh_managers
+  sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore
+  sim/full sim/status sim/threads sim/beyond_resync sim/stamps
+  PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)
+# Their length depends on QBD_FRESH_SEEDS.
+set_tests_properties(sim/fresh sim/fresh_managers PROPERTIES TIMEOUT 86400)
 if(QBD_SANITIZE)
   add_test(NAME sim/same_history COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history
     $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..30)

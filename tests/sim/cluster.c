@@ -6,7 +6,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/cluster/hello.h"
 #include "base/util/mark.h"
+#include "base/util/text.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/replica_internal.h"
 #include "replica/store/disk/superblock.h"
@@ -46,12 +48,12 @@ static struct dev *open_disk(struct sim_reactor *r, struct sim_dir *dir, const c
 
 /* Each shard has a directory of its own here, with the names of a replica that has but one:
  * checkers look at the group's. */
-static struct sim_dir *dir_of(const struct node *n, unsigned shard)
+static struct sim_dir *dir_of(const struct machine *n, unsigned shard)
 {
     return shard == n->shard ? n->dir : n->idle_dir;
 }
 
-static void open_devices(struct node *n, struct sim_reactor *r, unsigned shard,
+static void open_devices(struct machine *n, struct sim_reactor *r, unsigned shard,
                          const struct superblock *all, struct store_devices *ret)
 {
     static struct dev *extents[4096];
@@ -75,18 +77,18 @@ static void open_devices(struct node *n, struct sim_reactor *r, unsigned shard,
 
 static bool is_ready(void *user)
 {
-    return ((struct node *)user)->ready;
+    return ((struct machine *)user)->ready;
 }
 
 static bool is_formatted(void *user)
 {
-    return !((struct node *)user)->formatting;
+    return !((struct machine *)user)->formatting;
 }
 
 /* What format says is done is durable. */
 static void end_format(void *user)
 {
-    struct node *n = user;
+    struct machine *n = user;
     sim_reactor_crash(n->reactor, SIM_POWER);
     n->reactor = NULL;
     n->formatting = n->paused = false;
@@ -96,7 +98,7 @@ static void end_format(void *user)
 
 static void on_formatted(void *user, int err)
 {
-    struct node *n = user;
+    struct machine *n = user;
     if (err)
         cluster_fail(n->cluster, "%s: format failed: %s", n->host, strerror(-err));
     sim_at(n->cluster->world, sim_now(n->cluster->world), end_format, n);
@@ -110,7 +112,7 @@ static void make_shard(struct cluster *c, struct sim_dir *dir)
 }
 
 struct formatting {
-    struct node *node;
+    struct machine *node;
     struct superblock sb;
 };
 
@@ -118,7 +120,7 @@ struct formatting {
 static void on_second_formatted(void *user, int err)
 {
     struct formatting *f = user;
-    struct node *n = f->node;
+    struct machine *n = f->node;
     struct store_devices d;
     open_devices(n, n->reactor, 0, &f->sb, &d);
     if (err)
@@ -128,7 +130,7 @@ static void on_second_formatted(void *user, int err)
     free(f);
 }
 
-static void format_shards(struct node *n, const struct superblock *sb)
+static void format_shards(struct machine *n, const struct superblock *sb)
 {
     struct store_devices d;
     if (sb->shard_count == 1) {
@@ -144,12 +146,28 @@ static void format_shards(struct node *n, const struct superblock *sb)
     store_format(sim_reactor_io(n->reactor), &d, sb, on_second_formatted, f);
 }
 
+void cluster_draw_member(struct machine *n)
+{
+    n->member = n->identity;
+    n->member.b[MEMBER_DISK_BYTES] ^= (uint8_t)++n->members;
+}
+
+static void publish(struct cluster *c, enum node_role role, const struct uuid *identity,
+                    const char *name, const char *address)
+{
+    struct node node = {.identity = *identity, .role = role, .level_min = 1, .level_max = 1};
+    TEXT_SET(node.name, name);
+    TEXT_SET(node.host, name);
+    TEXT_SET(node.address, address);
+    book_publish(c->book, &node);
+}
+
 /* Formats a disk in an empty directory. */
-static void format_begin(struct node *n, const struct uuid *identity)
+static void format_begin(struct machine *n, const struct uuid *identity)
 {
     struct cluster *c = n->cluster;
     n->shard = shard_of_group(SIM_GROUP, c->sizes.threads ? 2 : 1);
-    struct superblock sb = {.cluster = c->config.id,
+    struct superblock sb = {.cluster = c->id,
                             .identity = *identity,
                             .generation = 1,
                             .shard_count = c->sizes.threads ? 2 : 1,
@@ -159,8 +177,10 @@ static void format_begin(struct node *n, const struct uuid *identity)
                             .extent_bytes = c->sizes.extent_bytes,
                             .capacity_bytes = c->sizes.capacity_bytes[n->index] << c->sizes.threads,
                             .meta = c->geometry};
-    snprintf(sb.name, sizeof sb.name, "replica-%u", n->index + 1);
+    TEXT_SET(sb.name, n->name);
     n->identity = *identity;
+    cluster_draw_member(n);
+    publish(c, ROLE_REPLICA, identity, n->name, n->address);
     n->disks++;
     for (unsigned i = 0; i < sizeof sb.salt; i++)
         sb.salt[i] = (uint8_t)sim_rand(c->world);
@@ -171,7 +191,7 @@ static void format_begin(struct node *n, const struct uuid *identity)
     format_shards(n, &sb);
 }
 
-void cluster_reset_room(struct node *n)
+void cluster_reset_room(struct machine *n)
 {
     const struct cluster *c = n->cluster;
     uint64_t extents = c->sizes.host_bytes[n->index];
@@ -180,7 +200,7 @@ void cluster_reset_room(struct node *n)
                                          : ROOM_BYTES);
 }
 
-void cluster_lose_disk(struct node *n)
+void cluster_lose_disk(struct machine *n)
 {
     assert(!n->formatting && !n->absent);
     if (n->reactor)
@@ -190,10 +210,10 @@ void cluster_lose_disk(struct node *n)
     for (struct sim_disk *d; n->idle_dir && (d = sim_dir_next(n->idle_dir, NULL));)
         sim_disk_remove(d);
     n->absent = true;
-    n->refused = n->io_failed = false;
+    n->refused = n->went_back = n->io_failed = false;
 }
 
-void cluster_new_disk(struct node *n)
+void cluster_new_disk(struct machine *n)
 {
     struct uuid identity;
     assert(n->absent && !n->formatting && !n->reactor);
@@ -204,23 +224,22 @@ void cluster_new_disk(struct node *n)
     format_begin(n, &identity);
 }
 
-bool cluster_votes(const struct membership *m, const struct node *n)
+bool cluster_votes(const struct membership *m, const struct machine *n)
 {
-    return n->disks > 0 && !n->absent && membership_has_voter(m, &n->identity);
+    return n->disks > 0 && !n->absent && membership_has_voter(m, &n->member);
 }
 
-struct node *cluster_node_of(struct cluster *c, const struct uuid *identity)
+struct machine *cluster_node_of(struct cluster *c, const struct uuid *identity)
 {
     for (unsigned i = 0; i < c->n_nodes; i++)
-        if (c->node[i].disks > 0 && !c->node[i].absent &&
-            uuid_equal(&c->node[i].identity, identity))
+        if (c->node[i].disks > 0 && !c->node[i].absent && uuid_equal(&c->node[i].member, identity))
             return &c->node[i];
     return NULL;
 }
 
 /* ---- replicas ---- */
 
-static void failed(struct node *n, bool refused, int err, const char *what)
+static void failed(struct machine *n, bool refused, int err, const char *what)
 {
     struct cluster *c = n->cluster;
     if (!c->on_node_failed || !c->on_node_failed(c->user, n, refused, err, what))
@@ -230,7 +249,7 @@ static void failed(struct node *n, bool refused, int err, const char *what)
 
 static void on_ready(void *user, int err, const char *why)
 {
-    struct node *n = user;
+    struct machine *n = user;
     n->ready = !err;
     if (err)
         failed(n, true, err, why ? why : "?");
@@ -238,13 +257,25 @@ static void on_ready(void *user, int err, const char *why)
 
 static void on_fatal(void *user, int err, const char *what)
 {
-    struct node *n = user;
+    struct machine *n = user;
     n->cluster->count.fatal++;
     failed(n, false, err, what);
 }
 
+/* No manager gives the disk new members under its new identity, so the machine stays down. */
+static void on_went_back(void *user)
+{
+    struct machine *n = user;
+    struct cluster *c = n->cluster;
+    MARK("stamps: a disk takes a new identity");
+    if (!c->may_have_forgotten || !c->may_have_forgotten(c->user, n))
+        cluster_fail(c, "stamps: %s fails a check, although it has lost nothing", n->host);
+    cluster_crash_node(n, SIM_KILL);
+    n->went_back = n->refused = true;
+}
+
 /* Each shard on a reactor of its own. */
-static int open_shards(struct node *n, struct replica_options *o,
+static int open_shards(struct machine *n, struct replica_options *o,
                        const struct replica_callbacks *cb)
 {
     struct sim_reactor *r[2] = {n->reactor, sim_reactor_another(n->reactor, NODE_ARENA_BYTES)};
@@ -259,7 +290,7 @@ static int open_shards(struct node *n, struct replica_options *o,
     return err;
 }
 
-void cluster_start_node(struct node *n)
+void cluster_start_node(struct machine *n)
 {
     struct cluster *c = n->cluster;
     assert(!n->reactor && !n->absent);
@@ -278,13 +309,14 @@ void cluster_start_node(struct node *n)
         failed(n, true, -EBADMSG, wrong);
         return;
     }
-    char address[32];
-    snprintf(address, sizeof address, "unix:%s", n->host);
-    n->config = c->config;
+    if (!uuid_is_zero(&sb.former_identity)) {
+        on_went_back(n);
+        return;
+    }
     struct replica_options o = {
-        .config = &n->config,
+        .book = c->book,
         .superblock = &sb,
-        .listen_address = address,
+        .listen_address = n->address,
         .store = {.overlay_bytes = c->sizes.overlay_bytes,
                   .map_cache_bytes = c->sizes.map_cache_bytes,
                   .checkpoint_idle_ns = c->sizes.checkpoint_idle_ns,
@@ -294,7 +326,8 @@ void cluster_start_node(struct node *n)
         .scrub_bytes_per_s = c->sizes.scrub_bytes_per_s,
         .scrub_interval_ns = c->sizes.scrub_interval_ns,
     };
-    struct replica_callbacks cb = {.on_ready = on_ready, .on_fatal = on_fatal, .user = n};
+    struct replica_callbacks cb = {
+        .on_ready = on_ready, .on_fatal = on_fatal, .on_went_back = on_went_back, .user = n};
     int err;
     if (sb.shard_count > 1) {
         err = open_shards(n, &o, &cb);
@@ -306,7 +339,7 @@ void cluster_start_node(struct node *n)
         cluster_fail(c, "%s: can't start: %s", n->host, strerror(-err));
 }
 
-void cluster_restore_storage(struct node *n)
+void cluster_restore_storage(struct machine *n)
 {
     if (!n->storage_gone_ns)
         return;
@@ -316,7 +349,7 @@ void cluster_restore_storage(struct node *n)
         sim_dir_set_fault(n->idle_dir, DIR_INTACT, "");
 }
 
-void cluster_crash_node(struct node *n, enum sim_crash how)
+void cluster_crash_node(struct machine *n, enum sim_crash how)
 {
     struct cluster *c = n->cluster;
     cluster_restore_storage(n);
@@ -338,7 +371,7 @@ static void on_state(void *user, struct volume *v)
 {
     struct frontend *f = user;
     struct cluster *c = f->cluster;
-    if (!volume_export(v)->attached || f->session)
+    if (v != f->volume || !volume_export(v)->attached || f->session)
         return;
     f->session = ++c->n_sessions;
     c->count.attached++;
@@ -455,7 +488,8 @@ static bool is_forced_out(struct frontend *f)
 static struct service *new_service(struct frontend *f, struct sim_reactor *r)
 {
     struct cluster *c = f->cluster;
-    struct service_options o = {.config = &f->config,
+    struct service_options o = {.book = c->book,
+                                .identity = f->identity,
                                 .name = f->host,
                                 .payload_limit_bytes = c->limits.payload_bytes,
                                 .retain_bytes = c->sizes.retain_bytes,
@@ -472,38 +506,15 @@ static struct service *new_service(struct frontend *f, struct sim_reactor *r)
     return s;
 }
 
-/* A volume of which nothing is ever heard: its only replica does not exist. */
-static void add_idle_volume(struct cluster_config *cfg)
-{
-    struct replica_config *r = &cfg->replicas[cfg->n_replicas];
-    struct volume_config *v = &cfg->volumes[cfg->n_volumes++];
-    snprintf(r->name, sizeof r->name, "nobody");
-    snprintf(r->address, sizeof r->address, "unix:nobody");
-    make_uuid(&r->identity, 0xffff, 1);
-    *v = (struct volume_config){.group = SIM_GROUP + 1,
-                                .size_bytes = SIM_MIB,
-                                .n_replicas = 1,
-                                .replica = {cfg->n_replicas++}};
-    snprintf(v->name, sizeof v->name, "idle");
-}
-
-/* The first of two reactors: it accepts, and has a volume that nobody asks for. */
-static int open_first(struct frontend *f)
-{
-    add_idle_volume(&f->config);
-    f->first_service = new_service(f, f->first_reactor);
-    return service_add_volume(f->first_service, "idle");
-}
-
+/* Of two reactors, the first accepts connections and the second has the volume. */
 static int open_service(struct frontend *f)
 {
     struct cluster *c = f->cluster;
-    f->config = c->config;
-    int err = c->sizes.threads ? open_first(f) : 0;
+    if (c->sizes.threads)
+        f->first_service = new_service(f, f->first_reactor);
     f->service = new_service(f, f->reactor);
-    if (!err)
-        err = service_add_volume(f->service, "vol0");
-    f->volume = f->service->volume[0].volume;
+    f->volume = service_keep_open(f->service, SIM_GROUP, &c->hint);
+    int err = f->volume ? 0 : -EINVAL;
     if (!c->sizes.threads)
         f->first_service = f->service;
     else if (!err)
@@ -590,31 +601,21 @@ static uint32_t draw_lease_ms(struct cluster *c)
                                                     : (struct sim_range){2000, 2000});
 }
 
-static void make_config(struct cluster *c)
+static void make_book(struct cluster *c)
 {
-    struct cluster_config *cfg = &c->config;
-    make_uuid(&cfg->id, 0xc1, c->seed);
-    cfg->lease_ms = c->sizes.lease_ms ? c->sizes.lease_ms : draw_lease_ms(c);
-    cfg->resync_ceiling_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s;
-    cfg->resync_floor_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s / 16;
-    cfg->n_replicas = SIM_REPLICAS;
-    for (unsigned i = 0; i < SIM_REPLICAS; i++) {
-        struct replica_config *r = &cfg->replicas[i];
-        snprintf(r->name, sizeof r->name, "replica-%u", i + 1);
-        snprintf(r->address, sizeof r->address, "unix:r%u", i + 1);
-        make_uuid(&r->identity, 0xd1 + i, c->seed);
-    }
-    cfg->n_volumes = 1;
-    struct volume_config *v = &cfg->volumes[0];
-    strcpy(v->name, "vol0");
-    v->group = SIM_GROUP;
-    v->size_bytes = cluster_created_bytes(c);
-    v->n_replicas = SIM_REPLICAS;
-    for (unsigned i = 0; i < SIM_REPLICAS; i++)
-        v->replica[i] = i;
+    make_uuid(&c->id, 0xc1, c->seed);
+    c->lease_ms = c->sizes.lease_ms ? c->sizes.lease_ms : draw_lease_ms(c);
+    c->book = book_new(&c->id);
+    struct cluster_settings settings = {
+        .version = 1,
+        .level = 1,
+        .lease_ms = c->lease_ms,
+        .resync_ceiling_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s,
+        .resync_floor_bytes_per_s = c->sizes.resync_ceiling_bytes_per_s / 16};
+    book_merge_settings(c->book, &settings);
 }
 
-/* As `qbd local start` does with CREATE: straight to each replica. */
+/* Sends CREATE to each founder, as a manager does. */
 struct creator {
     struct cluster *cluster;
     struct wire_peer peer[SIM_REPLICAS];
@@ -624,10 +625,7 @@ struct creator {
 static void creator_open(struct wire_peer *p)
 {
     struct creator *cr = p->user;
-    struct msg m = {
-        .type = MSG_HELLO,
-        .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = cr->cluster->config.id}};
-    strcpy(m.u.hello.name, "creator");
+    struct msg m = hello_make(cr->cluster->book, ROLE_MANAGER, &(struct uuid){{1}}, "creator");
     wire_peer_send(p, &m);
 }
 
@@ -638,7 +636,9 @@ static void create_idle(struct wire_peer *p, const struct uuid *identity)
         .type = MSG_CREATE,
         .group = SIM_GROUP + 1,
         .target = *identity,
-        .u.create = {.size_blocks = 1, .membership = {.n_voters = 1, .voter = {*identity}}}};
+        .u.create = {.size_blocks = 1,
+                     .membership = &(struct membership){
+                         .n_voters = 1, .voter = {*identity}, .label.state = LABEL_CREATING}}};
     wire_peer_send(p, &m);
 }
 
@@ -649,15 +649,12 @@ static void creator_msg(struct wire_peer *p, const struct msg *m, struct buf *pa
     unsigned i = (unsigned)(p - cr->peer);
     (void)payload;
     if (m->type == MSG_HELLO && c->sizes.threads) {
-        create_idle(p, &c->config.replicas[i].identity);
+        create_idle(p, &c->node[i].member);
     } else if (m->type == MSG_HELLO ||
                (m->type == MSG_CREATED && m->group != SIM_GROUP && m->u.created.error == 0)) {
-        struct msg create = {
-            .type = MSG_CREATE, .group = SIM_GROUP, .target = c->config.replicas[i].identity};
+        struct msg create = {.type = MSG_CREATE, .group = SIM_GROUP, .target = c->node[i].member};
         create.u.create.size_blocks = cluster_created_bytes(c) / BLOCK_SIZE;
-        create.u.create.membership.n_voters = SIM_REPLICAS;
-        for (unsigned k = 0; k < SIM_REPLICAS; k++)
-            create.u.create.membership.voter[k] = c->config.replicas[k].identity;
+        create.u.create.membership = &c->founders;
         wire_peer_send(p, &create);
     } else if (m->type == MSG_CREATED && m->u.created.error == 0) {
         cr->created++;
@@ -686,7 +683,7 @@ static void create_group(struct cluster *c)
     struct sim_reactor *r = sim_reactor_new(c->world, "tool", 16 * SIM_MIB);
     struct creator cr = {.cluster = c};
     for (unsigned i = 0; i < SIM_REPLICAS; i++) {
-        int err = wire_peer_connect(&cr.peer[i], sim_reactor_io(r), c->config.replicas[i].address,
+        int err = wire_peer_connect(&cr.peer[i], sim_reactor_io(r), c->node[i].address,
                                     &creator_handler, &cr);
         assert(err == 0);
     }
@@ -705,14 +702,19 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
         (struct meta_geometry){.group_pages = sizes->two_index_pages ? INDEX_ENTRIES - 1 : 8,
                                .bitmap_pages = 2,
                                .region_pages = 16};
-    make_config(c);
+    make_book(c);
+    c->members = (struct membership){
+        .size_blocks = cluster_created_bytes(c) / BLOCK_SIZE,
+        .label = {.name = "vol0", .token = 1, .n_replicas = SIM_REPLICAS, .level = 1}};
     draw_limits(c);
     c->n_nodes = sizes->spares ? SIM_NODES : SIM_REPLICAS;
     for (unsigned i = 0; i < c->n_nodes; i++) {
-        struct node *n = &c->node[i];
+        struct machine *n = &c->node[i];
         n->cluster = c;
         n->index = i;
         snprintf(n->host, sizeof n->host, "r%u", i + 1);
+        snprintf(n->name, sizeof n->name, "replica-%u", (uint8_t)(i + 1));
+        snprintf(n->address, sizeof n->address, "unix:r%u", i + 1);
         n->dir = sim_dir_new(w, n->host, ROOM_BYTES);
         cluster_reset_room(n);
         if (sizes->threads) {
@@ -723,8 +725,10 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
         n->absent = i >= SIM_REPLICAS;
         if (n->absent)
             continue;
-        c->members.voter[c->members.n_voters++] = c->config.replicas[i].identity;
-        format_begin(n, &c->config.replicas[i].identity);
+        struct uuid identity;
+        make_uuid(&identity, 0xd1 + i, seed);
+        format_begin(n, &identity);
+        c->members.voter[c->members.n_voters++] = n->member;
         sim_run_until(w, is_formatted, n, 60 * NS_PER_S);
         assert(!n->formatting);
         cluster_start_node(n);
@@ -733,7 +737,7 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
         if (c->broken)
             return c;
     }
-    c->founders = c->members;
+    c->founders = c->hint = c->members;
     create_group(c);
     for (unsigned i = 0; i < SIM_PROPOSERS && !c->broken; i++) {
         struct frontend *f = &c->frontend[i];
@@ -742,6 +746,8 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
         snprintf(f->host, sizeof f->host, "fe%u", i + 1);
         snprintf(f->nbd_address, sizeof f->nbd_address, "unix:fe%u-nbd", i + 1);
         snprintf(f->status_address, sizeof f->status_address, "unix:fe%u-status", i + 1);
+        make_uuid(&f->identity, 0xfe00 + i, seed);
+        publish(c, ROLE_FRONTEND, &f->identity, f->host, f->status_address);
         f->kept_down = i >= SIM_FRONTENDS;
         cluster_start_frontend(f);
     }
@@ -756,18 +762,19 @@ void cluster_free(struct cluster *c)
     c->on_frontend_stopped = NULL;
     for (unsigned i = 0; i < SIM_PROPOSERS; i++)
         cluster_crash_frontend(&c->frontend[i], SIM_KILL);
+    book_free(c->book);
     free(c);
 }
 
 /* ---- replicas against each other ---- */
 
-static bool takes_part(const struct node *n)
+static bool takes_part(const struct machine *n)
 {
     return n->ready && !n->refused && cluster_votes(&n->cluster->members, n) &&
            replica_find_group(n->replica, SIM_GROUP);
 }
 
-static bool is_complete(const struct node *n)
+static bool is_complete(const struct machine *n)
 {
     return takes_part(n) && !replica_find_group(n->replica, SIM_GROUP)->acceptor.needs_resync;
 }
@@ -793,8 +800,8 @@ static bool has_majority(const struct cluster *c, const struct membership *m)
 {
     unsigned n = 0;
     for (unsigned i = 0; i < c->n_nodes; i++) {
-        const struct node *x = &c->node[i];
-        n += x->ready && !x->refused && membership_has_voter(m, &x->identity) &&
+        const struct machine *x = &c->node[i];
+        n += x->ready && !x->refused && membership_has_voter(m, &x->member) &&
              replica_find_group(x->replica, SIM_GROUP);
     }
     return n >= membership_majority(m);
@@ -815,7 +822,7 @@ bool cluster_is_level(struct cluster *c)
     uint64_t applied = 0;
     unsigned level = 0;
     for (unsigned i = 0; i < c->n_nodes; i++) {
-        struct node *n = &c->node[i];
+        struct machine *n = &c->node[i];
         if (n->absent)
             continue;
         if ((!n->ready && !n->refused) || (n->ready && n->replica->storage.lost))
@@ -841,7 +848,7 @@ void cluster_describe(struct cluster *c, char *to, size_t cap)
 {
     size_t n = 0;
     for (unsigned i = 0; i < c->n_nodes && n < cap; i++) {
-        struct node *nd = &c->node[i];
+        struct machine *nd = &c->node[i];
         struct replica_group *g = nd->ready ? replica_find_group(nd->replica, SIM_GROUP) : NULL;
         if (nd->absent)
             continue;
@@ -879,8 +886,8 @@ static bool range_is_read(void *user)
 }
 
 /* What rotted is repaired from peers once it is read, within a minute. */
-static const char *read_range(struct cluster *c, struct node *n, uint64_t block, uint32_t nblocks,
-                              struct range_read *im)
+static const char *read_range(struct cluster *c, struct machine *n, uint64_t block,
+                              uint32_t nblocks, struct range_read *im)
 {
     static char text[160];
     for (unsigned tries = 0; tries < 60; tries++) {
@@ -904,7 +911,7 @@ static const char *read_range(struct cluster *c, struct node *n, uint64_t block,
     return text;
 }
 
-const char *cluster_read_crc(struct node *n, uint64_t block, uint32_t *ret_crc)
+const char *cluster_read_crc(struct machine *n, uint64_t block, uint32_t *ret_crc)
 {
     static struct range_read im;
     const char *wrong = read_range(n->cluster, n, block, 1, &im);

@@ -4,11 +4,11 @@
  *
  * What always holds: the first SIM_REPLICAS nodes found the group. The others are spares: machines
  * without a disk until somebody puts one in. A disk that is formatted has an identity that no other
- * disk ever had. `config` is the configuration file: processes read it when they start. */
+ * disk ever had. All processes share one address book. */
 #ifndef QBD_TESTS_SIM_CLUSTER_H
 #define QBD_TESTS_SIM_CLUSTER_H
 
-#include "base/daemon/config.h"
+#include "base/cluster/book.h"
 #include "nbdserver/threads.h"
 #include "replica/shards.h"
 #include "tests/sim/world/simio.h"
@@ -47,7 +47,7 @@ struct cluster_sizes {
 };
 
 /* One replica's host: its directory and disks live on, processes come and go. */
-struct node {
+struct machine {
     struct cluster *cluster;
     unsigned index;
     char host[16];
@@ -63,9 +63,12 @@ struct node {
                        take part */
     bool absent;    /* it has no disk */
     unsigned disks; /* it has had so many */
-    struct uuid identity;         /* of the one that it has */
-    struct cluster_config config; /* as its process read it */
-    bool refused;                 /* it does not serve with this disk any more */
+    struct uuid identity; /* of the one that it has */
+    struct uuid member;   /* The identity of that disk's member of the group, present or future. */
+    unsigned members;     /* The number of member identities that were drawn. */
+    char name[16], address[32];
+    bool refused;   /* it does not serve with this disk any more */
+    bool went_back; /* It has failed the check of a stamp, and is `refused` as well. */
     bool io_failed; /* some operation on its disks failed: it may have set slabs aside for good */
     uint64_t storage_gone_ns; /* since when its process has been running without its storage; 0: the
                                  storage is there */
@@ -77,6 +80,7 @@ struct frontend {
     struct cluster *cluster;
     unsigned index;
     char host[16];
+    struct uuid identity;
     char nbd_address[32], status_address[32];
     struct sim_reactor *reactor;       /* NULL: down */
     struct sim_reactor *first_reactor; /* of the process */
@@ -85,7 +89,6 @@ struct frontend {
                                       reactor of the process */
     struct thread_pool pool;       /* of both */
     struct volume *volume;         /* the service's */
-    struct cluster_config config;  /* as its process read it */
     bool kept_down;                /* an operator does not want it to run */
     unsigned starts;
     unsigned fenced;  /* times, of all its processes */
@@ -98,14 +101,16 @@ struct frontend {
 struct cluster {
     struct sim_world *world;
     uint64_t seed;
-    struct cluster_config config; /* the file */
-    struct node node[SIM_NODES];
+    struct uuid id;
+    struct book *book;
+    uint32_t lease_ms;
+    struct membership hint; /* Front ends start with it. It may be outdated. */
+    struct machine node[SIM_NODES];
     unsigned n_nodes;
     struct frontend frontend[SIM_PROPOSERS];
     struct membership members; /* as the chosen log has it: the checkers keep it */
     struct membership founders;
-    uint64_t said_done; /* the slot of the voters of whom `qbd rebuild` said last that they are in
-                           force */
+    uint64_t said_done; /* The slot of the membership after the last finished move. */
     uint32_t n_sessions;
     struct cluster_sizes sizes;
     struct meta_geometry geometry;
@@ -130,7 +135,9 @@ struct cluster {
     void (*on_frontend_stopped)(void *user, struct frontend *f);
     /* A replica ended by itself, at its start (refused) or later. True: that was to be expected,
      * and is taken care of. */
-    bool (*on_node_failed)(void *user, struct node *n, bool refused, int err, const char *what);
+    bool (*on_node_failed)(void *user, struct machine *n, bool refused, int err, const char *what);
+    /* Returns true if a fault may have removed durable state from the disk. */
+    bool (*may_have_forgotten)(void *user, const struct machine *n);
     void *user;
     /* how often what was done */
     struct {
@@ -144,20 +151,22 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
 void cluster_free(struct cluster *c);
 
 /* Gives the file system of the replica's host its normal size. */
-void cluster_reset_room(struct node *n);
-void cluster_start_node(struct node *n);
-void cluster_crash_node(struct node *n, enum sim_crash how);
+void cluster_reset_room(struct machine *n);
+void cluster_start_node(struct machine *n);
+void cluster_crash_node(struct machine *n, enum sim_crash how);
 /* Ends the fault of tests/sim/faults/storage.c. A crash does so too: the operator brings the files
  * back before the next start. */
-void cluster_restore_storage(struct node *n);
+void cluster_restore_storage(struct machine *n);
 /* The disk is lost: the replica's process ends. */
-void cluster_lose_disk(struct node *n);
+void cluster_lose_disk(struct machine *n);
 /* A machine without a disk gets one: formatted under a new identity, then its replica starts. */
-void cluster_new_disk(struct node *n);
+void cluster_new_disk(struct machine *n);
+/* Draws the identity for the next member on the machine's disk. */
+void cluster_draw_member(struct machine *n);
 /* In these voters a replica with this disk has a vote. */
-bool cluster_votes(const struct membership *m, const struct node *n);
-struct node *cluster_node_of(struct cluster *c,
-                             const struct uuid *identity); /* NULL: that disk is gone */
+bool cluster_votes(const struct membership *m, const struct machine *n);
+struct machine *cluster_node_of(struct cluster *c,
+                                const struct uuid *identity); /* NULL: that member is gone */
 /* A majority has usable disks, and one of them is complete. */
 bool cluster_can_recover(struct cluster *c);
 void cluster_start_frontend(struct frontend *f);
@@ -173,7 +182,7 @@ bool cluster_is_level(struct cluster *c);
 /* Where each replica stands, for a message. */
 void cluster_describe(struct cluster *c, char *to, size_t cap);
 /* Reads one block of a replica, which repairs it if it is damaged. Returns NULL, or what failed. */
-const char *cluster_read_crc(struct node *n, uint64_t block, uint32_t *ret_crc);
+const char *cluster_read_crc(struct machine *n, uint64_t block, uint32_t *ret_crc);
 /* NULL, or how two replicas at equal slots differ (reads every block of each). */
 const char *cluster_compare_replicas(struct cluster *c);
 

@@ -28,6 +28,7 @@ enum {
     KEY_FAULT_MS,
     KEY_CLIENTS,
     KEY_BEYOND,
+    KEY_MANAGERS,
     KEY_STORMS,
     KEY_SCENARIO,
     KEY_THREADS,
@@ -74,11 +75,13 @@ static const struct argp_option options[] = {
      "Damage more than replication can survive: refusals are demanded, silence is not", 3},
     {"storms", KEY_STORMS, NULL, 0,
      "No faults but storms of take-overs, as a quarter of all seeds has it", 3},
+    {"managers", KEY_MANAGERS, NULL, 0,
+     "Simulate managers, several volumes and an operator instead of one volume's data path", 3},
     {"threads", KEY_THREADS, NULL, 0,
      "Front ends have two threads, and clients' connections go from one to the other", 3},
     {"scenario", KEY_SCENARIO, "NAME", 0,
      "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, "
-     "tails, scrub, resync, members, resize, lost, restore, status or full",
+     "tails, scrub, resync, members, resize, lost, restore, stamps, status or full",
      3},
     {0},
 };
@@ -206,6 +209,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case KEY_BEYOND:
         run->beyond = true;
+        return 0;
+    case KEY_MANAGERS:
+        run->managers = true;
         return 0;
     case KEY_STORMS:
         run->storms = true;

@@ -242,6 +242,10 @@ static void draw_scale(struct trial *r)
 void run_seed(const struct run_options *o, struct run_result *ret)
 {
     memset(ret, 0, sizeof *ret);
+    if (o->managers) {
+        run_managed_seed(o, ret);
+        return;
+    }
     struct trial r = {.world = sim_world_new(o->seed), .options = o};
     logging = r.world;
     static bool log_on;
@@ -270,6 +274,9 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     ret->fault_ns = length;
     if (!r.cluster->broken && o->scenario_kind == SCENARIO_RESTORE) {
         restore_play(&r);
+    } else if (!r.cluster->broken && o->scenario_kind == SCENARIO_STAMPS) {
+        if (restore_play_observed(&r))
+            finish(&r);
     } else if (!r.cluster->broken) {
         sim_run_until(r.world, is_broken, &r, length);
         if (!r.cluster->broken)

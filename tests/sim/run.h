@@ -17,15 +17,21 @@ struct run_options {
     bool say_faults;                  /* a line per fault on stdout: its index, when, what */
     bool storms;                      /* no faults but storms of take-overs */
     enum scenario_kind scenario_kind; /* of every run; SCENARIO_DRAWN: as drawn */
-    bool threads; /* front ends of two reactors (docs/internals/threads.md): each client's
-                     connection goes from one to the other */
-    bool beyond;  /* more damage than replication can survive: a clean refusal is demanded, silence
-                     is not, and no liveness */
+    bool threads;  /* front ends of two reactors (docs/internals/threads.md): each client's
+                      connection goes from one to the other */
+    bool managers; /* a managed cluster (tests/sim/managed/managed.h) */
+    bool beyond;   /* more damage than replication can survive: a clean refusal is demanded, silence
+                      is not, and no liveness */
     /* Faults have indices in the order of their times; what each one is and when depends on the
      * seed and its index alone. Bit i set: number i is not applied. NULL: all are. */
     const uint8_t *skip;
     uint32_t n_skip; /* bits; those beyond count as 0 */
 };
+
+static inline bool run_skips(const struct run_options *o, uint32_t i)
+{
+    return o->skip && i < o->n_skip && o->skip[i / 8] >> (i % 8) & 1;
+}
 
 struct run_result {
     bool failed;
@@ -44,5 +50,7 @@ struct run_result {
 };
 
 void run_seed(const struct run_options *o, struct run_result *ret);
+/* run_seed() calls this if o->managers is set. */
+void run_managed_seed(const struct run_options *o, struct run_result *ret);
 
 #endif

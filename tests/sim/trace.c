@@ -389,7 +389,7 @@ static void look_at_replica(struct trace *t, unsigned i)
     static const char *const catchup[] = {
         "is not behind", "connects to a peer to catch up", "catches up from a peer",
         "can't catch up, it has no room", "waits before it tries to catch up again"};
-    const struct node *n = &t->run->cluster->node[i];
+    const struct machine *n = &t->run->cluster->node[i];
     struct replica_seen *seen = &t->replica[i];
     if (seen->replica != n->replica)
         *seen = (struct replica_seen){.replica = n->replica};

@@ -88,8 +88,6 @@ const char *alter_and_scrub(struct trial *r);
 
 /* For people who asked for faults: something that is none of the schedule's. */
 void fault_tell(struct trial *r, const char *fmt, ...) PRINTF_LIKE(2, 3);
-/* members.c: the operator does not write down who votes. */
-bool fault_forgets_record(const struct trial *r);
 
 void faults_draw(struct trial *r);
 void faults_start(struct trial *r);

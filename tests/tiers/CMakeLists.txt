@@ -21,8 +21,11 @@ set(rows
   "nbd/*                       full     -        -     1"
   "sim/campaign                    quick    full     -     60"
   "sim/regression/*            quick    full     -     1"
-  "sim/fresh                   nightly  nightly  -     300"
+  "sim/managers                quick    full     -     20"
+  "sim/fresh*                  nightly  nightly  -     300"
   "sim/*                       full     full     -     20"
+  "plan/years_100              quick    -        -     2"
+  "plan/years_1000             full     -        -     30"
   "model/*                     nightly  -        -     120"
   "cluster/kill_each           quick    nightly  -     30"
   "cluster/kill_all            quick    nightly  -     30"
@@ -36,12 +39,16 @@ set(rows
   "cluster/storage_lost        full     nightly  -     10"
   "cluster/tls                 full     nightly  -     40"
   "cluster/two_frontends       full     nightly  -     25"
+  "cluster/api                 full     nightly  -     15"
+  "cluster/four_hosts          full     -        -     70"
+  "cluster/restored            full     nightly  -     40"
   "cluster/full                full     -        -     100"
   "cluster/full_replica        full     -        -     60"
   "cluster/many_groups         full     -        -     45"
   "cluster/*                   full     -        -     25"
   "kernel/ext4                 full     -        -     120"
   "kernel/attach_tls           full     -        -     120"
+  "kernel/exclusive            full     -        -     60"
   "kernel/*                    nightly  -        -     120"
   "bench/*                     nightly  -        -     30")
 
@@ -75,7 +82,7 @@ function(add_programs tier test)
   elseif(test MATCHES "^sim/")
     add_dependencies(tier-${tier} qbd-sim)
   elseif(test MATCHES "^cluster/")
-    add_dependencies(tier-${tier} qbd qbd-replica qbd-nbdserver)
+    add_dependencies(tier-${tier} qbd qbd-manager qbd-replica qbd-nbdserver)
   endif()
 endfunction()
 

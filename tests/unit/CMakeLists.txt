@@ -27,8 +27,9 @@ function(unit_tests folder)
   set(unlisted ${unlisted} PARENT_SCOPE)
 endfunction()
 
-unit_tests(base uring_conn uring_threads tls* USES qbd_tools) # qbd pki makes their certificates
-unit_tests(base buf config crc32c entry error hash log spin timer uring* USES qbd_base)
+unit_tests(base uring_conn uring_threads tls* USES qbd_base)
+unit_tests(base buf crc32c entry error hash log spin timer uring* USES qbd_base)
+unit_tests(base discovery parse USES qbd_sim)
 unit_tests(base wire* USES wire_samples)
 
 unit_tests(consensus paxos acceptor* proposer* USES qbd_consensus qbd_base)
@@ -48,10 +49,17 @@ unit_tests(replica rebuild USES qbd_nbdserver qbd_replica qbd_sim)
 unit_tests(nbdserver block_lock USES qbd_nbdserver)
 unit_tests(nbdserver nbd_* USES nbd_harness)
 unit_tests(nbdserver volume* USES volume_harness PkgConfig::JANSSON)
-unit_tests(nbdserver service threads relay USES volume_harness nbd_harness PkgConfig::JANSSON)
+unit_tests(nbdserver admission service threads relay
+  USES volume_harness nbd_harness PkgConfig::JANSSON)
 
-unit_tests(tools health metrics* bench* histogram client disk_user rebuild_* USES qbd_tools)
+unit_tests(tools bench* histogram client disk_user USES qbd_tools)
+
+unit_tests(manager collector USES qbd_inventory qbd_sim)
+unit_tests(manager health inventory metrics USES health_rig)
 target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/docs")
+
+unit_tests(manager catalog rules USES qbd_manager health_rig nbd_harness)
+unit_tests(manager plan USES plan_model)
 
 unit_tests(sim simio simnet simmove USES qbd_sim)
 unit_tests(sim history)

@@ -7,19 +7,19 @@
  */
 #include "tools/admin/client.h"
 
-#include "base/daemon/config.h"
+#include "base/cluster/hello.h"
 #include "base/util/log.h"
 #include "base/tls/tls.h"
 #include "base/proto/wire.h"
 
 #include <endian.h>
 #include <errno.h>
+#include <limits.h>
 #include <netdb.h>
 #include <netinet/in.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/socket.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #define CLIENT_ARENA_BYTES (8u << 20)
@@ -71,23 +71,22 @@ int client_open(struct client *c, const char *address, const struct uuid *cluste
     }
     c->arena = arena_new(CLIENT_ARENA_BYTES);
     c->body = malloc(WIRE_BODY_MAX);
-    struct msg hello = {.type = MSG_HELLO, .target = *target}, answer;
-    hello.u.hello.version = WIRE_VERSION;
-    hello.u.hello.role = ROLE_TOOL;
-    hello.u.hello.cluster = *cluster;
-    random_uuid(&hello.u.hello.identity);
-    snprintf(hello.u.hello.name, sizeof hello.u.hello.name, "qbd");
+    struct book *book = book_new(cluster);
+    struct uuid self;
+    random_uuid(&self);
+    struct msg hello = hello_make(book, ROLE_TOOL, &self, "qbd"), answer;
     int err = c->arena && c->body ? client_send(c, &hello, why) : because(why, "out of memory");
     if (!err)
         err = client_recv(c, &answer, why);
     if (!err && answer.type != MSG_HELLO)
         err = because(why, "the daemon did not reply with HELLO");
-    const char *wrong = err ? NULL : wire_check_identity(stream_has_tls() ? &who : NULL, &answer);
+    const char *wrong = err ? NULL : hello_check(book, stream_has_tls() ? &who : NULL, &answer);
+    book_free(book);
     if (wrong)
-        err = because(why, "cannot authenticate the daemon at %s: %s", address, wrong);
+        err = because(why, "cannot use the daemon at %s: %s", address, wrong);
     if (!err && !uuid_is_zero(target) && !uuid_equal(&answer.u.hello.identity, target))
         err = because(why,
-                      "the disk at %s is not the disk that the configuration names (found %.63s, "
+                      "the disk at %s is not the disk that the address book names (found %.63s, "
                       "identity %s)",
                       address, answer.u.hello.name, uuid_format(&answer.u.hello.identity, id));
     if (err)
@@ -152,6 +151,7 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 #define NBD_OPT_STARTTLS 5u
 #define NBD_OPT_GO 7u
 #define NBD_REP_ACK 1u
+#define NBD_OPT_INFO 6u
 #define NBD_REP_INFO 3u
 #define NBD_INFO_EXPORT 0u
 #define NBD_INFO_DESCRIPTION 2u
@@ -161,7 +161,7 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
  * With this suffix on a volume's name, only the volume's holder serves the export
  * (docs/guide/failover.md#connecting-to-the-holder-directly).
  */
-#define NBD_HOLDER "@holder"
+#define NBD_HOLDER "+holder"
 #define NBD_FLAG_FIXED_NEWSTYLE 1u
 
 struct nbd_reply {
@@ -263,10 +263,11 @@ static int nbd_agree(struct stream *s, uint32_t option, const void *data, uint32
     return -1;
 }
 
-static int nbd_go(struct stream *s, const char *volume, uint64_t until_ms, struct nbd_export *ret,
-                  struct why *why)
+static int nbd_go(struct stream *s, uint32_t option, const char *volume, uint64_t until_ms,
+                  struct nbd_export *ret, struct why *why)
 {
-    char name[NAME_MAX_BYTES + sizeof NBD_HOLDER];
+    assert(strlen(volume) < NBD_EXPORT_BYTES);
+    char name[NBD_EXPORT_BYTES + sizeof NBD_HOLDER];
     uint32_t name_len = (uint32_t)snprintf(name, sizeof name, "%s" NBD_HOLDER, volume),
              be_name_len = htobe32(name_len);
     uint8_t go[4 + sizeof name + 4], *p = go;
@@ -275,7 +276,7 @@ static int nbd_go(struct stream *s, const char *volume, uint64_t until_ms, struc
     p = mempcpy(p, name, name_len);
     /* Make one information request, for the description. */
     p = mempcpy(p, (uint8_t[]){0, 1, 0, NBD_INFO_DESCRIPTION}, 4);
-    if (nbd_agree(s, NBD_OPT_GO, go, (uint32_t)(p - go), until_ms, &told, why) < 0)
+    if (nbd_agree(s, option, go, (uint32_t)(p - go), until_ms, &told, why) < 0)
         return -1;
     if (told.size_bytes == 0)
         return because(why, "the NBD server did not report the volume's size");
@@ -285,12 +286,11 @@ static int nbd_go(struct stream *s, const char *volume, uint64_t until_ms, struc
 
 /*
  * Connects and completes the handshake. Afterwards this process, or the kernel's nbd driver if
- * for_kernel is set, can send requests.
+ * for_kernel is set, can send requests. Without a volume, the handshake stays open.
  */
 static int nbd_connect(struct stream *s, const char *address, const char *volume, bool for_kernel,
                        unsigned timeout_ms, struct nbd_export *ret, struct why *why)
 {
-    assert(strlen(volume) < NAME_MAX_BYTES);
     uint64_t until_ms = now_ms() + timeout_ms;
     /* Kernel TLS works only over TCP. Data on a unix socket does not leave the machine. */
     bool secure = stream_has_tls() && !(for_kernel && strncmp(address, "unix:", 5) == 0);
@@ -302,8 +302,8 @@ static int nbd_connect(struct stream *s, const char *address, const char *volume
     if (!err && secure)
         err = for_kernel ? stream_secure_in_kernel(s, until_ms, why)
                          : stream_secure(s, until_ms, NULL, why);
-    if (!err)
-        err = nbd_go(s, volume, until_ms, ret, why);
+    if (!err && volume)
+        err = nbd_go(s, NBD_OPT_GO, volume, until_ms, ret, why);
     if (err)
         stream_close(s);
     return err;
@@ -318,6 +318,18 @@ int nbd_open(const char *address, const char *volume, unsigned timeout_ms, struc
         return -1;
     setsockopt(s.fd, SOL_SOCKET, SO_SNDTIMEO, &none, sizeof none);
     return s.fd;
+}
+
+int nbd_ask(struct stream *s, const char *address, const char *volume, unsigned timeout_ms,
+            struct nbd_export *ret, struct why *why)
+{
+    if (s->fd >= 0 || nbd_connect(s, address, NULL, false, timeout_ms, ret, why) == 0) {
+        if (nbd_go(s, NBD_OPT_INFO, volume, now_ms() + timeout_ms, ret, why) == 0)
+            return 0;
+        stream_close(s);
+    }
+    s->fd = -1;
+    return -1;
 }
 
 /* The disconnect request. It tells the server that the client closes the connection on purpose. */
@@ -366,7 +378,7 @@ static void percent_encode(const char *s, char *buf, size_t cap)
 void nbd_uri(const char *address, const char *export, const char *certificates, char *buf,
              size_t cap)
 {
-    char name[3 * NAME_MAX_BYTES + 4], path[3 * 128 + 4], dir[3 * CONFIG_TLS_MAX_BYTES] = "";
+    char name[3 * NAME_MAX_BYTES + 4], path[3 * 128 + 4], dir[PATH_MAX] = "";
     const char *tls = certificates ? "s" : "", *query = certificates ? "tls-certificates=" : "";
     if (certificates)
         percent_encode(certificates, dir, sizeof dir);
@@ -420,15 +432,4 @@ int nbd_choose_port(char *address, size_t cap, struct why *why)
         close(fd);
     freeaddrinfo(found);
     return err;
-}
-
-int client_require_file(const char *path, struct why *why)
-{
-    struct stat st;
-    if (stat(path, &st) < 0)
-        return because(why, "cannot access %s: %s; specify the configuration with --cluster FILE",
-                       path, strerror(errno));
-    if (!S_ISDIR(st.st_mode))
-        return 0;
-    return because(why, "%s is a directory; specify the configuration with --cluster FILE", path);
 }

@@ -51,6 +51,8 @@ void client_close(struct client *c);
 json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
                       uint64_t group, unsigned timeout_ms, struct why *why);
 
+#define NBD_EXPORT_BYTES 128u /* The limit for a volume's name with its options. */
+
 struct nbd_export {
     uint64_t size_bytes;
     uint16_t flags; /* NBD's transmission flags */
@@ -71,6 +73,12 @@ struct nbd_export {
  */
 MUST_USE int nbd_open(const char *address, const char *volume, unsigned timeout_ms,
                       struct nbd_export *ret, struct why *why);
+/*
+ * Asks the holder about the volume with NBD_OPT_INFO. It connects if s->fd is -1, and keeps the
+ * connection for the next call. Returns 0, or -1 after closing the connection.
+ */
+MUST_USE int nbd_ask(struct stream *s, const char *address, const char *volume, unsigned timeout_ms,
+                     struct nbd_export *ret, struct why *why);
 /* Sends NBD_CMD_DISC and closes the socket. */
 void nbd_leave(int fd);
 /*
@@ -86,11 +94,6 @@ MUST_USE int nbd_probe(const char *address, const char *volume, unsigned timeout
 void nbd_uri(const char *address, const char *export, const char *certificates, char *buf,
              size_t cap);
 
-/*
- * Checks that `path` exists and is not a directory. This catches, for example, an address given in
- * place of a configuration file. Returns 0 or -1.
- */
-MUST_USE int client_require_file(const char *path, struct why *why);
 /*
  * Replaces port 0 in `address` with a free port, because clients need to know the port. Leaves
  * other addresses unchanged. Returns 0 or -1.

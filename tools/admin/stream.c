@@ -5,10 +5,10 @@
  */
 #include "tools/admin/stream.h"
 
-#include "base/daemon/config.h"
 #include "base/tls/ktls.h"
 
 #include <errno.h>
+#include <limits.h>
 #include <netdb.h>
 #include <openssl/err.h>
 #include <openssl/ssl.h>
@@ -135,7 +135,7 @@ static int wait_ready(int fd, short events, uint64_t until_ms, struct why *why)
 
 /* ---- the command's credentials ---- */
 
-static char credentials_dir[CONFIG_TLS_MAX_BYTES + 8];
+static char credentials_dir[PATH_MAX + 8];
 static struct tls *credentials; /* loaded on first use */
 /* Several threads query replicas at the same time. */
 static pthread_mutex_t credentials_lock = PTHREAD_MUTEX_INITIALIZER;
@@ -143,8 +143,7 @@ static pthread_mutex_t credentials_lock = PTHREAD_MUTEX_INITIALIZER;
 void stream_use_tls(const char *dir)
 {
     char own[sizeof credentials_dir] = "";
-    if (*dir)
-        snprintf(own, sizeof own, "%s/qbd", dir);
+    snprintf(own, sizeof own, "%s", dir);
     pthread_mutex_lock(&credentials_lock);
     if (strcmp(own, credentials_dir) != 0)
         memcpy(credentials_dir, own, sizeof own);

@@ -16,8 +16,8 @@ struct stream {
 };
 
 /*
- * Selects the command's credentials: DIR/qbd, where DIR is the configuration's `tls` setting. An
- * empty string turns TLS off. The files are read on first use.
+ * Selects the directory with the command's credentials. An empty string turns TLS off. The files
+ * are read on first use.
  */
 void stream_use_tls(const char *dir);
 bool stream_has_tls(void);

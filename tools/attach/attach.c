@@ -11,8 +11,9 @@
  * - The device has a request timeout and waits for new connections, regardless of which process set
  *   it up.
  * - The agent may exit at any time. A new agent continues with the device in its current state.
- * - The agent reads no file while the device is attached, because the file may be stored on the
- *   device.
+ * - The agent's main thread reads no file while the device is attached, because the file may be
+ *   stored on the device.
+ * - All connections of a device present the same token. If it is stale, the device is disabled.
  */
 #include "tools/attach/attach.h"
 
@@ -41,7 +42,9 @@
  */
 #define TRY_MAX_MS 30000u
 #define PAUSE_MS 50u     /* between two attempts */
-#define IDLE_MS 1000u    /* interval for checking that the device is still attached */
+#define IDLE_MS 250u     /* interval for checking the device and the size of the volume */
+#define ASK_MS 1000u     /* the time limit for asking for the size */
+#define AGENT_MS 3000u   /* the time that an agent gets to exit */
 #define REPEAT_MS 10000u /* interval for logging why requests wait */
 /*
  * How often a new socket is offered. The event for a dead socket can arrive shortly before the
@@ -96,41 +99,15 @@ static void tune(const struct agent *a, int fd)
     setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unacknowledged_ms, sizeof unacknowledged_ms);
 }
 
-/*
- * Returns a new connection, or -1 if no front end accepts one now. Tries the front end that
- * accepted the last connection first, then the others in order.
- */
+/* Returns a new connection, or -1 if no front end accepts one now. */
 static int find_link(struct agent *a, struct nbd_export *ret)
 {
     uint64_t try_ms = TRY_MS + (a->died_ms ? now_ms() - a->died_ms : 0) / 4;
-    for (unsigned i = 0; i < a->n_frontends && !stop_asked; i++) {
-        unsigned k = (a->serving + i) % a->n_frontends;
-        int fd = nbd_open(a->frontend[k].address, a->volume,
-                          try_ms < TRY_MAX_MS ? (unsigned)try_ms : TRY_MAX_MS, ret, &a->why[k]);
-        if (fd >= 0 && strncmp(ret->description, "qbd ", 4) == 0 &&
-            strcmp(ret->description, a->setup.backend) != 0) {
-            because(&a->why[k], "its volume with this name belongs to another cluster (%s)",
-                    ret->description);
-            nbd_leave(fd);
-            continue;
-        }
-        if (fd < 0)
-            continue;
+    int fd = frontends_connect(&a->frontends, (unsigned)min_u64(try_ms, TRY_MAX_MS), ret);
+    a->is_searching = fd < 0;
+    if (fd >= 0)
         tune(a, fd);
-        a->serving = k;
-        return fd;
-    }
-    return -1;
-}
-
-/* Formats the last error of each front end. */
-static const char *reasons(const struct agent *a, char *buf, size_t cap)
-{
-    size_t n = 0;
-    for (unsigned i = 0; i < a->n_frontends && n < cap; i++)
-        n += (size_t)snprintf(buf + n, cap - n, "%s%s: %.200s", i ? "; " : "", a->frontend[i].name,
-                              a->why[i].text);
-    return buf;
+    return fd;
 }
 
 /* ---- the device's connections ---- */
@@ -147,11 +124,12 @@ static int first_links(struct agent *a, int fds[NBD_LINKS_MAX], struct nbd_expor
      * before any front end.
      */
     bool told = false, patient = getenv("NOTIFY_SOCKET");
-    while (n < a->n_links && !stop_asked && (patient || now_ms() < a->died_ms + START_MS)) {
+    while (n < a->n_links && !stop_asked && !a->frontends.is_stale &&
+           (patient || now_ms() < a->died_ms + START_MS)) {
         /* Let the rest of the host start meanwhile. A mount of the device still waits for it. */
         if (patient && !told && now_ms() >= a->died_ms + START_MS) {
             log_warning("no front end serves %s yet; still trying: %s", a->volume,
-                        reasons(a, text, sizeof text));
+                        frontends_reasons(&a->frontends, text, sizeof text));
             daemon_tell_ready();
             told = true;
         }
@@ -168,8 +146,10 @@ static int first_links(struct agent *a, int fds[NBD_LINKS_MAX], struct nbd_expor
         nbd_leave(fds[--n]);
     if (stop_asked)
         return because(why, "interrupted; %s was not attached", a->device);
+    if (a->frontends.is_stale)
+        return because(why, "%.300s (qbd detach %s)", a->frontends.refusal.text, a->volume);
     return because(why, "no front end serves %s: %s; %s was not attached", a->volume,
-                   reasons(a, text, sizeof text), a->device);
+                   frontends_reasons(&a->frontends, text, sizeof text), a->device);
 }
 
 static int connect_device(struct agent *a, struct why *why)
@@ -202,7 +182,7 @@ static int connect_device(struct agent *a, struct why *why)
                     "write %u to /sys/block/nbd%u/queue/max_sectors_kb",
                     a->device, strerror(-allowed), REQUEST_KIB, (unsigned)a->setup.index);
     log_info("volume %s is attached as %s: %llu MiB, %u connections to %s", a->volume, a->device,
-             (unsigned long long)x.size_bytes >> 20, a->n_links, a->frontend[a->serving].name);
+             (unsigned long long)x.size_bytes >> 20, a->n_links, a->frontends.serving.name);
     return 0;
 }
 
@@ -222,13 +202,15 @@ static void cannot_mend(struct agent *a, const char *what, const char *detail)
 static unsigned mend(struct agent *a, unsigned dead)
 {
     struct nbd_export x;
-    unsigned had = a->serving;
+    struct frontend had = a->frontends.serving;
     int fd = find_link(a, &x), rc = 0;
-    a->searched |= fd < 0 || a->serving != had;
+    a->searched |= fd < 0 || strcmp(a->frontends.serving.address, had.address) != 0;
+    if (a->frontends.is_stale)
+        return dead;
     if (fd < 0) {
         char what[200], text[600];
         snprintf(what, sizeof what, "no front end serves %s now", a->volume);
-        cannot_mend(a, what, reasons(a, text, sizeof text));
+        cannot_mend(a, what, frontends_reasons(&a->frontends, text, sizeof text));
         return dead;
     }
     a->size_bytes = x.size_bytes; /* The volume may have grown. */
@@ -293,6 +275,9 @@ static void connections_died(struct agent *a)
     a->said_ms = 0;
     a->replaced = 0;
     a->searched = false;
+    if (a->control.fd >= 0)
+        stream_close(&a->control);
+    a->control.fd = -1;
 }
 
 static void connections_are_back(struct agent *a)
@@ -301,7 +286,7 @@ static void connections_are_back(struct agent *a)
         log_info("%s has all its connections again after %.1f s; %u were replaced, the last with a "
                  "connection to %s",
                  a->device, (double)(now_ms() - a->died_ms) / 1000, a->replaced,
-                 a->frontend[a->serving].name);
+                 a->frontends.serving.name);
     a->died_ms = 0;
     /*
      * If connections died while their front end kept serving and requests are slow, the kernel has
@@ -310,6 +295,21 @@ static void connections_are_back(struct agent *a)
     if (a->replaced > 0 && !a->searched && requests_are_slow(a))
         allow_twice(a);
     a->back_ms = now_ms();
+}
+
+/* NBD has no message that announces a new size, so the agent asks for it. */
+static void ask_size(struct agent *a)
+{
+    const struct frontends *f = &a->frontends;
+    struct nbd_export x;
+    struct why ignored; /* The driver reports a front end that has failed. */
+    if (now_ms() < a->next_ask_ms)
+        return;
+    unsigned timeout_ms = ASK_MS + (a->control.fd < 0 ? 2 * f->serving.took_ms : 0);
+    if (nbd_ask(&a->control, f->serving.address, f->export, timeout_ms, &x, &ignored) == 0)
+        a->size_bytes = x.size_bytes;
+    else
+        a->next_ask_ms = now_ms() + 3 * (uint64_t)ASK_MS;
 }
 
 /*
@@ -375,6 +375,20 @@ static void renew_credentials(void)
         log_info("credentials were read again");
 }
 
+/* Makes the requests of the device fail. They would otherwise wait for a connection forever. */
+static int disable_device(struct agent *a, struct why *why)
+{
+    log_error("%s has lost its volume, and now returns I/O errors: %s", a->device,
+              a->frontends.refusal.text);
+    int rc = nbd_driver_disconnect(&a->driver, a->setup.index);
+    if (rc >= 0 && nbd_device_is_attached(a->setup.index))
+        rc = nbd_driver_void(&a->driver, a->setup.index);
+    if (rc >= 0 || rc == -EINVAL)
+        return 0;
+    return because(why, "cannot disconnect %s: %s; run qbd detach --force %s", a->device,
+                   strerror(-rc), a->device);
+}
+
 /* Runs the agent's main loop. `dead` is the number of connections that may already be dead. */
 static int watch(struct agent *a, unsigned dead, struct why *why)
 {
@@ -399,10 +413,13 @@ static int watch(struct agent *a, unsigned dead, struct why *why)
             connections_died(a);
             dead = mend(a, dead);
         }
+        if (a->frontends.is_stale)
+            return disable_device(a, why);
         if (dead == 0 && a->died_ms)
             connections_are_back(a);
         if (dead == 0) {
             tell_size(a);
+            ask_size(a);
             if (is_stuck(a))
                 dead = NBD_LINKS_MAX;
         }
@@ -481,9 +498,37 @@ pid_t agent_of(uint32_t index)
     return held ? lock.l_pid : 0;
 }
 
+bool agent_has_ended(uint32_t index)
+{
+    for (uint64_t until = now_ms() + AGENT_MS; agent_of(index) != 0; sleep_ms(20))
+        if (now_ms() > until)
+            return false;
+    return true;
+}
+
+int agent_stop(uint32_t index, const char *device, struct why *why)
+{
+    for (unsigned i = 0; i < 2; i++) {
+        pid_t agent = agent_of(index);
+        if (agent > 0 && kill(agent, i == 0 ? SIGTERM : SIGKILL) < 0 && errno != ESRCH)
+            return because(why, "cannot stop qbd attach (pid %d), which manages %s: %s", (int)agent,
+                           device, strerror(errno));
+        if (agent == 0 || (agent > 0 && agent_has_ended(index)))
+            return 0;
+    }
+    if (agent_of(index) > 0)
+        return because(why,
+                       "qbd attach was sent SIGKILL and has not ended yet; %s is still attached. "
+                       "It is safe to run the same command again",
+                       device);
+    return because(why, "a qbd attach in another container manages %s; stop it there first",
+                   device);
+}
+
 int agent_run(struct agent *a, struct why *why)
 {
     struct sigaction act = {.sa_handler = on_signal};
+    a->control.fd = -1;
     sigaction(SIGTERM, &act, NULL);
     sigaction(SIGINT, &act, NULL);
     sigaction(SIGHUP, &act, NULL);
@@ -501,6 +546,7 @@ int agent_run(struct agent *a, struct why *why)
          */
         daemon_lock_memory(true);
         daemon_tell_ready();
+        a->on_attached(a);
         if (ours) {
             log_info("%s is already attached to %s; taking over the device", a->device, a->volume);
             connections_died(a); /* Any connection may have died, for a reason that is not known. */

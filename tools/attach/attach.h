@@ -6,12 +6,10 @@
 #ifndef QBD_TOOLS_ATTACH_ATTACH_H
 #define QBD_TOOLS_ATTACH_ATTACH_H
 
-#include "base/daemon/config.h"
-#include "tools/admin/client.h"
-#include "tools/attach/netlink.h"
+#include <stdatomic.h>
 
-/* The front ends in the configuration, plus those on the command line. */
-#define ATTACH_SERVERS_MAX (2 * CONFIG_FRONTENDS_MAX)
+#include "tools/attach/frontends.h"
+#include "tools/attach/netlink.h"
 
 struct agent {
     /* The caller sets these fields. */
@@ -19,12 +17,13 @@ struct agent {
     char device[24]; /* "/dev/nbd0" */
     unsigned n_links;
     struct nbd_setup setup; /* except the size and the flags, which come from a front end */
-    unsigned n_frontends;
-    struct frontend_config frontend[ATTACH_SERVERS_MAX];
+    struct frontends frontends;
+    void (*on_attached)(struct agent *a); /* Called once, when the device can be used. */
+    atomic_bool is_searching;             /* No front end accepted the last connection. */
     /* These fields are private to the agent. Times are on the clock of now_ms(). */
     struct nbd_driver driver;
-    unsigned serving;                   /* the front end that accepted the last connection */
-    struct why why[ATTACH_SERVERS_MAX]; /* the last error of each front end */
+    struct stream control; /* asks the holder for the volume's size */
+    uint64_t next_ask_ms;
     /* since when connections have been dead; 0 if all are alive */
     uint64_t died_ms;
     unsigned replaced;    /* connections replaced since died_ms */
@@ -35,18 +34,23 @@ struct agent {
     uint64_t moved_ms;    /* when a request last completed, or none was in flight */
     uint64_t said_ms;     /* when the agent last logged that requests wait */
     /*
-     * The volume's size, as the last connection reported it. The device's size is setup.size_bytes.
+     * The volume's size, as the holder last reported it. The device's size is setup.size_bytes.
      */
     uint64_t size_bytes;
 };
 
 /*
  * Attaches the device, or takes over a device that is already attached to this volume. Returns 0
- * when the device is detached or a signal stops the agent, or -1 on failure.
+ * when the device is detached, the attachment is lost or a signal stops the agent. Returns -1 on
+ * failure.
  */
 MUST_USE int agent_run(struct agent *a, struct why *why);
 
 /* Returns the pid of the agent of /dev/nbd<index>, or 0 if there is none. */
 pid_t agent_of(uint32_t index);
+/* Stops that agent, if there is one. Returns 0 or -1. */
+MUST_USE int agent_stop(uint32_t index, const char *device, struct why *why);
+/* Waits a few seconds for that agent to exit. Returns true if it has. */
+bool agent_has_ended(uint32_t index);
 
 #endif

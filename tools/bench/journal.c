@@ -241,9 +241,9 @@ struct stamp_read stamp_look(const uint8_t *block, uint64_t run, uint64_t addres
     s.crc = 0;
     if (crc32c_extend(crc32c(&s, sizeof s), block + sizeof s, BLOCK_SIZE - sizeof s) != crc)
         return (struct stamp_read){.kind = STAMP_NONE};
-    enum stamp kind = s.run != run           ? STAMP_OTHER_RUN
-                      : s.address != address ? STAMP_MISPLACED
-                                             : STAMP_OF_RUN;
+    enum stamp_verdict kind = s.run != run           ? STAMP_OTHER_RUN
+                              : s.address != address ? STAMP_MISPLACED
+                                                     : STAMP_OF_RUN;
     return (struct stamp_read){.kind = kind, .seq = s.seq, .address = s.address};
 }
 

@@ -88,7 +88,7 @@ MUST_USE int journal_sync(struct journal *j, struct why *why);
 
 /* ---- stamps: one in each 4 KiB block ---- */
 
-enum stamp {
+enum stamp_verdict {
     STAMP_OF_RUN,    /* written by this run for this address */
     STAMP_MISPLACED, /* written by this run for another address */
     STAMP_OTHER_RUN,
@@ -97,7 +97,7 @@ enum stamp {
 };
 
 struct stamp_read {
-    enum stamp kind;
+    enum stamp_verdict kind;
     uint64_t seq, address; /* set only if the block has a valid stamp */
 };
 

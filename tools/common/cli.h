@@ -3,24 +3,9 @@
 #ifndef QBD_TOOLS_COMMON_CLI_H
 #define QBD_TOOLS_COMMON_CLI_H
 
-#include "base/util/types.h"
+#include "base/util/why.h"
 
 #include <argp.h>
-
-#define WHY_MAX 1024
-
-/* The reason for a failure, for the single line that a failing command prints. */
-struct why {
-    char text[WHY_MAX];
-};
-
-/*
- * Sets the text, with newlines replaced by spaces. Returns -1, so that a caller can write "return
- * because(why, ...)".
- */
-int because(struct why *why, const char *fmt, ...) PRINTF_LIKE(2, 3);
-/* Adds "; " and a clause to the text that a failed call has set. Returns -1. */
-int why_append(struct why *why, const char *fmt, ...) PRINTF_LIKE(2, 3);
 
 /* The exit status for a wrong command line: 2, unless a command changes it before it parses. */
 extern int usage_exit_status;
@@ -60,6 +45,10 @@ MUST_USE int file_sync_dir(const char *path);
 
 int command_attach(int argc, char **argv);
 int command_bench(int argc, char **argv);
+int command_cluster(int argc, char **argv);
+int command_disk(int argc, char **argv);
+int command_host(int argc, char **argv);
+int command_orphan(int argc, char **argv);
 int command_detach(int argc, char **argv);
 int command_local(int argc, char **argv);
 int command_pki(int argc, char **argv);

@@ -2,6 +2,7 @@
 /* The command line of qbd local, and its subcommands that only look up, signal or wipe a daemon. */
 #include "tools/local/local.h"
 
+#include "base/util/parse.h"
 #include "tools/common/outcome.h"
 
 #include <argp.h>
@@ -16,7 +17,6 @@
 #define KILL_TIMEOUT_MS 10000
 #define LEASE_MS_MIN 100u
 #define LEASE_MS_MAX 600000u
-#define FILE_SIZE_MIN (UINT64_C(64) << 20)
 #define FILE_SIZE_MAX (UINT64_C(64) << 30)
 #define FILE_SIZE_UNIT (UINT64_C(1) << 20)
 #define SOCKET_PATH_MAX 107 /* the size of sun_path without its terminating NUL */
@@ -26,39 +26,29 @@ struct command {
     unsigned options; /* the GIVEN_* bits of the options that the command accepts */
     bool takes_name;
     bool changes; /* runs under the directory's lock */
-    int (*run)(struct cluster_dir *d, const struct local_args *a, struct why *why);
+    int (*run)(struct local_dir *d, const struct local_args *a, struct why *why);
 };
 
-/* Fills `names` with the names of all daemons and returns their number. Front ends come first,
- * because they must stop first. */
-static uint32_t component_names(const struct cluster_dir *d,
-                                const char *names[CONFIG_REPLICAS_MAX + FRONTENDS_MAX])
+/* Lists the daemons of one kind, or all daemons if `kind` is NULL. Returns their number. */
+static uint32_t component_names(const struct local_dir *d, const struct local_kind *kind,
+                                const char *names[LOCAL_COMPONENTS_MAX])
 {
     uint32_t n = 0;
-    for (uint32_t i = 0; i < d->n_frontends; i++)
-        names[n++] = d->frontends[i].name;
-    for (uint32_t i = 0; i < d->conf.n_replicas; i++)
-        names[n++] = d->conf.replicas[i].name;
+    local_for_each(c, d)
+        if (!kind || c->kind == kind)
+            names[n++] = c->node.name;
     return n;
-}
-
-static int require_component(struct cluster_dir *d, const char *name, struct why *why)
-{
-    if (config_find_replica(&d->conf, name) || cluster_find_frontend(d, name))
-        return 0;
-    return because(why, "there is no component %s in %s; qbd local status lists the components",
-                   name, d->dir);
 }
 
 /* Sends SIGTERM to the named daemons and waits for all of them. A daemon that does not exit in time
  * is killed, which counts as an error. */
-static int stop_some(const struct cluster_dir *d, const char *const names[], uint32_t n,
+static int stop_some(const struct local_dir *d, const char *const names[], uint32_t n,
                      struct why *why)
 {
-    struct process p[CONFIG_REPLICAS_MAX + FRONTENDS_MAX];
+    struct process p[LOCAL_COMPONENTS_MAX];
     int err = 0;
     for (uint32_t i = 0; i < n; i++) {
-        p[i] = cluster_process(d, names[i]);
+        p[i] = local_process(d, names[i]);
         int e = process_signal(&p[i], SIGTERM);
         if (!e && p[i].state == PROCESS_PAUSED)
             e = process_signal(&p[i], SIGCONT);
@@ -89,56 +79,57 @@ static int stop_some(const struct cluster_dir *d, const char *const names[], uin
     return err;
 }
 
-static int local_stop(struct cluster_dir *d, const struct local_args *a, struct why *why)
+static int local_stop(struct local_dir *d, const struct local_args *a, struct why *why)
 {
-    const char *names[CONFIG_REPLICAS_MAX + FRONTENDS_MAX];
-    uint32_t n = component_names(d, names);
+    const char *names[LOCAL_COMPONENTS_MAX];
+    /* Managers and front ends need the replicas to release their volumes. */
+    const struct local_kind *order[] = {&local_manager, &local_frontend, &local_replica};
     outcome_if_interrupted(
         "some daemons may be stopped or stopping. Run the same command again to stop the rest");
-    int err = stop_some(d, names, d->n_frontends, why);
-    if (stop_some(d, names + d->n_frontends, n - d->n_frontends, why) < 0)
-        err = -1;
+    int err = 0;
+    for (size_t i = 0; i < ARRAY_LEN(order); i++)
+        if (stop_some(d, names, component_names(d, order[i], names), why) < 0)
+            err = -1;
     if (!err)
-        cluster_dir_unlink_run(d);
+        local_dir_unlink_run(d);
     return err;
 }
 
-static int local_pid(struct cluster_dir *d, const struct local_args *a, struct why *why)
+static int local_pid(struct local_dir *d, const struct local_args *a, struct why *why)
 {
-    if (require_component(d, a->name, why) < 0)
+    if (!local_find(d, a->name, why))
         return -1;
-    struct process p = cluster_process(d, a->name);
+    struct process p = local_process(d, a->name);
     if (p.state == PROCESS_GONE)
         return because(why, "%s is not running", a->name);
     printf("%d\n", (int)p.pid);
     return 0;
 }
 
-static int print_uri(struct cluster_dir *d, const struct local_args *a, struct why *why)
+static int print_uri(struct local_dir *d, const struct local_args *a, struct why *why)
 {
     char uri[LOCAL_URI_MAX];
-    const char *volume = a->given & GIVEN_VOLUME ? a->volume : d->conf.volumes[0].name;
-    if (!local_uri(d, volume, uri, sizeof uri))
-        return because(why, "there is no volume %s in %s", volume, d->dir);
+    if (local_uri(d, a->given & GIVEN_VOLUME ? a->volume : d->volume, uri, why) < 0)
+        return -1;
     printf("%s\n", uri);
     return 0;
 }
 
 /* Kills one daemon or all daemons. Every signal is sent before the first wait, so that the daemons
  * die at the same time. */
-static int local_kill(struct cluster_dir *d, const struct local_args *a, struct why *why)
+static int local_kill(struct local_dir *d, const struct local_args *a, struct why *why)
 {
-    const char *names[CONFIG_REPLICAS_MAX + FRONTENDS_MAX];
+    const char *names[LOCAL_COMPONENTS_MAX];
     struct process p[ARRAY_LEN(names)];
     uint32_t n = 0, running = 0;
     if (strcmp(a->name, "all") == 0)
-        n = component_names(d, names);
-    else if (require_component(d, a->name, why) == 0)
+        n = component_names(d, NULL, names);
+    else if (local_find(d, a->name, why))
         names[n++] = a->name;
     else
         return -1;
     for (uint32_t i = 0; i < n; i++) {
-        p[i] = cluster_process(d, names[i]);
+        p[i] = local_process(d, names[i]);
         running += p[i].state != PROCESS_GONE;
     }
     if (!running)
@@ -160,19 +151,19 @@ static int local_kill(struct cluster_dir *d, const struct local_args *a, struct 
     return err;
 }
 
-static int signal_one(struct cluster_dir *d, const char *name, int signal, enum process_state want,
+static int signal_one(struct local_dir *d, const char *name, int signal, enum process_state want,
                       struct why *why)
 {
-    if (require_component(d, name, why) < 0)
+    if (!local_find(d, name, why))
         return -1;
-    struct process p = cluster_process(d, name);
+    struct process p = local_process(d, name);
     int e = process_signal(&p, signal);
     if (e)
         return e == -ESRCH
                    ? because(why, "%s is not running", name)
                    : because(why, "cannot signal %s (pid %d): %s", name, (int)p.pid, strerror(-e));
     /* Each thread receives the signal at a different time, so wait for the new state. */
-    for (uint64_t until = now_ms() + KILL_TIMEOUT_MS; cluster_process(d, name).state != want;
+    for (uint64_t until = now_ms() + KILL_TIMEOUT_MS; local_process(d, name).state != want;
          sleep_ms(1))
         if (now_ms() > until)
             return because(why, "%s (pid %d) has not reacted to the signal yet; it may still do so",
@@ -180,48 +171,48 @@ static int signal_one(struct cluster_dir *d, const char *name, int signal, enum 
     return 0;
 }
 
-static int local_pause(struct cluster_dir *d, const struct local_args *a, struct why *why)
+static int local_pause(struct local_dir *d, const struct local_args *a, struct why *why)
 {
     return signal_one(d, a->name, SIGSTOP, PROCESS_PAUSED, why);
 }
 
-static int local_resume(struct cluster_dir *d, const struct local_args *a, struct why *why)
+static int local_resume(struct local_dir *d, const struct local_args *a, struct why *why)
 {
     return signal_one(d, a->name, SIGCONT, PROCESS_RUNNING, why);
 }
 
-/* Warns if fewer than a majority of the volume's founding voters keep their data. This is not an
- * error, because the user may destroy the data deliberately. */
-static void warn_of_majority(const struct cluster_dir *d, const char *wiped)
+/* Warns if the disks of a cluster may have lost a majority of a volume. This is not an error,
+ * because the user may destroy the data deliberately. */
+static void warn_of_majority(const struct local_dir *d, const char *wiped)
 {
-    uint32_t kept = 0, n = d->founding.n_voters;
-    for (uint32_t i = 0; i < n; i++) {
-        const struct replica_config *r = config_find_identity(&d->conf, &d->founding.voter[i]);
-        kept += r && strcmp(r->name, wiped) != 0 && cluster_replica_formatted(d, r->name);
-    }
-    if (d->created && kept < n / 2 + 1)
-        fprintf(
-            stderr,
-            "qbd: warning: %u of %u replicas keep their data, fewer than a majority: %s is lost\n",
-            kept, n, d->conf.volumes[0].name);
+    uint32_t kept = 0, n = 0;
+    struct node disk, current;
+    for (uint32_t cursor = 0; book_next(d->cluster.book, ROLE_REPLICA, &cursor, &disk); n++)
+        kept += strcmp(disk.name, wiped) != 0 && local_replica_formatted(d, disk.name) &&
+                book_find_name(d->cluster.book, disk.name, &current) &&
+                uuid_equal(&current.identity, &disk.identity);
+    if (d->created && (n - kept > 1 || n < 3))
+        fprintf(stderr,
+                "qbd: warning: %u of %u disks keep their data; a volume with fewer than a majority "
+                "of its copies on them is lost\n",
+                kept, n);
 }
 
-static int local_wipe(struct cluster_dir *d, const struct local_args *a, struct why *why)
+static int local_wipe(struct local_dir *d, const struct local_args *a, struct why *why)
 {
-    if (!config_find_replica(&d->conf, a->name))
-        return because(why,
-                       cluster_find_frontend(d, a->name)
-                           ? "%s is not a replica, so it has no data to wipe"
-                           : "there is no replica %s",
-                       a->name);
-    struct process p = cluster_process(d, a->name);
+    const struct local_component *c = local_find(d, a->name, why);
+    if (!c)
+        return -1;
+    if (c->kind != &local_replica)
+        return because(why, "%s is not a replica, so it has no data to wipe", a->name);
+    struct process p = local_process(d, a->name);
     if (p.state != PROCESS_GONE)
         return because(why, "%s is running (pid %d); stop it first", a->name, (int)p.pid);
     warn_of_majority(d, a->name);
     /* Rename the directory first, so that a replica never starts on a partly removed directory. An
      * empty ".wiped" directory remains to record that the data was removed on purpose. */
-    struct cluster_path data = cluster_path(d, "data", a->name, ""),
-                        wiped = cluster_path(d, "data", a->name, ".wiped");
+    struct local_path data = local_path(d, "data", a->name, ""),
+                      wiped = local_path(d, "data", a->name, ".wiped");
     static const char unfinished[] =
         "some or all of the replica's data may be deleted. Run the same command again to finish";
     outcome_if_interrupted("%s", unfinished);
@@ -246,7 +237,7 @@ enum {
     RUN_OPTIONS = GIVEN_TIMEOUT | GIVEN_LOG_LEVEL | GIVEN_NO_POLLING | GIVEN_BIN_DIR,
     START_OPTIONS = GIVEN_REPLICAS | GIVEN_NBDSERVERS | GIVEN_VOLUME | GIVEN_SIZE | GIVEN_LISTEN |
                     GIVEN_WAL_SIZE | GIVEN_EXTENT_SIZE | GIVEN_THREADS | GIVEN_LEASE | GIVEN_TLS |
-                    RUN_OPTIONS,
+                    GIVEN_MANAGERS | GIVEN_CAPACITY | RUN_OPTIONS,
 };
 
 static const struct command commands[] = {
@@ -270,13 +261,19 @@ struct local_parse {
 
 /* An option's key is its GIVEN_* bit combined with OPTION_DIR, which keeps the key above the
  * characters that argp treats as short options. --dir has no GIVEN_* bit. */
-enum { OPTION_DIR = 1 << 16 };
+enum { OPTION_DIR = 1 << 20 };
 #define OPTION_KEY(bit) (OPTION_DIR | (bit))
 
 static const struct argp_option options[] = {
     {"dir", OPTION_DIR, "DIR", 0,
-     "Keep the cluster's configuration, logs, process IDs and data in DIR (required)", 0},
-    {"replicas", OPTION_KEY(GIVEN_REPLICAS), "N", 0, "Run N replicas (for start; default: 3)", 0},
+     "Keep the cluster's state, logs, process IDs and data in DIR (default: $QBD_DIR)", 0},
+    {"replicas", OPTION_KEY(GIVEN_REPLICAS), "N", 0,
+     "Run N replicas, each with its own disk (for start; default: 3)", 0},
+    {"managers", OPTION_KEY(GIVEN_MANAGERS), "N", 0, "Run N managers (for start; default: 1)", 0},
+    {"capacity", OPTION_KEY(GIVEN_CAPACITY), "SIZE", 0,
+     "Limit each disk to SIZE bytes, not counting its write-ahead log (for start; default: no "
+     "limit)",
+     0},
     {"nbdservers", OPTION_KEY(GIVEN_NBDSERVERS), "N", 0, "Run N front ends (for start; default: 1)",
      0},
     {"volume", OPTION_KEY(GIVEN_VOLUME), "NAME", 0,
@@ -324,7 +321,7 @@ static const struct argp_option options[] = {
 
 static const char args_doc[] =
     "start\nstop\nstatus\npid NAME\nuri\nkill NAME|all\npause NAME\nresume NAME\nrestart "
-    "NAME\nwipe NAME\nadd replica|nbdserver";
+    "NAME\nwipe NAME\nadd replica|nbdserver|manager";
 static const char doc[] = "Run a complete cluster on this machine. It uses the real daemons and "
                           "keeps its files in one directory.";
 
@@ -340,10 +337,10 @@ static uint32_t parse_number(struct argp_state *state, const char *what, const c
     return (uint32_t)v;
 }
 
-static uint64_t parse_size(struct argp_state *state, const char *what, const char *arg)
+static uint64_t parse_bytes(struct argp_state *state, const char *what, const char *arg)
 {
     uint64_t v = 0;
-    if (config_parse_size(arg, &v) < 0 || v == 0)
+    if (parse_size(arg, &v) < 0 || v == 0)
         usage_error(state, "%s must be a size such as 512M or 1G, not \"%s\"", what, arg);
     return v;
 }
@@ -351,17 +348,17 @@ static uint64_t parse_size(struct argp_state *state, const char *what, const cha
 /* Parses the size of a WAL or an extent, with the limits of qbd-replica format. */
 static uint64_t parse_file_size(struct argp_state *state, const char *what, const char *arg)
 {
-    uint64_t v = parse_size(state, what, arg);
-    if (v < FILE_SIZE_MIN || v > FILE_SIZE_MAX || v % FILE_SIZE_UNIT)
+    uint64_t v = parse_bytes(state, what, arg);
+    if (v < LOCAL_FILE_SIZE_MIN || v > FILE_SIZE_MAX || v % FILE_SIZE_UNIT)
         usage_error(state, "%s must be a multiple of 1M from 64M to 64G, not \"%s\"", what, arg);
     return v;
 }
 
 static void check_listen(struct argp_state *state, const char *arg)
 {
-    if (strlen(arg) >= CONFIG_ADDRESS_MAX)
+    if (strlen(arg) >= ADDRESS_MAX_BYTES)
         usage_error(state, "--listen %.40s... is too long (up to %d bytes)", arg,
-                    CONFIG_ADDRESS_MAX - 1);
+                    (int)ADDRESS_MAX_BYTES - 1);
     if (strncmp(arg, "unix:", 5) == 0) {
         if (arg[5] != '/')
             usage_error(state, "the path in --listen %s must be absolute", arg);
@@ -401,17 +398,23 @@ static void parse_option(struct local_args *a, int key, char *arg, struct argp_s
         a->dir = arg;
         break;
     case GIVEN_REPLICAS:
-        a->n_replicas = parse_number(state, "--replicas", arg, 1, MEMBERS_MAX);
+        a->n_replicas = parse_number(state, "--replicas", arg, 1, LOCAL_REPLICAS_MAX);
+        break;
+    case GIVEN_MANAGERS:
+        a->n_managers = parse_number(state, "--managers", arg, 1, LOCAL_MANAGERS_MAX);
+        break;
+    case GIVEN_CAPACITY:
+        a->shape.capacity_bytes = parse_bytes(state, "--capacity", arg);
         break;
     case GIVEN_NBDSERVERS:
-        a->n_nbdservers = parse_number(state, "--nbdservers", arg, 1, FRONTENDS_MAX);
+        a->n_nbdservers = parse_number(state, "--nbdservers", arg, 1, LOCAL_FRONTENDS_MAX);
         break;
     case GIVEN_VOLUME:
         a->volume = arg;
         break;
     case GIVEN_SIZE:
-        a->size_bytes = parse_size(state, "--size", arg);
-        if (a->size_bytes % BLOCK_SIZE)
+        a->shape.size_bytes = parse_bytes(state, "--size", arg);
+        if (a->shape.size_bytes % BLOCK_SIZE)
             usage_error(state, "--size must be a multiple of 4K, not \"%s\"", arg);
         break;
     case GIVEN_LISTEN:
@@ -419,16 +422,16 @@ static void parse_option(struct local_args *a, int key, char *arg, struct argp_s
         a->listen = arg;
         break;
     case GIVEN_WAL_SIZE:
-        a->wal_size_bytes = parse_file_size(state, "--wal-size", arg);
+        a->shape.wal_size_bytes = parse_file_size(state, "--wal-size", arg);
         break;
     case GIVEN_EXTENT_SIZE:
-        a->extent_size_bytes = parse_file_size(state, "--extent-size", arg);
+        a->shape.extent_size_bytes = parse_file_size(state, "--extent-size", arg);
         break;
     case GIVEN_THREADS:
-        a->threads = parse_number(state, "--threads", arg, 1, LOCAL_THREADS_MAX);
+        a->shape.threads = parse_number(state, "--threads", arg, 1, LOCAL_THREADS_MAX);
         break;
     case GIVEN_LEASE:
-        a->lease_ms = parse_number(state, "--lease-ms", arg, LEASE_MS_MIN, LEASE_MS_MAX);
+        a->shape.lease_ms = parse_number(state, "--lease-ms", arg, LEASE_MS_MIN, LEASE_MS_MAX);
         break;
     case GIVEN_TIMEOUT:
         a->timeout_ms = 1000 * parse_number(state, "--timeout", arg, 0, 86400);
@@ -467,19 +470,17 @@ static void check_arguments(struct local_parse *p, struct argp_state *state)
         usage_error(state, "specify the cluster's directory with --dir DIR");
     if (p->command->takes_name && !p->a.name)
         usage_error(state, "%s needs a name", p->command->name);
-    if (p->command->run == local_add && strcmp(p->a.name, "replica") != 0 &&
-        strcmp(p->a.name, "nbdserver") != 0)
-        usage_error(state, "cannot add \"%s\"; expected replica or nbdserver", p->a.name);
+    if (p->command->run == local_add && !local_find_kind(p->a.name))
+        usage_error(state, "cannot add \"%s\"; expected replica, nbdserver or manager", p->a.name);
     unsigned wrong = p->a.given & ~p->command->options;
     for (const struct argp_option *o = options; o->name; o++)
         if (wrong & (unsigned)o->key)
             usage_error(state, "%s does not accept --%s", p->command->name, o->name);
-    /* Restrict the volume's name, because it appears in a configuration file and in a URI. */
-    if (!*p->a.volume || strlen(p->a.volume) >= NAME_MAX_BYTES ||
-        p->a.volume[strspn(p->a.volume,
-                           "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.")])
-        usage_error(state, "a volume's name must have 1 to %u letters, digits and \"-_.\"",
-                    NAME_MAX_BYTES - 1);
+    char volume[NAME_MAX_BYTES + 1];
+    int length = (int)strcspn(p->a.volume, p->command->run == print_uri ? "@+" : "");
+    snprintf(volume, sizeof volume, "%.*s", length, p->a.volume);
+    if (!name_is_valid(volume))
+        usage_error(state, "the volume's name is not valid: " NAME_RULE);
 }
 
 static error_t parse(int key, char *arg, struct argp_state *state)
@@ -498,10 +499,10 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     return 0;
 }
 
-static int run(struct cluster_dir *d, const struct local_parse *p, struct why *why)
+static int run(struct local_dir *d, const struct local_parse *p, struct why *why)
 {
     bool exists;
-    if (cluster_dir_locate(d, p->a.dir, &exists, why) < 0 || cluster_dir_check_owner(d, why) < 0)
+    if (local_dir_locate(d, p->a.dir, &exists, why) < 0 || local_dir_check_owner(d, why) < 0)
         return -1;
     if (!p->command->run)
         return local_start(d, exists, &p->a, why);
@@ -511,11 +512,11 @@ static int run(struct cluster_dir *d, const struct local_parse *p, struct why *w
     int lock = -1;
     if (p->command->changes)
         outcome_if_interrupted("nothing was changed");
-    if (p->command->changes && (lock = cluster_dir_lock(d, why)) < 0)
+    if (p->command->changes && (lock = local_dir_lock(d, why)) < 0)
         return -1;
-    int err = cluster_dir_load(d, why);
+    int err = local_dir_load(d, why);
     if (!err)
-        err = cluster_check_processes(d, why);
+        err = local_check_processes(d, why);
     if (!err)
         err = p->command->run(d, &p->a, why);
     if (lock >= 0)
@@ -526,22 +527,21 @@ static int run(struct cluster_dir *d, const struct local_parse *p, struct why *w
 int command_local(int argc, char **argv)
 {
     static const struct argp argp = {options, parse, args_doc, doc, NULL, NULL, NULL};
-    static struct cluster_dir d;
-    struct local_parse p = {.a = {
-                                .volume = "vol0",
-                                .n_replicas = 3,
-                                .n_nbdservers = 1,
-                                .threads = 1,
-                                .lease_ms = 2000,
-                                .timeout_ms = 60000,
-                                .size_bytes = UINT64_C(1) << 30,
-                                .wal_size_bytes = UINT64_C(512) << 20,
-                                .extent_size_bytes = UINT64_C(256) << 20,
-                            }};
+    static struct local_dir d;
+    struct local_parse p = {.a = {.dir = getenv("QBD_DIR"),
+                                  .volume = "vol0",
+                                  .n_replicas = 3,
+                                  .n_nbdservers = 1,
+                                  .n_managers = 1,
+                                  .timeout_ms = 60000,
+                                  .shape = {.size_bytes = UINT64_C(1) << 30,
+                                            .wal_size_bytes = UINT64_C(512) << 20,
+                                            .extent_size_bytes = UINT64_C(256) << 20,
+                                            .threads = 1,
+                                            .lease_ms = LEASE_DEFAULT_MS}}};
     struct why why = {""};
     parse_arguments(&argp, argc, argv, &p);
-    if (run(&d, &p, &why) == 0)
-        return 0;
-    fprintf(stderr, "qbd: %s\n", why.text);
-    return 1;
+    int err = run(&d, &p, &why);
+    cluster_close(&d.cluster);
+    return command_end("qbd", err, &why);
 }

@@ -3,7 +3,7 @@
 #ifndef QBD_TOOLS_LOCAL_LOCAL_H
 #define QBD_TOOLS_LOCAL_LOCAL_H
 
-#include "tools/admin/cluster_dir.h"
+#include "tools/local/dir.h"
 
 /* The bits of local_args.given, one for each option that appears on the command line. */
 enum local_option {
@@ -22,41 +22,49 @@ enum local_option {
     GIVEN_THREADS = 1 << 12,
     GIVEN_TLS = 1 << 13,
     GIVEN_NO_POLLING = 1 << 14,
+    GIVEN_MANAGERS = 1 << 15,
+    GIVEN_CAPACITY = 1 << 16,
 };
 
 #define LOCAL_URI_MAX 2048
+#define LOCAL_FILE_SIZE_MIN (UINT64_C(64) << 20) /* For a WAL or an extent. */
 
 struct local_args {
     unsigned given;
     const char *dir, *volume, *listen, *log_level, *bin_dir;
     const char *name; /* the argument after the command, or NULL */
-    uint32_t n_replicas, n_nbdservers, threads, lease_ms, timeout_ms;
-    uint64_t size_bytes, wal_size_bytes, extent_size_bytes;
+    uint64_t n_replicas, n_nbdservers, n_managers;
+    uint32_t timeout_ms;
+    struct local_shape shape;
 };
 
-/* The subcommands start, restart and add (tools/local/start.c). They return 0 or -1. */
-MUST_USE int local_start(struct cluster_dir *d, bool exists, const struct local_args *a,
-                         struct why *why);
-MUST_USE int local_restart(struct cluster_dir *d, const struct local_args *a, struct why *why);
-MUST_USE int local_add(struct cluster_dir *d, const struct local_args *a, struct why *why);
-/*
- * Writes the URI of the volume's holder to `buf`, or that of its first front end if no holder is
- * found. Returns false if the volume has no front end.
- */
-bool local_uri(struct cluster_dir *d, const char *volume, char *buf, size_t cap);
+/* A numeric option of the first start, which a later start cannot change. */
+struct local_number {
+    enum local_option bit;
+    const char *option;
+    uint64_t *wanted; /* It points into the arguments. */
+    uint64_t present;
+    const char *advice; /* What to do if the two differ. */
+};
+#define LOCAL_NUMBERS 8
+void local_numbers(const struct local_dir *d, struct local_args *a,
+                   struct local_number ret[LOCAL_NUMBERS]);
+struct local_component *local_first_frontend(struct local_dir *d);
 
-/*
- * local_tls_found creates the CA of a new cluster, and credentials for all its components, an
- * operator and a client. local_tls_add issues credentials for one more component. Both return 0 or
- * -1 (tools/local/tls.c).
- */
-MUST_USE int local_tls_found(struct cluster_dir *d, struct why *why);
-MUST_USE int local_tls_add(const struct cluster_dir *d, const char *unit, const char *name,
-                           struct why *why);
-/* Returns the directory of the client's credentials, stored in *ret, or NULL without TLS. */
-const char *local_tls_client(const struct cluster_dir *d, struct cluster_path *ret);
+/* The subcommands start, restart and add (tools/local/start.c). They return 0 or -1. */
+MUST_USE int local_start(struct local_dir *d, bool exists, const struct local_args *a,
+                         struct why *why);
+MUST_USE int local_restart(struct local_dir *d, const struct local_args *a, struct why *why);
+MUST_USE int local_add(struct local_dir *d, const struct local_args *a, struct why *why);
+/* Gets the URI of an export at the volume's holder, or else at any front end. Returns 0 or -1. */
+MUST_USE int local_uri(struct local_dir *d, const char *export, char uri[LOCAL_URI_MAX],
+                       struct why *why);
+
+/* Creates the cluster and its first volume (tools/local/create.c). Returns 0 or -1. */
+struct launch;
+MUST_USE int local_create(struct launch *l, struct why *why);
 
 /* The subcommand status (tools/local/status.c). */
-MUST_USE int local_status(struct cluster_dir *d, const struct local_args *a, struct why *why);
+MUST_USE int local_status(struct local_dir *d, const struct local_args *a, struct why *why);
 
 #endif

@@ -1,132 +1,110 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* qbd local status: shows the process state and the reported status of each component. */
-#include "tools/local/local.h"
-#include "tools/common/table.h"
-#include "tools/admin/view.h"
-
 #include <inttypes.h>
-#include <stdarg.h>
 #include <stdio.h>
-#include <stdlib.h>
 
-#define ASK_TIMEOUT_MS 1500
+#include "base/util/json.h"
+#include "tools/common/table.h"
+#include "tools/local/local.h"
+
 #define COLUMNS 5
 
-/* The output for one component. The row owns its strings. */
-struct row {
-    char *cell[COLUMNS];
-    json_t *json;
-};
-
-static char *text(const char *fmt, ...) PRINTF_LIKE(1, 2);
-static char *text(const char *fmt, ...)
+/* Returns the slot of the first volume's log on a replica, or -1. */
+static int64_t position_of(json_t *status)
 {
-    char *s;
-    va_list ap;
-    va_start(ap, fmt);
-    int n = vasprintf(&s, fmt, ap);
-    va_end(ap);
-    if (n < 0)
-        abort();
-    return s;
+    json_t *group = json_array_get(json_object_get(status, "groups"), 0);
+    return json_number_or(group, "durable", json_number_or(group, "last", -1));
 }
 
-static const char *process_word(const struct process *p)
+static void describe_replica(const struct local_dir *d, json_t *status, struct why *detail)
 {
-    return p->state == PROCESS_GONE ? "stopped" : p->state == PROCESS_PAUSED ? "paused" : "running";
-}
-
-static void row_fill(struct row *row, const char *name, const char *kind, const struct process *p,
-                     const char *address, char *position)
-{
-    row->cell[0] = text("%s", name);
-    row->cell[1] = p->pid ? text("%d", (int)p->pid) : text("-");
-    row->cell[2] = text("%s", process_word(p));
-    row->cell[3] = position;
-    row->cell[4] = text("%s", address);
-    row->json = json_pack("{s:s, s:s, s:s, s:s, s:s}", "name", name, "kind", kind, "state",
-                          process_word(p), "address", address, "detail", position);
-    json_object_set_new(row->json, "pid", p->pid ? json_integer(p->pid) : json_null());
-}
-
-static void replica_row(struct row *row, const struct cluster_dir *d,
-                        const struct replica_config *r)
-{
-    struct replica_view v;
-    replica_view_take(&v, &d->conf, r, d, d->conf.volumes[0].group);
-    int64_t at = replica_view_position(&v);
-    char state[256];
-    replica_view_describe(&v, replica_view_state(&v, d), state, sizeof state);
-    char *position;
-    if (at >= 0)
-        position = text("slot %" PRId64 ", %s", at, state);
-    else if (*v.why.text)
-        position = text("%s: %s", state, v.why.text);
+    json_t *group = json_array_get(json_object_get(status, "groups"), 0);
+    if (*json_text_or(status, "reason", ""))
+        because(detail, "failed: %s", json_text_or(status, "reason", ""));
+    else if (group)
+        because(detail, "%s: slot %" PRId64 ", %s", d->volume, position_of(status),
+                json_text_or(group, "state", "?"));
     else
-        position =
-            text("%s", v.process.state == PROCESS_RUNNING || !cluster_replica_formatted(d, r->name)
-                           ? state
-                           : "-");
-    row_fill(row, r->name, "replica", &v.process, r->address, position);
-    json_object_set_new(row->json, "position", at >= 0 ? json_integer(at) : json_null());
-    if (v.status)
-        json_object_set(row->json, "status", v.status);
-    replica_view_drop(&v);
+        because(detail, "not a member of %s", d->volume);
 }
 
-static void frontend_row(struct row *row, const struct cluster_dir *d,
-                         const struct local_frontend *f)
+static void describe_frontend(const struct local_dir *d, json_t *status, struct why *detail)
 {
-    static const struct uuid any;
-    struct process p = cluster_process(d, f->name);
-    struct why why = {""};
-    json_t *status = NULL;
-    char address[CONFIG_ADDRESS_MAX], *position = NULL;
-    cluster_socket_address(d, f->name, "status", address);
-    if (p.state == PROCESS_RUNNING)
-        status = client_status(address, &d->conf.id, &any, 0, ASK_TIMEOUT_MS, &why);
     size_t i;
     json_t *v;
+    because(detail, "open volumes: %" PRId64, json_number_or(status, "volumes_open", 0));
     json_array_foreach(json_object_get(status, "volumes"), i, v) {
-        if (strcmp(json_text_or(v, "name", ""), f->volume) != 0)
-            continue;
         const char *sentence = json_text_or(v, "sentence", "");
-        position = text("%s", *sentence ? sentence : json_text_or(v, "state", "?"));
-        break;
+        if (strcmp(json_text_or(v, "name", ""), d->volume) == 0)
+            because(detail, "%s", *sentence ? sentence : json_text_or(v, "state", "?"));
     }
-    if (!position)
-        position = *why.text ? text("unreachable: %s", why.text) : text("-");
-    row_fill(row, f->name, "nbdserver", &p, f->listen, position);
-    if (status)
-        json_object_set_new(row->json, "status", status);
 }
 
-int local_status(struct cluster_dir *d, const struct local_args *a, struct why *why)
+static json_t *describe(const struct local_dir *d, const struct local_component *c)
 {
-    static const char *const headings[COLUMNS] = {"NAME", "PID", "STATE", "POSITION", "ADDRESS"};
-    struct row rows[CONFIG_REPLICAS_MAX + FRONTENDS_MAX];
-    char *cells[ARRAY_LEN(rows) * COLUMNS];
-    unsigned n = 0;
-    for (uint32_t i = 0; i < d->conf.n_replicas; i++)
-        replica_row(&rows[n++], d, &d->conf.replicas[i]);
-    for (uint32_t i = 0; i < d->n_frontends; i++)
-        frontend_row(&rows[n++], d, &d->frontends[i]);
-    json_t *components = json_array();
-    for (unsigned i = 0; i < n; i++) {
-        memcpy(&cells[i * COLUMNS], rows[i].cell, sizeof rows[i].cell);
-        json_array_append_new(components, rows[i].json);
+    static const char *const states[] = {
+        [PROCESS_GONE] = "stopped", [PROCESS_RUNNING] = "running", [PROCESS_PAUSED] = "paused"};
+    bool is_replica = c->kind == &local_replica;
+    struct process p = local_process(d, c->node.name);
+    struct why why, detail = {"-"};
+    json_t *status = p.state == PROCESS_RUNNING ? local_ask(d, c, &why) : NULL;
+    if (status && is_replica)
+        describe_replica(d, status, &detail);
+    else if (status && c->kind == &local_frontend)
+        describe_frontend(d, status, &detail);
+    else if (status)
+        because(&detail, json_is_true(json_object_get(status, "leads")) ? "leader" : "standby");
+    else if (p.state == PROCESS_RUNNING)
+        because(&detail, "unreachable: %s", why.text);
+    else if (is_replica && !local_replica_formatted(d, c->node.name))
+        because(&detail, "wiped");
+    int64_t position = position_of(status);
+    json_t *o =
+        json_pack("{s:s, s:s, s:s, s:s, s:o, s:o, s:o?, s:o*}", "name", c->node.name, "kind",
+                  c->kind->name, "host", c->node.host, "state", states[p.state], "address",
+                  json_lossy_string(is_replica ? c->node.address : c->node.client_address),
+                  "detail", json_lossy_string(detail.text), "pid",
+                  p.pid ? json_integer(p.pid) : NULL, "status", status);
+    if (is_replica)
+        json_object_set_new(o, "position", position >= 0 ? json_integer(position) : json_null());
+    return o;
+}
+
+static void print_components(json_t *components)
+{
+    static const char *const headings[COLUMNS] = {"NAME", "PID", "STATE", "DETAIL", "ADDRESS"};
+    const char *cells[LOCAL_COMPONENTS_MAX * COLUMNS], **cell = cells;
+    char pids[LOCAL_COMPONENTS_MAX][24];
+    size_t i;
+    json_t *c;
+    json_array_foreach(components, i, c) {
+        int64_t pid = json_number_or(c, "pid", 0);
+        snprintf(pids[i], sizeof pids[i], "%" PRId64, pid);
+        *cell++ = json_text_or(c, "name", "");
+        *cell++ = pid ? pids[i] : "-";
+        *cell++ = json_text_or(c, "state", "");
+        *cell++ = json_text_or(c, "detail", "");
+        *cell++ = json_text_or(c, "address", "");
     }
-    json_t *o = json_pack("{s:s, s:s, s:I, s:o}", "dir", d->dir, "volume", d->conf.volumes[0].name,
-                          "size_bytes", (json_int_t)d->conf.volumes[0].size_bytes, "components",
-                          components);
+    print_table(headings, COLUMNS, (char *const *)cells, (unsigned)i);
+}
+
+int local_status(struct local_dir *d, const struct local_args *a, struct why *why)
+{
+    const struct local_kind *kinds[] = {&local_replica, &local_frontend, &local_manager};
+    json_t *components = json_array();
+    for (size_t i = 0; i < ARRAY_LEN(kinds); i++)
+        local_for_each(c, d)
+            if (c->kind == kinds[i])
+                json_array_append_new(components, describe(d, c));
+    json_t *o = json_pack("{s:o, s:s, s:o}", "dir", json_lossy_string(d->dir), "volume", d->volume,
+                          "components", components);
     if (a->given & GIVEN_JSON) {
         json_dumpf(o, stdout, JSON_INDENT(2));
         putchar('\n');
     } else {
-        print_table(headings, COLUMNS, cells, n);
+        print_components(components);
     }
     json_decref(o);
-    for (unsigned i = 0; i < n * COLUMNS; i++)
-        free(cells[i]);
     return 0;
 }

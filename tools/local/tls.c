@@ -1,65 +1,64 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* qbd local start --tls: the certificates of a local cluster. */
-#include "tools/local/local.h"
-#include "tools/admin/pki.h"
-#include "tools/admin/stream.h"
+#include "tools/local/dir.h"
 
+#include <errno.h>
 #include <stdio.h>
+#include <sys/stat.h>
 
-/* The subdirectory in which qbd looks for its own credentials (tools/admin/stream.h). */
-#define OPERATOR "qbd"
+#include "base/tls/pki.h"
+
 #define CLIENT "client"
 
-/* Adds the loopback names, and the host of the front end's address if it uses TCP. */
-static void add_hosts(struct pki_request *r, const struct local_frontend *f,
-                      char host[CONFIG_ADDRESS_MAX])
+static int issue(const struct local_dir *d, const char *unit, const char *name, struct why *why)
 {
-    r->host[r->n_hosts++] = "localhost";
-    r->host[r->n_hosts++] = "127.0.0.1";
-    r->host[r->n_hosts++] = "::1";
-    const char *colon = f ? strrchr(f->listen, ':') : NULL;
-    if (!colon || strncmp(f->listen, "unix:", 5) == 0)
-        return;
-    bool v6 = f->listen[0] == '[';
-    snprintf(host, CONFIG_ADDRESS_MAX, "%.*s", (int)(colon - f->listen) - (v6 ? 2 : 0),
-             f->listen + v6);
-    r->host[r->n_hosts++] = host;
-}
-
-int local_tls_add(const struct cluster_dir *d, const char *unit, const char *name, struct why *why)
-{
-    char host[CONFIG_ADDRESS_MAX];
     struct pki_request r = {.kind = pki_find_kind(unit), .name = name, .days = PKI_DAYS};
-    if (strcmp(unit, "frontend") == 0)
-        add_hosts(&r, cluster_find_frontend((struct cluster_dir *)d, name), host);
-    return pki_issue(d->conf.tls, &r, why);
+    return pki_issue_to(local_path(d, "ca", "", "").s, local_path(d, "pki", name, "").s, &r, why);
 }
 
-int local_tls_found(struct cluster_dir *d, struct why *why)
+int local_tls_issue_storage(const struct local_dir *d, const char *host, struct why *why)
 {
-    struct cluster_path pki = cluster_path(d, "pki", "", "");
-    if (snprintf(d->conf.tls, sizeof d->conf.tls, "%s", pki.s) >= (int)sizeof d->conf.tls)
-        return because(why, "the path %.100s... is too long for TLS (%d bytes at most)", d->dir,
-                       CONFIG_TLS_MAX_BYTES - 5);
-    /* Remove the files of a start that was interrupted before the cluster existed. */
-    int err = file_remove_tree(pki.s);
-    if (err)
-        return because(why, "cannot remove %s: %s", pki.s, strerror(-err));
-    err = pki_init(pki.s, PKI_CA_DAYS, why);
-    for (uint32_t i = 0; i < d->conf.n_replicas && !err; i++)
-        err = local_tls_add(d, "replica", d->conf.replicas[i].name, why);
-    for (uint32_t i = 0; i < d->n_frontends && !err; i++)
-        err = local_tls_add(d, "frontend", d->frontends[i].name, why);
-    if (!err)
-        err = local_tls_add(d, "operator", OPERATOR, why);
-    if (!err)
-        err = local_tls_add(d, "client", CLIENT, why);
-    stream_use_tls(d->conf.tls);
-    return err;
+    return d->tls ? issue(d, "storage", host, why) : 0;
 }
 
-const char *local_tls_client(const struct cluster_dir *d, struct cluster_path *ret)
+int local_tls_issue_own(const struct local_dir *d, struct why *why)
 {
-    *ret = cluster_path(d, "pki", CLIENT, "");
-    return d->conf.tls[0] ? ret->s : NULL;
+    char hosts[PKI_HOSTS_MAX][ADDRESS_MAX_BYTES];
+    struct pki_request r = {.kind = pki_find_kind("manager"),
+                            .name = LOCAL_HOST,
+                            .host = {"localhost", "127.0.0.1", "::1"},
+                            .n_hosts = 3,
+                            .days = PKI_DAYS};
+    if (!d->tls)
+        return 0;
+    local_for_each(c, d) {
+        const char *address = c->node.client_address, *colon = strrchr(address, ':');
+        if (c->kind != &local_frontend || !colon || strncmp(address, "unix:", 5) == 0)
+            continue;
+        bool v6 = address[0] == '[';
+        snprintf(hosts[r.n_hosts], ADDRESS_MAX_BYTES, "%.*s", (int)(colon - address) - (v6 ? 2 : 0),
+                 address + v6);
+        r.host[r.n_hosts] = hosts[r.n_hosts];
+        r.n_hosts++;
+    }
+    return pki_issue_to(local_path(d, "ca", "", "").s, local_path(d, "tls", "", "").s, &r, why);
+}
+
+int local_tls_found(const struct local_dir *d, struct why *why)
+{
+    struct local_path pki = local_path(d, "pki", "", "");
+    if (!d->tls)
+        return 0;
+    if (mkdir(pki.s, 0755) < 0)
+        return because(why, "cannot create %s: %s", pki.s, strerror(errno));
+    if (pki_init(local_path(d, "ca", "", "").s, PKI_CA_DAYS, why) < 0 ||
+        local_tls_issue_own(d, why) < 0)
+        return -1;
+    return issue(d, "client", CLIENT, why);
+}
+
+const char *local_tls_client(const struct local_dir *d, struct local_path *ret)
+{
+    *ret = local_path(d, "pki", CLIENT, "");
+    return d->tls ? ret->s : NULL;
 }

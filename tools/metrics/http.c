@@ -16,6 +16,7 @@
 #include <netdb.h>
 #include <pthread.h>
 #include <signal.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -24,7 +25,8 @@
 #define IDLE_SECONDS 10u
 
 struct server {
-    struct metrics_source *source;
+    metrics_collect_fn *collect;
+    void *user;
     pthread_mutex_t lock;
     pthread_cond_t done;
     bool running;              /* a round is in progress */
@@ -64,8 +66,8 @@ static enum MHD_Result answer_metrics(struct server *s, struct MHD_Connection *c
     } else {
         s->running = true;
         pthread_mutex_unlock(&s->lock);
-        size_t len = 0;
-        char *text = metrics_collect(s->source, &len);
+        char *text = s->collect(s->user);
+        size_t len = text ? strlen(text) : 0;
         struct MHD_Response *page = make_response("text/plain; version=0.0.4; charset=utf-8", text,
                                                   len, MHD_RESPMEM_MUST_FREE);
         pthread_mutex_lock(&s->lock);
@@ -195,9 +197,9 @@ static void server_close(struct server *s)
     pthread_mutex_destroy(&s->lock);
 }
 
-int metrics_serve(struct metrics_source *source, const char *address, struct why *why)
+int metrics_serve(metrics_collect_fn *collect, void *user, const char *address, struct why *why)
 {
-    struct server s = {.source = source};
+    struct server s = {.collect = collect, .user = user};
     char where[300];
     int signal_number, fd = listen_at(address, where, why);
     if (fd < 0)
@@ -215,7 +217,8 @@ int metrics_serve(struct metrics_source *source, const char *address, struct why
         "<!doctype html><title>qbd</title><h1>qbd</h1><p><a href=\"/metrics\">Metrics</a></p>\n");
     s.not_found = fixed("text/plain; charset=utf-8", "Not found. The metrics are at /metrics\n");
     s.not_allowed = fixed("text/plain; charset=utf-8", "Only GET and HEAD are allowed\n");
-    s.failed = fixed("text/plain; charset=utf-8", "Out of memory\n");
+    s.failed =
+        fixed("text/plain; charset=utf-8", "The cluster cannot be asked. See the exporter's log\n");
     struct MHD_Daemon *d = MHD_start_daemon(
         MHD_USE_THREAD_PER_CONNECTION | MHD_USE_INTERNAL_POLLING_THREAD | MHD_USE_POLL |
             MHD_USE_ITC,

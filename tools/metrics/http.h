@@ -3,13 +3,17 @@
 #ifndef QBD_TOOLS_METRICS_HTTP_H
 #define QBD_TOOLS_METRICS_HTTP_H
 
-#include "tools/metrics/collect.h"
+#include "tools/common/cli.h"
+
+/* Returns a page from malloc(), or NULL. Calls come from any thread, but never overlap. */
+typedef char *metrics_collect_fn(void *user);
 
 /*
  * Serves /metrics until SIGTERM or SIGINT arrives. `address` is HOST:PORT, [V6]:PORT, or :PORT for
  * all local addresses. Returns 0 or -1.
  */
-MUST_USE int metrics_serve(struct metrics_source *s, const char *address, struct why *why);
+MUST_USE int metrics_serve(metrics_collect_fn *collect, void *user, const char *address,
+                           struct why *why);
 /* Checks only the syntax of an address for metrics_serve. Returns 0 or -1. */
 MUST_USE int metrics_check_address(const char *address, struct why *why);
 

@@ -2,12 +2,12 @@
 # What `cmake --install` installs.
 include(GNUInstallDirs)
 
-install(TARGETS qbd qbd-replica qbd-nbdserver)
+install(TARGETS qbd qbd-replica qbd-nbdserver qbd-manager)
 
 # The units name the programs by their full path. They are written during the installation, because
 # `cmake --install --prefix` can change that path after the configuration.
-foreach(name attach nbdserver replica)
-  set(unit qbd-${name}@.service)
+foreach(name attach@ manager@ nbdserver@ renew replica@)
+  set(unit qbd-${name}.service)
   install(CODE "
     get_filename_component(prefix \"\${CMAKE_INSTALL_PREFIX}/\" ABSOLUTE)
     get_filename_component(bindir [[${CMAKE_INSTALL_BINDIR}]] ABSOLUTE BASE_DIR \"\${prefix}\")

@@ -1,32 +1,31 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The commands qbd attach and qbd detach. This file parses their arguments, collects the front ends
- * for the agent (the running qbd attach process, see tools/attach/) and detaches devices. */
+/* The command qbd attach. It gets the attachment, chooses a device and starts the agent (see
+ * tools/attach/). */
 #include "tools/attach/attach.h"
-#include "tools/attach/disk_user.h"
+#include "tools/attach/attachment.h"
+#include "tools/attach/refresh.h"
 #include "tools/common/outcome.h"
-#include "tools/admin/cluster_args.h"
 
 #include "base/util/log.h"
+#include "base/util/parse.h"
 
 #include <errno.h>
 #include <fcntl.h>
-#include <signal.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/wait.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #define LINKS_DEFAULT 4u
 #define WAIT_FOR_EVER_S (UINT64_C(100) * 365 * 24 * 3600)
-#define DETACH_MS 10000u
-#define LOOKERS_MS 2000u
-#define AGENT_MS 3000u
-#define SILENCE_S 5u
 
 struct attach_arguments {
-    struct which_cluster which;
-    const char *volume, *device;
-    const char *server[CONFIG_FRONTENDS_MAX];
+    struct cluster_option cluster;
+    bool shared, force, foreground;
+    const char *volume;
+    const char *server[FRONTENDS_EXTRA_MAX];
     unsigned n_servers;
     uint32_t index, links, timeout_s, fail_after_s, block_bytes;
 };
@@ -37,13 +36,21 @@ enum {
     OPTION_TIMEOUT,
     OPTION_FAIL_AFTER,
     OPTION_BLOCK_SIZE,
-    OPTION_FORCE
+    OPTION_FORCE,
+    OPTION_SHARED,
+    OPTION_FOREGROUND
 };
 
 static const struct argp_option attach_options[] = {
+    {"shared", OPTION_SHARED, NULL, 0,
+     "Leave the volume shared, so that other hosts can also write to it", 0},
+    {"force", OPTION_FORCE, NULL, 0,
+     "Take the volume from the host or the clients that use it. They get I/O errors", 0},
+    {"foreground", OPTION_FOREGROUND, NULL, 0,
+     "Run until the device is detached, and log to stderr", 0},
     {"server", OPTION_SERVER, "ADDR", 0,
      "Use the front end that accepts NBD clients on unix:PATH or HOST:PORT, in addition to those "
-     "in the configuration (repeatable)",
+     "of the cluster (repeatable)",
      1},
     {"connections", OPTION_LINKS, "N", 0, "Open N connections for the device (default: 4)", 1},
     {"timeout", OPTION_TIMEOUT, "SECONDS", 0,
@@ -75,7 +82,7 @@ static void add_server(struct attach_arguments *a, const char *address, struct a
 {
     if (a->n_servers == ARRAY_LEN(a->server))
         usage_error(state, "--server can be given at most %zu times", ARRAY_LEN(a->server));
-    if (strlen(address) >= CONFIG_ADDRESS_MAX ||
+    if (strlen(address) >= ADDRESS_MAX_BYTES ||
         (strncmp(address, "unix:", 5) != 0 && !strchr(address, ':')))
         usage_error(state, "--server must be unix:PATH or HOST:PORT, not \"%.100s\"", address);
     a->server[a->n_servers++] = address;
@@ -94,6 +101,15 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
 {
     struct attach_arguments *a = state->input;
     switch (key) {
+    case OPTION_SHARED:
+        a->shared = true;
+        return 0;
+    case OPTION_FORCE:
+        a->force = true;
+        return 0;
+    case OPTION_FOREGROUND:
+        a->foreground = true;
+        return 0;
     case OPTION_SERVER:
         add_server(a, arg, state);
         return 0;
@@ -114,316 +130,258 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
     case ARGP_KEY_ARG:
         if (state->arg_num > 1)
             usage_error(state, "unexpected argument '%s'", arg);
-        *(state->arg_num == 0 ? &a->volume : &a->device) = arg;
+        if (state->arg_num == 0)
+            a->volume = arg;
+        else
+            a->index = parse_device(state, arg);
         return 0;
     case ARGP_KEY_END:
-        if (!a->device)
-            usage_error(state, "specify a volume and a device: qbd attach (--dir DIR | --cluster "
-                               "FILE) VOLUME /dev/nbdN");
-        a->index = parse_device(state, a->device);
+        if (!a->volume)
+            usage_error(state, "specify a volume: qbd attach VOLUME [/dev/nbdN]");
+        if (strchr(a->volume, '@'))
+            usage_error(state, "%s names a snapshot, and this version of qbd has no snapshots",
+                        a->volume);
+        if (!name_is_valid(a->volume))
+            usage_error(state, "'%s' is not the name of a volume; " NAME_RULE, a->volume);
         return 0;
     default:
-        return which_cluster_parse(key, arg, state, &a->which);
+        return cluster_option_parse(key, arg, state, &a->cluster);
     }
 }
 
 static const struct argp attach_argp = {
     .options = attach_options,
     .parser = parse_attach,
-    .args_doc = "VOLUME /dev/nbdN",
-    .doc =
-        "Attach a volume as a block device of this machine, and keep it connected to a front end. "
-        "If the front end fails, requests wait for the next front end. The command stays in the "
-        "foreground until qbd detach detaches the device. If you stop it earlier, the device stays "
-        "attached, and the same command takes it over again.\n\nNever mount a volume on two hosts "
-        "at the same time. Nothing prevents this, and it destroys the file system.",
-    .children = which_cluster_children,
+    .args_doc = "VOLUME [/dev/nbdN]",
+    .doc = "Attach a volume as a block device of this host, and print the device. No other host "
+           "can write to the volume until qbd detach. An agent in the background keeps the device "
+           "connected to a front end. If the agent ends, the device stays attached, and the same "
+           "command starts a new agent.",
+    .children = cluster_option_children,
 };
 
-static void add_frontend(struct agent *a, const char *name, const char *address)
+struct attach_command {
+    struct attach_arguments arguments;
+    struct cluster_handle cluster;
+    struct attachment attachment;
+    struct agent agent;
+    struct refresher refresher;
+    bool is_tentative; /* This command has acquired the attachment, and no device uses it yet. */
+    int report_fd;     /* The socket to the waiting command, or -1. An empty text means success. */
+};
+
+/* ---- the attachment ---- */
+
+/* Sets the attachment's device to the requested one, or else to its previous or a free one. */
+static int choose_device(struct attach_command *c, struct why *why)
 {
-    assert(a->n_frontends < ATTACH_SERVERS_MAX);
-    struct frontend_config *f = &a->frontend[a->n_frontends++];
-    snprintf(f->name, sizeof f->name, "%.63s", name);
-    snprintf(f->address, sizeof f->address, "%s", address);
+    struct attachment *a = &c->attachment, other;
+    uint32_t wanted = c->arguments.index != ATTACHMENT_NO_DEVICE ? c->arguments.index : a->index;
+    for (a->index = wanted != ATTACHMENT_NO_DEVICE ? wanted : 0;; a->index++) {
+        int found = attachment_of_device(&c->cluster, a->index, &other, why);
+        if (found < 0)
+            return -1;
+        bool is_reserved = found && other.id != a->id;
+        if (!is_reserved && !nbd_device_is_attached(a->index))
+            return 0;
+        if (wanted != ATTACHMENT_NO_DEVICE)
+            return because(why,
+                           "/dev/nbd%u is in use by %s; choose another device, or detach it first",
+                           (unsigned)wanted, is_reserved ? other.volume : "another program");
+    }
 }
 
-/* Collects the front ends. Those given with --server come first, because they may be closer. */
-static int take_frontends(struct agent *a, const struct attach_arguments *from,
-                          const struct cluster_dir *d, struct why *why)
+static int obtain(struct attach_command *c, struct why *why)
 {
-    for (unsigned i = 0; i < from->n_servers; i++)
-        add_frontend(a, from->server[i], from->server[i]);
-    for (uint32_t i = 0; i < d->n_frontends; i++)
-        if (strcmp(d->frontends[i].volume, from->volume) == 0)
-            add_frontend(a, d->frontends[i].name, d->frontends[i].listen);
-    for (uint32_t i = 0; i < d->conf.n_frontends && d->n_frontends == 0; i++)
-        add_frontend(a, d->conf.frontends[i].name, d->conf.frontends[i].address);
-    return a->n_frontends ? 0
-                          : because(why,
-                                    "%s names no front end; use --server ADDR, or add a [frontend "
-                                    "NAME] section with address = HOST:PORT for each front end",
-                                    from->which.file);
-}
-
-static int prepare(struct agent *a, const struct attach_arguments *from, struct why *why)
-{
-    static struct cluster_dir d;
-    char id[37];
-    a->setup.index = from->index;
-    if (which_cluster_load(&from->which, &d, why) < 0)
+    const struct attach_arguments *args = &c->arguments;
+    struct attachment *a = &c->attachment;
+    int found = attachment_of_volume(&c->cluster, args->volume, a, why);
+    if (found < 0)
         return -1;
-    if (!config_find_volume(&d.conf, from->volume))
-        return because(why, "%s has no volume %s",
-                       from->which.file ? from->which.file : from->which.dir, from->volume);
-    snprintf(a->device, sizeof a->device, "/dev/nbd%u", (unsigned)a->setup.index);
+    bool has_device = found && attachment_has_device(&c->cluster, a);
+    /* A device never gets a new token, because its cache may be older than that token. */
+    if (has_device &&
+        (args->force || (args->index != ATTACHMENT_NO_DEVICE && args->index != a->index)))
+        return because(why, "%s is already attached as /dev/nbd%u; detach it first", args->volume,
+                       (unsigned)a->index);
+    if (found && !args->force && a->shared != args->shared)
+        return because(why, "this host has attached %s %s --shared; detach it first", args->volume,
+                       a->shared ? "with" : "without");
+    if (has_device)
+        return 0;
+    if (choose_device(c, why) < 0)
+        return -1;
+    if (!found || args->force) {
+        a->shared = args->shared;
+        if (attachment_acquire(&c->cluster, a, args->force, why) < 0)
+            return -1;
+        c->is_tentative = true;
+        cluster_refresh(&c->cluster);
+    }
+    return attachment_save(&c->cluster, a, why);
+}
+
+/* Changes nothing in the cluster unless this host can attach devices. */
+static int prepare(struct attach_command *c, struct why *why)
+{
+    struct nbd_driver driver;
+    if (cluster_open(&c->cluster, &c->arguments.cluster, why) < 0 ||
+        nbd_driver_open(&driver, why) < 0)
+        return -1;
+    nbd_driver_close(&driver);
+    if (geteuid() != 0)
+        return because(why, "attaching a device needs root (CAP_SYS_ADMIN)");
+    outcome_if_interrupted(
+        "%s may be attached to this host. Run the same command again, or run qbd detach %s",
+        c->arguments.volume, c->arguments.volume);
+    int lock = attachment_lock(&c->cluster, why);
+    if (lock < 0)
+        return -1;
+    int err = obtain(c, why);
+    close(lock);
+    return err;
+}
+
+/* ---- the agent ---- */
+
+static void report(struct attach_command *c, const char *text)
+{
+    if (c->report_fd < 0)
+        return;
+    send(c->report_fd, text, strlen(text) + 1, MSG_NOSIGNAL);
+    close(c->report_fd);
+    c->report_fd = -1;
+}
+
+static void on_attached(struct agent *a)
+{
+    struct attach_command *c = container_of(a, struct attach_command, agent);
+    c->is_tentative = false;
+    if (c->arguments.foreground) {
+        puts(a->device);
+        outcome_flush_stdout();
+    } else {
+        setsid(); /* Until now, an interrupt at the terminal has also reached the agent. */
+        report(c, "");
+    }
+}
+
+static void configure_agent(struct attach_command *c)
+{
+    const struct attach_arguments *from = &c->arguments;
+    const struct attachment *t = &c->attachment;
+    struct agent *a = &c->agent;
+    struct frontends *f = &a->frontends;
+    a->setup.index = t->index;
+    snprintf(a->device, sizeof a->device, "/dev/nbd%u", (unsigned)t->index);
     a->volume = from->volume;
     a->n_links = from->links;
+    a->on_attached = on_attached;
     a->setup.block_bytes = from->block_bytes;
     /* The timeout defaults to the lease duration. Another front end can take over only after the
      * lease expires, so resending a request earlier would not help. */
-    a->setup.timeout_s = from->timeout_s ? from->timeout_s : (d.conf.lease_ms + 999) / 1000;
+    a->setup.timeout_s =
+        from->timeout_s ? from->timeout_s : (book_settings(c->cluster.book).lease_ms + 999) / 1000;
     a->setup.patience_s = from->fail_after_s ? from->fail_after_s : WAIT_FOR_EVER_S;
-    snprintf(a->setup.backend, sizeof a->setup.backend, "qbd %s %s", uuid_format(&d.conf.id, id),
-             from->volume);
-    return take_frontends(a, from, &d, why);
+    attachment_backend(&c->cluster, t, a->setup.backend);
+    *f = (struct frontends){.book = c->cluster.book,
+                            .n_extra = from->n_servers,
+                            .host = c->cluster.host,
+                            .group = t->id};
+    memcpy(f->extra, from->server, sizeof f->extra);
+    snprintf(f->export, sizeof f->export, "%s+id=%" PRIu64 "+token=%" PRIx64, t->volume, t->id,
+             t->token);
+    c->refresher.cluster = &c->cluster;
+    c->refresher.is_urgent = &a->is_searching;
+}
+
+static int run_agent(struct attach_command *c, struct why *why)
+{
+    log_open("qbd attach", LOG_INFO);
+    if (log_start_writer() < 0)
+        return because(why, "cannot start the thread that writes the log");
+    if (refresher_start(&c->refresher, why) < 0)
+        return -1;
+    int err = agent_run(&c->agent, why);
+    refresher_stop(&c->refresher);
+    return err;
+}
+
+/* Leaves the agent with none of the caller's descriptors, for which the caller might wait. */
+static int leave_caller(struct attach_command *c, struct why *why)
+{
+    char path[PATH_MAX + 64];
+    int len = snprintf(path, sizeof path, "%s/logs", c->cluster.root);
+    mkdir(path, 0755);
+    snprintf(path + len, sizeof path - (size_t)len, "/attach-nbd%u.log",
+             (unsigned)c->attachment.index);
+    int null = open("/dev/null", O_RDWR),
+        log = open(path, O_WRONLY | O_CREAT | O_APPEND | O_NOFOLLOW, 0644);
+    if (log < 0 || null < 0 || dup2(null, 0) < 0 || dup2(null, 1) < 0 || dup2(log, 2) < 0 ||
+        chdir("/") < 0 || dup2(c->report_fd, 3) < 0)
+        return because(why, "cannot open the agent's log %s: %s", path, strerror(errno));
+    c->report_fd = 3;
+    closefrom(4);
+    return 0;
+}
+
+/* Returns twice: in the command once the device is attached, and in the agent when it ends. */
+static int run_in_background(struct attach_command *c, struct why *why)
+{
+    int ends[2];
+    pid_t child = socketpair(AF_UNIX, SOCK_SEQPACKET, 0, ends) < 0 ? -1 : fork();
+    if (child < 0)
+        return because(why, "cannot start the agent: %s", strerror(errno));
+    if (child == 0) {
+        c->report_fd = ends[1];
+        return leave_caller(c, why) < 0 ? -1 : run_agent(c, why);
+    }
+    c->is_tentative = false; /* The agent is responsible now. */
+    close(ends[1]);
+    ssize_t n = read(ends[0], why->text, sizeof why->text);
+    close(ends[0]);
+    if (n <= 0)
+        return because(why,
+                       "the agent ended unexpectedly; see %s/logs, and run the same command again",
+                       c->cluster.root);
+    if (why->text[0])
+        return -1;
+    puts(c->agent.device);
+    return 0;
+}
+
+static int attach(struct attach_command *c, struct why *why)
+{
+    if (prepare(c, why) < 0)
+        return -1;
+    configure_agent(c);
+    uint32_t index = c->attachment.index;
+    /* A unit's agent replaces one that was started by hand. */
+    if (c->arguments.foreground && getenv("NOTIFY_SOCKET") &&
+        agent_stop(index, c->agent.device, why) < 0)
+        return -1;
+    if (c->arguments.foreground)
+        return run_agent(c, why);
+    if (agent_of(index) == 0 || !nbd_device_is_attached(index))
+        return run_in_background(c, why);
+    puts(c->agent.device);
+    return 0;
 }
 
 int command_attach(int argc, char **argv)
 {
-    static struct agent agent;
-    struct attach_arguments a = {.links = LINKS_DEFAULT, .block_bytes = BLOCK_SIZE};
-    struct why why;
-    parse_arguments(&attach_argp, argc, argv, &a);
-    log_open("qbd attach", LOG_INFO);
-    if (log_start_writer() < 0)
-        return 1;
-    int err = prepare(&agent, &a, &why);
-    if (!err)
-        err = agent_run(&agent, &why);
+    static struct attach_command c;
+    c.arguments = (struct attach_arguments){
+        .index = ATTACHMENT_NO_DEVICE, .links = LINKS_DEFAULT, .block_bytes = BLOCK_SIZE};
+    c.report_fd = -1;
+    struct why why, second;
+    parse_arguments(&attach_argp, argc, argv, &c.arguments);
+    int err = attach(&c, &why);
+    if (err && c.is_tentative && attachment_release(&c.cluster, &c.attachment, &second) < 0) {
+        struct why first = why;
+        because(&why, "%s. %s", first.text, second.text);
+    }
+    if (err)
+        report(&c, why.text);
     return command_end("qbd attach", err, &why);
-}
-
-/* ---- qbd detach ---- */
-
-struct detach_arguments {
-    const char *device;
-    uint32_t index;
-    bool force;
-};
-
-static const struct argp_option detach_options[] = {
-    {"force", OPTION_FORCE, NULL, 0,
-     "Detach the device even if it is in use or cannot be flushed. Unflushed writes are lost, and "
-     "programs that use the device get errors",
-     0},
-    {0},
-};
-
-static error_t parse_detach(int key, char *arg, struct argp_state *state)
-{
-    struct detach_arguments *a = state->input;
-    switch (key) {
-    case ARGP_KEY_INIT:
-        arguments_quiet(state);
-        return 0;
-    case OPTION_FORCE:
-        a->force = true;
-        return 0;
-    case ARGP_KEY_ARG:
-        if (a->device)
-            usage_error(state, "unexpected argument '%s'", arg);
-        a->device = arg;
-        return 0;
-    case ARGP_KEY_END:
-        if (!a->device)
-            usage_error(state, "specify the device: qbd detach /dev/nbdN");
-        a->index = parse_device(state, a->device);
-        return 0;
-    default:
-        return ARGP_ERR_UNKNOWN;
-    }
-}
-
-static const struct argp detach_argp = {
-    .options = detach_options,
-    .parser = parse_detach,
-    .args_doc = "/dev/nbdN",
-    .doc = "Flush and detach a block device that qbd attach has attached. This also ends that qbd "
-           "attach command.",
-};
-
-/* Fails if a process keeps the device open for more than LOOKERS_MS. The wait allows for programs
- * that open it briefly, as udev does after the device was written to. */
-static int check_unused(uint32_t index, const char *device, struct why *why)
-{
-    char disk[16];
-    struct disk_user u;
-    snprintf(disk, sizeof disk, "nbd%u", (unsigned)index);
-    for (uint64_t until = now_ms() + LOOKERS_MS; disk_user_find(disk, &u); sleep_ms(20))
-        if (now_ms() > until)
-            return because(why, "%s is in use: %s (pid %d) has it open; stop that process first",
-                           device, u.name, (int)u.pid);
-    return 0;
-}
-
-/* Forks a child that explains the delay after SILENCE_S seconds. While no front end serves the
- * device, the flush blocks in the kernel and no signal can interrupt it, so this process cannot
- * print the message itself. */
-static pid_t start_reminder(uint32_t index, const char *device)
-{
-    pid_t child = fork();
-    if (child != 0)
-        return child;
-    sleep(SILENCE_S);
-    fprintf(stderr,
-            "qbd detach: still waiting to flush %s: %s, or discard the unflushed writes with qbd "
-            "detach --force %s\n",
-            device,
-            agent_of(index) ? "check that a front end serves the volume"
-                            : "run qbd attach again to reconnect the device",
-            device);
-    _exit(0);
-}
-
-static void end_reminder(pid_t child)
-{
-    if (child < 0)
-        return;
-    kill(child, SIGKILL);
-    waitpid(child, NULL, 0);
-}
-
-/* Opens the device exclusively and flushes its writes to the front end. Returns the descriptor, or
- * -1. The device cannot be mounted until the caller closes the descriptor. */
-static int quiesce(uint32_t index, const char *device, struct why *why)
-{
-    int fd = open(device, O_RDWR | O_EXCL | O_CLOEXEC);
-    if (fd < 0 && errno == EBUSY)
-        return because(why, "%s is in use: unmount it first (see lsblk %s)", device, device);
-    if (fd < 0)
-        return because(why, "cannot open %s: %s", device, strerror(errno));
-    if (check_unused(index, device, why) == 0) {
-        if (fsync(fd) == 0)
-            return fd;
-        because(why, "cannot flush %s: %s; use --force to discard the unflushed writes", device,
-                strerror(errno));
-    }
-    close(fd);
-    return -1;
-}
-
-static bool agent_has_ended(uint32_t index, unsigned timeout_ms)
-{
-    for (uint64_t until = now_ms() + timeout_ms; agent_of(index) != 0; sleep_ms(20))
-        if (now_ms() > until)
-            return false;
-    return true;
-}
-
-/* Stops the device's agent, which would otherwise reconnect the device. */
-static int end_agent(uint32_t index, const char *device, struct why *why)
-{
-    for (unsigned i = 0; i < 2; i++) {
-        pid_t agent = agent_of(index);
-        if (agent > 0 && kill(agent, i == 0 ? SIGTERM : SIGKILL) < 0 && errno != ESRCH)
-            return because(why, "cannot stop qbd attach (pid %d), which manages %s: %s", (int)agent,
-                           device, strerror(errno));
-        if (agent == 0 || (agent > 0 && agent_has_ended(index, AGENT_MS)))
-            return 0;
-    }
-    if (agent_of(index) > 0)
-        return because(why,
-                       "qbd attach was sent SIGKILL and has not ended yet; %s is still attached. "
-                       "It is safe to run the same command again",
-                       device);
-    return because(why, "a qbd attach in another container manages %s; stop it there first",
-                   device);
-}
-
-static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struct why *why)
-{
-    char device[24];
-    int fd = -1;
-    snprintf(device, sizeof device, "/dev/nbd%u", (unsigned)index);
-    if (!nbd_device_is_attached(index))
-        return because(why, "%s is not attached", device);
-    outcome_if_interrupted("%s may still be attached. It is safe to run the same command again",
-                           device);
-    if (!force) {
-        pid_t child = start_reminder(index, device);
-        fd = quiesce(index, device, why);
-        end_reminder(child);
-        if (fd < 0)
-            return -1;
-    }
-    if (force && end_agent(index, device, why) < 0)
-        return -1;
-    int rc = nbd_driver_disconnect(d, index);
-    if (fd >= 0)
-        close(fd);
-    if (rc == -EPERM)
-        return because(why, "detaching a device needs root (CAP_SYS_ADMIN)");
-    if (rc < 0)
-        return because(why, "the kernel cannot detach %s: %s", device, strerror(-rc));
-    /* A process that still has the device open keeps the device's name in use. Make sure that this
-     * process gets errors, regardless of the state of the network. */
-    if (force && nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 &&
-        rc != -EINVAL)
-        return because(why,
-                       "%s is in use, and the kernel cannot release it (%s); unmount it or stop "
-                       "the program that uses it (see lsblk %s)",
-                       device, strerror(-rc), device);
-    for (uint64_t until = now_ms() + (force ? LOOKERS_MS : DETACH_MS);
-         nbd_device_is_attached(index) && now_ms() < until;)
-        sleep_ms(10);
-    if (!force && nbd_device_is_attached(index))
-        return because(
-            why,
-            "%s is disconnected, but the kernel has not released it within %u s; it will when no "
-            "process has the device open (lsblk %s). It is safe to run the same command again",
-            device, DETACH_MS / 1000, device);
-    if (nbd_device_is_attached(index))
-        fprintf(stderr,
-                "qbd detach: programs that still use %s now get I/O errors; it can be attached "
-                "again after they close it (see lsblk %s)\n",
-                device, device);
-    /* Wait for the agent to exit, so that a new qbd attach can start immediately. */
-    (void)!agent_has_ended(index, AGENT_MS);
-    return 0;
-}
-
-/* Warns if the device's systemd unit is enabled. Detaching stops the unit but does not disable
- * it. */
-static void warn_of_next_boot(uint32_t index)
-{
-    char unit[40], link[120];
-    snprintf(unit, sizeof unit, "qbd-attach@nbd%u", (unsigned)index);
-    snprintf(link, sizeof link, "/etc/systemd/system/multi-user.target.wants/%s.service", unit);
-    if (access(link, F_OK) == 0)
-        fprintf(stderr,
-                "qbd detach: %s will attach the volume again at the next boot. Before you mount "
-                "the volume on another host, run systemctl disable %s and remove its file system "
-                "from /etc/fstab\n",
-                unit, unit);
-}
-
-static int detach(const struct detach_arguments *a, struct why *why)
-{
-    struct nbd_driver d;
-    if (nbd_driver_open(&d, why) < 0)
-        return -1;
-    int err = detach_device(&d, a->index, a->force, why);
-    nbd_driver_close(&d);
-    if (!err)
-        warn_of_next_boot(a->index);
-    return err;
-}
-
-int command_detach(int argc, char **argv)
-{
-    struct detach_arguments a = {0};
-    struct why why;
-    parse_arguments(&detach_argp, argc, argv, &a);
-    return command_end("qbd detach", detach(&a, &why), &why);
 }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd bench (docs/guide/bench.md). This file parses the command line and refuses to
  * overwrite data without --overwrite. The workloads are in tools/bench/. */
+#include "base/util/parse.h"
 #include "tools/bench/bench.h"
 #include "tools/local/local.h"
 
@@ -10,9 +11,12 @@
 #include <stdlib.h>
 #include <time.h>
 
+#define PROBE_TIMEOUT_MS 5000
+
 struct bench_arguments {
     struct bench_options o;
-    const char *dir, *volume;
+    struct cluster_option cluster;
+    const char *volume;
     bool have_block, have_depth, have_seconds, have_percent;
     bool have_load; /* an option was given that --check does not accept */
     char uri[LOCAL_URI_MAX];
@@ -34,8 +38,7 @@ static const struct workload {
 };
 
 enum {
-    OPT_DIR = 256,
-    OPT_VOLUME,
+    OPT_VOLUME = 256,
     OPT_WORKLOAD,
     OPT_PERCENT,
     OPT_BLOCK,
@@ -64,9 +67,8 @@ enum {
 };
 
 static const struct argp_option options[] = {
-    {"dir", OPT_DIR, "DIR", 0, "Use the local cluster in DIR instead of a URI", 1},
     {"volume", OPT_VOLUME, "NAME", 0,
-     "Use this volume of the local cluster (default: the first volume)", 1},
+     "Use this volume (default: the first volume of a local cluster)", 1},
     {"workload", OPT_WORKLOAD, "NAME", 0,
      "Select the workload: read, write or mixed for random I/O, seq-read or seq-write for "
      "sequential I/O, or unaligned for fault tests with --verify (default: read)",
@@ -150,10 +152,10 @@ static double parse_seconds(struct argp_state *state, const char *option, const 
     return v;
 }
 
-static uint64_t parse_size(struct argp_state *state, const char *option, const char *arg)
+static uint64_t parse_bytes(struct argp_state *state, const char *option, const char *arg)
 {
     uint64_t v;
-    if (config_parse_size(arg, &v) < 0)
+    if (parse_size(arg, &v) < 0)
         usage_error(state, "%s must be a size such as 4K, 1M or 2G, not \"%s\"", option, arg);
     return v;
 }
@@ -193,7 +195,7 @@ static bool parse_load(struct bench_arguments *a, int key, char *arg, struct arg
         a->have_percent = true;
         break;
     case OPT_BLOCK:
-        o->block_bytes = parse_size(state, "--block-size", arg);
+        o->block_bytes = parse_bytes(state, "--block-size", arg);
         a->have_block = true;
         if (o->block_bytes < 1 || o->block_bytes > BENCH_BLOCK_MAX)
             usage_error(state, "--block-size must be from 1 byte to 32M");
@@ -217,10 +219,10 @@ static bool parse_load(struct bench_arguments *a, int key, char *arg, struct arg
         o->rate = parse_seconds(state, "--rate", arg, 1e8);
         break;
     case OPT_OFFSET:
-        o->offset = parse_size(state, "--offset", arg);
+        o->offset = parse_bytes(state, "--offset", arg);
         break;
     case OPT_SIZE:
-        o->size = parse_size(state, "--size", arg);
+        o->size = parse_bytes(state, "--size", arg);
         if (o->size == 0)
             usage_error(state, "--size must be greater than 0");
         break;
@@ -285,12 +287,12 @@ static bool parse_flag(struct bench_arguments *a, int key)
 static void check_arguments(const struct bench_arguments *a, struct argp_state *state)
 {
     const struct bench_options *o = &a->o;
-    if (a->dir && o->uri)
+    if (a->cluster.given && o->uri)
         usage_error(state, "specify a URI or --dir, not both");
-    if (a->volume && !a->dir)
-        usage_error(state, "--volume needs --dir; a URI already names its export");
-    if (!a->dir && !o->uri && !o->check)
-        usage_error(state, "specify the volume with --dir DIR, or with a URI such as "
+    if (a->volume && o->uri)
+        usage_error(state, "omit --volume, because a URI already names its export");
+    if (!a->volume && !a->cluster.local && !o->uri && !o->check)
+        usage_error(state, "specify the volume by its name, with --dir DIR, or with a URI such as "
                            "nbd+unix:///vol0?socket=PATH or nbd://HOST:PORT/vol0");
     if ((o->verify || o->check) && !o->journal_path)
         usage_error(state, "--%s needs --journal FILE", o->verify ? "verify" : "check");
@@ -324,11 +326,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     struct bench_arguments *a = state->input;
     switch (key) {
     case ARGP_KEY_INIT:
-        arguments_quiet(state);
-        return 0;
-    case OPT_DIR:
-        a->dir = arg;
-        return 0;
+        return cluster_option_parse(key, arg, state, &a->cluster);
     case OPT_VOLUME:
         a->volume = arg;
         return 0;
@@ -336,9 +334,12 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         a->o.journal_path = arg;
         return 0;
     case ARGP_KEY_ARG:
-        if (a->o.uri)
+        if (state->arg_num > 0)
             usage_error(state, "unexpected argument '%s'", arg);
-        a->o.uri = arg;
+        if (strchr(arg, ':'))
+            a->o.uri = arg;
+        else
+            a->volume = arg;
         return 0;
     case ARGP_KEY_END:
         check_arguments(a, state);
@@ -349,9 +350,10 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 }
 
 static const struct argp argp = {
+    .children = cluster_option_children,
     .options = options,
     .parser = parse,
-    .args_doc = "[URI]",
+    .args_doc = "[VOLUME|URI]",
     .doc = "Measure the throughput and latency of an NBD export. A workload that writes needs "
            "--overwrite.\vAfter a run with --verify, qbd bench --check --journal FILE checks that "
            "every acknowledged write is stored, even if processes were killed during the run. See "
@@ -360,25 +362,48 @@ static const struct argp argp = {
 
 /* ---- the volume under test ---- */
 
+static int find_local_uri(struct bench_arguments *a, struct why *why)
+{
+    static struct local_dir d;
+    bool exists;
+    if (local_dir_locate(&d, a->cluster.root, &exists, why) < 0 || local_dir_load(&d, why) < 0)
+        return -1;
+    if (!a->volume)
+        a->volume = d.volume;
+    int err = local_uri(&d, a->volume, a->uri, why);
+    cluster_close(&d.cluster);
+    return err;
+}
+
+/* Connects to the holder, so that no relay distorts the result. A closed volume is opened on this
+ * host, if it has a front end. */
+static int find_holder_uri(struct bench_arguments *a, struct why *why)
+{
+    struct cluster_handle c;
+    struct node n;
+    if (cluster_open(&c, &a->cluster, why) < 0)
+        return -1;
+    cluster_refresh(&c);
+    int err = because(why, "the cluster has no front end");
+    for (int remote = 0; remote <= 1; remote++)
+        for (uint32_t cursor = 0; err && book_next(c.book, ROLE_FRONTEND, &cursor, &n);)
+            if ((strcmp(n.host, c.host) != 0) == remote)
+                err = nbd_probe(n.client_address, a->volume, PROBE_TIMEOUT_MS, why);
+    if (!err)
+        nbd_uri(n.client_address, a->volume, c.api.tls_dir, a->uri, sizeof a->uri);
+    cluster_close(&c);
+    return err;
+}
+
 static int find_uri(struct bench_arguments *a, struct why *why)
 {
-    static struct cluster_dir d;
-    bool exists;
-    if (!a->dir) {
+    /* Without a volume, --check uses the URI in the journal. */
+    if (a->o.uri || (a->o.check && !a->volume && !(a->cluster.given && a->cluster.local))) {
         a->o.volume_name = a->o.uri;
         return 0;
     }
-    if (cluster_dir_locate(&d, a->dir, &exists, why) < 0)
+    if ((a->cluster.local ? find_local_uri(a, why) : find_holder_uri(a, why)) < 0)
         return -1;
-    if (!exists)
-        return because(why, "%s contains no local cluster; create one with qbd local start",
-                       a->dir);
-    if (cluster_dir_load(&d, why) < 0)
-        return -1;
-    if (!a->volume)
-        a->volume = d.conf.volumes[0].name;
-    if (!local_uri(&d, a->volume, a->uri, sizeof a->uri))
-        return because(why, "there is no volume %s in %s", a->volume, a->dir);
     a->o.uri = a->uri;
     a->o.volume_name = a->volume;
     return 0;

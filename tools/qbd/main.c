@@ -18,22 +18,24 @@ struct subcommand {
 };
 
 static const struct subcommand subcommands[] = {
+    {"cluster", command_cluster, "Create or join a cluster, and change its settings"},
     {"local", command_local, "Run a complete cluster on this machine"},
-    {"status", command_status,
-     "Show each volume's redundancy and holder, and each replica's state"},
-    {"scrub", command_scrub, "Verify and compare the replicas' data, and repair damage"},
-    {"volume", command_volume, "Create or resize a volume"},
+    {"status", command_status, "Show the cluster's health, problems, space and load"},
+    {"volume", command_volume, "Create, list, change and delete volumes"},
     {"attach", command_attach,
      "Attach a volume as a block device (/dev/nbdN) and keep it connected"},
     {"detach", command_detach, "Detach a block device"},
+    {"disk", command_disk, "Add, list, drain and remove disks"},
+    {"rebuild", command_rebuild, "Rebuild the replicas of a lost disk on other disks"},
+    {"host", command_host, "List hosts, and prepare their maintenance or removal"},
+    {"scrub", command_scrub, "Verify and compare the replicas' data, and repair damage"},
     {"trace", command_trace, "Show where writes spend their time, and which replica is slow"},
     {"metrics", command_metrics, "Serve or print the cluster's metrics for Prometheus"},
     {"bench", command_bench, "Measure throughput and latency, and verify written data"},
     {"recover", command_recover,
      "Recover a volume that lost a majority of its disks (last resort)"},
+    {"orphan", command_orphan, "List and delete replicas that belong to no known volume"},
     {"pki", command_pki, "Create a certificate authority and issue TLS certificates"},
-    {"rebuild", command_rebuild,
-     "Replace, add or remove a replica while the volumes stay in service"},
 };
 
 static void usage(FILE *f)
@@ -59,10 +61,16 @@ int main(int argc, char **argv)
     signal(SIGPIPE, SIG_IGN);
     on_exit(outcome_check_stdout, NULL);
     if (argc >= 2 && strcmp(argv[1], "--version") == 0) {
-        puts(VERSION_TEXT);
+        puts(version_text());
         return 0;
     }
-    if (argc >= 2 && strcmp(argv[1], "--help") == 0) {
+    /* "qbd help WORD..." means "qbd WORD... --help". */
+    char help[] = "--help";
+    if (argc >= 2 && (strcmp(argv[1], "help") == 0 || strcmp(argv[1], "-h") == 0)) {
+        memmove(argv + 1, argv + 2, (size_t)(argc - 2) * sizeof *argv);
+        argv[argc - 1] = help;
+    }
+    if (argc >= 2 && strcmp(argv[1], help) == 0) {
         usage(stdout);
         return 0;
     }
@@ -74,7 +82,10 @@ int main(int argc, char **argv)
         argv[1] = name; /* the subcommand uses this name in its messages */
         return subcommands[i].run(argc - 1, argv + 1);
     }
-    if (argc >= 2)
+    if (argc >= 2 && argv[1][0] == '-')
+        fprintf(stderr, "qbd: expected a command before %s; qbd --help lists the commands\n",
+                argv[1]);
+    else if (argc >= 2)
         fprintf(stderr, "qbd: unknown command \"%s\"; qbd --help lists the commands\n", argv[1]);
     else
         usage(stderr);

@@ -6,16 +6,17 @@
 #include <errno.h>
 #include <stdlib.h>
 
+#include "tools/admin/report.h"
+
 #define LISTEN_DEFAULT "127.0.0.1:10909"
 
 struct metrics_arguments {
-    struct which_cluster which;
+    struct cluster_option where;
     const char *listen;
     bool once;
-    struct metrics_source *source;
 };
 
-enum { OPTION_LISTEN = 256, OPTION_ONCE, OPTION_FRONTEND };
+enum { OPTION_LISTEN = 256, OPTION_ONCE };
 
 static const struct argp_option options[] = {
     {"listen", OPTION_LISTEN, "ADDR:PORT", 0,
@@ -23,10 +24,6 @@ static const struct argp_option options[] = {
      "). There is no access control, so use a loopback address unless you trust the network",
      1},
     {"once", OPTION_ONCE, NULL, 0, "Print the metrics once and exit", 1},
-    {"frontend", OPTION_FRONTEND, "[NAME=]ADDR", 0,
-     "Query the front end at this --status address, and label it NAME (repeatable; not needed for "
-     "a local cluster)",
-     1},
     {0},
 };
 
@@ -43,16 +40,12 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case OPTION_ONCE:
         a->once = true;
         return 0;
-    case OPTION_FRONTEND:
-        if (metrics_add_frontend(a->source, arg, &why) < 0)
-            usage_error(state, "%s", why.text);
-        return 0;
     case ARGP_KEY_END:
         if (a->once && a->listen)
             usage_error(state, "specify --once or --listen, not both");
         return 0;
     default:
-        return which_cluster_parse(key, arg, state, &a->which);
+        return cluster_option_parse(key, arg, state, &a->where);
     }
 }
 
@@ -61,15 +54,37 @@ static const struct argp argp = {
     .parser = parse,
     .doc = "Serve a cluster's metrics for Prometheus at /metrics. Each scrape queries every "
            "daemon. A daemon that does not answer within 2 seconds is reported as down.",
-    .children = which_cluster_children,
+    .children = cluster_option_children,
 };
 
-static int print_once(struct metrics_source *s, struct why *why)
+struct source {
+    const struct cluster_option *where;
+    struct cluster_handle cluster;
+};
+
+static char *collect(void *user)
 {
-    size_t len;
-    char *text = metrics_collect(s, &len);
+    struct source *s = user;
+    struct cluster_handle current;
+    struct node node;
+    struct why why;
+    /* Daemons come and go. If the host's files are unreadable now, the known addresses are used. */
+    if (cluster_open(&current, s->where, &why) == 0)
+        for (uint32_t i = 0; book_get(current.book, i, &node); i++)
+            book_merge(s->cluster.book, &node);
+    cluster_close(&current);
+    char *text = report_metrics(&s->cluster, &why);
     if (!text)
-        return because(why, "out of memory");
+        fprintf(stderr, "qbd metrics: %s\n", why.text);
+    return text;
+}
+
+static int print_once(struct cluster_handle *c, struct why *why)
+{
+    char *text = report_metrics(c, why);
+    if (!text)
+        return -1;
+    size_t len = strlen(text);
     bool good = fwrite(text, 1, len, stdout) == len;
     good &= fflush(stdout) == 0;
     int err = good ? 0 : errno;
@@ -84,14 +99,14 @@ static int print_once(struct metrics_source *s, struct why *why)
 
 int command_metrics(int argc, char **argv)
 {
-    static struct metrics_source source;
-    struct metrics_arguments a = {.source = &source};
+    struct metrics_arguments a = {0};
+    struct source source = {.where = &a.where};
     struct why why;
     parse_arguments(&argp, argc, argv, &a);
-    source.which = a.which;
-    int err = metrics_source_open(&source, &why);
+    int err = cluster_open(&source.cluster, &a.where, &why);
     if (!err)
-        err = a.once ? print_once(&source, &why)
-                     : metrics_serve(&source, a.listen ? a.listen : LISTEN_DEFAULT, &why);
+        err = a.once ? print_once(&source.cluster, &why)
+                     : metrics_serve(collect, &source, a.listen ? a.listen : LISTEN_DEFAULT, &why);
+    cluster_close(&source.cluster);
     return command_end("qbd metrics", err, &why);
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command line of qbd pki. The cluster's certificate authority is in tools/admin/pki.c. */
-#include "tools/admin/pki.h"
+/* The command line of qbd pki. The cluster's certificate authority is in base/tls/pki.c. */
+#include "base/tls/pki.h"
 
-#include "base/daemon/config.h"
+#include "base/util/parse.h"
 #include "tools/common/outcome.h"
 
 #include <errno.h>
@@ -23,13 +23,13 @@ static const struct argp_option options[] = {
     {"host", OPT_HOST, "HOST", 0,
      "Add a host name or IP address that clients connect to (for issue; repeatable)", 0},
     {"days", OPT_DAYS, "N", 0,
-     "Make the certificate valid for N days (default: 10 years for init, 5 years for issue). An "
+     "Make the certificate valid for N days (default: 30 years for init, 5 years for issue). An "
      "issued certificate cannot outlast the authority",
      0},
     {0},
 };
 
-static const char args_doc[] = "init\nissue replica|frontend|operator|client NAME";
+static const char args_doc[] = "init\nissue manager|storage|client NAME";
 static const char doc[] = "Create TLS certificates for a cluster's daemons, operators and clients. "
                           "`init` creates the certificate authority. `issue` writes the "
                           "credentials of NAME to DIR/NAME; copy that directory to the machine "
@@ -49,9 +49,8 @@ static void take_word(struct arguments *a, const char *arg, struct argp_state *s
     else
         usage_error(state, "%s: unexpected argument '%s'", a->command, arg);
     if (issue && !a->request.kind)
-        usage_error(
-            state,
-            "unknown certificate type \"%s\"; expected replica, frontend, operator or client", arg);
+        usage_error(state, "unknown certificate type \"%s\"; expected manager, storage or client",
+                    arg);
 }
 
 static void check(const struct arguments *a, struct argp_state *state)
@@ -63,9 +62,8 @@ static void check(const struct arguments *a, struct argp_state *state)
     if (strcmp(a->command, "init") == 0)
         return;
     if (!a->request.kind || !a->request.name)
-        usage_error(state,
-                    "specify a type and a name: issue replica|frontend|operator|client NAME");
-    if (!config_name_is_valid(a->request.name))
+        usage_error(state, "specify a type and a name: issue manager|storage|client NAME");
+    if (!name_is_valid(a->request.name))
         usage_error(state,
                     "'%s' is not a valid name; use 1 to %d letters, digits, '-', '_' and '.'",
                     a->request.name, NAME_MAX_BYTES - 1);

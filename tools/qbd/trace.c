@@ -9,10 +9,10 @@
  * - Timestamps from different machines are never compared, only durations. The two directions of
  *   the transit are therefore shown separately only for a local cluster.
  * - A value that a daemon did not report is shown as "-" and is never guessed. */
+#include "base/util/json.h"
+#include "tools/admin/cluster.h"
 #include "tools/common/outcome.h"
 #include "tools/common/table.h"
-#include "tools/admin/view.h"
-#include "tools/admin/cluster_args.h"
 
 #include <argp.h>
 #include <errno.h>
@@ -39,55 +39,75 @@ enum {
 
 static const char *const part_key[PARTS] = {"receive_us", "wait_us", "disk_us", "answer_us"};
 
-struct frontend_address {
-    char name[NAME_MAX_BYTES];
-    char address[CONFIG_ADDRESS_MAX];
-};
-
 struct trace_args {
-    struct which_cluster which;
+    struct cluster_option which;
     const char *volume;
     uint32_t interval_ms, count;
     bool json;
-    struct frontend_address frontends[FRONTENDS_MAX];
-    uint32_t n_frontends;
-};
-
-/* The statuses of all daemons at one point in time. */
-struct round {
-    json_t *frontends[FRONTENDS_MAX];
-    struct why why[FRONTENDS_MAX];
-    struct replica_view replicas[CONFIG_REPLICAS_MAX];
 };
 
 struct tracing {
     struct trace_args *args;
-    struct cluster_dir dir;
-    struct round round[2];
+    struct cluster_handle cluster;
+    uint64_t group; /* 0 selects the volumes that the front ends list. */
+    /* The daemons' states at the start and the end of an interval. A round maps the name of a front
+     * end to its volumes. Each replica of a volume has its own trace under the key "trace". */
+    json_t *round[2];
     bool tty;
 };
 
 /* ---- collecting statuses ---- */
 
-static void round_take(struct tracing *t, struct round *r)
+/* Returns a new reference to the first element of `list` in a daemon's status of a group, or NULL.
+ * `silent` has the names of the daemons that did not answer, which are not asked again. */
+static json_t *ask_about(struct tracing *t, const char *name, uint64_t group, const char *list,
+                         json_t *silent)
 {
-    static const struct uuid any;
-    const struct cluster_config *conf = &t->dir.conf;
-    for (uint32_t i = 0; i < t->args->n_frontends; i++)
-        r->frontends[i] = client_status(t->args->frontends[i].address, &conf->id, &any, 0,
-                                        ASK_TIMEOUT_MS, &r->why[i]);
-    for (uint32_t i = 0; i < conf->n_replicas; i++)
-        replica_view_take(&r->replicas[i], conf, &conf->replicas[i],
-                          t->args->which.file ? NULL : &t->dir, 0);
+    struct node daemon;
+    struct why why;
+    if (json_object_get(silent, name) || !book_find_name(t->cluster.book, name, &daemon))
+        return NULL;
+    json_t *status = cluster_node_status(&t->cluster, &daemon, group, ASK_TIMEOUT_MS, &why);
+    if (!status)
+        json_object_set_new(silent, name, json_true());
+    json_t *first = json_incref(json_array_get(json_object_get(status, list), 0));
+    json_decref(status);
+    return first;
 }
 
-static void round_drop(struct tracing *t, struct round *r)
+static void complete_volume(struct tracing *t, const char *frontend, json_t *volume, json_t *silent)
 {
-    for (uint32_t i = 0; i < t->args->n_frontends; i++)
-        json_decref(r->frontends[i]);
-    for (uint32_t i = 0; i < t->dir.conf.n_replicas; i++)
-        replica_view_drop(&r->replicas[i]);
-    memset(r, 0, sizeof *r);
+    uint64_t group = (uint64_t)json_number_or(volume, "group", 0);
+    size_t i;
+    json_t *replica;
+    if (!json_object_get(volume, "trace")) /* The list of all volumes had no room for it. */
+        json_object_update_new(volume, ask_about(t, frontend, group, "volumes", silent));
+    json_array_foreach(json_object_get(volume, "replicas"), i, replica) {
+        json_t *member = ask_about(t, json_text_or(replica, "name", ""), group, "groups", silent);
+        json_object_set(replica, "trace", json_object_get(member, "trace"));
+        json_decref(member);
+    }
+}
+
+static json_t *round_take(struct tracing *t)
+{
+    json_t *round = json_object(), *silent = json_object(), *volume;
+    struct node frontend;
+    for (uint32_t cursor = 0; book_next(t->cluster.book, ROLE_FRONTEND, &cursor, &frontend);) {
+        struct why why;
+        size_t i;
+        json_t *status =
+            cluster_node_status(&t->cluster, &frontend, t->group, ASK_TIMEOUT_MS, &why);
+        json_t *volumes = json_object_get(status, "volumes");
+        if (!status)
+            fprintf(stderr, "qbd trace: %s: %s\n", frontend.name, why.text);
+        json_array_foreach(volumes, i, volume)
+            complete_volume(t, frontend.name, volume, silent);
+        json_object_set(round, frontend.name, volumes);
+        json_decref(status);
+    }
+    json_decref(silent);
+    return round;
 }
 
 static json_t *named(json_t *array, const char *name)
@@ -133,18 +153,6 @@ struct volume_report {
     json_t *samples; /* borrowed from the front end's status */
 };
 
-static json_t *group_trace(struct tracing *t, struct round *r, const char *replica, uint64_t group)
-{
-    for (uint32_t i = 0; i < t->dir.conf.n_replicas; i++) {
-        struct replica_view *v = &r->replicas[i];
-        if (strcmp(v->config->name, replica) != 0)
-            continue;
-        replica_view_select(v, group);
-        return json_object_get(v->group, "trace");
-    }
-    return NULL;
-}
-
 /* Returns field `i` of a sample, or -1 if it is missing. */
 static int64_t field(json_t *sample, size_t i)
 {
@@ -188,15 +196,14 @@ static void report_transit(struct part_report *p, json_t *front_samples, json_t 
     p->way_back_us = (double)back / (double)n;
 }
 
-static void report_part(struct tracing *t, struct part_report *p, uint64_t group, json_t *samples,
-                        json_t *before, json_t *now)
+static void report_part(struct tracing *t, struct part_report *p, json_t *samples, json_t *before,
+                        json_t *now)
 {
     p->name = json_text_or(now, "name", "?");
     p->acks = more(before, now, "traced_acks");
     p->decided = more(before, now, "traced_decided");
     p->ack_us = mean(before, now, "traced_ack_us", "traced_acks");
-    json_t *was = group_trace(t, &t->round[0], p->name, group),
-           *is = group_trace(t, &t->round[1], p->name, group);
+    json_t *was = json_object_get(before, "trace"), *is = json_object_get(now, "trace");
     double own = 0;
     for (unsigned k = 0; k < PARTS; k++) {
         p->part_us[k] = mean(was, is, part_key[k], "writes");
@@ -206,7 +213,7 @@ static void report_part(struct tracing *t, struct part_report *p, uint64_t group
                     : p->ack_us > own                          ? p->ack_us - own
                                                                : 0;
     p->fan_out_us = p->way_back_us = -1;
-    if (!t->args->which.file && p->acks > 0)
+    if (t->args->which.local && p->acks > 0)
         report_transit(p, samples, json_object_get(is, "samples"));
 }
 
@@ -231,9 +238,9 @@ static void report_volume(struct tracing *t, struct volume_report *v, const char
     json_array_foreach(json_object_get(now, "replicas"), i, replica) {
         if (v->n_parts == ARRAY_LEN(v->part))
             break;
-        report_part(
-            t, &v->part[v->n_parts++], (uint64_t)json_number_or(now, "group", 0), v->samples,
-            named(json_object_get(before, "replicas"), json_text_or(replica, "name", "")), replica);
+        report_part(t, &v->part[v->n_parts++], v->samples,
+                    named(json_object_get(before, "replicas"), json_text_or(replica, "name", "")),
+                    replica);
     }
 }
 
@@ -318,10 +325,9 @@ static void print_slowest(const struct volume_report *v)
 static void print_why_not(const struct volume_report *v)
 {
     if (v->left_out)
-        printf(
-            "no trace: this front end serves too many volumes to include traces in its status\n");
+        printf("no trace: the front end did not report it\n");
     else if (v->writes < 0)
-        printf("no trace yet: the front end has just started\n");
+        printf("no trace yet: the front end has just opened the volume\n");
     else if (v->waiting > 0)
         printf("no sampled write has completed, and %" PRId64
                " wait for a majority; if this continues, run qbd status to find the missing "
@@ -394,21 +400,15 @@ static uint32_t report(struct tracing *t)
     uint32_t n = 0;
     if (t->tty && !a->json)
         printf("\033[H\033[J");
-    for (uint32_t i = 0; i < a->n_frontends; i++) {
+    const char *frontend;
+    json_t *listed;
+    json_object_foreach(t->round[1], frontend, listed) {
         size_t k;
-        json_t *volume;
-        if (!t->round[1].frontends[i]) {
-            fprintf(stderr, "qbd trace: %s: %s\n", a->frontends[i].name, t->round[1].why[i].text);
-            continue;
-        }
-        json_array_foreach(json_object_get(t->round[1].frontends[i], "volumes"), k, volume) {
+        json_t *volume, *before = json_object_get(t->round[0], frontend);
+        json_array_foreach(listed, k, volume) {
             struct volume_report v;
-            const char *name = json_text_or(volume, "name", "?");
-            if (a->volume && strcmp(a->volume, name) != 0)
-                continue;
-            report_volume(
-                t, &v, json_text_or(t->round[1].frontends[i], "name", a->frontends[i].name),
-                named(json_object_get(t->round[0].frontends[i], "volumes"), name), volume);
+            report_volume(t, &v, frontend, named(before, json_text_or(volume, "name", "?")),
+                          volume);
             n++;
             if (a->json)
                 json_array_append_new(volumes, volume_json(&v));
@@ -438,7 +438,7 @@ static uint32_t parse_count(const struct argp_state *state, const char *what, co
     return (uint32_t)n;
 }
 
-enum { OPTION_JSON = 256, OPTION_INTERVAL, OPTION_COUNT, OPTION_FRONTEND };
+enum { OPTION_JSON = 256, OPTION_INTERVAL, OPTION_COUNT };
 
 static const struct argp_option options[] = {
     {"interval", OPTION_INTERVAL, "MS", 0, "Print a report every MS milliseconds (default: 1000)",
@@ -446,10 +446,6 @@ static const struct argp_option options[] = {
     {"count", OPTION_COUNT, "N", 0, "Stop after N reports (default: no limit, or 1 with --json)",
      1},
     {"json", OPTION_JSON, NULL, 0, "Print each report as a JSON object", 1},
-    {"frontend", OPTION_FRONTEND, "ADDR", 0,
-     "Query the front end at this --status address, which is not its NBD address (repeatable; not "
-     "needed for a local cluster)",
-     1},
     {0},
 };
 
@@ -457,10 +453,6 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 {
     struct trace_args *a = state->input;
     switch (key) {
-    case ARGP_KEY_INIT:
-        arguments_quiet(state);
-        state->child_inputs[0] = &a->which;
-        return 0;
     case OPTION_JSON:
         a->json = true;
         return 0;
@@ -470,33 +462,42 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case OPTION_COUNT:
         a->count = parse_count(state, "--count", arg, 1000000);
         return 0;
-    case OPTION_FRONTEND: {
-        if (a->n_frontends == FRONTENDS_MAX)
-            usage_error(state, "--frontend can be given at most %d times", FRONTENDS_MAX);
-        if (strlen(arg) >= CONFIG_ADDRESS_MAX)
-            usage_error(state, "the address is too long: %s", arg);
-        struct frontend_address *f = &a->frontends[a->n_frontends++];
-        snprintf(f->address, sizeof f->address, "%s", arg);
-        snprintf(f->name, sizeof f->name, "%.*s", (int)sizeof f->name - 1, arg);
-        return 0;
-    }
     case ARGP_KEY_ARG:
         if (a->volume)
             usage_error(state, "specify at most one volume");
         a->volume = arg;
         return 0;
     default:
-        return ARGP_ERR_UNKNOWN;
+        return cluster_option_parse(key, arg, state, &a->which);
     }
 }
 
-static void own_frontends(struct tracing *t)
+static int trace(struct tracing *t, struct why *why)
 {
-    for (uint32_t i = 0; i < t->dir.n_frontends && t->args->n_frontends < FRONTENDS_MAX; i++) {
-        struct frontend_address *f = &t->args->frontends[t->args->n_frontends++];
-        snprintf(f->name, sizeof f->name, "%s", t->dir.frontends[i].name);
-        cluster_socket_address(&t->dir, t->dir.frontends[i].name, "status", f->address);
+    const struct trace_args *a = t->args;
+    struct found_group v = {0};
+    cluster_refresh(&t->cluster);
+    if (a->volume && cluster_find_volume(&t->cluster, a->volume, &v, why) < 0)
+        return -1;
+    t->group = v.group;
+    t->round[0] = round_take(t);
+    uint32_t shown = 0;
+    for (uint32_t i = 0; (a->count == 0 || i < a->count) && !ferror(stdout); i++) {
+        sleep_ms(a->interval_ms);
+        t->round[1] = round_take(t);
+        uint32_t n = report(t);
+        if (n == 0 && a->count == 0)
+            fprintf(stderr, "qbd trace: waiting for a client to connect\n");
+        shown += n;
+        json_decref(t->round[0]);
+        t->round[0] = t->round[1];
     }
+    json_decref(t->round[0]);
+    if (shown > 0)
+        return 0;
+    return because(why,
+                   "no reachable front end serves %s; a volume is open only while it has clients",
+                   a->volume ? a->volume : "a volume");
 }
 
 int command_trace(int argc, char **argv)
@@ -507,7 +508,8 @@ int command_trace(int argc, char **argv)
         .args_doc = "[VOLUME]",
         .doc = "Show where writes spent their time during each interval, in microseconds. One "
                "write in 64 is sampled. The \"newest\" samples may be older than the "
-               "interval.\n\nIn the front end, `receive` lasts until a write has its slot and "
+               "interval. Without VOLUME, each front end reports up to 16 open volumes."
+               "\n\nIn the front end, `receive` lasts until a write has its slot and "
                "excludes `checksum`. `quorum` lasts until a majority of the replicas has the "
                "write. `reply` is the time to answer the client.\n\nFor each replica, ACK AFTER "
                "and the bar show the time until its acknowledgement arrived. This is the sum of "
@@ -515,38 +517,17 @@ int command_trace(int argc, char **argv)
                "it (DISK), sending the acknowledgement (ANSWER) and the transit in both directions "
                "(TRANSIT). A local cluster also shows each direction separately. DECIDED shows how "
                "often this replica's acknowledgement completed the majority.",
-        .children = which_cluster_children,
+        .children = cluster_option_children,
     };
-    static struct tracing t;
-    static struct trace_args a = {.interval_ms = INTERVAL_DEFAULT_MS};
+    struct trace_args a = {.interval_ms = INTERVAL_DEFAULT_MS};
+    struct tracing t = {.args = &a, .tty = isatty(STDOUT_FILENO)};
     struct why why;
     parse_arguments(&argp, argc, argv, &a);
-    t.args = &a;
-    t.tty = isatty(STDOUT_FILENO);
-    if (which_cluster_load(&a.which, &t.dir, &why) < 0) {
-        fprintf(stderr, "qbd: %s\n", why.text);
-        return 1;
-    }
-    own_frontends(&t);
-    if (a.n_frontends == 0) {
-        fprintf(stderr, "qbd trace: no front end is known; specify one with --frontend ADDR\n");
-        return 1;
-    }
     if (a.json && a.count == 0)
         a.count = 1;
-    round_take(&t, &t.round[0]);
-    uint32_t shown = 0;
-    for (uint32_t i = 0; (a.count == 0 || i < a.count) && !ferror(stdout); i++) {
-        sleep_ms(a.interval_ms);
-        round_take(&t, &t.round[1]);
-        shown += report(&t);
-        round_drop(&t, &t.round[0]);
-        t.round[0] = t.round[1];
-        memset(&t.round[1], 0, sizeof t.round[1]);
-    }
-    round_drop(&t, &t.round[0]);
-    if (shown == 0)
-        fprintf(stderr, "qbd trace: no reachable front end serves %s\n",
-                a.volume ? a.volume : "a volume");
-    return shown > 0 ? 0 : 1;
+    int err = cluster_open(&t.cluster, &a.which, &why);
+    if (!err)
+        err = trace(&t, &why);
+    cluster_close(&t.cluster);
+    return command_end("qbd trace", err, &why);
 }

@@ -1,281 +1,306 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd volume creates a volume's group on the replicas that the configuration names, or
- * resizes a volume (docs/guide/resize.md).
- *
- * CREATE is idempotent for the same content, so an interrupted creation is simply repeated. This is
- * safe only until the first write. After that, a replica without the group has lost it. If the
- * group were created again there, the replica would vote as if it had never promised or
- * acknowledged anything. */
-#include <argp.h>
-#include <errno.h>
-#include <stdio.h>
-#include <stdlib.h>
+/* The commands qbd volume and qbd orphan (docs/guide/volumes.md). */
+#include <inttypes.h>
 
-#include "base/daemon/config.h"
-#include "base/util/log.h"
-#include "tools/admin/client.h"
-#include "tools/common/outcome.h"
-#include "tools/admin/rebuild.h"
+#include "base/util/parse.h"
+#include "tools/admin/report.h"
+#include "tools/manage/output.h"
+#include "tools/manage/progress.h"
 
-#define TIMEOUT_MS 5000u
-
-enum { OPT_SHRINK = 256, OPT_FRONTEND };
-
-static const struct argp_option options[] = {
-    {"shrink", OPT_SHRINK, NULL, 0,
-     "Allow a smaller size, which discards the data beyond the new end (for resize)", 1},
-    {"frontend", OPT_FRONTEND, "ADDR", 0,
-     "Contact the volume's holder at this --status address (for resize; repeatable; not needed for "
-     "a local cluster)",
-     1},
-    {0},
-};
-
-struct arguments {
-    struct which_cluster which;
-    struct rebuild_frontends frontends;
-    const char *verb, *name, *size;
-    uint64_t size_bytes; /* for resize: the new size, or the increase if `size` starts with '+' */
-    bool shrink;
-};
-
-static void check_arguments(struct arguments *a, const struct argp_state *state)
+static uint64_t size_argument(struct invocation *in, const char *text)
 {
-    bool resize = a->verb && strcmp(a->verb, "resize") == 0,
-         create = a->verb && strcmp(a->verb, "create") == 0;
-    if (!a->name || (resize ? !a->size : !create || a->size))
-        usage_error(state, "expected qbd volume create NAME or qbd volume resize NAME SIZE, with "
-                           "--dir DIR or --cluster FILE");
-    if (!resize)
-        return;
-    if (config_parse_size(a->size + (a->size[0] == '+'), &a->size_bytes) < 0 ||
-        a->size_bytes == 0 || a->size_bytes % BLOCK_SIZE)
-        usage_error(state,
-                    "the size must be a multiple of 4K, such as 2T, or an increase, such as +10G, "
-                    "not \"%s\"",
-                    a->size);
-    if (a->shrink && a->size[0] == '+')
-        usage_error(state, "--shrink needs an absolute size");
+    uint64_t bytes;
+    if (parse_size(text, &bytes) < 0 || bytes == 0 || bytes % BLOCK_SIZE ||
+        bytes / BLOCK_SIZE > GROUP_BLOCKS_MAX)
+        verb_misused(in,
+                     "\"%s\" is not a valid size: use a whole number with K, M, G or T, such as "
+                     "500G, that is a multiple of 4K and at most %s",
+                     text, size_text(GROUP_BLOCKS_MAX * BLOCK_SIZE).s);
+    return bytes;
 }
 
-static error_t parse(int key, char *arg, struct argp_state *state)
+static int replicas_argument(struct invocation *in, const char *text)
 {
-    struct arguments *a = state->input;
-    switch (key) {
-    case OPT_SHRINK:
-        a->shrink = true;
-        return 0;
-    case OPT_FRONTEND:
-        rebuild_take_frontend(&a->frontends, arg, state);
-        return 0;
-    case ARGP_KEY_ARG:
-        if (state->arg_num > 2)
-            usage_error(state, "unexpected argument '%s'", arg);
-        *(const char **[]){&a->verb, &a->name, &a->size}[state->arg_num] = arg;
-        return 0;
-    case ARGP_KEY_END:
-        check_arguments(a, state);
-        return 0;
-    default:
-        return which_cluster_parse(key, arg, state, &a->which);
-    }
+    if (strlen(text) != 1 || !strchr("135", text[0]))
+        verb_misused(in, "the number of replicas must be 1, 3 or 5, not \"%s\"", text);
+    return text[0] - '0';
 }
 
-static const struct argp argp = {
-    .options = options,
-    .parser = parse,
-    .args_doc = "create NAME\nresize NAME SIZE",
-    .doc = "Create or resize a volume.\n\n`create` creates a volume that the cluster's "
-           "configuration describes. All its replicas must be running.\n\n`resize` sets the size "
-           "to SIZE bytes (such as 2T) or adds to it (such as +10G) while the volume stays in "
-           "service. New connections see the new size.",
-    .children = which_cluster_children,
-};
-
-static bool same_members(json_t *voters, const struct cluster_config *conf,
-                         const struct volume_config *v)
+static const char *id_of(json_t *o)
 {
-    uint32_t n = 0;
-    for (uint32_t i = 0; i < v->n_replicas; i++) {
-        char id[37];
-        size_t k;
-        json_t *voter;
-        uuid_format(&conf->replicas[v->replica[i]].identity, id);
-        json_array_foreach(voters, k, voter)
-            n += json_is_string(voter) && strcmp(json_string_value(voter), id) == 0;
-    }
-    return n == v->n_replicas && n == json_array_size(voters);
+    return json_text_or(o, "id", "");
 }
 
-/* The state of the group on the replicas before any CREATE is sent. */
-struct found {
-    /* The name of a replica whose log has entries, and of a replica without the group. Each is NULL
-     * if there is no such replica. */
-    const char *written, *missing;
-};
-
-/* Checks the group's state on one replica. All replicas are checked before any CREATE is sent,
- * because a new disk under an old name would create an empty group beside the real group. */
-static int check_on(const struct cluster_config *conf, const struct replica_config *r,
-                    const struct volume_config *v, struct found *f, struct why *why)
+/* Returns the volume that the first argument names, or NULL. */
+static json_t *find_volume(struct invocation *in)
 {
-    json_t *status = client_status(r->address, &conf->id, &r->identity, v->group, TIMEOUT_MS, why),
-           *g;
+    json_t *found = verb_call(in, "GET", NULL, "/v1/volumes?name=%s", in->argument[0]);
+    if (found && json_array_size(found) == 0)
+        because(&in->why, "there is no volume %s; qbd volume list%s lists the volumes",
+                in->argument[0], in->cluster.option);
+    return json_array_get(found, 0);
+}
+
+/* Takes the reference to `change`. `volume` may be NULL after a failed search. */
+static json_t *patch(struct invocation *in, json_t *volume, json_t *change)
+{
+    if (volume)
+        return verb_call(in, "PATCH", change, "/v1/volumes/%s", id_of(volume));
+    json_decref(change);
+    return NULL;
+}
+
+static void print_warnings(const struct invocation *in, json_t *reply)
+{
     size_t i;
-    int err = 0;
-    bool exists = false;
-    if (!status)
-        return -1;
-    const char *state = json_string_value(json_object_get(status, "state"));
-    if (state && strcmp(state, "up") != 0)
-        err = because(why, "its state is \"%s\"", state);
-    json_array_foreach(json_object_get(status, "groups"), i, g) {
-        if (err || (uint64_t)json_integer_value(json_object_get(g, "group")) != v->group)
-            continue;
-        exists = true;
-        if (json_number_or(g, "last", 0) > 0)
-            f->written = r->name;
-        uint64_t size = (uint64_t)json_integer_value(json_object_get(g, "size_bytes"));
-        if (size != v->size_bytes)
-            err = because(why,
-                          "the volume's group %llu already exists there with %llu bytes, not %llu",
-                          (unsigned long long)v->group, (unsigned long long)size,
-                          (unsigned long long)v->size_bytes);
-        else if (!same_members(json_object_get(g, "voters"), conf, v))
-            err = because(why, "the volume's group %llu already exists there with other voters",
-                          (unsigned long long)v->group);
-    }
-    if (!exists)
-        f->missing = r->name;
-    json_decref(status);
-    return err;
+    json_t *warning;
+    json_array_foreach(json_object_get(reply, "warnings"), i, warning)
+        if (json_is_string(warning))
+            fprintf(stderr, "%s: warning: %s\n", in->name, json_string_value(warning));
 }
 
-static int create_on(const struct cluster_config *conf, const struct replica_config *r,
-                     const struct msg *create, struct why *why)
+static int create_volume(struct invocation *in)
 {
-    struct client c;
-    if (client_open(&c, r->address, &conf->id, &r->identity, TIMEOUT_MS, why) < 0)
-        return -1;
-    struct msg m = *create, answer;
-    m.target = r->identity;
-    int err = client_call(&c, &m, MSG_CREATED, &answer, why);
-    if (err == 0 && answer.u.created.error)
-        err = because(
-            why, "%s",
-            answer.u.created.error == EEXIST
-                ? "the volume's group already exists there with another size or other voters"
-                : strerror(abs(answer.u.created.error)));
-    client_close(&c);
-    return err;
+    const char *name = in->argument[0];
+    uint64_t bytes = size_argument(in, in->argument[1]);
+    int n = in->option[VERB_REPLICAS] ? replicas_argument(in, in->option[VERB_REPLICAS]) : 3;
+    json_t *body =
+        json_pack("{s:s, s:I, s:i}", "name", name, "size_bytes", (json_int_t)bytes, "replicas", n);
+    json_t *volume = verb_call(in, "POST", body, "/v1/volumes");
+    if (!volume && verb_outcome_is_unknown(in))
+        return why_append(&in->why, "it is safe to repeat the command");
+    /* A user who expects an empty volume must not be given one that has data. */
+    if (volume && in->cluster.api.status != 201)
+        return because(&in->why,
+                       "the volume %s already exists, with this size; choose another name, "
+                       "or use that volume; nothing was changed",
+                       name);
+    print_warnings(in, volume);
+    return output_result(in, volume, "created the volume %s: %s, %d replica%s", name,
+                         size_text(bytes).s, n, n == 1 ? "" : "s");
 }
 
-static int create(const struct arguments *a, struct why *why)
+static int list_volumes(struct invocation *in)
 {
-    static struct cluster_dir dir;
-    struct why cause;
-    struct found found = {0};
-    if (which_cluster_load(&a->which, &dir, why) < 0)
+    static const struct column columns[] = {{"NAME", "name"},
+                                            {"SIZE", "size_bytes"},
+                                            {"USED", "used_bytes"},
+                                            {"HEALTH", "health"},
+                                            {"ATTACHED TO", "attached_to"},
+                                            {"DISKS", "disks"},
+                                            {0}};
+    return output_list(in, "/v1/volumes", columns);
+}
+
+static int show_volume(struct invocation *in)
+{
+    static const struct column fields[] = {{"name:", "name"},
+                                           {"id:", "id"},
+                                           {"size:", "size_bytes"},
+                                           {"used:", "used_bytes"},
+                                           {"health:", "health"},
+                                           {"redundancy:", "redundancy"},
+                                           {"attached to:", "attached_to"},
+                                           {"holder:", "holder"},
+                                           {"connections:", "connections"},
+                                           {"client list:", "clients"},
+                                           {"read-only:", "read_only"},
+                                           {0}};
+    static const struct column columns[] = {{"DISK", "disk"},
+                                            {"HOST", "host"},
+                                            {"ROLE", "role"},
+                                            {"STATE", "state"},
+                                            {"POSITION", "position"},
+                                            {"BEHIND BY", "behind"},
+                                            {"TO COPY", "resync_left_bytes"},
+                                            {0}};
+    size_t i;
+    if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
-    const struct volume_config *v = config_find_volume(&dir.conf, a->name);
-    if (!v)
-        return because(why, "%s has no volume %s", a->which.file ? a->which.file : a->which.dir,
-                       a->name);
-    outcome_if_interrupted("nothing was changed");
-    struct msg m = {
-        .type = MSG_CREATE, .group = v->group, .u.create.size_blocks = v->size_bytes / BLOCK_SIZE};
-    m.u.create.membership.n_voters = (uint8_t)v->n_replicas;
-    for (uint32_t i = 0; i < v->n_replicas; i++)
-        m.u.create.membership.voter[i] = dir.conf.replicas[v->replica[i]].identity;
-    for (uint32_t i = 0; i < v->n_replicas; i++) {
-        const struct replica_config *r = &dir.conf.replicas[v->replica[i]];
-        if (check_on(&dir.conf, r, v, &found, &cause) < 0)
-            return because(why, "%s cannot be created: %s: %.300s; nothing was changed", v->name,
-                           r->name, cause.text);
+    json_t *volume = report_volume(&in->cluster, in->argument[0], &in->why), *p;
+    if (!volume)
+        return -1;
+    json_array_append_new(in->replies, volume);
+    if (in->option[VERB_JSON]) {
+        output_json(volume);
+        return 0;
     }
-    if (found.written && found.missing)
-        return because(
-            why,
-            "%s already exists and has data on %s, but %s has lost it; format the disk of %s with "
-            "a new identity, then run qbd rebuild --lost %s; nothing was changed",
-            v->name, found.written, found.missing, found.missing, found.missing);
-    static const char unfinished[] = "the volume may exist on some of its replicas. It is safe to "
-                                     "run the same command again; do so before using the volume";
-    outcome_if_interrupted("%s", unfinished);
-    for (uint32_t i = 0; i < v->n_replicas; i++) {
-        const struct replica_config *r = &dir.conf.replicas[v->replica[i]];
-        if (create_on(&dir.conf, r, &m, &cause) < 0)
-            return because(why, "%s has not confirmed the creation of %s: %.300s; %s", r->name,
-                           v->name, cause.text, unfinished);
-    }
-    printf("volume %s (group %llu, %llu bytes) exists on %u replicas\n", v->name,
-           (unsigned long long)v->group, (unsigned long long)v->size_bytes, v->n_replicas);
-    if (found.written)
-        printf("the volume already contains data; for an empty volume, use a group number that was "
-               "never used\n");
+    output_fields(volume, fields);
+    putchar('\n');
+    output_table(json_object_get(volume, "members"), columns);
+    json_array_foreach(json_object_get(volume, "problems"), i, p)
+        printf("%s%s: %s\n  %s\n", i ? "" : "\n", json_text_or(p, "level", ""),
+               json_text_or(p, "message", ""), json_text_or(p, "advice", ""));
     return 0;
 }
 
-/* Ends the message with a command that has an absolute size. Repeating a relative size could grow
- * the volume twice. */
-static int suggest_resize(const struct arguments *a, uint64_t size_blocks, struct why *why)
+static int resize_volume(struct invocation *in)
 {
-    char frontends[WHY_MAX] = "";
-    for (size_t i = 0, used = 0; i < a->frontends.n && used < sizeof frontends; i++)
-        used += (size_t)snprintf(frontends + used, sizeof frontends - used, " --frontend %s",
-                                 shell_word(a->frontends.address[i]).s);
-    return why_append(why, "%sthis command is safe to repeat: qbd volume resize %s %llu%s %s %s%s",
-                      a->size[0] == '+' ? "do not repeat the relative size; " : "", a->name,
-                      (unsigned long long)size_blocks * BLOCK_SIZE, a->shrink ? " --shrink" : "",
-                      a->which.file ? "--cluster" : "--dir",
-                      shell_word(a->which.file ? a->which.file : a->which.dir).s, frontends);
-}
-
-static int resize_volume(struct rebuild *b, const struct arguments *a, struct why *why)
-{
-    struct resize_request request = {.size_blocks = a->size_bytes / BLOCK_SIZE,
-                                     .relative = a->size[0] == '+',
-                                     .shrink = a->shrink};
-    struct why cause;
-    if (rebuild_resize(b, &request, &cause) == 0) {
-        printf("volume %s has %llu bytes\n", a->name,
-               (unsigned long long)request.size_blocks * BLOCK_SIZE);
-        if (rebuild_record(b, &cause) == 0)
-            return 0;
-        because(why, "%s is resized, but the configuration is not updated: %.500s", a->name,
-                cause.text);
-    } else if (b->change_sent) {
-        because(why, "the resize of %s is not confirmed: %.500s; it may still take effect%s",
-                a->name, cause.text,
-                a->shrink ? ", and the data beyond the new end may be gone already" : "");
-    } else {
-        return because(why, "%s cannot be resized: %s; nothing was changed by this command",
-                       a->name, cause.text);
-    }
-    return suggest_resize(a, request.size_blocks, why);
-}
-
-static int resize(const struct arguments *a, struct why *why)
-{
-    static struct rebuild b = {.session = -1};
-    if (rebuild_load(&b, &a->which, &a->frontends, why) < 0)
+    const char *name = in->argument[0];
+    bool relative = in->argument[1][0] == '+', shrink = in->option[VERB_SHRINK];
+    uint64_t bytes = size_argument(in, in->argument[1] + relative);
+    if (relative && shrink)
+        verb_misused(in, "--shrink needs an absolute size");
+    json_t *volume = find_volume(in);
+    if (!volume)
         return -1;
-    b.volume = config_find_volume(&b.conf, a->name);
-    if (!b.volume)
-        return because(why, "%s has no volume %s", a->which.file ? a->which.file : a->which.dir,
-                       a->name);
-    rebuild_catch_signals();
-    int err = resize_volume(&b, a, why);
-    rebuild_session_end(&b, err);
-    for (uint32_t i = 0; i < b.conf.n_replicas; i++)
-        replica_view_drop(&b.view[i]);
-    return err;
+    uint64_t old = (uint64_t)json_number_or(volume, "size_bytes", 0);
+    bytes += relative ? old : 0;
+    if (bytes < old && !shrink)
+        return because(&in->why,
+                       "%s has %s; add --shrink to discard the data beyond the new end; "
+                       "nothing was changed",
+                       name, size_text(old).s);
+    if (bytes < old &&
+        verb_confirm(in, "destroys the last %s of %s", size_text(old - bytes).s, name) < 0)
+        return -1;
+    volume = patch(in, volume,
+                   json_pack("{s:I, s:b}", "size_bytes", (json_int_t)bytes, "shrink", bytes < old));
+    /* Repeating a relative size could grow the volume twice. */
+    if (!volume && verb_outcome_is_unknown(in))
+        return why_append(&in->why,
+                          "%sthis command is safe to repeat: qbd volume resize %s %" PRIu64 "%s%s",
+                          relative ? "do not repeat the relative size; "
+                          : shrink ? "the data beyond the new end may be gone already; "
+                                   : "",
+                          name, bytes, shrink ? " --shrink --yes" : "", in->cluster.option);
+    print_warnings(in, volume);
+    return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)", name, size_text(bytes).s,
+                         bytes);
+}
+
+static int rename_volume(struct invocation *in)
+{
+    json_t *volume = patch(in, find_volume(in), json_pack("{s:s}", "name", in->argument[1]));
+    return output_result(in, volume, "renamed %s to %s", in->argument[0], in->argument[1]);
+}
+
+static json_t *split_clients(const char *text)
+{
+    json_t *clients = json_array();
+    for (size_t n; *text; text += n + (text[n] == ',')) {
+        n = strcspn(text, ",");
+        json_array_append_new(clients, json_stringn(text, n));
+    }
+    return clients;
+}
+
+static int set_property(struct invocation *in)
+{
+    const char *key = in->argument[1], *value = in->argument[2];
+    json_t *change;
+    if (strcmp(key, "replicas") == 0)
+        change = json_pack("{s:i}", "replicas", replicas_argument(in, value));
+    else if (strcmp(key, "clients") == 0)
+        change = json_pack("{s:o}", "clients", split_clients(value));
+    else if (strcmp(key, "read-only") == 0)
+        change = json_pack("{s:b}", "read_only", verb_switch(in, value));
+    else
+        verb_misused(in, "unknown key \"%s\"; expected replicas, clients or read-only", key);
+    return output_result(in, patch(in, find_volume(in), change), "%s: %s is set to \"%s\"",
+                         in->argument[0], key, value);
+}
+
+static int move_volume(struct invocation *in)
+{
+    const char *name = in->argument[0], *from = in->option[VERB_FROM];
+    if (!from == !in->option[VERB_CANCEL])
+        verb_misused(in, "specify either --from DISK or --cancel");
+    json_t *volume = find_volume(in);
+    if (!volume)
+        return -1;
+    if (!from)
+        return output_result(in,
+                             verb_call(in, "DELETE", NULL, "/v1/volumes/%s/move", id_of(volume)),
+                             "the move of %s is canceled", name);
+    json_t *progress =
+        verb_call(in, "POST", json_pack("{s:s, s:s*}", "from", from, "to", in->option[VERB_TO]),
+                  "/v1/volumes/%s/move", id_of(volume));
+    if (in->option[VERB_NO_WAIT])
+        return output_result(in, progress, "the manager is moving %s off %s", name, from);
+    if (!progress || progress_watch(in, progress, "volumes", id_of(volume), "move") < 0)
+        return -1;
+    printf("%s has moved off %s\n", name, from);
+    return 0;
+}
+
+static int delete_volume(struct invocation *in)
+{
+    const char *name = in->argument[0];
+    json_t *volume = find_volume(in);
+    if (!volume || verb_confirm(in, "destroys the volume %s (%s) and all its data", name,
+                                output_size(volume, "size_bytes").s) < 0)
+        return -1;
+    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/volumes/%s%s", id_of(volume),
+                              in->option[VERB_FORCE] ? "?force=true" : "");
+    return output_result(in, reply, "deleted the volume %s", name);
 }
 
 int command_volume(int argc, char **argv)
 {
-    struct arguments a = {0};
-    struct why why;
-    parse_arguments(&argp, argc, argv, &a);
-    return command_end("qbd volume", a.size ? resize(&a, &why) : create(&a, &why), &why);
+    static const struct verb verbs[] = {
+        {"create", "NAME SIZE", "Create a thin volume", create_volume,
+         .options = TAKES(REPLICAS) | TAKES(JSON),
+         .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host."},
+        {"list", "", "List the volumes", list_volumes, .options = TAKES(JSON)},
+        {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
+         .options = TAKES(JSON)},
+        {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
+         .options = TAKES(SHRINK) | TAKES(YES) | TAKES(JSON),
+         .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
+        {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = TAKES(JSON)},
+        {"move", "NAME", "Move one replica to another disk", move_volume,
+         .options = TAKES(FROM) | TAKES(TO) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
+        {"set", "NAME KEY VALUE", "Change a property of a volume", set_property,
+         .options = TAKES(JSON),
+         .details = "Keys:\n"
+                    "  replicas    1, 3 or 5\n"
+                    "  clients     Names separated by commas, or \"\" to admit all clients\n"
+                    "  read-only   on or off"},
+        {"delete", "NAME", "Delete a volume and its data", delete_volume,
+         .options = TAKES(YES) | TAKES(FORCE),
+         .details = "A majority of the replicas must confirm that the volume is not in use. With "
+                    "--force, a volume without a majority is deleted anyway."},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+}
+
+/* ---- orphans ---- */
+
+static int list_orphans(struct invocation *in)
+{
+    static const struct column columns[] = {
+        {"ID", "id"}, {"NAME", "name"}, {"USED", "used_bytes"}, {"DISKS", "disks"}, {0}};
+    return output_list(in, "/v1/orphans", columns);
+}
+
+static int delete_orphan(struct invocation *in)
+{
+    const char *id = in->argument[0];
+    json_t *all = verb_call(in, "GET", NULL, "/v1/orphans"), *o;
+    size_t i;
+    if (!all)
+        return -1;
+    json_array_foreach(all, i, o) {
+        if (strcmp(id_of(o), id) != 0)
+            continue;
+        if (verb_confirm(in, "destroys %s of data, which may be the last copy of a volume %s",
+                         output_size(o, "used_bytes").s, json_text_or(o, "name", "")) < 0)
+            return -1;
+        return output_result(in, verb_call(in, "DELETE", NULL, "/v1/orphans/%s", id),
+                             "deleted the orphan %s", id);
+    }
+    return because(&in->why, "there is no orphan with the id %s; qbd orphan list%s lists them", id,
+                   in->cluster.option);
+}
+
+int command_orphan(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"list", "", "List the replicas that belong to no known volume", list_orphans,
+         .options = TAKES(JSON)},
+        {"delete", "ID", "Delete such replicas and their data", delete_orphan,
+         .options = TAKES(YES)},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

@@ -6,7 +6,7 @@
  * `extents/00001` and so on. With several shards, it has the last three once for each shard K, as
  * `wal.K`, `meta.K` and `extents.K/00000`.
  *  - superblock has 64 KiB, with 4 copies of one page at 0, 16, 32 and 48 KiB. It is written by
- *    format and when the store gains an extent.
+ *    format, and when the disk gains an extent, a format level or a new identity.
  *  - wal is a ring of batches. An LSN is a 64-bit byte position that only grows. Its offset in the
  *    file is lsn % wal_bytes.
  *  - meta holds the two roots, the group pages, the allocation bitmap and the region table.
@@ -49,7 +49,14 @@ static inline uint32_t ref_slabs(uint32_t nblocks)
 /* The incompatible features that this version knows. A daemon refuses a disk with an unknown bit in
  * features_incompat. An unknown bit in features_ro_compat forbids writing, so this version refuses
  * that disk too. Unknown bits in features_compat are ignored. */
-#define FEATURES_INCOMPAT UINT64_C(0)
+#define FEATURES_INCOMPAT features_of_level(LEVEL_MAX)
+
+/* Bit n of features_incompat means that the disk may hold data of format level n + 2. */
+static inline uint64_t features_of_level(unsigned level)
+{
+    assert(level <= 64);
+    return level <= 1 ? 0 : (UINT64_C(1) << (level - 1)) - 1;
+}
 
 /* The number of logical pages of each kind in a shard's meta. It is fixed by format. */
 struct meta_geometry {
@@ -83,7 +90,10 @@ struct superblock {
     uint64_t formatted_at; /* Seconds since 1970, for information only. */
     /* n_extents of the second shard, the third and so on. 0 if the shard does not exist. */
     uint32_t more_extents[SHARDS_MAX - 1];
-    uint8_t pad[3820];
+    /* Both are zero unless the disk went back in time and took a new identity. The roots keep the
+     * identity that format gave the disk. */
+    struct uuid former_identity, formatted_identity;
+    uint8_t pad[3788];
 };
 static_assert(sizeof(struct superblock) == BLOCK_SIZE, "superblock is one page");
 
@@ -94,7 +104,7 @@ static_assert(sizeof(struct superblock) == BLOCK_SIZE, "superblock is one page")
  * then each logical page has two adjacent places. A current page is never overwritten.
  *
  * The logical pages are the group pages, the bitmap, the region table and META_SPARE_PAGES unused
- * pages, in this order. */
+ * pages, in this order. The file ends with the two copies of the list of starts. */
 
 #define META_PROBE_PAGE 2u
 #define META_PROBE_PAGES 3u
@@ -152,10 +162,30 @@ static inline uint64_t meta_page_offset(const struct meta_geometry *g, uint32_t 
     return meta_index_offset(meta_index_pages(g) + page, place);
 }
 
-static inline uint64_t meta_bytes(const struct meta_geometry *g)
+#define STARTS_COPIES 2u
+static inline uint64_t meta_starts_offset(const struct meta_geometry *g)
 {
     return meta_page_offset(g, meta_pages(g), false);
 }
+
+static inline uint64_t meta_bytes(const struct meta_geometry *g)
+{
+    return meta_starts_offset(g) + STARTS_COPIES * BLOCK_SIZE;
+}
+
+#define STARTS_MAGIC UINT64_C(0x5452415453444251) /* "QBDSTART" */
+#define STARTS_KEPT 128u
+
+/* The shard's newest starts, oldest first (docs/internals/stamps.md). */
+struct starts_page {
+    uint64_t magic;
+    uint32_t crc; /* Computed over the bytes after this field. */
+    uint32_t n;   /* 1..STARTS_KEPT */
+    /* `batch` is the last batch that the next start recovered, and 0 in the newest start. */
+    struct stamp start[STARTS_KEPT];
+    uint8_t pad[1008];
+};
+static_assert(sizeof(struct starts_page) == BLOCK_SIZE, "starts_page is one page");
 
 #define ROOT_MAGIC UINT64_C(0x31544f4f52444251) /* "QBDROOT1" */
 
@@ -285,7 +315,7 @@ struct divergence_record {
 };
 static_assert(sizeof(struct divergence_record) == 136, "divergence_record has no padding");
 
-#define GROUP_TAIL_RUNS 24u
+#define GROUP_TAIL_RUNS 16u
 #define GROUP_SINCE_NONE UINT64_MAX
 
 enum group_flags {
@@ -296,6 +326,7 @@ enum group_flags {
     /* The group was dropped. The page stays until the group's regions are freed. Another page may
      * have the same group by now. */
     GROUP_FLAG_DROPPED = 8,
+    GROUP_FLAG_QUARANTINED = 16, /* The member keeps its data, but takes no part in the group. */
 };
 
 /* A group as of the current checkpoint, which may be later than the checkpoint that wrote the page.
@@ -332,7 +363,10 @@ struct group_page {
     uint32_t scrub_passes; /* The number of completed passes. */
     /* The end of the last pass in seconds since 1970, or 0. For information only. */
     uint64_t scrub_done_at;
-    uint8_t reserved[1064]; /* For the group's label, and the pointers to its table. */
+    struct uuid identity; /* The member's. */
+    struct peer_stamps stamps;
+    uint8_t pad[24];
+    uint8_t reserved[40]; /* For the pointers to the group's table of snapshots. */
 };
 static_assert(sizeof(struct group_page) == BLOCK_SIZE, "group_page is one page");
 
@@ -390,8 +424,8 @@ static_assert(sizeof(struct wal_batch) == 104, "wal_batch has no padding");
  * For each group, a batch holds at most one contiguous range of appends, all of one ballot e, and a
  * CUT only before them. Otherwise the WAL closes the batch and begins another. Refilled entries
  * have their own summaries, with WAL_SUMMARY_REFILL, in which only group, first, last and e are
- * used. GROUP, DROP and NEEDS_RESYNC records and MEMBER entries of the previous batch are repeated
- * in full, as echoes. */
+ * used. GROUP, DROP, QUARANTINE and NEEDS_RESYNC records and MEMBER entries of the previous batch
+ * are repeated in full, as echoes. */
 enum wal_summary_flags { WAL_SUMMARY_REFILL = 1 };
 struct wal_summary {
     uint64_t group;
@@ -417,11 +451,11 @@ enum wal_record_type {
     /* A WRITE whose blocks were written to slabs of the extents, and that has no payload pages. The
      * body is that of WAL_ENTRY, followed by the number of each slab (u32). */
     WAL_WRITE_REF = 2,
-    WAL_PROMISE = 3, /* wal_promise */
-    WAL_CUT = 4,     /* wal_slot: the slots from `slot` on are removed. */
-    WAL_COMMIT = 5,  /* wal_slot: the slots up to `slot` are committed. */
-    WAL_DROP = 6,    /* wal_slot with slot 0: the group was dropped here. */
-    /* 7 is free. */
+    WAL_PROMISE = 3,      /* wal_promise */
+    WAL_CUT = 4,          /* wal_slot: the slots from `slot` on are removed. */
+    WAL_COMMIT = 5,       /* wal_slot: the slots up to `slot` are committed. */
+    WAL_DROP = 6,         /* wal_slot with slot 0: the group was dropped here. */
+    WAL_QUARANTINE = 7,   /* wal_quarantine */
     WAL_GROUP = 8,        /* wal_group: the group was created here */
     WAL_NEEDS_RESYNC = 9, /* wal_needs_resync */
 };
@@ -460,11 +494,18 @@ struct wal_needs_resync {
     uint64_t on;   /* 1 if the log does not reach the peers' logs, 0 if it does after all. */
 };
 
+struct wal_quarantine {
+    uint64_t group;
+    uint64_t on;          /* 1 if the member is quarantined, 0 if it is revived. */
+    struct uuid identity; /* The member's identity from now on. */
+};
+
 struct wal_group {
     uint64_t group;
     uint64_t size_blocks;
     /* If this replica is a learner in it, the group needs a resync from the beginning. */
     struct membership membership;
+    struct uuid identity; /* The member's. */
 };
 
 #endif

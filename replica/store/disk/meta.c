@@ -41,7 +41,8 @@ void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const str
     *m = (struct meta){.env = env,
                        .dev = dev,
                        .geometry = sb->meta,
-                       .identity = sb->identity,
+                       .identity = uuid_is_zero(&sb->formatted_identity) ? sb->identity
+                                                                         : sb->formatted_identity,
                        .shard = shard,
                        .cb = *cb};
     m->root = store_alloc_pages(1);

@@ -89,7 +89,7 @@ static const char *refusal(const struct superblock *s)
     else if (s->features_incompat & ~FEATURES_INCOMPAT)
         snprintf(why, sizeof why,
                  "unknown incompatible features 0x%" PRIx64
-                 "; use the version of qbd that wrote this disk",
+                 " of a higher format level; use the version of qbd that wrote this disk",
                  s->features_incompat & ~FEATURES_INCOMPAT);
     else if (s->features_ro_compat)
         snprintf(why, sizeof why,

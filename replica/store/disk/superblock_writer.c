@@ -78,6 +78,21 @@ static void on_copies(struct io_op *op)
     write_next(k);
 }
 
+static void write_generation(struct superblock_writer *k)
+{
+    k->next.generation++;
+    superblock_seal(&k->next);
+    write_next(k);
+}
+
+static void draw_identity(struct reactor *r, struct superblock *s)
+{
+    if (uuid_is_zero(&s->formatted_identity))
+        s->formatted_identity = s->identity;
+    s->former_identity = s->identity;
+    io_random(r, s->identity.b, sizeof s->identity.b);
+}
+
 static void begin(struct superblock_writer *k)
 {
     switch (first(k)->op) {
@@ -88,9 +103,17 @@ static void begin(struct superblock_writer *k)
     case SUPERBLOCK_WRITER_GROW:
         k->next = k->now;
         *superblock_extents(&k->next, first(k)->shard) += 1;
-        k->next.generation++;
-        superblock_seal(&k->next);
-        write_next(k);
+        write_generation(k);
+        return;
+    case SUPERBLOCK_WRITER_NEW_IDENTITY:
+        k->next = k->now;
+        draw_identity(k->dev->reactor, &k->next);
+        write_generation(k);
+        return;
+    case SUPERBLOCK_WRITER_LEVEL:
+        k->next = k->now;
+        k->next.features_incompat |= features_of_level(first(k)->level);
+        write_generation(k);
         return;
     case SUPERBLOCK_WRITER_CHECK:
         k->copies = buf_alloc_must(k->dev->reactor->arena, SUPERBLOCK_BYTES);

@@ -24,6 +24,9 @@ enum superblock_op {
     SUPERBLOCK_WRITER_GROW,  /* Adds one extent to the shard's count. */
     /* Reads all copies, and rewrites them if any differs from the current superblock. */
     SUPERBLOCK_WRITER_CHECK,
+    /* Draws a new identity for the disk. */
+    SUPERBLOCK_WRITER_NEW_IDENTITY,
+    SUPERBLOCK_WRITER_LEVEL, /* Notes that the disk may hold data of the format level `level`. */
 };
 
 /* The caller embeds this struct and must leave it alone until fn is called. */
@@ -31,6 +34,7 @@ struct superblock_writer_request {
     /* Set by the caller. */
     enum superblock_op op;
     unsigned shard;
+    unsigned level;
     /* Runs in the caller's reactor, and never from within superblock_writer_submit(). */
     void (*fn)(struct superblock_writer_request *q);
     /* The results. */

@@ -6,10 +6,9 @@
 
 #include "base/util/mark.h"
 
-void groups_init(struct groups *all, struct large *large, const struct uuid *identity,
-                 uint32_t n_pages)
+void groups_init(struct groups *all, struct large *large, uint32_t n_pages)
 {
-    *all = (struct groups){.large = large, .identity = *identity, .n_pages = n_pages};
+    *all = (struct groups){.large = large, .n_pages = n_pages};
     all->by_page = store_calloc(n_pages, sizeof(struct group *));
     list_init(&all->active);
     list_init(&all->resyncing);
@@ -64,9 +63,8 @@ struct group *groups_create(struct groups *all, const struct wal_group *created,
     g->created_lsn = lsn;
     g->committed = created->membership;
     g->resync.since = GROUP_SINCE_NONE;
-    for (unsigned i = 0; i < g->committed.n_learners && i < MEMBERS_MAX; i++)
-        if (uuid_equal(&g->committed.learner[i], &all->identity))
-            group_set_needs_resync(all, g, true);
+    g->identity = created->identity;
+    group_set_needs_resync(all, g, membership_has_learner(&g->committed, &g->identity));
     group_touch(all, g);
     return g;
 }
@@ -93,9 +91,12 @@ struct group *groups_load(struct groups *all, uint32_t page, const struct group_
     g->applied = p->applied.slot;
     g->committed = p->committed;
     g->retired = p->flags & GROUP_FLAG_RETIRED;
+    g->quarantined = p->flags & GROUP_FLAG_QUARANTINED;
+    g->identity = p->identity;
     g->history = p->history;
     log_history_add(&g->history, &p->applied);
     g->divergence = p->divergence;
+    g->stamps = p->stamps;
     g->scrub = (struct store_scrub_place){
         .next = p->scrub_next, .passes = p->scrub_passes, .done_at = p->scrub_done_at};
     g->resync.anew = p->flags & GROUP_FLAG_ANEW;
@@ -142,11 +143,13 @@ void groups_release(struct groups *all, struct group *g)
 
 /* Derives `retired` from the memberships, as the acceptor does. The store keeps the flag so that it
  * outlives those memberships. */
-void group_set_committed(struct groups *all, struct group *g, const struct membership *m)
+void group_set_committed(struct group *g, const struct membership *m)
 {
-    bool was_voter = membership_has_voter(&g->committed, &all->identity);
+    if (membership_is_later(&g->committed, m))
+        return;
+    bool was_voter = membership_has_voter(&g->committed, &g->identity);
     g->committed = *m;
-    g->retired = !membership_has_voter(m, &all->identity) && (was_voter || g->retired);
+    g->retired = !membership_has_voter(m, &g->identity) && (was_voter || g->retired);
 }
 
 void group_set_needs_resync(struct groups *all, struct group *g, bool needed)
@@ -212,8 +215,10 @@ void group_fill_page(const struct group *g, struct group_page *ret)
 {
     bool resyncing = g->resync.needed && g->resync.completing != COMPLETE_IN_IMAGE;
     ret->group = g->id;
+    ret->identity = g->identity;
     ret->size_blocks = g->size_blocks;
     ret->flags = (g->retired ? GROUP_FLAG_RETIRED : 0) | (g->dropped ? GROUP_FLAG_DROPPED : 0) |
+                 (g->quarantined ? GROUP_FLAG_QUARANTINED : 0) |
                  (resyncing ? GROUP_FLAG_NEEDS_RESYNC : 0) |
                  (resyncing && g->resync.anew ? GROUP_FLAG_ANEW : 0);
     ret->created_lsn = g->created_lsn;
@@ -226,6 +231,7 @@ void group_fill_page(const struct group *g, struct group_page *ret)
     name_tail(g, ret);
     ret->history = g->history;
     ret->divergence = g->divergence;
+    ret->stamps = g->stamps;
     ret->since = resyncing ? g->resync.since : GROUP_SINCE_NONE;
     ret->resync_start = g->resync.start;
     ret->scrub_next = g->scrub.next;

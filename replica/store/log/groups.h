@@ -48,6 +48,7 @@ struct group_replay;
 
 struct group {
     uint64_t id;
+    struct uuid identity; /* The member's. */
     uint32_t page;
     uint64_t size_blocks; /* At its creation. The store does not limit addresses to it. */
     uint64_t created_lsn;
@@ -61,9 +62,10 @@ struct group {
     uint64_t logged_commit; /* The slot of the last COMMIT record among the appends. */
     struct membership committed, uncommitted; /* uncommitted.n_voters is 0 if there is none. */
     uint64_t membership_token;                /* Of the COMMIT record that covers `committed`. */
-    bool retired;
+    bool retired, quarantined;
     struct log_history history; /* It ends at `applied`. */
     struct divergence_record divergence;
+    struct peer_stamps stamps;
     struct store_scrub_place scrub;
     struct group_resync resync;
     uint32_t n_repairs; /* The repairs that wait for `applied`. */
@@ -93,7 +95,6 @@ struct group {
 
 struct groups {
     struct large *large;
-    struct uuid identity;   /* This replica's. */
     struct hash by_id;      /* It does not have dropped groups. */
     struct group **by_page; /* NULL if the page is free. */
     uint32_t n_pages, n_used, first_free;
@@ -101,8 +102,7 @@ struct groups {
     uint64_t reserved_blocks; /* For all entries that are not applied. */
 };
 
-void groups_init(struct groups *all, struct large *large, const struct uuid *identity,
-                 uint32_t n_pages);
+void groups_init(struct groups *all, struct large *large, uint32_t n_pages);
 void groups_free(struct groups *all);
 
 /* Returns NULL if the group is unknown or was dropped. */
@@ -140,7 +140,9 @@ static inline uint64_t group_commit(const struct group *g)
     return max_u64(g->replayed_commit, g->applied);
 }
 
-void group_set_committed(struct groups *all, struct group *g, const struct membership *m);
+/* Ignores a membership that is older than the current one. A learner meets such memberships in the
+ * log that it fetches. */
+void group_set_committed(struct group *g, const struct membership *m);
 void group_set_needs_resync(struct groups *all, struct group *g, bool needed);
 /* Sets the number of blocks that are reserved for a slot's entry. */
 void group_reserve(struct groups *all, struct slot_info *i, uint32_t blocks);

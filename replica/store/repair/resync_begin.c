@@ -182,7 +182,7 @@ static void move_log(struct resyncs *r, struct group *g, const struct store_resy
     group_set_floor(groups, g, &j->to);
     if (g->uncommitted.slot <= j->to.slot)
         memset(&g->uncommitted, 0, sizeof g->uncommitted);
-    group_set_committed(groups, g, &j->membership);
+    group_set_committed(g, &j->membership);
 }
 
 void resync_start(struct resyncs *r, struct group *g, const struct store_resync_start *j,

@@ -70,6 +70,8 @@ static bool record_is_sane(const struct wal_record *r)
         return n == sizeof(struct wal_slot);
     case WAL_NEEDS_RESYNC:
         return n == sizeof(struct wal_needs_resync);
+    case WAL_QUARANTINE:
+        return n == sizeof(struct wal_quarantine);
     case WAL_GROUP:
         return n == sizeof(struct wal_group);
     default:
@@ -197,7 +199,8 @@ bool wal_front_note(struct wal_front *f, const struct wal_record *r)
     if (wal_record_is_entry(r))
         return front_note_entry(f, r, space);
     uint64_t group = wal_record_group(r);
-    if (r->type == WAL_GROUP || r->type == WAL_DROP || r->type == WAL_NEEDS_RESYNC) {
+    if (r->type == WAL_GROUP || r->type == WAL_DROP || r->type == WAL_NEEDS_RESYNC ||
+        r->type == WAL_QUARANTINE) {
         /* A group that is created again begins in a later batch, so that the LSN of a batch tells
          * which of the two groups it means. */
         if (wal_record_bytes(r) > space || (r->type == WAL_GROUP && front_drops(f, group)))

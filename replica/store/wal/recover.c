@@ -315,6 +315,9 @@ static void report_record(struct wal_recovery *r, const struct wal_record *rec)
     case WAL_NEEDS_RESYNC:
         to->on_needs_resync(to->user, (const void *)wal_record_body(rec));
         break;
+    case WAL_QUARANTINE:
+        to->on_quarantine(to->user, (const void *)wal_record_body(rec));
+        break;
     case WAL_DROP:
         to->on_drop(to->user, s->group);
         break;
@@ -578,6 +581,8 @@ static bool replay_batch(struct wal_recovery *r, const struct wal_batch *b, bool
     if (!replay_records(r, b, rotten))
         return false;
     w->stats.rotten_batches += rotten;
+    if (!(b->flags & WAL_START))
+        w->stats.recovered_seq = max_u64(w->stats.recovered_seq, b->seq);
     wal_index_push(&w->index, &r->next, b->desc_pages);
     r->refs.done = false;
     r->next = (struct wal_position){.lsn = b->lsn + wal_batch_bytes(b),
@@ -685,6 +690,7 @@ static bool skip_rotten(struct wal_recovery *r)
     MARK("recovery: unreadable batch skipped");
     wal_index_push(&r->w->index, &r->next, 0);
     r->w->stats.rotten_batches++;
+    r->w->stats.recovered_seq = max_u64(r->w->stats.recovered_seq, r->next.seq);
     r->next = (struct wal_position){
         .lsn = next->lsn, .seq = next->seq, .prev_lsn = next->prev_lsn, .prev_crc = next->prev_crc};
     r->linked = false;
@@ -933,6 +939,7 @@ void wal_recover(struct wal *w, const struct root *root, const struct wal_replay
     w->recovery = r;
     w->redo_lsn = r->root_redo_lsn = root->redo_lsn;
     r->confirmed.seq = root->durable_seq;
+    w->stats.recovered_seq = root->durable_seq;
     r->confirmed.crc = root->durable_crc;
     r->blank_lsn = UINT64_MAX;
     r->confirmed.incarnation = root->incarnation;

@@ -572,6 +572,11 @@ void wal_append_group(struct wal *w, uint64_t token, const struct wal_group *g)
     append_small(w, token, WAL_GROUP, g, sizeof *g);
 }
 
+void wal_append_quarantine(struct wal *w, uint64_t token, const struct wal_quarantine *q)
+{
+    append_small(w, token, WAL_QUARANTINE, q, sizeof *q);
+}
+
 void wal_append_drop(struct wal *w, uint64_t token, uint64_t group)
 {
     append_slot(w, token, WAL_DROP, group, 0);
@@ -607,6 +612,11 @@ uint64_t wal_room(const struct wal *w)
 uint64_t wal_head_lsn(const struct wal *w)
 {
     return w->head.lsn;
+}
+
+uint64_t wal_durable_seq(const struct wal *w)
+{
+    return w->durable_seq;
 }
 
 struct wal_position wal_cut_position(struct wal *w)

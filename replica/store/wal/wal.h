@@ -44,6 +44,7 @@ struct wal_callbacks {
 struct wal_replay {
     void (*on_group)(void *user, const struct wal_group *g);
     void (*on_drop)(void *user, uint64_t group);
+    void (*on_quarantine)(void *user, const struct wal_quarantine *q);
     void (*on_promise)(void *user, const struct wal_promise *p);
     void (*on_cut)(void *user, uint64_t group, uint64_t slot);
     /* Reports an entry. Take a reference to keep it. For a WRITE_REF, `slab` holds the numbers of
@@ -74,6 +75,8 @@ struct wal_replay {
 struct wal_stats {
     uint64_t head_lsn, durable_lsn, redo_lsn, tail_lsn;
     uint64_t durable_seq, incarnation, start_lsn;
+    /* The last batch that the root confirms, or that recovery replayed and that is no START. */
+    uint64_t recovered_seq;
     uint64_t batches, bytes, records;
     uint64_t torn_batches, rotten_batches, lost_slots; /* Found by the last recovery. */
     uint64_t write_ns_ewma;                            /* The average latency of a batch write. */
@@ -130,6 +133,7 @@ void wal_append_cut(struct wal *w, uint64_t token, uint64_t group, uint64_t slot
 void wal_append_commit(struct wal *w, uint64_t token, uint64_t group, uint64_t slot);
 void wal_append_needs_resync(struct wal *w, uint64_t token, uint64_t group, uint64_t slot, bool on);
 void wal_append_group(struct wal *w, uint64_t token, const struct wal_group *g);
+void wal_append_quarantine(struct wal *w, uint64_t token, const struct wal_quarantine *q);
 void wal_append_drop(struct wal *w, uint64_t token, uint64_t group);
 /* Appends no record, but ensures that a batch is closed after this call. Its header confirms as
  * durable all batches that are durable by now. */
@@ -149,6 +153,8 @@ uint64_t wal_left(const struct wal *w);
 /* Returns the LSN of the next batch to be closed. After that batch is closed, all records that were
  * appended so far are below the head. */
 uint64_t wal_head_lsn(const struct wal *w);
+/* Returns the sequence number up to which all batches are durable. */
+uint64_t wal_durable_seq(const struct wal *w);
 /* wal_cut_position() closes the open batch, so that a checkpoint has a definite position. It
  * returns the LSN, sequence number and chain values of the next batch. All earlier batches are
  * durable once wal_stats.durable_lsn reaches that LSN. */

@@ -93,8 +93,10 @@ static bool is_inside_stale_chunk(const struct budget *b, const struct group *g,
 
 static enum budget_level level_of(const struct budget *b, const struct entry *e)
 {
+    const struct group *g = groups_find(b->groups, e->group);
+    if (g && (g->committed.label.flags & LABEL_CATALOG))
+        return LEVEL_TRIM; /* Volumes cannot be deleted without it. */
     if (e->kind != ENTRY_WRITE) {
-        const struct group *g = groups_find(b->groups, e->group);
         bool lasting = is_inside_stale_chunk(b, g, e->block) ||
                        is_inside_stale_chunk(b, g, e->block + e->nblocks);
         return lasting ? LEVEL_LASTING : LEVEL_TRIM;

@@ -11,7 +11,7 @@
  *     3/8                  Writes that a new ballot has recovered wait. So do TRIM and ZERO of a
  *                          part of a stale chunk, which may take a leaf for good.
  *     2/8                  Writes with ENTRY_FROM_RESERVE, repairs and resyncs in place wait.
- *     1/8                  TRIM and ZERO wait.
+ *     1/8                  TRIM, ZERO and the writes of the catalog wait.
  *     0                    A resync that only frees blocks waits.
  *
  * Overwrites and trims return their reservations with the next root. A full disk therefore always
@@ -28,7 +28,7 @@ enum budget_level {
     LEVEL_FREEING = 0,
     LEVEL_TRIM = 1,
     LEVEL_OVERWRITE = 2,
-    LEVEL_LASTING = 3, /* No block below this level is taken for good. */
+    LEVEL_LASTING = 3, /* Only the catalog takes blocks below this level for good. */
     LEVEL_EMERGENCY = 5,
     LEVEL_WRITE = 6,
     LEVEL_CREDIT = 8,

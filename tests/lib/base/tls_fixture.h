@@ -6,7 +6,7 @@
 
 #include "base/tls/tls.h"
 #include "tests/lib/base/uring_fixture.h"
-#include "tools/admin/pki.h"
+#include "base/tls/pki.h"
 
 __attribute__((unused)) static int make_party(const char *authority, const char *unit,
                                               const char *name, int days)

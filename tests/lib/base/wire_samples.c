@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/cluster.h"
 #include "base/util/crc32c.h"
 #include "tests/lib/base/record.h"
 
@@ -64,6 +65,14 @@ static struct credits some_credits(void)
                             .growing = next_random() & 1};
 }
 
+/* Returns a copy that belongs to the newest sample. */
+static const struct membership *kept(struct membership m)
+{
+    static struct membership copy[SAMPLES_MAX];
+    copy[n_samples - 1] = m;
+    return &copy[n_samples - 1];
+}
+
 static struct membership some_membership(uint64_t slot, unsigned voters, unsigned learners)
 {
     struct membership m = {
@@ -114,7 +123,8 @@ static void make_session_samples(void)
     m->u.hello.version = WIRE_VERSION;
     m->u.hello.role = ROLE_REPLICA;
     uint64_t random = next_random();
-    m->u.hello.features = (uint32_t)random;
+    m->u.hello.level_min = LEVEL_MIN;
+    m->u.hello.level_max = (uint16_t)random;
     m->u.hello.n_shards = (uint32_t)(random >> 32);
     m->u.hello.cluster = some_uuid();
     m->u.hello.identity = some_uuid();
@@ -129,7 +139,7 @@ static void make_session_samples(void)
         m->u.holder.unknown = i;
         m->u.holder.retired = 1;
         if (i == 0)
-            m->u.holder.membership = some_membership(77, 3, 0);
+            m->u.holder.membership = kept(some_membership(77, 3, 0));
         memset(m->u.holder.holder_name, 'h', NAME_MAX_BYTES - 1);
     }
     sample(MSG_QUERY);
@@ -140,19 +150,9 @@ static void make_session_samples(void)
     m->u.status_reply.len = 1234;
     m = sample(MSG_CREATE);
     m->u.create.size_blocks = 262144;
-    m->u.create.membership = some_membership(0, MEMBERS_MAX, MEMBERS_MAX);
+    m->u.create.membership = kept(some_membership(0, MEMBERS_MAX, MEMBERS_MAX));
     m = sample(MSG_CREATED);
     m->u.created.error = ENOSPC;
-    m = sample(MSG_ADDRESS);
-    m->u.address.identity.b[15] = 1;
-    strcpy(m->u.address.name, "replica-4");
-    memset(m->u.address.address, 'x', ADDRESS_MAX_BYTES - 1);
-    m = sample(MSG_MEMBERS);
-    m->u.members.verb = MEMBERS_CHANGE;
-    m->u.members.membership = some_membership(7, 5, 0);
-    m = sample(MSG_MEMBERS);
-    m->u.members.verb = MEMBERS_LEARN;
-    m->u.members.membership = some_membership(7, 1, 0);
     m = sample(MSG_DONE);
     m->u.done.error = EBUSY;
     memset(m->u.done.text, 'y', DONE_TEXT_BYTES - 1);
@@ -173,6 +173,7 @@ static void promise(uint32_t n_runs, uint32_t n_lost, uint32_t n_memberships)
     m->u.promise.n_lost = n_lost;
     m->u.promise.n_memberships = n_memberships;
     m->u.promise.needs_resync = 1;
+    m->u.promise.stamp = (struct stamp){1, 2, 3};
     m->u.promise.retired = 1;
     m->u.promise.runs = runs;
     m->u.promise.lost = lost;
@@ -219,6 +220,7 @@ static void make_consensus_samples(void)
     m->u.accepted.through = next_random();
     m->u.accepted.credits = some_credits();
     m->u.accepted.needs_resync = 1;
+    m->u.accepted.stamp = (struct stamp){1, 2, 3};
     m = sample(MSG_BEAT);
     m->u.beat.t_ns = next_random();
     m->u.beat.lease_ns = next_random();
@@ -231,6 +233,7 @@ static void make_consensus_samples(void)
     m->u.beat_ack.last = next_random();
     m->u.beat_ack.credits = some_credits();
     m->u.beat_ack.needs_resync = 1;
+    m->u.beat_ack.stamp = (struct stamp){1, 2, 3};
     m->u.beat_ack.retired = 1;
     static const struct report report = {
         .t_ns = 1,
@@ -374,7 +377,7 @@ static void regions_reply(uint32_t n)
     m->u.regions_reply.n = n;
     m->u.regions_reply.more = n > 2;
     m->u.regions_reply.at = some_pos();
-    m->u.regions_reply.membership = some_membership(next_random(), 3, 1);
+    m->u.regions_reply.membership = kept(some_membership(next_random(), 3, 1));
     m->u.regions_reply.region = regions;
 }
 
@@ -471,11 +474,85 @@ static void make_scrub_samples(void)
     m = sample(MSG_HISTORY);
     m->u.history.outvoted = 1;
     m->u.history.log = &history;
-    sample(MSG_RECOVER);
-    sample(MSG_DROP);
+    sample(MSG_RECOVER)->u.recover.recoveries = 3;
     m = sample(MSG_SCRUB);
     m->u.scrub.flags = SCRUB_AT_FULL_RATE;
     m = sample(MSG_SCRUB);
+}
+
+static void make_book_samples(void)
+{
+    static _Alignas(8) uint8_t memory[sizeof(struct book_reply) + 2 * sizeof(struct node)];
+    static struct book_request request = {.digest = 5,
+                                          .first = 256,
+                                          .sender = {.identity = {{1}},
+                                                     .version = 3,
+                                                     .role = ROLE_FRONTEND,
+                                                     .name = "a-nbd",
+                                                     .host = "a",
+                                                     .address = "192.0.2.1:1",
+                                                     .client_address = "[::1]:2"}};
+    struct book_reply *reply = (void *)memory;
+    *reply = (struct book_reply){
+        .settings = {.version = 2, .lease_ms = 2000, .level = 1}, .n = 2, .more = 1};
+    reply->node[0] = reply->node[1] = request.sender;
+    reply->node[1].flags = NODE_REMOVED;
+    sample(MSG_BOOK)->u.book = &request;
+    sample(MSG_BOOK_REPLY)->u.book_reply = reply;
+}
+
+static struct membership labeled_membership(void)
+{
+    struct membership m = some_membership(9, 3, 1);
+    m.size_blocks = 1024;
+    m.label = (struct label){.name = "db",
+                             .attached_to = "a",
+                             .token = next_random(),
+                             .n_replicas = 3,
+                             .level = 1,
+                             .clients = "a,psk:b"};
+    return m;
+}
+
+static void make_inventory_samples(void)
+{
+    static _Alignas(8)
+        uint8_t memory[2][sizeof(struct inventory_reply) + 2 * sizeof(struct member_row)];
+    static const struct inventory_request request = {.epoch = 1, .cursor = 2, .stamp = {3, 4, 5}};
+    static const struct find_request find = {.name = "db"};
+    struct inventory_reply *reply = (void *)memory[0];
+    struct find_reply *found = (void *)memory[1];
+    *reply = (struct inventory_reply){.epoch = 1, .cursor = 4, .shard.n_shards = 2, .n = 2};
+    reply->row[0] = (struct member_row){.group = 1024,
+                                        .identity = some_uuid(),
+                                        .holder = "a-nbd",
+                                        .membership = labeled_membership()};
+    reply->row[1] = (struct member_row){.group = 2048, .flags = MEMBER_DROPPED};
+    found->n = 1;
+    found->found[0] = (struct found_group){.group = 1024, .membership = labeled_membership()};
+    sample(MSG_INVENTORY)->u.inventory = &request;
+    sample(MSG_INVENTORY_REPLY)->u.inventory_reply = reply;
+    sample(MSG_FIND)->u.find = &find;
+    sample(MSG_FOUND)->u.found = found;
+}
+
+static void make_order_samples(void)
+{
+    static struct order order = {.verb = ORDER_CHANGE, .flags = ORDER_FORCE};
+    static struct order_reply done, refused = {.error = EREMOTE, .text = "held", .holder = "a-nbd"};
+    static const struct member_order drop = {
+        .verb = MEMBER_DROP, .recoveries = 1, .identity = {{1}}};
+    order.membership = done.membership = labeled_membership();
+    sample(MSG_ORDER)->u.order = &order;
+    sample(MSG_ORDER_REPLY)->u.order_reply = &done;
+    sample(MSG_ORDER_REPLY)->u.order_reply = &refused;
+    sample(MSG_MEMBER_ORDER)->u.member_order = &drop;
+    static const struct peer_stamps stamps = {.peer[MEMBERS_MAX - 1] = {{{1}}, {2, 3, 4}}};
+    sample(MSG_STAMPS)->u.stamps = &stamps;
+    sample(MSG_CHECK)->u.check.stamp = (struct stamp){1, 2, 3};
+    struct msg *checked = sample(MSG_CHECKED);
+    checked->u.checked.passed = (struct stamp){1, 2, 3};
+    checked->u.checked.stamp = (struct stamp){4, 5, 6};
 }
 
 /* As inputs of the fuzzers. */
@@ -501,6 +578,9 @@ int samples_setup(void **state)
     make_read_samples();
     make_resync_samples();
     make_scrub_samples();
+    make_book_samples();
+    make_inventory_samples();
+    make_order_samples();
     record_samples();
     return 0;
 }

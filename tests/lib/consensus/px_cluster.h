@@ -183,7 +183,7 @@ uint64_t px_random(struct px_cluster *c, uint64_t below);
 /* ---- front ends ---- */
 void px_front_start(struct px_cluster *c,
                     unsigned f); /* a new process: new proposer id, attaching */
-/* ... whose configuration names the nodes of `mask` only. */
+/* ... that initially knows the nodes of `mask` only. */
 void px_front_start_knowing(struct px_cluster *c, unsigned f, uint32_t mask);
 /* The front end links node n, to be sent everything. */
 void px_learn(struct px_cluster *c, unsigned f, unsigned n);

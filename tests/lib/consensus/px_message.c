@@ -75,6 +75,9 @@ struct px_msg *px_msg_copy(const struct msg *m)
             copy_of(m->u.promise.lost, m->u.promise.n_lost * sizeof(uint64_t));
         x->m.u.promise.memberships = x->memberships = copy_of(
             m->u.promise.memberships, m->u.promise.n_memberships * sizeof(struct membership));
+    } else if (m->type == MSG_QUERY_ACK && m->u.holder.membership) {
+        x->m.u.holder.membership = x->memberships =
+            copy_of(m->u.holder.membership, sizeof(struct membership));
     } else if (m->type == MSG_MISMATCH) {
         x->m.u.mismatch.runs = x->runs =
             copy_of(m->u.mismatch.runs, m->u.mismatch.n_runs * sizeof(struct run));

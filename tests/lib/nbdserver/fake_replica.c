@@ -2,11 +2,14 @@
 /* A replica for tests: see fake_replica.h. */
 #include "tests/lib/nbdserver/fake_replica.h"
 
+#include "tests/lib/nbdserver/fake_finder.h"
+
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/io/error.h"
+#include "base/proto/stamp.h"
 #include "base/util/crc32c.h"
 
 struct fake_connection {
@@ -159,6 +162,7 @@ static void run_effects(struct fake_replica *f)
             put_entry(f, e->entry->slot, e->entry);
             break;
         case ACCEPTOR_SEND:
+            stamp_message(&f->effects.effect[i].msg, &f->stamp);
             if (e->after <= f->acceptor->durable_seq)
                 send_to(f, e->link, &e->msg);
             else
@@ -218,6 +222,8 @@ static struct entry *clone(struct fake_replica *f, const struct entry *e)
     c->group = e->group;
     c->slot = e->slot;
     c->e = e->e;
+    if (e->kind == ENTRY_MEMBER)
+        c->u[0].membership = e->u[0].membership;
     if (e->kind == ENTRY_WRITE)
         memcpy(entry_crcs(c), e->u[0].crc, e->nblocks * sizeof(uint32_t));
     return c;
@@ -406,6 +412,16 @@ static void on_fetch(struct fake_replica *f, struct fake_connection *s, const st
     wire_peer_send(&s->peer, &answer);
 }
 
+static void on_check(struct fake_replica *f, struct fake_connection *s, const struct msg *m)
+{
+    struct msg reply = {
+        .type = MSG_CHECKED, .group = m->group, .u.checked = {m->u.check.stamp, f->stamp}};
+    if (stamp_is_none(&m->u.check.stamp) || stamp_covers(&f->stamp, &m->u.check.stamp))
+        wire_peer_send(&s->peer, &reply);
+    else
+        wire_peer_refuse(&s->peer, "it went back in time");
+}
+
 static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
 {
     struct fake_connection *s = p->user;
@@ -426,7 +442,12 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         wire_peer_send(p, &hello);
         return;
     }
-    assert(uuid_equal(&m->target, &f->identity));
+    if (m->type == MSG_FIND) {
+        struct found_group known = {f->acceptor->group, f->acceptor->committed};
+        fake_answer_find(p, m, &known, !f->absent);
+        return;
+    }
+    assert(uuid_same_disk(&m->target, &f->identity));
     if (m->group != f->acceptor->group || f->absent) {
         struct msg nack = {.type = MSG_NACK,
                            .cookie = m->cookie,
@@ -447,6 +468,19 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         break;
     case MSG_PROBE:
         wire_peer_send(&s->peer, &(struct msg){.type = MSG_PROBE_ACK, .group = m->group});
+        break;
+    case MSG_CHECK:
+        on_check(f, s, m);
+        break;
+    case MSG_STAMPS:
+        f->saved = *m->u.stamps;
+        break;
+    case MSG_PREPARE:
+        if (!stamp_is_none(&f->saved.peer[0].stamp))
+            wire_peer_send(
+                &s->peer,
+                &(struct msg){.type = MSG_STAMPS, .group = m->group, .u.stamps = &f->saved});
+        step(f, (struct acceptor_event){.type = ACCEPTOR_MSG, .link = s->id, .msg = m});
         break;
     case MSG_REPORT:
         break;
@@ -484,7 +518,7 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
                        const struct membership *members, uint64_t group, struct fake_replica *peers,
                        unsigned n_peers)
 {
-    char address[CONFIG_ADDRESS_MAX];
+    char address[ADDRESS_MAX_BYTES];
     static const struct paxos_log empty;
     memset(f, 0, sizeof *f);
     f->world = w;

@@ -7,7 +7,6 @@
 #ifndef QBD_TESTS_LIB_NBDSERVER_FAKE_REPLICA_H
 #define QBD_TESTS_LIB_NBDSERVER_FAKE_REPLICA_H
 
-#include "base/daemon/config.h"
 #include "base/proto/wire.h"
 #include "consensus/acceptor.h"
 #include "tests/sim/world/simio.h"
@@ -38,6 +37,8 @@ struct fake_replica {
     struct log_pos catchup_target;
     struct fake_replica *peer;
     unsigned n_peers;
+    struct stamp stamp;       /* it passes only the checks that this stamp covers */
+    struct peer_stamps saved; /* returned with each promise */
     /* faults and knobs */
     struct sim_range durable_ns, read_ns;
     bool bad[FAKE_BLOCKS];      /* answers BAD */

@@ -59,14 +59,14 @@ void harness_open(struct harness *h, uint64_t seed, uint32_t chunk, uint64_t are
     struct reactor *r = sim_reactor_io(h->server_host);
     nbd_server_init(&h->server, r);
     memory_export_init(&h->disk, r, "disk", DISK_BYTES);
-    memory_export_init(&h->ro, r, "ro-é", 1u << 20);
+    memory_export_init(&h->ro, r, "ro-e1", 1u << 20);
     memory_export_init(&h->big, r, "big", BIG_BYTES);
     h->ro.x.read_only = true;
     h->ro.x.description = "a read-only disk";
     h->list[0] = &h->disk.x;
     h->list[1] = &h->ro.x;
     h->list[2] = &h->big.x;
-    h->server.exports = (struct export_list){.export = h->list, .n = 3, .default_export = "disk"};
+    h->server.directory = memory_directory_init(&h->exports, h->list, 3);
     assert_int_equal(io_listen(r, "unix:/nbd", on_accept, h, &h->listener), 0);
 }
 
@@ -148,8 +148,10 @@ void client_open(struct client *c, struct harness *h)
 {
     memset(c, 0, sizeof *c);
     c->h = h;
-    assert_int_equal(
-        io_connect(sim_reactor_io(h->client_host), "unix:/nbd", &client_handler, c, &c->conn), 0);
+    assert_int_equal(io_connect(sim_reactor_io(h->client_host),
+                                h->address ? h->address : "unix:/nbd", &client_handler, c,
+                                &c->conn),
+                     0);
     assert_true(sim_run_until(h->w, is_open, c, PATIENCE_NS));
     assert_true(c->open);
 }

@@ -29,6 +29,8 @@ struct harness {
     struct listener *listener;
     struct memory_export disk, ro, big; /* ro: read-only, with a description */
     struct export *list[4];
+    struct memory_directory exports;
+    const char *address; /* Where clients connect. NULL selects unix:/nbd. */
     unsigned drained;
     bool extended; /* clients that would agree on structured replies agree on extended headers
                       instead */

@@ -21,7 +21,7 @@ static struct uuid id_of(unsigned n)
 {
     struct uuid u = {{0}};
     u.b[0] = 0xa0;
-    u.b[15] = (uint8_t)n;
+    u.b[1] = (uint8_t)n;
     return u;
 }
 
@@ -31,22 +31,22 @@ struct rig *rig_bare(uint64_t seed)
     assert_non_null(rig);
     log_set_sink(quiet, NULL);
     rig->world = sim_world_new(seed);
-    rig->config.id = id_of(99);
-    rig->config.lease_ms = 1000;
-    rig->config.n_replicas = REPLICAS;
-    rig->config.n_volumes = 1;
-    struct volume_config *v = &rig->config.volumes[0];
-    *v = (struct volume_config){.name = "vol0",
-                                .group = GROUP,
-                                .size_bytes = VOLUME_BYTES,
-                                .n_replicas = REPLICAS,
-                                .replica = {0, 1, 2}};
-    rig->members.n_voters = REPLICAS;
+    rig->cluster = id_of(99);
+    rig->book = book_new(&rig->cluster);
+    book_merge_settings(rig->book,
+                        &(struct cluster_settings){.version = 1, .level = 1, .lease_ms = 1000});
+    rig->members = (struct membership){
+        .n_voters = REPLICAS,
+        .size_blocks = FAKE_BLOCKS,
+        .label = {.name = "vol0", .token = 1, .n_replicas = REPLICAS, .level = 1}};
     for (unsigned i = 0; i < REPLICAS; i++) {
-        struct replica_config *rc = &rig->config.replicas[i];
+        struct node *rc = &rig->disk[i];
         snprintf(rc->name, sizeof rc->name, "replica-%u", i + 1);
         snprintf(rc->address, sizeof rc->address, "replica-%u:7000", i + 1);
         rc->identity = id_of(i + 1);
+        rc->role = ROLE_REPLICA;
+        memcpy(rc->host, rc->name, sizeof rc->host);
+        book_publish(rig->book, rc);
         rig->members.voter[i] = rc->identity;
     }
     return rig;
@@ -60,9 +60,8 @@ struct rig *rig_new(uint64_t seed)
     struct rig *rig = rig_bare(seed);
     record_frames(rig->world, "link", answers, REPLICAS);
     for (unsigned i = 0; i < REPLICAS; i++)
-        fake_replica_open(&rig->replica[i], rig->world, rig->config.replicas[i].name,
-                          &rig->config.id, &rig->config.replicas[i].identity, &rig->members, GROUP,
-                          rig->replica, REPLICAS);
+        fake_replica_open(&rig->replica[i], rig->world, rig->disk[i].name, &rig->cluster,
+                          &rig->disk[i].identity, &rig->members, GROUP, rig->replica, REPLICAS);
     return rig;
 }
 
@@ -79,6 +78,18 @@ static void on_fenced(void *user, struct volume *v)
         f->unanswered_at_fence += q->frontend == f && !q->done;
 }
 
+static bool evict_clients(void *user, struct volume *v, const struct order *order,
+                          char why[DONE_TEXT_BYTES])
+{
+    struct rig_frontend *f = user;
+    assert_false(volume_admits(v));
+    snprintf(why, DONE_TEXT_BYTES, "a writer is connected");
+    if (f->has_writers && !(order->flags & ORDER_FORCE))
+        return false;
+    f->evictions++;
+    return true;
+}
+
 void rig_start_frontend(struct rig *rig, unsigned i, uint64_t fail_after_ns)
 {
     struct rig_frontend *f = &rig->frontend[i];
@@ -86,11 +97,14 @@ void rig_start_frontend(struct rig *rig, unsigned i, uint64_t fail_after_ns)
     snprintf(host, sizeof host, "frontend-%u", i + 1);
     *f = (struct rig_frontend){.rig = rig, .sim = sim_reactor_new(rig->world, host, 1u << 30)};
     f->reactor = sim_reactor_io(f->sim);
-    struct volume_options o = {.config = &rig->config,
-                               .volume_name = "vol0",
+    struct volume_options o = {.book = rig->book,
+                               .group = GROUP,
+                               .hint = &rig->members,
+                               .budget = rig->budget,
                                .frontend_name = host,
                                .fail_after_ns = fail_after_ns};
-    struct volume_callbacks cb = {.on_state = on_state, .on_fenced = on_fenced, .user = f};
+    struct volume_callbacks cb = {
+        .on_state = on_state, .on_fenced = on_fenced, .evict_clients = evict_clients, .user = f};
     assert_int_equal(volume_open(f->reactor, &o, &cb, &f->volume), 0);
     f->export = volume_export(f->volume);
 }
@@ -133,6 +147,7 @@ void rig_free(struct rig *rig)
         free(q);
     }
     sim_world_free(rig->world);
+    book_free(rig->book);
     log_set_sink(NULL, NULL);
     free(rig);
 }
@@ -154,6 +169,46 @@ struct rig *rig_attached(uint64_t seed)
     rig_start_frontend(rig, 0, 0);
     rig_attach(rig, 0);
     return rig;
+}
+
+/* ---- orders ---- */
+
+static void on_order_done(void *user, const struct order_reply *reply)
+{
+    struct rig_order *o = user;
+    assert_int_equal(o->answers++, 0);
+    o->reply = *reply;
+}
+
+void order_begin(struct rig *rig, const struct order *order, struct rig_order *ret)
+{
+    *ret = (struct rig_order){0};
+    volume_order(rig->frontend[0].volume, order, on_order_done, ret);
+    assert_int_equal(ret->answers, 0);
+}
+
+static bool order_is_answered(void *user)
+{
+    return ((struct rig_order *)user)->answers > 0;
+}
+
+int order_await(struct rig *rig, struct rig_order *o)
+{
+    assert_true(sim_run_until(rig->world, order_is_answered, o, 60 * NS_PER_S));
+    return o->reply.error;
+}
+
+struct order order_draft(struct rig *rig)
+{
+    return (struct order){.verb = ORDER_CHANGE,
+                          .membership = *volume_membership(rig->frontend[0].volume)};
+}
+
+int order_run(struct rig *rig, const struct order *order)
+{
+    struct rig_order o;
+    order_begin(rig, order, &o);
+    return order_await(rig, &o);
 }
 
 /* ---- clients ---- */

@@ -25,6 +25,8 @@ struct rig_frontend {
     unsigned fenced, states;
     unsigned unanswered_at_fence;
     bool closed;
+    bool has_writers; /* It refuses to evict its clients, unless the order is forced. */
+    unsigned evictions;
 };
 
 struct request {
@@ -42,8 +44,11 @@ struct request {
 
 struct rig {
     struct sim_world *world;
-    struct cluster_config config;
-    struct membership members;
+    struct uuid cluster;
+    struct book *book;
+    struct node disk[REPLICAS];
+    struct membership members; /* The founders. Front ends start with it as their hint. */
+    struct volume_budget *budget;
     struct fake_replica replica[REPLICAS];
     struct rig_frontend frontend[FRONTENDS];
     struct request *requests; /* all, for the end */
@@ -52,7 +57,7 @@ struct rig {
 };
 
 struct rig *rig_new(uint64_t seed);
-/* World and configuration alone: who answers at the replicas' addresses is the caller's business.
+/* World and book alone: who answers at the replicas' addresses is the caller's business.
  */
 struct rig *rig_bare(uint64_t seed);
 /* Closes the front ends in order, checks that every buffer came back, drops the rest. */
@@ -75,6 +80,18 @@ void await_all(struct rig *rig);
 
 void write_value(struct rig *rig, uint64_t offset, uint32_t length, uint8_t value);
 void check_value(struct rig *rig, uint64_t offset, uint32_t length, uint8_t value);
+
+struct rig_order {
+    unsigned answers;
+    struct order_reply reply;
+};
+/* Gives the order to the first front end. *ret receives the reply later. */
+void order_begin(struct rig *rig, const struct order *order, struct rig_order *ret);
+/* Runs until the order is answered, and returns its errno. It fails the test after 60 s. */
+int order_await(struct rig *rig, struct rig_order *o);
+/* Returns an ORDER_CHANGE that repeats the first front end's membership. */
+struct order order_draft(struct rig *rig);
+int order_run(struct rig *rig, const struct order *order);
 
 /* Once all is quiet and every replica is there, they hold the same bytes. */
 void compare_replicas(struct rig *rig);

@@ -72,8 +72,8 @@ static void format(struct rr *rr)
 {
     struct store_devices d;
     rr->sb = (struct superblock){
-        .cluster = rr->config.id,
-        .identity = rr->config.replicas[0].identity,
+        .cluster = rr->cluster,
+        .identity = rr->disk[0].identity,
         .name = "replica-1",
         .generation = 1,
         .shard_count = rr->n_shards ? rr->n_shards : 1,
@@ -110,15 +110,18 @@ struct rr *rr_new(uint64_t seed)
     assert_non_null(rr);
     log_set_sink(quiet, NULL);
     rr->world = sim_world_new(seed);
-    memset(rr->config.id.b, 0xc1, 16);
-    rr->config.lease_ms = 1000;
-    rr->config.n_replicas = RR_REPLICAS;
+    memset(rr->cluster.b, 0xc1, 16);
+    rr->book = book_new(&rr->cluster);
     for (unsigned i = 0; i < RR_REPLICAS; i++) {
-        struct replica_config *c = &rr->config.replicas[i];
+        struct node *c = &rr->disk[i];
         snprintf(c->name, sizeof c->name, "replica-%u", i + 1);
         snprintf(c->address, sizeof c->address, "r%u:7000", i + 1);
         memset(c->identity.b, 0xd1 + (int)i, 16);
-        rr->source_identity[i] = c->identity;
+        c->role = ROLE_REPLICA;
+        strcpy(c->host, c->name);
+        book_publish(rr->book, c);
+        rr->source_identity[i] = rr->member[i] = c->identity;
+        rr->member[i].b[15] = 1;
     }
     rr->options = (struct store_options){.overlay_bytes = 8u << 20,
                                          .map_cache_bytes = 64u << 10,
@@ -178,10 +181,9 @@ int rr_start(struct rr *rr)
     sim_disk_peek(rr->superblock, 0, image, sizeof image);
     assert_null(superblock_pick(image, &rr->sb));
     boot(rr);
-    struct replica_options o = {.config = &rr->config,
+    struct replica_options o = {.book = rr->book,
                                 .superblock = &rr->sb,
-                                .listen_address =
-                                    rr->listen ? rr->listen : rr->config.replicas[0].address,
+                                .listen_address = rr->listen ? rr->listen : rr->disk[0].address,
                                 .pid = 4711,
                                 .store = rr->options,
                                 .scrub_bytes_per_s = rr->scrub_bytes_per_s,
@@ -250,6 +252,7 @@ static void probe_free(struct rr_probe *p)
     for (unsigned i = 0; i < p->n_got; i++) {
         entry_unref(p->got[i].entry);
         free(p->got[i].json);
+        free(p->got[i].body);
         free(p->got[i].data);
     }
     free(p->got);
@@ -274,6 +277,7 @@ void rr_free(struct rr *rr)
     }
     sim_world_free(rr->world);
     log_set_sink(NULL, NULL);
+    book_free(rr->book);
     free(rr);
 }
 
@@ -292,6 +296,11 @@ struct replica_group *rr_group(struct rr *rr)
 
 /* ---- probes ---- */
 
+static void *copy_of(const void *from, size_t bytes)
+{
+    return memcpy(calloc_must(1, bytes), from, bytes);
+}
+
 static void keep(struct rr_probe *p, const struct msg *m, struct buf *payload)
 {
     assert_true(p->n_got < RR_GOT_MAX);
@@ -300,6 +309,13 @@ static void keep(struct rr_probe *p, const struct msg *m, struct buf *payload)
     struct entry *e = wire_msg_entry(m);
     if (e)
         g->entry = entry_ref(e);
+    if (m->type == MSG_INVENTORY_REPLY)
+        g->m.u.inventory_reply = g->body =
+            copy_of(m->u.inventory_reply, sizeof(struct inventory_reply) +
+                                              m->u.inventory_reply->n * sizeof(struct member_row));
+    if (m->type == MSG_FOUND)
+        g->m.u.found = g->body = copy_of(
+            m->u.found, sizeof(struct find_reply) + m->u.found->n * sizeof(struct found_group));
     if (m->type == MSG_STATUS_REPLY) {
         g->json = strndup(m->u.status_reply.json, m->u.status_reply.len);
         assert_non_null(g->json);
@@ -373,8 +389,8 @@ static bool is_open(void *user)
 struct rr_probe *rr_connect(struct rr *rr)
 {
     struct rr_probe *p = probe_new(rr);
-    assert_int_equal(wire_peer_connect(&p->peer, sim_reactor_io(rr->others),
-                                       rr->config.replicas[0].address, &probe_handler, p),
+    assert_int_equal(wire_peer_connect(&p->peer, sim_reactor_io(rr->others), rr->disk[0].address,
+                                       &probe_handler, p),
                      0);
     assert_true(sim_run_until(rr->world, is_open, p, 10 * NS_PER_S));
     assert_true(p->open);
@@ -385,22 +401,23 @@ struct rr_probe *rr_greet(struct rr *rr, enum node_role role)
 {
     struct rr_probe *p = rr_connect(rr);
     struct msg m = {.type = MSG_HELLO,
-                    .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = rr->config.id}};
+                    .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = rr->cluster}};
     memset(m.u.hello.identity.b, 0xfe, 16);
+    p->role = role;
     strcpy(m.u.hello.name, "probe");
     rr_say(p, m);
     struct rr_got *g = rr_take(p, MSG_HELLO);
     assert_int_equal(g->m.u.hello.role, ROLE_REPLICA);
     assert_string_equal(g->m.u.hello.name, "replica-1");
-    assert_true(uuid_equal(&g->m.u.hello.identity, &rr->config.replicas[0].identity));
+    assert_true(uuid_equal(&g->m.u.hello.identity, &rr->disk[0].identity));
     return p;
 }
 
 void rr_say(struct rr_probe *p, struct msg m)
 {
     if (uuid_is_zero(&m.target))
-        m.target = p->rr->config.replicas[0].identity;
-    if (m.group == 0 && m.type != MSG_STATUS)
+        m.target = p->rr->member[0];
+    if (m.group == 0 && m.type != MSG_STATUS && m.type != MSG_INVENTORY)
         m.group = p->group ? p->group : RR_GROUP;
     wire_peer_send(&p->peer, &m);
 }
@@ -471,15 +488,29 @@ char *rr_status(struct rr *rr)
 
 /* ---- as a proposer ---- */
 
+struct membership rr_founders(const struct rr *rr)
+{
+    struct membership members = {.n_voters = RR_REPLICAS};
+    memcpy(members.voter, rr->member, sizeof rr->member);
+    return members;
+}
+
+void rr_create_with(struct rr_probe *p, const struct membership *members)
+{
+    struct rr_probe *manager = p->role == ROLE_MANAGER ? p : rr_greet(p->rr, ROLE_MANAGER);
+    rr_say(manager, (struct msg){.type = MSG_CREATE,
+                                 .cookie = 1,
+                                 .group = p->group,
+                                 .u.create = {.size_blocks = RR_BLOCKS, .membership = members}});
+    assert_int_equal(rr_take(manager, MSG_CREATED)->m.u.created.error, 0);
+    if (manager != p)
+        wire_peer_close(&manager->peer);
+}
+
 void rr_create(struct rr *rr, struct rr_probe *p)
 {
-    struct msg m = {.type = MSG_CREATE,
-                    .cookie = 1,
-                    .u.create = {.size_blocks = RR_BLOCKS, .membership.n_voters = RR_REPLICAS}};
-    for (unsigned i = 0; i < RR_REPLICAS; i++)
-        m.u.create.membership.voter[i] = rr->config.replicas[i].identity;
-    rr_say(p, m);
-    assert_int_equal(rr_take(p, MSG_CREATED)->m.u.created.error, 0);
+    struct membership members = rr_founders(rr);
+    rr_create_with(p, &members);
 }
 
 struct ballot rr_ballot(uint64_t round)
@@ -559,10 +590,16 @@ void rr_applied(struct rr *rr, uint64_t slot)
                  (int)slot);
 }
 
+void rr_order(struct rr_probe *p, enum member_verb verb)
+{
+    struct member_order order = {.verb = verb, .identity = p->rr->member[0]};
+    rr_say(p, (struct msg){.type = MSG_MEMBER_ORDER, .u.member_order = &order});
+}
+
 void rr_drop(struct rr *rr)
 {
-    struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
-    rr_say(p, (struct msg){.type = MSG_DROP});
+    struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
+    rr_order(p, MEMBER_DROP);
     assert_int_equal(rr_take(p, MSG_DONE)->m.u.done.error, 0);
     assert_null(rr_group(rr));
 }
@@ -582,10 +619,25 @@ void rr_expect_nothing_left(struct rr *rr)
 
 /* ---- as other replicas ---- */
 
+/* A source knows that the members on the three disks vote. */
+static void source_find(struct rr_probe *p, const struct msg *m)
+{
+    struct find_reply *reply = calloc_must(1, sizeof *reply + sizeof reply->found[0]);
+    reply->n = 1;
+    reply->found[0] = (struct found_group){m->u.find->group, rr_founders(p->rr)};
+    wire_peer_send(&p->peer, &(struct msg){.type = MSG_FOUND, .u.found = reply});
+    free(reply);
+}
+
 static void source_serve(struct rr_probe *p, const struct msg *m)
 {
     struct rr *rr = p->rr;
+    if (m->type == MSG_FIND) {
+        source_find(p, m);
+        return;
+    }
     if (m->type != MSG_HELLO) {
+        assert_true(uuid_equal(&m->target, &rr->member[p->index]));
         if (rr->serve[p->index])
             rr->serve[p->index](p, m);
         return;
@@ -594,10 +646,10 @@ static void source_serve(struct rr_probe *p, const struct msg *m)
     struct msg hello = {.type = MSG_HELLO,
                         .u.hello = {.version = WIRE_VERSION,
                                     .role = ROLE_REPLICA,
-                                    .cluster = rr->config.id,
+                                    .cluster = rr->cluster,
                                     .identity = rr->source_identity[p->index],
                                     .n_shards = rr->source_shards[p->index]}};
-    strcpy(hello.u.hello.name, rr->config.replicas[p->index].name);
+    strcpy(hello.u.hello.name, rr->disk[p->index].name);
     wire_peer_send(&p->peer, &hello);
 }
 
@@ -619,8 +671,8 @@ void rr_source(struct rr *rr, unsigned i, void (*serve)(struct rr_probe *p, cons
 {
     rr->serve[i] = serve;
     if (!rr->source[i])
-        assert_int_equal(io_listen(sim_reactor_io(rr->others), rr->config.replicas[i].address,
-                                   on_accept, rr, &rr->source[i]),
+        assert_int_equal(io_listen(sim_reactor_io(rr->others), rr->disk[i].address, on_accept, rr,
+                                   &rr->source[i]),
                          0);
 }
 

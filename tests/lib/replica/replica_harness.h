@@ -31,6 +31,7 @@ struct rr_got {
     struct entry *entry; /* VALUE, CATCHUP_ENTRY */
     char *json;          /* STATUS_REPLY, with a NUL */
     uint8_t *data;       /* DATA, BLOCKS_REPLY: the payload */
+    void *body;          /* INVENTORY_REPLY, FOUND: the message points to it */
     uint32_t data_len, crc[ENTRY_MAX_BLOCKS];
     struct status_extent extent[8]; /* BLOCK_STATUS_REPLY: the first ones */
     uint64_t zero[ENTRY_MAX_BLOCKS / 64], bad[ENTRY_MAX_BLOCKS / 64], lost[ENTRY_MAX_BLOCKS / 64];
@@ -40,6 +41,7 @@ struct rr_probe {
     struct rr *rr;
     struct wire_peer peer;
     bool open, closed;
+    enum node_role role;
     int err;
     uint64_t group;   /* what it talks about; 0: RR_GROUP */
     char reason[256]; /* of the end, when the replica broke the protocol */
@@ -53,7 +55,10 @@ struct rr_probe {
 
 struct rr {
     struct sim_world *world;
-    struct cluster_config config;
+    struct uuid cluster;
+    struct book *book;
+    struct node disk[RR_REPLICAS];   /* The first is that of the replica. */
+    struct uuid member[RR_REPLICAS]; /* The identity of each member on those disks. */
     struct sim_dir *dir;
     struct sim_disk *superblock, *wal, *meta;
     struct superblock sb;
@@ -67,7 +72,7 @@ struct rr {
     uint64_t wal_bytes, capacity_bytes;
     uint32_t group_pages;
     uint64_t scrub_bytes_per_s, scrub_interval_ns; /* 0: no scrub in the background */
-    const char *listen;                            /* the replica's, when not the configuration's */
+    const char *listen;                            /* the replica's, when not the book's */
     bool formatted, ready, closed;
     int ready_err, fatal;
     char why[256], fatal_what[128];
@@ -109,6 +114,9 @@ void rr_refused(struct rr_probe *p, const char *text);
 /* As a proposer does it: the group of the three replicas, a promise, a stream from slot `at`,
  * entries. */
 void rr_create(struct rr *rr, struct rr_probe *p);
+/* Unless `p` is a manager, both functions send CREATE on a connection of their own. */
+void rr_create_with(struct rr_probe *p, const struct membership *members);
+struct membership rr_founders(const struct rr *rr);
 void rr_prepare(struct rr_probe *p, uint64_t round, uint64_t lease_ns);
 void rr_open(struct rr_probe *p, uint64_t round, struct log_pos at);
 struct ballot rr_ballot(uint64_t round);
@@ -120,11 +128,13 @@ void rr_accept(struct rr_probe *p, uint64_t round, struct entry *e,
 void rr_beat(struct rr_probe *p, uint64_t round, uint64_t commit);
 /* Runs until the replica has applied it. */
 void rr_applied(struct rr *rr, uint64_t slot);
-/* Drops RR_GROUP as a tool, and waits for the reply. */
+/* Sends an order for the member of RR_GROUP. */
+void rr_order(struct rr_probe *p, enum member_verb verb);
+/* Drops RR_GROUP as a manager, and waits for the reply. */
 void rr_drop(struct rr *rr);
 /* Lets the background work finish, and checks that the replica has no group and uses no space. */
 void rr_expect_nothing_left(struct rr *rr);
-/* A fake replica listens under that index of the configuration (1, 2). */
+/* A fake replica listens under that index of rr.disk (1, 2). */
 void rr_source(struct rr *rr, unsigned i, void (*serve)(struct rr_probe *p, const struct msg *m));
 
 /* On disk, the two blocks that are all `fill` rot. */

@@ -445,8 +445,10 @@ static unsigned create(struct store_test *t, uint64_t id, uint64_t size_blocks)
     struct t_group *g = &t->group[t->n_groups];
     *g = (struct t_group){.id = id, .size_blocks = size_blocks, .e = 1};
     uint64_t seq = t_model_add_op(g, (struct t_op){.type = T_CREATE});
-    struct wal_group created = {
-        .group = id, .size_blocks = size_blocks, .membership = t_membership(id)};
+    struct wal_group created = {.group = id,
+                                .size_blocks = size_blocks,
+                                .membership = t_membership(id),
+                                .identity = t->sb.identity};
     if (!t->crashed) {
         assert_true(store_can_create(t->store, id));
         store_create_group(t->store, &created, seq);

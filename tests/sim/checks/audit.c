@@ -33,7 +33,7 @@ struct audit {
 
 static const struct bitmap_page *bitmap_of(struct audit *a, uint32_t zone)
 {
-    const struct node *n = a->view->node;
+    const struct machine *n = a->view->node;
     if (!a->bitmap || a->zone != zone)
         a->bitmap = image_meta_page(n, a->root, meta_bitmap_page0(&n->cluster->geometry) + zone);
     a->zone = zone;

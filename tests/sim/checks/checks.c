@@ -97,7 +97,7 @@ static void on_sent(void *user, const char *host, uint32_t conn, const char *add
 static struct ck_view *view_of_disk(struct checks *ck, const struct sim_disk *d)
 {
     for (unsigned i = 0; i < ck->cluster->n_nodes && !ck->cluster->broken; i++) {
-        const struct node *n = &ck->cluster->node[i];
+        const struct machine *n = &ck->cluster->node[i];
         if (n->dir != sim_disk_dir(d) || n->formatting)
             continue;
         struct ck_view *v = ck_view_of(ck, i);
@@ -146,7 +146,7 @@ static const uint8_t *whole_block(const struct export_request *q, uint64_t at)
 void checks_answered(struct checks *ck, const struct export_request *q, uint64_t began_ns)
 {
     bool write = q->op == EXPORT_WRITE;
-    if (!ck || ck->cluster->broken || ck->blocks_stale || q->error || q->length == 0 ||
+    if (!ck || ck->over || ck->cluster->broken || ck->blocks_stale || q->error || q->length == 0 ||
         !(write || q->op == EXPORT_TRIM || q->op == EXPORT_ZERO))
         return;
     uint64_t end = q->offset + q->length;
@@ -181,7 +181,7 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
 static void sample_divergence(struct checks *ck)
 {
     for (unsigned i = 0; i < ck->cluster->n_nodes && !ck->cluster->beyond; i++) {
-        const struct node *n = &ck->cluster->node[i];
+        const struct machine *n = &ck->cluster->node[i];
         const struct replica_group *g =
             n->ready && n->replica ? replica_find_group(n->replica, SIM_GROUP) : NULL;
         if (g && (g->divergence.frontend_slot != 0 ||
@@ -251,18 +251,50 @@ uint64_t checks_durable_commit(struct checks *ck, unsigned node)
     return v->commit;
 }
 
+bool checks_member_is_gone(struct checks *ck, unsigned node)
+{
+    struct ck_view *v = ck_view_of(ck, node);
+    ck_look_at_root(v);
+    const struct root *root = image_root(v->meta);
+    for (uint32_t page = 0; root && page < ck->cluster->geometry.group_pages; page++) {
+        const struct group_page *g = image_meta_page(v->node, root, page);
+        if (g && g->group == SIM_GROUP)
+            return false;
+    }
+    return v->dropped && root;
+}
+
+/* The new view continues to read the WAL where the old view has stopped. */
+void checks_new_member(struct checks *ck, unsigned node)
+{
+    struct ck_view *old = ck_view_of(ck, node);
+    old->gone = true;
+    ck->of_node[node] = NULL;
+    struct ck_view *v = ck_view_of(ck, node);
+    v->lsn = old->lsn;
+    v->seq = old->seq;
+    v->prev_lsn = old->prev_lsn;
+    v->prev_crc = old->prev_crc;
+    v->incarnation = old->incarnation;
+    v->start_lsn = old->start_lsn;
+    v->want_start = old->want_start;
+    v->has_side_group = old->has_side_group;
+    v->damaged = old->damaged;
+    ck_look_at_root(v);
+}
+
 void checks_voters_know(struct checks *ck, const struct membership *m)
 {
     unsigned know = 0;
     for (unsigned i = 0; i < m->n_voters; i++) {
-        const struct node *n = cluster_node_of(ck->cluster, &m->voter[i]);
+        const struct machine *n = cluster_node_of(ck->cluster, &m->voter[i]);
         struct ck_view *v = n ? ck_view_of(ck, n->index) : NULL;
         if (v)
             ck_look_at_root(v);
         know += !v || v->damaged || v->commit >= m->slot;
     }
     if (know < membership_majority(m) && !ck->over)
-        CK_FAIL(ck, "membership: qbd rebuild is done, and %u of %u voters durably know slot %llu",
+        CK_FAIL(ck, "membership: an order is done, and %u of %u voters durably know slot %llu",
                 know, m->n_voters, LLU(m->slot));
 }
 

@@ -59,7 +59,11 @@ void checks_state_lost(struct checks *ck, unsigned node, const char *how);
 bool checks_is_damaged(struct checks *ck, unsigned node);
 /* How far the log of this replica is committed by what is durable there. */
 uint64_t checks_durable_commit(struct checks *ck, unsigned node);
-/* `qbd rebuild` reports that these voters are in force. A majority of them must know that durably.
+/* Returns true if the disk has durably dropped its member and freed all of its space. */
+bool checks_member_is_gone(struct checks *ck, unsigned node);
+/* After that, starts to follow the disk's next member. */
+void checks_new_member(struct checks *ck, unsigned node);
+/* A holder reports that these voters are in force. A majority of them must know that durably.
  */
 void checks_voters_know(struct checks *ck, const struct membership *m);
 /* The replicas' disks as they stand, read independently: maps, bitmap, checksums. For the end of a

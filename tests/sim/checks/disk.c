@@ -56,7 +56,8 @@ static const struct ck_reference *reference_to(const struct ck_view *v, uint64_t
 {
     const struct ck_reference *r =
         place / SLAB_BLOCKS < v->n_references ? &v->reference[place / SLAB_BLOCKS] : NULL;
-    bool needed = r && r->slot > v->root_applied && ck_view_hash(v, r->slot) == r->hash;
+    bool needed =
+        r && !v->dropped && r->slot > v->root_applied && ck_view_hash(v, r->slot) == r->hash;
     return needed && !is_unrecoverable(v, r->slot) ? r : NULL;
 }
 

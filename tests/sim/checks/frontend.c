@@ -173,8 +173,7 @@ void ck_from_frontend(struct checks *ck, const char *host, uint32_t conn,
         uint64_t ns = h->body_len >= sizeof(struct wire_force)
                           ? ((const struct wire_force *)body)->expiry_ns
                           : 0;
-        uint64_t until =
-            sim_now(ck->cluster->world) + ns + 3 * NS_PER_MS * ck->cluster->config.lease_ms;
+        uint64_t until = sim_now(ck->cluster->world) + ns + 3 * NS_PER_MS * ck->cluster->lease_ms;
         if (until > ck->forced_until_ns)
             ck->forced_until_ns = until;
         break;

@@ -41,7 +41,7 @@ static const void *indexed_page(const struct sim_disk *meta, const struct page_i
 
 /* Returns the first page in [*page, end) that is not absent, and stores its number in *page. If
  * there is none, *page becomes `end`. Returns NULL then, and for a damaged page. */
-static const void *next_stored(const struct node *n, const struct root *r, uint32_t *page,
+static const void *next_stored(const struct machine *n, const struct root *r, uint32_t *page,
                                uint32_t end)
 {
     const struct sim_disk *meta = sim_dir_find(n->dir, "meta");
@@ -60,7 +60,7 @@ static const void *next_stored(const struct node *n, const struct root *r, uint3
     return NULL;
 }
 
-const void *image_meta_page(const struct node *n, const struct root *r, uint32_t page)
+const void *image_meta_page(const struct machine *n, const struct root *r, uint32_t page)
 {
     static const _Alignas(8) uint8_t absent[BLOCK_SIZE];
     uint32_t found = page;
@@ -68,7 +68,7 @@ const void *image_meta_page(const struct node *n, const struct root *r, uint32_t
     return found == page ? bytes : absent;
 }
 
-const struct group_page *image_group(const struct node *n, const struct root *r, uint64_t group)
+const struct group_page *image_group(const struct machine *n, const struct root *r, uint64_t group)
 {
     for (uint32_t page = 0, end = n->cluster->geometry.group_pages; page < end; page++) {
         const struct group_page *g = next_stored(n, r, &page, end);
@@ -78,7 +78,7 @@ const struct group_page *image_group(const struct node *n, const struct root *r,
     return NULL;
 }
 
-bool image_is_whole(const struct node *n, const struct root *r)
+bool image_is_whole(const struct machine *n, const struct root *r)
 {
     for (uint32_t page = 0, end = meta_pages(&n->cluster->geometry); page < end; page++)
         if (!next_stored(n, r, &page, end) && page < end)
@@ -88,7 +88,7 @@ bool image_is_whole(const struct node *n, const struct root *r)
 
 /* ---- extents ---- */
 
-struct sim_disk *image_locate(const struct node *n, uint64_t place, uint64_t *ret_off)
+struct sim_disk *image_locate(const struct machine *n, uint64_t place, uint64_t *ret_off)
 {
     uint64_t blocks = n->cluster->sizes.extent_bytes / BLOCK_SIZE;
     char name[32];
@@ -108,7 +108,7 @@ uint64_t image_place(const struct sim_disk *extent, uint64_t off)
            BLOCK_SIZE;
 }
 
-const void *image_block(const struct node *n, uint64_t place)
+const void *image_block(const struct machine *n, uint64_t place)
 {
     uint64_t off;
     const struct sim_disk *d = image_locate(n, place, &off);
@@ -132,7 +132,7 @@ bool image_looks_like_map(const void *page)
 }
 
 struct walk {
-    const struct node *node;
+    const struct machine *node;
     void (*fn)(void *user, const struct image_item *item);
     void *user;
 };
@@ -156,7 +156,7 @@ static void visit(const struct walk *w, struct image_item item)
     }
 }
 
-void image_walk(const struct node *n, const struct root *r,
+void image_walk(const struct machine *n, const struct root *r,
                 void (*fn)(void *user, const struct image_item *item), void *user)
 {
     const struct meta_geometry *g = &n->cluster->geometry;

@@ -11,19 +11,19 @@
 const struct root *image_root(const struct sim_disk *meta);
 /* Returns a logical page of meta. An absent page is all zero. Returns NULL if the page or its index
  * page is damaged. */
-const void *image_meta_page(const struct node *n, const struct root *r, uint32_t page);
+const void *image_meta_page(const struct machine *n, const struct root *r, uint32_t page);
 /* Returns the intact page of a group that is not dropped, or NULL. */
-const struct group_page *image_group(const struct node *n, const struct root *r, uint64_t group);
+const struct group_page *image_group(const struct machine *n, const struct root *r, uint64_t group);
 /* Returns true if all pages of meta that the root refers to are intact. */
-bool image_is_whole(const struct node *n, const struct root *r);
+bool image_is_whole(const struct machine *n, const struct root *r);
 
 /* Returns the extent that has this place, or NULL, and stores the place's offset in it. */
-struct sim_disk *image_locate(const struct node *n, uint64_t place, uint64_t *ret_off);
+struct sim_disk *image_locate(const struct machine *n, uint64_t place, uint64_t *ret_off);
 /* Returns the place of an offset in an extent. */
 uint64_t image_place(const struct sim_disk *extent, uint64_t off);
 bool image_is_extent(const struct sim_disk *d);
 /* Returns the block at this place, or NULL if no extent has it. */
-const void *image_block(const struct node *n, uint64_t place);
+const void *image_block(const struct machine *n, uint64_t place);
 /* Returns true if the bytes are 256 well-formed pointers, which the workloads' data never is. */
 bool image_looks_like_map(const void *page);
 
@@ -42,7 +42,7 @@ struct image_item {
 /* Calls fn for the pointer of each used row, and then for the pointers below it, in the order of
  * their addresses. A chunk without a leaf stands for 256 blocks with the chunk's pointer. Chunks
  * that were never written and the contents of damaged pages are left out. */
-void image_walk(const struct node *n, const struct root *r,
+void image_walk(const struct machine *n, const struct root *r,
                 void (*fn)(void *user, const struct image_item *item), void *user);
 
 #endif

@@ -18,7 +18,7 @@
 #define CK_STREAMS 1024u
 #define CK_ASKED 1024u
 #define CK_DISKS 24u /* of all machines, over a run */
-#define CK_MEMBERSHIPS 64u
+#define CK_MEMBERSHIPS 256u
 #define CK_UNSEEN UINT64_MAX /* a chosen value that stood in no log that can be read any more */
 
 /* An encoded entry as it stands somewhere. */
@@ -106,9 +106,9 @@ struct ck_reference {
 struct ck_view {
     struct checks *ck;
     unsigned index; /* of the disk */
-    const struct node *node;
-    unsigned disk; /* the node's how manieth */
-    struct uuid identity;
+    const struct machine *node;
+    unsigned disk;        /* the node's how manieth */
+    struct uuid identity; /* of its member */
     struct sim_disk *wal, *meta;
     uint64_t wal_bytes;
     uint8_t salt[16];
@@ -117,7 +117,7 @@ struct ck_view {
     uint32_t prev_crc;
     uint64_t incarnation, start_lsn;
     /* what they say */
-    bool created, has_side_group;
+    bool created, dropped, has_side_group;
     uint64_t created_lsn;
     struct ballot promised;
     uint64_t promised_lsn, max_lease_ns;
@@ -280,7 +280,7 @@ void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what
 void ck_serves(struct ck_view *v, const struct wire_header *h, const uint8_t *body);
 
 /* ---- tests/sim/checks/wal.c ---- */
-void ck_view_init(struct ck_view *v, struct checks *ck, unsigned index, const struct node *n);
+void ck_view_init(struct ck_view *v, struct checks *ck, unsigned index, const struct machine *n);
 /* Reads on in what is durable. */
 void ck_view_advance(struct ck_view *v);
 /* A process of this replica does something: its START batch must have been seen before it answers.

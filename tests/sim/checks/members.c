@@ -13,7 +13,7 @@
 
 struct ck_view *ck_view_of(struct checks *ck, unsigned node)
 {
-    const struct node *n = &ck->cluster->node[node];
+    const struct machine *n = &ck->cluster->node[node];
     struct ck_view *v = ck->of_node[node];
     if (v && v->disk == n->disks)
         return v;
@@ -112,7 +112,7 @@ void ck_member_proposed(struct checks *ck, const char *host, const struct ck_ent
     struct membership m;
     unsigned hold = 0;
     take_membership(e, &m);
-    if (ck->cluster->on_voters_proposed)
+    if (ck->cluster->on_voters_proposed && m.n_learners == 0)
         ck->cluster->on_voters_proposed(ck->cluster->user, host);
     if (e->f.slot <= ck->chosen_through && ballot_compare(&ck->serving, &e->e) > 0)
         return; /* deposed, and has not heard of it */
@@ -186,6 +186,9 @@ void ck_member_chosen(struct checks *ck, uint64_t slot, const uint8_t *data, uin
     m->ballot = ballot;
     if (m->m.n_voters == 0 || m->m.n_voters > MEMBERS_MAX)
         CK_FAIL(ck, "the membership in slot %llu has %u voters", LLU(slot), m->m.n_voters);
+    for (unsigned i = 0; i < m->m.n_voters && i < MEMBERS_MAX; i++)
+        if (!membership_lists(&ck->cluster->members, &m->m.voter[i]))
+            CK_FAIL(ck, "membership: slot %llu adds a voter that was no listed learner", LLU(slot));
     ck->cluster->members = m->m;
     ck->stats.memberships++;
     check_beyond(ck, slot);

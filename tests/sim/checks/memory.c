@@ -24,7 +24,7 @@
 
 /* Nothing here gives a block other contents under a good checksum: replicas that differ at equal
  * slots were not at equal slots, and what a scrub "repairs" then is an intact block. */
-static void sample_scrub(struct checks *ck, const struct node *n)
+static void sample_scrub(struct checks *ck, const struct machine *n)
 {
     const struct scrub *sc = n->replica->scrub;
     const struct scrub_report *report[] = {&sc->now, &sc->last};
@@ -60,7 +60,7 @@ static uint64_t count_loose(const struct store *s, uint32_t slab)
 
 /* Each loose block belongs to an unapplied entry or to a generation of the overlay
  * (docs/internals/large-writes.md). Otherwise its space would be gone until the next restart. */
-static void sample_loose(struct checks *ck, const struct node *n)
+static void sample_loose(struct checks *ck, const struct machine *n)
 {
     const struct store *s = n->replica->store;
     const struct loose_list *lists[] = {&s->large.active, &s->large.frozen};
@@ -85,7 +85,7 @@ static void sample_loose(struct checks *ck, const struct node *n)
 
 /* Only pinned pages may exceed the cache's limit. A page is pinned while an operation uses it, and
  * while it waits to replace its damaged copy on disk. */
-static void sample_map_cache(struct checks *ck, const struct node *n)
+static void sample_map_cache(struct checks *ck, const struct machine *n)
 {
     const struct store *s = n->replica->store;
     const struct page_cache *c = &s->map.cache;
@@ -100,7 +100,7 @@ static void sample_map_cache(struct checks *ck, const struct node *n)
         CK_FAIL(ck, "%s: the cache of the map holds %llu pages", n->host, LLU(c->n_pages));
 }
 
-static void sample_node(struct checks *ck, const struct node *n)
+static void sample_node(struct checks *ck, const struct machine *n)
 {
     struct store_stats st;
     struct reactor *r = sim_reactor_io(n->reactor);
@@ -201,7 +201,7 @@ static uint64_t true_ns(const struct sim_reactor *r, uint64_t until_ns)
  * promises nothing. */
 static uint64_t kept_ns(const struct ck_view *v, const struct uuid *proposer)
 {
-    const struct node *n = v->node;
+    const struct machine *n = v->node;
     const struct replica_group *g =
         n->reactor && n->ready && n->replica ? replica_find_group(n->replica, SIM_GROUP) : NULL;
     if (!g || v->gone)

@@ -408,7 +408,7 @@ static void speaks_for_itself(struct ck_view *v, const struct wire_header *h, co
 {
     if (h->type == MSG_HELLO && h->body_len >= sizeof(struct wire_hello)) {
         struct uuid said = ((const struct wire_hello *)body)->identity;
-        if (!uuid_equal(&said, &v->identity))
+        if (!uuid_equal(&said, &v->node->identity))
             VIEW_FAIL(v, "identity: it answers under an identity that is not its disk's%s", "");
     }
     bool votes = h->type == MSG_PROMISE || h->type == MSG_OPENED || h->type == MSG_ACCEPTED ||

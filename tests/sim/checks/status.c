@@ -3,12 +3,15 @@
  * statuses of the simulated replicas. */
 #include "tests/sim/checks/status.h"
 
+#include <errno.h>
 #include <stdlib.h>
 
+#include "base/util/json.h"
 #include "base/util/mark.h"
+#include "manager/health/health.h"
+#include "manager/inventory/update.h"
 #include "replica/replica_internal.h"
 #include "tests/sim/workload/workload_internal.h"
-#include "tools/admin/health.h"
 
 #define LIMIT_NS (10 * NS_PER_S)
 #define LOOK_NS (250 * NS_PER_MS)
@@ -30,10 +33,18 @@ enum lasting_fault {
     LASTING_FAULTS
 };
 
+struct health {
+    enum { HEALTH_OK, HEALTH_WARNING, HEALTH_ERROR } level;
+    int may_fail;
+    json_t *problems;
+    const char *summary; /* The message of the first problem. */
+};
+
 struct status_check {
     struct trial *run;
-    uint64_t served_ns; /* when a front end was last seen to serve */
-    uint64_t attached;  /* sessions that had begun at the last look */
+    uint64_t served_ns;      /* when a front end was last seen to serve */
+    uint64_t frontend_kills; /* at the last look */
+    uint64_t attached;       /* sessions that had begun at the last look */
     struct {
         uint64_t since_ns, last_ns;
         unsigned start; /* A new process cannot report the failures of its predecessor. */
@@ -64,38 +75,99 @@ static struct status_check *check_of(struct trial *r)
 
 /* ---- asking ---- */
 
-/* As a tool that reaches every replica that runs. */
+static void note_heard(struct status_check *s, json_t *status)
+{
+    size_t i, k;
+    json_t *group, *report;
+    json_array_foreach(json_object_get(status, "groups"), i, group)
+        json_array_foreach(json_object_get(group, "frontends"), k, report)
+            for (unsigned f = 0; f < SIM_FRONTENDS; f++)
+                if (strcmp(json_text_or(report, "name", ""), s->run->cluster->frontend[f].host) ==
+                    0)
+                    s->heard |= 1u << f;
+}
+
+static void poll_disk(struct status_check *s, struct inventory *inv, struct inventory_node *disk)
+{
+    struct cluster *c = s->run->cluster;
+    uint64_t now = sim_now(c->world);
+    for (struct machine *n = c->node; n < c->node + c->n_nodes; n++) {
+        if (!n->ready || n->paused || !uuid_equal(&n->identity, &disk->node.identity))
+            continue;
+        struct inventory_reply *reply = calloc_must(1, sizeof *reply + sizeof reply->row[0]);
+        reply->epoch = reply->n = 1;
+        reply->shard = roster_peek(n->replica, SIM_GROUP, reply->row);
+        reply->shard.n_shards = 1;
+        inventory_take_rows(inv, disk, 0, reply, now, now);
+        free(reply);
+        json_t *status = replica_status(n->replica);
+        note_heard(s, status);
+        inventory_take_status(inv, disk, status, now);
+        return;
+    }
+    inventory_take_failure(inv, disk, 0, -ETIMEDOUT, "it does not answer");
+}
+
+/* This cluster has no manager, and its disks are tiny. */
+static bool is_expected(json_t *problem)
+{
+    static const char *const codes[] = {"no_manager", "catalog_unavailable", "space_low",
+                                        "no_room_to_heal"};
+    for (unsigned i = 0; i < ARRAY_LEN(codes); i++)
+        if (strcmp(json_text_or(problem, "code", ""), codes[i]) == 0)
+            return true;
+    return false;
+}
+
+static void take_health(struct health *h, const struct health_input *in)
+{
+    const struct inventory_group *g = inventory_find_group(in->inventory, SIM_GROUP);
+    json_t *status = health_status(in), *volume = g ? health_volume(in, g, false) : NULL, *problem;
+    size_t i;
+    json_decref(h->problems);
+    *h = (struct health){.may_fail = (int)json_number_or(volume, "may_fail", -1),
+                         .problems = json_array()};
+    json_array_foreach(json_object_get(status, "problems"), i, problem)
+        if (!is_expected(problem))
+            json_array_append(h->problems, problem);
+    if (strcmp(json_text_or(status, "health", ""), "error") == 0)
+        h->level = HEALTH_ERROR;
+    else if (json_array_size(h->problems) > 0)
+        h->level = HEALTH_WARNING;
+    h->summary = json_text_or(json_array_get(h->problems, 0), "message", "ok");
+    json_decref(status);
+    json_decref(volume);
+}
+
+/* Asks like a manager that reaches every running replica. All front ends count as reachable, so
+ * the reports at the replicas must reveal their faults. */
 static const struct health *ask(struct status_check *s)
 {
-    static struct replica_view views[CONFIG_REPLICAS_MAX];
-    struct cluster *c = s->run->cluster;
-    struct volume_view v;
-    for (uint32_t i = 0; i < c->config.n_replicas; i++) {
-        struct node *n = cluster_node_of(c, &c->config.replicas[i].identity);
-        bool answers = n && n->ready && !n->paused;
-        views[i] = (struct replica_view){.config = &c->config.replicas[i],
-                                         .process.state = PROCESS_RUNNING,
-                                         .status = answers ? replica_status(n->replica) : NULL};
-    }
-    volume_view_take(&v, &c->config.volumes[0], views);
-    health_of_volume(&c->config, &v, views, &s->health);
+    static const struct health_missing missing = {.id = SIM_GROUP, .name = "vol0"};
+    struct inventory *inv = inventory_new(s->run->cluster->book);
+    struct health_input in = {
+        .inventory = inv, .now_ns = sim_now(s->run->world), .missing = &missing};
     s->heard = 0;
-    for (uint32_t i = 0; i < v.n_frontends; i++)
-        for (unsigned k = 0; k < SIM_FRONTENDS; k++)
-            s->heard |= (uint32_t)(strcmp(json_text_or(v.frontends[i], "name", ""),
-                                          c->frontend[k].host) == 0)
-                        << k;
-    for (uint32_t i = 0; i < c->config.n_replicas; i++)
-        replica_view_drop(&views[i]);
+    inventory_take_book(inv, in.now_ns);
+    for (uint32_t i = 0; i < inv->disks.n; i++)
+        poll_disk(s, inv, inv->disks.at[i]);
+    for (uint32_t i = 0; i < inv->frontends.n; i++)
+        inventory_take_answer(inv, inv->frontends.at[i], in.now_ns);
+    in.n_missing = inv->n_groups == 0;
+    take_health(&s->health, &in);
+    inventory_free(inv);
     return &s->health;
 }
 
-static const struct health_problem *find(const struct health *h, const char *code,
-                                         const char *subject)
+/* Returns the message of the problem, or NULL. A subject of NULL matches any subject. */
+static const char *find(const struct health *h, const char *code, const char *subject)
 {
-    for (unsigned i = 0; i < h->n_problems; i++)
-        if (strcmp(h->problem[i].code, code) == 0 && strcmp(h->problem[i].subject, subject) == 0)
-            return &h->problem[i];
+    size_t i;
+    json_t *problem;
+    json_array_foreach(h->problems, i, problem)
+        if (strcmp(json_text_or(problem, "code", ""), code) == 0 &&
+            (!subject || strcmp(json_text_or(problem, "subject", ""), subject) == 0))
+            return json_text_or(problem, "message", "");
     return NULL;
 }
 
@@ -173,12 +245,15 @@ static void look(void *user)
             now - s->failing[i].last_ns < FAILURE_GAP_NS && c->frontend[i].session &&
             s->failing[i].start == c->frontend[i].starts)
             require_said(s, &c->frontend[i], "failed");
-    /* A session may begin and end between two looks. The session of `qbd rebuild` has a unit test
-     * of its own. */
+    /* A session may begin and end between two looks.  */
     bool served = cluster_serving(c, 0) || c->count.attached != s->attached ||
                   c->frontend[SIM_FRONTENDS].session;
     s->attached = c->count.attached;
-    if (served || c->count.attached == 0 || c->count.frontend_stops > 0)
+    /* Volumes open on demand. If no front end keeps running, the volume may simply be unused. */
+    bool wanted = c->count.frontend_kills == s->frontend_kills &&
+                  (c->frontend[0].reactor || c->frontend[1].reactor);
+    s->frontend_kills = c->count.frontend_kills;
+    if (served || !wanted || c->count.attached == 0 || c->count.frontend_stops > 0)
         s->served_ns = now; /* a volume that was never used, or whose front end was stopped, may be
                                out of use */
     else if (now - s->served_ns > LIMIT_NS && ask(s)->level != HEALTH_ERROR)
@@ -189,7 +264,7 @@ static void look(void *user)
 
 /* ---- the scenario: one lasting fault ---- */
 
-static struct node *victim(const struct status_check *s, unsigned i)
+static struct machine *victim(const struct status_check *s, unsigned i)
 {
     return &s->run->cluster->node[(s->first + i) % SIM_REPLICAS];
 }
@@ -221,7 +296,7 @@ static void inject(struct fault_action *a)
                                        "a full disk",
                                        "isolation"};
     for (unsigned i = 0; i < s->n; i++) {
-        struct node *n = victim(s, i);
+        struct machine *n = victim(s, i);
         fault_tell(f->run, "lasting fault of %s: %s", n->host, name[s->fault]);
         if (s->fault == DISK_HUNG)
             faults_hang_disk(f, n, f->run->scale.fault_ns);
@@ -233,7 +308,7 @@ static void inject(struct fault_action *a)
     fault_count(f, FAULT_LASTING);
 }
 
-static bool has_no_space(struct node *n)
+static bool has_no_space(struct machine *n)
 {
     return n->ready && store_is_full(n->replica->store);
 }
@@ -248,26 +323,26 @@ static void require_cause(struct status_check *s)
                                                      [DISK_FULL] = "disk_full"};
     struct cluster *c = s->run->cluster;
     const struct health *h = ask(s);
-    if (s->fault == FRONTENDS_ISOLATED && !find(h, "no_frontend", "") &&
-        !find(h, "no_majority", ""))
+    if (s->fault == FRONTENDS_ISOLATED && !find(h, "no_frontend", NULL) &&
+        !find(h, "no_majority", NULL))
         cluster_fail(c, "status: no front end reaches any replica, and the status says: %s",
                      h->summary);
     for (unsigned i = 0; code[s->fault] && i < s->n; i++) {
-        const char *name = c->config.replicas[victim(s, i)->index].name;
+        const char *name = victim(s, i)->name;
         if (s->fault == DISK_FULL && !has_no_space(victim(s, i)))
             continue;
         MARK_IF(s->fault == DISK_FULL, "status: a disk is full");
         if (s->fault == DISK_FULL && h->may_fail > 0)
             cluster_fail(c, "status: the disk of %s is full, and it says that a replica may fail",
                          name);
-        const struct health_problem *p = find(h, code[s->fault], name);
+        const char *p = find(h, code[s->fault], name);
         if (!p)
             cluster_fail(c, "status: it does not name the cause (%s of %s); it says: %s",
                          code[s->fault], name, h->summary);
         else if ((s->fault == SMALL_INBOUND || s->fault == SMALL_OUTBOUND) !=
-                     (strstr(p->message, "MTU") != NULL) &&
+                     (strstr(p, "MTU") != NULL) &&
                  s->fault != DISK_HUNG)
-            cluster_fail(c, "status: it names a wrong cause: %s", p->message);
+            cluster_fail(c, "status: it names a wrong cause: %s", p);
     }
 }
 
@@ -292,8 +367,7 @@ static void begin_trial(struct fault_action *a)
     bool was_full = false;
     fault_tell(f->run, "the status says: %s", h->summary);
     if (s->fault == NO_FAULT && s->idle && h->level != HEALTH_OK)
-        cluster_fail(f->run->cluster, "status: nothing is wrong, and it says: %s",
-                     h->problem[0].message);
+        cluster_fail(f->run->cluster, "status: nothing is wrong, and it says: %s", h->summary);
     for (unsigned i = 0; i < s->n; i++)
         was_full |= has_no_space(victim(s, i));
     s->promised = h->level != HEALTH_ERROR && h->may_fail > 0;
@@ -358,11 +432,13 @@ void status_finish(struct trial *r)
         sim_run_for(r->world, NS_PER_S);
     if (ask(s)->level != HEALTH_OK)
         cluster_fail(r->cluster, "status: all is well again, and it still says: %s",
-                     s->health.problem[0].message);
+                     s->health.summary);
 }
 
 void status_free(struct trial *r)
 {
+    if (r->status)
+        json_decref(r->status->health.problems);
     free(r->status);
     r->status = NULL;
 }

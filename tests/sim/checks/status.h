@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The status checker: `qbd status` must agree with what the clients experience
- * (tools/admin/health.h).
+ * (manager/health/health.h).
  *
  * In every run: if requests have waited or failed for more than 10 s, the status says so.
  * In runs of the scenario `status`, one lasting fault is injected as well. The status must name it.

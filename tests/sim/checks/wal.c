@@ -17,10 +17,10 @@
 
 #define VIEW_FAIL(v, fmt, ...) CK_FAIL((v)->ck, "%s: " fmt, (v)->node->host, __VA_ARGS__)
 
-void ck_view_init(struct ck_view *v, struct checks *ck, unsigned index, const struct node *n)
+void ck_view_init(struct ck_view *v, struct checks *ck, unsigned index, const struct machine *n)
 {
     *v = (struct ck_view){
-        .ck = ck, .index = index, .node = n, .disk = n->disks, .identity = n->identity, .seq = 1};
+        .ck = ck, .index = index, .node = n, .disk = n->disks, .identity = n->member, .seq = 1};
     v->wal = sim_dir_find(v->node->dir, "wal");
     v->meta = sim_dir_find(v->node->dir, "meta");
     v->wal_bytes = sim_disk_size(v->wal);
@@ -42,7 +42,7 @@ void ck_view_alive(struct ck_view *v)
         return;
     memcpy(v->salt, sb.salt, sizeof v->salt);
     v->salt[0] ^= (uint8_t)v->node->shard;
-    v->gone = v->gone || !uuid_equal(&sb.identity, &v->identity);
+    v->gone = v->gone || !uuid_same_disk(&sb.identity, &v->identity);
     v->told = true; /* whoever starts has read it */
 }
 
@@ -332,6 +332,10 @@ static void take_record(struct ck_view *v, const struct wal_batch *b, const stru
         break;
     case WAL_DROP:
         v->has_side_group &= s->group != SIDE_GROUP;
+        if (s->group == SIM_GROUP) {
+            v->created = false;
+            v->dropped = true;
+        }
         break;
     case WAL_NEEDS_RESYNC:
         if (((const struct wal_needs_resync *)body)->group == SIM_GROUP && !(r->flags & WAL_ECHO))

@@ -18,23 +18,23 @@
 
 struct altered {
     struct trial *run;
-    struct node *node;
+    struct machine *node;
     uint64_t block;
     uint32_t crc; /* the wrong one */
 };
 
-static struct store *store_of(const struct node *n)
+static struct store *store_of(const struct machine *n)
 {
     return n->replica->store;
 }
 
-static const struct group *group_of(const struct node *n)
+static const struct group *group_of(const struct machine *n)
 {
     return groups_find(&store_of(n)->groups, SIM_GROUP);
 }
 
 /* Returns the page that `to` points to if it is in memory and intact, or NULL. */
-static struct map_page *cached_page(const struct node *n, const struct pointer *to)
+static struct map_page *cached_page(const struct machine *n, const struct pointer *to)
 {
     const struct cached_page *p =
         to->state == POINTER_DATA ? page_cache_find(&store_of(n)->map.cache, to->place) : NULL;
@@ -42,7 +42,7 @@ static struct map_page *cached_page(const struct node *n, const struct pointer *
 }
 
 /* Returns the block's pointer in the cache of the map, or NULL. */
-static struct pointer *cached_pointer(const struct node *n, uint64_t block)
+static struct pointer *cached_pointer(const struct machine *n, uint64_t block)
 {
     const struct region *r =
         map_find_region(&store_of(n)->map, group_of(n)->page, block / REGION_BLOCKS);
@@ -52,7 +52,7 @@ static struct pointer *cached_pointer(const struct node *n, uint64_t block)
     return leaf ? &leaf->pointer[block % CHUNK_BLOCKS] : NULL;
 }
 
-static bool is_changed_or_bad(const struct node *n, uint64_t block)
+static bool is_changed_or_bad(const struct machine *n, uint64_t block)
 {
     struct chunk_view v;
     blocks_view(&store_of(n)->blocks, group_of(n), block / CHUNK_BLOCKS, &v);
@@ -116,7 +116,7 @@ static const char *await_repair(struct altered *a)
 
 /* What is damaged there may still have to be repaired: from this replica, too, and then two of
  * three have what was changed. */
-static bool others_are_damaged(const struct trial *r, const struct node *n)
+static bool others_are_damaged(const struct trial *r, const struct machine *n)
 {
     bool damaged = false;
     for (unsigned i = 0; i < r->cluster->n_nodes; i++)
@@ -130,7 +130,7 @@ const char *alter_and_scrub(struct trial *r)
     if (r->scale.sizes.scrub_bytes_per_s == 0 || r->options->beyond || c->broken)
         return NULL;
     for (unsigned i = 0; i < c->members.n_voters; i++) {
-        const struct node *n = cluster_node_of(c, &c->members.voter[i]);
+        const struct machine *n = cluster_node_of(c, &c->members.voter[i]);
         if (!n || !n->ready)
             return NULL; /* two of three have no majority against each other */
     }

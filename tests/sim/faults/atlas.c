@@ -13,17 +13,17 @@ void atlas_init(struct atlas *a, struct cluster *c, bool beyond, struct fault_rn
         .cluster = c, .beyond = beyond, .victim = (unsigned)fault_draw(g, 0, SIM_REPLICAS - 1)};
 }
 
-struct node *atlas_choose(struct atlas *a, struct fault_rng *g)
+struct machine *atlas_choose(struct atlas *a, struct fault_rng *g)
 {
     unsigned any = (unsigned)fault_draw(g, 0, SIM_REPLICAS - 1);
-    struct node *n = &a->cluster->node[a->beyond ? any : a->victim];
+    struct machine *n = &a->cluster->node[a->beyond ? any : a->victim];
     return n->formatting || n->replaced || n->absent || a->damage[n->index] & DAMAGE_STATE ? NULL
                                                                                            : n;
 }
 
 /* It holds all that is chosen, or will have it from those that do; and knows by its disk who votes,
  * unless the operator was told that a majority does. */
-static bool holds_all(struct checks *ck, const struct node *n, uint64_t *commit)
+static bool holds_all(struct checks *ck, const struct machine *n, uint64_t *commit)
 {
     const struct cluster *c = n->cluster;
     struct replica_group *g = n->ready ? replica_find_group(n->replica, SIM_GROUP) : NULL;
@@ -37,7 +37,7 @@ static bool holds_all(struct checks *ck, const struct node *n, uint64_t *commit)
     return checks_durable_commit(ck, n->index) >= c->members.slot;
 }
 
-bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct node *n)
+bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct machine *n)
 {
     struct cluster *c = a->cluster;
     uint64_t commit = 0;
@@ -48,20 +48,20 @@ bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct nod
         if (a->damage[i] && i != n->index)
             return false;
     for (unsigned i = 0; i < c->members.n_voters; i++) {
-        const struct node *x = cluster_node_of(c, &c->members.voter[i]);
+        const struct machine *x = cluster_node_of(c, &c->members.voter[i]);
         if (x != n && (!x || !holds_all(ck, x, &commit)))
             return false;
         holds += x != n;
     }
     for (unsigned i = 0; i < c->members.n_voters; i++) {
-        const struct node *x = cluster_node_of(c, &c->members.voter[i]);
+        const struct machine *x = cluster_node_of(c, &c->members.voter[i]);
         if (x != n && replica_find_group(x->replica, SIM_GROUP)->acceptor.commit + 32 < commit)
             return false;
     }
     return holds >= membership_majority(&c->members);
 }
 
-void atlas_new_disk(struct atlas *a, const struct node *n)
+void atlas_new_disk(struct atlas *a, const struct machine *n)
 {
     a->damage[n->index] = 0;
     a->superblock_copies[n->index] = 0;
@@ -73,7 +73,7 @@ void atlas_new_disk(struct atlas *a, const struct node *n)
  * The other replicas must have all committed entries, and each must be within reach of the other's
  * log. Otherwise they would need a resync.
  */
-bool atlas_may_lose(const struct atlas *a, const struct node *n)
+bool atlas_may_lose(const struct atlas *a, const struct machine *n)
 {
     if (a->beyond)
         return !n->formatting && !n->replaced;
@@ -82,7 +82,7 @@ bool atlas_may_lose(const struct atlas *a, const struct node *n)
     uint64_t commit = 0, floor = 0;
     for (unsigned pass = 0; pass < 2; pass++) {
         for (unsigned i = 0; i < SIM_REPLICAS; i++) {
-            const struct node *other = &a->cluster->node[i];
+            const struct machine *other = &a->cluster->node[i];
             if (other == n)
                 continue;
             struct replica_group *g =
@@ -190,7 +190,7 @@ static void take_batch(struct sim_disk *wal, const struct batches *all, uint32_t
 }
 
 /* The superblock as the shard with the group sees it. */
-static bool read_superblock(struct node *n, struct superblock *ret)
+static bool read_superblock(struct machine *n, struct superblock *ret)
 {
     static uint8_t image[SUPERBLOCK_BYTES];
     struct superblock all;
@@ -201,7 +201,7 @@ static bool read_superblock(struct node *n, struct superblock *ret)
     return true;
 }
 
-static bool find_proven(struct node *n, struct batches *all)
+static bool find_proven(struct machine *n, struct batches *all)
 {
     struct superblock sb;
     struct sim_disk *wal = sim_dir_find(n->dir, "wal");
@@ -214,7 +214,7 @@ static bool find_proven(struct node *n, struct batches *all)
     return all->n > 0;
 }
 
-bool atlas_wal_batch(struct node *n, struct fault_rng *g, struct spot *ret)
+bool atlas_wal_batch(struct machine *n, struct fault_rng *g, struct spot *ret)
 {
     struct batches all = {0};
     bool found = find_proven(n, &all);
@@ -227,7 +227,7 @@ bool atlas_wal_batch(struct node *n, struct fault_rng *g, struct spot *ret)
     return found;
 }
 
-unsigned atlas_wal_newest(struct node *n, unsigned want, struct spot *ret)
+unsigned atlas_wal_newest(struct machine *n, unsigned want, struct spot *ret)
 {
     struct batches all = {0};
     unsigned count = 0;
@@ -296,7 +296,7 @@ static void stakes_in_memory(const struct store *st, uint64_t proven_lsn, struct
     }
 }
 
-static void find_stakes(struct node *n, struct stakes *s)
+static void find_stakes(struct machine *n, struct stakes *s)
 {
     struct superblock sb;
     struct batches all = {0};
@@ -325,7 +325,7 @@ static uint32_t slab_of(const struct sim_disk *d, uint64_t off)
     return (uint32_t)(image_place(d, off) / SLAB_BLOCKS);
 }
 
-static struct spot spot_at(const struct node *n, uint64_t place, uint32_t nblocks)
+static struct spot spot_at(const struct machine *n, uint64_t place, uint32_t nblocks)
 {
     struct spot s = {.len = (uint64_t)nblocks * BLOCK_SIZE};
     s.disk = image_locate(n, place, &s.off);
@@ -334,7 +334,7 @@ static struct spot spot_at(const struct node *n, uint64_t place, uint32_t nblock
 
 /* The blocks of one kind that may be damaged. */
 struct candidates {
-    const struct node *node;
+    const struct machine *node;
     bool of_map;
     struct stakes stakes;
     uint64_t *place;
@@ -367,7 +367,7 @@ static void add_all_written(struct candidates *c)
 }
 
 /* The caller frees ret->place. */
-static void find_candidates(struct node *n, bool of_map, bool in_use, struct candidates *ret)
+static void find_candidates(struct machine *n, bool of_map, bool in_use, struct candidates *ret)
 {
     struct sim_disk *meta = sim_dir_find(n->dir, "meta");
     const struct root *root = meta ? image_root(meta) : NULL;
@@ -381,7 +381,7 @@ static void find_candidates(struct node *n, bool of_map, bool in_use, struct can
         add_all_written(ret);
 }
 
-static bool find_in_extents(struct node *n, struct fault_rng *g, bool of_map, struct spot *ret)
+static bool find_in_extents(struct machine *n, struct fault_rng *g, bool of_map, struct spot *ret)
 {
     struct candidates c;
     find_candidates(n, of_map, !fault_chance(g, 3), &c);
@@ -391,7 +391,7 @@ static bool find_in_extents(struct node *n, struct fault_rng *g, bool of_map, st
     return c.n > 0;
 }
 
-unsigned atlas_all_data(struct node *n, struct spot *ret, unsigned cap)
+unsigned atlas_all_data(struct machine *n, struct spot *ret, unsigned cap)
 {
     struct candidates c;
     unsigned count = 0;
@@ -402,17 +402,17 @@ unsigned atlas_all_data(struct node *n, struct spot *ret, unsigned cap)
     return count;
 }
 
-bool atlas_map_page(struct node *n, struct fault_rng *g, struct spot *ret)
+bool atlas_map_page(struct machine *n, struct fault_rng *g, struct spot *ret)
 {
     return find_in_extents(n, g, true, ret);
 }
 
-bool atlas_data(struct node *n, struct fault_rng *g, struct spot *ret)
+bool atlas_data(struct machine *n, struct fault_rng *g, struct spot *ret)
 {
     return find_in_extents(n, g, false, ret);
 }
 
-bool atlas_next_free(struct node *n, struct fault_rng *g, struct spot *ret)
+bool atlas_next_free(struct machine *n, struct fault_rng *g, struct spot *ret)
 {
     if (!n->ready)
         return false;
@@ -435,7 +435,7 @@ static bool holds_value(const struct spot *s, const uint32_t *crc)
     return true;
 }
 
-unsigned atlas_references_of(struct node *n, const struct spot *batch, struct spot *ret,
+unsigned atlas_references_of(struct machine *n, const struct spot *batch, struct spot *ret,
                              unsigned cap)
 {
     unsigned count = 0;
@@ -457,7 +457,7 @@ unsigned atlas_references_of(struct node *n, const struct spot *batch, struct sp
     return count;
 }
 
-bool atlas_may_overwrite(struct node *n, const struct spot *s)
+bool atlas_may_overwrite(struct machine *n, const struct spot *s)
 {
     static struct stakes stakes;
     find_stakes(n, &stakes);
@@ -467,7 +467,7 @@ bool atlas_may_overwrite(struct node *n, const struct spot *s)
     return true;
 }
 
-bool atlas_reference(struct node *n, struct fault_rng *g, struct spot *ret)
+bool atlas_reference(struct machine *n, struct fault_rng *g, struct spot *ret)
 {
     struct batches all = {0};
     struct spot found[REF_SLABS_MAX], batch;
@@ -486,7 +486,7 @@ bool atlas_reference(struct node *n, struct fault_rng *g, struct spot *ret)
 /* ---- the rest ---- */
 
 /* Within bounds one copy always stays: a replica must start with it. */
-bool atlas_superblock(struct atlas *a, struct node *n, struct fault_rng *g, struct spot *ret)
+bool atlas_superblock(struct atlas *a, struct machine *n, struct fault_rng *g, struct spot *ret)
 {
     unsigned copy = (unsigned)fault_draw(g, 0, SUPERBLOCK_COPIES - 1),
              all = (1u << SUPERBLOCK_COPIES) - 1;
@@ -504,7 +504,7 @@ bool atlas_superblock(struct atlas *a, struct node *n, struct fault_rng *g, stru
 }
 
 /* Each page that was ever written is equally likely, and the roots are more likely. */
-bool atlas_meta(struct node *n, struct fault_rng *g, struct spot *ret)
+bool atlas_meta(struct machine *n, struct fault_rng *g, struct spot *ret)
 {
     struct sim_disk *meta = sim_dir_find(n->dir, "meta");
     uint64_t end = fault_chance(g, 4) ? 2 * BLOCK_SIZE : sim_disk_size(meta), found = 0;
@@ -514,12 +514,12 @@ bool atlas_meta(struct node *n, struct fault_rng *g, struct spot *ret)
     return found > 0;
 }
 
-void atlas_damaged(struct atlas *a, const struct node *n, enum damage_kind what)
+void atlas_damaged(struct atlas *a, const struct machine *n, enum damage_kind what)
 {
     a->damage[n->index] |= what;
 }
 
-bool atlas_excuses_refusal(const struct atlas *a, const struct node *n)
+bool atlas_excuses_refusal(const struct atlas *a, const struct machine *n)
 {
     return a->damage[n->index] & (DAMAGE_WAL | DAMAGE_META | DAMAGE_SUPERBLOCK | DAMAGE_STATE);
 }

@@ -43,41 +43,41 @@ struct spot {
 
 void atlas_init(struct atlas *a, struct cluster *c, bool beyond, struct fault_rng *g);
 /* The replica that the next damage hits. NULL: it has no disk to damage just now. */
-struct node *atlas_choose(struct atlas *a, struct fault_rng *g);
+struct machine *atlas_choose(struct atlas *a, struct fault_rng *g);
 /* May this replica lose its disk now? */
-bool atlas_may_lose(const struct atlas *a, const struct node *n);
+bool atlas_may_lose(const struct atlas *a, const struct machine *n);
 /*
  * For a change of the voters: may this disk be retired? Every membership that may be in force must
  * have a majority without it that holds everything, and the one that is must be known as such to a
  * majority of its voters, durably (protocol.md "Forgetting a retired replica").
  */
-bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct node *n);
+bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct machine *n);
 /* Its disk was lost, and with it all damage. */
-void atlas_new_disk(struct atlas *a, const struct node *n);
+void atlas_new_disk(struct atlas *a, const struct machine *n);
 /* Finds a place of a kind. False: there is none now. */
-bool atlas_wal_batch(struct node *n, struct fault_rng *g,
+bool atlas_wal_batch(struct machine *n, struct fault_rng *g,
                      struct spot *ret); /* a whole batch that was proven durable */
-unsigned atlas_wal_newest(struct node *n, unsigned want,
+unsigned atlas_wal_newest(struct machine *n, unsigned want,
                           struct spot *ret); /* the youngest ones of these; returns how many */
 /* A leaf or a page of heads, and a block of data. Most of them are in use by the durable root. */
-bool atlas_map_page(struct node *n, struct fault_rng *g, struct spot *ret);
-bool atlas_data(struct node *n, struct fault_rng *g, struct spot *ret);
+bool atlas_map_page(struct machine *n, struct fault_rng *g, struct spot *ret);
+bool atlas_data(struct machine *n, struct fault_rng *g, struct spot *ret);
 /* A free block that the running replica is about to use. */
-bool atlas_next_free(struct node *n, struct fault_rng *g, struct spot *ret);
+bool atlas_next_free(struct machine *n, struct fault_rng *g, struct spot *ret);
 /* A slab with the value that a large write brought, whose batch was proven durable. */
-bool atlas_reference(struct node *n, struct fault_rng *g, struct spot *ret);
+bool atlas_reference(struct machine *n, struct fault_rng *g, struct spot *ret);
 /* Those of one such batch that have their value still; returns how many. */
-unsigned atlas_references_of(struct node *n, const struct spot *batch, struct spot *ret,
+unsigned atlas_references_of(struct machine *n, const struct spot *batch, struct spot *ret,
                              unsigned cap);
 /* May something else come to stand there? */
-bool atlas_may_overwrite(struct node *n, const struct spot *s);
+bool atlas_may_overwrite(struct machine *n, const struct spot *s);
 /* The data blocks of the durable root, the first `cap` of them; returns how many. */
-unsigned atlas_all_data(struct node *n, struct spot *ret, unsigned cap);
-bool atlas_superblock(struct atlas *a, struct node *n, struct fault_rng *g, struct spot *ret);
-bool atlas_meta(struct node *n, struct fault_rng *g, struct spot *ret);
+unsigned atlas_all_data(struct machine *n, struct spot *ret, unsigned cap);
+bool atlas_superblock(struct atlas *a, struct machine *n, struct fault_rng *g, struct spot *ret);
+bool atlas_meta(struct machine *n, struct fault_rng *g, struct spot *ret);
 /* Notes what was done. */
-void atlas_damaged(struct atlas *a, const struct node *n, enum damage_kind what);
+void atlas_damaged(struct atlas *a, const struct machine *n, enum damage_kind what);
 /* May a replica refuse to start with what was done to it? */
-bool atlas_excuses_refusal(const struct atlas *a, const struct node *n);
+bool atlas_excuses_refusal(const struct atlas *a, const struct machine *n);
 
 #endif

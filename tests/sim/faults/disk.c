@@ -41,14 +41,14 @@ struct faults_disk {
     struct fault_rng tear[SIM_NODES];
 };
 
-static struct node *any_node(struct faults *f, struct fault_rng *g)
+static struct machine *any_node(struct faults *f, struct fault_rng *g)
 {
     return &f->run->cluster->node[fault_draw(g, 0, f->run->cluster->n_nodes - 1)];
 }
 
 /* ---- every operation passes here ---- */
 
-static void count_error(struct faults *f, struct node *n, const struct sim_io_info *io)
+static void count_error(struct faults *f, struct machine *n, const struct sim_io_info *io)
 {
     f->disk->errors[n->index]++;
     n->io_failed = true;
@@ -81,7 +81,7 @@ static void arm_tear(struct faults *f, unsigned node)
 
 static void on_io(void *user, struct sim_disk *d, const struct sim_io_info *io)
 {
-    struct node *n = user;
+    struct machine *n = user;
     struct trial *r = n->cluster->user;
     struct faults *f = r->faults;
     struct faults_disk *x = f->disk;
@@ -131,7 +131,7 @@ static struct armed draw_armed(struct fault_rng *g, enum fault kind, uint32_t mo
 
 static void arm_crash(struct faults *f, struct fault_rng *g, enum fault kind)
 {
-    struct node *n = any_node(f, g);
+    struct machine *n = any_node(f, g);
     struct faults_disk *x = f->disk;
     struct armed a = draw_armed(g, kind, kind == FAULT_CRASH_IN_RECOVERY ? 20 : 60);
     uint64_t outage = fault_outage(g);
@@ -161,7 +161,7 @@ static void arm_crash(struct faults *f, struct fault_rng *g, enum fault kind)
 /* ---- errors ---- */
 
 /* Half of the draws give an extent, and they prefer the extents that are written most. */
-static struct sim_disk *any_disk(struct node *n, struct fault_rng *g)
+static struct sim_disk *any_disk(struct machine *n, struct fault_rng *g)
 {
     bool extent = fault_chance(g, 2);
     struct sim_disk *chosen = NULL;
@@ -175,7 +175,7 @@ static struct sim_disk *any_disk(struct node *n, struct fault_rng *g)
 }
 
 /* A block that cannot be written any more. It is overwritten in place, or is about to be taken. */
-static void wear_out(struct faults *f, struct fault_rng *g, struct node *n)
+static void wear_out(struct faults *f, struct fault_rng *g, struct machine *n)
 {
     struct spot s;
     bool ahead = fault_chance(g, 2) && f->disk->worn_ahead[n->index]++ < WORN_AHEAD_MAX;
@@ -190,7 +190,8 @@ static void wear_out(struct faults *f, struct fault_rng *g, struct node *n)
  * less, hence the victim's alone. */
 static void plant_error(struct faults *f, struct fault_rng *g, enum fault kind)
 {
-    struct node *n = kind == FAULT_READ_ERROR ? atlas_choose(&f->disk->atlas, g) : any_node(f, g);
+    struct machine *n =
+        kind == FAULT_READ_ERROR ? atlas_choose(&f->disk->atlas, g) : any_node(f, g);
     if (!n || n->formatting || n->absent)
         return;
     enum sim_io io = kind == FAULT_READ_ERROR    ? SIM_READ
@@ -210,7 +211,7 @@ static void plant_error(struct faults *f, struct fault_rng *g, enum fault kind)
 
 /* Before it is done: from then on nobody may expect of this replica that all that was durable is
  * there. */
-static void note_damage(struct faults *f, struct node *n, enum damage_kind what)
+static void note_damage(struct faults *f, struct machine *n, enum damage_kind what)
 {
     atlas_damaged(&f->disk->atlas, n, what);
     n->io_failed = true;
@@ -232,7 +233,7 @@ static void flip_bits(struct spot *s, struct fault_rng *g)
                       (unsigned)fault_draw(g, 0, 7));
 }
 
-static bool find_spot(struct faults *f, struct node *n, struct fault_rng *g, enum fault kind,
+static bool find_spot(struct faults *f, struct machine *n, struct fault_rng *g, enum fault kind,
                       struct spot *s, enum damage_kind *what)
 {
     switch (kind) {
@@ -259,7 +260,7 @@ static bool find_spot(struct faults *f, struct node *n, struct fault_rng *g, enu
     }
 }
 
-static void damage_node(struct faults *f, struct node *n, struct fault_rng *g, enum fault kind,
+static void damage_node(struct faults *f, struct machine *n, struct fault_rng *g, enum fault kind,
                         uint64_t times)
 {
     bool latent = kind == FAULT_LATENT_WAL || kind == FAULT_LATENT_DATA || kind == FAULT_LATENT_MAP;
@@ -282,7 +283,7 @@ static void damage_node(struct faults *f, struct node *n, struct fault_rng *g, e
 
 static void damage(struct faults *f, struct fault_rng *g, enum fault kind)
 {
-    struct node *n = atlas_choose(&f->disk->atlas, g);
+    struct machine *n = atlas_choose(&f->disk->atlas, g);
     uint64_t times = fault_chance(g, 3) ? fault_draw_log(g, 1, 30) : 1;
     bool extents = kind == FAULT_FLIP_DATA || kind == FAULT_LATENT_DATA || kind == FAULT_FLIP_MAP ||
                    kind == FAULT_LATENT_MAP;
@@ -296,18 +297,18 @@ static void damage(struct faults *f, struct fault_rng *g, enum fault kind)
     }
 }
 
-struct node *faults_victim(struct faults *f, struct fault_rng *g)
+struct machine *faults_victim(struct faults *f, struct fault_rng *g)
 {
     return atlas_choose(&f->disk->atlas, g);
 }
 
-void faults_note_lost_state(struct faults *f, struct node *n)
+void faults_note_lost_state(struct faults *f, struct machine *n)
 {
     atlas_damaged(&f->disk->atlas, n, DAMAGE_STATE);
 }
 
 /* Slabs of large writes are values, too. */
-static unsigned rot_references(struct faults *f, struct node *n, struct fault_rng *g,
+static unsigned rot_references(struct faults *f, struct machine *n, struct fault_rng *g,
                                const struct spot *batch)
 {
     struct spot s[64];
@@ -327,7 +328,8 @@ static unsigned rot_references(struct faults *f, struct node *n, struct fault_rn
 
 /* The values only: a descriptor that is gone together with its successor's would keep the daemon
  * from starting at all. */
-unsigned faults_rot_newest(struct faults *f, struct node *n, struct fault_rng *g, unsigned batches)
+unsigned faults_rot_newest(struct faults *f, struct machine *n, struct fault_rng *g,
+                           unsigned batches)
 {
     struct spot s[16];
     unsigned found = atlas_wal_newest(n, batches < ARRAY_LEN(s) ? batches : ARRAY_LEN(s), s),
@@ -353,7 +355,7 @@ unsigned faults_rot_newest(struct faults *f, struct node *n, struct fault_rng *g
     return rotten;
 }
 
-void faults_rot_data(struct faults *f, struct node *n, struct fault_rng *g, unsigned pages)
+void faults_rot_data(struct faults *f, struct machine *n, struct fault_rng *g, unsigned pages)
 {
     static struct spot s[1024];
     unsigned found = atlas_all_data(n, s, ARRAY_LEN(s));
@@ -367,7 +369,7 @@ void faults_rot_data(struct faults *f, struct node *n, struct fault_rng *g, unsi
     }
 }
 
-void faults_tear_log(struct faults *f, struct node *n, struct fault_rng *g, unsigned times)
+void faults_tear_log(struct faults *f, struct machine *n, struct fault_rng *g, unsigned times)
 {
     struct faults_disk *x = f->disk;
     if (x->armed[n->index].kind == FAULT_TORN_LOG)
@@ -381,7 +383,7 @@ void faults_tear_log(struct faults *f, struct node *n, struct fault_rng *g, unsi
  * noticed at all, that is, after later batches were durable. */
 static void misdirect_wal(struct faults *f, struct fault_rng *g)
 {
-    struct node *n = atlas_choose(&f->disk->atlas, g);
+    struct machine *n = atlas_choose(&f->disk->atlas, g);
     struct spot from, to;
     static uint8_t page[BLOCK_SIZE], zeroes[BLOCK_SIZE];
     if (!n || !atlas_wal_batch(n, g, &from) || !atlas_wal_batch(n, g, &to))
@@ -416,7 +418,7 @@ static bool may_misdirect(void *user, struct sim_disk *d, const struct sim_io_in
 
 /* What a large write brought never came to its place, where something older stands, and is in
  * another one: noticed, like a misdirected batch, when later ones were durable. */
-static bool misdirect_slab(struct faults *f, struct node *n, struct fault_rng *g)
+static bool misdirect_slab(struct faults *f, struct machine *n, struct fault_rng *g)
 {
     struct spot from, to;
     static uint8_t slab[SLAB_BYTES], old[SLAB_BYTES];
@@ -442,7 +444,7 @@ static bool misdirect_slab(struct faults *f, struct node *n, struct fault_rng *g
 /* A write to come goes elsewhere on the same disk. */
 static void misdirect_data(struct faults *f, struct fault_rng *g)
 {
-    struct node *n = atlas_choose(&f->disk->atlas, g);
+    struct machine *n = atlas_choose(&f->disk->atlas, g);
     struct spot s;
     bool meta = fault_chance(g, 4);
     if (!n || !(meta ? atlas_meta(n, g, &s) : atlas_data(n, g, &s)))
@@ -463,7 +465,7 @@ static void misdirect_data(struct faults *f, struct fault_rng *g)
 
 static void lose_disk(struct faults *f, struct fault_rng *g)
 {
-    struct node *n = atlas_choose(&f->disk->atlas, g);
+    struct machine *n = atlas_choose(&f->disk->atlas, g);
     if (!n || !atlas_may_lose(&f->disk->atlas, n))
         return;
     fault_say(f, "%s: its disk is lost; it comes back with an empty one", n->host);
@@ -474,12 +476,12 @@ static void lose_disk(struct faults *f, struct fault_rng *g)
     fault_count(f, FAULT_DISK_LOST);
 }
 
-bool faults_may_lose(struct faults *f, const struct node *n)
+bool faults_may_lose(struct faults *f, const struct machine *n)
 {
     return atlas_may_retire(&f->disk->atlas, f->run->checks, n);
 }
 
-void faults_new_disk(struct faults *f, const struct node *n)
+void faults_new_disk(struct faults *f, const struct machine *n)
 {
     atlas_new_disk(&f->disk->atlas, n);
     f->disk->failed_starts[n->index] = 0;
@@ -487,7 +489,7 @@ void faults_new_disk(struct faults *f, const struct node *n)
 
 /* ---- time and room ---- */
 
-static void set_speed(struct faults *f, struct node *n, uint64_t factor, uint64_t extra_ns)
+static void set_speed(struct faults *f, struct machine *n, uint64_t factor, uint64_t extra_ns)
 {
     const struct sim_config *c = sim_config(f->run->world);
     const struct sim_range *normal[] = {&c->read_ns, &c->write_ns, &c->durable_ns, &c->flush_ns,
@@ -508,19 +510,19 @@ static void end_slow(struct fault_action *a)
         set_speed(a->faults, &a->faults->run->cluster->node[a->a], 1, 0);
 }
 
-void faults_slow_disk(struct faults *f, struct node *n, uint64_t factor, uint64_t ns)
+void faults_slow_disk(struct faults *f, struct machine *n, uint64_t factor, uint64_t ns)
 {
     f->disk->slow[n->index]++;
     set_speed(f, n, factor, 0);
     fault_later(f, ns, end_slow, n->index, 0, 0);
 }
 
-void faults_hang_disk(struct faults *f, struct node *n, uint64_t ns)
+void faults_hang_disk(struct faults *f, struct machine *n, uint64_t ns)
 {
     set_speed(f, n, 1, ns);
 }
 
-void faults_slow_slabs(struct faults *f, struct node *n, uint64_t late_ns, uint64_t ns)
+void faults_slow_slabs(struct faults *f, struct machine *n, uint64_t late_ns, uint64_t ns)
 {
     f->disk->slow[n->index]++;
     for (struct sim_disk *d = NULL; (d = sim_dir_next(n->dir, d));)
@@ -531,7 +533,7 @@ void faults_slow_slabs(struct faults *f, struct node *n, uint64_t late_ns, uint6
 
 static void slow_disk(struct faults *f, struct fault_rng *g, enum fault kind)
 {
-    struct node *n = any_node(f, g);
+    struct machine *n = any_node(f, g);
     uint64_t ns = fault_outage(g),
              extra = kind == FAULT_STUCK_DISK ? fault_draw(g, NS_PER_S, 10 * NS_PER_S) : 0;
     uint64_t factor = kind == FAULT_SLOW_DISK ? fault_draw(g, 2, 50) : 1;
@@ -550,7 +552,7 @@ static void end_full_grace(struct fault_action *a)
         a->faults->run->may_be_full = false;
 }
 
-static void note_refused(struct faults *f, struct node *n)
+static void note_refused(struct faults *f, struct machine *n)
 {
     f->count[FAULT_FULL_DISK] += sim_dir_refused(n->dir) - f->disk->refused[n->index];
     f->disk->refused[n->index] = sim_dir_refused(n->dir);
@@ -559,14 +561,14 @@ static void note_refused(struct faults *f, struct node *n)
 static void make_room(struct fault_action *a)
 {
     struct faults *f = a->faults;
-    struct node *n = &f->run->cluster->node[a->a];
+    struct machine *n = &f->run->cluster->node[a->a];
     note_refused(f, n);
     if (sim_now(f->run->world) + GROW_GRACE_NS >=
         f->disk->full_until_ns) /* it is not full for another reason, longer */
         cluster_reset_room(n);
 }
 
-void faults_fill_disk(struct faults *f, struct node *n, uint64_t ns)
+void faults_fill_disk(struct faults *f, struct machine *n, uint64_t ns)
 {
     uint64_t until = sim_now(f->run->world) + ns + GROW_GRACE_NS;
     fault_say(f, "%s: its file system is full for %.3f s", n->host, (double)ns / 1e9);
@@ -580,10 +582,10 @@ void faults_fill_disk(struct faults *f, struct node *n, uint64_t ns)
 static void full_disk(struct faults *f, struct fault_rng *g)
 {
     uint64_t ns = fault_draw_log(g, 100 * NS_PER_MS, 30 * NS_PER_S);
-    struct node *n = any_node(f, g);
+    struct machine *n = any_node(f, g);
     bool all = fault_chance(g, 2);
     for (unsigned i = 0; i < f->run->cluster->n_nodes; i++) {
-        struct node *x = &f->run->cluster->node[i];
+        struct machine *x = &f->run->cluster->node[i];
         if ((all || x == n) && !x->formatting)
             faults_fill_disk(f, x, ns);
     }
@@ -638,7 +640,7 @@ bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g)
 /* The blocks that an unreadable page of the map pointed to stay allocated and unused
  * (docs/guide/troubleshooting.md "Effects of failures"). With --beyond, all such pages of a tiny
  * store are hit again and again. */
-static bool is_out_of_space(const struct faults *f, const struct node *n, bool refused, int err)
+static bool is_out_of_space(const struct faults *f, const struct machine *n, bool refused, int err)
 {
     return f->run->options->beyond && !refused && err == -ENOSPC &&
            f->disk->atlas.damage[n->index] & DAMAGE_MAP;
@@ -646,7 +648,7 @@ static bool is_out_of_space(const struct faults *f, const struct node *n, bool r
 
 /* A replica ended by itself. It is started again, as a service manager would do; but a disk that it
  * finds rotten time after time it will always find rotten. */
-static bool on_node_failed(void *user, struct node *n, bool refused, int err, const char *what)
+static bool on_node_failed(void *user, struct machine *n, bool refused, int err, const char *what)
 {
     struct trial *r = user;
     struct faults *f = r->faults;
@@ -670,6 +672,13 @@ static bool on_node_failed(void *user, struct node *n, bool refused, int err, co
     return true;
 }
 
+/* Damage to the newest batches, or to their slabs, looks like an interrupted write. */
+static bool may_have_forgotten(void *user, const struct machine *n)
+{
+    const struct trial *r = user;
+    return r->faults->disk->atlas.damage[n->index] & (DAMAGE_WAL | DAMAGE_DATA | DAMAGE_STATE);
+}
+
 void faults_disk_start(struct faults *f, struct fault_rng *g)
 {
     struct cluster *c = f->run->cluster;
@@ -677,6 +686,7 @@ void faults_disk_start(struct faults *f, struct fault_rng *g)
     assert(f->disk);
     atlas_init(&f->disk->atlas, c, f->run->options->beyond, g);
     c->on_node_failed = on_node_failed;
+    c->may_have_forgotten = may_have_forgotten;
     for (unsigned i = 0; i < f->run->cluster->n_nodes; i++) {
         f->disk->armed[i].kind = f->disk->at_start[i].kind = FAULT_KINDS;
         f->disk->starts[i] = c->node[i].starts;
@@ -687,7 +697,7 @@ void faults_disk_start(struct faults *f, struct fault_rng *g)
 void faults_disk_stop(struct faults *f)
 {
     for (unsigned i = 0; i < f->run->cluster->n_nodes; i++) {
-        struct node *n = &f->run->cluster->node[i];
+        struct machine *n = &f->run->cluster->node[i];
         set_speed(f, n, 1, 0);
         note_refused(f, n);
         cluster_reset_room(n);

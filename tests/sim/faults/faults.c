@@ -67,6 +67,13 @@ static const char *const names[FAULT_KINDS] = {
     [FAULT_TORN_LOG] = "torn log, time after time",
     [FAULT_RESTORED_DISK] = "disk restored from a backup",
     [FAULT_LASTING] = "lasting fault under the status checker",
+    [FAULT_DAEMON_CRASH] = "crash of a daemon",
+    [FAULT_DAEMON_PAUSE] = "pause of a daemon",
+    [FAULT_DURING_ORDER] = "fault during an order",
+    [FAULT_NEW_ADDRESS] = "new address",
+    [FAULT_EMPTY_CATALOG] = "catalog rebuilt",
+    [FAULT_STALE_CATALOG] = "catalog recovered from a stale member",
+    [FAULT_COPIED_DISK] = "disk copied",
     [FAULT_TAILS] = "stream to a tail that was not heard",
     [FAULT_STORAGE_GONE] = "storage gone while running",
     [FAULT_BLANK_WAL] = "WAL of zeroes",
@@ -198,7 +205,7 @@ const char *fault_host(struct faults *f, unsigned i)
 
 /* ---- processes ---- */
 
-static void start_node(struct node *n)
+static void start_node(struct machine *n)
 {
     if (!n->reactor && !n->refused && !n->absent && !n->cluster->broken)
         cluster_start_node(n);
@@ -210,7 +217,7 @@ static void start_frontend(struct frontend *f)
         cluster_start_frontend(f);
 }
 
-static void resume_node(struct node *n)
+static void resume_node(struct machine *n)
 {
     if (n->paused && n->storage_gone_ns) /* a paused process notices nothing */
         n->storage_gone_ns = sim_now(n->cluster->world);
@@ -245,7 +252,7 @@ static void on_resume(struct fault_action *a)
         resume_frontend(&c->frontend[a->a - c->n_nodes]);
 }
 
-bool faults_crash_node(struct faults *f, struct node *n, enum sim_crash how, uint64_t outage_ns)
+bool faults_crash_node(struct faults *f, struct machine *n, enum sim_crash how, uint64_t outage_ns)
 {
     if (!n->reactor || n->formatting)
         return false;
@@ -256,7 +263,7 @@ bool faults_crash_node(struct faults *f, struct node *n, enum sim_crash how, uin
 
 static bool crash_node(struct faults *f, struct fault_rng *g, enum sim_crash how)
 {
-    struct node *n = &f->run->cluster->node[fault_draw(g, 0, f->run->cluster->n_nodes - 1)];
+    struct machine *n = &f->run->cluster->node[fault_draw(g, 0, f->run->cluster->n_nodes - 1)];
     uint64_t ns = fault_outage(g);
     fault_say(f, "%s %s, back in %.3f s", n->host, how == SIM_POWER ? "loses power" : "is killed",
               (double)ns / 1e9);
@@ -386,11 +393,6 @@ static enum fault choose(const struct faults *f, struct fault_rng *g)
     return FAULT_KINDS;
 }
 
-static bool is_skipped(const struct run_options *o, uint32_t i)
-{
-    return o->skip && i < o->n_skip && o->skip[i / 8] >> (i % 8) & 1;
-}
-
 static void plan(struct faults *f);
 
 static void fault_event(void *user)
@@ -402,7 +404,7 @@ static void fault_event(void *user)
     struct fault_rng g = fault_stream(f, f->next);
     fault_draw(&g, f->gap_ns.min, f->gap_ns.max); /* plan() drew it */
     enum fault kind = choose(f, &g);
-    if (!is_skipped(r->options, f->next)) {
+    if (!run_skips(r->options, f->next)) {
         sim_fold(r->world, (uint64_t)kind << 32 | f->next);
         if (!faults_net_apply(f, kind, &g) && !faults_disk_apply(f, kind, &g) &&
             apply_to_process(f, kind, &g))

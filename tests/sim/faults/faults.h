@@ -71,10 +71,18 @@ enum fault {
     FAULT_OLDER_META,
     FAULT_FOREIGN_WAL,
     FAULT_FOREIGN_META,
-    /* the scenario `restore` alone (restore.c) */
+    /* the scenarios `restore` and `stamps` alone (restore.c) */
     FAULT_RESTORED_DISK,
     FAULT_LASTING, /* a link or a disk is broken for longer than the status may hide it
                       (tests/sim/checks/status.h) */
+    /* of a managed cluster (tests/sim/managed/faults.c) */
+    FAULT_DAEMON_CRASH,
+    FAULT_DAEMON_PAUSE,
+    FAULT_DURING_ORDER,
+    FAULT_NEW_ADDRESS,
+    FAULT_EMPTY_CATALOG,
+    FAULT_STALE_CATALOG,
+    FAULT_COPIED_DISK,
     FAULT_KINDS
 };
 
@@ -106,6 +114,7 @@ enum scenario_kind {
                          has this scenario */
     SCENARIO_FULL,    /* disks are too small for the volume. A share of the ordinary runs has this
                          scenario */
+    SCENARIO_STAMPS,  /* a disk is restored or copied while an observer survives. Never drawn */
     SCENARIO_KINDS
 };
 

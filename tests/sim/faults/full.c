@@ -107,7 +107,7 @@ static void use_full_volume(struct trial *r, uint32_t written)
 /* After this restart, the older root may still refer to most of the free space. */
 static void restart_and_rest(struct trial *r)
 {
-    struct node *n = &r->cluster->node[draw(r, 0, SIM_REPLICAS - 1)];
+    struct machine *n = &r->cluster->node[draw(r, 0, SIM_REPLICAS - 1)];
     sim_run_for(r->world, draw(r, 0, 3000) * NS_PER_MS);
     MARK("full: a replica restarts after a trim of everything");
     cluster_crash_node(n, draw(r, 0, 1) ? SIM_KILL : SIM_POWER);
@@ -132,7 +132,7 @@ void full_play(struct trial *r)
 }
 
 /* Returns the allocated bytes of the extents, without the units that have a used block. */
-static uint64_t surplus_bytes(const struct node *n)
+static uint64_t surplus_bytes(const struct machine *n)
 {
     const struct root *root = image_root(sim_dir_find(n->dir, "meta"));
     const struct bitmap_page *bitmap =
@@ -150,7 +150,7 @@ void full_finish(struct trial *r)
 {
     uint64_t deadline_ns = sim_now(r->world) + RETURN_NS;
     for (unsigned i = 0; i < SIM_REPLICAS && r->faults->scenario_kind == SCENARIO_FULL; i++) {
-        const struct node *n = &r->cluster->node[i];
+        const struct machine *n = &r->cluster->node[i];
         while (!r->cluster->broken && surplus_bytes(n) > KEPT_BYTES &&
                sim_now(r->world) < deadline_ns)
             sim_run_for(r->world, NS_PER_S);

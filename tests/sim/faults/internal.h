@@ -5,19 +5,11 @@
 #define QBD_TESTS_SIM_FAULTS_INTERNAL_H
 
 #include "base/util/list.h"
+#include "tests/sim/faults/rng.h"
 #include "tests/sim/trial.h"
 
 #define FAULT_HOSTS (SIM_NODES + SIM_PROPOSERS) /* at most: replicas, then front ends */
 
-/* Each fault draws from a stream of its own, so that leaving one out does not change what the
- * others are. */
-struct fault_rng {
-    uint64_t state;
-};
-uint64_t fault_draw(struct fault_rng *g, uint64_t min, uint64_t max); /* both ends included */
-bool fault_chance(struct fault_rng *g, uint32_t one_in);
-/* Between min and max, each order of magnitude as likely as any other. */
-uint64_t fault_draw_log(struct fault_rng *g, uint64_t min, uint64_t max);
 /* How long something is broken: milliseconds, or less than a second, or many seconds. */
 uint64_t fault_outage(struct fault_rng *g);
 
@@ -83,7 +75,7 @@ const char *fault_host(struct faults *f, unsigned i);
 void fault_restart_node(struct fault_action *a);
 bool faults_crash_frontend(struct faults *f, struct frontend *fe, enum sim_crash how,
                            uint64_t outage_ns);
-bool faults_crash_node(struct faults *f, struct node *n, enum sim_crash how, uint64_t outage_ns);
+bool faults_crash_node(struct faults *f, struct machine *n, enum sim_crash how, uint64_t outage_ns);
 
 /* tests/sim/faults/net.c. False: not a fault of this part. */
 bool faults_net_apply(struct faults *f, enum fault kind, struct fault_rng *g);
@@ -118,32 +110,33 @@ void faults_lost_start(struct faults *f);
 bool faults_scene(struct faults *f, enum fault kind, struct fault_rng *g);
 
 /* tests/sim/faults/disk.c: may this disk be retired? It is another one now. */
-bool faults_may_lose(struct faults *f, const struct node *n);
-void faults_new_disk(struct faults *f, const struct node *n);
+bool faults_may_lose(struct faults *f, const struct machine *n);
+void faults_new_disk(struct faults *f, const struct machine *n);
 /* Its disks take `factor` times as long, for so long. */
-void faults_slow_disk(struct faults *f, struct node *n, uint64_t factor, uint64_t ns);
+void faults_slow_disk(struct faults *f, struct machine *n, uint64_t factor, uint64_t ns);
 /* Each operation on its disks takes ns longer, until the faults are over. */
-void faults_hang_disk(struct faults *f, struct node *n, uint64_t ns);
+void faults_hang_disk(struct faults *f, struct machine *n, uint64_t ns);
 /* Its file system is full for so long. */
-void faults_fill_disk(struct faults *f, struct node *n, uint64_t ns);
+void faults_fill_disk(struct faults *f, struct machine *n, uint64_t ns);
 /* What large writes write to its extents takes up to late_ns, for so long; its log does not. */
-void faults_slow_slabs(struct faults *f, struct node *n, uint64_t late_ns, uint64_t ns);
+void faults_slow_slabs(struct faults *f, struct machine *n, uint64_t late_ns, uint64_t ns);
 
 /* tests/sim/faults/disk.c. The group was created; hooks and the atlas take effect now. */
 void faults_disk_start(struct faults *f, struct fault_rng *g);
 bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g);
 void faults_disk_stop(struct faults *f);
 /* The replica that damage may hit, or NULL. */
-struct node *faults_victim(struct faults *f, struct fault_rng *g);
+struct machine *faults_victim(struct faults *f, struct fault_rng *g);
 /* The replica has lost durable state: it may refuse to start, and gets no further damage that could
  * hide the evidence. */
-void faults_note_lost_state(struct faults *f, struct node *n);
+void faults_note_lost_state(struct faults *f, struct machine *n);
 /* Its newest batches rot, `batches` of those that are proven durable. Returns how many did. */
-unsigned faults_rot_newest(struct faults *f, struct node *n, struct fault_rng *g, unsigned batches);
+unsigned faults_rot_newest(struct faults *f, struct machine *n, struct fault_rng *g,
+                           unsigned batches);
 /* Up to so many of its data pages rot. */
-void faults_rot_data(struct faults *f, struct node *n, struct fault_rng *g, unsigned pages);
+void faults_rot_data(struct faults *f, struct machine *n, struct fault_rng *g, unsigned pages);
 /* It dies at the submission or completion of this many WAL writes from now, is back at once, and so
  * on, `times` times. */
-void faults_tear_log(struct faults *f, struct node *n, struct fault_rng *g, unsigned times);
+void faults_tear_log(struct faults *f, struct machine *n, struct fault_rng *g, unsigned times);
 
 #endif

@@ -20,7 +20,7 @@ struct faults_lost {
     unsigned older_node, older_disks;
 };
 
-static struct sim_disk *file_of(const struct node *n, enum fault kind)
+static struct sim_disk *file_of(const struct machine *n, enum fault kind)
 {
     return sim_dir_find(n->dir,
                         kind == FAULT_OLDER_META || kind == FAULT_FOREIGN_META ? "meta" : "wal");
@@ -70,7 +70,7 @@ static bool ends_before_checkpoint(const struct sim_disk *wal, const struct root
 }
 
 /* Was a durable batch written after a later checkpoint than the newest one in `meta`? */
-static bool wal_is_newer(struct node *n, struct sim_disk *meta)
+static bool wal_is_newer(struct machine *n, struct sim_disk *meta)
 {
     struct spot s;
     const struct root *root = image_root(meta);
@@ -85,10 +85,10 @@ static bool replace(struct sim_disk *file, const struct sim_disk *by)
     return true;
 }
 
-static bool lose(struct faults_lost *l, struct node *n)
+static bool lose(struct faults_lost *l, struct machine *n)
 {
     struct sim_disk *file = file_of(n, l->kind), *meta = sim_dir_find(n->dir, "meta");
-    const struct node *other = &n->cluster->node[(n->index + 1) % SIM_REPLICAS];
+    const struct machine *other = &n->cluster->node[(n->index + 1) % SIM_REPLICAS];
     const struct root *root = image_root(meta);
     if (!root || sim_media_spoiled(meta, 0, 2 * BLOCK_SIZE)) /* recovery might use the other root */
         return false;
@@ -124,7 +124,7 @@ static void try_later(struct faults *f)
     fault_later(f, fault_draw(&f->lost->g, 0, f->run->scale.fault_ns / 3), try_loss, 0, 0, 0);
 }
 
-static void keep_copy(struct faults *f, const struct node *n)
+static void keep_copy(struct faults *f, const struct machine *n)
 {
     struct faults_lost *l = f->lost;
     struct sim_disk *file = file_of(n, l->kind);
@@ -135,7 +135,7 @@ static void keep_copy(struct faults *f, const struct node *n)
     l->older_disks = n->disks;
 }
 
-static bool crash_and_lose(struct faults *f, struct node *n)
+static bool crash_and_lose(struct faults *f, struct machine *n)
 {
     struct faults_lost *l = f->lost;
     if (!faults_crash_node(f, n, SIM_POWER, fault_draw_log(&l->g, NS_PER_MS, 100 * NS_PER_MS)))
@@ -158,7 +158,7 @@ static void try_loss(struct fault_action *a)
 {
     struct faults *f = a->faults;
     struct faults_lost *l = f->lost;
-    struct node *n = faults_victim(f, &l->g);
+    struct machine *n = faults_victim(f, &l->g);
     bool needs_resync = l->kind == FAULT_OLDER_WAL || l->kind == FAULT_OLDER_META;
     if (n && needs_resync && (!l->older || l->older_node != n->index || l->older_disks != n->disks))
         keep_copy(f, n);

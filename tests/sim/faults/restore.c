@@ -1,9 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Two replicas choose entries while the third is away. One of the two is then restored from an
- * older backup, and chooses other entries with the third. Acknowledged writes are lost by then, so
- * the usual checkers are switched off at the restore. This file checks what must still hold when
- * the replica with the lost writes returns (protocol.md D1 to D3):
+ * older backup.
+ *
+ * In the scenario `stamps`, an observer survives (docs/internals/stamps.md). The restored disk must
+ * fail its check before it counts, and the clients' history must show no loss.
+ *
+ * In the scenario `restore`, no stamp survives, and the disk chooses other entries with the third
+ * replica. Acknowledged writes are lost by then, so the usual checkers are switched off. This must
+ * still hold when the replica with the lost writes returns (protocol.md D1 to D3):
  *  - every replica reports the contradiction, also after a restart without its peers;
  *  - neither side is overwritten from the other;
  *  - the majority goes on serving.
@@ -34,10 +39,11 @@
 
 struct restore {
     struct trial *run;
-    struct node *superblock_writer; /* holds the writes that the others lose */
-    struct node *restored;          /* acknowledged those writes and forgets them */
-    struct node *absent;            /* never saw them */
+    struct machine *keeper;   /* holds the writes that the others lose */
+    struct machine *restored; /* acknowledged those writes and forgets them */
+    struct machine *absent;   /* never saw them */
     struct sim_dir *backup[2];
+    bool is_copy;         /* The original starts again after the backup, as the backup will. */
     uint64_t common_last; /* neither the backup nor the absent replica has a slot above this one */
 };
 
@@ -45,20 +51,20 @@ static void fail_with_positions(struct cluster *c, const char *what)
 {
     char how[300];
     cluster_describe(c, how, sizeof how);
-    cluster_fail(c, "divergence: %s: %s", what, how);
+    cluster_fail(c, "restore: %s: %s", what, how);
 }
 
-static const struct acceptor *acceptor_of(const struct node *n)
+static const struct acceptor *acceptor_of(const struct machine *n)
 {
     return &replica_find_group(n->replica, SIM_GROUP)->acceptor;
 }
 
-static uint64_t applied(const struct node *n)
+static uint64_t applied(const struct machine *n)
 {
     return n->ready ? store_applied(n->replica->store, SIM_GROUP) : 0;
 }
 
-static bool reports(const struct node *n, const char *state)
+static bool reports(const struct machine *n, const char *state)
 {
     if (!n->ready)
         return false;
@@ -93,7 +99,7 @@ static void restart_frontends(struct cluster *c)
     }
 }
 
-static void set_isolated(struct cluster *c, const struct node *n, bool isolated)
+static void set_isolated(struct cluster *c, const struct machine *n, bool isolated)
 {
     void (*set)(struct sim_world *, const char *, const char *) = isolated ? sim_cut : sim_heal;
     for (unsigned i = 0; i < SIM_REPLICAS; i++)
@@ -103,7 +109,7 @@ static void set_isolated(struct cluster *c, const struct node *n, bool isolated)
         set(c->world, n->host, c->frontend[i].host);
 }
 
-static uint64_t checkpoints(const struct node *n)
+static uint64_t checkpoints(const struct machine *n)
 {
     struct store_stats stats;
     store_get_stats(n->replica->store, &stats);
@@ -112,7 +118,7 @@ static uint64_t checkpoints(const struct node *n)
 
 /* A commit that is known only in memory is no proof after a crash. The checkpoint that is under way
  * may be too old, so this waits for two. */
-static bool make_durable(struct trial *r, struct node *n)
+static bool make_durable(struct trial *r, struct machine *n)
 {
     for (unsigned i = 0; i < 2; i++) {
         uint64_t before = checkpoints(n);
@@ -129,7 +135,7 @@ static void on_digest(struct store_digest *d)
 }
 
 /* In this scenario, the volume fits into one region. */
-static bool take_digest(struct trial *r, struct node *n, struct store_digest *ret)
+static bool take_digest(struct trial *r, struct machine *n, struct store_digest *ret)
 {
     static bool done;
     done = false;
@@ -147,7 +153,7 @@ static bool has_same_data(const struct store_digest *a, const struct store_diges
     return same;
 }
 
-static bool is_complete(const struct node *n)
+static bool is_complete(const struct machine *n)
 {
     return replica_find_group(n->replica, SIM_GROUP)->resync.phase == RESYNC_NONE;
 }
@@ -158,8 +164,7 @@ static bool commit_first_log(struct restore *s)
     if (!AWAIT(r, applied(s->restored) > 0 && applied(s->absent) > 0, "the volume does not start"))
         return false;
     sim_run_for(r->world, draw(r, 0, 300) * NS_PER_MS);
-    if (!AWAIT(r, is_complete(s->superblock_writer) && is_complete(s->restored),
-               "a resync does not end"))
+    if (!AWAIT(r, is_complete(s->keeper) && is_complete(s->restored), "a resync does not end"))
         return false;
     copy_dir(r->world, s->backup[0], s->restored->dir);
     copy_dir(r->world, s->backup[1], s->restored->idle_dir);
@@ -167,16 +172,19 @@ static bool commit_first_log(struct restore *s)
              at_absent = paxos_log_last(&acceptor_of(s->absent)->log).slot;
     s->common_last = in_backup > at_absent ? in_backup : at_absent;
     cluster_crash_node(s->absent, SIM_KILL);
+    if (s->is_copy) {
+        cluster_crash_node(s->restored, SIM_KILL);
+        cluster_start_node(s->restored);
+    }
     sim_run_for(r->world, draw(r, 1, 1000) * NS_PER_MS);
-    if (applied(s->superblock_writer) <= s->common_last)
+    if (applied(s->keeper) <= s->common_last)
         restart_frontends(
             r->cluster); /* The clients are idle, but a session start is an entry too. */
-    return AWAIT(r, applied(s->superblock_writer) > s->common_last,
-                 "two replicas commit nothing") &&
-           make_durable(r, s->superblock_writer);
+    return AWAIT(r, applied(s->keeper) > s->common_last, "two replicas commit nothing") &&
+           make_durable(r, s->keeper);
 }
 
-static bool has_committed_newest_session(const struct node *n)
+static bool has_committed_newest_session(const struct machine *n)
 {
     if (!n->ready || !cluster_serving(n->cluster, 0))
         return false;
@@ -184,22 +192,33 @@ static bool has_committed_newest_session(const struct node *n)
     return ballot_equal(&commit.e, &acceptor_of(n)->promised);
 }
 
-static bool commit_second_log(struct restore *s)
+static void go_back(struct restore *s)
 {
     struct trial *r = s->run;
-    set_isolated(r->cluster, s->superblock_writer, true);
-    for (unsigned i = 0; i < SIM_FRONTENDS;
-         i++) /* Late messages of the first session would legally change the data of the replica
-                 that keeps its disk. */
-        sim_reset(r->world, s->superblock_writer->host, r->cluster->frontend[i].host);
-    sim_reset(r->world, s->superblock_writer->host, s->restored->host);
+    checks_end(r->checks);
     cluster_crash_node(s->restored, SIM_POWER);
     copy_dir(r->world, s->restored->dir, s->backup[0]);
     copy_dir(r->world, s->restored->idle_dir, s->backup[1]);
     fault_count(r->faults, FAULT_RESTORED_DISK);
-    fault_tell(r, "%s is restored from a backup, and %s is cut off", s->restored->host,
-               s->superblock_writer->host);
+    fault_tell(r, "%s is restored from a backup", s->restored->host);
+}
+
+static bool commit_second_log(struct restore *s)
+{
+    struct trial *r = s->run;
+    set_isolated(r->cluster, s->keeper, true);
+    for (unsigned i = 0; i < SIM_FRONTENDS;
+         i++) /* Late messages of the first session would legally change the data of the replica
+                 that keeps its disk. */
+        sim_reset(r->world, s->keeper->host, r->cluster->frontend[i].host);
+    sim_reset(r->world, s->keeper->host, s->restored->host);
+    go_back(s);
     restart_frontends(r->cluster);
+    /* A crash before its next checkpoint can have this effect. */
+    sim_run_for(r->world, NS_PER_S);
+    store_set_peer_stamps(s->keeper->replica->store, SIM_GROUP, &(struct peer_stamps){0});
+    if (!make_durable(r, s->keeper))
+        return false;
     cluster_start_node(s->restored);
     cluster_start_node(s->absent);
     if (!AWAIT(r,
@@ -219,7 +238,7 @@ static bool commit_second_log(struct restore *s)
 
 static bool all_report(const struct restore *s)
 {
-    return reports(s->superblock_writer, "diverged") && reports(s->restored, "up to date") &&
+    return reports(s->keeper, "diverged") && reports(s->restored, "up to date") &&
            reports(s->absent, "up to date");
 }
 
@@ -229,13 +248,13 @@ static void judge_return(struct restore *s)
     struct trial *r = s->run;
     struct cluster *c = r->cluster;
     if (sim_chance(r->world, 2)) {
-        cluster_crash_node(s->superblock_writer, SIM_KILL);
-        cluster_start_node(s->superblock_writer);
+        cluster_crash_node(s->keeper, SIM_KILL);
+        cluster_start_node(s->keeper);
     }
-    if (!AWAIT(r, s->superblock_writer->ready, "a replica does not start") ||
-        !take_digest(r, s->superblock_writer, &before))
+    if (!AWAIT(r, s->keeper->ready, "a replica does not start") ||
+        !take_digest(r, s->keeper, &before))
         return;
-    set_isolated(c, s->superblock_writer, false);
+    set_isolated(c, s->keeper, false);
     if (sim_chance(r->world, 2))
         restart_frontends(c); /* The next session may hear promises from both sides. */
     if (!AWAIT(r, all_report(s),
@@ -247,33 +266,106 @@ static void judge_return(struct restore *s)
     if (!AWAIT(r, applied(s->restored) > reached && all_report(s),
                "the majority does not go on with its own log"))
         return;
-    set_isolated(c, s->superblock_writer, true);
-    cluster_crash_node(s->superblock_writer, SIM_POWER);
-    cluster_start_node(s->superblock_writer);
-    if (!AWAIT(r, reports(s->superblock_writer, "diverged"),
-               "a restart forgets the contradiction") ||
-        !take_digest(r, s->superblock_writer, &after))
+    set_isolated(c, s->keeper, true);
+    cluster_crash_node(s->keeper, SIM_POWER);
+    cluster_start_node(s->keeper);
+    if (!AWAIT(r, reports(s->keeper, "diverged"), "a restart forgets the contradiction") ||
+        !take_digest(r, s->keeper, &after))
         return;
     if (!has_same_data(&before, &after))
         fail_with_positions(c, "the data of the outvoted replica was changed");
 }
 
-void restore_play(struct trial *r)
+static struct restore draw_roles(struct trial *r)
 {
     struct cluster *c = r->cluster;
     uint64_t first = draw(r, 0, SIM_REPLICAS - 1);
-    struct restore s = {.run = r,
-                        .superblock_writer = &c->node[first],
-                        .restored = &c->node[(first + 1) % SIM_REPLICAS],
-                        .absent = &c->node[(first + 2) % SIM_REPLICAS],
-                        .backup = {sim_dir_new(r->world, "backup", UINT64_MAX),
-                                   sim_dir_new(r->world, "idle-backup", UINT64_MAX)}};
-    if (!commit_first_log(&s))
-        return;
-    struct checks *checks = r->checks;
-    checks_end(checks);
-    r->checks = NULL;
-    if (commit_second_log(&s))
+    return (struct restore){.run = r,
+                            .keeper = &c->node[first],
+                            .restored = &c->node[(first + 1) % SIM_REPLICAS],
+                            .absent = &c->node[(first + 2) % SIM_REPLICAS],
+                            .backup = {sim_dir_new(r->world, "backup", UINT64_MAX),
+                                       sim_dir_new(r->world, "idle-backup", UINT64_MAX)}};
+}
+
+void restore_play(struct trial *r)
+{
+    struct restore s = draw_roles(r);
+    if (commit_first_log(&s) && commit_second_log(&s))
         judge_return(&s);
-    r->checks = checks;
+}
+
+/* ---- with an observer ---- */
+
+static uint64_t last_slot(const struct machine *n)
+{
+    return paxos_log_last(&acceptor_of(n)->log).slot;
+}
+
+static bool leave_only_the_holder(struct restore *s)
+{
+    struct cluster *c = s->run->cluster;
+    if (!AWAIT(s->run, cluster_serving(c, 0), "the volume is not served"))
+        return false;
+    struct frontend *holder = cluster_serving(c, 0);
+    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+        if (&c->frontend[i] != holder)
+            cluster_crash_frontend(&c->frontend[i], SIM_KILL);
+    cluster_crash_node(s->keeper, SIM_KILL);
+    cluster_start_node(s->absent);
+    return true;
+}
+
+/* The member gets the stamps with a beat, and must still have them after a power cut. */
+static bool leave_only_a_member(struct restore *s)
+{
+    struct trial *r = s->run;
+    sim_run_for(r->world, 2 * r->cluster->lease_ms * NS_PER_MS);
+    if (!make_durable(r, s->keeper))
+        return false;
+    cluster_crash_node(s->keeper, SIM_POWER);
+    cluster_start_node(s->keeper);
+    restart_frontends(r->cluster);
+    return true;
+}
+
+/* Writes batches, as the disk's other groups would, until it has more than before the restore. */
+static bool overtake(struct trial *r, struct machine *n, uint64_t batch)
+{
+    struct acceptor *a = &replica_find_group(n->replica, SIM_GROUP)->acceptor;
+    struct store *store = n->replica->store;
+    while (store_stamp(store)->batch <= batch) {
+        if (!AWAIT(r, store_can_promise(store) && a->durable_seq == a->seq, "the WAL stands still"))
+            return false;
+        store_promise(store, SIM_GROUP, &a->promised, a->max_lease_ns, ++a->seq);
+        sim_wake(n->reactor);
+    }
+    return true;
+}
+
+bool restore_play_observed(struct trial *r)
+{
+    struct cluster *c = r->cluster;
+    struct restore s = draw_roles(r);
+    bool by_holder = sim_chance(r->world, 2);
+    s.is_copy = sim_chance(r->world, 2);
+    if (!commit_first_log(&s) || !(by_holder ? leave_only_the_holder(&s) : leave_only_a_member(&s)))
+        return false;
+    struct stamp reached = *store_stamp(s.restored->replica->store);
+    go_back(&s);
+    faults_note_lost_state(r->faults, s.restored);
+    set_isolated(c, s.restored, true);
+    cluster_start_node(s.restored);
+    if (!AWAIT(r, s.restored->ready && (by_holder || s.keeper->ready),
+               "a replica does not start") ||
+        (sim_chance(r->world, 2) && !overtake(r, s.restored, reached.batch)))
+        return false;
+    uint64_t kept = by_holder ? 0 : last_slot(s.keeper);
+    set_isolated(c, s.restored, false);
+    if (!AWAIT(r, s.restored->went_back, "the restored disk passes its checks"))
+        return false;
+    sim_run_for(r->world, NS_PER_S);
+    if (!by_holder && last_slot(s.keeper) > kept)
+        fail_with_positions(c, "a session began with the promise of the restored disk");
+    return !c->broken;
 }

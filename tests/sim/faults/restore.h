@@ -9,5 +9,7 @@
 /* Plays the whole run and judges it, after workload_start() and faults_start(). A violation goes to
  * cluster_fail(). */
 void restore_play(struct trial *r);
+/* Plays the scenario `stamps`. Returns true if the run may go on to its usual final checks. */
+bool restore_play_observed(struct trial *r);
 
 #endif

@@ -19,7 +19,7 @@ static const char *const names[SCENARIO_KINDS] = {
     [SCENARIO_RESYNC] = "resync",   [SCENARIO_MEMBERS] = "members",
     [SCENARIO_RESIZE] = "resize",   [SCENARIO_LOST] = "lost",
     [SCENARIO_RESTORE] = "restore", [SCENARIO_STATUS] = "status",
-    [SCENARIO_FULL] = "full",
+    [SCENARIO_FULL] = "full",       [SCENARIO_STAMPS] = "stamps",
 };
 
 const char *scenario_name(unsigned scenario_kind)
@@ -274,6 +274,7 @@ void faults_draw_scenario(struct faults *f)
         small_overlay(f, &g);
         break;
     case SCENARIO_RESTORE:
+    case SCENARIO_STAMPS:
         draw_resync(f, &g); /* for its short logs */
         memset(f->weight, 0, sizeof f->weight);
         f->total = 0;

@@ -36,7 +36,7 @@ static uint64_t now(const struct faults *f)
 
 static uint64_t lease_of(const struct faults *f)
 {
-    return f->run->cluster->config.lease_ms * NS_PER_MS;
+    return f->run->cluster->lease_ms * NS_PER_MS;
 }
 
 static unsigned frontend_host(unsigned frontend)
@@ -68,7 +68,7 @@ static void cast(struct scene *s, unsigned victim)
 
 static struct replica_group *group_of(const struct faults *f, unsigned replica)
 {
-    struct node *n = &f->run->cluster->node[replica];
+    struct machine *n = &f->run->cluster->node[replica];
     return n->reactor && n->ready ? replica_find_group(n->replica, SIM_GROUP) : NULL;
 }
 
@@ -100,7 +100,7 @@ static void rot_crash(struct fault_action *a)
 static bool play_rot(struct faults *f)
 {
     struct scene *s = &f->scene;
-    struct node *victim = faults_victim(f, &s->g);
+    struct machine *victim = faults_victim(f, &s->g);
     if (!victim)
         return false;
     cast(s, victim->index);
@@ -363,7 +363,7 @@ static void on_read(struct store_read *r)
 
 /* As a scrub would: front ends read mostly elsewhere. Nobody dies in this scenario, so each read is
  * answered. */
-static void read_crowded(struct faults *f, struct node *n)
+static void read_crowded(struct faults *f, struct machine *n)
 {
     const struct cell_area *area = &f->run->workload->cells.area[0];
     struct store_read *r = calloc(1, sizeof *r);
@@ -379,7 +379,7 @@ static void repair_step(struct fault_action *a)
 {
     struct faults *f = a->faults;
     struct scene *s = &f->scene;
-    struct node *n = &f->run->cluster->node[s->victim];
+    struct machine *n = &f->run->cluster->node[s->victim];
     if (faults_victim(f, &s->g) == n && n->reactor && n->ready && !n->paused) {
         if (fault_chance(&s->g, 2))
             faults_rot_data(f, n, &s->g, (unsigned)fault_draw_log(&s->g, 1, 64));
@@ -397,7 +397,7 @@ static void repair_step(struct fault_action *a)
 static bool play_repair(struct faults *f)
 {
     struct scene *s = &f->scene;
-    struct node *victim = faults_victim(f, &s->g);
+    struct machine *victim = faults_victim(f, &s->g);
     if (!victim)
         return false;
     cast(s, victim->index);

@@ -20,7 +20,7 @@ static void plan(struct faults *f)
 static void bring_back(struct fault_action *a)
 {
     struct faults *f = a->faults;
-    struct node *n = &f->run->cluster->node[a->a];
+    struct machine *n = &f->run->cluster->node[a->a];
     if (n->storage_gone_ns &&
         a->b == DIR_DELETED) /* the rescue: a copy of the open files, kill -9, and a restart */
         faults_crash_node(f, n, SIM_KILL, fault_outage(&f->storage_rng));
@@ -34,7 +34,7 @@ static void lose_storage(struct fault_action *a)
     struct faults *f = a->faults;
     struct fault_rng *g = &f->storage_rng;
     struct cluster *c = f->run->cluster;
-    struct node *n = &c->node[fault_draw(g, 0, c->n_nodes - 1)];
+    struct machine *n = &c->node[fault_draw(g, 0, c->n_nodes - 1)];
     enum dir_fault fault = (enum dir_fault)fault_draw(g, DIR_MOVED, DIR_DELETED);
     const char *name = names[fault_draw(g, 0, ARRAY_LEN(names) - 1)];
     uint64_t ns = fault_chance(g, 3) ? fault_outage(g) : fault_draw(g, STORAGE_NOTICED_NS, RUN_NS);

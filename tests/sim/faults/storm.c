@@ -68,7 +68,7 @@ static void kill_again(struct fault_action *a)
 static void kill_writing(struct fault_action *a)
 {
     struct faults *f = a->faults;
-    struct node *n = &f->run->cluster->node[a->a];
+    struct machine *n = &f->run->cluster->node[a->a];
     struct fault_rng g = {a->x};
     struct sim_disk *wal = sim_dir_find(n->dir, "wal");
     if (!n->reactor || !wal)
@@ -179,7 +179,7 @@ struct frontend *faults_find_rival(struct faults *f)
 /* Returns how long the step lasts. */
 static uint64_t take_step(struct faults *f, struct fault_rng *g, enum phase phase, unsigned victim)
 {
-    uint64_t lease_ns = f->run->cluster->config.lease_ms * NS_PER_MS,
+    uint64_t lease_ns = f->run->cluster->lease_ms * NS_PER_MS,
              most_ns = 2 * lease_ns + 60 * NS_PER_MS, ns;
     unsigned other = (victim + (unsigned)fault_draw(g, 1, SIM_REPLICAS - 1)) % SIM_REPLICAS;
     switch (phase) {

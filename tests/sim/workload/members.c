@@ -4,12 +4,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/cluster/hello.h"
 #include "base/util/mark.h"
 #include "base/proto/wire.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/replica_internal.h"
 #include "tests/sim/faults/atlas.h"
-#include "tests/sim/workload/rebuild_tool.h"
+#include "tests/sim/workload/mover.h"
 
 #define WATCH_NS (20 * NS_PER_MS)
 #define FOUNDER_STAYS_NS (2 * NS_PER_S)
@@ -23,28 +24,24 @@ struct members {
     struct fault_rng g;
     bool begun, over;
     unsigned jobs; /* left */
-    bool forgets;  /* what voters there are is not written into the configuration */
+    bool forgets;  /* Front ends keep starting with the founders as their hint. */
     enum job job;
-    struct rebuild_arguments a;
-    char leaving[NAME_MAX_BYTES], joining[NAME_MAX_BYTES];
-    struct node *loses;  /* REPLACE: whose disk will be lost, as soon as it may be */
-    bool comes_back;     /* with a new disk under the old name */
-    bool live;           /* it is alive, and is replaced all the same */
-    struct node *target; /* who joins, or NULL */
+    struct uuid leaving, former; /* See struct mover_goal. */
+    struct machine *loses;       /* REPLACE: whose disk will be lost, as soon as it may be */
+    bool comes_back;             /* with a new disk under the old name */
+    struct machine *target;      /* who joins, or NULL */
     bool detached;
     uint64_t wait_until_ns; /* for a disk that may be lost */
-    struct rebuild_tool *tool;
+    struct mover *tool;
     unsigned attempts;
     char proposer[16]; /* the front end that proposes new voters */
     struct frontend *frontend_dies;
-    struct node *behind;      /* it took the new voters, and is to hear nothing more */
+    struct machine *behind;   /* it took the new voters, and is to hear nothing more */
     uint64_t behind_until_ns; /* nobody waits longer for that */
-    char why[200];
 };
 
 static void job_step(struct fault_action *a);
 static void lose(struct members *m);
-static void name_of(const struct node *n, char *to);
 static void try_again(struct members *m, uint64_t ns);
 
 static struct members *members_of(const struct fault_action *a)
@@ -57,50 +54,36 @@ static uint64_t now(const struct members *m)
     return sim_now(m->run->world);
 }
 
-static void tell(struct members *m, const char *what, const struct node *n)
+static void tell(struct members *m, const char *what, const struct machine *n)
 {
     fault_tell(m->run, "voters: %s %s", what, n ? n->host : "");
 }
 
-/* ---- machines and the configuration ---- */
+/* ---- machines ---- */
 
-static bool votes(const struct members *m, const struct node *n)
+static bool votes(const struct members *m, const struct machine *n)
 {
     return cluster_votes(&m->run->cluster->members, n);
 }
 
-/* Its section in the file; processes that run know it only when somebody tells them. */
-static void write_section(struct members *m, const struct node *n)
-{
-    struct cluster_config *cfg = &m->run->cluster->config;
-    struct replica_config *r = &cfg->replicas[n->index];
-    snprintf(r->name, sizeof r->name, "replica-%u", n->index + 1);
-    snprintf(r->address, sizeof r->address, "unix:%.8s", n->host);
-    r->identity = n->identity;
-    if (cfg->n_replicas <= n->index)
-        cfg->n_replicas = n->index + 1;
-}
-
-/* A machine that does not vote: without a disk, or with that of a former voter. The file lists them
- * without gaps. */
-static struct node *find_spare(struct members *m)
+/* A machine that does not vote: without a disk, or with that of a former voter.  */
+static struct machine *find_spare(struct members *m)
 {
     struct cluster *c = m->run->cluster;
-    struct node *found[SIM_NODES];
+    struct machine *found[SIM_NODES];
     unsigned n = 0;
     for (unsigned i = 0; i < c->n_nodes; i++) {
-        struct node *x = &c->node[i];
-        bool listed = i < c->config.n_replicas || (i == c->config.n_replicas && x->absent);
-        if (listed && !votes(m, x) && !x->formatting && !x->refused)
+        struct machine *x = &c->node[i];
+        if (!votes(m, x) && !x->formatting && !x->refused)
             found[n++] = x;
     }
     return n ? found[fault_draw(&m->g, 0, n - 1)] : NULL;
 }
 
-static struct node *find_voter(struct members *m)
+static struct machine *find_voter(struct members *m)
 {
     struct cluster *c = m->run->cluster;
-    struct node *found[SIM_NODES];
+    struct machine *found[SIM_NODES];
     unsigned n = 0;
     for (unsigned i = 0; i < c->n_nodes; i++)
         if (votes(m, &c->node[i]))
@@ -108,7 +91,7 @@ static struct node *find_voter(struct members *m)
     return n ? found[fault_draw(&m->g, 0, n - 1)] : NULL;
 }
 
-static void new_disk(struct members *m, struct node *n)
+static void new_disk(struct members *m, struct machine *n)
 {
     if (!n->absent) {
         checks_damage(m->run->checks, n->index);
@@ -116,7 +99,6 @@ static void new_disk(struct members *m, struct node *n)
     }
     faults_new_disk(m->run->faults, n);
     cluster_new_disk(n);
-    write_section(m, n);
 }
 
 /* ---- a creation that somebody repeats ---- */
@@ -127,7 +109,7 @@ struct founder {
     struct members *members;
     struct sim_reactor *reactor;
     struct wire_peer peer;
-    struct node *node;
+    struct machine *node;
 };
 
 static struct uuid founding_identity(const struct cluster *c, unsigned i)
@@ -138,11 +120,8 @@ static struct uuid founding_identity(const struct cluster *c, unsigned i)
 static void founder_open(struct wire_peer *p)
 {
     struct founder *x = p->user;
-    struct msg m = {.type = MSG_HELLO,
-                    .u.hello = {.version = WIRE_VERSION,
-                                .role = ROLE_TOOL,
-                                .cluster = x->members->run->cluster->config.id}};
-    strcpy(m.u.hello.name, "founder");
+    struct msg m =
+        hello_make(x->members->run->cluster->book, ROLE_MANAGER, &(struct uuid){{1}}, "founder");
     wire_peer_send(p, &m);
 }
 
@@ -155,7 +134,7 @@ static void founder_msg(struct wire_peer *p, const struct msg *m, struct buf *pa
         struct msg create = {
             .type = MSG_CREATE, .group = SIM_GROUP, .target = founding_identity(c, x->node->index)};
         create.u.create.size_blocks = cluster_created_bytes(c) / BLOCK_SIZE;
-        create.u.create.membership = c->founders;
+        create.u.create.membership = &c->founders;
         wire_peer_send(p, &create);
     } else if (m->type == MSG_CREATED && m->u.created.error == 0) {
         cluster_fail(c, "%s founds the group under the identity of a disk that is lost",
@@ -184,7 +163,7 @@ static void founder_leaves(void *user)
 static void found_again(struct fault_action *a)
 {
     struct members *m = members_of(a);
-    struct node *n = &m->run->cluster->node[a->a];
+    struct machine *n = &m->run->cluster->node[a->a];
     struct founder *x = calloc(1, sizeof *x);
     char name[24], address[32];
     assert(x);
@@ -192,7 +171,7 @@ static void found_again(struct fault_action *a)
     x->members = m;
     x->node = n;
     if (!n->ready || n->index >= SIM_REPLICAS ||
-        uuid_equal(&n->identity, &m->run->cluster->founders.voter[n->index]))
+        uuid_same_disk(&n->identity, &m->run->cluster->founders.voter[n->index]))
         return;
     snprintf(name, sizeof name, "founder%u", ++m->run->n_tools);
     snprintf(address, sizeof address, "unix:%.8s", n->host);
@@ -284,7 +263,7 @@ static void leave_behind(void *user)
 {
     struct members *m = user;
     struct cluster *c = m->run->cluster;
-    struct node *n = m->behind;
+    struct machine *n = m->behind;
     if (!n || m->over || c->broken)
         return;
     const struct replica_group *g = n->ready ? replica_find_group(n->replica, SIM_GROUP) : NULL;
@@ -335,12 +314,12 @@ static void job_done(struct members *m)
 
 /* A voter without which no disk says who votes now, and who voted before as well: those that are
  * left may be no majority of the old ones. When a change is called done there must be none. */
-static struct node *find_indispensable(struct members *m)
+static struct machine *find_indispensable(struct members *m)
 {
     struct cluster *c = m->run->cluster;
-    struct node *found = NULL, *knows = NULL;
+    struct machine *found = NULL, *knows = NULL;
     for (unsigned i = 0; i < c->n_nodes; i++) {
-        struct node *n = &c->node[i];
+        struct machine *n = &c->node[i];
         if (!votes(m, n) || n->absent)
             continue;
         if (checks_durable_commit(m->run->checks, i) >= c->members.slot) {
@@ -355,18 +334,18 @@ static struct node *find_indispensable(struct members *m)
 }
 
 /* The voter without whom the one that was left behind knows nobody of those who vote now. */
-static struct node *find_acquaintance(struct members *m)
+static struct machine *find_acquaintance(struct members *m)
 {
     struct cluster *c = m->run->cluster;
-    const struct node *behind = m->behind;
+    const struct machine *behind = m->behind;
     const struct replica_group *g = behind && behind->ready && votes(m, behind)
                                         ? replica_find_group(behind->replica, SIM_GROUP)
                                         : NULL;
-    struct node *found = NULL;
+    struct machine *found = NULL;
     for (unsigned i = 0; i < c->n_nodes && g; i++) {
-        struct node *n = &c->node[i];
+        struct machine *n = &c->node[i];
         if (n == behind || !votes(m, n) ||
-            !membership_has_voter(&g->acceptor.committed, &n->identity))
+            !membership_has_voter(&g->acceptor.committed, &n->member))
             continue;
         if (found)
             return NULL;
@@ -380,8 +359,8 @@ static struct node *find_acquaintance(struct members *m)
 static bool lose_at_once(struct members *m)
 {
     struct cluster *c = m->run->cluster;
-    struct node *n = find_voter(m), *worst = find_indispensable(m),
-                *acquaintance = find_acquaintance(m);
+    struct machine *n = find_voter(m), *worst = find_indispensable(m),
+                   *acquaintance = find_acquaintance(m);
     bool knows = worst;
     if (!worst)
         worst = acquaintance;
@@ -402,11 +381,9 @@ static bool lose_at_once(struct members *m)
             faults_crash_frontend(m->run->faults, &c->frontend[i], SIM_POWER,
                                   fault_draw_log(&m->g, NS_PER_MS, 200 * NS_PER_MS));
     start_frontends(m);
-    name_of(n, m->leaving);
-    m->joining[0] = 0;
+    m->leaving = n->member;
     m->job = JOB_REPLACE;
     m->attempts = 0;
-    m->live = false;
     m->comes_back = true;
     m->target = n;
     m->loses = n;
@@ -420,7 +397,7 @@ static bool lose_at_once(struct members *m)
 static void lose_acquaintance(struct fault_action *a)
 {
     struct members *m = members_of(a);
-    const struct node *last = find_acquaintance(m);
+    const struct machine *last = find_acquaintance(m);
     if (last && !m->over && now(m) < m->behind_until_ns) {
         uint64_t has =
             paxos_log_last(&replica_find_group(m->behind->replica, SIM_GROUP)->acceptor.log).slot;
@@ -436,49 +413,28 @@ static void lose_acquaintance(struct fault_action *a)
     m->behind = NULL;
 }
 
-/* Who was to join got its vote, and another disk meanwhile; or it voted once, and missed that it
- * does no more. The command says what to do then. */
-static void take_advice(struct members *m)
+/* The disk that has just lost its vote may get a new member, while old hints still name it. */
+static bool rejoin_at_once(struct members *m)
 {
-    struct cluster *c = m->run->cluster;
-    const struct uuid *unknown = NULL;
-    for (unsigned i = 0; i < c->members.n_voters; i++)
-        if (!cluster_node_of(c, &c->members.voter[i]))
-            unknown = &c->members.voter[i];
-    if (strstr(m->why, "Reformat it") && !m->target->formatting && !m->target->paused) {
-        MARK("operator: a former voter that was away when it was voted out is formatted anew");
-        new_disk(m, m->target);
-    }
-    if (m->job == JOB_REPLACE && unknown && strstr(m->why, "Check which replica is lost")) {
-        MARK("operator: a disk that was lost with its new vote is taken out");
-        m->job = JOB_REMOVE;
-        uuid_format(unknown, m->leaving);
-    }
-    if (m->job == JOB_REPLACE && unknown && strstr(m->why, "no front end can report")) {
-        MARK("operator: a lost disk is called by its identity");
-        if (!m->joining[0] && m->target)
-            name_of(m->target, m->joining);
-        uuid_format(unknown, m->leaving);
-    }
-    if (m->job != JOB_ADD || !unknown)
-        return;
-    MARK("operator: who had just joined is replaced");
-    m->job = JOB_REPLACE;
-    memcpy(m->leaving, m->joining, sizeof m->leaving);
-    m->joining[0] = 0;
+    struct machine *n = cluster_node_of(m->run->cluster, &m->leaving);
+    if (!n || fault_chance(&m->g, 3))
+        return false;
+    tell(m, "a new member follows on", n);
+    m->job = JOB_ADD;
+    m->target = n;
+    m->former = m->leaving;
+    m->leaving = (struct uuid){0};
+    try_again(m, NS_PER_MS);
+    return true;
 }
 
-static void on_ended(void *user, int err, const char *why)
+static void on_ended(void *user)
 {
     struct members *m = user;
     m->tool = NULL;
-    snprintf(m->why, sizeof m->why, "%.180s", why);
-    fault_tell(m->run, "qbd rebuild: %s%s", err ? "failed: " : "done", err ? why : "");
-    if (err) {
-        take_advice(m);
-        try_again(m, m->over ? NS_PER_S : fault_draw_log(&m->g, 20 * NS_PER_MS, 2 * NS_PER_S));
-        return;
-    }
+    tell(m, "changed", NULL);
+    if (!m->forgets)
+        m->run->cluster->hint = m->run->cluster->members;
     MARK("operator: voters changed");
     m->run->cluster->said_done = m->run->cluster->members.slot;
     if (!m->over && find_acquaintance(m)) {
@@ -488,7 +444,7 @@ static void on_ended(void *user, int err, const char *why)
     }
     m->behind = NULL;
     bool now_of_all_times = !m->over && (fault_chance(&m->g, 4) || find_indispensable(m));
-    if (!now_of_all_times || !lose_at_once(m))
+    if ((!now_of_all_times || !lose_at_once(m)) && !rejoin_at_once(m))
         job_done(m);
 }
 
@@ -517,16 +473,12 @@ static void disturb(struct fault_action *a)
         return;
     bool disk = m->target && !m->target->formatting && !m->target->absent && !votes(m, m->target) &&
                 !change_is_open(m) && fault_chance(&m->g, 4);
-    if (!disk && fault_chance(&m->g, 4)) {
-        rebuild_tool_interrupt(m->tool);
-        return;
-    }
     MARK("operator: the command that changes voters is killed");
     tell(m, "the command is killed", NULL);
-    rebuild_tool_kill(m->tool);
+    mover_kill(m->tool);
     m->tool = NULL;
     struct cluster *c = m->run->cluster;
-    if (disk && !membership_has_voter(&c->members, &m->target->identity) &&
+    if (disk && !membership_has_voter(&c->members, &m->target->member) &&
         faults_may_lose(m->run->faults, m->target)) {
         MARK("operator: a learner's disk is lost");
         tell(m, "the disk is lost during the resync of", m->target);
@@ -541,11 +493,11 @@ static void disturb(struct fault_action *a)
  */
 static bool renew_target(struct members *m)
 {
-    struct node *n = m->target;
-    bool again = m->job == JOB_REPLACE &&
-                 m->joining[0] ==
-                     0; /* it votes by now, and is to be replaced once more under the same name */
-    if (!n || !n->refused || n->formatting || (votes(m, n) && !again))
+    struct machine *n = m->target;
+    /* A damaged disk may never finish dropping its former voter. */
+    bool unfit = n && (n->refused || (uuid_equal(&n->member, &m->former) && !n->paused &&
+                                      checks_is_damaged(m->run->checks, n->index)));
+    if (!unfit || n->formatting)
         return false;
     MARK("operator: a refused disk of who joins is replaced");
     tell(m, "a disk is refused, and replaced, of", n);
@@ -559,7 +511,7 @@ static void watch(struct fault_action *a)
     if (!m->tool || a->x != m->attempts || m->run->cluster->broken)
         return;
     if (renew_target(m)) {
-        rebuild_tool_kill(m->tool);
+        mover_kill(m->tool);
         m->tool = NULL;
         try_again(m, NS_PER_S);
         return;
@@ -578,18 +530,16 @@ static void run_tool(struct fault_action *a)
     }
     if (m->over || ++m->attempts > 6)
         start_frontends(m);
-    m->a = (struct rebuild_arguments){.lost = m->job == JOB_REPLACE ? m->leaving : NULL,
-                                      .onto = m->job == JOB_REPLACE && m->joining[0] ? m->joining
-                                                                                     : NULL,
-                                      .add = m->job == JOB_ADD ? m->joining : NULL,
-                                      .remove = m->job == JOB_REMOVE ? m->leaving : NULL,
-                                      .live = m->live};
-    struct node *slow = m->target && !m->over && fault_chance(&m->g, 2) ? find_voter(m) : NULL;
+    struct mover_goal goal = {.leaving = m->leaving,
+                              .target = m->target,
+                              .former = m->former,
+                              .drops = fault_chance(&m->g, 2)};
+    struct machine *slow = m->target && !m->over && fault_chance(&m->g, 2) ? find_voter(m) : NULL;
     if (slow && !slow->formatting) { /* a source that learns of more commits than it has applied */
         MARK("operator: a source's disk is slow");
         faults_slow_disk(m->run->faults, slow, fault_draw(&m->g, 20, 100), 2 * NS_PER_S);
     }
-    m->tool = rebuild_tool_start(m->run, &m->a, on_ended, m);
+    m->tool = mover_start(m->run, &goal, on_ended, m);
     fault_surely(m->run->faults, NS_PER_S, watch, 0, 0, m->attempts);
     if (!m->over && fault_chance(&m->g, 2))
         fault_later(m->run->faults, fault_draw_log(&m->g, 5 * NS_PER_MS, 8 * NS_PER_S), disturb, 0,
@@ -601,42 +551,34 @@ static void try_again(struct members *m, uint64_t ns)
     fault_surely(m->run->faults, ns, run_tool, 0, 0, 0);
 }
 
-static void name_of(const struct node *n, char *to)
-{
-    snprintf(to, NAME_MAX_BYTES, "replica-%u", n->index + 1);
-}
-
-/* The machine where the data goes: a spare with a new disk, or a former voter as it is. */
-static bool prepare_target(struct members *m, struct node *n)
+/* The machine where the data goes: a spare with a new disk, or the disk of a former voter. */
+static bool prepare_target(struct members *m, struct machine *n)
 {
     if (!n)
         return false;
     m->target = n;
-    name_of(n, m->joining);
     bool knows =
         !n->absent && n->disks > 0 && n->ready && replica_find_group(n->replica, SIM_GROUP);
-    if (n->absent || !knows || !fault_chance(&m->g, 3)) {
+    if (n->absent || !knows || fault_chance(&m->g, 3)) {
         if (!n->absent && !faults_may_lose(m->run->faults, n))
             return false;
         new_disk(m, n);
     } else {
-        MARK("operator: a former voter is to vote again");
+        m->former = n->member;
     }
     return true;
 }
 
 static bool begin_replace(struct members *m)
 {
-    struct node *n = find_voter(m);
+    struct machine *n = find_voter(m);
     uint64_t how = fault_draw(&m->g, 0, 9);
     if (!n)
         return false;
-    name_of(n, m->leaving);
-    m->joining[0] = 0;
+    m->leaving = n->member;
     m->target = NULL;
     m->loses = how < 8 ? n : NULL; /* else it is alive, and is to be replaced all the same */
     m->comes_back = how < 6;
-    m->live = how >= 8;
     bool onto = how >= 4; /* another machine */
     if (onto && !prepare_target(m, find_spare(m)))
         return false;
@@ -653,6 +595,7 @@ static bool begin_add(struct members *m)
     if (!prepare_target(m, find_spare(m)))
         return false;
     m->job = JOB_ADD;
+    m->leaving = (struct uuid){0};
     m->loses = NULL;
     tell(m, "they get company of", m->target);
     return true;
@@ -660,11 +603,10 @@ static bool begin_add(struct members *m)
 
 static bool begin_remove(struct members *m)
 {
-    struct node *n = find_voter(m);
+    struct machine *n = find_voter(m);
     if (!n || m->run->cluster->members.n_voters <= SIM_REPLICAS)
         return false;
-    name_of(n, m->leaving);
-    m->joining[0] = 0;
+    m->leaving = n->member;
     m->target = NULL;
     m->loses = NULL;
     m->job = JOB_REMOVE;
@@ -676,7 +618,6 @@ static bool begin(struct members *m)
 {
     uint64_t x = fault_draw(&m->g, 0, 9);
     m->attempts = 0;
-    m->live = false;
     switch (m->run->cluster->members.n_voters) {
     case 3:
         return x < 6 ? begin_replace(m) : begin_add(m);
@@ -689,7 +630,7 @@ static bool begin(struct members *m)
 
 static void lose(struct members *m)
 {
-    struct node *n = m->loses;
+    struct machine *n = m->loses;
     m->loses = NULL;
     MARK("operator: a voter's disk is lost for good");
     tell(m, "the disk is lost of", n);
@@ -697,13 +638,9 @@ static void lose(struct members *m)
     checks_damage(m->run->checks, n->index);
     cluster_lose_disk(n);
     faults_new_disk(m->run->faults, n);
-    if (!m->comes_back && m->joining[0])
+    if (!m->comes_back && m->target != n)
         return;
-    /* Before anybody asks for a rebuild it starts under its old name, with the file as it was, or
-     * with its new identity written down. */
     cluster_new_disk(n);
-    if (m->joining[0] == 0 || fault_chance(&m->g, 2))
-        write_section(m, n);
     if (fault_chance(&m->g, 2))
         fault_later(m->run->faults, fault_draw_log(&m->g, 10 * NS_PER_MS, NS_PER_S), found_again,
                     n->index, 0, 0);
@@ -727,8 +664,7 @@ static void job_step(struct fault_action *a)
             return;
         }
         m->loses = NULL; /* it lives on, and is replaced by another machine, or not at all */
-        m->live = true;
-        if (!m->joining[0]) {
+        if (uuid_equal(&m->target->member, &m->leaving)) {
             job_done(m);
             return;
         }
@@ -738,11 +674,6 @@ static void job_step(struct fault_action *a)
     if (!m->over && fault_chance(&m->g, 4))
         detach(m);
     try_again(m, m->over ? 0 : fault_draw_log(&m->g, 10 * NS_PER_MS, 2 * NS_PER_S));
-}
-
-bool fault_forgets_record(const struct trial *r)
-{
-    return r->members->forgets;
 }
 
 /* ---- the run ---- */
@@ -783,33 +714,14 @@ void members_start(struct trial *r)
                  0, 0, 0);
 }
 
-/* Whoever could not be told where replicas live says so, and is started again by the operator, whom
- * the command tells as much. */
-static bool has_old_file(const struct cluster_config *file, const struct cluster_config *has)
-{
-    bool old = file->n_replicas != has->n_replicas;
-    for (uint32_t i = 0; i < file->n_replicas && !old; i++)
-        old = !uuid_equal(&file->replicas[i].identity, &has->replicas[i].identity);
-    return old;
-}
-
 void members_stop(struct trial *r)
 {
     struct members *m = r->members;
-    struct cluster *c = r->cluster;
     if (!m)
         return;
     m->over = true;
     m->jobs = 0;
     start_frontends(m);
-    for (unsigned i = 0; i < c->n_nodes; i++)
-        if (c->node[i].reactor && has_old_file(&c->config, &c->node[i].config) &&
-            !c->node[i].formatting)
-            cluster_crash_node(&c->node[i], SIM_KILL);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
-        if (c->frontend[i].reactor && has_old_file(&c->config, &c->frontend[i].config) &&
-            !c->frontend[i].draining)
-            cluster_crash_frontend(&c->frontend[i], SIM_KILL);
 }
 
 bool members_are_idle(const struct trial *r)
@@ -820,11 +732,7 @@ bool members_are_idle(const struct trial *r)
 
 const char *members_describe(const struct trial *r)
 {
-    static char text[500];
-    const struct members *m = r->members;
-    snprintf(text, sizeof text, "%s (last failure: %s)",
-             m->tool ? rebuild_tool_said(m->tool) : "waits", m->why);
-    return text;
+    return r->members->tool ? mover_describe(r->members->tool) : "no mover runs";
 }
 
 void members_free(struct trial *r)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Changes of who votes: disks are lost for good, and an operator replaces, adds and removes
- * replicas with `qbd rebuild`, interrupted and repeated; while everything else that a seed draws
+ * replicas (mover.h), interrupted and repeated; while everything else that a seed draws
  * goes wrong as well.
  *
  * Invariants: only one change runs at a time. A disk is retired only while the other voters of

@@ -21,7 +21,7 @@ PRINTF_LIKE(2, 3) static void wrong(struct nbd_client *c, const char *fmt, ...)
     vsnprintf(text, sizeof text, fmt, ap);
     va_end(ap);
     c->handler->wrong(c, text);
-    nbd_client_drop(c);
+    nbd_client_abort(c);
 }
 
 static uint16_t get16(const uint8_t *p)
@@ -136,6 +136,7 @@ static bool check_export(struct nbd_client *c, uint64_t size_bytes, uint16_t fla
     else if (flags != expected)
         wrong(c, "transmission flags 0x%x, not 0x%x", flags, expected);
     c->flags = flags;
+    c->size_bytes = size_bytes;
     return c->state != NBD_CLIENT_CLOSING;
 }
 
@@ -174,7 +175,7 @@ static void on_info(struct nbd_client *c, const uint8_t *p, uint32_t len)
             get32(p + 10) != NBD_PAYLOAD_MAX)
             wrong(c, "block sizes that were not agreed on");
     } else if (type == NBD_INFO_NAME) {
-        size_t n = strlen(c->options.export_name); /* 0: whatever the default's name is */
+        size_t n = strcspn(c->options.export_name, "+"); /* 0: whatever the default's name is */
         if (n > 0 && (len != 2 + n || memcmp(p + 2, c->options.export_name, n) != 0))
             wrong(c, "another export's name");
     } else if (type != NBD_INFO_DESCRIPTION) {
@@ -214,6 +215,8 @@ static void on_option_error(struct nbd_client *c, uint32_t option, uint32_t type
         (option == NBD_OPT_STRUCTURED_REPLY && c->extended &&
          type == NBD_REP_ERR_EXT_HEADER_REQD) ||
         (!offered && type == NBD_REP_ERR_UNSUP) ||
+        /* The front end may reach no disk that could list the volumes. */
+        (option == NBD_OPT_LIST && type == NBD_REP_ERR_UNKNOWN) ||
         (is_go && (type == NBD_REP_ERR_POLICY || type == NBD_REP_ERR_UNKNOWN)) ||
         (is_context && type == NBD_REP_ERR_UNKNOWN &&
          c->options.export_name[0] == 0); /* with several volumes there is no default */
@@ -674,7 +677,7 @@ void nbd_client_disconnect(struct nbd_client *c)
     c->disc_sent = true;
 }
 
-void nbd_client_drop(struct nbd_client *c)
+void nbd_client_abort(struct nbd_client *c)
 {
     if (c->state == NBD_CLIENT_DOWN || c->state == NBD_CLIENT_CLOSING)
         return;

@@ -92,6 +92,7 @@ struct nbd_client {
         disc_sent;   /* extended headers come with structured replies' chunks */
     bool allocation; /* BLOCK_STATUS may be asked */
     uint16_t flags;  /* transmission flags */
+    uint64_t size_bytes;
     uint64_t serial;
     uint64_t bytes_received;
     struct list pending;
@@ -111,7 +112,7 @@ void nbd_client_submit(struct nbd_client *c, struct nbd_io *io);
 /* NBD_CMD_DISC: what is pending is answered, then the server closes. */
 void nbd_client_disconnect(struct nbd_client *c);
 /* Closes at once; lost and down follow. */
-void nbd_client_drop(struct nbd_client *c);
+void nbd_client_abort(struct nbd_client *c);
 /* Its process is gone: no callback will ever come. Requests are given back as lost. */
 void nbd_client_died(struct nbd_client *c);
 

@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/cluster/hello.h"
 #include "base/util/mark.h"
 #include "base/proto/wire.h"
 #include "consensus/paxos.h"
@@ -81,11 +82,8 @@ static void tool_end(void *user)
 static void tool_open(struct wire_peer *p)
 {
     struct tool *t = p->user;
-    struct msg m = {.type = MSG_HELLO,
-                    .u.hello = {.version = WIRE_VERSION,
-                                .role = ROLE_TOOL,
-                                .cluster = t->workload->run->cluster->config.id}};
-    strcpy(m.u.hello.name, "operator");
+    struct msg m =
+        hello_make(t->workload->run->cluster->book, ROLE_TOOL, &(struct uuid){0}, "operator");
     wire_peer_send(p, &m);
 }
 
@@ -97,7 +95,7 @@ static void tool_msg(struct wire_peer *p, const struct msg *m, struct buf *paylo
     if (m->type == MSG_HELLO) {
         struct msg ask = t->msg;
         if (!t->is_status)
-            ask.target = c->config.replicas[p - t->peer].identity;
+            ask.target = c->node[p - t->peer].member;
         wire_peer_send(p, &ask);
     } else if (m->type == MSG_STATUS_REPLY) {
         const char *json = m->u.status_reply.json;
@@ -149,7 +147,7 @@ static void ask_status(struct workload *w)
     struct tool *t = tool_new(w, &(struct msg){.type = MSG_STATUS});
     uint64_t i = draw(w->run, 0, SIM_REPLICAS + SIM_FRONTENDS - 1);
     t->is_status = true;
-    tool_connect(t, i < SIM_REPLICAS ? c->config.replicas[i].address
+    tool_connect(t, i < SIM_REPLICAS ? c->node[i].address
                                      : c->frontend[i - SIM_REPLICAS].status_address);
 }
 
@@ -181,7 +179,7 @@ static void force(struct workload *w)
     c->forced_until_ns = sim_now(c->world) + m.u.force.expiry_ns + TOOL_NS;
     struct tool *t = tool_new(w, &m);
     for (unsigned i = 0; i < SIM_REPLICAS; i++)
-        tool_connect(t, c->config.replicas[i].address);
+        tool_connect(t, c->node[i].address);
 }
 
 /* ---- clients' machines ---- */
@@ -423,6 +421,9 @@ void operators_draw(struct workload *w)
     for (unsigned k = 0; k < OP_KINDS; k++) {
         uint64_t off = draw(w->run, 0, 9), weight = draw(w->run, 1, 10);
         o->weight[k] = off < off_of_ten ? 0 : (uint32_t)weight;
+        /* That scenario itself decides which front ends keep their stamps. */
+        if (k == OP_STOP && w->run->options->scenario_kind == SCENARIO_STAMPS)
+            o->weight[k] = 0;
         o->total += o->weight[k];
     }
     o->may_reset = o->weight[OP_CLIENT_RESET] > 0;

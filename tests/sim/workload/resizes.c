@@ -52,16 +52,16 @@ static void again(struct resizes *z, uint64_t ns)
     fault_surely(z->run->faults, ns, step, 0, 0, 0);
 }
 
-static void on_done(void *user, int err, const char *text)
+static void on_done(void *user, const struct order_reply *reply)
 {
     struct command *o = user;
     struct resizes *z = o->of;
     struct trial *r = z->run;
     if (z->command != o)
         return; /* it was thought dead */
-    fault_tell(r, "resize to %llu: %s", (unsigned long long)o->bytes, text);
+    fault_tell(r, "resize to %llu: %s", (unsigned long long)o->bytes, reply->text);
     z->command = NULL;
-    if (err)
+    if (reply->error)
         return;
     MARK_IF(o->zeroed, "operator: the volume shrank");
     MARK_IF(!o->zeroed, "operator: the volume grew");
@@ -86,19 +86,15 @@ static void expect(struct resizes *z, struct command *o, const struct frontend *
 
 static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
 {
-    bool shrink = bytes < volume_export(f->volume)->size_bytes;
+    bool shrink = bytes / BLOCK_SIZE < volume_membership(f->volume)->size_blocks;
     struct command *o = calloc(1, sizeof *o);
-    struct membership m = {.size_blocks = bytes / BLOCK_SIZE};
-    const char *text;
+    struct order order = {.verb = ORDER_CHANGE, .membership = *volume_membership(f->volume)};
+    order.membership.size_blocks = bytes / BLOCK_SIZE;
     assert(o);
     sim_bury(o);
     *o = (struct command){.of = z, .bytes = bytes};
-    int rc =
-        volume_members(f->volume, shrink ? MEMBERS_SHRINK : MEMBERS_GROW, &m, on_done, o, &text);
-    if (rc != -EINPROGRESS) {
-        MARK("operator: a resize is refused");
-        return;
-    }
+    volume_order(f->volume, &order, on_done, o);
+    sim_wake(f->reactor);
     fault_tell(z->run, "%s is asked to resize to %llu", f->host, (unsigned long long)bytes);
     if (shrink)
         expect(z, o, f);
@@ -138,7 +134,8 @@ static void step(struct fault_action *a)
     }
     f = z->command ? NULL : cluster_serving(r->cluster, fault_draw(&z->g, 0, SIM_FRONTENDS - 1));
     uint64_t bytes = choose_size(z);
-    if (f && !f->paused && !(z->full && bytes == r->cluster->sizes.volume_bytes))
+    if (f && !f->paused && f->volume->change.state == CHANGE_NONE &&
+        !(z->full && bytes == r->cluster->sizes.volume_bytes))
         ask(z, f, bytes);
     again(z, z->command || z->over ? AGAIN_NS
                                    : fault_draw_log(&z->g, NS_PER_MS, r->scale.fault_ns / 4));

@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/cluster/hello.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/replica_internal.h"
@@ -23,7 +24,7 @@ enum life { ABSENT, CREATING, PRESENT, DROPPING };
 
 struct client {
     struct side_groups *all;
-    struct node *node;
+    struct machine *node;
     struct fault_rng g;
     struct wire_peer peer;
     unsigned disks, starts; /* Of the replica, when the client connected. */
@@ -78,7 +79,7 @@ static void ask(struct client *c, struct msg m)
 {
     m.group = SIDE_GROUP;
     m.target = c->node->identity;
-    if (m.type != MSG_CREATE && m.type != MSG_DROP)
+    if (m.type != MSG_CREATE && m.type != MSG_MEMBER_ORDER)
         m.ballot = c->ballot;
     c->waiting = true;
     c->asked = m.type;
@@ -93,9 +94,12 @@ static void create(struct client *c)
     c->ballot.round = c->sent = c->acked = 0;
     c->wanted = fault_draw_log(&c->g, 2, ENTRIES_MAX / 2);
     c->has_stream = c->is_read = false;
-    ask(c, (struct msg){.type = MSG_CREATE,
-                        .u.create = {.size_blocks = SIDE_REGIONS * REGION_BLOCKS,
-                                     .membership = {.n_voters = 1, .voter = {c->node->identity}}}});
+    ask(c, (struct msg){
+               .type = MSG_CREATE,
+               .u.create = {.size_blocks = SIDE_REGIONS * REGION_BLOCKS,
+                            .membership = &(struct membership){.n_voters = 1,
+                                                               .voter = {c->node->identity},
+                                                               .label.state = LABEL_CREATING}}});
 }
 
 static void prepare(struct client *c)
@@ -150,7 +154,9 @@ static void ask_next(struct client *c)
         (c->all->over && c->life == PRESENT && c->has_stream))
         c->life = DROPPING;
     if (c->life == DROPPING)
-        ask(c, (struct msg){.type = MSG_DROP});
+        ask(c, (struct msg){.type = MSG_MEMBER_ORDER,
+                            .u.member_order = &(struct member_order){
+                                .verb = MEMBER_DROP, .identity = c->node->identity}});
     else if (!c->has_stream)
         prepare(c);
     else if (c->life == ABSENT)
@@ -222,7 +228,7 @@ static void on_data(struct client *c, const struct msg *m)
 static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
 {
     struct client *c = p->user;
-    bool overtaken = c->asked == MSG_DROP && m->type != MSG_DONE && m->type != MSG_HELLO;
+    bool overtaken = c->asked == MSG_MEMBER_ORDER && m->type != MSG_DONE && m->type != MSG_HELLO;
     bool repeated = m->type == MSG_ACCEPTED && c->asked != MSG_ACCEPT;
     if (overtaken || repeated || m->type == MSG_BEAT_ACK)
         return;
@@ -267,11 +273,9 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
 static void on_open(struct wire_peer *p)
 {
     struct client *c = p->user;
-    wire_peer_send(p, &(struct msg){.type = MSG_HELLO,
-                                    .u.hello = {.version = WIRE_VERSION,
-                                                .role = ROLE_TOOL,
-                                                .cluster = c->all->run->cluster->config.id,
-                                                .name = "side"}});
+    struct msg m =
+        hello_make(c->all->run->cluster->book, ROLE_MANAGER, &c->ballot.proposer, "side");
+    wire_peer_send(p, &m);
 }
 
 static void on_closed(struct wire_peer *p, int err, const char *reason)
@@ -345,7 +349,7 @@ void side_groups_start(struct trial *r)
 }
 
 /* The audit of the root then shows that no row and no block is left. */
-static bool has_no_page(const struct node *n)
+static bool has_no_page(const struct machine *n)
 {
     const struct root *root = image_root(sim_dir_find(n->dir, "meta"));
     for (uint32_t page = 0; root && page < n->cluster->geometry.group_pages; page++) {
@@ -357,10 +361,10 @@ static bool has_no_page(const struct node *n)
 }
 
 /* Returns a replica that still has something of a side group, or NULL. */
-static const struct node *find_remains(const struct side_groups *all)
+static const struct machine *find_remains(const struct side_groups *all)
 {
     for (unsigned i = 0; i < all->run->cluster->n_nodes; i++) {
-        const struct node *n = all->client[i].node;
+        const struct machine *n = all->client[i].node;
         struct store_stats stats;
         if (!n->ready)
             continue;

@@ -183,7 +183,7 @@ static void on_ready(struct nbd_client *c)
     l->session = l->frontend->session;
     if (l->frontend->starts != l->starts || l->frontend->fenced != l->fenced || l->session == 0) {
         MARK("client: its session is over before it knows of it");
-        nbd_client_drop(c);
+        nbd_client_abort(c);
         return;
     }
     lane_submit_some(l);
@@ -219,7 +219,7 @@ static void misbehave(struct lane *l)
         return;
     if (l->drop_one_in && draw(r, 1, l->drop_one_in) == 1) {
         MARK("client: drops its connection");
-        nbd_client_drop(&l->nbd);
+        nbd_client_abort(&l->nbd);
     } else if (l->disc_one_in && draw(r, 1, l->disc_one_in) == 1) {
         if (l->nbd.n_pending > 0)
             MARK("client: DISC with requests under way");
@@ -297,12 +297,12 @@ static void lane_watch(void *user)
     if (s != NBD_CLIENT_READY) {
         if (now - l->since_ns > l->patience_ns) {
             MARK("client: loses patience with a handshake");
-            nbd_client_drop(&l->nbd);
+            nbd_client_abort(&l->nbd);
         }
     } else if (l->nbd.disc_sent) {
         if (now - l->heard_ns >
             l->patience_ns) /* nothing may be said any more, so nothing is learned */
-            nbd_client_drop(&l->nbd);
+            nbd_client_abort(&l->nbd);
     } else if (quiet && l->nbd.n_pending > 0 && now - l->probed_ns > PROBE_NS &&
                l->paused_serial != l->serial) {
         l->probed_ns = now; /* once is not enough: the peer may lose power after it was received */

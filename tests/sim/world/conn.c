@@ -417,6 +417,11 @@ void sim_net_close(struct conn *c)
     if (s->wire) {
         /* As Linux does: bytes that nobody read make it a reset. */
         bool rst = pipe_in(s)->rx_n > 0 || sim_chance(s->reactor->world, 4);
+        /* Bytes that a broken link holds back are still in the sender's kernel. */
+        if (c->abrupt && pipe_out(s)->link->down && !pipe_out(s)->rst_queued) {
+            sim_pipe_purge(pipe_out(s));
+            rst = true;
+        }
         if (s->established)
             sim_pipe_put(pipe_out(s), rst ? PIECE_RST : PIECE_FIN, NULL);
         sim_wire_drop_end(s->wire, s->side, false);

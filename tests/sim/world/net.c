@@ -148,7 +148,7 @@ void sim_pipe_consume(struct sim_pipe *p, size_t n)
                       wire->world->now_ns + link_delay(wire->world, p->link, 0));
 }
 
-static void pipe_purge(struct sim_pipe *p)
+void sim_pipe_purge(struct sim_pipe *p)
 {
     for (struct list *l; (l = list_pop_front(&p->pieces));) {
         struct sim_piece *piece = container_of(l, struct sim_piece, node);
@@ -192,7 +192,7 @@ static void wire_reset(struct sim_wire *wire)
     for (unsigned i = 0; i < 2; i++) {
         if (wire->pipe[i].rst_queued)
             continue; /* the one that is under way is the last, and must not be lost */
-        pipe_purge(&wire->pipe[i]);
+        sim_pipe_purge(&wire->pipe[i]);
         sim_pipe_put(&wire->pipe[i], PIECE_RST, NULL);
     }
 }
@@ -290,7 +290,7 @@ static void wire_free(struct sim_wire *w)
 {
     sim_event_cancel(w->world, &w->syn);
     for (unsigned i = 0; i < 2; i++) {
-        pipe_purge(&w->pipe[i]);
+        sim_pipe_purge(&w->pipe[i]);
         sim_event_cancel(w->world, &w->pipe[i].space);
         free(w->pipe[i].rx);
     }

@@ -126,6 +126,7 @@ void sim_pipe_put(struct sim_pipe *p, enum piece_kind kind,
                   struct sim_piece *piece); /* piece NULL: one without data */
 size_t sim_pipe_room(const struct sim_pipe *p);
 void sim_pipe_consume(struct sim_pipe *p, size_t n); /* the receiver took n of rx */
+void sim_pipe_purge(struct sim_pipe *p);             /* Drops the pieces that have not arrived. */
 int sim_address_check(const char *address);          /* 0, -EINVAL */
 struct sim_wire *sim_wire_new(struct sim_sock *from, const char *address);
 

@@ -391,3 +391,13 @@ struct reactor *sim_reactor_io(struct sim_reactor *r)
 {
     return &r->r;
 }
+
+const char *sim_running_host(const struct sim_world *w)
+{
+    list_for_each(l, &w->reactors) {
+        const struct sim_reactor *r = container_of(l, struct sim_reactor, node);
+        if (r->in_iteration)
+            return r->host->name;
+    }
+    return "";
+}

@@ -107,6 +107,8 @@ void sim_set_trace(struct sim_world *w, const struct sim_trace *trace); /* copie
 struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host,
                                     uint64_t arena_limit_bytes);
 struct reactor *sim_reactor_io(struct sim_reactor *r); /* what logic gets */
+/* Returns the host of the reactor whose iteration is running, or "". */
+const char *sim_running_host(const struct sim_world *w);
 /* One more reactor of r's process (a thread of it): it ends when any of them crashes, and is paused
  * and resumed with them. r is the process's first. */
 struct sim_reactor *sim_reactor_another(struct sim_reactor *r, uint64_t arena_limit_bytes);

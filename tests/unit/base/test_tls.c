@@ -16,6 +16,7 @@
 #include <sys/socket.h>
 #include <sys/un.h>
 
+#include "base/proto/wire.h"
 #include "tests/lib/base/tls_fixture.h"
 
 /* ---- the client, in a thread of its own ---- */
@@ -273,7 +274,7 @@ static void a_cluster_takes_only_its_own(void **state)
     struct caller good = {.party = "pki/replica-1"};
     take_call(&good);
     assert_true(good.greeted);
-    assert_string_equal(seen.unit, "replica");
+    assert_string_equal(seen.unit, "storage");
     expect_refusal((struct caller){.party = "pki/replica-1", .version = TLS1_2_VERSION}, "TLS");
     expect_refusal((struct caller){.party = NULL}, "neither a certificate nor a known key");
     expect_refusal((struct caller){.party = "foreign/replica-1"}, "certificate is not accepted");
@@ -383,7 +384,7 @@ static void new_files_count_for_new_connections(void **state)
     serve(tls_of("renewed"));
     assert_in_range(tls_days_left(credentials, TLS_CERTIFICATE), 2, 3);
     struct caller c = {.party = "pki/replica-1"};
-    assert_int_equal(make_party("pki", "replica", "renewed", 9), 0);
+    assert_int_equal(make_party("pki", "storage", "renewed", 9), 0);
     assert_int_equal(tls_reload(credentials, text), 0);
     assert_in_range(tls_days_left(credentials, TLS_CERTIFICATE), 8, 9);
     take_call(&c);
@@ -472,13 +473,13 @@ static void a_list_that_has_ended_lets_nobody_in(void **state)
 
 static void no_certificate_outlives_its_authority(void **state)
 {
-    assert_int_equal(make_party("pki", "replica", "late", 1000), 0);
+    assert_int_equal(make_party("pki", "storage", "late", 1000), 0);
     struct tls *t = tls_of("late");
     assert_in_range(tls_days_left(t, TLS_CERTIFICATE), 9, 10);
     assert_int_equal(tls_days_left(t, TLS_REVOCATIONS), INT64_MAX);
     tls_free(t);
     struct why text;
-    struct pki_request r = {.kind = pki_find_kind("replica"), .name = "late", .days = 5};
+    struct pki_request r = {.kind = pki_find_kind("storage"), .name = "late", .days = 5};
     assert_int_equal(pki_init(in_dir("ended"), -1, &text), 0);
     assert_int_equal(pki_issue(in_dir("ended"), &r, &text), -1);
     assert_non_null(strstr(text.text, "the certificate authority has expired"));
@@ -538,19 +539,34 @@ static void wrong_files_are_named(void **state)
 static int make_files(void **state)
 {
     struct why text;
-    return make_dir(state) || make_authority("replica", "replica-1") ||
-           make_party("pki", "client", "app-1", 5) || make_party("pki", "frontend", "server", 5) ||
-           make_party("pki", "replica", "expired", -1) ||
-           make_party("pki", "replica", "renewed", 3) || make_party("pki", "replica", "heir", 5) ||
+    return make_dir(state) || make_authority("storage", "replica-1") ||
+           make_party("pki", "client", "app-1", 5) || make_party("pki", "storage", "server", 5) ||
+           make_party("pki", "storage", "expired", -1) ||
+           make_party("pki", "storage", "renewed", 3) || make_party("pki", "storage", "heir", 5) ||
            pki_init(in_dir("foreign"), 5, &text) ||
-           make_party("foreign", "replica", "replica-1", 5);
+           make_party("foreign", "storage", "replica-1", 5);
 }
 
 #define TEST(f) cmocka_unit_test_setup_teardown(f, setup_reactor, teardown_reactor)
 
+static void the_certificate_limits_the_role(void **state)
+{
+    static const enum node_role roles[] = {ROLE_MANAGER, ROLE_REPLICA, ROLE_FRONTEND, ROLE_TOOL};
+    const struct tls_identity manager = {.unit = "manager"}, storage = {.unit = "storage"},
+                              client = {.unit = "client"}, unnamed = {0};
+    for (size_t i = 0; i < ARRAY_LEN(roles); i++) {
+        struct msg hello = {.type = MSG_HELLO, .u.hello.role = roles[i]};
+        assert_null(wire_check_identity(&manager, &hello));
+        assert_int_equal(!wire_check_identity(&storage, &hello), roles[i] != ROLE_MANAGER);
+        assert_non_null(wire_check_identity(&client, &hello));
+        assert_non_null(wire_check_identity(&unnamed, &hello));
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_certificate_limits_the_role),
         TEST(certificates_say_who_it_is),
         TEST(keys_say_who_it_is),
         TEST(a_name_without_its_key_is_nobodys),

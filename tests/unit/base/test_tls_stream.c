@@ -318,7 +318,7 @@ int main(void)
         cmocka_unit_test(small_segments_share_a_record),
     };
     int failed = 0;
-    if (make_dir(NULL) || make_authority("replica", "replica-1"))
+    if (make_dir(NULL) || make_authority("storage", "replica-1"))
         return 1;
     credentials = tls_of("replica-1");
     for (size_t i = 0; i < ARRAY_LEN(suites); i++) {

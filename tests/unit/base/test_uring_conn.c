@@ -467,7 +467,7 @@ static int teardown_secret(void **state)
 
 static int make_files(void **state)
 {
-    return make_dir(state) || make_authority("replica", "replica-1");
+    return make_dir(state) || make_authority("storage", "replica-1");
 }
 
 #define SECRET(f)                                          \

@@ -413,7 +413,7 @@ static void sealed_streams_survive_moves(void **state)
 
 static int make_files(void **state)
 {
-    return make_dir(state) || make_authority("replica", "replica-1");
+    return make_dir(state) || make_authority("storage", "replica-1");
 }
 
 /* The other end goes at any moment, also while nobody has the connection: on_closed comes, once,

@@ -6,6 +6,15 @@
 
 #include "base/util/crc32c.h"
 
+/* Compares two optional memberships, and clears the pointers. */
+static void same_membership(const struct membership **a, const struct membership **b)
+{
+    assert_int_equal(!*a, !*b);
+    if (*a)
+        assert_memory_equal(*a, *b, sizeof **a);
+    *a = *b = NULL;
+}
+
 static _Alignas(8) uint8_t frame[FRAME_MAX];
 
 static void assert_same_entry(const struct entry *a, const struct entry *b)
@@ -33,6 +42,13 @@ static void assert_same(const struct msg *a, const struct msg *b)
         x.u.promise.lost = y.u.promise.lost = NULL;
         x.u.promise.memberships = y.u.promise.memberships = NULL;
         break;
+    case MSG_QUERY_ACK:
+    case MSG_NACK:
+        same_membership(&x.u.holder.membership, &y.u.holder.membership);
+        break;
+    case MSG_CREATE:
+        same_membership(&x.u.create.membership, &y.u.create.membership);
+        break;
     case MSG_MISMATCH:
         assert_memory_equal(a->u.mismatch.runs, b->u.mismatch.runs,
                             a->u.mismatch.n_runs * sizeof(struct run));
@@ -52,6 +68,15 @@ static void assert_same(const struct msg *a, const struct msg *b)
         x.u.data.crc = y.u.data.crc = NULL;
         x.u.data.zero = y.u.data.zero = NULL;
         break;
+    case MSG_STAMPS:
+    case MSG_BOOK ... MSG_MEMBER_ORDER: {
+        /* Each of these messages has a single pointer, to a struct that is its whole body. */
+        static uint8_t encoded[FRAME_MAX];
+        assert_memory_equal(a->u.book, b->u.book,
+                            wire_encode(a, 0, encoded) - sizeof(struct wire_header));
+        x.u.book = y.u.book = NULL;
+        break;
+    }
     case MSG_REPORT:
         assert_memory_equal(a->u.report, b->u.report, report_bytes(a->u.report));
         x.u.report = y.u.report = NULL;
@@ -63,6 +88,7 @@ static void assert_same(const struct msg *a, const struct msg *b)
         x.u.block_status.extent = y.u.block_status.extent = NULL;
         break;
     case MSG_REGIONS_REPLY:
+        same_membership(&x.u.regions_reply.membership, &y.u.regions_reply.membership);
         if (a->u.regions_reply.n > 0)
             assert_memory_equal(a->u.regions_reply.region, b->u.regions_reply.region,
                                 a->u.regions_reply.n * sizeof(struct listed_region));
@@ -159,7 +185,7 @@ static void every_type_has_a_sample(void **state)
         if (!found)
             fail_msg("no sample of %s", wire_type_name((uint16_t)t));
     }
-    assert_int_equal(types, 50);
+    assert_int_equal(types, 59);
 }
 
 static void every_message_comes_back_as_it_was(void **state)

@@ -24,7 +24,8 @@ struct bad_field {
 
 static const struct bad_field bad_fields[] = {
     BAD(MSG_HELLO, 0, wire_hello, role, 0),
-    BAD(MSG_HELLO, 0, wire_hello, role, 4),
+    BAD(MSG_HELLO, 0, wire_hello, role, ROLE_MANAGER + 1),
+    BAD(MSG_RECOVER, 0, wire_recover, reserved, 1),
     BAD_BYTE(MSG_HELLO, 0, offsetof(struct wire_hello, name),
              '\n'), /* a line of its own in somebody's log */
     BAD_BYTE(MSG_HELLO, 0, offsetof(struct wire_hello, name), 0xc3),
@@ -201,16 +202,6 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_CREATE, 0, wire_create, membership.n_learners, 255),
     BAD(MSG_CREATED, 0, wire_created, error, UINT32_MAX),
     BAD(MSG_CREATED, 0, wire_created, reserved, 1),
-    BAD_BYTE(MSG_ADDRESS, 0, offsetof(struct wire_address, identity) + 15, 0),
-    BAD_BYTE(MSG_ADDRESS, 0, offsetof(struct wire_address, name), 0),
-    BAD_BYTE(MSG_ADDRESS, 0, offsetof(struct wire_address, name) + NAME_MAX_BYTES - 1, 'x'),
-    BAD_BYTE(MSG_ADDRESS, 0, offsetof(struct wire_address, address), 0),
-    BAD_BYTE(MSG_ADDRESS, 0, offsetof(struct wire_address, address) + ADDRESS_MAX_BYTES - 1, 'x'),
-    BAD(MSG_MEMBERS, 0, wire_members, verb, 0),
-    BAD(MSG_MEMBERS, 0, wire_members, verb, 4),
-    BAD(MSG_MEMBERS, 0, wire_members, verb, MEMBERS_LEARN),
-    BAD(MSG_MEMBERS, 0, wire_members, reserved, 1),
-    BAD(MSG_MEMBERS, 0, wire_members, membership.n_voters, 0),
     BAD(MSG_DONE, 0, wire_done, error, UINT32_MAX),
     BAD(MSG_DONE, 0, wire_done, error, 4096),
     BAD(MSG_DONE, 0, wire_done, reserved, 1),

@@ -148,7 +148,7 @@ static void step_repair(struct px_cluster *c, const struct plan *p)
         px_restart(c, n, d->a.told - px_random(c, 1 + d->a.told - trimmed(c, p, n)));
     if ((!c->front[f].alive || c->front[f].fenced) && px_random(c, 4) == 0) {
         px_front_kill(c, f);
-        /* Its configuration may be an old one. */
+        /* Its list of voters may be an old one. */
         if (p->change && px_random(c, 2))
             px_front_start_knowing(c, f, 1 + (uint32_t)px_random(c, (1u << c->n_nodes) - 1));
         else
@@ -295,7 +295,7 @@ static void rest(struct px_cluster *c, const struct plan *p)
     for (unsigned n = 0; n < c->n_nodes; n++)
         if (c->front[0].conn[n] && c->front[0].conn[n]->node_epoch != c->node[n].epoch)
             px_disconnect(c, 0, n);
-    if (c->front[0].fenced || p->change) /* its configuration may name too few to begin with */
+    if (c->front[0].fenced || p->change) /* its list of voters may name too few to begin with */
         px_front_kill(c, 0);
     if (!c->front[0].alive)
         px_front_start(c, 0);

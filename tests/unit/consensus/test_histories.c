@@ -398,7 +398,7 @@ static struct px_cluster *replacing(void **state, uint32_t *w)
 }
 
 /* The front end dies after each number of steps from proposing on. Its successor has the old
- * configuration, and no more than a majority of either; whatever it finds it ends, or it was
+ * voter list, and no more than a majority of either; whatever it finds it ends, or it was
  * nothing. Then the group serves with one more of the old ones away, if the change was made. */
 static void test_a_change_survives_the_death_of_its_proposer_at_any_point(void **state)
 {

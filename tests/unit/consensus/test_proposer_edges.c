@@ -236,8 +236,8 @@ static void other_voters_in_the_same_slot_are_a_conflict(void **state)
     assert_false(r->p.has_membership); /* either may be the wrong one */
 }
 
-/* A voter whose link is not configured counts as one that never answers. */
-static void a_voter_that_is_not_configured_may_be_missing(void **state)
+/* A voter without a link counts as one that never answers. */
+static void a_voter_without_a_link_may_be_missing(void **state)
 {
     struct rig *r = *state;
     begin(r, 2);
@@ -440,7 +440,7 @@ static void memberships_told_by_values_take_their_place_in_the_order(void **stat
     assert_int_equal(r->p.uncommitted.slot, 3);
 }
 
-static void a_group_with_a_voter_that_is_not_configured_serves(void **state)
+static void a_group_with_a_voter_without_a_link_serves(void **state)
 {
     struct rig *r = *state;
     begin(r, 2);
@@ -704,7 +704,7 @@ int main(void)
         T(session_entries_that_nobody_needs_are_given_back),
         T(promises_with_impossible_memberships_are_no_promises),
         T(other_voters_in_the_same_slot_are_a_conflict),
-        T(a_voter_that_is_not_configured_may_be_missing),
+        T(a_voter_without_a_link_may_be_missing),
         T(a_listed_membership_below_w_is_the_committed_one),
         T(of_two_listed_memberships_the_first_is_committed),
         T(a_membership_of_another_log_is_not_adopted),
@@ -713,7 +713,7 @@ int main(void)
         T(a_membership_below_a_lost_tail_stays),
         T(a_membership_beyond_its_own_log_is_not_adopted),
         T(memberships_told_by_values_take_their_place_in_the_order),
-        T(a_group_with_a_voter_that_is_not_configured_serves),
+        T(a_group_with_a_voter_without_a_link_serves),
         T(own_writes_that_others_know_to_be_chosen_are_done),
         T(a_cut_where_own_writes_stood_leaves_them_unplaced),
         T(fenced_with_own_writes_found_lets_go_of_all),

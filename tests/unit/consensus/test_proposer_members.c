@@ -146,9 +146,9 @@ static bool wants_link(const struct rig *r, unsigned node)
     return false;
 }
 
-/* The configuration names {0, 1, 2}; 3 has replaced 0 since. It is asked for, and counts like any
+/* The initial links are {0, 1, 2}; 3 has replaced 0 since. It is asked for, and counts like any
  * other. */
-static void test_a_voter_that_is_not_configured_is_asked_for(void **state)
+static void test_a_voter_without_a_link_is_asked_for(void **state)
 {
     struct rig *r = *state;
     preparing(r);
@@ -188,7 +188,7 @@ static void test_a_voter_that_is_not_configured_is_asked_for(void **state)
     assert_false(wants_link(r, 3));
 }
 
-/* The configuration names {0, 1, 2}; 0 was replaced by 3, and 1 is down: 2 and 3 are a majority.
+/* The initial links are {0, 1, 2}; 0 was replaced by 3, and 1 is down: 2 and 3 are a majority.
  * That 3 has to be asked for, 2 tells when it is asked whether the group is free. */
 static void test_a_query_tells_whom_to_ask(void **state)
 {
@@ -196,16 +196,18 @@ static void test_a_query_tells_whom_to_ask(void **state)
     up(r, 2);
     step(r, (struct proposer_event){.type = PROPOSER_ATTACH});
     struct msg m = {.type = MSG_QUERY_ACK, .ballot.proposer = me()};
-    m.u.holder.membership = voters(
-        3, 2, 4); /* it is none of them, but a learner: its word does not count, theirs would */
+    struct membership told;
+    m.u.holder.membership = &told;
+    told = voters(3, 2,
+                  4); /* it is none of them, but a learner: its word does not count, theirs would */
     say(r, 2, m);
     assert_false(r->p.has_membership);
     assert_true(wants_link(r, 3) && wants_link(r, 4));
-    m.u.holder.membership = voters(1, 3, 4);
-    m.u.holder.membership.n_voters = MEMBERS_MAX + 1; /* more than there are places */
+    told = voters(1, 3, 4);
+    told.n_voters = MEMBERS_MAX + 1; /* more than there are places */
     say(r, 2, m);
     assert_false(r->p.has_membership);
-    m.u.holder.membership = voters(1, 3, 4);
+    told = voters(1, 3, 4);
     say(r, 2, m);
     assert_int_equal(r->p.state, PROPOSER_QUERYING);
     assert_true(wants_link(r, 3));
@@ -691,7 +693,7 @@ int main(void)
         T(test_the_lease_of_an_incomplete_replica_does_not_count),
         T(test_an_incomplete_replica_gives_no_credit),
         T(test_an_incomplete_replica_does_not_count_for_a_membership),
-        T(test_a_voter_that_is_not_configured_is_asked_for),
+        T(test_a_voter_without_a_link_is_asked_for),
         T(test_a_query_tells_whom_to_ask),
         T(test_a_missing_link_is_asked_for_again),
         T(test_a_learner_says_nothing_of_memberships),

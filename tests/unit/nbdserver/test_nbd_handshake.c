@@ -50,7 +50,7 @@ static int tear_down(void **state)
 static void expect_in_step(struct client *k)
 {
     send_option(k, NBD_OPT_LIST, NULL, 0);
-    for (uint32_t i = 0; i < h.server.exports.n; i++)
+    for (uint32_t i = 0; i < h.exports.n; i++)
         assert_int_equal(take_option_reply(k, NBD_OPT_LIST).type, NBD_REP_SERVER);
     assert_int_equal(take_option_reply(k, NBD_OPT_LIST).type, NBD_REP_ACK);
     expect_nothing(k);
@@ -134,7 +134,7 @@ static void test_6_export_name_refused(void **state)
         client_close(&c);
         assert_int_equal(log_warning_count(), i + 1);
     }
-    h.server.exports.default_export = NULL;
+    h.exports.default_export = NULL;
     client_greet(&c, &h, 3);
     send_option(&c, NBD_OPT_EXPORT_NAME, "", 0);
     expect_end(&c);
@@ -146,20 +146,21 @@ static void test_7_longest_name(void **state)
     static char name[NBD_STRING_MAX + 1];
     static uint8_t data[NBD_STRING_MAX + 64];
     memset(name, 'n', NBD_STRING_MAX);
-    h.disk.x.name = name;
+    const char *longest = name + NBD_STRING_MAX - (NAME_MAX_BYTES - 1);
+    h.disk.x.name = longest;
     client_greet(&c, &h, 3);
-    send_option(&c, NBD_OPT_EXPORT_NAME, name, NBD_STRING_MAX);
+    send_option(&c, NBD_OPT_EXPORT_NAME, longest, NAME_MAX_BYTES - 1);
     take(&c, 10);
     expect_transmission(&c);
     client_close(&c);
     client_greet(&c, &h, 3);
     expect_in_step(&c);
     const uint16_t want = NBD_INFO_NAME;
-    send_option(&c, NBD_OPT_INFO, data, go_data(data, name, NBD_STRING_MAX, &want, 1));
+    send_option(&c, NBD_OPT_INFO, data, go_data(data, longest, NAME_MAX_BYTES - 1, &want, 1));
     assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).len, 12);
-    assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).len, 2 + NBD_STRING_MAX);
+    assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).len, 2 + NAME_MAX_BYTES - 1);
     assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).type, NBD_REP_ACK);
-    send_option(&c, NBD_OPT_GO, data, go_data(data, name, NBD_STRING_MAX - 1, NULL, 0));
+    send_option(&c, NBD_OPT_GO, data, go_data(data, name, NBD_STRING_MAX, NULL, 0));
     expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_UNKNOWN, "no such export");
     client_close(&c);
 }
@@ -255,7 +256,7 @@ static void test_list(void **state)
     a = take_option_reply(&c, NBD_OPT_LIST);
     assert_int_equal(a.len, 4 + 5 + 16);
     assert_memory_equal(a.data,
-                        "\0\0\0\5ro-\xc3\xa9"
+                        "\0\0\0\5ro-e1"
                         "a read-only disk",
                         25);
     a = take_option_reply(&c, NBD_OPT_LIST);
@@ -263,7 +264,7 @@ static void test_list(void **state)
     a = take_option_reply(&c, NBD_OPT_LIST);
     assert_int_equal(a.type, NBD_REP_ACK);
     assert_int_equal(a.len, 0);
-    h.server.exports.n = 0;
+    h.exports.n = 0;
     send_option(&c, NBD_OPT_LIST, NULL, 0);
     assert_int_equal(take_option_reply(&c, NBD_OPT_LIST).type, NBD_REP_ACK);
     expect_nothing(&c);
@@ -317,7 +318,7 @@ static void test_9_info_then_go(void **state)
     for (uint32_t k = 0; k < 2; k++) {
         uint32_t option = k ? NBD_OPT_GO : NBD_OPT_INFO;
         unsigned n_infos = 0, n_exports = 0;
-        send_option(&c, option, data, go_data(data, "ro-\xc3\xa9", 5, infos, ARRAY_LEN(infos)));
+        send_option(&c, option, data, go_data(data, "ro-e1", 5, infos, ARRAY_LEN(infos)));
         for (;; n_infos++) {
             struct option_answer a = take_option_reply(&c, option);
             if (a.type == NBD_REP_ACK)
@@ -332,7 +333,7 @@ static void test_9_info_then_go(void **state)
                 assert_memory_equal(a.data, block_size, 14);
             } else if (a.data[1] == NBD_INFO_NAME) {
                 assert_int_equal(a.len, 7);
-                assert_memory_equal(a.data, "\0\1ro-\xc3\xa9", 7);
+                assert_memory_equal(a.data, "\0\1ro-e1", 7);
             } else {
                 assert_memory_equal(a.data, "\0\2a read-only disk", a.len);
             }
@@ -368,9 +369,9 @@ static void test_13_transmission_flags(void **state)
     client_close(&c);
     assert_int_equal(client_enter(&c, &h, "disk", true), 0xded);
     client_close(&c);
-    assert_int_equal(client_enter(&c, &h, "ro-\xc3\xa9", false), 0x50f);
+    assert_int_equal(client_enter(&c, &h, "ro-e1", false), 0x50f);
     client_close(&c);
-    assert_int_equal(client_enter(&c, &h, "ro-\xc3\xa9", true), 0x58f);
+    assert_int_equal(client_enter(&c, &h, "ro-e1", true), 0x58f);
     client_close(&c);
 }
 
@@ -382,7 +383,7 @@ static void test_10_unknown_export(void **state)
         expect_option_error(&c, option, NBD_REP_ERR_UNKNOWN,
                             "no such export"); /* the first reply: no INFO before it */
     }
-    h.server.exports.default_export = NULL;
+    h.exports.default_export = NULL;
     send_go(&c, NBD_OPT_GO, "");
     expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_UNKNOWN, "default");
     expect_in_step(&c);
@@ -524,7 +525,7 @@ static void test_attach_told(void **state)
     send_option(&c, NBD_OPT_EXPORT_NAME, "disk", 4);
     expect_nothing(&c);
     h.disk.x.attached = true;
-    nbd_server_export_changed(&h.server, &h.disk.x);
+    nbd_client_wake(h.exports.waiting);
     uint64_t before = sim_now(h.w);
     take(&c, 10);
     assert_true(sim_now(h.w) - before < 20 * NS_PER_MS);
@@ -569,7 +570,7 @@ static void test_attach_refused(void **state)
     send_go(&c, NBD_OPT_GO, "disk");
     expect_nothing(&c);
     detach_disk("held by nbdserver-2", true);
-    nbd_server_export_changed(&h.server, &h.disk.x);
+    nbd_client_wake(h.exports.waiting);
     expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_POLICY, "held by nbdserver-2");
     send_option(&c, NBD_OPT_EXPORT_NAME, "disk", 4);
     expect_end(&c);

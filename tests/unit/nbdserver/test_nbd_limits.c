@@ -117,14 +117,14 @@ static void test_fair_shares_of_large_ranges(void **state)
     client_close(&c);
 }
 
-/* One client alone has all of it, also where it asked for NAME@holder. */
+/* One client alone has all of it, also where it asked for NAME+holder. */
 static void test_shares_of_a_holder(void **state)
 {
     struct memory_export session;
     memory_export_init(&session, sim_reactor_io(h.server_host), "disk", DISK_BYTES);
     session.mode = MEMORY_HOLD;
     h.disk.x.session = &session.x;
-    client_enter(&c, &h, "disk@holder", true);
+    client_enter(&c, &h, "disk+holder", true);
     for (uint64_t i = 0; i < 4000; i++)
         send_request(&c, NBD_CMD_READ, 0, i, 0, 4096);
     for (unsigned i = 0; i < 1000; i++) {
@@ -547,7 +547,7 @@ static void test_throttled_for_another_front_end(void **state)
 {
     h.server.in_flight_max = 1;
     h.disk.mode = MEMORY_HOLD;
-    client_enter(&c, &h, "disk@standby", false);
+    client_enter(&c, &h, "disk+standby", false);
     for (uint32_t i = 1; i <= 3; i++)
         send_write(&c, 0, i, 0, pattern + i, 4096);
     run_ms(&h, 1000);
@@ -574,7 +574,7 @@ static void test_throttled_for_another_front_end_by_memory(void **state)
 {
     h.server.payload_limit_bytes = 4096;
     h.disk.mode = MEMORY_HOLD;
-    client_enter(&c, &h, "disk@standby", false);
+    client_enter(&c, &h, "disk+standby", false);
     for (uint32_t n = 0; n < 2; n++) {
         for (uint32_t i = 1; i <= 2; i++)
             send_write(&c, 0, i, 0, pattern + i, 8192);
@@ -602,7 +602,7 @@ static void test_throttled_for_another_front_end_in_a_payload(void **state)
 {
     h.server.payload_limit_bytes = 12 * MIB;
     h.disk.mode = MEMORY_HOLD;
-    client_enter(&c, &h, "disk@standby", false);
+    client_enter(&c, &h, "disk+standby", false);
     client_stop_reading(&c, true);
     send_request(&c, NBD_CMD_READ, 0, 1, 0, 3 * MIB);
     send_request(&c, NBD_CMD_WRITE, 0, 2, 0, 3 * MIB);

@@ -164,7 +164,7 @@ static struct stage *stage_new(void)
     assert_int_equal(io_listen(sim_reactor_io(s->server), "server:1", on_accept, s, &s->listener),
                      0);
     nbd_link_init(&s->link, sim_reactor_io(s->client), &link_handler, s);
-    assert_true(nbd_link_open(&s->link, "server:1", "vol0@holder"));
+    assert_true(nbd_link_open(&s->link, "server:1", "vol0+holder"));
     sim_run_for(s->w, 20 * NS_PER_MS);
     return s;
 }

@@ -5,26 +5,18 @@
 
 #include <stdio.h>
 
-#include "base/daemon/config.h"
 #include "base/tls/tls.h"
 #include "nbdserver/nbd/conn_internal.h"
 
 static struct harness h;
 static struct client c;
-static struct cluster_config access_list;
 
 static void open_harness(bool required)
 {
     harness_open(&h, 7, 1, 0);
     h.server.tls = (struct tls *)&h; /* none that could be used: TLS never begins here */
     h.server.tls_required = required;
-    access_list = (struct cluster_config){
-        .n_volumes = 1,
-        .volumes = {{.name = "big"}},
-        .n_clients = 1,
-        .clients = {{.name = "CN=app-1"}},
-    };
-    h.server.access = &access_list;
+    h.exports.label = (struct label){.name = "big", .clients = "app-1"};
 }
 
 /* How often LIST tells that name. */
@@ -146,9 +138,9 @@ static void front_ends_are_on_every_list(void **state)
     static const struct {
         const char *unit;
         bool cluster, may;
-    } cases[] = {{"frontend", true, true},
-                 {"operator", true, true},
-                 {"frontend", false, false},
+    } cases[] = {{"storage", true, true},
+                 {"manager", true, true},
+                 {"storage", false, false},
                  {"client", true, false},
                  {"", true, false}};
     for (size_t i = 0; i < ARRAY_LEN(cases); i++) {

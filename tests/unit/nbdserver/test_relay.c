@@ -14,7 +14,7 @@
 
 #include "base/util/log.h"
 #include "base/proto/nbd.h"
-#include "nbdserver/service.h"
+#include "nbdserver/served.h"
 #include "tests/lib/nbdserver/byte_history.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
@@ -26,11 +26,13 @@
 struct front {
     struct sim_reactor *sim;
     struct service *service;
+    struct served_volume *served;
 };
 
 struct house {
     struct rig *rig;
     struct front front[FRONTS];
+    struct node node[FRONTS];
     struct sim_reactor *clients;
     uint64_t fail_after_ns; /* of front ends that are started from now on */
     uint32_t in_flight_max; /* likewise; 0: the default */
@@ -41,8 +43,8 @@ struct house {
 static void start_front(struct house *h, unsigned i)
 {
     struct front *f = &h->front[i];
-    const struct frontend_config *c = &h->rig->config.frontends[i];
-    struct service_options o = {.config = &h->rig->config,
+    const struct node *c = &h->node[i];
+    struct service_options o = {.book = h->rig->book,
                                 .name = c->name,
                                 .pid = 1,
                                 .payload_limit_bytes = 64u << 20,
@@ -53,8 +55,9 @@ static void start_front(struct house *h, unsigned i)
     service_init(f->service, sim_reactor_io(f->sim), &o, NULL);
     if (h->in_flight_max)
         f->service->nbd.in_flight_max = h->in_flight_max;
-    assert_int_equal(service_add_volume(f->service, "vol0"), 0);
-    assert_int_equal(service_listen(f->service, c->address), 0);
+    assert_non_null(service_keep_open(f->service, GROUP, &h->rig->members));
+    f->served = hash_get(&f->service->by_group, GROUP);
+    assert_int_equal(service_listen(f->service, c->client_address), 0);
 }
 
 static void kill_front(struct house *h, unsigned i)
@@ -66,7 +69,7 @@ static void kill_front(struct house *h, unsigned i)
 
 static bool holds(const struct house *h, unsigned i)
 {
-    return h->front[i].service && volume_export(h->front[i].service->volume[0].volume)->attached;
+    return h->front[i].service && volume_export(h->front[i].served->volume)->attached;
 }
 
 static bool somebody_holds(void *user)
@@ -78,7 +81,7 @@ static bool all_serve(void *user)
 {
     struct house *h = user;
     for (unsigned i = 0; i < FRONTS; i++)
-        if (!h->front[i].service || !h->front[i].service->export[0] -> attached)
+        if (!h->front[i].service || !h->front[i].served->relay.export.attached)
             return false;
     return true;
 }
@@ -88,11 +91,13 @@ static struct house *house_new(uint64_t seed)
     struct house *h = calloc(1, sizeof *h);
     assert_non_null(h);
     h->rig = rig_new(seed);
-    h->rig->config.n_frontends = FRONTS;
     for (unsigned i = 0; i < FRONTS; i++) {
-        struct frontend_config *c = &h->rig->config.frontends[i];
+        struct node *c = &h->node[i];
         snprintf(c->name, sizeof c->name, "frontend-%u", i + 1);
-        snprintf(c->address, sizeof c->address, "frontend-%u:10809", i + 1);
+        snprintf(c->client_address, sizeof c->client_address, "frontend-%u:10809", i + 1);
+        c->role = ROLE_FRONTEND;
+        c->identity = (struct uuid){{0xfe, (uint8_t)i}};
+        book_publish(h->rig->book, c);
     }
     h->clients = sim_reactor_new(h->rig->world, "client", UINT64_C(1) << 28);
     start_front(h, 0);
@@ -176,7 +181,7 @@ static void client_make(struct client *c, struct house *h, unsigned front)
 static bool try_to_open(struct client *c, const char *name)
 {
     return c->link.state == NBD_LINK_CLOSED &&
-           nbd_link_open(&c->link, c->house->rig->config.frontends[c->front].address, name);
+           nbd_link_open(&c->link, c->house->node[c->front].client_address, name);
 }
 
 static bool is_settled(void *user)
@@ -307,7 +312,7 @@ static void a_standby_that_waits_knows_the_size(void **state)
     struct client c;
     uint8_t got;
     end_front(h, 1);
-    h->rig->config.volumes[0].size_bytes = VOLUME_BYTES / 2; /* as it was once */
+    h->rig->members.size_blocks = VOLUME_BYTES / 2 / BLOCK_SIZE; /* as it was once */
     start_front(h, 1);
     assert_true(sim_run_until(h->rig->world, all_serve, h, 20 * NS_PER_S));
     client_open(&c, h, 1);
@@ -321,10 +326,9 @@ static void a_standby_that_waits_knows_the_size(void **state)
     house_free(h);
 }
 
-static void on_resized(void *user, int err, const char *text)
+static void on_resized(void *user, const struct order_reply *reply)
 {
-    (void)text;
-    *(int *)user = err;
+    *(int *)user = -reply->error;
 }
 
 static bool has_ended(void *user)
@@ -337,8 +341,6 @@ static bool has_ended(void *user)
 static void a_standby_forgets_a_size_that_never_was(void **state)
 {
     struct house *h = house_new(9);
-    struct membership half = {.size_blocks = VOLUME_BYTES / 2 / BLOCK_SIZE};
-    const char *text;
     int err = 1;
     end_front(h, 1);
     end_front(h, 0);
@@ -347,12 +349,13 @@ static void a_standby_forgets_a_size_that_never_was(void **state)
     assert_true(sim_run_until(h->rig->world, somebody_holds, h, 20 * NS_PER_S));
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(h->rig, 0, i);
-    assert_int_equal(volume_members(h->front[0].service->volume[0].volume, MEMBERS_SHRINK, &half,
-                                    on_resized, &err, &text),
-                     -EINPROGRESS);
+    struct volume *v = h->front[0].served->volume;
+    struct order shrink = {ORDER_CHANGE, 0, *volume_membership(v)};
+    shrink.membership.size_blocks = VOLUME_BYTES / 2 / BLOCK_SIZE;
+    volume_order(v, &shrink, on_resized, &err);
     start_front(h, 1);
     assert_true(sim_run_until(h->rig->world, all_serve, h, NS_PER_S));
-    assert_int_equal(h->front[1].service->export[0] -> size_bytes, VOLUME_BYTES / 2);
+    assert_int_equal(h->front[1].served->relay.export.size_bytes, VOLUME_BYTES / 2);
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(h->rig, 1, i);
     assert_true(sim_run_until(h->rig->world, has_ended, &err, 20 * NS_PER_S));
@@ -364,8 +367,8 @@ static void a_standby_forgets_a_size_that_never_was(void **state)
         heal(h->rig, 1, i);
     sim_run_for(h->rig->world, 20 * NS_PER_S);
     assert_true(holds(h, 0) && !holds(h, 1));
-    assert_int_equal(h->front[0].service->export[0] -> size_bytes, VOLUME_BYTES);
-    assert_int_equal(h->front[1].service->export[0] -> size_bytes, VOLUME_BYTES);
+    assert_int_equal(h->front[0].served->relay.export.size_bytes, VOLUME_BYTES);
+    assert_int_equal(h->front[1].served->relay.export.size_bytes, VOLUME_BYTES);
     house_free(h);
 }
 
@@ -405,7 +408,7 @@ static void nobody_passes_on_what_was_passed_on(void **state)
     struct house *h = house_new(2);
     struct client c;
     client_make(&c, h, 1);
-    assert_true(try_to_open(&c, "vol0@holder"));
+    assert_true(try_to_open(&c, "vol0+holder"));
     assert_true(sim_run_until(h->rig->world, is_settled, &c, 20 * NS_PER_S));
     assert_int_equal(c.link.state, NBD_LINK_CLOSED);
     assert_non_null(strstr(c.link.problem, "held by frontend-1"));
@@ -454,7 +457,7 @@ static void end_in_order(uint64_t seed)
     client_open(&quiet, h, 1);
     client_open(&writer, h, 1);
     client_make(&direct, h, 0);
-    assert_true(try_to_open(&direct, "vol0@holder"));
+    assert_true(try_to_open(&direct, "vol0+holder"));
     assert_true(sim_run_until(h->rig->world, is_settled, &direct, NS_PER_S));
     put(&quiet, 1);
     put(&writer, 2);
@@ -509,9 +512,8 @@ static void a_standby_that_is_turned_away_asks_now_and_then(void **state)
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(h->rig, 1, i);
     struct sim_reactor *impostor = sim_reactor_new(h->rig->world, "frontend-1", UINT64_C(1) << 20);
-    assert_int_equal(io_listen(sim_reactor_io(impostor), h->rig->config.frontends[0].address,
-                               turn_away, &asked, &l),
-                     0);
+    assert_int_equal(
+        io_listen(sim_reactor_io(impostor), h->node[0].client_address, turn_away, &asked, &l), 0);
     sim_run_for(h->rig->world, NS_PER_S);
     assert_in_range(asked, 8, 12);
     listener_close(l);
@@ -826,7 +828,7 @@ static void trouble(struct load *l)
     struct sim_world *w = h->rig->world;
     unsigned i = (unsigned)draw(l, FRONTS);
     struct front *f = &h->front[i];
-    const char *a = h->rig->config.frontends[i].name, *b = h->rig->config.frontends[1 - i].name;
+    const char *a = h->node[i].name, *b = h->node[1 - i].name;
     uint64_t now = sim_now(w);
     for (unsigned k = 0; k < FRONTS; k++)
         if (l->paused_until[k] && now >= l->paused_until[k]) {

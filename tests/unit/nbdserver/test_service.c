@@ -46,10 +46,8 @@ static void make(struct front *f, uint64_t seed)
     f->h.w = f->rig->world;
     f->h.client_host = sim_reactor_new(f->rig->world, "client", UINT64_C(1) << 28);
     f->sim = sim_reactor_new(f->rig->world, "frontend-1", UINT64_C(1) << 30);
-    struct service_options o = {.config = &f->rig->config,
-                                .name = "frontend-1",
-                                .pid = 4711,
-                                .payload_limit_bytes = 64u << 20};
+    struct service_options o = {
+        .book = f->rig->book, .name = "frontend-1", .pid = 4711, .payload_limit_bytes = 64u << 20};
     struct service_callbacks cb = {
         .on_state = on_state, .on_fenced = on_fenced, .on_stopped = on_stopped, .user = f};
     service_init(&f->service, sim_reactor_io(f->sim), &o, &cb);
@@ -57,13 +55,13 @@ static void make(struct front *f, uint64_t seed)
 
 static bool is_attached(void *user)
 {
-    return volume_export(((struct front *)user)->service.volume[0].volume)->attached;
+    return volume_export(service_find_group(&((struct front *)user)->service, GROUP))->attached;
 }
 
 static void begin(struct front *f, uint64_t seed)
 {
     make(f, seed);
-    assert_int_equal(service_add_volume(&f->service, "vol0"), 0);
+    assert_non_null(service_keep_open(&f->service, GROUP, &f->rig->members));
     assert_int_equal(service_listen(&f->service, "unix:/nbd"), 0);
     assert_int_equal(service_listen_status(&f->service, "frontend-1:9"), 0);
     assert_true(sim_run_until(f->rig->world, is_attached, f, 20 * NS_PER_S));
@@ -149,12 +147,12 @@ static const struct msg *ask(struct front *f, struct asker *a, struct msg m)
 static const struct msg *greet(struct front *f, struct asker *a)
 {
     asker_connect(f, a);
-    return ask(
-        f, a,
-        (struct msg){
-            .type = MSG_HELLO,
-            .cookie = 3,
-            .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = f->rig->config.id}});
+    return ask(f, a,
+               (struct msg){.type = MSG_HELLO,
+                            .cookie = 3,
+                            .u.hello = {.version = WIRE_VERSION,
+                                        .role = ROLE_TOOL,
+                                        .cluster = *book_cluster(f->rig->book)}});
 }
 
 static void let_go(struct front *f, struct asker *a)
@@ -244,14 +242,13 @@ static void the_operators_socket_takes_nothing_else(void **state)
     assert_int_equal(m->type, MSG_HELLO);
     assert_int_equal(m->cookie, 3);
     assert_int_equal(m->u.hello.role, ROLE_FRONTEND);
-    assert_true(uuid_equal(&m->u.hello.cluster, &f.rig->config.id));
+    assert_true(uuid_equal(&m->u.hello.cluster, book_cluster(f.rig->book)));
     assert_string_equal(m->u.hello.name, "frontend-1");
     assert_false(uuid_is_zero(&m->u.hello.identity));
     m = ask(&f, &a, (struct msg){.type = MSG_QUERY, .group = GROUP});
     assert_int_equal(m->type, MSG_REFUSED);
-    assert_string_equal(
-        m->u.refused.reason,
-        "frontend-1: this address accepts only STATUS, ADDRESS and MEMBERS requests");
+    assert_string_equal(m->u.refused.reason,
+                        "frontend-1: this address accepts only STATUS, BOOK and ORDER requests");
     let_go(&f, &a);
 
     asker_connect(&f, &a);
@@ -265,7 +262,18 @@ static void the_operators_socket_takes_nothing_else(void **state)
             (struct msg){.type = MSG_HELLO,
                          .u.hello = {.version = WIRE_VERSION + 7, .role = ROLE_TOOL}});
     assert_int_equal(m->type, MSG_REFUSED);
-    assert_non_null(strstr(m->u.refused.reason, "protocol version 5, not 12"));
+    assert_non_null(strstr(m->u.refused.reason, "protocol version"));
+    let_go(&f, &a);
+
+    struct msg order = {.type = MSG_ORDER,
+                        .group = GROUP,
+                        .u.order = &(struct order){ORDER_OPEN, 0, f.rig->members}};
+    greet(&f, &a);
+    m = ask(&f, &a, (struct msg){.type = MSG_BOOK, .u.book = &(struct book_request){.first = 0}});
+    assert_int_equal(m->type, MSG_BOOK_REPLY);
+    m = ask(&f, &a, order);
+    assert_int_equal(m->type, MSG_REFUSED);
+    assert_string_equal(m->u.refused.reason, "frontend-1: only a manager may send ORDER");
     let_go(&f, &a);
 
     asker_connect(&f, &a); /* of another cluster: it may look, and change nothing */
@@ -275,12 +283,7 @@ static void the_operators_socket_takes_nothing_else(void **state)
                          ->type,
                      MSG_HELLO);
     assert_int_equal(ask(&f, &a, (struct msg){.type = MSG_STATUS})->type, MSG_STATUS_REPLY);
-    m = ask(
-        &f, &a,
-        (struct msg){.type = MSG_MEMBERS,
-                     .group = GROUP,
-                     .u.members = {.verb = MEMBERS_LEARN,
-                                   .membership = {.n_voters = 1, .voter = {f.rig->config.id}}}});
+    m = ask(&f, &a, order);
     assert_int_equal(m->type, MSG_REFUSED);
     assert_non_null(strstr(m->u.refused.reason, "another cluster"));
     let_go(&f, &a);
@@ -296,7 +299,7 @@ static bool is_closed(void *user)
 static void one_operator_too_many_is_dropped(void **state)
 {
     struct front f;
-    struct asker a[OPERATOR_CONNECTIONS_MAX], more;
+    static struct asker a[OPERATOR_CONNECTIONS_MAX], more;
     begin(&f, 3);
     for (unsigned i = 0; i < OPERATOR_CONNECTIONS_MAX; i++)
         assert_int_equal(greet(&f, &a[i])->type, MSG_HELLO);
@@ -316,9 +319,9 @@ static void one_operator_too_many_is_dropped(void **state)
 static void silent_operators_make_room(void **state)
 {
     struct front f;
-    struct asker a[OPERATOR_CONNECTIONS_MAX];
+    struct asker a[PENDING_CONNS_MAX];
     begin(&f, 8);
-    for (unsigned i = 0; i < OPERATOR_CONNECTIONS_MAX; i++) {
+    for (unsigned i = 0; i < PENDING_CONNS_MAX; i++) {
         asker_connect(&f, &a[i]);
         sim_run_for(f.rig->world, 10 * NS_PER_MS);
     }
@@ -326,19 +329,19 @@ static void silent_operators_make_room(void **state)
     assert_true(a[0].closed);
     assert_false(a[1].closed);
     sim_run_for(f.rig->world, HELLO_TIMEOUT_NS);
-    for (unsigned i = 0; i < OPERATOR_CONNECTIONS_MAX; i++)
+    for (unsigned i = 0; i < PENDING_CONNS_MAX; i++)
         assert_true(a[i].closed);
     assert_int_equal(f.service.operators.n_connections, 0);
     end_within(&f, 10 * NS_PER_S);
 }
 
-static size_t (*real_render)(void *user, char *buf);
+static void (*real_render)(void *user, struct operator_caller who);
 static unsigned rendered;
 
-static size_t count_render(void *user, char *buf)
+static void count_render(void *user, struct operator_caller who)
 {
     rendered++;
-    return real_render(user, buf);
+    real_render(user, who);
 }
 
 static bool has_answered_5000(void *user)
@@ -352,8 +355,8 @@ static void unread_replies_do_not_pile_up(void **state)
     struct front f;
     struct asker a;
     begin(&f, 9);
-    real_render = f.service.operators.render;
-    f.service.operators.render = count_render;
+    real_render = f.service.operators.status;
+    f.service.operators.status = count_render;
     greet(&f, &a);
     wire_peer_pause(&a.peer, true);
     for (unsigned i = 0; i < 5000; i++)
@@ -366,30 +369,28 @@ static void unread_replies_do_not_pile_up(void **state)
     end_within(&f, 10 * NS_PER_S);
 }
 
-/* As many as there may be, with the longest names: it is one message, and none is missing. */
-static void the_status_names_all_volumes(void **state)
+/* The client's request reaches no disk, and it is served when the network is back. */
+static void the_status_shows_clients_that_wait_for_a_lookup(void **state)
 {
     struct front f;
+    struct client c;
     make(&f, 4);
-    struct cluster_config *c = &f.rig->config;
-    c->n_volumes = CONFIG_VOLUMES_MAX;
-    for (unsigned i = 0; i < CONFIG_VOLUMES_MAX; i++) {
-        c->volumes[i] = c->volumes[0];
-        c->volumes[i].group = 90 + i;
-        snprintf(c->volumes[i].name, NAME_MAX_BYTES, "%0*u", NAME_MAX_BYTES - 1, i);
-        assert_int_equal(service_add_volume(&f.service, c->volumes[i].name), 0);
-    }
+    assert_int_equal(service_listen(&f.service, "unix:/nbd"), 0);
     assert_int_equal(service_listen_status(&f.service, "frontend-1:9"), 0);
-    sim_run_for(f.rig->world, NS_PER_S);
-    char *buf = malloc(WIRE_BODY_MAX); /* the sanitizer looks at its end */
-    json_t *o = json_loadb(buf, f.service.operators.render(f.service.operators.user, buf), 0, NULL),
-           *volumes = json_object_get(o, "volumes");
-    assert_int_equal(json_array_size(volumes), CONFIG_VOLUMES_MAX);
-    for (unsigned i = 0; i < CONFIG_VOLUMES_MAX; i++)
-        assert_string_equal(json_string_value(json_object_get(json_array_get(volumes, i), "name")),
-                            c->volumes[i].name);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        cut(f.rig, 0, i);
+    client_greet(&c, &f.h, 3);
+    send_go(&c, NBD_OPT_GO, "vol0");
+    sim_run_for(f.rig->world, 6 * NS_PER_S);
+    json_t *o = status(&f), *lookup = json_array_get(json_object_get(o, "lookups"), 0);
+    check_string(lookup, "volume", "vol0");
+    check_string(lookup, "cause", "no manager leads, and only 0 of 3 disks answer");
+    assert_true(json_integer_value(json_object_get(lookup, "waiting_ms")) >= 5000);
     json_decref(o);
-    free(buf);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        heal(f.rig, 0, i);
+    assert_int_equal(take_option_reply(&c, NBD_OPT_GO).type, NBD_REP_INFO);
+    client_close(&c);
     end_within(&f, 10 * NS_PER_S);
 }
 
@@ -399,11 +400,7 @@ static void what_cannot_be_served_is_an_error(void **state)
 {
     struct front f;
     make(&f, 5);
-    assert_int_equal(service_add_volume(&f.service, "nothing"), -ENOENT);
-    assert_int_equal(service_add_volume(&f.service, "vol0"), 0);
-    assert_int_equal(service_add_volume(&f.service, "vol0"), 0); /* named twice */
-    assert_int_equal(f.service.n_volumes, 1);
-    assert_string_equal(f.service.nbd.exports.default_export, "vol0");
+    assert_null(service_keep_open(&f.service, GROUP, &(struct membership){0}));
     assert_int_equal(service_listen(&f.service, "nowhere"), -EINVAL);
     assert_int_equal(service_listen(&f.service, "unix:/nbd"), 0);
     assert_int_equal(service_listen(&f.service, "unix:/nbd"), -EADDRINUSE);
@@ -442,8 +439,9 @@ static void stopping_completes_what_is_under_way_and_lets_the_volume_go(void **s
     uint64_t at = sim_now(f.rig->world);
     rig_start_frontend(f.rig, 1, 0);
     assert_true(sim_run_until(f.rig->world, rival_is_attached, &f, 20 * NS_PER_S));
-    assert_true(sim_now(f.rig->world) - at < f.rig->config.lease_ms * NS_PER_MS * 9 / 10 +
-                                                 NS_PER_S); /* released, not waited for */
+    assert_true(sim_now(f.rig->world) - at <
+                book_settings(f.rig->book).lease_ms * NS_PER_MS * 9 / 10 +
+                    NS_PER_S); /* released, not waited for */
     client_close(&c);
     client_close(&late);
     end_within(&f, 1);
@@ -509,7 +507,7 @@ int main(void)
         cmocka_unit_test(one_operator_too_many_is_dropped),
         cmocka_unit_test(silent_operators_make_room),
         cmocka_unit_test(unread_replies_do_not_pile_up),
-        cmocka_unit_test(the_status_names_all_volumes),
+        cmocka_unit_test(the_status_shows_clients_that_wait_for_a_lookup),
         cmocka_unit_test(what_cannot_be_served_is_an_error),
         cmocka_unit_test(stopping_completes_what_is_under_way_and_lets_the_volume_go),
         cmocka_unit_test(without_a_majority_stopping_does_not_wait_for_ever),

@@ -8,7 +8,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/util/text.h"
 #include "nbdserver/threads.h"
+#include "tests/lib/base/record.h"
+#include "tests/lib/nbdserver/fake_finder.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
 #define THREADS 2
@@ -21,6 +24,7 @@ struct front {
     struct sim_reactor *sim[THREADS];
     struct service service[THREADS];
     struct thread_pool pool;
+    struct fake_finder manager;
     unsigned stopped;
 };
 
@@ -31,35 +35,32 @@ static void on_stopped(void *user)
 
 static bool is_attached(void *user)
 {
-    return volume_export(((struct front *)user)->service[1].volume[0].volume)->attached;
-}
-
-static void add_volume(struct cluster_config *c, uint32_t at, const char *name, uint64_t group)
-{
-    c->volumes[at] = (struct volume_config){
-        .group = group, .size_bytes = VOLUME_BYTES, .n_replicas = REPLICAS, .replica = {0, 1, 2}};
-    strcpy(c->volumes[at].name, name);
-    c->n_volumes = at + 1;
+    return volume_export(service_find_group(&((struct front *)user)->service[1], GROUP))->attached;
 }
 
 /* Those beyond the third have the longest names. */
-static void begin_with(struct front *f, uint64_t seed, uint32_t n_volumes)
+static void add_volume(struct front *f, uint32_t i)
 {
     static const char *const names[] = {"first", "vol0", "third"};
+    uint64_t group = i == 1 ? GROUP : 90 + i;
+    struct membership m = f->rig->members;
+    snprintf(m.label.name, sizeof m.label.name, "%0*u", NAME_MAX_BYTES - 1, i);
+    if (i < ARRAY_LEN(names))
+        m = *fake_finder_add(&f->manager, group, names[i], &m);
+    assert_non_null(service_keep_open(&f->service[pool_index(group, THREADS)], group, &m));
+}
+
+static void begin_with(struct front *f, uint64_t seed, uint32_t n_volumes)
+{
+    static const struct record_rule operators = {"frontend-1:9", false, 0, 4};
     memset(f, 0, sizeof *f);
     f->rig = rig_new(seed);
-    for (uint32_t i = 0; i < n_volumes; i++) {
-        char name[NAME_MAX_BYTES];
-        snprintf(name, sizeof name, "%0*u", NAME_MAX_BYTES - 1, i);
-        add_volume(&f->rig->config, i, i < ARRAY_LEN(names) ? names[i] : name,
-                   i == 1 ? GROUP : 90 + i);
-    }
+    record_frames(f->rig->world, "operator", &operators, 1);
+    fake_finder_open(&f->manager, f->rig->world, f->rig->book, ROLE_MANAGER, "manager");
     f->h.w = f->rig->world;
     f->h.client_host = sim_reactor_new(f->rig->world, "client", UINT64_C(1) << 28);
-    struct service_options o = {.config = &f->rig->config,
-                                .name = "frontend-1",
-                                .pid = 4711,
-                                .payload_limit_bytes = 64u << 20};
+    struct service_options o = {
+        .book = f->rig->book, .name = "frontend-1", .pid = 4711, .payload_limit_bytes = 64u << 20};
     struct service_callbacks cb = {.on_stopped = on_stopped, .user = f};
     struct service *services[THREADS];
     for (unsigned i = 0; i < THREADS; i++) {
@@ -67,12 +68,10 @@ static void begin_with(struct front *f, uint64_t seed, uint32_t n_volumes)
                       : sim_reactor_new(f->rig->world, "frontend-1", UINT64_C(1) << 30);
         services[i] = &f->service[i];
         service_init(services[i], sim_reactor_io(f->sim[i]), &o, &cb);
-        services[i]->nbd.attach_wait_ns = 100 * NS_PER_MS;
+        services[i]->nbd.attach_wait_ns = 2 * NS_PER_S;
     }
     for (uint32_t i = 0; i < n_volumes; i++)
-        assert_int_equal(
-            service_add_volume(services[pool_index(i, THREADS)], f->rig->config.volumes[i].name),
-            0);
+        add_volume(f, i);
     pool_init(&f->pool, services, THREADS);
     assert_int_equal(service_listen(services[0], "unix:/nbd"), 0);
     assert_int_equal(service_listen_status(services[0], "frontend-1:9"), 0);
@@ -131,7 +130,7 @@ static void a_selected_context_goes_with_its_client(void **state)
     struct client c;
     begin(&f, 9);
     for (unsigned i = 0; i < 4; i++) {
-        const char *name = i / 2 ? "vol0@holder" : "vol0";
+        const char *name = i / 2 ? "vol0+holder" : "vol0";
         f.h.extended = i % 2;
         client_greet_structured(&c, &f.h);
         select_allocation(&c, name);
@@ -193,7 +192,7 @@ static void a_client_may_ask_for_one_volume_after_the_other(void **state)
 
 static bool is_moving(void *user)
 {
-    return atomic_load(&((struct front *)user)->pool.directory.moving) > 0;
+    return atomic_load(&((struct front *)user)->service[1].nbd.n_arriving) > 0;
 }
 
 static void a_client_may_leave_on_its_way(void **state)
@@ -253,6 +252,7 @@ static void a_full_thread_refuses_who_comes(void **state)
 struct asker {
     struct wire_peer peer;
     struct msg last;
+    struct order_reply reply;
     char *json;
     unsigned answers;
 };
@@ -262,6 +262,8 @@ static void asker_msg(struct wire_peer *p, const struct msg *m, struct buf *payl
     struct asker *a = p->user;
     a->last = *m;
     a->answers++;
+    if (m->type == MSG_ORDER_REPLY)
+        a->reply = *m->u.order_reply;
     if (m->type != MSG_STATUS_REPLY)
         return;
     free(a->json);
@@ -294,9 +296,10 @@ static void greet(struct front *f, struct asker *a)
                                        &asker_wire, a),
                      0);
     ask(f, a,
-        (struct msg){
-            .type = MSG_HELLO,
-            .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = f->rig->config.id}});
+        (struct msg){.type = MSG_HELLO,
+                     .u.hello = {.version = WIRE_VERSION,
+                                 .role = ROLE_MANAGER,
+                                 .cluster = *book_cluster(f->rig->book)}});
 }
 
 static void let_go(struct front *f, struct asker *a)
@@ -311,29 +314,35 @@ static int64_t number(const json_t *o, const char *key)
     return json_integer_value(json_object_get(o, key));
 }
 
-static void the_status_names_as_many_volumes_as_there_may_be(void **state)
+static void the_status_is_bounded_and_can_show_any_volume(void **state)
 {
     struct front f;
     struct asker a;
-    begin_with(&f, 71, CONFIG_VOLUMES_MAX);
+    begin_with(&f, 71, 100);
     greet(&f, &a);
     ask(&f, &a, (struct msg){.type = MSG_STATUS});
     json_t *o = json_loads(a.json, 0, NULL), *volumes = json_object_get(o, "volumes");
-    assert_int_equal(json_array_size(volumes), CONFIG_VOLUMES_MAX);
-    for (unsigned i = 0; i < CONFIG_VOLUMES_MAX; i++) {
-        json_t *v = json_array_get(volumes, i);
-        assert_string_equal(json_string_value(json_object_get(v, "name")),
-                            f.rig->config.volumes[i].name);
-        assert_int_equal(json_array_size(json_object_get(v, "replicas")), REPLICAS);
-    }
+    assert_int_equal(number(o, "volumes_open"), 100);
+    assert_int_equal(json_array_size(volumes), 16);
     json_decref(o);
+    for (unsigned group = 93; group < 190; group += 9) {
+        ask(&f, &a, (struct msg){.type = MSG_STATUS, .group = group});
+        o = json_loads(a.json, 0, NULL);
+        volumes = json_object_get(o, "volumes");
+        json_t *v = json_array_get(volumes, 0);
+        assert_int_equal(json_array_size(volumes), 1);
+        assert_int_equal(strtoul(json_string_value(json_object_get(v, "name")), NULL, 10),
+                         group - 90);
+        assert_int_equal(json_array_size(json_object_get(v, "replicas")), REPLICAS);
+        json_decref(o);
+    }
     let_go(&f, &a);
     end(&f);
 }
 
 static void the_status_is_of_all_threads(void **state)
 {
-    static const char *const names[] = {"first", "vol0", "third"};
+    static const char *const names[] = {"third", "first", "vol0"};
     struct front f;
     struct client c;
     struct asker a;
@@ -350,6 +359,7 @@ static void the_status_is_of_all_threads(void **state)
     assert_int_equal(number(o, "threads"), 2);
     assert_int_equal(json_array_size(json_object_get(o, "missing_threads")), 0);
     assert_int_equal(number(o, "clients"), 1);
+    assert_int_equal(number(json_object_get(o, "counters"), "written_bytes"), 8192);
     assert_true(number(o, "requests") >= 1);
     json_t *v = json_object_get(o, "volumes");
     assert_int_equal(json_array_size(v), 3);
@@ -357,7 +367,7 @@ static void the_status_is_of_all_threads(void **state)
         assert_string_equal(json_string_value(json_object_get(json_array_get(v, i), "name")),
                             names[i]);
         assert_string_equal(json_string_value(json_object_get(json_array_get(v, i), "state")),
-                            i == 1 ? "attached" : "waiting");
+                            i == 2 ? "attached" : "waiting");
     }
     json_decref(o);
     /* Who asks and goes is no trouble; nor is who asks much. */
@@ -413,25 +423,19 @@ static void commands_go_to_the_thread_that_has_the_volume(void **state)
     struct asker a;
     begin(&f, 72);
     greet(&f, &a);
-    struct msg where = {.type = MSG_ADDRESS, .cookie = 5};
-    memset(&where.u.address.identity, 0x77, sizeof where.u.address.identity);
-    strcpy(where.u.address.name, "replica-9");
-    strcpy(where.u.address.address, "replica-9:7000");
-    const struct msg *m = ask(&f, &a, where);
-    assert_int_equal(m->type, MSG_DONE);
-    assert_int_equal(m->cookie, 5);
-    assert_int_equal(m->u.done.error, 0);
-    struct msg learn = {
-        .type = MSG_MEMBERS, .cookie = 6, .group = GROUP, .u.members.verb = MEMBERS_LEARN};
-    learn.u.members.membership.n_voters = 1;
-    learn.u.members.membership.voter[0] = where.u.address.identity;
-    m = ask(&f, &a, learn);
-    assert_int_equal(m->type, MSG_DONE);
-    assert_int_equal(m->cookie, 6);
-    assert_int_equal(m->u.done.error, 0);
-    learn.group = 4444;
-    m = ask(&f, &a, learn);
-    assert_int_equal(m->u.done.error, ENOENT);
+    struct order order = {ORDER_OPEN, 0, f.rig->members};
+    struct msg m = {.type = MSG_ORDER, .cookie = 6, .group = GROUP, .u.order = &order};
+    assert_int_equal(ask(&f, &a, m)->type, MSG_ORDER_REPLY);
+    assert_int_equal(a.last.cookie, 6);
+    assert_int_equal(a.reply.error, 0);
+    order = (struct order){ORDER_CHANGE, 0, a.reply.membership};
+    TEXT_SET(order.membership.label.name, "renamed");
+    ask(&f, &a, m);
+    assert_int_equal(a.reply.error, 0);
+    assert_string_equal(volume_export(service_find_group(&f.service[1], GROUP))->name, "renamed");
+    m.group = 4445;
+    ask(&f, &a, m);
+    assert_int_equal(a.reply.error, ENOTCONN);
     let_go(&f, &a);
     end(&f);
 }
@@ -445,7 +449,7 @@ int main(void)
         cmocka_unit_test(a_client_may_leave_on_its_way),
         cmocka_unit_test(who_moves_into_a_shutdown_is_refused),
         cmocka_unit_test(a_full_thread_refuses_who_comes),
-        cmocka_unit_test(the_status_names_as_many_volumes_as_there_may_be),
+        cmocka_unit_test(the_status_is_bounded_and_can_show_any_volume),
         cmocka_unit_test(the_status_is_of_all_threads),
         cmocka_unit_test(a_thread_that_does_not_answer_is_named),
         cmocka_unit_test(commands_go_to_the_thread_that_has_the_volume),

@@ -332,8 +332,8 @@ static void count_said(void *user, enum log_level level, const char *text)
 static void test_volume_that_was_never_created(void **state)
 {
     struct rig *rig = rig_new(170);
-    struct said said[] = {{"volume vol0 does not exist on a majority of its replicas: see qbd "
-                           "status. If it is new, run qbd volume create --cluster FILE vol0",
+    struct said said[] = {{"volume vol0 does not exist on a majority of its replicas: it was moved "
+                           "or deleted; see qbd status",
                            0},
                           {NULL, 0}};
     log_set_sink(count_said, said);
@@ -398,7 +398,7 @@ static void test_wrong_identity_is_not_used(void **state)
     assert_true(n > 0 && n < sizeof json);
     json[n] = 0;
     assert_non_null(strstr(json, "\"state\":\"attached\""));
-    assert_non_null(strstr(json, "run qbd rebuild if the disk is new"));
+    assert_non_null(strstr(json, "run qbd rebuild --lost replica-2"));
     char small[200];
     n = volume_status(rig->frontend[0].volume, small,
                       sizeof small); /* what does not fit is not cut in the middle */

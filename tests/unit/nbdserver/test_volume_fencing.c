@@ -131,7 +131,7 @@ static void intruder_open(struct wire_peer *p)
     struct msg m = {.type = MSG_HELLO};
     m.u.hello.version = WIRE_VERSION;
     m.u.hello.role = ROLE_FRONTEND;
-    m.u.hello.cluster = in->rig->config.id;
+    m.u.hello.cluster = in->rig->cluster;
     m.u.hello.identity = in->ballot.proposer;
     wire_peer_send(p, &m);
 }
@@ -142,7 +142,7 @@ static void intruder_msg(struct wire_peer *p, const struct msg *m, struct buf *p
     if (m->type == MSG_HELLO) {
         struct msg prepare = {.type = MSG_PREPARE,
                               .group = GROUP,
-                              .target = in->rig->config.replicas[p - in->peer].identity,
+                              .target = in->rig->disk[p - in->peer].identity,
                               .ballot = in->ballot};
         wire_peer_send(p, &prepare);
     }
@@ -176,8 +176,7 @@ static void test_foreign_ballot_without_session(void **state)
         sim_run_for(rig->world, 3 * NS_PER_S);
         for (unsigned i = 0; i < 2; i++)
             assert_int_equal(wire_peer_connect(&in.peer[i], sim_reactor_io(in.sim),
-                                               rig->config.replicas[i].address, &intruder_wire,
-                                               &in),
+                                               rig->disk[i].address, &intruder_wire, &in),
                              0);
         sim_run_for(rig->world, NS_PER_S);
         assert_int_equal(in.promises, 2);
@@ -220,8 +219,7 @@ static void test_unplaced_writes_keep_their_order(void **state)
         sim_run_for(rig->world, 3 * NS_PER_S);
         for (unsigned i = 0; i < 2; i++)
             assert_int_equal(wire_peer_connect(&in.peer[i], sim_reactor_io(in.sim),
-                                               rig->config.replicas[i].address, &intruder_wire,
-                                               &in),
+                                               rig->disk[i].address, &intruder_wire, &in),
                              0);
         sim_run_for(rig->world, NS_PER_S);
         assert_int_equal(in.promises, 2);

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Who a volume's replicas are, from the front end's side: learners, changes of the voters under
- * load, voters that the configuration does not name, and what the one who asked is told. */
+/* A volume's members: learners, changes of the voters under load, old hints and recoveries. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -20,9 +19,7 @@ struct test {
     struct fake_replica spare; /* replica-4, a learner that needs a resync */
     struct uuid spare_id;
     bool spare_open;
-    unsigned answers;
-    int err;
-    char text[200];
+    struct rig_order answer;
 };
 
 static int setup(void **state)
@@ -30,7 +27,7 @@ static int setup(void **state)
     struct test *t = calloc(1, sizeof *t);
     t->rig = rig_new(7);
     t->spare_id = (struct uuid){{4, 4, 4}};
-    fake_replica_open(&t->spare, t->rig->world, "replica-4", &t->rig->config.id, &t->spare_id,
+    fake_replica_open(&t->spare, t->rig->world, "replica-4", &t->rig->cluster, &t->spare_id,
                       &t->rig->members, GROUP, t->rig->replica, REPLICAS);
     acceptor_set_needs_resync(t->spare.acceptor, true);
     t->spare_open = true;
@@ -55,41 +52,19 @@ static struct volume *volume(struct test *t)
     return t->rig->frontend[0].volume;
 }
 
-static void on_done(void *user, int err, const char *text)
+static int ask_of(struct test *t, const struct membership *m, uint64_t slot)
 {
-    struct test *t = user;
-    t->answers++;
-    t->err = err;
-    snprintf(t->text, sizeof t->text, "%s", text);
-}
-
-static bool answered(void *user)
-{
-    return ((struct test *)user)->answers > 0;
-}
-
-static int ask_of(struct test *t, enum members_verb verb, const struct membership *m, uint64_t slot)
-{
-    const char *text = NULL;
-    struct membership asked = *m;
-    asked.slot = slot;
-    t->answers = 0;
-    int rc = volume_members(volume(t), verb, &asked, on_done, t, &text);
-    assert_non_null(text);
-    assert_int_equal(t->answers, 0); /* never from inside */
-    if (rc != -EINPROGRESS) {
-        snprintf(t->text, sizeof t->text, "%s", text);
-        return rc;
-    }
-    assert_true(sim_run_until(t->rig->world, answered, t, 60 * NS_PER_S));
-    sim_run_for(t->rig->world, 100 * NS_PER_MS);
-    assert_int_equal(t->answers, 1);
-    return t->err;
+    struct order o = {.verb = ORDER_CHANGE, .membership = *m};
+    o.membership.slot = slot;
+    order_begin(t->rig, &o, &t->answer);
+    int error = order_await(t->rig, &t->answer);
+    sim_run_for(t->rig->world, 300 * NS_PER_MS);
+    return error;
 }
 
 static struct membership learner(struct test *t)
 {
-    struct membership m = t->rig->members;
+    struct membership m = *volume_membership(volume(t));
     m.n_learners = 1;
     m.learner[0] = t->spare_id;
     return m;
@@ -97,13 +72,12 @@ static struct membership learner(struct test *t)
 
 static uint64_t slot_in_force(struct test *t)
 {
-    return volume(t)->group[0].proposer->committed.slot;
+    return volume_membership(volume(t))->slot;
 }
 
-/* By one who knows the voters in force. */
-static int ask(struct test *t, enum members_verb verb, const struct membership *m)
+static int ask(struct test *t, const struct membership *m)
 {
-    return ask_of(t, verb, m, slot_in_force(t));
+    return ask_of(t, m, slot_in_force(t));
 }
 
 /* Replicas 2 and 3, and the spare. */
@@ -112,6 +86,13 @@ static struct membership replacement(struct test *t)
     struct membership m = t->rig->members;
     m.voter[0] = t->spare_id;
     return m;
+}
+
+static void publish_spare(struct test *t, const char *address)
+{
+    struct node disk = {.identity = t->spare_id, .role = ROLE_REPLICA, .name = "replica-4"};
+    snprintf(disk.address, sizeof disk.address, "%s", address);
+    book_publish(t->rig->book, &disk);
 }
 
 static bool status_has(struct test *t, const char *what)
@@ -132,11 +113,8 @@ static void start(struct test *t)
 static void take_learner(struct test *t)
 {
     struct membership m = learner(t);
-    assert_int_equal(ask(t, MEMBERS_LEARN, &m), -EHOSTUNREACH); /* nobody has said where it is */
-    assert_int_equal(volume_learn_address(volume(t), &t->spare_id, "replica-4", "replica-4:7000"),
-                     0);
-    assert_int_equal(ask(t, MEMBERS_LEARN, &m), 0);
-    assert_int_equal(ask(t, MEMBERS_LEARN, &m), 0); /* and again */
+    assert_int_equal(ask(t, &m), 0);
+    publish_spare(t, "replica-4:7000");
     sim_run_for(t->rig->world, 3 * NS_PER_S);
     assert_true(status_has(t, "\"learner_state\":\"resyncing\""));
 }
@@ -153,10 +131,10 @@ static void a_disk_is_replaced_while_the_volume_serves(void **state)
     struct test *t = *state;
     start(t);
     struct membership m = replacement(t);
-    assert_int_equal(ask(t, MEMBERS_CHANGE, &m), -ENOLINK);
+    assert_int_equal(ask(t, &m), EINVAL); /* It is not a listed learner. */
     take_learner(t);
-    assert_int_equal(ask(t, MEMBERS_CHANGE, &m), -ENODATA); /* wrong rule 7 */
-    assert_non_null(strstr(t->text, "not complete"));
+    assert_int_equal(ask(t, &m), EAGAIN); /* wrong rule 7 */
+    assert_non_null(strstr(t->answer.reply.text, "not complete"));
     write_value(t->rig, 64 << 10, 64 << 10, 2);
     complete(t);
     /* Writes are under way all the time; those that come in while the pipeline drains wait a
@@ -165,12 +143,11 @@ static void a_disk_is_replaced_while_the_volume_serves(void **state)
     for (unsigned i = 0; i < 40; i++)
         w[i] =
             submit(&t->rig->frontend[0], EXPORT_WRITE, i * 4096, 4096, NULL, (uint8_t)(10 + i), 0);
-    assert_int_equal(ask(t, MEMBERS_CHANGE, &m), 0);
+    assert_int_equal(ask(t, &m), 0);
     for (unsigned i = 0; i < 40; i++)
         assert_int_equal(await(t->rig, w[i]), 0);
-    assert_int_equal(ask(t, MEMBERS_CHANGE, &m), 0); /* repeated: they are these already */
-    assert_non_null(strstr(t->text, "already"));
-    assert_true(status_has(t, "\"retired\":true"));
+    assert_true(t->rig->replica[0].acceptor->retired);
+    assert_false(status_has(t, "replica-1"));
     assert_false(status_has(t, "uncommitted_voters"));
     /* Two of the new ones are enough: 1 is out, and 2 is away. */
     cut(t->rig, 0, 0);
@@ -184,8 +161,6 @@ static void a_disk_is_replaced_while_the_volume_serves(void **state)
     heal(t->rig, 0, 1);
     write_value(t->rig, 0, 4096, 98);
     assert_false(status_has(t, "\"learner\":true"));
-    struct membership l = learner(t);
-    assert_int_equal(ask(t, MEMBERS_FORGET, &l), 0); /* it votes: it stays */
     assert_true(status_has(t, "replica-4"));
 }
 
@@ -196,7 +171,7 @@ static void replace(struct test *t)
     take_learner(t);
     complete(t);
     struct membership m = replacement(t);
-    assert_int_equal(ask(t, MEMBERS_CHANGE, &m), 0);
+    assert_int_equal(ask(t, &m), 0);
 }
 
 /* Two who change the voters at once: the later one has to look again, or it would undo what the
@@ -205,34 +180,28 @@ static void who_does_not_know_the_voters_changes_none(void **state)
 {
     struct test *t = *state;
     start(t);
-    uint64_t old = slot_in_force(t);
+
     struct membership two = t->rig->members, m = replacement(t);
     two.n_voters = 2;
     memset(&two.voter[2], 0, sizeof two.voter[2]);
     take_learner(t);
     complete(t);
-    assert_int_equal(ask_of(t, MEMBERS_CHANGE, &m, old), 0);
-    assert_int_equal(ask_of(t, MEMBERS_CHANGE, &two, old), -ESTALE);
-    assert_non_null(strstr(t->text, "run the command again"));
-    assert_int_equal(ask_of(t, MEMBERS_CHANGE, &m, old),
-                     0); /* repeated by one who did not hear the answer */
+    uint64_t old = slot_in_force(t);
+    assert_int_equal(ask_of(t, &m, old), 0);
+    assert_int_equal(ask_of(t, &two, old), ESTALE);
+    /* The sender of a repeated order can see that the first has succeeded. */
+    assert_int_equal(ask_of(t, &m, old), ESTALE);
+    assert_true(membership_same_voters(&t->answer.reply.membership, &m));
     two.voter[0] = t->spare_id;
-    assert_int_equal(ask_of(t, MEMBERS_CHANGE, &two, slot_in_force(t)), 0);
+    assert_int_equal(ask_of(t, &two, slot_in_force(t)), 0);
 }
 
-/* A front end with the old configuration finds the new voter by its identity, where any [replica]
- * section has it. */
-static void a_new_front_end_finds_a_voter_that_its_volume_does_not_name(void **state)
+static void a_new_front_end_finds_a_voter_that_its_hint_does_not_name(void **state)
 {
     struct test *t = *state;
     replace(t);
     write_value(t->rig, 0, 4096, 50);
     rig_stop_frontend(t->rig, 0);
-    struct replica_config *rc = &t->rig->config.replicas[3];
-    snprintf(rc->name, sizeof rc->name, "replica-4");
-    snprintf(rc->address, sizeof rc->address, "replica-4:7000");
-    rc->identity = t->spare_id;
-    t->rig->config.n_replicas = 4;
     rig_start_frontend(t->rig, 0, 0);
     cut(t->rig, 0, 2);
     rig_attach(t->rig, 0); /* by 2 and 4 */
@@ -241,20 +210,17 @@ static void a_new_front_end_finds_a_voter_that_its_volume_does_not_name(void **s
     assert_true(status_has(t, "replica-4"));
 }
 
-/* ... or is told. */
-static void a_missing_voter_may_be_pointed_out(void **state)
+static void a_voter_is_found_when_the_book_has_its_address(void **state)
 {
     struct test *t = *state;
     replace(t);
     rig_stop_frontend(t->rig, 0);
+    publish_spare(t, "nowhere:7000");
     rig_start_frontend(t->rig, 0, 0);
     cut(t->rig, 0, 2);
     sim_run_for(t->rig->world, 10 * NS_PER_S);
     assert_false(t->rig->frontend[0].export->attached); /* 1 and 2: a majority of nothing */
-    assert_int_equal(volume_learn_address(volume(t), &t->spare_id, "replica-4", "nowhere:7000"), 0);
-    sim_run_for(t->rig->world, NS_PER_S);
-    assert_int_equal(volume_learn_address(volume(t), &t->spare_id, "replica-4", "replica-4:7000"),
-                     0);
+    publish_spare(t, "replica-4:7000");
     rig_attach(t->rig, 0);
     write_value(t->rig, 0, 4096, 52);
 }
@@ -270,17 +236,15 @@ static void a_failed_change_blocks_writes_only_briefly(void **state)
     t->spare.durable_ns = (struct sim_range){3600 * NS_PER_S, 3600 * NS_PER_S};
     write_value(t->rig, 0, 4096, 60);
     struct membership m = replacement(t);
-    const char *text;
-    t->answers = 0;
+    m.slot = slot_in_force(t);
+    struct order o = {.verb = ORDER_CHANGE, .membership = m};
     uint64_t began = sim_now(t->rig->world);
-    assert_int_equal(volume_members(volume(t), MEMBERS_CHANGE, &m, on_done, t, &text),
-                     -EINPROGRESS);
-    assert_int_equal(volume_members(volume(t), MEMBERS_CHANGE, &m, on_done, t, &text), -EBUSY);
+    order_begin(t->rig, &o, &t->answer);
+    assert_int_equal(order_run(t->rig, &o), EBUSY);
     struct request *w = submit(&t->rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 61, 0);
     assert_int_equal(await(t->rig, w), 0);
     assert_true(sim_now(t->rig->world) - began < 2 * NS_PER_S);
-    assert_int_equal(t->answers, 1);
-    assert_int_equal(t->err, -EAGAIN);
+    assert_int_equal(order_await(t->rig, &t->answer), EAGAIN);
     assert_true(sim_now(t->rig->world) - began > 500 * NS_PER_MS); /* it did wait */
 }
 
@@ -292,16 +256,15 @@ static void learners_come_and_go(void **state)
     take_learner(t);
     struct membership m = learner(t);
     for (int i = 0; i < 3; i++) {
-        assert_int_equal(ask(t, MEMBERS_FORGET, &m), 0);
+        assert_int_equal(ask(t, &t->rig->members), 0);
         sim_run_for(t->rig->world, NS_PER_S);
         assert_false(status_has(t, "replica-4"));
         write_value(t->rig, 0, 4096, (uint8_t)(70 + i));
-        assert_int_equal(ask(t, MEMBERS_LEARN, &m), 0);
+        assert_int_equal(ask(t, &m), 0);
         sim_run_for(t->rig->world, NS_PER_S);
         assert_true(status_has(t, "\"learner\":true"));
     }
-    assert_int_equal(ask(t, MEMBERS_FORGET, &m),
-                     0); /* and the front end ends while the link does */
+    assert_int_equal(ask(t, &t->rig->members), 0);
 }
 
 /* One disk after the other fails in the same place while the front end lives: what is gone takes no
@@ -314,19 +277,19 @@ static void a_disk_may_be_replaced_any_number_of_times(void **state)
         struct membership m = replacement(t);
         take_learner(t);
         complete(t);
-        assert_int_equal(ask(t, MEMBERS_CHANGE, &m), 0);
+        assert_int_equal(ask(t, &m), 0);
         write_value(t->rig, 0, 4096, (uint8_t)(100 + k));
         check_value(t->rig, 0, 4096, (uint8_t)(100 + k));
         fake_replica_close(&t->spare);
         t->spare_id = (struct uuid){{4, 4, 5, (uint8_t)k}};
-        fake_replica_open(&t->spare, t->rig->world, "replica-4", &t->rig->config.id, &t->spare_id,
-                          &m, GROUP, t->rig->replica, REPLICAS);
+        fake_replica_open(&t->spare, t->rig->world, "replica-4", &t->rig->cluster, &t->spare_id, &m,
+                          GROUP, t->rig->replica, REPLICAS);
         acceptor_set_needs_resync(t->spare.acceptor, true);
     }
     unsigned n = 0;
     for (uint32_t i = 0; i < volume(t)->n_links; i++)
-        n += volume(t)->link[i].replica != NULL;
-    assert_int_equal(n, REPLICAS + 1); /* the one that voted last, and whose disk is gone */
+        n += volume(t)->link[i].in_use;
+    assert_int_equal(n, REPLICAS);
 }
 
 static void impossible_requests_are_refused(void **state)
@@ -334,30 +297,119 @@ static void impossible_requests_are_refused(void **state)
     struct test *t = *state;
     start(t);
     struct membership m = {.n_voters = 0};
-    assert_int_equal(ask(t, MEMBERS_CHANGE, &m), -EINVAL);
+    assert_int_equal(ask(t, &m), EINVAL);
     m = t->rig->members;
     m.voter[1] = m.voter[0];
-    assert_int_equal(ask(t, MEMBERS_CHANGE, &m), -EINVAL);
-    assert_int_equal(ask(t, MEMBERS_LEARN, &t->rig->members), -EINVAL); /* which of the three? */
-    assert_int_equal(ask(t, (enum members_verb)9, &t->rig->members), -EINVAL);
-    assert_int_equal(ask(t, MEMBERS_CHANGE, &t->rig->members), 0); /* they are these */
-    struct uuid nobody = {{0}};
-    assert_int_equal(volume_learn_address(volume(t), &nobody, "x", "y:1"), -ENOSPC);
-    /* Who asks when another front end takes over hears of it. */
-    struct membership two = t->rig->members;
-    two.n_voters = 2;
-    memset(&two.voter[2], 0, sizeof two.voter[2]);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        cut(t->rig, 0, i);
-    sim_run_for(t->rig->world, 100 * NS_PER_MS);
-    t->answers = 0;
-    const char *text;
-    (void)submit(&t->rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 61, 0);
-    assert_int_equal(volume_members(volume(t), MEMBERS_CHANGE, &two, on_done, t, &text),
-                     -EINPROGRESS);
+    assert_int_equal(ask(t, &m), EINVAL);
+    m = t->rig->members;
+    m.voter[--m.n_voters] = (struct uuid){0};
+    m.size_blocks--;
+    assert_int_equal(ask(t, &m), EINVAL);
+    m.size_blocks++;
+    m.learner[m.n_learners++] = t->rig->members.voter[2];
+    assert_int_equal(ask(t, &m), EINVAL);
+    assert_int_equal(order_run(t->rig, &(struct order){.verb = 9}), EINVAL);
+    assert_int_equal(ask(t, &t->rig->members), 0);
+}
+
+static void the_next_holder_knows_the_learners(void **state)
+{
+    struct test *t = *state;
+    start(t);
+    take_learner(t);
     rig_stop_frontend(t->rig, 0);
-    assert_int_equal(t->answers, 1);
-    assert_true(t->err < 0);
+    start(t);
+    complete(t);
+}
+
+static void a_learner_votes_soon_after_its_creation(void **state)
+{
+    struct test *t = *state;
+    start(t);
+    t->spare.absent = true;
+    publish_spare(t, "replica-4:7000");
+    struct membership m = learner(t);
+    assert_int_equal(ask(t, &m), 0);
+    t->spare.absent = false;
+    acceptor_set_needs_resync(t->spare.acceptor, false);
+    sim_run_for(t->rig->world, 500 * NS_PER_MS);
+    m = replacement(t);
+    assert_int_equal(ask(t, &m), 0);
+}
+
+/* A DROP may be on its way to this learner. Its link lingers, so only the list excludes it. */
+static void a_learner_that_was_given_up_never_votes(void **state)
+{
+    struct test *t = *state;
+    start(t);
+    take_learner(t);
+    complete(t);
+    struct order o = {.verb = ORDER_CHANGE, .membership = t->rig->members};
+    o.membership.slot = slot_in_force(t);
+    assert_int_equal(order_run(t->rig, &o), 0);
+    struct membership m = replacement(t);
+    assert_int_equal(ask(t, &m), EINVAL);
+}
+
+/* Replica 3 misses that replica 1 is voted out. Later, the disk of replica 1 learns again. */
+static void a_new_member_does_not_vote_for_its_predecessor(void **state)
+{
+    struct test *t = *state;
+    struct rig *rig = t->rig;
+    cut(rig, 0, 2);
+    replace(t);
+    struct membership m = *volume_membership(volume(t));
+    rig_stop_frontend(rig, 0);
+    m.learner[m.n_learners++] = rig->disk[0].identity;
+    m.learner[0].b[MEMBER_DISK_BYTES] ^= 1;
+    fake_replica_close(&rig->replica[0]);
+    fake_replica_open(&rig->replica[0], rig->world, "replica-1", &rig->cluster, &m.learner[0], &m,
+                      GROUP, rig->replica, REPLICAS);
+    publish_spare(t, "nowhere:7000");
+    cut(rig, 1, 1);
+    rig_start_frontend(rig, 1, 0);
+    sim_run_for(rig->world, 10 * NS_PER_S);
+    assert_false(rig->frontend[1].export->attached);
+    assert_true(volume_needs_hint(rig->frontend[1].volume));
+    /* The successor and replica 3 are a majority, but only a hint can lead to the successor. */
+    publish_spare(t, "replica-4:7000");
+    volume_hint(rig->frontend[1].volume, &m);
+    rig->replica[2].peer = &t->spare;
+    rig->replica[2].n_peers = 1;
+    rig_attach(rig, 1);
+}
+
+static void members_from_before_a_recovery_never_count(void **state)
+{
+    struct test *t = *state;
+    struct rig *rig = t->rig;
+    cut(rig, 0, 0);
+    start(t);
+    assert_int_equal(ask(t, &rig->members), 0); /* The old members have the higher slot. */
+    struct membership *alone = &rig->replica[0].acceptor->committed;
+    alone->n_voters = 1;
+    alone->voter[1] = alone->voter[2] = (struct uuid){0};
+    alone->label.recoveries = 1;
+    volume_hint(volume(t), alone);
+    sim_run_for(rig->world, 10 * NS_PER_S);
+    assert_int_equal(rig->frontend[0].fenced, 1);
+    assert_false(rig->frontend[0].export->attached);
+    heal(rig, 0, 0);
+    rig_attach(rig, 0);
+    check_value(rig, 0, 4096, 0);
+    rig_stop_frontend(rig, 0);
+    /* With the founders as its hint, a front end learns of the recovery from the member. */
+    rig_start_frontend(rig, 0, 0);
+    sim_run_for(rig->world, 5 * NS_PER_S);
+    assert_int_equal(volume_membership(volume(t))->label.recoveries, 1);
+    check_value(rig, 0, 4096, 0);
+    rig_stop_frontend(rig, 0);
+    /* The old members are ignored even if a hint lists them. */
+    rig->members.label.recoveries = 1;
+    cut(rig, 0, 0);
+    rig_start_frontend(rig, 0, 0);
+    sim_run_for(rig->world, 10 * NS_PER_S);
+    assert_false(rig->frontend[0].export->attached);
 }
 
 #define T(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
@@ -367,12 +419,17 @@ int main(void)
     const struct CMUnitTest tests[] = {
         T(a_disk_is_replaced_while_the_volume_serves),
         T(who_does_not_know_the_voters_changes_none),
-        T(a_new_front_end_finds_a_voter_that_its_volume_does_not_name),
-        T(a_missing_voter_may_be_pointed_out),
+        T(a_new_front_end_finds_a_voter_that_its_hint_does_not_name),
+        T(a_voter_is_found_when_the_book_has_its_address),
         T(a_failed_change_blocks_writes_only_briefly),
         T(learners_come_and_go),
         T(a_disk_may_be_replaced_any_number_of_times),
         T(impossible_requests_are_refused),
+        T(the_next_holder_knows_the_learners),
+        T(a_learner_votes_soon_after_its_creation),
+        T(a_learner_that_was_given_up_never_votes),
+        T(a_new_member_does_not_vote_for_its_predecessor),
+        T(members_from_before_a_recovery_never_count),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

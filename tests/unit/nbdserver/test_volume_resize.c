@@ -17,44 +17,18 @@
 
 #define HALF (VOLUME_BYTES / 2)
 
-struct resize {
-    unsigned answers;
-    int err;
-    char text[200];
-};
-
-static void on_done(void *user, int err, const char *text)
+static void begin(struct rig *rig, struct rig_order *z, uint64_t bytes)
 {
-    struct resize *z = user;
-    z->answers++;
-    z->err = err;
-    snprintf(z->text, sizeof z->text, "%s", text);
+    struct order o = order_draft(rig);
+    o.membership.size_blocks = bytes / BLOCK_SIZE;
+    order_begin(rig, &o, z);
 }
 
-static bool is_answered(void *user)
+static int resize(struct rig *rig, uint64_t bytes)
 {
-    return ((struct resize *)user)->answers > 0;
-}
-
-/* -EINPROGRESS, or why not. */
-static int begin(struct rig *rig, struct resize *z, enum members_verb verb, uint64_t bytes)
-{
-    struct membership m = {.size_blocks = bytes / BLOCK_SIZE};
-    const char *text;
-    *z = (struct resize){0};
-    int rc = volume_members(rig->frontend[0].volume, verb, &m, on_done, z, &text);
-    snprintf(z->text, sizeof z->text, "%s", text);
-    return rc;
-}
-
-static int resize(struct rig *rig, enum members_verb verb, uint64_t bytes)
-{
-    struct resize z;
-    int rc = begin(rig, &z, verb, bytes);
-    if (rc != -EINPROGRESS)
-        return rc;
-    assert_true(sim_run_until(rig->world, is_answered, &z, 60 * NS_PER_S));
-    return z.err;
+    struct rig_order z;
+    begin(rig, &z, bytes);
+    return order_await(rig, &z);
 }
 
 static int ask(struct rig *rig, enum export_op op, uint64_t offset)
@@ -67,15 +41,14 @@ static void what_was_cut_off_is_zero_when_it_comes_back(void **state)
     struct rig *rig = rig_attached(1);
     struct export *x = rig->frontend[0].export;
     write_value(rig, 0, VOLUME_BYTES, 1);
-    assert_int_equal(resize(rig, MEMBERS_GROW, HALF),
-                     -EINVAL); /* whoever asks may have an old idea of its size */
+    struct order outdated = order_draft(rig);
     assert_int_equal(x->size_bytes, VOLUME_BYTES);
     unsigned states = rig->frontend[0].states;
-    assert_int_equal(resize(rig, MEMBERS_SHRINK, HALF), 0);
+    assert_int_equal(resize(rig, HALF), 0);
     assert_int_equal(x->size_bytes, HALF);
     assert_true(rig->frontend[0].states > states);
-    assert_int_equal(resize(rig, MEMBERS_SHRINK, HALF), 0); /* again */
-    assert_int_equal(resize(rig, MEMBERS_SHRINK, VOLUME_BYTES), -EINVAL);
+    assert_int_equal(resize(rig, HALF), 0); /* again */
+    assert_int_equal(order_run(rig, &outdated), ESTALE);
     /* Who was told of a larger volume. */
     assert_int_equal(ask(rig, EXPORT_WRITE, HALF), ENOSPC);
     assert_int_equal(ask(rig, EXPORT_ZERO, HALF - 2048), ENOSPC);
@@ -84,19 +57,11 @@ static void what_was_cut_off_is_zero_when_it_comes_back(void **state)
     assert_int_equal(ask(rig, EXPORT_FLUSH, 0), 0);
     check_value(rig, 0, HALF, 1);
     /* A change of the voters leaves the size as it is. */
-    struct membership two = rig->members;
-    struct resize z = {0};
-    const char *text;
-    two.slot = rig->frontend[0].volume->group[0].proposer->committed.slot;
-    two.n_voters = 2;
-    memset(&two.voter[2], 0, sizeof two.voter[2]);
-    assert_int_equal(
-        volume_members(rig->frontend[0].volume, MEMBERS_CHANGE, &two, on_done, &z, &text),
-        -EINPROGRESS);
-    assert_true(sim_run_until(rig->world, is_answered, &z, 60 * NS_PER_S));
-    assert_int_equal(z.err, 0);
+    struct order two = order_draft(rig);
+    two.membership.voter[--two.membership.n_voters] = (struct uuid){0};
+    assert_int_equal(order_run(rig, &two), 0);
     assert_int_equal(x->size_bytes, HALF);
-    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES - 4096), 0);
+    assert_int_equal(resize(rig, VOLUME_BYTES - 4096), 0);
     check_value(rig, 0, HALF, 1);
     check_value(rig, HALF, HALF - 4096, 0);
     assert_int_equal(ask(rig, EXPORT_WRITE, VOLUME_BYTES - 8192), 0);
@@ -109,17 +74,16 @@ static void requests_under_way_end_before_the_volume_does(void **state)
 {
     struct rig *rig = rig_attached(2);
     struct request *q[60];
-    struct resize z;
+    struct rig_order z;
     for (unsigned i = 0; i < 60; i++)
         q[i] = submit(&rig->frontend[0], EXPORT_WRITE,
                       VOLUME_BYTES - (i + 1) * (VOLUME_BYTES / 61) + 512, 3000, NULL, 7, 0);
-    assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, HALF), -EINPROGRESS);
-    assert_int_equal(begin(rig, &(struct resize){0}, MEMBERS_GROW, VOLUME_BYTES), -EBUSY);
+    begin(rig, &z, HALF);
+    assert_int_equal(resize(rig, VOLUME_BYTES), EBUSY);
     for (unsigned i = 0; i < 60; i++)
         assert_int_equal(await(rig, q[i]), 0);
-    assert_true(sim_run_until(rig->world, is_answered, &z, 60 * NS_PER_S));
-    assert_int_equal(z.err, 0);
-    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+    assert_int_equal(order_await(rig, &z), 0);
+    assert_int_equal(resize(rig, VOLUME_BYTES), 0);
     check_value(rig, HALF, VOLUME_BYTES - HALF, 0);
     rig_free(rig);
 }
@@ -132,17 +96,16 @@ static void a_write_across_the_new_end_is_not_overtaken_by_the_trim(void **state
     const uint64_t end = HALF + 5 * 4096;
     for (unsigned seed = 1; seed <= 8; seed++) {
         struct rig *rig = rig_attached(seed);
-        struct resize z;
+        struct rig_order z;
         struct request *part =
             submit(&rig->frontend[0], EXPORT_WRITE, end - 4096 + 512, 512, NULL, 6, 0);
         struct request *across =
             submit(&rig->frontend[0], EXPORT_WRITE, end - 4096, 3 * 4096, NULL, 7, 0);
-        assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, end), -EINPROGRESS);
+        begin(rig, &z, end);
         assert_int_equal(await(rig, part), 0);
         assert_int_equal(await(rig, across), 0);
-        assert_true(sim_run_until(rig->world, is_answered, &z, 60 * NS_PER_S));
-        assert_int_equal(z.err, 0);
-        assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+        assert_int_equal(order_await(rig, &z), 0);
+        assert_int_equal(resize(rig, VOLUME_BYTES), 0);
         check_value(rig, end - 4096, 4096, 7);
         check_value(rig, end, VOLUME_BYTES - end, 0);
         rig_free(rig);
@@ -157,9 +120,9 @@ static void any_end_of_the_front_end_leaves_one_size_or_the_other(void **state)
     for (uint64_t us = 1; us < 20000; us += us / 4 + 37) {
         bool kill = us % 2;
         struct rig *rig = rig_attached(us);
-        struct resize z;
+        struct rig_order z;
         write_value(rig, 0, VOLUME_BYTES, 3);
-        assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, HALF), -EINPROGRESS);
+        begin(rig, &z, HALF);
         struct request *late = submit(&rig->frontend[0], EXPORT_WRITE, HALF, 4096, NULL, 4, 0);
         sim_run_for(rig->world, us * 1000);
         for (unsigned i = 0; kill && i < REPLICAS; i++)
@@ -175,8 +138,8 @@ static void any_end_of_the_front_end_leaves_one_size_or_the_other(void **state)
         old += size != HALF;
         new += size == HALF;
         check_value(rig, 0, HALF, 3);
-        assert_int_equal(resize(rig, MEMBERS_SHRINK, HALF), 0);
-        assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+        assert_int_equal(resize(rig, HALF), 0);
+        assert_int_equal(resize(rig, VOLUME_BYTES), 0);
         check_value(rig, 0, HALF, 3);
         check_value(rig, HALF, HALF, 0);
         rig_free(rig);
@@ -194,20 +157,19 @@ static bool is_proposed(void *user)
 static void no_other_size_before_the_last_one_is_committed(void **state)
 {
     struct rig *rig = rig_attached(5);
-    struct resize z;
+    struct rig_order z;
     write_value(rig, 0, VOLUME_BYTES, 1);
-    assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, HALF / 2), -EINPROGRESS);
+    begin(rig, &z, HALF / 2);
     assert_true(sim_run_until(rig->world, is_proposed, rig, 60 * NS_PER_S));
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(rig, 0, i);
-    assert_true(sim_run_until(rig->world, is_answered, &z, 60 * NS_PER_S));
-    assert_int_equal(z.err, -ETIMEDOUT);
-    assert_int_equal(begin(rig, &z, MEMBERS_SHRINK, HALF), -EBUSY);
+    assert_int_equal(order_await(rig, &z), ETIMEDOUT);
+    assert_int_equal(resize(rig, HALF), ENOTCONN);
     for (unsigned i = 0; i < REPLICAS; i++)
         heal(rig, 0, i);
     assert_int_equal(await(rig, submit(&rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 1, 0)), 0);
     assert_int_equal(rig->frontend[0].export->size_bytes, HALF / 2);
-    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+    assert_int_equal(resize(rig, VOLUME_BYTES), 0);
     check_value(rig, 0, HALF / 2, 1);
     check_value(rig, HALF / 2, VOLUME_BYTES - HALF / 2, 0);
     rig_free(rig);
@@ -220,10 +182,11 @@ static void who_has_no_lease_does_not_say_done(void **state)
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(rig, 0, i);
     sim_run_for(rig->world, 5 * NS_PER_S);
-    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), -ETIMEDOUT);
+    assert_int_equal(resize(rig, VOLUME_BYTES), ENOTCONN);
     for (unsigned i = 0; i < REPLICAS; i++)
         heal(rig, 0, i);
-    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+    write_value(rig, 0, 4096, 1);
+    assert_int_equal(resize(rig, VOLUME_BYTES), 0);
     rig_free(rig);
 }
 
@@ -234,11 +197,11 @@ static void a_front_end_that_stands_by_learns_the_size(void **state)
     rig_start_frontend(rig, 1, 0);
     sim_run_for(rig->world, 2 * NS_PER_S);
     assert_int_equal(rig->frontend[1].export->size_bytes, VOLUME_BYTES);
-    assert_int_equal(resize(rig, MEMBERS_SHRINK, HALF), 0);
+    assert_int_equal(resize(rig, HALF), 0);
     sim_run_for(rig->world, 3 * NS_PER_S);
     assert_false(rig->frontend[1].export->attached);
     assert_int_equal(rig->frontend[1].export->size_bytes, HALF);
-    assert_int_equal(resize(rig, MEMBERS_GROW, VOLUME_BYTES), 0);
+    assert_int_equal(resize(rig, VOLUME_BYTES), 0);
     sim_run_for(rig->world, 3 * NS_PER_S);
     assert_int_equal(rig->frontend[1].export->size_bytes, VOLUME_BYTES);
     rig_free(rig);

@@ -14,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/cluster/hello.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/replica_internal.h"
 #include "replica/store/disk/superblock.h"
@@ -63,7 +64,10 @@ struct write {
 struct bench {
     uint64_t seed;
     struct sim_world *world;
-    struct cluster_config config;
+    struct book *book;
+    struct node disk[BOXES];
+    struct uuid member[BOXES];
+    struct membership founders;
     struct box box[BOXES];
     struct sim_reactor *tool, *front;
     struct volume *volume;
@@ -78,7 +82,6 @@ struct bench {
     struct wire_peer peer;
     bool greeted, created, peer_closed;
     int create_error;
-    uint32_t learned; /* the session that was told of the learner */
     bool asked, done;
     unsigned refusals;
 };
@@ -144,8 +147,8 @@ static void format(struct box *x)
     struct bench *b = x->bench;
     struct store_devices d;
     char path[32];
-    x->sb = (struct superblock){.cluster = b->config.id,
-                                .identity = b->config.replicas[x->index].identity,
+    x->sb = (struct superblock){.cluster = *book_cluster(b->book),
+                                .identity = b->disk[x->index].identity,
                                 .generation = 1,
                                 .shard_count = 1,
                                 .n_extents = 1,
@@ -197,9 +200,9 @@ static void start_box(struct box *x)
     const char *why = superblock_pick(image, &x->sb);
     CHECK(x->bench, !why, "%s", why);
     boot(x);
-    struct replica_options o = {.config = &x->bench->config,
+    struct replica_options o = {.book = x->bench->book,
                                 .superblock = &x->sb,
-                                .listen_address = x->bench->config.replicas[x->index].address,
+                                .listen_address = x->bench->disk[x->index].address,
                                 .pid = (int)x->index + 1,
                                 .store = {.overlay_bytes = 8u << 20,
                                           .map_cache_bytes = 64u << 10,
@@ -236,7 +239,8 @@ static void start_front(void *user)
     if (b->front)
         return;
     b->front = sim_reactor_new(b->world, "fe", UINT64_C(256) << 20);
-    struct volume_options o = {.config = &b->config, .volume_name = "vol0", .frontend_name = "fe"};
+    struct volume_options o = {
+        .book = b->book, .group = GROUP, .hint = &b->founders, .frontend_name = "fe"};
     int rc = volume_open(sim_reactor_io(b->front), &o, NULL, &b->volume);
     CHECK(b, rc == 0, "volume_open: %d", rc);
     b->session++;
@@ -369,10 +373,7 @@ static void client(void *user)
 static void peer_open(struct wire_peer *p)
 {
     struct bench *b = p->user;
-    struct msg m = {
-        .type = MSG_HELLO,
-        .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = b->config.id}};
-    strcpy(m.u.hello.name, "operator");
+    struct msg m = hello_make(b->book, ROLE_MANAGER, &(struct uuid){{1}}, "operator");
     wire_peer_send(p, &m);
 }
 
@@ -411,7 +412,7 @@ static bool is_peer_closed(void *user)
 
 static void create(struct bench *b, unsigned box, const struct membership *members)
 {
-    const struct replica_config *rc = &b->config.replicas[box];
+    const struct node *rc = &b->disk[box];
     memset(&b->peer, 0, sizeof b->peer);
     b->greeted = b->created = b->peer_closed = false;
     int rc_connect =
@@ -421,8 +422,8 @@ static void create(struct bench *b, unsigned box, const struct membership *membe
     struct msg m = {.type = MSG_CREATE,
                     .cookie = 1,
                     .group = GROUP,
-                    .target = rc->identity,
-                    .u.create = {.size_blocks = BLOCKS, .membership = *members}};
+                    .target = b->member[box],
+                    .u.create = {.size_blocks = BLOCKS, .membership = members}};
     wire_peer_send(&b->peer, &m);
     CHECK(b, sim_run_until(b->world, is_created, b, 10 * NS_PER_S) && b->create_error == 0,
           "CREATE: %d", b->create_error);
@@ -430,12 +431,12 @@ static void create(struct bench *b, unsigned box, const struct membership *membe
     CHECK(b, sim_run_until(b->world, is_peer_closed, b, 10 * NS_PER_S), "closed");
 }
 
-static void on_members(void *user, int err, const char *text)
+static void on_members(void *user, const struct order_reply *reply)
 {
     struct bench *b = user;
     b->asked = false;
-    b->done |= err == 0;
-    b->refusals += err != 0;
+    b->done |= reply->error == 0 && reply->membership.n_learners == 0;
+    b->refusals += reply->error != 0;
 }
 
 /* Each step as often as it takes, whatever was forgotten meanwhile. */
@@ -447,17 +448,25 @@ static void operator_step(void *user)
     sim_at(b->world, sim_now(b->world) + 200 * NS_PER_MS, operator_step, b);
     if (!b->front || !volume_export(b->volume)->attached || b->asked)
         return;
-    const char *text;
-    struct membership learner = {.n_voters = 1, .n_learners = 1}, voters = {.n_voters = 3};
-    learner.voter[0] = b->config.replicas[1].identity;
-    learner.learner[0] = b->config.replicas[3].identity;
-    for (unsigned i = 0; i < 3; i++)
-        voters.voter[i] = b->config.replicas[i + 1].identity;
-    int rc = volume_members(b->volume, MEMBERS_LEARN, &learner, NULL, NULL, &text);
-    CHECK(b, rc == 0, "LEARN: %d %s", rc, text);
-    rc = volume_members(b->volume, MEMBERS_CHANGE, &voters, on_members, b, &text);
-    CHECK(b, rc == -EINPROGRESS || rc == -EBUSY, "VOTERS: %d %s", rc, text);
-    b->asked = rc == -EINPROGRESS;
+    struct order o = {.verb = ORDER_CHANGE, .membership = b->founders};
+    o.membership.slot = volume_membership(b->volume)->slot;
+    o.membership.voter[0] = b->member[3];
+    volume_order(b->volume, &o, on_members, b);
+    b->asked = true;
+}
+
+static bool is_answered(void *user)
+{
+    return !((struct bench *)user)->asked;
+}
+
+static void list_learner(struct bench *b)
+{
+    struct order o = {.verb = ORDER_CHANGE, .membership = b->founders};
+    o.membership.learner[o.membership.n_learners++] = b->member[3];
+    volume_order(b->volume, &o, on_members, b);
+    b->asked = true;
+    CHECK(b, sim_run_until(b->world, is_answered, b, 60 * NS_PER_S) && b->refusals == 0, "listed");
 }
 
 static bool is_replaced(void *user)
@@ -521,20 +530,20 @@ static void setup(struct bench *b, uint64_t seed)
     b->seed = seed;
     b->world = sim_world_new(seed);
     log_set_sink(quiet, b);
-    memset(b->config.id.b, 0xc1, 16);
-    b->config.lease_ms = 500;
-    b->config.n_replicas = BOXES;
-    b->config.n_volumes = 1;
-    b->config.volumes[0] = (struct volume_config){.name = "vol0",
-                                                  .group = GROUP,
-                                                  .size_bytes = BLOCKS * BLOCK_SIZE,
-                                                  .n_replicas = 3,
-                                                  .replica = {0, 1, 2}};
+    b->book = book_new(&(struct uuid){{0xc1}});
+    book_merge_settings(b->book,
+                        &(struct cluster_settings){.version = 1, .level = 1, .lease_ms = 500});
+    b->founders = (struct membership){
+        .n_voters = 3, .size_blocks = BLOCKS, .label = {.name = "vol0", .level = 1}};
     for (unsigned i = 0; i < BOXES; i++) {
-        struct replica_config *c = &b->config.replicas[i];
+        struct node *c = &b->disk[i];
         snprintf(c->name, sizeof c->name, "replica-%u", i + 1);
         snprintf(c->address, sizeof c->address, "r%u:7000", i + 1);
         memset(c->identity.b, 0xd1 + (int)i, 16);
+        c->role = ROLE_REPLICA;
+        book_publish(b->book, c);
+        b->member[i] = c->identity;
+        b->member[i].b[MEMBER_DISK_BYTES] ^= 1;
         b->box[i].bench = b;
         b->box[i].index = i;
     }
@@ -562,6 +571,7 @@ static void teardown(struct bench *b)
         kill_box(&b->box[i], false);
     sim_reactor_crash(b->tool, SIM_KILL);
     sim_world_free(b->world);
+    book_free(b->book);
     log_set_sink(NULL, NULL);
     for (unsigned i = 0; i < OPEN_MAX; i++)
         free(b->write[i]);
@@ -572,20 +582,18 @@ static void run(uint64_t seed, uint64_t *kills)
 {
     struct bench *b = calloc(1, sizeof *b);
     setup(b, seed);
-    struct membership members = {.n_voters = 3};
     for (unsigned i = 0; i < 3; i++)
-        members.voter[i] = b->config.replicas[i].identity;
+        b->founders.voter[i] = b->member[i];
     for (unsigned i = 0; i < 3; i++)
-        add_box(b, i, &members);
+        add_box(b, i, &b->founders);
     start_front(b);
     b->writing = true;
     client(b);
     CHECK(b, sim_run_until(b->world, enough_writes, b, 120 * NS_PER_S), "%" PRIu64 " writes",
           b->n_acked);
     kill_box(&b->box[0], true); /* for good: its disk is lost */
-    members.n_learners = 1;
-    members.learner[0] = b->config.replicas[3].identity;
-    add_box(b, 3, &members);
+    list_learner(b);
+    add_box(b, 3, volume_membership(b->volume));
     if (seed % 4)
         faults(b);
     operator_step(b);
@@ -601,7 +609,7 @@ static void run(uint64_t seed, uint64_t *kills)
     CHECK(b, b->n_acked > before, "no write is answered by the new majority");
     b->writing = false;
     check_all(b);
-    /* Everybody dies, and the front end has the old configuration. */
+    /* Everybody dies, and the front end has the old hint. */
     kill_front(b);
     for (unsigned i = 1; i < BOXES; i++)
         kill_box(&b->box[i], true);

@@ -62,7 +62,7 @@ static void pending_connections_must_send_hello_first(void **state)
     rr_say(p, (struct msg){.type = MSG_HELLO,
                            .u.hello = {.version = WIRE_VERSION + 1,
                                        .role = ROLE_FRONTEND,
-                                       .cluster = rr->config.id}});
+                                       .cluster = rr->cluster}});
     rr_refused(p, "the protocol versions differ");
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_REPLICA; role++) {
         p = rr_connect(rr);
@@ -75,7 +75,7 @@ static void pending_connections_must_send_hello_first(void **state)
     rr_free(rr);
 }
 
-/* An operator with the wrong configuration sees what is there, and can change nothing. */
+/* An operator of another cluster sees what is there, and can change nothing. */
 static void a_tool_of_another_cluster_gets_the_status_only(void **state)
 {
     struct rr *rr = begin(2);
@@ -83,15 +83,16 @@ static void a_tool_of_another_cluster_gets_the_status_only(void **state)
     rr_say(p,
            (struct msg){.type = MSG_HELLO,
                         .u.hello = {.version = WIRE_VERSION, .role = ROLE_TOOL, .cluster = {{9}}}});
-    assert_true(uuid_equal(&rr_take(p, MSG_HELLO)->m.u.hello.cluster, &rr->config.id));
+    assert_true(uuid_equal(&rr_take(p, MSG_HELLO)->m.u.hello.cluster, &rr->cluster));
     rr_say(p, (struct msg){.type = MSG_STATUS, .cookie = 7});
     json_t *o = parsed(rr_take(p, MSG_STATUS_REPLY)->json);
     p->got[p->next - 1].json = NULL;
     assert_string_equal(string_of(o, "name"), "replica-1");
     json_decref(o);
+    struct membership members = {.n_voters = 1};
     struct msg create = {.type = MSG_CREATE,
-                         .u.create = {.size_blocks = 8, .membership.n_voters = 1}};
-    create.u.create.membership.voter[0] = rr->config.replicas[0].identity;
+                         .u.create = {.size_blocks = 8, .membership = &members}};
+    members.voter[0] = rr->member[0];
     rr_say(p, create);
     rr_refused(p, "it belongs to another cluster");
     assert_null(rr_group(rr));
@@ -132,7 +133,7 @@ static int create_error(struct rr_probe *p, uint64_t group, uint64_t blocks,
     rr_say(p, (struct msg){.type = MSG_CREATE,
                            .group = group,
                            .cookie = group,
-                           .u.create = {.size_blocks = blocks, .membership = *m}});
+                           .u.create = {.size_blocks = blocks, .membership = m}});
     struct rr_got *g = rr_take(p, MSG_CREATED);
     assert_int_equal(g->m.group, group);
     return g->m.u.created.error;
@@ -141,10 +142,10 @@ static int create_error(struct rr_probe *p, uint64_t group, uint64_t blocks,
 static void groups_are_created_once_and_stay(void **state)
 {
     struct rr *rr = begin(5);
-    struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+    struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
     struct membership m = {.n_voters = RR_REPLICAS};
     for (unsigned i = 0; i < RR_REPLICAS; i++)
-        m.voter[i] = rr->config.replicas[RR_REPLICAS - 1 - i].identity; /* in any order */
+        m.voter[i] = rr->member[RR_REPLICAS - 1 - i]; /* in any order */
     assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS, &m), 0);
     assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS, &m),
                      0); /* the answer was lost, the tool asks again */
@@ -165,7 +166,7 @@ static void groups_are_created_once_and_stay(void **state)
     rr_start_ok(rr);
     assert_non_null(rr_group(rr));
     assert_int_equal(rr_group(rr)->acceptor.size_blocks, RR_BLOCKS);
-    p = rr_greet(rr, ROLE_TOOL);
+    p = rr_greet(rr, ROLE_MANAGER);
     assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS, &m), 0);
     assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS + 1, &m), EEXIST);
     for (uint64_t group = 100; group < 100 + RR_GROUPS - 1; group++)
@@ -182,12 +183,12 @@ static void groups_are_created_once_and_stay(void **state)
 static void a_learners_membership_says_the_size(void **state)
 {
     struct rr *rr = begin(5);
-    struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+    struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
     struct membership m = {.slot = 70,
                            .n_voters = 1,
                            .n_learners = 1,
-                           .voter = {rr->config.replicas[1].identity},
-                           .learner = {rr->config.replicas[0].identity}};
+                           .voter = {rr->member[1]},
+                           .learner = {rr->member[0]}};
     assert_int_equal(create_error(p, RR_GROUP, RR_BLOCKS, &m), 0);
     assert_int_equal(rr_group(rr)->acceptor.committed.size_blocks, RR_BLOCKS);
     rr_crash(rr, SIM_POWER);
@@ -217,7 +218,7 @@ static void the_status_says_who_holds_the_volume_and_how_far_it_is(void **state)
     json_t *voters = json_object_get(g, "voters");
     assert_int_equal(json_array_size(voters), 3);
     assert_string_equal(json_string_value(json_array_get(voters, 1)),
-                        "d2d2d2d2-d2d2-d2d2-d2d2-d2d2d2d2d2d2");
+                        "d2d2d2d2-d2d2-d2d2-d2d2-d2d2d2d2d201");
     assert_int_equal(json_array_size(json_object_get(g, "learners")), 0);
     json_decref(all);
 
@@ -786,18 +787,26 @@ static void a_failed_log_ends_the_process_before_anything_is_answered(void **sta
 
 /* ---- the one that stays up only to say that it failed ---- */
 
-static void a_failed_replica_answers_status_and_nothing_else(void **state)
+static void a_failed_replica_only_reports_its_failure(void **state)
 {
     struct rr *rr = rr_new(13);
     struct superblock sb = {
-        .cluster = rr->config.id, .identity = rr->config.replicas[0].identity, .name = "replica-1"};
+        .cluster = rr->cluster, .identity = rr->disk[0].identity, .name = "replica-1"};
     struct sim_reactor *sim = sim_reactor_new(rr->world, "r1", 16u << 20);
-    assert_int_equal(replica_open_failed(sim_reactor_io(sim), &sb, "not an address", NULL, 4712,
-                                         "the disk is gone"),
+    struct replica_options options = {
+        .book = rr->book, .superblock = &sb, .listen_address = "not an address", .pid = 4712};
+    assert_int_equal(replica_open_failed(sim_reactor_io(sim), &options, "the disk is gone"),
                      -EINVAL);
-    assert_int_equal(replica_open_failed(sim_reactor_io(sim), &sb, rr->config.replicas[0].address,
-                                         NULL, 4712, "writing the log failed"),
+    options.listen_address = rr->disk[0].address;
+    assert_int_equal(replica_open_failed(sim_reactor_io(sim), &options, "writing the log failed"),
                      0);
+
+    struct rr_probe *manager = rr_greet(rr, ROLE_MANAGER);
+    rr_run(rr, 60 * NS_PER_S);
+    rr_say(manager,
+           (struct msg){.type = MSG_INVENTORY, .u.inventory = &(struct inventory_request){0}});
+    assert_int_equal(rr_take(manager, MSG_INVENTORY_REPLY)->m.u.inventory_reply->shard.flags,
+                     SHARD_HAS_PROBLEM | SHARD_STORAGE_LOST);
 
     json_t *o = parsed(rr_status(rr));
     assert_string_equal(string_of(o, "state"), "failed");
@@ -815,10 +824,9 @@ static void a_failed_replica_answers_status_and_nothing_else(void **state)
     /* A front end hears why, and is never answered as by an empty log. */
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_REPLICA; role++) {
         struct rr_probe *p = rr_connect(rr);
-        rr_say(p,
-               (struct msg){
-                   .type = MSG_HELLO,
-                   .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = rr->config.id}});
+        rr_say(p, (struct msg){
+                      .type = MSG_HELLO,
+                      .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = rr->cluster}});
         rr_refused(p, "replica-1 has failed: writing the log failed");
     }
     static const enum msg_type types[] = {MSG_QUERY, MSG_PREPARE, MSG_CREATE, MSG_READ,
@@ -827,7 +835,8 @@ static void a_failed_replica_answers_status_and_nothing_else(void **state)
         struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
         struct msg m = {.type = types[i],
                         .ballot = rr_ballot(1),
-                        .u.create.membership = {.n_voters = 1, .voter[0] = {{1}}}};
+                        .u.create.membership =
+                            &(struct membership){.n_voters = 1, .voter[0] = {{1}}}};
         if (types[i] == MSG_CREATE)
             m.u.create.size_blocks = 8;
         else
@@ -865,7 +874,7 @@ int main(void)
         cmocka_unit_test(fetch_gives_the_entry_that_was_named_only),
         cmocka_unit_test(one_that_cannot_serve_says_why),
         cmocka_unit_test(a_failed_log_ends_the_process_before_anything_is_answered),
-        cmocka_unit_test(a_failed_replica_answers_status_and_nothing_else),
+        cmocka_unit_test(a_failed_replica_only_reports_its_failure),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -267,10 +267,8 @@ static void begin_entry(struct rr *rr, struct rr_probe *p)
     struct wire_header h;
     static _Alignas(8) uint8_t frame[sizeof h + WIRE_BODY_MAX];
     struct entry *e = rr_entry(rr, 1, 1, 0, READ_BLOCKS, 7);
-    struct msg m = {.type = MSG_ACCEPT,
-                    .target = rr->config.replicas[0].identity,
-                    .group = RR_GROUP,
-                    .u.accept.entry = e};
+    struct msg m = {
+        .type = MSG_ACCEPT, .target = rr->member[0], .group = RR_GROUP, .u.accept.entry = e};
     size_t n = wire_encode(&m, entry_payload_bytes(e), frame);
     conn_send(p->peer.conn, &(struct segment){.ptr = frame, .len = (uint32_t)n}, 1);
     entry_unref(e);

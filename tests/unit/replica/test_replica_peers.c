@@ -368,26 +368,23 @@ static void a_peer_with_another_identity_is_not_asked(void **state)
     rr_free(rr);
 }
 
-/* The third voter is a disk that is lost; what the configuration names in its place does not vote,
+/* The third voter is a disk that is lost; what the address book names in its place does not vote,
  * as far as this replica knows. */
 static struct rr *behind_with_an_old_membership(uint64_t seed)
 {
     struct rr *rr = fresh(seed);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
-    struct msg m = {.type = MSG_CREATE,
-                    .cookie = 1,
-                    .u.create = {.size_blocks = RR_BLOCKS, .membership.n_voters = RR_REPLICAS}};
+    struct membership members = {.n_voters = RR_REPLICAS};
     for (unsigned i = 0; i < RR_REPLICAS; i++)
-        m.u.create.membership.voter[i] = rr->config.replicas[i].identity;
-    m.u.create.membership.voter[2].b[7] ^= 1;
-    rr_say(p, m);
-    assert_int_equal(rr_take(p, MSG_CREATED)->m.u.created.error, 0);
+        members.voter[i] = rr->member[i];
+    members.voter[2].b[7] ^= 1;
+    rr_create_with(p, &members);
     rr_prepare(p, 3, 0);
     return rr;
 }
 
 /* Its committed membership is an old one, and all of the other voters in it have been replaced
- * since: the configuration names one of the new. */
+ * since: the address book names one of the new. */
 static void voters_that_are_gone_are_not_all_that_it_asks(void **state)
 {
     struct rr *rr = behind_with_an_old_membership(6);
@@ -418,15 +415,12 @@ static void who_knows_none_of_the_voters_looks_around(void **state)
 {
     struct rr *rr = fresh(8);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
-    struct msg m = {.type = MSG_CREATE,
-                    .cookie = 1,
-                    .u.create = {.size_blocks = RR_BLOCKS, .membership.n_voters = RR_REPLICAS}};
+    struct membership members = {.n_voters = RR_REPLICAS};
     for (unsigned i = 0; i < RR_REPLICAS; i++) {
-        m.u.create.membership.voter[i] = rr->config.replicas[i].identity;
-        m.u.create.membership.voter[i].b[7] ^= i > 0;
+        members.voter[i] = rr->member[i];
+        members.voter[i].b[7] ^= i > 0;
     }
-    rr_say(p, m);
-    assert_int_equal(rr_take(p, MSG_CREATED)->m.u.created.error, 0);
+    rr_create_with(p, &members);
     rr_stop(rr);
     rr_start_ok(rr);
     rr_run(rr, 10 * NS_PER_S);
@@ -476,8 +470,7 @@ static bool status_has(struct rr *rr, const char *text)
 static void assert_names_peer(struct rr *rr, unsigned i, const char *cause)
 {
     char text[400];
-    snprintf(text, sizeof text, "%s (%s): %s", rr->config.replicas[i].name,
-             rr->config.replicas[i].address, cause);
+    snprintf(text, sizeof text, "%s (%s): %s", rr->disk[i].name, rr->disk[i].address, cause);
     if (!status_has(rr, text))
         fail_msg("the status lacks \"%s\": %s", text, rr_status(rr));
 }
@@ -498,7 +491,7 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
     } rows[] = {
         {GIVE, true, false, 2, "catchup_stalled",
          "cannot connect: the connection attempt timed out"},
-        {GIVE, false, true, 2, "catchup_stalled", "its identity differs from the configuration"},
+        {GIVE, false, true, 2, "catchup_stalled", "its identity differs from the address book"},
         {SAY_NOTHING, false, false, 2, "catchup_stalled",
          "it is connected but does not answer requests"},
         {SAY_UNKNOWN, false, false, 1, "catchup_stalled", "it does not have this volume"},
@@ -530,8 +523,8 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
         assert_non_null(problem);
         assert_string_equal(json_string_value(json_object_get(problem, "code")), rows[i].code);
         const char *message = json_string_value(json_object_get(problem, "message"));
-        if (!strstr(message, rows[i].cause) || !strstr(message, rr->config.replicas[1].address) ||
-            !strstr(message, rr->config.replicas[2].address))
+        if (!strstr(message, rows[i].cause) || !strstr(message, rr->disk[1].address) ||
+            !strstr(message, rr->disk[2].address))
             fail_msg("row %u: %s", i, message);
         json_decref(status);
 

@@ -35,7 +35,7 @@ struct change {
     bool trim;
 };
 
-/* The sources' data and behavior. Sources 1 and 2 are those in the configuration. */
+/* The sources' data and behavior. Sources 1 and 2 are those in the address book. */
 static struct {
     uint64_t base, pos;
     struct {
@@ -155,11 +155,12 @@ static void give_listing(struct rr_probe *p, const struct msg *m)
     struct membership members = model.membership;
     if (model.drop_member)
         members.voter[0].b[3] ^= 1;
-    struct msg r = {.type = MSG_REGIONS_REPLY,
-                    .cookie = m->cookie,
-                    .group = m->group,
-                    .u.regions_reply = {
-                        .n = 1, .at = pos_of(model.pos), .membership = members, .region = &region}};
+    struct msg r = {
+        .type = MSG_REGIONS_REPLY,
+        .cookie = m->cookie,
+        .group = m->group,
+        .u.regions_reply = {
+            .n = 1, .at = pos_of(model.pos), .membership = &members, .region = &region}};
     if (model.list_in_two || model.list_two_positions) { /* the first of them is empty */
         struct msg first = r;
         first.u.regions_reply.n = 0;
@@ -846,18 +847,24 @@ static void a_group_can_be_dropped_in_every_phase(void **state)
     static const enum resync_phase phases[] = {RESYNC_MARKING, RESYNC_DRAINING,
                                                RESYNC_LISTING, RESYNC_BEGINNING,
                                                RESYNC_FILLING, RESYNC_COMPLETING};
-    for (unsigned i = 0; i < 10 * ARRAY_LEN(phases); i++) {
+    for (unsigned i = 0; i < 20 * ARRAY_LEN(phases); i++) {
+        enum member_verb verb = i < 10 * ARRAY_LEN(phases) ? MEMBER_DROP : MEMBER_QUARANTINE;
         struct rr *rr = left_behind(200 + i);
-        struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+        struct rr_probe *tool = rr_greet(rr, ROLE_MANAGER);
         struct connection *s = container_of(rr->replica->connections.prev, struct connection, link);
         awaited_phase = phases[i % ARRAY_LEN(phases)];
         with_sources(rr);
         tell_target(rr);
         assert_true(sim_run_until(rr->world, is_in_awaited_phase, rr, 60 * NS_PER_S));
-        rr_run(rr, i / ARRAY_LEN(phases) * 300000);
-        drop_on_request(s, &(struct msg){.type = MSG_DROP, .group = RR_GROUP});
+        rr_run(rr, i / ARRAY_LEN(phases) % 10 * 300000);
+        struct member_order order = {.verb = verb, .identity = rr->member[0]};
+        drop_on_request(s, &(struct msg){.group = RR_GROUP, .u.member_order = &order});
         rr_say(tool, (struct msg){.type = MSG_QUERY}); /* It makes the replica's loop run. */
         assert_int_equal(rr_take(tool, MSG_DONE)->m.u.done.error, 0);
+        if (verb == MEMBER_QUARANTINE) {
+            rr_run(rr, 20 * NS_PER_S);
+            rr_drop(rr);
+        }
         rr_expect_nothing_left(rr);
         rr_free(rr);
     }

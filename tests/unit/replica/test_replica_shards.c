@@ -24,11 +24,12 @@ static struct rr *begin(uint64_t seed)
 /* Of this replica and two that never answer. */
 static int create(struct rr_probe *p, uint64_t group, uint64_t size_blocks)
 {
+    struct membership members = {.n_voters = RR_REPLICAS};
     struct msg m = {.type = MSG_CREATE,
                     .group = group,
-                    .u.create = {.size_blocks = size_blocks, .membership.n_voters = RR_REPLICAS}};
+                    .u.create = {.size_blocks = size_blocks, .membership = &members}};
     for (unsigned i = 0; i < RR_REPLICAS; i++)
-        m.u.create.membership.voter[i] = p->rr->config.replicas[i].identity;
+        members.voter[i] = p->rr->member[i];
     rr_say(p, m);
     struct rr_got *g = rr_take(p, MSG_CREATED);
     assert_int_equal(g->m.group, group);
@@ -58,13 +59,13 @@ static unsigned count(const struct list *l)
 static void the_id_of_a_group_names_its_shard(void **state)
 {
     struct rr *rr = begin(1);
-    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    struct rr_probe *tool = rr_greet(rr, ROLE_MANAGER);
     for (uint64_t g = 1; g <= 7; g++)
         assert_int_equal(create(tool, g, 8), 0);
     for (unsigned life = 0; life < 3; life++) {
         for (uint64_t g = 1; g <= 7; g++)
             assert_int_equal(shard_of(rr, g), g % SHARDS);
-        tool = rr_greet(rr, ROLE_TOOL);
+        tool = rr_greet(rr, ROLE_MANAGER);
         assert_int_equal(create(tool, 2, 8), 0); /* the same again is fine, ... */
         assert_int_equal(create(tool, 3, 9), EEXIST);
         assert_int_equal(create(tool, 8, GROUP_BLOCKS_MAX + 1), EINVAL);
@@ -74,7 +75,7 @@ static void the_id_of_a_group_names_its_shard(void **state)
             rr_crash(rr, SIM_POWER);
         rr_start_ok(rr);
     }
-    tool = rr_greet(rr, ROLE_TOOL);
+    tool = rr_greet(rr, ROLE_MANAGER);
     assert_int_equal(create(tool, 8, 8), 0); /* ... and who was refused may come again */
     assert_int_equal(shard_of(rr, 8), 0);
     rr_free(rr);
@@ -84,8 +85,10 @@ static void the_id_of_a_group_names_its_shard(void **state)
 static struct rr *with_group(uint64_t seed, struct rr_probe **ret)
 {
     struct rr *rr = begin(seed);
-    struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
-    assert_int_equal(create(p, FIRST_SHARDS_GROUP, 8), 0);
+    struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
+    struct rr_probe *manager = rr_greet(rr, ROLE_MANAGER);
+    assert_int_equal(create(manager, FIRST_SHARDS_GROUP, 8), 0);
+    wire_peer_close(&manager->peer);
     rr_create(rr, p);
     assert_int_equal(shard_of(rr, RR_GROUP), 1);
     *ret = rr_greet(rr, ROLE_FRONTEND);
@@ -106,7 +109,7 @@ static void a_shard_with_too_many_streams_for_its_log_says_so(void **state)
     struct rr *rr = begin(1);
     unsigned warnings = 0;
     log_set_sink(count_warnings, &warnings);
-    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    struct rr_probe *tool = rr_greet(rr, ROLE_MANAGER);
     for (uint64_t g = 1; g <= 3 * SHARDS; g++)
         assert_int_equal(create(tool, g, 8), 0);
     for (uint64_t g = 1; g <= SHARDS + 2; g++) { /* Idle groups use no space in the log. */
@@ -152,7 +155,7 @@ static void a_tool_goes_from_group_to_group(void **state)
 {
     for (uint64_t seed = 20; seed < 40; seed++) {
         struct rr *rr = begin(seed);
-        struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+        struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
         for (uint64_t g = 1; g <= 3; g++)
             assert_int_equal(create(p, g, 8 * g), 0);
         if (seed % 4 == 0)
@@ -273,7 +276,7 @@ static void the_status_is_of_all_shards(void **state)
 static void the_status_of_many_volumes_fits(void **state)
 {
     struct rr *rr = begin(13);
-    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    struct rr_probe *tool = rr_greet(rr, ROLE_MANAGER);
     uint64_t n = 0;
     while (create(tool, n + 1, 8) == 0)
         n++;
@@ -300,12 +303,12 @@ static void the_status_of_many_volumes_fits(void **state)
 static void the_status_fits_with_the_reports_of_many_front_ends(void **state)
 {
     struct rr *rr = begin(14);
-    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    struct rr_probe *tool = rr_greet(rr, ROLE_MANAGER);
     struct report report = {.n_stalls = 2};
     memset(report.cause, 'c', sizeof report.cause - 1);
     for (unsigned i = 0; i < report.n_stalls; i++)
         memset(report.stall[i].reason, 'r', sizeof report.stall[i].reason - 1);
-    for (uint64_t group = 1; group <= CONFIG_VOLUMES_MAX; group++) {
+    for (uint64_t group = 1; group <= STATUS_GROUPS_MAX; group++) {
         assert_int_equal(create(tool, group, 8), 0);
         for (unsigned shard = 0; shard < SHARDS; shard++) {
             struct replica_group *g = replica_find_group(rr->shards.replica[shard], group);
@@ -322,7 +325,7 @@ static void the_status_fits_with_the_reports_of_many_front_ends(void **state)
     }
     char *text = rr_status(rr);
     json_t *status = json_loads(text, 0, NULL), *groups = json_object_get(status, "groups");
-    assert_int_equal(json_array_size(groups), CONFIG_VOLUMES_MAX);
+    assert_int_equal(json_array_size(groups), STATUS_GROUPS_MAX);
     json_t *kept = json_object_get(json_array_get(groups, 0), "frontends");
     assert_int_equal(json_array_size(kept), 2);
     assert_string_equal(json_string_value(json_object_get(json_array_get(kept, 0), "name")), "f5");
@@ -332,27 +335,25 @@ static void the_status_fits_with_the_reports_of_many_front_ends(void **state)
     rr_free(rr);
 }
 
-static void all_shards_learn_an_address(void **state)
+static void find_covers_all_shards_and_an_inventory_only_one(void **state)
 {
-    struct rr_probe *p;
-    struct rr *rr = with_group(81, &p);
-    struct msg m = {.type = MSG_ADDRESS, .cookie = 9, .u.address.identity = {{0xaa, 1}}};
-    strcpy(m.u.address.name, "replica-9");
-    strcpy(m.u.address.address, "r9:7000");
-    rr_say(p, m);
-    assert_int_equal(rr_take(p, MSG_DONE)->m.u.done.error,
-                     EPERM); /* a front end's word does not count */
-    p = rr_greet(rr, ROLE_TOOL);
-    rr_say(p, (struct msg){.type = MSG_QUERY}); /* from another shard, too */
-    rr_take(p, MSG_QUERY_ACK);
-    rr_say(p, m);
-    struct rr_got *g = rr_take(p, MSG_DONE);
-    assert_int_equal(g->m.cookie, 9);
-    assert_int_equal(g->m.u.done.error, 0);
-    for (unsigned i = 0; i < SHARDS; i++) {
-        const struct replica *r = rr->shards.replica[i];
-        assert_int_equal(r->n_peers, RR_REPLICAS);
-        assert_string_equal(r->peers[RR_REPLICAS - 1].config.address, "r9:7000");
+    struct rr *rr = begin(81);
+    struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
+    for (uint64_t i = 1; i <= SHARDS; i++)
+        assert_int_equal(create(p, i * GROUPS_PER_ALLOCATION, 8), 0);
+    for (uint64_t i = 0; i <= SHARDS; i++) {
+        struct find_request find = {.group = i * GROUPS_PER_ALLOCATION};
+        rr_say(p, (struct msg){.type = MSG_FIND, .u.find = &find});
+        assert_int_equal(rr_take(p, MSG_FOUND)->m.u.found->n, i == 0 ? SHARDS : 1);
+    }
+    for (unsigned shard = 0; shard < SHARDS; shard++) {
+        rr_say(p, (struct msg){.type = MSG_INVENTORY,
+                               .group = shard,
+                               .u.inventory = &(struct inventory_request){0}});
+        const struct inventory_reply *reply = rr_take(p, MSG_INVENTORY_REPLY)->m.u.inventory_reply;
+        assert_int_equal(reply->shard.n_shards, SHARDS);
+        assert_int_equal(reply->n, 1);
+        assert_int_equal(reply->row[0].group / GROUPS_PER_ALLOCATION % SHARDS, shard);
     }
     rr_free(rr);
 }
@@ -376,10 +377,10 @@ static void a_scrub_is_over_when_all_shards_are_through(void **state)
         rr_beat(p, 1, 1);
         rr_applied(rr, 1);
         rr_run(rr, 10 * NS_PER_S); /* until it is written back */
-        p = rr_greet(rr, ROLE_TOOL);
+        p = rr_greet(rr, ROLE_MANAGER);
         struct msg m = {.type = MSG_SCRUB,
                         .group = group,
-                        .target = rr->config.replicas[0].identity,
+                        .target = rr->member[0],
                         .u.scrub.flags = SCRUB_AT_FULL_RATE};
         wire_peer_send(&p->peer, &m); /* rr_say() knows no group 0 */
         struct rr_got *g = rr_take(p, MSG_DONE);
@@ -400,7 +401,7 @@ static void a_scrub_is_over_when_all_shards_are_through(void **state)
 static void a_scrub_of_a_group_that_nobody_has_is_refused(void **state)
 {
     struct rr *rr = begin(90);
-    struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+    struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
     rr_say(p, (struct msg){.type = MSG_SCRUB, .group = 77});
     assert_int_equal(rr_take(p, MSG_DONE)->m.u.done.error, ENOENT);
     rr_free(rr);
@@ -422,14 +423,12 @@ static void who_asks_all_shards_in_one_burst_is_answered_one_by_one(void **state
 {
     for (unsigned i = 0; i < 3; i++) {
         struct rr *rr = begin(100 + i);
-        struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+        struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
         rr_create(rr, p);
-        struct msg m = {.type = i == 0 ? MSG_STATUS : i == 1 ? MSG_ADDRESS : MSG_SCRUB};
-        if (m.type == MSG_ADDRESS) {
-            m.u.address.identity = (struct uuid){{0xaa, 1}};
-            strcpy(m.u.address.name, "replica-9");
-            strcpy(m.u.address.address, "r9:7000");
-        }
+        struct msg m = {.type = i == 0 ? MSG_STATUS : i == 1 ? MSG_FIND : MSG_SCRUB};
+        struct find_request all = {0};
+        if (m.type == MSG_FIND)
+            m.u.find = &all;
         for (m.cookie = 1; m.cookie <= BURST; m.cookie++)
             rr_say(p, m);
         assert_true(sim_run_until(rr->world, is_answered, p, 60 * NS_PER_S));
@@ -479,7 +478,7 @@ static void nobody_takes_his_debts_to_another_shard(void **state)
     for (unsigned home = 1; home <= 2; home++) { /* on the other thread, and on the same */
         struct rr_probe *p;
         struct rr *rr = with_group(104, &p);
-        assert_int_equal(create(rr_greet(rr, ROLE_TOOL), 6, RR_BLOCKS), 0);
+        assert_int_equal(create(rr_greet(rr, ROLE_MANAGER), 6, RR_BLOCKS), 0);
         p->group = home == 1 ? RR_GROUP : 6;
         assert_int_equal(shard_of(rr, p->group), home);
         take_nothing(rr, p);
@@ -518,7 +517,7 @@ static void every_shard_grows_by_its_own_extents(void **state)
 {
     static uint8_t image[SUPERBLOCK_BYTES];
     struct rr *rr = begin(91);
-    struct rr_probe *tool = rr_greet(rr, ROLE_TOOL);
+    struct rr_probe *tool = rr_greet(rr, ROLE_MANAGER);
     const uint64_t groups[] = {FIRST_SHARDS_GROUP, RR_GROUP}; /* in the shards 0 and 1 */
     struct rr_probe *p[2];
     uint32_t initial = rr->replica->store->extents.n;
@@ -581,8 +580,10 @@ static void a_group_in_the_wrong_shard_is_refused(void **state)
 {
     struct rr_probe *p;
     struct rr *rr = with_group(93, &p);
-    struct wal_group stray = {
-        .group = RR_GROUP, .size_blocks = 8, .membership = rr_group(rr)->acceptor.committed};
+    struct wal_group stray = {.identity = rr->member[0],
+                              .group = RR_GROUP,
+                              .size_blocks = 8,
+                              .membership = rr_group(rr)->acceptor.committed};
     store_create_group(rr->replica->store, &stray, 1);
     rr_run(rr, NS_PER_S);
     rr_stop(rr);
@@ -616,7 +617,7 @@ static void each_shard_of_a_peer_has_one_connection(void **state)
         rr->n_shards = n_shards;
         rr->capacity_bytes = 0;
         rr_start_ok(rr);
-        struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
+        struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
         for (uint64_t g = 1; g <= GROUPS; g++)
             assert_int_equal(create(p, g, 8), 0);
         rr_stop(rr);
@@ -654,7 +655,7 @@ int main(void)
         cmocka_unit_test(the_status_is_of_all_shards),
         cmocka_unit_test(the_status_of_many_volumes_fits),
         cmocka_unit_test(the_status_fits_with_the_reports_of_many_front_ends),
-        cmocka_unit_test(all_shards_learn_an_address),
+        cmocka_unit_test(find_covers_all_shards_and_an_inventory_only_one),
         cmocka_unit_test(a_scrub_is_over_when_all_shards_are_through),
         cmocka_unit_test(a_scrub_of_a_group_that_nobody_has_is_refused),
         cmocka_unit_test(who_asks_all_shards_in_one_burst_is_answered_one_by_one),

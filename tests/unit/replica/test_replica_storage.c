@@ -36,7 +36,7 @@ static void expect_no_vote(struct rr *rr)
     rr_say(frontend, (struct msg){.type = MSG_HELLO,
                                   .u.hello = {.version = WIRE_VERSION,
                                               .role = ROLE_FRONTEND,
-                                              .cluster = rr->config.id}});
+                                              .cluster = rr->cluster}});
     rr_refused(frontend, "has lost its storage");
     rr_say(tool, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(9)});
     rr_refused(tool, "has lost its storage");

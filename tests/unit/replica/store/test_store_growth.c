@@ -93,7 +93,9 @@ static void test_checkpoint_waits_for_growth(void **state)
     sim_config(t.world)->create_ns = (struct sim_range){NS_PER_S, NS_PER_S};
     start(&t, 4096);
     uint64_t provisioned = t_stats(&t).provisioned_bytes;
-    for (uint64_t block = 0; block * BLOCK_SIZE <= provisioned; block += 8)
+    /* Only the creation of another extent is slow, so the entries must not fit without one. */
+    uint64_t existing = t.store->extents.n * t.extent_bytes;
+    for (uint64_t block = 0; block * BLOCK_SIZE <= existing; block += 8)
         t_append_anyway(&t, 0, ENTRY_WRITE, block, 8);
     t_commit_all(&t);
     assert_true(t_stats(&t).free_bytes < t_stats(&t).reserved_bytes);

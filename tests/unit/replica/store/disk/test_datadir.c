@@ -325,7 +325,7 @@ static void a_format_cut_short_is_made_anew(void **state)
         } else {
             struct datadir d;
             assert_true(open_it(&d) < 0);
-            says("run qbd-replica format");
+            says("run qbd disk add");
             format_ok();
             opens();
         }
@@ -475,7 +475,7 @@ static void a_format_that_fails_says_where(void **state)
     assert_int_not_equal(format(&geometry), 0);
     says("failed at the first checkpoint: ");
     reactor->io = cut.real;
-    refused(-EBADMSG, "run qbd-replica format");
+    refused(-EBADMSG, "run qbd disk add");
     format_ok(); /* nothing of it is held any more */
     opens();
 }
@@ -538,7 +538,7 @@ static void data_without_a_superblock_are_kept(void **state)
         if (i == 3)
             assert_int_equal(truncate(file("superblock"), SUPERBLOCK_BYTES - BLOCK_SIZE), 0);
         refused(i == 0 ? -ENOENT : -EBADMSG, now[i]);
-        assert_null(strstr(why, "run qbd-replica format"));
+        assert_null(strstr(why, "run qbd disk add"));
         assert_int_equal(format(&geometry), -EEXIST);
         says(now[i]);
         says("to destroy that data, remove the directory");
@@ -557,7 +557,7 @@ static void data_without_a_superblock_are_kept(void **state)
     cut.io.dev_read = unreadable;
     reactor->io = &cut.io;
     refused(-EBADMSG, "superblock: the file cannot be read");
-    assert_null(strstr(why, "run qbd-replica format"));
+    assert_null(strstr(why, "run qbd disk add"));
     assert_int_equal(format(&geometry), -EIO);
     reactor->io = cut.real;
     opens();
@@ -613,7 +613,7 @@ static void another_versions_data_are_refused_and_kept(void **state)
                 s.features_ro_compat = 0x20;
             put_superblock(&s);
             refused(-EBADMSG, text[i]);
-            assert_null(strstr(why, "run qbd-replica format"));
+            assert_null(strstr(why, "run qbd disk add"));
             assert_int_equal(format(&geometry), -EEXIST);
             says(text[i]);
         }
@@ -635,7 +635,7 @@ static void other_owners_are_named(void **state)
     fresh("empty");
     assert_int_equal(mkdir(data, 0700), 0);
     refused(-ENOENT, "is not formatted");
-    says("run qbd-replica format");
+    says("run qbd disk add");
 }
 
 /* ---- what is not whole ---- */

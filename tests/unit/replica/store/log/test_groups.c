@@ -23,7 +23,7 @@ static int begin(void **state)
     rig_init(&rig, &(struct rig_config){.seed = 1, .extent_mib = 1, .capacity_mib = 1});
     rig.on_stop = on_stop;
     large_init(&large, &rig.env, NULL, 0, &rig.extents, &rig.prober, NULL, NULL);
-    groups_init(&groups, &large, &self, GROUPS_MAX);
+    groups_init(&groups, &large, GROUPS_MAX);
     return 0;
 }
 
@@ -35,7 +35,7 @@ static int end(void **state)
 
 static struct group *create(uint64_t id)
 {
-    struct wal_group created = {id, 1000, {.n_voters = 1, .voter = {self}}};
+    struct wal_group created = {id, 1000, {.n_voters = 1, .voter = {self}}, self};
     return groups_create(&groups, &created, 8192);
 }
 
@@ -94,7 +94,7 @@ static void pages_are_used_again_after_their_release(void **state)
 static void a_learner_needs_a_resync_until_it_is_dropped(void **state)
 {
     struct wal_group created = {
-        7, 1000, {.n_voters = 1, .voter = {other}, .n_learners = 1, .learner = {self}}};
+        7, 1000, {.n_voters = 1, .voter = {other}, .n_learners = 1, .learner = {self}}, self};
     struct group *g = groups_create(&groups, &created, 0);
     assert_false(create(8)->resync.needed);
     group_set_needs_resync(&groups, g, true);
@@ -111,13 +111,13 @@ static void a_former_voter_is_retired_until_it_votes_again(void **state)
                             without = {.n_voters = 1, .voter = {other}};
     struct group *g = create(1);
     for (unsigned i = 0; i < 2; i++) {
-        group_set_committed(&groups, g, &without);
+        group_set_committed(g, &without);
         assert_true(g->retired);
     }
-    group_set_committed(&groups, g, &with);
+    group_set_committed(g, &with);
     assert_false(g->retired);
     g->committed = without;
-    group_set_committed(&groups, g, &without);
+    group_set_committed(g, &without);
     assert_false(g->retired);
 }
 

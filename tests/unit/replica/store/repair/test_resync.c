@@ -78,7 +78,7 @@ static void a_new_replica_fetches_only_chunks_that_exist(void **state)
 static void a_learner_needs_a_resync_from_its_creation(void **state)
 {
     t_begin(target, 25);
-    struct wal_group created = {1, 100, t_membership(7)};
+    struct wal_group created = {1, 100, t_membership(7), target->sb.identity};
     created.membership.n_learners = 1;
     created.membership.learner[0] = target->sb.identity;
     target->n_groups = 1;

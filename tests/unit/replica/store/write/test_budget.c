@@ -29,7 +29,7 @@ static int begin_growing(void **state)
     overlay_init(&overlay);
     map_init(&map, &rig.env, &rig.extents, &rig.prober, &rig.sb.meta, &(struct map_callbacks){0});
     large_init(&large, &rig.env, NULL, 0, &rig.extents, &rig.prober, NULL, NULL);
-    groups_init(&groups, &large, &rig.sb.identity, GROUPS);
+    groups_init(&groups, &large, GROUPS);
     for (uint64_t id = 1; id <= GROUPS; id++)
         groups_create(&groups, &(struct wal_group){.group = id}, 0);
     budget = (struct budget){.env = &rig.env,

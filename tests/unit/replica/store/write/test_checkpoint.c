@@ -116,7 +116,7 @@ static int begin(void **state)
              &(struct map_callbacks){.on_dirty = on_rows_dirty});
     overlay_init(&s.overlay);
     large_init(&s.large, env, s.wal, WAL_BYTES, &rig.extents, &rig.prober, NULL, NULL);
-    groups_init(&s.groups, &s.large, &rig.sb.identity, GROUPS_MAX);
+    groups_init(&s.groups, &s.large, GROUPS_MAX);
     s.blocks = (struct blocks){
         .env = env, .groups = &s.groups, .map = &s.map, .overlay = &s.overlay, .damage = &s.damage};
     s.budget = (struct budget){.env = env,
@@ -152,7 +152,8 @@ static int end(void **state)
 
 static struct group *create(uint64_t id)
 {
-    struct wal_group created = {id, 1000, {.n_voters = 1, .voter = {rig.sb.identity}}};
+    struct wal_group created = {
+        id, 1000, {.n_voters = 1, .voter = {rig.sb.identity}}, rig.sb.identity};
     env_note_change(&rig.env);
     return groups_create(&s.groups, &created, wal_head_lsn(s.wal));
 }

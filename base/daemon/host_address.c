@@ -1,0 +1,120 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See host_address.h. */
+#include "base/daemon/host_address.h"
+
+#include <arpa/inet.h>
+#include <ifaddrs.h>
+#include <net/if.h>
+#include <stdio.h>
+#include <unistd.h>
+
+#include "base/util/text.h"
+
+union ip {
+    struct sockaddr any;
+    struct sockaddr_in v4;
+    struct sockaddr_in6 v6;
+};
+
+static bool is_v4(const union ip *ip)
+{
+    return ip->any.sa_family == AF_INET;
+}
+
+/* Returns false for a host name or a unix socket. */
+static bool parse_ip(const char *address, union ip *ret)
+{
+    char host[INET6_ADDRSTRLEN];
+    *ret = (union ip){.v6.sin6_family = address[0] == '[' ? AF_INET6 : AF_INET};
+    if (is_v4(ret))
+        return sscanf(address, "%45[^:]", host) == 1 && inet_pton(AF_INET, host, &ret->v4.sin_addr);
+    return sscanf(address, "[%45[^]]", host) == 1 && inet_pton(AF_INET6, host, &ret->v6.sin6_addr);
+}
+
+static void set_ip(char address[ADDRESS_MAX_BYTES], const union ip *ip)
+{
+    char host[INET6_ADDRSTRLEN], text[ADDRESS_MAX_BYTES];
+    const char *port = strrchr(address, ':');
+    if (!port || strncmp(address, "unix:", 5) == 0)
+        return;
+    inet_ntop(ip->any.sa_family, is_v4(ip) ? (const void *)&ip->v4.sin_addr : &ip->v6.sin6_addr,
+              host, sizeof host);
+    snprintf(text, sizeof text, is_v4(ip) ? "%s%.6s" : "[%s]%.6s", host, port);
+    text_set(address, text, ADDRESS_MAX_BYTES);
+}
+
+void host_address_to_wildcard(char address[ADDRESS_MAX_BYTES])
+{
+    set_ip(address, &(union ip){.v6.sin6_family = address[0] == '[' ? AF_INET6 : AF_INET});
+}
+
+/* Returns false unless the interface has an address of this family. */
+static bool interface_ip(const struct ifaddrs *i, int family, union ip *ret)
+{
+    if (!i->ifa_addr || i->ifa_addr->sa_family != family)
+        return false;
+    memcpy(ret, i->ifa_addr, family == AF_INET ? sizeof ret->v4 : sizeof ret->v6);
+    return true;
+}
+
+static bool host_has(const struct ifaddrs *interfaces, const union ip *ip)
+{
+    union ip own;
+    if (is_v4(ip) && ntohl(ip->v4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET)
+        return true;
+    for (const struct ifaddrs *i = interfaces; i; i = i->ifa_next)
+        if (interface_ip(i, ip->any.sa_family, &own) &&
+            (is_v4(ip) ? own.v4.sin_addr.s_addr == ip->v4.sin_addr.s_addr
+                       : IN6_ARE_ADDR_EQUAL(&own.v6.sin6_addr, &ip->v6.sin6_addr)))
+            return true;
+    return false;
+}
+
+/* Connecting a UDP socket selects a route and sends nothing. */
+static bool source_of_route(const union ip *to, union ip *ret)
+{
+    socklen_t len = sizeof *ret;
+    int fd = socket(to->any.sa_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    if (fd < 0)
+        return false;
+    bool found = connect(fd, &to->any, sizeof *to) == 0 && getsockname(fd, &ret->any, &len) == 0;
+    close(fd);
+    return found;
+}
+
+static bool find_by_route(const struct book *book, const char *host, int family, union ip *ret)
+{
+    struct node n;
+    union ip peer;
+    for (uint32_t cursor = 0; book_next(book, ROLE_REPLICA, &cursor, &n);)
+        if (strcmp(n.host, host) != 0 && parse_ip(n.address, &peer) &&
+            peer.any.sa_family == family && source_of_route(&peer, ret))
+            return true;
+    return false;
+}
+
+static bool find_any(const struct ifaddrs *interfaces, int family, union ip *ret)
+{
+    for (const struct ifaddrs *i = interfaces; i; i = i->ifa_next)
+        if ((i->ifa_flags & (IFF_RUNNING | IFF_LOOPBACK)) == IFF_RUNNING &&
+            interface_ip(i, family, ret) &&
+            (is_v4(ret) || !IN6_IS_ADDR_LINKLOCAL(&ret->v6.sin6_addr)))
+            return true;
+    return false;
+}
+
+void host_address_follow(const struct book *book, const struct node *configured, struct node *self)
+{
+    struct ifaddrs *interfaces;
+    union ip ip;
+    if (!parse_ip(configured->address, &ip) || getifaddrs(&interfaces) < 0)
+        return;
+    int family = ip.any.sa_family;
+    if (host_has(interfaces, &ip) || find_by_route(book, self->host, family, &ip) ||
+        (parse_ip(self->address, &ip) && host_has(interfaces, &ip)) ||
+        find_any(interfaces, family, &ip)) {
+        set_ip(self->address, &ip);
+        set_ip(self->client_address, &ip);
+    }
+    freeifaddrs(interfaces);
+}

@@ -1,0 +1,18 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Finds the IP address at which other hosts reach this host. Addresses have the form "HOST:PORT" or
+ * "[v6]:PORT". No function sends a packet or asks a name server. */
+#ifndef QBD_BASE_DAEMON_HOST_ADDRESS_H
+#define QBD_BASE_DAEMON_HOST_ADDRESS_H
+
+#include "base/cluster/book.h"
+
+/* Replaces the host of a TCP address with the wildcard of its family. */
+void host_address_to_wildcard(char address[ADDRESS_MAX_BYTES]);
+
+/* Updates the addresses in *self, and keeps their ports. It takes the first of these that the host
+ * has: the address in `configured`, the source address of the route to another host of the
+ * book, the address in *self, and any address except a loopback or link-local one. It never
+ * replaces a host name. It may block briefly. */
+void host_address_follow(const struct book *book, const struct node *configured, struct node *self);
+
+#endif

@@ -1,0 +1,217 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See node.h. */
+#include "base/daemon/node.h"
+
+#include <stdlib.h>
+#include <sys/stat.h>
+
+#include "base/cluster/book_json.h"
+#include "base/daemon/host_address.h"
+#include "base/io/error.h"
+#include "base/uring/uring.h"
+#include "base/util/text.h"
+
+#define WATCH_INTERVAL_NS NS_PER_S
+
+struct node_watch {
+    struct daemon_node *node;
+    struct reactor *reactor;
+    struct discovery *discovery; /* NULL while the node is not started. */
+    struct timer timer;
+    struct node configured; /* Has the addresses of node.json. */
+    /* The helper thread owns the fields below while it runs. */
+    struct node found; /* Has the addresses that the host has now. */
+    uint64_t saved_digest;
+    struct timespec credentials_changed;
+    bool renewed, save_failed;
+};
+
+/* Renewal replaces files by rename, which changes the time of their directory. */
+static bool credentials_have_changed(struct node_watch *w)
+{
+    struct stat st;
+    if (stat(w->node->config.tls, &st) < 0)
+        return false;
+    bool changed = st.st_ctim.tv_sec != w->credentials_changed.tv_sec ||
+                   st.st_ctim.tv_nsec != w->credentials_changed.tv_nsec;
+    w->credentials_changed = st.st_ctim;
+    return changed;
+}
+
+static void save_book(struct node_watch *w)
+{
+    char why[NODE_WHY_MAX];
+    uint64_t digest = book_digest(w->node->book);
+    if (digest == w->saved_digest)
+        return;
+    int err = book_save(w->node->dir, w->node->book, why);
+    if (!err)
+        w->saved_digest = digest;
+    else if (!w->save_failed)
+        log_warning("%s; after a restart, this daemon will begin with outdated addresses", why);
+    w->save_failed = err != 0;
+}
+
+static void inspect_host(void *arg)
+{
+    struct node_watch *w = arg;
+    if (w->node->config.follow_address)
+        host_address_follow(w->node->book, &w->configured, &w->found);
+    w->renewed = credentials_have_changed(w);
+    save_book(w);
+}
+
+/* Returns true if the addresses have changed. */
+static bool take_addresses(struct node_watch *w)
+{
+    struct node *self = &w->node->config.node;
+    if (strcmp(self->address, w->found.address) == 0)
+        return false;
+    log_info("the host's address has changed from %s to %s", self->address, w->found.address);
+    TEXT_SET(self->address, w->found.address);
+    TEXT_SET(self->client_address, w->found.client_address);
+    return true;
+}
+
+static void schedule(struct node_watch *w)
+{
+    timer_set(w->reactor, &w->timer, io_now(w->reactor) + WATCH_INTERVAL_NS);
+}
+
+static void on_inspected(void *arg)
+{
+    struct node_watch *w = arg;
+    struct daemon_node *n = w->node;
+    if (!w->discovery)
+        return;
+    if (take_addresses(w))
+        discovery_update(w->discovery, &n->config.node);
+    if (w->renewed) {
+        daemon_tls_reload(&n->tls, w->reactor);
+        if (n->on_renewed)
+            n->on_renewed(n);
+    }
+    schedule(w);
+}
+
+static void on_timer(struct timer *t)
+{
+    struct node_watch *w = container_of(t, struct node_watch, timer);
+    const struct daemon_node *n = w->node;
+    bool has_work =
+        n->config.follow_address || n->tls.tls || book_digest(n->book) != w->saved_digest;
+    if (!has_work || uring_run_blocking(w->reactor, inspect_host, on_inspected, w) < 0)
+        schedule(w);
+}
+
+static int load_config(struct daemon_node *n, enum node_role role)
+{
+    char why[NODE_WHY_MAX];
+    int err = node_config_load(n->dir, &n->config, why);
+    if (err) {
+        log_error("%s; --state must name a directory that qbd cluster init, qbd cluster join or "
+                  "qbd local has created",
+                  why);
+        return err;
+    }
+    if (n->config.node.role != role) {
+        log_error("%s is the state directory of a %s, not of a %s; correct --state", n->dir,
+                  node_role_name(n->config.node.role), node_role_name(role));
+        return -EINVAL;
+    }
+    n->config.node.level_min = LEVEL_MIN;
+    n->config.node.level_max = LEVEL_MAX;
+    return 0;
+}
+
+static int load_credentials(struct daemon_node *n)
+{
+    char why[TLS_WHY_MAX];
+    struct tls_options options = {.certificates = n->config.tls, .cluster = true};
+    n->tls.what = "the cluster's";
+    if (!n->config.tls[0])
+        return 0;
+    credentials_have_changed(n->watch);
+    int err = tls_new(&options, &n->tls.tls, why);
+    if (err == -EACCES)
+        log_error("%s; make %s readable for the user that runs %s", why, n->config.tls,
+                  n->config.node.name);
+    else if (err)
+        log_error(
+            "%s; the cluster uses TLS, so %s needs this host's credentials (see docs/guide/tls.md)",
+            why, n->config.node.name);
+    return err;
+}
+
+int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role)
+{
+    char why[NODE_WHY_MAX];
+    n->dir = dir;
+    int err = load_config(n, role);
+    if (err)
+        return err;
+    n->book = book_new(&n->config.cluster);
+    /* The book has settings such as require-tls, so a daemon must not run without it. */
+    err = book_load(dir, n->book, why);
+    if (err) {
+        log_error("%s; replace it with the book.json of any other daemon of the cluster", why);
+        daemon_node_close(n);
+        return err;
+    }
+    unsigned level = book_settings(n->book).level;
+    if (level < LEVEL_MIN || level > LEVEL_MAX) {
+        log_error("the cluster is at format level %u, but this build supports only levels %d to "
+                  "%d; install a version of qbd that supports it (see docs/guide/upgrade.md)",
+                  level, LEVEL_MIN, LEVEL_MAX);
+        daemon_node_close(n);
+        return -EPROTONOSUPPORT;
+    }
+    struct node_watch *w = n->watch = calloc_must(1, sizeof *w);
+    *w = (struct node_watch){.node = n,
+                             .timer.fn = on_timer,
+                             .configured = n->config.node,
+                             .found = n->config.node,
+                             .saved_digest = book_digest(n->book)};
+    TEXT_SET(n->listen, n->config.node.address);
+    TEXT_SET(n->client_listen, n->config.node.client_address);
+    if (n->config.follow_address) {
+        host_address_to_wildcard(n->listen);
+        host_address_to_wildcard(n->client_listen);
+        host_address_follow(n->book, &w->configured, &w->found);
+        take_addresses(w);
+    }
+    err = load_credentials(n);
+    if (err)
+        daemon_node_close(n);
+    return err;
+}
+
+void daemon_node_start(struct daemon_node *n, struct reactor *r)
+{
+    n->watch->reactor = r;
+    n->watch->discovery = discovery_start(r, n->book, &n->config.node, n->tls.tls);
+    daemon_tls_watch(&n->tls, r);
+    schedule(n->watch);
+}
+
+void daemon_node_stop(struct daemon_node *n)
+{
+    struct node_watch *w = n->watch;
+    if (!w || !w->discovery)
+        return;
+    timer_cancel(w->reactor, &w->timer);
+    discovery_free(w->discovery);
+    w->discovery = NULL;
+}
+
+void daemon_node_close(struct daemon_node *n)
+{
+    if (n->watch)
+        save_book(n->watch);
+    tls_free(n->tls.tls);
+    book_free(n->book);
+    free(n->watch);
+    n->tls.tls = NULL;
+    n->book = NULL;
+    n->watch = NULL;
+}

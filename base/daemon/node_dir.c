@@ -1,0 +1,158 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See node_dir.h. */
+#include "base/daemon/node_dir.h"
+
+#include <fcntl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cluster/book_json.h"
+#include "base/io/error.h"
+#include "base/io/io.h"
+#include "base/util/log.h"
+
+static int fail(char why[NODE_WHY_MAX], int err, const char *verb, const char *dir,
+                const char *name, const char *cause)
+{
+    snprintf(why, NODE_WHY_MAX, "cannot %s %.220s/%.64s: %.200s", verb, dir, name,
+             cause ? cause : error_text(err));
+    return err;
+}
+
+static bool join_path(char path[PATH_MAX], const char *dir, const char *name, const char *suffix)
+{
+    if (snprintf(path, PATH_MAX, "%s/%s%s", dir, name, suffix) < PATH_MAX)
+        return true;
+    errno = ENAMETOOLONG;
+    return false;
+}
+
+int json_file_load(const char *dir, const char *name, json_t **ret, char why[NODE_WHY_MAX])
+{
+    char path[PATH_MAX];
+    json_error_t error;
+    FILE *f = join_path(path, dir, name, "") ? fopen(path, "re") : NULL;
+    if (!f)
+        return fail(why, -errno, "read", dir, name, NULL);
+    json_t *json = json_loadf(f, 0, &error);
+    int err = ferror(f) ? -errno : 0;
+    fclose(f);
+    if (!json && err)
+        return fail(why, err, "read", dir, name, NULL);
+    if (!json)
+        return fail(why, -EBADMSG, "parse", dir, name, error.text);
+    *ret = json;
+    return 0;
+}
+
+static int write_durably(int fd, const json_t *value)
+{
+    char *text = json_dumps(value, JSON_INDENT(2));
+    if (!text)
+        return -EINVAL;
+    int err = dprintf(fd, "%s\n", text) < 0 || fchmod(fd, 0644) < 0 || fsync(fd) < 0 ? -errno : 0;
+    free(text);
+    return err;
+}
+
+static int sync_directory(const char *dir)
+{
+    int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd < 0)
+        return -errno;
+    int err = fsync(fd) < 0 ? -errno : 0;
+    close(fd);
+    return err;
+}
+
+int json_file_save(const char *dir, const char *name, const json_t *value, char why[NODE_WHY_MAX])
+{
+    char path[PATH_MAX], temporary[PATH_MAX];
+    bool fits = join_path(path, dir, name, "") && join_path(temporary, dir, name, ".XXXXXX");
+    int fd = fits ? mkostemp(temporary, O_CLOEXEC) : -1;
+    if (fd < 0)
+        return fail(why, -errno, "write", dir, name, NULL);
+    int err = write_durably(fd, value);
+    close(fd);
+    if (!err && rename(temporary, path) < 0)
+        err = -errno;
+    if (err)
+        unlink(temporary);
+    else
+        err = sync_directory(dir);
+    return err ? fail(why, err, "write", dir, name, NULL) : 0;
+}
+
+static bool resolve_path(char ret[PATH_MAX], const char *dir, const char *path)
+{
+    if (path[0] && path[0] != '/')
+        return join_path(ret, dir, path, "");
+    return snprintf(ret, PATH_MAX, "%s", path) < PATH_MAX;
+}
+
+static const char *config_from_json(json_t *json, const char *dir, struct node_config *c)
+{
+    const char *cluster, *tls = "", *data = "";
+    json_t *node;
+    json_int_t threads = 0;
+    int follow = 0;
+    if (json_unpack(json, "{s:s, s:o, s?b, s?I, s?s, s?s}", "cluster", &cluster, "node", &node,
+                    "follow_address", &follow, "threads", &threads, "tls", &tls, "data",
+                    &data) < 0 ||
+        uuid_parse(cluster, &c->cluster) < 0 || threads < 0 || threads > REACTORS_MAX ||
+        !resolve_path(c->tls, dir, tls) || !resolve_path(c->data, dir, data))
+        return "a field is missing or invalid";
+    c->follow_address = follow;
+    c->threads = (uint32_t)threads;
+    return node_from_json(node, &c->node);
+}
+
+int node_config_load(const char *dir, struct node_config *ret, char why[NODE_WHY_MAX])
+{
+    struct node_config c = {0};
+    json_t *json = NULL;
+    int err = json_file_load(dir, "node.json", &json, why);
+    if (err)
+        return err;
+    const char *wrong = config_from_json(json, dir, &c);
+    json_decref(json);
+    if (wrong)
+        return fail(why, -EBADMSG, "use", dir, "node.json", wrong);
+    *ret = c;
+    return 0;
+}
+
+int node_config_save(const char *dir, const struct node_config *c, char why[NODE_WHY_MAX])
+{
+    char id[37];
+    json_t *json =
+        json_pack("{s:s, s:o, s:b, s:i, s:s, s:s}", "cluster", uuid_format(&c->cluster, id), "node",
+                  node_to_json(&c->node), "follow_address", c->follow_address, "threads",
+                  (int)c->threads, "tls", c->tls, "data", c->data);
+    if (!json)
+        return fail(why, -EINVAL, "write", dir, "node.json", "a path is not valid UTF-8");
+    int err = json_file_save(dir, "node.json", json, why);
+    json_decref(json);
+    return err;
+}
+
+int book_load(const char *dir, struct book *b, char why[NODE_WHY_MAX])
+{
+    json_t *json = NULL;
+    int err = json_file_load(dir, "book.json", &json, why);
+    if (err)
+        return err;
+    const char *wrong = book_merge_json(b, json);
+    json_decref(json);
+    return wrong ? fail(why, -EBADMSG, "use", dir, "book.json", wrong) : 0;
+}
+
+int book_save(const char *dir, const struct book *b, char why[NODE_WHY_MAX])
+{
+    json_t *json = book_to_json(b);
+    int err = json_file_save(dir, "book.json", json, why);
+    json_decref(json);
+    return err;
+}

@@ -1,0 +1,45 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The state directory of one daemon, which its option --state names. No user edits it.
+ *
+ *   node.json   who the daemon is; the qbd command writes it
+ *   book.json   the address book; the qbd command writes the first, and the daemon updates it
+ *
+ * These functions block. They return 0, or -errno with a sentence in `why`. */
+#ifndef QBD_BASE_DAEMON_NODE_DIR_H
+#define QBD_BASE_DAEMON_NODE_DIR_H
+
+#include <jansson.h>
+#include <limits.h>
+
+#include "base/cluster/book.h"
+
+#define NODE_WHY_MAX 512
+
+struct node_config {
+    struct uuid cluster;
+    /* The addresses are those at the time of joining. A replica takes its identity from its disk.
+     */
+    struct node node;
+    /* If set, the daemon listens on all addresses of the host, and publishes another address when
+     * the host loses the one in `node`. Otherwise it uses exactly the addresses in `node`. */
+    bool follow_address;
+    uint32_t threads;    /* 0 selects the daemon's default. */
+    char tls[PATH_MAX];  /* The directory with the host's credentials, or "" for plain text. */
+    char data[PATH_MAX]; /* A replica's data directory, or "". */
+};
+
+/* Relative paths in the file are resolved against `dir`. */
+MUST_USE int node_config_load(const char *dir, struct node_config *ret, char why[NODE_WHY_MAX]);
+MUST_USE int node_config_save(const char *dir, const struct node_config *c, char why[NODE_WHY_MAX]);
+/* Merges dir/book.json into the book. Returns -ENOENT if the file is missing. */
+MUST_USE int book_load(const char *dir, struct book *b, char why[NODE_WHY_MAX]);
+MUST_USE int book_save(const char *dir, const struct book *b, char why[NODE_WHY_MAX]);
+
+/* Reads dir/name. The caller owns *ret. */
+MUST_USE int json_file_load(const char *dir, const char *name, json_t **ret,
+                            char why[NODE_WHY_MAX]);
+/* Replaces dir/name atomically and durably. All users may read the file. */
+MUST_USE int json_file_save(const char *dir, const char *name, const json_t *value,
+                            char why[NODE_WHY_MAX]);
+
+#endif

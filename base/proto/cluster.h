@@ -1,0 +1,222 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The bodies of the messages that manage a cluster (docs/internals/cluster.md).
+ *
+ * Each struct is also the byte layout on the wire. A text is NUL-terminated and free of control
+ * characters. The encoder pads it with NULs. Reserved fields are zero. */
+#ifndef QBD_BASE_PROTO_CLUSTER_H
+#define QBD_BASE_PROTO_CLUSTER_H
+
+#include "base/proto/msg.h"
+
+/* Returns the shard that handles a request. The first shard handles those about the whole disk. */
+static inline unsigned shard_of_message(uint16_t type, uint64_t group, unsigned n_shards)
+{
+    bool whole_disk =
+        type == MSG_STATUS || type == MSG_SCRUB || type == MSG_BOOK || type == MSG_FIND;
+    return whole_disk ? 0 : shard_of_group(group, n_shards);
+}
+
+/* ---- BOOK: any daemon or tool asks any daemon for its address book ---- */
+
+enum node_flag {
+    NODE_REMOVED = 1, /* The node has left the cluster. This is final. */
+};
+
+/* One daemon. A node with ROLE_TOOL stands for a client host, and has no addresses. */
+struct node {
+    struct uuid identity;          /* For a replica, the identity of its disk. */
+    uint64_t version;              /* The daemon raises it whenever it changes its entry. */
+    uint16_t role;                 /* enum node_role */
+    uint16_t flags;                /* enum node_flag */
+    uint16_t level_min, level_max; /* The format levels that its build supports. */
+    char name[NAME_MAX_BYTES];
+    char host[NAME_MAX_BYTES];
+    char address[ADDRESS_MAX_BYTES]; /* Where it speaks this protocol. */
+    /* A front end's NBD address, a manager's API address, or "". */
+    char client_address[ADDRESS_MAX_BYTES];
+};
+static_assert(sizeof(struct node) == 384, "node has no padding");
+
+#define NODE_VERSION_MAX ((uint64_t)INT64_MAX)
+void node_make_canonical(struct node *n); /* Pads its texts with NULs. */
+bool node_is_valid(const struct node *n);
+
+/* The settings that all daemons need. The higher (generation, version) replaces the lower. */
+struct cluster_settings {
+    uint64_t generation; /* That of the catalog which holds the settings. */
+    uint64_t version;
+    /* The bounds of a replica's resync rate. 0 selects the default. */
+    uint64_t resync_floor_bytes_per_s, resync_ceiling_bytes_per_s;
+    uint32_t lease_ms;
+    uint16_t level;
+    uint16_t require_tls; /* 1 if NBD clients must use TLS. */
+};
+static_assert(sizeof(struct cluster_settings) == 40, "cluster_settings has no padding");
+
+bool cluster_settings_are_valid(const struct cluster_settings *s);
+
+struct book_request {
+    struct node sender; /* All zero from a tool. */
+    uint64_t digest;    /* Of the sender's book. If it is equal, the reply lists no nodes. */
+    uint64_t first;     /* The index of the first node to list. */
+};
+
+#define BOOK_REPLY_NODES 256u
+struct book_reply {
+    struct cluster_settings settings;
+    uint32_t n;
+    uint32_t more; /* 1 if further nodes follow those listed. */
+    struct node node[];
+};
+
+/* ---- INVENTORY: a manager or a tool asks one shard of a disk for its members ---- */
+
+enum member_flag {
+    MEMBER_COMPLETE = 1 << 0,    /* It needs no resync. */
+    MEMBER_BEHIND = 1 << 1,      /* It knows that it lacks committed entries. */
+    MEMBER_IN_STREAM = 1 << 2,   /* A holder streams entries to it. */
+    MEMBER_CHANGING = 1 << 3,    /* Its log has an uncommitted membership. */
+    MEMBER_QUARANTINED = 1 << 4, /* It keeps its data, but answers "unknown". */
+    MEMBER_DIVERGED = 1 << 5,    /* Other voters contradict its log, and it does not vote (D3). */
+    MEMBER_UNUSED = 1 << 6,      /* Its log has never had anything but session starts. */
+    /* It or a front end's report has a fault to describe. STATUS for this group has the text. */
+    MEMBER_HAS_PROBLEM = 1 << 7,
+    MEMBER_DROPPED = 1 << 8, /* The shard no longer has it. Only `group` is also set. */
+    /* With MEMBER_HAS_PROBLEM: a front end reports that requests wait or fail. */
+    MEMBER_CLIENTS_WAIT = 1 << 9,
+    /* A front end with clients has stopped reporting. That is harmless if it has restarted. */
+    MEMBER_FRONTEND_SILENT = 1 << 10,
+};
+
+struct member_row {
+    uint64_t group;
+    struct uuid identity;
+    uint32_t flags;        /* enum member_flag */
+    uint32_t n_clients;    /* The NBD clients that front ends report. */
+    uint64_t durable_slot; /* The newest membership of which it durably knows the commit. */
+    uint64_t commit, last; /* Slots of its log. */
+    uint64_t used_bytes;
+    uint64_t resync_done_bytes, resync_left_bytes;
+    /* The front end that has its lease, or that had it last and did not release it. Else "". */
+    char holder[NAME_MAX_BYTES];
+    uint32_t leased; /* 1 if that lease has not expired. */
+    /* Bit i is set if the holder has recently heard membership.voter[i]. */
+    uint32_t voters_heard;
+    struct membership membership; /* Committed. size_blocks is never 0. */
+};
+static_assert(sizeof(struct member_row) == 152 + sizeof(struct membership),
+              "member_row has no padding");
+
+/* The message's group is the number of the shard. */
+struct inventory_request {
+    uint64_t epoch, cursor; /* Those of the previous reply, or 0. */
+    /* The newest stamp that the sender has of this shard. The shard checks it before it replies. */
+    struct stamp stamp;
+};
+
+enum shard_flag {
+    SHARD_FULL = 1 << 0,
+    SHARD_HAS_PROBLEM = 1 << 1,   /* STATUS has the text. */
+    SHARD_STORAGE_LOST = 1 << 2,  /* Its members do not vote. */
+    SHARD_WENT_BACK = 1 << 3,     /* The disk has failed the check of a stamp. */
+    SHARD_LOG_ABANDONED = 1 << 4, /* Uncommitted entries without a holder fill 1/4 of its log. */
+};
+
+struct shard_summary {
+    struct stamp stamp;
+    /* The identity that the disk gave up because it had gone back in time, or zero. */
+    struct uuid former_identity;
+    /* The space for volumes, as limited by --capacity and the file system, and its used part. */
+    uint64_t capacity_bytes, used_bytes;
+    uint32_t regions, regions_max;
+    uint32_t groups, groups_max;
+    uint32_t flags; /* enum shard_flag */
+    uint32_t n_shards;
+    uint64_t resynced_bytes; /* Since the replica started. */
+};
+
+#define ROWS_PER_MESSAGE 128u
+/* Lists the rows that changed after the request's cursor. If the epoch differs from the request's,
+ * the listing starts again, and the requester forgets the rows that the new listing lacks. */
+struct inventory_reply {
+    uint64_t epoch, cursor;
+    struct shard_summary shard;
+    uint32_t n;
+    uint32_t more; /* 1 if further rows have changed. */
+    struct member_row row[];
+};
+
+/* ---- FIND: a front end asks a manager or a disk where a volume is. The answer is a hint. ---- */
+
+/* The message's group is 0. A disk answers for all its shards. */
+struct find_request {
+    uint64_t group;            /* The group to find, or 0 to find by name. */
+    char name[NAME_MAX_BYTES]; /* With neither a group nor a name, any live volumes are listed. */
+};
+
+struct found_group {
+    uint64_t group;
+    struct membership membership; /* The latest that the sender knows. size_blocks is never 0. */
+};
+
+struct find_reply {
+    uint32_t n; /* At most ROWS_PER_MESSAGE. */
+    /* 1 if the sender cannot tell, like a manager that does not lead. */
+    uint32_t unsure;
+    struct found_group found[];
+};
+
+/* ---- ORDER: a manager asks a front end to open the message's group, or to change it ---- */
+
+enum order_verb {
+    /* Holds the volume for a while even without clients. `membership` says where its members are.
+     * The reply follows when the front end serves, or knows why it cannot. */
+    ORDER_OPEN = 1,
+    /* A compare-and-swap on a volume that the front end holds. `membership` is the wanted state.
+     * Its slot and label.recoveries must be those of the committed membership. */
+    ORDER_CHANGE = 2,
+};
+
+enum order_flag {
+    ORDER_FORCE = 1, /* Change the token although writers are connected. */
+};
+
+struct order {
+    uint32_t verb;  /* enum order_verb */
+    uint32_t flags; /* enum order_flag */
+    struct membership membership;
+};
+
+struct order_reply {
+    /* 0 or an errno:
+     * - ESTALE: the committed membership is not the one that the order names.
+     * - EREMOTE: the front end `holder` holds the volume.
+     * - ENOTCONN: this front end does not serve the volume.
+     * - EUSERS: connected clients prevent the change.
+     * - EAGAIN, EBUSY: the order may succeed later.
+     * - ETIMEDOUT: the outcome is unknown. After every other error, the membership is unchanged. */
+    int32_t error;
+    uint32_t reserved;
+    char text[DONE_TEXT_BYTES];
+    char holder[NAME_MAX_BYTES];
+    /* The committed membership, or all zero. If error is 0, a majority durably knows it. */
+    struct membership membership;
+};
+
+/* ---- MEMBER_ORDER: a manager asks a disk to remove its member of the message's group ---- */
+
+enum member_verb {
+    MEMBER_DROP = 1,
+    MEMBER_DROP_UNUSED = 2, /* Refused with ENOTEMPTY unless the member is MEMBER_UNUSED. */
+    MEMBER_QUARANTINE = 3,
+};
+
+/* The order succeeds without effect if the disk has no member with this identity. It is refused
+ * with ESTALE if the member's count of recoveries differs. */
+struct member_order {
+    uint32_t verb; /* enum member_verb */
+    uint32_t recoveries;
+    struct uuid identity;
+};
+
+#endif

@@ -1,0 +1,209 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Codecs for the messages that manage a cluster (base/proto/cluster.h). A decoded message points
+ * into the received body. */
+#include "base/proto/cluster.h"
+#include "base/proto/codec.h"
+#include "base/util/parse.h"
+#include "base/util/text.h"
+
+static_assert(sizeof(struct book_reply) + BOOK_REPLY_NODES * sizeof(struct node) <= WIRE_BODY_MAX,
+              "a page of the book fits into a body");
+static_assert(sizeof(struct inventory_reply) + ROWS_PER_MESSAGE * sizeof(struct member_row) <=
+                  WIRE_BODY_MAX,
+              "a page of the inventory fits into a body");
+
+static size_t put(uint8_t *to, const void *from, size_t len)
+{
+    memcpy(to, from, len);
+    return len;
+}
+
+/* ---- the address book ---- */
+
+void node_make_canonical(struct node *n)
+{
+    TEXT_SET(n->name, n->name);
+    TEXT_SET(n->host, n->host);
+    TEXT_SET(n->address, n->address);
+    TEXT_SET(n->client_address, n->client_address);
+}
+
+bool node_is_valid(const struct node *n)
+{
+    return !uuid_is_zero(&n->identity) && n->version <= NODE_VERSION_MAX &&
+           n->role >= ROLE_FRONTEND && n->role <= ROLE_MANAGER && n->flags <= NODE_REMOVED &&
+           TEXT_IS_ASCII(n->name) && name_is_valid(n->name) && TEXT_IS_ASCII(n->host) &&
+           text_is_canonical(n->address, sizeof n->address) &&
+           text_is_canonical(n->client_address, sizeof n->client_address);
+}
+
+bool cluster_settings_are_valid(const struct cluster_settings *s)
+{
+    return s->lease_ms > 0 && s->require_tls <= 1 &&
+           (s->generation | s->version | s->resync_floor_bytes_per_s |
+            s->resync_ceiling_bytes_per_s) <= INT64_MAX;
+}
+
+size_t wire_encode_book_request(const struct msg *m, uint8_t *to)
+{
+    struct book_request w = *m->u.book;
+    node_make_canonical(&w.sender);
+    return put(to, &w, sizeof w);
+}
+
+const char *wire_decode_book_request(const struct body *b, struct msg *m)
+{
+    const struct book_request *w = m->u.book = (const void *)b->p;
+    if (!node_is_valid(&w->sender) && !bytes_are_zero(&w->sender, sizeof w->sender))
+        return "a BOOK with an invalid sender";
+    return NULL;
+}
+
+size_t wire_encode_book_reply(const struct msg *m, uint8_t *to)
+{
+    const struct book_reply *w = m->u.book_reply;
+    assert(w->n <= BOOK_REPLY_NODES);
+    return put(to, w, sizeof *w + w->n * sizeof w->node[0]);
+}
+
+const char *wire_decode_book_reply(const struct body *b, struct msg *m)
+{
+    const struct book_reply *w = m->u.book_reply = (const void *)b->p;
+    if (w->n > BOOK_REPLY_NODES || b->len != sizeof *w + w->n * sizeof w->node[0] ||
+        w->more > (w->n > 0) || !cluster_settings_are_valid(&w->settings))
+        return "a malformed BOOK_REPLY";
+    for (uint32_t i = 0; i < w->n; i++)
+        if (!node_is_valid(&w->node[i]))
+            return "a BOOK_REPLY with an invalid node";
+    return NULL;
+}
+
+/* ---- the inventory ---- */
+
+size_t wire_encode_inventory_request(const struct msg *m, uint8_t *to)
+{
+    return put(to, m->u.inventory, sizeof *m->u.inventory);
+}
+
+const char *wire_decode_inventory_request(const struct body *b, struct msg *m)
+{
+    m->u.inventory = (const void *)b->p;
+    return NULL;
+}
+
+size_t wire_encode_inventory_reply(const struct msg *m, uint8_t *to)
+{
+    const struct inventory_reply *w = m->u.inventory_reply;
+    assert(w->n <= ROWS_PER_MESSAGE);
+    size_t len = put(to, w, sizeof *w);
+    for (uint32_t i = 0; i < w->n; i++) {
+        struct member_row row = w->row[i];
+        TEXT_SET(row.holder, row.holder);
+        len += put(to + len, &row, sizeof row);
+    }
+    return len;
+}
+
+static bool row_is_valid(const struct member_row *row)
+{
+    if (row->group == 0 || !TEXT_IS_ASCII(row->holder))
+        return false;
+    return (row->flags & MEMBER_DROPPED) ||
+           (!uuid_is_zero(&row->identity) && membership_is_valid(&row->membership));
+}
+
+const char *wire_decode_inventory_reply(const struct body *b, struct msg *m)
+{
+    const struct inventory_reply *w = m->u.inventory_reply = (const void *)b->p;
+    if (w->n > ROWS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof w->row[0] || w->more > 1 ||
+        w->shard.n_shards > REACTORS_MAX)
+        return "a malformed INVENTORY_REPLY";
+    for (uint32_t i = 0; i < w->n; i++)
+        if (!row_is_valid(&w->row[i]))
+            return "an INVENTORY_REPLY with an invalid member";
+    return NULL;
+}
+
+/* ---- finding volumes ---- */
+
+size_t wire_encode_find_request(const struct msg *m, uint8_t *to)
+{
+    struct find_request w = *m->u.find;
+    TEXT_SET(w.name, w.name);
+    return put(to, &w, sizeof w);
+}
+
+const char *wire_decode_find_request(const struct body *b, struct msg *m)
+{
+    m->u.find = (const void *)b->p;
+    return text_is_canonical(m->u.find->name, NAME_MAX_BYTES) ? NULL
+                                                              : "a FIND with an invalid name";
+}
+
+size_t wire_encode_find_reply(const struct msg *m, uint8_t *to)
+{
+    const struct find_reply *w = m->u.found;
+    assert(w->n <= ROWS_PER_MESSAGE);
+    return put(to, w, sizeof *w + w->n * sizeof w->found[0]);
+}
+
+const char *wire_decode_find_reply(const struct body *b, struct msg *m)
+{
+    const struct find_reply *w = m->u.found = (const void *)b->p;
+    if (w->n > ROWS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof w->found[0] || w->unsure > 1)
+        return "a malformed FOUND";
+    for (uint32_t i = 0; i < w->n; i++)
+        if (w->found[i].group == 0 || !membership_is_valid(&w->found[i].membership))
+            return "a FOUND with an invalid membership";
+    return NULL;
+}
+
+/* ---- orders ---- */
+
+size_t wire_encode_order(const struct msg *m, uint8_t *to)
+{
+    assert(membership_is_valid(&m->u.order->membership));
+    return put(to, m->u.order, sizeof *m->u.order);
+}
+
+const char *wire_decode_order(const struct body *b, struct msg *m)
+{
+    const struct order *w = m->u.order = (const void *)b->p;
+    if (w->verb < ORDER_OPEN || w->verb > ORDER_CHANGE || (w->flags & ~(uint32_t)ORDER_FORCE) ||
+        !membership_is_valid(&w->membership))
+        return "an ORDER with an unknown verb or an invalid membership";
+    return NULL;
+}
+
+size_t wire_encode_order_reply(const struct msg *m, uint8_t *to)
+{
+    struct order_reply w = *m->u.order_reply;
+    TEXT_SET(w.text, w.text);
+    TEXT_SET(w.holder, w.holder);
+    return put(to, &w, sizeof w);
+}
+
+const char *wire_decode_order_reply(const struct body *b, struct msg *m)
+{
+    const struct order_reply *w = m->u.order_reply = (const void *)b->p;
+    if (w->error < 0 || w->error > 4095 || w->reserved != 0 ||
+        !text_is_canonical(w->text, sizeof w->text) || !TEXT_IS_ASCII(w->holder))
+        return "a malformed ORDER_REPLY";
+    if (!membership_is_valid(&w->membership) &&
+        (w->error == 0 || !bytes_are_zero(&w->membership, sizeof w->membership)))
+        return "an ORDER_REPLY with an invalid membership";
+    return NULL;
+}
+
+size_t wire_encode_member_order(const struct msg *m, uint8_t *to)
+{
+    return put(to, m->u.member_order, sizeof *m->u.member_order);
+}
+
+const char *wire_decode_member_order(const struct body *b, struct msg *m)
+{
+    const struct member_order *w = m->u.member_order = (const void *)b->p;
+    if (w->verb < MEMBER_DROP || w->verb > MEMBER_QUARANTINE || uuid_is_zero(&w->identity))
+        return "a malformed MEMBER_ORDER";
+    return NULL;
+}

@@ -1,0 +1,158 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The files of the certificate authority and of credentials. See pki.h.
+ *
+ * Invariants:
+ * - A private key is never readable by any user but its owner, not even briefly.
+ * - A file is either complete or absent. */
+#include "base/tls/pki.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+struct pem_path {
+    /* A path that is too long is still too long after truncation, so the kernel refuses it. */
+    char s[PATH_MAX + 48];
+};
+
+static struct pem_path pem_path(const char *dir, const char *name)
+{
+    struct pem_path p;
+    snprintf(p.s, sizeof p.s, "%.*s/%.20s.pem", PATH_MAX, dir, name);
+    return p;
+}
+
+char *pki_read(const char *dir, const char *name, struct why *why)
+{
+    struct pem_path path = pem_path(dir, name);
+    char *text = NULL;
+    size_t cap = 0;
+    FILE *f = fopen(path.s, "re");
+    if (!f || getdelim(&text, &cap, 0, f) < 0) {
+        because(why, "%s: %s", path.s, f && feof(f) ? "the file is empty" : strerror(errno));
+        free(text);
+        text = NULL;
+    }
+    if (f)
+        fclose(f);
+    return text;
+}
+
+/* Writes and closes the file. It gives the file to the owner of its directory, because root may
+ * renew credentials that a daemon's user must read. Returns 0 or -errno. */
+static int fill_file(int fd, int dir_fd, const char *text, mode_t mode)
+{
+    struct stat st;
+    bool good =
+        (geteuid() != 0 || (fstat(dir_fd, &st) == 0 && fchown(fd, st.st_uid, st.st_gid) == 0)) &&
+        fchmod(fd, mode) == 0 && dprintf(fd, "%s", text) >= 0 && fsync(fd) == 0;
+    int err = good ? 0 : -errno;
+    close(fd);
+    return err;
+}
+
+int pki_write(const char *dir, const char *name, const char *text, struct why *why)
+{
+    struct pem_path path = pem_path(dir, name), new = path;
+    strcat(new.s, ".XXXXXX");
+    if (mkdir(dir, 0700) < 0 && errno != EEXIST)
+        return because(why, "cannot create %s: %s", dir, strerror(errno));
+    int dir_fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (dir_fd < 0)
+        return because(why, "cannot open %s: %s", dir, strerror(errno));
+    int fd = mkostemp(new.s, O_CLOEXEC);
+    int err = fd < 0 ? -errno : fill_file(fd, dir_fd, text, strstr(name, "-key") ? 0600 : 0644);
+    if (!err && (rename(new.s, path.s) < 0 || fsync(dir_fd) < 0))
+        err = -errno;
+    if (err && fd >= 0)
+        unlink(new.s);
+    close(dir_fd);
+    return err ? because(why, "cannot write %s: %s", path.s, strerror(-err)) : 0;
+}
+
+int pki_authority_load(const char *dir, struct pki_authority *ret, struct why *why)
+{
+    struct pki_authority a = {.key = pki_read(dir, "ca-key", why)};
+    a.certificate = a.key ? pki_read(dir, "ca-cert", why) : NULL;
+    if (!a.certificate) {
+        pki_authority_free(&a);
+        return why_append(why, "only the hosts of the managers have the certificate authority");
+    }
+    *ret = a;
+    return 0;
+}
+
+int pki_authority_save(const char *dir, const struct pki_authority *a, struct why *why)
+{
+    /* The key is written last, because only an existing key prevents repeating pki_init(). */
+    if (pki_write(dir, "ca-cert", a->certificate, why) < 0 ||
+        pki_write(dir, "ca-key", a->key, why) < 0)
+        return why_append(why, "no certificate authority was created");
+    return 0;
+}
+
+int pki_credentials_save(const char *dir, const char *ca_certificate, const char *key,
+                         const char *certificate, struct why *why)
+{
+    struct pki_certificate c;
+    if (pki_describe(certificate, &c, why) < 0 ||
+        pki_write(dir, "ca-cert", ca_certificate, why) < 0)
+        return -1;
+    const struct pki_kind *kind = pki_find_kind(c.unit);
+    bool server = kind && kind->server;
+    if ((server && (pki_write(dir, "server-key", key, why) < 0 ||
+                    pki_write(dir, "server-cert", certificate, why) < 0)) ||
+        pki_write(dir, "client-key", key, why) < 0 ||
+        pki_write(dir, "client-cert", certificate, why) < 0)
+        return why_append(why,
+                          "the keys and certificates in %s may not match now. Run the same command "
+                          "again before you use them",
+                          dir);
+    return 0;
+}
+
+int pki_init(const char *dir, int days, struct why *why)
+{
+    struct pki_authority a;
+    if (access(pem_path(dir, "ca-key").s, F_OK) == 0)
+        return because(why,
+                       "%s already contains a certificate authority; a new authority would "
+                       "invalidate all its certificates (to replace it, remove ca-key.pem first)",
+                       dir);
+    if (errno != ENOENT)
+        return because(why, "cannot determine whether %s contains a certificate authority: %s", dir,
+                       strerror(errno));
+    if (pki_authority_new(days, &a, why) < 0)
+        return -1;
+    int err = pki_authority_save(dir, &a, why);
+    pki_authority_free(&a);
+    return err;
+}
+
+int pki_issue_to(const char *dir, const char *to, const struct pki_request *r, struct why *why)
+{
+    struct pki_authority a = {0};
+    if (pki_authority_load(dir, &a, why) < 0)
+        return -1;
+    char *key = pki_new_key(why);
+    char *csr = key ? pki_new_csr(key, why) : NULL;
+    char *certificate = csr ? pki_sign(&a, csr, r, why) : NULL;
+    int err = certificate ? pki_credentials_save(to, a.certificate, key, certificate, why) : -1;
+    pki_text_free(certificate);
+    pki_text_free(csr);
+    pki_text_free(key);
+    pki_authority_free(&a);
+    return err;
+}
+
+int pki_issue(const char *dir, const struct pki_request *r, struct why *why)
+{
+    char to[PATH_MAX];
+    if (snprintf(to, sizeof to, "%s/%s", dir, r->name) >= (int)sizeof to)
+        return because(why, "the path %.100s... is too long", dir);
+    return pki_issue_to(dir, to, r, why);
+}

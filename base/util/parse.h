@@ -1,0 +1,19 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Parsers for the names, sizes and durations that users type. */
+#ifndef QBD_BASE_UTIL_PARSE_H
+#define QBD_BASE_UTIL_PARSE_H
+
+#include "base/util/types.h"
+
+#define NAME_RULE "use 1 to 63 letters, digits, '-', '_' and '.', and do not begin with '-' or '.'"
+/* Returns true if the name follows NAME_RULE. Such a name is safe in messages, paths and URIs. */
+bool name_is_valid(const char *name);
+
+/* These functions return 0, -EINVAL for malformed text, or -ERANGE. */
+
+/* Parses a size such as "512", "64K", "1G" or "2T". The suffixes are powers of 1024. */
+MUST_USE int parse_size(const char *s, uint64_t *ret_bytes);
+/* Parses a duration such as "500ms", "30s", "15m", "2h" or "7d". The unit is required. */
+MUST_USE int parse_duration(const char *s, uint64_t *ret_ns);
+
+#endif

@@ -1,0 +1,28 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The reason for a failure. See why.h. */
+#include "base/util/why.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+
+int because(struct why *why, const char *fmt, ...)
+{
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(why->text, sizeof why->text, fmt, ap);
+    va_end(ap);
+    for (char *c = why->text; *c; c++)
+        if (*c == '\n')
+            *c = ' '; /* The text must be a single line. */
+    return -1;
+}
+
+int why_append(struct why *why, const char *fmt, ...)
+{
+    struct why cause = *why, clause;
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(clause.text, sizeof clause.text, fmt, ap);
+    va_end(ap);
+    return because(why, "%s; %s", cause.text, clause.text);
+}

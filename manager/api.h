@@ -1,0 +1,106 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The manager's API without its transport. All calls belong to the manager's reactor.
+ *
+ * ID is a volume's id. DISK is a disk's id or name. Members in brackets are optional. Success is
+ * 200 unless noted. Routes marked * need no leader. manager/health describes VOLUME, DISK and HOST.
+ *
+ *   GET    /v1/status, /metrics *, /v1/book *
+ *   GET    /v1/catalog *   -> {leader: name|null, leads, generation, voters, disks_up}
+ *   POST   /v1/catalog *   {[rebuild], [force]} -> 201 {generation}. Founds a catalog, and answers
+ *                          when this or another manager holds it.
+ *   GET    /v1/settings    -> {"heal-after": "15m", ...}. All values are strings.
+ *   PATCH  /v1/settings    {KEY: VALUE, ...} -> all settings
+ *   POST   /v1/upgrade     -> {level, previous_level}
+ *   GET    /v1/volumes[?name=NAME] -> [VOLUME];  GET /v1/volumes/ID -> VOLUME
+ *   POST   /v1/volumes     {name, size_bytes, [replicas]} -> 201 VOLUME with `warnings`: [text].
+ *                          200 if an equal volume exists, and 409 name_taken if it differs.
+ *   PATCH  /v1/volumes/ID  {[name], [size_bytes], [shrink], [replicas], [clients: [text]],
+ *                          [read_only]} -> VOLUME
+ *   DELETE /v1/volumes/ID[?force=true] -> {id}
+ *   POST   /v1/volumes/ID/move {from: DISK, [to: DISK]} -> 202 PROGRESS. GET polls, DELETE cancels.
+ *   POST   /v1/volumes/ID/attachment {[host], [shared], [force]}
+ *                          -> {id, name, attached_to: host|null, token: 16 hex digits, holder}
+ *   DELETE /v1/volumes/ID/attachment[?host=HOST][&token=HEX][&force=true] -> the same
+ *   GET    /v1/disks -> [DISK];  GET /v1/disks/DISK -> DISK
+ *   POST   /v1/disks/DISK/drain, /lost {[dry_run]} -> 202 PROGRESS. GET polls, DELETE cancels.
+ *   DELETE /v1/disks/DISK[?force=true] -> {id, name}. 409 disk_in_use while a volume lists it.
+ *   GET    /v1/hosts -> [HOST];  GET /v1/hosts/NAME -> HOST
+ *   PATCH  /v1/hosts/NAME  {[maintenance], [rack]} -> HOST
+ *   GET    /v1/hosts/NAME/ok-to-stop -> {host, ok, message, volume_count, volumes: [name]}
+ *   DELETE /v1/hosts/NAME  -> {name}. 409 disk_in_use while a volume lists one of its disks.
+ *   GET    /v1/orphans     -> [{id, name, used_bytes, disks: [name]}];  DELETE /v1/orphans/ID
+ *
+ * PROGRESS is {id, name (both of the disk), done, volumes_left, left_bytes, volumes_blocked,
+ * volumes: [{id, name, left_bytes, to: name|null, blocked: text|null}]}, with at most 100 volumes.
+ *
+ * An error is {"error": {"code", "message"}}. The codes are: 400 invalid, 403 forbidden, 404
+ * not_found, 405 method_not_allowed, 409 name_taken | attached | in_use | disk_in_use |
+ * too_few_hosts | catalog_exists | refused, 503 no_leader | unavailable, 507 no_space, and 504
+ * outcome_unknown. Only a request that ends with outcome_unknown may have changed something. */
+#ifndef QBD_MANAGER_API_H
+#define QBD_MANAGER_API_H
+
+#include "manager/catalog/catalog.h"
+#include "manager/manager.h"
+
+/* A role may use the routes of all lower roles. */
+enum api_role {
+    API_ANONYMOUS,
+    API_VIEWER,   /* It may read the status, the metrics and the lists. */
+    API_CLIENT,   /* It may also attach and detach its own host, without force. */
+    API_OPERATOR, /* It may do everything. */
+};
+
+struct api_response {
+    unsigned status; /* An HTTP status code. */
+    json_t *json;    /* The body, unless `text` is set. No other reference to any part exists. */
+    char *text;      /* A plain-text body from malloc(), or NULL. */
+    char leader[ADDRESS_MAX_BYTES]; /* With status 307, the API address of the leader. */
+};
+
+/* The caller owns the request and all that it points to, and keeps them until `done`. */
+struct api_request {
+    const char *method;
+    const char *path; /* Decoded, without the query. */
+    json_t *query;    /* An object of strings, or NULL. */
+    json_t *body;     /* NULL if there is none. */
+    enum api_role role;
+    const char *host; /* The verified name of the caller's host, or NULL without TLS. */
+    const char *unit; /* The OU of its certificate, if `host` comes from a certificate. */
+    /* Called exactly once, possibly from inside api_submit(). The callee then owns the response. */
+    void (*done)(struct api_request *rq);
+    void *user;
+    struct api_response response;
+
+    /* api_submit() sets the following fields for the route's handler. */
+    struct manager *manager;
+    struct catalog *catalog;       /* NULL unless the manager leads. Valid during the handler. */
+    char argument[NAME_MAX_BYTES]; /* The part of the path that matched "{}". */
+    void *route_user;
+    struct job *job; /* Private. */
+};
+
+void api_submit(struct manager *m, struct api_request *rq);
+
+/* ---- for the handlers of routes ---- */
+
+struct api_route {
+    const char *method;
+    const char *path;   /* One segment may be "{}". */
+    enum api_role role; /* The lowest role that may use it. */
+    bool without_leader;
+    /* It ends the request with one of the functions below. rq->body is an object or NULL. */
+    void (*handle)(struct api_request *rq);
+};
+
+/* Adds routes, which are not copied. Their handlers find `user` in rq->route_user. */
+void api_add_routes(struct manager *m, const struct api_route *routes, size_t n, void *user);
+
+/* These functions take the reference to `json`. */
+void api_reply(struct api_request *rq, unsigned status, json_t *json);
+/* Replies when the handler's changes of the catalog are durable, or with outcome_unknown. */
+void api_reply_when_durable(struct api_request *rq, unsigned status, json_t *json);
+void api_fail(struct api_request *rq, unsigned status, const char *code, const char *format, ...)
+    PRINTF_LIKE(4, 5);
+
+#endif

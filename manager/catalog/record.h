@@ -1,0 +1,52 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The format of a catalog's block: a JSON object, padded with NULs. A free block is all zero. */
+#ifndef QBD_MANAGER_CATALOG_RECORD_H
+#define QBD_MANAGER_CATALOG_RECORD_H
+
+#include <jansson.h>
+
+#include "base/util/types.h"
+
+/* Returns 0, or -EMSGSIZE if the record does not fit. */
+MUST_USE int catalog_record_encode(const json_t *record, uint8_t block[BLOCK_SIZE]);
+/* Returns 0 with a record that has a kind and a key, -ENOENT for a free block, or -EINVAL. */
+MUST_USE int catalog_record_decode(const uint8_t block[BLOCK_SIZE], json_t **ret);
+
+/* These functions read a member of any JSON value, even of NULL. If the member is missing or has
+ * another type, they return "", false or 0. */
+
+static inline const char *field_text(const json_t *object, const char *key)
+{
+    const char *text = json_string_value(json_object_get(object, key));
+    return text ? text : "";
+}
+
+static inline bool field_flag(const json_t *object, const char *key)
+{
+    return json_is_true(json_object_get(object, key));
+}
+
+static inline uint64_t field_number(const json_t *object, const char *key)
+{
+    json_int_t number = json_integer_value(json_object_get(object, key));
+    return number > 0 ? (uint64_t)number : 0;
+}
+
+/* Returns the zero identity unless the value is a UUID's text. */
+struct uuid identity_from_json(const json_t *value);
+json_t *identity_to_json(const struct uuid *identity);
+
+/* A group's id as the key of its record: a decimal number without leading zeroes. */
+struct group_key {
+    char text[21];
+};
+struct group_key group_key(uint64_t id);
+/* Returns 0 if the text is not such a key. */
+uint64_t group_key_parse(const char *text);
+
+/* A stamp is stored as a string, because JSON numbers have fewer than 64 bits. */
+json_t *catalog_stamp_encode(const struct stamp *s);
+/* Returns the zero stamp if the value is malformed. */
+struct stamp catalog_stamp_decode(const json_t *value);
+
+#endif

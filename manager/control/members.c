@@ -1,0 +1,103 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The orders that create and remove members on disks. */
+#include "manager/control/control.h"
+
+uint64_t draw_group_id(struct manager *m)
+{
+    return max_u64(manager_random(m) >> 11, 1) * GROUPS_PER_ALLOCATION;
+}
+
+/* M16: a token is random, so that it never returns, not even in another volume of the same name. */
+uint64_t draw_token(struct manager *m)
+{
+    return max_u64(manager_random(m), 1);
+}
+
+/* M5: an identity that has left a membership never returns. */
+struct uuid draw_member_identity(struct manager *m, const struct uuid *disk)
+{
+    struct uuid member = *disk;
+    io_random(m->reactor, member.b + MEMBER_DISK_BYTES, sizeof member.b - MEMBER_DISK_BYTES);
+    return member;
+}
+
+int member_result(const struct rpc_result *result)
+{
+    if (result->error)
+        return result->error;
+    if (result->reply->type == MSG_CREATED)
+        return -result->reply->u.created.error;
+    return result->reply->type == MSG_DONE ? -result->reply->u.done.error : -EPROTO;
+}
+
+void member_send_create(struct manager *m, uint64_t group, const struct membership *membership,
+                        const struct uuid *member, rpc_done_fn *done, void *user)
+{
+    struct msg create = {
+        .type = MSG_CREATE,
+        .group = group,
+        .u.create = {.size_blocks = membership->size_blocks, .membership = membership}};
+    rpc_call(m->rpc, member, &create, m->timing.order_ns, done, user);
+}
+
+/* M7: a failed CREATE is not repeated. The planner unlists a learner that does not appear. */
+static void on_learner_created(void *user, const struct rpc_result *result)
+{
+    struct tracked *t = user;
+    struct manager *m = t->manager;
+    int err = member_result(result);
+    t->n_creates--;
+    t->settled_ns = manager_now(m);
+    if (err < 0) {
+        MARK("manager: a learner was not created");
+        log_warning("volume %s: cannot create a new replica (%s); choosing a disk again",
+                    group_name(t), error_text(err));
+        t->retry_ns = t->settled_ns + m->timing.poll_ns;
+    }
+    group_wake(t, 0);
+    moves_wake(m);
+}
+
+void member_create_learner(struct tracked *t, const struct membership *committed,
+                           const struct uuid *learner)
+{
+    const struct inventory_node *disk = inventory_find_node(t->manager->inventory, learner);
+    log_info("volume %s: adding a replica on %s", group_name(t), disk->node.name);
+    t->n_creates++;
+    member_send_create(t->manager, t->id, committed, learner, on_learner_created, t);
+}
+
+static void on_member_order_done(void *user, const struct rpc_result *result)
+{
+    struct tracked *t = user;
+    struct manager *m = t->manager;
+    const struct inventory_group *g = group_reports(t);
+    int err = member_result(result);
+    m->term.n_member_orders--;
+    t->ordered_ns = manager_now(m);
+    if (err < 0) {
+        log_debug("volume %s: an order to a disk failed: %s", group_name(t), error_text(err));
+        t->retry_ns = manager_now(m) + m->timing.poll_ns;
+    }
+    if (--t->n_member_orders > 0)
+        return;
+    for (const struct inventory_member *each = g ? g->members : NULL; each; each = each->next)
+        collector_poll(m->collector, &each->disk->node.identity);
+    group_wake(t, m->timing.poll_ns);
+    moves_wake(m);
+}
+
+void member_order(struct tracked *t, const struct inventory_member *member, enum member_verb verb)
+{
+    struct manager *m = t->manager;
+    struct member_order order = {.verb = verb,
+                                 .recoveries = member->row.membership.label.recoveries,
+                                 .identity = member->row.identity};
+    struct msg msg = {.type = MSG_MEMBER_ORDER, .group = t->id, .u.member_order = &order};
+    log_info("volume %s: %s its replica on %s", group_name(t),
+             verb == MEMBER_QUARANTINE ? "quarantining" : "removing", member->disk->node.name);
+    t->n_member_orders++;
+    m->term.n_member_orders++;
+    rpc_call(m->rpc, &member->disk->node.identity, &msg, m->timing.order_ns, on_member_order_done,
+             t);
+}

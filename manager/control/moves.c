@@ -1,0 +1,238 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Describes the cluster to the planner, and carries out its steps. */
+#include <stdlib.h>
+
+#include "manager/control/rules.h"
+
+/* The pause between two plans grows with the cluster, which bounds their share of the CPU. */
+#define PLAN_PAUSE_PER_GROUP_NS 20000u
+/* Changes of the disks' fill cause no event, so the planner also runs after this many polls. */
+#define PLAN_IDLE_POLLS 10u
+#define SURVEY_REUSE_POLLS 60u
+
+/* Gives equal names equal numbers, counting from 0. */
+static uint32_t number_of(json_t *numbers, const char *name)
+{
+    if (!json_object_get(numbers, name))
+        json_object_set_new(numbers, name, json_integer((json_int_t)json_object_size(numbers)));
+    return (uint32_t)field_number(numbers, name);
+}
+
+static void survey_disks(struct manager *m, struct survey *s)
+{
+    json_t *hosts = json_object(), *racks = json_object();
+    for (uint32_t i = 0; i < s->input.n_disks; i++) {
+        const struct inventory_node *disk = m->inventory->disks.at[i];
+        struct health_disk facts = disk_facts(m, disk);
+        struct plan_disk *d = &s->disks[i];
+        d->host = number_of(hosts, disk->node.host);
+        d->rack = facts.rack ? number_of(racks, facts.rack) : PLAN_NONE;
+        d->state = disk_state(m, disk);
+        d->draining = facts.draining;
+        d->maintenance = facts.maintenance;
+        d->n_shards = disk->n_shards;
+        for (uint32_t k = 0; k < disk->n_shards; k++) {
+            const struct shard_summary *shard = &disk->shard[k].summary;
+            d->shard[k] = (struct plan_shard){.capacity_bytes = shard->capacity_bytes,
+                                              .used_bytes = shard->used_bytes,
+                                              .regions = shard->regions,
+                                              .regions_max = shard->regions_max,
+                                              .groups = shard->groups,
+                                              .groups_max = shard->groups_max};
+        }
+    }
+    json_decref(hosts);
+    json_decref(racks);
+}
+
+static uint32_t disk_index(const struct manager *m, struct uuid identity)
+{
+    const struct inventory_node *n = inventory_find_node(m->inventory, &identity);
+    return n && n->node.role == ROLE_REPLICA && !inventory_is_removed(n) ? n->index : PLAN_NONE;
+}
+
+/* M15: a diverged voter may have the only copy of acknowledged writes. */
+static bool awaits_operator(const struct tracked *t, const struct inventory_member *voter)
+{
+    json_t *move = json_object_get(group_record(t), "move");
+    struct uuid from = identity_from_json(json_object_get(move, "from"));
+    return (voter->row.flags & MEMBER_DIVERGED) && !uuid_same_disk(&from, &voter->row.identity) &&
+           !disk_facts(t->manager, voter->disk).draining;
+}
+
+static struct plan_member survey_member(struct survey *s, const struct tracked *t,
+                                        const struct inventory_group *g, const struct uuid *id)
+{
+    const struct inventory_member *member = g ? inventory_find_member(g, id) : NULL;
+    struct plan_member p = {disk_index(t->manager, *id), PLAN_MEMBER_INCOMPLETE};
+    bool votes = membership_has_voter(&t->membership, id);
+    bool up = p.disk != PLAN_NONE && s->disks[p.disk].state == PLAN_DISK_UP;
+    if (inventory_member_works(member)) {
+        uint32_t needed = MEMBER_COMPLETE | (votes ? 0 : MEMBER_IN_STREAM);
+        if ((member->row.flags & needed) == needed)
+            p.state = PLAN_MEMBER_COMPLETE;
+    } else if (up && votes && member && awaits_operator(t, member)) {
+        MARK("manager: a diverged voter is kept");
+        p.state = PLAN_MEMBER_PROTECTED;
+    } else if (up && (member || rule_member_is_absent(t, id))) {
+        p.state = PLAN_MEMBER_FAILED;
+    } else if (up) {
+        s->incomplete = true;
+    }
+    return p;
+}
+
+/* M15: a move needs fresh reports from a majority. */
+static bool may_move(const struct tracked *t)
+{
+    return !group_is_busy(t) && !t->retry_ns && t->membership.label.state == LABEL_LIVE &&
+           t->membership.label.level <= LEVEL_MAX && rule_has_majority(t, 0);
+}
+
+static void survey_group(struct survey *s, const struct tracked *t, struct plan_group *p)
+{
+    const struct membership *ms = &t->membership;
+    const struct inventory_group *g = group_reports(t);
+    json_t *move = json_object_get(group_record(t), "move");
+    *p = (struct plan_group){
+        .id = t->id,
+        .size_bytes = (uint64_t)ms->size_blocks * BLOCK_SIZE,
+        .used_bytes = g ? inventory_used_bytes(g) : 0,
+        .is_catalog = ms->label.flags & LABEL_CATALOG,
+        .busy = !may_move(t),
+        .n_wanted = ms->label.n_replicas ? ms->label.n_replicas : ms->n_voters,
+        .n_voters = ms->n_voters,
+        .n_learners = ms->n_learners,
+    };
+    for (unsigned i = 0; i < ms->n_voters; i++)
+        p->voter[i] = survey_member(s, t, g, &ms->voter[i]);
+    for (unsigned i = 0; i < ms->n_learners; i++)
+        p->learner[i] = survey_member(s, t, g, &ms->learner[i]);
+    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
+        if (m->shard->up && p->n_leftovers < MEMBERS_MAX &&
+            (!membership_lists(ms, &m->row.identity) || !inventory_member_works(m)))
+            p->leftover[p->n_leftovers++] = m->disk->index;
+    if (move) {
+        p->move_from = disk_index(t->manager, identity_from_json(json_object_get(move, "from")));
+        p->move_to = disk_index(t->manager, identity_from_json(json_object_get(move, "to")));
+        p->has_move = p->move_from != PLAN_NONE;
+    }
+}
+
+static bool is_at_rest(const struct tracked *t, const struct plan_group *p)
+{
+    bool at_rest = t->unleased_ns && !t->timer.heap_index && !p->busy && !p->n_learners;
+    for (unsigned i = 0; i < p->n_voters; i++)
+        at_rest &= p->voter[i].state == PLAN_MEMBER_COMPLETE;
+    return at_rest;
+}
+
+static void add_group(struct survey *s, struct tracked *t, uint64_t now_ns)
+{
+    if (now_ns >= t->surveyed_until_ns || t->manager->term.nodes_changed || group_is_busy(t)) {
+        t->surveyed_until_ns = 0;
+        if (!group_is_wanted(t))
+            return;
+        survey_group(s, t, &t->surveyed);
+        if (is_at_rest(t, &t->surveyed))
+            t->surveyed_until_ns = now_ns + SURVEY_REUSE_POLLS * t->manager->timing.poll_ns;
+    }
+    s->groups[s->input.n_groups++] = t->surveyed;
+}
+
+void survey_take(struct manager *m, struct survey *s)
+{
+    *s = (struct survey){.disks = calloc_must(m->inventory->disks.n, sizeof *s->disks),
+                         .groups = calloc_must(m->term.groups.n, sizeof *s->groups)};
+    s->input = (struct plan_input){.disks = s->disks,
+                                   .groups = s->groups,
+                                   .n_disks = m->inventory->disks.n,
+                                   .rebalance = settings_rebalance(m),
+                                   .rebalancing = m->term.rebalancing,
+                                   .seed = manager_random(m)};
+    survey_disks(m, s);
+    uint64_t now_ns = manager_now(m);
+    struct tracked *t;
+    for (uint32_t i = 0; (t = groups_next(m, &i));)
+        add_group(s, t, now_ns);
+}
+
+void survey_free(struct survey *s)
+{
+    free(s->disks);
+    free(s->groups);
+}
+
+struct plan_group *survey_find(const struct survey *s, uint64_t id)
+{
+    for (uint32_t i = 0; i < s->input.n_groups; i++)
+        if (s->groups[i].id == id)
+            return &s->groups[i];
+    return NULL;
+}
+
+static void append(struct uuid list[MEMBERS_MAX], uint8_t *n, struct uuid member)
+{
+    assert(*n < MEMBERS_MAX);
+    list[(*n)++] = member;
+}
+
+/* M15: all promotions of a step are one entry, so a group that grows never has two voters. */
+static struct membership apply_step(const struct tracked *t, const struct plan_step *step)
+{
+    const struct membership *old = &t->membership;
+    struct membership m = {.slot = old->slot, .size_blocks = old->size_blocks, .label = old->label};
+    for (unsigned i = 0; i < old->n_voters; i++)
+        if (!(step->retire >> i & 1))
+            append(m.voter, &m.n_voters, old->voter[i]);
+    for (unsigned i = 0; i < old->n_learners; i++)
+        if (step->promote >> i & 1)
+            append(m.voter, &m.n_voters, old->learner[i]);
+        else if (!(step->unlist >> i & 1))
+            append(m.learner, &m.n_learners, old->learner[i]);
+    for (unsigned i = 0; i < step->n_add; i++) {
+        const struct node *disk = &t->manager->inventory->disks.at[step->add[i]]->node;
+        append(m.learner, &m.n_learners, draw_member_identity(t->manager, &disk->identity));
+    }
+    if (m.label.flags & LABEL_CATALOG)
+        m.label.n_replicas = m.n_voters;
+    return m;
+}
+
+void moves_wake(struct manager *m)
+{
+    uint64_t pause_ns = RETRY_MIN_NS + (uint64_t)m->term.groups.n * PLAN_PAUSE_PER_GROUP_NS;
+    if (m->term.leading)
+        manager_wake(m, &m->plan_timer, max_u64(manager_now(m), m->term.planned_ns + pause_ns));
+}
+
+void moves_on_timer(struct timer *timer)
+{
+    struct manager *m = container_of(timer, struct manager, plan_timer);
+    struct survey s;
+    struct plan_output out;
+    survey_take(m, &s);
+    plan(&s.input, &out);
+    m->term.guard = out.guard;
+    m->term.rebalancing = out.rebalancing;
+
+    struct tracked *t;
+    for (uint32_t i = 0; (t = groups_next(m, &i));)
+        t->unplaced = false;
+    for (uint32_t i = 0; i < out.n_unplaced; i++) {
+        t = hash_get(&m->term.groups, s.groups[out.unplaced[i]].id);
+        t->unplaced = true;
+        if (s.groups[out.unplaced[i]].n_leftovers)
+            group_wake(t, 0);
+    }
+    for (uint32_t i = 0; i < out.n_steps; i++) {
+        t = hash_get(&m->term.groups, s.groups[out.steps[i].group].id);
+        struct membership wanted = apply_step(t, &out.steps[i]);
+        change_in_background(t, &wanted);
+    }
+    m->term.planned_ns = manager_now(m);
+    manager_wake(m, timer,
+                 m->term.planned_ns + m->timing.poll_ns * (s.incomplete ? 1 : PLAN_IDLE_POLLS));
+    plan_output_free(&out);
+    survey_free(&s);
+}

@@ -1,0 +1,284 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Changes a group's membership through its holder.
+ *
+ * An attempt has the volume opened, which yields the committed membership. It edits that membership
+ * and sends it back as a compare-and-swap. A group has one attempt in flight at a time. The leader
+ * is itself the holder of the catalog, and of no other volume. */
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "manager/control/rules.h"
+#include "nbdserver/volume/volume.h"
+
+/* For this long, a front end's answer says more about the holder than the disks' reports. */
+#define HOLDER_HINT_NS (2 * COLLECTOR_INTERVAL_NS)
+
+int change_refuse(struct change *c, int err, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    vsnprintf(c->why, sizeof c->why, format, args);
+    va_end(args);
+    return err;
+}
+
+static void activate_first(struct tracked *t)
+{
+    struct change *c = container_of(t->changes.next, struct change, link);
+    c->started_ns = manager_now(t->manager);
+    timer_set(t->manager->reactor, &c->timer, c->started_ns);
+}
+
+void change_cancel(struct change *c)
+{
+    struct tracked *t = c->group;
+    if (!t)
+        return;
+    struct manager *m = t->manager;
+    bool was_active = t->changes.next == &c->link;
+    c->group = NULL;
+    list_remove(&c->link);
+    timer_cancel(m->reactor, &c->timer);
+    rpc_cancel(m->rpc, c);
+    if (t->id == m->term.group)
+        volume_order_cancel(m->term.volume, c);
+    if (was_active && !list_empty(&t->changes))
+        activate_first(t);
+    group_wake(t, 0);
+    moves_wake(m);
+}
+
+static bool is_refusal(int err)
+{
+    return err == -EUSERS || err == -EINVAL || err == -EPERM || err == -EIDRM || err == -ENOSPC ||
+           err == -EFBIG || err == -EACCES || err == -EOPNOTSUPP;
+}
+
+static void end_attempt(struct change *c, int err)
+{
+    struct manager *m = c->group->manager;
+    if (err < 0 && c->requested && !is_refusal(err)) {
+        collector_poll_members(m->collector, &c->group->membership);
+        timer_set(m->reactor, &c->timer, manager_now(m) + manager_backoff_ns(m, c->started_ns));
+        return;
+    }
+    change_cancel(c);
+    c->done(c, err);
+}
+
+/* M3: the lease is checked after the revision was read. The first change by a later leader
+ * therefore makes this order fail, however long it is delayed. */
+static int check_lease(struct change *c)
+{
+    if (manager_leads(c->group->manager))
+        return 0;
+    return change_refuse(c, -EAGAIN, "this manager has lost its lease on the catalog");
+}
+
+static void send_order(struct change *c, enum order_verb verb, const struct membership *membership);
+
+static void propose(struct change *c, const struct membership *committed)
+{
+    struct membership wanted = *committed;
+    uint64_t size_blocks = wanted.size_blocks;
+    int err = c->edit ? c->edit(c, &wanted) : 0;
+    bool shrinks = wanted.size_blocks < size_blocks;
+    if (err == 0)
+        err = check_lease(c);
+    if (err < 0 || memcmp(&wanted, committed, sizeof wanted) == 0) {
+        end_attempt(c, err);
+        return;
+    }
+    c->was_in_doubt = c->in_doubt;
+    c->in_doubt = true;
+    /* A shrink discards the data beyond the new end first, even if it fails afterwards. */
+    c->was_in_doubt |= shrinks;
+    send_order(c, ORDER_CHANGE, &wanted);
+}
+
+/* Notes what a reply says about the group and its holder. Returns 0 or -errno. */
+static int read_reply(struct change *c, const struct order_reply *reply)
+{
+    struct tracked *t = c->group;
+    group_learn(t, &reply->membership);
+    t->opened_ns = 0;
+    if (reply->error == 0 || reply->error == EREMOTE) {
+        TEXT_SET(t->holder, reply->error ? reply->holder : c->frontend.name);
+        t->opened_ns = manager_now(t->manager);
+    }
+    if (c->verb == ORDER_OPEN)
+        t->n_failures = t->opened_ns ? 0 : t->n_failures + 1;
+    if (reply->error)
+        return change_refuse(c, -reply->error, "%s",
+                             reply->text[0] ? reply->text : strerror(reply->error));
+    bool current =
+        reply->membership.n_voters && !membership_is_later(&t->membership, &reply->membership);
+    t->confirmed |= current;
+    if (c->verb == ORDER_OPEN && !current)
+        return change_refuse(c, -ESTALE, "%s has an outdated membership", c->frontend.name);
+    return 0;
+}
+
+static void on_reply(void *user, const struct order_reply *reply)
+{
+    struct change *c = user;
+    int err = read_reply(c, reply);
+    if (c->verb == ORDER_CHANGE) {
+        MARK_IF(err == -ETIMEDOUT, "manager: an order has an unknown outcome");
+        c->in_doubt = c->was_in_doubt || err == -ETIMEDOUT;
+        collector_poll_members(c->group->manager->collector, &c->group->membership);
+    }
+    if (c->verb == ORDER_OPEN && err == 0)
+        propose(c, &reply->membership);
+    else
+        end_attempt(c, err);
+}
+
+static void on_rpc_done(void *user, const struct rpc_result *result)
+{
+    struct change *c = user;
+    if (!result->error && result->reply->type == MSG_ORDER_REPLY) {
+        on_reply(c, result->reply->u.order_reply);
+        return;
+    }
+    struct order_reply failure = {.error = result->error && !result->sent ? ENOTCONN : ETIMEDOUT};
+    snprintf(failure.text, sizeof failure.text, "the front end %s does not answer (%s)",
+             c->frontend.name, result->error ? result->why : "it sent an unexpected message");
+    collector_poll(c->group->manager->collector, &c->frontend.identity);
+    on_reply(c, &failure);
+}
+
+static void send_order(struct change *c, enum order_verb verb, const struct membership *membership)
+{
+    struct manager *m = c->group->manager;
+    struct order order = {.verb = verb, .flags = c->flags, .membership = *membership};
+    struct msg msg = {.type = MSG_ORDER, .group = c->group->id, .u.order = &order};
+    c->verb = verb;
+    if (c->group->id == m->term.group)
+        volume_order(m->term.volume, &order, on_reply, c);
+    else
+        rpc_call(m->rpc, &c->frontend.identity, &msg, m->timing.order_ns, on_rpc_done, c);
+}
+
+/* Prefers the front end on this host, and tries the others in turn after failures. */
+static int choose_any_frontend(struct change *c)
+{
+    const struct manager *m = c->group->manager;
+    const struct inventory_nodes *all = &m->inventory->frontends;
+    uint32_t local = 0;
+    while (local < all->n && strcmp(all->at[local]->node.host, m->self.host) != 0)
+        local++;
+    for (uint32_t i = 0; i < all->n; i++) {
+        const struct inventory_node *f = all->at[(local + c->group->n_failures + i) % all->n];
+        if (f->up && !inventory_is_removed(f)) {
+            c->frontend = f->node;
+            return 0;
+        }
+    }
+    return change_refuse(c, -EAGAIN, "no front end answers");
+}
+
+/* M4: a new session fences the last holder, whose clients may still be waiting for it. */
+static int choose_frontend(struct change *c)
+{
+    struct tracked *t = c->group;
+    struct manager *m = t->manager;
+    const struct inventory_group *g = group_reports(t);
+    bool leased = t->opened_ns && manager_now(m) - t->opened_ns < HOLDER_HINT_NS;
+    const char *holder = leased ? t->holder : g ? inventory_holder(g, &leased) : "";
+    if (!*holder)
+        return choose_any_frontend(c);
+
+    bool known = book_find_name(m->book, holder, &c->frontend);
+    const struct inventory_node *last =
+        known ? inventory_find_node(m->inventory, &c->frontend.identity) : NULL;
+    bool may_move = !leased && (c->requested || rule_may_open_elsewhere(t));
+    if (last && (leased || last->up) && !(may_move && t->n_failures))
+        return 0;
+    if (may_move)
+        return choose_any_frontend(c);
+    return change_refuse(c, -EAGAIN, "its holder %s does not answer", holder);
+}
+
+static void on_attempt(struct timer *timer)
+{
+    struct change *c = container_of(timer, struct change, timer);
+    struct manager *m = c->group->manager;
+    struct tracked *t = group_track(m, c->group->id);
+    int err = check_lease(c);
+    c->frontend = m->self;
+    if (err == 0 && t->membership.label.state == LABEL_DELETED)
+        err = change_refuse(c, -EIDRM, "it was deleted");
+    if (err == 0 && t->id != m->term.group)
+        err = choose_frontend(c);
+    if (err < 0)
+        end_attempt(c, err);
+    else
+        send_order(c, ORDER_OPEN, &t->membership);
+}
+
+void change_start(struct change *c, struct tracked *t)
+{
+    c->group = t;
+    c->timer = (struct timer){.fn = on_attempt};
+    c->in_doubt = false;
+    TEXT_SET(c->why, "its holder has not answered in time");
+    list_push_back(&t->changes, &c->link);
+    if (t->changes.next == &c->link)
+        activate_first(t);
+}
+
+/* ---- changes that the manager makes by itself ---- */
+
+struct background {
+    struct change change;
+    struct tracked *group;
+    struct membership from, wanted;
+};
+
+static int edit_background(struct change *c, struct membership *m)
+{
+    const struct background *b = c->user;
+    if (m->slot != b->from.slot || m->label.recoveries != b->from.label.recoveries)
+        return change_refuse(c, -ESTALE, "its membership has changed meanwhile");
+    *m = b->wanted;
+    return 0;
+}
+
+/* M6: a learner is created only after a committed membership lists it. */
+static void create_listed_learners(const struct background *b)
+{
+    struct tracked *t = b->group;
+    for (unsigned i = 0; i < b->wanted.n_learners; i++) {
+        const struct uuid *learner = &b->wanted.learner[i];
+        if (!membership_lists(&b->from, learner) && membership_has_learner(&t->membership, learner))
+            member_create_learner(t, &t->membership, learner);
+    }
+}
+
+static void on_background_done(struct change *c, int err)
+{
+    struct background *b = c->user;
+    struct tracked *t = b->group;
+    struct manager *m = t->manager;
+    if (err == 0) {
+        create_listed_learners(b);
+    } else if (err != -ECANCELED) {
+        t->retry_ns = manager_now(m) + manager_backoff_ns(m, t->settled_ns);
+        if (error_filter_admits(&m->errors, manager_now(m), c->why))
+            log_info("volume %s: a change has to wait: %s", group_name(t), c->why);
+    }
+    free(b);
+}
+
+void change_in_background(struct tracked *t, const struct membership *wanted)
+{
+    struct background *b = calloc_must(1, sizeof *b);
+    b->change = (struct change){
+        .edit = wanted ? edit_background : NULL, .done = on_background_done, .user = b};
+    b->group = t;
+    b->from = t->membership;
+    b->wanted = wanted ? *wanted : t->membership;
+    change_start(&b->change, t);
+}

@@ -1,0 +1,27 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The facts on which the manager's safety rests. The numbers are those of
+ * docs/internals/cluster.md. These functions change nothing. */
+#ifndef QBD_MANAGER_CONTROL_RULES_H
+#define QBD_MANAGER_CONTROL_RULES_H
+
+#include "manager/control/control.h"
+
+/* Returns true if a majority of the voters has fresh reports with all these member flags. */
+bool rule_has_majority(const struct tracked *t, uint32_t flags);
+/* Returns true if a majority durably knows t->membership. */
+bool rule_is_durable(const struct tracked *t);
+/* Returns true if the member's disk was removed, or has listed its members without this one. */
+bool rule_member_is_absent(const struct tracked *t, const struct uuid *member);
+/* M4: may the manager by itself move a volume away from a holder that did not release it? */
+bool rule_may_open_elsewhere(const struct tracked *t);
+/* M8 to M12: returns the enum member_verb for a reported member, or 0 to keep it. */
+unsigned rule_member_verdict(const struct tracked *t, const struct inventory_member *member);
+/* M12: returns true if too few members of a new volume exist for it ever to become live. */
+bool rule_creation_has_failed(const struct tracked *t);
+/* M14: returns true if every disk has reported that it has no member of the group. */
+bool rule_group_has_vanished(const struct tracked *t);
+/* Returns true if the group has no majority, and the disk has or may have some of its data. That
+ * includes an orphan, a quarantined member, and a volume that no disk has reported. */
+bool rule_may_have_last_copy(const struct tracked *t, const struct inventory_node *disk);
+
+#endif

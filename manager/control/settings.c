@@ -1,0 +1,148 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The cluster's settings. The catalog stores them as the operator wrote them.
+ *
+ * If the catalog lacks a setting that daemons share, the value in the address book stays. A rebuilt
+ * catalog therefore does not turn require-tls off. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "base/util/parse.h"
+#include "manager/control/control.h"
+
+enum setting_id { HEAL_AFTER, REBALANCE, FLOOR, CEILING, REQUIRE_TLS, LEASE, N_SETTINGS };
+
+#define HEAL_AFTER_DEFAULT_NS (15 * 60 * NS_PER_S)
+#define RATE_RULE "bytes per second, such as 50M, or \"default\""
+
+static const struct setting {
+    const char *name;
+    enum { DURATION, RATE, SWITCH } type;
+    uint64_t min, max;
+    const char *rule;
+} settings[N_SETTINGS] = {
+    [HEAL_AFTER] = {"heal-after", DURATION, NS_PER_S, INT64_MAX,
+                    "at least 1s, with a unit, such as 15m"},
+    [REBALANCE] = {"rebalance", SWITCH, 0, 1, "on or off"},
+    [FLOOR] = {"resync-floor", RATE, 0, UINT64_C(1) << 40, RATE_RULE},
+    [CEILING] = {"resync-ceiling", RATE, 0, UINT64_C(1) << 40, RATE_RULE},
+    [REQUIRE_TLS] = {"require-tls", SWITCH, 0, 1, "on or off"},
+    [LEASE] = {"lease", DURATION, 100 * NS_PER_MS, 600 * NS_PER_S, "from 100ms to 10m"},
+};
+
+static bool parse(const struct setting *s, const char *text, uint64_t *ret)
+{
+    uint64_t value = strcmp(text, "on") == 0;
+    bool valid = s->type == DURATION ? parse_duration(text, &value) == 0
+                 : s->type == RATE   ? strcmp(text, "default") == 0 || parse_size(text, &value) == 0
+                                     : value || strcmp(text, "off") == 0;
+    if (!valid || value < s->min || value > s->max || strlen(text) >= NAME_MAX_BYTES)
+        return false;
+    *ret = value;
+    return true;
+}
+
+static json_t *format(const struct setting *s, uint64_t value)
+{
+    if (s->type == SWITCH)
+        return json_string(value ? "on" : "off");
+    if (s->type == RATE)
+        return value ? json_sprintf("%" PRIu64, value) : json_string("default");
+    if (value % NS_PER_S)
+        return json_sprintf("%" PRIu64 "ms", value / NS_PER_MS);
+    value /= NS_PER_S;
+    return value % 60 ? json_sprintf("%" PRIu64 "s", value)
+                      : json_sprintf("%" PRIu64 "m", value / 60);
+}
+
+static json_t *record_of(const struct manager *m)
+{
+    return catalog_get(m->term.catalog, "settings", "cluster");
+}
+
+static uint64_t value_of(const struct manager *m, enum setting_id id)
+{
+    struct cluster_settings shared = book_settings(m->book);
+    uint64_t values[N_SETTINGS] = {
+        [HEAL_AFTER] = HEAL_AFTER_DEFAULT_NS,      [REBALANCE] = 1,
+        [FLOOR] = shared.resync_floor_bytes_per_s, [CEILING] = shared.resync_ceiling_bytes_per_s,
+        [REQUIRE_TLS] = shared.require_tls,        [LEASE] = shared.lease_ms * NS_PER_MS};
+    parse(&settings[id], field_text(record_of(m), settings[id].name), &values[id]);
+    return values[id];
+}
+
+uint64_t settings_heal_after_ns(const struct manager *m)
+{
+    return value_of(m, HEAL_AFTER);
+}
+
+bool settings_rebalance(const struct manager *m)
+{
+    return value_of(m, REBALANCE);
+}
+
+json_t *settings_to_json(const struct manager *m)
+{
+    json_t *all = json_object();
+    for (enum setting_id id = 0; id < N_SETTINGS; id++) {
+        const char *text = field_text(record_of(m), settings[id].name);
+        json_object_set_new(all, settings[id].name,
+                            *text ? json_string(text) : format(&settings[id], value_of(m, id)));
+    }
+    return all;
+}
+
+int settings_check(const struct manager *m, json_t *changes, char why[REASON_BYTES])
+{
+    uint64_t values[N_SETTINGS] = {[FLOOR] = value_of(m, FLOOR), [CEILING] = value_of(m, CEILING)};
+    const char *key;
+    json_t *value;
+    json_object_foreach(changes, key, value) {
+        enum setting_id id = 0;
+        while (id < N_SETTINGS && strcmp(settings[id].name, key) != 0)
+            id++;
+        if (id == N_SETTINGS)
+            snprintf(why, REASON_BYTES, "there is no setting '%.64s'; see `qbd cluster get`", key);
+        else if (!parse(&settings[id], field_text(changes, key), &values[id]))
+            snprintf(why, REASON_BYTES, "the value of %s must be %s", key, settings[id].rule);
+        else
+            continue;
+        return -EINVAL;
+    }
+    if (values[CEILING] && values[FLOOR] > values[CEILING])
+        snprintf(why, REASON_BYTES, "resync-floor must not be above resync-ceiling");
+    else if (values[REQUIRE_TLS] && !m->tls)
+        snprintf(why, REASON_BYTES,
+                 "require-tls would refuse all clients: this cluster has no TLS");
+    else
+        return 0;
+    return -EINVAL;
+}
+
+int settings_update(struct manager *m, json_t *changes)
+{
+    uint64_t version =
+        max_u64(book_settings(m->book).version, field_number(record_of(m), "version"));
+    json_object_set_new(changes, "version", json_integer((json_int_t)(version + 1)));
+    return catalog_update(m->term.catalog, "settings", "cluster", changes);
+}
+
+void settings_publish(struct manager *m)
+{
+    json_t *record = record_of(m);
+    if (record && !catalog_is_durable(m->term.catalog, "settings", "cluster"))
+        return;
+    struct cluster_settings old = book_settings(m->book);
+    struct cluster_settings s = {
+        .generation = m->term.generation,
+        .version = max_u64(old.version, field_number(record, "version")),
+        .resync_floor_bytes_per_s = value_of(m, FLOOR),
+        .resync_ceiling_bytes_per_s = value_of(m, CEILING),
+        .lease_ms = (uint32_t)(value_of(m, LEASE) / NS_PER_MS),
+        .level = (uint16_t)max_u64(old.level, field_number(record, "level")),
+        .require_tls = (uint16_t)value_of(m, REQUIRE_TLS),
+    };
+    if (memcmp(&s, &old, sizeof s) == 0)
+        return;
+    s.version = max_u64(s.version, old.version + 1);
+    book_merge_settings(m->book, &s);
+}

@@ -1,0 +1,83 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See https.h. */
+#include "manager/http/https.h"
+
+#include <gnutls/x509.h>
+#include <limits.h>
+#include <stdio.h>
+#include <unistd.h>
+
+#include "base/util/parse.h"
+
+static const char *pem_path(char path[PATH_MAX], const char *dir, const char *name)
+{
+    return snprintf(path, PATH_MAX, "%s/%s.pem", dir, name) < PATH_MAX ? path : "";
+}
+
+int https_load(const char *dir, gnutls_certificate_credentials_t *ret)
+{
+    char path[PATH_MAX], key[PATH_MAX];
+    gnutls_certificate_credentials_t c;
+    int err = gnutls_certificate_allocate_credentials(&c);
+    if (err < 0)
+        return err;
+    err =
+        gnutls_certificate_set_x509_key_file(c, pem_path(path, dir, "server-cert"),
+                                             pem_path(key, dir, "server-key"), GNUTLS_X509_FMT_PEM);
+    if (err >= 0)
+        err = gnutls_certificate_set_x509_trust_file(c, pem_path(path, dir, "ca-cert"),
+                                                     GNUTLS_X509_FMT_PEM);
+    if (err >= 0 && access(pem_path(path, dir, "ca-crl"), F_OK) == 0)
+        err = gnutls_certificate_set_x509_crl_file(c, path, GNUTLS_X509_FMT_PEM);
+    if (err < 0) {
+        gnutls_certificate_free_credentials(c);
+        return err;
+    }
+    *ret = c;
+    return 0;
+}
+
+/* Returns true if the subject has exactly one value of this kind, and it is a valid name. */
+static bool take_part(gnutls_x509_crt_t x, const char *oid, char to[NAME_MAX_BYTES])
+{
+    size_t len = NAME_MAX_BYTES, other_len = 0;
+    return gnutls_x509_crt_get_dn_by_oid(x, oid, 0, 0, to, &len) == 0 && strlen(to) == len &&
+           name_is_valid(to) &&
+           gnutls_x509_crt_get_dn_by_oid(x, oid, 1, 0, NULL, &other_len) ==
+               GNUTLS_E_REQUESTED_DATA_NOT_AVAILABLE;
+}
+
+static int verify(gnutls_session_t session, struct why *why)
+{
+    unsigned status = 0;
+    gnutls_typed_vdata_st purpose = {.type = GNUTLS_DT_KEY_PURPOSE_OID,
+                                     .data = (unsigned char *)GNUTLS_KP_TLS_WWW_CLIENT};
+    if (gnutls_certificate_verify_peers(session, &purpose, 1, &status) == 0 && status == 0)
+        return 0;
+    if (status & (GNUTLS_CERT_EXPIRED | GNUTLS_CERT_NOT_ACTIVATED))
+        return because(why, "the client's certificate has expired or is not valid yet; check the "
+                            "clocks, or run qbd cluster join again with a new token");
+    return because(why, "the client's certificate was revoked or does not belong to this cluster; "
+                        "use the credentials of a host that has joined it");
+}
+
+int https_identify(gnutls_session_t session, struct tls_identity *ret, struct why *why)
+{
+    struct tls_identity who = {0};
+    unsigned n = 0;
+    const gnutls_datum_t *chain = gnutls_certificate_get_peers(session, &n);
+    if (chain && n > 0) {
+        gnutls_x509_crt_t x = NULL;
+        if (verify(session, why) < 0)
+            return -1;
+        bool good = gnutls_x509_crt_init(&x) == 0 &&
+                    gnutls_x509_crt_import(x, &chain[0], GNUTLS_X509_FMT_DER) == 0 &&
+                    take_part(x, GNUTLS_OID_X520_COMMON_NAME, who.name) &&
+                    take_part(x, GNUTLS_OID_X520_ORGANIZATIONAL_UNIT_NAME, who.unit);
+        gnutls_x509_crt_deinit(x);
+        if (!good)
+            return because(why, "the client's certificate does not name one host and one role");
+    }
+    *ret = who;
+    return 0;
+}

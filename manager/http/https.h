@@ -1,0 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The TLS side of the HTTP server. It uses GnuTLS, because libmicrohttpd does. */
+#ifndef QBD_MANAGER_HTTP_HTTPS_H
+#define QBD_MANAGER_HTTP_HTTPS_H
+
+#include <gnutls/gnutls.h>
+
+#include "base/tls/tls.h"
+#include "base/util/why.h"
+
+/* Reads the host's credentials. Returns 0 or a GnuTLS error. */
+MUST_USE int https_load(const char *dir, gnutls_certificate_credentials_t *ret);
+/* Verifies the client's certificate, and sets the name and the unit of *ret. They are empty if the
+ * client has sent no certificate. Returns 0, or -1 if the certificate is not accepted. */
+MUST_USE int https_identify(gnutls_session_t session, struct tls_identity *ret, struct why *why);
+
+#endif

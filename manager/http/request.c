@@ -1,0 +1,125 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See request.h. */
+#include "manager/http/request.h"
+
+#include <microhttpd.h>
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/util/json.h"
+#include "base/util/text.h"
+#include "base/util/why.h"
+
+#define BEARER "Bearer "
+
+void http_request_fail(struct http_request *r, unsigned status, const char *code,
+                       const char *message)
+{
+    if (r->api.response.status)
+        return;
+    r->api.response.status = status;
+    r->api.response.json =
+        json_pack("{s:{s:s, s:o}}", "error", "code", code, "message", json_lossy_string(message));
+}
+
+static bool is_printable(const char *text, size_t len)
+{
+    for (size_t i = 0; i < len; i++)
+        if (text[i] < ' ' || text[i] > '~')
+            return false;
+    return true;
+}
+
+/* An encoded NUL is refused, because it would silently shorten a name. */
+static bool unescape(char *text)
+{
+    return is_printable(text, MHD_http_unescape(text));
+}
+
+static bool parse_query(char *text, json_t *query)
+{
+    for (char *value; (value = strsep(&text, "&"));) {
+        char *key = strsep(&value, "=");
+        if (!unescape(key) || (value && !unescape(value)) || json_object_get(query, key))
+            return false;
+        if (key[0])
+            json_object_set_new(query, key, json_string(value ? value : ""));
+    }
+    return true;
+}
+
+void http_request_set_target(struct http_request *r, const char *target)
+{
+    if (strlen(target) >= sizeof r->target) {
+        http_request_fail(r, 414, "too_large", "the URL must be shorter than 1 KiB");
+        return;
+    }
+    TEXT_SET(r->target, target);
+    TEXT_SET(r->path, target);
+    char *query = r->path;
+    r->api.path = strsep(&query, "?");
+    r->api.query = json_object();
+    if (target[0] != '/' || !is_printable(target, strlen(target)) || !unescape(r->path) ||
+        !parse_query(query, r->api.query))
+        http_request_fail(r, 400, "invalid",
+                          "the URL must be a path of printable ASCII characters, and must not "
+                          "repeat a parameter");
+}
+
+static void fail_too_large(struct http_request *r)
+{
+    http_request_fail(r, 413, "too_large", "the body of a request must not exceed 64 KiB");
+}
+
+void http_request_set_headers(struct http_request *r, const char *authorization,
+                              const char *content_length)
+{
+    if (content_length && strtoull(content_length, NULL, 10) > HTTP_BODY_MAX_BYTES)
+        fail_too_large(r);
+    if (!authorization)
+        return;
+    size_t len = strlen(authorization);
+    if (strncasecmp(authorization, BEARER, strlen(BEARER)) == 0 && len < sizeof r->bearer &&
+        is_printable(authorization, len))
+        TEXT_SET(r->bearer, authorization + strlen(BEARER));
+    else
+        http_request_fail(r, 401, "token_unknown",
+                          "the Authorization header must be Bearer and a token from qbd cluster "
+                          "token --role viewer");
+}
+
+void http_request_add_body(struct http_request *r, const char *data, size_t len)
+{
+    if (len > HTTP_BODY_MAX_BYTES - r->body_len) {
+        fail_too_large(r);
+        return;
+    }
+    if (!r->body)
+        r->body = calloc_must(1, HTTP_BODY_MAX_BYTES);
+    memcpy(r->body + r->body_len, data, len);
+    r->body_len += len;
+}
+
+bool http_request_finish(struct http_request *r)
+{
+    json_error_t error;
+    struct why why;
+    if (r->api.response.status || r->body_len == 0)
+        return !r->api.response.status;
+    r->api.body = json_loadb(r->body, r->body_len, JSON_REJECT_DUPLICATES, &error);
+    if (json_is_object(r->api.body))
+        return true;
+    because(&why, "the body is not a JSON object: %s", r->api.body ? "it is an array" : error.text);
+    http_request_fail(r, 400, "invalid", why.text);
+    return false;
+}
+
+void http_request_clear(struct http_request *r)
+{
+    json_decref(r->api.query);
+    json_decref(r->api.body);
+    json_decref(r->api.response.json);
+    free(r->api.response.text);
+    free(r->body);
+    memset(r, 0, sizeof *r);
+}

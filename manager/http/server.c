@@ -1,0 +1,350 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See server.h. */
+#include "manager/http/server.h"
+
+#include <gnutls/abstract.h>
+#include <microhttpd.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+#include <time.h>
+
+#include "base/io/error.h"
+#include "base/uring/uring.h"
+#include "base/util/log.h"
+#include "manager/http/https.h"
+#include "manager/http/queue.h"
+#include "manager/join/join.h"
+
+#define CONNECTIONS_MAX 512u
+#define CONNECTIONS_PER_ADDRESS_MAX 64u
+#define HEADERS_MAX_BYTES ((size_t)32 << 10)
+/* These times limit a whole transfer, so a client cannot extend them by sending single bytes. */
+#define RECEIVE_S 10
+#define SEND_S 60
+#define SWEEP_INTERVAL_NS (2 * NS_PER_S)
+#define TLS_PRIORITIES "NORMAL:-VERS-ALL:+VERS-TLS1.3"
+
+extern const unsigned char http_openapi[]; /* The text of openapi.json. */
+
+struct http_server {
+    struct reactor *reactor;
+    struct http_options options;
+    const char *socket_path; /* NULL with HTTPS. */
+    struct MHD_Daemon *daemon;
+    struct http_queue queue;
+    struct timer sweep;
+    pthread_mutex_t lock; /* Protects the list. */
+    struct list clients;
+    bool load_failed; /* Only the thread that accepts connections uses it. */
+};
+
+/* One connection. */
+struct client {
+    struct list link;
+    int fd;
+    _Atomic int64_t deadline_s;
+    gnutls_session_t session;
+    gnutls_certificate_credentials_t credentials;
+    struct tls_identity identity;
+    struct http_request request;
+};
+
+/* ---- connections ---- */
+
+static int64_t now_s(void)
+{
+    struct timespec t;
+    clock_gettime(CLOCK_MONOTONIC, &t);
+    return t.tv_sec;
+}
+
+static void on_sweep(struct timer *t)
+{
+    struct http_server *s = container_of(t, struct http_server, sweep);
+    pthread_mutex_lock(&s->lock);
+    list_for_each(link, &s->clients) {
+        struct client *c = container_of(link, struct client, link);
+        if (c->deadline_s < now_s())
+            shutdown(c->fd, SHUT_RDWR);
+    }
+    pthread_mutex_unlock(&s->lock);
+    timer_set(s->reactor, t, io_now(s->reactor) + SWEEP_INTERVAL_NS);
+}
+
+/* Each connection reads the files, so a renewed certificate takes effect at once. */
+static void begin_tls(struct http_server *s, struct client *c, struct MHD_Connection *connection)
+{
+    c->session =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)->tls_session;
+    gnutls_certificate_server_set_request(c->session, GNUTLS_CERT_REQUEST);
+    int err = https_load(s->options.tls_dir, &c->credentials);
+    if (!err)
+        err = gnutls_credentials_set(c->session, GNUTLS_CRD_CERTIFICATE, c->credentials);
+    if (err && !s->load_failed)
+        log_error("the API refuses connections until the credentials in %s are repaired: %s",
+                  s->options.tls_dir, gnutls_strerror(err));
+    s->load_failed = err != 0;
+}
+
+/* libmicrohttpd needs credentials of its own. It uses them only if begin_tls() has failed. */
+static int refuse_handshake(gnutls_session_t session, const gnutls_datum_t *issuers, int n_issuers,
+                            const gnutls_pk_algorithm_t *algorithms, int n_algorithms,
+                            gnutls_pcert_st **chain, unsigned *chain_len, gnutls_privkey_t *key)
+{
+    return -1;
+}
+
+static struct client *client_new(struct http_server *s, struct MHD_Connection *connection)
+{
+    struct client *c = calloc_must(1, sizeof *c);
+    c->fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
+    c->deadline_s = now_s() + RECEIVE_S;
+    if (!s->socket_path)
+        begin_tls(s, c, connection);
+    pthread_mutex_lock(&s->lock);
+    list_push_back(&s->clients, &c->link);
+    pthread_mutex_unlock(&s->lock);
+    return c;
+}
+
+static void client_free(struct http_server *s, struct client *c)
+{
+    pthread_mutex_lock(&s->lock);
+    list_remove(&c->link);
+    pthread_mutex_unlock(&s->lock);
+    if (c->credentials)
+        gnutls_certificate_free_credentials(c->credentials);
+    http_request_clear(&c->request);
+    free(c);
+}
+
+static void on_connection(void *user, struct MHD_Connection *connection, void **context,
+                          enum MHD_ConnectionNotificationCode code)
+{
+    if (code == MHD_CONNECTION_NOTIFY_STARTED)
+        *context = client_new(user, connection);
+    else
+        client_free(user, *context);
+}
+
+/* ---- authentication ---- */
+
+static void check_local_user(struct client *c)
+{
+    struct ucred peer;
+    socklen_t len = sizeof peer;
+    if (getsockopt(c->fd, SOL_SOCKET, SO_PEERCRED, &peer, &len) == 0 &&
+        (peer.uid == 0 || peer.uid == geteuid()))
+        c->request.api.role = API_OPERATOR;
+}
+
+/* Only the leader knows the tokens, so another manager answers with its redirection. */
+static void check_bearer(struct http_server *s, struct http_request *r)
+{
+    struct http_request check = {.api = {.method = "POST",
+                                         .path = JOIN_TOKEN_CHECK_PATH,
+                                         .body = json_pack("{s:s}", "token", r->bearer),
+                                         .role = API_OPERATOR}};
+    http_queue_call(&s->queue, &check);
+    if (check.api.response.status == MHD_HTTP_OK) {
+        r->api.role = API_VIEWER;
+    } else {
+        r->api.response = check.api.response;
+        check.api.response = (struct api_response){0};
+    }
+    http_request_clear(&check);
+}
+
+/* Sets the role of the request, or its response. */
+static void authenticate(struct http_server *s, struct client *c)
+{
+    struct http_request *r = &c->request;
+    struct tls_identity *who = &c->identity;
+    struct why why;
+    if (s->socket_path) {
+        check_local_user(c);
+    } else if (https_identify(c->session, who, &why) < 0) {
+        http_request_fail(r, 403, "forbidden", why.text);
+    } else if (who->name[0] && book_host_is_removed(s->options.book, who->name)) {
+        because(&why, "the host %s was removed from the cluster; join again under another name",
+                who->name);
+        http_request_fail(r, 403, "forbidden", why.text);
+    } else if (pki_find_kind(who->unit)) {
+        r->api.role = tls_is_cluster_host(who) ? API_OPERATOR : API_CLIENT;
+        r->api.host = who->name;
+        r->api.unit = who->unit;
+    } else if (r->bearer[0]) {
+        check_bearer(s, r);
+    }
+}
+
+/* ---- requests ---- */
+
+static enum MHD_Result add_headers(struct MHD_Response *to, const struct http_request *r)
+{
+    const struct api_response *a = &r->api.response;
+    char location[sizeof "https://" + sizeof a->leader + sizeof r->target];
+    snprintf(location, sizeof location, "https://%s%s", a->leader, r->target);
+    if (a->leader[0] && strncmp(a->leader, "unix:", 5) != 0 &&
+        !MHD_add_response_header(to, "Location", location))
+        return MHD_NO;
+    if (a->status == MHD_HTTP_UNAUTHORIZED &&
+        !MHD_add_response_header(to, "WWW-Authenticate", "Bearer"))
+        return MHD_NO;
+    return MHD_add_response_header(to, "Content-Type",
+                                   a->text ? "text/plain; version=0.0.4; charset=utf-8"
+                                           : "application/json");
+}
+
+static enum MHD_Result respond(struct client *c, struct MHD_Connection *connection)
+{
+    struct api_response *a = &c->request.api.response;
+    c->deadline_s = now_s() + SEND_S;
+    if (a->leader[0])
+        json_object_set_new(a->json, "leader", json_string(a->leader));
+    char *body = a->text ? strdup(a->text) : json_dumps(a->json, JSON_COMPACT);
+    struct MHD_Response *response =
+        body ? MHD_create_response_from_buffer(strlen(body), body, MHD_RESPMEM_MUST_FREE) : NULL;
+    if (!response) {
+        free(body);
+        return MHD_NO;
+    }
+    enum MHD_Result result = add_headers(response, &c->request);
+    if (result == MHD_YES)
+        result = MHD_queue_response(connection, a->status, response);
+    MHD_destroy_response(response);
+    return result;
+}
+
+static void serve(struct http_server *s, struct client *c)
+{
+    struct api_request *rq = &c->request.api;
+    c->deadline_s = INT64_MAX; /* The manager limits its own time. */
+    if (!http_request_finish(&c->request))
+        return;
+    if (strcmp(rq->method, "GET") == 0 && strcmp(rq->path, "/v1/openapi.json") == 0)
+        rq->response = (struct api_response){
+            .status = MHD_HTTP_OK, .json = json_loads((const char *)http_openapi, 0, NULL)};
+    else
+        authenticate(s, c);
+    if (!rq->response.status)
+        http_queue_call(&s->queue, &c->request);
+}
+
+/* This callback begins a request. It is the only one that sees the target before decoding. */
+static void *on_target(void *user, const char *target, struct MHD_Connection *connection)
+{
+    struct client *c =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
+    http_request_clear(&c->request);
+    http_request_set_target(&c->request, target ? target : "");
+    return c;
+}
+
+/* It is called after the headers, for each part of the body, and at the end of the body. */
+static enum MHD_Result on_request(void *user, struct MHD_Connection *connection, const char *url,
+                                  const char *method, const char *version, const char *data,
+                                  size_t *len, void **context)
+{
+    struct client *c = *context;
+    struct http_request *r = &c->request;
+    if (!r->api.method) {
+        r->api.method = strcmp(method, "HEAD") == 0 ? "GET" : method;
+        http_request_set_headers(
+            r, MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Authorization"),
+            MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Content-Length"));
+        return r->api.response.status ? respond(c, connection) : MHD_YES;
+    }
+    if (*len) {
+        http_request_add_body(r, data, *len);
+        *len = 0;
+        return MHD_YES;
+    }
+    serve(user, c);
+    return respond(c, connection);
+}
+
+static void on_completed(void *user, struct MHD_Connection *connection, void **context,
+                         enum MHD_RequestTerminationCode code)
+{
+    struct client *c = *context;
+    if (c)
+        c->deadline_s = now_s() + RECEIVE_S;
+}
+
+/* ---- the server ---- */
+
+static struct MHD_Daemon *start_daemon(struct http_server *s, int fd)
+{
+    struct MHD_OptionItem plain[] = {{MHD_OPTION_END, 0, NULL}};
+    struct MHD_OptionItem secure[] = {
+        {MHD_OPTION_HTTPS_CERT_CALLBACK, 0, (void *)refuse_handshake},
+        {MHD_OPTION_HTTPS_PRIORITIES, 0, (void *)TLS_PRIORITIES},
+        {MHD_OPTION_PER_IP_CONNECTION_LIMIT, CONNECTIONS_PER_ADDRESS_MAX, NULL},
+        {MHD_OPTION_END, 0, NULL},
+    };
+    struct MHD_OptionItem common[] = {
+        {MHD_OPTION_LISTEN_SOCKET, fd, NULL},
+        {MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX, NULL},
+        {MHD_OPTION_CONNECTION_MEMORY_LIMIT, HEADERS_MAX_BYTES, NULL},
+        {MHD_OPTION_NOTIFY_CONNECTION, (intptr_t)on_connection, s},
+        {MHD_OPTION_URI_LOG_CALLBACK, (intptr_t)on_target, s},
+        {MHD_OPTION_NOTIFY_COMPLETED, (intptr_t)on_completed, s},
+        {MHD_OPTION_END, 0, NULL},
+    };
+    unsigned flags = MHD_USE_THREAD_PER_CONNECTION | MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_ITC;
+    return MHD_start_daemon(s->socket_path ? flags : flags | MHD_USE_TLS, 0, NULL, NULL, on_request,
+                            s, MHD_OPTION_ARRAY, common, MHD_OPTION_ARRAY,
+                            s->socket_path ? plain : secure, MHD_OPTION_END);
+}
+
+static int start(struct http_server *s, struct why *why)
+{
+    const char *address = s->options.address;
+    if (!s->socket_path && !s->options.tls_dir[0])
+        return because(why, "cannot serve the API on %s: without TLS, it needs a unix socket",
+                       address);
+    int err = http_queue_init(&s->queue, s->reactor, s->options.manager);
+    int fd = err ? err : uring_listen_socket(address);
+    if (fd < 0)
+        return because(why, "cannot listen on %s for the API: %s", address, error_text_listen(fd));
+    s->daemon = start_daemon(s, fd);
+    return s->daemon
+               ? 0
+               : because(why, "cannot start the HTTP server on %s: %s", address, strerror(errno));
+}
+
+int http_server_open(struct reactor *r, const struct http_options *o, struct http_server **ret,
+                     struct why *why)
+{
+    struct http_server *s = calloc_must(1, sizeof *s);
+    *s = (struct http_server){.reactor = r,
+                              .options = *o,
+                              .socket_path =
+                                  strncmp(o->address, "unix:", 5) == 0 ? o->address + 5 : NULL,
+                              .sweep.fn = on_sweep,
+                              .lock = PTHREAD_MUTEX_INITIALIZER};
+    list_init(&s->clients);
+    if (start(s, why) < 0) {
+        free(s);
+        return -1;
+    }
+    timer_set(r, &s->sweep, io_now(r) + SWEEP_INTERVAL_NS);
+    *ret = s;
+    return 0;
+}
+
+void http_server_stop(struct http_server *s)
+{
+    timer_cancel(s->reactor, &s->sweep);
+    http_queue_close(&s->queue);
+}
+
+void http_server_free(struct http_server *s)
+{
+    if (s->socket_path)
+        unlink(s->socket_path);
+    MHD_stop_daemon(s->daemon);
+    free(s);
+}

@@ -1,0 +1,31 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Serves the manager's API over HTTPS, or over HTTP on a unix socket.
+ *
+ * Each connection has a thread that does TLS, parses the request and formats the response, so no
+ * client can delay the reactor. */
+#ifndef QBD_MANAGER_HTTP_SERVER_H
+#define QBD_MANAGER_HTTP_SERVER_H
+
+#include "base/util/why.h"
+#include "manager/manager.h"
+
+struct http_server;
+
+/* All that the options point to must outlive the server. */
+struct http_options {
+    struct manager *manager;
+    const struct book *book;
+    /* A unix socket is open only to the daemon's user and to root, who are operators. */
+    const char *address;
+    const char *tls_dir; /* The host's credentials, or "". A TCP address requires them. */
+};
+
+/* Returns 0 or -1. After a failure, the reactor must not run. */
+MUST_USE int http_server_open(struct reactor *r, const struct http_options *o,
+                              struct http_server **ret, struct why *why);
+/* Refuses further requests. Call it before manager_close(). */
+void http_server_stop(struct http_server *s);
+/* Waits for the threads. Call it after the manager has closed and the reactor has stopped. */
+void http_server_free(struct http_server *s);
+
+#endif

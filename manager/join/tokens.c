@@ -1,0 +1,181 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See tokens.h. A token's id, which is the key of its record, is the start of its secret's hash. */
+#include "manager/join/tokens.h"
+
+#include <time.h>
+
+#include "base/cluster/join_token.h"
+#include "base/util/text.h"
+
+#define TOKENS_MAX 1024u
+#define ID_BYTES 17
+#define JOIN_LIFE_S 3600
+#define LIFE_MAX_S (3653 * PKI_DAY_S)
+/* The record of an expired token stays for this time, so that the error can name the cause. */
+#define KEEP_EXPIRED_S PKI_DAY_S
+
+struct secret_hash {
+    char id[ID_BYTES], text[PKI_DIGEST_TEXT_BYTES];
+};
+
+static struct secret_hash hash_secret(const char *secret)
+{
+    struct secret_hash h;
+    struct pki_digest digest = pki_digest(secret, strlen(secret));
+    TEXT_SET(h.id, pki_digest_text(&digest, h.text));
+    return h;
+}
+
+/* An expiry must survive a change of the leader, so it uses the wall clock as certificates do. */
+static int64_t now_s(const struct join *j)
+{
+    return (int64_t)(io_wall_clock(j->reactor) / NS_PER_S);
+}
+
+static bool is_expired(const json_t *record, int64_t at_s)
+{
+    json_int_t expires_s = json_integer_value(json_object_get(record, "expires_s"));
+    return expires_s && expires_s <= at_s;
+}
+
+static json_t *describe(const json_t *record)
+{
+    char expires[32];
+    struct tm tm;
+    time_t at = json_integer_value(json_object_get(record, "expires_s"));
+    bool ends = at && gmtime_r(&at, &tm) && strftime(expires, sizeof expires, "%FT%TZ", &tm);
+    return json_pack("{s:s, s:s, s:s?, s:s?}", "id", record_text(record, "key"), "role",
+                     record_text(record, "role"), "expires", ends ? expires : NULL, "used_by",
+                     json_string_value(json_object_get(record, "used_by")));
+}
+
+static bool is_full(const struct catalog *c)
+{
+    return json_object_size(catalog_all(c, "token")) >= TOKENS_MAX;
+}
+
+static void forget_expired(struct catalog *c, int64_t at_s)
+{
+    const char *key;
+    void *next;
+    json_t *record, *all = catalog_all(c, "token");
+    json_object_foreach_safe(all, next, key, record)
+    {
+        char id[ID_BYTES];
+        TEXT_SET(id, key);
+        if (is_expired(record, is_full(c) ? at_s : at_s - KEEP_EXPIRED_S))
+            catalog_delete(c, "token", id);
+    }
+}
+
+/* Returns false if other hosts cannot reach the API. */
+static bool draw_token(const struct join *j, struct join_token *t)
+{
+    struct node n;
+    if (!j->authority.key)
+        return false;
+    t->cluster = *book_cluster(j->book);
+    t->authority = pki_digest(j->authority.certificate, strlen(j->authority.certificate));
+    io_random(j->reactor, t->secret, sizeof t->secret);
+    for (uint32_t cursor = 0; book_next(j->book, ROLE_MANAGER, &cursor, &n);)
+        if (t->n_managers < JOIN_MANAGERS_MAX && strncmp(n.client_address, "unix:", 5) != 0)
+            text_set(t->manager[t->n_managers++], n.client_address, ADDRESS_MAX_BYTES);
+    return t->n_managers > 0;
+}
+
+static void add_token(struct api_request *rq, const char *role, int64_t life_s)
+{
+    const struct join *j = rq->route_user;
+    char secret[JOIN_SECRET_TEXT_BYTES], text[JOIN_TOKEN_TEXT_MAX];
+    struct join_token t = {.storage = strcmp(role, "storage") == 0};
+    if (!draw_token(j, &t)) {
+        api_fail(rq, 409, "refused",
+                 "this cluster does not serve its API over HTTPS, so it has no tokens; create a "
+                 "cluster of several hosts with qbd cluster init");
+        return;
+    }
+    join_token_secret(&t, secret);
+    join_token_format(&t, text);
+    struct secret_hash hash = hash_secret(secret);
+    json_int_t expires_s = life_s ? now_s(j) + life_s : 0;
+    forget_expired(rq->catalog, now_s(j));
+    if (is_full(rq->catalog) ||
+        catalog_update(rq->catalog, "token", hash.id,
+                       json_pack("{s:s*, s:s, s:s, s:I}", "created_by", rq->host, "hash", hash.text,
+                                 "role", role, "expires_s", expires_s)) < 0) {
+        api_fail(rq, 507, "no_space",
+                 "the catalog has no room for another token; remove one with qbd cluster token "
+                 "--revoke");
+        return;
+    }
+    json_t *reply = describe(catalog_get(rq->catalog, "token", hash.id));
+    json_object_set_new(reply, "token", json_string(strcmp(role, "viewer") == 0 ? secret : text));
+    api_reply_when_durable(rq, 201, reply);
+}
+
+void tokens_create(struct api_request *rq)
+{
+    const char *role = "storage";
+    json_int_t life_s = 0;
+    if ((rq->body &&
+         json_unpack(rq->body, "{s?s, s?I !}", "role", &role, "life_seconds", &life_s) < 0) ||
+        life_s < 0 || life_s > LIFE_MAX_S)
+        api_fail(rq, 400, "invalid",
+                 "a token takes only a role and life_seconds, which must not exceed 10 years");
+    else if (strcmp(role, "viewer") == 0)
+        add_token(rq, role, life_s);
+    else if (strcmp(role, "storage") == 0 || strcmp(role, "client") == 0)
+        add_token(rq, role, life_s ? life_s : JOIN_LIFE_S);
+    else
+        api_fail(rq, 400, "invalid", "the role of a token must be storage, client or viewer");
+}
+
+void tokens_list(struct api_request *rq)
+{
+    const char *key;
+    json_t *record, *list = json_array(), *all = catalog_all(rq->catalog, "token");
+    json_object_foreach(all, key, record) {
+        if (!is_expired(record, now_s(rq->route_user)))
+            json_array_append_new(list, describe(record));
+    }
+    api_reply(rq, 200, list);
+}
+
+void tokens_revoke(struct api_request *rq)
+{
+    if (!catalog_get(rq->catalog, "token", rq->argument)) {
+        api_fail(rq, 404, "not_found",
+                 "no token has this id; qbd cluster token --list shows the ids");
+        return;
+    }
+    catalog_delete(rq->catalog, "token", rq->argument);
+    api_reply_when_durable(rq, 200, json_pack("{s:s}", "id", rq->argument));
+}
+
+json_t *tokens_find(struct api_request *rq, const char *secret)
+{
+    /* The time of the comparison depends only on the hash, which does not reveal the secret. */
+    struct secret_hash hash = hash_secret(secret);
+    json_t *record = catalog_get(rq->catalog, "token", hash.id);
+    if (!record_has(record, "hash", hash.text))
+        api_fail(rq, 401, "token_unknown",
+                 "the cluster does not know this token, or it was revoked; create a new one with "
+                 "qbd cluster token");
+    else if (is_expired(record, now_s(rq->route_user)))
+        api_fail(rq, 401, "token_expired",
+                 "the token has expired; create a new one with qbd cluster token");
+    else
+        return record;
+    return NULL;
+}
+
+void tokens_check_viewer(struct api_request *rq)
+{
+    json_t *record = tokens_find(rq, record_text(rq->body, "token"));
+    if (record_has(record, "role", "viewer"))
+        api_reply(rq, 200, describe(record));
+    else if (record)
+        api_fail(
+            rq, 403, "forbidden",
+            "this token can only join a host; create one with qbd cluster token --role viewer");
+}

@@ -1,0 +1,82 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Assembles a manager from its parts, and takes it apart again. */
+#include "manager/manager.h"
+
+#include <stdlib.h>
+
+#include "manager/listener.h"
+#include "manager/routes/routes.h"
+
+#define CLOSE_POLL_NS (2 * NS_PER_MS)
+
+static struct manager_timing with_defaults(struct manager_timing t)
+{
+    return (struct manager_timing){.poll_ns = t.poll_ns ? t.poll_ns : NS_PER_S,
+                                   .order_ns = t.order_ns ? t.order_ns : 10 * NS_PER_S,
+                                   .request_ns = t.request_ns ? t.request_ns : 20 * NS_PER_S,
+                                   .reopen_ns = t.reopen_ns ? t.reopen_ns : 60 * NS_PER_S,
+                                   .stamps_ns = t.stamps_ns ? t.stamps_ns : 600 * NS_PER_S};
+}
+
+int manager_open(struct reactor *r, const struct manager_options *o, struct manager **ret)
+{
+    struct manager *m = calloc_must(1, sizeof *m);
+    *m = (struct manager){.reactor = r,
+                          .book = o->book,
+                          .tls = o->tls,
+                          .self = o->self,
+                          .timing = with_defaults(o->timing),
+                          .on_term_end = jobs_abort};
+    list_init(&m->jobs);
+    int err = wire_listener_open(m, o->listen ? o->listen : o->self.address, &m->listener);
+    if (err < 0) {
+        free(m);
+        return err;
+    }
+    m->rpc = rpc_new(r, m->book, &m->self, m->tls);
+    m->inventory = inventory_new(m->book);
+    m->collector = collector_start(r, m->rpc, m->inventory);
+    routes_init(m);
+    leader_start(m);
+    *ret = m;
+    return 0;
+}
+
+/* The connections of the RPC client need a further iteration to free themselves. */
+static void on_close_timer(struct timer *timer)
+{
+    struct manager *m = container_of(timer, struct manager, close_timer);
+    if (!m->rpc) {
+        m->on_closed(m->user);
+        return;
+    }
+    if (!m->term.volume && wire_listener_is_idle(m->listener)) {
+        leader_free(m);
+        collector_free(m->collector);
+        rpc_free(m->rpc);
+        m->rpc = NULL;
+    }
+    timer_set(m->reactor, timer, manager_now(m) + CLOSE_POLL_NS);
+}
+
+void manager_close(struct manager *m, void (*done)(void *user), void *user)
+{
+    m->on_closed = done;
+    m->user = user;
+    jobs_abort(m);
+    leader_resign(m);
+    wire_listener_close(m->listener);
+    m->close_timer.fn = on_close_timer;
+    timer_set(m->reactor, &m->close_timer, manager_now(m));
+}
+
+void manager_free(struct manager *m)
+{
+    if (!m)
+        return;
+    assert(!m->rpc);
+    wire_listener_free(m->listener);
+    routes_free(m);
+    inventory_free(m->inventory);
+    free(m);
+}

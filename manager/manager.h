@@ -1,0 +1,44 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The manager creates, moves and deletes volumes (docs/internals/cluster.md).
+ *
+ * The manager that holds the catalog leads. The others only watch the disks. A manager keeps
+ * nothing on its own host, and all its work runs on one reactor over base/io/io.h. */
+#ifndef QBD_MANAGER_MANAGER_H
+#define QBD_MANAGER_MANAGER_H
+
+#include "base/cluster/book.h"
+#include "base/io/io.h"
+
+struct manager;
+
+/* A field that is 0 selects the default in parentheses. */
+struct manager_timing {
+    uint64_t poll_ns;    /* Between two checks of unfinished work (1 s). */
+    uint64_t order_ns;   /* How long a daemon may take to answer an order (10 s). */
+    uint64_t request_ns; /* How long an API request may wait and try again (20 s). */
+    uint64_t reopen_ns;  /* Before a volume that was not released is opened elsewhere (60 s). */
+    uint64_t stamps_ns;  /* Between two saves of a disk's stamps (10 min). */
+};
+
+struct manager_options {
+    /* The book and the credentials must outlive the manager. The owner runs discovery. */
+    struct book *book;
+    struct tls *tls; /* NULL selects plain text. */
+    struct node self;
+    const char *listen; /* For the wire protocol. NULL selects self.address. */
+    struct manager_timing timing;
+};
+
+/* Starts a manager. It waits for a catalog, and founds one only on POST /v1/catalog. Returns 0, or
+ * the error of io_listen(). */
+MUST_USE int manager_open(struct reactor *r, const struct manager_options *o, struct manager **ret);
+/* Answers all API requests, releases the catalog and closes the connections. Then it calls `done`,
+ * never from inside this call. */
+void manager_close(struct manager *m, void (*done)(void *user), void *user);
+/* Frees a manager after `done` was called. Accepts NULL. */
+void manager_free(struct manager *m);
+
+/* Returns true if the manager holds the catalog and has loaded it. */
+bool manager_leads(const struct manager *m);
+
+#endif

@@ -1,0 +1,134 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes that attach a volume to one host, and make it shared again (M16). */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "manager/routes/routes.h"
+
+#define TOKEN_TEXT_BYTES 17
+
+struct attachment {
+    struct job job;
+    const char *host; /* "" if an operator names none. */
+    bool shared, force;
+    struct label label; /* The result. The group's own label may already be newer. */
+};
+
+static char *token_text(uint64_t token, char text[TOKEN_TEXT_BYTES])
+{
+    snprintf(text, TOKEN_TEXT_BYTES, "%016" PRIx64, token);
+    return text;
+}
+
+static void reply(struct job *job)
+{
+    const struct attachment *a = container_of(job, struct attachment, job);
+    const char *host = a->label.attached_to;
+    char token[TOKEN_TEXT_BYTES];
+    api_reply(job->rq, 200,
+              json_pack("{ss ss ss? ss ss}", "id", group_key(job->group->id).text, "name",
+                        a->label.name, "attached_to", *host ? host : NULL, "token",
+                        token_text(a->label.token, token), "holder", job->group->holder));
+}
+
+/* Every change of the attachment has a new token, which ends the connections of the old one. */
+static void set_attachment(struct attachment *a, struct label *label, const char *host)
+{
+    TEXT_SET(label->attached_to, host);
+    label->token = draw_token(a->job.manager);
+}
+
+static bool admits_host(const struct label *label, const char *host)
+{
+    for (const char *p = label->clients; *p; p += *p == ',') {
+        size_t len = strcspn(p, ",");
+        if (len == strlen(host) && memcmp(p, host, len) == 0)
+            return true;
+        p += len;
+    }
+    return !label->clients[0];
+}
+
+static int attach(struct change *c, struct membership *m)
+{
+    struct attachment *a = c->user;
+    const char *wanted = a->shared ? "" : a->host, *present = m->label.attached_to;
+    bool differs = strcmp(present, wanted) != 0;
+    if (m->label.state == LABEL_DELETED)
+        return -EIDRM;
+    if (a->job.rq->role < API_OPERATOR && !admits_host(&m->label, a->host))
+        return change_refuse(c, -EACCES, "its client list does not admit %s", a->host);
+    if (*present && differs && !a->force)
+        return change_refuse(c, -EPERM,
+                             "it is attached exclusively to %s; detach it there, or use --force",
+                             present);
+    if (differs || (a->force && !a->shared))
+        set_attachment(a, &m->label, wanted);
+    a->label = m->label;
+    return 0;
+}
+
+static int detach(struct change *c, struct membership *m)
+{
+    struct attachment *a = c->user;
+    const char *present = m->label.attached_to, *token = field_text(a->job.rq->query, "token");
+    char current[TOKEN_TEXT_BYTES];
+    if (*present && !a->force && strcmp(present, a->host) != 0)
+        return change_refuse(c, -EPERM,
+                             "it is attached exclusively to %s; detach it there, or use --force",
+                             present);
+    if (*present && *token && strcmp(token, token_text(m->label.token, current)) != 0)
+        return change_refuse(c, -EPERM, "it has been attached to %s again meanwhile", present);
+    if (*present)
+        set_attachment(a, &m->label, "");
+    a->label = m->label;
+    return 0;
+}
+
+static bool may_act_for(const struct api_request *rq, const char *host, bool force)
+{
+    return rq->role == API_OPERATOR || (!force && rq->host && strcmp(rq->host, host) == 0);
+}
+
+/* Returns NULL after it has ended the request. */
+static struct attachment *start(struct api_request *rq, const char *verb, const char *host,
+                                bool force)
+{
+    struct tracked *t = request_volume(rq);
+    if (!t)
+        return NULL;
+    struct attachment *a = job_start(rq, sizeof *a, "%s volume %s", verb, group_name(t));
+    a->host = *host || !rq->host ? host : rq->host;
+    a->force = force;
+    a->job.change.flags = force ? ORDER_FORCE : 0;
+    if (!may_act_for(rq, a->host, force)) {
+        job_fail(&a->job, 403, "forbidden",
+                 "a client host may act only for itself, and without --force; run `qbd detach "
+                 "--force %s` on a host with disks",
+                 group_name(t));
+        return NULL;
+    }
+    job_claim(&a->job, t);
+    return a;
+}
+
+void route_attach(struct api_request *rq)
+{
+    const char *host = "";
+    int shared = 0, force = 0;
+    if (!request_unpack(rq, "{s?s s?b s?b}", "host", &host, "shared", &shared, "force", &force))
+        return;
+    struct attachment *a = start(rq, "attach", host, force);
+    if (!a || (!shared && !request_check_name(rq, "host", a->host)))
+        return;
+    a->shared = shared;
+    job_change(&a->job, attach, reply);
+}
+
+void route_detach(struct api_request *rq)
+{
+    struct attachment *a =
+        start(rq, "detach", field_text(rq->query, "host"), request_has_flag(rq, "force"));
+    if (a)
+        job_change(&a->job, detach, reply);
+}

@@ -1,0 +1,191 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes for the cluster as a whole: its catalog, its settings and its format level. */
+#include <inttypes.h>
+
+#include "base/cluster/book_json.h"
+#include "manager/routes/routes.h"
+
+void route_book(struct api_request *rq)
+{
+    api_reply(rq, 200, book_to_json(rq->manager->book));
+}
+
+void route_get_catalog(struct api_request *rq)
+{
+    const struct manager *m = rq->manager;
+    const struct inventory_group *g = inventory_find_catalog(m->inventory);
+    uint64_t generation =
+        max_u64(g ? g->membership.label.generation : 0, book_settings(m->book).generation);
+    int n_up = 0;
+    for (uint32_t i = 0; i < m->inventory->disks.n; i++)
+        n_up += m->inventory->disks.at[i]->up;
+    api_reply(rq, 200,
+              json_pack("{ss? sb sI si si}", "leader", leader_name(m), "leads", manager_leads(m),
+                        "generation", (json_int_t)generation, "voters",
+                        g ? g->membership.n_voters : 0, "disks_up", n_up));
+}
+
+/* ---- founding a catalog ---- */
+
+struct founding {
+    struct job job;
+    bool rebuild, force;
+    uint64_t generation;
+    struct uuid member;
+};
+
+static void await_leader(struct job *job)
+{
+    const struct founding *f = container_of(job, struct founding, job);
+    if (job->manager->term.generation >= f->generation && leader_name(job->manager))
+        api_reply(job->rq, 201, json_pack("{sI}", "generation", (json_int_t)f->generation));
+    else
+        job_retry(job, await_leader, "no manager has opened the new catalog");
+}
+
+static void on_catalog_created(void *user, const struct rpc_result *result)
+{
+    struct founding *f = user;
+    int err = member_result(result);
+    f->job.changed = err == 0 || (result->error && result->sent);
+    collector_poll(f->job.manager->collector, &f->member);
+    if (err < 0)
+        job_fail(&f->job, 503, "unavailable", "the disk did not create it (%s)", error_text(err));
+    else
+        await_leader(&f->job);
+}
+
+static void create_catalog(struct founding *f, const struct inventory_node *disk)
+{
+    struct manager *m = f->job.manager;
+    f->member = draw_member_identity(m, &disk->node.identity);
+    struct membership first = {.n_voters = 1,
+                               .size_blocks = CATALOG_BLOCKS,
+                               .voter = {f->member},
+                               .label = {.name = CATALOG_NAME,
+                                         .token = draw_token(m),
+                                         .generation = f->generation,
+                                         .flags = LABEL_CATALOG,
+                                         .n_replicas = 1,
+                                         .level = LEVEL_MIN}};
+    log_info("founding catalog generation %" PRIu64 " on %s", f->generation, disk->node.name);
+    f->job.changed = true;
+    member_send_create(m, draw_group_id(m), &first, &f->member, on_catalog_created, f);
+}
+
+/* Returns the disk with the most free space, or NULL. */
+static const struct inventory_node *choose_first_disk(const struct inventory *inv)
+{
+    const struct inventory_node *best = NULL;
+    uint64_t most = 0;
+    for (uint32_t i = 0; i < inv->disks.n; i++) {
+        const struct inventory_node *disk = inv->disks.at[i];
+        struct shard_summary s = inventory_disk_summary(disk);
+        uint64_t free_bytes = s.capacity_bytes - min_u64(s.used_bytes, s.capacity_bytes);
+        if (disk->up && !inventory_is_removed(disk) && (!best || free_bytes > most) &&
+            !(s.flags & (SHARD_STORAGE_LOST | SHARD_WENT_BACK))) {
+            best = disk;
+            most = free_bytes;
+        }
+    }
+    return best;
+}
+
+static job_step_fn poll_before_founding;
+
+static void found(struct job *job)
+{
+    struct founding *f = container_of(job, struct founding, job);
+    struct manager *m = job->manager;
+    const struct inventory_group *g = inventory_find_catalog(m->inventory);
+    const struct inventory_node *disk = choose_first_disk(m->inventory);
+    uint64_t reported = g ? g->membership.label.generation : 0;
+    uint64_t highest = max_u64(reported, book_settings(m->book).generation);
+    unsigned n_working = g && reported == highest ? inventory_working_voters(g) : 0;
+    f->generation = highest + 1;
+    if (!f->rebuild && highest)
+        job_fail(job, 409, "catalog_exists", "the cluster already has one");
+    else if (n_working && n_working >= membership_majority(&g->membership))
+        job_fail(job, 409, "catalog_exists", "the present catalog has a majority and works");
+    else if (n_working && !f->force)
+        job_fail(job, 409, "catalog_exists",
+                 "the present catalog still has a replica; start its other disks, run `qbd recover "
+                 "%s` to keep the settings, or use --force",
+                 CATALOG_NAME);
+    else if (!disk)
+        job_retry(job, poll_before_founding, "no disk answers");
+    else
+        create_catalog(f, disk);
+}
+
+static void poll_before_founding(struct job *job)
+{
+    job_refresh(job, COLLECT_ROWS, found);
+}
+
+static void end_founding(struct job *job)
+{
+    job->manager->founding = false;
+}
+
+void route_found_catalog(struct api_request *rq)
+{
+    int rebuild = 0, force = 0;
+    if (!request_unpack(rq, "{s?b s?b}", "rebuild", &rebuild, "force", &force))
+        return;
+    struct founding *f = job_start(rq, sizeof *f, "create a catalog");
+    if (rq->manager->founding) {
+        job_fail(&f->job, 503, "unavailable", "another request is creating one");
+        return;
+    }
+    rq->manager->founding = true;
+    f->rebuild = rebuild;
+    f->force = force;
+    f->job.without_leader = true;
+    f->job.on_end = end_founding;
+    poll_before_founding(&f->job);
+}
+
+/* ---- settings and the format level ---- */
+
+void route_get_settings(struct api_request *rq)
+{
+    api_reply(rq, 200, settings_to_json(rq->manager));
+}
+
+void route_set_settings(struct api_request *rq)
+{
+    char why[REASON_BYTES] = "the request names no setting";
+    if (!json_object_size(rq->body) || settings_check(rq->manager, rq->body, why) < 0)
+        api_fail(rq, 400, "invalid", "%s", why);
+    else if (request_check_stored(rq, settings_update(rq->manager, json_deep_copy(rq->body))))
+        api_reply_when_durable(rq, 200, settings_to_json(rq->manager));
+}
+
+/* M19: the level rises only to one that every registered daemon supports, even one that is away. */
+void route_upgrade(struct api_request *rq)
+{
+    struct manager *m = rq->manager;
+    int previous = book_settings(m->book).level, level = LEVEL_MAX, highest = LEVEL_MAX;
+    struct node oldest = m->self, n;
+    for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
+        if (n.role == ROLE_TOOL || (n.flags & NODE_REMOVED))
+            continue;
+        highest = n.level_max > highest ? n.level_max : highest;
+        if (n.level_max < level) {
+            level = n.level_max;
+            oldest = n;
+        }
+    }
+    if (level <= previous && highest > previous) {
+        api_fail(rq, 409, "refused",
+                 "cannot raise the format level above %d: %s on host %s does not support a higher "
+                 "level; upgrade qbd there and restart it",
+                 previous, oldest.name, oldest.host);
+        return;
+    }
+    level = level > previous ? level : previous;
+    if (request_check_stored(rq, settings_update(m, json_pack("{si}", "level", level))))
+        api_reply_when_durable(rq, 200,
+                               json_pack("{si si}", "level", level, "previous_level", previous));
+}

@@ -1,0 +1,161 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes that empty and remove disks. They only mark the disk, and the planner does the rest.
+ */
+#include "manager/routes/routes.h"
+
+static bool replaces(const struct inventory_node *a, const struct inventory_node *b)
+{
+    return a->up != b->up ? a->up : a->node.version > b->node.version;
+}
+
+static struct inventory_node *find_by_id(const struct inventory *inv, const char *text)
+{
+    struct uuid id;
+    struct inventory_node *n = uuid_parse(text, &id) == 0 ? inventory_find_node(inv, &id) : NULL;
+    return n && n->node.role == ROLE_REPLICA ? n : NULL;
+}
+
+struct inventory_node *request_disk(struct api_request *rq, const char *text, bool older)
+{
+    const struct inventory *inv = rq->manager->inventory;
+    struct inventory_node *found = find_by_id(inv, text);
+    if (found)
+        return found;
+    for (uint32_t i = 0; i < inv->disks.n; i++) {
+        struct inventory_node *disk = inv->disks.at[i];
+        if (!inventory_is_removed(disk) && strcmp(disk->node.name, text) == 0 &&
+            (!found || replaces(disk, found) != older))
+            found = disk;
+    }
+    if (!found)
+        api_fail(rq, 404, "not_found", "there is no disk %.64s; see `qbd disk list`", text);
+    return found;
+}
+
+struct emptying {
+    struct job job;
+    bool lost; /* Otherwise the disk is drained. */
+};
+
+static void start(struct api_request *rq, bool lost, job_step_fn *step)
+{
+    struct emptying *e =
+        job_start(rq, sizeof *e, "%s disk %s", lost ? "rebuild" : "drain", rq->argument);
+    e->lost = lost;
+    job_refresh(&e->job, COLLECT_ROWS, step);
+}
+
+static bool is_lost(struct job *job)
+{
+    return container_of(job, struct emptying, job)->lost;
+}
+
+static void set_mark(struct job *job, const struct inventory_node *disk, bool on)
+{
+    struct manager *m = job->manager;
+    const char *mark = is_lost(job) ? "lost" : "draining";
+    int err = node_update(m, &disk->node.identity, json_pack("{sb}", mark, on));
+    if (!request_check_stored(job->rq, err))
+        return;
+    log_info("disk %s is %s marked as %s", disk->node.name, on ? "now" : "no longer", mark);
+    api_reply_when_durable(job->rq, on ? 202 : 200, progress_of(m, disk, NULL));
+}
+
+static void mark(struct job *job)
+{
+    struct api_request *rq = job->rq;
+    const struct inventory_node *disk = request_disk(rq, rq->argument, is_lost(job));
+    int dry_run = 0;
+    if (!disk || !request_unpack(rq, "{s?b}", "dry_run", &dry_run))
+        return;
+    if (is_lost(job) && disk_state(job->manager, disk) == PLAN_DISK_UP)
+        job_fail(job, 409, "refused",
+                 "it is running and has its data; use `qbd disk drain %s` to empty it",
+                 disk->node.name);
+    else if (dry_run)
+        api_reply(rq, 202, progress_of(job->manager, disk, NULL));
+    else
+        set_mark(job, disk, true);
+}
+
+static void unmark(struct job *job)
+{
+    const struct inventory_node *disk = request_disk(job->rq, job->rq->argument, is_lost(job));
+    if (disk)
+        set_mark(job, disk, false);
+}
+
+static void report(struct job *job)
+{
+    const struct inventory_node *disk = request_disk(job->rq, job->rq->argument, is_lost(job));
+    if (disk)
+        api_reply(job->rq, 200, progress_of(job->manager, disk, NULL));
+}
+
+void route_drain(struct api_request *rq)
+{
+    start(rq, false, mark);
+}
+
+void route_get_drain(struct api_request *rq)
+{
+    start(rq, false, report);
+}
+
+void route_cancel_drain(struct api_request *rq)
+{
+    start(rq, false, unmark);
+}
+
+void route_lost(struct api_request *rq)
+{
+    start(rq, true, mark);
+}
+
+void route_get_lost(struct api_request *rq)
+{
+    start(rq, true, report);
+}
+
+void route_cancel_lost(struct api_request *rq)
+{
+    start(rq, true, unmark);
+}
+
+bool request_check_unused(struct api_request *rq, const struct inventory_node *disk)
+{
+    const char *name = disk->node.name;
+    uint32_t n = disk_count_groups(rq->manager, &disk->node.identity);
+    const struct tracked *last = disk_find_last_copy(rq->manager, disk);
+    bool works = disk_state(rq->manager, disk) == PLAN_DISK_UP;
+    if (inventory_is_removed(disk) || request_has_flag(rq, "force"))
+        return true;
+    if (last)
+        api_fail(rq, 409, "disk_in_use",
+                 "disk %s may have the last copy of volume %s, which has no majority; start its "
+                 "disks, use `qbd recover`, or give it up with `qbd %s`",
+                 name, group_name(last), last->orphan ? "orphan delete" : "volume delete --force");
+    else if (n)
+        api_fail(rq, 409, "disk_in_use", "disk %s still has %u replica%s; run `qbd %s %s` first",
+                 name, n, n == 1 ? "" : "s", works ? "disk drain" : "rebuild --lost", name);
+    return !n && !last;
+}
+
+static void remove_disk(struct job *job)
+{
+    struct api_request *rq = job->rq;
+    const struct inventory_node *disk = request_disk(rq, rq->argument, true);
+    if (!disk || !request_check_unused(rq, disk))
+        return;
+    log_info("disk %s was removed from the cluster", disk->node.name);
+    node_remove(job->manager, &disk->node.identity);
+    api_reply_when_durable(rq, 200,
+                           json_pack("{so ss}", "id", identity_to_json(&disk->node.identity),
+                                     "name", disk->node.name));
+}
+
+void route_remove_disk(struct api_request *rq)
+{
+    job_refresh(job_start(rq, sizeof(struct job), "remove disk %s", rq->argument), COLLECT_ROWS,
+                remove_disk);
+}

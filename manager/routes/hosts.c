@@ -1,0 +1,97 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes that change and remove hosts. */
+#include "manager/routes/routes.h"
+
+static bool next_on_host(const struct book *book, const char *host, uint32_t *cursor,
+                         struct node *ret)
+{
+    while (book_get(book, (*cursor)++, ret))
+        if (!(ret->flags & NODE_REMOVED) && strcmp(ret->host, host) == 0)
+            return true;
+    return false;
+}
+
+static bool has_nodes(const struct book *book, const char *host)
+{
+    struct node n;
+    return next_on_host(book, host, &(uint32_t){0}, &n);
+}
+
+static void fail_unknown(struct api_request *rq)
+{
+    api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", rq->argument);
+}
+
+void route_change_host(struct api_request *rq)
+{
+    const char *rack = "";
+    int maintenance;
+    if (!has_nodes(rq->manager->book, rq->argument)) {
+        fail_unknown(rq);
+        return;
+    }
+    if (!request_unpack(rq, "{s?b s?s}", "maintenance", &maintenance, "rack", &rack) ||
+        (*rack && !request_check_name(rq, "rack", rack)) ||
+        !request_check_stored(
+            rq, catalog_update(rq->catalog, "host", rq->argument, json_deep_copy(rq->body))))
+        return;
+    struct view v;
+    view_take(rq->manager, &v);
+    api_reply_when_durable(rq, 200, health_host(&v.in, rq->argument));
+    view_free(&v);
+}
+
+static bool has_manager_elsewhere(const struct manager *m, const char *host)
+{
+    const struct inventory_nodes *all = &m->inventory->managers;
+    bool found = strcmp(m->self.host, host) != 0;
+    for (uint32_t i = 0; !found && i < all->n; i++)
+        found = all->at[i]->up && strcmp(all->at[i]->node.host, host) != 0;
+    return found;
+}
+
+/* Daemons refuse a host by its removed nodes, so a host without any node gets one. */
+static void remove_nodes(struct manager *m, const char *host)
+{
+    struct node n = {.role = ROLE_TOOL};
+    if (!has_nodes(m->book, host) && !book_host_is_removed(m->book, host)) {
+        io_random(m->reactor, &n.identity, sizeof n.identity);
+        TEXT_SET(n.name, host);
+        TEXT_SET(n.host, host);
+        book_merge(m->book, &n);
+    }
+    for (uint32_t i = 0; next_on_host(m->book, host, &i, &n);)
+        node_remove(m, &n.identity);
+}
+
+static void remove_host(struct job *job)
+{
+    struct api_request *rq = job->rq;
+    struct manager *m = job->manager;
+    const char *host = rq->argument;
+    for (uint32_t i = 0; i < m->inventory->disks.n; i++) {
+        const struct inventory_node *disk = m->inventory->disks.at[i];
+        if (strcmp(disk->node.host, host) == 0 && !request_check_unused(rq, disk))
+            return;
+    }
+    if (!has_manager_elsewhere(m, host)) {
+        job_fail(job, 409, "refused", "no other host runs a manager; start or join one first");
+        return;
+    }
+    json_t *changes = json_pack("{sb}", "removed", true);
+    if (!request_check_stored(rq, catalog_update(m->term.catalog, "host", host, changes)))
+        return;
+    log_info("host %s was removed from the cluster", host);
+    remove_nodes(m, host);
+    api_reply_when_durable(rq, 200, json_pack("{ss}", "name", host));
+}
+
+void route_remove_host(struct api_request *rq)
+{
+    if (has_nodes(rq->manager->book, rq->argument) ||
+        catalog_get(rq->catalog, "host", rq->argument))
+        job_refresh(job_start(rq, sizeof(struct job), "remove host %s", rq->argument),
+                    COLLECT_HEALTH, remove_host);
+    else
+        fail_unknown(rq);
+}

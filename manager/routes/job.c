@@ -1,0 +1,193 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Requests that take several steps. */
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "manager/routes/routes.h"
+
+void job_fail(struct job *job, unsigned status, const char *code, const char *format, ...)
+{
+    char why[REASON_BYTES];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(why, sizeof why, format, args);
+    va_end(args);
+    if (job->changed || job->change.in_doubt)
+        api_fail(job->rq, 504, "outcome_unknown",
+                 "the outcome of the request to %s is unknown: %s; it is safe to repeat it",
+                 job->action, why);
+    else
+        api_fail(job->rq, status, code, "cannot %s: %s", job->action, why);
+}
+
+static void on_deadline(struct timer *timer)
+{
+    struct job *job = container_of(timer, struct job, deadline);
+    job_fail(job, 503, "unavailable", "%s; see `qbd status`",
+             job->change.group ? job->change.why : job->why);
+}
+
+static void resume(void *user)
+{
+    struct job *job = user;
+    job->step(job);
+}
+
+static void on_timer(struct timer *timer)
+{
+    resume(container_of(timer, struct job, timer));
+}
+
+void *job_start(struct api_request *rq, size_t size, const char *format, ...)
+{
+    struct manager *m = rq->manager;
+    struct job *job = rq->job = calloc_must(1, size);
+    va_list args;
+    va_start(args, format);
+    vsnprintf(job->action, sizeof job->action, format, args);
+    va_end(args);
+    job->manager = m;
+    job->rq = rq;
+    job->started_ns = manager_now(m);
+    job->timer.fn = on_timer;
+    job->deadline.fn = on_deadline;
+    list_push_back(&m->jobs, &job->link);
+    timer_set(m->reactor, &job->deadline, job->started_ns + m->timing.request_ns);
+    return job;
+}
+
+void job_claim(struct job *job, struct tracked *t)
+{
+    job->group = t;
+    t->n_jobs++;
+}
+
+void job_end(struct job *job)
+{
+    struct manager *m = job->manager;
+    if (job->on_end)
+        job->on_end(job);
+    change_cancel(&job->change);
+    rpc_cancel(m->rpc, job);
+    collector_cancel(m->collector, job);
+    if (m->term.catalog)
+        catalog_cancel(m->term.catalog, job);
+    timer_cancel(m->reactor, &job->timer);
+    timer_cancel(m->reactor, &job->deadline);
+    if (job->group) {
+        job->group->n_jobs--;
+        group_wake(job->group, 0);
+    }
+    if (job->group || job->changed)
+        moves_wake(m);
+    job->rq->job = NULL;
+    list_remove(&job->link);
+    json_decref(job->result);
+    free(job);
+}
+
+void jobs_abort(struct manager *m)
+{
+    list_for_each_safe(p, &m->jobs) {
+        struct job *job = container_of(p, struct job, link);
+        if (!job->without_leader || m->on_closed)
+            job_fail(job, 503, "no_leader", "%s no longer leads the cluster", m->self.name);
+    }
+}
+
+static void await(struct job *job, job_step_fn *step, const char *why)
+{
+    job->step = step;
+    TEXT_SET(job->why, why);
+}
+
+void job_refresh(struct job *job, enum collector_depth depth, job_step_fn *step)
+{
+    await(job, step, "the disks have not reported in time");
+    collector_refresh(job->manager->collector, depth, resume, job);
+}
+
+void job_refresh_group(struct job *job, uint64_t group, job_step_fn *step)
+{
+    await(job, step, "its disks have not reported in time");
+    collector_refresh_group(job->manager->collector, group, resume, job);
+}
+
+/* jobs_abort() runs before the catalog is closed, so a job never sees a failed sync. */
+static void on_synced(void *user, int err)
+{
+    assert(err == 0);
+    resume(user);
+}
+
+void job_sync(struct job *job, job_step_fn *step)
+{
+    await(job, step, "the catalog could not be written in time");
+    catalog_sync(job->manager->term.catalog, on_synced, job);
+}
+
+void job_retry(struct job *job, job_step_fn *step, const char *format, ...)
+{
+    struct manager *m = job->manager;
+    va_list args;
+    va_start(args, format);
+    vsnprintf(job->why, sizeof job->why, format, args);
+    va_end(args);
+    job->step = step;
+    timer_set(m->reactor, &job->timer, manager_now(m) + manager_backoff_ns(m, job->started_ns));
+}
+
+static void on_change_done(struct change *c, int err)
+{
+    struct job *job = c->user;
+    bool deleting = strcmp(job->rq->method, "DELETE") == 0;
+    if (err == 0 || (err == -EIDRM && deleting)) {
+        job->changed = true;
+        resume(job);
+    } else if (err == -EIDRM) {
+        job_fail(job, 404, "not_found", "it was deleted");
+    } else {
+        job_fail(job, err == -EACCES ? 403 : 409,
+                 err == -EACCES   ? "forbidden"
+                 : err == -EUSERS ? "in_use"
+                 : err == -EPERM  ? "attached"
+                                  : "refused",
+                 "%s", c->why);
+    }
+}
+
+void job_change(struct job *job, int (*edit)(struct change *c, struct membership *m),
+                job_step_fn *step)
+{
+    struct tracked *t = job->group;
+    if (t->membership.n_voters == 0) {
+        job_fail(job, 503, "unavailable", "no disk reports it; see `qbd status`");
+        return;
+    }
+    if (t->membership.label.level > LEVEL_MAX) {
+        job_fail(job, 409, "refused", "its format is too new for this manager; upgrade qbd");
+        return;
+    }
+    job->step = step;
+    job->change.edit = edit;
+    job->change.done = on_change_done;
+    job->change.requested = true;
+    job->change.user = job;
+    change_start(&job->change, t);
+}
+
+static void send_result(struct job *job)
+{
+    settings_publish(job->manager);
+    api_reply(job->rq, job->status, json_incref(job->result));
+}
+
+void api_reply_when_durable(struct api_request *rq, unsigned status, json_t *json)
+{
+    struct job *job = rq->job ? rq->job : job_start(rq, sizeof *job, "%s %s", rq->method, rq->path);
+    job->changed = true;
+    job->status = status;
+    job->result = json;
+    job_sync(job, send_result);
+}

@@ -1,0 +1,208 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Finds the route of a request, and checks the caller's role. */
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/json.h"
+#include "base/util/parse.h"
+#include "manager/routes/routes.h"
+
+static const struct api_route builtin[] = {
+    {"GET", "/metrics", API_VIEWER, true, route_metrics},
+    {"GET", "/v1/status", API_VIEWER, false, route_status},
+    {"GET", "/v1/book", API_CLIENT, true, route_book},
+    {"GET", "/v1/catalog", API_VIEWER, true, route_get_catalog},
+    {"POST", "/v1/catalog", API_OPERATOR, true, route_found_catalog},
+    {"GET", "/v1/settings", API_VIEWER, false, route_get_settings},
+    {"PATCH", "/v1/settings", API_OPERATOR, false, route_set_settings},
+    {"POST", "/v1/upgrade", API_OPERATOR, false, route_upgrade},
+    {"GET", "/v1/volumes", API_VIEWER, false, route_list_volumes},
+    {"POST", "/v1/volumes", API_OPERATOR, false, route_create_volume},
+    {"GET", "/v1/volumes/{}", API_VIEWER, false, route_get_volume},
+    {"PATCH", "/v1/volumes/{}", API_OPERATOR, false, route_change_volume},
+    {"DELETE", "/v1/volumes/{}", API_OPERATOR, false, route_delete_volume},
+    {"GET", "/v1/volumes/{}/move", API_VIEWER, false, route_get_move},
+    {"POST", "/v1/volumes/{}/move", API_OPERATOR, false, route_move},
+    {"DELETE", "/v1/volumes/{}/move", API_OPERATOR, false, route_cancel_move},
+    {"POST", "/v1/volumes/{}/attachment", API_CLIENT, false, route_attach},
+    {"DELETE", "/v1/volumes/{}/attachment", API_CLIENT, false, route_detach},
+    {"GET", "/v1/disks", API_VIEWER, false, route_list_disks},
+    {"GET", "/v1/disks/{}", API_VIEWER, false, route_get_disk},
+    {"DELETE", "/v1/disks/{}", API_OPERATOR, false, route_remove_disk},
+    {"GET", "/v1/disks/{}/drain", API_VIEWER, false, route_get_drain},
+    {"POST", "/v1/disks/{}/drain", API_OPERATOR, false, route_drain},
+    {"DELETE", "/v1/disks/{}/drain", API_OPERATOR, false, route_cancel_drain},
+    {"GET", "/v1/disks/{}/lost", API_VIEWER, false, route_get_lost},
+    {"POST", "/v1/disks/{}/lost", API_OPERATOR, false, route_lost},
+    {"DELETE", "/v1/disks/{}/lost", API_OPERATOR, false, route_cancel_lost},
+    {"GET", "/v1/hosts", API_VIEWER, false, route_list_hosts},
+    {"GET", "/v1/hosts/{}", API_VIEWER, false, route_get_host},
+    {"PATCH", "/v1/hosts/{}", API_OPERATOR, false, route_change_host},
+    {"DELETE", "/v1/hosts/{}", API_OPERATOR, false, route_remove_host},
+    {"GET", "/v1/hosts/{}/ok-to-stop", API_VIEWER, false, route_ok_to_stop},
+    {"GET", "/v1/orphans", API_VIEWER, false, route_list_orphans},
+    {"DELETE", "/v1/orphans/{}", API_OPERATOR, false, route_delete_orphan},
+};
+
+struct route_table {
+    const struct api_route *routes;
+    size_t n;
+    void *user;
+    struct route_table *next;
+};
+
+void api_add_routes(struct manager *m, const struct api_route *routes, size_t n, void *user)
+{
+    struct route_table *table = calloc_must(1, sizeof *table);
+    *table = (struct route_table){routes, n, user, m->routes};
+    m->routes = table;
+}
+
+void routes_init(struct manager *m)
+{
+    api_add_routes(m, builtin, ARRAY_LEN(builtin), NULL);
+}
+
+void routes_free(struct manager *m)
+{
+    for (struct route_table *table; (table = m->routes); free(table))
+        m->routes = table->next;
+}
+
+/* ---- replies ---- */
+
+void api_reply(struct api_request *rq, unsigned status, json_t *json)
+{
+    rq->response.status = status;
+    rq->response.json = json;
+    if (rq->job)
+        job_end(rq->job);
+    rq->done(rq);
+}
+
+void api_fail(struct api_request *rq, unsigned status, const char *code, const char *format, ...)
+{
+    char message[2 * REASON_BYTES];
+    va_list args;
+    va_start(args, format);
+    vsnprintf(message, sizeof message, format, args);
+    va_end(args);
+    TEXT_SET(message, message);
+    api_reply(
+        rq, status,
+        json_pack("{s{ss so}}", "error", "code", code, "message", json_lossy_string(message)));
+}
+
+/* ---- arguments ---- */
+
+bool request_unpack(struct api_request *rq, const char *format, ...)
+{
+    json_t *empty = json_object();
+    json_error_t error;
+    va_list args;
+    va_start(args, format);
+    int err = json_vunpack_ex(rq->body ? rq->body : empty, &error, JSON_STRICT, format, args);
+    va_end(args);
+    json_decref(empty);
+    if (err < 0)
+        api_fail(rq, 400, "invalid",
+                 "the body of the request is not valid (%s); see /v1/openapi.json", error.text);
+    return err == 0;
+}
+
+bool request_check_name(struct api_request *rq, const char *noun, const char *name)
+{
+    if (name_is_valid(name))
+        return true;
+    api_fail(rq, 400, "invalid", "'%.80s' is not a valid name for a %s; " NAME_RULE, name, noun);
+    return false;
+}
+
+bool request_check_stored(struct api_request *rq, int err)
+{
+    if (err < 0)
+        api_fail(rq, 507, "no_space",
+                 "the catalog is full (%u records); delete unused volumes, and remove the disks "
+                 "that are gone",
+                 CATALOG_BLOCKS);
+    return err == 0;
+}
+
+bool request_has_flag(const struct api_request *rq, const char *key)
+{
+    return strcmp(field_text(rq->query, key), "true") == 0;
+}
+
+/* ---- dispatch ---- */
+
+static bool path_matches(const char *pattern, const char *path, char argument[NAME_MAX_BYTES])
+{
+    size_t prefix = strcspn(pattern, "{");
+    argument[0] = '\0';
+    if (!pattern[prefix])
+        return strcmp(pattern, path) == 0;
+    if (strncmp(pattern, path, prefix) != 0)
+        return false;
+    size_t len = strcspn(path + prefix, "/");
+    if (len == 0 || len >= NAME_MAX_BYTES || strcmp(pattern + prefix + 2, path + prefix + len) != 0)
+        return false;
+    memcpy(argument, path + prefix, len);
+    argument[len] = '\0';
+    return true;
+}
+
+static void refer_to_leader(struct manager *m, struct api_request *rq)
+{
+    const char *name = leader_name(m);
+    struct node leader;
+    if (name && book_find_name(m->book, name, &leader)) {
+        TEXT_SET(rq->response.leader, leader.client_address);
+        api_fail(rq, 307, "not_leader", "%s leads the cluster; send the request there", name);
+    } else {
+        api_fail(rq, 503, "no_leader", "no manager leads the cluster, because %s; see `qbd status`",
+                 m->term.volume ? "the catalog is not open yet or has no majority"
+                                : "no disk reports the catalog");
+    }
+}
+
+static void dispatch(struct manager *m, struct api_request *rq, const struct api_route *route)
+{
+    rq->catalog = manager_leads(m) ? m->term.catalog : NULL;
+    if (rq->host && book_host_is_removed(m->book, rq->host))
+        api_fail(rq, 403, "forbidden", "the host %s was removed from the cluster", rq->host);
+    else if (rq->role < route->role)
+        api_fail(rq, 403, "forbidden",
+                 "this caller is not allowed to %s %s; run the command on a host with disks",
+                 rq->method, rq->path);
+    else if (rq->body && !json_is_object(rq->body))
+        api_fail(rq, 400, "invalid", "the body of the request must be a JSON object");
+    else if (m->on_closed)
+        api_fail(rq, 503, "no_leader", "%s is shutting down; try again", m->self.name);
+    else if (!route->without_leader && !rq->catalog)
+        refer_to_leader(m, rq);
+    else
+        route->handle(rq);
+}
+
+void api_submit(struct manager *m, struct api_request *rq)
+{
+    bool path_exists = false;
+    rq->manager = m;
+    rq->job = NULL;
+    rq->response = (struct api_response){0};
+    for (const struct route_table *table = m->routes; table; table = table->next) {
+        for (const struct api_route *r = table->routes; r < table->routes + table->n; r++) {
+            if (!path_matches(r->path, rq->path, rq->argument))
+                continue;
+            path_exists = true;
+            if (strcmp(r->method, rq->method) == 0) {
+                rq->route_user = table->user;
+                dispatch(m, rq, r);
+                return;
+            }
+        }
+    }
+    api_fail(rq, path_exists ? 405 : 404, path_exists ? "method_not_allowed" : "not_found",
+             "the API has no route %.16s %.200s; see /v1/openapi.json", rq->method, rq->path);
+}

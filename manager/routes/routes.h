@@ -1,0 +1,114 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The handlers of the API's routes (manager/api.h), and what they share. */
+#ifndef QBD_MANAGER_ROUTES_ROUTES_H
+#define QBD_MANAGER_ROUTES_ROUTES_H
+
+#include "manager/api.h"
+#include "manager/control/rules.h"
+
+/* ---- router.c ---- */
+
+void routes_init(struct manager *m);
+void routes_free(struct manager *m);
+
+/* The following functions end the request if they return false. */
+
+/* Unpacks the body like json_unpack(), and refuses unknown members. */
+bool request_unpack(struct api_request *rq, const char *format, ...);
+bool request_check_name(struct api_request *rq, const char *noun, const char *name);
+/* Checks the result of catalog_update(). */
+bool request_check_stored(struct api_request *rq, int err);
+
+bool request_has_flag(const struct api_request *rq, const char *key); /* In its query. */
+
+/* ---- job.c ---- */
+
+struct job;
+typedef void job_step_fn(struct job *job);
+
+/* A request that takes several steps. api_reply() and api_fail() cancel and free it. It fails by
+ * itself at its deadline, and when the term of leadership ends. */
+struct job {
+    struct manager *manager;
+    struct api_request *rq;
+    struct tracked *group; /* Set by job_claim(). */
+    struct change change;
+    bool changed;        /* From now on, a failure is reported as an unknown outcome. */
+    bool without_leader; /* It survives the end of a term. */
+    job_step_fn *on_end; /* Optional. */
+    char action[128];    /* For messages, such as "delete volume db". */
+    char why[REASON_BYTES];
+    uint64_t started_ns;
+    /* Private: */
+    struct list link;
+    struct timer timer, deadline;
+    job_step_fn *step;
+    unsigned status;
+    json_t *result;
+};
+
+/* Returns `size` zeroed bytes that begin with the job. The format gives its action. */
+void *job_start(struct api_request *rq, size_t size, const char *format, ...) PRINTF_LIKE(3, 4);
+/* Keeps the control loop away from the group until the job ends. */
+void job_claim(struct job *job, struct tracked *t);
+/* Ends the request with "cannot ACTION: REASON", or with an unknown outcome. */
+void job_fail(struct job *job, unsigned status, const char *code, const char *format, ...)
+    PRINTF_LIKE(4, 5);
+void job_end(struct job *job);
+void jobs_abort(struct manager *m);
+
+/* Each of these functions continues with `step` later. */
+
+void job_refresh(struct job *job, enum collector_depth depth, job_step_fn *step);
+void job_refresh_group(struct job *job, uint64_t group, job_step_fn *step);
+void job_sync(struct job *job, job_step_fn *step);
+/* Waits briefly. The format says what is missing, in case the deadline passes. */
+void job_retry(struct job *job, job_step_fn *step, const char *format, ...) PRINTF_LIKE(3, 4);
+/* Changes the claimed group. c->user is the job. A refusal ends the request. */
+void job_change(struct job *job, int (*edit)(struct change *c, struct membership *m),
+                job_step_fn *step);
+
+/* ---- views.c ---- */
+
+/* The input of manager/health/health.h. */
+struct view {
+    struct health_input in;
+    struct health_disk *disks;
+    uint64_t *unplaced;
+    struct health_missing *missing;
+};
+void view_take(struct manager *m, struct view *ret);
+void view_free(struct view *v);
+json_t *view_volume(const struct view *v, const struct tracked *t);
+
+/* ---- volumes.c, disks.c: these functions end the request if they return NULL or false ---- */
+
+/* Returns the live volume whose id is the request's argument. */
+struct tracked *request_volume(struct api_request *rq);
+bool request_check_size(struct api_request *rq, json_int_t size_bytes);
+bool request_check_replicas(struct api_request *rq, json_int_t n);
+/* Finds a disk by its id or name. Of two disks with one name, `older` selects the replaced one. */
+struct inventory_node *request_disk(struct api_request *rq, const char *text, bool older);
+bool request_check_unused(struct api_request *rq, const struct inventory_node *disk);
+
+/* ---- progress.c ---- */
+
+/* Describes how far the members have left a disk. If `only` is set, other groups are ignored. With
+ * no disk, the work is done. */
+json_t *progress_of(struct manager *m, const struct inventory_node *disk,
+                    const struct tracked *only);
+
+/* ---- the handlers ---- */
+
+typedef void route_fn(struct api_request *rq);
+route_fn route_status, route_metrics, route_list_volumes, route_get_volume, route_list_disks,
+    route_get_disk, route_list_hosts, route_get_host, route_ok_to_stop, route_list_orphans;
+route_fn route_book, route_get_catalog, route_found_catalog, route_get_settings, route_set_settings,
+    route_upgrade;
+route_fn route_create_volume, route_change_volume, route_delete_volume, route_delete_orphan;
+route_fn route_attach, route_detach;
+route_fn route_move, route_get_move, route_cancel_move;
+route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,
+    route_cancel_lost, route_remove_disk, route_change_host, route_remove_host;
+
+#endif

@@ -1,0 +1,217 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes that only describe the cluster. Each polls the daemons first. */
+#include <stdlib.h>
+
+#include "manager/routes/routes.h"
+
+static bool is_hidden(void *user, const struct inventory_group *g)
+{
+    const struct manager *m = user;
+    const struct tracked *t = hash_get(&m->term.groups, g->id);
+    return t && !group_is_wanted(t);
+}
+
+void view_take(struct manager *m, struct view *v)
+{
+    const struct inventory_nodes *disks = &m->inventory->disks;
+    *v = (struct view){
+        .in = {.inventory = m->inventory, .now_ns = manager_now(m), .leader = leader_name(m)}};
+    if (!m->term.leading)
+        return;
+    v->in.disks = v->disks = calloc_must(disks->n, sizeof *v->disks);
+    v->in.unplaced = v->unplaced = calloc_must(m->term.groups.n, sizeof *v->unplaced);
+    v->in.missing = v->missing = calloc_must(m->term.groups.n, sizeof *v->missing);
+    v->in.heal_after_ns = settings_heal_after_ns(m);
+    v->in.guard = m->term.guard;
+    v->in.is_hidden = is_hidden;
+    v->in.user = m;
+    for (uint32_t i = 0; i < disks->n; i++)
+        v->disks[i] = disk_facts(m, disks->at[i]);
+    const struct tracked *t;
+    for (uint32_t i = 0; (t = groups_next(m, &i));) {
+        v->in.n_orphans += t->orphan;
+        if (t->unplaced)
+            v->unplaced[v->in.n_unplaced++] = t->id;
+        if (!t->n_jobs && group_is_missing(t))
+            v->missing[v->in.n_missing++] = (struct health_missing){t->id, group_name(t)};
+    }
+}
+
+void view_free(struct view *v)
+{
+    free(v->disks);
+    free(v->unplaced);
+    free(v->missing);
+}
+
+json_t *view_volume(const struct view *v, const struct tracked *t)
+{
+    const struct inventory_group *g = group_reports(t);
+    if (!g)
+        return health_missing_volume(&(struct health_missing){t->id, group_name(t)});
+    return health_volume(&v->in, g, true);
+}
+
+/* Returns the body, or NULL after it has ended the request. */
+typedef json_t *render_fn(struct api_request *rq, const struct view *v);
+
+struct viewing {
+    struct job job;
+    render_fn *render;
+};
+
+static void render(struct job *job)
+{
+    struct view v;
+    view_take(job->manager, &v);
+    json_t *body = container_of(job, struct viewing, job)->render(job->rq, &v);
+    view_free(&v);
+    if (body)
+        api_reply(job->rq, 200, body);
+}
+
+static struct job *start_viewing(struct api_request *rq, render_fn *fn)
+{
+    struct viewing *v = job_start(rq, sizeof *v, "read %s", rq->path);
+    v->render = fn;
+    return &v->job;
+}
+
+static json_t *render_status(struct api_request *rq, const struct view *v)
+{
+    return health_status(&v->in);
+}
+
+void route_status(struct api_request *rq)
+{
+    job_refresh(start_viewing(rq, render_status), COLLECT_HEALTH, render);
+}
+
+static json_t *render_metrics(struct api_request *rq, const struct view *v)
+{
+    rq->response.text = health_metrics(&v->in);
+    api_reply(rq, 200, NULL);
+    return NULL;
+}
+
+void route_metrics(struct api_request *rq)
+{
+    struct job *job = start_viewing(rq, render_metrics);
+    job->without_leader = true;
+    job_refresh(job, COLLECT_METRICS, render);
+}
+
+static json_t *render_volumes(struct api_request *rq, const struct view *v)
+{
+    if (!json_object_get(rq->query, "name"))
+        return health_volumes(&v->in, request_has_flag(rq, "detailed"));
+    const char *name = field_text(rq->query, "name");
+    const struct tracked *t = name_owner(rq->manager, name);
+    if (!t || group_record_state(t) != RECORD_LIVE || strcmp(group_name(t), name) != 0)
+        return json_array();
+    return json_pack("[o]", view_volume(v, t));
+}
+
+void route_list_volumes(struct api_request *rq)
+{
+    const struct tracked *t = name_owner(rq->manager, field_text(rq->query, "name"));
+    struct job *job = start_viewing(rq, render_volumes);
+    if (t)
+        job_refresh_group(job, t->id, render);
+    else
+        job_refresh(job, COLLECT_HEALTH, render);
+}
+
+static json_t *render_volume(struct api_request *rq, const struct view *v)
+{
+    const struct tracked *t = request_volume(rq);
+    return t ? view_volume(v, t) : NULL;
+}
+
+void route_get_volume(struct api_request *rq)
+{
+    const struct tracked *t = request_volume(rq);
+    if (t)
+        job_refresh_group(start_viewing(rq, render_volume), t->id, render);
+}
+
+static json_t *render_disks(struct api_request *rq, const struct view *v)
+{
+    return health_disks(&v->in);
+}
+
+void route_list_disks(struct api_request *rq)
+{
+    job_refresh(start_viewing(rq, render_disks), COLLECT_HEALTH, render);
+}
+
+static json_t *render_disk(struct api_request *rq, const struct view *v)
+{
+    const struct inventory_node *disk = request_disk(rq, rq->argument, false);
+    return disk ? health_disk(&v->in, disk) : NULL;
+}
+
+void route_get_disk(struct api_request *rq)
+{
+    job_refresh(start_viewing(rq, render_disk), COLLECT_HEALTH, render);
+}
+
+static json_t *render_hosts(struct api_request *rq, const struct view *v)
+{
+    return health_hosts(&v->in);
+}
+
+void route_list_hosts(struct api_request *rq)
+{
+    job_refresh(start_viewing(rq, render_hosts), COLLECT_HEALTH, render);
+}
+
+static json_t *render_host(struct api_request *rq, const struct view *v)
+{
+    json_t *host = health_host(&v->in, rq->argument);
+    if (!host)
+        api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", rq->argument);
+    return host;
+}
+
+void route_get_host(struct api_request *rq)
+{
+    job_refresh(start_viewing(rq, render_host), COLLECT_HEALTH, render);
+}
+
+static json_t *render_ok_to_stop(struct api_request *rq, const struct view *v)
+{
+    json_t *host = render_host(rq, v);
+    if (!host)
+        return NULL;
+    json_decref(host);
+    return health_ok_to_stop(&v->in, rq->argument);
+}
+
+void route_ok_to_stop(struct api_request *rq)
+{
+    job_refresh(start_viewing(rq, render_ok_to_stop), COLLECT_HEALTH, render);
+}
+
+static json_t *render_orphans(struct api_request *rq, const struct view *v)
+{
+    json_t *all = json_array();
+    const struct tracked *t;
+    for (uint32_t i = 0; (t = groups_next(rq->manager, &i));) {
+        const struct inventory_group *g = t->orphan ? group_reports(t) : NULL;
+        if (!g)
+            continue;
+        json_t *disks = json_array();
+        for (const struct inventory_member *m = g->members; m; m = m->next)
+            json_array_append_new(disks, json_string(m->disk->node.name));
+        json_array_append_new(all, json_pack("{ss ss sI so}", "id", group_key(t->id).text, "name",
+                                             group_name(t), "used_bytes",
+                                             (json_int_t)inventory_used_bytes(g), "disks", disks));
+    }
+    return all;
+}
+
+void route_list_orphans(struct api_request *rq)
+{
+    job_refresh(start_viewing(rq, render_orphans), COLLECT_ROWS, render);
+}

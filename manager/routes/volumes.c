@@ -1,0 +1,241 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes that change and delete volumes. */
+#include <stdio.h>
+
+#include "base/util/units.h"
+#include "manager/routes/routes.h"
+
+static struct tracked *find_argument(struct api_request *rq)
+{
+    uint64_t id = group_key_parse(rq->argument);
+    return hash_get(&rq->manager->term.groups, id) ? group_track(rq->manager, id) : NULL;
+}
+
+struct tracked *request_volume(struct api_request *rq)
+{
+    struct tracked *t = find_argument(rq);
+    if (t && group_record_state(t) == RECORD_LIVE)
+        return t;
+    api_fail(rq, 404, "not_found", "there is no volume with the id %s; see `qbd volume list`",
+             rq->argument);
+    return NULL;
+}
+
+bool request_check_size(struct api_request *rq, json_int_t size_bytes)
+{
+    if (size_bytes > 0 && size_bytes % BLOCK_SIZE == 0 &&
+        (uint64_t)size_bytes / BLOCK_SIZE <= GROUP_BLOCKS_MAX)
+        return true;
+    api_fail(rq, 400, "invalid", "the size of a volume must be a multiple of 4K, from 4K to %s",
+             size_text(GROUP_BLOCKS_MAX * BLOCK_SIZE).s);
+    return false;
+}
+
+bool request_check_replicas(struct api_request *rq, json_int_t n)
+{
+    if (n == 1 || n == 3 || n == 5)
+        return true;
+    api_fail(rq, 400, "invalid", "the number of replicas must be 1, 3 or 5");
+    return false;
+}
+
+/* ---- changing ---- */
+
+struct alteration {
+    struct job job;
+    const char *name;
+    json_int_t size_bytes, replicas;
+    int shrink, read_only;
+    json_t *clients;
+    char client_list[LABEL_CLIENTS_BYTES];
+};
+
+static bool asks_for(const struct alteration *a, const char *key)
+{
+    return json_object_get(a->job.rq->body, key);
+}
+
+static int alter(struct change *c, struct membership *m)
+{
+    const struct alteration *a = c->user;
+    uint64_t size_blocks = a->size_bytes ? (uint64_t)a->size_bytes / BLOCK_SIZE : m->size_blocks;
+    if (m->label.state == LABEL_DELETED)
+        return -EIDRM;
+    if (size_blocks < m->size_blocks && !a->shrink)
+        return change_refuse(c, -EINVAL,
+                             "it has %s, and a smaller size discards data; use --shrink to do that",
+                             size_text((uint64_t)m->size_blocks * BLOCK_SIZE).s);
+    m->size_blocks = size_blocks;
+    if (a->name)
+        TEXT_SET(m->label.name, a->name);
+    if (a->replicas)
+        m->label.n_replicas = (uint8_t)a->replicas;
+    if (a->clients)
+        TEXT_SET(m->label.clients, a->client_list);
+    if (asks_for(a, "read_only"))
+        m->label.flags = (m->label.flags & ~LABEL_READ_ONLY) | (a->read_only ? LABEL_READ_ONLY : 0);
+    return 0;
+}
+
+static void reply_altered(struct job *job)
+{
+    struct view v;
+    view_take(job->manager, &v);
+    api_reply(job->rq, 200, view_volume(&v, job->group));
+    view_free(&v);
+}
+
+static void on_altered(struct job *job)
+{
+    const struct alteration *a = container_of(job, struct alteration, job);
+    if (a->name &&
+        group_update_record(job->group, json_pack("{ss sn}", "name", a->name, "new_name")))
+        job_fail(job, 507, "no_space", "its record is too long");
+    else
+        job_refresh(job, COLLECT_ROWS, reply_altered);
+}
+
+static void send_alteration(struct job *job)
+{
+    job_change(job, alter, on_altered);
+}
+
+/* The record owns both names until the label has changed, so a new leader gives away neither. */
+static void reserve_name(struct alteration *a)
+{
+    struct tracked *t = a->job.group, *user = name_user(t->manager, a->name);
+    const char *pending = field_text(group_record(t), "new_name");
+    if (user && user != t)
+        job_fail(&a->job, 409, "name_taken", "a volume named %s already exists", a->name);
+    else if (*pending && strcmp(pending, a->name) != 0)
+        job_fail(&a->job, 409, "refused", "it is being renamed to %s; try again later", pending);
+    else if (request_check_stored(a->job.rq,
+                                  group_update_record(t, json_pack("{ss}", "new_name", a->name))))
+        job_sync(&a->job, send_alteration);
+}
+
+static bool client_is_valid(const char *client)
+{
+    size_t n = 0;
+    while (client && client[n] >= ' ' && client[n] <= '~' && client[n] != ',')
+        n++;
+    return n > 0 && !client[n];
+}
+
+static bool join_clients(struct alteration *a)
+{
+    size_t len = 0, n = json_array_size(a->clients);
+    bool valid = json_is_array(a->clients);
+    for (size_t i = 0; valid && i < n; i++) {
+        const char *client = json_string_value(json_array_get(a->clients, i));
+        if (client_is_valid(client))
+            len += (size_t)snprintf(a->client_list + len, sizeof a->client_list - len, "%s%s",
+                                    i ? "," : "", client);
+        valid = client_is_valid(client) && len < sizeof a->client_list;
+    }
+    if (!valid)
+        job_fail(&a->job, 400, "invalid",
+                 "the clients must be a list of ASCII names with at most %d characters in all",
+                 LABEL_CLIENTS_BYTES - 1);
+    return valid;
+}
+
+static bool check_hosts(struct alteration *a)
+{
+    const struct tracked *t = a->job.group;
+    struct plan_group g = {.id = t->id, .n_wanted = (uint8_t)a->replicas};
+    uint32_t disks[MEMBERS_MAX];
+    struct survey s;
+    if (a->replicas <= t->membership.label.n_replicas)
+        return true;
+    survey_take(t->manager, &s);
+    int err = plan_place(&s.input, &g, disks);
+    survey_free(&s);
+    if (err == -ENODEV)
+        job_fail(&a->job, 409, "too_few_hosts",
+                 "it needs a usable disk on each of %u hosts; add or start hosts", g.n_wanted);
+    return err != -ENODEV;
+}
+
+void route_change_volume(struct api_request *rq)
+{
+    struct tracked *t = request_volume(rq);
+    if (!t)
+        return;
+    struct alteration *a = job_start(rq, sizeof *a, "change volume %s", group_name(t));
+    job_claim(&a->job, t);
+    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?b}", "name", &a->name, "size_bytes",
+                        &a->size_bytes, "shrink", &a->shrink, "replicas", &a->replicas, "clients",
+                        &a->clients, "read_only", &a->read_only) ||
+        (a->name && !request_check_name(rq, "volume", a->name)) ||
+        (asks_for(a, "size_bytes") && !request_check_size(rq, a->size_bytes)) ||
+        (asks_for(a, "replicas") && !request_check_replicas(rq, a->replicas)) ||
+        (a->clients && !join_clients(a)) || !check_hosts(a))
+        return;
+    if (a->name)
+        reserve_name(a);
+    else
+        send_alteration(&a->job);
+}
+
+/* ---- deleting ---- */
+
+static void reply_deleted(struct api_request *rq, struct tracked *t)
+{
+    if (!request_check_stored(rq, group_write_tombstone(t)))
+        return;
+    log_info("volume %s was deleted", group_name(t));
+    api_reply_when_durable(rq, 200, json_pack("{ss}", "id", group_key(t->id).text));
+}
+
+static void on_deleted(struct job *job)
+{
+    reply_deleted(job->rq, job->group);
+}
+
+static int mark_deleted(struct change *c, struct membership *m)
+{
+    if (m->label.attached_to[0])
+        return change_refuse(c, -EPERM, "it is attached to %s; run `qbd detach %s` there first",
+                             m->label.attached_to, m->label.name);
+    m->label.state = LABEL_DELETED;
+    return 0;
+}
+
+static void delete_volume(struct job *job)
+{
+    if (rule_has_majority(job->group, 0))
+        job_change(job, mark_deleted, on_deleted);
+    else if (request_has_flag(job->rq, "force"))
+        on_deleted(job);
+    else
+        job_fail(job, 503, "unavailable",
+                 "a majority of its replicas does not answer; start their disks, or use --force");
+}
+
+void route_delete_volume(struct api_request *rq)
+{
+    struct tracked *t = find_argument(rq);
+    if (t && group_record_state(t) == RECORD_DELETED) {
+        reply_deleted(rq, t);
+    } else if (request_volume(rq)) {
+        struct job *job = job_start(rq, sizeof *job, "delete volume %s", group_name(t));
+        job_claim(job, t);
+        job_refresh(job, COLLECT_ROWS, delete_volume);
+    }
+}
+
+static void delete_orphan(struct job *job)
+{
+    struct tracked *t = find_argument(job->rq);
+    if (t && t->orphan && !rule_has_majority(t, 0))
+        reply_deleted(job->rq, t);
+    else
+        job_fail(job, 404, "not_found", "there is no orphan with this id");
+}
+
+void route_delete_orphan(struct api_request *rq)
+{
+    job_refresh(job_start(rq, sizeof(struct job), "delete the orphan %s", rq->argument),
+                COLLECT_ROWS, delete_orphan);
+}

@@ -1,0 +1,72 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The interface through which the NBD server finds exports and learns who may use them.
+ *
+ * An answer may take time. The server repeats its question regularly, and after
+ * nbd_client_wake(), until it has a decision or the client has waited for attach_wait_ns.
+ */
+#ifndef QBD_NBDSERVER_NBD_DIRECTORY_H
+#define QBD_NBDSERVER_NBD_DIRECTORY_H
+
+#include "nbdserver/nbd/export.h"
+
+#define EXPORT_WHY_MAX 512u
+
+struct nbd_server;
+
+enum export_verdict {
+    EXPORT_WAIT,      /* `why` says what the client waits for. */
+    EXPORT_ADMIT,     /* The client may use `export`, or the list is complete. */
+    EXPORT_MOVE,      /* The question must be repeated at `server`, on another thread. */
+    EXPORT_UNKNOWN,   /* There is no such export. */
+    EXPORT_ELSEWHERE, /* This front end cannot serve the client, but another may. */
+    EXPORT_FORBIDDEN, /* The volume's attachment keeps the client out. */
+    EXPORT_DENIED,    /* The client's identity keeps it out. TLS may give it a better identity. */
+};
+
+struct export_answer {
+    enum export_verdict verdict;
+    struct export *export;
+    struct nbd_server *server;
+    char why[EXPORT_WHY_MAX];
+};
+
+struct export_directory {
+    /* Decides about client->asked. An admitted client's export is valid until leave(). */
+    void (*select)(struct export_directory *d, struct export_client *client,
+                   struct export_answer *ret);
+    /* Answers EXPORT_ADMIT after it has called nbd_client_list() for each export. */
+    void (*list)(struct export_directory *d, struct export_client *client,
+                 struct export_answer *ret);
+    /*
+     * Ends a question, or the use of an export. The client's requests may still be in flight, and
+     * export.n_requests counts them.
+     */
+    void (*leave)(struct export_directory *d, struct export_client *client);
+};
+
+/* Sets the verdict and its reason. */
+void export_answer_set(struct export_answer *a, enum export_verdict verdict, const char *fmt, ...)
+    PRINTF_LIKE(3, 4);
+
+/* A directory may call these functions for a client until leave(). */
+
+/* Makes the server repeat its question in the next iteration, if the client still waits. */
+void nbd_client_wake(struct export_client *client);
+/* Adds an export to the reply to LIST. `description` may be NULL. */
+void nbd_client_list(struct export_client *client, const char *name, const char *description);
+/* Returns true if the client is in the transmission phase and its connection has not ended. */
+bool nbd_client_is_active(const struct export_client *client);
+/* Closes the connection and abandons its requests. leave() follows in a later iteration. */
+void nbd_client_drop(struct export_client *client, const char *why);
+
+/* The clients of one volume, for its health report. */
+struct nbd_waiters {
+    uint32_t n_connected;
+    /* The time since which the oldest request or handshake has waited for the server, or 0. */
+    uint64_t oldest_ns;
+    bool waits_for_memory; /* A request waits for admission. */
+};
+void nbd_client_count(const struct export_client *client, struct nbd_waiters *sum);
+
+#endif

@@ -1,0 +1,40 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Export names, which have the form VOLUME[@SNAPSHOT][+OPTION]... (docs/guide/nbd.md). */
+#ifndef QBD_NBDSERVER_NBD_NAME_H
+#define QBD_NBDSERVER_NBD_NAME_H
+
+#include "base/tls/tls.h"
+
+#define EXPORT_NAME_MAX_BYTES 1024u /* Enough for the result of export_name_format(). */
+
+/* The facts about a client on which access to a volume depends. */
+struct client_identity {
+    char host[NAME_MAX_BYTES];  /* The common name of its certificate, or "". */
+    char psk[TLS_PSK_NAME_MAX]; /* The name of its pre-shared key, or "". */
+    char address[ADDRESS_MAX_BYTES];
+    bool is_operator; /* It has the certificate of a manager host or a storage host. */
+};
+
+struct export_name {
+    char volume[NAME_MAX_BYTES]; /* "" selects the cluster's only volume. */
+    char snapshot[NAME_MAX_BYTES];
+    bool read_only; /* +ro */
+    bool holder;    /* +holder: only the holder may serve the client. */
+    bool has_token; /* +token=HEX */
+    uint64_t token;
+    uint64_t group; /* +id=DECIMAL selects the volume whatever its name is. Otherwise it is 0. */
+    /* +standby: another front end asks. Only then may the name have the remaining options. */
+    bool standby;
+    bool scout; /* +scout: the connection only watches the holder, and serves no client. */
+    /* +bound=HEX: an earlier holder has admitted the client under this token. */
+    bool is_bound;
+    uint64_t bound_token;
+    /* +host=, +psk=, +from= and +operator: the standby's client. Texts are in hexadecimal. */
+    struct client_identity client;
+};
+
+/* Parses untrusted text. Returns NULL, or a static sentence that describes the fault. */
+MUST_USE const char *export_name_parse(const uint8_t *text, size_t len, struct export_name *ret);
+void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_BYTES]);
+
+#endif

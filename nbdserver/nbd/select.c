@@ -1,0 +1,304 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The options that select or list exports: EXPORT_NAME, INFO, GO and LIST. The connection waits in
+ * NBD_ATTACHING until the directory has decided.
+ *
+ * Invariant: a client enters transmission in the same step in which the directory admits it, so
+ * the volume's label cannot change in between.
+ */
+#include <stdarg.h>
+#include <stdio.h>
+
+#include "nbdserver/nbd/option.h"
+
+/* "The final time it was sent, it referred to the same export name that was ultimately selected".
+ */
+static bool selected_allocation(const struct nbd_conn *c, const struct export *x)
+{
+    const char *of = c->agreed.allocation_of;
+    return c->agreed.allocation &&
+           (strcmp(of, c->client.asked.volume) == 0 || strcmp(of, x->name) == 0);
+}
+
+static uint16_t transmission_flags(const struct nbd_conn *c, const struct export *x)
+{
+    /* CAN_MULTI_CONN: a write is answered when it is chosen, hence durable and seen by every later
+     * read; FLUSH and FUA add nothing to that on any connection. */
+    uint16_t flags = NBD_FLAG_HAS_FLAGS | NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA |
+                     NBD_FLAG_CAN_MULTI_CONN | NBD_FLAG_SEND_CACHE;
+    if (nbd_is_read_only(c, x))
+        flags |= NBD_FLAG_READ_ONLY;
+    else /* "MUST set [FAST_ZERO] to 0 if WRITE_ZEROES is not set" */
+        flags |= NBD_FLAG_SEND_TRIM | NBD_FLAG_SEND_WRITE_ZEROES | NBD_FLAG_SEND_FAST_ZERO;
+    /* SEND_DF: "MUST leave this flag clear if structured replies have not been negotiated". */
+    if (nbd_has_chunks(c))
+        flags |= NBD_FLAG_SEND_DF;
+    /* "MUST NOT advertise this bit unless the client successfully negotiates extended headers ...,
+     * and SHOULD NOT ... if the client does not negotiate metacontexts". */
+    if (c->agreed.extended_headers && selected_allocation(c, x))
+        flags |= NBD_FLAG_BLOCK_STATUS_PAYLOAD;
+    return flags;
+}
+
+/* ---- INFO, GO, EXPORT_NAME ---- */
+
+static void enter_transmission(struct nbd_conn *c)
+{
+    timer_cancel(c->server->reactor, &c->timer);
+    c->export = c->go.export;
+    nbd_volume_of(c->export)->payload_bytes += c->unsent_charge;
+    c->tells_allocation = selected_allocation(c, c->export);
+    c->relayed = c->client.asked.standby;
+    c->state = NBD_REQUEST;
+    log_info("NBD client %s uses %s (%s%s)", c->conn->peer, c->export->name,
+             c->agreed.extended_headers     ? "extended headers"
+             : c->agreed.structured_replies ? "structured replies"
+                                            : "simple replies",
+             nbd_is_read_only(c, c->export) ? ", read-only" : "");
+}
+
+static void send_infos(struct nbd_conn *c)
+{
+    const struct nbd_go *go = &c->go;
+    const struct export *x = go->export;
+    /* "The server MUST send an NBD_INFO_EXPORT at some point before sending an NBD_REP_ACK". */
+    struct nbd_info_export e = {
+        .type = htobe16(NBD_INFO_EXPORT),
+        .size_bytes = htobe64(x->size_bytes),
+        .flags = htobe16(transmission_flags(c, x)),
+    };
+    option_reply(c, go->option, NBD_REP_INFO, &e, sizeof e);
+    if (go->want_block_size) {
+        struct nbd_info_block_size b = {
+            .type = htobe16(NBD_INFO_BLOCK_SIZE),
+            .minimum = htobe32(NBD_BLOCK_MINIMUM),
+            .preferred = htobe32(NBD_BLOCK_PREFERRED),
+            .maximum_payload = htobe32(NBD_PAYLOAD_MAX),
+        };
+        option_reply(c, go->option, NBD_REP_INFO, &b, sizeof b);
+    }
+    if (go->want_name) {
+        uint16_t type = htobe16(NBD_INFO_NAME);
+        const char *name = x->name;
+        option_reply_2(c, go->option, NBD_REP_INFO,
+                       (struct bytes){(const uint8_t *)&type, sizeof type},
+                       (struct bytes){(const uint8_t *)name, strlen(name)});
+    }
+    if (go->want_description && x->description) {
+        uint16_t type = htobe16(NBD_INFO_DESCRIPTION);
+        option_reply_2(c, go->option, NBD_REP_INFO,
+                       (struct bytes){(const uint8_t *)&type, sizeof type},
+                       (struct bytes){(const uint8_t *)x->description, strlen(x->description)});
+    }
+    if (go->want_token) {
+        struct nbd_info_token t = {.type = htobe16(NBD_INFO_QBD_TOKEN),
+                                   .token = htobe64(c->client.token)};
+        option_reply(c, go->option, NBD_REP_INFO, &t, sizeof t);
+    }
+    option_ack(c, go->option);
+}
+
+static void go_accept(struct nbd_conn *c)
+{
+    if (c->go.option == NBD_OPT_EXPORT_NAME) {
+        struct nbd_export_name_reply r = {
+            .size_bytes = htobe64(c->go.export->size_bytes),
+            .flags = htobe16(transmission_flags(c, c->go.export)),
+        };
+        /* "124 bytes, zeroes (reserved) (unless NBD_FLAG_C_NO_ZEROES was negotiated)". */
+        size_t len = c->no_zeroes ? offsetof(struct nbd_export_name_reply, zeroes) : sizeof r;
+        conn_send(c->conn, &(struct segment){NULL, &r, (uint32_t)len}, 1);
+    } else {
+        send_infos(c); /* GO: "MUST NOT send any zero padding bytes after the NBD_REP_ACK data" */
+    }
+    if (c->go.option != NBD_OPT_INFO && c->state != NBD_CLOSED)
+        enter_transmission(c);
+}
+
+/*
+ * "NBD_REP_ERR_UNKNOWN: the server SHOULD NOT send NBD_REP_INFO replies", and negotiation
+ * continues. EXPORT_NAME has no error reply: "MUST terminate the session".
+ */
+void option_refuse(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why)
+{
+    c->state = NBD_OPTION;
+    if (option == NBD_OPT_EXPORT_NAME)
+        nbd_fail(c, "EXPORT_NAME cannot be served: %s", why);
+    else
+        option_error(c, option, type, why);
+}
+
+static void set_attach_timer(struct nbd_conn *c)
+{
+    uint64_t at = io_now(c->server->reactor) + NBD_ATTACH_POLL_NS;
+    timer_set(c->server->reactor, &c->timer, at < c->go.deadline_ns ? at : c->go.deadline_ns);
+}
+
+void export_answer_set(struct export_answer *a, enum export_verdict verdict, const char *fmt, ...)
+{
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(a->why, sizeof a->why, fmt, ap);
+    va_end(ap);
+    a->verdict = verdict;
+}
+
+/* A standby passes every refusal on to its client, except ERR_SHUTDOWN, after which it retries. */
+static uint32_t refusal_type(struct nbd_conn *c, struct export_answer *a)
+{
+    bool is_transient = a->verdict == EXPORT_WAIT || a->verdict == EXPORT_ELSEWHERE;
+    if (c->server->shutting_down || (is_transient && c->client.asked.standby))
+        return NBD_REP_ERR_SHUTDOWN;
+    if (a->verdict == EXPORT_DENIED)
+        return nbd_deny(c, a->why);
+    /* Allowing only one writer is a policy. A volume without a majority is merely unavailable. */
+    return a->verdict == EXPORT_WAIT || a->verdict == EXPORT_UNKNOWN ? NBD_REP_ERR_UNKNOWN
+                                                                     : NBD_REP_ERR_POLICY;
+}
+
+void nbd_leave_directory(struct nbd_conn *c)
+{
+    c->server->directory->leave(c->server->directory, &c->client);
+}
+
+static void end_wait(struct nbd_conn *c, struct export_answer *a)
+{
+    struct reactor *r = c->server->reactor;
+    /* The server's wait does not count against the client's deadline. */
+    c->handshake_deadline_ns += io_now(r) - c->go.since_ns;
+    /* qbd attach stays in the handshake, and repeats INFO to see the volume's size. */
+    if (a->verdict == EXPORT_ADMIT && c->client.asked.has_token)
+        c->handshake_deadline_ns = io_now(r) + c->server->handshake_timeout_ns;
+    timer_set(r, &c->timer, c->handshake_deadline_ns);
+    c->state = NBD_OPTION;
+    c->go.export = a->export;
+    if (a->verdict != EXPORT_ADMIT)
+        option_refuse(c, c->go.option, refusal_type(c, a), a->why);
+    else if (c->go.option == NBD_OPT_LIST)
+        option_ack(c, c->go.option);
+    else
+        go_accept(c);
+    if (!nbd_in_transmission(c))
+        nbd_leave_directory(c);
+    if (c->state != NBD_CLOSED)
+        nbd_resume(c, NBD_PAUSE_ATTACHING);
+}
+
+void nbd_attach_check(struct nbd_conn *c, bool may_move)
+{
+    assert(c->state == NBD_ATTACHING);
+    struct nbd_server *s = c->server;
+    struct export_answer a = {.verdict = EXPORT_WAIT};
+    if (s->shutting_down)
+        export_answer_set(&a, EXPORT_ELSEWHERE, "the server is shutting down");
+    else if (c->go.option == NBD_OPT_LIST)
+        s->directory->list(s->directory, &c->client, &a);
+    else
+        s->directory->select(s->directory, &c->client, &a);
+    if (c->state == NBD_CLOSED)
+        return;
+    if (a.verdict == EXPORT_MOVE && may_move)
+        nbd_conn_move(c, a.server);
+    else if (a.verdict == EXPORT_MOVE)
+        nbd_client_wake(&c->client);
+    else if (a.verdict == EXPORT_WAIT && io_now(s->reactor) < c->go.deadline_ns)
+        set_attach_timer(c);
+    else
+        end_wait(c, &a);
+}
+
+void nbd_client_wake(struct export_client *client)
+{
+    struct nbd_conn *c = container_of(client, struct nbd_conn, client);
+    if (c->state == NBD_ATTACHING)
+        timer_set(c->server->reactor, &c->timer, io_now(c->server->reactor));
+}
+
+static void go_start(struct nbd_conn *c, const struct nbd_go *go, struct bytes name)
+{
+    struct export_client *k = &c->client;
+    const char *wrong = export_name_parse(name.at, name.len, &k->asked);
+    if (wrong) {
+        option_refuse(c, go->option, NBD_REP_ERR_UNKNOWN, wrong);
+        return;
+    }
+    uint64_t now = io_now(c->server->reactor);
+    k->read_only = k->asked.read_only || k->asked.scout;
+    nbd_identify(c);
+    c->go = *go;
+    c->go.want_token &= k->asked.standby;
+    c->go.since_ns = now;
+    c->go.deadline_ns = now + c->server->attach_wait_ns;
+    c->state = NBD_ATTACHING;
+    nbd_attach_check(c, false);
+}
+
+void on_export_name(struct nbd_conn *c, uint32_t option, struct bytes name)
+{
+    /* "Once extended headers are successfully requested, a client MUST NOT use
+     * NBD_OPT_EXPORT_NAME." */
+    const char *wrong =
+        c->agreed.extended_headers ? "extended headers need NBD_OPT_GO" : option_check_string(name);
+    struct nbd_go go = {.option = option};
+    if (wrong)
+        option_refuse(c, option, 0, wrong);
+    else
+        go_start(c, &go, name);
+}
+
+/* Data: 32 bits length of name, name, 16 bits number of information requests, 16 bits each. */
+void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
+{
+    const uint32_t fixed = 4 + 2;
+    /* "length of name: MUST be no larger than the option data length - 6" */
+    if (d.len < fixed || take_be32(d.at) > d.len - fixed) {
+        option_error(c, option, NBD_REP_ERR_INVALID, "the name is longer than the option's data");
+        return;
+    }
+    struct bytes name = {d.at + 4, take_be32(d.at)};
+    const uint8_t *requests = name.at + name.len + 2;
+    size_t n = take_be16(name.at + name.len);
+    if (d.len != fixed + name.len + 2 * n) {
+        option_error(c, option, NBD_REP_ERR_INVALID,
+                     "the number of information requests does not match the option's data");
+        return;
+    }
+    const char *wrong = option_check_string(name);
+    if (wrong) {
+        option_error(c, option, NBD_REP_ERR_INVALID, wrong);
+        return;
+    }
+    struct nbd_go go = {.option = option};
+    /* "The server MUST ignore any information requests it does not understand." A repeated one is
+     * answered once. */
+    for (size_t i = 0; i < n; i++) {
+        uint16_t type = take_be16(requests + 2 * i);
+        go.want_name |= type == NBD_INFO_NAME;
+        go.want_description |= type == NBD_INFO_DESCRIPTION;
+        go.want_block_size |= type == NBD_INFO_BLOCK_SIZE;
+        go.want_token |= type == NBD_INFO_QBD_TOKEN;
+    }
+    go_start(c, &go, name);
+}
+
+/* ---- LIST ---- */
+
+void nbd_client_list(struct export_client *client, const char *name, const char *description)
+{
+    struct nbd_conn *c = container_of(client, struct nbd_conn, client);
+    /* 32 bits length of name, name, the rest is "suitable for direct display to a human being". */
+    uint8_t head[4 + NAME_MAX_BYTES];
+    uint32_t len = (uint32_t)strlen(name), be = htobe32(len);
+    const char *text = description ? description : "";
+    assert(len < NAME_MAX_BYTES);
+    memcpy(head, &be, 4);
+    memcpy(head + 4, name, len);
+    if (c->state != NBD_CLOSED)
+        option_reply_2(c, NBD_OPT_LIST, NBD_REP_SERVER, (struct bytes){head, 4 + len},
+                       (struct bytes){(const uint8_t *)text, strlen(text)});
+}
+
+void on_list(struct nbd_conn *c, uint32_t option, struct bytes data)
+{
+    go_start(c, &(struct nbd_go){.option = option}, data);
+}

@@ -1,0 +1,265 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The life cycle of the volumes that a service has open.
+ *
+ * Invariants:
+ * - A volume is released only without clients and orders, unless the service stops.
+ * - It is freed when no connection, request or link to a holder points to it.
+ * - Its clients are judged by a new label before the relay passes their requests to the session.
+ */
+#include "nbdserver/served.h"
+
+#include <stdlib.h>
+
+#include "base/util/log.h"
+
+struct nbd_waiters served_waiters(const struct served_volume *sv)
+{
+    struct nbd_waiters w = {0};
+    list_for_each(n, &sv->admissions)
+        nbd_client_count(container_of(n, struct admission, link)->client, &w);
+    return w;
+}
+
+void served_report(struct served_volume *sv)
+{
+    struct service *s = sv->service;
+    const struct export *session = volume_export(sv->volume);
+    struct nbd_waiters w = served_waiters(sv);
+    struct volume_clients clients = {
+        .export = &sv->relay.export,
+        /* Stopping disconnects the clients. They then wait for another front end, which the last
+           report has to say. */
+        .n_connected = s->stopping ? sv->clients_at_stop : w.n_connected,
+        .oldest_ns = w.oldest_ns,
+        .waits_for_memory = w.waits_for_memory,
+        .failed_ns = session->failed_ns,
+        .error = session->failed_error,
+        .accept_error = service_accept_error(s),
+    };
+    volume_report(sv->volume, &clients);
+}
+
+/* ---- opening ---- */
+
+static void on_relay_state(void *user, struct relay *r)
+{
+    admission_review(user);
+}
+
+static void on_state(void *user, struct volume *v)
+{
+    struct served_volume *sv = user;
+    struct service *s = sv->service;
+    /* Report first, so that the status shows this front end when a client's handshake ends. */
+    served_report(sv);
+    admission_review(sv);
+    relay_update(&sv->relay);
+    served_sweep_soon(s);
+    if (s->cb.on_state)
+        s->cb.on_state(s->cb.user, v);
+}
+
+static void on_fenced(void *user, struct volume *v)
+{
+    struct served_volume *sv = user;
+    struct service *s = sv->service;
+    admission_drop_all(sv, "another front end has taken over the volume");
+    relay_fenced(&sv->relay);
+    sv->order_until_ns = 0;
+    served_sweep_soon(s);
+    if (s->cb.on_fenced)
+        s->cb.on_fenced(s->cb.user, v);
+}
+
+static int open_session(struct served_volume *sv, const struct membership *hint)
+{
+    struct service *s = sv->service;
+    struct volume_options o = {
+        .book = s->options.book,
+        .group = sv->group,
+        .hint = hint,
+        .frontend_name = s->options.name,
+        .retain_bytes = s->options.retain_bytes,
+        .budget = s->budget.limit_bytes ? &s->budget : NULL,
+        .inflight_bytes = s->options.inflight_bytes,
+        .fail_after_ns = s->options.fail_after_ns,
+        .tls = s->options.cluster_tls,
+    };
+    struct volume_callbacks cb = {.on_state = on_state,
+                                  .on_fenced = on_fenced,
+                                  .evict_clients = orders_evict_clients,
+                                  .user = sv};
+    int rc = volume_open(s->reactor, &o, &cb, &sv->volume);
+    if (rc < 0)
+        return rc;
+    sv->relay = (struct relay){
+        .reactor = s->reactor,
+        .book = s->options.book,
+        .group = sv->group,
+        .volume = sv->volume,
+        .tls = s->options.cluster_tls,
+        .fail_after_ns = s->options.fail_after_ns,
+        .on_state = on_relay_state,
+        .user = sv,
+    };
+    relay_open(&sv->relay);
+    served_report(sv); /* Each link sends the report as soon as it is up. */
+    return 0;
+}
+
+int served_open(struct service *s, uint64_t group, const struct membership *hint,
+                struct served_volume **ret)
+{
+    struct served_volume *sv = hash_get(&s->by_group, group);
+    if (sv) {
+        list_remove(&sv->link);
+        volume_hint(sv->volume, hint);
+    } else {
+        sv = calloc_must(1, sizeof *sv);
+        sv->service = s;
+        sv->group = group;
+        list_init(&sv->admissions);
+        int rc = open_session(sv, hint);
+        if (rc < 0) {
+            log_error("volume %s cannot be opened: %s", hint->label.name, error_text(rc));
+            free(sv);
+            return rc;
+        }
+        hash_put(&s->by_group, group, sv);
+    }
+    list_push_back(&s->volumes, &sv->link);
+    *ret = sv;
+    return 0;
+}
+
+/* ---- members that have moved ---- */
+
+static void on_found(struct lookup *l)
+{
+    struct served_volume *sv = container_of(l, struct served_volume, lookup);
+    if (l->n_claims > 0)
+        volume_hint(sv->volume, &l->claim[0].found.membership);
+    if (l->n_claims > 0 ? l->claim[0].found.membership.label.state == LABEL_DELETED
+                        : lookup_is_conclusive(l))
+        sv->missed_ns = io_now(l->reactor);
+    else
+        sv->missed_ns = 0;
+    lookup_end(l);
+}
+
+bool served_is_missing(const struct served_volume *sv)
+{
+    return sv->missed_ns != 0 && volume_needs_hint(sv->volume) && !volume_has_lease(sv->volume);
+}
+
+void served_look_again(struct served_volume *sv)
+{
+    struct service *s = sv->service;
+    if (sv->lookup.reactor || !volume_needs_hint(sv->volume))
+        return;
+    sv->lookup = (struct lookup){.reactor = s->reactor,
+                                 .rpc = s->rpc,
+                                 .book = s->options.book,
+                                 .request.group = sv->group,
+                                 .done = on_found};
+    lookup_start(&sv->lookup);
+}
+
+/* ---- releasing ---- */
+
+static void on_closed(void *user)
+{
+    struct served_volume *sv = user;
+    sv->is_closed = true;
+    served_sweep_soon(sv->service);
+    service_check_stopped(sv->service);
+}
+
+void served_close(struct served_volume *sv)
+{
+    struct service *s = sv->service;
+    sv->is_closing = true;
+    hash_remove(&s->by_group, sv->group);
+    list_remove(&sv->link);
+    list_push_back(&s->closing, &sv->link);
+    lookup_end(&sv->lookup);
+    admission_drop_all(sv, "the volume was released");
+    served_report(sv);
+    relay_close(&sv->relay);
+    volume_close(sv->volume, on_closed, sv);
+}
+
+void served_free(struct served_volume *sv)
+{
+    list_remove(&sv->link);
+    volume_free(sv->volume);
+    free(sv);
+}
+
+bool served_is_wanted(const struct served_volume *sv)
+{
+    /* The requests of a client that has left would wait for ever for a volume that was deleted. */
+    return sv->is_kept || sv->n_clients > 0 ||
+           (volume_export(sv->volume)->n_requests > 0 &&
+            (sv->is_closing || !served_is_missing(sv)));
+}
+
+static void release(struct served_volume *sv, const char *why)
+{
+    const struct export *session = volume_export(sv->volume);
+    if (session->attached)
+        log_info("volume %s: released, because %s", session->name, why);
+    served_close(sv);
+}
+
+void served_yield(struct served_volume *sv)
+{
+    struct service *s = sv->service;
+    sv->yielded_until_ns = io_now(s->reactor) + book_settings(s->options.book).lease_ms * NS_PER_MS;
+    release(sv, "another front end has a client for it");
+}
+
+bool served_was_yielded(const struct service *s, uint64_t group)
+{
+    list_for_each(n, &s->closing) {
+        const struct served_volume *sv = container_of(n, struct served_volume, link);
+        if (sv->group == group && io_now(s->reactor) < sv->yielded_until_ns)
+            return true;
+    }
+    return false;
+}
+
+/* An order does not keep a standby open, which would fence the holder after a mere pause. */
+static bool lingers(const struct served_volume *sv, uint64_t now)
+{
+    if (volume_membership(sv->volume)->label.state == LABEL_DELETED)
+        return false;
+    return now < sv->client_until_ns || (now < sv->order_until_ns && !volume_holder(sv->volume));
+}
+
+void served_sweep(struct service *s)
+{
+    uint64_t now = io_now(s->reactor);
+    uint32_t n_idle = 0;
+    for (struct list *n = s->volumes.prev; n != &s->volumes;) {
+        struct served_volume *sv = container_of(n, struct served_volume, link);
+        n = n->prev;
+        if (s->stopping || served_is_wanted(sv) || sv->n_orders > 0)
+            continue;
+        if (!lingers(sv, now) || ++n_idle > SERVICE_IDLE_VOLUMES_MAX)
+            release(sv, "it has no client");
+    }
+    list_for_each_safe(n, &s->closing) {
+        struct served_volume *sv = container_of(n, struct served_volume, link);
+        if (sv->is_closed && list_empty(&sv->admissions) && !served_is_wanted(sv) &&
+            relay_is_idle(&sv->relay) && now >= sv->yielded_until_ns)
+            served_free(sv);
+    }
+}
+
+void served_sweep_soon(struct service *s)
+{
+    if (!s->closing_volumes && !s->sweep_timer.heap_index)
+        timer_set(s->reactor, &s->sweep_timer, io_now(s->reactor));
+}

@@ -1,0 +1,99 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Declarations that the files of a service share.
+ *
+ * - service.c: listeners, starting and stopping.
+ * - served.c: opening and releasing volumes.
+ * - admission.c: the way of a client from its export name to its volume.
+ * - orders.c: the managers' orders.
+ * - status.c: the answer to STATUS.
+ */
+#ifndef QBD_NBDSERVER_SERVED_H
+#define QBD_NBDSERVER_SERVED_H
+
+#include "nbdserver/lookup.h"
+#include "nbdserver/relay.h"
+#include "nbdserver/service.h"
+
+/* A volume that the service has open, as its holder or as a standby. */
+struct served_volume {
+    struct list link; /* service->volumes or service->closing */
+    struct service *service;
+    uint64_t group;
+    struct volume *volume;
+    struct relay relay;
+    /* The reasons to keep it open. */
+    struct list admissions;
+    uint32_t n_clients; /* The admissions, except those of scouts. */
+    uint32_t n_orders;  /* The unanswered orders. */
+    uint64_t client_until_ns, order_until_ns;
+    bool is_kept; /* See service_keep_open(). */
+    /* The search for members that have moved. */
+    struct lookup lookup;
+    uint64_t missed_ns; /* The time when a lookup last found no trace of the volume, or 0. */
+    /* It was released for another front end. No order opens it again before this time. */
+    uint64_t yielded_until_ns;
+    bool is_closing, is_closed;
+    uint32_t clients_at_stop;
+    uint64_t book_digest; /* Of the book that admission_drop_removed() has applied. */
+};
+
+/* A client from its first question to the directory until it leaves. */
+struct admission {
+    /* service->seekers or volume->admissions. It is in no list while it migrates. */
+    struct list link;
+    struct export_client *client;
+    uint64_t since_ns;
+    struct lookup lookup;
+    uint64_t next_lookup_ns;
+    char cause[120];          /* What the lookup waits for. */
+    bool was_misled;          /* A hint was wrong, so the disks are asked once more. */
+    struct found_group found; /* Its group is 0 until the volume is found. */
+    struct served_volume *volume;
+    uint64_t joined_ns;
+};
+
+/* ---- nbdserver/service.c ---- */
+/* Returns the errno that keeps new clients out of the front end, or 0. */
+int service_accept_error(const struct service *s);
+/* Ends service_stop() if all volumes are closed. */
+void service_check_stopped(struct service *s);
+
+/* ---- nbdserver/served.c ---- */
+/* Opens the volume unless it is open. Returns 0, or logs the error and returns -errno. */
+MUST_USE int served_open(struct service *s, uint64_t group, const struct membership *hint,
+                         struct served_volume **ret);
+struct nbd_waiters served_waiters(const struct served_volume *sv);
+void served_report(struct served_volume *sv);
+/* Releases the volumes that are no longer needed, and frees those that are closed. */
+void served_sweep(struct service *s);
+void served_sweep_soon(struct service *s);
+/* Looks for the members if they may have moved. Call it about once a second. */
+void served_look_again(struct served_volume *sv);
+/* Returns true if the volume was probably deleted while this front end could not hear of it. */
+bool served_is_missing(const struct served_volume *sv);
+/* Returns true if a client uses the volume or waits for it. */
+bool served_is_wanted(const struct served_volume *sv);
+/* Releases a volume that no client wants, so that another front end can take it. */
+void served_yield(struct served_volume *sv);
+bool served_was_yielded(const struct service *s, uint64_t group);
+void served_close(struct served_volume *sv);
+void served_free(struct served_volume *sv);
+
+/* ---- nbdserver/admission.c ---- */
+extern const struct export_directory admission_directory;
+/* Wakes the waiting clients, and disconnects those that the label no longer admits. */
+void admission_review(struct served_volume *sv);
+/* Disconnects the clients of removed hosts, or all clients if this front end was removed. */
+void admission_drop_removed(struct served_volume *sv);
+/* Disconnects the clients that are in the transmission phase. */
+void admission_drop_all(struct served_volume *sv, const char *why);
+
+/* ---- nbdserver/orders.c and nbdserver/status.c: callbacks of the admin listener and volumes ----
+ */
+void orders_request(void *service, struct operator_caller who, const struct order *order);
+bool orders_evict_clients(void *served_volume, struct volume *v, const struct order *order,
+                          char why[DONE_TEXT_BYTES]);
+void status_request(void *service, struct operator_caller who);
+
+#endif

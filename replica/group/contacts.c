@@ -1,0 +1,131 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The other members that a group knows, at most one on each disk.
+ *
+ * A member that was away for long may know only voters that have been replaced. It then asks the
+ * disks of the address book for a later membership. The answer only tells it which members to ask.
+ *
+ * Invariants:
+ * - A contact is never removed, so each outstanding request finds the contact of its peer.
+ * - No member with another count of recoveries is asked, because it may have a different log.
+ */
+#include "replica/replica_internal.h"
+
+#define SEARCH_DISKS 16u /* The number of disks that one step of a search asks. */
+#define SEARCH_STEP_NS (400 * NS_PER_MS)
+
+static struct contact *find_on_disk(const struct replica_group *g, const struct uuid *identity)
+{
+    contacts_for_each(c, g) {
+        if (uuid_same_disk(&c->member, identity))
+            return c;
+    }
+    return NULL;
+}
+
+struct contact *contact_of(const struct replica_group *g, const struct peer *p)
+{
+    return find_on_disk(g, &p->node.identity);
+}
+
+static void add_member(struct replica_group *g, const struct membership *m,
+                       const struct uuid *member)
+{
+    struct contacts *all = &g->contacts;
+    struct contact *c = find_on_disk(g, member);
+    if (uuid_same_disk(member, &g->acceptor.identity) ||
+        (c && c->recoveries == m->label.recoveries && c->slot >= m->slot))
+        return;
+    if (!c) {
+        all->contact = realloc_must(all->contact, (all->n + 1) * sizeof *c);
+        c = &all->contact[all->n++];
+        *c = (struct contact){.first = peer_of_disk(g->replica, member)};
+    }
+    if (!uuid_equal(&c->member, member))
+        *c = (struct contact){.first = c->first, .member = *member, .source = c->source};
+    c->slot = m->slot;
+    c->recoveries = m->label.recoveries;
+}
+
+/* The membership must be committed. */
+static void add_members(struct replica_group *g, const struct membership *m)
+{
+    for (unsigned i = 0; i < m->n_voters; i++)
+        add_member(g, m, &m->voter[i]);
+    for (unsigned i = 0; i < m->n_learners; i++)
+        add_member(g, m, &m->learner[i]);
+}
+
+void contacts_update(struct replica_group *g)
+{
+    replica_follow_book(g->replica);
+    add_members(g, &g->acceptor.committed);
+}
+
+bool contact_votes(const struct replica_group *g, const struct contact *c)
+{
+    return c->first->node.address[0] && membership_has_voter(&g->acceptor.committed, &c->member);
+}
+
+static bool may_help(const struct replica_group *g, const struct contact *c)
+{
+    if (!c->first->node.address[0] || c->recoveries != g->acceptor.committed.label.recoveries ||
+        divergence_excludes(g, &c->member))
+        return false;
+    return g->catchup.anybody || contact_votes(g, c);
+}
+
+unsigned peers_of_group(struct replica_group *g)
+{
+    unsigned n = 0;
+    contacts_update(g);
+    contacts_for_each(c, g)
+        n += may_help(g, c);
+    return n;
+}
+
+struct peer *peer_of_group(struct replica_group *g, unsigned i)
+{
+    contacts_for_each(c, g) {
+        if (may_help(g, c) && i-- == 0)
+            return peer_at(g, c);
+    }
+    return NULL;
+}
+
+/* ---- the search for a later membership ---- */
+
+static void ask_disk(struct replica_group *g, const struct uuid *disk)
+{
+    struct peer *p = peer_of_disk(g->replica, disk);
+    struct find_request find = {.group = g->id};
+    if (p->state == PEER_UP)
+        wire_peer_send(&p->wire, &(struct msg){.type = MSG_FIND, .target = *disk, .u.find = &find});
+    else
+        peer_want(p);
+}
+
+/* Each step is made twice, because the first may only open the connections. */
+void contacts_search(struct replica_group *g)
+{
+    struct contacts *all = &g->contacts;
+    uint64_t now = io_now(g->replica->reactor);
+    uint32_t cursor = all->search_cursor, n = 0;
+    struct node disk;
+    if (now < all->search_at_ns)
+        return;
+    all->search_at_ns = now + SEARCH_STEP_NS;
+    for (; n < SEARCH_DISKS && book_next(g->replica->book, ROLE_REPLICA, &cursor, &disk); n++)
+        if (!uuid_same_disk(&disk.identity, &g->acceptor.identity))
+            ask_disk(g, &disk.identity);
+    all->search_repeats = !all->search_repeats;
+    if (!all->search_repeats)
+        all->search_cursor = n == SEARCH_DISKS ? cursor : 0;
+}
+
+void contacts_on_found(struct replica *r, const struct find_reply *reply)
+{
+    struct replica_group *g = reply->n == 1 ? replica_find_group(r, reply->found[0].group) : NULL;
+    if (g && reply->found[0].membership.label.recoveries == g->acceptor.committed.label.recoveries)
+        add_members(g, &reply->found[0].membership);
+}

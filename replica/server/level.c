@@ -1,0 +1,42 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See level.h. */
+#include "replica/server/level.h"
+
+#include "replica/replica_internal.h"
+
+static void on_written(struct superblock_writer_request *q)
+{
+    struct replica *r = container_of(q, struct replica, level.request);
+    r->level.writing = false;
+    if (q->err) {
+        r->cb.on_fatal(r->cb.user, q->err, "cannot write the format level to the superblock");
+        return;
+    }
+    r->superblock.features_incompat = q->now.features_incompat;
+    if (r->shard == 0)
+        log_info("this disk is now at format level %u", q->level);
+    replica_close_poll(r);
+}
+
+bool level_note(struct replica *r, unsigned level)
+{
+    if (level > LEVEL_MAX)
+        return false;
+    if ((features_of_level(level) & ~r->superblock.features_incompat) == 0)
+        return true;
+    if (r->level.writing || r->closing)
+        return false;
+    r->level = (struct level_note){
+        .request = {.op = SUPERBLOCK_WRITER_LEVEL, .level = level, .fn = on_written},
+        .writing = true};
+    superblock_writer_submit(store_superblock_writer(r->store), r->reactor, &r->level.request);
+    return false;
+}
+
+bool level_admits(const struct replica_group *g, const struct msg *m)
+{
+    const struct entry *e = m->type == MSG_ACCEPT ? m->u.accept.entry : NULL;
+    if (e && e->kind == ENTRY_MEMBER && e->u[0].membership.label.level > LEVEL_MAX)
+        return false;
+    return g->acceptor.committed.label.level <= LEVEL_MAX;
+}

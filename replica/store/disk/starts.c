@@ -1,0 +1,107 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See starts.h. */
+#include "replica/store/disk/starts.h"
+
+#include <stdlib.h>
+
+#include "base/util/crc32c.h"
+#include "base/util/mark.h"
+#include "replica/store/common/util.h"
+
+static uint32_t page_crc(const struct starts_page *p)
+{
+    size_t from = offsetof(struct starts_page, n);
+    return crc32c((const uint8_t *)p + from, sizeof *p - from);
+}
+
+/* Returns 0 if the page is not valid. */
+static uint64_t newest_incarnation(const struct starts_page *p)
+{
+    if (p->magic != STARTS_MAGIC || p->crc != page_crc(p) || p->n < 1 || p->n > STARTS_KEPT)
+        return 0;
+    return p->start[p->n - 1].incarnation;
+}
+
+static void append_start(struct starts *s)
+{
+    struct starts_page *p = s->copy;
+    uint64_t previous = newest_incarnation(p);
+    if (previous == 0)
+        *p = (struct starts_page){.magic = STARTS_MAGIC};
+    else
+        p->start[p->n - 1].batch = s->recovered_batch;
+    if (p->n == STARTS_KEPT)
+        memmove(p->start, p->start + 1, --p->n * sizeof p->start[0]);
+    s->now.incarnation = max_u64(s->now.incarnation, previous + 1);
+    io_random(s->dev->reactor, &s->now.nonce, sizeof s->now.nonce);
+    p->start[p->n++] = s->now;
+    p->crc = page_crc(p);
+}
+
+/* The copy that the list came from is written last. */
+static void write_copy(struct starts *s)
+{
+    uint64_t copy = (s->source + 1 + s->n_written) % STARTS_COPIES;
+    s->iov = (struct iovec){s->copy, BLOCK_SIZE};
+    dev_write(s->dev, &s->iov, 1, s->offset + copy * BLOCK_SIZE, IO_DURABLE, &s->op);
+}
+
+static void on_written(struct io_op *op)
+{
+    struct starts *s = container_of(op, struct starts, op);
+    if (op->result < 0)
+        s->done(s, (int)op->result);
+    else if (++s->n_written < STARTS_COPIES)
+        write_copy(s);
+    else
+        s->done(s, 0);
+}
+
+static void on_read(struct salvage *v)
+{
+    struct starts *s = container_of(v, struct starts, salvage);
+    if (v->err) {
+        s->done(s, v->err);
+        return;
+    }
+    if (newest_incarnation(&s->copy[1]) > newest_incarnation(&s->copy[0])) {
+        s->source = 1;
+        s->copy[0] = s->copy[1];
+    }
+    append_start(s);
+    write_copy(s);
+}
+
+void starts_add(struct starts *s, struct dev *dev, uint64_t offset, uint64_t incarnation,
+                uint64_t recovered_batch, void (*done)(struct starts *s, int err))
+{
+    *s = (struct starts){.now.incarnation = incarnation,
+                         .copy = store_alloc_pages(STARTS_COPIES),
+                         .dev = dev,
+                         .offset = offset,
+                         .recovered_batch = recovered_batch,
+                         .op.fn = on_written,
+                         .done = done};
+    salvage_read(&s->salvage, dev, offset, s->copy, STARTS_COPIES * BLOCK_SIZE, on_read);
+}
+
+bool starts_check(const struct starts *s, const struct stamp *stamp)
+{
+    const struct starts_page *p = s->copy;
+    if (stamp->incarnation < p->start[0].incarnation)
+        return true;
+    for (uint32_t i = 0; i < p->n; i++) {
+        const struct stamp *reached = i + 1 == p->n ? &s->now : &p->start[i];
+        if (reached->incarnation != stamp->incarnation || reached->nonce != stamp->nonce)
+            continue;
+        MARK_IF(reached->batch < stamp->batch, "stamps: the start did not reach the batch");
+        return reached->batch >= stamp->batch;
+    }
+    MARK("stamps: the start is not in the list");
+    return false;
+}
+
+void starts_free(struct starts *s)
+{
+    free(s->copy);
+}

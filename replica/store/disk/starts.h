@@ -1,0 +1,39 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The list of a shard's starts, against which stamps are checked (docs/internals/stamps.md).
+ *
+ * The list is no part of a checkpoint, because recovery may use an older root without having lost
+ * anything.
+ *
+ * Invariants:
+ *  - Both copies have the current start before any stamp names it.
+ *  - A write never overwrites the only copy of the newest list. */
+#ifndef QBD_REPLICA_STORE_DISK_STARTS_H
+#define QBD_REPLICA_STORE_DISK_STARTS_H
+
+#include "replica/store/disk/format.h"
+#include "replica/store/disk/salvage.h"
+
+struct starts {
+    /* The current stamp. The owner raises `batch` before it acknowledges a batch's records. */
+    struct stamp now;
+    /* The remaining fields are private. */
+    struct starts_page *copy; /* STARTS_COPIES pages. The first becomes the current list. */
+    struct dev *dev;
+    uint64_t offset, recovered_batch;
+    unsigned source, n_written;
+    struct salvage salvage;
+    struct io_op op;
+    struct iovec iov;
+    void (*done)(struct starts *s, int err);
+};
+
+/* Reads the list at this byte offset, durably adds a start with at least this incarnation, and then
+ * calls `done` with 0 or -errno. If no copy is valid, the list begins again. */
+void starts_add(struct starts *s, struct dev *dev, uint64_t offset, uint64_t incarnation,
+                uint64_t recovered_batch, void (*done)(struct starts *s, int err));
+/* Returns false if the stamp proves that the shard has lost durable state. A stamp that is older
+ * than the list proves nothing. */
+bool starts_check(const struct starts *s, const struct stamp *stamp);
+void starts_free(struct starts *s);
+
+#endif

@@ -1,0 +1,130 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Test helpers: hosts that `qbd cluster init` and `qbd cluster join` set up on this machine."""
+import glob
+import http.client
+import json
+import os
+import signal
+import ssl
+
+from qbdtest import QBD, SCALE, Cluster, require, run, say
+
+SMALL = ["--wal-size", "64M", "--extent-size", "64M", "--capacity", "4G"]
+
+
+def loopback_address():
+    """A random address keeps parallel tests from competing for the default ports."""
+    return "127." + ".".join(str(1 + byte % 254) for byte in os.urandom(3))
+
+
+def refused(result, text, status=1):
+    require(
+        result.returncode == status and text in result.stderr and result.stderr.count("\n") == 1,
+        f"expected one line with '{text}' and status {status}: {result}",
+    )
+
+
+class Host:
+    check_logs, log = Cluster.check_logs, Cluster.log
+
+    def __init__(self, t, name, address=None, prefix=()):
+        """`prefix` is a command that runs its arguments on the host."""
+        self.name, self.dir, self.prefix = name, t.path(name), prefix
+        self.address = address or loopback_address()
+        t.clusters.append(self)
+
+    def argv(self, *args):
+        return [*self.prefix, QBD, *map(str, args), "--root", self.dir]
+
+    def qbd(self, *args, **kw):
+        return run(self.argv(*args), **kw)
+
+    def json(self, *args):
+        return json.loads(self.qbd(*args, "--json").stdout)
+
+    def disk(self, number=1):
+        return f"{self.dir}-disk{number}"
+
+    def options(self):
+        return ["--no-systemd", "--name", self.name, "--address", self.address, *SMALL]
+
+    def init(self, *args, **kw):
+        return self.qbd("cluster", "init", *self.options(), self.disk(), *args, **kw)
+
+    def join(self, token, *args, **kw):
+        return self.qbd("cluster", "join", *self.options(), token, *args, **kw)
+
+    def token(self, *args):
+        return self.qbd("cluster", "token", *args).stdout.strip()
+
+    def read(self, path):
+        with open(f"{self.dir}/{path}") as f:
+            return f.read()
+
+    def node(self, suffix):
+        return json.loads(self.read(f"nodes/{self.name}-{suffix}/node.json"))["node"]
+
+    def uri(self, volume):
+        return f"nbd://{self.node('frontend')['client_address']}/{volume}"
+
+    def pids(self, pattern="*"):
+        """The running processes. The start time reveals a process ID that was used again."""
+        for path in glob.glob(f"run/{pattern}.pid", root_dir=self.dir):
+            pid, started, _ = self.read(path).split()
+            try:
+                with open(f"/proc/{pid}/stat") as f:
+                    stat = f.read().rsplit(")", 1)[1].split()
+            except (FileNotFoundError, ProcessLookupError):
+                continue
+            if stat[0] != "Z" and stat[19] == started:
+                yield int(pid)
+
+    def kill(self, pattern="*"):
+        for pid in self.pids(pattern):
+            os.kill(pid, signal.SIGKILL)
+
+    def end(self):
+        if any(self.pids()):
+            self.kill()
+            run([QBD, "cluster", "stop", "--root", self.dir])
+
+
+def next_token(result):
+    """The token of the command that init or join has printed."""
+    say(result.stdout.split("To add a host")[0].strip().splitlines()[-1])
+    return result.stdout.split("qbd cluster join ")[1].split()[0]
+
+
+class Api:
+    """A caller of the manager on `server`, with the certificate of `caller` or without one."""
+
+    def __init__(self, server, caller=None, bearer=None):
+        self.address = server.node("manager")["client_address"]
+        self.headers = {"Authorization": f"Bearer {bearer}"} if bearer else {}
+        self.context = ssl.create_default_context(cadata=server.read("tls/ca-cert.pem"))
+        if caller:
+            tls = f"{caller.dir}/tls"
+            self.context.load_cert_chain(f"{tls}/client-cert.pem", f"{tls}/client-key.pem")
+
+    def connect(self):
+        c = http.client.HTTPSConnection(self.address, context=self.context, timeout=60 * SCALE)
+        c.connect()
+        return c
+
+    def call(self, method, path, body=None):
+        """Returns the response and its decoded body."""
+        c = self.connect()
+        c.request(method, path, json.dumps(body) if isinstance(body, dict) else body, self.headers)
+        response = c.getresponse()
+        text = response.read().decode()
+        c.close()
+        is_json = response.getheader("Content-Type") == "application/json"
+        return response, json.loads(text) if is_json else text
+
+    def expect(self, status, method, path, body=None, code=None):
+        response, reply = self.call(method, path, body)
+        what = f"{method} {path[:80]} {str(body)[:200]}: {response.status} {reply}"
+        require(response.status == status, f"expected {status}: {what}")
+        require(status < 400 or reply["error"]["message"], what)
+        require(not code or reply["error"]["code"] == code, what)
+        return reply

@@ -1,0 +1,227 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The API over HTTPS: roles, redirection, and malformed, huge and slow requests."""
+import concurrent.futures
+import re
+import socket
+import ssl
+import time
+
+from hosts import Api, Host, next_token
+from qbdtest import QBD, SCALE, main, require, run, wait_until
+
+PUBLIC = ("/v1/openapi.json", "/v1/authority", "/v1/join")
+FOR_CLIENTS = ("/attachment", "/certificate")
+
+
+def operations(api):
+    for path, item in api.expect(200, "GET", "/v1/openapi.json")["paths"].items():
+        for method in {"get", "post", "patch", "put", "delete"} & set(item):
+            yield method.upper(), re.sub("{[^}]*}", "1024", path)
+
+
+def roles(t, a, client):
+    token = a.json("cluster", "token", "--role", "viewer")
+    anonymous, viewer, guest = Api(a), Api(a, bearer=token["token"]), Api(a, client)
+    described = list(operations(anonymous))
+    require(len(described) > 30, described)
+    for method, path in described:
+        if path in PUBLIC:
+            continue
+        anonymous.expect(403, method, path)
+        if method != "GET" or path == "/v1/tokens":
+            viewer.expect(403, method, path)
+            if not path.endswith(FOR_CLIENTS):
+                guest.expect(403, method, path)
+    require("health" in viewer.expect(200, "GET", "/v1/status"), "the status has no health")
+    require("qbd_" in viewer.expect(200, "GET", "/metrics"), "the metrics are empty")
+    attachment = f"/v1/volumes/{a.json('volume', 'show', 'db')['id']}/attachment"
+    guest.expect(403, "POST", attachment, {"force": True})
+    guest.expect(403, "POST", attachment, {"host": "a"})
+    require(guest.expect(200, "POST", attachment, {})["attached_to"] == "client", "not attached")
+    guest.expect(200, "DELETE", attachment)
+
+    found = run(["grep", "-rlF", token["token"], a.dir, f"{a.disk()}/wal"], check=False).stdout
+    require(not found, f"the secret is in {found}")
+    certificates(a, client, token["token"])
+    a.qbd("cluster", "token", "--revoke", token["id"])
+    viewer.expect(401, "GET", "/v1/status", code="token_unknown")
+    stranger = Host(t, "stranger")
+    run([QBD, "pki", "init", "--pki", stranger.dir])
+    run([QBD, "pki", "issue", "--pki", stranger.dir, "manager", "tls"])
+    Api(a, stranger).expect(403, "GET", "/v1/status")
+    a.qbd("host", "remove", "client")
+    guest.expect(403, "GET", "/v1/status")
+
+
+def certificates(a, client, viewer_secret):
+    """No request gets a certificate with more rights than its caller has."""
+    key = f"{client.dir}/tls/client-key.pem"
+    csr = run(["openssl", "req", "-new", "-key", key, "-subj", "/OU=manager/CN=a"]).stdout
+    guest, path = Api(a, client), "/v1/certificate"
+    reply = guest.expect(200, "POST", path, {"csr": csr, "role": "manager", "host": "a"})
+    require(b"manager" not in ssl.PEM_cert_to_DER_cert(reply["certificate"]), "it is a manager's")
+    require(reply["role"] == "client" and "authority_key" not in reply, reply)
+    for body in {}, {"csr": csr[:99]}, {"csr": csr, "rack": "/"}:
+        guest.expect(400, "POST", path, body)
+    for addresses in ["qbd-manager"], ["x,DNS:y"], [1], "x", ["x"] * 33:
+        guest.expect(400, "POST", path, {"csr": csr, "addresses": addresses})
+    body = {"secret": viewer_secret, "host": "x", "role": "client", "csr": csr}
+    Api(a).expect(403, "POST", "/v1/join", body)
+    Api(a).expect(401, "POST", "/v1/join")
+
+
+class Description:
+    """Checks replies against the part of JSON Schema that openapi.json uses."""
+
+    TYPES = {"object": dict, "array": list, "string": str, "integer": int, "boolean": bool}
+
+    def __init__(self, api):
+        self.api, self.root = api, api.expect(200, "GET", "/v1/openapi.json")
+
+    def resolve(self, item):
+        if "$ref" not in item:
+            return item
+        kind, name = item["$ref"].split("/")[2:]
+        return self.root["components"][kind][name]
+
+    def check(self, value, schema, where):
+        schema = self.resolve(schema)
+        if value is None and schema.get("nullable"):
+            return
+        require(
+            type(value) is self.TYPES[schema["type"]]
+            and value in schema.get("enum", [value])
+            and all(key in value for key in schema.get("required", [])),
+            f"{where}: {value} does not match {schema}",
+        )
+        for key, member in schema.get("properties", {}).items():
+            if key in value:
+                self.check(value[key], member, f"{where} {key}")
+        for item in value if "items" in schema else []:
+            self.check(item, schema["items"], where)
+
+    def call(self, method, path, body=None, **arguments):
+        response, reply = self.api.call(method, path.format(**arguments), body)
+        described = self.root["paths"][path][method.lower()]["responses"].get(str(response.status))
+        require(described, f"{method} {path}: {response.status} {reply}")
+        content = self.resolve(described)["content"][response.headers.get_content_type()]
+        self.check(reply, content["schema"], f"{method} {path}")
+        return reply
+
+
+def schemas(api):
+    d = Description(api)
+    volume = d.call("POST", "/v1/volumes", {"name": "v", "size_bytes": 1 << 24, "replicas": 1})
+    arguments = {"id": volume["id"], "disk": volume["disks"][0], "name": "b"}
+    for method, path, body in [
+        ("PATCH", "/v1/volumes/{id}", {"size_bytes": 1 << 25}),
+        ("POST", "/v1/volumes/{id}/attachment", {}),
+        ("DELETE", "/v1/volumes/{id}/attachment", None),
+        ("POST", "/v1/disks/{disk}/drain", {"dry_run": True}),
+        ("POST", "/v1/volumes/{id}/move", {"from": volume["disks"][0]}),
+        *(("GET", path, None) for path, item in d.root["paths"].items() if "get" in item),
+        ("DELETE", "/v1/volumes/{id}/move", None),
+        ("DELETE", "/v1/disks/{disk}/drain", None),
+        ("PATCH", "/v1/hosts/{name}", {"rack": "r1"}),
+        ("PATCH", "/v1/settings", {"rebalance": "off"}),
+        ("POST", "/v1/upgrade", None),
+        ("POST", "/v1/tokens", None),
+        ("DELETE", "/v1/volumes/{id}", None),
+    ]:
+        d.call(method, path, body, **arguments)
+
+
+def raw(api, data):
+    """Returns the start of the response, which is empty if the manager hangs up."""
+    with api.connect().sock as s:
+        try:
+            s.sendall(data)
+            return s.recv(12)
+        except (ConnectionError, ssl.SSLError):
+            return b""
+
+
+def malformed(api):
+    for body in b"{", b"[]", b"\xff", b'{"a":1,"a":2}', b"[" * 60000, b'{"name":"a\\u0000"}', {}:
+        api.expect(400, "POST", "/v1/volumes", body, "invalid")
+    for body in (
+        {"role": "root"},
+        {"life_seconds": -1},
+        {"life_seconds": 2**62},
+        {"rol": "client"},
+    ):
+        api.expect(400, "POST", "/v1/tokens", body, "invalid")
+    for path in "/v1/hosts/a%00b", "/v1/%ff", "/v1/volumes?name=a&name=b", "v1":
+        api.expect(400, "GET", path)
+    api.expect(404, "GET", "/v1/../../etc/passwd")
+    api.expect(405, "PUT", "/v1/status")
+    api.expect(414, "GET", "/" + "x" * 2000)
+    api.expect(413, "POST", "/v1/volumes", iter([b" " * 60000] * 20), "too_large")
+    post = b"POST /v1/volumes HTTP/1.1\r\nHost: a\r\n"
+    require(raw(api, post + b"Content-Length: 99999999999\r\n\r\n")[9:] == b"413", "a huge body")
+    for data in (
+        b"nonsense\r\n\r\n",
+        b"GET \r\n\r\n",
+        b"\xff\xfe /v1/status HTTP/1.1\r\nHost: a\r\n\r\n",
+        b"GET /" + b"x" * 1000000,
+        post + b"X: y\r\n" * 100000,
+        post + b"Content-Length: -1\r\n\r\n",
+        post + b"Transfer-Encoding: chunked\r\n\r\nzz\r\n",
+    ):
+        answer = raw(api, data)
+        require(answer[9:10] in (b"", b"4"), f"{data[:70]}: {answer}")
+
+
+def trickle(api):
+    """Returns whether the manager hangs up on a request that never ends."""
+    with api.connect().sock as s:
+        try:
+            s.sendall(b"GET /v1/status HTTP/1.1\r\nX: ")
+            for _ in range(int(300 * SCALE)):
+                s.sendall(b"x")
+                time.sleep(0.2)
+        except OSError:
+            return True
+    return False
+
+
+def flood(api):
+    """More connections from one address than the manager accepts in total do not block others."""
+    host, port = api.address.split(":")
+    sockets = [socket.create_connection((host, port), 60, (host, 0)) for _ in range(600)]
+    api.expect(200, "GET", "/v1/status")
+    for s in sockets:
+        s.close()
+
+
+def redirection(a, b):
+    api, path = Api(b, b), "/v1/volumes?name=d%62"
+    wait_until("b redirects", lambda: api.call("GET", path)[0].status == 307, pause=0.1)
+    location = api.call("GET", path)[0].getheader("Location")
+    require(location == f"https://{Api(a).address}{path}", location)
+    Api(b, bearer=b.token("--role", "viewer")).expect(307, "GET", "/v1/status")
+
+
+def scenario(t):
+    a, b, client = (Host(t, name) for name in ("a", "b", "client"))
+    token = next_token(a.init())
+    operator = Api(a, a)
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        slow = pool.submit(trickle, Api(a))
+        b.join(token, b.disk())
+        client.join(a.token("--role", "client"))
+        a.qbd("volume", "create", "db", "16M", "--replicas", 1)
+        roles(t, a, client)
+        schemas(operator)
+        malformed(operator)
+        flood(operator)
+        redirection(a, b)
+        require(slow.result(), "a slow request keeps its connection")
+    require([v["name"] for v in a.json("volume", "list")] == ["db"], "the volumes have changed")
+    with operator.connect().sock:
+        a.qbd("cluster", "stop")
+    require(a.log("a-manager").endswith("stopped\n"), "the manager did not stop in order")
+
+
+main(scenario)

@@ -1,0 +1,85 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The volumes do not depend on the managers or on their catalog.
+
+With all managers dead, I/O goes on, a front end fails over, and a replica catches up. With the
+catalog destroyed, `qbd cluster rebuild-catalog` finds every volume.
+"""
+import wire
+from qbdtest import MIB, main, require, say, verify, wait_until
+
+MANAGERS = ["manager-1", "manager-2"]
+
+
+def volumes(c):
+    return {v["name"]: (v["id"], v["size_bytes"]) for v in c.json("volume", "list")}
+
+
+def work_without_managers(t, c):
+    c.hold()
+    wait_until("nbdserver-1 holds the volume", lambda: c.status()["holder"] == "nbdserver-1")
+    standby = c.uri.replace("nbdserver-1", "nbdserver-2")
+    load = t.load(standby, "--rate", 300, "--size", 8 * MIB)
+    load.wait_progress(50)
+
+    c.kill("replica-2")
+    load.wait_progress(100)
+    c.restart("replica-2")
+    c.wait_up_to_date()
+    say("from now on, every write needs the replica that has caught up")
+    c.kill("replica-3")
+    c.kill("nbdserver-1")
+    load.wait_progress(100)
+    require(c.status()["holder"] == "nbdserver-2", "nbdserver-2 has not taken over")
+    load.finish()
+
+    say("a front end that starts without a manager finds a closed volume")
+    c.restart("replica-3")
+    c.restart("nbdserver-1")
+    t.compare(c.uri_of("renamed"), "data")
+    verify(c.uri, t.path("model"))
+
+
+def scenario(t):
+    c = t.cluster()
+    c.small("--managers", 2, "--nbdservers", 2)
+    t.write_random(c.create("first", "4M"), "data", 4)
+    c.tool("volume", "rename", "first", "renamed")
+    c.tool("volume", "resize", "renamed", "8M")
+    c.create("single", "1M", "--replicas", 1)
+    c.create("broken", "1M")
+    refused = c.tool("cluster", "rebuild-catalog", "--yes", check=False)
+    require(refused.returncode == 1 and "works" in refused.stderr, refused.stderr)
+
+    say("the other manager takes over")
+    before = volumes(c)
+    leader = next(m for m in MANAGERS if "this manager leads" in c.log(m))
+    c.kill(leader)
+    c.set("heal-after", "1h")
+    require(volumes(c) == before, "the new leader has other volumes")
+    c.kill(next(m for m in MANAGERS if m != leader))
+    work_without_managers(t, c)
+
+    say("the catalog is destroyed on all disks, and one volume on two of them")
+    for replica in wire.replicas_of(c.dir):
+        replica.destroy(".catalog")
+    for replica in wire.replicas_of(c.dir)[:2]:
+        replica.destroy("broken")
+    orphan = before.pop("broken")[0]
+    for name in MANAGERS:
+        c.restart(name)
+    c.tool("cluster", "rebuild-catalog", "--yes")
+    require("15m" in c.tool("cluster", "get", "heal-after").stdout, "the old catalog is in use")
+    require(volumes(c) == before, f"found {volumes(c)} instead of {before}")
+    taken = c.tool("volume", "create", "renamed", "1M", check=False)
+    require(taken.returncode == 1 and "exists" in taken.stderr, taken.stderr)
+    require([o["id"] for o in c.json("orphan", "list")] == [orphan], "the orphan is not listed")
+    c.tool("orphan", "delete", orphan, "--yes")
+    c.create("broken", "1M")
+    c.tool("volume", "delete", "single", "--yes")
+    wait_until("the cluster is healthy", lambda: c.json("status")["health"] == "ok", 60, 0.2)
+    t.compare(c.uri_of("renamed"), "data")
+    verify(c.uri, t.path("model"))
+
+
+main(scenario)

@@ -1,0 +1,82 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The installed programs and units set up a host with the default paths and the user qbd.
+
+The test runs in its own mount namespace, and a script stands in for systemctl. That script runs a
+unit's command as the unit's user, and lets it write only to the unit's ReadWritePaths.
+"""
+import json
+import os
+import sys
+
+from hosts import SMALL, Host
+from qbdtest import BIN, SKIPPED, main, require, run
+
+UID = 61234
+SYSTEMCTL = rf"""#!/bin/bash -e
+verb=$2 unit=$3 name=$(echo "${{3%.service}}" | sed 's/.*@//; s/^qbd-//')
+echo "$verb $unit" >>/srv/calls
+[ "$verb" = start ] || exit 0
+value() {{
+    cat "/srv/usr/lib/systemd/system/${{unit/@*/@.service}}" "/etc/systemd/system/$unit.d/"* \
+        2>/dev/null | sed -n "s/%i/$name/g; s/\"//g; s/ -\/[^ ]*//; s/^$1=//p"
+}}
+mkdir -p /var/lib/qbd/run
+unshare --mount sh -ec "
+    for path in $(value ReadWritePaths | xargs); do mount --bind \$path \$path; done
+    for path in /srv /var/lib; do mount -o remount,bind,ro \$path; done
+    exec setpriv --reuid $(value User) --regid {UID} --clear-groups $(value ExecStart)
+" >"/var/lib/qbd/logs/$name.log" 2>&1 &
+echo "$! $(cut -d' ' -f22 /proc/$!/stat) -" >"/var/lib/qbd/run/$name.pid"
+"""
+
+
+def write(path, text, mode=0o644):
+    with open(path, "w") as f:
+        f.write(text)
+    os.chmod(path, mode)
+
+
+def install(t):
+    os.umask(0o022)
+    for path in "/srv", "/var/lib", "/etc/systemd", "/run":
+        os.makedirs(t.dir + path)
+        run(["mount", "--no-mtab", "--bind", t.dir + path, path])
+    write(t.path("passwd"), f"root:x:0:0::/:\nqbd:x:{UID}:{UID}::/:\n")
+    run(["mount", "--bind", t.path("passwd"), "/etc/passwd"])
+    os.makedirs("/run/systemd/system")
+    run(["cmake", "--install", os.path.dirname(BIN), "--prefix", "/srv/usr"])
+    write("/srv/usr/bin/systemctl", SYSTEMCTL, 0o755)
+    os.environ["PATH"] = "/srv/usr/bin:" + os.environ["PATH"]
+
+
+def scenario(t):
+    install(t)
+    host = Host(t, "a")
+    host.dir = "/var/lib/qbd"
+    os.umask(0o077)
+    run(["qbd", "cluster", "init", "--name=a", "--address", host.address, "/srv/qbd/1", *SMALL])
+    run(["qbd", "disk", "add", "/srv/qbd/2", *SMALL])
+    run(["qbd", "cluster", "renew"], user=UID)
+    run(["qbd", "volume", "create", "db", "16M", "--replicas", "1"])
+    t.write_random(host.uri("db"), "image", 1)
+    t.compare(host.uri("db"), "image")
+    require(len(json.loads(run(["qbd", "disk", "list", "--json"]).stdout)) == 2, "two disks")
+    owners = [os.stat(f"/proc/{pid}").st_uid for pid in host.pids()]
+    require(owners == [UID] * 5, f"the daemons run as {owners}")
+    for name in "a-disk1", "a-frontend", "a-manager", "renew":
+        require("cannot write" not in host.log(name), host.log(name))
+    for key in "tls/client-key.pem", "tls/server-key.pem", "ca/ca-key.pem":
+        require(os.stat(f"{host.dir}/{key}").st_mode & 0o077 == 0, f"others can read {key}")
+    run(["qbd", "cluster", "stop"])
+    verbs = sorted(run(["cut", "-d ", "-f1", "/srv/calls"]).stdout.split())
+    require(verbs == ["enable"] * 5 + ["start"] * 5 + ["stop"] * 5, verbs)
+
+
+if sys.argv[1:] != ["--in-namespace"]:
+    is_hidden = os.path.realpath(BIN).startswith(("/srv/", "/var/lib/", "/run/"))
+    if is_hidden or run(["unshare", "--mount", "true"], check=False).returncode:
+        print("SKIP: this test needs a mount namespace, and a build outside /srv and /var/lib")
+        sys.exit(SKIPPED)
+    os.execvp("unshare", ["unshare", "--mount", sys.executable, sys.argv[0], "--in-namespace"])
+main(scenario)

@@ -1,0 +1,88 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""Replaces each daemon under load with one of a higher format level, and then raises the level.
+
+Until then the old programs may return. Afterwards the address book, the disk and the other daemons
+each refuse them.
+"""
+import json
+import os
+
+from qbdtest import BIN, REPLICAS, main, require, run, say, verify, wait_until
+
+NEXT = os.path.join(BIN, "next-level")
+
+
+def qbd(folder, c, *args, check=True):
+    argv = [os.path.join(folder, "qbd"), *args, "--dir", c.dir]
+    return run(argv, check=check)
+
+
+def wait_healthy(c):
+    wait_until(
+        "the cluster is healthy",
+        lambda: qbd(NEXT, c, "status", "--check", check=False).returncode == 0,
+        60,
+        0.1,
+    )
+
+
+def replace(c, load, name, folder):
+    say(f"{name} restarts from {folder}")
+    c.kill(name)
+    qbd(folder, c, "local", "restart", name)
+    program = os.readlink(f"/proc/{c.pid(name)}/exe")
+    require(os.path.samefile(os.path.dirname(program), folder), f"{name} runs {program}")
+    load.wait_progress(50)
+    wait_healthy(c)
+
+
+def level(c, name):
+    return c.read("nodes", name, "book.json")["settings"]["level"]
+
+
+def old_replica_is_refused(c, words):
+    r = run([os.path.join(BIN, "qbd-replica"), "--state", c.state_dir("replica-1")], check=False)
+    require(r.returncode == 1 and words in r.stderr, f"expected '{words}': {r.stderr}")
+
+
+def old_programs_are_refused(c, old_book):
+    r = qbd(BIN, c, "scrub", check=False)
+    require(r.returncode == 1 and "format level" in r.stdout + r.stderr, f"the old qbd: {r}")
+    c.kill("replica-1")
+    old_replica_is_refused(c, "the cluster is at format level 2")
+    with open(os.path.join(c.state_dir("replica-1"), "book.json"), "w") as f:
+        json.dump(old_book, f)
+    old_replica_is_refused(c, "of a higher format level")
+    qbd(NEXT, c, "local", "restart", "replica-1")
+
+
+def scenario(t):
+    c = t.cluster()
+    uri = c.small()
+    load = t.load(uri, "--depth", 2, "--rate", 200)
+    load.wait_progress(50)
+    replace(c, load, "replica-3", NEXT)
+    replace(c, load, "replica-3", BIN)
+    for name in ("replica-1", "manager-1", "nbdserver-1", "replica-2"):
+        replace(c, load, name, NEXT)
+    r = qbd(NEXT, c, "cluster", "upgrade", check=False)
+    require(r.returncode == 1 and "replica-3" in r.stderr, f"one daemon is still old: {r}")
+    replace(c, load, "replica-3", NEXT)
+    old_book = c.read("nodes", "replica-1", "book.json")
+    require(level(c, "replica-1") == 1, "the level has risen by itself")
+
+    say(qbd(NEXT, c, "cluster", "upgrade").stdout)
+    for name in (*REPLICAS, "nbdserver-1", "manager-1"):
+        wait_until(f"{name} has saved the level", lambda: level(c, name) == 2)
+    for name in REPLICAS:
+        wait_until(f"{name} has noted the level", lambda: "now at format level 2" in c.log(name))
+    qbd(NEXT, c, "volume", "create", "newer", "16M")
+    old_programs_are_refused(c, old_book)
+    load.wait_progress(50)
+    wait_healthy(c)
+    load.finish()
+    verify(uri, t.path("model"))
+
+
+main(scenario)

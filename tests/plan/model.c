@@ -1,0 +1,244 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See model.h. */
+#include "tests/plan/model.h"
+
+#include <math.h>
+#include <stdlib.h>
+#include <time.h>
+
+#include "base/io/error.h"
+
+#define STEPS_TO_REST_MAX 100000u
+
+void model_init(struct model *m, uint32_t disks_max, uint32_t groups_max)
+{
+    *m = (struct model){.in = {.rebalance = true, .seed = 1}, .interval_s = 60};
+    m->in.disks = m->disks = calloc_must(disks_max, sizeof *m->disks);
+    m->in.groups = m->groups = calloc_must(groups_max, sizeof *m->groups);
+    m->resync_ends_s = calloc_must(groups_max, sizeof *m->resync_ends_s);
+}
+
+void model_free(struct model *m)
+{
+    free(m->disks);
+    free(m->groups);
+    free(m->resync_ends_s);
+}
+
+uint64_t model_random(struct model *m, uint64_t below)
+{
+    m->in.seed ^= m->in.seed << 13;
+    m->in.seed ^= m->in.seed >> 7;
+    m->in.seed ^= m->in.seed << 17;
+    return m->in.seed % below;
+}
+
+uint32_t model_add_disk(struct model *m, uint32_t host, uint32_t rack)
+{
+    m->disks[m->in.n_disks] =
+        (struct plan_disk){.host = host,
+                           .rack = rack,
+                           .n_shards = 1,
+                           .shard[0] = {.capacity_bytes = MODEL_DISK_BYTES, .groups_max = 4096}};
+    return m->in.n_disks++;
+}
+
+static void store_member(struct model *m, const struct plan_group *g, uint32_t disk)
+{
+    struct plan_shard *s = m->disks[disk].shard;
+    s->groups++;
+    s->used_bytes += g->used_bytes;
+    assert(s->used_bytes <= s->capacity_bytes && s->groups <= s->groups_max);
+}
+
+static void drop_member(struct model *m, const struct plan_group *g, struct plan_member member)
+{
+    m->disks[member.disk].shard->groups--;
+    m->disks[member.disk].shard->used_bytes -= g->used_bytes;
+}
+
+int model_add_group(struct model *m, unsigned n_voters, uint64_t used_bytes)
+{
+    struct plan_group g = {.id = model_random(m, UINT64_C(1) << 53) * 1024,
+                           .size_bytes = 2 * used_bytes,
+                           .n_wanted = (uint8_t)n_voters};
+    /* No volume is thin enough to count as more than it holds, so the disks alone give the load. */
+    struct plan_input in = m->in;
+    uint32_t disk[MEMBERS_MAX];
+    in.n_groups = 0;
+    int err = plan_place(&in, &g, disk);
+    if (err)
+        return err;
+    g.used_bytes = used_bytes;
+    for (; g.n_voters < n_voters; g.n_voters++) {
+        g.voter[g.n_voters].disk = disk[g.n_voters];
+        store_member(m, &g, disk[g.n_voters]);
+    }
+    m->groups[m->in.n_groups++] = g;
+    return 0;
+}
+
+void model_write(struct model *m, struct plan_group *g, uint64_t more_bytes)
+{
+    assert(g->n_learners == 0);
+    g->used_bytes += more_bytes;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        m->disks[g->voter[i].disk].shard->used_bytes += more_bytes;
+}
+
+void model_set_state(struct model *m, uint32_t disk, enum plan_disk_state state)
+{
+    m->disks[disk].state = state;
+    for (struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++)
+        for (unsigned i = 0; i < g->n_voters; i++)
+            if (g->voter[i].disk == disk)
+                g->voter[i].state =
+                    state == PLAN_DISK_UP ? PLAN_MEMBER_COMPLETE : PLAN_MEMBER_INCOMPLETE;
+}
+
+static unsigned count_complete(const struct plan_group *g)
+{
+    unsigned n = 0;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        n += g->voter[i].state == PLAN_MEMBER_COMPLETE;
+    return n;
+}
+
+static bool is_spread(const struct model *m, const struct plan_group *g, bool racks)
+{
+    for (unsigned i = 0; i < g->n_voters; i++) {
+        unsigned on_host = 0, in_rack = 0;
+        for (unsigned k = 0; k < g->n_voters; k++) {
+            on_host += m->disks[g->voter[i].disk].host == m->disks[g->voter[k].disk].host;
+            in_rack += m->disks[g->voter[i].disk].rack == m->disks[g->voter[k].disk].rack;
+        }
+        if (on_host > 1 || (racks && in_rack > 1 && 2 * in_rack > g->n_voters))
+            return false;
+    }
+    return true;
+}
+
+static void change_voters(struct model *m, struct plan_group *g, const struct plan_step *s)
+{
+    struct plan_group old = *g;
+    g->n_voters = g->n_learners = 0;
+    for (unsigned i = 0; i < old.n_voters; i++) {
+        if (s->retire >> i & 1)
+            drop_member(m, g, old.voter[i]);
+        else
+            g->voter[g->n_voters++] = old.voter[i];
+    }
+    for (unsigned i = 0; i < old.n_learners; i++) {
+        bool complete = old.learner[i].state == PLAN_MEMBER_COMPLETE;
+        assert((s->promote ^ s->unlist) >> i & 1);
+        assert(complete || !(s->promote >> i & 1));
+        if (s->promote >> i & 1)
+            g->voter[g->n_voters++] = old.learner[i];
+        else if (complete)
+            drop_member(m, g, old.learner[i]);
+    }
+    assert(g->n_voters % 2 == 1 && 2 * count_complete(g) > g->n_voters);
+    assert(g->n_voters >= min_u64(old.n_voters, g->is_catalog ? 3 : g->n_wanted));
+    assert(is_spread(m, g, g->n_voters == old.n_voters && is_spread(m, &old, true)));
+}
+
+static void apply(struct model *m, const struct plan_step *s)
+{
+    struct plan_group *g = &m->groups[s->group];
+    assert(!g->busy && 2 * count_complete(g) > g->n_voters);
+    if (s->n_add == 0) {
+        change_voters(m, g, s);
+        return;
+    }
+    assert(g->n_learners == 0 && !s->retire);
+    for (unsigned i = 0; i < s->n_add; i++) {
+        const struct plan_disk *d = &m->disks[s->add[i]];
+        assert(d->state == PLAN_DISK_UP && !d->draining && !d->maintenance);
+        g->learner[g->n_learners++] = (struct plan_member){s->add[i], PLAN_MEMBER_INCOMPLETE};
+        m->moved_bytes[s->reason] += g->used_bytes;
+    }
+    m->resync_ends_s[s->group] = m->now_s + g->used_bytes / MODEL_RESYNC_BYTES_PER_S;
+}
+
+/* Returns true if any resync was running. */
+static bool run_resyncs(struct model *m)
+{
+    uint8_t *into = calloc_must(m->in.n_disks, 1);
+    bool running = false;
+    for (struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++) {
+        for (struct plan_member *l = g->learner; l < g->learner + g->n_learners; l++) {
+            if (l->state == PLAN_MEMBER_COMPLETE || m->disks[l->disk].state != PLAN_DISK_UP)
+                continue;
+            running = true;
+            into[l->disk]++;
+            assert(into[l->disk] <= PLAN_MOVES_INTO_DISK);
+            if (m->resync_ends_s[g - m->groups] <= m->now_s) {
+                l->state = PLAN_MEMBER_COMPLETE;
+                store_member(m, g, l->disk);
+            }
+        }
+    }
+    free(into);
+    return running;
+}
+
+static uint64_t cpu_ns(void)
+{
+    struct timespec t;
+    clock_gettime(CLOCK_THREAD_CPUTIME_ID, &t);
+    return (uint64_t)t.tv_sec * NS_PER_S + (uint64_t)t.tv_nsec;
+}
+
+bool model_step(struct model *m)
+{
+    struct plan_output out;
+    model_random(m, 1);
+    uint64_t began = cpu_ns();
+    plan(&m->in, &out);
+    uint64_t took = cpu_ns() - began;
+    m->n_plans++;
+    m->plan_cpu_ns += took;
+    m->plan_cpu_max_ns = max_u64(m->plan_cpu_max_ns, took);
+    for (uint32_t i = 0; i < out.n_steps; i++)
+        apply(m, &out.steps[i]);
+    m->in.rebalancing = out.rebalancing;
+    m->n_unplaced = out.n_unplaced;
+    m->guard = out.guard;
+    m->now_s += m->interval_s;
+    bool active = run_resyncs(m) || out.n_steps > 0;
+    plan_output_free(&out);
+    return active;
+}
+
+uint64_t model_settle(struct model *m)
+{
+    uint64_t n = 0;
+    for (; model_step(m); n++)
+        assert(n < STEPS_TO_REST_MAX);
+    return n * m->interval_s;
+}
+
+bool model_is_whole(const struct model *m, bool racks)
+{
+    for (const struct plan_group *g = m->groups; g < m->groups + m->in.n_groups; g++)
+        if (g->n_learners > 0 || count_complete(g) < g->n_voters ||
+            (!g->is_catalog && g->n_voters != g->n_wanted) || !is_spread(m, g, racks))
+            return false;
+    return true;
+}
+
+double model_imbalance(const struct model *m, double *ret_mean)
+{
+    double sum = 0, lowest = 100, highest = 0, n = 0;
+    for (const struct plan_disk *d = m->disks; d < m->disks + m->in.n_disks; d++) {
+        if (d->state != PLAN_DISK_UP || d->draining)
+            continue;
+        double fill = 100.0 * (double)d->shard->used_bytes / (double)d->shard->capacity_bytes;
+        lowest = fmin(lowest, fill);
+        highest = fmax(highest, fill);
+        sum += fill;
+        n++;
+    }
+    *ret_mean = sum / n;
+    return fmax(highest - *ret_mean, *ret_mean - lowest);
+}

@@ -1,0 +1,169 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Runs the planner through years of failures and growth, and prints the figures of
+ * docs/internals/placement.md. A broken rule fails an assertion.
+ *
+ *   qbd-plan-years DISKS */
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/resource.h>
+
+#include "tests/plan/model.h"
+
+#define YEARS 3u
+#define VOLUMES_PER_DISK 100u
+#define RACKS 5u
+#define FAILURES_PERCENT_PER_YEAR 3u
+
+static double tib(uint64_t bytes)
+{
+    return (double)bytes / (double)(1024 * GIB);
+}
+
+static void add_hosts(struct model *m, uint32_t n_disks, uint32_t disks_per_host)
+{
+    uint32_t first = m->in.n_disks;
+    for (uint32_t i = 0; i < n_disks; i++)
+        model_add_disk(m, first + i / disks_per_host, i / disks_per_host % RACKS);
+}
+
+/* Most volumes are small, and one in 16 is up to ten times larger. */
+static void add_volumes(struct model *m, uint32_t n)
+{
+    while (n--) {
+        uint64_t bytes = model_random(m, (model_random(m, 16) ? 8 : 80) * GIB);
+        int err = model_add_group(m, model_random(m, 20) ? 3 : 5, bytes);
+        assert(err == 0);
+    }
+}
+
+static void print_time_to_heal(uint32_t n_disks)
+{
+    struct model m;
+    model_init(&m, n_disks, n_disks * VOLUMES_PER_DISK);
+    add_hosts(&m, n_disks, n_disks < 100 ? 1 : 4);
+    add_volumes(&m, n_disks * VOLUMES_PER_DISK);
+    m.interval_s = 5;
+    m.in.rebalance = false;
+    uint64_t lost_bytes = m.disks[0].shard->used_bytes;
+    model_set_state(&m, 0, PLAN_DISK_GONE);
+    uint64_t seconds = model_settle(&m);
+    assert(model_is_whole(&m, true) && m.moved_bytes[PLAN_HEAL] == lost_bytes);
+    printf("%6u %8u %9.2f %10.2f %12.1f %8.2f\n", n_disks, m.in.n_groups, tib(lost_bytes),
+           tib(m.moved_bytes[PLAN_HEAL]), (double)seconds / 60,
+           (double)m.plan_cpu_ns / (double)m.n_plans / 1e6);
+    model_free(&m);
+}
+
+static uint32_t some_disk(struct model *m)
+{
+    uint32_t disk;
+    do
+        disk = (uint32_t)model_random(m, m->in.n_disks);
+    while (m->disks[disk].state != PLAN_DISK_UP);
+    return disk;
+}
+
+/* The disks fail, the cluster heals, and the operator removes them. Returns their number. */
+static uint32_t fail_disks(struct model *m, bool whole_host)
+{
+    uint32_t first = some_disk(m), n = 0;
+    for (uint32_t d = 0; d < m->in.n_disks; d++)
+        if (m->disks[d].state == PLAN_DISK_UP &&
+            (whole_host ? m->disks[d].host == m->disks[first].host : d == first))
+            model_set_state(m, d, PLAN_DISK_GONE);
+    model_settle(m);
+    for (uint32_t d = 0; d < m->in.n_disks; d++) {
+        if (m->disks[d].state == PLAN_DISK_GONE) {
+            assert(m->disks[d].shard->groups == 0);
+            m->disks[d].state = PLAN_DISK_LOST;
+            n++;
+        }
+    }
+    return n;
+}
+
+static void rack_outage(struct model *m, uint32_t rack)
+{
+    for (uint32_t d = 0; d < m->in.n_disks; d++)
+        if (m->disks[d].rack == rack && m->disks[d].state == PLAN_DISK_UP)
+            model_set_state(m, d, PLAN_DISK_GONE);
+    bool moves = model_step(m);
+    assert(!moves && m->guard == PLAN_GUARD_RACK_AWAY);
+    for (uint32_t d = 0; d < m->in.n_disks; d++)
+        if (m->disks[d].state == PLAN_DISK_GONE)
+            model_set_state(m, d, PLAN_DISK_UP);
+}
+
+/* Returns the number of disks that failed. */
+static uint32_t run_month(struct model *m, uint32_t n_disks)
+{
+    uint32_t n_failed = 0;
+    double mean;
+    for (uint32_t i = 0; i < m->in.n_groups; i++)
+        model_write(m, &m->groups[i], m->groups[i].used_bytes * model_random(m, 20) / 1000);
+    add_volumes(m, n_disks * VOLUMES_PER_DISK / 120);
+    for (uint32_t i = 0; i < m->in.n_disks; i++)
+        if (model_random(m, 1200) < FAILURES_PERCENT_PER_YEAR)
+            n_failed += fail_disks(m, false);
+    model_settle(m);
+    assert(model_is_whole(m, true) && model_imbalance(m, &mean) <= 10);
+    return n_failed;
+}
+
+static void run_year(struct model *m, unsigned year, uint32_t n_disks)
+{
+    uint32_t n_failed = 0;
+    double mean;
+    memset(m->moved_bytes, 0, sizeof m->moved_bytes);
+    for (unsigned month = 0; month < 12; month++)
+        n_failed += run_month(m, n_disks);
+    rack_outage(m, year % RACKS);
+    /* The operator adds a fifth of the first disks and drains one. A host fails meanwhile. */
+    uint32_t drained = some_disk(m);
+    m->disks[drained].draining = true;
+    add_hosts(m, n_disks / 5, 4);
+    for (unsigned i = 0; i < 20; i++)
+        model_step(m);
+    n_failed += fail_disks(m, true);
+    double imbalance = model_imbalance(m, &mean);
+    printf("%4u %6u %8u %7u %11.1f %15.1f %7.1f %10.1f\n", year, m->in.n_disks, m->in.n_groups,
+           n_failed, tib(m->moved_bytes[PLAN_HEAL]), tib(m->moved_bytes[PLAN_REBALANCE]), mean,
+           imbalance);
+    assert(model_is_whole(m, true) && m->disks[drained].shard->groups == 0 && imbalance <= 3);
+    m->disks[drained].state = PLAN_DISK_LOST;
+    for (unsigned i = 0; i < 10; i++) {
+        bool moves = model_step(m);
+        assert(!moves);
+    }
+}
+
+int main(int argc, char **argv)
+{
+    static const uint32_t sizes[] = {10, 30, 100, 300, 1000};
+    uint32_t n_disks = argc == 2 ? (uint32_t)strtoul(argv[1], NULL, 10) : 0;
+    struct rusage usage;
+    struct model m;
+    if (n_disks == 0 || n_disks % 100 != 0) {
+        fprintf(stderr, "Usage: qbd-plan-years DISKS (a multiple of 100)\n");
+        return 2;
+    }
+    setlinebuf(stdout);
+    printf(" disks  volumes  lost TiB  moved TiB  heal minutes  plan ms\n");
+    for (unsigned i = 0; i < ARRAY_LEN(sizes) && sizes[i] <= n_disks; i++)
+        print_time_to_heal(sizes[i]);
+
+    model_init(&m, 2 * n_disks, 2 * n_disks * VOLUMES_PER_DISK);
+    m.interval_s = 300;
+    add_hosts(&m, n_disks, 4);
+    add_volumes(&m, n_disks * VOLUMES_PER_DISK);
+    printf("\nyear  disks  volumes  failed  healed TiB  rebalanced TiB  fill %%  imbalance\n");
+    for (unsigned year = 1; year <= YEARS; year++)
+        run_year(&m, year, n_disks);
+    getrusage(RUSAGE_SELF, &usage);
+    printf("\n%llu plans took %.1f ms of CPU time on average and %.1f ms at most.\n"
+           "The process, with the planner's input, used at most %ld MiB.\n",
+           (unsigned long long)m.n_plans, (double)m.plan_cpu_ns / (double)m.n_plans / 1e6,
+           (double)m.plan_cpu_max_ns / 1e6, usage.ru_maxrss / 1024);
+    model_free(&m);
+    return 0;
+}

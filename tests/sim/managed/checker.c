@@ -1,0 +1,304 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Reads the messages between managers and daemons, and checks these rules of
+ * docs/internals/cluster.md:
+ * - No order drops a member that a live volume still needs.
+ * - A volume is deleted only at the operator's request, and stays deleted.
+ * - A member is created once. It votes only after it was listed, and never after it was dropped.
+ * - A fencing token never returns.
+ * - A group has an odd number of voters, all on different hosts. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "tests/sim/managed/managed.h"
+
+struct member {
+    struct member *next;
+    struct uuid identity;
+    bool created, reported, dropped, quarantined;
+    /* From its newest report. */
+    uint32_t recoveries;
+    uint64_t durable_slot;
+    uint64_t left_slot; /* The first revision that is known not to list it, or 0. */
+};
+
+#define fail_group(s, g, text)                                                                \
+    managed_fail(s, "%s (%" PRIu64 "), revision %" PRIu64 ": %s", (g)->membership.label.name, \
+                 (g)->id, (g)->membership.slot, text)
+
+static struct group *group_of(struct managed *s, uint64_t id)
+{
+    struct group **g = &s->groups;
+    while (*g && (*g)->id != id)
+        g = &(*g)->next;
+    if (!*g) {
+        *g = calloc_must(1, sizeof **g);
+        (*g)->id = id;
+    }
+    return *g;
+}
+
+static struct member *member_of(struct group *g, const struct uuid *identity)
+{
+    struct member **m = &g->members;
+    while (*m && !uuid_equal(&(*m)->identity, identity))
+        m = &(*m)->next;
+    if (!*m) {
+        *m = calloc_must(1, sizeof **m);
+        (*m)->identity = *identity;
+    }
+    return *m;
+}
+
+static bool is_catalog(const struct group *g)
+{
+    return g->membership.label.flags & LABEL_CATALOG;
+}
+
+struct group *checker_catalog(const struct managed *s)
+{
+    struct group *newest = NULL;
+    for (struct group *g = s->groups; g; g = g->next) {
+        uint64_t generation = newest ? newest->membership.label.generation : 0;
+        if (is_catalog(g) && g->reported &&
+            (!newest || g->membership.label.generation > generation ||
+             (g->membership.label.generation == generation && g->id > newest->id)))
+            newest = g;
+    }
+    return newest;
+}
+
+struct user_volume *checker_volume_of(struct managed *s, const struct group *g)
+{
+    return is_catalog(g) ? NULL : &s->volume[g->membership.size_blocks % VOLUMES_MAX];
+}
+
+bool checker_must_survive(struct managed *s, const struct group *g)
+{
+    if (is_catalog(g))
+        return g == checker_catalog(s);
+    return g->membership.label.state == LABEL_LIVE && !checker_volume_of(s, g)->forced;
+}
+
+/* ---- attachments ---- */
+
+static bool is_over(const struct group *g, const struct attachment *a)
+{
+    const struct membership *now = &g->membership;
+    return now->label.state == LABEL_DELETED ||
+           (now->slot > a->after_slot &&
+            (now->label.token != a->token || (now->label.attached_to[0] != 0) != a->exclusive));
+}
+
+bool checker_may_write(const struct group *g, const struct admission *admission)
+{
+    for (const struct attachment *a = g->attachments; a; a = a->next)
+        if (!a->over && a->ordered_ns <= admission->admitted_ns &&
+            (admission->token ? admission->token == a->token : !a->exclusive))
+            return true;
+    return false;
+}
+
+static void note_attachment(struct managed *s, struct group *g, const struct membership *wanted)
+{
+    struct attachment *a = calloc_must(1, sizeof *a);
+    *a = (struct attachment){.next = g->attachments,
+                             .token = wanted->label.token,
+                             .exclusive = wanted->label.attached_to[0] != 0,
+                             .ordered_ns = sim_now(s->world),
+                             .after_slot = wanted->slot};
+    for (const struct attachment *old = g->attachments; old; old = old->next)
+        if (old->over && old->token == a->token && wanted->slot >= g->membership.slot)
+            fail_group(s, g, "a token returns, and would admit the devices that it once fenced");
+    a->over = is_over(g, a);
+    g->attachments = a;
+}
+
+/* ---- committed memberships ---- */
+
+static void tell_membership(struct managed *s, const struct group *g)
+{
+    const struct membership *m = &g->membership;
+    char text[400] = "";
+    for (unsigned i = 0, len = 0; s->options->say_faults && i < m->n_voters + m->n_learners; i++) {
+        const struct uuid *id = i < m->n_voters ? &m->voter[i] : &m->learner[i - m->n_voters];
+        const struct daemon *d = daemon_of_member(s, id);
+        len += (unsigned)snprintf(text + len, sizeof text - len, " %s%s/%02x",
+                                  i < m->n_voters ? "" : "+", d ? d->host : "lost", id->b[15]);
+    }
+    managed_tell(s, "  %s (%" PRIu64 ") revision %u.%" PRIu64 ", state %u, attached to '%s':%s",
+                 m->label.name, g->id, m->label.recoveries, m->slot, m->label.state,
+                 m->label.attached_to, text);
+}
+
+static void check_voters(struct managed *s, struct group *g, const struct membership *old)
+{
+    const struct membership *m = &g->membership;
+    if (m->n_voters % 2 == 0)
+        fail_group(s, g, "it has an even number of voters");
+    for (unsigned i = 0; i < m->n_voters; i++) {
+        const struct daemon *d = daemon_of_member(s, &m->voter[i]);
+        const struct member *voter = member_of(g, &m->voter[i]);
+        for (unsigned k = 0; d && k < i; k++) {
+            const struct daemon *other = daemon_of_member(s, &m->voter[k]);
+            if (other && strcmp(other->node.host, d->node.host) == 0)
+                fail_group(s, g, "two voters are on one host");
+        }
+        if (voter->dropped && !voter->quarantined && !membership_has_voter(old, &voter->identity) &&
+            checker_must_survive(s, g))
+            fail_group(s, g, "a member has become a voter after the order to drop it");
+    }
+}
+
+static void check_state(struct managed *s, struct group *g, const struct label *old)
+{
+    struct user_volume *v = checker_volume_of(s, g);
+    uint8_t state = g->membership.label.state;
+    if (old->state == LABEL_DELETED && state != LABEL_DELETED)
+        fail_group(s, g, "a deleted volume has returned");
+    if (state == LABEL_DELETED && v->group == g && v->n_deletes == 0)
+        fail_group(s, g, "it was deleted without the operator's request");
+    if (state != LABEL_LIVE)
+        return;
+    if (v->refused || (v->group && v->group != g))
+        fail_group(s, g, "it is live, although its creation was refused or has happened before");
+    v->group = g;
+}
+
+static void learn(struct managed *s, struct group *g, const struct membership *m)
+{
+    if (m->n_voters == 0 || (g->membership.n_voters && !membership_is_later(m, &g->membership)))
+        return;
+    struct membership old = g->membership;
+    bool recovered = m->label.recoveries != old.label.recoveries;
+    g->membership = *m;
+    if (recovered)
+        g->durable_slot = 0;
+    tell_membership(s, g);
+    for (struct member *each = g->members; each; each = each->next) {
+        bool listed = membership_lists(m, &each->identity);
+        if (recovered)
+            each->left_slot = 0;
+        if (listed && each->left_slot)
+            fail_group(s, g, "an identity has returned to the membership");
+        if (!listed && !each->left_slot)
+            each->left_slot = m->slot;
+    }
+    for (struct attachment *a = g->attachments; a; a = a->next)
+        a->over |= is_over(g, a);
+    if (!recovered)
+        check_voters(s, g, &old);
+    if (!is_catalog(g))
+        check_state(s, g, &old.label);
+}
+
+/* Notes whether a majority of the voters of m durably knows m. */
+static void note_durability(struct group *g, const struct membership *m)
+{
+    unsigned n = 0;
+    if (m->label.recoveries != g->membership.label.recoveries || m->slot <= g->durable_slot)
+        return;
+    for (const struct member *each = g->members; each; each = each->next)
+        n += each->recoveries == m->label.recoveries && each->durable_slot >= m->slot &&
+             membership_has_voter(m, &each->identity);
+    if (n > m->n_voters / 2u)
+        g->durable_slot = m->slot;
+}
+
+static void on_row(struct managed *s, const struct member_row *row)
+{
+    struct group *g = group_of(s, row->group);
+    g->reported = true;
+    learn(s, g, &row->membership);
+    struct member *member = member_of(g, &row->identity);
+    /* A learner's CREATE may arrive after the tombstone has gone (M14). */
+    s->may_have_orphans |= !member->reported && g->membership.label.state == LABEL_DELETED &&
+                           membership_has_learner(&row->membership, &row->identity);
+    member->reported = true;
+    member->quarantined |= (row->flags & MEMBER_QUARANTINED) != 0;
+    member->recoveries = row->membership.label.recoveries;
+    member->durable_slot = row->durable_slot;
+    note_durability(g, &row->membership);
+    if ((row->flags & MEMBER_DIVERGED) && !is_catalog(g))
+        fail_group(s, g, "the logs of its members contradict each other");
+}
+
+/* ---- orders ---- */
+
+static void on_create(struct managed *s, struct group *g, const struct msg *m)
+{
+    if (!g->attachments)
+        note_attachment(s, g, m->u.create.membership);
+    learn(s, g, m->u.create.membership);
+    struct member *member = member_of(g, &m->target);
+    if (member->created)
+        fail_group(s, g, "CREATE was sent twice for one identity");
+    member->created = true;
+}
+
+/* The leader holds the catalog itself, so it may know more about it than any message has shown. */
+static void on_member_order(struct managed *s, struct group *g, const struct member_order *order)
+{
+    struct member *member = member_of(g, &order->identity);
+    if (order->recoveries < g->membership.label.recoveries)
+        return;
+    member->dropped = true;
+    if (is_catalog(g) || member->quarantined || !checker_must_survive(s, g))
+        return;
+    if (membership_lists(&g->membership, &order->identity))
+        fail_group(s, g, "a listed member of a live volume is dropped");
+    else if (g->durable_slot < member->left_slot)
+        fail_group(s, g, "a member is dropped before a majority durably knows that it has left");
+}
+
+static void on_message(struct managed *s, const struct msg *m)
+{
+    if (m->type == MSG_INVENTORY_REPLY) {
+        for (uint32_t i = 0; i < m->u.inventory_reply->n; i++)
+            if (!(m->u.inventory_reply->row[i].flags & MEMBER_DROPPED))
+                on_row(s, &m->u.inventory_reply->row[i]);
+        return;
+    }
+    struct group *g = group_of(s, m->group);
+    if (m->type == MSG_CREATE) {
+        on_create(s, g, m);
+    } else if (m->type == MSG_MEMBER_ORDER) {
+        on_member_order(s, g, m->u.member_order);
+    } else if (m->type == MSG_ORDER && m->u.order->verb == ORDER_CHANGE) {
+        note_attachment(s, g, &m->u.order->membership);
+    } else if (m->type == MSG_ORDER_REPLY) {
+        learn(s, g, &m->u.order_reply->membership);
+        if (m->u.order_reply->error == 0)
+            g->durable_slot = max_u64(g->durable_slot, m->u.order_reply->membership.slot);
+    }
+}
+
+/* A frame's header and body are always sent as one segment. */
+static void on_sent(void *user, const char *host, uint32_t conn, const char *address,
+                    const struct segment *segs, unsigned n)
+{
+    static _Alignas(8) uint8_t body[WIRE_BODY_MAX];
+    struct managed *s = user;
+    struct wire_header h;
+    struct msg m;
+    if (n != 1 || segs->len < sizeof h)
+        return;
+    memcpy(&h, segs->ptr, sizeof h);
+    if (h.magic != WIRE_MAGIC || segs->len != sizeof h + h.body_len ||
+        (h.type != MSG_INVENTORY_REPLY && h.type != MSG_CREATE && h.type != MSG_MEMBER_ORDER &&
+         h.type != MSG_ORDER && h.type != MSG_ORDER_REPLY))
+        return;
+    memcpy(body, (const uint8_t *)segs->ptr + sizeof h, h.body_len);
+    const char *wrong = wire_decode(NULL, &h, body, &m);
+    if (wrong) {
+        managed_fail(s, "%s has sent %s", host, wrong);
+        return;
+    }
+    on_message(s, &m);
+    if (h.type == s->trap.type && (h.type != MSG_ORDER || m.u.order->verb == ORDER_CHANGE))
+        managed_spring_trap(s, host);
+}
+
+void checker_start(struct managed *s)
+{
+    sim_set_tap(s->world, &(struct sim_tap){.sent = on_sent, .user = s});
+}

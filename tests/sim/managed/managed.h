@@ -1,0 +1,187 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* `qbd-sim --managers` simulates a whole managed cluster: managers, disks, front ends, several
+ * volumes, an operator who uses the API, and client hosts. See docs/internals/testing.md.
+ *
+ * The other modes test the data path of one volume in depth. This mode tests the control plane. Its
+ * checker reads the messages between the daemons, and shares no logic with the manager. */
+#ifndef QBD_TESTS_SIM_MANAGED_MANAGED_H
+#define QBD_TESTS_SIM_MANAGED_MANAGED_H
+
+#include "base/cluster/discovery.h"
+#include "base/io/error.h"
+#include "base/util/json.h"
+#include "base/util/mark.h"
+#include "base/util/text.h"
+#include "tests/sim/faults/rng.h"
+#include "tests/sim/run.h"
+#include "tests/sim/world/simio.h"
+
+#define DAEMONS_MAX 24u
+#define CLIENT_HOSTS 3u
+#define VOLUMES_MAX 32u
+#define WRITES_MAX 64u /* For each volume. Write i goes to block i, so no block is overwritten. */
+
+struct daemon {
+    struct managed *sim;
+    char host[16]; /* Names the process in the simulated network. */
+    struct node node;
+    unsigned host_number;        /* Its failure domain. */
+    struct book *book;           /* It survives a restart, like the state directory. */
+    struct sim_reactor *process; /* NULL while the daemon is down. */
+    struct discovery *discovery; /* NULL until it listens. */
+    uint64_t returns_ns;         /* When it is restarted or resumed. */
+    bool paused, destroyed;
+    bool has_image; /* Its disk was restored or copied, so it may fail the check of a stamp. */
+    unsigned n_starts;
+    struct manager *manager;
+    struct service *service;
+    struct replica *replica;
+    struct sim_dir *dir;
+};
+
+/* A state of a volume's attachment that a manager has ordered. */
+struct attachment {
+    struct attachment *next;
+    uint64_t token;
+    bool exclusive;
+    bool over; /* It has been replaced, or can no longer take effect. */
+    uint64_t ordered_ns;
+    uint64_t after_slot; /* The revision that the order was to replace. */
+};
+
+/* What a client presented to a front end, and when it was admitted. */
+struct admission {
+    uint64_t token; /* 0 for the plain name. */
+    uint64_t admitted_ns;
+};
+
+/* The facts about a group that the daemons' messages have proved. */
+struct group {
+    struct group *next;
+    uint64_t id;
+    bool reported;                /* A disk has listed a member. */
+    struct membership membership; /* The latest committed membership. */
+    uint64_t durable_slot;        /* The latest revision that a majority durably knows. */
+    struct member *members;
+    struct attachment *attachments;
+};
+
+enum write_state {
+    WRITE_IN_DOUBT,
+    WRITE_PRESENT, /* It was acknowledged or read. */
+    WRITE_FENCED,  /* It must never take effect. */
+};
+
+/* A volume that the operator has asked for. Its size in blocks, modulo VOLUMES_MAX, is its index.
+ * A client can therefore tell which volume a name has led to. */
+struct user_volume {
+    struct group *group;          /* NULL until it is live. */
+    bool refused;                 /* The API has said that it was not created. */
+    unsigned n_deletes;           /* The requests to delete it that were not refused. */
+    bool forced;                  /* One of them used force. */
+    uint64_t token[CLIENT_HOSTS]; /* What each host has got from its last attach, or 0. */
+    unsigned n_writes;
+    struct write {
+        enum write_state state;
+        struct admission admission;
+    } write[WRITES_MAX];
+};
+
+struct managed {
+    struct sim_world *world;
+    const struct run_options *options;
+    struct run_result *result;
+    struct fault_rng rng; /* Each action starts a new stream, so that actions can be left out. */
+    struct uuid cluster;
+    struct daemon daemon[DAEMONS_MAX];
+    unsigned n_daemons;
+    struct user_volume volume[VOLUMES_MAX];
+    unsigned n_volumes;
+    struct group *groups;
+    struct client *clients;
+    struct uuid lost_disk;      /* The last disk that has lost its data, or zero. */
+    struct uuid destroyed_disk; /* The last disk that will never answer again, or zero. */
+    bool may_have_orphans;      /* A member may have outlasted its tombstone. */
+    bool catalog_in_doubt;  /* The newest catalog may have a single voter that has not reported. */
+    uint64_t delays_end_ns; /* When the last delayed message arrives. */
+    /* The fault hits the sender of the next message of this type. */
+    struct trap {
+        uint16_t type;
+        struct fault_rng rng;
+        struct daemon *sender;
+    } trap;
+};
+
+static inline uint64_t draw(struct managed *s, uint64_t min, uint64_t max)
+{
+    return fault_draw(&s->rng, min, max);
+}
+
+static inline bool chance(struct managed *s, uint32_t one_in)
+{
+    return fault_chance(&s->rng, one_in);
+}
+
+#define for_each_daemon(d, s) \
+    for (struct daemon *d = (s)->daemon; d < (s)->daemon + (s)->n_daemons; d++)
+
+/* ---- run.c ---- */
+
+void managed_fail(struct managed *s, const char *format, ...) PRINTF_LIKE(2, 3);
+void managed_tell(struct managed *s, const char *format, ...) PRINTF_LIKE(2, 3); /* For --faults. */
+/* Runs until *flag is set, the time has passed or the run has failed. `flag` may be NULL. */
+void managed_wait(struct managed *s, const bool *flag, uint64_t ns);
+
+/* ---- daemons.c ---- */
+
+/* Adds a daemon on the host with this number, and formats its disk. It is not started. */
+struct daemon *daemon_add(struct managed *s, enum node_role role, unsigned host);
+void daemon_start(struct daemon *d);
+/* The daemon returns by itself after outage_ns. */
+void daemon_crash(struct daemon *d, enum sim_crash how, uint64_t outage_ns);
+void daemon_pause(struct daemon *d, uint64_t outage_ns);
+void daemon_new_address(struct daemon *d);
+/* Returns a daemon with this role that is not destroyed. */
+struct daemon *daemon_draw(struct managed *s, enum node_role role);
+/* Returns a manager that runs and believes that it leads, or else any manager. */
+struct daemon *daemon_leader(struct managed *s);
+struct daemon *daemon_of_member(struct managed *s, const struct uuid *member); /* May be NULL. */
+/* Ends all outages of daemons and links. */
+void daemons_end_outages(struct managed *s);
+
+/* ---- checker.c ---- */
+
+void checker_start(struct managed *s);
+struct group *checker_catalog(const struct managed *s); /* The newest catalog, or NULL. */
+struct user_volume *checker_volume_of(struct managed *s, const struct group *g); /* Or NULL. */
+/* Returns true for the newest catalog, and for a live volume that was not deleted by force. */
+bool checker_must_survive(struct managed *s, const struct group *g);
+/* Returns false once a connection with this admission is certain to have been fenced. */
+bool checker_may_write(const struct group *g, const struct admission *a);
+
+/* ---- operator.c ---- */
+
+/* Sends a request, such as "GET /v1/status", and waits. It takes the reference to `body`. Returns
+ * the body of a successful reply, or NULL. */
+json_t *operator_ask(struct managed *s, json_t *body, const char *format, ...) PRINTF_LIKE(3, 4);
+/* Each function sends one request and does not wait. */
+void operator_create(struct managed *s);
+void operator_act(struct managed *s);
+/* Sets the settings of the simulation. Returns false if the request failed. */
+bool operator_configure(struct managed *s);
+/* Does what the status advises: removes lost disks and orphans, and ends drains and maintenance. */
+void operator_clean_up(struct managed *s);
+
+/* ---- clients.c ---- */
+
+void clients_start(struct managed *s);
+void clients_stop(struct managed *s);
+/* Reads the whole volume through a front end, and checks it. */
+void clients_verify(struct managed *s, struct user_volume *v);
+
+/* ---- faults.c ---- */
+
+void managed_fault(struct managed *s);
+void managed_spring_trap(struct managed *s, const char *sender);
+
+#endif

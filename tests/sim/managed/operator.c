@@ -1,0 +1,306 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The operator sends random requests to the API, and holds the manager to its answers. */
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/log.h"
+#include "manager/api.h"
+#include "tests/sim/managed/managed.h"
+
+#define NAMES 4u /* There are few names, so that they collide and are used again. */
+#define LIVE_VOLUMES_MAX 4u
+#define OUTCOME_UNKNOWN 504u
+
+struct call {
+    struct api_request rq;
+    struct managed *sim;
+    struct timer timer;
+    char method[8], path[120];
+    bool done;
+    void (*judge)(struct call *c); /* Optional. It is not called if the outcome is unknown. */
+    struct user_volume *volume;
+    unsigned host;
+};
+
+static bool succeeded(const struct call *c)
+{
+    return c->rq.response.status / 100 == 2;
+}
+
+static void on_done(struct api_request *rq)
+{
+    struct call *c = container_of(rq, struct call, rq);
+    c->done = true;
+    managed_tell(c->sim, "  %s %s: %u %s", c->method, c->path, rq->response.status,
+                 json_text_or(json_object_get(rq->response.json, "error"), "message", ""));
+    if (c->judge && rq->response.status != OUTCOME_UNKNOWN)
+        c->judge(c);
+}
+
+static void on_arrival(struct timer *t)
+{
+    struct call *c = container_of(t, struct call, timer);
+    api_submit(c->rq.user, &c->rq);
+}
+
+/* The request arrives in the manager's next iteration. It is never answered if the manager dies. */
+static struct call *send_va(struct managed *s, json_t *body, const char *format, va_list args)
+{
+    struct call *c = calloc_must(1, sizeof *c);
+    struct daemon *d = daemon_leader(s);
+    char line[128];
+    vsnprintf(line, sizeof line, format, args);
+    sscanf(line, "%7s %119[^?]", c->method, c->path);
+    c->sim = s;
+    c->timer.fn = on_arrival;
+    c->rq = (struct api_request){.method = c->method,
+                                 .path = c->path,
+                                 .body = body,
+                                 .role = API_OPERATOR,
+                                 .done = on_done,
+                                 .user = d->manager};
+    if (strstr(line, "?force"))
+        c->rq.query = json_pack("{ss}", "force", "true");
+    managed_tell(s, "%s is asked: %s %s", d->host, line,
+                 body && s->options->say_faults ? json_dumps(body, 0) : "");
+    if (d->process)
+        timer_set(sim_reactor_io(d->process), &c->timer, io_now(sim_reactor_io(d->process)));
+    return c;
+}
+
+PRINTF_LIKE(3, 4)
+static struct call *request(struct managed *s, json_t *body, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    struct call *c = send_va(s, body, format, args);
+    va_end(args);
+    return c;
+}
+
+json_t *operator_ask(struct managed *s, json_t *body, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    struct call *c = send_va(s, body, format, args);
+    va_end(args);
+    managed_wait(s, &c->done, 10 * NS_PER_S);
+    return succeeded(c) ? c->rq.response.json : NULL;
+}
+
+/* ---- volumes ---- */
+
+static json_t *draw_name(struct managed *s)
+{
+    return json_sprintf("vol%u", (unsigned)draw(s, 0, NAMES - 1));
+}
+
+static json_int_t size_of(const struct managed *s, const struct user_volume *v, uint64_t steps)
+{
+    return (json_int_t)((256 + steps * VOLUMES_MAX + (uint64_t)(v - s->volume)) * BLOCK_SIZE);
+}
+
+static bool is_live(const struct user_volume *v)
+{
+    return v->group && v->group->membership.label.state == LABEL_LIVE;
+}
+
+static void judge_create(struct call *c)
+{
+    c->volume->refused = !succeeded(c);
+    if (succeeded(c) != (c->volume->group != NULL))
+        managed_fail(c->sim, "a creation was answered with %u, but the volume says otherwise",
+                     c->rq.response.status);
+}
+
+void operator_create(struct managed *s)
+{
+    unsigned n_live = 0;
+    for (unsigned i = 0; i < s->n_volumes; i++)
+        n_live += is_live(&s->volume[i]) && !s->volume[i].forced;
+    if (s->n_volumes == VOLUMES_MAX || n_live >= LIVE_VOLUMES_MAX)
+        return;
+    struct user_volume *v = &s->volume[s->n_volumes++];
+    int replicas = chance(s, 8) ? 5 : 3;
+    struct call *c = request(s,
+                             json_pack("{so sI si}", "name", draw_name(s), "size_bytes",
+                                       size_of(s, v, 0), "replicas", replicas),
+                             "POST /v1/volumes");
+    c->volume = v;
+    c->judge = judge_create;
+}
+
+static void judge_delete(struct call *c)
+{
+    struct user_volume *v = c->volume;
+    v->n_deletes -= !succeeded(c);
+    v->forced &= v->n_deletes > 0;
+    if (succeeded(c) ? is_live(v) && !v->forced : !is_live(v) && v->n_deletes == 0)
+        managed_fail(c->sim, "%s %s was answered with %u, but the volume says otherwise", c->method,
+                     c->path, c->rq.response.status);
+}
+
+static void delete_volume(struct managed *s, struct user_volume *v)
+{
+    bool force = chance(s, 4);
+    struct call *c =
+        request(s, NULL, "DELETE /v1/volumes/%" PRIu64 "%s", v->group->id, force ? "?force" : "");
+    c->volume = v;
+    c->judge = judge_delete;
+    v->n_deletes++;
+    v->forced |= force;
+}
+
+static void judge_attach(struct call *c)
+{
+    if (!succeeded(c))
+        return;
+    uint64_t token = strtoull(json_text_or(c->rq.response.json, "token", ""), NULL, 16);
+    bool exclusive = json_is_string(json_object_get(c->rq.response.json, "attached_to"));
+    for (const struct user_volume *v = c->sim->volume; v < c->sim->volume + VOLUMES_MAX; v++)
+        for (unsigned host = 0; host < CLIENT_HOSTS; host++)
+            if (v->token[host] == token && (v != c->volume || (exclusive && host != c->host)))
+                managed_fail(c->sim, "%s: the token also admits to another attachment", c->path);
+    c->volume->token[c->host] = token;
+}
+
+static void attach(struct managed *s, struct user_volume *v)
+{
+    unsigned host = (unsigned)draw(s, 0, CLIENT_HOSTS - 1);
+    bool shared = chance(s, 6), force = !chance(s, 3);
+    struct call *c = request(s,
+                             json_pack("{so sb sb}", "host", json_sprintf("client%u", host),
+                                       "shared", shared, "force", force),
+                             "POST /v1/volumes/%" PRIu64 "/attachment", v->group->id);
+    c->volume = v;
+    c->host = host;
+    c->judge = judge_attach;
+}
+
+static json_t *draw_change(struct managed *s, const struct user_volume *v)
+{
+    if (chance(s, 2))
+        return json_pack("{so}", "name", draw_name(s));
+    if (chance(s, 2))
+        return json_pack("{sI}", "size_bytes", size_of(s, v, sim_now(s->world) / NS_PER_S));
+    return json_pack("{si}", "replicas", chance(s, 2) ? 5 : 3);
+}
+
+static void act_on_volume(struct managed *s, struct user_volume *v)
+{
+    const struct membership *m = &v->group->membership;
+    const struct daemon *from = daemon_of_member(s, &m->voter[draw(s, 0, m->n_voters - 1u)]);
+    uint64_t id = v->group->id, choice = draw(s, 0, 11);
+    if (choice < 3)
+        attach(s, v);
+    else if (choice < 5)
+        request(s, NULL, "DELETE /v1/volumes/%" PRIu64 "/attachment?force", id);
+    else if (choice < 7)
+        delete_volume(s, v);
+    else if (choice < 9 || !from)
+        request(s, draw_change(s, v), "PATCH /v1/volumes/%" PRIu64, id);
+    else
+        request(s, json_pack("{ss}", "from", from->node.name), "POST /v1/volumes/%" PRIu64 "/move",
+                id);
+}
+
+/* ---- the cluster ---- */
+
+static void act_on_disk(struct managed *s)
+{
+    const struct node *disk = &daemon_draw(s, ROLE_REPLICA)->node;
+    char id[37];
+    switch (draw(s, 0, 4)) {
+    case 0:
+        request(s, json_pack("{sb}", "maintenance", chance(s, 2)), "PATCH /v1/hosts/%s",
+                disk->host);
+        break;
+    case 1:
+        request(s, NULL, "POST /v1/disks/%s/lost", uuid_format(&s->destroyed_disk, id));
+        break;
+    case 2:
+        request(s, NULL, "GET /v1/status");
+        break;
+    default:
+        request(s, NULL, "%s /v1/disks/%s/drain", chance(s, 3) ? "DELETE" : "POST", disk->name);
+    }
+}
+
+void operator_act(struct managed *s)
+{
+    if (chance(s, 6)) {
+        act_on_disk(s);
+        return;
+    }
+    for (unsigned i = chance(s, 5) ? 0 : s->n_volumes; i > 0; i--) {
+        struct user_volume *v = &s->volume[draw(s, 0, s->n_volumes - 1)];
+        if (is_live(v)) {
+            act_on_volume(s, v);
+            return;
+        }
+    }
+    operator_create(s);
+}
+
+bool operator_configure(struct managed *s)
+{
+    return operator_ask(
+        s,
+        json_pack("{so}", "heal-after", json_sprintf("%us", 2 + (unsigned)(s->options->seed % 5))),
+        "PATCH /v1/settings");
+}
+
+static void clean_up_disk(struct managed *s, json_t *disk)
+{
+    const char *id = json_text_or(disk, "id", ""), *state = json_text_or(disk, "state", "");
+    struct uuid identity;
+    if (uuid_parse(id, &identity) < 0) {
+        managed_fail(s, "a disk has the id '%s'", id);
+    } else if (!daemon_of_member(s, &identity)) {
+        /* The cluster must heal by itself, so the disk is not declared lost. */
+        operator_ask(s, NULL, "DELETE /v1/disks/%s", id);
+    } else if (strcmp(state, "up") != 0) {
+        operator_ask(s, NULL, "DELETE /v1/disks/%s/drain", id);
+    }
+}
+
+static void clean_up_volume(struct managed *s, const struct group *g)
+{
+    const struct label *label = &g->membership.label;
+    if (checker_must_survive(s, g)) {
+        /* Fewer than five hosts may be left. */
+        if (label->n_replicas > 3)
+            operator_ask(s, json_pack("{si}", "replicas", 3), "PATCH /v1/volumes/%" PRIu64, g->id);
+        return;
+    }
+    /* A forced deletion may have had an unknown outcome. Any other deletion leaves something behind
+     * only if its tombstone was lost, or a member has appeared after the tombstone was removed. */
+    if (label->state != LABEL_LIVE && !s->may_have_orphans)
+        return;
+    checker_volume_of(s, g)->n_deletes++;
+    if (label->attached_to[0])
+        operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64 "/attachment?force", g->id);
+    if (!operator_ask(s, NULL, "DELETE /v1/orphans/%" PRIu64, g->id))
+        operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64 "?force", g->id);
+}
+
+void operator_clean_up(struct managed *s)
+{
+    json_t *list, *item;
+    size_t i;
+    if (!operator_configure(s))
+        return;
+    list = operator_ask(s, NULL, "GET /v1/hosts");
+    json_array_foreach(list, i, item)
+        if (json_is_true(json_object_get(item, "maintenance")))
+            operator_ask(s, json_pack("{sb}", "maintenance", false), "PATCH /v1/hosts/%s",
+                         json_text_or(item, "name", ""));
+    list = operator_ask(s, NULL, "GET /v1/disks");
+    json_array_foreach(list, i, item)
+        clean_up_disk(s, item);
+    for (const struct group *g = s->groups; g; g = g->next)
+        if (checker_volume_of(s, g))
+            clean_up_volume(s, g);
+}

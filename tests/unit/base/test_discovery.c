@@ -1,0 +1,213 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The address book, discovery and the RPC client, between simulated daemons. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+
+#include "base/cluster/discovery.h"
+#include "base/io/error.h"
+#include "tests/sim/world/simio.h"
+
+#define DAEMONS 5u /* The first is a manager. */
+
+static const struct uuid cluster = {{7}};
+static struct sim_world *world;
+static struct daemon {
+    struct sim_reactor *process;
+    struct reactor *reactor;
+    struct node self;
+    struct book *book;
+    struct listener *listener;
+    struct discovery *discovery;
+    unsigned n_status; /* The STATUS requests that it has received. It answers none. */
+} daemons[DAEMONS];
+
+static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
+{
+    struct daemon *d = p->user;
+    if (m->type == MSG_HELLO) {
+        struct msg hello = *m;
+        hello.u.hello.role = d->self.role;
+        hello.u.hello.identity = d->self.identity;
+        wire_peer_send(p, &hello);
+    } else if (m->type == MSG_BOOK) {
+        discovery_answer(d->book, p, m);
+    } else {
+        d->n_status++;
+    }
+}
+
+static void on_closed(struct wire_peer *p, int err, const char *reason)
+{
+    free(p);
+}
+
+static void on_accept(struct listener *l, struct conn *c)
+{
+    static const struct wire_handler handler = {.on_msg = on_msg, .on_closed = on_closed};
+    wire_peer_accept(calloc_must(1, sizeof(struct wire_peer)), c, &handler, l->user);
+}
+
+static void listen_at(struct daemon *d, unsigned number)
+{
+    if (d->listener)
+        listener_close(d->listener);
+    snprintf(d->self.address, sizeof d->self.address, "unix:address-%u", number);
+    assert_int_equal(io_listen(d->reactor, d->self.address, on_accept, d, &d->listener), 0);
+}
+
+static struct node some_node(unsigned i)
+{
+    struct node n = {.identity = {{1, (uint8_t)i, (uint8_t)(i >> 8)}},
+                     .role = i ? ROLE_REPLICA : ROLE_MANAGER};
+    snprintf(n.name, sizeof n.name, "node-%u", i);
+    snprintf(n.host, sizeof n.host, "host-%u", i);
+    return n;
+}
+
+static int setup(void **state)
+{
+    world = sim_world_new(1);
+    for (unsigned i = 0; i < DAEMONS; i++) {
+        struct daemon *d = &daemons[i];
+        *d = (struct daemon){.self = some_node(i), .book = book_new(&cluster)};
+        d->process = sim_reactor_new(world, d->self.host, 16 << 20);
+        d->reactor = sim_reactor_io(d->process);
+        listen_at(d, i);
+        book_merge(d->book, &daemons[0].self);
+        d->discovery = discovery_start(d->reactor, d->book, &d->self, NULL);
+    }
+    sim_run_for(world, 2 * DISCOVERY_INTERVAL_NS);
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    for (unsigned i = 0; i < DAEMONS; i++)
+        discovery_free(daemons[i].discovery);
+    sim_run_for(world, 10 * NS_PER_S);
+    sim_world_free(world);
+    for (unsigned i = 0; i < DAEMONS; i++)
+        book_free(daemons[i].book);
+    return 0;
+}
+
+static void assert_addresses_known(unsigned first)
+{
+    struct node n;
+    for (unsigned i = first; i < DAEMONS; i++) {
+        for (unsigned k = first; k < DAEMONS; k++) {
+            assert_true(book_find(daemons[i].book, &daemons[k].self.identity, &n));
+            assert_string_equal(n.address, daemons[k].self.address);
+        }
+    }
+}
+
+static void a_large_book_and_the_settings_reach_every_daemon(void **state)
+{
+    assert_addresses_known(0);
+    for (unsigned i = DAEMONS; i < 1000; i++) {
+        struct node n = some_node(i);
+        book_merge(daemons[0].book, &n);
+    }
+    book_merge_settings(daemons[0].book, &(struct cluster_settings){.version = 1, .lease_ms = 500});
+    sim_run_for(world, 2 * DISCOVERY_INTERVAL_NS);
+    for (unsigned i = 1; i < DAEMONS; i++) {
+        assert_int_equal(book_size(daemons[i].book), 1000);
+        assert_int_equal(book_settings(daemons[i].book).lease_ms, 500);
+        assert_int_equal(book_digest(daemons[i].book), book_digest(daemons[0].book));
+    }
+}
+
+static void one_unchanged_address_is_enough_without_a_manager(void **state)
+{
+    sim_pause(daemons[0].process);
+    for (unsigned i = 2; i < DAEMONS; i++) {
+        listen_at(&daemons[i], 100 + i);
+        discovery_update(daemons[i].discovery, &daemons[i].self);
+    }
+    sim_run_for(world, 30 * NS_PER_S);
+    assert_addresses_known(1);
+    sim_resume(daemons[0].process);
+}
+
+static void a_daemon_corrects_an_outdated_entry_with_a_higher_version(void **state)
+{
+    struct node outdated = daemons[1].self;
+    outdated.version = 50;
+    strcpy(outdated.address, "unix:old");
+    assert_true(book_merge(daemons[0].book, &outdated));
+    sim_run_for(world, 4 * DISCOVERY_INTERVAL_NS);
+    assert_addresses_known(0);
+}
+
+static void a_removal_is_final(void **state)
+{
+    struct node n;
+    book_remove(daemons[0].book, &daemons[1].self.identity);
+    listen_at(&daemons[1], 100);
+    discovery_update(daemons[1].discovery, &daemons[1].self);
+    sim_run_for(world, 4 * DISCOVERY_INTERVAL_NS);
+    for (unsigned i = 0; i < DAEMONS; i++) {
+        assert_false(book_find_name(daemons[i].book, "node-1", &n));
+        assert_true(book_host_is_removed(daemons[i].book, "host-1"));
+        assert_false(book_host_is_removed(daemons[i].book, "host-2"));
+    }
+}
+
+static void on_result(void *user, const struct rpc_result *result)
+{
+    *(struct rpc_result *)user = *result;
+}
+
+static struct rpc_result ask_status(const struct uuid *to)
+{
+    struct rpc *rpc = rpc_new(daemons[0].reactor, daemons[0].book, &daemons[0].self, NULL);
+    struct rpc_result result = {.error = 1};
+    rpc_call(rpc, to, &(struct msg){.type = MSG_STATUS}, NS_PER_S, on_result, &result);
+    assert_int_equal(result.error, 1);
+    sim_run_for(world, 10 * NS_PER_S);
+    rpc_free(rpc);
+    return result;
+}
+
+static void an_unanswered_request_is_not_repeated(void **state)
+{
+    struct uuid member = daemons[1].self.identity;
+    member.b[MEMBER_DISK_BYTES] = 9;
+    struct rpc_result result = ask_status(&member);
+    assert_int_equal(result.error, -ETIMEDOUT);
+    assert_true(result.sent);
+    assert_int_equal(daemons[1].n_status, 1);
+}
+
+static void a_request_never_reaches_another_daemon_at_the_same_address(void **state)
+{
+    struct node predecessor = daemons[1].self;
+    predecessor.identity.b[0] = 2;
+    assert_int_equal(ask_status(&predecessor.identity).error, -ENOENT);
+    book_merge(daemons[0].book, &predecessor);
+    struct rpc_result result = ask_status(&predecessor.identity);
+    assert_int_equal(result.error, -EPROTO);
+    assert_false(result.sent);
+    assert_int_equal(daemons[1].n_status, 0);
+}
+
+#define TEST(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_large_book_and_the_settings_reach_every_daemon),
+        TEST(one_unchanged_address_is_enough_without_a_manager),
+        TEST(a_daemon_corrects_an_outdated_entry_with_a_higher_version),
+        TEST(a_removal_is_final),
+        TEST(an_unanswered_request_is_not_repeated),
+        TEST(a_request_never_reaches_another_daemon_at_the_same_address),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,60 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Names, sizes and durations. */
+#include <errno.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "base/util/parse.h"
+
+static void names_are_safe_in_paths_and_exports(void **state)
+{
+    static const char *const bad[] = {"",    ".a",  "-a",  "a b",     "a/b",
+                                      "a@b", "a+b", "a\n", "\xc3\xa4"};
+    char longest[NAME_MAX_BYTES + 1] = "";
+    for (unsigned i = 0; i < ARRAY_LEN(bad); i++)
+        assert_false(name_is_valid(bad[i]));
+    assert_true(name_is_valid("_Db-1.x"));
+    assert_true(name_is_valid(memset(longest, 'a', NAME_MAX_BYTES - 1)));
+    assert_false(name_is_valid(memset(longest, 'a', NAME_MAX_BYTES)));
+}
+
+static void sizes_take_binary_suffixes(void **state)
+{
+    static const char *const bad[] = {"", "G", "-1", "+1", " 1", "1 ", "1.5G", "1GB", "1g", "0x10"};
+    uint64_t bytes;
+    assert_int_equal(parse_size("18446744073709551615", &bytes), 0);
+    assert_int_equal(bytes, UINT64_MAX);
+    assert_int_equal(parse_size("3T", &bytes), 0);
+    for (unsigned i = 0; i < ARRAY_LEN(bad); i++)
+        assert_int_equal(parse_size(bad[i], &bytes), -EINVAL);
+    assert_int_equal(parse_size("16E", &bytes), -ERANGE);
+    assert_int_equal(parse_size("18446744073709551616", &bytes), -ERANGE);
+    assert_int_equal(bytes, UINT64_C(3) << 40);
+}
+
+static void durations_need_a_unit(void **state)
+{
+    uint64_t ns;
+    assert_int_equal(parse_duration("15m", &ns), 0);
+    assert_int_equal(ns, 900 * NS_PER_S);
+    assert_int_equal(parse_duration("15ms", &ns), 0);
+    assert_int_equal(ns, 15 * NS_PER_MS);
+    assert_int_equal(parse_duration("15", &ns), -EINVAL);
+    assert_int_equal(parse_duration("999999d", &ns), -ERANGE);
+}
+
+#define TEST(f) cmocka_unit_test(f)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(names_are_safe_in_paths_and_exports),
+        TEST(sizes_take_binary_suffixes),
+        TEST(durations_need_a_unit),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

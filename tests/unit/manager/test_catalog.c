@@ -1,0 +1,141 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The catalog on an export in memory. */
+#include "manager/catalog/catalog.h"
+
+#include <setjmp.h>
+#include <stdarg.h>
+
+#include <cmocka.h>
+
+#include "manager/catalog/record.h"
+#include "tests/nbd/memory_export.h"
+#include "tests/sim/world/simio.h"
+
+static struct {
+    struct sim_world *world;
+    struct reactor *reactor;
+    struct memory_export volume;
+    struct catalog *catalog;
+    int n_invalid, error;
+} t;
+
+static void on_loaded(void *user, uint32_t n_invalid)
+{
+    t.n_invalid = (int)n_invalid;
+}
+
+static void store_result(void *user, int err)
+{
+    *(int *)user = err;
+}
+
+static void settle(void)
+{
+    sim_run_for(t.world, 10 * NS_PER_S);
+}
+
+static void reload(void)
+{
+    struct catalog_callbacks cb = {on_loaded, store_result, &t.error};
+    settle();
+    catalog_free(t.catalog);
+    t.n_invalid = -1;
+    t.catalog = catalog_open(t.reactor, &t.volume.x, &cb);
+    settle();
+    assert_true(t.n_invalid >= 0);
+}
+
+static int set_up(void **state)
+{
+    memset(&t, 0, sizeof t);
+    t.world = sim_world_new(1);
+    t.reactor = sim_reactor_io(sim_reactor_new(t.world, "manager", 16 << 20));
+    memory_export_init(&t.volume, t.reactor, CATALOG_NAME, (uint64_t)CATALOG_BLOCKS * BLOCK_SIZE);
+    reload();
+    return 0;
+}
+
+static int tear_down(void **state)
+{
+    catalog_free(t.catalog);
+    memory_export_free(&t.volume);
+    sim_world_free(t.world);
+    return 0;
+}
+
+static char *block(size_t i)
+{
+    return (char *)t.volume.bytes + i * BLOCK_SIZE;
+}
+
+static int set_rack(const char *host, const char *rack)
+{
+    return catalog_update(t.catalog, "host", host, json_pack("{ss?}", "rack", rack));
+}
+
+static void unknown_contents_are_kept(void **state)
+{
+    memcpy(block(0), "garbage", 7);
+    snprintf(block(1), BLOCK_SIZE, "{\"kind\":\"host\",\"key\":\"a\",\"rack\":\"r\",\"later\":7}");
+    reload();
+    assert_int_equal(t.n_invalid, 1);
+    assert_int_equal(set_rack("a", NULL), 0);
+    assert_int_equal(set_rack("b", "r2"), 0);
+    assert_int_equal(set_rack("c", "r3"), 0);
+    catalog_delete(t.catalog, "host", "b");
+    reload();
+    assert_string_equal(block(0), "garbage");
+    assert_string_equal(block(1), "{\"kind\":\"host\",\"key\":\"a\",\"later\":7}");
+    assert_null(catalog_get(t.catalog, "host", "b"));
+    assert_string_equal(field_text(catalog_get(t.catalog, "host", "c"), "rack"), "r3");
+}
+
+static void changes_become_durable_in_order(void **state)
+{
+    int first = 1, second = 1;
+    t.volume.mode = MEMORY_HOLD;
+    assert_int_equal(set_rack("a", "r1"), 0);
+    catalog_sync(t.catalog, store_result, &first);
+    assert_int_equal(set_rack("b", "r2"), 0);
+    catalog_sync(t.catalog, store_result, &second);
+    settle();
+    assert_true(t.volume.n_held == 1 && first == 1 && !catalog_is_durable(t.catalog, "host", "a"));
+    memory_export_complete(&t.volume, 0);
+    settle();
+    assert_true(first == 0 && catalog_is_durable(t.catalog, "host", "a"));
+
+    t.volume.fail = EIO;
+    memory_export_complete(&t.volume, 0);
+    settle();
+    assert_true(t.error == -EIO && second == 1);
+    catalog_close(t.catalog);
+    assert_true(second == -ESHUTDOWN && !catalog_is_durable(t.catalog, "host", "b"));
+}
+
+static void a_full_catalog_still_changes_its_records(void **state)
+{
+    char long_name[BLOCK_SIZE] = "";
+    memset(long_name, 'x', sizeof long_name - 1);
+    for (uint32_t i = 0; i < CATALOG_BLOCKS; i++)
+        assert_int_equal(set_rack(group_key(i).text, "r"), 0);
+    assert_int_equal(set_rack("more", "r"), -ENOSPC);
+    assert_int_equal(set_rack("5", "other"), 0);
+    assert_int_equal(set_rack("5", long_name), -EMSGSIZE);
+    assert_string_equal(field_text(catalog_get(t.catalog, "host", "5"), "rack"), "other");
+    catalog_delete(t.catalog, "host", "5");
+    assert_int_equal(set_rack("more", "r"), 0);
+    reload();
+    assert_int_equal(json_object_size(catalog_all(t.catalog, "host")), CATALOG_BLOCKS);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(unknown_contents_are_kept),
+        TEST(changes_become_durable_in_order),
+        TEST(a_full_catalog_still_changes_its_records),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,276 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The health of a cluster in states that are hard to provoke with daemons. */
+#include "tests/lib/manager/health_rig.h"
+
+#include "base/util/text.h"
+
+#define ID(n) "'6400000" #n "-0000-0000-0000-000000000000'"
+#define REPORT(name, role, rest) "{'name':'" name "','role':'" role "'," rest "}"
+#define LIVE "'connected':true,'age_ms':300"
+#define SERVING REPORT("fe-1", "serving", LIVE ",'round':5")
+
+static char message[2048]; /* That of the first problem in the last status. */
+
+/* `codes` lists the codes of all problems in order, separated by spaces. */
+static void expect(const char *health, int may_fail, const char *codes)
+{
+    json_t *status = health_status(&rig.in), *p;
+    char found[512] = "";
+    size_t i, used = 0;
+    json_array_foreach(json_object_get(status, "problems"), i, p) {
+        used += (size_t)snprintf(found + used, sizeof found - used, "%s%s", i ? " " : "",
+                                 json_text_or(p, "code", ""));
+        assert_true(used < sizeof found && *json_text_or(p, "advice", ""));
+        if (i == 0)
+            TEXT_SET(message, json_text_or(p, "message", ""));
+    }
+    assert_string_equal(found, codes);
+    assert_string_equal(json_text_or(status, "health", ""), health);
+    assert_int_equal(json_number_or(json_object_get(status, "volumes"), "may_fail", 9), may_fail);
+    assert_true(json_dumpb(status, NULL, 0, 0) < 4000);
+    json_decref(status);
+}
+
+static void set_flags(unsigned disk, uint32_t flags)
+{
+    struct member_row row = rig_row(disk);
+    row.flags = flags;
+    rig_report(disk, &row);
+}
+
+static void set_detail(unsigned disk, const char *key, const char *items)
+{
+    char text[2000];
+    set_flags(disk, MEMBER_COMPLETE | MEMBER_HAS_PROBLEM);
+    snprintf(text, sizeof text, "{'groups':[{'group':7,'%s':[%s]}]}", key, items);
+    rig_status(rig_disk(disk), text);
+}
+
+static void start_with_reports(const char *reports)
+{
+    rig_start(3);
+    for (unsigned i = 0; i < 3; i++)
+        set_detail(i, "frontends", reports);
+}
+
+static void set_used(unsigned disk, uint64_t gib, uint32_t flags)
+{
+    rig.summary[disk].used_bytes = gib * GIB;
+    rig.summary[disk].flags = flags;
+    rig_report(disk, NULL);
+}
+
+static bool may_stop(const char *host)
+{
+    json_t *answer = health_ok_to_stop(&rig.in, host);
+    bool ok = json_is_true(json_object_get(answer, "ok"));
+    json_decref(answer);
+    return ok;
+}
+
+static void closed_and_served_volumes_are_healthy(void **state)
+{
+    rig_start(3);
+    expect("ok", 1, "");
+    start_with_reports(SERVING "," REPORT("fe-2", "standby", LIVE));
+    expect("ok", 1, "");
+}
+
+static void a_dead_disk_is_one_problem_among_100000_volumes(void **state)
+{
+    rig_start(RIG_DISKS_MAX);
+    for (unsigned i = 0; i < 100000; i++)
+        rig_add_volume(10 + i, i % (RIG_DISKS_MAX - 2));
+    rig_fail(500);
+    expect("warning", 0, "disk_down");
+    assert_non_null(strstr(message, "and 295 more)"));
+    rig_fail(502);
+    expect("error", -1, "no_majority disk_down disk_down");
+    assert_non_null(strstr(message, "and 95 more)"));
+}
+
+static void full_disks(void **state)
+{
+    rig_start(3);
+    rig_add_volume(8, 0);
+    set_used(0, 100, SHARD_FULL);
+    expect("warning", 0, "disk_full");
+    set_used(1, 100, SHARD_FULL);
+    expect("error", -1, "no_space disk_full disk_full");
+}
+
+static void a_cluster_that_fills_up_warns_early(void **state)
+{
+    rig_start(4);
+    for (unsigned i = 0; i < 4; i++)
+        set_used(i, 67, 0);
+    expect("ok", 1, "");
+    set_used(0, 69, 0);
+    set_used(1, 69, 0);
+    expect("warning", 1, "no_room_to_heal");
+
+    rig_start(3);
+    rig.summary[0].regions = 700;
+    set_used(0, 0, 0);
+    expect("warning", 1, "space_low");
+
+    rig_start(3);
+    rig.in.now_ns += NS_PER_S * 86400;
+    set_used(0, 10, 0);
+    rig.summary[1].resynced_bytes = 50 * GIB;
+    set_used(1, 50, 0);
+    expect("ok", 1, "");
+    set_used(2, 20, 0);
+    expect("warning", 1, "full_soon");
+}
+
+static void members_that_do_not_count(void **state)
+{
+    static const struct {
+        uint32_t flags;
+        const char *code;
+    } cases[] = {
+        {0, "replica_not_up_to_date"},
+        {MEMBER_COMPLETE | MEMBER_BEHIND, "replica_not_up_to_date"},
+        {MEMBER_COMPLETE | MEMBER_DIVERGED, "log_diverged"},
+        {MEMBER_COMPLETE | MEMBER_QUARANTINED, "replica_lost"},
+        {MEMBER_DROPPED, "replica_lost"},
+    };
+    for (size_t i = 0; i < ARRAY_LEN(cases); i++) {
+        rig_start(3);
+        set_flags(1, cases[i].flags);
+        expect("warning", 0, cases[i].code);
+    }
+    rig_fail(2);
+    expect("error", -1, "no_majority disk_down replica_lost");
+    rig.marks[2].lost = true;
+    expect("error", -1, "majority_lost disk_lost replica_lost");
+}
+
+static void a_member_of_a_closed_volume_may_be_behind_without_knowing_it(void **state)
+{
+    rig_start(3);
+    struct member_row row = rig_row(1);
+    row.last = row.commit = 999;
+    rig_report(1, &row);
+    expect("warning", 0, "replica_not_up_to_date");
+    set_flags(1, MEMBER_COMPLETE | MEMBER_IN_STREAM);
+    expect("ok", 1, "");
+}
+
+static void a_disk_describes_its_own_fault(void **state)
+{
+    start_with_reports(REPORT("fe-1", "serving", LIVE ",'stalled':[{'replica':" ID(1) "}]"));
+    expect("warning", 0, "replica_stalled");
+    set_used(1, 0, SHARD_HAS_PROBLEM);
+    rig_status(rig_disk(1), "{'problems':[{'code':'disk_hung'},{'code':'disk_hung'}]}");
+    expect("warning", 0, "disk_hung");
+}
+
+static void a_change_of_voters_needs_both_majorities(void **state)
+{
+    rig_start(3);
+    set_detail(0, "uncommitted_voters", ID(0) "," ID(1) "," ID(4));
+    expect("ok", 0, "");
+    assert_false(may_stop("host-1"));
+    assert_true(may_stop("host-2"));
+}
+
+static void a_host_may_stop_if_all_majorities_remain(void **state)
+{
+    rig_start(4);
+    assert_true(may_stop("host-0"));
+    rig_fail(1);
+    assert_false(may_stop("host-0"));
+    assert_true(may_stop("host-1"));
+    assert_true(may_stop("host-3"));
+}
+
+static void requests_wait_or_fail(void **state)
+{
+    start_with_reports(
+        SERVING "," REPORT("fe-2", "standby", LIVE ",'waiting_ms':7000,'cause':'fe-1 is away'"));
+    expect("error", 1, "requests_wait");
+    assert_string_equal(message, "fe-2: requests have waited for 7 s: fe-1 is away (volume vol7)");
+    start_with_reports(REPORT("fe-1", "serving", LIVE ",'error':5,'cause':'a block is lost'"));
+    expect("error", 1, "requests_fail");
+    rig_start(3);
+    rig_status(rig.frontend, "{'accept_error':24,'lookups':[{'volume':'x','waiting_ms':6000}]}");
+    expect("error", 1, "clients_refused requests_wait");
+}
+
+static void a_stopped_front_end_matters_if_it_had_clients(void **state)
+{
+    start_with_reports(REPORT("fe-2", "stopped", "'age_ms':90000,'round':5,'clients':0"));
+    expect("ok", 1, "");
+    start_with_reports(REPORT("fe-2", "stopped", "'age_ms':90000,'round':5,'clients':1"));
+    expect("error", 1, "no_frontend");
+    /* An orderly stop of an earlier holder does not hide the crash of a later one. */
+    start_with_reports(REPORT("fe-2", "stopped", "'age_ms':10,'round':4") "," REPORT(
+        "fe-1", "serving", "'age_ms':9000,'round':5,'stalled':[{'replica':" ID(1) "}]"));
+    expect("error", 1, "no_frontend replica_stalled frontend_silent");
+    /* After a restart, the front end opens the volume when a client returns. */
+    rig_status(rig.frontend, "{'uptime_ms':2000}");
+    expect("ok", 1, "");
+}
+
+static void an_old_report_is_forgotten(void **state)
+{
+    start_with_reports(SERVING "," REPORT("fe-2", "standby", "'age_ms':60000"));
+    expect("warning", 1, "frontend_silent");
+    start_with_reports(SERVING "," REPORT("fe-2", "standby", "'age_ms':3600000"));
+    expect("ok", 1, "");
+}
+
+static void two_front_ends_of_one_name(void **state)
+{
+    start_with_reports(SERVING "," REPORT("fe-1", "standby", LIVE ",'process':2"));
+    expect("ok", 1, "");
+    start_with_reports(SERVING "," REPORT("fe-1", "serving", "'age_ms':9000,'process':2"));
+    expect("ok", 1, "");
+}
+
+static void a_problem_is_reported_even_without_its_detail(void **state)
+{
+    rig_start(3);
+    set_flags(0, MEMBER_COMPLETE | MEMBER_HAS_PROBLEM);
+    expect("warning", 1, "volume_problem");
+    set_flags(0, MEMBER_COMPLETE | MEMBER_HAS_PROBLEM | MEMBER_CLIENTS_WAIT);
+    expect("error", 1, "requests_wait");
+}
+
+static void the_manager_adds_its_knowledge(void **state)
+{
+    rig_start(3);
+    rig_fail(0);
+    rig.marks[0].gone = true;
+    rig.in.guard = PLAN_GUARD_RACK_AWAY;
+    rig.in.unplaced = &(uint64_t){RIG_GROUP};
+    rig.in.missing = &(struct health_missing){9, "away"};
+    rig.in.n_unplaced = rig.in.n_orphans = rig.in.n_missing = 1;
+    expect("error", -1, "volume_missing healing_paused no_placement orphans disk_gone");
+    rig.in = (struct health_input){.inventory = rig.inventory, .now_ns = rig.in.now_ns};
+    expect("warning", 0, "no_manager disk_down");
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(closed_and_served_volumes_are_healthy),
+        cmocka_unit_test(a_dead_disk_is_one_problem_among_100000_volumes),
+        cmocka_unit_test(full_disks),
+        cmocka_unit_test(a_cluster_that_fills_up_warns_early),
+        cmocka_unit_test(members_that_do_not_count),
+        cmocka_unit_test(a_member_of_a_closed_volume_may_be_behind_without_knowing_it),
+        cmocka_unit_test(a_disk_describes_its_own_fault),
+        cmocka_unit_test(a_change_of_voters_needs_both_majorities),
+        cmocka_unit_test(a_host_may_stop_if_all_majorities_remain),
+        cmocka_unit_test(requests_wait_or_fail),
+        cmocka_unit_test(a_stopped_front_end_matters_if_it_had_clients),
+        cmocka_unit_test(an_old_report_is_forgotten),
+        cmocka_unit_test(two_front_ends_of_one_name),
+        cmocka_unit_test(a_problem_is_reported_even_without_its_detail),
+        cmocka_unit_test(the_manager_adds_its_knowledge),
+    };
+    return cmocka_run_group_tests(tests, NULL, rig_teardown);
+}

@@ -1,0 +1,165 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The rules by which a manager removes members (docs/internals/cluster.md). */
+#include "manager/control/rules.h"
+#include "tests/lib/manager/health_rig.h"
+#include "tests/nbd/memory_export.h"
+#include "tests/sim/world/simio.h"
+
+#define KEEP 0
+
+static struct sim_world *world;
+static struct memory_export volume;
+static struct manager manager;
+static struct tracked group;
+
+static void on_loaded(void *user, uint32_t n_invalid)
+{
+}
+
+static int set_up(void **state)
+{
+    rig_start(4);
+    world = sim_world_new(1);
+    struct reactor *r = sim_reactor_io(sim_reactor_new(world, "manager", 16 << 20));
+    struct catalog_callbacks cb = {.on_loaded = on_loaded};
+    memory_export_init(&volume, r, CATALOG_NAME, (uint64_t)CATALOG_BLOCKS * BLOCK_SIZE);
+    manager = (struct manager){
+        .reactor = r, .inventory = rig.inventory, .term.catalog = catalog_open(r, &volume.x, &cb)};
+    group = (struct tracked){.manager = &manager, .id = RIG_GROUP};
+    return 0;
+}
+
+static int tear_down(void **state)
+{
+    catalog_free(manager.term.catalog);
+    memory_export_free(&volume);
+    sim_world_free(world);
+    return rig_teardown(state);
+}
+
+static unsigned verdict(unsigned disk)
+{
+    const struct inventory_group *g = group_reports(&group);
+    group.membership = g->membership;
+    return rule_member_verdict(&group, inventory_find_member(g, &rig_disk(disk)->node.identity));
+}
+
+static void report(unsigned disk, struct membership m, uint64_t durable_slot, uint32_t flags)
+{
+    rig_report(disk, &(struct member_row){.group = RIG_GROUP,
+                                          .identity = rig_disk(disk)->node.identity,
+                                          .flags = flags,
+                                          .durable_slot = durable_slot,
+                                          .membership = m});
+}
+
+static void a_voter_goes_when_a_majority_durably_knows_its_successor(void **state)
+{
+    struct membership m = rig_row(0).membership;
+    m.slot = 5;
+    m.voter[0] = rig_disk(3)->node.identity;
+    report(1, m, 5, MEMBER_COMPLETE);
+    report(2, m, 0, MEMBER_COMPLETE);
+    assert_int_equal(verdict(0), KEEP);
+    report(3, m, 5, MEMBER_COMPLETE);
+    assert_int_equal(verdict(0), MEMBER_DROP);
+    assert_int_equal(verdict(2), KEEP);
+    rig_fail(1);
+    rig_fail(3);
+    assert_int_equal(verdict(0), KEEP);
+}
+
+static void a_recovery_outranks_later_slots(void **state)
+{
+    struct membership old = rig_row(0).membership, recovered = old;
+    old.slot = 900;
+    old.voter[0] = rig_disk(3)->node.identity;
+    recovered.slot = 5;
+    recovered.n_voters = 1;
+    recovered.label.recoveries = 1;
+    report(0, recovered, 5, MEMBER_COMPLETE);
+    report(1, old, 900, MEMBER_COMPLETE);
+    report(2, old, 900, MEMBER_COMPLETE);
+    assert_int_equal(verdict(0), KEEP);
+    assert_int_equal(verdict(1), MEMBER_QUARANTINE);
+    report(1, old, 900, MEMBER_QUARANTINED);
+    assert_int_equal(verdict(1), KEEP);
+    group.unplaced = true;
+    assert_int_equal(verdict(1), MEMBER_DROP);
+    rig_fail(2);
+    rig_fail(3);
+    assert_int_equal(verdict(1), KEEP);
+}
+
+static void quarantined_data_needs_a_complete_majority(void **state)
+{
+    struct membership m = rig_row(0).membership;
+    report(0, m, 0, MEMBER_COMPLETE | MEMBER_QUARANTINED);
+    report(1, m, 0, 0);
+    assert_int_equal(verdict(0), KEEP);
+    report(1, m, 0, MEMBER_COMPLETE);
+    assert_int_equal(verdict(0), MEMBER_DROP);
+    rig_fail(2);
+    assert_int_equal(verdict(0), KEEP);
+}
+
+static void silence_does_not_prove_a_failed_creation(void **state)
+{
+    struct membership m = rig_row(0).membership;
+    m.label.state = LABEL_CREATING;
+    report(1, m, 0, MEMBER_DROPPED);
+    report(2, m, 0, MEMBER_DROPPED);
+    report(0, m, 0, MEMBER_UNUSED);
+    group.settled_ns = rig.in.now_ns++;
+    rig_report(1, NULL);
+    assert_int_equal(verdict(0), KEEP);
+    rig_report(2, NULL);
+    assert_int_equal(verdict(0), MEMBER_DROP_UNUSED);
+    report(0, m, 0, MEMBER_COMPLETE);
+    assert_int_equal(verdict(0), KEEP);
+}
+
+static void a_tombstone_counts_when_durable_and_waits_for_all_disks(void **state)
+{
+    sim_run_for(world, NS_PER_S);
+    assert_int_equal(verdict(0), KEEP);
+    assert_int_equal(group_update_record(&group, json_pack("{ss}", "state", "deleted")), 0);
+    assert_int_equal(verdict(0), KEEP);
+    sim_run_for(world, NS_PER_S);
+    assert_int_equal(verdict(0), MEMBER_DROP);
+    group.settled_ns = rig.in.now_ns++;
+    for (unsigned i = 0; i < 3; i++)
+        report(i, group.membership, 0, MEMBER_DROPPED);
+    assert_false(rule_group_has_vanished(&group));
+    rig_report(3, NULL);
+    assert_true(rule_group_has_vanished(&group));
+}
+
+static void only_an_older_catalog_is_dropped(void **state)
+{
+    struct membership m = rig_row(0).membership;
+    m.slot = 1;
+    m.label.flags = LABEL_CATALOG;
+    m.label.generation = 2;
+    report(0, m, 1, MEMBER_COMPLETE);
+    manager.term.group = RIG_GROUP + 1;
+    manager.term.generation = 1;
+    assert_int_equal(verdict(0), KEEP);
+    manager.term.generation = 3;
+    assert_int_equal(verdict(0), MEMBER_DROP);
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_voter_goes_when_a_majority_durably_knows_its_successor),
+        TEST(a_recovery_outranks_later_slots),
+        TEST(quarantined_data_needs_a_complete_majority),
+        TEST(silence_does_not_prove_a_failed_creation),
+        TEST(a_tombstone_counts_when_durable_and_waits_for_all_disks),
+        TEST(only_an_older_catalog_is_dropped),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,462 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Three front ends over fake replicas: volumes that open on demand, lookups, orders and tokens. */
+#include "tests/lib/nbdserver/nbd_harness.h"
+
+#include <stdio.h>
+
+#include "base/util/text.h"
+#include "nbdserver/access.h"
+#include "nbdserver/served.h"
+#include "tests/lib/nbdserver/fake_finder.h"
+#include "tests/lib/nbdserver/volume_harness.h"
+
+#define FRONTS 3
+
+static struct rig *rig;
+static struct fake_finder manager, stray_disk;
+static struct rpc *orders;
+static struct order_reply reply;
+static unsigned n_replies;
+static struct front {
+    struct harness h; /* Only for clients. */
+    struct node node;
+    struct sim_reactor *sim;
+    struct service service;
+} front[FRONTS];
+static struct client a, b;
+
+static void run_s(unsigned seconds)
+{
+    sim_run_for(rig->world, seconds * NS_PER_S);
+}
+
+static int begin(void **state)
+{
+    rig = rig_new(1);
+    struct sim_reactor *clients = sim_reactor_new(rig->world, "client", 1u << 28);
+    fake_finder_open(&manager, rig->world, rig->book, ROLE_MANAGER, "manager");
+    orders = rpc_new(sim_reactor_io(manager.sim), rig->book, &manager.node, NULL);
+    for (unsigned i = 0; i < FRONTS; i++) {
+        struct front *f = &front[i];
+        struct node *n = &f->node;
+        *n = (struct node){.identity = {{0xfe, (uint8_t)i}}, .role = ROLE_FRONTEND};
+        snprintf(n->name, sizeof n->name, "frontend-%u", i + 1);
+        snprintf(n->address, sizeof n->address, "frontend-%u:9", i + 1);
+        snprintf(n->client_address, sizeof n->client_address, "frontend-%u:10809", i + 1);
+        book_publish(rig->book, n);
+        f->h =
+            (struct harness){.w = rig->world, .client_host = clients, .address = n->client_address};
+        f->sim = sim_reactor_new(rig->world, n->name, 1u << 30);
+        struct service_options o = {.book = rig->book, .name = n->name, .identity = n->identity};
+        service_init(&f->service, sim_reactor_io(f->sim), &o, NULL);
+        assert_int_equal(service_listen(&f->service, n->client_address), 0);
+        assert_int_equal(service_listen_status(&f->service, n->address), 0);
+    }
+    run_s(2); /* Replicas grant no lease directly after their start. */
+    return 0;
+}
+
+/* Each test leaves no client behind, so every volume must be released and freed by itself. */
+static int end(void **state)
+{
+    rpc_free(orders);
+    run_s(20);
+    for (struct front *f = front; f < front + FRONTS; f++) {
+        assert_true(list_empty(&f->service.volumes) && list_empty(&f->service.seekers));
+        if (!f->service.stopping) {
+            assert_true(list_empty(&f->service.closing));
+            service_stop(&f->service);
+        }
+        operator_server_close(&f->service.operators);
+        run_s(1);
+        assert_true(service_free(&f->service));
+        sim_reactor_free(f->sim);
+    }
+    rig_free(rig);
+    return 0;
+}
+
+static bool holds(unsigned i)
+{
+    struct volume *v = service_find_group(&front[i].service, GROUP);
+    return v && volume_export(v)->attached;
+}
+
+static uint16_t enter(struct client *c, unsigned i, const char *name)
+{
+    return client_enter(c, &front[i].h, name, true);
+}
+
+static void expect_refusal(unsigned i, const char *name, uint32_t type, const char *text)
+{
+    struct client c;
+    client_greet(&c, &front[i].h, 3);
+    send_go(&c, NBD_OPT_GO, name);
+    expect_option_error(&c, NBD_OPT_GO, type, text);
+    client_close(&c);
+}
+
+static void on_reply(void *user, const struct rpc_result *r)
+{
+    assert_int_equal(r->error, 0);
+    assert_int_equal(r->reply->type, MSG_ORDER_REPLY);
+    reply = *r->reply->u.order_reply;
+    n_replies++;
+}
+
+static void send_order(unsigned i, uint64_t group, const struct order *o)
+{
+    struct msg m = {.type = MSG_ORDER, .group = group, .u.order = o};
+    rpc_call(orders, &front[i].node.identity, &m, 60 * NS_PER_S, on_reply, NULL);
+}
+
+static bool has_reply(void *user)
+{
+    return n_replies > 0;
+}
+
+static int order(unsigned i, enum order_verb verb, uint32_t flags, struct membership m)
+{
+    n_replies = 0;
+    send_order(i, GROUP, &(struct order){verb, flags, m});
+    assert_true(sim_run_until(rig->world, has_reply, NULL, 60 * NS_PER_S));
+    return reply.error;
+}
+
+static struct membership open_at(unsigned i)
+{
+    assert_int_equal(order(i, ORDER_OPEN, 0, rig->members), 0);
+    return reply.membership;
+}
+
+static int attach(unsigned i, const char *host, uint64_t token, uint32_t flags)
+{
+    struct membership m = open_at(i);
+    TEXT_SET(m.label.attached_to, host);
+    m.label.token = token;
+    return order(i, ORDER_CHANGE, flags, m);
+}
+
+/* ---- opening and releasing ---- */
+
+static void a_volume_is_open_while_it_has_clients(void **state)
+{
+    enter(&a, 0, "vol0");
+    do_write(&a, true, 0, pattern, 8192);
+    run_s(30);
+    assert_true(holds(0));
+    client_close(&a);
+    run_s(4);
+    assert_null(service_find_group(&front[0].service, GROUP));
+    enter(&a, 1, ""); /* It is the only volume. */
+    expect_read(&a, true, 0, 0, 8192, pattern);
+    assert_true(holds(1));
+    assert_int_equal(front[0].service.nbd.counters.written_bytes, 8192);
+    client_close(&a);
+}
+
+static void an_order_holds_a_volume_until_a_client_wants_it(void **state)
+{
+    assert_int_equal(order(0, ORDER_CHANGE, 0, rig->members), ENOTCONN);
+    open_at(0);
+    assert_int_equal(order(2, ORDER_OPEN, 0, rig->members), EREMOTE);
+    assert_string_equal(reply.holder, "frontend-1");
+    run_s(8);
+    assert_true(holds(0));
+    assert_null(service_find_group(&front[2].service, GROUP));
+    run_s(4);
+    assert_false(holds(0));
+    open_at(0);
+    uint64_t began_ns = sim_now(rig->world);
+    enter(&a, 1, "vol0+holder");
+    assert_true(sim_now(rig->world) - began_ns < 500 * NS_PER_MS); /* Less than the lease. */
+    assert_int_equal(order(0, ORDER_OPEN, 0, rig->members), EAGAIN);
+    expect_refusal(2, "vol0+holder", NBD_REP_ERR_POLICY, "held by frontend-2");
+    client_close(&a);
+}
+
+static void many_orders_are_in_flight_at_once(void **state)
+{
+    n_replies = 0;
+    for (unsigned i = 0; i < 100; i++)
+        send_order(0, GROUP + i % 4, &(struct order){ORDER_OPEN, 0, rig->members});
+    run_s(20);
+    assert_int_equal(n_replies, 100);
+}
+
+static void idle_volumes_are_bounded(void **state)
+{
+    struct service *s = &front[0].service;
+    struct served_volume *sv;
+    enter(&a, 0, "vol0");
+    for (unsigned i = 0; i < SERVICE_IDLE_VOLUMES_MAX + 5; i++) {
+        assert_int_equal(served_open(s, 100 + i, &rig->members, &sv), 0);
+        sv->client_until_ns = io_now(s->reactor) + SERVICE_CLIENT_LINGER_NS;
+    }
+    served_sweep(s);
+    assert_int_equal(s->by_group.n, SERVICE_IDLE_VOLUMES_MAX + 1);
+    assert_true(holds(0) && !service_find_group(s, 104) && service_find_group(s, 105));
+    client_close(&a);
+}
+
+/* ---- lookups ---- */
+
+static void bad_names_are_refused_quickly(void **state)
+{
+    uint64_t began_ns = sim_now(rig->world);
+    fake_finder_add(&manager, 5, ".catalog", &rig->members)->label.flags = LABEL_CATALOG;
+    fake_finder_add(&manager, 6, "new", &rig->members)->label.state = LABEL_CREATING;
+    expect_refusal(0, "other", NBD_REP_ERR_UNKNOWN, "has no volume other");
+    expect_refusal(0, "new", NBD_REP_ERR_UNKNOWN, "has no volume new");
+    expect_refusal(0, ".catalog", NBD_REP_ERR_UNKNOWN, "not valid");
+    expect_refusal(0, "+id=5", NBD_REP_ERR_UNKNOWN, "the id 5");
+    expect_refusal(0, "vol0@today", NBD_REP_ERR_UNKNOWN, "no snapshots");
+    expect_refusal(0, "vol0+rw", NBD_REP_ERR_UNKNOWN, "an option is unknown");
+    expect_refusal(0, "vol0+token=", NBD_REP_ERR_UNKNOWN, "malformed");
+    expect_refusal(0, "vol0+operator", NBD_REP_ERR_UNKNOWN, "an option is unknown");
+    expect_refusal(0, "vol0+standby", NBD_REP_ERR_SHUTDOWN, "released");
+    assert_true(sim_now(rig->world) - began_ns < NS_PER_S);
+    assert_true(list_empty(&front[0].service.volumes));
+}
+
+static void silent_daemons_delay_a_lookup_only_briefly(void **state)
+{
+    uint64_t began_ns = sim_now(rig->world);
+    fake_finder_open(&stray_disk, rig->world, rig->book, ROLE_REPLICA, "stray");
+    manager.is_mute = stray_disk.is_mute = true;
+    enter(&a, 0, "vol0");
+    assert_true(sim_now(rig->world) - began_ns < NS_PER_S);
+    expect_refusal(0, "other", NBD_REP_ERR_UNKNOWN, "3 of 4 disks answer");
+    client_close(&a);
+}
+
+static void two_claims_are_refused_unless_one_is_outvoted(void **state)
+{
+    fake_finder_open(&stray_disk, rig->world, rig->book, ROLE_REPLICA, "stray");
+    struct membership *m = fake_finder_add(&stray_disk, 99, "vol0", &rig->members);
+    m->voter[0] = stray_disk.node.identity;
+    enter(&a, 0, "vol0"); /* Its other two voters do not have group 99. */
+    client_close(&a);
+    m->n_voters = 1;
+    m->voter[1] = m->voter[2] = (struct uuid){0};
+    expect_refusal(1, "vol0", NBD_REP_ERR_POLICY, "both named vol0");
+    fake_finder_add(&manager, GROUP, "vol0", &rig->members);
+    stray_disk.n_asked = 0;
+    enter(&a, 1, "vol0");
+    assert_int_equal(stray_disk.n_asked, 0);
+    client_close(&a);
+}
+
+static void the_label_overrules_a_hint(void **state)
+{
+    fake_finder_add(&manager, GROUP, "vol0", &rig->members);
+    enter(&a, 0, "vol0");
+    enter(&b, 1, "vol0");
+    struct membership m = open_at(0);
+    TEXT_SET(m.label.name, "renamed");
+    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    for (unsigned i = 0; i < FRONTS; i++)
+        expect_refusal(i, "vol0", NBD_REP_ERR_UNKNOWN, "no such export");
+    do_write(&a, true, 0, pattern, 4096);
+    client_close(&a);
+    sim_reset(rig->world, "frontend-1", "frontend-2");
+    run_s(1);
+    expect_read(&b, true, 0, 0, 4096, pattern);
+    enter(&a, 2, "vol0+id=7");
+    client_close(&a);
+    client_close(&b);
+}
+
+static void a_hint_to_a_deleted_volume_is_corrected(void **state)
+{
+    fake_finder_add(&manager, 99, "vol0", &rig->members);
+    client_greet(&a, &front[0].h, 3);
+    send_go(&a, NBD_OPT_GO, "vol0");
+    run_s(1);
+    manager.n_known = 0;
+    assert_int_equal(take_option_reply(&a, NBD_OPT_GO).type, NBD_REP_INFO);
+    assert_true(holds(0));
+    client_close(&a);
+}
+
+static void members_that_have_moved_are_found(void **state)
+{
+    assert_int_equal(attach(1, "", 5, 0), 0); /* The true membership is now later than the hint. */
+    run_s(15);
+    struct membership *m = fake_finder_add(&manager, GROUP, "vol0", &rig->members);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        m->voter[i] = (struct uuid){{0x55, (uint8_t)i}};
+    client_greet(&a, &front[0].h, 3);
+    send_go(&a, NBD_OPT_GO, "vol0");
+    run_s(1);
+    manager.is_mute = true;
+    assert_int_equal(take_option_reply(&a, NBD_OPT_GO).type, NBD_REP_INFO);
+    client_close(&a);
+}
+
+/* ---- attachments ---- */
+
+static void an_exclusive_volume_admits_its_token_and_readers(void **state)
+{
+    assert_int_equal(attach(0, "host-7", 0xabc, 0), 0);
+    enter(&a, 0, "vol0+token=abc");
+    do_write(&a, true, 0, pattern, 4096);
+    for (unsigned i = 0; i < 2; i++) { /* At the holder, and through a standby. */
+        expect_refusal(i, "vol0", NBD_REP_ERR_POLICY,
+                       "attached exclusively to host-7; use vol0+ro");
+        expect_refusal(i, "vol0+token=abd", NBD_REP_ERR_POLICY, NBD_STALE_TOKEN_TEXT);
+        assert_true(enter(&b, i, "vol0+ro") & NBD_FLAG_READ_ONLY);
+        send_write(&b, 0, 5, 0, pattern + 1, 4096);
+        expect_reply(&b, true, NBD_CMD_WRITE, 5, NBD_EPERM);
+        expect_read(&b, true, 0, 0, 4096, pattern);
+        client_close(&b);
+        enter(&b, i, "vol0+token=0ABC");
+        do_write(&b, true, 4096, pattern, 4096);
+        client_close(&b);
+    }
+    client_close(&a);
+}
+
+static void writers_prevent_an_attachment_without_force(void **state)
+{
+    enter(&a, 0, "vol0+ro");
+    enter(&b, 1, "vol0"); /* It is idle, and behind a standby. */
+    assert_int_equal(attach(0, "host-7", 11, 0), EUSERS);
+    assert_non_null(strstr(reply.text, "1 connection from client"));
+    do_write(&b, true, 0, pattern, 4096);
+    expect_alive(&a, true);
+    assert_int_equal(attach(0, "host-7", 11, ORDER_FORCE), 0);
+    expect_end(&a);
+    expect_end(&b);
+    client_close(&a);
+    client_close(&b);
+}
+
+static void a_reader_prevents_only_a_deletion(void **state)
+{
+    enter(&a, 0, "vol0+ro");
+    struct membership m = open_at(0);
+    m.label.state = LABEL_DELETED;
+    assert_int_equal(order(0, ORDER_CHANGE, 0, m), EUSERS);
+    assert_int_equal(attach(0, "host-7", 11, 0), 0);
+    expect_end(&a);
+    client_close(&a);
+}
+
+/* R6: the standby of client b sees nothing of an exclusive attachment that comes and goes. */
+static void outlast_an_attachment(bool standby_takes_over)
+{
+    enter(&a, 0, "vol0");
+    enter(&b, 1, "vol0");
+    sim_cut(rig->world, "frontend-1", "frontend-2");
+    sim_cut(rig->world, "frontend-2", "frontend-1");
+    run_s(8);
+    assert_int_equal(attach(0, "host-7", 11, ORDER_FORCE), 0);
+    assert_int_equal(attach(0, "", 2, 0), 0);
+    client_close(&a);
+    enter(&a, 0, "vol0");
+    do_write(&a, true, 0, pattern, 4096);
+    send_write(&b, 0, 5, 0, pattern + 1, 4096);
+    if (standby_takes_over)
+        service_stop(&front[0].service);
+    run_s(3);
+    sim_heal(rig->world, "frontend-1", "frontend-2");
+    sim_heal(rig->world, "frontend-2", "frontend-1");
+    expect_end(&b);
+    client_close(&a);
+    client_close(&b);
+    enter(&a, 2, "vol0");
+    expect_read(&a, true, 0, 0, 4096, pattern);
+    client_close(&a);
+}
+
+static void a_standby_presents_the_old_token(void **state)
+{
+    outlast_an_attachment(false);
+}
+
+static void a_new_holder_checks_the_tokens_of_its_clients(void **state)
+{
+    outlast_an_attachment(true);
+}
+
+static void connected_clients_obey_a_new_label(void **state)
+{
+    enter(&a, 0, "vol0");
+    enter(&b, 1, "vol0");
+    struct membership m = open_at(0);
+    m.label.flags = LABEL_READ_ONLY;
+    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    send_write(&a, 0, 5, 0, pattern, 4096);
+    expect_reply(&a, true, NBD_CMD_WRITE, 5, NBD_EPERM);
+    send_write(&b, 0, 5, 0, pattern, 4096);
+    expect_reply(&b, true, NBD_CMD_WRITE, 5, NBD_EPERM);
+    m = reply.membership;
+    TEXT_SET(m.label.clients, "a");
+    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    expect_end(&a);
+    expect_end(&b);
+    client_close(&a);
+    client_close(&b);
+    expect_refusal(2, "vol0+ro", NBD_REP_ERR_POLICY, "is denied");
+}
+
+static void the_cluster_can_require_tls(void **state)
+{
+    struct cluster_settings s = book_settings(rig->book);
+    s.version++;
+    s.require_tls = 1;
+    book_merge_settings(rig->book, &s);
+    expect_refusal(0, "vol0", NBD_REP_ERR_POLICY, "require-tls");
+}
+
+static void tls_identifies_hosts_and_keys(void **state)
+{
+    static const struct {
+        struct client_identity who;
+        bool reads, writes;
+    } cases[] = {
+        {{.host = "host-7"}, true, true},  {{.host = "b"}, true, false},
+        {{.psk = "key"}, true, false},     {{.host = "c", .is_operator = true}, true, false},
+        {{.host = "host"}, false, false},  {{.host = "psk:key"}, false, false},
+        {{.psk = "host-7"}, false, false}, {{.host = ""}, false, false},
+    };
+    struct label l = {
+        .name = "v", .attached_to = "host-7", .token = 9, .clients = "host-7,psk:key,b"};
+    for (size_t i = 0; i < ARRAY_LEN(cases); i++) {
+        struct export_client c = {.who = cases[i].who, .asked = {.has_token = true, .token = 9}};
+        struct export_answer answer;
+        access_check(&l, &c, true, &answer);
+        assert_int_equal(answer.verdict, cases[i].writes ? EXPORT_ADMIT : EXPORT_DENIED);
+        c.asked.read_only = true;
+        access_check(&l, &c, true, &answer);
+        assert_int_equal(answer.verdict, cases[i].reads ? EXPORT_ADMIT : EXPORT_DENIED);
+    }
+}
+
+#define SCENARIO(f) cmocka_unit_test_setup_teardown(f, begin, end)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        SCENARIO(a_volume_is_open_while_it_has_clients),
+        SCENARIO(an_order_holds_a_volume_until_a_client_wants_it),
+        SCENARIO(many_orders_are_in_flight_at_once),
+        SCENARIO(idle_volumes_are_bounded),
+        SCENARIO(bad_names_are_refused_quickly),
+        SCENARIO(silent_daemons_delay_a_lookup_only_briefly),
+        SCENARIO(two_claims_are_refused_unless_one_is_outvoted),
+        SCENARIO(the_label_overrules_a_hint),
+        SCENARIO(a_hint_to_a_deleted_volume_is_corrected),
+        SCENARIO(members_that_have_moved_are_found),
+        SCENARIO(an_exclusive_volume_admits_its_token_and_readers),
+        SCENARIO(writers_prevent_an_attachment_without_force),
+        SCENARIO(a_reader_prevents_only_a_deletion),
+        SCENARIO(a_standby_presents_the_old_token),
+        SCENARIO(a_new_holder_checks_the_tokens_of_its_clients),
+        SCENARIO(connected_clients_obey_a_new_label),
+        SCENARIO(the_cluster_can_require_tls),
+        cmocka_unit_test(tls_identifies_hosts_and_keys),
+    };
+    return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
+}

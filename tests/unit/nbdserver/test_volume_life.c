@@ -1,0 +1,160 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The life of a volume in a process: closing, memory, and changes of the address book. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "base/util/text.h"
+#include "nbdserver/volume/volume_internal.h"
+#include "tests/lib/nbdserver/volume_harness.h"
+
+/* An owner that reads, changes the token, and closes the volume inside its n-th callback. */
+struct owner {
+    struct volume *volume;
+    unsigned countdown;
+    bool closing, asked;
+    struct export_request request;
+};
+
+static void on_closed(void *user)
+{
+    struct owner *o = user;
+    volume_free(o->volume);
+    o->volume = NULL;
+}
+
+static void close_now(struct owner *o)
+{
+    o->closing = true;
+    volume_close(o->volume, on_closed, o);
+    assert_non_null(o->volume);
+}
+
+static void count_down(struct owner *o)
+{
+    if (!o->closing && o->countdown-- == 0)
+        close_now(o);
+}
+
+static void on_reply(void *user, const struct order_reply *reply)
+{
+    count_down(user);
+}
+
+static void on_request_done(struct export_request *r)
+{
+    struct owner *o = r->user;
+    struct order order = {.verb = ORDER_CHANGE, .membership = *volume_membership(o->volume)};
+    order.membership.label.token++;
+    volume_order(o->volume, &order, on_reply, o);
+    count_down(o);
+}
+
+static void on_state(void *user, struct volume *v)
+{
+    struct owner *o = user;
+    assert_false(o->closing);
+    if (volume_admits(v) && !o->asked) {
+        o->asked = true;
+        volume_export(v)->submit(volume_export(v), &o->request);
+    }
+    count_down(o);
+}
+
+static bool evict_clients(void *user, struct volume *v, const struct order *order,
+                          char why[DONE_TEXT_BYTES])
+{
+    count_down(user);
+    return true;
+}
+
+static void a_volume_may_close_in_any_callback(void **state)
+{
+    struct rig *rig = rig_new(1);
+    struct sim_reactor *sim = sim_reactor_new(rig->world, "owner", 16 * MIB);
+    struct volume_options options = {
+        .book = rig->book, .group = GROUP, .hint = &rig->members, .frontend_name = "owner"};
+    for (unsigned i = 0; i < 220; i++) {
+        struct owner o = {.countdown = i % 11};
+        o.request = (struct export_request){.op = i % 2 ? EXPORT_READ : EXPORT_TRIM,
+                                            .length = BLOCK_SIZE,
+                                            .done = on_request_done,
+                                            .user = &o};
+        struct volume_callbacks cb = {
+            .on_state = on_state, .evict_clients = evict_clients, .user = &o};
+        assert_int_equal(volume_open(sim_reactor_io(sim), &options, &cb, &o.volume), 0);
+        sim_run_for(rig->world, 100 * NS_PER_MS);
+        if (!o.closing) {
+            assert_true(volume_has_lease(o.volume)); /* The predecessor has released its leases. */
+            close_now(&o);
+        }
+        sim_run_for(rig->world, 50 * NS_PER_MS);
+        assert_null(o.volume);
+    }
+    sim_reactor_free(sim);
+    rig_free(rig);
+}
+
+static void an_idle_volume_returns_memory_to_the_budget(void **state)
+{
+    struct rig *rig = rig_new(2);
+    struct volume_budget budget = {.limit_bytes = 8 * MIB};
+    rig->budget = &budget;
+    cut(rig, 0, 2);
+    rig_start_frontend(rig, 0, 0);
+    rig_attach(rig, 0);
+    for (unsigned i = 0; i < 20; i++)
+        write_value(rig, 0, MIB, 1);
+    assert_in_range(budget.used_bytes, 6 * MIB, 8 * MIB);
+    budget.n_users += 3; /* Three other volumes take their shares. */
+    budget.used_bytes += 6 * MIB;
+    sim_run_for(rig->world, NS_PER_S);
+    assert_in_range(budget.used_bytes, 7 * MIB, 8 * MIB);
+    rig_free(rig);
+    assert_true(budget.used_bytes == 6 * MIB && budget.n_users == 3);
+}
+
+static void a_volume_follows_the_book(void **state)
+{
+    struct rig *rig = rig_new(3);
+    struct node self = {
+        .identity = {{9}}, .role = ROLE_FRONTEND, .name = "frontend-1", .address = "old:1"};
+    book_publish(rig->book, &self);
+    rig_start_frontend(rig, 0, 0);
+    sim_run_for(rig->world, NS_PER_S);
+    const struct replica_link *link = rig->frontend[0].volume->link;
+    struct node moved = rig->disk[0];
+    TEXT_SET(moved.address, "nowhere:1");
+    book_publish(rig->book, &moved);
+    sim_run_for(rig->world, 10 * NS_PER_S);
+    assert_false(replica_link_is_up(&link[0]));
+    book_publish(rig->book, &rig->disk[0]);
+    sim_run_for(rig->world, 150 * NS_PER_MS);
+    assert_true(replica_link_is_up(&link[0]) && link[1].connects == 1);
+    TEXT_SET(self.address, "new:1");
+    book_publish(rig->book, &self);
+    sim_run_for(rig->world, 150 * NS_PER_MS);
+    assert_int_equal(link[1].connects, 2);
+    book_remove(rig->book, &rig->disk[2].identity);
+    book_merge_settings(rig->book,
+                        &(struct cluster_settings){.version = 2, .level = 1, .lease_ms = 3000});
+    sim_run_for(rig->world, 2 * NS_PER_S);
+    assert_false(replica_link_is_up(&link[2]));
+    assert_int_equal(rig->replica[0].acceptor->max_lease_ns, 3 * NS_PER_S);
+    write_value(rig, 0, 4096, 1);
+    assert_int_equal(rig->frontend[0].fenced, 0);
+    rig_free(rig);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_volume_may_close_in_any_callback),
+        cmocka_unit_test(an_idle_volume_returns_memory_to_the_budget),
+        cmocka_unit_test(a_volume_follows_the_book),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,225 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Orders that open a volume or change its label (docs/internals/protocol.md#orders). */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "base/util/text.h"
+#include "nbdserver/volume/volume_internal.h"
+#include "tests/lib/nbdserver/volume_harness.h"
+
+static struct order attachment(struct rig *rig, const char *host)
+{
+    struct order o = order_draft(rig);
+    TEXT_SET(o.membership.label.attached_to, host);
+    o.membership.label.token++;
+    return o;
+}
+
+static struct order deletion(struct rig *rig)
+{
+    struct order o = order_draft(rig);
+    o.membership.label.state = LABEL_DELETED;
+    return o;
+}
+
+static int run(struct rig *rig, struct order o)
+{
+    return order_run(rig, &o);
+}
+
+static struct order opening(struct rig *rig)
+{
+    return (struct order){.verb = ORDER_OPEN, .membership = rig->members};
+}
+
+static void orders_wait_for_no_regular_beat(void **state)
+{
+    struct rig *rig = rig_new(1);
+    uint64_t began = sim_now(rig->world);
+    rig_start_frontend(rig, 0, 0);
+    assert_int_equal(run(rig, opening(rig)), 0);
+    struct order o = order_draft(rig);
+    struct rig_order answer;
+    TEXT_SET(o.membership.label.name, "renamed");
+    order_begin(rig, &o, &answer);
+    assert_int_equal(order_await(rig, &answer), 0);
+    assert_true(sim_now(rig->world) - began < 20 * NS_PER_MS);
+    assert_string_equal(answer.reply.membership.label.name, "renamed");
+    assert_string_equal(rig->frontend[0].export->name, "renamed");
+    assert_int_equal(rig->frontend[0].evictions, 0);
+    unsigned n_know = 0;
+    for (unsigned i = 0; i < REPLICAS; i++)
+        n_know += rig->replica[i].acceptor->committed.slot == answer.reply.membership.slot;
+    assert_true(n_know >= 2);
+    rig_free(rig);
+}
+
+static void an_open_says_why_it_fails(void **state)
+{
+    struct rig *rig = rig_new(2);
+    struct order o = opening(rig);
+    struct rig_order answer;
+    rig->replica[2].absent = true; /* A disk without its member must not delay the answer. */
+    rig_start_frontend(rig, 1, 0);
+    rig_attach(rig, 1);
+    rig_start_frontend(rig, 0, 0);
+    uint64_t began = sim_now(rig->world);
+    order_begin(rig, &o, &answer);
+    assert_int_equal(order_await(rig, &answer), EREMOTE);
+    assert_true(sim_now(rig->world) - began < 20 * NS_PER_MS);
+    assert_string_equal(answer.reply.holder, "frontend-2");
+    assert_int_equal(run(rig, deletion(rig)), EREMOTE);
+    rig_stop_frontend(rig, 1);
+    assert_int_equal(run(rig, o), 0);
+    rig_stop_frontend(rig, 0);
+    rig->replica[1].absent = true;
+    rig_start_frontend(rig, 0, 0);
+    assert_int_equal(run(rig, o), ENOTCONN);
+    assert_true(volume_needs_hint(rig->frontend[0].volume));
+    rig->replica[1].absent = false;
+    assert_int_equal(run(rig, o), 0);
+    assert_false(volume_needs_hint(rig->frontend[0].volume));
+    rig_free(rig);
+}
+
+static void illegal_labels_are_refused(void **state)
+{
+    struct rig *rig = rig_attached(3);
+    struct order o[7];
+    for (unsigned i = 0; i < ARRAY_LEN(o); i++)
+        o[i] = order_draft(rig);
+    o[0].membership.label.recoveries++;
+    o[1].membership.label.state = LABEL_CREATING;
+    o[2].membership.label.generation++;
+    o[3].membership.label.flags |= LABEL_CATALOG;
+    o[4].membership.label.level = 0;
+    o[5].membership.label.level = 200;
+    TEXT_SET(o[6].membership.label.attached_to, "without-new-token");
+    for (unsigned i = 0; i < ARRAY_LEN(o); i++)
+        assert_int_equal(run(rig, o[i]), i == 0 ? ESTALE : EINVAL);
+    assert_int_equal(order_draft(rig).membership.slot, 0);
+    rig_free(rig);
+}
+
+static void deletion_needs_an_unused_volume_and_is_final(void **state)
+{
+    struct rig *rig = rig_attached(4);
+    struct rig_frontend *f = &rig->frontend[0];
+    assert_int_equal(run(rig, attachment(rig, "host-7")), 0);
+    assert_int_equal(run(rig, deletion(rig)), EUSERS);
+    assert_int_equal(run(rig, attachment(rig, "")), 0);
+    f->has_writers = true;
+    assert_int_equal(run(rig, deletion(rig)), EUSERS);
+    assert_true(volume_admits(f->volume));
+    write_value(rig, 0, 4096, 1);
+    f->has_writers = false;
+    assert_int_equal(run(rig, deletion(rig)), 0);
+    rig_stop_frontend(rig, 0);
+    rig_start_frontend(rig, 0, 0);
+    rig_attach(rig, 0);
+    struct order o = order_draft(rig);
+    o.membership.label.state = LABEL_LIVE;
+    assert_int_equal(run(rig, o), EIDRM);
+    assert_int_equal(await(rig, submit(f, EXPORT_WRITE, 0, 4096, NULL, 2, 0)), ESHUTDOWN);
+    rig_free(rig);
+}
+
+static void set_credits(struct rig *rig, uint64_t blocks)
+{
+    for (unsigned i = 0; i < REPLICAS; i++)
+        fake_replica_set_credits(&rig->replica[i], blocks, true);
+    sim_run_for(rig->world, NS_PER_S);
+}
+
+static void a_label_passes_waiting_writes_and_a_new_token_drops_them(void **state)
+{
+    struct rig *rig = rig_attached(5);
+    set_credits(rig, 0);
+    struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 1, 0);
+    rig->frontend[0].has_writers = true;
+    struct order o = order_draft(rig);
+    TEXT_SET(o.membership.label.clients, "host-7");
+    assert_int_equal(run(rig, o), 0);
+    o = attachment(rig, "host-7");
+    assert_int_equal(run(rig, o), EUSERS);
+    assert_false(w->done);
+    o.flags = ORDER_FORCE;
+    assert_int_equal(run(rig, o), 0);
+    set_credits(rig, 10000);
+    assert_int_equal(await(rig, w), ESHUTDOWN);
+    check_value(rig, 0, 4096, 0);
+    rig_free(rig);
+}
+
+static void the_catalog_needs_no_credit(void **state)
+{
+    struct rig *rig = rig_new(6);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        rig->replica[i].acceptor->committed.label.flags = LABEL_CATALOG;
+    rig_start_frontend(rig, 0, 0);
+    rig_attach(rig, 0);
+    set_credits(rig, 0);
+    write_value(rig, 0, MIB, 1);
+    rig_free(rig);
+}
+
+static void no_client_is_admitted_while_a_label_is_in_doubt(void **state)
+{
+    struct rig *rig = rig_attached(7);
+    struct volume *v = rig->frontend[0].volume;
+    for (unsigned i = 0; i < REPLICAS; i++)
+        cut(rig, 0, i);
+    assert_int_equal(run(rig, attachment(rig, "host-7")), ETIMEDOUT);
+    assert_false(volume_admits(v) || volume_has_lease(v));
+    for (unsigned i = 0; i < REPLICAS; i++)
+        heal(rig, 0, i);
+    sim_run_for(rig->world, 10 * NS_PER_S);
+    assert_true(volume_admits(v) && volume_has_lease(v));
+    assert_string_equal(volume_membership(v)->label.attached_to, "host-7");
+    rig_free(rig);
+}
+
+/* Only ETIMEDOUT may leave the outcome open. */
+static void the_reply_is_true_whenever_the_volume_closes(void **state)
+{
+    unsigned n_open = 0, n_done = 0;
+    for (uint64_t us = 0; us < 30000; us += us / 4 + 20) {
+        struct rig *rig = rig_new(us);
+        struct rig_order answer, cancelled;
+        rig_start_frontend(rig, 0, 0);
+        struct order o = deletion(rig), open = opening(rig);
+        order_begin(rig, &o, &answer);
+        order_begin(rig, &open, &cancelled);
+        volume_order_cancel(rig->frontend[0].volume, &cancelled);
+        sim_run_for(rig->world, us * 1000);
+        rig_stop_frontend(rig, 0);
+        assert_true(answer.answers == 1 && cancelled.answers == 0);
+        rig_start_frontend(rig, 0, 0);
+        rig_attach(rig, 0);
+        bool deleted = order_draft(rig).membership.label.state == LABEL_DELETED;
+        assert_true(answer.reply.error == ETIMEDOUT || deleted == (answer.reply.error == 0));
+        n_open += answer.reply.error == ETIMEDOUT;
+        n_done += answer.reply.error == 0;
+        rig_free(rig);
+    }
+    assert_true(n_open > 0 && n_done > 0);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(orders_wait_for_no_regular_beat),
+        cmocka_unit_test(an_open_says_why_it_fails),
+        cmocka_unit_test(illegal_labels_are_refused),
+        cmocka_unit_test(deletion_needs_an_unused_volume_and_is_final),
+        cmocka_unit_test(a_label_passes_waiting_writes_and_a_new_token_drops_them),
+        cmocka_unit_test(the_catalog_needs_no_credit),
+        cmocka_unit_test(no_client_is_admitted_while_a_label_is_in_doubt),
+        cmocka_unit_test(the_reply_is_true_whenever_the_volume_closes),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,218 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The answers to INVENTORY, FIND and BOOK, and the catalog on a full disk. */
+#include "tests/lib/replica/replica_harness.h"
+
+static struct rr *rr;
+static struct rr_probe *manager;
+static struct inventory_request position;
+
+static void begin(uint64_t seed)
+{
+    rr = rr_new(seed);
+    rr->group_pages = 512;
+    rr_start_ok(rr);
+    manager = rr_greet(rr, ROLE_MANAGER);
+    position = (struct inventory_request){0};
+}
+
+static void create(uint64_t group, struct label label)
+{
+    struct membership m = rr_founders(rr);
+    m.label = label;
+    manager->group = group;
+    rr_create_with(manager, &m);
+}
+
+static void order(uint64_t group, enum member_verb verb)
+{
+    manager->group = group;
+    rr_order(manager, verb);
+    assert_int_equal(rr_take(manager, MSG_DONE)->m.u.done.error, 0);
+}
+
+static const struct inventory_reply *changes(void)
+{
+    rr_say(manager, (struct msg){.type = MSG_INVENTORY, .u.inventory = &position});
+    const struct inventory_reply *reply =
+        rr_take(manager, MSG_INVENTORY_REPLY)->m.u.inventory_reply;
+    position.epoch = reply->epoch;
+    position.cursor = reply->cursor;
+    return reply;
+}
+
+static const struct member_row *only_change(void)
+{
+    const struct inventory_reply *reply = changes();
+    assert_int_equal(reply->n, 1);
+    assert_int_equal(reply->row[0].group, RR_GROUP);
+    return &reply->row[0];
+}
+
+static struct rr_probe *open_stream(uint64_t group)
+{
+    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
+    p->group = group;
+    rr_prepare(p, 3, NS_PER_S);
+    rr_open(p, 3, (struct log_pos){0});
+    return p;
+}
+
+static void only_changed_rows_follow_the_first_listing(void **state)
+{
+    begin(1);
+    for (uint64_t group = 1; group <= 2 * ROWS_PER_MESSAGE + 9; group++)
+        create(group, (struct label){0});
+    rr_run(rr, 20 * NS_PER_S);
+    assert_true(changes()->more);
+    assert_true(changes()->more);
+    assert_int_equal(changes()->n, 9);
+    assert_int_equal(changes()->n, 0);
+    assert_true(list_empty(&rr->replica->roster.watched));
+
+    struct rr_probe *p = open_stream(RR_GROUP);
+    const struct member_row *row = only_change();
+    assert_int_equal(row->flags, MEMBER_COMPLETE | MEMBER_IN_STREAM | MEMBER_UNUSED);
+    assert_int_equal(row->membership.size_blocks, RR_BLOCKS);
+    assert_true(row->leased && uuid_equal(&row->identity, &rr->member[0]));
+    rr_run(rr, 2 * NS_PER_S);
+    row = only_change();
+    assert_false(row->leased);
+    assert_string_equal(row->holder, "frontend-1");
+
+    rr_accept(p, 3, rr_entry(rr, 1, 3, 0, 4, 1), 1);
+    rr_applied(rr, 1);
+    assert_int_equal(only_change()->commit, 1);
+    rr_run(rr, 20 * NS_PER_S);
+    assert_int_equal(only_change()->used_bytes, 4 * BLOCK_SIZE);
+    rr_say(p, (struct msg){.type = MSG_RELEASE, .ballot = rr_ballot(3)});
+    rr_run(rr, NS_PER_S);
+    assert_string_equal(only_change()->holder, "");
+    order(RR_GROUP, MEMBER_QUARANTINE);
+    assert_int_equal(only_change()->flags, MEMBER_COMPLETE | MEMBER_QUARANTINED);
+    order(RR_GROUP, MEMBER_DROP);
+    assert_int_equal(only_change()->flags, MEMBER_DROPPED);
+    rr_free(rr);
+}
+
+static void a_restart_or_many_drops_begin_a_new_listing(void **state)
+{
+    begin(2);
+    create(RR_GROUP, (struct label){0});
+    uint64_t epoch = changes()->epoch;
+    for (unsigned i = 0; i <= ROSTER_DROPS_MAX; i++)
+        roster_note_drop(rr->replica, 100 + i);
+    only_change();
+    assert_int_not_equal(position.epoch, epoch);
+    rr_stop(rr);
+    rr_start_ok(rr);
+    manager = rr_greet(rr, ROLE_MANAGER);
+    only_change();
+    rr_free(rr);
+}
+
+static void send_reports(struct rr_probe *p, struct report *r, unsigned seconds)
+{
+    for (unsigned i = 0; i < seconds; i++) {
+        r->t_ns = sim_now(rr->world);
+        rr_say(p, (struct msg){.type = MSG_REPORT, .u.report = r});
+        rr_run(rr, NS_PER_S);
+    }
+}
+
+static void a_row_summarizes_the_reports_of_front_ends(void **state)
+{
+    begin(3);
+    create(RR_GROUP, (struct label){0});
+    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
+    struct report r = {.role = REPORT_SERVING, .n_clients = 2};
+    send_reports(p, &r, 2);
+    const struct member_row *row = only_change();
+    assert_true(row->n_clients == 2 && row->voters_heard == 0 &&
+                !(row->flags & MEMBER_HAS_PROBLEM));
+    r.stall[r.n_stalls++].replica = rr->member[1];
+    send_reports(p, &r, 12);
+    row = only_change();
+    assert_true(row->voters_heard == 5 && (row->flags & MEMBER_HAS_PROBLEM));
+    rr_run(rr, REPORT_FRESH_NS);
+    row = only_change();
+    assert_true(row->n_clients == 0 && row->voters_heard == 0 &&
+                (row->flags & MEMBER_FRONTEND_SILENT));
+    rr_free(rr);
+}
+
+static void uncommitted_entries_without_a_holder_are_reported(void **state)
+{
+    begin(4);
+    create(RR_GROUP, (struct label){0});
+    struct rr_probe *p = open_stream(RR_GROUP);
+    for (uint64_t slot = 1; slot <= 66; slot++)
+        rr_accept(p, 3, rr_entry(rr, slot, 3, 0, 8, 1), 0);
+    rr_run(rr, NS_PER_S / 2);
+    assert_int_equal(changes()->shard.flags, 0);
+    rr_run(rr, NS_PER_S);
+    assert_int_equal(changes()->shard.flags, SHARD_LOG_ABANDONED);
+    order(RR_GROUP, MEMBER_DROP);
+    assert_int_equal(changes()->shard.flags, 0);
+    rr_free(rr);
+}
+
+static uint32_t count_found(struct find_request find)
+{
+    rr_say(manager, (struct msg){.type = MSG_FIND, .u.find = &find});
+    return rr_take(manager, MSG_FOUND)->m.u.found->n;
+}
+
+static void names_find_only_live_volumes(void **state)
+{
+    begin(5);
+    create(1, (struct label){.name = "a"});
+    create(2, (struct label){.name = "a", .state = LABEL_DELETED});
+    create(3, (struct label){.name = "b"});
+    create(4, (struct label){.name = ".catalog", .flags = LABEL_CATALOG});
+    assert_int_equal(count_found((struct find_request){0}), 2);
+    assert_int_equal(count_found((struct find_request){.name = "a"}), 1);
+    assert_int_equal(count_found((struct find_request){.name = ".catalog"}), 0);
+    assert_int_equal(count_found((struct find_request){.group = 2}), 1);
+    order(1, MEMBER_QUARANTINE);
+    assert_int_equal(count_found((struct find_request){.name = "a"}), 0);
+    assert_int_equal(count_found((struct find_request){.group = 1}), 0);
+    rr_say(manager, (struct msg){.type = MSG_BOOK, .u.book = &(struct book_request){.first = 0}});
+    rr_take(manager, MSG_BOOK_REPLY);
+    rr_free(rr);
+}
+
+static void the_catalog_is_written_and_volumes_are_dropped_on_a_full_disk(void **state)
+{
+    begin(6);
+    create(1, (struct label){.name = ".catalog", .flags = LABEL_CATALOG});
+    create(RR_GROUP, (struct label){0});
+    struct rr_probe *p = open_stream(RR_GROUP), *catalog = open_stream(1);
+    for (uint64_t slot = 1; list_empty(&rr->replica->backlogged); slot++) {
+        rr_accept(p, 3, rr_entry(rr, slot, 3, 8 * slot, 8, 1), slot - 1);
+        rr_run(rr, 100 * NS_PER_MS);
+    }
+    struct shard_summary full = changes()->shard;
+    assert_true((full.flags & SHARD_FULL) && full.used_bytes == full.capacity_bytes);
+    for (uint64_t slot = 1; slot <= 200; slot++) {
+        rr_accept(catalog, 3, rr_entry(rr, slot, 3, slot, 1, 1), slot - 1);
+        while (rr_take(catalog, MSG_ACCEPTED)->m.u.accepted.through < slot)
+            continue;
+    }
+    order(RR_GROUP, MEMBER_DROP);
+    rr_run(rr, 20 * NS_PER_S);
+    assert_in_range(changes()->shard.used_bytes, 1, full.capacity_bytes / 8);
+    rr_free(rr);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(only_changed_rows_follow_the_first_listing),
+        cmocka_unit_test(a_restart_or_many_drops_begin_a_new_listing),
+        cmocka_unit_test(a_row_summarizes_the_reports_of_front_ends),
+        cmocka_unit_test(uncommitted_entries_without_a_holder_are_reported),
+        cmocka_unit_test(names_find_only_live_volumes),
+        cmocka_unit_test(the_catalog_is_written_and_volumes_are_dropped_on_a_full_disk),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

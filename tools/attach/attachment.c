@@ -1,0 +1,217 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The files and the API calls of attachments: see attachment.h. */
+#include "tools/attach/attachment.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <fnmatch.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/daemon/node_dir.h"
+#include "base/util/json.h"
+#include "base/util/log.h"
+#include "base/util/parse.h"
+#include "base/util/text.h"
+#include "tools/attach/attach.h"
+
+/* After a device is detached, the holder may need this long to see its connections end. */
+#define CLOSING_MS 10000u
+
+struct path {
+    char s[PATH_MAX + 64];
+};
+
+static struct path directory(const struct cluster_handle *c)
+{
+    struct path p;
+    snprintf(p.s, sizeof p.s, "%s/attach", c->root);
+    return p;
+}
+
+static bool take_number(json_t *json, const char *key, int base, uint64_t *ret)
+{
+    const char *text = json_text_or(json, key, "");
+    char *end;
+    errno = 0;
+    *ret = strtoull(text, &end, base);
+    return !errno && end != text && !*end;
+}
+
+/* ---- files ---- */
+
+bool attachment_from_json(json_t *json, struct attachment *ret)
+{
+    struct attachment a = {.shared = json_is_true(json_object_get(json, "shared"))};
+    const char *name = json_text_or(json, "volume", "");
+    struct why ignored;
+    if (!name_is_valid(name) || !take_number(json, "id", 10, &a.id) || a.id == 0 ||
+        !take_number(json, "token", 16, &a.token) ||
+        nbd_device_parse(json_text_or(json, "device", ""), &a.index, &ignored) < 0)
+        return false;
+    TEXT_SET(a.volume, name);
+    *ret = a;
+    return true;
+}
+
+int attachment_save(const struct cluster_handle *c, const struct attachment *a, struct why *why)
+{
+    char name[32];
+    json_t *json =
+        json_pack("{ss so so so sb}", "volume", a->volume, "id", json_sprintf("%" PRIu64, a->id),
+                  "token", json_sprintf("%016" PRIx64, a->token), "device",
+                  json_sprintf("/dev/nbd%" PRIu32, a->index), "shared", a->shared);
+    snprintf(name, sizeof name, "%" PRIu64 ".json", a->id);
+    int err = json_file_save(directory(c).s, name, json, why->text);
+    json_decref(json);
+    return err ? -1 : 0;
+}
+
+static int load(const char *dir, const char *name, struct attachment *ret, struct why *why)
+{
+    json_t *json;
+    if (json_file_load(dir, name, &json, why->text) < 0)
+        return -1;
+    bool is_valid = attachment_from_json(json, ret);
+    json_decref(json);
+    return is_valid ? 0
+                    : because(why, "%s/%s is damaged; remove it, and attach that volume again", dir,
+                              name);
+}
+
+/* Finds an attachment that has the name, the id or the device of `key`. */
+static int find(const struct cluster_handle *c, struct attachment key, struct attachment *ret,
+                struct why *why)
+{
+    struct path path = directory(c);
+    struct attachment a = {0};
+    int found = 0;
+    DIR *dir = opendir(path.s);
+    if (!dir)
+        return errno == ENOENT ? 0 : because(why, "cannot read %s: %s", path.s, strerror(errno));
+    for (const struct dirent *e; found == 0 && (e = readdir(dir));) {
+        if (fnmatch("*.json", e->d_name, 0) != 0)
+            continue;
+        if (load(path.s, e->d_name, &a, why) < 0)
+            found = -1;
+        else
+            found = a.id == key.id || a.index == key.index || strcmp(a.volume, key.volume) == 0;
+    }
+    closedir(dir);
+    if (found == 1)
+        *ret = a;
+    return found;
+}
+
+int attachment_lock(const struct cluster_handle *c, struct why *why)
+{
+    struct path path = directory(c);
+    /* The directory is private, because a token gives access to a volume. */
+    if (mkdir(path.s, 0700) == 0 ? file_sync_dir(c->root) < 0 : errno != EEXIST)
+        return because(why, "cannot create %s: %s", path.s, strerror(errno));
+    int fd = open(path.s, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd >= 0 && flock(fd, LOCK_EX) == 0)
+        return fd;
+    because(why, "cannot lock %s: %s", path.s, strerror(errno));
+    if (fd >= 0)
+        close(fd);
+    return -1;
+}
+
+int attachment_of_device(const struct cluster_handle *c, uint32_t index, struct attachment *ret,
+                         struct why *why)
+{
+    return find(c, (struct attachment){.index = index}, ret, why);
+}
+
+int attachment_of_volume(struct cluster_handle *c, const char *name, struct attachment *ret,
+                         struct why *why)
+{
+    struct attachment key = {.index = ATTACHMENT_NO_DEVICE};
+    TEXT_SET(key.volume, name);
+    int found = find(c, key, ret, why);
+    if (found != 0)
+        return found;
+    json_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%s", name);
+    if (!list)
+        return -1;
+    bool exists = take_number(json_array_get(list, 0), "id", 10, &key.id);
+    json_decref(list);
+    if (!exists)
+        return because(why, "the cluster has no volume %s; see qbd volume list%s", name, c->option);
+    found = find(c, key, ret, why);
+    if (found == 0)
+        *ret = key;
+    return found;
+}
+
+/* ---- the device ---- */
+
+void attachment_backend(const struct cluster_handle *c, const struct attachment *a,
+                        char ret[NBD_BACKEND_BYTES])
+{
+    char id[37];
+    snprintf(ret, NBD_BACKEND_BYTES, "qbd %s %s", uuid_format(book_cluster(c->book), id),
+             a->volume);
+}
+
+bool attachment_has_device(const struct cluster_handle *c, const struct attachment *a)
+{
+    char ours[NBD_BACKEND_BYTES], backend[NBD_BACKEND_BYTES];
+    attachment_backend(c, a, ours);
+    nbd_device_backend(a->index, backend);
+    /* Linux before 5.14 stores no backend, but a running agent shows whose device it is. */
+    return nbd_device_is_attached(a->index) &&
+           (backend[0] ? strcmp(backend, ours) == 0 : agent_of(a->index) != 0);
+}
+
+/* ---- the manager ---- */
+
+int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool force, struct why *why)
+{
+    json_t *body = json_pack("{ss sb sb}", "host", c->host, "shared", a->shared, "force", force);
+    json_t *reply = cluster_call(c, "POST", body, why, "/v1/volumes/%" PRIu64 "/attachment", a->id);
+    if (!reply)
+        return -1;
+    bool has_token = take_number(reply, "token", 16, &a->token);
+    json_decref(reply);
+    return has_token ? 0 : because(why, "the manager's reply has no token for %s", a->volume);
+}
+
+static int make_shared(struct cluster_handle *c, const struct attachment *a, struct why *why)
+{
+    for (uint64_t until_ms = now_ms() + CLOSING_MS;; sleep_ms(100)) {
+        json_t *reply = cluster_call(c, "DELETE", NULL, why,
+                                     "/v1/volumes/%" PRIu64 "/attachment?host=%s&token=%016" PRIx64,
+                                     a->id, c->host, a->token);
+        /* There is nothing to release if the volume was deleted or has another attachment. */
+        bool is_over =
+            reply || strcmp(c->api.code, "not_found") == 0 || strcmp(c->api.code, "attached") == 0;
+        json_decref(reply);
+        if (is_over)
+            return 0;
+        if (strcmp(c->api.code, "in_use") != 0 || now_ms() > until_ms)
+            return -1;
+    }
+}
+
+int attachment_release(struct cluster_handle *c, const struct attachment *a, struct why *why)
+{
+    struct path file;
+    struct why cause;
+    if (!a->shared && make_shared(c, a, &cause) < 0)
+        return because(why,
+                       "%s has no device here, but may still be exclusive to this host: %s. Run "
+                       "qbd detach %s%s later",
+                       a->volume, cause.text, a->volume, c->option);
+    snprintf(file.s, sizeof file.s, "%s/attach/%" PRIu64 ".json", c->root, a->id);
+    int err = unlink(file.s) < 0 && errno != ENOENT ? -errno : file_sync_dir(directory(c).s);
+    return err ? because(why, "%s is detached, but %s cannot be removed: %s", a->volume, file.s,
+                         strerror(-err))
+               : 0;
+}

@@ -1,0 +1,49 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * This host's attachments. A manager grants an attachment, and the host keeps it in
+ * ROOT/attach/ID.json until it is released, so that reconnecting needs no manager.
+ *
+ * The functions that return int return -1 on failure, with the reason in `why`.
+ */
+#ifndef QBD_TOOLS_ATTACH_ATTACHMENT_H
+#define QBD_TOOLS_ATTACH_ATTACHMENT_H
+
+#include "tools/admin/cluster.h"
+#include "tools/attach/netlink.h"
+
+#define ATTACHMENT_NO_DEVICE UINT32_MAX
+
+struct attachment {
+    char volume[NAME_MAX_BYTES]; /* The name at the time of attaching. */
+    uint64_t id, token;
+    uint32_t index; /* N of /dev/nbdN */
+    bool shared;
+};
+
+/* Decodes the contents of a file. Returns false if they are not valid. */
+MUST_USE bool attachment_from_json(json_t *json, struct attachment *ret);
+/* Waits until no other command changes attachments. Returns a descriptor that holds the lock. */
+MUST_USE int attachment_lock(const struct cluster_handle *c, struct why *why);
+/* These functions return 1 if this host has such an attachment, and 0 if not. */
+MUST_USE int attachment_of_device(const struct cluster_handle *c, uint32_t index,
+                                  struct attachment *ret, struct why *why);
+/* It asks a manager for the id if no attachment has the name. With 0, *ret has the name and id. */
+MUST_USE int attachment_of_volume(struct cluster_handle *c, const char *name,
+                                  struct attachment *ret, struct why *why);
+
+/* Writes the text by which the kernel's device identifies the volume. */
+void attachment_backend(const struct cluster_handle *c, const struct attachment *a,
+                        char ret[NBD_BACKEND_BYTES]);
+/* Returns true if the attachment's device is attached, and not to something else. */
+bool attachment_has_device(const struct cluster_handle *c, const struct attachment *a);
+
+/* Gets a->token from a manager. */
+MUST_USE int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool force,
+                                struct why *why);
+MUST_USE int attachment_save(const struct cluster_handle *c, const struct attachment *a,
+                             struct why *why);
+/* Makes the volume shared if this attachment is still its exclusive one, and removes the file. */
+MUST_USE int attachment_release(struct cluster_handle *c, const struct attachment *a,
+                                struct why *why);
+
+#endif

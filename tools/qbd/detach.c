@@ -1,0 +1,269 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd detach. It flushes and disconnects the device, and only then releases the
+ * attachment. */
+#include "tools/attach/attach.h"
+#include "tools/attach/attachment.h"
+#include "tools/attach/disk_user.h"
+#include "tools/common/outcome.h"
+
+#include "base/util/parse.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <signal.h>
+#include <stdio.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#define DETACH_MS 10000u
+#define LOOKERS_MS 2000u
+#define SILENCE_S 5u
+
+enum { OPTION_FORCE = 256 };
+
+struct detach_arguments {
+    struct cluster_option cluster;
+    const char *volume; /* NULL if a device was given. */
+    uint32_t index;
+    bool force;
+};
+
+static const struct argp_option detach_options[] = {
+    {"force", OPTION_FORCE, NULL, 0,
+     "Detach the device even if it is in use or cannot be flushed. Unflushed writes are lost, and "
+     "programs that use the device get errors. If another host has attached the volume, end its "
+     "attachment",
+     0},
+    {0},
+};
+
+static error_t parse_detach(int key, char *arg, struct argp_state *state)
+{
+    struct detach_arguments *a = state->input;
+    struct why why;
+    switch (key) {
+    case OPTION_FORCE:
+        a->force = true;
+        return 0;
+    case ARGP_KEY_ARG:
+        if (state->arg_num > 0)
+            usage_error(state, "unexpected argument '%s'", arg);
+        if (name_is_valid(arg))
+            a->volume = arg;
+        else if (nbd_device_parse(arg, &a->index, &why) < 0)
+            usage_error(state, "%s", why.text);
+        return 0;
+    case ARGP_KEY_NO_ARGS:
+        usage_error(state, "specify the device or the volume: qbd detach /dev/nbdN|VOLUME");
+    default:
+        return cluster_option_parse(key, arg, state, &a->cluster);
+    }
+}
+
+static const struct argp detach_argp = {
+    .options = detach_options,
+    .parser = parse_detach,
+    .args_doc = "/dev/nbdN|VOLUME",
+    .doc = "Flush and detach a block device that qbd attach has attached, and end its agent. Other "
+           "hosts can then attach the volume.",
+    .children = cluster_option_children,
+};
+
+/* Fails if a process keeps the device open for more than LOOKERS_MS. The wait allows for programs
+ * that open it briefly, as udev does after the device was written to. */
+static int check_unused(uint32_t index, const char *device, struct why *why)
+{
+    char disk[16];
+    struct disk_user u;
+    snprintf(disk, sizeof disk, "nbd%u", (unsigned)index);
+    for (uint64_t until = now_ms() + LOOKERS_MS; disk_user_find(disk, &u); sleep_ms(20))
+        if (now_ms() > until)
+            return because(why, "%s is in use: %s (pid %d) has it open; stop that process first",
+                           device, u.name, (int)u.pid);
+    return 0;
+}
+
+/* Forks a child that explains the delay after SILENCE_S seconds. While no front end serves the
+ * device, the flush blocks in the kernel and no signal can interrupt it, so this process cannot
+ * print the message itself. */
+static pid_t start_reminder(uint32_t index, const char *device)
+{
+    pid_t child = fork();
+    if (child != 0)
+        return child;
+    sleep(SILENCE_S);
+    fprintf(stderr,
+            "qbd detach: still waiting to flush %s: %s, or discard the unflushed writes with qbd "
+            "detach --force %s\n",
+            device,
+            agent_of(index) ? "check that a front end serves the volume"
+                            : "run qbd attach again to reconnect the device",
+            device);
+    _exit(0);
+}
+
+static void end_reminder(pid_t child)
+{
+    if (child < 0)
+        return;
+    kill(child, SIGKILL);
+    waitpid(child, NULL, 0);
+}
+
+/* Opens the device exclusively and flushes its writes to the front end. Returns the descriptor, or
+ * -1. The device cannot be mounted until the caller closes the descriptor. */
+static int quiesce(uint32_t index, const char *device, struct why *why)
+{
+    int fd = open(device, O_RDWR | O_EXCL | O_CLOEXEC);
+    if (fd < 0 && errno == EBUSY)
+        return because(why, "%s is in use: unmount it first (see lsblk %s)", device, device);
+    if (fd < 0)
+        return because(why, "cannot open %s: %s", device, strerror(errno));
+    if (check_unused(index, device, why) == 0) {
+        if (fsync(fd) == 0)
+            return fd;
+        because(why, "cannot flush %s: %s; use --force to discard the unflushed writes", device,
+                strerror(errno));
+    }
+    close(fd);
+    return -1;
+}
+
+static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struct why *why)
+{
+    char device[24];
+    int fd = -1;
+    snprintf(device, sizeof device, "/dev/nbd%u", (unsigned)index);
+    if (!nbd_device_is_attached(index))
+        return because(why, "%s is not attached", device);
+    outcome_if_interrupted("%s may still be attached. It is safe to run the same command again",
+                           device);
+    if (!force) {
+        pid_t child = start_reminder(index, device);
+        fd = quiesce(index, device, why);
+        end_reminder(child);
+        if (fd < 0)
+            return -1;
+    }
+    /* The agent would reconnect a device that is still open. */
+    if (force && agent_stop(index, device, why) < 0)
+        return -1;
+    int rc = nbd_driver_disconnect(d, index);
+    if (fd >= 0)
+        close(fd);
+    if (rc == -EPERM)
+        return because(why, "detaching a device needs root (CAP_SYS_ADMIN)");
+    if (rc < 0)
+        return because(why, "the kernel cannot detach %s: %s", device, strerror(-rc));
+    /* A process that still has the device open keeps the device's name in use. Make sure that this
+     * process gets errors, regardless of the state of the network. */
+    if (force && nbd_device_is_attached(index) && (rc = nbd_driver_void(d, index)) < 0 &&
+        rc != -EINVAL)
+        return because(why,
+                       "%s is in use, and the kernel cannot release it (%s); unmount it or stop "
+                       "the program that uses it (see lsblk %s)",
+                       device, strerror(-rc), device);
+    for (uint64_t until = now_ms() + (force ? LOOKERS_MS : DETACH_MS);
+         nbd_device_is_attached(index) && now_ms() < until;)
+        sleep_ms(10);
+    if (!force && nbd_device_is_attached(index))
+        return because(
+            why,
+            "%s is disconnected, but the kernel has not released it within %u s; it will when no "
+            "process has the device open (lsblk %s). It is safe to run the same command again",
+            device, DETACH_MS / 1000, device);
+    if (nbd_device_is_attached(index))
+        fprintf(stderr,
+                "qbd detach: programs that still use %s now get I/O errors; it can be attached "
+                "again after they close it (see lsblk %s)\n",
+                device, device);
+    /* Wait for the agent to exit, so that a new qbd attach can start immediately. */
+    agent_has_ended(index);
+    return 0;
+}
+
+/* Warns if the volume's systemd unit is enabled. Detaching stops the unit but does not disable
+ * it. */
+static void warn_of_next_boot(const char *volume)
+{
+    char link[160];
+    snprintf(link, sizeof link, "/etc/systemd/system/multi-user.target.wants/qbd-attach@%s.service",
+             volume);
+    if (access(link, F_OK) == 0)
+        fprintf(stderr,
+                "qbd detach: this host will attach %s again at the next boot. To prevent that, run "
+                "systemctl disable qbd-attach@%s and remove its file system from /etc/fstab\n",
+                volume, volume);
+}
+
+static int disconnect(uint32_t index, bool force, struct why *why)
+{
+    struct nbd_driver d;
+    if (nbd_driver_open(&d, why) < 0)
+        return -1;
+    int err = detach_device(&d, index, force, why);
+    nbd_driver_close(&d);
+    return err;
+}
+
+/* Ends an attachment of which this host has no file: that of another host, or one whose qbd attach
+ * was interrupted. */
+static int detach_unrecorded(struct cluster_handle *c, const struct attachment *t, bool force,
+                             struct why *why)
+{
+    json_t *reply = cluster_call(c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?%s%s",
+                                 t->id, force ? "force=true" : "host=", force ? "" : c->host);
+    int err = reply ? 0 : -1;
+    json_decref(reply);
+    return err;
+}
+
+/* A device of another cluster must be detached there, or its volume would stay exclusive. */
+static int detach_unknown_device(const struct cluster_handle *c, const struct detach_arguments *a,
+                                 struct why *why)
+{
+    if (nbd_device_is_attached(a->index) && !a->force)
+        return because(why,
+                       "%s/attach has no attachment for /dev/nbd%u; name its cluster with --dir or "
+                       "--root, or use --force",
+                       c->root, (unsigned)a->index);
+    return disconnect(a->index, a->force, why);
+}
+
+static int detach(struct cluster_handle *c, const struct detach_arguments *a, struct why *why)
+{
+    struct attachment t;
+    /* A device can outlive the directory of a local cluster. */
+    if (cluster_open(c, &a->cluster, why) < 0)
+        return a->force && !a->volume ? disconnect(a->index, true, why) : -1;
+    int found = a->volume ? attachment_of_volume(c, a->volume, &t, why)
+                          : attachment_of_device(c, a->index, &t, why);
+    if (found < 0)
+        return -1;
+    if (!found)
+        return a->volume ? detach_unrecorded(c, &t, a->force, why)
+                         : detach_unknown_device(c, a, why);
+    if (attachment_has_device(c, &t) && disconnect(t.index, a->force, why) < 0)
+        return -1;
+    outcome_if_interrupted(
+        "%s may still be exclusive to this host. It is safe to run the same command again",
+        t.volume);
+    /* An agent may still wait for its first front end. */
+    if ((!nbd_device_is_attached(t.index) && agent_stop(t.index, t.volume, why) < 0) ||
+        attachment_release(c, &t, why) < 0)
+        return -1;
+    warn_of_next_boot(t.volume);
+    return 0;
+}
+
+int command_detach(int argc, char **argv)
+{
+    struct detach_arguments a = {0};
+    struct cluster_handle cluster;
+    struct why why;
+    parse_arguments(&detach_argp, argc, argv, &a);
+    int err = detach(&cluster, &a, &why);
+    cluster_close(&cluster);
+    return command_end("qbd detach", err, &why);
+}

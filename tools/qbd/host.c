@@ -1,0 +1,70 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd host (docs/guide/maintenance.md). */
+#include "tools/manage/output.h"
+
+static int list_hosts(struct invocation *in)
+{
+    static const struct column columns[] = {{"NAME", "name"},
+                                            {"ROLE", "role"},
+                                            {"RACK", "rack"},
+                                            {"STATE", "state"},
+                                            {"MAINTENANCE", "maintenance"},
+                                            {"DISKS", "disks"},
+                                            {"CAPACITY", "capacity_bytes"},
+                                            {"USED", "used_bytes"},
+                                            {0}};
+    return output_list(in, "/v1/hosts", columns);
+}
+
+static int set_maintenance(struct invocation *in)
+{
+    const char *host = in->argument[0];
+    bool on = verb_switch(in, in->argument[1]);
+    json_t *reply =
+        verb_call(in, "PATCH", json_pack("{s:b}", "maintenance", on), "/v1/hosts/%s", host);
+    return output_result(in, reply, "%s is %s", host,
+                         on ? "under maintenance; its replicas are not replaced while it is away"
+                            : "no longer under maintenance");
+}
+
+static int set_rack(struct invocation *in)
+{
+    const char *host = in->argument[0], *rack = in->argument[1];
+    json_t *reply = verb_call(in, "PATCH", json_pack("{s:s}", "rack", rack), "/v1/hosts/%s", host);
+    return output_result(in, reply, "%s is in %s%s", host, *rack ? "the rack " : "no rack", rack);
+}
+
+static int ok_to_stop(struct invocation *in)
+{
+    json_t *reply = verb_call(in, "GET", NULL, "/v1/hosts/%s/ok-to-stop", in->argument[0]);
+    const char *message = json_text_or(reply, "message", "");
+    if (!reply || json_is_true(json_object_get(reply, "ok")))
+        return output_result(in, reply, "%s", message);
+    if (in->option[VERB_JSON])
+        output_json(reply);
+    return because(&in->why, "%s", message);
+}
+
+static int remove_host(struct invocation *in)
+{
+    const char *host = in->argument[0];
+    return output_result(in, verb_call(in, "DELETE", NULL, "/v1/hosts/%s", host),
+                         "removed the host %s, and the cluster no longer accepts its certificate; "
+                         "if it still runs, run qbd cluster stop there",
+                         host);
+}
+
+int command_host(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"list", "", "List the hosts", list_hosts, .options = TAKES(JSON)},
+        {"maintenance", "HOST on|off", "Pause or resume the healing of a host's disks",
+         set_maintenance, .options = TAKES(JSON)},
+        {"rack", "HOST RACK", "Change the rack of a host", set_rack, .options = TAKES(JSON)},
+        {"ok-to-stop", "HOST", "Check that all volumes can serve without a host", ok_to_stop,
+         .options = TAKES(JSON), .details = "The exit status is 0 only if the host may stop."},
+        {"remove", "HOST", "Remove a host whose disks are drained", remove_host,
+         .options = TAKES(JSON)},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+}

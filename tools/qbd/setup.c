@@ -1,0 +1,295 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command lines of the commands that change this host. Their steps are in tools/setup/. */
+#include "tools/qbd/setup.h"
+
+#include <stdlib.h>
+
+#include "base/daemon/daemon.h"
+#include "base/util/parse.h"
+#include "base/util/text.h"
+#include "tools/setup/credentials.h"
+#include "tools/setup/service.h"
+#include "tools/setup/setup.h"
+
+#define CERTIFICATE_LIFE_MIN_NS (10 * NS_PER_S)
+
+struct arguments {
+    const struct argp_child *groups; /* The shared options that the command takes. */
+    bool takes_token;
+    const char *root, *token;
+    struct host host;
+    struct new_disks disks;
+    uint64_t certificate_life_ns;
+    bool watch;
+};
+
+enum {
+    OPT_ROOT = 256,
+    OPT_DIR,
+    OPT_NAME,
+    OPT_RACK,
+    OPT_ADDRESS,
+    OPT_FIXED,
+    OPT_NO_SYSTEMD,
+    OPT_USER,
+    OPT_WAL,
+    OPT_EXTENT,
+    OPT_CAPACITY,
+    OPT_SHARDS,
+    OPT_LIFE,
+    OPT_REPLACE,
+    OPT_WATCH
+};
+
+static const struct argp_option root_options[] = {
+    {"root", OPT_ROOT, "DIR", 0,
+     "Keep this host's files in DIR (default: $QBD_ROOT or " HOST_DEFAULT_ROOT ")", 0},
+    {"dir", OPT_DIR, "DIR", OPTION_HIDDEN, NULL, 0},
+    {0},
+};
+
+static const struct argp_option host_options[] = {
+    {"name", OPT_NAME, "NAME", 0, "Set the host's name in the cluster (default: its host name)", 0},
+    {"rack", OPT_RACK, "NAME", 0, "Set the host's rack, so that replicas are spread over racks", 0},
+    {"address", OPT_ADDRESS, "ADDRESS", 0,
+     "Set the IP address or DNS name at which other hosts reach this host (default: detect it)", 0},
+    {"fixed-address", OPT_FIXED, NULL, 0,
+     "Listen only on that address (default: listen on all addresses, and follow a change)", 0},
+    {"no-systemd", OPT_NO_SYSTEMD, NULL, 0, "Start the daemons directly instead of as units", 0},
+    {"user", OPT_USER, "NAME", 0, "With --no-systemd, run the daemons as this user", 0},
+    {0},
+};
+
+static const struct argp_option format_options[] = {
+    {"capacity", OPT_CAPACITY, "SIZE", 0,
+     "Limit the data of each new disk to SIZE bytes (default: its whole file system)", 0},
+    {"wal-size", OPT_WAL, "SIZE", 0, "Set the size of each write-ahead log (default: 1G)", 0},
+    {"extent-size", OPT_EXTENT, "SIZE", 0,
+     "Set the size of each extent file (default: 64M to 64G, by the capacity)", 0},
+    {"shards", OPT_SHARDS, "N", 0, "Give each new disk N shards and threads (default: 1)", 0},
+    {0},
+};
+
+static void take_name(struct argp_state *state, const char *arg, char to[NAME_MAX_BYTES])
+{
+    text_set(to, arg, NAME_MAX_BYTES);
+    if (!name_is_valid(arg))
+        usage_error(state, "'%s' is not a valid name; " NAME_RULE, to);
+}
+
+static void take_size(struct argp_state *state, const char *arg, uint64_t *ret_bytes)
+{
+    if (parse_size(arg, ret_bytes) < 0 || *ret_bytes < UINT64_C(64) << 20)
+        usage_error(state, "'%s' is not a size of at least 64M (use 512M, 1G, ...)", arg);
+}
+
+static error_t parse_option(int key, char *arg, struct argp_state *state)
+{
+    struct arguments *a = state->input;
+    switch (key) {
+    case OPT_ROOT:
+        a->root = arg;
+        return 0;
+    case OPT_DIR:
+        usage_error(state,
+                    "--dir names a local cluster; use qbd local to start, stop or extend it");
+        return 0;
+    case OPT_NAME:
+        take_name(state, arg, a->host.name);
+        return 0;
+    case OPT_RACK:
+        take_name(state, arg, a->host.rack);
+        return 0;
+    case OPT_USER:
+        take_name(state, arg, a->host.user);
+        return 0;
+    case OPT_ADDRESS:
+        TEXT_SET(a->host.ip, arg);
+        return 0;
+    case OPT_FIXED:
+        a->host.fixed_address = true;
+        return 0;
+    case OPT_NO_SYSTEMD:
+        a->host.systemd = false;
+        return 0;
+    case OPT_WAL:
+        take_size(state, arg, &a->disks.wal_bytes);
+        return 0;
+    case OPT_EXTENT:
+        take_size(state, arg, &a->disks.extent_bytes);
+        return 0;
+    case OPT_CAPACITY:
+        take_size(state, arg, &a->disks.capacity_bytes);
+        return 0;
+    case OPT_SHARDS:
+        if (parse_size(arg, &a->disks.shards) < 0 || a->disks.shards < 1 ||
+            a->disks.shards > REACTORS_MAX)
+            usage_error(state, "--shards: '%s' is not a number from 1 to %u", arg, REACTORS_MAX);
+        return 0;
+    case OPT_LIFE:
+        if (parse_duration(arg, &a->certificate_life_ns) < 0 ||
+            a->certificate_life_ns < CERTIFICATE_LIFE_MIN_NS)
+            usage_error(state, "'%s' is not a duration of at least 10s (use 12h, 90d, ...)", arg);
+        return 0;
+    case OPT_REPLACE:
+        a->disks.replace = true;
+        return 0;
+    case OPT_WATCH:
+        a->watch = true;
+        return 0;
+    default:
+        return ARGP_ERR_UNKNOWN;
+    }
+}
+
+static const struct argp root_argp = {.options = root_options, .parser = parse_option},
+                         host_argp = {.options = host_options, .parser = parse_option},
+                         format_argp = {.options = format_options, .parser = parse_option};
+static const struct argp_child for_any[] = {{.argp = &root_argp}, {0}};
+static const struct argp_child for_disks[] = {{.argp = &root_argp}, {.argp = &format_argp}, {0}};
+static const struct argp_child for_host[] = {
+    {.argp = &root_argp}, {.argp = &format_argp}, {.argp = &host_argp}, {0}};
+
+static bool is_set(const char *variable)
+{
+    const char *value = getenv(variable);
+    return value && *value;
+}
+
+static error_t parse_command(int key, char *arg, struct argp_state *state)
+{
+    struct arguments *a = state->input;
+    switch (key) {
+    case ARGP_KEY_INIT:
+        arguments_quiet(state);
+        for (unsigned i = 0; a->groups[i].argp; i++)
+            state->child_inputs[i] = a;
+        return 0;
+    case ARGP_KEY_ARG:
+        if (a->takes_token && !a->token)
+            a->token = arg;
+        else if (a->groups != for_any && a->disks.n < NEW_DISKS_MAX)
+            a->disks.dir[a->disks.n++] = arg;
+        else
+            usage_error(state, "unexpected argument '%s'", arg);
+        return 0;
+    case ARGP_KEY_END:
+        /* The user may mean the local cluster, and must not stop this host's real daemons. */
+        if (is_set("QBD_DIR") && !a->root)
+            usage_error(state, "QBD_DIR names a local cluster; use qbd local to start, stop or "
+                               "extend it, or unset QBD_DIR to change this host");
+        if (a->takes_token && !a->token)
+            usage_error(state, "specify a token from qbd cluster token");
+        if (!a->takes_token && a->groups != for_any && !a->disks.n)
+            usage_error(state, "specify the directory of at least one disk");
+        if (a->host.user[0] && a->host.systemd)
+            usage_error(state, "--user needs --no-systemd; the units use the user qbd");
+        return 0;
+    default:
+        return parse_option(key, arg, state);
+    }
+}
+
+static int parse(struct argp argp, int argc, char **argv, struct arguments *a, struct why *why)
+{
+    argp.parser = parse_command;
+    argp.children = a->groups;
+    a->host.systemd = true;
+    parse_arguments(&argp, argc, argv, a);
+    return host_set_root(&a->host, a->root, why);
+}
+
+int command_cluster_init(int argc, char **argv)
+{
+    static const struct argp_option options[] = {
+        {"certificate-life", OPT_LIFE, "TIME", 0,
+         "Make the hosts' certificates valid for TIME. They renew themselves (default: 365d)", 0},
+        {0},
+    };
+    struct argp argp = {.options = options,
+                        .args_doc = "DIR...",
+                        .doc = "Create a cluster on this host, with a new disk in each DIR."};
+    struct arguments a = {.groups = for_host,
+                          .certificate_life_ns = PKI_HOST_DAYS * PKI_DAY_S * NS_PER_S};
+    struct why why;
+    int err = parse(argp, argc, argv, &a, &why);
+    if (!err)
+        err = setup_init(&a.host, &a.disks, (int64_t)(a.certificate_life_ns / NS_PER_S), &why);
+    return command_end(argv[0], err, &why);
+}
+
+int command_cluster_join(int argc, char **argv)
+{
+    struct argp argp = {
+        .args_doc = "TOKEN [DIR...]",
+        .doc = "Add this host to a cluster, with a new disk in each DIR. Without a DIR, it becomes "
+               "a client host. If TOKEN is -, it is read from standard input."};
+    struct arguments a = {.groups = for_host, .takes_token = true};
+    struct why why;
+    char line[JOIN_TOKEN_TEXT_MAX];
+    int err = parse(argp, argc, argv, &a, &why);
+    if (!err && strcmp(a.token, "-") == 0 && fgets(line, sizeof line, stdin)) {
+        line[strcspn(line, "\r\n")] = 0;
+        a.token = line;
+    }
+    return command_end(argv[0], err ? err : setup_join(&a.host, a.token, &a.disks, &why), &why);
+}
+
+int command_disk_add(int argc, char **argv)
+{
+    static const struct argp_option options[] = {
+        {"replace", OPT_REPLACE, NULL, 0, "Confirm that the disk which was in DIR is lost", 0},
+        {0},
+    };
+    struct argp argp = {.options = options,
+                        .args_doc = "DIR...",
+                        .doc =
+                            "Format each DIR as a new disk of this host, and start its replica."};
+    struct arguments a = {.groups = for_disks};
+    struct why why;
+    int err = parse(argp, argc, argv, &a, &why);
+    return command_end(argv[0], err ? err : setup_add_disks(&a.host, &a.disks, &why), &why);
+}
+
+static int control(int argc, char **argv, const char *doc,
+                   int (*action)(const struct host *h, struct why *why))
+{
+    struct arguments a = {.groups = for_any};
+    struct why why;
+    bool good = parse((struct argp){.doc = doc}, argc, argv, &a, &why) == 0 &&
+                host_load(&a.host, &why) == 0 && host_lock(&a.host, &why) == 0;
+    return command_end(argv[0], good ? action(&a.host, &why) : -1, &why);
+}
+
+int command_cluster_start(int argc, char **argv)
+{
+    return control(argc, argv, "Start the daemons of this host that do not run.",
+                   service_start_all);
+}
+
+int command_cluster_stop(int argc, char **argv)
+{
+    return control(argc, argv, "Stop the daemons of this host. The other hosts keep running.",
+                   service_stop_all);
+}
+
+int command_cluster_renew(int argc, char **argv)
+{
+    static const struct argp_option options[] = {
+        {"watch", OPT_WATCH, NULL, 0,
+         "Keep running, and renew whenever that is due. Every host already runs this", 0},
+        {0},
+    };
+    struct argp argp = {.options = options, .doc = "Renew the certificate of this host now."};
+    struct arguments a = {.groups = for_any};
+    struct why why;
+    if (parse(argp, argc, argv, &a, &why) < 0 || host_load(&a.host, &why) < 0)
+        return command_end(argv[0], -1, &why);
+    if (!a.watch)
+        return command_end(argv[0], credentials_renew(&a.host, &why), &why);
+    log_open(HOST_RENEWER, LOG_INFO);
+    if (a.host.user[0] && !a.host.systemd && daemon_become(a.host.user) < 0)
+        return 1;
+    daemon_tell_ready();
+    credentials_watch(&a.host);
+}

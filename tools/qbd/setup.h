@@ -1,0 +1,15 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The commands that set up and run this host as a member of a cluster. */
+#ifndef QBD_TOOLS_QBD_SETUP_H
+#define QBD_TOOLS_QBD_SETUP_H
+
+#include "tools/common/cli.h"
+
+int command_cluster_init(int argc, char **argv);
+int command_cluster_join(int argc, char **argv);
+int command_cluster_start(int argc, char **argv);
+int command_cluster_stop(int argc, char **argv);
+int command_cluster_renew(int argc, char **argv);
+int command_disk_add(int argc, char **argv);
+
+#endif

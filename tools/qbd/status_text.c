@@ -1,0 +1,154 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Prints the status of a cluster for people: see status_text.h. */
+#include "tools/qbd/status_text.h"
+
+#include <inttypes.h>
+
+#include "base/util/json.h"
+#include "base/util/units.h"
+
+#define PROBLEMS_SHOWN 6u
+
+static uint64_t number(json_t *o, const char *key)
+{
+    return (uint64_t)json_number_or(o, key, 0);
+}
+
+static const char *plural(uint64_t n)
+{
+    return n == 1 ? "" : "s";
+}
+
+static void print_volumes(FILE *f, json_t *status)
+{
+    static const char *const health[] = {"healthy", "degraded", "unavailable"};
+    json_t *volumes = json_object_get(status, "volumes");
+    int64_t may_fail = json_number_or(volumes, "may_fail", 0);
+    const char *separator = " (";
+    if (number(volumes, "total") == 0) {
+        fputs(number(json_object_get(status, "disks"), "up") ? "none" : "unknown", f);
+        return;
+    }
+    fprintf(f, "%" PRIu64, number(volumes, "total"));
+    for (size_t i = 0; i < ARRAY_LEN(health); i++) {
+        if (number(volumes, health[i]) > 0) {
+            fprintf(f, "%s%" PRIu64 " %s", separator, number(volumes, health[i]), health[i]);
+            separator = ", ";
+        }
+    }
+    fprintf(f, "), %" PRIu64 " open; ", number(volumes, "in_use"));
+    if (strcmp(json_text_or(status, "health", ""), "error") == 0)
+        fputs("requests wait or fail", f);
+    else if (may_fail > 0)
+        fprintf(f, "any %" PRId64 " disk%s may fail", may_fail, plural((uint64_t)may_fail));
+    else
+        fputs("the failure of a disk can stop a volume", f);
+}
+
+static void print_count(FILE *f, json_t *status, const char *key, const char *rest)
+{
+    json_t *o = json_object_get(status, key);
+    fprintf(f, "%" PRIu64 " of %" PRIu64 " %s", number(o, "up"), number(o, "total"), rest);
+}
+
+static void print_daemons(FILE *f, json_t *status)
+{
+    json_t *disks = json_object_get(status, "disks");
+    fputs("daemons:   ", f);
+    print_count(f, status, "disks", "disks, ");
+    print_count(f, status, "frontends", "front ends and ");
+    print_count(f, status, "managers", "managers are up; ");
+    fprintf(f, "%s leads\n", json_text_or(status, "leader", "no manager"));
+    if (number(disks, "draining") || number(disks, "maintenance"))
+        fprintf(f, "disks:     %" PRIu64 " draining or drained, %" PRIu64 " under maintenance\n",
+                number(disks, "draining"), number(disks, "maintenance"));
+}
+
+static void print_space(FILE *f, json_t *o)
+{
+    uint64_t used = number(o, "used_bytes"), capacity = number(o, "capacity_bytes");
+    if (capacity > 0)
+        fprintf(f, "space:     %s of %s used (%.0f %%); full volumes would use %s\n",
+                size_text(used).s, size_text(capacity).s, 100.0 * (double)used / (double)capacity,
+                size_text(number(o, "provisioned_bytes")).s);
+}
+
+static void print_clients(FILE *f, json_t *o)
+{
+    fprintf(f, "clients:   %" PRIu64 " connection%s", number(o, "connections"),
+            plural(number(o, "connections")));
+    if (json_object_get(o, "reads_per_s"))
+        fprintf(f, "; %" PRIu64 " reads/s (%s/s), %" PRIu64 " writes/s (%s/s)",
+                number(o, "reads_per_s"), size_text(number(o, "read_bytes_per_s")).s,
+                number(o, "writes_per_s"), size_text(number(o, "written_bytes_per_s")).s);
+    fputc('\n', f);
+}
+
+static void print_resync(FILE *f, json_t *o)
+{
+    uint64_t n = number(o, "replicas"), left = number(o, "left_bytes");
+    uint64_t rate = number(o, "bytes_per_s");
+    if (n == 0)
+        return;
+    fprintf(f, "resync:    %" PRIu64 " replica%s, %s done, at most %s left", n, plural(n),
+            size_text(number(o, "done_bytes")).s, size_text(left).s);
+    if (rate > 0)
+        fprintf(f, "; about %s at %s/s",
+                duration_text(min_u64(left / rate, UINT32_MAX) * NS_PER_S).s, size_text(rate).s);
+    fputc('\n', f);
+}
+
+/* Returns the problems to show. The first of each kind has priority, so that the many disks of a
+ * dead host do not hide another cause. */
+static json_t *select_problems(json_t *problems, size_t most)
+{
+    json_t *shown = json_array(), *first = json_object(), *p;
+    size_t i;
+    json_array_foreach(problems, i, p)
+        if (json_object_size(first) < most && !json_object_get(first, json_text_or(p, "code", "")))
+            json_object_set(first, json_text_or(p, "code", ""), p);
+    size_t room = most - json_object_size(first), n_others = 0;
+    json_array_foreach(problems, i, p)
+        if (json_object_get(first, json_text_or(p, "code", "")) == p || n_others++ < room)
+            json_array_append(shown, p);
+    json_decref(first);
+    return shown;
+}
+
+void status_print(FILE *f, json_t *status, bool all)
+{
+    json_t *problems = json_object_get(status, "problems"), *p;
+    json_t *shown = select_problems(problems, all ? SIZE_MAX : PROBLEMS_SHOWN);
+    size_t i, n_hidden = json_array_size(problems) - json_array_size(shown);
+    fprintf(f, "health:    %s\nvolumes:   ", json_text_or(status, "health", "unknown"));
+    print_volumes(f, status);
+    fputc('\n', f);
+    print_daemons(f, status);
+    print_space(f, json_object_get(status, "capacity"));
+    print_clients(f, json_object_get(status, "clients"));
+    print_resync(f, json_object_get(status, "resync"));
+    json_array_foreach(json_object_get(status, "notes"), i, p)
+        fprintf(f, "note:      %s\n", json_text_or(p, "message", ""));
+    json_array_foreach(shown, i, p)
+        fprintf(f, "%s%s: %s\n  %s\n", i ? "" : "\n", json_text_or(p, "level", ""),
+                json_text_or(p, "message", ""), json_text_or(p, "advice", ""));
+    if (n_hidden > 0)
+        fprintf(f, "Run `qbd status --all` to see %zu more problem%s.\n", n_hidden,
+                plural(n_hidden));
+    json_decref(shown);
+}
+
+void status_print_line(FILE *f, json_t *status)
+{
+    json_t *problems = json_object_get(status, "problems"), *p;
+    json_t *shown = select_problems(problems, PROBLEMS_SHOWN);
+    size_t i, n_hidden = json_array_size(problems) - json_array_size(shown);
+    fprintf(f, "%s; volumes: ", json_text_or(status, "health", "unknown"));
+    print_volumes(f, status);
+    json_array_foreach(shown, i, p)
+        fprintf(f, "; %s", json_text_or(p, "message", ""));
+    if (n_hidden > 0)
+        fprintf(f, "; and %zu more", n_hidden);
+    fputc('\n', f);
+    json_decref(shown);
+}
