@@ -214,7 +214,7 @@ struct catchup {
      * Ask every member that can be found, because the voters of the committed membership did
      * not help. That membership may be old, and all its other voters may have been replaced.
      */
-    bool anybody;
+    bool asks_all_contacts;
     uint64_t stalled_ns; /* Since when no voter has helped, or 0. */
     uint64_t too_old_ns; /* When a peer first reported that its log does not reach back. */
     /* Of the too_old peers, the peer with the highest commit, as an index for peer_of_group(). */
@@ -561,7 +561,7 @@ bool contact_votes(const struct replica_group *g, const struct contact *c);
 void contacts_search(struct replica_group *g);
 void contacts_on_found(struct replica *r, const struct find_reply *reply);
 /* Updates the contacts, and returns the number of peers that may have data that this replica lacks.
- * They are the committed voters, or all contacts if catchup.anybody is set. */
+ * They are the committed voters, or all contacts if catchup.asks_all_contacts is set. */
 unsigned peers_of_group(struct replica_group *g);
 /* Returns the i-th of those peers, or NULL. */
 struct peer *peer_of_group(struct replica_group *g, unsigned i);

@@ -72,7 +72,7 @@ static bool may_help(const struct replica_group *g, const struct contact *c)
     if (!c->first->node.address[0] || c->recoveries != g->acceptor.committed.label.recoveries ||
         divergence_excludes(g, &c->member))
         return false;
-    return g->catchup.anybody || contact_votes(g, c);
+    return g->catchup.asks_all_contacts || contact_votes(g, c);
 }
 
 unsigned peers_of_group(struct replica_group *g)

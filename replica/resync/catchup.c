@@ -174,8 +174,8 @@ static void widen_search(struct replica_group *g)
         c->stalled_ns = now;
     if (now - c->stalled_ns < CATCHUP_VOTERS_NS && !is_cut_off(g))
         return;
-    MARK_IF(!c->anybody, "catchup: no voter that it knows of could help");
-    c->anybody = true;
+    MARK_IF(!c->asks_all_contacts, "catchup: no voter that it knows of could help");
+    c->asks_all_contacts = true;
     contacts_search(g);
 }
 
@@ -202,7 +202,7 @@ static void pause_or_finish(struct replica_group *g)
     /* The stream has delivered the entries in the meantime, or none were missing. */
     if (met || (c->target.slot == 0 && g->resync.phase != RESYNC_WAITING && !looks_around(g))) {
         MARK("catchup: the stream brought it meanwhile");
-        c->anybody = false;
+        c->asks_all_contacts = false;
         become_idle(g);
         return;
     }
@@ -566,7 +566,7 @@ static void on_end(struct replica_group *g, const struct msg *m)
             log_info("%s: caught up through slot %llu (%llu entries from peers)", g->label,
                      (unsigned long long)g->acceptor.commit, (unsigned long long)c->total_entries);
         c->total_entries = 0;
-        c->anybody = false;
+        c->asks_all_contacts = false;
         become_idle(g);
         resync_log_suffices(g);
         return;

@@ -66,16 +66,17 @@ def scenario(t):
         elif word == "wake":
             stopped.pop().send_signal(signal.SIGCONT)
         elif word == "pause":
-            most = max(LEASE_MS, frontends.takeover_ms) + RESENT_MS * max(
+            pause_ms, start_ms = map(int, rest.split())
+            most = max(LEASE_MS + start_ms, frontends.takeover_ms) + RESENT_MS * max(
                 SCALE, vm.boot_seconds / BOOT_SECONDS
             )  # an emulated machine among busy neighbours is slow in everything
             say(
-                f"the longest write took {rest} ms, the other front end "
+                f"the longest write took {pause_ms} ms, the other front end "
                 f"{frontends.takeover_ms:.0f} to take over"
             )
             require(
-                LEASE_MS / 2 < int(rest) < most,
-                f"the longest write took {rest} ms, not {LEASE_MS // 2} to {most:.0f}",
+                LEASE_MS / 2 < pause_ms < most,
+                f"the longest write took {pause_ms} ms, not {LEASE_MS // 2} to {most:.0f}",
             )
 
     vm.run(on_request, 240)

@@ -2,6 +2,7 @@
 # shellcheck shell=sh
 # Runs in the guest. qbd attach keeps a block device working while the host kills its front ends.
 # The host sets FIO.
+now_ms() { awk '{ print int($1 * 1000) }' /proc/uptime; }
 restore() { mkdir -p /var/lib/qbd/attach && cp -n /stored/* /var/lib/qbd/attach; }
 start_agent() {
     restore
@@ -44,7 +45,9 @@ refused() { # refused WORDS COMMAND...: it fails, and says so
 
 mkdir -p /run
 refused "is not attached" qbd detach /dev/nbd0
+began=$(now_ms)
 start_agent
+start_ms=$(($(now_ms) - began))
 say "attached"
 refused "another qbd attach" qbd attach vol0 /dev/nbd0 --shared --foreground
 exec 9<>/dev/nbd0 # as a virtual machine does, without claiming it for itself
@@ -60,7 +63,7 @@ wait_for_load 500
 ask "kill the holder"
 wait $loading || fail "the first load"
 say "the first load is verified"
-ask "pause $(longest_write_ms first)"
+ask "pause $(longest_write_ms first) 0"
 
 # The device survives when the agent is killed. A new agent takes over, even if no connection is
 # left.
@@ -72,7 +75,8 @@ ask "end the holder without an agent"
 usleep 1000000
 start_agent
 wait $loading || fail "the second load"
-ask "pause $(longest_write_ms second)"
+# This pause includes the start of a new agent, which depends on the speed of the emulation.
+ask "pause $(longest_write_ms second) $start_ms"
 
 # The holder stops, and the kernel resends its requests elsewhere. When the holder resumes, the old
 # requests are still in its sockets.

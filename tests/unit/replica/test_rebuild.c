@@ -609,7 +609,7 @@ static void run(uint64_t seed, uint64_t *kills)
     CHECK(b, b->n_acked > before, "no write is answered by the new majority");
     b->writing = false;
     check_all(b);
-    /* Everybody dies, and the front end has the old hint. */
+    /* All daemons die, and the front end has the old hint. */
     kill_front(b);
     for (unsigned i = 1; i < BOXES; i++)
         kill_box(&b->box[i], true);

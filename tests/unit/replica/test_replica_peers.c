@@ -403,7 +403,7 @@ static void voters_that_are_gone_are_not_all_that_it_asks(void **state)
     rr_source(rr, 2, serve); /* this one does not vote, as far as it knows */
     rr_applied(rr, BEHIND);
     check_complete(rr);
-    assert_false(rr_group(rr)->catchup.anybody);
+    assert_false(rr_group(rr)->catchup.asks_all_contacts);
     assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
     assert_true(source.asked > 0);
     rr_free(rr);
