@@ -476,10 +476,14 @@ static bool is_replaced(void *user)
 
 /* ---- the story ---- */
 
+/* The kills must end. A complete learner that falls behind waits CATCHUP_DECIDE_NS for the lost
+ * voter before it resyncs, and each kill restarts that wait. */
+#define FAULTS_END_NS (60 * NS_PER_S)
+
 static void faults(void *user)
 {
     struct bench *b = user;
-    if (b->done)
+    if (b->done || sim_now(b->world) > FAULTS_END_NS)
         return;
     sim_at(b->world, sim_now(b->world) + (100 + draw(b, 1500)) * NS_PER_MS, faults, b);
     uint64_t later = sim_now(b->world) + draw(b, 800) * NS_PER_MS, dice = draw(b, 8);
