@@ -91,11 +91,13 @@ enum member_flag {
 struct member_row {
     uint64_t group;
     struct uuid identity;
-    uint32_t flags;        /* enum member_flag */
-    uint32_t n_clients;    /* The NBD clients that front ends report. */
-    uint64_t durable_slot; /* The newest membership of which it durably knows the commit. */
-    uint64_t commit, last; /* Slots of its log. */
-    uint64_t used_bytes;
+    uint32_t flags;          /* enum member_flag */
+    uint32_t n_clients;      /* The NBD clients that front ends report. */
+    uint64_t durable_slot;   /* The newest membership of which it durably knows the commit. */
+    uint64_t commit, last;   /* Slots of its log. */
+    uint64_t used_bytes;     /* The volume's present data. */
+    uint64_t snapshot_bytes; /* The data that only its snapshots hold. */
+    uint32_t n_snapshots, n_pins;
     uint64_t resync_done_bytes, resync_left_bytes;
     /* The front end that has its lease, or that had it last and did not release it. Else "". */
     char holder[NAME_MAX_BYTES];
@@ -104,7 +106,7 @@ struct member_row {
     uint32_t voters_heard;
     struct membership membership; /* Committed. size_blocks is never 0. */
 };
-static_assert(sizeof(struct member_row) == 152 + sizeof(struct membership),
+static_assert(sizeof(struct member_row) == 168 + sizeof(struct membership),
               "member_row has no padding");
 
 /* The message's group is the number of the shard. */
@@ -185,6 +187,8 @@ struct order {
     uint32_t verb;  /* enum order_verb */
     uint32_t flags; /* enum order_flag */
     struct membership membership;
+    /* For ORDER_CHANGE. The holder itself sets the label's table_version and rollback_from. */
+    struct table_change table_change;
 };
 
 struct order_reply {
@@ -193,6 +197,9 @@ struct order_reply {
      * - EREMOTE: the front end `holder` holds the volume.
      * - ENOTCONN: this front end does not serve the volume.
      * - EUSERS: connected clients prevent the change.
+     * - EEXIST, ENOENT, EMLINK, EDQUOT: see table_check(). EMLINK also refuses the deletion of a
+     *   volume that has pins.
+     * - EINPROGRESS: a flatten or a rollback prevents the change.
      * - EAGAIN, EBUSY: the order may succeed later.
      * - ETIMEDOUT: the outcome is unknown. After every other error, the membership is unchanged. */
     int32_t error;

@@ -123,6 +123,8 @@ static const struct codec codecs[] = {
                                 sizeof(struct wire_block_status_reply) +
                                     STATUS_EXTENTS_PER_MESSAGE * sizeof(struct status_extent),
                                 0, wire_encode_block_status_reply, wire_decode_block_status_reply},
+    [MSG_TABLE] = {"TABLE", FIXED(table)},
+    [MSG_TABLE_REPLY] = {"TABLE_REPLY", LIST(table_reply)},
     [MSG_REPORT] = {"REPORT", offsetof(struct report, stall), sizeof(struct report), 0,
                     wire_encode_report, wire_decode_report},
     [MSG_PROBE] = {"PROBE", PROBE_BYTES, PROBE_BYTES, 0, wire_encode_probe, wire_decode_probe},

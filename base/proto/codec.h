@@ -71,6 +71,8 @@ WIRE_CODEC(peer_stamps);
 WIRE_CODEC(read);
 WIRE_CODEC(data);
 WIRE_CODEC(block_status_reply);
+WIRE_CODEC(table);
+WIRE_CODEC(table_reply);
 WIRE_CODEC(catchup);
 WIRE_CODEC(catchup_entry);
 WIRE_CODEC(catchup_end);

@@ -170,8 +170,8 @@ const char *wire_decode_order(const struct body *b, struct msg *m)
 {
     const struct order *w = m->u.order = (const void *)b->p;
     if (w->verb < ORDER_OPEN || w->verb > ORDER_CHANGE || (w->flags & ~(uint32_t)ORDER_FORCE) ||
-        !membership_is_valid(&w->membership))
-        return "an ORDER with an unknown verb or an invalid membership";
+        !membership_is_valid(&w->membership) || !table_change_is_valid(&w->table_change))
+        return "an ORDER with an unknown verb, an invalid membership or an invalid change";
     return NULL;
 }
 

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Codecs for the messages that fetch committed data: reads, block status and catch-up.
+/* Codecs for the messages that fetch committed data: reads, block status, tables and catch-up.
  *
  * Invariant: as in base/proto/codec.c, a decoder checks every field. */
 #include "base/util/crc32c.h"
 #include "base/proto/codec.h"
 #include "base/proto/format.h"
+#include "base/util/text.h"
 
 /* ---- reads ---- */
 
@@ -23,6 +24,9 @@ size_t wire_encode_read(const struct msg *m, uint8_t *to)
         .nblocks = m->u.read.nblocks,
         .most = m->u.read.most,
         .watermark = m->u.read.watermark,
+        .snapshot = m->u.read.snapshot,
+        .born_after = m->u.read.born_after,
+        .born_through = m->u.read.born_through,
     };
     assert(read_is_possible(m->type, w.nblocks, w.most));
     memcpy(to, &w, sizeof w);
@@ -34,6 +38,14 @@ const char *wire_decode_read(const struct body *b, struct msg *m)
     const struct wire_read *w = (const void *)b->p;
     if (!read_is_possible(m->type, w->nblocks, w->most) || !wire_range_valid(w->block, w->nblocks))
         return "a READ, CACHE or BLOCK_STATUS with an invalid range";
+    if (uuid_is_zero(&w->snapshot.id) ? !bytes_are_zero(&w->snapshot, sizeof w->snapshot)
+                                      : w->snapshot.at.slot == 0 || w->watermark != 0)
+        return "a READ, CACHE or BLOCK_STATUS with an invalid snapshot";
+    if (w->born_after > w->born_through || (w->born_through && m->type != MSG_BLOCK_STATUS))
+        return "a READ, CACHE or BLOCK_STATUS with an invalid range of births";
+    m->u.read.snapshot = w->snapshot;
+    m->u.read.born_after = w->born_after;
+    m->u.read.born_through = w->born_through;
     m->u.read.block = w->block;
     m->u.read.nblocks = w->nblocks;
     m->u.read.most = w->most;
@@ -74,6 +86,8 @@ size_t wire_encode_data(const struct msg *m, uint8_t *to)
     }
     assert(w.nblocks >= 1);
     memcpy(w.zero, m->u.data.zero, sizeof w.zero);
+    if (m->u.data.never)
+        memcpy(w.never, m->u.data.never, sizeof w.never);
     assert(data_payload_bytes(w.zero, m->u.data.crc, w.nblocks) == m->u.data.payload_len);
     memcpy(to, &w, sizeof w);
     memcpy(to + sizeof w, m->u.data.crc, w.nblocks * sizeof(uint32_t));
@@ -97,6 +111,10 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
     m->u.data.payload_len = b->payload_len;
     m->u.data.crc = ok ? (const void *)(b->p + sizeof *w) : NULL;
     m->u.data.zero = ok ? w->zero : NULL;
+    m->u.data.never = ok ? w->never : NULL;
+    for (unsigned i = 0; i < WIRE_ZERO_WORDS; i++)
+        if (w->never[i] & ~w->zero[i])
+            return "a DATA with data for a block that was never written";
     if (!ok)
         return b->payload_len == 0 && memcmp(w->zero, no_zero, sizeof no_zero) == 0
                    ? NULL
@@ -108,14 +126,21 @@ const char *wire_decode_data(const struct body *b, struct msg *m)
 
 /* ---- block status ---- */
 
+static bool flags_are_valid(uint32_t flags)
+{
+    const uint32_t hole = STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO;
+    uint32_t contents = flags & ~(uint32_t)STATUS_EXTENT_SHARED;
+    return contents == 0 || contents == STATUS_EXTENT_ZERO || contents == hole ||
+           flags == (hole | STATUS_EXTENT_NEVER) || flags == STATUS_EXTENT_CHANGED;
+}
+
 /* Checks that no extent is empty, adjacent extents differ, and every hole reads as zeroes. */
 static bool extents_are_valid(uint64_t block, const struct status_extent *extent, uint32_t n)
 {
     uint64_t nblocks = 0;
     for (uint32_t i = 0; i < n; i++) {
         const struct status_extent *x = &extent[i];
-        if (x->nblocks == 0 || x->flags > (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO) ||
-            x->flags == STATUS_EXTENT_HOLE)
+        if (x->nblocks == 0 || !flags_are_valid(x->flags))
             return false;
         if (i > 0 && x->flags == extent[i - 1].flags)
             return false;
@@ -133,7 +158,7 @@ size_t wire_encode_block_status_reply(const struct msg *m, uint8_t *to)
         .applied = m->u.block_status.applied,
     };
     assert(w.status == DATA_OK ? w.n >= 1 && w.n <= STATUS_EXTENTS_PER_MESSAGE
-                               : w.status == DATA_BEHIND && w.n == 0);
+                               : (w.status == DATA_BEHIND || w.status == DATA_GONE) && w.n == 0);
     assert(extents_are_valid(w.block, m->u.block_status.extent, w.n));
     memcpy(to, &w, sizeof w);
     if (w.n > 0)
@@ -147,7 +172,8 @@ const char *wire_decode_block_status_reply(const struct body *b, struct msg *m)
     const struct status_extent *extent = (const void *)(b->p + sizeof *w);
     if (w->n > STATUS_EXTENTS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof *extent)
         return "a BLOCK_STATUS_REPLY whose length does not match its list";
-    if (w->status == DATA_OK ? w->n == 0 : w->status != DATA_BEHIND || w->n != 0)
+    if (w->status == DATA_OK ? w->n == 0
+                             : (w->status != DATA_BEHIND && w->status != DATA_GONE) || w->n != 0)
         return "a BLOCK_STATUS_REPLY with an unknown status or without extents";
     if (!extents_are_valid(w->block, extent, w->n))
         return "a BLOCK_STATUS_REPLY with invalid extents";
@@ -156,6 +182,55 @@ const char *wire_decode_block_status_reply(const struct body *b, struct msg *m)
     m->u.block_status.block = w->block;
     m->u.block_status.applied = w->applied;
     m->u.block_status.extent = w->n > 0 ? extent : NULL;
+    return NULL;
+}
+
+/* ---- tables ---- */
+
+size_t wire_encode_table(const struct msg *m, uint8_t *to)
+{
+    struct wire_table w = {.at = m->u.table.at, .wants_space = m->u.table.wants_space};
+    memcpy(to, &w, sizeof w);
+    return sizeof w;
+}
+
+const char *wire_decode_table(const struct body *b, struct msg *m)
+{
+    const struct wire_table *w = (const void *)b->p;
+    if (w->wants_space > 1 || w->reserved != 0)
+        return "a malformed TABLE";
+    m->u.table.at = w->at;
+    m->u.table.wants_space = w->wants_space;
+    m->u.table.reserved = 0;
+    return NULL;
+}
+
+static size_t table_reply_bytes(const struct table_reply *r)
+{
+    if (r->status != SOURCE_OK)
+        return sizeof *r;
+    const struct group_table *t = table_reply_table(r);
+    return sizeof *r + table_bytes(t) + (r->has_space ? t->n_rows * sizeof(uint64_t) : 0);
+}
+
+size_t wire_encode_table_reply(const struct msg *m, uint8_t *to)
+{
+    size_t len = table_reply_bytes(m->u.table_reply);
+    memcpy(to, m->u.table_reply, len);
+    return len;
+}
+
+const char *wire_decode_table_reply(const struct body *b, struct msg *m)
+{
+    const struct table_reply *w = m->u.table_reply = (const void *)b->p;
+    const struct group_table *t = table_reply_table(w);
+    bool ok = w->status == SOURCE_OK;
+    if (w->status > SOURCE_BUSY || w->has_space > ok || !membership_is_valid(&w->membership) ||
+        (ok && b->len < sizeof *w + sizeof *t) || b->len != table_reply_bytes(w))
+        return "a malformed TABLE_REPLY";
+    if (ok &&
+        (!table_is_valid(t, table_bytes(t)) || t->version != w->membership.label.table_version))
+        return "a TABLE_REPLY with an invalid table";
     return NULL;
 }
 

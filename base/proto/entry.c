@@ -21,7 +21,7 @@ static size_t tail_bytes(enum entry_kind kind, uint32_t nblocks)
     case ENTRY_WRITE:
         return (size_t)nblocks * sizeof(uint32_t);
     case ENTRY_MEMBER:
-        return sizeof(struct membership);
+        return MEMBER_ENTRY_TAIL_BYTES;
     case ENTRY_TRIM:
     case ENTRY_ZERO:
     case ENTRY_SESSION:
@@ -51,6 +51,22 @@ static bool range_is_valid(unsigned kind, uint64_t block, uint32_t nblocks)
     return nblocks >= 1 && nblocks <= max && block <= GROUP_BLOCKS_MAX - nblocks;
 }
 
+static bool base_is_valid(const struct label *l)
+{
+    const struct clone_base *b = &l->base;
+    if (b->group == 0)
+        return bytes_are_zero(b, sizeof *b) && l->job != LABEL_JOB_FLATTEN;
+    return (l->flags & LABEL_CLONE) && !uuid_is_zero(&b->snapshot.id) && b->snapshot.at.slot > 0 &&
+           b->size_blocks > 0 && b->size_blocks <= GROUP_BLOCKS_MAX;
+}
+
+static bool job_is_valid(const struct label *l)
+{
+    if (l->job == LABEL_JOB_ROLLBACK)
+        return l->rollback_to > 0;
+    return l->job <= LABEL_JOB_FLATTEN && l->rollback_to == 0 && l->rollback_from == 0;
+}
+
 /* A label of a higher level may use further flags and fields. It is valid, so that it can be
  * reported, and the daemons refuse to use its group. */
 static bool label_is_valid(const struct label *l)
@@ -58,9 +74,11 @@ static bool label_is_valid(const struct label *l)
     if (!TEXT_IS_ASCII(l->name) || !TEXT_IS_ASCII(l->attached_to) || !TEXT_IS_ASCII(l->clients) ||
         l->state > LABEL_DELETED || l->n_replicas > MEMBERS_MAX)
         return false;
-    return l->level > LEVEL_MIN || ((l->flags & ~(LABEL_READ_ONLY | LABEL_CATALOG)) == 0 &&
-                                    bytes_are_zero(l->reserved_clone, sizeof l->reserved_clone) &&
-                                    bytes_are_zero(l->reserved_wide, sizeof l->reserved_wide));
+    unsigned known_flags = LABEL_READ_ONLY | LABEL_CATALOG | LABEL_CLONE | LABEL_HIDDEN;
+    return l->level > LEVEL_MIN ||
+           ((l->flags & ~known_flags) == 0 && base_is_valid(l) && job_is_valid(l) &&
+            bytes_are_zero(l->reserved, sizeof l->reserved) &&
+            bytes_are_zero(l->reserved_wide, sizeof l->reserved_wide));
 }
 
 bool membership_is_valid(const struct membership *m)
@@ -189,8 +207,11 @@ static int decode(struct arena *a, struct buf *(*alloc)(struct arena *, size_t),
         return -EBADMSG;
     if (f.kind == ENTRY_MEMBER) {
         struct membership m;
+        struct table_change c;
         memcpy(&m, from + sizeof f, sizeof m);
-        if (!membership_is_valid(&m) || m.slot != f.slot)
+        memcpy(&c, from + sizeof f + sizeof m, sizeof c);
+        if (!membership_is_valid(&m) || m.slot != f.slot || !table_change_is_valid(&c) ||
+            (c.verb == TABLE_SNAPSHOT && m.size_blocks == 0))
             return -EBADMSG;
     }
 

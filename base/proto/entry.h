@@ -2,12 +2,13 @@
 /* A log entry in memory. An entry is shared by reference and is immutable once it has a slot.
  *
  * The struct is at the start of its meta buffer, followed by the CRCs (WRITE) or the membership
- * (MEMBER). A WRITE's payload is a slice of another buffer and consists of whole 4 KiB blocks. The
- * front end computes their CRCs, and no later stage replaces them
+ * and a change of the table (MEMBER). A WRITE's payload is a slice of another buffer and consists
+ * of whole 4 KiB blocks. The front end computes their CRCs, and no later stage replaces them
  * (docs/internals/store.md#whole-blocks-and-checksums). */
 #ifndef QBD_BASE_PROTO_ENTRY_H
 #define QBD_BASE_PROTO_ENTRY_H
 
+#include "base/proto/table.h"
 #include "base/util/buf.h"
 
 enum entry_kind {
@@ -15,7 +16,7 @@ enum entry_kind {
     ENTRY_TRIM = 2,    /* the range reads as zeroes; its space may be freed */
     ENTRY_ZERO = 3,    /* the range reads as zeroes; allocated space stays allocated */
     ENTRY_SESSION = 4, /* starts the session of the proposer e.proposer (P4) */
-    ENTRY_MEMBER = 5,  /* sets the membership (P9) */
+    ENTRY_MEMBER = 5,  /* sets the membership (P9), and may change the table */
 };
 
 enum entry_flag {
@@ -41,9 +42,14 @@ struct entry {
     uint8_t flags; /* enum entry_flag; set before the entry gets its slot */
     union {
         uint32_t crc[ENTRY_MAX_BLOCKS]; /* WRITE: CRC32Cs; only nblocks of them are allocated */
-        struct membership membership;   /* MEMBER */
+        struct {                        /* MEMBER */
+            struct membership membership;
+            struct table_change table_change;
+        };
     } u[];
 };
+
+#define MEMBER_ENTRY_TAIL_BYTES (sizeof(struct membership) + sizeof(struct table_change))
 
 /* Returns a new entry with one reference, or NULL if the arena is at its limit. Fields without an
  * argument are zero. On success, the entry takes over the caller's reference to payload. On

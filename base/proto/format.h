@@ -175,8 +175,17 @@ struct wire_read {
     uint32_t nblocks;
     uint32_t most;
     uint64_t watermark;
+    struct snapshot_ref snapshot;
+    uint64_t born_after, born_through;
 };
-static_assert(sizeof(struct wire_read) == 24, "wire_read has no padding");
+static_assert(sizeof(struct wire_read) == 88, "wire_read has no padding");
+
+struct wire_table {
+    struct log_pos at;
+    uint32_t wants_space;
+    uint32_t reserved;
+};
+static_assert(sizeof(struct wire_table) == 40, "wire_table has no padding");
 
 /* Followed by nblocks uint32_t CRCs if the status is DATA_OK. */
 struct wire_data {
@@ -185,8 +194,9 @@ struct wire_data {
     uint64_t block;
     uint64_t applied;
     uint64_t zero[WIRE_ZERO_WORDS];
+    uint64_t never[WIRE_ZERO_WORDS];
 };
-static_assert(sizeof(struct wire_data) == 56, "wire_data has no padding");
+static_assert(sizeof(struct wire_data) == 88, "wire_data has no padding");
 
 /* Followed by n struct status_extent. */
 struct wire_block_status_reply {
@@ -353,7 +363,7 @@ static_assert(sizeof(struct wire_done) == 248, "wire_done has no padding");
 
 #define WIRE_ENTRY_MIN sizeof(struct entry_format)
 #define WIRE_ENTRY_MAX (sizeof(struct entry_format) + ENTRY_MAX_BLOCKS * sizeof(uint32_t))
-static_assert(WIRE_ENTRY_MAX >= sizeof(struct entry_format) + sizeof(struct membership),
+static_assert(WIRE_ENTRY_MAX >= sizeof(struct entry_format) + MEMBER_ENTRY_TAIL_BYTES,
               "no entry is larger than a WRITE");
 
 #endif

@@ -45,6 +45,8 @@ enum msg_type {
     MSG_CACHE,
     MSG_BLOCK_STATUS,
     MSG_BLOCK_STATUS_REPLY,
+    MSG_TABLE, /* asks a member for its table of snapshots; it needs no ballot */
+    MSG_TABLE_REPLY,
     /* health (docs/guide/health.md) */
     MSG_REPORT = 56, /* front end -> replica; it is not answered */
     MSG_PROBE,       /* front end -> replica, with PROBE_BYTES of padding */
@@ -164,8 +166,9 @@ static_assert(sizeof(struct credits) == 24, "credits has no padding");
 
 enum data_status {
     DATA_OK = 0,
-    DATA_BEHIND = 1, /* the replica has not matched the watermark under this ballot */
+    DATA_BEHIND = 1, /* the replica lacks the watermark or the snapshot's slot, or is incomplete */
     DATA_BAD = 2,    /* a block is damaged and its repair has begun; ask another replica */
+    DATA_GONE = 3,   /* the replica has applied the snapshot's slot and has no such snapshot */
     DATA_CACHED = 4, /* the reply to CACHE: the blocks are in memory */
 };
 
@@ -175,6 +178,14 @@ enum data_status {
 enum status_extent_flag {
     STATUS_EXTENT_HOLE = 1, /* the blocks are not allocated; valid only together with ZERO */
     STATUS_EXTENT_ZERO = 2, /* the blocks read as zeroes */
+    /* Only in a group with LABEL_CLONE, and only together with HOLE: the blocks were never written,
+     * so the base has their contents. */
+    STATUS_EXTENT_NEVER = 4,
+    /* Only for the volume itself: a snapshot may hold the blocks, so overwriting them takes space.
+     */
+    STATUS_EXTENT_SHARED = 8,
+    /* The only flag in the reply to a request for changes: the blocks' births are in its range. */
+    STATUS_EXTENT_CHANGED = 16,
 };
 #define STATUS_EXTENTS_PER_MESSAGE 4096u /* the maximum in one reply */
 
@@ -217,6 +228,29 @@ struct chunk_digest {
     uint64_t digest; /* a hash of the checksums of the chunk's blocks */
 };
 static_assert(sizeof(struct chunk_digest) == 16, "chunk_digest has no padding");
+
+/* The body of TABLE_REPLY. A member that is unknown answers NACK instead. */
+struct table_reply {
+    /* enum source_status. With SOURCE_OK, the table belongs to the membership. Otherwise there is
+     * no table. */
+    uint32_t status;
+    /* 1 if a uint64_t for each row follows the table: the bytes that deleting it would free. */
+    uint32_t has_space;
+    struct membership membership; /* Committed. size_blocks is never 0. */
+    /* With SOURCE_OK, a struct group_table follows. */
+};
+
+/* Both functions need a reply with SOURCE_OK. */
+static inline const struct group_table *table_reply_table(const struct table_reply *r)
+{
+    return (const struct group_table *)(r + 1);
+}
+
+static inline const uint64_t *table_reply_space(const struct table_reply *r)
+{
+    const struct group_table *t = table_reply_table(r);
+    return r->has_space ? (const uint64_t *)(table_pins(t) + t->n_pins) : NULL;
+}
 
 #define REGIONS_PER_MESSAGE 2048u
 
@@ -371,7 +405,20 @@ struct msg {
              * 1..STATUS_EXTENTS_PER_MESSAGE. Otherwise 0. */
             uint32_t most;
             uint64_t watermark;
+            /* Selects a snapshot instead of the volume itself. Any complete member then answers,
+             * and the ballot and the watermark are zero. */
+            struct snapshot_ref snapshot;
+            /* Only for BLOCK_STATUS. If born_through is not 0, this is a request for changes: for
+             * the blocks with born_after < birth <= born_through. */
+            uint64_t born_after, born_through;
         } read;
+        struct {
+            /* A committed position, or zero. A member whose log has it raises its commit to it. */
+            struct log_pos at;
+            uint32_t wants_space; /* 1 asks for table_reply.has_space, which may take a while. */
+            uint32_t reserved;
+        } table;
+        const struct table_reply *table_reply;
         struct {
             uint32_t status; /* enum data_status */
             uint32_t nblocks;
@@ -381,12 +428,14 @@ struct msg {
             /* A bitmap of ENTRY_MAX_BLOCKS bits. It marks the zero blocks, which the payload
              * omits. */
             const uint64_t *zero;
+            /* A subset of `zero`, as STATUS_EXTENT_NEVER. A sender may leave it NULL. */
+            const uint64_t *never;
             uint32_t payload_len; /* in bytes; the payload has the other blocks, in order */
         } data;
         /* The extents start at the first requested block and have no gaps. They may end before the
          * end of the requested range, but never after it. */
         struct {
-            uint32_t status; /* DATA_OK or DATA_BEHIND */
+            uint32_t status; /* DATA_OK, DATA_BEHIND or DATA_GONE */
             uint32_t n;      /* 0 unless the status is DATA_OK */
             uint64_t block;
             uint64_t applied; /* each block's status is as of this slot or a later slot */

@@ -103,6 +103,34 @@ enum label_state {
 enum label_flag {
     LABEL_READ_ONLY = 1,
     LABEL_CATALOG = 2, /* The volume is the managers' catalog, and is never exported. */
+    /* The volume was created as a clone, so its members tell blocks that were never written from
+     * zeroes. The flag stays when the clone is flattened. */
+    LABEL_CLONE = 4,
+    /* The volume's deletion was deferred. It admits no client, and only serves its clones. */
+    LABEL_HIDDEN = 8,
+};
+
+/* Identifies a snapshot. All zeroes mean "none". */
+struct snapshot_ref {
+    struct uuid id;    /* It is random, and is never used again. */
+    struct log_pos at; /* The entry that took the snapshot. */
+};
+
+/* The snapshot from which a clone reads the blocks that it has not written. All zeroes mean
+ * "none". */
+struct clone_base {
+    uint64_t group;
+    struct snapshot_ref snapshot;
+    uint64_t size_blocks; /* The snapshot's. The base reads as zeroes beyond it. */
+};
+
+#define CLONE_DEPTH_MAX 8 /* The longest chain of bases. */
+
+/* Work that every holder of the volume continues (docs/internals/snapshots.md). */
+enum label_job {
+    LABEL_JOB_NONE = 0,
+    LABEL_JOB_FLATTEN = 1,
+    LABEL_JOB_ROLLBACK = 2, /* The volume admits no client. */
 };
 
 #define LABEL_CLIENTS_BYTES 168
@@ -122,7 +150,12 @@ struct label {
     /* The clients that may use the volume, separated by commas, or "" to admit all clients. An
      * element is the common name of a certificate, or "psk:" and the name of a pre-shared key. */
     char clients[LABEL_CLIENTS_BYTES];
-    uint8_t reserved_clone[88]; /* For a clone's base, and a running flatten or rollback. */
+    struct clone_base base;
+    /* With LABEL_JOB_ROLLBACK, the slot of the snapshot, and the last slot before the job began. */
+    uint64_t rollback_to, rollback_from;
+    uint32_t table_version; /* Counts the changes of the group's table (base/proto/table.h). */
+    uint8_t job;            /* enum label_job */
+    uint8_t reserved[3];
     uint8_t reserved_wide[104]; /* For a layout, a width, 11 allocations and the volume's id. */
 };
 static_assert(sizeof(struct label) == 512, "label has no padding");

@@ -51,7 +51,7 @@ static bool record_is_sane(const struct wal_record *r)
         if (e->kind == ENTRY_WRITE)
             return e->nblocks >= 1 && e->nblocks <= ENTRY_MAX_BLOCKS && more == e->nblocks * 4 &&
                    !(r->flags & WAL_ECHO);
-        return more == (e->kind == ENTRY_MEMBER ? sizeof(struct membership) : 0);
+        return more == (e->kind == ENTRY_MEMBER ? MEMBER_ENTRY_TAIL_BYTES : 0);
     }
     case WAL_WRITE_REF: {
         if (n < sizeof(struct entry_format) || (r->flags & WAL_ECHO))

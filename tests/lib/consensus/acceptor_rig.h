@@ -30,8 +30,7 @@ struct rig {
     struct acceptor_effects fx;
     uint64_t now;
     struct uuid identity;
-    uint8_t pool[256][sizeof(struct entry) + sizeof(struct membership)]
-        __attribute__((aligned(16)));
+    uint8_t pool[256][sizeof(struct entry) + MEMBER_ENTRY_TAIL_BYTES] __attribute__((aligned(16)));
     unsigned n_pool;
 };
 

@@ -33,8 +33,7 @@ struct rig {
     struct proposer_effect effect[POOL + 64]; /* of the last step */
     uint32_t n;
     uint64_t now;
-    uint8_t pool[POOL][sizeof(struct entry) + sizeof(struct membership)]
-        __attribute__((aligned(16)));
+    uint8_t pool[POOL][sizeof(struct entry) + MEMBER_ENTRY_TAIL_BYTES] __attribute__((aligned(16)));
     unsigned n_pool;
     int refs[POOL]; /* retained by the proposer */
 };

@@ -14,7 +14,7 @@ struct px_entry {
 
 struct entry *px_entry_new(struct px_cluster *c, enum entry_kind kind, uint64_t id)
 {
-    struct px_entry *x = calloc(1, sizeof *x + sizeof(struct membership));
+    struct px_entry *x = calloc(1, sizeof *x + MEMBER_ENTRY_TAIL_BYTES);
     x->c = c;
     x->buf.refs = 1;
     x->e.meta = &x->buf;

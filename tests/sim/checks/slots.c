@@ -115,7 +115,7 @@ bool ck_entry_parse(const uint8_t *p, size_t len, struct ck_entry *ret)
     if (ret->f.kind == ENTRY_WRITE && ret->f.nblocks <= ENTRY_MAX_BLOCKS)
         bytes += ret->f.nblocks * 4;
     else if (ret->f.kind == ENTRY_MEMBER)
-        bytes += sizeof(struct membership);
+        bytes += MEMBER_ENTRY_TAIL_BYTES;
     if (len < bytes || ret->f.slot == 0 || ret->f.slot > UINT32_MAX)
         return false;
     ret->e.round = ret->f.e_round;

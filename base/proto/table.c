@@ -1,0 +1,230 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See table.h. */
+#include "base/proto/table.h"
+
+#include <errno.h>
+
+#include "base/io/error.h"
+#include "base/util/parse.h"
+#include "base/util/text.h"
+
+size_t table_bytes(const struct group_table *t)
+{
+    return t ? sizeof *t + t->n_rows * sizeof t->row[0] + t->n_pins * sizeof(struct pin_row) : 0;
+}
+
+struct group_table *table_copy(const struct group_table *t)
+{
+    return t ? memcpy(calloc_must(1, table_bytes(t)), t, table_bytes(t)) : NULL;
+}
+
+/* ---- searching ---- */
+
+const struct snapshot_row *table_find_name(const struct group_table *t, const char *name)
+{
+    for (unsigned i = 0; i < table_n_rows(t); i++)
+        if (t->row[i].state == SNAPSHOT_LIVE && strcmp(t->row[i].name, name) == 0)
+            return &t->row[i];
+    return NULL;
+}
+
+const struct snapshot_row *table_find_id(const struct group_table *t, const struct uuid *id)
+{
+    for (unsigned i = 0; i < table_n_rows(t); i++)
+        if (uuid_equal(&t->row[i].ref.id, id))
+            return &t->row[i];
+    return NULL;
+}
+
+const struct snapshot_row *table_find_slot(const struct group_table *t, uint64_t slot)
+{
+    unsigned low = 0, high = table_n_rows(t);
+    while (low < high) {
+        unsigned middle = (low + high) / 2;
+        if (t->row[middle].ref.at.slot == slot)
+            return &t->row[middle];
+        if (t->row[middle].ref.at.slot < slot)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return NULL;
+}
+
+const struct pin_row *table_find_pin(const struct group_table *t, uint64_t clone)
+{
+    for (unsigned i = 0; i < table_n_pins(t); i++)
+        if (table_pins(t)[i].clone == clone)
+            return &table_pins(t)[i];
+    return NULL;
+}
+
+unsigned table_count_snapshots(const struct group_table *t)
+{
+    unsigned n = 0;
+    for (unsigned i = 0; i < table_n_rows(t); i++)
+        n += snapshot_has_data(&t->row[i]);
+    return n;
+}
+
+unsigned table_count_pins(const struct group_table *t, uint64_t slot)
+{
+    unsigned n = 0;
+    for (unsigned i = 0; i < table_n_pins(t); i++)
+        n += table_pins(t)[i].slot == slot;
+    return n;
+}
+
+/* ---- untrusted input ---- */
+
+static bool name_field_is_valid(const char name[NAME_MAX_BYTES], bool has_name)
+{
+    return text_is_ascii(name, NAME_MAX_BYTES) && (has_name ? name_is_valid(name) : !name[0]);
+}
+
+static bool row_is_valid(const struct snapshot_row *row)
+{
+    return !uuid_is_zero(&row->ref.id) && row->ref.at.slot > 0 && row->size_blocks > 0 &&
+           row->size_blocks <= GROUP_BLOCKS_MAX && row->created_at <= INT64_MAX &&
+           row->state >= SNAPSHOT_LIVE && row->state <= SNAPSHOT_BOOKMARK && row->reserved == 0 &&
+           name_field_is_valid(row->name, row->state == SNAPSHOT_LIVE);
+}
+
+bool table_is_valid(const void *bytes, size_t len)
+{
+    const struct group_table *t = bytes;
+    if (len < sizeof *t || t->n_rows > TABLE_ROWS_MAX || t->n_pins > PINS_MAX ||
+        len != table_bytes(t))
+        return false;
+    for (unsigned i = 0; i < t->n_rows; i++)
+        if (!row_is_valid(&t->row[i]) ||
+            (i > 0 && t->row[i].ref.at.slot <= t->row[i - 1].ref.at.slot))
+            return false;
+    const struct pin_row *pin = table_pins(t);
+    for (unsigned i = 0; i < t->n_pins; i++) {
+        const struct snapshot_row *row = table_find_slot(t, pin[i].slot);
+        if (!row || !snapshot_has_data(row) || pin[i].clone <= (i > 0 ? pin[i - 1].clone : 0))
+            return false;
+    }
+    unsigned n_snapshots = table_count_snapshots(t);
+    return n_snapshots <= SNAPSHOTS_MAX && t->n_rows - n_snapshots <= BOOKMARKS_MAX;
+}
+
+bool table_change_is_valid(const struct table_change *c)
+{
+    bool has_id = c->verb != TABLE_KEEP && c->verb != TABLE_UNPIN;
+    bool has_clone = c->verb == TABLE_PIN || c->verb == TABLE_UNPIN;
+    bool has_name = c->verb == TABLE_SNAPSHOT;
+    return c->verb <= TABLE_UNPIN && c->reserved == 0 && uuid_is_zero(&c->id) != has_id &&
+           (c->clone != 0) == has_clone && c->created_at <= (has_name ? INT64_MAX : 0) &&
+           name_field_is_valid(c->name, has_name);
+}
+
+/* ---- changes ---- */
+
+static int refuse(int err, const char *why, const char **ret_why)
+{
+    *ret_why = why;
+    return err;
+}
+
+int table_check(const struct group_table *t, const struct table_change *c, const char **ret_why)
+{
+    if (c->verb == TABLE_KEEP || c->verb == TABLE_UNPIN)
+        return 0;
+    const struct snapshot_row *row = table_find_id(t, &c->id);
+    if (c->verb == TABLE_SNAPSHOT) {
+        if (row || table_find_name(t, c->name))
+            return refuse(-EEXIST, "the volume already has a snapshot with this name", ret_why);
+        if (table_count_snapshots(t) == SNAPSHOTS_MAX)
+            return refuse(-EDQUOT, "the volume has 256 snapshots; delete one first", ret_why);
+        return 0;
+    }
+    if (!row || row->state != SNAPSHOT_LIVE)
+        return refuse(-ENOENT, "the volume has no such snapshot", ret_why);
+    if (c->verb == TABLE_PIN) {
+        const struct pin_row *pin = table_find_pin(t, c->clone);
+        if (pin && pin->slot != row->ref.at.slot)
+            return refuse(-EEXIST, "the clone is based on another snapshot", ret_why);
+        if (!pin && t->n_pins == PINS_MAX)
+            return refuse(-EDQUOT, "the volume has 1024 clones; flatten or delete one first",
+                          ret_why);
+        return 0;
+    }
+    if (c->verb != TABLE_HIDE && table_count_pins(t, row->ref.at.slot) > 0)
+        return refuse(-EMLINK, "clones need the snapshot; flatten or delete them first", ret_why);
+    return 0;
+}
+
+/* Returns the state of an existing row after the change, or 0 if the row is removed. */
+static uint32_t next_state(const struct group_table *t, const struct table_change *c,
+                           const struct snapshot_row *row)
+{
+    uint64_t slot = row->ref.at.slot;
+    if (c->verb == TABLE_UNPIN && row->state == SNAPSHOT_HIDDEN) {
+        const struct pin_row *pin = table_find_pin(t, c->clone);
+        return pin && pin->slot == slot && table_count_pins(t, slot) == 1 ? 0 : SNAPSHOT_HIDDEN;
+    }
+    if (c->verb == TABLE_PIN || !uuid_equal(&row->ref.id, &c->id))
+        return row->state;
+    if (c->verb == TABLE_BOOKMARK)
+        return SNAPSHOT_BOOKMARK;
+    return table_count_pins(t, slot) > 0 ? SNAPSHOT_HIDDEN : 0;
+}
+
+static void copy_rows(struct group_table *to, const struct group_table *t,
+                      const struct table_change *c)
+{
+    bool evict =
+        c->verb == TABLE_BOOKMARK && table_n_rows(t) - table_count_snapshots(t) == BOOKMARKS_MAX;
+    for (unsigned i = 0; i < table_n_rows(t); i++) {
+        struct snapshot_row row = t->row[i];
+        if (evict && row.state == SNAPSHOT_BOOKMARK) {
+            evict = false;
+            continue;
+        }
+        row.state = next_state(t, c, &t->row[i]);
+        if (row.state != SNAPSHOT_LIVE)
+            TEXT_SET(row.name, "");
+        if (row.state != 0)
+            to->row[to->n_rows++] = row;
+    }
+}
+
+/* The rows of `to` must be complete, because the pins follow them. */
+static void copy_pins(struct group_table *to, const struct group_table *t,
+                      const struct table_change *c)
+{
+    struct pin_row *pin = (struct pin_row *)(to->row + to->n_rows);
+    for (unsigned i = 0; i < table_n_pins(t); i++)
+        if (table_pins(t)[i].clone != c->clone)
+            pin[to->n_pins++] = table_pins(t)[i];
+    if (c->verb != TABLE_PIN)
+        return;
+    unsigned i = to->n_pins++;
+    for (; i > 0 && pin[i - 1].clone > c->clone; i--)
+        pin[i] = pin[i - 1];
+    pin[i] = (struct pin_row){c->clone, table_find_id(t, &c->id)->ref.at.slot};
+}
+
+struct group_table *table_apply(const struct group_table *t, const struct table_change *c,
+                                const struct membership *m, const struct log_pos *at)
+{
+    static const struct table_change keep;
+    const char *why;
+    if (table_check(t, c, &why) < 0)
+        c = &keep;
+    struct group_table *to = calloc_must(1, sizeof *to + table_bytes(t) + sizeof to->row[0]);
+    to->version = m->label.table_version;
+    copy_rows(to, t, c);
+    if (c->verb == TABLE_SNAPSHOT) {
+        struct snapshot_row *row = &to->row[to->n_rows++];
+        *row = (struct snapshot_row){.ref = {c->id, *at},
+                                     .size_blocks = m->size_blocks,
+                                     .created_at = c->created_at,
+                                     .state = SNAPSHOT_LIVE};
+        TEXT_SET(row->name, c->name);
+    }
+    copy_pins(to, t, c);
+    return to;
+}
