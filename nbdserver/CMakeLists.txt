@@ -8,7 +8,7 @@ add_library(qbd_nbdserver STATIC
   nbd/reply.c nbd/tls.c nbd/transmit.c
   volume/block_lock.c volume/block_status.c volume/members.c volume/read.c volume/replica_link.c
   volume/report.c volume/route.c volume/space.c volume/status.c volume/trace.c volume/volume.c
-  volume/observer.c volume/order.c volume/state.c volume/write.c)
+  volume/observer.c volume/order.c volume/rules.c volume/state.c volume/table.c volume/write.c)
 target_link_libraries(qbd_nbdserver PUBLIC qbd_consensus qbd_base)
 
 add_executable(qbd-nbdserver main.c)

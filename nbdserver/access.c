@@ -67,6 +67,11 @@ void access_check(const struct label *l, const struct export_client *c, bool has
     else if (!access_is_listed(l, &c->who))
         export_answer_set(ret, EXPORT_DENIED, "access to volume %s is denied for %s", l->name,
                           describe(c, text));
+    else if (l->job == LABEL_JOB_ROLLBACK && !n->scout)
+        export_answer_set(ret, EXPORT_FORBIDDEN,
+                          "%s is being rolled back to a snapshot; connect again when that has "
+                          "finished (see qbd volume show %s)",
+                          l->name, l->name);
     else if ((n->has_token && n->token != l->token) || (n->is_bound && n->bound_token != l->token))
         export_answer_set(
             ret, EXPORT_FORBIDDEN,

@@ -7,7 +7,7 @@
 
 static inline bool access_is_exported(const struct label *label)
 {
-    return label->state == LABEL_LIVE && !(label->flags & LABEL_CATALOG);
+    return label->state == LABEL_LIVE && !(label->flags & (LABEL_CATALOG | LABEL_HIDDEN));
 }
 
 /* Returns true if the label's client list admits the client. */

@@ -11,6 +11,7 @@
 #include "base/util/text.h"
 #include "nbdserver/served.h"
 #include "nbdserver/threads.h"
+#include "nbdserver/volume/rules.h"
 
 struct order_call {
     struct pool_call call;
@@ -113,16 +114,18 @@ bool orders_evict_clients(void *served_volume, struct volume *v, const struct or
                           char why[DONE_TEXT_BYTES])
 {
     struct served_volume *sv = served_volume;
-    bool deletes = order->membership.label.state == LABEL_DELETED;
+    const struct label *from = &volume_membership(v)->label, *to = &order->membership.label;
+    bool ends_service = rules_ends_service(from, to);
     char addresses[120];
-    unsigned n = list_clients(sv, deletes, addresses, sizeof addresses);
+    unsigned n = list_clients(sv, ends_service, addresses, sizeof addresses);
     if (n > 0 && !(order->flags & ORDER_FORCE)) {
         snprintf(why, DONE_TEXT_BYTES, "volume %.63s is in use by %u connection%s from %s",
                  volume_export(v)->name, n, n == 1 ? "" : "s", addresses);
         return false;
     }
-    admission_drop_all(sv, deletes ? "the volume is being deleted"
-                                   : "the attachment of the volume is being changed");
+    admission_drop_all(sv, rules_starts_rollback(from, to) ? "the volume is being rolled back"
+                           : ends_service                  ? "the volume is being deleted"
+                                          : "the attachment of the volume is being changed");
     relay_abandon(&sv->relay);
     return true;
 }

@@ -198,12 +198,15 @@ struct order_reply {
      * - ENOTCONN: this front end does not serve the volume.
      * - EUSERS: connected clients prevent the change.
      * - EEXIST, ENOENT, EMLINK, EDQUOT: see table_check(). EMLINK also refuses the deletion of a
-     *   volume that has pins.
+     *   volume that has pins, and the flattening of a clone that has snapshots.
      * - EINPROGRESS: a flatten or a rollback prevents the change.
      * - EAGAIN, EBUSY: the order may succeed later.
      * - ETIMEDOUT: the outcome is unknown. After every other error, the membership is unchanged. */
     int32_t error;
-    uint32_t reserved;
+    /* The progress of the label's job at this holder. A new holder begins at 0, and quickly passes
+     * what is done. job_error is 0, or the errno of a failure after which the job tries again. */
+    int32_t job_error;
+    uint64_t job_done_bytes, job_total_bytes;
     char text[DONE_TEXT_BYTES];
     char holder[NAME_MAX_BYTES];
     /* The committed membership, or all zero. If error is 0, a majority durably knows it. */

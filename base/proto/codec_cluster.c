@@ -186,8 +186,9 @@ size_t wire_encode_order_reply(const struct msg *m, uint8_t *to)
 const char *wire_decode_order_reply(const struct body *b, struct msg *m)
 {
     const struct order_reply *w = m->u.order_reply = (const void *)b->p;
-    if (w->error < 0 || w->error > 4095 || w->reserved != 0 ||
-        !text_is_canonical(w->text, sizeof w->text) || !TEXT_IS_ASCII(w->holder))
+    if (w->error < 0 || w->error > 4095 || w->job_error < 0 || w->job_error > 4095 ||
+        w->job_done_bytes > w->job_total_bytes || !text_is_canonical(w->text, sizeof w->text) ||
+        !TEXT_IS_ASCII(w->holder))
         return "a malformed ORDER_REPLY";
     if (!membership_is_valid(&w->membership) &&
         (w->error == 0 || !bytes_are_zero(&w->membership, sizeof w->membership)))

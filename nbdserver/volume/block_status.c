@@ -38,8 +38,9 @@ static void take_block_status(struct export_request *r, const struct volume_read
     for (uint32_t i = 0; i < read->n_status_extents && at < end; i++) {
         block += read->extent[i].nblocks;
         uint64_t stop = block * BLOCK_SIZE < end ? block * BLOCK_SIZE : end;
-        to[r->n_status_extents++] =
-            (struct export_extent){.length = stop - at, .flags = read->extent[i].flags};
+        to[r->n_status_extents++] = (struct export_extent){
+            .length = stop - at,
+            .flags = read->extent[i].flags & (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO)};
         at = stop;
     }
     assert(r->n_status_extents > 0);

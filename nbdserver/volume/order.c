@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Orders: changes of the voters, the learners, the size and the label (P12 to P14 in
+ * Orders: changes of the voters, the learners, the size, the label and the table (P12 to P16 in
  * docs/internals/protocol.md#orders, and docs/guide/resize.md).
  *
  * Invariants:
  * - At most one change is under way. It is judged against the committed membership, under a lease.
  *   Only this change or a fence can alter that membership afterwards.
  * - While a change waits for the entries in flight to be chosen, no write gets a slot.
- *   CHANGE_BLOCKS_WRITES_NS limits this wait, unless the clients were evicted.
+ *   CHANGE_BLOCKS_WRITES_NS limits this wait, unless the clients were evicted or the table changes.
  * - A change that has a slot fails only with ETIMEDOUT, unless it can never be chosen (P7).
  * - Replies are delivered from the timer, or when the volume closes.
  */
@@ -19,6 +19,7 @@
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
+#include "nbdserver/volume/rules.h"
 
 #define CHANGE_BLOCKS_WRITES_NS (1000 * NS_PER_MS)
 #define CHANGE_TIMEOUT_NS (30 * NS_PER_S)
@@ -26,6 +27,7 @@
 #define SESSION_WAIT_NS (4 * NS_PER_S)
 /* An order waits this long for connections to a majority. */
 #define MAJORITY_WAIT_NS LINK_HELLO_TIMEOUT_NS
+#define TABLE_WAIT_NS (10 * NS_PER_S)
 #define ASK_INTERVAL_MIN_NS NS_PER_MS
 #define LEARNER_INTERVAL_MIN_NS (5 * NS_PER_MS)
 #define LEARNER_INTERVAL_MAX_NS (500 * NS_PER_MS)
@@ -219,10 +221,24 @@ static int judge(const struct volume *v, const struct membership *to, const char
     if (*why)
         return EINVAL;
     *why = "the volume is attached to a host; detach it first";
-    if (to->label.state == LABEL_DELETED && from->label.attached_to[0])
+    if (rules_ends_service(&from->label, &to->label) && from->label.attached_to[0])
         return EUSERS;
     int rc = proposer_may_change(p, to, why);
     return rc == 0 || rc == -EAGAIN ? 0 : EAGAIN;
+}
+
+/* Returns 0 or an errno like judge(), or -EAGAIN while the table is being fetched. */
+static int judge_with_table(struct volume *v, const char **why)
+{
+    struct member_change *c = &v->change;
+    if (rules_need_table(&v->membership, &c->order) && !volume_table_fetch(v)) {
+        *why = "no replica has sent the volume's table of snapshots; see qbd status";
+        return io_now(v->reactor) - c->pending->since_ns > TABLE_WAIT_NS ? EAGAIN : -EAGAIN;
+    }
+    int error = rules_judge(&v->membership, v->table.copy, &c->order, why);
+    if (!error)
+        rules_complete(&v->membership, v->table.copy, &c->order);
+    return error;
 }
 
 /* P13: no request that was admitted under the old token gets a slot after the new label. */
@@ -254,14 +270,17 @@ static void change_begin(struct volume *v)
     int error = serves ? judge(v, to, &why) : session_error(v, c->pending);
     if (error == EAGAIN)
         ask_learners(v);
-    if (error)
+    if (serves && !error)
+        error = judge_with_table(v, &why);
+    if (error > 0)
         change_end(v, error, why);
     if (error || !serves)
         return;
     c->state = to->size_blocks < v->membership.size_blocks ? CHANGE_EMPTYING : CHANGE_WAITING;
     c->since_ns = io_now(v->reactor);
     c->relabels = memcmp(&to->label, &v->membership.label, sizeof to->label) != 0;
-    if (to->label.token != v->membership.label.token || to->label.state == LABEL_DELETED)
+    if (to->label.token != v->membership.label.token ||
+        rules_ends_service(&v->membership.label, &to->label))
         evict(v);
 }
 
@@ -327,6 +346,8 @@ static const char *subject_of(const struct membership *from, const struct member
         return "voters";
     if (memcmp(from->learner, to->learner, sizeof to->learner) != 0)
         return "learners";
+    if (from->label.table_version != to->label.table_version)
+        return "snapshots";
     return from->size_blocks != to->size_blocks ? "size" : "label";
 }
 
@@ -337,13 +358,17 @@ static int propose(struct volume *v)
     if (rc != 0)
         return rc;
     struct entry *e = entry_new(v->reactor->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
+    if (rules_starts_rollback(&v->membership.label, &c->order.membership.label))
+        c->order.membership.label.rollback_from = v->group[0].proposer->next - 1;
     e->u[0].membership = c->order.membership;
+    e->u[0].table_change = c->order.table_change;
     if (group_propose(&v->group[0], e) != 0) {
         entry_unref(e);
         c->why = "no majority of the replicas has room in its log";
         return -EAGAIN;
     }
     c->state = CHANGE_PROPOSED;
+    c->at = (struct log_pos){e->slot, e->e};
     /* From now on, reads also need the leases of the new voters. */
     if (!membership_same_voters(&v->membership, &c->order.membership))
         volume_group_step(&v->group[0], (struct proposer_event){.type = PROPOSER_BEAT});
@@ -362,8 +387,12 @@ static void change_wait(struct volume *v)
     if (c->blocking_since_ns == 0)
         c->blocking_since_ns = now;
     MARK_IF(rc == -EAGAIN, "volume: writes wait for a change of the voters");
-    /* The short limit protects clients. It does not apply while they could not write anyway. */
-    bool delays_clients = rc == -EAGAIN && !c->evicted && v->group[0].proposer->blocked_slot == 0;
+    /*
+     * The short limit protects clients. It does not apply while they could not write anyway. A
+     * change of the table waits only for the entries in flight, and so does every later write.
+     */
+    bool delays_clients = rc == -EAGAIN && !c->evicted && v->group[0].proposer->blocked_slot == 0 &&
+                          c->order.table_change.verb == TABLE_KEEP;
     if ((rc != -EAGAIN && rc != -ENOTCONN) ||
         now - c->blocking_since_ns > (delays_clients ? CHANGE_BLOCKS_WRITES_NS : CHANGE_TIMEOUT_NS))
         change_end(v, EAGAIN, c->why);
@@ -371,6 +400,7 @@ static void change_wait(struct volume *v)
 
 static void change_confirm(struct volume *v)
 {
+    volume_table_apply(v, &v->change.order.table_change, &v->change.at);
     if (confirm_membership(v))
         change_end(v, 0, "the change is committed");
     else if (io_now(v->reactor) - v->change.since_ns > CHANGE_TIMEOUT_NS)

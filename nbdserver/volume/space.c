@@ -4,12 +4,13 @@
  * docs/internals/full-volume.md).
  *
  * - A TRIM or ZERO needs no credit, and goes ahead of the writes that wait for credit.
- * - A write whose blocks all hold data borrows from the replicas' reserve.
+ * - A write whose blocks all hold data that no snapshot shares borrows from the replicas' reserve.
  * - A small write may use the emergency credit, within an allowance.
  * - Any other write fails with ENOSPC, once the credits are up to date.
  *
  * Only the queue's first op is examined, and it stays in the queue meanwhile. No overlapping op can
  * get ahead of it, so no TRIM frees its blocks between the answer about their status and its slot.
+ * An order can get ahead of it, so the question is repeated after each order.
  */
 #include "base/util/mark.h"
 #include "nbdserver/volume/volume_internal.h"
@@ -66,7 +67,8 @@ void space_enqueue(struct volume_op *op)
 
 /*
  * A block that reads as zeroes does not count, even if this replica has kept its place. Another
- * replica may have received the block through a resync, as a hole.
+ * replica may have received the block through a resync, as a hole. A block that a snapshot shares
+ * does not count either, because the write cannot take its place.
  */
 static void on_status(struct volume_read *read, int error)
 {
@@ -82,6 +84,16 @@ static void on_status(struct volume_read *read, int error)
 static int check_overwrite(struct volume_op *op)
 {
     struct volume_group *g = op->group;
+    /* An order may take a snapshot, which shares all blocks, or delete one. */
+    if (g->proposer->has_uncommitted)
+        return -EAGAIN;
+    if (op->held_at != g->proposer->committed.slot) {
+        MARK_IF(op->n_held > 0 || op->read.active, "volume: an order outdates a block status");
+        volume_read_cancel(&op->read);
+        op->held_at = g->proposer->committed.slot;
+        op->n_held = 0;
+        op->needs_space = false;
+    }
     if (op->needs_space)
         return -ENOSPC;
     if (op->n_held == op->nblocks) {

@@ -450,7 +450,7 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
         replica_link_drop(l, "the volume needs a higher format level; upgrade qbd on this host");
         return;
     }
-    if (observer_on_msg(g, l->index, m)) {
+    if (observer_on_msg(g, l->index, m) || volume_table_on_msg(v, m)) {
         volume_pump(v);
         return;
     }
@@ -654,6 +654,7 @@ static void session_begin(struct volume *v)
     for (uint32_t i = 0; i < v->n_links; i++)
         if (volume_has_link(v, i))
             replica_link_rename(&v->link[i], &v->proposer_id);
+    volume_table_forget(v);
     members_begin(v);
     /* P6: with several groups the first is acquired before the others are asked for. */
     for (uint32_t i = 0; i < v->n_groups; i++)
@@ -846,6 +847,7 @@ void volume_free(struct volume *v)
         free(g->attempts);
     }
     orders_free(v);
+    volume_table_forget(v);
     while (v->op_chunks) {
         struct op_chunk *chunk = v->op_chunks;
         v->op_chunks = chunk->next;

@@ -60,8 +60,8 @@ struct volume_callbacks {
      */
     void (*on_fenced)(void *user, struct volume *v);
     /*
-     * Called once before an order changes the token or deletes the volume. volume_admits() is
-     * false from this call until the outcome is known.
+     * Called once before an order changes the token, or deletes or hides the volume.
+     * volume_admits() is false from this call until the outcome is known.
      *
      * To refuse the order, describe the connected clients in `why` and return false. Otherwise,
      * close all client connections, submit no further requests of theirs and return true. The
@@ -115,7 +115,8 @@ void volume_retry(struct volume *v);
  * Only one ORDER_CHANGE may be pending (EBUSY). Besides the errors of struct order_reply:
  * - EINVAL: the change is not allowed. For example, a new voter is not a listed learner.
  * - EIDRM: the volume is deleted.
- * - EUSERS: evict_clients() refused, or the order deletes a volume that is attached to a host.
+ * - EUSERS: evict_clients() refused, or the order deletes, hides or rolls back a volume that is
+ *   attached to a host.
  * - EAGAIN: for example, a new voter does not have all data yet.
  */
 typedef void volume_order_fn(void *user, const struct order_reply *reply);

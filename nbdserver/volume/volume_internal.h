@@ -177,6 +177,7 @@ struct volume_op {
     /* For a queued WRITE on a full volume (space.c). */
     uint64_t queued_ns;
     uint64_t trim_slot; /* The slot of the newest TRIM when the op was queued. */
+    uint64_t held_at;   /* The slot of the membership under which the next fields were found. */
     uint32_t n_held;    /* This many blocks at the start of the range are known to hold data. */
     bool needs_space;   /* The next block holds no data, or its status is not available. */
     struct block_lock lock;
@@ -287,9 +288,10 @@ struct member_change {
     } state;
     struct order order;
     struct pending_order *pending;
-    bool relabels; /* It changes the label. */
-    bool evicted;  /* The clients were disconnected for it. */
-                   /* In CHANGE_EMPTYING, trim.done is set once the TRIM was submitted. */
+    bool relabels;     /* It changes the label. */
+    bool evicted;      /* The clients were disconnected for it. */
+    struct log_pos at; /* In CHANGE_PROPOSED: the position of its entry. */
+    /* In CHANGE_EMPTYING, trim.done is set once the TRIM was submitted. */
     struct export_request trim;
     /* blocking_since_ns is the time since which writes wait for the change, or 0. */
     uint64_t since_ns, blocking_since_ns;
@@ -303,6 +305,11 @@ struct volume_orders {
     uint64_t asked_slot, ask_at_ns, ask_interval_ns;
     struct timer learner_timer; /* Runs for a short time after an order has listed a learner. */
     uint64_t learner_interval_ns;
+};
+
+struct volume_table {
+    struct group_table *copy; /* It is outdated unless it has the label's table_version. */
+    uint64_t ask_at_ns, interval_ns;
 };
 
 struct member_set {
@@ -360,6 +367,7 @@ struct volume {
     uint64_t budget_bytes;    /* This volume's part of options.budget->used_bytes. */
     struct volume_orders orders;
     struct member_change change;
+    struct volume_table table;
     uint32_t n_groups;
     struct volume_group group[VOLUME_GROUPS_MAX];
     struct list requests; /* The unanswered requests, in the order of arrival. */
@@ -470,6 +478,19 @@ void orders_unplaced(struct volume *v);
 uint64_t orders_size_bytes(const struct volume *v);
 /* Fails the change under way. If the volume is closing, it fails all orders. */
 void orders_fail(struct volume *v, const char *text);
+
+/* ---- nbdserver/volume/table.c ---- */
+/*
+ * Returns true if v->table.copy belongs to v->membership. Otherwise it asks the members, and the
+ * pump runs again when it is worth another call. The volume must be serving.
+ */
+bool volume_table_fetch(struct volume *v);
+/* Returns true if the message answers a request for the table. */
+bool volume_table_on_msg(struct volume *v, const struct msg *m);
+/* Follows a change that this session has committed at `at`, which saves the next fetch. */
+void volume_table_apply(struct volume *v, const struct table_change *change,
+                        const struct log_pos *at);
+void volume_table_forget(struct volume *v);
 
 /* ---- nbdserver/volume/write.c ---- */
 struct volume_op *op_new(struct volume *v, struct volume_group *g, struct export_request *r);

@@ -112,6 +112,56 @@ static void release_held(struct fake_replica *f)
 
 /* ---- the map ---- */
 
+static void apply_member(struct fake_replica *f, const struct entry *e)
+{
+    const struct table_change *c = &e->u[0].table_change;
+    const char *why;
+    assert(table_check(f->table, c, &why) == 0);
+    struct group_table *next =
+        table_apply(f->table, c, &e->u[0].membership, &(struct log_pos){e->slot, e->e});
+    free(f->table);
+    f->table = next;
+    if (c->verb != TABLE_SNAPSHOT)
+        return;
+    struct fake_view *view = copy_of(&f->head, sizeof f->head);
+    view->id = c->id;
+    view->block = copy_of(f->head.block, (size_t)FAKE_BLOCKS * BLOCK_SIZE);
+    f->head.older = view;
+}
+
+/* Returns NULL if the snapshot is not in the table. */
+static const struct fake_view *find_view(const struct fake_replica *f, const struct uuid *id)
+{
+    const struct snapshot_row *row = table_find_id(f->table, id);
+    const struct fake_view *view = &f->head;
+    while (view && !uuid_equal(&view->id, id))
+        view = view->older;
+    return uuid_is_zero(id) || (row && snapshot_has_data(row)) ? view : NULL;
+}
+
+static bool is_never(const struct fake_replica *f, const struct fake_view *view, uint64_t block)
+{
+    return (f->acceptor->committed.label.flags & LABEL_CLONE) && view->birth[block] == 0;
+}
+
+static uint32_t status_of(const struct fake_replica *f, const struct fake_view *view,
+                          const struct msg *read, uint64_t block)
+{
+    uint64_t birth = view->birth[block];
+    if (read->u.read.born_through != 0)
+        return birth > read->u.read.born_after && birth <= read->u.read.born_through
+                   ? STATUS_EXTENT_CHANGED
+                   : 0;
+    if (is_never(f, view, block))
+        return STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO | STATUS_EXTENT_NEVER;
+    if (view->zero[block])
+        return STATUS_EXTENT_ZERO;
+    for (unsigned i = 0; view == &f->head && i < table_n_rows(f->table); i++)
+        if (snapshot_has_data(&f->table->row[i]) && f->table->row[i].ref.at.slot > birth)
+            return STATUS_EXTENT_SHARED;
+    return 0;
+}
+
 static void apply(struct fake_replica *f, uint64_t through)
 {
     while (f->applied < through) {
@@ -119,16 +169,19 @@ static void apply(struct fake_replica *f, uint64_t through)
         assert(e && e->slot == f->applied);
         assert(e->kind == ENTRY_SESSION || e->kind == ENTRY_MEMBER ||
                e->block + e->nblocks <= FAKE_BLOCKS);
+        if (e->kind == ENTRY_MEMBER)
+            apply_member(f, e);
         if (f->applying_gives_credit)
             f->acceptor->credits.blocks += e->nblocks;
         for (uint32_t i = 0; i < e->nblocks; i++) {
             uint64_t b = e->block + i;
-            f->zero[b] = e->kind != ENTRY_WRITE;
-            f->crc[b] = f->zero[b] ? CRC32C_ZERO_BLOCK : entry_crcs(e)[i];
-            if (f->zero[b])
-                memset(f->block[b], 0, BLOCK_SIZE);
+            f->head.birth[b] = e->slot;
+            f->head.zero[b] = e->kind != ENTRY_WRITE;
+            f->head.crc[b] = f->head.zero[b] ? CRC32C_ZERO_BLOCK : entry_crcs(e)[i];
+            if (f->head.zero[b])
+                memset(f->head.block[b], 0, BLOCK_SIZE);
             else
-                memcpy(f->block[b], entry_block_data(e, i), BLOCK_SIZE);
+                memcpy(f->head.block[b], entry_block_data(e, i), BLOCK_SIZE);
         }
     }
 }
@@ -223,7 +276,7 @@ static struct entry *clone(struct fake_replica *f, const struct entry *e)
     c->slot = e->slot;
     c->e = e->e;
     if (e->kind == ENTRY_MEMBER)
-        c->u[0].membership = e->u[0].membership;
+        memcpy(c->u, e->u, MEMBER_ENTRY_TAIL_BYTES);
     if (e->kind == ENTRY_WRITE)
         memcpy(entry_crcs(c), e->u[0].crc, e->nblocks * sizeof(uint32_t));
     return c;
@@ -266,7 +319,7 @@ static void answer_status(struct fake_replica *f, struct fake_connection *s, con
     if (read->type == MSG_BLOCK_STATUS) {
         struct msg behind = {
             .type = MSG_BLOCK_STATUS_REPLY, .cookie = read->cookie, .group = read->group};
-        behind.u.block_status.status = DATA_BEHIND;
+        behind.u.block_status.status = status;
         behind.u.block_status.block = read->u.read.block;
         wire_peer_send(&s->peer, &behind);
         return;
@@ -280,7 +333,7 @@ static void answer_status(struct fake_replica *f, struct fake_connection *s, con
 
 /* Never more than three at a time, so that clients have to ask on. */
 static void answer_block_status(struct fake_replica *f, struct fake_connection *s,
-                                const struct msg *read)
+                                const struct fake_view *view, const struct msg *read)
 {
     struct status_extent extent[3];
     struct msg m = {.type = MSG_BLOCK_STATUS_REPLY, .cookie = read->cookie, .group = read->group};
@@ -288,7 +341,7 @@ static void answer_block_status(struct fake_replica *f, struct fake_connection *
     m.u.block_status.applied = f->applied;
     m.u.block_status.extent = extent;
     for (uint32_t i = 0; i < read->u.read.nblocks; i++) {
-        uint32_t flags = f->zero[read->u.read.block + i] ? STATUS_EXTENT_ZERO : 0;
+        uint32_t flags = status_of(f, view, read, read->u.read.block + i);
         if (m.u.block_status.n == 0 || extent[m.u.block_status.n - 1].flags != flags) {
             if (m.u.block_status.n == ARRAY_LEN(extent) || m.u.block_status.n == read->u.read.most)
                 break;
@@ -302,13 +355,18 @@ static void answer_block_status(struct fake_replica *f, struct fake_connection *
 
 static void answer_read(struct fake_replica *f, struct fake_connection *s, const struct msg *read)
 {
+    const struct fake_view *view = find_view(f, &read->u.read.snapshot.id);
+    if (!view) {
+        answer_status(f, s, read, DATA_GONE);
+        return;
+    }
     if (read->type == MSG_BLOCK_STATUS) {
-        answer_block_status(f, s, read);
+        answer_block_status(f, s, view, read);
         return;
     }
     uint64_t block = read->u.read.block;
     uint32_t n = read->u.read.nblocks, packed = 0;
-    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0};
+    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, never[ENTRY_MAX_BLOCKS / 64] = {0};
     struct buf *b = buf_alloc_must(f->reactor->arena, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
         if (f->bad[block + i]) {
@@ -316,11 +374,12 @@ static void answer_read(struct fake_replica *f, struct fake_connection *s, const
             answer_status(f, s, read, DATA_BAD);
             return;
         }
-        if (f->zero[block + i]) {
+        if (view->zero[block + i]) {
             zero[i / 64] |= UINT64_C(1) << (i % 64);
+            never[i / 64] |= (uint64_t)is_never(f, view, block + i) << (i % 64);
             continue;
         }
-        memcpy(b->data + (size_t)packed * BLOCK_SIZE, f->block[block + i], BLOCK_SIZE);
+        memcpy(b->data + (size_t)packed * BLOCK_SIZE, view->block[block + i], BLOCK_SIZE);
         if (f->corrupt[block + i])
             b->data[(size_t)packed * BLOCK_SIZE + 77] ^= 4;
         packed++;
@@ -336,8 +395,9 @@ static void answer_read(struct fake_replica *f, struct fake_connection *s, const
     m.u.data.block = block;
     m.u.data.nblocks = n;
     m.u.data.applied = f->applied;
-    m.u.data.crc = &f->crc[block];
+    m.u.data.crc = &view->crc[block];
     m.u.data.zero = zero;
+    m.u.data.never = never;
     m.u.data.payload_len = packed * BLOCK_SIZE;
     struct segment seg = {.buf = b, .ptr = b->data, .len = packed * BLOCK_SIZE};
     if (s->peer.conn)
@@ -357,7 +417,8 @@ static void serve_reads(struct fake_replica *f)
             continue;
         }
         struct fake_connection *s = find_connection(f, r->connection);
-        if (s && ballot_compare(&r->msg.ballot, &f->acceptor->promised) < 0)
+        if (s && uuid_is_zero(&r->msg.u.read.snapshot.id) &&
+            ballot_compare(&r->msg.ballot, &f->acceptor->promised) < 0)
             answer_status(f, s, &r->msg, DATA_BEHIND);
         else if (s)
             answer_read(f, s, &r->msg);
@@ -381,7 +442,9 @@ static void on_read(struct fake_replica *f, struct fake_connection *s, const str
         return;
     uint32_t id = s->id;
     enum acceptor_read_decision v =
-        acceptor_read(f->acceptor, io_now(f->reactor), id, m, &f->effects);
+        m->u.read.snapshot.at.slot <= f->applied ? ACCEPTOR_READ_OK : ACCEPTOR_READ_BEHIND;
+    if (uuid_is_zero(&m->u.read.snapshot.id))
+        v = acceptor_read(f->acceptor, io_now(f->reactor), id, m, &f->effects);
     run_effects(f);
     if (v == ACCEPTOR_READ_NACK)
         return;
@@ -397,6 +460,23 @@ static void on_read(struct fake_replica *f, struct fake_connection *s, const str
     r->due_ns = io_now(f->reactor) + sim_draw(f->world, f->read_ns);
     list_push_back(&f->reads, &r->link);
     serve_reads(f);
+}
+
+static void on_table(struct fake_replica *f, struct fake_connection *s, const struct msg *m)
+{
+    f->n_tables++;
+    if (f->mute_reads)
+        return;
+    struct table_reply *r = calloc_must(1, sizeof *r + TABLE_MAX_BYTES);
+    r->membership = f->acceptor->committed;
+    r->status = f->applied < r->membership.slot ? SOURCE_BEHIND : SOURCE_OK;
+    if (f->table)
+        memcpy(r + 1, f->table, table_bytes(f->table));
+    wire_peer_send(&s->peer, &(struct msg){.type = MSG_TABLE_REPLY,
+                                           .cookie = m->cookie,
+                                           .group = m->group,
+                                           .u.table_reply = r});
+    free(r);
 }
 
 /* ---- connections ---- */
@@ -462,6 +542,9 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     case MSG_CACHE:
     case MSG_BLOCK_STATUS:
         on_read(f, s, m);
+        break;
+    case MSG_TABLE:
+        on_table(f, s, m);
         break;
     case MSG_FETCH:
         on_fetch(f, s, m);
@@ -530,11 +613,11 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
     f->acceptor = calloc(1, sizeof *f->acceptor);
     f->effects.effect = calloc(FAKE_EFFECTS, sizeof *f->effects.effect);
     f->effects.cap = FAKE_EFFECTS;
-    f->block = calloc(FAKE_BLOCKS, BLOCK_SIZE);
-    assert(f->acceptor && f->effects.effect && f->block);
+    f->head.block = calloc(FAKE_BLOCKS, BLOCK_SIZE);
+    assert(f->acceptor && f->effects.effect && f->head.block);
     for (unsigned i = 0; i < FAKE_BLOCKS; i++) {
-        f->zero[i] = true;
-        f->crc[i] = CRC32C_ZERO_BLOCK;
+        f->head.zero[i] = true;
+        f->head.crc[i] = CRC32C_ZERO_BLOCK;
     }
     list_init(&f->connections);
     list_init(&f->held);
@@ -588,5 +671,10 @@ void fake_replica_close(struct fake_replica *f)
     acceptor_free(f->acceptor);
     free(f->acceptor);
     free(f->effects.effect);
-    free(f->block);
+    free(f->head.block);
+    free(f->table);
+    for (struct fake_view *view; (view = f->head.older); free(view)) {
+        f->head.older = view->older;
+        free(view->block);
+    }
 }

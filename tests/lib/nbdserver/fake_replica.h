@@ -15,6 +15,16 @@
 #define FAKE_SLOTS 65536u
 #define FAKE_EFFECTS 8192u
 
+/* The volume itself, or one of its snapshots. */
+struct fake_view {
+    struct uuid id;
+    uint8_t (*block)[BLOCK_SIZE];
+    bool zero[FAKE_BLOCKS];
+    uint32_t crc[FAKE_BLOCKS];
+    uint64_t birth[FAKE_BLOCKS]; /* 0 if the block was never written */
+    struct fake_view *older;
+};
+
 struct fake_replica {
     struct sim_world *world;
     struct sim_reactor *sim;
@@ -26,9 +36,8 @@ struct fake_replica {
     struct acceptor_effects effects;
     struct entry *entry[FAKE_SLOTS]; /* by slot */
     uint64_t applied;
-    uint8_t (*block)[BLOCK_SIZE];
-    bool zero[FAKE_BLOCKS];
-    uint32_t crc[FAKE_BLOCKS];
+    struct fake_view head; /* its `older` starts the list of all snapshots that were ever taken */
+    struct group_table *table;
     struct list connections, held, reads;
     uint32_t next_link;
     uint64_t seq, durable_target;
@@ -45,10 +54,11 @@ struct fake_replica {
     bool corrupt[FAKE_BLOCKS];  /* answers with a flipped bit */
     const char *refuses;        /* every HELLO, for this reason */
     bool absent;                /* says that it has no such group */
-    bool mute_reads;            /* takes READs and never answers */
+    bool mute_reads;            /* takes READs and TABLEs and never answers */
     bool applying_gives_credit; /* an applied entry adds its blocks to the credits */
     uint32_t behind;            /* so many READs are answered BEHIND */
     uint64_t n_reads, n_data, n_status_extents, n_cached; /* n_cached: blocks */
+    uint64_t n_tables;
 };
 
 /* host is "replica-N"; it listens on "replica-N:7000". peers: all fakes, itself included. */

@@ -8,6 +8,7 @@
 #include <cmocka.h>
 
 #include "base/util/log.h"
+#include "base/util/text.h"
 #include "tests/lib/base/record.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
@@ -211,6 +212,37 @@ int order_run(struct rig *rig, const struct order *order)
     return order_await(rig, &o);
 }
 
+struct uuid snapshot_id(const char *name)
+{
+    struct uuid id = {{0}};
+    memcpy(id.b, name, min_u64(strlen(name), sizeof id.b));
+    return id;
+}
+
+struct order table_order(struct rig *rig, enum table_verb verb, const char *name, uint64_t clone)
+{
+    struct order o = order_draft(rig);
+    o.table_change = (struct table_change){.verb = verb, .id = snapshot_id(name), .clone = clone};
+    TEXT_SET(o.table_change.name, verb == TABLE_SNAPSHOT ? name : "");
+    return o;
+}
+
+int change_table(struct rig *rig, enum table_verb verb, const char *name, uint64_t clone)
+{
+    struct order o = table_order(rig, verb, name, clone);
+    return order_run(rig, &o);
+}
+
+struct snapshot_row take_snapshot(struct rig *rig, const char *name)
+{
+    assert_int_equal(change_table(rig, TABLE_SNAPSHOT, name, 0), 0);
+    const struct snapshot_row *row = NULL;
+    for (unsigned i = 0; i < REPLICAS && !row; i++)
+        row = table_find_name(rig->replica[i].table, name);
+    assert_non_null(row);
+    return *row;
+}
+
 /* ---- clients ---- */
 
 static void take_read(struct request *q)
@@ -388,7 +420,8 @@ void compare_replicas(struct rig *rig)
     sim_run_for(rig->world, 10 * NS_PER_S);
     for (unsigned i = 1; i < REPLICAS; i++) {
         assert_int_equal(rig->replica[i].applied, rig->replica[0].applied);
-        assert_memory_equal(rig->replica[i].block, rig->replica[0].block, VOLUME_BYTES);
-        assert_memory_equal(rig->replica[i].crc, rig->replica[0].crc, sizeof rig->replica[i].crc);
+        assert_memory_equal(rig->replica[i].head.block, rig->replica[0].head.block, VOLUME_BYTES);
+        assert_memory_equal(rig->replica[i].head.crc, rig->replica[0].head.crc,
+                            sizeof rig->replica[i].head.crc);
     }
 }

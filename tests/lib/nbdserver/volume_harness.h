@@ -92,6 +92,13 @@ int order_await(struct rig *rig, struct rig_order *o);
 /* Returns an ORDER_CHANGE that repeats the first front end's membership. */
 struct order order_draft(struct rig *rig);
 int order_run(struct rig *rig, const struct order *order);
+/* Returns the id that these functions give to the snapshot with this name. */
+struct uuid snapshot_id(const char *name);
+/* Returns an order that changes the table for the snapshot with this name. */
+struct order table_order(struct rig *rig, enum table_verb verb, const char *name, uint64_t clone);
+int change_table(struct rig *rig, enum table_verb verb, const char *name, uint64_t clone);
+/* Takes a snapshot, or fails the test. Returns its row. */
+struct snapshot_row take_snapshot(struct rig *rig, const char *name);
 
 /* Once all is quiet and every replica is there, they hold the same bytes. */
 void compare_replicas(struct rig *rig);

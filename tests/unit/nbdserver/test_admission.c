@@ -118,7 +118,7 @@ static bool has_reply(void *user)
 static int order(unsigned i, enum order_verb verb, uint32_t flags, struct membership m)
 {
     n_replies = 0;
-    send_order(i, GROUP, &(struct order){verb, flags, m});
+    send_order(i, GROUP, &(struct order){.verb = verb, .flags = flags, .membership = m});
     assert_true(sim_run_until(rig->world, has_reply, NULL, 60 * NS_PER_S));
     return reply.error;
 }
@@ -179,7 +179,8 @@ static void many_orders_are_in_flight_at_once(void **state)
 {
     n_replies = 0;
     for (unsigned i = 0; i < 100; i++)
-        send_order(0, GROUP + i % 4, &(struct order){ORDER_OPEN, 0, rig->members});
+        send_order(0, GROUP + i % 4,
+                   &(struct order){.verb = ORDER_OPEN, .membership = rig->members});
     run_s(20);
     assert_int_equal(n_replies, 100);
 }

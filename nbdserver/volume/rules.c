@@ -1,0 +1,136 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See rules.h. One log decides about a volume's snapshots, pins and jobs, so these rules keep N7.
+ */
+#include "nbdserver/volume/rules.h"
+
+#include <errno.h>
+
+static int refuse(int error, const char *why, const char **ret_why)
+{
+    *ret_why = why;
+    return error;
+}
+
+bool rules_starts_rollback(const struct label *from, const struct label *to)
+{
+    return to->job == LABEL_JOB_ROLLBACK &&
+           (from->job != LABEL_JOB_ROLLBACK || from->rollback_to != to->rollback_to ||
+            from->token != to->token);
+}
+
+static bool starts_job(const struct label *from, const struct label *to)
+{
+    return rules_starts_rollback(from, to) || (to->job != LABEL_JOB_NONE && to->job != from->job);
+}
+
+bool rules_ends_service(const struct label *from, const struct label *to)
+{
+    return to->state == LABEL_DELETED || (to->flags & ~from->flags & LABEL_HIDDEN) ||
+           rules_starts_rollback(from, to);
+}
+
+bool rules_need_table(const struct membership *from, const struct order *order)
+{
+    const struct label *to = &order->membership.label;
+    return order->table_change.verb != TABLE_KEEP || to->state == LABEL_DELETED ||
+           starts_job(&from->label, to);
+}
+
+static bool is_in_use(const struct label *l)
+{
+    return l->state == LABEL_LIVE && !(l->flags & (LABEL_HIDDEN | LABEL_CATALOG));
+}
+
+static int judge_label(const struct label *a, const struct label *b,
+                       const struct group_table *table, const char **why)
+{
+    if (((a->flags ^ b->flags) & LABEL_CLONE) || memcmp(&a->base, &b->base, sizeof a->base) != 0)
+        return refuse(EINVAL, "the base of a clone changes only when its flattening ends", why);
+    if (a->flags & ~b->flags & LABEL_HIDDEN)
+        return refuse(EINVAL, "the deletion of the volume was deferred and cannot be undone", why);
+    if (b->state == LABEL_DELETED && table_n_pins(table) > 0)
+        return refuse(EMLINK, "clones need the volume; flatten or delete them first", why);
+    return 0;
+}
+
+static int judge_running_job(const struct membership *from, const struct order *order,
+                             const char **why)
+{
+    const struct membership *to = &order->membership;
+    const struct label *a = &from->label, *b = &to->label;
+    bool snapshots = order->table_change.verb == TABLE_SNAPSHOT;
+    bool resizes = to->size_blocks != from->size_blocks && !rules_starts_rollback(a, b);
+    if (a->job == LABEL_JOB_FLATTEN && (snapshots || to->size_blocks < from->size_blocks))
+        return refuse(EINPROGRESS, "the volume is being flattened; wait for that, or cancel it",
+                      why);
+    if (a->job == LABEL_JOB_ROLLBACK &&
+        (snapshots || resizes || b->job != a->job || b->attached_to[0]))
+        return refuse(EINPROGRESS, "the volume is being rolled back; wait until that has finished",
+                      why);
+    return 0;
+}
+
+static int judge_new_job(const struct membership *from, const struct group_table *table,
+                         const struct order *order, const char **why)
+{
+    const struct membership *to = &order->membership;
+    const struct label *a = &from->label, *b = &to->label;
+    if (!is_in_use(a) || !is_in_use(b))
+        return refuse(ENOENT, "the volume is being created or deleted", why);
+    if (order->table_change.verb != TABLE_KEEP || to->size_blocks < from->size_blocks)
+        return refuse(EINVAL, "an order that starts a job cannot also change the table or shrink",
+                      why);
+    if (b->job == LABEL_JOB_FLATTEN && table_count_snapshots(table) > 0)
+        return refuse(EMLINK, "the snapshots of the clone need its base; delete them first", why);
+    if (b->job == LABEL_JOB_FLATTEN)
+        return 0;
+    const struct snapshot_row *row = table_find_slot(table, b->rollback_to);
+    if (!row || row->state != SNAPSHOT_LIVE)
+        return refuse(ENOENT, "the volume has no such snapshot", why);
+    if (a->token == b->token)
+        return refuse(EINVAL, "a rollback needs a new token", why);
+    return 0;
+}
+
+static int judge_table_change(const struct label *a, const struct group_table *table,
+                              const struct order *order, const char **why)
+{
+    const struct table_change *c = &order->table_change;
+    const struct label *b = &order->membership.label;
+    bool adds = c->verb == TABLE_SNAPSHOT || c->verb == TABLE_PIN;
+    if (adds && (!is_in_use(a) || !is_in_use(b)))
+        return refuse(ENOENT, "the volume is being created or deleted", why);
+    const struct snapshot_row *row = table_find_id(table, &c->id);
+    if (!adds && row && a->job == LABEL_JOB_ROLLBACK && row->ref.at.slot == a->rollback_to)
+        return refuse(EINPROGRESS,
+                      "the volume is being rolled back to this snapshot; wait until that has "
+                      "finished",
+                      why);
+    return -table_check(table, c, why);
+}
+
+int rules_judge(const struct membership *from, const struct group_table *table,
+                const struct order *order, const char **ret_why)
+{
+    const struct label *a = &from->label, *b = &order->membership.label;
+    if (!table_change_is_valid(&order->table_change))
+        return refuse(EINVAL, "the requested change of the table is invalid", ret_why);
+    int error = judge_label(a, b, table, ret_why);
+    if (!error)
+        error = judge_running_job(from, order, ret_why);
+    if (!error && starts_job(a, b))
+        error = judge_new_job(from, table, order, ret_why);
+    return error ? error : judge_table_change(a, table, order, ret_why);
+}
+
+void rules_complete(const struct membership *from, const struct group_table *table,
+                    struct order *order)
+{
+    struct membership *to = &order->membership;
+    struct label *b = &to->label;
+    b->table_version = from->label.table_version + (order->table_change.verb != TABLE_KEEP);
+    b->rollback_from = b->job == LABEL_JOB_ROLLBACK ? from->label.rollback_from : 0;
+    if (rules_starts_rollback(&from->label, b))
+        to->size_blocks =
+            max_u64(to->size_blocks, table_find_slot(table, b->rollback_to)->size_blocks);
+}

@@ -1,0 +1,158 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Orders that change the table of snapshots (docs/internals/snapshots.md#orders). */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "nbdserver/volume/volume_internal.h"
+#include "tests/lib/nbdserver/volume_harness.h"
+
+static void reopen(struct rig *rig)
+{
+    rig_stop_frontend(rig, 0);
+    rig_start_frontend(rig, 0, 0);
+    rig_attach(rig, 0);
+}
+
+static int relabel(struct rig *rig, enum label_state state, uint8_t flags)
+{
+    struct order o = order_draft(rig);
+    o.membership.label.state = state;
+    o.membership.label.flags = flags;
+    return order_run(rig, &o);
+}
+
+static void the_table_is_fetched_once_and_only_for_an_order(void **state)
+{
+    struct rig *rig = rig_attached(1);
+    take_snapshot(rig, "a");
+    take_snapshot(rig, "b");
+    assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "a", 0), EEXIST);
+    reopen(rig);
+    struct order o = order_draft(rig);
+    o.membership.label.table_version = 77;
+    assert_int_equal(order_run(rig, &o), 0);
+    assert_int_equal(order_draft(rig).membership.label.table_version, 2);
+    assert_int_equal(rig->replica[0].n_tables, 0);
+
+    assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "b", 0), EEXIST);
+    assert_int_equal(change_table(rig, TABLE_DELETE, "a", 0), 0);
+    assert_int_equal(change_table(rig, TABLE_DELETE, "a", 0), ENOENT);
+    take_snapshot(rig, "c");
+    sim_run_for(rig->world, NS_PER_S);
+    assert_int_equal(rig->replica[0].n_tables, 1);
+    const struct group_table *table = rig->replica[0].table;
+    assert_memory_equal(rig->frontend[0].volume->table.copy, table, table_bytes(table));
+    rig_free(rig);
+}
+
+static void an_outdated_table_is_not_used(void **state)
+{
+    struct rig *rig = rig_attached(2);
+    take_snapshot(rig, "a");
+    struct fake_replica *stale = &rig->replica[2];
+    sim_run_for(rig->world, NS_PER_S);
+    stale->absent = true;
+    take_snapshot(rig, "b");
+    write_value(rig, 0, BLOCK_SIZE, 1);
+    reopen(rig);
+    stale->n_peers = 0; /* It cannot catch up. */
+    rig->replica[0].mute_reads = rig->replica[1].mute_reads = true;
+    stale->absent = false;
+    assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "b", 0), EAGAIN);
+    assert_true(stale->n_tables > 0 && stale->table->version == 1);
+    rig->replica[1].mute_reads = false;
+    assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "b", 0), EEXIST);
+    rig_free(rig);
+}
+
+static void pins_keep_the_snapshot_and_the_volume(void **state)
+{
+    struct rig *rig = rig_attached(3);
+    take_snapshot(rig, "a");
+    assert_int_equal(change_table(rig, TABLE_PIN, "a", 9), 0);
+    assert_int_equal(change_table(rig, TABLE_DELETE, "a", 0), EMLINK);
+    reopen(rig);
+    assert_int_equal(relabel(rig, LABEL_DELETED, 0), EMLINK);
+    assert_int_equal(relabel(rig, LABEL_LIVE, LABEL_CLONE), EINVAL);
+    rig->frontend[0].has_writers = true;
+    assert_int_equal(relabel(rig, LABEL_LIVE, LABEL_HIDDEN), EUSERS);
+    rig->frontend[0].has_writers = false;
+    assert_int_equal(relabel(rig, LABEL_LIVE, LABEL_HIDDEN), 0);
+    assert_int_equal(relabel(rig, LABEL_LIVE, 0), EINVAL);
+    assert_int_equal(change_table(rig, TABLE_PIN, "a", 10), ENOENT);
+    assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "b", 0), ENOENT);
+    assert_int_equal(change_table(rig, TABLE_UNPIN, "", 9), 0);
+    assert_int_equal(relabel(rig, LABEL_DELETED, LABEL_HIDDEN), 0);
+    rig_free(rig);
+}
+
+static void a_snapshot_delays_writes_by_about_one_round(void **state)
+{
+    struct rig *rig = rig_attached(4);
+    struct order o = table_order(rig, TABLE_SNAPSHOT, "a", 0);
+    struct rig_order answer;
+    for (unsigned i = 0; i < 200; i++) {
+        if (i == 100)
+            order_begin(rig, &o, &answer);
+        submit(&rig->frontend[0], EXPORT_WRITE, (uint64_t)i * BLOCK_SIZE, BLOCK_SIZE, NULL, 1, 0);
+        sim_run_for(rig->world, 100000);
+    }
+    await_all(rig);
+    assert_true(answer.answers == 1 && answer.reply.error == 0);
+    for (const struct request *q = rig->requests; q; q = q->next)
+        assert_true(q->error == 0 && q->answered_ns - q->submitted_ns < 8 * NS_PER_MS);
+    rig_free(rig);
+}
+
+static void a_snapshot_outlasts_slow_writes(void **state)
+{
+    struct rig *rig = rig_attached(5);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        rig->replica[i].durable_ns = (struct sim_range){1500 * NS_PER_MS, 1500 * NS_PER_MS};
+    struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, 0, BLOCK_SIZE, NULL, 1, 0);
+    take_snapshot(rig, "a");
+    assert_true(w->done && w->error == 0);
+    rig_free(rig);
+}
+
+static bool has_asked_for_status(void *user)
+{
+    const struct rig *rig = user;
+    return rig->frontend[0].volume->group[0].reads > 0;
+}
+
+static void a_full_volume_does_not_overwrite_what_a_snapshot_holds(void **state)
+{
+    struct rig *rig = rig_attached(6);
+    write_value(rig, 0, MIB, 1);
+    for (unsigned i = 0; i < REPLICAS; i++) {
+        fake_replica_set_credits(&rig->replica[i], 0, false);
+        rig->replica[i].read_ns = (struct sim_range){0, 0};
+    }
+    sim_run_for(rig->world, NS_PER_S);
+    /* The snapshot gets its slot after the question, and before the answer is used. */
+    struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, 0, MIB, NULL, 2, 0);
+    assert_true(has_asked_for_status(rig));
+    take_snapshot(rig, "a");
+    assert_int_equal(await(rig, w), ENOSPC);
+    assert_int_equal(change_table(rig, TABLE_DELETE, "a", 0), 0);
+    write_value(rig, 0, MIB, 3);
+    rig_free(rig);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(the_table_is_fetched_once_and_only_for_an_order),
+        cmocka_unit_test(an_outdated_table_is_not_used),
+        cmocka_unit_test(pins_keep_the_snapshot_and_the_volume),
+        cmocka_unit_test(a_snapshot_delays_writes_by_about_one_round),
+        cmocka_unit_test(a_snapshot_outlasts_slow_writes),
+        cmocka_unit_test(a_full_volume_does_not_overwrite_what_a_snapshot_holds),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
