@@ -18,6 +18,30 @@ struct group_table *table_copy(const struct group_table *t)
     return t ? memcpy(calloc_must(1, table_bytes(t)), t, table_bytes(t)) : NULL;
 }
 
+static const char hex_digits[] = "0123456789abcdef";
+
+struct snapshot_id_text snapshot_id_text(const struct uuid *id)
+{
+    struct snapshot_id_text text = {0};
+    for (size_t i = 0; i < 2 * sizeof id->b; i++)
+        text.s[i] = hex_digits[id->b[i / 2] >> (i % 2 ? 0 : 4) & 15];
+    return text;
+}
+
+bool snapshot_id_parse(const char *text, struct uuid *ret)
+{
+    struct uuid id = {0};
+    size_t n = strspn(text, hex_digits);
+    if (n != 2 * sizeof id.b || text[n])
+        return false;
+    for (size_t i = 0; i < n; i++)
+        id.b[i / 2] = (uint8_t)(id.b[i / 2] << 4 | (strchr(hex_digits, text[i]) - hex_digits));
+    if (uuid_is_zero(&id))
+        return false;
+    *ret = id;
+    return true;
+}
+
 /* ---- searching ---- */
 
 const struct snapshot_row *table_find_name(const struct group_table *t, const char *name)
@@ -140,6 +164,8 @@ int table_check(const struct group_table *t, const struct table_change *c, const
             return refuse(-EDQUOT, "the volume has 256 snapshots; delete one first", ret_why);
         return 0;
     }
+    if (row && row->state == SNAPSHOT_BOOKMARK && c->verb == TABLE_DELETE)
+        return 0;
     if (!row || row->state != SNAPSHOT_LIVE)
         return refuse(-ENOENT, "the volume has no such snapshot", ret_why);
     if (c->verb == TABLE_PIN) {

@@ -61,7 +61,7 @@ static_assert(TABLE_MAX_BYTES <= (64u << 10), "a table has at most 16 pages");
 enum table_verb {
     TABLE_KEEP = 0,     /* The table stays as it is. All other fields are zero. */
     TABLE_SNAPSHOT = 1, /* Adds a snapshot at the entry's position: id, name and created_at. */
-    TABLE_DELETE = 2,   /* Removes the snapshot `id`, which must have no pin. */
+    TABLE_DELETE = 2,   /* Removes the bookmark or the snapshot `id`, which has no pin. */
     TABLE_BOOKMARK = 3, /* Like TABLE_DELETE, but leaves a bookmark. */
     TABLE_HIDE = 4,     /* Like TABLE_DELETE, but only hides a snapshot that has pins. */
     TABLE_PIN = 5,      /* Pins the live snapshot `id` for `clone`. */
@@ -101,6 +101,14 @@ static inline const struct pin_row *table_pins(const struct group_table *t)
 {
     return (const struct pin_row *)(t->row + t->n_rows);
 }
+
+/* A snapshot's id as users see it: 32 lower-case hex digits. */
+struct snapshot_id_text {
+    char s[33];
+};
+struct snapshot_id_text snapshot_id_text(const struct uuid *id);
+/* Returns false unless the text is such an id, and is not all zeroes. */
+MUST_USE bool snapshot_id_parse(const char *text, struct uuid *ret);
 
 /* Returns the size of the encoding, which is 0 for NULL. */
 size_t table_bytes(const struct group_table *t);
