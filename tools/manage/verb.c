@@ -31,6 +31,12 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_NO_WAIT] = {.name = "no-wait", .doc = "Start the work, and do not wait for its end"},
     [VERB_CANCEL] = {.name = "cancel", .doc = "Withdraw an earlier request"},
     [VERB_QUIET] = {.name = "quiet", .key = 'q', .doc = "Do not show progress"},
+    [VERB_KEY_FILE] = {.name = "key-file",
+                       .arg = "FILE",
+                       .doc = "The backups are encrypted with the key in FILE"},
+    [VERB_RATE] = {.name = "rate", .arg = "SIZE", .doc = "Copy at most SIZE bytes per second"},
+    [VERB_KEEP] = {.name = "keep", .arg = "N", .doc = "Keep the newest N, and delete the others"},
+    [VERB_FULL] = {.name = "full", .doc = "Read all data, and write every object again"},
     [VERB_ROLE] = {.name = "role", .arg = "ROLE", .doc = "storage (default), client or viewer"},
     [VERB_LIFE] = {.name = "life", .arg = "TIME", .doc = "Let the token expire after TIME"},
     [VERB_LIST] = {.name = "list", .doc = "List the tokens instead"},
@@ -83,8 +89,9 @@ static const char *checked(struct invocation *in, const char *kind, const char *
     for (size_t i = 0; i < ARRAY_LEN(names); i++)
         if (strncmp(kind, names[i], strlen(names[i])) == 0 && !name_is_valid(value))
             verb_misused(in, "\"%.80s\" is not a valid name: " NAME_RULE, value);
+    bool is_path = strncmp(kind, "TARGET", 6) == 0 || strncmp(kind, "FILE", 4) == 0;
     for (const char *p = value; *p; p++)
-        if (text_is_control(*p) || (unsigned char)*p >= 0x80)
+        if (text_is_control(*p) || ((unsigned char)*p >= 0x80 && !is_path))
             verb_misused(in, "\"%.80s\" may contain only printable ASCII characters", value);
     return value;
 }
