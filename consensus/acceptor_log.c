@@ -443,6 +443,13 @@ void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx,
     /* A manager would delete a volume that seems unfinished, and the other members with it. */
     if (label.state == LABEL_CREATING)
         label.state = LABEL_LIVE;
+    /* The label may be of a truncated entry. A rollback must not name slots that are used again. */
+    if (label.rollback_to >= e->slot) {
+        label.job = LABEL_JOB_NONE;
+        label.rollback_to = label.rollback_from = 0;
+    }
+    if (label.rollback_from >= e->slot)
+        label.rollback_from = e->slot - 1;
     m->slot = e->slot;
     m->size_blocks = last->size_blocks;
     m->label = label;

@@ -120,6 +120,38 @@ static void test_a_complete_learner_is_made_the_group(void **state)
     assert_int_equal(sent(r, MSG_PROMISE)->msg.u.promise.commit.slot, 6);
 }
 
+static struct label recover_rollback(struct rig *r, uint64_t snapshot)
+{
+    struct membership m = {.slot = 5,
+                           .n_voters = 3,
+                           .size_blocks = 70,
+                           .voter = {r->identity, two, three},
+                           .label = {.job = LABEL_JOB_ROLLBACK,
+                                     .rollback_to = snapshot,
+                                     .rollback_from = 4,
+                                     .table_version = 7}};
+    survivor(r, (struct acceptor_state){
+                    .n_lost = 1, .lost = (uint64_t[]){3}, .commit = 2, .committed = m});
+    recover(r, B(2));
+    all_durable(r);
+    assert_int_equal(r->a.committed.label.table_version, 7);
+    return r->a.committed.label;
+}
+
+static void test_a_rollback_goes_on_in_the_shorter_log(void **state)
+{
+    struct label label = recover_rollback(*state, 2);
+    assert_int_equal(label.job, LABEL_JOB_ROLLBACK);
+    assert_int_equal(label.rollback_from, 2);
+}
+
+static void test_a_rollback_ends_if_its_snapshot_is_cut(void **state)
+{
+    struct label label = recover_rollback(*state, 3);
+    assert_int_equal(label.job, LABEL_JOB_NONE);
+    assert_int_equal(label.rollback_to | label.rollback_from, 0);
+}
+
 /* The membership that was committed last stood behind what rot has taken. */
 static void test_a_committed_membership_is_cut_as_well(void **state)
 {
@@ -222,6 +254,8 @@ int main(void)
         T(test_a_lone_voter_takes_back_a_change_under_way),
         T(test_a_complete_learner_is_made_the_group),
         T(test_a_committed_membership_is_cut_as_well),
+        T(test_a_rollback_goes_on_in_the_shorter_log),
+        T(test_a_rollback_ends_if_its_snapshot_is_cut),
         T(test_who_has_nothing_to_say_is_not_recovered),
         T(test_not_while_somebody_may_hold_a_lease),
         T(test_not_while_a_table_is_full),
