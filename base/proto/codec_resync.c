@@ -140,7 +140,9 @@ const char *wire_decode_chunks_reply(const struct body *b, struct msg *m)
 
 static bool blocks_are_valid(const struct wire_blocks *w)
 {
-    return w->nblocks >= 1 && w->nblocks <= ENTRY_MAX_BLOCKS && w->most <= w->nblocks &&
+    bool may_skip = w->view > 0 && w->block % ENTRY_MAX_BLOCKS + w->nblocks <= ENTRY_MAX_BLOCKS;
+    return w->skips <= may_skip && w->reserved == 0 && w->nblocks >= 1 &&
+           w->nblocks <= ENTRY_MAX_BLOCKS && w->most <= w->nblocks &&
            bits_next(w->want, w->nblocks, ENTRY_MAX_BLOCKS) == ENTRY_MAX_BLOCKS;
 }
 
@@ -150,7 +152,10 @@ size_t wire_encode_blocks(const struct msg *m, uint8_t *to)
                             .block = m->u.blocks.block,
                             .nblocks = m->u.blocks.nblocks,
                             .most = m->u.blocks.most,
-                            .since = m->u.blocks.since};
+                            .since = m->u.blocks.since,
+                            .until = m->u.blocks.until,
+                            .view = m->u.blocks.view,
+                            .skips = m->u.blocks.skips};
     memcpy(w.want, m->u.blocks.want, sizeof w.want);
     assert(blocks_are_valid(&w));
     memcpy(to, &w, sizeof w);
@@ -161,12 +166,16 @@ const char *wire_decode_blocks(const struct body *b, struct msg *m)
 {
     const struct wire_blocks *w = (const void *)b->p;
     if (!blocks_are_valid(w) || !wire_range_valid(w->block, w->nblocks))
-        return "a BLOCKS with an invalid range";
+        return "a BLOCKS with an invalid range or view";
     m->u.blocks.at = w->at;
     m->u.blocks.block = w->block;
     m->u.blocks.nblocks = w->nblocks;
     m->u.blocks.most = w->most;
     m->u.blocks.since = w->since;
+    m->u.blocks.until = w->until;
+    m->u.blocks.view = w->view;
+    m->u.blocks.skips = w->skips;
+    m->u.blocks.reserved = 0;
     memcpy(m->u.blocks.want, w->want, sizeof w->want);
     return NULL;
 }
@@ -205,6 +214,8 @@ size_t wire_encode_blocks_reply(const struct msg *m, uint8_t *to)
         return sizeof w;
     }
     w.at = m->u.blocks_reply.at;
+    w.snapshot = m->u.blocks_reply.snapshot;
+    w.table_version = m->u.blocks_reply.table_version;
     w.wal_ns = m->u.blocks_reply.wal_ns;
     w.wal_quiet_ns = m->u.blocks_reply.wal_quiet_ns;
     memcpy(w.zero, m->u.blocks_reply.zero, sizeof w.zero);
@@ -234,12 +245,17 @@ const char *wire_decode_blocks_reply(const struct body *b, struct msg *m)
     if (!ok && (b->payload_len != 0 ||
                 !is_zero(&w->at, sizeof *w - offsetof(struct wire_blocks_reply, at))))
         return "a BLOCKS_REPLY with unexpected content for its status";
+    if (w->snapshot > w->at.slot || w->reserved != 0)
+        return "a BLOCKS_REPLY with an invalid snapshot";
     if (ok && blocks_payload_bytes(w, birth, crc) != b->payload_len)
         return "a BLOCKS_REPLY whose payload length does not match its bitmaps";
     m->u.blocks_reply.status = w->status;
     m->u.blocks_reply.nblocks = w->nblocks;
     m->u.blocks_reply.block = w->block;
     m->u.blocks_reply.at = w->at;
+    m->u.blocks_reply.snapshot = w->snapshot;
+    m->u.blocks_reply.table_version = w->table_version;
+    m->u.blocks_reply.reserved = 0;
     m->u.blocks_reply.wal_ns = w->wal_ns;
     m->u.blocks_reply.wal_quiet_ns = w->wal_quiet_ns;
     m->u.blocks_reply.birth = birth;

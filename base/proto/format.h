@@ -270,9 +270,13 @@ struct wire_blocks {
     uint32_t nblocks;
     uint32_t most;
     uint64_t since;
+    uint64_t until;
+    uint64_t view;
+    uint32_t skips;
+    uint32_t reserved;
     uint64_t want[WIRE_ZERO_WORDS];
 };
-static_assert(sizeof(struct wire_blocks) == 88, "wire_blocks has no padding");
+static_assert(sizeof(struct wire_blocks) == 112, "wire_blocks has no padding");
 
 /* Followed by nblocks uint64_t births and then nblocks uint32_t CRCs if the status is SOURCE_OK. */
 struct wire_blocks_reply {
@@ -280,6 +284,9 @@ struct wire_blocks_reply {
     uint32_t nblocks;
     uint64_t block;
     struct log_pos at;
+    uint64_t snapshot;
+    uint32_t table_version;
+    uint32_t reserved;
     uint64_t wal_ns;
     uint64_t wal_quiet_ns;
     uint64_t zero[WIRE_ZERO_WORDS];
@@ -287,7 +294,7 @@ struct wire_blocks_reply {
     uint64_t lost[WIRE_ZERO_WORDS];
     uint64_t omitted[WIRE_ZERO_WORDS];
 };
-static_assert(sizeof(struct wire_blocks_reply) == 192, "wire_blocks_reply has no padding");
+static_assert(sizeof(struct wire_blocks_reply) == 208, "wire_blocks_reply has no padding");
 #define WIRE_BLOCKS_REPLY_BYTES(nblocks) \
     (sizeof(struct wire_blocks_reply) + (nblocks) * (sizeof(uint64_t) + sizeof(uint32_t)))
 

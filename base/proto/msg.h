@@ -463,7 +463,8 @@ struct msg {
             struct log_pos at;
         } regions;
         /* Lists all of the source's regions in one iteration. The listing may take several replies,
-         * which all describe the same position. */
+         * which all describe the same position. A TABLE_REPLY with the same cookie precedes them
+         * unless the table's version is 0. */
         struct {
             uint32_t status; /* enum source_status; unless SOURCE_OK, the other fields are zero */
             uint32_t n;
@@ -489,14 +490,21 @@ struct msg {
             const uint64_t *zero;
         } chunks_reply;
         /* Asks for the state of all blocks in the range, and for the data of the first `most`
-         * blocks that are in `want` and were born after `since`. A block's birth is the slot of the
-         * entry that last set it. */
+         * blocks that are in `want` and were born after `since` and no later than `until`. A
+         * block's birth is the slot of the entry that last set it. */
         struct {
             struct log_pos at;
             uint64_t block;
             uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS */
             uint32_t most;    /* 0..nblocks */
             uint64_t since;
+            uint64_t until; /* 0 sets no limit */
+            /* Selects the first snapshot with data at or after this slot, or else the volume
+             * itself. 0 always selects the volume itself. */
+            uint64_t view;
+            /* 1 passes over the snapshots in which no block of the chunk was born at or after
+             * `view`. The range must then be within one chunk. */
+            uint32_t skips, reserved;
             uint64_t want[ENTRY_MAX_BLOCKS / 64]; /* bit 0 is `block`; zero from nblocks on */
         } blocks;
         struct {
@@ -504,6 +512,8 @@ struct msg {
             uint32_t nblocks;
             uint64_t block;
             struct log_pos at; /* the blocks reflect all entries up to here and no later entry */
+            uint64_t snapshot; /* the slot of the snapshot that was read; 0 for the volume itself */
+            uint32_t table_version, reserved; /* the version of the source's table at `at` */
             /* The latency of a WAL batch at the source: now (0 if it has no clients), and when it
              * is nearly idle. */
             uint64_t wal_ns, wal_quiet_ns;

@@ -31,6 +31,7 @@ size_t wire_frame_bound(const struct msg *m)
     case MSG_STATUS_REPLY:
     case MSG_REGIONS_REPLY:
     case MSG_BLOCK_STATUS_REPLY:
+    case MSG_TABLE_REPLY:
     case MSG_PROBE:
     case MSG_PROBE_ACK:
         return sizeof(struct wire_header) + WIRE_BODY_MAX;

@@ -106,8 +106,10 @@ static struct entry *some_entry(const struct msg *m, enum entry_kind kind, uint3
     e->group = m->group;
     e->slot = (next_random() >> 1) + 1;
     e->e = some_ballot();
-    if (kind == ENTRY_MEMBER)
+    if (kind == ENTRY_MEMBER) {
         e->u[0].membership = some_membership(e->slot, 3, 1);
+        e->u[0].table_change = (struct table_change){.verb = TABLE_PIN, .id = {{1}}, .clone = 2};
+    }
     if (payload) {
         fill(payload->data, nblocks * BLOCK_SIZE);
         for (uint32_t i = 0; i < nblocks; i++)
@@ -292,6 +294,7 @@ static void data(uint32_t nblocks, const uint64_t *zero, uint32_t blocks_of_payl
     m->u.data.applied = next_random();
     m->u.data.crc = crcs;
     m->u.data.zero = zero;
+    m->u.data.never = nblocks == 1 ? zero : no_zero_map;
     m->u.data.payload_len = s->payload_len = blocks_of_payload * BLOCK_SIZE;
     if (blocks_of_payload) {
         s->payload = buf_alloc(arena, s->payload_len);
@@ -356,6 +359,9 @@ static void blocks_reply(uint32_t nblocks, const uint64_t *zero, const uint64_t 
     m->u.blocks_reply.nblocks = nblocks;
     m->u.blocks_reply.block = next_random() >> 20;
     m->u.blocks_reply.at = some_pos();
+    m->u.blocks_reply.at.slot >>= 1;
+    m->u.blocks_reply.snapshot = m->u.blocks_reply.at.slot / 2;
+    m->u.blocks_reply.table_version = (uint32_t)next_random();
     m->u.blocks_reply.wal_ns = next_random();
     m->u.blocks_reply.wal_quiet_ns = next_random();
     m->u.blocks_reply.birth = blocks_births;
@@ -415,6 +421,12 @@ static void make_resync_samples(void)
     m->u.blocks.since = next_random();
     fill(m->u.blocks.want, sizeof m->u.blocks.want);
     m->u.blocks.want[WIRE_ZERO_WORDS - 1] >>= 1;
+    m = sample(MSG_BLOCKS);
+    m->u.blocks.block = 3 * ENTRY_MAX_BLOCKS;
+    m->u.blocks.nblocks = ENTRY_MAX_BLOCKS;
+    m->u.blocks.until = next_random();
+    m->u.blocks.view = 7;
+    m->u.blocks.skips = 1;
     fill(blocks_births, sizeof blocks_births);
     fill(blocks_crcs, sizeof blocks_crcs);
     blocks_reply(1, no_zero_map, no_zero_map, no_zero_map, no_zero_map, 1);
@@ -514,6 +526,82 @@ static struct membership labeled_membership(void)
     return m;
 }
 
+static struct snapshot_ref some_snapshot(void)
+{
+    return (struct snapshot_ref){some_uuid(), {5, some_ballot()}};
+}
+
+static struct membership clone_membership(void)
+{
+    struct membership m = labeled_membership();
+    m.label.flags = LABEL_CLONE | LABEL_HIDDEN;
+    m.label.base =
+        (struct clone_base){.group = 2048, .snapshot = some_snapshot(), .size_blocks = 9};
+    m.label.job = LABEL_JOB_ROLLBACK;
+    m.label.rollback_to = 5;
+    m.label.rollback_from = 8;
+    return m;
+}
+
+/* The table has n_rows rows, of which the first has all pins. */
+static void table_reply(void *memory, unsigned n_rows, unsigned n_pins, bool has_space)
+{
+    struct table_reply *r = memory;
+    struct group_table *t = (void *)(r + 1);
+    *r = (struct table_reply){.has_space = has_space, .membership = clone_membership()};
+    *t = (struct group_table){.n_rows = (uint16_t)n_rows, .n_pins = (uint16_t)n_pins};
+    r->membership.label.table_version = t->version = 77;
+    for (unsigned i = 0; i < n_rows; i++) {
+        t->row[i] = (struct snapshot_row){.ref = {some_uuid(), {10 + i, some_ballot()}},
+                                          .size_blocks = 1024,
+                                          .created_at = 1800000000,
+                                          .state = SNAPSHOT_BOOKMARK};
+        if (i < SNAPSHOTS_MAX) {
+            t->row[i].state = SNAPSHOT_LIVE;
+            snprintf(t->row[i].name, NAME_MAX_BYTES, "s%u", i);
+        }
+    }
+    struct pin_row *pin = (void *)(t->row + n_rows);
+    for (unsigned i = 0; i < n_pins; i++)
+        pin[i] = (struct pin_row){.clone = 1 + i, .slot = 10};
+    if (has_space)
+        fill(pin + n_pins, n_rows * sizeof(uint64_t));
+    sample(MSG_TABLE_REPLY)->u.table_reply = r;
+}
+
+static void make_snapshot_samples(void)
+{
+    static _Alignas(8) uint8_t memory[2][WIRE_BODY_MAX];
+    static struct table_reply behind = {.status = SOURCE_BEHIND};
+    static const struct status_extent extents[] = {
+        {1, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO | STATUS_EXTENT_NEVER},
+        {2, STATUS_EXTENT_SHARED},
+        {3, STATUS_EXTENT_SHARED | STATUS_EXTENT_ZERO},
+        {4, STATUS_EXTENT_CHANGED}};
+    struct msg *m = sample(MSG_TABLE);
+    m->u.table.at = some_pos();
+    m->u.table.wants_space = 1;
+    table_reply(memory[0], 2, 2, false);
+    table_reply(memory[1], TABLE_ROWS_MAX, PINS_MAX, true);
+    behind.membership = labeled_membership();
+    sample(MSG_TABLE_REPLY)->u.table_reply = &behind;
+    m = sample(MSG_READ);
+    m->u.read.nblocks = 1;
+    m->u.read.snapshot = some_snapshot();
+    m = sample(MSG_BLOCK_STATUS);
+    m->u.read.nblocks = m->u.read.most = 10;
+    m->u.read.snapshot = some_snapshot();
+    m->u.read.born_after = 2;
+    m->u.read.born_through = 5;
+    m = sample(MSG_BLOCK_STATUS_REPLY);
+    m->u.block_status.n = ARRAY_LEN(extents);
+    m->u.block_status.extent = extents;
+    sample(MSG_BLOCK_STATUS_REPLY)->u.block_status.status = DATA_GONE;
+    m = sample(MSG_DATA);
+    m->u.data.status = DATA_GONE;
+    m->u.data.nblocks = 1;
+}
+
 static void make_inventory_samples(void)
 {
     static _Alignas(8)
@@ -525,6 +613,9 @@ static void make_inventory_samples(void)
     *reply = (struct inventory_reply){.epoch = 1, .cursor = 4, .shard.n_shards = 2, .n = 2};
     reply->row[0] = (struct member_row){.group = 1024,
                                         .identity = some_uuid(),
+                                        .snapshot_bytes = 4096,
+                                        .n_snapshots = 2,
+                                        .n_pins = 3,
                                         .holder = "a-nbd",
                                         .membership = labeled_membership()};
     reply->row[1] = (struct member_row){.group = 2048, .flags = MEMBER_DROPPED};
@@ -538,7 +629,10 @@ static void make_inventory_samples(void)
 
 static void make_order_samples(void)
 {
-    static struct order order = {.verb = ORDER_CHANGE, .flags = ORDER_FORCE};
+    static struct order order = {
+        .verb = ORDER_CHANGE,
+        .flags = ORDER_FORCE,
+        .table_change = {.verb = TABLE_SNAPSHOT, .id = {{1}}, .created_at = 2, .name = "daily"}};
     static struct order_reply done, refused = {.error = EREMOTE, .text = "held", .holder = "a-nbd"};
     static const struct member_order drop = {
         .verb = MEMBER_DROP, .recoveries = 1, .identity = {{1}}};
@@ -581,6 +675,7 @@ int samples_setup(void **state)
     make_book_samples();
     make_inventory_samples();
     make_order_samples();
+    make_snapshot_samples();
     record_samples();
     return 0;
 }

@@ -14,7 +14,7 @@
 #include "base/proto/wire.h"
 #include "base/proto/format.h"
 
-#define SAMPLES_MAX 128
+#define SAMPLES_MAX 160
 #define FRAME_MAX (sizeof(struct wire_header) + WIRE_BODY_MAX)
 
 struct sample {

@@ -61,13 +61,16 @@ static void assert_same(const struct msg *a, const struct msg *b)
         if (a->u.data.status == DATA_OK) {
             assert_memory_equal(a->u.data.crc, b->u.data.crc, a->u.data.nblocks * sizeof(uint32_t));
             assert_memory_equal(a->u.data.zero, b->u.data.zero, WIRE_ZERO_WORDS * sizeof(uint64_t));
+            assert_memory_equal(a->u.data.never, b->u.data.never, ENTRY_MAX_BLOCKS / 8);
         } else {
             assert_null(b->u.data.crc);
             assert_null(b->u.data.zero);
         }
         x.u.data.crc = y.u.data.crc = NULL;
         x.u.data.zero = y.u.data.zero = NULL;
+        x.u.data.never = y.u.data.never = NULL;
         break;
+    case MSG_TABLE_REPLY:
     case MSG_STAMPS:
     case MSG_BOOK ... MSG_MEMBER_ORDER: {
         /* Each of these messages has a single pointer, to a struct that is its whole body. */
@@ -185,7 +188,7 @@ static void every_type_has_a_sample(void **state)
         if (!found)
             fail_msg("no sample of %s", wire_type_name((uint16_t)t));
     }
-    assert_int_equal(types, 59);
+    assert_int_equal(types, 61);
 }
 
 static void every_message_comes_back_as_it_was(void **state)

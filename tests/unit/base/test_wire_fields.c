@@ -4,6 +4,8 @@
 
 #include <stdlib.h>
 
+#include "base/proto/cluster.h"
+
 static _Alignas(8) uint8_t frame[FRAME_MAX];
 
 struct bad_field {
@@ -20,6 +22,15 @@ struct bad_field {
 #define BAD_BYTE(type, nth, offset, value) \
     {                                      \
         type, nth, offset, 1, value        \
+    }
+
+/* The first TABLE_REPLY has a table with two rows and two pins. */
+#define TABLE_AT sizeof(struct table_reply)
+#define ROW_AT(i) (TABLE_AT + sizeof(struct group_table) + (i) * sizeof(struct snapshot_row))
+#define BAD_TABLE(at, of, member, value)                                                          \
+    {                                                                                             \
+        MSG_TABLE_REPLY, 0, (at) + offsetof(struct of, member), sizeof(((struct of *)0)->member), \
+            value                                                                                 \
     }
 
 static const struct bad_field bad_fields[] = {
@@ -72,6 +83,49 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_READ, 0, wire_read, most, 1),
     BAD(MSG_CACHE, 0, wire_read, nblocks, ENTRY_MAX_BLOCKS + 1),
     BAD(MSG_CACHE, 0, wire_read, most, 1),
+    BAD(MSG_READ, 0, wire_read, snapshot.at.slot, 1), /* without an id */
+    BAD(MSG_READ, 1, wire_read, snapshot.at.slot, 0),
+    BAD(MSG_READ, 1, wire_read, watermark, 1),
+    BAD(MSG_READ, 1, wire_read, born_through, 1),
+    BAD(MSG_BLOCK_STATUS, 1, wire_read, born_after, 6),
+    BAD(MSG_BLOCK_STATUS_REPLY, 2, wire_block_status_reply, status, DATA_GONE),
+    BAD_BYTE(MSG_BLOCK_STATUS_REPLY, 2, sizeof(struct wire_block_status_reply) + 4,
+             STATUS_EXTENT_CHANGED | STATUS_EXTENT_ZERO),
+    BAD(MSG_DATA, 0, wire_data, never[0], 2), /* block 1 has data */
+    BAD(MSG_DATA, 3, wire_data, never[0], 1),
+    BAD(MSG_TABLE, 0, wire_table, wants_space, 2),
+    BAD(MSG_TABLE, 0, wire_table, reserved, 1),
+    BAD(MSG_TABLE_REPLY, 0, table_reply, status, SOURCE_BEHIND),
+    BAD(MSG_TABLE_REPLY, 0, table_reply, has_space, 1),
+    BAD(MSG_TABLE_REPLY, 1, table_reply, has_space, 2),
+    BAD(MSG_TABLE_REPLY, 2, table_reply, has_space, 1),
+    BAD(MSG_TABLE_REPLY, 2, table_reply, status, SOURCE_OK),
+    BAD(MSG_TABLE_REPLY, 2, table_reply, status, SOURCE_BUSY + 1),
+    BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.table_version, 76),
+    BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.flags, 0), /* a base, but no clone */
+    BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.base.group, 0),
+    BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.base.size_blocks, 0),
+    BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.base.snapshot.at.slot, 0),
+    BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.job, LABEL_JOB_FLATTEN),
+    BAD(MSG_TABLE_REPLY, 0, table_reply, membership.label.rollback_to, 0),
+    BAD_TABLE(TABLE_AT, group_table, n_rows, UINT16_MAX),
+    BAD_TABLE(TABLE_AT, group_table, n_pins, 1),
+    BAD_TABLE(ROW_AT(1), snapshot_row, ref.at.slot, 10), /* not ascending */
+    BAD_TABLE(ROW_AT(1), snapshot_row, size_blocks, 0),
+    BAD_TABLE(ROW_AT(1), snapshot_row, created_at, UINT64_MAX),
+    BAD_TABLE(ROW_AT(1), snapshot_row, state, 0),
+    BAD_TABLE(ROW_AT(1), snapshot_row, state, SNAPSHOT_HIDDEN), /* it has a name */
+    BAD_TABLE(ROW_AT(1), snapshot_row, reserved, 1),
+    BAD_TABLE(ROW_AT(1), snapshot_row, name[1], '@'),
+    BAD_TABLE(ROW_AT(2), pin_row, clone, 0),
+    BAD_TABLE(ROW_AT(2), pin_row, clone, 2), /* as the next one */
+    BAD_TABLE(ROW_AT(2), pin_row, slot, 12),
+    BAD(MSG_ORDER, 0, order, table_change.verb, TABLE_UNPIN + 1),
+    BAD(MSG_ORDER, 0, order, table_change.verb, TABLE_DELETE), /* with a name */
+    BAD(MSG_ORDER, 0, order, table_change.clone, 1),
+    BAD(MSG_ORDER, 0, order, table_change.name[0], '\n'),
+    BAD_BYTE(MSG_CATCHUP_ENTRY, 5, sizeof(struct entry_format) + sizeof(struct membership),
+             TABLE_KEEP), /* with an id */
     BAD(MSG_REPORT, 0, report, role, 0),
     BAD(MSG_REPORT, 0, report, role, REPORT_STOPPED + 1),
     BAD(MSG_REPORT, 0, report, n_stalls, 0),
@@ -139,6 +193,13 @@ static const struct bad_field bad_fields[] = {
     BAD(MSG_BLOCKS, 0, wire_blocks, block, UINT64_MAX),
     BAD(MSG_BLOCKS, 0, wire_blocks, most, ENTRY_MAX_BLOCKS),
     BAD(MSG_BLOCKS, 0, wire_blocks, want[3], UINT64_C(1) << 63), /* outside of the range */
+    BAD(MSG_BLOCKS, 1, wire_blocks, skips, 2),
+    BAD(MSG_BLOCKS, 1, wire_blocks, view, 0),
+    BAD(MSG_BLOCKS, 1, wire_blocks, block, 1), /* in two chunks */
+    BAD(MSG_BLOCKS, 1, wire_blocks, reserved, 1),
+    BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, snapshot, UINT64_MAX),
+    BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, reserved, 1),
+    BAD(MSG_BLOCKS_REPLY, 3, wire_blocks_reply, table_version, 1),
     BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, status, SOURCE_BUSY + 1),
     BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, status, SOURCE_BEHIND),
     BAD(MSG_BLOCKS_REPLY, 0, wire_blocks_reply, bad[0], 1),  /* another payload length */
