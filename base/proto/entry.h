@@ -85,13 +85,22 @@ static inline uint32_t entry_payload_bytes(const struct entry *e)
 }
 
 /* The cost of a write in credits (P10) is the number of blocks that it takes in the worst case: its
- * own blocks, and two pages of the map for each chunk that it touches. */
+ * own blocks, and four pages of the map for each chunk that it touches. They are the chunk's leaf
+ * and history, and the region's pages of heads and of histories. */
 #define CHARGE_MAP_PAGES 2u
 #define CHARGE_MAX_BLOCKS (ENTRY_MAX_BLOCKS + 2 * CHARGE_MAP_PAGES)
 static inline uint32_t write_charge(uint64_t block, uint32_t nblocks)
 {
     uint64_t chunks = (block + nblocks - 1) / CHUNK_BLOCKS - block / CHUNK_BLOCKS + 1;
     return nblocks + CHARGE_MAP_PAGES * (uint32_t)chunks;
+}
+
+/* The most that a TRIM or ZERO takes for good in a clone or a volume with snapshots. */
+static inline uint32_t zeroing_charge(uint64_t block, uint32_t nblocks)
+{
+    uint64_t last = block + nblocks - 1;
+    return 2 * (uint32_t)(last / CHUNK_BLOCKS - block / CHUNK_BLOCKS + 1 + last / REGION_BLOCKS -
+                          block / REGION_BLOCKS + 1);
 }
 
 static inline uint32_t entry_charge(const struct entry *e)

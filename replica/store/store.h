@@ -84,6 +84,8 @@ struct store_callbacks {
      * The receiver should fetch the blocks from a peer and call store_repair(). Stale blocks are
      * not reported, because the resync fetches them. */
     void (*on_bad)(void *user, uint64_t group, uint64_t block, uint32_t nblocks);
+    /* The snapshots' versions of the chunk that begins at `block` are damaged. It may be NULL. */
+    void (*on_bad_history)(void *user, uint64_t group, uint64_t block);
     /* A WAL write, a flush or other essential I/O has failed. The daemon must exit. */
     void (*on_fatal)(void *user, int err, const char *what);
     void *user;
@@ -203,6 +205,15 @@ void store_value(struct store *s, uint64_t group, uint64_t slot,
 void store_read(struct store *s, struct store_read *r);
 void store_block_status(struct store *s, struct store_block_status *x);
 
+/* ---- Snapshots (docs/internals/snapshots.md) ---- */
+/* Returns the table as of the applied slot, or NULL if the group is unknown or the table has never
+ * changed. It is valid until the group applies an entry, begins a resync or is dropped. */
+const struct group_table *store_table(const struct store *s, uint64_t group);
+/* Like store_used_bytes(), for the data that only snapshots hold. */
+uint64_t store_snapshot_bytes(const struct store *s, uint64_t group);
+void store_snapshot_space(struct store *s, struct store_snapshot_space *q);
+
+/* ---- Repair ---- */
 /* Installs a peer's version of one block that on_bad reported. The store keeps it until its own
  * applied slot reaches blocks_slot. It then installs it unless an entry has overwritten the block
  * since on_bad. The block is therefore exact at every applied slot. */
@@ -290,7 +301,8 @@ void store_scrub_place(const struct store *s, uint64_t group, struct store_scrub
 /* Sets the progress. With `soon`, the store becomes dirty, so that a checkpoint will save it. */
 void store_scrub_set_place(struct store *s, uint64_t group, const struct store_scrub_place *place,
                            bool soon);
-/* Returns the space that the group's data takes in the extents, without the overlay and the map. */
+/* Returns the space that the volume's present data takes in the extents, without the overlay and
+ * the map. */
 uint64_t store_used_bytes(const struct store *s, uint64_t group);
 /* Returns the group's first region at or above number `from`, or UINT32_MAX if there is none. */
 uint32_t store_next_region(const struct store *s, uint64_t group, uint32_t from);

@@ -31,6 +31,7 @@ struct store_read {
     /* Set by the caller. */
     uint64_t group, block;
     uint32_t nblocks; /* 1..ENTRY_MAX_BLOCKS */
+    uint64_t view;    /* The slot of a snapshot, or 0 for the volume itself. */
     /* If true, recently read data may come from the host's page cache. Otherwise all data comes
      * from the disk, as scrub and resync need. */
     bool for_client;
@@ -38,9 +39,10 @@ struct store_read {
     struct store_read_filter *filter; /* NULL to read all blocks. */
     void (*fn)(struct store_read *r);
     void *user;
-    /* The results. The bitmaps have one bit for each block of the read, and do not overlap. */
+    /* The results. The bitmaps have one bit for each block of the read. Only `never` overlaps
+     * another bitmap. */
     /* Also -EBADMSG if a block is damaged or stale (see `bad`); -EIO if a block is lost; -EINVAL
-     * for an invalid range; or -ENOMEM. */
+     * for an invalid range; -ESTALE if no snapshot with data has the slot `view`; or -ENOMEM. */
     int err;
     uint64_t applied; /* The data is as of this slot. */
     /* nblocks blocks. The bytes of zero, bad, lost and omitted blocks are undefined. The receiver
@@ -48,6 +50,7 @@ struct store_read {
     struct buf *buf;
     uint32_t crc[ENTRY_MAX_BLOCKS]; /* Undefined for bad and lost blocks. */
     uint64_t zero[ENTRY_MAX_BLOCKS / 64];
+    uint64_t never[ENTRY_MAX_BLOCKS / 64]; /* The zero blocks that a clone has never written. */
     uint64_t bad[ENTRY_MAX_BLOCKS / 64];
     uint64_t lost[ENTRY_MAX_BLOCKS / 64]; /* No replica has the block intact. */
 };
@@ -59,14 +62,32 @@ struct store_block_status {
     uint64_t group, block;
     uint32_t nblocks;
     uint32_t most; /* The capacity of the array `extent`. */
+    uint64_t view; /* As in struct store_read. */
+    /* If born_through is not 0, the only flag is STATUS_EXTENT_CHANGED. It marks the blocks with
+     * born_after < birth <= born_through, and the damaged blocks that may have such a birth. */
+    uint64_t born_after, born_through;
     struct status_extent *extent;
     void (*fn)(struct store_block_status *x);
     /* The results. */
-    int err; /* Also -EINVAL for an invalid range. */
+    int err; /* Also -EINVAL and -ESTALE, as in struct store_read. */
     /* The number of extents, at least 1. They start at `block`, have no gaps, and may end before
      * the requested range does. Neighbours have different flags. */
     uint32_t n;
     uint64_t applied; /* Each block's status is as of this slot or a later slot. */
+};
+
+/* A query for the data that deleting each snapshot would free. It reads all leaves of the chunks
+ * that have a history. */
+struct store_snapshot_space {
+    /* Set by the caller. */
+    uint64_t group;
+    void (*fn)(struct store_snapshot_space *q);
+    void *user;
+    /* The results. */
+    int err; /* Also -EAGAIN if the group needs a resync, and -ECANCELED if the store is closing. */
+    /* For each row that store_table() has when fn is called. It is 0 for a bookmark, and too low
+     * for a snapshot that was taken during the query. */
+    uint64_t bytes[TABLE_ROWS_MAX];
 };
 
 /* ---- Repair ---- */
@@ -115,7 +136,8 @@ struct store_resync_start {
     /* The position C: the source's applied position when it produced the listing. to.slot must be
      * above this replica's applied slot. */
     struct log_pos to;
-    struct membership membership; /* The membership that is committed at C, with its slot. */
+    struct membership membership;    /* The membership that is committed at C, with its slot. */
+    const struct group_table *table; /* The source's table at C, or NULL. The store copies it. */
     /* True if this replica's log contains `to` with the same ballot. The entries above C then stay.
      * Otherwise the log is emptied. */
     bool keep_log;

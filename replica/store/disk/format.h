@@ -15,7 +15,8 @@
  *
  * Everything outside the WAL is a tree of checksums: the root has the CRCs of the index pages, they
  * have the CRCs of the other meta pages, a region's row points to its page of chunk pointers, those
- * point to leaves, and leaves point to data. Only the root has a header. */
+ * point to leaves, and leaves point to data. The histories of chunks and the groups' tables of
+ * snapshots are in this tree too. Only the root has a header. */
 #ifndef QBD_REPLICA_STORE_DISK_FORMAT_H
 #define QBD_REPLICA_STORE_DISK_FORMAT_H
 
@@ -228,6 +229,7 @@ enum pointer_state {
     POINTER_LOST = 4, /* No replica has the block intact. Reads give EIO. */
     /* The block must be fetched from a peer. Its birth is an upper bound. */
     POINTER_UNKNOWN = 5,
+    POINTER_HISTORY = 6, /* Only in a region's page of histories: it points to a history page. */
 };
 
 #define BIRTH_MAX ((UINT64_C(1) << 54) - 1)
@@ -271,18 +273,58 @@ static_assert(sizeof(struct map_page) == BLOCK_SIZE && CHUNK_BLOCKS == PAGE_POIN
                   REGION_CHUNKS == PAGE_POINTERS,
               "a leaf maps a chunk, and a page of heads maps a region");
 
+/* Returns true if a pointer in a page of heads, of histories or of versions points to a page. */
+static inline bool pointer_has_page(const struct pointer *p)
+{
+    return p->state == POINTER_DATA || p->state == POINTER_HISTORY;
+}
+
+/* A frozen version of a chunk (docs/internals/snapshots.md#histories). A snapshot sees the first
+ * version whose `until` is at least its slot, or the head if there is none.
+ *
+ * A region's page of histories has a pointer for each chunk. It is all zero if the chunk has no
+ * frozen version, a packed version if it has one, and POINTER_HISTORY with the last `until` as its
+ * birth if it has more. A history page holds packed versions, oldest first, and then zeroes. */
+struct version {
+    struct pointer pointer; /* As in a page of heads. The birth of a leaf is an upper bound. */
+    uint64_t until;         /* Not 0. */
+};
+static_assert(SNAPSHOTS_MAX <= PAGE_POINTERS, "a history fits into one page");
+
+/* A packed version has `until` as its birth. A version without a leaf has no place and no CRC, so
+ * those two fields hold the low and the high bits of its own birth. */
+#define PLACE_BITS 38
+static inline struct pointer version_pack(const struct version *v)
+{
+    struct pointer p = v->pointer;
+    if (p.state != POINTER_DATA) {
+        p.place = v->pointer.birth;
+        p.crc = (uint64_t)v->pointer.birth >> PLACE_BITS;
+    }
+    p.birth = v->until;
+    return p;
+}
+
+static inline struct version version_unpack(const struct pointer *p)
+{
+    struct version v = {*p, p->birth};
+    uint64_t birth = (uint64_t)p->crc << PLACE_BITS | p->place;
+    if (p->state != POINTER_DATA)
+        v.pointer = (struct pointer){.state = p->state, .birth = birth};
+    return v;
+}
+
 /* A row of the region table. It is free, and all zero, if no chunk is present or stale. */
 struct region_row {
     uint32_t group_page; /* The owner's logical page. */
     uint32_t region;     /* block / REGION_BLOCKS */
-    /* The number of places that the region's leaves point to. It is too high after a page of the
-     * map was damaged. */
-    uint32_t used_blocks;
-    uint32_t reserved;
+    /* The number of data blocks that the heads hold, and that only frozen versions hold. They are
+     * inexact after a page of the map was damaged. */
+    uint32_t used_blocks, snapshot_blocks;
     uint64_t changed_at;                  /* An upper bound for the births in the region. */
     struct pointer heads;                 /* DATA, or NEVER if no chunk is present. */
-    struct pointer histories;             /* Reserved for snapshots. */
-    uint64_t present[REGION_CHUNKS / 64]; /* The chunk's pointer is not NEVER. */
+    struct pointer histories;             /* DATA, or NEVER if no chunk has a history. */
+    uint64_t present[REGION_CHUNKS / 64]; /* The head is not NEVER, or there is a history. */
     /* The chunk's blocks that were born at or before the group's resync_start may be out of date
      * (docs/internals/resync.md). */
     uint64_t stale[REGION_CHUNKS / 64];
@@ -314,6 +356,24 @@ struct divergence_record {
     struct uuid peer[MEMBERS_MAX];
 };
 static_assert(sizeof(struct divergence_record) == 136, "divergence_record has no padding");
+
+/* A group's table of snapshots (base/proto/table.h) is a chain of pages in the extents. Peers
+ * cannot repair it, because replay needs it. So each page is stored twice, with the same bytes. */
+#define TABLE_COPIES 2u
+struct table_page {
+    struct pointer next[TABLE_COPIES]; /* DATA with birth 0, or all zero in the last page. */
+    uint8_t bytes[BLOCK_SIZE - TABLE_COPIES * sizeof(struct pointer)];
+};
+static_assert(sizeof(struct table_page) == BLOCK_SIZE, "table_page is one page");
+#define TABLE_PAGE_BYTES sizeof(((struct table_page *)0)->bytes)
+#define TABLE_PAGES_MAX ((TABLE_MAX_BYTES + TABLE_PAGE_BYTES - 1) / TABLE_PAGE_BYTES)
+
+/* The progress of freeing the versions that only deleted snapshots saw. A slot is that of the
+ * oldest such snapshot, or 0 if there is no such pass. */
+struct reclaim_record {
+    uint64_t slot, chunk; /* The running pass, and the chunk at which it continues. */
+    uint64_t next_slot;   /* The pass for the deletions after the running pass began. */
+};
 
 #define GROUP_TAIL_RUNS 16u
 #define GROUP_SINCE_NONE UINT64_MAX
@@ -365,8 +425,10 @@ struct group_page {
     uint64_t scrub_done_at;
     struct uuid identity; /* The member's. */
     struct peer_stamps stamps;
-    uint8_t pad[24];
-    uint8_t reserved[40]; /* For the pointers to the group's table of snapshots. */
+    struct pointer table[TABLE_COPIES]; /* The first page, or all zero if the table has no rows. */
+    struct reclaim_record reclaim;
+    uint32_t table_version;
+    uint32_t reserved;
 };
 static_assert(sizeof(struct group_page) == BLOCK_SIZE, "group_page is one page");
 

@@ -292,8 +292,7 @@ static void audit_row(struct audit *a, const struct region_row *row)
     REQUIRE(a, !hash_get(&a->regions, key), "a region has two rows");
     REQUIRE(a, row->heads.state == (present ? POINTER_DATA : POINTER_NEVER),
             "a row's pointer contradicts its present bits");
-    REQUIRE(a, !row->reserved && !row->reserved_flags && is_zero(&row->histories, 16),
-            "a reserved field of a row is not zero");
+    REQUIRE(a, !row->reserved_flags, "a reserved field of a row is not zero");
     hash_put(&a->regions, key, memcpy(store_calloc(1, sizeof *row), row, sizeof *row));
     a->row = row;
     a->page = a->group[row->group_page];
