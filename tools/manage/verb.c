@@ -37,6 +37,7 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_RATE] = {.name = "rate", .arg = "SIZE", .doc = "Copy at most SIZE bytes per second"},
     [VERB_KEEP] = {.name = "keep", .arg = "N", .doc = "Keep the newest N, and delete the others"},
     [VERB_FULL] = {.name = "full", .doc = "Read all data, and write every object again"},
+    [VERB_NO_FREEZE] = {.name = "no-freeze", .doc = "Do not freeze a mounted file system"},
     [VERB_ROLE] = {.name = "role", .arg = "ROLE", .doc = "storage (default), client or viewer"},
     [VERB_LIFE] = {.name = "life", .arg = "TIME", .doc = "Let the token expire after TIME"},
     [VERB_LIST] = {.name = "list", .doc = "List the tokens instead"},
@@ -73,6 +74,13 @@ bool verb_switch(struct invocation *in, const char *text)
     if (strcmp(text, "on") != 0 && strcmp(text, "off") != 0)
         verb_misused(in, "expected on or off, not \"%s\"", text);
     return strcmp(text, "on") == 0;
+}
+
+int verb_replicas(struct invocation *in, const char *text)
+{
+    if (text && (strlen(text) != 1 || !strchr("135", text[0])))
+        verb_misused(in, "the number of replicas must be 1, 3 or 5, not \"%s\"", text);
+    return text ? text[0] - '0' : 3;
 }
 
 /* Returns the rest of the text from its word number n on. */

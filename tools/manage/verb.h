@@ -26,6 +26,7 @@ enum verb_option {
     VERB_RATE,
     VERB_KEEP,
     VERB_FULL,
+    VERB_NO_FREEZE,
     VERB_ROLE,
     VERB_LIFE,
     VERB_LIST,
@@ -74,5 +75,7 @@ bool verb_outcome_is_unknown(const struct invocation *in);
 MUST_USE int verb_confirm(struct invocation *in, const char *loss, ...) PRINTF_LIKE(2, 3);
 /* Parses "on" or "off", and exits if the text is anything else. */
 bool verb_switch(struct invocation *in, const char *text);
+/* Parses a number of replicas, and exits if it is not valid. NULL gives the default. */
+int verb_replicas(struct invocation *in, const char *text);
 
 #endif

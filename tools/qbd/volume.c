@@ -19,13 +19,6 @@ static uint64_t size_argument(struct invocation *in, const char *text)
     return bytes;
 }
 
-static int replicas_argument(struct invocation *in, const char *text)
-{
-    if (strlen(text) != 1 || !strchr("135", text[0]))
-        verb_misused(in, "the number of replicas must be 1, 3 or 5, not \"%s\"", text);
-    return text[0] - '0';
-}
-
 static const char *id_of(json_t *o)
 {
     return json_text_or(o, "id", "");
@@ -63,7 +56,7 @@ static int create_volume(struct invocation *in)
 {
     const char *name = in->argument[0];
     uint64_t bytes = size_argument(in, in->argument[1]);
-    int n = in->option[VERB_REPLICAS] ? replicas_argument(in, in->option[VERB_REPLICAS]) : 3;
+    int n = verb_replicas(in, in->option[VERB_REPLICAS]);
     json_t *body =
         json_pack("{s:s, s:I, s:i}", "name", name, "size_bytes", (json_int_t)bytes, "replicas", n);
     json_t *volume = verb_call(in, "POST", body, "/v1/volumes");
@@ -190,7 +183,7 @@ static int set_property(struct invocation *in)
     const char *key = in->argument[1], *value = in->argument[2];
     json_t *change;
     if (strcmp(key, "replicas") == 0)
-        change = json_pack("{s:i}", "replicas", replicas_argument(in, value));
+        change = json_pack("{s:i}", "replicas", verb_replicas(in, value));
     else if (strcmp(key, "clients") == 0)
         change = json_pack("{s:o}", "clients", split_clients(value));
     else if (strcmp(key, "read-only") == 0)
