@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 add_library(qbd_base STATIC
-  cluster/hello.c proto/codec_stamps.c util/version.c util/version_level.c
+  cluster/hello.c cluster/lookup.c proto/codec_stamps.c util/version.c util/version_level.c
   cluster/book.c cluster/book_json.c cluster/discovery.c cluster/join_token.c cluster/rpc.c
   daemon/host_address.c daemon/node.c daemon/node_dir.c
   proto/codec_cluster.c util/parse.c

@@ -60,13 +60,15 @@ void access_check(const struct label *l, const struct export_client *c, bool has
     bool by_name = n->volume[0] && !n->is_bound && (n->group == 0 || n->standby);
     bool renamed = by_name && strcmp(n->volume, l->name) != 0;
     ret->verdict = EXPORT_ADMIT;
-    if (!access_is_exported(l) || renamed)
+    if (!label_is_exported(l) || renamed)
         export_answer_set(ret, EXPORT_UNKNOWN,
                           "no such export: volume %s was deleted or renamed; see qbd volume list",
                           n->volume[0] ? n->volume : l->name);
     else if (!access_is_listed(l, &c->who))
         export_answer_set(ret, EXPORT_DENIED, "access to volume %s is denied for %s", l->name,
                           describe(c, text));
+    else if (export_name_has_snapshot(n))
+        return;
     else if (l->job == LABEL_JOB_ROLLBACK && !n->scout)
         export_answer_set(ret, EXPORT_FORBIDDEN,
                           "%s is being rolled back to a snapshot; connect again when that has "

@@ -4,7 +4,8 @@
  * to that volume's thread, opens the volume and has the holder judge the client.
  *
  * Invariants:
- * - Only the label of a serving session admits a client. A lookup only says which group to open.
+ * - Only the label of a serving session admits a client to a volume, and only that of a majority of
+ *   the voters admits it to a snapshot. A lookup only says which group to ask.
  * - An admitted client is bound to the label's token, and every later label judges it again.
  * - A standby's connection never opens a volume.
  */
@@ -61,11 +62,6 @@ static bool check_peer(const struct service *s, const struct export_client *c,
     else if (c->asked.standby && s->options.cluster_tls && !c->peer_is_cluster_host)
         export_answer_set(ret, EXPORT_FORBIDDEN,
                           "only a front end of the cluster may use +standby");
-    else if (c->asked.snapshot[0])
-        export_answer_set(
-            ret, EXPORT_UNKNOWN,
-            "no such export: %s@%s names a snapshot, and this version of qbd has no snapshots",
-            c->asked.volume, c->asked.snapshot);
     else
         return true;
     return false;
@@ -76,6 +72,15 @@ static bool check_peer(const struct service *s, const struct export_client *c,
 static void on_lookup(struct lookup *l)
 {
     nbd_client_wake(container_of(l, struct admission, lookup)->client);
+}
+
+static void wait_as_seeker(struct service *s, struct admission *a, struct export_answer *ret)
+{
+    const char *name = a->client->asked.volume;
+    if (list_empty(&a->link))
+        list_push_back(&s->seekers, &a->link);
+    export_answer_set(ret, EXPORT_WAIT, "%s is not available: %s; see qbd status",
+                      name[0] ? name : "the list of volumes", a->cause);
 }
 
 /* Returns true when a->lookup has a result. It repeats a lookup that too few daemons answer. */
@@ -106,10 +111,7 @@ static bool look_up(struct service *s, struct admission *a, struct export_answer
             memcpy(l->request.name, name, sizeof l->request.name);
         lookup_start(l);
     }
-    if (list_empty(&a->link))
-        list_push_back(&s->seekers, &a->link);
-    export_answer_set(ret, EXPORT_WAIT, "%s is not available: %s; see qbd status",
-                      name[0] ? name : "the list of volumes", a->cause);
+    wait_as_seeker(s, a, ret);
     return false;
 }
 
@@ -151,7 +153,7 @@ static bool find_open(struct service *s, struct admission *a)
         const struct served_volume *sv = container_of(n, struct served_volume, link);
         const struct label *label = &volume_membership(sv->volume)->label;
         /* A manager also opens volumes whose name belongs to another volume. */
-        if (!served_is_wanted(sv) || served_is_missing(sv) || !access_is_exported(label) ||
+        if (!served_is_wanted(sv) || served_is_missing(sv) || !label_is_exported(label) ||
             (asked->group != 0 ? sv->group != asked->group
                                : strcmp(label->name, asked->volume) != 0))
             continue;
@@ -170,7 +172,7 @@ static bool find(struct service *s, struct admission *a, struct export_answer *r
         if (!look_up(s, a, ret))
             return false;
         if (a->lookup.n_claims != 1 ||
-            !access_is_exported(&a->lookup.claim[0].found.membership.label)) {
+            !label_is_exported(&a->lookup.claim[0].found.membership.label)) {
             refuse_name(&a->lookup, ret);
             return false;
         }
@@ -202,11 +204,8 @@ static struct served_volume *offer_to_standby(struct service *s, uint64_t group,
 
 static bool join(struct service *s, struct admission *a, struct export_answer *ret)
 {
-    struct service *owner = pool_service_of(s, a->found.group);
     struct served_volume *sv = NULL;
-    if (owner != s)
-        *ret = (struct export_answer){.verdict = EXPORT_MOVE, .server = &owner->nbd};
-    else if (a->client->asked.standby)
+    if (a->client->asked.standby)
         sv = offer_to_standby(s, a->found.group, ret);
     else if (served_open(s, a->found.group, &a->found.membership, &sv) < 0)
         export_answer_set(ret, EXPORT_ELSEWHERE, "%s cannot open the volume; see its log",
@@ -273,39 +272,79 @@ static void judge(struct admission *a, struct export_answer *ret)
     }
 }
 
+/* The members may have moved, or the name may now belong to another volume. */
+static void look_up_again(struct service *s, struct admission *a, struct export_answer *ret)
+{
+    part(a);
+    snapshots_forget_tables(a);
+    a->was_misled |= ret->verdict == EXPORT_UNKNOWN;
+    a->found.group = 0;
+    look_up(s, a, ret);
+}
+
+static void select_snapshot(struct service *s, struct admission *a, struct export_answer *ret)
+{
+    snprintf(a->cause, sizeof a->cause, "no majority of the volume's replicas has answered yet");
+    if (!snapshots_resolve(s, a)) {
+        wait_as_seeker(s, a, ret);
+        return;
+    }
+    if (!a->resolver->table) {
+        a->next_lookup_ns = io_now(s->reactor) + LOOKUP_RETRY_NS;
+        look_up_again(s, a, ret);
+        return;
+    }
+    access_check(&a->resolver->membership.label, a->client, s->options.cluster_tls, ret);
+    if (ret->verdict == EXPORT_ADMIT)
+        snapshots_admit(s, a, ret);
+    else if (ret->verdict == EXPORT_UNKNOWN && !a->was_misled)
+        look_up_again(s, a, ret);
+}
+
 static void on_select(struct export_directory *d, struct export_client *c,
                       struct export_answer *ret)
 {
     struct service *s = container_of(d, struct service, directory);
     struct admission *a = admission_of(s, c);
-    if (!check_peer(s, c, ret) || (a->found.group == 0 && !find(s, a, ret)) ||
-        (!a->volume && !join(s, a, ret)))
+    if (!check_peer(s, c, ret) || (a->found.group == 0 && !find(s, a, ret)))
+        return;
+    struct service *owner = pool_service_of(s, a->found.group);
+    if (owner != s) {
+        *ret = (struct export_answer){.verdict = EXPORT_MOVE, .server = &owner->nbd};
+        return;
+    }
+    if (export_name_has_snapshot(&c->asked)) {
+        select_snapshot(s, a, ret);
+        return;
+    }
+    if (!a->volume && !join(s, a, ret))
         return;
     judge(a, ret);
     if (ret->verdict == EXPORT_ADMIT) {
         c->asked.is_bound = true;
         c->asked.bound_token = c->token;
     } else if (ret->verdict == EXPORT_UNKNOWN && !a->was_misled && !c->asked.standby) {
-        /* The name may now belong to another volume. */
-        part(a);
-        a->was_misled = true;
-        a->found.group = 0;
-        look_up(s, a, ret);
+        look_up_again(s, a, ret);
     }
 }
 
-/* Lists only the volumes that the client may use. */
+/* Lists only the volumes and snapshots that the client may use. */
 static void on_list(struct export_directory *d, struct export_client *c, struct export_answer *ret)
 {
     struct service *s = container_of(d, struct service, directory);
     struct admission *a = admission_of(s, c);
     if (!check_peer(s, c, ret) || !look_up(s, a, ret))
         return;
+    if (!snapshots_resolve_listed(s, a)) {
+        wait_as_seeker(s, a, ret);
+        return;
+    }
     for (uint32_t i = 0; i < a->lookup.n_claims; i++) {
         const struct label *label = &a->lookup.claim[i].found.membership.label;
         if (access_is_listed(label, &c->who))
             nbd_client_list(c, label->name, NULL);
     }
+    snapshots_list(a);
     ret->verdict = EXPORT_ADMIT;
 }
 
@@ -316,12 +355,25 @@ static void on_leave(struct export_directory *d, struct export_client *c)
         return;
     part(a);
     lookup_end(&a->lookup);
+    snapshots_forget_tables(a);
     free(a);
     c->admission = NULL;
 }
 
 const struct export_directory admission_directory = {
     .select = on_select, .list = on_list, .leave = on_leave};
+
+void admission_judge_again(const struct service *s, struct export_client *c,
+                           const struct label *label)
+{
+    struct export_answer answer;
+    if (!nbd_client_is_active(c))
+        return;
+    if (check_hosts(s, c, &answer))
+        access_check(label, c, s->options.cluster_tls, &answer);
+    if (answer.verdict != EXPORT_ADMIT)
+        nbd_client_drop(c, answer.why);
+}
 
 void admission_review(struct served_volume *sv)
 {

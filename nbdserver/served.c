@@ -256,6 +256,7 @@ void served_sweep(struct service *s)
             relay_is_idle(&sv->relay) && now >= sv->yielded_until_ns)
             served_free(sv);
     }
+    snapshots_sweep(s);
 }
 
 void served_sweep_soon(struct service *s)

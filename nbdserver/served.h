@@ -5,15 +5,17 @@
  * - service.c: listeners, starting and stopping.
  * - served.c: opening and releasing volumes.
  * - admission.c: the way of a client from its export name to its volume.
+ * - snapshots.c: the exports of snapshots.
  * - orders.c: the managers' orders.
  * - status.c: the answer to STATUS.
  */
 #ifndef QBD_NBDSERVER_SERVED_H
 #define QBD_NBDSERVER_SERVED_H
 
-#include "nbdserver/lookup.h"
+#include "base/cluster/lookup.h"
 #include "nbdserver/relay.h"
 #include "nbdserver/service.h"
+#include "nbdserver/snapshot/resolver.h"
 
 /* A volume that the service has open, as its holder or as a standby. */
 struct served_volume {
@@ -40,7 +42,7 @@ struct served_volume {
 
 /* A client from its first question to the directory until it leaves. */
 struct admission {
-    /* service->seekers or volume->admissions. It is in no list while it migrates. */
+    /* service->seekers, or the admissions of a volume or snapshot. None while it migrates. */
     struct list link;
     struct export_client *client;
     uint64_t since_ns;
@@ -51,6 +53,9 @@ struct admission {
     struct found_group found; /* Its group is 0 until the volume is found. */
     struct served_volume *volume;
     uint64_t joined_ns;
+    /* They get the table of a snapshot's volume, or the tables for LIST. */
+    struct resolver *resolver;
+    uint32_t n_resolvers;
 };
 
 /* ---- nbdserver/service.c ---- */
@@ -88,6 +93,26 @@ void admission_review(struct served_volume *sv);
 void admission_drop_removed(struct served_volume *sv);
 /* Disconnects the clients that are in the transmission phase. */
 void admission_drop_all(struct served_volume *sv, const char *why);
+/* Disconnects an active client if the label or the book no longer admits it. */
+void admission_judge_again(const struct service *s, struct export_client *c,
+                           const struct label *label);
+
+/* ---- nbdserver/snapshots.c ---- */
+/* Gets the table of a->found into a->resolver. Returns true when that has succeeded or failed. */
+bool snapshots_resolve(struct service *s, struct admission *a);
+/* Does the same for the volumes of a->lookup that may have snapshots. */
+bool snapshots_resolve_listed(struct service *s, struct admission *a);
+void snapshots_forget_tables(struct admission *a);
+/* Adds the snapshots of the resolved tables to the reply to LIST. */
+void snapshots_list(struct admission *a);
+/* Admits the client to its snapshot in the resolved table, or answers that there is none. */
+void snapshots_admit(struct service *s, struct admission *a, struct export_answer *ret);
+/* Follows the volumes' labels. Call it about once a second. */
+void snapshots_review(struct service *s);
+/* Frees the snapshots that have no clients. */
+void snapshots_sweep(struct service *s);
+/* Fails all requests, so that the service's RPC client can be freed. */
+void snapshots_close(struct service *s);
 
 /* ---- nbdserver/orders.c and nbdserver/status.c: callbacks of the admin listener and volumes ----
  */

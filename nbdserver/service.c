@@ -47,6 +47,7 @@ static void on_report_timer(struct timer *t)
         served_report(container_of(n, struct served_volume, link));
         served_look_again(container_of(n, struct served_volume, link));
     }
+    snapshots_review(s);
     timer_set(s->reactor, t, io_now(s->reactor) + REPORT_INTERVAL_NS);
 }
 
@@ -109,8 +110,11 @@ static void close_volumes(struct service *s)
     timer_cancel(s->reactor, &s->sweep_timer);
     while (!list_empty(&s->volumes))
         served_close(container_of(s->volumes.next, struct served_volume, link));
-    list_for_each(n, &s->seekers)
+    snapshots_close(s);
+    list_for_each(n, &s->seekers) {
         lookup_end(&container_of(n, struct admission, link)->lookup);
+        snapshots_forget_tables(container_of(n, struct admission, link));
+    }
     rpc_free(s->rpc);
     s->rpc = NULL;
     service_check_stopped(s);
@@ -168,6 +172,7 @@ bool service_free(struct service *s)
         return false;
     list_for_each_safe(n, &s->closing)
         served_free(container_of(n, struct served_volume, link));
+    snapshots_sweep(s);
     hash_free(&s->by_group);
     nbd_server_free(&s->nbd);
     return true;
@@ -191,6 +196,7 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     list_init(&s->volumes);
     list_init(&s->closing);
     list_init(&s->seekers);
+    list_init(&s->snapshots);
     s->sweep_timer.fn = on_sweep_timer;
     s->report_timer.fn = on_report_timer;
     timer_set(r, &s->report_timer, s->started_ns + REPORT_INTERVAL_NS);

@@ -72,10 +72,11 @@ struct service {
     bool has_status;
     struct rpc *rpc;
     struct volume_budget budget;
-    struct hash by_group; /* The open volumes (nbdserver/served.h). */
-    struct list volumes;  /* The same volumes. The least recently used is the first. */
-    struct list closing;  /* The volumes that were released and are not freed yet. */
-    struct list seekers;  /* The clients that wait for a lookup. */
+    struct hash by_group;  /* The open volumes (nbdserver/served.h). */
+    struct list volumes;   /* The same volumes. The least recently used is the first. */
+    struct list closing;   /* The volumes that were released and are not freed yet. */
+    struct list seekers;   /* The clients that wait for a lookup or a table of snapshots. */
+    struct list snapshots; /* The snapshots that clients read (nbdserver/snapshots.c). */
     struct listener *listener[SERVICE_LISTENERS_MAX];
     unsigned n_listeners;
     struct timer drain_timer, report_timer, sweep_timer;

@@ -157,12 +157,13 @@ static void on_hello(struct channel *ch, const struct msg *m)
         route(remote, container_of(l, struct call, channel_link));
 }
 
-static void on_reply(struct channel *ch, const struct msg *m)
+static void on_reply(struct channel *ch, const struct msg *m, struct buf *payload)
 {
     list_for_each(l, &ch->calls) {
         struct call *c = container_of(l, struct call, channel_link);
         if (c->frame->cookie == m->cookie) {
             c->result.reply = m;
+            c->result.payload = payload;
             call_finish(c);
             return;
         }
@@ -178,7 +179,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     else if (!ch->greeted)
         on_hello(ch, m);
     else
-        on_reply(ch, m);
+        on_reply(ch, m, payload);
 }
 
 static void on_closed(struct wire_peer *p, int err, const char *reason)

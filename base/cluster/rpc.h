@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Requests with one reply each, to the daemons of the address book. The data path does not use it.
+/* Requests with one reply each, to the daemons of the address book. Volume sessions do not use it.
  *
  * The client connects on demand, exchanges HELLO, verifies the peer's identity and closes idle
  * connections. It keeps one connection to each shard of a replica. It sends a request at most
@@ -19,6 +19,7 @@ struct rpc_result {
     bool sent;               /* With an error: the peer may have received the request. */
     const char *why;         /* With an error: a phrase that describes it. */
     const struct msg *reply; /* Its type is not checked. It is valid during the callback. */
+    struct buf *payload;     /* The reply's blocks, or NULL. To keep them, call buf_ref(). */
 };
 typedef void rpc_done_fn(void *user, const struct rpc_result *result);
 

@@ -189,6 +189,10 @@ enum nbd_command_flag {
 #define NBD_BASE_ALLOCATION "base:allocation"
 #define NBD_BASE_ALLOCATION_ID 1u
 enum nbd_state_flag { NBD_STATE_HOLE = 1u << 0, NBD_STATE_ZERO = 1u << 1 };
+/* From qemu's docs/interop/nbd.rst. The name of a bitmap follows the prefix. */
+#define NBD_QEMU_NAMESPACE "qemu:"
+#define NBD_DIRTY_BITMAP_PREFIX "qemu:dirty-bitmap:"
+#define NBD_STATE_DIRTY 1u
 
 /* The eight errors that NBD allows ("Error values"). They equal Linux's errno values and are the
  * same on every system. */

@@ -30,7 +30,7 @@ enum nbd_state {
     NBD_OPTION,       /* An option comes next. */
     NBD_STARTTLS,     /* The TLS handshake comes next, and then an option. */
     NBD_OPTION_SKIP,  /* An option's data is being skipped. Its reply is known. */
-    NBD_ATTACHING,    /* INFO, GO, EXPORT_NAME or LIST waits for the directory. */
+    NBD_ATTACHING,    /* An option waits for the directory. */
     NBD_REQUEST,      /* Transmission: a request header comes next. */
     NBD_ADMISSION,    /* A request waits for memory. */
     NBD_PAYLOAD,      /* A WRITE's payload is being received. */
@@ -88,6 +88,13 @@ static_assert(sizeof(struct nbd_option_header) + NBD_OPTION_MAX <= CONN_WINDOW,
 static_assert(NBD_COPY_MAX + sizeof(struct nbd_extended_request) <= CONN_WINDOW,
               "a small payload is seen whole");
 
+/*
+ * A connection may select this many dirty bitmaps. In a bit mask of contexts, bit 0 stands for
+ * base:allocation and bit i + 1 for bitmap i. Bit k has the ID NBD_BASE_ALLOCATION_ID + k.
+ */
+#define NBD_BITMAPS_MAX 7u
+#define NBD_CONTEXTS_MAX (1u + NBD_BITMAPS_MAX)
+
 /* A request's header in host order. */
 struct nbd_header {
     uint64_t cookie;
@@ -95,6 +102,7 @@ struct nbd_header {
     uint64_t length;  /* The number of bytes of the export that the request affects. */
     uint32_t payload; /* The number of bytes that follow the header. */
     uint16_t type, flags;
+    uint32_t contexts; /* BLOCK_STATUS: the contexts that are not answered yet, lowest first. */
 };
 
 struct nbd_request {
@@ -108,10 +116,18 @@ struct nbd_request {
     uint64_t charge; /* The bytes counted in server->payload_bytes. */
 };
 
-/* A parsed INFO, GO, EXPORT_NAME or LIST option. */
+/* The contexts that a LIST_META_CONTEXT or SET_META_CONTEXT asks for. */
+struct nbd_queries {
+    bool allocation, all_bitmaps;
+    uint32_t n_bitmaps;
+    char bitmap[NBD_BITMAPS_MAX][NAME_MAX_BYTES];
+};
+
+/* A parsed option that needs the directory. */
 struct nbd_go {
     uint32_t option;
     bool want_name, want_description, want_block_size, want_token;
+    struct nbd_queries queries;
     struct export *export;
     uint64_t deadline_ns; /* The end of the wait for the export. */
     uint64_t since_ns;
@@ -123,6 +139,10 @@ struct nbd_agreed {
     bool extended_headers; /* Takes precedence over structured_replies. */
     bool allocation;       /* base:allocation was selected for the volume below. */
     char allocation_of[NAME_MAX_BYTES];
+    /* The selected dirty bitmaps of the snapshot `bitmaps_of`, as slots of older snapshots. */
+    uint32_t n_bitmaps;
+    uint64_t changed_after[NBD_BITMAPS_MAX];
+    struct uuid bitmaps_of;
 };
 
 struct nbd_conn {
@@ -145,7 +165,7 @@ struct nbd_conn {
     bool no_zeroes;
     struct nbd_agreed agreed;
     struct export *export; /* Set in the transmission phase. */
-    bool tells_allocation; /* The client may send BLOCK_STATUS. */
+    uint32_t contexts;     /* Those for which the client may send BLOCK_STATUS. */
     bool relayed;          /* The client is a standby that acts for a client of its own. */
     struct export_client client;
     /* handshake */
@@ -201,6 +221,12 @@ static inline uint64_t nbd_own_bytes(const struct nbd_server *s)
 static inline bool nbd_is_read_only(const struct nbd_conn *c, const struct export *x)
 {
     return x->read_only || c->client.read_only;
+}
+
+/* Returns false if the request is a BLOCK_STATUS that has further contexts to answer. */
+static inline bool nbd_is_last_context(const struct nbd_header *h)
+{
+    return (h->contexts & (h->contexts - 1)) == 0;
 }
 
 /* Returns true if replies may consist of chunks. */
@@ -281,7 +307,7 @@ void nbd_share_give(struct nbd_conn *c, const struct nbd_header *h);
 void nbd_share_go_on(struct nbd_conn *c);
 
 /* ---- nbdserver/nbd/reply.c ---- */
-/* Sends the reply for the result in r->x.error. */
+/* Sends the reply for the result in r->x.error. For BLOCK_STATUS, it is that of one context. */
 void nbd_reply_done(struct nbd_conn *c, const struct nbd_request *r);
 void nbd_reply_error(struct nbd_conn *c, const struct nbd_header *h, uint32_t error,
                      const char *why);

@@ -28,6 +28,8 @@ struct export_answer {
     enum export_verdict verdict;
     struct export *export;
     struct nbd_server *server;
+    /* If `export` is a snapshot: its volume's table, which is valid during this iteration. */
+    const struct group_table *table;
     char why[EXPORT_WHY_MAX];
 };
 

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Cuts a WRITE's payload into buffers that log entries can share without copying. */
+/* Converts between the bytes of a request and whole blocks: see export.h. */
 #include "nbdserver/nbd/export.h"
+
+#include "base/proto/nbd.h"
 
 #define PIECE_BYTES ENTRY_MAX_BYTES /* Pieces end at multiples of this volume offset. */
 
@@ -25,4 +27,24 @@ uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES
         n++;
     }
     return n;
+}
+
+void export_set_extents(struct export_request *r, const struct status_extent *extent, uint32_t n)
+{
+    struct export_extent *to = (struct export_extent *)(void *)r->data[0]->data;
+    uint64_t at = r->offset, end = r->offset + r->length, block = r->offset / BLOCK_SIZE;
+    uint32_t k = 0;
+    for (uint32_t i = 0; i < n && at < end; i++) {
+        uint32_t flags = extent[i].flags & STATUS_EXTENT_CHANGED
+                             ? NBD_STATE_DIRTY
+                             : extent[i].flags & (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO);
+        if (k == 0 || to[k - 1].flags != flags)
+            to[k++] = (struct export_extent){.flags = flags};
+        block += extent[i].nblocks;
+        uint64_t stop = min_u64(block * BLOCK_SIZE, end);
+        to[k - 1].length += stop - at;
+        at = stop;
+    }
+    assert(k > 0);
+    r->n_status_extents = k;
 }

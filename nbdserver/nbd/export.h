@@ -2,7 +2,7 @@
 /*
  * The interface between the NBD server and a volume. The server knows nothing else about volumes.
  * nbdserver/volume/volume.c implements it. So does nbdserver/relay.c, which
- * passes requests to the local or a remote session.
+ * passes requests to the local or a remote session, and nbdserver/snapshot/export.c.
  *
  * Offsets and lengths are in bytes and need no alignment. The NBD server has checked that they lie
  * within the export. Requests may complete in any order. Each completes exactly once, through
@@ -30,12 +30,15 @@ enum export_op {
     EXPORT_CACHE
 };
 
+/* Caching more than this would evict the start of the range from a replica's memory. */
+#define EXPORT_CACHE_MAX_BLOCKS ((UINT64_C(1) << 30) / BLOCK_SIZE)
+
 #define EXPORT_FUA 1u     /* Has no effect, because every acknowledged write is durable. */
 #define EXPORT_NO_HOLE 2u /* For ZERO: keep the space allocated. */
 
 /*
- * A range of `length` bytes. `flags` has bits of enum status_extent_flag. A range that is marked
- * ZERO does read as zeroes.
+ * A range of `length` bytes. `flags` has STATUS_EXTENT_HOLE and STATUS_EXTENT_ZERO, or
+ * NBD_STATE_DIRTY in an answer about changes. A range that is marked ZERO does read as zeroes.
  */
 struct export_extent {
     uint64_t length;
@@ -94,6 +97,8 @@ struct export_request {
      * at `offset` and have no gaps. They may end before the range ends, but not after it.
      */
     uint32_t most, n_status_extents;
+    /* BLOCK_STATUS of a snapshot: a slot other than 0 asks which blocks have changed after it. */
+    uint64_t changed_after;
     /*
      * The result: 0, EXPORT_IN_DOUBT, or one of NBD's eight errors as a positive errno (EPERM, EIO,
      * ENOMEM, EINVAL, ENOSPC, EOVERFLOW, ENOTSUP, ESHUTDOWN).
@@ -118,6 +123,7 @@ struct export
     const char *description;
     uint64_t size_bytes;
     bool read_only;
+    struct uuid snapshot; /* The snapshot's id, or zero for a volume. */
     /* While this is false, clients wait or are refused, and `state` gives the reason. */
     bool attached;
     /*
@@ -158,5 +164,14 @@ struct export
  */
 uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES_MAX],
                     uint32_t len[EXPORT_PIECES_MAX]);
+
+/* Returns the number of the first block after the request's range. */
+static inline uint64_t export_end_block(const struct export_request *r)
+{
+    return (r->offset + r->length + BLOCK_SIZE - 1) / BLOCK_SIZE;
+}
+
+/* Sets the result of a BLOCK_STATUS from 1 to r->most extents that begin with its first block. */
+void export_set_extents(struct export_request *r, const struct status_extent *extent, uint32_t n);
 
 #endif

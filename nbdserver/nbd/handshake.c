@@ -160,8 +160,8 @@ static const struct option options[] = {
     {NBD_OPT_INFO, false, false, on_info_or_go},
     {NBD_OPT_GO, false, false, on_info_or_go},
     {NBD_OPT_STRUCTURED_REPLY, true, false, on_structured_reply},
-    {NBD_OPT_LIST_META_CONTEXT, false, false, on_list_meta_context},
-    {NBD_OPT_SET_META_CONTEXT, false, false, on_set_meta_context},
+    {NBD_OPT_LIST_META_CONTEXT, false, false, on_meta_context},
+    {NBD_OPT_SET_META_CONTEXT, false, false, on_meta_context},
     {NBD_OPT_EXTENDED_HEADERS, true, false, on_extended_headers},
 };
 
@@ -239,9 +239,11 @@ static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
             skip_option(c, number, length, NBD_REP_ERR_TLS_REQD, "this server requires TLS");
         return sizeof h;
     }
-    if (number == NBD_OPT_SET_META_CONTEXT) /* "replaces all previously-set metadata contexts
-                                               (including when this command fails)" */
+    /* It "replaces all previously-set metadata contexts (including when this command fails)". */
+    if (number == NBD_OPT_SET_META_CONTEXT) {
         c->agreed.allocation = false;
+        c->agreed.n_bitmaps = 0;
+    }
     if (number == NBD_OPT_EXPORT_NAME && (length > NBD_STRING_MAX || c->server->shutting_down)) {
         option_refuse(c, number, 0,
                       c->server->shutting_down ? "the server is shutting down"

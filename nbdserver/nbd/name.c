@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/table.h"
 #include "base/util/parse.h"
 
 static const char hex_digits[] = "0123456789abcdefABCDEF";
@@ -68,6 +69,8 @@ static bool take_value(struct export_name *n, const char *key, const char *value
         return set_once(&n->has_token) && take_number(value, &n->token);
     if (strcmp(key, "id") == 0)
         return n->group == 0 && take_id(value, &n->group);
+    if (strcmp(key, "snapshot") == 0)
+        return uuid_is_zero(&n->snapshot_id) && snapshot_id_parse(value, &n->snapshot_id);
     if (!n->standby)
         return false;
     if (strcmp(key, "bound") == 0)
@@ -99,8 +102,10 @@ const char *export_name_parse(const uint8_t *text, size_t len, struct export_nam
         char *value = strsep(&options, "+"), *key = strsep(&value, "=");
         if (!(value ? take_value(&n, key, value) : take_flag(&n, key)))
             return "no such export: an option is unknown, malformed or repeated; the options are "
-                   "+ro, +holder, +id=ID and +token=HEX";
+                   "+ro, +holder, +id=ID, +snapshot=ID and +token=HEX";
     }
+    if (n.standby && export_name_has_snapshot(&n))
+        return "no such export: a snapshot has no holder, so +standby does not apply";
     memcpy(ret, &n, sizeof n);
     return NULL;
 }
@@ -120,7 +125,7 @@ static char *put_number(char *at, const char *key, uint64_t number)
     return at + snprintf(at, 17, "%" PRIx64, number);
 }
 
-static_assert(2 * NAME_MAX_BYTES + 2 * sizeof(struct client_identity) + 160 < EXPORT_NAME_MAX_BYTES,
+static_assert(2 * NAME_MAX_BYTES + 2 * sizeof(struct client_identity) + 210 < EXPORT_NAME_MAX_BYTES,
               "the names, the client's texts, and all keys and numbers fit");
 
 void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_BYTES])
@@ -134,6 +139,8 @@ void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_B
         at = put_number(at, "+token=", n->token);
     if (n->group != 0)
         at += snprintf(at, 25, "+id=%" PRIu64, n->group);
+    if (!uuid_is_zero(&n->snapshot_id))
+        at = stpcpy(stpcpy(at, "+snapshot="), snapshot_id_text(&n->snapshot_id).s);
     if (!n->standby)
         return;
     at = stpcpy(at, n->scout ? "+standby+scout" : "+standby");

@@ -18,9 +18,10 @@ struct client_identity {
 struct export_name {
     char volume[NAME_MAX_BYTES]; /* "" selects the cluster's only volume. */
     char snapshot[NAME_MAX_BYTES];
-    bool read_only; /* +ro */
-    bool holder;    /* +holder: only the holder may serve the client. */
-    bool has_token; /* +token=HEX */
+    struct uuid snapshot_id; /* +snapshot=HEX selects the snapshot whatever its name is. */
+    bool read_only;          /* +ro */
+    bool holder;             /* +holder: only the holder may serve the client. */
+    bool has_token;          /* +token=HEX */
     uint64_t token;
     uint64_t group; /* +id=DECIMAL selects the volume whatever its name is. Otherwise it is 0. */
     /* +standby: another front end asks. Only then may the name have the remaining options. */
@@ -32,6 +33,11 @@ struct export_name {
     /* +host=, +psk=, +from= and +operator: the standby's client. Texts are in hexadecimal. */
     struct client_identity client;
 };
+
+static inline bool export_name_has_snapshot(const struct export_name *n)
+{
+    return n->snapshot[0] || !uuid_is_zero(&n->snapshot_id);
+}
 
 /* Parses untrusted text. Returns NULL, or a static sentence that describes the fault. */
 MUST_USE const char *export_name_parse(const uint8_t *text, size_t len, struct export_name *ret);

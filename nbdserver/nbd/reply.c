@@ -6,7 +6,7 @@
  * Invariants:
  * - A reply refers to the export's buffers for its data. Only headers are copied.
  * - Once structured replies are negotiated, a READ never gets a simple reply, even for an error.
- * - A reply is composed when its request is complete, so a chunk with DONE cannot fail later.
+ * - A chunk with DONE is composed when its request is complete, so it cannot fail later.
  */
 #include <errno.h>
 
@@ -259,14 +259,14 @@ static void reply_extents(struct nbd_conn *c, const struct nbd_request *r)
     check_extents(&r->x);
     bool extended = c->agreed.extended_headers;
     uint32_t len = encode_extents(&r->x, extended);
-    struct nbd_block_status_ext first = {htobe32(NBD_BASE_ALLOCATION_ID),
-                                         htobe32(r->x.n_status_extents)};
+    uint32_t context = NBD_BASE_ALLOCATION_ID + (uint32_t)__builtin_ctz(r->header.contexts);
+    struct nbd_block_status_ext first = {htobe32(context), htobe32(r->x.n_status_extents)};
     static_assert(offsetof(struct nbd_block_status_ext, context) ==
                       offsetof(struct nbd_block_status, context),
                   "without the number it is the other one");
     add_chunk(c, &o, &r->header,
               extended ? NBD_REPLY_TYPE_BLOCK_STATUS_EXT : NBD_REPLY_TYPE_BLOCK_STATUS,
-              NBD_REPLY_FLAG_DONE, &first,
+              nbd_is_last_context(&r->header) ? NBD_REPLY_FLAG_DONE : 0, &first,
               extended ? sizeof first : sizeof(struct nbd_block_status), len);
     add_buf(&o, r->x.data[0], 0, len);
     send_reply(c, &o);

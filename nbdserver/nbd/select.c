@@ -13,11 +13,14 @@
 
 /* "The final time it was sent, it referred to the same export name that was ultimately selected".
  */
-static bool selected_allocation(const struct nbd_conn *c, const struct export *x)
+static uint32_t selected_contexts(const struct nbd_conn *c, const struct export *x)
 {
     const char *of = c->agreed.allocation_of;
-    return c->agreed.allocation &&
-           (strcmp(of, c->client.asked.volume) == 0 || strcmp(of, x->name) == 0);
+    bool allocation = c->agreed.allocation &&
+                      (strcmp(of, c->client.asked.volume) == 0 || strcmp(of, x->name) == 0);
+    /* The name may belong to another snapshot by now. */
+    uint32_t n_bitmaps = uuid_equal(&c->agreed.bitmaps_of, &x->snapshot) ? c->agreed.n_bitmaps : 0;
+    return ((1u << n_bitmaps) - 1) << 1 | allocation;
 }
 
 static uint16_t transmission_flags(const struct nbd_conn *c, const struct export *x)
@@ -35,7 +38,7 @@ static uint16_t transmission_flags(const struct nbd_conn *c, const struct export
         flags |= NBD_FLAG_SEND_DF;
     /* "MUST NOT advertise this bit unless the client successfully negotiates extended headers ...,
      * and SHOULD NOT ... if the client does not negotiate metacontexts". */
-    if (c->agreed.extended_headers && selected_allocation(c, x))
+    if (c->agreed.extended_headers && selected_contexts(c, x))
         flags |= NBD_FLAG_BLOCK_STATUS_PAYLOAD;
     return flags;
 }
@@ -47,7 +50,7 @@ static void enter_transmission(struct nbd_conn *c)
     timer_cancel(c->server->reactor, &c->timer);
     c->export = c->go.export;
     nbd_volume_of(c->export)->payload_bytes += c->unsent_charge;
-    c->tells_allocation = selected_allocation(c, c->export);
+    c->contexts = selected_contexts(c, c->export);
     c->relayed = c->client.asked.standby;
     c->state = NBD_REQUEST;
     log_info("NBD client %s uses %s (%s%s)", c->conn->peer, c->export->name,
@@ -176,6 +179,8 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
         option_refuse(c, c->go.option, refusal_type(c, a), a->why);
     else if (c->go.option == NBD_OPT_LIST)
         option_ack(c, c->go.option);
+    else if (c->go.option == NBD_OPT_LIST_META_CONTEXT || c->go.option == NBD_OPT_SET_META_CONTEXT)
+        meta_context_answer(c, c->go.option, &c->go.queries, a);
     else
         go_accept(c);
     if (!nbd_in_transmission(c))
@@ -214,7 +219,7 @@ void nbd_client_wake(struct export_client *client)
         timer_set(c->server->reactor, &c->timer, io_now(c->server->reactor));
 }
 
-static void go_start(struct nbd_conn *c, const struct nbd_go *go, struct bytes name)
+void go_start(struct nbd_conn *c, const struct nbd_go *go, struct bytes name)
 {
     struct export_client *k = &c->client;
     const char *wrong = export_name_parse(name.at, name.len, &k->asked);
@@ -287,10 +292,10 @@ void nbd_client_list(struct export_client *client, const char *name, const char 
 {
     struct nbd_conn *c = container_of(client, struct nbd_conn, client);
     /* 32 bits length of name, name, the rest is "suitable for direct display to a human being". */
-    uint8_t head[4 + NAME_MAX_BYTES];
+    uint8_t head[4 + 2 * NAME_MAX_BYTES];
     uint32_t len = (uint32_t)strlen(name), be = htobe32(len);
     const char *text = description ? description : "";
-    assert(len < NAME_MAX_BYTES);
+    assert(len < 2 * NAME_MAX_BYTES);
     memcpy(head, &be, 4);
     memcpy(head + 4, name, len);
     if (c->state != NBD_CLOSED)

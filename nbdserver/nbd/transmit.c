@@ -11,7 +11,7 @@
  *   never wait for each other while each holds part of its memory.
  */
 #include "base/util/mark.h"
-#include "nbdserver/nbd/conn_internal.h"
+#include "nbdserver/nbd/option.h"
 
 struct command {
     bool known, writes;
@@ -36,7 +36,7 @@ static const struct command commands[] = {
 static bool may_have_payload(const struct nbd_conn *c, uint16_t type)
 {
     return c->agreed.extended_headers &&
-           (type == NBD_CMD_WRITE || (type == NBD_CMD_BLOCK_STATUS && c->tells_allocation));
+           (type == NBD_CMD_WRITE || (type == NBD_CMD_BLOCK_STATUS && c->contexts));
 }
 
 /*
@@ -67,7 +67,7 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
     /* "Servers SHOULD reply with NBD_EINVAL to clients sending NBD_CMD_BLOCK_STATUS without
      * selecting at least one metadata context". An answer needs an extent, hence a length. */
     *why = "no metadata context was selected for this export";
-    if (h->type == NBD_CMD_BLOCK_STATUS && !c->tells_allocation)
+    if (h->type == NBD_CMD_BLOCK_STATUS && !c->contexts)
         return NBD_EINVAL;
     /* "For NBD_CMD_WRITE, the flag MUST be set". "If the server ... detects duplicate or unknown
      * metacontext ids in the client's payload, the server MUST gracefully consume the client's
@@ -76,7 +76,7 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
     if (h->type == NBD_CMD_WRITE && c->agreed.extended_headers &&
         !(h->flags & NBD_CMD_FLAG_PAYLOAD_LEN))
         return NBD_EINVAL;
-    *why = "the payload must name the selected metadata context exactly once";
+    *why = "the payload must name selected metadata contexts, each at most once";
     if (h->type == NBD_CMD_BLOCK_STATUS && h->payload > 0)
         return NBD_EINVAL;
     *why = "a block status request must have a nonzero length";
@@ -129,9 +129,34 @@ static void count_success(struct nbd_counters *n, const struct export_request *x
     }
 }
 
+static void pass_to_export(struct nbd_conn *c, struct nbd_request *r)
+{
+    uint32_t contexts = r->header.contexts;
+    r->x.changed_after =
+        contexts == 0 || (contexts & 1) ? 0 : c->agreed.changed_after[__builtin_ctz(contexts) - 1];
+    c->export->submit(c->export, &r->x); /* This may complete the request and close c. */
+}
+
+/* Sends one context's extents, and asks for the next. Returns false if the connection is gone. */
+static bool next_context(struct nbd_request *r)
+{
+    struct nbd_conn *c = r->conn;
+    nbd_reply_done(c, r);
+    if (!r->conn)
+        return false;
+    r->header.contexts &= r->header.contexts - 1;
+    buf_unref(r->x.data[0]); /* The reply still refers to it. */
+    r->x.data[0] =
+        buf_alloc_must(c->server->reactor->arena, r->x.most * sizeof(struct export_extent));
+    pass_to_export(c, r);
+    return true;
+}
+
 static void on_done(struct export_request *x)
 {
     struct nbd_request *r = container_of(x, struct nbd_request, x);
+    if (r->conn && !x->error && !nbd_is_last_context(&r->header) && next_context(r))
+        return;
     struct nbd_conn *c = r->conn;
     if (c) {
         list_remove(&r->link);
@@ -161,7 +186,7 @@ static void submit(struct nbd_conn *c, struct nbd_request *r)
     r->submitted_ns = io_iteration_now(c->server->reactor);
     list_push_back(&c->requests, &r->link);
     nbd_share_take(c, &r->header);
-    c->export->submit(c->export, &r->x); /* This may complete the request and close c. */
+    pass_to_export(c, r);
 }
 
 /*
@@ -212,6 +237,8 @@ static struct nbd_request *new_request(struct nbd_conn *c, const struct nbd_head
         return NULL;
     r->conn = c;
     r->header = *h;
+    if (h->type == NBD_CMD_BLOCK_STATUS && h->contexts == 0)
+        r->header.contexts = c->contexts;
     r->x.client = &c->client;
     r->x.op = commands[h->type].op;
     r->x.flags = (h->flags & NBD_CMD_FLAG_FUA ? EXPORT_FUA : 0) |
@@ -484,19 +511,29 @@ static size_t on_compact_header(struct nbd_conn *c, const uint8_t *data, size_t 
     return sizeof w;
 }
 
+#define STATUS_PAYLOAD_MAX (sizeof(uint64_t) + NBD_CONTEXTS_MAX * sizeof(uint32_t))
+
 /*
- * If the payload names the selected context, takes the request's length from it and consumes it.
- * Any other payload stays, and check() refuses the request.
+ * If the payload names selected contexts, takes them and the request's length from it and consumes
+ * it. Any other payload stays, and check() refuses the request.
  */
-static size_t take_status_payload(struct nbd_header *h, const uint8_t *data)
+static size_t take_status_payload(const struct nbd_conn *c, struct nbd_header *h,
+                                  const uint8_t *data)
 {
     struct nbd_status_payload p;
+    uint32_t contexts = 0, len = h->payload;
     memcpy(&p, data, sizeof p);
-    if (be32toh(p.context) != NBD_BASE_ALLOCATION_ID)
-        return 0;
+    for (size_t at = offsetof(struct nbd_status_payload, context); at < len;
+         at += sizeof p.context) {
+        uint32_t bit = take_be32(data + at) - NBD_BASE_ALLOCATION_ID;
+        if (bit >= NBD_CONTEXTS_MAX || !((c->contexts & ~contexts) >> bit & 1))
+            return 0;
+        contexts |= 1u << bit;
+    }
     h->length = be64toh(p.length);
+    h->contexts = contexts;
     h->payload = 0;
-    return sizeof p;
+    return len;
 }
 
 static size_t on_extended_header(struct nbd_conn *c, const uint8_t *data, size_t len)
@@ -528,11 +565,12 @@ static size_t on_extended_header(struct nbd_conn *c, const uint8_t *data, size_t
         }
         h.payload = (uint32_t)h.length;
     }
-    if (h.type == NBD_CMD_BLOCK_STATUS && h.payload == sizeof(struct nbd_status_payload) &&
+    if (h.type == NBD_CMD_BLOCK_STATUS && h.payload >= sizeof(struct nbd_status_payload) &&
+        h.payload <= STATUS_PAYLOAD_MAX && h.payload % sizeof(uint32_t) == 0 &&
         may_have_payload(c, h.type)) {
         if (len < sizeof w + h.payload)
             return 0;
-        used += take_status_payload(&h, data + sizeof w);
+        used += take_status_payload(c, &h, data + sizeof w);
     }
     on_request(c, &h);
     return used;

@@ -7,17 +7,9 @@
  */
 #include "nbdserver/volume/volume_internal.h"
 
-/* Caching more than this would evict the start of the range from a replica's memory. */
-#define CACHE_MAX_BLOCKS ((UINT64_C(1) << 30) / BLOCK_SIZE)
-
 static uint64_t first_block(const struct export_request *r)
 {
     return r->offset / BLOCK_SIZE;
-}
-
-static uint64_t end_block(const struct export_request *r)
-{
-    return (r->offset + r->length + BLOCK_SIZE - 1) / BLOCK_SIZE;
 }
 
 static struct volume_op *op_ask(struct volume *v, struct export_request *r)
@@ -29,35 +21,18 @@ static struct volume_op *op_ask(struct volume *v, struct export_request *r)
 
 /* ---- BLOCK_STATUS ---- */
 
-/* Converts the extents to bytes and limits them to the request's range. */
-static void take_block_status(struct export_request *r, const struct volume_read *read)
-{
-    struct export_extent *to = (struct export_extent *)(void *)r->data[0]->data;
-    uint64_t at = r->offset, end = r->offset + r->length, block = read->block;
-    r->n_status_extents = 0;
-    for (uint32_t i = 0; i < read->n_status_extents && at < end; i++) {
-        block += read->extent[i].nblocks;
-        uint64_t stop = block * BLOCK_SIZE < end ? block * BLOCK_SIZE : end;
-        to[r->n_status_extents++] = (struct export_extent){
-            .length = stop - at,
-            .flags = read->extent[i].flags & (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO)};
-        at = stop;
-    }
-    assert(r->n_status_extents > 0);
-}
-
 static void block_status_done(struct volume_read *read, int error)
 {
     struct volume_op *op = container_of(read, struct volume_op, read);
     if (!error)
-        take_block_status(op->request, read);
+        export_set_extents(op->request, read->extent, read->n_status_extents);
     op_finish(op->group->volume, op, error);
 }
 
 void block_status_submit(struct volume *v, struct export_request *r)
 {
     struct volume_op *op = op_ask(v, r);
-    uint64_t first = first_block(r), n = end_block(r) - first;
+    uint64_t first = first_block(r), n = export_end_block(r) - first;
     assert(r->most >= 1 && r->most <= STATUS_EXTENTS_PER_MESSAGE &&
            r->data[0]->cap >= r->most * sizeof(struct export_extent));
     volume_block_status_start(op->group, &op->read, first,
@@ -93,8 +68,8 @@ void cache_submit(struct volume *v, struct export_request *r)
 {
     struct request_state *s = request_state(r);
     s->next = first_block(r);
-    s->end = end_block(r);
-    if (s->end - s->next > CACHE_MAX_BLOCKS)
-        s->end = s->next + CACHE_MAX_BLOCKS;
+    s->end = export_end_block(r);
+    if (s->end - s->next > EXPORT_CACHE_MAX_BLOCKS)
+        s->end = s->next + EXPORT_CACHE_MAX_BLOCKS;
     cache_next(op_ask(v, r));
 }

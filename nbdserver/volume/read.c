@@ -16,6 +16,7 @@
  * The check happens here, after the last hop, so it catches corruption anywhere on the way.
  */
 #include "base/util/mark.h"
+#include "nbdserver/snapshot/answer.h"
 #include "nbdserver/volume/volume_internal.h"
 
 #define COOKIE_MARK (UINT64_C(1) << 63) /* Distinguishes a READ's cookie from other cookies. */
@@ -284,58 +285,6 @@ static void read_end(struct volume_read *r, int error)
 
 /* ---- answers ---- */
 
-static bool block_is_zero(const struct msg *m, uint32_t i)
-{
-    return m->u.data.zero[i / 64] >> (i % 64) & 1;
-}
-
-/*
- * Returns the index of the first block that does not match its CRC, or -1. The wire layer has
- * checked the lengths and the zero map.
- */
-static int data_verify(const struct msg *m, const struct buf *payload)
-{
-    const uint8_t *p = payload ? payload->data : NULL;
-    for (uint32_t i = 0; i < m->u.data.nblocks; i++) {
-        if (block_is_zero(m, i)) {
-            if (m->u.data.crc[i] != CRC32C_ZERO_BLOCK)
-                return (int)i;
-            continue;
-        }
-        if (crc32c(p, BLOCK_SIZE) != m->u.data.crc[i])
-            return (int)i;
-        p += BLOCK_SIZE;
-    }
-    return -1;
-}
-
-/*
- * The payload holds the nonzero blocks in order. Moves each block to its position, starting with
- * the last, and fills the gaps with zeroes.
- */
-static struct buf *data_expand(struct volume_group *g, const struct msg *m, struct buf *payload)
-{
-    uint32_t n = m->u.data.nblocks, packed = m->u.data.payload_len / BLOCK_SIZE;
-    if (packed == 0)
-        return NULL;
-    struct buf *to = payload;
-    if (payload->cap < n * BLOCK_SIZE || payload->refs > 1)
-        to = buf_alloc_must(g->volume->reactor->arena, n * BLOCK_SIZE);
-    else
-        buf_ref(to);
-    if (packed == n && to == payload)
-        return to;
-    for (uint32_t i = n; i-- > 0;) {
-        uint8_t *at = to->data + (size_t)i * BLOCK_SIZE;
-        if (block_is_zero(m, i))
-            memset(at, 0, BLOCK_SIZE);
-        else
-            memmove(at, payload->data + (size_t)--packed * BLOCK_SIZE, BLOCK_SIZE);
-    }
-    assert(packed == 0);
-    return to;
-}
-
 /* Stores one block of a read that goes block by block. NULL means zeroes. */
 static void read_block_done(struct volume_group *g, struct volume_read *r, struct buf *one)
 {
@@ -428,32 +377,13 @@ static void data_ok(struct volume_group *g, struct volume_read *r, uint32_t repl
             read_try(g, r, io_now(g->volume->reactor));
         return;
     }
-    struct buf *blocks = data_expand(g, m, payload);
+    struct buf *blocks = data_expand(g->volume->reactor->arena, m, payload);
     if (r->by_block) {
         read_block_done(g, r, blocks);
     } else {
         r->buf = blocks;
         read_end(r, 0);
     }
-}
-
-/* Checks an answer that reports success. Returns NULL, or a description of the fault. */
-static const char *check_answer(const struct volume_read *r, const struct msg *m)
-{
-    if (r->ask == MSG_BLOCK_STATUS) {
-        uint64_t n = 0;
-        for (uint32_t i = 0; m->type == MSG_BLOCK_STATUS_REPLY && i < m->u.block_status.n; i++)
-            n += m->u.block_status.extent[i].nblocks;
-        return n > 0 && n <= r->nblocks && m->u.block_status.n <= r->most &&
-                       m->u.block_status.block == r->block
-                   ? NULL
-                   : "it sent block status for a range that was not requested";
-    }
-    if (m->type != MSG_DATA || m->u.data.status != (r->ask == MSG_CACHE ? DATA_CACHED : DATA_OK))
-        return "its reply does not match the type of the request";
-    return m->u.data.block == range_block(r) && m->u.data.nblocks == range_nblocks(r)
-               ? NULL
-               : "it sent DATA for a range that was not requested";
 }
 
 static void answer_ok(struct volume_group *g, struct volume_read *r, uint32_t replica,
@@ -491,12 +421,11 @@ const char *read_answer(struct volume_group *g, uint32_t replica, const struct m
     uint64_t now = io_now(g->volume->reactor);
     struct volume_read *r = a->read;
     bool refused = m->type == MSG_NACK;
-    uint32_t status = refused               ? DATA_BEHIND
-                      : m->type == MSG_DATA ? m->u.data.status
-                                            : m->u.block_status.status;
+    uint32_t status = answer_status(m);
     bool ok = status == DATA_OK || status == DATA_CACHED;
     if (ok) {
-        const char *wrong = r ? check_answer(r, m) : NULL;
+        const char *wrong =
+            r ? answer_check(m, r->ask, range_block(r), range_nblocks(r), r->most) : NULL;
         if (wrong)
             return wrong; /* The caller drops the link, which fails the attempt. */
         route_sample(&g->replica[replica].latency[a->class], now, now - a->sent_ns);

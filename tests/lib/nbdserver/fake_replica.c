@@ -313,8 +313,8 @@ static void on_catchup(struct timer *t)
 
 /* ---- reads ---- */
 
-static void answer_status(struct fake_replica *f, struct fake_connection *s, const struct msg *read,
-                          enum data_status status)
+static void send_status(struct fake_replica *f, struct fake_connection *s, const struct msg *read,
+                        enum data_status status)
 {
     if (read->type == MSG_BLOCK_STATUS) {
         struct msg behind = {
@@ -357,7 +357,7 @@ static void answer_read(struct fake_replica *f, struct fake_connection *s, const
 {
     const struct fake_view *view = find_view(f, &read->u.read.snapshot.id);
     if (!view) {
-        answer_status(f, s, read, DATA_GONE);
+        send_status(f, s, read, DATA_GONE);
         return;
     }
     if (read->type == MSG_BLOCK_STATUS) {
@@ -371,7 +371,7 @@ static void answer_read(struct fake_replica *f, struct fake_connection *s, const
     for (uint32_t i = 0; i < n; i++) {
         if (f->bad[block + i]) {
             buf_unref(b);
-            answer_status(f, s, read, DATA_BAD);
+            send_status(f, s, read, DATA_BAD);
             return;
         }
         if (view->zero[block + i]) {
@@ -386,7 +386,7 @@ static void answer_read(struct fake_replica *f, struct fake_connection *s, const
     }
     if (read->type == MSG_CACHE) {
         buf_unref(b);
-        answer_status(f, s, read, DATA_CACHED);
+        send_status(f, s, read, DATA_CACHED);
         f->n_cached += n;
         return;
     }
@@ -419,7 +419,7 @@ static void serve_reads(struct fake_replica *f)
         struct fake_connection *s = find_connection(f, r->connection);
         if (s && uuid_is_zero(&r->msg.u.read.snapshot.id) &&
             ballot_compare(&r->msg.ballot, &f->acceptor->promised) < 0)
-            answer_status(f, s, &r->msg, DATA_BEHIND);
+            send_status(f, s, &r->msg, DATA_BEHIND);
         else if (s)
             answer_read(f, s, &r->msg);
         list_remove(&r->link);
@@ -450,7 +450,7 @@ static void on_read(struct fake_replica *f, struct fake_connection *s, const str
         return;
     if (v == ACCEPTOR_READ_BEHIND || f->behind > 0) {
         f->behind -= f->behind > 0;
-        answer_status(f, s, m, DATA_BEHIND);
+        send_status(f, s, m, DATA_BEHIND);
         return;
     }
     struct fake_read *r = calloc(1, sizeof *r);

@@ -211,7 +211,7 @@ static void bad_names_are_refused_quickly(void **state)
     expect_refusal(0, "new", NBD_REP_ERR_UNKNOWN, "has no volume new");
     expect_refusal(0, ".catalog", NBD_REP_ERR_UNKNOWN, "not valid");
     expect_refusal(0, "+id=5", NBD_REP_ERR_UNKNOWN, "the id 5");
-    expect_refusal(0, "vol0@today", NBD_REP_ERR_UNKNOWN, "no snapshots");
+    expect_refusal(0, "vol0@today", NBD_REP_ERR_UNKNOWN, "has no snapshot today");
     expect_refusal(0, "vol0+rw", NBD_REP_ERR_UNKNOWN, "an option is unknown");
     expect_refusal(0, "vol0+token=", NBD_REP_ERR_UNKNOWN, "malformed");
     expect_refusal(0, "vol0+operator", NBD_REP_ERR_UNKNOWN, "an option is unknown");

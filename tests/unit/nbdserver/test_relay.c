@@ -350,7 +350,7 @@ static void a_standby_forgets_a_size_that_never_was(void **state)
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(h->rig, 0, i);
     struct volume *v = h->front[0].served->volume;
-    struct order shrink = {ORDER_CHANGE, 0, *volume_membership(v)};
+    struct order shrink = {.verb = ORDER_CHANGE, .membership = *volume_membership(v)};
     shrink.membership.size_blocks = VOLUME_BYTES / 2 / BLOCK_SIZE;
     volume_order(v, &shrink, on_resized, &err);
     start_front(h, 1);

@@ -267,7 +267,8 @@ static void the_operators_socket_takes_nothing_else(void **state)
 
     struct msg order = {.type = MSG_ORDER,
                         .group = GROUP,
-                        .u.order = &(struct order){ORDER_OPEN, 0, f.rig->members}};
+                        .u.order =
+                            &(struct order){.verb = ORDER_OPEN, .membership = f.rig->members}};
     greet(&f, &a);
     m = ask(&f, &a, (struct msg){.type = MSG_BOOK, .u.book = &(struct book_request){.first = 0}});
     assert_int_equal(m->type, MSG_BOOK_REPLY);

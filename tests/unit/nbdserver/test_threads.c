@@ -423,12 +423,12 @@ static void commands_go_to_the_thread_that_has_the_volume(void **state)
     struct asker a;
     begin(&f, 72);
     greet(&f, &a);
-    struct order order = {ORDER_OPEN, 0, f.rig->members};
+    struct order order = {.verb = ORDER_OPEN, .membership = f.rig->members};
     struct msg m = {.type = MSG_ORDER, .cookie = 6, .group = GROUP, .u.order = &order};
     assert_int_equal(ask(&f, &a, m)->type, MSG_ORDER_REPLY);
     assert_int_equal(a.last.cookie, 6);
     assert_int_equal(a.reply.error, 0);
-    order = (struct order){ORDER_CHANGE, 0, a.reply.membership};
+    order = (struct order){.verb = ORDER_CHANGE, .membership = a.reply.membership};
     TEXT_SET(order.membership.label.name, "renamed");
     ask(&f, &a, m);
     assert_int_equal(a.reply.error, 0);

@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Sends FIND to managers and disks, and merges their answers: see lookup.h. */
-#include "nbdserver/lookup.h"
+#include "base/cluster/lookup.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "nbdserver/access.h"
 
 struct question {
     struct list link;
@@ -55,7 +54,7 @@ static bool matches(const struct lookup *l, const struct claim *c)
     const struct label *label = &c->found.membership.label;
     if (l->request.group != 0)
         return c->found.group == l->request.group;
-    return access_is_exported(label) && !is_outvoted(l, c) &&
+    return label_is_exported(label) && !is_outvoted(l, c) &&
            (!l->request.name[0] || strcmp(label->name, l->request.name) == 0);
 }
 

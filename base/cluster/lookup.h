@@ -3,8 +3,8 @@
  * Finds out where volumes are (docs/internals/cluster.md). A lookup asks the managers first. It
  * asks all disks if no manager knows the volume or answers soon. Its result is only a hint.
  */
-#ifndef QBD_NBDSERVER_LOOKUP_H
-#define QBD_NBDSERVER_LOOKUP_H
+#ifndef QBD_BASE_CLUSTER_LOOKUP_H
+#define QBD_BASE_CLUSTER_LOOKUP_H
 
 #include "base/cluster/rpc.h"
 
@@ -12,6 +12,12 @@
 /* How long to wait for the managers, and for further disks after a disk has found the volume. */
 #define LOOKUP_PATIENCE_NS (200 * NS_PER_MS)
 #define LOOKUP_CLAIMS_MAX 4096u
+
+/* Returns true if clients may use the volume and its snapshots. */
+static inline bool label_is_exported(const struct label *label)
+{
+    return label->state == LABEL_LIVE && !(label->flags & (LABEL_CATALOG | LABEL_HIDDEN));
+}
 
 struct claim {
     struct found_group found; /* The latest membership that any answer had. */
