@@ -9,6 +9,7 @@ add_library(qbd_nbdserver STATIC
   snapshot/answer.c snapshot/contents.c snapshot/export.c snapshot/reader.c snapshot/resolver.c
   volume/block_lock.c volume/block_status.c volume/members.c volume/read.c volume/replica_link.c
   volume/report.c volume/route.c volume/space.c volume/status.c volume/trace.c volume/volume.c
+  volume/clone.c volume/job.c
   volume/observer.c volume/order.c volume/rules.c volume/state.c volume/table.c volume/write.c)
 target_link_libraries(qbd_nbdserver PUBLIC qbd_consensus qbd_base)
 

@@ -3,7 +3,8 @@
  * The life cycle of the volumes that a service has open.
  *
  * Invariants:
- * - A volume is released only without clients and orders, unless the service stops.
+ * - A volume is released only without clients and orders, unless the service stops. A job keeps it
+ *   open too, unless another front end has a client for it.
  * - It is freed when no connection, request or link to a holder points to it.
  * - Its clients are judged by a new label before the relay passes their requests to the session.
  */
@@ -77,6 +78,7 @@ static int open_session(struct served_volume *sv, const struct membership *hint)
     struct service *s = sv->service;
     struct volume_options o = {
         .book = s->options.book,
+        .rpc = s->rpc,
         .group = sv->group,
         .hint = hint,
         .frontend_name = s->options.name,
@@ -245,7 +247,8 @@ void served_sweep(struct service *s)
     for (struct list *n = s->volumes.prev; n != &s->volumes;) {
         struct served_volume *sv = container_of(n, struct served_volume, link);
         n = n->prev;
-        if (s->stopping || served_is_wanted(sv) || sv->n_orders > 0)
+        if (s->stopping || served_is_wanted(sv) || sv->n_orders > 0 ||
+            (volume_has_job(sv->volume) && !served_is_missing(sv)))
             continue;
         if (!lingers(sv, now) || ++n_idle > SERVICE_IDLE_VOLUMES_MAX)
             release(sv, "it has no client");

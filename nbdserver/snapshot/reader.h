@@ -76,10 +76,10 @@ void snapshot_read_start(struct snapshot_reader *r, struct snapshot_read *read);
 /* `done` is not called. Accepts a read that is zeroed or done. */
 void snapshot_read_cancel(struct snapshot_read *read);
 
-/* Returns true if the read has tried every voter without success, and goes on trying. */
+/* Returns true if the read has tried all voters for about a second, and goes on trying. */
 static inline bool snapshot_read_is_stuck(const struct snapshot_read *read)
 {
-    return read->layer && read->n_rounds > 0;
+    return read->layer && read->n_rounds > 12;
 }
 
 #endif

@@ -35,9 +35,12 @@ void block_status_submit(struct volume *v, struct export_request *r)
     uint64_t first = first_block(r), n = export_end_block(r) - first;
     assert(r->most >= 1 && r->most <= STATUS_EXTENTS_PER_MESSAGE &&
            r->data[0]->cap >= r->most * sizeof(struct export_extent));
-    volume_block_status_start(op->group, &op->read, first,
-                              n < UINT32_MAX ? (uint32_t)n : UINT32_MAX, r->most,
-                              block_status_done);
+    volume_read_begin(op->group, &op->read,
+                      &(struct volume_read){.ask = MSG_BLOCK_STATUS,
+                                            .block = first,
+                                            .nblocks = (uint32_t)min_u64(n, UINT32_MAX),
+                                            .most = r->most,
+                                            .done = block_status_done});
 }
 
 /* ---- CACHE ---- */
@@ -51,7 +54,10 @@ static void cache_next(struct volume_op *op)
     uint64_t n = ENTRY_MAX_BLOCKS - s->next % ENTRY_MAX_BLOCKS, block = s->next;
     n = n < s->end - s->next ? n : s->end - s->next;
     s->next += n;
-    volume_cache_start(op->group, &op->read, block, (uint32_t)n, cache_done);
+    volume_read_begin(
+        op->group, &op->read,
+        &(struct volume_read){
+            .ask = MSG_CACHE, .block = block, .nblocks = (uint32_t)n, .done = cache_done});
 }
 
 static void cache_done(struct volume_read *read, int error)

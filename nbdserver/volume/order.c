@@ -53,8 +53,10 @@ static void answer(struct volume *v, struct pending_order *o, int error, const c
     o->reply.error = error;
     TEXT_SET(o->reply.text, text);
     TEXT_SET(o->reply.holder, holder ? holder : "");
-    if (v->export.attached)
+    if (v->export.attached) {
         o->reply.membership = v->membership;
+        job_progress(v, &o->reply);
+    }
     list_remove(&o->link);
     list_push_back(&v->orders.answered, &o->link);
     timer_set(v->reactor, &v->orders.timer, io_now(v->reactor));
@@ -270,7 +272,7 @@ static void change_begin(struct volume *v)
     int error = serves ? judge(v, to, &why) : session_error(v, c->pending);
     if (error == EAGAIN)
         ask_learners(v);
-    if (serves && !error)
+    if (serves && !error && !c->ends_job)
         error = judge_with_table(v, &why);
     if (error > 0)
         change_end(v, error, why);
@@ -389,10 +391,11 @@ static void change_wait(struct volume *v)
     MARK_IF(rc == -EAGAIN, "volume: writes wait for a change of the voters");
     /*
      * The short limit protects clients. It does not apply while they could not write anyway. A
-     * change of the table waits only for the entries in flight, and so does every later write.
+     * change of the table or the end of a job waits only for the entries in flight, and so does
+     * every later write.
      */
     bool delays_clients = rc == -EAGAIN && !c->evicted && v->group[0].proposer->blocked_slot == 0 &&
-                          c->order.table_change.verb == TABLE_KEEP;
+                          c->order.table_change.verb == TABLE_KEEP && !c->ends_job;
     if ((rc != -EAGAIN && rc != -ENOTCONN) ||
         now - c->blocking_since_ns > (delays_clients ? CHANGE_BLOCKS_WRITES_NS : CHANGE_TIMEOUT_NS))
         change_end(v, EAGAIN, c->why);
@@ -428,6 +431,19 @@ void orders_pump(struct volume *v)
 bool orders_block_writes(const struct volume *v)
 {
     return v->change.state == CHANGE_WAITING && v->change.blocking_since_ns != 0;
+}
+
+void orders_end_job(struct volume *v)
+{
+    struct order order = {.verb = ORDER_CHANGE, .membership = v->membership};
+    struct label *label = &order.membership.label;
+    assert(v->change.state == CHANGE_NONE);
+    if (label->job == LABEL_JOB_FLATTEN)
+        label->base = (struct clone_base){0};
+    label->job = LABEL_JOB_NONE;
+    label->rollback_to = label->rollback_from = 0;
+    volume_order(v, &order, NULL, NULL);
+    v->change.ends_job = true;
 }
 
 void orders_unplaced(struct volume *v)

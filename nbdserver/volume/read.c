@@ -164,6 +164,8 @@ static void read_send(struct volume_group *g, struct volume_read *r, uint32_t re
     m.u.read.nblocks = range_nblocks(r);
     m.u.read.most = r->most;
     m.u.read.watermark = watermark;
+    m.u.read.born_after = r->born_after;
+    m.u.read.born_through = r->born_through;
     replica_link_send(&g->volume->link[replica], &m);
 }
 
@@ -211,7 +213,7 @@ static void read_try(struct volume_group *g, struct volume_read *r, uint64_t now
     }
 }
 
-static void read_begin(struct volume_group *g, struct volume_read *r,
+void volume_read_begin(struct volume_group *g, struct volume_read *r,
                        const struct volume_read *what)
 {
     assert(what->nblocks > 0 &&
@@ -229,29 +231,20 @@ static void read_begin(struct volume_group *g, struct volume_read *r,
 void volume_read_start(struct volume_group *g, struct volume_read *r, uint64_t block,
                        uint32_t nblocks, void (*done)(struct volume_read *, int))
 {
-    read_begin(
+    volume_read_begin(
         g, r,
         &(struct volume_read){.ask = MSG_READ, .block = block, .nblocks = nblocks, .done = done});
 }
 
-void volume_cache_start(struct volume_group *g, struct volume_read *r, uint64_t block,
-                        uint32_t nblocks, void (*done)(struct volume_read *, int))
+void op_ask_status(struct volume_op *op, uint64_t block, void (*done)(struct volume_read *, int))
 {
-    read_begin(
-        g, r,
-        &(struct volume_read){.ask = MSG_CACHE, .block = block, .nblocks = nblocks, .done = done});
-}
-
-void volume_block_status_start(struct volume_group *g, struct volume_read *r, uint64_t block,
-                               uint32_t nblocks, uint32_t most,
-                               void (*done)(struct volume_read *, int))
-{
-    read_begin(g, r,
-               &(struct volume_read){.ask = MSG_BLOCK_STATUS,
-                                     .block = block,
-                                     .nblocks = nblocks,
-                                     .most = most,
-                                     .done = done});
+    volume_read_begin(op->group, &op->read,
+                      &(struct volume_read){.ask = MSG_BLOCK_STATUS,
+                                            .block = block,
+                                            .nblocks = (uint32_t)(op->block + op->nblocks - block),
+                                            .most = 1,
+                                            .own_only = true,
+                                            .done = done});
 }
 
 static void read_detach_all(struct volume_read *r)
@@ -265,13 +258,14 @@ void volume_read_cancel(struct volume_read *r)
     if (!r->active)
         return;
     read_detach_all(r);
+    clone_cancel_read(r);
     list_remove(&r->link);
     r->active = false;
     buf_unref(r->buf);
     r->buf = NULL;
 }
 
-static void read_end(struct volume_read *r, int error)
+void read_end(struct volume_read *r, int error)
 {
     read_detach_all(r);
     list_remove(&r->link);
@@ -283,7 +277,40 @@ static void read_end(struct volume_read *r, int error)
     r->done(r, error);
 }
 
+void read_restart(struct volume_read *r)
+{
+    volume_read_cancel(r);
+    r->active = true;
+    r->by_block = false;
+    r->tried = r->bad = 0;
+    read_try(r->group, r, io_now(r->group->volume->reactor));
+}
+
+void read_restart_all(struct volume_group *g)
+{
+    struct list *const lists[] = {&g->reads_waiting, &g->reads_retry, &g->reads_active,
+                                  &g->reads_at_base};
+    struct list all = LIST_INIT(all);
+    for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
+        while (!list_empty(lists[i]))
+            read_move(container_of(lists[i]->next, struct volume_read, link), &all);
+    MARK_IF(!list_empty(&all), "volume: reads start again under another base");
+    while (!list_empty(&all))
+        read_restart(container_of(all.next, struct volume_read, link));
+}
+
 /* ---- answers ---- */
+
+/* The volume's replicas have answered for the whole range. */
+static void read_answered(struct volume_read *r)
+{
+    if (!clone_read_base(r)) {
+        read_end(r, 0);
+        return;
+    }
+    read_detach_all(r);
+    read_move(r, &r->group->reads_at_base);
+}
 
 /* Stores one block of a read that goes block by block. NULL means zeroes. */
 static void read_block_done(struct volume_group *g, struct volume_read *r, struct buf *one)
@@ -298,7 +325,7 @@ static void read_block_done(struct volume_group *g, struct volume_read *r, struc
     buf_unref(one);
     read_detach_all(r);
     if (++r->at == r->nblocks) {
-        read_end(r, 0);
+        read_answered(r);
         return;
     }
     r->tried = r->bad = 0;
@@ -379,10 +406,12 @@ static void data_ok(struct volume_group *g, struct volume_read *r, uint32_t repl
     }
     struct buf *blocks = data_expand(g->volume->reactor->arena, m, payload);
     if (r->by_block) {
+        block_bit_set(r->never, r->at, block_bit(m->u.data.never, 0));
         read_block_done(g, r, blocks);
     } else {
+        memcpy(r->never, m->u.data.never, sizeof r->never);
         r->buf = blocks;
-        read_end(r, 0);
+        read_answered(r);
     }
 }
 
@@ -397,7 +426,7 @@ static void answer_ok(struct volume_group *g, struct volume_read *r, uint32_t re
         r->extent = m->u.block_status.extent;
         r->n_status_extents = m->u.block_status.n;
     }
-    read_end(r, 0);
+    read_answered(r);
 }
 
 /* Returns true if the answer ended the read. */

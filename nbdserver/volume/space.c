@@ -3,7 +3,8 @@
  * A full volume: which entries get a slot when the replicas give no credit (P10, and
  * docs/internals/full-volume.md).
  *
- * - A TRIM or ZERO needs no credit, and goes ahead of the writes that wait for credit.
+ * - A TRIM or ZERO goes ahead of the writes that wait for credit. It needs credit only in a clone
+ *   or a volume with snapshots, and may use the emergency credit there.
  * - A write whose blocks all hold data that no snapshot shares borrows from the replicas' reserve.
  * - A small write may use the emergency credit, within an allowance.
  * - Any other write fails with ENOSPC, once the credits are up to date.
@@ -104,8 +105,7 @@ static int check_overwrite(struct volume_op *op)
     if (last_overlap(&g->inflight, op) != &g->inflight)
         MARK("volume: block status waits for an entry in flight");
     else if (!op->read.active)
-        volume_block_status_start(g, &op->read, op->block + op->n_held, op->nblocks - op->n_held, 1,
-                                  on_status);
+        op_ask_status(op, op->block + op->n_held, on_status);
     return -EAGAIN;
 }
 
@@ -117,7 +117,8 @@ static int take_emergency_space(struct volume_op *op)
     struct volume_group *g = op->group;
     struct volume_space *s = &g->space;
     uint64_t now = io_iteration_now(g->volume->reactor);
-    if (!op->sub_block && op->request->length > EMERGENCY_WRITE_MAX_BYTES)
+    if (request_state(op->request)->is_job ||
+        (!op->sub_block && op->request->length > EMERGENCY_WRITE_MAX_BYTES))
         return -ENOSPC;
     if (now - s->emergency_wanted_ns >= EMERGENCY_PAUSE_NS)
         s->emergency_used = 0;
@@ -134,6 +135,42 @@ static int take_emergency_space(struct volume_op *op)
         s->emergency_used += op->nblocks;
     }
     return rc;
+}
+
+/* ---- trims ---- */
+
+static int check_any_credit(struct volume_group *g, uint32_t charge)
+{
+    uint64_t now = io_iteration_now(g->volume->reactor);
+    int rc = proposer_check_credit(g->proposer, now, CREDIT_ORDINARY, charge);
+    int emergency = rc == 0 ? 0 : proposer_check_credit(g->proposer, now, CREDIT_EMERGENCY, charge);
+    return emergency == -ENOSPC ? rc : emergency;
+}
+
+/*
+ * In a clone or a volume with snapshots, a TRIM or ZERO takes map pages and may free nothing. A
+ * replica without room for them could accept no later entry, not even the deletion of a snapshot.
+ */
+static int check_zeroing(struct volume_op *op)
+{
+    struct volume_group *g = op->group;
+    struct volume *v = g->volume;
+    bool is_clone = v->membership.label.flags & LABEL_CLONE;
+    if (!is_clone && v->membership.label.table_version == 0 && !g->proposer->has_uncommitted)
+        return 0;
+    uint32_t in_flight = 0;
+    list_for_each(l, &g->inflight)
+        if (op_of(l)->kind != ENTRY_WRITE)
+            in_flight += zeroing_charge(op_of(l)->block, op_of(l)->nblocks);
+    int rc = check_any_credit(g, in_flight + zeroing_charge(op->block, op->nblocks));
+    if (rc == 0)
+        return 0;
+    if (g->proposer->has_uncommitted || (!is_clone && !volume_table_fetch(v)))
+        return -EAGAIN;
+    if (!is_clone && table_count_snapshots(v->table.copy) == 0)
+        return 0;
+    MARK("volume: a trim lacks space for its map pages");
+    return in_flight > 0 ? -EAGAIN : rc;
 }
 
 /* ---- the decision ---- */
@@ -165,7 +202,10 @@ int space_propose(struct volume_op *op)
 {
     struct volume_group *g = op->group;
     struct entry *e = op->entry;
-    int rc = group_propose(g, e);
+    int rc = e->kind == ENTRY_WRITE ? 0 : check_zeroing(op);
+    if (rc != 0)
+        return rc == -ENOSPC ? refuse_or_wait(op) : rc;
+    rc = group_propose(g, e);
     if (rc == -ENOSPC) {
         rc = check_overwrite(op);
         if (rc == -ENOSPC)

@@ -101,9 +101,24 @@ static void group_give_session_entry(struct volume_group *g)
 
 /* ---- requests ---- */
 
-void request_done(struct export_request *r, struct volume *v)
+void request_begin(struct volume *v, struct export_request *r)
 {
-    assert(r->pending == 0 && list_empty(&request_state(r)->ops));
+    struct request_state *s = request_state(r);
+    r->error = 0;
+    r->pending = 1; /* Keeps the request from completing before all its ops exist. */
+    *s = (struct request_state){.submitted_ns = io_iteration_now(v->reactor)};
+    list_init(&s->ops);
+    list_push_back(&v->requests, &r->link);
+    v->n_requests++;
+    v->reactor->queue_depth++;
+}
+
+void request_put(struct volume *v, struct export_request *r)
+{
+    assert(r->pending > 0);
+    if (--r->pending > 0)
+        return;
+    assert(list_empty(&request_state(r)->ops));
     list_remove(&r->link);
     v->n_requests--;
     v->reactor->queue_depth--;
@@ -120,19 +135,19 @@ static bool is_beyond_end(const struct volume *v, const struct export_request *r
            (r->length > v->export.size_bytes || r->offset > v->export.size_bytes - r->length);
 }
 
+/* During a rollback the volume is half restored, whichever holder has begun it. */
+static bool refuses_clients(const struct volume *v)
+{
+    const struct label *label = &v->membership.label;
+    return v->change.evicted || label->state == LABEL_DELETED || label->job == LABEL_JOB_ROLLBACK;
+}
+
 static void volume_submit(struct export *x, struct export_request *r)
 {
     struct volume *v = container_of(x, struct volume, export);
-    struct request_state *s = request_state(r);
-    r->error = 0;
-    r->pending = 1; /* Keeps the request from completing before all its ops exist. */
-    *s = (struct request_state){.submitted_ns = io_iteration_now(v->reactor)};
-    list_init(&s->ops);
-    list_push_back(&v->requests, &r->link);
-    v->n_requests++;
-    v->reactor->queue_depth++;
-    if (v->fencing || v->closing ||
-        (r != &v->change.trim && (v->change.evicted || v->membership.label.state == LABEL_DELETED)))
+    request_begin(v, r);
+    v->client_request_ns = request_state(r)->submitted_ns;
+    if (v->fencing || v->closing || (r != &v->change.trim && refuses_clients(v)))
         r->error = ESHUTDOWN;
     else if (is_beyond_end(v, r))
         r->error = r->op == EXPORT_WRITE || r->op == EXPORT_ZERO ? ENOSPC : EINVAL;
@@ -149,13 +164,13 @@ static void volume_submit(struct export *x, struct export_request *r)
      * answered, so they are durable on a majority. A FLUSH therefore has nothing to do or wait for,
      * and neither has FUA.
      */
-    if (--r->pending == 0)
-        request_done(r, v);
+    request_put(v, r);
     volume_pump(v);
 }
 
 static void fail_all(struct volume *v, int error)
 {
+    job_stop(v);
     while (!list_empty(&v->requests))
         request_fail(v, container_of(v->requests.next, struct export_request, link), error);
     for (uint32_t i = 0; i < v->n_groups; i++) {
@@ -166,7 +181,7 @@ static void fail_all(struct volume *v, int error)
                 op_finish(v, container_of(rest[k]->next, struct volume_op, link), error);
         assert(list_empty(&g->queue) && list_empty(&g->granted) && block_locks_empty(&g->locks));
         assert(list_empty(&g->reads_active) && list_empty(&g->reads_retry) &&
-               list_empty(&g->reads_waiting));
+               list_empty(&g->reads_waiting) && list_empty(&g->reads_at_base));
     }
 }
 
@@ -191,7 +206,8 @@ bool request_reads_in_vain(struct export_request *r)
 {
     list_for_each(p, &request_state(r)->ops) {
         const struct volume_read *read = &container_of(p, struct volume_op, of_request)->read;
-        if (read->active && read->retry_delay_ns != 0)
+        if (read->base ? snapshot_read_is_stuck(read->base)
+                       : read->active && read->retry_delay_ns != 0)
             return true;
     }
     return false;
@@ -322,12 +338,14 @@ static void group_pump(struct volume_group *g)
          */
         return;
     members_follow_log(v);
+    clone_follow_label(v);
     if (g->state_changed || v->membership_is_new) {
         g->state_changed = false;
         volume_update_state(v);
     }
     write_chosen(g);
     orders_pump(v);
+    job_pump(v);
     if (!orders_block_writes(v))
         write_pump(g);
     read_pump(g);
@@ -683,8 +701,9 @@ static int group_init(struct volume_group *g, struct volume *v, uint64_t id)
     if (!g->ring || !g->proposer || !g->attempts)
         return -ENOMEM;
     block_locks_init(&g->locks);
-    struct list *const lists[] = {&g->granted,       &g->queue,       &g->unplaced,    &g->inflight,
-                                  &g->reads_waiting, &g->reads_retry, &g->reads_active};
+    struct list *const lists[] = {&g->granted,      &g->queue,         &g->unplaced,
+                                  &g->inflight,     &g->reads_waiting, &g->reads_retry,
+                                  &g->reads_active, &g->reads_at_base};
     for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
         list_init(lists[i]);
     g->read_timer.fn = read_timer_fn;
@@ -803,6 +822,7 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
     v->close_user = user;
     orders_fail(v, "the front end has released the volume");
     fail_all(v, ESHUTDOWN);
+    clone_close(v);
     timer_cancel(v->reactor, &v->tick);
     v->tick.fn = on_closed;
     for (uint32_t i = 0; i < v->n_groups; i++) {

@@ -9,7 +9,7 @@
 #ifndef QBD_NBDSERVER_VOLUME_VOLUME_H
 #define QBD_NBDSERVER_VOLUME_VOLUME_H
 
-#include "base/cluster/book.h"
+#include "base/cluster/rpc.h"
 #include "base/io/io.h"
 #include "base/proto/msg.h"
 #include "nbdserver/nbd/export.h"
@@ -27,6 +27,8 @@ struct volume_budget {
 
 struct volume_options {
     const struct book *book; /* Gives addresses and the lease. It must outlive the volume. */
+    /* For a clone's base and for jobs, until volume_close(). The catalog needs none. */
+    struct rpc *rpc;
     uint64_t group;
     /*
      * Any committed membership of the group, with its size. It is copied. It says whom to ask
@@ -93,6 +95,9 @@ bool volume_has_lease(const struct volume *v);
  * refuse the client, for example because its state is not LABEL_LIVE.
  */
 bool volume_admits(const struct volume *v);
+
+/* Returns true if this session works on a flatten or a rollback. The owner should keep it open. */
+bool volume_has_job(const struct volume *v);
 
 /*
  * Returns true if a majority of the known voters is unreachable or does not have the volume. The

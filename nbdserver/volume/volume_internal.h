@@ -29,6 +29,7 @@
 #include "base/util/crc32c.h"
 #include "base/util/log.h"
 #include "consensus/proposer.h"
+#include "nbdserver/snapshot/reader.h"
 #include "nbdserver/volume/block_lock.h"
 #include "nbdserver/volume/observer.h"
 #include "nbdserver/volume/replica_link.h"
@@ -115,12 +116,14 @@ struct read_replica {
 
 /* A request for blocks or their status, which any replica may answer. Its owner embeds it. */
 struct volume_read {
-    struct list link; /* in the group's reads_waiting, reads_retry or reads_active */
+    struct list link; /* In one of the group's lists of reads. */
     struct volume_group *group;
     uint16_t ask; /* MSG_READ, MSG_CACHE or MSG_BLOCK_STATUS */
     uint64_t block;
     uint32_t nblocks;
     uint32_t most; /* For BLOCK_STATUS: the most extents to return. */
+    bool own_only; /* A clone's base is not asked, so the extents may have STATUS_EXTENT_NEVER. */
+    uint64_t born_after, born_through; /* See the request for changes in struct msg. */
     /*
      * `error` is 0 or EIO. After a successful READ, buf holds the blocks and the owner owns the
      * reference. buf is NULL if all blocks are zero.
@@ -130,7 +133,7 @@ struct volume_read {
     /* For BLOCK_STATUS: n_status_extents extents, valid only during done(). */
     const struct status_extent *extent;
     uint32_t n_status_extents;
-    /* The remaining fields are private to read.c. */
+    /* The remaining fields are private to read.c and clone.c. */
     /*
      * Bit masks of replicas for the current range and round of attempts. `bad` has the replicas
      * that answered BAD or sent damaged data.
@@ -147,6 +150,9 @@ struct volume_read {
      */
     bool by_block;
     uint32_t at; /* With by_block: the index of the block that is being read. */
+    uint64_t never[ENTRY_MAX_BLOCKS / 64]; /* The blocks that a clone has not written. */
+    struct snapshot_read *base;            /* Set while the clone's base is being asked. */
+    bool base_was_gone;
 };
 
 enum op_state { OP_LOCK, OP_READ, OP_QUEUED, OP_INFLIGHT };
@@ -164,6 +170,7 @@ struct volume_op {
     uint32_t nblocks;
     struct buf *payload; /* For WRITE: the op owns this reference until the entry takes it. */
     uint32_t payload_off;
+    bool only_if_never; /* It fails with EAGAIN if one of its blocks was ever written. */
     bool sub_block;
     uint32_t sub_off, sub_len; /* For a sub-block op: the bytes of the block that change. */
     const uint8_t *sub_data; /* Their new value, within the request's payload. NULL means zeroes. */
@@ -196,6 +203,7 @@ struct request_state {
     /* The blocks that have no op yet. A long range has only a limited number of ops at a time. */
     uint64_t next, end;
     enum entry_kind kind;
+    bool is_job; /* It belongs to a flatten or a rollback, and has no client. */
 };
 static_assert(sizeof(struct request_state) <= sizeof(((struct export_request *)0)->scratch),
               "request_state fits the request's scratch");
@@ -266,6 +274,7 @@ struct volume_group {
     struct list reads_waiting; /* Reads that wait for the lease. */
     struct list reads_retry;   /* Reads that wait for a replica, until retry_at_ns. */
     struct list reads_active;
+    struct list reads_at_base; /* Reads that wait for a clone's base. */
     struct read_replica replica[VOLUME_LINKS_MAX];
     struct read_attempt *attempts;
     uint32_t n_attempts; /* The number of initialized elements. */
@@ -288,6 +297,7 @@ struct member_change {
     } state;
     struct order order;
     struct pending_order *pending;
+    bool ends_job;     /* It is the holder's own order. */
     bool relabels;     /* It changes the label. */
     bool evicted;      /* The clients were disconnected for it. */
     struct log_pos at; /* In CHANGE_PROPOSED: the position of its entry. */
@@ -368,6 +378,10 @@ struct volume {
     struct volume_orders orders;
     struct member_change change;
     struct volume_table table;
+    struct clone_base base;              /* The base that the reads under way were started with. */
+    struct snapshot_reader *base_reader; /* NULL if there is no base. */
+    struct job *job;                     /* NULL unless this session works on the label's job. */
+    uint64_t client_request_ns;          /* The time of the last request of a client. */
     uint32_t n_groups;
     struct volume_group group[VOLUME_GROUPS_MAX];
     struct list requests; /* The unanswered requests, in the order of arrival. */
@@ -417,8 +431,9 @@ void volume_group_step(struct volume_group *g, struct proposer_event ev);
 extern const struct replica_link_handler volume_link_handler;
 /* Submits an entry for a slot and handles the effects. Returns the result of proposer_submit(). */
 MUST_USE int group_propose(struct volume_group *g, struct entry *e);
-/* Removes a request from the list and calls its `done`. No op may refer to it any more. */
-void request_done(struct export_request *r, struct volume *v);
+/* Lists a request. It stays pending until its ops are done and request_put() was called once. */
+void request_begin(struct volume *v, struct export_request *r);
+void request_put(struct volume *v, struct export_request *r);
 /* True if the request reads a block that none of the connected replicas could deliver. */
 bool request_reads_in_vain(struct export_request *r);
 
@@ -476,6 +491,8 @@ void orders_unplaced(struct volume *v);
  * The volume must be serving.
  */
 uint64_t orders_size_bytes(const struct volume *v);
+/* Orders a label without the finished job. No other change may be under way. */
+void orders_end_job(struct volume *v);
 /* Fails the change under way. If the volume is closing, it fails all orders. */
 void orders_fail(struct volume *v, const char *text);
 
@@ -492,6 +509,24 @@ void volume_table_apply(struct volume *v, const struct table_change *change,
                         const struct log_pos *at);
 void volume_table_forget(struct volume *v);
 
+/* ---- nbdserver/volume/clone.c ---- */
+struct snapshot_reader *clone_open_reader(struct volume *v, const struct clone_base *snapshot);
+/* Makes v->base follow the label. Call it before any read is sent under a new membership. */
+void clone_follow_label(struct volume *v);
+/* Closes the base. No read may be under way. */
+void clone_close(struct volume *v);
+/* Returns true if the replica's answer needs the base. The read then ends later. */
+bool clone_read_base(struct volume_read *r);
+void clone_cancel_read(struct volume_read *r);
+
+/* ---- nbdserver/volume/job.c ---- */
+/* Begins, continues or stops the label's job. It runs after the orders and before the writes. */
+void job_pump(struct volume *v);
+/* Drops the job's reads, and its writes that have no slot. */
+void job_stop(struct volume *v);
+/* Sets the reply's fields that describe the job. */
+void job_progress(const struct volume *v, struct order_reply *reply);
+
 /* ---- nbdserver/volume/write.c ---- */
 struct volume_op *op_new(struct volume *v, struct volume_group *g, struct export_request *r);
 /*
@@ -500,6 +535,10 @@ struct volume_op *op_new(struct volume *v, struct volume_group *g, struct export
  */
 void op_finish(struct volume *v, struct volume_op *op, int error);
 void write_submit(struct volume *v, struct export_request *r);
+/* Adds an op to a job's request. It writes the blocks at buf->data + off, or trims if buf is NULL.
+ */
+void write_copy(struct volume *v, struct export_request *r, struct block_range range,
+                struct buf *buf, uint32_t off, bool only_if_never);
 /* Continues the ops whose lock was granted, and assigns slots to queued ops. */
 void write_pump(struct volume_group *g);
 /* Finishes the ops whose slots are at most g->chosen. */
@@ -559,21 +598,24 @@ void read_init(struct volume_group *g);
 /* Clears the latencies and counters of a link that gets another member. */
 void read_forget_replica(struct volume_group *g, uint32_t replica);
 void read_submit(struct volume *v, struct export_request *r);
-/* Starts a read. read->done is called later, from a message or a timer, never from this call. */
+/*
+ * Starts the read that the public fields of `what` describe. read->done is called later, from a
+ * message or a timer, never from this call. A BLOCK_STATUS may end before its range does.
+ */
+void volume_read_begin(struct volume_group *g, struct volume_read *read,
+                       const struct volume_read *what);
+/* Starts a READ. */
 void volume_read_start(struct volume_group *g, struct volume_read *read, uint64_t block,
                        uint32_t nblocks, void (*done)(struct volume_read *, int));
-/* Like volume_read_start(), but only asks a replica to load the blocks into its memory. */
-void volume_cache_start(struct volume_group *g, struct volume_read *read, uint64_t block,
-                        uint32_t nblocks, void (*done)(struct volume_read *, int));
-/*
- * Like volume_read_start(), but asks for at most `most` extents, starting at `block`. They may end
- * before the range does.
- */
-void volume_block_status_start(struct volume_group *g, struct volume_read *read, uint64_t block,
-                               uint32_t nblocks, uint32_t most,
-                               void (*done)(struct volume_read *, int));
+/* Asks for the first extent of the op's blocks from `block` on, without a clone's base. */
+void op_ask_status(struct volume_op *op, uint64_t block, void (*done)(struct volume_read *, int));
 /* Cancels a read. Its `done` is not called, and late answers are dropped. */
 void volume_read_cancel(struct volume_read *read);
+/* Ends a read that needs no further answer. */
+void read_end(struct volume_read *r, int error);
+/* These functions discard what a read has received, and ask again. */
+void read_restart(struct volume_read *r);
+void read_restart_all(struct volume_group *g);
 void read_pump(struct volume_group *g);
 void read_timer_fn(struct timer *t);
 void read_link_down(struct volume_group *g, uint32_t replica);

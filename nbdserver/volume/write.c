@@ -52,13 +52,6 @@ struct volume_op *op_new(struct volume *v, struct volume_group *g, struct export
 
 static void range_go_on(struct volume *v, struct export_request *r);
 
-static void request_put(struct volume *v, struct export_request *r)
-{
-    assert(r->pending > 0);
-    if (--r->pending == 0)
-        request_done(r, v);
-}
-
 void op_finish(struct volume *v, struct volume_op *op, int error)
 {
     struct export_request *r = op->request;
@@ -139,11 +132,34 @@ static void sub_block_read_done(struct volume_read *read, int error)
     v->pump_again = true;
 }
 
+/*
+ * The op holds its exclusive lock, so all earlier writes of its blocks are chosen, and no later
+ * write gets ahead of it. An answer from before the lock could hide a client's write.
+ */
+static void never_status_done(struct volume_read *read, int error)
+{
+    struct volume_op *op = container_of(read, struct volume_op, read);
+    struct volume_group *g = op->group;
+    if (error || !(read->extent[0].flags & STATUS_EXTENT_NEVER)) {
+        MARK("volume: a client has written a block before the flatten");
+        op_finish(g->volume, op, error ? error : EAGAIN);
+    } else if (read->extent[0].nblocks < read->nblocks) {
+        op_ask_status(op, read->block + read->extent[0].nblocks, never_status_done);
+    } else {
+        space_enqueue(op);
+        block_lock_downgrade(&g->locks, &op->lock);
+        g->volume->pump_again = true;
+    }
+}
+
 static void op_locked(struct volume_op *op)
 {
     if (op->sub_block) {
         op->state = OP_READ;
         volume_read_start(op->group, &op->read, op->block, 1, sub_block_read_done);
+    } else if (op->only_if_never) {
+        op->state = OP_READ;
+        op_ask_status(op, op->block, never_status_done);
     } else {
         space_enqueue(op);
     }
@@ -158,8 +174,8 @@ static void op_granted(struct block_lock *lock)
 static void op_begin(struct volume_op *op)
 {
     op->state = OP_LOCK;
-    if (block_lock_acquire(&op->group->locks, &op->lock, op->block, op->nblocks, op->sub_block,
-                           op_granted))
+    if (block_lock_acquire(&op->group->locks, &op->lock, op->block, op->nblocks,
+                           op->sub_block || op->only_if_never, op_granted))
         op_locked(op);
 }
 
@@ -282,6 +298,16 @@ void write_submit(struct volume *v, struct export_request *r)
         at += r->data_len[i];
     }
     assert(at == r->offset + r->length);
+}
+
+void write_copy(struct volume *v, struct export_request *r, struct block_range range,
+                struct buf *buf, uint32_t off, bool only_if_never)
+{
+    struct volume_op *op = op_for(v, r, buf ? ENTRY_WRITE : ENTRY_TRIM, range.block, range.nblocks);
+    op->payload = buf ? buf_ref(buf) : NULL;
+    op->payload_off = buf ? off : 0;
+    op->only_if_never = only_if_never;
+    op_begin(op);
 }
 
 /* ---- slots ---- */

@@ -7,6 +7,7 @@
 
 #include <cmocka.h>
 
+#include "base/io/error.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "tests/lib/base/record.h"
@@ -26,6 +27,38 @@ static struct uuid id_of(unsigned n)
     return u;
 }
 
+static unsigned host_number(const struct rig *rig, unsigned i)
+{
+    return REPLICAS * rig->depth + i + 1;
+}
+
+static void add_disks(struct rig *rig)
+{
+    rig->group = GROUP + rig->depth;
+    rig->members = (struct membership){
+        .n_voters = REPLICAS,
+        .size_blocks = FAKE_BLOCKS,
+        .label = {.name = "vol0", .token = 1, .n_replicas = REPLICAS, .level = 1}};
+    for (unsigned i = 0; i < REPLICAS; i++) {
+        struct node *rc = &rig->disk[i];
+        snprintf(rc->name, sizeof rc->name, "replica-%u", host_number(rig, i));
+        snprintf(rc->address, sizeof rc->address, "replica-%u:7000", host_number(rig, i));
+        rc->identity = id_of(host_number(rig, i));
+        rc->role = ROLE_REPLICA;
+        memcpy(rc->host, rc->name, sizeof rc->host);
+        book_publish(rig->book, rc);
+        rig->members.voter[i] = rc->identity;
+    }
+}
+
+static void open_replicas(struct rig *rig)
+{
+    for (unsigned i = 0; i < REPLICAS; i++)
+        fake_replica_open(&rig->replica[i], rig->world, rig->disk[i].name, &rig->cluster,
+                          &rig->disk[i].identity, &rig->members, rig->group, rig->replica,
+                          REPLICAS);
+}
+
 struct rig *rig_bare(uint64_t seed)
 {
     struct rig *rig = calloc(1, sizeof *rig);
@@ -36,20 +69,7 @@ struct rig *rig_bare(uint64_t seed)
     rig->book = book_new(&rig->cluster);
     book_merge_settings(rig->book,
                         &(struct cluster_settings){.version = 1, .level = 1, .lease_ms = 1000});
-    rig->members = (struct membership){
-        .n_voters = REPLICAS,
-        .size_blocks = FAKE_BLOCKS,
-        .label = {.name = "vol0", .token = 1, .n_replicas = REPLICAS, .level = 1}};
-    for (unsigned i = 0; i < REPLICAS; i++) {
-        struct node *rc = &rig->disk[i];
-        snprintf(rc->name, sizeof rc->name, "replica-%u", i + 1);
-        snprintf(rc->address, sizeof rc->address, "replica-%u:7000", i + 1);
-        rc->identity = id_of(i + 1);
-        rc->role = ROLE_REPLICA;
-        memcpy(rc->host, rc->name, sizeof rc->host);
-        book_publish(rig->book, rc);
-        rig->members.voter[i] = rc->identity;
-    }
+    add_disks(rig);
     return rig;
 }
 
@@ -60,9 +80,7 @@ struct rig *rig_new(uint64_t seed)
                                                          {"replica-3:7000", true, 2, 1}};
     struct rig *rig = rig_bare(seed);
     record_frames(rig->world, "link", answers, REPLICAS);
-    for (unsigned i = 0; i < REPLICAS; i++)
-        fake_replica_open(&rig->replica[i], rig->world, rig->disk[i].name, &rig->cluster,
-                          &rig->disk[i].identity, &rig->members, GROUP, rig->replica, REPLICAS);
+    open_replicas(rig);
     return rig;
 }
 
@@ -95,11 +113,13 @@ void rig_start_frontend(struct rig *rig, unsigned i, uint64_t fail_after_ns)
 {
     struct rig_frontend *f = &rig->frontend[i];
     char host[32];
-    snprintf(host, sizeof host, "frontend-%u", i + 1);
+    snprintf(host, sizeof host, "frontend-%u", host_number(rig, i));
     *f = (struct rig_frontend){.rig = rig, .sim = sim_reactor_new(rig->world, host, 1u << 30)};
     f->reactor = sim_reactor_io(f->sim);
+    f->rpc = rpc_new(f->reactor, rig->book, &(struct node){.role = ROLE_FRONTEND}, NULL);
     struct volume_options o = {.book = rig->book,
-                               .group = GROUP,
+                               .rpc = f->rpc,
+                               .group = rig->group,
                                .hint = &rig->members,
                                .budget = rig->budget,
                                .frontend_name = host,
@@ -126,6 +146,7 @@ void rig_stop_frontend(struct rig *rig, unsigned i)
     if (!f->volume)
         return;
     volume_close(f->volume, on_closed, f);
+    rpc_free(f->rpc);
     assert_true(sim_run_until(rig->world, is_closed, f, 5 * NS_PER_S));
     sim_run_for(rig->world, NS_PER_MS);
     volume_free(f->volume);
@@ -147,9 +168,11 @@ void rig_free(struct rig *rig)
         free(q->extent);
         free(q);
     }
-    sim_world_free(rig->world);
-    book_free(rig->book);
-    log_set_sink(NULL, NULL);
+    if (rig->depth == 0) {
+        sim_world_free(rig->world);
+        book_free(rig->book);
+        log_set_sink(NULL, NULL);
+    }
     free(rig);
 }
 
@@ -167,6 +190,25 @@ void rig_attach(struct rig *rig, unsigned i)
 struct rig *rig_attached(uint64_t seed)
 {
     struct rig *rig = rig_new(seed);
+    rig_start_frontend(rig, 0, 0);
+    rig_attach(rig, 0);
+    return rig;
+}
+
+struct rig *rig_clone(struct rig *origin)
+{
+    struct snapshot_row row = take_snapshot(origin, "base");
+    struct rig *rig = calloc_must(1, sizeof *rig);
+    rig->world = origin->world;
+    rig->cluster = origin->cluster;
+    rig->book = origin->book;
+    rig->depth = origin->depth + 1;
+    add_disks(rig);
+    assert_int_equal(change_table(origin, TABLE_PIN, "base", rig->group), 0);
+    snprintf(rig->members.label.name, NAME_MAX_BYTES, "vol%u", rig->depth);
+    rig->members.label.flags = LABEL_CLONE;
+    rig->members.label.base = (struct clone_base){origin->group, row.ref, row.size_blocks};
+    open_replicas(rig);
     rig_start_frontend(rig, 0, 0);
     rig_attach(rig, 0);
     return rig;
@@ -392,24 +434,24 @@ void check_value(struct rig *rig, uint64_t offset, uint32_t length, uint8_t valu
                      value);
 }
 
-static void host(char to[32], const char *kind, unsigned i)
+static void host(char to[32], const char *kind, unsigned number)
 {
-    snprintf(to, 32, "%s-%u", kind, i + 1);
+    snprintf(to, 32, "%s-%u", kind, number);
 }
 
 void cut(struct rig *rig, unsigned frontend, unsigned replica)
 {
     char a[32], b[32];
-    host(a, "frontend", frontend);
-    host(b, "replica", replica);
+    host(a, "frontend", host_number(rig, frontend));
+    host(b, "replica", host_number(rig, replica));
     sim_cut(rig->world, a, b);
 }
 
 void heal(struct rig *rig, unsigned frontend, unsigned replica)
 {
     char a[32], b[32];
-    host(a, "frontend", frontend);
-    host(b, "replica", replica);
+    host(a, "frontend", host_number(rig, frontend));
+    host(b, "replica", host_number(rig, replica));
     sim_heal(rig->world, a, b);
 }
 

@@ -20,6 +20,7 @@ struct rig_frontend {
     struct rig *rig;
     struct sim_reactor *sim;
     struct reactor *reactor;
+    struct rpc *rpc;
     struct volume *volume;
     struct export *export;
     unsigned fenced, states;
@@ -46,6 +47,9 @@ struct rig {
     struct sim_world *world;
     struct uuid cluster;
     struct book *book;
+    /* A clone's rig shares the world and the book, and has hosts of its own. */
+    unsigned depth;
+    uint64_t group;
     struct node disk[REPLICAS];
     struct membership members; /* The founders. Front ends start with it as their hint. */
     struct volume_budget *budget;
@@ -68,6 +72,11 @@ void rig_stop_frontend(struct rig *rig, unsigned i);
 void rig_attach(struct rig *rig, unsigned i);
 /* A rig whose first front end is attached. */
 struct rig *rig_attached(uint64_t seed);
+/*
+ * Takes and pins the snapshot "base", and returns an attached rig for a clone of it. Free it before
+ * the origin's rig. The origin's front end is needed no more.
+ */
+struct rig *rig_clone(struct rig *origin);
 
 /* data: the bytes of a WRITE (copied), NULL: length times value. */
 struct request *submit(struct rig_frontend *f, enum export_op op, uint64_t offset, uint32_t length,

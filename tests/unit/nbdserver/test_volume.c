@@ -431,6 +431,7 @@ static void test_crash_of_the_front_end(void **state)
     assert_true(rig->open > 0);
     sim_reactor_crash(f->sim, SIM_KILL);
     volume_free(f->volume);
+    rpc_free(f->rpc);
     f->volume = NULL;
     for (struct request *q = rig->requests; q; q = q->next)
         q->done = true; /* nobody is there to be told */

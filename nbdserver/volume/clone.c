@@ -1,0 +1,109 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Reads of a clone: the blocks for which its own replica answers NEVER come from its base
+ * (docs/internals/snapshots.md#clones). Writes need nothing, because they replace whole blocks.
+ *
+ * Invariant: an answer is combined with the base under which it was requested. After flattening,
+ * NEVER means zeroes, so a change of the base starts all reads again.
+ */
+#include "nbdserver/volume/volume_internal.h"
+
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+
+struct snapshot_reader *clone_open_reader(struct volume *v, const struct clone_base *snapshot)
+{
+    struct snapshot_reader_options o = {.reactor = v->reactor,
+                                        .rpc = v->options.rpc,
+                                        .book = v->options.book,
+                                        .fail_after_ns = v->options.fail_after_ns};
+    return snapshot_reader_open(&o, snapshot, NULL);
+}
+
+void clone_close(struct volume *v)
+{
+    snapshot_reader_close(v->base_reader);
+    v->base_reader = NULL;
+}
+
+void clone_follow_label(struct volume *v)
+{
+    const struct clone_base *base = &v->membership.label.base;
+    if (base->group == v->base.group || v->closing)
+        return;
+    job_stop(v);
+    read_restart_all(&v->group[0]);
+    clone_close(v);
+    v->base = *base;
+    if (base->group != 0)
+        v->base_reader = clone_open_reader(v, base);
+}
+
+void clone_cancel_read(struct volume_read *r)
+{
+    if (!r->base)
+        return;
+    snapshot_read_cancel(r->base);
+    contents_free(&r->base->contents);
+    free(r->base);
+    r->base = NULL;
+}
+
+static void on_base_read(struct snapshot_read *read, int error)
+{
+    struct volume_read *r = read->user;
+    struct volume *v = r->group->volume;
+    struct contents c = read->contents;
+    free(read);
+    r->base = NULL;
+    if (error == ENOENT && !r->base_was_gone) {
+        /* A later holder may have flattened the clone. The new read needs a lease, so it ends only
+         * if this front end still holds the volume. */
+        MARK("volume: a read meets a base that is gone");
+        r->base_was_gone = true;
+        read_restart(r);
+    } else {
+        r->buf = c.buf;
+        c.buf = NULL;
+        r->extent = c.extent;
+        r->n_status_extents = c.n_extents;
+        read_end(r, error ? EIO : 0);
+    }
+    contents_free(&c);
+    volume_pump(v);
+}
+
+/* Returns what the clone's replica has answered. It takes r->buf. */
+static struct contents own_contents(struct volume_read *r)
+{
+    struct contents c = contents_new(r->ask, r->block, r->nblocks, r->most);
+    if (r->ask == MSG_READ) {
+        memcpy(c.missing, r->never, sizeof c.missing);
+        c.buf = r->buf;
+        r->buf = NULL;
+    } else if (r->ask == MSG_BLOCK_STATUS) {
+        c.n_extents = r->n_status_extents;
+        c.extent = realloc_must(c.extent, c.n_extents * sizeof *c.extent);
+        memcpy(c.extent, r->extent, c.n_extents * sizeof *c.extent);
+    }
+    return c;
+}
+
+bool clone_read_base(struct volume_read *r)
+{
+    struct volume *v = r->group->volume;
+    if (!v->base_reader || r->own_only)
+        return false;
+    struct contents c = own_contents(r);
+    if (contents_missing(&c, 0, v->base.size_blocks).nblocks == 0) {
+        r->buf = c.buf;
+        free(c.extent);
+        return false;
+    }
+    MARK("volume: a clone reads its base");
+    r->base = calloc_must(1, sizeof *r->base);
+    *r->base = (struct snapshot_read){.contents = c, .done = on_base_read, .user = r};
+    snapshot_read_start(v->base_reader, r->base);
+    return true;
+}

@@ -1,0 +1,454 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The job in a volume's label: a flatten or a rollback (docs/internals/snapshots.md#jobs).
+ *
+ * Both copy from a snapshot, the *source*, with ordinary entries. A scan finds the chunks that may
+ * need work. A worker takes one such chunk, asks which of its blocks are wanted, reads those from
+ * the source and writes them. At the end the holder commits a label without the job.
+ *
+ * Invariants:
+ * - A finished block is no longer wanted. So a job has no durable state besides the label, and can
+ *   be stopped and begun again at any time.
+ * - No entry of a job gets a slot after a label that ends or replaces the job.
+ * - Callbacks only record results, and job_pump() acts on them.
+ */
+#include "nbdserver/volume/volume_internal.h"
+
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "base/util/text.h"
+#include "nbdserver/snapshot/answer.h"
+
+#define WORKERS_MAX 8u /* Each holds at most one chunk in memory. */
+#define SCAN_EXTENTS 256u
+/* For this long after a client's request, one worker runs, and only for half of the time. */
+#define BESIDE_CLIENTS_NS (200 * NS_PER_MS)
+#define PAUSE_MAX_NS (100 * NS_PER_MS)
+#define RETRY_NS NS_PER_S
+
+struct worker {
+    struct job *job;
+    enum { WORKER_IDLE, WORKER_DUE, WORKER_ASKING, WORKER_READING, WORKER_WRITING } state;
+    bool waits;        /* The request of its state is not done. */
+    int error;         /* The result of that request. */
+    int last_failure;  /* The reason why the chunk is tried again, or 0. */
+    uint64_t begin_ns; /* The earliest time for a next attempt, or the start of the current one. */
+    struct block_range chunk;
+    uint32_t n_asked; /* `wanted` is known for this many blocks. */
+    uint64_t wanted[CHUNK_BLOCKS / 64];
+    struct volume_read status;
+    struct snapshot_read source;
+    struct export_request write;
+};
+
+struct scan {
+    uint64_t next, end; /* The blocks that no worker has been given. */
+    /* The last answer, from extent[i] on, which begins at the block `begin`. */
+    struct status_extent extent[SCAN_EXTENTS];
+    uint32_t i, n;
+    uint64_t begin;
+    bool waits;
+    int last_failure;
+    uint64_t retry_at_ns;
+    struct volume_read own;      /* A rollback scans the volume's changes. */
+    struct snapshot_read source; /* A flatten scans the base's data. */
+};
+
+struct job {
+    struct volume *volume;
+    bool flattens;
+    struct snapshot_reader *source;
+    uint64_t born_after, born_through; /* A rollback's range of births. Both are 0 otherwise. */
+    struct scan scan;
+    struct worker worker[WORKERS_MAX];
+    uint64_t order_at_ns; /* The earliest time to propose the final label. */
+    struct timer timer;
+    struct error_filter log_filter;
+};
+
+static const char *job_name(const struct job *j)
+{
+    return j->flattens ? "flattening" : "the rollback";
+}
+
+static void wake_at(struct job *j, uint64_t at_ns)
+{
+    if (!j->timer.heap_index || at_ns < j->timer.at_ns)
+        timer_set(j->volume->reactor, &j->timer, at_ns);
+}
+
+static void note_failure(struct job *j, int error)
+{
+    const char *why = error == ENOSPC ? "the replicas have no space; delete snapshots or add disks"
+                      : error == ENOENT ? "the snapshot from which it copies no longer exists"
+                                        : "blocks cannot be read or written; see qbd status";
+    MARK("job: waits after a failure");
+    if (error_filter_admits(&j->log_filter, io_now(j->volume->reactor), why))
+        log_warning("volume %s: %s waits, because %s", j->volume->name, job_name(j), why);
+}
+
+/* Asks the volume itself which blocks were never written, or have changed since the snapshot. */
+static void ask_volume(struct job *j, struct volume_read *read, uint64_t block, uint64_t end,
+                       void (*done)(struct volume_read *, int))
+{
+    volume_read_begin(&j->volume->group[0], read,
+                      &(struct volume_read){.ask = MSG_BLOCK_STATUS,
+                                            .block = block,
+                                            .nblocks = (uint32_t)min_u64(end - block, UINT32_MAX),
+                                            .most = SCAN_EXTENTS,
+                                            .own_only = true,
+                                            .born_after = j->born_after,
+                                            .born_through = j->born_through,
+                                            .done = done});
+}
+
+/* ---- the scan ---- */
+
+static void scan_done(struct job *j, const struct status_extent *extent, uint32_t n, int error)
+{
+    struct scan *s = &j->scan;
+    s->waits = false;
+    s->last_failure = error;
+    s->begin = s->next;
+    s->i = 0;
+    s->n = error ? 0 : n;
+    if (error) {
+        s->retry_at_ns = io_now(j->volume->reactor) + RETRY_NS;
+        note_failure(j, error);
+    } else {
+        memcpy(s->extent, extent, n * sizeof *extent);
+    }
+}
+
+static void on_volume_scanned(struct volume_read *read, int error)
+{
+    scan_done(container_of(read, struct job, scan.own), read->extent, read->n_status_extents,
+              error);
+}
+
+static void on_base_scanned(struct snapshot_read *read, int error)
+{
+    struct job *j = read->user;
+    scan_done(j, read->contents.extent, read->contents.n_extents, error);
+    contents_free(&read->contents);
+    volume_pump(j->volume);
+}
+
+static void scan_ask(struct job *j)
+{
+    struct scan *s = &j->scan;
+    s->waits = true;
+    if (!j->flattens) {
+        ask_volume(j, &s->own, s->next, s->end, on_volume_scanned);
+        return;
+    }
+    uint32_t nblocks = (uint32_t)min_u64(s->end - s->next, UINT32_MAX);
+    s->source = (struct snapshot_read){
+        .contents = contents_new(MSG_BLOCK_STATUS, s->next, nblocks, SCAN_EXTENTS),
+        .done = on_base_scanned,
+        .user = j};
+    snapshot_read_start(j->source, &s->source);
+}
+
+/* Moves scan.next to a block that may need work. Returns false if none is known now. */
+static bool scan_advance(struct job *j, uint64_t now)
+{
+    struct scan *s = &j->scan;
+    for (; s->i < s->n; s->begin += s->extent[s->i++].nblocks) {
+        uint32_t flags = s->extent[s->i].flags;
+        uint64_t end = s->begin + s->extent[s->i].nblocks;
+        if (end > s->next &&
+            (j->flattens ? !(flags & STATUS_EXTENT_ZERO) : flags & STATUS_EXTENT_CHANGED))
+            return true;
+        s->next = max_u64(s->next, end);
+    }
+    if (now < s->retry_at_ns)
+        wake_at(j, s->retry_at_ns);
+    else if (!s->waits && s->next < s->end)
+        scan_ask(j);
+    return false;
+}
+
+/* ---- workers ---- */
+
+static void worker_done(struct worker *w, int error)
+{
+    w->waits = false;
+    w->error = error;
+    w->job->volume->pump_again = true;
+}
+
+static void on_status(struct volume_read *read, int error)
+{
+    struct worker *w = container_of(read, struct worker, status);
+    uint32_t flag = w->job->flattens ? STATUS_EXTENT_NEVER : STATUS_EXTENT_CHANGED;
+    for (uint32_t i = 0; !error && i < read->n_status_extents; i++)
+        for (uint32_t k = 0; k < read->extent[i].nblocks; k++)
+            block_bit_set(w->wanted, w->n_asked++, read->extent[i].flags & flag);
+    worker_done(w, error);
+}
+
+static void on_source(struct snapshot_read *read, int error)
+{
+    struct worker *w = read->user;
+    worker_done(w, error);
+    volume_pump(w->job->volume);
+}
+
+static void on_written(struct export_request *r)
+{
+    worker_done(r->user, r->error);
+}
+
+static void worker_ask(struct worker *w)
+{
+    w->state = WORKER_ASKING;
+    w->waits = true;
+    ask_volume(w->job, &w->status, w->chunk.block + w->n_asked, w->chunk.block + w->chunk.nblocks,
+               on_status);
+}
+
+static void worker_read(struct worker *w)
+{
+    w->state = WORKER_READING;
+    w->waits = true;
+    w->source = (struct snapshot_read){
+        .contents = contents_new(MSG_READ, w->chunk.block, w->chunk.nblocks, 0),
+        .done = on_source,
+        .user = w};
+    memcpy(w->source.contents.missing, w->wanted, sizeof w->wanted);
+    snapshot_read_start(w->job->source, &w->source);
+}
+
+/* Returns the entry that block i of the chunk needs, or 0. */
+static enum entry_kind needed_entry(const struct worker *w, uint32_t i)
+{
+    const struct buf *buf = w->source.contents.buf;
+    if (!block_bit(w->wanted, i))
+        return 0;
+    if (buf && !bytes_are_zero(buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE))
+        return ENTRY_WRITE;
+    return w->job->flattens ? 0 : ENTRY_TRIM; /* Without a base, NEVER reads as zeroes. */
+}
+
+static void worker_write(struct worker *w)
+{
+    struct volume *v = w->job->volume;
+    /* Several entries must fit into the limit for the bytes in flight. */
+    uint64_t most = v->group[0].proposer->params.inflight_bytes / 8 / BLOCK_SIZE;
+    w->state = WORKER_WRITING;
+    w->waits = true;
+    w->write = (struct export_request){.op = EXPORT_WRITE,
+                                       .offset = w->chunk.block * BLOCK_SIZE,
+                                       .length = (uint64_t)w->chunk.nblocks * BLOCK_SIZE,
+                                       .done = on_written,
+                                       .user = w};
+    request_begin(v, &w->write);
+    request_state(&w->write)->is_job = true;
+    for (uint32_t i = 0, n; i < w->chunk.nblocks; i += n) {
+        enum entry_kind kind = needed_entry(w, i);
+        for (n = 1; i + n < w->chunk.nblocks && n < most && needed_entry(w, i + n) == kind;)
+            n++;
+        if (kind != 0)
+            write_copy(v, &w->write, (struct block_range){w->chunk.block + i, n},
+                       kind == ENTRY_WRITE ? w->source.contents.buf : NULL, i * BLOCK_SIZE,
+                       w->job->flattens);
+    }
+    contents_free(&w->source.contents);
+    request_put(v, &w->write);
+}
+
+static bool has_clients(const struct job *j, uint64_t now)
+{
+    return j->flattens && j->volume->client_request_ns != 0 &&
+           now < j->volume->client_request_ns + BESIDE_CLIENTS_NS;
+}
+
+/* EAGAIN means that a client has written one of the blocks, so fewer are wanted now. */
+static void worker_end_attempt(struct worker *w, uint64_t now)
+{
+    uint64_t pause_ns = has_clients(w->job, now) ? min_u64(now - w->begin_ns, PAUSE_MAX_NS) : 0;
+    contents_free(&w->source.contents);
+    w->state = w->error ? WORKER_DUE : WORKER_IDLE;
+    w->last_failure = w->error == EAGAIN ? 0 : w->error;
+    w->error = 0;
+    w->begin_ns = now + (w->last_failure ? RETRY_NS : pause_ns);
+    w->job->volume->pump_again = true;
+    if (w->last_failure)
+        note_failure(w->job, w->last_failure);
+}
+
+static void worker_begin(struct worker *w, uint64_t now)
+{
+    struct job *j = w->job;
+    struct scan *s = &j->scan;
+    if (now < w->begin_ns) {
+        wake_at(j, w->begin_ns);
+        return;
+    }
+    if (w->state == WORKER_IDLE) {
+        if ((w != j->worker && has_clients(j, now)) || !scan_advance(j, now))
+            return;
+        uint64_t n = min_u64(CHUNK_BLOCKS - s->next % CHUNK_BLOCKS, s->end - s->next);
+        w->chunk = (struct block_range){s->next, (uint32_t)n};
+        s->next += n;
+    }
+    w->begin_ns = now;
+    w->n_asked = 0;
+    worker_ask(w);
+}
+
+static void worker_step(struct worker *w, uint64_t now)
+{
+    if (w->state == WORKER_IDLE || w->state == WORKER_DUE)
+        worker_begin(w, now);
+    else if (w->error || w->state == WORKER_WRITING)
+        worker_end_attempt(w, now);
+    else if (w->state == WORKER_READING)
+        worker_write(w);
+    else if (w->n_asked < w->chunk.nblocks)
+        worker_ask(w);
+    else
+        worker_read(w);
+}
+
+/* ---- the job ---- */
+
+static void on_timer(struct timer *t)
+{
+    volume_pump(container_of(t, struct job, timer)->volume);
+}
+
+static uint64_t job_end_block(const struct membership *m)
+{
+    return m->label.job == LABEL_JOB_FLATTEN ? min_u64(m->size_blocks, m->label.base.size_blocks)
+                                             : m->size_blocks;
+}
+
+/* Leaves v->job NULL while the source is not known. */
+static void job_begin(struct volume *v)
+{
+    const struct label *label = &v->membership.label;
+    struct clone_base source = label->base;
+    bool flattens = label->job == LABEL_JOB_FLATTEN;
+    if (!flattens) {
+        if (!volume_table_fetch(v))
+            return;
+        const struct snapshot_row *row = table_find_slot(v->table.copy, label->rollback_to);
+        if (!row)
+            return; /* N7 excludes this. job_progress() reports it. */
+        source = (struct clone_base){v->group[0].id, row->ref, row->size_blocks};
+    }
+    struct job *j = v->job = calloc_must(1, sizeof *j);
+    j->volume = v;
+    j->flattens = flattens;
+    j->source = clone_open_reader(v, &source);
+    j->born_after = label->rollback_to;
+    j->born_through = label->rollback_from;
+    j->scan.end = job_end_block(&v->membership);
+    j->timer.fn = on_timer;
+    for (unsigned i = 0; i < WORKERS_MAX; i++)
+        j->worker[i].job = j;
+    log_info("volume %s: this front end works on %s", v->name, job_name(j));
+}
+
+void job_stop(struct volume *v)
+{
+    struct job *j = v->job;
+    if (!j)
+        return;
+    for (struct worker *w = j->worker; w < j->worker + WORKERS_MAX; w++) {
+        volume_read_cancel(&w->status);
+        snapshot_read_cancel(&w->source);
+        contents_free(&w->source.contents);
+        if (w->state == WORKER_WRITING && w->waits)
+            request_fail(v, &w->write, ESHUTDOWN);
+    }
+    volume_read_cancel(&j->scan.own);
+    snapshot_read_cancel(&j->scan.source);
+    contents_free(&j->scan.source.contents);
+    snapshot_reader_close(j->source);
+    timer_cancel(v->reactor, &j->timer);
+    free(j);
+    v->job = NULL;
+}
+
+static bool has_job(const struct label *l)
+{
+    return l->job != LABEL_JOB_NONE && l->state == LABEL_LIVE && !(l->flags & LABEL_HIDDEN);
+}
+
+static bool keeps_job(const struct label *from, const struct label *to)
+{
+    return has_job(to) && to->job == from->job && to->rollback_from == from->rollback_from;
+}
+
+/* A write of a replaced rollback would be born above the new job's range, and would stay. */
+static bool job_may_run(const struct volume *v)
+{
+    const struct label *label = &v->membership.label;
+    const struct proposer *p = v->group[0].proposer;
+    return has_job(label) && v->export.attached && !v->closing && !v->change.evicted &&
+           (!p->has_uncommitted || keeps_job(label, &p->uncommitted.label) ||
+            (v->change.state == CHANGE_PROPOSED && v->change.ends_job));
+}
+
+/* Returns the first block that may still need work. */
+static uint64_t job_position(const struct job *j)
+{
+    uint64_t block = j->scan.next;
+    for (const struct worker *w = j->worker; w < j->worker + WORKERS_MAX; w++)
+        if (w->state != WORKER_IDLE)
+            block = min_u64(block, w->chunk.block);
+    return block;
+}
+
+void job_pump(struct volume *v)
+{
+    if (!job_may_run(v))
+        job_stop(v);
+    else if (!v->job)
+        job_begin(v);
+    struct job *j = v->job;
+    if (!j)
+        return;
+    uint64_t now = io_now(v->reactor);
+    if (!j->flattens)
+        snapshot_reader_hint(j->source, &v->membership);
+    for (struct worker *w = j->worker; w < j->worker + WORKERS_MAX; w++)
+        if (!w->waits)
+            worker_step(w, now);
+    if (job_position(j) == j->scan.end && v->change.state == CHANGE_NONE && now >= j->order_at_ns) {
+        MARK_IF(j->flattens, "job: a flatten ends");
+        MARK_IF(!j->flattens, "job: a rollback ends");
+        log_info("volume %s: %s has copied all blocks", v->name, job_name(j));
+        j->order_at_ns = now + RETRY_NS;
+        orders_end_job(v);
+    }
+}
+
+void job_progress(const struct volume *v, struct order_reply *reply)
+{
+    const struct job *j = v->job;
+    const struct label *label = &v->membership.label;
+    if (!has_job(label))
+        return;
+    reply->job_total_bytes = job_end_block(&v->membership) * BLOCK_SIZE;
+    if (!j) {
+        if (label->job == LABEL_JOB_ROLLBACK &&
+            table_version(v->table.copy) == label->table_version &&
+            !table_find_slot(v->table.copy, label->rollback_to))
+            reply->job_error = ENOENT;
+        return;
+    }
+    reply->job_done_bytes = min_u64(job_position(j) * BLOCK_SIZE, reply->job_total_bytes);
+    reply->job_error = snapshot_read_is_stuck(&j->scan.source) ? ENOTCONN : j->scan.last_failure;
+    for (const struct worker *w = j->worker; w < j->worker + WORKERS_MAX && !reply->job_error; w++)
+        reply->job_error = snapshot_read_is_stuck(&w->source) ? ENOTCONN : w->last_failure;
+}
+
+bool volume_has_job(const struct volume *v)
+{
+    return v->served && has_job(&v->membership.label);
+}

@@ -1,0 +1,415 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Clones, flattening and rollback (docs/internals/snapshots.md). */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+
+#include "base/util/text.h"
+#include "nbdserver/volume/volume_internal.h"
+#include "tests/lib/nbdserver/volume_harness.h"
+
+#define KIB UINT64_C(1024)
+
+/* What a volume must contain. */
+struct image {
+    uint8_t byte[VOLUME_BYTES];
+};
+
+static struct image *image_copy(const struct image *from)
+{
+    struct image *to = calloc_must(1, sizeof *to);
+    return from ? memcpy(to, from, sizeof *to) : to;
+}
+
+static uint64_t draw(struct rig *rig, uint64_t below)
+{
+    return sim_draw(rig->world, (struct sim_range){0, below - 1});
+}
+
+/* Writes or zeroes a random range, which is rarely aligned. */
+static void change_at_random(struct rig *rig, struct image *image)
+{
+    uint32_t length = 1 + (uint32_t)draw(rig, draw(rig, 4) ? 20 * KIB : 300 * KIB);
+    uint64_t offset = draw(rig, VOLUME_BYTES - length);
+    uint8_t value = draw(rig, 4) ? (uint8_t)(1 + draw(rig, 255)) : 0;
+    struct request *q = submit(&rig->frontend[0], value ? EXPORT_WRITE : EXPORT_ZERO, offset,
+                               length, NULL, value, draw(rig, 2) ? EXPORT_NO_HOLE : 0);
+    assert_int_equal(await(rig, q), 0);
+    memset(image->byte + offset, value, length);
+}
+
+static void change_often(struct rig *rig, struct image *image, unsigned n)
+{
+    while (n-- > 0)
+        change_at_random(rig, image);
+}
+
+/* The fakes report ZERO for exactly the blocks that were never written, or were zeroed whole. */
+static void check_image(struct rig *rig, const struct image *image)
+{
+    struct request *q = submit(&rig->frontend[0], EXPORT_READ, 1, VOLUME_BYTES - 1, NULL, 0, 0);
+    assert_int_equal(await(rig, q), 0);
+    assert_true(memcmp(q->data, image->byte + 1, VOLUME_BYTES - 1) == 0);
+    uint64_t zero_bytes = 0;
+    for (uint64_t at = 0; at < VOLUME_BYTES;) {
+        q = ask_block_status(&rig->frontend[0], at, VOLUME_BYTES - at, 1 + (uint32_t)draw(rig, 4));
+        assert_int_equal(await(rig, q), 0);
+        for (const struct export_extent *e = q->extent; e < q->extent + q->r.n_status_extents;
+             e++) {
+            assert_true(e->flags <= (STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO));
+            assert_true(!e->flags || bytes_are_zero(image->byte + at, e->length));
+            zero_bytes += e->flags ? e->length : 0;
+            at += e->length;
+        }
+    }
+    assert_true(zero_bytes > 0);
+}
+
+static const struct label *label_of(struct rig *rig)
+{
+    return &volume_membership(rig->frontend[0].volume)->label;
+}
+
+static bool has_no_job(void *rig)
+{
+    return label_of(rig)->job == LABEL_JOB_NONE &&
+           volume_admits(((struct rig *)rig)->frontend[0].volume);
+}
+
+static void await_job(struct rig *rig)
+{
+    assert_true(sim_run_until(rig->world, has_no_job, rig, 60 * NS_PER_S));
+    sim_run_for(rig->world, 20 * NS_PER_MS); /* The holder confirms its own order. */
+}
+
+static int set_job(struct rig *rig, enum label_job job, uint64_t rollback_to)
+{
+    struct order o = order_draft(rig);
+    o.membership.label.job = job;
+    o.membership.label.rollback_to = rollback_to;
+    o.membership.label.rollback_from = 0;
+    o.membership.label.token += job == LABEL_JOB_ROLLBACK;
+    return order_run(rig, &o);
+}
+
+static int resize(struct rig *rig, uint64_t size_blocks)
+{
+    struct order o = order_draft(rig);
+    o.membership.size_blocks = size_blocks;
+    return order_run(rig, &o);
+}
+
+static struct order_reply progress(struct rig *rig)
+{
+    struct rig_order answer;
+    order_begin(rig, &(struct order){.verb = ORDER_OPEN, .membership = rig->members}, &answer);
+    assert_int_equal(order_await(rig, &answer), 0);
+    return answer.reply;
+}
+
+static void reopen(struct rig *rig)
+{
+    rig_stop_frontend(rig, 0);
+    rig_start_frontend(rig, 0, 0);
+    rig_attach(rig, 0);
+}
+
+static void set_credits(struct rig *rig, uint64_t blocks)
+{
+    for (unsigned i = 0; i < REPLICAS; i++)
+        fake_replica_set_credits(&rig->replica[i], blocks, false);
+    sim_run_for(rig->world, NS_PER_S);
+}
+
+static void set_read_time(struct rig *rig, uint64_t ns)
+{
+    for (unsigned i = 0; i < REPLICAS; i++)
+        rig->replica[i].read_ns = (struct sim_range){ns, ns};
+}
+
+/* ---- clones ---- */
+
+static void a_chain_of_clones_reads_through_all_bases(void **state)
+{
+    struct rig *rig[CLONE_DEPTH_MAX + 1] = {rig_attached(1)};
+    struct image *image = image_copy(NULL);
+    for (unsigned depth = 0; depth < CLONE_DEPTH_MAX; depth++) {
+        change_often(rig[depth], image, 10);
+        rig[depth + 1] = rig_clone(rig[depth]);
+        write_value(rig[depth], 0, 2 * MIB, 0xee); /* The clone must not see this. */
+        rig_stop_frontend(rig[depth], 0);
+        check_image(rig[depth + 1], image);
+    }
+    struct rig *last = rig[CLONE_DEPTH_MAX];
+    assert_int_equal(await(last, submit(last->frontend, EXPORT_CACHE, 0, MIB, NULL, 0, 0)), 0);
+    assert_int_equal(rig[0]->replica[0].n_cached, CHUNK_BLOCKS);
+    for (unsigned depth = CLONE_DEPTH_MAX + 1; depth-- > 0;)
+        rig_free(rig[depth]);
+    free(image);
+}
+
+static void a_clone_that_grows_shows_no_old_data(void **state)
+{
+    struct rig *origin = rig_attached(2);
+    write_value(origin, 0, VOLUME_BYTES, 1);
+    assert_int_equal(resize(origin, 700), 0);
+    struct rig *clone = rig_clone(origin);
+    check_value(clone, 0, 700 * BLOCK_SIZE, 1);
+    check_value(clone, UINT64_C(700) * BLOCK_SIZE, 324 * BLOCK_SIZE, 0);
+    assert_int_equal(resize(clone, 256), 0);
+    assert_int_equal(resize(clone, FAKE_BLOCKS), 0);
+    check_value(clone, 0, MIB, 1);
+    check_value(clone, MIB, 3 * MIB, 0);
+    rig_free(clone);
+    rig_free(origin);
+}
+
+static void the_base_is_read_around_faults(void **state)
+{
+    struct rig *origin = rig_attached(3);
+    write_value(origin, 0, VOLUME_BYTES, 1);
+    struct rig *clone = rig_clone(origin);
+    struct fake_replica *r = origin->replica;
+    write_value(clone, BLOCK_SIZE, BLOCK_SIZE, 1);
+    /* Each replica lacks another block, and all lack the one that the clone has written. */
+    for (unsigned i = 0; i < REPLICAS; i++) {
+        r[i].bad[1] = r[i].bad[10 + i] = r[i].corrupt[300 + i] = true;
+        clone->replica[i].bad[20 + i] = true;
+    }
+    check_value(clone, 0, VOLUME_BYTES, 1);
+
+    uint64_t began_ns = sim_now(origin->world);
+    r[2].mute_reads = r[0].absent = true;
+    r[1].behind = 3;
+    check_value(clone, 2 * MIB, 2 * MIB, 1);
+    assert_true(sim_now(origin->world) - began_ns < 500 * NS_PER_MS);
+
+    r[2].mute_reads = r[0].absent = false;
+    r[0].bad[900] = r[1].bad[900] = r[2].corrupt[900] = true;
+    assert_int_equal(await(clone, submit(clone->frontend, EXPORT_READ, 3 * MIB, MIB, NULL, 0, 0)),
+                     EIO);
+    rig_free(clone);
+    rig_free(origin);
+}
+
+static void a_base_that_is_away_is_awaited_and_one_that_is_gone_fails(void **state)
+{
+    struct rig *origin = rig_attached(4);
+    write_value(origin, 0, MIB, 1);
+    struct rig *clone = rig_clone(origin);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        sim_cut(origin->world, "frontend-4", origin->disk[i].name);
+    struct request *q = submit(clone->frontend, EXPORT_WRITE, 5, 10, NULL, 1, 0);
+    sim_run_for(origin->world, 20 * NS_PER_S);
+    assert_false(q->done);
+    sim_heal(origin->world, "frontend-4", "replica-3");
+    assert_int_equal(await(clone, q), 0);
+    check_value(clone, 0, MIB, 1);
+
+    assert_int_equal(change_table(origin, TABLE_UNPIN, "", clone->group), 0);
+    assert_int_equal(change_table(origin, TABLE_DELETE, "base", 0), 0);
+    sim_run_for(origin->world, NS_PER_S);
+    assert_int_equal(await(clone, submit(clone->frontend, EXPORT_READ, 0, MIB, NULL, 0, 0)), EIO);
+    check_value(clone, 0, BLOCK_SIZE, 1);
+    rig_free(clone);
+    rig_free(origin);
+}
+
+static void a_trim_needs_space_only_where_it_may_free_nothing(void **state)
+{
+    struct rig *rig = rig_attached(5);
+    struct rig *clone = rig_clone(rig);
+    set_credits(clone, 0);
+    assert_int_equal(await(clone, submit(clone->frontend, EXPORT_TRIM, 0, MIB, NULL, 0, 0)),
+                     ENOSPC);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        clone->replica[i].acceptor->credits.emergency_blocks = 100;
+    set_credits(rig, 0);
+    assert_int_equal(await(clone, submit(clone->frontend, EXPORT_TRIM, 0, MIB, NULL, 0, 0)), 0);
+    assert_int_equal(await(rig, submit(rig->frontend, EXPORT_TRIM, 0, MIB, NULL, 0, 0)), ENOSPC);
+    assert_int_equal(change_table(rig, TABLE_UNPIN, "", clone->group), 0);
+    assert_int_equal(change_table(rig, TABLE_BOOKMARK, "base", 0), 0);
+    reopen(rig);
+    assert_int_equal(await(rig, submit(rig->frontend, EXPORT_TRIM, 0, MIB, NULL, 0, 0)), 0);
+    rig_free(clone);
+    rig_free(rig);
+}
+
+/* ---- flattening ---- */
+
+static void flattening_keeps_what_clients_write_meanwhile(void **state)
+{
+    for (uint64_t seed = 10; seed < 14; seed++) {
+        struct rig *origin = rig_attached(seed);
+        struct image *image = image_copy(NULL);
+        write_value(origin, 0, 3 * MIB, 1);
+        memset(image->byte, 1, 3 * MIB);
+        change_often(origin, image, 10);
+        struct rig *clone = rig_clone(origin);
+        set_read_time(origin, 10 * NS_PER_MS);
+        assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
+        for (unsigned i = 0; !has_no_job(clone); i++) {
+            assert_true(i < 2000);
+            if (i == 5 && seed % 2)
+                reopen(clone);
+            change_at_random(clone, image);
+        }
+        assert_true(label_of(clone)->base.group == 0 && label_of(clone)->flags == LABEL_CLONE);
+        for (unsigned i = 0; i < REPLICAS; i++)
+            origin->replica[i].mute_reads = true;
+        check_image(clone, image);
+        rig_free(clone);
+        rig_free(origin);
+        free(image);
+    }
+}
+
+static void flattening_waits_for_a_write_in_flight(void **state)
+{
+    struct rig *origin = rig_attached(20);
+    write_value(origin, 0, MIB, 1);
+    struct rig *clone = rig_clone(origin);
+    set_read_time(origin, 20 * NS_PER_MS);
+    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        clone->replica[i].durable_ns = (struct sim_range){300 * NS_PER_MS, 300 * NS_PER_MS};
+    write_value(clone, 0, BLOCK_SIZE, 2);
+    await_job(clone);
+    check_value(clone, 0, BLOCK_SIZE, 2);
+    rig_free(clone);
+    rig_free(origin);
+}
+
+static void a_read_outlasts_the_flattening(void **state)
+{
+    struct rig *origin = rig_attached(21);
+    write_value(origin, 0, MIB, 1);
+    struct rig *clone = rig_clone(origin);
+    check_value(clone, 0, BLOCK_SIZE, 1);
+    set_read_time(origin, 30 * NS_PER_S);
+    struct request *q = submit(clone->frontend, EXPORT_READ, 0, BLOCK_SIZE, NULL, 0, 0);
+    sim_run_for(origin->world, 200 * NS_PER_MS);
+    set_read_time(origin, NS_PER_MS);
+    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
+    await_job(clone);
+    assert_true(q->done && q->error == 0 && q->data[0] == 1);
+    rig_free(clone);
+    rig_free(origin);
+}
+
+static void flattening_excludes_snapshots_and_waits_for_space(void **state)
+{
+    struct rig *origin = rig_attached(22);
+    write_value(origin, 2 * MIB, MIB, 1);
+    assert_int_equal(set_job(origin, LABEL_JOB_FLATTEN, 0), EINVAL);
+    struct rig *clone = rig_clone(origin);
+    struct order o = order_draft(clone);
+    o.membership.label.base = (struct clone_base){0};
+    assert_int_equal(order_run(clone, &o), EINVAL);
+    set_credits(clone, 0);
+    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
+    sim_run_for(clone->world, 3 * NS_PER_S);
+    struct order_reply reply = progress(clone);
+    assert_int_equal(reply.job_error, ENOSPC);
+    assert_true(reply.job_done_bytes == 2 * MIB && reply.job_total_bytes == VOLUME_BYTES);
+    assert_int_equal(change_table(clone, TABLE_SNAPSHOT, "a", 0), EINPROGRESS);
+    assert_int_equal(resize(clone, 10), EINPROGRESS);
+
+    assert_int_equal(set_job(clone, LABEL_JOB_NONE, 0), 0);
+    assert_false(volume_has_job(clone->frontend[0].volume));
+    take_snapshot(clone, "a");
+    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), EMLINK);
+    assert_int_equal(change_table(clone, TABLE_BOOKMARK, "a", 0), 0);
+    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
+    set_credits(clone, 10000);
+    await_job(clone);
+    check_value(clone, 2 * MIB, MIB, 1);
+    assert_int_equal(clone->replica[0].head.birth[0], 0); /* The base's zeroes take no space. */
+    rig_free(clone);
+    rig_free(origin);
+}
+
+/* ---- rollback ---- */
+
+static void a_rollback_is_continued_or_replaced_at_any_time(void **state)
+{
+    struct rig *origin = rig_attached(30);
+    struct image *image = image_copy(NULL), *saved[2];
+    uint64_t slot[2];
+    change_often(origin, image, 20);
+    struct rig *rig = rig_clone(origin);
+    for (unsigned i = 0; i < 2; i++) {
+        change_often(rig, image, 20);
+        slot[i] = take_snapshot(rig, i ? "b" : "a").ref.at.slot;
+        saved[i] = image_copy(image);
+    }
+    unsigned n_interrupted = 0;
+    for (unsigned round = 0; round < 12; round++) {
+        unsigned to = round % 2;
+        change_often(rig, image, 20);
+        assert_int_equal(set_job(rig, LABEL_JOB_ROLLBACK, slot[to]), 0);
+        sim_run_for(rig->world, round * NS_PER_MS / 4);
+        n_interrupted += !has_no_job(rig);
+        if (round % 3 == 0)
+            reopen(rig);
+        else if (set_job(rig, LABEL_JOB_ROLLBACK, slot[!to]) == 0)
+            to = !to;
+        await_job(rig);
+        check_image(rig, saved[to]);
+    }
+    assert_true(n_interrupted > 6);
+    rig_free(rig);
+    rig_free(origin);
+    free(image);
+    free(saved[0]);
+    free(saved[1]);
+}
+
+static void a_rollback_serves_no_client_and_keeps_its_snapshot(void **state)
+{
+    struct rig *rig = rig_attached(31);
+    write_value(rig, 0, VOLUME_BYTES, 1);
+    uint64_t slot = take_snapshot(rig, "a").ref.at.slot;
+    assert_int_equal(resize(rig, 256), 0);
+    take_snapshot(rig, "b");
+    assert_int_equal(set_job(rig, LABEL_JOB_ROLLBACK, slot + 1), ENOENT);
+    rig->frontend[0].has_writers = true;
+    assert_int_equal(set_job(rig, LABEL_JOB_ROLLBACK, slot), EUSERS);
+    rig->frontend[0].has_writers = false;
+    set_credits(rig, 0);
+    assert_int_equal(set_job(rig, LABEL_JOB_ROLLBACK, slot), 0);
+    reopen(rig);
+    assert_int_equal(await(rig, submit(rig->frontend, EXPORT_READ, 0, 1, NULL, 0, 0)), ESHUTDOWN);
+    assert_int_equal(set_job(rig, LABEL_JOB_NONE, 0), EINPROGRESS);
+    assert_int_equal(resize(rig, 256), EINPROGRESS);
+    assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "c", 0), EINPROGRESS);
+    assert_int_equal(change_table(rig, TABLE_HIDE, "a", 0), EINPROGRESS);
+    assert_int_equal(change_table(rig, TABLE_DELETE, "b", 0), 0);
+    set_credits(rig, 10000);
+    await_job(rig);
+    check_value(rig, 0, VOLUME_BYTES, 1);
+    assert_true(rig->replica[0].head.birth[0] < slot); /* Only what has changed is written. */
+    rig_free(rig);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_chain_of_clones_reads_through_all_bases),
+        cmocka_unit_test(a_clone_that_grows_shows_no_old_data),
+        cmocka_unit_test(the_base_is_read_around_faults),
+        cmocka_unit_test(a_base_that_is_away_is_awaited_and_one_that_is_gone_fails),
+        cmocka_unit_test(a_trim_needs_space_only_where_it_may_free_nothing),
+        cmocka_unit_test(flattening_keeps_what_clients_write_meanwhile),
+        cmocka_unit_test(flattening_waits_for_a_write_in_flight),
+        cmocka_unit_test(a_read_outlasts_the_flattening),
+        cmocka_unit_test(flattening_excludes_snapshots_and_waits_for_space),
+        cmocka_unit_test(a_rollback_is_continued_or_replaced_at_any_time),
+        cmocka_unit_test(a_rollback_serves_no_client_and_keeps_its_snapshot),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
