@@ -255,13 +255,14 @@ static double seconds_since(const struct timespec *from)
 }
 
 static void progress(const struct campaign *h, const struct board *b, const struct stats *stats,
-                     const struct timespec *began)
+                     const struct timespec *began, bool tty)
 {
     double s = seconds_since(began);
     uint64_t done = stats_seeds(stats);
-    fprintf(stderr, "\r%llu of %llu seeds, %llu failed, %.1f simulated hours, %.1f a second  ",
-            (unsigned long long)done, (unsigned long long)h->n, (unsigned long long)b->n_failed,
-            (double)stats_simulated_ns(stats) / 3.6e12, s > 0 ? (double)done / s : 0.0);
+    fprintf(stderr, "%s%llu of %llu seeds, %llu failed, %.1f simulated hours, %.1f a second%s",
+            tty ? "\r" : "", (unsigned long long)done, (unsigned long long)h->n,
+            (unsigned long long)b->n_failed, (double)stats_simulated_ns(stats) / 3.6e12,
+            s > 0 ? (double)done / s : 0.0, tty ? "  " : "\n");
 }
 
 static void wait_a_second(const sigset_t *child)
@@ -276,7 +277,8 @@ static void supervise(const struct campaign *h, struct board *b, struct stats *s
 {
     pid_t pid[JOBS_MAX] = {0};
     FILE *said[JOBS_MAX];
-    bool tty = isatty(STDERR_FILENO) && !h->hashes && !h->verbose;
+    bool shows_progress = !h->hashes && !h->verbose, tty = shows_progress && isatty(STDERR_FILENO);
+    double next_line_s = 60; /* A log file gets one line a minute. */
     sigset_t child;
     sigemptyset(&child);
     sigaddset(&child, SIGCHLD);
@@ -299,8 +301,10 @@ static void supervise(const struct campaign *h, struct board *b, struct stats *s
         if (!busy)
             break;
         wait_a_second(&child);
-        if (tty)
-            progress(h, b, stats, began);
+        if (tty || (shows_progress && seconds_since(began) >= next_line_s)) {
+            progress(h, b, stats, began, tty);
+            next_line_s += 60;
+        }
     }
     if (tty)
         fprintf(stderr, "\r%80s\r", "");

@@ -43,7 +43,11 @@ extern void __libc_free(void *p);
 
 #define REGION_BYTES (UINT64_C(1) << 36) /* addresses only; what is never touched costs nothing */
 #define KEEP_BYTES (UINT64_C(256) << 20) /* what one run leaves to the next */
-#define N_CLASSES 160u                   /* four to each power of two */
+/* A large calloc() is for an array of which a run uses few pages. Such pieces come from the upper
+ * half of the region, which has small pages that the kernel clears when they are first touched. */
+#define SPARSE_AT (REGION_BYTES / 2)
+#define SPARSE_MIN_BYTES (UINT64_C(512) << 10)
+#define N_CLASSES 160u /* four to each power of two */
 
 /* In front of every piece. */
 struct head {
@@ -59,7 +63,7 @@ struct free_piece {
 
 static struct {
     uint8_t *base;
-    uint64_t used, touched;
+    uint64_t used, touched, sparse_used;
     bool active;
     struct free_piece *free[2][N_CLASSES];
 } region;
@@ -106,7 +110,7 @@ static void *take(uint64_t n, uint64_t align, bool *fresh)
     }
     uint64_t at = region.used + sizeof(struct head);
     at = (at + align - 1) & ~(align - 1);
-    if (at + bytes > REGION_BYTES)
+    if (at + bytes > SPARSE_AT)
         return NULL;
     *fresh = at >= region.touched;
     region.used = at + bytes;
@@ -117,8 +121,22 @@ static void *take(uint64_t n, uint64_t align, bool *fresh)
     return p;
 }
 
+/* Returns zeroed memory that is never used again in this run, or NULL. */
+static void *take_sparse(uint64_t n)
+{
+    uint64_t bytes, at = SPARSE_AT + region.sparse_used + sizeof(struct head);
+    uint32_t c = class_of(n, &bytes);
+    if (at + bytes > REGION_BYTES)
+        return NULL;
+    region.sparse_used += sizeof(struct head) + bytes;
+    *head_of(region.base + at) = (struct head){c, 0, n};
+    return region.base + at;
+}
+
 static void give_back(void *p)
 {
+    if ((uint8_t *)p >= region.base + SPARSE_AT)
+        return;
     struct head *h = head_of(p);
     struct free_piece **list = &region.free[h->aligned][h->class_index], *f = p;
     f->next = *list;
@@ -146,8 +164,10 @@ void *calloc(size_t n, size_t size)
     size_t bytes;
     if (__builtin_mul_overflow(n, size, &bytes))
         return NULL;
-    bool fresh;
-    void *p = take(bytes, 16, &fresh);
+    bool fresh = true;
+    void *p = bytes >= SPARSE_MIN_BYTES ? take_sparse(bytes) : NULL;
+    if (!p)
+        p = take(bytes, 16, &fresh);
     return p && !fresh ? memset(p, 0, bytes) : p;
 }
 
@@ -200,9 +220,10 @@ void memory_begin(void)
                        MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
         if (p == MAP_FAILED)
             abort();
-        (void)madvise(p, REGION_BYTES,
-                      MADV_HUGEPAGE); /* a run goes through some ten MiB, a little everywhere */
         region.base = p;
+        /* A run goes through some ten MiB, a little everywhere. */
+        (void)madvise(region.base, SPARSE_AT, MADV_HUGEPAGE);
+        (void)madvise(region.base + SPARSE_AT, REGION_BYTES - SPARSE_AT, MADV_NOHUGEPAGE);
     }
     region.active = true;
 }
@@ -211,7 +232,9 @@ void memory_end(void)
 {
     assert(region.active);
     region.active = false;
-    region.used = 0;
+    if (madvise(region.base + SPARSE_AT, region.sparse_used, MADV_DONTNEED) < 0)
+        abort();
+    region.used = region.sparse_used = 0;
     memset(region.free, 0, sizeof region.free);
     if (region.touched > KEEP_BYTES) {
         madvise(region.base + KEEP_BYTES, region.touched - KEEP_BYTES, MADV_DONTNEED);

@@ -12,7 +12,6 @@
  */
 struct sim_event {
     uint64_t at_ns;
-    uint64_t seq;
     uint32_t index; /* 1-based place in the heap; 0: not set */
     void (*fn)(struct sim_event *e);
 };
@@ -24,8 +23,15 @@ struct sim_ready {
 };
 
 /* Where processes run. Its clock goes on while they come and go. */
+/* A place in the queue. It has the keys, so that comparisons do not touch the events. */
+struct sim_queued {
+    uint64_t at_ns, seq;
+    struct sim_event *event;
+};
+
 struct sim_host {
     struct list node;
+    struct list links; /* The links from this host. They belong to net.c. */
     uint32_t id;
     char name[NAME_MAX_BYTES];
     uint64_t clock_world_ns,
@@ -42,7 +48,7 @@ struct sim_world {
     uint64_t hash;
     uint64_t rng[4];
     uint64_t event_seq;
-    struct sim_event **heap;
+    struct sim_queued *heap;
     uint32_t n_heap, cap_heap;
     struct list reactors; /* also ended ones, so that a pointer to one stays valid */
     struct list hosts;

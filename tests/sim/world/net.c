@@ -27,15 +27,15 @@ static uint64_t next_retry(uint64_t *retry_ns)
 
 static struct sim_link *link_get(struct sim_world *w, struct sim_host *from, struct sim_host *to)
 {
-    list_for_each(l, &w->net->links) {
+    list_for_each(l, &from->links) {
         struct sim_link_node *n = container_of(l, struct sim_link_node, node);
-        if (n->from == from && n->to == to)
+        if (n->to == to)
             return &n->link;
     }
     struct sim_link_node *n = calloc(1, sizeof *n);
     assert(n);
-    *n = (struct sim_link_node){.from = from, .to = to, .link.latency_ns = w->config.latency_ns};
-    list_push_back(&w->net->links, &n->node);
+    *n = (struct sim_link_node){.to = to, .link.latency_ns = w->config.latency_ns};
+    list_push_back(&from->links, &n->node);
     return &n->link;
 }
 
@@ -585,7 +585,6 @@ struct sim_net *sim_net_new(struct sim_world *w)
     assert(n);
     list_init(&n->wires);
     list_init(&n->listeners);
-    list_init(&n->links);
     list_init(&n->places);
     n->next_port = 30000;
     return n;
@@ -595,8 +594,9 @@ void sim_net_free(struct sim_world *w)
 {
     struct sim_net *n = w->net;
     assert(list_empty(&n->wires) && list_empty(&n->listeners));
-    for (struct list *l; (l = list_pop_front(&n->links));)
-        free(container_of(l, struct sim_link_node, node));
+    list_for_each(h, &w->hosts)
+        for (struct list *l; (l = list_pop_front(&container_of(h, struct sim_host, node)->links));)
+            free(container_of(l, struct sim_link_node, node));
     for (struct list *l; (l = list_pop_front(&n->places));)
         free(container_of(l, struct sim_place, node));
     free(n);

@@ -103,7 +103,7 @@ struct sim_listener {
 
 struct sim_link_node {
     struct list node;
-    struct sim_host *from, *to;
+    struct sim_host *to;
     struct sim_link link;
 };
 
@@ -115,7 +115,7 @@ struct sim_place {
 };
 
 struct sim_net {
-    struct list wires, listeners, links, places;
+    struct list wires, listeners, places;
     uint32_t n_wires, n_socks, next_port;
 };
 

@@ -61,36 +61,29 @@ bool sim_chance(struct sim_world *w, uint32_t one_in)
 
 /* ---- the queue: a binary heap by (time, sequence number) ---- */
 
-static bool earlier(const struct sim_event *a, const struct sim_event *b)
+static bool earlier(const struct sim_queued *a, const struct sim_queued *b)
 {
-    return a->at_ns != b->at_ns ? a->at_ns < b->at_ns : a->seq < b->seq;
+    return (a->at_ns < b->at_ns) | ((a->at_ns == b->at_ns) & (a->seq < b->seq));
 }
 
-static void heap_put(struct sim_world *w, uint32_t i, struct sim_event *e)
+static void heap_put(struct sim_world *w, uint32_t i, struct sim_queued q)
 {
-    w->heap[i] = e;
-    e->index = i;
+    w->heap[i] = q;
+    q.event->index = i;
 }
 
-static void heap_up(struct sim_world *w, uint32_t i)
+/* Fills the free place i, and moves q up or down from there. */
+static void heap_fill(struct sim_world *w, uint32_t i, struct sim_queued q)
 {
-    struct sim_event *e = w->heap[i];
-    for (; i > 1 && earlier(e, w->heap[i / 2]); i /= 2)
+    for (; i > 1 && earlier(&q, &w->heap[i / 2]); i /= 2)
         heap_put(w, i, w->heap[i / 2]);
-    heap_put(w, i, e);
-}
-
-static void heap_down(struct sim_world *w, uint32_t i)
-{
-    struct sim_event *e = w->heap[i];
     for (uint32_t child; (child = 2 * i) <= w->n_heap; i = child) {
-        if (child < w->n_heap && earlier(w->heap[child + 1], w->heap[child]))
-            child++;
-        if (!earlier(w->heap[child], e))
+        child += child < w->n_heap && earlier(&w->heap[child + 1], &w->heap[child]);
+        if (!earlier(&w->heap[child], &q))
             break;
         heap_put(w, i, w->heap[child]);
     }
-    heap_put(w, i, e);
+    heap_put(w, i, q);
 }
 
 void sim_event_cancel(struct sim_world *w, struct sim_event *e)
@@ -99,34 +92,29 @@ void sim_event_cancel(struct sim_world *w, struct sim_event *e)
     if (!i)
         return;
     e->index = 0;
-    struct sim_event *last = w->heap[w->n_heap--];
-    if (last == e)
-        return;
-    heap_put(w, i, last);
-    heap_up(w, i);
-    heap_down(w, last->index);
+    struct sim_queued last = w->heap[w->n_heap--];
+    if (last.event != e)
+        heap_fill(w, i, last);
 }
 
 void sim_event_set(struct sim_world *w, struct sim_event *e, uint64_t at_ns)
 {
     assert(e->fn);
-    sim_event_cancel(w, e);
     e->at_ns = at_ns > w->now_ns ? at_ns : w->now_ns;
-    e->seq = ++w->event_seq;
     if (w->n_heap + 1 >= w->cap_heap) {
         w->cap_heap = w->cap_heap ? 2 * w->cap_heap : 64;
         w->heap = realloc(w->heap, w->cap_heap * sizeof w->heap[0]);
         assert(w->heap);
     }
-    heap_put(w, ++w->n_heap, e);
-    heap_up(w, w->n_heap);
+    uint32_t i = e->index ? e->index : ++w->n_heap;
+    heap_fill(w, i, (struct sim_queued){e->at_ns, ++w->event_seq, e});
 }
 
 bool sim_step(struct sim_world *w)
 {
     if (!w->n_heap)
         return false;
-    struct sim_event *e = w->heap[1];
+    struct sim_event *e = w->heap[1].event;
     assert(e->at_ns >= w->now_ns);
     w->now_ns = e->at_ns;
     sim_event_cancel(w, e);
@@ -149,7 +137,7 @@ bool sim_run_until(struct sim_world *w, bool (*done)(void *user), void *user, ui
             return true;
         if (!w->n_heap)
             return false;
-        if (w->heap[1]->at_ns > deadline) {
+        if (w->heap[1].at_ns > deadline) {
             w->now_ns = deadline;
             return false;
         }
@@ -246,6 +234,7 @@ struct sim_host *sim_host_get(struct sim_world *w, const char *name)
     h->clock_world_ns = w->now_ns;
     /* Machines were not booted at the same time: a clock means nothing to another host. */
     h->clock_local_ns = NS_PER_S + sim_rand(w) % (1000000 * NS_PER_S);
+    list_init(&h->links);
     list_push_back(&w->hosts, &h->node);
     return h;
 }
@@ -294,7 +283,7 @@ void sim_world_free(struct sim_world *w)
     /* What is left in the queue are tests' own events; everything else was taken out by its owner.
      */
     while (w->n_heap) {
-        struct sim_event *e = w->heap[1];
+        struct sim_event *e = w->heap[1].event;
         assert(e->fn == user_event);
         sim_event_cancel(w, e);
         free(container_of(e, struct user_event, event));
