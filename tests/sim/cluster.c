@@ -391,7 +391,8 @@ static void end_session(struct frontend *f)
 static void on_fenced(void *user, struct volume *v)
 {
     struct frontend *f = user;
-    (void)v;
+    if (v != f->volume)
+        return;
     f->cluster->count.fenced++;
     end_session(f);
 }
@@ -886,13 +887,14 @@ static bool range_is_read(void *user)
 }
 
 /* What rotted is repaired from peers once it is read, within a minute. */
-static const char *read_range(struct cluster *c, struct machine *n, uint64_t block,
-                              uint32_t nblocks, struct range_read *im)
+static const char *read_range(struct machine *n, const struct store_read *what,
+                              struct range_read *im)
 {
+    struct cluster *c = n->cluster;
     static char text[160];
     for (unsigned tries = 0; tries < 60; tries++) {
-        *im = (struct range_read){
-            .read = {.group = SIM_GROUP, .block = block, .nblocks = nblocks, .fn = on_blocks}};
+        *im = (struct range_read){.read = *what};
+        im->read.fn = on_blocks;
         store_read(n->replica->store, &im->read);
         if (!sim_run_until(c->world, range_is_read, im, 60 * NS_PER_S))
             return "a store did not answer a read within a minute";
@@ -907,15 +909,16 @@ static const char *read_range(struct cluster *c, struct machine *n, uint64_t blo
     if (!im->read.err)
         return NULL;
     snprintf(text, sizeof text, "%s could not read blocks %llu + %u: %s", n->host,
-             (unsigned long long)block, nblocks, strerror(-im->read.err));
+             (unsigned long long)what->block, what->nblocks, strerror(-im->read.err));
     return text;
 }
 
-const char *cluster_read_crc(struct machine *n, uint64_t block, uint32_t *ret_crc)
+const char *cluster_read(struct machine *n, const struct store_read *what,
+                         const struct store_read **ret)
 {
     static struct range_read im;
-    const char *wrong = read_range(n->cluster, n, block, 1, &im);
-    *ret_crc = im.read.crc[0];
+    const char *wrong = read_range(n, what, &im);
+    *ret = &im.read;
     if (im.done)
         buf_unref(im.read.buf);
     return wrong;
@@ -940,7 +943,9 @@ static const char *compare_range(struct cluster *c, uint64_t block, uint32_t n, 
     for (unsigned i = 0; i < c->n_nodes && !wrong; i++) {
         if (!takes_part(&c->node[i]))
             continue;
-        wrong = read_range(c, &c->node[i], block, n, &im[i]);
+        wrong = read_range(&c->node[i],
+                           &(struct store_read){.group = SIM_GROUP, .block = block, .nblocks = n},
+                           &im[i]);
         if (wrong)
             break;
         if (first < 0) {

@@ -181,8 +181,10 @@ struct frontend *cluster_serving(struct cluster *c, uint64_t random);
 bool cluster_is_level(struct cluster *c);
 /* Where each replica stands, for a message. */
 void cluster_describe(struct cluster *c, char *to, size_t cap);
-/* Reads one block of a replica, which repairs it if it is damaged. Returns NULL, or what failed. */
-const char *cluster_read_crc(struct machine *n, uint64_t block, uint32_t *ret_crc);
+/* Reads blocks of a replica, which repairs them if they are damaged. Returns NULL, or what failed.
+ * *ret has their checksums but no data, and is valid until the next call. */
+const char *cluster_read(struct machine *n, const struct store_read *what,
+                         const struct store_read **ret);
 /* NULL, or how two replicas at equal slots differ (reads every block of each). */
 const char *cluster_compare_replicas(struct cluster *c);
 

@@ -109,6 +109,8 @@ static void meet_proposer(struct trace *t, unsigned frontend, const struct uuid 
 static const char *entry_text(const struct trace *t, const struct entry *e)
 {
     static const char *const kinds[] = {"?", "WRITE", "TRIM", "ZERO", "SESSION", "MEMBER"};
+    static const char *const verbs[] = {"",     "SNAPSHOT", "DELETE", "BOOKMARK",
+                                        "HIDE", "PIN",      "UNPIN"};
     static char text[160];
     if (!e)
         return "no entry";
@@ -116,6 +118,10 @@ static const char *entry_text(const struct trace *t, const struct entry *e)
                      kinds[e->kind <= ENTRY_MEMBER ? e->kind : 0]);
     if (e->nblocks)
         snprintf(text + n, sizeof text - (size_t)n, " blocks %llu+%u", LLU(e->block), e->nblocks);
+    if (e->kind == ENTRY_MEMBER && e->u[0].table_change.verb != TABLE_KEEP)
+        snprintf(text + n, sizeof text - (size_t)n, " %s %u %.16s",
+                 verbs[e->u[0].table_change.verb], e->u[0].table_change.id.b[0],
+                 e->u[0].table_change.name);
     return text;
 }
 
@@ -262,12 +268,14 @@ static void describe_resync(const struct trace *t, const struct msg *m, char *to
                                                               : "?");
         break;
     case MSG_BLOCKS:
-        snprintf(to, cap, "blocks %llu+%u at %s", LLU(m->u.blocks.block), m->u.blocks.nblocks,
-                 pos_text(t, &m->u.blocks.at));
+        snprintf(to, cap, "blocks %llu+%u of view %llu, born in (%llu, %llu], at %s",
+                 LLU(m->u.blocks.block), m->u.blocks.nblocks, LLU(m->u.blocks.view),
+                 LLU(m->u.blocks.since), LLU(m->u.blocks.until), pos_text(t, &m->u.blocks.at));
         break;
     case MSG_BLOCKS_REPLY:
-        snprintf(to, cap, "blocks %llu+%u at %s%s", LLU(m->u.blocks_reply.block),
-                 m->u.blocks_reply.nblocks, pos_text(t, &m->u.blocks_reply.at),
+        snprintf(to, cap, "blocks %llu+%u of view %llu at %s%s", LLU(m->u.blocks_reply.block),
+                 m->u.blocks_reply.nblocks, LLU(m->u.blocks_reply.snapshot),
+                 pos_text(t, &m->u.blocks_reply.at),
                  m->u.blocks_reply.status < ARRAY_LEN(status) ? status[m->u.blocks_reply.status]
                                                               : "?");
         break;
@@ -278,9 +286,8 @@ static void describe_resync(const struct trace *t, const struct msg *m, char *to
 
 static void describe_rest(const struct trace *t, const struct msg *m, char *to, size_t cap)
 {
-    static const char *const status[] = {"", "BEHIND", "BAD", "?", "CACHED"}, *const catchup[] = {
-                                                                                  "", ", TOO OLD",
-                                                                                  ", UNMATCHED"};
+    static const char *const status[] = {"", "BEHIND", "BAD", "GONE", "CACHED"},
+                             *const catchup[] = {"", ", TOO OLD", ", UNMATCHED"};
     switch (m->type) {
     case MSG_HELLO:
         snprintf(to, cap, "from %.*s", (int)sizeof m->u.hello.name, m->u.hello.name);
@@ -289,15 +296,20 @@ static void describe_rest(const struct trace *t, const struct msg *m, char *to, 
         snprintf(to, cap, "%.*s", (int)sizeof m->u.refused.reason, m->u.refused.reason);
         break;
     case MSG_BLOCK_STATUS_REPLY:
-        snprintf(to, cap, "%u extents from block %llu on, as of slot %llu%s", m->u.block_status.n,
+        snprintf(to, cap, "%u extents from block %llu on, as of slot %llu %s", m->u.block_status.n,
                  LLU(m->u.block_status.block), LLU(m->u.block_status.applied),
-                 m->u.block_status.status ? ": BEHIND" : "");
+                 status[m->u.block_status.status]);
         break;
     case MSG_READ:
     case MSG_CACHE:
     case MSG_BLOCK_STATUS:
-        snprintf(to, cap, "blocks %llu+%u at slot %llu", LLU(m->u.read.block), m->u.read.nblocks,
-                 LLU(m->u.read.watermark));
+        snprintf(to, cap, "blocks %llu+%u %s slot %llu", LLU(m->u.read.block), m->u.read.nblocks,
+                 m->u.read.snapshot.at.slot ? "of the snapshot in" : "at",
+                 LLU(m->u.read.snapshot.at.slot + m->u.read.watermark));
+        break;
+    case MSG_TABLE_REPLY:
+        snprintf(to, cap, "status %u, version %u", m->u.table_reply->status,
+                 m->u.table_reply->membership.label.table_version);
         break;
     case MSG_DATA:
         snprintf(to, cap, "blocks %llu+%u as of slot %llu%s%s", LLU(m->u.data.block),
@@ -373,12 +385,15 @@ static void on_sent(void *user, const char *from, const char *to, const struct s
         describe_phase_2(t, &m, what, sizeof what);
     else
         describe_rest(t, &m, what, sizeof what);
-    const char *name = wire_type_name(m.type);
+    char name[64];
+    int len = snprintf(name, sizeof name, "%s", wire_type_name(m.type));
+    if (m.group > SIM_GROUP)
+        snprintf(name + len, sizeof name - (size_t)len, " of group %llu", LLU(m.group));
     if (m.ballot.round)
-        say(t, "%s -> %s  %s [%s]%s%s", from, to, name ? name : "?", ballot_text(t, &m.ballot),
+        say(t, "%s -> %s  %s [%s]%s%s", from, to, name, ballot_text(t, &m.ballot),
             what[0] ? " " : "", what);
     else
-        say(t, "%s -> %s  %s%s%s", from, to, name ? name : "?", what[0] ? " " : "", what);
+        say(t, "%s -> %s  %s%s%s", from, to, name, what[0] ? " " : "", what);
     entry_unref(wire_msg_entry(&m));
 }
 

@@ -3,9 +3,10 @@
  *
  * It requires that:
  *  - all pages that the root refers to are durable, and agree with their parents and rows;
- *  - each block has the checksum and the birth that the chosen log gives it (N2);
- *  - the data matches its checksum, unless a newer entry may be overwriting it;
- *  - no place is used twice, and the bitmap has exactly the used and the retired places (N5). */
+ *  - the table, and each block of each view, are those that the chosen log gives (N1, N2);
+ *  - the data matches its checksum, unless a newer entry may be overwriting it (N4);
+ *  - consecutive versions of a chunk share their equal blocks, and nothing else is shared (N3);
+ *  - the bitmap has exactly the used and the retired places (N5). */
 #include "base/util/bits.h"
 #include "base/util/crc32c.h"
 #include "tests/sim/checks/internal.h"
@@ -21,14 +22,20 @@ struct audit {
     struct ck_view *view;
     const struct root *root;
     bool thorough;
+    const struct region_row *row;
     const struct group_page *group; /* The owner of the current row, or NULL if it is damaged. */
-    bool modelled;                  /* The checkers know the chosen log of that group. */
-    bool complete;                  /* No damaged page hides a part of the map. */
+    const struct model *model; /* Of that group, or NULL if the checkers do not know its log. */
+    /* The slots of the first and the last view that see the current version, or 0. */
+    uint64_t first_view, last_view;
+    bool complete; /* No damaged page hides a part of the map. */
     uint64_t n_places;
-    uint64_t data_places, counted_places; /* Found in the leaves, and according to the rows. */
+    /* The data of the heads and of the snapshots alone, in the leaves and according to the rows. */
+    uint64_t data_places, head_places, counted_places, counted_heads;
     const struct bitmap_page *bitmap;
-    uint32_t zone;                     /* Of `bitmap`. */
-    uint64_t seen[REGION_CHUNKS / 64]; /* The modelled chunks that are present or stale. */
+    uint32_t zone;                        /* Of `bitmap`. */
+    uint64_t present[REGION_CHUNKS / 64]; /* The chunks that the current row's pages have. */
+    /* For each model, the chunks that are present or stale. */
+    uint64_t seen[MODEL_VOLUMES_MAX][REGION_CHUNKS / 64];
 };
 
 static const struct bitmap_page *bitmap_of(struct audit *a, uint32_t zone)
@@ -40,6 +47,21 @@ static const struct bitmap_page *bitmap_of(struct audit *a, uint32_t zone)
     return a->bitmap;
 }
 
+static bool is_stale(const struct image_item *item)
+{
+    return bit_get(item->row->stale, item->block / CHUNK_BLOCKS % REGION_CHUNKS);
+}
+
+/* N3. A version that is unknown or damaged may lie between two versions with the same block. */
+static bool may_share(const struct audit *a, const struct image_item *item,
+                      const struct ck_owner *o)
+{
+    return item->level == IMAGE_BLOCK && o->use != CK_MAP && o->block == item->block &&
+           pointer_equal(&o->pointer, item->pointer) &&
+           ((item->older && pointer_equal(item->older, item->pointer)) || is_stale(item) ||
+            a->view->damaged || a->view->node->io_failed);
+}
+
 static void take_place(struct audit *a, const struct image_item *item)
 {
     uint64_t place = item->pointer->place;
@@ -49,117 +71,155 @@ static void take_place(struct audit *a, const struct image_item *item)
     }
     struct ck_owner *o = ck_owner(a->view, place);
     const struct bitmap_page *bitmap = bitmap_of(a, (uint32_t)(place / ZONE_BLOCKS));
-    if (o->audit == a->view->audits)
-        AUDIT_FAIL(a, "place %llu is used twice", LLU(place));
+    a->head_places += item->level == IMAGE_BLOCK && item->until == IMAGE_HEAD;
+    if (o->audit == a->view->audits) {
+        if (!may_share(a, item, o))
+            AUDIT_FAIL(a, "place %llu is used twice", LLU(place));
+        return;
+    }
     if (bitmap && !(bitmap->slab[place % ZONE_BLOCKS / SLAB_BLOCKS] >> place % SLAB_BLOCKS & 1))
         AUDIT_FAIL(a, "place %llu is used, and the bitmap says that it is free", LLU(place));
     *o = (struct ck_owner){.audit = a->view->audits,
                            .checkpoint = a->root->checkpoint,
-                           .use = item->level != IMAGE_BLOCK ? CK_MAP
-                                  : a->modelled              ? CK_DATA
-                                                             : CK_SIDE_DATA,
-                           .block = item->block};
+                           .use = item->level != IMAGE_BLOCK       ? CK_MAP
+                                  : a->model == a->view->ck->model ? CK_DATA
+                                                                   : CK_SIDE_DATA,
+                           .block = item->block,
+                           .pointer = *item->pointer};
     a->n_places++;
     a->data_places += item->level == IMAGE_BLOCK;
 }
 
 /* ---- blocks ---- */
 
-/* N2. A TRIM or ZERO of a block that reads as zeroes already may leave its birth as it is. */
-static void audit_birth(struct audit *a, const struct image_item *item, const struct ck_block *b)
+static void audit_in_view(struct audit *a, const struct image_item *item, uint64_t slot)
 {
-    uint64_t birth = item->pointer->birth, newest = 0;
-    uint32_t i = b->n;
-    for (; i > 0; i--) {
-        const struct ck_version *v = &b->version[i - 1];
-        if (v->slot > a->group->applied.slot)
-            continue;
-        if (v->slot == birth && v->has_data == (item->pointer->state == POINTER_DATA))
-            return;
-        newest = newest ? newest : v->slot;
-        if (v->has_data || !pointer_reads_zero(item->pointer))
-            break;
-    }
-    if (i > 0 || (birth != 0 && !b->trimmed))
-        AUDIT_FAIL(a, "block %llu has the birth %llu, and slot %llu has set it last",
-                   LLU(item->block), LLU(birth), LLU(newest));
+    const struct pointer *p = item->pointer;
+    const struct model_version *v = model_version_at(a->model, item->block, slot);
+    uint32_t crc = pointer_reads_zero(p) ? CRC32C_ZERO_BLOCK : p->crc,
+             want = v ? v->crc : CRC32C_ZERO_BLOCK;
+    if (crc != want)
+        AUDIT_FAIL(a,
+                   "block %llu of %s has checksum %08x at slot %llu, and the front end's is %08x",
+                   LLU(item->block), a->model->membership.label.name, crc, LLU(slot), want);
+    if (model_block(a->model, item->block) &&
+        (p->birth < (v ? v->lowest_birth : 0) || p->birth > (v ? v->slot : 0) ||
+         (v && v->has_data) != (p->state == POINTER_DATA)))
+        AUDIT_FAIL(a, "block %llu of %s has the birth %llu at slot %llu, and slot %llu has set it",
+                   LLU(item->block), a->model->membership.label.name, LLU(p->birth), LLU(slot),
+                   LLU(v ? v->slot : 0));
 }
 
-static void audit_data(struct audit *a, const struct image_item *item, const struct ck_block *b)
+static void audit_data(struct audit *a, const struct image_item *item)
 {
     const struct ck_view *v = a->view;
+    const struct model *m = a->model;
+    uint64_t birth = item->pointer->birth;
+    if (v->damaged || (!a->thorough && (item->block + a->root->checkpoint * 7) % DATA_SAMPLE != 0))
+        return;
     /* The place may hold the data of a newer entry, or a torn write of it. */
-    if (v->damaged || (b->n > 0 && b->version[b->n - 1].slot > a->group->applied.slot) ||
-        (!a->thorough && (item->block + a->root->checkpoint * 7) % DATA_SAMPLE != 0))
+    const struct model_version *newest = model_version_at(m, item->block, m->chosen);
+    if (newest && newest->slot > a->group->applied.slot &&
+        !model_version_is_held(m, item->block, birth, m->chosen))
         return;
     const void *data = image_block(v->node, item->pointer->place);
     if (!data || crc32c(data, BLOCK_SIZE) != item->pointer->crc)
-        AUDIT_FAIL(a, "the durable data of block %llu does not match its checksum",
-                   LLU(item->block));
+        AUDIT_FAIL(a, "the durable data of block %llu of %s, born at %llu, does not match its CRC",
+                   LLU(item->block), m->membership.label.name, LLU(birth));
 }
 
 /* A stale block is not checked. Once a resync has settled its chunk, it is like any other block. */
 static void audit_block(struct audit *a, const struct image_item *item)
 {
-    struct checks *ck = a->view->ck;
-    const struct pointer *p = item->pointer;
-    const struct ck_block *b = ck_block(ck, item->block);
-    if (!a->modelled || ck->blocks_stale || p->state == POINTER_LOST ||
-        p->state == POINTER_UNKNOWN ||
-        (bit_get(item->row->stale, item->block / CHUNK_BLOCKS % REGION_CHUNKS) &&
-         p->birth <= a->group->resync_start))
+    const struct pointer *p = item->pointer, *older = item->older;
+    if (!a->model || a->last_view == 0 || p->state == POINTER_LOST || p->state == POINTER_UNKNOWN ||
+        (is_stale(item) && p->birth <= a->group->resync_start))
         return;
-    uint32_t crc = pointer_reads_zero(p) ? CRC32C_ZERO_BLOCK : p->crc, want;
-    ck->stats.audited_blocks++;
-    if (ck_block_at(ck, item->block, a->group->applied.slot, &want) == CK_KNOWN && crc != want)
-        AUDIT_FAIL(a, "block %llu has checksum %08x at slot %llu, and the front end's is %08x",
-                   LLU(item->block), crc, LLU(a->group->applied.slot), want);
-    if (b)
-        audit_birth(a, item, b);
-    if (b && p->state == POINTER_DATA)
-        audit_data(a, item, b);
+    a->view->ck->stats.audited_blocks++;
+    audit_in_view(a, item, a->last_view);
+    if (p->birth > a->first_view)
+        audit_in_view(a, item, a->first_view);
+    if (p->state != POINTER_DATA)
+        return;
+    if (older && older->state == POINTER_DATA && older->birth == p->birth && older->crc == p->crc &&
+        older->place != p->place && !a->view->damaged)
+        AUDIT_FAIL(a, "block %llu with the birth %llu is stored twice", LLU(item->block),
+                   LLU(p->birth));
+    audit_data(a, item);
+}
+
+static void find_views(struct audit *a, const struct image_item *item)
+{
+    const struct model *m = a->model;
+    uint64_t applied = m ? a->group->applied.slot : 0;
+    a->first_view = a->last_view = item->until == IMAGE_HEAD ? applied : 0;
+    for (unsigned i = m ? m->n_snapshots : 0; i-- > 0;) {
+        const struct model_snapshot *s = &m->snapshot[i];
+        if (s->slot > item->after && s->slot <= item->until && model_has_data(s, applied)) {
+            a->first_view = s->slot;
+            a->last_view = max_u64(a->last_view, s->slot);
+        }
+    }
+    bit_set(a->present, item->block / CHUNK_BLOCKS % REGION_CHUNKS);
+    if (item->until != IMAGE_HEAD && item->until <= item->after)
+        AUDIT_FAIL(a, "the history of block %llu is out of order", LLU(item->block));
 }
 
 /* The walk leaves out the chunks that the map lacks. No chosen entry may have put data there. */
-static void audit_absent_chunks(struct audit *a, const struct group_page *g)
+static void audit_absent_chunks(struct audit *a, const struct group_page *g, unsigned volume)
 {
-    struct checks *ck = a->view->ck;
-    for (uint64_t block = ck->first_block; block < ck->end_block && !ck->blocks_stale; block++) {
-        uint32_t crc;
-        if (bit_get(a->seen, block / CHUNK_BLOCKS - ck->first_block / CHUNK_BLOCKS))
+    const struct models *all = &a->view->ck->models;
+    const struct model *m = all->volume[volume];
+    for (uint64_t block = all->first_block; block < all->end_block; block++) {
+        if (bit_get(a->seen[volume], block / CHUNK_BLOCKS - all->first_block / CHUNK_BLOCKS))
             block += CHUNK_BLOCKS - 1 - block % CHUNK_BLOCKS;
-        else if (ck_block_at(ck, block, g->applied.slot, &crc) == CK_KNOWN &&
-                 crc != CRC32C_ZERO_BLOCK)
-            AUDIT_FAIL(a, "block %llu has data at slot %llu, and the map lacks its chunk",
-                       LLU(block), LLU(g->applied.slot));
+        else if (model_lowest_birth(m, block, g->applied.slot) != 0)
+            AUDIT_FAIL(a, "block %llu of %s is set at slot %llu, and the map lacks its chunk",
+                       LLU(block), m->membership.label.name, LLU(g->applied.slot));
     }
 }
 
 /* ---- rows and pages ---- */
 
-static void note_chunks(struct audit *a, const struct region_row *row)
+static void note_chunks(struct audit *a, const struct region_row *row, unsigned volume)
 {
-    const struct checks *ck = a->view->ck;
-    uint64_t first = ck->first_block / CHUNK_BLOCKS;
-    for (uint64_t chunk = first; chunk * CHUNK_BLOCKS < ck->end_block; chunk++) {
+    const struct models *all = &a->view->ck->models;
+    uint64_t first = all->first_block / CHUNK_BLOCKS;
+    for (uint64_t chunk = first; chunk * CHUNK_BLOCKS < all->end_block; chunk++) {
         unsigned i = chunk % REGION_CHUNKS;
         assert(chunk - first < REGION_CHUNKS);
         if (chunk / REGION_CHUNKS == row->region &&
             (bit_get(row->present, i) || bit_get(row->stale, i)))
-            bit_set(a->seen, chunk - first);
+            bit_set(a->seen[volume], chunk - first);
     }
+}
+
+/* Call it when the walk has left the current row. */
+static void end_row(struct audit *a)
+{
+    if (a->row && a->complete && memcmp(a->row->present, a->present, sizeof a->present) != 0)
+        AUDIT_FAIL(a, "region %u and its row disagree about its chunks", a->row->region);
+    memset(a->present, 0, sizeof a->present);
 }
 
 static void audit_row(struct audit *a, const struct image_item *item)
 {
+    const struct models *all = &a->view->ck->models;
     const struct region_row *row = item->row;
-    const struct group_page *g = a->group =
-        image_meta_page(a->view->node, a->root, row->group_page);
+    const struct group_page *g = image_meta_page(a->view->node, a->root, row->group_page);
     bool live = g && !(g->flags & GROUP_FLAG_DROPPED);
-    a->modelled = live && g->group == SIM_GROUP;
-    a->counted_places += row->used_blocks;
-    if (a->modelled)
-        note_chunks(a, row);
+    end_row(a);
+    a->row = row;
+    a->group = g;
+    a->model = NULL;
+    a->counted_heads += row->used_blocks;
+    a->counted_places += row->used_blocks + row->snapshot_blocks;
+    for (unsigned i = 0; i < all->n && live; i++) {
+        if (all->volume[i]->group == g->group && !all->stale) {
+            a->model = all->volume[i];
+            note_chunks(a, row, i);
+        }
+    }
     if (g && g->group == 0)
         AUDIT_FAIL(a, "region %u belongs to the free page %u", row->region, row->group_page);
     if (live && bits_any(row->stale, REGION_CHUNKS) &&
@@ -168,10 +228,6 @@ static void audit_row(struct audit *a, const struct image_item *item)
     if (row->changed_at < row->heads.birth)
         AUDIT_FAIL(a, "region %u has changed at slot %llu, and its row says %llu", row->region,
                    LLU(row->heads.birth), LLU(row->changed_at));
-    for (unsigned i = 0; i < REGION_CHUNKS && (item->page || row->heads.state != POINTER_DATA); i++)
-        if (bit_get(row->present, i) !=
-            (item->page && item->page->pointer[i].state != POINTER_NEVER))
-            AUDIT_FAIL(a, "region %u and its row disagree about chunk %u", row->region, i);
 }
 
 static void audit_page(struct audit *a, const struct image_item *item)
@@ -183,7 +239,8 @@ static void audit_page(struct audit *a, const struct image_item *item)
     if (!item->page && !a->view->damaged)
         AUDIT_FAIL(a, "the page of the map at place %llu is not durable",
                    LLU(item->pointer->place));
-    if (item->page && birth != item->pointer->birth)
+    bool is_bound = item->level == IMAGE_LEAF && item->until != IMAGE_HEAD;
+    if (item->page && item->level != IMAGE_TABLE && !is_bound && birth != item->pointer->birth)
         AUDIT_FAIL(a, "the page of the map for block %llu has the birth %llu, and its parent %llu",
                    LLU(item->block), LLU(birth), LLU(item->pointer->birth));
 }
@@ -193,11 +250,13 @@ static void on_item(void *user, const struct image_item *item)
     struct audit *a = user;
     if (item->level == IMAGE_HEADS)
         audit_row(a, item);
-    if (pointer_has_place(item->pointer))
+    if (item->level == IMAGE_LEAF)
+        find_views(a, item);
+    if (pointer_has_place(item->pointer) || pointer_has_page(item->pointer))
         take_place(a, item);
     if (item->level == IMAGE_BLOCK)
         audit_block(a, item);
-    else if (item->pointer->state == POINTER_DATA)
+    else if (pointer_has_page(item->pointer))
         audit_page(a, item);
 }
 
@@ -218,12 +277,24 @@ static void audit_totals(struct audit *a)
     if (leaks ? allocated < known : allocated != known)
         AUDIT_FAIL(a, "the bitmap has %llu blocks, the map uses %llu, and %llu are retired",
                    LLU(allocated), LLU(a->n_places), LLU(a->root->retired_blocks));
-    if (!leaks && a->counted_places != a->data_places)
-        AUDIT_FAIL(a, "the rows count %llu blocks, and the leaves have %llu",
-                   LLU(a->counted_places), LLU(a->data_places));
+    if (!leaks && (a->counted_places != a->data_places || a->counted_heads != a->head_places))
+        AUDIT_FAIL(a, "the rows count %llu blocks (%llu in heads), and the leaves have %llu (%llu)",
+                   LLU(a->counted_places), LLU(a->counted_heads), LLU(a->data_places),
+                   LLU(a->head_places));
 }
 
-static void audit_group(struct audit *a, const struct group_page *g)
+static void audit_table(struct audit *a, const struct group_page *g, const struct model *m)
+{
+    const struct group_table *table;
+    const char *wrong = image_table(a->view->node, g, &table)
+                            ? model_compare_table(m, g->applied.slot, table)
+                            : NULL;
+    if (wrong)
+        AUDIT_FAIL(a, "N1: at slot %llu of %s, %s", LLU(g->applied.slot), m->membership.label.name,
+                   wrong);
+}
+
+static void audit_group(struct audit *a, const struct group_page *g, unsigned volume)
 {
     bool needs_resync = g->flags & GROUP_FLAG_NEEDS_RESYNC, begun = g->since != GROUP_SINCE_NONE;
     if (g->resync_start > g->applied.slot ||
@@ -231,7 +302,10 @@ static void audit_group(struct audit *a, const struct group_page *g)
         AUDIT_FAIL(a, "resync began at %llu since %llu, at slot %llu%s: impossible",
                    LLU(g->resync_start), LLU(g->since), LLU(g->applied.slot),
                    needs_resync ? "" : ", complete");
-    audit_absent_chunks(a, g);
+    if (a->view->ck->models.stale)
+        return;
+    audit_absent_chunks(a, g, volume);
+    audit_table(a, g, a->view->ck->models.volume[volume]);
 }
 
 void ck_audit_root(struct ck_view *v, const struct root *r, bool thorough)
@@ -239,16 +313,19 @@ void ck_audit_root(struct ck_view *v, const struct root *r, bool thorough)
     struct audit a = {.view = v, .root = r, .thorough = thorough, .complete = true};
     v->audits++;
     image_walk(v->node, r, on_item, &a);
+    end_row(&a);
     if (!image_is_whole(v->node, r)) {
         if (!v->damaged)
             AUDIT_FAIL(&a, "%s", "a page of meta is not durable");
         return;
     }
-    const struct group_page *g = image_group(v->node, r, SIM_GROUP);
-    if (g)
-        audit_group(&a, g);
-    else if (v->created && !v->damaged && r->tail_lsn > v->created_lsn)
-        AUDIT_FAIL(&a, "%s", "the group has no page");
+    for (unsigned i = 0; i < v->ck->models.n; i++) {
+        const struct group_page *g = image_group(v->node, r, v->ck->models.volume[i]->group);
+        if (g)
+            audit_group(&a, g, i);
+        else if (i == 0 && v->created && !v->damaged && r->tail_lsn > v->created_lsn)
+            AUDIT_FAIL(&a, "%s", "the group has no page");
+    }
     if (a.complete)
         audit_totals(&a);
 }

@@ -102,6 +102,7 @@ static struct ck_view *view_of_disk(struct checks *ck, const struct sim_disk *d)
             continue;
         struct ck_view *v = ck_view_of(ck, i);
         ck_view_alive(v);
+        ck_further_follow(ck, n);
         return v->gone ? NULL : v;
     }
     return NULL;
@@ -146,12 +147,12 @@ static const uint8_t *whole_block(const struct export_request *q, uint64_t at)
 void checks_answered(struct checks *ck, const struct export_request *q, uint64_t began_ns)
 {
     bool write = q->op == EXPORT_WRITE;
-    if (!ck || ck->over || ck->cluster->broken || ck->blocks_stale || q->error || q->length == 0 ||
+    if (!ck || ck->over || ck->cluster->broken || ck->models.stale || q->error || q->length == 0 ||
         !(write || q->op == EXPORT_TRIM || q->op == EXPORT_ZERO))
         return;
     uint64_t end = q->offset + q->length;
-    for (uint64_t block = max_u64(q->offset / BLOCK_SIZE, ck->first_block);
-         block * BLOCK_SIZE < end && block < ck->end_block; block++) {
+    for (uint64_t block = max_u64(q->offset / BLOCK_SIZE, ck->models.first_block);
+         block * BLOCK_SIZE < end && block < ck->models.end_block; block++) {
         bool whole = block * BLOCK_SIZE >= q->offset && (block + 1) * BLOCK_SIZE <= end;
         if (!whole && q->op == EXPORT_TRIM)
             continue;
@@ -159,12 +160,12 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
             whole && write ? whole_block(q, block * BLOCK_SIZE - q->offset) : NULL;
         bool known = data || (whole && !write);
         uint32_t crc = data ? crc32c(data, BLOCK_SIZE) : CRC32C_ZERO_BLOCK;
-        const struct ck_block *b = ck_block(ck, block);
+        const struct model_block *b = model_block(ck->model, block);
         bool found = false;
         for (uint32_t i = b->n; i-- > 0 && b->version[i].chosen_ns >= began_ns && !found;)
             found = !known || b->version[i].crc == crc;
         ck->stats.answered_blocks++;
-        if (!found && !(b->trimmed && b->n > 0 && b->version[0].chosen_ns >= began_ns)) {
+        if (!found) {
             CK_FAIL(ck,
                     "durability: a client is told that its write of block %llu is done, and no "
                     "majority holds it",
@@ -207,10 +208,10 @@ struct checks *checks_new(struct cluster *c)
     struct checks *ck = calloc(1, sizeof *ck);
     assert(ck);
     ck->cluster = c;
-    ck->first_block = c->sizes.unused_bytes / BLOCK_SIZE;
-    ck->end_block = c->sizes.volume_bytes / BLOCK_SIZE;
-    ck->block = calloc(ck->end_block - ck->first_block, sizeof *ck->block);
-    assert(ck->block);
+    ck->models = (struct models){.cluster = c,
+                                 .first_block = c->sizes.unused_bytes / BLOCK_SIZE,
+                                 .end_block = c->sizes.volume_bytes / BLOCK_SIZE};
+    ck->model = models_add(&ck->models, SIM_GROUP, &c->members, NULL);
     ck->members[0].m = c->members;
     ck->n_members = 1;
     for (unsigned i = 0; i < SIM_REPLICAS; i++)
@@ -304,9 +305,15 @@ void checks_audit(struct checks *ck)
         return;
     for (unsigned i = 0; i < ck->n_views && !ck->cluster->broken; i++) {
         ck_view_advance(ck->view[i]);
-        if (!ck->cluster->broken && !ck->view[i]->gone && ck->view[i]->created)
+        if (!ck->cluster->broken && !ck->view[i]->gone &&
+            (ck->view[i]->created || (ck->models.n > 1 && !ck->view[i]->node->formatting)))
             ck_audit_view(ck->view[i]);
     }
+}
+
+struct models *checks_models(struct checks *ck)
+{
+    return &ck->models;
 }
 
 const struct checks_stats *checks_stats(const struct checks *ck)
@@ -334,5 +341,7 @@ void checks_free(struct checks *ck)
         free(ck->view[i]);
     }
     ck_slots_free(ck);
+    ck_further_free(ck);
+    models_free(&ck->models);
     free(ck);
 }

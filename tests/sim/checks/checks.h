@@ -70,6 +70,9 @@ void checks_voters_know(struct checks *ck, const struct membership *m);
  * run, while the processes run or after. */
 void checks_audit(struct checks *ck);
 
+/* Returns the model of all volumes (model.h). */
+struct models *checks_models(struct checks *ck);
+
 struct checks_stats {
     uint64_t resync_starts, memberships, resync_blocks;
     uint64_t messages, accepts, acknowledged, chosen, durable_batches, data_blocks, read_sessions,

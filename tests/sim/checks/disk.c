@@ -15,8 +15,9 @@ struct written {
     uint64_t place;
     uint32_t crc;
     enum ck_use use;
-    uint32_t slot; /* For CK_DATA: the lowest slot with such a block, or 0 if there is none. */
-    bool large;    /* It belongs to a large write, and not to write-back. */
+    uint32_t slot;   /* For CK_DATA: the lowest slot with such a block, or 0 if there is none. */
+    bool in_further; /* A further volume has such a block. */
+    bool large;      /* It belongs to a large write, and not to write-back. */
 };
 
 struct ck_owner *ck_owner(struct ck_view *v, uint64_t place)
@@ -64,13 +65,13 @@ static const struct ck_reference *reference_to(const struct ck_view *v, uint64_t
 /* Returns true if the written block may be a version of this block. */
 static bool is_version_of(const struct checks *ck, uint64_t block, const struct written *w)
 {
-    const struct ck_block *b = ck_block(ck, block);
+    const struct model_block *b = model_block(ck->model, block);
     if (w->use != CK_DATA || w->large || !b)
         return false;
     for (uint32_t i = b->n; i-- > 0;)
         if (b->version[i].crc == w->crc)
             return true;
-    return ck->blocks_stale || b->trimmed;
+    return ck->models.stale;
 }
 
 /* Returns what is wrong with the write, or NULL. Write-back may overwrite a block with another
@@ -83,8 +84,12 @@ static const char *judge_write(struct ck_view *v, const struct written *w)
     if (used && o->use == CK_MAP)
         return "over a page of the map of the durable root";
     if (used && (o->use == CK_DATA ? !is_version_of(v->ck, o->block, w)
-                                   : w->use != CK_SIDE_DATA || w->large))
+                                   : (w->use != CK_SIDE_DATA && !w->in_further) || w->large))
         return "over another block's data of the durable root";
+    if (used && o->use == CK_DATA && o->pointer.state == POINTER_DATA && o->pointer.crc != w->crc &&
+        !v->ck->models.stale &&
+        model_version_is_held(v->ck->model, o->block, o->pointer.birth, v->commit))
+        return "over a block that a snapshot holds (N4)";
     if (r && !is_version_of(v->ck, r->block + w->place % SLAB_BLOCKS, w))
         return "over a large write that its log refers to";
     if (!w->large && w->slot > v->commit)
@@ -101,14 +106,19 @@ void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off
     for (const uint8_t *p = data; p < data + len && !ck->cluster->broken;
          p += BLOCK_SIZE, w.place++) {
         w.crc = crc32c(p, BLOCK_SIZE);
-        w.slot = w.crc == CRC32C_ZERO_BLOCK ? 0 : ck_slot_of_crc(ck, w.crc);
+        struct ck_crc sent = ck_find_crc(ck, w.crc);
+        w.slot = w.crc == CRC32C_ZERO_BLOCK ? 0 : sent.slot;
+        w.in_further = sent.in_further;
         w.use = side_groups_wrote(p) ? CK_SIDE_DATA : image_looks_like_map(p) ? CK_MAP : CK_DATA;
         if (w.slot && w.use == CK_MAP && ck_owner(v, w.place)->use == CK_DATA)
             w.use = CK_DATA; /* A block with a few small bytes can look like pointers. */
+        if (w.slot == 0 && !w.in_further && w.crc != CRC32C_ZERO_BLOCK &&
+            ck->model->n_snapshots > 0 && image_looks_like_table(p))
+            w.use = CK_MAP;
         ck->stats.extent_blocks++;
-        if (w.use == CK_DATA && w.slot == 0 && w.crc != CRC32C_ZERO_BLOCK)
+        if (w.use == CK_DATA && w.slot == 0 && !w.in_further && w.crc != CRC32C_ZERO_BLOCK)
             VIEW_FAIL(v, "writes a block that no front end ever sent (checksum %08x)", w.crc);
-        if (w.use != CK_DATA)
+        if (w.use != CK_DATA || w.in_further)
             w.slot = 0;
         if (v->damaged || !judge_write(v, &w))
             continue;

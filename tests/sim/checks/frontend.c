@@ -16,13 +16,13 @@ static void announced_is_chosen(struct checks *ck, const char *host, uint64_t sl
                 host, what, LLU(slot), LLU(ck->chosen_through));
 }
 
-/* The blocks that a write may need: its own, and a leaf and a page of heads for each chunk. */
+/* The blocks that a write may need: its own, and the pages of the map for each chunk. */
 static uint64_t charge_of(const struct entry_format *f)
 {
     if (f->kind != ENTRY_WRITE || f->nblocks == 0)
         return 0;
     uint64_t chunks = (f->block + f->nblocks - 1) / CHUNK_BLOCKS - f->block / CHUNK_BLOCKS + 1;
-    return f->nblocks + 2 * chunks;
+    return f->nblocks + CHARGE_MAP_PAGES * chunks;
 }
 
 /* Of what ballot b sent for the slot. */
@@ -122,16 +122,14 @@ static void on_accept(struct checks *ck, const char *host, const struct wire_hea
 
 /* P8: a read leaves under a quorum's leases, so that no other session has begun; it asks for all
  * that its own session may have acknowledged before. */
-static void on_read(struct checks *ck, const char *host, uint32_t conn, const struct wire_header *h,
+static void on_read(struct checks *ck, const char *host, const struct wire_header *h,
                     const uint8_t *body)
 {
     const struct wire_read *r = (const void *)body;
     struct ballot b = ck_ballot_of(h);
-    if (h->body_len < sizeof *r)
-        return;
+    if (!uuid_is_zero(&r->snapshot.id))
+        return; /* A snapshot never changes, so it is read without a lease. */
     announced_is_chosen(ck, host, r->watermark, "READ");
-    *ck_asked_of(ck, conn ^ 1, h->cookie) =
-        (struct ck_asked){.cookie = h->cookie, .watermark = r->watermark, .conn = conn ^ 1};
     const struct ck_ballot *own = ck_ballot(ck, &b);
     if (!own->session_chosen || r->watermark < own->session_slot)
         CK_FAIL(ck,
@@ -147,6 +145,16 @@ static void on_read(struct checks *ck, const char *host, uint32_t conn, const st
 void ck_from_frontend(struct checks *ck, const char *host, uint32_t conn,
                       const struct wire_header *h, const uint8_t *body)
 {
+    const struct model *m = models_find(&ck->models, h->group);
+    struct ck_entry e;
+    if (m && (h->type == MSG_READ || h->type == MSG_CACHE || h->type == MSG_BLOCK_STATUS))
+        ck_note_read(ck, conn, h, (const void *)body);
+    if (m && m != ck->model && h->type == MSG_ACCEPT &&
+        ck_entry_parse(body + sizeof(struct wire_accept), h->body_len - sizeof(struct wire_accept),
+                       &e))
+        ck_further_proposed(ck, m, &e);
+    if (m != ck->model)
+        return;
     switch (h->type) {
     case MSG_ACCEPT:
         on_accept(ck, host, h, body);
@@ -166,7 +174,7 @@ void ck_from_frontend(struct checks *ck, const char *host, uint32_t conn,
     case MSG_READ:
     case MSG_CACHE:
     case MSG_BLOCK_STATUS:
-        on_read(ck, host, conn, h, body);
+        on_read(ck, host, h, body);
         break;
     case MSG_FORCE: { /* a FORCE asserts that the holder is gone, but the holder may disagree until
                          its leases end */

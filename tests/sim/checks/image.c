@@ -7,6 +7,7 @@
 
 #include "base/util/bits.h"
 #include "base/util/crc32c.h"
+#include "tests/sim/world/disk.h"
 
 /* ---- meta ---- */
 
@@ -115,6 +116,63 @@ const void *image_block(const struct machine *n, uint64_t place)
     return d ? sim_disk_page(d, off, true) : NULL;
 }
 
+/* Returns the page that the pointer points to, or NULL if there is none or it is damaged. */
+static const void *intact_page(const struct machine *n, const struct pointer *p)
+{
+    const void *page = pointer_has_page(p) ? image_block(n, p->place) : NULL;
+    return page && crc32c(page, BLOCK_SIZE) == p->crc ? page : NULL;
+}
+
+/* ---- tables ---- */
+
+bool image_looks_like_table(const void *page)
+{
+    const struct pointer *next = ((const struct table_page *)page)->next;
+    return next[0].state == next[1].state && next[0].state <= POINTER_DATA &&
+           next[0].crc == next[1].crc && next[0].birth == 0 && next[1].birth == 0;
+}
+
+static const struct table_page *readable_copy(const struct machine *n, const struct pointer *copies)
+{
+    for (unsigned i = 0; i < TABLE_COPIES; i++) {
+        uint64_t off;
+        const struct table_page *page = intact_page(n, &copies[i]);
+        const struct sim_disk *d = image_locate(n, copies[i].place, &off);
+        if (page && !sim_media_spoiled(d, off, BLOCK_SIZE))
+            return page;
+    }
+    return NULL;
+}
+
+bool image_table(const struct machine *n, const struct group_page *g,
+                 const struct group_table **ret)
+{
+    static _Alignas(8) uint8_t bytes[TABLE_PAGES_MAX][TABLE_PAGE_BYTES];
+    const struct pointer *copies = g->table;
+    *ret = copies->state == POINTER_DATA ? (const void *)bytes : NULL;
+    for (unsigned i = 0; copies->state == POINTER_DATA; i++) {
+        const struct table_page *page = readable_copy(n, copies);
+        if (!page)
+            return false;
+        assert(i < TABLE_PAGES_MAX);
+        memcpy(bytes[i], page->bytes, TABLE_PAGE_BYTES);
+        copies = page->next;
+    }
+    return true;
+}
+
+bool image_lacks_table(const struct machine *n)
+{
+    const struct root *r = image_root(sim_dir_find(n->dir, "meta"));
+    const struct group_table *table;
+    for (uint32_t page = 0, end = n->cluster->geometry.group_pages; r && page < end; page++) {
+        const struct group_page *g = next_stored(n, r, &page, end);
+        if (g && !image_table(n, g, &table))
+            return true;
+    }
+    return false;
+}
+
 /* ---- the map ---- */
 
 bool image_looks_like_map(const void *page)
@@ -122,11 +180,10 @@ bool image_looks_like_map(const void *page)
     const struct pointer *p = page;
     bool any = false;
     for (unsigned i = 0; i < PAGE_POINTERS; i++, p++) {
-        if (p->state > POINTER_UNKNOWN || p->birth > UINT32_MAX ||
-            (p->place != 0 && !pointer_has_place(p)) || (p->crc != 0 && p->state != POINTER_DATA) ||
-            (p->birth != 0 && p->state == POINTER_NEVER))
+        if (p->state > POINTER_HISTORY || p->birth > UINT32_MAX || p->place > UINT32_MAX ||
+            (p->crc != 0 && !pointer_has_page(p)) || (p->place != 0 && p->state == POINTER_NEVER))
             return false;
-        any |= p->state != POINTER_NEVER;
+        any |= p->state != POINTER_NEVER || p->birth != 0;
     }
     return any;
 }
@@ -137,22 +194,90 @@ struct walk {
     void *user;
 };
 
-static void visit(const struct walk *w, struct image_item item)
+/* Returns the item's page, or NULL. */
+static const struct map_page *visit(const struct walk *w, struct image_item item)
 {
-    bool has_page = item.level != IMAGE_BLOCK && item.pointer->state == POINTER_DATA;
-    const struct map_page *page = has_page ? image_block(w->node, item.pointer->place) : NULL;
-    item.page = page && crc32c(page, BLOCK_SIZE) == item.pointer->crc ? page : NULL;
+    item.page = intact_page(w->node, item.pointer);
     w->fn(w->user, &item);
-    if (item.level == IMAGE_BLOCK || ((has_page || item.level == IMAGE_HEADS) && !item.page))
-        return;
-    for (unsigned i = 0; i < PAGE_POINTERS; i++) {
-        struct image_item below = {.row = item.row,
-                                   .level = item.level == IMAGE_HEADS ? IMAGE_LEAF : IMAGE_BLOCK,
-                                   .block = item.block +
-                                            i * (item.level == IMAGE_HEADS ? CHUNK_BLOCKS : 1),
-                                   .pointer = item.page ? &item.page->pointer[i] : item.pointer};
-        if (below.level == IMAGE_BLOCK || below.pointer->state != POINTER_NEVER)
-            visit(w, below);
+    return item.page;
+}
+
+static void visit_table(const struct walk *w, const struct pointer *copies)
+{
+    while (copies && copies->state == POINTER_DATA) {
+        const struct table_page *page = NULL;
+        for (unsigned i = 0; i < TABLE_COPIES; i++) {
+            const void *copy =
+                visit(w, (struct image_item){.level = IMAGE_TABLE, .pointer = &copies[i]});
+            page = copy ? copy : page;
+        }
+        copies = page ? page->next : NULL;
+    }
+}
+
+/* `older` is the previous version's leaf, or NULL. Returns this version's leaf, or NULL. */
+static const struct map_page *visit_version(const struct walk *w, struct image_item item,
+                                            const struct map_page *older)
+{
+    const struct cluster_sizes *z = &w->node->cluster->sizes;
+    const struct map_page *leaf = visit(w, item);
+    bool unused = item.block + CHUNK_BLOCKS <= z->unused_bytes / BLOCK_SIZE;
+    if (!leaf && (unused || pointer_has_page(item.pointer)))
+        return NULL;
+    item.level = IMAGE_BLOCK;
+    for (unsigned i = 0; i < PAGE_POINTERS; i++, item.block++) {
+        item.pointer = leaf ? &leaf->pointer[i] : item.pointer;
+        item.older = older ? &older->pointer[i] : NULL;
+        w->fn(w->user, &item);
+    }
+    return leaf;
+}
+
+/* `head` and `history` are NULL if their pages are damaged. */
+static void visit_chunk(const struct walk *w, struct image_item item, const struct pointer *head,
+                        const struct pointer *history)
+{
+    const struct pointer *packed = history;
+    const struct map_page *older = NULL;
+    unsigned n = history ? 1 : 0;
+    if (history && history->state == POINTER_HISTORY) {
+        item.level = IMAGE_HISTORY;
+        item.pointer = history;
+        const struct map_page *page = visit(w, item);
+        packed = page ? page->pointer : NULL;
+        n = page ? PAGE_POINTERS : 0;
+    }
+    item.level = IMAGE_LEAF;
+    item.after = packed ? 0 : IMAGE_HEAD;
+    for (unsigned i = 0; i < n && packed[i].birth != 0; i++) {
+        struct version v = version_unpack(&packed[i]);
+        item.pointer = &v.pointer;
+        item.until = v.until;
+        older = visit_version(w, item, older);
+        item.after = v.until;
+    }
+    item.pointer = head;
+    item.until = IMAGE_HEAD;
+    if (head)
+        visit_version(w, item, older);
+}
+
+static void visit_region(const struct walk *w, const struct region_row *row)
+{
+    static const struct map_page empty;
+    struct image_item item = {.row = row, .block = (uint64_t)row->region * REGION_BLOCKS};
+    const struct map_page *page[2];
+    for (unsigned i = 0; i < 2; i++) {
+        item.level = i == 0 ? IMAGE_HEADS : IMAGE_HISTORIES;
+        item.pointer = i == 0 ? &row->heads : &row->histories;
+        page[i] = visit(w, item);
+        page[i] = item.pointer->state == POINTER_NEVER ? &empty : page[i];
+    }
+    for (unsigned i = 0; i < REGION_CHUNKS; i++, item.block += CHUNK_BLOCKS) {
+        const struct pointer *head = page[0] ? &page[0]->pointer[i] : NULL,
+                             *history = page[1] ? &page[1]->pointer[i] : NULL;
+        if ((head && head->state != POINTER_NEVER) || (history && history->birth != 0))
+            visit_chunk(w, item, head, history);
     }
 }
 
@@ -161,15 +286,16 @@ void image_walk(const struct machine *n, const struct root *r,
 {
     const struct meta_geometry *g = &n->cluster->geometry;
     const struct walk w = {n, fn, user};
+    for (uint32_t page = 0; page < g->group_pages; page++) {
+        const struct group_page *group = next_stored(n, r, &page, g->group_pages);
+        visit_table(&w, group ? group->table : NULL);
+    }
     for (uint32_t page = meta_regions_page0(g), end = page + g->region_pages; page < end; page++) {
         const struct regions_page *rows = next_stored(n, r, &page, end);
         for (unsigned i = 0; rows && i < ROWS_PER_PAGE; i++) {
             const struct region_row *row = &rows->row[i];
             if (bits_any(row->present, REGION_CHUNKS) || bits_any(row->stale, REGION_CHUNKS))
-                visit(&w, (struct image_item){.row = row,
-                                              .level = IMAGE_HEADS,
-                                              .block = (uint64_t)row->region * REGION_BLOCKS,
-                                              .pointer = &row->heads});
+                visit_region(&w, row);
         }
     }
 }

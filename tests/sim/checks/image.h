@@ -24,10 +24,28 @@ uint64_t image_place(const struct sim_disk *extent, uint64_t off);
 bool image_is_extent(const struct sim_disk *d);
 /* Returns the block at this place, or NULL if no extent has it. */
 const void *image_block(const struct machine *n, uint64_t place);
-/* Returns true if the bytes are 256 well-formed pointers, which the workloads' data never is. */
+/* Returns true if the bytes are 256 pointers or packed versions. The workloads' data rarely is. */
 bool image_looks_like_map(const void *page);
+/* Returns true if the page begins with the pointers of a table's page. */
+bool image_looks_like_table(const void *page);
 
-enum image_level { IMAGE_HEADS, IMAGE_LEAF, IMAGE_BLOCK };
+/* Reads the group's table, which is valid until the next call. *ret is NULL if it has no rows.
+ * Returns false if both copies of one of its pages are damaged. */
+bool image_table(const struct machine *n, const struct group_page *g,
+                 const struct group_table **ret);
+/* Returns true if the newest root has a group whose table is damaged in that way. */
+bool image_lacks_table(const struct machine *n);
+
+enum image_level {
+    IMAGE_TABLE,     /* One copy of a page of a group's table. It has no row. */
+    IMAGE_HEADS,     /* A region's page of heads. */
+    IMAGE_HISTORIES, /* A region's page of histories. */
+    IMAGE_HISTORY,   /* A chunk's history page. */
+    IMAGE_LEAF,      /* A version of a chunk. */
+    IMAGE_BLOCK,
+};
+
+#define IMAGE_HEAD UINT64_MAX
 
 /* One pointer of the map. */
 struct image_item {
@@ -35,13 +53,19 @@ struct image_item {
     enum image_level level; /* What the pointer points to. */
     uint64_t block;         /* The first block that it covers. */
     const struct pointer *pointer;
-    /* For a DATA pointer to a page of the map: that page, or NULL if it is damaged. */
+    /* For a pointer to a page: that page, or NULL if it is damaged. */
     const struct map_page *page;
+    /* For a leaf and its blocks: the snapshots in (after, until] see this version. `until` is
+     * IMAGE_HEAD for the head. `after` is IMAGE_HEAD if a damaged page hides the history. */
+    uint64_t after, until;
+    /* For a block: its pointer in the previous version, or NULL. */
+    const struct pointer *older;
 };
 
-/* Calls fn for the pointer of each used row, and then for the pointers below it, in the order of
- * their addresses. A chunk without a leaf stands for 256 blocks with the chunk's pointer. Chunks
- * that were never written and the contents of damaged pages are left out. */
+/* Calls fn for the pages of the tables, and then for the pointers of each used row and the pointers
+ * below them. It goes by address, and within a chunk from the oldest version to the head. A version
+ * without a leaf stands for 256 blocks with the version's pointer. The walk leaves out those blocks
+ * where no client writes, chunks that are not present, and the contents of damaged pages. */
 void image_walk(const struct machine *n, const struct root *r,
                 void (*fn)(void *user, const struct image_item *item), void *user);
 

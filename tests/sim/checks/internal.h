@@ -2,8 +2,8 @@
 /*
  * Declarations that the checkers share: checks.c (observation), messages.c (replicas' messages),
  * frontend.c (front ends' messages), members.c (voters), resync.c (resyncs), slots.c (proposed and
- * chosen entries), wal.c (durable logs), audit.c (roots and maps), disk.c (writes to extents) and
- * memory.c.
+ * chosen entries), wal.c (durable logs), audit.c (roots and maps), disk.c (writes to extents),
+ * reads.c (answers to reads), further.c (the logs of further volumes) and memory.c.
  *
  * A replica is its disk: each disk has an identity and a view of its own, and what was counted of a
  * disk that is gone is not counted of the one that took its place.
@@ -14,11 +14,12 @@
 #include "base/proto/format.h"
 #include "tests/sim/checks/checks.h"
 #include "tests/sim/checks/image.h"
+#include "tests/sim/checks/model.h"
 
 #define CK_STREAMS 1024u
 #define CK_ASKED 1024u
 #define CK_DISKS 24u /* of all machines, over a run */
-#define CK_MEMBERSHIPS 256u
+#define CK_MEMBERSHIPS 512u
 #define CK_UNSEEN UINT64_MAX /* a chosen value that stood in no log that can be read any more */
 
 /* An encoded entry as it stands somewhere. */
@@ -65,20 +66,6 @@ struct ck_ballot {
                               below was assigned for other streams */
 };
 
-/* A block's contents from a slot on. */
-struct ck_version {
-    uint64_t slot;
-    uint64_t chosen_ns;
-    uint32_t crc;
-    bool has_data; /* It comes from a WRITE. */
-};
-
-struct ck_block {
-    uint32_t n, cap;
-    bool trimmed; /* older ones than the first were forgotten */
-    struct ck_version *version;
-};
-
 enum ck_known { CK_UNKNOWN, CK_KNOWN };
 
 struct ck_view_slot {
@@ -91,8 +78,9 @@ enum ck_use { CK_DATA, CK_SIDE_DATA, CK_MAP };
 /* The last use of a place by a durable root. */
 struct ck_owner {
     uint64_t checkpoint; /* 0 if no root has used the place. */
-    uint64_t block;      /* For CK_DATA. */
-    uint32_t audit;      /* The number of the audit that found this use. */
+    uint64_t block;      /* For data. */
+    struct pointer pointer;
+    uint32_t audit; /* The number of the audit that found this use. */
     enum ck_use use;
 };
 
@@ -166,7 +154,8 @@ struct ck_stream {
 
 /* A READ under way. */
 struct ck_asked {
-    uint64_t cookie, watermark;
+    uint64_t cookie, group, watermark;
+    struct uuid snapshot;
     uint32_t conn; /* of who answers */
 };
 
@@ -177,6 +166,13 @@ struct ck_open {
     struct log_pos at;
     uint64_t sent_at; /* as messages are counted */
     bool answered;
+};
+
+/* Which front ends have proposed a block with this checksum. */
+struct ck_crc {
+    uint32_t crc;
+    uint32_t slot : 31;      /* The lowest slot of SIM_GROUP, or 0. */
+    uint32_t in_further : 1; /* It was proposed for a further volume. */
 };
 
 struct checks {
@@ -199,13 +195,10 @@ struct checks {
     uint64_t chosen_through, names_floor;
     struct ballot serving; /* highest ballot whose session start is chosen */
     uint64_t forced_until_ns;
-    struct ck_block *block; /* See ck_block(). */
-    uint64_t first_block, end_block;
-    bool blocks_stale; /* a chosen value could not be seen: what the blocks are is not known any
-                          more */
-    struct {
-        uint32_t crc, slot;
-    } * by_crc; /* the lowest slot at which a block with this checksum was proposed */
+    struct models models;
+    struct model *model; /* Of SIM_GROUP. */
+    struct ck_proposal *proposals;
+    struct ck_crc *by_crc;
     uint32_t n_by_crc, cap_by_crc;
     struct ck_asked asked[CK_ASKED];
     struct ck_open open[CK_STREAMS];
@@ -232,17 +225,13 @@ struct ck_name *ck_seen(struct checks *ck, const struct ck_entry *e, const char 
                         const char *what);
 /* Slot chosen_through + 1 is chosen. */
 void ck_choose(struct checks *ck, uint64_t slot, uint64_t hash, uint32_t ballot);
-/* Returns the versions of a block, or NULL if no client writes data to it. */
-static inline struct ck_block *ck_block(const struct checks *ck, uint64_t block)
-{
-    return block >= ck->first_block && block < ck->end_block ? &ck->block[block - ck->first_block]
-                                                             : NULL;
-}
 /* The block's checksum at an applied slot. */
 enum ck_known ck_block_at(const struct checks *ck, uint64_t block, uint64_t slot,
                           uint32_t *ret_crc);
-/* The lowest slot at which a block with this checksum was proposed; 0: never. */
-uint32_t ck_slot_of_crc(const struct checks *ck, uint32_t crc);
+void ck_note_crcs(struct checks *ck, const struct ck_entry *e);
+struct ck_crc ck_find_crc(const struct checks *ck, uint32_t crc);
+/* Checks an encoded entry that is about to be applied to the model. */
+void ck_may_use_reserve(struct checks *ck, const struct model *m, const uint8_t *entry);
 void ck_slots_free(struct checks *ck);
 
 /* ---- tests/sim/checks/members.c ---- */
@@ -310,11 +299,20 @@ static inline struct ballot ck_ballot_of(const struct wire_header *h)
     memcpy(b.proposer.b, h->ballot_proposer, 16);
     return b;
 }
-/* Where the READ of this number is kept; or another one, if there are many. */
-static inline struct ck_asked *ck_asked_of(struct checks *ck, uint32_t conn, uint64_t cookie)
-{
-    return &ck->asked[(conn * UINT64_C(31) + (cookie >> 16) * 7 + cookie) % CK_ASKED];
-}
+bool ck_any_damaged(const struct checks *ck);
+
+/* ---- tests/sim/checks/reads.c ---- */
+void ck_note_read(struct checks *ck, uint32_t conn, const struct wire_header *h,
+                  const struct wire_read *r);
+/* Accepts any message of a replica. */
+void ck_answers_read(struct ck_view *v, uint32_t conn, const struct wire_header *h,
+                     const uint8_t *body);
+
+/* ---- tests/sim/checks/further.c ---- */
+void ck_further_proposed(struct checks *ck, const struct model *m, const struct ck_entry *e);
+/* Brings the models up to this replica's commits. Call it before the replica is judged. */
+void ck_further_follow(struct checks *ck, const struct machine *n);
+void ck_further_free(struct checks *ck);
 
 /* ---- tests/sim/checks/frontend.c ---- */
 void ck_from_frontend(struct checks *ck, const char *host, uint32_t conn,

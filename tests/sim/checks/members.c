@@ -163,7 +163,7 @@ static void check_beyond(struct checks *ck, uint64_t slot)
 {
     uint32_t crc;
     uint64_t size = size_blocks(ck, ck_members(ck));
-    for (uint64_t b = max_u64(size, ck->first_block); b < ck->end_block; b++)
+    for (uint64_t b = max_u64(size, ck->models.first_block); b < ck->models.end_block; b++)
         if (ck_block_at(ck, b, slot, &crc) == CK_KNOWN && crc != CRC32C_ZERO_BLOCK) {
             CK_FAIL(ck,
                     "size: the volume ends before block %llu from slot %llu on, and something "

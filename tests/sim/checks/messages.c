@@ -41,7 +41,7 @@ static void session_begins(struct checks *ck, struct ck_ballot *b)
     }
 }
 
-static bool any_damaged(const struct checks *ck)
+bool ck_any_damaged(const struct checks *ck)
 {
     bool any = false;
     for (unsigned i = 0; i < ck->n_views; i++)
@@ -81,7 +81,7 @@ static void choose_through(struct checks *ck, uint32_t index, uint64_t n)
     }
     while (ck->chosen_through < n && !ck->cluster->broken) {
         uint64_t slot = ck->chosen_through + 1, hash = acknowledged_value(ck, b, n, slot);
-        if (!hash && !any_damaged(ck)) {
+        if (!hash && !ck_any_damaged(ck)) {
             CK_FAIL(ck, "slot %llu is chosen and stands nowhere", LLU(slot));
             return;
         }
@@ -336,54 +336,6 @@ static void on_beat_ack(struct ck_view *v, const struct wire_header *h, const ui
     ck_committed_is_chosen(v, a->commit, "BEAT_ACK");
 }
 
-/* P8 holds for it, too. Whether it is true is the history's business. */
-static void on_block_status(struct ck_view *v, uint32_t conn, const struct wire_header *h,
-                            const uint8_t *body)
-{
-    const struct wire_block_status_reply *s = (const void *)body;
-    const struct ck_asked *asked = ck_asked_of(v->ck, conn, h->cookie);
-    if (h->body_len < sizeof *s || s->status != DATA_OK)
-        return;
-    ck_committed_is_chosen(v, s->applied, "BLOCK_STATUS_REPLY");
-    if (asked->conn == conn && asked->cookie == h->cookie && s->applied < asked->watermark)
-        VIEW_FAIL(v, "reads: it tells the block status as of slot %llu, and was asked for %llu",
-                  LLU(s->applied), LLU(asked->watermark));
-}
-
-/* The blocks must be those of the slot that the reply names, with the front ends' checksums. */
-static void on_data(struct ck_view *v, uint32_t conn, const struct wire_header *h,
-                    const uint8_t *body)
-{
-    struct checks *ck = v->ck;
-    const struct wire_data *d = (const void *)body;
-    bool resynced = v->resync_start > 0 &&
-                    any_damaged(ck); /* blocks that all sources had lost are bad here too */
-    if (h->body_len >= sizeof *d && d->status == DATA_BAD && !v->damaged && !v->node->io_failed &&
-        !resynced)
-        VIEW_FAIL(v,
-                  "false damage: it says that blocks %llu+%u are damaged, and nothing ever "
-                  "happened to its disks",
-                  LLU(d->block), d->nblocks);
-    if (h->body_len < sizeof *d || d->status != DATA_OK || d->nblocks > ENTRY_MAX_BLOCKS ||
-        h->body_len < sizeof *d + d->nblocks * 4)
-        return;
-    ck_committed_is_chosen(v, d->applied, "DATA");
-    const struct ck_asked *asked = ck_asked_of(ck, conn, h->cookie);
-    if (asked->conn == conn && asked->cookie == h->cookie && d->applied < asked->watermark)
-        VIEW_FAIL(v, "reads: it answers with the blocks as of slot %llu, and was asked for %llu",
-                  LLU(d->applied), LLU(asked->watermark));
-    const uint32_t *crc = (const void *)(d + 1);
-    for (uint32_t i = 0; i < d->nblocks && !ck->cluster->broken; i++) {
-        uint32_t want;
-        ck->stats.data_blocks++;
-        if (ck_block_at(ck, d->block + i, d->applied, &want) == CK_KNOWN && crc[i] != want)
-            VIEW_FAIL(v,
-                      "applied state: block %llu has checksum %08x at slot %llu, and the chosen "
-                      "log makes it %08x",
-                      LLU(d->block + i), crc[i], LLU(d->applied), want);
-    }
-}
-
 static void on_handed_out(struct ck_view *v, const struct wire_header *h, const uint8_t *body,
                           bool committed)
 {
@@ -454,6 +406,8 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
     speaks_for_itself(v, h, body);
     votes_with_storage(v, h);
     drop_is_durable(v, h, body);
+    ck_further_follow(v->ck, v->node);
+    ck_answers_read(v, conn, h, body);
     if (h->group > SIM_GROUP)
         return;
     switch (h->type) {
@@ -479,12 +433,6 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
         break;
     case MSG_BEAT_ACK:
         on_beat_ack(v, h, body);
-        break;
-    case MSG_DATA:
-        on_data(v, conn, h, body);
-        break;
-    case MSG_BLOCK_STATUS_REPLY:
-        on_block_status(v, conn, h, body);
         break;
     case MSG_VALUE:
         on_handed_out(v, h, body, false);
@@ -514,6 +462,5 @@ void ck_message(struct checks *ck, const char *host, uint32_t conn, const struct
             from_replica(ck_view_of(ck, i), conn, h, body);
             return;
         }
-    if (h->group == SIM_GROUP)
-        ck_from_frontend(ck, host, conn, h, body);
+    ck_from_frontend(ck, host, conn, h, body);
 }

@@ -56,17 +56,18 @@ static void gives_blocks(struct ck_view *v, const struct wire_header *h,
     if (r->nblocks > ENTRY_MAX_BLOCKS || h->body_len < WIRE_BLOCKS_REPLY_BYTES(r->nblocks))
         return;
     ck_committed_is_chosen(v, r->at.slot, "BLOCKS_REPLY");
+    uint64_t slot = r->snapshot ? r->snapshot : r->at.slot;
     for (uint32_t i = 0; i < r->nblocks && !ck->cluster->broken; i++) {
         uint32_t want;
         if ((r->bad[i / 64] | r->lost[i / 64]) >> (i % 64) & 1)
             continue;
         uint32_t is = r->zero[i / 64] >> (i % 64) & 1 ? CRC32C_ZERO_BLOCK : crc[i];
         ck->stats.resync_blocks++;
-        if (ck_block_at(ck, r->block + i, r->at.slot, &want) == CK_KNOWN && is != want)
+        if (ck_block_at(ck, r->block + i, slot, &want) == CK_KNOWN && is != want)
             VIEW_FAIL(v,
                       "resync: its data of block %llu has checksum %08x at slot %llu, and the "
                       "chosen log makes it %08x",
-                      LLU(r->block + i), is, LLU(r->at.slot), want);
+                      LLU(r->block + i), is, LLU(slot), want);
     }
 }
 

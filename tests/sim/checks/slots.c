@@ -3,17 +3,17 @@
  * What was proposed and what is chosen: names, slots, and the volume's blocks as the chosen log
  * makes them.
  *
- * Invariants: each of the slots 1..chosen_through has exactly one chosen value. The blocks are the
- * volume's contents as of chosen_through, with up to BLOCK_VERSIONS earlier versions. Names far
- * below what every replica has agreed to are forgotten; the chosen values' hashes stay.
+ * Invariants: each of the slots 1..chosen_through has exactly one chosen value. The model has
+ * applied them. Names far below what every replica has agreed to are forgotten; the chosen values'
+ * hashes stay.
  */
 #include <stdlib.h>
 
+#include "base/io/error.h"
 #include "base/util/crc32c.h"
 #include "tests/sim/checks/internal.h"
 
 #define EMERGENCY_BLOCKS 16u /* The largest write that may use emergency space. */
-#define BLOCK_VERSIONS 256u
 #define NAMES_KEPT 4096u
 #define WRITES_COMPARED 512u /* more than are ever under way */
 
@@ -135,46 +135,52 @@ struct ck_name *ck_name_find(struct checks *ck, const struct ck_entry *e)
     return NULL;
 }
 
-static void note_crc(struct checks *ck, uint32_t crc, uint32_t slot)
+static bool crc_is_noted(const struct ck_crc *c)
 {
-    if (2 * (ck->n_by_crc + 1) > ck->cap_by_crc) {
-        typeof(ck->by_crc) old = ck->by_crc;
-        uint32_t n = ck->cap_by_crc;
-        ck->cap_by_crc = n ? 2 * n : 1u << 14;
-        ck->by_crc = calloc(ck->cap_by_crc, sizeof *old);
-        assert(ck->by_crc);
-        ck->n_by_crc = 0;
-        for (uint32_t i = 0; i < n; i++)
-            if (old[i].slot)
-                note_crc(ck, old[i].crc, old[i].slot);
-        free(old);
-    }
+    return c->slot != 0 || c->in_further;
+}
+
+/* Returns the checksum's element of the hash table, or the free element for it. */
+static struct ck_crc *crc_place(const struct checks *ck, uint32_t crc)
+{
     uint32_t i = (crc * 0x9e3779b1u) & (ck->cap_by_crc - 1);
-    while (ck->by_crc[i].slot && ck->by_crc[i].crc != crc)
+    while (crc_is_noted(&ck->by_crc[i]) && ck->by_crc[i].crc != crc)
         i = (i + 1) & (ck->cap_by_crc - 1);
-    if (!ck->by_crc[i].slot)
-        ck->n_by_crc++;
-    if (!ck->by_crc[i].slot || slot < ck->by_crc[i].slot) {
-        ck->by_crc[i].crc = crc;
-        ck->by_crc[i].slot = slot;
+    return &ck->by_crc[i];
+}
+
+static void grow_crcs(struct checks *ck)
+{
+    struct ck_crc *old = ck->by_crc;
+    uint32_t n = ck->cap_by_crc;
+    ck->cap_by_crc = n ? 2 * n : 1u << 14;
+    ck->by_crc = calloc_must(ck->cap_by_crc, sizeof *old);
+    for (uint32_t i = 0; i < n; i++)
+        if (crc_is_noted(&old[i]))
+            *crc_place(ck, old[i].crc) = old[i];
+    free(old);
+}
+
+void ck_note_crcs(struct checks *ck, const struct ck_entry *e)
+{
+    for (uint32_t i = 0; e->f.kind == ENTRY_WRITE && i < e->f.nblocks; i++) {
+        uint32_t crc;
+        memcpy(&crc, e->data + sizeof e->f + i * sizeof crc, sizeof crc);
+        if (2 * (ck->n_by_crc + 1) > ck->cap_by_crc)
+            grow_crcs(ck);
+        struct ck_crc *c = crc_place(ck, crc);
+        ck->n_by_crc += !crc_is_noted(c);
+        c->crc = crc;
+        if (e->f.group != SIM_GROUP)
+            c->in_further = true;
+        else if (c->slot == 0 || e->f.slot < c->slot)
+            c->slot = e->f.slot & INT32_MAX;
     }
 }
 
-uint32_t ck_slot_of_crc(const struct checks *ck, uint32_t crc)
+struct ck_crc ck_find_crc(const struct checks *ck, uint32_t crc)
 {
-    if (!ck->cap_by_crc)
-        return 0;
-    uint32_t i = (crc * 0x9e3779b1u) & (ck->cap_by_crc - 1);
-    while (ck->by_crc[i].slot && ck->by_crc[i].crc != crc)
-        i = (i + 1) & (ck->cap_by_crc - 1);
-    return ck->by_crc[i].slot;
-}
-
-static uint32_t entry_crc(const uint8_t *data, uint32_t i)
-{
-    uint32_t crc;
-    memcpy(&crc, data + sizeof(struct entry_format) + 4 * (size_t)i, 4);
-    return crc;
+    return ck->cap_by_crc ? *crc_place(ck, crc) : (struct ck_crc){0};
 }
 
 static void name_new(struct checks *ck, const struct ck_entry *e)
@@ -188,8 +194,7 @@ static void name_new(struct checks *ck, const struct ck_entry *e)
     s->names = n;
     if (e->f.kind == ENTRY_SESSION && !ck->ballot[b]->session_slot)
         ck->ballot[b]->session_slot = e->f.slot;
-    for (uint32_t i = 0; e->f.kind == ENTRY_WRITE && i < e->f.nblocks; i++)
-        note_crc(ck, entry_crc(e->data, i), (uint32_t)e->f.slot);
+    ck_note_crcs(ck, e);
 }
 
 void ck_proposed(struct checks *ck, const struct ck_entry *e, const struct ballot *b)
@@ -234,56 +239,24 @@ struct ck_name *ck_seen(struct checks *ck, const struct ck_entry *e, const char 
 
 /* ---- what is chosen ---- */
 
-static void add_version(struct ck_block *b, struct ck_version version)
+/* P10: only a small write, or an overwrite of data that no snapshot holds, may use the replicas'
+ * reserve. A replica with a damaged map cannot tell which blocks hold data. */
+void ck_may_use_reserve(struct checks *ck, const struct model *m, const uint8_t *entry)
 {
-    if (b->n == BLOCK_VERSIONS) {
-        b->n /= 2;
-        memmove(b->version, b->version + b->n, b->n * sizeof *b->version);
-        b->trimmed = true;
-    }
-    if (b->n == b->cap) {
-        b->cap = b->cap ? 2 * b->cap : 4;
-        b->version = realloc(b->version, b->cap * sizeof *b->version);
-        assert(b->version);
-    }
-    b->version[b->n++] = version;
-}
-
-/* P10: only an overwrite or a small write may use the replicas' reserve. A replica with a damaged
- * map cannot tell which blocks hold data. */
-static void may_use_reserve(struct checks *ck, const struct entry_format *f)
-{
-    if (f->nblocks <= EMERGENCY_BLOCKS || ck->blocks_stale)
+    struct entry_format f;
+    memcpy(&f, entry, sizeof f);
+    if (f.kind != ENTRY_WRITE || !(f.flags & ENTRY_FROM_RESERVE) || f.nblocks <= EMERGENCY_BLOCKS ||
+        ck->models.stale)
         return;
     for (unsigned i = 0; i < ck->n_views; i++)
         if (ck->view[i]->damaged || ck->view[i]->node->io_failed)
             return;
-    for (uint64_t block = f->block; block < f->block + f->nblocks; block++) {
-        const struct ck_block *b = ck_block(ck, block);
-        if (!b || b->n == 0 || !b->version[b->n - 1].has_data)
-            CK_FAIL(ck, "space: slot %llu uses the reserve, and its block %llu holds no data",
-                    LLU(f->slot), LLU(block));
+    for (uint64_t block = f.block; block < f.block + f.nblocks; block++) {
+        const struct model_version *v = model_version_at(m, block, f.slot);
+        if (!v || !v->has_data || model_version_is_held(m, block, v->slot, f.slot))
+            CK_FAIL(ck, "space: slot %llu uses the reserve, and its block %llu needs a new place",
+                    LLU(f.slot), LLU(block));
     }
-}
-
-static void apply(struct checks *ck, const struct ck_name *n)
-{
-    struct entry_format f;
-    memcpy(&f, n->data, sizeof f);
-    bool write = f.kind == ENTRY_WRITE;
-    if (!write && f.kind != ENTRY_TRIM && f.kind != ENTRY_ZERO)
-        return;
-    if (f.flags & ENTRY_FROM_RESERVE)
-        may_use_reserve(ck, &f);
-    for (uint64_t block = max_u64(f.block, ck->first_block);
-         block < f.block + f.nblocks && block < ck->end_block; block++)
-        add_version(ck_block(ck, block),
-                    (struct ck_version){.slot = f.slot,
-                                        .chosen_ns = sim_now(ck->cluster->world),
-                                        .crc = write
-                                                   ? entry_crc(n->data, (uint32_t)(block - f.block))
-                                                   : CRC32C_ZERO_BLOCK,
-                                        .has_data = write});
 }
 
 /* P7: a write that is in the log is not proposed again. The workload never writes the same twice,
@@ -334,7 +307,7 @@ void ck_choose(struct checks *ck, uint64_t slot, uint64_t hash, uint32_t ballot)
     while (n && n->hash != hash)
         n = n->next;
     if (!n && hash == CK_UNSEEN) {
-        ck->blocks_stale = true;
+        ck->models.stale = true;
         return;
     }
     if (!n) {
@@ -346,7 +319,8 @@ void ck_choose(struct checks *ck, uint64_t slot, uint64_t hash, uint32_t ballot)
     if (f.kind == ENTRY_MEMBER)
         ck_member_chosen(ck, slot, n->data, n->bytes, ballot);
     ck_range_chosen(ck, &f);
-    apply(ck, n);
+    ck_may_use_reserve(ck, ck->model, n->data);
+    model_apply(ck->model, n->data);
     stands_once(ck, n, slot);
     if (slot % 1024 == 0)
         forget_names(ck);
@@ -354,16 +328,8 @@ void ck_choose(struct checks *ck, uint64_t slot, uint64_t hash, uint32_t ballot)
 
 enum ck_known ck_block_at(const struct checks *ck, uint64_t block, uint64_t slot, uint32_t *ret_crc)
 {
-    const struct ck_block *b = ck_block(ck, block);
-    *ret_crc = CRC32C_ZERO_BLOCK;
-    if (!b || ck->blocks_stale)
-        return b ? CK_UNKNOWN : CK_KNOWN;
-    for (uint32_t i = b->n; i-- > 0;)
-        if (b->version[i].slot <= slot) {
-            *ret_crc = b->version[i].crc;
-            return CK_KNOWN;
-        }
-    return b->trimmed ? CK_UNKNOWN : CK_KNOWN;
+    *ret_crc = model_own_crc(ck->model, block, slot);
+    return ck->models.stale && model_block(ck->model, block) ? CK_UNKNOWN : CK_KNOWN;
 }
 
 void ck_slots_free(struct checks *ck)
@@ -374,9 +340,6 @@ void ck_slots_free(struct checks *ck)
             free(n);
         }
     free(ck->slot);
-    for (uint64_t b = 0; b < ck->end_block - ck->first_block; b++)
-        free(ck->block[b].version);
-    free(ck->block);
     for (uint32_t i = 0; i < ck->n_ballots; i++) {
         free(ck->ballot[i]->sent);
         free(ck->ballot[i]);

@@ -103,13 +103,17 @@ static bool is_not_reading(void *user)
 static const char *await_repair(struct altered *a)
 {
     struct cluster *c = a->run->cluster;
+    const struct store_read what = {.group = SIM_GROUP, .block = a->block, .nblocks = 1}, *read;
     uint32_t crc = a->crc;
     const char *wrong = NULL;
     for (uint64_t ns = 0; crc == a->crc && !wrong && !c->broken; ns += LOOK_NS) {
         if (ns > HEAL_NS)
             return "a block was changed under a good checksum, and no scrub finds it";
         sim_run_for(c->world, LOOK_NS);
-        wrong = a->node->ready ? cluster_read_crc(a->node, a->block, &crc) : "a replica has ended";
+        if (!a->node->ready)
+            return "a replica has ended";
+        wrong = cluster_read(a->node, &what, &read);
+        crc = read->crc[0];
     }
     return wrong;
 }

@@ -352,7 +352,7 @@ static void add_candidate(struct candidates *c, uint64_t place)
 static void on_pointer(void *user, const struct image_item *item)
 {
     struct candidates *c = user;
-    if (item->pointer->state == POINTER_DATA && (item->level != IMAGE_BLOCK) == c->of_map)
+    if (pointer_has_page(item->pointer) && (item->level != IMAGE_BLOCK) == c->of_map)
         add_candidate(c, item->pointer->place);
 }
 
@@ -521,5 +521,7 @@ void atlas_damaged(struct atlas *a, const struct machine *n, enum damage_kind wh
 
 bool atlas_excuses_refusal(const struct atlas *a, const struct machine *n)
 {
-    return a->damage[n->index] & (DAMAGE_WAL | DAMAGE_META | DAMAGE_SUPERBLOCK | DAMAGE_STATE);
+    unsigned damage = a->damage[n->index];
+    return damage & (DAMAGE_WAL | DAMAGE_META | DAMAGE_SUPERBLOCK | DAMAGE_STATE) ||
+           (damage && image_lacks_table(n));
 }

@@ -59,7 +59,8 @@ bool atlas_wal_batch(struct machine *n, struct fault_rng *g,
                      struct spot *ret); /* a whole batch that was proven durable */
 unsigned atlas_wal_newest(struct machine *n, unsigned want,
                           struct spot *ret); /* the youngest ones of these; returns how many */
-/* A leaf or a page of heads, and a block of data. Most of them are in use by the durable root. */
+/* A page of a map, a history or a table, and a block of data. Most of them are in use by the
+ * durable root, in any version. */
 bool atlas_map_page(struct machine *n, struct fault_rng *g, struct spot *ret);
 bool atlas_data(struct machine *n, struct fault_rng *g, struct spot *ret);
 /* A free block that the running replica is about to use. */

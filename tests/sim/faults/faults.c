@@ -13,6 +13,7 @@
 
 #include "tests/sim/workload/members.h"
 #include "tests/sim/workload/resizes.h"
+#include "tests/sim/workload/snapshots.h"
 
 /* Two clocks that differ by less than this hold a lease's promise: the holder counts 63/64 of it
  * (P8), and (1 + x) / (1 - x) <= 64/63 for x <= 1/127. */
@@ -514,6 +515,7 @@ void faults_draw(struct trial *r)
     members_draw(f);
     resizes_draw(f);
     faults_storage_draw(f);
+    snapshots_draw(f);
 }
 
 void faults_start(struct trial *r)

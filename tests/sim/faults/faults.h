@@ -115,6 +115,8 @@ enum scenario_kind {
     SCENARIO_FULL,    /* disks are too small for the volume. A share of the ordinary runs has this
                          scenario */
     SCENARIO_STAMPS,  /* a disk is restored or copied while an observer survives. Never drawn */
+    SCENARIO_SNAPSHOTS, /* many snapshots and clones, with resyncs, rot or moves. A share of all
+ other runs has fewer of them */
     SCENARIO_KINDS
 };
 

@@ -8,8 +8,9 @@
 
 /* Draws the sizes and the limits. */
 void full_draw(struct faults *f, struct fault_rng *g);
-/* Call it after the faults, when no request is in flight. It fills and empties the volume, and
- * fails the run if one of these rules is broken:
+/* Call it after the faults, when no request is in flight. It deletes all snapshots and
+ * further volumes, and then fills and empties the volume. It fails the run if one of these rules is
+ * broken:
  *  - Every write is answered. It gets ENOSPC only if a majority of the disks is too small.
  *  - On a full volume, trims and overwrites of data succeed.
  *  - After a trim of everything, writes succeed again.

@@ -11,15 +11,16 @@
 #include "tests/sim/faults/full.h"
 
 static const char *const names[SCENARIO_KINDS] = {
-    [SCENARIO_NONE] = "none",       [SCENARIO_ROT] = "rot",
-    [SCENARIO_STALE] = "stale",     [SCENARIO_ANSWERS] = "answers",
-    [SCENARIO_CROWD] = "crowd",     [SCENARIO_REPAIR] = "repair",
-    [SCENARIO_TORN] = "torn",       [SCENARIO_SLOW_READS] = "slow-reads",
-    [SCENARIO_TAILS] = "tails",     [SCENARIO_SCRUB] = "scrub",
-    [SCENARIO_RESYNC] = "resync",   [SCENARIO_MEMBERS] = "members",
-    [SCENARIO_RESIZE] = "resize",   [SCENARIO_LOST] = "lost",
-    [SCENARIO_RESTORE] = "restore", [SCENARIO_STATUS] = "status",
-    [SCENARIO_FULL] = "full",       [SCENARIO_STAMPS] = "stamps",
+    [SCENARIO_NONE] = "none",           [SCENARIO_ROT] = "rot",
+    [SCENARIO_STALE] = "stale",         [SCENARIO_ANSWERS] = "answers",
+    [SCENARIO_CROWD] = "crowd",         [SCENARIO_REPAIR] = "repair",
+    [SCENARIO_TORN] = "torn",           [SCENARIO_SLOW_READS] = "slow-reads",
+    [SCENARIO_TAILS] = "tails",         [SCENARIO_SCRUB] = "scrub",
+    [SCENARIO_RESYNC] = "resync",       [SCENARIO_MEMBERS] = "members",
+    [SCENARIO_RESIZE] = "resize",       [SCENARIO_LOST] = "lost",
+    [SCENARIO_RESTORE] = "restore",     [SCENARIO_STATUS] = "status",
+    [SCENARIO_FULL] = "full",           [SCENARIO_STAMPS] = "stamps",
+    [SCENARIO_SNAPSHOTS] = "snapshots",
 };
 
 const char *scenario_name(unsigned scenario_kind)
@@ -187,6 +188,27 @@ static void draw_members(struct faults *f, struct fault_rng *g)
     s->fault_ns = fault_draw(g, 3000, 12000) * NS_PER_MS;
 }
 
+/* A small volume, so that many versions of each chunk meet the resyncs, the rot or the moves. */
+static void draw_snapshots(struct faults *f, struct fault_rng *g)
+{
+    struct scale *s = &f->run->scale;
+    uint64_t shape = fault_draw(g, 0, 5);
+    if (shape < 3) {
+        draw_resync(f, g);
+        s->scattered = shape == 0;
+        s->sizes.volume_bytes = fault_draw(g, 1, 4) * SIM_MIB;
+        s->requests /= 2;
+    } else if (shape == 3) {
+        rot_everywhere(f);
+    } else {
+        draw_members(f, g);
+        s->sizes.spares = shape == 4;
+        s->fault_ns /= 2;
+    }
+    if (shape == 3 || fault_chance(g, 3))
+        small_overlay(f, g);
+}
+
 /* Side groups would change what the other scenarios concentrate on. */
 static void draw_side_groups(struct faults *f)
 {
@@ -268,6 +290,9 @@ void faults_draw_scenario(struct faults *f)
     case SCENARIO_FULL:
         draw_outages(f, &g);
         full_draw(f, &g);
+        break;
+    case SCENARIO_SNAPSHOTS:
+        draw_snapshots(f, &g);
         break;
     case SCENARIO_LOST:
         only(f, FAULT_FRONTEND_KILL, 500 * NS_PER_MS);

@@ -157,10 +157,11 @@ static int open_manager(struct daemon *d)
 
 void daemon_new_address(struct daemon *d)
 {
-    snprintf(d->node.address, ADDRESS_MAX_BYTES, "unix:%s.%u", d->host, d->n_starts);
+    char name[sizeof d->host + 12];
+    snprintf(name, sizeof name, "%s.%u", d->host, d->n_starts);
+    snprintf(d->node.address, ADDRESS_MAX_BYTES, "unix:%s", name);
     if (d->node.role != ROLE_REPLICA)
-        snprintf(d->node.client_address, ADDRESS_MAX_BYTES, "unix:%s.%u.clients", d->host,
-                 d->n_starts);
+        snprintf(d->node.client_address, ADDRESS_MAX_BYTES, "unix:%s.clients", name);
 }
 
 struct daemon *daemon_add(struct managed *s, enum node_role role, unsigned host)

@@ -683,7 +683,7 @@ void members_draw(struct faults *f)
     struct trial *r = f->run;
     struct fault_rng g = fault_stream(f, UINT64_MAX - 4);
     const struct run_options *o = r->options;
-    bool in_scenario = f->scenario_kind == SCENARIO_MEMBERS ||
+    bool in_scenario = f->scenario_kind == SCENARIO_MEMBERS || r->scale.sizes.spares ||
                        (f->scenario_kind == SCENARIO_RESIZE && fault_chance(&g, 2));
     bool plain = o->storms || o->beyond || r->scale.large || r->scale.scattered ||
                  f->scenario_kind != SCENARIO_NONE || o->scenario_kind != SCENARIO_DRAWN;

@@ -9,6 +9,7 @@
 
 #include "base/proto/nbd.h"
 
+#define STRING_MAX 256u /* For an export's name and for a context. */
 #define OPTION_REPLY_MAX (64u << 10)
 
 PRINTF_LIKE(2, 3) static void wrong(struct nbd_client *c, const char *fmt, ...)
@@ -68,8 +69,8 @@ static uint32_t put_string(uint8_t *to, const char *text)
 static void send_option(struct nbd_client *c)
 {
     uint32_t option = option_now(c), name_len = (uint32_t)strlen(c->options.export_name), len = 0;
-    uint8_t data[4 + NAME_MAX_BYTES + 4 + 4 + sizeof NBD_BASE_ALLOCATION];
-    assert(name_len < NAME_MAX_BYTES);
+    uint8_t data[4 + STRING_MAX + 4 + 4 + STRING_MAX];
+    assert(name_len <= STRING_MAX && strlen(c->options.context) <= STRING_MAX);
     if (option == NBD_OPT_EXPORT_NAME) {
         memcpy(data, c->options.export_name, len = name_len);
     } else if (option == NBD_OPT_GO || option == NBD_OPT_INFO) {
@@ -84,7 +85,7 @@ static void send_option(struct nbd_client *c)
         uint32_t one = htobe32(1);
         len = put_string(data, c->options.export_name);
         memcpy(data + len, &one, 4);
-        len += 4 + put_string(data + len + 4, NBD_BASE_ALLOCATION);
+        len += 4 + put_string(data + len + 4, c->options.context);
     }
     struct nbd_option_header h = {
         .magic = htobe64(NBD_OPTION_MAGIC), .option = htobe32(option), .length = htobe32(len)};
@@ -129,7 +130,10 @@ static bool check_export(struct nbd_client *c, uint64_t size_bytes, uint16_t fla
                         NBD_FLAG_SEND_TRIM | NBD_FLAG_SEND_WRITE_ZEROES | NBD_FLAG_CAN_MULTI_CONN |
                         NBD_FLAG_SEND_CACHE | NBD_FLAG_SEND_FAST_ZERO |
                         (c->structured ? NBD_FLAG_SEND_DF : 0) |
-                        (c->extended && c->allocation ? NBD_FLAG_BLOCK_STATUS_PAYLOAD : 0);
+                        (c->extended && c->has_context ? NBD_FLAG_BLOCK_STATUS_PAYLOAD : 0);
+    if (c->options.read_only)
+        expected = (expected | NBD_FLAG_READ_ONLY) &
+                   ~(NBD_FLAG_SEND_TRIM | NBD_FLAG_SEND_WRITE_ZEROES | NBD_FLAG_SEND_FAST_ZERO);
     if (c->options.size_bytes && size_bytes != c->options.size_bytes)
         wrong(c, "the export has %llu bytes, not %llu", (unsigned long long)size_bytes,
               (unsigned long long)c->options.size_bytes);
@@ -218,8 +222,10 @@ static void on_option_error(struct nbd_client *c, uint32_t option, uint32_t type
         /* The front end may reach no disk that could list the volumes. */
         (option == NBD_OPT_LIST && type == NBD_REP_ERR_UNKNOWN) ||
         (is_go && (type == NBD_REP_ERR_POLICY || type == NBD_REP_ERR_UNKNOWN)) ||
+        /* With several volumes there is no default, and a snapshot's contexts need its table. */
         (is_context && type == NBD_REP_ERR_UNKNOWN &&
-         c->options.export_name[0] == 0); /* with several volumes there is no default */
+         (c->options.export_name[0] == 0 || c->options.read_only));
+    c->context_failed |= is_context;
     if (!fine) {
         wrong(c, "option %u was answered with error 0x%x", option, type);
     } else if (option == NBD_OPT_GO) {
@@ -250,14 +256,16 @@ static size_t on_option_reply(struct nbd_client *c, const uint8_t *p, size_t len
     if (len - sizeof h < n)
         return 0;
     const uint8_t *data = p + sizeof h;
+    if (type >> 31)
+        snprintf(c->refusal, sizeof c->refusal, "%.*s", (int)n, data);
     if (type == NBD_REP_ACK)
         on_ack(c, option, n);
     else if (type == NBD_REP_INFO && (option == NBD_OPT_GO || option == NBD_OPT_INFO))
         on_info(c, data, n);
     else if (type == NBD_REP_META_CONTEXT &&
              (option == NBD_OPT_LIST_META_CONTEXT || option == NBD_OPT_SET_META_CONTEXT) &&
-             n == 4 + strlen(NBD_BASE_ALLOCATION))
-        c->allocation |= option == NBD_OPT_SET_META_CONTEXT;
+             n == 4 + strlen(c->options.context) && !memcmp(data + 4, c->options.context, n - 4))
+        c->has_context |= option == NBD_OPT_SET_META_CONTEXT;
     else if (type == NBD_REP_SERVER && option == NBD_OPT_LIST && n >= 4 && get32(data) <= n - 4)
         ;
     else if (type >> 31)
@@ -626,8 +634,10 @@ void nbd_client_connect(struct nbd_client *c, const struct nbd_client_options *o
     assert(c->state == NBD_CLIENT_DOWN && o->n_options > 0 &&
            o->n_options <= NBD_CLIENT_OPTIONS_MAX);
     c->options = *o;
+    c->options.context = o->context ? o->context : NBD_BASE_ALLOCATION;
     c->option = 0;
-    c->structured = c->extended = c->has_info = c->disc_sent = c->allocation = false;
+    c->structured = c->extended = c->has_info = c->disc_sent = c->has_context = c->context_failed =
+        false;
     c->state = NBD_CLIENT_CONNECTING;
     int err = io_connect(c->reactor, o->address, &conn_callbacks, c, &c->conn);
     assert(err == 0);

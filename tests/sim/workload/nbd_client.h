@@ -31,6 +31,8 @@ enum nbd_client_state {
 struct nbd_client_options {
     const char *address; /* lives as long as the connection */
     const char *export_name;
+    const char *context; /* The metadata context to ask for. NULL selects base:allocation. */
+    bool read_only;      /* The export must be read-only. */
     uint64_t size_bytes; /* what the server must say; 0: anything */
     bool no_zeroes;
     /* What is negotiated, in this order; the last is GO or EXPORT_NAME. */
@@ -89,9 +91,11 @@ struct nbd_client {
     enum nbd_client_state state;
     uint32_t option; /* index of the one whose reply is awaited */
     bool structured, extended, has_info,
-        disc_sent;   /* extended headers come with structured replies' chunks */
-    bool allocation; /* BLOCK_STATUS may be asked */
-    uint16_t flags;  /* transmission flags */
+        disc_sent;       /* extended headers come with structured replies' chunks */
+    bool has_context;    /* BLOCK_STATUS may be asked */
+    bool context_failed; /* SET_META_CONTEXT was answered with an error. */
+    char refusal[256];   /* The text of the last error reply to an option. */
+    uint16_t flags;      /* transmission flags */
     uint64_t size_bytes;
     uint64_t serial;
     uint64_t bytes_received;

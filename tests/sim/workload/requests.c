@@ -9,6 +9,7 @@
 #include "tests/sim/checks/status.h"
 #include "replica/store/disk/format.h"
 #include "tests/sim/workload/resizes.h"
+#include "tests/sim/workload/snapshots.h"
 #include "tests/sim/workload/workload_internal.h"
 
 #define KIB 1024u
@@ -165,7 +166,7 @@ static void choose_command(struct request *q)
                  : x < 90 ? NBD_CMD_WRITE_ZEROES
                  : x < 96 ? NBD_CMD_TRIM
                           : NBD_CMD_FLUSH;
-    if (q->io.type == NBD_CMD_BLOCK_STATUS && !q->lane->nbd.allocation)
+    if (q->io.type == NBD_CMD_BLOCK_STATUS && !q->lane->nbd.has_context)
         q->io.type = NBD_CMD_READ;
     if (q->io.type == NBD_CMD_BLOCK_STATUS && draw(r, 0, 3) == 0)
         q->io.flags |= NBD_CMD_FLAG_REQ_ONE;
@@ -469,7 +470,8 @@ static const char *check_error(const struct request *q)
         MARK("client: beyond the end of a volume that shrank");
         return NULL;
     }
-    if (error == NBD_ENOSPC && q->write && grows) {
+    /* Under a snapshot, a trim frees nothing and needs space for the map. */
+    if (error == NBD_ENOSPC && q->write && (grows || r->snapshots)) {
         MARK("client: ENOSPC");
         return r->may_be_full ? NULL : "ENOSPC, but no disk is full";
     }
@@ -531,6 +533,7 @@ void request_replied(struct request *q)
         take_error(q);
     else
         take_success(q);
+    snapshots_note_reply(r);
     request_end(q, true);
 }
 

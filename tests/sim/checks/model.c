@@ -1,0 +1,356 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See model.h. */
+#include "tests/sim/checks/model.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/util/crc32c.h"
+#include "base/util/mark.h"
+#include "base/util/text.h"
+
+#define MODEL_FAIL(m, fmt, ...)                                     \
+    cluster_fail((m)->all->cluster, "check: slot %llu of %s: " fmt, \
+                 (unsigned long long)(m)->chosen, (m)->membership.label.name, __VA_ARGS__)
+
+struct model *models_add(struct models *all, uint64_t group, const struct membership *first,
+                         struct model_snapshot *base)
+{
+    assert(all->n < MODEL_VOLUMES_MAX);
+    struct model *m = all->volume[all->n++] = calloc_must(1, sizeof *m);
+    m->all = all;
+    m->group = group;
+    m->membership = *first;
+    m->block = calloc_must(all->end_block - all->first_block, sizeof *m->block);
+    m->base = base;
+    m->pinned_at = m->unpinned_at = MODEL_NOT_YET;
+    return m;
+}
+
+struct model *models_find(const struct models *all, uint64_t group)
+{
+    for (unsigned i = 0; i < all->n; i++)
+        if (all->volume[i]->group == group)
+            return all->volume[i];
+    return NULL;
+}
+
+void models_free(struct models *all)
+{
+    for (unsigned i = 0; i < all->n; i++) {
+        for (uint64_t b = 0; b < all->end_block - all->first_block; b++)
+            free(all->volume[i]->block[b].version);
+        free(all->volume[i]->block);
+        free(all->volume[i]);
+    }
+}
+
+/* ---- blocks ---- */
+
+/* Returns the number of versions that were born at or before the slot. */
+static uint32_t count_versions(const struct model_block *b, uint64_t slot)
+{
+    uint32_t low = 0, high = b ? b->n : 0;
+    if (high > 0 && b->version[high - 1].slot <= slot)
+        return high;
+    while (low < high) {
+        uint32_t middle = (low + high) / 2;
+        if (b->version[middle].slot <= slot)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    return low;
+}
+
+const struct model_version *model_version_at(const struct model *m, uint64_t block, uint64_t slot)
+{
+    const struct model_block *b = model_block(m, block);
+    uint32_t n = count_versions(b, slot);
+    return n > 0 ? &b->version[n - 1] : NULL;
+}
+
+uint32_t model_own_crc(const struct model *m, uint64_t block, uint64_t slot)
+{
+    const struct model_version *v = model_version_at(m, block, slot);
+    return v ? v->crc : CRC32C_ZERO_BLOCK;
+}
+
+uint32_t model_crc(const struct model *m, uint64_t block, uint64_t slot)
+{
+    const struct model_version *v = model_version_at(m, block, slot);
+    if (!v && m->base && block < m->base->size_blocks)
+        return model_crc(m->base->volume, block, m->base->slot);
+    return v ? v->crc : CRC32C_ZERO_BLOCK;
+}
+
+bool model_had_crc(const struct model *m, uint64_t block, uint64_t first, uint64_t last,
+                   uint32_t crc)
+{
+    const struct model_block *b = model_block(m, block);
+    for (uint32_t i = count_versions(b, last); i > 0 && b->version[i - 1].slot > first; i--)
+        if (b->version[i - 1].crc == crc)
+            return true;
+    return model_crc(m, block, first) == crc;
+}
+
+uint64_t model_lowest_birth(const struct model *m, uint64_t block, uint64_t slot)
+{
+    const struct model_version *v = model_version_at(m, block, slot);
+    return v ? v->lowest_birth : 0;
+}
+
+static void apply_range(struct model *m, const struct entry_format *f, const uint8_t *crcs)
+{
+    const struct models *all = m->all;
+    struct model_version v = {.slot = f->slot,
+                              .chosen_ns = sim_now(all->cluster->world),
+                              .crc = CRC32C_ZERO_BLOCK,
+                              .has_data = f->kind == ENTRY_WRITE};
+    for (uint64_t block = max_u64(f->block, all->first_block);
+         block < f->block + f->nblocks && block < all->end_block; block++) {
+        struct model_block *b = &m->block[block - all->first_block];
+        if (v.has_data)
+            memcpy(&v.crc, crcs + (block - f->block) * sizeof v.crc, sizeof v.crc);
+        if (b->n > 0 && !v.has_data && !b->version[b->n - 1].has_data)
+            v.lowest_birth = b->version[b->n - 1].lowest_birth;
+        else
+            v.lowest_birth = b->n > 0 || v.has_data || m->base ? v.slot : 0;
+        if (b->n == b->cap) {
+            b->cap = b->cap ? 2 * b->cap : 4;
+            b->version = realloc(b->version, b->cap * sizeof *b->version);
+            assert(b->version);
+        }
+        b->version[b->n++] = v;
+    }
+}
+
+/* ---- the table ---- */
+
+struct model_snapshot *model_find_id(struct model *m, const struct uuid *id)
+{
+    for (unsigned i = 0; i < m->n_snapshots; i++)
+        if (uuid_equal(&m->snapshot[i].id, id))
+            return &m->snapshot[i];
+    return NULL;
+}
+
+const struct model_snapshot *model_view_within(const struct model *m, uint64_t first, uint64_t end,
+                                               uint64_t at)
+{
+    for (unsigned i = 0; i < m->n_snapshots && m->snapshot[i].slot < end; i++)
+        if (m->snapshot[i].slot >= first && model_has_data(&m->snapshot[i], at))
+            return &m->snapshot[i];
+    return NULL;
+}
+
+bool model_version_is_held(const struct model *m, uint64_t block, uint64_t birth, uint64_t at)
+{
+    const struct model_snapshot *s = model_view_within(m, birth, MODEL_NOT_YET, at);
+    const struct model_version *v = s ? model_version_at(m, block, s->slot) : NULL;
+    return v && v->slot == birth;
+}
+
+static bool is_pinned(const struct model *clone, uint64_t slot)
+{
+    return clone->pinned_at <= slot && slot < clone->unpinned_at;
+}
+
+unsigned model_count_pins(const struct model_snapshot *s, uint64_t slot)
+{
+    const struct models *all = s->volume->all;
+    unsigned n = 0;
+    for (unsigned i = 0; i < all->n; i++)
+        n += all->volume[i]->base == s && is_pinned(all->volume[i], slot);
+    return n;
+}
+
+static bool row_equals(const struct snapshot_row *row, const struct model_snapshot *s,
+                       uint64_t slot)
+{
+    uint32_t state = model_is_named(s, slot)   ? SNAPSHOT_LIVE
+                     : model_has_data(s, slot) ? SNAPSHOT_HIDDEN
+                                               : SNAPSHOT_BOOKMARK;
+    return uuid_equal(&row->ref.id, &s->id) && row->ref.at.slot == s->slot &&
+           ballot_equal(&row->ref.at.e, &s->e) && row->state == state &&
+           row->size_blocks == s->size_blocks &&
+           strcmp(row->name, state == SNAPSHOT_LIVE ? s->name : "") == 0;
+}
+
+const char *model_compare_table(const struct model *m, uint64_t slot, const struct group_table *t)
+{
+    unsigned n_rows = 0, n_pins = 0;
+    for (const struct model_snapshot *s = m->snapshot; s < m->snapshot + m->n_snapshots; s++) {
+        if (s->slot > slot || s->removed_at <= slot)
+            continue;
+        if (n_rows == table_n_rows(t) || !row_equals(&t->row[n_rows++], s, slot))
+            return "a row of its table is missing or differs from the chosen log";
+        n_pins += model_count_pins(s, slot);
+    }
+    for (unsigned i = 0; i < table_n_pins(t); i++) {
+        const struct pin_row *pin = &table_pins(t)[i];
+        const struct model *clone = models_find(m->all, pin->clone);
+        if (!clone || !is_pinned(clone, slot) || clone->base->slot != pin->slot)
+            return "its table has a pin that the chosen log does not have";
+    }
+    if (n_rows != table_n_rows(t))
+        return "its table has a row that the chosen log does not have";
+    return n_pins != table_n_pins(t) ? "its table lacks a pin" : NULL;
+}
+
+static void take_snapshot(struct model *m, const struct table_change *c)
+{
+    for (unsigned i = 0; i < m->n_snapshots; i++)
+        if (model_is_named(&m->snapshot[i], m->chosen) && !strcmp(m->snapshot[i].name, c->name))
+            MODEL_FAIL(m, "a second snapshot is named %s", c->name);
+    if (m->membership.label.job != LABEL_JOB_NONE || model_find_id(m, &c->id))
+        MODEL_FAIL(m, "snapshot %s is taken twice, or during a job", c->name);
+    assert(m->n_snapshots < MODEL_SNAPSHOTS_MAX);
+    struct model_snapshot *s = &m->snapshot[m->n_snapshots++];
+    *s = (struct model_snapshot){.volume = m,
+                                 .id = c->id,
+                                 .slot = m->chosen,
+                                 .e = m->chosen_e,
+                                 .size_blocks = m->membership.size_blocks,
+                                 .unnamed_at = MODEL_NOT_YET,
+                                 .deleted_at = MODEL_NOT_YET,
+                                 .removed_at = MODEL_NOT_YET};
+    TEXT_SET(s->name, c->name);
+}
+
+static void forget_oldest_bookmark(struct model *m)
+{
+    unsigned n = 0;
+    for (unsigned i = m->n_snapshots; i-- > 0;) {
+        struct model_snapshot *s = &m->snapshot[i];
+        if (s->deleted_at < m->chosen && s->removed_at > m->chosen && ++n == BOOKMARKS_MAX)
+            s->removed_at = m->chosen;
+    }
+}
+
+static void delete_snapshot(struct model *m, struct model_snapshot *s, enum table_verb verb)
+{
+    s->unnamed_at = min_u64(s->unnamed_at, m->chosen);
+    if (model_count_pins(s, m->chosen) > 0) {
+        MARK("model: a snapshot is hidden");
+        if (verb != TABLE_HIDE)
+            MODEL_FAIL(m, "N7: snapshot %s is deleted, and a clone has pinned it", s->name);
+        return;
+    }
+    s->deleted_at = min_u64(s->deleted_at, m->chosen);
+    if (verb == TABLE_BOOKMARK)
+        forget_oldest_bookmark(m);
+    else
+        s->removed_at = m->chosen;
+}
+
+static void unpin(struct model *m, struct model *clone)
+{
+    const struct label *label = &clone->membership.label;
+    if (label->state != LABEL_DELETED && label->base.group != 0)
+        MODEL_FAIL(m, "N7: the pin of %s is removed, and that clone needs it", label->name);
+    bool was_pinned = is_pinned(clone, m->chosen);
+    clone->unpinned_at = min_u64(clone->unpinned_at, m->chosen);
+    if (was_pinned && !model_is_named(clone->base, m->chosen))
+        delete_snapshot(m, clone->base, TABLE_HIDE);
+}
+
+static void change_table(struct model *m, const struct table_change *c)
+{
+    struct model_snapshot *s = model_find_id(m, &c->id);
+    struct model *clone = models_find(m->all, c->clone);
+    if (c->verb == TABLE_SNAPSHOT)
+        take_snapshot(m, c);
+    else if (c->verb == TABLE_UNPIN)
+        unpin(m, clone);
+    else if (!s || (c->verb == TABLE_DELETE ? s->removed_at : s->unnamed_at) < m->chosen)
+        MODEL_FAIL(m, "change %u of the table names a snapshot that does not exist", c->verb);
+    else if (c->verb != TABLE_PIN)
+        delete_snapshot(m, s, c->verb);
+    else if (clone->unpinned_at != MODEL_NOT_YET)
+        MODEL_FAIL(m, "a delayed order pins a snapshot for %s", clone->membership.label.name);
+    else
+        clone->pinned_at = min_u64(clone->pinned_at, m->chosen);
+}
+
+/* ---- the label ---- */
+
+static void begin_rollback(struct model *m)
+{
+    uint64_t to = m->membership.label.rollback_to;
+    m->n_rollbacks++;
+    m->rollback_to = model_view_within(m, to, to + 1, m->chosen);
+    if (!m->rollback_to || m->rollback_to->size_blocks > m->membership.size_blocks)
+        MODEL_FAIL(m, "N7: a rollback begins to slot %llu, which has no snapshot that fits",
+                   (unsigned long long)to);
+}
+
+static void end_rollback(struct model *m)
+{
+    MARK("model: a rollback is finished");
+    for (uint64_t block = m->all->first_block; block < m->all->end_block; block++)
+        if (block < m->membership.size_blocks &&
+            model_crc(m, block, m->chosen) != model_crc(m, block, m->rollback_to->slot))
+            MODEL_FAIL(m, "the rollback ends, and block %llu differs from snapshot %s",
+                       (unsigned long long)block, m->rollback_to->name);
+}
+
+static void drop_base(struct model *m)
+{
+    MARK("model: a clone is flattened");
+    if (model_view_within(m, 0, MODEL_NOT_YET, m->chosen))
+        MODEL_FAIL(m, "%s", "the base is given up, and a snapshot needs it");
+    for (uint64_t block = m->all->first_block; block < m->all->end_block; block++)
+        if (model_crc(m, block, m->chosen) != model_own_crc(m, block, m->chosen))
+            MODEL_FAIL(m, "the base is given up, and only it has block %llu",
+                       (unsigned long long)block);
+}
+
+static void check_n7(struct model *m)
+{
+    const struct label *l = &m->membership.label;
+    if (l->state == LABEL_LIVE && l->base.group != 0 && !is_pinned(m, m->base->volume->chosen))
+        MODEL_FAIL(m, "N7: the clone is live, and snapshot %s has no pin", m->base->name);
+    if (l->state == LABEL_LIVE && l->job == LABEL_JOB_ROLLBACK && m->rollback_to &&
+        !model_has_data(m->rollback_to, m->chosen))
+        MODEL_FAIL(m, "N7: snapshot %s is deleted during a rollback to it", m->rollback_to->name);
+    for (unsigned i = 0; i < m->n_snapshots && l->state == LABEL_DELETED; i++)
+        if (model_count_pins(&m->snapshot[i], m->chosen) > 0)
+            MODEL_FAIL(m, "N7: the volume is deleted, and snapshot %s has a pin",
+                       m->snapshot[i].name);
+}
+
+static void apply_member(struct model *m, const uint8_t *tail)
+{
+    const struct membership was = m->membership;
+    const struct label *a = &was.label, *b = &m->membership.label;
+    struct table_change change;
+    memcpy(&m->membership, tail, sizeof m->membership);
+    memcpy(&change, tail + sizeof m->membership, sizeof change);
+    m->membership.size_blocks = membership_size(&m->membership, was.size_blocks);
+    if (b->table_version != a->table_version + (change.verb != TABLE_KEEP))
+        MODEL_FAIL(m, "the table's version goes from %u to %u", a->table_version, b->table_version);
+    if (change.verb != TABLE_KEEP)
+        change_table(m, &change);
+    if (b->job == LABEL_JOB_ROLLBACK && (a->job != b->job || a->token != b->token))
+        begin_rollback(m);
+    if (b->state != LABEL_DELETED && a->job == LABEL_JOB_ROLLBACK && b->job != a->job &&
+        m->rollback_to)
+        end_rollback(m);
+    if (b->state != LABEL_DELETED && a->base.group != 0 && b->base.group == 0)
+        drop_base(m);
+    check_n7(m);
+}
+
+void model_apply(struct model *m, const uint8_t *entry)
+{
+    struct entry_format f;
+    memcpy(&f, entry, sizeof f);
+    m->chosen = f.slot;
+    m->chosen_e.round = f.e_round;
+    memcpy(m->chosen_e.proposer.b, f.e_proposer, sizeof f.e_proposer);
+    if (f.kind == ENTRY_WRITE || f.kind == ENTRY_TRIM || f.kind == ENTRY_ZERO)
+        apply_range(m, &f, entry + sizeof f);
+    else if (f.kind == ENTRY_MEMBER && !m->all->stale)
+        apply_member(m, entry + sizeof f);
+}

@@ -1,0 +1,112 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Compares a member's answers to READ, BLOCK_STATUS and TABLE with the model, for every volume and
+ * every snapshot (N1). */
+#include "base/util/bits.h"
+#include "tests/sim/checks/internal.h"
+
+#define READ_FAIL(v, m, fmt, ...) \
+    CK_FAIL((v)->ck, "%s: %s: " fmt, (v)->node->host, (m)->membership.label.name, __VA_ARGS__)
+
+/* A request's place may be taken by another request if there are very many. */
+static struct ck_asked *asked_of(struct checks *ck, uint32_t conn, uint64_t cookie)
+{
+    return &ck->asked[(conn * UINT64_C(31) + (cookie >> 16) * 7 + cookie) % CK_ASKED];
+}
+
+void ck_note_read(struct checks *ck, uint32_t conn, const struct wire_header *h,
+                  const struct wire_read *r)
+{
+    *asked_of(ck, conn ^ 1, h->cookie) = (struct ck_asked){.conn = conn ^ 1,
+                                                           .cookie = h->cookie,
+                                                           .group = h->group,
+                                                           .watermark = r->watermark,
+                                                           .snapshot = r->snapshot.id};
+}
+
+/* Returns true if the reply must have the contents at slot *ret_slot. */
+static bool judge_reply(struct ck_view *v, struct model *m, uint32_t conn,
+                        const struct wire_header *h, uint32_t status, uint64_t applied,
+                        uint64_t *ret_slot)
+{
+    const struct ck_asked *asked = asked_of(v->ck, conn, h->cookie);
+    bool known = asked->conn == conn && asked->cookie == h->cookie && asked->group == h->group;
+    if (v->ck->models.stale || (status != DATA_OK && status != DATA_GONE))
+        return false;
+    if (known && !uuid_is_zero(&asked->snapshot)) {
+        const struct model_snapshot *s = model_find_id(m, &asked->snapshot);
+        bool deleted = m->membership.label.state == LABEL_DELETED;
+        if (!s || (status == DATA_GONE && s->deleted_at > m->chosen && !deleted))
+            READ_FAIL(v, m, "reads: it answers with status %u for a snapshot that %s", status,
+                      s ? "is live" : "was never taken");
+        *ret_slot = s ? s->slot : 0;
+        return s && status == DATA_OK;
+    }
+    if (status == DATA_OK && (applied > m->chosen || (known && applied < asked->watermark)))
+        READ_FAIL(v, m, "reads: its %s is as of slot %llu, which is too old or is not chosen",
+                  wire_type_name(h->type), LLU(applied));
+    *ret_slot = applied;
+    return status == DATA_OK && (known || h->ballot_round != 0);
+}
+
+/* A replica that has resynced also lacks the blocks that all of its sources had lost. */
+static bool may_have_bad_blocks(const struct ck_view *v, const struct model *m)
+{
+    return v->damaged || v->node->io_failed ||
+           ((v->resync_start > 0 || m->group != SIM_GROUP) && ck_any_damaged(v->ck));
+}
+
+static void judge_never(struct ck_view *v, const struct model *m, uint64_t block, uint64_t slot,
+                        bool never)
+{
+    if (model_block(m, block) && never != (m->base && !model_version_at(m, block, slot)))
+        READ_FAIL(v, m, "reads: it says that block %llu %s at slot %llu", LLU(block),
+                  never ? "belongs to the base" : "hides the base", LLU(slot));
+}
+
+static void on_data(struct ck_view *v, struct model *m, uint32_t conn, const struct wire_header *h,
+                    const struct wire_data *d)
+{
+    const uint32_t *crc = (const void *)(d + 1);
+    uint64_t slot;
+    if (d->status == DATA_BAD && !may_have_bad_blocks(v, m))
+        READ_FAIL(v, m,
+                  "false damage: it says that blocks %llu+%u are damaged, and nothing ever "
+                  "happened to its disks",
+                  LLU(d->block), d->nblocks);
+    if (!judge_reply(v, m, conn, h, d->status, d->applied, &slot))
+        return;
+    for (uint32_t i = 0; i < d->nblocks && !v->ck->cluster->broken; i++) {
+        uint32_t want = model_own_crc(m, d->block + i, slot);
+        v->ck->stats.data_blocks++;
+        if (crc[i] != want)
+            READ_FAIL(v, m,
+                      "applied state: block %llu has checksum %08x at slot %llu, and the chosen "
+                      "log makes it %08x",
+                      LLU(d->block + i), crc[i], LLU(slot), want);
+        if (m->base && m->membership.label.base.group != 0)
+            judge_never(v, m, d->block + i, slot, bit_get(d->never, i));
+    }
+}
+
+static void on_table(struct ck_view *v, const struct model *m, const struct table_reply *r)
+{
+    const char *wrong = r->status == SOURCE_OK && !v->ck->models.stale
+                            ? model_compare_table(m, r->membership.slot, table_reply_table(r))
+                            : NULL;
+    if (wrong)
+        READ_FAIL(v, m, "N1: at slot %llu, %s", LLU(r->membership.slot), wrong);
+}
+
+void ck_answers_read(struct ck_view *v, uint32_t conn, const struct wire_header *h,
+                     const uint8_t *body)
+{
+    const struct wire_block_status_reply *s = (const void *)body;
+    struct model *m = models_find(&v->ck->models, h->group);
+    uint64_t slot;
+    if (m && h->type == MSG_DATA)
+        on_data(v, m, conn, h, (const void *)body);
+    else if (m && h->type == MSG_BLOCK_STATUS_REPLY) /* The clients check the extents. */
+        judge_reply(v, m, conn, h, s->status, s->applied, &slot);
+    else if (m && h->type == MSG_TABLE_REPLY)
+        on_table(v, m, (const void *)body);
+}

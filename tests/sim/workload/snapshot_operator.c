@@ -1,0 +1,498 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The scripted operator of snapshots and further volumes. It sends a manager's messages.
+ *
+ * Each step compares the committed state of a volume, which it takes from the model, with its
+ * duties. If there is none, it tries a random change. Some of those are forbidden, and the model
+ * fails the run if the holder accepts one. An order that has timed out may still take effect. */
+#include <errno.h>
+#include <stdio.h>
+
+#include "base/util/mark.h"
+#include "base/util/text.h"
+#include "replica/replica_internal.h"
+#include "tests/sim/workload/side_groups.h"
+#include "tests/sim/workload/snapshots_internal.h"
+
+#define CALL_NS (10 * NS_PER_S)
+#define VOLUMES_AT_ONCE 3u /* Further volumes. A shard has few group pages. */
+
+static struct cluster *cluster_of(const struct tended *t)
+{
+    return t->all->run->cluster;
+}
+
+static bool chance(struct tended *t, uint32_t one_in)
+{
+    return fault_chance(&t->all->g, one_in);
+}
+
+static void step_after(struct tended *t, uint64_t ns)
+{
+    struct reactor *r = sim_reactor_io(t->all->reactor);
+    timer_set(r, &t->timer, io_now(r) + ns);
+    sim_wake(t->all->reactor);
+}
+
+void operator_wake(struct tended *t, bool reopen)
+{
+    t->is_open &= !reopen;
+    t->n_wishes = reopen ? 1 : t->n_wishes;
+    if (!t->is_waiting)
+        step_after(t, 0);
+}
+
+static struct tended *find_tended(struct snapshots *all, uint64_t group)
+{
+    struct tended *t = all->volume;
+    while (t->model->group != group)
+        t++;
+    return t;
+}
+
+/* ---- orders ---- */
+
+static void check_snapshot(struct tended *t, int error)
+{
+    const struct model_snapshot *s = model_find_id(t->model, &t->order.table_change.id);
+    if (error ? s && error != ETIMEDOUT : !s || s->slot <= t->ordered_after)
+        cluster_fail(cluster_of(t), "snapshot %s: the reply with error %d contradicts the log",
+                     t->order.table_change.name, error);
+    else if (!error && t->client)
+        clone_client_check_snapshot(t->client, s);
+}
+
+static void after_change(struct tended *t)
+{
+    const struct table_change *c = &t->order.table_change;
+    const struct model_snapshot *s = model_find_id(t->model, &c->id);
+    if (c->verb == TABLE_UNPIN)
+        find_tended(t->all, c->clone)->is_unpinned = true;
+    if (s && !t->all->run->faults_over && chance(t, 2))
+        reader_visit(t->all->reader, t, s);
+    if (t->client && (c->verb == TABLE_SNAPSHOT || c->verb == TABLE_KEEP))
+        clone_client_add_requests(t->client, (unsigned)fault_draw(&t->all->g, 0, 12));
+    for (unsigned i = 0; i < t->all->models->n; i++)
+        operator_wake(&t->all->volume[i], false);
+}
+
+static void on_reply(void *user, const struct rpc_result *result)
+{
+    struct tended *t = user;
+    const struct order_reply *reply = result->error ? NULL : result->reply->u.order_reply;
+    int error = reply ? reply->error : ETIMEDOUT;
+    const char *text = reply ? reply->text : result->why;
+    t->is_waiting = false;
+    t->is_open = error == 0;
+    if (t->order.table_change.verb == TABLE_SNAPSHOT && !t->all->models->stale)
+        check_snapshot(t, error);
+    if (!reply || error == EREMOTE || error == ENOTCONN)
+        t->frontend = (t->frontend + 1) % SIM_FRONTENDS;
+    if (error && strcmp(t->error, text) != 0)
+        fault_tell(t->all->run, "operator: %s: %s", t->model->membership.label.name, text);
+    TEXT_SET(t->error, error ? text : "");
+    if (error) {
+        step_after(t, fault_draw_log(&t->all->g, 2 * NS_PER_MS, 200 * NS_PER_MS));
+        return;
+    }
+    t->confirmed = max_u64(t->confirmed, reply->membership.slot);
+    step_after(t, 0);
+    if (t->order.verb == ORDER_CHANGE)
+        after_change(t);
+}
+
+static void give_order(struct tended *t, const struct order *order)
+{
+    const struct table_change *c = &order->table_change;
+    struct trial *r = t->all->run;
+    uint64_t ns = r->faults_over ? CALL_NS : fault_draw_log(&t->all->g, 50 * NS_PER_MS, CALL_NS);
+    if (order->verb == ORDER_CHANGE)
+        fault_tell(r, "operator: %s at slot %llu: verb %u, snapshot %u %s, state %u, job %u",
+                   order->membership.label.name, LLU(order->membership.slot), c->verb, c->id.b[0],
+                   c->name, order->membership.label.state, order->membership.label.job);
+    t->order = *order;
+    t->ordered_after = t->model->chosen;
+    t->is_waiting = true;
+    if (c->verb == TABLE_SNAPSHOT && t->client)
+        clone_client_note_order(t->client);
+    rpc_call(t->all->rpc, &cluster_of(t)->frontend[t->frontend].identity,
+             &(struct msg){.type = MSG_ORDER, .group = t->model->group, .u.order = order}, ns,
+             on_reply, t);
+}
+
+/* ---- the members of a further volume ---- */
+
+static struct uuid member_on(const struct tended *t, const struct machine *n)
+{
+    struct uuid member = n->identity;
+    member.b[MEMBER_DISK_BYTES + 1] ^= (uint8_t)t->model->group;
+    return member;
+}
+
+/* Returns NULL if the member's disk is lost, or is refused by its replica. */
+static struct machine *machine_of(const struct tended *t, const struct uuid *member)
+{
+    struct cluster *c = cluster_of(t);
+    for (struct machine *n = c->node; n < c->node + c->n_nodes; n++)
+        if (!n->absent && !n->refused && uuid_same_disk(&n->identity, member))
+            return n;
+    return NULL;
+}
+
+/* A disk gets at most one member of a volume. */
+static struct machine *find_free_disk(const struct tended *t)
+{
+    struct cluster *c = cluster_of(t);
+    for (struct machine *n = c->node; n < c->node + c->n_nodes; n++)
+        if (n->ready && t->disks[n->index] != n->disks)
+            return n;
+    return NULL;
+}
+
+static struct uuid place_member(struct tended *t, const struct machine *n)
+{
+    t->disks[n->index] = n->disks;
+    return member_on(t, n);
+}
+
+static void ignore_reply(void *user, const struct rpc_result *result)
+{
+}
+
+/* Creates the members that the volume lists, and drops the others. Returns true if that is done.
+ * With `looks_only`, it sends nothing. */
+static bool tend_members(struct tended *t, bool looks_only)
+{
+    struct cluster *c = cluster_of(t);
+    const struct membership *m = &t->model->membership;
+    bool done = true;
+    for (struct machine *n = c->node; n < c->node + c->n_nodes && t->client; n++) {
+        struct uuid member = member_on(t, n);
+        if (n->absent || n->refused || t->disks[n->index] != n->disks)
+            continue;
+        bool exists = n->ready && replica_find_group(n->replica, t->model->group);
+        bool wanted = !tended_is_deleted(t) && membership_lists(m, &member);
+        struct member_order drop = {.verb = MEMBER_DROP, .identity = member};
+        struct msg msg = {.type = MSG_MEMBER_ORDER, .u.member_order = &drop};
+        if (n->ready && exists == wanted)
+            continue;
+        if (wanted && membership_has_voter(m, &member))
+            msg = (struct msg){.type = MSG_CREATE, .u.create = {.membership = &t->founders}};
+        else if (wanted)
+            msg = (struct msg){.type = MSG_CREATE, .u.create = {.membership = m}};
+        if (wanted)
+            msg.u.create.size_blocks = msg.u.create.membership->size_blocks;
+        msg.group = t->model->group;
+        done = false;
+        if (n->ready && !looks_only && (wanted || t->confirmed == m->slot || tended_is_deleted(t)))
+            rpc_call(t->all->rpc, &member, &msg, CALL_NS, ignore_reply, t->all);
+    }
+    return done;
+}
+
+/* Replaces a voter whose disk is lost, or any voter if the operator wants a move. */
+static bool plan_move(struct tended *t, struct membership *m)
+{
+    unsigned leaves = m->n_voters;
+    for (unsigned i = 0; i < m->n_voters; i++)
+        leaves = machine_of(t, &m->voter[i]) ? leaves : i;
+    if (m->n_learners > 0) {
+        if (machine_of(t, &m->learner[0]))
+            m->voter[leaves < m->n_voters ? leaves : 0] = m->learner[0];
+        m->learner[0] = (struct uuid){0};
+        m->n_learners = 0;
+        t->wants_move = false;
+        return true;
+    }
+    const struct machine *n = leaves < m->n_voters || t->wants_move ? find_free_disk(t) : NULL;
+    if (n)
+        m->learner[m->n_learners++] = member_on(t, n);
+    return n;
+}
+
+/* ---- duties ---- */
+
+static bool plan_pins(struct tended *t, struct table_change *c)
+{
+    for (unsigned i = 1; i < t->all->models->n; i++) {
+        const struct tended *clone = &t->all->volume[i];
+        const struct model *m = clone->model;
+        if (!m->base || m->base->volume != t->model || clone->is_unpinned)
+            continue;
+        if (tended_is_deleted(clone) || m->membership.label.base.group == 0)
+            *c = (struct table_change){.verb = TABLE_UNPIN, .clone = m->group};
+        else if (m->pinned_at == MODEL_NOT_YET && m->base->unnamed_at == MODEL_NOT_YET)
+            *c = (struct table_change){.verb = TABLE_PIN, .id = m->base->id, .clone = m->group};
+    }
+    return c->verb != TABLE_KEEP;
+}
+
+static bool has_pins(const struct model *m)
+{
+    for (unsigned i = 0; i < m->n_snapshots; i++)
+        if (model_count_pins(&m->snapshot[i], m->chosen) > 0)
+            return true;
+    return false;
+}
+
+static bool plan_creation(struct tended *t, struct label *l)
+{
+    const struct model *m = t->model;
+    if (l->state != LABEL_CREATING)
+        return false;
+    if (!m->base || m->pinned_at != MODEL_NOT_YET)
+        l->state = LABEL_LIVE;
+    else if (m->base->unnamed_at != MODEL_NOT_YET ||
+             m->base->volume->membership.label.state == LABEL_DELETED)
+        l->state = LABEL_DELETED;
+    return l->state != LABEL_CREATING;
+}
+
+/* Deletes the snapshots that are in the way of the operator's plans. */
+static bool plan_clearing(struct tended *t, struct order *o)
+{
+    const struct model *m = t->model;
+    struct label *l = &o->membership.label;
+    if (t->client && t->all->deletes_all) {
+        l->state = LABEL_DELETED;
+        return !has_pins(m);
+    }
+    bool flattens = t->wants_flatten && l->base.group != 0 && l->job == LABEL_JOB_NONE;
+    for (unsigned i = 0; i < m->n_snapshots && (flattens || t->all->deletes_all); i++) {
+        if (model_is_named(&m->snapshot[i], m->chosen)) {
+            o->table_change = (struct table_change){.verb = TABLE_HIDE, .id = m->snapshot[i].id};
+            return true;
+        }
+    }
+    if (!flattens || has_pins(m))
+        return false;
+    l->job = LABEL_JOB_FLATTEN;
+    return true;
+}
+
+static bool plan_duty(struct tended *t, struct order *o)
+{
+    const struct order none = {
+        .verb = ORDER_CHANGE, .flags = ORDER_FORCE, .membership = t->model->membership};
+    *o = none;
+    if (plan_creation(t, &o->membership.label) || plan_pins(t, &o->table_change) ||
+        plan_clearing(t, o))
+        return true;
+    *o = none;
+    return t->client && !t->all->deletes_all && plan_move(t, &o->membership);
+}
+
+/* ---- wishes ---- */
+
+static unsigned clone_depth(const struct model *m)
+{
+    return m->base ? 1 + clone_depth(m->base->volume) : 0;
+}
+
+/* The volume is a clone of `base` unless that is NULL. */
+static void add_volume(struct snapshots *all, struct model_snapshot *base)
+{
+    struct cluster *c = all->run->cluster;
+    unsigned n = all->models->n, n_live = 0,
+             first = (unsigned)fault_draw(&all->g, 0, SIM_NODES - 1);
+    for (unsigned i = 1; i < n; i++)
+        n_live += !tended_is_deleted(&all->volume[i]);
+    if (n > all->n_volumes || n_live == VOLUMES_AT_ONCE)
+        return;
+    uint64_t group = SIDE_GROUP + 2 * n; /* With two shards, it is in the first volume's. */
+    struct tended t = {.all = all, .model = &(struct model){.group = group}};
+    struct membership *m = &t.founders;
+    *m = (struct membership){
+        .size_blocks = all->models->end_block,
+        .label = {.token = 1, .state = LABEL_CREATING, .n_replicas = SIM_REPLICAS, .level = 1}};
+    snprintf(m->label.name, sizeof m->label.name, "vol%u", n);
+    for (unsigned i = 0; i < c->n_nodes && m->n_voters < SIM_REPLICAS; i++) {
+        const struct machine *x = &c->node[(first + i) % c->n_nodes];
+        if (!x->absent && !x->formatting && !x->refused)
+            m->voter[m->n_voters++] = place_member(&t, x);
+    }
+    if (m->n_voters < SIM_REPLICAS)
+        return;
+    if (base) {
+        m->label.flags = LABEL_CLONE;
+        m->label.base = (struct clone_base){
+            base->volume->group, {base->id, {base->slot, base->e}}, base->size_blocks};
+        if (base->size_blocks > all->models->first_block && fault_chance(&all->g, 2))
+            m->size_blocks = base->size_blocks;
+        MARK_IF(clone_depth(base->volume) > 0, "operator: a clone is cloned");
+    }
+    fault_tell(all->run, "operator: %s (group %llu) is created, with the base %s at slot %llu",
+               m->label.name, LLU(group), base ? base->volume->membership.label.name : "none",
+               LLU(base ? base->slot : 0));
+    all->volume[n] = t;
+    operator_tend(all, models_add(all->models, group, m, base));
+}
+
+static void wish_snapshot(struct tended *t, struct table_change *c)
+{
+    struct snapshots *all = t->all;
+    const struct model *m = t->model;
+    *c = (struct table_change){.verb = TABLE_SNAPSHOT, .created_at = 1};
+    snprintf(c->name, sizeof c->name, "s%u", (unsigned)fault_draw(&all->g, 1, all->n_names));
+    c->id = (struct uuid){{(uint8_t)++all->n_ids, 0x5a, 0xa5, 0x5a}};
+    for (unsigned i = 0; i < m->n_snapshots; i++)
+        if (model_is_named(&m->snapshot[i], m->chosen) && !strcmp(m->snapshot[i].name, c->name) &&
+            !chance(t, 8)) {
+            *c = (struct table_change){.verb = TABLE_HIDE, .id = m->snapshot[i].id};
+            return;
+        }
+}
+
+static void wish_rollback(struct tended *t, const struct model_snapshot *s, struct order *o)
+{
+    struct label *l = &o->membership.label;
+    o->flags = chance(t, 4) ? 0 : ORDER_FORCE;
+    l->job = LABEL_JOB_ROLLBACK;
+    l->rollback_to = s->slot;
+    l->token++;
+}
+
+/* Returns true if the wish needs an order. */
+static bool wish_for_further(struct tended *t, const struct model_snapshot *s, struct order *o)
+{
+    struct label *l = &o->membership.label;
+    uint64_t x = fault_draw(&t->all->g, 0, 9);
+    if (x < 5 && s) {
+        wish_rollback(t, s, o);
+    } else if (x < 5 || (x < 7 && l->job == LABEL_JOB_NONE && !chance(t, 4))) {
+        t->wants_flatten = x >= 4;
+        return false;
+    } else if (x < 7) { /* This cancels a flatten, or asks for one that may be forbidden. */
+        t->wants_flatten = false;
+        l->job = l->job == LABEL_JOB_NONE && l->base.group ? LABEL_JOB_FLATTEN : LABEL_JOB_NONE;
+        l->rollback_to = l->rollback_from = 0;
+    } else if (x < 9) {
+        t->wants_move = true;
+        return false;
+    } else {
+        l->state = LABEL_DELETED;
+    }
+    return true;
+}
+
+static bool plan_wish(struct tended *t, struct order *o)
+{
+    static const uint32_t deletions[] = {TABLE_DELETE, TABLE_DELETE, TABLE_BOOKMARK, TABLE_HIDE};
+    struct snapshots *all = t->all;
+    struct model_snapshot *s = snapshots_pick(all, t->model);
+    unsigned n = 0;
+    for (unsigned i = 0; i < t->model->n_snapshots; i++)
+        n += model_is_named(&t->model->snapshot[i], t->model->chosen);
+    *o = (struct order){
+        .verb = ORDER_CHANGE, .flags = ORDER_FORCE, .membership = t->model->membership};
+    if (s && all->models->n <= all->n_volumes && chance(t, all->models->n == 1 ? 2 : 5)) {
+        add_volume(all, chance(t, 6) ? NULL : s);
+        return false;
+    }
+    if (t->client && chance(t, 3))
+        return wish_for_further(t, s, o);
+    if (s && fault_draw(&all->g, 0, 9) < (n < all->n_kept ? 1u : 7u))
+        o->table_change = (struct table_change){
+            .verb = deletions[fault_draw(&all->g, 0, ARRAY_LEN(deletions) - 1)], .id = s->id};
+    else
+        wish_snapshot(t, &o->table_change);
+    return true;
+}
+
+void operator_wish(struct snapshots *all)
+{
+    unsigned i =
+        fault_chance(&all->g, 3) ? 0 : (unsigned)fault_draw(&all->g, 0, all->models->n - 1);
+    struct tended *t = &all->volume[tended_is_deleted(&all->volume[i]) ? 0 : i];
+    if (all->wishes_left > 0) {
+        t->n_wishes = fault_chance(&all->g, 3) ? (unsigned)fault_draw(&all->g, 2, 12) : 1;
+        operator_wake(t, false);
+    }
+}
+
+/* ---- steps ---- */
+
+static bool may_wish(const struct tended *t)
+{
+    return t->n_wishes > 0 && t->all->wishes_left > 0 && !t->all->run->faults_over;
+}
+
+static void on_timer(struct timer *timer)
+{
+    struct tended *t = container_of(timer, struct tended, timer);
+    struct order o;
+    if (cluster_of(t)->broken || t->all->is_over || t->all->models->stale)
+        return;
+    bool members_done = tend_members(t, false), has_order = plan_duty(t, &o);
+    bool has_job = t->model->membership.label.job != LABEL_JOB_NONE;
+    if (tended_is_deleted(t)) {
+        has_order = has_job = false;
+    } else if (!t->is_open && (has_order || has_job || !members_done || t->n_wishes > 0)) {
+        o = (struct order){.verb = ORDER_OPEN, .membership = t->model->membership};
+        has_order = true;
+    } else if (!has_order && may_wish(t)) {
+        t->all->wishes_left--;
+        t->n_wishes--;
+        has_order = plan_wish(t, &o);
+    }
+    if (has_order && o.verb == ORDER_CHANGE && o.membership.n_learners > 0 && t->client)
+        place_member(t, machine_of(t, &o.membership.learner[0]));
+    if (has_order) {
+        give_order(t, &o);
+    } else if (may_wish(t) && !tended_is_deleted(t)) {
+        step_after(t, 0);
+    } else {
+        t->n_wishes = 0;
+        t->is_open &= !has_job && members_done;
+        step_after(t, (has_job || !members_done ? 50 : 500) * NS_PER_MS);
+    }
+}
+
+bool operator_is_done(struct tended *t)
+{
+    struct order o;
+    const struct label *l = &t->model->membership.label;
+    return tend_members(t, true) &&
+           (tended_is_deleted(t) ||
+            (l->state == LABEL_LIVE && l->job == LABEL_JOB_NONE && !plan_duty(t, &o) &&
+             (!t->is_waiting || t->order.verb == ORDER_OPEN)));
+}
+
+void operator_tend(struct snapshots *all, struct model *m)
+{
+    struct tended *t = &all->volume[all->models->n - 1];
+    t->all = all;
+    t->model = m;
+    t->timer.fn = on_timer;
+    if (m->group != SIM_GROUP)
+        t->client = clone_client_new(t);
+    if (m->base)
+        operator_wake(find_tended(all, m->base->volume->group), false);
+    step_after(t, 0);
+}
+
+/* ---- the loss of a disk ---- */
+
+static bool survives(struct tended *t, const struct machine *lost)
+{
+    const struct membership *m = &t->model->membership;
+    struct uuid member = member_on(t, lost);
+    if (tended_is_deleted(t) || !membership_lists(m, &member))
+        return true;
+    for (unsigned i = 0; i < m->n_voters; i++) {
+        const struct machine *n = machine_of(t, &m->voter[i]);
+        const struct replica_group *g =
+            n && n->ready ? replica_find_group(n->replica, t->model->group) : NULL;
+        if (n != lost && (!g || g->acceptor.needs_resync || g->acceptor.n_lost > 0 ||
+                          g->acceptor.commit + 32 < t->model->chosen))
+            return false;
+    }
+    return m->n_learners == 0 && t->confirmed == m->slot;
+}
+
+bool snapshots_allow_loss(const struct trial *r, const struct machine *n)
+{
+    for (unsigned i = 1; r->snapshots && i < r->snapshots->models->n; i++)
+        if (!survives(&r->snapshots->volume[i], n))
+            return false;
+    return true;
+}

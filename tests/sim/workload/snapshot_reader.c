@@ -1,0 +1,281 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* An NBD client of snapshots. It sends one request at a time.
+ *
+ * A name may pass from one snapshot to the next while the client connects. The client therefore has
+ * a set of candidates: the snapshots that had the name at some slot after the last confirmed order.
+ * All replies on a connection must fit one of them. */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/util/crc32c.h"
+#include "base/util/mark.h"
+#include "tests/sim/workload/snapshots_internal.h"
+
+#define PATIENCE_NS (3 * NS_PER_S)
+#define READ_BLOCKS 64u
+#define DIRTY_BITMAP "qemu:dirty-bitmap:"
+
+struct snapshot_reader {
+    struct snapshots *all;
+    struct nbd_client nbd;
+    struct timer timer;
+    struct tended *volume;
+    /* The snapshot whose name or id the client asks for, and the same for the dirty bitmap. */
+    const struct model_snapshot *asked, *since;
+    bool by_id, since_by_id;
+    char name[2 * NAME_MAX_BYTES + 48], context[sizeof DIRTY_BITMAP + NAME_MAX_BYTES];
+    uint64_t confirmed; /* The volume's, when the client connected. */
+    bool is_candidate[MODEL_SNAPSHOTS_MAX];
+    unsigned requests_left;
+    bool reads_all;
+    uint64_t next_block; /* With reads_all. */
+    struct nbd_io io;
+    uint8_t data[READ_BLOCKS * BLOCK_SIZE];
+};
+
+static void wrong(struct nbd_client *c, const char *what)
+{
+    struct snapshot_reader *rd = c->user;
+    if (!rd->all->models->stale)
+        cluster_fail(rd->all->run->cluster, "NBD client of %s (%s, since slot %llu): %s", rd->name,
+                     rd->context, LLU(rd->confirmed), what);
+}
+
+static void wait_for(struct snapshot_reader *rd, uint64_t ns)
+{
+    timer_set(rd->nbd.reactor, &rd->timer, io_now(rd->nbd.reactor) + ns);
+    sim_wake(rd->all->clients);
+}
+
+/* ---- the handshake ---- */
+
+static void connect_reader(struct snapshot_reader *rd)
+{
+    struct fault_rng *g = &rd->all->g;
+    const struct model *m = rd->volume->model;
+    rd->confirmed = rd->volume->confirmed;
+    rd->by_id = fault_chance(g, 5);
+    snprintf(rd->name, sizeof rd->name, "%s@%s%s%s", m->membership.label.name, rd->asked->name,
+             rd->by_id ? "+snapshot=" : "", rd->by_id ? snapshot_id_text(&rd->asked->id).s : "");
+    rd->since = rd->asked > m->snapshot && !fault_chance(g, 3)
+                    ? rd->asked - fault_draw_log(g, 1, (uint64_t)(rd->asked - m->snapshot))
+                    : NULL;
+    snprintf(rd->context, sizeof rd->context, NBD_BASE_ALLOCATION);
+    if (rd->since) {
+        rd->since_by_id = !model_is_named(rd->since, m->chosen) || fault_chance(g, 3);
+        snprintf(rd->context, sizeof rd->context, DIRTY_BITMAP "%s",
+                 rd->since_by_id ? snapshot_id_text(&rd->since->id).s : rd->since->name);
+    }
+    rd->requests_left = (unsigned)fault_draw(g, 1, 6);
+    snapshots_connect(rd->all, &rd->nbd, rd->name, rd->context, true);
+    wait_for(rd, PATIENCE_NS);
+}
+
+static void next_request(struct snapshot_reader *rd);
+
+static void on_ready(struct nbd_client *c)
+{
+    struct snapshot_reader *rd = c->user;
+    const struct model *m = rd->volume->model;
+    bool any = false;
+    memset(rd->is_candidate, 0, sizeof rd->is_candidate);
+    for (unsigned i = 0; i < m->n_snapshots; i++) {
+        const struct model_snapshot *s = &m->snapshot[i];
+        any |= rd->is_candidate[i] =
+            s->size_blocks * BLOCK_SIZE == c->size_bytes &&
+            (rd->by_id ? s == rd->asked && s->deleted_at > rd->confirmed
+                       : !strcmp(s->name, rd->asked->name) && s->unnamed_at > rd->confirmed);
+    }
+    if (!any)
+        wrong(c, "it is admitted, and no snapshot of that size has this name");
+    else if (rd->since && !c->has_context && rd->since->unnamed_at == MODEL_NOT_YET &&
+             rd->asked->unnamed_at == MODEL_NOT_YET && rd->asked->slot <= rd->confirmed &&
+             !c->context_failed)
+        wrong(c, "the dirty bitmap of a live snapshot is not offered");
+    else
+        next_request(rd);
+}
+
+static void on_refused(struct nbd_client *c, uint32_t type)
+{
+    struct snapshot_reader *rd = c->user;
+    if (strstr(c->refusal, "has no snapshot") && rd->asked->slot <= rd->confirmed &&
+        rd->asked->unnamed_at == MODEL_NOT_YET)
+        wrong(c, c->refusal);
+}
+
+/* ---- replies ---- */
+
+static bool data_fits(const struct snapshot_reader *rd, const struct model_snapshot *s)
+{
+    for (uint32_t i = 0; i < rd->io.length / BLOCK_SIZE; i++)
+        if (crc32c(rd->data + i * BLOCK_SIZE, BLOCK_SIZE) !=
+            model_crc(s->volume, rd->io.offset / BLOCK_SIZE + i, s->slot))
+            return false;
+    return true;
+}
+
+/* A lost block has only an upper bound for its birth, so it may count as changed. */
+static bool bit_fits(const struct snapshot_reader *rd, const struct model_snapshot *s,
+                     const struct model_snapshot *since, uint64_t block, uint64_t status)
+{
+    const struct model_version *v = model_version_at(s->volume, block, s->slot);
+    if (!since)
+        return !(status & NBD_STATE_ZERO) ||
+               model_crc(s->volume, block, s->slot) == CRC32C_ZERO_BLOCK;
+    if (v && v->slot > since->slot)
+        return status == 1 || v->lowest_birth <= since->slot;
+    return status == 0 || rd->all->run->may_be_unreadable;
+}
+
+static bool extents_fit(const struct snapshot_reader *rd, const struct model_snapshot *s,
+                        const struct model_snapshot *since)
+{
+    uint64_t block = rd->io.offset / BLOCK_SIZE;
+    for (uint32_t i = 0; i < rd->io.n_told; i++) {
+        uint64_t end = block + rd->io.told[i].length / BLOCK_SIZE;
+        for (block = max_u64(block, min_u64(end, rd->all->models->first_block)); block < end;
+             block++)
+            if (!bit_fits(rd, s, since, block, rd->io.told[i].status))
+                return false;
+    }
+    return true;
+}
+
+static bool reply_fits(const struct snapshot_reader *rd, const struct model_snapshot *s)
+{
+    if (rd->io.error)
+        return snapshots_excuse_error(rd->volume, rd->io.error) ||
+               (rd->io.error == NBD_EIO && s->deleted_at != MODEL_NOT_YET);
+    if (rd->io.type == NBD_CMD_READ)
+        return data_fits(rd, s);
+    if (!rd->since)
+        return extents_fit(rd, s, NULL);
+    MARK("client: reads a dirty bitmap");
+    for (const struct model_snapshot *old = s->volume->snapshot; old < s; old++)
+        if ((rd->since_by_id
+                 ? old == rd->since
+                 : !strcmp(old->name, rd->since->name) && old->unnamed_at > rd->confirmed) &&
+            extents_fit(rd, s, old))
+            return true;
+    return false;
+}
+
+static void on_replied(struct nbd_client *c, struct nbd_io *io)
+{
+    struct snapshot_reader *rd = c->user;
+    const struct model *m = rd->volume->model;
+    bool any = false;
+    char what[120];
+    for (unsigned i = 0; i < m->n_snapshots; i++)
+        any |= rd->is_candidate[i] = rd->is_candidate[i] && reply_fits(rd, &m->snapshot[i]);
+    MARK_IF(io->error == NBD_EIO && rd->asked->deleted_at != MODEL_NOT_YET,
+            "client: its snapshot is deleted");
+    snprintf(what, sizeof what, "the reply to command %u of blocks %llu+%u (error %u) is wrong",
+             io->type, LLU(io->offset / BLOCK_SIZE), io->length / BLOCK_SIZE, io->error);
+    if (!any)
+        wrong(c, what);
+    if (rd->reads_all && io->type == NBD_CMD_READ && !io->error)
+        rd->next_block += io->length / BLOCK_SIZE;
+    free(io->told);
+    io->told = NULL;
+    wait_for(rd, rd->all->run->faults_over || fault_chance(&rd->all->g, 2)
+                     ? 0
+                     : fault_draw_log(&rd->all->g, NS_PER_MS / 10, 100 * NS_PER_MS));
+}
+
+/* ---- requests ---- */
+
+static void next_request(struct snapshot_reader *rd)
+{
+    struct nbd_io *io = &rd->io;
+    uint64_t end = rd->nbd.size_bytes / BLOCK_SIZE, first = rd->all->models->first_block;
+    rd->reads_all &= rd->next_block < end;
+    if (!rd->reads_all && (rd->requests_left == 0 || end <= first)) {
+        nbd_client_abort(&rd->nbd);
+        return;
+    }
+    *io = (struct nbd_io){.type = NBD_CMD_READ, .data = rd->data};
+    if (rd->nbd.has_context && rd->requests_left > 0 && fault_chance(&rd->all->g, 2)) {
+        io->type = NBD_CMD_BLOCK_STATUS;
+        snapshots_draw_range(rd->all, end, end, io);
+        if (fault_chance(&rd->all->g, 2))
+            *io = (struct nbd_io){.type = io->type, .length = (uint32_t)rd->nbd.size_bytes};
+    } else if (rd->reads_all) {
+        io->offset = rd->next_block * BLOCK_SIZE;
+        io->length = (uint32_t)min_u64(READ_BLOCKS, end - rd->next_block) * BLOCK_SIZE;
+    } else {
+        snapshots_draw_range(rd->all, end, READ_BLOCKS, io);
+    }
+    rd->requests_left -= rd->requests_left > 0;
+    nbd_client_submit(&rd->nbd, io);
+    wait_for(rd, PATIENCE_NS);
+}
+
+static void on_timer(struct timer *t)
+{
+    struct snapshot_reader *rd = container_of(t, struct snapshot_reader, timer);
+    if (rd->nbd.state == NBD_CLIENT_READY && rd->nbd.n_pending == 0)
+        next_request(rd);
+    else if (rd->nbd.state != NBD_CLIENT_DOWN)
+        nbd_client_abort(&rd->nbd);
+    else if (rd->reads_all)
+        connect_reader(rd);
+}
+
+static void on_lost(struct nbd_client *c, struct nbd_io *io)
+{
+    free(io->told);
+    io->told = NULL;
+}
+
+static void on_down(struct nbd_client *c, int err, uint32_t unanswered)
+{
+    wait_for(c->user, 50 * NS_PER_MS);
+}
+
+/* ---- the owner's calls ---- */
+
+struct snapshot_reader *reader_new(struct snapshots *all)
+{
+    static const struct nbd_client_handler handler = {.ready = on_ready,
+                                                      .refused = on_refused,
+                                                      .replied = on_replied,
+                                                      .lost = on_lost,
+                                                      .down = on_down,
+                                                      .wrong = wrong};
+    struct snapshot_reader *rd = calloc_must(1, sizeof *rd);
+    rd->all = all;
+    rd->timer.fn = on_timer;
+    nbd_client_init(&rd->nbd, sim_reactor_io(all->clients), &handler, rd);
+    return rd;
+}
+
+void reader_free(struct snapshot_reader *rd)
+{
+    nbd_client_died(&rd->nbd);
+    free(rd);
+}
+
+void reader_visit(struct snapshot_reader *rd, struct tended *t, const struct model_snapshot *s)
+{
+    if (rd->nbd.state != NBD_CLIENT_DOWN)
+        return;
+    rd->volume = t;
+    rd->asked = s;
+    connect_reader(rd);
+}
+
+void reader_read_all(struct snapshot_reader *rd, struct tended *t, const struct model_snapshot *s)
+{
+    assert(reader_is_done(rd));
+    rd->reads_all = true;
+    rd->next_block = rd->all->models->first_block;
+    reader_visit(rd, t, s);
+}
+
+bool reader_is_done(const struct snapshot_reader *rd)
+{
+    return !rd->reads_all && rd->nbd.state == NBD_CLIENT_DOWN;
+}

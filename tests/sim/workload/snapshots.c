@@ -1,0 +1,248 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See snapshots.h. */
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/util/mark.h"
+#include "tests/sim/checks/views.h"
+#include "tests/sim/workload/snapshots_internal.h"
+#include "tests/sim/workload/workload_internal.h"
+
+#define LIVENESS_NS (120 * NS_PER_S)
+#define LOOK_NS (20 * NS_PER_MS)
+
+/* ---- for the clients ---- */
+
+struct model_snapshot *snapshots_pick(struct snapshots *all, struct model *m)
+{
+    struct model_snapshot *picked = NULL;
+    for (unsigned i = 0, n = 0; i < m->n_snapshots; i++)
+        if (model_is_named(&m->snapshot[i], m->chosen) && fault_chance(&all->g, ++n))
+            picked = &m->snapshot[i];
+    return picked;
+}
+
+void snapshots_connect(struct snapshots *all, struct nbd_client *c, const char *name,
+                       const char *context, bool read_only)
+{
+    struct frontend *f = &all->run->cluster->frontend[fault_draw(&all->g, 0, SIM_FRONTENDS - 1)];
+    struct nbd_client_options o = {
+        .address = f->nbd_address,
+        .export_name = name,
+        .context = context,
+        .read_only = read_only,
+        .option = {fault_chance(&all->g, 2) ? NBD_OPT_STRUCTURED_REPLY : NBD_OPT_EXTENDED_HEADERS,
+                   NBD_OPT_SET_META_CONTEXT, NBD_OPT_GO},
+        .n_options = 3};
+    nbd_client_connect(c, &o);
+}
+
+/* Most requests go to the blocks that the clients of the first volume write most. */
+void snapshots_draw_range(struct snapshots *all, uint64_t end, uint64_t most, struct nbd_io *io)
+{
+    const struct workload *w = all->run->workload;
+    const struct cell_area *a = &w->cells.area[0];
+    uint64_t low = all->models->first_block, high = end - 1;
+    if (a->block < end && !fault_chance(&all->g, 4)) {
+        low = a->block;
+        high = min_u64(high, low + w->hot / a->per_block);
+    }
+    uint64_t block = low + fault_draw(&all->g, 0, (high - low) >> fault_draw(&all->g, 0, 3));
+    io->offset = block * BLOCK_SIZE;
+    io->length = (uint32_t)fault_draw_log(&all->g, 1, min_u64(most, end - block)) * BLOCK_SIZE;
+}
+
+bool snapshots_excuse_error(const struct tended *t, uint32_t error)
+{
+    const struct trial *r = t->all->run;
+    return error == NBD_ESHUTDOWN ||
+           (error == NBD_EIO &&
+            (r->cluster->fail_after_ns || r->may_be_unreadable || tended_is_deleted(t)));
+}
+
+/* ---- during the faults ---- */
+
+void snapshots_draw(struct faults *f)
+{
+    struct trial *r = f->run;
+    struct fault_rng g = fault_stream(f, UINT64_MAX - 70);
+    enum scenario_kind k = f->scenario_kind;
+    bool in_scenario = k == SCENARIO_SNAPSHOTS;
+    /* These scenarios rely on the requests of the first volume alone. */
+    bool one_volume = k == SCENARIO_STATUS || k == SCENARIO_STAMPS;
+    if (!in_scenario && (k == SCENARIO_RESTORE || !fault_chance(&g, 3) || true))
+        return;
+    struct snapshots *all = r->snapshots = calloc_must(1, sizeof *all);
+    bool many = in_scenario && fault_chance(&g, 10); /* The table has several pages. */
+    all->run = r;
+    all->wishes_left = (unsigned)fault_draw(&g, many ? 80 : 4, many ? 100 : in_scenario ? 80 : 30);
+    all->n_kept = many ? 40 : (unsigned)fault_draw(&g, 1, 8);
+    all->n_names = many ? 1000 : (unsigned)fault_draw(&g, all->n_kept, 3 * all->n_kept);
+    all->n_volumes = many || one_volume || fault_chance(&g, in_scenario ? 3 : 2)
+                         ? 0
+                         : (unsigned)fault_draw(&g, 1, in_scenario ? MODEL_VOLUMES_MAX - 2 : 3);
+    all->requests_left = 4 * all->wishes_left;
+    all->reply_one_in = 1 + 4 * r->scale.requests / all->wishes_left;
+    all->gap_ns = 3 * r->scale.fault_ns / all->wishes_left;
+    all->g = g;
+}
+
+static void act(struct fault_action *a)
+{
+    struct snapshots *all = a->faults->run->snapshots;
+    struct tended *t = &all->volume[fault_draw(&all->g, 0, all->models->n - 1)];
+    const struct model_snapshot *s = snapshots_pick(all, t->model);
+    operator_wish(all);
+    if (s && !tended_is_deleted(t))
+        reader_visit(all->reader, t, s);
+    if (t->client)
+        clone_client_add_requests(t->client, (unsigned)fault_draw(&all->g, 1, 12));
+    fault_later(a->faults, fault_draw(&all->g, 1, 2 * all->gap_ns), act, 0, 0, 0);
+}
+
+void snapshots_start(struct trial *r)
+{
+    struct snapshots *all = r->snapshots;
+    struct node self = {.identity = {{0x3b}}, .role = ROLE_MANAGER, .name = "snapshots"};
+    if (!all || r->cluster->broken)
+        return;
+    all->models = checks_models(r->checks);
+    all->reactor = sim_reactor_new(r->world, self.name, 4 * SIM_MIB);
+    all->clients = sim_reactor_new(r->world, "readers", 64 * SIM_MIB);
+    all->rpc = rpc_new(sim_reactor_io(all->reactor), r->cluster->book, &self, NULL);
+    all->reader = reader_new(all);
+    operator_tend(all, all->models->volume[0]);
+    fault_later(r->faults, fault_draw(&all->g, 1, 2 * all->gap_ns), act, 0, 0, 0);
+}
+
+void snapshots_note_reply(struct trial *r)
+{
+    struct snapshots *all = r->snapshots;
+    if (all && !r->faults_over && fault_chance(&all->g, all->reply_one_in))
+        operator_wish(all);
+}
+
+bool snapshots_add_volumes(const struct trial *r)
+{
+    return r->snapshots && r->snapshots->n_volumes > 0;
+}
+
+/* ---- after the faults ---- */
+
+static bool goes_on(const struct snapshots *all)
+{
+    return all && !all->run->cluster->broken && !all->models->stale;
+}
+
+/* `pending` returns NULL when the volume is ready, and otherwise what it lacks. A member catches up
+ * only while a front end holds its volume. */
+static void await(struct snapshots *all, const char *(*pending)(struct tended *t))
+{
+    struct trial *r = all->run;
+    char how[300];
+    for (uint64_t ns = 0, step_ns = LOOK_NS; goes_on(all); ns += step_ns) {
+        struct tended *t = all->volume;
+        const char *what = NULL;
+        while (t < all->volume + all->models->n && !(what = pending(t)))
+            t++;
+        if (!what)
+            return;
+        if (ns > LIVENESS_NS) {
+            cluster_describe(r->cluster, how, sizeof how);
+            cluster_fail(r->cluster, "liveness: %s: %s %llu s after the last fault: %s %s",
+                         t->model->membership.label.name, what, LLU(ns / NS_PER_S), t->error, how);
+        }
+        if (t->client)
+            operator_wake(t, true);
+        step_ns = min_u64(LOOK_NS + ns / 2, NS_PER_S);
+        sim_run_for(r->world, step_ns);
+        trace_look(r->trace);
+    }
+}
+
+static const char *pending_order(struct tended *t)
+{
+    return operator_is_done(t) ? NULL : "the operator's work is not done";
+}
+
+static const char *pending_read(struct tended *t)
+{
+    if (!reader_is_done(t->all->reader))
+        return "a snapshot cannot be read";
+    return !t->client || clone_client_is_done(t->client) ? NULL : "it cannot be read";
+}
+
+static const char *pending_level(struct tended *t)
+{
+    return views_are_level(t->model) ? NULL : "its members are not level";
+}
+
+static const char *pending_space(struct tended *t)
+{
+    return views_find_garbage(t->model);
+}
+
+void snapshots_settle(struct trial *r)
+{
+    struct snapshots *all = r->snapshots;
+    if (!goes_on(all))
+        return;
+    if (r->faults->scenario_kind != SCENARIO_FULL) /* There, a job may wait for space. */
+        await(all, pending_order);
+    await(all, pending_read);
+    for (struct tended *t = all->volume; t < all->volume + all->models->n && goes_on(all); t++) {
+        const struct label *l = &t->model->membership.label;
+        const struct model_snapshot *s = snapshots_pick(all, t->model);
+        if (l->state != LABEL_LIVE || r->faults->scenario_kind == SCENARIO_FULL)
+            continue;
+        if (s)
+            reader_read_all(all->reader, t, s);
+        if (t->client)
+            clone_client_read_all(t->client);
+        await(all, pending_read);
+    }
+}
+
+void snapshots_delete_all(struct trial *r)
+{
+    struct snapshots *all = r->snapshots;
+    if (!goes_on(all))
+        return;
+    all->deletes_all = true;
+    for (unsigned i = 0; i < all->models->n; i++)
+        operator_wake(&all->volume[i], false);
+    await(all, pending_order);
+}
+
+void snapshots_finish(struct trial *r)
+{
+    struct snapshots *all = r->snapshots;
+    if (!goes_on(all))
+        return;
+    await(all, pending_level);
+    for (unsigned i = 0; i < all->models->n && goes_on(all); i++)
+        views_read_all(all->models->volume[i]);
+    await(all, pending_space);
+    if (!all->deletes_all && fault_chance(&all->g, 4)) {
+        checks_audit(r->checks);
+        snapshots_delete_all(r);
+        await(all, pending_level);
+        await(all, pending_space);
+    }
+    all->is_over = true;
+}
+
+void snapshots_free(struct trial *r)
+{
+    struct snapshots *all = r->snapshots;
+    if (all && all->models) {
+        sim_reactor_crash(all->reactor, SIM_KILL);
+        sim_reactor_crash(all->clients, SIM_KILL);
+        sim_bury(all->rpc);
+        reader_free(all->reader);
+        for (unsigned i = 1; i < all->models->n; i++)
+            clone_client_free(all->volume[i].client);
+    }
+    free(all);
+    r->snapshots = NULL;
+}
