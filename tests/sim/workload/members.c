@@ -17,7 +17,7 @@
 #define BEHIND_NS (NS_PER_MS / 50)
 #define BEHIND_SLOTS 8 /* a disk may be retired while its peers lack less than 32 (atlas.c) */
 
-enum job { JOB_NONE, JOB_REPLACE, JOB_ADD, JOB_REMOVE };
+enum member_job { JOB_NONE, JOB_REPLACE, JOB_ADD, JOB_REMOVE };
 
 struct members {
     struct trial *run;
@@ -25,7 +25,7 @@ struct members {
     bool begun, over;
     unsigned jobs; /* left */
     bool forgets;  /* Front ends keep starting with the founders as their hint. */
-    enum job job;
+    enum member_job job;
     struct uuid leaving, former; /* See struct mover_goal. */
     struct machine *loses;       /* REPLACE: whose disk will be lost, as soon as it may be */
     bool comes_back;             /* with a new disk under the old name */
