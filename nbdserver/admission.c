@@ -294,6 +294,7 @@ static void select_snapshot(struct service *s, struct admission *a, struct expor
     }
     if (!a->resolver->table) {
         a->next_lookup_ns = io_now(s->reactor) + LOOKUP_RETRY_NS;
+        a->was_misled |= a->resolver->was_misled;
         look_up_again(s, a, ret);
         return;
     }

@@ -92,6 +92,7 @@ static void on_answer(void *user, const struct rpc_result *result)
 {
     struct resolver_question *q = user;
     struct resolver *r = q->resolver;
+    r->was_misled |= !result->error && result->reply->type == MSG_NACK;
     if (result->error || result->reply->type != MSG_TABLE_REPLY)
         q->state = QUESTION_FAILED;
     else

@@ -31,6 +31,7 @@ struct resolver {
     void *user;
     /* The result. */
     bool is_done;
+    bool was_misled; /* A disk has answered that it has no such member. */
     /* NULL if no majority has answered in time. The members may then have moved. */
     struct group_table *table;
     struct membership membership; /* The one that the table belongs to. */

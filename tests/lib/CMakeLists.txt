@@ -16,6 +16,7 @@ harness(health_rig manager/health_rig.c USES qbd_health)
 harness(nbd_harness nbdserver/nbd_harness.c ../nbd/memory_export.c USES qbd_nbdserver qbd_sim)
 harness(volume_harness nbdserver/byte_history.c nbdserver/fake_finder.c nbdserver/fake_replica.c
   nbdserver/volume_harness.c USES qbd_nbdserver record)
+harness(fronts nbdserver/fronts.c USES volume_harness nbd_harness)
 harness(replica_harness replica/replica_harness.c USES qbd_replica record)
 harness(store_harness store/large_harness.c store/store_audit.c store/store_check.c
   store/store_forge.c store/store_harness.c store/store_model.c store/store_random.c

@@ -467,10 +467,12 @@ static void take_status_chunk(struct client *c, struct reply_seen *s, uint32_t l
     assert_true(len >= head + each && (len - head) % each == 0);
     const uint8_t *p = take(c, len);
     uint64_t sum = 0, status_before = UINT64_MAX;
-    assert_int_equal(s->n_extents,
-                     0); /* "exactly one status chunk per negotiated metadata context ID" */
     memcpy(field, p, head);
     s->context = be32toh(field[0]);
+    /* "exactly one status chunk per negotiated metadata context ID" */
+    assert_true(s->context < 32 && !(s->contexts >> s->context & 1));
+    s->contexts |= 1u << s->context;
+    s->n_extents = 0;
     count = c->extended ? be32toh(field[1]) : (len - head) / each;
     for (uint32_t at = head; at < len; at += each, s->n_extents++) {
         struct export_extent e;

@@ -110,7 +110,8 @@ struct reply_seen {
     uint64_t offset;     /* extended: what the header says */
     bool was_structured; /* or extended */
     unsigned n_data, n_holes;
-    uint32_t context; /* BLOCK_STATUS */
+    uint32_t contexts; /* BLOCK_STATUS: a bit mask of the IDs. The next fields are of the last. */
+    uint32_t context;
     unsigned n_extents;
     struct export_extent extent[SEEN_EXTENTS];
     char text[256];

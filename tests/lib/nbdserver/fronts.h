@@ -1,0 +1,43 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A fixture with three whole front ends over fake replicas, and a manager that only answers FIND.
+ */
+#ifndef QBD_TESTS_LIB_NBDSERVER_FRONTS_H
+#define QBD_TESTS_LIB_NBDSERVER_FRONTS_H
+
+#include "tests/lib/nbdserver/nbd_harness.h"
+
+#include "nbdserver/served.h"
+#include "tests/lib/nbdserver/fake_finder.h"
+#include "tests/lib/nbdserver/volume_harness.h"
+
+#define FRONTS 3
+#define SCENARIO(f) cmocka_unit_test_setup_teardown(f, fronts_begin, fronts_end)
+
+struct front {
+    struct harness h; /* Only for clients. */
+    struct node node;
+    struct sim_reactor *sim;
+    struct service service;
+};
+
+extern struct rig *rig;
+extern struct fake_finder manager;
+extern struct front front[FRONTS];
+extern struct order_reply reply; /* The last reply to an order. */
+extern unsigned n_replies;
+
+int fronts_begin(void **state);
+int fronts_end(void **state);
+void run_s(unsigned seconds);
+
+/* In these functions, i is the index of a front end. */
+bool holds(unsigned i);
+/* Connects with structured replies, and returns the transmission flags. */
+uint16_t enter(struct client *c, unsigned i, const char *name);
+void expect_refusal(unsigned i, const char *name, uint32_t type, const char *text);
+void send_order(unsigned i, uint64_t group, const struct order *o);
+/* These functions wait for the reply, and return its errno. */
+int run_order(unsigned i, const struct order *o);
+int order(unsigned i, enum order_verb verb, uint32_t flags, struct membership m);
+
+#endif
