@@ -10,6 +10,9 @@ add_library(qbd_manager STATIC
   control/order.c control/reconcile.c control/rules.c control/settings.c
   routes/attachment.c routes/cluster.c routes/create.c routes/disks.c routes/hosts.c routes/job.c
   routes/progress.c routes/router.c routes/views.c routes/volumes.c)
+target_sources(qbd_manager PRIVATE
+  routes/schedules.c schedule/backup_job.c schedule/backup_request.c schedule/backup_run.c
+  schedule/process.c schedule/schedule.c schedule/scheduler.c schedule/snapshot_run.c)
 target_link_libraries(qbd_manager PUBLIC qbd_health qbd_nbdserver)
 
 pkg_check_modules(HTTPS IMPORTED_TARGET libmicrohttpd>=0.9.71 gnutls)

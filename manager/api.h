@@ -28,10 +28,22 @@
  *   PATCH  /v1/hosts/NAME  {[maintenance], [rack]} -> HOST
  *   GET    /v1/hosts/NAME/ok-to-stop -> {host, ok, message, volume_count, volumes: [name]}
  *   DELETE /v1/hosts/NAME  -> {name}. 409 disk_in_use while a volume lists one of its disks.
+ *   GET    /v1/schedules -> [SCHEDULE];  GET, DELETE /v1/volumes/ID/schedule -> SCHEDULE
+ *   PUT    /v1/volumes/ID/schedule SCHEDULE_REQUEST -> SCHEDULE
+ *   POST   /v1/backup-jobs BACKUP_REQUEST -> 202 BACKUP_JOB;  GET -> [BACKUP_JOB] without results
+ *   GET    /v1/backup-jobs/JOB -> BACKUP_JOB. DELETE cancels it.
  *   GET    /v1/orphans     -> [{id, name, used_bytes, disks: [name]}];  DELETE /v1/orphans/ID
  *
  * PROGRESS is {id, name (both of the disk), done, volumes_left, left_bytes, volumes_blocked,
  * volumes: [{id, name, left_bytes, to: name|null, blocked: text|null}]}, with at most 100 volumes.
+ *
+ * SCHEDULE_REQUEST is {every: "1h", keep, [target], [key_file], [rate_bytes]}. SCHEDULE also has
+ * volume, volume_id, every_s, state ("ok", "failed" or "overdue"), error, next_at, last_snapshot,
+ * last_snapshot_at, last_backup, last_backup_at, [snapshot_age_s] and [backup_age_s].
+ *
+ * BACKUP_REQUEST is {action, target, [key_file], [backup], [name], [keep], [rate_bytes], [full],
+ * [replicas]} (docs/guide/schedules.md). BACKUP_JOB is {id, request, scheduled, state, created_at,
+ * ended_at, done_bytes, total_bytes, error, result}.
  *
  * An error is {"error": {"code", "message"}}. The codes are: 400 invalid, 403 forbidden, 404
  * not_found, 405 method_not_allowed, 409 name_taken | attached | in_use | disk_in_use |

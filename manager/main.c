@@ -10,6 +10,7 @@
 #include "base/util/parse.h"
 #include "manager/http/server.h"
 #include "manager/join/join.h"
+#include "manager/schedule/process.h"
 
 #define ARENA_BYTES (UINT64_C(1) << 30)
 
@@ -19,6 +20,7 @@ struct daemon {
     struct manager_timing timing;
     struct reactor *reactor;
     struct daemon_node node;
+    struct process_launcher launcher;
     struct manager *manager;
     struct join join;
     struct http_server *http;
@@ -136,11 +138,15 @@ static int start(struct daemon *d, struct why *why)
     int err = uring_on_signals(d->reactor, signals, ARRAY_LEN(signals), on_signal, d);
     if (err)
         return because(why, "cannot set up signal handling: %s", error_text(err));
+    char root[PATH_MAX + 8];
+    snprintf(root, sizeof root, "%.*s/../..", PATH_MAX, d->state);
+    process_launcher_init(&d->launcher, root);
     struct manager_options mo = {.book = n->book,
                                  .tls = n->tls.tls,
                                  .self = n->config.node,
                                  .listen = n->listen,
-                                 .timing = d->timing};
+                                 .timing = d->timing,
+                                 .launcher = &d->launcher.launcher};
     err = manager_open(d->reactor, &mo, &d->manager);
     if (err)
         return because(why, "cannot listen on %s: %s", n->listen, error_text_listen(err));

@@ -6,6 +6,7 @@
 
 #include "manager/listener.h"
 #include "manager/routes/routes.h"
+#include "manager/schedule/scheduler.h"
 
 #define CLOSE_POLL_NS (2 * NS_PER_MS)
 
@@ -18,6 +19,17 @@ static struct manager_timing with_defaults(struct manager_timing t)
                                    .stamps_ns = t.stamps_ns ? t.stamps_ns : 600 * NS_PER_S};
 }
 
+static void on_tick(struct manager *m)
+{
+    scheduler_tick(m->scheduler);
+}
+
+static void on_term_end(struct manager *m)
+{
+    jobs_abort(m);
+    scheduler_abort(m->scheduler);
+}
+
 int manager_open(struct reactor *r, const struct manager_options *o, struct manager **ret)
 {
     struct manager *m = calloc_must(1, sizeof *m);
@@ -26,7 +38,8 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
                           .tls = o->tls,
                           .self = o->self,
                           .timing = with_defaults(o->timing),
-                          .on_term_end = jobs_abort};
+                          .on_tick = on_tick,
+                          .on_term_end = on_term_end};
     list_init(&m->jobs);
     int err = wire_listener_open(m, o->listen ? o->listen : o->self.address, &m->listener);
     if (err < 0) {
@@ -36,6 +49,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
     m->rpc = rpc_new(r, m->book, &m->self, m->tls);
     m->inventory = inventory_new(m->book);
     m->collector = collector_start(r, m->rpc, m->inventory);
+    m->scheduler = schedules_open(m, o->launcher);
     routes_init(m);
     leader_start(m);
     *ret = m;
@@ -51,6 +65,7 @@ static void on_close_timer(struct timer *timer)
         return;
     }
     if (!m->term.volume && wire_listener_is_idle(m->listener)) {
+        scheduler_free(m->scheduler);
         leader_free(m);
         collector_free(m->collector);
         rpc_free(m->rpc);

@@ -9,6 +9,7 @@
 #include "base/cluster/book.h"
 #include "base/io/io.h"
 
+struct launcher;
 struct manager;
 
 /* A field that is 0 selects the default in parentheses. */
@@ -27,6 +28,8 @@ struct manager_options {
     struct node self;
     const char *listen; /* For the wire protocol. NULL selects self.address. */
     struct manager_timing timing;
+    /* It runs backups, and must outlive the manager. If it is NULL, all backup jobs fail. */
+    struct launcher *launcher;
 };
 
 /* Starts a manager. It waits for a catalog, and founds one only on POST /v1/catalog. Returns 0, or

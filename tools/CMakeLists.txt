@@ -31,7 +31,7 @@ add_library(qbd_tools STATIC
   manage/output.c manage/progress.c manage/verb.c
   metrics/http.c
   qbd/cluster.c qbd/disk.c qbd/host.c qbd/status_text.c
-  qbd/attach.c qbd/bench.c qbd/metrics.c qbd/pki.c qbd/recover.c qbd/scrub.c
+  qbd/attach.c qbd/bench.c qbd/metrics.c qbd/pki.c qbd/recover.c qbd/schedule.c qbd/scrub.c
   qbd/status.c qbd/trace.c qbd/volume.c qbd/setup.c
   setup/address.c setup/credentials.c setup/host.c setup/nodes.c setup/service.c setup/setup.c)
 target_link_libraries(qbd_tools PUBLIC qbd_health PkgConfig::JANSSON PkgConfig::SMARTCOLS

@@ -10,6 +10,7 @@
  *   node      identity  node (base/cluster/book_json.h), draining, lost, replaced, former, stamps
  *   host      name      rack, role, maintenance, removed
  *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move
+ *   schedule  volume id see manager/schedule/schedule.h
  *   token     any       defined by the routes that join hosts */
 #ifndef QBD_MANAGER_CATALOG_CATALOG_H
 #define QBD_MANAGER_CATALOG_CATALOG_H

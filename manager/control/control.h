@@ -92,7 +92,9 @@ struct manager {
     struct error_filter errors;
 
     /* The layers above the control loop own the remaining fields. */
+    void (*on_tick)(struct manager *m); /* Called once in each poll_ns while the manager leads. */
     void (*on_term_end)(struct manager *m);
+    struct scheduler *scheduler;
     struct list jobs;
     bool founding;
     struct route_table *routes;

@@ -199,6 +199,8 @@ static void on_timer(struct timer *timer)
         if (term->catalog && !term->ending)
             volume_report(term->volume,
                           &(struct volume_clients){.export = volume_export(term->volume)});
+        if (manager_leads(m))
+            m->on_tick(m);
     }
     manager_wake(m, timer, m->ticked_ns + m->timing.poll_ns);
     if (!manager_leads(m))

@@ -38,6 +38,7 @@ struct health_input {
     const struct health_missing *missing;
     uint32_t n_missing;
     uint32_t n_orphans;
+    json_t *schedules; /* An array of SCHEDULE (manager/api.h). */
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */
     bool (*is_hidden)(void *user, const struct inventory_group *g);

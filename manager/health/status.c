@@ -129,6 +129,36 @@ static void judge_management(const struct health_input *in, struct problems *p)
                      "replicas that belong to no known volume take space: %" PRIu32, in->n_orphans);
 }
 
+/* Returns the counts of the schedules, or NULL if they are unknown. */
+static json_t *judge_schedules(const struct health_input *in, struct problems *p)
+{
+    size_t i;
+    json_t *s;
+    if (!in->schedules)
+        return NULL;
+    json_t *counts = json_pack("{s:i, s:i, s:i}", "total", (int)json_array_size(in->schedules),
+                               "failed", 0, "overdue", 0);
+    json_array_foreach(in->schedules, i, s) {
+        const char *state = json_text_or(s, "state", "ok"), *volume = json_text_or(s, "volume", "");
+        if (strcmp(state, "ok") == 0)
+            continue;
+        health_count(counts, state, 1);
+        problems_select(p, i + 1, volume);
+        if (strcmp(state, "failed") == 0)
+            problems_add(p, HEALTH_WARNING, "schedule_failed", "",
+                         "Remove the cause. The schedule tries again by itself, and `qbd schedule "
+                         "list` shows the error of each volume.",
+                         "the schedule of %s has failed: %s", volume, json_text_or(s, "error", ""));
+        else
+            problems_add(p, HEALTH_WARNING, "schedule_overdue", "",
+                         "Check `qbd schedule list`. If the schedule does not catch up, choose a "
+                         "longer interval, a higher rate or a faster target.",
+                         "the schedule of %s is overdue: %s", volume, json_text_or(s, "error", ""));
+    }
+    problems_select(p, 0, NULL);
+    return counts;
+}
+
 static json_t *nodes_json(const struct inventory_nodes *nodes)
 {
     json_t *o = json_pack("{s:i, s:i}", "total", 0, "up", (int)count_up(nodes));
@@ -235,6 +265,7 @@ json_t *health_status(const struct health_input *in)
     judge_daemons(in, &p);
     judge_space(in, &p);
     judge_volumes(in, &p, &t);
+    json_t *schedules = judge_schedules(in, &p);
     json_t *problems = problems_finish(&p);
     json_t *status =
         json_pack("{s:s, s:o, s:s, s:s?, s:o, s:o, s:o, s:o}", "health", health_level_name(p.level),
@@ -243,6 +274,8 @@ json_t *health_status(const struct health_input *in)
                   nodes_json(&inv->frontends), "volumes", volumes_json(&t), "clients",
                   clients_json(&inv->frontends));
     add_disks(status, in, &t);
+    if (schedules)
+        json_object_set_new(status, "schedules", schedules);
     json_object_set_new(status, "notes", notes_json(status, in, &t));
     return status;
 }

@@ -175,6 +175,21 @@ static void put_volumes(struct page *p)
     free(all);
 }
 
+/* Adds the schedules that are ok, or the others, until *n reaches the limit. */
+static void put_schedules(struct page *p, bool ok, uint32_t *n)
+{
+    size_t i;
+    json_t *s;
+    json_array_foreach(p->in->schedules, i, s) {
+        if (has_text(s, "state", "ok") != ok || (*n)++ >= VOLUMES_MAX)
+            continue;
+        struct metric_labels labels =
+            metrics_label(&p->cluster, "volume", json_text_or(s, "volume", ""));
+        put(p, METRIC_SCHEDULE_OK, &labels, ok);
+        put_table(p, METRICS_SCHEDULE, &labels, s);
+    }
+}
+
 /* ---- daemons ---- */
 
 /* Reports the bytes between the WAL position `from` and the head of the WAL. */
@@ -283,6 +298,9 @@ char *health_metrics(const struct health_input *in)
     p.cluster = metrics_label(&p.cluster, "cluster", uuid_format(book_cluster(inv->book), id));
     put_cluster(&p);
     put_volumes(&p);
+    uint32_t n_schedules = 0;
+    put_schedules(&p, false, &n_schedules);
+    put_schedules(&p, true, &n_schedules);
     put_nodes(&p, &inv->managers, put_manager);
     put_nodes(&p, &inv->disks, put_disk);
     put_nodes(&p, &inv->frontends, put_frontend);

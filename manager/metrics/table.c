@@ -36,6 +36,20 @@ static const struct metric_row cluster_rows[] = {
           "Replicas that need a resync or are resyncing."),
     GAUGE("qbd_cluster_resync_left_bytes", "resync.left_bytes", PLAIN,
           "Upper bound on the data that the running resyncs must still fetch."),
+    GAUGE("qbd_cluster_schedules", "schedules.total", PLAIN, "Volumes that have a schedule."),
+    GAUGE("qbd_cluster_schedules_failed", "schedules.failed", PLAIN,
+          "Schedules whose last attempt has failed."),
+    GAUGE("qbd_cluster_schedules_overdue", "schedules.overdue", PLAIN,
+          "Schedules that have not failed, but whose snapshot or backup is late."),
+};
+
+static const struct metric_row schedule_rows[] = {
+    GAUGE("qbd_schedule_interval_seconds", "every_s", PLAIN,
+          "Time between two runs of the schedule."),
+    GAUGE("qbd_schedule_snapshot_age_seconds", "snapshot_age_s", PLAIN,
+          "Age of the schedule's newest snapshot. Absent before the first one."),
+    GAUGE("qbd_schedule_backup_age_seconds", "backup_age_s", PLAIN,
+          "Age of the data in the schedule's newest backup. Absent before the first one."),
 };
 
 static const struct metric_row volume_rows[] = {
@@ -334,6 +348,7 @@ const struct metrics_table metrics_tables[METRICS_SUBJECTS] = {
     [METRICS_FRONTEND] = {frontend_rows, ARRAY_LEN(frontend_rows)},
     [METRICS_SESSION] = {session_rows, ARRAY_LEN(session_rows)},
     [METRICS_PEER] = {peer_rows, ARRAY_LEN(peer_rows)},
+    [METRICS_SCHEDULE] = {schedule_rows, ARRAY_LEN(schedule_rows)},
 };
 
 /* ---- metrics that metrics.c computes ---- */
@@ -400,6 +415,8 @@ const struct metric_family metrics_computed[METRICS_COMPUTED] = {
                             "1 if the front end answered during this scrape."},
     [METRIC_FRONTEND_INFO] = {"qbd_frontend_info", "gauge",
                               "Always 1. The labels give the front end's host and version."},
+    [METRIC_SCHEDULE_OK] = {"qbd_schedule_ok", "gauge",
+                            "0 if the schedule has failed or is overdue, and otherwise 1."},
     [METRIC_MANAGER_UP] = {"qbd_manager_up", "gauge",
                            "1 if the manager answered during this scrape."},
     [METRIC_MANAGER_LEADS] = {"qbd_manager_leads", "gauge",

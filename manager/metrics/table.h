@@ -32,6 +32,7 @@ enum metrics_subject {
     METRICS_FRONTEND,
     METRICS_SESSION,
     METRICS_PEER,
+    METRICS_SCHEDULE,
     METRICS_SUBJECTS
 };
 extern const struct metrics_table metrics_tables[METRICS_SUBJECTS];
@@ -65,6 +66,7 @@ enum computed_metric {
     METRIC_FRONTEND_VOLUME_STATE,
     METRIC_FRONTEND_UP,
     METRIC_FRONTEND_INFO,
+    METRIC_SCHEDULE_OK,
     METRIC_MANAGER_UP,
     METRIC_MANAGER_LEADS,
     METRIC_EXPORTER_INFO,

@@ -98,6 +98,10 @@ bool request_check_unused(struct api_request *rq, const struct inventory_node *d
 json_t *progress_of(struct manager *m, const struct inventory_node *disk,
                     const struct tracked *only);
 
+/* ---- schedules.c ---- */
+
+struct scheduler *schedules_open(struct manager *m, struct launcher *launcher);
+
 /* ---- the handlers ---- */
 
 typedef void route_fn(struct api_request *rq);
@@ -106,6 +110,9 @@ route_fn route_status, route_metrics, route_list_volumes, route_get_volume, rout
 route_fn route_book, route_get_catalog, route_found_catalog, route_get_settings, route_set_settings,
     route_upgrade;
 route_fn route_create_volume, route_change_volume, route_delete_volume, route_delete_orphan;
+route_fn route_list_schedules, route_get_schedule, route_set_schedule, route_delete_schedule;
+route_fn route_list_backup_jobs, route_start_backup_job, route_get_backup_job,
+    route_cancel_backup_job;
 route_fn route_attach, route_detach;
 route_fn route_move, route_get_move, route_cancel_move;
 route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,

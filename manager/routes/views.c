@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "manager/routes/routes.h"
+#include "manager/schedule/scheduler.h"
 
 static bool is_hidden(void *user, const struct inventory_group *g)
 {
@@ -77,9 +78,20 @@ static struct job *start_viewing(struct api_request *rq, render_fn *fn)
     return &v->job;
 }
 
+/* Only the status and the metrics need the schedules. The caller releases them. */
+static struct health_input with_schedules(const struct manager *m, const struct view *v)
+{
+    struct health_input in = v->in;
+    in.schedules = m->term.leading ? scheduler_describe(m->scheduler, m->term.catalog) : NULL;
+    return in;
+}
+
 static json_t *render_status(struct api_request *rq, const struct view *v)
 {
-    return health_status(&v->in);
+    struct health_input in = with_schedules(rq->manager, v);
+    json_t *status = health_status(&in);
+    json_decref(in.schedules);
+    return status;
 }
 
 void route_status(struct api_request *rq)
@@ -89,7 +101,9 @@ void route_status(struct api_request *rq)
 
 static json_t *render_metrics(struct api_request *rq, const struct view *v)
 {
-    rq->response.text = health_metrics(&v->in);
+    struct health_input in = with_schedules(rq->manager, v);
+    rq->response.text = health_metrics(&in);
+    json_decref(in.schedules);
     api_reply(rq, 200, NULL);
     return NULL;
 }

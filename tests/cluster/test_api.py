@@ -29,7 +29,7 @@ def roles(t, a, client):
         if path in PUBLIC:
             continue
         anonymous.expect(403, method, path)
-        if method != "GET" or path == "/v1/tokens":
+        if method != "GET" or path.startswith(("/v1/tokens", "/v1/backup-jobs")):
             viewer.expect(403, method, path)
             if not path.endswith(FOR_CLIENTS):
                 guest.expect(403, method, path)
@@ -87,7 +87,7 @@ class Description:
 
     def check(self, value, schema, where):
         schema = self.resolve(schema)
-        if value is None and schema.get("nullable"):
+        if (value is None and schema.get("nullable")) or "type" not in schema:
             return
         require(
             type(value) is self.TYPES[schema["type"]]
@@ -113,14 +113,18 @@ class Description:
 def schemas(api):
     d = Description(api)
     volume = d.call("POST", "/v1/volumes", {"name": "v", "size_bytes": 1 << 24, "replicas": 1})
-    arguments = {"id": volume["id"], "disk": volume["disks"][0], "name": "b"}
+    job = d.call("POST", "/v1/backup-jobs", {"action": "list", "target": "/missing"})
+    arguments = {"job": job["id"], "id": volume["id"], "disk": volume["disks"][0], "name": "b"}
     for method, path, body in [
         ("PATCH", "/v1/volumes/{id}", {"size_bytes": 1 << 25}),
         ("POST", "/v1/volumes/{id}/attachment", {}),
         ("DELETE", "/v1/volumes/{id}/attachment", None),
         ("POST", "/v1/disks/{disk}/drain", {"dry_run": True}),
         ("POST", "/v1/volumes/{id}/move", {"from": volume["disks"][0]}),
+        ("PUT", "/v1/volumes/{id}/schedule", {"every": "1d", "keep": 1}),
         *(("GET", path, None) for path, item in d.root["paths"].items() if "get" in item),
+        ("DELETE", "/v1/volumes/{id}/schedule", None),
+        ("DELETE", "/v1/backup-jobs/{job}", None),
         ("DELETE", "/v1/volumes/{id}/move", None),
         ("DELETE", "/v1/disks/{disk}/drain", None),
         ("PATCH", "/v1/hosts/{name}", {"rack": "r1"}),

@@ -40,6 +40,10 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_NO_FREEZE] = {.name = "no-freeze", .doc = "Do not freeze a mounted file system"},
     [VERB_ROLE] = {.name = "role", .arg = "ROLE", .doc = "storage (default), client or viewer"},
     [VERB_LIFE] = {.name = "life", .arg = "TIME", .doc = "Let the token expire after TIME"},
+    [VERB_EVERY] = {.name = "every", .arg = "TIME", .doc = "Take a snapshot this often"},
+    [VERB_BACKUP] = {.name = "backup",
+                     .arg = "TARGET",
+                     .doc = "Also make backups, in a directory or in s3://BUCKET/PREFIX"},
     [VERB_LIST] = {.name = "list", .doc = "List the tokens instead"},
     [VERB_REVOKE] = {.name = "revoke", .arg = "ID", .doc = "Revoke this token instead"},
 };

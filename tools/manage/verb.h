@@ -29,6 +29,8 @@ enum verb_option {
     VERB_NO_FREEZE,
     VERB_ROLE,
     VERB_LIFE,
+    VERB_EVERY,
+    VERB_BACKUP,
     VERB_LIST,
     VERB_REVOKE,
     VERB_OPTIONS

@@ -404,7 +404,10 @@ static void all_are_on_the_page_and_in_the_docs(void **state)
     assert_true(fread(docs, 1, (1 << 18) - 1, f) > 0 && feof(f));
     fclose(f);
     sheet_make(&s, usual, full_frontend);
+    rig.in.schedules = json_pack("[{ss ss si si si}]", "volume", "vol7", "state", "failed",
+                                 "every_s", 60, "snapshot_age_s", 1, "backup_age_s", 2);
     sheet_write(&s);
+    json_decref(rig.in.schedules);
     struct listing l = {.sheet = &s, .docs = docs};
     for (unsigned i = 0; i < METRICS_COMPUTED; i++)
         check_listed(&l, &metrics_computed[i]);

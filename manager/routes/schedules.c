@@ -1,0 +1,151 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes of schedules and backup jobs, and the scheduler's access to its manager. */
+#include "manager/routes/routes.h"
+#include "manager/schedule/scheduler.h"
+
+/* ---- the scheduler's host ---- */
+
+static struct catalog *host_catalog(void *user)
+{
+    const struct manager *m = user;
+    return manager_leads(m) && !m->on_closed ? m->term.catalog : NULL;
+}
+
+/* A volume that has only lost its record keeps its schedule, because it is adopted again (M13). */
+static const char *host_volume_name(void *user, const char *key)
+{
+    const struct manager *m = user;
+    const struct tracked *t = hash_get(&m->term.groups, group_key_parse(key));
+    if (!t || group_record_state(t) == RECORD_DELETED || t->membership.label.flags & LABEL_HIDDEN)
+        return NULL;
+    return group_name(t);
+}
+
+static void host_submit(void *user, struct api_request *rq)
+{
+    api_submit(user, rq);
+}
+
+struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
+{
+    struct scheduler_host host = {host_catalog, host_volume_name, host_submit, m};
+    return scheduler_new(m->reactor, &host, launcher, m->self.name);
+}
+
+/* ---- schedules ---- */
+
+static json_t *describe(struct api_request *rq, const struct tracked *t)
+{
+    struct schedule s;
+    if (schedule_find(rq->catalog, rq->argument, &s))
+        return schedule_describe(&s, group_name(t), wall_clock_s(rq->manager->reactor));
+    api_fail(rq, 404, "not_found", "the volume %s has no schedule; see `qbd schedule list`",
+             group_name(t));
+    return NULL;
+}
+
+void route_list_schedules(struct api_request *rq)
+{
+    api_reply(rq, 200, scheduler_describe(rq->manager->scheduler, rq->catalog));
+}
+
+void route_get_schedule(struct api_request *rq)
+{
+    const struct tracked *t = request_volume(rq);
+    json_t *schedule = t ? describe(rq, t) : NULL;
+    if (schedule)
+        api_reply(rq, 200, schedule);
+}
+
+void route_set_schedule(struct api_request *rq)
+{
+    struct manager *m = rq->manager;
+    const struct tracked *t = request_volume(rq);
+    struct schedule old;
+    struct why why;
+    if (!t)
+        return;
+    bool exists = schedule_find(rq->catalog, rq->argument, &old);
+    json_t *changes = NULL;
+    if (!host_volume_name(m, rq->argument))
+        because(&why, "it was deleted");
+    else
+        changes = schedule_configure(exists ? &old : NULL, rq->body, wall_clock_s(m->reactor),
+                                     manager_random(m), &why);
+    if (!changes) {
+        api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s", group_name(t),
+                 why.text);
+        return;
+    }
+    if (!exists) /* An unreadable record must not leave any of its members. */
+        catalog_delete(rq->catalog, SCHEDULE_KIND, rq->argument);
+    if (request_check_stored(rq, catalog_update(rq->catalog, SCHEDULE_KIND, rq->argument, changes)))
+        api_reply_when_durable(rq, 200, describe(rq, t));
+}
+
+void route_delete_schedule(struct api_request *rq)
+{
+    const struct tracked *t = request_volume(rq);
+    json_t *schedule = t ? describe(rq, t) : NULL;
+    if (!schedule)
+        return;
+    catalog_delete(rq->catalog, SCHEDULE_KIND, rq->argument);
+    log_info("the schedule of volume %s was deleted", group_name(t));
+    api_reply_when_durable(rq, 200, schedule);
+}
+
+/* ---- backup jobs ---- */
+
+static struct backup_jobs *jobs_of(const struct api_request *rq)
+{
+    return &rq->manager->scheduler->jobs;
+}
+
+static struct backup_job *request_backup_job(struct api_request *rq)
+{
+    struct backup_job *job = backup_jobs_find(jobs_of(rq), rq->argument);
+    if (!job)
+        api_fail(rq, 404, "not_found",
+                 "there is no backup job %s; only the last %u results are kept, and a change of "
+                 "the leader ends all jobs; check the target, and start the job again if needed",
+                 rq->argument, BACKUP_JOBS_ENDED_MAX);
+    return job;
+}
+
+void route_list_backup_jobs(struct api_request *rq)
+{
+    api_reply(rq, 200, backup_jobs_describe(jobs_of(rq)));
+}
+
+void route_start_backup_job(struct api_request *rq)
+{
+    struct why why;
+    if (backup_request_check(rq->body, &why) < 0) {
+        api_fail(rq, 400, "invalid", "cannot start the backup job: %s", why.text);
+    } else if (backup_jobs_count(jobs_of(rq), BACKUP_WAITING) >= BACKUP_JOBS_WAITING_MAX) {
+        api_fail(rq, 503, "unavailable",
+                 "cannot start the backup job: %u jobs are already waiting; try again later",
+                 BACKUP_JOBS_WAITING_MAX);
+    } else {
+        const struct backup_job *job = backup_job_add(jobs_of(rq), json_deep_copy(rq->body), 0);
+        log_info("backup job %s was accepted: %s, with the target %s", job->id,
+                 field_text(rq->body, "action"), field_text(rq->body, "target"));
+        api_reply(rq, 202, backup_job_describe(job, true));
+    }
+}
+
+void route_get_backup_job(struct api_request *rq)
+{
+    const struct backup_job *job = request_backup_job(rq);
+    if (job)
+        api_reply(rq, 200, backup_job_describe(job, true));
+}
+
+void route_cancel_backup_job(struct api_request *rq)
+{
+    struct backup_job *job = request_backup_job(rq);
+    if (!job)
+        return;
+    backup_job_cancel(jobs_of(rq), job, "an operator has asked for that");
+    api_reply(rq, 200, backup_job_describe(job, true));
+}

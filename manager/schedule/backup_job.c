@@ -1,0 +1,289 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See backup_job.h. A timer polls the children, and it runs only while a job needs it. */
+#include "manager/schedule/backup_job.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/util/log.h"
+#include "base/util/text.h"
+#include "manager/catalog/record.h"
+#include "manager/schedule/schedule.h"
+
+#define POLL_NS (25 * NS_PER_MS)
+#define STOP_NS (30 * NS_PER_S) /* How long a canceled child may clean up. */
+#define READ_BYTES 16384u
+/* This bounds the time of a poll. It is more than a pipe holds, so the last poll misses nothing. */
+#define READS_PER_POLL 128u
+
+#define job_of(p) container_of(p, struct backup_job, link)
+
+static void wake(struct backup_jobs *jobs)
+{
+    timer_set(jobs->reactor, &jobs->timer, io_now(jobs->reactor));
+}
+
+static void end_job(struct backup_jobs *jobs, struct backup_job *job, enum backup_state state)
+{
+    job->state = state;
+    job->ended_s = wall_clock_s(jobs->reactor);
+    if (job->child)
+        jobs->launcher->free(job->child);
+    job->child = NULL;
+    free(job->output);
+    job->output = NULL;
+    jobs->on_end(jobs->user);
+}
+
+/* The reason concerns the files and the network of one host, so the message names the manager. */
+static void fail_job(struct backup_jobs *jobs, struct backup_job *job, struct why why)
+{
+    because(&job->why, "on %s: %s", jobs->manager_name, why.text);
+    if (!(job->flags & BACKUP_SCHEDULED))
+        log_warning("backup job %s has failed: %s", job->id, why.text);
+    end_job(jobs, job, BACKUP_FAILED);
+}
+
+static void free_job(struct backup_jobs *jobs, struct backup_job *job)
+{
+    if (job->child)
+        jobs->launcher->free(job->child);
+    list_remove(&job->link);
+    json_decref(job->request);
+    json_decref(job->result);
+    free(job->output);
+    free(job);
+}
+
+/* ---- the output of a child ---- */
+
+/* A line on stderr is a report of progress, or else it may be the error. */
+static void take_line(struct backup_job *job)
+{
+    job->line[job->line_len] = '\0';
+    json_t *progress = json_loadb(job->line, job->line_len, 0, NULL);
+    if (json_is_object(progress)) {
+        job->done_bytes = field_number(progress, "done_bytes");
+        job->total_bytes = field_number(progress, "total_bytes");
+    } else if (job->line[0] && !job->canceled_ns) {
+        TEXT_SET(job->why.text, job->line);
+    }
+    json_decref(progress);
+    job->line_len = 0;
+}
+
+static void take_stderr(struct backup_job *job, const char *data, size_t len)
+{
+    for (size_t i = 0; i < len; i++) {
+        if (data[i] == '\n')
+            take_line(job);
+        else if (job->line_len + 1 < sizeof job->line)
+            job->line[job->line_len++] = data[i];
+    }
+}
+
+static void take_stdout(struct backup_job *job, const char *data, size_t len)
+{
+    if (len == 0 || job->output_len > BACKUP_RESULT_MAX_BYTES)
+        return;
+    job->output = realloc_must(job->output, job->output_len + len);
+    memcpy(job->output + job->output_len, data, len);
+    job->output_len += len;
+}
+
+static void read_output(struct launcher *launcher, struct backup_job *job)
+{
+    char data[READ_BYTES];
+    for (size_t i = 0, n_out = 1, n_err = 1; i < READS_PER_POLL && n_out + n_err > 0; i++) {
+        n_out = launcher->read(job->child, CHILD_STDOUT, data, sizeof data);
+        take_stdout(job, data, n_out);
+        n_err = launcher->read(job->child, CHILD_STDERR, data, sizeof data);
+        take_stderr(job, data, n_err);
+    }
+}
+
+/* ---- the life of a job ---- */
+
+static void finish_job(struct backup_jobs *jobs, struct backup_job *job, enum child_state state,
+                       struct why why)
+{
+    take_line(job);
+    job->result = job->output ? json_loadb(job->output, job->output_len, 0, NULL) : NULL;
+    if (state == CHILD_SUCCEEDED && job->result) {
+        job->done_bytes = job->total_bytes;
+        end_job(jobs, job, BACKUP_DONE);
+        return;
+    }
+    if (job->canceled_ns) {
+        end_job(jobs, job, BACKUP_CANCELED);
+        return;
+    }
+    if (state == CHILD_FAILED)
+        because(&why, "%s", job->why.text[0] ? job->why.text : "qbd backup has failed silently");
+    else if (state == CHILD_SUCCEEDED && job->output_len > BACKUP_RESULT_MAX_BYTES)
+        because(&why, "the result exceeds %u MiB; select fewer backups",
+                BACKUP_RESULT_MAX_BYTES >> 20);
+    else if (state == CHILD_SUCCEEDED)
+        because(&why, "the output of qbd backup is not JSON; install the same version of qbd and "
+                      "qbd-manager");
+    fail_job(jobs, job, why);
+}
+
+static void poll_job(struct backup_jobs *jobs, struct backup_job *job)
+{
+    struct why why = {""};
+    enum child_state state = jobs->launcher->check(job->child, &why);
+    read_output(jobs->launcher, job);
+    if (state != CHILD_RUNNING)
+        finish_job(jobs, job, state, why);
+    else if (job->canceled_ns && io_now(jobs->reactor) >= job->canceled_ns + STOP_NS)
+        jobs->launcher->stop(job->child, true);
+}
+
+static void start_job(struct backup_jobs *jobs, struct backup_job *job)
+{
+    struct why why = {"this manager cannot run programs"};
+    struct backup_command command;
+    if (jobs->launcher && backup_request_check(job->request, &why) == 0) {
+        backup_request_to_command(job->request, job->flags, &command);
+        job->child = jobs->launcher->start(jobs->launcher, &command.launch, &why);
+    }
+    if (job->child)
+        job->state = BACKUP_RUNNING;
+    else
+        fail_job(jobs, job, why);
+}
+
+/* The list is in the order of creation, but the results that ended first must go first. */
+static void forget_ended(struct backup_jobs *jobs)
+{
+    struct backup_job *oldest = NULL;
+    unsigned n = 0;
+    list_for_each_safe(p, &jobs->all) {
+        struct backup_job *job = job_of(p);
+        if (!backup_job_has_ended(job))
+            continue;
+        if (job->released) {
+            free_job(jobs, job);
+        } else if (!(job->flags & BACKUP_SCHEDULED)) {
+            oldest = oldest && oldest->ended_s <= job->ended_s ? oldest : job;
+            n++;
+        }
+    }
+    if (n > BACKUP_JOBS_ENDED_MAX) {
+        free_job(jobs, oldest);
+        wake(jobs);
+    }
+}
+
+static void on_timer(struct timer *timer)
+{
+    struct backup_jobs *jobs = container_of(timer, struct backup_jobs, timer);
+    list_for_each(p, &jobs->all)
+        if (job_of(p)->state == BACKUP_RUNNING)
+            poll_job(jobs, job_of(p));
+    unsigned n_running = backup_jobs_count(jobs, BACKUP_RUNNING);
+    list_for_each(p, &jobs->all) {
+        if (job_of(p)->state == BACKUP_WAITING && n_running < BACKUP_JOBS_RUNNING_MAX) {
+            start_job(jobs, job_of(p));
+            n_running += job_of(p)->state == BACKUP_RUNNING;
+        }
+    }
+    if (n_running > 0)
+        timer_set(jobs->reactor, timer, io_now(jobs->reactor) + POLL_NS);
+    forget_ended(jobs);
+}
+
+struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, unsigned flags)
+{
+    struct backup_job *job = calloc_must(1, sizeof *job);
+    uint64_t id;
+    io_random(jobs->reactor, &id, sizeof id);
+    snprintf(job->id, sizeof job->id, "%016" PRIx64, id);
+    job->request = request;
+    job->flags = flags;
+    job->created_s = wall_clock_s(jobs->reactor);
+    list_push_back(&jobs->all, &job->link);
+    wake(jobs);
+    return job;
+}
+
+void backup_job_cancel(struct backup_jobs *jobs, struct backup_job *job, const char *reason)
+{
+    if (backup_job_has_ended(job) || job->canceled_ns)
+        return;
+    because(&job->why, "the job was canceled, because %s", reason);
+    job->canceled_ns = max_u64(io_now(jobs->reactor), 1);
+    if (job->child)
+        jobs->launcher->stop(job->child, false);
+    else
+        end_job(jobs, job, BACKUP_CANCELED);
+    wake(jobs);
+}
+
+void backup_job_release(struct backup_jobs *jobs, struct backup_job *job)
+{
+    backup_job_cancel(jobs, job, "its schedule no longer needs it");
+    job->released = true;
+    wake(jobs);
+}
+
+json_t *backup_job_describe(const struct backup_job *job, bool with_result)
+{
+    static const char *const states[] = {"waiting", "running", "done", "failed", "canceled"};
+    json_t *o = json_pack(
+        "{ss so sb ss so so sI sI so}", "id", job->id, "request", json_deep_copy(job->request),
+        "scheduled", job->flags & BACKUP_SCHEDULED, "state", states[job->state], "created_at",
+        time_to_json(job->created_s), "ended_at", time_to_json(job->ended_s), "done_bytes",
+        (json_int_t)job->done_bytes, "total_bytes", (json_int_t)job->total_bytes, "error",
+        job->state > BACKUP_DONE ? json_lossy_string(job->why.text) : json_null());
+    if (with_result)
+        json_object_set_new(o, "result", job->result ? json_deep_copy(job->result) : json_null());
+    return o;
+}
+
+/* ---- all jobs ---- */
+
+void backup_jobs_init(struct backup_jobs *jobs)
+{
+    list_init(&jobs->all);
+    jobs->timer.fn = on_timer;
+}
+
+void backup_jobs_cancel(struct backup_jobs *jobs, const char *reason)
+{
+    list_for_each(p, &jobs->all)
+        backup_job_cancel(jobs, job_of(p), reason);
+}
+
+void backup_jobs_clear(struct backup_jobs *jobs)
+{
+    timer_cancel(jobs->reactor, &jobs->timer);
+    list_for_each_safe(p, &jobs->all)
+        free_job(jobs, job_of(p));
+}
+
+unsigned backup_jobs_count(const struct backup_jobs *jobs, enum backup_state state)
+{
+    unsigned n = 0;
+    list_for_each(p, &jobs->all)
+        n += job_of(p)->state == state;
+    return n;
+}
+
+struct backup_job *backup_jobs_find(const struct backup_jobs *jobs, const char *id)
+{
+    list_for_each(p, &jobs->all)
+        if (strcmp(job_of(p)->id, id) == 0)
+            return job_of(p);
+    return NULL;
+}
+
+json_t *backup_jobs_describe(const struct backup_jobs *jobs)
+{
+    json_t *all = json_array();
+    list_for_each(p, &jobs->all)
+        json_array_append_new(all, backup_job_describe(job_of(p), false));
+    return all;
+}

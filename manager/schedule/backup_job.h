@@ -1,0 +1,96 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Backup jobs: the commands `qbd backup ... --json` that the leader runs for the API and for the
+ * schedules (docs/guide/schedules.md). Jobs exist only in the leader's memory, because each of the
+ * commands can be interrupted and repeated. */
+#ifndef QBD_MANAGER_SCHEDULE_BACKUP_JOB_H
+#define QBD_MANAGER_SCHEDULE_BACKUP_JOB_H
+
+#include <jansson.h>
+
+#include "base/io/io.h"
+#include "manager/schedule/launcher.h"
+
+#define BACKUP_JOBS_RUNNING_MAX 4u
+#define BACKUP_JOBS_WAITING_MAX 64u
+#define BACKUP_JOBS_ENDED_MAX 64u /* This many results stay for the API. */
+#define BACKUP_RESULT_MAX_BYTES (8u << 20)
+
+enum backup_state { BACKUP_WAITING, BACKUP_RUNNING, BACKUP_DONE, BACKUP_FAILED, BACKUP_CANCELED };
+
+/* Only backup_job.c changes a job. */
+struct backup_job {
+    char id[17];
+    json_t *request;
+    enum backup_state state;
+    uint64_t created_s, ended_s; /* Since 1970. */
+    uint64_t done_bytes, total_bytes;
+    json_t *result; /* With BACKUP_DONE, the command's output. */
+    struct why why; /* With BACKUP_FAILED and BACKUP_CANCELED. */
+    /* Private: */
+    struct list link;
+    struct child *child;
+    unsigned flags;
+    bool released;
+    uint64_t canceled_ns; /* 0 unless the child was asked to stop. */
+    char *output;
+    size_t output_len, line_len;
+    char line[WHY_MAX];
+};
+
+struct backup_jobs {
+    /* The owner sets these fields before backup_jobs_init(). */
+    struct reactor *reactor;
+    struct launcher *launcher;  /* If it is NULL, all jobs fail. */
+    const char *manager_name;   /* For messages. */
+    void (*on_end)(void *user); /* Called when a job ends. It must not change the jobs. */
+    void *user;
+    /* Private: */
+    struct list all; /* Oldest first. */
+    struct timer timer;
+};
+
+enum backup_job_flag {
+    /* The job belongs to a schedule. It stays until backup_job_release(), and no longer. */
+    BACKUP_SCHEDULED = 1,
+    /* An earlier backup went to this target, so a missing directory must not be created again. */
+    BACKUP_TARGET_EXISTS = 2,
+};
+
+void backup_jobs_init(struct backup_jobs *jobs);
+/* Cancels all jobs. Their children count toward the limit until they have ended. */
+void backup_jobs_cancel(struct backup_jobs *jobs, const char *reason);
+/* Frees all jobs, and does not wait for their children. */
+void backup_jobs_clear(struct backup_jobs *jobs);
+unsigned backup_jobs_count(const struct backup_jobs *jobs, enum backup_state state);
+struct backup_job *backup_jobs_find(const struct backup_jobs *jobs, const char *id);
+/* Returns an array of BACKUP_JOB (manager/api.h) without their results. */
+json_t *backup_jobs_describe(const struct backup_jobs *jobs);
+
+/* Checks an untrusted BACKUP_REQUEST (manager/api.h). Returns 0 or -1. */
+MUST_USE int backup_request_check(json_t *request, struct why *why);
+
+/* Queues a job, and takes the reference to the request. The job fails if the request is not valid.
+ * Without BACKUP_SCHEDULED, the result is valid until the next iteration of the reactor. */
+struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, unsigned flags);
+/* A running job ends later, and may still succeed. Does nothing if the job has ended. */
+void backup_job_cancel(struct backup_jobs *jobs, struct backup_job *job, const char *reason);
+/* Gives up a scheduled job, and cancels it unless it has ended. */
+void backup_job_release(struct backup_jobs *jobs, struct backup_job *job);
+json_t *backup_job_describe(const struct backup_job *job, bool with_result);
+
+static inline bool backup_job_has_ended(const struct backup_job *job)
+{
+    return job->state > BACKUP_RUNNING;
+}
+
+/* ---- backup_request.c ---- */
+
+/* A command line. It borrows from the request. */
+struct backup_command {
+    struct launch launch;
+    char key_file[320], keep[32], rate[32], replicas[32];
+};
+/* The request must have passed backup_request_check(). */
+void backup_request_to_command(json_t *request, unsigned flags, struct backup_command *ret);
+
+#endif

@@ -1,0 +1,129 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Checks the request of a backup job, and turns it into a command line. No text of a request can
+ * become an option, because texts follow "--" or an option's "=". */
+#include <stdio.h>
+
+#include "base/util/parse.h"
+#include "manager/catalog/record.h"
+#include "manager/schedule/backup_job.h"
+
+/* Both paths must fit into the record of a schedule. */
+#define TARGET_MAX_BYTES 500u
+#define KEY_FILE_MAX_BYTES 250u
+#define BACKUP_MAX_BYTES (2u * NAME_MAX_BYTES)
+
+enum member { BACKUP = 1, NAME = 2, KEEP = 4, RATE = 8, FULL = 16, REPLICAS = 32 };
+
+static const struct action {
+    const char *name;
+    unsigned required, optional;
+} actions[] = {
+    {"create", BACKUP, RATE | FULL},
+    {"restore", BACKUP | NAME, RATE | REPLICAS},
+    {"verify", 0, BACKUP | RATE},
+    {"prune", 0, BACKUP | KEEP},
+    {"list", 0, BACKUP},
+};
+
+static int check_members(json_t *request, const struct action *a, struct why *why)
+{
+    static const char *const names[] = {"backup", "name", "keep", "rate_bytes", "full", "replicas"};
+    for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
+        bool given = json_object_get(request, names[i]);
+        if (!given && a->required >> i & 1)
+            return because(why, "the action %s needs the member %s", a->name, names[i]);
+        if (given && !((a->required | a->optional) >> i & 1))
+            return because(why, "the action %s does not take the member %s", a->name, names[i]);
+    }
+    return 0;
+}
+
+static bool is_printable(const char *text, size_t max_len)
+{
+    size_t n = 0;
+    while (text[n] >= ' ' && text[n] <= '~')
+        n++;
+    return n > 0 && n <= max_len && !text[n];
+}
+
+static int check_values(json_t *request, struct why *why)
+{
+    static const char *const numbers[] = {"keep", "rate_bytes", "replicas"};
+    const char *target = field_text(request, "target"), *key = field_text(request, "key_file");
+    if (!is_printable(target, TARGET_MAX_BYTES) || (target[0] != '/' && !target_is_s3(target)))
+        return because(why,
+                       "the target must be an absolute path or s3://BUCKET/PREFIX, with at most %u "
+                       "ASCII characters",
+                       TARGET_MAX_BYTES);
+    /* Viewers can read the target of a schedule. */
+    if (target_is_s3(target) && strcspn(target + 5, ":@") < strcspn(target + 5, "/"))
+        return because(why, "the name of a bucket cannot contain ':' or '@'; credentials and the "
+                            "server's address belong into /etc/qbd/backup.env");
+    if (json_object_get(request, "key_file") &&
+        (!is_printable(key, KEY_FILE_MAX_BYTES) || key[0] != '/'))
+        return because(why, "the key file must be an absolute path of at most %u ASCII characters",
+                       KEY_FILE_MAX_BYTES);
+    if (json_object_get(request, "backup") &&
+        !is_printable(field_text(request, "backup"), BACKUP_MAX_BYTES))
+        return because(why, "the member backup must be VOLUME, VOLUME@NAME or a pattern");
+    if (json_object_get(request, "name") && !name_is_valid(field_text(request, "name")))
+        return because(why, "the name of the new volume is not valid; " NAME_RULE);
+    for (unsigned i = 0; i < ARRAY_LEN(numbers); i++)
+        if (json_object_get(request, numbers[i]) && field_number(request, numbers[i]) == 0)
+            return because(why, "the member %s must be at least 1", numbers[i]);
+    return 0;
+}
+
+int backup_request_check(json_t *request, struct why *why)
+{
+    json_error_t error;
+    if (json_unpack_ex(request, &error, JSON_STRICT | JSON_VALIDATE_ONLY,
+                       "{ss ss s?s s?s s?s s?I s?I s?b s?I}", "action", "target", "key_file",
+                       "backup", "name", "keep", "rate_bytes", "full", "replicas") < 0)
+        return because(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
+    for (const struct action *a = actions; a < actions + ARRAY_LEN(actions); a++)
+        if (strcmp(a->name, field_text(request, "action")) == 0)
+            return check_members(request, a, why) < 0 ? -1 : check_values(request, why);
+    return because(why, "the action must be create, restore, verify, prune or list");
+}
+
+static void add(struct launch *l, const char *word)
+{
+    unsigned n = 0;
+    while (l->arguments[n])
+        n++;
+    assert(n + 1 < LAUNCH_ARGUMENTS_MAX);
+    l->arguments[n] = *word ? word : NULL;
+}
+
+static void add_number(struct launch *l, char text[32], const char *option, uint64_t value)
+{
+    snprintf(text, 32, "--%.8s=%llu", option, (unsigned long long)value);
+    add(l, value ? text : "");
+}
+
+void backup_request_to_command(json_t *request, unsigned flags, struct backup_command *c)
+{
+    const char *action = field_text(request, "action"), *backup = field_text(request, "backup");
+    bool creates = strcmp(action, "create") == 0;
+    struct launch *l = &c->launch;
+    *l = (struct launch){.arguments = {action, "--json", "--yes"},
+                         .target = field_text(request, "target"),
+                         .key_file = json_string_value(json_object_get(request, "key_file")),
+                         .writes = creates || strcmp(action, "prune") == 0,
+                         .may_create = creates && !(flags & BACKUP_TARGET_EXISTS)};
+    if (l->key_file) {
+        snprintf(c->key_file, sizeof c->key_file, "--key-file=%s", l->key_file);
+        add(l, c->key_file);
+    }
+    add_number(l, c->keep, "keep", field_number(request, "keep"));
+    add_number(l, c->rate, "rate", field_number(request, "rate_bytes"));
+    add_number(l, c->replicas, "replicas", field_number(request, "replicas"));
+    add(l, field_flag(request, "full") ? "--full" : "");
+    /* The result must not depend on whether the volume is mounted on the leader's host. */
+    add(l, creates ? "--no-freeze" : "");
+    add(l, "--");
+    add(l, creates ? backup : l->target);
+    add(l, creates ? l->target : backup);
+    add(l, field_text(request, "name"));
+}

@@ -1,0 +1,217 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Chooses the schedules that run next: see scheduler.h. Nothing is queued. Each pass derives the
+ * work from the records, so missed runs cannot pile up. */
+#include "manager/schedule/scheduler.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/util/log.h"
+#include "base/util/text.h"
+
+/* The schedules that have waited longest, in that order. */
+struct shortlist {
+    unsigned n, n_max;
+    struct {
+        struct schedule_ref ref;
+        uint64_t since_s;
+    } at[SNAPSHOT_RUNS_MAX + 1];
+};
+static_assert(BACKUP_RUNS_MAX <= SNAPSHOT_RUNS_MAX, "a shortlist serves both kinds of runs");
+
+struct schedule_ref schedule_ref(const struct schedule *s)
+{
+    struct schedule_ref ref;
+    TEXT_SET(ref.key.text, s->key);
+    TEXT_SET(ref.tag, s->tag);
+    return ref;
+}
+
+bool scheduler_find(const struct scheduler *s, const struct schedule_ref *ref, struct schedule *ret)
+{
+    return schedule_find(s->catalog, ref->key.text, ret) && strcmp(ret->tag, ref->tag) == 0 &&
+           s->host.volume_name(s->host.user, ref->key.text);
+}
+
+void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule,
+                            const char *error_key, const char *retry_key, const struct why *why)
+{
+    struct group_key key = schedule_ref(schedule).key;
+    uint64_t retry_s = schedule_retry_s(schedule, wall_clock_s(s->jobs.reactor));
+    if (!*field_text(catalog_get(s->catalog, SCHEDULE_KIND, key.text), error_key))
+        log_warning("the schedule of volume %s has failed: %s",
+                    s->host.volume_name(s->host.user, key.text), why->text);
+    schedule_update(
+        s->catalog, key.text,
+        json_pack("{so sI}", error_key, schedule_error(why), retry_key, (json_int_t)retry_s));
+}
+
+static void nominate(struct shortlist *l, const struct schedule *schedule, uint64_t since_s)
+{
+    unsigned i = l->n;
+    for (; i > 0 && l->at[i - 1].since_s > since_s; i--)
+        l->at[i] = l->at[i - 1];
+    l->at[i].ref = schedule_ref(schedule);
+    l->at[i].since_s = since_s;
+    l->n += l->n < l->n_max;
+}
+
+/* With the key "", these functions count the unused runs. */
+
+static unsigned count_snapshot_runs(const struct scheduler *s, const char *key)
+{
+    unsigned n = 0;
+    for (unsigned i = 0; i < SNAPSHOT_RUNS_MAX; i++)
+        n += strcmp(s->snapshot_run[i].ref.key.text, key) == 0;
+    return n;
+}
+
+static unsigned count_backup_runs(const struct scheduler *s, const char *key)
+{
+    unsigned n = 0;
+    for (unsigned i = 0; i < BACKUP_RUNS_MAX; i++)
+        n += strcmp(s->backup_run[i].ref.key.text, key) == 0;
+    return n;
+}
+
+/* A schedule that fails goes to the end of the line, so that it cannot starve the others. */
+static void consider(const struct scheduler *s, const struct schedule *c, uint64_t now_s,
+                     struct shortlist *snapshots, struct shortlist *backups)
+{
+    bool due = c->due_s <= now_s;
+    if ((due || (*c->pending && schedule_may_retry(c, c->retry_s, now_s))) &&
+        !count_snapshot_runs(s, c->key))
+        nominate(snapshots, c, due ? c->due_s : min_u64(c->retry_s, now_s));
+    if (*c->target && strcmp(c->snapshot, c->pruned) != 0 &&
+        schedule_may_retry(c, c->backup_retry_s, now_s) && !count_backup_runs(s, c->key))
+        nominate(backups, c, max_u64(c->backup_s + c->every_s, min_u64(c->backup_retry_s, now_s)));
+}
+
+static void survey(struct scheduler *s, struct shortlist *snapshots, struct shortlist *backups)
+{
+    uint64_t now_s = wall_clock_s(s->jobs.reactor);
+    struct schedule c;
+    const char *key;
+    json_t *record;
+    void *next;
+    json_object_foreach_safe(catalog_all(s->catalog, SCHEDULE_KIND), next, key, record)
+    {
+        if (!s->host.volume_name(s->host.user, key))
+            catalog_delete(s->catalog, SCHEDULE_KIND, key);
+        else if (!schedule_read(record, &c))
+            continue;
+        else if (c.due_s > now_s + 2 * c.every_s) /* The clock has gone back. */
+            schedule_update(s->catalog, schedule_ref(&c).key.text,
+                            json_pack("{sI}", "due_s", (json_int_t)(now_s + c.every_s)));
+        else
+            consider(s, &c, now_s, snapshots, backups);
+    }
+}
+
+static void start_runs(struct scheduler *s)
+{
+    struct shortlist snapshots = {.n_max = s->tick_is_due ? count_snapshot_runs(s, "") : 0};
+    struct shortlist backups = {.n_max = count_backup_runs(s, "")};
+    struct schedule c;
+    survey(s, &snapshots, &backups);
+    for (unsigned i = 0, k = 0; i < SNAPSHOT_RUNS_MAX && k < snapshots.n; i++)
+        if (!s->snapshot_run[i].ref.key.text[0] && scheduler_find(s, &snapshots.at[k++].ref, &c))
+            snapshot_run_start(s, &s->snapshot_run[i], &c);
+    for (unsigned i = 0, k = 0; i < BACKUP_RUNS_MAX && k < backups.n; i++)
+        if (!s->backup_run[i].ref.key.text[0] && scheduler_find(s, &backups.at[k++].ref, &c))
+            backup_run_start(s, &s->backup_run[i], &c);
+}
+
+/* While the lease is in doubt, the runs wait for the next tick or for the end of the term. */
+static void on_timer(struct timer *timer)
+{
+    struct scheduler *s = container_of(timer, struct scheduler, timer);
+    struct catalog *catalog = s->host.catalog(s->host.user);
+    if (!catalog)
+        return;
+    s->catalog = catalog;
+    for (unsigned i = 0; i < SNAPSHOT_RUNS_MAX; i++)
+        snapshot_run_continue(&s->snapshot_run[i]);
+    for (unsigned i = 0; i < BACKUP_RUNS_MAX; i++)
+        backup_run_continue(s, &s->backup_run[i]);
+    if (s->tick_is_due || s->backup_is_done)
+        start_runs(s);
+    s->tick_is_due = s->backup_is_done = false;
+}
+
+void scheduler_wake(struct scheduler *s)
+{
+    timer_set(s->jobs.reactor, &s->timer, io_now(s->jobs.reactor));
+}
+
+void scheduler_tick(struct scheduler *s)
+{
+    const struct catalog *catalog = s->host.catalog(s->host.user);
+    s->tick_is_due = true;
+    if (catalog && catalog_all(catalog, SCHEDULE_KIND))
+        scheduler_wake(s);
+}
+
+static void on_job_end(void *user)
+{
+    scheduler_wake(user);
+}
+
+struct scheduler *scheduler_new(struct reactor *r, const struct scheduler_host *host,
+                                struct launcher *launcher, const char *manager_name)
+{
+    struct scheduler *s = calloc_must(1, sizeof *s);
+    s->host = *host;
+    s->timer.fn = on_timer;
+    s->jobs = (struct backup_jobs){.reactor = r,
+                                   .launcher = launcher,
+                                   .manager_name = manager_name,
+                                   .on_end = on_job_end,
+                                   .user = s};
+    backup_jobs_init(&s->jobs);
+    return s;
+}
+
+void scheduler_abort(struct scheduler *s)
+{
+    backup_jobs_cancel(&s->jobs, "the manager no longer leads the cluster");
+    for (unsigned i = 0; i < SNAPSHOT_RUNS_MAX; i++)
+        snapshot_run_end(&s->snapshot_run[i]);
+    for (unsigned i = 0; i < BACKUP_RUNS_MAX; i++)
+        backup_run_end(s, &s->backup_run[i]);
+    timer_cancel(s->jobs.reactor, &s->timer);
+    s->catalog = NULL;
+}
+
+void scheduler_free(struct scheduler *s)
+{
+    scheduler_abort(s);
+    backup_jobs_clear(&s->jobs);
+    free(s);
+}
+
+static int compare_volumes(const void *a, const void *b)
+{
+    return strcmp(field_text(*(json_t *const *)a, "volume"),
+                  field_text(*(json_t *const *)b, "volume"));
+}
+
+json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c)
+{
+    uint64_t now_s = wall_clock_s(s->jobs.reactor);
+    json_t *records = catalog_all(c, SCHEDULE_KIND), *all = json_array(), *record;
+    json_t **sorted = calloc_must(json_object_size(records) + 1, sizeof(json_t *));
+    size_t n = 0;
+    struct schedule schedule;
+    const char *key;
+    json_object_foreach(records, key, record) {
+        const char *volume = s->host.volume_name(s->host.user, key);
+        if (volume && schedule_read(record, &schedule))
+            sorted[n++] = schedule_describe(&schedule, volume, now_s);
+    }
+    qsort(sorted, n, sizeof(json_t *), compare_volumes);
+    for (size_t i = 0; i < n; i++)
+        json_array_append_new(all, sorted[i]);
+    free(sorted);
+    return all;
+}

@@ -1,0 +1,99 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Runs the schedules on the leader (docs/internals/cluster.md#schedules).
+ *
+ * A schedule has two independent activities, so that a slow target never delays snapshots:
+ * - snapshot_run.c takes the snapshot that is due, and deletes the oldest ones.
+ * - backup_run.c makes a backup of the newest snapshot, and prunes the oldest backups. */
+#ifndef QBD_MANAGER_SCHEDULE_SCHEDULER_H
+#define QBD_MANAGER_SCHEDULE_SCHEDULER_H
+
+#include "manager/api.h"
+#include "manager/catalog/record.h"
+#include "manager/schedule/backup_job.h"
+#include "manager/schedule/schedule.h"
+
+/* This many runs are under way at most, and this many begin in one tick. */
+#define SNAPSHOT_RUNS_MAX 16u
+/* One child is left for the jobs of the API. */
+#define BACKUP_RUNS_MAX (BACKUP_JOBS_RUNNING_MAX - 1)
+
+/* What the scheduler needs from its manager. */
+struct scheduler_host {
+    /* Returns NULL unless the manager leads at this moment. */
+    struct catalog *(*catalog)(void *user);
+    /* Returns the name of the volume with this id, or NULL if it was deleted. */
+    const char *(*volume_name)(void *user, const char *key);
+    /* Like api_submit(). */
+    void (*submit)(void *user, struct api_request *rq);
+    void *user;
+};
+
+/* Identifies a schedule. The tag tells it from a later schedule of the same volume. */
+struct schedule_ref {
+    struct group_key key; /* "" if the run is unused. */
+    char tag[SCHEDULE_TAG_DIGITS + 1];
+};
+
+struct snapshot_run {
+    struct schedule_ref ref;
+    struct scheduler *scheduler;
+    /* It continues the run when the awaited event has come. */
+    void (*step)(struct snapshot_run *run, const struct schedule *s);
+    bool waiting, resumed;
+    struct api_request rq;
+    char path[192];
+    json_t *expired; /* The snapshots that are left to delete, oldest first. */
+    struct why why;  /* The first failure, or "". */
+};
+
+struct backup_run {
+    struct schedule_ref ref;
+    struct backup_job *job;
+    char snapshot[NAME_MAX_BYTES];
+    uint64_t snapshot_s;
+};
+
+struct scheduler {
+    struct scheduler_host host;
+    struct backup_jobs jobs;
+    struct catalog *catalog; /* That of the present term, from its first tick on. */
+    struct timer timer;
+    bool tick_is_due, backup_is_done; /* Each is a reason to start further runs. */
+    struct snapshot_run snapshot_run[SNAPSHOT_RUNS_MAX];
+    struct backup_run backup_run[BACKUP_RUNS_MAX];
+};
+
+/* `launcher` may be NULL. It and the name must outlive the scheduler. */
+struct scheduler *scheduler_new(struct reactor *r, const struct scheduler_host *host,
+                                struct launcher *launcher, const char *manager_name);
+/* Call it about once a second while the manager leads. */
+void scheduler_tick(struct scheduler *s);
+/* Gives up all work. Call it when a term ends: after all requests of the scheduler were answered,
+ * and before the catalog is closed. */
+void scheduler_abort(struct scheduler *s);
+void scheduler_free(struct scheduler *s);
+/* Returns an array of SCHEDULE (manager/api.h), sorted by the names of the volumes. */
+json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c);
+
+/* ---- for the runs ---- */
+
+void scheduler_wake(struct scheduler *s);
+struct schedule_ref schedule_ref(const struct schedule *s);
+/* Returns false if the schedule or its volume was deleted. */
+bool scheduler_find(const struct scheduler *s, const struct schedule_ref *ref,
+                    struct schedule *ret);
+/* Stores a failure in the members `error_key` and `retry_key`, and logs it if it is the first. */
+void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule,
+                            const char *error_key, const char *retry_key, const struct why *why);
+
+void snapshot_run_start(struct scheduler *s, struct snapshot_run *run,
+                        const struct schedule *schedule);
+/* These functions do nothing with an unused run. */
+void snapshot_run_continue(struct snapshot_run *run);
+void snapshot_run_end(struct snapshot_run *run);
+
+void backup_run_start(struct scheduler *s, struct backup_run *run, const struct schedule *schedule);
+void backup_run_continue(struct scheduler *s, struct backup_run *run);
+void backup_run_end(struct scheduler *s, struct backup_run *run);
+
+#endif

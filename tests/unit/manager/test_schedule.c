@@ -1,0 +1,287 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Schedules and backup jobs (docs/internals/cluster.md#schedules). */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stdio.h>
+
+#include "base/util/text.h"
+#include "tests/lib/manager/schedule_rig.h"
+
+#include <cmocka.h>
+
+#define HOUR 3600u
+
+static int set_up(void **state)
+{
+    rig_start();
+    return 0;
+}
+
+static int tear_down(void **state)
+{
+    rig_end();
+    return 0;
+}
+
+static void set(unsigned volume, const char *every, int keep, const char *target)
+{
+    assert_int_equal(
+        rig_set(volume, json_pack("{ss si ss*}", "every", every, "keep", keep, "target", target)),
+        0);
+}
+
+/* Returns a member of the first schedule's description. */
+static const char *shown(const char *key)
+{
+    static char text[WHY_MAX];
+    json_t *all = scheduler_describe(rig.scheduler, rig.catalog);
+    TEXT_SET(text, field_text(json_array_get(all, 0), key));
+    json_decref(all);
+    return text;
+}
+
+/* Compares the numbers of the snapshots that exist. A hidden one is followed by "h". */
+static void expect_snapshots(const char *expected)
+{
+    char text[256] = "";
+    size_t i, len = 0;
+    json_t *s;
+    json_array_foreach(rig.snapshots, i, s)
+        len += (size_t)snprintf(text + len, sizeof text - len, "%s%s%s", i ? " " : "",
+                                field_text(s, "id") + strspn(field_text(s, "id"), "0"),
+                                strcmp(field_text(s, "state"), "live") ? "h" : "");
+    assert_string_equal(text, expected);
+}
+
+static unsigned count_children(const char *action)
+{
+    unsigned n = 0;
+    for (unsigned i = 0; i < rig.n_children; i++)
+        n += strncmp(rig.child[i].command, action, strlen(action)) == 0;
+    return n;
+}
+
+static void retention_deletes_only_its_own_and_defers_those_with_clones(void **state)
+{
+    static const char *const others[] = {"mine", "auto-20200101-000000-ffffff", "auto-x-abc001"};
+    for (unsigned i = 0; i < ARRAY_LEN(others); i++)
+        json_array_append_new(rig.snapshots,
+                              json_pack("{so ss ss ss}", "id", json_sprintf("%c", 'x' + i), "name",
+                                        others[i], "volume_id", "1", "state", "live"));
+    set(1, "1h", 2, NULL);
+    rig_run(HOUR - 1);
+    expect_snapshots("x y z 1");
+    assert_string_equal(shown("last_snapshot"), "auto-20270115-080001-abc001");
+    json_object_set_new(json_array_get(rig.snapshots, 3), "pinned", json_true());
+    rig_run(3 * HOUR);
+    expect_snapshots("x y z 1h 3 4");
+    assert_string_equal(shown("state"), "ok");
+}
+
+static void a_new_leader_finishes_a_run_and_does_not_repeat_it(void **state)
+{
+    set(1, "1h", 1, NULL);
+    rig_run(HOUR - 5);
+    rig.loses_replies = true;
+    for (unsigned i = 0; i < 3; i++) {
+        rig_run(10);
+        rig_change_leader();
+    }
+    expect_snapshots("1 2");
+    rig.loses_replies = false;
+    rig_run(10);
+    rig_change_leader();
+    rig_run(10);
+    expect_snapshots("2");
+}
+
+static void outages_and_jumps_of_the_clock_cause_one_run(void **state)
+{
+    set(1, "1h", 3, NULL);
+    rig_run(10);
+    rig.clock_offset_s = 1000 * HOUR - 60; /* The next regular run would be in a minute. */
+    assert_string_equal(shown("state"), "overdue");
+    rig_run(HOUR / 2);
+    expect_snapshots("1 2");
+    rig.clock_offset_s = -9000 * (int64_t)HOUR;
+    rig_run(HOUR - 10);
+    rig_change_leader();
+    expect_snapshots("1 2");
+    rig_run(HOUR + 20);
+    expect_snapshots("2 3 4");
+}
+
+static void an_old_snapshot_with_the_same_name_is_not_taken_for_the_new_one(void **state)
+{
+    set(1, "1s", 9, NULL);
+    rig_run(6);
+    rig.clock_offset_s = -5;
+    rig_run(3);
+    assert_string_equal(shown("last_snapshot"),
+                        field_text(json_array_get(rig.snapshots, 5), "name"));
+    rig_run(4);
+    assert_true(rig.n_taken > 6);
+}
+
+static void a_failure_deletes_nothing_and_stays_visible(void **state)
+{
+    set(1, "1h", 3, NULL);
+    rig_run(3 * HOUR - 10);
+    set(1, "1h", 1, NULL);
+    rig.failing_method = "POST";
+    rig_run(5 * HOUR + 100);
+    rig_change_leader();
+    expect_snapshots("1 2 3");
+    assert_string_equal(shown("state"), "failed");
+    assert_string_equal(shown("error"), "unavailable");
+    rig.failing_method = "DELETE";
+    rig_run(HOUR / 4);
+    expect_snapshots("1 2 3 4");
+    assert_string_equal(shown("state"), "failed");
+    rig.failing_method = NULL;
+    rig_run(HOUR / 4);
+    expect_snapshots("4");
+    assert_string_equal(shown("state"), "ok");
+}
+
+static void many_schedules_take_turns_and_end_with_their_volumes(void **state)
+{
+    enum { N = 1000 };
+    rig.new_child_state = CHILD_RUNNING;
+    for (unsigned i = 1; i <= N; i++)
+        set(i, "1d", 1, "/b");
+    for (unsigned before = 0; rig.n_taken < N; before = rig.n_taken) {
+        rig_run(1);
+        assert_in_range(rig.n_taken - before, 1, SNAPSHOT_RUNS_MAX);
+    }
+    assert_int_equal(rig.n_children, BACKUP_RUNS_MAX);
+    rig.volumes_are_deleted = true;
+    rig_run(1);
+    assert_int_equal(json_object_size(catalog_all(rig.catalog, SCHEDULE_KIND)), 0);
+    assert_true(rig.child[0].stopped);
+}
+
+static void only_a_successful_backup_is_followed_by_a_prune(void **state)
+{
+    set(1, "1h", 1, "/b");
+    rig_run(10);
+    assert_string_equal(rig.child[0].command,
+                        "create --json --yes --no-freeze -- vol1@auto-20270115-080001-abc001 /b");
+    assert_string_equal(rig.child[1].command, "prune --json --yes --keep=1 -- /b 1@auto-*-abc001");
+    rig.new_child_state = CHILD_FAILED;
+    rig_run(3 * HOUR);
+    rig_change_leader();
+    assert_true(rig.child[0].may_create && !rig.child[2].may_create);
+    assert_string_equal(shown("error"), "cannot make a backup: on manager-1: no bucket");
+    assert_int_equal(count_children("prune"), 1);
+    assert_in_range(count_children("create"), 20, 40);
+    expect_snapshots("4");
+    assert_non_null(json_object_get(rig.bookmarks, "00000000000000000000000000000001"));
+    rig.new_child_state = CHILD_SUCCEEDED;
+    rig_run(3 * HOUR);
+    assert_string_equal(shown("state"), "ok");
+    assert_int_equal(count_children("prune"), 5);
+    assert_int_equal(json_object_size(rig.bookmarks), 1);
+    assert_non_null(json_object_get(rig.bookmarks, "00000000000000000000000000000006"));
+}
+
+static void a_slow_backup_keeps_its_snapshot_and_delays_no_other(void **state)
+{
+    rig.new_child_state = CHILD_RUNNING;
+    set(1, "2m", 1, "s3://b");
+    rig_run(610);
+    expect_snapshots("1 6");
+    assert_int_equal(rig.n_children, 1);
+    assert_string_equal(shown("state"), "overdue");
+    rig_change_leader();
+    assert_true(rig.child[0].stopped);
+    rig.new_child_state = CHILD_SUCCEEDED;
+    rig_run(5);
+    assert_int_equal(count_children("create"), 2);
+    assert_string_equal(shown("last_backup"), shown("last_snapshot"));
+    assert_string_equal(shown("state"), "ok");
+}
+
+static struct backup_job *add_job(void)
+{
+    json_t *request = json_pack("{ss ss ss ss}", "action", "restore", "target", "/b", "backup",
+                                "--help", "name", "new");
+    return backup_job_add(&rig.scheduler->jobs, request, 0);
+}
+
+static void jobs_are_bounded_and_report_their_ends(void **state)
+{
+    struct backup_jobs *jobs = &rig.scheduler->jobs;
+    struct backup_job *job[BACKUP_JOBS_RUNNING_MAX + 1];
+    rig.new_child_state = CHILD_RUNNING;
+    for (unsigned i = 0; i < ARRAY_LEN(job); i++)
+        job[i] = add_job();
+    rig_run(1);
+    assert_int_equal(rig.n_children, BACKUP_JOBS_RUNNING_MAX);
+    assert_string_equal(rig.child[0].command, "restore --json --yes -- /b --help new");
+    backup_job_cancel(jobs, job[4], "test");
+    backup_job_cancel(jobs, job[3], "test");
+    rig.child[0].output[CHILD_STDERR] = "warning\nthe key is wrong\n{\"done_bytes\":7}";
+    rig.child[0].state = CHILD_FAILED;
+    rig.child[1].output[CHILD_STDOUT] = "garbage";
+    rig.child[1].state = rig.child[2].state = CHILD_SUCCEEDED;
+    rig_run(1);
+    assert_string_equal(job[0]->why.text, "on manager-1: the key is wrong");
+    assert_int_equal(job[0]->done_bytes, 7);
+    assert_true(job[1]->state == BACKUP_FAILED && job[2]->state == BACKUP_DONE);
+    assert_true(job[3]->state == BACKUP_RUNNING && job[4]->state == BACKUP_CANCELED);
+    rig_run(31);
+    assert_true(rig.child[3].killed && job[3]->state == BACKUP_CANCELED);
+    rig.new_child_state = CHILD_SUCCEEDED;
+    for (unsigned i = 0; i < 2 * BACKUP_JOBS_ENDED_MAX; i++)
+        add_job();
+    rig_run(5);
+    assert_int_equal(backup_jobs_count(jobs, BACKUP_DONE), BACKUP_JOBS_ENDED_MAX);
+}
+
+static void bad_requests_are_refused(void **state)
+{
+    static const char *const schedules[] = {
+        "{\"every\":\"1h\"}",
+        "{\"every\":\"1500ms\",\"keep\":1}",
+        "{\"every\":\"1h\",\"keep\":0}",
+        "{\"every\":\"1h\",\"keep\":251}",
+        "{\"every\":\"1h\",\"keep\":1,\"target\":\"\"}",
+        "{\"every\":\"1h\",\"keep\":1,\"target\":\"relative\"}",
+        "{\"every\":\"1h\",\"keep\":1,\"target\":\"s3://key:secret@b/p\"}",
+        "{\"every\":\"1h\",\"keep\":1,\"key_file\":\"/k\"}",
+    };
+    static const char *const jobs[] = {
+        "{\"action\":\"--help\",\"target\":\"/b\"}",
+        "{\"action\":\"create\",\"target\":\"/b\"}",
+        "{\"action\":\"list\",\"target\":\"/b\",\"keep\":1}",
+        "{\"action\":\"prune\",\"target\":\"/b\",\"backup\":\"a@b\",\"keep\":0}",
+        "{\"action\":\"prune\",\"target\":\"/b\",\"backup\":\"\",\"keep\":1}",
+    };
+    struct why why;
+    for (size_t i = 0; i < ARRAY_LEN(schedules); i++)
+        assert_int_equal(rig_set(1, json_loads(schedules[i], 0, NULL)), -1);
+    for (size_t i = 0; i < ARRAY_LEN(jobs); i++) {
+        json_t *request = json_loads(jobs[i], 0, NULL);
+        assert_true(request && backup_request_check(request, &why) < 0);
+        json_decref(request);
+    }
+}
+
+int main(void)
+{
+#define TEST(f) cmocka_unit_test_setup_teardown(f, set_up, tear_down)
+    const struct CMUnitTest tests[] = {
+        TEST(retention_deletes_only_its_own_and_defers_those_with_clones),
+        TEST(a_new_leader_finishes_a_run_and_does_not_repeat_it),
+        TEST(outages_and_jumps_of_the_clock_cause_one_run),
+        TEST(an_old_snapshot_with_the_same_name_is_not_taken_for_the_new_one),
+        TEST(a_failure_deletes_nothing_and_stays_visible),
+        TEST(many_schedules_take_turns_and_end_with_their_volumes),
+        TEST(only_a_successful_backup_is_followed_by_a_prune),
+        TEST(a_slow_backup_keeps_its_snapshot_and_delays_no_other),
+        TEST(jobs_are_bounded_and_report_their_ends),
+        TEST(bad_requests_are_refused),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
