@@ -87,7 +87,7 @@ static inline uint32_t entry_payload_bytes(const struct entry *e)
 /* The cost of a write in credits (P10) is the number of blocks that it takes in the worst case: its
  * own blocks, and four pages of the map for each chunk that it touches. They are the chunk's leaf
  * and history, and the region's pages of heads and of histories. */
-#define CHARGE_MAP_PAGES 2u
+#define CHARGE_MAP_PAGES 4u
 #define CHARGE_MAX_BLOCKS (ENTRY_MAX_BLOCKS + 2 * CHARGE_MAP_PAGES)
 static inline uint32_t write_charge(uint64_t block, uint32_t nblocks)
 {

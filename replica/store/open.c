@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Loads the checkpoint: the group pages, the bitmap and the region table
+/* Loads the checkpoint: the group pages, the bitmap, the region table and the tables of snapshots
  * (docs/internals/store.md#recovery). replay.c then replays the WAL.
  *
  * All values that are read here are checked before use. If one is invalid, the store refuses to
@@ -50,6 +50,45 @@ const char *opening_load_page(void *user, uint32_t page, const void *bytes)
     return "is not used by this version";
 }
 
+static void load_tables(struct store *s);
+
+static void on_table(struct table_reader *r, int err)
+{
+    struct store *s = container_of(r, struct store, opening.tables);
+    struct group *g = s->groups.by_page[s->opening.table_page++];
+    env_end_operation(&s->env);
+    if (err) {
+        replay_refuse(s, err, "extents: the table of snapshots of group %llu %s",
+                      (unsigned long long)g->id,
+                      err == -EBADMSG ? "is damaged in both copies" : "cannot be read");
+        return;
+    }
+    snapshots_load(&g->snapshots, r->table);
+    if (r->damaged || g->dropped) {
+        group_set_table(&s->groups, g, g->dropped ? NULL : table_copy(r->table));
+        env_note_change(&s->env);
+    }
+    r->table = NULL;
+    load_tables(s);
+}
+
+/* Replay needs the tables, because it applies their changes. */
+static void load_tables(struct store *s)
+{
+    struct opening *o = &s->opening;
+    for (; o->table_page < s->groups.n_pages; o->table_page++) {
+        struct group *g = s->groups.by_page[o->table_page];
+        if (!g || g->snapshots.stored.first[0].state == POINTER_NEVER)
+            continue;
+        o->tables.extents = &s->extents;
+        o->tables.fn = on_table;
+        env_begin_operation(&s->env);
+        table_reader_start(&o->tables, &g->snapshots.stored);
+        return;
+    }
+    replay_begin(s);
+}
+
 void opening_on_loaded(void *user, int err, const char *why)
 {
     struct store *s = user;
@@ -59,7 +98,7 @@ void opening_on_loaded(void *user, int err, const char *why)
         replay_refuse(s, -EBADMSG, "meta: checkpoint %llu %s",
                       (unsigned long long)s->meta.root->checkpoint, why);
     else
-        replay_begin(s);
+        load_tables(s);
 }
 
 static void on_start_noted(struct starts *starts, int err)

@@ -98,6 +98,7 @@ static void on_iteration(struct iteration_hook *h)
     } else if (env->ready && !env->dead) {
         run_background_work(s);
     }
+    blocks_resume(&s->blocks);
     if (env->kicked)
         timer_set(env->reactor, &s->again_timer, io_now(env->reactor));
     try_close(s);
@@ -219,8 +220,10 @@ static void init_contents(struct store *s, const struct superblock *sb)
                                 .damage = &s->damage,
                                 .extents = &s->extents,
                                 .on_bad = s->cb.on_bad,
+                                .on_bad_history = s->cb.on_bad_history,
                                 .user = s->cb.user};
     list_init(&s->blocks.ops);
+    list_init(&s->blocks.paused);
 }
 
 static void init_background_work(struct store *s)
@@ -303,6 +306,7 @@ void store_free(struct store *s)
     timer_cancel(r, &s->idle_timer);
     s->env.ready = false;
     replay_free(s);
+    table_reader_free(&s->opening.tables);
     meta_scrub_free(&s->meta_scrub);
     resyncs_free(&s->resyncs);
     repairs_free(&s->repairs);

@@ -84,8 +84,10 @@ struct store_callbacks {
      * The receiver should fetch the blocks from a peer and call store_repair(). Stale blocks are
      * not reported, because the resync fetches them. */
     void (*on_bad)(void *user, uint64_t group, uint64_t block, uint32_t nblocks);
-    /* The snapshots' versions of the chunk that begins at `block` are damaged. It may be NULL. */
-    void (*on_bad_history)(void *user, uint64_t group, uint64_t block);
+    /* Like on_bad, for blocks that a read of the snapshot at slot `view` has found damaged. It may
+     * be NULL. */
+    void (*on_bad_history)(void *user, uint64_t group, uint64_t view, uint64_t block,
+                           uint32_t nblocks);
     /* A WAL write, a flush or other essential I/O has failed. The daemon must exit. */
     void (*on_fatal)(void *user, int err, const char *what);
     void *user;
@@ -250,7 +252,8 @@ void store_resync_start_cancel(struct store *s, uint64_t group);
  *    again.
  *  - -EINVAL: `to` is not above the applied slot, the group is not being drained, the listing is
  *    out of order, or the group does not need a resync.
- *  - -ENOSPC: the listed regions do not fit into the region table. */
+ *  - -ENOSPC: the listed regions do not fit into the region table, or the extents have no space for
+ *    the table of snapshots. */
 MUST_USE int store_resync_start_check(const struct store *s, uint64_t group,
                                       const struct store_resync_start *j);
 /* Begins the resync (docs/internals/resync.md#step-4-move-the-log-position). It asserts that

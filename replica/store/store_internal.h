@@ -22,6 +22,8 @@ struct awaited_record {
 /* The state of recovery. */
 struct opening {
     struct superblock_writer_request flush;
+    struct table_reader tables;
+    uint32_t table_page;    /* The group whose table is being read. */
     uint64_t unknown_group; /* A group that has entries in the WAL, but was never created. */
     const char *problem;    /* Another reason why the WAL is invalid, or NULL. */
     uint32_t fill_page;     /* The group and the slot whose slabs are being read. */

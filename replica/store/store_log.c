@@ -199,8 +199,8 @@ void store_cut(struct store *s, uint64_t group, uint64_t slot, uint64_t seq)
 void store_reserve_entry(struct store *s, const struct group *g, struct slot_info *i)
 {
     const struct entry *e = i->entry;
-    group_reserve(&s->groups, i, budget_charge(e) - (i->large ? e->nblocks : 0));
-    if (e->kind != ENTRY_WRITE)
+    group_reserve(&s->groups, i, budget_charge(g, e) - (i->large ? e->nblocks : 0));
+    if (!group_needs_regions(g, e))
         return;
     map_make_region(&s->map, g->page, e->block / REGION_BLOCKS);
     map_make_region(&s->map, g->page, (e->block + e->nblocks - 1) / REGION_BLOCKS);
@@ -302,10 +302,16 @@ void store_set_peer_stamps(struct store *s, uint64_t group, const struct peer_st
 
 /* ---- apply ---- */
 
-static void apply_membership(struct group *g, const struct entry *e)
+/* The table follows every entry, even if a learner ignores its membership. */
+static void apply_membership(struct store *s, struct group *g, const struct entry *e)
 {
     struct membership m = e->u[0].membership;
+    const struct table_change *change = &e->u[0].table_change;
+    const struct group_table *table = g->snapshots.table;
     m.slot = e->slot;
+    if (change->verb != TABLE_KEEP || m.label.table_version != table_version(table))
+        group_set_table(&s->groups, g,
+                        table_apply(table, change, &m, &(struct log_pos){e->slot, e->e}));
     group_set_committed(g, &m);
     if (g->uncommitted.slot <= e->slot)
         memset(&g->uncommitted, 0, sizeof g->uncommitted);
@@ -319,7 +325,7 @@ void store_apply(struct store *s, struct group *g, uint64_t through)
         struct entry *e = i->entry;
         assert(i->state == SLOT_VALUE && e);
         if (e->kind == ENTRY_MEMBER)
-            apply_membership(g, e);
+            apply_membership(s, g, e);
         else if (e->nblocks > 0)
             blocks_apply(&s->blocks, g, e, i->large);
         g->applied++;

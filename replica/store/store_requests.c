@@ -37,6 +37,25 @@ bool store_lose(struct store *s, uint64_t group, uint64_t block, uint64_t blocks
     return repairs_lose(&s->repairs, group, block, blocks_slot);
 }
 
+/* ---- snapshots ---- */
+
+const struct group_table *store_table(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g ? g->snapshots.table : NULL;
+}
+
+uint64_t store_snapshot_bytes(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g ? s->map.group[g->page].snapshot_blocks * BLOCK_SIZE : 0;
+}
+
+void store_snapshot_space(struct store *s, struct store_snapshot_space *q)
+{
+    blocks_snapshot_space(&s->blocks, q);
+}
+
 /* ---- resync ---- */
 
 uint32_t store_list_regions(const struct store *s, uint64_t group, uint32_t from,
@@ -131,6 +150,11 @@ void store_scrub_set_place(struct store *s, uint64_t group, const struct store_s
     struct group *g = groups_find(&s->groups, group);
     if (!g)
         return;
+    /* Only a restart reads the table's pages. So each pass of the scrub writes them again. */
+    uint32_t blocks = TABLE_COPIES * table_pages_count(g->snapshots.table);
+    if (place->passes != g->scrub.passes && blocks > 0 &&
+        blocks <= budget_spare(&s->budget, LEVEL_OVERWRITE))
+        group_set_table(&s->groups, g, table_copy(g->snapshots.table));
     g->scrub = *place;
     group_touch(&s->groups, g);
     if (soon)

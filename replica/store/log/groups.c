@@ -12,6 +12,7 @@ void groups_init(struct groups *all, struct large *large, uint32_t n_pages)
     all->by_page = store_calloc(n_pages, sizeof(struct group *));
     list_init(&all->active);
     list_init(&all->resyncing);
+    list_init(&all->reclaiming);
     list_init(&all->dropped);
 }
 
@@ -20,6 +21,7 @@ static void group_free(struct groups *all, struct group *g)
     for (uint64_t slot = g->log.base.slot + 1; slot <= g->log.last; slot++)
         group_clear_slot(all, g, slot);
     slot_index_free(&g->log);
+    snapshots_free(&g->snapshots);
     free(g->image);
     free(g);
 }
@@ -44,6 +46,7 @@ static struct group *add(struct groups *all, uint32_t page, uint64_t id)
     list_init(&g->active_link);
     list_init(&g->durable_link);
     list_init(&g->dropped_link);
+    list_init(&g->reclaim_link);
     list_init(&g->resync.link);
     list_init(&g->resync.drain_link);
     all->n_used++;
@@ -67,6 +70,14 @@ struct group *groups_create(struct groups *all, const struct wal_group *created,
     group_set_needs_resync(all, g, membership_has_learner(&g->committed, &g->identity));
     group_touch(all, g);
     return g;
+}
+
+static void note_reclaiming(struct groups *all, struct group *g)
+{
+    if (g->dropped) /* All its blocks are freed anyway. */
+        list_remove(&g->reclaim_link);
+    else if (snapshots_are_reclaiming(&g->snapshots) && list_empty(&g->reclaim_link))
+        list_push_back(&all->reclaiming, &g->reclaim_link);
 }
 
 static bool page_is_valid(const struct group_page *p)
@@ -99,10 +110,17 @@ struct group *groups_load(struct groups *all, uint32_t page, const struct group_
     g->stamps = p->stamps;
     g->scrub = (struct store_scrub_place){
         .next = p->scrub_next, .passes = p->scrub_passes, .done_at = p->scrub_done_at};
+    g->snapshots.reclaim = p->reclaim;
+    memcpy(g->snapshots.stored.first, p->table, sizeof p->table);
+    if (p->table_version > 0) { /* The rows are read later, if there are any. */
+        g->snapshots.table = store_calloc(1, sizeof *g->snapshots.table);
+        g->snapshots.table->version = p->table_version;
+    }
     g->resync.anew = p->flags & GROUP_FLAG_ANEW;
     g->resync.since = p->since;
     g->resync.start = p->resync_start;
     g->dropped = dropped;
+    note_reclaiming(all, g);
     if (dropped) {
         slot_index_set_base(&g->log, &p->applied);
         list_push_back(&all->dropped, &g->dropped_link);
@@ -125,7 +143,7 @@ void groups_drop(struct groups *all, struct group *g)
     slot_index_set_base(&g->log, &(struct log_pos){.slot = g->applied});
     memset(&g->history, 0, sizeof g->history);
     g->replayed_commit = 0;
-    group_touch(all, g);
+    group_set_table(all, g, NULL);
 }
 
 void groups_release(struct groups *all, struct group *g)
@@ -140,6 +158,23 @@ void groups_release(struct groups *all, struct group *g)
 }
 
 /* ---- one group ---- */
+
+void group_set_table(struct groups *all, struct group *g, struct group_table *table)
+{
+    snapshots_replace(&g->snapshots, table);
+    all->reserved_blocks -= g->table_reserved;
+    g->table_reserved = TABLE_COPIES * table_pages_count(table);
+    all->reserved_blocks += g->table_reserved;
+    note_reclaiming(all, g);
+    group_touch(all, g);
+}
+
+void group_reclaim(struct groups *all, struct group *g, uint64_t slot)
+{
+    snapshots_request_reclaim(&g->snapshots, slot);
+    note_reclaiming(all, g);
+    group_touch(all, g);
+}
 
 /* Derives `retired` from the memberships, as the acceptor does. The store keeps the flag so that it
  * outlives those memberships. */
@@ -237,4 +272,6 @@ void group_fill_page(const struct group *g, struct group_page *ret)
     ret->scrub_next = g->scrub.next;
     ret->scrub_passes = g->scrub.passes;
     ret->scrub_done_at = g->scrub.done_at;
+    ret->reclaim = g->snapshots.reclaim;
+    ret->table_version = table_version(g->snapshots.table);
 }

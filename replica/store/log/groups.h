@@ -14,6 +14,7 @@
 #include "replica/store/common/requests.h"
 #include "replica/store/log/large.h"
 #include "replica/store/log/slot_index.h"
+#include "replica/store/map/snapshots.h"
 
 #define STORE_SLOTS_MAX (1u << 18) /* The limit on the length of a group's log. */
 
@@ -67,6 +68,9 @@ struct group {
     struct divergence_record divergence;
     struct peer_stamps stamps;
     struct store_scrub_place scrub;
+    struct snapshots snapshots;
+    uint32_t table_reserved, frozen_table_reserved; /* Blocks for the table's next pages. */
+    struct list reclaim_link; /* In groups.reclaiming while it has a reclaim pass. */
     struct group_resync resync;
     uint32_t n_repairs; /* The repairs that wait for `applied`. */
 
@@ -98,8 +102,8 @@ struct groups {
     struct hash by_id;      /* It does not have dropped groups. */
     struct group **by_page; /* NULL if the page is free. */
     uint32_t n_pages, n_used, first_free;
-    struct list active, resyncing, dropped;
-    uint64_t reserved_blocks; /* For all entries that are not applied. */
+    struct list active, resyncing, reclaiming, dropped;
+    uint64_t reserved_blocks; /* For the entries that are not applied, and for changed tables. */
 };
 
 void groups_init(struct groups *all, struct large *large, uint32_t n_pages);
@@ -140,6 +144,22 @@ static inline uint64_t group_commit(const struct group *g)
     return max_u64(g->replayed_commit, g->applied);
 }
 
+static inline bool group_is_clone(const struct group *g)
+{
+    return g->committed.label.flags & LABEL_CLONE;
+}
+
+/* Returns true if the entry is recorded even where the group has never been written. */
+static inline bool group_needs_regions(const struct group *g, const struct entry *e)
+{
+    return e->kind == ENTRY_WRITE || (e->nblocks > 0 && group_is_clone(g));
+}
+
+/* Replaces the table of snapshots, and takes ownership of `table`, which may be NULL. The next
+ * checkpoint stores it and begins to free the data of the snapshots that it lacks. */
+void group_set_table(struct groups *all, struct group *g, struct group_table *table);
+/* Requests a reclaim pass over the versions that snapshots from this slot on saw. */
+void group_reclaim(struct groups *all, struct group *g, uint64_t slot);
 /* Ignores a membership that is older than the current one. A learner meets such memberships in the
  * log that it fetches. */
 void group_set_committed(struct group *g, const struct membership *m);

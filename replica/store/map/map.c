@@ -7,18 +7,26 @@
 /* The number of reads that one hold has in flight. */
 #define HOLD_READS_MAX 16u
 
-/* The row tells which chunks of a rotten page of heads were never written. */
+/* The row tells which chunks of a region's rotten page were never written. One unknown version
+ * stands for all versions of a lost history. */
 static void on_rotten(void *user, struct cached_page *p)
 {
     struct map *m = user;
-    if (p->id.chunk != PAGE_OF_HEADS) {
-        m->cb.on_rotten(m->cb.user, p->id.group_page, p->id.chunk);
+    struct pointer unknown = p->page->pointer[0];
+    struct pointer history = version_pack(&(struct version){unknown, unknown.birth});
+    if (p->id.chunk < PAGE_OF_HISTORIES) {
+        if (p->id.role == PAGE_HISTORY)
+            *p->page = (struct map_page){.pointer[0] = history};
+        if (p->id.role == PAGE_LEAF)
+            m->cb.on_rotten(m->cb.user, p->id.group_page, p->id.chunk);
         return;
     }
     const struct region *r = map_find_region(m, p->id.group_page, p->id.region);
-    for (unsigned i = 0; i < REGION_CHUNKS; i++)
-        if (!bit_get(r->row.present, i))
-            p->page->pointer[i] = (struct pointer){0};
+    *p->page = (struct map_page){0};
+    bits_for_each(i, r->row.present, REGION_CHUNKS)
+        p->page->pointer[i] = p->id.chunk == PAGE_OF_HEADS ? unknown : history;
+    if (p->id.chunk == PAGE_OF_HISTORIES)
+        return;
     bits_for_each(i, r->row.present, REGION_CHUNKS)
         m->cb.on_rotten(m->cb.user, p->id.group_page, (uint64_t)p->id.region * REGION_CHUNKS + i);
 }
@@ -60,6 +68,7 @@ static struct region *insert(struct map *m, const struct region_row *row, uint32
     memmove(group->ref + at + 1, group->ref + at, (group->n++ - at) * sizeof *group->ref);
     group->ref[at] = (struct region_ref){row->region, r};
     group->used_blocks += row->used_blocks;
+    group->snapshot_blocks += row->snapshot_blocks;
     group->stale_chunks += bits_count(row->stale, REGION_CHUNKS);
     m->table[index] = r;
     m->n_used++;
@@ -71,12 +80,15 @@ const char *map_load_page(struct map *m, uint32_t page, const struct regions_pag
     for (uint32_t i = 0; i < ROWS_PER_PAGE; i++) {
         const struct region_row *row = &p->row[i];
         bool present = bits_any(row->present, REGION_CHUNKS);
+        bool histories = row->histories.state != POINTER_NEVER;
         if (!present && !bits_any(row->stale, REGION_CHUNKS))
             continue;
         if (row->group_page >= m->n_groups || row->region >= GROUP_BLOCKS_MAX / REGION_BLOCKS ||
-            row->heads.state != (present ? POINTER_DATA : POINTER_NEVER))
+            row->heads.state != (present ? POINTER_DATA : POINTER_NEVER) ||
+            (histories && (!present || row->histories.state != POINTER_DATA)))
             return "has invalid values";
-        if (present && !allocator_is_mapped(m->cache.allocator, row->heads.place))
+        if ((present && !allocator_is_mapped(m->cache.allocator, row->heads.place)) ||
+            (histories && !allocator_is_mapped(m->cache.allocator, row->histories.place)))
             return "refers to a block that is not in use";
         insert(m, row, page * ROWS_PER_PAGE + i, m->group[row->group_page].n);
     }
@@ -152,6 +164,7 @@ void map_remove_region(struct map *m, struct region *r)
     assert(region_is_empty(r) && group->ref[at].region == r);
     memmove(group->ref + at, group->ref + at + 1, (--group->n - at) * sizeof *group->ref);
     group->used_blocks -= r->row.used_blocks;
+    group->snapshot_blocks -= r->row.snapshot_blocks;
     if (group->n == 0) {
         free(group->ref);
         *group = (struct map_group){0};
@@ -176,19 +189,29 @@ void map_set_stale(struct map *m, struct region *r, unsigned chunk, bool stale)
     map_mark_dirty(m, r);
 }
 
+static void add_count(uint32_t *of_row, uint64_t *of_group, int64_t blocks)
+{
+    if (blocks < -(int64_t)*of_row) /* The counts are only for information. */
+        blocks = -(int64_t)*of_row;
+    *of_row += (uint32_t)blocks;
+    *of_group += (uint64_t)blocks;
+}
+
 void map_add_used(struct map *m, struct region *r, int64_t blocks)
 {
-    if (blocks < -(int64_t)r->row.used_blocks) /* The count is only for information. */
-        blocks = -(int64_t)r->row.used_blocks;
-    r->row.used_blocks += (uint32_t)blocks;
-    m->group[r->row.group_page].used_blocks += (uint64_t)blocks;
+    add_count(&r->row.used_blocks, &m->group[r->row.group_page].used_blocks, blocks);
+}
+
+void map_add_snapshot_blocks(struct map *m, struct region *r, int64_t blocks)
+{
+    add_count(&r->row.snapshot_blocks, &m->group[r->row.group_page].snapshot_blocks, blocks);
 }
 
 /* ---- pointers ---- */
 
 struct cached_page *map_leaf(const struct map *m, const struct pointer *head)
 {
-    if (head->state != POINTER_DATA)
+    if (!pointer_has_page(head))
         return NULL;
     struct cached_page *p = page_cache_find(&m->cache, head->place);
     assert(p && !p->reading && p->pins > 0);
@@ -206,6 +229,48 @@ struct pointer map_head(const struct map *m, const struct region *r, unsigned ch
         return (struct pointer){0};
     return map_heads(m, r)->page->pointer[chunk];
 }
+
+struct pointer map_history_pointer(const struct map *m, const struct region *r, unsigned chunk)
+{
+    if (!r || !bit_get(r->row.present, chunk) || r->row.histories.state != POINTER_DATA)
+        return (struct pointer){0};
+    return map_leaf(m, &r->row.histories)->page->pointer[chunk];
+}
+
+/* Returns the chunk's packed versions, which end at a pointer with birth 0 or after *ret_most. */
+static const struct pointer *packed_versions(const struct map *m, const struct pointer *history,
+                                             unsigned *ret_most)
+{
+    *ret_most = history->state == POINTER_HISTORY ? PAGE_POINTERS : 1;
+    return history->state == POINTER_HISTORY ? map_leaf(m, history)->page->pointer : history;
+}
+
+struct pointer map_version(const struct map *m, const struct region *r, unsigned chunk,
+                           uint64_t view)
+{
+    if (!r || view > r->row.histories.birth)
+        return map_head(m, r, chunk);
+    struct pointer history = map_history_pointer(m, r, chunk);
+    unsigned most = 0;
+    const struct pointer *p = view <= history.birth ? packed_versions(m, &history, &most) : NULL;
+    for (unsigned i = 0; i < most; i++)
+        if (p[i].birth >= view)
+            return version_unpack(&p[i]).pointer;
+    return map_head(m, r, chunk);
+}
+
+void map_history(const struct map *m, const struct region *r, unsigned chunk, struct history *ret)
+{
+    struct pointer history = map_history_pointer(m, r, chunk);
+    unsigned most, n = 0;
+    const struct pointer *p = packed_versions(m, &history, &most);
+    for (; n < most && p[n].birth > (n > 0 ? ret->version[n - 1].until : 0); n++)
+        ret->version[n] = version_unpack(&p[n]);
+    ret->version[n] = (struct version){map_head(m, r, chunk), VIEW_HEAD};
+    ret->n = n + 1;
+}
+
+/* ---- holds ---- */
 
 /* A hold has a pin for the heads of its first and its second region, and one for each leaf. */
 static uint32_t n_pins(const struct map_hold *h)
@@ -225,49 +290,111 @@ static void unpin(const struct map_hold *h, struct held_page *pin)
         page_cache_chill(left);
 }
 
-static struct cached_page *pin_page(struct map_hold *h, uint32_t i, const struct pointer *to,
-                                    const struct page_id *id)
-{
-    struct held_page *pin = &h->pin[i];
-    if (pin->page && pin->page->listed && pin->page->self.place == to->place)
-        return pin->page;
-    struct cached_page *p = page_cache_get(&h->map->cache, to, id);
-    unpin(h, pin);
-    *pin = (struct held_page){.page = p, .was_read = p->reading};
-    return p;
-}
+/* One attempt to pin all pages of a hold. */
+struct search {
+    struct map_hold *hold;
+    struct cached_page *awaited; /* The first page that is still being read. */
+    uint32_t reads, n_past;
+};
 
-/* Pins the pages of the range, and returns the first that is still being read, or NULL. It begins
- * from the start each time, because write-back may have changed the map during a wait. */
-static struct cached_page *pin_range(struct map_hold *h)
+/* Returns true if the page is in memory. */
+static bool pin_page(struct search *s, struct held_page *pin, const struct pointer *to,
+                     const struct page_id *id)
 {
-    struct cached_page *awaited = NULL;
-    uint32_t reads = 0;
-    for (uint32_t i = 0; i < h->n_chunks && reads < HOLD_READS_MAX; i++) {
-        uint64_t chunk = h->chunk + i, number = chunk / REGION_CHUNKS;
-        const struct region *r = map_find_region(h->map, h->group_page, number);
-        if (!r || r->row.heads.state != POINTER_DATA ||
-            !(h->with_heads || bit_get(r->row.present, chunk % REGION_CHUNKS)))
-            continue;
-        struct page_id id = {h->group_page, r->row.region, PAGE_OF_HEADS};
-        struct cached_page *p = pin_page(h, number != h->chunk / REGION_CHUNKS, &r->row.heads, &id);
-        const struct pointer *head = &p->page->pointer[chunk % REGION_CHUNKS];
-        id.chunk = chunk;
-        if (!p->reading && !h->heads_only && head->state == POINTER_DATA)
-            p = pin_page(h, 2 + i, head, &id);
-        reads += p->reading;
-        if (p->reading && !awaited)
-            awaited = p;
+    struct cached_page *p = pin->page;
+    if (!p || !p->listed || p->self.place != to->place) {
+        p = page_cache_get(&s->hold->map->cache, to, id);
+        unpin(s->hold, pin);
+        *pin = (struct held_page){.page = p, .was_read = p->reading};
     }
-    return awaited;
+    s->reads += p->reading;
+    if (p->reading && !s->awaited)
+        s->awaited = p;
+    return !p->reading;
 }
 
+static bool pin_past(struct search *s, const struct pointer *to, const struct page_id *id)
+{
+    struct map_hold *h = s->hold;
+    h->past = store_reserve(h->past, &h->cap_past, s->n_past + 1, sizeof *h->past);
+    h->n_past = (uint32_t)max_u64(h->n_past, s->n_past + 1);
+    return pin_page(s, &h->past[s->n_past++], to, id);
+}
+
+/* Pins the pages that list the chunk's versions from `view` on. Returns true if they are in
+ * memory. */
+static bool pin_history(struct search *s, const struct region *r, uint64_t chunk, uint64_t view)
+{
+    struct page_id id = {r->row.group_page, r->row.region, PAGE_OF_HISTORIES, PAGE_LEAF};
+    if (r->row.histories.state != POINTER_DATA || view > r->row.histories.birth)
+        return true;
+    if (!pin_past(s, &r->row.histories, &id))
+        return false;
+    struct pointer history = map_history_pointer(s->hold->map, r, chunk % REGION_CHUNKS);
+    id.chunk = chunk;
+    id.role = PAGE_HISTORY;
+    return history.state != POINTER_HISTORY || view > history.birth || pin_past(s, &history, &id);
+}
+
+static void pin_leaf(struct search *s, uint64_t chunk, const struct pointer *to, bool is_head)
+{
+    struct map_hold *h = s->hold;
+    struct page_id id = {h->group_page, (uint32_t)(chunk / REGION_CHUNKS), chunk,
+                         is_head ? PAGE_LEAF : PAGE_FROZEN_LEAF};
+    if (to->state != POINTER_DATA)
+        return;
+    if (is_head)
+        pin_page(s, &h->pin[2 + chunk - h->chunk], to, &id);
+    else
+        pin_past(s, to, &id);
+}
+
+static void pin_versions(struct search *s, const struct region *r, uint64_t chunk)
+{
+    const struct map_hold *h = s->hold;
+    struct history history;
+    map_history(h->map, r, chunk % REGION_CHUNKS, &history);
+    for (uint32_t i = 0; i < history.n && s->reads < HOLD_READS_MAX; i++) {
+        bool is_head = i + 1 == history.n;
+        if (h->versions == VERSIONS_ALL || (is_head && h->view == VIEW_HEAD) ||
+            history_is_near_unseen(&history, i, h->views))
+            pin_leaf(s, chunk, &history.version[i].pointer, is_head);
+    }
+}
+
+static void pin_chunk(struct search *s, const struct region *r, uint64_t chunk)
+{
+    struct map_hold *h = s->hold;
+    struct page_id id = {h->group_page, r->row.region, PAGE_OF_HEADS, PAGE_LEAF};
+    if (!pin_page(s, &h->pin[id.region != h->chunk / REGION_CHUNKS], &r->row.heads, &id))
+        return;
+    struct pointer head = map_head(h->map, r, chunk % REGION_CHUNKS);
+    uint64_t view = h->versions != VERSIONS_OF_VIEW ? 0 : h->view ? h->view : VIEW_HEAD;
+    if ((h->born_after > 0 && head.birth <= h->born_after) || !pin_history(s, r, chunk, view) ||
+        h->heads_only)
+        return;
+    if (h->versions != VERSIONS_OF_VIEW) {
+        pin_versions(s, r, chunk);
+        return;
+    }
+    struct pointer version = map_version(h->map, r, chunk % REGION_CHUNKS, view);
+    pin_leaf(s, chunk, &version, pointer_equal(&version, &head));
+}
+
+/* It begins from the start each time, because write-back may have changed the map during a wait. */
 static bool try_hold(struct map_hold *h)
 {
-    struct cached_page *awaited = pin_range(h);
-    if (awaited)
-        page_cache_wait(awaited, &h->waiter);
-    return !awaited;
+    struct search s = {.hold = h};
+    for (uint64_t chunk = h->chunk; chunk < h->chunk + h->n_chunks && s.reads < HOLD_READS_MAX;
+         chunk++) {
+        const struct region *r = map_find_region(h->map, h->group_page, chunk / REGION_CHUNKS);
+        if (r && r->row.heads.state == POINTER_DATA &&
+            (h->with_heads || bit_get(r->row.present, chunk % REGION_CHUNKS)))
+            pin_chunk(&s, r, chunk);
+    }
+    if (s.awaited)
+        page_cache_wait(s.awaited, &h->waiter);
+    return !s.awaited;
 }
 
 static void on_page(struct page_waiter *w)
@@ -295,6 +422,11 @@ void map_release(struct map_hold *h)
         return;
     list_remove(&h->waiter.link);
     list_remove(&h->link);
+    for (uint32_t i = h->n_past; i-- > 0;)
+        unpin(h, &h->past[i]);
+    free(h->past);
+    h->past = NULL;
+    h->n_past = h->cap_past = 0;
     for (uint32_t i = n_pins(h); i-- > 0;)
         unpin(h, &h->pin[i]);
     if (h->pin != h->few)

@@ -1,17 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The map translates a group's blocks to places (docs/internals/store.md#map). It has three levels:
  * a row of the region table, which is always in memory, the region's page of heads, and a leaf for
- * each chunk. A group is named by the number of its page in meta.
+ * each chunk. A region's page of histories leads to the frozen versions of its chunks, which only
+ * snapshots see (docs/internals/snapshots.md#histories). A group is named by the number of its page
+ * in meta.
  *
  * Invariants:
  *  - Only write-back changes pointers (N4).
- *  - A row's `present` bits name exactly the chunks whose head is not NEVER.
+ *  - A row's `present` bits name exactly the chunks whose head is not NEVER or that have a
+ *    history.
  *  - A region exists before an entry or a peer's block for it is accepted, so write-back always
  *    finds a row. The row is stored only while a chunk is present or stale. */
 #ifndef QBD_REPLICA_STORE_MAP_MAP_H
 #define QBD_REPLICA_STORE_MAP_MAP_H
 
 #include "replica/store/map/page_cache.h"
+#include "replica/store/map/views.h"
 
 struct region {
     struct region_row row;
@@ -27,14 +31,14 @@ struct region_ref {
 struct map_group {
     struct region_ref *ref; /* In ascending order. */
     uint32_t n, cap;
-    uint64_t used_blocks, stale_chunks; /* Totals of the rows. */
-    uint64_t settled_chunks;            /* The stale chunks that are settled in the overlay. */
+    uint64_t used_blocks, snapshot_blocks, stale_chunks; /* Totals of the rows. */
+    uint64_t settled_chunks; /* The stale chunks that are settled in the overlay. */
 };
 
 struct map_callbacks {
     /* The contents of this page of the region table have changed. */
     void (*on_dirty)(void *user, uint32_t page);
-    /* The chunk's pointers were lost with a rotten page. They are UNKNOWN now. */
+    /* The pointers of the chunk's head were lost with a rotten page. They are UNKNOWN now. */
     void (*on_rotten)(void *user, uint32_t group_page, uint64_t chunk);
     void *user;
 };
@@ -49,6 +53,15 @@ struct map {
     struct list holds;
 };
 
+/* The versions of a chunk that a hold covers. */
+enum hold_versions {
+    VERSIONS_OF_VIEW, /* The version that `view` sees. */
+    VERSIONS_ALL,
+    /* The history, each version that none of `views` sees, and its successor. The head is covered
+     * too if `view` is VIEW_HEAD. */
+    VERSIONS_UNSEEN,
+};
+
 /* Keeps the pages for a range of chunks in memory. The caller embeds the struct. */
 struct map_hold {
     /* Set by the caller. All other fields must be zero. */
@@ -59,6 +72,10 @@ struct map_hold {
     bool heads_only;   /* Leaves are not needed. */
     bool with_heads;   /* The heads are needed even if the chunks are not present. */
     bool once;         /* Pages that this hold had to read are evicted first. */
+    enum hold_versions versions;
+    uint64_t view; /* With VERSIONS_OF_VIEW, 0 also means the head. */
+    const struct views *views;
+    uint64_t born_after; /* If not 0, chunks that have not changed since need only their heads. */
     /* Private to the map. */
     struct map *map;
     struct list link;
@@ -67,6 +84,9 @@ struct map_hold {
         struct cached_page *page;
         bool was_read;
     } * pin, few[4];
+    /* The pages that are reached through the histories, in the order of the search. */
+    struct held_page *past;
+    uint32_t n_past, cap_past;
 };
 
 void map_init(struct map *m, struct store_env *env, const struct extents *extents,
@@ -93,6 +113,7 @@ void map_remove_region(struct map *m, struct region *r);
 void map_mark_dirty(struct map *m, const struct region *r);
 void map_set_stale(struct map *m, struct region *r, unsigned chunk, bool stale);
 void map_add_used(struct map *m, struct region *r, int64_t blocks);
+void map_add_snapshot_blocks(struct map *m, struct region *r, int64_t blocks);
 
 static inline bool region_is_empty(const struct region *r)
 {
@@ -118,5 +139,30 @@ struct cached_page *map_heads(const struct map *m, const struct region *r);
 struct cached_page *map_leaf(const struct map *m, const struct pointer *head);
 /* Returns the pointer to a chunk that a hold covers. `r` may be NULL. */
 struct pointer map_head(const struct map *m, const struct region *r, unsigned chunk);
+/* Returns the chunk's pointer in the page of histories. The hold must not be for the head alone. */
+struct pointer map_history_pointer(const struct map *m, const struct region *r, unsigned chunk);
+/* Like map_head(), for the version that a view sees. */
+struct pointer map_version(const struct map *m, const struct region *r, unsigned chunk,
+                           uint64_t view);
+
+/* A chunk's versions, oldest first. The last one is the head, whose `until` is VIEW_HEAD. */
+struct history {
+    uint32_t n;
+    struct version version[PAGE_POINTERS + 1];
+};
+void map_history(const struct map *m, const struct region *r, unsigned chunk, struct history *ret);
+
+/* Returns true if the head or one of the snapshots sees version i. */
+static inline bool history_is_seen(const struct history *h, uint32_t i, const struct views *views)
+{
+    return views_next(views, i > 0 ? h->version[i - 1].until + 1 : 0) <= h->version[i].until;
+}
+
+/* Returns true if a hold with VERSIONS_UNSEEN covers version i in any case. */
+static inline bool history_is_near_unseen(const struct history *h, uint32_t i,
+                                          const struct views *views)
+{
+    return !history_is_seen(h, i, views) || (i > 0 && !history_is_seen(h, i - 1, views));
+}
 
 #endif

@@ -52,18 +52,70 @@ bool overlay_has_group(const struct overlay *o, uint32_t group_page)
            generation_has_group(&o->frozen, group_page);
 }
 
-struct pointer overlay_merge(const struct pointer *old, const struct overlay_block *change)
+static struct overlay_fact *fact_at(const struct overlay_facts *facts, uint32_t link)
 {
-    struct pointer p = change->pointer;
-    if (p.state == OVERLAY_ZEROED)
-        p.state = POINTER_ZERO;
-    else if (p.state == POINTER_ZERO && pointer_has_place(old))
-        p.place = old->place;
-    else if (p.state == POINTER_ZERO)
-        p.state = POINTER_HOLE;
-    else if (p.state == POINTER_LOST && p.birth == 0)
-        p.birth = old->birth;
-    return p;
+    return link ? &facts->fact[link - 1] : NULL;
+}
+
+const struct overlay_fact *overlay_next_fact(const struct overlay_chunk *c, unsigned i,
+                                             const struct overlay_fact *f)
+{
+    const struct overlay_facts *facts = c ? c->facts : NULL;
+    if (!facts)
+        return NULL;
+    if (f != fact_at(facts, facts->last[FACTS_OF_CHUNK]))
+        return fact_at(facts, f ? f->next : facts->first[FACTS_OF_CHUNK]);
+    return fact_at(facts, facts->first[i]);
+}
+
+static void apply(struct overlay_state *s, const struct overlay_block *change,
+                  const struct views *views)
+{
+    struct pointer old = s->pointer, *p = &s->pointer;
+    *p = change->pointer;
+    if (p->state == POINTER_ZERO && pointer_has_place(&old) &&
+        !views_see(views, old.birth, p->birth)) {
+        p->place = old.place;
+        return;
+    }
+    if (p->state == POINTER_ZERO)
+        p->state = POINTER_HOLE;
+    else if (p->state == OVERLAY_ZEROED)
+        p->state = POINTER_ZERO;
+    else if (p->state == POINTER_LOST && p->birth == 0)
+        p->birth = old.birth;
+    s->source = pointer_has_place(p) ? change : NULL;
+}
+
+/* Only a ZERO depends on the earlier layers. */
+static void apply_layers(const struct overlay_chunk *c, unsigned i, const struct views *views,
+                         struct overlay_state *s)
+{
+    const struct overlay_block *change = NULL;
+    while (c && !(change = overlay_get(c, i)))
+        c = c->earlier;
+    if (!change)
+        return;
+    if (change->pointer.state == POINTER_ZERO)
+        apply_layers(c->earlier, i, views, s);
+    apply(s, change, views);
+    s->through = VIEW_HEAD;
+}
+
+void overlay_resolve(const struct overlay_chunk *c, unsigned i, uint64_t view,
+                     const struct views *views, struct overlay_state *s)
+{
+    if (!c)
+        return;
+    apply_layers(overlay_layer_of(c, view), i, views, s);
+    for (const struct overlay_fact *f = NULL; c->facts && (f = overlay_next_fact(c, i, f));) {
+        const struct pointer *p = &f->block.pointer;
+        uint64_t from = p->state == POINTER_LOST && p->birth == 0 ? f->through : p->birth;
+        if (from > view || min_u64(s->pointer.birth, view) > f->through)
+            continue;
+        apply(s, &f->block, views);
+        s->through = f->through;
+    }
 }
 
 /* ---- changes ---- */
@@ -89,15 +141,45 @@ struct overlay_chunk *overlay_change(struct overlay *o, uint32_t group_page, uin
     return *c;
 }
 
-/* Each buffered block may need a new place. A chunk needs no leaf if all its blocks get the same
+static void add_need(struct overlay *o, struct overlay_chunk *c, int64_t blocks)
+{
+    c->need += (uint32_t)blocks;
+    o->active.need += (uint64_t)blocks;
+}
+
+/* Each buffered block may need a new place. A layer needs no leaf if all its blocks get the same
  * pointer, which is not certain for ZERO. */
 static void update_need(struct overlay *o, struct overlay_chunk *c)
 {
-    bool leaf = bits_any(c->set, CHUNK_BLOCKS) || c->rewrite ||
+    bool leaf = bits_any(c->set, CHUNK_BLOCKS) || c->rewrite || c->facts ||
                 (c->filled && c->fill.pointer.state == POINTER_ZERO);
-    o->active.need -= c->need;
-    c->need = c->n_buffered + leaf;
-    o->active.need += c->need;
+    add_need(o, c, (int64_t)c->n_buffered + leaf - c->layer_need);
+    c->layer_need = c->n_buffered + leaf;
+}
+
+void overlay_seal_layer(struct overlay *o, struct overlay_chunk *c, uint64_t snapshot)
+{
+    if (c->changed_at == 0 || c->changed_at > snapshot)
+        return;
+    struct overlay_chunk *earlier = memcpy(pool_get(&o->chunks), c, sizeof *c);
+    earlier->facts = NULL;
+    memset(c, 0, offsetof(struct overlay_chunk, earlier));
+    c->filled = false;
+    c->earlier = earlier;
+    c->n_earlier += c->n_earlier < UINT16_MAX;
+    o->active.most_layers = (uint32_t)max_u64(o->active.most_layers, c->n_earlier);
+    count_bytes(o, sizeof *c);
+}
+
+void overlay_reserve_history(struct overlay *o, uint32_t group_page, uint64_t number,
+                             uint32_t pages)
+{
+    struct overlay_region *r = overlay_find_region(&o->active, group_page, number / REGION_CHUNKS);
+    struct overlay_chunk *c = r->chunk[number % REGION_CHUNKS];
+    o->active.need += !r->histories;
+    r->histories = true;
+    add_need(o, c, (int64_t)minus_u64(pages, c->history_pages));
+    c->history_pages = (uint16_t)max_u64(pages, c->history_pages);
 }
 
 static struct overlay_block *slot_of(struct overlay_chunk *c, unsigned i)
@@ -141,8 +223,6 @@ static struct overlay_block combine(const struct overlay_block *old, struct over
         change.buf = old->buf;
     } else if (p->state == POINTER_ZERO && old->pointer.state != POINTER_ZERO) {
         p->state = POINTER_HOLE;
-    } else if (p->state == POINTER_LOST && p->birth == 0) {
-        p->birth = old->pointer.birth;
     }
     return change;
 }
@@ -173,7 +253,6 @@ void overlay_set_range(struct overlay *o, struct overlay_chunk *c, unsigned firs
                        const struct pointer *to)
 {
     assert(to->state != POINTER_DATA && n > 0 && first + n <= CHUNK_BLOCKS);
-    assert(to->state != POINTER_LOST || to->birth > 0); /* One pointer cannot keep many births. */
     struct overlay_block change = {.pointer = *to};
     /* The effect of ZERO depends on each block's earlier change. */
     if (n < CHUNK_BLOCKS || (to->state == POINTER_ZERO && bits_any(c->set, CHUNK_BLOCKS))) {
@@ -185,6 +264,33 @@ void overlay_set_range(struct overlay *o, struct overlay_chunk *c, unsigned firs
     c->fill = combine(c->filled ? &c->fill : NULL, change);
     c->filled = true;
     c->changed_at = max_u64(c->changed_at, to->birth);
+    update_need(o, c);
+}
+
+void overlay_add_fact(struct overlay *o, struct overlay_chunk *c, unsigned i,
+                      const struct overlay_block *b, uint64_t through)
+{
+    assert(i <= FACTS_OF_CHUNK && b->pointer.birth <= through);
+    assert(!b->buf == (b->pointer.state != POINTER_DATA));
+    assert(i < FACTS_OF_CHUNK || (!pointer_has_place(&b->pointer) &&
+                                  (b->pointer.state != POINTER_LOST || b->pointer.birth > 0)));
+    if (!c->facts) {
+        c->facts = store_calloc(1, sizeof *c->facts);
+        count_bytes(o, sizeof *c->facts);
+    }
+    struct overlay_facts *facts = c->facts;
+    uint32_t cap = facts->cap;
+    facts->fact = store_reserve(facts->fact, &facts->cap, facts->n + 1, sizeof *facts->fact);
+    facts->fact[facts->n++] = (struct overlay_fact){.block = *b, .through = through};
+    *(facts->last[i] ? &fact_at(facts, facts->last[i])->next : &facts->first[i]) = facts->n;
+    facts->last[i] = facts->n;
+    facts->changed_at = max_u64(facts->changed_at, b->pointer.birth);
+    count_bytes(o, (facts->cap - cap) * sizeof *facts->fact + (b->buf ? BLOCK_SIZE : 0));
+    if (b->buf) {
+        buf_ref(b->buf);
+        facts->n_buffered++;
+        add_need(o, c, 1);
+    }
     update_need(o, c);
 }
 
@@ -223,21 +329,54 @@ struct overlay_region **overlay_freeze(struct overlay *o, uint32_t *ret_n)
     return list_regions(&o->frozen);
 }
 
+void overlay_date_losses(struct overlay_chunk *c, unsigned i,
+                         uint64_t (*birth_at)(void *user, unsigned i, uint64_t slot), void *user)
+{
+    struct overlay_facts *facts = c->facts;
+    for (struct overlay_fact *f = fact_at(facts, facts->first[i]); f; f = fact_at(facts, f->next))
+        if (f->block.pointer.state == POINTER_LOST && f->block.pointer.birth == 0)
+            f->block.pointer.birth = max_u64(min_u64(birth_at(user, i, f->through), f->through), 1);
+}
+
+static void free_facts(struct overlay_generation *g, struct overlay_facts *facts)
+{
+    if (!facts)
+        return;
+    for (uint32_t i = 0; i < facts->n; i++)
+        buf_unref(facts->fact[i].block.buf);
+    g->bytes -=
+        sizeof *facts + facts->cap * sizeof *facts->fact + (uint64_t)facts->n_buffered * BLOCK_SIZE;
+    free(facts->fact);
+    free(facts);
+}
+
+void overlay_drop_facts(struct overlay *o, struct overlay_chunk *c)
+{
+    add_need(o, c, -(int64_t)c->facts->n_buffered);
+    free_facts(&o->active, c->facts);
+    c->facts = NULL;
+    update_need(o, c);
+}
+
 void overlay_remove_frozen(struct overlay *o, struct overlay_region *r, unsigned chunk)
 {
     struct overlay_generation *g = &o->frozen;
     struct overlay_chunk *c = r->chunk[chunk];
-    clear_blocks(o, g, c);
     g->need -= c->need;
-    g->bytes -= sizeof *c;
     g->n_chunks--;
-    pool_put(&o->chunks, c);
+    free_facts(g, c->facts);
+    for (struct overlay_chunk *earlier; c; c = earlier) {
+        earlier = c->earlier;
+        clear_blocks(o, g, c);
+        g->bytes -= sizeof *c;
+        pool_put(&o->chunks, c);
+    }
     r->chunk[chunk] = NULL;
     bit_clear(r->changed, chunk);
     if (bits_any(r->changed, REGION_CHUNKS))
         return;
     hash_remove(&g->regions, key_of(r->group_page, r->number));
-    g->need--;
+    g->need -= 1u + r->histories;
     g->bytes -= sizeof *r;
     free(r);
 }

@@ -119,9 +119,12 @@ void page_cache_move(struct cached_page *p, uint64_t place)
 /* A page with the right checksum can still be invalid, if the disk was tampered with. */
 static bool pointer_is_valid(const struct cached_page *p, const struct pointer *to)
 {
-    if (to->state > POINTER_UNKNOWN || (to->state == POINTER_ZERO && p->id.chunk == PAGE_OF_HEADS))
+    bool of_blocks = p->id.chunk < PAGE_OF_HISTORIES && p->id.role != PAGE_HISTORY;
+    if (to->state > (p->id.chunk == PAGE_OF_HISTORIES ? POINTER_HISTORY : POINTER_UNKNOWN) ||
+        (to->state == POINTER_ZERO && !of_blocks))
         return false;
-    return !pointer_has_place(to) || allocator_is_mapped(p->cache->allocator, to->place);
+    return !(pointer_has_place(to) || pointer_has_page(to)) ||
+           allocator_is_mapped(p->cache->allocator, to->place);
 }
 
 static bool read_is_good(const struct cached_page *p)
@@ -198,12 +201,12 @@ static void begin_read(struct cached_page *p, void *to)
 struct cached_page *page_cache_get(struct page_cache *c, const struct pointer *to,
                                    const struct page_id *id)
 {
-    assert(to->state == POINTER_DATA);
+    assert(pointer_has_page(to));
     struct cached_page *p = page_cache_find(c, to->place);
     if (p) {
         /* Write-back would move the page, and leave the other pointer without a page. */
         if (p->id.group_page != id->group_page || p->id.region != id->region ||
-            p->id.chunk != id->chunk)
+            p->id.chunk != id->chunk || (p->id.role == PAGE_HISTORY) != (id->role == PAGE_HISTORY))
             env_fail(c->env, -EBADMSG, "two pointers of the map refer to the same page");
         page_cache_pin(p);
         return p;

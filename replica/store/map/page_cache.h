@@ -13,11 +13,16 @@
 #include "replica/store/space/extents.h"
 
 #define PAGE_OF_HEADS UINT64_MAX
+#define PAGE_OF_HISTORIES (UINT64_MAX - 1)
+
+/* The role of a chunk's page when it was read. The leaf of a head may be frozen later. */
+enum page_role { PAGE_LEAF, PAGE_FROZEN_LEAF, PAGE_HISTORY };
 
 /* The position of a page in the map. */
 struct page_id {
     uint32_t group_page, region;
-    uint64_t chunk; /* The number of a leaf's chunk in its group, or PAGE_OF_HEADS. */
+    uint64_t chunk; /* The chunk's number in its group, PAGE_OF_HEADS or PAGE_OF_HISTORIES. */
+    enum page_role role;
 };
 
 struct cached_page {

@@ -19,7 +19,7 @@
 struct listing {
     struct blocks_op op;
     struct store_block_status *x;
-    uint64_t at, end;
+    uint64_t view, at, end;
     uint32_t ahead, work;
     bool full; /* The next block needs a new extent, and the array is full. */
 };
@@ -45,26 +45,60 @@ static void add_extent(struct listing *k, uint64_t nblocks, uint32_t flags)
     k->at += nblocks;
 }
 
-static uint32_t flags_of(const struct block_state *s)
+/* The birth of a block that is not good is an upper bound, or is out of date. */
+static uint32_t flags_of_change(const struct listing *k, const struct block_state *s)
 {
-    if (s->condition != BLOCK_GOOD || !pointer_reads_zero(&s->pointer))
-        return 0;
-    return s->pointer.state == POINTER_ZERO ? STATUS_EXTENT_ZERO : FLAGS_OF_HOLE;
+    uint64_t birth = s->pointer.birth;
+    bool changed =
+        birth > k->x->born_after && (birth <= k->x->born_through || s->condition != BLOCK_GOOD);
+    return changed || s->condition == BLOCK_STALE ? STATUS_EXTENT_CHANGED : 0;
+}
+
+static uint32_t flags_of(const struct listing *k, const struct block_state *s)
+{
+    const struct group *g = k->op.group;
+    const struct pointer *p = &s->pointer;
+    bool good = s->condition == BLOCK_GOOD;
+    if (k->x->born_through > 0)
+        return flags_of_change(k, s);
+    if (good && p->state == POINTER_NEVER && group_is_clone(g))
+        return FLAGS_OF_HOLE | STATUS_EXTENT_NEVER;
+    if (good && !pointer_has_place(p))
+        return FLAGS_OF_HOLE;
+    bool shared =
+        k->view == VIEW_HEAD && views_see(g->snapshots.views, good ? p->birth : 0, VIEW_HEAD);
+    return (good && p->state == POINTER_ZERO ? STATUS_EXTENT_ZERO : 0) |
+           (shared ? STATUS_EXTENT_SHARED : 0);
+}
+
+/* The hold has not loaded the versions of a chunk that is older than the requested changes. */
+static bool is_old_in_map(const struct listing *k, struct chunk_view *ret)
+{
+    if (k->op.born_after == 0)
+        return false;
+    blocks_view_map(k->op.blocks, k->op.group, k->at / CHUNK_BLOCKS, true, ret);
+    if (ret->head.birth > k->op.born_after)
+        return false;
+    ret->slot = k->view;
+    ret->head = (struct pointer){0};
+    return true;
 }
 
 static void list_chunk(struct listing *k)
 {
     struct chunk_view v;
     struct pointer hole;
-    blocks_view_map(k->op.blocks, k->op.group, k->at / CHUNK_BLOCKS, false, &v);
+    if (!is_old_in_map(k, &v))
+        blocks_view_at(k->op.blocks, k->op.group, k->at / CHUNK_BLOCKS, k->view, false, &v);
     if (view_is_one_hole(&v, &hole)) {
-        add_extent(k, CHUNK_BLOCKS - k->at % CHUNK_BLOCKS, FLAGS_OF_HOLE);
+        add_extent(k, CHUNK_BLOCKS - k->at % CHUNK_BLOCKS,
+                   flags_of(k, &(struct block_state){.pointer = hole}));
         k->work++;
         return;
     }
     for (unsigned i = k->at % CHUNK_BLOCKS; i < CHUNK_BLOCKS && k->at < k->end && !k->full; i++) {
         struct block_state s = view_block(&v, i);
-        add_extent(k, 1, flags_of(&s));
+        add_extent(k, 1, flags_of(k, &s));
     }
     k->work += WORK_OF_WRITTEN_CHUNK;
 }
@@ -75,15 +109,21 @@ static void list_held_chunks(struct listing *k)
         list_chunk(k);
 }
 
-/* Skips to the next region that exists. Returns false if the current region exists. */
-static bool skip_absent_regions(struct listing *k)
+/* Skips to the next region that exists, or skips a region without requested changes. Returns false
+ * if the current region must be looked at. */
+static bool skip_regions(struct listing *k)
 {
     const struct map_group *group = &k->op.blocks->map->group[k->op.group->page];
     uint32_t next = map_lower_bound(group, k->at / REGION_BLOCKS);
     uint64_t start = next < group->n ? (uint64_t)group->ref[next].number * REGION_BLOCKS : k->end;
-    if (start <= k->at)
+    if (start > k->at) {
+        add_extent(k, start - k->at, flags_of(k, &(struct block_state){0}));
+        return true;
+    }
+    const struct region *r = group->ref[next].region;
+    if (k->x->born_through == 0 || r->changed_at > k->x->born_after)
         return false;
-    add_extent(k, start - k->at, FLAGS_OF_HOLE);
+    add_extent(k, start + REGION_BLOCKS - k->at, 0);
     return true;
 }
 
@@ -93,19 +133,19 @@ static void advance(struct listing *k)
 {
     struct store_block_status *x = k->x;
     while (!is_finished(k)) {
-        if (skip_absent_regions(k))
+        if (skip_regions(k))
             continue;
         uint64_t chunk = k->at / CHUNK_BLOCKS, left = (k->end - 1) / CHUNK_BLOCKS - chunk + 1;
         uint32_t n = (uint32_t)min_u64(k->ahead, left);
         k->ahead = (uint32_t)min_u64(2 * k->ahead, AHEAD_CHUNKS_MAX);
-        if (!blocks_op_hold(&k->op, chunk, n, HOLD_ONCE, on_held)) {
+        if (!blocks_op_hold_view(&k->op, chunk, n, k->view, HOLD_ONCE, on_held)) {
             MARK("block status: wait for a leaf");
             return;
         }
         list_held_chunks(k);
     }
     MARK_IF(k->at < k->end && !k->full, "block status: enough for one answer");
-    x->err = blocks_refusal(k->op.blocks, k->op.group);
+    x->err = blocks_refusal_of_view(k->op.blocks, k->op.group, k->view);
     assert(x->n > 0);
     blocks_op_free(&k->op);
     x->fn(x);
@@ -121,8 +161,9 @@ static void on_held(struct map_hold *h)
 void blocks_status(struct blocks *b, struct store_block_status *x)
 {
     struct group *g = groups_find(b->groups, x->group);
+    uint64_t view = x->view ? x->view : VIEW_HEAD;
     x->n = 0;
-    x->err = blocks_refusal(b, g);
+    x->err = blocks_refusal_of_view(b, g, view);
     if (!x->err && (x->nblocks == 0 || x->most == 0 || x->block > GROUP_BLOCKS_MAX - x->nblocks))
         x->err = -EINVAL;
     if (x->err) {
@@ -130,8 +171,13 @@ void blocks_status(struct blocks *b, struct store_block_status *x)
         return;
     }
     struct listing *k = blocks_op_new(b, g, sizeof *k);
-    *k = (struct listing){
-        .op = k->op, .x = x, .at = x->block, .end = x->block + x->nblocks, .ahead = 1};
+    *k = (struct listing){.op = k->op,
+                          .x = x,
+                          .view = view,
+                          .at = x->block,
+                          .end = x->block + x->nblocks,
+                          .ahead = 1};
+    k->op.born_after = x->born_through > 0 ? x->born_after : 0;
     x->applied = g->applied;
     advance(k);
 }

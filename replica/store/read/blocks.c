@@ -16,7 +16,9 @@ static const struct region *region_of(const struct blocks *b, const struct group
 void blocks_view(const struct blocks *b, const struct group *g, uint64_t chunk,
                  struct chunk_view *ret)
 {
-    *ret = (struct chunk_view){.newer = overlay_find_chunk(&b->overlay->active, g->page, chunk),
+    *ret = (struct chunk_view){.slot = VIEW_HEAD,
+                               .views = g->snapshots.views,
+                               .newer = overlay_find_chunk(&b->overlay->active, g->page, chunk),
                                .older = overlay_find_chunk(&b->overlay->frozen, g->page, chunk),
                                .damage = damage_find(b->damage, g->page, chunk),
                                .resync_start = g->resync.start};
@@ -25,28 +27,50 @@ void blocks_view(const struct blocks *b, const struct group *g, uint64_t chunk,
                  !(ret->newer && ret->newer->settled) && !(ret->older && ret->older->settled);
 }
 
-void blocks_view_map(const struct blocks *b, const struct group *g, uint64_t chunk, bool heads_only,
-                     struct chunk_view *ret)
+void blocks_view_at(const struct blocks *b, const struct group *g, uint64_t chunk, uint64_t view,
+                    bool heads_only, struct chunk_view *ret)
 {
     blocks_view(b, g, chunk, ret);
-    ret->head = map_head(b->map, region_of(b, g, chunk), chunk % REGION_CHUNKS);
+    ret->slot = view;
+    ret->head = map_version(b->map, region_of(b, g, chunk), chunk % REGION_CHUNKS, view);
     if (!heads_only && ret->head.state == POINTER_DATA)
         ret->leaf = map_leaf(b->map, &ret->head)->page;
 }
 
+void blocks_view_map(const struct blocks *b, const struct group *g, uint64_t chunk, bool heads_only,
+                     struct chunk_view *ret)
+{
+    blocks_view_at(b, g, chunk, VIEW_HEAD, heads_only, ret);
+}
+
+static const struct overlay_block *last_change(const struct overlay_chunk *c, unsigned i,
+                                               uint64_t view)
+{
+    const struct overlay_block *change = overlay_find(c, i, view);
+    for (const struct overlay_fact *f = NULL; (f = overlay_next_fact(c, i, f));)
+        if (f->block.pointer.birth <= view && (!change || change->pointer.birth <= f->through))
+            change = &f->block;
+    return change;
+}
+
+const struct overlay_block *view_change(const struct chunk_view *v, unsigned i)
+{
+    const struct overlay_block *change = last_change(v->newer, i, v->slot);
+    return change ? change : last_change(v->older, i, v->slot);
+}
+
 struct block_state view_block(const struct chunk_view *v, unsigned i)
 {
-    struct block_state s = {.pointer = v->leaf ? v->leaf->pointer[i] : v->head};
-    const struct overlay_block *older = overlay_get(v->older, i), *newer = overlay_get(v->newer, i),
-                               *change = newer ? newer : older;
-    if (older)
-        s.pointer = overlay_merge(&s.pointer, older);
-    if (newer)
-        s.pointer = overlay_merge(&s.pointer, newer);
-    if (change && change->buf)
-        s.data = overlay_data(change);
+    struct overlay_state o = {.pointer = v->leaf ? v->leaf->pointer[i] : v->head};
+    if (v->older)
+        overlay_resolve(v->older, i, v->slot, v->views, &o);
+    if (v->newer)
+        overlay_resolve(v->newer, i, v->slot, v->views, &o);
+    struct block_state s = {.pointer = o.pointer};
+    if (o.source && o.source->buf)
+        s.data = overlay_data(o.source);
     bool unknown = s.pointer.state == POINTER_UNKNOWN;
-    if (v->stale && !change && (unknown || s.pointer.birth <= v->resync_start))
+    if (v->stale && o.through < v->resync_start && (unknown || s.pointer.birth <= v->resync_start))
         s.condition = BLOCK_STALE;
     else if (unknown || damage_is_divergent(v->damage, i))
         s.condition = BLOCK_BAD;
@@ -57,14 +81,17 @@ struct block_state view_block(const struct chunk_view *v, unsigned i)
 
 uint64_t view_changed_at(const struct chunk_view *v)
 {
-    return max_u64(v->head.birth, max_u64(v->newer ? v->newer->changed_at : 0,
-                                          v->older ? v->older->changed_at : 0));
+    uint64_t changes = max_u64(overlay_changed_at(v->newer), overlay_changed_at(v->older));
+    return min_u64(max_u64(v->head.birth, changes), v->slot);
 }
 
 bool view_is_one_hole(const struct chunk_view *v, struct pointer *ret)
 {
-    const struct overlay_chunk *c = v->newer ? v->newer : v->older;
-    if (v->stale || v->damage || (c && (!c->filled || bits_any(c->set, CHUNK_BLOCKS))))
+    const struct overlay_chunk *c = overlay_layer_of(v->newer, v->slot);
+    c = c && overlay_has_changes(c) ? c : overlay_layer_of(v->older, v->slot);
+    c = c && overlay_has_changes(c) ? c : NULL;
+    if (v->stale || v->damage || (v->newer && v->newer->facts) || (v->older && v->older->facts) ||
+        (c && (!c->filled || bits_any(c->set, CHUNK_BLOCKS))))
         return false;
     *ret = c ? c->fill.pointer : v->head;
     return ret->state == POINTER_NEVER || ret->state == POINTER_HOLE;
@@ -86,13 +113,26 @@ static void set_from_payload(struct blocks *b, struct overlay_chunk *c, unsigned
     buf_unref(own);
 }
 
+/* Returns the overlay's chunk for the changes of an entry. */
+static struct overlay_chunk *entry_chunk(struct blocks *b, const struct group *g,
+                                         const struct entry *e, uint64_t chunk)
+{
+    struct overlay_chunk *c = overlay_change(b->overlay, g->page, chunk);
+    if (!snapshots_have_histories(&g->snapshots))
+        return c;
+    overlay_seal_layer(b->overlay, c, views_before(g->snapshots.views, e->slot));
+    if (c->history_pages == 0)
+        overlay_reserve_history(b->overlay, g->page, chunk, 1);
+    return c;
+}
+
 /* This function and apply_zeroes() apply n blocks from `block` on, within one chunk. */
 static void apply_data(struct blocks *b, const struct group *g, const struct entry *e,
                        const struct large_value *large, uint64_t block, unsigned n)
 {
     /* Indexing e->u[0].crc directly would let the compiler assume a shorter array. */
     const uint32_t *crc = e->u[0].crc;
-    struct overlay_chunk *c = overlay_change(b->overlay, g->page, block / CHUNK_BLOCKS);
+    struct overlay_chunk *c = entry_chunk(b, g, e, block / CHUNK_BLOCKS);
     c->essential = true;
     for (unsigned k = 0; k < n; k++) {
         uint32_t index = (uint32_t)(block - e->block) + k;
@@ -114,12 +154,13 @@ static bool apply_zeroes(struct blocks *b, struct group *g, const struct entry *
     uint64_t chunk = block / CHUNK_BLOCKS;
     struct chunk_view v;
     blocks_view(b, g, chunk, &v);
-    if (!v.stale && !v.newer && !v.older && !bit_get(r->row.present, chunk % REGION_CHUNKS))
+    bool essential = v.stale || group_is_clone(g);
+    if (!essential && !v.newer && !v.older && !bit_get(r->row.present, chunk % REGION_CHUNKS))
         return false;
-    struct overlay_chunk *c = overlay_change(b->overlay, g->page, chunk);
+    struct overlay_chunk *c = entry_chunk(b, g, e, chunk);
     struct pointer to = {.state = e->kind == ENTRY_TRIM ? POINTER_HOLE : POINTER_ZERO,
                          .birth = e->slot};
-    c->essential |= v.stale;
+    c->essential |= essential;
     overlay_set_range(b->overlay, c, block % CHUNK_BLOCKS, n, &to);
     if (e->kind == ENTRY_TRIM) {
         b->overlay->active.frees_space = true;
@@ -131,13 +172,13 @@ static bool apply_zeroes(struct blocks *b, struct group *g, const struct entry *
 void blocks_apply(struct blocks *b, struct group *g, const struct entry *e,
                   const struct large_value *large)
 {
-    bool write = e->kind == ENTRY_WRITE;
+    bool write = e->kind == ENTRY_WRITE, needs_region = group_needs_regions(g, e);
     for (uint64_t block = e->block, end = block + e->nblocks, n; block < end; block += n) {
         uint64_t number = block / REGION_BLOCKS;
-        struct region *r = write ? map_make_region(b->map, g->page, number)
-                                 : map_find_region(b->map, g->page, number);
+        struct region *r = needs_region ? map_make_region(b->map, g->page, number)
+                                        : map_find_region(b->map, g->page, number);
         n = min_u64(end - block, CHUNK_BLOCKS - block % CHUNK_BLOCKS);
-        if (write && !r) {
+        if (needs_region && !r) {
             env_fail(b->env, -ENOSPC,
                      "the map's region table is full (replace this replica with one that has a "
                      "larger --capacity)");
@@ -158,29 +199,76 @@ struct overlay_chunk *blocks_change(struct blocks *b, const struct group *g, uin
     return overlay_change(b->overlay, g->page, chunk);
 }
 
-void blocks_put(struct blocks *b, const struct group *g, uint64_t block,
-                const struct overlay_block *to)
+/* Each snapshot may get a new leaf. The head's leaf, the history and the region's two pages come in
+ * addition. */
+uint32_t blocks_put_pages(const struct group *g)
 {
-    struct overlay_chunk *c = blocks_change(b, g, block / CHUNK_BLOCKS);
-    struct region *r = map_find_region(b->map, g->page, block / REGION_BLOCKS);
-    c->essential = true;
-    overlay_set(b->overlay, c, block % CHUNK_BLOCKS, to);
+    return CHARGE_MAP_PAGES + views_count(g->snapshots.views);
+}
+
+/* Returns the overlay's chunk for a change that may affect all versions. */
+static struct overlay_chunk *change_versions(struct blocks *b, const struct group *g,
+                                             uint64_t chunk)
+{
+    struct overlay_chunk *c = blocks_change(b, g, chunk);
+    if (snapshots_have_histories(&g->snapshots))
+        overlay_reserve_history(b->overlay, g->page, chunk, 1 + views_count(g->snapshots.views));
+    return c;
+}
+
+static void add_fact(struct blocks *b, const struct group *g, uint64_t chunk, unsigned i,
+                     const struct overlay_block *to, uint64_t through)
+{
+    struct overlay_chunk *c = change_versions(b, g, chunk);
+    struct region *r = map_find_region(b->map, g->page, chunk / REGION_CHUNKS);
+    assert(through <= g->applied);
+    overlay_add_fact(b->overlay, c, i, to, through);
     r->changed_at = max_u64(r->changed_at, to->pointer.birth);
-    damage_clear(b->damage, g->page, block, 1);
+    const struct chunk_damage *d = damage_find(b->damage, g->page, chunk);
+    if (d && through >= d->since)
+        damage_clear(b->damage, g->page, chunk * CHUNK_BLOCKS + i % CHUNK_BLOCKS,
+                     i == FACTS_OF_CHUNK ? CHUNK_BLOCKS : 1);
+}
+
+void blocks_put(struct blocks *b, const struct group *g, uint64_t block,
+                const struct overlay_block *to, uint64_t through)
+{
+    add_fact(b, g, block / CHUNK_BLOCKS, block % CHUNK_BLOCKS, to, through);
+}
+
+void blocks_put_chunk(struct blocks *b, const struct group *g, uint64_t chunk,
+                      const struct pointer *to, uint64_t through)
+{
+    add_fact(b, g, chunk, FACTS_OF_CHUNK, &(struct overlay_block){.pointer = *to}, through);
+}
+
+void blocks_rewrite(struct blocks *b, const struct group *g, uint64_t chunk)
+{
+    overlay_set_rewrite(b->overlay, change_versions(b, g, chunk));
+}
+
+void blocks_report_view(struct blocks *b, const struct group *g, uint64_t chunk, uint64_t view,
+                        const uint64_t *bits)
+{
+    if (blocks_refusal(b, g))
+        return;
+    for (unsigned i = 0; i < CHUNK_BLOCKS && view == VIEW_HEAD; i++)
+        if (bit_get(bits, i))
+            damage_mark(b->damage, g->page, chunk * CHUNK_BLOCKS + i, g->applied);
+    for (uint32_t first = bits_next(bits, 0, CHUNK_BLOCKS), end; first < CHUNK_BLOCKS;
+         first = bits_next(bits, end, CHUNK_BLOCKS)) {
+        for (end = first; end < CHUNK_BLOCKS && bit_get(bits, end);)
+            end++;
+        if (view == VIEW_HEAD && b->on_bad)
+            b->on_bad(b->user, g->id, chunk * CHUNK_BLOCKS + first, end - first);
+        else if (view != VIEW_HEAD && b->on_bad_history)
+            b->on_bad_history(b->user, g->id, view, chunk * CHUNK_BLOCKS + first, end - first);
+    }
 }
 
 void blocks_report(struct blocks *b, const struct group *g, uint64_t chunk, const uint64_t *bits)
 {
-    if (blocks_refusal(b, g))
-        return;
-    bits_for_each(i, bits, CHUNK_BLOCKS)
-        damage_mark(b->damage, g->page, chunk * CHUNK_BLOCKS + i, g->applied);
-    for (uint32_t first = bits_next(bits, 0, CHUNK_BLOCKS), end; first < CHUNK_BLOCKS && b->on_bad;
-         first = bits_next(bits, end, CHUNK_BLOCKS)) {
-        for (end = first; end < CHUNK_BLOCKS && bit_get(bits, end);)
-            end++;
-        b->on_bad(b->user, g->id, chunk * CHUNK_BLOCKS + first, end - first);
-    }
+    blocks_report_view(b, g, chunk, VIEW_HEAD, bits);
 }
 
 void blocks_on_rotten(struct blocks *b, uint32_t group_page, uint64_t chunk)
@@ -221,21 +309,56 @@ void blocks_op_free(struct blocks_op *op)
     free(op);
 }
 
+bool blocks_op_hold_view(struct blocks_op *op, uint64_t chunk, uint32_t n_chunks, uint64_t view,
+                         unsigned flags, void (*fn)(struct map_hold *h))
+{
+    map_release(&op->hold);
+    op->hold =
+        (struct map_hold){.fn = fn,
+                          .group_page = op->group->page,
+                          .chunk = chunk,
+                          .n_chunks = n_chunks,
+                          .heads_only = flags & HOLD_HEADS_ONLY,
+                          .once = flags & HOLD_ONCE,
+                          .versions = flags & HOLD_ALL_VERSIONS ? VERSIONS_ALL : VERSIONS_OF_VIEW,
+                          .view = view,
+                          .born_after = op->born_after};
+    return map_hold(op->blocks->map, &op->hold);
+}
+
 bool blocks_op_hold(struct blocks_op *op, uint64_t chunk, uint32_t n_chunks, unsigned flags,
                     void (*fn)(struct map_hold *h))
 {
+    return blocks_op_hold_view(op, chunk, n_chunks, VIEW_HEAD, flags, fn);
+}
+
+void blocks_op_pause(struct blocks_op *op, void (*fn)(struct map_hold *h))
+{
     map_release(&op->hold);
-    op->hold = (struct map_hold){.fn = fn,
-                                 .group_page = op->group->page,
-                                 .chunk = chunk,
-                                 .n_chunks = n_chunks,
-                                 .heads_only = flags & HOLD_HEADS_ONLY,
-                                 .once = flags & HOLD_ONCE};
-    return map_hold(op->blocks->map, &op->hold);
+    op->hold.fn = fn;
+    list_remove(&op->link);
+    list_push_back(&op->blocks->paused, &op->link);
+    env_kick(op->blocks->env);
+}
+
+/* An operation that pauses again waits for the next call. */
+void blocks_resume(struct blocks *b)
+{
+    struct list ready;
+    list_init(&ready);
+    for (struct list *n; (n = list_pop_front(&b->paused));)
+        list_push_back(&ready, n);
+    for (struct list *n; (n = list_pop_front(&ready));) {
+        struct blocks_op *op = container_of(n, struct blocks_op, link);
+        list_push_back(&b->ops, n);
+        op->hold.fn(&op->hold);
+    }
 }
 
 void blocks_free(struct blocks *b)
 {
     list_for_each_safe(n, &b->ops)
+        blocks_op_free(container_of(n, struct blocks_op, link));
+    list_for_each_safe(n, &b->paused)
         blocks_op_free(container_of(n, struct blocks_op, link));
 }

@@ -4,8 +4,8 @@
  * A read first loads the pages of the map that it needs. Then, at one instant, it copies the blocks
  * that are in the overlay and notes the places and checksums of the other blocks, which it reads
  * from disk. Those places cannot change before the read ends. Write-back overwrites or releases a
- * place only for a block in the frozen overlay, and it begins only when all reads from before the
- * freeze have ended.
+ * place only for a block in the frozen overlay or of a snapshot that was deleted before the freeze.
+ * It begins only when all reads from before the freeze have ended.
  *
  * Small client reads go through the host's page cache (docs/internals/store.md#the-page-cache).
  * Data that fails its checksum there is read again from the disk, and that result decides. */
@@ -49,6 +49,11 @@ static uint32_t count_chunks(const struct store_read *r)
     return (uint32_t)((r->block + r->nblocks - 1) / CHUNK_BLOCKS - first_chunk(r) + 1);
 }
 
+static uint64_t view_of(const struct store_read *r)
+{
+    return r->view ? r->view : VIEW_HEAD;
+}
+
 /* ---- the end ---- */
 
 static void report_damage(const struct reading *rd)
@@ -60,7 +65,7 @@ static void report_damage(const struct reading *rd)
         bit_set(bits[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS);
     }
     for (uint32_t k = 0; k < count_chunks(r); k++)
-        blocks_report(rd->op.blocks, rd->op.group, first_chunk(r) + k, bits[k]);
+        blocks_report_view(rd->op.blocks, rd->op.group, first_chunk(r) + k, view_of(r), bits[k]);
 }
 
 /* A block that failed on disk counts as damaged unless it has been replaced in the meantime. Such a
@@ -73,6 +78,7 @@ static void note_failures(struct reading *rd, const struct fragment *f)
         if (!bit_get(rd->r->bad, i))
             continue;
         blocks_view(rd->op.blocks, rd->op.group, block / CHUNK_BLOCKS, &v);
+        v.slot = view_of(rd->r);
         const struct overlay_block *change = view_change(&v, block % CHUNK_BLOCKS);
         if (!change || (!change->buf && change->pointer.state == POINTER_DATA &&
                         change->pointer.place == f->place + (i - f->first)))
@@ -193,6 +199,8 @@ static void take_block(struct reading *rd, uint32_t i, const struct block_state 
         bit_assign(rd->damaged, i, s->condition == BLOCK_BAD);
     } else if (pointer_reads_zero(&s->pointer)) {
         bit_set(r->zero, i);
+        if (s->pointer.state == POINTER_NEVER && group_is_clone(rd->op.group))
+            bit_set(r->never, i);
         r->crc[i] = CRC32C_ZERO_BLOCK;
     } else if (!passes_filter(rd, i, s->pointer.birth)) {
         bit_set(r->filter->omitted, i);
@@ -227,7 +235,7 @@ static void on_held(struct map_hold *h)
     struct reading *rd = container_of(h, struct reading, op.hold);
     struct store_read *r = rd->r;
     struct chunk_view view[2];
-    r->err = blocks_refusal(rd->op.blocks, rd->op.group);
+    r->err = blocks_refusal_of_view(rd->op.blocks, rd->op.group, view_of(r));
     if (r->err) {
         buf_unref(r->buf);
         r->buf = NULL;
@@ -235,7 +243,8 @@ static void on_held(struct map_hold *h)
         return;
     }
     for (uint32_t k = 0; k < count_chunks(r); k++)
-        blocks_view_map(rd->op.blocks, rd->op.group, first_chunk(r) + k, false, &view[k]);
+        blocks_view_at(rd->op.blocks, rd->op.group, first_chunk(r) + k, view_of(r), false,
+                       &view[k]);
     take(rd, view);
 }
 
@@ -246,14 +255,16 @@ static void begin(struct blocks *b, struct group *g, struct store_read *r)
     rd->r = r;
     rd->n_fragments = rd->n_data = 0;
     memset(rd->damaged, 0, sizeof rd->damaged);
-    for (uint32_t k = 0; k < count_chunks(r); k++)
+    for (uint32_t k = 0; k < count_chunks(r); k++) {
         blocks_view(b, g, first_chunk(r) + k, &view[k]);
+        view[k].slot = view_of(r);
+    }
     uint32_t at = r->block % CHUNK_BLOCKS, end = at + r->nblocks;
-    while (at < end && view_change(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS))
+    while (at < end && view_entry_change(&view[at / CHUNK_BLOCKS], at % CHUNK_BLOCKS))
         at++;
     if (at == end) /* The overlay has all blocks, so the map is not needed. */
         take(rd, view);
-    else if (blocks_op_hold(&rd->op, first_chunk(r), count_chunks(r), 0, on_held))
+    else if (blocks_op_hold_view(&rd->op, first_chunk(r), count_chunks(r), view_of(r), 0, on_held))
         on_held(&rd->op.hold);
 }
 
@@ -262,11 +273,12 @@ void blocks_read(struct blocks *b, struct store_read *r)
     struct group *g = groups_find(b->groups, r->group);
     r->buf = NULL;
     memset(r->zero, 0, sizeof r->zero);
+    memset(r->never, 0, sizeof r->never);
     memset(r->bad, 0, sizeof r->bad);
     memset(r->lost, 0, sizeof r->lost);
     if (r->filter)
         memset(r->filter->omitted, 0, sizeof r->filter->omitted);
-    r->err = blocks_refusal(b, g);
+    r->err = blocks_refusal_of_view(b, g, view_of(r));
     if (!r->err && (r->nblocks == 0 || r->nblocks > ENTRY_MAX_BLOCKS ||
                     r->block > GROUP_BLOCKS_MAX - r->nblocks))
         r->err = -EINVAL;

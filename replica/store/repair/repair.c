@@ -32,7 +32,7 @@ void repairs_free(struct repairs *r)
 /* A block and its two pages of the map may need new places. */
 static bool has_space(const struct repairs *r, const struct group *g, uint64_t block)
 {
-    return budget_spare(r->budget, LEVEL_OVERWRITE) >= 1 + CHARGE_MAP_PAGES &&
+    return budget_spare(r->budget, LEVEL_OVERWRITE) >= 1 + blocks_put_pages(g) &&
            map_make_region(r->blocks->map, g->page, block / REGION_BLOCKS);
 }
 
@@ -61,7 +61,7 @@ static int try_install(struct repairs *r, const struct waiting_repair *w)
     struct overlay_block to = {.pointer.birth = q->birth, .buf = w->buf};
     to.pointer.state = w->buf ? POINTER_DATA : q->birth ? POINTER_ZERO : POINTER_NEVER;
     to.pointer.crc = w->buf ? q->crc : 0;
-    blocks_put(r->blocks, g, q->block, &to);
+    blocks_put(r->blocks, g, q->block, &to, g->applied);
     r->repaired_blocks++;
     return 0;
 }
@@ -182,6 +182,6 @@ bool repairs_lose(struct repairs *r, uint64_t group, uint64_t block, uint64_t bl
         blocks_slot < g->resync.start || !has_space(r, g, block))
         return false;
     MARK("repair: no replica has the block");
-    blocks_put(b, g, block, &(struct overlay_block){.pointer.state = POINTER_LOST});
+    blocks_put(b, g, block, &(struct overlay_block){.pointer.state = POINTER_LOST}, g->applied);
     return true;
 }

@@ -131,6 +131,8 @@ int resync_start_check(const struct resyncs *r, const struct group *g,
         return -EAGAIN;
     if (j->keep_log && !(slot_index_ballot(&g->log, j->to.slot, &e) && ballot_equal(&e, &j->to.e)))
         return -EINVAL;
+    if (TABLE_COPIES * table_pages_count(j->table) > budget_spare(r->budget, LEVEL_FREEING))
+        return -ENOSPC;
     return check_listing(r, g, j);
 }
 
@@ -197,6 +199,9 @@ void resync_start(struct resyncs *r, struct group *g, const struct store_resync_
     s->since = j->anew ? 0 : min_u64(s->since, g->applied);
     s->start = j->to.slot;
     move_log(r, g, j);
+    if (j->anew && snapshots_have_histories(&g->snapshots))
+        group_reclaim(r->blocks->groups, g, 1);
+    group_set_table(r->blocks->groups, g, table_copy(j->table));
     s->on_started = fn;
     s->user = user;
     set_waiting(r, g, NULL, RESYNC_START_FIRST_ROOT);

@@ -400,7 +400,7 @@ static void replace(struct round *round, unsigned i, const struct overlay_block 
 {
     struct blocks *b = round->op.blocks;
     struct group *g = round->op.group;
-    blocks_put(b, g, round->c->block + i, to);
+    blocks_put(b, g, round->c->block + i, to, g->applied);
     b->overlay->active.frees_space |= frees;
     if (to->pointer.state == POINTER_UNKNOWN)
         damage_mark(b->damage, g->page, round->c->block + i, g->resync.start);

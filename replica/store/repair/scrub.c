@@ -68,7 +68,7 @@ static void judge_page(struct page_check *k)
     if (!k->of_heads)
         collect(k, &v);
     if (c->page_rewritten)
-        overlay_set_rewrite(b->overlay, blocks_change(b, g, chunk));
+        blocks_rewrite(b, g, chunk);
 }
 
 static void on_page_held(struct map_hold *h)

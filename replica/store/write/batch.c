@@ -6,6 +6,7 @@
 
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "replica/store/write/merge.h"
 
 static const struct overlay_chunk *changes_of(const struct batch_chunk *c)
 {
@@ -24,28 +25,78 @@ static bool ends_region(const struct batch *b, uint32_t i)
     return i + 1 == b->n_chunks || b->chunk[i + 1].changes != b->chunk[i].changes;
 }
 
+static struct batch_version *head_of(const struct batch *b, const struct batch_chunk *c)
+{
+    return &b->version[c->first_version + c->n_versions - 1];
+}
+
+/* ---- before the merge ---- */
+
+/* Entries change only the head. The births tell which of its blocks the other versions hold. */
+void batch_plan_hold(struct batch_chunk *c)
+{
+    const struct overlay_chunk *changes = changes_of(c);
+    bool all = changes->facts || changes->rewrite || c->changes->anew;
+    c->hold = (struct map_hold){.group_page = c->changes->group_page,
+                                .chunk = (uint64_t)c->changes->number * REGION_CHUNKS + c->index,
+                                .n_chunks = 1,
+                                .with_heads = true,
+                                .versions = all ? VERSIONS_ALL : VERSIONS_UNSEEN,
+                                .view = overlay_has_changes(changes) ? VIEW_HEAD : 0,
+                                .views = c->changes->views};
+}
+
+/* A block of a dropped version may be in a version behind an UNKNOWN pointer. */
+bool batch_needs_all_versions(const struct batch *b, const struct batch_chunk *c)
+{
+    struct history h;
+    if (c->hold.versions == VERSIONS_ALL)
+        return false;
+    map_history(b->map, region_of(b, c), c->index, &h);
+    for (uint32_t k = 0; k + 1 < h.n; k++) {
+        if (!history_is_near_unseen(&h, k, c->changes->views))
+            continue;
+        const struct pointer *to = &h.version[k].pointer;
+        const struct cached_page *leaf = map_leaf(b->map, to);
+        for (unsigned i = 0; i < (leaf ? CHUNK_BLOCKS : 1); i++)
+            if ((leaf ? &leaf->page->pointer[i] : to)->state == POINTER_UNKNOWN)
+                return true;
+    }
+    return false;
+}
+
+/* Returns the buffered blocks of the chunk that will certainly overwrite their old places. */
+static uint32_t count_overwrites(const struct batch *b, const struct batch_chunk *c)
+{
+    const struct overlay_chunk *changes = changes_of(c);
+    if (changes->n_buffered == 0 || changes->earlier || changes->facts || c->changes->anew)
+        return 0;
+    struct pointer head = map_head(b->map, region_of(b, c), c->index);
+    const struct cached_page *leaf = map_leaf(b->map, &head);
+    uint32_t n = 0;
+    bits_for_each(i, changes->set, CHUNK_BLOCKS) {
+        const struct pointer *old = leaf ? &leaf->page->pointer[i] : &head;
+        n += overlay_get(changes, i)->buf && pointer_has_place(old) &&
+             !views_see(c->changes->views, old->birth, changes->changed_at);
+    }
+    return n;
+}
+
 uint64_t batch_need(const struct batch *b)
 {
-    uint64_t need = 0;
+    uint64_t need = b->table ? TABLE_COPIES * table_pages_count(b->table->next) : 0;
     for (uint32_t k = 0; k < b->n_chunks; k++) {
         const struct batch_chunk *c = &b->chunk[k];
-        const struct overlay_chunk *changes = changes_of(c);
-        struct pointer head = map_head(b->map, region_of(b, c), c->index);
-        const struct cached_page *leaf = map_leaf(b->map, &head);
-        need += changes->need + ends_region(b, k);
-        bits_for_each(i, changes->set, CHUNK_BLOCKS)
-            need -=
-                leaf && overlay_get(changes, i)->buf && pointer_has_place(&leaf->page->pointer[i]);
+        need += changes_of(c)->need - count_overwrites(b, c);
+        need += ends_region(b, k) ? 1u + c->changes->histories : 0;
     }
     return need;
 }
 
 /* ---- places ---- */
 
-/* This function and release() record the first error in b->err. The batch is then finished with
- * places that are never written. */
-static uint32_t take(struct batch *b, enum allocator_stream stream, uint32_t most,
-                     uint64_t *ret_place)
+uint32_t batch_take(struct batch *b, enum allocator_stream stream, uint32_t most,
+                    uint64_t *ret_place)
 {
     uint32_t n = allocator_take(b->allocator, stream, most, ret_place);
     if (n > 0)
@@ -55,39 +106,35 @@ static uint32_t take(struct batch *b, enum allocator_stream stream, uint32_t mos
     return most;
 }
 
-static void release(struct batch *b, uint64_t place)
+void batch_release(struct batch *b, uint64_t place)
 {
     if (!allocator_release(b->allocator, place) && !b->err)
         b->err = -EBADMSG;
 }
 
-static void add_write(struct batch *b, uint64_t place, const void *data, struct cached_page *page,
-                      int block)
+void batch_add_write(struct batch *b, const struct batch_write *w)
 {
     b->write = store_reserve(b->write, &b->cap_writes, b->n_writes + 1, sizeof *b->write);
-    b->write[b->n_writes++] =
-        (struct batch_write){.place = place, .data = data, .page = page, .block = (int16_t)block};
+    b->write[b->n_writes++] = *w;
 }
 
-/* Releases the place of a page that has changed. `old` is its parent's pointer. */
-static void release_page(struct batch *b, struct cached_page *p, const struct pointer *old)
+void batch_release_page(struct batch *b, struct cached_page *p, const struct pointer *old)
 {
     b->replaced_pages += p->rotten;
     page_cache_forget(p);
-    if (old->state == POINTER_DATA)
-        release(b, old->place);
+    if (pointer_has_page(old))
+        batch_release(b, old->place);
 }
 
-static void place_page(struct batch *b, struct cached_page *p, enum allocator_stream stream)
+void batch_place_page(struct batch *b, struct cached_page *p, enum allocator_stream stream)
 {
     uint64_t place;
-    take(b, stream, 1, &place);
+    batch_take(b, stream, 1, &place);
     page_cache_move(p, place);
 }
 
-/* Returns the page that `parent` points to, or a new page with the same meaning. It is pinned. */
-static struct cached_page *open_page(struct batch *b, const struct pointer *parent,
-                                     const struct page_id *id)
+struct cached_page *batch_open_page(struct batch *b, const struct pointer *parent,
+                                    const struct page_id *id)
 {
     struct cached_page *p = map_leaf(b->map, parent);
     if (p) {
@@ -98,118 +145,6 @@ static struct cached_page *open_page(struct batch *b, const struct pointer *pare
     for (unsigned i = 0; i < PAGE_POINTERS; i++)
         p->page->pointer[i] = *parent;
     return p;
-}
-
-/* ---- one chunk ---- */
-
-/* The result of merging a chunk's changes into its leaf. */
-struct merge {
-    struct cached_page *leaf;
-    uint64_t homeless[CHUNK_BLOCKS / 64]; /* Buffered blocks that need a place. */
-    int64_t used_blocks;
-    bool changed;
-};
-
-/* Lists the write of a buffered block to its place in the leaf. A zeroed block needs none. */
-static void write_block(struct batch *b, const struct merge *m, unsigned i,
-                        const struct overlay_block *change)
-{
-    const struct pointer *at = &m->leaf->page->pointer[i];
-    if (at->state == POINTER_DATA)
-        add_write(b, at->place, overlay_data(change), m->leaf, (int)i);
-}
-
-static void merge_block(struct batch *b, struct merge *m, unsigned i,
-                        const struct overlay_block *change)
-{
-    struct pointer *at = &m->leaf->page->pointer[i], old = *at;
-    *at = overlay_merge(&old, change);
-    if (change->buf && pointer_has_place(&old)) {
-        at->place = old.place;
-        allocator_overwrite(b->allocator, old.place);
-        write_block(b, m, i, change);
-    } else if (change->buf) {
-        bit_set(m->homeless, i);
-    } else if (change->pointer.state != POINTER_ZERO) {
-        MARK_IF(pointer_has_place(&old) && pointer_has_place(at),
-                "write-back: a large write replaces a block");
-        MARK_IF(pointer_has_place(&old) && !pointer_has_place(at), "write-back: a block is freed");
-        if (pointer_has_place(&old))
-            release(b, old.place);
-        if (pointer_has_place(at) && !allocator_adopt(b->allocator, at->place) && !b->err)
-            b->err = -EBADMSG;
-    }
-    m->used_blocks += pointer_has_place(at) - pointer_has_place(&old);
-    m->changed |= change->buf || !pointer_equal(at, &old);
-}
-
-static void place_blocks(struct batch *b, struct merge *m, const struct overlay_chunk *changes)
-{
-    uint32_t i = 0;
-    while ((i = bits_next(m->homeless, i, CHUNK_BLOCKS)) < CHUNK_BLOCKS) {
-        uint32_t end = i + 1;
-        while (end < CHUNK_BLOCKS && bit_get(m->homeless, end))
-            end++;
-        enum allocator_stream stream = end - i >= SLAB_BLOCKS ? STREAM_RUNS : STREAM_BLOCKS;
-        while (i < end) {
-            uint64_t place;
-            for (uint32_t n = take(b, stream, end - i, &place); n > 0; n--, i++, place++) {
-                m->leaf->page->pointer[i].place = place;
-                write_block(b, m, i, overlay_get(changes, i));
-            }
-        }
-    }
-}
-
-/* Returns true if one pointer can stand for the whole leaf. */
-static bool is_uniform(const struct map_page *p)
-{
-    return !pointer_has_place(&p->pointer[0]) &&
-           memcmp(p->pointer, p->pointer + 1, sizeof *p - sizeof p->pointer[0]) == 0;
-}
-
-/* A trim must not take space, so it leaves a chunk of holes alone unless it needs no leaf. The
- * blocks read as zeroes either way. */
-static bool changes_nothing(const struct overlay_chunk *changes, const struct pointer *head)
-{
-    if (changes->essential || changes->rewrite)
-        return false;
-    bool partial = bits_any(changes->set, CHUNK_BLOCKS);
-    return (!partial && !changes->filled) || head->state == POINTER_NEVER ||
-           (head->state == POINTER_HOLE && partial);
-}
-
-/* Merges the chunk's changes and updates *head. Returns true if the head or its leaf has changed.
- */
-static bool prepare_chunk(struct batch *b, struct batch_chunk *c, struct region *r,
-                          struct pointer *head)
-{
-    const struct overlay_chunk *changes = changes_of(c);
-    if (changes_nothing(changes, head))
-        return false;
-    struct page_id id = {r->row.group_page, r->row.region,
-                         (uint64_t)r->row.region * REGION_CHUNKS + c->index};
-    struct merge m = {.leaf = open_page(b, head, &id), .changed = changes->rewrite};
-    for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
-        const struct overlay_block *change = overlay_get(changes, i);
-        if (change)
-            merge_block(b, &m, i, change);
-    }
-    place_blocks(b, &m, changes);
-    map_add_used(b->map, r, m.used_blocks);
-    if (m.changed) {
-        release_page(b, m.leaf, head);
-        *head = m.leaf->page->pointer[0];
-    }
-    if (!m.changed || is_uniform(m.leaf->page)) {
-        MARK_IF(m.changed, "write-back: a chunk needs no leaf");
-        page_cache_unpin(m.leaf);
-        return m.changed;
-    }
-    c->leaf = m.leaf;
-    place_page(b, c->leaf, STREAM_MAP);
-    *head = (struct pointer){.state = POINTER_DATA}; /* seal() fills in the rest. */
-    return true;
 }
 
 /* ---- one region ---- */
@@ -224,46 +159,107 @@ static void settle(struct batch *b, struct region *r, unsigned chunk)
     group->settled_chunks = minus_u64(group->settled_chunks, 1);
 }
 
-/* Returns the page if it must be written, and unpins it otherwise. */
-static struct cached_page *close_heads(struct batch *b, struct region *r, struct cached_page *heads)
+/* Gives a changed page of the region a new place, or frees it if it is empty. Returns the page if
+ * it must be written, and unpins it otherwise. */
+static struct cached_page *close_page(struct batch *b, struct cached_page *p,
+                                      struct pointer *parent, bool empty, uint64_t last_place)
 {
-    map_mark_dirty(b->map, r);
-    if (!bits_any(r->row.present, REGION_CHUNKS)) {
-        MARK("write-back: a region becomes empty");
-        release_page(b, heads, &r->row.heads);
-        page_cache_unpin(heads);
-        r->row.heads = (struct pointer){0};
+    if (empty) {
+        batch_release_page(b, p, parent);
+        page_cache_unpin(p);
+        *parent = (struct pointer){0};
         return NULL;
     }
-    if (r->row.heads.state != POINTER_DATA || r->row.heads.place != b->last_heads_place ||
-        heads->rotten) {
-        release_page(b, heads, &r->row.heads);
-        place_page(b, heads, STREAM_MAP);
+    if (parent->state != POINTER_DATA || parent->place != last_place || p->rotten) {
+        batch_release_page(b, p, parent);
+        batch_place_page(b, p, STREAM_MAP);
     }
-    return heads;
+    return p;
+}
+
+static void change_heads(struct batch *b, struct region *r, struct batch_chunk *last)
+{
+    struct page_id id = {r->row.group_page, r->row.region, PAGE_OF_HEADS, PAGE_LEAF};
+    bool empty = !bits_any(r->row.present, REGION_CHUNKS);
+    MARK_IF(empty, "write-back: a region becomes empty");
+    last->heads = close_page(b, batch_open_page(b, &r->row.heads, &id), &r->row.heads, empty,
+                             b->last_heads_place);
+}
+
+static void change_histories(struct batch *b, struct region *r, struct batch_chunk *first,
+                             struct batch_chunk *last)
+{
+    struct page_id id = {r->row.group_page, r->row.region, PAGE_OF_HISTORIES, PAGE_LEAF};
+    struct cached_page *p = batch_open_page(b, &r->row.histories, &id);
+    bool empty = true;
+    for (const struct batch_chunk *c = first; c <= last; c++)
+        if (c->history_changed) /* seal() sets the real pointer. */
+            p->page->pointer[c->index] = (struct pointer){.birth = c->n_versions > 1};
+    for (unsigned i = 0; i < REGION_CHUNKS; i++)
+        empty &= p->page->pointer[i].birth == 0;
+    last->histories = close_page(b, p, &r->row.histories, empty, b->last_histories_place);
 }
 
 /* Prepares the batch's chunks first..last, which belong to one region. */
-static void prepare_region(struct batch *b, uint32_t first, uint32_t last)
+static void prepare_region(struct batch *b, struct batch_chunk *first, struct batch_chunk *last)
 {
-    struct region *r = region_of(b, &b->chunk[first]);
-    struct page_id id = {r->row.group_page, r->row.region, PAGE_OF_HEADS};
-    struct cached_page *heads = open_page(b, &r->row.heads, &id);
-    bool changed = false;
-    for (struct batch_chunk *c = &b->chunk[first]; c <= &b->chunk[last]; c++) {
-        struct pointer *head = &heads->page->pointer[c->index];
+    struct region *r = region_of(b, first);
+    bool heads = false, histories = false;
+    for (struct batch_chunk *c = first; c <= last; c++) {
         if (changes_of(c)->settled)
             settle(b, r, c->index);
-        if (!prepare_chunk(b, c, r, head))
+        merge_chunk(b, c, r);
+        heads |= c->head_changed;
+        histories |= c->history_changed;
+        if (!c->head_changed && !c->history_changed)
             continue;
-        changed = true;
-        bit_assign(r->row.present, c->index, head->state != POINTER_NEVER);
-        r->row.changed_at = max_u64(r->row.changed_at, changes_of(c)->changed_at);
+        bool present = head_of(b, c)->v.pointer.state != POINTER_NEVER || c->n_versions > 1;
+        heads |= present != bit_get(r->row.present, c->index);
+        bit_assign(r->row.present, c->index, present);
+        r->row.changed_at = max_u64(r->row.changed_at, overlay_changed_at(changes_of(c)));
     }
-    if (changed)
-        b->chunk[last].heads = close_heads(b, r, heads);
-    else
-        page_cache_unpin(heads);
+    if (heads)
+        change_heads(b, r, last);
+    if (histories)
+        change_histories(b, r, first, last);
+    if (!last->histories && r->row.histories.state == POINTER_NEVER)
+        map_add_snapshot_blocks(b->map, r, -(int64_t)r->row.snapshot_blocks);
+    if (heads || histories)
+        map_mark_dirty(b->map, r);
+}
+
+/* ---- a table ---- */
+
+/* The two copies of a page come from different slabs, because bad sectors are often adjacent. */
+static void prepare_table(struct batch *b)
+{
+    struct table_pages *t = b->table;
+    for (uint32_t i = 0; i < t->n; i++)
+        for (unsigned k = 0; k < TABLE_COPIES; k++)
+            batch_release(b, t->place[i][k]);
+    t->n = table_pages_count(t->next);
+    for (uint32_t i = 0; i < t->n; i++)
+        for (unsigned k = 0; k < TABLE_COPIES; k++)
+            batch_take(b, k == 0 ? STREAM_MAP : STREAM_BLOCKS, 1, &t->place[i][k]);
+    b->table_pages = store_alloc_pages(max_u64(t->n, 1));
+}
+
+static void seal_table(struct batch *b)
+{
+    table_pages_encode(b->table, b->table_pages);
+    for (uint32_t i = 0; i < b->table->n; i++)
+        for (unsigned k = 0; k < TABLE_COPIES; k++)
+            batch_add_write(b, &(struct batch_write){.place = b->table->place[i][k],
+                                                     .data = (const uint8_t *)&b->table_pages[i],
+                                                     .block = -1});
+}
+
+static void relocate_table_page(struct batch *b, uint64_t place)
+{
+    for (uint32_t i = 0; i < b->table->n; i++)
+        for (unsigned k = 0; k < TABLE_COPIES; k++)
+            if (b->table->place[i][k] == place)
+                batch_take(b, STREAM_RUNS, 1, &b->table->place[i][k]);
 }
 
 /* ---- the whole batch ---- */
@@ -274,11 +270,51 @@ static struct pointer seal_page(struct batch *b, struct cached_page *p)
     uint64_t birth = 0;
     for (unsigned i = 0; i < PAGE_POINTERS; i++)
         birth = max_u64(birth, p->page->pointer[i].birth);
-    add_write(b, p->self.place, p->page, p, -1);
+    batch_add_write(
+        b, &(struct batch_write){
+               .place = p->self.place, .data = (const uint8_t *)p->page, .page = p, .block = -1});
     return (struct pointer){.place = p->self.place,
                             .state = POINTER_DATA,
                             .birth = birth,
                             .crc = crc32c(p->page, BLOCK_SIZE)};
+}
+
+/* Returns the chunk's pointer for the page of histories. */
+static struct pointer seal_history(struct batch *b, const struct batch_chunk *c)
+{
+    const struct batch_version *v = &b->version[c->first_version];
+    if (!c->history)
+        return c->n_versions > 1 ? version_pack(&v->v) : (struct pointer){0};
+    assert(c->n_versions <= PAGE_POINTERS + 1);
+    *c->history->page = (struct map_page){0};
+    for (uint32_t i = 0; i + 1 < c->n_versions; i++)
+        c->history->page->pointer[i] = version_pack(&v[i].v);
+    struct pointer p = seal_page(b, c->history);
+    p.state = POINTER_HISTORY;
+    return p;
+}
+
+static void seal_region(struct batch *b, const struct batch_chunk *first,
+                        const struct batch_chunk *last)
+{
+    struct region_row *row = &region_of(b, last)->row;
+    for (const struct batch_chunk *c = first; c <= last; c++) {
+        for (struct batch_version *v = &b->version[c->first_version]; v <= head_of(b, c); v++)
+            if (v->leaf)
+                v->v.pointer = seal_page(b, v->leaf);
+        if (last->heads && c->head_changed)
+            last->heads->page->pointer[c->index] = head_of(b, c)->v.pointer;
+        if (last->histories && c->history_changed)
+            last->histories->page->pointer[c->index] = seal_history(b, c);
+    }
+    if (last->heads) {
+        row->heads = seal_page(b, last->heads);
+        b->last_heads_place = row->heads.place;
+    }
+    if (last->histories) {
+        row->histories = seal_page(b, last->histories);
+        b->last_histories_place = row->histories.place;
+    }
 }
 
 static int by_place(const void *a, const void *b)
@@ -291,17 +327,13 @@ static int by_place(const void *a, const void *b)
 static int seal(struct batch *b)
 {
     for (uint32_t first = 0, last = 0; last < b->n_chunks; last++) {
-        struct cached_page *heads = b->chunk[last].heads;
-        for (uint32_t k = first; heads && k <= last; k++)
-            if (b->chunk[k].leaf)
-                heads->page->pointer[b->chunk[k].index] = seal_page(b, b->chunk[k].leaf);
-        if (heads) {
-            region_of(b, &b->chunk[last])->row.heads = seal_page(b, heads);
-            b->last_heads_place = heads->self.place;
-        }
-        if (ends_region(b, last))
+        if (ends_region(b, last)) {
+            seal_region(b, &b->chunk[first], &b->chunk[last]);
             first = last + 1;
+        }
     }
+    if (b->table)
+        seal_table(b);
     if (b->n_writes > 1)
         qsort(b->write, b->n_writes, sizeof *b->write, by_place);
     for (uint32_t i = 1; i < b->n_writes && !b->err; i++)
@@ -315,11 +347,28 @@ int batch_prepare(struct batch *b)
     assert(b->n_writes == 0);
     for (uint32_t first = 0, last = 0; last < b->n_chunks; last++) {
         if (ends_region(b, last)) {
-            prepare_region(b, first, last);
+            prepare_region(b, &b->chunk[first], &b->chunk[last]);
             first = last + 1;
         }
     }
+    if (b->table)
+        prepare_table(b);
     return seal(b);
+}
+
+/* Each version that holds a block which the batch writes has a changed leaf. */
+static void relocate_block(struct batch *b, struct batch_write w)
+{
+    uint64_t failed = w.place;
+    batch_take(b, STREAM_RUNS, 1, &w.place);
+    for (struct batch_version *v = &b->version[w.chunk->first_version]; v <= head_of(b, w.chunk);
+         v++) {
+        struct pointer *p = v->leaf ? &v->leaf->page->pointer[w.block] : NULL;
+        if (p && pointer_has_place(p) && p->place == failed)
+            p->place = w.place;
+    }
+    w.failed = false;
+    batch_add_write(b, &w);
 }
 
 /* A new place changes the checksums above it. Failures are rare, so all pages are written again.
@@ -332,27 +381,45 @@ int batch_relocate(struct batch *b)
     for (uint32_t i = 0; i < n; i++) {
         struct batch_write w = b->write[i];
         b->retired_blocks += w.failed;
-        if (w.failed && w.block < 0) {
+        if (w.failed && w.page) {
             MARK("write-back: a page of the map gets another place");
-            place_page(b, w.page, STREAM_RUNS);
-        } else if (w.failed) {
+            batch_place_page(b, w.page, STREAM_RUNS);
+        } else if (w.failed && w.chunk) {
             MARK("write-back: a block gets another place");
-            take(b, STREAM_RUNS, 1, &w.place);
-            w.page->page->pointer[w.block].place = w.place;
-            add_write(b, w.place, w.data, w.page, w.block);
+            relocate_block(b, w);
+        } else if (w.failed) {
+            relocate_table_page(b, w.place);
         }
     }
     return seal(b);
 }
 
+static void unpin(struct cached_page *p)
+{
+    if (p)
+        page_cache_unpin(p);
+}
+
 void batch_clear(struct batch *b)
 {
+    for (uint32_t i = 0; i < b->n_versions; i++)
+        unpin(b->version[i].leaf);
     for (struct batch_chunk *c = b->chunk; c < b->chunk + b->n_chunks; c++) {
-        if (c->leaf)
-            page_cache_unpin(c->leaf);
-        if (c->heads)
-            page_cache_unpin(c->heads);
+        unpin(c->history);
+        unpin(c->heads);
+        unpin(c->histories);
         map_release(&c->hold);
     }
-    b->n_chunks = b->n_writes = 0;
+    free(b->table_pages);
+    b->table_pages = NULL;
+    b->table = NULL;
+    b->n_chunks = b->n_writes = b->n_versions = 0;
+}
+
+void batch_free(struct batch *b)
+{
+    batch_clear(b);
+    free(b->write);
+    free(b->version);
+    free(b->scratch);
 }

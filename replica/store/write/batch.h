@@ -4,8 +4,8 @@
  * write_back.c does the I/O.
  *
  * Invariants:
- *  - A buffered block that has a place is written there. Other blocks and all changed pages of the
- *    map get places that are free in the current root.
+ *  - A buffered block is written to its old place if no snapshot holds that. Other blocks and all
+ *    changed pages of the map get places that are free in the current root.
  *  - Each place is written at most once in a round of writes.
  *  - A changed page stays pinned until it is written, so readers never look for it on disk. Until
  *    then they find the changed blocks in the frozen overlay.
@@ -15,25 +15,39 @@
 
 #include "replica/store/map/map.h"
 #include "replica/store/map/overlay.h"
+#include "replica/store/map/table_pages.h"
 
 #define BATCH_CHUNKS_MAX 512u
 
+/* A version of a chunk after the merge. */
+struct batch_version {
+    struct version v;
+    struct cached_page *leaf; /* The changed leaf, pinned, or NULL. */
+};
+
 struct batch_chunk {
-    struct map_hold hold; /* The caller makes it cover the chunk. */
+    struct map_hold hold; /* The caller takes it, as batch_plan_hold() says. */
     struct overlay_region *changes;
-    unsigned index; /* In the region. */
-    /* The changed pages, pinned, or NULL. Only the batch's last chunk of a region has `heads`. */
-    struct cached_page *leaf, *heads;
+    unsigned index;                     /* In the region. */
+    uint32_t first_version, n_versions; /* A range of the batch's versions. The head is last. */
+    bool head_changed, history_changed;
+    /* The changed pages, pinned, or NULL. Only the batch's last chunk of a region has `heads` and
+     * `histories`. */
+    struct cached_page *history, *heads, *histories;
     void *user;
+    uint32_t region_index; /* For the caller. */
 };
 
 struct batch_write {
     uint64_t place;
     const uint8_t *data;
-    struct cached_page *page; /* The page of the map that is written, or the block's leaf. */
-    int16_t block;            /* The block's index in its chunk, or -1 for a page of the map. */
-    bool failed;              /* Set by the caller. */
+    struct cached_page *page;  /* The page of the map that is written, or NULL. */
+    struct batch_chunk *chunk; /* The chunk of a block, or NULL. */
+    int16_t block;             /* The block's index in its chunk, or -1 for any other page. */
+    bool failed;               /* Set by the caller. */
 };
+
+struct merge_version;
 
 struct batch {
     struct map *map;
@@ -42,24 +56,37 @@ struct batch {
     uint32_t n_chunks;
     struct batch_write *write; /* In the order of their places. */
     uint32_t n_writes, cap_writes;
-    /* The last page of heads that this checkpoint has placed, or UINT64_MAX. If the next batch
-     * continues that region, it writes the page to the same place again. */
-    uint64_t last_heads_place;
+    struct batch_version *version;
+    uint32_t n_versions, cap_versions;
+    struct merge_version *scratch;
+    uint32_t cap_scratch;
+    /* A batch may store one table of snapshots instead of chunks. */
+    struct table_pages *table;
+    struct table_page *table_pages;
+    /* The last pages of heads and of histories that this checkpoint has placed, or UINT64_MAX. If
+     * the next batch continues that region, it writes the pages to the same places again. */
+    uint64_t last_heads_place, last_histories_place;
     /* Totals for the root, which the caller resets. */
     uint64_t retired_blocks;
     uint32_t replaced_pages;
     int err;
 };
 
+/* Fills in c->hold, except for its callback. */
+void batch_plan_hold(struct batch_chunk *c);
+/* Returns true if the chunk's hold is ready, but the merge needs one with VERSIONS_ALL. */
+bool batch_needs_all_versions(const struct batch *b, const struct batch_chunk *c);
 /* Returns an upper bound for the free blocks that batch_prepare() takes. */
 uint64_t batch_need(const struct batch *b);
-/* Merges the chunks into the map and lists the writes. Returns 0, -ENOSPC, or -EBADMSG if the map
- * and the bitmap contradict each other. After an error, nothing may be written any more. */
+/* Merges the chunks into the map, or places the table, and lists the writes. Returns 0, -ENOSPC, or
+ * -EBADMSG if the map and the bitmap contradict each other. After an error, nothing may be written
+ * any more. */
 MUST_USE int batch_prepare(struct batch *b);
 /* Gives the failed writes other places, and lists the writes of the next round. It has the same
  * results as batch_prepare(). */
 MUST_USE int batch_relocate(struct batch *b);
 /* Releases the pages and the holds, and empties the batch. */
 void batch_clear(struct batch *b);
+void batch_free(struct batch *b);
 
 #endif

@@ -73,11 +73,29 @@ static uint64_t count_spanned(const struct entry *e, uint64_t unit_blocks)
     return (e->block + e->nblocks - 1) / unit_blocks - e->block / unit_blocks + 1;
 }
 
-/* Only the first and the last chunk of a TRIM can need a new leaf. */
-uint32_t budget_charge(const struct entry *e)
+static bool is_zeroing(const struct entry *e)
 {
-    if (e->kind != ENTRY_TRIM && e->kind != ENTRY_ZERO)
+    return e->kind == ENTRY_TRIM || e->kind == ENTRY_ZERO;
+}
+
+/* Returns true if the log has a change of the table that is not applied yet. */
+static bool table_will_change(const struct group *g)
+{
+    uint32_t version = table_version(g->snapshots.table);
+    return g->committed.label.table_version != version ||
+           (g->uncommitted.n_voters > 0 && g->uncommitted.label.table_version != version);
+}
+
+/* Only the first and the last chunk of a TRIM can need a new leaf. A table grows by at most one
+ * page. */
+uint32_t budget_charge(const struct group *g, const struct entry *e)
+{
+    if (e->kind == ENTRY_MEMBER && e->u[0].table_change.verb != TABLE_KEEP)
+        return TABLE_COPIES * (table_pages_count(g ? g->snapshots.table : NULL) + 1);
+    if (!is_zeroing(e))
         return entry_charge(e);
+    if (g && (snapshots_have_histories(&g->snapshots) || table_will_change(g)))
+        return zeroing_charge(e->block, e->nblocks);
     uint64_t chunks = count_spanned(e, CHUNK_BLOCKS);
     return (uint32_t)((e->kind == ENTRY_TRIM ? min_u64(chunks, 2) : chunks) +
                       count_spanned(e, REGION_BLOCKS));
@@ -96,8 +114,13 @@ static enum budget_level level_of(const struct budget *b, const struct entry *e)
     const struct group *g = groups_find(b->groups, e->group);
     if (g && (g->committed.label.flags & LABEL_CATALOG))
         return LEVEL_TRIM; /* Volumes cannot be deleted without it. */
+    if (e->kind == ENTRY_MEMBER) {
+        uint32_t verb = e->u[0].table_change.verb;
+        return verb == TABLE_SNAPSHOT || verb == TABLE_PIN ? LEVEL_TRIM : LEVEL_FREEING;
+    }
     if (e->kind != ENTRY_WRITE) {
-        bool lasting = is_inside_stale_chunk(b, g, e->block) ||
+        bool lasting = (g && (g->snapshots.views || group_is_clone(g))) ||
+                       is_inside_stale_chunk(b, g, e->block) ||
                        is_inside_stale_chunk(b, g, e->block + e->nblocks);
         return lasting ? LEVEL_LASTING : LEVEL_TRIM;
     }
@@ -108,7 +131,7 @@ static uint32_t count_new_regions(const struct budget *b, const struct entry *e)
 {
     const struct group *g = groups_find(b->groups, e->group);
     uint32_t n = 0;
-    for (uint64_t i = 0; g && e->kind == ENTRY_WRITE && i < count_spanned(e, REGION_BLOCKS); i++)
+    for (uint64_t i = 0; g && group_needs_regions(g, e) && i < count_spanned(e, REGION_BLOCKS); i++)
         n += !map_find_region(b->map, g->page, e->block / REGION_BLOCKS + i);
     return n;
 }
@@ -117,7 +140,7 @@ uint32_t budget_admits(const struct budget *b, struct entry *const *e, uint32_t 
 {
     uint64_t blocks = 0, rows = 0;
     for (uint32_t i = 0; i < n; i++) {
-        uint32_t charge = budget_charge(e[i]);
+        uint32_t charge = budget_charge(groups_find(b->groups, e[i]->group), e[i]);
         blocks += charge;
         if (rows + 2 > map_free_rows(b->map) / 2) /* Otherwise the lookups cannot matter. */
             rows += count_new_regions(b, e[i]);
@@ -132,7 +155,7 @@ uint32_t budget_admits(const struct budget *b, struct entry *const *e, uint32_t 
 
 bool budget_admits_recovered(const struct budget *b, const struct entry *e)
 {
-    return e->kind == ENTRY_WRITE && budget_charge(e) <= budget_spare(b, LEVEL_LASTING) &&
+    return e->kind == ENTRY_WRITE && entry_charge(e) <= budget_spare(b, LEVEL_LASTING) &&
            count_new_regions(b, e) <= map_free_rows(b->map);
 }
 
@@ -211,7 +234,8 @@ static uint64_t best_spare(const struct budget *b, enum budget_level level)
 bool budget_expects_space(const struct budget *b)
 {
     bool trims = b->overlay->active.frees_space || b->overlay->frozen.frees_space;
-    if (!list_empty(&b->groups->dropped))
+    if (!list_empty(&b->groups->dropped) || !list_empty(&b->groups->reclaiming) ||
+        b->overlay->frozen.reclaims)
         return true;
     return !budget_is_out_of_rows(b) &&
            (extents_can_grow(b->extents) ||

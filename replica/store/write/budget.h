@@ -9,10 +9,12 @@
  *     6/8                  Other writes wait. Front ends with old credits can get here.
  *     5/8                  Emergency credits end here.
  *     3/8                  Writes that a new ballot has recovered wait. So do TRIM and ZERO of a
- *                          part of a stale chunk, which may take a leaf for good.
+ *                          part of a stale chunk, in a clone or beside snapshots, because they may
+ *                          take pages of the map for good.
  *     2/8                  Writes with ENTRY_FROM_RESERVE, repairs and resyncs in place wait.
- *     1/8                  TRIM, ZERO and the writes of the catalog wait.
- *     0                    A resync that only frees blocks waits.
+ *     1/8                  TRIM, ZERO, the writes of the catalog, and new snapshots and pins wait.
+ *     0                    Reclaiming, other changes of a table and a resync that only frees
+ *                          blocks wait.
  *
  * Overwrites and trims return their reservations with the next root. A full disk therefore always
  * has room for them again.
@@ -60,8 +62,8 @@ uint64_t budget_spare(const struct budget *b, enum budget_level level);
 int64_t budget_surplus(const struct budget *b);
 bool budget_wants_slabs(const struct budget *b);
 
-/* Returns the blocks that an entry reserves until it is applied. */
-uint32_t budget_charge(const struct entry *e);
+/* Returns the blocks that an entry reserves until it is applied. `g` may be NULL. */
+uint32_t budget_charge(const struct group *g, const struct entry *e);
 /* Returns for how many of the n entries, counted from the first, there is space. */
 uint32_t budget_admits(const struct budget *b, struct entry *const *e, uint32_t n);
 /* Returns true if there is space for a write that a new ballot has recovered. */

@@ -5,12 +5,17 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "replica/store/write/reclaim.h"
 
 /* A checkpoint starts when resyncs have filled this fraction of the overlay. */
 #define RESYNC_FRACTION 8u
 #define LOOSE_BLOCKS_MAX (512 * MIB_BLOCKS)
 /* One checkpoint frees this many regions of dropped groups, which is up to 16 GiB. */
 #define DROP_REGIONS_MAX 64u
+/* A region with histories has many more leaves, and counts as this many regions. */
+#define DROP_HISTORIES_WEIGHT 16u
+/* A read may look at each layer of a chunk in the overlay. */
+#define LAYERS_MAX 8u
 
 static struct groups *groups_of(const struct checkpoint *c)
 {
@@ -55,25 +60,28 @@ bool checkpoint_is_wanted(struct checkpoint *c)
     uint64_t limit = c->env->options.overlay_bytes;
     bool by_resync = active->resynced_bytes > limit / RESYNC_FRACTION;
     bool by_overlay = active->bytes > limit / 2;
+    bool by_layers = active->most_layers >= LAYERS_MAX;
     bool by_large = (uint64_t)c->large->active.n * SLAB_BLOCKS > loose_limit(c);
     bool by_space = budget_wants_checkpoint(c->budget);
     bool by_memory =
         active->bytes > (c->env->caller_waits ? 0 : limit / 16) && is_short_of_memory(c);
     MARK_IF(by_resync, "checkpoint: wanted by a resync");
     MARK_IF(by_overlay, "checkpoint: wanted by the overlay");
+    MARK_IF(by_layers, "checkpoint: wanted by many snapshots");
     MARK_IF(by_large, "checkpoint: wanted by large writes");
     MARK_IF(by_space, "checkpoint: wanted by a full disk");
     MARK_IF(by_memory, "checkpoint: wanted by memory");
-    return by_resync || by_overlay || by_large || by_space || by_memory ||
-           has_dropped_group_to_free(c) ||
+    return by_resync || by_overlay || by_layers || by_large || by_space || by_memory ||
+           has_dropped_group_to_free(c) || reclaim_is_wanted(c->blocks, c->budget) ||
            log_space_wants_checkpoint(c->log_space, checkpoint_is_useful(c));
 }
 
 /* ---- dropped groups ---- */
 
-/* Lets write-back free the region's blocks. That takes at most one block, for the page of heads
- * between two batches. Returns false if the region was empty, and is removed. */
-static bool erase_region(struct checkpoint *c, struct region *r)
+/* Lets write-back free the region's blocks. That takes at most two blocks, for the region's pages
+ * between two batches. Returns the amount of work, which is 0 if the region was empty and is
+ * removed. */
+static uint32_t erase_region(struct checkpoint *c, struct region *r)
 {
     struct overlay *overlay = c->blocks->overlay;
     const struct overlay_region *changes =
@@ -82,17 +90,22 @@ static bool erase_region(struct checkpoint *c, struct region *r)
         map_set_stale(c->blocks->map, r, i, false);
     if (!changes && region_is_empty(r)) {
         map_remove_region(c->blocks->map, r);
-        return false;
+        return 0;
     }
+    bool histories = r->row.histories.state == POINTER_DATA;
     for (unsigned i = 0; i < REGION_CHUNKS; i++) {
         if (!bit_get(r->row.present, i) && !(changes && changes->chunk[i]))
             continue;
-        struct overlay_chunk *chunk =
-            overlay_change(overlay, r->row.group_page, (uint64_t)r->row.region * REGION_CHUNKS + i);
+        uint64_t number = (uint64_t)r->row.region * REGION_CHUNKS + i;
+        struct overlay_chunk *chunk = overlay_change(overlay, r->row.group_page, number);
         chunk->essential = true;
         overlay_set_range(overlay, chunk, 0, CHUNK_BLOCKS, &(struct pointer){0});
+        if (chunk->facts) /* They are applied after the layers. */
+            overlay_drop_facts(overlay, chunk);
+        if (histories)
+            overlay_reserve_history(overlay, r->row.group_page, number, 0);
     }
-    return true;
+    return histories ? DROP_HISTORIES_WEIGHT : 1;
 }
 
 /* A group's page is freed by the checkpoint after the one that has erased its last region. */
@@ -142,12 +155,34 @@ static void take_image(struct checkpoint *c, struct group *g)
         g->image->scrub_next = 0;
 }
 
+static void freeze_table(struct checkpoint *c, struct group *g)
+{
+    if (!snapshots_freeze(&g->snapshots))
+        return;
+    list_push_back(&c->write_back->tables, &g->snapshots.stored.link);
+    g->frozen_table_reserved = g->table_reserved;
+    g->table_reserved = 0;
+}
+
+static void freeze_overlay(struct checkpoint *c)
+{
+    struct write_back *w = c->write_back;
+    write_back_begin(w);
+    groups_for_each_active(g, groups_of(c)) freeze_table(c, g);
+    for (uint32_t i = 0; i < w->n_regions; i++) {
+        const struct group *g = groups_of(c)->by_page[w->region[i]->group_page];
+        w->region[i]->views = g->snapshots.frozen_views;
+        w->region[i]->anew = g->resync.anew;
+    }
+}
+
 void checkpoint_start(struct checkpoint *c)
 {
     assert(c->state == CHECKPOINT_IDLE && c->env->ready && !c->env->dead);
     c->state = CHECKPOINT_COMMIT;
     c->env->checkpoint_requested = false;
     erase_dropped_groups(c);
+    reclaim_step(c->blocks, c->budget);
     append_commits(c);
     log_space_cut(c->log_space);
     groups_for_each_active(g, groups_of(c)) take_image(c, g);
@@ -158,7 +193,7 @@ void checkpoint_start(struct checkpoint *c)
     c->slabs_taken = c->large->taken_blocks;
     c->slab_room = loose_limit(c) / 2;
     large_freeze(c->large);
-    write_back_begin(c->write_back);
+    freeze_overlay(c);
 }
 
 /* ---- write-back ---- */
@@ -202,8 +237,12 @@ static void begin_root(struct checkpoint *c)
         g->next_floor = log_space_next_floor(c->log_space, g);
         if (g->image && !g->dropped)
             g->image->floor = slot_index_pos(&g->log, g->next_floor);
-        if (g->image)
-            meta_mark_dirty(c->meta, g->page);
+        groups_of(c)->reserved_blocks -= g->frozen_table_reserved;
+        g->frozen_table_reserved = 0;
+        if (!g->image)
+            continue;
+        memcpy(g->image->table, g->snapshots.stored.first, sizeof g->image->table);
+        meta_mark_dirty(c->meta, g->page);
     }
 }
 

@@ -18,6 +18,9 @@ static const struct limits gentle = {64, 512, 4, 16};
  * driver about as much as copying a page. */
 #define GATHER_PIECES 8u
 #define ROUNDS_MAX 5u
+/* A batch takes no more chunks once it holds this many pages of histories for each chunk that it
+ * may have. */
+#define PAST_PAGES_PER_CHUNK 8u
 
 static const struct limits *limits_of(const struct write_back *w)
 {
@@ -31,6 +34,7 @@ void write_back_init(struct write_back *w, struct store_env *env, struct overlay
     w->env = env;
     w->overlay = overlay;
     w->extents = extents;
+    list_init(&w->tables);
     w->batch.map = map;
     w->batch.allocator = extents->allocator;
 }
@@ -40,8 +44,7 @@ void write_back_free(struct write_back *w)
     throttle_end(&w->throttle);
     for (unsigned i = 0; i < WRITE_BACK_DEPTH_MAX; i++)
         buf_unref(w->op[i].gathered);
-    batch_clear(&w->batch);
-    free(w->batch.write);
+    batch_free(&w->batch);
     free(w->region);
 }
 
@@ -51,7 +54,7 @@ void write_back_begin(struct write_back *w)
     assert(!w->region && w->state == WRITE_BACK_COLLECT);
     w->region = overlay_freeze(w->overlay, &w->n_regions);
     w->next_region = 0;
-    w->batch.last_heads_place = UINT64_MAX;
+    w->batch.last_heads_place = w->batch.last_histories_place = UINT64_MAX;
     const struct overlay_generation *frozen = &w->overlay->frozen;
     throttle_begin(&w->throttle, w->env, max_u64(frozen->need, frozen->n_chunks) * BLOCK_SIZE);
 }
@@ -68,18 +71,34 @@ static void collect(struct write_back *w)
         bits_for_each(i, r->changed, REGION_CHUNKS) {
             if (b->n_chunks >= limits_of(w)->chunks || blocks >= limits_of(w)->blocks)
                 return;
-            b->chunk[b->n_chunks++] = (struct batch_chunk){.changes = r, .index = i, .user = w};
-            blocks += r->chunk[i]->n_buffered;
+            b->chunk[b->n_chunks++] = (struct batch_chunk){
+                .changes = r, .index = i, .user = w, .region_index = w->next_region};
+            blocks += overlay_count_buffered(r->chunk[i]);
             throttle_took(&w->throttle, BLOCK_SIZE);
         }
     }
 }
 
+static void note_loaded(struct batch_chunk *c)
+{
+    struct map_hold *h = &c->hold;
+    struct write_back *w = c->user;
+    if (batch_needs_all_versions(&w->batch, c)) {
+        MARK("write-back: all versions are loaded beside an unknown one");
+        map_release(h);
+        h->versions = VERSIONS_ALL;
+        if (!map_hold(w->batch.map, h))
+            return;
+    }
+    w->n_past += h->n_past;
+    w->n_loading--;
+}
+
 static void on_loaded(struct map_hold *h)
 {
-    struct write_back *w = container_of(h, struct batch_chunk, hold)->user;
-    w->n_loading--;
-    env_kick(w->env);
+    struct batch_chunk *c = container_of(h, struct batch_chunk, hold);
+    note_loaded(c);
+    env_kick(((struct write_back *)c->user)->env);
 }
 
 /* Returns true when all pages are in memory. */
@@ -87,14 +106,18 @@ static bool load(struct write_back *w)
 {
     struct batch *b = &w->batch;
     while (w->next_load < b->n_chunks && w->n_loading < limits_of(w)->loads) {
-        struct batch_chunk *c = &b->chunk[w->next_load++];
-        c->hold =
-            (struct map_hold){.fn = on_loaded,
-                              .group_page = c->changes->group_page,
-                              .chunk = (uint64_t)c->changes->number * REGION_CHUNKS + c->index,
-                              .n_chunks = 1,
-                              .with_heads = true};
-        w->n_loading += !map_hold(b->map, &c->hold);
+        struct batch_chunk *c = &b->chunk[w->next_load];
+        if (w->n_past > limits_of(w)->chunks * PAST_PAGES_PER_CHUNK) {
+            w->next_region = c->region_index;
+            b->n_chunks = w->next_load;
+            break;
+        }
+        w->next_load++;
+        w->n_loading++;
+        batch_plan_hold(c);
+        c->hold.fn = on_loaded;
+        if (map_hold(b->map, &c->hold))
+            note_loaded(c);
     }
     return w->next_load == b->n_chunks && w->n_loading == 0;
 }
@@ -226,8 +249,12 @@ static void end_batch(struct write_back *w)
     struct batch *b = &w->batch;
     for (uint32_t i = 0; i < b->n_chunks; i++)
         overlay_remove_frozen(w->overlay, b->chunk[i].changes, b->chunk[i].index);
+    if (b->table) {
+        free(b->table->next);
+        b->table->next = NULL;
+    }
     batch_clear(b);
-    w->next_load = w->rounds = 0;
+    w->next_load = w->n_past = w->rounds = 0;
     env_note_room(w->env);
 }
 
@@ -238,7 +265,11 @@ bool write_back_advance(struct write_back *w, const struct throttle_input *input
         end_batch(w);
         w->state = WRITE_BACK_COLLECT;
     }
-    if (w->state == WRITE_BACK_COLLECT && w->next_region == w->n_regions) {
+    bool after_chunks = w->state == WRITE_BACK_COLLECT && w->next_region == w->n_regions;
+    if (after_chunks && !list_empty(&w->tables)) {
+        w->batch.table = container_of(list_pop_front(&w->tables), struct table_pages, link);
+        w->state = WRITE_BACK_LOAD;
+    } else if (after_chunks) {
         throttle_end(&w->throttle);
         free(w->region);
         w->region = NULL;

@@ -2,7 +2,8 @@
 /* Write-back stores the overlay's frozen generation in the extents
  * (docs/internals/store.md#write-back). It works in batches, in the order of addresses. For each
  * batch it loads the pages of the map, merges the changes (batch.h), writes blocks and pages in the
- * order of their places, and removes the chunks from the overlay.
+ * order of their places, and removes the chunks from the overlay. At the end it stores the tables
+ * of snapshots that have changed.
  *
  * Invariants:
  *  - A chunk leaves the overlay only when its blocks and pages have been written.
@@ -33,7 +34,9 @@ struct write_back {
     enum { WRITE_BACK_COLLECT, WRITE_BACK_LOAD, WRITE_BACK_WRITE } state;
     struct overlay_region **region; /* The frozen generation. */
     uint32_t n_regions, next_region;
+    struct list tables; /* Of struct table_pages. The owner adds them after write_back_begin(). */
     uint32_t next_load, n_loading;
+    uint32_t n_past; /* The pages of histories that the batch holds. */
     uint32_t next_write, in_flight;
     unsigned rounds;
     int write_error; /* Of the current round. */

@@ -53,6 +53,13 @@ static void set_buffered(struct overlay_chunk *c, unsigned i, uint64_t birth)
     buf_unref(b.buf);
 }
 
+static struct pointer resolve(const struct pointer *old, const struct overlay_chunk *c, unsigned i)
+{
+    struct overlay_state s = {.pointer = *old};
+    overlay_resolve(c, i, VIEW_HEAD, NULL, &s);
+    return s.pointer;
+}
+
 static void change_at_random(void)
 {
     static const uint8_t states[] = {POINTER_DATA, POINTER_DATA,    POINTER_HOLE, POINTER_ZERO,
@@ -62,7 +69,7 @@ static void change_at_random(void)
     struct pointer to = {.state = states[draw(ARRAY_LEN(states))], .birth = ++slot};
     if (draw(6) == 0)
         first = 0, n = CHUNK_BLOCKS;
-    bool singly = to.state == POINTER_DATA || to.state == POINTER_LOST, buffered = draw(2);
+    bool singly = to.state == POINTER_DATA, buffered = draw(2);
     if (!singly)
         overlay_set_range(&overlay, c, first, n, &to);
     for (unsigned i = first; i < first + n; i++) {
@@ -71,10 +78,8 @@ static void change_at_random(void)
             set_buffered(c, i, slot);
         else if (to.state == POINTER_DATA)
             overlay_set(&overlay, c, i, &(struct overlay_block){.pointer = to});
-        else if (singly)
-            overlay_set(&overlay, c, i, &(struct overlay_block){.pointer.state = POINTER_LOST});
         p->state = to.state == POINTER_ZERO && !pointer_has_place(p) ? POINTER_HOLE : to.state;
-        p->birth = to.state == POINTER_LOST ? (uint64_t)p->birth : slot;
+        p->birth = slot;
     }
 }
 
@@ -84,7 +89,7 @@ static void merge_into(struct map_page *page, const struct overlay_chunk *c)
         const struct overlay_block *change = overlay_get(c, i);
         if (!change)
             continue;
-        page->pointer[i] = overlay_merge(&page->pointer[i], change);
+        page->pointer[i] = resolve(&page->pointer[i], c, i);
         uint64_t birth = change->pointer.birth;
         assert(birth <= c->changed_at);
         assert(!change->buf || page->pointer[i].state == POINTER_ZERO ||
@@ -166,19 +171,19 @@ static void zero_keeps_the_place_of_the_map_or_of_an_earlier_write(void **state)
     set_buffered(c, 1, 2);
     overlay_set_range(&overlay, c, 2, 1, &(struct pointer){.state = POINTER_HOLE, .birth = 3});
     overlay_set_range(&overlay, c, 0, CHUNK_BLOCKS, &zero);
-    struct pointer p = overlay_merge(&data, overlay_get(c, 0));
+    struct pointer p = resolve(&data, c, 0);
     assert_true(pointer_equal(&p, &kept));
     /* Write-back finds a place for a buffered block, even if the map has none. */
-    p = overlay_merge(&(struct pointer){0}, overlay_get(c, 1));
+    p = resolve(&(struct pointer){0}, c, 1);
     assert_true(p.state == POINTER_ZERO && p.birth == 4 && p.crc == 0 && overlay_get(c, 1)->buf);
-    p = overlay_merge(&data, overlay_get(c, 2));
+    p = resolve(&data, c, 2);
     assert_true(p.state == POINTER_HOLE && p.place == 0);
-    p = overlay_merge(&data, overlay_get(c, 3));
+    p = resolve(&data, c, 3);
     assert_true(p.state == POINTER_ZERO && p.place == 77);
     struct pointer large = {.state = POINTER_DATA, .place = 99, .birth = 5, .crc = 6};
     overlay_set(&overlay, c, 3, &(struct overlay_block){.pointer = large});
     overlay_set_range(&overlay, c, 3, 1, &(struct pointer){.state = POINTER_ZERO, .birth = 6});
-    p = overlay_merge(&data, overlay_get(c, 3));
+    p = resolve(&data, c, 3);
     assert_true(p.state == POINTER_ZERO && p.place == 99 && p.crc == 0);
 }
 

@@ -154,7 +154,7 @@ static void no_entry_needs_more_than_its_charge(void **state)
         e->slot = slot;
         uint64_t before = budget_reserved(&budget);
         blocks_apply(&blocks, groups_find(&groups, 1), e, NULL);
-        assert_true(budget_reserved(&budget) <= before + budget_charge(e));
+        assert_true(budget_reserved(&budget) <= before + budget_charge(NULL, e));
         entry_unref(e);
         if (rig_random(&rig, 2)) {
             overlay_free(&overlay);
