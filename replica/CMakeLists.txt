@@ -11,7 +11,7 @@ add_library(qbd_replica STATIC
   resync/resync.c resync/source.c resync/throttle.c
   scrub/compare.c scrub/repair.c scrub/repair_lost.c scrub/scrub.c scrub/status.c
   server/accept_backlog.c server/conn.c server/failed.c server/read.c server/reply_budget.c
-  server/inventory.c server/level.c server/stamps.c server/trace.c)
+  server/inventory.c server/level.c server/snapshots.c server/stamps.c server/trace.c)
 target_link_libraries(qbd_replica PUBLIC qbd_replica_store PkgConfig::JANSSON)
 
 add_executable(qbd-replica main.c)

@@ -52,6 +52,7 @@
 #define REPAIR_TIMEOUT_NS (5 * NS_PER_S)
 #define READS_WAITING_MAX 4096u
 #define SPARE_READS_MAX 64u
+#define SPACE_QUERIES_MAX 64u         /* The running queries for the space of snapshots. */
 #define REPLICA_CONNECTIONS_MAX 8192u /* A front end has one connection for each volume. */
 /* The number of groups that the status lists. The shards share it. */
 #define STATUS_GROUPS_MAX 64u
@@ -125,6 +126,8 @@ struct pending_read {
     uint64_t cookie;
     uint64_t watermark;
     struct ballot ballot;
+    struct snapshot_ref snapshot; /* All zero for the volume itself. */
+    uint64_t born_after, born_through;
     struct store_read read;
 };
 
@@ -362,7 +365,7 @@ struct replica {
     struct timer starved_timer;
     struct list blocked_catchups;
     struct list spare_reads; /* struct pending_read */
-    unsigned n_spare_reads;
+    unsigned n_spare_reads, n_space_queries;
     uint32_t next_connection_id;
     struct list backlogged; /* The connections that have an accept backlog. */
     struct timer backlog_timer;
@@ -478,6 +481,8 @@ void connection_send_done(struct connection *s, const struct msg *request, int e
                           const char *why);
 void connection_close_frontends(struct replica *r);
 void connection_hello(const struct replica *r, struct msg *m);
+/* Answers that this disk does not have the member that the request is for. */
+void connection_send_unknown(struct connection *s, const struct msg *request);
 /* Pauses or resumes reading according to `paused`, `slow` and `asking`. */
 void connection_pause(struct connection *s);
 
@@ -509,6 +514,21 @@ void serve_free_spares(struct replica *r);
  */
 unsigned serve_payload(const struct connection *s, struct store_read *r, const uint64_t *skip,
                        struct segment *segs, uint32_t *ret_bytes);
+
+/* replica/server/snapshots.c */
+bool snapshots_are_served(const struct replica_group *g);
+/*
+ * Call it when a read of a snapshot arrives. It may raise the commit or start a catch-up. After
+ * DATA_OK, call snapshot_find() when the snapshot's slot is applied.
+ */
+enum data_status snapshot_admit(struct replica_group *g, const struct snapshot_ref *ref);
+enum data_status snapshot_find(const struct replica_group *g, const struct snapshot_ref *ref);
+/* Returns true if the store's table belongs to the committed membership. */
+bool table_is_current(const struct replica_group *g);
+/* Sends a TABLE_REPLY. SOURCE_OK needs a current table. `space` may be NULL. */
+void table_send(struct connection *s, const struct replica_group *g, uint64_t cookie,
+                enum source_status status, const uint64_t *space);
+void serve_table(struct connection *s, struct replica_group *g, const struct msg *m);
 
 /* replica/resync/source.c: requests from peers for the contents of the local store */
 void serve_regions(struct connection *s, struct replica_group *g, const struct msg *m);

@@ -245,6 +245,15 @@ static void set_unless_empty(json_t *o, const char *key, json_t *array)
     json_decref(array);
 }
 
+static void add_snapshots(const struct replica_group *g, json_t *o)
+{
+    const struct store *store = g->replica->store;
+    json_object_set_new(o, "snapshots",
+                        json_integer(table_count_snapshots(store_table(store, g->id))));
+    json_object_set_new(o, "snapshot_bytes",
+                        json_integer((json_int_t)store_snapshot_bytes(store, g->id)));
+}
+
 static json_t *group_json(struct replica_group *g, uint64_t now)
 {
     const struct acceptor *a = &g->acceptor;
@@ -261,6 +270,7 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
         (json_int_t)a->n_lost, "in_stream", a->match_valid && a->stream != ACCEPTOR_NO_LINK);
     json_object_set_new(o, "used_bytes",
                         json_integer((json_int_t)store_used_bytes(g->replica->store, g->id)));
+    add_snapshots(g, o);
     char id[37];
     json_object_set_new(o, "name", json_string(a->committed.label.name));
     json_object_set_new(o, "member", json_string(uuid_format(&a->identity, id)));

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Fetches the list of a source's regions as of one log position. The resync begins from this list
- * (docs/internals/resync.md#3-beginning-a-resync).
+ * Fetches a source's table and the list of its regions, as of one log position. The resync begins
+ * from them (docs/internals/resync.md#3-beginning-a-resync).
  *
  * A source replies within one iteration, in as many messages as necessary. If it cannot reply or
  * its reply is unusable, the next voter is asked. If all voters fail, catch-up decides again
@@ -16,8 +16,10 @@
 
 void resync_list_drop(struct replica_group *g)
 {
-    if (g->resync.listing)
+    if (g->resync.listing) {
         free(g->resync.listing->region);
+        free(g->resync.listing->table);
+    }
     free(g->resync.listing);
     g->resync.listing = NULL;
 }
@@ -26,6 +28,8 @@ static void ask(struct replica_group *g)
 {
     struct resync_listing *c = g->resync.listing;
     c->n = 0;
+    free(c->table);
+    c->table = NULL;
     c->at = (struct log_pos){0};
     c->cookie = g->replica->next_cookie++;
     struct msg m = {.type = MSG_REGIONS,
@@ -149,6 +153,10 @@ void resync_list_on_msg(struct replica_group *g, struct peer *p, const struct ms
     struct resync_listing *c = g->resync.listing;
     if (c->source != p || c->cookie == 0 || m->cookie != c->cookie)
         return;
+    if (m->type == MSG_TABLE_REPLY && m->u.table_reply->status == SOURCE_OK && !c->table) {
+        c->table = table_copy(table_reply_table(m->u.table_reply));
+        return;
+    }
     if (m->type != MSG_REGIONS_REPLY || m->u.regions_reply.status != SOURCE_OK) {
         MARK("resync: a source that can't list");
         try_next(g);
@@ -156,7 +164,8 @@ void resync_list_on_msg(struct replica_group *g, struct peer *p, const struct ms
     }
     if (c->at.slot == 0)
         c->at = m->u.regions_reply.at;
-    bool same = log_pos_compare(&c->at, &m->u.regions_reply.at) == 0;
+    bool same = log_pos_compare(&c->at, &m->u.regions_reply.at) == 0 &&
+                table_version(c->table) == m->u.regions_reply.membership->label.table_version;
     if (!same || !take_page(c, m)) {
         wire_peer_close(&p->wire); /* resync_list_peer_changed follows */
         return;

@@ -227,6 +227,7 @@ static void resync_start(struct replica_group *g)
     }
     struct store_resync_start j = {.to = l->at,
                                    .membership = l->membership,
+                                   .table = l->table,
                                    .keep_log = paxos_log_holds(&g->acceptor.log, &l->at),
                                    .listing = l->region,
                                    .n = l->n};

@@ -35,7 +35,7 @@ enum resync_phase {
     RESYNC_UNMARKING, /* The logs suffice, and the removal of the mark is being made durable. */
 };
 
-/* A source's list of regions, as of position `at`. */
+/* A source's table and list of regions, as of position `at`. */
 struct resync_listing {
     struct peer *source;
     uint64_t cookie;
@@ -44,6 +44,7 @@ struct resync_listing {
     uint32_t n, cap;
     struct log_pos at;
     struct membership membership;
+    struct group_table *table;
 };
 
 /* Every group has this struct, so the larger parts exist only in the phases that need them. */

@@ -59,6 +59,8 @@ static void send_listing(struct connection *s, struct replica_group *g, const st
                                    REGIONS_PER_MESSAGE * sizeof(struct listed_region));
     struct listed_region *page = (void *)b->data;
     uint32_t from = 0, n;
+    if (g->acceptor.committed.label.table_version != 0)
+        table_send(s, g, m->cookie, SOURCE_OK, NULL);
     do {
         n = store_list_regions(g->replica->store, g->id, from, page, REGIONS_PER_MESSAGE);
         struct msg reply = {.type = MSG_REGIONS_REPLY,
@@ -83,8 +85,7 @@ void serve_regions(struct connection *s, struct replica_group *g, const struct m
      * The membership at the applied slot is no longer known. The current membership will be applied
      * soon.
      */
-    if (status == SOURCE_OK &&
-        (!replica_applied_pos(g, &at) || g->acceptor.committed.slot > at.slot))
+    if (status == SOURCE_OK && (!replica_applied_pos(g, &at) || !table_is_current(g)))
         status = SOURCE_BUSY;
     if (status != SOURCE_OK)
         refuse_listing(s, g, m, status);

@@ -191,7 +191,8 @@ static void begin_pass(struct scrub *sc)
     list_for_each(l, &sc->replica->groups) {
         const struct replica_group *g = container_of(l, struct replica_group, link);
         if (!sc->now.only || sc->now.only == g->id)
-            sc->now.total_bytes += store_used_bytes(sc->replica->store, g->id);
+            sc->now.total_bytes += store_used_bytes(sc->replica->store, g->id) +
+                                   store_snapshot_bytes(sc->replica->store, g->id);
     }
     sc->group = 0;
     sc->cursor = &sc->replica->groups;

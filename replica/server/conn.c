@@ -146,12 +146,12 @@ static void on_hello(struct connection *s, const struct msg *m)
     wire_peer_send(&s->peer, &hello);
 }
 
-static void nack_unknown(struct connection *s, const struct msg *m)
+void connection_send_unknown(struct connection *s, const struct msg *request)
 {
     struct msg nack = {.type = MSG_NACK,
-                       .cookie = m->cookie,
-                       .group = m->group,
-                       .ballot = m->ballot,
+                       .cookie = request->cookie,
+                       .group = request->group,
+                       .ballot = request->ballot,
                        .u.holder = {.unknown = 1}};
     wire_peer_send(&s->peer, &nack);
 }
@@ -471,7 +471,7 @@ static void dispatch(struct connection *s, const struct msg *m)
         return;
     struct replica_group *g = find_target(s, m);
     if (!g) {
-        nack_unknown(s, m);
+        connection_send_unknown(s, m);
         return;
     }
     if (!divergence_admits_request(s, g, m)) {
@@ -502,6 +502,9 @@ static void dispatch(struct connection *s, const struct msg *m)
     case MSG_CACHE:
     case MSG_BLOCK_STATUS:
         serve_read(s, g, m);
+        return;
+    case MSG_TABLE:
+        serve_table(s, g, m);
         return;
     case MSG_CATCHUP:
         serve_log(s, g, m);

@@ -3,7 +3,9 @@
  * Serves the read requests of front ends, at an applied slot at or above the watermark (P8).
  * - READ returns the blocks with the checksums that the front end gave them.
  * - CACHE reads the blocks in the same way but keeps them on this replica.
- * - BLOCK_STATUS reports which ranges are allocated and which are zero.
+ * - BLOCK_STATUS reports which ranges are allocated and which are zero, or which have changed.
+ *
+ * A request for a snapshot has no ballot, and the snapshot's slot takes the place of the watermark.
  */
 #include "replica/replica_internal.h"
 
@@ -21,7 +23,7 @@ static void answer_status(struct connection *s, const struct pending_read *p,
         struct msg m = {.type = MSG_BLOCK_STATUS_REPLY,
                         .cookie = p->cookie,
                         .group = p->group->id,
-                        .u.block_status = {.status = DATA_BEHIND, .block = p->read.block}};
+                        .u.block_status = {.status = status, .block = p->read.block}};
         wire_peer_send(&s->peer, &m);
         return;
     }
@@ -99,6 +101,7 @@ static void answer_data(struct connection *s, struct pending_read *p)
                                .applied = r->applied,
                                .crc = r->crc,
                                .zero = r->zero,
+                               .never = r->never,
                                .payload_len = bytes}};
     if (s->peer.conn)
         wire_send(s->peer.conn, &m, segs, n);
@@ -114,9 +117,17 @@ static void answer_data(struct connection *s, struct pending_read *p)
 static bool is_superseded(const struct pending_read *p)
 {
     const struct acceptor *a = &p->group->acceptor;
+    if (p->read.view)
+        return !snapshots_are_served(p->group);
     struct log_pos last = paxos_log_last(&a->log);
     return p->group->life != GROUP_LIVE || ballot_compare(&p->ballot, &a->promised) < 0 ||
            ballot_compare(&p->ballot, &last.e) < 0;
+}
+
+/* -ESTALE means that the snapshot was deleted while the store worked on the request. */
+static enum data_status status_of_failure(const struct pending_read *p, int err)
+{
+    return err == -ESTALE && !is_superseded(p) ? DATA_GONE : DATA_BEHIND;
 }
 
 /* Returns the buffer memory that the request needs, in blocks. BLOCK_STATUS needs none. */
@@ -155,7 +166,7 @@ static void on_read(struct store_read *r)
         MARK_IF(r->err && !damaged, "read: not possible now");
         /* An error such as a lack of memory is not damage, even if all replicas have it. */
         if (is_superseded(p) || (r->err && !damaged))
-            answer_status(s, p, DATA_BEHIND);
+            answer_status(s, p, status_of_failure(p, r->err));
         else if (damaged)
             answer_status(s, p, DATA_BAD);
         else if (p->type == MSG_CACHE)
@@ -195,7 +206,7 @@ static void on_block_status(struct store_block_status *x)
     struct pending_read *p = e->pending;
     struct connection *s = replica_find_connection(p->group->replica, p->connection);
     if (s && (x->err || is_superseded(p)))
-        answer_status(s, p, DATA_BEHIND);
+        answer_status(s, p, status_of_failure(p, x->err));
     else if (s)
         answer_block_status(s, p, x);
     free(e);
@@ -217,6 +228,9 @@ static void start_block_status(struct pending_read *p)
                                        .block = p->read.block,
                                        .nblocks = p->read.nblocks,
                                        .most = p->most,
+                                       .view = p->read.view,
+                                       .born_after = p->born_after,
+                                       .born_through = p->born_through,
                                        .extent = e->extent,
                                        .fn = on_block_status};
     store_block_status(p->group->replica->store, &e->x);
@@ -224,8 +238,25 @@ static void start_block_status(struct pending_read *p)
 
 /* ---- requests ---- */
 
+static void refuse_pending(struct pending_read *p, enum data_status status)
+{
+    struct replica *r = p->group->replica;
+    struct connection *s = replica_find_connection(r, p->connection);
+    if (s) {
+        reply_budget_remove(s, cost(p));
+        answer_status(s, p, status);
+    }
+    pending_put(r, p);
+}
+
 static void start(struct pending_read *p)
 {
+    enum data_status status = p->read.view ? snapshot_find(p->group, &p->snapshot) : DATA_OK;
+    if (status != DATA_OK) {
+        MARK("read: the snapshot is gone");
+        refuse_pending(p, status);
+        return;
+    }
     store_note_client(p->group->replica->store);
     p->group->n_store_reads++;
     if (p->type == MSG_BLOCK_STATUS) {
@@ -265,7 +296,11 @@ static struct pending_read *pending_new(struct connection *s, struct replica_gro
     p->most = m->u.read.most;
     p->cookie = m->cookie;
     p->ballot = m->ballot;
-    p->watermark = m->u.read.watermark;
+    p->snapshot = m->u.read.snapshot;
+    p->read.view = p->snapshot.at.slot;
+    p->watermark = p->read.view ? p->read.view : m->u.read.watermark;
+    p->born_after = m->u.read.born_after;
+    p->born_through = m->u.read.born_through;
     p->read.block = m->u.read.block;
     p->read.nblocks = m->u.read.nblocks;
     list_init(&p->link);
@@ -282,20 +317,35 @@ static void refuse_status(struct connection *s, struct replica_group *g, const s
     answer_status(s, &p, status);
 }
 
+/* Returns false if it has answered the request. */
+static bool admit(struct connection *s, struct replica_group *g, const struct msg *m)
+{
+    struct replica *r = g->replica;
+    enum data_status status;
+    assert(r->effects.n == 0);
+    if (m->u.read.snapshot.at.slot) {
+        status = snapshot_admit(g, &m->u.read.snapshot);
+    } else {
+        enum acceptor_read_decision v =
+            acceptor_read(&g->acceptor, io_iteration_now(r->reactor), s->id, m, &r->effects);
+        replica_run_effects(g);
+        if (v == ACCEPTOR_READ_NACK)
+            return false;
+        status = v == ACCEPTOR_READ_BEHIND ? DATA_BEHIND : DATA_OK;
+    }
+    if (status == DATA_OK && g->n_waiting_reads >= READS_WAITING_MAX)
+        status = DATA_BEHIND;
+    MARK_IF(status == DATA_BEHIND, "read: behind the watermark");
+    if (status != DATA_OK)
+        refuse_status(s, g, m, status);
+    return status == DATA_OK;
+}
+
 void serve_read(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = g->replica;
-    assert(r->effects.n == 0);
-    enum acceptor_read_decision v =
-        acceptor_read(&g->acceptor, io_iteration_now(r->reactor), s->id, m, &r->effects);
-    replica_run_effects(g);
-    if (v == ACCEPTOR_READ_NACK)
+    if (!admit(s, g, m))
         return;
-    if (v == ACCEPTOR_READ_BEHIND || g->n_waiting_reads >= READS_WAITING_MAX) {
-        MARK("read: behind the watermark");
-        refuse_status(s, g, m, DATA_BEHIND);
-        return;
-    }
     struct pending_read *p = pending_new(s, g, m);
     if (!p) {
         refuse_status(s, g, m, DATA_BEHIND);
@@ -311,21 +361,10 @@ void serve_read(struct connection *s, struct replica_group *g, const struct msg 
     g->n_waiting_reads++;
 }
 
-static void refuse_waiting(struct pending_read *p)
-{
-    struct replica *r = p->group->replica;
-    struct connection *s = replica_find_connection(r, p->connection);
-    if (s) {
-        reply_budget_remove(s, cost(p));
-        answer_status(s, p, DATA_BEHIND);
-    }
-    pending_put(r, p);
-}
-
 void serve_refuse_reads(struct replica_group *g)
 {
     for (struct list *l; (l = list_pop_front(&g->waiting_reads));)
-        refuse_waiting(container_of(l, struct pending_read, link));
+        refuse_pending(container_of(l, struct pending_read, link), DATA_BEHIND);
     g->n_waiting_reads = 0;
 }
 
@@ -343,7 +382,7 @@ void serve_waiting_reads(struct replica_group *g)
             continue;
         }
         MARK("read: superseded while it waited");
-        refuse_waiting(p);
+        refuse_pending(p, DATA_BEHIND);
     }
 }
 

@@ -316,6 +316,12 @@ static void keep(struct rr_probe *p, const struct msg *m, struct buf *payload)
     if (m->type == MSG_FOUND)
         g->m.u.found = g->body = copy_of(
             m->u.found, sizeof(struct find_reply) + m->u.found->n * sizeof(struct found_group));
+    if (m->type == MSG_TABLE_REPLY) {
+        const struct table_reply *r = m->u.table_reply;
+        const struct group_table *t = r->status == SOURCE_OK ? table_reply_table(r) : NULL;
+        g->m.u.table_reply = g->body = copy_of(
+            r, sizeof *r + table_bytes(t) + r->has_space * table_n_rows(t) * sizeof(uint64_t));
+    }
     if (m->type == MSG_STATUS_REPLY) {
         g->json = strndup(m->u.status_reply.json, m->u.status_reply.len);
         assert_non_null(g->json);
@@ -327,6 +333,7 @@ static void keep(struct rr_probe *p, const struct msg *m, struct buf *payload)
     if (m->type == MSG_DATA && m->u.data.status == DATA_OK) {
         memcpy(g->crc, m->u.data.crc, m->u.data.nblocks * sizeof g->crc[0]);
         memcpy(g->zero, m->u.data.zero, sizeof g->zero);
+        memcpy(g->never, m->u.data.never, sizeof g->never);
         g->data_len = m->u.data.payload_len;
     } else if (m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.status == SOURCE_OK) {
         memcpy(g->crc, m->u.blocks_reply.crc, m->u.blocks_reply.nblocks * sizeof g->crc[0]);

@@ -31,10 +31,11 @@ struct rr_got {
     struct entry *entry; /* VALUE, CATCHUP_ENTRY */
     char *json;          /* STATUS_REPLY, with a NUL */
     uint8_t *data;       /* DATA, BLOCKS_REPLY: the payload */
-    void *body;          /* INVENTORY_REPLY, FOUND: the message points to it */
+    void *body;          /* INVENTORY_REPLY, FOUND, TABLE_REPLY: the message points to it */
     uint32_t data_len, crc[ENTRY_MAX_BLOCKS];
     struct status_extent extent[8]; /* BLOCK_STATUS_REPLY: the first ones */
     uint64_t zero[ENTRY_MAX_BLOCKS / 64], bad[ENTRY_MAX_BLOCKS / 64], lost[ENTRY_MAX_BLOCKS / 64];
+    uint64_t never[ENTRY_MAX_BLOCKS / 64];
 };
 
 struct rr_probe {

@@ -1,0 +1,147 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Decides whether this member may answer for a snapshot, and serves its table
+ * (docs/internals/snapshots.md#what-a-member-answers). These requests need no ballot and no lease,
+ * because a snapshot never changes.
+ *
+ * Invariants:
+ * - A member that is incomplete, or whose log contradicts another voter's, serves nothing.
+ * - A snapshot is reported as gone only if this member's log can never bring it.
+ * - A table is sent only together with the membership that it belongs to.
+ */
+#include "replica/replica_internal.h"
+
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+
+bool snapshots_are_served(const struct replica_group *g)
+{
+    return g->life == GROUP_LIVE && !g->acceptor.needs_resync && !divergence_is_unresolved(g);
+}
+
+/* Ballots never fall along a log. Only `qbd recover` can discard a position that was committed. */
+static bool was_discarded(const struct replica_group *g, const struct log_pos *at)
+{
+    struct log_pos commit = acceptor_commit_pos(&g->acceptor);
+    return at->slot > commit.slot && ballot_compare(&commit.e, &at->e) > 0;
+}
+
+/*
+ * The volume may have no holder that announces the commit of `at`. The position does not become the
+ * target of the catch-up, because a recovery may have discarded it.
+ */
+static void reach(struct replica_group *g, const struct log_pos *at)
+{
+    if (at->slot <= g->acceptor.commit || was_discarded(g, at))
+        return;
+    replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_CAUGHT_UP, .through = *at});
+    MARK_IF(at->slot <= g->acceptor.commit, "snapshot: a reader confirms the own log");
+    if (at->slot > g->acceptor.commit && g->acceptor.stream == ACCEPTOR_NO_LINK)
+        catchup_wanted(g, &(struct log_pos){0});
+}
+
+enum data_status snapshot_admit(struct replica_group *g, const struct snapshot_ref *ref)
+{
+    if (!snapshots_are_served(g))
+        return DATA_BEHIND;
+    reach(g, &ref->at);
+    if (was_discarded(g, &ref->at))
+        return DATA_GONE;
+    return ref->at.slot <= g->acceptor.commit ? DATA_OK : DATA_BEHIND;
+}
+
+enum data_status snapshot_find(const struct replica_group *g, const struct snapshot_ref *ref)
+{
+    const struct snapshot_row *row =
+        table_find_slot(store_table(g->replica->store, g->id), ref->at.slot);
+    if (row && uuid_equal(&row->ref.id, &ref->id) && snapshot_has_data(row))
+        return DATA_OK;
+    /* With a lower ballot, this member has missed a recovery, after which the slot was reused. */
+    struct log_pos commit = acceptor_commit_pos(&g->acceptor);
+    return ballot_compare(&commit.e, &ref->at.e) < 0 ? DATA_BEHIND : DATA_GONE;
+}
+
+/* ---- tables ---- */
+
+bool table_is_current(const struct replica_group *g)
+{
+    const struct membership *m = &g->acceptor.committed;
+    return m->slot <= store_applied(g->replica->store, g->id) &&
+           m->label.table_version == table_version(store_table(g->replica->store, g->id));
+}
+
+static enum source_status table_status(const struct replica_group *g, uint64_t slot)
+{
+    const struct acceptor *a = &g->acceptor;
+    if (!snapshots_are_served(g))
+        return SOURCE_INCOMPLETE;
+    /* Other voters may have taken over, and may have changed the table without this member. */
+    if (a->has_uncommitted && !membership_same_voters(&a->committed, &a->uncommitted))
+        return SOURCE_BEHIND;
+    return slot <= a->commit && table_is_current(g) ? SOURCE_OK : SOURCE_BEHIND;
+}
+
+void table_send(struct connection *s, const struct replica_group *g, uint64_t cookie,
+                enum source_status status, const uint64_t *space)
+{
+    static const struct group_table empty;
+    const struct group_table *t = store_table(g->replica->store, g->id);
+    t = t ? t : &empty;
+    size_t bytes = table_bytes(t), space_bytes = t->n_rows * sizeof *space;
+    struct table_reply *r = calloc_must(1, sizeof *r + bytes + space_bytes);
+    r->status = status;
+    r->has_space = status == SOURCE_OK && space;
+    r->membership = g->acceptor.committed;
+    r->membership.size_blocks = acceptor_size_blocks(&g->acceptor);
+    memcpy(r + 1, t, bytes);
+    if (r->has_space)
+        memcpy((uint8_t *)(r + 1) + bytes, space, space_bytes);
+    wire_peer_send(&s->peer, &(struct msg){.type = MSG_TABLE_REPLY,
+                                           .cookie = cookie,
+                                           .group = g->id,
+                                           .u.table_reply = r});
+    free(r);
+}
+
+struct served_space {
+    struct replica *replica;
+    uint32_t connection;
+    uint64_t cookie;
+    struct store_snapshot_space query;
+};
+
+static void on_space(struct store_snapshot_space *q)
+{
+    struct served_space *d = container_of(q, struct served_space, query);
+    struct connection *s = replica_find_connection(d->replica, d->connection);
+    struct replica_group *g = replica_find_group(d->replica, q->group);
+    if (s && g)
+        table_send(s, g, d->cookie, q->err ? SOURCE_BUSY : table_status(g, 0), q->bytes);
+    else if (s)
+        connection_send_unknown(s, &(struct msg){.cookie = d->cookie, .group = q->group});
+    d->replica->n_space_queries--;
+    free(d);
+}
+
+void serve_table(struct connection *s, struct replica_group *g, const struct msg *m)
+{
+    struct replica *r = g->replica;
+    const struct log_pos *at = &m->u.table.at;
+    if (snapshots_are_served(g))
+        reach(g, at);
+    enum source_status status = table_status(g, was_discarded(g, at) ? 0 : at->slot);
+    if (status == SOURCE_OK && m->u.table.wants_space && r->n_space_queries == SPACE_QUERIES_MAX)
+        status = SOURCE_BUSY;
+    if (status != SOURCE_OK || !m->u.table.wants_space) {
+        table_send(s, g, m->cookie, status, NULL);
+        return;
+    }
+    struct served_space *d = calloc_must(1, sizeof *d);
+    *d = (struct served_space){.replica = r,
+                               .connection = s->id,
+                               .cookie = m->cookie,
+                               .query = {.group = g->id, .fn = on_space}};
+    r->n_space_queries++;
+    store_snapshot_space(r->store, &d->query);
+}
