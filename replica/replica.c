@@ -359,7 +359,8 @@ static void on_store_room(void *user)
     backlog_release(r);
 }
 
-static void on_store_bad(void *user, uint64_t group, uint64_t block, uint32_t nblocks)
+static void on_store_bad_view(void *user, uint64_t group, uint64_t view, uint64_t block,
+                              uint32_t nblocks)
 {
     struct replica_group *g = replica_find_group(user, group);
     if (!g)
@@ -369,7 +370,12 @@ static void on_store_bad(void *user, uint64_t group, uint64_t block, uint32_t nb
              (unsigned long long)block, (unsigned long long)(block + nblocks - 1));
     r->last_error_ns = io_now(r->reactor);
     roster_watch(g);
-    repair_wanted(g, block, nblocks);
+    repair_wanted(g, view, block, nblocks);
+}
+
+static void on_store_bad(void *user, uint64_t group, uint64_t block, uint32_t nblocks)
+{
+    on_store_bad_view(user, group, 0, block, nblocks);
 }
 
 bool replica_applied_pos(const struct replica_group *g, struct log_pos *ret)
@@ -488,6 +494,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
         .on_room = on_store_room,
         .on_resync_room = on_store_resync_room,
         .on_bad = on_store_bad,
+        .on_bad_history = on_store_bad_view,
         .on_fatal = on_store_fatal,
         .user = r,
     };

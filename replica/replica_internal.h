@@ -245,8 +245,12 @@ struct repair_denial {
 struct repair {
     struct list link;
     struct replica_group *group;
+    uint64_t view;     /* The slot of a snapshot, or 0 for the volume itself. */
+    uint64_t found_at; /* The applied slot when the damage was found. */
     uint64_t block;
     uint32_t nblocks;
+    uint64_t done[ENTRY_MAX_BLOCKS / 64]; /* The blocks that need no further attempt. */
+    uint64_t overwritten[ENTRY_MAX_BLOCKS / 64];
     uint64_t cookie; /* Identifies the outstanding request to a peer; 0 if there is none. */
     uint64_t since_ns, asked_ns;
     struct peer *peer;
@@ -743,11 +747,13 @@ void scrub_serve_crcs(struct connection *s, struct replica_group *g, const struc
 
 /* repair_lost.c */
 void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m);
-/* Marks block i of the repair as lost and returns true if no voter has it intact. */
+/* Returns true if no voter has block i of the repair intact. A block of the volume itself is then
+ * marked as lost. */
 bool repair_is_lost(struct repair *rp, uint32_t i);
 
 /* repair.c */
-void repair_wanted(struct replica_group *g, uint64_t block, uint32_t nblocks);
+/* `view` is the slot of a snapshot, or 0 for the volume itself. */
+void repair_wanted(struct replica_group *g, uint64_t view, uint64_t block, uint32_t nblocks);
 /* Handles a BLOCKS_REPLY or a NACK if it belongs to a repair. */
 void repair_on_answer(struct peer *p, const struct msg *m, struct buf *payload);
 void repair_peer_changed(struct peer *p);

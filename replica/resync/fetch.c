@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Fetches the stale blocks of one chunk (docs/internals/resync.md#blocks). The first round gets the
- * birth and checksum of every stale block, and the data of those that have probably changed.
- * Further rounds get the data that is still missing.
+ * Fetches the stale blocks of one chunk (docs/internals/resync.md#blocks). The first round of
+ * each view gets the birth and checksum of every stale block, and the data of those that have
+ * probably changed. Further rounds get the data that is still missing.
  *
  * Invariants:
  * - A request that waits for a source has no space reserved in the store.
@@ -97,6 +97,7 @@ void resync_blocks_want(struct resync_fill *f, const struct store_stale *u)
     rq->since = u->since;
     rq->c.group = u->group;
     rq->c.block = u->block;
+    rq->c.from_view = u->from_view;
     rq->c.fn = on_installed;
     rq->c.user = rq;
     memcpy(rq->c.want, u->want, sizeof rq->c.want);
@@ -254,19 +255,22 @@ static bool may_ask(const struct resync_fill *f, uint64_t now)
 }
 
 /*
- * Sets the range, `want`, `since` and `most` of a BLOCKS for the peer. After the comparison, every
+ * Sets the view, the range and the filter of a BLOCKS for the peer. After the comparison, every
  * wanted block needs data, so the range ends with the last block whose data fits into the round.
  */
 static void choose_blocks(struct resync_request *rq, const struct peer *p, struct msg *m)
 {
     const struct replica *r = rq->fill->group->replica;
+    struct store_resync_state st;
+    store_resync_state(r->store, rq->c.group, &st);
+    bool compared = rq->c.compared_view != 0;
     uint32_t most = pace_is_gentle(&r->pace, io_now(r->reactor)) ? RESYNC_SMALL_BLOCKS
-                    : rq->compared                               ? CHUNK_BLOCKS
+                    : compared                                   ? CHUNK_BLOCKS
                                                                  : rq->fill->expected_blocks;
     uint32_t n = 0;
     const uint64_t *bad = said_bad(rq, &contact_of(rq->fill->group, p)->member);
     bits_for_each(i, rq->c.want, CHUNK_BLOCKS) {
-        if (bit_get(bad, i) || (rq->compared && n == most))
+        if (bit_get(bad, i) || (compared && n == most))
             continue;
         if (n++ == 0)
             rq->first = i;
@@ -276,7 +280,10 @@ static void choose_blocks(struct resync_request *rq, const struct peer *p, struc
     assert(n > 0);
     m->u.blocks.block = rq->c.block + rq->first;
     m->u.blocks.nblocks = rq->nblocks;
-    m->u.blocks.since = rq->compared ? 0 : rq->since;
+    m->u.blocks.view = compared ? rq->c.compared_view : rq->c.from_view;
+    m->u.blocks.skips = !compared;
+    m->u.blocks.since = compared ? 0 : rq->since;
+    m->u.blocks.until = compared ? 0 : st.resync_start; /* The stream brings the later blocks. */
     m->u.blocks.most = n < most ? n : most;
 }
 
@@ -347,25 +354,46 @@ static void note_damage_at_source(struct resync_request *rq)
     }
 }
 
+static void forget_damage(struct resync_request *rq)
+{
+    rq->n_damage = 0;
+    rq->said_at = 0;
+    rq->exhausted_ns = 0;
+}
+
 /* Some blocks were too old or failed their checksums. Do not ask the same source again at once. */
 static void note_rejection(struct resync_request *rq)
 {
     /* Reports as of older slots prove nothing about damage that was found later. */
     if (!rq->newer || !rq->peer) {
         MARK_IF(rq->said_at > 0, "resync: damaged at sources, as of before the damage here");
-        rq->n_damage = 0;
-        rq->said_at = 0;
-        rq->exhausted_ns = 0;
+        forget_damage(rq);
     }
     rq->newer = true;
     if (rq->peer)
         resync_avoid(rq->fill, rq->peer, RESYNC_BEHIND_NS);
 }
 
+/* The blocks that were born before the new view's first slot have come with the earlier views. */
+static void begin_view(struct resync_request *rq)
+{
+    MARK("resync: a chunk goes on with another view");
+    forget_damage(rq);
+    rq->newer |= rq->c.mismatched;
+    if (!rq->c.mismatched)
+        rq->since = max_u64(rq->since, rq->c.from_view - 1);
+    end_round(rq);
+    resync_fill_soon(rq->fill->group);
+}
+
 /* The store has ended the round. */
 static void on_installed(struct store_resync *c)
 {
     struct resync_request *rq = c->user;
+    if (c->err == 0 && c->new_view) {
+        begin_view(rq);
+        return;
+    }
     bool too_old = c->err == -ERANGE;
     bool unfinished = c->err == 0 && bits_any(c->want, CHUNK_BLOCKS);
     bool again = too_old || (unfinished && (c->most > 0 || c->in_place));
@@ -374,7 +402,6 @@ static void on_installed(struct store_resync *c)
     MARK_IF(too_old, "resync: a block range from before the resync start");
     if (again && !too_old && rq->peer) {
         MARK("resync: a chunk needs another round");
-        rq->compared = true;
         note_damage_at_source(rq);
     }
     MARK_IF(again && !too_old && c->rejected, "resync: blocks of a block range could not be used");
@@ -403,6 +430,8 @@ static void copy_reply(struct resync_request *rq, const struct msg *m, struct bu
     uint32_t changed = 0;
     clear_reply(c);
     c->blocks_slot = m->u.blocks_reply.at.slot;
+    c->snapshot = m->u.blocks_reply.snapshot;
+    c->table_version = m->u.blocks_reply.table_version;
     c->buf = payload;
     for (uint32_t k = 0, i = rq->first; k < rq->nblocks; k++, i++) {
         bool zero = bit_get(m->u.blocks_reply.zero, k);
@@ -416,7 +445,7 @@ static void copy_reply(struct resync_request *rq, const struct msg *m, struct bu
         bit_assign(c->omitted, i, bit_get(m->u.blocks_reply.omitted, k));
         changed += bit_get(c->want, i) && !zero && c->birth[i] > rq->since;
     }
-    if (!rq->compared)
+    if (!c->compared_view)
         expect_blocks(rq->fill, changed);
 }
 

@@ -33,15 +33,13 @@ struct resync_request {
     /* In the last two states, a round has begun in the store. */
     enum { RESYNC_TO_ASK, RESYNC_ASKED, RESYNC_INSTALLING } state;
     struct store_resync c;
-    uint64_t since; /* From store_stale_next(). */
-    /* A reply has been compared with the local blocks, so those still wanted need their data. */
-    bool compared;
+    uint64_t since; /* A view's first round asks for the data that was born after this slot. */
     struct source_damage *damage; /* One element for each source that has reported damage. */
     unsigned n_damage;
     uint64_t said_at; /* The lowest slot of the replies that reported such damage, or 0. */
     /*
-     * A reply was older than damage that has since been found here. The next reply must be as of
-     * this replica's applied position or later.
+     * A reply was older than damage that has since been found here, or the sources have different
+     * tables. The next reply must be as of this replica's applied position or later.
      */
     bool newer;
     uint64_t exhausted_ns; /* Since when no peer is left to ask, or 0 if a peer is left. */

@@ -151,6 +151,8 @@ struct served_blocks {
     uint64_t group;
     uint32_t connection;
     uint64_t cookie;
+    uint32_t table_version;
+    struct store_find_view find;
     struct store_read read;
     struct store_read_filter filter;
 };
@@ -190,6 +192,8 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
                                        .nblocks = r->nblocks,
                                        .block = r->block,
                                        .at = at,
+                                       .snapshot = r->view,
+                                       .table_version = d->table_version,
                                        .wal_ns = latency_of_clients(d->replica),
                                        .wal_quiet_ns = d->replica->latency.quiet_ns,
                                        .birth = d->filter.birth,
@@ -211,12 +215,25 @@ static void on_blocks_read(struct store_read *r)
     struct replica_group *g = replica_find_group(d->replica, d->group);
     if (s)
         reply_budget_remove(s, r->nblocks);
-    if (s && g && r->buf)
+    /* A snapshot that was taken since the view was chosen must not be passed over. */
+    bool same_table = table_version(store_table(d->replica->store, d->group)) == d->table_version;
+    MARK_IF(!same_table, "source: the table has changed during a read");
+    if (s && g && r->buf && (same_table || d->find.from == 0))
         send_blocks(s, g, d);
     else if (s)
         refuse_blocks(s, d->group, d->cookie, r->block, r->nblocks, SOURCE_BUSY);
     buf_unref(r->buf);
     free(d);
+}
+
+static void on_view_found(struct store_find_view *q)
+{
+    struct served_blocks *d = container_of(q, struct served_blocks, find);
+    d->read.view = q->view;
+    if (q->err)
+        on_blocks_read(&d->read);
+    else
+        store_read(d->replica->store, &d->read);
 }
 
 void serve_blocks(struct connection *s, struct replica_group *g, const struct msg *m)
@@ -235,13 +252,21 @@ void serve_blocks(struct connection *s, struct replica_group *g, const struct ms
                                 .group = g->id,
                                 .connection = s->id,
                                 .cookie = m->cookie,
+                                .table_version = table_version(store_table(r->store, g->id)),
+                                .find = {.group = g->id,
+                                         .block = block,
+                                         .from = m->u.blocks.view,
+                                         .skips = m->u.blocks.skips,
+                                         .fn = on_view_found},
                                 .read = {.group = g->id,
                                          .block = block,
                                          .nblocks = nblocks,
                                          .filter = &d->filter,
                                          .fn = on_blocks_read},
-                                .filter = {.since = m->u.blocks.since, .most = m->u.blocks.most}};
+                                .filter = {.since = m->u.blocks.since,
+                                           .until = m->u.blocks.until,
+                                           .most = m->u.blocks.most}};
     memcpy(d->filter.want, m->u.blocks.want, sizeof d->filter.want);
     reply_budget_add(s, nblocks);
-    store_read(r->store, &d->read);
+    store_find_view(r->store, &d->find);
 }

@@ -212,7 +212,7 @@ static void judge_block(struct scrub *sc, const struct replica_group *g, uint32_
                   "repairing it from them; check this host's disk and memory",
                   g->label, (unsigned long long)block, v.votes, g->acceptor.committed.n_voters);
         sc->now.divergent_blocks++;
-        scrub_list_add(&sc->now.found, sc->group, block, 1, false);
+        scrub_list_add(&sc->now.found, sc->group, 0, block, false);
         return;
     }
     MARK_IF(!v.decided, "scrub: replicas differ and nobody has a majority");
@@ -222,7 +222,7 @@ static void judge_block(struct scrub *sc, const struct replica_group *g, uint32_
                   ? "it is waiting for write-back; the next scrub will repair it, no action needed"
                   : "no version has a majority; start all replicas and run qbd scrub, or overwrite "
                     "the block");
-    scrub_list_add(&sc->now.undecided, sc->group, block, 1, false);
+    scrub_list_add(&sc->now.undecided, sc->group, 0, block, false);
 }
 
 static bool all_meet(const struct scrub *sc)

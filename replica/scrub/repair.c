@@ -6,10 +6,13 @@
  * Repairs are rare. They are kept in a list and retried until a peer has an intact block or the
  * block is overwritten. A volume whose repairs cannot succeed does not block other volumes, because
  * space remains for their repairs.
+ *
+ * An overwrite does not heal the snapshots that hold the damaged version, so their repair follows.
  */
 #include "replica/replica_internal.h"
 
 #include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/util/bits.h"
@@ -51,28 +54,44 @@ void repair_forget_group(struct replica_group *g)
     }
 }
 
-static bool is_known(const struct replica *r, const struct replica_group *g, uint64_t block,
-                     uint32_t nblocks)
+/* Returns true if an open repair takes over the range. */
+static bool join(const struct replica *r, const struct replica_group *g, uint64_t view,
+                 uint64_t block, uint32_t nblocks)
 {
     list_for_each(l, &r->repairs) {
-        const struct repair *rp = container_of(l, struct repair, link);
-        if (rp->group == g && rp->block <= block && rp->block + rp->nblocks >= block + nblocks)
-            return true;
+        struct repair *rp = container_of(l, struct repair, link);
+        if (rp->group != g || rp->view != view || rp->block > block ||
+            rp->block + rp->nblocks < block + nblocks)
+            continue;
+        for (uint32_t i = 0; i < nblocks; i++) /* A repaired block may be damaged again. */
+            bit_clear(rp->done, (uint32_t)(block - rp->block) + i);
+        return true;
     }
     return false;
 }
 
-void repair_wanted(struct replica_group *g, uint64_t block, uint32_t nblocks)
+/* Describes the view for a message, after "blocks 1..2". */
+static const char *view_text(const struct replica_group *g, uint64_t view, char *to, size_t size)
+{
+    const struct snapshot_row *row = table_find_slot(store_table(g->replica->store, g->id), view);
+    snprintf(to, size, " of snapshot %s", row && row->name[0] ? row->name : "(deleted)");
+    return view ? to : "";
+}
+
+void repair_wanted(struct replica_group *g, uint64_t view, uint64_t block, uint32_t nblocks)
 {
     struct replica *r = g->replica;
+    char text[sizeof " of snapshot " + NAME_MAX_BYTES];
     bool any = false;
     while (nblocks > 0) {
         uint32_t n = nblocks < ENTRY_MAX_BLOCKS ? nblocks : ENTRY_MAX_BLOCKS;
-        if (r->n_repairs + g->n_repairs < REPAIRS_MAX && !is_known(r, g, block, n)) {
+        if (r->n_repairs + g->n_repairs < REPAIRS_MAX && !join(r, g, view, block, n)) {
             struct repair *rp = calloc(1, sizeof *rp);
             if (!rp)
                 return; /* The next read finds the damage again. */
             rp->group = g;
+            rp->view = view;
+            rp->found_at = store_applied(r->store, g->id);
             rp->since_ns = io_now(r->reactor);
             rp->block = block;
             rp->nblocks = n;
@@ -80,9 +99,11 @@ void repair_wanted(struct replica_group *g, uint64_t block, uint32_t nblocks)
             r->n_repairs++;
             g->n_repairs++;
             any = true;
-            log_error("%s: blocks %llu..%llu are damaged on this disk; repairing them from a peer; "
-                      "replace the disk if this happens often",
-                      g->label, (unsigned long long)block, (unsigned long long)(block + n - 1));
+            log_error(
+                "%s: blocks %llu..%llu%s are damaged on this disk; repairing them from a peer; "
+                "replace the disk if this happens often",
+                g->label, (unsigned long long)block, (unsigned long long)(block + n - 1),
+                view_text(g, view, text, sizeof text));
         }
         block += n;
         nblocks -= n;
@@ -98,11 +119,13 @@ static void ask(struct repair *rp, struct peer *p)
     rp->peer = p;
     rp->cookie = r->next_cookie++;
     rp->asked_ns = io_now(r->reactor);
-    struct msg m = {.type = MSG_BLOCKS,
-                    .cookie = rp->cookie,
-                    .group = rp->group->id,
-                    .target = contact_of(rp->group, p)->member,
-                    .u.blocks = {.block = rp->block, .nblocks = rp->nblocks, .most = rp->nblocks}};
+    struct msg m = {
+        .type = MSG_BLOCKS,
+        .cookie = rp->cookie,
+        .group = rp->group->id,
+        .target = contact_of(rp->group, p)->member,
+        .u.blocks = {
+            .block = rp->block, .nblocks = rp->nblocks, .most = rp->nblocks, .view = rp->view}};
     for (uint32_t i = 0; i < rp->nblocks; i++)
         bit_set(m.u.blocks.want, i);
     if (!replica_applied_pos(rp->group, &m.u.blocks.at)) {
@@ -169,10 +192,34 @@ struct install {
     uint64_t block;
 };
 
+/*
+ * If any snapshot holds the version that was found damaged, then the last one before that time or
+ * the first one after it does. Writing an intact version again does no harm.
+ */
+static void repair_snapshots(struct repair *rp)
+{
+    const struct group_table *t = store_table(rp->group->replica->store, rp->group->id);
+    uint64_t view[2] = {0};
+    for (unsigned k = 0; k < table_n_rows(t) && !view[1]; k++)
+        if (snapshot_has_data(&t->row[k]))
+            view[t->row[k].ref.at.slot > rp->found_at] = t->row[k].ref.at.slot;
+    uint32_t end = 0;
+    for (uint32_t i; (i = bits_next(rp->overwritten, end, rp->nblocks)) < rp->nblocks;) {
+        for (end = i; end < rp->nblocks && bit_get(rp->overwritten, end); end++)
+            bit_clear(rp->overwritten, end);
+        MARK_IF(view[0] || view[1], "repair: an overwritten block is repaired in snapshots");
+        for (unsigned k = 0; k < ARRAY_LEN(view); k++)
+            if (view[k])
+                repair_wanted(rp->group, view[k], rp->block + i, end - i);
+    }
+}
+
 static void install_over(struct repair *rp)
 {
     if (--rp->open > 0)
         return;
+    if (rp->group->life == GROUP_LIVE)
+        repair_snapshots(rp);
     if (!rp->unfinished || rp->tries >= REPAIR_TRIES_MAX) {
         repair_free(rp); /* The next read finds any block that is still bad. */
         return;
@@ -191,9 +238,12 @@ static void on_installed(void *user, int err)
         log_info("%s: block %llu repaired from %s", rp->group->label, (unsigned long long)in->block,
                  rp->peer ? rp->peer->node.name : "a peer");
     }
+    uint32_t i = (uint32_t)(in->block - rp->block);
     free(in);
+    bit_assign(rp->done, i, err == 0 || err == -ESTALE);
+    bit_assign(rp->overwritten, i, err == -ESTALE && rp->view == 0);
     /*
-     * -ESTALE means that an entry has overwritten the block, which repaired it. After other errors
+     * -ESTALE means that an entry has overwritten the block. After other errors
      * (the data was too old or damaged), the range is requested again.
      */
     MARK_IF(err == -ESTALE, "repair: overwritten meanwhile");
@@ -214,12 +264,16 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
         bool zero = bit_get(m->u.blocks_reply.zero, i);
         if (bit_get(m->u.blocks_reply.bad, i) || bit_get(m->u.blocks_reply.lost, i)) {
             MARK("repair: damaged at the peer as well");
-            rp->unfinished |= !repair_is_lost(rp, i);
+            if (!bit_get(rp->done, i))
+                bit_assign(rp->done, i, repair_is_lost(rp, i));
+            rp->unfinished |= !bit_get(rp->done, i);
             continue;
         }
         const uint8_t *data = zero ? NULL : next;
         if (!zero)
             next += BLOCK_SIZE;
+        if (bit_get(rp->done, i))
+            continue;
         if (data && crc32c(data, BLOCK_SIZE) != m->u.blocks_reply.crc[i]) {
             MARK("repair: block range damaged");
             rp->unfinished = true; /* The block was damaged at the peer or in the network. */
@@ -233,6 +287,7 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
         store_repair(r->store, &(struct store_repair){.group = rp->group->id,
                                                       .block = in->block,
                                                       .blocks_slot = m->u.blocks_reply.at.slot,
+                                                      .snapshot = m->u.blocks_reply.snapshot,
                                                       .birth = m->u.blocks_reply.birth[i],
                                                       .data = data,
                                                       .crc = m->u.blocks_reply.crc[i],

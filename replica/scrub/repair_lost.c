@@ -63,6 +63,14 @@ bool repair_is_lost(struct repair *rp, uint32_t i)
     if (!all_deny(rp, &g->acceptor.committed, i, &at) ||
         (g->acceptor.has_uncommitted && !all_deny(rp, &g->acceptor.uncommitted, i, &at)))
         return false;
+    /* The snapshot's block keeps its place, because it may have been intact all along. */
+    if (rp->view != 0) {
+        MARK("repair: no peer has a snapshot's block");
+        log_error("%s: block %llu of a snapshot is damaged on every other replica too; reads of it "
+                  "fail; qbd scrub checks it again",
+                  g->label, (unsigned long long)(rp->block + i));
+        return true;
+    }
     if (!store_lose(g->replica->store, g->id, rp->block + i, at))
         return false;
     g->replica->n_lost_blocks++;

@@ -37,16 +37,16 @@ bool scrub_step_ended(struct scrub *sc)
     return false;
 }
 
-void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t block, uint32_t nblocks,
-                    bool lost)
+void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t view, uint64_t block, bool lost)
 {
     struct scrub_range *last = l->n > 0 ? &l->range[l->n - 1] : NULL;
-    l->blocks += nblocks;
-    if (last && last->group == group && last->block + last->nblocks == block && last->lost == lost)
-        last->nblocks += nblocks;
+    l->blocks++;
+    if (last && last->group == group && last->view == view &&
+        last->block + last->nblocks == block && last->lost == lost)
+        last->nblocks++;
     else if (l->n < SCRUB_FINDINGS_MAX)
-        l->range[l->n++] =
-            (struct scrub_range){.group = group, .block = block, .nblocks = nblocks, .lost = lost};
+        l->range[l->n++] = (struct scrub_range){
+            .group = group, .view = view, .block = block, .nblocks = 1, .lost = lost};
 }
 
 struct replica_group *scrub_group(struct scrub *sc)
@@ -276,7 +276,7 @@ static void note_found(struct scrub *sc, const struct store_scrub *c)
             continue;
         bool lost = bit_get(c->lost, i);
         *(lost ? &sc->now.lost_blocks : &sc->now.bad_blocks) += 1;
-        scrub_list_add(&sc->now.found, c->group, c->chunk_block + i, 1, false);
+        scrub_list_add(&sc->now.found, c->group, c->view, c->chunk_block + i, false);
         MARK_IF(lost, "scrub: a block that no replica has");
     }
     const struct replica_group *g = replica_find_member(sc->replica, c->group);
@@ -313,10 +313,11 @@ static void on_reread(struct store_read *rd)
         buf_unref(rd->buf);
         return;
     }
-    for (uint32_t i = 0; i < rd->nblocks; i++) {
+    bool gone = rd->err == -ENOENT || rd->err == -ESTALE; /* The group, or the snapshot. */
+    for (uint32_t i = 0; i < rd->nblocks && !gone; i++) {
         bool lost = bit_get(rd->lost, i), bad = bit_get(rd->bad, i);
-        if (rd->err != -ENOENT && (lost || bad || !rd->buf)) /* -ENOENT: the group was dropped. */
-            scrub_list_add(&sc->still, rd->group, rd->block + i, 1, lost);
+        if (lost || bad || !rd->buf)
+            scrub_list_add(&sc->still, rd->group, rd->view, rd->block + i, lost);
     }
     buf_unref(rd->buf);
     pay(sc, (uint64_t)rd->nblocks * BLOCK_SIZE, 0);
@@ -333,8 +334,12 @@ static void recheck(struct scrub *sc)
     if (next->nblocks == 0)
         *next = sc->now.found.range[sc->next_recheck++];
     uint32_t n = next->nblocks < ENTRY_MAX_BLOCKS ? next->nblocks : ENTRY_MAX_BLOCKS;
-    sc->read = (struct store_read){
-        .group = next->group, .block = next->block, .nblocks = n, .fn = on_reread, .user = sc};
+    sc->read = (struct store_read){.group = next->group,
+                                   .view = next->view,
+                                   .block = next->block,
+                                   .nblocks = n,
+                                   .fn = on_reread,
+                                   .user = sc};
     next->block += n;
     next->nblocks -= n;
     sc->busy = true;

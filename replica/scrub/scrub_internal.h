@@ -31,7 +31,7 @@
 #define SCRUB_NAMED_MAX 64u /* The number of ranges that the status lists. */
 
 struct scrub_range {
-    uint64_t group, block;
+    uint64_t group, view, block; /* `view` is the slot of a snapshot, or 0 for the volume itself. */
     uint32_t nblocks;
     bool lost;
 };
@@ -122,8 +122,7 @@ void scrub_schedule(struct scrub *sc, uint64_t at_ns);
  * closing.
  */
 MUST_USE bool scrub_step_ended(struct scrub *sc);
-void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t block, uint32_t nblocks,
-                    bool lost);
+void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t view, uint64_t block, bool lost);
 void scrub_region_over(struct scrub *sc);
 struct replica_group *scrub_group(struct scrub *sc);
 

@@ -7,11 +7,15 @@
 static json_t *ranges_json(const struct scrub_list *l)
 {
     json_t *a = json_array();
-    for (uint32_t i = 0; i < l->n && i < SCRUB_NAMED_MAX; i++)
-        json_array_append_new(
-            a, json_pack("{s:I, s:I, s:I, s:b}", "group", (json_int_t)l->range[i].group, "block",
-                         (json_int_t)l->range[i].block, "blocks", (json_int_t)l->range[i].nblocks,
-                         "lost", l->range[i].lost));
+    for (uint32_t i = 0; i < l->n && i < SCRUB_NAMED_MAX; i++) {
+        const struct scrub_range *r = &l->range[i];
+        json_t *o =
+            json_pack("{s:I, s:I, s:I, s:b}", "group", (json_int_t)r->group, "block",
+                      (json_int_t)r->block, "blocks", (json_int_t)r->nblocks, "lost", r->lost);
+        if (r->view)
+            json_object_set_new(o, "snapshot_slot", json_integer((json_int_t)r->view));
+        json_array_append_new(a, o);
+    }
     return a;
 }
 

@@ -205,6 +205,7 @@ void store_value(struct store *s, uint64_t group, uint64_t slot,
 /* ---- Reads: the blocks as of the group's applied slot ---- */
 /* Reads blocks and verifies the checksums of those that come from the disk. */
 void store_read(struct store *s, struct store_read *r);
+void store_find_view(struct store *s, struct store_find_view *q);
 void store_block_status(struct store *s, struct store_block_status *x);
 
 /* ---- Snapshots (docs/internals/snapshots.md) ---- */

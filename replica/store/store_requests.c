@@ -65,6 +65,11 @@ uint32_t store_list_regions(const struct store *s, uint64_t group, uint32_t from
     return g ? resync_list_regions(&s->blocks, g, from, array, cap) : 0;
 }
 
+void store_find_view(struct store *s, struct store_find_view *q)
+{
+    resync_find_view(&s->blocks, q);
+}
+
 void store_get_deltas(struct store *s, struct store_chunks *c)
 {
     resync_get_deltas(&s->blocks, c);

@@ -151,6 +151,8 @@ static void print_ranges(const struct cluster_handle *cluster, const struct targ
         bool is_lost = json_is_true(json_object_get(range, "lost"));
         printf("%s: ", t->disk.name);
         print_volume_name(cluster, t, (uint64_t)json_number_or(range, "group", 0));
+        if (json_object_get(range, "snapshot_slot"))
+            printf(", in a snapshot");
         printf(": %" PRId64 " block%s at byte %" PRId64 " (block %" PRId64 "): %s\n", blocks,
                blocks == 1 ? "" : "s", block * BLOCK_SIZE, block, is_lost ? lost : what);
     }

@@ -18,9 +18,9 @@
  * bitmaps and `birth` are indexed from the read's first block. */
 struct store_read_filter {
     /* Set by the caller. The read returns the data of the first `most` blocks that are in `want`
-     * and were born after `since`. */
+     * and were born after `since`. Unless `until` is 0, they must be born no later than that. */
     uint64_t want[ENTRY_MAX_BLOCKS / 64];
-    uint64_t since;
+    uint64_t since, until;
     uint32_t most;
     /* The results. */
     uint64_t omitted[ENTRY_MAX_BLOCKS / 64]; /* The block has data, which was not read. */
@@ -53,6 +53,18 @@ struct store_read {
     uint64_t never[ENTRY_MAX_BLOCKS / 64]; /* The zero blocks that a clone has never written. */
     uint64_t bad[ENTRY_MAX_BLOCKS / 64];
     uint64_t lost[ENTRY_MAX_BLOCKS / 64]; /* No replica has the block intact. */
+};
+
+/* A query for the view that a peer's BLOCKS selects: the first snapshot with data at or after
+ * `from`, or else the volume itself. */
+struct store_find_view {
+    /* Set by the caller. */
+    uint64_t group, block, from;
+    bool skips; /* Pass over the snapshots in which block's chunk has no birth from `from` on. */
+    void (*fn)(struct store_find_view *q);
+    /* The results. They are valid only if the table has not changed since the query began. */
+    int err;
+    uint64_t view; /* As in struct store_read. */
 };
 
 /* A query for which blocks occupy space and which read as zeroes, as the next checkpoint will
@@ -92,14 +104,16 @@ struct store_snapshot_space {
 
 /* ---- Repair ---- */
 
-/* A peer's version of one block that on_bad reported. The store copies the struct and the data. */
+/* A peer's version of one block that on_bad or on_bad_history reported. The store copies the struct
+ * and the data. */
 struct store_repair {
     uint64_t group, block;
     uint64_t blocks_slot; /* The peer's applied slot at the time of its read. */
+    uint64_t snapshot;    /* The slot of the snapshot that the peer read, or 0 for the volume. */
     uint64_t birth;
     const uint8_t *data; /* NULL for a zero block. */
     uint32_t crc;
-    /* Receives 0 or an error, among them -ESTALE if the block was overwritten (which healed it),
+    /* Receives 0 or an error, among them -ESTALE if the volume's block was overwritten,
      * -ERANGE if the data is older than the discovery of the damage, -EBADMSG for a wrong checksum
      * or birth, -ENOSPC if the disk is full, and -ECANCELED if a resync began in the meantime or
      * the group was dropped. It may be NULL. */
@@ -169,7 +183,7 @@ struct store_resync_state {
 struct store_stale {
     /* Set by the caller. */
     uint64_t group, from;
-    /* Find only the chunk, without reading the map. `want` and `since` are not set then. */
+    /* Find only the chunk, without reading the map. Only `block` is set then. */
     bool chunk_only;
     void (*fn)(struct store_stale *u);
     void *user;
@@ -178,21 +192,29 @@ struct store_stale {
      * -ECANCELED if the resync began again. */
     int err;
     uint64_t block;                   /* The chunk's first block. */
-    uint64_t want[CHUNK_BLOCKS / 64]; /* The chunk's stale blocks. */
+    uint64_t want[CHUNK_BLOCKS / 64]; /* The blocks that may be stale in some view. */
+    uint64_t from_view;               /* The snapshots below this slot are up to date. */
     /* The highest birth among the local versions of those blocks. The local version of a block that
      * was born no later at the source is probably the same, so its data need not be sent. */
     uint64_t since;
 };
 
-/* The resync of one chunk. It takes one or more rounds. In each round the caller calls
- * store_resync_begin(), asks a source, and calls store_resync_install() or store_resync_abandon().
- * When `want` has become empty, the chunk is no longer stale. The struct must not be used across a
- * store_resync_start(). All bitmaps and arrays are indexed from `block`. */
+/* The resync of one chunk. It goes through the views in which the chunk has changed, oldest first,
+ * and each view takes one or more rounds. In each round the caller calls store_resync_begin(), asks
+ * a source, and calls store_resync_install() or store_resync_abandon(). When `want` has become
+ * empty, the chunk is no longer stale. The struct must not be used across a store_resync_start().
+ * All bitmaps and arrays are indexed from `block`. */
 struct store_resync {
     /* Set by the caller before the first round, from the result of store_stale_next(). The store
-     * removes each block from `want` when it is installed or found to be unchanged. */
+     * removes each block from `want` when it is installed or found to be unchanged. It fills `want`
+     * again and raises `from_view` when a snapshot is finished. */
     uint64_t group, block;
     uint64_t want[CHUNK_BLOCKS / 64];
+    uint64_t from_view;
+    /* While this is 0, ask for the first view from `from_view` on in which the chunk has changed.
+     * Otherwise a reply has been compared with the local blocks, and the wanted blocks need their
+     * data. Ask for the first view at or after this slot then. */
+    uint64_t compared_view;
     void (*fn)(struct store_resync *c);
     void *user;
     /* Set by the caller before each round: the largest number of data blocks that it will pass.
@@ -201,7 +223,9 @@ struct store_resync {
      * should then go on to the next chunk, unless `in_place` is set. */
     uint32_t most;
     /* Set by the caller before store_resync_install(), from the source's reply. */
-    uint64_t blocks_slot; /* D: the source's applied slot at the time of its read. */
+    uint64_t blocks_slot;   /* D: the source's applied slot at the time of its read. */
+    uint64_t snapshot;      /* The slot of the snapshot that it read, or 0 for the volume itself. */
+    uint32_t table_version; /* Of its table at D. */
     /* The data of the blocks that are in none of the five bitmaps, packed from buf_off on. NULL if
      * there are no such blocks. The store takes its own reference. */
     struct buf *buf;
@@ -225,11 +249,18 @@ struct store_resync {
     /* Some wanted blocks had a wrong checksum or birth, or are older than damage that was found
      * here. Ask another source, for a position that is no older than the local applied slot. */
     bool rejected;
-    /* All blocks that are still wanted have a place here, and were born no later than the applied
-     * slot. Further rounds therefore get their data even on a full disk, without waiting. */
+    /* The next round is the first of a view. With `mismatched`, the reply was of another view than
+     * the earlier rounds. Ask for a position that is no older than the local applied slot then. */
+    bool new_view, mismatched;
+    /* All blocks that are still wanted have a place here that no snapshot keeps, and were born no
+     * later than the applied slot. Further rounds therefore get their data even on a full disk,
+     * without waiting. */
     bool in_place;
     uint32_t installed; /* A number of data blocks. */
-    void *pending;      /* Private to the store. */
+    /* Private to the store. */
+    void *pending;
+    uint64_t compared_snapshot;
+    bool wiped;
 };
 
 /* ---- Scrub (docs/internals/resync.md#9-scrub) ---- */
@@ -252,6 +283,7 @@ struct store_scrub {
     int err; /* Also -ENOENT at the end of the region, and -EAGAIN if the group needs a resync. */
     uint32_t read_bytes, verified_blocks;
     uint64_t chunk_block; /* The first block of the current chunk. */
+    uint64_t view;        /* The slot of the current snapshot, or 0 for the volume itself. */
     /* One bit for each block of the chunk, set if this step was the first to find it bad or
      * lost. */
     uint64_t found[CHUNK_BLOCKS / 64];
@@ -261,7 +293,11 @@ struct store_scrub {
     bool page_rewritten, page_rotten;
     /* Private to the store. */
     uint64_t seen[CHUNK_BLOCKS / 64], unread[CHUNK_BLOCKS / 64];
-    bool region_checked, chunk_checked, was_cached;
+    bool region_checked, chunk_checked, history_checked, views_checked, was_cached;
+    struct blocks *blocks;
+    uint64_t head_birth[CHUNK_BLOCKS]; /* The blocks that snapshots share with the head. */
+    struct store_find_view find;
+    struct store_read_filter filter;
     struct store_read read;
 };
 

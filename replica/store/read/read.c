@@ -179,8 +179,8 @@ static void add_to_fragment(struct reading *rd, uint32_t i, uint64_t place)
 static bool passes_filter(struct reading *rd, uint32_t i, uint64_t birth)
 {
     const struct store_read_filter *filter = rd->r->filter;
-    if (filter &&
-        (!bit_get(filter->want, i) || birth <= filter->since || rd->n_data == filter->most))
+    if (filter && (!bit_get(filter->want, i) || birth <= filter->since ||
+                   (filter->until && birth > filter->until) || rd->n_data == filter->most))
         return false;
     rd->n_data++;
     return true;

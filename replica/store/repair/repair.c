@@ -36,24 +36,37 @@ static bool has_space(const struct repairs *r, const struct group *g, uint64_t b
            map_make_region(r->blocks->map, g->page, block / REGION_BLOCKS);
 }
 
-/* Returns 0 if the block was installed, and -EAGAIN if it must wait. */
-static int try_install(struct repairs *r, const struct waiting_repair *w)
+/* Checks a peer's version of the head's block against the damage that is known here. */
+static int check_head(const struct repairs *r, const struct waiting_repair *w)
 {
     const struct store_repair *q = &w->request;
     const struct group *g = w->group;
     const struct chunk_damage *d = damage_find(r->blocks->damage, g->page, q->block / CHUNK_BLOCKS);
     unsigned i = q->block % CHUNK_BLOCKS;
-    if (g->resync.paused)
-        return -EAGAIN;
     if (!damage_is_bad(d, i))
         return -ESTALE;
-    if (q->blocks_slot < d->since || q->blocks_slot < g->resync.start)
+    if (q->blocks_slot < d->since)
         return -ERANGE;
     if (damage_is_divergent(d, i) && d->right_crc &&
         d->right_crc[i] != (w->buf ? q->crc : CRC32C_ZERO_BLOCK)) {
         MARK("repair: the peer differs from the majority too");
         return -EBADMSG;
     }
+    return 0;
+}
+
+/* Returns 0 if the block was installed, and -EAGAIN if it must wait. */
+static int try_install(struct repairs *r, const struct waiting_repair *w)
+{
+    const struct store_repair *q = &w->request;
+    const struct group *g = w->group;
+    if (g->resync.paused)
+        return -EAGAIN;
+    int err = q->snapshot ? 0 : check_head(r, w);
+    if (err)
+        return err;
+    if (q->blocks_slot < g->resync.start)
+        return -ERANGE;
     if (g->applied < q->blocks_slot)
         return -EAGAIN;
     if (!has_space(r, g, q->block))
@@ -61,7 +74,8 @@ static int try_install(struct repairs *r, const struct waiting_repair *w)
     struct overlay_block to = {.pointer.birth = q->birth, .buf = w->buf};
     to.pointer.state = w->buf ? POINTER_DATA : q->birth ? POINTER_ZERO : POINTER_NEVER;
     to.pointer.crc = w->buf ? q->crc : 0;
-    blocks_put(r->blocks, g, q->block, &to, g->applied);
+    MARK_IF(q->snapshot, "repair: a block of a snapshot");
+    blocks_put(r->blocks, g, q->block, &to, q->snapshot ? q->snapshot : g->applied);
     r->repaired_blocks++;
     return 0;
 }
@@ -77,7 +91,8 @@ static void finish(struct waiting_repair *w, int err)
 static int copy_data(struct repairs *r, struct waiting_repair *w)
 {
     const struct store_repair *q = &w->request;
-    if (q->birth > q->blocks_slot || q->block >= GROUP_BLOCKS_MAX)
+    if (q->birth > (q->snapshot ? q->snapshot : q->blocks_slot) || q->snapshot > q->blocks_slot ||
+        q->block >= GROUP_BLOCKS_MAX)
         return -EBADMSG;
     if (!q->data)
         return 0;

@@ -5,6 +5,7 @@
  *  - A peer's block as of slot D is installed once the local applied slot has reached D, and only
  *    if D is not older than the discovery of the damage. The block is then exact, because an entry
  *    between D and `applied` that touched it would have cleared the mark.
+ *  - A snapshot never changes, so a peer's version of its block needs no mark of damage.
  *  - A repaired block keeps the birth that it has at the peer. It goes through the overlay and the
  *    next checkpoint like any other block. */
 #ifndef QBD_REPLICA_STORE_REPAIR_REPAIR_H

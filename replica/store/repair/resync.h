@@ -68,5 +68,6 @@ void resync_cancel_rounds(struct resyncs *r, struct group *g);
 uint32_t resync_list_regions(const struct blocks *b, const struct group *g, uint32_t from,
                              struct listed_region *array, uint32_t cap);
 void resync_get_deltas(struct blocks *b, struct store_chunks *c);
+void resync_find_view(struct blocks *b, struct store_find_view *q);
 
 #endif

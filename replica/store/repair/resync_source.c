@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The answers of a complete replica to the target of a resync: its regions, and when each chunk
- * last changed (docs/internals/resync.md#deltas). The blocks themselves come from reads with a
- * filter.
+/* The answers of a complete replica to the target of a resync: its regions, when each chunk
+ * last changed (docs/internals/resync.md#deltas), and in which snapshots. The blocks themselves
+ * come from reads with a filter.
  *
  * Invariant: an answer describes one instant, and never reports a change as older than it is. */
 #include "replica/store/repair/resync.h"
@@ -71,4 +71,73 @@ void resync_get_deltas(struct blocks *b, struct store_chunks *c)
     if (blocks_op_hold(&q->op, (uint64_t)c->region * REGION_CHUNKS, REGION_CHUNKS, HOLD_HEADS_ONLY,
                        on_held))
         on_held(&q->op.hold);
+}
+
+/* ---- views ---- */
+
+struct search {
+    struct blocks_op op;
+    struct store_find_view *q;
+    uint64_t view;
+};
+
+static bool has_birth_from(const struct chunk_view *v, uint64_t slot)
+{
+    if (view_changed_at(v) < slot)
+        return false;
+    for (unsigned i = 0; i < CHUNK_BLOCKS; i++)
+        if (view_block(v, i).pointer.birth >= slot)
+            return true;
+    return false;
+}
+
+/* Returns true if the search is over, because the held view has changed or the group is gone. */
+static bool look_at_view(struct search *s)
+{
+    struct chunk_view v;
+    s->q->err = blocks_refusal_if_incomplete(s->op.blocks, s->op.group);
+    if (s->q->err)
+        return true;
+    const struct views *views = s->op.group->snapshots.views;
+    if (views_next(views, s->view) == s->view) { /* It may have been deleted during the wait. */
+        blocks_view_at(s->op.blocks, s->op.group, s->q->block / CHUNK_BLOCKS, s->view, false, &v);
+        if (has_birth_from(&v, s->q->from))
+            return true;
+    }
+    s->view = views_next(views, s->view + 1);
+    return false;
+}
+
+static void on_view_held(struct map_hold *h);
+
+static void search(struct search *s, bool found)
+{
+    struct store_find_view *q = s->q;
+    for (; !found && s->view != VIEW_HEAD; found = look_at_view(s))
+        if (!blocks_op_hold_view(&s->op, q->block / CHUNK_BLOCKS, 1, s->view, 0, on_view_held))
+            return;
+    q->view = s->view == VIEW_HEAD ? 0 : s->view;
+    blocks_op_free(&s->op);
+    q->fn(q);
+}
+
+static void on_view_held(struct map_hold *h)
+{
+    struct search *s = container_of(h, struct search, op.hold);
+    search(s, look_at_view(s));
+}
+
+void resync_find_view(struct blocks *b, struct store_find_view *q)
+{
+    struct group *g = groups_find(b->groups, q->group);
+    q->view = 0;
+    q->err = blocks_refusal(b, g);
+    if (q->err || q->from == 0) {
+        q->fn(q);
+        return;
+    }
+    struct search *s = blocks_op_new(b, g, sizeof *s);
+    s->q = q;
+    s->view = views_next(g->snapshots.views, q->from);
+    search(s, !q->skips);
 }

@@ -2,15 +2,17 @@
 /* The target's side of a resync: accepting deltas, finding stale blocks and installing a source's
  * blocks (docs/internals/resync.md#4-fetching-stale-blocks).
  *
- * A source's block as of slot D is used only if applied >= D >= resync_start and the local block is
- * still stale. No entry between D and `applied` has then touched the block, so it is exact. A local
- * block with the source's birth and checksum is the same version, and stays where it is.
+ * A source's block is a fact about the slots from its birth through the view that it was read from
+ * (docs/internals/snapshots.md#resync). A reply as of slot D is used only if
+ * applied >= D >= resync_start. A local block with the source's birth and checksum is the same
+ * version, and stays where it is.
  *
  * A full disk may be unable to reach D, so its rounds do not wait for it. They use the blocks that
  * were born at or before `applied`, which are the same at both slots.
  *
- * Only the caller's request knows which blocks of a chunk are finished. The disk records only that
- * the whole chunk is settled. After a crash, the installed blocks are found to be unchanged. */
+ * Only the caller's request knows which views and blocks of a chunk are finished. The disk records
+ * only that the whole chunk is settled. After a crash, the installed blocks are found to be
+ * unchanged. */
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/store/repair/resync.h"
@@ -32,6 +34,12 @@ static struct overlay_chunk *settle(struct blocks *b, const struct group *g, uin
     c->settled = true;
     b->map->group[g->page].settled_chunks++;
     return c;
+}
+
+/* Returns the first view at or after the slot. */
+static uint64_t view_from(const struct group *g, uint64_t slot)
+{
+    return views_next(g->snapshots.views, slot);
 }
 
 /* ---- deltas ---- */
@@ -82,11 +90,14 @@ static bool take_delta(struct delivery *d, uint64_t chunk)
     }
     if (!bit_get(d->c->deltas.zero, i) || !may_empty(d->resyncs, region, &v, changed_at))
         return false;
+    if (view_from(g, g->resync.since + 1) < changed_at) {
+        MARK("resync: a snapshot may hold what a delta would free");
+        return false;
+    }
     MARK_IF(v.head.state == POINTER_DATA, "resync: a delta frees a chunk");
-    struct overlay_chunk *c = settle(b, g, chunk);
     struct pointer hole = {.state = changed_at ? POINTER_HOLE : POINTER_NEVER, .birth = changed_at};
-    c->essential = true;
-    overlay_set_range(b->overlay, c, 0, CHUNK_BLOCKS, &hole);
+    blocks_put_chunk(b, g, chunk, &hole, g->resync.start);
+    settle(b, g, chunk);
     b->overlay->active.frees_space |= v.head.state == POINTER_DATA;
     damage_clear(b->damage, g->page, chunk * CHUNK_BLOCKS, CHUNK_BLOCKS);
     return true;
@@ -174,10 +185,12 @@ static bool scan_chunk(struct scan *s)
         return true;
     }
     blocks_view_map(s->op.blocks, g, s->chunk, false, &v);
+    bool has_snapshots = view_from(g, 0) != VIEW_HEAD;
     u->since = 0;
+    u->from_view = g->resync.since + 1;
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
         struct block_state b = view_block(&v, i);
-        bit_assign(u->want, i, b.condition == BLOCK_STALE);
+        bit_assign(u->want, i, b.condition == BLOCK_STALE || (v.stale && has_snapshots));
         if (b.condition == BLOCK_STALE && b.pointer.state == POINTER_DATA && !g->resync.anew)
             u->since = max_u64(u->since, b.pointer.birth);
     }
@@ -237,7 +250,8 @@ struct round {
     struct list link;
     struct resyncs *resyncs;
     struct store_resync *c;
-    uint32_t most;
+    uint32_t most, reserved; /* Blocks of data, and blocks on disk. */
+    uint64_t view;           /* The local view that the round holds. */
     bool full; /* The round only frees blocks, or replaces blocks that have a place. */
     enum { ROUND_ASKED, ROUND_WAITING, ROUND_LOADING } state;
     struct buf *buf; /* The data, aligned to pages from first_page on, or NULL. */
@@ -245,18 +259,18 @@ struct round {
 };
 
 /* Decides how many data blocks the round may have. Returns false if the caller must wait. */
-static bool find_space(struct resyncs *r, struct store_resync *c, bool *ret_full)
+static bool find_space(struct resyncs *r, struct store_resync *c, uint32_t pages, bool *ret_full)
 {
     /* While the store grows, writes of clients get the first new blocks. */
     bool grows = extents_can_grow(r->budget->extents);
-    uint64_t need = c->most + CHARGE_MAP_PAGES + (grows ? CHARGE_MAX_BLOCKS : 0);
+    uint64_t need = c->most + pages + (grows ? CHARGE_MAX_BLOCKS : 0);
     *ret_full = c->most == 0 || budget_spare(r->budget, LEVEL_CREDIT) < need;
     if (!*ret_full)
         return true;
     if (c->most > 0 && c->in_place && !grows) {
         MARK("resync: blocks that have a place borrow from the reserve");
-        c->most = (uint32_t)min_u64(
-            c->most, minus_u64(budget_spare(r->budget, LEVEL_OVERWRITE), CHARGE_MAP_PAGES));
+        c->most =
+            (uint32_t)min_u64(c->most, minus_u64(budget_spare(r->budget, LEVEL_OVERWRITE), pages));
         return c->most > 0;
     }
     bool others = r->requested_bytes > 0 || r->blocks->overlay->active.need > 0 ||
@@ -265,7 +279,7 @@ static bool find_space(struct resyncs *r, struct store_resync *c, bool *ret_full
         return false;
     MARK("resync: the disk is full, so a round only frees blocks");
     c->most = 0;
-    return budget_spare(r->budget, LEVEL_FREEING) >= CHARGE_MAP_PAGES;
+    return budget_spare(r->budget, LEVEL_FREEING) >= pages;
 }
 
 static bool has_memory(const struct resyncs *r, uint64_t bytes)
@@ -288,17 +302,23 @@ bool resync_round_begin(struct resyncs *r, struct store_resync *c)
         return false;
     }
     bool full;
-    if (!find_space(r, c, &full)) {
+    uint32_t pages = blocks_put_pages(g);
+    if (!find_space(r, c, pages, &full)) {
         MARK("resync: waits for space");
         if (!extents_can_grow(r->budget->extents))
             write_back_soon(r);
         return false;
     }
     struct round *round = c->pending = blocks_op_new(r->blocks, g, sizeof *round);
-    *round = (struct round){.op = round->op, .resyncs = r, .c = c, .most = c->most, .full = full};
+    *round = (struct round){.op = round->op,
+                            .resyncs = r,
+                            .c = c,
+                            .most = c->most,
+                            .reserved = c->most + pages,
+                            .full = full};
     list_push_back(&r->rounds, &round->link);
     r->requested_bytes += (uint64_t)round->most * BLOCK_SIZE;
-    r->budget->resync_reserved += round->most + CHARGE_MAP_PAGES;
+    r->budget->resync_reserved += round->reserved;
     env_kick(r->blocks->env); /* The store may have to grow. */
     return true;
 }
@@ -307,7 +327,7 @@ static void round_free(struct round *round)
 {
     struct resyncs *r = round->resyncs;
     r->requested_bytes -= (uint64_t)round->most * BLOCK_SIZE;
-    r->budget->resync_reserved -= round->most + CHARGE_MAP_PAGES;
+    r->budget->resync_reserved -= round->reserved;
     round->op.group->resync.n_waiting -= round->state == ROUND_WAITING;
     env_note_room(r->blocks->env);
     buf_unref(round->buf);
@@ -343,6 +363,19 @@ static bool has_data(const struct store_resync *c, unsigned i)
            !bit_get(c->lost, i) && !bit_get(c->unrecoverable, i);
 }
 
+/* Returns the last slot for which the reply's blocks are known to hold. */
+static uint64_t through(const struct round *round)
+{
+    const struct store_resync *c = round->c;
+    return min_u64(c->snapshot ? c->snapshot : c->blocks_slot, round->op.group->applied);
+}
+
+/* Returns true if replacing `own` with a block of this birth leaves `own` to a snapshot. */
+static bool is_kept(const struct group *g, const struct pointer *own, uint64_t birth)
+{
+    return views_see(g->snapshots.views, own->birth, birth);
+}
+
 /* An entry after the reply's slot may have written a block whose data or pointer was then
  * damaged. */
 static bool is_too_old(const struct chunk_view *v, const struct pointer *own, unsigned i,
@@ -362,19 +395,24 @@ static enum outcome judge(const struct round *round, const struct chunk_view *v,
     const struct store_resync *c = round->c;
     const struct group *g = round->op.group;
     struct pointer own = view_block(v, i).pointer, *to = &ret->pointer;
-    bool same = !g->resync.anew && !damage_is_bad(v->damage, i) && own.birth == c->birth[i];
+    bool same = !damage_is_bad(v->damage, i) && own.birth == c->birth[i];
     *ret = (struct overlay_block){.pointer.birth = c->birth[i]};
+    /* The snapshot was deleted in the meantime, and the next view has a later version. */
+    if (c->snapshot && min_u64(own.birth, round->view) > c->snapshot)
+        return BLOCK_KEPT;
     if (bit_get(c->bad, i) && !bit_get(c->unrecoverable, i))
         return BLOCK_STILL_WANTED;
-    if (!bit_get(c->unrecoverable, i) && is_too_old(v, &own, i, c->blocks_slot))
+    if (!c->snapshot && !bit_get(c->unrecoverable, i) && is_too_old(v, &own, i, c->blocks_slot))
         return BLOCK_REJECTED;
     if (bit_get(c->unrecoverable, i) || bit_get(c->lost, i)) {
+        const struct region *region =
+            map_find_region(round->op.blocks->map, g->page, c->block / REGION_BLOCKS);
         to->state = bit_get(c->lost, i) ? POINTER_LOST : POINTER_UNKNOWN;
-        to->birth =
-            map_find_region(round->op.blocks->map, g->page, c->block / REGION_BLOCKS)->changed_at;
+        to->birth = min_u64(region->changed_at, through(round));
         return BLOCK_REPLACED;
     }
-    if (c->birth[i] > c->blocks_slot || (c->birth[i] == 0 && !bit_get(c->zero, i)))
+    if (c->birth[i] > (c->snapshot ? c->snapshot : c->blocks_slot) ||
+        (c->birth[i] == 0 && !bit_get(c->zero, i)))
         return BLOCK_REJECTED;
     if (c->birth[i] > g->applied)
         return BLOCK_STILL_WANTED;
@@ -386,7 +424,8 @@ static enum outcome judge(const struct round *round, const struct chunk_view *v,
         if (pointer_reads_zero(&own) && (same || (pointer_equal(&own, to) && !v->damage)))
             return BLOCK_KEPT;
         /* On a full disk, a hole that frees nothing must not take a new leaf. */
-        return round->most == 0 && !v->leaf ? BLOCK_STILL_WANTED : BLOCK_REPLACED;
+        return round->most == 0 && (!v->leaf || is_kept(g, &own, to->birth)) ? BLOCK_STILL_WANTED
+                                                                             : BLOCK_REPLACED;
     }
     ret->buf = round->buf;
     to->state = POINTER_DATA;
@@ -400,9 +439,9 @@ static void replace(struct round *round, unsigned i, const struct overlay_block 
 {
     struct blocks *b = round->op.blocks;
     struct group *g = round->op.group;
-    blocks_put(b, g, round->c->block + i, to, g->applied);
+    blocks_put(b, g, round->c->block + i, to, through(round));
     b->overlay->active.frees_space |= frees;
-    if (to->pointer.state == POINTER_UNKNOWN)
+    if (to->pointer.state == POINTER_UNKNOWN && !round->c->snapshot)
         damage_mark(b->damage, g->page, round->c->block + i, g->resync.start);
     if (!to->buf)
         return;
@@ -411,14 +450,13 @@ static void replace(struct round *round, unsigned i, const struct overlay_block 
     round->c->installed++;
 }
 
-/* Installs the blocks at one instant. */
-static void install(struct round *round)
+/* Returns the number of blocks that were finished without data. */
+static uint32_t install_blocks(struct round *round)
 {
     struct store_resync *c = round->c;
-    struct group *g = round->op.group;
-    uint64_t chunk = c->block / CHUNK_BLOCKS;
+    const struct group *g = round->op.group;
     struct chunk_view v;
-    blocks_view_map(round->op.blocks, g, chunk, false, &v);
+    blocks_view_at(round->op.blocks, g, c->block / CHUNK_BLOCKS, round->view, false, &v);
     uint32_t unchanged = 0;
     c->in_place = true;
     for (uint32_t i = 0, page = 0; i < CHUNK_BLOCKS; page += has_data(c, i++)) {
@@ -429,8 +467,9 @@ static void install(struct round *round)
         enum outcome o = own.condition == BLOCK_STALE ? judge(round, &v, i, page, &to) : BLOCK_KEPT;
         c->rejected |= o == BLOCK_REJECTED;
         if (o == BLOCK_STILL_WANTED || o == BLOCK_REJECTED) {
-            bool too_new = !bit_get(c->bad, i) && c->birth[i] > g->applied;
-            c->in_place &= pointer_has_place(&own.pointer) && !too_new;
+            uint64_t birth = bit_get(c->bad, i) ? through(round) : c->birth[i];
+            c->in_place &= pointer_has_place(&own.pointer) && birth <= g->applied &&
+                           !is_kept(g, &own.pointer, birth);
             continue;
         }
         bit_clear(c->want, i);
@@ -440,14 +479,73 @@ static void install(struct round *round)
         if (o == BLOCK_KEPT)
             continue;
         replace(round, i, &to, !to.buf && pointer_has_place(&own.pointer));
-        blocks_view_map(round->op.blocks, g, chunk, false, &v);
+        blocks_view_at(round->op.blocks, g, c->block / CHUNK_BLOCKS, round->view, false, &v);
     }
     MARK_IF(c->installed > 0, "resync: block range installed");
+    return unchanged;
+}
+
+static void begin_view(struct store_resync *c, uint64_t from)
+{
+    c->from_view = from;
+    c->compared_view = 0;
+    c->in_place = false;
+    memset(c->want, 0xff, sizeof c->want);
+}
+
+/* No block of the reply's view is wanted any more. */
+static void finish_view(struct round *round)
+{
+    struct store_resync *c = round->c;
+    const struct group *g = round->op.group;
+    struct chunk_view v;
+    blocks_view(round->op.blocks, g, c->block / CHUNK_BLOCKS, &v);
+    if (!v.stale)
+        return;
+    /* The source may have passed over a snapshot whose deletion is not applied here. */
+    if (g->applied < c->blocks_slot && c->table_version != table_version(g->snapshots.table)) {
+        MARK("resync: a full disk cannot reach the source's table");
+        begin_view(c, c->from_view);
+        c->most = 0;
+    } else if (c->snapshot) {
+        MARK("resync: a snapshot's version of a chunk is finished");
+        begin_view(c, c->snapshot + 1);
+        c->new_view = true;
+    } else {
+        settle(round->op.blocks, g, c->block / CHUNK_BLOCKS);
+    }
+}
+
+/* Equal births prove nothing about another history, so all its versions are removed first. */
+static void wipe(struct round *round)
+{
+    struct blocks *b = round->op.blocks;
+    const struct group *g = round->op.group;
+    struct chunk_view v;
+    blocks_view(b, g, round->c->block / CHUNK_BLOCKS, &v);
+    round->c->wiped = true;
+    if (!v.stale)
+        return;
+    MARK("resync: the versions of another history are removed");
+    /* Its births are below `start`. A fact through `start` would make the blocks count as exact. */
+    blocks_put_chunk(b, g, round->c->block / CHUNK_BLOCKS, &(struct pointer){0},
+                     g->resync.start - 1);
+    b->overlay->active.frees_space = true;
+}
+
+/* Installs the blocks at one instant. */
+static void install(struct round *round)
+{
+    struct store_resync *c = round->c;
+    if (round->op.group->resync.anew && !c->wiped)
+        wipe(round);
+    uint32_t unchanged = install_blocks(round);
     bool finished = !bits_any(c->want, CHUNK_BLOCKS);
-    if (round->most > 0 || c->in_place || finished) /* Otherwise a later request counts them. */
-        g->resync.unchanged_blocks += unchanged;
-    if (v.stale && finished)
-        settle(round->op.blocks, g, chunk);
+    /* Otherwise a later request or a later view counts them. */
+    if (!c->snapshot && (round->most > 0 || c->in_place || finished))
+        round->op.group->resync.unchanged_blocks += unchanged;
+    if (finished)
+        finish_view(round);
     end_round(round, 0);
 }
 
@@ -468,23 +566,50 @@ static bool is_ready(const struct round *round)
            (may_be_early || g->applied >= c->blocks_slot);
 }
 
+static void on_round_held(struct map_hold *h);
+
+/* The reply's view may have been deleted, and a snapshot may have been taken of the head. The next
+ * view then stands for it. Returns true if its pages are in memory. */
+static bool hold_view(struct round *round)
+{
+    round->view = view_from(round->op.group, round->c->compared_view);
+    return blocks_op_hold_view(&round->op, round->c->block / CHUNK_BLOCKS, 1, round->view, 0,
+                               on_round_held);
+}
+
 static void on_round_held(struct map_hold *h)
 {
     struct round *round = container_of(h, struct round, op.hold);
-    if (is_ready(round))
-        install(round);
-    else
+    if (!is_ready(round))
         set_waiting(round);
+    else if (round->view == view_from(round->op.group, round->c->compared_view) || hold_view(round))
+        install(round);
 }
 
 /* Ends a waiting round that is ready, or starts to read its pages of the map. */
 static void resume(struct round *round)
 {
+    struct store_resync *c = round->c;
     round->op.group->resync.n_waiting--;
     round->state = ROUND_LOADING;
-    if (round->c->blocks_slot < round->op.group->resync.start)
+    if (c->blocks_slot < round->op.group->resync.start ||
+        (c->snapshot && c->snapshot < c->from_view)) {
         end_round(round, -ERANGE);
-    else if (blocks_op_hold(&round->op, round->c->block / CHUNK_BLOCKS, 1, 0, on_round_held))
+        return;
+    }
+    /* `want` describes the view of the earlier rounds, and the reply may cover only those blocks.
+     */
+    if (c->compared_view && c->snapshot != c->compared_snapshot) {
+        MARK("resync: a later round has brought another view");
+        begin_view(c, c->from_view);
+        c->new_view = c->mismatched = true;
+        end_round(round, 0);
+        return;
+    }
+    if (!c->compared_view)
+        c->compared_view = c->snapshot ? c->snapshot : c->blocks_slot + 1;
+    c->compared_snapshot = c->snapshot;
+    if (hold_view(round))
         install(round);
 }
 
@@ -510,7 +635,7 @@ void resync_round_install(struct store_resync *c)
 {
     struct round *round = c->pending;
     assert(round && round->state == ROUND_ASKED);
-    c->rejected = false;
+    c->rejected = c->new_view = c->mismatched = false;
     c->installed = 0;
     take_data(round);
     set_waiting(round);

@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See scrub.h. A region's steps check its page of heads, and then for each chunk its leaf and its
- * data. */
+/* See scrub.h. A region's steps check its pages of heads and of histories. For each chunk, they
+ * then check the head's leaf and data, the pages of the history, and the data that only snapshots
+ * hold. */
 #include "replica/store/repair/scrub.h"
 
 #include <stdlib.h>
 
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "replica/store/repair/resync.h"
 
 #define PIECE_BLOCKS 32u /* 128 KiB */
 
@@ -28,89 +30,185 @@ static void end_step(struct store_scrub *c, int err)
 struct page_check {
     struct blocks_op op;
     struct store_scrub *c;
-    bool of_heads;
+    void (*judge)(struct page_check *k, const struct region *r);
 };
 
 /* Reports the blocks that are known to be bad or lost without a read, and notes the blocks whose
- * data must be read. */
+ * data must be read. In a snapshot, it skips those that the head or an earlier snapshot has. */
 static void collect(struct page_check *k, const struct chunk_view *v)
 {
     struct store_scrub *c = k->c;
     uint64_t report[CHUNK_BLOCKS / 64] = {0};
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
         struct block_state s = view_block(v, i);
-        bool lost = s.condition == BLOCK_LOST, found = lost || s.condition == BLOCK_BAD;
+        uint64_t birth = s.pointer.birth;
+        if (!c->view)
+            c->head_birth[i] = birth;
+        bool is_new = !c->view || (birth >= c->find.from && birth != c->head_birth[i]) ||
+                      s.condition == BLOCK_BAD;
+        bool lost = is_new && s.condition == BLOCK_LOST, found = lost || s.condition == BLOCK_BAD;
         bit_assign(c->found, i, found);
         bit_assign(c->lost, i, lost);
+        bit_assign(c->seen, i, found || !is_new);
         /* A replica that has come back may have a lost block. */
         bit_assign(report, i, found && !(lost && view_change(v, i)));
-        bit_assign(c->unread, i, s.condition == BLOCK_GOOD && s.pointer.state == POINTER_DATA);
+        bit_assign(c->unread, i,
+                   is_new && s.condition == BLOCK_GOOD && s.pointer.state == POINTER_DATA);
     }
-    memcpy(c->seen, c->found, sizeof c->seen);
-    blocks_report(k->op.blocks, k->op.group, c->block / CHUNK_BLOCKS, report);
+    blocks_report_view(k->op.blocks, k->op.group, c->block / CHUNK_BLOCKS, v->slot, report);
 }
 
-static void judge_page(struct page_check *k)
+/* Returns the page if it is in memory. */
+static struct cached_page *cached_at(const struct blocks *b, const struct pointer *to)
 {
-    struct blocks *b = k->op.blocks;
-    const struct group *g = k->op.group;
-    struct store_scrub *c = k->c;
-    uint64_t chunk = c->block / CHUNK_BLOCKS;
+    return pointer_has_page(to) ? page_cache_find(&b->map->cache, to->place) : NULL;
+}
+
+/* Loading a page checks it. A page that is cached must be read again, unless it is in use, which
+ * may mean that it is about to be written. */
+static void verify(struct cached_page *p)
+{
+    if (p && p->pins == 0 && !p->rotten)
+        page_cache_verify(p);
+}
+
+static void judge(struct page_check *k, const struct cached_page *p)
+{
+    if (!p)
+        return;
+    MARK_IF(p->rotten, "scrub: rotten page of the map");
+    MARK_IF(p->bad_on_disk, "scrub: a page of the map is rewritten from memory");
+    k->c->page_rotten |= p->rotten;
+    k->c->page_rewritten |= p->bad_on_disk;
+}
+
+static void judge_head(struct page_check *k, const struct region *r)
+{
     struct chunk_view v;
-    blocks_view_map(b, g, chunk, k->of_heads, &v);
-    const struct cached_page *p =
-        k->of_heads ? map_heads(b->map, map_find_region(b->map, g->page, chunk / REGION_CHUNKS))
-                    : map_leaf(b->map, &v.head);
-    c->page_rotten = p && p->rotten;
-    c->page_rewritten = p && p->bad_on_disk;
-    MARK_IF(c->page_rotten, "scrub: rotten page of the map");
-    MARK_IF(c->page_rewritten, "scrub: a page of the map is rewritten from memory");
-    if (!k->of_heads)
-        collect(k, &v);
-    if (c->page_rewritten)
-        blocks_rewrite(b, g, chunk);
+    blocks_view_map(k->op.blocks, k->op.group, k->c->block / CHUNK_BLOCKS, false, &v);
+    judge(k, cached_at(k->op.blocks, &v.head));
+    collect(k, &v);
+}
+
+static void judge_region(struct page_check *k, const struct region *r)
+{
+    judge(k, cached_at(k->op.blocks, &r->row.heads));
+    judge(k, cached_at(k->op.blocks, &r->row.histories));
+}
+
+static void judge_history(struct page_check *k, const struct region *r)
+{
+    const struct blocks *b = k->op.blocks;
+    unsigned chunk = k->c->block / CHUNK_BLOCKS % REGION_CHUNKS;
+    struct pointer page = map_history_pointer(b->map, r, chunk);
+    struct history h;
+    map_history(b->map, r, chunk, &h);
+    if (page.state == POINTER_HISTORY)
+        judge(k, cached_at(b, &page));
+    for (uint32_t i = 0; i + 1 < h.n; i++)
+        judge(k, cached_at(b, &h.version[i].pointer));
+    k->c->read_bytes = (h.n - 1) * BLOCK_SIZE;
+}
+
+static void judge_snapshot(struct page_check *k, const struct region *r)
+{
+    struct chunk_view v;
+    if (blocks_refusal_of_view(k->op.blocks, k->op.group, k->c->view))
+        return;
+    blocks_view_at(k->op.blocks, k->op.group, k->c->block / CHUNK_BLOCKS, k->c->view, false, &v);
+    collect(k, &v);
 }
 
 static void on_page_held(struct map_hold *h)
 {
     struct page_check *k = container_of(h, struct page_check, op.hold);
     struct store_scrub *c = k->c;
-    int err = blocks_refusal_if_incomplete(k->op.blocks, k->op.group);
-    if (!err)
-        judge_page(k);
+    struct blocks *b = k->op.blocks;
+    const struct group *g = k->op.group;
+    int err = blocks_refusal_if_incomplete(b, g);
+    const struct region *r =
+        err ? NULL : map_find_region(b->map, g->page, c->block / REGION_BLOCKS);
+    if (r)
+        k->judge(k, r);
+    if (c->page_rewritten)
+        blocks_rewrite(b, g, c->block / CHUNK_BLOCKS);
     blocks_op_free(&k->op);
     end_step(c, err);
 }
 
-/* Returns the region's page of heads, or the chunk's leaf, if it is in memory. */
-static struct cached_page *find_cached(const struct blocks *b, const struct region *r,
-                                       uint64_t block, bool of_heads)
+/* Holds the pages that `flags` select for c->view, and passes them to `fn`. */
+static void check(struct group *g, struct store_scrub *c, unsigned flags,
+                  void (*fn)(struct page_check *k, const struct region *r))
 {
-    const struct page_cache *cache = &b->map->cache;
-    struct cached_page *heads = page_cache_find(cache, r->row.heads.place);
-    if (of_heads || !heads || heads->reading)
-        return of_heads ? heads : NULL;
-    const struct pointer *head = &heads->page->pointer[block / CHUNK_BLOCKS % REGION_CHUNKS];
-    return head->state == POINTER_DATA ? page_cache_find(cache, head->place) : NULL;
-}
-
-/* Loading a page checks it. A page that is cached must be read again, unless it is in use, which
- * may mean that it is about to be written. */
-static void check_page(struct blocks *b, struct group *g, const struct region *r,
-                       struct store_scrub *c, bool of_heads)
-{
-    struct page_check *k = blocks_op_new(b, g, sizeof *k);
-    struct cached_page *cached = find_cached(b, r, c->block, of_heads);
+    struct page_check *k = blocks_op_new(c->blocks, g, sizeof *k);
     k->c = c;
-    k->of_heads = of_heads;
-    c->was_cached = cached != NULL;
-    if (cached && cached->pins == 0 && !cached->rotten)
-        page_cache_verify(cached);
-    bool held = blocks_op_hold(&k->op, c->block / CHUNK_BLOCKS, 1, of_heads ? HOLD_HEADS_ONLY : 0,
-                               on_page_held);
+    k->judge = fn;
+    bool held = blocks_op_hold_view(&k->op, c->block / CHUNK_BLOCKS, 1,
+                                    c->view ? c->view : VIEW_HEAD, flags, on_page_held);
     c->read_bytes = held ? 0 : BLOCK_SIZE;
     if (held)
         on_page_held(&k->op.hold);
+}
+
+/* Returns the chunk's pointer in one of the region's two pages, if that is in memory. */
+static struct pointer cached_pointer(const struct store_scrub *c, const struct pointer *page)
+{
+    const struct cached_page *p = cached_at(c->blocks, page);
+    return p && !p->reading ? p->page->pointer[c->block / CHUNK_BLOCKS % REGION_CHUNKS]
+                            : (struct pointer){0};
+}
+
+static struct cached_page *cached_leaf(const struct store_scrub *c, const struct region *r)
+{
+    struct pointer head = cached_pointer(c, &r->row.heads);
+    return cached_at(c->blocks, &head);
+}
+
+static void check_region(struct group *g, const struct region *r, struct store_scrub *c)
+{
+    verify(cached_at(c->blocks, &r->row.heads));
+    verify(cached_at(c->blocks, &r->row.histories));
+    check(g, c, HOLD_HEADS_ONLY | HOLD_ALL_VERSIONS, judge_region);
+}
+
+static void check_head(struct group *g, const struct region *r, struct store_scrub *c)
+{
+    c->was_cached = cached_leaf(c, r) != NULL;
+    verify(cached_leaf(c, r));
+    check(g, c, 0, judge_head);
+}
+
+static void check_history(struct group *g, const struct region *r, struct store_scrub *c)
+{
+    struct pointer history = cached_pointer(c, &r->row.histories);
+    struct cached_page *p = cached_at(c->blocks, &history); /* It may be the only frozen leaf. */
+    bool lists = p && !p->reading && history.state == POINTER_HISTORY;
+    for (unsigned i = 0; lists && i < PAGE_POINTERS; i++)
+        verify(cached_at(c->blocks, &p->page->pointer[i]));
+    verify(p);
+    check(g, c, HOLD_ALL_VERSIONS | HOLD_ONCE, judge_history);
+}
+
+static void on_view_found(struct store_find_view *q)
+{
+    struct store_scrub *c = container_of(q, struct store_scrub, find);
+    c->view = q->view;
+    c->views_checked = q->view == 0;
+    if (q->err || c->views_checked)
+        end_step(c, q->err);
+    else
+        check(groups_find(c->blocks->groups, c->group), c, HOLD_ONCE, judge_snapshot);
+}
+
+/* Goes to the next snapshot in which the chunk has changed. */
+static void check_snapshot(struct store_scrub *c)
+{
+    c->find = (struct store_find_view){.group = c->group,
+                                       .block = c->block,
+                                       .from = c->view + 1,
+                                       .skips = true,
+                                       .fn = on_view_found};
+    resync_find_view(c->blocks, &c->find);
 }
 
 /* ---- data ---- */
@@ -121,7 +219,8 @@ static void on_data(struct store_read *r)
     for (uint32_t i = 0; i < r->nblocks && r->buf; i++) {
         unsigned at = r->block % CHUNK_BLOCKS + i;
         bool lost = bit_get(r->lost, i), bad = bit_get(r->bad, i);
-        c->verified_blocks += !lost && !bad && !bit_get(r->zero, i);
+        c->verified_blocks +=
+            !lost && !bad && !bit_get(r->zero, i) && !bit_get(c->filter.omitted, i);
         if ((!lost && !bad) || bit_get(c->seen, at))
             continue;
         MARK_IF(bad, "scrub: rotten block");
@@ -129,35 +228,60 @@ static void on_data(struct store_read *r)
         bit_set(c->seen, at);
         bit_assign(c->lost, at, lost);
     }
-    /* If memory is short, the piece is left for the next pass. */
-    int err = r->buf || r->err == -ENOMEM ? 0 : r->err;
+    /* If memory is short or the snapshot is deleted, the piece is left for the next pass. */
+    int err = r->buf || r->err == -ENOMEM || r->err == -ESTALE ? 0 : r->err;
     buf_unref(r->buf);
     end_step(c, err);
 }
 
-/* Reads the chunk's next PIECE_BLOCKS data blocks, with the holes between them. */
+/* Reads the chunk's next PIECE_BLOCKS data blocks. */
 static void read_piece(struct blocks *b, struct store_scrub *c)
 {
     uint32_t first = bits_next(c->unread, 0, CHUNK_BLOCKS), last = first, n = 0;
+    c->filter = (struct store_read_filter){.most = PIECE_BLOCKS};
     for (uint32_t i = first; i < CHUNK_BLOCKS && n < PIECE_BLOCKS;
          i = bits_next(c->unread, i, CHUNK_BLOCKS), n++) {
         bit_clear(c->unread, i);
+        bit_set(c->filter.want, i - first);
         last = i;
     }
-    c->read = (struct store_read){
-        .group = c->group, .block = c->block + first, .nblocks = last - first + 1, .fn = on_data};
+    c->read = (struct store_read){.group = c->group,
+                                  .view = c->view,
+                                  .block = c->block + first,
+                                  .nblocks = last - first + 1,
+                                  .filter = &c->filter,
+                                  .fn = on_data};
     c->read_bytes = n * BLOCK_SIZE;
     blocks_read(b, &c->read);
 }
 
 /* Leaves the cache as it was, and goes to the next chunk. */
-static void leave_chunk(const struct blocks *b, const struct region *r, struct store_scrub *c)
+static void leave_chunk(const struct region *r, struct store_scrub *c)
 {
-    struct cached_page *leaf = c->was_cached ? NULL : find_cached(b, r, c->block, false);
+    struct cached_page *leaf = c->was_cached ? NULL : cached_leaf(c, r);
     if (leaf)
         page_cache_chill(leaf);
-    c->chunk_checked = false;
+    c->chunk_checked = c->history_checked = c->views_checked = false;
+    c->view = 0;
     c->block += CHUNK_BLOCKS;
+}
+
+/* Begins the next step in the current chunk, whose head is checked. Returns false if none is left.
+ */
+static bool continue_chunk(struct group *g, const struct region *r, struct store_scrub *c)
+{
+    if (bits_any(c->unread, CHUNK_BLOCKS)) {
+        read_piece(c->blocks, c);
+    } else if (!c->history_checked && r->row.histories.state == POINTER_DATA) {
+        c->history_checked = true;
+        check_history(g, r, c);
+    } else if (!c->views_checked && g->snapshots.views) {
+        c->history_checked = true;
+        check_snapshot(c);
+    } else {
+        return false;
+    }
+    return true;
 }
 
 void scrub_next(struct blocks *b, struct store_scrub *c)
@@ -170,23 +294,21 @@ void scrub_next(struct blocks *b, struct store_scrub *c)
     c->page_rewritten = c->page_rotten = false;
     memset(c->found, 0, sizeof c->found);
     memset(c->lost, 0, sizeof c->lost);
-    if (r && bits_any(c->unread, CHUNK_BLOCKS)) {
-        read_piece(b, c);
+    c->blocks = b;
+    if (r && c->chunk_checked && continue_chunk(g, r, c))
         return;
-    }
     uint32_t next = c->block % REGION_BLOCKS / CHUNK_BLOCKS + c->chunk_checked;
     if (r && c->chunk_checked)
-        leave_chunk(b, r, c);
+        leave_chunk(r, c);
     next = r ? bits_next(r->row.present, next, REGION_CHUNKS) : REGION_CHUNKS;
     if (next == REGION_CHUNKS) {
         end_step(c, err ? err : -ENOENT);
         return;
     }
-    bool of_heads = !c->region_checked;
     c->block = c->chunk_block = (uint64_t)r->row.region * REGION_BLOCKS + next * CHUNK_BLOCKS;
+    c->chunk_checked = c->region_checked;
     c->region_checked = true;
-    c->chunk_checked = !of_heads;
-    check_page(b, g, r, c, of_heads);
+    (c->chunk_checked ? check_head : check_region)(g, r, c);
 }
 
 /* ---- meta ---- */

@@ -170,6 +170,7 @@ static void start_now(void *user)
     const struct group *g = t_store_group(&x->source, 0);
     struct store_resync_start start = {.to = slot_index_pos(&g->log, g->applied),
                                        .membership = g->committed,
+                                       .table = store_table(x->source.store, 1),
                                        .keep_log = x->keep_log,
                                        .anew = x->anew,
                                        .listing = x->listing,
@@ -276,7 +277,8 @@ static void on_round(struct store_resync *c)
     assert_true(c->err == 0 || c->err == -ERANGE || c->err == -ECANCELED);
     f->x->cancelled_rounds += c->err == -ECANCELED;
     f->state = FETCH_IDLE;
-    f->since = 0; /* The omitted blocks that are still wanted have turned out to differ. */
+    if (c->err == 0 && c->new_view && !c->mismatched)
+        f->since = max_u64(f->since, c->from_view - 1);
 }
 
 bool x_ask_again(struct fetch *f)
@@ -297,7 +299,8 @@ bool x_ask(struct fetch *f, uint64_t block)
         return false;
     assert_true(u->err == 0 && u->block == block);
     buf_unref(f->c.buf);
-    f->c = (struct store_resync){.group = 1, .block = block, .fn = on_round};
+    f->c = (struct store_resync){
+        .group = 1, .block = block, .from_view = u->from_view, .fn = on_round};
     memcpy(f->c.want, u->want, sizeof u->want);
     f->since = u->since;
     return x_ask_again(f);
@@ -308,16 +311,40 @@ static void on_read(struct store_read *r)
     set_flag(r->user, r->err == -EBADMSG ? 0 : r->err);
 }
 
+static void on_view_found(struct store_find_view *q)
+{
+    assert_int_equal(q->err, 0);
+    q->fn = NULL;
+}
+
+static uint64_t find_view(struct store_test *source, const struct store_resync *c)
+{
+    struct store_find_view q = {.group = 1,
+                                .block = c->block,
+                                .from = c->compared_view ? c->compared_view : c->from_view,
+                                .skips = !c->compared_view,
+                                .fn = on_view_found};
+    store_find_view(source->store, &q);
+    while (q.fn)
+        assert_true(sim_step(source->world));
+    return q.view;
+}
+
 void x_answer(struct fetch *f)
 {
     struct store_resync *c = &f->c;
     if (f->state != FETCH_ASKED)
         return;
     bool done = false;
-    struct store_read_filter filter = {.since = f->since, .most = c->most};
+    struct store_read_filter filter = {.most = c->most};
+    if (!c->compared_view) {
+        filter.since = f->since;
+        filter.until = x_state(f->x).resync_start;
+    }
     struct store_read r = {.group = 1,
                            .block = c->block,
                            .nblocks = CHUNK_BLOCKS,
+                           .view = find_view(&f->x->source, c),
                            .filter = &filter,
                            .fn = on_read,
                            .user = &done};
@@ -327,6 +354,8 @@ void x_answer(struct fetch *f)
         assert_true(sim_step(f->x->source.world));
 
     c->blocks_slot = r.applied;
+    c->snapshot = r.view;
+    c->table_version = table_version(store_table(f->x->source.store, 1));
     memcpy(c->crc, r.crc, sizeof c->crc);
     memcpy(c->birth, filter.birth, sizeof c->birth);
     memcpy(c->zero, r.zero, sizeof c->zero);
@@ -340,6 +369,7 @@ void x_answer(struct fetch *f)
             continue;
         memcpy(c->buf->data + at, r.buf->data + i * BLOCK_SIZE, BLOCK_SIZE);
         at += BLOCK_SIZE;
+        f->x->sent_blocks++;
     }
     buf_unref(r.buf);
     f->state = FETCH_ANSWERED;
@@ -382,7 +412,7 @@ static void fetch_chunk(struct resync_test *x, uint64_t block)
     struct fetch *f = &x->own_fetch;
     bool asked = x_ask(f, block);
     for (unsigned rounds = 0; x_wanted(f) > 0; rounds++) {
-        assert_true(rounds <= CHUNK_BLOCKS + 2);
+        assert_true(rounds <= CHUNK_BLOCKS + SNAPSHOTS_MAX);
         if (!asked)
             t_checkpoint(&x->target);
         if (!asked && !x_ask_again(f))
@@ -392,7 +422,7 @@ static void fetch_chunk(struct resync_test *x, uint64_t block)
         x_feed(x); /* The reply may be ahead of the target. */
         t_commit_all(&x->target);
         x_wait(f);
-        if (is_gone(x) || (f->c.most == 0 && !f->c.in_place))
+        if (is_gone(x) || (f->c.most == 0 && !f->c.in_place && !f->c.new_view))
             return;
         asked = x_wanted(f) > 0 && x_ask_again(f);
     }

@@ -40,7 +40,7 @@ struct resync_test {
     uint64_t cursor; /* The block at which x_resync() continues. */
     struct store_stale stale;
     struct store_chunks chunks;
-    uint64_t cancelled_rounds, freeing_rounds;
+    uint64_t cancelled_rounds, freeing_rounds, sent_blocks;
 };
 
 /* The source has 64 MiB, and the target has 32 MiB. */

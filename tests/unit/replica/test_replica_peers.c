@@ -917,7 +917,7 @@ static void one_volume_does_not_take_all_repairs(void **state)
     tool->group = RR_GROUP + 1;
     rr_create(rr, tool);
     for (uint64_t block = 0; block < RR_BLOCKS; block += 2)
-        repair_wanted(replica_find_group(rr->replica, tool->group), block, 1);
+        repair_wanted(replica_find_group(rr->replica, tool->group), 0, block, 1);
     unsigned others = rr->replica->n_repairs;
     assert_in_range(others, 256, RR_BLOCKS / 2 - 1);
     source.fill = fill;

@@ -522,7 +522,7 @@ static void rounds_take_at_most_a_quarter_of_the_overlay(void **state)
     x_start(x, false);
     target->store->env.options.overlay_bytes = 8 * MIB;
     assert_true(x_ask(f, 0) && x_ask(other, 256));
-    assert_int_equal(t_stats(target).reserved_bytes, 2 * (MIB + 2 * BLOCK_SIZE));
+    assert_int_equal(t_stats(target).reserved_bytes, 2 * (MIB + CHARGE_MAP_PAGES * BLOCK_SIZE));
     x->most = 1;
     assert_false(x_ask(&x->fetch[2], 512));
     x_answer(f);
