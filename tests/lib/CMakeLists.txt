@@ -21,6 +21,7 @@ harness(fronts nbdserver/fronts.c USES volume_harness nbd_harness)
 harness(replica_harness replica/replica_harness.c USES qbd_replica record)
 harness(store_harness store/large_harness.c store/store_audit.c store/store_check.c
   store/store_forge.c store/store_harness.c store/store_model.c store/store_random.c
+  store/store_snapshots.c
   USES qbd_replica_store qbd_sim)
 harness(resync_harness store/resync_harness.c USES store_harness)
 harness(wal_harness store/wal_harness.c store/wal_recovery.c USES qbd_replica_store qbd_sim)

@@ -99,6 +99,7 @@ uint32_t batch_take(struct batch *b, enum allocator_stream stream, uint32_t most
                     uint64_t *ret_place)
 {
     uint32_t n = allocator_take(b->allocator, stream, most, ret_place);
+    b->taken_blocks += n;
     if (n > 0)
         return n;
     b->err = b->err ? b->err : -ENOSPC;
@@ -344,6 +345,7 @@ static int seal(struct batch *b)
 
 int batch_prepare(struct batch *b)
 {
+    uint64_t limit = b->taken_blocks + batch_need(b);
     assert(b->n_writes == 0);
     for (uint32_t first = 0, last = 0; last < b->n_chunks; last++) {
         if (ends_region(b, last)) {
@@ -353,6 +355,7 @@ int batch_prepare(struct batch *b)
     }
     if (b->table)
         prepare_table(b);
+    b->overdrawn_blocks += minus_u64(b->taken_blocks, limit);
     return seal(b);
 }
 

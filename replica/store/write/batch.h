@@ -69,6 +69,8 @@ struct batch {
     /* Totals for the root, which the caller resets. */
     uint64_t retired_blocks;
     uint32_t replaced_pages;
+    /* The blocks that batches have taken beyond batch_need(). N6 keeps it at 0. */
+    uint64_t overdrawn_blocks, taken_blocks;
     int err;
 };
 

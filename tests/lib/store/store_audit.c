@@ -18,7 +18,15 @@ struct audit {
     const struct region_row *row;
     const struct group_page *page;
     struct t_group *model;
-    uint32_t used_blocks;
+    uint32_t used_blocks, all_blocks;
+    /* The model's snapshots as of the page, and as of its last commit. */
+    uint64_t snapshot[SNAPSHOTS_MAX], lasting[SNAPSHOTS_MAX];
+    uint32_t n_snapshots, n_lasting;
+    /* The current chunk. The last version is the head. */
+    uint64_t chunk;
+    uint32_t n_versions;
+    uint64_t until[PAGE_POINTERS + 1];
+    struct map_page *version;
 };
 
 static PRINTF_LIKE(2, 3) _Noreturn void refuse(struct audit *a, const char *fmt, ...)
@@ -174,7 +182,8 @@ static void claim(struct audit *a, const struct pointer *p)
     a->result->reachable++;
 }
 
-static void read_map_page(struct audit *a, const struct pointer *p, struct map_page *ret)
+/* Returns the page's highest birth. */
+static uint64_t read_page(struct audit *a, const struct pointer *p, struct map_page *ret)
 {
     uint64_t birth = 0;
     memcpy(ret, read_place(a, p->place), sizeof *ret);
@@ -182,7 +191,13 @@ static void read_map_page(struct audit *a, const struct pointer *p, struct map_p
             "the map page at place %" PRIu64 " has a wrong checksum", (uint64_t)p->place);
     for (unsigned i = 0; i < PAGE_POINTERS; i++)
         birth = max_u64(birth, ret->pointer[i].birth);
-    REQUIRE(a, p->birth == birth, "N2: a pointer to a page lacks the page's highest birth");
+    return birth;
+}
+
+static void read_map_page(struct audit *a, const struct pointer *p, struct map_page *ret)
+{
+    REQUIRE(a, p->birth == read_page(a, p, ret),
+            "N2: a pointer to a page lacks the page's highest birth");
 }
 
 static bool covers(const struct t_group *g, uint64_t slot, uint64_t block)
@@ -202,14 +217,14 @@ static bool may_be_overwritten(const struct audit *a, uint64_t block)
     return false;
 }
 
-static void compare_with_model(struct audit *a, uint64_t block, const struct pointer *p)
+static void compare_with_model(struct audit *a, uint64_t block, const struct pointer *p,
+                               struct t_block b, uint64_t slot)
 {
     static uint8_t want[BLOCK_SIZE];
-    struct t_block b = t_model_block(a->model, block);
     uint64_t birth = p->birth;
     /* An entry after b.birth that covers the block is a TRIM or ZERO that the store may ignore. */
     REQUIRE(a,
-            birth == b.birth || (birth > b.birth && birth <= a->page->applied.slot &&
+            birth == b.birth || (birth > b.birth && birth <= slot && !a->model->clone &&
                                  covers(a->model, birth, block)),
             "N2: block %" PRIu64 " has the birth %" PRIu64 " instead of %" PRIu64, block, birth,
             b.birth);
@@ -221,42 +236,122 @@ static void compare_with_model(struct audit *a, uint64_t block, const struct poi
             "block %" PRIu64 " differs from the model", block);
 }
 
-static void audit_block(struct audit *a, uint64_t block, const struct pointer *p, bool stale)
+static bool is_lasting(const struct audit *a, uint64_t view)
 {
-    if (p->state == POINTER_UNKNOWN || p->state == POINTER_LOST) {
-        a->result->bad_blocks += !stale;
-        return;
-    }
-    if (stale && p->birth <= a->page->resync_start)
-        return;
-    if (a->model)
-        compare_with_model(a, block, p);
-    REQUIRE(a,
-            p->state != POINTER_DATA || crc32c(read_place(a, p->place), BLOCK_SIZE) == p->crc ||
-                may_be_overwritten(a, block),
-            "the data of block %" PRIu64 " has a wrong checksum", block);
+    for (uint32_t i = 0; i < a->n_lasting; i++)
+        if (a->lasting[i] == view)
+            return true;
+    return false;
 }
 
-static void audit_chunk(struct audit *a, unsigned index, const struct pointer *head)
+/* `want` is NULL if there is no model. N4: the blocks of a snapshot are never overwritten. */
+static void audit_view(struct audit *a, uint64_t view, const struct t_chunk *want, bool stale)
 {
-    struct map_page leaf;
-    uint64_t chunk = (uint64_t)a->row->region * REGION_CHUNKS + index;
-    bool has_leaf = head->state == POINTER_DATA;
-    REQUIRE(a, head->state != POINTER_ZERO, "a head has the state ZERO");
-    REQUIRE(a, bit_get(a->row->present, index) == (head->state != POINTER_NEVER),
-            "the present bit of chunk %" PRIu64 " contradicts its head", chunk);
-    claim(a, head);
-    if (head->state == POINTER_NEVER) /* audit_model() checks these chunks. */
-        return;
-    if (has_leaf)
-        read_map_page(a, head, &leaf);
-    a->result->leaves += has_leaf;
+    uint32_t k = 0;
+    while (a->until[k] < view)
+        k++;
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
-        const struct pointer *p = has_leaf ? &leaf.pointer[i] : head;
-        claim(a, p);
-        a->used_blocks += pointer_has_place(p);
-        audit_block(a, chunk * CHUNK_BLOCKS + i, p, bit_get(a->row->stale, index));
+        const struct pointer *p = &a->version[k].pointer[i];
+        uint64_t block = a->chunk * CHUNK_BLOCKS + i;
+        if (p->state == POINTER_UNKNOWN || p->state == POINTER_LOST) {
+            a->result->bad_blocks += !stale;
+            continue;
+        }
+        if (stale && p->birth <= a->page->resync_start)
+            continue;
+        if (want)
+            compare_with_model(a, block, p, want->block[i], min_u64(view, a->page->applied.slot));
+        REQUIRE(a,
+                p->state != POINTER_DATA || crc32c(read_place(a, p->place), BLOCK_SIZE) == p->crc ||
+                    (!is_lasting(a, view) && may_be_overwritten(a, block)),
+                "the data of block %" PRIu64 " has a wrong checksum", block);
     }
+}
+
+static void audit_views(struct audit *a, bool stale)
+{
+    static const struct t_chunk never;
+    struct t_chunk want;
+    for (uint32_t i = 0; i < a->n_snapshots; i++) {
+        t_model_chunk(a->model, a->chunk, a->snapshot[i], &want);
+        audit_view(a, a->snapshot[i], &want, stale);
+    }
+    const struct t_chunk *head = a->model ? hash_get(&a->model->chunks, a->chunk) : NULL;
+    audit_view(a, VIEW_HEAD, a->model && !head ? &never : head, stale);
+}
+
+static void add_version(struct audit *a, const struct version *v)
+{
+    struct map_page *leaf = &a->version[a->n_versions];
+    uint64_t after = a->n_versions > 0 ? a->until[a->n_versions - 1] : 0;
+    bool seen = v->until == VIEW_HEAD || !a->model;
+    for (uint32_t i = 0; i < a->n_snapshots; i++)
+        seen |= a->snapshot[i] > after && a->snapshot[i] <= v->until;
+    REQUIRE(a, v->until > after, "the versions of chunk %" PRIu64 " are out of order", a->chunk);
+    REQUIRE(a, seen || a->page->reclaim.slot || a->page->reclaim.next_slot,
+            "no snapshot sees a version of chunk %" PRIu64 ", and no pass will drop it", a->chunk);
+    REQUIRE(a, v->pointer.state != POINTER_ZERO, "a head has the state ZERO");
+    claim(a, &v->pointer);
+    a->until[a->n_versions++] = v->until;
+    a->result->versions += v->until != VIEW_HEAD;
+    a->result->leaves += v->pointer.state == POINTER_DATA;
+    if (v->pointer.state != POINTER_DATA)
+        for (unsigned i = 0; i < CHUNK_BLOCKS; i++)
+            leaf->pointer[i] = v->pointer;
+    else if (v->until == VIEW_HEAD)
+        read_map_page(a, &v->pointer, leaf);
+    else
+        read_page(a, &v->pointer, leaf);
+}
+
+static void add_history(struct audit *a, struct pointer history)
+{
+    struct map_page page = {.pointer[0] = history};
+    if (history.state == POINTER_HISTORY) {
+        history.state = POINTER_DATA;
+        claim(a, &history);
+        read_map_page(a, &history, &page);
+        REQUIRE(a, page.pointer[1].birth > 0, "a history page has fewer than two versions");
+    }
+    for (unsigned i = 0; i < PAGE_POINTERS; i++) {
+        struct version v = version_unpack(&page.pointer[i]);
+        if (!is_zero(&page.pointer[i], sizeof history))
+            add_version(a, &v);
+    }
+}
+
+/* N3: only consecutive versions share a place. claim() refuses each other use. */
+static void claim_blocks(struct audit *a, unsigned i)
+{
+    const struct pointer *last = NULL;
+    for (uint32_t k = 0; k < a->n_versions; k++) {
+        const struct pointer *p = &a->version[k].pointer[i];
+        if (!last || !pointer_equal(p, last)) {
+            claim(a, p);
+            a->all_blocks += pointer_has_place(p);
+        }
+        last = p->state == POINTER_UNKNOWN ? last : p;
+    }
+    a->used_blocks += pointer_has_place(&a->version[a->n_versions - 1].pointer[i]);
+}
+
+static void audit_chunk(struct audit *a, unsigned index, const struct pointer *head,
+                        const struct pointer *history)
+{
+    bool present = head->state != POINTER_NEVER || !is_zero(history, sizeof *history);
+    a->chunk = (uint64_t)a->row->region * REGION_CHUNKS + index;
+    REQUIRE(a, bit_get(a->row->present, index) == present,
+            "the present bit of chunk %" PRIu64 " contradicts its head", a->chunk);
+    if (!present) { /* audit_model() checks these chunks. */
+        claim(a, head);
+        return;
+    }
+    a->n_versions = 0;
+    add_history(a, *history);
+    add_version(a, &(struct version){*head, VIEW_HEAD});
+    for (unsigned i = 0; i < CHUNK_BLOCKS; i++)
+        claim_blocks(a, i);
+    audit_views(a, bit_get(a->row->stale, index));
 }
 
 /* ---- meta ---- */
@@ -283,7 +378,7 @@ static uint64_t region_key(uint32_t group_page, uint64_t region)
 
 static void audit_row(struct audit *a, const struct region_row *row)
 {
-    struct map_page heads = {0};
+    struct map_page heads = {0}, histories = {0};
     uint64_t key = region_key(row->group_page, row->region);
     bool present = bits_any(row->present, REGION_CHUNKS);
     REQUIRE(a, present || bits_any(row->stale, REGION_CHUNKS), "an empty row is not zero");
@@ -297,7 +392,12 @@ static void audit_row(struct audit *a, const struct region_row *row)
     a->row = row;
     a->page = a->group[row->group_page];
     a->model = model_of(a, a->page);
-    a->used_blocks = 0;
+    a->n_snapshots = a->model ? t_model_snapshots(a->model, a->page->applied.slot, a->snapshot) : 0;
+    a->n_lasting = a->model ? t_model_snapshots(a->model, a->model->committed, a->lasting) : 0;
+    a->used_blocks = a->all_blocks = 0;
+    claim(a, &row->histories);
+    if (row->histories.state != POINTER_NEVER)
+        read_map_page(a, &row->histories, &histories);
     claim(a, &row->heads);
     if (present)
         read_map_page(a, &row->heads, &heads);
@@ -305,13 +405,18 @@ static void audit_row(struct audit *a, const struct region_row *row)
     REQUIRE(a, row->changed_at <= a->page->applied.slot || !a->model,
             "N2: a row's changed_at is above the applied slot");
     for (unsigned i = 0; i < REGION_CHUNKS; i++)
-        audit_chunk(a, i, &heads.pointer[i]);
+        audit_chunk(a, i, &heads.pointer[i], &histories.pointer[i]);
     REQUIRE(a,
             row->used_blocks == a->used_blocks ||
                 (row->used_blocks > a->used_blocks && a->result->root.replaced_pages > 0),
             "N5: a row counts %u blocks instead of %u", row->used_blocks, a->used_blocks);
+    REQUIRE(a,
+            row->used_blocks + row->snapshot_blocks == a->all_blocks ||
+                a->result->root.replaced_pages > 0,
+            "N5: a row counts %u blocks of snapshots instead of %u", row->snapshot_blocks,
+            a->all_blocks - a->used_blocks);
     a->result->regions++;
-    a->result->mapped += a->used_blocks;
+    a->result->mapped += a->all_blocks;
     a->result->stale_chunks += bits_count(row->stale, REGION_CHUNKS);
 }
 
@@ -323,10 +428,34 @@ static void audit_regions(struct audit *a, uint32_t index, const void *bytes)
             audit_row(a, row);
 }
 
+static void audit_table(struct audit *a, const struct group_page *p)
+{
+    static uint64_t bytes[TABLE_PAGES_MAX * TABLE_PAGE_BYTES / 8];
+    const struct group_table *table = memset(bytes, 0, sizeof *table);
+    const struct pointer *next = p->table;
+    for (size_t at = 0; next->state != POINTER_NEVER; at += TABLE_PAGE_BYTES) {
+        struct map_page ignored;
+        REQUIRE(a, at < sizeof bytes && next[0].crc == next[1].crc, "a table's chain is invalid");
+        for (unsigned k = 0; k < TABLE_COPIES; k++) {
+            claim(a, &next[k]);
+            read_page(a, &next[k], &ignored);
+        }
+        const struct table_page *page = (const void *)read_place(a, next->place);
+        memcpy((uint8_t *)bytes + at, page->bytes, TABLE_PAGE_BYTES);
+        next = page->next;
+    }
+    const struct t_group *g = model_of(a, p);
+    uint32_t n = g ? t_model_snapshots(g, p->applied.slot, a->snapshot) : 0;
+    REQUIRE(a, !g || table_count_snapshots(table) == n, "N1: the table has other snapshots");
+    for (uint32_t i = 0; i < n; i++)
+        REQUIRE(a, table_find_slot(table, a->snapshot[i]), "N1: the table lacks a snapshot");
+}
+
 static void load_group(struct audit *a, uint32_t index, const void *bytes)
 {
     const struct group_page *p = bytes;
     REQUIRE(a, p->group != 0 && p->floor.slot <= p->applied.slot, "a group page is invalid");
+    audit_table(a, p);
     a->group[index] = memcpy(store_calloc(1, sizeof *p), p, sizeof *p);
     *(p->flags & GROUP_FLAG_DROPPED ? &a->result->dropped_groups : &a->result->groups) += 1;
 }
@@ -414,6 +543,7 @@ const char *t_audit_problem(struct store_test *t, struct t_audit *ret)
     a->n_places = a->sb.n_extents * (a->sb.extent_bytes / BLOCK_SIZE);
     a->reached = store_calloc(a->n_places / 64, sizeof(uint64_t));
     a->group = store_calloc(a->sb.meta.group_pages, sizeof(struct group_page *));
+    a->version = store_calloc(PAGE_POINTERS + 1, sizeof *a->version);
     if (setjmp(a->failed) == 0)
         audit_all(a);
     for (uint32_t i = 0; i < a->sb.meta.group_pages; i++)
@@ -422,6 +552,7 @@ const char *t_audit_problem(struct store_test *t, struct t_audit *ret)
         free(a->regions.slot[i].value);
     hash_free(&a->regions);
     free(a->group);
+    free(a->version);
     free(a->reached);
     free(a);
     return ret->problem[0] ? ret->problem : NULL;

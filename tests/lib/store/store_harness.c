@@ -137,6 +137,7 @@ static void on_crash(void *user)
 {
     struct store_test *t = user;
     t->crashed = true;
+    t->overdrawn_blocks += t->store ? t->store->write_back.batch.overdrawn_blocks : 0;
     store_free(t->store);
     t->store = NULL;
     t->sim = NULL;
@@ -310,6 +311,7 @@ void t_stop(struct store_test *t)
         return;
     if (t->ready_err == 0 && t->fatal == 0) {
         allocator_check(&t->store->allocator);
+        assert_int_equal(t->overdrawn_blocks + t->store->write_back.batch.overdrawn_blocks, 0);
         for (unsigned i = 0; i < t->n_groups; i++)
             t->group[i].saved_applied = store_applied(t->store, t->group[i].id);
     }
@@ -439,16 +441,17 @@ const struct slot_info *t_slot(const struct store_test *t, unsigned g, uint64_t 
 
 /* ---- groups ---- */
 
-static unsigned create(struct store_test *t, uint64_t id, uint64_t size_blocks)
+static unsigned create(struct store_test *t, uint64_t id, uint64_t size_blocks, bool clone)
 {
     assert_true(t->n_groups < T_GROUPS);
     struct t_group *g = &t->group[t->n_groups];
-    *g = (struct t_group){.id = id, .size_blocks = size_blocks, .e = 1};
+    *g = (struct t_group){.id = id, .size_blocks = size_blocks, .clone = clone, .e = 1};
     uint64_t seq = t_model_add_op(g, (struct t_op){.type = T_CREATE});
     struct wal_group created = {.group = id,
                                 .size_blocks = size_blocks,
                                 .membership = t_membership(id),
                                 .identity = t->sb.identity};
+    created.membership.label.flags = clone ? LABEL_CLONE : 0;
     if (!t->crashed) {
         assert_true(store_can_create(t->store, id));
         store_create_group(t->store, &created, seq);
@@ -458,13 +461,18 @@ static unsigned create(struct store_test *t, uint64_t id, uint64_t size_blocks)
 
 unsigned t_create(struct store_test *t, uint64_t size_blocks)
 {
-    return create(t, t->n_groups + 1, size_blocks);
+    return create(t, t->n_groups + 1, size_blocks, false);
+}
+
+unsigned t_create_clone(struct store_test *t, uint64_t size_blocks)
+{
+    return create(t, t->n_groups + 1, size_blocks, true);
 }
 
 unsigned t_create_again(struct store_test *t, unsigned dropped, uint64_t size_blocks)
 {
     assert_true(size_blocks != t->group[dropped].size_blocks);
-    return create(t, t->group[dropped].id, size_blocks);
+    return create(t, t->group[dropped].id, size_blocks, false);
 }
 
 static void on_dropped(void *user, int err)
@@ -495,13 +503,17 @@ static struct t_spec next_spec(const struct t_group *g, enum entry_kind kind, ui
 bool t_fits(struct store_test *t, unsigned g, enum entry_kind kind, uint64_t block,
             uint32_t nblocks)
 {
-    struct entry *e = &(struct entry){.group = t->group[g].id,
-                                      .slot = t->group[g].last + 1,
-                                      .kind = kind,
-                                      .flags = t->entry_flags,
-                                      .block = block,
-                                      .nblocks = nblocks};
-    return store_has_room(t->store) && store_can_take(t->store, &e, 1) == 1;
+    struct entry *e = store_calloc(1, sizeof *e + sizeof e->u[0]);
+    *e = (struct entry){.group = t->group[g].id,
+                        .slot = t->group[g].last + 1,
+                        .kind = kind,
+                        .flags = t->entry_flags,
+                        .block = block,
+                        .nblocks = nblocks};
+    e->u[0].table_change.verb = t->table_change.verb;
+    bool fits = store_has_room(t->store) && store_can_take(t->store, &e, 1) == 1;
+    free(e);
+    return fits;
 }
 
 static bool has_news_of_room(void *user)
@@ -537,6 +549,10 @@ void t_append_anyway(struct store_test *t, unsigned g, enum entry_kind kind, uin
 {
     struct t_spec s = next_spec(&t->group[g], kind, block, nblocks);
     s.id = ++t->next_id;
+    if (kind == ENTRY_MEMBER && t->table_change.verb != TABLE_KEEP)
+        s.table_change = t->table_change;
+    else if (kind == ENTRY_MEMBER)
+        s.table_change.version = t_model_table_version(&t->group[g]);
     t_append_spec(t, g, &s);
 }
 

@@ -30,11 +30,19 @@
 /* A test may create groups with ids from here on by itself. They have no model. */
 #define T_UNMODELLED_ID 1000u
 
+/* A snapshot's name and id are made from its slot. */
+struct t_table_change {
+    enum table_verb verb;
+    uint64_t snapshot; /* Its slot. */
+    uint32_t version;  /* Of the table after the entry. */
+};
+
 /* An entry. Its `id` determines its data. */
 struct t_spec {
     uint64_t slot, e, id, block;
     uint32_t nblocks;
     uint8_t kind;
+    struct t_table_change table_change; /* For MEMBER. */
 };
 
 enum t_op_type { T_APPEND, T_CUT, T_PROMISE, T_REFILL, T_CREATE, T_RESYNC_START };
@@ -51,7 +59,7 @@ struct t_op {
 struct t_block {
     uint64_t content; /* The argument for t_pattern(), or 0 if the block reads as zeroes. */
     /* The slot of the last entry that set the block. It ignores a TRIM or ZERO in a chunk that had
-     * only zeroes, because the store need not record it (N2). */
+     * only zeroes, because the store need not record it outside a clone (N2). */
     uint64_t birth;
 };
 
@@ -61,6 +69,7 @@ struct t_chunk {
 
 struct t_group {
     uint64_t id, size_blocks;
+    bool clone;
     struct t_spec *spec;
     uint32_t n_specs, cap_specs;
     struct t_op *op;
@@ -98,6 +107,7 @@ struct store_test {
     bool write_twice;          /* Large writes get no slabs, so their data goes to the WAL. */
     bool room_comes_by_itself; /* t_append() fails instead of committing to make room. */
     uint8_t entry_flags;       /* For the following WRITE entries. */
+    struct t_table_change table_change; /* For the following MEMBER entries. */
     /* The process crashes when `events` reaches crash_at, unless that is 0. An event is the
      * submission or the completion of an I/O operation. Reads count only with count_reads. */
     uint64_t crash_at, events;
@@ -118,7 +128,8 @@ struct store_test {
     bool ready, closed, formatted, crashed, room;
     int ready_err, fatal;
     char why[256];
-    uint64_t bad_reported; /* The number of blocks that on_bad has named. */
+    uint64_t bad_reported;     /* The number of blocks that on_bad has named. */
+    uint64_t overdrawn_blocks; /* By the processes that have crashed. t_stop() requires 0 (N6). */
     struct list readings;
     unsigned reads; /* In flight. */
 };
@@ -159,6 +170,7 @@ const struct slot_info *t_slot(const struct store_test *t, unsigned g, uint64_t 
 
 /* Creates a group and returns its index. Its id is the index plus 1. */
 unsigned t_create(struct store_test *t, uint64_t size_blocks);
+unsigned t_create_clone(struct store_test *t, uint64_t size_blocks); /* With LABEL_CLONE. */
 /* Creates a group with the id of a dropped group. The size must differ, because it tells the two
  * apart after a recovery. */
 unsigned t_create_again(struct store_test *t, unsigned dropped, uint64_t size_blocks);
@@ -208,6 +220,22 @@ void t_check_image(struct store_test *t, unsigned g);
 int t_value_error(struct store_test *t, unsigned g, uint64_t slot);
 void t_check_values(struct store_test *t, unsigned g);
 
+/* ---- Snapshots (store_snapshots.c) ---- */
+
+/* These functions append a MEMBER entry. A snapshot is named by its slot. The deletion leaves a
+ * bookmark if the slot is a multiple of 3. */
+uint64_t t_snapshot(struct store_test *t, unsigned g);
+void t_delete_snapshot(struct store_test *t, unsigned g, uint64_t slot);
+/* Commits all entries, and waits until they are written back and all reclaim passes have ended. */
+void t_reclaim(struct store_test *t);
+/* Like t_read_now(), for any view. */
+void t_read_view(struct store_test *t, unsigned g, uint64_t view, uint64_t block, uint32_t nblocks,
+                 struct store_read *ret);
+/* Returns the result of store_snapshot_space() for one snapshot, in blocks. */
+uint64_t t_frees_blocks(struct store_test *t, unsigned g, uint64_t slot);
+/* Compares the data, the status and the changes of one chunk with the model, in all views. */
+void t_check_views(struct store_test *t, unsigned g, uint64_t chunk);
+
 /* ---- The model (store_model.c) ---- */
 
 void t_pattern(uint64_t content, uint8_t *to);
@@ -225,6 +253,11 @@ void t_model_free(struct t_group *g);
 void t_model_move(struct t_group *g, uint64_t slot);
 /* Returns a block as of g->chunks_slot. */
 struct t_block t_model_block(const struct t_group *g, uint64_t block);
+/* Stores a chunk as of any slot in *ret. */
+void t_model_chunk(const struct t_group *g, uint64_t chunk, uint64_t slot, struct t_chunk *ret);
+/* Stores the snapshots with data as of a slot in ascending order, and returns their number. */
+uint32_t t_model_snapshots(const struct t_group *g, uint64_t slot, uint64_t ret[SNAPSHOTS_MAX]);
+uint32_t t_model_table_version(const struct t_group *g); /* At the end of the log. */
 /* Returns the content of a block at any slot. */
 uint64_t t_model_content(const struct t_group *g, uint64_t block, uint64_t slot);
 /* Stores the block's bytes at this slot in `to`. */
@@ -236,14 +269,15 @@ struct t_audit {
     struct root root;
     uint64_t used, reachable; /* The places in the bitmap, and those that the root refers to. */
     uint64_t groups, dropped_groups, regions, leaves;
+    uint64_t versions;   /* The frozen versions. */
     uint64_t mapped;     /* The places of data blocks. */
     uint64_t bad_blocks; /* UNKNOWN or LOST, in chunks that are not stale. */
     uint64_t stale_chunks;
     char problem[256];
 };
 /* Reads the newest root and everything that it refers to, without the store's code. It checks the
- * format, the contents and births against the model (N2), and the bitmap (N5). It may be called
- * after a crash, too. Returns NULL, or the first problem. */
+ * format, the contents and births of all views against the model (N2, N4), the sharing (N3) and the
+ * bitmap (N5). It may be called after a crash, too. Returns NULL, or the first problem. */
 const char *t_audit_problem(struct store_test *t, struct t_audit *ret);
 /* The test fails if there is a problem. */
 void t_audit(struct store_test *t, struct t_audit *ret);

@@ -34,6 +34,23 @@ static uint64_t content_of(const struct t_spec *s, uint64_t block)
     return s->kind == ENTRY_WRITE ? s->id * 1024 + (block - s->block) + 1 : 0;
 }
 
+static void make_member(struct entry *e, const struct t_group *g, const struct t_spec *s)
+{
+    struct membership *m = &e->u[0].membership;
+    struct table_change *change = &e->u[0].table_change;
+    *m = t_membership(s->id);
+    m->slot = s->slot;
+    m->label.flags = g->clone ? LABEL_CLONE : 0;
+    m->label.table_version = s->table_change.version;
+    *change = (struct table_change){.verb = s->table_change.verb};
+    if (change->verb == TABLE_KEEP)
+        return;
+    m->size_blocks = g->size_blocks;
+    memcpy(change->id.b, &s->table_change.snapshot, sizeof s->table_change.snapshot);
+    if (change->verb == TABLE_SNAPSHOT)
+        snprintf(change->name, sizeof change->name, "s%d", (int)s->slot);
+}
+
 struct entry *t_make_entry(struct store_test *t, const struct t_group *g, const struct t_spec *s)
 {
     struct buf *payload = NULL;
@@ -49,10 +66,8 @@ struct entry *t_make_entry(struct store_test *t, const struct t_group *g, const 
         t_pattern(content_of(s, s->block + i), data);
         entry_crcs(e)[i] = crc32c(data, BLOCK_SIZE);
     }
-    if (s->kind == ENTRY_MEMBER) {
-        e->u[0].membership = t_membership(s->id);
-        e->u[0].membership.slot = s->slot;
-    }
+    if (s->kind == ENTRY_MEMBER)
+        make_member(e, g, s);
     return e;
 }
 
@@ -80,7 +95,7 @@ static void apply(struct t_group *g, const struct t_spec *s)
         uint64_t number = block / CHUNK_BLOCKS;
         struct t_chunk *c = hash_get(&g->chunks, number);
         next = min_u64(end, (number + 1) * CHUNK_BLOCKS);
-        if (s->kind != ENTRY_WRITE && !has_data(c))
+        if (s->kind != ENTRY_WRITE && !g->clone && !has_data(c))
             continue;
         if (!c)
             hash_put(&g->chunks, number, c = store_calloc(1, sizeof *c));
@@ -101,6 +116,46 @@ struct t_block t_model_block(const struct t_group *g, uint64_t block)
 {
     const struct t_chunk *c = hash_get(&g->chunks, block / CHUNK_BLOCKS);
     return c ? c->block[block % CHUNK_BLOCKS] : (struct t_block){0};
+}
+
+void t_model_chunk(const struct t_group *g, uint64_t chunk, uint64_t slot, struct t_chunk *ret)
+{
+    *ret = (struct t_chunk){0};
+    for (uint64_t at = 1; at <= slot; at++) {
+        const struct t_spec *s = &g->spec[g->log[at]];
+        uint64_t block = max_u64(s->block, chunk * CHUNK_BLOCKS);
+        uint64_t end = min_u64(s->block + s->nblocks, (chunk + 1) * CHUNK_BLOCKS);
+        if (block >= end || (s->kind != ENTRY_WRITE && !g->clone && !has_data(ret)))
+            continue;
+        for (; block < end; block++)
+            ret->block[block % CHUNK_BLOCKS] = (struct t_block){content_of(s, block), at};
+    }
+}
+
+uint32_t t_model_snapshots(const struct t_group *g, uint64_t slot, uint64_t ret[SNAPSHOTS_MAX])
+{
+    uint32_t n = 0;
+    for (uint64_t at = 1; at <= slot; at++) {
+        const struct t_table_change *change = &g->spec[g->log[at]].table_change;
+        if (change->verb == TABLE_SNAPSHOT) {
+            ret[n++] = at;
+        } else if (change->verb != TABLE_KEEP) {
+            uint32_t kept = 0;
+            for (uint32_t i = 0; i < n; i++)
+                if (ret[i] != change->snapshot)
+                    ret[kept++] = ret[i];
+            n = kept;
+        }
+    }
+    return n;
+}
+
+uint32_t t_model_table_version(const struct t_group *g)
+{
+    for (uint64_t slot = g->last; slot > 0; slot--)
+        if (g->spec[g->log[slot]].kind == ENTRY_MEMBER)
+            return g->spec[g->log[slot]].table_change.version;
+    return 0;
 }
 
 uint64_t t_model_content(const struct t_group *g, uint64_t block, uint64_t slot)

@@ -245,11 +245,11 @@ static void test_reservations(void **state)
     t_crash(&t, SIM_POWER);
     t_start_ok(&t);
     assert_int_equal(reserved_blocks(&t), 5 * charge);
-    t_commit_all(&t); /* The overlay knows that the entries share their pages of the map. */
-    assert_int_equal(reserved_blocks(&t), 5 * 8 + CHARGE_MAP_PAGES);
+    t_commit_all(&t); /* The overlay knows that the entries share a leaf and the heads. */
+    assert_int_equal(reserved_blocks(&t), 5 * 8 + 2);
     t_checkpoint(&t);
     assert_int_equal(reserved_blocks(&t), 0);
-    assert_int_equal(credit(&t), all - 5 * 8 - CHARGE_MAP_PAGES);
+    assert_int_equal(credit(&t), all - 5 * 8 - 2);
     t_end(&t);
 }
 
@@ -275,7 +275,7 @@ static void test_can_take(void **state)
 {
     struct store_test t;
     begin(&t, 27);
-    struct entry write = {.kind = ENTRY_WRITE, .nblocks = 62}; /* It is charged 64 blocks. */
+    struct entry write = {.kind = ENTRY_WRITE, .nblocks = 60}; /* It is charged 64 blocks. */
     assert_int_equal(count_taken(&t, write, 0, 100), (16 - 3) * MIB_BLOCKS / 64);
     assert_int_equal(count_taken(&t, write, 0, 9), 9);
     write.flags = ENTRY_FROM_RESERVE;

@@ -2,6 +2,8 @@
 /* The budget: the levels of the reserve, the charges of entries, and the credits. */
 #include "tests/lib/store/module_rig.h"
 
+#include <stdio.h>
+
 #include "replica/store/write/budget.h"
 
 #define GROUPS 16u
@@ -89,8 +91,8 @@ static void each_kind_of_entry_stops_at_its_level(void **state)
     const struct {
         struct entry *e;
         unsigned level, charge;
-    } cases[] = {{ENTRY(ENTRY_WRITE, 0, 10), 6, 12},
-                 {overwrite, 2, 14},
+    } cases[] = {{ENTRY(ENTRY_WRITE, 0, 10), 6, 14},
+                 {overwrite, 2, 18},
                  {ENTRY(ENTRY_TRIM, 1, 16384), 1, 3},
                  {ENTRY(ENTRY_ZERO, REGION_BLOCKS - 1, 16384), 1, 67}};
     for (unsigned i = 0; i < ARRAY_LEN(cases); i++) {
@@ -105,7 +107,7 @@ static void each_kind_of_entry_stops_at_its_level(void **state)
 
 static void a_recovered_write_leaves_space_for_overwrites(void **state)
 {
-    leave(eighths(3) + 12);
+    leave(eighths(3) + 14);
     assert_true(budget_admits_recovered(&budget, ENTRY(ENTRY_WRITE, 0, 10)));
     assert_false(budget_admits_recovered(&budget, ENTRY(ENTRY_WRITE, 0, 11)));
 }
@@ -129,10 +131,30 @@ static void the_entries_of_one_call_share_the_space(void **state)
     struct entry *e[] = {ENTRY(ENTRY_WRITE, 0, 8), ENTRY(ENTRY_WRITE, 8, 8),
                          ENTRY(ENTRY_TRIM, 0, 8), ENTRY(ENTRY_WRITE, 0, 1),
                          ENTRY(ENTRY_SESSION, 0, 0)};
-    leave(eighths(6) + 22);
+    leave(eighths(6) + 26);
     assert_int_equal(budget_admits(&budget, e, ARRAY_LEN(e)), 3);
     groups.reserved_blocks = 3;
     assert_int_equal(budget_admits(&budget, e, ARRAY_LEN(e)), 1);
+}
+
+static void take_snapshot(struct group *g, uint64_t slot)
+{
+    struct table_change change = {.verb = TABLE_SNAPSHOT};
+    memcpy(change.id.b, &slot, sizeof slot);
+    snprintf(change.name, sizeof change.name, "s%d", (int)slot);
+    group_set_table(
+        &groups, g,
+        table_apply(g->snapshots.table, &change, &g->committed, &(struct log_pos){.slot = slot}));
+}
+
+/* Such a trim may free nothing, and takes a leaf and a history for good. */
+static void trims_beside_snapshots_leave_space_for_overwrites(void **state)
+{
+    take_snapshot(groups_find(&groups, 1), 1);
+    leave(eighths(3) + zeroing_charge(0, 1));
+    assert_true(admits(ENTRY(ENTRY_TRIM, 0, 1)));
+    leave(eighths(3) + zeroing_charge(0, 1) - 1);
+    assert_false(admits(ENTRY(ENTRY_TRIM, 0, 1)));
 }
 
 /* The overlay takes over an entry's reservation when the entry is applied. */
@@ -151,10 +173,13 @@ static void no_entry_needs_more_than_its_charge(void **state)
         struct entry *e =
             entry_new(rig.env.reactor->arena, kind, REGION_BLOCKS - 1500 + rig_random(&rig, 2000),
                       n, kind == ENTRY_WRITE ? buf_ref(payload) : NULL, 0);
-        e->slot = slot;
+        struct group *g = groups_find(&groups, 1);
+        e->slot = 2 * slot + 1;
+        if (slot > 500 && rig_random(&rig, 4) == 0)
+            take_snapshot(g, 2 * slot);
         uint64_t before = budget_reserved(&budget);
-        blocks_apply(&blocks, groups_find(&groups, 1), e, NULL);
-        assert_true(budget_reserved(&budget) <= before + budget_charge(NULL, e));
+        blocks_apply(&blocks, g, e, NULL);
+        assert_true(budget_reserved(&budget) <= before + budget_charge(g, e));
         entry_unref(e);
         if (rig_random(&rig, 2)) {
             overlay_free(&overlay);
@@ -343,6 +368,7 @@ int main(void)
         TEST(a_recovered_write_leaves_space_for_overwrites),
         TEST(partial_trims_of_stale_chunks_leave_space_for_overwrites),
         TEST(the_entries_of_one_call_share_the_space),
+        TEST(trims_beside_snapshots_leave_space_for_overwrites),
         TEST(no_entry_needs_more_than_its_charge),
         TEST(a_full_region_table_refuses_only_new_regions),
         TEST(all_credits_together_stay_above_the_reserve),
