@@ -6,26 +6,36 @@
 
 /* ---- the processes ---- */
 
-static void begin(struct store_test *t, uint64_t seed, uint32_t n_extents)
+static void begin(struct store_test *t, uint64_t seed, uint32_t n_extents, bool clone)
 {
     t_init(t, seed);
     t_set_extents(t, n_extents, 16 * MIB);
     t->options.overlay_bytes = 32 * MIB;
     t_format(t);
     t_start_ok(t);
-    t_create(t, SIZE);
+    (clone ? t_create_clone : t_create)(t, SIZE);
     t_settle(t);
+}
+
+static void begin_both(struct resync_test *x, uint64_t seed, bool clone)
+{
+    *x = (struct resync_test){
+        .arena = arena_new(UINT64_MAX), .own_fetch.x = x, .most = CHUNK_BLOCKS};
+    begin(&x->source, seed, 4, clone);
+    begin(&x->target, seed + 1, 2, clone);
+    x->target.may_be_bad = true;
+    for (unsigned i = 0; i < FETCHES; i++)
+        x->fetch[i].x = x;
 }
 
 void x_begin(struct resync_test *x, uint64_t seed)
 {
-    *x = (struct resync_test){
-        .arena = arena_new(UINT64_MAX), .own_fetch.x = x, .most = CHUNK_BLOCKS};
-    begin(&x->source, seed, 4);
-    begin(&x->target, seed + 1, 2);
-    x->target.may_be_bad = true;
-    for (unsigned i = 0; i < FETCHES; i++)
-        x->fetch[i].x = x;
+    begin_both(x, seed, false);
+}
+
+void x_begin_clone(struct resync_test *x, uint64_t seed)
+{
+    begin_both(x, seed, true);
 }
 
 void x_free(struct resync_test *x)

@@ -45,6 +45,7 @@ struct resync_test {
 
 /* The source has 64 MiB, and the target has 32 MiB. */
 void x_begin(struct resync_test *x, uint64_t seed);
+void x_begin_clone(struct resync_test *x, uint64_t seed); /* The group has LABEL_CLONE. */
 void x_free(struct resync_test *x);
 void x_crash(struct resync_test *x, enum sim_crash how);
 void x_restart(struct resync_test *x); /* It calls x_check(). */
