@@ -18,7 +18,7 @@ add_executable(qbd-sim main.c
   workload/cells.c workload/clone_client.c workload/members.c workload/nbd_client.c
   workload/operators.c workload/mover.c workload/requests.c workload/resizes.c
   workload/side_groups.c workload/snapshot_operator.c workload/snapshot_reader.c
-  workload/snapshots.c
+  workload/snapshot_work.c
   workload/workload.c)
 target_link_libraries(qbd-sim PRIVATE qbd_sim qbd_replica qbd_nbdserver qbd_manager)
 # The campaign runs fixed seeds, and sim/fresh runs seeds derived from the commit. A sanitizer build

@@ -10,7 +10,7 @@
 #include "tests/sim/workload/members.h"
 #include "tests/sim/workload/resizes.h"
 #include "tests/sim/workload/side_groups.h"
-#include "tests/sim/workload/snapshots.h"
+#include "tests/sim/workload/snapshot_work.h"
 #include "tests/sim/faults/full.h"
 #include "tests/sim/faults/restore.h"
 
@@ -91,7 +91,7 @@ static void judge_liveness(struct trial *r)
                      (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
         return;
     }
-    snapshots_settle(r);
+    snapshot_work_settle(r);
     full_play(r);
     workload_read_all(r);
     if (!sim_run_until(r->world, all_read, r, LIVENESS_NS)) {
@@ -108,7 +108,7 @@ static void judge_liveness(struct trial *r)
                      (unsigned long long)(LIVENESS_NS / NS_PER_S), how);
         return;
     }
-    snapshots_finish(r);
+    snapshot_work_finish(r);
     side_groups_finish(r);
     full_finish(r);
     status_finish(r);
@@ -272,7 +272,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     workload_start(&r);
     faults_start(&r);
     side_groups_start(&r);
-    snapshots_start(&r);
+    snapshot_work_start(&r);
     status_start(&r);
     uint64_t length = o->fault_ns ? o->fault_ns : r.scale.fault_ns;
     ret->fault_ns = length;
@@ -288,7 +288,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     }
     fill_result(&r, ret);
     r.cluster->on_session_ended = NULL;
-    snapshots_free(&r);
+    snapshot_work_free(&r);
     workload_free(&r);
     side_groups_free(&r);
     checks_free(r.checks);

@@ -28,7 +28,7 @@ struct workload;
 struct members;
 struct resizes;
 struct side_groups;
-struct snapshots;
+struct snapshot_work;
 struct status_check;
 
 struct trial {
@@ -44,7 +44,7 @@ struct trial {
     struct members *members;         /* NULL: who votes never changes */
     struct resizes *resizes;         /* NULL: nor does the size */
     struct side_groups *side_groups; /* NULL: there are none */
-    struct snapshots *snapshots;     /* NULL: no snapshot is taken */
+    struct snapshot_work *snapshots; /* NULL: no snapshot is taken */
     struct status_check *status;
     unsigned n_tools;
     uint32_t n_clients; /* connections that ask; may be made smaller between workload_draw() and

@@ -9,7 +9,7 @@
 #include "replica/replica_internal.h"
 #include "replica/store/wal/wal_internal.h"
 #include "tests/sim/faults/atlas.h"
-#include "tests/sim/workload/snapshots.h"
+#include "tests/sim/workload/snapshot_work.h"
 
 #define GROW_GRACE_NS (15 * NS_PER_S) /* a store that found no room tries again after 5 s */
 #define FAILED_STARTS_MAX 5u
@@ -467,7 +467,7 @@ static void misdirect_data(struct faults *f, struct fault_rng *g)
 static void lose_disk(struct faults *f, struct fault_rng *g)
 {
     struct machine *n = atlas_choose(&f->disk->atlas, g);
-    if (!n || !atlas_may_lose(&f->disk->atlas, n) || !snapshots_allow_loss(f->run, n))
+    if (!n || !atlas_may_lose(&f->disk->atlas, n) || !snapshot_work_allow_loss(f->run, n))
         return;
     fault_say(f, "%s: its disk is lost; it comes back with an empty one", n->host);
     f->disk->atlas.disk_lost = true;
@@ -479,7 +479,8 @@ static void lose_disk(struct faults *f, struct fault_rng *g)
 
 bool faults_may_lose(struct faults *f, const struct machine *n)
 {
-    return atlas_may_retire(&f->disk->atlas, f->run->checks, n) && snapshots_allow_loss(f->run, n);
+    return atlas_may_retire(&f->disk->atlas, f->run->checks, n) &&
+           snapshot_work_allow_loss(f->run, n);
 }
 
 void faults_new_disk(struct faults *f, const struct machine *n)

@@ -13,7 +13,7 @@
 
 #include "tests/sim/workload/members.h"
 #include "tests/sim/workload/resizes.h"
-#include "tests/sim/workload/snapshots.h"
+#include "tests/sim/workload/snapshot_work.h"
 
 /* Two clocks that differ by less than this hold a lease's promise: the holder counts 63/64 of it
  * (P8), and (1 + x) / (1 - x) <= 64/63 for x <= 1/127. */
@@ -515,7 +515,7 @@ void faults_draw(struct trial *r)
     members_draw(f);
     resizes_draw(f);
     faults_storage_draw(f);
-    snapshots_draw(f);
+    snapshot_work_draw(f);
 }
 
 void faults_start(struct trial *r)

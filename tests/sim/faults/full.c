@@ -7,7 +7,7 @@
 #include "base/util/mark.h"
 #include "replica/replica_internal.h"
 #include "tests/sim/checks/image.h"
-#include "tests/sim/workload/snapshots.h"
+#include "tests/sim/workload/snapshot_work.h"
 #include "tests/sim/workload/workload_internal.h"
 
 #define EXTENT_BYTES (2 * SIM_MIB)
@@ -120,7 +120,7 @@ void full_play(struct trial *r)
 {
     if (r->faults->scenario_kind != SCENARIO_FULL)
         return;
-    snapshots_delete_all(r);
+    snapshot_work_delete_all(r);
     uint32_t written = fill(r), all = area_of(r)->n_blocks;
     MARK_IF(written == all, "full: the volume does not notice one full disk");
     if (written < all)

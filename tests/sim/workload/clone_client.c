@@ -9,7 +9,7 @@
 #include "base/io/error.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
-#include "tests/sim/workload/snapshots_internal.h"
+#include "tests/sim/workload/snapshot_internal.h"
 
 #define PATIENCE_NS (3 * NS_PER_S)
 #define DEPTH 4u
@@ -164,7 +164,7 @@ static void make_request(struct clone_client *cc)
     static const uint16_t types[] = {
         NBD_CMD_WRITE, NBD_CMD_WRITE, NBD_CMD_WRITE,        NBD_CMD_WRITE,        NBD_CMD_READ,
         NBD_CMD_READ,  NBD_CMD_READ,  NBD_CMD_BLOCK_STATUS, NBD_CMD_WRITE_ZEROES, NBD_CMD_TRIM};
-    struct snapshots *all = cc->volume->all;
+    struct snapshot_work *all = cc->volume->all;
     uint16_t type = types[fault_draw(&all->g, 0, ARRAY_LEN(types) - 1)];
     type = type == NBD_CMD_BLOCK_STATUS && !cc->nbd.has_context ? NBD_CMD_READ : type;
     bool patches = type == NBD_CMD_READ && fault_chance(&all->g, 2);
@@ -174,7 +174,7 @@ static void make_request(struct clone_client *cc)
                                             : 3 * CHUNK_BLOCKS;
     struct nbd_io range;
     uint32_t n = 0;
-    snapshots_draw_range(all, cc->nbd.size_bytes / BLOCK_SIZE, most, &range);
+    snapshot_work_draw_range(all, cc->nbd.size_bytes / BLOCK_SIZE, most, &range);
     for (const struct known_block *b = known(cc, range.offset / BLOCK_SIZE);
          n < range.length / BLOCK_SIZE && !b[n].is_busy; n++)
         if (changes_blocks(type) && (b[n].is_frozen || b[n].n_unanswered == UNANSWERED_MAX))
@@ -289,7 +289,7 @@ static void on_replied(struct nbd_client *c, struct nbd_io *io)
     note_outcome(cc, q, io->error == 0);
     bool is_current = io->error == 0 && q->n_rollbacks == cc->n_rollbacks;
     if (io->error && !(full && changes_blocks(io->type)) &&
-        !snapshots_excuse_error(cc->volume, io->error))
+        !snapshot_work_excuse_error(cc->volume, io->error))
         wrong_block(cc, q->block, io->error == NBD_ENOSPC ? "gets ENOSPC" : "gets an error");
     if (is_current && cc->volume->model->membership.label.job == LABEL_JOB_ROLLBACK)
         wrong_block(cc, q->block, "is served during a rollback");
@@ -338,7 +338,7 @@ static void on_timer(struct timer *t)
     if (cc->nbd.state != NBD_CLIENT_DOWN) {
         nbd_client_abort(&cc->nbd);
     } else if (has_work(cc)) {
-        snapshots_connect(cc->volume->all, &cc->nbd, cc->name, NBD_BASE_ALLOCATION, false);
+        snapshot_work_connect(cc->volume->all, &cc->nbd, cc->name, NBD_BASE_ALLOCATION, false);
         wait_for(cc, PATIENCE_NS);
     }
 }
@@ -379,7 +379,7 @@ void clone_client_free(struct clone_client *cc)
 
 void clone_client_add_requests(struct clone_client *cc, unsigned n)
 {
-    struct snapshots *all = cc->volume->all;
+    struct snapshot_work *all = cc->volume->all;
     n = (unsigned)min_u64(n, all->requests_left);
     all->requests_left -= n;
     cc->requests_left += n;

@@ -9,7 +9,7 @@
 #include "tests/sim/checks/status.h"
 #include "replica/store/disk/format.h"
 #include "tests/sim/workload/resizes.h"
-#include "tests/sim/workload/snapshots.h"
+#include "tests/sim/workload/snapshot_work.h"
 #include "tests/sim/workload/workload_internal.h"
 
 #define KIB 1024u
@@ -533,7 +533,7 @@ void request_replied(struct request *q)
         take_error(q);
     else
         take_success(q);
-    snapshots_note_reply(r);
+    snapshot_work_note_reply(r);
     request_end(q, true);
 }
 

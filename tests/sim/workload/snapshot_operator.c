@@ -11,7 +11,7 @@
 #include "base/util/text.h"
 #include "replica/replica_internal.h"
 #include "tests/sim/workload/side_groups.h"
-#include "tests/sim/workload/snapshots_internal.h"
+#include "tests/sim/workload/snapshot_internal.h"
 
 #define CALL_NS (10 * NS_PER_S)
 #define VOLUMES_AT_ONCE 3u /* Further volumes. A shard has few group pages. */
@@ -41,7 +41,7 @@ void operator_wake(struct tended *t, bool reopen)
         step_after(t, 0);
 }
 
-static struct tended *find_tended(struct snapshots *all, uint64_t group)
+static struct tended *find_tended(struct snapshot_work *all, uint64_t group)
 {
     struct tended *t = all->volume;
     while (t->model->group != group)
@@ -289,7 +289,7 @@ static unsigned clone_depth(const struct model *m)
 }
 
 /* The volume is a clone of `base` unless that is NULL. */
-static void add_volume(struct snapshots *all, struct model_snapshot *base)
+static void add_volume(struct snapshot_work *all, struct model_snapshot *base)
 {
     struct cluster *c = all->run->cluster;
     unsigned n = all->models->n, n_live = 0,
@@ -329,7 +329,7 @@ static void add_volume(struct snapshots *all, struct model_snapshot *base)
 
 static void wish_snapshot(struct tended *t, struct table_change *c)
 {
-    struct snapshots *all = t->all;
+    struct snapshot_work *all = t->all;
     const struct model *m = t->model;
     *c = (struct table_change){.verb = TABLE_SNAPSHOT, .created_at = 1};
     snprintf(c->name, sizeof c->name, "s%u", (unsigned)fault_draw(&all->g, 1, all->n_names));
@@ -377,8 +377,8 @@ static bool wish_for_further(struct tended *t, const struct model_snapshot *s, s
 static bool plan_wish(struct tended *t, struct order *o)
 {
     static const uint32_t deletions[] = {TABLE_DELETE, TABLE_DELETE, TABLE_BOOKMARK, TABLE_HIDE};
-    struct snapshots *all = t->all;
-    struct model_snapshot *s = snapshots_pick(all, t->model);
+    struct snapshot_work *all = t->all;
+    struct model_snapshot *s = snapshot_work_pick(all, t->model);
     unsigned n = 0;
     for (unsigned i = 0; i < t->model->n_snapshots; i++)
         n += model_is_named(&t->model->snapshot[i], t->model->chosen);
@@ -398,7 +398,7 @@ static bool plan_wish(struct tended *t, struct order *o)
     return true;
 }
 
-void operator_wish(struct snapshots *all)
+void operator_wish(struct snapshot_work *all)
 {
     unsigned i =
         fault_chance(&all->g, 3) ? 0 : (unsigned)fault_draw(&all->g, 0, all->models->n - 1);
@@ -457,7 +457,7 @@ bool operator_is_done(struct tended *t)
              (!t->is_waiting || t->order.verb == ORDER_OPEN)));
 }
 
-void operator_tend(struct snapshots *all, struct model *m)
+void operator_tend(struct snapshot_work *all, struct model *m)
 {
     struct tended *t = &all->volume[all->models->n - 1];
     t->all = all;
@@ -489,7 +489,7 @@ static bool survives(struct tended *t, const struct machine *lost)
     return m->n_learners == 0 && t->confirmed == m->slot;
 }
 
-bool snapshots_allow_loss(const struct trial *r, const struct machine *n)
+bool snapshot_work_allow_loss(const struct trial *r, const struct machine *n)
 {
     for (unsigned i = 1; r->snapshots && i < r->snapshots->models->n; i++)
         if (!survives(&r->snapshots->volume[i], n))

@@ -10,14 +10,14 @@
 #include "base/io/error.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
-#include "tests/sim/workload/snapshots_internal.h"
+#include "tests/sim/workload/snapshot_internal.h"
 
 #define PATIENCE_NS (3 * NS_PER_S)
 #define READ_BLOCKS 64u
 #define DIRTY_BITMAP "qemu:dirty-bitmap:"
 
 struct snapshot_reader {
-    struct snapshots *all;
+    struct snapshot_work *all;
     struct nbd_client nbd;
     struct timer timer;
     struct tended *volume;
@@ -68,7 +68,7 @@ static void connect_reader(struct snapshot_reader *rd)
                  rd->since_by_id ? snapshot_id_text(&rd->since->id).s : rd->since->name);
     }
     rd->requests_left = (unsigned)fault_draw(g, 1, 6);
-    snapshots_connect(rd->all, &rd->nbd, rd->name, rd->context, true);
+    snapshot_work_connect(rd->all, &rd->nbd, rd->name, rd->context, true);
     wait_for(rd, PATIENCE_NS);
 }
 
@@ -146,7 +146,7 @@ static bool extents_fit(const struct snapshot_reader *rd, const struct model_sna
 static bool reply_fits(const struct snapshot_reader *rd, const struct model_snapshot *s)
 {
     if (rd->io.error)
-        return snapshots_excuse_error(rd->volume, rd->io.error) ||
+        return snapshot_work_excuse_error(rd->volume, rd->io.error) ||
                (rd->io.error == NBD_EIO && s->deleted_at != MODEL_NOT_YET);
     if (rd->io.type == NBD_CMD_READ)
         return data_fits(rd, s);
@@ -199,14 +199,14 @@ static void next_request(struct snapshot_reader *rd)
     *io = (struct nbd_io){.type = NBD_CMD_READ, .data = rd->data};
     if (rd->nbd.has_context && rd->requests_left > 0 && fault_chance(&rd->all->g, 2)) {
         io->type = NBD_CMD_BLOCK_STATUS;
-        snapshots_draw_range(rd->all, end, end, io);
+        snapshot_work_draw_range(rd->all, end, end, io);
         if (fault_chance(&rd->all->g, 2))
             *io = (struct nbd_io){.type = io->type, .length = (uint32_t)rd->nbd.size_bytes};
     } else if (rd->reads_all) {
         io->offset = rd->next_block * BLOCK_SIZE;
         io->length = (uint32_t)min_u64(READ_BLOCKS, end - rd->next_block) * BLOCK_SIZE;
     } else {
-        snapshots_draw_range(rd->all, end, READ_BLOCKS, io);
+        snapshot_work_draw_range(rd->all, end, READ_BLOCKS, io);
     }
     rd->requests_left -= rd->requests_left > 0;
     nbd_client_submit(&rd->nbd, io);
@@ -237,7 +237,7 @@ static void on_down(struct nbd_client *c, int err, uint32_t unanswered)
 
 /* ---- the owner's calls ---- */
 
-struct snapshot_reader *reader_new(struct snapshots *all)
+struct snapshot_reader *reader_new(struct snapshot_work *all)
 {
     static const struct nbd_client_handler handler = {.ready = on_ready,
                                                       .refused = on_refused,

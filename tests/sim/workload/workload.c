@@ -9,7 +9,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
-#include "tests/sim/workload/snapshots.h"
+#include "tests/sim/workload/snapshot_work.h"
 
 #define WATCH_NS NS_PER_S
 #define SCRIPTED_NS (120 * NS_PER_S)
@@ -115,7 +115,7 @@ static void choose_options(struct lane *l, struct nbd_client_options *o)
         .size_bytes = r->resizes ? 0 : r->cluster->sizes.volume_bytes,
         .no_zeroes = l->no_zeroes,
     };
-    if (draw(r, 0, 3) == 0 && !snapshots_add_volumes(r))
+    if (draw(r, 0, 3) == 0 && !snapshot_work_add_volumes(r))
         o->export_name = ""; /* the default export */
     if (draw(r, 0, 7) == 0)
         add_option(o, NBD_OPT_LIST);

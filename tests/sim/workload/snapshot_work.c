@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See snapshots.h. */
+/* See snapshot_work.h. */
 #include <stdlib.h>
 
 #include "base/io/error.h"
 #include "base/util/mark.h"
 #include "tests/sim/checks/views.h"
-#include "tests/sim/workload/snapshots_internal.h"
+#include "tests/sim/workload/snapshot_internal.h"
 #include "tests/sim/workload/workload_internal.h"
 
 #define LIVENESS_NS (120 * NS_PER_S)
@@ -13,7 +13,7 @@
 
 /* ---- for the clients ---- */
 
-struct model_snapshot *snapshots_pick(struct snapshots *all, struct model *m)
+struct model_snapshot *snapshot_work_pick(struct snapshot_work *all, struct model *m)
 {
     struct model_snapshot *picked = NULL;
     for (unsigned i = 0, n = 0; i < m->n_snapshots; i++)
@@ -22,8 +22,8 @@ struct model_snapshot *snapshots_pick(struct snapshots *all, struct model *m)
     return picked;
 }
 
-void snapshots_connect(struct snapshots *all, struct nbd_client *c, const char *name,
-                       const char *context, bool read_only)
+void snapshot_work_connect(struct snapshot_work *all, struct nbd_client *c, const char *name,
+                           const char *context, bool read_only)
 {
     struct frontend *f = &all->run->cluster->frontend[fault_draw(&all->g, 0, SIM_FRONTENDS - 1)];
     struct nbd_client_options o = {
@@ -38,7 +38,8 @@ void snapshots_connect(struct snapshots *all, struct nbd_client *c, const char *
 }
 
 /* Most requests go to the blocks that the clients of the first volume write most. */
-void snapshots_draw_range(struct snapshots *all, uint64_t end, uint64_t most, struct nbd_io *io)
+void snapshot_work_draw_range(struct snapshot_work *all, uint64_t end, uint64_t most,
+                              struct nbd_io *io)
 {
     const struct workload *w = all->run->workload;
     const struct cell_area *a = &w->cells.area[0];
@@ -52,7 +53,7 @@ void snapshots_draw_range(struct snapshots *all, uint64_t end, uint64_t most, st
     io->length = (uint32_t)fault_draw_log(&all->g, 1, min_u64(most, end - block)) * BLOCK_SIZE;
 }
 
-bool snapshots_excuse_error(const struct tended *t, uint32_t error)
+bool snapshot_work_excuse_error(const struct tended *t, uint32_t error)
 {
     const struct trial *r = t->all->run;
     return error == NBD_ESHUTDOWN ||
@@ -62,7 +63,7 @@ bool snapshots_excuse_error(const struct tended *t, uint32_t error)
 
 /* ---- during the faults ---- */
 
-void snapshots_draw(struct faults *f)
+void snapshot_work_draw(struct faults *f)
 {
     struct trial *r = f->run;
     struct fault_rng g = fault_stream(f, UINT64_MAX - 70);
@@ -72,7 +73,7 @@ void snapshots_draw(struct faults *f)
     bool one_volume = k == SCENARIO_STATUS || k == SCENARIO_STAMPS;
     if (!in_scenario && (k == SCENARIO_RESTORE || !fault_chance(&g, 3) || true))
         return;
-    struct snapshots *all = r->snapshots = calloc_must(1, sizeof *all);
+    struct snapshot_work *all = r->snapshots = calloc_must(1, sizeof *all);
     bool many = in_scenario && fault_chance(&g, 10); /* The table has several pages. */
     all->run = r;
     all->wishes_left = (unsigned)fault_draw(&g, many ? 80 : 4, many ? 100 : in_scenario ? 80 : 30);
@@ -89,9 +90,9 @@ void snapshots_draw(struct faults *f)
 
 static void act(struct fault_action *a)
 {
-    struct snapshots *all = a->faults->run->snapshots;
+    struct snapshot_work *all = a->faults->run->snapshots;
     struct tended *t = &all->volume[fault_draw(&all->g, 0, all->models->n - 1)];
-    const struct model_snapshot *s = snapshots_pick(all, t->model);
+    const struct model_snapshot *s = snapshot_work_pick(all, t->model);
     operator_wish(all);
     if (s && !tended_is_deleted(t))
         reader_visit(all->reader, t, s);
@@ -100,9 +101,9 @@ static void act(struct fault_action *a)
     fault_later(a->faults, fault_draw(&all->g, 1, 2 * all->gap_ns), act, 0, 0, 0);
 }
 
-void snapshots_start(struct trial *r)
+void snapshot_work_start(struct trial *r)
 {
-    struct snapshots *all = r->snapshots;
+    struct snapshot_work *all = r->snapshots;
     struct node self = {.identity = {{0x3b}}, .role = ROLE_MANAGER, .name = "snapshots"};
     if (!all || r->cluster->broken)
         return;
@@ -115,28 +116,28 @@ void snapshots_start(struct trial *r)
     fault_later(r->faults, fault_draw(&all->g, 1, 2 * all->gap_ns), act, 0, 0, 0);
 }
 
-void snapshots_note_reply(struct trial *r)
+void snapshot_work_note_reply(struct trial *r)
 {
-    struct snapshots *all = r->snapshots;
+    struct snapshot_work *all = r->snapshots;
     if (all && !r->faults_over && fault_chance(&all->g, all->reply_one_in))
         operator_wish(all);
 }
 
-bool snapshots_add_volumes(const struct trial *r)
+bool snapshot_work_add_volumes(const struct trial *r)
 {
     return r->snapshots && r->snapshots->n_volumes > 0;
 }
 
 /* ---- after the faults ---- */
 
-static bool goes_on(const struct snapshots *all)
+static bool goes_on(const struct snapshot_work *all)
 {
     return all && !all->run->cluster->broken && !all->models->stale;
 }
 
 /* `pending` returns NULL when the volume is ready, and otherwise what it lacks. A member catches up
  * only while a front end holds its volume. */
-static void await(struct snapshots *all, const char *(*pending)(struct tended *t))
+static void await(struct snapshot_work *all, const char *(*pending)(struct tended *t))
 {
     struct trial *r = all->run;
     char how[300];
@@ -182,9 +183,9 @@ static const char *pending_space(struct tended *t)
     return views_find_garbage(t->model);
 }
 
-void snapshots_settle(struct trial *r)
+void snapshot_work_settle(struct trial *r)
 {
-    struct snapshots *all = r->snapshots;
+    struct snapshot_work *all = r->snapshots;
     if (!goes_on(all))
         return;
     if (r->faults->scenario_kind != SCENARIO_FULL) /* There, a job may wait for space. */
@@ -192,7 +193,7 @@ void snapshots_settle(struct trial *r)
     await(all, pending_read);
     for (struct tended *t = all->volume; t < all->volume + all->models->n && goes_on(all); t++) {
         const struct label *l = &t->model->membership.label;
-        const struct model_snapshot *s = snapshots_pick(all, t->model);
+        const struct model_snapshot *s = snapshot_work_pick(all, t->model);
         if (l->state != LABEL_LIVE || r->faults->scenario_kind == SCENARIO_FULL)
             continue;
         if (s)
@@ -203,9 +204,9 @@ void snapshots_settle(struct trial *r)
     }
 }
 
-void snapshots_delete_all(struct trial *r)
+void snapshot_work_delete_all(struct trial *r)
 {
-    struct snapshots *all = r->snapshots;
+    struct snapshot_work *all = r->snapshots;
     if (!goes_on(all))
         return;
     all->deletes_all = true;
@@ -214,9 +215,9 @@ void snapshots_delete_all(struct trial *r)
     await(all, pending_order);
 }
 
-void snapshots_finish(struct trial *r)
+void snapshot_work_finish(struct trial *r)
 {
-    struct snapshots *all = r->snapshots;
+    struct snapshot_work *all = r->snapshots;
     if (!goes_on(all))
         return;
     await(all, pending_level);
@@ -225,16 +226,16 @@ void snapshots_finish(struct trial *r)
     await(all, pending_space);
     if (!all->deletes_all && fault_chance(&all->g, 4)) {
         checks_audit(r->checks);
-        snapshots_delete_all(r);
+        snapshot_work_delete_all(r);
         await(all, pending_level);
         await(all, pending_space);
     }
     all->is_over = true;
 }
 
-void snapshots_free(struct trial *r)
+void snapshot_work_free(struct trial *r)
 {
-    struct snapshots *all = r->snapshots;
+    struct snapshot_work *all = r->snapshots;
     if (all && all->models) {
         sim_reactor_crash(all->reactor, SIM_KILL);
         sim_reactor_crash(all->clients, SIM_KILL);

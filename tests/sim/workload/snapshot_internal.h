@@ -1,20 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The state that snapshots.c (the course of a run), snapshot_operator.c (orders), snapshot_reader.c
- * (clients of snapshots) and clone_client.c (clients of further volumes) share. */
-#ifndef QBD_TESTS_SIM_WORKLOAD_SNAPSHOTS_INTERNAL_H
-#define QBD_TESTS_SIM_WORKLOAD_SNAPSHOTS_INTERNAL_H
+/* The state that snapshot_work.c (the course of a run), snapshot_operator.c (orders),
+ * snapshot_reader.c (clients of snapshots) and clone_client.c (clients of further volumes) share.
+ */
+#ifndef QBD_TESTS_SIM_WORKLOAD_SNAPSHOT_INTERNAL_H
+#define QBD_TESTS_SIM_WORKLOAD_SNAPSHOT_INTERNAL_H
 
 #include "base/cluster/rpc.h"
 #include "base/proto/nbd.h"
 #include "tests/sim/checks/model.h"
 #include "tests/sim/workload/nbd_client.h"
-#include "tests/sim/workload/snapshots.h"
+#include "tests/sim/workload/snapshot_work.h"
 
 #define LLU(x) ((unsigned long long)(x))
 
 /* One volume, as the operator sees it. It has at most one order in flight. */
 struct tended {
-    struct snapshots *all;
+    struct snapshot_work *all;
     struct model *model;
     struct clone_client *client; /* NULL for the first volume. */
     struct timer timer;
@@ -33,7 +34,7 @@ struct tended {
     bool is_unpinned;
 };
 
-struct snapshots {
+struct snapshot_work {
     struct trial *run;
     struct fault_rng g;
     struct models *models;
@@ -41,7 +42,7 @@ struct snapshots {
     unsigned n_names;      /* Snapshots take their names from a pool of this size. */
     unsigned n_kept;       /* It deletes more often when a volume has this many snapshots. */
     unsigned n_volumes;    /* It creates at most so many further volumes. */
-    uint32_t reply_one_in; /* See snapshots_note_reply(). */
+    uint32_t reply_one_in; /* See snapshot_work_note_reply(). */
     uint64_t gap_ns;       /* The mean time between its actions. */
     unsigned wishes_left, requests_left;
     uint64_t n_ids;
@@ -57,28 +58,29 @@ static inline bool tended_is_deleted(const struct tended *t)
     return t->model->membership.label.state == LABEL_DELETED;
 }
 
-/* ---- snapshots.c ---- */
+/* ---- snapshot_work.c ---- */
 /* Returns a random snapshot that has a name, or NULL. */
-struct model_snapshot *snapshots_pick(struct snapshots *all, struct model *m);
+struct model_snapshot *snapshot_work_pick(struct snapshot_work *all, struct model *m);
 /* Connects a client to a random front end, with a random handshake. `name` and `context` must live
  * as long as the connection. `context` may be NULL. */
-void snapshots_connect(struct snapshots *all, struct nbd_client *c, const char *name,
-                       const char *context, bool read_only);
+void snapshot_work_connect(struct snapshot_work *all, struct nbd_client *c, const char *name,
+                           const char *context, bool read_only);
 /* Draws the whole blocks of a request below `end`. */
-void snapshots_draw_range(struct snapshots *all, uint64_t end, uint64_t most, struct nbd_io *io);
+void snapshot_work_draw_range(struct snapshot_work *all, uint64_t end, uint64_t most,
+                              struct nbd_io *io);
 /* Returns true if the faults or the deletion of the volume explain this NBD error. */
-bool snapshots_excuse_error(const struct tended *t, uint32_t error);
+bool snapshot_work_excuse_error(const struct tended *t, uint32_t error);
 
 /* ---- snapshot_operator.c ---- */
-void operator_tend(struct snapshots *all, struct model *m);
+void operator_tend(struct snapshot_work *all, struct model *m);
 /* Makes the operator try some changes of a random volume. */
-void operator_wish(struct snapshots *all);
+void operator_wish(struct snapshot_work *all);
 /* Makes the operator look at the volume soon. With `reopen`, it has a front end hold the volume. */
 void operator_wake(struct tended *t, bool reopen);
 bool operator_is_done(struct tended *t);
 
 /* ---- snapshot_reader.c ---- */
-struct snapshot_reader *reader_new(struct snapshots *all);
+struct snapshot_reader *reader_new(struct snapshot_work *all);
 void reader_free(struct snapshot_reader *rd);
 /* Connects to the snapshot's name unless the reader is busy. The snapshot may be gone. */
 void reader_visit(struct snapshot_reader *rd, struct tended *t, const struct model_snapshot *s);
