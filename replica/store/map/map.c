@@ -270,6 +270,14 @@ void map_history(const struct map *m, const struct region *r, unsigned chunk, st
     ret->n = n + 1;
 }
 
+uint32_t history_count_current(const struct history *h, const struct views *views)
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < views_count(views) && views->slot[i] <= h->version[n].until; i++)
+        n += views->slot[i] == h->version[n].until;
+    return n;
+}
+
 /* ---- holds ---- */
 
 /* A hold has a pin for the heads of its first and its second region, and one for each leaf. */
@@ -354,7 +362,8 @@ static void pin_versions(struct search *s, const struct region *r, uint64_t chun
     const struct map_hold *h = s->hold;
     struct history history;
     map_history(h->map, r, chunk % REGION_CHUNKS, &history);
-    for (uint32_t i = 0; i < history.n && s->reads < HOLD_READS_MAX; i++) {
+    uint32_t first = h->versions == VERSIONS_ALL ? 0 : history_count_current(&history, h->views);
+    for (uint32_t i = first; i < history.n && s->reads < HOLD_READS_MAX; i++) {
         bool is_head = i + 1 == history.n;
         if (h->versions == VERSIONS_ALL || (is_head && h->view == VIEW_HEAD) ||
             history_is_near_unseen(&history, i, h->views))

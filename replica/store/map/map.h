@@ -152,6 +152,10 @@ struct history {
 };
 void map_history(const struct map *m, const struct region *r, unsigned chunk, struct history *ret);
 
+/* Returns the number of versions at the start whose `until` is still the slot of a snapshot. They
+ * need no work, and usually they are all frozen versions. */
+uint32_t history_count_current(const struct history *h, const struct views *views);
+
 /* Returns true if the head or one of the snapshots sees version i. */
 static inline bool history_is_seen(const struct history *h, uint32_t i, const struct views *views)
 {

@@ -68,8 +68,8 @@ const struct overlay_fact *overlay_next_fact(const struct overlay_chunk *c, unsi
     return fact_at(facts, facts->first[i]);
 }
 
-static void apply(struct overlay_state *s, const struct overlay_block *change,
-                  const struct views *views)
+static void apply_change(struct overlay_state *s, const struct overlay_block *change,
+                         const struct views *views)
 {
     struct pointer old = s->pointer, *p = &s->pointer;
     *p = change->pointer;
@@ -98,7 +98,7 @@ static void apply_layers(const struct overlay_chunk *c, unsigned i, const struct
         return;
     if (change->pointer.state == POINTER_ZERO)
         apply_layers(c->earlier, i, views, s);
-    apply(s, change, views);
+    apply_change(s, change, views);
     s->through = VIEW_HEAD;
 }
 
@@ -113,7 +113,7 @@ void overlay_resolve(const struct overlay_chunk *c, unsigned i, uint64_t view,
         uint64_t from = p->state == POINTER_LOST && p->birth == 0 ? f->through : p->birth;
         if (from > view || min_u64(s->pointer.birth, view) > f->through)
             continue;
-        apply(s, &f->block, views);
+        apply_change(s, &f->block, views);
         s->through = f->through;
     }
 }

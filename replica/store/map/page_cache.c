@@ -127,6 +127,17 @@ static bool pointer_is_valid(const struct cached_page *p, const struct pointer *
            allocator_is_mapped(p->cache->allocator, to->place);
 }
 
+/* The versions are in ascending order, and zeroes follow them. */
+static bool history_is_valid(const struct map_page *page)
+{
+    unsigned i = 0;
+    for (uint64_t until = 0; i < PAGE_POINTERS && page->pointer[i].birth > until; i++)
+        until = page->pointer[i].birth;
+    while (i < PAGE_POINTERS && pointer_equal(&page->pointer[i], &(struct pointer){0}))
+        i++;
+    return i == PAGE_POINTERS;
+}
+
 static bool read_is_good(const struct cached_page *p)
 {
     const struct map_page *page = p->iov.iov_base;
@@ -135,7 +146,7 @@ static bool read_is_good(const struct cached_page *p)
     for (unsigned i = 0; i < PAGE_POINTERS; i++)
         if (!pointer_is_valid(p, &page->pointer[i]))
             return false;
-    return true;
+    return p->id.role != PAGE_HISTORY || history_is_valid(page);
 }
 
 static void make_rotten(struct cached_page *p)

@@ -29,7 +29,7 @@ void repairs_free(struct repairs *r)
     }
 }
 
-/* A block and its two pages of the map may need new places. */
+/* A block and its pages of the map may need new places. */
 static bool has_space(const struct repairs *r, const struct group *g, uint64_t block)
 {
     return budget_spare(r->budget, LEVEL_OVERWRITE) >= 1 + blocks_put_pages(g) &&

@@ -53,7 +53,7 @@ bool batch_needs_all_versions(const struct batch *b, const struct batch_chunk *c
     if (c->hold.versions == VERSIONS_ALL)
         return false;
     map_history(b->map, region_of(b, c), c->index, &h);
-    for (uint32_t k = 0; k + 1 < h.n; k++) {
+    for (uint32_t k = history_count_current(&h, c->changes->views); k + 1 < h.n; k++) {
         if (!history_is_near_unseen(&h, k, c->changes->views))
             continue;
         const struct pointer *to = &h.version[k].pointer;

@@ -2,6 +2,8 @@
 /* See merge.h. */
 #include "replica/store/write/merge.h"
 
+#include <errno.h>
+
 #include "base/util/mark.h"
 
 #define NO_PLACE ((UINT64_C(1) << PLACE_BITS) - 1) /* The block will get a free place. */
@@ -26,6 +28,7 @@ struct merge {
     struct page_id id;
     struct merge_version *version; /* Oldest first. The last one is the head. */
     uint32_t n;
+    uint64_t older_until; /* Of the last version before `version`, or 0. Those do not change. */
     bool history_changed;
     int64_t blocks, head_blocks; /* The changes in the number of places. */
 };
@@ -57,18 +60,41 @@ static struct merge_version *insert_version(struct merge *m, uint32_t k)
     return memset(&m->version[k], 0, offsetof(struct merge_version, source));
 }
 
+static void add_result(struct merge *m, const struct batch_version *result)
+{
+    struct batch *b = m->b;
+    if (b->n_versions == b->cap_versions)
+        b->version =
+            store_reserve(b->version, &b->cap_versions, b->n_versions + 1, sizeof *b->version);
+    b->version[b->n_versions++] = *result;
+    m->c->n_versions++;
+}
+
+/* Passes over the old versions, so that the cost of a block does not depend on their number. The
+ * last frozen version stays, because it may stand for a rotten history. Returns their number. */
+static uint32_t skip_versions(struct merge *m, const struct history *h)
+{
+    if (m->c->hold.versions == VERSIONS_ALL)
+        return 0;
+    uint32_t n = (uint32_t)minus_u64(history_count_current(h, m->views), 1);
+    for (uint32_t k = 0; k < n; k++)
+        add_result(m, &(struct batch_version){.v = h->version[k]});
+    m->older_until = n > 0 ? h->version[n - 1].until : 0;
+    return n;
+}
+
 /* A rotten leaf is replaced at once. If it became readable again, it would point to blocks that
  * this merge has released. */
 static void load_versions(struct merge *m, const struct history *h)
 {
     const struct map_hold *hold = &m->c->hold;
-    for (uint32_t k = 0; k < h->n; k++) {
-        struct merge_version *v = insert_version(m, k);
+    for (uint32_t k = skip_versions(m, h); k < h->n; k++) {
+        struct merge_version *v = insert_version(m, m->n);
         bool is_head = k + 1 == h->n;
         v->v = h->version[k];
         v->unseen = !history_is_seen(h, k, m->views);
-        v->loaded = hold->versions == VERSIONS_ALL || (is_head && hold->view == VIEW_HEAD) ||
-                    history_is_near_unseen(h, k, m->views);
+        v->loaded = v->v.pointer.state != POINTER_DATA || hold->versions == VERSIONS_ALL ||
+                    (is_head && hold->view == VIEW_HEAD) || history_is_near_unseen(h, k, m->views);
         if (v->loaded && (v->leaf = map_leaf(m->b->map, &v->v.pointer)))
             page_cache_pin(v->leaf);
         v->changed = v->leaf && v->leaf->rotten && h->n > 1;
@@ -88,12 +114,15 @@ static void split_at(struct merge *m, uint64_t slot)
     uint32_t k = m->n - 1;
     while (k > 0 && m->version[k - 1].v.until >= until)
         k--;
-    if (until == 0 || m->version[k].v.until == until)
+    if (until <= m->older_until || m->version[k].v.until == until)
         return;
+    if (!m->version[k].loaded) { /* The history names a slot that was never applied. */
+        m->b->err = -EBADMSG;
+        return;
+    }
     MARK_IF(k + 1 == m->n, "write-back: a head is frozen");
     MARK_IF(k + 1 < m->n, "write-back: a frozen version is split");
     struct merge_version *newer = insert_version(m, k + 1), *older = newer - 1;
-    assert(older->loaded && !older->unseen);
     newer->v = older->v;
     newer->loaded = true;
     newer->changed = older->changed || older->leaf;
@@ -179,6 +208,8 @@ static bool is_buffered(const struct merge_version *v)
 /* Returns true if a version still holds the old block of `v`, which is its first holder. */
 static bool is_held(const struct merge *m, const struct merge_version *v)
 {
+    if (v->old.birth <= m->older_until)
+        return true;
     for_each_version(w, m)
     {
         if (!w->loaded && w < v && v->old.birth <= w->v.until)
@@ -388,11 +419,8 @@ static void close_version(struct merge *m, struct merge_version *v)
         m->c->head_changed = v->changed;
     else
         m->history_changed |= dropped || v->changed;
-    if (dropped)
-        return;
-    b->version = store_reserve(b->version, &b->cap_versions, b->n_versions + 1, sizeof *b->version);
-    b->version[b->n_versions++] = result;
-    m->c->n_versions++;
+    if (!dropped)
+        add_result(m, &result);
 }
 
 /* A rotten history is replaced at once, because the head may change without being frozen. */
@@ -439,10 +467,10 @@ void merge_chunk(struct batch *b, struct batch_chunk *c, struct region *r)
     map_history(b->map, r, c->index, &h);
     if (changes_nothing(&m, &h.version[h.n - 1].pointer))
         m.changes = NULL;
+    c->first_version = b->n_versions;
     load_versions(&m, &h);
     split_versions(&m);
     merge_blocks(&m);
-    c->first_version = b->n_versions;
     for_each_version(v, &m) place_blocks(&m, v);
     for_each_version(v, &m) close_version(&m, v);
     close_history(&m, r);
