@@ -8,6 +8,7 @@ add_library(qbd_manager STATIC
   listener.c manager.c catalog/catalog.c catalog/record.c
   control/groups.c control/leader.c control/members.c control/moves.c control/nodes.c
   control/order.c control/reconcile.c control/rules.c control/settings.c
+  control/clones.c control/tables.c routes/rewrite.c routes/snapshots.c
   routes/attachment.c routes/cluster.c routes/create.c routes/disks.c routes/hosts.c routes/job.c
   routes/progress.c routes/router.c routes/views.c routes/volumes.c)
 target_sources(qbd_manager PRIVATE
@@ -40,7 +41,7 @@ add_library(qbd_inventory STATIC
   inventory/update.c)
 target_link_libraries(qbd_inventory PUBLIC qbd_base PkgConfig::JANSSON)
 add_library(qbd_health STATIC
-  health/describe.c health/disks.c health/frontends.c health/hosts.c health/problems.c
-  health/space.c health/status.c health/verdict.c health/volumes.c
+  health/clones.c health/describe.c health/disks.c health/frontends.c health/hosts.c
+  health/problems.c health/space.c health/status.c health/verdict.c health/volumes.c
   metrics/metrics.c metrics/table.c metrics/text.c)
 target_link_libraries(qbd_health PUBLIC qbd_inventory qbd_plan m)

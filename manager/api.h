@@ -11,12 +11,22 @@
  *   GET    /v1/settings    -> {"heal-after": "15m", ...}. All values are strings.
  *   PATCH  /v1/settings    {KEY: VALUE, ...} -> all settings
  *   POST   /v1/upgrade     -> {level, previous_level}
- *   GET    /v1/volumes[?name=NAME] -> [VOLUME];  GET /v1/volumes/ID -> VOLUME
+ *   GET    /v1/volumes[?name=NAME][&hidden=true][&poll=false] -> [VOLUME]
+ *   GET    /v1/volumes/ID  -> VOLUME
  *   POST   /v1/volumes     {name, size_bytes, [replicas]} -> 201 VOLUME with `warnings`: [text].
  *                          200 if an equal volume exists, and 409 name_taken if it differs.
+ *                          With {from: {volume_id, snapshot}} it is a clone, and needs no size.
  *   PATCH  /v1/volumes/ID  {[name], [size_bytes], [shrink], [replicas], [clients: [text]],
  *                          [read_only]} -> VOLUME
- *   DELETE /v1/volumes/ID[?force=true] -> {id}
+ *   DELETE /v1/volumes/ID[?force=true][&deferred=true] -> {id, deferred}
+ *   GET    /v1/snapshots[?space=true], /v1/volumes/ID/snapshots[?space=true] -> [SNAPSHOT]
+ *   POST   /v1/volumes/ID/snapshots {name, [id]} -> 201 SNAPSHOT, or 200 if it has this id already
+ *   GET    /v1/volumes/ID/snapshots/SNAP[?space=true] -> SNAPSHOT. SNAP is a name or an id.
+ *   DELETE /v1/volumes/ID/snapshots/SNAP[?deferred=true][&bookmark=true] -> {id, name, deferred}
+ *   GET    /v1/volumes/ID/snapshots/SNAP/changes?since=SNAP[&offset=N]
+ *                          -> {extents: [{offset, length}], next_offset: N|null}
+ *   POST   /v1/volumes/ID/flatten {[force]} -> 202 JOB. GET polls, DELETE cancels.
+ *   POST   /v1/volumes/ID/rollback {snapshot, [force]} -> 202 JOB. GET polls.
  *   POST   /v1/volumes/ID/move {from: DISK, [to: DISK]} -> 202 PROGRESS. GET polls, DELETE cancels.
  *   POST   /v1/volumes/ID/attachment {[host], [shared], [force]}
  *                          -> {id, name, attached_to: host|null, token: 16 hex digits, holder}
@@ -45,10 +55,15 @@
  * [replicas]} (docs/guide/schedules.md). BACKUP_JOB is {id, request, scheduled, state, created_at,
  * ended_at, done_bytes, total_bytes, error, result}.
  *
+ * SNAPSHOT is {id, name, volume, volume_id, created_at, size_bytes, frees_bytes: N|null, state:
+ * "live"|"hidden", clones: [name]}. JOB is {id, name, done, running, total_bytes, left_bytes,
+ * blocked: text|null}.
+ *
  * An error is {"error": {"code", "message"}}. The codes are: 400 invalid, 403 forbidden, 404
  * not_found, 405 method_not_allowed, 409 name_taken | attached | in_use | disk_in_use |
- * too_few_hosts | catalog_exists | refused, 503 no_leader | unavailable, 507 no_space, and 504
- * outcome_unknown. Only a request that ends with outcome_unknown may have changed something. */
+ * has_clones | too_few_hosts | catalog_exists | refused, 503 no_leader | unavailable, 507 no_space,
+ * and 504 outcome_unknown. Only a request that ends with outcome_unknown may have changed
+ * something. */
 #ifndef QBD_MANAGER_API_H
 #define QBD_MANAGER_API_H
 
@@ -58,8 +73,8 @@
 /* A role may use the routes of all lower roles. */
 enum api_role {
     API_ANONYMOUS,
-    API_VIEWER,   /* It may read the status, the metrics and the lists. */
-    API_CLIENT,   /* It may also attach and detach its own host, without force. */
+    API_VIEWER, /* It may read the status, the metrics and the lists. */
+    API_CLIENT, /* It may also attach and detach its own host, and snapshot what it has attached. */
     API_OPERATOR, /* It may do everything. */
 };
 
@@ -88,6 +103,7 @@ struct api_request {
     struct manager *manager;
     struct catalog *catalog;       /* NULL unless the manager leads. Valid during the handler. */
     char argument[NAME_MAX_BYTES]; /* The part of the path that matched "{}". */
+    char second_argument[NAME_MAX_BYTES]; /* The part that matched a second "{}", or "". */
     void *route_user;
     struct job *job; /* Private. */
 };
@@ -98,7 +114,7 @@ void api_submit(struct manager *m, struct api_request *rq);
 
 struct api_route {
     const char *method;
-    const char *path;   /* One segment may be "{}". */
+    const char *path;   /* Up to two segments may be "{}". */
     enum api_role role; /* The lowest role that may use it. */
     bool without_leader;
     /* It ends the request with one of the functions below. rq->body is an object or NULL. */

@@ -9,7 +9,8 @@
  *   settings  cluster   version, level, and each setting that was changed
  *   node      identity  node (base/cluster/book_json.h), draining, lost, replaced, former, stamps
  *   host      name      rack, role, maintenance, removed
- *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move
+ *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
+ *                       base
  *   schedule  volume id see manager/schedule/schedule.h
  *   token     any       defined by the routes that join hosts */
 #ifndef QBD_MANAGER_CATALOG_CATALOG_H

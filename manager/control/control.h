@@ -22,6 +22,23 @@
 #define BACKGROUND_OPENS_PER_POLL 32u
 #define MEMBER_ORDERS_MAX 64u
 
+/* A request to a group's members for its table. The owner sets the first two fields. */
+struct table_query {
+    bool wants_space;
+    /* Called once, never from inside table_query_start(). If err is 0, group_has_table() is true.
+     * `space` is NULL, or says for each row what deleting it would free. It is valid during the
+     * call. */
+    void (*done)(struct table_query *q, int err, const uint64_t *space);
+    uint64_t group;
+
+    /* Private: */
+    struct manager *manager; /* NULL unless the query is under way. */
+    struct timer timer;
+    uint64_t started_ns;
+    unsigned n_tried, n_pending;
+    bool was_behind;
+};
+
 /* What the leader knows about a group, in addition to the inventory and the catalog. */
 struct tracked {
     struct manager *manager;
@@ -43,6 +60,18 @@ struct tracked {
     unsigned n_jobs;     /* The API requests that work on the group. */
     unsigned n_creates, n_member_orders; /* In flight. */
     bool orphan, unplaced;
+
+    /* The last table that was fetched. It may be older than the membership. */
+    struct group_table *table;
+    uint32_t table_recoveries;
+    struct table_query fetch;
+    bool is_origin;               /* It has had a pin or a clone during this term. */
+    bool has_upkeep;              /* An order of clones.c is under way. */
+    uint64_t fetch_ns, upkeep_ns; /* After a failure, the next attempt waits until this time. */
+    struct {
+        uint64_t done_bytes, total_bytes;
+        int error;
+    } progress; /* Of the label's job, from the holder's last answer. */
     /* The planner's view of a closed, healthy volume is reused until this time or any change. */
     uint64_t surveyed_until_ns;
     struct plan_group surveyed;
@@ -179,6 +208,8 @@ void groups_wake_all(struct manager *m);
 struct tracked *groups_next(const struct manager *m, uint32_t *cursor);
 /* Finds or adds a group, and brings its membership up to date. */
 struct tracked *group_track(struct manager *m, uint64_t id);
+/* Like group_track(), but returns NULL instead of adding a group. */
+struct tracked *group_find(struct manager *m, uint64_t id);
 void group_forget(struct tracked *t);
 void group_wake(struct tracked *t, uint64_t delay_ns);
 /* Takes a committed membership, if it is later than the known one. */
@@ -190,12 +221,16 @@ bool group_is_busy(const struct tracked *t);
 bool group_is_wanted(const struct tracked *t);
 /* Returns true for a live volume of the catalog that no disk reports. */
 bool group_is_missing(const struct tracked *t);
+/* Returns true for a volume whose deletion was deferred. */
+bool group_is_hidden(const struct tracked *t);
 bool group_votes_on(const struct tracked *t, const struct uuid *disk);
 bool group_lists_disk(const struct tracked *t, const struct uuid *disk);
 const char *group_name(const struct tracked *t);
 
 json_t *group_record(const struct tracked *t);
 enum record_state group_record_state(const struct tracked *t);
+/* Returns the volume that may have a pin for this one according to the record, or 0. */
+uint64_t group_recorded_origin(const struct tracked *t);
 /* Like catalog_update(), and maintains the owners of names. */
 MUST_USE int group_update_record(struct tracked *t, json_t *changes);
 MUST_USE int group_write_tombstone(struct tracked *t);
@@ -204,6 +239,16 @@ void group_delete_record(struct tracked *t);
 struct tracked *name_owner(struct manager *m, const char *name);
 /* Like name_owner(), but also finds a volume that has the name only in its label. */
 struct tracked *name_user(struct manager *m, const char *name);
+
+/* ---- tables.c ---- */
+
+/* Returns true if t->table is the table of t->membership. */
+bool group_has_table(const struct tracked *t);
+/* Has the table fetched in the background, and the group checked again after that. */
+void group_fetch_table(struct tracked *t);
+void table_query_start(struct table_query *q, const struct tracked *t);
+/* Ends a query without calling `done`. Does nothing unless the query is under way. */
+void table_query_cancel(struct table_query *q);
 
 /* ---- order.c: orders to holders ---- */
 
@@ -214,9 +259,15 @@ struct change {
     int (*edit)(struct change *c, struct membership *m);
     /* Called once, never from inside change_start(). */
     void (*done)(struct change *c, int err);
-    bool requested; /* An operator or a client asks. The change is tried until it is canceled. */
-    uint32_t flags; /* enum order_flag */
+    bool requested;   /* An operator or a client asks. The change is tried until it is canceled. */
+    bool needs_table; /* `edit` is called only while group_has_table() is true. */
+    uint32_t flags;   /* enum order_flag */
     void *user;
+
+    /* `edit` may set these fields, which are zero before each call. After the order of a prelude
+     * has succeeded, `edit` is called again. */
+    struct table_change table_change;
+    bool is_prelude;
 
     bool in_doubt; /* An order was sent, and may still take effect. */
     char why[REASON_BYTES];
@@ -224,6 +275,7 @@ struct change {
     /* Private: */
     struct list link;
     struct timer timer;
+    struct table_query query;
     struct node frontend;
     enum order_verb verb;
     uint64_t started_ns;
@@ -256,6 +308,22 @@ void member_order(struct tracked *t, const struct inventory_member *member, enum
 
 /* Takes the next step that brings a group and its record into agreement. It may free t. */
 void reconcile(struct tracked *t);
+
+/* ---- clones.c ---- */
+
+/* Takes the next step for the group as a clone and as an origin. */
+void clones_reconcile(struct tracked *t);
+void clones_wake_unpinned(const struct tracked *origin);
+bool group_needs_base(const struct tracked *t);
+/* Returns true if neither the catalog nor any disk knows the pin's clone. */
+bool pin_is_orphan(const struct manager *m, const struct pin_row *pin);
+/* These functions concern the clones of one snapshot, or of all snapshots if `only` is NULL. */
+/* Returns an array of their names. An unknown clone appears with its id. */
+json_t *clones_list(const struct tracked *origin, const struct snapshot_row *only);
+/* For an `edit`. Returns 0 if there is no clone, or else -EMLINK with their names in c->why. */
+MUST_USE int clones_refuse(struct change *c, const struct snapshot_row *only);
+/* For an `edit`. Returns true if it has set a prelude that removes the pin of a former clone. */
+bool clones_release_first(struct change *c, const struct snapshot_row *only);
 
 /* ---- moves.c ---- */
 

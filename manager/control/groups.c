@@ -65,6 +65,11 @@ struct tracked *group_track(struct manager *m, uint64_t id)
     return t;
 }
 
+struct tracked *group_find(struct manager *m, uint64_t id)
+{
+    return hash_get(&m->term.groups, id) ? group_track(m, id) : NULL;
+}
+
 static void destroy(struct tracked *t)
 {
     while (!list_empty(&t->changes)) {
@@ -75,6 +80,8 @@ static void destroy(struct tracked *t)
     if (t->n_creates || t->n_member_orders)
         rpc_cancel(t->manager->rpc, t);
     timer_cancel(t->manager->reactor, &t->timer);
+    table_query_cancel(&t->fetch);
+    free(t->table);
     free(t);
 }
 
@@ -127,6 +134,11 @@ bool group_is_missing(const struct tracked *t)
     return !group_reports(t) && group_record_state(t) == RECORD_LIVE;
 }
 
+bool group_is_hidden(const struct tracked *t)
+{
+    return t->membership.label.flags & LABEL_HIDDEN;
+}
+
 bool group_votes_on(const struct tracked *t, const struct uuid *disk)
 {
     for (unsigned i = 0; i < t->membership.n_voters; i++)
@@ -166,6 +178,11 @@ enum record_state group_record_state(const struct tracked *t)
                                             : RECORD_UNKNOWN;
 }
 
+uint64_t group_recorded_origin(const struct tracked *t)
+{
+    return group_key_parse(field_text(group_record(t), "base"));
+}
+
 static void claim_names(const struct tracked *t)
 {
     json_t *names = t->manager->term.names;
@@ -199,8 +216,12 @@ int group_update_record(struct tracked *t, json_t *changes)
 
 int group_write_tombstone(struct tracked *t)
 {
-    int err = group_update_record(t, json_pack("{ss ss sn sn sn}", "state", "deleted", "name",
-                                               group_name(t), "new_name", "members", "move"));
+    uint64_t origin = t->membership.label.base.group;
+    json_t *changes = json_pack("{ss ss sn sn sn}", "state", "deleted", "name", group_name(t),
+                                "new_name", "members", "move");
+    if (origin && group_record_state(t) != RECORD_DELETED)
+        json_object_set_new(changes, "base", json_string(group_key(origin).text));
+    int err = group_update_record(t, changes);
     if (err == 0) {
         t->settled_ns = manager_now(t->manager);
         t->orphan = false;

@@ -97,7 +97,7 @@ static void survey_group(struct survey *s, const struct tracked *t, struct plan_
     *p = (struct plan_group){
         .id = t->id,
         .size_bytes = (uint64_t)ms->size_blocks * BLOCK_SIZE,
-        .used_bytes = g ? inventory_used_bytes(g) : 0,
+        .used_bytes = g ? inventory_stored_bytes(g) : 0,
         .is_catalog = ms->label.flags & LABEL_CATALOG,
         .busy = !may_move(t),
         .n_wanted = ms->label.n_replicas ? ms->label.n_replicas : ms->n_voters,

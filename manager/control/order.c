@@ -41,6 +41,7 @@ void change_cancel(struct change *c)
     list_remove(&c->link);
     timer_cancel(m->reactor, &c->timer);
     rpc_cancel(m->rpc, c);
+    table_query_cancel(&c->query);
     if (t->id == m->term.group)
         volume_order_cancel(m->term.volume, c);
     if (was_active && !list_empty(&t->changes))
@@ -52,7 +53,8 @@ void change_cancel(struct change *c)
 static bool is_refusal(int err)
 {
     return err == -EUSERS || err == -EINVAL || err == -EPERM || err == -EIDRM || err == -ENOSPC ||
-           err == -EFBIG || err == -EACCES || err == -EOPNOTSUPP;
+           err == -EFBIG || err == -EACCES || err == -EOPNOTSUPP || err == -EEXIST ||
+           err == -ENOENT || err == -EMLINK || err == -EDQUOT || err == -EINPROGRESS;
 }
 
 static void end_attempt(struct change *c, int err)
@@ -78,20 +80,42 @@ static int check_lease(struct change *c)
 
 static void send_order(struct change *c, enum order_verb verb, const struct membership *membership);
 
+static void attempt_again(struct change *c)
+{
+    struct manager *m = c->group->manager;
+    timer_set(m->reactor, &c->timer, manager_now(m));
+}
+
+static void on_table(struct table_query *q, int err, const uint64_t *space)
+{
+    struct change *c = container_of(q, struct change, query);
+    if (err == 0)
+        attempt_again(c);
+    else
+        end_attempt(c, change_refuse(c, -EAGAIN, "no replica has sent its list of snapshots"));
+}
+
 static void propose(struct change *c, const struct membership *committed)
 {
+    if (c->needs_table && !group_has_table(c->group)) {
+        c->query.done = on_table;
+        table_query_start(&c->query, c->group);
+        return;
+    }
+    c->table_change = (struct table_change){0};
+    c->is_prelude = false;
     struct membership wanted = *committed;
     uint64_t size_blocks = wanted.size_blocks;
     int err = c->edit ? c->edit(c, &wanted) : 0;
     bool shrinks = wanted.size_blocks < size_blocks;
     if (err == 0)
         err = check_lease(c);
-    if (err < 0 || memcmp(&wanted, committed, sizeof wanted) == 0) {
+    if (err < 0 || (!c->table_change.verb && memcmp(&wanted, committed, sizeof wanted) == 0)) {
         end_attempt(c, err);
         return;
     }
     c->was_in_doubt = c->in_doubt;
-    c->in_doubt = true;
+    c->in_doubt |= !c->is_prelude;
     /* A shrink discards the data beyond the new end first, even if it fails afterwards. */
     c->was_in_doubt |= shrinks;
     send_order(c, ORDER_CHANGE, &wanted);
@@ -112,6 +136,9 @@ static int read_reply(struct change *c, const struct order_reply *reply)
     if (reply->error)
         return change_refuse(c, -reply->error, "%s",
                              reply->text[0] ? reply->text : strerror(reply->error));
+    t->progress.done_bytes = reply->job_done_bytes;
+    t->progress.total_bytes = reply->job_total_bytes;
+    t->progress.error = reply->job_error;
     bool current =
         reply->membership.n_voters && !membership_is_later(&t->membership, &reply->membership);
     t->confirmed |= current;
@@ -126,11 +153,13 @@ static void on_reply(void *user, const struct order_reply *reply)
     int err = read_reply(c, reply);
     if (c->verb == ORDER_CHANGE) {
         MARK_IF(err == -ETIMEDOUT, "manager: an order has an unknown outcome");
-        c->in_doubt = c->was_in_doubt || err == -ETIMEDOUT;
+        c->in_doubt = c->was_in_doubt || (err == -ETIMEDOUT && !c->is_prelude);
         collector_poll_members(c->group->manager->collector, &c->group->membership);
     }
     if (c->verb == ORDER_OPEN && err == 0)
         propose(c, &reply->membership);
+    else if (c->is_prelude && err == 0)
+        attempt_again(c);
     else
         end_attempt(c, err);
 }
@@ -155,6 +184,8 @@ static void send_order(struct change *c, enum order_verb verb, const struct memb
     struct order order = {.verb = verb, .flags = c->flags, .membership = *membership};
     struct msg msg = {.type = MSG_ORDER, .group = c->group->id, .u.order = &order};
     c->verb = verb;
+    if (verb == ORDER_CHANGE)
+        order.table_change = c->table_change;
     if (c->group->id == m->term.group)
         volume_order(m->term.volume, &order, on_reply, c);
     else

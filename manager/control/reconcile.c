@@ -123,7 +123,7 @@ static void reconcile_record(struct tracked *t, const struct inventory_group *g)
     t->orphan = g && record == RECORD_NONE && !majority && state != LABEL_DELETED;
 
     if (record == RECORD_DELETED) {
-        if (rule_group_has_vanished(t))
+        if (rule_group_has_vanished(t) && !group_recorded_origin(t))
             group_delete_record(t);
         else if (!catalog_is_durable(t->manager->term.catalog, "volume", group_key(t->id).text))
             check_again(t);
@@ -235,12 +235,13 @@ void reconcile(struct tracked *t)
     }
     if (!(label->flags & LABEL_CATALOG))
         reconcile_record(t, g);
+    clones_reconcile(t);
     if (!g)
         return;
     remove_members(t, g);
     if (!group_is_wanted(t) || label->state != LABEL_LIVE || !rule_has_majority(t, 0))
         return;
     watch_learners(t);
-    if (t->id != m->term.group && needs_holder(t, g))
+    if (t->id != m->term.group && (label->job || needs_holder(t, g)))
         keep_open(t);
 }

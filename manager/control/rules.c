@@ -45,13 +45,18 @@ bool rule_member_is_absent(const struct tracked *t, const struct uuid *member)
     return disk && t->n_creates == 0 && !find_member(t, member) && disk_has_reported(t, disk);
 }
 
-bool rule_group_has_vanished(const struct tracked *t)
+bool rule_all_disks_reported(const struct tracked *t)
 {
     const struct inventory_nodes *disks = &t->manager->inventory->disks;
-    bool vanished = !group_reports(t);
-    for (uint32_t i = 0; vanished && i < disks->n; i++)
-        vanished = disk_has_reported(t, disks->at[i]);
-    return vanished;
+    bool reported = true;
+    for (uint32_t i = 0; reported && i < disks->n; i++)
+        reported = disk_has_reported(t, disks->at[i]);
+    return reported;
+}
+
+bool rule_group_has_vanished(const struct tracked *t)
+{
+    return !group_reports(t) && rule_all_disks_reported(t);
 }
 
 bool rule_may_have_last_copy(const struct tracked *t, const struct inventory_node *disk)
@@ -71,6 +76,9 @@ bool rule_may_have_last_copy(const struct tracked *t, const struct inventory_nod
 bool rule_may_open_elsewhere(const struct tracked *t)
 {
     const struct manager *m = t->manager;
+    /* A volume that is being rolled back has no clients to fence. */
+    if (t->membership.label.job == LABEL_JOB_ROLLBACK)
+        return true;
     return t->unleased_ns && manager_now(m) - t->unleased_ns >= m->timing.reopen_ns;
 }
 
@@ -91,7 +99,7 @@ bool rule_creation_has_failed(const struct tracked *t)
 
 /* M9. The label alone would suffice. Waiting for the tombstone ensures that the deletion is still
  * known when a disk returns whose member has missed the label. */
-static bool volume_is_deleted(const struct tracked *t)
+bool rule_volume_is_deleted(const struct tracked *t)
 {
     enum record_state state = group_record_state(t);
     if (state == RECORD_DELETED)
@@ -159,7 +167,7 @@ static bool quarantined_data_is_kept(const struct tracked *t, const struct membe
 unsigned rule_member_verdict(const struct tracked *t, const struct inventory_member *member)
 {
     const struct member_row *row = &member->row;
-    if (volume_is_deleted(t) || catalog_is_superseded(t))
+    if (rule_volume_is_deleted(t) || catalog_is_superseded(t))
         return MEMBER_DROP;
     if (row->flags & MEMBER_QUARANTINED)
         return quarantined_data_is_spare(t, row) && !quarantined_data_is_kept(t, row) ? MEMBER_DROP

@@ -18,6 +18,10 @@ bool rule_may_open_elsewhere(const struct tracked *t);
 unsigned rule_member_verdict(const struct tracked *t, const struct inventory_member *member);
 /* M12: returns true if too few members of a new volume exist for it ever to become live. */
 bool rule_creation_has_failed(const struct tracked *t);
+/* M9: returns true if the volume's deletion is final. */
+bool rule_volume_is_deleted(const struct tracked *t);
+/* Returns true if every disk has listed its members since the group last changed. */
+bool rule_all_disks_reported(const struct tracked *t);
 /* M14: returns true if every disk has reported that it has no member of the group. */
 bool rule_group_has_vanished(const struct tracked *t);
 /* Returns true if the group has no majority, and the disk has or may have some of its data. That

@@ -60,6 +60,7 @@ static json_t *member_json(const struct verdict *v, const struct copy *c, const 
     if (inventory_member_works(c->member))
         health_count(o, "behind", v->commit - min_u64(v->commit, row->last));
     health_count(o, "used_bytes", row->used_bytes);
+    health_count(o, "snapshot_bytes", row->snapshot_bytes);
     health_count(o, "resync_done_bytes", row->resync_done_bytes);
     health_count(o, "resync_left_bytes", row->resync_left_bytes);
     json_object_set_new(o, "in_stream", json_boolean(row->flags & MEMBER_IN_STREAM));
@@ -103,6 +104,9 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     static const char *const health[] = {
         [HEALTH_OK] = "healthy", [HEALTH_WARNING] = "degraded", [HEALTH_ERROR] = "unavailable"};
     const struct label *label = &g->membership.label;
+    static const char *const job[] = {
+        [LABEL_JOB_FLATTEN] = "flatten", [LABEL_JOB_ROLLBACK] = "rollback"};
+    struct inventory_space space = inventory_space(g);
     struct problems p = {0};
     struct verdict v;
     judge_volume(in, g, &p, &v);
@@ -110,13 +114,17 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     for (unsigned i = 0; i < v.n_voters; i++)
         json_array_append_new(disks, json_string(v.copy[i].name));
     json_t *o =
-        json_pack("{s:o, s:o, s:I, s:I, s:i, s:s, s:o, s:o, s:i, s:i, s:o}", "name",
+        json_pack("{s:o, s:o, s:I, s:I, s:I, s:s, s:o, s:o, s:i, s:i, s:o}", "name",
                   json_lossy_string(label->name), "id", json_sprintf("%" PRIu64, g->id),
                   "size_bytes", (json_int_t)g->membership.size_blocks * BLOCK_SIZE, "used_bytes",
-                  (json_int_t)inventory_used_bytes(g), "snapshot_bytes", 0, "health",
-                  health[v.level], "attached_to", text_or_null(label->attached_to), "disks", disks,
-                  "replicas", label->n_replicas, "may_fail", v.may_fail, "holder",
+                  (json_int_t)space.used_bytes, "snapshot_bytes", (json_int_t)space.snapshot_bytes,
+                  "health", health[v.level], "attached_to", text_or_null(label->attached_to),
+                  "disks", disks, "replicas", label->n_replicas, "may_fail", v.may_fail, "holder",
                   text_or_null(v.leased ? v.holder : ""));
+    json_object_update_new(o, json_pack("{s:i, s:o, s:s?, s:b}", "snapshots", space.n_snapshots,
+                                        "base", describe_base(in, &label->base), "job",
+                                        label->job < ARRAY_LEN(job) ? job[label->job] : NULL,
+                                        "hidden", label->flags & LABEL_HIDDEN));
     if (detailed) {
         add_details(o, &v);
         json_object_set(o, "problems", problems);
@@ -127,10 +135,11 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
 
 json_t *health_missing_volume(const struct health_missing *volume)
 {
-    return json_pack("{s:o, s:o, s:i, s:i, s:i, s:s, s:n, s:[], s:n}", "name",
+    return json_pack("{s:o, s:o, s:i, s:i, s:i, s:s, s:n, s:[], s:n, s:i, s:n, s:n, s:b}", "name",
                      json_lossy_string(volume->name), "id", json_sprintf("%" PRIu64, volume->id),
                      "size_bytes", 0, "used_bytes", 0, "snapshot_bytes", 0, "health", "unavailable",
-                     "attached_to", "disks", "holder");
+                     "attached_to", "disks", "holder", "snapshots", 0, "base", "job", "hidden",
+                     false);
 }
 
 json_t *health_volumes(const struct health_input *in, bool detailed)

@@ -9,6 +9,7 @@
 #ifndef QBD_MANAGER_HEALTH_HEALTH_H
 #define QBD_MANAGER_HEALTH_HEALTH_H
 
+#include "base/proto/table.h"
 #include "manager/inventory/inventory.h"
 #include "manager/plan/plan.h"
 
@@ -37,11 +38,13 @@ struct health_input {
     uint32_t n_unplaced;
     const struct health_missing *missing;
     uint32_t n_missing;
-    uint32_t n_orphans;
+    uint32_t n_orphans, n_orphan_pins;
     json_t *schedules; /* An array of SCHEDULE (manager/api.h). */
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */
     bool (*is_hidden)(void *user, const struct inventory_group *g);
+    /* Sets *ret to the last known table of a group, and returns true if that table is current. */
+    bool (*table_of)(void *user, uint64_t group, const struct group_table **ret);
     void *user;
 };
 
@@ -68,6 +71,11 @@ json_t *health_hosts(const struct health_input *in);
 json_t *health_ok_to_stop(const struct health_input *in, const char *host);
 /* Returns only the problems that warn of a cluster that fills up. It visits no volume. */
 json_t *health_space_warnings(const struct health_input *in);
+
+/* Returns how full a shard is, in blocks or in regions. It is 0 for a failed disk. */
+double health_shard_fill_percent(const struct shard_summary *s);
+/* Sorts an array of objects by their names, and returns it. */
+json_t *health_sort(json_t *array);
 
 /* Returns the metrics in the text format of Prometheus. The caller frees the text. Call
  * collector_refresh(COLLECT_METRICS) first. */

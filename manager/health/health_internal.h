@@ -79,6 +79,12 @@ int verdict_margin(const struct verdict *v, const char *host);
 void judge_volume(const struct health_input *in, const struct inventory_group *g,
                   struct problems *p, struct verdict *v);
 
+/* ---- clones.c ---- */
+
+json_t *describe_base(const struct health_input *in, const struct clone_base *base);
+/* Adds the problems of a clone's bases, and lowers may_fail to what they allow. */
+void judge_bases(const struct health_input *in, struct verdict *v, struct problems *p);
+
 /* ---- frontends.c ---- */
 
 void verdict_take_reports(struct verdict *v);
@@ -118,7 +124,5 @@ void judge_space(const struct health_input *in, struct problems *p);
 
 /* Adds a number to the integer at this key. A missing key counts as 0. */
 void health_count(json_t *o, const char *key, uint64_t n);
-/* Sorts an array of objects by their names, and returns it. */
-json_t *health_sort(json_t *array);
 
 #endif

@@ -7,20 +7,24 @@
 /* With this many hosts or fewer, a lost host's replicas have no other place whatever the space. */
 #define HOSTS_WITHOUT_SPARE 3u
 
-static const char make_room[] = "Add a disk with `qbd disk add DIR`, or delete or trim volumes.";
+static const char make_room[] =
+    "Add a disk with `qbd disk add DIR`, or delete snapshots, or delete or trim volumes.";
+
+double health_shard_fill_percent(const struct shard_summary *s)
+{
+    struct plan_shard shard = {.capacity_bytes = s->capacity_bytes,
+                               .used_bytes = s->used_bytes,
+                               .regions = s->regions,
+                               .regions_max = s->regions_max};
+    return s->capacity_bytes > 0 ? plan_fill_percent(&shard) : 0;
+}
 
 double disk_fill_percent(const struct inventory_node *disk)
 {
     double most = 0;
     for (uint32_t i = 0; i < disk->n_shards; i++) {
-        const struct shard_summary *s = &disk->shard[i].summary;
-        struct plan_shard shard = {.capacity_bytes = s->capacity_bytes,
-                                   .used_bytes = s->used_bytes,
-                                   .regions = s->regions,
-                                   .regions_max = s->regions_max};
-        /* A failed disk reports no capacity. */
-        if (s->capacity_bytes > 0 && plan_fill_percent(&shard) > most)
-            most = plan_fill_percent(&shard);
+        double percent = health_shard_fill_percent(&disk->shard[i].summary);
+        most = percent > most ? percent : most;
     }
     return most;
 }
@@ -43,7 +47,7 @@ static void judge_fill(const struct inventory_nodes *disks, struct problems *p)
     if (worst)
         problems_add(p, HEALTH_WARNING, "space_low", "", make_room,
                      "%" PRIu32 " %s at least %u %% full (%s: %.0f %%); a disk takes no new "
-                     "volumes from %u %%, and no healing from %u %%",
+                     "volumes or snapshots from %u %%, and no healing from %u %%",
                      n, n == 1 ? "disk is" : "disks are", FILL_WARNING_PERCENT, worst->node.name,
                      disk_fill_percent(worst), FILL_NO_VOLUMES_PERCENT, FILL_NO_HEALING_PERCENT);
 }

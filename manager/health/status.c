@@ -6,9 +6,25 @@
 struct totals {
     uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_unrestricted;
     uint64_t size_bytes, provisioned_bytes;
+    uint64_t n_snapshots, n_clones, n_hidden, n_rollbacks;
+    uint64_t snapshot_bytes, hidden_bytes; /* On all disks that answer. */
     uint64_t n_resyncs, resync_done_bytes, resync_left_bytes;
     int may_fail;
 };
+
+static void count_snapshots(struct totals *t, const struct inventory_group *g)
+{
+    const struct label *label = &g->membership.label;
+    bool hidden = label->flags & LABEL_HIDDEN;
+    t->n_snapshots += inventory_space(g).n_snapshots;
+    t->n_clones += label->base.group != 0;
+    t->n_hidden += hidden;
+    t->n_rollbacks += label->job == LABEL_JOB_ROLLBACK;
+    for (const struct inventory_member *m = g->members; m; m = m->next) {
+        t->snapshot_bytes += m->disk->up ? m->row.snapshot_bytes : 0;
+        t->hidden_bytes += m->disk->up && hidden ? m->row.used_bytes + m->row.snapshot_bytes : 0;
+    }
+}
 
 static void count_volume(struct totals *t, const struct verdict *v)
 {
@@ -17,6 +33,7 @@ static void count_volume(struct totals *t, const struct verdict *v)
     if (t->n_volumes++ == 0 || v->may_fail < t->may_fail)
         t->may_fail = v->may_fail;
     t->by_level[v->level]++;
+    count_snapshots(t, v->group);
     t->n_in_use += v->leased;
     t->n_unrestricted += !m->label.clients[0];
     t->size_bytes += size_bytes;
@@ -127,6 +144,11 @@ static void judge_management(const struct health_input *in, struct problems *p)
         problems_add(p, HEALTH_WARNING, "orphans", "",
                      "Run `qbd orphan list` to see them. They are never deleted automatically.",
                      "replicas that belong to no known volume take space: %" PRIu32, in->n_orphans);
+    if (in->n_orphan_pins > 0)
+        problems_add(p, HEALTH_WARNING, "orphan_pins", "",
+                     "Start all disks. If the clones are gone for good, see `qbd orphan list`.",
+                     "snapshots are kept for clones that no disk reports: %" PRIu32,
+                     in->n_orphan_pins);
 }
 
 /* Returns the counts of the schedules, or NULL if they are unknown. */
@@ -176,6 +198,9 @@ static json_t *volumes_json(const struct totals *t)
     health_count(o, "unavailable", t->by_level[HEALTH_ERROR]);
     health_count(o, "in_use", t->n_in_use);
     health_count(o, "size_bytes", t->size_bytes);
+    health_count(o, "snapshots", t->n_snapshots);
+    health_count(o, "clones", t->n_clones);
+    health_count(o, "hidden", t->n_hidden);
     json_object_set_new(o, "may_fail", t->n_volumes ? json_integer(t->may_fail) : json_null());
     return o;
 }
@@ -209,6 +234,7 @@ static void add_disks(json_t *status, const struct health_input *in, const struc
     json_t *disks = nodes_json(all), *resync = json_object();
     json_t *capacity = json_pack("{s:i, s:i}", "capacity_bytes", 0, "used_bytes", 0);
     health_count(capacity, "provisioned_bytes", t->provisioned_bytes);
+    health_count(capacity, "snapshot_bytes", t->snapshot_bytes);
     health_count(resync, "replicas", t->n_resyncs);
     health_count(resync, "done_bytes", t->resync_done_bytes);
     health_count(resync, "left_bytes", t->resync_left_bytes);
@@ -248,6 +274,16 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                  json_sprintf("the cluster is overcommitted: full volumes would need %.1f times "
                               "its capacity",
                               (double)t->provisioned_bytes / (double)capacity));
+    if (t->n_hidden > 0)
+        add_note(notes, "hidden_volumes",
+                 json_sprintf("deleted volumes that clones still need take %s; see `qbd volume "
+                              "list --all`",
+                              size_text(t->hidden_bytes).s));
+    if (t->n_rollbacks > 0)
+        add_note(notes, "rollback",
+                 json_sprintf("%" PRIu64 " %s no client until a rollback has finished",
+                              t->n_rollbacks,
+                              t->n_rollbacks == 1 ? "volume admits" : "volumes admit"));
     if (!in->leader && json_number_or(disks, "up", 0) < json_number_or(disks, "total", 0))
         add_note(notes, "incomplete",
                  json_string("without a manager, a volume is known only if one of its disks "

@@ -134,6 +134,7 @@ void judge_volume(const struct health_input *in, const struct inventory_group *g
             problems_add(p, HEALTH_WARNING, "too_few_replicas", "",
                          "The manager adds replicas if enough hosts have a disk with room.",
                          "there are fewer replicas than wanted");
+        judge_bases(in, v, p);
         judge_reports(in, v, p);
         judge_undescribed(v, p);
     }

@@ -42,6 +42,9 @@ void collector_refresh(struct collector *c, enum collector_depth depth, void (*d
 /* Like COLLECT_HEALTH, but gets the details of all members of this group, and of no others. */
 void collector_refresh_group(struct collector *c, uint64_t group, void (*done)(void *user),
                              void *user);
+/* Like COLLECT_ROWS, but polls only the disks of these voters. */
+void collector_refresh_voters(struct collector *c, const struct membership *m,
+                              void (*done)(void *user), void *user);
 /* Cancels the refreshes with this `user` without calling their callbacks. */
 void collector_cancel(struct collector *c, void *user);
 

@@ -179,7 +179,8 @@ static bool same_state(const struct member_row *a, const struct member_row *b)
 {
     return uuid_equal(&a->identity, &b->identity) && a->flags == b->flags &&
            a->durable_slot == b->durable_slot && a->leased == b->leased &&
-           a->n_clients == b->n_clients && strcmp(a->holder, b->holder) == 0 &&
+           a->n_clients == b->n_clients && a->n_pins == b->n_pins &&
+           strcmp(a->holder, b->holder) == 0 &&
            memcmp(&a->membership, &b->membership, sizeof a->membership) == 0;
 }
 

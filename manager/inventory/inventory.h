@@ -152,7 +152,13 @@ bool inventory_is_durable(const struct inventory_group *g);
 /* Returns the front end that has a lease from the most working voters. Without a lease, it returns
  * the front end that did not release the volume, or "". `ret_leased` may be NULL. */
 const char *inventory_holder(const struct inventory_group *g, bool *ret_leased);
-/* Returns the space that one complete member uses. */
-uint64_t inventory_used_bytes(const struct inventory_group *g);
+/* What one complete member stores. */
+struct inventory_space {
+    uint64_t used_bytes, snapshot_bytes; /* As in struct member_row. */
+    uint32_t n_snapshots;
+};
+struct inventory_space inventory_space(const struct inventory_group *g);
+/* Returns the sum of both parts, which is what a new member has to copy. */
+uint64_t inventory_stored_bytes(const struct inventory_group *g);
 
 #endif

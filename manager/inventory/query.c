@@ -134,15 +134,27 @@ const char *inventory_holder(const struct inventory_group *g, bool *ret_leased)
     return best ? best->holder : "";
 }
 
-uint64_t inventory_used_bytes(const struct inventory_group *g)
+static uint64_t stored_bytes(const struct member_row *row)
 {
-    const struct member_row *best = NULL;
-    uint64_t most = 0;
+    return row->used_bytes + row->snapshot_bytes;
+}
+
+struct inventory_space inventory_space(const struct inventory_group *g)
+{
+    const struct member_row *best = NULL, *largest = &g->members->row;
     for (const struct inventory_member *m = g->members; m; m = m->next) {
-        most = max_u64(most, m->row.used_bytes);
+        if (stored_bytes(&m->row) > stored_bytes(largest))
+            largest = &m->row;
         if (is_working_voter(m) && (m->row.flags & MEMBER_COMPLETE) &&
             (!best || m->row.commit > best->commit))
             best = &m->row;
     }
-    return best ? best->used_bytes : most;
+    best = best ? best : largest;
+    return (struct inventory_space){best->used_bytes, best->snapshot_bytes, best->n_snapshots};
+}
+
+uint64_t inventory_stored_bytes(const struct inventory_group *g)
+{
+    struct inventory_space space = inventory_space(g);
+    return space.used_bytes + space.snapshot_bytes;
 }

@@ -20,7 +20,9 @@ struct refresh {
     struct collector *collector;
     enum collector_depth depth;
     enum refresh_phase phase;
-    uint64_t group; /* The only group whose details are wanted, or 0. */
+    uint64_t group;                 /* The only group whose details are wanted, or 0. */
+    struct uuid voter[MEMBERS_MAX]; /* If there are any, only their disks are polled. */
+    unsigned n_voters;
     void (*done)(void *user);
     void *user;
     struct timer timer;
@@ -150,7 +152,11 @@ static void ask_for_details(struct refresh *f)
 
 static bool concerns(const struct refresh *f, const struct poller *p)
 {
-    return poller_is_needed(p) && (f->depth != COLLECT_ROWS || p->node->node.role == ROLE_REPLICA);
+    bool selected = f->n_voters == 0;
+    for (unsigned i = 0; i < f->n_voters; i++)
+        selected |= uuid_same_disk(&f->voter[i], &p->node->node.identity);
+    return selected && poller_is_needed(p) &&
+           (f->depth != COLLECT_ROWS || p->node->node.role == ROLE_REPLICA);
 }
 
 static void begin_polls(struct refresh *f)
@@ -212,8 +218,8 @@ static void on_timer(struct timer *t)
         finish(f);
 }
 
-static void start(struct collector *c, enum collector_depth depth, uint64_t group,
-                  void (*done)(void *user), void *user)
+static struct refresh *start(struct collector *c, enum collector_depth depth, uint64_t group,
+                             void (*done)(void *user), void *user)
 {
     struct refresh *f = calloc_must(1, sizeof *f);
     *f = (struct refresh){.collector = c,
@@ -227,6 +233,7 @@ static void start(struct collector *c, enum collector_depth depth, uint64_t grou
     list_init(&f->queries);
     list_push_back(&c->refreshes, &f->link);
     wake(f);
+    return f;
 }
 
 void collector_refresh(struct collector *c, enum collector_depth depth, void (*done)(void *user),
@@ -239,4 +246,12 @@ void collector_refresh_group(struct collector *c, uint64_t group, void (*done)(v
                              void *user)
 {
     start(c, COLLECT_HEALTH, group, done, user);
+}
+
+void collector_refresh_voters(struct collector *c, const struct membership *m,
+                              void (*done)(void *user), void *user)
+{
+    struct refresh *f = start(c, COLLECT_ROWS, 0, done, user);
+    memcpy(f->voter, m->voter, sizeof f->voter);
+    f->n_voters = m->n_voters;
 }

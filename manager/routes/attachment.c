@@ -54,7 +54,7 @@ static int attach(struct change *c, struct membership *m)
     struct attachment *a = c->user;
     const char *wanted = a->shared ? "" : a->host, *present = m->label.attached_to;
     bool differs = strcmp(present, wanted) != 0;
-    if (m->label.state == LABEL_DELETED)
+    if (!label_is_visible(&m->label))
         return -EIDRM;
     if (a->job.rq->role < API_OPERATOR && !admits_host(&m->label, a->host))
         return change_refuse(c, -EACCES, "its client list does not admit %s", a->host);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Creates a volume in three steps: its record, its members, and the label "live".
+/* Creates a volume in three steps: its record, its members, and the label "live". A clone also
+ * pins its base before the last step.
  *
  * The label is the commit point, and only this job ever sets it. manager/control/reconcile.c
  * removes what an interrupted job leaves behind. */
@@ -15,6 +16,12 @@ struct creation {
     struct membership first;
     unsigned n_pending, n_created;
     int error;
+    bool has_polled; /* All disks have reported since the request began. */
+
+    /* Only for a clone: */
+    uint64_t origin;
+    const char *snapshot;
+    struct change pin; /* Its outcome does not matter to the caller if the creation fails. */
 };
 
 static void reply(struct job *job, const struct tracked *t, unsigned status)
@@ -44,7 +51,7 @@ static void on_live(struct job *job)
     log_info("volume %s was created with id %" PRIu64, group_name(t), t->id);
     int err = group_update_record(t, json_pack("{ss sn}", "state", "live", "members"));
     assert(err == 0); /* The record exists, and becomes shorter. */
-    job_refresh(job, COLLECT_ROWS, on_reported);
+    job_refresh_members(job, on_reported);
 }
 
 static int make_live(struct change *c, struct membership *m)
@@ -53,6 +60,46 @@ static int make_live(struct change *c, struct membership *m)
         return change_refuse(c, -EINVAL, "another manager has canceled its creation; try again");
     m->label.state = LABEL_LIVE;
     return 0;
+}
+
+static void go_live(struct creation *c)
+{
+    job_change(&c->job, make_live, on_live);
+}
+
+static int add_pin(struct change *pin, struct membership *m)
+{
+    const struct creation *c = pin->user;
+    const struct uuid *id = &c->first.label.base.snapshot.id;
+    if (!table_find_pin(pin->group->table, c->job.group->id))
+        pin->table_change =
+            (struct table_change){.verb = TABLE_PIN, .id = *id, .clone = c->job.group->id};
+    return 0;
+}
+
+static void on_pinned(struct change *pin, int err)
+{
+    struct creation *c = pin->user;
+    MARK_IF(err == -ENOENT, "manager: a snapshot is deleted while it is being cloned");
+    if (err == 0)
+        go_live(c);
+    else if (err == -ENOENT || err == -EIDRM)
+        job_fail(&c->job, 404, "not_found", "the snapshot %s was deleted", c->snapshot);
+    else
+        job_fail_change(&c->job, pin, err);
+}
+
+/* N7: the origin's log decides between this clone and a deletion of the snapshot. */
+static void pin_base(struct creation *c)
+{
+    struct tracked *origin = group_find(c->job.manager, c->origin);
+    c->pin = (struct change){
+        .edit = add_pin, .done = on_pinned, .requested = true, .needs_table = true, .user = c};
+    TEXT_SET(c->job.why, "its origin has not confirmed the clone in time");
+    if (origin && origin->membership.n_voters)
+        change_start(&c->pin, origin);
+    else
+        on_pinned(&c->pin, -EIDRM);
 }
 
 /* M7: a failed CREATE is not repeated. A majority suffices, and healing replaces the others. */
@@ -64,8 +111,11 @@ static void on_member_created(void *user, const struct rpc_result *result)
     c->error = err ? err : c->error;
     if (--c->n_pending > 0)
         return;
-    if (c->n_created >= membership_majority(&c->first))
-        job_change(&c->job, make_live, on_live);
+    bool has_majority = c->n_created >= membership_majority(&c->first);
+    if (has_majority && c->origin)
+        pin_base(c);
+    else if (has_majority)
+        go_live(c);
     else if (c->error == -ENOSPC)
         job_fail(&c->job, 507, "no_space", "the disks have no room for it; add a disk");
     else
@@ -87,6 +137,7 @@ static void create_members(struct job *job)
 static void end_creation(struct job *job)
 {
     struct tracked *t = job->group;
+    change_cancel(&container_of(job, struct creation, job)->pin);
     t->settled_ns = manager_now(job->manager);
     if (!job->changed && !job->change.in_doubt && group_write_tombstone(t) == 0)
         MARK("manager: a failed creation leaves a tombstone");
@@ -104,6 +155,8 @@ static void write_record(struct creation *c, uint64_t id, const uint32_t disks[M
     }
     json_t *record = json_pack("{ss ss so}", "name", c->first.label.name, "state", "creating",
                                "members", members);
+    if (c->origin)
+        json_object_set_new(record, "base", json_string(group_key(c->origin).text));
     if (!request_check_stored(c->job.rq, group_update_record(t, record)))
         return;
     group_learn(t, &c->first);
@@ -113,6 +166,12 @@ static void write_record(struct creation *c, uint64_t id, const uint32_t disks[M
 }
 
 static job_step_fn begin;
+
+static void poll_and_begin(struct creation *c)
+{
+    c->has_polled = true;
+    job_refresh(&c->job, COLLECT_ROWS, begin);
+}
 
 /* A repeated request finds the volume that the first one created. */
 static void meet_existing(struct creation *c, const struct tracked *t)
@@ -127,6 +186,9 @@ static void meet_existing(struct creation *c, const struct tracked *t)
     else if (ms->n_voters == 0)
         job_fail(&c->job, 409, "name_taken",
                  "a volume with this name exists, but no disk reports it; see `qbd status`");
+    else if (memcmp(&ms->label.base, &c->first.label.base, sizeof ms->label.base) != 0)
+        job_fail(&c->job, 409, "name_taken",
+                 "a volume with this name already exists; choose another name");
     else if (ms->size_blocks == c->first.size_blocks && ms->label.n_replicas == c->first.n_voters)
         reply(&c->job, t, 200);
     else
@@ -154,7 +216,9 @@ static void begin(struct job *job)
     int err = plan_place(&s.input, &g, disks);
     survey_free(&s);
 
-    if (err == -ENODEV)
+    if (err < 0 && !c->has_polled)
+        poll_and_begin(c);
+    else if (err == -ENODEV)
         job_fail(job, 409, "too_few_hosts",
                  "it needs a usable disk on each of %u hosts, and there are too few hosts; add or "
                  "start hosts, or choose fewer --replicas",
@@ -170,14 +234,90 @@ static void begin(struct job *job)
         write_record(c, g.id, disks);
 }
 
+/* ---- the base of a clone ---- */
+
+/* Returns the length of the chain of bases that a clone of this volume would have. */
+static unsigned clone_depth(const struct tracked *origin)
+{
+    unsigned depth = 1;
+    for (; origin && origin->membership.label.base.group && depth <= CLONE_DEPTH_MAX; depth++)
+        origin = group_find(origin->manager, origin->membership.label.base.group);
+    /* A volume that no disk reports may have further bases. */
+    return origin && origin->membership.n_voters ? depth : 0;
+}
+
+static void inherit(struct creation *c, const struct tracked *origin,
+                    const struct snapshot_row *row)
+{
+    const struct label *from = &origin->membership.label;
+    struct label *label = &c->first.label;
+    label->flags = LABEL_CLONE;
+    label->base = (struct clone_base){origin->id, row->ref, row->size_blocks};
+    TEXT_SET(label->clients, from->clients);
+    if (c->first.size_blocks == 0)
+        c->first.size_blocks = row->size_blocks;
+    if (c->first.n_voters == 0)
+        c->first.n_voters = label->n_replicas =
+            from->n_replicas ? from->n_replicas : REPLICAS_DEFAULT;
+}
+
+/* A clone does not wait for a poll of all disks, unless the last reports leave no place for it. */
+static void choose_base(struct job *job)
+{
+    struct creation *c = container_of(job, struct creation, job);
+    const struct tracked *origin = group_find(job->manager, c->origin);
+    const struct snapshot_row *row = job_find_snapshot(job, origin, c->snapshot, false);
+    if (!row)
+        return;
+    unsigned depth = clone_depth(origin);
+    inherit(c, origin, row);
+    if (row->state != SNAPSHOT_LIVE || group_is_hidden(origin))
+        job_fail(job, 404, "not_found", "the snapshot %s was deleted", c->snapshot);
+    else if (origin->membership.label.level > LEVEL_MAX)
+        job_fail(job, 409, "refused", "its origin is too new for this manager; upgrade qbd");
+    else if (depth == 0)
+        job_fail(job, 503, "unavailable", "no disk reports a base of %s; see `qbd status`",
+                 group_name(origin));
+    else if (depth > CLONE_DEPTH_MAX)
+        job_fail(job, 409, "refused",
+                 "a chain of clones is limited to a depth of %d; clone a snapshot that is closer "
+                 "to the first volume, or flatten %s",
+                 CLONE_DEPTH_MAX, group_name(origin));
+    else if (c->first.size_blocks < row->size_blocks)
+        job_fail(job, 400, "invalid", "a clone must be at least as large as its snapshot (%s)",
+                 size_text(row->size_blocks * BLOCK_SIZE).s);
+    else
+        begin(job);
+}
+
+static void start_clone(struct creation *c, json_t *from)
+{
+    const char *id;
+    if (json_unpack(from, "{ss ss !}", "volume_id", &id, "snapshot", &c->snapshot) < 0) {
+        job_fail(&c->job, 400, "invalid", "`from` must have the strings volume_id and snapshot");
+        return;
+    }
+    c->origin = group_key_parse(id);
+    const struct tracked *origin = group_find(c->job.manager, c->origin);
+    if (origin && group_record_state(origin) == RECORD_LIVE)
+        job_fetch_table(&c->job, origin, false, choose_base);
+    else
+        job_fail(&c->job, 404, "not_found",
+                 "there is no volume with the id %.64s; see `qbd volume list`", id);
+}
+
 void route_create_volume(struct api_request *rq)
 {
     const char *name;
-    json_int_t size_bytes, replicas = REPLICAS_DEFAULT;
-    if (!request_unpack(rq, "{ss sI s?I}", "name", &name, "size_bytes", &size_bytes, "replicas",
-                        &replicas) ||
-        !request_check_name(rq, "volume", name) || !request_check_size(rq, size_bytes) ||
-        !request_check_replicas(rq, replicas))
+    json_t *from = json_object_get(rq->body, "from");
+    bool has_size = !from || json_object_get(rq->body, "size_bytes");
+    bool has_replicas = !from || json_object_get(rq->body, "replicas");
+    json_int_t size_bytes = 0, replicas = from ? 0 : REPLICAS_DEFAULT;
+    if (!request_unpack(rq, from ? "{ss s?I s?I so}" : "{ss sI s?I s?o}", "name", &name,
+                        "size_bytes", &size_bytes, "replicas", &replicas, "from", &from) ||
+        !request_check_name(rq, "volume", name) ||
+        (has_size && !request_check_size(rq, size_bytes)) ||
+        (has_replicas && !request_check_replicas(rq, replicas)))
         return;
     struct creation *c = job_start(rq, sizeof *c, "create volume %s", name);
     c->first = (struct membership){.n_voters = (uint8_t)replicas,
@@ -187,5 +327,8 @@ void route_create_volume(struct api_request *rq)
                                              .n_replicas = (uint8_t)replicas,
                                              .level = LEVEL_MIN}};
     TEXT_SET(c->first.label.name, name);
-    job_refresh(&c->job, COLLECT_ROWS, begin);
+    if (from)
+        start_clone(c, from);
+    else
+        poll_and_begin(c);
 }

@@ -69,6 +69,7 @@ void job_end(struct job *job)
     if (job->on_end)
         job->on_end(job);
     change_cancel(&job->change);
+    table_query_cancel(&job->query);
     rpc_cancel(m->rpc, job);
     collector_cancel(m->collector, job);
     if (m->term.catalog)
@@ -114,6 +115,34 @@ void job_refresh_group(struct job *job, uint64_t group, job_step_fn *step)
     collector_refresh_group(job->manager->collector, group, resume, job);
 }
 
+void job_refresh_members(struct job *job, job_step_fn *step)
+{
+    await(job, step, "its disks have not reported in time");
+    collector_refresh_voters(job->manager->collector, &job->group->membership, resume, job);
+}
+
+static void on_table(struct table_query *q, int err, const uint64_t *space)
+{
+    struct job *job = container_of(q, struct job, query);
+    const struct tracked *t = group_find(job->manager, q->group);
+    job->space = space;
+    if (!t)
+        job_fail(job, 404, "not_found", "the volume was deleted");
+    else if (group_has_table(t))
+        resume(job);
+    else
+        job_fail(job, 503, "unavailable",
+                 "no replica of %s answers with its snapshots; see `qbd status`", group_name(t));
+}
+
+void job_fetch_table(struct job *job, const struct tracked *t, bool wants_space, job_step_fn *step)
+{
+    await(job, step, "no replica has sent the list of snapshots");
+    job->query.wants_space = wants_space;
+    job->query.done = on_table;
+    table_query_start(&job->query, t);
+}
+
 /* jobs_abort() runs before the catalog is closed, so a job never sees a failed sync. */
 static void on_synced(void *user, int err)
 {
@@ -138,6 +167,23 @@ void job_retry(struct job *job, job_step_fn *step, const char *format, ...)
     timer_set(m->reactor, &job->timer, manager_now(m) + manager_backoff_ns(m, job->started_ns));
 }
 
+void job_fail_change(struct job *job, const struct change *c, int err)
+{
+    static const struct {
+        int err;
+        unsigned status;
+        const char *code;
+    } refusals[] = {
+        {-EACCES, 403, "forbidden"},  {-EIDRM, 404, "not_found"}, {-ENOENT, 404, "not_found"},
+        {-EUSERS, 409, "in_use"},     {-EPERM, 409, "attached"},  {-EEXIST, 409, "name_taken"},
+        {-EMLINK, 409, "has_clones"}, {-ENOSPC, 507, "no_space"}, {0, 409, "refused"}};
+    size_t i = 0;
+    while (refusals[i].err && refusals[i].err != err)
+        i++;
+    job_fail(job, refusals[i].status, refusals[i].code, "%s",
+             err == -EIDRM ? "the volume was deleted" : c->why);
+}
+
 static void on_change_done(struct change *c, int err)
 {
     struct job *job = c->user;
@@ -145,15 +191,8 @@ static void on_change_done(struct change *c, int err)
     if (err == 0 || (err == -EIDRM && deleting)) {
         job->changed = true;
         resume(job);
-    } else if (err == -EIDRM) {
-        job_fail(job, 404, "not_found", "it was deleted");
     } else {
-        job_fail(job, err == -EACCES ? 403 : 409,
-                 err == -EACCES   ? "forbidden"
-                 : err == -EUSERS ? "in_use"
-                 : err == -EPERM  ? "attached"
-                                  : "refused",
-                 "%s", c->why);
+        job_fail_change(job, c, err);
     }
 }
 

@@ -50,11 +50,11 @@ static void add_group(struct progress *p, const struct tracked *t)
     const struct inventory_node *to = id ? inventory_find_node(t->manager->inventory, id) : NULL;
     const struct inventory_member *learner = g && id ? inventory_find_member(g, id) : NULL;
     const char *obstacle = find_obstacle(p, t);
-    uint64_t left = g && group_votes_on(t, &p->disk->node.identity) ? inventory_used_bytes(g) : 0;
+    uint64_t left = g && group_votes_on(t, &p->disk->node.identity) ? inventory_stored_bytes(g) : 0;
     if (learner && learner->row.resync_left_bytes)
         left = min_u64(left, learner->row.resync_left_bytes);
     else if (learner)
-        left -= min_u64(left, learner->row.used_bytes);
+        left -= min_u64(left, learner->row.used_bytes + learner->row.snapshot_bytes);
 
     p->n_left++;
     p->n_blocked += obstacle != NULL;

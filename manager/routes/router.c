@@ -27,6 +27,16 @@ static const struct api_route builtin[] = {
     {"DELETE", "/v1/volumes/{}/move", API_OPERATOR, false, route_cancel_move},
     {"POST", "/v1/volumes/{}/attachment", API_CLIENT, false, route_attach},
     {"DELETE", "/v1/volumes/{}/attachment", API_CLIENT, false, route_detach},
+    {"GET", "/v1/volumes/{}/flatten", API_VIEWER, false, route_get_flatten},
+    {"POST", "/v1/volumes/{}/flatten", API_OPERATOR, false, route_flatten},
+    {"DELETE", "/v1/volumes/{}/flatten", API_OPERATOR, false, route_cancel_flatten},
+    {"GET", "/v1/volumes/{}/rollback", API_VIEWER, false, route_get_rollback},
+    {"POST", "/v1/volumes/{}/rollback", API_OPERATOR, false, route_rollback},
+    {"GET", "/v1/volumes/{}/snapshots", API_VIEWER, false, route_get_snapshots},
+    {"POST", "/v1/volumes/{}/snapshots", API_CLIENT, false, route_create_snapshot},
+    {"GET", "/v1/volumes/{}/snapshots/{}", API_VIEWER, false, route_get_snapshots},
+    {"DELETE", "/v1/volumes/{}/snapshots/{}", API_OPERATOR, false, route_delete_snapshot},
+    {"GET", "/v1/snapshots", API_VIEWER, false, route_list_snapshots},
     {"GET", "/v1/disks", API_VIEWER, false, route_list_disks},
     {"GET", "/v1/disks/{}", API_VIEWER, false, route_get_disk},
     {"DELETE", "/v1/disks/{}", API_OPERATOR, false, route_remove_disk},
@@ -144,20 +154,24 @@ bool request_has_flag(const struct api_request *rq, const char *key)
 
 /* ---- dispatch ---- */
 
-static bool path_matches(const char *pattern, const char *path, char argument[NAME_MAX_BYTES])
+/* Sets the request's arguments. */
+static bool path_matches(const char *pattern, struct api_request *rq)
 {
-    size_t prefix = strcspn(pattern, "{");
-    argument[0] = '\0';
-    if (!pattern[prefix])
-        return strcmp(pattern, path) == 0;
-    if (strncmp(pattern, path, prefix) != 0)
-        return false;
-    size_t len = strcspn(path + prefix, "/");
-    if (len == 0 || len >= NAME_MAX_BYTES || strcmp(pattern + prefix + 2, path + prefix + len) != 0)
-        return false;
-    memcpy(argument, path + prefix, len);
-    argument[len] = '\0';
-    return true;
+    const char *path = rq->path;
+    char *argument = rq->argument;
+    rq->argument[0] = rq->second_argument[0] = '\0';
+    for (size_t prefix; pattern[prefix = strcspn(pattern, "{")]; argument = rq->second_argument) {
+        if (strncmp(pattern, path, prefix) != 0)
+            return false;
+        size_t len = strcspn(path + prefix, "/");
+        if (len == 0 || len >= NAME_MAX_BYTES)
+            return false;
+        memcpy(argument, path + prefix, len);
+        argument[len] = '\0';
+        pattern += prefix + strlen("{}");
+        path += prefix + len;
+    }
+    return strcmp(pattern, path) == 0;
 }
 
 static void refer_to_leader(struct manager *m, struct api_request *rq)
@@ -201,7 +215,7 @@ void api_submit(struct manager *m, struct api_request *rq)
     rq->response = (struct api_response){0};
     for (const struct route_table *table = m->routes; table; table = table->next) {
         for (const struct api_route *r = table->routes; r < table->routes + table->n; r++) {
-            if (!path_matches(r->path, rq->path, rq->argument))
+            if (!path_matches(r->path, rq))
                 continue;
             path_exists = true;
             if (strcmp(r->method, rq->method) == 0) {

@@ -33,10 +33,12 @@ struct job {
     struct api_request *rq;
     struct tracked *group; /* Set by job_claim(). */
     struct change change;
-    bool changed;        /* From now on, a failure is reported as an unknown outcome. */
-    bool without_leader; /* It survives the end of a term. */
-    job_step_fn *on_end; /* Optional. */
-    char action[128];    /* For messages, such as "delete volume db". */
+    struct table_query query;
+    const uint64_t *space; /* As in table_query.done, during the step after job_fetch_table(). */
+    bool changed;          /* From now on, a failure is reported as an unknown outcome. */
+    bool without_leader;   /* It survives the end of a term. */
+    job_step_fn *on_end;   /* Optional. */
+    char action[160];      /* For messages, such as "delete volume db". */
     char why[REASON_BYTES];
     uint64_t started_ns;
     /* Private: */
@@ -61,12 +63,34 @@ void jobs_abort(struct manager *m);
 
 void job_refresh(struct job *job, enum collector_depth depth, job_step_fn *step);
 void job_refresh_group(struct job *job, uint64_t group, job_step_fn *step);
+void job_refresh_members(struct job *job, job_step_fn *step); /* Of the claimed group. */
+/* During `step`, the group job->query.group exists and has its table. A failure ends the request.
+ */
+void job_fetch_table(struct job *job, const struct tracked *t, bool wants_space, job_step_fn *step);
 void job_sync(struct job *job, job_step_fn *step);
 /* Waits briefly. The format says what is missing, in case the deadline passes. */
 void job_retry(struct job *job, job_step_fn *step, const char *format, ...) PRINTF_LIKE(3, 4);
 /* Changes the claimed group. c->user is the job. A refusal ends the request. */
 void job_change(struct job *job, int (*edit)(struct change *c, struct membership *m),
                 job_step_fn *step);
+
+/* Ends the request after a change has failed. */
+void job_fail_change(struct job *job, const struct change *c, int err);
+
+/* ---- snapshots.c ---- */
+
+static inline bool label_is_visible(const struct label *label)
+{
+    return label->state == LABEL_LIVE && !(label->flags & LABEL_HIDDEN);
+}
+
+/* Finds a snapshot in t->table by its name or id. It ends the request if it returns NULL. */
+const struct snapshot_row *job_find_snapshot(struct job *job, const struct tracked *t,
+                                             const char *text, bool or_bookmark);
+/* For an `edit`. It finds a row by `text` and sets *id, or by *id if an earlier attempt has set
+ * that. Returns 0, or -ENOENT and sets *ret to NULL. */
+MUST_USE int change_find_snapshot(struct change *c, const char *text, struct uuid *id,
+                                  const struct snapshot_row **ret);
 
 /* ---- views.c ---- */
 
@@ -113,6 +137,9 @@ route_fn route_create_volume, route_change_volume, route_delete_volume, route_de
 route_fn route_list_schedules, route_get_schedule, route_set_schedule, route_delete_schedule;
 route_fn route_list_backup_jobs, route_start_backup_job, route_get_backup_job,
     route_cancel_backup_job;
+route_fn route_create_snapshot, route_get_snapshots, route_list_snapshots, route_delete_snapshot,
+    route_get_changes;
+route_fn route_flatten, route_get_flatten, route_cancel_flatten, route_rollback, route_get_rollback;
 route_fn route_attach, route_detach;
 route_fn route_move, route_get_move, route_cancel_move;
 route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,

@@ -12,6 +12,25 @@ static bool is_hidden(void *user, const struct inventory_group *g)
     return t && !group_is_wanted(t);
 }
 
+static bool table_of(void *user, uint64_t group, const struct group_table **ret)
+{
+    const struct manager *m = user;
+    const struct tracked *t = hash_get(&m->term.groups, group);
+    *ret = t ? t->table : NULL;
+    return t && group_has_table(t);
+}
+
+/* Iterates over a volume's orphan pins. Start with *cursor = 0. */
+static const struct pin_row *next_orphan_pin(const struct tracked *t, unsigned *cursor)
+{
+    while (*cursor < table_n_pins(t->table) && group_has_table(t) && group_is_wanted(t)) {
+        const struct pin_row *pin = &table_pins(t->table)[(*cursor)++];
+        if (pin_is_orphan(t->manager, pin))
+            return pin;
+    }
+    return NULL;
+}
+
 void view_take(struct manager *m, struct view *v)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
@@ -25,12 +44,15 @@ void view_take(struct manager *m, struct view *v)
     v->in.heal_after_ns = settings_heal_after_ns(m);
     v->in.guard = m->term.guard;
     v->in.is_hidden = is_hidden;
+    v->in.table_of = table_of;
     v->in.user = m;
     for (uint32_t i = 0; i < disks->n; i++)
         v->disks[i] = disk_facts(m, disks->at[i]);
     const struct tracked *t;
     for (uint32_t i = 0; (t = groups_next(m, &i));) {
         v->in.n_orphans += t->orphan;
+        for (unsigned k = 0; next_orphan_pin(t, &k);)
+            v->in.n_orphan_pins++;
         if (t->unplaced)
             v->unplaced[v->in.n_unplaced++] = t->id;
         if (!t->n_jobs && group_is_missing(t))
@@ -115,10 +137,19 @@ void route_metrics(struct api_request *rq)
     job_refresh(job, COLLECT_METRICS, render);
 }
 
+static json_t *render_all_volumes(struct api_request *rq, const struct view *v)
+{
+    json_t *all = health_volumes(&v->in, request_has_flag(rq, "detailed"));
+    for (size_t i = json_array_size(all); i-- > 0;)
+        if (field_flag(json_array_get(all, i), "hidden") && !request_has_flag(rq, "hidden"))
+            json_array_remove(all, i);
+    return all;
+}
+
 static json_t *render_volumes(struct api_request *rq, const struct view *v)
 {
     if (!json_object_get(rq->query, "name"))
-        return health_volumes(&v->in, request_has_flag(rq, "detailed"));
+        return render_all_volumes(rq, v);
     const char *name = field_text(rq->query, "name");
     const struct tracked *t = name_owner(rq->manager, name);
     if (!t || group_record_state(t) != RECORD_LIVE || strcmp(group_name(t), name) != 0)
@@ -130,7 +161,9 @@ void route_list_volumes(struct api_request *rq)
 {
     const struct tracked *t = name_owner(rq->manager, field_text(rq->query, "name"));
     struct job *job = start_viewing(rq, render_volumes);
-    if (t)
+    if (strcmp(field_text(rq->query, "poll"), "false") == 0)
+        render(job);
+    else if (t)
         job_refresh_group(job, t->id, render);
     else
         job_refresh(job, COLLECT_HEALTH, render);
@@ -207,20 +240,33 @@ void route_ok_to_stop(struct api_request *rq)
     job_refresh(start_viewing(rq, render_ok_to_stop), COLLECT_HEALTH, render);
 }
 
+static void add_orphan_pins(json_t *all, const struct tracked *t)
+{
+    const struct pin_row *pin;
+    for (unsigned i = 0; (pin = next_orphan_pin(t, &i));) {
+        const struct snapshot_row *row = table_find_slot(t->table, pin->slot);
+        json_t *base = json_sprintf("%s@%s", group_name(t),
+                                    row->name[0] ? row->name : snapshot_id_text(&row->ref.id).s);
+        json_array_append_new(all, json_pack("{ss ss si s[] so}", "id", group_key(pin->clone).text,
+                                             "name", "", "used_bytes", 0, "disks", "pins", base));
+    }
+}
+
 static json_t *render_orphans(struct api_request *rq, const struct view *v)
 {
     json_t *all = json_array();
     const struct tracked *t;
     for (uint32_t i = 0; (t = groups_next(rq->manager, &i));) {
         const struct inventory_group *g = t->orphan ? group_reports(t) : NULL;
+        add_orphan_pins(all, t);
         if (!g)
             continue;
         json_t *disks = json_array();
         for (const struct inventory_member *m = g->members; m; m = m->next)
             json_array_append_new(disks, json_string(m->disk->node.name));
-        json_array_append_new(all, json_pack("{ss ss sI so}", "id", group_key(t->id).text, "name",
-                                             group_name(t), "used_bytes",
-                                             (json_int_t)inventory_used_bytes(g), "disks", disks));
+        json_array_append_new(
+            all, json_pack("{ss ss sI so}", "id", group_key(t->id).text, "name", group_name(t),
+                           "used_bytes", (json_int_t)inventory_stored_bytes(g), "disks", disks));
     }
     return all;
 }

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes that change and delete volumes. */
+#include <inttypes.h>
 #include <stdio.h>
 
 #include "base/util/units.h"
@@ -7,8 +8,7 @@
 
 static struct tracked *find_argument(struct api_request *rq)
 {
-    uint64_t id = group_key_parse(rq->argument);
-    return hash_get(&rq->manager->term.groups, id) ? group_track(rq->manager, id) : NULL;
+    return group_find(rq->manager, group_key_parse(rq->argument));
 }
 
 struct tracked *request_volume(struct api_request *rq)
@@ -61,6 +61,8 @@ static int alter(struct change *c, struct membership *m)
     uint64_t size_blocks = a->size_bytes ? (uint64_t)a->size_bytes / BLOCK_SIZE : m->size_blocks;
     if (m->label.state == LABEL_DELETED)
         return -EIDRM;
+    if ((m->label.flags & LABEL_HIDDEN) && json_object_size(a->job.rq->body) > (a->replicas > 0))
+        return change_refuse(c, -EINVAL, "it was deleted, and only its replicas can be changed");
     if (size_blocks < m->size_blocks && !a->shrink)
         return change_refuse(c, -EINVAL,
                              "it has %s, and a smaller size discards data; use --shrink to do that",
@@ -185,12 +187,33 @@ static void reply_deleted(struct api_request *rq, struct tracked *t)
     if (!request_check_stored(rq, group_write_tombstone(t)))
         return;
     log_info("volume %s was deleted", group_name(t));
-    api_reply_when_durable(rq, 200, json_pack("{ss}", "id", group_key(t->id).text));
+    api_reply_when_durable(rq, 200,
+                           json_pack("{ss sb}", "id", group_key(t->id).text, "deferred", false));
 }
 
 static void on_deleted(struct job *job)
 {
-    reply_deleted(job->rq, job->group);
+    struct tracked *t = job->group;
+    if (t->membership.label.state == LABEL_DELETED || !group_is_hidden(t)) {
+        reply_deleted(job->rq, t);
+        return;
+    }
+    json_t *changes = json_pack("{ss sn}", "name", group_name(t), "new_name");
+    if (!request_check_stored(job->rq, group_update_record(t, changes)))
+        return;
+    log_info("volume %s is hidden until its last clone is gone", group_name(t));
+    api_reply(job->rq, 200, json_pack("{ss sb}", "id", group_key(t->id).text, "deferred", true));
+}
+
+/* The new name frees the old one, and lets an operator still address the volume. */
+static void hide(struct label *label, uint64_t id)
+{
+    char name[NAME_MAX_BYTES];
+    if (label->flags & LABEL_HIDDEN)
+        return;
+    snprintf(name, sizeof name, "%.34s-deleted-%" PRIu64, label->name, id);
+    TEXT_SET(label->name, name);
+    label->flags |= LABEL_HIDDEN;
 }
 
 static int mark_deleted(struct change *c, struct membership *m)
@@ -198,16 +221,25 @@ static int mark_deleted(struct change *c, struct membership *m)
     if (m->label.attached_to[0])
         return change_refuse(c, -EPERM, "it is attached to %s; run `qbd detach %s` there first",
                              m->label.attached_to, m->label.name);
-    m->label.state = LABEL_DELETED;
+    if (clones_release_first(c, NULL))
+        return 0;
+    int err = clones_refuse(c, NULL);
+    if (err == 0)
+        m->label.state = LABEL_DELETED;
+    else if (request_has_flag(((struct job *)c->user)->rq, "deferred"))
+        hide(&m->label, c->group->id);
+    else
+        return err;
     return 0;
 }
 
 static void delete_volume(struct job *job)
 {
+    job->change.needs_table = true;
     if (rule_has_majority(job->group, 0))
         job_change(job, mark_deleted, on_deleted);
-    else if (request_has_flag(job->rq, "force"))
-        on_deleted(job);
+    else if (request_has_flag(job->rq, "force") && !request_has_flag(job->rq, "deferred"))
+        reply_deleted(job->rq, job->group);
     else
         job_fail(job, 503, "unavailable",
                  "a majority of its replicas does not answer; start their disks, or use --force");
@@ -225,11 +257,36 @@ void route_delete_volume(struct api_request *rq)
     }
 }
 
+/* Returns the volume that has an orphan pin for this clone, or NULL. */
+static const struct tracked *find_pinned(const struct manager *m, uint64_t clone)
+{
+    const struct tracked *t;
+    for (uint32_t i = 0; (t = groups_next(m, &i));) {
+        const struct pin_row *pin = table_find_pin(t->table, clone);
+        if (pin && pin_is_orphan(m, pin))
+            break;
+    }
+    return t;
+}
+
+/* The tombstone has the pin removed, and the clone too if its disks return. */
+static void delete_orphan_pin(struct api_request *rq, const struct tracked *origin)
+{
+    struct tracked *t = group_track(rq->manager, group_key_parse(rq->argument));
+    json_t *record = json_pack("{ss ss ss}", "state", "deleted", "name", rq->argument, "base",
+                               group_key(origin->id).text);
+    if (request_check_stored(rq, group_update_record(t, record)))
+        reply_deleted(rq, t);
+}
+
 static void delete_orphan(struct job *job)
 {
     struct tracked *t = find_argument(job->rq);
+    const struct tracked *origin = find_pinned(job->manager, group_key_parse(job->rq->argument));
     if (t && t->orphan && !rule_has_majority(t, 0))
         reply_deleted(job->rq, t);
+    else if (origin)
+        delete_orphan_pin(job->rq, origin);
     else
         job_fail(job, 404, "not_found", "there is no orphan with this id");
 }

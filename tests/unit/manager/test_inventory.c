@@ -101,7 +101,7 @@ static void writes_are_no_change(void **state)
     row.commit = row.last = row.used_bytes = 4096;
     rig_report(0, &row);
     assert_int_equal(rig.inventory->version, version);
-    assert_int_equal(inventory_used_bytes(group()), 4096);
+    assert_int_equal(inventory_stored_bytes(group()), 4096);
 }
 
 int main(void)

@@ -1,0 +1,240 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes for the two jobs that rewrite a volume: flatten and rollback. A request only puts the
+ * job into the label. Every holder of the volume continues it, and removes it when it is done. */
+#include "base/util/units.h"
+#include "manager/routes/routes.h"
+
+struct rewrite {
+    struct job job;
+    enum label_job kind;
+    int force;
+    /* Only for a rollback: */
+    const char *snapshot;
+    struct uuid id;
+    uint64_t token;
+};
+
+static json_t *obstacle_json(const struct tracked *t)
+{
+    if (!rule_has_majority(t, 0))
+        return json_string("a majority of its replicas does not answer");
+    if (!t->opened_ns)
+        return json_string("no front end holds the volume");
+    if (t->progress.error == ENOSPC)
+        return json_string("its disks are full; delete snapshots or volumes, or add a disk");
+    if (t->progress.error)
+        return json_sprintf("a read or write has failed (%s); see `qbd status`",
+                            error_text(-t->progress.error));
+    return json_null();
+}
+
+static void reply(struct job *job, unsigned status)
+{
+    const struct tracked *t = job->group;
+    const struct label *label = &t->membership.label;
+    enum label_job kind = container_of(job, struct rewrite, job)->kind;
+    bool running = label->job == kind;
+    /* A flatten that was canceled is neither running nor done. */
+    bool done = !running && (kind != LABEL_JOB_FLATTEN || !label->base.group);
+    uint64_t total = running ? t->progress.total_bytes : 0;
+    uint64_t left = total - min_u64(t->progress.done_bytes, total);
+    api_reply(job->rq, status,
+              json_pack("{ss ss sb sb sI sI so}", "id", group_key(t->id).text, "name", label->name,
+                        "done", done, "running", running, "total_bytes", (json_int_t)total,
+                        "left_bytes", (json_int_t)left, "blocked",
+                        running ? obstacle_json(t) : json_null()));
+}
+
+static void reply_accepted(struct job *job)
+{
+    reply(job, 202);
+}
+
+static void reply_state(struct job *job)
+{
+    reply(job, 200);
+}
+
+/* Returns NULL after it has ended the request. */
+static struct rewrite *start(struct api_request *rq, enum label_job kind, const char *action)
+{
+    struct tracked *t = request_volume(rq);
+    if (!t)
+        return NULL;
+    struct rewrite *r = job_start(rq, sizeof *r, "%s volume %s", action, group_name(t));
+    r->kind = kind;
+    job_claim(&r->job, t);
+    return r;
+}
+
+/* ---- room ---- */
+
+static int check_room(struct change *c, uint64_t need_bytes)
+{
+    const struct rewrite *r = c->user;
+    const struct inventory_group *g = r->force ? NULL : group_reports(c->group);
+    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next) {
+        const struct shard_summary *s = &m->shard->summary;
+        uint64_t room = s->capacity_bytes - min_u64(s->used_bytes, s->capacity_bytes);
+        if (inventory_member_works(m) && room < need_bytes &&
+            membership_has_voter(&c->group->membership, &m->row.identity))
+            return change_refuse(c, -ENOSPC,
+                                 "that may need up to %s on each disk, and %s has %s free; free "
+                                 "space, or use --force and let it wait if the disks fill up",
+                                 size_text(need_bytes).s, m->disk->node.name, size_text(room).s);
+    }
+    return 0;
+}
+
+/* Returns an upper bound for the data that a clone reads from its bases. */
+static uint64_t base_bytes(const struct tracked *t)
+{
+    const struct clone_base *base = &t->membership.label.base;
+    uint64_t size_bytes = base->size_blocks * BLOCK_SIZE, sum = 0;
+    for (unsigned depth = 0; base->group && depth < CLONE_DEPTH_MAX; depth++) {
+        const struct inventory_group *g = inventory_find_group(t->manager->inventory, base->group);
+        if (!g)
+            break;
+        sum += inventory_stored_bytes(g);
+        base = &g->membership.label.base;
+    }
+    return min_u64(sum, size_bytes);
+}
+
+/* A rollback writes data that the snapshot shows and the volume no longer has. Only snapshots hold
+ * such data, or else the base of a clone. */
+static uint64_t rollback_bytes(const struct tracked *t, const struct snapshot_row *row)
+{
+    const struct inventory_group *g = group_reports(t);
+    uint64_t held = g ? inventory_space(g).snapshot_bytes : 0;
+    return min_u64(held + base_bytes(t), row->size_blocks * BLOCK_SIZE);
+}
+
+/* ---- flatten ---- */
+
+static int begin_flatten(struct change *c, struct membership *m)
+{
+    if (!label_is_visible(&m->label))
+        return -EIDRM;
+    if (!(m->label.flags & LABEL_CLONE))
+        return change_refuse(c, -EINVAL, "it is not a clone");
+    if (!m->label.base.group || m->label.job == LABEL_JOB_FLATTEN)
+        return 0;
+    if (table_count_snapshots(c->group->table) > 0)
+        return change_refuse(c, -EINVAL,
+                             "its own snapshots need its base; delete them first (see `qbd "
+                             "snapshot list %s`)",
+                             m->label.name);
+    m->label.job = LABEL_JOB_FLATTEN;
+    return check_room(c, base_bytes(c->group));
+}
+
+void route_flatten(struct api_request *rq)
+{
+    struct rewrite *r = start(rq, LABEL_JOB_FLATTEN, "flatten");
+    if (!r || !request_unpack(rq, "{s?b}", "force", &r->force))
+        return;
+    r->job.change.needs_table = true;
+    job_change(&r->job, begin_flatten, reply_accepted);
+}
+
+static int end_flatten(struct change *c, struct membership *m)
+{
+    if (m->label.job == LABEL_JOB_FLATTEN)
+        m->label.job = LABEL_JOB_NONE;
+    return 0;
+}
+
+void route_cancel_flatten(struct api_request *rq)
+{
+    struct rewrite *r = start(rq, LABEL_JOB_FLATTEN, "stop flattening");
+    if (r)
+        job_change(&r->job, end_flatten, reply_state);
+}
+
+/* ---- rollback ---- */
+
+static int begin_rollback(struct change *c, struct membership *m)
+{
+    struct rewrite *r = c->user;
+    struct label *label = &m->label;
+    const struct snapshot_row *row;
+    if (!label_is_visible(label))
+        return -EIDRM;
+    if (label->token == r->token) /* An earlier attempt has taken effect. */
+        return 0;
+    int err = change_find_snapshot(c, r->snapshot, &r->id, &row);
+    if (err < 0)
+        return err;
+    if (label->job == LABEL_JOB_ROLLBACK && label->rollback_to == row->ref.at.slot)
+        return 0;
+    if (label->attached_to[0])
+        return change_refuse(c, -EPERM, "it is attached to %s; run `qbd detach %s` there first",
+                             label->attached_to, label->name);
+    if (label->flags & LABEL_READ_ONLY)
+        return change_refuse(c, -EINVAL,
+                             "it is read-only; run `qbd volume set %s read-only off` first",
+                             label->name);
+    label->job = LABEL_JOB_ROLLBACK;
+    label->rollback_to = row->ref.at.slot;
+    label->token = r->token;
+    return check_room(c, rollback_bytes(c->group, row));
+}
+
+static void on_rollback_begun(struct job *job)
+{
+    log_info("volume %s is being rolled back to %s", group_name(job->group),
+             container_of(job, struct rewrite, job)->snapshot);
+    reply_accepted(job);
+}
+
+/* The estimate of the space must include the writes that led to the wish for a rollback. */
+static void order_rollback(struct job *job)
+{
+    job->change.needs_table = true;
+    job_change(job, begin_rollback, on_rollback_begun);
+}
+
+void route_rollback(struct api_request *rq)
+{
+    struct rewrite *r = start(rq, LABEL_JOB_ROLLBACK, "roll back");
+    if (!r || !request_unpack(rq, "{ss s?b}", "snapshot", &r->snapshot, "force", &r->force) ||
+        !request_check_name(rq, "snapshot", r->snapshot))
+        return;
+    r->token = draw_token(rq->manager);
+    job_refresh_members(&r->job, order_rollback);
+}
+
+/* ---- progress ---- */
+
+static void on_asked(struct change *c, int err)
+{
+    reply_state(c->user);
+}
+
+/* M4: watching is no reason to take a volume from its holder, so this is a single attempt. */
+static void get_progress(struct api_request *rq, enum label_job kind)
+{
+    struct rewrite *r = start(rq, kind, "read the progress of");
+    if (!r)
+        return;
+    struct job *job = &r->job;
+    if (job->group->membership.n_voters == 0) {
+        job_fail(job, 503, "unavailable", "no disk reports it; see `qbd status`");
+    } else if (job->group->membership.label.job != kind || !rule_has_majority(job->group, 0)) {
+        reply_state(job);
+    } else {
+        job->change = (struct change){.done = on_asked, .user = job};
+        change_start(&job->change, job->group);
+    }
+}
+
+void route_get_flatten(struct api_request *rq)
+{
+    get_progress(rq, LABEL_JOB_FLATTEN);
+}
+
+void route_get_rollback(struct api_request *rq)
+{
+    get_progress(rq, LABEL_JOB_ROLLBACK);
+}

@@ -1,0 +1,307 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes that take, list and delete snapshots. None of them polls the disks or writes the
+ * catalog, because a file system may be frozen while a snapshot is taken. */
+#include <stdlib.h>
+#include <time.h>
+
+#include "base/util/parse.h"
+#include "manager/routes/routes.h"
+
+static const struct snapshot_row *find_row(const struct group_table *table, const char *text)
+{
+    struct uuid id;
+    return snapshot_id_parse(text, &id) ? table_find_id(table, &id) : table_find_name(table, text);
+}
+
+const struct snapshot_row *job_find_snapshot(struct job *job, const struct tracked *t,
+                                             const char *text, bool or_bookmark)
+{
+    const struct snapshot_row *row = find_row(t->table, text);
+    if (row && (or_bookmark || snapshot_has_data(row)))
+        return row;
+    job_fail(job, 404, "not_found", "volume %s has no snapshot %.64s; see `qbd snapshot list %s`",
+             group_name(t), text, group_name(t));
+    return NULL;
+}
+
+int change_find_snapshot(struct change *c, const char *text, struct uuid *id,
+                         const struct snapshot_row **ret)
+{
+    const struct group_table *table = c->group->table;
+    *ret = uuid_is_zero(id) ? find_row(table, text) : table_find_id(table, id);
+    if (!*ret)
+        return change_refuse(c, -ENOENT, "there is no such snapshot; see `qbd snapshot list %s`",
+                             group_name(c->group));
+    *id = (*ret)->ref.id;
+    return 0;
+}
+
+static json_t *time_json(uint64_t seconds)
+{
+    char text[64];
+    struct tm tm;
+    time_t at = (time_t)seconds;
+    bool valid = gmtime_r(&at, &tm) && strftime(text, sizeof text, "%FT%TZ", &tm);
+    return json_string(valid ? text : "1970-01-01T00:00:00Z");
+}
+
+/* `frees_bytes` is NULL if it is unknown. */
+static json_t *describe(const struct tracked *t, const struct snapshot_row *row,
+                        const uint64_t *frees_bytes)
+{
+    bool hidden = row->state == SNAPSHOT_HIDDEN || group_is_hidden(t);
+    return json_pack("{ss ss ss ss so sI so ss so}", "id", snapshot_id_text(&row->ref.id).s, "name",
+                     row->name, "volume", group_name(t), "volume_id", group_key(t->id).text,
+                     "created_at", time_json(row->created_at), "size_bytes",
+                     (json_int_t)row->size_blocks * BLOCK_SIZE, "frees_bytes",
+                     frees_bytes ? json_integer((json_int_t)*frees_bytes) : json_null(), "state",
+                     hidden ? "hidden" : "live", "clones", clones_list(t, row));
+}
+
+/* ---- taking ---- */
+
+struct taking {
+    struct job job;
+    struct table_change wanted;
+    struct snapshot_row row; /* The result, without its position if it is new. */
+    bool repeated;           /* An earlier request has taken it. */
+};
+
+static int check_fill(struct change *c)
+{
+    const struct inventory_group *g = group_reports(c->group);
+    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next) {
+        if (!inventory_member_works(m) ||
+            !membership_has_voter(&c->group->membership, &m->row.identity))
+            continue;
+        double percent = health_shard_fill_percent(&m->shard->summary);
+        if (percent >= FILL_NO_VOLUMES_PERCENT)
+            return change_refuse(c, -ENOSPC,
+                                 "its disk %s is %.0f %% full, and takes no new snapshots from %u "
+                                 "%%; delete snapshots or volumes, or add a disk",
+                                 m->disk->node.name, percent, FILL_NO_VOLUMES_PERCENT);
+    }
+    return 0;
+}
+
+static int take(struct change *c, struct membership *m)
+{
+    struct taking *s = c->user;
+    const struct api_request *rq = s->job.rq;
+    const struct snapshot_row *row = table_find_id(c->group->table, &s->wanted.id);
+    if (!label_is_visible(&m->label))
+        return -EIDRM;
+    if (rq->role < API_OPERATOR && !(rq->host && strcmp(m->label.attached_to, rq->host) == 0))
+        return change_refuse(c, -EACCES,
+                             "a client host may take a snapshot only of a volume that is attached "
+                             "exclusively to it; run the command on a host with disks");
+    if (row && strcmp(row->name, s->wanted.name) == 0) {
+        s->row = *row;
+        s->repeated = !c->in_doubt;
+        return 0;
+    }
+    if (row || table_find_name(c->group->table, s->wanted.name))
+        return change_refuse(c, -EEXIST, "the volume already has a snapshot with this %s",
+                             row ? "id" : "name; choose another name, or delete that snapshot");
+    s->wanted.created_at = io_wall_clock(s->job.manager->reactor) / NS_PER_S;
+    s->row = (struct snapshot_row){.ref.id = s->wanted.id,
+                                   .size_blocks = m->size_blocks,
+                                   .created_at = s->wanted.created_at,
+                                   .state = SNAPSHOT_LIVE};
+    TEXT_SET(s->row.name, s->wanted.name);
+    c->table_change = s->wanted;
+    return check_fill(c);
+}
+
+static void on_taken(struct job *job)
+{
+    const struct taking *s = container_of(job, struct taking, job);
+    if (!s->repeated)
+        log_info("snapshot %s@%s was taken", group_name(job->group), s->row.name);
+    api_reply(job->rq, s->repeated ? 200 : 201, describe(job->group, &s->row, NULL));
+}
+
+void route_create_snapshot(struct api_request *rq)
+{
+    const char *name, *id = NULL;
+    struct uuid ambiguous;
+    struct tracked *t = request_volume(rq);
+    if (!t || !request_unpack(rq, "{ss s?s}", "name", &name, "id", &id) ||
+        !request_check_name(rq, "snapshot", name))
+        return;
+    struct taking *s = job_start(rq, sizeof *s, "take snapshot %s@%s", group_name(t), name);
+    s->wanted.verb = TABLE_SNAPSHOT;
+    TEXT_SET(s->wanted.name, name);
+    io_random(rq->manager->reactor, &s->wanted.id, sizeof s->wanted.id);
+    if (snapshot_id_parse(name, &ambiguous)) {
+        job_fail(&s->job, 400, "invalid", "a name of 32 hex digits would be mistaken for an id");
+    } else if (id && !snapshot_id_parse(id, &s->wanted.id)) {
+        job_fail(&s->job, 400, "invalid", "the id must be 32 random lower-case hex digits");
+    } else {
+        job_claim(&s->job, t);
+        s->job.change.needs_table = true;
+        job_change(&s->job, take, on_taken);
+    }
+}
+
+/* ---- deleting ---- */
+
+struct deletion {
+    struct job job;
+    struct uuid id; /* A later attempt must not delete a new snapshot with the same name. */
+    char name[NAME_MAX_BYTES];
+    bool deferred; /* Clones still need it. */
+};
+
+static int delete_row(struct change *c, struct membership *m)
+{
+    struct deletion *d = c->user;
+    const struct api_request *rq = d->job.rq;
+    bool was_found = !uuid_is_zero(&d->id), bookmark = request_has_flag(rq, "bookmark");
+    const struct snapshot_row *row;
+    int err = change_find_snapshot(c, rq->second_argument, &d->id, &row);
+    d->deferred = row && row->state == SNAPSHOT_HIDDEN;
+    if (err < 0)
+        return was_found ? 0 : err;
+    if (row->name[0])
+        TEXT_SET(d->name, row->name);
+    if ((row->state == SNAPSHOT_BOOKMARK && bookmark) || clones_release_first(c, row))
+        return 0;
+    err = clones_refuse(c, row);
+    /* A snapshot that is hidden before all its pins are back would be removed too early. */
+    if (err < 0 && (!request_has_flag(rq, "deferred") ||
+                    table_count_pins(c->group->table, row->ref.at.slot) == 0))
+        return err;
+    d->deferred = err < 0;
+    if (row->state != SNAPSHOT_HIDDEN)
+        c->table_change = (struct table_change){.verb = d->deferred ? TABLE_HIDE
+                                                        : bookmark  ? TABLE_BOOKMARK
+                                                                    : TABLE_DELETE,
+                                                .id = d->id};
+    return 0;
+}
+
+static void on_row_deleted(struct job *job)
+{
+    const struct deletion *d = container_of(job, struct deletion, job);
+    if (uuid_is_zero(&d->id)) {
+        api_fail(job->rq, 404, "not_found", "volume %s was deleted", group_name(job->group));
+        return;
+    }
+    log_info("snapshot %s@%s was %s", group_name(job->group),
+             d->name[0] ? d->name : job->rq->second_argument, d->deferred ? "hidden" : "deleted");
+    api_reply(job->rq, 200,
+              json_pack("{ss ss sb}", "id", snapshot_id_text(&d->id).s, "name", d->name, "deferred",
+                        d->deferred));
+}
+
+void route_delete_snapshot(struct api_request *rq)
+{
+    struct tracked *t = request_volume(rq);
+    if (!t)
+        return;
+    struct deletion *d =
+        job_start(rq, sizeof *d, "delete snapshot %s@%s", group_name(t), rq->second_argument);
+    job_claim(&d->job, t);
+    d->job.change.needs_table = true;
+    job_change(&d->job, delete_row, on_row_deleted);
+}
+
+/* ---- reading ---- */
+
+static const uint64_t *frees_of(const struct job *job, const struct tracked *t,
+                                const struct snapshot_row *row)
+{
+    return job->space ? &job->space[row - t->table->row] : NULL;
+}
+
+static json_t *append_rows(json_t *list, const struct job *job, const struct tracked *t)
+{
+    for (unsigned i = 0; i < table_n_rows(t->table); i++) {
+        const struct snapshot_row *row = &t->table->row[i];
+        if (snapshot_has_data(row))
+            json_array_append_new(list, describe(t, row, frees_of(job, t, row)));
+    }
+    return list;
+}
+
+static void reply_rows(struct job *job)
+{
+    const struct tracked *t = group_find(job->manager, job->query.group);
+    const char *wanted = job->rq->second_argument;
+    const struct snapshot_row *row;
+    if (!*wanted)
+        api_reply(job->rq, 200, append_rows(json_array(), job, t));
+    else if ((row = job_find_snapshot(job, t, wanted, false)))
+        api_reply(job->rq, 200, describe(t, row, frees_of(job, t, row)));
+}
+
+void route_get_snapshots(struct api_request *rq)
+{
+    const struct tracked *t = request_volume(rq);
+    if (!t)
+        return;
+    struct job *job = job_start(rq, sizeof *job, "read the snapshots of %s", group_name(t));
+    job_fetch_table(job, t, request_has_flag(rq, "space"), reply_rows);
+}
+
+/* The snapshots of all volumes. A volume whose table no replica gives is left out. */
+struct listing {
+    struct job job;
+    json_t *volumes; /* Their names and ids, sorted by name. */
+    json_t *rows;
+    size_t next;
+};
+
+static void list_next(struct listing *l);
+
+static void on_listed(struct table_query *q, int err, const uint64_t *space)
+{
+    struct listing *l = container_of(q, struct listing, job.query);
+    const struct tracked *t = group_find(l->job.manager, q->group);
+    l->job.space = space;
+    if (t && group_has_table(t))
+        append_rows(l->rows, &l->job, t);
+    list_next(l);
+}
+
+static void list_next(struct listing *l)
+{
+    struct job *job = &l->job;
+    const struct tracked *t = NULL;
+    while (!t && l->next < json_array_size(l->volumes))
+        t = group_find(job->manager, field_number(json_array_get(l->volumes, l->next++), "id"));
+    if (!t) {
+        api_reply(job->rq, 200, json_incref(l->rows));
+        return;
+    }
+    /* A list with some unknown figures is better than a request that runs out of time. */
+    bool has_time =
+        manager_now(job->manager) - job->started_ns < job->manager->timing.request_ns / 4;
+    job->query.wants_space = has_time && request_has_flag(job->rq, "space");
+    job->query.done = on_listed;
+    table_query_start(&job->query, t);
+}
+
+static void end_listing(struct job *job)
+{
+    struct listing *l = container_of(job, struct listing, job);
+    json_decref(l->volumes);
+    json_decref(l->rows);
+}
+
+void route_list_snapshots(struct api_request *rq)
+{
+    struct listing *l = job_start(rq, sizeof *l, "list the snapshots");
+    const struct tracked *t;
+    l->job.on_end = end_listing;
+    TEXT_SET(l->job.why, "the replicas have not answered in time");
+    l->volumes = json_array();
+    l->rows = json_array();
+    for (uint32_t i = 0; (t = groups_next(rq->manager, &i));)
+        if (t->membership.label.table_version && group_record_state(t) == RECORD_LIVE)
+            json_array_append_new(l->volumes,
+                                  json_pack("{ss sI}", "name", group_name(t), "id", t->id));
+    health_sort(l->volumes);
+    list_next(l);
+}
