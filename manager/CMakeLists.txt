@@ -8,7 +8,7 @@ add_library(qbd_manager STATIC
   listener.c manager.c catalog/catalog.c catalog/record.c
   control/groups.c control/leader.c control/members.c control/moves.c control/nodes.c
   control/order.c control/reconcile.c control/rules.c control/settings.c
-  control/clones.c control/tables.c routes/rewrite.c routes/snapshots.c
+  control/clones.c control/tables.c routes/changes.c routes/rewrite.c routes/snapshots.c
   routes/attachment.c routes/cluster.c routes/create.c routes/disks.c routes/hosts.c routes/job.c
   routes/progress.c routes/router.c routes/views.c routes/volumes.c)
 target_sources(qbd_manager PRIVATE

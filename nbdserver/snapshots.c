@@ -10,6 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/nbd.h"
 #include "nbdserver/access.h"
 #include "nbdserver/served.h"
 #include "nbdserver/snapshot/export.h"
@@ -134,7 +135,8 @@ void snapshots_admit(struct service *s, struct admission *a, struct export_answe
                                            : table_find_name(r->table, asked->snapshot);
     if (!row || row->state != SNAPSHOT_LIVE) {
         export_answer_set(ret, EXPORT_UNKNOWN,
-                          "no such export: volume %s has no snapshot %s%s; see qbd snapshot list",
+                          "no such export: volume %s" NBD_NO_SNAPSHOT_TEXT
+                          "%s%s; see qbd snapshot list",
                           r->membership.label.name, by_id ? "with the id " : "",
                           by_id ? snapshot_id_text(&asked->snapshot_id).s : asked->snapshot);
         return;

@@ -23,7 +23,7 @@ add_library(qbd_tools STATIC
   admin/report.c
   admin/stream.c admin/recovery.c admin/survey.c
   attach/attach.c attach/attachment.c attach/disk_user.c attach/frontends.c attach/netlink.c
-  attach/refresh.c qbd/detach.c
+  attach/freeze.c attach/refresh.c qbd/detach.c manage/snapshot.c qbd/snapshot.c
   bench/histogram.c bench/journal.c bench/report.c bench/run.c bench/verify.c
   common/cli.c common/clock.c common/outcome.c common/process.c common/table.c
   local/components.c local/create.c local/dir.c local/launch.c local/local.c local/start.c

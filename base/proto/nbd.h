@@ -126,6 +126,8 @@ static_assert(sizeof(struct nbd_info_block_size) == 14, "NBD_INFO_BLOCK_SIZE: le
 
 /* Begins the refusal of a token that will never be valid again. qbd attach recognizes it. */
 #define NBD_STALE_TOKEN_TEXT "stale token"
+/* A refusal contains this text if a majority has confirmed that the snapshot does not exist. */
+#define NBD_NO_SNAPSHOT_TEXT " has no snapshot "
 
 /* The fencing token under which the holder has admitted a standby's client. */
 struct NBD_PACKED nbd_info_token {

@@ -53,3 +53,15 @@ int parse_duration(const char *s, uint64_t *ret_ns)
                                         {"d", 86400 * NS_PER_S}};
     return parse_with_unit(s, units, ARRAY_LEN(units), ret_ns);
 }
+
+bool parse_snapshot_name(const char *text, char volume[NAME_MAX_BYTES],
+                         char snapshot[NAME_MAX_BYTES])
+{
+    size_t len = strcspn(text, "@");
+    if (!text[len] || len >= NAME_MAX_BYTES || !name_is_valid(text + len + 1))
+        return false;
+    memcpy(volume, text, len);
+    volume[len] = '\0';
+    memcpy(snapshot, text + len + 1, strlen(text + len + 1) + 1);
+    return name_is_valid(volume);
+}

@@ -8,6 +8,9 @@
 #define NAME_RULE "use 1 to 63 letters, digits, '-', '_' and '.', and do not begin with '-' or '.'"
 /* Returns true if the name follows NAME_RULE. Such a name is safe in messages, paths and URIs. */
 bool name_is_valid(const char *name);
+/* Splits VOLUME@NAME. Returns false unless both names are valid. */
+MUST_USE bool parse_snapshot_name(const char *text, char volume[NAME_MAX_BYTES],
+                                  char snapshot[NAME_MAX_BYTES]);
 
 /* These functions return 0, -EINVAL for malformed text, or -ERANGE. */
 

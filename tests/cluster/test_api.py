@@ -11,7 +11,7 @@ from hosts import Api, Host, next_token
 from qbdtest import QBD, SCALE, main, require, run, wait_until
 
 PUBLIC = ("/v1/openapi.json", "/v1/authority", "/v1/join")
-FOR_CLIENTS = ("/attachment", "/certificate")
+FOR_CLIENTS = ("/attachment", "/certificate", "/snapshots")
 
 
 def operations(api):
@@ -38,7 +38,13 @@ def roles(t, a, client):
     attachment = f"/v1/volumes/{a.json('volume', 'show', 'db')['id']}/attachment"
     guest.expect(403, "POST", attachment, {"force": True})
     guest.expect(403, "POST", attachment, {"host": "a"})
+    snapshots = attachment.replace("attachment", "snapshots")
+    guest.expect(403, "POST", snapshots, {"name": "s"})
     require(guest.expect(200, "POST", attachment, {})["attached_to"] == "client", "not attached")
+    guest.expect(201, "POST", snapshots, {"name": "s", "id": "1" * 32})
+    guest.expect(200, "POST", snapshots, {"name": "s", "id": "1" * 32})
+    guest.expect(409, "POST", snapshots, {"name": "s"}, "name_taken")
+    guest.expect(403, "DELETE", f"{snapshots}/s")
     guest.expect(200, "DELETE", attachment)
 
     found = run(["grep", "-rlF", token["token"], a.dir, f"{a.disk()}/wal"], check=False).stdout
@@ -102,7 +108,8 @@ class Description:
             self.check(item, schema["items"], where)
 
     def call(self, method, path, body=None, **arguments):
-        response, reply = self.api.call(method, path.format(**arguments), body)
+        query = "?since=s" if path.endswith("/changes") else ""
+        response, reply = self.api.call(method, path.format(**arguments) + query, body)
         described = self.root["paths"][path][method.lower()]["responses"].get(str(response.status))
         require(described, f"{method} {path}: {response.status} {reply}")
         content = self.resolve(described)["content"][response.headers.get_content_type()]
@@ -115,6 +122,17 @@ def schemas(api):
     volume = d.call("POST", "/v1/volumes", {"name": "v", "size_bytes": 1 << 24, "replicas": 1})
     job = d.call("POST", "/v1/backup-jobs", {"action": "list", "target": "/missing"})
     arguments = {"job": job["id"], "id": volume["id"], "disk": volume["disks"][0], "name": "b"}
+    arguments["snapshot"] = d.call(
+        "POST", "/v1/volumes/{id}/snapshots", {"name": "s"}, **arguments
+    )["id"]
+    clone = d.call(
+        "POST", "/v1/volumes", {"name": "c", "from": {"volume_id": volume["id"], "snapshot": "s"}}
+    )
+    d.call("POST", "/v1/volumes/{id}/flatten", id=clone["id"])
+    d.call("DELETE", "/v1/volumes/{id}/flatten", id=clone["id"])
+    d.call("DELETE", "/v1/volumes/{id}", id=clone["id"])
+    d.call("POST", "/v1/volumes/{id}/snapshots", {"name": "old"}, **arguments)
+    d.call("DELETE", "/v1/volumes/{id}/snapshots/{snapshot}", id=volume["id"], snapshot="old")
     for method, path, body in [
         ("PATCH", "/v1/volumes/{id}", {"size_bytes": 1 << 25}),
         ("POST", "/v1/volumes/{id}/attachment", {}),
@@ -131,6 +149,7 @@ def schemas(api):
         ("PATCH", "/v1/settings", {"rebalance": "off"}),
         ("POST", "/v1/upgrade", None),
         ("POST", "/v1/tokens", None),
+        ("POST", "/v1/volumes/{id}/rollback", {"snapshot": "s"}),
         ("DELETE", "/v1/volumes/{id}", None),
     ]:
         d.call(method, path, body, **arguments)

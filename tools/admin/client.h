@@ -51,7 +51,7 @@ void client_close(struct client *c);
 json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
                       uint64_t group, unsigned timeout_ms, struct why *why);
 
-#define NBD_EXPORT_BYTES 128u /* The limit for a volume's name with its options. */
+#define NBD_EXPORT_BYTES 256u /* The limit for a volume's name with its options. */
 
 struct nbd_export {
     uint64_t size_bytes;

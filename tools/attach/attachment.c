@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "base/daemon/node_dir.h"
+#include "base/proto/table.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
@@ -24,7 +25,7 @@
 #define CLOSING_MS 10000u
 
 struct path {
-    char s[PATH_MAX + 64];
+    char s[PATH_MAX + 80];
 };
 
 static struct path directory(const struct cluster_handle *c)
@@ -43,14 +44,40 @@ static bool take_number(json_t *json, const char *key, int base, uint64_t *ret)
     return !errno && end != text && !*end;
 }
 
+bool attachment_name_is_valid(const char *name)
+{
+    char volume[NAME_MAX_BYTES], snapshot[NAME_MAX_BYTES];
+    return name_is_valid(name) || parse_snapshot_name(name, volume, snapshot);
+}
+
+bool attachment_is_same(const struct attachment *a, const struct attachment *b)
+{
+    return a->id == b->id && uuid_equal(&a->snapshot, &b->snapshot);
+}
+
 /* ---- files ---- */
+
+struct file_name {
+    char s[64];
+};
+
+static struct file_name file_name(const struct attachment *a)
+{
+    struct file_name name;
+    bool is_snapshot = !uuid_is_zero(&a->snapshot);
+    snprintf(name.s, sizeof name.s, "%" PRIu64 "%s%s.json", a->id, is_snapshot ? "@" : "",
+             is_snapshot ? snapshot_id_text(&a->snapshot).s : "");
+    return name;
+}
 
 bool attachment_from_json(json_t *json, struct attachment *ret)
 {
     struct attachment a = {.shared = json_is_true(json_object_get(json, "shared"))};
     const char *name = json_text_or(json, "volume", "");
     struct why ignored;
-    if (!name_is_valid(name) || !take_number(json, "id", 10, &a.id) || a.id == 0 ||
+    if (strchr(name, '@') && !snapshot_id_parse(json_text_or(json, "snapshot", ""), &a.snapshot))
+        return false;
+    if (!attachment_name_is_valid(name) || !take_number(json, "id", 10, &a.id) || a.id == 0 ||
         !take_number(json, "token", 16, &a.token) ||
         nbd_device_parse(json_text_or(json, "device", ""), &a.index, &ignored) < 0)
         return false;
@@ -61,13 +88,13 @@ bool attachment_from_json(json_t *json, struct attachment *ret)
 
 int attachment_save(const struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
-    char name[32];
     json_t *json =
         json_pack("{ss so so so sb}", "volume", a->volume, "id", json_sprintf("%" PRIu64, a->id),
                   "token", json_sprintf("%016" PRIx64, a->token), "device",
                   json_sprintf("/dev/nbd%" PRIu32, a->index), "shared", a->shared);
-    snprintf(name, sizeof name, "%" PRIu64 ".json", a->id);
-    int err = json_file_save(directory(c).s, name, json, why->text);
+    if (!uuid_is_zero(&a->snapshot))
+        json_object_set_new(json, "snapshot", json_string(snapshot_id_text(&a->snapshot).s));
+    int err = json_file_save(directory(c).s, file_name(a).s, json, why->text);
     json_decref(json);
     return err ? -1 : 0;
 }
@@ -100,7 +127,8 @@ static int find(const struct cluster_handle *c, struct attachment key, struct at
         if (load(path.s, e->d_name, &a, why) < 0)
             found = -1;
         else
-            found = a.id == key.id || a.index == key.index || strcmp(a.volume, key.volume) == 0;
+            found = attachment_is_same(&a, &key) || a.index == key.index ||
+                    strcmp(a.volume, key.volume) == 0;
     }
     closedir(dir);
     if (found == 1)
@@ -129,6 +157,26 @@ int attachment_of_device(const struct cluster_handle *c, uint32_t index, struct 
     return find(c, (struct attachment){.index = index}, ret, why);
 }
 
+int attachment_of_id(const struct cluster_handle *c, uint64_t volume_id, struct attachment *ret,
+                     struct why *why)
+{
+    return find(c, (struct attachment){.id = volume_id, .index = ATTACHMENT_NO_DEVICE}, ret, why);
+}
+
+static int resolve_snapshot(struct cluster_handle *c, struct attachment *a, const char *name,
+                            struct why *why)
+{
+    json_t *reply =
+        cluster_call(c, "GET", NULL, why, "/v1/volumes/%" PRIu64 "/snapshots/%s", a->id, name);
+    int err = reply ? 0 : -1;
+    if (reply && (strcmp(json_text_or(reply, "state", ""), "live") != 0 ||
+                  !snapshot_id_parse(json_text_or(reply, "id", ""), &a->snapshot)))
+        err = because(why, "the snapshot %s was deleted", a->volume);
+    json_decref(reply);
+    a->shared = true;
+    return err;
+}
+
 int attachment_of_volume(struct cluster_handle *c, const char *name, struct attachment *ret,
                          struct why *why)
 {
@@ -137,13 +185,17 @@ int attachment_of_volume(struct cluster_handle *c, const char *name, struct atta
     int found = find(c, key, ret, why);
     if (found != 0)
         return found;
-    json_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%s", name);
+    int len = (int)strcspn(name, "@");
+    json_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%.*s", len, name);
     if (!list)
         return -1;
     bool exists = take_number(json_array_get(list, 0), "id", 10, &key.id);
     json_decref(list);
     if (!exists)
-        return because(why, "the cluster has no volume %s; see qbd volume list%s", name, c->option);
+        return because(why, "the cluster has no volume %.*s; see qbd volume list%s", len, name,
+                       c->option);
+    if (name[len] && resolve_snapshot(c, &key, name + len + 1, why) < 0)
+        return -1;
     found = find(c, key, ret, why);
     if (found == 0)
         *ret = key;
@@ -156,7 +208,7 @@ void attachment_backend(const struct cluster_handle *c, const struct attachment 
                         char ret[NBD_BACKEND_BYTES])
 {
     char id[37];
-    snprintf(ret, NBD_BACKEND_BYTES, "qbd %s %s", uuid_format(book_cluster(c->book), id),
+    snprintf(ret, NBD_BACKEND_BYTES, "qbd %.36s %.118s", uuid_format(book_cluster(c->book), id),
              a->volume);
 }
 
@@ -209,7 +261,7 @@ int attachment_release(struct cluster_handle *c, const struct attachment *a, str
                        "%s has no device here, but may still be exclusive to this host: %s. Run "
                        "qbd detach %s%s later",
                        a->volume, cause.text, a->volume, c->option);
-    snprintf(file.s, sizeof file.s, "%s/attach/%" PRIu64 ".json", c->root, a->id);
+    snprintf(file.s, sizeof file.s, "%s/attach/%s", c->root, file_name(a).s);
     int err = unlink(file.s) < 0 && errno != ENOENT ? -errno : file_sync_dir(directory(c).s);
     return err ? because(why, "%s is detached, but %s cannot be removed: %s", a->volume, file.s,
                          strerror(-err))

@@ -14,11 +14,18 @@
 #define ATTACHMENT_NO_DEVICE UINT32_MAX
 
 struct attachment {
-    char volume[NAME_MAX_BYTES]; /* The name at the time of attaching. */
+    char volume[2 * NAME_MAX_BYTES]; /* VOLUME or VOLUME@NAME, at the time of attaching. */
+    /* Zero for the volume itself. A snapshot counts as shared, and has no token. */
+    struct uuid snapshot;
     uint64_t id, token;
     uint32_t index; /* N of /dev/nbdN */
     bool shared;
 };
+
+/* Returns true for VOLUME and for VOLUME@NAME. */
+bool attachment_name_is_valid(const char *name);
+/* Returns true if both are for the same volume, or for the same snapshot. */
+bool attachment_is_same(const struct attachment *a, const struct attachment *b);
 
 /* Decodes the contents of a file. Returns false if they are not valid. */
 MUST_USE bool attachment_from_json(json_t *json, struct attachment *ret);
@@ -27,6 +34,8 @@ MUST_USE int attachment_lock(const struct cluster_handle *c, struct why *why);
 /* These functions return 1 if this host has such an attachment, and 0 if not. */
 MUST_USE int attachment_of_device(const struct cluster_handle *c, uint32_t index,
                                   struct attachment *ret, struct why *why);
+MUST_USE int attachment_of_id(const struct cluster_handle *c, uint64_t volume_id,
+                              struct attachment *ret, struct why *why);
 /* It asks a manager for the id if no attachment has the name. With 0, *ret has the name and id. */
 MUST_USE int attachment_of_volume(struct cluster_handle *c, const char *name,
                                   struct attachment *ret, struct why *why);

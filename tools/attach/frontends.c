@@ -71,7 +71,8 @@ int frontends_connect(struct frontends *f, unsigned timeout_ms, struct nbd_expor
         one->was_tried = true;
         f->refusal = one->why;
         f->is_stale =
-            strncmp(one->why.text, NBD_STALE_TOKEN_TEXT, strlen(NBD_STALE_TOKEN_TEXT)) == 0;
+            strncmp(one->why.text, NBD_STALE_TOKEN_TEXT, strlen(NBD_STALE_TOKEN_TEXT)) == 0 ||
+            strstr(one->why.text, NBD_NO_SNAPSHOT_TEXT);
         hint = strstr(one->why.text, held_by);
         hint = hint ? hint + strlen(held_by) : "";
     }

@@ -25,7 +25,7 @@ struct frontends {
     char export[NBD_EXPORT_BYTES];
     /* The front end that accepted the last connection. */
     struct frontend serving;
-    bool is_stale; /* The holder has refused the token for good. */
+    bool is_stale; /* The token was refused for good, or the snapshot was deleted. */
     struct why refusal;
     /* The remaining fields are private. */
     struct frontend *all;

@@ -55,6 +55,7 @@ int command_pki(int argc, char **argv);
 int command_metrics(int argc, char **argv);
 int command_schedule(int argc, char **argv);
 int command_scrub(int argc, char **argv);
+int command_snapshot(int argc, char **argv);
 int command_status(int argc, char **argv);
 int command_trace(int argc, char **argv);
 int command_volume(int argc, char **argv);

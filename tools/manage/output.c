@@ -93,3 +93,12 @@ int output_result(const struct invocation *in, json_t *reply, const char *fmt, .
     putchar('\n');
     return 0;
 }
+
+void output_warnings(const struct invocation *in, json_t *reply)
+{
+    size_t i;
+    json_t *warning;
+    json_array_foreach(json_object_get(reply, "warnings"), i, warning)
+        if (json_is_string(warning))
+            fprintf(stderr, "%s: warning: %s\n", in->name, json_string_value(warning));
+}

@@ -21,6 +21,9 @@ int output_list(struct invocation *in, const char *path, const struct column *co
 int output_result(const struct invocation *in, json_t *reply, const char *fmt, ...)
     PRINTF_LIKE(3, 4);
 
+/* Prints the `warnings` of a reply on stderr. */
+void output_warnings(const struct invocation *in, json_t *reply);
+
 static inline struct unit_text output_size(json_t *o, const char *key)
 {
     return size_text((uint64_t)json_number_or(o, key, 0));

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Watches the manager move replicas off a disk: see progress.h. */
+/* Watches work that goes on in the cluster: see progress.h. */
 #include "tools/manage/progress.h"
 
 #include <inttypes.h>
@@ -17,6 +17,13 @@
 #define BLOCKED_MS 10000u
 
 static const char continues[] = "the manager continues the work; repeat the command to watch it";
+/* A repetition after its end would start another rollback. */
+static const char job_continues[] = "the work goes on; qbd volume show shows whether it has ended";
+
+static bool is_job(json_t *progress)
+{
+    return json_object_get(progress, "running");
+}
 
 struct meter {
     uint64_t began_ms, next_line_ms;
@@ -57,6 +64,7 @@ static void show(struct meter *m, json_t *progress)
     char text[256], time_left[64] = "";
     uint64_t left = (uint64_t)json_number_or(progress, "left_bytes", 0), now = now_ms();
     m->total_bytes = max_u64(m->total_bytes, left);
+    m->total_bytes = max_u64(m->total_bytes, (uint64_t)json_number_or(progress, "total_bytes", 0));
     uint64_t done = m->total_bytes - left, rate = done / max_u64(now - m->began_ms, 1) * 1000;
     if (rate > 0)
         snprintf(time_left, sizeof time_left, ", %s left",
@@ -66,8 +74,11 @@ static void show(struct meter *m, json_t *progress)
     if (isatty(STDERR_FILENO)) {
         draw_bar(m, done, text);
     } else if (now >= m->next_line_ms) {
-        printf("copied %s; replicas to go: %" PRId64 "\n", text,
-               json_number_or(progress, "volumes_left", 0));
+        if (is_job(progress))
+            printf("passed %s\n", text);
+        else
+            printf("copied %s; replicas to go: %" PRId64 "\n", text,
+                   json_number_or(progress, "volumes_left", 0));
         outcome_flush_stdout();
         m->next_line_ms = now + LINE_MS;
     }
@@ -76,12 +87,18 @@ static void show(struct meter *m, json_t *progress)
 static bool is_blocked(json_t *progress)
 {
     int64_t n = json_number_or(progress, "volumes_blocked", 0);
+    if (is_job(progress))
+        return json_is_string(json_object_get(progress, "blocked"));
     return n > 0 && n >= json_number_or(progress, "volumes_left", 0);
 }
 
 static int explain_blockage(struct invocation *in, json_t *progress)
 {
     json_t *volumes = json_object_get(progress, "volumes"), *volume = json_array_get(volumes, 0);
+    if (is_job(progress))
+        return because(&in->why, "the work on %s waits: %s; when the cause is removed, %s",
+                       json_text_or(progress, "name", ""), json_text_or(progress, "blocked", ""),
+                       job_continues);
     /* A user's volume is a better example than the catalog. */
     if (json_text_or(volume, "name", "")[0] == '.' && json_array_size(volumes) > 1)
         volume = json_array_get(volumes, 1);
@@ -100,7 +117,8 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
     uint64_t unblocked_ms = m.began_ms;
     unsigned poll_ms = FIRST_POLL_MS;
     int err = 0;
-    outcome_if_interrupted("%s", continues);
+    const char *outcome = is_job(progress) ? job_continues : continues;
+    outcome_if_interrupted("%s", outcome);
     outcome_flush_stdout();
     json_incref(progress);
     while (!err && !json_is_true(json_object_get(progress, "done"))) {
@@ -112,7 +130,10 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
         progress =
             cluster_call(&in->cluster, "GET", NULL, &in->why, "/v1/%s/%s/%s", kind, id, action);
         if (!progress)
-            err = why_append(&in->why, "the work is not known to be finished; repeat the command");
+            err = why_append(&in->why, "the work is not known to be finished; %s", outcome);
+        else if (json_is_false(json_object_get(progress, "running")) &&
+                 json_is_false(json_object_get(progress, "done")))
+            err = because(&in->why, "another command has canceled the work");
         else if (!is_blocked(progress))
             unblocked_ms = now_ms();
         else if (now_ms() - unblocked_ms > BLOCKED_MS)

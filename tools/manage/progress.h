@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Watches the manager move replicas off a disk. `progress` is a PROGRESS of manager/api.h. */
+/* Watches a move, a flatten or a rollback. `progress` is a PROGRESS or a JOB of manager/api.h. */
 #ifndef QBD_TOOLS_MANAGE_PROGRESS_H
 #define QBD_TOOLS_MANAGE_PROGRESS_H
 

@@ -27,6 +27,8 @@ enum verb_option {
     VERB_KEEP,
     VERB_FULL,
     VERB_NO_FREEZE,
+    VERB_DEFERRED,
+    VERB_ALL,
     VERB_ROLE,
     VERB_LIFE,
     VERB_EVERY,

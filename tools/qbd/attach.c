@@ -6,6 +6,7 @@
 #include "tools/attach/refresh.h"
 #include "tools/common/outcome.h"
 
+#include "base/proto/table.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
 
@@ -138,11 +139,12 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
     case ARGP_KEY_END:
         if (!a->volume)
             usage_error(state, "specify a volume: qbd attach VOLUME [/dev/nbdN]");
-        if (strchr(a->volume, '@'))
-            usage_error(state, "%s names a snapshot, and this version of qbd has no snapshots",
+        if (!attachment_name_is_valid(a->volume))
+            usage_error(state, "'%s' is not the name of a volume or a snapshot; " NAME_RULE,
                         a->volume);
-        if (!name_is_valid(a->volume))
-            usage_error(state, "'%s' is not the name of a volume; " NAME_RULE, a->volume);
+        if (strchr(a->volume, '@') && a->force)
+            usage_error(state, "any host can attach a snapshot, so --force has no meaning here");
+        a->shared |= strchr(a->volume, '@') != NULL;
         return 0;
     default:
         return cluster_option_parse(key, arg, state, &a->cluster);
@@ -152,11 +154,11 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
 static const struct argp attach_argp = {
     .options = attach_options,
     .parser = parse_attach,
-    .args_doc = "VOLUME [/dev/nbdN]",
+    .args_doc = "VOLUME[@SNAPSHOT] [/dev/nbdN]",
     .doc = "Attach a volume as a block device of this host, and print the device. No other host "
            "can write to the volume until qbd detach. An agent in the background keeps the device "
            "connected to a front end. If the agent ends, the device stays attached, and the same "
-           "command starts a new agent.",
+           "command starts a new agent. A snapshot is attached read-only, on any number of hosts.",
     .children = cluster_option_children,
 };
 
@@ -181,7 +183,7 @@ static int choose_device(struct attach_command *c, struct why *why)
         int found = attachment_of_device(&c->cluster, a->index, &other, why);
         if (found < 0)
             return -1;
-        bool is_reserved = found && other.id != a->id;
+        bool is_reserved = found && !attachment_is_same(&other, a);
         if (!is_reserved && !nbd_device_is_attached(a->index))
             return 0;
         if (wanted != ATTACHMENT_NO_DEVICE)
@@ -213,7 +215,7 @@ static int obtain(struct attach_command *c, struct why *why)
         return -1;
     if (!found || args->force) {
         a->shared = args->shared;
-        if (attachment_acquire(&c->cluster, a, args->force, why) < 0)
+        if (uuid_is_zero(&a->snapshot) && attachment_acquire(&c->cluster, a, args->force, why) < 0)
             return -1;
         c->is_tentative = true;
         cluster_refresh(&c->cluster);
@@ -289,8 +291,12 @@ static void configure_agent(struct attach_command *c)
                             .host = c->cluster.host,
                             .group = t->id};
     memcpy(f->extra, from->server, sizeof f->extra);
-    snprintf(f->export, sizeof f->export, "%s+id=%" PRIu64 "+token=%" PRIx64, t->volume, t->id,
-             t->token);
+    if (!uuid_is_zero(&t->snapshot))
+        snprintf(f->export, sizeof f->export, "%s+id=%" PRIu64 "+snapshot=%s", t->volume, t->id,
+                 snapshot_id_text(&t->snapshot).s);
+    else
+        snprintf(f->export, sizeof f->export, "%s+id=%" PRIu64 "+token=%" PRIx64, t->volume, t->id,
+                 t->token);
     c->refresher.cluster = &c->cluster;
     c->refresher.is_urgent = &a->is_searching;
 }

@@ -6,8 +6,6 @@
 #include "tools/attach/disk_user.h"
 #include "tools/common/outcome.h"
 
-#include "base/util/parse.h"
-
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -49,7 +47,7 @@ static error_t parse_detach(int key, char *arg, struct argp_state *state)
     case ARGP_KEY_ARG:
         if (state->arg_num > 0)
             usage_error(state, "unexpected argument '%s'", arg);
-        if (name_is_valid(arg))
+        if (attachment_name_is_valid(arg))
             a->volume = arg;
         else if (nbd_device_parse(arg, &a->index, &why) < 0)
             usage_error(state, "%s", why.text);
@@ -64,7 +62,7 @@ static error_t parse_detach(int key, char *arg, struct argp_state *state)
 static const struct argp detach_argp = {
     .options = detach_options,
     .parser = parse_detach,
-    .args_doc = "/dev/nbdN|VOLUME",
+    .args_doc = "/dev/nbdN|VOLUME[@SNAPSHOT]",
     .doc = "Flush and detach a block device that qbd attach has attached, and end its agent. Other "
            "hosts can then attach the volume.",
     .children = cluster_option_children,
@@ -115,7 +113,7 @@ static void end_reminder(pid_t child)
  * -1. The device cannot be mounted until the caller closes the descriptor. */
 static int quiesce(uint32_t index, const char *device, struct why *why)
 {
-    int fd = open(device, O_RDWR | O_EXCL | O_CLOEXEC);
+    int fd = open(device, O_RDONLY | O_EXCL | O_CLOEXEC);
     if (fd < 0 && errno == EBUSY)
         return because(why, "%s is in use: unmount it first (see lsblk %s)", device, device);
     if (fd < 0)
@@ -187,7 +185,7 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
  * it. */
 static void warn_of_next_boot(const char *volume)
 {
-    char link[160];
+    char link[256];
     snprintf(link, sizeof link, "/etc/systemd/system/multi-user.target.wants/qbd-attach@%s.service",
              volume);
     if (access(link, F_OK) == 0)
@@ -241,6 +239,8 @@ static int detach(struct cluster_handle *c, const struct detach_arguments *a, st
                           : attachment_of_device(c, a->index, &t, why);
     if (found < 0)
         return -1;
+    if (!found && a->volume && !uuid_is_zero(&t.snapshot))
+        return because(why, "%s is not attached to this host", a->volume);
     if (!found)
         return a->volume ? detach_unrecorded(c, &t, a->force, why)
                          : detach_unknown_device(c, a, why);

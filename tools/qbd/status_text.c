@@ -73,6 +73,16 @@ static void print_space(FILE *f, json_t *o)
                 size_text(number(o, "provisioned_bytes")).s);
 }
 
+static void print_snapshots(FILE *f, json_t *status)
+{
+    json_t *volumes = json_object_get(status, "volumes");
+    uint64_t held = number(json_object_get(status, "capacity"), "snapshot_bytes");
+    if (number(volumes, "snapshots") > 0)
+        fprintf(f, "snapshots: %" PRIu64 ", holding %s of the used space; %" PRIu64 " clone%s\n",
+                number(volumes, "snapshots"), size_text(held).s, number(volumes, "clones"),
+                plural(number(volumes, "clones")));
+}
+
 static void print_clients(FILE *f, json_t *o)
 {
     fprintf(f, "clients:   %" PRIu64 " connection%s", number(o, "connections"),
@@ -125,6 +135,7 @@ void status_print(FILE *f, json_t *status, bool all)
     fputc('\n', f);
     print_daemons(f, status);
     print_space(f, json_object_get(status, "capacity"));
+    print_snapshots(f, status);
     print_clients(f, json_object_get(status, "clients"));
     print_resync(f, json_object_get(status, "resync"));
     json_array_foreach(json_object_get(status, "notes"), i, p)

@@ -6,6 +6,7 @@
 #include "tools/admin/report.h"
 #include "tools/manage/output.h"
 #include "tools/manage/progress.h"
+#include "tools/manage/snapshot.h"
 
 static uint64_t size_argument(struct invocation *in, const char *text)
 {
@@ -27,11 +28,7 @@ static const char *id_of(json_t *o)
 /* Returns the volume that the first argument names, or NULL. */
 static json_t *find_volume(struct invocation *in)
 {
-    json_t *found = verb_call(in, "GET", NULL, "/v1/volumes?name=%s", in->argument[0]);
-    if (found && json_array_size(found) == 0)
-        because(&in->why, "there is no volume %s; qbd volume list%s lists the volumes",
-                in->argument[0], in->cluster.option);
-    return json_array_get(found, 0);
+    return volume_find(in, in->argument[0], true);
 }
 
 /* Takes the reference to `change`. `volume` may be NULL after a failed search. */
@@ -41,15 +38,6 @@ static json_t *patch(struct invocation *in, json_t *volume, json_t *change)
         return verb_call(in, "PATCH", change, "/v1/volumes/%s", id_of(volume));
     json_decref(change);
     return NULL;
-}
-
-static void print_warnings(const struct invocation *in, json_t *reply)
-{
-    size_t i;
-    json_t *warning;
-    json_array_foreach(json_object_get(reply, "warnings"), i, warning)
-        if (json_is_string(warning))
-            fprintf(stderr, "%s: warning: %s\n", in->name, json_string_value(warning));
 }
 
 static int create_volume(struct invocation *in)
@@ -68,9 +56,24 @@ static int create_volume(struct invocation *in)
                        "the volume %s already exists, with this size; choose another name, "
                        "or use that volume; nothing was changed",
                        name);
-    print_warnings(in, volume);
+    output_warnings(in, volume);
     return output_result(in, volume, "created the volume %s: %s, %d replica%s", name,
                          size_text(bytes).s, n, n == 1 ? "" : "s");
+}
+
+/* Adds the texts that the table and the fields show for a volume's base and job. */
+static void add_texts(json_t *volume)
+{
+    json_t *base = json_object_get(volume, "base");
+    const char *job = json_text_or(volume, "job", NULL);
+    if (json_is_object(base))
+        json_object_set_new(
+            volume, "base_text",
+            json_sprintf("%s@%s", json_text_or(base, "volume", json_text_or(base, "volume_id", "")),
+                         json_text_or(base, "snapshot", json_text_or(base, "snapshot_id", ""))));
+    json_object_set_new(
+        volume, "health_text",
+        json_sprintf("%s%s%s", json_text_or(volume, "health", ""), job ? "," : "", job ? job : ""));
 }
 
 static int list_volumes(struct invocation *in)
@@ -78,11 +81,26 @@ static int list_volumes(struct invocation *in)
     static const struct column columns[] = {{"NAME", "name"},
                                             {"SIZE", "size_bytes"},
                                             {"USED", "used_bytes"},
-                                            {"HEALTH", "health"},
+                                            {"SNAPSHOTS", "snapshots"},
+                                            {"THEY HOLD", "snapshot_bytes"},
+                                            {"HEALTH", "health_text"},
                                             {"ATTACHED TO", "attached_to"},
+                                            {"BASE", "base_text"},
                                             {"DISKS", "disks"},
                                             {0}};
-    return output_list(in, "/v1/volumes", columns);
+    json_t *volume, *all = verb_call(in, "GET", NULL, "/v1/volumes%s",
+                                     in->option[VERB_ALL] ? "?hidden=true" : "");
+    size_t i;
+    if (!all)
+        return -1;
+    if (in->option[VERB_JSON]) {
+        output_json(all);
+        return 0;
+    }
+    json_array_foreach(all, i, volume)
+        add_texts(volume);
+    output_table(all, columns);
+    return 0;
 }
 
 static int show_volume(struct invocation *in)
@@ -91,6 +109,10 @@ static int show_volume(struct invocation *in)
                                            {"id:", "id"},
                                            {"size:", "size_bytes"},
                                            {"used:", "used_bytes"},
+                                           {"snapshots:", "snapshots"},
+                                           {"they hold:", "snapshot_bytes"},
+                                           {"base:", "base_text"},
+                                           {"job:", "job"},
                                            {"health:", "health"},
                                            {"redundancy:", "redundancy"},
                                            {"attached to:", "attached_to"},
@@ -118,6 +140,7 @@ static int show_volume(struct invocation *in)
         output_json(volume);
         return 0;
     }
+    add_texts(volume);
     output_fields(volume, fields);
     putchar('\n');
     output_table(json_object_get(volume, "members"), columns);
@@ -157,7 +180,7 @@ static int resize_volume(struct invocation *in)
                           : shrink ? "the data beyond the new end may be gone already; "
                                    : "",
                           name, bytes, shrink ? " --shrink --yes" : "", in->cluster.option);
-    print_warnings(in, volume);
+    output_warnings(in, volume);
     return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)", name, size_text(bytes).s,
                          bytes);
 }
@@ -217,16 +240,123 @@ static int move_volume(struct invocation *in)
     return 0;
 }
 
+/* Counts the clones that would lose their base. The manager cannot refuse a forced deletion. */
+static unsigned count_clones(struct invocation *in, json_t *origin, const char **ret_name)
+{
+    json_t *volume, *all = verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false");
+    unsigned n = 0;
+    size_t i;
+    json_array_foreach(all, i, volume) {
+        json_t *base = json_object_get(volume, "base");
+        if (strcmp(json_text_or(base, "volume_id", ""), id_of(origin)) == 0 && n++ == 0)
+            *ret_name = json_text_or(volume, "name", "");
+    }
+    return n;
+}
+
+static int confirm_deletion(struct invocation *in, json_t *volume)
+{
+    char snapshots[96] = "", clones[160] = "";
+    const char *clone = "";
+    int64_t n = json_number_or(volume, "snapshots", 0);
+    unsigned n_clones = in->option[VERB_FORCE] ? count_clones(in, volume, &clone) : 0;
+    if (n > 0)
+        snprintf(snapshots, sizeof snapshots, ", and its %" PRId64 " snapshot%s with %s more", n,
+                 n == 1 ? "" : "s", output_size(volume, "snapshot_bytes").s);
+    if (n_clones > 0)
+        snprintf(clones, sizeof clones, ", and the base of %u clone%s %.63s", n_clones,
+                 n_clones == 1 ? "," : "s, such as", clone);
+    return verb_confirm(in, "destroys the volume %s (%s) and all its data%s%s", in->argument[0],
+                        output_size(volume, "size_bytes").s, snapshots, clones);
+}
+
 static int delete_volume(struct invocation *in)
 {
     const char *name = in->argument[0];
+    if (in->option[VERB_FORCE] && in->option[VERB_DEFERRED])
+        verb_misused(in, "specify either --force or --deferred");
     json_t *volume = find_volume(in);
-    if (!volume || verb_confirm(in, "destroys the volume %s (%s) and all its data", name,
-                                output_size(volume, "size_bytes").s) < 0)
+    if (!volume || confirm_deletion(in, volume) < 0)
         return -1;
     json_t *reply = verb_call(in, "DELETE", NULL, "/v1/volumes/%s%s", id_of(volume),
-                              in->option[VERB_FORCE] ? "?force=true" : "");
+                              in->option[VERB_FORCE]      ? "?force=true"
+                              : in->option[VERB_DEFERRED] ? "?deferred=true"
+                                                          : "");
+    if (json_is_true(json_object_get(reply, "deferred")))
+        return output_result(in, reply, "hid the volume %s; it is freed with its last clone", name);
     return output_result(in, reply, "deleted the volume %s", name);
+}
+
+/* ---- clones and rollback ---- */
+
+static int clone_volume(struct invocation *in)
+{
+    struct snapshot_name base = snapshot_argument(in, in->argument[0]);
+    const char *name = in->argument[1], *replicas = in->option[VERB_REPLICAS];
+    int n = verb_replicas(in, replicas);
+    json_t *origin = volume_find(in, base.volume, false);
+    if (!origin)
+        return -1;
+    json_t *body =
+        json_pack("{ss s{ss ss} so*}", "name", name, "from", "volume_id", id_of(origin), "snapshot",
+                  base.snapshot, "replicas", replicas ? json_integer(n) : NULL);
+    json_t *clone = verb_call(in, "POST", body, "/v1/volumes");
+    if (!clone && verb_outcome_is_unknown(in))
+        return why_append(&in->why, "it is safe to repeat the command");
+    /* A user who expects the snapshot's data must not be given a clone that was written to. */
+    if (clone && in->cluster.api.status != 201)
+        return because(&in->why,
+                       "the volume %s already exists, as a clone of this snapshot; choose another "
+                       "name, or use that volume; nothing was changed",
+                       name);
+    output_warnings(in, clone);
+    return output_result(in, clone, "created the volume %s as a clone of %s", name,
+                         in->argument[0]);
+}
+
+static int flatten_volume(struct invocation *in)
+{
+    const char *name = in->argument[0];
+    json_t *volume = volume_find(in, name, false), *job;
+    if (!volume)
+        return -1;
+    if (in->option[VERB_CANCEL]) {
+        job = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/flatten", id_of(volume));
+        return output_result(in, job,
+                             json_is_true(json_object_get(job, "done"))
+                                 ? "%s has no base, so there is nothing to cancel"
+                                 : "%s is not being flattened, and keeps its base",
+                             name);
+    }
+    job = verb_call(in, "POST", json_pack("{sb}", "force", in->option[VERB_FORCE] != NULL),
+                    "/v1/volumes/%s/flatten", id_of(volume));
+    if (in->option[VERB_NO_WAIT])
+        return output_result(in, job, "%s is being flattened", name);
+    if (!job || progress_watch(in, job, "volumes", id_of(volume), "flatten") < 0)
+        return -1;
+    printf("%s no longer needs a base\n", name);
+    return 0;
+}
+
+static int roll_back_volume(struct invocation *in)
+{
+    struct snapshot_name name = snapshot_argument(in, in->argument[0]);
+    json_t *snapshot = snapshot_find(in, &name, false);
+    const char *id = json_text_or(snapshot, "volume_id", "");
+    if (!snapshot ||
+        verb_confirm(in, "discards all changes of %s since %s, unless a newer snapshot has them",
+                     name.volume, json_text_or(snapshot, "created_at", "")) < 0)
+        return -1;
+    json_t *body =
+        json_pack("{ss sb}", "snapshot", id_of(snapshot), "force", in->option[VERB_FORCE] != NULL);
+    json_t *job = verb_call(in, "POST", body, "/v1/volumes/%s/rollback", id);
+    if (in->option[VERB_NO_WAIT])
+        return output_result(in, job, "%s is being rolled back, and admits no client meanwhile",
+                             name.volume);
+    if (!job || progress_watch(in, job, "volumes", id, "rollback") < 0)
+        return -1;
+    printf("rolled %s back to %s\n", name.volume, name.snapshot);
+    return 0;
 }
 
 int command_volume(int argc, char **argv)
@@ -235,7 +365,9 @@ int command_volume(int argc, char **argv)
         {"create", "NAME SIZE", "Create a thin volume", create_volume,
          .options = TAKES(REPLICAS) | TAKES(JSON),
          .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host."},
-        {"list", "", "List the volumes", list_volumes, .options = TAKES(JSON)},
+        {"list", "", "List the volumes", list_volumes, .options = TAKES(ALL) | TAKES(JSON),
+         .details = "USED is the present data, and THEY HOLD is the data that only snapshots have. "
+                    "Each replica takes their sum."},
         {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
          .options = TAKES(JSON)},
         {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
@@ -250,8 +382,21 @@ int command_volume(int argc, char **argv)
                     "  replicas    1, 3 or 5\n"
                     "  clients     Names separated by commas, or \"\" to admit all clients\n"
                     "  read-only   on or off"},
-        {"delete", "NAME", "Delete a volume and its data", delete_volume,
-         .options = TAKES(YES) | TAKES(FORCE),
+        {"clone", "VOLUME@NAME NEW", "Create a writable volume from a snapshot", clone_volume,
+         .options = TAKES(REPLICAS) | TAKES(JSON),
+         .details = "The clone reads what it has not written from the snapshot. It begins with the "
+                    "origin's client list and, without --replicas, with its number of replicas."},
+        {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
+         .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
+         .details =
+             "Clients go on meanwhile. With --force, it starts even if the disks may lack room."},
+        {"rollback", "VOLUME@NAME", "Return a volume to a snapshot", roll_back_volume,
+         .options = TAKES(YES) | TAKES(NO_WAIT) | TAKES(QUIET) | TAKES(FORCE),
+         .details =
+             "The volume must be detached, and admits no client until the rollback has finished. "
+             "All snapshots stay. With --force, it starts even if the disks may lack room."},
+        {"delete", "NAME", "Delete a volume, its data and its snapshots", delete_volume,
+         .options = TAKES(YES) | TAKES(FORCE) | TAKES(DEFERRED),
          .details = "A majority of the replicas must confirm that the volume is not in use. With "
                     "--force, a volume without a majority is deleted anyway."},
     };
@@ -262,9 +407,20 @@ int command_volume(int argc, char **argv)
 
 static int list_orphans(struct invocation *in)
 {
-    static const struct column columns[] = {
-        {"ID", "id"}, {"NAME", "name"}, {"USED", "used_bytes"}, {"DISKS", "disks"}, {0}};
+    static const struct column columns[] = {{"ID", "id"},           {"NAME", "name"},
+                                            {"USED", "used_bytes"}, {"DISKS", "disks"},
+                                            {"KEEPS", "pins"},      {0}};
     return output_list(in, "/v1/orphans", columns);
+}
+
+static int confirm_orphan(struct invocation *in, json_t *orphan)
+{
+    const char *base = json_text_or(orphan, "pins", NULL);
+    if (base)
+        return verb_confirm(in, "gives up a clone of %s, which is destroyed if its disks return",
+                            base);
+    return verb_confirm(in, "destroys %s of data, which may be the last copy of a volume %s",
+                        output_size(orphan, "used_bytes").s, json_text_or(orphan, "name", ""));
 }
 
 static int delete_orphan(struct invocation *in)
@@ -277,8 +433,7 @@ static int delete_orphan(struct invocation *in)
     json_array_foreach(all, i, o) {
         if (strcmp(id_of(o), id) != 0)
             continue;
-        if (verb_confirm(in, "destroys %s of data, which may be the last copy of a volume %s",
-                         output_size(o, "used_bytes").s, json_text_or(o, "name", "")) < 0)
+        if (confirm_orphan(in, o) < 0)
             return -1;
         return output_result(in, verb_call(in, "DELETE", NULL, "/v1/orphans/%s", id),
                              "deleted the orphan %s", id);

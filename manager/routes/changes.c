@@ -1,0 +1,130 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The route that lists the blocks which changed between two snapshots. It reads only the map of the
+ * newer snapshot, from any replica, and does not open the volume. */
+#include <errno.h>
+
+#include "base/util/parse.h"
+#include "manager/routes/routes.h"
+#include "nbdserver/snapshot/reader.h"
+
+#define EXTENTS_PER_REPLY 4096u
+#define BLOCKS_PER_READ (1u << 24)
+
+struct comparison {
+    struct job job;
+    struct snapshot_reader *reader;
+    struct snapshot_read read;
+    uint64_t since_slot, next_block, end_block;
+    json_t *extents;
+};
+
+static void add_extent(json_t *extents, uint64_t offset, uint64_t length)
+{
+    json_t *last = json_array_get(extents, json_array_size(extents) - 1);
+    if (last && field_number(last, "offset") + field_number(last, "length") == offset)
+        json_integer_set(json_object_get(last, "length"),
+                         (json_int_t)(field_number(last, "length") + length));
+    else
+        json_array_append_new(extents, json_pack("{sI sI}", "offset", (json_int_t)offset, "length",
+                                                 (json_int_t)length));
+}
+
+static void reply(struct comparison *c)
+{
+    bool more = c->next_block < c->end_block;
+    api_reply(c->job.rq, 200,
+              json_pack("{sO so?}", "extents", c->extents, "next_offset",
+                        more ? json_integer((json_int_t)c->next_block * BLOCK_SIZE) : NULL));
+}
+
+static void read_next(struct comparison *c);
+
+static void on_read(struct snapshot_read *read, int error)
+{
+    struct comparison *c = read->user;
+    const struct manager *m = c->job.manager;
+    if (error) {
+        job_fail(&c->job, error == ENOENT ? 404 : 503,
+                 error == ENOENT ? "not_found" : "unavailable", "%s",
+                 error == ENOENT ? "the snapshot was deleted"
+                                 : "no replica can read its map; see `qbd status`");
+        return;
+    }
+    for (uint32_t i = 0; i < read->contents.n_extents; i++) {
+        const struct status_extent *e = &read->contents.extent[i];
+        if (e->flags & STATUS_EXTENT_CHANGED)
+            add_extent(c->extents, c->next_block * BLOCK_SIZE, (uint64_t)e->nblocks * BLOCK_SIZE);
+        c->next_block += e->nblocks;
+    }
+    contents_free(&read->contents);
+    if (json_array_size(c->extents) >= EXTENTS_PER_REPLY ||
+        manager_now(m) - c->job.started_ns > m->timing.request_ns / 4)
+        reply(c);
+    else
+        read_next(c);
+}
+
+static void read_next(struct comparison *c)
+{
+    if (c->next_block >= c->end_block) {
+        reply(c);
+        return;
+    }
+    uint32_t n = (uint32_t)min_u64(c->end_block - c->next_block, BLOCKS_PER_READ);
+    c->read = (struct snapshot_read){
+        .contents = contents_new(MSG_BLOCK_STATUS, c->next_block, n, STATUS_EXTENTS_PER_MESSAGE),
+        .changed_after = c->since_slot,
+        .done = on_read,
+        .user = c};
+    snapshot_read_start(c->reader, &c->read);
+}
+
+static void begin(struct job *job)
+{
+    struct comparison *c = container_of(job, struct comparison, job);
+    struct manager *m = job->manager;
+    const struct tracked *t = group_find(m, job->query.group);
+    const struct snapshot_row *older, *newer;
+    if (!(newer = job_find_snapshot(job, t, job->rq->second_argument, false)) ||
+        !(older = job_find_snapshot(job, t, field_text(job->rq->query, "since"), true)))
+        return;
+    if (older->ref.at.slot > newer->ref.at.slot) {
+        job_fail(job, 400, "invalid", "%s is the newer one; name the older snapshot first",
+                 older->name[0] ? older->name : snapshot_id_text(&older->ref.id).s);
+        return;
+    }
+    c->since_slot = older->ref.at.slot;
+    c->end_block = newer->size_blocks;
+    c->reader = snapshot_reader_open(
+        &(struct snapshot_reader_options){m->reactor, m->rpc, m->book, m->timing.order_ns},
+        &(struct clone_base){t->id, newer->ref, newer->size_blocks}, &t->membership);
+    TEXT_SET(job->why, "its replicas have not answered in time");
+    read_next(c);
+}
+
+static void end(struct job *job)
+{
+    struct comparison *c = container_of(job, struct comparison, job);
+    snapshot_read_cancel(&c->read);
+    contents_free(&c->read.contents);
+    snapshot_reader_close(c->reader);
+    json_decref(c->extents);
+}
+
+void route_get_changes(struct api_request *rq)
+{
+    const struct tracked *t = request_volume(rq);
+    const char *offset_text = field_text(rq->query, "offset");
+    uint64_t offset = 0;
+    if (!t || !request_check_name(rq, "snapshot in `since`", field_text(rq->query, "since")))
+        return;
+    if (*offset_text && (parse_size(offset_text, &offset) < 0 || offset % BLOCK_SIZE)) {
+        api_fail(rq, 400, "invalid", "the offset must be a multiple of 4096");
+        return;
+    }
+    struct comparison *c = job_start(rq, sizeof *c, "compare snapshots of %s", group_name(t));
+    c->next_block = offset / BLOCK_SIZE;
+    c->extents = json_array();
+    c->job.on_end = end;
+    job_fetch_table(&c->job, t, false, begin);
+}

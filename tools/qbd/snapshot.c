@@ -1,0 +1,205 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd snapshot (docs/guide/snapshots.md). */
+#include <errno.h>
+#include <inttypes.h>
+#include <sys/random.h>
+
+#include "base/util/parse.h"
+#include "tools/common/outcome.h"
+#include "tools/manage/output.h"
+#include "tools/manage/snapshot.h"
+
+static const char *text_of(json_t *o, const char *key)
+{
+    return json_text_or(o, key, "");
+}
+
+static int create_snapshot(struct invocation *in)
+{
+    struct snapshot_name name = snapshot_argument(in, in->argument[0]);
+    struct uuid id;
+    json_t *volume = volume_find(in, name.volume, false);
+    if (!volume)
+        return -1;
+    if (getrandom(&id, sizeof id, 0) != sizeof id)
+        return because(&in->why, "cannot draw an id: %s; nothing was changed", strerror(errno));
+    outcome_if_interrupted("the snapshot may still be taken; see qbd snapshot list %s",
+                           name.volume);
+    json_t *snapshot = snapshot_take(&in->cluster, text_of(volume, "id"), name.snapshot, &id,
+                                     !in->option[VERB_NO_FREEZE], &in->why);
+    if (!snapshot && verb_outcome_is_unknown(in))
+        return why_append(&in->why,
+                          "the snapshot may still be taken, without a freeze; see qbd snapshot "
+                          "list %s%s",
+                          name.volume, in->cluster.option);
+    if (!snapshot)
+        return why_append(&in->why, "nothing was changed");
+    json_array_append_new(in->replies, snapshot);
+    output_warnings(in, snapshot);
+    json_t *frozen = json_object_get(snapshot, "frozen"), *path;
+    size_t i;
+    json_array_foreach(in->option[VERB_JSON] ? NULL : frozen, i, path)
+        printf("froze and thawed %s\n", json_string_value(path));
+    return output_result(in, snapshot, "created the snapshot %s", in->argument[0]);
+}
+
+/* The list of all snapshots lacks those of a volume whose replicas do not answer. */
+static void warn_of_gaps(struct invocation *in, json_t *snapshots)
+{
+    json_t *volumes = verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false");
+    json_t *listed = json_object(), *o;
+    size_t i;
+    json_array_foreach(snapshots, i, o)
+        json_object_set_new(listed, text_of(o, "volume_id"), json_true());
+    json_array_foreach(volumes, i, o)
+        if (strcmp(text_of(o, "health"), "unavailable") == 0 &&
+            !json_object_get(listed, text_of(o, "id")))
+            fprintf(stderr, "%s: warning: volume %s is unavailable, and may have snapshots\n",
+                    in->name, text_of(o, "name"));
+    json_decref(listed);
+}
+
+static int list_snapshots(struct invocation *in)
+{
+    static const struct column columns[] = {{"SNAPSHOT", "title"},
+                                            {"CREATED", "created_at"},
+                                            {"SIZE", "size_bytes"},
+                                            {"FREES", "frees_bytes"},
+                                            {"STATE", "state"},
+                                            {"CLONES", "clones"},
+                                            {0}};
+    const char *name = in->argument[0];
+    if (name && !name_is_valid(name))
+        verb_misused(in, "\"%.80s\" is not a valid name: " NAME_RULE, name);
+    json_t *volume = name ? volume_find(in, name, false) : NULL, *row;
+    if (name && !volume)
+        return -1;
+    json_t *rows = verb_call(in, "GET", NULL, "/v1%s%s/snapshots?space=true",
+                             name ? "/volumes/" : "", text_of(volume, "id"));
+    size_t i;
+    if (!rows)
+        return -1;
+    if (!name)
+        warn_of_gaps(in, rows);
+    if (in->option[VERB_JSON]) {
+        output_json(rows);
+        return 0;
+    }
+    json_array_foreach(rows, i, row)
+        json_object_set_new(row, "title",
+                            json_sprintf("%s@%s", text_of(row, "volume"),
+                                         text_of(row, *text_of(row, "name") ? "name" : "id")));
+    output_table(rows, columns);
+    return 0;
+}
+
+static int delete_snapshot(struct invocation *in)
+{
+    struct snapshot_name name = snapshot_argument(in, in->argument[0]);
+    bool deferred = in->option[VERB_DEFERRED];
+    json_t *snapshot = snapshot_find(in, &name, !in->option[VERB_YES]);
+    if (!snapshot)
+        return -1;
+    char frees[64] = "";
+    if (json_is_integer(json_object_get(snapshot, "frees_bytes")))
+        snprintf(frees, sizeof frees, ", with %s that only it holds",
+                 output_size(snapshot, "frees_bytes").s);
+    if (verb_confirm(in, "destroys the snapshot %s of %s%s", in->argument[0],
+                     text_of(snapshot, "created_at"), frees) < 0)
+        return -1;
+    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/snapshots/%s%s",
+                              text_of(snapshot, "volume_id"), text_of(snapshot, "id"),
+                              deferred ? "?deferred=true" : "");
+    if (json_is_true(json_object_get(reply, "deferred")))
+        return output_result(in, reply, "hid the snapshot %s; it is freed with its last clone",
+                             in->argument[0]);
+    return output_result(in, reply, "deleted the snapshot %s", in->argument[0]);
+}
+
+/* The ranges are printed as they arrive, because there may be millions. */
+struct diff {
+    bool json;
+    uint64_t offset, length; /* The range that is not printed yet. */
+    uint64_t n_ranges, total_bytes;
+};
+
+static void flush_range(struct diff *d)
+{
+    if (d->length == 0)
+        return;
+    if (d->json)
+        printf("%s\n  {\"offset\": %" PRIu64 ", \"length\": %" PRIu64 "}", d->n_ranges ? "," : "[",
+               d->offset, d->length);
+    else
+        printf("%s%-16" PRIu64 " %" PRIu64 "\n", d->n_ranges ? "" : "OFFSET           LENGTH\n",
+               d->offset, d->length);
+    d->n_ranges++;
+    d->total_bytes += d->length;
+    d->length = 0;
+}
+
+static void add_ranges(struct diff *d, json_t *extents)
+{
+    json_t *extent;
+    size_t i;
+    json_array_foreach(extents, i, extent) {
+        uint64_t offset = (uint64_t)json_number_or(extent, "offset", 0);
+        if (offset != d->offset + d->length) {
+            flush_range(d);
+            d->offset = offset;
+        }
+        d->length += (uint64_t)json_number_or(extent, "length", 0);
+    }
+}
+
+static int diff_snapshots(struct invocation *in)
+{
+    struct snapshot_name from = snapshot_argument(in, in->argument[0]);
+    struct snapshot_name to = snapshot_argument(in, in->argument[1]);
+    struct diff d = {.json = in->option[VERB_JSON]};
+    if (strcmp(from.volume, to.volume) != 0)
+        verb_misused(in, "both snapshots must belong to the same volume");
+    /* The ids keep their meaning if a name is given to another snapshot meanwhile. */
+    json_t *older = snapshot_find(in, &from, false);
+    json_t *newer = older ? snapshot_find(in, &to, false) : NULL;
+    for (int64_t offset = 0; newer && offset >= 0;) {
+        json_t *page = cluster_call(&in->cluster, "GET", NULL, &in->why,
+                                    "/v1/volumes/%s/snapshots/%s/changes?since=%s&offset=%" PRId64,
+                                    text_of(newer, "volume_id"), text_of(newer, "id"),
+                                    text_of(older, "id"), offset);
+        if (!page)
+            return offset ? why_append(&in->why, "the list is incomplete") : -1;
+        add_ranges(&d, json_object_get(page, "extents"));
+        offset = json_number_or(page, "next_offset", -1);
+        json_decref(page);
+    }
+    if (!newer)
+        return -1;
+    flush_range(&d);
+    if (d.json)
+        puts(d.n_ranges ? "\n]" : "[]");
+    else
+        printf("%s changed in %" PRIu64 " range%s\n", size_text(d.total_bytes).s, d.n_ranges,
+               d.n_ranges == 1 ? "" : "s");
+    return 0;
+}
+
+int command_snapshot(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"create", "VOLUME@NAME", "Take a snapshot", create_snapshot,
+         .options = TAKES(NO_FREEZE) | TAKES(JSON),
+         .details = "If the volume is mounted on this host, its file systems are frozen for that "
+                    "instant. Otherwise the snapshot is like the disk after a power cut."},
+        {"list", "[VOLUME]", "List snapshots, oldest first", list_snapshots, .options = TAKES(JSON),
+         .details = "FREES is the space that deleting this snapshot alone would free on each "
+                    "replica."},
+        {"delete", "VOLUME@NAME", "Delete a snapshot", delete_snapshot,
+         .options = TAKES(YES) | TAKES(DEFERRED) | TAKES(JSON)},
+        {"diff", "VOLUME@OLD VOLUME@NEW", "List the ranges that changed between two snapshots",
+         diff_snapshots, .options = TAKES(JSON),
+         .details = "Offsets and lengths are in bytes. A range that was written, zeroed or trimmed "
+                    "counts as changed, even if its contents are the same."},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+}
