@@ -15,6 +15,8 @@ if(NOT MNL_FOUND)
     "Run 'tools/install-packages build' (Debian package: libmnl-dev).")
 endif()
 pkg_check_modules(CURL REQUIRED IMPORTED_TARGET libcurl>=7.77)
+pkg_check_modules(ZSTD REQUIRED IMPORTED_TARGET libzstd)
+pkg_check_modules(EXPAT REQUIRED IMPORTED_TARGET expat)
 find_package(Threads REQUIRED)
 
 # All but main.c, so that tests can link it.
@@ -24,6 +26,9 @@ add_library(qbd_tools STATIC
   admin/stream.c admin/recovery.c admin/survey.c
   attach/attach.c attach/attachment.c attach/disk_user.c attach/frontends.c attach/netlink.c
   attach/freeze.c attach/refresh.c qbd/detach.c manage/snapshot.c qbd/snapshot.c
+  backup/copy.c backup/create.c backup/digest.c backup/export.c backup/lock.c backup/manifest.c
+  backup/region.c backup/repo.c backup/restore.c backup/s3_xml.c backup/seal.c backup/survey.c
+  backup/target_dir.c backup/target_s3.c backup/task.c qbd/backup.c
   bench/histogram.c bench/journal.c bench/report.c bench/run.c bench/verify.c
   common/cli.c common/clock.c common/outcome.c common/process.c common/table.c
   local/components.c local/create.c local/dir.c local/launch.c local/local.c local/start.c
@@ -35,6 +40,7 @@ add_library(qbd_tools STATIC
   qbd/status.c qbd/trace.c qbd/volume.c qbd/setup.c
   setup/address.c setup/credentials.c setup/host.c setup/nodes.c setup/service.c setup/setup.c)
 target_link_libraries(qbd_tools PUBLIC qbd_health PkgConfig::JANSSON PkgConfig::SMARTCOLS
-  PkgConfig::MICROHTTPD PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL Threads::Threads m)
+  PkgConfig::MICROHTTPD PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL PkgConfig::ZSTD
+  PkgConfig::EXPAT Threads::Threads m)
 add_executable(qbd qbd/main.c)
 target_link_libraries(qbd PRIVATE qbd_tools)

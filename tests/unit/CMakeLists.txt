@@ -54,7 +54,7 @@ unit_tests(nbdserver admission snapshot_exports USES fronts PkgConfig::JANSSON)
 unit_tests(nbdserver service threads relay
   USES volume_harness nbd_harness PkgConfig::JANSSON)
 
-unit_tests(tools bench* histogram client disk_user USES qbd_tools)
+unit_tests(tools backup bench* histogram client disk_user USES qbd_tools)
 
 unit_tests(manager collector USES qbd_inventory qbd_sim)
 unit_tests(manager health inventory metrics USES health_rig)

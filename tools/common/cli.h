@@ -44,6 +44,7 @@ MUST_USE int file_remove_tree(const char *path);
 MUST_USE int file_sync_dir(const char *path);
 
 int command_attach(int argc, char **argv);
+int command_backup(int argc, char **argv);
 int command_bench(int argc, char **argv);
 int command_cluster(int argc, char **argv);
 int command_disk(int argc, char **argv);

@@ -26,6 +26,7 @@ static const struct subcommand subcommands[] = {
     {"attach", command_attach,
      "Attach a volume as a block device (/dev/nbdN) and keep it connected"},
     {"detach", command_detach, "Detach a block device"},
+    {"backup", command_backup, "Back up snapshots to a directory or to S3, and restore them"},
     {"schedule", command_schedule, "Take snapshots and backups regularly, and delete old ones"},
     {"disk", command_disk, "Add, list, drain and remove disks"},
     {"rebuild", command_rebuild, "Rebuild the replicas of a lost disk on other disks"},

@@ -1,0 +1,285 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The layers of a backup that need no cluster: maps, sealed objects, listings, locks and sweeps. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+#include <utime.h>
+
+#include "base/util/bits.h"
+#include "tools/backup/lock.h"
+#include "tools/backup/s3_xml.h"
+#include "tools/backup/survey.h"
+
+#define TEXT(s) (&(struct blob){(uint8_t *)(s), strlen(s)})
+
+static struct why why;
+
+/* ---- maps ---- */
+
+#define N_BLOCKS 8192u
+
+/* A volume, and the packs of its backups. The content of a block is the round of its last write. */
+static struct model {
+    uint32_t volume[N_BLOCKS];
+    uint32_t stored[2048][PACK_BLOCKS], n_stored;
+    struct digest_set present;
+    struct region_map map;
+} model;
+
+static uint32_t back_up(uint64_t *changed)
+{
+    uint64_t allocated[MAP_BLOCKS / 64] = {0};
+    struct pack p = {0};
+    for (uint32_t i = 0; i < N_BLOCKS; i++)
+        bit_assign(allocated, i, model.volume[i]);
+    uint32_t n_missing = region_map_inherit(&model.map, &model.present, allocated, changed);
+    for (uint32_t i = 0; i < N_BLOCKS; i++) {
+        if (bit_get(changed, i) && model.volume[i]) {
+            model.stored[model.n_stored][p.n_blocks] = model.volume[i];
+            p.place[p.n_blocks++] = i;
+        }
+        if (p.n_blocks == PACK_BLOCKS || (p.n_blocks > 0 && i == N_BLOCKS - 1)) {
+            p.name = digest_sha256(&model.n_stored, sizeof model.n_stored);
+            digest_set_put(&model.present, &p.name, ++model.n_stored);
+            region_map_add(&model.map, &p);
+            p.n_blocks = 0;
+        }
+    }
+    struct blob bytes = region_map_encode(&model.map);
+    region_map_clear(&model.map);
+    assert_true(region_map_decode(&bytes, N_BLOCKS, &model.map));
+    free(bytes.p);
+    return n_missing;
+}
+
+static void check_restore(void)
+{
+    uint32_t restored[N_BLOCKS] = {0};
+    uint64_t n_read = 0;
+    for (const struct pack *p = model.map.pack; p < model.map.pack + model.map.n_packs; p++) {
+        uint32_t number = digest_set_get(&model.present, &p->name);
+        assert_int_not_equal(number, 0);
+        n_read += p->n_blocks;
+        for (uint32_t i = 0; i < p->n_blocks; i++)
+            if (p->place[i] != PLACE_NONE)
+                restored[p->place[i]] = model.stored[number - 1][i];
+    }
+    assert_memory_equal(restored, model.volume, sizeof restored);
+    assert_true(n_read * BLOCK_SIZE <= 2 * region_map_data_bytes(&model.map));
+    assert_true(model.map.n_packs <= N_BLOCKS / 128 + 65);
+}
+
+static void a_long_chain_stays_right_and_compact(void **state)
+{
+    unsigned seed = 1;
+    for (uint32_t round = 1; round <= 400; round++) {
+        uint64_t changed[MAP_BLOCKS / 64] = {0};
+        for (uint32_t n = round == 1 ? 4 * N_BLOCKS : round < 200 ? 3 : 100; n > 0; n--) {
+            uint32_t i = (uint32_t)rand_r(&seed) % N_BLOCKS;
+            model.volume[i] = n % 10 ? round : 0;
+            bit_assign(changed, i, n % 20); /* Some holes are not reported as changes. */
+        }
+        if (round == 399) /* All objects are lost. */
+            digest_set_clear(&model.present);
+        assert_int_equal(back_up(changed) > 0, round == 399);
+        check_restore();
+    }
+    region_map_clear(&model.map);
+    digest_set_clear(&model.present);
+}
+
+/* ---- sealed objects ---- */
+
+static void damage_never_gives_other_content(void **state)
+{
+    struct seal_keys keys[3] = {0};
+    const struct blob *content = TEXT("some data, some data, some data");
+    struct blob got;
+    seal_keys_derive("one", 3, &keys[1]);
+    seal_keys_derive("two", 3, &keys[2]);
+    for (size_t k = 0; k < ARRAY_LEN(keys); k++) {
+        const struct seal_keys *key = &keys[k];
+        struct digest name = seal_name(key, SEAL_OBJECT, content);
+        struct digest other = seal_name(&keys[(k + 1) % 3], SEAL_OBJECT, content);
+        struct blob stored = seal(key, content);
+        assert_false(digest_equal(&name, &other));
+        assert_int_equal(memmem(stored.p, stored.len, "some data", 9) == NULL, key->is_keyed);
+        assert_null(unseal(key, SEAL_OBJECT, &name, &stored, content->len, &got));
+        free(got.p);
+        assert_non_null(unseal(key, SEAL_OBJECT, &name, &stored, content->len - 1, &got));
+        assert_non_null(unseal(key, SEAL_OBJECT, &other, &stored, 99, &got));
+        assert_non_null(unseal(&keys[(k + 1) % 3], SEAL_OBJECT, &other, &stored, 99, &got));
+        assert_true(!key->is_keyed || unseal(key, SEAL_MANIFEST, &name, &stored, 99, &got));
+        for (size_t i = 0; i < stored.len; i++) {
+            assert_non_null(unseal(key, SEAL_OBJECT, &name, &(struct blob){stored.p, i}, 99, &got));
+            stored.p[i] ^= 1;
+            if (!unseal(key, SEAL_OBJECT, &name, &stored, 99, &got)) {
+                assert_memory_equal(got.p, content->p, content->len);
+                free(got.p);
+            }
+            stored.p[i] ^= 1;
+        }
+        free(stored.p);
+    }
+}
+
+/* ---- listings ---- */
+
+static void note_entry(void *user, const struct target_entry *e)
+{
+    assert_string_equal(e->name, "a&b");
+    assert_int_equal(e->size_bytes, 12);
+    assert_int_equal(e->modified_s, 86401);
+    ++*(int *)user;
+}
+
+#define PAGE(body) "<ListBucketResult>" body "</ListBucketResult>"
+#define FILE_AT(key)                                                                    \
+    "<Contents><Key>" key "</Key><LastModified>1970-01-02T00:00:01.000Z</LastModified>" \
+    "<Size>12</Size></Contents>"
+#define LAST "<IsTruncated>false</IsTruncated>"
+
+static void a_doubtful_listing_is_refused(void **state)
+{
+    static const char *const bad[] = {
+        "",
+        "<html>" LAST "</html>",
+        "<ListBucketResult>" LAST,
+        PAGE(""),
+        PAGE("<IsTruncated>true</IsTruncated>"),
+        PAGE(LAST FILE_AT("elsewhere/x")),
+        PAGE(LAST "<Contents><Key>p/x</Key></Contents>"),
+        "<!DOCTYPE x [<!ENTITY e 'f'>]>" PAGE(LAST),
+    };
+    char token[S3_TEXT_BYTES];
+    int n = 0;
+    const char *good = PAGE("<IsTruncated>true</IsTruncated>" FILE_AT("p/a&amp;b")
+                                FILE_AT("p/deeper/c") "<NextContinuationToken>t="
+                                                      "</NextContinuationToken>");
+    assert_true(s3_xml_page(TEXT(good), "p/", note_entry, &n, token));
+    assert_string_equal(token, "t=");
+    for (size_t i = 0; i < ARRAY_LEN(bad); i++)
+        assert_false(s3_xml_page(TEXT(bad[i]), "p/", note_entry, &n, token));
+    assert_int_equal(n, 1);
+}
+
+/* ---- locks and sweeps ---- */
+
+static char dir[32];
+static struct repo repo;
+
+static int open_repo(void **state)
+{
+    snprintf(dir, sizeof dir, "backup-XXXXXX");
+    return mkdtemp(dir) ? repo_open(&repo, dir, NULL, true, &why) : -1;
+}
+
+static int remove_repo(void **state)
+{
+    repo_close(&repo);
+    return file_remove_tree(dir);
+}
+
+static const char *path_of(const char *key)
+{
+    static char path[256];
+    snprintf(path, sizeof path, "%s/%s", dir, key);
+    return path;
+}
+
+static void touch(const char *key, time_t age_s)
+{
+    time_t t = time(NULL) - age_s;
+    assert_int_equal(repo.target->ops->put(repo.target, key, TEXT(""), PUT_REPLACE, &why), 0);
+    assert_int_equal(utime(path_of(key), &(struct utimbuf){t, t}), 0);
+}
+
+static bool exists(const char *key)
+{
+    return access(path_of(key), F_OK) == 0;
+}
+
+static struct digest put_object(const struct blob *content)
+{
+    struct digest name = seal_name(&repo.keys, SEAL_OBJECT, content);
+    assert_int_equal(repo_put_object(&repo, &name, content, &(uint64_t){0}, &why), 0);
+    return name;
+}
+
+static int sweep(void)
+{
+    return survey_sweep(&repo, &(uint64_t){0}, &why);
+}
+
+static void a_sweep_respects_running_commands_only(void **state)
+{
+#define REMOTE "locks/write.0000000000000001.0000000000000002.3"
+    struct digest garbage = put_object(TEXT("garbage"));
+    struct lock lock;
+    touch(REMOTE, 0);
+    assert_int_equal(sweep(), -EBUSY);
+    touch(REMOTE, 10 * LOCK_EXPIRY_S);
+    touch(REMOTE ".alive", 0);
+    assert_int_equal(sweep(), -EBUSY);
+    touch(REMOTE ".alive", 2 * LOCK_EXPIRY_S);
+    assert_int_equal(lock_take(&lock, &repo, LOCK_WRITE, &why), 0);
+    assert_false(exists(REMOTE) || exists(REMOTE ".alive"));
+    assert_int_equal(sweep(), -EBUSY);
+    assert_int_equal(lock_confirm(&lock, &why), 0);
+    assert_true(exists(repo_object_key(&garbage).s));
+
+    /* A command that was stalled finds out that a sweep may have run. */
+    touch(lock.key, 2 * LOCK_EXPIRY_S);
+    assert_int_equal(sweep(), 0);
+    assert_false(exists(repo_object_key(&garbage).s));
+    assert_int_equal(lock_confirm(&lock, &why), -1);
+    lock_release(&lock);
+}
+
+static void a_sweep_removes_only_what_is_known_to_be_garbage(void **state)
+{
+#define UNFINISHED TARGET_UNFINISHED "00000000000000000000000000000001"
+    struct pack p = {.name = put_object(TEXT("needed")), .n_blocks = 1};
+    struct blob map = region_map_encode(&(struct region_map){&p, 1});
+    struct region_ref ref = {0, put_object(&map)};
+    struct backup b = {.manifest = {"c", "1", "db", "s", .size_bytes = BLOCK_SIZE, .region = &ref,
+                                    .n_regions = 1}};
+    assert_int_equal(repo_put_backup(&repo, &b, &why), 0);
+    touch(UNFINISHED, 0);
+    touch("objects/notes.txt", 0);
+
+    assert_int_equal(unlink(path_of(repo_object_key(&ref.map).s)), 0);
+    assert_int_equal(sweep(), -1);
+    assert_true(exists(repo_object_key(&p.name).s) && exists(UNFINISHED));
+
+    put_object(&map);
+    assert_int_equal(sweep(), 0);
+    assert_true(exists(repo_object_key(&p.name).s) && !exists(UNFINISHED));
+
+    assert_int_equal(repo_remove_backup(&repo, &b, &why), 0);
+    assert_int_equal(sweep(), 0);
+    assert_false(exists(repo_object_key(&p.name).s) || exists(repo_object_key(&ref.map).s));
+    assert_true(exists("objects/notes.txt"));
+    free(map.p);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_long_chain_stays_right_and_compact),
+        cmocka_unit_test(damage_never_gives_other_content),
+        cmocka_unit_test(a_doubtful_listing_is_refused),
+        cmocka_unit_test_setup_teardown(a_sweep_respects_running_commands_only, open_repo,
+                                        remove_repo),
+        cmocka_unit_test_setup_teardown(a_sweep_removes_only_what_is_known_to_be_garbage, open_repo,
+                                        remove_repo),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
