@@ -30,6 +30,7 @@ set(rows
   "cluster/kill_each           quick    nightly  -     30"
   "cluster/kill_all            quick    nightly  -     30"
   "cluster/rebuild             quick    -        -     50"
+  "cluster/backup              quick    nightly  -     15"
   "cluster/threads             full     nightly  full  30"
   "cluster/shards              full     nightly  full  30"
   "cluster/bench               full     nightly  -     30"

@@ -1,0 +1,159 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""A full and five incremental backups go to MinIO, and the cluster is destroyed. Each backup is
+restored into a new cluster, and also by a script that shares no code with qbd."""
+import http.client
+import http.server
+import json
+import os
+import re
+import shutil
+import socket
+import ssl
+import threading
+
+from backups import SIZE, SMALL, Volume, require_equal, script_image, volume_image
+from hosts import loopback_address, refused
+from qbdtest import QBD, SKIPPED, main, require, run, say, wait_until
+
+TARGET = "s3://bucket/some/prefix"
+USER, PASSWORD = "operator", "pass:word/+1"
+
+
+def start_minio(t):
+    address = loopback_address()
+    with socket.create_server((address, 0)) as s:
+        server = f"{address}:{s.getsockname()[1]}"
+    settings = dict(MINIO_ROOT_USER=USER, MINIO_ROOT_PASSWORD=PASSWORD, MINIO_SITE_REGION="eu-1")
+    settings |= dict(MINIO_BROWSER="off", MINIO_UPDATE="off", HOME=t.dir)
+    with open(t.path("minio.log"), "w") as log:
+        argv = ["minio", "server", "--address", server, t.path("minio")]
+        t.popen(argv, env=os.environ | settings, stdout=log, stderr=log)
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        del os.environ[name]
+    os.environ.update(AWS_ACCESS_KEY_ID=USER, AWS_SECRET_ACCESS_KEY=PASSWORD, AWS_REGION="eu-1")
+    os.environ.update(AWS_ENDPOINT_URL=f"http://{server}", no_proxy="*")
+    wait_until("MinIO runs", lambda: not s3("/bucket", "-XPUT", check=False).returncode, 60, 0.1)
+    return server
+
+
+def s3(path, *args, service="s3", **kw):
+    argv = ["curl", "-fsS", "--aws-sigv4", f"aws:amz:eu-1:{service}", "-u", f"{USER}:{PASSWORD}"]
+    return run([*argv, *args, os.environ["AWS_ENDPOINT_URL"] + path], **kw)
+
+
+class Proxy(http.server.BaseHTTPRequestHandler):
+    """Passes requests on to MinIO. It fails some, and cuts each listing into small pages."""
+
+    def relay(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        minio = http.client.HTTPConnection(self.server.minio)
+        token = re.search(r"continuation-token=page%2F(\d+)%3D&", self.path)
+        if token:  # MinIO does not know this token, and the signature covers it.
+            status, data = 200, self.server.listing
+        else:
+            minio.request(self.command, self.path, body, dict(self.headers))
+            reply = minio.getresponse()
+            status, data = reply.status, reply.read()
+        if "list-type" in self.path and "objects" in self.path:
+            self.server.listing = data
+            data = self.page(data, int(token[1]) if token else 0)
+        self.server.requests.append((self.command, self.path))
+        n = len(self.server.requests)
+        self.send_response(503 if n % 7 == 3 else status)
+        self.send_header("Content-Length", len(data))
+        self.end_headers()
+        self.wfile.write(data[: len(data) // 2] if n % 7 == 6 else data)
+
+    def page(self, listing, first):
+        rows = re.findall(rb"<Contents>.*?</Contents>", listing)
+        more = b"true" if first + 10 < len(rows) else b"false"
+        return b"<ListBucketResult><IsTruncated>%s</IsTruncated>%s%s</ListBucketResult>" % (
+            more,
+            b"<NextContinuationToken>page/%d=</NextContinuationToken>" % (first + 10),
+            b"".join(rows[first : first + 10]),
+        )
+
+    do_GET = do_PUT = do_DELETE = relay
+
+    def log_message(self, *args):
+        pass
+
+
+def start_proxy(t, minio):
+    """Returns the server, which speaks HTTPS, and the variables that lead to it."""
+    key, certificate = t.path("proxy-key.pem"), t.path("proxy.pem")
+    run(
+        ["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=proxy"]
+        + ["-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", certificate]
+    )
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Proxy)
+    server.socket = context.wrap_socket(server.socket, server_side=True)
+    server.minio, server.requests = minio, []
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    url = f"https://127.0.0.1:{server.server_port}"
+    return server, dict(AWS_ENDPOINT_URL_S3=url, AWS_CA_BUNDLE=certificate)
+
+
+def without_cluster(*args, check=False, **variables):
+    return run([QBD, "backup", *args], check=check, env=os.environ | variables)
+
+
+def credentials():
+    refused(without_cluster("list", TARGET, AWS_SECRET_ACCESS_KEY="x"), "SignatureDoesNotMatch")
+    refused(without_cluster("list", "s3://missing"), "create the bucket")
+    reply = s3("/", "-d", "Action=AssumeRole&Version=2011-06-15", service="sts").stdout
+    temporary = {
+        f"AWS_{variable}": re.search(f"<{tag}>(.*?)<", reply)[1]
+        for variable, tag in [
+            ("ACCESS_KEY_ID", "AccessKeyId"),
+            ("SECRET_ACCESS_KEY", "SecretAccessKey"),
+            ("SESSION_TOKEN", "SessionToken"),
+        ]
+    }
+    without_cluster("verify", TARGET, check=True, **temporary)
+
+
+def prune_over_a_bad_link(t, minio):
+    server, variables = start_proxy(t, minio)
+    refused(without_cluster("list", TARGET, **variables | {"AWS_CA_BUNDLE": ""}), "AWS_CA_BUNDLE")
+    result = without_cluster("prune", TARGET, "--keep=1", "-y", "--json", check=True, **variables)
+    require(json.loads(result.stdout)["freed_bytes"] > 0, result)
+    require(any("continuation-token" in path for _, path in server.requests), "there was one page")
+    again = without_cluster("prune", TARGET, "--keep=1", "--json", check=True)
+    require(json.loads(again.stdout)["freed_bytes"] == 0, f"a page was lost: {again}")
+    without_cluster("verify", TARGET, check=True)
+
+
+def scenario(t):
+    if not shutil.which("minio") or not shutil.which("curl"):
+        print("SKIP: minio or curl is not on the PATH; see tools/install-conda minio-server")
+        raise SystemExit(SKIPPED)
+    old, new, images = t.cluster("old"), t.cluster("new"), {}
+    minio = start_minio(t)
+    old.start(*SMALL)
+    volume = Volume(t, old.create("db", SIZE, "--replicas", 1))
+    for i in range(6):
+        changed = volume.change()
+        made = old.json("backup", "create", "db", TARGET)
+        require(i == 0 or (made["parent"] and made["read_bytes"] <= changed), made)
+        images[made["name"]] = dict(volume.image)
+    volume.nbd.shutdown()
+    old.end()
+    shutil.rmtree(old.dir)
+    say("the cluster is destroyed")
+
+    new.start(*SMALL)
+    require([b["name"] for b in new.json("backup", "list", TARGET)] == list(images), "the list")
+    for i, (name, image) in enumerate(images.items()):
+        new.tool("backup", "restore", TARGET, name, f"db{i}", "--replicas", 1)
+        require_equal(volume_image(new.uri_of(f"db{i}")), image, name)
+        require_equal(script_image(t, TARGET, name), image, f"{name} by the script")
+    say("all backups are equal")
+    credentials()
+    prune_over_a_bad_link(t, minio)
+
+
+main(scenario)
