@@ -28,7 +28,7 @@ static void must(bool ok)
 
 static struct digest derive(const void *secret, size_t len, const char *info)
 {
-    struct digest key;
+    struct digest key = {0};
     size_t key_len = sizeof key;
     EVP_PKEY_CTX *c = EVP_PKEY_CTX_new_id(EVP_PKEY_HKDF, NULL);
     must(c && EVP_PKEY_derive_init(c) > 0 && EVP_PKEY_CTX_set_hkdf_md(c, EVP_sha256()) > 0 &&

@@ -202,15 +202,15 @@ static int perform(struct s3 *s, struct request *r, struct why *why)
             s->has_answered = true;
         if (r->status / 100 == 2)
             return 0;
-        if (task_check(why) < 0)
-            return -1;
         if (!until_ms)
             until_ms = now_ms() + (s->has_answered ? PATIENCE_MS : FIRST_PATIENCE_MS);
-        if (!may_pass(r) || now_ms() >= until_ms)
+        if (!may_pass(r) || now_ms() >= until_ms || task_sleep(pause_ms, why) < 0)
             break;
-        if (task_sleep(pause_ms, why) < 0)
-            return -1;
     }
+    if (may_pass(r)) /* The cleanup must not wait for the same outage again. */
+        s->has_answered = false;
+    if (task_check(why) < 0)
+        return -1;
     char status[96] = "";
     if (r->status)
         snprintf(status, sizeof status, "HTTP %ld %s: ", r->status, r->error.code);
