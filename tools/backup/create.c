@@ -8,6 +8,7 @@
 
 #include <time.h>
 
+#include "base/proto/table.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
@@ -91,11 +92,12 @@ static int take_snapshot(struct creation *c, struct why *why)
     char date[20], name[NAME_MAX_BYTES];
     struct tm tm;
     strftime(date, sizeof date, "%Y%m%d-%H%M%S", gmtime_r(&(time_t){time(NULL)}, &tm));
-    snprintf(name, sizeof name, "backup-%s-%.4s", date, HEX(c->lock.token).s);
+    snprintf(name, sizeof name, BACKUP_SNAPSHOT_PREFIX "%s-%.4s", date, HEX(c->lock.token).s);
     memcpy(&c->m->snapshot_id, &(struct own_id){c->repo.id, c->lock.token}, sizeof(struct uuid));
     json_t *snapshot =
         snapshot_take(c->cluster, c->m->volume_id, name, &c->m->snapshot_id, c->rq->freeze, why);
     c->may_own_snapshot = snapshot || strcmp(c->cluster->api.code, "outcome_unknown") == 0;
+    json_array_extend(c->result->warnings, json_object_get(snapshot, "warnings"));
     return note_snapshot(c, snapshot, why);
 }
 
