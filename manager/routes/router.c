@@ -35,7 +35,7 @@ static const struct api_route builtin[] = {
     {"GET", "/v1/volumes/{}/snapshots", API_VIEWER, false, route_get_snapshots},
     {"POST", "/v1/volumes/{}/snapshots", API_CLIENT, false, route_create_snapshot},
     {"GET", "/v1/volumes/{}/snapshots/{}", API_VIEWER, false, route_get_snapshots},
-    {"DELETE", "/v1/volumes/{}/snapshots/{}", API_OPERATOR, false, route_delete_snapshot},
+    {"DELETE", "/v1/volumes/{}/snapshots/{}", API_CLIENT, false, route_delete_snapshot},
     {"GET", "/v1/volumes/{}/snapshots/{}/changes", API_VIEWER, false, route_get_changes},
     {"GET", "/v1/snapshots", API_VIEWER, false, route_list_snapshots},
     {"GET", "/v1/disks", API_VIEWER, false, route_list_disks},

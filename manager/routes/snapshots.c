@@ -84,6 +84,11 @@ static int check_fill(struct change *c)
     return 0;
 }
 
+static bool may_snapshot(const struct api_request *rq, const struct label *label)
+{
+    return rq->role >= API_OPERATOR || (rq->host && strcmp(label->attached_to, rq->host) == 0);
+}
+
 static int take(struct change *c, struct membership *m)
 {
     struct taking *s = c->user;
@@ -91,7 +96,7 @@ static int take(struct change *c, struct membership *m)
     const struct snapshot_row *row = table_find_id(c->group->table, &s->wanted.id);
     if (!label_is_visible(&m->label))
         return -EIDRM;
-    if (rq->role < API_OPERATOR && !(rq->host && strcmp(m->label.attached_to, rq->host) == 0))
+    if (!may_snapshot(rq, &m->label))
         return change_refuse(c, -EACCES,
                              "a client host may take a snapshot only of a volume that is attached "
                              "exclusively to it; run the command on a host with disks");
@@ -163,6 +168,13 @@ static int delete_row(struct change *c, struct membership *m)
     d->deferred = row && row->state == SNAPSHOT_HIDDEN;
     if (err < 0)
         return was_found ? 0 : err;
+    bool is_of_backup =
+        row->state == SNAPSHOT_BOOKMARK ||
+        strncmp(row->name, BACKUP_SNAPSHOT_PREFIX, strlen(BACKUP_SNAPSHOT_PREFIX)) == 0;
+    if (rq->role < API_OPERATOR && !(is_of_backup && may_snapshot(rq, &m->label)))
+        return change_refuse(c, -EACCES,
+                             "a client host may delete only the snapshots that qbd backup takes of "
+                             "its attached volumes; run the command on a host with disks");
     if (row->name[0])
         TEXT_SET(d->name, row->name);
     if ((row->state == SNAPSHOT_BOOKMARK && bookmark) || clones_release_first(c, row))

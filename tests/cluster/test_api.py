@@ -11,7 +11,7 @@ from hosts import Api, Host, next_token
 from qbdtest import QBD, SCALE, main, require, run, wait_until
 
 PUBLIC = ("/v1/openapi.json", "/v1/authority", "/v1/join")
-FOR_CLIENTS = ("/attachment", "/certificate", "/snapshots")
+FOR_CLIENTS = ("/attachment", "/certificate", "/snapshots", "/snapshots/1024")
 
 
 def operations(api):
@@ -45,7 +45,11 @@ def roles(t, a, client):
     guest.expect(200, "POST", snapshots, {"name": "s", "id": "1" * 32})
     guest.expect(409, "POST", snapshots, {"name": "s"}, "name_taken")
     guest.expect(403, "DELETE", f"{snapshots}/s")
+    made = client.json("backup", "create", "db", f"{client.dir}-backups")
+    require(made["warnings"] == [], f"a client cannot clean up after its backup: {made}")
+    guest.expect(201, "POST", snapshots, {"name": "backup-1"})
     guest.expect(200, "DELETE", attachment)
+    guest.expect(403, "DELETE", f"{snapshots}/backup-1")
 
     found = run(["grep", "-rlF", token["token"], a.dir, f"{a.disk()}/wal"], check=False).stdout
     require(not found, f"the secret is in {found}")

@@ -8,7 +8,6 @@
 
 #include <time.h>
 
-#include "base/proto/table.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"

@@ -172,9 +172,12 @@ static int find_verb(int argc, char **argv)
 static void print_verbs(const char *noun, const struct verb *verbs, size_t n)
 {
     printf("Usage: %s VERB [ARGUMENT...] [OPTION...]\n\n", noun);
+    uint64_t width = 24;
     for (size_t i = 0; i < n; i++)
-        printf("  %s %-*s %s\n", verbs[i].name, 24 - (int)strlen(verbs[i].name), verbs[i].arguments,
-               verbs[i].summary);
+        width = max_u64(width, strlen(verbs[i].name) + strlen(verbs[i].arguments));
+    for (size_t i = 0; i < n; i++)
+        printf("  %s %-*s %s\n", verbs[i].name, (int)(width - strlen(verbs[i].name)),
+               verbs[i].arguments, verbs[i].summary);
     printf("\nRun %s VERB --help for the options of a verb.\n", noun);
 }
 

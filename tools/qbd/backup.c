@@ -12,6 +12,7 @@
 #include "tools/backup/task.h"
 #include "tools/common/outcome.h"
 #include "tools/manage/output.h"
+#include "tools/manage/snapshot.h"
 
 #define PROBLEMS_SHOWN 20u
 
@@ -86,16 +87,15 @@ static int print_created(struct invocation *in, const struct backup_result *r)
 
 static int create(struct invocation *in)
 {
-    char text[2 * NAME_MAX_BYTES + 1], *snapshot = text;
+    struct snapshot_name name = {0};
     struct backup_result result = {0};
     size_t i;
     json_t *warning;
-    TEXT_SET(text, in->argument[0]);
-    const char *volume = strsep(&snapshot, "@");
-    if (!name_is_valid(volume) || (snapshot && !name_is_valid(snapshot)))
-        verb_misused(in, "\"%.130s\" is not VOLUME or VOLUME@NAME: " NAME_RULE, in->argument[0]);
-    struct backup_request rq = {.volume = volume,
-                                .snapshot = snapshot,
+    TEXT_SET(name.volume, in->argument[0]);
+    if (!name_is_valid(in->argument[0]))
+        name = snapshot_argument(in, in->argument[0]);
+    struct backup_request rq = {.volume = name.volume,
+                                .snapshot = name.snapshot[0] ? name.snapshot : NULL,
                                 .target = in->argument[1],
                                 .key_file = in->option[VERB_KEY_FILE],
                                 .freeze = !in->option[VERB_NO_FREEZE],
