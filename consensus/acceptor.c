@@ -453,6 +453,28 @@ static void on_msg(struct acceptor *a, struct acceptor_effects *fx, const struct
     }
 }
 
+/* ---- recovery by an operator ---- */
+
+/* Catch-up stores entries without a promise, so the log may have a higher ballot than `promised`.
+ */
+static uint64_t highest_round(const struct acceptor *a)
+{
+    return max_u64(a->promised.round, paxos_log_last(&a->log).e.round);
+}
+
+/* A restart forgets the commit slot, but the entry of a recovery is committed as soon as it exists.
+ * A proposer must never see it as a change that the old voters have to accept. */
+static void resume_recovery(struct acceptor *a)
+{
+    if (!a->has_uncommitted || a->uncommitted.label.recoveries == a->committed.label.recoveries ||
+        !membership_has_voter(&a->uncommitted, &a->identity))
+        return;
+    MARK("acceptor: a restart finishes a recovery");
+    a->commit = max_u64(a->commit, min_u64(a->uncommitted.slot, a->durable));
+    acceptor_set_committed(a, &a->uncommitted);
+    a->has_uncommitted = false;
+}
+
 /* ---- public functions ---- */
 
 void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
@@ -486,7 +508,8 @@ void acceptor_step(struct acceptor *a, const struct acceptor_event *ev,
         acceptor_on_resync_start(a, effects, ev);
         break;
     case ACCEPTOR_RECOVER:
-        raise_promised(a, &ev->ballot);
+        raise_promised(a,
+                       &(struct ballot){.round = highest_round(a) + 1, .proposer = ev->proposer});
         persist_promise(a, effects);
         acceptor_on_recover(a, effects, ev);
         break;
@@ -573,7 +596,7 @@ const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
                "the lease has run out";
     if (a->log.n == RUNS_MAX || !acceptor_has_room(a))
         return "its log is busy: try again";
-    return NULL;
+    return highest_round(a) < BALLOT_ROUND_MAX ? NULL : "it has used up all ballots";
 }
 
 bool acceptor_has_room(const struct acceptor *a)
@@ -620,6 +643,7 @@ void acceptor_init(struct acceptor *a, const struct acceptor_state *s, acceptor_
         acceptor_set_committed(a, &a->uncommitted);
         a->has_uncommitted = false;
     }
+    resume_recovery(a);
     a->stream = a->refused_link = ACCEPTOR_NO_LINK;
     /* A8: a proposer that had a lease when this process died may still rely on it. */
     if (s->restarted && a->promised.round > 0)

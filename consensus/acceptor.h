@@ -148,8 +148,8 @@ enum acceptor_event_type {
     /* An operator's last resort (docs/internals/resync.md#10-recovery). The local log, up to its
      * first LOST entry, becomes the group's log, and this replica becomes the only voter.
      * entries[0] is an ENTRY_MEMBER with only this voter, the new token and the new count of
-     * recoveries. The acceptor sets its slot, e, size and the rest of its label. `ballot` must be
-     * above `promised`, and acceptor_may_recover() must have returned NULL. */
+     * recoveries. The acceptor sets its slot, e, size and the rest of its label. The new ballot
+     * belongs to `proposer`. acceptor_may_recover() must have returned NULL. */
     ACCEPTOR_RECOVER,
     /* The resync is durably complete. The replica counts from now on and tells the proposer. */
     ACCEPTOR_COMPLETE,
@@ -165,7 +165,7 @@ struct acceptor_event {
     /* For CAUGHT_UP. `from` is the local commit position at the time of the request. */
     struct log_pos from, through;
     struct log_pos to;    /* for RESYNC_START */
-    struct ballot ballot; /* for RECOVER */
+    struct uuid proposer; /* for RECOVER */
     const struct membership *membership;
     struct entry *const *entries;
     uint32_t n_entries;

@@ -432,7 +432,7 @@ void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx,
     if (a->n_lost > 0)
         cut(a, fx, a->lost[0]); /* Discard the unrecoverable values and all entries after them. */
     e->slot = paxos_log_last(&a->log).slot + 1;
-    e->e = ev->ballot;
+    e->e = a->promised;
     if (a->committed.slot >= e->slot)
         a->committed.slot = e->slot - 1; /* the membership's entry was truncated too */
     const struct membership *last = &a->memberships[a->has_uncommitted];

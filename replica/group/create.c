@@ -111,7 +111,7 @@ static const char *refuse_recovery(const struct replica_group *g, const struct u
         return why;
     if (m->u.recover.recoveries <= g->acceptor.committed.label.recoveries)
         return "it was recovered in the meantime";
-    if (uuid_is_zero(&m->ballot.proposer) || g->acceptor.promised.round >= BALLOT_ROUND_MAX)
+    if (uuid_is_zero(&m->ballot.proposer))
         return "the request has no usable ballot";
     return store_has_room(g->replica->store) ? NULL : "its log is full; try again";
 }
@@ -129,10 +129,7 @@ static void recover(struct replica_group *g, const struct msg *m)
         io_random(r->reactor, &alone->label.token, sizeof alone->label.token);
     uint64_t was = paxos_log_last(&g->acceptor.log).slot, lost = g->acceptor.n_lost;
     struct acceptor_event ev = {
-        .type = ACCEPTOR_RECOVER,
-        .entries = &e,
-        .n_entries = 1,
-        .ballot = {.round = g->acceptor.promised.round + 1, .proposer = m->ballot.proposer}};
+        .type = ACCEPTOR_RECOVER, .entries = &e, .n_entries = 1, .proposer = m->ballot.proposer};
     replica_step(g, &ev);
     /* The entries that the member was missing no longer belong to the group's log. */
     g->catchup.target = (struct log_pos){0};

@@ -19,12 +19,13 @@ static void survivor(struct rig *r, struct acceptor_state s)
     begin(r, &s);
 }
 
-static void recover(struct rig *r, struct ballot b)
+static void recover(struct rig *r)
 {
     struct entry *e = member(r, 0, A(0), 1);
     e->u[0].membership.voter[0] = r->identity;
-    step(r, (struct acceptor_event){
-                .type = ACCEPTOR_RECOVER, .entries = &e, .n_entries = 1, .ballot = b});
+    step(r,
+         (struct acceptor_event){
+             .type = ACCEPTOR_RECOVER, .entries = &e, .n_entries = 1, .proposer = B(1).proposer});
 }
 
 static bool refused_for(const struct rig *r, const char *what)
@@ -40,7 +41,7 @@ static void test_a_survivor_is_made_the_group(void **state)
 {
     struct rig *r = *state;
     survivor(r, (struct acceptor_state){.n_lost = 1, .lost = (uint64_t[]){4}, .commit = 2});
-    recover(r, B(2));
+    recover(r);
     assert_int_equal(find(r, ACCEPTOR_CUT)->slot, 4); /* its value is nowhere, and 5 stood on it */
     assert_int_equal(find(r, ACCEPTOR_APPEND)->slot, 4);
     assert_int_equal(count(r, ACCEPTOR_PROMISE), 1);
@@ -64,7 +65,7 @@ static void test_a_survivor_without_rot_keeps_all_it_has(void **state)
 {
     struct rig *r = *state;
     survivor(r, (struct acceptor_state){.commit = 2});
-    recover(r, B(2));
+    recover(r);
     assert_null(find(r, ACCEPTOR_CUT));
     assert_int_equal(find(r, ACCEPTOR_APPEND)->slot, 6);
     assert_int_equal(find(r, ACCEPTOR_COMMIT)->slot, 5);
@@ -90,7 +91,7 @@ static void test_a_lone_voter_takes_back_a_change_under_way(void **state)
                           .slot = 3, .n_voters = 2, .size_blocks = 80, .voter = {r->identity, two}};
     survivor(r, (struct acceptor_state){.committed = alone, .uncommitted = &both, .commit = 2});
     assert_null(acceptor_may_recover(&r->a, r->now));
-    recover(r, B(2));
+    recover(r);
     assert_non_null(find(r, ACCEPTOR_MEMBERSHIP));
     all_durable(r);
     assert_int_equal(r->a.committed.slot, 6);
@@ -110,7 +111,7 @@ static void test_a_complete_learner_is_made_the_group(void **state)
                     .committed = {.slot = 3, .n_voters = 1, .size_blocks = 70, .voter = {two}},
                     .commit = 4});
     assert_null(acceptor_may_recover(&r->a, r->now));
-    recover(r, B(2));
+    recover(r);
     all_durable(r);
     assert_int_equal(r->a.committed.slot, 6);
     assert_int_equal(r->a.committed.n_voters, 1);
@@ -167,12 +168,48 @@ static void test_a_committed_membership_is_cut_as_well(void **state)
                                         .commit = 1,
                                         .committed = first,
                                         .uncommitted = &second});
-    recover(r, B(2));
+    recover(r);
     all_durable(r);
     assert_int_equal(r->a.committed.slot, 2);
     assert_int_equal(r->a.committed.n_voters, 1);
     assert_int_equal(r->a.committed.size_blocks, 70);
     assert_true(refused_for(r, "only voter already"));
+}
+
+/* Catch-up has stored the entries of a session that this replica never promised. */
+static void test_the_new_ballot_exceeds_that_of_the_log(void **state)
+{
+    struct rig *r = *state;
+    struct paxos_log log = {.n = 2, .cap = 2, .run = (struct run[]){{A(1), 1, 3}, {A(7), 4, 5}}};
+    survivor(r, (struct acceptor_state){.log = &log, .commit = 2});
+    recover(r);
+    assert_true(holds(r, 6, B(8)));
+    assert_true(paxos_log_valid(&r->a.log));
+}
+
+/* The entry is durable, but the crash came before its commit was recorded. */
+static void test_a_restart_finishes_a_recovery(void **state)
+{
+    struct rig *r = *state;
+    struct membership alone = {
+        .slot = 5, .n_voters = 1, .voter = {r->identity}, .label.recoveries = 1};
+    survivor(r, (struct acceptor_state){.uncommitted = &alone, .commit = 2});
+    r->now += LEASE;
+    prepare(r, B(3), 0);
+    assert_int_equal(find(r, ACCEPTOR_COMMIT)->slot, 5);
+    const struct msg *p = &sent(r, MSG_PROMISE)->msg;
+    assert_int_equal(p->u.promise.n_memberships, 1);
+    assert_int_equal(p->u.promise.memberships[0].label.recoveries, 1);
+
+    survivor(r, (struct acceptor_state){
+                    .uncommitted = &alone, .commit = 2, .n_lost = 1, .lost = (uint64_t[]){4}});
+    assert_int_equal(r->a.commit, 3);
+
+    /* A quarantined member has not recorded the new identity that the entry lists. */
+    alone.voter[0] = two;
+    survivor(r, (struct acceptor_state){.uncommitted = &alone, .commit = 2});
+    assert_int_equal(r->a.commit, 2);
+    assert_null(acceptor_may_recover(&r->a, r->now));
 }
 
 /* ---- when it is refused ---- */
@@ -256,6 +293,8 @@ int main(void)
         T(test_a_committed_membership_is_cut_as_well),
         T(test_a_rollback_goes_on_in_the_shorter_log),
         T(test_a_rollback_ends_if_its_snapshot_is_cut),
+        T(test_the_new_ballot_exceeds_that_of_the_log),
+        T(test_a_restart_finishes_a_recovery),
         T(test_who_has_nothing_to_say_is_not_recovered),
         T(test_not_while_somebody_may_hold_a_lease),
         T(test_not_while_a_table_is_full),
