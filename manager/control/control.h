@@ -116,6 +116,12 @@ struct manager {
     struct inventory *inventory;
     struct collector *collector;
     struct term term;
+    /* The catalog that was opened last. If it was ever rebuilt or recovered, it may lack the
+     * records of volumes that were reported before complete_since_ns. */
+    struct {
+        uint64_t group, complete_since_ns;
+        uint32_t recoveries;
+    } last_catalog;
     struct timer timer, plan_timer;
     uint64_t ticked_ns;
     struct error_filter errors;

@@ -6,7 +6,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
-#include "manager/control/control.h"
+#include "manager/control/rules.h"
 #include "nbdserver/volume/volume.h"
 
 #define CATALOG_RETAIN_BYTES (4u << 20)
@@ -80,9 +80,17 @@ void leader_free(struct manager *m)
 
 /* ---- the start of a term ---- */
 
+static bool is_stale(void *user, const struct inventory_member *member)
+{
+    bool stale = rule_row_may_be_outdated(user, member);
+    MARK_IF(stale, "manager: a new leader forgets a row of a silent disk");
+    return stale;
+}
+
 static void on_disks_polled(void *user)
 {
     struct manager *m = user;
+    collector_forget_silent(m->collector, is_stale, m);
     m->term.leading = true;
     m->term.started_ns = manager_now(m);
     tracked_groups_load(m);
@@ -138,6 +146,11 @@ static void open_catalog(struct manager *m, const struct inventory_group *g)
     m->term.group = g->id;
     m->term.generation = g->membership.label.generation;
     m->term.recoveries = g->membership.label.recoveries;
+    if ((m->term.generation > 1 || m->term.recoveries) &&
+        (m->last_catalog.group != g->id || m->last_catalog.recoveries != m->term.recoveries))
+        m->last_catalog.complete_since_ns = manager_now(m);
+    m->last_catalog.group = g->id;
+    m->last_catalog.recoveries = m->term.recoveries;
 }
 
 /* M2: returns the newest catalog, or NULL if the address book knows of a still newer one. */

@@ -120,7 +120,8 @@ static void reconcile_record(struct tracked *t, const struct inventory_group *g)
     enum record_state record = group_record_state(t);
     uint8_t state = t->membership.label.state;
     bool majority = rule_has_majority(t, 0);
-    t->orphan = g && record == RECORD_NONE && !majority && state != LABEL_DELETED;
+    bool unfinished = record == RECORD_CREATING && state == LABEL_CREATING;
+    t->orphan = g && (record == RECORD_NONE || unfinished) && !majority && state != LABEL_DELETED;
 
     if (record == RECORD_DELETED) {
         if (rule_group_has_vanished(t) && !group_recorded_origin(t))
@@ -137,7 +138,8 @@ static void reconcile_record(struct tracked *t, const struct inventory_group *g)
             follow_live_label(t, g);
     } else if (majority) {
         delete_unfinished(t);
-    } else if (record == RECORD_CREATING && rule_creation_has_failed(t)) {
+    } else if (record == RECORD_CREATING &&
+               (rule_creation_has_failed(t) || rule_creation_has_no_data(t))) {
         MARK("manager: the record of a failed creation is removed");
         group_delete_record(t);
     } else {

@@ -59,6 +59,13 @@ bool rule_group_has_vanished(const struct tracked *t)
     return !group_reports(t) && rule_all_disks_reported(t);
 }
 
+bool rule_row_may_be_outdated(const struct manager *m, const struct inventory_member *member)
+{
+    return !(member->row.membership.label.flags & LABEL_CATALOG) &&
+           !catalog_get(m->term.catalog, "volume", group_key(member->row.group).text) &&
+           member->shard->listed_ns >= m->last_catalog.complete_since_ns;
+}
+
 bool rule_may_have_last_copy(const struct tracked *t, const struct inventory_node *disk)
 {
     const struct inventory_group *g = group_reports(t);
@@ -67,6 +74,8 @@ bool rule_may_have_last_copy(const struct tracked *t, const struct inventory_nod
     if (t->membership.n_voters == 0)
         return group_is_missing(t) &&
                (!disk->up || (inventory_disk_summary(disk).flags & SHARD_STORAGE_LOST));
+    if (rule_creation_has_no_data(t))
+        return false;
     bool is_there = group_lists_disk(t, &disk->node.identity);
     for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
         is_there |= m->disk == disk;
@@ -95,6 +104,21 @@ bool rule_creation_has_failed(const struct tracked *t)
         n_absent += rule_member_is_absent(t, &member);
     }
     return n - n_absent <= n / 2;
+}
+
+/* A removed disk proves nothing here, because its member may have had the label live. */
+bool rule_creation_has_no_data(const struct tracked *t)
+{
+    unsigned n_without = count_voters(t, MEMBER_UNUSED, NULL);
+    if (t->n_jobs || t->membership.label.state != LABEL_CREATING ||
+        group_record_state(t) == RECORD_LIVE)
+        return false;
+    for (unsigned i = 0; i < t->membership.n_voters; i++) {
+        const struct uuid *voter = &t->membership.voter[i];
+        n_without += rule_member_is_absent(t, voter) &&
+                     !inventory_is_removed(inventory_find_node(t->manager->inventory, voter));
+    }
+    return n_without >= membership_majority(&t->membership);
 }
 
 /* M9. The label alone would suffice. Waiting for the tombstone ensures that the deletion is still

@@ -22,8 +22,14 @@ bool rule_creation_has_failed(const struct tracked *t);
 bool rule_volume_is_deleted(const struct tracked *t);
 /* Returns true if every disk has listed its members since the group last changed. */
 bool rule_all_disks_reported(const struct tracked *t);
+/* M12: returns true if a majority of a new volume's voters is absent or unused. The volume has then
+ * not been live, whatever the members on silent disks have stored. */
+bool rule_creation_has_no_data(const struct tracked *t);
 /* M14: returns true if every disk has reported that it has no member of the group. */
 bool rule_group_has_vanished(const struct tracked *t);
+/* M14: returns true if an earlier leader may have dropped this member of a silent disk, and has
+ * then removed the tombstone. */
+bool rule_row_may_be_outdated(const struct manager *m, const struct inventory_member *member);
 /* Returns true if the group has no majority, and the disk has or may have some of its data. That
  * includes an orphan, a quarantined member, and a volume that no disk has reported. */
 bool rule_may_have_last_copy(const struct tracked *t, const struct inventory_node *disk);

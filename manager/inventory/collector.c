@@ -229,6 +229,23 @@ void collector_poll_members(struct collector *c, const struct membership *m)
         collector_poll(c, &m->learner[i]);
 }
 
+void collector_forget_silent(struct collector *c,
+                             bool (*is_stale)(void *user, const struct inventory_member *m),
+                             void *user)
+{
+    for (uint32_t i = 0; i < c->n_pollers; i++) {
+        struct poller *p = c->pollers[i];
+        struct inventory_shard *s = &p->node->shard[p->shard];
+        if (s->up || !inventory_forget_rows(c->inventory, s, is_stale, user))
+            continue;
+        /* The request in flight has the old cursor, so its reply would lack the unchanged rows. */
+        if (p->busy)
+            rpc_cancel(c->rpc, p);
+        p->busy = false;
+        poller_poll(p);
+    }
+}
+
 void collector_seed_stamp(struct collector *c, const struct uuid *disk, uint32_t shard,
                           const struct stamp *stamp)
 {

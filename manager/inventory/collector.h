@@ -28,6 +28,12 @@ void collector_poll(struct collector *c, const struct uuid *identity);
 /* Polls the disks of all voters and learners at once. */
 void collector_poll_members(struct collector *c, const struct membership *m);
 
+/* Forgets those rows of silent shards for which `is_stale` returns true. Such a shard lists all its
+ * rows again when it answers, and no member counts as absent from it until then. */
+void collector_forget_silent(struct collector *c,
+                             bool (*is_stale)(void *user, const struct inventory_member *m),
+                             void *user);
+
 enum collector_depth {
     COLLECT_ROWS,    /* Only the disks' rows. It does not wait for disks that hang. */
     COLLECT_HEALTH,  /* All that manager/health/health.h needs, including the texts of problems. */

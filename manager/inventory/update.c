@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Enters the daemons' replies into an inventory: see update.h.
  *
- * Invariant: a row is forgotten only if its disk says so, omits it from a complete listing, or is
- * removed from the cluster. Silence never makes a member look absent. */
+ * Invariant: a row is forgotten only if its disk says so, omits it from a complete listing, is
+ * removed from the cluster, or must list its rows anew. Silence never makes a member look absent.
+ */
 #include "manager/inventory/update.h"
 
 #include "base/util/json.h"
@@ -58,6 +59,23 @@ static void forget_shards(struct inventory *inv, struct inventory_node *n, uint3
         n->shard[i].listing++;
         forget_unlisted(inv, &n->shard[i]);
     }
+}
+
+bool inventory_forget_rows(struct inventory *inv, struct inventory_shard *s,
+                           bool (*is_stale)(void *user, const struct inventory_member *m),
+                           void *user)
+{
+    bool forgot = false;
+    list_for_each_safe(l, &s->members) {
+        struct inventory_member *m = container_of(l, struct inventory_member, shard_link);
+        if (is_stale(user, m)) {
+            inventory_remove_member(inv, m);
+            forgot = true;
+        }
+    }
+    if (forgot)
+        s->epoch = s->cursor = s->listed_ns = 0;
+    return forgot;
 }
 
 /* ---- the book ---- */

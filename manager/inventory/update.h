@@ -17,6 +17,11 @@ void inventory_take_answer(struct inventory *inv, struct inventory_node *n, uint
 /* Notes that a poll has failed. `shard` is 0 unless the node is a disk. */
 void inventory_take_failure(struct inventory *inv, struct inventory_node *n, uint32_t shard,
                             int error, const char *why);
+/* Forgets a shard's rows for which `is_stale` returns true. If there was one, it resets the shard's
+ * epoch and cursor, and returns true. */
+bool inventory_forget_rows(struct inventory *inv, struct inventory_shard *s,
+                           bool (*is_stale)(void *user, const struct inventory_member *m),
+                           void *user);
 /* Notes which silent disks a holder still hears. It visits all groups if a disk is silent. */
 void inventory_take_holders(struct inventory *inv, uint64_t now_ns);
 

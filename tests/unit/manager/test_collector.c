@@ -174,6 +174,28 @@ static void only_a_complete_listing_proves_absence(void **state)
     assert_true(inventory_listed_ns(disk()) > listed_ns);
 }
 
+static bool is_any_row(void *user, const struct inventory_member *m)
+{
+    return true;
+}
+
+static void forgotten_rows_return_with_their_disk(void **state)
+{
+    collector_forget_silent(t.collector, is_any_row, NULL);
+    assert_int_equal(t.inventory->n_groups, SHARDS * ROWS);
+    sim_pause(t.disk);
+    sim_run_for(t.world, 5 * NS_PER_S);
+    collector_poll(t.collector, &disk_node.identity);
+    sim_run_for(t.world, NS_PER_MS);
+    collector_forget_silent(t.collector, is_any_row, NULL);
+    assert_int_equal(t.inventory->n_groups, 0);
+    assert_int_equal(inventory_listed_ns(disk()), 0);
+    sim_resume(t.disk);
+    sim_run_for(t.world, 5 * NS_PER_S);
+    assert_true(disk()->up);
+    assert_int_equal(t.inventory->n_groups, SHARDS * ROWS);
+}
+
 static void a_listing_has_the_time_of_its_request(void **state)
 {
     sim_pause(t.disk);
@@ -248,6 +270,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(an_idle_shard_costs_one_empty_poll_a_second, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(only_a_complete_listing_proves_absence, setup, teardown),
+        cmocka_unit_test_setup_teardown(forgotten_rows_return_with_their_disk, setup, teardown),
         cmocka_unit_test_setup_teardown(a_listing_has_the_time_of_its_request, setup, teardown),
         cmocka_unit_test_setup_teardown(a_refresh_shows_the_present_in_bounded_time, setup,
                                         teardown),

@@ -119,6 +119,26 @@ static void silence_does_not_prove_a_failed_creation(void **state)
     assert_int_equal(verdict(0), KEEP);
 }
 
+static void a_volume_that_was_never_live_has_no_last_copy(void **state)
+{
+    struct membership m = rig_row(0).membership;
+    m.label.state = LABEL_CREATING;
+    report(1, m, 0, MEMBER_DROPPED);
+    report(2, m, 0, MEMBER_DROPPED);
+    report(0, m, 0, MEMBER_UNUSED);
+    rig_fail(2);
+    group.settled_ns = rig.in.now_ns++;
+    group.orphan = true;
+    assert_int_equal(verdict(0), KEEP);
+    assert_true(rule_may_have_last_copy(&group, rig_disk(2)));
+    rig_report(1, NULL);
+    assert_false(rule_may_have_last_copy(&group, rig_disk(2)));
+    assert_int_equal(verdict(0), KEEP);
+    /* This member and the silent one may have chosen the label live. */
+    report(0, m, 0, MEMBER_CHANGING);
+    assert_true(rule_may_have_last_copy(&group, rig_disk(2)));
+}
+
 static void a_tombstone_counts_when_durable_and_waits_for_all_disks(void **state)
 {
     sim_run_for(world, NS_PER_S);
@@ -133,6 +153,19 @@ static void a_tombstone_counts_when_durable_and_waits_for_all_disks(void **state
     assert_false(rule_group_has_vanished(&group));
     rig_report(3, NULL);
     assert_true(rule_group_has_vanished(&group));
+}
+
+static void a_row_without_a_record_is_outdated_unless_the_catalog_is_newer(void **state)
+{
+    const struct inventory_member *member = group_reports(&group)->members;
+    sim_run_for(world, NS_PER_S);
+    assert_true(rule_row_may_be_outdated(&manager, member));
+    manager.last_catalog.complete_since_ns = member->shard->listed_ns + 1;
+    assert_false(rule_row_may_be_outdated(&manager, member));
+    manager.last_catalog.complete_since_ns = 0;
+    assert_int_equal(group_update_record(&group, json_pack("{ss}", "state", "deleted")), 0);
+    assert_false(rule_row_may_be_outdated(&manager, member));
+    sim_run_for(world, NS_PER_S);
 }
 
 static void only_an_older_catalog_is_dropped(void **state)
@@ -158,7 +191,9 @@ int main(void)
         TEST(a_recovery_outranks_later_slots),
         TEST(quarantined_data_needs_a_complete_majority),
         TEST(silence_does_not_prove_a_failed_creation),
+        TEST(a_volume_that_was_never_live_has_no_last_copy),
         TEST(a_tombstone_counts_when_durable_and_waits_for_all_disks),
+        TEST(a_row_without_a_record_is_outdated_unless_the_catalog_is_newer),
         TEST(only_an_older_catalog_is_dropped),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
