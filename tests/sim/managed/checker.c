@@ -79,6 +79,15 @@ bool checker_must_survive(struct managed *s, const struct group *g)
     return g->membership.label.state == LABEL_LIVE && !checker_volume_of(s, g)->forced;
 }
 
+unsigned checker_count_existing(struct managed *s, const struct group *g)
+{
+    unsigned n = 0;
+    for (const struct member *m = g->members; m; m = m->next)
+        n += m->reported && !m->dropped && membership_has_voter(&g->membership, &m->identity) &&
+             daemon_of_member(s, &m->identity);
+    return n;
+}
+
 /* ---- attachments ---- */
 
 static bool is_over(const struct group *g, const struct attachment *a)
@@ -265,6 +274,7 @@ static void on_message(struct managed *s, const struct msg *m)
         on_member_order(s, g, m->u.member_order);
     } else if (m->type == MSG_ORDER && m->u.order->verb == ORDER_CHANGE) {
         note_attachment(s, g, &m->u.order->membership);
+        g->first_label_ordered |= g->membership.label.state == LABEL_CREATING;
     } else if (m->type == MSG_ORDER_REPLY) {
         learn(s, g, &m->u.order_reply->membership);
         if (m->u.order_reply->error == 0)

@@ -150,10 +150,11 @@ static void add_disk(struct managed *s)
     daemon_start(d);
 }
 
-static bool is_fully_replicated(const struct managed *s, const struct group *g)
+/* A volume becomes live with a majority, so a listed voter may never have been created. */
+static bool is_fully_replicated(struct managed *s, const struct group *g)
 {
     const struct membership *m = &g->membership;
-    if (m->n_voters < 3 || g->durable_slot < m->slot || m->label.state == LABEL_CREATING)
+    if (m->n_voters < 3 || g->durable_slot < m->slot || checker_count_existing(s, g) < m->n_voters)
         return false;
     for (unsigned i = 0; i < m->n_voters + m->n_learners; i++)
         if (uuid_same_disk(i < m->n_voters ? &m->voter[i] : &m->learner[i - m->n_voters],
@@ -162,10 +163,17 @@ static bool is_fully_replicated(const struct managed *s, const struct group *g)
     return true;
 }
 
+/* The label may be committed although no message has shown that yet. */
+static bool may_be_live(struct managed *s, const struct group *g)
+{
+    return g->membership.label.state == LABEL_CREATING && g->first_label_ordered &&
+           checker_count_existing(s, g) > 0;
+}
+
 static bool may_lose_a_disk(struct managed *s)
 {
     for (const struct group *g = s->groups; g; g = g->next)
-        if (checker_must_survive(s, g) && !is_fully_replicated(s, g))
+        if ((checker_must_survive(s, g) || may_be_live(s, g)) && !is_fully_replicated(s, g))
             return false;
     return has_room_for_a_daemon(s) && !s->catalog_in_doubt;
 }

@@ -60,6 +60,7 @@ struct group {
     struct group *next;
     uint64_t id;
     bool reported;                /* A disk has listed a member. */
+    bool first_label_ordered;     /* An order to replace the label "creating" was sent. */
     struct membership membership; /* The latest committed membership. */
     uint64_t durable_slot;        /* The latest revision that a majority durably knows. */
     struct member *members;
@@ -156,6 +157,8 @@ struct group *checker_catalog(const struct managed *s); /* The newest catalog, o
 struct user_volume *checker_volume_of(struct managed *s, const struct group *g); /* Or NULL. */
 /* Returns true for the newest catalog, and for a live volume that was not deleted by force. */
 bool checker_must_survive(struct managed *s, const struct group *g);
+/* Counts the voters that were reported, were not dropped, and are on a disk that still exists. */
+unsigned checker_count_existing(struct managed *s, const struct group *g);
 /* Returns false once a connection with this admission is certain to have been fenced. */
 bool checker_may_write(const struct group *g, const struct admission *a);
 

@@ -266,6 +266,18 @@ static void clean_up_disk(struct managed *s, json_t *disk)
     }
 }
 
+/* Returns true for an unfinished volume that no manager can tell from a live one without a majority
+ * (M12): most of its disks are destroyed, or a remaining member may have accepted a later label. */
+static bool is_undecidable(struct managed *s, const struct group *g)
+{
+    const struct membership *m = &g->membership;
+    unsigned n_destroyed = 0, majority = membership_majority(m);
+    for (unsigned i = 0; i < m->n_voters; i++)
+        n_destroyed += !daemon_of_member(s, &m->voter[i]);
+    return m->label.state == LABEL_CREATING && checker_count_existing(s, g) < majority &&
+           (n_destroyed >= majority || g->first_label_ordered);
+}
+
 static void clean_up_volume(struct managed *s, const struct group *g)
 {
     const struct label *label = &g->membership.label;
@@ -277,7 +289,7 @@ static void clean_up_volume(struct managed *s, const struct group *g)
     }
     /* A forced deletion may have had an unknown outcome. Any other deletion leaves something behind
      * only if its tombstone was lost, or a member has appeared after the tombstone was removed. */
-    if (label->state != LABEL_LIVE && !s->may_have_orphans)
+    if (label->state != LABEL_LIVE && !s->may_have_orphans && !is_undecidable(s, g))
         return;
     checker_volume_of(s, g)->n_deletes++;
     if (label->attached_to[0])
