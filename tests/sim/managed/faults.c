@@ -163,11 +163,15 @@ static bool is_fully_replicated(struct managed *s, const struct group *g)
     return true;
 }
 
-/* The label may be committed although no message has shown that yet. */
+/* The label "live" may be committed although no message has shown that yet, and a forced deletion
+ * may still be refused. */
 static bool may_be_live(struct managed *s, const struct group *g)
 {
-    return g->membership.label.state == LABEL_CREATING && g->first_label_ordered &&
-           checker_count_existing(s, g) > 0;
+    const struct user_volume *v = checker_volume_of(s, g);
+    uint8_t state = g->membership.label.state;
+    if (!v || v->deleted || checker_count_existing(s, g) == 0)
+        return false;
+    return state == LABEL_LIVE || (state == LABEL_CREATING && g->first_label_ordered);
 }
 
 static bool may_lose_a_disk(struct managed *s)

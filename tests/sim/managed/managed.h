@@ -80,6 +80,7 @@ struct user_volume {
     bool refused;                 /* The API has said that it was not created. */
     unsigned n_deletes;           /* The requests to delete it that were not refused. */
     bool forced;                  /* One of them used force. */
+    bool deleted;                 /* One of them has succeeded. */
     uint64_t token[CLIENT_HOSTS]; /* What each host has got from its last attach, or 0. */
     unsigned n_writes;
     struct write {

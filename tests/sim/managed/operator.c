@@ -136,6 +136,7 @@ static void judge_delete(struct call *c)
 {
     struct user_volume *v = c->volume;
     v->n_deletes -= !succeeded(c);
+    v->deleted |= succeeded(c);
     v->forced &= v->n_deletes > 0;
     if (succeeded(c) ? is_live(v) && !v->forced : !is_live(v) && v->n_deletes == 0)
         managed_fail(c->sim, "%s %s was answered with %u, but the volume says otherwise", c->method,
