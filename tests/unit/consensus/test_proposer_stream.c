@@ -185,8 +185,8 @@ static void test_slots_within_the_space_of_a_majority(void **state)
 {
     struct rig *r = *state;
     serving(r);
-    accepted_with(r, 0, 1, (struct credits){.blocks = 6, .slot_limit = 100});
-    accepted_with(r, 1, 1, (struct credits){.blocks = 6, .slot_limit = 100});
+    accepted_with(r, 0, 1, (struct credits){.blocks = 10, .slot_limit = 100});
+    accepted_with(r, 1, 1, (struct credits){.blocks = 10, .slot_limit = 100});
     accepted_with(r, 2, 1, (struct credits){.blocks = 0, .slot_limit = 100});
     struct entry *e = entry_at(r, ENTRY_WRITE, 0, zero);
     e->block = CHUNK_BLOCKS - 1; /* It costs two blocks, and the map pages of two chunks. */
@@ -198,14 +198,14 @@ static void test_slots_within_the_space_of_a_majority(void **state)
     t->nblocks = 100;
     assert_int_equal(submit(r, t), 0); /* asks for none */
     accepted_with(r, 0, 3, (struct credits){.blocks = 0, .slot_limit = 100, .growing = 1});
-    accepted_with(r, 1, 3, (struct credits){.blocks = 3, .slot_limit = 100});
+    accepted_with(r, 1, 3, (struct credits){.blocks = 5, .slot_limit = 100});
     assert_int_equal(submit(r, f), -EAGAIN); /* one is growing */
     accepted_with(r, 0, 3, (struct credits){.blocks = 0, .slot_limit = 100});
     assert_int_equal(submit(r, f), -ENOSPC);
-    accepted_with(r, 0, 3, (struct credits){.blocks = 3, .slot_limit = 3});
+    accepted_with(r, 0, 3, (struct credits){.blocks = 5, .slot_limit = 3});
     assert_int_equal(submit(r, f),
                      -EAGAIN); /* space, but no room in the log: a checkpoint brings it */
-    accepted_with(r, 0, 3, (struct credits){.blocks = 3, .slot_limit = 4});
+    accepted_with(r, 0, 3, (struct credits){.blocks = 5, .slot_limit = 4});
     assert_int_equal(submit(r, f), 0);
 }
 

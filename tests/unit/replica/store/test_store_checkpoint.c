@@ -11,7 +11,7 @@ static void begin_with_wal(struct store_test *t, uint64_t seed, uint64_t wal_byt
     t_init(t, seed);
     if (wal_bytes) {
         t->wal_bytes = wal_bytes;
-        t_set_extents(t, 2, wal_bytes); /* Uncommitted entries reserve space. */
+        t_set_extents(t, 3, wal_bytes); /* Uncommitted entries reserve space. */
     }
     t_format(t);
     t_start_ok(t);
