@@ -81,7 +81,9 @@ struct store_block_status {
     struct status_extent *extent;
     void (*fn)(struct store_block_status *x);
     /* The results. */
-    int err; /* Also -EINVAL and -ESTALE, as in struct store_read. */
+    /* Also -EINVAL and -ESTALE, as in struct store_read. -EBADMSG means that damage hides whether
+     * a clone has ever written the first block. */
+    int err;
     /* The number of extents, at least 1. They start at `block`, have no gaps, and may end before
      * the requested range does. Neighbours have different flags. */
     uint32_t n;

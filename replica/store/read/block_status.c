@@ -3,7 +3,8 @@
  *
  * Invariants:
  *  - A block that is reported as zero reads as zeroes at that moment. All other blocks are reported
- *    as data, including damaged and stale blocks.
+ *    as data, including damaged and stale blocks. In a clone, the answer ends before a block
+ *    whose pointer is unknown.
  *  - One call does a bounded amount of work. It waits for the first leaf alone, and then for twice
  *    as many leaves each time. A query for one extent thus waits for few leaves, and a query for
  *    all extents does not wait for each leaf separately. */
@@ -71,6 +72,13 @@ static uint32_t flags_of(const struct listing *k, const struct block_state *s)
            (shared ? STATUS_EXTENT_SHARED : 0);
 }
 
+/* A flatten copies only the blocks that are reported as NEVER, so "data" is no safe answer here. */
+static bool may_belong_to_base(const struct listing *k, const struct block_state *s)
+{
+    return s->pointer.state == POINTER_UNKNOWN && k->view == VIEW_HEAD && k->x->born_through == 0 &&
+           group_is_clone(k->op.group);
+}
+
 /* The hold has not loaded the versions of a chunk that is older than the requested changes. */
 static bool is_old_in_map(const struct listing *k, struct chunk_view *ret)
 {
@@ -98,7 +106,10 @@ static void list_chunk(struct listing *k)
     }
     for (unsigned i = k->at % CHUNK_BLOCKS; i < CHUNK_BLOCKS && k->at < k->end && !k->full; i++) {
         struct block_state s = view_block(&v, i);
-        add_extent(k, 1, flags_of(k, &s));
+        if (may_belong_to_base(k, &s))
+            k->end = k->at;
+        else
+            add_extent(k, 1, flags_of(k, &s));
     }
     k->work += WORK_OF_WRITTEN_CHUNK;
 }
@@ -146,7 +157,9 @@ static void advance(struct listing *k)
     }
     MARK_IF(k->at < k->end && !k->full, "block status: enough for one answer");
     x->err = blocks_refusal_of_view(k->op.blocks, k->op.group, k->view);
-    assert(x->n > 0);
+    MARK_IF(x->n == 0, "block status: a clone's block is unknown");
+    if (!x->err && x->n == 0)
+        x->err = -EBADMSG;
     blocks_op_free(&k->op);
     x->fn(x);
 }
