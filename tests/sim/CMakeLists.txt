@@ -43,6 +43,7 @@ add_test(NAME sim/restore COMMAND qbd-sim --scenario restore --seeds ${some} --j
 add_test(NAME sim/stamps COMMAND qbd-sim --scenario stamps --seeds ${some} --jobs 2)
 add_test(NAME sim/lost COMMAND qbd-sim --scenario lost --seeds ${some} --jobs 2)
 add_test(NAME sim/full COMMAND qbd-sim --scenario full --seeds ${few} --jobs 2)
+add_test(NAME sim/snapshots COMMAND qbd-sim --scenario snapshots --seeds ${some} --jobs 2)
 add_test(NAME sim/status COMMAND qbd-sim --scenario status --seeds ${some} --jobs 2)
 add_test(NAME sim/threads COMMAND qbd-sim --threads --seeds ${some} --jobs 2)
 add_test(NAME sim/beyond_resync COMMAND qbd-sim --beyond --scenario resync --seeds ${some} --jobs 2)
@@ -51,7 +52,7 @@ add_test(NAME sim/fresh_managers COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TAR
   ${CMAKE_SOURCE_DIR} ${fresh} --managers --jobs 2)
 set_tests_properties(sim/managers sim/fresh_managers
   sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore
-  sim/full sim/status sim/threads sim/beyond_resync sim/stamps
+  sim/full sim/snapshots sim/status sim/threads sim/beyond_resync sim/stamps
   PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)
 # Their length depends on QBD_FRESH_SEEDS.
 set_tests_properties(sim/fresh sim/fresh_managers PROPERTIES TIMEOUT 86400)

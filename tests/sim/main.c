@@ -32,6 +32,7 @@ enum {
     KEY_STORMS,
     KEY_SCENARIO,
     KEY_THREADS,
+    KEY_SNAPSHOTS,
     KEY_COMMIT,
     KEY_FRESH,
     KEY_HASH,
@@ -79,6 +80,8 @@ static const struct argp_option options[] = {
      "Simulate managers, several volumes and an operator instead of one volume's data path", 3},
     {"threads", KEY_THREADS, NULL, 0,
      "Front ends have two threads, and clients' connections go from one to the other", 3},
+    {"snapshots", KEY_SNAPSHOTS, NULL, 0, "Every run has snapshots, instead of a third of the runs",
+     3},
     {"scenario", KEY_SCENARIO, "NAME", 0,
      "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, "
      "tails, scrub, resync, members, resize, lost, restore, stamps, status or full",
@@ -215,6 +218,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         return 0;
     case KEY_STORMS:
         run->storms = true;
+        return 0;
+    case KEY_SNAPSHOTS:
+        run->snapshots = true;
         return 0;
     case KEY_THREADS:
         run->threads = true;

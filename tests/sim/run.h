@@ -17,11 +17,12 @@ struct run_options {
     bool say_faults;                  /* a line per fault on stdout: its index, when, what */
     bool storms;                      /* no faults but storms of take-overs */
     enum scenario_kind scenario_kind; /* of every run; SCENARIO_DRAWN: as drawn */
-    bool threads;  /* front ends of two reactors (docs/internals/threads.md): each client's
-                      connection goes from one to the other */
-    bool managers; /* a managed cluster (tests/sim/managed/managed.h) */
-    bool beyond;   /* more damage than replication can survive: a clean refusal is demanded, silence
-                      is not, and no liveness */
+    bool threads;   /* front ends of two reactors (docs/internals/threads.md): each client's
+                       connection goes from one to the other */
+    bool snapshots; /* every run has them (tests/sim/workload/snapshot_work.h) */
+    bool managers;  /* a managed cluster (tests/sim/managed/managed.h) */
+    bool beyond; /* more damage than replication can survive: a clean refusal is demanded, silence
+                    is not, and no liveness */
     /* Faults have indices in the order of their times; what each one is and when depends on the
      * seed and its index alone. Bit i set: number i is not applied. NULL: all are. */
     const uint8_t *skip;

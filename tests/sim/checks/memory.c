@@ -96,7 +96,8 @@ static void sample_map_cache(struct checks *ck, const struct machine *n)
             !container_of(l, struct cached_page, link)->bad_on_disk)
             CK_FAIL(ck, "%s: a page of the map is pinned, and no operation uses it", n->host);
     }
-    if (c->n_pages > most + pinned || pinned > 64)
+    /* Write-back also pins up to eight pages of each chunk's history. */
+    if (c->n_pages > most + pinned || pinned > (ck->model->n_snapshots > 0 ? 9 * 64 : 64))
         CK_FAIL(ck, "%s: the cache of the map holds %llu pages", n->host, LLU(c->n_pages));
 }
 

@@ -107,16 +107,35 @@ static void on_refused(struct nbd_client *c, uint32_t type)
 
 /* ---- replies ---- */
 
+static bool misfit(const struct snapshot_reader *rd, const struct model_snapshot *s, uint64_t block,
+                   uint64_t status)
+{
+    const struct model_version *v = model_version_at(s->volume, block, s->slot);
+    fault_tell(rd->all->run,
+               "client of %s: block %llu (status %llu) does not fit the snapshot in slot %llu, "
+               "where it was born at %llu",
+               rd->name, LLU(block), LLU(status), LLU(s->slot), LLU(v ? v->slot : 0));
+    return false;
+}
+
 static bool data_fits(const struct snapshot_reader *rd, const struct model_snapshot *s)
 {
     for (uint32_t i = 0; i < rd->io.length / BLOCK_SIZE; i++)
         if (crc32c(rd->data + i * BLOCK_SIZE, BLOCK_SIZE) !=
             model_crc(s->volume, rd->io.offset / BLOCK_SIZE + i, s->slot))
-            return false;
+            return misfit(rd, s, rd->io.offset / BLOCK_SIZE + i, 0);
     return true;
 }
 
-/* A lost block has only an upper bound for its birth, so it may count as changed. */
+static bool is_any_disk_faulty(const struct cluster *c)
+{
+    bool any = c->beyond;
+    for (unsigned i = 0; i < c->n_nodes; i++)
+        any |= c->node[i].io_failed;
+    return any;
+}
+
+/* A damaged map has only upper bounds for births, so more blocks may count as changed. */
 static bool bit_fits(const struct snapshot_reader *rd, const struct model_snapshot *s,
                      const struct model_snapshot *since, uint64_t block, uint64_t status)
 {
@@ -126,7 +145,7 @@ static bool bit_fits(const struct snapshot_reader *rd, const struct model_snapsh
                model_crc(s->volume, block, s->slot) == CRC32C_ZERO_BLOCK;
     if (v && v->slot > since->slot)
         return status == 1 || v->lowest_birth <= since->slot;
-    return status == 0 || rd->all->run->may_be_unreadable;
+    return status == 0 || is_any_disk_faulty(rd->all->run->cluster);
 }
 
 static bool extents_fit(const struct snapshot_reader *rd, const struct model_snapshot *s,
@@ -138,7 +157,7 @@ static bool extents_fit(const struct snapshot_reader *rd, const struct model_sna
         for (block = max_u64(block, min_u64(end, rd->all->models->first_block)); block < end;
              block++)
             if (!bit_fits(rd, s, since, block, rd->io.told[i].status))
-                return false;
+                return misfit(rd, s, block, rd->io.told[i].status);
     }
     return true;
 }

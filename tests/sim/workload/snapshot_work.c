@@ -69,9 +69,11 @@ void snapshot_work_draw(struct faults *f)
     struct fault_rng g = fault_stream(f, UINT64_MAX - 70);
     enum scenario_kind k = f->scenario_kind;
     bool in_scenario = k == SCENARIO_SNAPSHOTS;
-    /* These scenarios rely on the requests of the first volume alone. */
-    bool one_volume = k == SCENARIO_STATUS || k == SCENARIO_STAMPS;
-    if (!in_scenario && (k == SCENARIO_RESTORE || !fault_chance(&g, 3) || true))
+    bool one_volume = k == SCENARIO_STATUS; /* It judges the status by that volume alone. */
+    bool ends_checks =
+        k == SCENARIO_RESTORE || k == SCENARIO_STAMPS; /* The model ends with them. */
+    bool drawn = fault_chance(&g, 3);
+    if (ends_checks || !(drawn || in_scenario || r->options->snapshots))
         return;
     struct snapshot_work *all = r->snapshots = calloc_must(1, sizeof *all);
     bool many = in_scenario && fault_chance(&g, 10); /* The table has several pages. */
