@@ -219,7 +219,11 @@ static void prepare_region(struct batch *b, struct batch_chunk *first, struct ba
         bit_assign(r->row.present, c->index, present);
         r->row.changed_at = max_u64(r->row.changed_at, overlay_changed_at(changes_of(c)));
     }
-    if (heads)
+    /* If a rotten page of heads became readable again, it would lead to the blocks that were freed
+     * with a dropped version. */
+    const struct cached_page *old_heads = histories ? map_leaf(b->map, &r->row.heads) : NULL;
+    MARK_IF(!heads && old_heads && old_heads->rotten, "write-back: rotten heads go with a version");
+    if (heads || (old_heads && old_heads->rotten))
         change_heads(b, r, last);
     if (histories)
         change_histories(b, r, first, last);
