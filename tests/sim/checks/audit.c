@@ -163,6 +163,10 @@ static void find_views(struct audit *a, const struct image_item *item)
     bit_set(a->present, item->block / CHUNK_BLOCKS % REGION_CHUNKS);
     if (item->until != IMAGE_HEAD && item->until <= item->after)
         AUDIT_FAIL(a, "the history of block %llu is out of order", LLU(item->block));
+    if (m && item->until != IMAGE_HEAD && a->first_view == 0 && !a->group->reclaim.slot &&
+        !a->group->reclaim.next_slot && !(a->group->flags & GROUP_FLAG_DROPPED))
+        AUDIT_FAIL(a, "no snapshot sees a version of block %llu, and no pass will drop it",
+                   LLU(item->block));
 }
 
 /* The walk leaves out the chunks that the map lacks. No chosen entry may have put data there. */
