@@ -251,6 +251,9 @@ struct repair {
     uint32_t nblocks;
     uint64_t done[ENTRY_MAX_BLOCKS / 64]; /* The blocks that need no further attempt. */
     uint64_t overwritten[ENTRY_MAX_BLOCKS / 64];
+    /* A snapshot's single block differs from the majority, whose checksum is right_crc. */
+    bool divergent;
+    uint32_t right_crc;
     uint64_t cookie; /* Identifies the outstanding request to a peer; 0 if there is none. */
     uint64_t since_ns, asked_ns;
     struct peer *peer;
@@ -754,6 +757,10 @@ bool repair_is_lost(struct repair *rp, uint32_t i);
 /* repair.c */
 /* `view` is the slot of a snapshot, or 0 for the volume itself. */
 void repair_wanted(struct replica_group *g, uint64_t view, uint64_t block, uint32_t nblocks);
+/* Replaces a snapshot's block by one with this checksum. Returns false if too many repairs are
+ * open. */
+bool repair_divergent_snapshot(struct replica_group *g, uint64_t view, uint64_t block,
+                               uint32_t crc);
 /* Handles a BLOCKS_REPLY or a NACK if it belongs to a repair. */
 void repair_on_answer(struct peer *p, const struct msg *m, struct buf *payload);
 void repair_peer_changed(struct peer *p);

@@ -12,7 +12,7 @@
 
 size_t wire_encode_digests(const struct msg *m, uint8_t *to)
 {
-    struct wire_digests w = {.region = m->u.digests.region};
+    struct wire_digests w = {.region = m->u.digests.region, .view = m->u.digests.view};
     memcpy(to, &w, sizeof w);
     return sizeof w;
 }
@@ -24,6 +24,7 @@ const char *wire_decode_digests(const struct body *b, struct msg *m)
         return "a malformed DIGESTS";
     m->u.digests.region = w->region;
     m->u.digests.reserved = 0;
+    m->u.digests.view = w->view;
     return NULL;
 }
 
@@ -76,7 +77,7 @@ const char *wire_decode_digests_reply(const struct body *b, struct msg *m)
 
 size_t wire_encode_crcs(const struct msg *m, uint8_t *to)
 {
-    struct wire_crcs w = {.block = m->u.crcs.block};
+    struct wire_crcs w = {.block = m->u.crcs.block, .view = m->u.crcs.view};
     assert(w.block % ENTRY_MAX_BLOCKS == 0);
     memcpy(to, &w, sizeof w);
     return sizeof w;
@@ -88,6 +89,7 @@ const char *wire_decode_crcs(const struct body *b, struct msg *m)
     if (w->block % ENTRY_MAX_BLOCKS != 0 || !wire_range_valid(w->block, 1))
         return "a CRCS whose block is not the start of a chunk";
     m->u.crcs.block = w->block;
+    m->u.crcs.view = w->view;
     return NULL;
 }
 

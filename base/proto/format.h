@@ -301,8 +301,9 @@ static_assert(sizeof(struct wire_blocks_reply) == 208, "wire_blocks_reply has no
 struct wire_digests {
     uint32_t region;
     uint32_t reserved;
+    uint64_t view;
 };
-static_assert(sizeof(struct wire_digests) == 8, "wire_digests has no padding");
+static_assert(sizeof(struct wire_digests) == 16, "wire_digests has no padding");
 
 /* Followed by REGION_CHUNKS struct chunk_digest if the status is SOURCE_OK. */
 struct wire_digests_reply {
@@ -317,8 +318,9 @@ static_assert(sizeof(struct wire_digests_reply) == 56, "wire_digests_reply has n
 
 struct wire_crcs {
     uint64_t block;
+    uint64_t view;
 };
-static_assert(sizeof(struct wire_crcs) == 8, "wire_crcs has no padding");
+static_assert(sizeof(struct wire_crcs) == 16, "wire_crcs has no padding");
 
 /* Followed by nblocks uint32_t CRCs. */
 struct wire_crcs_reply {

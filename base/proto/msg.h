@@ -532,6 +532,7 @@ struct msg {
         struct {
             uint32_t region;
             uint32_t reserved;
+            uint64_t view; /* the slot of a snapshot, or 0 for the volume itself */
         } digests;
         struct {
             uint32_t status; /* enum source_status; unless SOURCE_OK, only `region` is also set */
@@ -545,6 +546,7 @@ struct msg {
         } digests_reply;
         struct {
             uint64_t block; /* the first block of a chunk */
+            uint64_t view;  /* as in DIGESTS */
         } crcs;
         struct {
             /* enum source_status; also SOURCE_BUSY if the chunk is not comparable */

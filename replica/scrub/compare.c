@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Compares a region with the peers: first the digests of its chunks, then the block checksums of
- * the chunks that differ (docs/internals/resync.md#comparison-with-peers).
+ * the chunks that differ (docs/internals/resync.md#comparison-with-peers). Each view is compared
+ * separately.
  *
  * Invariants:
  * - The chunks of two replicas are compared only if both reports are valid at a common slot, that
@@ -39,10 +40,13 @@ static void ask(struct scrub *sc, struct scrub_answer *a)
                     .cookie = r->next_cookie++,
                     .group = sc->group,
                     .target = contact_of(g, a->peer)->member};
-    if (sc->state == SCRUB_DIGESTS)
+    if (sc->state == SCRUB_DIGESTS) {
         m.u.digests.region = sc->region;
-    else
+        m.u.digests.view = sc->view;
+    } else {
         m.u.crcs.block = (uint64_t)sc->region * REGION_BLOCKS + sc->chunk * CHUNK_BLOCKS;
+        m.u.crcs.view = sc->view;
+    }
     a->cookie = m.cookie;
     /* Data that differs because the logs differ must not be repaired (D2). */
     if (sc->state == SCRUB_CRCS)
@@ -101,7 +105,6 @@ void scrub_compare_begin(struct scrub *sc)
     sc->waiting = false;
     memset(sc->todo, 0xff, sizeof sc->todo);
     memset(sc->differ, 0, sizeof sc->differ);
-    sc->next_region = UINT32_MAX;
 }
 
 /* ---- digests ---- */
@@ -110,7 +113,7 @@ static void next_chunk(struct scrub *sc)
 {
     sc->chunk = bits_next(sc->differ, 0, REGION_CHUNKS);
     if (sc->chunk == REGION_CHUNKS) {
-        scrub_region_over(sc);
+        scrub_view_over(sc);
         return;
     }
     bit_clear(sc->differ, sc->chunk);
@@ -194,7 +197,13 @@ static struct tally judge(const struct scrub *sc, const struct replica_group *g,
     return v;
 }
 
-static void judge_block(struct scrub *sc, const struct replica_group *g, uint32_t i)
+static bool begin_repair(struct scrub *sc, struct replica_group *g, uint64_t block, uint32_t crc)
+{
+    return sc->view ? repair_divergent_snapshot(g, sc->view, block, crc)
+                    : store_mark_divergent(sc->replica->store, sc->group, block, crc);
+}
+
+static void judge_block(struct scrub *sc, struct replica_group *g, uint32_t i)
 {
     struct tally v = judge(sc, g, i);
     uint64_t block = sc->crcs.block + i;
@@ -207,22 +216,22 @@ static void judge_block(struct scrub *sc, const struct replica_group *g, uint32_
                     g->label, (unsigned long long)block);
         return;
     }
-    if (v.decided && store_mark_divergent(sc->replica->store, sc->group, block, v.crc)) {
+    if (v.decided && begin_repair(sc, g, block, v.crc)) {
         log_error("%s: block %llu has a valid checksum but differs from %u of %u replicas; "
                   "repairing it from them; check this host's disk and memory",
                   g->label, (unsigned long long)block, v.votes, g->acceptor.committed.n_voters);
         sc->now.divergent_blocks++;
-        scrub_list_add(&sc->now.found, sc->group, 0, block, false);
+        scrub_list_add(&sc->now.found, sc->group, sc->view, block, false);
         return;
     }
     MARK_IF(!v.decided, "scrub: replicas differ and nobody has a majority");
     log_error("%s: block %llu differs between replicas and was not repaired: %s", g->label,
               (unsigned long long)block,
               v.decided
-                  ? "it is waiting for write-back; the next scrub will repair it, no action needed"
+                  ? "it cannot be replaced now; the next scrub will repair it, no action needed"
                   : "no version has a majority; start all replicas and run qbd scrub, or overwrite "
                     "the block");
-    scrub_list_add(&sc->now.undecided, sc->group, 0, block, false);
+    scrub_list_add(&sc->now.undecided, sc->group, sc->view, block, false);
 }
 
 static bool all_meet(const struct scrub *sc)
@@ -243,7 +252,7 @@ static void on_own_crcs(struct store_crcs *c)
     struct scrub *sc = c->user;
     if (!scrub_step_ended(sc))
         return;
-    const struct replica_group *g = scrub_group(sc);
+    struct replica_group *g = scrub_group(sc);
     for (unsigned i = 0; i < sc->n_answers; i++)
         sc->answer[i].here &= !c->err && sc->answer[i].nblocks == CHUNK_BLOCKS;
     if (g && !c->err && !all_meet(sc)) {
@@ -268,13 +277,17 @@ static void take_own_side(struct scrub *sc)
         sc->answer[i].cookie = 0; /* Later replies are dropped. */
     sc->busy = true;
     if (sc->state == SCRUB_DIGESTS) {
-        sc->digest = (struct store_digest){
-            .group = sc->group, .region = sc->region, .fn = on_own_digest, .user = sc};
+        sc->digest = (struct store_digest){.group = sc->group,
+                                           .region = sc->region,
+                                           .view = sc->view,
+                                           .fn = on_own_digest,
+                                           .user = sc};
         store_digest(sc->replica->store, &sc->digest);
     } else {
         sc->crcs = (struct store_crcs){.group = sc->group,
                                        .block = (uint64_t)sc->region * REGION_BLOCKS +
                                                 sc->chunk * CHUNK_BLOCKS,
+                                       .view = sc->view,
                                        .fn = on_own_crcs,
                                        .user = sc};
         store_crcs(sc->replica->store, &sc->crcs);
@@ -402,8 +415,11 @@ void scrub_serve_digests(struct connection *s, struct replica_group *g, const st
     struct digest_request *q = request_new(s, m);
     if (!q)
         return;
-    q->digest = (struct store_digest){
-        .group = g->id, .region = m->u.digests.region, .fn = on_asked_digest, .user = q};
+    q->digest = (struct store_digest){.group = g->id,
+                                      .region = m->u.digests.region,
+                                      .view = m->u.digests.view,
+                                      .fn = on_asked_digest,
+                                      .user = q};
     store_digest(s->replica->store, &q->digest);
 }
 
@@ -430,7 +446,10 @@ void scrub_serve_crcs(struct connection *s, struct replica_group *g, const struc
     struct digest_request *q = request_new(s, m);
     if (!q)
         return;
-    q->crcs = (struct store_crcs){
-        .group = g->id, .block = m->u.crcs.block, .fn = on_asked_crcs, .user = q};
+    q->crcs = (struct store_crcs){.group = g->id,
+                                  .block = m->u.crcs.block,
+                                  .view = m->u.crcs.view,
+                                  .fn = on_asked_crcs,
+                                  .user = q};
     store_crcs(s->replica->store, &q->crcs);
 }

@@ -78,39 +78,50 @@ static const char *view_text(const struct replica_group *g, uint64_t view, char 
     return view ? to : "";
 }
 
-void repair_wanted(struct replica_group *g, uint64_t view, uint64_t block, uint32_t nblocks)
+/* Returns NULL if too many repairs are open. The next read or scrub finds the damage again. */
+static struct repair *repair_new(struct replica_group *g, uint64_t view, uint64_t block,
+                                 uint32_t nblocks)
 {
     struct replica *r = g->replica;
+    struct repair *rp = r->n_repairs + g->n_repairs < REPAIRS_MAX ? calloc(1, sizeof *rp) : NULL;
+    if (!rp)
+        return NULL;
+    rp->group = g;
+    rp->view = view;
+    rp->found_at = store_applied(r->store, g->id);
+    rp->since_ns = io_now(r->reactor);
+    rp->block = block;
+    rp->nblocks = nblocks;
+    list_push_back(&r->repairs, &rp->link);
+    r->n_repairs++;
+    g->n_repairs++;
+    /* Run soon, but not inside the store's callback. */
+    timer_set(r->reactor, &r->repair_timer, io_now(r->reactor));
+    return rp;
+}
+
+void repair_wanted(struct replica_group *g, uint64_t view, uint64_t block, uint32_t nblocks)
+{
     char text[sizeof " of snapshot " + NAME_MAX_BYTES];
-    bool any = false;
-    while (nblocks > 0) {
-        uint32_t n = nblocks < ENTRY_MAX_BLOCKS ? nblocks : ENTRY_MAX_BLOCKS;
-        if (r->n_repairs + g->n_repairs < REPAIRS_MAX && !join(r, g, view, block, n)) {
-            struct repair *rp = calloc(1, sizeof *rp);
-            if (!rp)
-                return; /* The next read finds the damage again. */
-            rp->group = g;
-            rp->view = view;
-            rp->found_at = store_applied(r->store, g->id);
-            rp->since_ns = io_now(r->reactor);
-            rp->block = block;
-            rp->nblocks = n;
-            list_push_back(&r->repairs, &rp->link);
-            r->n_repairs++;
-            g->n_repairs++;
-            any = true;
-            log_error(
-                "%s: blocks %llu..%llu%s are damaged on this disk; repairing them from a peer; "
-                "replace the disk if this happens often",
-                g->label, (unsigned long long)block, (unsigned long long)(block + n - 1),
-                view_text(g, view, text, sizeof text));
-        }
-        block += n;
-        nblocks -= n;
+    for (uint32_t n; nblocks > 0; block += n, nblocks -= n) {
+        n = nblocks < ENTRY_MAX_BLOCKS ? nblocks : ENTRY_MAX_BLOCKS;
+        if (!join(g->replica, g, view, block, n) && repair_new(g, view, block, n))
+            log_error("%s: blocks %llu..%llu%s are damaged on this disk; repairing them from a "
+                      "peer; replace the disk if this happens often",
+                      g->label, (unsigned long long)block, (unsigned long long)(block + n - 1),
+                      view_text(g, view, text, sizeof text));
     }
-    if (any)
-        /* Run soon, but not inside the store's callback. */
-        timer_set(r->reactor, &r->repair_timer, io_now(r->reactor));
+}
+
+bool repair_divergent_snapshot(struct replica_group *g, uint64_t view, uint64_t block, uint32_t crc)
+{
+    struct repair *rp = repair_new(g, view, block, 1);
+    if (!rp)
+        return false;
+    MARK("scrub: a snapshot's block is divergent");
+    rp->divergent = true;
+    rp->right_crc = crc;
+    return true;
 }
 
 static void ask(struct repair *rp, struct peer *p)
@@ -274,6 +285,10 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
             next += BLOCK_SIZE;
         if (bit_get(rp->done, i))
             continue;
+        if (rp->divergent && m->u.blocks_reply.crc[i] != rp->right_crc) {
+            rp->unfinished = m->u.blocks_reply.snapshot == rp->view; /* Else it was deleted. */
+            continue;
+        }
         if (data && crc32c(data, BLOCK_SIZE) != m->u.blocks_reply.crc[i]) {
             MARK("repair: block range damaged");
             rp->unfinished = true; /* The block was damaged at the peer or in the network. */

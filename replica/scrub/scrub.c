@@ -117,6 +117,8 @@ static void save_place(struct scrub *sc, uint32_t next, bool over)
 static void begin_region(struct scrub *sc, uint32_t region)
 {
     sc->region = region;
+    sc->next_region = UINT32_MAX;
+    sc->view = 0;
     sc->step = (struct store_scrub){.group = sc->group, .block = (uint64_t)region * REGION_BLOCKS};
     sc->state = SCRUB_VERIFY;
 }
@@ -155,7 +157,7 @@ static void group_over(struct scrub *sc, bool whole)
     scrub_schedule(sc, now_ns(sc));
 }
 
-void scrub_region_over(struct scrub *sc)
+static void region_over(struct scrub *sc)
 {
     uint32_t own = sc->region == UINT32_MAX
                        ? UINT32_MAX
@@ -169,6 +171,17 @@ void scrub_region_over(struct scrub *sc)
     save_place(sc, next, false);
     begin_region(sc, next);
     scrub_schedule(sc, sc->next_step_ns);
+}
+
+void scrub_view_over(struct scrub *sc)
+{
+    sc->view = store_next_view(sc->replica->store, sc->group, sc->region, sc->view);
+    if (sc->view) {
+        scrub_compare_begin(sc);
+        pay(sc, 0, SCRUB_COMPARE_BYTES);
+    } else {
+        region_over(sc);
+    }
 }
 
 /* ---- passes ---- */

@@ -108,6 +108,7 @@ struct scrub {
     /* The comparison with the peers. */
     struct scrub_answer answer[MEMBERS_MAX];
     unsigned n_answers, asks;
+    uint64_t view; /* The slot of the snapshot that is compared, or 0 for the volume itself. */
     bool waiting;
     uint64_t deadline_ns;
     /* The region's chunks that are still to be compared, and those whose digests differ. */
@@ -123,7 +124,8 @@ void scrub_schedule(struct scrub *sc, uint64_t at_ns);
  */
 MUST_USE bool scrub_step_ended(struct scrub *sc);
 void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t view, uint64_t block, bool lost);
-void scrub_region_over(struct scrub *sc);
+/* Goes on with the region's next snapshot, or with the next region. */
+void scrub_view_over(struct scrub *sc);
 struct replica_group *scrub_group(struct scrub *sc);
 
 /* replica/scrub/compare.c */

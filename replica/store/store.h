@@ -310,6 +310,9 @@ void store_scrub_set_place(struct store *s, uint64_t group, const struct store_s
 uint64_t store_used_bytes(const struct store *s, uint64_t group);
 /* Returns the group's first region at or above number `from`, or UINT32_MAX if there is none. */
 uint32_t store_next_region(const struct store *s, uint64_t group, uint32_t from);
+/* Returns the first snapshot above the slot `after` in which the region may differ from the volume
+ * itself, or 0 if there is none. */
+uint64_t store_next_view(const struct store *s, uint64_t group, uint32_t region, uint64_t after);
 void store_scrub_next(struct store *s, struct store_scrub *c);
 void store_scrub_meta_next(struct store *s, struct store_scrub_meta *m);
 void store_digest(struct store *s, struct store_digest *d);

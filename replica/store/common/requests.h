@@ -320,10 +320,11 @@ struct store_digest {
     /* Set by the caller. */
     uint64_t group;
     uint32_t region;
+    uint64_t view; /* As in struct store_read. */
     void (*fn)(struct store_digest *d);
     void *user;
     /* The results. */
-    int err; /* Also -EAGAIN if the group needs a resync. */
+    int err; /* Also -EAGAIN if the group needs a resync, and -ESTALE if it has no such view. */
     uint64_t applied;
     uint64_t comparable[REGION_CHUNKS / 64];
     uint32_t next; /* The next higher region that exists, or UINT32_MAX. */
@@ -334,6 +335,7 @@ struct store_digest {
 struct store_crcs {
     /* Set by the caller. */
     uint64_t group, block; /* `block` is the chunk's first block. */
+    uint64_t view;         /* As in struct store_read. */
     void (*fn)(struct store_crcs *c);
     void *user;
     /* The results. */

@@ -28,7 +28,7 @@ static bool chunk_crcs(const struct blocks_op *op, uint64_t chunk, uint32_t crc[
                        uint64_t *ret_changed_at)
 {
     struct chunk_view v;
-    blocks_view_map(op->blocks, op->group, chunk, false, &v);
+    blocks_view_at(op->blocks, op->group, chunk, op->hold.view, false, &v);
     *ret_changed_at = view_changed_at(&v);
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++) {
         struct block_state s = view_block(&v, i);
@@ -44,17 +44,24 @@ struct query {
     void *request;
 };
 
+static int refusal(const struct blocks *b, const struct group *g, uint64_t view)
+{
+    int err = blocks_refusal_if_incomplete(b, g);
+    return err ? err : blocks_refusal_of_view(b, g, view);
+}
+
 /* Holds the chunks and then calls fn. Returns an error instead if the query cannot begin. */
-static int begin(struct blocks *b, uint64_t group, uint64_t chunk, uint32_t n_chunks, void *request,
-                 void (*fn)(struct map_hold *h))
+static int begin(struct blocks *b, uint64_t group, uint64_t view, uint64_t chunk, uint32_t n_chunks,
+                 void *request, void (*fn)(struct map_hold *h))
 {
     struct group *g = groups_find(b->groups, group);
-    int err = blocks_refusal_if_incomplete(b, g);
+    view = view ? view : VIEW_HEAD;
+    int err = refusal(b, g, view);
     if (err || chunk >= GROUP_BLOCKS_MAX / CHUNK_BLOCKS)
         return err ? err : -EINVAL;
     struct query *q = blocks_op_new(b, g, sizeof *q);
     q->request = request;
-    if (blocks_op_hold(&q->op, chunk, n_chunks, HOLD_ONCE, fn))
+    if (blocks_op_hold_view(&q->op, chunk, n_chunks, view, HOLD_ONCE, fn))
         fn(&q->op.hold);
     return 0;
 }
@@ -64,7 +71,7 @@ static bool is_intact_hole(const struct blocks_op *op, uint64_t chunk, uint64_t 
 {
     struct chunk_view v;
     struct pointer hole;
-    blocks_view_map(op->blocks, op->group, chunk, false, &v);
+    blocks_view_at(op->blocks, op->group, chunk, op->hold.view, false, &v);
     *ret_changed_at = view_changed_at(&v);
     return view_is_one_hole(&v, &hole) && *ret_changed_at <= op->group->applied;
 }
@@ -74,7 +81,7 @@ static void on_region_held(struct map_hold *h)
     struct query *q = container_of(h, struct query, op.hold);
     struct store_digest *d = q->request;
     uint32_t crc[CHUNK_BLOCKS];
-    d->err = blocks_refusal_if_incomplete(q->op.blocks, q->op.group);
+    d->err = refusal(q->op.blocks, q->op.group, h->view);
     d->applied = q->op.group->applied;
     d->next = scrub_next_region(q->op.blocks, q->op.group, d->region + UINT64_C(1));
     for (unsigned i = 0; i < CHUNK_BLOCKS; i++)
@@ -99,8 +106,8 @@ void scrub_digest(struct blocks *b, struct store_digest *d)
     d->next = UINT32_MAX;
     memset(d->comparable, 0, sizeof d->comparable);
     memset(d->chunk, 0, sizeof d->chunk);
-    int err =
-        begin(b, d->group, (uint64_t)d->region * REGION_CHUNKS, REGION_CHUNKS, d, on_region_held);
+    int err = begin(b, d->group, d->view, (uint64_t)d->region * REGION_CHUNKS, REGION_CHUNKS, d,
+                    on_region_held);
     if (err) {
         d->err = err;
         d->fn(d);
@@ -111,7 +118,7 @@ static void on_chunk_held(struct map_hold *h)
 {
     struct query *q = container_of(h, struct query, op.hold);
     struct store_crcs *c = q->request;
-    c->err = blocks_refusal_if_incomplete(q->op.blocks, q->op.group);
+    c->err = refusal(q->op.blocks, q->op.group, h->view);
     c->applied = q->op.group->applied;
     if (!c->err && !chunk_crcs(&q->op, h->chunk, c->crc, &c->changed_at))
         c->err = -EBADMSG;
@@ -122,9 +129,17 @@ static void on_chunk_held(struct map_hold *h)
 void scrub_crcs(struct blocks *b, struct store_crcs *c)
 {
     assert(c->block % CHUNK_BLOCKS == 0);
-    int err = begin(b, c->group, c->block / CHUNK_BLOCKS, 1, c, on_chunk_held);
+    int err = begin(b, c->group, c->view, c->block / CHUNK_BLOCKS, 1, c, on_chunk_held);
     if (err) {
         c->err = err;
         c->fn(c);
     }
+}
+
+uint64_t scrub_next_view(const struct blocks *b, const struct group *g, uint32_t region,
+                         uint64_t after)
+{
+    const struct region *r = map_find_region(b->map, g->page, region);
+    uint64_t view = views_next(g->snapshots.views, after + 1);
+    return r && view < r->changed_at ? view : 0;
 }

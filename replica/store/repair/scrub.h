@@ -35,5 +35,7 @@ uint32_t scrub_next_region(const struct blocks *b, const struct group *g, uint64
 /* digest.c */
 void scrub_digest(struct blocks *b, struct store_digest *d);
 void scrub_crcs(struct blocks *b, struct store_crcs *c);
+uint64_t scrub_next_view(const struct blocks *b, const struct group *g, uint32_t region,
+                         uint64_t after);
 
 #endif

@@ -453,6 +453,7 @@ static void make_scrub_samples(void)
 {
     struct msg *m = sample(MSG_DIGESTS);
     m->u.digests.region = (uint32_t)next_random();
+    m->u.digests.view = next_random();
     m = sample(MSG_DIGESTS_REPLY);
     m->u.digests_reply.region = 7;
     m->u.digests_reply.applied = 3000;
@@ -468,6 +469,7 @@ static void make_scrub_samples(void)
     m->u.digests_reply.status = SOURCE_INCOMPLETE;
     m = sample(MSG_CRCS);
     m->u.crcs.block = 77 * ENTRY_MAX_BLOCKS;
+    m->u.crcs.view = next_random();
     fill(chunk_crcs, sizeof chunk_crcs);
     for (unsigned i = 0; i < 2; i++) {
         m = sample(MSG_CRCS_REPLY);

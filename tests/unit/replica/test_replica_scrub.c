@@ -19,6 +19,7 @@ static struct fake {
     uint8_t fill; /* the byte that fills the blocks it serves */
     bool bad;     /* the blocks that it serves have no data */
     bool refuses;
+    uint64_t view; /* the only view whose digests it serves */
 } fake[RR_REPLICAS];
 
 static void reply_blocks(struct rr_probe *p, const struct msg *m, const struct fake *f)
@@ -29,7 +30,7 @@ static void reply_blocks(struct rr_probe *p, const struct msg *m, const struct f
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     memset(b->data, f->fill, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
-        birth[i] = f->bad ? 0 : m->u.blocks.at.slot;
+        birth[i] = f->bad ? 0 : m->u.blocks.view ? 1 : m->u.blocks.at.slot;
         if (f->bad)
             bit_set(bad, i);
         else
@@ -42,6 +43,7 @@ static void reply_blocks(struct rr_probe *p, const struct msg *m, const struct f
                                        .nblocks = n,
                                        .block = m->u.blocks.block,
                                        .at = m->u.blocks.at,
+                                       .snapshot = m->u.blocks.view,
                                        .birth = birth,
                                        .crc = crc,
                                        .zero = none,
@@ -64,7 +66,8 @@ static void serve(struct rr_probe *p, const struct msg *m)
     } else if (m->type == MSG_DIGESTS) {
         f->digests_asked++;
         a.type = MSG_DIGESTS_REPLY;
-        a.u.digests_reply.status = f->refuses ? SOURCE_INCOMPLETE : SOURCE_OK;
+        a.u.digests_reply.status =
+            f->refuses || m->u.digests.view != f->view ? SOURCE_INCOMPLETE : SOURCE_OK;
         a.u.digests_reply.region = m->u.digests.region;
         a.u.digests_reply.applied = f->applied;
         memcpy(a.u.digests_reply.comparable, f->comparable, sizeof f->comparable);
@@ -497,10 +500,50 @@ static void it_goes_on_in_the_background(void **state)
     }
 }
 
+/* Block 4 was born in slot 1, and only the snapshot still holds it. The first peer that is asked
+ * for the data sends the local version. */
+static void a_snapshot_is_compared_and_repaired_too(void **state)
+{
+    struct rr *rr = with_data(90);
+    struct entry *e = entry_new(sim_reactor_io(rr->others)->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
+    struct snapshot_ref ref = {{{1}}, {SLOTS + 1, rr_ballot(3)}};
+    e->group = RR_GROUP;
+    e->e = ref.at.e;
+    e->u[0].membership = rr_founders(rr);
+    e->u[0].membership.slot = e->slot = ref.at.slot;
+    e->u[0].membership.size_blocks = RR_BLOCKS;
+    e->u[0].membership.label.table_version = 1;
+    e->u[0].table_change = (struct table_change){.verb = TABLE_SNAPSHOT, .id = ref.id, .name = "s"};
+    rr_accept(proposer, 3, e, SLOTS);
+    write_block(rr, SLOTS + 2, 4, 0x77);
+    write_back(rr);
+    for (unsigned i = 1; i < RR_REPLICAS; i++) {
+        fake[i].view = ref.at.slot;
+        fake[i].applied = SLOTS + 2;
+        alter(&fake[i], 4, 0xee);
+        rr_source(rr, i, serve);
+    }
+    fake[1].fill = fill_of(1);
+    json_t *last = scrub(rr, SCRUB_AT_FULL_RATE);
+    assert_field(last, "verified_bytes", (2 * SLOTS + 2) * BLOCK_SIZE);
+    assert_field(last, "divergent_blocks", 1);
+    assert_true(fake[1].blocks_asked > 0);
+    json_decref(last);
+    write_back(rr);
+    rr_say(proposer,
+           (struct msg){.type = MSG_READ, .u.read = {.block = 4, .nblocks = 1, .snapshot = ref}});
+    assert_int_equal(rr_take(proposer, MSG_DATA)->data[0], 0xee);
+    uint8_t got;
+    assert_int_equal(read_block(rr, 4, SLOTS + 2, &got), DATA_OK);
+    assert_int_equal(got, 0x77);
+    rr_free(rr);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_pass_verifies_compares_and_says_so),
+        cmocka_unit_test(a_snapshot_is_compared_and_repaired_too),
         cmocka_unit_test(an_unknown_group_is_refused),
         cmocka_unit_test(what_rotted_comes_back),
         cmocka_unit_test(however_much_rotted),
