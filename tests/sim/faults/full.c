@@ -105,6 +105,18 @@ static void use_full_volume(struct trial *r, uint32_t written)
         require(r, NBD_CMD_TRIM, (uint32_t)draw(r, 0, area_of(r)->n_blocks - 1), 1, "a trim");
 }
 
+/* These requests need space, so they may get ENOSPC. The deletion must succeed all the same. */
+static void write_under_snapshot(struct trial *r, uint32_t written)
+{
+    snapshot_work_take_one(r);
+    for (uint64_t i = draw(r, 1, 40); i > 0 && !r->cluster->broken; i--) {
+        uint32_t block = (uint32_t)draw(r, 0, written - 1);
+        workload_run_request(r, draw(r, 0, 3) ? NBD_CMD_WRITE : NBD_CMD_TRIM, block,
+                             (uint32_t)draw(r, 1, piece_at(r, block)));
+    }
+    snapshot_work_delete_all(r);
+}
+
 /* After this restart, the older root may still refer to most of the free space. */
 static void restart_and_rest(struct trial *r)
 {
@@ -125,6 +137,8 @@ void full_play(struct trial *r)
     MARK_IF(written == all, "full: the volume does not notice one full disk");
     if (written < all)
         use_full_volume(r, written);
+    if (r->snapshots && written > 0)
+        write_under_snapshot(r, written);
     sim_run_for(r->world, draw(r, 0, 1) ? 0 : draw(r, 0, 15) * NS_PER_S);
     require(r, NBD_CMD_TRIM, 0, all, "a trim of the whole volume");
     if (draw(r, 0, 2) == 0 && !r->cluster->broken)

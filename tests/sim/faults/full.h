@@ -13,6 +13,7 @@ void full_draw(struct faults *f, struct fault_rng *g);
  * broken:
  *  - Every write is answered. It gets ENOSPC only if a majority of the disks is too small.
  *  - On a full volume, trims and overwrites of data succeed.
+ *  - A snapshot of the full volume can be taken and deleted.
  *  - After a trim of everything, writes succeed again.
  * The checks at the end of the run then require that the full replicas have caught up. */
 void full_play(struct trial *r);

@@ -46,7 +46,7 @@ struct snapshot_work {
     uint64_t gap_ns;       /* The mean time between its actions. */
     unsigned wishes_left, requests_left;
     uint64_t n_ids;
-    bool deletes_all, is_over;
+    bool takes_one, deletes_all, is_over;  /* After the faults. */
     struct sim_reactor *reactor, *clients; /* The processes of the operator and the clients. */
     struct rpc *rpc;
     struct tended volume[MODEL_VOLUMES_MAX]; /* In the order of the models. */

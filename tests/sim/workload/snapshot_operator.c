@@ -269,6 +269,14 @@ static bool plan_clearing(struct tended *t, struct order *o)
     return true;
 }
 
+static struct table_change new_snapshot(struct snapshot_work *all)
+{
+    struct table_change c = {.verb = TABLE_SNAPSHOT, .created_at = 1};
+    snprintf(c.name, sizeof c.name, "s%u", (unsigned)fault_draw(&all->g, 1, all->n_names));
+    c.id = (struct uuid){{(uint8_t)++all->n_ids, 0x5a, 0xa5, 0x5a}};
+    return c;
+}
+
 static bool plan_duty(struct tended *t, struct order *o)
 {
     const struct order none = {
@@ -278,6 +286,11 @@ static bool plan_duty(struct tended *t, struct order *o)
         plan_clearing(t, o))
         return true;
     *o = none;
+    if (t->all->takes_one && !t->client &&
+        !model_view_within(t->model, 0, MODEL_NOT_YET, t->model->chosen)) {
+        o->table_change = new_snapshot(t->all);
+        return true;
+    }
     return t->client && !t->all->deletes_all && plan_move(t, &o->membership);
 }
 
@@ -329,11 +342,8 @@ static void add_volume(struct snapshot_work *all, struct model_snapshot *base)
 
 static void wish_snapshot(struct tended *t, struct table_change *c)
 {
-    struct snapshot_work *all = t->all;
     const struct model *m = t->model;
-    *c = (struct table_change){.verb = TABLE_SNAPSHOT, .created_at = 1};
-    snprintf(c->name, sizeof c->name, "s%u", (unsigned)fault_draw(&all->g, 1, all->n_names));
-    c->id = (struct uuid){{(uint8_t)++all->n_ids, 0x5a, 0xa5, 0x5a}};
+    *c = new_snapshot(t->all);
     for (unsigned i = 0; i < m->n_snapshots; i++)
         if (model_is_named(&m->snapshot[i], m->chosen) && !strcmp(m->snapshot[i].name, c->name) &&
             !chance(t, 8)) {

@@ -177,7 +177,9 @@ static const char *pending_read(struct tended *t)
 
 static const char *pending_level(struct tended *t)
 {
-    return views_are_level(t->model) ? NULL : "its members are not level";
+    return views_are_level(t->model) && cluster_is_level(t->all->run->cluster)
+               ? NULL
+               : "its members are not level";
 }
 
 static const char *pending_space(struct tended *t)
@@ -206,15 +208,51 @@ void snapshot_work_settle(struct trial *r)
     }
 }
 
-void snapshot_work_delete_all(struct trial *r)
+static void take_or_delete(struct snapshot_work *all, bool takes)
 {
-    struct snapshot_work *all = r->snapshots;
     if (!goes_on(all))
         return;
-    all->deletes_all = true;
+    all->takes_one = takes;
+    all->deletes_all = !takes;
     for (unsigned i = 0; i < all->models->n; i++)
         operator_wake(&all->volume[i], false);
     await(all, pending_order);
+}
+
+void snapshot_work_take_one(struct trial *r)
+{
+    take_or_delete(r->snapshots, true);
+}
+
+void snapshot_work_delete_all(struct trial *r)
+{
+    take_or_delete(r->snapshots, false);
+}
+
+/* Returns a voter that the first volume can do without, or NULL. */
+static struct machine *find_spare_voter(struct snapshot_work *all)
+{
+    struct cluster *c = all->run->cluster;
+    for (unsigned i = 0; i < c->members.n_voters; i++) {
+        const struct machine *n = cluster_node_of(c, &c->members.voter[i]);
+        if (!n || !n->ready)
+            return NULL;
+    }
+    return cluster_node_of(c, &c->members.voter[fault_draw(&all->g, 0, c->members.n_voters - 1)]);
+}
+
+/* The replica misses the deletions, and then needs a resync that leaves most chunks alone. */
+static void delete_without(struct snapshot_work *all, struct machine *n)
+{
+    struct trial *r = all->run;
+    uint32_t nblocks = (uint32_t)min_u64(r->workload->cells.area[0].n_blocks, 8);
+    MARK("operator: deletes all snapshots while a replica is down");
+    cluster_crash_node(n, SIM_KILL);
+    snapshot_work_delete_all(r);
+    for (uint64_t bytes = 0; bytes < 2 * r->scale.sizes.wal_bytes && goes_on(all);
+         bytes += (nblocks + 1) * BLOCK_SIZE)
+        workload_run_request(r, NBD_CMD_WRITE, 0, nblocks);
+    cluster_start_node(n);
 }
 
 void snapshot_work_finish(struct trial *r)
@@ -228,7 +266,12 @@ void snapshot_work_finish(struct trial *r)
     await(all, pending_space);
     if (!all->deletes_all && fault_chance(&all->g, 4)) {
         checks_audit(r->checks);
-        snapshot_work_delete_all(r);
+        bool has_short_log = r->scale.sizes.wal_bytes == SIM_MIB && all->models->n == 1;
+        struct machine *n = has_short_log ? find_spare_voter(all) : NULL;
+        if (n)
+            delete_without(all, n);
+        else
+            snapshot_work_delete_all(r);
         await(all, pending_level);
         await(all, pending_space);
     }

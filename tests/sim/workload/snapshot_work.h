@@ -22,6 +22,8 @@ bool snapshot_work_allow_loss(const struct trial *r, const struct machine *n);
 /* These functions run the world after the faults, and fail the run if they do not get done. */
 /* Finishes the jobs and moves, and reads the further volumes and some snapshots through NBD. */
 void snapshot_work_settle(struct trial *r);
+/* Takes a snapshot of the first volume, which must have none. */
+void snapshot_work_take_one(struct trial *r);
 /* Deletes all snapshots and further volumes. */
 void snapshot_work_delete_all(struct trial *r);
 /* Reads every view at every member, and waits until the space of deleted snapshots is free. */
