@@ -148,6 +148,8 @@ static void on_upkeep_done(struct change *c, int err)
         struct tracked *clone = group_find(m, u->wanted.clone);
         if (clone && group_recorded_origin(clone))
             forget_origin(clone);
+    } else if (err == 0 && u->wanted.verb == TABLE_PIN) {
+        log_info("volume %s had lost the pin of a clone, and has it again", group_name(origin));
     } else if (err < 0 && err != -ECANCELED) {
         origin->upkeep_ns = manager_now(m) + manager_backoff_ns(m, origin->settled_ns);
         if (error_filter_admits(&m->errors, manager_now(m), c->why))
@@ -199,7 +201,6 @@ static void keep_base(struct tracked *t, struct tracked *origin)
     const struct snapshot_row *row = table_find_id(origin->table, &base->snapshot.id);
     if (group_has_table(origin) && group_is_wanted(origin) && !group_is_hidden(origin) &&
         lacks_pin(t, origin) && row && row->state == SNAPSHOT_LIVE && rule_has_majority(t, 0)) {
-        MARK("manager: a clone is pinned again");
         order_origin(t, origin,
                      (struct table_change){.verb = TABLE_PIN, .id = row->ref.id, .clone = t->id});
     }

@@ -1,4 +1,5 @@
 #!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
 """The commands for snapshots, clones, flatten and rollback, with their errors."""
 import nbd
 from qbdtest import MIB, main, require, wait_until
@@ -46,7 +47,9 @@ def snapshots(c):
     write(c, "vol0", b"b", 5 * MIB + 4 * KIB, 8 * KIB)
     c.tool("snapshot", "create", "vol0@two", "--no-freeze")
     write(c, "vol0", b"c", 0)
-    require("vol0@one" in c.uri_of("vol0@one"), "the URI does not name the snapshot")
+    client = c.hold(c.uri_of("vol0@one"))
+    require(client.is_read_only() and client.pread(1, 0) == b"a", "the URI is not the snapshot's")
+    client.shutdown()
     expect(c, "vol0@one", b"a", b"a")
     expect(c, "vol0@two", b"a", b"b")
 

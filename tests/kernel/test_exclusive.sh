@@ -47,6 +47,16 @@ first detach vol0 || give_up "the first host cannot detach"
 has /tmp/new /dev/nbd1 || give_up "a write of the first host has taken effect"
 say "the first host is fenced"
 
+second snapshot create vol0@s || give_up "a snapshot cannot be taken"
+snapshot=$(first attach vol0@s) || give_up "the snapshot cannot be attached"
+put /tmp/old /dev/nbd1
+has /tmp/new "$snapshot" || give_up "the snapshot has changed"
+put /tmp/old "$snapshot" && give_up "the snapshot can be written"
+first detach vol0@s || give_up "the snapshot cannot be detached"
+refused "not attached to this host" first detach vol0@s
+put /tmp/new /dev/nbd1
+say "a snapshot is attached read-only"
+
 ask "volume resize vol0 512M"
 await grep -qx 1048576 /sys/block/nbd1/size
 say "the device has grown"

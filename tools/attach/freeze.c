@@ -79,7 +79,7 @@ static bool rests_on(dev_t device, dev_t disk, unsigned depth)
 static dev_t device_of_mount(const struct mntent *m)
 {
     struct stat st;
-    if (strncmp(m->mnt_fsname, "/dev/", 5) != 0)
+    if (m->mnt_fsname[0] != '/' || m->mnt_fsname[1] == '/')
         return 0;
     dev_t device = device_at(m->mnt_fsname);
     return device || stat(m->mnt_dir, &st) < 0 ? device : st.st_dev;

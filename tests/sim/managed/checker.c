@@ -223,6 +223,8 @@ static void on_row(struct managed *s, const struct member_row *row)
     s->may_have_orphans |= !member->reported && g->membership.label.state == LABEL_DELETED &&
                            membership_has_learner(&row->membership, &row->identity);
     member->reported = true;
+    if ((row->flags & MEMBER_COMPLETE) && !membership_is_later(&g->membership, &row->membership))
+        g->n_pins = row->n_pins;
     member->quarantined |= (row->flags & MEMBER_QUARANTINED) != 0;
     member->recoveries = row->membership.label.recoveries;
     member->durable_slot = row->durable_slot;
@@ -275,6 +277,8 @@ static void on_message(struct managed *s, const struct msg *m)
     } else if (m->type == MSG_ORDER && m->u.order->verb == ORDER_CHANGE) {
         note_attachment(s, g, &m->u.order->membership);
         g->first_label_ordered |= g->membership.label.state == LABEL_CREATING;
+    } else if (m->type == MSG_TABLE_REPLY) {
+        learn(s, g, &m->u.table_reply->membership);
     } else if (m->type == MSG_ORDER_REPLY) {
         learn(s, g, &m->u.order_reply->membership);
         if (m->u.order_reply->error == 0)
@@ -295,7 +299,7 @@ static void on_sent(void *user, const char *host, uint32_t conn, const char *add
     memcpy(&h, segs->ptr, sizeof h);
     if (h.magic != WIRE_MAGIC || segs->len != sizeof h + h.body_len ||
         (h.type != MSG_INVENTORY_REPLY && h.type != MSG_CREATE && h.type != MSG_MEMBER_ORDER &&
-         h.type != MSG_ORDER && h.type != MSG_ORDER_REPLY))
+         h.type != MSG_ORDER && h.type != MSG_ORDER_REPLY && h.type != MSG_TABLE_REPLY))
         return;
     memcpy(body, (const uint8_t *)segs->ptr + sizeof h, h.body_len);
     const char *wrong = wire_decode(NULL, &h, body, &m);
@@ -304,6 +308,8 @@ static void on_sent(void *user, const char *host, uint32_t conn, const char *add
         return;
     }
     on_message(s, &m);
+    if (s->family)
+        pins_on_message(s, &m);
     if (h.type == s->trap.type && (h.type != MSG_ORDER || m.u.order->verb == ORDER_CHANGE))
         managed_spring_trap(s, host);
 }

@@ -181,7 +181,7 @@ static void connect_somewhere(struct client *c)
 {
     for (unsigned tries = 0; tries < c->sim->n_volumes; tries++) {
         struct user_volume *v = &c->sim->volume[fault_draw(&c->rng, 0, c->sim->n_volumes - 1)];
-        if (v->group) {
+        if (v->group && !v->in_family) {
             connect_to(c, v, fault_chance(&c->rng, 3) ? 0 : v->token[c->host]);
             return;
         }

@@ -65,6 +65,10 @@ struct group {
     uint64_t durable_slot;        /* The latest revision that a majority durably knows. */
     struct member *members;
     struct attachment *attachments;
+
+    uint32_t n_pins;       /* From the last report of a complete member that is up to date. */
+    uint64_t pin_revision; /* Of a clone: the earliest revision of its origin with its pin, or 0. */
+    bool unpinned;         /* Of a clone: an UNPIN was sent. */
 };
 
 enum write_state {
@@ -82,6 +86,7 @@ struct user_volume {
     bool forced;                  /* One of them used force. */
     bool deleted;                 /* One of them has succeeded. */
     uint64_t token[CLIENT_HOSTS]; /* What each host has got from its last attach, or 0. */
+    bool in_family;               /* family.c writes it and deletes it. */
     unsigned n_writes;
     struct write {
         enum write_state state;
@@ -101,6 +106,7 @@ struct managed {
     unsigned n_volumes;
     struct group *groups;
     struct client *clients;
+    struct family *family;      /* NULL in the half of the runs that take no snapshots. */
     struct uuid lost_disk;      /* The last disk that has lost its data, or zero. */
     struct uuid destroyed_disk; /* The last disk that will never answer again, or zero. */
     bool may_have_orphans;      /* A member may have outlasted its tombstone. */
@@ -168,6 +174,13 @@ bool checker_may_write(const struct group *g, const struct admission *a);
 /* Sends a request, such as "GET /v1/status", and waits. It takes the reference to `body`. Returns
  * the body of a successful reply, or NULL. */
 json_t *operator_ask(struct managed *s, json_t *body, const char *format, ...) PRINTF_LIKE(3, 4);
+/* Like operator_ask(), but it does not wait. The response is valid when *done is set. */
+struct operator_call {
+    const bool *done;
+    const struct api_response *response;
+};
+struct operator_call operator_send(struct managed *s, json_t *body, const char *format, ...)
+    PRINTF_LIKE(3, 4);
 /* Each function sends one request and does not wait. */
 void operator_create(struct managed *s);
 void operator_act(struct managed *s);
@@ -182,6 +195,19 @@ void clients_start(struct managed *s);
 void clients_stop(struct managed *s);
 /* Reads the whole volume through a front end, and checks it. */
 void clients_verify(struct managed *s, struct user_volume *v);
+
+/* ---- family.c ---- */
+
+void family_start(struct managed *s);
+void family_act(struct managed *s);
+void family_check_end(struct managed *s);
+
+/* ---- pins.c ---- */
+
+/* It is called after the checker has learned the message's memberships. */
+void pins_on_message(struct managed *s, const struct msg *m);
+/* Returns NULL, or says what work on the volume is unfinished. */
+const char *pins_check_end(const struct managed *s, const struct group *g);
 
 /* ---- faults.c ---- */
 

@@ -61,8 +61,8 @@ static struct call *send_va(struct managed *s, json_t *body, const char *format,
                                  .role = API_OPERATOR,
                                  .done = on_done,
                                  .user = d->manager};
-    if (strstr(line, "?force"))
-        c->rq.query = json_pack("{ss}", "force", "true");
+    if (strchr(line, '?'))
+        c->rq.query = json_pack("{ss}", strchr(line, '?') + 1, "true");
     managed_tell(s, "%s is asked: %s %s", d->host, line,
                  body && s->options->say_faults ? json_dumps(body, 0) : "");
     if (d->process)
@@ -78,6 +78,15 @@ static struct call *request(struct managed *s, json_t *body, const char *format,
     struct call *c = send_va(s, body, format, args);
     va_end(args);
     return c;
+}
+
+struct operator_call operator_send(struct managed *s, json_t *body, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    struct call *c = send_va(s, body, format, args);
+    va_end(args);
+    return (struct operator_call){&c->done, &c->rq.response};
 }
 
 json_t *operator_ask(struct managed *s, json_t *body, const char *format, ...)
@@ -119,7 +128,7 @@ void operator_create(struct managed *s)
 {
     unsigned n_live = 0;
     for (unsigned i = 0; i < s->n_volumes; i++)
-        n_live += is_live(&s->volume[i]) && !s->volume[i].forced;
+        n_live += is_live(&s->volume[i]) && !s->volume[i].forced && !s->volume[i].in_family;
     if (s->n_volumes == VOLUMES_MAX || n_live >= LIVE_VOLUMES_MAX)
         return;
     struct user_volume *v = &s->volume[s->n_volumes++];
@@ -193,7 +202,9 @@ static void act_on_volume(struct managed *s, struct user_volume *v)
 {
     const struct membership *m = &v->group->membership;
     const struct daemon *from = daemon_of_member(s, &m->voter[draw(s, 0, m->n_voters - 1u)]);
-    uint64_t id = v->group->id, choice = draw(s, 0, 11);
+    uint64_t id = v->group->id, choice = draw(s, v->in_family ? 9 : 0, 11);
+    if (v->in_family && !from)
+        return;
     if (choice < 3)
         attach(s, v);
     else if (choice < 5)
@@ -231,6 +242,10 @@ static void act_on_disk(struct managed *s)
 
 void operator_act(struct managed *s)
 {
+    if (s->family && !chance(s, 3)) {
+        family_act(s);
+        return;
+    }
     if (chance(s, 6)) {
         act_on_disk(s);
         return;

@@ -144,13 +144,13 @@ static const char *check_listing(struct managed *s, const struct group *g, json_
 static const char *check_cluster(struct managed *s, char text[400])
 {
     json_t *status = operator_ask(s, NULL, "GET /v1/status");
-    json_t *volumes = operator_ask(s, NULL, "GET /v1/volumes"), *problem;
+    json_t *volumes = operator_ask(s, NULL, "GET /v1/volumes?hidden"), *problem;
     size_t i;
     if (!status || !volumes)
         return "no manager leads";
     for (const struct group *g = s->groups; g; g = g->next) {
         const char *wrong = check_members(s, g);
-        if (wrong || (wrong = check_listing(s, g, volumes))) {
+        if (wrong || (wrong = check_listing(s, g, volumes)) || (wrong = pins_check_end(s, g))) {
             snprintf(text, 400, "%s (%" PRIu64 "): %s", g->membership.label.name, g->id, wrong);
             return text;
         }
@@ -191,6 +191,8 @@ static void finish(struct managed *s)
     for (struct user_volume *v = s->volume; v < s->volume + s->n_volumes; v++)
         if (!s->result->failed && v->group && v->n_deletes == 0)
             clients_verify(s, v);
+    if (s->family)
+        family_check_end(s);
 }
 
 void run_managed_seed(const struct run_options *o, struct run_result *ret)
@@ -204,6 +206,8 @@ void run_managed_seed(const struct run_options *o, struct run_result *ret)
     log_set_sink(print_log, s);
     checker_start(s);
     clients_start(s);
+    if (o->seed % 2 == 0)
+        family_start(s);
     found_cluster(s);
     run_actions(s);
     finish(s);

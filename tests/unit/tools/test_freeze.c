@@ -1,0 +1,137 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Freezes real file systems. One is on a partition of a loop device, and one is on a second loop
+ * device that is stacked on the first. */
+#include <errno.h>
+#include <fcntl.h>
+#include <linux/fs.h>
+#include <sched.h>
+#include <setjmp.h>
+#include <signal.h>
+#include <stdarg.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/ioctl.h>
+#include <sys/mount.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <cmocka.h>
+
+#include "tools/attach/freeze.h"
+
+#define NO_LIMIT_MS 600000u
+#define SKIPPED 77
+
+/* The mounts belong to this process's namespace, and the loop devices end with their mounts. */
+static const char setup[] = "set -e; cd /mnt; truncate -s 24M image; mkdir part again stacked\n"
+                            "disk=$(losetup --find --show --partscan image)\n"
+                            "trap 'losetup --detach $disk' EXIT\n"
+                            "addpart $disk 1 2048 16384\n"
+                            "mknod /mnt/p1 b $(tr : ' ' </sys/class/block/${disk#/dev/}p1/dev)\n"
+                            "mkfs.ext4 -q p1; mkfs.ext4 -qF -E offset=12582912 $disk 8M\n"
+                            "mount p1 part; mount --bind part again\n"
+                            "mount -o loop,offset=12582912 $disk stacked; ln -s $disk disk";
+static dev_t disk;
+
+static bool is_frozen(const char *path)
+{
+    int fd = open(path, O_RDONLY);
+    bool frozen = ioctl(fd, FIFREEZE, 0) < 0;
+    assert_int_equal(frozen ? errno : ioctl(fd, FITHAW, 0), frozen ? EBUSY : 0);
+    close(fd);
+    return frozen;
+}
+
+static void await_thaw(const char *path)
+{
+    while (is_frozen(path))
+        sleep_ms(5);
+}
+
+static void freezes_each_file_system_once(void **state)
+{
+    struct freeze f;
+    struct why why;
+    assert_int_equal(freeze_begin(disk, NO_LIMIT_MS, &f, &why), 0);
+    assert_int_equal(f.n, 2);
+    assert_true(is_frozen("/mnt/part") && is_frozen("/mnt/stacked"));
+    assert_int_equal(freeze_end(&f, &why), 0);
+    assert_true(f.fs[0].is_frozen && f.fs[1].is_frozen);
+    assert_false(is_frozen("/mnt/part") || is_frozen("/mnt/stacked"));
+    freeze_free(&f);
+}
+
+static void thaws_at_the_limit_and_says_so(void **state)
+{
+    struct freeze f;
+    struct why why;
+    assert_int_equal(freeze_begin(disk, 1, &f, &why), 0);
+    await_thaw("/mnt/part");
+    assert_int_equal(freeze_end(&f, &why), -1);
+    assert_non_null(strstr(why.text, "was thawed before"));
+    freeze_free(&f);
+}
+
+static void thaws_when_the_process_group_is_killed(void **state)
+{
+    struct freeze f;
+    struct why why;
+    int status;
+    pid_t child = fork();
+    if (child == 0) {
+        if (setpgid(0, 0) == 0 && freeze_begin(disk, NO_LIMIT_MS, &f, &why) == 0)
+            kill(0, SIGKILL);
+        _exit(1);
+    }
+    assert_int_equal(waitpid(child, &status, 0), child);
+    assert_true(WIFSIGNALED(status));
+    await_thaw("/mnt/part");
+    await_thaw("/mnt/stacked");
+}
+
+static void thaws_when_a_guard_is_killed(void **state)
+{
+    struct freeze f;
+    struct why why;
+    assert_int_equal(freeze_begin(disk, NO_LIMIT_MS, &f, &why), 0);
+    kill(f.fs[0].guard, SIGKILL);
+    assert_int_equal(freeze_end(&f, &why), 0);
+    assert_false(is_frozen("/mnt/part") || is_frozen("/mnt/stacked"));
+    freeze_free(&f);
+}
+
+static void keeps_the_freeze_of_another_program(void **state)
+{
+    struct freeze f;
+    struct why why;
+    int fd = open("/mnt/part", O_RDONLY);
+    assert_int_equal(ioctl(fd, FIFREEZE, 0), 0);
+    assert_int_equal(freeze_begin(disk, NO_LIMIT_MS, &f, &why), 0);
+    assert_int_equal(freeze_end(&f, &why), 0);
+    assert_int_equal(ioctl(fd, FITHAW, 0), 0);
+    close(fd);
+    freeze_free(&f);
+}
+
+int main(void)
+{
+    struct stat st;
+    if (unshare(CLONE_NEWNS) < 0 || mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL) < 0 ||
+        mount("tmpfs", "/mnt", "tmpfs", 0, NULL) < 0 ||
+        system(setup) != 0 || /* NOLINT(cert-env33-c) */
+        stat("/mnt/disk", &st) < 0) {
+        puts("SKIP: this test needs root, and loop devices with partitions");
+        return SKIPPED;
+    }
+    disk = st.st_rdev;
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(freezes_each_file_system_once),
+        cmocka_unit_test(thaws_at_the_limit_and_says_so),
+        cmocka_unit_test(thaws_when_the_process_group_is_killed),
+        cmocka_unit_test(thaws_when_a_guard_is_killed),
+        cmocka_unit_test(keeps_the_freeze_of_another_program),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
