@@ -3,9 +3,11 @@
 """Two hosts compete for a volume with qbd attach. They are two root directories in one guest.
 
 The second host is refused. After --force, no write of the first host takes effect. The device also
-follows a new size, a new name and new addresses of the front ends.
+follows a new size, a new name and new addresses of the front ends. The second host freezes its file
+system for a snapshot, which the first host attaches.
 """
 import os
+import shutil
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "cluster"))
@@ -32,9 +34,9 @@ def scenario(t):
         else:
             c.tool(*line.split())
 
-    guest_with_qbd(t, "test_exclusive.sh", [], {}, files).run(on_request, 300)
+    guest_with_qbd(t, "test_exclusive.sh", [shutil.which("mkfs.ext4")], {}, files).run(on_request, 300)
     require(not c.status("db")["attached_to"], "the volume is still attached")
 
 
-skip_without()
+skip_without("mkfs.ext4")
 main(scenario)

@@ -47,15 +47,24 @@ first detach vol0 || give_up "the first host cannot detach"
 has /tmp/new /dev/nbd1 || give_up "a write of the first host has taken effect"
 say "the first host is fenced"
 
-second snapshot create vol0@s || give_up "a snapshot cannot be taken"
+# Only a frozen file system has the cached file, and needs no recovery on a read-only device.
+mkdir -p /live /past
+mkfs.ext4 -q -F /dev/nbd1 16M || give_up "mkfs.ext4"
+mount -t ext4 /dev/nbd1 /live || give_up "mount"
+cp /tmp/old /live/file
+second snapshot create vol0@s >/live/said 2>&1 || give_up "no snapshot: $(cat /live/said)"
+grep -q "froze and thawed /live" /live/said || give_up "not frozen: $(cat /live/said)"
+cp /tmp/new /live/file || give_up "the file system cannot be written"
+umount /live
 snapshot=$(first attach vol0@s) || give_up "the snapshot cannot be attached"
-put /tmp/old /dev/nbd1
-has /tmp/new "$snapshot" || give_up "the snapshot has changed"
 put /tmp/old "$snapshot" && give_up "the snapshot can be written"
+mount -t ext4 -o ro "$snapshot" /past || give_up "the snapshot cannot be mounted"
+cmp /tmp/old /past/file || give_up "the snapshot lacks the file"
+umount /past
 first detach vol0@s || give_up "the snapshot cannot be detached"
 refused "not attached to this host" first detach vol0@s
 put /tmp/new /dev/nbd1
-say "a snapshot is attached read-only"
+say "a snapshot of a frozen file system is attached read-only"
 
 ask "volume resize vol0 512M"
 await grep -qx 1048576 /sys/block/nbd1/size

@@ -54,7 +54,8 @@ unit_tests(nbdserver admission snapshot_exports USES fronts PkgConfig::JANSSON)
 unit_tests(nbdserver service threads relay
   USES volume_harness nbd_harness PkgConfig::JANSSON)
 
-unit_tests(tools backup bench* histogram client disk_user USES qbd_tools)
+unit_tests(tools backup bench* histogram client disk_user freeze USES qbd_tools)
+set_tests_properties(unit/tools/test_freeze PROPERTIES SKIP_RETURN_CODE 77)
 
 unit_tests(manager collector USES qbd_inventory qbd_sim)
 unit_tests(manager health inventory metrics USES health_rig)
