@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Freezes real file systems. One is on a partition of a loop device, and one is on a second loop
  * device that is stacked on the first. */
+#include "tools/attach/freeze.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/fs.h>
@@ -18,8 +20,6 @@
 #include <unistd.h>
 
 #include <cmocka.h>
-
-#include "tools/attach/freeze.h"
 
 #define NO_LIMIT_MS 600000u
 #define SKIPPED 77
