@@ -11,7 +11,10 @@ set(environment
 set_tests_properties(bench/kill_pause PROPERTIES ENVIRONMENT "${environment}")
 python_test(bench/compare_runs 600 compare --smoke
   --bin ${CMAKE_BINARY_DIR}/bin --dir ${CMAKE_CURRENT_BINARY_DIR})
-set_tests_properties(bench/kill_pause bench/compare_runs PROPERTIES LABELS bench)
+python_test(bench/snapshots_runs 600 snapshots --smoke
+  --bin ${CMAKE_BINARY_DIR}/bin --dir ${CMAKE_CURRENT_BINARY_DIR})
+set_tests_properties(bench/kill_pause bench/compare_runs bench/snapshots_runs
+  PROPERTIES LABELS bench)
 
 foreach(name slow_replica memory)
   python_test(bench/${name}_runs 600 ${name}.py)

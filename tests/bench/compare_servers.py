@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The servers that tests/bench/compare measures, and PostgreSQL on top of them.
+"""The servers that tests/bench/compare and tests/bench/snapshots measure.
 
 Every function or class that starts something takes an ExitStack, and registers its cleanup there.
 """
@@ -7,7 +7,6 @@ import contextlib
 import glob
 import json
 import os
-import shutil
 import signal
 import subprocess
 import tempfile
@@ -144,61 +143,11 @@ class Qbd(Server):
         raise SystemExit("qbd still writes to its disks two minutes after the last request")
 
 
-def postgres_bin():
-    return max(glob.glob("/usr/lib/postgresql/*/bin"), default="/usr/lib/postgresql/bin")
-
-
-def why_no_postgres():
-    """Returns the missing prerequisite of Postgres, or None."""
-    if not os.path.exists(f"{postgres_bin()}/initdb") or not shutil.which("nbdfuse"):
-        return "it needs the packages postgresql and libnbd-bin"
-    if os.geteuid() != 0 or not all(map(os.path.exists, ("/dev/fuse", "/dev/loop-control"))):
-        return "it needs root, FUSE and loop devices"
-    return None
-
-
-def unmount(mount):
-    """Retries, because pg_ctl returns before PostgreSQL's last process has left the directory."""
-    for _ in range(100):
-        with contextlib.suppress(SystemExit):
-            return call("umount", mount)
-        time.sleep(0.1)
-    return call("umount", mount)
-
-
-def mount_ext4(stack, uri):
-    """Formats and mounts a volume through nbdfuse and a loop device. Returns the mount point."""
-    fuse, mount, run_dir = (temporary_dir(stack) for _ in range(3))
-    start(stack, f"{run_dir}/pid", "nbdfuse", "--pidfile", f"{run_dir}/pid", f"{fuse}/nbd", uri)
-    stack.callback(call, "umount", "--lazy", fuse)
-    device = call("losetup", "--find", "--show", "--direct-io=on", f"{fuse}/nbd").strip()
-    stack.callback(call, "losetup", "--detach", device)
-    if call("losetup", "--noheadings", "--output", "DIO", device).strip() != "1":
-        raise SystemExit(f"this kernel refuses direct I/O from {device} to nbdfuse")
-    # Lazy initialization would write in the background during the measurement.
-    call("mkfs.ext4", "-q", "-E", "nodiscard,lazy_itable_init=0,lazy_journal_init=0", device)
-    call("mount", device, mount)
-    stack.callback(unmount, mount)
-    return mount
-
-
-class Postgres:
-    """PostgreSQL with its default settings and pgbench's tables, on ext4 on a volume."""
-
-    def __init__(self, stack, uri, scale):
-        self.dir = mount_ext4(stack, uri)
-        shutil.chown(self.dir, "postgres")
-        self.run("initdb", "data")
-        options = f"-c listen_addresses= -k {self.dir}"
-        self.run("pg_ctl", "start", "-D", "data", "-l", "log", "-o", options)
-        stack.callback(self.run, "pg_ctl", "stop", "-D", "data", "-m", "immediate")
-        self.run("pgbench", "-h", self.dir, "--initialize", "--scale", scale)
-        self.run("psql", "-h", self.dir, "-c", "CHECKPOINT")
-
-    def run(self, program, *args):
-        path = f"{postgres_bin()}/{program}"
-        return call(path, *args, user="postgres", cwd=self.dir, env={"LC_ALL": "C"})
-
-    def transactions_per_s(self, clients, seconds):
-        report = self.run("pgbench", "-h", self.dir, "-n", "-c", clients, "-T", seconds)
-        return float(report.split("tps = ")[1].split()[0])
+def take_turns(servers, rounds, measure):
+    """Calls measure(server) in the order A B, B A. Returns a list of results for each server."""
+    results = {server: [] for server in servers}
+    for i in range(rounds):
+        for server in reversed(servers) if i % 2 else servers:
+            with server.running():
+                results[server].append(measure(server))
+    return list(results.values())

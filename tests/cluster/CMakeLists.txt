@@ -79,9 +79,13 @@ cluster_test(never_blocks 60)
 cluster_test(idle 60)
 cluster_test(many_groups 180)
 cluster_test(storage_lost 60)
+cluster_test(schedule 120)
+cluster_test(snapshot_postgres 300)
+cluster_test(snapshot_space 400)
 
 # These tests write the most data, so only one of them runs at a time.
-set_tests_properties(cluster/full cluster/fio_verify PROPERTIES RESOURCE_LOCK disk)
+set_tests_properties(cluster/full cluster/fio_verify cluster/snapshot_space
+  PROPERTIES RESOURCE_LOCK disk)
 
 # The test of upgrades needs programs with a higher format level. They are linked from the same
 # objects, and next_level.c takes the place of base/util/version_level.c.

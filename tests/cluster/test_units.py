@@ -10,7 +10,7 @@ import os
 import sys
 
 from hosts import SMALL, Host
-from qbdtest import BIN, SKIPPED, main, require, run
+from qbdtest import BIN, SKIPPED, main, require, run, wait_until
 
 UID = 61234
 SYSTEMCTL = rf"""#!/bin/bash -e
@@ -19,12 +19,14 @@ echo "$verb $unit" >>/srv/calls
 [ "$verb" = start ] || exit 0
 value() {{
     cat "/srv/usr/lib/systemd/system/${{unit/@*/@.service}}" "/etc/systemd/system/$unit.d/"* \
-        2>/dev/null | sed -n "s/%i/$name/g; s/\"//g; s/ -\/[^ ]*//; s/^$1=//p"
+        2>/dev/null | sed -n "s/%i/$name/g; s/\"//g; s/ -\// \//; s/^$1=//p"
 }}
 mkdir -p /var/lib/qbd/run
 unshare --mount sh -ec "
-    for path in $(value ReadWritePaths | xargs); do mount --bind \$path \$path; done
-    for path in /srv /var/lib; do mount -o remount,bind,ro \$path; done
+    for path in $(value ReadWritePaths | xargs); do
+        [ ! -e \$path ] || mount --bind \$path \$path
+    done
+    for path in /srv /var/lib /var/backups; do mount -o remount,bind,ro \$path; done
     exec setpriv --reuid $(value User) --regid {UID} --clear-groups $(value ExecStart)
 " >"/var/lib/qbd/logs/$name.log" 2>&1 &
 echo "$! $(cut -d' ' -f22 /proc/$!/stat) -" >"/var/lib/qbd/run/$name.pid"
@@ -39,15 +41,27 @@ def write(path, text, mode=0o644):
 
 def install(t):
     os.umask(0o022)
-    for path in "/srv", "/var/lib", "/etc/systemd", "/run":
+    for path in "/srv", "/var/lib", "/var/backups", "/etc/systemd", "/run":
         os.makedirs(t.dir + path)
         run(["mount", "--no-mtab", "--bind", t.dir + path, path])
     write(t.path("passwd"), f"root:x:0:0::/:\nqbd:x:{UID}:{UID}::/:\n")
     run(["mount", "--bind", t.path("passwd"), "/etc/passwd"])
     os.makedirs("/run/systemd/system")
+    run(["install", "-d", "-o", str(UID), "/var/backups/qbd", "/var/backups/other"])
     run(["cmake", "--install", os.path.dirname(BIN), "--prefix", "/srv/usr"])
     write("/srv/usr/bin/systemctl", SYSTEMCTL, 0o755)
     os.environ["PATH"] = "/srv/usr/bin:" + os.environ["PATH"]
+
+
+def scheduled_backup(target):
+    """Returns the error of the first backup, or None."""
+
+    def result():
+        (schedule,) = json.loads(run(["qbd", "schedule", "list", "--json"]).stdout)
+        return (schedule["last_backup"] or schedule["error"]) and schedule
+
+    run(["qbd", "schedule", "set", "db", "--every", "1d", "--keep", "1", "--backup", target])
+    return wait_until(f"the backup in {target} ends", result, 120, 0.2)["error"]
 
 
 def scenario(t):
@@ -62,6 +76,10 @@ def scenario(t):
     t.write_random(host.uri("db"), "image", 1)
     t.compare(host.uri("db"), "image")
     require(len(json.loads(run(["qbd", "disk", "list", "--json"]).stdout)) == 2, "two disks")
+    error = scheduled_backup("/var/backups/other")
+    require("ReadWritePaths" in str(error), f"a read-only directory gives: {error}")
+    error = scheduled_backup("/var/backups/qbd")
+    require(not error, error)
     owners = [os.stat(f"/proc/{pid}").st_uid for pid in host.pids()]
     require(owners == [UID] * 5, f"the daemons run as {owners}")
     for name in "a-disk1", "a-frontend", "a-manager", "renew":

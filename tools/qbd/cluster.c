@@ -78,13 +78,13 @@ static int manage_tokens(struct invocation *in)
 static int rebuild_catalog(struct invocation *in)
 {
     bool force = in->option[VERB_FORCE];
-    if (force && verb_confirm(in, "this discards the settings, the tokens and the unfinished "
-                                  "deletions of the old catalog") < 0)
+    if (force && verb_confirm(in, "discards the settings, the schedules, the tokens and the "
+                                  "unfinished deletions of the old catalog") < 0)
         return -1;
     json_t *body = json_pack("{s:b, s:b}", "rebuild", true, "force", force);
     return output_result(in, verb_call(in, "POST", body, "/v1/catalog"),
                          "created a new catalog, which adopts the volumes that the disks report; "
-                         "check the settings with qbd cluster get%s",
+                         "set the schedules again, and check the settings with qbd cluster get%s",
                          in->cluster.option);
 }
 

@@ -1,0 +1,167 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""Schedules and backup jobs with real managers and children.
+
+tests/unit/manager/test_schedule.c covers the rules of time and retention.
+"""
+import http.client
+import json
+import os
+import socket
+
+from qbdtest import SCALE, main, require, say, wait_until
+
+
+def leader(c):
+    def ask():
+        return json.loads(c.tool("status", "--json", check=False).stdout or "{}").get("leader")
+
+    return wait_until("a manager leads", ask, 60, 0.1)
+
+
+def call(c, method, path, body=None):
+    """Returns the status and the text of the leader's reply."""
+    connection = http.client.HTTPConnection("qbd")
+    connection.sock = socket.socket(socket.AF_UNIX)
+    connection.sock.settimeout(60 * SCALE)
+    address = c.read("nodes", leader(c), "node.json")["node"]["client_address"]
+    connection.sock.connect(address.removeprefix("unix:"))
+    connection.request(method, path, body and json.dumps(body))
+    with connection.getresponse() as response:
+        return response.status, response.read().decode()
+
+
+def start_job(c, **request):
+    status, text = call(c, "POST", "/v1/backup-jobs", request)
+    require(status == 202, text)
+    return f"/v1/backup-jobs/{json.loads(text)['id']}"
+
+
+def wait_job(c, path, condition=lambda job: job["ended_at"]):
+    def poll():
+        status, text = call(c, "GET", path)
+        require(status == 200, text)
+        return condition(job := json.loads(text)) and job
+
+    return wait_until(f"progress of {path}", poll, 120, 0.1)
+
+
+def run_job(c, **request):
+    job = wait_job(c, start_job(c, **request))
+    require(job["state"] == "done", job)
+    return job["result"]
+
+
+def children(pid):
+    with open(f"/proc/{pid}/task/{pid}/children") as f:
+        return f.read().split()
+
+
+def has_ended(pid):
+    try:
+        with open(f"/proc/{pid}/stat") as f:
+            return f.read().rsplit(")", 1)[1].split()[0] == "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+
+
+def replace_leader(c):
+    old = leader(c)
+    c.kill(old)
+    wait_until("another manager leads", lambda: leader(c) != old, 60, 0.1)
+    c.restart(old)
+
+
+def jobs(t, c, where):
+    run_job(c, action="create", backup="db@mine", **where)
+    run_job(c, action="verify", **where)
+    for change, advice in (
+        ({"target": t.path("no/such")}, "mount or create it"),
+        ({"key_file": t.path("no-key")}, "copy it to the host"),
+        ({"target": "s3://bucket"}, "/etc/qbd/backup.env"),
+        ({"backup": "--help"}, "qbd backup create"),
+    ):
+        job = wait_job(c, start_job(c, **{"action": "create", "backup": "db", **where, **change}))
+        require(job["state"] == "failed" and advice in job["error"], job)
+
+    say("a job can be canceled, and a child ends with its manager")
+    slow = {"action": "verify", "rate_bytes": 4096, **where}
+    path = start_job(c, **slow)
+    wait_job(c, path, lambda job: job["total_bytes"])
+    call(c, "DELETE", path)
+    require(wait_job(c, path)["state"] == "canceled", "the job was not canceled")
+    path = start_job(c, **slow)
+    wait_job(c, path, lambda job: job["total_bytes"])
+    (child,) = children(c.pid(leader(c)))
+    replace_leader(c)
+    wait_until("the child ends", lambda: has_ended(child), 60)
+    require(call(c, "GET", path)[0] == 404, "the job has outlived its leader")
+
+
+def schedule(t, c, where):
+    def state():
+        return c.json("schedule", "list")[0]
+
+    def snapshots():
+        return [s["name"] for s in c.json("snapshot", "list", "db") if s["state"] == "live"]
+
+    def backups():
+        return sorted(b["snapshot"] for b in run_job(c, action="list", **where))
+
+    def set_schedule(every):
+        options = ["--keep", 2, "--backup", where["target"], "--key-file", where["key_file"]]
+        c.tool("schedule", "set", "db", "--every", every, *options)
+
+    set_schedule("1d")
+    first = wait_until("the first backup", lambda: state()["last_backup"], 120, 0.1)
+    c.tool("volume", "clone", f"db@{first}", "clone")
+    set_schedule("1s")
+    wait_until("retention", lambda: first not in snapshots() + backups(), 120, 0.2)
+    set_schedule("1d")
+
+    def has_settled():
+        kept = sorted(snapshots())
+        return len(kept) == 3 and len(made := backups()) == 3 and made[1:] == kept[1:] and kept
+
+    kept = wait_until("two snapshots and two backups are left", has_settled, 120, 0.2)
+    require(kept[2] == "mine", kept)
+    run_job(c, action="restore", backup=f"db@{kept[1]}", name="restored", **where)
+    for name in "clone", "restored":
+        t.compare(c.uri_of(name), "image")
+
+    say("a failure shows in the status and the metrics, also under the next leader")
+    os.rename(where["target"], t.path("away"))
+    set_schedule("1s")
+    wait_until("the schedule fails", lambda: "cannot use the" in str(state()["error"]), 120, 0.1)
+    set_schedule("1d")
+    replace_leader(c)
+    problems = json.loads(c.tool("status", "--json").stdout)["problems"]
+    require(
+        any(p["code"] == "schedule_failed" and p["volumes"] == ["db"] for p in problems), problems
+    )
+    metrics = call(c, "GET", "/metrics")[1].splitlines()
+    require([m[-2:] for m in metrics if m.startswith("qbd_schedule_ok{")] == [" 0"], "no metric")
+    os.rename(t.path("away"), where["target"])
+    wait_until("it recovers", lambda: set_schedule("1d") or state()["state"] == "ok", 120, 0.5)
+
+    c.tool("schedule", "set", "restored", "--every", "1h", "--keep", 1)
+    c.tool("schedule", "delete", "db")
+    require(len(snapshots()) >= 3, "the snapshots went with the schedule")
+    c.tool("volume", "delete", "restored", "--yes")
+    require(c.json("schedule", "list") == [], "a schedule is left")
+
+
+def scenario(t):
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        del os.environ[name]
+    c = t.cluster()
+    t.write_random(c.small("--managers", 2, "--volume", "db", "--no-polling"), "image", 8)
+    with open(t.path("key"), "w", opener=lambda path, flags: os.open(path, flags, 0o600)) as f:
+        f.write(os.urandom(32).hex())
+    where = {"target": t.path("backups"), "key_file": t.path("key")}
+    c.tool("snapshot", "create", "db@mine")
+    jobs(t, c, where)
+    schedule(t, c, where)
+
+
+main(scenario)
