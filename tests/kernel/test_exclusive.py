@@ -34,7 +34,9 @@ def scenario(t):
         else:
             c.tool(*line.split())
 
-    guest_with_qbd(t, "test_exclusive.sh", [shutil.which("mkfs.ext4")], {}, files).run(on_request, 300)
+    guest_with_qbd(t, "test_exclusive.sh", [shutil.which("mkfs.ext4")], {}, files).run(
+        on_request, 300
+    )
     require(not c.status("db")["attached_to"], "the volume is still attached")
 
 

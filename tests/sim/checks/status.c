@@ -202,7 +202,8 @@ static const struct frontend *keeps_waiting(const struct trial *r)
          * request among them. */
         const struct request *q = container_of(l->nbd.pending.next, struct request, io.link);
         if (sim_now(r->world) - q->began > LIMIT_NS &&
-            sim_now(r->world) - l->heard_ns > 2 * NS_PER_S && l->nbd.bytes_received == l->seen_bytes && l->paused_serial != l->serial)
+            sim_now(r->world) - l->heard_ns > 2 * NS_PER_S &&
+            l->nbd.bytes_received == l->seen_bytes && l->paused_serial != l->serial)
             return l->frontend;
     }
     return NULL;
