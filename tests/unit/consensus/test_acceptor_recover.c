@@ -133,7 +133,7 @@ static struct label recover_rollback(struct rig *r, uint64_t snapshot)
                                      .table_version = 7}};
     survivor(r, (struct acceptor_state){
                     .n_lost = 1, .lost = (uint64_t[]){3}, .commit = 2, .committed = m});
-    recover(r, B(2));
+    recover(r);
     all_durable(r);
     assert_int_equal(r->a.committed.label.table_version, 7);
     return r->a.committed.label;
