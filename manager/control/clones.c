@@ -32,7 +32,11 @@ static bool pin_is_spare(const struct tracked *clone)
 bool pin_is_orphan(const struct manager *m, const struct pin_row *pin)
 {
     const struct tracked *clone = hash_get(&m->term.groups, pin->clone);
-    return !clone || (!group_reports(clone) && !group_record(clone));
+    if (!clone || group_reports(clone))
+        return !clone;
+    /* The record of a creation that was given up has no name. */
+    return !group_record(clone) || (group_record_state(clone) == RECORD_CREATING &&
+                                    !json_object_get(group_record(clone), "name"));
 }
 
 static bool lacks_pin(const struct tracked *clone, const struct tracked *origin)

@@ -321,7 +321,7 @@ void reconcile(struct tracked *t);
 void clones_reconcile(struct tracked *t);
 void clones_wake_unpinned(const struct tracked *origin);
 bool group_needs_base(const struct tracked *t);
-/* Returns true if neither the catalog nor any disk knows the pin's clone. */
+/* Returns true if no disk reports the pin's clone, and the catalog does not expect it. */
 bool pin_is_orphan(const struct manager *m, const struct pin_row *pin);
 /* These functions concern the clones of one snapshot, or of all snapshots if `only` is NULL. */
 /* Returns an array of their names. An unknown clone appears with its id. */

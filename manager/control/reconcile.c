@@ -115,6 +115,24 @@ static void delete_unfinished(struct tracked *t)
     change_in_background(t, &wanted);
 }
 
+/* A clone's record may be the only explanation of a pin, so it first loses only its name. A disk
+ * that is away may have a later label, so the tombstone waits until no disk can have a member. */
+static void give_up_creation(struct tracked *t)
+{
+    if (!group_recorded_origin(t)) {
+        MARK("manager: the record of a failed creation is removed");
+        group_delete_record(t);
+    } else if (rule_group_has_vanished(t)) {
+        MARK("manager: a clone that was never finished gets a tombstone");
+        if (group_write_tombstone(t) < 0)
+            check_again(t);
+    } else {
+        if (json_object_get(group_record(t), "name"))
+            update_record(t, json_pack("{sn}", "name"));
+        await_listings(t);
+    }
+}
+
 static void reconcile_record(struct tracked *t, const struct inventory_group *g)
 {
     enum record_state record = group_record_state(t);
@@ -140,8 +158,7 @@ static void reconcile_record(struct tracked *t, const struct inventory_group *g)
         delete_unfinished(t);
     } else if (record == RECORD_CREATING &&
                (rule_creation_has_failed(t) || rule_creation_has_no_data(t))) {
-        MARK("manager: the record of a failed creation is removed");
-        group_delete_record(t);
+        give_up_creation(t);
     } else {
         await_listings(t);
     }

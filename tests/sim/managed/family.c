@@ -234,6 +234,22 @@ static void delete_relative(struct family *f, struct user_volume *v)
     v->n_deletes -= await(f->sim, &call) == REFUSED;
 }
 
+/* The managers die right after the PIN, and a disk is destroyed. If another disk has missed its
+ * CREATE, the clone can then neither become live nor commit its deletion. */
+static void abandon_clone(struct managed *s, const struct user_volume *v)
+{
+    daemon_crash(daemon_draw(s, ROLE_REPLICA), SIM_KILL, draw(s, 100, 2000) * NS_PER_MS);
+    managed_wait(s, &v->pin_ordered, IO_NS);
+    if (!v->pin_ordered)
+        return;
+    MARK("family: a clone loses the managers after its PIN");
+    for_each_daemon(d, s)
+        if (d->manager)
+            daemon_crash(d, SIM_KILL, draw(s, 1, 3000) * NS_PER_MS);
+    if (!chance(s, 3))
+        managed_destroy_disk(s, daemon_draw(s, ROLE_REPLICA));
+}
+
 /* With a `base`, it is a clone. Sometimes the base is deleted at the same time. */
 static void create_relative(struct family *f, struct shot *base)
 {
@@ -262,6 +278,8 @@ static void create_relative(struct family *f, struct shot *base)
             delete_relative(f, base->volume);
         else
             delete_snapshot(f, base);
+    } else if (base && chance(s, 5)) {
+        abandon_clone(s, v);
     }
     enum outcome outcome = await(s, &call);
     v->refused = outcome == REFUSED;

@@ -183,9 +183,8 @@ static bool may_lose_a_disk(struct managed *s)
 }
 
 /* A new disk on the same host ensures that healing finds a place. */
-static void destroy_disk(struct managed *s)
+void managed_destroy_disk(struct managed *s, struct daemon *d)
 {
-    struct daemon *d = daemon_draw(s, ROLE_REPLICA);
     if (!may_lose_a_disk(s))
         return;
     count(s, FAULT_DISK_LOST);
@@ -194,6 +193,11 @@ static void destroy_disk(struct managed *s)
     d->destroyed = true;
     s->lost_disk = s->destroyed_disk = d->node.identity;
     daemon_start(daemon_add(s, ROLE_REPLICA, d->host_number));
+}
+
+static void destroy_disk(struct managed *s)
+{
+    managed_destroy_disk(s, daemon_draw(s, ROLE_REPLICA));
 }
 
 /* A restore can be caught only if an observer reaches the disk, so no outage may overlap it. */

@@ -87,6 +87,7 @@ struct user_volume {
     bool deleted;                 /* One of them has succeeded. */
     uint64_t token[CLIENT_HOSTS]; /* What each host has got from its last attach, or 0. */
     bool in_family;               /* family.c writes it and deletes it. */
+    bool pin_ordered;             /* It is a clone, and a PIN was sent for it. */
     unsigned n_writes;
     struct write {
         enum write_state state;
@@ -212,6 +213,8 @@ const char *pins_check_end(const struct managed *s, const struct group *g);
 /* ---- faults.c ---- */
 
 void managed_fault(struct managed *s);
+/* Does nothing if a volume that must survive could lose its majority. */
+void managed_destroy_disk(struct managed *s, struct daemon *d);
 void managed_spring_trap(struct managed *s, const char *sender);
 
 #endif

@@ -39,8 +39,10 @@ static void on_order(struct managed *s, struct group *g, const struct order *ord
     const struct label *wanted = &order->membership.label;
     const struct group *origin = find_group(s, wanted->base.group);
     struct group *clone = find_group(s, order->table_change.clone);
-    if (order->table_change.verb == TABLE_PIN && clone && !clone->pin_revision)
+    if (order->table_change.verb == TABLE_PIN && clone && !clone->pin_revision) {
         clone->pin_revision = order->membership.slot + 1;
+        checker_volume_of(s, clone)->pin_ordered = true;
+    }
     if (order->table_change.verb == TABLE_UNPIN && clone) {
         clone->unpinned = true;
         MARK_IF(!clone->pin_revision, "pins: an UNPIN has no PIN before it");
