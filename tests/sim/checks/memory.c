@@ -114,6 +114,9 @@ static void sample_node(struct checks *ck, const struct machine *n)
     store_get_stats(s, &st);
     if (st.overlay_bytes > s->env.options.overlay_bytes + OVERLAY_SLACK)
         CK_FAIL(ck, "%s: the overlay holds %llu bytes", n->host, LLU(st.overlay_bytes));
+    if (s->write_back.batch.overdrawn_blocks > 0)
+        CK_FAIL(ck, "%s: N6: write-back has taken %llu blocks more than were reserved", n->host,
+                LLU(s->write_back.batch.overdrawn_blocks));
     sample_map_cache(ck, n);
     sample_scrub(ck, n);
     sample_loose(ck, n);
