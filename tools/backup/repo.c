@@ -43,7 +43,10 @@ static int read_config(struct repo *r, bool may_create, struct blob *ret, struct
     if (t->ops->list(t, "backups", count_entry, &n_backups, why) < 0)
         return -1;
     if (n_backups == 0 && !may_create)
-        return because(why, "%s has no backups: the file " CONFIG_KEY " does not exist", t->name);
+        return because(why,
+                       "%s has no backups: it has no file " CONFIG_KEY
+                       "; check the target's name, and that a share is mounted",
+                       t->name);
     if (n_backups == 0 && write_config(r, why) < 0)
         return -1;
     /* Another command may have written it first. */

@@ -128,7 +128,11 @@ static int dir_put(struct target *t, const char *key, const struct blob *data, e
     if (err == -ENOENT) {
         err = make_folders(t);
         if (err)
-            return failed(err, "create the directory", t->name, why);
+            failed(err, "create the directory", t->name, why);
+        if (err == -ENOENT)
+            why_append(why, "create or mount its parent directory first");
+        if (err)
+            return err;
         err = put_file(t, path.s, data, mode);
     }
     return err ? failed(err, "write", path.s, why) : 0;
@@ -177,7 +181,7 @@ struct target *target_dir_open(const char *path, struct why *why)
 {
     static const struct target_ops ops = {dir_get,  dir_put,  dir_remove,
                                           dir_list, dir_sync, dir_close};
-    if (!*path || strlen(path) >= PATH_MAX || strstr(path, "://")) {
+    if (!*path || strlen(path) >= PATH_MAX || strstr(path, "://") || strncmp(path, "s3:", 3) == 0) {
         because(why, "\"%.200s\" is not a target; expected a directory or s3://BUCKET/PREFIX",
                 path);
         return NULL;

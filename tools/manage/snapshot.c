@@ -61,9 +61,14 @@ json_t *snapshot_take(struct cluster_handle *c, const char *volume_id, const cha
 struct snapshot_name snapshot_argument(struct invocation *in, const char *text)
 {
     struct snapshot_name name;
-    if (!parse_snapshot_name(text, name.volume, name.snapshot))
-        verb_misused(in, "expected VOLUME@NAME, not \"%.140s\"; in both names, " NAME_RULE, text);
-    return name;
+    if (parse_snapshot_name(text, name.volume, name.snapshot))
+        return name;
+    if (name_is_valid(text))
+        verb_misused(in,
+                     "expected VOLUME@NAME, not \"%s\"; name both the volume and the snapshot, as "
+                     "in db@monday",
+                     text);
+    verb_misused(in, "expected VOLUME@NAME, not \"%.140s\"; in both names, " NAME_RULE, text);
 }
 
 json_t *volume_find(struct invocation *in, const char *name, bool fresh)

@@ -43,7 +43,9 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_ALL] = {.name = "all", .doc = "Also list deleted volumes that clones still need"},
     [VERB_ROLE] = {.name = "role", .arg = "ROLE", .doc = "storage (default), client or viewer"},
     [VERB_LIFE] = {.name = "life", .arg = "TIME", .doc = "Let the token expire after TIME"},
-    [VERB_EVERY] = {.name = "every", .arg = "TIME", .doc = "Take a snapshot this often"},
+    [VERB_EVERY] = {.name = "every",
+                    .arg = "TIME",
+                    .doc = "Take a snapshot this often, such as 15m, 1h or 7d"},
     [VERB_BACKUP] = {.name = "backup",
                      .arg = "TARGET",
                      .doc = "Also make backups, in a directory or in s3://BUCKET/PREFIX"},
@@ -98,12 +100,24 @@ static const char *word_at(const char *text, unsigned n)
     return text;
 }
 
+const char *verb_name(struct invocation *in, const char *text)
+{
+    char volume[NAME_MAX_BYTES], snapshot[NAME_MAX_BYTES];
+    if (name_is_valid(text))
+        return text;
+    if (parse_snapshot_name(text, volume, snapshot))
+        verb_misused(
+            in, "\"%s\" is not a valid name here, because '@' names a snapshot; expected %s %s",
+            text, in->name, in->verb->arguments);
+    verb_misused(in, "\"%.80s\" is not a valid name: " NAME_RULE, text);
+}
+
 static const char *checked(struct invocation *in, const char *kind, const char *value)
 {
     static const char *const names[] = {"NAME", "OLD", "NEW", "DISK", "HOST", "ID"};
     for (size_t i = 0; i < ARRAY_LEN(names); i++)
-        if (strncmp(kind, names[i], strlen(names[i])) == 0 && !name_is_valid(value))
-            verb_misused(in, "\"%.80s\" is not a valid name: " NAME_RULE, value);
+        if (strncmp(kind, names[i], strlen(names[i])) == 0)
+            verb_name(in, value);
     bool is_path = strncmp(kind, "TARGET", 6) == 0 || strncmp(kind, "FILE", 4) == 0;
     for (const char *p = value; *p; p++)
         if (text_is_control(*p) || ((unsigned char)*p >= 0x80 && !is_path))
@@ -126,6 +140,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         in->argument[state->arg_num] = checked(in, expected, arg);
         return 0;
     }
+    if (key == ARGP_KEY_ARG && *in->verb->arguments)
+        verb_misused(in, "unexpected argument '%.140s'; expected %s %s", arg, in->name,
+                     in->verb->arguments);
     if (key == ARGP_KEY_END && *expected && *expected != '[')
         verb_misused(in, "an argument is missing; expected %s %s", in->name, in->verb->arguments);
     return cluster_option_parse(key, arg, state, &in->where);
@@ -181,6 +198,26 @@ static void print_verbs(const char *noun, const struct verb *verbs, size_t n)
     printf("\nRun %s VERB --help for the options of a verb.\n", noun);
 }
 
+/* Verbs that users look for under the wrong noun. */
+static const char *other_command(const char *noun, const char *verb)
+{
+    static const struct {
+        const char *noun, *verb, *command;
+    } others[] = {
+        {"qbd snapshot", "clone", "qbd volume clone"},
+        {"qbd snapshot", "rollback", "qbd volume rollback"},
+        {"qbd snapshot", "restore", "qbd volume rollback or qbd volume clone"},
+        {"qbd volume", "snapshot", "qbd snapshot create"},
+        {"qbd volume", "backup", "qbd backup create"},
+        {"qbd volume", "restore", "qbd backup restore or qbd volume rollback"},
+        {"qbd backup", "delete", "qbd backup prune"},
+    };
+    for (size_t i = 0; i < ARRAY_LEN(others); i++)
+        if (strcmp(noun, others[i].noun) == 0 && strcmp(verb, others[i].verb) == 0)
+            return others[i].command;
+    return NULL;
+}
+
 int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv)
 {
     int at = find_verb(argc, argv);
@@ -199,6 +236,11 @@ int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv)
     if (at >= argc && strcmp(argv[argc - 1], "--help") == 0) {
         print_verbs(argv[0], verbs, n);
         return 0;
+    }
+    const char *other = at < argc ? other_command(argv[0], argv[at]) : NULL;
+    if (other) {
+        fprintf(stderr, "%s: unknown verb \"%s\"; use %s\n", argv[0], argv[at], other);
+        return usage_exit_status;
     }
     if (at < argc)
         fprintf(stderr, "%s: unknown verb \"%s\"; expected", argv[0], argv[at]);

@@ -77,6 +77,8 @@ json_t *verb_call(struct invocation *in, const char *method, json_t *body, const
 bool verb_outcome_is_unknown(const struct invocation *in);
 /* Says what would be lost, and asks on a terminal, unless --yes was given. Returns 0 or -1. */
 MUST_USE int verb_confirm(struct invocation *in, const char *loss, ...) PRINTF_LIKE(2, 3);
+/* Returns the text if it is a valid name, and exits otherwise. */
+const char *verb_name(struct invocation *in, const char *text);
 /* Parses "on" or "off", and exits if the text is anything else. */
 bool verb_switch(struct invocation *in, const char *text);
 /* Parses a number of replicas, and exits if it is not valid. NULL gives the default. */

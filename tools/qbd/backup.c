@@ -80,6 +80,8 @@ static int print_created(struct invocation *in, const struct backup_result *r)
                                         r->parent.s[0] ? r->parent.s : NULL, "read_bytes",
                                         (json_int_t)r->read_bytes, "written_bytes",
                                         (json_int_t)r->written_bytes, "warnings", r->warnings));
+    if (strcmp(r->parent.s, label(&r->backup).s) == 0 && r->read_bytes == 0)
+        return output_result(in, o, "%s already has the backup %s", in->argument[1], r->parent.s);
     return output_result(in, o, "backed up %s to %s%s%s: read %s, stored %s", label(&r->backup).s,
                          in->argument[1], r->parent.s[0] ? ", building on " : "", r->parent.s,
                          size_text(r->read_bytes).s, size_text(r->written_bytes).s);
@@ -91,6 +93,9 @@ static int create(struct invocation *in)
     struct backup_result result = {0};
     size_t i;
     json_t *warning;
+    if (strchr(in->argument[0], '/'))
+        verb_misused(in, "the volume comes before the target; expected %s %s", in->name,
+                     in->verb->arguments);
     TEXT_SET(name.volume, in->argument[0]);
     if (!name_is_valid(in->argument[0]))
         name = snapshot_argument(in, in->argument[0]);
@@ -174,14 +179,24 @@ static int nothing_matches(struct invocation *in, const struct choice *c)
                       shell_word(in->argument[0]).s);
 }
 
+/* A mistyped pattern would otherwise look like a success. */
+static void warn_if_nothing_matches(const struct invocation *in, const struct choice *c)
+{
+    if (in->argument[1] && c->n_chosen == 0 && !in->option[VERB_JSON])
+        fprintf(stderr, "%s: warning: no backup in %s matches %s\n", in->name, in->argument[0],
+                in->argument[1]);
+}
+
 /* Two backups of the same snapshot count as one. Returns NULL if there is not exactly one. */
 static const struct backup *the_only_one(struct invocation *in, const struct choice *c)
 {
     const struct backup *found = NULL;
     for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
         if (b->is_chosen && found && !uuid_equal(&found->id, &b->id)) {
-            because(&in->why, "%zu backups match %s; name one by the id that qbd backup list shows",
-                    c->n_chosen, in->argument[1]);
+            because(
+                &in->why, "%zu backups match %s; name one by the id %sthat qbd backup list shows%s",
+                c->n_chosen, in->argument[1], strchr(in->argument[1], '@') ? "" : "or the name ",
+                in->verb->options & TAKES(KEEP) ? ", or add --keep N" : "");
             return NULL;
         }
         if (b->is_chosen && (!found || !b->damage))
@@ -211,6 +226,7 @@ static int list_chosen(struct invocation *in, struct choice *c)
                                             {"ID", "id"},           {0}};
     const struct backup *unreadable = find_unreadable(c);
     json_t *rows = keep(in, describe_chosen(c));
+    warn_if_nothing_matches(in, c);
     if (in->option[VERB_JSON])
         output_json(rows);
     else
@@ -263,6 +279,7 @@ static int verify_chosen(struct invocation *in, struct choice *c)
                                        (json_int_t)bytes, "backups", rows, "problems", problems)));
     else
         print_verdicts(in, rows, problems);
+    fflush(stdout); /* In a log of both streams, the conclusion comes last. */
     if (first)
         return because(&in->why,
                        "%zu of %zu backup%s cannot be restored (%s: %s); make a new backup with "
@@ -319,6 +336,8 @@ static int confirm_loss(struct invocation *in, const struct choice *c)
         last--;
     if (first == last)
         return verb_confirm(in, "destroys the backup %s", label(first).s);
+    if (c->n_chosen == c->list.n)
+        return verb_confirm(in, "destroys all %zu backups in %s", c->list.n, in->argument[0]);
     return verb_confirm(in, "destroys %zu of the %zu backups, from %s to %s", c->n_chosen,
                         c->list.n, label(first).s, label(last).s);
 }
@@ -327,10 +346,12 @@ static int prune_chosen(struct invocation *in, struct choice *c)
 {
     json_t *deleted = keep(in, json_array());
     uint64_t freed_bytes = 0;
-    if (in->option[VERB_KEEP])
+    if (in->option[VERB_KEEP]) {
+        warn_if_nothing_matches(in, c);
         spare_newest(c, keep_option(in));
-    else if (!the_only_one(in, c))
+    } else if (!the_only_one(in, c)) {
         return -1;
+    }
     if (c->n_chosen > 0 && confirm_loss(in, c) < 0)
         return -1;
     for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
@@ -405,7 +426,8 @@ int command_backup(int argc, char **argv)
          .details = TARGET_HELP "Without @NAME, the command takes a snapshot, and deletes it "
                                 "afterward. It reads only what has changed since the last backup."},
         {"list", "TARGET [PATTERN]", "List the backups", list, .options = COMMON,
-         .details = TARGET_HELP PATTERN_HELP},
+         .details = TARGET_HELP PATTERN_HELP "SIZE is the size of the volume, and DATA is the part "
+                                             "of it that has data, before compression."},
         {"verify", "TARGET [PATTERN]", "Read and check all data of the backups", verify,
          .options = COPYING, .details = TARGET_HELP PATTERN_HELP},
         {"prune", "TARGET [PATTERN]", "Delete backups, and free their space", prune,

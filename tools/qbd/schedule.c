@@ -10,8 +10,7 @@
 /* Returns the id of the volume that the first argument names, or NULL. */
 static const char *find_volume_id(struct invocation *in)
 {
-    if (!name_is_valid(in->argument[0]))
-        verb_misused(in, "\"%.80s\" is not a valid name: " NAME_RULE, in->argument[0]);
+    verb_name(in, in->argument[0]);
     json_t *found = verb_call(in, "GET", NULL, "/v1/volumes?name=%s", in->argument[0]);
     if (found && json_array_size(found) == 0)
         because(&in->why, "there is no volume %s; qbd volume list%s lists the volumes",
@@ -41,8 +40,9 @@ static json_t *request_of(struct invocation *in)
     if (!every || !keep)
         verb_misused(in, "--every and --keep are required, as in --every 1h --keep 24");
     if (parse_duration(every, &every_ns) < 0 || every_ns == 0 || every_ns % NS_PER_S)
-        verb_misused(in, "\"%s\" is not a valid interval: use a whole number with s, m, h or d",
-                     every);
+        verb_misused(
+            in, "\"%s\" is not a valid interval: use a whole number with s, m, h or d, such as 1h",
+            every);
     if (keep[strspn(keep, "0123456789")] || parse_size(keep, &n_keep) < 0 || n_keep == 0)
         verb_misused(in, "--keep needs a number that is at least 1, not \"%s\"", keep);
     if (rate && (parse_size(rate, &rate_bytes) < 0 || rate_bytes == 0))

@@ -68,9 +68,7 @@ static int list_snapshots(struct invocation *in)
                                             {"STATE", "state"},
                                             {"CLONES", "clones"},
                                             {0}};
-    const char *name = in->argument[0];
-    if (name && !name_is_valid(name))
-        verb_misused(in, "\"%.80s\" is not a valid name: " NAME_RULE, name);
+    const char *name = in->argument[0] ? verb_name(in, in->argument[0]) : NULL;
     json_t *volume = name ? volume_find(in, name, false) : NULL, *row;
     if (name && !volume)
         return -1;

@@ -367,7 +367,7 @@ int command_volume(int argc, char **argv)
          .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host."},
         {"list", "", "List the volumes", list_volumes, .options = TAKES(ALL) | TAKES(JSON),
          .details = "USED is the present data, and THEY HOLD is the data that only snapshots have. "
-                    "Each replica takes their sum."},
+                    "Each replica takes their sum. Both may lack the most recent writes."},
         {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
          .options = TAKES(JSON)},
         {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
