@@ -17,7 +17,7 @@ struct launch {
     const char *target;
     const char *key_file; /* May be NULL. */
     bool writes;          /* The command changes the target. */
-    bool may_create;      /* If the target is a directory, only its parent must exist. */
+    bool may_create;      /* The target may be new. Only the parent of a directory must exist. */
 };
 
 enum child_stream { CHILD_STDOUT, CHILD_STDERR };

@@ -23,7 +23,7 @@ enum { CHILD_REPORT = CHILD_STDERR + 1, N_PIPES };
 #define REPORT_FILENO 3
 
 struct obstacle {
-    enum { AT_DIRECTORY, AT_KEY_FILE, AT_PROGRAM } at;
+    enum { AT_DIRECTORY, AT_CONFIG, AT_KEY_FILE, AT_PROGRAM } at;
     int error;
 };
 
@@ -32,6 +32,7 @@ struct child {
     pid_t pid; /* 0 after it was reaped. */
     int fd[N_PIPES];
     char directory[PATH_MAX], parent[PATH_MAX], key_file[PATH_MAX]; /* "" if there is none. */
+    char config[PATH_MAX + 16];
 };
 
 /* ---- in the child: the manager has threads, so only async-signal-safe calls are allowed ---- */
@@ -48,6 +49,9 @@ static void check_paths(const struct child *c, const struct launch *l)
     if (c->directory[0] && access(c->directory, mode) < 0 &&
         (errno != ENOENT || !l->may_create || access(c->parent, W_OK | X_OK) < 0))
         give_up((struct obstacle){AT_DIRECTORY, errno});
+    /* A mount point exists even while nothing is mounted on it. */
+    if (c->directory[0] && !l->may_create && access(c->config, F_OK) < 0 && errno == ENOENT)
+        give_up((struct obstacle){AT_CONFIG, errno});
     if (c->key_file[0] && access(c->key_file, R_OK) < 0)
         give_up((struct obstacle){AT_KEY_FILE, errno});
 }
@@ -132,6 +136,7 @@ static struct child *start(struct launcher *self, const struct launch *l, struct
     c->fd[CHILD_STDOUT] = c->fd[CHILD_STDERR] = c->fd[CHILD_REPORT] = -1;
     TEXT_SET(c->directory, target_is_s3(l->target) ? "" : l->target);
     TEXT_SET(c->key_file, l->key_file ? l->key_file : "");
+    snprintf(c->config, sizeof c->config, "%s/qbd-backup.json", c->directory);
     TEXT_SET(copy, c->directory);
     TEXT_SET(c->parent, dirname(copy));
     int err = spawn(c, l);
@@ -154,6 +159,11 @@ static void explain(const struct child *c, const struct obstacle *o, struct why 
     if (o->at == AT_PROGRAM)
         because(why, "cannot run %s: %s; install qbd in the directory of qbd-manager",
                 c->launcher->program, cause);
+    else if (o->at == AT_CONFIG)
+        because(why,
+                "the directory %s has no backups; mount its file system on the host of each "
+                "manager, or start the target anew with qbd backup create",
+                c->directory);
     else if (o->at == AT_KEY_FILE)
         because(why,
                 "cannot read the key file %s: %s; copy it to the host of each manager, and let the "

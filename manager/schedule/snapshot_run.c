@@ -4,7 +4,7 @@
  * Invariants:
  * - The snapshot's name and the time of the next run are durable before the snapshot is ordered. A
  *   new leader therefore finishes the run, and does not repeat it.
- * - Nothing is deleted before the new snapshot exists.
+ * - Retention leaves the newest `keep` snapshots that exist. It never counts the new one early.
  * - The order of the snapshots is that of the volume's log, so it does not depend on any clock. */
 #include <stdio.h>
 
@@ -153,10 +153,20 @@ static void on_listed(struct snapshot_run *run, const struct schedule *s)
 
 /* ---- the new snapshot ---- */
 
+/* Snapshots may have filled the disks or the table. A lower `keep` must then be able to help. */
+static bool may_lack_room(const struct snapshot_run *run)
+{
+    const char *code = reply_error(run, "code");
+    return strcmp(code, "no_space") == 0 || strcmp(code, "refused") == 0;
+}
+
 static void on_taken(struct snapshot_run *run, const struct schedule *s)
 {
     if (!succeeded(run, "name_taken")) {
-        finish(run, s);
+        if (may_lack_room(run))
+            call(run, "GET", "", NULL, on_listed);
+        else
+            finish(run, s);
     } else if (run->rq.response.status / 100 != 2 && !run->resumed) {
         /* The clock has gone back to the time of an earlier run. */
         update(run, json_pack("{sn sI}", "pending", "due_s", (json_int_t)now_s(run) + 1));

@@ -11,6 +11,7 @@ Environment:
   QBD_SCALE   multiplies time limits, for sanitizer builds
   QBD_SEED    the seed for random choices
 """
+import http.client
 import json
 import mmap
 import os
@@ -142,6 +143,24 @@ class Cluster:
 
     def json(self, *command):
         return json.loads(self.tool(*command, "--json").stdout)
+
+    def leader(self):
+        def ask():
+            status = self.tool("status", "--json", check=False).stdout
+            return json.loads(status or "{}").get("leader")
+
+        return wait_until("a manager leads", ask, 60, 0.1)
+
+    def call(self, method, path, body=None):
+        """Sends a request to the leader's API. Returns the status and the text of the reply."""
+        connection = http.client.HTTPConnection("qbd")
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.settimeout(60 * SCALE)
+        address = self.read("nodes", self.leader(), "node.json")["node"]["client_address"]
+        connection.sock.connect(address.removeprefix("unix:"))
+        connection.request(method, path, body and json.dumps(body))
+        with connection.getresponse() as response:
+            return response.status, response.read().decode()
 
     def create(self, volume, size="64M", *args):
         """Creates a volume and returns its URI."""

@@ -4,42 +4,21 @@
 
 tests/unit/manager/test_schedule.c covers the rules of time and retention.
 """
-import http.client
 import json
 import os
-import socket
 
-from qbdtest import SCALE, main, require, say, wait_until
-
-
-def leader(c):
-    def ask():
-        return json.loads(c.tool("status", "--json", check=False).stdout or "{}").get("leader")
-
-    return wait_until("a manager leads", ask, 60, 0.1)
-
-
-def call(c, method, path, body=None):
-    """Returns the status and the text of the leader's reply."""
-    connection = http.client.HTTPConnection("qbd")
-    connection.sock = socket.socket(socket.AF_UNIX)
-    connection.sock.settimeout(60 * SCALE)
-    address = c.read("nodes", leader(c), "node.json")["node"]["client_address"]
-    connection.sock.connect(address.removeprefix("unix:"))
-    connection.request(method, path, body and json.dumps(body))
-    with connection.getresponse() as response:
-        return response.status, response.read().decode()
+from qbdtest import main, require, say, wait_until
 
 
 def start_job(c, **request):
-    status, text = call(c, "POST", "/v1/backup-jobs", request)
+    status, text = c.call("POST", "/v1/backup-jobs", request)
     require(status == 202, text)
     return f"/v1/backup-jobs/{json.loads(text)['id']}"
 
 
 def wait_job(c, path, condition=lambda job: job["ended_at"]):
     def poll():
-        status, text = call(c, "GET", path)
+        status, text = c.call("GET", path)
         require(status == 200, text)
         return condition(job := json.loads(text)) and job
 
@@ -66,9 +45,9 @@ def has_ended(pid):
 
 
 def replace_leader(c):
-    old = leader(c)
+    old = c.leader()
     c.kill(old)
-    wait_until("another manager leads", lambda: leader(c) != old, 60, 0.1)
+    wait_until("another manager leads", lambda: c.leader() != old, 60, 0.1)
     c.restart(old)
 
 
@@ -88,14 +67,14 @@ def jobs(t, c, where):
     slow = {"action": "verify", "rate_bytes": 4096, **where}
     path = start_job(c, **slow)
     wait_job(c, path, lambda job: job["total_bytes"])
-    call(c, "DELETE", path)
+    c.call("DELETE", path)
     require(wait_job(c, path)["state"] == "canceled", "the job was not canceled")
     path = start_job(c, **slow)
     wait_job(c, path, lambda job: job["total_bytes"])
-    (child,) = children(c.pid(leader(c)))
+    (child,) = children(c.pid(c.leader()))
     replace_leader(c)
     wait_until("the child ends", lambda: has_ended(child), 60)
-    require(call(c, "GET", path)[0] == 404, "the job has outlived its leader")
+    require(c.call("GET", path)[0] == 404, "the job has outlived its leader")
 
 
 def schedule(t, c, where):
@@ -131,15 +110,16 @@ def schedule(t, c, where):
 
     say("a failure shows in the status and the metrics, also under the next leader")
     os.rename(where["target"], t.path("away"))
+    os.mkdir(where["target"])  # This is what an unmounted file system leaves.
     set_schedule("1s")
-    wait_until("the schedule fails", lambda: "cannot use the" in str(state()["error"]), 120, 0.1)
+    wait_until("the schedule fails", lambda: "mount its" in str(state()["error"]), 120, 0.1)
     set_schedule("1d")
     replace_leader(c)
     problems = json.loads(c.tool("status", "--json").stdout)["problems"]
     require(
         any(p["code"] == "schedule_failed" and p["volumes"] == ["db"] for p in problems), problems
     )
-    metrics = call(c, "GET", "/metrics")[1].splitlines()
+    metrics = c.call("GET", "/metrics")[1].splitlines()
     require([m[-2:] for m in metrics if m.startswith("qbd_schedule_ok{")] == [" 0"], "no metric")
     os.rename(t.path("away"), where["target"])
     wait_until("it recovers", lambda: set_schedule("1d") or state()["state"] == "ok", 120, 0.5)

@@ -91,6 +91,8 @@ static struct api_response take(const char *key, const char *name)
 {
     json_t *s;
     size_t i;
+    if (rig.is_full)
+        return error(507, "no_space");
     json_array_foreach(rig.snapshots, i, s)
         if (!strcmp(field_text(s, "volume_id"), key) && !strcmp(field_text(s, "name"), name))
             return error(409, "name_taken");

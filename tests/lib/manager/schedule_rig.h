@@ -22,6 +22,7 @@ extern struct schedule_rig {
     json_t *snapshots; /* Oldest first. A deferred deletion hides those with the member "pinned". */
     json_t *bookmarks; /* Its keys are their ids. */
     unsigned n_taken;
+    bool is_full;               /* The volumes get no new snapshots. */
     const char *failing_method; /* Requests with this method fail. */
     bool loses_replies;         /* Requests take effect, and wait until the term ends. */
 

@@ -144,6 +144,22 @@ static void a_failure_deletes_nothing_and_stays_visible(void **state)
     assert_string_equal(shown("state"), "ok");
 }
 
+static void a_lower_retention_frees_a_full_volume(void **state)
+{
+    set(1, "1h", 3, NULL);
+    rig_run(3 * HOUR - 10);
+    rig.is_full = true;
+    rig_run(2 * HOUR);
+    expect_snapshots("1 2 3");
+    set(1, "1h", 2, NULL);
+    rig_run(5);
+    expect_snapshots("2 3");
+    assert_string_equal(shown("error"), "no_space");
+    rig.is_full = false;
+    rig_run(HOUR / 4);
+    assert_string_equal(shown("state"), "ok");
+}
+
 static void many_schedules_take_turns_and_end_with_their_volumes(void **state)
 {
     enum { N = 1000 };
@@ -277,6 +293,7 @@ int main(void)
         TEST(outages_and_jumps_of_the_clock_cause_one_run),
         TEST(an_old_snapshot_with_the_same_name_is_not_taken_for_the_new_one),
         TEST(a_failure_deletes_nothing_and_stays_visible),
+        TEST(a_lower_retention_frees_a_full_volume),
         TEST(many_schedules_take_turns_and_end_with_their_volumes),
         TEST(only_a_successful_backup_is_followed_by_a_prune),
         TEST(a_slow_backup_keeps_its_snapshot_and_delays_no_other),
