@@ -6,6 +6,12 @@
 
 #include "base/util/parse.h"
 #include "manager/routes/routes.h"
+#include "manager/schedule/schedule.h"
+
+static bool has_prefix(const char *name, const char *prefix)
+{
+    return strncmp(name, prefix, strlen(prefix)) == 0;
+}
 
 static const struct snapshot_row *find_row(const struct group_table *table, const char *text)
 {
@@ -50,12 +56,15 @@ static json_t *describe(const struct tracked *t, const struct snapshot_row *row,
                         const uint64_t *frees_bytes)
 {
     bool hidden = row->state == SNAPSHOT_HIDDEN || group_is_hidden(t);
-    return json_pack("{ss ss ss ss so sI so ss so}", "id", snapshot_id_text(&row->ref.id).s, "name",
-                     row->name, "volume", group_name(t), "volume_id", group_key(t->id).text,
+    const char *state = !snapshot_has_data(row) ? "bookmark" : hidden ? "hidden" : "live";
+    /* The row of a snapshot that was just taken lacks its position. */
+    json_t *slot = row->ref.at.slot ? json_integer((json_int_t)row->ref.at.slot) : NULL;
+    return json_pack("{ss ss ss ss so sI so ss so so*}", "id", snapshot_id_text(&row->ref.id).s,
+                     "name", row->name, "volume", group_name(t), "volume_id", group_key(t->id).text,
                      "created_at", time_json(row->created_at), "size_bytes",
                      (json_int_t)row->size_blocks * BLOCK_SIZE, "frees_bytes",
                      frees_bytes ? json_integer((json_int_t)*frees_bytes) : json_null(), "state",
-                     hidden ? "hidden" : "live", "clones", clones_list(t, row));
+                     state, "clones", clones_list(t, row), "position", slot);
 }
 
 /* ---- taking ---- */
@@ -100,6 +109,11 @@ static int take(struct change *c, struct membership *m)
         return change_refuse(c, -EACCES,
                              "a client host may take a snapshot only of a volume that is attached "
                              "exclusively to it; run the command on a host with disks");
+    /* Retention would count these snapshots, and delete the real ones in their place. */
+    if (rq->role < API_OPERATOR && has_prefix(s->wanted.name, SCHEDULE_PREFIX))
+        return change_refuse(c, -EACCES,
+                             "a client host may not use a name that begins with " SCHEDULE_PREFIX
+                             ", because schedules use such names; choose another name");
     if (row && strcmp(row->name, s->wanted.name) == 0) {
         s->row = *row;
         s->repeated = !c->in_doubt;
@@ -169,8 +183,7 @@ static int delete_row(struct change *c, struct membership *m)
     if (err < 0)
         return was_found ? 0 : err;
     bool is_of_backup =
-        row->state == SNAPSHOT_BOOKMARK ||
-        strncmp(row->name, BACKUP_SNAPSHOT_PREFIX, strlen(BACKUP_SNAPSHOT_PREFIX)) == 0;
+        row->state == SNAPSHOT_BOOKMARK || has_prefix(row->name, BACKUP_SNAPSHOT_PREFIX);
     if (rq->role < API_OPERATOR && !(is_of_backup && may_snapshot(rq, &m->label)))
         return change_refuse(c, -EACCES,
                              "a client host may delete only the snapshots that qbd backup takes of "
@@ -244,7 +257,7 @@ static void reply_rows(struct job *job)
     const struct snapshot_row *row;
     if (!*wanted)
         api_reply(job->rq, 200, append_rows(json_array(), job, t));
-    else if ((row = job_find_snapshot(job, t, wanted, false)))
+    else if ((row = job_find_snapshot(job, t, wanted, request_has_flag(job->rq, "bookmark"))))
         api_reply(job->rq, 200, describe(t, row, frees_of(job, t, row)));
 }
 

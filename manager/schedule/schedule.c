@@ -12,7 +12,6 @@
 #include "manager/catalog/record.h"
 #include "manager/schedule/backup_job.h"
 
-#define NAME_PREFIX "auto-"
 #define NAME_TIME_LEN (sizeof "20260101-000000" - 1)
 #define ERROR_BYTES 700
 #define RETRY_MAX_S 900u
@@ -164,21 +163,21 @@ json_t *schedule_new_name(const struct schedule *s, uint64_t now_s)
     char text[32];
     struct tm tm = utc_time(now_s);
     strftime(text, sizeof text, "%Y%m%d-%H%M%S", &tm);
-    return json_sprintf(NAME_PREFIX "%s-%s", text, s->tag);
+    return json_sprintf(SCHEDULE_PREFIX "%s-%s", text, s->tag);
 }
 
 bool schedule_owns(const struct schedule *s, const char *name)
 {
-    if (strncmp(name, NAME_PREFIX, strlen(NAME_PREFIX)) != 0)
+    if (strncmp(name, SCHEDULE_PREFIX, strlen(SCHEDULE_PREFIX)) != 0)
         return false;
-    name += strlen(NAME_PREFIX);
+    name += strlen(SCHEDULE_PREFIX);
     return strspn(name, "0123456789-") > NAME_TIME_LEN && name[NAME_TIME_LEN] == '-' &&
            strcmp(name + NAME_TIME_LEN + 1, s->tag) == 0;
 }
 
 json_t *schedule_backup_pattern(const struct schedule *s)
 {
-    return json_sprintf("%s@" NAME_PREFIX "*-%s", s->key, s->tag);
+    return json_sprintf("%s@" SCHEDULE_PREFIX "*-%s", s->key, s->tag);
 }
 
 uint64_t schedule_next_due_s(const struct schedule *s, uint64_t now_s)

@@ -8,6 +8,7 @@
 #include "base/util/why.h"
 #include "manager/catalog/catalog.h"
 
+#define SCHEDULE_PREFIX "auto-" /* The names of the snapshots begin with it. */
 #define SCHEDULE_KIND "schedule"
 #define SCHEDULE_EVERY_MAX_S (366 * UINT64_C(86400))
 /* A table must have room for the new snapshot before the oldest one is deleted. */

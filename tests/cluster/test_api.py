@@ -45,6 +45,7 @@ def roles(t, a, client):
     guest.expect(200, "POST", snapshots, {"name": "s", "id": "1" * 32})
     guest.expect(409, "POST", snapshots, {"name": "s"}, "name_taken")
     guest.expect(403, "DELETE", f"{snapshots}/s")
+    guest.expect(403, "POST", snapshots, {"name": "auto-20270115-080000-3f9a2c"})
     made = client.json("backup", "create", "db", f"{client.dir}-backups")
     require(made["warnings"] == [], f"a client cannot clean up after its backup: {made}")
     guest.expect(201, "POST", snapshots, {"name": "backup-1"})

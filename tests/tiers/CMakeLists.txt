@@ -46,6 +46,7 @@ set(rows
   "cluster/full                full     -        -     100"
   "cluster/full_replica        full     -        -     60"
   "cluster/many_groups         full     -        -     45"
+  "cluster/backup_history      full     nightly  -     5"
   "cluster/schedule            full     nightly  -     25"
   "cluster/snapshot_postgres   full     -        -     60"
   "cluster/snapshot_space      full     -        -     60"

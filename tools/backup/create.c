@@ -68,16 +68,18 @@ static int find_volume(struct creation *c, struct why *why)
     return 0;
 }
 
-/* Takes the reference to a SNAPSHOT of the API, which is NULL after a failed call. */
-static int note_snapshot(struct creation *c, json_t *snapshot, struct why *why)
+static int find_snapshot(struct creation *c, const char *name_or_id, struct why *why)
 {
     struct manifest *m = c->m;
     struct tm tm = {0};
+    json_t *snapshot = cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes/%s/snapshots/%s",
+                                    m->volume_id, name_or_id);
     if (!snapshot)
         return -1;
     TEXT_SET(m->snapshot, json_text_or(snapshot, "name", ""));
     TEXT_SET(m->created_at, json_text_or(snapshot, "created_at", ""));
     m->size_bytes = (uint64_t)json_number_or(snapshot, "size_bytes", 0);
+    m->position = (uint64_t)json_number_or(snapshot, "position", 0);
     bool is_valid =
         hex_parse(json_text_or(snapshot, "id", ""), &m->snapshot_id, sizeof m->snapshot_id) &&
         name_is_valid(m->snapshot) && m->size_bytes > 0 && strptime(m->created_at, "%FT%T", &tm);
@@ -97,15 +99,8 @@ static int take_snapshot(struct creation *c, struct why *why)
         snapshot_take(c->cluster, c->m->volume_id, name, &c->m->snapshot_id, c->rq->freeze, why);
     c->may_own_snapshot = snapshot || strcmp(c->cluster->api.code, "outcome_unknown") == 0;
     json_array_extend(c->result->warnings, json_object_get(snapshot, "warnings"));
-    return note_snapshot(c, snapshot, why);
-}
-
-static int find_snapshot(struct creation *c, struct why *why)
-{
-    return note_snapshot(c,
-                         cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes/%s/snapshots/%s",
-                                      c->m->volume_id, c->rq->snapshot),
-                         why);
+    json_decref(snapshot);
+    return snapshot ? find_snapshot(c, HEX(c->m->snapshot_id).s, why) : -1;
 }
 
 /* A user may have made a clone of the snapshot meanwhile, so the deletion is deferred. */
@@ -186,6 +181,40 @@ static int list_earlier(struct creation *c, struct why *why)
     return 0;
 }
 
+/* Returns 0 also if the manifest is missing or damaged. It then stays unloaded. */
+static int load_earlier(struct creation *c, struct backup *b, struct why *why)
+{
+    int err = backup_is_loaded(b) ? 0 : repo_load_backup(&c->repo, b, why);
+    return repo_is_damage(err) ? 0 : err;
+}
+
+/* A caller of the API chooses the id of a snapshot, and may repeat that of a deleted one. */
+static int check_id(struct creation *c, struct why *why)
+{
+    struct backup *same = find_earlier(c, &c->m->snapshot_id);
+    if (same && load_earlier(c, same, why) < 0)
+        return -1;
+    if (same && backup_is_loaded(same) && same->manifest.position != c->m->position)
+        return because(why,
+                       "the backup %s is of another snapshot with the same id; take a snapshot "
+                       "with a random id",
+                       manifest_name(&same->manifest).s);
+    return 0;
+}
+
+/* Returns 1 if the volume's snapshot or bookmark with the id of `b` is the one that `b` holds. */
+static int has_snapshot_of(struct creation *c, const struct backup *b, struct why *why)
+{
+    json_t *row =
+        cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes/%s/snapshots/%s?bookmark=true",
+                     c->m->volume_id, HEX(b->id).s);
+    if (!row)
+        return strcmp(c->cluster->api.code, "not_found") == 0 ? 0 : -1;
+    uint64_t position = (uint64_t)json_number_or(row, "position", 0);
+    json_decref(row);
+    return position == b->manifest.position;
+}
+
 /* Sets c->parent if the next backup can build on `b`. */
 static int try_parent(struct creation *c, struct backup *b, struct why *why)
 {
@@ -201,9 +230,12 @@ static int try_parent(struct creation *c, struct backup *b, struct why *why)
     int err = backup_is_loaded(b) ? 0 : repo_load_backup(&c->repo, b, why);
     if (err == -EBADMSG)
         warn(c, "%s", why->text);
-    if (!err)
+    if (err)
+        return repo_is_damage(err) ? 0 : err;
+    usable = has_snapshot_of(c, b, why);
+    if (usable > 0)
         c->parent = b;
-    return repo_is_damage(err) ? 0 : err;
+    return usable;
 }
 
 static int choose_parent(struct creation *c, struct why *why)
@@ -236,7 +268,8 @@ static uint64_t choose_sequence(const struct creation *c)
     uint64_t sequence = c->created_s > 0 ? (uint64_t)c->created_s * 1000 : 0;
     if (same)
         return min_u64(same->sequence, SEQUENCE_MAX);
-    if (last && (!c->rq->snapshot || (!before && last->sequence / 1000 == sequence / 1000)))
+    if (last &&
+        (!c->rq->snapshot || (backup_is_loaded(last) && last->manifest.position < c->m->position)))
         before = last;
     return min_u64(max_u64(sequence, before ? before->sequence + 1 : 0), SEQUENCE_MAX);
 }
@@ -280,6 +313,8 @@ static int commit(struct creation *c, struct why *why)
     struct backup *b = &c->result->backup;
     struct why second;
     bool existed = false;
+    if (c->earlier.n && load_earlier(c, &c->earlier.backup[c->earlier.n - 1], why) < 0)
+        return -1;
     c->m->sequence = choose_sequence(c);
     if (lock_confirm(&c->lock, why) < 0)
         return -1;
@@ -302,10 +337,11 @@ static int commit(struct creation *c, struct why *why)
 static int back_up(struct creation *c, struct why *why)
 {
     const struct backup_request *rq = c->rq;
-    if (find_volume(c, why) < 0 || (rq->snapshot && find_snapshot(c, why) < 0))
+    if (find_volume(c, why) < 0 || (rq->snapshot && find_snapshot(c, rq->snapshot, why) < 0))
         return why_append(why, "nothing was changed");
     if (repo_open(&c->repo, rq->target, rq->key_file, true, why) < 0 ||
         lock_take(&c->lock, &c->repo, LOCK_WRITE, why) < 0 || list_earlier(c, why) < 0 ||
+        (rq->snapshot && check_id(c, why) < 0) ||
         (!rq->snapshot &&
          (drop_leftovers(c, why) < 0 || task_check(why) < 0 || take_snapshot(c, why) < 0)))
         return why_append(why, "no backup was made");

@@ -22,12 +22,12 @@ struct blob manifest_encode(const struct manifest *m)
         if (json_array_append_new(regions, json_pack("[I, s]", (json_int_t)m->region[i].index,
                                                      HEX(m->region[i].map).s)) < 0)
             error_out_of_memory();
-    json_t *json =
-        json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:o}", "cluster", m->cluster,
-                  "volume", m->volume, "volume_id", m->volume_id, "snapshot", m->snapshot,
-                  "snapshot_id", HEX(m->snapshot_id).s, "created_at", m->created_at, "sequence",
-                  (json_int_t)m->sequence, "size_bytes", (json_int_t)m->size_bytes, "data_bytes",
-                  (json_int_t)m->data_bytes, "regions", regions);
+    json_t *json = json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:o}", "cluster",
+                             m->cluster, "volume", m->volume, "volume_id", m->volume_id, "snapshot",
+                             m->snapshot, "snapshot_id", HEX(m->snapshot_id).s, "created_at",
+                             m->created_at, "position", (json_int_t)m->position, "sequence",
+                             (json_int_t)m->sequence, "size_bytes", (json_int_t)m->size_bytes,
+                             "data_bytes", (json_int_t)m->data_bytes, "regions", regions);
     char *text = json_dumps(json, JSON_COMPACT);
     json_decref(json);
     if (!text)
@@ -72,6 +72,7 @@ bool manifest_decode(const struct blob *b, struct manifest *ret)
               take_name(j, "volume", m.volume) && take_name(j, "snapshot", m.snapshot) &&
               hex_parse(json_text_or(j, "snapshot_id", ""), &m.snapshot_id, sizeof m.snapshot_id) &&
               TEXT_IS_ASCII(m.created_at) &&
+              take_number(json_object_get(j, "position"), INT64_MAX, &m.position) &&
               take_number(json_object_get(j, "sequence"), SEQUENCE_MAX, &m.sequence) &&
               take_number(json_object_get(j, "size_bytes"), GROUP_BLOCKS_MAX * BLOCK_SIZE,
                           &m.size_bytes) &&
