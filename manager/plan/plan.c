@@ -311,6 +311,8 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
     if (voter == g->n_voters)
         return "the volume has no replica on the source disk";
     settled.n_learners = 0;
+    /* Healing may use the disk of a failed voter again, but a move has to leave that disk. */
+    settled.voter[voter].state = PLAN_MEMBER_COMPLETE;
     planner_init(&p, in);
     enum fit fit = find_learners(&p, &settled, 1u << voter, g->n_voters,
                                  &(struct plan_step){.reason = PLAN_MOVE});

@@ -183,6 +183,16 @@ static void the_operator_moves_a_member(void **state)
     assert_int_equal(m.disks[3].shard->groups, 1);
 }
 
+static void a_move_cannot_end_on_its_source(void **state)
+{
+    start(3, 0, 1);
+    m.groups->has_move = true;
+    m.groups->move_to = PLAN_NONE;
+    m.groups->move_from = m.groups->voter[0].disk;
+    m.groups->voter[0].state = PLAN_MEMBER_FAILED;
+    assert_non_null(plan_check_move(&m.in, m.groups));
+}
+
 static void a_third_rack_takes_a_voter_of_every_group(void **state)
 {
     start(6, 2, 30);
@@ -222,6 +232,7 @@ int main(void)
         TEST(the_operator_changes_the_number_of_voters),
         TEST(a_protected_voter_outlasts_a_lower_number_of_voters),
         TEST(the_operator_moves_a_member),
+        TEST(a_move_cannot_end_on_its_source),
         TEST(a_third_rack_takes_a_voter_of_every_group),
         TEST(rebalancing_rests_although_the_hosts_prevent_an_even_fill),
     };
