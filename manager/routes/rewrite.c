@@ -11,7 +11,7 @@ struct rewrite {
     /* Only for a rollback: */
     const char *snapshot;
     struct uuid id;
-    uint64_t token;
+    uint64_t token, token_slot; /* The last order's token or 0, and the revision that it named. */
 };
 
 static json_t *obstacle_json(const struct tracked *t)
@@ -161,7 +161,7 @@ static int begin_rollback(struct change *c, struct membership *m)
     const struct snapshot_row *row;
     if (!label_is_visible(label))
         return -EIDRM;
-    if (label->token == r->token) /* An earlier attempt has taken effect. */
+    if (r->token && label->token == r->token) /* An earlier attempt has taken effect. */
         return 0;
     int err = change_find_snapshot(c, r->snapshot, &r->id, &row);
     if (err < 0)
@@ -175,6 +175,10 @@ static int begin_rollback(struct change *c, struct membership *m)
         return change_refuse(c, -EINVAL,
                              "it is read-only; run `qbd volume set %s read-only off` first",
                              label->name);
+    /* M16: a token is offered for one revision only, because it may have been replaced since. */
+    if (!r->token || r->token_slot != m->slot)
+        r->token = draw_token(c->group->manager);
+    r->token_slot = m->slot;
     label->job = LABEL_JOB_ROLLBACK;
     label->rollback_to = row->ref.at.slot;
     label->token = r->token;
@@ -201,7 +205,6 @@ void route_rollback(struct api_request *rq)
     if (!r || !request_unpack(rq, "{ss s?b}", "snapshot", &r->snapshot, "force", &r->force) ||
         !request_check_name(rq, "snapshot", r->snapshot))
         return;
-    r->token = draw_token(rq->manager);
     job_refresh_members(&r->job, order_rollback);
 }
 
