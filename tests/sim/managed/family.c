@@ -226,12 +226,33 @@ static void delete_snapshot(struct family *f, struct shot *shot)
         shot->discarded = was_discarded;
 }
 
+static void crash_managers(struct managed *s)
+{
+    for_each_daemon(d, s)
+        if (d->manager)
+            daemon_crash(d, SIM_KILL, draw(s, 1, 3000) * NS_PER_MS);
+}
+
+/* Takes the disk of one voter away for longer than a change of the leader needs. */
+static void crash_voter(struct managed *s, const struct group *g, unsigned voter)
+{
+    struct daemon *d = daemon_of_member(s, &g->membership.voter[voter]);
+    if (d)
+        daemon_crash(d, SIM_KILL, draw(s, 4000, 12000) * NS_PER_MS);
+}
+
+/* Sometimes a disk misses the deletion, and the next leader has never heard that disk. */
 static void delete_relative(struct family *f, struct user_volume *v)
 {
+    bool is_missed = chance(f->sim, 4);
+    if (is_missed)
+        crash_voter(f->sim, v->group, 0);
     v->n_deletes++;
     struct operator_call call = operator_send(f->sim, NULL, "DELETE /v1/volumes/%" PRIu64 "%s",
                                               v->group->id, chance(f->sim, 3) ? "" : "?deferred");
     v->n_deletes -= await(f->sim, &call) == REFUSED;
+    if (is_missed)
+        crash_managers(f->sim);
 }
 
 /* The managers die right after the PIN, and a disk is destroyed. If another disk has missed its
@@ -243,11 +264,24 @@ static void abandon_clone(struct managed *s, const struct user_volume *v)
     if (!v->pin_ordered)
         return;
     MARK("family: a clone loses the managers after its PIN");
-    for_each_daemon(d, s)
-        if (d->manager)
-            daemon_crash(d, SIM_KILL, draw(s, 1, 3000) * NS_PER_MS);
+    crash_managers(s);
     if (!chance(s, 3))
         managed_destroy_disk(s, daemon_draw(s, ROLE_REPLICA));
+}
+
+/* The catalog is lost while most disks of a clone are away. The origin loses only one disk. */
+static void hide_clone_from_catalog(struct managed *s, const struct group *clone,
+                                    const struct membership *origin)
+{
+    unsigned n_shared = 0;
+    for (unsigned i = 0; i < clone->membership.n_voters; i++) {
+        bool shared = false;
+        for (unsigned k = 0; k < origin->n_voters; k++)
+            shared |= uuid_same_disk(&clone->membership.voter[i], &origin->voter[k]);
+        if (!shared || n_shared++ == 0)
+            crash_voter(s, clone, i);
+    }
+    managed_rebuild_catalog(s);
 }
 
 /* With a `base`, it is a clone. Sometimes the base is deleted at the same time. */
@@ -285,6 +319,8 @@ static void create_relative(struct family *f, struct shot *base)
     v->refused = outcome == REFUSED;
     if (outcome != UNKNOWN && (outcome == DONE) != (v->group != NULL))
         managed_fail(s, "the answer to the creation of kin%u contradicts its label", index);
+    else if (outcome == DONE && base && chance(s, 12))
+        hide_clone_from_catalog(s, v->group, &base->volume->group->membership);
 }
 
 /* The job must survive its holder, even while no manager runs. */

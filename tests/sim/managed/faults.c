@@ -243,7 +243,7 @@ static void restore_or_copy_disk(struct managed *s)
 /* ---- the catalog ---- */
 
 /* The old catalog still exists, and its leader may go on for a while. */
-static void rebuild_catalog(struct managed *s)
+void managed_rebuild_catalog(struct managed *s)
 {
     count(s, FAULT_EMPTY_CATALOG);
     s->may_have_orphans = true;
@@ -297,9 +297,15 @@ void managed_fault(struct managed *s)
     static const struct {
         void (*inject)(struct managed *s);
         unsigned percent;
-    } faults[] = {{disturb_one, 42},         {set_trap, 30},       {power_failure, 3},
-                  {new_address, 5},          {add_disk, 3},        {destroy_disk, 7},
-                  {restore_or_copy_disk, 4}, {rebuild_catalog, 3}, {recover_stale_catalog, 3}};
+    } faults[] = {{disturb_one, 42},
+                  {set_trap, 30},
+                  {power_failure, 3},
+                  {new_address, 5},
+                  {add_disk, 3},
+                  {destroy_disk, 7},
+                  {restore_or_copy_disk, 4},
+                  {managed_rebuild_catalog, 3},
+                  {recover_stale_catalog, 3}};
     unsigned i = 0;
     for (uint64_t x = draw(s, 0, 99); x >= faults[i].percent; i++)
         x -= faults[i].percent;

@@ -215,6 +215,7 @@ const char *pins_check_end(const struct managed *s, const struct group *g);
 void managed_fault(struct managed *s);
 /* Does nothing if a volume that must survive could lose its majority. */
 void managed_destroy_disk(struct managed *s, struct daemon *d);
+void managed_rebuild_catalog(struct managed *s);
 void managed_spring_trap(struct managed *s, const char *sender);
 
 #endif
