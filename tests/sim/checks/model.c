@@ -246,6 +246,8 @@ static void delete_snapshot(struct model *m, struct model_snapshot *s, enum tabl
 
 static void unpin(struct model *m, struct model *clone)
 {
+    if (!clone) /* The order only raises the revision. */
+        return;
     const struct label *label = &clone->membership.label;
     if (label->state != LABEL_DELETED && label->base.group != 0)
         MODEL_FAIL(m, "N7: the pin of %s is removed, and that clone needs it", label->name);

@@ -25,6 +25,7 @@ struct tended {
     struct order order;
     uint64_t ordered_after; /* The model's newest slot when that order was sent. */
     uint64_t confirmed;     /* The slot of the newest membership that a reply has confirmed. */
+    uint64_t doubt_below;   /* A change has timed out that names a membership below this slot. */
     unsigned n_wishes;      /* The number of changes that the operator is about to try. */
     char error[DONE_TEXT_BYTES];
     /* For a further volume. */

@@ -14,7 +14,8 @@
 #include "tests/sim/workload/snapshot_internal.h"
 
 #define CALL_NS (10 * NS_PER_S)
-#define VOLUMES_AT_ONCE 3u /* Further volumes. A shard has few group pages. */
+#define NO_CLONE UINT32_MAX /* The id of a group that never exists. */
+#define VOLUMES_AT_ONCE 3u  /* Further volumes. A shard has few group pages. */
 
 static struct cluster *cluster_of(const struct tended *t)
 {
@@ -65,7 +66,7 @@ static void after_change(struct tended *t)
 {
     const struct table_change *c = &t->order.table_change;
     const struct model_snapshot *s = model_find_id(t->model, &c->id);
-    if (c->verb == TABLE_UNPIN)
+    if (c->verb == TABLE_UNPIN && c->clone != NO_CLONE)
         find_tended(t->all, c->clone)->is_unpinned = true;
     if (s && !t->all->run->faults_over && chance(t, 2))
         reader_visit(t->all->reader, t, s);
@@ -83,6 +84,8 @@ static void on_reply(void *user, const struct rpc_result *result)
     const char *text = reply ? reply->text : result->why;
     t->is_waiting = false;
     t->is_open = error == 0;
+    if (error == ETIMEDOUT && t->order.verb == ORDER_CHANGE)
+        t->doubt_below = t->order.membership.slot + 1;
     if (t->order.table_change.verb == TABLE_SNAPSHOT && !t->all->models->stale)
         check_snapshot(t, error);
     if (!reply || error == EREMOTE || error == ENOTCONN)
@@ -286,6 +289,11 @@ static bool plan_duty(struct tended *t, struct order *o)
         plan_clearing(t, o))
         return true;
     *o = none;
+    /* The final checks need a table that stays. Any newer membership makes a late order fail. */
+    if (t->all->run->faults_over && o->membership.slot < t->doubt_below) {
+        o->table_change = (struct table_change){.verb = TABLE_UNPIN, .clone = NO_CLONE};
+        return true;
+    }
     if (t->all->takes_one && !t->client &&
         !model_view_within(t->model, 0, MODEL_NOT_YET, t->model->chosen)) {
         o->table_change = new_snapshot(t->all);
@@ -366,7 +374,9 @@ static bool wish_for_further(struct tended *t, const struct model_snapshot *s, s
 {
     struct label *l = &o->membership.label;
     uint64_t x = fault_draw(&t->all->g, 0, 9);
-    if (x < 5 && s) {
+    if (has_pins(t->model) && chance(t, 2)) {
+        l->state = LABEL_DELETED; /* This is forbidden. */
+    } else if (x < 5 && s) {
         wish_rollback(t, s, o);
     } else if (x < 5 || (x < 7 && l->job == LABEL_JOB_NONE && !chance(t, 4))) {
         t->wants_flatten = x >= 4;

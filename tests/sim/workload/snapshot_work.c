@@ -4,6 +4,8 @@
 
 #include "base/io/error.h"
 #include "base/util/mark.h"
+#include "replica/replica_internal.h"
+#include "replica/store/store_internal.h"
 #include "tests/sim/checks/views.h"
 #include "tests/sim/workload/snapshot_internal.h"
 #include "tests/sim/workload/workload_internal.h"
@@ -241,7 +243,31 @@ static struct machine *find_spare_voter(struct snapshot_work *all)
     return cluster_node_of(c, &c->members.voter[fault_draw(&all->g, 0, c->members.n_voters - 1)]);
 }
 
-/* The replica misses the deletions, and then needs a resync that leaves most chunks alone. */
+static bool is_fetching(void *user)
+{
+    const struct machine *n = user;
+    const struct group *g = n->ready ? groups_find(&n->replica->store->groups, SIM_GROUP) : NULL;
+    return g && g->resync.needed && g->resync.since != GROUP_SINCE_NONE;
+}
+
+/* The sources delete the snapshot that the replica is about to fetch, and it learns that late. */
+static void delete_during_resync(struct snapshot_work *all, struct machine *n)
+{
+    struct cluster *c = all->run->cluster;
+    /* The stream must open first. Without it, a catch-up would bring the deletion at once. */
+    for (const struct machine *peer = c->node; peer < c->node + c->n_nodes; peer++)
+        if (peer != n)
+            sim_hold(c->world, peer->host, n->host, NS_PER_S);
+    if (sim_run_until(c->world, is_fetching, n, 5 * NS_PER_S)) {
+        MARK("operator: deletes a snapshot that a resync is fetching");
+        for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+            sim_hold(c->world, c->frontend[i].host, n->host, NS_PER_S);
+    }
+    snapshot_work_delete_all(all->run);
+}
+
+/* The replica misses the deletions and a new snapshot. It then needs a resync that leaves most
+ * chunks alone. */
 static void delete_without(struct snapshot_work *all, struct machine *n)
 {
     struct trial *r = all->run;
@@ -249,10 +275,14 @@ static void delete_without(struct snapshot_work *all, struct machine *n)
     MARK("operator: deletes all snapshots while a replica is down");
     cluster_crash_node(n, SIM_KILL);
     snapshot_work_delete_all(r);
+    if (goes_on(all))
+        workload_run_request(r, NBD_CMD_WRITE, 0, nblocks);
+    snapshot_work_take_one(r);
     for (uint64_t bytes = 0; bytes < 2 * r->scale.sizes.wal_bytes && goes_on(all);
          bytes += (nblocks + 1) * BLOCK_SIZE)
         workload_run_request(r, NBD_CMD_WRITE, 0, nblocks);
     cluster_start_node(n);
+    delete_during_resync(all, n);
 }
 
 void snapshot_work_finish(struct trial *r)
@@ -264,10 +294,11 @@ void snapshot_work_finish(struct trial *r)
     for (unsigned i = 0; i < all->models->n && goes_on(all); i++)
         views_read_all(all->models->volume[i]);
     await(all, pending_space);
-    if (!all->deletes_all && fault_chance(&all->g, 4)) {
+    bool may_resync = r->scale.sizes.wal_bytes <= 2 * SIM_MIB && all->models->n == 1;
+    bool in_scenario = r->faults->scenario_kind == SCENARIO_SNAPSHOTS;
+    if (!all->deletes_all && ((may_resync && in_scenario) || fault_chance(&all->g, 4))) {
         checks_audit(r->checks);
-        bool has_short_log = r->scale.sizes.wal_bytes == SIM_MIB && all->models->n == 1;
-        struct machine *n = has_short_log ? find_spare_voter(all) : NULL;
+        struct machine *n = may_resync ? find_spare_voter(all) : NULL;
         if (n)
             delete_without(all, n);
         else
