@@ -226,6 +226,32 @@ static void test_rotten_leaf(void **state)
     t_free(&t);
 }
 
+/* A flatten would take such blocks for the clone's own, and would not copy them from the base. */
+static void test_rotten_leaf_of_a_clone(void **state)
+{
+    static struct listing l;
+    struct store_test t;
+    t_init(&t, 445);
+    t_format(&t);
+    t_start_ok(&t);
+    t_create_clone(&t, 2048);
+    t_append(&t, 0, ENTRY_WRITE, 600, 10);
+    t_commit_all(&t);
+    t_stop(&t);
+    uint64_t off;
+    struct sim_disk *d = t_find_leaf(&t, 0, 600, &off);
+    assert_non_null(d);
+    sim_disk_spoil(d, off, BLOCK_SIZE);
+    assert_int_equal(t_start(&t), 0);
+    ask(&t, 0, 0, 2048, STATUS_EXTENTS_PER_MESSAGE, &l);
+    assert_int_equal(l.x.err, 0);
+    assert_int_equal(l.x.n, 1);
+    assert_int_equal(l.extent[0].nblocks, 512);
+    ask(&t, 0, 512, 1536, STATUS_EXTENTS_PER_MESSAGE, &l);
+    assert_int_equal(l.x.err, -EBADMSG);
+    t_free(&t);
+}
+
 static void test_refused(void **state)
 {
     static struct listing l;
@@ -252,6 +278,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_while_it_changes),
         cmocka_unit_test(test_one_query_does_bounded_work),
         cmocka_unit_test(test_rotten_leaf),
+        cmocka_unit_test(test_rotten_leaf_of_a_clone),
         cmocka_unit_test(test_refused),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
