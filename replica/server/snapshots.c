@@ -76,6 +76,11 @@ static enum source_status table_status(const struct replica_group *g, uint64_t s
     const struct acceptor *a = &g->acceptor;
     if (!snapshots_are_served(g))
         return SOURCE_INCOMPLETE;
+    /* The commit has fallen back below the lost entries, perhaps past an order that this member has
+     * confirmed (P14). */
+    MARK_IF(a->n_lost > 0, "table: a member with lost entries does not answer");
+    if (a->n_lost > 0)
+        return SOURCE_BEHIND;
     /* Other voters may have taken over, and may have changed the table without this member. */
     if (a->has_uncommitted && !membership_same_voters(&a->committed, &a->uncommitted))
         return SOURCE_BEHIND;

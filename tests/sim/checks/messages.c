@@ -246,6 +246,9 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
     /* It may have waited for its promise to become durable, and peers have told of more meanwhile:
      * true when it was opened. */
     bool may_be_of_before = v->caught_up_at > o->sent_at;
+    /* A reader of a snapshot raises the commit in the same way, to exactly that snapshot's slot. */
+    for (unsigned i = 0; i < v->ck->model->n_snapshots; i++)
+        may_be_of_before |= v->ck->model->snapshot[i].slot == v->commit;
     if (o->at.slot < v->commit && !v->damaged && !may_be_of_before)
         VIEW_FAIL(v,
                   "its stream of ballot %llu is opened at slot %llu, and %llu are committed there",
