@@ -40,6 +40,17 @@ def volume_image(uri):
     return image
 
 
+def read_image(uri):
+    """Like volume_image(), but reads every byte instead of trusting the block status."""
+    h, zeroes = connect(uri), bytes(MIB)
+    image = {None: h.get_size()}
+    for at in range(0, image[None], MIB):
+        if (data := h.pread(min(MIB, image[None] - at), at)) != zeroes:
+            image |= blocks_of(at, bytes(data))
+    h.shutdown()
+    return image
+
+
 def script_image(t, target, name, *key_file):
     """Restores a backup with the script that shares no code with qbd."""
     script = os.path.join(os.path.dirname(os.path.abspath(__file__)), "restore_backup.py")

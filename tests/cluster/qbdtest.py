@@ -271,6 +271,12 @@ class Cluster:
             f"{n} replicas up to date", lambda: self.status()["up_to_date"] >= n, timeout, 0.1
         )
 
+    def require_clean_scrub(self, volume):
+        """The exit status is not enough, because it is 0 after a successful repair."""
+        text = self.tool("scrub", "--now", "--volume", volume, timeout=300).stdout
+        rows = [line.split() for line in text.splitlines()[1:]]
+        require([row[-4:] for row in rows] == 3 * [["0"] * 4], f"the scrub reports:\n{text}")
+
     def log(self, name):
         with open(os.path.join(self.dir, "logs", name + ".log"), errors="replace") as f:
             return f.read()

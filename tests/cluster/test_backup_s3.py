@@ -12,7 +12,7 @@ import socket
 import ssl
 import threading
 
-from backups import SIZE, SMALL, Volume, require_equal, script_image, volume_image
+from backups import SIZE, SMALL, Volume, read_image, require_equal, script_image
 from hosts import loopback_address, refused
 from qbdtest import QBD, SKIPPED, main, require, run, say, wait_until
 
@@ -149,7 +149,7 @@ def scenario(t):
     require([b["name"] for b in new.json("backup", "list", TARGET)] == list(images), "the list")
     for i, (name, image) in enumerate(images.items()):
         new.tool("backup", "restore", TARGET, name, f"db{i}", "--replicas", 1)
-        require_equal(volume_image(new.uri_of(f"db{i}")), image, name)
+        require_equal(read_image(new.uri_of(f"db{i}")), image, name)
         require_equal(script_image(t, TARGET, name), image, f"{name} by the script")
     say("all backups are equal")
     credentials()

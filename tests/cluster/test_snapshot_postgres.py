@@ -90,7 +90,7 @@ def scenario(t):
     with contextlib.ExitStack() as stack:
         bounds = run_database(c, stack)
     say("comparing the snapshots of the new replica with those of the others")
-    c.tool("scrub", "--now", "--volume", "db", timeout=300)
+    c.require_clean_scrub("db")
     for name, (at_least, at_most) in bounds.items():
         with contextlib.ExitStack() as stack:
             check_clone(c, stack, name, at_least, at_most)

@@ -101,7 +101,7 @@ def rebuild_with_snapshots(t):
     say(f"the rebuilt replica uses {rebuilt / min(sources):.3f} times {min(sources) // MIB} MiB")
     require(0.9 * min(sources) <= rebuilt <= 1.1 * min(sources), f"{rebuilt} against {sources}")
     require(min(sources) >= 48 * MIB, "the snapshots hold too little to show anything")
-    c.tool("scrub", "--now", "--volume", "db", timeout=300)
+    c.require_clean_scrub("db")
     for name, expected in digests.items():
         require(digest(c.uri_of(name)) == expected, f"{name} has changed")
     c.end()
