@@ -133,6 +133,12 @@ enum label_job {
     LABEL_JOB_ROLLBACK = 2, /* The volume admits no client. */
 };
 
+/* The rates that all clients of a volume may use together. 0 means no limit. */
+struct rate_limit {
+    uint32_t iops;
+    uint32_t kib_per_s;
+};
+
 #define LABEL_CLIENTS_BYTES 168
 
 /* A group's description of itself (docs/internals/cluster.md). Texts are padded with NULs. */
@@ -156,7 +162,9 @@ struct label {
     uint32_t table_version; /* Counts the changes of the group's table (base/proto/table.h). */
     uint8_t job;            /* enum label_job */
     uint8_t reserved[3];
-    uint8_t reserved_wide[104]; /* For a layout, a width, 11 allocations and the volume's id. */
+    /* For a layout, a width, 11 allocations of 7 bytes each, and the volume's id. */
+    uint8_t reserved_wide[96];
+    struct rate_limit limit;
 };
 static_assert(sizeof(struct label) == 512, "label has no padding");
 
