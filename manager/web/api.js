@@ -1,0 +1,77 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Requests to the manager's API (manager/http/openapi.json). */
+
+const READ_TIMEOUT_MS = 30000;
+const CHANGE_TIMEOUT_MS = 120000;
+
+/* The code is that of the API, or "no_answer", or "not_leader". The status is 0 for these two. */
+export class ApiError extends Error {
+    constructor(status, code, message) {
+        super(message);
+        Object.assign(this, { status, code });
+    }
+}
+
+let onSessionEnd = () => {};
+
+export function whenSessionEnds(handler) {
+    onSessionEnd = handler;
+}
+
+/* A template tag that encodes its values, as in path`/v1/hosts/${name}`. */
+export function path(parts, ...values) {
+    return String.raw({ raw: parts }, ...values.map(encodeURIComponent));
+}
+
+/* Returns "?a=1&b=2" without the empty parameters, or "" if none is left. */
+export function query(parameters) {
+    const text = new URLSearchParams(Object.entries(parameters).filter(([, v]) => v)).toString();
+    return text && `?${text}`;
+}
+
+async function send(method, url, body, signal) {
+    const timeout = AbortSignal.timeout(method === "GET" ? READ_TIMEOUT_MS : CHANGE_TIMEOUT_MS);
+    try {
+        const response = await fetch(url, {
+            method,
+            body: body && JSON.stringify(body),
+            headers: body && { "Content-Type": "application/json" },
+            cache: "no-store",
+            /* A redirect names another manager, which does not know this session. */
+            redirect: "manual",
+            signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
+        });
+        return [response, await response.text()];
+    } catch {
+        const isChange = method !== "GET" && url !== "/v1/session";
+        throw new ApiError(0, "no_answer", !isChange ? "The manager does not answer."
+            : "The manager did not answer, so the change may or may not have taken effect.");
+    }
+}
+
+function parse(text) {
+    try {
+        return JSON.parse(text);
+    } catch {
+        return null;
+    }
+}
+
+/* Returns { status, headers, body }, or throws an ApiError. The optional signal aborts. */
+export async function request(method, url, body, signal) {
+    const [response, text] = await send(method, url, body, signal);
+    const reply = { status: response.status, headers: response.headers, body: parse(text) };
+    if (response.type === "opaqueredirect")
+        throw new ApiError(0, "not_leader", "Another manager leads the cluster now.");
+    if (response.ok && (reply.body || method !== "GET"))
+        return reply;
+    if (reply.status === 401 && url !== "/v1/session")
+        onSessionEnd();
+    const error = reply.body?.error;
+    throw new ApiError(reply.status, error?.code ?? "unknown",
+        error?.message ?? `The reply with status ${reply.status} is not one of the qbd API.`);
+}
+
+export async function get(url, signal) {
+    return (await request("GET", url, undefined, signal)).body;
+}

@@ -1,0 +1,76 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The overview's card with the capacity and its forecast. All sizes count every replica. */
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { icon } from "./icons.js";
+import { bar, card, muted, show } from "./parts.js";
+import { binaryStep, plot, swatch, timeChart, valueAxis } from "./plot.js";
+import { state } from "./state.js";
+
+const FULL_SOON_MS = 14 * format.DAY_MS;
+const FORECAST_MAX_MS = 3 * 365 * format.DAY_MS;
+
+function usage({ capacity, disks }) {
+    const { used_bytes: used, capacity_bytes: total } = capacity;
+    const snapshots = Math.min(used, capacity.snapshot_bytes);
+    const entry = (tone, label, bytes) =>
+        h("li", swatch(tone), muted(label), format.size(bytes));
+    return h("div.usage",
+        h("p", h("span.value", format.size(used)),
+            muted(` of ${format.size(total)} used (${format.percent(used, total)})`,
+                disks.up < disks.total && ", on the disks that answer")),
+        bar(total, [used - snapshots, "data"], [snapshots, "snapshots"]),
+        h("ul.legend",
+            entry("write", "Volumes", used - snapshots),
+            entry("read", "Snapshots", snapshots),
+            entry("track", "Free", Math.max(0, total - used))));
+}
+
+function forecast({ samples, growth_bytes_per_day: growth, full_at: fullAt }) {
+    if (growth === null)
+        return h("p.forecast.muted", icon("info"), "A forecast needs a longer history.");
+    if (growth <= 0)
+        return h("p.forecast", icon("ok"), "The used space is not growing.");
+    const leftMs = Date.parse(fullAt) - Date.parse(samples.at(-1)?.time);
+    const isSoon = leftMs < FULL_SOON_MS;
+    return h("p.forecast", { class: isSoon && "soon" }, icon(isSoon ? "warning" : "info"),
+        h("span", `Growing by ${format.size(growth)} a day. `, h("strong", leftMs < FORECAST_MAX_MS
+            ? `Full in about ${format.duration(leftMs)}, on ${format.date(fullAt)}.`
+            : "The space lasts for years.")));
+}
+
+/* The forecast takes at most two thirds of the chart, so that the history stays readable. */
+function projection({ growth_bytes_per_day: growth, full_at: fullAt }, first, last) {
+    if (!(growth > 0))
+        return [];
+    const x = Math.min(Date.parse(fullAt) || Infinity, last.x + 2 * (last.x - first.x));
+    return [last, { x, y: last.y + growth * (x - last.x) / format.DAY_MS }];
+}
+
+function configure(capacity) {
+    const points = (key) => capacity.samples.map((s) => ({ x: Date.parse(s.time), y: s[key] }));
+    const [used, total] = [points("used_bytes"), points("capacity_bytes")];
+    const expected = projection(capacity, used[0], used.at(-1));
+    const to = Math.max(used.at(-1).x, expected.at(-1)?.x ?? 0);
+    total.push({ x: to, y: total.at(-1).y });
+    const highest = Math.max(...total.map((point) => point.y));
+    const axis = valueAxis(format.size, { stepSize: binaryStep(highest) });
+    const series = [
+        { label: "Used", tone: "write", points: used },
+        { label: "Forecast", tone: "write", points: expected, dashed: true },
+        { label: "Capacity", tone: "muted", points: total, dashed: true },
+    ];
+    return timeChart({ series, from: used[0].x, to, text: format.size, axis, mode: "nearest" });
+}
+
+function trend({ capacity }) {
+    const version = `${capacity.samples.at(-1)?.time} ${capacity.full_at}`;
+    return h("div.trend", forecast(capacity), capacity.samples.length > 1 &&
+        plot("The used space, its forecast and the capacity", version, () => configure(capacity)));
+}
+
+export function capacityCard(history) {
+    const provisioned = state.status.value?.capacity.provisioned_bytes;
+    return card("Capacity", provisioned > 0 && `Full volumes would use ${format.size(provisioned)}`,
+        show(state.status, usage), state.status.value && show(history, trend));
+}

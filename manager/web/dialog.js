@@ -1,0 +1,109 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The dialog that precedes each change, and the message that follows it. */
+import { h, render } from "./dom.js";
+import { loading, notice, prose } from "./parts.js";
+import { refreshSources } from "./state.js";
+
+const TOAST_MS = 6000;
+
+/* An error stays until the user closes it. */
+export function toast(tone, text) {
+    const element = document.createElement("div");
+    const close = () => element.remove();
+    render(element, notice(tone, prose(text),
+        tone === "error" && h("button.small", { type: "button", onclick: close }, "Close")));
+    document.getElementById("toasts").append(element);
+    if (tone !== "error")
+        setTimeout(close, TOAST_MS);
+}
+
+export function field(label, attributes, hint) {
+    const hintId = hint && `hint-${attributes.name}`;
+    return h("div.field",
+        h("label", label, h("input", {
+            required: true, autocomplete: "off", autocapitalize: "off", spellcheck: "false",
+            "aria-describedby": hintId, ...attributes,
+        })),
+        hint && h("p.muted", { id: hintId }, hint));
+}
+
+class Dialog {
+    element = document.createElement("dialog");
+    isReady = false;
+    isBusy = false;
+    prepared = null;
+    error = null;
+
+    constructor(options) {
+        this.options = options;
+        this.element.setAttribute("aria-label", options.title);
+        this.element.onclose = () => this.element.remove();
+        document.body.append(this.element);
+    }
+
+    async open() {
+        this.draw();
+        this.element.showModal();
+        try {
+            this.prepared = await this.options.prepare?.();
+            this.isReady = true;
+        } catch (error) {
+            this.error = error;
+        }
+        this.draw();
+        const input = this.element.querySelector("input");
+        input?.focus();
+        input?.select();
+    }
+
+    async submit(event) {
+        event.preventDefault();
+        if (this.isBusy)
+            return;
+        const values = Object.fromEntries(new FormData(event.target));
+        Object.assign(this, { isBusy: true, error: null }).draw();
+        try {
+            toast("ok", await this.options.submit(values, this.prepared));
+            this.element.close();
+        } catch (error) {
+            this.error = error;
+            if (!this.element.open)
+                toast("error", `${this.options.title}: ${error.message}`);
+        }
+        Object.assign(this, { isBusy: false }).draw();
+        refreshSources();
+    }
+
+    draw() {
+        const { title, body, confirm, isDestructive } = this.options;
+        const submitButton = {
+            class: isDestructive ? "destructive" : "primary",
+            disabled: !this.isReady,
+            "aria-disabled": this.isBusy && "true",
+        };
+        render(this.element, h("form", { onsubmit: (event) => this.submit(event) },
+            h("h2", title),
+            this.isReady ? [body(this.prepared)] : !this.error && loading(),
+            this.error && notice("error", prose(this.error.message)),
+            h("div.actions",
+                /* A request that was sent cannot be canceled. */
+                h("button", { type: "button", onclick: () => this.element.close() },
+                    this.isBusy ? "Close" : "Cancel"),
+                h("button", submitButton, this.isBusy ? "Working…" : confirm))));
+    }
+}
+
+/* Opens a dialog. The options are:
+ *
+ *   title, confirm             the heading, and the label of the button that submits
+ *   isDestructive              true if the change destroys data
+ *   prepare()                  optional; fetches what the user must know before deciding
+ *   body(prepared)             describes the text and the fields
+ *   submit(values, prepared)   makes the change, and returns a message or throws an error */
+export function ask(options) {
+    new Dialog(options).open();
+}
+
+export function closeDialogs() {
+    document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
+}

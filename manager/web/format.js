@@ -1,0 +1,94 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Converts numbers and times to text, and sizes from text. An unknown number becomes a dash. */
+
+export const UNKNOWN = "–";
+export const MINUTE_MS = 60 * 1000;
+export const HOUR_MS = 60 * MINUTE_MS;
+export const DAY_MS = 24 * HOUR_MS;
+
+const BLOCK_BYTES = 4096;
+
+/* Returns the number with about three digits, in the largest of the units that fits. */
+function scaled(value, base, units) {
+    if (!Number.isFinite(value))
+        return UNKNOWN;
+    let i = 0;
+    for (; value >= base && i < units.length - 1; i++)
+        value /= base;
+    return `${Number(value.toFixed(value < 10 ? 2 : value < 100 ? 1 : 0))}${units[i]}`;
+}
+
+export function size(bytes) {
+    return scaled(bytes, 1024, [" B", " KiB", " MiB", " GiB", " TiB", " PiB"]);
+}
+
+export function rate(bytesPerSecond) {
+    return Number.isFinite(bytesPerSecond) ? `${size(bytesPerSecond)}/s` : UNKNOWN;
+}
+
+export function compact(n) {
+    return scaled(n, 1000, ["", "k", "M"]);
+}
+
+export function latency(us) {
+    return scaled(us, 1000, [" µs", " ms", " s"]);
+}
+
+export function count(n) {
+    return n.toLocaleString("en-US");
+}
+
+export function plural(n, noun) {
+    return `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
+}
+
+export function percent(part, whole) {
+    return whole > 0 ? `${Math.floor(100 * part / whole)} %` : UNKNOWN;
+}
+
+export function duration(ms) {
+    if (ms < 90 * 1000)
+        return `${Math.max(1, Math.round(ms / 1000))} s`;
+    if (ms < 90 * MINUTE_MS)
+        return `${Math.round(ms / MINUTE_MS)} min`;
+    if (ms < 2 * DAY_MS)
+        return `${Math.round(ms / HOUR_MS)} h`;
+    return plural(Math.round(ms / DAY_MS), "day");
+}
+
+const TIME = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
+const DAY = { month: "short", day: "numeric" };
+
+function formatter(options) {
+    const format = new Intl.DateTimeFormat("en-US", options);
+    return (time) => format.format(new Date(time));
+}
+
+/* These take milliseconds or RFC 3339, and use the browser's time zone. */
+export const minute = formatter(TIME);
+export const second = formatter({ ...TIME, second: "2-digit" });
+export const day = formatter(DAY);
+export const date = formatter({ ...DAY, year: "numeric" });
+export const dayAndMinute = formatter({ ...DAY, ...TIME });
+
+/* Leaves out the parts that the time shares with the present. */
+export function moment(time) {
+    if (date(time) === date(Date.now()))
+        return second(time);
+    return new Date(time).getFullYear() === new Date().getFullYear() ? dayAndMinute(time)
+        : date(time);
+}
+
+export function capitalize(text) {
+    return text.charAt(0).toUpperCase() + text.slice(1);
+}
+
+/* Reads a size such as "500G" or "1.5 TiB", and rounds it up to whole blocks. The unit is required,
+ * because a user who types 500 does not mean bytes. */
+export function parseSize(text) {
+    const match = /^(\d+(?:\.\d+)?) *([KMGT])(?:iB)?$/i.exec(text.trim());
+    const bytes = match && match[1] * 1024 ** ("KMGT".indexOf(match[2].toUpperCase()) + 1);
+    if (!bytes || bytes > Number.MAX_SAFE_INTEGER)
+        throw new Error(`"${text}" is not a valid size. Use a number and K, M, G or T, as in 20G.`);
+    return Math.ceil(bytes / BLOCK_BYTES) * BLOCK_BYTES;
+}

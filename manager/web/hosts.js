@@ -1,0 +1,170 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The screen of hosts, disks and resyncs, with the actions for draining and maintenance. */
+import { get, path, query, request } from "./api.js";
+import { ask } from "./dialog.js";
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { icon } from "./icons.js";
+import { action, badge, card, fill, heading, muted } from "./parts.js";
+import { notice, prose, row, show, table } from "./parts.js";
+import { resyncsCard, watchResyncs } from "./resyncs.js";
+import { Source, state } from "./state.js";
+
+const ROLES = { manager: "storage and manager", storage: "storage", client: "client" };
+
+/* ---- actions ---- */
+
+function startMaintenance(host) {
+    ask({
+        title: `Start maintenance of ${host.name}`,
+        confirm: "Start maintenance",
+        prepare: () => get(path`/v1/hosts/${host.name}/ok-to-stop`),
+        body: (check) => [
+            h("p", "The manager will not replace this host's replicas, however long the host is ",
+                "away. Its volumes have less redundancy while it is stopped."),
+            notice(check.ok ? "ok" : "warning", prose(check.message)),
+        ],
+        async submit() {
+            await request("PATCH", path`/v1/hosts/${host.name}`, { maintenance: true });
+            return `The host ${host.name} is under maintenance.`;
+        },
+    });
+}
+
+function endMaintenance(host) {
+    ask({
+        title: `End maintenance of ${host.name}`,
+        confirm: "End maintenance",
+        body: () => h("p", "If the host's disks are unreachable, the manager will replace their ",
+            "replicas again."),
+        async submit() {
+            await request("PATCH", path`/v1/hosts/${host.name}`, { maintenance: false });
+            return `The maintenance of ${host.name} has ended.`;
+        },
+    });
+}
+
+function obstacle(progress) {
+    const first = progress.volumes.find((volume) => volume.blocked);
+    return progress.volumes_blocked > 0 && [
+        `${format.plural(progress.volumes_blocked, "replica")} cannot move`,
+        first ? [`, such as that of ${first.name}: `, prose(first.blocked), "."] : ".",
+    ];
+}
+
+function startDrain(disk) {
+    const url = path`/v1/disks/${disk.id}/drain`;
+    ask({
+        title: `Drain ${disk.name}`,
+        confirm: "Drain",
+        prepare: async () => (await request("POST", url, { dry_run: true })).body,
+        body: (plan) => [
+            h("p", `This moves ${format.plural(plan.volumes_left, "replica")} with `,
+                `${format.size(plan.left_bytes)} to other disks, and the disk gets no new ones. `,
+                "The volumes stay in use and keep their redundancy."),
+            obstacle(plan) && notice("warning", obstacle(plan)),
+        ],
+        async submit() {
+            await request("POST", url, {});
+            return `The disk ${disk.name} is draining.`;
+        },
+    });
+}
+
+function stopDrain(disk) {
+    ask({
+        title: `Use ${disk.name} again`,
+        confirm: "Use again",
+        body: () => h("p", "The disk stops draining, and may get new replicas."),
+        async submit() {
+            await request("DELETE", path`/v1/disks/${disk.id}/drain`);
+            return `The disk ${disk.name} is in service again.`;
+        },
+    });
+}
+
+/* ---- the table ---- */
+
+function used(item) {
+    return item.capacity_bytes > 0 &&
+        [format.size(item.used_bytes), muted(` of ${format.size(item.capacity_bytes)}`)];
+}
+
+function hostCells(host) {
+    const options = { kind: "small", subject: host.name };
+    return {
+        name: h("div.entity", icon(host.role === "client" ? "client" : "host"),
+            h("strong", host.name),
+            h("span.muted.optional", ROLES[host.role], host.rack && ` · rack ${host.rack}`)),
+        state: [badge(host.state), " ", host.maintenance && badge("maintenance")],
+        fill: host.disks > 1 && fill(host.used_bytes, host.capacity_bytes),
+        used: host.disks > 1 && used(host),
+        buttons: host.disks > 0 && (host.maintenance
+            ? action("End maintenance", () => endMaintenance(host), options)
+            : action("Maintenance", () => startMaintenance(host), options)),
+    };
+}
+
+function diskRemark({ error, silent_s: silentS, drain }) {
+    if (error)
+        return [`Silent for ${format.duration(1000 * silentS)}: `, error];
+    return drain && [
+        `${format.plural(drain.volumes_left, "replica")} and ${format.size(drain.left_bytes)} `,
+        "left. ", obstacle(drain),
+    ];
+}
+
+function diskCells(disk) {
+    const options = { kind: "small quiet", subject: disk.name };
+    const remark = diskRemark(disk);
+    return {
+        name: h("div.entity", icon("disk"), disk.name),
+        state: [badge(disk.state), remark && h("p.remark", remark)],
+        fill: fill(disk.used_bytes, disk.capacity_bytes),
+        used: used(disk),
+        volumes: h("a", { href: `#/volumes${query({ disk: disk.name })}` },
+            format.count(disk.volumes)),
+        buttons: ["draining", "drained"].includes(disk.state)
+            ? action("Use again", () => stopDrain(disk), options)
+            : disk.state === "up" && action("Drain", () => startDrain(disk), options),
+    };
+}
+
+const COLUMNS = [
+    { title: "Host and disk", cell: (cells) => cells.name },
+    { title: "State", cell: (cells) => cells.state },
+    { title: "Fill", cell: (cells) => cells.fill },
+    { title: "Used", kind: "number optional", cell: (cells) => cells.used },
+    { title: "Volumes", kind: "number optional", cell: (cells) => cells.volumes },
+    { title: "Actions", kind: "buttons", cell: (cells) => cells.buttons },
+];
+
+function hostTable({ hosts, disks }) {
+    return table(COLUMNS, hosts.map((host) => h("tbody", { key: host.name },
+        row(COLUMNS, hostCells(host), { class: "host" }),
+        disks.filter((disk) => disk.host === host.name).map((disk) =>
+            row(COLUMNS, diskCells(disk), { class: "disk", key: disk.id })))));
+}
+
+async function load() {
+    const [hosts, disks] = await Promise.all([get("/v1/hosts"), get("/v1/disks")]);
+    await Promise.all(disks.filter((disk) => disk.state === "draining").map(async (disk) => {
+        disk.drain = await get(path`/v1/disks/${disk.id}/drain`);
+    }));
+    return { hosts, disks };
+}
+
+function summary({ hosts, disks }) {
+    return `${format.plural(hosts.length, "host")} with ${format.plural(disks.length, "disk")}`;
+}
+
+export function openHosts() {
+    const cluster = new Source(load, 1500);
+    const resyncs = watchResyncs();
+    const describe = () => [
+        heading("Hosts", cluster.value ? summary(cluster.value) : "\u00a0"),
+        resyncsCard(resyncs, state.status.value?.resync),
+        h("div.hosts", card("Hosts and disks", null, show(cluster, hostTable))),
+    ];
+    return { title: () => "Hosts", describe };
+}

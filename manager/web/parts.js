@@ -1,0 +1,143 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The parts that several screens use. parts.css has their styles. */
+import { path } from "./api.js";
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { icon } from "./icons.js";
+import { mayChange, state } from "./state.js";
+
+const PROBLEMS_SHOWN = 5;
+const FILL_WARNING = 0.85;
+
+/* The tones of the states of volumes, replicas, disks and hosts. Any other state is an error. */
+const TONES = {
+    ok: ["ok", "healthy", "up", "up to date"],
+    busy: ["behind", "resyncing", "draining"],
+    warning: ["degraded", "needs resync", "stalled", "maintenance"],
+    unknown: ["drained", "joined"],
+};
+
+export function toneOf(name) {
+    return Object.keys(TONES).find((tone) => TONES[tone].includes(name)) ?? "error";
+}
+
+export function badge(name, tone = toneOf(name)) {
+    return h("span.badge", { class: tone }, icon(tone), format.capitalize(name));
+}
+
+/* Shows the commands that a message quotes with backticks as code. */
+export function prose(text) {
+    return text.split(/`([^`]+)`/).map((part, i) => (i % 2 ? h("code", part) : part));
+}
+
+export function muted(...children) {
+    return h("span.muted", children);
+}
+
+export function time(value) {
+    const title = `${format.date(value)}, ${format.second(value)}`;
+    return h("time", { datetime: value, title }, format.moment(value));
+}
+
+export function volumeLink(id, name) {
+    return h("a.name", { href: path`#/volumes/${id}` }, name);
+}
+
+/* A button that changes the cluster. It does not exist for a read-only login. */
+export function action(label, onclick, { kind, symbol, subject } = {}) {
+    const attributes = { type: "button", class: kind, onclick };
+    attributes["aria-label"] = subject && `${label}: ${subject}`;
+    return mayChange() && h("button.action", attributes, symbol && icon(symbol), label);
+}
+
+export function heading(title, subtitle, ...actions) {
+    return h("div.heading",
+        h("div", h("h1", { tabindex: -1 }, title), h("p.muted", subtitle)),
+        h("div.actions", actions));
+}
+
+export function card(title, aside, ...children) {
+    return h("section.card", { "aria-label": title },
+        h("header", h("h2", title), h("div.aside", aside)), children);
+}
+
+export function notice(tone, ...children) {
+    return h("div.notice", { class: tone, role: tone === "error" && "alert" },
+        icon(tone), h("div", children));
+}
+
+export function empty(symbol, title, ...children) {
+    return h("div.empty", icon(symbol), h("strong", title), h("p", children));
+}
+
+export function loading() {
+    return h("div.loading", { role: "status" }, icon("busy"), "Loading…");
+}
+
+/* Describes the value of a source, or says why there is none. If the whole page is out of date,
+ * its banner says so for all sources. */
+export function show(source, describe) {
+    const reason = source.error ? prose(source.error.message) : "The manager is slow to answer.";
+    if (source.value === null)
+        return source.error ? notice("error", h("strong", "Cannot load this. "), reason)
+            : loading();
+    const isStale = source.isStale && !state.status.isStale;
+    return [
+        isStale && notice("warning",
+            h("strong", `Not updated since ${format.moment(source.answeredAt)}. `), reason),
+        describe(source.value),
+    ];
+}
+
+/* A bar for the eye. The caller shows the same numbers as text. */
+export function bar(whole, ...segments) {
+    const width = (part) => `${whole > 0 ? Math.min(100, 100 * part / whole) : 0}%`;
+    return h("span.bar", { "aria-hidden": "true" }, segments.map(([part, kind]) =>
+        part > 0 && h("span", { class: kind, style: { width: width(part) } })));
+}
+
+export function fill(usedBytes, capacityBytes) {
+    const isHigh = usedBytes >= FILL_WARNING * capacityBytes;
+    if (!capacityBytes)
+        return muted(format.UNKNOWN);
+    return h("span.fill", bar(capacityBytes, [usedBytes, isHigh ? "warning" : "data"]),
+        h("span", { class: isHigh && "high" }, format.percent(usedBytes, capacityBytes)));
+}
+
+/* Each fact is [label, value, remark]. */
+export function facts(...list) {
+    return h("dl.facts", list.filter(Boolean).map(([label, value, remark]) =>
+        h("div", h("dt", label), h("dd.value", value), h("dd.muted", remark))));
+}
+
+/* Each column is { title, cell(item), kind }. The kinds are CSS classes: "number", "buttons", and
+ * "optional" for a column that a narrow screen leaves out. */
+export function table(columns, ...bodies) {
+    const title = (column) => h("th", { scope: "col", class: column.kind },
+        column.kind === "buttons" ? h("span.unseen", column.title) : column.title);
+    return h("div.scroll", h("table", h("thead", h("tr", columns.map(title))), bodies));
+}
+
+export function row(columns, item, attributes) {
+    return h("tr", attributes, columns.map((c) => h("td", { class: c.kind }, c.cell(item))));
+}
+
+export function list(columns, items, keyOf) {
+    return table(columns, h("tbody", items.map((i) => row(columns, i, { key: keyOf(i) }))));
+}
+
+function problem({ level = "warning", code, subject, message, advice }) {
+    return h("li.problem", { key: `${code} ${subject}` },
+        badge(level, level),
+        h("div", h("p.message", prose(message)),
+            h("p.advice", h("strong", "Next step: "), prose(advice))));
+}
+
+/* The manager lists errors first. */
+export function problems(all) {
+    const more = all.slice(PROBLEMS_SHOWN);
+    return all.length > 0 && h("div.problems",
+        h("ul", all.slice(0, PROBLEMS_SHOWN).map(problem)),
+        more.length > 0 && h("details", h("summary", format.plural(more.length, "more problem")),
+            h("ul", more.map(problem))));
+}

@@ -1,0 +1,108 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The card that shows which replica a volume's writes wait for, and where it spends the time. */
+import { get, path } from "./api.js";
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { card, empty, show } from "./parts.js";
+import { color, commonOptions, plot, swatch, valueAxis } from "./plot.js";
+import { Source } from "./state.js";
+
+/* A replica counts as slow if it takes this many times as long as the fastest. */
+const SLOW_FACTOR = 2;
+/* A replica that completes the majority less often than this hardly delays the volume. */
+const DECIDING_SHARE = 0.1;
+/* Only one write in 64 is sampled, so a measurement of a slow writer is often empty. */
+const KEEP_MS = 60000;
+
+/* These add up to the time until a replica's acknowledgement arrives. */
+const STAGES = [
+    { key: "transit_us", label: "Transit", tone: "stage-1", where: "in transit" },
+    { key: "receive_us", label: "Receive", tone: "stage-2", where: "in receiving the write" },
+    { key: "wait_us", label: "Wait for the log", tone: "stage-3", where: "waiting for its log" },
+    { key: "disk_us", label: "Disk", tone: "stage-4", where: "in its disk" },
+    { key: "answer_us", label: "Answer", tone: "stage-5", where: "in sending the answer" },
+];
+
+function highest(items, valueOf) {
+    return items.reduce((best, item) => (valueOf(item) > valueOf(best) ? item : best));
+}
+
+function cause(replica) {
+    const { where } = highest(STAGES, (stage) => replica[stage.key]);
+    return `It takes ${format.latency(replica.ack_us)}, with the largest part ${where}.`;
+}
+
+/* A write waits for the replica that completes its majority, which need not be the slowest. */
+function finding(replicas, writes) {
+    const fastest = highest(replicas, (r) => -r.ack_us);
+    const slow = replicas.filter((r) => r.ack_us >= SLOW_FACTOR * fastest.ack_us);
+    const decider = highest(replicas, (r) => r.decided);
+    if (slow.length === 0)
+        return [h("strong", "No replica stands out. "),
+            `Writes wait most often for ${decider.name}. `, cause(decider)];
+    const culprit = highest(slow, (r) => r.decided);
+    if (culprit.decided >= DECIDING_SHARE * writes)
+        return [h("strong", `${culprit.name} slows the writes down. `), cause(culprit)];
+    return [h("strong", `${culprit.name} is slow, but writes rarely wait for it. `),
+        cause(culprit)];
+}
+
+function configure(replicas) {
+    const options = commonOptions({
+        title: ([item]) => replicas[item.dataIndex].name,
+        label: (item) => `${item.dataset.label}: ${format.latency(item.parsed.x)}`,
+    });
+    options.indexAxis = "y";
+    options.interaction = { mode: "index", axis: "y", intersect: false };
+    const x = { ...valueAxis(format.latency), stacked: true };
+    /* The rows beside the chart line up with the bars only if the axis has a known height. */
+    x.afterFit = (axis) => Object.assign(axis, { height: 28, paddingTop: 0 });
+    options.scales = { x, y: { stacked: true, display: false } };
+    const datasets = STAGES.map(({ key, label, tone }) => ({
+        label, data: replicas.map((r) => r[key]), backgroundColor: color(tone), barThickness: 18,
+        borderColor: color("surface"), borderWidth: { right: 1 }, borderSkipped: false,
+    }));
+    return { type: "bar", data: { labels: replicas.map((r) => r.name), datasets }, options };
+}
+
+function stagesText(replica) {
+    const stages = STAGES.map(({ key, label }) => `${label} ${format.latency(replica[key])}`);
+    return `${replica.name}: ${stages.join(", ")}.`;
+}
+
+function picture(trace) {
+    const replicas = trace.replicas.filter((replica) => replica.ack_us > 0);
+    const silent = trace.replicas.filter((replica) => !replicas.includes(replica));
+    const label = (r) => h("li", { key: r.name },
+        h("p", h("strong", r.name), " ", format.latency(r.ack_us)),
+        h("p.muted", `decides ${format.percent(r.decided, trace.writes)} of writes`));
+    return [
+        h("p.lead", finding(replicas, trace.writes), silent.length > 0 &&
+            ` No acknowledgement came from ${silent.map((r) => r.name).join(", ")}.`),
+        h("div.trace", h("ul", replicas.map(label)),
+            plot(replicas.map(stagesText).join(" "), trace.at, () => configure(replicas),
+                { "--rows": replicas.length })),
+        h("ul.legend", STAGES.map((stage) => h("li", swatch(stage.tone), stage.label))),
+    ];
+}
+
+/* The value is { trace }, with the newest measurement that has writes, or null. */
+export function watchTrace(id) {
+    let trace = null;
+    return new Source(async (signal) => {
+        const [latest] = (await get(path`/v1/volumes/${id}/trace`, signal)).volumes;
+        if (latest?.writes > 0 && latest.replicas.some((replica) => replica.ack_us > 0))
+            trace = { ...latest, at: Date.now() };
+        else if (Date.now() - trace?.at > KEEP_MS)
+            trace = null;
+        return { trace };
+    }, 1000);
+}
+
+export function traceCard(source) {
+    const trace = source.value?.trace;
+    const basis = trace && `${format.plural(trace.writes, "sample")} at ${format.second(trace.at)}`;
+    return card("Write latency", basis, show(source, () => (trace ? picture(trace)
+        : empty("overview", "No writes to measure",
+            "While a client writes, this shows which replica the writes wait for."))));
+}

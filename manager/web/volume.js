@@ -1,0 +1,114 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The screen of one volume. */
+import { get, path, query } from "./api.js";
+import { backupsCard, watchBackups } from "./backups.js";
+import { h } from "./dom.js";
+import { recentEventsCard, watchRecentEvents } from "./events.js";
+import * as format from "./format.js";
+import { icon } from "./icons.js";
+import { action, badge, card, empty, facts, heading, problems, show, toneOf } from "./parts.js";
+import { Source, stopSources, state } from "./state.js";
+import { traceCard, watchTrace } from "./trace.js";
+import { loadTree, treeCard } from "./tree.js";
+import { deleteVolume, resizeVolume, takeSnapshot } from "./volume_actions.js";
+
+function title(volume) {
+    return [volume.name, badge(volume.health), volume.read_only && h("span.tag", "read-only"),
+        volume.job && h("span.tag", `${volume.job} in progress`)];
+}
+
+function actions(volume) {
+    return !volume.hidden && [
+        action("Take snapshot", () => takeSnapshot(volume),
+            { kind: "primary", symbol: "snapshot" }),
+        action("Resize", () => resizeVolume(volume)),
+        action("Delete", () => deleteVolume(volume), { kind: "risky" }),
+    ];
+}
+
+function limits({ iops_limit: iops, bandwidth_limit_bytes: bandwidth }) {
+    const all = [iops > 0 && `${format.count(iops)} IOPS`, bandwidth > 0 && format.rate(bandwidth)];
+    const [first = "None", second] = all.filter(Boolean);
+    return ["Limits", first, second && `and ${second}`];
+}
+
+function figures(volume) {
+    const { size_bytes: size, used_bytes: used } = volume;
+    return facts(
+        ["Size", format.size(size), volume.replicas && format.plural(volume.replicas, "replica")],
+        ["Data", format.size(used), `${format.percent(used, size)} of the size`],
+        ["Held by snapshots", format.size(volume.snapshot_bytes),
+            format.plural(volume.snapshots, "snapshot")],
+        ["Attached to", volume.attached_to ?? "No host",
+            volume.clients ? `Admits ${volume.clients}` : volume.attached_to && "Exclusively"],
+        limits(volume));
+}
+
+/* ---- the path from the clients to the replicas ---- */
+
+function station(symbol, name, remark, isIdle) {
+    return h("div.station", { class: isIdle && "idle" },
+        icon(symbol), h("strong", name), h("span.muted", remark));
+}
+
+function memberRemark(member) {
+    const { state: name, resync_done_bytes: done, resync_left_bytes: left } = member;
+    if (name === "resyncing")
+        return `${format.percent(done, done + left)}, at most ${format.size(left)} to go`;
+    if (name === "behind" && member.behind > 0)
+        return `By ${format.plural(member.behind, "write")}`;
+    return member.error;
+}
+
+function replica(member) {
+    const remark = memberRemark(member);
+    return h("li", { key: member.id, class: toneOf(member.state) }, h("div.replica",
+        h("div", h("a", { href: `#/volumes${query({ disk: member.disk })}` }, member.disk),
+            h("p.muted", member.host ?? "unknown host", member.role === "learner" && ", learner")),
+        badge(member.state),
+        remark && h("p.remark", remark)));
+}
+
+function replicasCard(volume) {
+    const { attached_to: host, connections = 0, holder, members } = volume;
+    if (!members)
+        return card("Replicas", null, empty("disk", "No disk that answers has a replica"));
+    return card("Replicas", null,
+        h("p.lead", `${format.capitalize(volume.redundancy)}.`),
+        h("div.path",
+            station("client", host ?? (connections ? "Shared" : "No client"),
+                format.plural(connections, "connection"), !host && !connections),
+            station("frontend", holder ?? "Not open", "front end", !holder),
+            h("ul", members.map(replica))));
+}
+
+/* ---- the screen ---- */
+
+export function openVolume({ id }) {
+    const volume = new Source(() => get(path`/v1/volumes/${id}`), 1000);
+    const trace = watchTrace(id);
+    const tree = new Source(() => loadTree(id), 5000);
+    const backups = watchBackups(id);
+    const events = watchRecentEvents(id);
+
+    const details = (v) => [
+        h("section.card", { "aria-label": "Summary" }, problems(v.problems ?? []), figures(v)),
+        h("div.columns", replicasCard(v), traceCard(trace)),
+        h("div.columns", treeCard(tree, v),
+            h("div.stack", backupsCard(backups, v), recentEventsCard(events, id))),
+    ];
+
+    function describe() {
+        const back = h("a.back", { href: "#/volumes" }, "Volumes");
+        const v = volume.value;
+        if (volume.error?.status !== 404)
+            return [back, v ? heading(title(v), null, actions(v)) : heading("Volume"),
+                show(volume, details)];
+        stopSources({ except: state.status });
+        return [back, heading(v?.name ?? "Volume"), h("section.card",
+            empty("volume", "This volume does not exist", "It may have been deleted. ",
+                h("a", { href: `#/events${query({ volume: id })}` }, "See its events")))];
+    }
+
+    return { title: () => volume.value?.name ?? "Volume", describe };
+}

@@ -1,0 +1,132 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The list of volumes. The manager searches and pages it, so its length costs the page nothing. */
+import { query, request } from "./api.js";
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { icon } from "./icons.js";
+import { action, badge, empty, fill, heading, list, muted, show, volumeLink } from "./parts.js";
+import { Source, redraw, state } from "./state.js";
+import { createVolume } from "./volume_actions.js";
+
+const PAGE_VOLUMES = 50;
+const TYPING_PAUSE_MS = 150;
+const HEALTHS = ["", "healthy", "degraded", "unavailable"];
+
+function name(volume) {
+    return [volumeLink(volume.id, volume.name), volume.base && h("span.tag", "clone"),
+        volume.job && h("span.tag", volume.job)];
+}
+
+function user(volume) {
+    return volume.attached_to ?? muted(volume.holder ? "shared" : format.UNKNOWN);
+}
+
+const COLUMNS = [
+    { title: "Name", kind: "text", cell: name },
+    { title: "Health", cell: (v) => badge(v.health) },
+    { title: "Size", kind: "number", cell: (v) => format.size(v.size_bytes) },
+    { title: "Data", kind: "number optional", cell: (v) => format.size(v.used_bytes) },
+    { title: "Written", kind: "optional plain", cell: (v) => fill(v.used_bytes, v.size_bytes) },
+    { title: "Snapshots", kind: "number optional", cell: (v) => v.snapshots || muted(0) },
+    { title: "Attached to", kind: "optional", cell: user },
+    { title: "Disks", kind: "optional", cell: (v) => muted(v.disks.join(", ")) },
+];
+
+class VolumeList {
+    #typingTimer;
+
+    constructor({ search = "", health = "", disk = "", offset }) {
+        this.filter = { search, health, disk, offset: Math.max(0, parseInt(offset, 10) || 0) };
+        this.page = new Source(() => this.load(), 2000);
+    }
+
+    async load() {
+        const filter = this.filter;
+        const parameters = query({ ...filter, limit: PAGE_VOLUMES, poll: "false" });
+        const { headers, body } = await request("GET", `/v1/volumes${parameters}`);
+        return { filter, volumes: body, total: Number(headers.get("X-Total-Count")) };
+    }
+
+    /* The address follows the filter, so the back button and a bookmark return to this view. */
+    change(changes) {
+        if (!location.hash.match(/^#\/?volumes(\?|$)/))
+            return;
+        this.filter = { ...this.filter, offset: 0, ...changes };
+        history.replaceState(null, "", `#/volumes${query(this.filter)}`);
+        this.page.refresh();
+        redraw();
+    }
+
+    searchBox() {
+        const oninput = ({ target }) => {
+            clearTimeout(this.#typingTimer);
+            this.#typingTimer =
+                setTimeout(() => this.change({ search: target.value.trim() }), TYPING_PAUSE_MS);
+        };
+        return h("label.search", icon("search"), h("span.unseen", "Search"), h("input", {
+            type: "search", name: "search", placeholder: "Search by name",
+            autocomplete: "off", spellcheck: "false", value: this.filter.search, oninput,
+        }));
+    }
+
+    healthButton(health) {
+        const n = state.status.value?.volumes[health || "total"];
+        const isChosen = String(health === this.filter.health);
+        return h("button",
+            { type: "button", "aria-pressed": isChosen, onclick: () => this.change({ health }) },
+            format.capitalize(health || "all"), n !== undefined && muted(format.count(n)));
+    }
+
+    toolbar() {
+        const { disk } = this.filter;
+        return h("header.toolbar", this.searchBox(),
+            disk && h("button", { type: "button", onclick: () => this.change({ disk: "" }) },
+                `On ${disk}`, muted("×"), h("span.unseen", "Remove this filter")),
+            h("div.choices", { role: "group", "aria-label": "Health" },
+                HEALTHS.map((health) => this.healthButton(health))));
+    }
+
+    pager({ filter: { offset }, volumes, total }) {
+        const turn = (label, to, isPossible) => h("button.small", {
+            type: "button",
+            "aria-disabled": !isPossible && "true",
+            onclick: () => isPossible && this.change({ offset: Math.max(0, to) }),
+        }, label);
+        const end = offset + volumes.length;
+        return h("footer",
+            h("span.muted", { role: "status" },
+                `${format.count(offset + 1)} to ${format.count(end)} of ${format.count(total)}`),
+            volumes.length < total && h("div.actions",
+                turn("Previous", offset - PAGE_VOLUMES, offset > 0),
+                turn("Next", offset + PAGE_VOLUMES, end < total)));
+    }
+
+    results(page) {
+        if (page.volumes.length > 0)
+            return [list(COLUMNS, page.volumes, (volume) => volume.id), this.pager(page)];
+        if (!query(page.filter))
+            return empty("volume", "No volumes yet", "A new volume takes space only for the data ",
+                "that is written to it.");
+        /* This link differs from the address, so it opens the screen again with an empty box. */
+        return empty("search", "No volume matches", h("a", { href: "#/volumes" }, "Show all"));
+    }
+
+    title() {
+        return "Volumes";
+    }
+
+    describe() {
+        const all = state.status.value?.volumes;
+        const summary = all && `${format.plural(all.total, "volume")} with a total size of ` +
+            `${format.size(all.size_bytes)}; ${format.count(all.in_use)} in use`;
+        return [
+            heading("Volumes", summary ?? "\u00a0",
+                action("Create volume", createVolume, { kind: "primary", symbol: "plus" })),
+            h("section.card", this.toolbar(), show(this.page, (page) => this.results(page))),
+        ];
+    }
+}
+
+export function openVolumes(parameters) {
+    return new VolumeList(parameters);
+}
