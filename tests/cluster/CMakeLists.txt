@@ -23,6 +23,7 @@ endfunction()
 
 cluster_test(verifier_selftest 60)
 cluster_test(local 120)
+cluster_test(completion 60)
 cluster_test(outcome 60)
 cluster_test(kill_each 180)
 cluster_test(kill_all 240)

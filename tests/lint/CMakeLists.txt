@@ -12,3 +12,4 @@ foreach(name format layers line_length links nbd_rules openapi python python_for
 endforeach()
 lint(symbols $<TARGET_FILE:qbd_consensus> ${CMAKE_NM})
 lint(tidy ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR})
+lint(manual ${CMAKE_SOURCE_DIR} ${CMAKE_BINARY_DIR})

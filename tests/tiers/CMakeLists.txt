@@ -47,6 +47,7 @@ set(rows
   "cluster/full_replica        full     -        -     60"
   "cluster/many_groups         full     -        -     45"
   "cluster/backup_history      full     nightly  -     5"
+  "cluster/completion          full     -        -     8"
   "cluster/schedule            full     nightly  -     25"
   "cluster/snapshot_postgres   full     -        -     60"
   "cluster/snapshot_space      full     -        -     60"

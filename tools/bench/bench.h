@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * qbd bench: a load generator for NBD exports, which can also verify that acknowledged writes are
- * stored (docs/guide/bench.md).
+ * stored (docs/man/qbd-bench.scd).
  *
  *   tools/qbd/bench.c      the command line, and the confirmation before data is destroyed
  *   tools/bench/run.c      the load: connections, requests in flight and their latencies

@@ -16,7 +16,7 @@
 static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_JSON] = {.name = "json", .doc = "Print the result as JSON"},
     [VERB_YES] = {.name = "yes", .key = 'y', .doc = "Do not ask for confirmation"},
-    [VERB_FORCE] = {.name = "force", .doc = "Skip the safety check that is described below"},
+    [VERB_FORCE] = {.name = "force", .doc = "Skip this command's safety check"},
     [VERB_REPLICAS] = {.name = "replicas",
                        .arg = "N",
                        .doc = "Keep 1, 3 or 5 replicas (default: 3)"},

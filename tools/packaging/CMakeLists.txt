@@ -18,3 +18,24 @@ foreach(name attach@ manager@ nbdserver@ renew replica@)
 endforeach()
 install(FILES systemd/sysusers.conf DESTINATION lib/sysusers.d RENAME qbd.conf)
 install(FILES systemd/tmpfiles.conf DESTINATION lib/tmpfiles.d RENAME qbd.conf)
+
+# The manual pages. To read one before it is installed, run `man -M build/release/man qbd`.
+find_program(SCDOC scdoc)
+if(NOT SCDOC)
+  message(FATAL_ERROR "The manual pages need scdoc, which is missing. "
+    "Run 'tools/install-packages build' (Debian package: scdoc).")
+endif()
+set(pages ${CMAKE_BINARY_DIR}/man/man8)
+file(GLOB texts CONFIGURE_DEPENDS ${CMAKE_SOURCE_DIR}/docs/man/*.scd)
+add_custom_command(OUTPUT manual.stamp
+  COMMAND ${CMAKE_COMMAND} -E rm -rf ${pages}
+  COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/manual.py
+    ${CMAKE_RUNTIME_OUTPUT_DIRECTORY} ${CMAKE_SOURCE_DIR}/docs/man ${pages}
+  COMMAND ${CMAKE_COMMAND} -E touch manual.stamp
+  DEPENDS manual.py ${texts} qbd qbd-replica qbd-nbdserver qbd-manager
+  COMMENT "Writing the manual pages")
+add_custom_target(manual ALL DEPENDS manual.stamp)
+install(DIRECTORY ${pages} TYPE MAN)
+install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs/ TYPE DOC PATTERN man EXCLUDE)
+install(FILES completion.bash
+  DESTINATION ${CMAKE_INSTALL_DATADIR}/bash-completion/completions RENAME qbd)

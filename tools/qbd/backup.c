@@ -412,9 +412,7 @@ static int restore(struct invocation *in)
 
 #define COMMON (TAKES(KEY_FILE) | TAKES(JSON))
 #define COPYING (COMMON | TAKES(RATE) | TAKES(QUIET))
-#define TARGET_HELP                                                            \
-    "TARGET is a directory or s3://BUCKET/PREFIX. S3 uses AWS_ACCESS_KEY_ID, " \
-    "AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, AWS_REGION, AWS_ENDPOINT_URL and AWS_CA_BUNDLE. "
+#define TARGET_HELP "TARGET is a directory, or s3://BUCKET/PREFIX with the usual AWS_* variables. "
 #define PATTERN_HELP \
     "PATTERN is VOLUME, VOLUME@NAME or the id of a backup. It may have wildcards, as in 'db@a*'. "
 

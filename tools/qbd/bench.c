@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd bench (docs/guide/bench.md). This file parses the command line and refuses to
+/* The command qbd bench (docs/man/qbd-bench.scd). This file parses the command line and refuses to
  * overwrite data without --overwrite. The workloads are in tools/bench/. */
 #include "base/util/parse.h"
 #include "tools/bench/bench.h"
@@ -356,8 +356,7 @@ static const struct argp argp = {
     .args_doc = "[VOLUME|URI]",
     .doc = "Measure the throughput and latency of an NBD export. A workload that writes needs "
            "--overwrite.\vAfter a run with --verify, qbd bench --check --journal FILE checks that "
-           "every acknowledged write is stored, even if processes were killed during the run. See "
-           "docs/guide/bench.md for examples.",
+           "every acknowledged write is stored, even if processes were killed during the run.",
 };
 
 /* ---- the volume under test ---- */

@@ -1,0 +1,84 @@
+# DESCRIPTION
+
+A *backup* is a compressed copy of a snapshot outside the cluster. One *target* can hold the backups
+of many volumes. The first backup of a volume reads all data, and each later one reads only the
+changed blocks. Still, every backup is complete: you can restore or delete them in any order.
+
+*create* and *restore* run on a host of the cluster. The other verbs need only the target. Every
+verb can be interrupted and repeated.
+
+The first backup decides whether a target is encrypted. Keep a copy of the key outside the cluster.
+*Without the key, nothing can be restored.*
+
+# JSON
+
+A backup has _id_, _name_, _volume_, _volume_id_, _snapshot_, _created_at_, _size_bytes_ and
+_data_bytes_. One that cannot be restored has _damage_, and may lack all other members except _id_.
+With *--json*, the verbs print these results:
+
+*create*
+	A backup, with _parent_ (a name or null), _read_bytes_, _written_bytes_ and _warnings_.
+
+*list*
+	An array of backups, oldest first.
+
+*verify*
+	_ok_, _verified_bytes_, _backups_ and _problems_.
+
+*prune*
+	_deleted_ (names), _kept_ (a count), _swept_ and _freed_bytes_.
+
+*restore*
+	The new volume.
+
+Progress then goes to standard error once a second, as an object with _done_bytes_ and
+_total_bytes_.
+
+# EXIT STATUS
+
+0 on success, 1 on a failure or if *verify* finds damage, and 2 if the command line is wrong.
+
+# ENVIRONMENT
+
+*AWS_ACCESS_KEY_ID*, *AWS_SECRET_ACCESS_KEY*
+	The credentials for S3. Profiles and instance roles are not supported.
+
+*AWS_SESSION_TOKEN*
+	The token of temporary credentials.
+
+*AWS_REGION*, *AWS_DEFAULT_REGION*
+	The region (default: us-east-1).
+
+*AWS_ENDPOINT_URL_S3*, *AWS_ENDPOINT_URL*
+	A server other than Amazon's, such as https://minio.example.com:9000.
+
+*AWS_CA_BUNDLE*
+	The file with the certificate authorities to trust (default: those of the system).
+
+# EXAMPLES
+
+Back up a volume, check the backups, and keep the newest seven:
+
+```
+qbd backup create db /mnt/backups
+qbd backup verify /mnt/backups
+qbd backup prune /mnt/backups --keep 7
+```
+
+Restore a backup as a new volume, in this or in another cluster:
+
+```
+qbd backup list /mnt/backups db
+qbd backup restore /mnt/backups db@monday db2
+```
+
+Make an encrypted backup in S3:
+
+```
+(umask 077; openssl rand -hex 32 >backup.key)
+qbd backup create db s3://backups/qbd --key-file backup.key
+```
+
+# SEE ALSO
+
+*qbd*(8), *qbd-schedule*(8), *qbd-snapshot*(8)

@@ -1,0 +1,60 @@
+# DESCRIPTION
+
+*init* creates a cluster on its first host, and *join* adds each other host. Both create the host's
+certificates, format its disks, and enable and start its systemd units. If one of them is
+interrupted, run it again with the same arguments.
+
+Each _DIR_ is an empty or new directory on a file system of its own, such as ext4 or XFS. A cluster
+needs three hosts with disks to replicate its volumes. Each of these *storage hosts* runs a front
+end, and a replica for each disk. The first three also run a manager.
+
+A host that joins without a directory is a *client host*. It can attach volumes and see the status,
+but it cannot change the cluster.
+
+A token for a storage host gives access to all data. Protect it like a root password until it is
+used.
+
+# ENVIRONMENT
+
+*QBD_REPLICA_OPTIONS*, *QBD_NBDSERVER_OPTIONS*, *QBD_MANAGER_OPTIONS*
+	Further options for the daemons of a host that was set up with *--no-systemd*.
+
+# FILES
+
+_/var/lib/qbd/host.json_, _/var/lib/qbd/book.json_
+	The host's name and role, and the addresses of the cluster's daemons.
+
+_/var/lib/qbd/tls_
+	The host's certificate and key.
+
+_/var/lib/qbd/ca_
+	The cluster's certificate authority, on a manager's host.
+
+_/var/lib/qbd/nodes/NAME_
+	The state directory of one daemon.
+
+# EXAMPLES
+
+Create a cluster, and join a second host that has two disks:
+
+```
+qbd cluster init --address 192.0.2.11 /srv/qbd/disk1
+qbd cluster join TOKEN /srv/qbd/disk1 /srv/qbd/disk2
+```
+
+Let the host app-1 join as a client, and keep the token out of its process list:
+
+```
+qbd cluster token --role client | ssh app-1 qbd cluster join -
+```
+
+Refuse NBD clients without TLS, and replace a missing disk only after an hour:
+
+```
+qbd cluster set require-tls on
+qbd cluster set heal-after 1h
+```
+
+# SEE ALSO
+
+*qbd*(8), *qbd-disk*(8), *qbd-host*(8), *qbd-status*(8)

@@ -1,0 +1,31 @@
+# DESCRIPTION
+
+A *disk* is a directory on a file system of its own, with one *qbd-replica*(8). It has a name such
+as host-1-disk2. After you add a disk, the manager moves volumes to it by itself.
+
+A drain copies each replica before it removes the original, so the redundancy never falls. For a
+disk that no longer works, use *qbd-rebuild*(8) instead.
+
+*Never copy a disk's directory, and never restore it from a backup or an image.* Such a disk has
+forgotten writes that it acknowledged.
+
+# EXAMPLES
+
+Add a disk. Run this on the disk's host, and update _/etc/fstab_ too.
+
+```
+mkfs.ext4 /dev/nvme1n1
+mount --mkdir /dev/nvme1n1 /srv/qbd/disk2
+qbd disk add /srv/qbd/disk2
+```
+
+Retire a disk that still works:
+
+```
+qbd disk drain host-1-disk1
+qbd disk remove host-1-disk1
+```
+
+# SEE ALSO
+
+*qbd*(8), *qbd-host*(8), *qbd-rebuild*(8), *qbd-replica*(8)

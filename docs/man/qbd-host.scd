@@ -1,0 +1,31 @@
+# DESCRIPTION
+
+While a host is under *maintenance*, the manager does not replace its replicas, however long the
+host is away. Its volumes have less redundancy meanwhile.
+
+*ok-to-stop* succeeds only if the catalog and every volume keep an up-to-date majority without the
+host. The check reserves nothing, so stop only one host at a time.
+
+After *remove*, the cluster refuses the host's certificate, and its name can never join again. To
+add a host, see *qbd-cluster*(8).
+
+# EXAMPLES
+
+Reboot a host:
+
+```
+qbd host maintenance host-2 on
+qbd host ok-to-stop host-2 && ssh host-2 reboot
+qbd host maintenance host-2 off    # when the host is back
+```
+
+Remove a host that has one disk:
+
+```
+qbd disk drain host-4-disk1
+qbd host remove host-4
+```
+
+# SEE ALSO
+
+*qbd*(8), *qbd-cluster*(8), *qbd-disk*(8), *qbd-rebuild*(8)

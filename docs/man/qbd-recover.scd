@@ -1,0 +1,30 @@
+# DESCRIPTION
+
+*First try to bring back every disk that is still readable,* because a restored majority loses no
+data. If a majority works, use *qbd-rebuild*(8) instead. Read the page _guide/disaster-recovery.md_
+of the documentation before you go on.
+
+Start all disks that have survived, so that the command can compare their logs. Stop the
+applications that use the volumes, and the front ends that hold them. For the catalog, stop the
+manager that led.
+
+Each recovered volume has a single replica, and the manager adds more as soon as enough hosts have
+disks. Attach the volumes again, and check each file system or database before you use it.
+
+# EXAMPLES
+
+See what would be given up. This changes nothing, and names a better survivor if there is one.
+
+```
+qbd recover --from host-1-disk1 --all
+```
+
+Recover:
+
+```
+qbd recover --from host-1-disk1 --all --i-accept-data-loss
+```
+
+# SEE ALSO
+
+*qbd*(8), *qbd-backup*(8), *qbd-rebuild*(8), *qbd-status*(8)

@@ -1,0 +1,36 @@
+# DESCRIPTION
+
+A *schedule* takes snapshots of a volume regularly, optionally makes a backup of each, and deletes
+its own old ones. A volume has at most one schedule. The first run begins at once, so *list* shows
+within seconds whether the schedule works. *qbd-status*(8) warns if a later run fails or is overdue.
+
+A schedule freezes no file system. Its snapshots hold what a disk would hold after a power cut.
+
+# FILES
+
+_/etc/qbd/backup.env_
+	The variables for S3, which *qbd-backup*(8) lists. Restart the manager after a change.
+
+_/var/backups/qbd_
+	The only directory below which the manager's unit may write backups. Mount the same network
+	file system there on each manager's host.
+
+# EXAMPLES
+
+Keep the hourly snapshots of one day:
+
+```
+qbd schedule set db --every 1h --keep 24
+```
+
+Keep the daily snapshots and encrypted backups of one month instead:
+
+```
+qbd schedule set db --every 1d --keep 30 \\
+  --backup s3://backups/qbd --key-file /etc/qbd/backup.key
+qbd schedule list
+```
+
+# SEE ALSO
+
+*qbd*(8), *qbd-backup*(8), *qbd-manager*(8), *qbd-snapshot*(8)

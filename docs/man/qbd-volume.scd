@@ -1,0 +1,50 @@
+# DESCRIPTION
+
+A *volume* is a virtual disk whose replicas are on different hosts. It stays available while a
+majority of them works. A volume is thin: it reads as zeroes at first, and takes space only for the
+blocks that were written.
+
+Run these commands on a storage host. All except *show* need a manager. A move, a flatten and a
+rollback continue if you interrupt the command.
+
+*delete*, *rollback* and *resize --shrink* destroy data, and ask for confirmation.
+
+# EXAMPLES
+
+Create a volume, and look at it:
+
+```
+qbd volume create db 500G
+qbd volume show db
+```
+
+Grow it and its ext4 file system while it is mounted:
+
+```
+qbd volume resize db 1T
+resize2fs /dev/nbd0
+```
+
+Admit only two hosts, which must use TLS:
+
+```
+qbd volume set db clients app-1,app-2
+```
+
+Try something on a copy of the data:
+
+```
+qbd snapshot create db@monday
+qbd volume clone db@monday db-test
+```
+
+Undo all changes since the snapshot. Unmount the file system first.
+
+```
+qbd detach db
+qbd volume rollback db@monday
+```
+
+# SEE ALSO
+
+*qbd*(8), *qbd-attach*(8), *qbd-backup*(8), *qbd-snapshot*(8)
