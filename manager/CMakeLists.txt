@@ -10,7 +10,7 @@ add_library(qbd_manager STATIC
   control/order.c control/reconcile.c control/rules.c control/settings.c
   control/clones.c control/tables.c routes/changes.c routes/rewrite.c routes/snapshots.c
   routes/attachment.c routes/cluster.c routes/create.c routes/disks.c routes/hosts.c routes/job.c
-  routes/progress.c routes/router.c routes/views.c routes/volumes.c)
+  routes/progress.c routes/restart.c routes/router.c routes/views.c routes/volumes.c)
 target_sources(qbd_manager PRIVATE
   routes/schedules.c schedule/backup_job.c schedule/backup_request.c schedule/backup_run.c
   schedule/process.c schedule/schedule.c schedule/scheduler.c schedule/snapshot_run.c)

@@ -37,6 +37,8 @@
  *   GET    /v1/hosts -> [HOST];  GET /v1/hosts/NAME -> HOST
  *   PATCH  /v1/hosts/NAME  {[maintenance], [rack]} -> HOST
  *   GET    /v1/hosts/NAME/ok-to-stop -> {host, ok, message, volume_count, volumes: [name]}
+ *   POST   /v1/hosts/NAME/restart {[force]} -> {name, restarting}. 409 refused until it may stop.
+ *   DELETE /v1/hosts/NAME/restart -> the same. 409 refused until its replicas have caught up.
  *   DELETE /v1/hosts/NAME  -> {name}. 409 disk_in_use while a volume lists one of its disks.
  *   GET    /v1/schedules -> [SCHEDULE];  GET, DELETE /v1/volumes/ID/schedule -> SCHEDULE
  *   PUT    /v1/volumes/ID/schedule SCHEDULE_REQUEST -> SCHEDULE

@@ -95,7 +95,8 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
     return (struct health_disk){.draining = field_flag(record, "draining"),
                                 .lost = field_flag(record, "lost"),
                                 .gone = disk_state(m, disk) == PLAN_DISK_GONE,
-                                .maintenance = field_flag(host, "maintenance"),
+                                .maintenance = field_flag(host, "maintenance") ||
+                                               field_flag(host, "restarting"),
                                 .rack = *rack && !inventory_is_removed(disk) ? rack : NULL};
 }
 

@@ -32,6 +32,7 @@ struct health_input {
     /* The remaining fields are optional. They are zero if no manager leads. */
     const char *leader;              /* The name of the leading manager. */
     const struct health_disk *disks; /* One for each of inventory->disks. */
+    const char *restarting;          /* The host that has the turn to restart its daemons. */
     uint64_t heal_after_ns;
     enum plan_guard guard;
     const uint64_t *unplaced; /* The ids of the groups that have no legal place for a member. */
@@ -66,9 +67,15 @@ json_t *health_volumes(const struct health_input *in, bool detailed);
 json_t *health_disks(const struct health_input *in);
 json_t *health_hosts(const struct health_input *in);
 
-/* Says whether every volume and the catalog keep a majority without this host. The result has
- * `host`, `ok`, `message`, `volume_count`, and some of those volumes' names in `volumes`. */
+/* Says whether every volume and the catalog keep a majority without this host, and no other host
+ * is restarting. The result has `host`, `ok`, `message`, `volume_count`, and some of those volumes'
+ * names in `volumes`. */
 json_t *health_ok_to_stop(const struct health_input *in, const char *host);
+/* Returns true if another host is restarting. */
+bool health_awaits_turn(const struct health_input *in, const char *host);
+/* Returns a string that names a daemon of the host that is not up, or counts its members that are
+ * catching up. Returns NULL if there is neither. Lost disks do not count. */
+json_t *health_host_lag(const struct health_input *in, const char *host);
 /* Returns only the problems that warn of a cluster that fills up. It visits no volume. */
 json_t *health_space_warnings(const struct health_input *in);
 

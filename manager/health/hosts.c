@@ -86,9 +86,13 @@ static bool needs_host(const struct health_input *in, const struct inventory_gro
     return verdict_margin(&v, host) < 0;
 }
 
-static json_t *stop_message(const char *host, json_t *names, uint32_t count, bool has_catalog)
+static json_t *stop_message(const char *host, json_t *names, uint32_t count, bool has_catalog,
+                            bool has_only_copy)
 {
-    static const char advice[] = "bring the other replicas up to date first (see `qbd status`)";
+    const char *advice = has_only_copy
+                             ? "the host has the only replica of a volume, so add replicas, or "
+                               "accept a pause with `qbd host restart --force`"
+                             : "bring the other replicas up to date first (see `qbd status`)";
     const char *first = json_string_value(json_array_get(names, 0));
     if (count > 1)
         return json_sprintf("%s must not stop: %" PRIu32 " volumes, such as %s, would have no "
@@ -100,19 +104,81 @@ static json_t *stop_message(const char *host, json_t *names, uint32_t count, boo
     return json_sprintf("%s may stop: every volume keeps a majority without it", host);
 }
 
+bool health_awaits_turn(const struct health_input *in, const char *host)
+{
+    return in->restarting && strcmp(in->restarting, host) != 0;
+}
+
 json_t *health_ok_to_stop(const struct health_input *in, const char *host)
 {
     const struct inventory *inv = in->inventory;
     const struct inventory_group *catalog = inventory_find_catalog(inv);
     bool has_catalog = catalog && needs_host(in, catalog, host);
+    bool has_only_copy = has_catalog && catalog->membership.n_voters == 1;
     json_t *names = json_array();
     uint32_t count = 0;
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *g = inv->groups[i];
-        if (needs_host(in, g, host) && health_is_volume(in, g) && count++ < PROBLEM_VOLUMES_NAMED)
+        if (!needs_host(in, g, host) || !health_is_volume(in, g))
+            continue;
+        has_only_copy |= g->membership.n_voters == 1;
+        if (count++ < PROBLEM_VOLUMES_NAMED)
             json_array_append_new(names, json_lossy_string(g->membership.label.name));
     }
-    return json_pack("{s:s, s:b, s:o, s:i, s:o}", "host", host, "ok", count == 0 && !has_catalog,
-                     "message", stop_message(host, names, count, has_catalog), "volume_count",
+    bool waits = health_awaits_turn(in, host);
+    json_t *message =
+        waits ? json_sprintf("%s must not stop while %s is restarting; if that restart has failed, "
+                             "repeat it, or run `qbd host maintenance %s off`",
+                             host, in->restarting, in->restarting)
+              : stop_message(host, names, count, has_catalog, has_only_copy);
+    return json_pack("{s:s, s:b, s:o, s:i, s:o}", "host", host, "ok",
+                     count == 0 && !has_catalog && !waits, "message", message, "volume_count",
                      (int)count, "volumes", names);
+}
+
+static const struct inventory_node *find_down(const struct health_input *in,
+                                              const struct inventory_nodes *all, const char *host)
+{
+    for (uint32_t i = 0; i < all->n; i++) {
+        const struct inventory_node *n = all->at[i];
+        if (!n->up && !inventory_is_removed(n) && strcmp(n->node.host, host) == 0 &&
+            !(n->node.role == ROLE_REPLICA && disk_is_lost(in, n)))
+            return n;
+    }
+    return NULL;
+}
+
+/* The other bad states do not end by waiting. They need healing, which maintenance prevents. */
+static bool catches_up(const struct health_input *in, const struct inventory_group *g,
+                       const char *host)
+{
+    struct verdict v;
+    verdict_take(in, g, &v);
+    for (const struct copy *c = v.copy; c < v.copy + v.n_voters; c++)
+        if (c->disk && strcmp(c->disk->node.host, host) == 0 &&
+            (c->state == COPY_BEHIND || c->state == COPY_NEEDS_RESYNC ||
+             c->state == COPY_RESYNCING || c->state == COPY_STALLED))
+            return true;
+    return false;
+}
+
+json_t *health_host_lag(const struct health_input *in, const char *host)
+{
+    const struct inventory *inv = in->inventory;
+    const struct inventory_nodes *roles[] = {&inv->disks, &inv->frontends, &inv->managers};
+    for (size_t i = 0; i < ARRAY_LEN(roles); i++) {
+        const struct inventory_node *down = find_down(in, roles[i], host);
+        if (down)
+            return json_sprintf("%s is not up; see `qbd status`", down->node.name);
+    }
+    const struct inventory_group *catalog = inventory_find_catalog(inv);
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < inv->n_groups; i++) {
+        const struct inventory_group *g = inv->groups[i];
+        count += (g == catalog || health_is_volume(in, g)) && catches_up(in, g, host);
+    }
+    return count == 0
+               ? NULL
+               : json_sprintf("%" PRIu32 " %s on %s %s catching up", count,
+                              count == 1 ? "replica" : "replicas", host, count == 1 ? "is" : "are");
 }

@@ -31,9 +31,13 @@ void route_change_host(struct api_request *rq)
         return;
     }
     if (!request_unpack(rq, "{s?b s?s}", "maintenance", &maintenance, "rack", &rack) ||
-        (*rack && !request_check_name(rq, "rack", rack)) ||
-        !request_check_stored(
-            rq, catalog_update(rq->catalog, "host", rq->argument, json_deep_copy(rq->body))))
+        (*rack && !request_check_name(rq, "rack", rack)))
+        return;
+    json_t *changes = json_deep_copy(rq->body);
+    /* This releases the turn of a host that cannot finish its restart. */
+    if (json_is_false(json_object_get(changes, "maintenance")))
+        json_object_set_new(changes, "restarting", json_null());
+    if (!request_check_stored(rq, catalog_update(rq->catalog, "host", rq->argument, changes)))
         return;
     struct view v;
     view_take(rq->manager, &v);

@@ -122,6 +122,11 @@ bool request_check_unused(struct api_request *rq, const struct inventory_node *d
 json_t *progress_of(struct manager *m, const struct inventory_node *disk,
                     const struct tracked *only);
 
+/* ---- restart.c ---- */
+
+/* Returns the host that has the turn to restart, or NULL. The name belongs to the catalog. */
+const char *restarting_host(const struct catalog *c);
+
 /* ---- schedules.c ---- */
 
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher);
@@ -141,6 +146,7 @@ route_fn route_create_snapshot, route_get_snapshots, route_list_snapshots, route
     route_get_changes;
 route_fn route_flatten, route_get_flatten, route_cancel_flatten, route_rollback, route_get_rollback;
 route_fn route_attach, route_detach;
+route_fn route_begin_restart, route_end_restart;
 route_fn route_move, route_get_move, route_cancel_move;
 route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,
     route_cancel_lost, route_remove_disk, route_change_host, route_remove_host;

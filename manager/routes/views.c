@@ -43,6 +43,7 @@ void view_take(struct manager *m, struct view *v)
     v->in.missing = v->missing = calloc_must(m->term.groups.n, sizeof *v->missing);
     v->in.heal_after_ns = settings_heal_after_ns(m);
     v->in.guard = m->term.guard;
+    v->in.restarting = restarting_host(m->term.catalog);
     v->in.is_hidden = is_hidden;
     v->in.table_of = table_of;
     v->in.user = m;

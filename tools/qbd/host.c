@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd host (docs/guide/maintenance.md). */
 #include "tools/manage/output.h"
+#include "tools/qbd/setup.h"
 
 static int list_hosts(struct invocation *in)
 {
@@ -63,6 +64,8 @@ int command_host(int argc, char **argv)
         {"rack", "HOST RACK", "Change the rack of a host", set_rack, .options = TAKES(JSON)},
         {"ok-to-stop", "HOST", "Check that all volumes can serve without a host", ok_to_stop,
          .options = TAKES(JSON), .details = "The exit status is 0 only if the host may stop."},
+        {"restart", "", "Restart the daemons of this host when that is safe",
+         .command = command_host_restart},
         {"remove", "HOST", "Remove a host whose disks are drained", remove_host,
          .options = TAKES(JSON)},
     };

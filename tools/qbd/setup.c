@@ -8,6 +8,7 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/setup/credentials.h"
+#include "tools/setup/restart.h"
 #include "tools/setup/service.h"
 #include "tools/setup/setup.h"
 
@@ -20,7 +21,7 @@ struct arguments {
     struct host host;
     struct new_disks disks;
     uint64_t certificate_life_ns;
-    bool watch;
+    bool watch, force;
 };
 
 enum {
@@ -38,7 +39,8 @@ enum {
     OPT_SHARDS,
     OPT_LIFE,
     OPT_REPLACE,
-    OPT_WATCH
+    OPT_WATCH,
+    OPT_FORCE
 };
 
 static const struct argp_option root_options[] = {
@@ -136,6 +138,9 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
         return 0;
     case OPT_WATCH:
         a->watch = true;
+        return 0;
+    case OPT_FORCE:
+        a->force = true;
         return 0;
     default:
         return ARGP_ERR_UNKNOWN;
@@ -271,6 +276,27 @@ int command_cluster_stop(int argc, char **argv)
 {
     return control(argc, argv, "Stop the daemons of this host. The other hosts keep running.",
                    service_stop_all);
+}
+
+int command_host_restart(int argc, char **argv)
+{
+    static const struct argp_option options[] = {
+        {"force", OPT_FORCE, NULL, 0,
+         "Restart even if a volume has no majority without this host. Such a volume pauses", 0},
+        {0},
+    };
+    struct argp argp = {
+        .options = options,
+        .doc = "Restart the daemons of this host while the volumes stay in use.\v"
+               "The command waits until qbd host ok-to-stop agrees, restarts one daemon after the "
+               "other, and waits until the replicas have caught up. Hosts take turns, so you can "
+               "start it on all hosts at once. A volume with a single replica on this host needs "
+               "--force."};
+    struct arguments a = {.groups = for_any};
+    struct why why;
+    bool good = parse(argp, argc, argv, &a, &why) == 0 && host_load(&a.host, &why) == 0 &&
+                host_lock(&a.host, &why) == 0;
+    return command_end(argv[0], good ? restart_host(&a.host, a.force, &why) : -1, &why);
 }
 
 int command_cluster_renew(int argc, char **argv)

@@ -59,16 +59,21 @@ int service_run(const struct host *h, const char *what, const char *const *argv,
 
 /* ---- with systemd ---- */
 
-static int systemctl(const struct host *h, const char *verb, const struct node *n, struct why *why)
+static int control_unit(const struct host *h, const char *verb, const char *unit, struct why *why)
 {
-    char unit[2 * NAME_MAX_BYTES] = "qbd-renew.service";
-    if (n->role != ROLE_TOOL)
-        snprintf(unit, sizeof unit, "%s@%s.service", program_of(n)->name, n->name);
     if (service_run(h, "systemctl",
                     (const char *[]){ENV_PROGRAM, "systemctl", "--quiet", verb, unit, NULL},
                     why) < 0)
         return why_append(why, "see journalctl -u %s", unit);
     return 0;
+}
+
+static int systemctl(const struct host *h, const char *verb, const struct node *n, struct why *why)
+{
+    char unit[2 * NAME_MAX_BYTES] = "qbd-renew.service";
+    if (n->role != ROLE_TOOL)
+        snprintf(unit, sizeof unit, "%s@%s.service", program_of(n)->name, n->name);
+    return control_unit(h, verb, unit, why);
 }
 
 int service_prepare(const struct host *h, struct why *why)
@@ -225,11 +230,25 @@ int service_stop(const struct host *h, const struct node *n, bool for_good, stru
     return p.state == PROCESS_GONE ? 0 : stop_process(&p, n->name, why);
 }
 
+int service_restart(const struct host *h, const struct node *n, struct why *why)
+{
+    if (h->systemd)
+        return systemctl(h, "restart", n, why);
+    return service_stop(h, n, false, why) < 0 ? -1 : service_start(h, n, why);
+}
+
+int service_restart_agents(const struct host *h, struct why *why)
+{
+    return h->systemd ? control_unit(h, "try-restart", "qbd-attach@*.service", why) : 0;
+}
+
 struct pass {
     const struct host *host;
     struct book *book;
     enum node_role role;
     bool start, failed;
+    host_node_fn *fn; /* If it is set, it takes the place of starting and stopping. */
+    void *user;
 };
 
 static int visit(void *user, const struct node_config *c, struct why *why)
@@ -238,32 +257,39 @@ static int visit(void *user, const struct node_config *c, struct why *why)
     if (c->node.role != p->role)
         return 0;
     bool removed = c->node.role != ROLE_TOOL && host_node_is_removed(p->book, c->node.name);
-    if (p->start && !removed)
+    if (p->fn)
+        p->failed = p->failed || (!removed && p->fn(p->user, c, why) < 0);
+    else if (p->start && !removed)
         p->failed |= service_start(p->host, &c->node, why) < 0;
     else
         p->failed |= service_stop(p->host, &c->node, removed, why) < 0;
     return 0;
 }
 
-static int visit_all(const struct host *h, bool start, struct why *why)
+static int visit_all(struct pass p, struct why *why)
 {
     const struct node_config renewer = {.node = {.role = ROLE_TOOL, .name = HOST_RENEWER}};
-    struct pass p = {.host = h, .book = host_book(h), .start = start};
+    p.book = host_book(p.host);
     for (size_t i = 0; i < ARRAY_LEN(programs); i++) {
-        p.role = programs[start ? ARRAY_LEN(programs) - 1 - i : i].role;
-        if (visit(&p, &renewer, why) < 0 || host_each_node(h, visit, &p, why) < 0)
+        p.role = programs[p.start ? ARRAY_LEN(programs) - 1 - i : i].role;
+        if (visit(&p, &renewer, why) < 0 || host_each_node(p.host, visit, &p, why) < 0)
             p.failed = true;
     }
     book_free(p.book);
     return p.failed ? -1 : 0;
 }
 
+int service_each(const struct host *h, host_node_fn *fn, void *user, struct why *why)
+{
+    return visit_all((struct pass){.host = h, .fn = fn, .user = user}, why);
+}
+
 int service_start_all(const struct host *h, struct why *why)
 {
-    return visit_all(h, true, why);
+    return visit_all((struct pass){.host = h, .start = true}, why);
 }
 
 int service_stop_all(const struct host *h, struct why *why)
 {
-    return visit_all(h, false, why);
+    return visit_all((struct pass){.host = h}, why);
 }

@@ -186,6 +186,34 @@ static void a_host_may_stop_if_all_majorities_remain(void **state)
     assert_true(may_stop("host-3"));
 }
 
+static void only_the_restarting_host_may_stop(void **state)
+{
+    rig_start(4);
+    rig.in.restarting = "host-3";
+    assert_false(may_stop("host-0"));
+    assert_true(may_stop("host-3"));
+}
+
+static void expect_lag(const char *host, const char *words)
+{
+    json_t *lag = health_host_lag(&rig.in, host);
+    assert_true(words ? lag && strstr(json_string_value(lag), words) : !lag);
+    json_decref(lag);
+}
+
+static void a_restart_ends_when_the_host_has_caught_up(void **state)
+{
+    rig_start(3);
+    expect_lag("host-0", NULL);
+    set_flags(0, MEMBER_COMPLETE | MEMBER_BEHIND);
+    expect_lag("host-0", "1 replica on host-0 is catching up");
+    expect_lag("host-1", NULL);
+    set_flags(0, 0);
+    expect_lag("host-0", "catching up");
+    rig_fail(1);
+    expect_lag("host-1", "is not up");
+}
+
 static void requests_wait_or_fail(void **state)
 {
     start_with_reports(
@@ -265,6 +293,8 @@ int main(void)
         cmocka_unit_test(a_disk_describes_its_own_fault),
         cmocka_unit_test(a_change_of_voters_needs_both_majorities),
         cmocka_unit_test(a_host_may_stop_if_all_majorities_remain),
+        cmocka_unit_test(only_the_restarting_host_may_stop),
+        cmocka_unit_test(a_restart_ends_when_the_host_has_caught_up),
         cmocka_unit_test(requests_wait_or_fail),
         cmocka_unit_test(a_stopped_front_end_matters_if_it_had_clients),
         cmocka_unit_test(an_old_report_is_forgotten),

@@ -1,0 +1,70 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes that let hosts restart their daemons in turn (docs/guide/upgrade.md).
+ *
+ * Invariant: at most one host that is not removed has "restarting" in its record. The mark is
+ * durable before the host stops a daemon, so it survives the restart of the leader. It never
+ * expires, so a build that does not work on one host does not reach the others. */
+#include "manager/routes/routes.h"
+
+const char *restarting_host(const struct catalog *c)
+{
+    const char *name;
+    json_t *record, *hosts = catalog_all(c, "host");
+    json_object_foreach(hosts, name, record)
+        if (field_flag(record, "restarting") && !field_flag(record, "removed"))
+            return name;
+    return NULL;
+}
+
+/* Stores the mark, unless `obstacle` is set. Takes the reference to `obstacle`. */
+static void mark(struct api_request *rq, const struct view *v, json_t *obstacle, bool restarting)
+{
+    const char *host = rq->argument;
+    json_t *known = health_host(&v->in, host);
+    if (!known)
+        api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", host);
+    else if (obstacle)
+        api_fail(rq, 409, "refused", "%s", json_string_value(obstacle));
+    else if (request_check_stored(rq, catalog_update(rq->manager->term.catalog, "host", host,
+                                                     json_pack("{s:o?}", "restarting",
+                                                               restarting ? json_true() : NULL))))
+        api_reply_when_durable(rq, 200,
+                               json_pack("{s:s, s:b}", "name", host, "restarting", restarting));
+    json_decref(known);
+    json_decref(obstacle);
+}
+
+static void begin(struct job *job)
+{
+    struct api_request *rq = job->rq;
+    struct view v;
+    view_take(job->manager, &v);
+    json_t *verdict = health_ok_to_stop(&v.in, rq->argument);
+    bool may_stop = field_flag(verdict, "ok") ||
+                    (field_flag(rq->body, "force") && !health_awaits_turn(&v.in, rq->argument));
+    mark(rq, &v, may_stop ? NULL : json_incref(json_object_get(verdict, "message")), true);
+    json_decref(verdict);
+    view_free(&v);
+}
+
+void route_begin_restart(struct api_request *rq)
+{
+    int force;
+    if (request_unpack(rq, "{s?b}", "force", &force))
+        job_refresh(job_start(rq, sizeof(struct job), "restart host %s", rq->argument),
+                    COLLECT_HEALTH, begin);
+}
+
+static void end(struct job *job)
+{
+    struct view v;
+    view_take(job->manager, &v);
+    mark(job->rq, &v, health_host_lag(&v.in, job->rq->argument), false);
+    view_free(&v);
+}
+
+void route_end_restart(struct api_request *rq)
+{
+    job_refresh(job_start(rq, sizeof(struct job), "end the restart of host %s", rq->argument),
+                COLLECT_HEALTH, end);
+}

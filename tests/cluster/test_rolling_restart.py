@@ -1,0 +1,116 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""`qbd host restart` on three hosts at once replaces all daemons, and no client gets an error.
+
+Two clients verify their data meanwhile, and connect again when their front end restarts. The
+restarts also wait for a host that is down, and for a restart that has failed.
+"""
+import os
+import shutil
+import subprocess
+
+from hosts import Host, refused
+from qbdtest import SCALE, main, require, run, say, verify, wait_until
+
+
+class Restart:
+    """The command in the background. All of them append to one file, which shows their order."""
+
+    def __init__(self, t, host, *args):
+        self.host, self.path = host, t.path("restarts")
+        with open(self.path, "a") as out:
+            argv = host.argv("host", "restart", *args)
+            self.process = t.popen(argv, stdout=out, stderr=subprocess.STDOUT)
+
+    def lines(self):
+        with open(self.path) as f:
+            return f.read().splitlines()
+
+    def wait_for(self, words):
+        line = f"waiting: {self.host.name} must not stop{words}"
+        wait_until(line, lambda: any(x.startswith(line) for x in self.lines()), 60, 0.1)
+
+    def finish(self):
+        require(self.process.wait(180 * SCALE) == 0, f"{self.host.name} fails: {self.lines()}")
+
+
+def wait_healthy(host):
+    wait_until("the cluster is healthy", lambda: host.json("status")["health"] == "ok", 90, 0.2)
+
+
+def under_maintenance(host):
+    return [h["name"] for h in host.json("host", "list") if h["maintenance"]]
+
+
+def all_pids(hosts):
+    return {pid for host in hosts for pid in host.pids()}
+
+
+def a_failed_restart_keeps_its_turn(t, a, b):
+    """The programs are copied without the front end's, as a build that does not work."""
+    qbd = b.argv()[0]
+    for name in "qbd", "qbd-manager":
+        shutil.copy(os.path.join(os.path.dirname(qbd), name), t.path(name))
+    r = run([t.path("qbd"), "host", "restart", "--root", b.dir], check=False)
+    refused(r, "b stays under maintenance")
+    require(under_maintenance(a) == ["b"], "b is not under maintenance")
+    refused(a.qbd("host", "ok-to-stop", "a", check=False), "while b is restarting")
+    a.qbd("host", "maintenance", "b", "off")
+    require(not under_maintenance(a), "b is still under maintenance")
+
+
+def restart_all(t, hosts):
+    """Starts while c is down. Only its own restart brings it back, and lets the others begin."""
+    a, b, c = hosts
+    b.qbd("cluster", "start")
+    c.qbd("cluster", "stop")
+    before = all_pids(hosts)
+    restarts = [Restart(t, a), Restart(t, b)]
+    for restart in restarts:
+        restart.wait_for(": 2 volumes")
+    require(all_pids(hosts) == before, "a daemon was restarted while c was down")
+    restarts.append(Restart(t, c))
+    for restart in restarts:
+        restart.finish()
+    lines = restarts[0].lines()
+    say("\n".join(lines))
+    order = [x.split()[1][0] for x in lines if x.startswith("restarting ") and "-" in x]
+    require(order == sorted(order, key=order.index) and len(order) == 9, f"the order is {order}")
+    after = all_pids(hosts)
+    require(len(after) == 12 and not after & before, f"before: {before}, after: {after}")
+
+
+def a_single_replica_needs_force(t, hosts):
+    hosts[0].qbd("volume", "create", "single", "16M", "--replicas", 1)
+    (disk,) = hosts[0].json("volume", "show", "single")["disks"]
+    host = next(h for h in hosts if disk.startswith(h.name))
+    refused(host.qbd("host", "ok-to-stop", host.name, check=False), "restart --force")
+    Restart(t, host, "--force").finish()
+
+
+def scenario(t):
+    hosts = a, b, c = [Host(t, name) for name in "abc"]
+    a.init()
+    for host in b, c:
+        host.join(a.token(), host.disk())
+    loads = {}
+    for host, volume in (a, "one"), (b, "two"):
+        a.qbd("volume", "create", volume, "64M")
+        # The default workload would tolerate EIO.
+        options = "--workload", "mixed", "--read-percent", 30, "--depth", 2, "--rate", 200
+        loads[volume] = t.load(host.uri(volume), *options, model=volume)
+    wait_healthy(a)
+    a_failed_restart_keeps_its_turn(t, a, b)
+    for load in loads.values():
+        load.alive()
+    restart_all(t, hosts)
+    require(not under_maintenance(a), "a host is still under maintenance")
+    for volume, load in loads.items():
+        load.wait_progress(20)
+        report = load.finish()  # It fails after any error or wrong byte.
+        say(f"{volume}: {report['writes']} writes, the longest took {report['longest_ms']:.0f} ms")
+        verify(c.uri(volume), t.path(volume))
+    a_single_replica_needs_force(t, hosts)
+
+
+main(scenario)
