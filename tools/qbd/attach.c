@@ -13,10 +13,12 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #define LINKS_DEFAULT 4u
@@ -223,12 +225,24 @@ static int obtain(struct attach_command *c, struct why *why)
     return attachment_save(&c->cluster, a, why);
 }
 
+/* The kernel does not load this driver on demand. nbd_driver_open() reports a failure. */
+static void load_driver(void)
+{
+    const char *argv[] = {"/sbin/modprobe", "-q", "nbd", NULL};
+    pid_t child;
+    if (geteuid() == 0 && access("/sys/module/nbd", F_OK) < 0 &&
+        posix_spawn(&child, argv[0], NULL, NULL, (char *const *)argv, environ) == 0)
+        waitpid(child, NULL, 0);
+}
+
 /* Changes nothing in the cluster unless this host can attach devices. */
 static int prepare(struct attach_command *c, struct why *why)
 {
     struct nbd_driver driver;
-    if (cluster_open(&c->cluster, &c->arguments.cluster, why) < 0 ||
-        nbd_driver_open(&driver, why) < 0)
+    if (cluster_open(&c->cluster, &c->arguments.cluster, why) < 0)
+        return -1;
+    load_driver();
+    if (nbd_driver_open(&driver, why) < 0)
         return -1;
     nbd_driver_close(&driver);
     if (geteuid() != 0)
