@@ -32,6 +32,9 @@ MODULES = [
     "chacha20poly1305",
 ]
 BOOT_SECONDS = 60
+KERNEL_PARAMETERS = (
+    "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests random.trust_cpu=on"
+)
 LZ4_LEGACY_MAGIC = b"\x02\x21\x4c\x18"
 
 
@@ -209,6 +212,9 @@ poweroff -f
 
 
 class VM:
+    # A subclass may change the network, and add kernel parameters and options of qemu.
+    netdev, append, devices = "user", (), ()
+
     def __init__(self, test, kernel, initrd, memory="512M"):
         self.test, self.kernel, self.initrd, self.memory = test, kernel, initrd, memory
         self.process = self.control = None
@@ -287,11 +293,11 @@ class VM:
             "-initrd",
             self.initrd,
             "-append",
-            "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests random.trust_cpu=on",
+            " ".join([KERNEL_PARAMETERS, *self.append]),
             "-serial",
             "file:" + self.test.path("console"),
             "-netdev",
-            "user,id=n",
+            f"{self.netdev},id=n",
             "-device",
             "virtio-net-pci,netdev=n,romfile=",
             "-device",
@@ -305,6 +311,7 @@ class VM:
             f"socket,id=control,fd={theirs.fileno()}",
             "-device",
             "virtserialport,chardev=control,name=control",
+            *self.devices,
         ]
         self.process = self.test.popen(
             argv,

@@ -56,6 +56,7 @@ set(rows
   "kernel/attach_tls           full     -        -     120"
   "kernel/exclusive            full     -        -     60"
   "kernel/*                    nightly  -        -     120"
+  "package/*                   nightly  -        -     240"
   "bench/*                     nightly  -        -     30")
 
 if(QBD_FUZZ OR QBD_COVERAGE)

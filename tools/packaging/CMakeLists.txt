@@ -4,6 +4,10 @@ include(GNUInstallDirs)
 
 install(TARGETS qbd qbd-replica qbd-nbdserver qbd-manager)
 
+# This target builds all that is installed, and no tests.
+add_custom_target(product)
+add_dependencies(product qbd qbd-replica qbd-nbdserver qbd-manager manual)
+
 # The units name the programs by their full path. They are written during the installation, because
 # `cmake --install --prefix` can change that path after the configuration.
 foreach(name attach@ manager@ nbdserver@ renew replica@)

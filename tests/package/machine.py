@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A virtual machine that boots Debian with systemd from a disk, and runs commands for the test.
+
+The test moves into its own network namespace, in which a tap device connects it with the machine.
+"""
+import base64
+import ctypes
+import os
+import shutil
+import subprocess
+
+import deb
+from qbdtest import SCALE, Failure, require, run, say
+from vm import VM, Initramfs, Kernel
+
+CLONE_NEWNET = 0x40000000
+INIT = """#!/bin/busybox sh
+export PATH=/bin
+busybox --install -s /bin
+mount -t devtmpfs dev /dev
+for module in /modules/*; do insmod $module; done
+until [ -e /dev/vda ]; do usleep 50000; done
+mount -t ext4 /dev/vda /root
+exec switch_root /root /sbin/init
+"""
+# Each request is a script, and each reply is its exit status and its output. Both are in base64.
+SHELL = """#!/bin/bash
+until [ -e /dev/virtio-ports/control ]; do sleep 0.2; done
+exec 3<>/dev/virtio-ports/control
+echo booted >&3
+while read -r script <&3; do
+    output=$(mktemp -p /run)
+    bash -e -o pipefail -c "$(base64 -d <<<"$script")" </dev/null >"$output" 2>&1 3>&-
+    echo "$? $(base64 -w0 "$output")" >&3
+done
+"""
+SHELL_UNIT = """[Service]
+ExecStart=/usr/local/bin/test-shell
+WorkingDirectory=/root
+Environment=HOME=/root DEBIAN_FRONTEND=noninteractive
+"""
+
+
+class Machine(VM):
+    netdev = "tap,ifname=tap0,script=no,downscript=no"
+    # An emulated machine on a busy host can take minutes to find its devices.
+    append = ("systemd.wants=test-shell.service", "systemd.default_timeout_start_sec=600")
+
+    def __init__(self, t, package, name, address, neighbors):
+        """The package is in /root. `neighbors` are the addresses of the test's side of the link."""
+        deb.need("qemu-system-x86_64", "busybox", "lz4", "ip", "mke2fs")
+        system = deb.system(deb.dependencies(package))
+        kernel = Kernel(os.environ.get("QBD_KERNEL_CACHE", f"{deb.BUILD}/tests/kernel/kernel"))
+        super().__init__(t, kernel, t.path("initrd"), memory="1536M")
+        self.devices = ("-drive", f"file={t.path('disk')},format=raw,if=virtio,cache=unsafe")
+        self._connect(neighbors)
+        self._write_initrd()
+        self._write_disk(system, package, name, address)
+
+    def _connect(self, neighbors):
+        tap = ["ip", "tuntap", "add", "tap0", "mode", "tap"]
+        if ctypes.CDLL(None).unshare(CLONE_NEWNET) or run(tap, check=False).returncode:
+            deb.skip("this test needs a network namespace and a tap device")
+        for address in neighbors:
+            run(["ip", "address", "add", f"{address}/24", "dev", "tap0"])
+        for link in "lo", "tap0":
+            run(["ip", "link", "set", link, "up"])
+
+    def _write_initrd(self):
+        a = Initramfs()
+        a.directory("dev")
+        a.directory("root")
+        a.text("init", INIT)
+        a.file("bin/busybox", shutil.which("busybox"))
+        modules = self.kernel.with_dependencies(["virtio_pci", "virtio_blk", "crc32c-intel"])
+        for number, path in enumerate(modules):
+            a.file(f"modules/{number:02}.ko", path)
+        a.write(self.initrd)
+
+    def _write_disk(self, system, package, name, address):
+        root = self.test.path("root")
+        run(["cp", "-a", system, root], 600)
+        run(["cp", "-a", f"{self.kernel.cache}/root/lib/modules", f"{root}/usr/lib/"], 600)
+        shutil.copy(package, f"{root}/root")
+        network = f"[Match]\nType=ether\n[Network]\nAddress={address}/24\nLinkLocalAddressing=no\n"
+        for path, text in {
+            "etc/hostname": f"{name}\n",
+            "etc/fstab": "",
+            "etc/apt/apt.conf.d/yes": 'APT::Get::Assume-Yes "true";\n',
+            "etc/systemd/network/test.network": network,
+            "etc/systemd/system/test-shell.service": SHELL_UNIT,
+            "usr/local/bin/test-shell": SHELL,
+        }.items():
+            with open(f"{root}/{path}", "w") as f:
+                f.write(text)
+        os.chmod(f"{root}/usr/local/bin/test-shell", 0o755)
+        run(["chroot", root, "depmod", self.kernel.version], 600)
+        run(["chroot", root, "systemctl", "enable", "systemd-networkd"])
+        run(["mke2fs", "-q", "-t", "ext4", "-d", root, self.test.path("disk"), "16G"], 600)
+        shutil.rmtree(root)
+
+    def boot(self):
+        self._start()
+        try:
+            require(self.request(900 * SCALE) == "booted", "the machine's first word is unexpected")
+        except Failure as e:
+            raise Failure(f"the machine does not boot: {e}\n{self.console()[-3000:]}") from e
+        self.require_running()
+
+    def require_running(self):
+        self.sh("systemctl is-system-running --wait || { systemctl --failed; false; }")
+
+    def _send(self, script):
+        say("$ " + script.strip().replace("\n", "\n          $ "))
+        self.answer(base64.b64encode(script.encode()).decode())
+
+    def _result(self):
+        status, _, output = self.request(600 * SCALE).partition(" ")
+        output = base64.b64decode(output).decode(errors="replace")
+        print(output, end="", flush=True)
+        return int(status), output
+
+    def sh(self, script, status=0):
+        """Runs a script as root, which stops at its first failure. Returns its output."""
+        self._send(script)
+        actual, output = self._result()
+        if actual != status:
+            self._send("journalctl -b -n 150 --no-pager")
+            self._result()
+            raise Failure(f"the exit status of this script is {actual}: {script}")
+        return output.strip()
+
+    def reboot(self):
+        self._send("systemctl reboot")
+        try:
+            self.process.wait(600 * SCALE)
+        except subprocess.TimeoutExpired:
+            raise Failure(f"the machine does not shut down:\n{self.console()[-3000:]}") from None
+        self.end()
+        self.boot()

@@ -1,0 +1,116 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""Follows the guide on a virtual machine with systemd and a real kernel.
+
+The commands come from the code blocks of docs/guide, so this test fails if the guide is wrong. The
+machine is the first host of the cluster. The two other hosts run outside it, without systemd.
+"""
+import re
+import shlex
+import textwrap
+
+import deb
+from hosts import Host, next_token
+from machine import Machine
+from qbdtest import SCALE, main, require, wait_until
+
+ADDRESS, NEIGHBORS = "192.0.2.11", ["192.0.2.12", "192.0.2.13"]  # The first one is in deploy.md.
+UNITS = ["qbd-replica@host-1-disk1", "qbd-nbdserver@host-1-frontend", "qbd-manager@host-1-manager"]
+UNITS += ["qbd-renew", "qbd-attach@db"]
+# It writes and reads past the page cache until /run/stop exists, and ends at the first error.
+LOAD = """
+until [ -e /run/stop ]; do
+    head -c 64K /dev/urandom >/run/block
+    dd if=/run/block of=/srv/db/load bs=64K oflag=direct conv=fsync status=none
+    dd if=/srv/db/load bs=64K iflag=direct status=none | cmp - /run/block
+    sleep 0.3
+done
+"""
+
+
+def guide(page, heading):
+    """Returns the shell blocks of one section."""
+    with open(f"{deb.SOURCE}/docs/guide/{page}.md") as f:
+        section = re.search(rf"^## {re.escape(heading)}\n(.*?)(?=^## |\Z)", f.read(), re.M | re.S)
+    blocks = section and re.findall(r"^ *```sh\n(.*?)^ *```", section[1], re.M | re.S)
+    require(blocks, f"{page}.md has no section '{heading}' with commands")
+    return [textwrap.dedent(block) for block in blocks]
+
+
+def follow(m, page, heading):
+    return m.sh("".join(guide(page, heading)))
+
+
+def pids(m):
+    return m.sh(f"systemctl show --value -p MainPID {' '.join(UNITS)} | xargs").split()
+
+
+def wait_healthy(host):
+    wait_until("the cluster is healthy", lambda: host.json("status")["health"] == "ok", 300, 1)
+
+
+def deploy(t, m):
+    init, join, create = guide("deploy", "Set up the cluster")
+    token = re.search(r"qbd cluster join (\S+)", m.sh(init))[1]
+    hosts = [Host(t, f"host-{2 + i}", address) for i, address in enumerate(NEIGHBORS)]
+    for host in hosts:
+        words = shlex.split(join.replace("TOKEN", token).replace("/srv/qbd/", f"{host.dir}-"))
+        token = next_token(host.qbd(*words[1:], *host.options(), "--fixed-address", timeout=600))
+    m.sh(create)
+    return hosts
+
+
+def upgrade(t, m, hosts):
+    before = pids(m)
+    m.sh(f"systemd-run --unit=load --remain-after-exit bash -eo pipefail -c {shlex.quote(LOAD)}")
+    m.sh("dpkg -i qbd_*.deb")
+    require(pids(m) == before and "0" not in before, "the package has restarted a daemon")
+    others = [t.popen(host.argv("host", "restart")) for host in hosts]
+    follow(m, "upgrade", "Upgrade each host")
+    require(all(p.wait(600 * SCALE) == 0 for p in others), "another host has failed to restart")
+    require(not {"0", *before} & set(pids(m)), "a daemon was not restarted")
+    m.sh("touch /run/stop; while systemctl show -p SubState load | grep -q run; do sleep 1; done")
+    require(m.sh("systemctl show --value -p SubState load") == "exited", "the load has failed")
+
+
+def check_data(m):
+    m.sh("findmnt /srv/db --source /dev/nbd0; sha256sum --check /root/sums")
+    log = m.sh("journalctl -q _TRANSPORT=kernel --grep 'nbd|EXT4'")  # It covers all boots.
+    require(not re.search("I/O error|EXT4-fs error|recovery complete", log), "the kernel complains")
+
+
+def purge(m, hosts):
+    require("has attached db" in m.sh("apt remove qbd", status=100), "the removal gives no reason")
+    check_data(m)
+    follow(m, "attach", "Detaching")
+    files = "find /srv/qbd /var/lib/qbd -type f ! -name '*.new' | sort"
+    before = m.sh(files).split()
+    follow(m, "install", "Remove the package")
+    require(not m.sh("grep -s ^qbd /proc/[0-9]*/comm || true"), "a daemon still runs")
+    require(set(before) <= set(m.sh(files).split()), "the purge has deleted files")
+    follow(m, "install", "Install the package")
+    m.sh("qbd cluster start")
+    wait_healthy(hosts[0])
+    m.sh("qbd attach db; mount /dev/nbd0 /srv/db")
+    check_data(m)
+
+
+def scenario(t):
+    m = Machine(t, deb.build(), "host-1", ADDRESS, NEIGHBORS)
+    m.boot()
+    follow(m, "install", "Install the package")
+    hosts = deploy(t, m)
+    follow(m, "attach", "Attach and mount a new volume")
+    follow(m, "attach", "At boot")
+    m.sh("head -c 4M /dev/urandom >/srv/db/first; sha256sum /srv/db/first >/root/sums")
+    upgrade(t, m, hosts)
+    wait_healthy(hosts[0])
+    # Only an orderly shutdown writes this file to the volume.
+    m.sh("head -c 4M /dev/urandom >/srv/db/unsynced; sha256sum /srv/db/unsynced >>/root/sums")
+    m.reboot()
+    check_data(m)
+    purge(m, hosts)
+    m.require_running()
+
+
+main(scenario)
