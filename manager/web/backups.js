@@ -41,7 +41,7 @@ function scheduleText(schedule) {
     return h("p.lead", `A snapshot every ${schedule.every}, `,
         schedule.target ? ["backed up to ", h("code", schedule.target)] : "without a backup",
         `. The newest ${schedule.keep} are kept.`,
-        schedule.next_at && muted(" Next run: ", time(schedule.next_at), "."));
+        schedule.next_at && muted("Next run: ", time(schedule.next_at)));
 }
 
 function backupList({ backups }) {

@@ -10,7 +10,7 @@ const PAGE_EVENTS = 50;
 const RECENT_EVENTS = 6;
 
 function message(event) {
-    return [prose(event.message), event.volume_id && [" ",
+    return [prose(event.message), event.volume_id && ["\u2002",
         h("a.more", { href: path`#/volumes/${event.volume_id}` }, "Open volume")]];
 }
 

@@ -48,7 +48,7 @@ function obstacle(progress) {
     const first = progress.volumes.find((volume) => volume.blocked);
     return progress.volumes_blocked > 0 && [
         `${format.plural(progress.volumes_blocked, "replica")} cannot move`,
-        first ? [`, such as that of ${first.name}: `, prose(first.blocked), "."] : ".",
+        first && [` (${first.name}: `, prose(first.blocked), ")"], ".",
     ];
 }
 
@@ -143,7 +143,8 @@ function hostTable({ hosts, disks }) {
     return table(COLUMNS, hosts.map((host) => h("tbody", { key: host.name },
         row(COLUMNS, hostCells(host), { class: "host" }),
         disks.filter((disk) => disk.host === host.name).map((disk) =>
-            row(COLUMNS, diskCells(disk), { class: "disk", key: disk.id })))));
+            row(COLUMNS, diskCells(disk),
+                { class: disk.error ? "disk silent" : "disk", key: disk.id })))));
 }
 
 async function load() {
@@ -155,7 +156,9 @@ async function load() {
 }
 
 function summary({ hosts, disks }) {
-    return `${format.plural(hosts.length, "host")} with ${format.plural(disks.length, "disk")}`;
+    const resyncs = state.status.value?.resync.replicas;
+    return `${format.plural(hosts.length, "host")} with ${format.plural(disks.length, "disk")}` +
+        (resyncs > 0 ? `; ${format.plural(resyncs, "resync")} in progress` : "");
 }
 
 export function openHosts() {
@@ -163,8 +166,8 @@ export function openHosts() {
     const resyncs = watchResyncs();
     const describe = () => [
         heading("Hosts", cluster.value ? summary(cluster.value) : "\u00a0"),
-        resyncsCard(resyncs, state.status.value?.resync),
         h("div.hosts", card("Hosts and disks", null, show(cluster, hostTable))),
+        resyncsCard(resyncs, state.status.value?.resync),
     ];
     return { title: () => "Hosts", describe };
 }

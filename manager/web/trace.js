@@ -54,9 +54,10 @@ function configure(replicas) {
     });
     options.indexAxis = "y";
     options.interaction = { mode: "index", axis: "y", intersect: false };
-    const x = { ...valueAxis(format.latency), stacked: true };
+    const axis = valueAxis(format.latency, { includeBounds: false });
+    const x = { ...axis, stacked: true, bounds: "data" };
     /* The rows beside the chart line up with the bars only if the axis has a known height. */
-    x.afterFit = (axis) => Object.assign(axis, { height: 28, paddingTop: 0 });
+    x.afterFit = (scale) => Object.assign(scale, { height: 28, paddingTop: 0 });
     options.scales = { x, y: { stacked: true, display: false } };
     const datasets = STAGES.map(({ key, label, tone }) => ({
         label, data: replicas.map((r) => r[key]), backgroundColor: color(tone), barThickness: 18,

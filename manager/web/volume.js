@@ -94,8 +94,8 @@ export function openVolume({ id }) {
     const details = (v) => [
         h("section.card", { "aria-label": "Summary" }, problems(v.problems ?? []), figures(v)),
         h("div.columns", replicasCard(v), traceCard(trace)),
-        h("div.columns", treeCard(tree, v),
-            h("div.stack", backupsCard(backups, v), recentEventsCard(events, id))),
+        h("div.columns", treeCard(tree, v), backupsCard(backups, v)),
+        recentEventsCard(events, id),
     ];
 
     function describe() {

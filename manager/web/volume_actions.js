@@ -136,6 +136,14 @@ function lossText({ name, size_bytes: size, used_bytes: used, snapshots }) {
         h("strong", "This cannot be undone."), " Its backups are kept.");
 }
 
+function usersNotice({ name, attached_to: host, connections }) {
+    if (host)
+        return notice("warning", prose(`It is attached to ${host}, so the manager refuses to ` +
+            `delete it. Run \`qbd detach ${name}\` there first.`));
+    return connections > 0 && notice("warning",
+        `The volume is in use: it has ${format.plural(connections, "client connection")}.`);
+}
+
 export function deleteVolume({ id, name }) {
     const url = path`/v1/volumes/${id}`;
     ask({
@@ -148,8 +156,7 @@ export function deleteVolume({ id, name }) {
         },
         body: ({ volume, clones }) => [
             lossText(volume),
-            volume.connections > 0 && notice("warning", "The volume is in use: it has ",
-                `${format.plural(volume.connections, "client connection")}.`),
+            usersNotice(volume),
             clonesNotice(clones, "volume"),
             field("Type the volume's name to confirm", { name: "name" }),
         ],

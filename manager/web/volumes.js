@@ -74,7 +74,7 @@ class VolumeList {
         const isChosen = String(health === this.filter.health);
         return h("button",
             { type: "button", "aria-pressed": isChosen, onclick: () => this.change({ health }) },
-            format.capitalize(health || "all"), n !== undefined && muted(format.count(n)));
+            format.capitalize(health || "all"), n > 0 && h("span.muted.optional", format.count(n)));
     }
 
     toolbar() {
