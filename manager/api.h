@@ -11,7 +11,8 @@
  *   GET    /v1/settings    -> {"heal-after": "15m", ...}. All values are strings.
  *   PATCH  /v1/settings    {KEY: VALUE, ...} -> all settings
  *   POST   /v1/upgrade     -> {level, previous_level}
- *   GET    /v1/volumes[?name=NAME][&hidden=true][&poll=false] -> [VOLUME]
+ *   GET    /v1/volumes[?name=NAME][&poll=false] -> [VOLUME], ordered by name. Without `name`, it
+ *                          takes search, health, resyncing, base, hidden, detailed, offset, limit.
  *   GET    /v1/volumes/ID  -> VOLUME
  *   POST   /v1/volumes     {name, size_bytes, [replicas]} -> 201 VOLUME with `warnings`: [text].
  *                          200 if an equal volume exists, and 409 name_taken if it differs.
@@ -45,6 +46,16 @@
  *   POST   /v1/backup-jobs BACKUP_REQUEST -> 202 BACKUP_JOB;  GET -> [BACKUP_JOB] without results
  *   GET    /v1/backup-jobs/JOB -> BACKUP_JOB. DELETE cancels it.
  *   GET    /v1/orphans     -> [{id, name, used_bytes, disks: [name]}];  DELETE /v1/orphans/ID
+ *   GET    /v1/volumes/ID/backups -> {target: text|null, backups}, from the schedule's target
+ *   GET    /v1/volumes/ID/trace[?seconds=N] -> {interval_ms, volumes} (manager/metrics/trace.h)
+ *   GET    /v1/events[?before=SEQUENCE][&limit=N][&volume_id=ID] -> [EVENT], the newest first
+ *   GET    /v1/history     -> {interval_seconds, samples, capacity} (manager/history/)
+ *   POST   /v1/session     {name, password} -> {name, role, cluster}. So does GET. DELETE ends it.
+ *   GET    /v1/users -> [USER];  POST /v1/users {name, password, role} -> 201 USER
+ *   PATCH  /v1/users/NAME  {password} -> USER;  DELETE /v1/users/NAME -> {name}
+ *
+ * EVENT is {sequence, time, severity, code, message, actor: name|null, actor_type: "user"|"host"|
+ * null, volume_id: ID|null}. USER is {name, role: "operator"|"viewer", created_at}.
  *
  * PROGRESS is {id, name (both of the disk), done, volumes_left, left_bytes, volumes_blocked,
  * volumes: [{id, name, left_bytes, to: name|null, blocked: text|null}]}, with at most 100 volumes.
@@ -61,15 +72,16 @@
  * "live"|"hidden", clones: [name]}. JOB is {id, name, done, running, total_bytes, left_bytes,
  * blocked: text|null}.
  *
- * An error is {"error": {"code", "message"}}. The codes are: 400 invalid, 403 forbidden, 404
- * not_found, 405 method_not_allowed, 409 name_taken | attached | in_use | disk_in_use |
- * has_clones | too_few_hosts | catalog_exists | refused, 503 no_leader | unavailable, 507 no_space,
- * and 504 outcome_unknown. Only a request that ends with outcome_unknown may have changed
- * something. */
+ * An error is {"error": {"code", "message"}}. The codes are: 400 invalid, 401 login_required |
+ * login_failed, 403 forbidden, 404 not_found, 405 method_not_allowed, 409 name_taken | attached |
+ * in_use | disk_in_use | has_clones | too_few_hosts | catalog_exists | refused, 429
+ * too_many_logins, 503 no_leader | unavailable, 507 no_space, and 504 outcome_unknown. Only a
+ * request that ends with outcome_unknown may have changed something. */
 #ifndef QBD_MANAGER_API_H
 #define QBD_MANAGER_API_H
 
 #include "manager/catalog/catalog.h"
+#include "manager/login/sessions.h"
 #include "manager/manager.h"
 
 /* A role may use the routes of all lower roles. */
@@ -85,6 +97,20 @@ struct api_response {
     json_t *json;    /* The body, unless `text` is set. No other reference to any part exists. */
     char *text;      /* A plain-text body from malloc(), or NULL. */
     char leader[ADDRESS_MAX_BYTES]; /* With status 307, the API address of the leader. */
+    bool has_total;
+    uint32_t total; /* With has_total, the length of the whole list that the body is a part of. */
+    bool sets_session; /* The client must keep `session`, or forget its own if that is empty. */
+    struct session_token session;
+};
+
+/* With this status, the request is not finished. The transport must set password.hash outside the
+ * reactor, and then submit the request again. */
+#define API_STATUS_NEEDS_HASH 100u
+
+struct api_password {
+    const char *text;  /* It belongs to the body. */
+    char setting[128]; /* A hash whose method and salt are to be used. "" asks for a new salt. */
+    char hash[128];    /* Padded with NULs. */
 };
 
 /* The caller owns the request and all that it points to, and keeps them until `done`. */
@@ -96,6 +122,13 @@ struct api_request {
     enum api_role role;
     const char *host; /* The verified name of the caller's host, or NULL without TLS. */
     const char *unit; /* The OU of its certificate, if `host` comes from a certificate. */
+    /* The token of a session, or NULL. If it is set, its user determines the role. */
+    const char *session;
+    char address[48]; /* The caller's network address without its port, or "". */
+    /* The event log leaves the request out. A handler sets it if the request has changed nothing.
+     */
+    bool without_event;
+    struct api_password password;
     /* Called exactly once, possibly from inside api_submit(). The callee then owns the response. */
     void (*done)(struct api_request *rq);
     void *user;
@@ -106,8 +139,14 @@ struct api_request {
     struct catalog *catalog;       /* NULL unless the manager leads. Valid during the handler. */
     char argument[NAME_MAX_BYTES]; /* The part of the path that matched "{}". */
     char second_argument[NAME_MAX_BYTES]; /* The part that matched a second "{}", or "". */
+    char user_name[NAME_MAX_BYTES];       /* The user of the session, or "". */
     void *route_user;
-    struct job *job; /* Private. */
+
+    /* Private: */
+    const struct api_route *route;
+    struct job *job;
+    char subject[NAME_MAX_BYTES];
+    struct timer audit_timer;
 };
 
 void api_submit(struct manager *m, struct api_request *rq);

@@ -8,6 +8,7 @@
 #include "base/io/error.h"
 #include "base/uring/uring.h"
 #include "base/util/parse.h"
+#include "manager/http/page.h"
 #include "manager/http/server.h"
 #include "manager/join/join.h"
 #include "manager/schedule/process.h"
@@ -24,6 +25,8 @@ struct daemon {
     struct manager *manager;
     struct join join;
     struct http_server *http;
+    struct http_server *loopback; /* NULL unless the API is on a unix socket. */
+    char loopback_page[PAGE_URL_BYTES];
     bool stopping;
 };
 
@@ -107,6 +110,7 @@ static void on_signal(int signo, void *user)
     d->stopping = true;
     daemon_node_stop(&d->node);
     http_server_stop(d->http);
+    http_server_stop(d->loopback);
     manager_close(d->manager, on_closed, d);
 }
 
@@ -124,6 +128,30 @@ static void load_authority(struct daemon *d)
                     why.text);
     d->join.certificate_life_s = own.expires_s - own.issued_s;
     pki_text_free(text);
+}
+
+static bool has_unix_api(const struct daemon *d)
+{
+    return strncmp(d->node.client_listen, "unix:", 5) == 0;
+}
+
+static int open_servers(struct daemon *d, struct why *why)
+{
+    struct http_options o = {.manager = d->manager,
+                             .book = d->node.book,
+                             .address = d->node.client_listen,
+                             .state_dir = d->state,
+                             .tls_dir = d->node.config.tls};
+    if (http_server_open(d->reactor, &o, &d->http, why) < 0)
+        return -1;
+    if (!has_unix_api(d))
+        return 0;
+    o.address = NULL;
+    o.loopback_fd = page_listen(d->state, d->loopback_page, why);
+    if (o.loopback_fd >= 0)
+        return http_server_open(d->reactor, &o, &d->loopback, why);
+    log_warning("%s; this manager serves no web page until it is restarted", why->text);
+    return 0;
 }
 
 static int start(struct daemon *d, struct why *why)
@@ -146,7 +174,8 @@ static int start(struct daemon *d, struct why *why)
                                  .self = n->config.node,
                                  .listen = n->listen,
                                  .timing = d->timing,
-                                 .launcher = &d->launcher.launcher};
+                                 .launcher = &d->launcher.launcher,
+                                 .loopback_page = has_unix_api(d) ? d->loopback_page : NULL};
     err = manager_open(d->reactor, &mo, &d->manager);
     if (err)
         return because(why, "cannot listen on %s: %s", n->listen, error_text_listen(err));
@@ -154,11 +183,7 @@ static int start(struct daemon *d, struct why *why)
     if (n->tls.tls)
         load_authority(d);
     join_add_routes(d->manager, &d->join);
-    struct http_options ho = {.manager = d->manager,
-                              .book = n->book,
-                              .address = n->client_listen,
-                              .tls_dir = n->config.tls};
-    return http_server_open(d->reactor, &ho, &d->http, why);
+    return open_servers(d, why);
 }
 
 static int run(struct daemon *d)
@@ -178,6 +203,7 @@ static int run(struct daemon *d)
         return 1;
     }
     http_server_free(d->http);
+    http_server_free(d->loopback);
     manager_free(d->manager);
     uring_reactor_free(d->reactor);
     pki_authority_free(&d->join.authority);

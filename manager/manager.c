@@ -38,6 +38,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
                           .tls = o->tls,
                           .self = o->self,
                           .timing = with_defaults(o->timing),
+                          .loopback_page = o->loopback_page,
                           .on_tick = on_tick,
                           .on_term_end = on_term_end};
     list_init(&m->jobs);
@@ -50,6 +51,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
     m->inventory = inventory_new(m->book);
     m->collector = collector_start(r, m->rpc, m->inventory);
     m->scheduler = schedules_open(m, o->launcher);
+    m->logins = logins_new();
     routes_init(m);
     leader_start(m);
     *ret = m;
@@ -92,6 +94,7 @@ void manager_free(struct manager *m)
     assert(!m->rpc);
     wire_listener_free(m->listener);
     routes_free(m);
+    logins_free(m->logins);
     inventory_free(m->inventory);
     free(m);
 }

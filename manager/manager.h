@@ -30,6 +30,8 @@ struct manager_options {
     struct manager_timing timing;
     /* It runs backups, and must outlive the manager. If it is NULL, all backup jobs fail. */
     struct launcher *launcher;
+    /* The URL of the web page if the API is on a unix socket, or NULL. It is not copied. */
+    const char *loopback_page;
 };
 
 /* Starts a manager. It waits for a catalog, and founds one only on POST /v1/catalog. Returns 0, or

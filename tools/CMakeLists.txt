@@ -35,6 +35,7 @@ add_library(qbd_tools STATIC
   local/status.c local/tls.c
   manage/output.c manage/progress.c manage/verb.c
   metrics/http.c
+  qbd/events.c qbd/user.c
   qbd/cluster.c qbd/disk.c qbd/host.c qbd/status_text.c
   qbd/attach.c qbd/bench.c qbd/metrics.c qbd/pki.c qbd/recover.c qbd/schedule.c qbd/scrub.c
   qbd/status.c qbd/trace.c qbd/volume.c qbd/setup.c

@@ -12,7 +12,10 @@
  *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
  *                       base
  *   schedule  volume id see manager/schedule/schedule.h
- *   token     any       defined by the routes that join hosts */
+ *   token     any       defined by the routes that join hosts
+ *   user      name      see manager/login/sessions.h
+ *
+ * manager/history/ defines the kinds events, condition and capacity. */
 #ifndef QBD_MANAGER_CATALOG_CATALOG_H
 #define QBD_MANAGER_CATALOG_CATALOG_H
 

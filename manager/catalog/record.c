@@ -59,6 +59,21 @@ uint64_t group_key_parse(const char *text)
     return strcmp(group_key(id).text, text) == 0 ? id : 0;
 }
 
+struct tm utc_time(uint64_t at_s)
+{
+    struct tm tm = {0};
+    time_t at = (time_t)min_u64(at_s, UINT64_C(253402300799)); /* The end of the year 9999. */
+    gmtime_r(&at, &tm);
+    return tm;
+}
+
+json_t *time_to_json(uint64_t at_s)
+{
+    char text[32];
+    struct tm tm = utc_time(at_s);
+    return at_s && strftime(text, sizeof text, "%FT%TZ", &tm) ? json_string(text) : json_null();
+}
+
 json_t *catalog_stamp_encode(const struct stamp *s)
 {
     return json_sprintf("%" PRIx64 ":%" PRIx64 ":%" PRIx64, s->incarnation, s->nonce, s->batch);

@@ -4,8 +4,9 @@
 #define QBD_MANAGER_CATALOG_RECORD_H
 
 #include <jansson.h>
+#include <time.h>
 
-#include "base/util/types.h"
+#include "base/io/io.h"
 
 /* Returns 0, or -EMSGSIZE if the record does not fit. */
 MUST_USE int catalog_record_encode(const json_t *record, uint8_t block[BLOCK_SIZE]);
@@ -43,6 +44,16 @@ struct group_key {
 struct group_key group_key(uint64_t id);
 /* Returns 0 if the text is not such a key. */
 uint64_t group_key_parse(const char *text);
+
+/* Records store times as seconds since 1970, because they must outlast a leader. */
+static inline uint64_t wall_clock_s(struct reactor *r)
+{
+    return io_wall_clock(r) / NS_PER_S;
+}
+
+struct tm utc_time(uint64_t at_s);
+/* Returns a time in the format of RFC 3339, or null for 0. */
+json_t *time_to_json(uint64_t at_s);
 
 /* A stamp is stored as a string, because JSON numbers have fewer than 64 bits. */
 json_t *catalog_stamp_encode(const struct stamp *s);

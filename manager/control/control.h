@@ -130,6 +130,8 @@ struct manager {
     void (*on_tick)(struct manager *m); /* Called once in each poll_ns while the manager leads. */
     void (*on_term_end)(struct manager *m);
     struct scheduler *scheduler;
+    struct logins *logins;
+    const char *loopback_page;
     struct list jobs;
     bool founding;
     struct route_table *routes;

@@ -71,13 +71,8 @@ static void fail_too_large(struct http_request *r)
     http_request_fail(r, 413, "too_large", "the body of a request must not exceed 64 KiB");
 }
 
-void http_request_set_headers(struct http_request *r, const char *authorization,
-                              const char *content_length)
+static void take_bearer(struct http_request *r, const char *authorization)
 {
-    if (content_length && strtoull(content_length, NULL, 10) > HTTP_BODY_MAX_BYTES)
-        fail_too_large(r);
-    if (!authorization)
-        return;
     size_t len = strlen(authorization);
     if (strncasecmp(authorization, BEARER, strlen(BEARER)) == 0 && len < sizeof r->bearer &&
         is_printable(authorization, len))
@@ -86,6 +81,73 @@ void http_request_set_headers(struct http_request *r, const char *authorization,
         http_request_fail(r, 401, "token_unknown",
                           "the Authorization header must be Bearer and a token from qbd cluster "
                           "token --role viewer");
+}
+
+/* Other programs on the same host set cookies too, so all that do not fit are ignored. */
+static void take_cookie(struct http_request *r, const char *name, const char *cookies)
+{
+    size_t name_len = strlen(name);
+    for (const char *p = cookies; *(p += strspn(p, "; \t")); p += strcspn(p, ";")) {
+        if (strncmp(p, name, name_len) != 0 || p[name_len] != '=')
+            continue;
+        const char *value = p + name_len + 1;
+        if (strcspn(value, ";") == SESSION_TOKEN_DIGITS &&
+            strspn(value, "0123456789abcdef") == SESSION_TOKEN_DIGITS) {
+            memcpy(r->session.text, value, SESSION_TOKEN_DIGITS);
+            r->api.session = r->session.text;
+            return;
+        }
+    }
+}
+
+/* Any port is accepted, because an SSH tunnel may have another one. */
+static bool is_loopback_host(const char *host)
+{
+    static const char *const names[] = {"127.0.0.1", "localhost", "[::1]"};
+    for (size_t i = 0; host && i < ARRAY_LEN(names); i++) {
+        if (strncasecmp(host, names[i], strlen(names[i])) != 0)
+            continue;
+        const char *rest = host + strlen(names[i]);
+        return !*rest || (*rest == ':' && !rest[1 + strspn(rest + 1, "0123456789")]);
+    }
+    return false;
+}
+
+static bool is_own_origin(const struct http_site *site, const struct http_headers *h)
+{
+    const char *scheme = site->kind == HTTP_TLS ? "https://" : "http://";
+    return h->host && strncmp(h->origin, scheme, strlen(scheme)) == 0 &&
+           strcasecmp(h->origin + strlen(scheme), h->host) == 0;
+}
+
+/* A browser adds the cookie and a client certificate by itself, also to requests that another site
+ * has caused. Without TLS, such a site can even make its own name resolve to the loopback address,
+ * which only the Host header reveals. */
+static void check_origin(struct http_request *r, const struct http_site *site,
+                         const struct http_headers *h)
+{
+    if (site->kind == HTTP_LOOPBACK && !is_loopback_host(h->host))
+        http_request_fail(r, 403, "forbidden",
+                          "the page of a local cluster must be opened as 127.0.0.1 or localhost");
+    else if (h->origin && !is_own_origin(site, h))
+        http_request_fail(r, 403, "forbidden",
+                          "the request comes from another site; a proxy must pass the Host header "
+                          "unchanged");
+    else if (!h->origin && r->api.session && strcmp(r->api.method, "GET") != 0)
+        http_request_fail(r, 403, "forbidden",
+                          "a change with the cookie of a session needs the Origin header");
+}
+
+void http_request_set_headers(struct http_request *r, const struct http_site *site,
+                              const struct http_headers *h)
+{
+    if (h->content_length && strtoull(h->content_length, NULL, 10) > HTTP_BODY_MAX_BYTES)
+        fail_too_large(r);
+    if (h->authorization)
+        take_bearer(r, h->authorization);
+    if (h->cookie)
+        take_cookie(r, site->cookie_name, h->cookie);
+    check_origin(r, site, h);
 }
 
 void http_request_add_body(struct http_request *r, const char *data, size_t len)

@@ -4,10 +4,28 @@
 #define QBD_MANAGER_HTTP_REQUEST_H
 
 #include "manager/api.h"
+#include "manager/http/page.h"
 
 #define HTTP_BODY_MAX_BYTES 65536u
 #define HTTP_TARGET_MAX_BYTES 1024u
 #define HTTP_BEARER_MAX_BYTES 128u
+
+enum http_kind {
+    HTTP_UNIX,     /* Plain text on a unix socket, which no browser can reach. */
+    HTTP_LOOPBACK, /* Plain text on a loopback port. */
+    HTTP_TLS,
+};
+
+/* The server that has received a request. */
+struct http_site {
+    enum http_kind kind;
+    char cookie_name[32];
+};
+
+/* The values of the headers that matter. Each is NULL if the header is missing. */
+struct http_headers {
+    const char *authorization, *content_length, *host, *origin, *cookie;
+};
 
 /* It begins as all zeroes. After the first error, api.response holds the answer. */
 struct http_request {
@@ -15,14 +33,19 @@ struct http_request {
     char target[HTTP_TARGET_MAX_BYTES]; /* The path and the query, as they were sent. */
     char path[HTTP_TARGET_MAX_BYTES];
     char bearer[HTTP_BEARER_MAX_BYTES]; /* The bearer token, or "". */
+    struct session_token session;       /* From the cookie. */
     char *body;
     size_t body_len;
+
+    /* These fields complete api.response. */
+    const struct page_file *file;    /* The body, or NULL. */
+    char leader_url[PAGE_URL_BYTES]; /* The URL of the leader's page, or "". */
 };
 
 void http_request_set_target(struct http_request *r, const char *target);
-/* Takes the values of two headers. Each is NULL if the header is missing. */
-void http_request_set_headers(struct http_request *r, const char *authorization,
-                              const char *content_length);
+/* Refuses a request that another site may have made a browser send. api.method must be set. */
+void http_request_set_headers(struct http_request *r, const struct http_site *site,
+                              const struct http_headers *h);
 void http_request_add_body(struct http_request *r, const char *data, size_t len);
 /* Parses the body. Returns true if the request has no error. */
 MUST_USE bool http_request_finish(struct http_request *r);

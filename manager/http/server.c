@@ -2,6 +2,7 @@
 /* See server.h. */
 #include "manager/http/server.h"
 
+#include <arpa/inet.h>
 #include <gnutls/abstract.h>
 #include <microhttpd.h>
 #include <stdio.h>
@@ -12,8 +13,11 @@
 #include "base/io/error.h"
 #include "base/uring/uring.h"
 #include "base/util/log.h"
+#include "base/util/text.h"
 #include "manager/http/https.h"
+#include "manager/http/password.h"
 #include "manager/http/queue.h"
+#include "manager/http/response.h"
 #include "manager/join/join.h"
 
 #define CONNECTIONS_MAX 512u
@@ -25,12 +29,10 @@
 #define SWEEP_INTERVAL_NS (2 * NS_PER_S)
 #define TLS_PRIORITIES "NORMAL:-VERS-ALL:+VERS-TLS1.3"
 
-extern const unsigned char http_openapi[]; /* The text of openapi.json. */
-
 struct http_server {
     struct reactor *reactor;
     struct http_options options;
-    const char *socket_path; /* NULL with HTTPS. */
+    struct http_site site;
     struct MHD_Daemon *daemon;
     struct http_queue queue;
     struct timer sweep;
@@ -69,7 +71,8 @@ static void on_sweep(struct timer *t)
             shutdown(c->fd, SHUT_RDWR);
     }
     pthread_mutex_unlock(&s->lock);
-    timer_set(s->reactor, t, io_now(s->reactor) + SWEEP_INTERVAL_NS);
+    /* The sweeps coincide with the collector's polls, so that an idle process wakes rarely. */
+    timer_set(s->reactor, t, (io_now(s->reactor) / SWEEP_INTERVAL_NS + 1) * SWEEP_INTERVAL_NS);
 }
 
 /* Each connection reads the files, so a renewed certificate takes effect at once. */
@@ -100,7 +103,7 @@ static struct client *client_new(struct http_server *s, struct MHD_Connection *c
     struct client *c = calloc_must(1, sizeof *c);
     c->fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
     c->deadline_s = now_s() + RECEIVE_S;
-    if (!s->socket_path)
+    if (s->site.kind == HTTP_TLS)
         begin_tls(s, c, connection);
     pthread_mutex_lock(&s->lock);
     list_push_back(&s->clients, &c->link);
@@ -156,15 +159,12 @@ static void check_bearer(struct http_server *s, struct http_request *r)
     http_request_clear(&check);
 }
 
-/* Sets the role of the request, or its response. */
-static void authenticate(struct http_server *s, struct client *c)
+static void check_certificate(struct http_server *s, struct client *c)
 {
     struct http_request *r = &c->request;
     struct tls_identity *who = &c->identity;
     struct why why;
-    if (s->socket_path) {
-        check_local_user(c);
-    } else if (https_identify(c->session, who, &why) < 0) {
+    if (https_identify(c->session, who, &why) < 0) {
         http_request_fail(r, 403, "forbidden", why.text);
     } else if (who->name[0] && book_host_is_removed(s->options.book, who->name)) {
         because(&why, "the host %s was removed from the cluster; join again under another name",
@@ -179,57 +179,115 @@ static void authenticate(struct http_server *s, struct client *c)
     }
 }
 
-/* ---- requests ---- */
-
-static enum MHD_Result add_headers(struct MHD_Response *to, const struct http_request *r)
+/* Sets the role of the request, or its response. A session overrides all other credentials, so a
+ * read-only user gains nothing from a certificate in the browser. The leader checks the session. */
+static void authenticate(struct http_server *s, struct client *c)
 {
-    const struct api_response *a = &r->api.response;
-    char location[sizeof "https://" + sizeof a->leader + sizeof r->target];
-    snprintf(location, sizeof location, "https://%s%s", a->leader, r->target);
-    if (a->leader[0] && strncmp(a->leader, "unix:", 5) != 0 &&
-        !MHD_add_response_header(to, "Location", location))
-        return MHD_NO;
-    if (a->status == MHD_HTTP_UNAUTHORIZED &&
-        !MHD_add_response_header(to, "WWW-Authenticate", "Bearer"))
-        return MHD_NO;
-    return MHD_add_response_header(to, "Content-Type",
-                                   a->text ? "text/plain; version=0.0.4; charset=utf-8"
-                                           : "application/json");
+    if (c->request.api.session)
+        return;
+    if (s->site.kind == HTTP_UNIX)
+        check_local_user(c);
+    else if (s->site.kind == HTTP_TLS)
+        check_certificate(s, c);
 }
 
-static enum MHD_Result respond(struct client *c, struct MHD_Connection *connection)
+/* One IPv6 host can use all addresses of its network, so only that network identifies it. */
+static void note_address(struct client *c)
 {
-    struct api_response *a = &c->request.api.response;
-    c->deadline_s = now_s() + SEND_S;
-    if (a->leader[0])
-        json_object_set_new(a->json, "leader", json_string(a->leader));
-    char *body = a->text ? strdup(a->text) : json_dumps(a->json, JSON_COMPACT);
-    struct MHD_Response *response =
-        body ? MHD_create_response_from_buffer(strlen(body), body, MHD_RESPMEM_MUST_FREE) : NULL;
-    if (!response) {
-        free(body);
-        return MHD_NO;
+    struct sockaddr_storage peer = {0};
+    socklen_t len = sizeof peer;
+    struct api_request *rq = &c->request.api;
+    (void)getpeername(c->fd, (struct sockaddr *)&peer, &len);
+    TEXT_SET(rq->address, "a unix socket");
+    if (peer.ss_family == AF_INET) {
+        inet_ntop(AF_INET, &((struct sockaddr_in *)&peer)->sin_addr, rq->address,
+                  sizeof rq->address);
+    } else if (peer.ss_family == AF_INET6) {
+        struct in6_addr v6 = ((struct sockaddr_in6 *)&peer)->sin6_addr;
+        bool mapped = IN6_IS_ADDR_V4MAPPED(&v6);
+        if (!mapped)
+            memset(v6.s6_addr + 8, 0, 8);
+        inet_ntop(mapped ? AF_INET : AF_INET6, v6.s6_addr + (mapped ? 12 : 0), rq->address,
+                  sizeof rq->address);
     }
-    enum MHD_Result result = add_headers(response, &c->request);
-    if (result == MHD_YES)
-        result = MHD_queue_response(connection, a->status, response);
-    MHD_destroy_response(response);
-    return result;
+}
+
+/* ---- requests ---- */
+
+static void find_leader_url(const struct http_server *s, struct http_request *r)
+{
+    const char *address = r->api.response.leader;
+    struct node n;
+    if (s->site.kind == HTTP_TLS)
+        snprintf(r->leader_url, sizeof r->leader_url, "https://%s/", address);
+    for (uint32_t cursor = 0;
+         s->site.kind == HTTP_LOOPBACK && book_next(s->options.book, ROLE_MANAGER, &cursor, &n);)
+        if (strcmp(n.client_address, address) == 0 &&
+            page_of_sibling(s->options.state_dir, n.name, r->leader_url))
+            return;
+}
+
+static enum MHD_Result respond(struct http_server *s, struct client *c,
+                               struct MHD_Connection *connection)
+{
+    c->deadline_s = now_s() + SEND_S;
+    if (c->request.api.response.leader[0])
+        find_leader_url(s, &c->request);
+    return http_response_send(connection, &s->site, &c->request);
+}
+
+/* Files need no login. Only the leader can serve the page's requests, so the page is loaded there.
+ * Without a leader, any manager serves it, and the page then shows why its requests fail. */
+static void serve_file(struct http_server *s, struct http_request *r, const struct page_file *file)
+{
+    struct http_request probe = {.api = {.method = "GET", .path = "/v1/session"}};
+    if (strcmp(file->path, "/") == 0)
+        http_queue_call(&s->queue, &probe);
+    if (probe.api.response.leader[0]) {
+        r->api.response = probe.api.response;
+        probe.api.response = (struct api_response){0};
+    } else {
+        r->api.response.status = MHD_HTTP_OK;
+        r->file = file;
+    }
+    http_request_clear(&probe);
+}
+
+static void call_manager(struct http_server *s, struct http_request *r)
+{
+    struct why why;
+    http_queue_call(&s->queue, r);
+    if (r->api.response.status != API_STATUS_NEEDS_HASH)
+        return;
+    r->api.response.status = 0;
+    int err = password_hash(&r->api.password);
+    if (err) {
+        because(&why, "the manager cannot hash the password: %s", strerror(-err));
+        http_request_fail(r, 503, "unavailable", why.text);
+    } else {
+        http_queue_call(&s->queue, r);
+    }
 }
 
 static void serve(struct http_server *s, struct client *c)
 {
-    struct api_request *rq = &c->request.api;
+    struct http_request *r = &c->request;
     c->deadline_s = INT64_MAX; /* The manager limits its own time. */
-    if (!http_request_finish(&c->request))
+    if (!http_request_finish(r))
         return;
-    if (strcmp(rq->method, "GET") == 0 && strcmp(rq->path, "/v1/openapi.json") == 0)
-        rq->response = (struct api_response){
-            .status = MHD_HTTP_OK, .json = json_loads((const char *)http_openapi, 0, NULL)};
+    const struct page_file *file =
+        strcmp(r->api.method, "GET") == 0 ? page_find(r->api.path) : NULL;
+    if (file)
+        serve_file(s, r, file);
     else
         authenticate(s, c);
-    if (!rq->response.status)
-        http_queue_call(&s->queue, &c->request);
+    if (!r->api.response.status)
+        call_manager(s, r);
+}
+
+static const char *header(struct MHD_Connection *connection, const char *name)
+{
+    return MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
 }
 
 /* This callback begins a request. It is the only one that sees the target before decoding. */
@@ -247,22 +305,27 @@ static enum MHD_Result on_request(void *user, struct MHD_Connection *connection,
                                   const char *method, const char *version, const char *data,
                                   size_t *len, void **context)
 {
+    struct http_server *s = user;
     struct client *c = *context;
     struct http_request *r = &c->request;
     if (!r->api.method) {
+        struct http_headers headers = {.authorization = header(connection, "Authorization"),
+                                       .content_length = header(connection, "Content-Length"),
+                                       .host = header(connection, "Host"),
+                                       .origin = header(connection, "Origin"),
+                                       .cookie = header(connection, "Cookie")};
         r->api.method = strcmp(method, "HEAD") == 0 ? "GET" : method;
-        http_request_set_headers(
-            r, MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Authorization"),
-            MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Content-Length"));
-        return r->api.response.status ? respond(c, connection) : MHD_YES;
+        note_address(c);
+        http_request_set_headers(r, &s->site, &headers);
+        return r->api.response.status ? respond(s, c, connection) : MHD_YES;
     }
     if (*len) {
         http_request_add_body(r, data, *len);
         *len = 0;
         return MHD_YES;
     }
-    serve(user, c);
-    return respond(c, connection);
+    serve(s, c);
+    return respond(s, c, connection);
 }
 
 static void on_completed(void *user, struct MHD_Connection *connection, void **context,
@@ -294,19 +357,21 @@ static struct MHD_Daemon *start_daemon(struct http_server *s, int fd)
         {MHD_OPTION_END, 0, NULL},
     };
     unsigned flags = MHD_USE_THREAD_PER_CONNECTION | MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_ITC;
-    return MHD_start_daemon(s->socket_path ? flags : flags | MHD_USE_TLS, 0, NULL, NULL, on_request,
-                            s, MHD_OPTION_ARRAY, common, MHD_OPTION_ARRAY,
-                            s->socket_path ? plain : secure, MHD_OPTION_END);
+    bool tls = s->site.kind == HTTP_TLS;
+    return MHD_start_daemon(tls ? flags | MHD_USE_TLS : flags, 0, NULL, NULL, on_request, s,
+                            MHD_OPTION_ARRAY, common, MHD_OPTION_ARRAY, tls ? secure : plain,
+                            MHD_OPTION_END);
 }
 
 static int start(struct http_server *s, struct why *why)
 {
-    const char *address = s->options.address;
-    if (!s->socket_path && !s->options.tls_dir[0])
+    const char *address = s->options.address ? s->options.address : "a loopback port";
+    if (s->site.kind == HTTP_TLS && !s->options.tls_dir[0])
         return because(why, "cannot serve the API on %s: without TLS, it needs a unix socket",
                        address);
-    int err = http_queue_init(&s->queue, s->reactor, s->options.manager);
-    int fd = err ? err : uring_listen_socket(address);
+    int fd = http_queue_init(&s->queue, s->reactor, s->options.manager);
+    if (fd == 0)
+        fd = s->options.address ? uring_listen_socket(address) : s->options.loopback_fd;
     if (fd < 0)
         return because(why, "cannot listen on %s for the API: %s", address, error_text_listen(fd));
     s->daemon = start_daemon(s, fd);
@@ -315,14 +380,26 @@ static int start(struct http_server *s, struct why *why)
                : because(why, "cannot start the HTTP server on %s: %s", address, strerror(errno));
 }
 
+/* Browsers share cookies among the ports of a host, so the name tells the clusters apart. Its
+ * prefix makes a browser refuse such a cookie from other hosts and from plain HTTP. */
+static struct http_site site_of(const struct http_options *o)
+{
+    char cluster[37];
+    struct http_site site = {.kind = !o->address                            ? HTTP_LOOPBACK
+                                     : strncmp(o->address, "unix:", 5) == 0 ? HTTP_UNIX
+                                                                            : HTTP_TLS};
+    snprintf(site.cookie_name, sizeof site.cookie_name, "%sqbd-%.8s",
+             site.kind == HTTP_TLS ? "__Host-" : "", uuid_format(book_cluster(o->book), cluster));
+    return site;
+}
+
 int http_server_open(struct reactor *r, const struct http_options *o, struct http_server **ret,
                      struct why *why)
 {
     struct http_server *s = calloc_must(1, sizeof *s);
     *s = (struct http_server){.reactor = r,
                               .options = *o,
-                              .socket_path =
-                                  strncmp(o->address, "unix:", 5) == 0 ? o->address + 5 : NULL,
+                              .site = site_of(o),
                               .sweep.fn = on_sweep,
                               .lock = PTHREAD_MUTEX_INITIALIZER};
     list_init(&s->clients);
@@ -337,14 +414,18 @@ int http_server_open(struct reactor *r, const struct http_options *o, struct htt
 
 void http_server_stop(struct http_server *s)
 {
+    if (!s)
+        return;
     timer_cancel(s->reactor, &s->sweep);
     http_queue_close(&s->queue);
 }
 
 void http_server_free(struct http_server *s)
 {
-    if (s->socket_path)
-        unlink(s->socket_path);
+    if (!s)
+        return;
+    if (s->site.kind == HTTP_UNIX)
+        unlink(s->options.address + strlen("unix:"));
     MHD_stop_daemon(s->daemon);
     free(s);
 }

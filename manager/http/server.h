@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Serves the manager's API over HTTPS, or over HTTP on a unix socket.
+/* Serves the manager's API and the web page over HTTPS, or over HTTP on a unix socket or on a
+ * loopback port.
  *
  * Each connection has a thread that does TLS, parses the request and formats the response, so no
  * client can delay the reactor. */
@@ -17,12 +18,18 @@ struct http_options {
     const struct book *book;
     /* A unix socket is open only to the daemon's user and to root, who are operators. */
     const char *address;
+    /* If `address` is NULL, the server takes this socket from page_listen(). */
+    int loopback_fd;
+    const char *state_dir;
     const char *tls_dir; /* The host's credentials, or "". A TCP address requires them. */
 };
 
 /* Returns 0 or -1. After a failure, the reactor must not run. */
 MUST_USE int http_server_open(struct reactor *r, const struct http_options *o,
                               struct http_server **ret, struct why *why);
+
+/* The following functions accept NULL. */
+
 /* Refuses further requests. Call it before manager_close(). */
 void http_server_stop(struct http_server *s);
 /* Waits for the threads. Call it after the manager has closed and the reactor has stopped. */

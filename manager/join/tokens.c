@@ -171,6 +171,7 @@ json_t *tokens_find(struct api_request *rq, const char *secret)
 
 void tokens_check_viewer(struct api_request *rq)
 {
+    rq->without_event = true;
     json_t *record = tokens_find(rq, record_text(rq->body, "token"));
     if (record_has(record, "role", "viewer"))
         api_reply(rq, 200, describe(record));

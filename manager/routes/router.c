@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Finds the route of a request, and checks the caller's role. */
+#include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -64,6 +65,14 @@ static const struct api_route builtin[] = {
     {"DELETE", "/v1/backup-jobs/{}", API_OPERATOR, false, route_cancel_backup_job},
     {"GET", "/v1/orphans", API_VIEWER, false, route_list_orphans},
     {"DELETE", "/v1/orphans/{}", API_OPERATOR, false, route_delete_orphan},
+    {"GET", "/v1/events", API_VIEWER, false, route_list_events},
+    {"POST", "/v1/session", API_ANONYMOUS, false, route_log_in},
+    {"GET", "/v1/session", API_ANONYMOUS, false, route_get_session},
+    {"DELETE", "/v1/session", API_ANONYMOUS, false, route_log_out},
+    {"GET", "/v1/users", API_OPERATOR, false, route_list_users},
+    {"POST", "/v1/users", API_OPERATOR, false, route_add_user},
+    {"PATCH", "/v1/users/{}", API_OPERATOR, false, route_change_user},
+    {"DELETE", "/v1/users/{}", API_OPERATOR, false, route_delete_user},
 };
 
 struct route_table {
@@ -99,7 +108,7 @@ void api_reply(struct api_request *rq, unsigned status, json_t *json)
     rq->response.json = json;
     if (rq->job)
         job_end(rq->job);
-    rq->done(rq);
+    audit_finish(rq);
 }
 
 void api_fail(struct api_request *rq, unsigned status, const char *code, const char *format, ...)
@@ -150,6 +159,23 @@ bool request_check_stored(struct api_request *rq, int err)
     return err == 0;
 }
 
+bool request_number(struct api_request *rq, const char *key, uint64_t least, uint64_t most,
+                    uint64_t *value)
+{
+    const char *text = field_text(rq->query, key);
+    uint64_t number = group_key_parse(text);
+    if (!*text)
+        return true;
+    if ((number == 0 && strcmp(text, "0") != 0) || number < least || number > most) {
+        api_fail(rq, 400, "invalid",
+                 "the parameter %s must be a number from %" PRIu64 " to %" PRIu64, key, least,
+                 most);
+        return false;
+    }
+    *value = number;
+    return true;
+}
+
 bool request_has_flag(const struct api_request *rq, const char *key)
 {
     return strcmp(field_text(rq->query, key), "true") == 0;
@@ -191,23 +217,44 @@ static void refer_to_leader(struct manager *m, struct api_request *rq)
     }
 }
 
-static void dispatch(struct manager *m, struct api_request *rq, const struct api_route *route)
+static void refuse_role(struct api_request *rq)
 {
-    rq->catalog = manager_leads(m) ? m->term.catalog : NULL;
-    if (rq->host && book_host_is_removed(m->book, rq->host))
-        api_fail(rq, 403, "forbidden", "the host %s was removed from the cluster", rq->host);
-    else if (rq->role < route->role)
+    if (rq->role == API_ANONYMOUS)
+        api_fail(rq, 401, "login_required", "%s",
+                 rq->session ? "the session has ended; log in again"
+                             : "this request needs a login, a token or the certificate of a host; "
+                               "run the qbd command as root or as the user of the daemons");
+    else if (rq->user_name[0])
+        api_fail(rq, 403, "forbidden", "the user %s is read-only, and is not allowed to %s %s",
+                 rq->user_name, rq->method, rq->path);
+    else
         api_fail(rq, 403, "forbidden",
                  "this caller is not allowed to %s %s; run the command on a host with disks",
                  rq->method, rq->path);
-    else if (rq->body && !json_is_object(rq->body))
+}
+
+static void dispatch(struct manager *m, struct api_request *rq, const struct api_route *route)
+{
+    rq->catalog = manager_leads(m) ? m->term.catalog : NULL;
+    /* Only the leader can tell the role of a session. */
+    bool role_is_known = !rq->session || rq->catalog;
+    if (rq->session && rq->catalog)
+        logins_identify(rq);
+    if (rq->host && book_host_is_removed(m->book, rq->host)) {
+        api_fail(rq, 403, "forbidden", "the host %s was removed from the cluster", rq->host);
+    } else if (role_is_known && rq->role < route->role) {
+        refuse_role(rq);
+    } else if (rq->body && !json_is_object(rq->body)) {
         api_fail(rq, 400, "invalid", "the body of the request must be a JSON object");
-    else if (m->on_closed)
+    } else if (m->on_closed) {
         api_fail(rq, 503, "no_leader", "%s is shutting down; try again", m->self.name);
-    else if (!route->without_leader && !rq->catalog)
+    } else if (!role_is_known || (!route->without_leader && !rq->catalog)) {
         refer_to_leader(m, rq);
-    else
+    } else {
+        rq->route = route;
+        audit_begin(rq);
         route->handle(rq);
+    }
 }
 
 void api_submit(struct manager *m, struct api_request *rq)
@@ -215,6 +262,8 @@ void api_submit(struct manager *m, struct api_request *rq)
     bool path_exists = false;
     rq->manager = m;
     rq->job = NULL;
+    rq->route = NULL;
+    rq->user_name[0] = '\0';
     rq->response = (struct api_response){0};
     for (const struct route_table *table = m->routes; table; table = table->next) {
         for (const struct api_route *r = table->routes; r < table->routes + table->n; r++) {

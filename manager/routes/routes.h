@@ -19,7 +19,25 @@ bool request_check_name(struct api_request *rq, const char *noun, const char *na
 /* Checks the result of catalog_update(). */
 bool request_check_stored(struct api_request *rq, int err);
 
+/* Reads a number from the query. It leaves *value alone if the parameter is missing or empty. */
+bool request_number(struct api_request *rq, const char *key, uint64_t least, uint64_t most,
+                    uint64_t *value);
+
 bool request_has_flag(const struct api_request *rq, const char *key); /* In its query. */
+
+/* ---- audit.c ---- */
+
+/* Notes the name of the request's subject, which the handler may change or delete. */
+void audit_begin(struct api_request *rq);
+/* Calls rq->done. For an order, it first records an event and waits until that is durable. */
+void audit_finish(struct api_request *rq);
+
+/* ---- logins.c ---- */
+
+struct logins *logins_new(void);
+void logins_free(struct logins *l);
+/* Sets the role and the user of a request that has a session's token. The manager must lead. */
+void logins_identify(struct api_request *rq);
 
 /* ---- job.c ---- */
 
@@ -147,6 +165,9 @@ route_fn route_create_snapshot, route_get_snapshots, route_list_snapshots, route
 route_fn route_flatten, route_get_flatten, route_cancel_flatten, route_rollback, route_get_rollback;
 route_fn route_attach, route_detach;
 route_fn route_begin_restart, route_end_restart;
+route_fn route_log_in, route_get_session, route_log_out, route_list_users, route_add_user,
+    route_change_user, route_delete_user;
+route_fn route_list_events;
 route_fn route_move, route_get_move, route_cancel_move;
 route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,
     route_cancel_lost, route_remove_disk, route_change_host, route_remove_host;

@@ -137,6 +137,7 @@ static void on_taken(struct job *job)
     const struct taking *s = container_of(job, struct taking, job);
     if (!s->repeated)
         log_info("snapshot %s@%s was taken", group_name(job->group), s->row.name);
+    job->rq->without_event |= s->repeated;
     api_reply(job->rq, s->repeated ? 200 : 201, describe(job->group, &s->row, NULL));
 }
 

@@ -109,10 +109,21 @@ static struct health_input with_schedules(const struct manager *m, const struct 
     return in;
 }
 
+static json_t *page_url(const struct manager *m)
+{
+    struct node self;
+    if (m->loopback_page)
+        return *m->loopback_page ? json_string(m->loopback_page) : NULL;
+    if (!book_find(m->book, &m->self.identity, &self) || !self.client_address[0])
+        return NULL;
+    return json_sprintf("https://%s/", self.client_address);
+}
+
 static json_t *render_status(struct api_request *rq, const struct view *v)
 {
     struct health_input in = with_schedules(rq->manager, v);
     json_t *status = health_status(&in);
+    json_object_set_new(status, "page", page_url(rq->manager));
     json_decref(in.schedules);
     return status;
 }

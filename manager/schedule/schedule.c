@@ -143,21 +143,6 @@ json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t
 
 /* ---- names and times ---- */
 
-static struct tm utc_time(uint64_t at_s)
-{
-    struct tm tm = {0};
-    time_t at = (time_t)min_u64(at_s, UINT64_C(253402300799)); /* The end of the year 9999. */
-    gmtime_r(&at, &tm);
-    return tm;
-}
-
-json_t *time_to_json(uint64_t at_s)
-{
-    char text[32];
-    struct tm tm = utc_time(at_s);
-    return at_s && strftime(text, sizeof text, "%FT%TZ", &tm) ? json_string(text) : json_null();
-}
-
 json_t *schedule_new_name(const struct schedule *s, uint64_t now_s)
 {
     char text[32];

@@ -7,6 +7,7 @@
 #include "base/util/json.h"
 #include "base/util/why.h"
 #include "manager/catalog/catalog.h"
+#include "manager/catalog/record.h"
 
 #define SCHEDULE_PREFIX "auto-" /* The names of the snapshots begin with it. */
 #define SCHEDULE_KIND "schedule"
@@ -71,13 +72,5 @@ uint64_t schedule_retry_s(const struct schedule *s, uint64_t now_s);
 bool schedule_may_retry(const struct schedule *s, uint64_t retry_s, uint64_t now_s);
 /* Returns an error as a record stores it. */
 json_t *schedule_error(const struct why *why);
-
-static inline uint64_t wall_clock_s(struct reactor *r)
-{
-    return io_wall_clock(r) / NS_PER_S;
-}
-
-/* Returns a time in the format of RFC 3339, or null for 0. */
-json_t *time_to_json(uint64_t at_s);
 
 #endif

@@ -53,6 +53,7 @@ static void call(struct snapshot_run *run, const char *method, const char *id, j
                                    .query = posts ? NULL : json,
                                    .body = posts ? json : NULL,
                                    .role = API_OPERATOR,
+                                   .without_event = true,
                                    .done = on_reply,
                                    .user = run};
     run->step = step;

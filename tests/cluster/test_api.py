@@ -10,7 +10,7 @@ import time
 from hosts import Api, Host, next_token
 from qbdtest import QBD, SCALE, main, require, run, wait_until
 
-PUBLIC = ("/v1/openapi.json", "/v1/authority", "/v1/join")
+PUBLIC = ("/v1/openapi.json", "/v1/authority", "/v1/join", "/v1/session")
 FOR_CLIENTS = ("/attachment", "/certificate", "/snapshots", "/snapshots/1024")
 
 
@@ -28,8 +28,8 @@ def roles(t, a, client):
     for method, path in described:
         if path in PUBLIC:
             continue
-        anonymous.expect(403, method, path)
-        if method != "GET" or path.startswith(("/v1/tokens", "/v1/backup-jobs")):
+        anonymous.expect(401, method, path, code="login_required")
+        if method != "GET" or path.startswith(("/v1/tokens", "/v1/backup-jobs", "/v1/users")):
             viewer.expect(403, method, path)
             if not path.endswith(FOR_CLIENTS):
                 guest.expect(403, method, path)
@@ -138,6 +138,7 @@ def schemas(api):
     d.call("DELETE", "/v1/volumes/{id}", id=clone["id"])
     d.call("POST", "/v1/volumes/{id}/snapshots", {"name": "old"}, **arguments)
     d.call("DELETE", "/v1/volumes/{id}/snapshots/{snapshot}", id=volume["id"], snapshot="old")
+    readable = [p for p, item in d.root["paths"].items() if "get" in item and p != "/v1/session"]
     for method, path, body in [
         ("PATCH", "/v1/volumes/{id}", {"size_bytes": 1 << 25}),
         ("POST", "/v1/volumes/{id}/attachment", {}),
@@ -145,7 +146,12 @@ def schemas(api):
         ("POST", "/v1/disks/{disk}/drain", {"dry_run": True}),
         ("POST", "/v1/volumes/{id}/move", {"from": volume["disks"][0]}),
         ("PUT", "/v1/volumes/{id}/schedule", {"every": "1d", "keep": 1}),
-        *(("GET", path, None) for path, item in d.root["paths"].items() if "get" in item),
+        *(("GET", path, None) for path in readable),
+        ("POST", "/v1/users", {"name": "b", "password": "password", "role": "viewer"}),
+        ("PATCH", "/v1/users/{name}", {"password": "another one"}),
+        ("GET", "/v1/users", None),
+        ("POST", "/v1/session", {"name": "b", "password": "another one"}),
+        ("DELETE", "/v1/users/{name}", None),
         ("DELETE", "/v1/volumes/{id}/schedule", None),
         ("DELETE", "/v1/backup-jobs/{job}", None),
         ("DELETE", "/v1/volumes/{id}/move", None),

@@ -48,6 +48,8 @@ int command_backup(int argc, char **argv);
 int command_bench(int argc, char **argv);
 int command_cluster(int argc, char **argv);
 int command_disk(int argc, char **argv);
+int command_events(int argc, char **argv);
+int command_user(int argc, char **argv);
 int command_host(int argc, char **argv);
 int command_orphan(int argc, char **argv);
 int command_detach(int argc, char **argv);

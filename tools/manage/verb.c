@@ -51,6 +51,8 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
                      .doc = "Also make backups, in a directory or in s3://BUCKET/PREFIX"},
     [VERB_LIST] = {.name = "list", .doc = "List the tokens instead"},
     [VERB_REVOKE] = {.name = "revoke", .arg = "ID", .doc = "Revoke this token instead"},
+    [VERB_READ_ONLY] = {.name = "read-only", .doc = "Let the user see all, and change nothing"},
+    [VERB_LIMIT] = {.name = "limit", .arg = "N", .doc = "Show the newest N events (default: 50)"},
 };
 
 static int key_of(unsigned option)

@@ -35,6 +35,8 @@ enum verb_option {
     VERB_BACKUP,
     VERB_LIST,
     VERB_REVOKE,
+    VERB_READ_ONLY,
+    VERB_LIMIT,
     VERB_OPTIONS
 };
 #define TAKES(option) (1u << VERB_##option)

@@ -138,6 +138,8 @@ void status_print(FILE *f, json_t *status, bool all)
     print_snapshots(f, status);
     print_clients(f, json_object_get(status, "clients"));
     print_resync(f, json_object_get(status, "resync"));
+    if (json_object_get(status, "page"))
+        fprintf(f, "page:      %s\n", json_text_or(status, "page", ""));
     json_array_foreach(json_object_get(status, "notes"), i, p)
         fprintf(f, "note:      %s\n", json_text_or(p, "message", ""));
     json_array_foreach(shown, i, p)

@@ -1,0 +1,38 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The event log: what has happened to the cluster, and who has ordered it (docs/guide/events.md).
+ *
+ * The log consists only of records in the catalog, so a new leader needs nothing else. Each record
+ * is a page of consecutive events, and its key is the sequence number of the first. */
+#ifndef QBD_MANAGER_HISTORY_EVENTS_H
+#define QBD_MANAGER_HISTORY_EVENTS_H
+
+#include "manager/catalog/catalog.h"
+
+#define EVENTS_KIND "events"
+/* A page holds about 40 events. A further page replaces the oldest one. */
+#define EVENT_PAGES_MAX 256u
+#define EVENT_MESSAGE_BYTES 512u
+
+struct event {
+    const char *severity; /* "info", "warning" or "error". */
+    const char *code;
+    const char *message; /* It is cut to EVENT_MESSAGE_BYTES. */
+    /* The names of the user or of the host that has ordered it. At most one is not NULL. */
+    const char *user, *host;
+    uint64_t volume_id; /* 0 unless it concerns exactly one volume. */
+};
+
+/* Appends an event with the reactor's wall clock, and logs it. The event becomes durable like any
+ * change of the catalog. If the catalog is full, the log shrinks to the pages that it has. */
+void events_add(struct reactor *r, struct catalog *c, const struct event *e);
+
+struct event_filter {
+    uint64_t before;    /* Selects lower sequence numbers, unless it is 0. */
+    uint64_t volume_id; /* Selects the events of one volume, unless it is 0. */
+    uint64_t limit;
+};
+
+/* Returns an array of EVENT (manager/api.h), with the newest first. */
+json_t *events_list(const struct catalog *c, const struct event_filter *filter);
+
+#endif

@@ -1,0 +1,99 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See page.h. */
+#include "manager/http/page.h"
+
+#include <netinet/in.h>
+#include <stdio.h>
+#include <unistd.h>
+
+#include "base/daemon/node_dir.h"
+#include "base/io/error.h"
+#include "base/uring/uring.h"
+#include "base/util/json.h"
+
+#define PORT_FILE "page.json"
+#define LOOPBACK "127.0.0.1"
+
+/* The build generates page_files.h. It has a line PAGE_FILE(NAME, PATH, TYPE, SOURCE) for each
+ * file. */
+#define PAGE_FILE(name, path, type, source)                                                   \
+    __asm__(".pushsection .rodata\n" #name "_start: .incbin \"" source "\"\n" #name "_end:\n" \
+            ".popsection");                                                                   \
+    extern const char name##_start[] __attribute__((visibility("hidden"))),                   \
+        name##_end[] __attribute__((visibility("hidden")));
+#include <page_files.h>
+#undef PAGE_FILE
+
+static const struct page_file files[] = {
+#define PAGE_FILE(name, path, type, source) {path, type, name##_start, name##_end},
+#include <page_files.h>
+};
+
+const struct page_file *page_find(const char *path)
+{
+    for (size_t i = 0; i < ARRAY_LEN(files); i++)
+        if (strcmp(files[i].path, path) == 0)
+            return &files[i];
+    return NULL;
+}
+
+/* Returns 0 if no port is noted. */
+static uint16_t noted_port(const char *state_dir)
+{
+    char ignored[NODE_WHY_MAX];
+    json_t *note;
+    if (json_file_load(state_dir, PORT_FILE, &note, ignored) < 0)
+        return 0;
+    uint16_t port = (uint16_t)json_number_or(note, "port", 0);
+    json_decref(note);
+    return port;
+}
+
+static void format_url(char url[PAGE_URL_BYTES], uint16_t port)
+{
+    snprintf(url, PAGE_URL_BYTES, "http://" LOOPBACK ":%u/", port);
+}
+
+static int listen_on(uint16_t port)
+{
+    char address[ADDRESS_MAX_BYTES];
+    snprintf(address, sizeof address, LOOPBACK ":%u", port);
+    return uring_listen_socket(address);
+}
+
+int page_listen(const char *state_dir, char ret_url[PAGE_URL_BYTES], struct why *why)
+{
+    struct sockaddr_in bound = {0};
+    socklen_t len = sizeof bound;
+    uint16_t noted = noted_port(state_dir);
+    int fd = listen_on(noted);
+    if (fd < 0 && noted)
+        fd = listen_on(0);
+    if (fd < 0)
+        return because(why, "cannot listen on " LOOPBACK ": %s", error_text_listen(fd));
+    int err = getsockname(fd, (struct sockaddr *)&bound, &len) < 0
+                  ? because(why, "cannot find the port of a socket: %s", strerror(errno))
+                  : 0;
+    uint16_t port = ntohs(bound.sin_port);
+    if (!err && port != noted) {
+        json_t *note = json_pack("{si}", "port", port);
+        err = json_file_save(state_dir, PORT_FILE, note, why->text);
+        json_decref(note);
+    }
+    if (err) {
+        close(fd);
+        return -1;
+    }
+    format_url(ret_url, port);
+    return fd;
+}
+
+bool page_of_sibling(const char *state_dir, const char *name, char ret_url[PAGE_URL_BYTES])
+{
+    char dir[PATH_MAX + 2 * NAME_MAX_BYTES];
+    snprintf(dir, sizeof dir, "%.*s/../%.63s", PATH_MAX, state_dir, name);
+    uint16_t port = noted_port(dir);
+    if (port)
+        format_url(ret_url, port);
+    return port != 0;
+}

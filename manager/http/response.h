@@ -1,0 +1,14 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Turns the response of a request into HTTP. */
+#ifndef QBD_MANAGER_HTTP_RESPONSE_H
+#define QBD_MANAGER_HTTP_RESPONSE_H
+
+#include <microhttpd.h>
+
+#include "manager/http/request.h"
+
+/* Queues r->file if it is set, and otherwise r->api.response. */
+enum MHD_Result http_response_send(struct MHD_Connection *connection, const struct http_site *site,
+                                   const struct http_request *r);
+
+#endif

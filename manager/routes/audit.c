@@ -1,0 +1,258 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Records each order in the event log. api_reply() passes every reply through this file, so no
+ * handler can forget it. A route without an entry in `wordings` is recorded by its path. */
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/units.h"
+#include "manager/history/events.h"
+#include "manager/routes/routes.h"
+
+/* A placeholder in braces stands for:
+ *   subject   the name that the path's volume or disk had, or else the path's first argument
+ *   second    the path's second argument
+ *   address   the caller's network address
+ *   origin    the snapshot from which a volume is cloned
+ *   body      all members of the body; never use it for a body that can contain a secret
+ *   KEY       that member of the body, or else of the reply
+ * A part in square brackets is left out if one of its placeholders has no value. */
+static const struct wording {
+    const char *method, *path, *code, *text;
+} wordings[] = {
+    {"POST", "/v1/catalog", "catalog_created", "created the catalog"},
+    {"PATCH", "/v1/settings", "settings_changed", "changed the settings: {body}"},
+    {"POST", "/v1/upgrade", "level_raised", "raised the format level[ to {level}]"},
+    {"POST", "/v1/volumes", "volume_created",
+     "created volume {name}[ of {size_bytes}][ as a clone of {origin}]"},
+    {"PATCH", "/v1/volumes/{}", "volume_changed", "changed volume {subject}: {body}"},
+    {"DELETE", "/v1/volumes/{}", "volume_deleted", "deleted volume {subject}"},
+    {"POST", "/v1/volumes/{}/move", "move_ordered",
+     "ordered a move of volume {subject} from disk {from}[ to {to}]"},
+    {"DELETE", "/v1/volumes/{}/move", "move_canceled", "canceled the move of volume {subject}"},
+    {"POST", "/v1/volumes/{}/attachment", "volume_attached",
+     "attached volume {subject}[ to host {attached_to}]"},
+    {"DELETE", "/v1/volumes/{}/attachment", "volume_detached", "detached volume {subject}"},
+    {"POST", "/v1/volumes/{}/flatten", "flatten_ordered", "began to flatten volume {subject}"},
+    {"DELETE", "/v1/volumes/{}/flatten", "flatten_canceled",
+     "canceled the flattening of volume {subject}"},
+    {"POST", "/v1/volumes/{}/rollback", "rollback_ordered",
+     "began to roll volume {subject} back to its snapshot {snapshot}"},
+    {"POST", "/v1/volumes/{}/snapshots", "snapshot_created", "took snapshot {subject}@{name}"},
+    {"DELETE", "/v1/volumes/{}/snapshots/{}", "snapshot_deleted",
+     "deleted snapshot {subject}@{second}"},
+    {"PUT", "/v1/volumes/{}/schedule", "schedule_set",
+     "set the schedule of volume {subject}: every {every}, keep {keep}[, backups in {target}]"},
+    {"DELETE", "/v1/volumes/{}/schedule", "schedule_deleted",
+     "deleted the schedule of volume {subject}"},
+    {"DELETE", "/v1/disks/{}", "disk_removed", "removed disk {subject}"},
+    {"POST", "/v1/disks/{}/drain", "drain_ordered", "began to drain disk {subject}"},
+    {"DELETE", "/v1/disks/{}/drain", "drain_canceled", "canceled the drain of disk {subject}"},
+    {"POST", "/v1/disks/{}/lost", "rebuild_ordered", "marked disk {subject} as lost"},
+    {"DELETE", "/v1/disks/{}/lost", "rebuild_canceled", "marked disk {subject} as not lost"},
+    {"PATCH", "/v1/hosts/{}", "host_changed", "changed host {subject}: {body}"},
+    {"DELETE", "/v1/hosts/{}", "host_removed", "removed host {subject}"},
+    {"POST", "/v1/backup-jobs", "backup_job_started", "started backup job {id}: {action}"},
+    {"DELETE", "/v1/backup-jobs/{}", "backup_job_canceled", "canceled backup job {subject}"},
+    {"DELETE", "/v1/orphans/{}", "orphan_deleted", "deleted the orphan {subject}"},
+    {"POST", "/v1/tokens", "token_created", "created a token[ with the id {id}][ for a {role}]"},
+    {"DELETE", "/v1/tokens/{}", "token_revoked", "revoked the token {subject}"},
+    {"POST", "/v1/join", "host_joined", "host {host} has joined the cluster from {address}"},
+    {"POST", "/v1/certificate", "certificate_renewed", "renewed its certificate"},
+    {"POST", "/v1/session", "login", "logged in from {address}"},
+    {"POST", "/v1/users", "user_added", "added the user {name} with the role {role}"},
+    {"PATCH", "/v1/users/{}", "password_changed", "set the password of the user {subject}"},
+    {"DELETE", "/v1/users/{}", "user_deleted", "deleted the user {subject}"},
+};
+
+/* ---- messages ---- */
+
+struct message {
+    char text[EVENT_MESSAGE_BYTES];
+    size_t len;
+};
+
+PRINTF_LIKE(2, 3) static void put(struct message *to, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    vsnprintf(to->text + to->len, sizeof to->text - to->len, format, args);
+    va_end(args);
+    to->len = strlen(to->text);
+}
+
+static void put_value(struct message *to, const char *key, const json_t *value)
+{
+    if (json_is_string(value)) {
+        put(to, "%s", json_string_value(value));
+    } else if (json_is_boolean(value)) {
+        put(to, "%s", json_is_true(value) ? "on" : "off");
+    } else if (json_is_integer(value) && strstr(key, "_bytes")) {
+        put(to, "%s", size_text((uint64_t)json_integer_value(value)).s);
+    } else if (value && !json_is_null(value)) {
+        char *text = json_dumps(value, JSON_COMPACT | JSON_ENCODE_ANY);
+        put(to, "%s", text ? text : "");
+        free(text);
+    }
+}
+
+static void put_members(struct message *to, json_t *object)
+{
+    const char *key, *separator = "";
+    json_t *value;
+    json_object_foreach(object, key, value) {
+        const char *unit = strstr(key, "_bytes");
+        put(to, "%s%.*s ", separator, (int)(unit ? (size_t)(unit - key) : strlen(key)), key);
+        size_t len = to->len;
+        put_value(to, key, value);
+        put(to, "%s", to->len == len ? "none" : "");
+        separator = ", ";
+    }
+}
+
+static void put_origin(struct message *to, const struct api_request *rq)
+{
+    const json_t *from = json_object_get(rq->body, "from");
+    const struct tracked *t =
+        hash_get(&rq->manager->term.groups, group_key_parse(field_text(from, "volume_id")));
+    if (t)
+        put(to, "%s@%s", group_name(t), field_text(from, "snapshot"));
+}
+
+static void put_placeholder(struct message *to, const struct api_request *rq, const char *key)
+{
+    const json_t *member = json_object_get(rq->body, key);
+    if (strcmp(key, "subject") == 0)
+        put(to, "%s", rq->subject);
+    else if (strcmp(key, "second") == 0)
+        put(to, "%s",
+            *field_text(rq->response.json, "name") ? field_text(rq->response.json, "name")
+                                                   : rq->second_argument);
+    else if (strcmp(key, "address") == 0)
+        put(to, "%s", rq->address);
+    else if (strcmp(key, "origin") == 0)
+        put_origin(to, rq);
+    else if (strcmp(key, "body") == 0)
+        put_members(to, rq->body);
+    else
+        put_value(to, key, member ? member : json_object_get(rq->response.json, key));
+}
+
+static void put_wording(struct message *to, const struct api_request *rq, const char *text)
+{
+    size_t part_start = 0;
+    bool part_is_complete = true;
+    for (const char *p = text; *p; p++) {
+        if (*p == '[') {
+            part_start = to->len;
+            part_is_complete = true;
+        } else if (*p == ']') {
+            to->len = part_is_complete ? to->len : part_start;
+            to->text[to->len] = '\0';
+        } else if (*p == '{') {
+            char key[NAME_MAX_BYTES];
+            size_t len = to->len, key_len = strcspn(p + 1, "}");
+            snprintf(key, sizeof key, "%.*s", (int)key_len, p + 1);
+            put_placeholder(to, rq, key);
+            part_is_complete &= to->len > len;
+            p += key_len + 1;
+        } else {
+            put(to, "%c", *p);
+        }
+    }
+}
+
+/* ---- events ---- */
+
+static bool is_below(const struct api_request *rq, const char *prefix)
+{
+    return strncmp(rq->route->path, prefix, strlen(prefix)) == 0;
+}
+
+void audit_begin(struct api_request *rq)
+{
+    struct manager *m = rq->manager;
+    struct uuid identity;
+    const struct tracked *t = is_below(rq, "/v1/volumes/")
+                                  ? hash_get(&m->term.groups, group_key_parse(rq->argument))
+                                  : NULL;
+    const struct inventory_node *disk =
+        is_below(rq, "/v1/disks/") && uuid_parse(rq->argument, &identity) == 0
+            ? inventory_find_node(m->inventory, &identity)
+            : NULL;
+    TEXT_SET(rq->subject, t ? group_name(t) : disk ? disk->node.name : rq->argument);
+}
+
+static bool is_order(const struct api_request *rq)
+{
+    unsigned status = rq->response.status;
+    return rq->route && strcmp(rq->method, "GET") != 0 && (status / 100 == 2 || status == 504) &&
+           !rq->without_event && !field_flag(rq->body, "dry_run");
+}
+
+/* A caller without a name is on the manager's unix socket, or is a host that joins. */
+static const char *host_of(const struct api_request *rq)
+{
+    if (rq->host)
+        return rq->host;
+    return rq->role == API_ANONYMOUS ? field_text(rq->body, "host") : rq->manager->self.host;
+}
+
+static void record(const struct api_request *rq)
+{
+    struct manager *m = rq->manager;
+    const struct wording *w = wordings, *end = wordings + ARRAY_LEN(wordings);
+    struct message message = {0};
+    bool in_doubt = rq->response.status == 504;
+    while (w < end && (strcmp(w->method, rq->method) != 0 || strcmp(w->path, rq->route->path) != 0))
+        w++;
+    put(&message, "%s", in_doubt ? "the outcome of this order is unknown: " : "");
+    if (w < end)
+        put_wording(&message, rq, w->text);
+    else
+        put(&message, "sent %s %s", rq->method, rq->path);
+    if (request_has_flag(rq, "force") || field_flag(rq->body, "force"))
+        put(&message, " by force");
+    const char *id = rq->argument[0] ? rq->argument : field_text(rq->response.json, "id");
+    events_add(m->reactor, m->term.catalog,
+               &(struct event){.severity = in_doubt ? "warning" : "info",
+                               .code = w < end ? w->code : "order",
+                               .message = message.text,
+                               .user = rq->user_name[0] ? rq->user_name : NULL,
+                               .host = rq->user_name[0] ? NULL : host_of(rq),
+                               .volume_id = is_below(rq, "/v1/volumes") ? group_key_parse(id) : 0});
+}
+
+/* ---- replies ---- */
+
+static void release(struct api_request *rq)
+{
+    timer_cancel(rq->manager->reactor, &rq->audit_timer);
+    rq->done(rq);
+}
+
+static void on_durable(void *user, int err)
+{
+    release(user);
+}
+
+/* The order has taken effect, so a catalog that hangs must not keep the caller from knowing it. */
+static void on_overdue(struct timer *timer)
+{
+    struct api_request *rq = container_of(timer, struct api_request, audit_timer);
+    catalog_cancel(rq->manager->term.catalog, rq);
+    release(rq);
+}
+
+void audit_finish(struct api_request *rq)
+{
+    struct manager *m = rq->manager;
+    if (!is_order(rq) || !manager_leads(m)) {
+        rq->done(rq);
+        return;
+    }
+    record(rq);
+    rq->audit_timer = (struct timer){.fn = on_overdue};
+    timer_set(m->reactor, &rq->audit_timer, manager_now(m) + 2 * m->timing.poll_ns);
+    catalog_sync(m->term.catalog, on_durable, rq);
+}

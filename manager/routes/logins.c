@@ -1,0 +1,253 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The routes of users and of their sessions (docs/guide/security.md#logins).
+ *
+ * Hashing a password takes tens of milliseconds, so a handler has its transport do that (see
+ * api_password). The handler then runs a second time, and checks everything again. */
+#include <inttypes.h>
+#include <openssl/crypto.h>
+#include <stdlib.h>
+
+#include "base/util/parse.h"
+#include "base/util/why.h"
+#include "manager/history/events.h"
+#include "manager/login/throttle.h"
+#include "manager/routes/routes.h"
+
+#define USERS_MAX 256u
+#define PASSWORD_MIN_BYTES 8u
+#define PASSWORD_MAX_BYTES 256u
+#define MINUTE_NS (60 * NS_PER_S)
+
+struct logins {
+    struct sessions sessions;
+    /* One address cannot use up the attempts of a name, so it cannot lock a user out. */
+    struct throttle by_address, by_name;
+    /* Without these limits, any client could push all other events out of the log. */
+    struct throttle success_events, failure_events;
+    uint64_t n_unrecorded_failures;
+};
+
+struct logins *logins_new(void)
+{
+    struct logins *l = calloc_must(1, sizeof *l);
+    *l = (struct logins){.by_address = {.burst = 10, .interval_ns = 10 * NS_PER_S},
+                         .by_name = {.burst = 30, .interval_ns = 3 * NS_PER_S},
+                         .success_events = {.burst = 10, .interval_ns = 30 * MINUTE_NS},
+                         .failure_events = {.burst = 5, .interval_ns = 30 * MINUTE_NS}};
+    return l;
+}
+
+void logins_free(struct logins *l)
+{
+    sessions_clear(&l->sessions);
+    free(l);
+}
+
+static bool is_operator(const json_t *user)
+{
+    return strcmp(field_text(user, "role"), "operator") == 0;
+}
+
+void logins_identify(struct api_request *rq)
+{
+    struct manager *m = rq->manager;
+    const json_t *user = sessions_find(&m->logins->sessions, m->reactor, rq->catalog, rq->session);
+    rq->role = !user ? API_ANONYMOUS : is_operator(user) ? API_OPERATOR : API_VIEWER;
+    TEXT_SET(rq->user_name, field_text(user, "key"));
+}
+
+/* Returns true if rq->password.hash is ready. Otherwise it ends this pass of the request. */
+static bool request_hash(struct api_request *rq, const char *password, const char *setting)
+{
+    if (rq->password.hash[0])
+        return true;
+    rq->password.text = password;
+    TEXT_SET(rq->password.setting, setting);
+    api_reply(rq, API_STATUS_NEEDS_HASH, NULL);
+    return false;
+}
+
+/* ---- sessions ---- */
+
+static json_t *describe_session(const struct api_request *rq, const char *name)
+{
+    char cluster[37];
+    return json_pack("{ss ss ss}", "name", name, "role",
+                     is_operator(catalog_get(rq->catalog, USER_KIND, name)) ? "operator" : "viewer",
+                     "cluster", uuid_format(book_cluster(rq->manager->book), cluster));
+}
+
+/* An attempt counts before it is hashed, so that concurrent attempts cannot exceed the limits. */
+static bool admit_attempt(struct api_request *rq, const char *name)
+{
+    struct logins *l = rq->manager->logins;
+    uint64_t now_ns = manager_now(rq->manager);
+    uint64_t wait_ns = max_u64(throttle_wait_ns(&l->by_address, rq->address, now_ns),
+                               throttle_wait_ns(&l->by_name, name, now_ns));
+    if (wait_ns > 0) {
+        api_fail(rq, 429, "too_many_logins",
+                 "too many logins have failed; wait %" PRIu64 " s and try again",
+                 wait_ns / NS_PER_S + 1);
+        return false;
+    }
+    throttle_take(&l->by_address, rq->address, now_ns);
+    throttle_take(&l->by_name, name, now_ns);
+    return true;
+}
+
+/* An unknown name is not recorded, because it may be a password in the wrong field. */
+static void refuse_login(struct api_request *rq, const json_t *user)
+{
+    struct manager *m = rq->manager;
+    struct logins *l = m->logins;
+    struct why text;
+    if (throttle_take(&l->failure_events, "", manager_now(m))) {
+        because(&text, "a login as %s from %s has failed",
+                user ? field_text(user, "key") : "an unknown user", rq->address);
+        if (l->n_unrecorded_failures)
+            why_append(&text, "%" PRIu64 " more have failed since the last such event",
+                       l->n_unrecorded_failures);
+        l->n_unrecorded_failures = 0;
+        events_add(
+            m->reactor, rq->catalog,
+            &(struct event){.severity = "warning", .code = "login_failed", .message = text.text});
+    } else {
+        l->n_unrecorded_failures++;
+    }
+    api_fail(rq, 401, "login_failed", "the name or the password is wrong");
+}
+
+static void accept_login(struct api_request *rq, const char *name)
+{
+    struct manager *m = rq->manager;
+    struct logins *l = m->logins;
+    struct why key;
+    throttle_refund(&l->by_address, rq->address);
+    throttle_refund(&l->by_name, name);
+    if (rq->session)
+        sessions_end(&l->sessions, rq->session);
+    rq->response.sets_session = true;
+    rq->response.session = sessions_begin(&l->sessions, m->reactor, rq->catalog, name);
+    TEXT_SET(rq->user_name, name);
+    because(&key, "%s %s", name, rq->address);
+    rq->without_event = !throttle_take(&l->success_events, key.text, manager_now(m));
+    api_reply(rq, 200, describe_session(rq, name));
+}
+
+void route_log_in(struct api_request *rq)
+{
+    const char *name, *password;
+    if (!request_unpack(rq, "{ss ss}", "name", &name, "password", &password) ||
+        (!rq->password.hash[0] && !admit_attempt(rq, name)))
+        return;
+    const json_t *user = catalog_get(rq->catalog, USER_KIND, name);
+    char expected[sizeof rq->password.hash];
+    TEXT_SET(expected, field_text(user, "hash"));
+    /* An unknown name costs a hash too, so that the time does not reveal which names exist. */
+    if (strlen(password) <= PASSWORD_MAX_BYTES && !request_hash(rq, password, expected))
+        return;
+    if (expected[0] && CRYPTO_memcmp(expected, rq->password.hash, sizeof expected) == 0)
+        accept_login(rq, name);
+    else
+        refuse_login(rq, user);
+}
+
+static bool request_check_session(struct api_request *rq)
+{
+    if (!rq->user_name[0])
+        api_fail(rq, 401, "login_required", "there is no session, or it has ended; log in");
+    return rq->user_name[0];
+}
+
+void route_get_session(struct api_request *rq)
+{
+    if (request_check_session(rq))
+        api_reply(rq, 200, describe_session(rq, rq->user_name));
+}
+
+void route_log_out(struct api_request *rq)
+{
+    if (!request_check_session(rq))
+        return;
+    sessions_end(&rq->manager->logins->sessions, rq->session);
+    rq->response.sets_session = rq->without_event = true;
+    api_reply(rq, 200, json_pack("{ss}", "name", rq->user_name));
+}
+
+/* ---- users ---- */
+
+static json_t *describe_user(const json_t *user)
+{
+    return json_pack("{ss ss so}", "name", field_text(user, "key"), "role",
+                     is_operator(user) ? "operator" : "viewer", "created_at",
+                     time_to_json(field_number(user, "created_s")));
+}
+
+void route_list_users(struct api_request *rq)
+{
+    const char *name;
+    json_t *user, *list = json_array(), *all = catalog_all(rq->catalog, USER_KIND);
+    json_object_foreach(all, name, user)
+        json_array_append_new(list, describe_user(user));
+    api_reply(rq, 200, health_sort(list));
+}
+
+/* Sets the password of a user, and applies `changes`, whose reference it takes. */
+static void store_user(struct api_request *rq, unsigned status, const char *name,
+                       const char *password, json_t *changes)
+{
+    if (strlen(password) < PASSWORD_MIN_BYTES || strlen(password) > PASSWORD_MAX_BYTES) {
+        api_fail(rq, 400, "invalid", "a password must have %u to %u characters", PASSWORD_MIN_BYTES,
+                 PASSWORD_MAX_BYTES);
+    } else if (request_hash(rq, password, "")) {
+        json_object_set_new(changes, "hash", json_string(rq->password.hash));
+        if (request_check_stored(
+                rq, catalog_update(rq->catalog, USER_KIND, name, json_incref(changes))))
+            api_reply_when_durable(rq, status,
+                                   describe_user(catalog_get(rq->catalog, USER_KIND, name)));
+    }
+    json_decref(changes);
+}
+
+void route_add_user(struct api_request *rq)
+{
+    const char *name, *password, *role;
+    if (!request_unpack(rq, "{ss ss ss}", "name", &name, "password", &password, "role", &role) ||
+        !request_check_name(rq, "user", name))
+        return;
+    if (strcmp(role, "operator") != 0 && strcmp(role, "viewer") != 0)
+        api_fail(rq, 400, "invalid", "the role of a user must be operator or viewer");
+    else if (catalog_get(rq->catalog, USER_KIND, name))
+        api_fail(rq, 409, "name_taken",
+                 "the user %s exists; `qbd user password %s` sets another password", name, name);
+    else if (json_object_size(catalog_all(rq->catalog, USER_KIND)) >= USERS_MAX)
+        api_fail(rq, 507, "no_space", "a cluster can have at most %u users; delete one first",
+                 USERS_MAX);
+    else
+        store_user(rq, 201, name, password,
+                   json_pack("{ss sI}", "role", role, "created_s",
+                             (json_int_t)wall_clock_s(rq->manager->reactor)));
+}
+
+static bool request_check_user(struct api_request *rq)
+{
+    if (catalog_get(rq->catalog, USER_KIND, rq->argument))
+        return true;
+    api_fail(rq, 404, "not_found", "there is no user %s; see `qbd user list`", rq->argument);
+    return false;
+}
+
+void route_change_user(struct api_request *rq)
+{
+    const char *password;
+    if (request_check_user(rq) && request_unpack(rq, "{ss}", "password", &password))
+        store_user(rq, 200, rq->argument, password, json_object());
+}
+
+void route_delete_user(struct api_request *rq)
+{
+    if (!request_check_user(rq))
+        return;
+    catalog_delete(rq->catalog, USER_KIND, rq->argument);
+    api_reply_when_durable(rq, 200, json_pack("{ss}", "name", rq->argument));
+}

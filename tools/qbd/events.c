@@ -1,0 +1,83 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd events prints the cluster's event log (docs/guide/events.md). */
+#include <stdlib.h>
+
+#include "tools/manage/output.h"
+
+#define LIMIT_DEFAULT 50u
+#define EVENTS_PER_REQUEST 1000u
+
+static uint64_t parse_limit(struct invocation *in)
+{
+    const char *text = in->option[VERB_LIMIT];
+    char *end;
+    if (!text)
+        return LIMIT_DEFAULT;
+    uint64_t limit = strtoull(text, &end, 10);
+    if (*end || *text < '1' || *text > '9')
+        verb_misused(in, "--limit must be a number of at least 1, not \"%s\"", text);
+    return limit;
+}
+
+/* Returns the id of the selected volume, "" if none is selected, or NULL. */
+static const char *volume_id(struct invocation *in)
+{
+    const char *name = in->argument[0];
+    if (!name)
+        return "";
+    json_t *found = verb_call(in, "GET", NULL, "/v1/volumes?name=%s", verb_name(in, name));
+    if (found && json_array_size(found) == 0)
+        because(&in->why, "there is no volume %s; without a name, qbd events%s shows all events",
+                name, in->cluster.option);
+    return json_text_or(json_array_get(found, 0), "id", NULL);
+}
+
+/* Appends to `all`, with the newest event first. */
+static int fetch(struct invocation *in, const char *id, uint64_t limit, json_t *all)
+{
+    for (size_t n = 0; n < limit; n = json_array_size(all)) {
+        unsigned wanted = (unsigned)min_u64(limit - n, EVENTS_PER_REQUEST);
+        long long before = n ? json_number_or(json_array_get(all, n - 1), "sequence", 0) : 0;
+        json_t *part = verb_call(in, "GET", NULL, "/v1/events?limit=%u&before=%lld&volume_id=%s",
+                                 wanted, before, id);
+        if (!part)
+            return -1;
+        json_array_extend(all, part);
+        if (json_array_size(part) < wanted)
+            break;
+    }
+    return 0;
+}
+
+static int list_events(struct invocation *in)
+{
+    static const struct column columns[] = {
+        {"TIME", "time"}, {"SEVERITY", "severity"}, {"BY", "actor"}, {"EVENT", "message"}, {0}};
+    uint64_t limit = parse_limit(in);
+    const char *id = volume_id(in);
+    json_t *newest_first = json_array(), *rows = json_array();
+    int err = id ? fetch(in, id, limit, newest_first) : -1;
+    for (size_t i = json_array_size(newest_first); i-- > 0;)
+        json_array_append(rows, json_array_get(newest_first, i));
+    if (!err && in->option[VERB_JSON])
+        output_json(rows);
+    else if (!err)
+        output_table(rows, columns);
+    json_decref(newest_first);
+    json_decref(rows);
+    return err;
+}
+
+int command_events(int argc, char **argv)
+{
+    static const struct verb verb = {
+        "events",
+        "[VOLUME]",
+        "Show what has happened to the cluster or to one volume, and who has ordered it",
+        list_events,
+        .options = TAKES(JSON) | TAKES(LIMIT),
+        .details =
+            "The newest event comes last. The column BY names the user or the host that has "
+            "given an order, and has \"-\" for what the cluster has done or noticed itself."};
+    return verb_run(&verb, argc, argv);
+}

@@ -1,0 +1,93 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd user, for the logins of the web page (docs/guide/security.md#logins). */
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "tools/manage/output.h"
+
+#define PASSWORD_DETAILS                                                                        \
+    "On a terminal, the command asks for the password twice. Otherwise it reads one line from " \
+    "standard input. A password has at least 8 characters."
+
+/* Returns one line as a JSON string. Returns NULL at the end of the input, or if it is no UTF-8. */
+static json_t *read_line(const char *prompt)
+{
+    if (isatty(STDIN_FILENO)) {
+        /* It restores the terminal, and reads from it even if the output is redirected. */
+        const char *typed = getpass(prompt);
+        return typed ? json_string(typed) : NULL;
+    }
+    char *line = NULL;
+    size_t size = 0;
+    json_t *text =
+        getline(&line, &size, stdin) > 0 ? json_stringn(line, strcspn(line, "\r\n")) : NULL;
+    free(line);
+    return text;
+}
+
+static json_t *read_password(struct invocation *in)
+{
+    json_t *password = read_line("Password: ");
+    if (!password) {
+        because(&in->why, "expected a password in UTF-8 on standard input; nothing was changed");
+        return NULL;
+    }
+    json_t *again = isatty(STDIN_FILENO) ? read_line("Repeat it: ") : json_incref(password);
+    if (!json_equal(password, again)) {
+        because(&in->why, "the two passwords differ; nothing was changed");
+        json_decref(password);
+        password = NULL;
+    }
+    json_decref(again);
+    return password;
+}
+
+static int add_user(struct invocation *in)
+{
+    const char *name = in->argument[0], *role = in->option[VERB_READ_ONLY] ? "viewer" : "operator";
+    json_t *password = read_password(in);
+    if (!password)
+        return -1;
+    json_t *body = json_pack("{s:s, s:s, s:o}", "name", name, "role", role, "password", password);
+    return output_result(in, verb_call(in, "POST", body, "/v1/users"),
+                         "added the %s %s; qbd status%s shows the address of the web page", role,
+                         name, in->cluster.option);
+}
+
+static int list_users(struct invocation *in)
+{
+    static const struct column columns[] = {
+        {"NAME", "name"}, {"ROLE", "role"}, {"CREATED", "created_at"}, {0}};
+    return output_list(in, "/v1/users", columns);
+}
+
+static int set_password(struct invocation *in)
+{
+    const char *name = in->argument[0];
+    json_t *password = read_password(in);
+    if (!password)
+        return -1;
+    json_t *body = json_pack("{s:o}", "password", password);
+    return output_result(in, verb_call(in, "PATCH", body, "/v1/users/%s", name),
+                         "set the password of %s, and ended the sessions of this user", name);
+}
+
+static int delete_user(struct invocation *in)
+{
+    const char *name = in->argument[0];
+    return output_result(in, verb_call(in, "DELETE", NULL, "/v1/users/%s", name),
+                         "deleted the user %s, and ended the sessions of this user", name);
+}
+
+int command_user(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"add", "NAME", "Add a user who can log in to the web page", add_user,
+         .options = TAKES(JSON) | TAKES(READ_ONLY), .details = PASSWORD_DETAILS},
+        {"list", "", "List the users", list_users, .options = TAKES(JSON)},
+        {"password", "NAME", "Set the password of a user", set_password, .options = TAKES(JSON),
+         .details = PASSWORD_DETAILS},
+        {"delete", "NAME", "Delete a user", delete_user, .options = TAKES(JSON)},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+}
