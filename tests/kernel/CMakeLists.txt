@@ -17,6 +17,7 @@ kernel_test(ext4_tls test_kernel.py --tls)
 kernel_test(attach test_attach.py)
 kernel_test(attach_tls test_attach.py --tls)
 kernel_test(exclusive test_exclusive.py)
+kernel_test(libvirt test_libvirt.py)
 
 # These tests limit the duration of a failover in an emulated guest, which other tests slow down.
 set_tests_properties(kernel/attach kernel/attach_tls PROPERTIES RUN_SERIAL ON)

@@ -7,9 +7,9 @@ machine is the first host of the cluster. The two other hosts run outside it, wi
 """
 import re
 import shlex
-import textwrap
 
 import deb
+from guide import guide
 from hosts import Host, next_token
 from machine import Machine
 from qbdtest import SCALE, main, require, wait_until
@@ -26,15 +26,6 @@ until [ -e /run/stop ]; do
     sleep 0.3
 done
 """
-
-
-def guide(page, heading):
-    """Returns the shell blocks of one section."""
-    with open(f"{deb.SOURCE}/docs/guide/{page}.md") as f:
-        section = re.search(rf"^## {re.escape(heading)}\n(.*?)(?=^## |\Z)", f.read(), re.M | re.S)
-    blocks = section and re.findall(r"^ *```sh\n(.*?)^ *```", section[1], re.M | re.S)
-    require(blocks, f"{page}.md has no section '{heading}' with commands")
-    return [textwrap.dedent(block) for block in blocks]
 
 
 def follow(m, page, heading):

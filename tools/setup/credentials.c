@@ -54,11 +54,12 @@ static void application_close(struct application *a)
 static struct pki_request request_of(const struct application *a)
 {
     const struct host *h = a->host;
+    /* With localhost, a virtual machine can use the front end of any host that it migrates to. */
     struct pki_request r = {
-        .kind = pki_find_kind(h->role), .name = h->name, .host = {a->ip, h->name}};
+        .kind = pki_find_kind(h->role), .name = h->name, .host = {a->ip, "localhost", h->name}};
     /* A name that consists of digits is not a DNS name. */
     if (!host_is(h, "client"))
-        r.n_hosts = h->name[strspn(h->name, "0123456789.")] ? 2 : 1;
+        r.n_hosts = h->name[strspn(h->name, "0123456789.")] ? 3 : 2;
     return r;
 }
 

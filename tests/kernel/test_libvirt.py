@@ -1,0 +1,176 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""Follows docs/guide/virtual-machines.md with two libvirt hypervisors and three storage hosts.
+
+A guest boots from a volume and writes files without end. It migrates live, survives the loss of
+both its front ends, and is fenced. A second copy then boots, and must find every durable file.
+"""
+import ctypes
+import os
+import re
+import sys
+
+HERE = os.path.dirname(os.path.abspath(__file__))
+sys.path.insert(0, os.path.join(HERE, "..", "cluster"))
+
+import disk_image  # noqa: E402
+from guest import skip_without  # noqa: E402
+from guide import guide  # noqa: E402
+from hosts import Host, next_token  # noqa: E402
+from hypervisor import Hypervisor  # noqa: E402
+from qbdtest import SKIPPED, main, require, run, say, wait_until  # noqa: E402
+from vm import Kernel  # noqa: E402
+
+PAGE = "virtual-machines"
+CLONE_NEWNET = 0x40000000
+PAUSED = "paused (I/O error)"
+DOMAIN = """
+<domain type='qemu'>
+  <name>vm1</name>
+  <memory unit='MiB'>192</memory>
+  <os><type arch='x86_64' machine='pc'>hvm</type><boot dev='hd'/></os>
+  <features><acpi/></features>
+  <cpu check='none'><model>Westmere</model><feature policy='require' name='rdrand'/></cpu>
+  <on_reboot>destroy</on_reboot>
+  <devices>
+    {disk}
+    <serial type='file'><source path='/run/shared/console' append='on'/></serial>
+    <channel type='file'>
+      <source path='/run/shared/guest.log' append='on'/>
+      <target type='virtio' name='log'/>
+    </channel>
+    <controller type='usb' model='none'/>
+    <memballoon model='none'/>
+  </devices>
+</domain>
+"""
+
+
+class Guest:
+    """The reports of test_libvirt.sh."""
+
+    def __init__(self, t):
+        self.test = t
+
+    def read(self, name):
+        with open(self.test.path(f"shared/{name}"), errors="replace") as f:
+            return f.read()
+
+    def log(self):
+        log, console = self.read("guest.log"), self.read("console")
+        require(
+            "FAILED" not in log and not re.search("I/O error|panic", console),
+            f"the guest has seen an error:\n{log[-1000:]}\n{console[-3000:]}",
+        )
+        return log
+
+    def files(self, verb):
+        return set(re.findall(rf"{verb} (\w{{32}}) (\w+)\.", self.log()))
+
+    def wait_for_writes(self, when):
+        enough = len(self.files("wrote")) + 10
+        wait_until(f"the guest writes {when}", lambda: len(self.files("wrote")) >= enough, 600, 0.5)
+        say(f"the guest writes {when} ({enough} files)")
+
+
+def state(hypervisor):
+    return hypervisor.sh("virsh domstate --reason vm1")
+
+
+def wait_paused(hypervisor):
+    wait_until("the guest is paused", lambda: state(hypervisor) == PAUSED, 300, 1)
+
+
+def start_cluster(t):
+    """The hosts get a network of their own, in which the guide's port is free."""
+    require(ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0, "cannot create a network namespace")
+    run(["ip", "link", "set", "lo", "up"])
+    hosts = [Host(t, f"host-{i}", f"127.0.1.{i}") for i in (1, 2, 3)]
+    token = next_token(hosts[0].init("--fixed-address"))
+    for host in hosts[1:]:
+        token = next_token(host.join(token, "--fixed-address", host.disk()))
+    hosts[0].qbd("cluster", "set", "require-tls", "on")
+    return hosts
+
+
+def migrate(source, target, guest):
+    (commands,) = guide(PAGE, "Migrate it live")
+    before = len(guest.files("wrote"))
+    source.sh(commands.replace("qemu+ssh://host-2/system", f"'{target.uri}'"))
+    say(f"the guest wrote {len(guest.files('wrote')) - before} files during the migration")
+    require(state(target) == "running (migrated)", f"the guest is {state(target)}")
+    require(not source.sh("virsh list --all --name"), "the first hypervisor still has the guest")
+    guest.wait_for_writes("after the migration")
+
+
+def restart_frontend(host, hypervisor, guest):
+    """Kills the guest's own front end, or the holder that it forwards to."""
+    (resume,) = guide(PAGE, "When a front end restarts")
+    is_own = host.name == hypervisor.name
+    host.kill("*-frontend")
+    if is_own and "reconnect" not in hypervisor.sh("virsh dumpxml vm1"):
+        wait_paused(hypervisor)
+    wait_until("the front end has ended", lambda: not any(host.pids("*-frontend")))
+    host.qbd("cluster", "start")
+    enough = len(guest.files("wrote")) + 10
+
+    def has_resumed():
+        hypervisor.sh(resume)
+        return len(guest.files("wrote")) >= enough
+
+    wait_until("the guest writes again", has_resumed, 300, 1)
+    say(f"the guest has survived the front end of {host.name}")
+
+
+def fence(host, old, new, guest):
+    """The old copy must be unable to write from the moment at which the guide starts a new one."""
+    (commands,) = guide(PAGE, "When a hypervisor fails")
+    exclude, start = commands.split("&&", 1)
+    new.sh(f"{exclude} && qbd snapshot create vm1@fenced")
+    wait_paused(old)
+    old.sh("virsh resume vm1")
+    wait_paused(old)
+    host.qbd("snapshot", "create", "vm1@later")
+    changes = host.json("snapshot", "diff", "vm1@fenced", "vm1@later")
+    require(not changes, f"the fenced guest has written {changes}")
+    new.sh(start)
+    wait_until("the second copy has read all files", lambda: "finished" in guest.log(), 600, 0.5)
+
+
+def check_data(t, hypervisor, guest):
+    wrote = guest.files("wrote")
+    lost = wrote - guest.files("found")
+    require(not lost, f"these files are lost or damaged: {lost}")
+    hypervisor.sh(
+        "virsh destroy vm1; nbdcopy 'nbds://localhost/vm1?tls-certificates=/etc/pki/qemu' copy"
+    )
+    run(["e2fsck", "-fn", f"{t.path('copy')}?offset={disk_image.ROOT_OFFSET}"])
+    say(f"all {len(wrote)} files are intact, and the file system is clean")
+
+
+def scenario(t):
+    kernel = Kernel(os.environ.get("QBD_KERNEL_CACHE", os.path.join(os.getcwd(), "kernel")))
+    disk_image.build(t, t.path("image.qcow2"), kernel, os.path.join(HERE, "test_libvirt.sh"))
+    with open(t.path("vm1.xml"), "w") as f:
+        f.write(DOMAIN.format(disk=guide(PAGE, "Create a guest", "xml")[0]))
+    hosts, guest = start_cluster(t), Guest(t)
+    first, second = (Hypervisor(t, host, hosts) for host in hosts[:2])
+    for hypervisor in first, second:
+        hypervisor.sh(*guide(PAGE, "Prepare each hypervisor"))
+    first.sh("".join(guide(PAGE, "Create a guest")))
+    guest.wait_for_writes("after its boot")
+    migrate(first, second, guest)
+    for host in hosts[:2]:
+        restart_frontend(host, second, guest)
+    fence(hosts[0], second, first, guest)
+    check_data(t, first, guest)
+
+
+skip_without("libvirtd", "virsh", "syslinux", "mformat", "mkfs.ext4", "nbdcopy", "qemu-nbd", "ip")
+if not os.path.exists(disk_image.MBR):
+    print("SKIP: syslinux-common is not installed")
+    sys.exit(SKIPPED)
+if run(["unshare", "--mount", "--net", "--pid", "--fork", "true"], check=False).returncode:
+    print("SKIP: this test needs root, and the permission to create namespaces")
+    sys.exit(SKIPPED)
+main(scenario)
