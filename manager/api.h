@@ -18,7 +18,7 @@
  *                          200 if an equal volume exists, and 409 name_taken if it differs.
  *                          With {from: {volume_id, snapshot}} it is a clone, and needs no size.
  *   PATCH  /v1/volumes/ID  {[name], [size_bytes], [shrink], [replicas], [clients: [text]],
- *                          [read_only]} -> VOLUME
+ *                          [read_only], [iops_limit], [bandwidth_limit_bytes]} -> VOLUME
  *   DELETE /v1/volumes/ID[?force=true][&deferred=true] -> {id, deferred}
  *   GET    /v1/snapshots[?space=true], /v1/volumes/ID/snapshots[?space=true] -> [SNAPSHOT]
  *   POST   /v1/volumes/ID/snapshots {name, [id]} -> 201 SNAPSHOT, or 200 if it has this id already

@@ -5,7 +5,7 @@ add_library(qbd_nbdserver STATIC
   access.c admin.c admission.c orders.c relay.c served.c service.c snapshots.c status.c threads.c
   nbd/name.c nbd/select.c
   nbd/client.c nbd/conn.c nbd/export.c nbd/fairness.c nbd/handshake.c nbd/meta_context.c
-  nbd/reply.c nbd/tls.c nbd/transmit.c
+  nbd/limit.c nbd/limiter.c nbd/reply.c nbd/tls.c nbd/transmit.c
   snapshot/answer.c snapshot/contents.c snapshot/export.c snapshot/reader.c snapshot/resolver.c
   volume/block_lock.c volume/block_status.c volume/members.c volume/read.c volume/replica_link.c
   volume/report.c volume/route.c volume/space.c volume/status.c volume/trace.c volume/volume.c

@@ -190,10 +190,13 @@ static struct served_volume *offer_to_standby(struct service *s, uint64_t group,
                                               struct export_answer *ret)
 {
     struct served_volume *sv = hash_get(&s->by_group, group);
-    /* A rollback admits no client, so moving it to the standby would gain nothing. */
-    if (sv &&
-        (served_is_wanted(sv) || (volume_has_job(sv->volume) &&
-                                  volume_membership(sv->volume)->label.job == LABEL_JOB_ROLLBACK)))
+    /*
+     * A rollback admits no client, so moving it to the standby would gain nothing. A debt would be
+     * forgotten, so that a client could escape the volume's limit by changing front ends.
+     */
+    if (sv && (served_is_wanted(sv) || limiter_has_debt(&sv->limiter) ||
+               (volume_has_job(sv->volume) &&
+                volume_membership(sv->volume)->label.job == LABEL_JOB_ROLLBACK)))
         return sv;
     if (sv && sv->n_orders > 0) {
         export_answer_set(ret, EXPORT_WAIT, "it executes an order of the manager");

@@ -14,6 +14,12 @@
 
 #include "base/util/log.h"
 
+/*
+ * A standby cannot tell a request that waits for the limit at the holder from one that is stalled.
+ * The holder can, and reports the stalls. The standby reports only the waiting beyond this time.
+ */
+#define LIMIT_WAIT_NS (60 * NS_PER_S)
+
 struct nbd_waiters served_waiters(const struct served_volume *sv)
 {
     struct nbd_waiters w = {0};
@@ -27,6 +33,9 @@ void served_report(struct served_volume *sv)
     struct service *s = sv->service;
     const struct export *session = volume_export(sv->volume);
     struct nbd_waiters w = served_waiters(sv);
+    if (w.oldest_ns && limiter_has_limit(&sv->limiter) && !sv->relay.own &&
+        sv->relay.export.attached)
+        w.oldest_ns += LIMIT_WAIT_NS;
     struct volume_clients clients = {
         .export = &sv->relay.export,
         /* Stopping disconnects the clients. They then wait for another front end, which the last
@@ -43,8 +52,16 @@ void served_report(struct served_volume *sv)
 
 /* ---- opening ---- */
 
+/* A standby allows half the burst, so that its requests rarely wait again at the holder. */
+static void follow_limit(struct served_volume *sv)
+{
+    limiter_set(&sv->limiter, volume_membership(sv->volume)->label.limit,
+                sv->relay.own ? LIMITER_BURST_NS : LIMITER_BURST_NS / 2);
+}
+
 static void on_relay_state(void *user, struct relay *r)
 {
+    follow_limit(user);
     admission_review(user);
 }
 
@@ -52,6 +69,7 @@ static void on_state(void *user, struct volume *v)
 {
     struct served_volume *sv = user;
     struct service *s = sv->service;
+    follow_limit(sv);
     /* Report first, so that the status shows this front end when a client's handshake ends. */
     served_report(sv);
     admission_review(sv);
@@ -105,6 +123,9 @@ static int open_session(struct served_volume *sv, const struct membership *hint)
         .on_state = on_relay_state,
         .user = sv,
     };
+    limiter_init(&sv->limiter, s->reactor);
+    volume_export(sv->volume)->limiter = &sv->limiter;
+    follow_limit(sv);
     relay_open(&sv->relay);
     served_report(sv); /* Each link sends the report as soon as it is up. */
     return 0;
@@ -237,7 +258,8 @@ static bool lingers(const struct served_volume *sv, uint64_t now)
 {
     if (volume_membership(sv->volume)->label.state == LABEL_DELETED)
         return false;
-    return now < sv->client_until_ns || (now < sv->order_until_ns && !volume_holder(sv->volume));
+    return now < sv->client_until_ns || limiter_has_debt(&sv->limiter) ||
+           (now < sv->order_until_ns && !volume_holder(sv->volume));
 }
 
 void served_sweep(struct service *s)

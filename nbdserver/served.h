@@ -13,6 +13,7 @@
 #define QBD_NBDSERVER_SERVED_H
 
 #include "base/cluster/lookup.h"
+#include "nbdserver/nbd/limiter.h"
 #include "nbdserver/relay.h"
 #include "nbdserver/service.h"
 #include "nbdserver/snapshot/resolver.h"
@@ -24,6 +25,7 @@ struct served_volume {
     uint64_t group;
     struct volume *volume;
     struct relay relay;
+    struct limiter limiter; /* For all its clients at this front end. */
     /* The reasons to keep it open. */
     struct list admissions;
     uint32_t n_clients; /* The admissions, except those of scouts. */

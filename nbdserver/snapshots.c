@@ -5,7 +5,8 @@
  * Invariants:
  * - Each client's name is resolved anew in its handshake. The connection then keeps that snapshot.
  * - The volume's label judges the client then, and again whenever a lookup finds a later label.
- * - A snapshot is freed when no connection and no request points to it.
+ * - A snapshot is freed when no connection and no request points to it, and its debt is paid.
+ * - The snapshots of a volume share one limiter, which has the volume's limit.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,11 +20,19 @@
 #define LISTED_VOLUMES_MAX 64u
 #define LISTED_SNAPSHOTS_MAX 2048u
 
+struct shared_limiter {
+    struct limiter limiter;
+    uint32_t n_users;
+    /* The label that gave the limit. The snapshots learn of a new label at different times. */
+    struct membership membership;
+};
+
 struct served_snapshot {
     struct list link;
     uint64_t group;
     struct snapshot_export export;
     struct list admissions;
+    struct shared_limiter *shared;
 };
 
 static struct served_snapshot *snapshot_of(struct list *link)
@@ -104,6 +113,31 @@ void snapshots_list(struct admission *a)
 
 /* ---- admitting ---- */
 
+static struct shared_limiter *share_limiter(struct service *s, uint64_t group)
+{
+    list_for_each(n, &s->snapshots) {
+        struct served_snapshot *ss = snapshot_of(n);
+        if (ss->group == group) {
+            ss->shared->n_users++;
+            return ss->shared;
+        }
+    }
+    struct shared_limiter *shared = calloc_must(1, sizeof *shared);
+    limiter_init(&shared->limiter, s->reactor);
+    shared->n_users = 1;
+    return shared;
+}
+
+static void follow_limit(struct served_snapshot *ss)
+{
+    struct shared_limiter *shared = ss->shared;
+    const struct membership *m = snapshot_reader_membership(ss->export.reader);
+    if (membership_is_later(&shared->membership, m))
+        return;
+    shared->membership = *m;
+    limiter_set(&shared->limiter, m->label.limit, LIMITER_BURST_NS);
+}
+
 static struct served_snapshot *open_snapshot(struct service *s, const struct resolver *r,
                                              const struct snapshot_row *row)
 {
@@ -121,6 +155,8 @@ static struct served_snapshot *open_snapshot(struct service *s, const struct res
                                         .fail_after_ns = s->options.fail_after_ns};
     snapshot_export_open(&ss->export, &o, r->group, &r->membership, row);
     ss->group = r->group;
+    ss->shared = share_limiter(s, r->group);
+    ss->export.export.limiter = &ss->shared->limiter;
     list_init(&ss->admissions);
     list_push_back(&s->snapshots, &ss->link);
     return ss;
@@ -142,6 +178,7 @@ void snapshots_admit(struct service *s, struct admission *a, struct export_answe
         return;
     }
     struct served_snapshot *ss = open_snapshot(s, r, row);
+    follow_limit(ss);
     list_remove(&a->link);
     list_push_back(&ss->admissions, &a->link);
     a->client->asked.is_bound = true;
@@ -161,6 +198,7 @@ void snapshots_review(struct service *s)
             snapshots_forget_tables(a); /* Only the handshake needs them. */
             admission_judge_again(s, a->client, label);
         }
+        follow_limit(ss);
         snapshot_export_drop_abandoned(&ss->export);
         snapshot_reader_look_again(ss->export.reader);
     }
@@ -170,8 +208,11 @@ void snapshots_sweep(struct service *s)
 {
     list_for_each_safe(n, &s->snapshots) {
         struct served_snapshot *ss = snapshot_of(n);
-        if (!list_empty(&ss->admissions) || ss->export.export.n_requests > 0)
+        if (!list_empty(&ss->admissions) || ss->export.export.n_requests > 0 ||
+            (!s->stopping && limiter_has_debt(&ss->shared->limiter)))
             continue;
+        if (--ss->shared->n_users == 0)
+            free(ss->shared);
         snapshot_export_close(&ss->export);
         list_remove(&ss->link);
         free(ss);

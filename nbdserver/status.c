@@ -40,17 +40,28 @@ static void set_count(json_t *o, const char *key, uint64_t n)
     json_object_set_new(o, key, json_integer((json_int_t)n));
 }
 
-/* Lists the volume of the group, or else the most recently used volumes. */
+static json_t *describe_volume(const struct served_volume *sv, char *text, size_t cap)
+{
+    json_t *o = json_loadb(text, volume_status(sv->volume, text, cap), 0, NULL);
+    if (limiter_has_limit(&sv->limiter))
+        set_count(o, "throttled_us", limiter_waited_ns(&sv->limiter) / 1000);
+    return o;
+}
+
+/* Lists the volume of the group, or else the most recently used volumes, those with a limit first.
+ */
 static json_t *list_volumes(const struct service *s, uint64_t group)
 {
     size_t cap = group != 0 ? VOLUMES_BYTES : LISTED_VOLUME_BYTES;
     char *text = realloc_must(NULL, cap);
     json_t *list = json_array();
-    for (struct list *n = s->volumes.prev; n != &s->volumes; n = n->prev) {
-        const struct served_volume *sv = container_of(n, struct served_volume, link);
-        if (group != 0 ? sv->group == group : json_array_size(list) < LISTED_MAX)
-            json_array_append_new(list,
-                                  json_loadb(text, volume_status(sv->volume, text, cap), 0, NULL));
+    for (int limited = 1; limited >= 0; limited--) {
+        for (struct list *n = s->volumes.prev; n != &s->volumes; n = n->prev) {
+            const struct served_volume *sv = container_of(n, struct served_volume, link);
+            if (limiter_has_limit(&sv->limiter) == limited &&
+                (group != 0 ? sv->group == group : json_array_size(list) < LISTED_MAX))
+                json_array_append_new(list, describe_volume(sv, text, cap));
+        }
     }
     free(text);
     return list;

@@ -25,7 +25,7 @@ add_library(qbd_tools STATIC
   admin/report.c
   admin/stream.c admin/recovery.c admin/survey.c
   attach/attach.c attach/attachment.c attach/disk_user.c attach/frontends.c attach/netlink.c
-  attach/freeze.c attach/refresh.c qbd/detach.c manage/snapshot.c qbd/snapshot.c
+  attach/freeze.c attach/queue.c attach/refresh.c qbd/detach.c manage/snapshot.c qbd/snapshot.c
   backup/copy.c backup/create.c backup/digest.c backup/export.c backup/lock.c backup/manifest.c
   backup/region.c backup/repo.c backup/restore.c backup/s3_xml.c backup/seal.c backup/survey.c
   backup/target_dir.c backup/target_s3.c backup/task.c qbd/backup.c

@@ -61,7 +61,8 @@ enum nbd_info_type {
     NBD_INFO_NAME = 1,
     NBD_INFO_DESCRIPTION = 2,
     NBD_INFO_BLOCK_SIZE = 3,
-    NBD_INFO_QBD_TOKEN = 0x7162 /* Not in the specification. Only a standby gets it. */
+    NBD_INFO_QBD_TOKEN = 0x7162, /* Not in the specification. Only a standby gets it. */
+    NBD_INFO_QBD_LIMIT = 0x7163  /* Not in the specification. qbd attach asks for it. */
 };
 
 enum nbd_transmission_flag {
@@ -135,6 +136,13 @@ struct NBD_PACKED nbd_info_token {
     uint64_t token;
 };
 static_assert(sizeof(struct nbd_info_token) == 10, "nbd_info_token has no padding");
+
+/* The volume's struct rate_limit. It is sent only if there is a limit. */
+struct NBD_PACKED nbd_info_limit {
+    uint16_t type;
+    uint32_t iops, kib_per_s;
+};
+static_assert(sizeof(struct nbd_info_limit) == 10, "nbd_info_limit has no padding");
 
 /* The size constraints that this server advertises. They are the specification's defaults, so the
  * server need not refuse clients that do not ask for them. */

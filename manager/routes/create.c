@@ -254,6 +254,7 @@ static void inherit(struct creation *c, const struct tracked *origin,
     label->flags = LABEL_CLONE;
     label->base = (struct clone_base){origin->id, row->ref, row->size_blocks};
     TEXT_SET(label->clients, from->clients);
+    label->limit = from->limit;
     if (c->first.size_blocks == 0)
         c->first.size_blocks = row->size_blocks;
     if (c->first.n_voters == 0)

@@ -41,10 +41,16 @@ bool request_check_replicas(struct api_request *rq, json_int_t n)
 
 /* ---- changing ---- */
 
+/* Below these limits, even the smallest queue of a block device would cause timeouts. */
+#define IOPS_LIMIT_MIN 10
+#define IOPS_LIMIT_MAX 1000000000
+#define BANDWIDTH_LIMIT_MIN_BYTES (INT64_C(1) << 20)
+#define BANDWIDTH_LIMIT_MAX_BYTES (INT64_C(1) << 40)
+
 struct alteration {
     struct job job;
     const char *name;
-    json_int_t size_bytes, replicas;
+    json_int_t size_bytes, replicas, iops_limit, bandwidth_limit_bytes;
     int shrink, read_only;
     json_t *clients;
     char client_list[LABEL_CLIENTS_BYTES];
@@ -76,6 +82,10 @@ static int alter(struct change *c, struct membership *m)
         TEXT_SET(m->label.clients, a->client_list);
     if (asks_for(a, "read_only"))
         m->label.flags = (m->label.flags & ~LABEL_READ_ONLY) | (a->read_only ? LABEL_READ_ONLY : 0);
+    if (asks_for(a, "iops_limit"))
+        m->label.limit.iops = (uint32_t)a->iops_limit;
+    if (asks_for(a, "bandwidth_limit_bytes"))
+        m->label.limit.kib_per_s = (uint32_t)(a->bandwidth_limit_bytes >> 10);
     return 0;
 }
 
@@ -142,6 +152,21 @@ static bool join_clients(struct alteration *a)
     return valid;
 }
 
+static bool check_limits(struct alteration *a)
+{
+    json_int_t iops = a->iops_limit, bytes = a->bandwidth_limit_bytes;
+    if (iops != 0 && (iops < IOPS_LIMIT_MIN || iops > IOPS_LIMIT_MAX))
+        job_fail(&a->job, 400, "invalid", "an IOPS limit must be from %d to %d", IOPS_LIMIT_MIN,
+                 IOPS_LIMIT_MAX);
+    else if (bytes != 0 && (bytes < BANDWIDTH_LIMIT_MIN_BYTES ||
+                            bytes > BANDWIDTH_LIMIT_MAX_BYTES || bytes % 1024 != 0))
+        job_fail(&a->job, 400, "invalid",
+                 "a bandwidth limit must be a multiple of 1K, from 1M to 1T bytes per second");
+    else
+        return true;
+    return false;
+}
+
 static bool check_hosts(struct alteration *a)
 {
     const struct tracked *t = a->job.group;
@@ -166,13 +191,14 @@ void route_change_volume(struct api_request *rq)
         return;
     struct alteration *a = job_start(rq, sizeof *a, "change volume %s", group_name(t));
     job_claim(&a->job, t);
-    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?b}", "name", &a->name, "size_bytes",
+    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?b s?I s?I}", "name", &a->name, "size_bytes",
                         &a->size_bytes, "shrink", &a->shrink, "replicas", &a->replicas, "clients",
-                        &a->clients, "read_only", &a->read_only) ||
+                        &a->clients, "read_only", &a->read_only, "iops_limit", &a->iops_limit,
+                        "bandwidth_limit_bytes", &a->bandwidth_limit_bytes) ||
         (a->name && !request_check_name(rq, "volume", a->name)) ||
         (asks_for(a, "size_bytes") && !request_check_size(rq, a->size_bytes)) ||
         (asks_for(a, "replicas") && !request_check_replicas(rq, a->replicas)) ||
-        (a->clients && !join_clients(a)) || !check_hosts(a))
+        (a->clients && !join_clients(a)) || !check_limits(a) || !check_hosts(a))
         return;
     if (a->name)
         reserve_name(a);

@@ -81,6 +81,12 @@ bool nbd_in_transmission(const struct nbd_conn *c)
     return c->export != NULL;
 }
 
+static void stop_waiting(struct nbd_conn *c)
+{
+    list_remove(&c->memory_link);
+    limiter_cancel(&c->limit_waiter);
+}
+
 void nbd_pause(struct nbd_conn *c, enum nbd_pause why)
 {
     struct nbd_server *s = c->server;
@@ -112,7 +118,7 @@ bool nbd_left_long_ago(const struct nbd_conn *c)
  * requests must not undo. Or it may have sent DISC, and then all requests must be executed. Only
  * the end of the stream tells which, so the stream is read now, whatever paused it.
  */
-static void look_for_end(struct nbd_conn *c)
+void nbd_look_for_end(struct nbd_conn *c)
 {
     if (c->state == NBD_DISC_SEEN && conn_has_ended(c->conn)) {
         c->said_disc &= !nbd_left_long_ago(c);
@@ -123,14 +129,18 @@ static void look_for_end(struct nbd_conn *c)
     if (c->parting || !nbd_in_transmission(c) || c->state >= NBD_DISC_SEEN ||
         !conn_has_ended(c->conn))
         return;
+    /* L4: hanging up must not be a way around the limit, unless requests must be abandoned. */
+    if (c->limit_waiter.limiter && c->in_flight == 0)
+        return;
     c->parting = true;
     if (c->state == NBD_ADMISSION) {
-        list_remove(&c->memory_link);
+        stop_waiting(c);
         if (!nbd_admit(c)) {
             nbd_wait_for_memory(c);
             return;
         }
     }
+    nbd_resume(c, NBD_PAUSE_LIMIT);
     nbd_resume(c, NBD_PAUSE_MEMORY);
     nbd_resume(c, NBD_PAUSE_IN_FLIGHT);
     nbd_resume(c, NBD_PAUSE_IN_DOUBT);
@@ -189,7 +199,7 @@ void nbd_resume(struct nbd_conn *c, enum nbd_pause why)
     c->paused &= ~(uint32_t)why;
     if (c->paused != 0 || c->state == NBD_CLOSED)
         return;
-    look_for_end(c);
+    nbd_look_for_end(c);
     bool doubt = is_in_doubt(c);
     if (!doubt || c->relayed) {
         conn_recv_pause(c->conn, false);
@@ -218,7 +228,7 @@ static void on_look_timer(struct timer *t)
     list_for_each_safe(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (c->paused) {
-            look_for_end(c);
+            nbd_look_for_end(c);
             look_for_life(c);
         }
         again |= c->paused != 0;
@@ -361,13 +371,19 @@ static void on_stall_timer(struct timer *t)
         timer_set(s->reactor, &s->stall_timer, now + NBD_STALL_CHECK_NS);
 }
 
+/* A request that waits for the volume's limit is not stalled, so it does not count here. */
+static bool waits_for_memory(const struct nbd_conn *c)
+{
+    return c->state == NBD_ADMISSION && !c->limit_waiter.limiter;
+}
+
 static uint64_t waiting_since(const struct nbd_conn *c)
 {
     if (c->state == NBD_ATTACHING)
         return c->go.since_ns;
     if (!list_empty(&c->requests))
         return container_of(c->requests.next, struct nbd_request, link)->submitted_ns;
-    return c->state == NBD_ADMISSION ? c->header_ns : 0;
+    return waits_for_memory(c) ? c->header_ns : 0;
 }
 
 void nbd_client_count(const struct export_client *client, struct nbd_waiters *sum)
@@ -377,7 +393,7 @@ void nbd_client_count(const struct export_client *client, struct nbd_waiters *su
         return;
     uint64_t since = waiting_since(c);
     sum->n_connected += !client->asked.standby;
-    sum->waits_for_memory |= c->state == NBD_ADMISSION;
+    sum->waits_for_memory |= waits_for_memory(c);
     if (since != 0 && (sum->oldest_ns == 0 || since < sum->oldest_ns))
         sum->oldest_ns = since;
 }
@@ -416,7 +432,7 @@ static void let_go_of_requests(struct nbd_conn *c)
 static void detach(struct nbd_conn *c)
 {
     timer_cancel(c->server->reactor, &c->timer);
-    list_remove(&c->memory_link);
+    stop_waiting(c);
     let_go_of_requests(c);
     c->state = NBD_CLOSED;
     count_unsent(c);
@@ -460,7 +476,7 @@ void nbd_finish(struct nbd_conn *c)
     if (c->state == NBD_CLOSED || c->state == NBD_FINISHING)
         return;
     assert(c->in_flight == 0);
-    list_remove(&c->memory_link);
+    stop_waiting(c);
     c->state = NBD_FINISHING;
     nbd_pause(c, NBD_PAUSE_END);
     conn_finish(c->conn);
@@ -481,7 +497,7 @@ void nbd_end_when_idle(struct nbd_conn *c)
         return;
     }
     nbd_pause(c, NBD_PAUSE_END);
-    list_remove(&c->memory_link);
+    stop_waiting(c);
     c->state = NBD_DISC_SEEN;
 }
 
@@ -521,7 +537,7 @@ static size_t on_data(struct conn *conn, const uint8_t *data, size_t len)
     struct nbd_conn *c = conn->user;
     size_t used = 0;
     if (is_stale(c->server))
-        look_for_end(c);
+        nbd_look_for_end(c);
     while (c->state != NBD_CLOSED && c->paused == 0) {
         size_t n = nbd_in_transmission(c) ? nbd_transmit_data(c, data + used, len - used)
                                           : nbd_handshake_data(c, data + used, len - used);
@@ -539,7 +555,7 @@ static void on_filled(struct conn *conn)
     if (c->state != NBD_PAYLOAD)
         return;
     if (is_stale(c->server))
-        look_for_end(c);
+        nbd_look_for_end(c);
     nbd_payload_filled(c);
 }
 

@@ -9,6 +9,7 @@
  * - tls.c: TLS requirements and access control.
  * - transmit.c: request checks, admission, payloads and submission to the export.
  * - fairness.c: each connection's share of an export.
+ * - limit.c: the volume's limits on IOPS and bandwidth.
  * - reply.c: replies.
  *
  * Invariants:
@@ -24,6 +25,7 @@
 #include "base/util/log.h"
 #include "nbdserver/nbd/conn.h"
 #include "base/proto/nbd.h"
+#include "nbdserver/nbd/limiter.h"
 
 enum nbd_state {
     NBD_CLIENT_FLAGS, /* The greeting was sent. */
@@ -32,7 +34,7 @@ enum nbd_state {
     NBD_OPTION_SKIP,  /* An option's data is being skipped. Its reply is known. */
     NBD_ATTACHING,    /* An option waits for the directory. */
     NBD_REQUEST,      /* Transmission: a request header comes next. */
-    NBD_ADMISSION,    /* A request waits for memory. */
+    NBD_ADMISSION,    /* A request waits for the volume's limit, or for memory. */
     NBD_PAYLOAD,      /* A WRITE's payload is being received. */
     NBD_DRAIN,        /* A refused request's payload is being discarded. Its reply is known. */
     NBD_DISC_SEEN,    /* After DISC or a shutdown: answer the requests in flight, then close. */
@@ -48,6 +50,7 @@ enum nbd_pause {
     NBD_PAUSE_ATTACHING = 8, /* The client sent data although an option is unanswered. */
     NBD_PAUSE_END = 16,      /* No more input is wanted. */
     NBD_PAUSE_IN_DOUBT = 32, /* The client may have abandoned the connection during a pause. */
+    NBD_PAUSE_LIMIT = 64,    /* A request waits for the volume's limit. */
 };
 
 /* Reading resumes below this many unsent bytes, which keep any link busy in the meantime. */
@@ -126,7 +129,7 @@ struct nbd_queries {
 /* A parsed option that needs the directory. */
 struct nbd_go {
     uint32_t option;
-    bool want_name, want_description, want_block_size, want_token;
+    bool want_name, want_description, want_block_size, want_token, want_limit;
     struct nbd_queries queries;
     struct export *export;
     uint64_t deadline_ns; /* The end of the wait for the export. */
@@ -202,6 +205,10 @@ struct nbd_conn {
     uint32_t drain_left;
     uint32_t drain_error;
     const char *drain_why;
+    /* the volume's limit */
+    struct limiter_waiter limit_waiter;
+    uint64_t confirmed_ns; /* The time when a standby last confirmed that its client is alive. */
+    bool pauses_after_request; /* The reply to the current request must show a live client. */
     /* the stall check */
     uint64_t stall_mark, stall_since_ns;
 };
@@ -249,6 +256,8 @@ void nbd_end_when_idle(struct nbd_conn *c);
  * be alive more than NBD_STALE_NS ago.
  */
 bool nbd_left_long_ago(const struct nbd_conn *c);
+/* Checks whether the client has hung up, and then reads its input regardless of any pause. */
+void nbd_look_for_end(struct nbd_conn *c);
 void nbd_pause(struct nbd_conn *c, enum nbd_pause why);
 void nbd_resume(struct nbd_conn *c, enum nbd_pause why);
 void nbd_ask_standby(struct nbd_conn *c); /* Asks a standby whether its client is alive. */
@@ -305,6 +314,15 @@ bool nbd_admit(struct nbd_conn *c);
 void nbd_share_take(struct nbd_conn *c, const struct nbd_header *h);
 void nbd_share_give(struct nbd_conn *c, const struct nbd_header *h);
 void nbd_share_go_on(struct nbd_conn *c);
+
+/* ---- nbdserver/nbd/limit.c ---- */
+/*
+ * Returns true if the request in c->header may pass the volume's limit now. Otherwise it pauses the
+ * connection, and admits the request later.
+ */
+bool nbd_limit_admits(struct nbd_conn *c);
+/* Counts a request that is executed without waiting for the limit. */
+void nbd_limit_charge(struct nbd_conn *c, const struct nbd_header *h);
 
 /* ---- nbdserver/nbd/reply.c ---- */
 /* Sends the reply for the result in r->x.error. For BLOCK_STATUS, it is that of one context. */

@@ -139,6 +139,8 @@ struct export
      */
     bool stands_by;
     void (*submit)(struct export * x, struct export_request * r);
+    /* Optional. The NBD server applies it to the clients. Several exports may share it. */
+    struct limiter *limiter;
     /* The NBD server maintains the next six fields. */
     uint32_t n_requests;    /* The requests that point to this export. */
     uint32_t n_busy;        /* The number of connections that are busy with this export. */

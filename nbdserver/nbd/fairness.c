@@ -62,13 +62,30 @@ static void count_busy(struct nbd_server *s, uint64_t now)
 }
 
 /*
+ * The requests that a standby has forwarded keep their memory while they wait for the volume's
+ * limit at the holder. So a connection gets only the load that the limit passes in a tenth of a
+ * second.
+ */
+static uint32_t limited_share(const struct nbd_conn *c, uint32_t share)
+{
+    const struct limiter *t = nbd_volume_of(c->export)->limiter;
+    if (!t || !c->export->stands_by)
+        return share;
+    if (t->limit.iops)
+        share = (uint32_t)min_u64(share, t->limit.iops / 10);
+    if (t->limit.kib_per_s)
+        share = (uint32_t)min_u64(share, t->limit.kib_per_s / 10 / (UNIT_BYTES >> 10));
+    return share;
+}
+
+/*
  * Returns true if the connection may submit a request, with this many eighths of its share and of
  * its request limit kept in reserve.
  */
 static bool has_share(const struct nbd_conn *c, uint32_t eighths)
 {
     uint32_t most = c->server->in_flight_max, n = nbd_volume_of(c->export)->n_busy,
-             share = n > 1 ? SHARED_LOAD / n : ALONE_LOAD;
+             share = limited_share(c, n > 1 ? SHARED_LOAD / n : ALONE_LOAD);
     if (share < SHARE_MIN)
         share = SHARE_MIN;
     return c->in_flight == 0 ||

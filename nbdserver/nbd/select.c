@@ -98,6 +98,13 @@ static void send_infos(struct nbd_conn *c)
                                    .token = htobe64(c->client.token)};
         option_reply(c, go->option, NBD_REP_INFO, &t, sizeof t);
     }
+    const struct limiter *limiter = nbd_volume_of(go->export)->limiter;
+    if (go->want_limit && limiter_has_limit(limiter)) {
+        struct nbd_info_limit l = {.type = htobe16(NBD_INFO_QBD_LIMIT),
+                                   .iops = htobe32(limiter->limit.iops),
+                                   .kib_per_s = htobe32(limiter->limit.kib_per_s)};
+        option_reply(c, go->option, NBD_REP_INFO, &l, sizeof l);
+    }
     option_ack(c, go->option);
 }
 
@@ -282,6 +289,7 @@ void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
         go.want_description |= type == NBD_INFO_DESCRIPTION;
         go.want_block_size |= type == NBD_INFO_BLOCK_SIZE;
         go.want_token |= type == NBD_INFO_QBD_TOKEN;
+        go.want_limit |= type == NBD_INFO_QBD_LIMIT;
     }
     go_start(c, &go, name);
 }

@@ -155,6 +155,9 @@ static bool next_context(struct nbd_request *r)
 static void on_done(struct export_request *x)
 {
     struct nbd_request *r = container_of(x, struct nbd_request, x);
+    /* If the client has hung up, this reply causes a reset, which would hide an unread DISC. */
+    if (r->conn && r->conn->limit_waiter.limiter)
+        nbd_look_for_end(r->conn);
     if (r->conn && !x->error && !nbd_is_last_context(&r->header) && next_context(r))
         return;
     struct nbd_conn *c = r->conn;
@@ -186,6 +189,11 @@ static void submit(struct nbd_conn *c, struct nbd_request *r)
     r->submitted_ns = io_iteration_now(c->server->reactor);
     list_push_back(&c->requests, &r->link);
     nbd_share_take(c, &r->header);
+    if (c->pauses_after_request && !c->parting) { /* L2 in docs/internals/throttling.md */
+        nbd_pause(c, NBD_PAUSE_IN_DOUBT);
+        c->alive_ns = c->asked_ns = 0;
+    }
+    c->pauses_after_request = false;
     pass_to_export(c, r);
 }
 
@@ -223,6 +231,8 @@ static void on_disc(struct nbd_conn *c)
         nbd_close(c);
         return;
     }
+    list_for_each(n, &c->parted) /* L4 in docs/internals/throttling.md */
+        nbd_limit_charge(c, &container_of(n, struct nbd_request, link)->header);
     submit_parted(c);
     if (c->state == NBD_CLOSED)
         return;
@@ -450,6 +460,7 @@ static void on_doubted(struct nbd_conn *c, const struct nbd_header *h)
         nbd_ask_standby(c);
     } else {
         c->doubted_ns = 0;
+        c->confirmed_ns = io_iteration_now(c->server->reactor);
         nbd_reply_empty(c, h);
         submit_parted(c);
     }
@@ -483,7 +494,7 @@ static void on_request(struct nbd_conn *c, const struct nbd_header *h)
     c->header = *h;
     c->header_ns = io_iteration_now(c->server->reactor);
     c->state = NBD_ADMISSION;
-    if (!nbd_admit(c))
+    if (nbd_limit_admits(c) && !nbd_admit(c))
         nbd_wait_for_memory(c);
 }
 

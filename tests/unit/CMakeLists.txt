@@ -50,11 +50,11 @@ unit_tests(replica rebuild USES qbd_nbdserver qbd_replica qbd_sim)
 unit_tests(nbdserver block_lock USES qbd_nbdserver)
 unit_tests(nbdserver nbd_* USES nbd_harness)
 unit_tests(nbdserver volume* USES volume_harness PkgConfig::JANSSON)
-unit_tests(nbdserver admission snapshot_exports USES fronts PkgConfig::JANSSON)
+unit_tests(nbdserver admission snapshot_exports limiter USES fronts PkgConfig::JANSSON)
 unit_tests(nbdserver service threads relay
   USES volume_harness nbd_harness PkgConfig::JANSSON)
 
-unit_tests(tools backup bench* histogram client disk_user freeze USES qbd_tools)
+unit_tests(tools backup bench* histogram client disk_user freeze queue USES qbd_tools)
 set_tests_properties(unit/tools/test_freeze PROPERTIES SKIP_RETURN_CODE 77)
 
 unit_tests(manager collector USES qbd_inventory qbd_sim)

@@ -155,6 +155,7 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 #define NBD_REP_INFO 3u
 #define NBD_INFO_EXPORT 0u
 #define NBD_INFO_DESCRIPTION 2u
+#define NBD_INFO_QBD_LIMIT 0x7163u
 #define NBD_REP_ERROR 0x80000000u
 #define NBD_REP_ERR_TLS_REQD (NBD_REP_ERROR + 5)
 /*
@@ -167,6 +168,11 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 struct nbd_reply {
     uint64_t magic;
     uint32_t option, type, len;
+} __attribute__((packed));
+
+struct nbd_info_limit {
+    uint16_t type;
+    uint32_t iops, kib_per_s;
 } __attribute__((packed));
 
 struct nbd_info_export {
@@ -190,6 +196,7 @@ static int send_option(struct stream *s, uint32_t option, const void *data, uint
 static void take_info(const char *text, uint32_t len, struct nbd_export *ret)
 {
     struct nbd_info_export x;
+    struct nbd_info_limit l;
     uint16_t type = 0;
     if (len >= sizeof type)
         memcpy(&type, text, sizeof type);
@@ -199,6 +206,9 @@ static void take_info(const char *text, uint32_t len, struct nbd_export *ret)
         memcpy(&x, text, sizeof x);
         ret->size_bytes = be64toh(x.size_bytes);
         ret->flags = be16toh(x.flags);
+    } else if (be16toh(type) == NBD_INFO_QBD_LIMIT && len == sizeof l) {
+        memcpy(&l, text, sizeof l);
+        ret->limit = (struct rate_limit){be32toh(l.iops), be32toh(l.kib_per_s)};
     }
 }
 
@@ -270,12 +280,12 @@ static int nbd_go(struct stream *s, uint32_t option, const char *volume, uint64_
     char name[NBD_EXPORT_BYTES + sizeof NBD_HOLDER];
     uint32_t name_len = (uint32_t)snprintf(name, sizeof name, "%s" NBD_HOLDER, volume),
              be_name_len = htobe32(name_len);
-    uint8_t go[4 + sizeof name + 4], *p = go;
+    uint16_t infos[] = {htobe16(2), htobe16(NBD_INFO_DESCRIPTION), htobe16(NBD_INFO_QBD_LIMIT)};
+    uint8_t go[4 + sizeof name + sizeof infos], *p = go;
     struct nbd_export told = {0};
     p = mempcpy(p, &be_name_len, 4);
     p = mempcpy(p, name, name_len);
-    /* Make one information request, for the description. */
-    p = mempcpy(p, (uint8_t[]){0, 1, 0, NBD_INFO_DESCRIPTION}, 4);
+    p = mempcpy(p, infos, sizeof infos); /* The number of information requests comes first. */
     if (nbd_agree(s, option, go, (uint32_t)(p - go), until_ms, &told, why) < 0)
         return -1;
     if (told.size_bytes == 0)

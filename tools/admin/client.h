@@ -58,6 +58,7 @@ struct nbd_export {
     uint16_t flags; /* NBD's transmission flags */
     /* Empty if the server sends no description. A qbd front end sends "qbd CLUSTER VOLUME". */
     char description[160];
+    struct rate_limit limit; /* All zero if the volume has none. */
 };
 
 /*

@@ -55,11 +55,6 @@
 #define OPENERS 20u
 #define TIMEOUT_MAX_S 60u
 /*
- * The maximum request size, in place of the driver's 128 KiB. Each request costs CPU time in every
- * daemon. Requests longer than a log entry would save little more, and would delay small requests.
- */
-#define REQUEST_KIB (ENTRY_MAX_BLOCKS * BLOCK_SIZE >> 10)
-/*
  * If requests make no progress for this long beyond their timeout, the agent assumes that
  * connections are dead, without waiting for the driver's event.
  */
@@ -160,7 +155,7 @@ static int connect_device(struct agent *a, struct why *why)
         return -1;
     a->setup.size_bytes = a->size_bytes = x.size_bytes;
     a->setup.flags = x.flags;
-    int allowed = nbd_device_allow_requests(a->setup.index, REQUEST_KIB);
+    int allowed = nbd_device_allow_requests(a->setup.index, QUEUE_REQUEST_KIB);
     int rc = nbd_driver_connect(&a->driver, &a->setup, fds, a->n_links);
     /* A program that scans all devices may have this one open briefly. */
     for (unsigned i = 0; i < OPENERS && rc == -EBUSY; i++) {
@@ -180,7 +175,7 @@ static int connect_device(struct agent *a, struct why *why)
     if (allowed < 0)
         log_warning("cannot raise the maximum request size of %s (%s); to speed up large writes, "
                     "write %u to /sys/block/nbd%u/queue/max_sectors_kb",
-                    a->device, strerror(-allowed), REQUEST_KIB, (unsigned)a->setup.index);
+                    a->device, strerror(-allowed), QUEUE_REQUEST_KIB, (unsigned)a->setup.index);
     log_info("volume %s is attached as %s: %llu MiB, %u connections to %s", a->volume, a->device,
              (unsigned long long)x.size_bytes >> 20, a->n_links, a->frontends.serving.name);
     return 0;
@@ -297,8 +292,8 @@ static void connections_are_back(struct agent *a)
     a->back_ms = now_ms();
 }
 
-/* NBD has no message that announces a new size, so the agent asks for it. */
-static void ask_size(struct agent *a)
+/* NBD has no message that announces a new size or limit, so the agent asks for them. */
+static void ask_holder(struct agent *a)
 {
     const struct frontends *f = &a->frontends;
     struct nbd_export x;
@@ -306,10 +301,12 @@ static void ask_size(struct agent *a)
     if (now_ms() < a->next_ask_ms)
         return;
     unsigned timeout_ms = ASK_MS + (a->control.fd < 0 ? 2 * f->serving.took_ms : 0);
-    if (nbd_ask(&a->control, f->serving.address, f->export, timeout_ms, &x, &ignored) == 0)
-        a->size_bytes = x.size_bytes;
-    else
+    if (nbd_ask(&a->control, f->serving.address, f->export, timeout_ms, &x, &ignored) < 0) {
         a->next_ask_ms = now_ms() + 3 * (uint64_t)ASK_MS;
+        return;
+    }
+    a->size_bytes = x.size_bytes;
+    queue_fit(&a->queue, queue_shape_for(x.limit, a->n_links, a->setup.timeout_s));
 }
 
 /*
@@ -395,6 +392,7 @@ static int watch(struct agent *a, unsigned dead, struct why *why)
     char backend[NBD_BACKEND_BYTES];
     nbd_device_backend(a->setup.index, backend);
     a->named = strcmp(backend, a->setup.backend) == 0;
+    queue_init(&a->queue, a->setup.index);
     while (!stop_asked) {
         if (renew_asked)
             renew_credentials();
@@ -419,7 +417,7 @@ static int watch(struct agent *a, unsigned dead, struct why *why)
             connections_are_back(a);
         if (dead == 0) {
             tell_size(a);
-            ask_size(a);
+            ask_holder(a);
             if (is_stuck(a))
                 dead = NBD_LINKS_MAX;
         }

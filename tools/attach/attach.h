@@ -10,6 +10,7 @@
 
 #include "tools/attach/frontends.h"
 #include "tools/attach/netlink.h"
+#include "tools/attach/queue.h"
 
 struct agent {
     /* The caller sets these fields. */
@@ -22,7 +23,7 @@ struct agent {
     atomic_bool is_searching;             /* No front end accepted the last connection. */
     /* These fields are private to the agent. Times are on the clock of now_ms(). */
     struct nbd_driver driver;
-    struct stream control; /* asks the holder for the volume's size */
+    struct stream control; /* asks the holder for the volume's size and limit */
     uint64_t next_ask_ms;
     /* since when connections have been dead; 0 if all are alive */
     uint64_t died_ms;
@@ -37,6 +38,7 @@ struct agent {
      * The volume's size, as the holder last reported it. The device's size is setup.size_bytes.
      */
     uint64_t size_bytes;
+    struct device_queue queue;
 };
 
 /*

@@ -340,6 +340,11 @@ uint64_t nbd_device_timeout_s(uint32_t index)
     return read_number(index, "queue/io_timeout") / 1000;
 }
 
+uint64_t nbd_device_queue_depth(uint32_t index)
+{
+    return read_number(index, "queue/nr_requests");
+}
+
 int nbd_device_allow_requests(uint32_t index, unsigned kib)
 {
     char path[64];

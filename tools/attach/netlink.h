@@ -88,6 +88,8 @@ struct nbd_work {
 struct nbd_work nbd_device_work(uint32_t index);
 /* Returns the device's request timeout, or 0 if it is not known. */
 uint64_t nbd_device_timeout_s(uint32_t index);
+/* Returns the number of requests that each of its queues takes, or 0 if it is not known. */
+uint64_t nbd_device_queue_depth(uint32_t index);
 /*
  * Raises the maximum request size to `kib`, unless it is larger already. Returns -ENOENT if the
  * driver has not created the device yet.

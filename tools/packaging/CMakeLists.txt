@@ -20,6 +20,8 @@ foreach(name attach@ manager@ nbdserver@ renew replica@)
     file(WRITE [[${CMAKE_CURRENT_BINARY_DIR}/${unit}]] \"\${text}\")")
   install(FILES ${CMAKE_CURRENT_BINARY_DIR}/${unit} DESTINATION lib/systemd/system)
 endforeach()
+install(FILES monitoring/alerts.yml monitoring/dashboard.json
+  DESTINATION ${CMAKE_INSTALL_DATADIR}/qbd/monitoring)
 install(FILES systemd/sysusers.conf DESTINATION lib/sysusers.d RENAME qbd.conf)
 install(FILES systemd/tmpfiles.conf DESTINATION lib/tmpfiles.d RENAME qbd.conf)
 

@@ -103,6 +103,18 @@ static int list_volumes(struct invocation *in)
     return 0;
 }
 
+static void add_limit_texts(json_t *volume)
+{
+    int64_t iops = json_number_or(volume, "iops_limit", 0);
+    json_object_set_new(volume, "iops_text",
+                        iops ? json_sprintf("at most %" PRId64, iops) : json_string("no limit"));
+    json_object_set_new(
+        volume, "bandwidth_text",
+        json_number_or(volume, "bandwidth_limit_bytes", 0)
+            ? json_sprintf("at most %s/s", output_size(volume, "bandwidth_limit_bytes").s)
+            : json_string("no limit"));
+}
+
 static int show_volume(struct invocation *in)
 {
     static const struct column fields[] = {{"name:", "name"},
@@ -120,6 +132,8 @@ static int show_volume(struct invocation *in)
                                            {"connections:", "connections"},
                                            {"client list:", "clients"},
                                            {"read-only:", "read_only"},
+                                           {"IOPS:", "iops_text"},
+                                           {"bandwidth:", "bandwidth_text"},
                                            {0}};
     static const struct column columns[] = {{"DISK", "disk"},
                                             {"HOST", "host"},
@@ -141,6 +155,7 @@ static int show_volume(struct invocation *in)
         return 0;
     }
     add_texts(volume);
+    add_limit_texts(volume);
     output_fields(volume, fields);
     putchar('\n');
     output_table(json_object_get(volume, "members"), columns);
@@ -201,6 +216,20 @@ static json_t *split_clients(const char *text)
     return clients;
 }
 
+/* Returns 0 for "none". The manager checks the range. */
+static json_int_t limit_argument(struct invocation *in, const char *text, bool is_size)
+{
+    uint64_t n = 0;
+    if (strcmp(text, "none") == 0)
+        return 0;
+    if ((!is_size && text[strspn(text, "0123456789")]) || parse_size(text, &n) < 0 || n == 0 ||
+        n > INT64_MAX)
+        verb_misused(in, "\"%s\" is not a valid limit: use %s, or none", text,
+                     is_size ? "the bytes per second with K, M or G, such as 100M"
+                             : "the number of requests per second, such as 5000");
+    return (json_int_t)n;
+}
+
 static int set_property(struct invocation *in)
 {
     const char *key = in->argument[1], *value = in->argument[2];
@@ -211,8 +240,15 @@ static int set_property(struct invocation *in)
         change = json_pack("{s:o}", "clients", split_clients(value));
     else if (strcmp(key, "read-only") == 0)
         change = json_pack("{s:b}", "read_only", verb_switch(in, value));
+    else if (strcmp(key, "iops-limit") == 0)
+        change = json_pack("{s:I}", "iops_limit", limit_argument(in, value, false));
+    else if (strcmp(key, "bandwidth-limit") == 0)
+        change = json_pack("{s:I}", "bandwidth_limit_bytes", limit_argument(in, value, true));
     else
-        verb_misused(in, "unknown key \"%s\"; expected replicas, clients or read-only", key);
+        verb_misused(in,
+                     "unknown key \"%s\"; expected replicas, clients, read-only, iops-limit or "
+                     "bandwidth-limit",
+                     key);
     return output_result(in, patch(in, find_volume(in), change), "%s: %s is set to \"%s\"",
                          in->argument[0], key, value);
 }
@@ -379,13 +415,16 @@ int command_volume(int argc, char **argv)
         {"set", "NAME KEY VALUE", "Change a property of a volume", set_property,
          .options = TAKES(JSON),
          .details = "Keys:\n"
-                    "  replicas    1, 3 or 5\n"
-                    "  clients     Names separated by commas, or \"\" to admit all clients\n"
-                    "  read-only   on or off"},
+                    "  replicas         1, 3 or 5\n"
+                    "  clients          Names separated by commas, or \"\" to admit all clients\n"
+                    "  read-only        on or off\n"
+                    "  iops-limit       Requests per second, at least 10, or none\n"
+                    "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
         {"clone", "VOLUME@NAME NEW", "Create a writable volume from a snapshot", clone_volume,
          .options = TAKES(REPLICAS) | TAKES(JSON),
          .details = "The clone reads what it has not written from the snapshot. It begins with the "
-                    "origin's client list and, without --replicas, with its number of replicas."},
+                    "origin's client list and limits and, without --replicas, with its number of "
+                    "replicas."},
         {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
          .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
          .details =

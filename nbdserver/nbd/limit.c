@@ -1,0 +1,90 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Applies a volume's limits on IOPS and bandwidth to its connections. The rules L1 to L4 are in
+ * docs/internals/throttling.md.
+ *
+ * Invariant: a request that waits for the limit is only a header. It has no memory, its payload is
+ * not read, and its connection is paused.
+ */
+#include "nbdserver/nbd/conn_internal.h"
+
+/* TRIM and WRITE_ZEROES count as one request for each range of this size, which has 16 entries. */
+#define RANGE_BYTES (UINT64_C(1) << 30)
+
+static struct limiter *limiter_of(const struct nbd_conn *c)
+{
+    return nbd_volume_of(c->export)->limiter;
+}
+
+static struct limiter_cost cost_of(const struct nbd_header *h)
+{
+    switch (h->type) {
+    case NBD_CMD_READ:
+    case NBD_CMD_WRITE:
+    case NBD_CMD_CACHE:
+        return (struct limiter_cost){1, (uint32_t)min_u64(h->length, NBD_PAYLOAD_MAX)};
+    case NBD_CMD_TRIM:
+    case NBD_CMD_WRITE_ZEROES:
+        return (struct limiter_cost){(uint32_t)((h->length - 1) / RANGE_BYTES + 1), 0};
+    case NBD_CMD_FLUSH:
+        return (struct limiter_cost){0};
+    default:
+        return (struct limiter_cost){1, 0};
+    }
+}
+
+void nbd_limit_charge(struct nbd_conn *c, const struct nbd_header *h)
+{
+    if (limiter_has_limit(limiter_of(c)))
+        limiter_charge(limiter_of(c), cost_of(h));
+}
+
+/*
+ * L2, L3: the client may have abandoned a request that has waited for long. Unlike after other
+ * pauses, no reply is on its way that would reveal this.
+ */
+static void check_life(struct nbd_conn *c)
+{
+    uint64_t now = io_iteration_now(c->server->reactor);
+    if (c->relayed && now - c->confirmed_ns > NBD_STALE_NS) {
+        nbd_ask_standby(c);
+    } else if (!c->relayed && now - c->alive_ns > NBD_STALE_NS) {
+        c->pauses_after_request = true;
+        c->alive_ns = now;
+    }
+}
+
+static void on_turn(struct limiter_waiter *w)
+{
+    struct nbd_conn *c = container_of(w, struct nbd_conn, limit_waiter);
+    c->header_ns = io_iteration_now(c->server->reactor); /* The wait so far was no stall. */
+    nbd_look_for_end(c);
+    if (c->parting || c->state != NBD_ADMISSION)
+        return;
+    nbd_limit_charge(c, &c->header);
+    check_life(c);
+    if (c->state == NBD_ADMISSION && !nbd_admit(c))
+        nbd_wait_for_memory(c);
+    nbd_resume(c, NBD_PAUSE_LIMIT);
+}
+
+bool nbd_limit_admits(struct nbd_conn *c)
+{
+    struct limiter *t = limiter_of(c);
+    struct nbd_header *h = &c->header;
+    /* A FLUSH has nothing to do, and a standby uses it to check that the holder is alive. */
+    if (!limiter_has_limit(t) || h->type == NBD_CMD_FLUSH)
+        return true;
+    /* CACHE is only a hint, and a long range would use up the allowance of minutes. */
+    if (h->type == NBD_CMD_CACHE)
+        h->length = min_u64(h->length, ENTRY_MAX_BYTES);
+    if (c->parting) /* L4 */
+        return true;
+    if (limiter_allows(t, &c->limit_waiter)) {
+        limiter_charge(t, cost_of(h));
+        return true;
+    }
+    nbd_pause(c, NBD_PAUSE_LIMIT);
+    limiter_wait(t, &c->limit_waiter, on_turn);
+    return false;
+}
