@@ -4,7 +4,7 @@ add_library(qbd_base STATIC
   cluster/book.c cluster/book_json.c cluster/discovery.c cluster/join_token.c cluster/rpc.c
   daemon/host_address.c daemon/node.c daemon/node_dir.c
   proto/codec_cluster.c util/parse.c
-  daemon/daemon.c
+  daemon/checks.c daemon/daemon.c
   io/error.c io/spin.c io/timer.c
   proto/codec.c proto/codec_admin.c proto/codec_common.c proto/codec_consensus.c
   proto/codec_read.c proto/codec_report.c proto/codec_resync.c proto/codec_scrub.c proto/entry.c

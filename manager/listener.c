@@ -96,8 +96,9 @@ static void on_find(struct manager *m, struct wire_peer *peer, const struct msg 
 static void on_status(struct manager *m, struct wire_peer *peer, const struct msg *request)
 {
     char text[1024];
-    json_t *status = json_pack("{ss ss sb ss?}", "role", "manager", "name", m->self.name, "leads",
-                               manager_leads(m), "leader", leader_name(m));
+    json_t *status =
+        json_pack("{ss ss ss sb ss?}", "role", "manager", "name", m->self.name, "version",
+                  QBD_VERSION, "leads", manager_leads(m), "leader", leader_name(m));
     size_t len = min_u64(json_dumpb(status, text, sizeof text, JSON_COMPACT), sizeof text);
     json_decref(status);
     wire_peer_send(peer, &(struct msg){.type = MSG_STATUS_REPLY,

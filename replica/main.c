@@ -11,6 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/daemon/checks.h"
 #include "base/daemon/node.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
@@ -517,7 +518,7 @@ static int open_data(struct daemon *d)
         log_error("%s", why);
         return err;
     }
-    const char *warning = datadir_volatile_warning(a->dir);
+    const char *warning = check_volatile_dir(a->dir);
     if (warning)
         log_warning("%s %s", a->dir, warning);
     if (d->n < a->threads)
@@ -642,7 +643,7 @@ static int run_format(struct arguments *a)
         fprintf(stderr, "qbd-replica: %s\n", why);
         return 1;
     }
-    const char *warning = datadir_volatile_warning(a->dir);
+    const char *warning = check_volatile_dir(a->dir);
     if (warning)
         fprintf(stderr, "qbd-replica: warning: %s %s\n", a->dir, warning);
     if (puts(uuid_format(&a->identity, id)) < 0 || fflush(stdout) != 0) {

@@ -39,6 +39,8 @@ add_library(qbd_tools STATIC
   qbd/cluster.c qbd/disk.c qbd/host.c qbd/status_text.c
   qbd/attach.c qbd/bench.c qbd/metrics.c qbd/pki.c qbd/recover.c qbd/schedule.c qbd/scrub.c
   qbd/status.c qbd/trace.c qbd/volume.c qbd/setup.c
+  support/bundle.c support/check_disk.c support/check_host.c support/check_paths.c
+  support/doctor.c support/finding.c support/redact.c support/subtask.c qbd/support.c
   setup/address.c setup/credentials.c setup/host.c setup/nodes.c setup/restart.c setup/service.c
   setup/setup.c)
 target_link_libraries(qbd_tools PUBLIC qbd_health PkgConfig::JANSSON PkgConfig::SMARTCOLS

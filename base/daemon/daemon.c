@@ -15,6 +15,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "base/daemon/checks.h"
 #include "base/io/error.h"
 #include "base/util/parse.h"
 #include "base/util/thread.h"
@@ -64,27 +65,16 @@ void daemon_take_name(struct argp_state *state, const char *option, const char *
 
 static void on_day(struct timer *t)
 {
-    static const struct {
-        const char *name, *help;
-        int warn_days; /* short for revocation lists, which are reissued every few days or weeks */
-    } parts[TLS_PARTS] = {
-        [TLS_CERTIFICATE] = {"certificate", "renew it (qbd cluster renew)", 30},
-        [TLS_AUTHORITY] = {"CA (ca-cert.pem)",
-                           "create a new CA and reissue all certificates (see docs/guide/tls.md)",
-                           30},
-        [TLS_REVOCATIONS] = {"list of revoked certificates (ca-crl.pem)",
-                             "replace it with a newer list from the CA", 2},
-    };
     struct daemon_tls *d = container_of(t, struct daemon_tls, timer);
     for (enum tls_part i = 0; i < TLS_PARTS; i++) {
-        int64_t days = tls_days_left(d->tls, i);
-        if (days < 0)
+        struct expiry e = check_expiry(d->tls, i);
+        if (e.days < 0)
             log_error(
                 "%s %s has expired, so new connections that need it fail; %s, then send SIGHUP",
-                d->what, parts[i].name, parts[i].help);
-        else if (days < parts[i].warn_days)
-            log_warning("%s %s expires in %lld days; %s, then send SIGHUP", d->what, parts[i].name,
-                        (long long)days, parts[i].help);
+                d->what, e.name, e.remedy);
+        else if (e.is_near)
+            log_warning("%s %s expires in %lld days; %s, then send SIGHUP", d->what, e.name,
+                        (long long)e.days, e.remedy);
     }
     timer_set(d->reactor, t, io_now(d->reactor) + DAY_NS);
 }

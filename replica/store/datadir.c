@@ -5,15 +5,12 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <linux/magic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/file.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
-#include <sys/sysmacros.h>
-#include <sys/vfs.h>
 #include <unistd.h>
 
 #include "base/io/error.h"
@@ -652,33 +649,6 @@ int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
     open_cached(&d, path);
     *ret = d;
     return 0;
-}
-
-/* zram has no fixed device number, so the name in sysfs decides. */
-static bool is_on_ram_disk(const char *path)
-{
-    struct stat st;
-    char link[64], target[256] = "";
-    if (stat(path, &st) < 0)
-        return false;
-    snprintf(link, sizeof link, "/sys/dev/block/%u:%u", major(st.st_dev), minor(st.st_dev));
-    return readlink(link, target, sizeof target - 1) > 0 &&
-           (strstr(target, "/virtual/block/zram") || strstr(target, "/virtual/block/ram"));
-}
-
-const char *datadir_volatile_warning(const char *path)
-{
-    struct statfs fs;
-    if (statfs(path, &fs) < 0)
-        return NULL;
-    uint32_t type = (uint32_t)fs.f_type;
-    if (type == TMPFS_MAGIC || type == RAMFS_MAGIC || is_on_ram_disk(path))
-        return "is in memory (tmpfs, ramfs or a RAM disk): the replica's data does not survive a "
-               "reboot; use ext4 or xfs on a disk, except for tests";
-    if (type == OVERLAYFS_SUPER_MAGIC)
-        return "is on an overlay file system: in a container or a live system the replica's data "
-               "is deleted with it; use ext4 or xfs on a disk, except for tests";
-    return NULL;
 }
 
 bool datadir_peek(const char *path, struct superblock *ret)

@@ -32,10 +32,6 @@ MUST_USE int datadir_format(struct reactor *r, const char *path, const struct uu
                             const struct uuid *identity, const char *name,
                             const struct datadir_geometry *g, char why[256]);
 
-/* NULL, or a warning that the directory's file system does not keep its data, as tmpfs does not
- * across a reboot. */
-const char *datadir_volatile_warning(const char *path);
-
 /* Reads the superblock without a lock or a reactor. Returns false if there is no usable
  * superblock. */
 bool datadir_peek(const char *path, struct superblock *ret);

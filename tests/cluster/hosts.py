@@ -6,8 +6,9 @@ import json
 import os
 import signal
 import ssl
+import sys
 
-from qbdtest import QBD, SCALE, Cluster, require, run, say
+from qbdtest import QBD, SCALE, SKIPPED, Cluster, require, run, say, wait_until
 
 SMALL = ["--wal-size", "64M", "--extent-size", "64M", "--capacity", "4G"]
 
@@ -87,6 +88,54 @@ class Host:
         if any(self.pids()):
             self.kill()
             run([QBD, "cluster", "stop", "--root", self.dir])
+
+
+def enter_network():
+    """Runs the test again in a network namespace of its own, unless it is there already."""
+    if sys.argv[1:] != ["--in-namespace"]:
+        probe = "unshare --net sh -c 'ip link add type veth && ip link add type bridge'"
+        if run(["sh", "-c", probe], check=False).returncode:
+            print("SKIP: network namespaces need root, ip(8), and the veth and bridge drivers")
+            sys.exit(SKIPPED)
+        os.execvp("unshare", ["unshare", "--net", sys.executable, sys.argv[0], "--in-namespace"])
+
+
+def ip(command, prefix=()):
+    run([*prefix, "ip", *command.split()])
+
+
+def make_host(t, number):
+    name, address = f"host{number}", f"192.0.2.{10 + number}"
+    pid = t.popen(["unshare", "--net", "sleep", "infinity"]).pid
+    namespace = f"/proc/{pid}/ns/net"
+    wait_until("a namespace", lambda: not os.path.samefile(namespace, "/proc/self/ns/net"))
+    host = Host(t, name, address, ["nsenter", f"--net={namespace}"])
+    ip(f"link add name {name} type veth peer name eth0 netns {pid}")
+    ip(f"link set dev {name} master switch up")
+    for command in "link set lo up", f"address add {address}/24 dev eth0", "link set eth0 up":
+        ip(command, host.prefix)
+    return host
+
+
+def make_switch():
+    """Each host gets a port with its name on this switch."""
+    ip("link add name switch type bridge")
+    ip("address add 192.0.2.1/24 dev switch")
+    ip("link set dev switch up")
+
+
+def expect_finding(checks, check, level, text, subject=None):
+    """Requires a finding of qbd doctor that has the text in its message or its advice."""
+    require(
+        any(
+            (c["check"], c["level"]) == (check, level)
+            and subject in (None, c["subject"])
+            and text in c["message"] + c["advice"]
+            and bool(c["advice"]) == (level != "ok")
+            for c in checks
+        ),
+        f"no {level} of {check} {subject} with '{text}': {json.dumps(checks, indent=1)}",
+    )
 
 
 def next_token(result):

@@ -5,39 +5,18 @@
 Under a verifying load on 20 volumes, one host dies for good, the leading manager is killed, a host
 changes its address, and a disk is added and another drained. No request may return an error.
 """
-import os
 import re
-import sys
 
 import nbd
-from hosts import SMALL, Host, next_token
-from qbdtest import MIB, SCALE, SKIPPED, main, require, run, say, verify, wait_until
+from hosts import SMALL, enter_network, ip, make_host, make_switch, next_token
+from qbdtest import MIB, SCALE, main, require, say, verify, wait_until
 
 VOLUMES = [f"vol{i}" for i in range(20)]
 LOAD = ("--size", 2 * MIB, "--connections", 1, "--depth", 2, "--rate", 5)
 
 
-def ip(command, prefix=()):
-    run([*prefix, "ip", *command.split()])
-
-
-def make_host(t, number):
-    name, address = f"host{number}", f"192.0.2.{10 + number}"
-    pid = t.popen(["unshare", "--net", "sleep", "infinity"]).pid
-    namespace = f"/proc/{pid}/ns/net"
-    wait_until("a namespace", lambda: not os.path.samefile(namespace, "/proc/self/ns/net"))
-    host = Host(t, name, address, ["nsenter", f"--net={namespace}"])
-    ip(f"link add name {name} type veth peer name eth0 netns {pid}")
-    ip(f"link set dev {name} master switch up")
-    for command in "link set lo up", f"address add {address}/24 dev eth0", "link set eth0 up":
-        ip(command, host.prefix)
-    return host
-
-
 def set_up(t):
-    ip("link add name switch type bridge")
-    ip("address add 192.0.2.1/24 dev switch")
-    ip("link set dev switch up")
+    make_switch()
     hosts = [make_host(t, number) for number in range(1, 5)]
     token = next_token(hosts[0].init())
     for h in hosts[1:]:
@@ -120,10 +99,5 @@ def scenario(t):
         verify(f"nbd://192.0.2.99/{name}", t.path(name))
 
 
-if sys.argv[1:] != ["--in-namespace"]:
-    probe = "unshare --net sh -c 'ip link add type veth && ip link add type bridge'"
-    if run(["sh", "-c", probe], check=False).returncode:
-        print("SKIP: network namespaces need root, ip(8), and the veth and bridge drivers")
-        sys.exit(SKIPPED)
-    os.execvp("unshare", ["unshare", "--net", sys.executable, sys.argv[0], "--in-namespace"])
+enter_network()
 main(scenario)

@@ -10,6 +10,7 @@
 #include "base/cluster/hello.h"
 #include "base/util/log.h"
 #include "base/tls/tls.h"
+#include "base/proto/report.h"
 #include "base/proto/wire.h"
 
 #include <endian.h>
@@ -56,15 +57,11 @@ static int client_recv(struct client *c, struct msg *ret, struct why *why)
     return 0;
 }
 
-int client_open(struct client *c, const char *address, const struct uuid *cluster,
-                const struct uuid *target, unsigned timeout_ms, struct why *why)
+int client_greet(struct client *c, const char *address, const struct uuid *cluster, struct why *why)
 {
-    *c = (struct client){
-        .target = *target, .timeout_ms = timeout_ms, .until_ms = now_ms() + timeout_ms};
+    const struct uuid *target = &c->target;
     struct tls_identity who;
     char id[37];
-    if (stream_open(&c->stream, address, c->until_ms, why) < 0)
-        return -1;
     if (stream_has_tls() && stream_secure(&c->stream, c->until_ms, &who, why) < 0) {
         stream_close(&c->stream);
         return -1;
@@ -94,9 +91,18 @@ int client_open(struct client *c, const char *address, const struct uuid *cluste
     return err;
 }
 
-/* Like client_call, but keeps the current deadline, c->until_ms. */
-static int call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret,
-                struct why *why)
+int client_open(struct client *c, const char *address, const struct uuid *cluster,
+                const struct uuid *target, unsigned timeout_ms, struct why *why)
+{
+    *c = (struct client){
+        .target = *target, .timeout_ms = timeout_ms, .until_ms = now_ms() + timeout_ms};
+    if (stream_open(&c->stream, address, c->until_ms, why) < 0)
+        return -1;
+    return client_greet(c, address, cluster, why);
+}
+
+int client_continue(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret,
+                    struct why *why)
 {
     if (client_send(c, m, why) < 0)
         return -1;
@@ -111,7 +117,7 @@ int client_call(struct client *c, const struct msg *m, enum msg_type answer, str
                 struct why *why)
 {
     c->until_ms = now_ms() + c->timeout_ms;
-    return call(c, m, answer, ret, why);
+    return client_continue(c, m, answer, ret, why);
 }
 
 void client_close(struct client *c)
@@ -122,15 +128,11 @@ void client_close(struct client *c)
         arena_free(c->arena);
 }
 
-json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
-                      uint64_t group, unsigned timeout_ms, struct why *why)
+json_t *client_ask_status(struct client *c, uint64_t group, struct why *why)
 {
-    struct client c;
-    if (client_open(&c, address, cluster, target, timeout_ms, why) < 0)
-        return NULL;
-    struct msg m = {.type = MSG_STATUS, .cookie = 1, .group = group, .target = *target}, answer;
+    struct msg m = {.type = MSG_STATUS, .cookie = 1, .group = group, .target = c->target}, answer;
     json_t *status = NULL;
-    if (call(&c, &m, MSG_STATUS_REPLY, &answer, why) == 0) {
+    if (client_continue(c, &m, MSG_STATUS_REPLY, &answer, why) == 0) {
         json_error_t e;
         status = json_loadb(answer.u.status_reply.json, answer.u.status_reply.len, 0, &e);
         if (!json_is_object(status)) {
@@ -139,6 +141,16 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
             status = NULL;
         }
     }
+    return status;
+}
+
+json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
+                      uint64_t group, unsigned timeout_ms, struct why *why)
+{
+    struct client c;
+    if (client_open(&c, address, cluster, target, timeout_ms, why) < 0)
+        return NULL;
+    json_t *status = client_ask_status(&c, group, why);
     client_close(&c);
     return status;
 }
@@ -369,6 +381,17 @@ int nbd_probe(const char *address, const char *volume, unsigned timeout_ms, stru
     (void)!stream_send(&s, &nbd_goodbye, sizeof nbd_goodbye, now_ms() + timeout_ms, &unsaid);
     stream_close(&s);
     return 0;
+}
+
+/* A server must ignore the data of NBD_OPT_ABORT, and accepts this option even without TLS. */
+int nbd_send_padding(struct stream *s, uint64_t until_ms, struct why *why)
+{
+    static const uint8_t padding[PROBE_BYTES];
+    struct nbd_export ignored;
+    if (nbd_begin(s, until_ms, why) < 0 ||
+        send_option(s, NBD_OPT_ABORT, padding, sizeof padding, until_ms, why) < 0)
+        return -1;
+    return take_ack(s, until_ms, &ignored, why);
 }
 
 static void percent_encode(const char *s, char *buf, size_t cap)

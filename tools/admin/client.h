@@ -43,6 +43,14 @@ MUST_USE int client_call(struct client *c, const struct msg *m, enum msg_type an
                          struct msg *ret, struct why *why);
 void client_close(struct client *c);
 
+/* The single steps, for a caller that opens c->stream and sets c->target and c->until_ms itself.
+ * All steps share that deadline. client_greet() closes the stream if it fails. */
+MUST_USE int client_greet(struct client *c, const char *address, const struct uuid *cluster,
+                          struct why *why);
+MUST_USE int client_continue(struct client *c, const struct msg *m, enum msg_type answer,
+                             struct msg *ret, struct why *why);
+json_t *client_ask_status(struct client *c, uint64_t group, struct why *why);
+
 /*
  * Returns the STATUS of the daemon at `address` as a JSON object, or NULL. The caller owns the
  * reference. Takes at most timeout_ms in total, plus the time to resolve a host name. If `group`
@@ -88,6 +96,9 @@ void nbd_leave(int fd);
  */
 MUST_USE int nbd_probe(const char *address, const char *volume, unsigned timeout_ms,
                        struct why *why);
+/* Tests whether an NBD server receives PROBE_BYTES over a new stream. It opens no volume, and ends
+ * the handshake. Returns 0 or -1. */
+MUST_USE int nbd_send_padding(struct stream *s, uint64_t until_ms, struct why *why);
 /*
  * Writes the NBD URI of an export to `buf`. `address` has the syntax of --listen. `certificates` is
  * the directory of the client's TLS certificates, or NULL for no TLS.

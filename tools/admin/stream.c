@@ -10,6 +10,7 @@
 #include <errno.h>
 #include <limits.h>
 #include <netdb.h>
+#include <netinet/tcp.h>
 #include <openssl/err.h>
 #include <openssl/ssl.h>
 #include <poll.h>
@@ -70,7 +71,14 @@ static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
     return fd;
 }
 
-static int connect_tcp(const char *address, uint64_t until_ms, struct why *why)
+/* The peer learns the segment size in the handshake, so the limit applies in both directions. */
+static int limit_packets(int fd, int family, unsigned mtu)
+{
+    int header_bytes = family == AF_INET6 ? 60 : 40, mss = (int)mtu - header_bytes;
+    return mtu ? setsockopt(fd, IPPROTO_TCP, TCP_MAXSEG, &mss, sizeof mss) : 0;
+}
+
+static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, struct why *why)
 {
     char host[256];
     const char *colon = strrchr(address, ':');
@@ -96,7 +104,8 @@ static int connect_tcp(const char *address, uint64_t until_ms, struct why *why)
             continue;
         }
         limit_connect(fd, until_ms);
-        if (connect(fd, ai->ai_addr, ai->ai_addrlen) < 0) {
+        if (limit_packets(fd, ai->ai_family, mtu) < 0 ||
+            connect(fd, ai->ai_addr, ai->ai_addrlen) < 0) {
             last = errno;
             close(fd);
             fd = -1;
@@ -106,12 +115,6 @@ static int connect_tcp(const char *address, uint64_t until_ms, struct why *why)
     return fd >= 0 ? fd
                    : because(why, "cannot connect to %s: %s", address,
                              strerror(last == EINPROGRESS ? ETIMEDOUT : last));
-}
-
-static int connect_to(const char *address, uint64_t until_ms, struct why *why)
-{
-    return strncmp(address, "unix:", 5) == 0 ? connect_unix(address + 5, until_ms, why)
-                                             : connect_tcp(address, until_ms, why);
 }
 
 /* Returns 0 when the socket is ready, or -1 when the deadline has passed or poll fails. */
@@ -200,10 +203,18 @@ int stream_renew_tls(struct why *why)
 
 /* ---- streams ---- */
 
+int stream_open_with_mtu(struct stream *s, const char *address, unsigned mtu, uint64_t until_ms,
+                         struct why *why)
+{
+    bool is_unix = strncmp(address, "unix:", 5) == 0;
+    *s = (struct stream){.fd = is_unix ? connect_unix(address + 5, until_ms, why)
+                                       : connect_tcp(address, mtu, until_ms, why)};
+    return s->fd < 0 ? -1 : 0;
+}
+
 int stream_open(struct stream *s, const char *address, uint64_t until_ms, struct why *why)
 {
-    *s = (struct stream){.fd = connect_to(address, until_ms, why)};
-    return s->fd < 0 ? -1 : 0;
+    return stream_open_with_mtu(s, address, 0, until_ms, why);
 }
 
 void stream_close(struct stream *s)

@@ -33,10 +33,13 @@ MUST_USE int stream_renew_tls(struct why *why);
 const char *stream_resolve_error(int gai_error);
 
 /*
- * Connects to `address`, which is unix:PATH or HOST:PORT. This function and the next four return 0,
+ * Connects to `address`, which is unix:PATH or HOST:PORT. This function and the next five return 0,
  * or -1 with the reason in `why`. They return by the deadline until_ms, on the clock of now_ms().
  */
 MUST_USE int stream_open(struct stream *s, const char *address, uint64_t until_ms, struct why *why);
+/* Does the same, but neither side sends IP packets of more than `mtu` bytes. 0 sets no limit. */
+MUST_USE int stream_open_with_mtu(struct stream *s, const char *address, unsigned mtu,
+                                  uint64_t until_ms, struct why *why);
 /* Starts TLS on the stream. Stores the peer's identity in *who, unless `who` is NULL. */
 MUST_USE int stream_secure(struct stream *s, uint64_t until_ms, struct tls_identity *who,
                            struct why *why);

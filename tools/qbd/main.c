@@ -24,8 +24,7 @@ static const struct subcommand subcommands[] = {
     {"events", command_events, "Show what has happened to the cluster, and who has ordered it"},
     {"volume", command_volume, "Create, clone, list, change and delete volumes"},
     {"snapshot", command_snapshot, "Take, list, compare and delete snapshots"},
-    {"attach", command_attach,
-     "Attach a volume as a block device (/dev/nbdN) and keep it connected"},
+    {"attach", command_attach, "Attach a volume as a block device, and keep it connected"},
     {"detach", command_detach, "Detach a block device"},
     {"backup", command_backup, "Back up snapshots to a directory or to S3, and restore them"},
     {"schedule", command_schedule, "Take snapshots and backups regularly, and delete old ones"},
@@ -35,6 +34,8 @@ static const struct subcommand subcommands[] = {
     {"user", command_user, "Add, list and delete the users of the web page"},
     {"scrub", command_scrub, "Verify and compare the replicas' data, and repair damage"},
     {"trace", command_trace, "Show where writes spend their time, and which replica is slow"},
+    {"doctor", command_doctor, "Check this host and its paths to the other hosts"},
+    {"support-bundle", command_support_bundle, "Pack the status and the logs, without secrets"},
     {"metrics", command_metrics, "Serve or print the cluster's metrics for Prometheus"},
     {"bench", command_bench, "Measure throughput and latency, and verify written data"},
     {"recover", command_recover,
@@ -47,7 +48,7 @@ static void usage(FILE *f)
 {
     fprintf(f, "Usage: qbd COMMAND [OPTION...]\n\n");
     for (size_t i = 0; i < ARRAY_LEN(subcommands); i++)
-        fprintf(f, "  %-8s %s\n", subcommands[i].name, subcommands[i].summary);
+        fprintf(f, "  %-14s %s\n", subcommands[i].name, subcommands[i].summary);
     fprintf(f, "\nRun qbd COMMAND --help for the options of a command.\n");
 }
 
