@@ -274,6 +274,12 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                  json_sprintf("the cluster is overcommitted: full volumes would need %.1f times "
                               "its capacity",
                               (double)t->provisioned_bytes / (double)capacity));
+    int64_t used = json_number_or(json_object_get(status, "capacity"), "used_bytes", 0);
+    if (t->provisioned_bytes > 0 && (uint64_t)used > t->provisioned_bytes)
+        add_note(notes, "overhead",
+                 json_sprintf("the disks use more than full volumes would, because %sblock maps "
+                              "and recently overwritten data also take space",
+                              t->snapshot_bytes > 0 ? "snapshots, " : ""));
     if (t->n_hidden > 0)
         add_note(notes, "hidden_volumes",
                  json_sprintf("deleted volumes that clones still need take %s; see `qbd volume "

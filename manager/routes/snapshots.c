@@ -173,6 +173,16 @@ struct deletion {
     bool deferred; /* Clones still need it. */
 };
 
+/* The request may have only the id, which means nothing to the user. */
+static void name_deletion(struct deletion *d, const struct snapshot_row *row)
+{
+    if (!row || !row->name[0])
+        return;
+    TEXT_SET(d->name, row->name);
+    snprintf(d->job.action, sizeof d->job.action, "delete snapshot %.63s@%s",
+             group_name(d->job.group), d->name);
+}
+
 static int delete_row(struct change *c, struct membership *m)
 {
     struct deletion *d = c->user;
@@ -183,14 +193,13 @@ static int delete_row(struct change *c, struct membership *m)
     d->deferred = row && row->state == SNAPSHOT_HIDDEN;
     if (err < 0)
         return was_found ? 0 : err;
+    name_deletion(d, row);
     bool is_of_backup =
         row->state == SNAPSHOT_BOOKMARK || has_prefix(row->name, BACKUP_SNAPSHOT_PREFIX);
     if (rq->role < API_OPERATOR && !(is_of_backup && may_snapshot(rq, &m->label)))
         return change_refuse(c, -EACCES,
                              "a client host may delete only the snapshots that qbd backup takes of "
                              "its attached volumes; run the command on a host with disks");
-    if (row->name[0])
-        TEXT_SET(d->name, row->name);
     if ((row->state == SNAPSHOT_BOOKMARK && bookmark) || clones_release_first(c, row))
         return 0;
     err = clones_refuse(c, row);
@@ -229,6 +238,7 @@ void route_delete_snapshot(struct api_request *rq)
     struct deletion *d =
         job_start(rq, sizeof *d, "delete snapshot %s@%s", group_name(t), rq->second_argument);
     job_claim(&d->job, t);
+    name_deletion(d, find_row(t->table, rq->second_argument));
     d->job.change.needs_table = true;
     job_change(&d->job, delete_row, on_row_deleted);
 }

@@ -16,6 +16,7 @@ import json
 import mmap
 import os
 import random
+import re
 import shutil
 import signal
 import socket
@@ -77,6 +78,8 @@ def run(argv, timeout=120.0, check=True, **kw):
         timeout=timeout * SCALE,
         **kw,
     )
+    # Whether a command announces that it waits for a manager depends on the machine's speed.
+    r.stderr = re.sub(r"(?m)^qbd.*: waiting up to \d+ s for a leading manager.*\n", "", r.stderr)
     require(
         not check or r.returncode == 0,
         f"{' '.join(map(str, argv))}: exit status {r.returncode}: {r.stderr.strip()[-1500:]}",

@@ -163,8 +163,21 @@ def interruptions(r):
     refused(r.backup("restore", r.target, name, "db", check=False), "already exists")
 
 
+def simultaneous_restores(r):
+    """The first restore waits for its rate, so no connection protects its volume."""
+    name, host_file = r.names()[-1], f"{r.c.dir}/host.json"
+    first = r.start("restore", r.target, name, "new", "--replicas", "1")
+    draft = wait_until("it has its volume", r.drafts)
+    refused(r.restore(name, check=False), "another restore to new is running")
+    with replaced(host_file, json.dumps(r.c.read("host.json") | {"host": "other"}).encode()):
+        r.check(name)
+    require(r.drafts() == draft and first.poll() is None, "the first restore has lost its volume")
+    stop(first, signal.SIGTERM)
+
+
 def pruning(r):
     names = r.names()
+    refused(r.backup("prune", r.target, "bd", "--keep", 1, check=False), "has no backup bd")
     refused(r.backup("prune", r.target, "--keep", 1, check=False), "--yes")
     refused(r.backup("prune", r.target, "db", "--yes", check=False), "name one by the id")
     require(r.json("prune", r.target, names[2], "--yes")["deleted"] == [names[2]], "one backup")
@@ -191,7 +204,7 @@ def pruning(r):
 
 def scenario(t):
     r = Rig(t)
-    for step in (increments, keys, damage, interruptions, pruning):
+    for step in (increments, keys, damage, interruptions, simultaneous_restores, pruning):
         say(step.__name__)
         step(r)
 

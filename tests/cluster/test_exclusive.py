@@ -96,7 +96,10 @@ def scenario(t):
 
     say("an old token stays invalid when the volume is shared again, and when it returns")
     c.restart("manager-1")
-    c.tool("detach", "--force", "vol0")
+    said = c.tool("detach", "--force", "vol0").stdout
+    require(f"ended the attachment of vol0 to {second.name}" in said, said)
+    said = c.tool("detach", "vol0").stdout
+    require("vol0 is not attached" in said, f"a second detach says: {said}")
     require(is_fenced(writers[standby]), "the second host can still write")
     require(first.connect(1, "vol0").pread(4, 0) == b"2nd ", "the data has changed")
     first.is_refused(old_export)

@@ -5,8 +5,10 @@
 With all managers dead, I/O goes on, a front end fails over, and a replica catches up. With the
 catalog destroyed, `qbd cluster rebuild-catalog` finds every volume.
 """
+import subprocess
+
 import wire
-from qbdtest import MIB, main, require, say, verify, wait_until
+from qbdtest import MIB, QBD, main, require, say, verify, wait_until
 
 MANAGERS = ["manager-1", "manager-2"]
 
@@ -16,6 +18,11 @@ def volumes(c):
 
 
 def work_without_managers(t, c):
+    listing = t.popen([QBD, "volume", "list", "--dir", c.dir], stderr=subprocess.PIPE, text=True)
+    said = listing.stderr.readline()
+    require("waiting up to 15 s for a leading manager" in said, f"the first line is: {said}")
+    listing.kill()
+
     c.hold()
     wait_until("nbdserver-1 holds the volume", lambda: c.status()["holder"] == "nbdserver-1")
     standby = c.uri.replace("nbdserver-1", "nbdserver-2")

@@ -96,7 +96,7 @@ def clones(c):
     expect(c, "copy", b"d", b"b")
     refused(c, "already exists, as a clone", "volume", "clone", "vol0@two", "copy")
     refused(c, "choose another name", "volume", "clone", "vol0@one", "copy")
-    refused(c, "the clone copy needs it", "snapshot", "delete", "vol0@two", "--yes")
+    refused(c, "vol0@two: the clone copy needs it", "snapshot", "delete", "vol0@two", "--yes")
     refused(c, "the clone copy needs it", "volume", "delete", "vol0", "--yes")
     refused(c, "it is not a clone", "volume", "flatten", "vol0")
 

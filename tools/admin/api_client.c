@@ -4,6 +4,7 @@
 
 #include <curl/curl.h>
 #include <limits.h>
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/io/error.h"
@@ -14,6 +15,7 @@
 #define ANSWER_MS 45000L /* Longer than the manager's own limit for a request. */
 #define PROBE_MS 1500L
 #define RETRY_MS 100u
+#define ANNOUNCE_MS 1000u
 #define REPLY_MAX_BYTES ((size_t)256 << 20)
 
 struct exchange {
@@ -178,7 +180,14 @@ json_t *api_client_call(struct api_client *c, const char *method, const char *pa
     c->status = 0;
     TEXT_SET(c->code, "no_leader");
     because(why, "this host knows no manager");
+    bool announces = c->command;
     for (uint64_t began = now_ms(); !ask_all(c, &x, why) && now_ms() < began + c->wait_ms;) {
+        if (announces && now_ms() >= began + ANNOUNCE_MS) {
+            fprintf(stderr,
+                    "%s: waiting up to %u s for a leading manager; qbd status works without one\n",
+                    c->command, c->wait_ms / 1000);
+            announces = false;
+        }
         x.extra_ms = (long)(now_ms() - began) / 2;
         sleep_ms(RETRY_MS);
     }

@@ -18,6 +18,8 @@ struct api_client {
     bool unverified;       /* The caller sends no secret, and verifies the reply itself. */
     unsigned wait_ms;      /* How long to look for a leader. With 0, each manager is asked once. */
     unsigned answer_ms;    /* How long a manager may work on a request. 0 selects the default. */
+    /* If it is set, a long wait for a leader is announced on stderr under this name. */
+    const char *command;
 
     char leader[ADDRESS_MAX_BYTES]; /* The manager that is asked first. Each call updates it. */
     /* The result of the last call. The status is 0 if no manager has answered. The code is then

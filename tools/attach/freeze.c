@@ -20,8 +20,10 @@
 
 #include "base/io/error.h"
 #include "tools/common/outcome.h"
+#include "tools/common/process.h"
 
 #define STACK_DEPTH_MAX 16u
+#define LOCK_POLL_MS 5u
 
 /* ---- finding the file systems ---- */
 
@@ -138,18 +140,31 @@ static int receive_result(const struct frozen_fs *fs)
     return n == sizeof error ? error : ECHILD;
 }
 
+/* The program that has frozen the file system may thaw it at any time. Returns 0 if it is still
+ * frozen, and otherwise EINVAL or the errno of a failed thaw. Only a freeze can find that out. */
+static int confirm_frozen(int fd)
+{
+    if (ioctl(fd, FIFREEZE, 0) < 0)
+        return errno == EBUSY ? 0 : EINVAL;
+    return ioctl(fd, FITHAW, 0) < 0 ? errno : EINVAL;
+}
+
 /* It uses only system calls, because its parent may have threads. It closes the parent's ends of
- * all sockets, so that it sees the parent die. */
-static _Noreturn void guard(int fd, int socket, unsigned limit_ms)
+ * all sockets, so that it sees the parent die. It keeps the lock until it has thawed. */
+static _Noreturn void guard(int fd, int socket, int lock, unsigned limit_ms)
 {
     setsid();
     dup2(fd, 0);
     dup2(socket, 1);
-    closefrom(2);
+    closefrom(dup2(lock, 2) < 0 ? 2 : 3);
     int error = ioctl(0, FIFREEZE, 0) < 0 ? errno : 0;
     if (error == EOPNOTSUPP && syncfs(0) < 0)
         error = errno;
     send_result(1, error);
+    if (error == EBUSY) {
+        TEMP_FAILURE_RETRY(poll(&(struct pollfd){1, POLLIN, 0}, 1, -1));
+        send_result(1, confirm_frozen(0));
+    }
     if (error)
         _exit(0);
     int asked = TEMP_FAILURE_RETRY(poll(&(struct pollfd){1, POLLIN, 0}, 1, (int)limit_ms));
@@ -158,7 +173,7 @@ static _Noreturn void guard(int fd, int socket, unsigned limit_ms)
     _exit(0);
 }
 
-static int start_guard(struct frozen_fs *fs, unsigned limit_ms, struct why *why)
+static int start_guard(struct frozen_fs *fs, int lock, unsigned limit_ms, struct why *why)
 {
     int ends[2];
     sigset_t all, previous;
@@ -168,7 +183,7 @@ static int start_guard(struct frozen_fs *fs, unsigned limit_ms, struct why *why)
     pthread_sigmask(SIG_BLOCK, &all, &previous);
     fs->guard = fork();
     if (fs->guard == 0)
-        guard(fs->fd, ends[1], limit_ms);
+        guard(fs->fd, ends[1], lock, limit_ms);
     int err = fs->guard < 0 ? because(why, "cannot freeze %s: %s", fs->path, strerror(errno)) : 0;
     pthread_sigmask(SIG_SETMASK, &previous, NULL);
     close(ends[1]);
@@ -189,8 +204,10 @@ static int await_frozen(struct frozen_fs *fs, struct why *why)
 
 static int await_thawed(struct frozen_fs *fs, struct why *why)
 {
-    int error = fs->must_thaw ? receive_result(fs) : 0;
-    if (error == ECHILD)
+    int error = fs->must_thaw || fs->is_frozen ? receive_result(fs) : 0;
+    if (error == ECHILD && !fs->must_thaw)
+        error = confirm_frozen(fs->fd);
+    else if (error == ECHILD)
         error = ioctl(fs->fd, FITHAW, 0) < 0 ? errno : 0;
     if (fs->guard > 0)
         TEMP_FAILURE_RETRY(waitpid(fs->guard, NULL, 0));
@@ -224,13 +241,26 @@ void freeze_free(struct freeze *f)
     *f = (struct freeze){0};
 }
 
+/* The freeze of another qbd command may end at any moment, so this command waits for its own turn.
+ * Returns the lock, or -errno. A freeze without the lock still reports an early thaw. */
+static int await_turn(dev_t disk, unsigned limit_ms)
+{
+    for (uint64_t until_ms = now_ms() + limit_ms;; sleep_ms(LOCK_POLL_MS)) {
+        int lock = process_lock("qbd/freeze-%u:%u", major(disk), minor(disk));
+        if (lock != -EADDRINUSE || now_ms() >= until_ms)
+            return lock;
+    }
+}
+
 int freeze_begin(dev_t disk, unsigned limit_ms, struct freeze *ret, struct why *why)
 {
     struct freeze f = {0};
     struct why second;
-    int err = find_mounts(&f, disk, why);
+    int lock = await_turn(disk, limit_ms), err = find_mounts(&f, disk, why);
     for (unsigned i = 0; !err && i < f.n; i++)
-        err = start_guard(&f.fs[i], limit_ms, why);
+        err = start_guard(&f.fs[i], lock, limit_ms, why);
+    if (lock >= 0)
+        close(lock);
     for (unsigned i = 0; i < f.n && f.fs[i].guard > 0; i++)
         err |= await_frozen(&f.fs[i], why);
     if (!err) {

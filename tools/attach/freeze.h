@@ -30,6 +30,7 @@ struct freeze {
 
 /* Freezes each file system of this mount namespace that is on the disk, on one of its partitions,
  * or on a device that is stacked on them. A file system that is already frozen is left as it is.
+ * If another caller has frozen the disk, it first waits up to limit_ms for the thaw.
  * The caller must write to no file until freeze_end(). Returns 0, or -1 with nothing frozen. */
 MUST_USE int freeze_begin(dev_t disk, unsigned limit_ms, struct freeze *ret, struct why *why);
 /* Thaws. Returns 0, or -1 if a file system was thawed too early or could not be thawed. */

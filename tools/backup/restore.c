@@ -1,13 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Restores a backup: see backup.h. The volume gets its name last, so a volume with that name is
- * always whole. The temporary name follows from the final one. A repetition thus finds and deletes
- * the volume of a command that was killed. */
+ * always whole. The temporary name follows from the final one and from this host's name, and a lock
+ * admits one command of the host to it. A command that has the lock and finds that volume thus
+ * knows that an earlier command was killed, and deletes the volume. */
 #include "tools/backup/backup.h"
 
+#include <errno.h>
+#include <unistd.h>
+
 #include "base/util/json.h"
+#include "base/util/log.h"
 #include "base/util/text.h"
 #include "tools/backup/copy.h"
 #include "tools/backup/task.h"
+#include "tools/common/process.h"
 
 /* The holder may need this long to see that the connections have ended. */
 #define CLOSING_MS 10000u
@@ -49,7 +55,7 @@ static int clear_the_way(struct cluster_handle *c, const char *name, struct draf
     if (look_up(c, d.name, d.id, why) < 0)
         return -1;
     if (d.id[0] && discard(c, &d, why) < 0)
-        return why_append(why, "another restore to %s may be running", name);
+        return why_append(why, "an earlier restore to %s has left that volume", name);
     return 0;
 }
 
@@ -79,13 +85,11 @@ static int fill(struct cluster_handle *c, struct repo *r, const struct manifest 
     return copy_in(r, m, &spec, why);
 }
 
-int backup_restore(struct cluster_handle *c, struct repo *r, const struct manifest *m,
-                   const char *name, int n_replicas, json_t **ret_volume, struct why *why)
+static int restore_through(struct draft d, struct cluster_handle *c, struct repo *r,
+                           const struct manifest *m, const char *name, int n_replicas,
+                           json_t **ret_volume, struct why *why)
 {
-    struct digest hash = digest_sha256(name, strlen(name));
-    struct draft d = {0};
     struct why second;
-    snprintf(d.name, sizeof d.name, "incomplete-restore-%.8s-%.32s", HEX(hash).s, name);
     if (clear_the_way(c, name, d, why) < 0 || task_check(why) < 0 ||
         create_draft(c, &d, m->size_bytes, n_replicas, why) < 0)
         return why_append(why, "nothing was restored");
@@ -103,4 +107,26 @@ int backup_restore(struct cluster_handle *c, struct repo *r, const struct manife
                           d.name, c->option);
     *ret_volume = volume;
     return 0;
+}
+
+int backup_restore(struct cluster_handle *c, struct repo *r, const struct manifest *m,
+                   const char *name, int n_replicas, json_t **ret_volume, struct why *why)
+{
+    char owner[3 * NAME_MAX_BYTES], cluster[37];
+    struct draft d = {0};
+    snprintf(owner, sizeof owner, "%s %.63s %.63s", uuid_format(book_cluster(c->book), cluster),
+             c->host, name);
+    struct digest hash = digest_sha256(owner, strlen(owner));
+    snprintf(d.name, sizeof d.name, "incomplete-restore-%.8s-%.32s", HEX(hash).s, name);
+    int lock = process_lock("qbd/%s", d.name);
+    if (lock == -EADDRINUSE)
+        return because(why,
+                       "another restore to %s is running on this host; wait for it, or choose "
+                       "another name; nothing was restored",
+                       name);
+    if (lock < 0)
+        return because(why, "cannot take a lock: %s; nothing was restored", strerror(-lock));
+    int err = restore_through(d, c, r, m, name, n_replicas, ret_volume, why);
+    close(lock);
+    return err;
 }

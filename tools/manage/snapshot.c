@@ -41,7 +41,10 @@ json_t *snapshot_take(struct cluster_handle *c, const char *volume_id, const cha
         return NULL;
     }
     json_t *body = json_pack("{ss ss}", "name", name, "id", snapshot_id_text(id).s);
+    const char *command = c->api.command;
+    c->api.command = f.n ? NULL : command; /* stderr may be a file that is frozen. */
     json_t *snapshot = cluster_call(c, "POST", body, why, "/v1/volumes/%s/snapshots", volume_id);
+    c->api.command = command;
     json_t *frozen = json_array(), *warnings = json_array();
     if (freeze_end(&f, &thaw) < 0) {
         if (!snapshot)

@@ -276,6 +276,7 @@ json_t *verb_call(struct invocation *in, const char *method, json_t *body, const
         json_decref(body);
         return NULL;
     }
+    in->cluster.api.command = in->name;
     if (changes)
         outcome_if_interrupted("the change may still take effect; check it before you repeat it");
     json_t *reply = cluster_call(&in->cluster, method, body, &in->why, "%s", text);

@@ -33,6 +33,8 @@ static int open_cluster(struct invocation *in)
 {
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
+    if (!in->option[VERB_JSON] && !in->option[VERB_QUIET])
+        in->cluster.api.command = in->name;
     cluster_refresh(&in->cluster); /* This host may not know all front ends yet. */
     return 0;
 }
@@ -346,12 +348,13 @@ static int prune_chosen(struct invocation *in, struct choice *c)
 {
     json_t *deleted = keep(in, json_array());
     uint64_t freed_bytes = 0;
-    if (in->option[VERB_KEEP]) {
-        warn_if_nothing_matches(in, c);
+    /* A script with a mistyped pattern would otherwise let the target fill up unnoticed. */
+    if (in->argument[1] && c->n_chosen == 0)
+        return nothing_matches(in, c);
+    if (in->option[VERB_KEEP])
         spare_newest(c, keep_option(in));
-    } else if (!the_only_one(in, c)) {
+    else if (!the_only_one(in, c))
         return -1;
-    }
     if (c->n_chosen > 0 && confirm_loss(in, c) < 0)
         return -1;
     for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {

@@ -6,6 +6,8 @@
 #include "tools/attach/disk_user.h"
 #include "tools/common/outcome.h"
 
+#include "base/util/json.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -210,10 +212,21 @@ static int disconnect(uint32_t index, bool force, struct why *why)
 static int detach_unrecorded(struct cluster_handle *c, const struct attachment *t, bool force,
                              struct why *why)
 {
-    json_t *reply = cluster_call(c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?%s%s",
-                                 t->id, force ? "force=true" : "host=", force ? "" : c->host);
+    json_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%s", t->volume);
+    const char *host = json_text_or(json_array_get(list, 0), "attached_to", NULL);
+    json_t *reply =
+        list ? cluster_call(c, "DELETE", NULL, why, "/v1/volumes/%" PRIu64 "/attachment?%s%s",
+                            t->id, force ? "force=true" : "host=", force ? "" : c->host)
+             : NULL;
     int err = reply ? 0 : -1;
+    if (reply && host)
+        printf("ended the attachment of %s to %s\n", t->volume, host);
+    else if (reply)
+        printf("%s is not attached to this host, and no other host has it exclusively; nothing was "
+               "changed\n",
+               t->volume);
     json_decref(reply);
+    json_decref(list);
     return err;
 }
 
@@ -235,6 +248,7 @@ static int detach(struct cluster_handle *c, const struct detach_arguments *a, st
     /* A device can outlive the directory of a local cluster. */
     if (cluster_open(c, &a->cluster, why) < 0)
         return a->force && !a->volume ? disconnect(a->index, true, why) : -1;
+    c->api.command = "qbd detach";
     int found = a->volume ? attachment_of_volume(c, a->volume, &t, why)
                           : attachment_of_device(c, a->index, &t, why);
     if (found < 0)

@@ -99,6 +99,27 @@ static void full_disks(void **state)
     expect("error", -1, "no_space disk_full disk_full");
 }
 
+static bool has_note(const char *code)
+{
+    json_t *status = health_status(&rig.in), *note;
+    bool found = false;
+    size_t i;
+    json_array_foreach(json_object_get(status, "notes"), i, note)
+        found |= strcmp(json_text_or(note, "code", ""), code) == 0;
+    json_decref(status);
+    return found;
+}
+
+static void more_used_space_than_full_volumes_is_explained(void **state)
+{
+    rig_start(3);
+    for (unsigned i = 0; i < 3; i++)
+        set_used(i, 1, 0);
+    assert_false(has_note("overhead"));
+    set_used(0, 2, 0);
+    assert_true(has_note("overhead"));
+}
+
 static void a_cluster_that_fills_up_warns_early(void **state)
 {
     rig_start(4);
@@ -287,6 +308,7 @@ int main(void)
         cmocka_unit_test(closed_and_served_volumes_are_healthy),
         cmocka_unit_test(a_dead_disk_is_one_problem_among_100000_volumes),
         cmocka_unit_test(full_disks),
+        cmocka_unit_test(more_used_space_than_full_volumes_is_explained),
         cmocka_unit_test(a_cluster_that_fills_up_warns_early),
         cmocka_unit_test(members_that_do_not_count),
         cmocka_unit_test(a_member_of_a_closed_volume_may_be_behind_without_knowing_it),

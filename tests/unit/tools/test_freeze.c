@@ -115,6 +115,36 @@ static void keeps_the_freeze_of_another_program(void **state)
     freeze_free(&f);
 }
 
+static void notices_that_another_program_has_thawed(void **state)
+{
+    struct freeze f;
+    struct why why;
+    int fd = open("/mnt/part", O_RDONLY);
+    assert_int_equal(ioctl(fd, FIFREEZE, 0), 0);
+    assert_int_equal(freeze_begin(disk, NO_LIMIT_MS, &f, &why), 0);
+    assert_int_equal(ioctl(fd, FITHAW, 0), 0);
+    assert_int_equal(freeze_end(&f, &why), -1);
+    assert_non_null(strstr(why.text, "/mnt/part was thawed before"));
+    assert_false(f.fs[0].is_frozen || is_frozen("/mnt/part"));
+    close(fd);
+    freeze_free(&f);
+}
+
+/* The first freeze ends by its time limit. Without a turn, the second one would end with it. */
+static void a_second_freeze_waits_for_its_turn(void **state)
+{
+    struct freeze first, second;
+    struct why why;
+    assert_int_equal(freeze_begin(disk, 300, &first, &why), 0);
+    assert_int_equal(freeze_begin(disk, NO_LIMIT_MS, &second, &why), 0);
+    (void)!freeze_end(&first, &why);
+    assert_true(is_frozen("/mnt/part") && is_frozen("/mnt/stacked"));
+    assert_int_equal(freeze_end(&second, &why), 0);
+    assert_false(is_frozen("/mnt/part") || is_frozen("/mnt/stacked"));
+    freeze_free(&first);
+    freeze_free(&second);
+}
+
 int main(void)
 {
     struct stat st;
@@ -132,6 +162,8 @@ int main(void)
         cmocka_unit_test(thaws_when_the_process_group_is_killed),
         cmocka_unit_test(thaws_when_a_guard_is_killed),
         cmocka_unit_test(keeps_the_freeze_of_another_program),
+        cmocka_unit_test(notices_that_another_program_has_thawed),
+        cmocka_unit_test(a_second_freeze_waits_for_its_turn),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
