@@ -10,6 +10,7 @@ import json
 import os
 import signal
 import tarfile
+from unittest import mock
 
 import nbd
 from hosts import Api, Host, refused
@@ -67,11 +68,13 @@ def plant(t, host):
     write(f"{host.dir}/backup.env", "".join(f"{k}={v}\n" for k, v in S3.items()))
 
     secrets["password"] = "planted password"
-    api.expect(201, "POST", "/v1/users", {"name": "ann", "password": secrets["password"]})
-    response, _ = api.call("POST", "/v1/session", {"name": "ann", "password": secrets["password"]})
+    login = {"name": "ann", "password": secrets["password"]}
+    api.expect(201, "POST", "/v1/users", login | {"role": "viewer"})
+    response, _ = api.call("POST", "/v1/session", login)
     cookie = response.getheader("Set-Cookie").split(";")[0]
     secrets["session"] = cookie.split("=")[1]
     secrets["join token"] = host.token()
+    secrets["secret of the join token"] = secrets["join token"][80:96]
     secrets["viewer token"] = host.token("--role", "viewer")
     attachment = api.expect(200, "POST", f"/v1/volumes/{volume}/attachment", {})
     secrets["attachment token"] = attachment["token"]
@@ -96,7 +99,24 @@ def plant(t, host):
 def require_no_secret(files, secrets):
     for name, data in files.items():
         for kind, secret in secrets.items():
-            require(secret.encode() not in data, f"{name} has a secret: {kind}")
+            require(secret[-16:].encode() not in data, f"{name} has a secret: {kind}")
+
+
+def journal(t, host, secrets):
+    """No journal runs here, so a script takes the place of journalctl."""
+    os.makedirs(t.path("unit-host/bin"))
+    os.symlink(f"{host.dir}/tls", t.path("unit-host/tls"))
+    write(t.path("unit-host/book.json"), host.read("book.json"))
+    state = json.loads(host.read("host.json")) | {"systemd": True}
+    write(t.path("unit-host/host.json"), json.dumps(state))
+    script = t.path("unit-host/bin/journalctl")
+    write(script, f'#!/bin/sh\necho "$@"\nsed "s/^/qbd[7]: /" {host.dir}/logs/setup.log\n')
+    os.chmod(script, 0o755)
+    with mock.patch.dict(os.environ, PATH=f"{os.path.dirname(script)}:{os.environ['PATH']}"):
+        files, _ = bundle(t, ("--root", t.path("unit-host")))
+    log = files["logs/journal.log"]
+    require(b"--unit=qbd-*" in log and b"qbd[7]: error: the end" in log, log)
+    require_no_secret(files, secrets)
 
 
 def real_host(t):
@@ -123,6 +143,7 @@ def real_host(t):
         "logs/setup.log": "error: the end",
     }.items():
         require(text.encode() in files[name], f"{name} lacks {text}")
+    journal(t, host, secrets)
 
     say("the manager hangs")
     os.kill(next(host.pids("*-manager")), signal.SIGSTOP)

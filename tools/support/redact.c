@@ -11,8 +11,10 @@
 #define VALUE WORD "!#$%&()*+,-./:;<=>?@[]^_`{|}~"
 #define USER_INFO WORD "!$%&()*+,-.:;=_~"
 
-/* A viewer's token has this many digits. The ids of volumes and snapshots are shorter. */
-#define HEX_SECRET_DIGITS 64u
+/* A viewer's token looks like the id of a snapshot. The digits that stay tell ids apart, and leave
+ * 104 bits of a token unknown. In JSON, they also cover the rest of an escape sequence. */
+#define HEX_SECRET_DIGITS 32u
+#define HEX_SHOWN_DIGITS 6u
 #define SHORTEST_VALUE 6u /* A shorter value would also match ordinary words. */
 
 /* The secret is the run of `alphabet` that follows the marker. */
@@ -23,7 +25,6 @@ static const struct pattern {
 } patterns[] = {
     {"qbd1-", WORD "-_", NAME_MAX_BYTES, 0}, /* A join token is longer than any name. */
     {"token=", VALUE, 1, 0},                 /* An export name with the token of an attachment. */
-    {"session=", VALUE, 1, 0},
     {"password=", VALUE, 1, 0},
     {"Bearer ", VALUE, 16, 0},
     {"$y$", WORD "./$", 16, 0}, /* These are hashes of passwords. */
@@ -55,12 +56,10 @@ static void mask_pattern(char *text, const char *end, const struct pattern *p)
 
 static void mask_long_hex(char *text, const char *end)
 {
-    for (size_t n, escaped = 0; text < end; text += n + 1) {
+    for (size_t n; text < end; text += n + 1) {
         n = strspn(text, LOWER_HEX);
         if (n >= HEX_SECRET_DIGITS)
-            memset(text + escaped, '*', n - escaped);
-        /* In JSON, the first digits of the next run may belong to an escape sequence. */
-        escaped = text[n] == '\\' || text[n] == 'u' ? 4 : 0;
+            memset(text + HEX_SHOWN_DIGITS, '*', n - HEX_SHOWN_DIGITS);
     }
 }
 

@@ -1,0 +1,30 @@
+# DESCRIPTION
+
+The checks cover the kernel, io_uring, the modules nbd and tls, the memory, the resource limits, the
+clock, the certificates and the installed programs. On each disk, the command tries the operations
+of a replica on a temporary file that has no name.
+
+It sends a request to every port of every daemon, and exchanges large messages with each host. If a
+port does not answer, it tries again with smaller packets. It can therefore tell an MTU black hole
+from a daemon that hangs.
+
+With *--json*, the output is an object with _health_ and _checks_. Each element of _checks_ has
+_check_, _subject_, _level_, _message_ and _advice_. A level is *ok*, *warning* or *error*, and
+_health_ is the worst level. The page _guide/troubleshooting.md_ of the documentation lists the
+checks.
+
+# EXIT STATUS
+
+0 if there are at most warnings, 1 if there is an error, and 2 if the command line is wrong.
+
+# EXAMPLES
+
+Check a new host before it joins a cluster:
+
+```
+qbd doctor /srv/qbd/disk1 /srv/qbd/disk2
+```
+
+# SEE ALSO
+
+*qbd*(8), *qbd-status*(8), *qbd-support-bundle*(8)
