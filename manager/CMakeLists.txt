@@ -15,8 +15,8 @@ target_sources(qbd_manager PRIVATE
   routes/schedules.c schedule/backup_job.c schedule/backup_request.c schedule/backup_run.c
   schedule/process.c schedule/schedule.c schedule/scheduler.c schedule/snapshot_run.c)
 target_sources(qbd_manager PRIVATE
-  history/events.c login/sessions.c login/throttle.c routes/audit.c routes/history.c
-  routes/logins.c)
+  history/capacity.c history/conditions.c history/events.c history/load.c
+  login/sessions.c login/throttle.c routes/audit.c routes/logins.c routes/observer.c routes/trace.c)
 target_link_libraries(qbd_manager PUBLIC qbd_health qbd_nbdserver)
 
 pkg_check_modules(HTTPS IMPORTED_TARGET libmicrohttpd>=0.9.71 gnutls libcrypt)
@@ -69,5 +69,5 @@ target_link_libraries(qbd_inventory PUBLIC qbd_base PkgConfig::JANSSON)
 add_library(qbd_health STATIC
   health/clones.c health/describe.c health/disks.c health/frontends.c health/hosts.c
   health/problems.c health/space.c health/status.c health/verdict.c health/volumes.c
-  metrics/metrics.c metrics/table.c metrics/text.c)
+  health/select.c metrics/metrics.c metrics/table.c metrics/text.c metrics/trace.c)
 target_link_libraries(qbd_health PUBLIC qbd_inventory qbd_plan m)

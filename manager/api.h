@@ -11,8 +11,8 @@
  *   GET    /v1/settings    -> {"heal-after": "15m", ...}. All values are strings.
  *   PATCH  /v1/settings    {KEY: VALUE, ...} -> all settings
  *   POST   /v1/upgrade     -> {level, previous_level}
- *   GET    /v1/volumes[?name=NAME][&poll=false] -> [VOLUME], ordered by name. Without `name`, it
- *                          takes search, health, resyncing, base, hidden, detailed, offset, limit.
+ *   GET    /v1/volumes[?name=NAME][&poll=false] -> [VOLUME]. Without `name`, it takes the fields
+ *                          of struct volume_selection (manager/health/health.h).
  *   GET    /v1/volumes/ID  -> VOLUME
  *   POST   /v1/volumes     {name, size_bytes, [replicas]} -> 201 VOLUME with `warnings`: [text].
  *                          200 if an equal volume exists, and 409 name_taken if it differs.
@@ -41,7 +41,8 @@
  *   POST   /v1/hosts/NAME/restart {[force]} -> {name, restarting}. 409 refused until it may stop.
  *   DELETE /v1/hosts/NAME/restart -> the same. 409 refused until its replicas have caught up.
  *   DELETE /v1/hosts/NAME  -> {name}. 409 disk_in_use while a volume lists one of its disks.
- *   GET    /v1/schedules -> [SCHEDULE];  GET, DELETE /v1/volumes/ID/schedule -> SCHEDULE
+ *   GET    /v1/schedules[?volume_id=ID] -> [SCHEDULE]
+ *   GET, DELETE /v1/volumes/ID/schedule -> SCHEDULE
  *   PUT    /v1/volumes/ID/schedule SCHEDULE_REQUEST -> SCHEDULE
  *   POST   /v1/backup-jobs BACKUP_REQUEST -> 202 BACKUP_JOB;  GET -> [BACKUP_JOB] without results
  *   GET    /v1/backup-jobs/JOB -> BACKUP_JOB. DELETE cancels it.
@@ -50,7 +51,8 @@
  *   GET    /v1/volumes/ID/trace[?seconds=N] -> {interval_ms, volumes} (manager/metrics/trace.h)
  *   GET    /v1/events[?before=SEQUENCE][&limit=N][&volume_id=ID] -> [EVENT], the newest first
  *   GET    /v1/history     -> {interval_seconds, samples, capacity} (manager/history/)
- *   POST   /v1/session     {name, password} -> {name, role, cluster}. So does GET. DELETE ends it.
+ *   POST   /v1/session     {name, password} -> {name, role, cluster, managers: [{name, url}]}
+ *   GET    /v1/session     -> the same;  DELETE /v1/session -> {name}
  *   GET    /v1/users -> [USER];  POST /v1/users {name, password, role} -> 201 USER
  *   PATCH  /v1/users/NAME  {password} -> USER;  DELETE /v1/users/NAME -> {name}
  *

@@ -22,12 +22,14 @@ static struct manager_timing with_defaults(struct manager_timing t)
 static void on_tick(struct manager *m)
 {
     scheduler_tick(m->scheduler);
+    observer_tick(m);
 }
 
 static void on_term_end(struct manager *m)
 {
     jobs_abort(m);
     scheduler_abort(m->scheduler);
+    observer_end(m);
 }
 
 int manager_open(struct reactor *r, const struct manager_options *o, struct manager **ret)
@@ -39,6 +41,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
                           .self = o->self,
                           .timing = with_defaults(o->timing),
                           .loopback_page = o->loopback_page,
+                          .on_term_begin = observer_begin,
                           .on_tick = on_tick,
                           .on_term_end = on_term_end};
     list_init(&m->jobs);

@@ -99,6 +99,8 @@ static void describe(struct pool_call *c)
     set_count(counters, "writes", s->nbd.counters.writes);
     set_count(counters, "read_bytes", s->nbd.counters.read_bytes);
     set_count(counters, "written_bytes", s->nbd.counters.written_bytes);
+    set_count(counters, "read_us", s->nbd.counters.read_us);
+    set_count(counters, "write_us", s->nbd.counters.write_us);
     json_object_set_new(o, "counters", counters);
     add_lookups(s, o);
     set_count(o, "volumes_open", s->by_group.n);

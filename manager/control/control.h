@@ -100,6 +100,7 @@ struct term {
     uint64_t book_digest;
     bool nodes_changed;
     unsigned n_opens, n_member_orders;
+    uint64_t n_learners_created;
 
     uint64_t planned_ns;
     enum plan_guard guard;
@@ -127,9 +128,11 @@ struct manager {
     struct error_filter errors;
 
     /* The layers above the control loop own the remaining fields. */
+    void (*on_term_begin)(struct manager *m); /* Called when term.leading has become true. */
     void (*on_tick)(struct manager *m); /* Called once in each poll_ns while the manager leads. */
     void (*on_term_end)(struct manager *m);
     struct scheduler *scheduler;
+    struct observer *observer; /* NULL unless term.leading is true. */
     struct logins *logins;
     const char *loopback_page;
     struct list jobs;

@@ -96,6 +96,7 @@ static void on_disks_polled(void *user)
     tracked_groups_load(m);
     log_info("this manager leads the cluster, with catalog generation %" PRIu64,
              m->term.generation);
+    m->on_term_begin(m);
     moves_wake(m);
     wake(m);
 }

@@ -99,10 +99,15 @@ static void add_details(json_t *o, const struct verdict *v)
     json_object_set_new(o, "members", members);
 }
 
-json_t *health_volume(const struct health_input *in, const struct inventory_group *g, bool detailed)
+const char *volume_health_name(enum health_level level)
 {
     static const char *const health[] = {
         [HEALTH_OK] = "healthy", [HEALTH_WARNING] = "degraded", [HEALTH_ERROR] = "unavailable"};
+    return health[level];
+}
+
+json_t *health_volume(const struct health_input *in, const struct inventory_group *g, bool detailed)
+{
     const struct label *label = &g->membership.label;
     static const char *const job[] = {
         [LABEL_JOB_FLATTEN] = "flatten", [LABEL_JOB_ROLLBACK] = "rollback"};
@@ -118,9 +123,9 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
                   json_lossy_string(label->name), "id", json_sprintf("%" PRIu64, g->id),
                   "size_bytes", (json_int_t)g->membership.size_blocks * BLOCK_SIZE, "used_bytes",
                   (json_int_t)space.used_bytes, "snapshot_bytes", (json_int_t)space.snapshot_bytes,
-                  "health", health[v.level], "attached_to", text_or_null(label->attached_to),
-                  "disks", disks, "replicas", label->n_replicas, "may_fail", v.may_fail, "holder",
-                  text_or_null(v.leased ? v.holder : ""));
+                  "health", volume_health_name(v.level), "attached_to",
+                  text_or_null(label->attached_to), "disks", disks, "replicas", label->n_replicas,
+                  "may_fail", v.may_fail, "holder", text_or_null(v.leased ? v.holder : ""));
     json_object_update_new(o, json_pack("{s:i, s:o, s:s?, s:b}", "snapshots", space.n_snapshots,
                                         "base", describe_base(in, &label->base), "job",
                                         label->job < ARRAY_LEN(job) ? job[label->job] : NULL,
@@ -142,17 +147,6 @@ json_t *health_missing_volume(const struct health_missing *volume)
                      "size_bytes", 0, "used_bytes", 0, "snapshot_bytes", 0, "health", "unavailable",
                      "attached_to", "disks", "holder", "snapshots", 0, "base", "job", "hidden",
                      false);
-}
-
-json_t *health_volumes(const struct health_input *in, bool detailed)
-{
-    json_t *array = json_array();
-    for (uint32_t i = 0; i < in->inventory->n_groups; i++)
-        if (health_is_volume(in, in->inventory->groups[i]))
-            json_array_append_new(array, health_volume(in, in->inventory->groups[i], detailed));
-    for (uint32_t i = 0; i < in->n_missing; i++)
-        json_array_append_new(array, health_missing_volume(&in->missing[i]));
-    return health_sort(array);
 }
 
 /* ---- disks ---- */

@@ -40,7 +40,8 @@ struct health_input {
     const struct health_missing *missing;
     uint32_t n_missing;
     uint32_t n_orphans, n_orphan_pins;
-    json_t *schedules; /* An array of SCHEDULE (manager/api.h). */
+    json_t *schedules;       /* An array of SCHEDULE (manager/api.h). */
+    uint32_t n_ok_schedules; /* Further schedules in the state ok, which the array lacks. */
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */
     bool (*is_hidden)(void *user, const struct inventory_group *g);
@@ -61,9 +62,22 @@ json_t *health_disk(const struct health_input *in, const struct inventory_node *
 /* Returns NULL if the book has no such host. */
 json_t *health_host(const struct health_input *in, const char *host);
 
+/* The volumes that meet all conditions. An empty text, 0 and false select all. */
+struct volume_selection {
+    const char *search; /* A part of the name, in any case. */
+    const char *health; /* "healthy", "degraded" or "unavailable". */
+    const char *disk;   /* The name of a disk with a voter or a learner. */
+    uint64_t base;      /* The id of the volume from which it was cloned. */
+    bool resyncing;
+    bool hidden; /* Also selects deleted volumes that clones still need. */
+    bool detailed;
+    uint64_t offset, limit; /* The part of the list to return. */
+};
+
 /* These functions return arrays that are sorted by name. They leave out removed nodes, the
  * catalog, and groups that are hidden or not live. */
-json_t *health_volumes(const struct health_input *in, bool detailed);
+json_t *health_volumes(const struct health_input *in, const struct volume_selection *s,
+                       uint32_t *ret_total);
 json_t *health_disks(const struct health_input *in);
 json_t *health_hosts(const struct health_input *in);
 

@@ -122,6 +122,7 @@ void judge_space(const struct health_input *in, struct problems *p);
 
 /* ---- describe.c ---- */
 
+const char *volume_health_name(enum health_level level);
 /* Adds a number to the integer at this key. A missing key counts as 0. */
 void health_count(json_t *o, const char *key, uint64_t n);
 

@@ -158,8 +158,9 @@ static json_t *judge_schedules(const struct health_input *in, struct problems *p
     json_t *s;
     if (!in->schedules)
         return NULL;
-    json_t *counts = json_pack("{s:i, s:i, s:i}", "total", (int)json_array_size(in->schedules),
-                               "failed", 0, "overdue", 0);
+    json_t *counts = json_pack("{s:i, s:i, s:i}", "total",
+                               (int)(json_array_size(in->schedules) + in->n_ok_schedules), "failed",
+                               0, "overdue", 0);
     json_array_foreach(in->schedules, i, s) {
         const char *state = json_text_or(s, "state", "ok"), *volume = json_text_or(s, "volume", "");
         if (strcmp(state, "ok") == 0)

@@ -60,4 +60,7 @@ void collector_cancel(struct collector *c, void *user);
 void collector_seed_stamp(struct collector *c, const struct uuid *disk, uint32_t shard,
                           const struct stamp *stamp);
 
+/* Returns the JSON object in a reply to STATUS, or NULL. The caller owns it. */
+json_t *collector_parse_status(const struct rpc_result *result);
+
 #endif

@@ -43,8 +43,6 @@ void collector_read_book(struct collector *c);
 void poller_poll(struct poller *p);
 /* Returns false for a removed node, and for a shard that the disk does not have. */
 bool poller_is_needed(const struct poller *p);
-/* Returns the JSON object in a reply to STATUS, or NULL. The caller owns it. */
-json_t *collector_parse_status(const struct rpc_result *result);
 
 /* Makes the refreshes check whether they can go on. */
 void refresh_wake_all(struct collector *c);

@@ -62,6 +62,7 @@ struct inventory_node {
 
     /* Only for a front end: */
     struct inventory_rate reads, writes, read_bytes, written_bytes;
+    struct inventory_rate read_us, write_us; /* The sums of the requests' latencies. */
 };
 
 struct inventory_member {

@@ -248,6 +248,8 @@ void inventory_take_status(struct inventory *inv, struct inventory_node *n, json
     sample_counter(&n->writes, n, "writes");
     sample_counter(&n->read_bytes, n, "read_bytes");
     sample_counter(&n->written_bytes, n, "written_bytes");
+    sample_counter(&n->read_us, n, "read_us");
+    sample_counter(&n->write_us, n, "write_us");
 }
 
 void inventory_expire_details(struct inventory *inv, uint64_t before_ns)

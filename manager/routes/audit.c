@@ -51,6 +51,8 @@ static const struct wording {
     {"POST", "/v1/disks/{}/lost", "rebuild_ordered", "marked disk {subject} as lost"},
     {"DELETE", "/v1/disks/{}/lost", "rebuild_canceled", "marked disk {subject} as not lost"},
     {"PATCH", "/v1/hosts/{}", "host_changed", "changed host {subject}: {body}"},
+    {"POST", "/v1/hosts/{}/restart", "restart_began", "began to restart host {subject}"},
+    {"DELETE", "/v1/hosts/{}/restart", "restart_ended", "finished the restart of host {subject}"},
     {"DELETE", "/v1/hosts/{}", "host_removed", "removed host {subject}"},
     {"POST", "/v1/backup-jobs", "backup_job_started", "started backup job {id}: {action}"},
     {"DELETE", "/v1/backup-jobs/{}", "backup_job_canceled", "canceled backup job {subject}"},
@@ -102,6 +104,8 @@ static void put_members(struct message *to, json_t *object)
     json_t *value;
     json_object_foreach(object, key, value) {
         const char *unit = strstr(key, "_bytes");
+        if (strcmp(key, "shrink") == 0 && json_is_false(value))
+            continue;
         put(to, "%s%.*s ", separator, (int)(unit ? (size_t)(unit - key) : strlen(key)), key);
         size_t len = to->len;
         put_value(to, key, value);
@@ -110,13 +114,12 @@ static void put_members(struct message *to, json_t *object)
     }
 }
 
-static void put_origin(struct message *to, const struct api_request *rq)
+static void put_origin(struct message *to, const json_t *base)
 {
-    const json_t *from = json_object_get(rq->body, "from");
-    const struct tracked *t =
-        hash_get(&rq->manager->term.groups, group_key_parse(field_text(from, "volume_id")));
-    if (t)
-        put(to, "%s@%s", group_name(t), field_text(from, "snapshot"));
+    const char *snapshot = field_text(base, "snapshot");
+    if (json_is_object(base))
+        put(to, "%s@%s", field_text(base, "volume"),
+            *snapshot ? snapshot : field_text(base, "snapshot_id"));
 }
 
 static void put_placeholder(struct message *to, const struct api_request *rq, const char *key)
@@ -131,7 +134,7 @@ static void put_placeholder(struct message *to, const struct api_request *rq, co
     else if (strcmp(key, "address") == 0)
         put(to, "%s", rq->address);
     else if (strcmp(key, "origin") == 0)
-        put_origin(to, rq);
+        put_origin(to, json_object_get(rq->response.json, "base"));
     else if (strcmp(key, "body") == 0)
         put_members(to, rq->body);
     else

@@ -37,6 +37,7 @@ static void reply(struct job *job, const struct tracked *t, unsigned status)
     json_object_set_new(volume, "warnings", texts);
     json_decref(warnings);
     view_free(&v);
+    job->rq->without_event |= status == 200; /* The volume existed. */
     api_reply(job->rq, status, volume);
 }
 

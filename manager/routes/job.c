@@ -156,15 +156,19 @@ void job_sync(struct job *job, job_step_fn *step)
     catalog_sync(job->manager->term.catalog, on_synced, job);
 }
 
+void job_sleep(struct job *job, uint64_t delay_ns, job_step_fn *step)
+{
+    job->step = step;
+    timer_set(job->manager->reactor, &job->timer, manager_now(job->manager) + delay_ns);
+}
+
 void job_retry(struct job *job, job_step_fn *step, const char *format, ...)
 {
-    struct manager *m = job->manager;
     va_list args;
     va_start(args, format);
     vsnprintf(job->why, sizeof job->why, format, args);
     va_end(args);
-    job->step = step;
-    timer_set(m->reactor, &job->timer, manager_now(m) + manager_backoff_ns(m, job->started_ns));
+    job_sleep(job, manager_backoff_ns(job->manager, job->started_ns), step);
 }
 
 void job_fail_change(struct job *job, const struct change *c, int err)

@@ -69,12 +69,24 @@ static bool request_hash(struct api_request *rq, const char *password, const cha
 
 /* ---- sessions ---- */
 
+/* The page offers the other managers when its own stops answering. */
+static json_t *describe_managers(const struct manager *m)
+{
+    json_t *list = json_array(), *url;
+    struct node n;
+    for (uint32_t cursor = 0; book_next(m->book, ROLE_MANAGER, &cursor, &n);)
+        if ((url = view_page(m, &n.identity)))
+            json_array_append_new(list, json_pack("{ss so}", "name", n.name, "url", url));
+    return list;
+}
+
 static json_t *describe_session(const struct api_request *rq, const char *name)
 {
     char cluster[37];
-    return json_pack("{ss ss ss}", "name", name, "role",
+    return json_pack("{ss ss ss so}", "name", name, "role",
                      is_operator(catalog_get(rq->catalog, USER_KIND, name)) ? "operator" : "viewer",
-                     "cluster", uuid_format(book_cluster(rq->manager->book), cluster));
+                     "cluster", uuid_format(book_cluster(rq->manager->book), cluster), "managers",
+                     describe_managers(rq->manager));
 }
 
 /* An attempt counts before it is hashed, so that concurrent attempts cannot exceed the limits. */

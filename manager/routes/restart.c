@@ -21,6 +21,9 @@ static void mark(struct api_request *rq, const struct view *v, json_t *obstacle,
 {
     const char *host = rq->argument;
     json_t *known = health_host(&v->in, host);
+    rq->without_event =
+        restarting ==
+        field_flag(catalog_get(rq->manager->term.catalog, "host", host), "restarting");
     if (!known)
         api_fail(rq, 404, "not_found", "there is no host %s; see `qbd host list`", host);
     else if (obstacle)

@@ -86,6 +86,7 @@ void job_refresh_members(struct job *job, job_step_fn *step); /* Of the claimed 
  */
 void job_fetch_table(struct job *job, const struct tracked *t, bool wants_space, job_step_fn *step);
 void job_sync(struct job *job, job_step_fn *step);
+void job_sleep(struct job *job, uint64_t delay_ns, job_step_fn *step);
 /* Waits briefly. The format says what is missing, in case the deadline passes. */
 void job_retry(struct job *job, job_step_fn *step, const char *format, ...) PRINTF_LIKE(3, 4);
 /* Changes the claimed group. c->user is the job. A refusal ends the request. */
@@ -122,6 +123,15 @@ struct view {
 void view_take(struct manager *m, struct view *ret);
 void view_free(struct view *v);
 json_t *view_volume(const struct view *v, const struct tracked *t);
+json_t *view_status(const struct manager *m, const struct view *v); /* Only during a term. */
+/* Returns the URL of a manager's web page, or NULL if it is unknown. */
+json_t *view_page(const struct manager *m, const struct uuid *manager);
+
+/* ---- observer.c: the events and the charts of the cluster, during a term of leadership ---- */
+
+void observer_begin(struct manager *m);
+void observer_tick(struct manager *m);
+void observer_end(struct manager *m); /* Does nothing unless observer_begin() was called. */
 
 /* ---- volumes.c, disks.c: these functions end the request if they return NULL or false ---- */
 
@@ -167,7 +177,7 @@ route_fn route_attach, route_detach;
 route_fn route_begin_restart, route_end_restart;
 route_fn route_log_in, route_get_session, route_log_out, route_list_users, route_add_user,
     route_change_user, route_delete_user;
-route_fn route_list_events;
+route_fn route_list_events, route_get_history, route_get_trace, route_list_backups;
 route_fn route_move, route_get_move, route_cancel_move;
 route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,
     route_cancel_lost, route_remove_disk, route_change_host, route_remove_host;

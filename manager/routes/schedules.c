@@ -46,7 +46,17 @@ static json_t *describe(struct api_request *rq, const struct tracked *t)
 
 void route_list_schedules(struct api_request *rq)
 {
-    api_reply(rq, 200, scheduler_describe(rq->manager->scheduler, rq->catalog));
+    const char *key = field_text(rq->query, "volume_id"),
+               *name = host_volume_name(rq->manager, key);
+    struct schedule s;
+    if (!*key)
+        api_reply(rq, 200, scheduler_describe(rq->manager->scheduler, rq->catalog));
+    else if (name && schedule_find(rq->catalog, key, &s))
+        api_reply(
+            rq, 200,
+            json_pack("[o]", schedule_describe(&s, name, wall_clock_s(rq->manager->reactor))));
+    else
+        api_reply(rq, 200, json_array());
 }
 
 void route_get_schedule(struct api_request *rq)
@@ -148,4 +158,62 @@ void route_cancel_backup_job(struct api_request *rq)
         return;
     backup_job_cancel(jobs_of(rq), job, "an operator has asked for that");
     api_reply(rq, 200, backup_job_describe(job, true));
+}
+
+/* ---- the backups of a volume ---- */
+
+struct listing {
+    struct job job;
+    json_t *request;
+    struct backup_job *child; /* NULL while another listing runs. */
+};
+
+/* Viewers may list backups, so only one listing runs at a time. The other children are left for the
+ * backups themselves. */
+static void await_listing(struct job *job)
+{
+    struct listing *l = container_of(job, struct listing, job);
+    struct scheduler *s = job->manager->scheduler;
+    if (!l->child && !s->is_listing) {
+        s->is_listing = true;
+        l->child = backup_job_add(&s->jobs, json_incref(l->request), BACKUP_SCHEDULED);
+    }
+    if (!l->child || !backup_job_has_ended(l->child))
+        job_retry(job, await_listing, "the target is slow, or other backup jobs came first");
+    else if (l->child->state != BACKUP_DONE)
+        job_fail(job, 503, "unavailable", "%s", l->child->why.text);
+    else
+        api_reply(job->rq, 200,
+                  json_pack("{ss so}", "target", field_text(l->request, "target"), "backups",
+                            json_deep_copy(l->child->result)));
+}
+
+static void end_listing(struct job *job)
+{
+    struct listing *l = container_of(job, struct listing, job);
+    if (l->child) {
+        job->manager->scheduler->is_listing = false;
+        backup_job_release(&job->manager->scheduler->jobs, l->child);
+    }
+    json_decref(l->request);
+}
+
+void route_list_backups(struct api_request *rq)
+{
+    const struct tracked *t = request_volume(rq);
+    struct schedule s;
+    if (!t)
+        return;
+    bool has_target = schedule_find(rq->catalog, rq->argument, &s) && *s.target;
+    /* The first backup creates the target. */
+    if (!has_target || !*s.backup) {
+        api_reply(rq, 200,
+                  json_pack("{ss? s[]}", "target", has_target ? s.target : NULL, "backups"));
+        return;
+    }
+    struct listing *l = job_start(rq, sizeof *l, "list the backups of volume %s", group_name(t));
+    l->job.on_end = end_listing;
+    l->request = schedule_backup_request(&s, "list");
+    json_object_set_new(l->request, "backup", json_string(rq->argument));
+    await_listing(&l->job);
 }

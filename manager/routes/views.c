@@ -101,30 +101,31 @@ static struct job *start_viewing(struct api_request *rq, render_fn *fn)
     return &v->job;
 }
 
-/* Only the status and the metrics need the schedules. The caller releases them. */
-static struct health_input with_schedules(const struct manager *m, const struct view *v)
+json_t *view_status(const struct manager *m, const struct view *v)
 {
     struct health_input in = v->in;
-    in.schedules = m->term.leading ? scheduler_describe(m->scheduler, m->term.catalog) : NULL;
-    return in;
+    in.schedules = scheduler_describe_faults(m->scheduler, m->term.catalog, &in.n_ok_schedules);
+    json_t *status = health_status(&in);
+    json_decref(in.schedules);
+    return status;
 }
 
-static json_t *page_url(const struct manager *m)
+json_t *view_page(const struct manager *m, const struct uuid *manager)
 {
-    struct node self;
+    struct node n;
     if (m->loopback_page)
-        return *m->loopback_page ? json_string(m->loopback_page) : NULL;
-    if (!book_find(m->book, &m->self.identity, &self) || !self.client_address[0])
+        return *m->loopback_page && uuid_equal(manager, &m->self.identity)
+                   ? json_string(m->loopback_page)
+                   : NULL;
+    if (!book_find(m->book, manager, &n) || !n.client_address[0])
         return NULL;
-    return json_sprintf("https://%s/", self.client_address);
+    return json_sprintf("https://%s/", n.client_address);
 }
 
 static json_t *render_status(struct api_request *rq, const struct view *v)
 {
-    struct health_input in = with_schedules(rq->manager, v);
-    json_t *status = health_status(&in);
-    json_object_set_new(status, "page", page_url(rq->manager));
-    json_decref(in.schedules);
+    json_t *status = view_status(rq->manager, v);
+    json_object_set_new(status, "page", view_page(rq->manager, &rq->manager->self.identity));
     return status;
 }
 
@@ -135,7 +136,9 @@ void route_status(struct api_request *rq)
 
 static json_t *render_metrics(struct api_request *rq, const struct view *v)
 {
-    struct health_input in = with_schedules(rq->manager, v);
+    const struct manager *m = rq->manager;
+    struct health_input in = v->in;
+    in.schedules = m->term.leading ? scheduler_describe(m->scheduler, m->term.catalog) : NULL;
     rq->response.text = health_metrics(&in);
     json_decref(in.schedules);
     api_reply(rq, 200, NULL);
@@ -151,11 +154,25 @@ void route_metrics(struct api_request *rq)
 
 static json_t *render_all_volumes(struct api_request *rq, const struct view *v)
 {
-    json_t *all = health_volumes(&v->in, request_has_flag(rq, "detailed"));
-    for (size_t i = json_array_size(all); i-- > 0;)
-        if (field_flag(json_array_get(all, i), "hidden") && !request_has_flag(rq, "hidden"))
-            json_array_remove(all, i);
-    return all;
+    struct volume_selection s = {.search = field_text(rq->query, "search"),
+                                 .health = field_text(rq->query, "health"),
+                                 .disk = field_text(rq->query, "disk"),
+                                 .resyncing = request_has_flag(rq, "resyncing"),
+                                 .hidden = request_has_flag(rq, "hidden"),
+                                 .detailed = request_has_flag(rq, "detailed"),
+                                 .limit = UINT32_MAX};
+    if (*s.health && strcmp(s.health, "healthy") != 0 && strcmp(s.health, "degraded") != 0 &&
+        strcmp(s.health, "unavailable") != 0) {
+        api_fail(rq, 400, "invalid",
+                 "the parameter health must be healthy, degraded or unavailable");
+        return NULL;
+    }
+    if (!request_number(rq, "base", 1, UINT64_MAX, &s.base) ||
+        !request_number(rq, "offset", 0, UINT32_MAX, &s.offset) ||
+        !request_number(rq, "limit", 0, UINT32_MAX, &s.limit))
+        return NULL;
+    rq->response.has_total = true;
+    return health_volumes(&v->in, &s, &rq->response.total);
 }
 
 static json_t *render_volumes(struct api_request *rq, const struct view *v)

@@ -228,6 +228,14 @@ static json_t *lateness(const struct schedule *s, uint64_t now_s)
     return NULL;
 }
 
+bool schedule_is_ok(const struct schedule *s, uint64_t now_s)
+{
+    json_t *cause = lateness(s, now_s);
+    bool ok = !cause && !*s->error && !*s->backup_error;
+    json_decref(cause);
+    return ok;
+}
+
 json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t now_s)
 {
     const char *error = *s->error ? s->error : s->backup_error;

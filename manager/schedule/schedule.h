@@ -55,6 +55,8 @@ json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t
                            uint64_t random, struct why *why);
 /* Returns the members of a BACKUP_REQUEST that all backup jobs of the schedule have. */
 json_t *schedule_backup_request(const struct schedule *s, const char *action);
+/* Returns true if the schedule has neither failed nor is overdue. */
+bool schedule_is_ok(const struct schedule *s, uint64_t now_s);
 /* Returns a SCHEDULE (manager/api.h). */
 json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t now_s);
 

@@ -196,7 +196,8 @@ static int compare_volumes(const void *a, const void *b)
                   field_text(*(json_t *const *)b, "volume"));
 }
 
-json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c)
+/* If `n_ok` is not NULL, the schedules in the state ok are only counted. */
+static json_t *describe(const struct scheduler *s, const struct catalog *c, uint32_t *n_ok)
 {
     uint64_t now_s = wall_clock_s(s->jobs.reactor);
     json_t *records = catalog_all(c, SCHEDULE_KIND), *all = json_array(), *record;
@@ -206,7 +207,11 @@ json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c)
     const char *key;
     json_object_foreach(records, key, record) {
         const char *volume = s->host.volume_name(s->host.user, key);
-        if (volume && schedule_read(record, &schedule))
+        if (!volume || !schedule_read(record, &schedule))
+            continue;
+        if (n_ok && schedule_is_ok(&schedule, now_s))
+            (*n_ok)++;
+        else
             sorted[n++] = schedule_describe(&schedule, volume, now_s);
     }
     qsort(sorted, n, sizeof(json_t *), compare_volumes);
@@ -214,4 +219,16 @@ json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c)
         json_array_append_new(all, sorted[i]);
     free(sorted);
     return all;
+}
+
+json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c)
+{
+    return describe(s, c, NULL);
+}
+
+json_t *scheduler_describe_faults(const struct scheduler *s, const struct catalog *c,
+                                  uint32_t *ret_n_ok)
+{
+    *ret_n_ok = 0;
+    return describe(s, c, ret_n_ok);
 }

@@ -59,6 +59,7 @@ struct scheduler {
     struct catalog *catalog; /* That of the present term, from its first tick on. */
     struct timer timer;
     bool tick_is_due, backup_is_done; /* Each is a reason to start further runs. */
+    bool is_listing;                  /* A request of the API lists the backups of a schedule. */
     struct snapshot_run snapshot_run[SNAPSHOT_RUNS_MAX];
     struct backup_run backup_run[BACKUP_RUNS_MAX];
 };
@@ -74,6 +75,9 @@ void scheduler_abort(struct scheduler *s);
 void scheduler_free(struct scheduler *s);
 /* Returns an array of SCHEDULE (manager/api.h), sorted by the names of the volumes. */
 json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c);
+/* Like scheduler_describe(), but only counts the schedules in the state ok, which is faster. */
+json_t *scheduler_describe_faults(const struct scheduler *s, const struct catalog *c,
+                                  uint32_t *ret_n_ok);
 
 /* ---- for the runs ---- */
 

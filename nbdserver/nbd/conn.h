@@ -18,6 +18,7 @@
 /* The successful requests of clients. A forwarded request counts only at the standby. */
 struct nbd_counters {
     uint64_t reads, writes, read_bytes, written_bytes;
+    uint64_t read_us, write_us; /* The sums of the times from their submission to their replies. */
 };
 
 struct nbd_server {

@@ -118,14 +118,19 @@ static void note_failure(const struct nbd_conn *c, const struct nbd_request *r)
     volume->failed_error = error;
 }
 
-static void count_success(struct nbd_counters *n, const struct export_request *x)
+static void count_success(struct nbd_server *s, const struct nbd_request *r)
 {
+    struct nbd_counters *n = &s->counters;
+    const struct export_request *x = &r->x;
+    uint64_t took_us = (io_iteration_now(s->reactor) - r->submitted_ns + 500) / 1000;
     if (x->op == EXPORT_READ) {
         n->reads++;
         n->read_bytes += x->length;
+        n->read_us += took_us;
     } else if (x->op == EXPORT_WRITE) {
         n->writes++;
         n->written_bytes += x->length;
+        n->write_us += took_us;
     }
 }
 
@@ -167,7 +172,7 @@ static void on_done(struct export_request *x)
         if (x->error)
             note_failure(c, r);
         else if (!c->relayed)
-            count_success(&c->server->counters, x);
+            count_success(c->server, r);
         if (x->error == EXPORT_IN_DOUBT)
             /* The write may or may not have happened. */
             nbd_abandon(c, "the connection to the volume's holder was lost during a write, so its "

@@ -9,6 +9,7 @@ import time
 
 from hosts import Api, Host, next_token
 from qbdtest import QBD, SCALE, main, require, run, wait_until
+from sessions import Browser
 
 PUBLIC = ("/v1/openapi.json", "/v1/authority", "/v1/join", "/v1/session")
 FOR_CLIENTS = ("/attachment", "/certificate", "/snapshots", "/snapshots/1024")
@@ -85,7 +86,7 @@ def certificates(a, client, viewer_secret):
 class Description:
     """Checks replies against the part of JSON Schema that openapi.json uses."""
 
-    TYPES = {"object": dict, "array": list, "string": str, "integer": int, "boolean": bool}
+    TYPES = dict(object=dict, array=list, string=str, integer=int, number=float, boolean=bool)
 
     def __init__(self, api):
         self.api, self.root = api, api.expect(200, "GET", "/v1/openapi.json")
@@ -229,6 +230,24 @@ def flood(api):
         s.close()
 
 
+def logins(a, operator):
+    """A browser needs no certificate, and gains nothing from one."""
+    page = a.json("status")["page"]
+    require(page == f"https://{operator.address}/", page)
+    user = {"name": "bob", "password": "correct horse"}
+    operator.expect(201, "POST", "/v1/users", user | {"role": "viewer"})
+    viewer = Browser(page, Api(a).context).log_in(**user)
+    require(re.match("__Host-.*; Secure$", viewer.set_cookie), viewer.set_cookie)
+    viewer.expect(200, "GET", "/")
+    viewer.expect(200, "GET", "/v1/status")
+    with_certificate = Browser(page, operator.context)
+    with_certificate.expect(200, "POST", "/v1/upgrade")
+    for headers in viewer.headers, {"Origin": "https://example.org"}:
+        with_certificate.but(**headers).expect(403, "POST", "/v1/upgrade")
+    actors = {e["code"]: e["actor"] for e in viewer.expect(200, "GET", "/v1/events?limit=1000")}
+    require((actors["host_joined"], actors["user_added"]) == ("b", "a"), actors)
+
+
 def redirection(a, b):
     api, path = Api(b, b), "/v1/volumes?name=d%62"
     wait_until("b redirects", lambda: api.call("GET", path)[0].status == 307, pause=0.1)
@@ -248,6 +267,7 @@ def scenario(t):
         a.qbd("volume", "create", "db", "16M", "--replicas", 1)
         roles(t, a, client)
         schemas(operator)
+        logins(a, operator)
         malformed(operator)
         flood(operator)
         redirection(a, b)

@@ -344,7 +344,7 @@ def scenario(t):
         f"the start said: {said.stderr}",
     )
     require(
-        said.stdout == f"ready {uri}\n" and c.component("replica-3")["state"] != "running",
+        said.stdout.endswith(f"ready {uri}\n") and c.component("replica-3")["state"] != "running",
         "the volume serves without replica-3",
     )
     with open(superblock, "r+b") as f:

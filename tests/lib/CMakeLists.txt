@@ -14,6 +14,7 @@ harness(px_cluster consensus/px_cluster.c consensus/px_front.c consensus/px_mess
   consensus/px_node.c consensus/px_resync.c USES qbd_consensus qbd_base)
 harness(health_rig manager/health_rig.c USES qbd_health)
 harness(nbd_harness nbdserver/nbd_harness.c ../nbd/memory_export.c USES qbd_nbdserver qbd_sim)
+harness(catalog_rig manager/catalog_rig.c USES qbd_manager nbd_harness)
 harness(schedule_rig manager/schedule_rig.c USES qbd_manager nbd_harness)
 harness(volume_harness nbdserver/byte_history.c nbdserver/fake_finder.c nbdserver/fake_replica.c
   nbdserver/volume_harness.c USES qbd_nbdserver record)

@@ -43,6 +43,8 @@ set(rows
   "cluster/tls                 full     nightly  -     40"
   "cluster/two_frontends       full     nightly  -     25"
   "cluster/api                 full     nightly  -     15"
+  "cluster/logins              quick    nightly  -     8"
+  "cluster/events              full     nightly  -     30"
   "cluster/four_hosts          full     -        -     70"
   "cluster/doctor              full     -        -     5"
   "cluster/doctor_paths        full     -        -     20"

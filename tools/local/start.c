@@ -263,6 +263,17 @@ static int wait_ready(struct launch *l, char uri[LOCAL_URI_MAX], struct why *why
     return 0;
 }
 
+static void print_page(struct local_dir *d)
+{
+    struct why ignored;
+    d->cluster.api.wait_ms = 0;
+    json_t *status = cluster_call(&d->cluster, "GET", NULL, &ignored, "/v1/status");
+    if (json_object_get(status, "page"))
+        printf("page %s (to create a login, run qbd user add NAME%s)\n",
+               json_text_or(status, "page", ""), d->cluster.option);
+    json_decref(status);
+}
+
 /* ---- the subcommands ---- */
 
 int local_start(struct local_dir *d, bool exists, const struct local_args *a, struct why *why)
@@ -290,6 +301,7 @@ int local_start(struct local_dir *d, bool exists, const struct local_args *a, st
                    ? because(why, "%s: %s; %s", d->volume, trouble.text, consequence.text)
                    : -1;
     }
+    print_page(d);
     printf("ready %s\n", uri);
     return trouble.text[0] ? because(why, "%s is available, but %s", d->volume, trouble.text) : 0;
 }

@@ -115,6 +115,16 @@ static void print_next_command(const struct host *h)
     json_decref(reply);
 }
 
+static void print_page(const struct host *h)
+{
+    struct why ignored;
+    json_t *status = host_call(h, "GET", "/v1/status", NULL, &ignored);
+    if (json_object_get(status, "page"))
+        printf("Its web page is at %s. To create a login, run qbd user add NAME.\n",
+               json_text_or(status, "page", ""));
+    json_decref(status);
+}
+
 static int found_catalog(const struct host *h, struct why *why)
 {
     struct why ignored;
@@ -150,6 +160,7 @@ int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life
     outcome_if_interrupted(
         "the cluster is ready; qbd cluster token creates a token for the next host");
     printf("Created a cluster with the host %s at %s.\n", h->name, h->ip);
+    print_page(h);
     print_next_command(h);
     return 0;
 }

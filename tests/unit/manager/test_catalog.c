@@ -1,67 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The catalog on an export in memory. */
-#include "manager/catalog/catalog.h"
-
-#include <setjmp.h>
-#include <stdarg.h>
-
-#include <cmocka.h>
-
-#include "manager/catalog/record.h"
-#include "tests/nbd/memory_export.h"
-#include "tests/sim/world/simio.h"
-
-static struct {
-    struct sim_world *world;
-    struct reactor *reactor;
-    struct memory_export volume;
-    struct catalog *catalog;
-    int n_invalid, error;
-} t;
-
-static void on_loaded(void *user, uint32_t n_invalid)
-{
-    t.n_invalid = (int)n_invalid;
-}
-
-static void store_result(void *user, int err)
-{
-    *(int *)user = err;
-}
-
-static void settle(void)
-{
-    sim_run_for(t.world, 10 * NS_PER_S);
-}
-
-static void reload(void)
-{
-    struct catalog_callbacks cb = {on_loaded, store_result, &t.error};
-    settle();
-    catalog_free(t.catalog);
-    t.n_invalid = -1;
-    t.catalog = catalog_open(t.reactor, &t.volume.x, &cb);
-    settle();
-    assert_true(t.n_invalid >= 0);
-}
-
-static int set_up(void **state)
-{
-    memset(&t, 0, sizeof t);
-    t.world = sim_world_new(1);
-    t.reactor = sim_reactor_io(sim_reactor_new(t.world, "manager", 16 << 20));
-    memory_export_init(&t.volume, t.reactor, CATALOG_NAME, (uint64_t)CATALOG_BLOCKS * BLOCK_SIZE);
-    reload();
-    return 0;
-}
-
-static int tear_down(void **state)
-{
-    catalog_free(t.catalog);
-    memory_export_free(&t.volume);
-    sim_world_free(t.world);
-    return 0;
-}
+#include "tests/lib/manager/catalog_rig.h"
 
 static char *block(size_t i)
 {
@@ -127,8 +66,6 @@ static void a_full_catalog_still_changes_its_records(void **state)
     reload();
     assert_int_equal(json_object_size(catalog_all(t.catalog, "host")), CATALOG_BLOCKS);
 }
-
-#define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
 
 int main(void)
 {

@@ -302,6 +302,38 @@ static void the_manager_adds_its_knowledge(void **state)
     expect("warning", 0, "no_manager disk_down");
 }
 
+static void expect_selection(struct volume_selection s, const char *first, unsigned total)
+{
+    uint32_t n;
+    s.search = s.search ? s.search : "";
+    s.health = s.health ? s.health : "";
+    s.disk = s.disk ? s.disk : "";
+    s.limit = 1;
+    json_t *list = health_volumes(&rig.in, &s, &n);
+    assert_int_equal(n, total);
+    assert_int_equal(json_array_size(list), *first != 0);
+    assert_string_equal(json_text_or(json_array_get(list, 0), "name", ""), first);
+    json_decref(list);
+}
+
+static void a_list_has_the_selected_volumes(void **state)
+{
+    rig_start(6);
+    rig_add_volume(10, 3);
+    rig_add_volume(11, 2);
+    rig.in.missing = &(struct health_missing){12, "vol12"};
+    rig.in.n_missing = 1;
+    rig_fail(5);
+    expect_selection((struct volume_selection){.offset = 2}, "vol12", 4);
+    expect_selection((struct volume_selection){.offset = 4}, "", 4);
+    expect_selection((struct volume_selection){.search = "L1", .health = "healthy"}, "vol11", 1);
+    expect_selection((struct volume_selection){.health = "degraded"}, "vol10", 1);
+    expect_selection((struct volume_selection){.health = "unavailable"}, "vol12", 1);
+    expect_selection((struct volume_selection){.disk = "disk-2"}, "vol11", 2);
+    expect_selection((struct volume_selection){.resyncing = true}, "", 0);
+    expect_selection((struct volume_selection){.base = RIG_GROUP}, "", 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -323,6 +355,7 @@ int main(void)
         cmocka_unit_test(two_front_ends_of_one_name),
         cmocka_unit_test(a_problem_is_reported_even_without_its_detail),
         cmocka_unit_test(the_manager_adds_its_knowledge),
+        cmocka_unit_test(a_list_has_the_selected_volumes),
     };
     return cmocka_run_group_tests(tests, NULL, rig_teardown);
 }

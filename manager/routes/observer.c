@@ -1,0 +1,232 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The leader watches the cluster, and feeds manager/history/ with what it sees. The routes of the
+ * events and of the charts read from there.
+ *
+ * Events about the cluster follow the status, which gives a cause that affects many volumes as one
+ * problem. The number of events therefore does not depend on the number of volumes. */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "base/util/units.h"
+#include "base/util/why.h"
+#include "manager/history/capacity.h"
+#include "manager/history/conditions.h"
+#include "manager/history/load.h"
+#include "manager/routes/routes.h"
+
+/* Some problems, such as a failed schedule, do not change the inventory's version. */
+#define LOOK_INTERVAL_NS (10 * NS_PER_S)
+#define EVENTS_DEFAULT 100u
+#define EVENTS_PER_REPLY_MAX 1000u
+
+/* It exists during one term of leadership. */
+struct observer {
+    struct manager *manager;
+    struct conditions conditions;
+    struct load_history load;
+    uint64_t looked_ns, looked_version; /* Of the inventory. */
+    uint64_t n_learners_created;        /* At the last look. */
+    bool is_looking, must_look_again;
+};
+
+/* ---- conditions ---- */
+
+static void note_daemons(struct observer *o, const struct inventory_nodes *nodes, const char *noun,
+                         const char *down_code, const char *up_code)
+{
+    for (uint32_t i = 0; i < nodes->n; i++) {
+        const struct inventory_node *n = nodes->at[i];
+        struct why down, up;
+        char id[37];
+        uuid_format(&n->node.identity, id);
+        if (inventory_is_removed(n))
+            conditions_drop(o->manager->term.catalog, down_code, id);
+        if (n->up || !n->polled || inventory_is_removed(n))
+            continue;
+        because(&down, "%s %s on host %s does not answer: %s", noun, n->node.name, n->node.host,
+                n->why);
+        because(&up, "%s %s on host %s answers again", noun, n->node.name, n->node.host);
+        conditions_note(&o->conditions, &(struct condition){.subject = id,
+                                                            .urgent = true,
+                                                            .begin = {.severity = "warning",
+                                                                      .code = down_code,
+                                                                      .message = down.text},
+                                                            .end_code = up_code,
+                                                            .end_message = up.text});
+    }
+}
+
+static void note_problem(struct observer *o, const json_t *problem)
+{
+    /* The events of the daemons and of the volumes' health say the same. */
+    static const char *const repeated[] = {"disk_down", "manager_down", "frontend_silent",
+                                           "replica_not_up_to_date"};
+    const char *code = field_text(problem, "code"), *message = field_text(problem, "message");
+    const json_t *volumes = json_object_get(problem, "volumes");
+    const struct tracked *t =
+        json_array_size(volumes) == 1
+            ? name_owner(o->manager, json_string_value(json_array_get(volumes, 0)))
+            : NULL;
+    struct why end;
+    for (size_t i = 0; i < ARRAY_LEN(repeated); i++)
+        if (strcmp(code, repeated[i]) == 0)
+            return;
+    because(&end, "this problem is over: %s", message);
+    conditions_note(&o->conditions,
+                    &(struct condition){.subject = field_text(problem, "subject"),
+                                        .begin = {.severity = field_text(problem, "level"),
+                                                  .code = code,
+                                                  .message = message,
+                                                  .volume_id = t ? t->id : 0},
+                                        .end_code = "problem_ended",
+                                        .end_message = end.text});
+}
+
+static void note_volumes(struct observer *o, const json_t *volumes)
+{
+    uint64_t total = field_number(volumes, "total"), n = total - field_number(volumes, "healthy");
+    struct why text;
+    if (n == 0)
+        return;
+    because(&text, "%" PRIu64 " of %" PRIu64 " %s not healthy", n, total,
+            total == 1 ? "volume is"
+            : n == 1   ? "volumes is"
+                       : "volumes are");
+    conditions_note(
+        &o->conditions,
+        &(struct condition){
+            .subject = "",
+            .begin = {.severity = "warning", .code = "volumes_degraded", .message = text.text},
+            .end_code = "volumes_healthy",
+            .end_message = "all volumes are healthy again"});
+}
+
+/* A small replica may be created and complete between two looks. Returns true if any is noted. */
+static bool note_healing(struct observer *o, const json_t *resync)
+{
+    uint64_t n_created = o->manager->term.n_learners_created - o->n_learners_created;
+    uint64_t n = max_u64(field_number(resync, "replicas"), n_created);
+    struct why text;
+    o->n_learners_created += n_created;
+    if (n == 0)
+        return false;
+    because(&text, "began to copy data to %" PRIu64 " new or outdated replica%s", n,
+            n == 1 ? "" : "s");
+    conditions_note(
+        &o->conditions,
+        &(struct condition){
+            .subject = "",
+            .urgent = true,
+            .begin = {.severity = "info", .code = "healing_began", .message = text.text},
+            .end_code = "healing_ended",
+            .end_message = "no replica is copying data any more"});
+    return true;
+}
+
+static void look(void *user)
+{
+    struct observer *o = user;
+    struct manager *m = o->manager;
+    const struct inventory *inv = m->inventory;
+    struct view v;
+    json_t *problem;
+    size_t i;
+    o->is_looking = false;
+    if (!manager_leads(m))
+        return;
+    view_take(m, &v);
+    json_t *status = view_status(m, &v);
+    view_free(&v);
+    note_daemons(o, &inv->disks, "disk", "disk_down", "disk_up");
+    note_daemons(o, &inv->frontends, "front end", "frontend_down", "frontend_up");
+    note_daemons(o, &inv->managers, "manager", "manager_down", "manager_up");
+    json_array_foreach(json_object_get(status, "problems"), i, problem)
+        note_problem(o, problem);
+    note_volumes(o, json_object_get(status, "volumes"));
+    bool heals = note_healing(o, json_object_get(status, "resync"));
+    json_decref(status);
+    o->must_look_again = conditions_update(&o->conditions, m->reactor, m->term.catalog) || heals;
+    o->looked_ns = manager_now(m);
+    o->looked_version = inv->version;
+}
+
+/* ---- capacity ---- */
+
+/* A disk that is away for a short time counts with its last report. The capacity is unknown while
+ * there is none, because a sample without that disk would look like freed space. */
+static struct capacity_sample measure_capacity(const struct manager *m)
+{
+    struct capacity_sample sample = {.time_s = wall_clock_s(m->reactor)};
+    for (uint32_t i = 0; i < m->inventory->disks.n; i++) {
+        const struct inventory_node *disk = m->inventory->disks.at[i];
+        if (inventory_is_removed(disk))
+            continue;
+        struct health_disk facts = disk_facts(m, disk);
+        if (facts.lost || facts.gone)
+            continue;
+        if (disk->n_shards == 0)
+            return (struct capacity_sample){.time_s = sample.time_s};
+        struct shard_summary sum = inventory_disk_summary(disk);
+        sample.used_bytes += sum.used_bytes;
+        sample.capacity_bytes += sum.capacity_bytes;
+    }
+    return sample;
+}
+
+/* ---- the term ---- */
+
+void observer_begin(struct manager *m)
+{
+    struct why text;
+    m->observer = calloc_must(1, sizeof *m->observer);
+    m->observer->manager = m;
+    m->observer->looked_ns = manager_now(m);
+    because(&text, "manager %s on host %s leads the cluster", m->self.name, m->self.host);
+    events_add(m->reactor, m->term.catalog,
+               &(struct event){.severity = "info", .code = "leader_changed", .message = text.text});
+}
+
+void observer_tick(struct manager *m)
+{
+    struct observer *o = m->observer;
+    struct capacity_sample capacity = measure_capacity(m);
+    bool is_wanted = o->must_look_again || o->looked_version != m->inventory->version;
+    load_take(&o->load, m->inventory, manager_now(m), capacity.time_s);
+    if (capacity.capacity_bytes)
+        capacity_store(m->term.catalog, &capacity);
+    if (o->is_looking ||
+        manager_now(m) < o->looked_ns + (is_wanted ? CONDITION_DELAY_NS : LOOK_INTERVAL_NS))
+        return;
+    o->is_looking = true;
+    collector_refresh(m->collector, COLLECT_HEALTH, look, o);
+}
+
+void observer_end(struct manager *m)
+{
+    if (!m->observer)
+        return;
+    collector_cancel(m->collector, m->observer);
+    conditions_clear(&m->observer->conditions);
+    free(m->observer);
+    m->observer = NULL;
+}
+
+/* ---- routes ---- */
+
+void route_list_events(struct api_request *rq)
+{
+    struct event_filter filter = {.limit = EVENTS_DEFAULT};
+    if (request_number(rq, "before", 0, UINT64_MAX, &filter.before) &&
+        request_number(rq, "volume_id", 1, UINT64_MAX, &filter.volume_id) &&
+        request_number(rq, "limit", 1, EVENTS_PER_REPLY_MAX, &filter.limit))
+        api_reply(rq, 200, events_list(rq->catalog, &filter));
+}
+
+void route_get_history(struct api_request *rq)
+{
+    struct capacity_sample now = measure_capacity(rq->manager);
+    api_reply(rq, 200,
+              json_pack("{si so so}", "interval_seconds", LOAD_INTERVAL_S, "samples",
+                        load_describe(&rq->manager->observer->load), "capacity",
+                        capacity_describe(rq->catalog, &now)));
+}
