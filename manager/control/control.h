@@ -100,7 +100,7 @@ struct term {
     uint64_t book_digest;
     bool nodes_changed;
     unsigned n_opens, n_member_orders;
-    uint64_t n_learners_created;
+    uint64_t n_learners_created; /* For volumes, and not for the catalog. */
 
     uint64_t planned_ns;
     enum plan_guard guard;

@@ -64,7 +64,7 @@ void member_create_learner(struct tracked *t, const struct membership *committed
     const struct inventory_node *disk = inventory_find_node(t->manager->inventory, learner);
     log_info("volume %s: adding a replica on %s", group_name(t), disk->node.name);
     t->n_creates++;
-    t->manager->term.n_learners_created++;
+    t->manager->term.n_learners_created += t->id != t->manager->term.group;
     member_send_create(t->manager, t->id, committed, learner, on_learner_created, t);
 }
 

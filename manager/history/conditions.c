@@ -139,9 +139,9 @@ bool conditions_update(struct conditions *all, struct reactor *r, struct catalog
     bool waits = false;
     if (!all->recent)
         all->recent = json_object();
-    take_absent(all, c, io_now(r), queue);
     json_object_foreach(all->present, key, value)
         waits |= take_present(all, c, key, value, io_now(r), queue);
+    take_absent(all, c, io_now(r), queue);
     json_object_foreach(queue, key, value)
         add_events(r, c, value);
     json_decref(queue);
