@@ -108,7 +108,7 @@ static void check_space(const struct place *p)
     finding_print(finding);
 }
 
-static void check_file_system(const struct place *p)
+static void check_file_system(const struct place *p, bool is_local)
 {
     const char *path = p->topic.subject, *is_volatile = check_volatile_dir(p->dir.s);
     if (is_volatile)
@@ -116,7 +116,7 @@ static void check_file_system(const struct place *p)
     else if (strcmp(p->type, "ext4") != 0 && strcmp(p->type, "xfs") != 0)
         found(p->topic, LEVEL_WARNING, USE_EXT4, "%s is on %s, with which qbd is not tested", path,
               p->type);
-    else if (strcmp(p->mount_point, "/") == 0)
+    else if (strcmp(p->mount_point, "/") == 0 && !is_local)
         found(p->topic, LEVEL_WARNING, "Mount a file system of its own there.",
               "%s is on the root file system, which a growing disk can fill", path);
     if (p->skips_flushes)
@@ -155,9 +155,9 @@ static void check_features(const struct place *p)
     if (fd >= 0) {
         try_operations(p, fd);
         close(fd);
-    } else if (error == EACCES || error == EOPNOTSUPP) {
-        found(p->topic, LEVEL_WARNING, error == EACCES ? "Run the command as root." : USE_EXT4,
-              "cannot test %s with a temporary file: %s", path, strerror(error));
+    } else if (error == EOPNOTSUPP) {
+        found(p->topic, LEVEL_WARNING, USE_EXT4, "cannot test %s with a temporary file: %s", path,
+              strerror(error));
     } else {
         found(p->topic, LEVEL_ERROR,
               error == EINVAL ? USE_EXT4 : "Check its mount options, its space and dmesg.",
@@ -165,10 +165,24 @@ static void check_features(const struct place *p)
     }
 }
 
+/* This is the check of qbd disk add. Its reasons have the form "CAUSE; REMEDY". */
+static void check_contents(const struct examination *e, const struct place *p)
+{
+    struct new_disks disk = {.dir = {p->topic.subject}, .n = 1};
+    struct why why, advice = {"Check the directory and the files of this host."};
+    if (nodes_check_disks(&e->host, &disk, &why) == 0)
+        return;
+    char *remedy = strstr(why.text, "; ");
+    if (remedy) {
+        *remedy = '\0';
+        because(&advice, "%c%s.", toupper(remedy[2]), remedy + 3);
+    }
+    found(p->topic, LEVEL_ERROR, advice.text, "%s", why.text);
+}
+
 void check_disk(const struct examination *e, const char *subject)
 {
     struct place p = {.topic = {"disk", subject}};
-    struct new_disks disk = {.dir = {subject}, .n = 1};
     struct why why;
     if (locate(&p, subject, &why) < 0) {
         found(p.topic, LEVEL_ERROR, "Check the path, and that its file system is mounted.", "%s",
@@ -176,16 +190,12 @@ void check_disk(const struct examination *e, const char *subject)
         return;
     }
     check_space(&p);
-    if (nodes_check_disks(&e->host, &disk, &why) < 0) {
-        /* The reason has the form "CAUSE; REMEDY". */
-        char *remedy = strstr(why.text, "; ");
-        struct why advice = {"Run the command as root."};
-        if (remedy) {
-            *remedy = '\0';
-            because(&advice, "%c%s.", toupper(remedy[2]), remedy + 3);
-        }
-        found(p.topic, LEVEL_ERROR, advice.text, "%s", why.text);
+    check_file_system(&p, e->cluster && e->cluster->local);
+    if (access(p.dir.s, R_OK | W_OK | X_OK) < 0 && errno == EACCES) {
+        found(p.topic, LEVEL_WARNING, "Run the command as root.", "this user may not test %s",
+              subject);
+        return;
     }
-    check_file_system(&p);
+    check_contents(e, &p);
     check_features(&p);
 }

@@ -138,8 +138,7 @@ static void check_inherited_limits(void)
         found_ok(t, "the limits of this shell suffice for the daemons that it starts");
     if (daemon_lock_memory(false) < 0)
         found(t, LEVEL_WARNING,
-              "If this host attaches volumes, start the daemons as root or allow `ulimit -l "
-              "unlimited`.",
+              "If this host attaches volumes, use the systemd units or set `ulimit -l unlimited`.",
               "daemons that this shell starts cannot lock their memory, so a volume that is "
               "attached here can hang when memory is short");
 }

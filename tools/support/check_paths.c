@@ -218,9 +218,8 @@ static void report_port(const struct visit *v, const struct attempt *a, unsigned
               waited.s);
     else
         found(t, LEVEL_ERROR, "Check whether the daemon is stopped, or waits for its disk.",
-              "%s at %s accepts connections, but does not answer within %s, even with small "
-              "packets",
-              n->name, address, waited.s);
+              "%s at %s accepts connections, but does not answer within %s%s", n->name, address,
+              waited.s, a->route_mtu ? ", even with small packets" : "");
 }
 
 static void report_black_hole(const struct visit *v, unsigned mtu, unsigned route_mtu)
@@ -269,15 +268,15 @@ static void report_failures(const struct visit *v)
 
 static void report_success(const struct visit *v)
 {
-    char path[80] = "";
+    char path[96] = "";
     unsigned round_trip_us = UINT_MAX;
     for (size_t i = 0; i < v->n; i++)
         round_trip_us = (unsigned)min_u64(round_trip_us, v->first[i].round_trip_us);
     if (v->first->route_mtu && !is_this_host(v))
-        snprintf(path, sizeof path, "; MTU %u, round trip %.2f ms", v->first->route_mtu,
-                 round_trip_us / 1000.0);
-    found_ok((struct topic){"path", v->host}, "%s answers on %zu port%s, also with large packets%s",
-             v->host, v->n, v->n == 1 ? "" : "s", path);
+        snprintf(path, sizeof path, ", also with large packets; MTU %u, round trip %.2f ms",
+                 v->first->route_mtu, round_trip_us / 1000.0);
+    found_ok((struct topic){"path", v->host}, "%s answers on %zu port%s%s", v->host, v->n,
+             v->n == 1 ? "" : "s", path);
 }
 
 static void report_time(const struct visit *v, int64_t ahead_s)
