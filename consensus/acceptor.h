@@ -218,7 +218,7 @@ void acceptor_set_needs_resync(struct acceptor *a, bool on);
  * a voter nor retired is a learner. */
 bool acceptor_is_voter(const struct acceptor *a);
 /* Returns the group's size in blocks, as far as this acceptor knows it to be committed. Use it
- * for display only, never to validate entries (S1 in docs/guide/resize.md#how-it-works). */
+ * for display only, never to validate entries (S1 in docs/internals/resize.md). */
 static inline uint64_t acceptor_size_blocks(const struct acceptor *a)
 {
     return membership_size(&a->committed, a->size_blocks);

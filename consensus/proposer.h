@@ -310,7 +310,7 @@ void proposer_set_retention(struct proposer *p, uint64_t now_ns, uint64_t bytes,
                             struct proposer_sink *sink);
 
 /* Returns the size in blocks that entries must stay within. It is the committed size, or the
- * size in an uncommitted membership if that is smaller (docs/guide/resize.md#how-it-works). It
+ * size in an uncommitted membership if that is smaller (docs/internals/resize.md). It
  * is valid once the state is SERVING. */
 uint64_t proposer_size_blocks(const struct proposer *p);
 

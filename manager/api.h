@@ -67,7 +67,7 @@
  * last_snapshot_at, last_backup, last_backup_at, [snapshot_age_s] and [backup_age_s].
  *
  * BACKUP_REQUEST is {action, target, [key_file], [backup], [name], [keep], [rate_bytes], [full],
- * [replicas]} (docs/guide/schedules.md). BACKUP_JOB is {id, request, scheduled, state, created_at,
+ * [replicas]} (docs/guide/api.md). BACKUP_JOB is {id, request, scheduled, state, created_at,
  * ended_at, done_bytes, total_bytes, error, result}.
  *
  * SNAPSHOT is {id, name, volume, volume_id, created_at, size_bytes, frees_bytes: N|null, state:

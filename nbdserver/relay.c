@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Passes requests to the volume's holder: see relay.h. The rules R1 to R6 are in
- * docs/guide/failover.md#how-it-works.
+ * docs/internals/failover.md.
  *
  * Invariants:
  * - Each request is in exactly one place: in the local session, on its client's link to the holder,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The export that clients use (docs/guide/failover.md). It passes requests to the local session if
- * this front end holds the volume, and otherwise forwards them to the holder.
+ * The export that clients use (docs/internals/failover.md). It passes requests to the local session
+ * if this front end holds the volume, and otherwise forwards them to the holder.
  */
 #ifndef QBD_NBDSERVER_RELAY_H
 #define QBD_NBDSERVER_RELAY_H

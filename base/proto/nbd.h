@@ -218,7 +218,7 @@ enum nbd_error {
     NBD_ESHUTDOWN = 108,
 };
 
-/* An extension that only front ends use among themselves (docs/guide/failover.md, R4). NBD_EAGAIN
+/* An extension that only front ends use (docs/internals/failover.md, R4). NBD_EAGAIN
  * answers a request that was not executed and that the standby will send again. With
  * NBD_LIFE_COOKIE, which no ordinary request uses, it asks the standby whether its client is still
  * alive. The standby confirms this with a FLUSH that has the same cookie. */

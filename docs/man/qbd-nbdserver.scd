@@ -51,7 +51,7 @@ Serve many volumes with four threads, and also accept clients on a unix socket:
 ```
 echo 'OPTIONS=--threads 4 --listen unix:/run/qbd/nbd.sock' \\
   >/etc/qbd/host-1-frontend.env
-systemctl restart qbd-nbdserver@host-1-frontend
+qbd host restart
 ```
 
 Copy a snapshot to a file:

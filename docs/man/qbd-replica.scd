@@ -32,8 +32,7 @@ Let a disk cache more of its block map:
 
 ```
 echo 'OPTIONS=--map-cache 2G --memory 4G' >/etc/qbd/host-1-disk1.env
-qbd host ok-to-stop host-1 &&
-  systemctl restart qbd-replica@host-1-disk1
+qbd host restart
 ```
 
 Follow its log:

@@ -5,7 +5,7 @@ replicas decide all writes. A replica that is catching up acknowledges writes fr
 intervals, and the time for which its process was paused counts as transit time.
 
 The command works on any storage host and needs no manager. The volume must have a client that
-writes.
+writes. A front end with very many open volumes omits the trace.
 
 # EXAMPLES
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The JSON form of volumes and disks (docs/guide/monitoring.md). */
+/* The JSON form of volumes and disks (docs/guide/health.md). */
 #include "manager/health/health_internal.h"
 
 #include <stdlib.h>

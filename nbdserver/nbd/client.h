@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * An NBD client connection to another front end (docs/guide/failover.md). It uses structured
+ * An NBD client connection to another front end (docs/internals/failover.md). It uses structured
  * replies and base:allocation. Requests may be answered in any order.
  *
  * The link owns a sent request until the request is answered or the link is closed. closed() hands

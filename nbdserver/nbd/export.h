@@ -135,7 +135,7 @@ struct export
     char state[160];
     /*
      * Requests go to another front end, which may be unreachable for a long time
-     * (docs/guide/failover.md).
+     * (docs/internals/failover.md).
      */
     bool stands_by;
     void (*submit)(struct export * x, struct export_request * r);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Orders: changes of the voters, the learners, the size, the label and the table (P12 to P16 in
- * docs/internals/protocol.md#orders, and docs/guide/resize.md).
+ * docs/internals/protocol.md#orders, and docs/internals/resize.md).
  *
  * Invariants:
  * - At most one change is under way. It is judged against the committed membership, under a lease.

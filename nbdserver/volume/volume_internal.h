@@ -487,7 +487,7 @@ bool orders_block_writes(const struct volume *v);
 /* P7: the change that this session proposed is not in the log of its new ballot. */
 void orders_unplaced(struct volume *v);
 /*
- * Returns the size that is enforced for clients (S3 and S4 in docs/guide/resize.md#how-it-works).
+ * Returns the size that is enforced for clients (S3 and S4 in docs/internals/resize.md).
  * The volume must be serving.
  */
 uint64_t orders_size_bytes(const struct volume *v);

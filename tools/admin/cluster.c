@@ -29,7 +29,7 @@ enum { OPTION_ROOT = 0x7000 };
 static const struct argp_option options[] = {
     {"dir", 'd', "DIR", 0, "Use the local cluster in DIR (default: $QBD_DIR)", 0},
     {"root", OPTION_ROOT, "DIR", 0,
-     "Find this host's state in DIR (default: $QBD_ROOT, or " CLUSTER_ROOT_DEFAULT ")", 0},
+     "Use DIR for this host's files (default: $QBD_ROOT, or " CLUSTER_ROOT_DEFAULT ")", 0},
     {0},
 };
 

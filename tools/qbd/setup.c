@@ -45,7 +45,7 @@ enum {
 
 static const struct argp_option root_options[] = {
     {"root", OPT_ROOT, "DIR", 0,
-     "Keep this host's files in DIR (default: $QBD_ROOT or " HOST_DEFAULT_ROOT ")", 0},
+     "Use DIR for this host's files (default: $QBD_ROOT, or " HOST_DEFAULT_ROOT ")", 0},
     {"dir", OPT_DIR, "DIR", OPTION_HIDDEN, NULL, 0},
     {0},
 };

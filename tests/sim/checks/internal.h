@@ -251,7 +251,7 @@ void ck_member_proposed(struct checks *ck, const char *host, const struct ck_ent
 void ck_member_chosen(struct checks *ck, uint64_t slot, const uint8_t *data, uint32_t bytes,
                       uint32_t ballot);
 /* An entry of these blocks is chosen: they are within the volume as it is then
- * (docs/guide/resize.md S1, S3). */
+ * (docs/internals/resize.md S1, S3). */
 void ck_range_chosen(struct checks *ck, const struct entry_format *f);
 /*
  * A checkpoint's root has the voters as of its applied position (ST1), also after a resync begins.

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Connections that nobody reads, and whose other side hangs up with more unsent than this side
- * takes: how that is noticed (docs/guide/failover.md, R4). */
+ * takes: how that is noticed (docs/internals/failover.md, R4). */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -65,7 +65,7 @@ static void what_is_no_message_for_an_acceptor_changes_nothing(void **state)
 }
 
 /* The group had 1000 blocks at first. Whether it has more by now only the proposer knows for sure
- * (docs/guide/resize.md S1). */
+ * (docs/internals/resize.md S1). */
 static void entries_are_refused_without_a_ballot_but_not_for_where_they_reach(void **state)
 {
     struct rig *r = *state;

@@ -639,7 +639,7 @@ static void test_proposing_a_membership(void **state)
                      w->slot); /* what is behind it needs the new ones alone, and they have it */
 }
 
-/* ---- sizes (docs/guide/resize.md) ---- */
+/* ---- sizes (docs/internals/resize.md) ---- */
 
 static int submit_at(struct rig *r, uint64_t block)
 {

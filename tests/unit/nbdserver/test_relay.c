@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Two front ends of one volume (docs/guide/failover.md): clients of the one that stands by are
+/* Two front ends of one volume (docs/internals/failover.md): clients of the one that stands by are
  * served through the holder, and see one disk, whatever happens to front ends and to the network
  * between them. */
 #include <setjmp.h>

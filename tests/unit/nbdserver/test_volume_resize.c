@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A volume that grows and shrinks while it serves (docs/guide/resize.md): what clients see, what is
- * left beyond the end, and what becomes of it when the front end dies at any moment. */
+/* A volume that grows and shrinks while it serves (docs/internals/resize.md): what clients see,
+ * what is left beyond the end, and what becomes of it when the front end dies at any moment. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

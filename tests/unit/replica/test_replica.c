@@ -179,7 +179,7 @@ static void groups_are_created_once_and_stay(void **state)
 }
 
 /* It joins a group that was resized: the others were created with another size
- * (docs/guide/resize.md). */
+ * (docs/internals/resize.md). */
 static void a_learners_membership_says_the_size(void **state)
 {
     struct rr *rr = begin(5);
@@ -298,7 +298,7 @@ static struct rr_probe *written(struct rr *rr)
 }
 
 /* The volume may have grown, and not all replicas have heard of it: whoever proposes an entry, or
- * asks for blocks, knows where it ends (docs/guide/resize.md S1, S2). */
+ * asks for blocks, knows where it ends (docs/internals/resize.md S1, S2). */
 static void the_group_has_no_end_for_a_replica(void **state)
 {
     static const uint64_t block[] = {RR_BLOCKS - 1, 3 * RR_BLOCKS, GROUP_BLOCKS_MAX - 2};
