@@ -48,8 +48,7 @@ static json_t *describe_volume(const struct served_volume *sv, char *text, size_
     return o;
 }
 
-/* Lists the volume of the group, or else the most recently used volumes, those with a limit first.
- */
+/* Lists the volume of the group, or else the most recently used, those with a limit first. */
 static json_t *list_volumes(const struct service *s, uint64_t group)
 {
     size_t cap = group != 0 ? VOLUMES_BYTES : LISTED_VOLUME_BYTES;

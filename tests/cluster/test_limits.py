@@ -14,13 +14,20 @@ IOPS, BANDWIDTH = 20, 2 * MIB
 BURST_S = 0.3  # The burst of 0.1 s, and a margin for the front end's coarse view of the time.
 
 
-def read_all(clients, count, size):
-    """Each client sends its requests at once. Returns the seconds until the last reply."""
+def transfer(clients, count, size):
+    """Each client sends its reads and writes at once. Returns the seconds until the last reply."""
     began = time.monotonic()
-    sent = [(h, h.aio_pread(nbd.Buffer(size), 0)) for h in clients for _ in range(count)]
+    sent = [
+        (h, (h.aio_pwrite if i % 2 else h.aio_pread)(nbd.Buffer(size), 0))
+        for h in clients
+        for i in range(count)
+    ]
+    while any(h.aio_in_flight() for h in clients):
+        for h in clients:
+            if h.aio_in_flight():
+                h.poll(5)
     for h, cookie in sent:
-        while not h.aio_command_completed(cookie):
-            h.poll(-1)
+        h.aio_command_completed(cookie)  # It raises the error of a request.
     return time.monotonic() - began
 
 
@@ -28,8 +35,8 @@ def require_limit(clients, count, size):
     """The last request passes when the others are paid for."""
     n = len(clients) * count
     least = (n - 1) * max(1 / IOPS, size / BANDWIDTH) - BURST_S
-    took = read_all(clients, count, size)
-    say(f"{n} reads of {size} bytes took {took:.2f} s, and must take {least:.2f} s")
+    took = transfer(clients, count, size)
+    say(f"{n} requests of {size} bytes took {took:.2f} s, and must take {least:.2f} s")
     require(took >= least, "the clients exceed the limit")
 
 
@@ -81,7 +88,7 @@ def scenario(t):
         if name.startswith("manager") or name == holder:
             c.kill(name)
     survivors = clients[1 - names.index(holder) :: 2]
-    read_all(survivors, 1, BLOCK)
+    transfer(survivors, 1, BLOCK)
     require_limit(survivors, 12, BLOCK)
 
 

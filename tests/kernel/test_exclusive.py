@@ -3,8 +3,8 @@
 """Two hosts compete for a volume with qbd attach. They are two root directories in one guest.
 
 The second host is refused. After --force, no write of the first host takes effect. The device also
-follows a new size, a new name and new addresses of the front ends. The second host freezes its file
-system for a snapshot, which the first host attaches.
+follows a new size, a limit, a new name and new addresses of the front ends. The second host freezes
+its file system for a snapshot, which the first host attaches.
 """
 import os
 import shutil

@@ -70,6 +70,15 @@ ask "volume resize vol0 512M"
 await grep -qx 1048576 /sys/block/nbd1/size
 say "the device has grown"
 
+ask "volume set vol0 bandwidth-limit 2M"
+await grep -qx 128 /sys/block/nbd1/queue/max_sectors_kb
+grep -qx 4 /sys/block/nbd1/queue/nr_requests || give_up "the queue does not fit the limit"
+dd if=/dev/nbd1 of=/dev/null bs=2M count=1 iflag=direct || give_up "a throttled read fails"
+ask "volume set vol0 bandwidth-limit none"
+await grep -qx 1024 /sys/block/nbd1/queue/max_sectors_kb
+grep -qx 128 /sys/block/nbd1/queue/nr_requests || give_up "the queue stays short"
+say "the queue follows the limit"
+
 ask "volume rename vol0 db"
 ask "local kill manager-1"
 ask "move the front ends"

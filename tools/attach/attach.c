@@ -306,7 +306,7 @@ static void ask_holder(struct agent *a)
         return;
     }
     a->size_bytes = x.size_bytes;
-    queue_fit(&a->queue, queue_shape_for(x.limit, a->n_links, a->setup.timeout_s));
+    queue_fit(&a->queue, queue_shape_for(x.limit, a->n_links, a->first_timeout_s));
 }
 
 /*
@@ -392,6 +392,7 @@ static int watch(struct agent *a, unsigned dead, struct why *why)
     char backend[NBD_BACKEND_BYTES];
     nbd_device_backend(a->setup.index, backend);
     a->named = strcmp(backend, a->setup.backend) == 0;
+    a->first_timeout_s = a->setup.timeout_s;
     queue_init(&a->queue, a->setup.index);
     while (!stop_asked) {
         if (renew_asked)

@@ -39,6 +39,8 @@ struct agent {
      */
     uint64_t size_bytes;
     struct device_queue queue;
+    /* The queue must not grow with the timeout, which is raised when the queue is too slow. */
+    uint64_t first_timeout_s;
 };
 
 /*
