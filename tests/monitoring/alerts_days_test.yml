@@ -7,23 +7,19 @@ tests:
   - name: the last scrub is old, or an old replica has had none
     interval: 1d
     input_series:
-      - series: >-
-          qbd_replica_scrub_last_completed_timestamp_seconds
-          {cluster="c",volume="old",replica="d"}
+      - series: "qbd_replica_scrub_last_completed_timestamp_seconds\
+          {cluster='c',volume='old',replica='d'}"
         values: 60x15
-      - series: >-
-          qbd_replica_scrub_last_completed_timestamp_seconds
-          {cluster="c",volume="daily",replica="d"}
+      - series: "qbd_replica_scrub_last_completed_timestamp_seconds\
+          {cluster='c',volume='daily',replica='d'}"
         values: 60+86400x15
-      - series: >-
-          qbd_replica_scrub_last_completed_timestamp_seconds
-          {cluster="c",volume="never",replica="d"}
+      - series: "qbd_replica_scrub_last_completed_timestamp_seconds\
+          {cluster='c',volume='never',replica='d'}"
         values: 0x15
       - series: 'qbd_replica_scrub_passes_total{cluster="c",volume="never",replica="d"}'
         values: 0x15
-      - series: >-
-          qbd_replica_scrub_last_completed_timestamp_seconds
-          {cluster="c",volume="new",replica="d"}
+      - series: "qbd_replica_scrub_last_completed_timestamp_seconds\
+          {cluster='c',volume='new',replica='d'}"
         values: _x10 0x5
       - series: 'qbd_replica_scrub_passes_total{cluster="c",volume="new",replica="d"}'
         values: _x10 0x5

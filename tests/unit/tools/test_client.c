@@ -17,7 +17,7 @@
 
 #define TIMEOUT_MS 20000u
 #define GO_BYTES \
-    39u /* the client's flags, and GO for "vol0+holder" that asks for the description */
+    41u /* the client's flags, and GO for "vol0+holder" that asks for two information items */
 #define STARTTLS_BYTES 20u /* likewise */
 
 #define GREETING "NBDMAGICIHAVEOPT\0\1"
