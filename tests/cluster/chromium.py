@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Drives a headless Chromium as a user would: by the texts and labels that the page shows."""
+import os
+import re
+import shutil
+
+from qbdtest import SCALE, Failure, require, wait_until
+
+try:
+    from selenium import webdriver
+    from selenium.common.exceptions import StaleElementReferenceException
+    from selenium.webdriver.common.keys import Keys
+except ImportError:
+    webdriver = None
+
+# Most of these keep Chromium from contacting the internet.
+FLAGS = """--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking
+    --disable-component-update --disable-sync --disable-dev-shm-usage --no-proxy-server
+    --window-size=1280,1400""".split()
+
+FIND = """
+    const [selector, label] = arguments;
+    const scope = document.querySelector("dialog[open]") ?? document;
+    const nameOf = (e) => e.getAttribute("aria-label") ?? (e.labels?.[0] ?? e).textContent;
+    return [...scope.querySelectorAll(selector)].find((e) => !e.disabled && nameOf(e) === label);"""
+
+# The timer and the frame let the page draw the answer first.
+NEXT_POLL = """
+    const done = arguments[0];
+    new PerformanceObserver((list, observer) => {
+        if (list.getEntries().some((entry) => entry.name.endsWith("/v1/status"))) {
+            observer.disconnect();
+            setTimeout(() => requestAnimationFrame(() => done()));
+        }
+    }).observe({ type: "resource" });"""
+
+
+def why_no_chromium():
+    if not webdriver or not shutil.which("chromium") or not shutil.which("chromedriver"):
+        return "it needs chromium, chromium-driver and python3-selenium"
+    return None
+
+
+def start_driver(t):
+    """Returns the port of a chromedriver that ends with the test, together with its browser."""
+    with open(t.path("chromedriver.log"), "w") as log:
+        t.popen(["chromedriver", "--port=0"], stdout=log, stderr=log)
+
+    def find_port():
+        with open(t.path("chromedriver.log")) as log:
+            return re.search(r"successfully on port (\d+)\.", log.read())
+
+    return wait_until("chromedriver listens", find_port, 60)[1]
+
+
+class Chromium:
+    """Use it in a `with` statement, which prints the page's text after a failure."""
+
+    def __init__(self, t):
+        options = webdriver.ChromeOptions()
+        options.binary_location = shutil.which("chromium")
+        # Chromium's sandbox refuses to run as root.
+        for flag in FLAGS + (["--no-sandbox"] if os.geteuid() == 0 else []):
+            options.add_argument(flag)
+        options.add_argument(f"--user-data-dir={t.path('chromium')}")
+        options.set_capability("goog:loggingPrefs", {"browser": "SEVERE"})
+        options.ignore_local_proxy_environment_variables()
+        self.driver = webdriver.Remote(f"http://127.0.0.1:{start_driver(t)}", options=options)
+        self.driver.set_script_timeout(60 * SCALE)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, kind, *_):
+        try:
+            if kind is Failure:
+                print(f"--- the page\n{self.text('body')}\n--- its console")
+                print(*self.console_errors(), sep="\n")
+        finally:
+            self.driver.quit()
+
+    def script(self, source, *args):
+        return self.driver.execute_script(source, *args)
+
+    def text(self, selector):
+        """Returns the visible text of all elements that match."""
+        return self.script(
+            "return [...document.querySelectorAll(arguments[0])].map((e) => e.innerText).join()",
+            selector,
+        )
+
+    def count(self, selector):
+        return self.script("return document.querySelectorAll(arguments[0]).length", selector)
+
+    def see(self, text, selector="body"):
+        wait_until(f"{selector} shows '{text}'", lambda: text in self.text(selector), 60, 0.05)
+
+    def type_into(self, selector, label, *keys):
+        """Waits for an element with this text or label. An open dialog hides all others."""
+
+        def attempt():
+            element = self.script(FIND, selector, label)
+            try:
+                return element and not element.send_keys(*keys)
+            except StaleElementReferenceException:
+                return False  # It belonged to the previous screen.
+
+        wait_until(f"'{label}' exists", attempt, 60, 0.05)
+
+    def press(self, label):
+        """Activates a link or a button. Unlike a click, a key cannot miss an element that moves."""
+        self.type_into("a, button", label, Keys.ENTER)
+
+    def fill(self, label, text):
+        self.type_into("input", label, Keys.CONTROL, "a", Keys.NULL, text)
+
+    def wait_for_poll(self):
+        """Returns when the page has just drawn a new status."""
+        self.driver.execute_async_script(NEXT_POLL)
+
+    def console_errors(self):
+        """Returns the errors since the last call."""
+        return [entry["message"] for entry in self.driver.get_log("browser")]
+
+    def require_quiet_console(self, expected=None):
+        """Chromium also logs each failed request. `expected` matches the deliberate ones."""
+        for error in self.console_errors():
+            require(expected and re.search(expected, error), f"the console has an error: {error}")

@@ -1,0 +1,302 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""A real Chromium uses the web page of a real cluster.
+
+It logs in, performs the daily actions, sees a killed replica within 5 s and sees it heal. Markup
+is shown as text. Requests without a login, with a read-only login or from another origin change
+nothing. The page says when its data is out of date, and the console stays free of errors.
+"""
+import http.server
+import os
+import signal
+import sys
+import threading
+import time
+
+from chromium import Chromium, why_no_chromium
+from qbdtest import MIB, SKIPPED, Failure, main, require, say, wait_until
+from sessions import add_user
+
+PASSWORD = "correct horse"
+MARKUP = "<img class=injected src=x onerror=alert(1)>"
+NOTICE_S = 5
+NOTICE_ATTEMPTS = 3
+SECTIONS = ("Overview", "Hosts", "Volumes", "Events")
+
+# Records when the page first shows a text, so that the test's own delays do not count.
+WATCH = """
+    const [text] = arguments;
+    window.seenAt = null;
+    new MutationObserver((changes, observer) => {
+        if (document.querySelector(".problems")?.textContent.includes(text)) {
+            window.seenAt = Date.now() / 1000;
+            observer.disconnect();
+        }
+    }).observe(document.body, { subtree: true, childList: true, characterData: true });"""
+
+# The manager refuses names with markup, so this adds it to the replies before the page reads them.
+ADD_MARKUP = """
+    const [markup] = arguments;
+    const fetch = window.fetch;
+    window.fetch = async (url, options) => {
+        const reply = await fetch(url.replace(encodeURIComponent(markup), ""), options);
+        const text = (await reply.text()).replace(/\\b(db|host-1|replica-1|monday)\\b/g,
+            (name) => name + markup);
+        return new Response(text, reply);
+    };"""
+
+# Any page may send this request to any server, because it needs no preflight.
+CREATE = """
+    const [url, done] = arguments;
+    const body = JSON.stringify({ name: "intruder", size_bytes: 1 << 20 });
+    fetch(url + "v1/volumes", { method: "POST", mode: "no-cors", credentials: "include", body })
+        .then((reply) => done(reply.status), () => done(null));"""
+
+
+def names(c, noun):
+    return sorted(item["name"] for item in c.json(noun, "list"))
+
+
+def log_in(b, name, password=PASSWORD):
+    b.fill("Name", name)
+    b.fill("Password", password)
+    b.press("Log in")
+
+
+def confirm(b, label):
+    b.press(label)
+    wait_until("the dialog closes", lambda: b.count("dialog") == 0, 60, 0.05)
+
+
+def change(b, button, fields, confirmation):
+    b.press(button)
+    for label, text in fields.items():
+        b.fill(label, text)
+    confirm(b, confirmation)
+
+
+def open_volume(b, name):
+    b.press("Volumes")
+    b.press(name)
+    b.see(name, "h1")
+
+
+def try_to_create(b, page):
+    return b.driver.execute_async_script(CREATE, page)
+
+
+def test_login(c, b, page):
+    b.driver.get(page)
+    log_in(b, "alice", "a wrong password")
+    b.see("the name or the password is wrong")
+    require(try_to_create(b, page) == 401, "a request without a login was not refused")
+    log_in(b, "alice")
+    b.see("The cluster is healthy")
+    b.require_quiet_console("/v1/(session|volumes) .* 401")
+
+
+def test_create(c, b):
+    b.press("Volumes")
+    b.press("Create volume")
+    b.fill("Name", MARKUP)
+    b.fill("Size", "64M")
+    b.press("Create")
+    b.see(f"'{MARKUP}' is not a valid name", "dialog")
+    b.fill("Name", "db")
+    confirm(b, "Create")
+    b.see("3 of 3 replicas up to date")
+    require(c.status("db")["size_bytes"] == 64 * MIB, "the volume has another size")
+    b.require_quiet_console("/v1/volumes .* 400")
+
+
+def test_snapshots(c, b):
+    change(b, "Take snapshot", {"Name": "monday"}, "Take snapshot")
+    change(b, "Take snapshot", {"Name": "tuesday"}, "Take snapshot")
+    require(names(c, "snapshot") == ["monday", "tuesday"], "the cluster lacks the snapshots")
+    change(b, "Delete: db@tuesday", {}, "Delete snapshot")
+    require(names(c, "snapshot") == ["monday"], "another snapshot was deleted")
+    change(b, "Resize", {"New size": "128M"}, "Resize")
+    require(c.status("db")["size_bytes"] == 128 * MIB, "the volume has not grown")
+    change(b, "Clone: db@monday", {"Name of the clone": "copy"}, "Clone")
+    b.see("copy", "h1")
+    b.press("db")
+    b.see("copy", ".tree li li li a")
+    b.press("copy")
+    b.see("copy", "h1")
+    b.press("Delete")
+    b.fill("Type the volume's name to confirm", "db")
+    b.press("Delete volume")
+    b.see("Nothing was deleted", "dialog")
+    require("copy" in names(c, "volume"), "a wrong name has confirmed the deletion")
+    b.fill("Type the volume's name to confirm", "copy")
+    confirm(b, "Delete volume")
+    require(names(c, "volume") == ["db", "vol0"], "the clone still exists")
+    b.require_quiet_console(r"/v1/volumes/\d+.* 404")  # A poll may meet the deletion.
+
+
+def test_search(b):
+    b.see("vol0", "tbody")
+    b.fill("Search", "d")
+    b.see("1 to 1 of 1")
+    b.script("document.activeElement.select()")
+    b.wait_for_poll()
+    kept = b.script("const e = document.activeElement; return [e.value, e.selectionStart]")
+    require(kept == ["d", 0], "a poll has disturbed the search box")
+    require("vol0" not in b.text("tbody"), "the search does not filter")
+
+
+def test_hosts(c, b):
+    b.press("Hosts")
+    change(b, "Maintenance: host-2", {}, "Start maintenance")
+    require(c.json("host", "list")[1]["maintenance"], "the host is not under maintenance")
+    change(b, "End maintenance: host-2", {}, "End maintenance")
+    change(b, "Drain: replica-3", {}, "Drain")
+    b.see("cannot move", "tbody")  # There is no fourth disk.
+    change(b, "Use again: replica-3", {}, "Use again")
+    require(c.json("disk", "list")[2]["state"] == "up", "the disk still drains")
+    b.press("Events")
+    b.see("took snapshot db@monday", "tbody")
+    b.see("alice", "tbody")
+
+
+def test_charts(t, c, b):
+    load = t.load(c.uri_of("db"), "--size", 4 * MIB, "--workload", "write", "--rate", 500)
+    open_volume(b, "db")
+    b.see("decides", ".trace")
+    b.press("Overview")
+    writes = """return Object.values(Chart.instances).filter((chart) => chart.data.datasets.some(
+        (series) => series.label === "Write" && series.data.some((point) => point.y > 0))).length"""
+    wait_until("three charts show the writes", lambda: b.script(writes) == 3, 60, 0.1)
+    load.finish()
+
+
+def measure_notice_s(c, b):
+    """Kills a replica just after a poll, which is the worst moment, and starts it again."""
+    pid = c.pid("replica-2")
+    b.see("The cluster is healthy")
+    b.script(WATCH, "replica-2")
+    b.wait_for_poll()
+    killed_at = time.time()
+    os.kill(pid, signal.SIGKILL)
+    seen_at = wait_until("the page shows it", lambda: b.script("return window.seenAt"), 60, 0.1)
+    require(seen_at > killed_at, "the page had the problem before the replica was killed")
+    b.see("2 volumes are degraded")
+    b.see("Next step: Check qbd-replica on host-2")
+    c.restart("replica-2")
+    b.see("The cluster is healthy")
+    return seen_at - killed_at
+
+
+def test_failure(c, b):
+    """A busy machine can only add time, so one attempt in time proves the page's speed."""
+    for _ in range(NOTICE_ATTEMPTS):
+        notice_s = measure_notice_s(c, b)
+        say(f"the page showed the killed replica after {notice_s:.2f} s, and then its return")
+        if notice_s <= NOTICE_S:
+            return
+    raise Failure(f"the page needs more than {NOTICE_S} s to show a killed replica")
+
+
+def test_markup(c, b):
+    def require_text(text, selector):
+        b.see(text + MARKUP, selector)
+        require(b.count(".injected") == 0, f"{selector} has turned a name into an element")
+
+    # A client list really accepts markup, and the event of its change repeats it.
+    c.tool("volume", "set", "db", "clients", MARKUP)
+    b.script(ADD_MARKUP, MARKUP)
+    b.press("Events")
+    require_text("", "tbody")
+    b.press("Hosts")
+    require_text("host-1", ".host")
+    require_text("replica-1", ".disk")
+    b.press(f"Maintenance: host-1{MARKUP}")
+    require_text("host-1", "dialog .notice")
+    b.press("Cancel")
+    open_volume(b, "db" + MARKUP)
+    require_text("Admits ", ".facts")
+    require_text("host-1", ".path")
+    require_text("monday", ".tree")
+    b.require_quiet_console()
+
+
+def test_other_origin(c, b, page):
+    """Another port is another origin but the same site, so the browser does send the cookie."""
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(200)
+            self.send_header("Content-Type", "text/html")
+            self.end_headers()
+
+        def log_message(self, *_):
+            pass
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        b.driver.get(f"http://127.0.0.1:{server.server_port}/")
+        try_to_create(b, page)
+        server.shutdown()
+    require(names(c, "volume") == ["db", "vol0"], "a page of another origin has created a volume")
+    b.require_quiet_console("/v1/volumes .*(403|BLOCKED_BY)")
+    b.driver.get(page)
+    require(try_to_create(b, page) == 201, "the same request must work from the page's own origin")
+    c.tool("volume", "delete", "intruder", "--yes")
+
+
+def test_read_only(c, b, page):
+    def require_no_actions():
+        buttons = b.text("main button:not([aria-pressed])")
+        require(not buttons, f"a read-only login sees the buttons {buttons}")
+
+    b.press("Log out")
+    log_in(b, "bob")
+    for section, text in zip(SECTIONS, ("healthy", "replica-3", "vol0", "monday"), strict=True):
+        b.press(section)
+        b.see(text, "main")
+        require_no_actions()
+    open_volume(b, "db")
+    b.see("monday", ".tree")
+    require_no_actions()
+    require(try_to_create(b, page) == 403, "a request of a read-only login was not refused")
+    require(names(c, "volume") == ["db", "vol0"], "a refused request has created a volume")
+    b.require_quiet_console("/v1/volumes .* 403|/v1/.* 401")  # A poll may meet the logout.
+
+
+def test_lost_manager(c, b):
+    c.kill("manager-1")
+    b.see("This is the state of", "#stale")
+    b.see("Unknown", "#health")
+    b.see("db", "main.stale h1")
+    c.restart("manager-1")
+    b.see("Your session has ended")
+    b.require_quiet_console("/v1/.*(ERR_|401|503)")
+
+
+def scenario(t):
+    c = t.cluster()
+    c.start("--size", "64M", "--wal-size", "64M", "--extent-size", "64M")
+    add_user(c, "alice", PASSWORD)
+    add_user(c, "bob", PASSWORD, "--read-only")
+    page = c.json("status")["page"]
+    with Chromium(t) as b:
+        test_login(c, b, page)
+        test_create(c, b)
+        test_snapshots(c, b)
+        test_search(b)
+        test_hosts(c, b)
+        say("the daily actions work")
+        test_charts(t, c, b)
+        test_failure(c, b)
+        test_markup(c, b)
+        say("markup is shown as text")
+        test_other_origin(c, b, page)
+        test_read_only(c, b, page)
+        say("another origin and a read-only login change nothing")
+        test_lost_manager(c, b)
+
+
+if why_no_chromium():
+    print(f"SKIP: {why_no_chromium()}")
+    sys.exit(SKIPPED)
+main(scenario)
