@@ -6,10 +6,20 @@ host is away. Its volumes have less redundancy meanwhile.
 *ok-to-stop* succeeds only if the catalog and every volume keep an up-to-date majority without the
 host. The check reserves nothing, so stop only one host at a time.
 
+*restart* acts on the host on which it runs. If it fails or is interrupted, the host stays under
+maintenance, and the restarts of other hosts wait. Run it again, or end the maintenance.
+
 After *remove*, the cluster refuses the host's certificate, and its name can never join again. To
 add a host, see *qbd-cluster*(8).
 
 # EXAMPLES
+
+Upgrade this host:
+
+```
+apt install ./qbd_*.deb
+qbd host restart
+```
 
 Reboot a host:
 

@@ -31,7 +31,6 @@ MODULES = [
     "poly1305-x86_64",
     "chacha20poly1305",
 ]
-BOOT_SECONDS = 60
 KERNEL_PARAMETERS = (
     "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests random.trust_cpu=on"
 )
@@ -214,6 +213,7 @@ poweroff -f
 class VM:
     # A subclass may change the network, and add kernel parameters and options of qemu.
     netdev, append, devices = "user", (), ()
+    boot_limit_s = 60
 
     def __init__(self, test, kernel, initrd, memory="512M"):
         self.test, self.kernel, self.initrd, self.memory = test, kernel, initrd, memory
@@ -244,7 +244,7 @@ class VM:
                 began = time.monotonic()
                 self._start()
                 require(
-                    self.request(BOOT_SECONDS * SCALE) == "booted",
+                    self.request(self.boot_limit_s * SCALE) == "booted",
                     "the guest's first word is unexpected",
                 )
                 self.answer()

@@ -10,15 +10,16 @@ import shutil
 import subprocess
 
 import deb
-from qbdtest import SCALE, Failure, require, run, say
+from qbdtest import SCALE, Failure, run, say
 from vm import VM, Initramfs, Kernel
 
 CLONE_NEWNET = 0x40000000
 INIT = """#!/bin/busybox sh
+set -e
 export PATH=/bin
-busybox --install -s /bin
+/bin/busybox --install -s /bin
 mount -t devtmpfs dev /dev
-for module in /modules/*; do insmod $module; done
+for module in /modules/*; do insmod $module || true; done
 until [ -e /dev/vda ]; do usleep 50000; done
 mount -t ext4 /dev/vda /root
 exec switch_root /root /sbin/init
@@ -28,6 +29,7 @@ SHELL = """#!/bin/bash
 until [ -e /dev/virtio-ports/control ]; do sleep 0.2; done
 exec 3<>/dev/virtio-ports/control
 echo booted >&3
+read -r answer <&3
 while read -r script <&3; do
     output=$(mktemp -p /run)
     bash -e -o pipefail -c "$(base64 -d <<<"$script")" </dev/null >"$output" 2>&1 3>&-
@@ -45,6 +47,8 @@ class Machine(VM):
     netdev = "tap,ifname=tap0,script=no,downscript=no"
     # An emulated machine on a busy host can take minutes to find its devices.
     append = ("systemd.wants=test-shell.service", "systemd.default_timeout_start_sec=600")
+
+    boot_limit_s = 600
 
     def __init__(self, t, package, name, address, neighbors):
         """The package is in /root. `neighbors` are the addresses of the test's side of the link."""
@@ -86,6 +90,7 @@ class Machine(VM):
         for path, text in {
             "etc/hostname": f"{name}\n",
             "etc/fstab": "",
+            "etc/machine-id": os.urandom(16).hex() + "\n",
             "etc/apt/apt.conf.d/yes": 'APT::Get::Assume-Yes "true";\n',
             "etc/systemd/network/test.network": network,
             "etc/systemd/system/test-shell.service": SHELL_UNIT,
@@ -100,11 +105,7 @@ class Machine(VM):
         shutil.rmtree(root)
 
     def boot(self):
-        self._start()
-        try:
-            require(self.request(900 * SCALE) == "booted", "the machine's first word is unexpected")
-        except Failure as e:
-            raise Failure(f"the machine does not boot: {e}\n{self.console()[-3000:]}") from e
+        self._boot()
         self.require_running()
 
     def require_running(self):

@@ -65,9 +65,15 @@ def upgrade(t, m, hosts):
 
 
 def check_data(m):
-    m.sh("findmnt /srv/db --source /dev/nbd0; sha256sum --check /root/sums")
+    m.sh("until findmnt -M /srv/db -S /dev/nbd0; do sleep 1; done; sha256sum --check /root/sums")
     log = m.sh("journalctl -q _TRANSPORT=kernel --grep 'nbd|EXT4'")  # It covers all boots.
     require(not re.search("I/O error|EXT4-fs error|recovery complete", log), "the kernel complains")
+
+
+def use_encrypted_volume(m):
+    m.sh("until findmnt /srv/vault; do sleep 1; done; cmp /srv/db/first /srv/vault/first")
+    for heading in "Return free space", "Grow it", "Snapshots and backups", "Close it":
+        follow(m, "encryption", heading)
 
 
 def purge(m, hosts):
@@ -96,10 +102,14 @@ def scenario(t):
     m.sh("head -c 4M /dev/urandom >/srv/db/first; sha256sum /srv/db/first >/root/sums")
     upgrade(t, m, hosts)
     wait_healthy(hosts[0])
+    follow(m, "encryption", "Create an encrypted volume")
+    follow(m, "encryption", "Open and mount it at boot")
+    m.sh("cp /srv/db/first /srv/vault")
     # Only an orderly shutdown writes this file to the volume.
     m.sh("head -c 4M /dev/urandom >/srv/db/unsynced; sha256sum /srv/db/unsynced >>/root/sums")
     m.reboot()
     check_data(m)
+    use_encrypted_volume(m)
     purge(m, hosts)
     m.require_running()
 
