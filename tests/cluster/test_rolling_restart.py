@@ -76,6 +76,8 @@ def restart_all(t, hosts):
     say("\n".join(lines))
     order = [x.split()[1][0] for x in lines if x.startswith("restarting ") and "-" in x]
     require(order == sorted(order, key=order.index) and len(order) == 9, f"the order is {order}")
+    events = [e["code"] for e in a.json("events") if e["code"].startswith("restart_")]
+    require(events[-6:] == ["restart_began", "restart_ended"] * 3, f"the events are {events}")
     after = all_pids(hosts)
     require(len(after) == 12 and not after & before, f"before: {before}, after: {after}")
 

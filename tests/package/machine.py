@@ -14,6 +14,7 @@ from qbdtest import SCALE, Failure, run, say
 from vm import VM, Initramfs, Kernel
 
 CLONE_NEWNET = 0x40000000
+UNUSED = ["getty.target", "timers.target", "e2scrub_reap.service"]
 INIT = """#!/bin/busybox sh
 set -e
 export PATH=/bin
@@ -45,9 +46,12 @@ Environment=HOME=/root DEBIAN_FRONTEND=noninteractive
 
 class Machine(VM):
     netdev = "tap,ifname=tap0,script=no,downscript=no"
-    # An emulated machine on a busy host can take minutes to find its devices.
-    append = ("systemd.wants=test-shell.service", "systemd.default_timeout_start_sec=600")
-
+    # With random addresses, the emulator would translate each library again for each process.
+    append = (
+        "norandmaps",
+        "systemd.wants=test-shell.service",
+        *(f"systemd.mask={u}" for u in UNUSED),
+    )
     boot_limit_s = 600
 
     def __init__(self, t, package, name, address, neighbors):
@@ -57,6 +61,8 @@ class Machine(VM):
         kernel = Kernel(os.environ.get("QBD_KERNEL_CACHE", f"{deb.BUILD}/tests/kernel/kernel"))
         super().__init__(t, kernel, t.path("initrd"), memory="1536M")
         self.devices = ("-drive", f"file={t.path('disk')},format=raw,if=virtio,cache=unsafe")
+        # On a busy host, a second processor would spend its time waiting for the first.
+        self.devices += ("-smp", "1")
         self._connect(neighbors)
         self._write_initrd()
         self._write_disk(system, package, name, address)

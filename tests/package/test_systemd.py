@@ -109,6 +109,8 @@ def scenario(t):
     m.sh("head -c 4M /dev/urandom >/srv/db/unsynced; sha256sum /srv/db/unsynced >>/root/sums")
     m.reboot()
     check_data(m)
+    wait_healthy(hosts[0])
+    m.sh("qbd doctor")
     use_encrypted_volume(m)
     purge(m, hosts)
     m.require_running()
