@@ -8,7 +8,8 @@ directly on the disks, each with one block of data, and the manager adopts them.
 Each time is the median of QBD_ROUNDS runs (default 5) and includes the start of the qbd program. A
 takeover lasts from the kill of the leader until the other manager has created a volume. The idle
 daemons are observed for QBD_SECONDS (default 30), between two scrub passes. The CPU time of a
-pass is printed separately.
+pass is printed separately. A poll of the web page is given as the leader's CPU time, first for a
+healthy cluster and then without one disk.
 
 Prints the figures and a JSON line. A missed aim does not change the exit status.
 """
@@ -25,6 +26,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import wire  # noqa: E402
 from qbdtest import main, require, say, wait_until  # noqa: E402
+from sessions import Browser, add_user  # noqa: E402
 
 VOLUMES = int(os.environ.get("QBD_VOLUMES", "10000"))
 ROUNDS = int(os.environ.get("QBD_ROUNDS", "5"))
@@ -35,6 +37,8 @@ AIMS = {
     "create_ms": 100,
     "list_ms": 1000,
     "status_ms": 1000,
+    "page_cpu_ms": 100,
+    "degraded_page_cpu_ms": 100,
     "takeover_ms": 10000,
     "idle_percent_of_a_core": 3,
 }
@@ -100,6 +104,24 @@ def idle_percent(pids):
     return sum(used.values())
 
 
+def page_cpu_ms(c, viewer):
+    pid = c.pid(c.leader())
+    before = cpu_seconds(pid)
+    for path in "status", "history", "events?limit=10", "volumes?limit=50&poll=false":
+        viewer.expect(200, "GET", f"/v1/{path}")
+    return (cpu_seconds(pid) - before) * 1000
+
+
+def page_figures(c):
+    add_user(c, "viewer", "correct horse", "--read-only")
+    viewer = Browser(c.json("status")["page"]).log_in("viewer", "correct horse")
+    healthy = median(lambda _: page_cpu_ms(c, viewer))
+    c.kill("replica-1")
+    degraded = median(lambda _: page_cpu_ms(c, viewer))
+    c.restart("replica-1")
+    return {"page_cpu_ms": healthy, "degraded_page_cpu_ms": degraded}
+
+
 def median(measure):
     return statistics.median(measure(i) for i in range(ROUNDS))
 
@@ -117,6 +139,7 @@ def scenario(t):
         "create_ms": median(lambda i: command_ms(c, "volume", "create", f"new-{i}", "1G")),
         "list_ms": median(lambda _: command_ms(c, "volume", "list")),
         "status_ms": median(lambda _: command_ms(c, "status")),
+        **page_figures(c),
         "takeover_ms": median(lambda i: takeover_ms(c, f"takeover-{i}")),
     }
     for name, aim in AIMS.items():
