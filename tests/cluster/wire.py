@@ -18,7 +18,7 @@ HELLO, REFUSED, QUERY, QUERY_ACK = 1, 2, 16, 17
 OPEN, ACCEPT, ACCEPTED, BEAT, BEAT_ACK, RELEASE = 23, 26, 27, 28, 29, 30
 CREATE, CREATED, STATUS, STATUS_REPLY, DONE, MEMBER_ORDER = 80, 81, 82, 83, 86, 104
 ROLE_MANAGER, ENTRY_WRITE, MEMBER_DROP, MEMBERS_MAX, LEVEL = 4, 1, 1, 7, 1
-INVENTORY, INVENTORY_REPLY, ROW_LABEL_OFFSET = 98, 99, 392
+INVENTORY, INVENTORY_REPLY, ROW_LABEL_OFFSET = 98, 99, 408
 HEADER = struct.Struct("<4sIHHIIIQQ16s24s")
 BALLOT = struct.pack("<Q16s", 1, b"\1" * 16)
 BLOCK = b"\x5a" * 4096
@@ -135,15 +135,19 @@ class Replica:
         order = struct.pack("<II16s", MEMBER_DROP, 0, self.identity)
         self.for_each(groups, (lambda group: self.frame(MEMBER_ORDER, group, order), DONE))
 
+    def inventory(self):
+        with self.connect() as stream:
+            return self.call(stream, [self.frame(INVENTORY, 0, bytes(40))], INVENTORY_REPLY)[0]
+
     def destroy(self, name):
         """Drops this disk's member of the group with this name."""
-        with self.connect() as stream:
-            request = self.frame(INVENTORY, 0, bytes(40))
-            rows = self.call(stream, [request], INVENTORY_REPLY)[0]
-        row = rows.index(name.encode().ljust(64, b"\0")) - ROW_LABEL_OFFSET
+        rows, label = self.inventory(), name.encode().ljust(64, b"\0")
+        row = rows.index(label) - ROW_LABEL_OFFSET
         group, member = struct.unpack_from("<Q16s", rows, row)
         order = struct.pack("<II16s", MEMBER_DROP, 0, member)
         self.for_each([group], (lambda group: self.frame(MEMBER_ORDER, group, order), DONE))
+        if label in self.inventory():
+            raise RuntimeError(f"{name} remains; does ROW_LABEL_OFFSET match struct member_row?")
 
     def status(self, group=0):
         with self.connect() as stream:
