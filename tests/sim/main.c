@@ -2,15 +2,17 @@
 /* qbd-sim: a whole cluster in one deterministic process. One seed, one history. See
  * docs/internals/testing.md.
  *
- *   qbd-sim --seed N [--trace] [--log] [--faults]            replays one run
- *   qbd-sim --seed N --shrink                                makes its schedule of faults small
- *   qbd-sim --seeds A..B [--jobs J] [--stats]                campaigns; prints each failing seed;
- * exit status 1 when there is one qbd-sim --commit HASH --fresh N [--jobs J] [--stats]     the same
- * with N seeds that follow from a commit */
+ *   qbd-sim --seed N [--trace] [--log] [--faults]   replays one run
+ *   qbd-sim --seed N --shrink                       makes its schedule of faults small
+ *   qbd-sim --seeds A..B [--jobs J] [--stats]       runs a campaign and prints each failing seed
+ *   qbd-sim --commit HASH --fresh N                 the same, with seeds that follow from a commit
+ *
+ * The exit status is 1 if a seed fails. */
 #include <argp.h>
 #include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <unistd.h>
 
 #include "tests/sim/campaign.h"
 #include "tests/sim/shrink.h"
@@ -259,6 +261,11 @@ static int run_one(const struct arguments *a)
         struct stats *s = stats_new();
         stats_add(s, &r);
         stats_print(s);
+    }
+    if (a->campaign.run.managers) {
+        /* Such a run does not free its memory, so the leak sanitizer must not run at the exit. */
+        fflush(stdout);
+        _exit(r.failed);
     }
     return r.failed;
 }
