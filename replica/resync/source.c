@@ -218,7 +218,11 @@ static void on_blocks_read(struct store_read *r)
     /* A snapshot that was taken since the view was chosen must not be passed over. */
     bool same_table = table_version(store_table(d->replica->store, d->group)) == d->table_version;
     MARK_IF(!same_table, "source: the table has changed during a read");
-    if (s && g && r->buf && (same_table || d->find.from == 0))
+    bool incomplete = g && g->acceptor.needs_resync;
+    MARK_IF(s && incomplete, "source: it has become incomplete during a read");
+    if (s && incomplete)
+        refuse_blocks(s, d->group, d->cookie, r->block, r->nblocks, SOURCE_INCOMPLETE);
+    else if (s && g && r->buf && (same_table || d->find.from == 0))
         send_blocks(s, g, d);
     else if (s)
         refuse_blocks(s, d->group, d->cookie, r->block, r->nblocks, SOURCE_BUSY);
