@@ -143,6 +143,9 @@ struct nbd_agreed {
     uint32_t n_bitmaps;
     uint64_t changed_after[NBD_BITMAPS_MAX];
     struct uuid bitmaps_of;
+    /* The rest of the export name by which that snapshot was selected. */
+    char snapshot_name[NAME_MAX_BYTES];
+    uint64_t group;
 };
 
 struct nbd_conn {

@@ -166,8 +166,11 @@ void on_meta_context(struct nbd_conn *c, uint32_t option, struct bytes data)
         return;
     }
     take_queries(&q, !selects, &go.queries);
-    if (selects)
+    if (selects) {
         memcpy(c->agreed.allocation_of, q.name.volume, sizeof q.name.volume);
+        memcpy(c->agreed.snapshot_name, q.name.snapshot, sizeof q.name.snapshot);
+        c->agreed.group = q.name.group;
+    }
     if (export_name_has_snapshot(&q.name) && (go.queries.all_bitmaps || go.queries.n_bitmaps > 0))
         go_start(c, &go, q.export_name);
     else

@@ -9,6 +9,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
+#include "base/util/mark.h"
 #include "nbdserver/nbd/option.h"
 
 /* "The final time it was sent, it referred to the same export name that was ultimately selected".
@@ -18,7 +19,6 @@ static uint32_t selected_contexts(const struct nbd_conn *c, const struct export 
     const char *of = c->agreed.allocation_of;
     bool allocation = c->agreed.allocation &&
                       (strcmp(of, c->client.asked.volume) == 0 || strcmp(of, x->name) == 0);
-    /* The name may belong to another snapshot by now. */
     uint32_t n_bitmaps = uuid_equal(&c->agreed.bitmaps_of, &x->snapshot) ? c->agreed.n_bitmaps : 0;
     return ((1u << n_bitmaps) - 1) << 1 | allocation;
 }
@@ -164,6 +164,19 @@ void nbd_leave_directory(struct nbd_conn *c)
     c->server->directory->leave(c->server->directory, &c->client);
 }
 
+/* The client relies on the bitmaps that it has selected for this name, but they belong to the
+ * snapshot that had the name then. */
+static bool has_outdated_bitmaps(const struct nbd_conn *c, const struct export *x)
+{
+    const struct export_name *asked = &c->client.asked;
+    const struct nbd_agreed *agreed = &c->agreed;
+    return (c->go.option == NBD_OPT_GO || c->go.option == NBD_OPT_EXPORT_NAME) &&
+           agreed->n_bitmaps > 0 && !uuid_equal(&agreed->bitmaps_of, &x->snapshot) &&
+           asked->snapshot[0] && uuid_is_zero(&asked->snapshot_id) &&
+           strcmp(asked->snapshot, agreed->snapshot_name) == 0 &&
+           strcmp(asked->volume, agreed->allocation_of) == 0 && asked->group == agreed->group;
+}
+
 static void end_wait(struct nbd_conn *c, struct export_answer *a)
 {
     struct reactor *r = c->server->reactor;
@@ -175,6 +188,13 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
     timer_set(r, &c->timer, c->handshake_deadline_ns);
     c->state = NBD_OPTION;
     c->go.export = a->export;
+    if (a->verdict == EXPORT_ADMIT && has_outdated_bitmaps(c, a->export)) {
+        MARK("nbd: a snapshot is replaced after its bitmaps were selected");
+        export_answer_set(a, EXPORT_UNKNOWN,
+                          "snapshot %s was replaced by another one of the same name after its "
+                          "dirty bitmaps were selected; connect again",
+                          a->export->name);
+    }
     if (a->verdict != EXPORT_ADMIT)
         option_refuse(c, c->go.option, refusal_type(c, a), a->why);
     else if (c->go.option == NBD_OPT_LIST)

@@ -100,8 +100,8 @@ static void on_ready(struct nbd_client *c)
 static void on_refused(struct nbd_client *c, uint32_t type)
 {
     struct snapshot_reader *rd = c->user;
-    if (strstr(c->refusal, "has no snapshot") && rd->asked->slot <= rd->confirmed &&
-        rd->asked->unnamed_at == MODEL_NOT_YET)
+    if ((strstr(c->refusal, "has no snapshot") || strstr(c->refusal, "was replaced")) &&
+        rd->asked->slot <= rd->confirmed && rd->asked->unnamed_at == MODEL_NOT_YET)
         wrong(c, c->refusal);
 }
 

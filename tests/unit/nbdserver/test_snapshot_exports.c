@@ -262,7 +262,12 @@ static void a_snapshot_has_bitmaps_for_older_snapshots(void **state)
     assert_string_equal(CONTEXTS(&a, set, "vol0@c", BITMAP "b", BITMAP "b"), BITMAP "b ");
     change(TABLE_DELETE, "c", "");
     change(TABLE_SNAPSHOT, "again", "c");
-    client_go(&a, "vol0@c");
+    send_go(&a, NBD_OPT_GO, "vol0@c");
+    expect_option_error(&a, NBD_OPT_GO, NBD_REP_ERR_UNKNOWN, "was replaced");
+
+    /* Nor does it apply to another name. */
+    assert_string_equal(CONTEXTS(&a, set, "vol0@c", BITMAP "b"), BITMAP "b ");
+    client_go(&a, "vol0@d");
     send_request(&a, NBD_CMD_BLOCK_STATUS, 0, 1, 0, MIB);
     expect_reply(&a, true, NBD_CMD_BLOCK_STATUS, 1, NBD_EINVAL);
     client_close(&a);
