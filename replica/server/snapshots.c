@@ -81,6 +81,12 @@ static enum source_status table_status(const struct replica_group *g, uint64_t s
     MARK_IF(a->n_lost > 0, "table: a member with lost entries does not answer");
     if (a->n_lost > 0)
         return SOURCE_BEHIND;
+    /* The entries are back, but the commit is not. */
+    bool was_committed =
+        a->has_uncommitted && a->uncommitted.slot <= store_known_commit(g->replica->store, g->id);
+    MARK_IF(was_committed, "table: the commit is not back after a refill");
+    if (was_committed)
+        return SOURCE_BEHIND;
     /* Other voters may have taken over, and may have changed the table without this member. */
     if (a->has_uncommitted && !membership_same_voters(&a->committed, &a->uncommitted))
         return SOURCE_BEHIND;

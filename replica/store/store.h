@@ -366,6 +366,9 @@ const char *store_grow_error(const struct store *s);
 /* Returns the slot of the current membership if it would still be known as committed after a power
  * cut. Returns 0 until then. */
 uint64_t store_durable_membership(const struct store *s, uint64_t group);
+/* Returns the highest slot that is known to be committed. It is above the applied slot if replay
+ * has stopped at a lost entry. */
+uint64_t store_known_commit(const struct store *s, uint64_t group);
 /* Returns true if a finished checkpoint covers all changes of the group, which must exist. */
 bool store_is_checkpointed(const struct store *s, uint64_t group);
 /* Returns the payload of the group's entries that are in the WAL and not applied. The group must

@@ -372,6 +372,12 @@ uint64_t store_durable_membership(const struct store *s, uint64_t group)
     return durable ? g->committed.slot : 0;
 }
 
+uint64_t store_known_commit(const struct store *s, uint64_t group)
+{
+    const struct group *g = groups_find(&s->groups, group);
+    return g ? group_commit(g) : 0;
+}
+
 bool store_is_checkpointed(const struct store *s, uint64_t group)
 {
     const struct group *g = groups_find(&s->groups, group);

@@ -187,6 +187,31 @@ static void no_table_is_served_while_the_voters_change(void **state)
     rr_free(rr);
 }
 
+static void no_table_is_served_until_a_lost_commit_is_back(void **state)
+{
+    begin(12, 0);
+    append(rr_entry(rr, 0, ROUND, 0, 2, 0xa1), true);
+    take(true);
+    write_block(0, 0xa2);
+    rr_crash(rr, SIM_POWER);
+    rr_rot_log(rr, 0xa1);
+    rr_start_ok(rr);
+    assert_int_equal(rr_group(rr)->acceptor.n_lost, 1);
+    assert_int_equal(ask_table((struct log_pos){0}, false)->status, SOURCE_BEHIND);
+
+    holder = rr_greet(rr, ROLE_FRONTEND);
+    rr_open(holder, ROUND, (struct log_pos){0});
+    rr_accept(holder, ROUND, rr_entry(rr, 1, ROUND, 0, 2, 0xa1), 1);
+    rr_applied(rr, 1);
+    assert_int_equal(ask_table((struct log_pos){0}, false)->status, SOURCE_BEHIND);
+
+    ask_table((struct log_pos){2, rr_ballot(ROUND)}, false);
+    const struct table_reply *r = ask_table((struct log_pos){0}, false);
+    assert_int_equal(r->status, SOURCE_OK);
+    assert_int_equal(table_reply_table(r)->n_rows, 1);
+    rr_free(rr);
+}
+
 static void a_clone_tells_unwritten_trimmed_and_changed_blocks_apart(void **state)
 {
     begin(7, LABEL_CLONE);
@@ -332,6 +357,7 @@ int main(void)
         cmocka_unit_test(only_the_newer_history_calls_a_snapshot_gone),
         cmocka_unit_test(an_incomplete_or_quarantined_member_serves_nothing),
         cmocka_unit_test(no_table_is_served_while_the_voters_change),
+        cmocka_unit_test(no_table_is_served_until_a_lost_commit_is_back),
         cmocka_unit_test(a_clone_tells_unwritten_trimmed_and_changed_blocks_apart),
         cmocka_unit_test(the_table_and_the_inventory_give_the_space_of_snapshots),
         cmocka_unit_test(a_recovery_keeps_the_snapshots_of_the_log),
