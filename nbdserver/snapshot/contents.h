@@ -14,7 +14,8 @@ struct contents {
     uint16_t ask; /* MSG_READ, MSG_CACHE or MSG_BLOCK_STATUS */
     uint64_t block;
     uint32_t nblocks; /* At most ENTRY_MAX_BLOCKS, except for BLOCK_STATUS. */
-    /* READ: the blocks, or NULL if all are zero. The struct has the only reference. */
+    /* READ: the blocks, or NULL if all are zero. The struct has the only reference. The owner may
+     * supply a zeroed buffer at the start. */
     struct buf *buf;
     uint64_t missing[ENTRY_MAX_BLOCKS / 64]; /* READ and CACHE. Bit 0 is `block`. */
     /*

@@ -10,6 +10,7 @@
  * - A finished block is no longer wanted. So a job has no durable state besides the label, and can
  *   be stopped and begun again at any time.
  * - No entry of a job gets a slot after a label that ends or replaces the job.
+ * - A worker waits for memory before it reads. An entry's buffer is less than twice its payload.
  * - Callbacks only record results, and job_pump() acts on them.
  */
 #include "nbdserver/volume/volume_internal.h"
@@ -26,6 +27,9 @@
 #define BESIDE_CLIENTS_NS (200 * NS_PER_MS)
 #define PAUSE_MAX_NS (100 * NS_PER_MS)
 #define RETRY_NS NS_PER_S
+#define MEMORY_RETRY_NS (10 * NS_PER_MS)
+/* A chunk, and the replies of three voters that are asked for it. */
+#define WORKER_BYTES (4 * (uint64_t)CHUNK_BLOCKS * BLOCK_SIZE)
 
 struct worker {
     struct job *job;
@@ -209,14 +213,41 @@ static void worker_ask(struct worker *w)
                on_status);
 }
 
-static void worker_read(struct worker *w)
+/*
+ * Returns a zeroed buffer for the chunk, or NULL. The jobs of a thread leave half of the arena to
+ * the clients. Each job may have one chunk beyond that, so that stuck jobs do not stop the others.
+ */
+static struct buf *alloc_chunk(const struct worker *w)
 {
+    const struct job *j = w->job;
+    struct arena *arena = j->volume->reactor->arena;
+    size_t bytes = (size_t)w->chunk.nblocks * BLOCK_SIZE;
+    bool has_chunk = false;
+    for (const struct worker *other = j->worker; other < j->worker + WORKERS_MAX; other++)
+        has_chunk |= other->state == WORKER_READING || other->state == WORKER_WRITING;
+    uint64_t limit = has_chunk ? arena_limit_bytes(arena) / 2 : arena_limit_bytes(arena);
+    struct buf *buf =
+        arena_used_bytes(arena) + WORKER_BYTES <= limit ? buf_alloc(arena, bytes) : NULL;
+    if (buf)
+        memset(buf->data, 0, bytes);
+    return buf;
+}
+
+static void worker_read(struct worker *w, uint64_t now)
+{
+    struct buf *buf = alloc_chunk(w);
+    if (!buf) {
+        MARK("job: waits for memory");
+        wake_at(w->job, now + MEMORY_RETRY_NS);
+        return;
+    }
     w->state = WORKER_READING;
     w->waits = true;
     w->source = (struct snapshot_read){
         .contents = contents_new(MSG_READ, w->chunk.block, w->chunk.nblocks, 0),
         .done = on_source,
         .user = w};
+    w->source.contents.buf = buf;
     memcpy(w->source.contents.missing, w->wanted, sizeof w->wanted);
     snapshot_read_start(w->job->source, &w->source);
 }
@@ -230,6 +261,22 @@ static enum entry_kind needed_entry(const struct worker *w, uint32_t i)
     if (buf && !bytes_are_zero(buf->data + (size_t)i * BLOCK_SIZE, BLOCK_SIZE))
         return ENTRY_WRITE;
     return w->job->flattens ? 0 : ENTRY_TRIM; /* Without a base, NEVER reads as zeroes. */
+}
+
+/* Writes n blocks of the chunk from block i on. The proposer limits the entries that it retains by
+ * their payloads, so a short entry must not keep the whole chunk in memory. */
+static void write_blocks(struct worker *w, enum entry_kind kind, uint32_t i, uint32_t n)
+{
+    struct volume *v = w->job->volume;
+    struct buf *buf = kind == ENTRY_WRITE ? w->source.contents.buf : NULL, *copy = NULL;
+    uint32_t off = i * BLOCK_SIZE, bytes = n * BLOCK_SIZE;
+    if (buf && bytes <= buf->cap / 2) {
+        copy = buf_alloc_must(v->reactor->arena, bytes);
+        memcpy(copy->data, buf->data + off, bytes);
+    }
+    write_copy(v, &w->write, (struct block_range){w->chunk.block + i, n}, copy ? copy : buf,
+               copy ? 0 : off, w->job->flattens);
+    buf_unref(copy);
 }
 
 static void worker_write(struct worker *w)
@@ -251,9 +298,7 @@ static void worker_write(struct worker *w)
         for (n = 1; i + n < w->chunk.nblocks && n < most && needed_entry(w, i + n) == kind;)
             n++;
         if (kind != 0)
-            write_copy(v, &w->write, (struct block_range){w->chunk.block + i, n},
-                       kind == ENTRY_WRITE ? w->source.contents.buf : NULL, i * BLOCK_SIZE,
-                       w->job->flattens);
+            write_blocks(w, kind, i, n);
     }
     contents_free(&w->source.contents);
     request_put(v, &w->write);
@@ -310,7 +355,7 @@ static void worker_step(struct worker *w, uint64_t now)
     else if (w->n_asked < w->chunk.nblocks)
         worker_ask(w);
     else
-        worker_read(w);
+        worker_read(w, now);
 }
 
 /* ---- the job ---- */

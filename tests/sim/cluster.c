@@ -494,6 +494,7 @@ static struct service *new_service(struct frontend *f, struct sim_reactor *r)
                                 .name = f->host,
                                 .payload_limit_bytes = c->limits.payload_bytes,
                                 .retain_bytes = c->sizes.retain_bytes,
+                                .retain_total_bytes = c->sizes.retain_bytes,
                                 .inflight_bytes = c->sizes.inflight_bytes,
                                 .fail_after_ns = c->fail_after_ns};
     struct service_callbacks cb = {

@@ -333,6 +333,24 @@ static void flattening_excludes_snapshots_and_waits_for_space(void **state)
     rig_free(origin);
 }
 
+static void retained_entries_of_a_job_keep_only_their_own_blocks(void **state)
+{
+    struct rig *origin = rig_attached(23);
+    for (uint64_t at = 0; at < VOLUME_BYTES; at += MIB)
+        write_value(origin, at, BLOCK_SIZE, 1);
+    struct rig *clone = rig_clone(origin);
+    struct rig_frontend *f = &clone->frontend[0];
+    uint64_t used_bytes = arena_used_bytes(f->reactor->arena);
+    cut(clone, 0, 2);
+    assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
+    await_job(clone);
+    assert_true(f->volume->group[0].proposer->retained_bytes >= VOLUME_BYTES / MIB * BLOCK_SIZE);
+    assert_true(arena_used_bytes(f->reactor->arena) < used_bytes + MIB);
+    check_value(clone, MIB, BLOCK_SIZE, 1);
+    rig_free(clone);
+    rig_free(origin);
+}
+
 /* ---- rollback ---- */
 
 static void a_rollback_is_continued_or_replaced_at_any_time(void **state)
@@ -408,6 +426,7 @@ int main(void)
         cmocka_unit_test(flattening_waits_for_a_write_in_flight),
         cmocka_unit_test(a_read_outlasts_the_flattening),
         cmocka_unit_test(flattening_excludes_snapshots_and_waits_for_space),
+        cmocka_unit_test(retained_entries_of_a_job_keep_only_their_own_blocks),
         cmocka_unit_test(a_rollback_is_continued_or_replaced_at_any_time),
         cmocka_unit_test(a_rollback_serves_no_client_and_keeps_its_snapshot),
     };
