@@ -36,6 +36,21 @@ static void stream_reserve(struct ck_stream *s, uint32_t need)
     assert(s->buf);
 }
 
+/* Takes the next `len` bytes of the payload of the frame in s->buf. */
+static void take_payload(struct checks *ck, const struct ck_stream *s, const uint8_t *p,
+                         uint32_t len)
+{
+    const struct wire_header *h = (const void *)s->buf;
+    if (h->type != MSG_ACCEPT)
+        return;
+    assert(len % BLOCK_SIZE == 0);
+    const uint32_t *crc = (const void *)(s->buf + sizeof *h + sizeof(struct wire_accept) +
+                                         sizeof(struct entry_format));
+    crc += (h->payload_len - s->skip) / BLOCK_SIZE;
+    for (uint32_t i = 0; i < len / BLOCK_SIZE; i++)
+        ck_note_block(ck, crc[i], p + (size_t)i * BLOCK_SIZE);
+}
+
 /* Bytes of a connection in order, however they are cut. What does not begin as a frame of ours
  * belongs to another protocol. */
 static void stream_feed(struct checks *ck, struct ck_stream *s, const char *host, const uint8_t *p,
@@ -44,6 +59,7 @@ static void stream_feed(struct checks *ck, struct ck_stream *s, const char *host
     while (len > 0 && !s->foreign) {
         if (s->skip) {
             uint32_t n = s->skip < len ? s->skip : len;
+            take_payload(ck, s, p, n);
             s->skip -= n;
             p += n;
             len -= n;
@@ -67,13 +83,14 @@ static void stream_feed(struct checks *ck, struct ck_stream *s, const char *host
     }
 }
 
-static bool is_replica_address(const struct checks *ck, const char *address)
+/* Returns the index of the replica with this address, or SIM_NODES. */
+static unsigned node_at(const struct checks *ck, const char *address)
 {
     for (unsigned i = 0; i < ck->cluster->n_nodes; i++)
         if (strncmp(address, "unix:", 5) == 0 &&
             strcmp(ck->cluster->node[i].host, address + 5) == 0)
-            return true;
-    return false;
+            return i;
+    return SIM_NODES;
 }
 
 static void on_sent(void *user, const char *host, uint32_t conn, const char *address,
@@ -85,7 +102,8 @@ static void on_sent(void *user, const char *host, uint32_t conn, const char *add
         conn) { /* numbers are not used again; so many connections do not live at a time */
         s->conn = conn;
         s->have = s->skip = 0;
-        s->foreign = !is_replica_address(ck, address);
+        s->node = node_at(ck, address);
+        s->foreign = s->node == SIM_NODES;
     }
     for (unsigned i = 0; i < n && !s->foreign; i++)
         stream_feed(ck, s, host, segs[i].ptr, segs[i].len);

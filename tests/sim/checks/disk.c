@@ -3,6 +3,7 @@
  * the durable root uses each place for, and wal.c notes the slabs that the durable log refers to.
  */
 #include "base/util/crc32c.h"
+#include "base/util/mark.h"
 #include "replica/replica_internal.h"
 #include "replica/store/common/util.h"
 #include "tests/sim/checks/internal.h"
@@ -97,6 +98,16 @@ static const char *judge_write(struct ck_view *v, const struct written *w)
     return NULL;
 }
 
+/* A run has so many blocks that a page of a map or of a table may have the checksum of one. */
+static struct ck_crc find_proposed(const struct checks *ck, const uint8_t *block, uint32_t crc)
+{
+    struct ck_crc sent = ck_find_crc(ck, crc);
+    bool is_another = sent.slot != 0 && !sent.like_page &&
+                      (image_looks_like_map(block) || image_looks_like_table(block));
+    MARK_IF(is_another, "checker: a page has the checksum of a proposed block");
+    return is_another ? (struct ck_crc){0} : sent;
+}
+
 void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off,
                        const uint8_t *data, uint64_t len, unsigned flags)
 {
@@ -106,7 +117,7 @@ void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off
     for (const uint8_t *p = data; p < data + len && !ck->cluster->broken;
          p += BLOCK_SIZE, w.place++) {
         w.crc = crc32c(p, BLOCK_SIZE);
-        struct ck_crc sent = ck_find_crc(ck, w.crc);
+        struct ck_crc sent = find_proposed(ck, p, w.crc);
         w.slot = w.crc == CRC32C_ZERO_BLOCK ? 0 : sent.slot;
         w.in_further = sent.in_further;
         w.use = side_groups_wrote(p) ? CK_SIDE_DATA : image_looks_like_map(p) ? CK_MAP : CK_DATA;

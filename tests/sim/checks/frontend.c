@@ -122,13 +122,15 @@ static void on_accept(struct checks *ck, const char *host, const struct wire_hea
 
 /* P8: a read leaves under a quorum's leases, so that no other session has begun; it asks for all
  * that its own session may have acknowledged before. */
-static void on_read(struct checks *ck, const char *host, const struct wire_header *h,
+static void on_read(struct checks *ck, const char *host, uint32_t conn, const struct wire_header *h,
                     const uint8_t *body)
 {
     const struct wire_read *r = (const void *)body;
     struct ballot b = ck_ballot_of(h);
-    if (!uuid_is_zero(&r->snapshot.id))
+    if (!uuid_is_zero(&r->snapshot.id)) {
+        ck_note_reader(ck, conn, h, r->snapshot.at.slot);
         return; /* A snapshot never changes, so it is read without a lease. */
+    }
     announced_is_chosen(ck, host, r->watermark, "READ");
     const struct ck_ballot *own = ck_ballot(ck, &b);
     if (!own->session_chosen || r->watermark < own->session_slot)
@@ -174,7 +176,10 @@ void ck_from_frontend(struct checks *ck, const char *host, uint32_t conn,
     case MSG_READ:
     case MSG_CACHE:
     case MSG_BLOCK_STATUS:
-        on_read(ck, host, h, body);
+        on_read(ck, host, conn, h, body);
+        break;
+    case MSG_TABLE:
+        ck_note_reader(ck, conn, h, ((const struct wire_table *)body)->at.slot);
         break;
     case MSG_FORCE: { /* a FORCE asserts that the holder is gone, but the holder may disagree until
                          its leases end */

@@ -90,6 +90,13 @@ struct ck_reference {
     uint64_t block;      /* the slab's first */
 };
 
+/* The last request to a replica that names one snapshot's position as committed. */
+struct ck_reader {
+    uint32_t conn; /* On which the reply is sent. */
+    uint64_t cookie;
+    uint64_t open_until; /* The count of messages at the reply, or UINT64_MAX before it. */
+};
+
 /* One replica as its disk shows it. */
 struct ck_view {
     struct checks *ck;
@@ -130,6 +137,7 @@ struct ck_view {
                              becomes of it can't be told */
     uint64_t catchups, catchups_at_open;
     uint64_t caught_up_at; /* as messages were counted when it last asked to catch up */
+    struct ck_reader reader[MODEL_SNAPSHOTS_MAX]; /* For each snapshot of the model. */
     /* the newest durable root, as last looked at */
     uint64_t root_checkpoint, root_tail_lsn;
     struct ck_owner *owner; /* by place */
@@ -148,6 +156,7 @@ struct ck_stream {
     uint32_t have, need; /* bytes of header and body at hand, and in all */
     uint32_t skip;       /* of a payload that passes by */
     bool foreign;        /* not our protocol */
+    unsigned node;       /* The replica that has accepted the connection. */
     uint8_t *buf;
     uint32_t cap;
 };
@@ -171,8 +180,9 @@ struct ck_open {
 /* Which front ends have proposed a block with this checksum. */
 struct ck_crc {
     uint32_t crc;
-    uint32_t slot : 31;      /* The lowest slot of SIM_GROUP, or 0. */
+    uint32_t slot : 30;      /* The lowest slot of SIM_GROUP, or 0. */
     uint32_t in_further : 1; /* It was proposed for a further volume. */
+    uint32_t like_page : 1;  /* Such a block looks like a page of a map or of a table. */
 };
 
 struct checks {
@@ -229,6 +239,8 @@ void ck_choose(struct checks *ck, uint64_t slot, uint64_t hash, uint32_t ballot)
 enum ck_known ck_block_at(const struct checks *ck, uint64_t block, uint64_t slot,
                           uint32_t *ret_crc);
 void ck_note_crcs(struct checks *ck, const struct ck_entry *e);
+/* Notes the contents of a proposed block, after ck_note_crcs(). */
+void ck_note_block(struct checks *ck, uint32_t crc, const uint8_t *data);
 struct ck_crc ck_find_crc(const struct checks *ck, uint32_t crc);
 /* Checks an encoded entry that is about to be applied to the model. */
 void ck_may_use_reserve(struct checks *ck, const struct model *m, const uint8_t *entry);
@@ -304,6 +316,11 @@ bool ck_any_damaged(const struct checks *ck);
 /* ---- tests/sim/checks/reads.c ---- */
 void ck_note_read(struct checks *ck, uint32_t conn, const struct wire_header *h,
                   const struct wire_read *r);
+/* A request for SIM_GROUP says that `slot` is committed. */
+void ck_note_reader(struct checks *ck, uint32_t conn, const struct wire_header *h, uint64_t slot);
+/* Returns true if a reader of the snapshot in `slot` may have reached the replica after the message
+ * with the number `since`. */
+bool ck_reader_came(const struct ck_view *v, uint64_t slot, uint64_t since);
 /* Accepts any message of a replica. */
 void ck_answers_read(struct ck_view *v, uint32_t conn, const struct wire_header *h,
                      const uint8_t *body);

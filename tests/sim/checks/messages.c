@@ -5,6 +5,7 @@
  * ballot's session start (P5). */
 #include <stdio.h>
 
+#include "base/util/mark.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/replica_internal.h"
 #include "tests/sim/checks/internal.h"
@@ -247,8 +248,9 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
      * true when it was opened. */
     bool may_be_of_before = v->caught_up_at > o->sent_at;
     /* A reader of a snapshot raises the commit in the same way, to exactly that snapshot's slot. */
-    for (unsigned i = 0; i < v->ck->model->n_snapshots; i++)
-        may_be_of_before |= v->ck->model->snapshot[i].slot == v->commit;
+    bool by_reader = o->at.slot < v->commit && ck_reader_came(v, v->commit, o->sent_at);
+    MARK_IF(by_reader && !may_be_of_before, "checker: a reader commits while a stream opens");
+    may_be_of_before |= by_reader;
     if (o->at.slot < v->commit && !v->damaged && !may_be_of_before)
         VIEW_FAIL(v,
                   "its stream of ballot %llu is opened at slot %llu, and %llu are committed there",

@@ -23,6 +23,29 @@ void ck_note_read(struct checks *ck, uint32_t conn, const struct wire_header *h,
                                                            .snapshot = r->snapshot.id};
 }
 
+void ck_note_reader(struct checks *ck, uint32_t conn, const struct wire_header *h, uint64_t slot)
+{
+    for (unsigned i = 0; i < ck->model->n_snapshots; i++)
+        if (ck->model->snapshot[i].slot == slot)
+            ck_view_of(ck, ck->stream[conn % CK_STREAMS].node)->reader[i] =
+                (struct ck_reader){.conn = conn ^ 1, .cookie = h->cookie, .open_until = UINT64_MAX};
+}
+
+static void note_reader_answered(struct ck_view *v, uint32_t conn, const struct wire_header *h)
+{
+    for (struct ck_reader *r = v->reader; r < v->reader + v->ck->model->n_snapshots; r++)
+        if (r->open_until == UINT64_MAX && r->conn == conn && r->cookie == h->cookie)
+            r->open_until = v->ck->stats.messages;
+}
+
+bool ck_reader_came(const struct ck_view *v, uint64_t slot, uint64_t since)
+{
+    for (unsigned i = 0; i < v->ck->model->n_snapshots; i++)
+        if (v->ck->model->snapshot[i].slot == slot && v->reader[i].open_until > since)
+            return true;
+    return false;
+}
+
 /* Returns true if the reply must have the contents at slot *ret_slot. */
 static bool judge_reply(struct ck_view *v, struct model *m, uint32_t conn,
                         const struct wire_header *h, uint32_t status, uint64_t applied,
@@ -103,6 +126,7 @@ void ck_answers_read(struct ck_view *v, uint32_t conn, const struct wire_header 
     const struct wire_block_status_reply *s = (const void *)body;
     struct model *m = models_find(&v->ck->models, h->group);
     uint64_t slot;
+    note_reader_answered(v, conn, h);
     if (m && h->type == MSG_DATA)
         on_data(v, m, conn, h, (const void *)body);
     else if (m && h->type == MSG_BLOCK_STATUS_REPLY) /* The clients check the extents. */

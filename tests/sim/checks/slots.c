@@ -174,8 +174,15 @@ void ck_note_crcs(struct checks *ck, const struct ck_entry *e)
         if (e->f.group != SIM_GROUP)
             c->in_further = true;
         else if (c->slot == 0 || e->f.slot < c->slot)
-            c->slot = e->f.slot & INT32_MAX;
+            c->slot = e->f.slot & (INT32_MAX >> 1);
     }
+}
+
+void ck_note_block(struct checks *ck, uint32_t crc, const uint8_t *data)
+{
+    struct ck_crc *c = ck->cap_by_crc ? crc_place(ck, crc) : NULL;
+    if (c && crc_is_noted(c) && !c->like_page)
+        c->like_page = image_looks_like_table(data) || image_looks_like_map(data);
 }
 
 struct ck_crc ck_find_crc(const struct checks *ck, uint32_t crc)
