@@ -293,7 +293,9 @@ void relay_abandon(struct relay *r)
 
 static void on_ping(struct export_request *q)
 {
-    container_of(q, struct relay, ping)->pinged_ns = 0;
+    struct relay *r = container_of(q, struct relay, ping);
+    r->holder_heard_ns = r->pinged_ns;
+    r->pinged_ns = 0;
 }
 
 static void scout_up(struct nbd_link *l)

@@ -30,6 +30,7 @@ struct relay {
      * front end.
      */
     bool own;
+    uint64_t holder_heard_ns; /* When the newest ping that a holder has answered was sent, or 0. */
     /* The remaining fields are private. */
     char scout_export[EXPORT_NAME_MAX_BYTES];
     bool is_wanted;

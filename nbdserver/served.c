@@ -39,6 +39,12 @@ void served_report(struct served_volume *sv)
         .accept_error = service_accept_error(s),
     };
     volume_report(sv->volume, &clients);
+    /* A standby needs the holder's answer: a front end may have a lease and yet not serve. */
+    enum report_role role = volume_last_report(sv->volume)->role;
+    if (role == REPORT_SERVING || !served_is_wanted(sv))
+        sv->served_ns = io_now(s->reactor);
+    else if (role == REPORT_STANDBY)
+        sv->served_ns = max_u64(sv->served_ns, sv->relay.holder_heard_ns);
 }
 
 /* ---- opening ---- */

@@ -30,6 +30,8 @@ struct served_volume {
     uint32_t n_orders;  /* The unanswered orders. */
     uint64_t client_until_ns, order_until_ns;
     bool is_kept; /* See service_keep_open(). */
+    /* When it was last served, here or through the holder, or when no client wanted it. */
+    uint64_t served_ns;
     /* The search for members that have moved. */
     struct lookup lookup;
     uint64_t missed_ns; /* The time when a lookup last found no trace of the volume, or 0. */
@@ -120,5 +122,8 @@ void orders_request(void *service, struct operator_caller who, const struct orde
 bool orders_evict_clients(void *served_volume, struct volume *v, const struct order *order,
                           char why[DONE_TEXT_BYTES]);
 void status_request(void *service, struct operator_caller who);
+/* Returns the answer to STATUS at once, without the parts of the front end's other services. The
+ * caller owns the reference. */
+struct json_t *status_peek(const struct service *s);
 
 #endif

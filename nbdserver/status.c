@@ -8,10 +8,11 @@
 
 #include "base/util/json.h"
 #include "base/util/log.h"
+#include "base/util/mark.h"
 #include "nbdserver/served.h"
 #include "nbdserver/threads.h"
 
-/* A status without a group lists this many volumes, and as many clients that wait for a lookup. */
+/* A status without a group lists this many volumes, lookups and outages. */
 #define LISTED_MAX 16u
 #define LISTED_VOLUME_BYTES 4096u
 #define VOLUMES_BYTES (LISTED_MAX * LISTED_VOLUME_BYTES)
@@ -73,11 +74,39 @@ static void add_lookups(const struct service *s, json_t *o)
     json_object_set_new(o, "lookups", list);
 }
 
-static void describe(struct pool_call *c)
+/* Returns NULL unless the volume's requests wait or fail, or it has been without service. */
+static json_t *describe_outage(const struct served_volume *sv, uint64_t now)
 {
-    struct part *p = container_of(c, struct part, call);
-    const struct service *s = c->to;
-    json_t *o = p->json = json_object(), *counters = json_object();
+    const struct report *r = volume_last_report(sv->volume);
+    uint64_t unserved_ns = r->role == REPORT_SERVING ? 0 : now - sv->served_ns;
+    if (r->waiting_ns < REPORT_STALL_NS && !r->error && unserved_ns < REPORT_STALL_NS)
+        return NULL;
+    MARK("front end: its status lists an outage");
+    json_t *o = json_pack("{so si so}", "volume", json_lossy_string(sv->relay.export.name), "error",
+                          (int)r->error, "cause", json_lossy_string(r->cause));
+    json_object_set_new(o, "standby", json_boolean(r->role == REPORT_STANDBY));
+    set_count(o, "group", sv->group);
+    set_count(o, "waiting_ms", r->waiting_ns / NS_PER_MS);
+    set_count(o, "unserved_ms", unserved_ns / NS_PER_MS);
+    return o;
+}
+
+/* The reports say the same, but they may reach no replica, and a replica that restarts forgets
+ * them. */
+static json_t *list_outages(const struct service *s)
+{
+    json_t *list = json_array(), *outage;
+    uint64_t now = io_now(s->reactor);
+    list_for_each(n, &s->volumes)
+        if (json_array_size(list) < LISTED_MAX &&
+            (outage = describe_outage(container_of(n, struct served_volume, link), now)))
+            json_array_append_new(list, outage);
+    return list;
+}
+
+static json_t *describe_service(const struct service *s, uint64_t group)
+{
+    json_t *o = json_object(), *counters = json_object();
     set_count(o, "clients", s->nbd.n_connections);
     set_count(o, "requests", s->nbd.requests);
     set_count(o, "errors", s->nbd.errors);
@@ -91,7 +120,15 @@ static void describe(struct pool_call *c)
     json_object_set_new(o, "counters", counters);
     add_lookups(s, o);
     set_count(o, "volumes_open", s->by_group.n);
-    json_object_set_new(o, "volumes", list_volumes(s, p->group));
+    json_object_set_new(o, "volumes", list_volumes(s, group));
+    json_object_set_new(o, "outages", list_outages(s));
+    return o;
+}
+
+static void describe(struct pool_call *c)
+{
+    struct part *p = container_of(c, struct part, call);
+    p->json = describe_service(c->to, p->group);
     pool_return(c);
 }
 
@@ -156,7 +193,7 @@ static void on_timeout(struct timer *t)
     answer(container_of(t, struct gathering, timeout));
 }
 
-static json_t *describe_process(struct service *s)
+static json_t *describe_process(const struct service *s)
 {
     json_t *o = json_pack("{ss ss ss si ss si}", "name", s->options.name, "role", "nbdserver",
                           "version", QBD_VERSION, "pid", s->options.pid, "state",
@@ -168,6 +205,14 @@ static json_t *describe_process(struct service *s)
         json_object_set_new(o, "missing_threads", json_array());
     }
     return o;
+}
+
+json_t *status_peek(const struct service *s)
+{
+    json_t *status = describe_process(s), *part = describe_service(s, 0);
+    merge(status, part);
+    json_decref(part);
+    return status;
 }
 
 void status_request(void *service, struct operator_caller who)

@@ -192,6 +192,13 @@ static bool is_down(const struct health_input *in, const char *name)
     return n && n->polled && !n->up;
 }
 
+/* Returns true if the front end has answered, and so would itself say that clients wait there. */
+static bool lists_outages(const struct health_input *in, const char *name)
+{
+    const struct inventory_node *n = find_frontend(in, name);
+    return n && json_object_get(n->status, "outages");
+}
+
 void judge_reports(const struct health_input *in, const struct verdict *v, struct problems *p)
 {
     for (unsigned i = 0; i < v->n_reports; i++) {
@@ -199,7 +206,8 @@ void judge_reports(const struct health_input *in, const struct verdict *v, struc
         if (is_live(report))
             judge_live(v, report, p);
         else if (!report_has_role(report, "stopped") && !report_is_obsolete(in, report) &&
-                 !is_down(in, name_of(report)))
+                 !is_down(in, name_of(report)) &&
+                 !(is_served(v) && lists_outages(in, name_of(report))))
             problems_add(p, HEALTH_WARNING, "frontend_silent", name_of(report),
                          "Check its daemon and its network to the disks.",
                          "this front end has been silent or disconnected for %" PRId64
@@ -210,4 +218,49 @@ void judge_reports(const struct health_input *in, const struct verdict *v, struc
         problems_add(p, HEALTH_ERROR, "no_frontend", "",
                      "Start the front end, or connect the clients to another front end.",
                      "no front end serves the volume, so clients' requests wait or fail");
+}
+
+/* ---- outages ---- */
+
+/* A holder that answers would list its own outage if it did not serve. */
+static bool is_held_by_another(const struct health_input *in, const struct inventory_node *n,
+                               json_t *outage)
+{
+    const struct inventory_group *g =
+        inventory_find_group(in->inventory, (uint64_t)json_number_or(outage, "group", 0));
+    bool leased = false;
+    const struct inventory_node *holder =
+        g ? find_frontend(in, inventory_holder(g, &leased)) : NULL;
+    return leased && holder && holder != n && holder->up;
+}
+
+static void judge_outage(const struct health_input *in, const struct inventory_node *n,
+                         json_t *outage, struct problems *p)
+{
+    const char *name = n->node.name, *volume = json_text_or(outage, "volume", "a volume");
+    const char *cause = json_text_or(outage, "cause", "");
+    int64_t waiting_ms = json_number_or(outage, "waiting_ms", 0);
+    int error = (int)json_number_or(outage, "error", 0);
+    bool held = is_held_by_another(in, n, outage);
+    if (waiting_ms >= STALL_MS)
+        problems_add(p, HEALTH_ERROR, "requests_wait", name, fix_others,
+                     "requests for %s have waited for %" PRId64 " s: %s", volume, waiting_ms / 1000,
+                     cause);
+    else if (error)
+        problems_add(p, HEALTH_ERROR, "requests_fail", name, fix_others,
+                     "requests for %s fail (%s): %s", volume, strerror(error), cause);
+    else if (!held || !json_is_true(json_object_get(outage, "standby")))
+        problems_add(p, held ? HEALTH_WARNING : HEALTH_ERROR, "frontend_waiting", name, fix_others,
+                     "it has been unable to serve %s for %" PRId64 " s: %s", volume,
+                     json_number_or(outage, "unserved_ms", 0) / 1000, cause);
+}
+
+void judge_outages(const struct health_input *in, struct problems *p)
+{
+    const struct inventory_nodes *all = &in->inventory->frontends;
+    size_t k;
+    json_t *outage;
+    for (uint32_t i = 0; i < all->n; i++)
+        json_array_foreach(json_object_get(all->at[i]->status, "outages"), k, outage)
+            judge_outage(in, all->at[i], outage, p);
 }

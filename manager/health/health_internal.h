@@ -95,6 +95,9 @@ bool report_is_obsolete(const struct health_input *in, json_t *report);
 json_t *report_stall(json_t *report, const struct copy *c);
 void judge_reports(const struct health_input *in, const struct verdict *v, struct problems *p);
 void judge_frontend(const struct inventory_node *n, struct problems *p);
+/* Adds the outages that the front ends list in their own status. Call it after judge_volume(),
+ * whose description of the same problem names all its volumes. */
+void judge_outages(const struct health_input *in, struct problems *p);
 
 /* ---- disks.c ---- */
 

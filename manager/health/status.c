@@ -301,6 +301,7 @@ json_t *health_status(const struct health_input *in)
     judge_daemons(in, &p);
     judge_space(in, &p);
     judge_volumes(in, &p, &t);
+    judge_outages(in, &p);
     json_t *schedules = judge_schedules(in, &p);
     json_t *problems = problems_finish(&p);
     json_t *status =

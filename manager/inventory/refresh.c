@@ -114,9 +114,18 @@ static void ask(struct refresh *f, struct inventory_node *disk, uint64_t group)
              &(struct msg){.type = MSG_STATUS, .group = group}, COLLECTOR_TIMEOUT_NS, on_status, q);
 }
 
-/* Asks for the disk's members with a fault, from the one with the number `first` up to `end`. */
-static void ask_members(struct refresh *f, struct inventory_node *disk, uint32_t first,
-                        uint32_t end)
+enum urgency { NO_DETAIL, MAYBE_HARMLESS, URGENT };
+
+/* A front end that has died leaves its flag on all its volumes for a long time. */
+static enum urgency urgency_of(const struct inventory_member *m)
+{
+    uint32_t flags = m->row.flags & INVENTORY_DETAIL_FLAGS;
+    return flags == 0 ? NO_DETAIL : flags == MEMBER_FRONTEND_SILENT ? MAYBE_HARMLESS : URGENT;
+}
+
+/* Asks for the disk's members of this urgency, from the one with the number `first` up to `end`. */
+static void ask_members(struct refresh *f, struct inventory_node *disk, enum urgency urgency,
+                        uint32_t first, uint32_t end)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < disk->n_shards; i++) {
@@ -124,10 +133,20 @@ static void ask_members(struct refresh *f, struct inventory_node *disk, uint32_t
             const struct inventory_member *m = container_of(l, struct inventory_member, shard_link);
             if (!m->shard->up || n == end || f->n_details == DETAILS_MAX)
                 break;
-            if ((m->row.flags & INVENTORY_DETAIL_FLAGS) && n++ >= first)
+            if (urgency_of(m) == urgency && n++ >= first)
                 ask(f, disk, m->row.group);
         }
     }
+}
+
+static void ask_all_members(struct refresh *f, enum urgency urgency)
+{
+    const struct inventory_nodes *disks = &f->collector->inventory->disks;
+    uint32_t before = f->n_details;
+    for (uint32_t i = 0; i < disks->n; i++)
+        ask_members(f, disks->at[i], urgency, 0, DETAILS_PER_DISK);
+    for (uint32_t i = 0; f->n_details > before && i < disks->n; i++)
+        ask_members(f, disks->at[i], urgency, DETAILS_PER_DISK, UINT32_MAX);
 }
 
 static void ask_for_details(struct refresh *f)
@@ -142,10 +161,10 @@ static void ask_for_details(struct refresh *f)
     for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
         if (m->shard->up)
             ask(f, m->disk, g->id);
-    for (uint32_t i = 0; !f->group && i < inv->disks.n; i++)
-        ask_members(f, inv->disks.at[i], 0, DETAILS_PER_DISK);
-    for (uint32_t i = 0; !f->group && f->n_details > 0 && i < inv->disks.n; i++)
-        ask_members(f, inv->disks.at[i], DETAILS_PER_DISK, UINT32_MAX);
+    if (!f->group) {
+        ask_all_members(f, URGENT);
+        ask_all_members(f, MAYBE_HARMLESS);
+    }
 }
 
 /* ---- polls ---- */

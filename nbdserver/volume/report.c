@@ -220,6 +220,11 @@ void volume_report(struct volume *v, const struct volume_clients *clients)
     send_to_all(v);
 }
 
+const struct report *volume_last_report(const struct volume *v)
+{
+    return &v->health.report;
+}
+
 void report_stopped(struct volume *v)
 {
     struct report *r = &v->health.report;

@@ -143,6 +143,8 @@ struct volume_clients {
 /* Probes the replicas and sends them a health report (base/proto/report.h). Call it every
  * REPORT_INTERVAL_NS, and after on_state. */
 void volume_report(struct volume *v, const struct volume_clients *clients);
+/* Returns the newest report, whether or not it has reached a replica. */
+const struct report *volume_last_report(const struct volume *v);
 
 /*
  * Fails all requests and orders, and releases the leases. It may be called from any callback. When

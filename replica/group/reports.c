@@ -139,9 +139,8 @@ struct reports_summary reports_summarize(const struct reports *all, const struct
         if (!f->connected || r->role == REPORT_STOPPED || now_ns - f->made_ns >= REPORT_FRESH_NS) {
             /* A front end that is cut off may have got clients after its last report. */
             bool has_clients = r->n_clients > 0 || (f->connected && r->role == REPORT_SERVING);
-            /* After a disconnection, a newer report means that the clients could move on. */
-            if (has_clients && (f->connected || l == all->frontends.next) &&
-                now_ns - f->made_ns < REPORT_FORGET_NS) {
+            /* The clients may still wait there, even if another front end has taken over. */
+            if (has_clients && now_ns - f->made_ns < REPORT_FORGET_NS) {
                 sum.flags |= MEMBER_FRONTEND_SILENT;
                 sum.is_fresh = true;
             }

@@ -10,6 +10,7 @@
 #include "base/util/mark.h"
 #include "manager/health/health.h"
 #include "manager/inventory/update.h"
+#include "nbdserver/served.h"
 #include "replica/replica_internal.h"
 #include "tests/sim/workload/workload_internal.h"
 
@@ -31,6 +32,13 @@ enum lasting_fault {
     DISK_FULL,
     FRONTENDS_ISOLATED,
     LASTING_FAULTS
+};
+
+enum view {
+    ALL_DAEMONS, /* What a manager sees. A front end that is paused or down does not answer. */
+    /* All front ends count as reachable and say nothing, so the reports at the replicas must reveal
+     * their faults. */
+    REPLICAS_ONLY,
 };
 
 struct health {
@@ -61,6 +69,7 @@ struct status_check {
     /* the newest result */
     struct health health;
     uint32_t heard; /* front ends that some replica has a report of, as bits */
+    bool deserted;  /* some replica knows that a front end with clients has become silent */
 };
 
 static struct status_check *check_of(struct trial *r)
@@ -75,16 +84,24 @@ static struct status_check *check_of(struct trial *r)
 
 /* ---- asking ---- */
 
+static void note_report(struct status_check *s, json_t *report)
+{
+    bool silent = !json_is_true(json_object_get(report, "connected")) ||
+                  json_number_or(report, "age_ms", 0) >= (int64_t)(REPORT_FRESH_NS / NS_PER_MS);
+    s->deserted |= silent && json_number_or(report, "clients", 0) > 0;
+    for (unsigned f = 0; f < SIM_FRONTENDS; f++)
+        if (strcmp(json_text_or(report, "name", ""), s->run->cluster->frontend[f].host) == 0)
+            s->heard |= 1u << f;
+}
+
 static void note_heard(struct status_check *s, json_t *status)
 {
     size_t i, k;
     json_t *group, *report;
     json_array_foreach(json_object_get(status, "groups"), i, group)
-        json_array_foreach(json_object_get(group, "frontends"), k, report)
-            for (unsigned f = 0; f < SIM_FRONTENDS; f++)
-                if (strcmp(json_text_or(report, "name", ""), s->run->cluster->frontend[f].host) ==
-                    0)
-                    s->heard |= 1u << f;
+        if (json_number_or(group, "group", 0) == SIM_GROUP)
+            json_array_foreach(json_object_get(group, "frontends"), k, report)
+                note_report(s, report);
 }
 
 static void poll_disk(struct status_check *s, struct inventory *inv, struct inventory_node *disk)
@@ -106,6 +123,26 @@ static void poll_disk(struct status_check *s, struct inventory *inv, struct inve
         return;
     }
     inventory_take_failure(inv, disk, 0, -ETIMEDOUT, "it does not answer");
+}
+
+static bool answers(const struct frontend *f)
+{
+    return f->reactor && !f->paused;
+}
+
+static void poll_frontend(struct cluster *c, struct inventory *inv, struct inventory_node *n,
+                          enum view view)
+{
+    uint64_t now = sim_now(c->world);
+    inventory_take_answer(inv, n, now);
+    for (struct frontend *f = c->frontend; f < c->frontend + SIM_FRONTENDS; f++) {
+        if (view == REPLICAS_ONLY || !uuid_equal(&f->identity, &n->node.identity))
+            continue;
+        if (answers(f))
+            inventory_take_status(inv, n, status_peek(f->service), now);
+        else
+            inventory_take_failure(inv, n, 0, -ETIMEDOUT, "it does not answer");
+    }
 }
 
 /* This cluster has no manager, and its disks are tiny. */
@@ -139,24 +176,29 @@ static void take_health(struct health *h, const struct health_input *in)
     json_decref(volume);
 }
 
-/* Asks like a manager that reaches every running replica. All front ends count as reachable, so
- * the reports at the replicas must reveal their faults. */
-static const struct health *ask(struct status_check *s)
+/* Asks like a manager that reaches every running replica. */
+static const struct health *ask(struct status_check *s, enum view view)
 {
     static const struct health_missing missing = {.id = SIM_GROUP, .name = "vol0"};
     struct inventory *inv = inventory_new(s->run->cluster->book);
     struct health_input in = {
         .inventory = inv, .now_ns = sim_now(s->run->world), .missing = &missing};
     s->heard = 0;
+    s->deserted = false;
     inventory_take_book(inv, in.now_ns);
     for (uint32_t i = 0; i < inv->disks.n; i++)
         poll_disk(s, inv, inv->disks.at[i]);
     for (uint32_t i = 0; i < inv->frontends.n; i++)
-        inventory_take_answer(inv, inv->frontends.at[i], in.now_ns);
+        poll_frontend(s->run->cluster, inv, inv->frontends.at[i], view);
     in.n_missing = inv->n_groups == 0;
     take_health(&s->health, &in);
     inventory_free(inv);
     return &s->health;
+}
+
+static bool is_ok(struct status_check *s)
+{
+    return ask(s, REPLICAS_ONLY)->level == HEALTH_OK && ask(s, ALL_DAEMONS)->level == HEALTH_OK;
 }
 
 /* Returns the message of the problem, or NULL. A subject of NULL matches any subject. */
@@ -209,18 +251,51 @@ static const struct frontend *keeps_waiting(const struct trial *r)
     return NULL;
 }
 
-static void require_said(struct status_check *s, const struct frontend *f, const char *what)
+static void require_said_in(struct status_check *s, enum view view, const struct frontend *f,
+                            const char *what)
 {
-    const struct health *h = ask(s);
-    MARK("status: requests wait or fail, and the status is asked");
+    const struct health *h = ask(s, view);
+    MARK_IF(view == REPLICAS_ONLY && s->deserted && h->level == HEALTH_WARNING,
+            "status: requests wait at a silent front end, and the volume has a lease");
     if (h->level == HEALTH_ERROR || find(h, "frontend_silent", f->host))
         return;
-    if (!(s->heard >> f->index & 1))
-        return; /* every replica has restarted since it last heard from that front end, and another
-                   one serves */
+    if (view == REPLICAS_ONLY && !(s->heard >> f->index & 1))
+        return; /* every replica has restarted since it last heard from that front end */
     cluster_fail(s->run->cluster,
-                 "status: requests at %s have %s for more than 10 s, and the status says: %s",
-                 f->host, what, h->summary);
+                 "status: requests at %s have %s for more than 10 s, and the %s: %s", f->host, what,
+                 view == ALL_DAEMONS ? "status says" : "replicas say", h->summary);
+}
+
+static void require_said(struct status_check *s, const struct frontend *f, const char *what)
+{
+    MARK("status: requests wait or fail, and the status is asked");
+    require_said_in(s, ALL_DAEMONS, f, what);
+    require_said_in(s, REPLICAS_ONLY, f, what);
+}
+
+/* Returns true if a front end answers that has run for the whole limit. */
+static bool has_witness(const struct cluster *c)
+{
+    for (const struct frontend *f = c->frontend; f < c->frontend + SIM_FRONTENDS; f++)
+        if (answers(f) && io_now(f->service->reactor) - f->service->started_ns >= LIMIT_NS)
+            return true;
+    return false;
+}
+
+/* Without a witness, only the replicas can know that the volume is in use. They forget that when
+ * they restart, and the volume then looks like one that is closed. */
+static void require_outage(struct status_check *s)
+{
+    struct cluster *c = s->run->cluster;
+    bool witnessed = has_witness(c);
+    const struct health *h = ask(s, witnessed ? ALL_DAEMONS : REPLICAS_ONLY);
+    MARK_IF(witnessed && !s->heard && find(h, "frontend_waiting", NULL) &&
+                !find(h, "no_majority", NULL) && !find(h, "volume_missing", NULL),
+            "status: only a front end knows of an outage");
+    if (h->level != HEALTH_ERROR && (witnessed || s->deserted))
+        cluster_fail(c,
+                     "status: no front end has served for more than 10 s, and the status says: %s",
+                     h->summary);
 }
 
 static void look(void *user)
@@ -257,10 +332,8 @@ static void look(void *user)
     if (served || !wanted || c->count.attached == 0 || c->count.frontend_stops > 0)
         s->served_ns = now; /* a volume that was never used, or whose front end was stopped, may be
                                out of use */
-    else if (now - s->served_ns > LIMIT_NS && ask(s)->level != HEALTH_ERROR)
-        cluster_fail(c,
-                     "status: no front end has served for more than 10 s, and the status says: %s",
-                     s->health.summary);
+    else if (now - s->served_ns > LIMIT_NS)
+        require_outage(s);
 }
 
 /* ---- the scenario: one lasting fault ---- */
@@ -323,7 +396,7 @@ static void require_cause(struct status_check *s)
                                                      [DISK_HUNG] = "disk_hung",
                                                      [DISK_FULL] = "disk_full"};
     struct cluster *c = s->run->cluster;
-    const struct health *h = ask(s);
+    const struct health *h = ask(s, REPLICAS_ONLY);
     if (s->fault == FRONTENDS_ISOLATED && !find(h, "no_frontend", NULL) &&
         !find(h, "no_majority", NULL))
         cluster_fail(c, "status: no front end reaches any replica, and the status says: %s",
@@ -364,10 +437,10 @@ static void begin_trial(struct fault_action *a)
 {
     struct faults *f = a->faults;
     struct status_check *s = f->run->status;
-    const struct health *h = ask(s);
+    const struct health *h = ask(s, REPLICAS_ONLY);
     bool was_full = false;
     fault_tell(f->run, "the status says: %s", h->summary);
-    if (s->fault == NO_FAULT && s->idle && h->level != HEALTH_OK)
+    if (s->fault == NO_FAULT && s->idle && !is_ok(s))
         cluster_fail(f->run->cluster, "status: nothing is wrong, and it says: %s", h->summary);
     for (unsigned i = 0; i < s->n; i++)
         was_full |= has_no_space(victim(s, i));
@@ -428,10 +501,9 @@ void status_finish(struct trial *r)
     struct status_check *s = check_of(r);
     if (r->faults->scenario_kind != SCENARIO_STATUS)
         return;
-    for (uint64_t ns = 0; ns < RECOVERY_NS && !r->cluster->broken && ask(s)->level != HEALTH_OK;
-         ns += NS_PER_S)
+    for (uint64_t ns = 0; ns < RECOVERY_NS && !r->cluster->broken && !is_ok(s); ns += NS_PER_S)
         sim_run_for(r->world, NS_PER_S);
-    if (ask(s)->level != HEALTH_OK)
+    if (!is_ok(s))
         cluster_fail(r->cluster, "status: all is well again, and it still says: %s",
                      s->health.summary);
 }

@@ -2,7 +2,8 @@
 /* The status checker: `qbd status` must agree with what the clients experience
  * (manager/health/health.h).
  *
- * In every run: if requests have waited or failed for more than 10 s, the status says so.
+ * In every run: if requests have waited or failed for more than 10 s, the status says so. It also
+ * shows an error if no front end has served for that long, and any daemon can know of the outage.
  * In runs of the scenario `status`, one lasting fault is injected as well. The status must name it.
  * If the status then says that a replica may fail, a replica is killed, and the volume must go on
  * serving. After the fault, the status must return to "ok". */

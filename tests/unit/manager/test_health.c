@@ -199,6 +199,52 @@ static void requests_wait_or_fail(void **state)
     expect("error", 1, "clients_refused requests_wait");
 }
 
+static void set_holder(const char *name)
+{
+    for (unsigned i = 0; i < 3; i++) {
+        struct member_row row = rig_row(i);
+        row.leased = 1;
+        TEXT_SET(row.holder, name);
+        rig_report(i, &row);
+    }
+}
+
+#define OUTAGE(rest) "{'outages':[{'volume':'vol7','group':7,'cause':'no path'," rest "}]}"
+
+static void a_front_end_lists_outages_that_no_replica_knows(void **state)
+{
+    rig_start(3);
+    rig_status(rig.frontend, OUTAGE("'waiting_ms':7000"));
+    expect("error", 1, "requests_wait");
+    assert_string_equal(message, "fe-1: requests for vol7 have waited for 7 s: no path");
+    rig_status(rig.frontend, OUTAGE("'error':5"));
+    expect("error", 1, "requests_fail");
+    rig_status(rig.frontend, OUTAGE("'unserved_ms':6000,'standby':true"));
+    expect("error", 1, "frontend_waiting");
+    set_holder("fe-1"); /* A lease does not prove that its holder serves. */
+    expect("error", 1, "frontend_waiting");
+}
+
+static void an_outage_without_requests_is_no_error_while_another_front_end_serves(void **state)
+{
+    struct node other = {.identity = {{'f', 2}}, .role = ROLE_FRONTEND, .name = "fe-2"};
+    start_with_reports(REPORT("fe-1", "serving", "'age_ms':9000,'clients':1"));
+    assert_true(book_merge(rig.book, &other));
+    inventory_take_book(rig.inventory, rig.in.now_ns);
+    struct inventory_node *holder = inventory_find_node(rig.inventory, &other.identity);
+    inventory_take_answer(rig.inventory, holder, rig.in.now_ns);
+    set_holder("fe-2");
+    expect("warning", 1, "frontend_silent");
+    rig_status(rig.frontend, "{'outages':[]}"); /* Its clients have left. */
+    expect("ok", 1, "");
+    rig_status(rig.frontend, OUTAGE("'unserved_ms':6000"));
+    expect("warning", 1, "frontend_waiting");
+    rig_status(rig.frontend, OUTAGE("'unserved_ms':6000,'standby':true"));
+    expect("ok", 1, "");
+    inventory_take_failure(rig.inventory, holder, 0, -ETIMEDOUT, "it does not answer");
+    expect("error", 1, "frontend_waiting frontend_silent");
+}
+
 static void a_stopped_front_end_matters_if_it_had_clients(void **state)
 {
     start_with_reports(REPORT("fe-2", "stopped", "'age_ms':90000,'round':5,'clients':0"));
@@ -266,6 +312,8 @@ int main(void)
         cmocka_unit_test(a_change_of_voters_needs_both_majorities),
         cmocka_unit_test(a_host_may_stop_if_all_majorities_remain),
         cmocka_unit_test(requests_wait_or_fail),
+        cmocka_unit_test(a_front_end_lists_outages_that_no_replica_knows),
+        cmocka_unit_test(an_outage_without_requests_is_no_error_while_another_front_end_serves),
         cmocka_unit_test(a_stopped_front_end_matters_if_it_had_clients),
         cmocka_unit_test(an_old_report_is_forgotten),
         cmocka_unit_test(two_front_ends_of_one_name),

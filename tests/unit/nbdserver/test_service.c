@@ -395,6 +395,33 @@ static void the_status_shows_clients_that_wait_for_a_lookup(void **state)
     end_within(&f, 10 * NS_PER_S);
 }
 
+static size_t count_outages(struct front *f)
+{
+    json_t *o = status(f);
+    size_t n = json_array_size(json_object_get(o, "outages"));
+    json_decref(o);
+    return n;
+}
+
+static void the_status_lists_a_volume_without_service(void **state)
+{
+    struct front f;
+    begin(&f, 4);
+    sim_run_for(f.rig->world, 2 * REPORT_STALL_NS);
+    assert_int_equal(count_outages(&f), 0);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        cut(f.rig, 0, i);
+    sim_run_for(f.rig->world, 3 * NS_PER_S);
+    assert_int_equal(count_outages(&f), 0);
+    sim_run_for(f.rig->world, 7 * NS_PER_S);
+    assert_int_equal(count_outages(&f), 1);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        heal(f.rig, 0, i);
+    sim_run_for(f.rig->world, 10 * NS_PER_S);
+    assert_int_equal(count_outages(&f), 0);
+    end_within(&f, 10 * NS_PER_S);
+}
+
 /* ---- beginnings ---- */
 
 static void what_cannot_be_served_is_an_error(void **state)
@@ -509,6 +536,7 @@ int main(void)
         cmocka_unit_test(silent_operators_make_room),
         cmocka_unit_test(unread_replies_do_not_pile_up),
         cmocka_unit_test(the_status_shows_clients_that_wait_for_a_lookup),
+        cmocka_unit_test(the_status_lists_a_volume_without_service),
         cmocka_unit_test(what_cannot_be_served_is_an_error),
         cmocka_unit_test(stopping_completes_what_is_under_way_and_lets_the_volume_go),
         cmocka_unit_test(without_a_majority_stopping_does_not_wait_for_ever),

@@ -6,6 +6,8 @@
 #include <setjmp.h>
 #include <stdarg.h>
 
+#include "base/proto/cluster.h"
+
 #include <cmocka.h>
 
 static uint64_t not_before_s;
@@ -68,12 +70,30 @@ static void test_two_running_front_ends_of_one_name_are_both_kept(void **state)
     reports_free(&all);
 }
 
+static void test_a_newer_report_of_another_front_end_does_not_hide_a_silent_one(void **state)
+{
+    struct reports all;
+    struct uuid identity = {0};
+    reports_init(&all);
+    reports_take(
+        &all, &(struct report_sender){.name = "a", .identity = &identity, .connection = 1},
+        &(struct msg){.u.report = &(struct report){.role = REPORT_SERVING, .n_clients = 1}},
+        NS_PER_S);
+    reports_disconnected(&all, 1);
+    reports_take(&all, &(struct report_sender){.name = "b", .identity = &identity, .connection = 2},
+                 &(struct msg){.u.report = &(struct report){.role = REPORT_SERVING}}, 2 * NS_PER_S);
+    assert_int_equal(reports_summarize(&all, &(struct membership){0}, 2 * NS_PER_S).flags,
+                     MEMBER_FRONTEND_SILENT);
+    reports_free(&all);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_delayed_report_is_old_when_it_arrives),
         cmocka_unit_test(test_a_clock_that_stood_still_does_not_age_later_reports),
         cmocka_unit_test(test_two_running_front_ends_of_one_name_are_both_kept),
+        cmocka_unit_test(test_a_newer_report_of_another_front_end_does_not_hide_a_silent_one),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
