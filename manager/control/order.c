@@ -114,6 +114,11 @@ static void propose(struct change *c, const struct membership *committed)
         end_attempt(c, err);
         return;
     }
+    if (committed->label.state == LABEL_DELETED) {
+        MARK("manager: the holder reveals that the volume was deleted");
+        end_attempt(c, change_refuse(c, -EIDRM, "it was deleted"));
+        return;
+    }
     c->was_in_doubt = c->in_doubt;
     c->in_doubt |= !c->is_prelude;
     /* A shrink discards the data beyond the new end first, even if it fails afterwards. */
