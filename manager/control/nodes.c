@@ -38,6 +38,8 @@ void node_remove(struct manager *m, const struct uuid *identity)
 {
     book_remove(m->book, identity);
     register_nodes(m);
+    /* The planner reads the inventory, and must not choose a disk that has just been removed. */
+    collector_read_book(m->collector);
 }
 
 void nodes_load(struct manager *m)

@@ -22,6 +22,9 @@ struct collector *collector_start(struct reactor *r, struct rpc *rpc, struct inv
 /* Cancels all refreshes without calling their callbacks. Accepts NULL. */
 void collector_free(struct collector *c);
 
+/* Enters the changes of the book into the inventory, and polls the daemons that are new or have
+ * changed their entry. The collector also does that by itself, a little later. */
+void collector_read_book(struct collector *c);
 /* Polls a node, or the disk of a member, at once. If a poll is in flight, another one follows. Call
  * it also for the sender of a BOOK request that is not up, because that daemon has just started. */
 void collector_poll(struct collector *c, const struct uuid *identity);

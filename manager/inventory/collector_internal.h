@@ -38,8 +38,6 @@ struct collector {
     struct list refreshes; /* The oldest is first. */
 };
 
-/* Starts to poll the daemons that are new in the book, or that have changed their entry. */
-void collector_read_book(struct collector *c);
 void poller_poll(struct poller *p);
 /* Returns false for a removed node, and for a shard that the disk does not have. */
 bool poller_is_needed(const struct poller *p);
