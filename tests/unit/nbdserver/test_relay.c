@@ -9,6 +9,7 @@
 
 #include <cmocka.h>
 #include <errno.h>
+#include <jansson.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -414,6 +415,28 @@ static void nobody_passes_on_what_was_passed_on(void **state)
     assert_non_null(strstr(c.link.problem, "held by frontend-1"));
     client_open(&c, h, 0);
     client_close(&c);
+    house_free(h);
+}
+
+static size_t count_outages(const struct house *h, unsigned i)
+{
+    json_t *status = status_peek(h->front[i].service);
+    size_t n = json_array_size(json_object_get(status, "outages"));
+    json_decref(status);
+    return n;
+}
+
+static void a_standby_has_an_outage_only_while_the_holder_is_silent(void **state)
+{
+    struct house *h = house_new(3);
+    sim_run_for(h->rig->world, 10 * NS_PER_S);
+    assert_int_equal(count_outages(h, 1), 0);
+    sim_cut(h->rig->world, "frontend-1", "frontend-2");
+    sim_run_for(h->rig->world, REPORT_STALL_NS);
+    assert_true(count_outages(h, 0) == 0 && count_outages(h, 1) == 1);
+    sim_heal(h->rig->world, "frontend-1", "frontend-2");
+    sim_run_for(h->rig->world, 10 * NS_PER_S);
+    assert_int_equal(count_outages(h, 1), 0);
     house_free(h);
 }
 
@@ -965,6 +988,7 @@ int main(void)
         cmocka_unit_test(a_standby_forgets_a_size_that_never_was),
         cmocka_unit_test(who_asks_a_standby_in_vain_is_told),
         cmocka_unit_test(nobody_passes_on_what_was_passed_on),
+        cmocka_unit_test(a_standby_has_an_outage_only_while_the_holder_is_silent),
         cmocka_unit_test(a_standby_takes_over_with_its_clients),
         cmocka_unit_test(a_holder_ends_in_order),
         cmocka_unit_test(a_standby_that_is_turned_away_asks_now_and_then),
