@@ -227,7 +227,7 @@ static void finish_deletion(struct tracked *t)
         order_origin(t, t, (struct table_change){.verb = TABLE_KEEP});
         return;
     }
-    for (unsigned i = 0; i < table_n_rows(t->table) && !t->membership.label.job; i++) {
+    for (unsigned i = 0; i < table_n_rows(t->table); i++) {
         const struct snapshot_row *row = &t->table->row[i];
         if (row->state == SNAPSHOT_LIVE && !has_clones(t, row)) {
             order_origin(t, t, (struct table_change){.verb = TABLE_DELETE, .id = row->ref.id});

@@ -421,7 +421,7 @@ void job_stop(struct volume *v)
 
 static bool has_job(const struct label *l)
 {
-    return l->job != LABEL_JOB_NONE && l->state == LABEL_LIVE && !(l->flags & LABEL_HIDDEN);
+    return l->job != LABEL_JOB_NONE && l->state == LABEL_LIVE;
 }
 
 static bool keeps_job(const struct label *from, const struct label *to)

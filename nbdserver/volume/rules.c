@@ -5,6 +5,8 @@
 
 #include <errno.h>
 
+#include "base/util/mark.h"
+
 static int refuse(int error, const char *why, const char **ret_why)
 {
     *ret_why = why;
@@ -129,6 +131,12 @@ void rules_complete(const struct membership *from, const struct group_table *tab
     struct membership *to = &order->membership;
     struct label *b = &to->label;
     b->table_version = from->label.table_version + (order->table_change.verb != TABLE_KEEP);
+    /* No client will read a hidden volume, and its clones read only its snapshots. */
+    if ((b->flags & LABEL_HIDDEN) && b->job != LABEL_JOB_NONE) {
+        MARK("job: ends because the volume is hidden");
+        b->job = LABEL_JOB_NONE;
+        b->rollback_to = 0;
+    }
     b->rollback_from = b->job == LABEL_JOB_ROLLBACK ? from->label.rollback_from : 0;
     if (rules_starts_rollback(&from->label, b))
         to->size_blocks =
