@@ -135,17 +135,21 @@ class Replica:
         order = struct.pack("<II16s", MEMBER_DROP, 0, self.identity)
         self.for_each(groups, (lambda group: self.frame(MEMBER_ORDER, group, order), DONE))
 
+    def inventory(self):
+        with self.connect() as stream:
+            return self.call(stream, [self.frame(INVENTORY, 0, bytes(40))], INVENTORY_REPLY)[0]
+
     def destroy(self, name):
         """Drops this disk's member of the group with this name."""
-        with self.connect() as stream:
-            request = self.frame(INVENTORY, 0, bytes(40))
-            rows = self.call(stream, [request], INVENTORY_REPLY)[0]
-        row = rows.index(name.encode().ljust(64, b"\0")) - ROW_LABEL_OFFSET
+        rows, label = self.inventory(), name.encode().ljust(64, b"\0")
+        row = rows.index(label) - ROW_LABEL_OFFSET
         group, member = struct.unpack_from("<Q16s", rows, row)
         # A disk confirms an order for an unknown member, so a wrong offset would go unnoticed.
         assert [g["name"] for g in self.status(group)["groups"]] == [name], "ROW_LABEL_OFFSET"
         order = struct.pack("<II16s", MEMBER_DROP, 0, member)
         self.for_each([group], (lambda group: self.frame(MEMBER_ORDER, group, order), DONE))
+        if label in self.inventory():
+            raise RuntimeError(f"{name} remains; does ROW_LABEL_OFFSET match struct member_row?")
 
     def status(self, group=0):
         with self.connect() as stream:
