@@ -68,7 +68,7 @@ struct status_check {
     uint64_t trial_ns;
     /* the newest result */
     struct health health;
-    uint32_t heard; /* front ends that some replica has a report of, as bits */
+    uint32_t heard; /* front ends of which some replica knows that they may have clients, as bits */
     bool deserted;  /* some replica knows that a front end with clients has become silent */
 };
 
@@ -86,9 +86,14 @@ static struct status_check *check_of(struct trial *r)
 
 static void note_report(struct status_check *s, json_t *report)
 {
-    bool silent = !json_is_true(json_object_get(report, "connected")) ||
-                  json_number_or(report, "age_ms", 0) >= (int64_t)(REPORT_FRESH_NS / NS_PER_MS);
-    s->deserted |= silent && json_number_or(report, "clients", 0) > 0;
+    bool connected = json_is_true(json_object_get(report, "connected"));
+    bool has_clients = json_number_or(report, "clients", 0) > 0;
+    /* A front end that has released the volume while it was cut off leaves the same report. */
+    if (!connected && !has_clients)
+        return;
+    bool silent =
+        !connected || json_number_or(report, "age_ms", 0) >= (int64_t)(REPORT_FRESH_NS / NS_PER_MS);
+    s->deserted |= silent && has_clients;
     for (unsigned f = 0; f < SIM_FRONTENDS; f++)
         if (strcmp(json_text_or(report, "name", ""), s->run->cluster->frontend[f].host) == 0)
             s->heard |= 1u << f;
@@ -259,8 +264,10 @@ static void require_said_in(struct status_check *s, enum view view, const struct
             "status: requests wait at a silent front end, and the volume has a lease");
     if (h->level == HEALTH_ERROR || find(h, "frontend_silent", f->host))
         return;
-    if (view == REPLICAS_ONLY && !(s->heard >> f->index & 1))
-        return; /* every replica has restarted since it last heard from that front end */
+    if (view == REPLICAS_ONLY && !(s->heard >> f->index & 1)) {
+        MARK("status: only a front end knows that requests wait");
+        return; /* the replicas have restarted, or the clients came after the last connection */
+    }
     cluster_fail(s->run->cluster,
                  "status: requests at %s have %s for more than 10 s, and the %s: %s", f->host, what,
                  view == ALL_DAEMONS ? "status says" : "replicas say", h->summary);
