@@ -121,7 +121,7 @@ function staleBanner() {
     return h("div.banner.width", { id: "stale", role: "alert" }, notice("warning",
         h("p", h("strong", isStale ? `This is the state of ${format.moment(answeredAt)}. `
             : "The state is unknown. "),
-        prose(error?.message ?? "The manager does not answer."),
+        prose(format.sentence(error?.message ?? "The manager does not answer.")),
         " The page keeps trying. Volumes need no manager to serve their clients."),
         h("div.actions", waysOut(error))));
 }

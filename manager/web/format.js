@@ -83,6 +83,11 @@ export function capitalize(text) {
     return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
+/* The manager's messages have no capital letter and no period. */
+export function sentence(text) {
+    return capitalize(text) + (text.endsWith(".") ? "" : ".");
+}
+
 /* Reads a size such as "500G" or "1.5 TiB", and rounds it up to whole blocks. The unit is required,
  * because a user who types 500 does not mean bytes. */
 export function parseSize(text) {

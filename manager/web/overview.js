@@ -78,7 +78,7 @@ function healthCard() {
         counts(status),
         status.notes.length > 0 && h("ul.notes", status.notes.map((note) =>
             h("li", { key: note.code }, icon("info"),
-                h("span", prose(format.capitalize(note.message)), ".")))),
+                h("span", prose(format.sentence(note.message)))))),
     ]));
 }
 

@@ -38,7 +38,7 @@ function finding(replicas, writes) {
     const slow = replicas.filter((r) => r.ack_us >= SLOW_FACTOR * fastest.ack_us);
     const decider = highest(replicas, (r) => r.decided);
     if (slow.length === 0)
-        return [h("strong", "No replica stands out. "),
+        return [h("strong", "The replicas that answer are about equally fast. "),
             `Writes wait most often for ${decider.name}. `, cause(decider)];
     const culprit = highest(slow, (r) => r.decided);
     if (culprit.decided >= DECIDING_SHARE * writes)
@@ -78,8 +78,9 @@ function picture(trace) {
         h("p", h("strong", r.name), " ", format.latency(r.ack_us)),
         h("p.muted", `decides ${format.percent(r.decided, trace.writes)} of writes`));
     return [
-        h("p.lead", finding(replicas, trace.writes), silent.length > 0 &&
-            ` No acknowledgement came from ${silent.map((r) => r.name).join(", ")}.`),
+        h("p.lead", silent.length > 0 &&
+            h("strong", `No acknowledgement came from ${silent.map((r) => r.name).join(", ")}. `),
+        finding(replicas, trace.writes)),
         h("div.trace", h("ul", replicas.map(label)),
             plot(replicas.map(stagesText).join(" "), trace.at, () => configure(replicas),
                 { "--rows": replicas.length })),
