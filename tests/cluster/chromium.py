@@ -8,21 +8,32 @@ from qbdtest import SCALE, Failure, require, wait_until
 
 try:
     from selenium import webdriver
-    from selenium.common.exceptions import StaleElementReferenceException
-    from selenium.webdriver.common.keys import Keys
 except ImportError:
     webdriver = None
 
-# Most of these keep Chromium from contacting the internet.
+# These keep Chromium from contacting the internet, and from work that no test needs.
 FLAGS = """--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking
     --disable-component-update --disable-sync --disable-dev-shm-usage --no-proxy-server
-    --window-size=1280,1400""".split()
+    --force-prefers-reduced-motion --window-size=1000,700
+    --disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,PreloadTopChromeWebUI""".split()
 
-FIND = """
-    const [selector, label] = arguments;
+# A simulated key costs Chromium far more than this script does. The script still requires that a
+# user can reach the element: it must accept the focus, which a hidden or disabled one does not.
+USE = """
+    const [selector, label, text] = arguments;
     const scope = document.querySelector("dialog[open]") ?? document;
     const nameOf = (e) => e.getAttribute("aria-label") ?? (e.labels?.[0] ?? e).textContent;
-    return [...scope.querySelectorAll(selector)].find((e) => !e.disabled && nameOf(e) === label);"""
+    const element = [...scope.querySelectorAll(selector)].find((e) => nameOf(e) === label);
+    element?.focus();
+    if (document.activeElement !== element)
+        return false;
+    if (text === null) {
+        element.click();
+    } else {
+        element.select();
+        document.execCommand("insertText", false, text);
+    }
+    return true;"""
 
 # The timer and the frame let the page draw the answer first.
 NEXT_POLL = """
@@ -93,26 +104,21 @@ class Chromium:
         return self.script("return document.querySelectorAll(arguments[0]).length", selector)
 
     def see(self, text, selector="body"):
-        wait_until(f"{selector} shows '{text}'", lambda: text in self.text(selector), 60, 0.05)
+        wait_until(f"{selector} shows '{text}'", lambda: text in self.text(selector), 60, 0.1)
 
-    def type_into(self, selector, label, *keys):
+    def use(self, selector, label, text):
         """Waits for an element with this text or label. An open dialog hides all others."""
-
-        def attempt():
-            element = self.script(FIND, selector, label)
-            try:
-                return element and not element.send_keys(*keys)
-            except StaleElementReferenceException:
-                return False  # It belonged to the previous screen.
-
-        wait_until(f"'{label}' exists", attempt, 60, 0.05)
+        wait_until(f"'{label}' exists", lambda: self.script(USE, selector, label, text), 60, 0.1)
 
     def press(self, label):
-        """Activates a link or a button. Unlike a click, a key cannot miss an element that moves."""
-        self.type_into("a, button", label, Keys.ENTER)
+        self.use("a, button", label, None)
 
     def fill(self, label, text):
-        self.type_into("input", label, Keys.CONTROL, "a", Keys.NULL, text)
+        self.use("input", label, text)
+
+    def type(self, keys):
+        """Sends real keys to the element that has the focus."""
+        self.driver.switch_to.active_element.send_keys(keys)
 
     def wait_for_poll(self):
         """Returns when the page has just drawn a new status."""

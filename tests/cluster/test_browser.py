@@ -58,14 +58,16 @@ def names(c, noun):
 
 
 def log_in(b, name, password=PASSWORD):
+    """Tab must select the password, and Enter must submit the form."""
     b.fill("Name", name)
-    b.fill("Password", password)
-    b.press("Log in")
+    b.type("\t")
+    b.script("document.execCommand('insertText', false, arguments[0])", password)
+    b.type("\n")
 
 
 def confirm(b, label):
     b.press(label)
-    wait_until("the dialog closes", lambda: b.count("dialog") == 0, 60, 0.05)
+    wait_until("the dialog closes", lambda: b.count("dialog") == 0, 60, 0.1)
 
 
 def change(b, button, fields, confirmation):
@@ -77,6 +79,7 @@ def change(b, button, fields, confirmation):
 
 def open_volume(b, name):
     b.press("Volumes")
+    b.see("Volumes", "h1")
     b.press(name)
     b.see(name, "h1")
 
@@ -250,9 +253,11 @@ def test_read_only(c, b, page):
         require(not buttons, f"a read-only login sees the buttons {buttons}")
 
     b.press("Log out")
+    b.see("Log in to qbd")
     log_in(b, "bob")
     for section, text in zip(SECTIONS, ("healthy", "replica-3", "vol0", "monday"), strict=True):
         b.press(section)
+        b.see(section, "h1")
         b.see(text, "main")
         require_no_actions()
     open_volume(b, "db")
@@ -275,11 +280,12 @@ def test_lost_manager(c, b):
 
 def scenario(t):
     c = t.cluster()
-    c.start("--size", "64M", "--wal-size", "64M", "--extent-size", "64M")
+    c.start("--size", "64M", "--wal-size", "64M", "--extent-size", "64M", "--no-polling")
     add_user(c, "alice", PASSWORD)
     add_user(c, "bob", PASSWORD, "--read-only")
     page = c.json("status")["page"]
     with Chromium(t) as b:
+        say("the cluster and the browser run")
         test_login(c, b, page)
         test_create(c, b)
         test_snapshots(c, b)
