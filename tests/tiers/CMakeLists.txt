@@ -45,6 +45,7 @@ set(rows
   "cluster/api                 full     nightly  -     15"
   "cluster/logins              quick    nightly  -     8"
   "cluster/events              full     nightly  -     30"
+  "cluster/browser             full     -        -     35"
   "cluster/four_hosts          full     -        -     70"
   "cluster/doctor              full     -        -     5"
   "cluster/doctor_paths        full     -        -     20"
