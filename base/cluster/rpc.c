@@ -18,6 +18,7 @@
 #include "base/util/text.h"
 
 #define IDLE_NS (5 * NS_PER_S) /* Longer than the intervals of all regular polls. */
+#define HANDSHAKE_NS (10 * NS_PER_S)
 
 struct rpc {
     struct reactor *reactor;
@@ -45,7 +46,7 @@ struct channel {
     struct node node; /* The book's entry at the time of connecting. */
     unsigned shard;
     bool established, greeted;
-    uint64_t heard_ns;
+    uint64_t opened_ns, heard_ns;
     struct list calls;
     struct timer idle;
 };
@@ -209,6 +210,7 @@ static int channel_open(struct remote *remote, unsigned shard, const struct node
     ch->remote = remote;
     ch->node = *node;
     ch->shard = shard;
+    ch->opened_ns = io_now(remote->rpc->reactor);
     ch->idle.fn = on_idle;
     list_init(&ch->calls);
     remote->channel[shard] = ch;
@@ -242,6 +244,15 @@ static void route(struct remote *remote, struct call *c)
     }
 }
 
+/* On an overloaded host, a TLS handshake can take longer than a request may. If each timeout closed
+ * the connection, the new handshakes would add to the load, and none of them would finish. */
+static bool handshake_may_finish(const struct channel *ch)
+{
+    const struct rpc *rpc = ch->remote->rpc;
+    return rpc->tls && ch->established && !ch->greeted &&
+           io_now(rpc->reactor) - ch->opened_ns < HANDSHAKE_NS;
+}
+
 static void on_call_timer(struct timer *t)
 {
     struct call *c = container_of(t, struct call, timer);
@@ -251,7 +262,7 @@ static void on_call_timer(struct timer *t)
                   ch->greeted ? "it does not answer"
                               : error_text_timeout(ch->peer.conn, ch->established, c->rpc->tls));
         /* The connection may be half-open after a power failure or a change of address. */
-        if (ch->heard_ns <= c->began_ns)
+        if (ch->heard_ns <= c->began_ns && !handshake_may_finish(ch))
             channel_close(ch, -ETIMEDOUT, c->why);
     }
     call_finish(c);
