@@ -49,6 +49,7 @@ class Machine(VM):
     # With random addresses, the emulator would translate each library again for each process.
     append = (
         "norandmaps",
+        "systemd.show_status=yes",
         "systemd.wants=test-shell.service",
         *(f"systemd.mask={u}" for u in UNUSED),
     )
@@ -140,7 +141,7 @@ class Machine(VM):
     def reboot(self):
         self._send("systemctl reboot")
         try:
-            self.process.wait(600 * SCALE)
+            self.process.wait(400 * SCALE)
         except subprocess.TimeoutExpired:
             raise Failure(f"the machine does not shut down:\n{self.console()[-3000:]}") from None
         self.end()

@@ -40,6 +40,10 @@ def wait_healthy(host):
     wait_until("the cluster is healthy", lambda: host.json("status")["health"] == "ok", 300, 1)
 
 
+def wait_mounted(m, device, path):
+    m.sh(f"timeout 400 sh -c 'until findmnt -S {device} -M {path}; do sleep 3; done'")
+
+
 def deploy(t, m):
     init, join, create = guide("deploy", "Set up the cluster")
     token = re.search(r"qbd cluster join (\S+)", m.sh(init))[1]
@@ -65,13 +69,15 @@ def upgrade(t, m, hosts):
 
 
 def check_data(m):
-    m.sh("until findmnt -M /srv/db -S /dev/nbd0; do sleep 1; done; sha256sum --check /root/sums")
+    wait_mounted(m, "/dev/nbd0", "/srv/db")
+    m.sh("sha256sum --check /root/sums")
     log = m.sh("journalctl -q _TRANSPORT=kernel --grep 'nbd|EXT4'")  # It covers all boots.
     require(not re.search("I/O error|EXT4-fs error|recovery complete", log), "the kernel complains")
 
 
 def use_encrypted_volume(m):
-    m.sh("until findmnt /srv/vault; do sleep 1; done; cmp /srv/db/first /srv/vault/first")
+    wait_mounted(m, "/dev/mapper/vault", "/srv/vault")
+    m.sh("cmp /srv/db/first /srv/vault/first")
     for heading in "Return free space", "Grow it", "Snapshots and backups", "Close it":
         follow(m, "encryption", heading)
 
