@@ -36,6 +36,7 @@ static void set_attachment(struct attachment *a, struct label *label, const char
 {
     TEXT_SET(label->attached_to, host);
     label->token = draw_token(a->job.manager);
+    a->job.rq->without_event = false;
 }
 
 static bool admits_host(const struct label *label, const char *host)
@@ -100,6 +101,7 @@ static struct attachment *start(struct api_request *rq, const char *verb, const 
     struct attachment *a = job_start(rq, sizeof *a, "%s volume %s", verb, group_name(t));
     a->host = *host || !rq->host ? host : rq->host;
     a->force = force;
+    rq->without_event = true; /* Until the attachment changes. */
     a->job.change.flags = force ? ORDER_FORCE : 0;
     if (!may_act_for(rq, a->host, force)) {
         job_fail(&a->job, 403, "forbidden",

@@ -190,7 +190,7 @@ static bool is_order(const struct api_request *rq)
 {
     unsigned status = rq->response.status;
     return rq->route && strcmp(rq->method, "GET") != 0 && (status / 100 == 2 || status == 504) &&
-           !rq->without_event && !field_flag(rq->body, "dry_run");
+           !rq->without_event;
 }
 
 /* A caller without a name is on the manager's unix socket, or is a host that joins. */

@@ -68,6 +68,7 @@ static void mark(struct job *job)
     int dry_run = 0;
     if (!disk || !request_unpack(rq, "{s?b}", "dry_run", &dry_run))
         return;
+    rq->without_event = dry_run;
     if (is_lost(job) && disk_state(job->manager, disk) == PLAN_DISK_UP)
         job_fail(job, 409, "refused",
                  "it is running and has its data; use `qbd disk drain %s` to empty it",

@@ -133,7 +133,6 @@ static void accept_login(struct api_request *rq, const char *name)
 {
     struct manager *m = rq->manager;
     struct logins *l = m->logins;
-    struct why key;
     throttle_refund(&l->by_address, rq->address);
     throttle_refund(&l->by_name, name);
     if (rq->session)
@@ -141,8 +140,7 @@ static void accept_login(struct api_request *rq, const char *name)
     rq->response.sets_session = true;
     rq->response.session = sessions_begin(&l->sessions, m->reactor, rq->catalog, name);
     TEXT_SET(rq->user_name, name);
-    because(&key, "%s %s", name, rq->address);
-    rq->without_event = !throttle_take(&l->success_events, key.text, manager_now(m));
+    rq->without_event = !throttle_take(&l->success_events, name, manager_now(m));
     api_reply(rq, 200, describe_session(rq, name));
 }
 

@@ -37,6 +37,20 @@ static void mark(struct api_request *rq, const struct view *v, json_t *obstacle,
     json_decref(obstacle);
 }
 
+/* A host under maintenance may still answer while it shuts down. Returns a message or NULL. */
+static json_t *other_maintenance(const struct api_request *rq)
+{
+    const char *name;
+    json_t *record, *hosts = catalog_all(rq->manager->term.catalog, "host");
+    json_object_foreach(hosts, name, record)
+        if (field_flag(record, "maintenance") && !field_flag(record, "removed") &&
+            strcmp(name, rq->argument) != 0)
+            return json_sprintf("host %s is under maintenance and may stop at any time; end that "
+                                "with `qbd host maintenance %s off`",
+                                name, name);
+    return NULL;
+}
+
 static void begin(struct job *job)
 {
     struct api_request *rq = job->rq;
@@ -45,7 +59,10 @@ static void begin(struct job *job)
     json_t *verdict = health_ok_to_stop(&v.in, rq->argument);
     bool may_stop = field_flag(verdict, "ok") ||
                     (field_flag(rq->body, "force") && !health_awaits_turn(&v.in, rq->argument));
-    mark(rq, &v, may_stop ? NULL : json_incref(json_object_get(verdict, "message")), true);
+    json_t *obstacle = may_stop ? NULL : json_incref(json_object_get(verdict, "message"));
+    if (may_stop && !field_flag(rq->body, "force"))
+        obstacle = other_maintenance(rq);
+    mark(rq, &v, obstacle, true);
     json_decref(verdict);
     view_free(&v);
 }

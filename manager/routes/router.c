@@ -249,6 +249,9 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
         refuse_role(rq);
     } else if (rq->body && !json_is_object(rq->body)) {
         api_fail(rq, 400, "invalid", "the body of the request must be a JSON object");
+    } else if (strcmp(rq->method, "DELETE") == 0 && json_object_size(rq->body) > 0) {
+        api_fail(rq, 400, "invalid",
+                 "a DELETE request takes no body, so nothing was deleted; see /v1/openapi.json");
     } else if (m->on_closed) {
         api_fail(rq, 503, "no_leader", "%s is shutting down; try again", m->self.name);
     } else if (!role_is_known || (!route->without_leader && !rq->catalog)) {

@@ -104,9 +104,15 @@ def orders(operator, arguments):
         )
     before = orders_of(operator)
     operator.expect(202, "POST", "/v1/disks/replica-2/drain", {"dry_run": True})
-    operator.expect(200, "POST", "/v1/volumes", ORDERS[0][2])
+    new = "/v1/volumes/" + operator.expect(200, "POST", "/v1/volumes", ORDERS[0][2])["id"]
+    operator.expect(400, "DELETE", new, {"dry_run": True})
+    operator.expect(200, "DELETE", new + "/attachment?host=h")
     operator.expect(400, "POST", "/v1/volumes", {})
     require(orders_of(operator) == before, "a request without an effect is in the log")
+    operator.expect(200, "PATCH", "/v1/hosts/host-2", {"maintenance": True})
+    refusal = operator.expect(409, "POST", "/v1/hosts/host-3/restart", {})
+    require("host-2 is under maintenance" in refusal["error"]["message"], refusal)
+    operator.expect(200, "PATCH", "/v1/hosts/host-2", {"maintenance": False})
 
 
 def files(page):
