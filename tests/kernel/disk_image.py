@@ -56,7 +56,7 @@ def write_boot_partition(t, path, kernel):
     write_initramfs(t.path("initrd"), kernel)
     with open(t.path("syslinux.cfg"), "w") as f:
         # The kernel's check of the timer can fail when the emulator is short of CPU time.
-        f.write(f"DEFAULT linux initrd=initrd no_timer_check {KERNEL_PARAMETERS}\n")
+        f.write(f"DEFAULT linux initrd=initrd {KERNEL_PARAMETERS}\n")
     fat, sectors = ["-i", f"{path}@@{BOOT_OFFSET}"], (ROOT_OFFSET - BOOT_OFFSET) // SECTOR
     run(["mformat", *fat, *f"-T {sectors} -h 64 -s 32 -H {BOOT_OFFSET // SECTOR} ::".split()])
     run(["mcopy", *fat, f"{kernel.cache}/root/boot/vmlinuz-{kernel.version}", "::linux"])

@@ -32,7 +32,8 @@ MODULES = [
     "chacha20poly1305",
 ]
 KERNEL_PARAMETERS = (
-    "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests random.trust_cpu=on"
+    "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests random.trust_cpu=on "
+    "no_timer_check"  # On a busy host, this check fails and ends the boot.
 )
 LZ4_LEGACY_MAGIC = b"\x02\x21\x4c\x18"
 

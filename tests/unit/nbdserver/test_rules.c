@@ -1,0 +1,47 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Rules for orders whose situations are too rare in the simulator. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "nbdserver/volume/rules.h"
+
+/* Returns the label after an order that sets these flags during a rollback. */
+static struct label during_rollback(uint8_t flags)
+{
+    const struct membership from = {
+        .label = {
+            .state = LABEL_LIVE, .job = LABEL_JOB_ROLLBACK, .rollback_to = 5, .rollback_from = 9}};
+    struct order order = {.membership = from};
+    order.membership.label.flags = flags;
+    rules_complete(&from, NULL, &order);
+    return order.membership.label;
+}
+
+static void hiding_a_volume_ends_its_job(void **state)
+{
+    struct label label = during_rollback(LABEL_HIDDEN);
+    assert_int_equal(label.job, LABEL_JOB_NONE);
+    assert_int_equal(label.rollback_to, 0);
+    assert_int_equal(label.rollback_from, 0);
+}
+
+static void another_order_keeps_the_job(void **state)
+{
+    struct label label = during_rollback(0);
+    assert_int_equal(label.job, LABEL_JOB_ROLLBACK);
+    assert_int_equal(label.rollback_to, 5);
+    assert_int_equal(label.rollback_from, 9);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(hiding_a_volume_ends_its_job),
+        cmocka_unit_test(another_order_keeps_the_job),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
