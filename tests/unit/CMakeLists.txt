@@ -47,7 +47,7 @@ unit_tests(replica reports USES qbd_replica)
 unit_tests(replica replica* USES replica_harness)
 unit_tests(replica rebuild USES qbd_nbdserver qbd_replica qbd_sim)
 
-unit_tests(nbdserver block_lock rules USES qbd_nbdserver)
+unit_tests(nbdserver block_lock order_rules USES qbd_nbdserver)
 unit_tests(nbdserver nbd_* USES nbd_harness)
 unit_tests(nbdserver volume* USES volume_harness PkgConfig::JANSSON)
 unit_tests(nbdserver admission snapshot_exports limiter USES fronts PkgConfig::JANSSON)
