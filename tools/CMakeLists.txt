@@ -48,3 +48,4 @@ target_link_libraries(qbd_tools PUBLIC qbd_health PkgConfig::JANSSON PkgConfig::
   PkgConfig::EXPAT Threads::Threads m)
 add_executable(qbd qbd/main.c)
 target_link_libraries(qbd PRIVATE qbd_tools)
+add_subdirectory(csi)

@@ -64,6 +64,8 @@ set(rows
   "kernel/attach_tls           full     -        -     120"
   "kernel/exclusive            full     -        -     60"
   "kernel/*                    nightly  -        -     120"
+  "csi/grpc                    quick    full     full  5"
+  "csi/*                       full     -        -     60"
   "package/*                   nightly  -        -     240"
   "bench/*                     nightly  -        -     30")
 
@@ -96,6 +98,8 @@ function(add_programs tier test)
     add_dependencies(tier-${tier} fuzz_${CMAKE_MATCH_1})
   elseif(test MATCHES "^sim/")
     add_dependencies(tier-${tier} qbd-sim)
+  elseif(test MATCHES "^csi/")
+    add_dependencies(tier-${tier} qbd-csi qbd qbd-manager qbd-replica qbd-nbdserver)
   elseif(test MATCHES "^cluster/")
     add_dependencies(tier-${tier} qbd qbd-manager qbd-replica qbd-nbdserver)
   endif()

@@ -1,0 +1,67 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the services of qbd-csi share. A function that takes a call and returns int returns 0, or -1
+ * after grpc_fail(). */
+#ifndef QBD_TOOLS_CSI_SERVICE_H
+#define QBD_TOOLS_CSI_SERVICE_H
+
+#include "tools/common/cli.h"
+#include "tools/csi/call.h"
+#include "tools/csi/csi.pb-c.h"
+
+#define CSI_DRIVER_NAME "csi.qbd"
+
+/* A mode of the program. main.c adds the Identity service and the options for the sockets. */
+struct csi_service {
+    /* The mode's own options. Their parser receives `state` as its input. */
+    const struct argp *argp;
+    void *state; /* Handlers get it from grpc_state(). They run concurrently. */
+    /* It runs after the options were parsed, and before the first call. Returns 0 or -1. */
+    int (*start)(void *state, struct why *why);
+    /* It may be NULL. It runs before the process exits, unless a handler has failed to end. */
+    void (*stop)(void *state);
+    const struct grpc_method *methods;
+};
+
+extern const struct csi_service csi_controller, csi_node;
+extern const struct grpc_method csi_identity_methods[];
+
+/* A row of a table of methods, such as CSI_METHOD(node, NodeGetInfo, get_info). */
+#define CSI_METHOD(service, Name, handler)                                                         \
+    GRPC_METHOD(csi__v1__##service, #Name, Csi__V1__##Name##Request, Csi__V1__##Name##Response,    \
+                handler)
+
+/* Fails with GRPC_INVALID_ARGUMENT if a string field of the request is empty. */
+#define CSI_REQUIRE(call, request, field) csi_require(call, #field, (request)->field)
+MUST_USE int csi_require(struct grpc_call *call, const char *field, const char *value);
+
+/* Marks an object as busy until the call ends. Fails with GRPC_ABORTED if another call has marked
+ * it. The text is both the key and the subject of the message, as in "volume 12". */
+MUST_USE int csi_lock(struct grpc_call *call, const char *fmt, ...) PRINTF_LIKE(2, 3);
+
+/* What a VolumeCapability asks for. */
+struct csi_access {
+    bool block;          /* It is a raw block volume. */
+    const char *fs_type; /* "ext4", "xfs", or "" if it is a block volume or no type was given. */
+    bool read_only;      /* The access mode allows no writer. */
+    bool shared;         /* Several nodes may use the volume. This implies `block`. */
+    bool single_writer;  /* Only one workload may use it (ReadWriteOncePod). */
+};
+
+/* Returns 0, -EINVAL if the capability is NULL or incomplete, or -ENOTSUP if qbd cannot offer it.
+ * `ret` may be NULL. */
+MUST_USE int csi_access_parse(const Csi__V1__VolumeCapability *capability, struct csi_access *ret,
+                              struct why *why);
+/* Like csi_access_parse(), but it fails with GRPC_INVALID_ARGUMENT for both errors. */
+MUST_USE int csi_require_access(struct grpc_call *call, const Csi__V1__VolumeCapability *capability,
+                                struct csi_access *ret);
+
+/* An id that these functions refuse names nothing that exists. An id that they accept is safe in a
+ * path and in a URL. */
+
+/* A volume_id is the volume's id in decimal. Returns it, or 0. */
+uint64_t csi_volume_id_parse(const char *text);
+/* A snapshot_id is VOLUMEID@SNAPSHOTID. snapshot_id_text() formats the second part. */
+MUST_USE bool csi_snapshot_id_parse(const char *text, uint64_t *ret_volume,
+                                    struct uuid *ret_snapshot);
+
+#endif
