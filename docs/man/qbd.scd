@@ -85,4 +85,4 @@ qbd status
 
 # SEE ALSO
 
-*qbd-manager*(8), *qbd-nbdserver*(8), *qbd-replica*(8), *nbdinfo*(1), *qemu*(1)
+*qbd-csi*(8), *qbd-manager*(8), *qbd-nbdserver*(8), *qbd-replica*(8), *nbdinfo*(1), *qemu*(1)

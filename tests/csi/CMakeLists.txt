@@ -8,5 +8,9 @@ function(csi_test name limit)
   set_tests_properties(csi/${name} PROPERTIES LABELS csi ENVIRONMENT "${environment}")
 endfunction()
 
+# This is qbd-csi with services whose behavior the test of the gRPC server controls.
+add_executable(stub-csi stub_services.c $<TARGET_OBJECTS:qbd-csi>)
+target_link_libraries(stub-csi PRIVATE qbd_grpc)
+
 csi_test(grpc 300)
 csi_test(protocol 120)

@@ -144,6 +144,10 @@ class Driver(Client):
 
         wait_until("qbd-csi listens", ready, 60)
         self.reconnect()
+        try:
+            self.Probe()  # It is answered when the service has started.
+        except CallError as e:
+            raise Failure(f"{e}; the log of qbd-csi: {self.log()[-2000:]}") from None
 
     def kill(self):
         """Kills the driver and its children, as the end of its container does."""

@@ -26,8 +26,7 @@ set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS csi.proto registr
 add_library(qbd_grpc STATIC call.c connection.c server.c service.c identity.c registration.c
   ${generated}/tools/csi/csi.pb-c.c ${generated}/tools/csi/registration.pb-c.c)
 target_include_directories(qbd_grpc SYSTEM PUBLIC ${generated})
-target_link_libraries(qbd_grpc PUBLIC qbd_base PkgConfig::NGHTTP2 PkgConfig::PROTOBUF_C
-  Threads::Threads)
+target_link_libraries(qbd_grpc PUBLIC qbd_tools PkgConfig::NGHTTP2 PkgConfig::PROTOBUF_C)
 
 add_library(qbd_csi_controller STATIC controller.c)
 target_link_libraries(qbd_csi_controller PUBLIC qbd_grpc qbd_tools)

@@ -75,7 +75,8 @@ char *grpc_text(struct grpc_call *call, const char *fmt, ...) PRINTF_LIKE(2, 3);
 
 /* Stores an empty message in a field of `m`, and returns it. In a oneof, it selects that field. */
 #define GRPC_SET(call, m, field) ((__typeof__((m)->field))grpc_child(call, &(m)->base, #field))
-/* Appends an empty message to a repeated field of `m`, and returns it. */
+/* Appends an empty message to a repeated field of `m`, and returns it. The macros that append need
+ * a field that only they have filled. */
 #define GRPC_ADD(call, m, field) ((__typeof__(*(m)->field))grpc_child(call, &(m)->base, #field))
 /* Appends a copy of `text` to a repeated field of strings. */
 #define GRPC_ADD_TEXT(call, m, field, text) grpc_add_text(call, &(m)->base, #field, text)

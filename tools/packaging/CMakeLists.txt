@@ -2,11 +2,11 @@
 # What `cmake --install` installs.
 include(GNUInstallDirs)
 
-install(TARGETS qbd qbd-replica qbd-nbdserver qbd-manager)
+install(TARGETS qbd qbd-replica qbd-nbdserver qbd-manager qbd-csi)
 
 # This target builds all that is installed, and no tests.
 add_custom_target(product)
-add_dependencies(product qbd qbd-replica qbd-nbdserver qbd-manager manual)
+add_dependencies(product qbd qbd-replica qbd-nbdserver qbd-manager qbd-csi manual)
 
 # The units name the programs by their full path. They are written during the installation, because
 # `cmake --install --prefix` can change that path after the configuration.
@@ -38,7 +38,7 @@ add_custom_command(OUTPUT manual.stamp
   COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/manual.py
     ${CMAKE_RUNTIME_OUTPUT_DIRECTORY} ${CMAKE_SOURCE_DIR}/docs/man ${pages}
   COMMAND ${CMAKE_COMMAND} -E touch manual.stamp
-  DEPENDS manual.py ${texts} qbd qbd-replica qbd-nbdserver qbd-manager
+  DEPENDS manual.py ${texts} qbd qbd-replica qbd-nbdserver qbd-manager qbd-csi
   COMMENT "Writing the manual pages")
 add_custom_target(manual ALL DEPENDS manual.stamp)
 install(DIRECTORY ${pages} TYPE MAN)

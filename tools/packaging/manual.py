@@ -15,6 +15,7 @@ import subprocess
 import sys
 
 DAEMONS = {
+    "qbd-csi": "Provide volumes to Kubernetes and Nomad",
     "qbd-manager": "Place and heal volumes, and serve the API",
     "qbd-nbdserver": "Serve volumes to NBD clients",
     "qbd-replica": "Store volumes on one disk",
@@ -98,7 +99,7 @@ def option_list(options):
 
 
 def synopsis(page):
-    if page.children and len(page.words) > 1:
+    if page.children and page.words != ["qbd"]:
         return "++\n".join(map(synopsis, page.children.values()))
     return "++\n".join(f"*{' '.join(page.words)}* {syntax(usage)}" for usage in page.usages)
 
