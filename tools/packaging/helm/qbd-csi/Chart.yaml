@@ -1,0 +1,9 @@
+# SPDX-License-Identifier: Apache-2.0
+apiVersion: v2
+name: qbd-csi
+description: The CSI driver of qbd, which stores persistent volumes in an existing qbd cluster.
+type: application
+version: 0.1.0
+appVersion: 0.1.0
+kubeVersion: ">=1.29.0-0"
+keywords: [csi, storage, block]

@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: Apache-2.0
+# The controller creates, deletes and assigns volumes through the API of the qbd managers. The
+# sidecars watch Kubernetes and call it. The pod meets the Pod Security Standard "restricted".
+{{- $managers := join "," .Values.managers }}
+{{- $managers = required "Set managers to the addresses of the qbd managers." $managers }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: qbd-csi-controller
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "qbd-csi.labels" . | nindent 4 }}
+spec:
+  # Each sidecar elects its own leader. With a second pod, calls for one volume could therefore run
+  # in two controllers at once. Mounted volumes do not need the controller.
+  replicas: 1
+  strategy:
+    type: RollingUpdate
+    rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
+  selector:
+    matchLabels: {{- include "qbd-csi.selector" "controller" | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "qbd-csi.selector" "controller" | nindent 8 }}
+      annotations:
+        kubectl.kubernetes.io/default-container: qbd-csi
+    spec:
+      serviceAccountName: qbd-csi-controller
+      # Only the sidecars get the token, and only qbd-csi gets the login for qbd.
+      automountServiceAccountToken: false
+      priorityClassName: system-cluster-critical
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        seccompProfile: {type: RuntimeDefault}
+      nodeSelector:
+        {{- $linux := dict "kubernetes.io/os" "linux" }}
+        {{- merge $linux .Values.controller.nodeSelector | toYaml | nindent 8 }}
+      tolerations:
+        # The controller fences a dead node, so it must not wait there for the usual five minutes.
+        {{- range list "not-ready" "unreachable" }}
+        - key: node.kubernetes.io/{{ . }}
+          operator: Exists
+          effect: NoExecute
+          tolerationSeconds: 15
+        {{- end }}
+        {{- with .Values.controller.tolerations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- include "qbd-csi.imagePullSecrets" . | nindent 6 }}
+      containers:
+        - name: qbd-csi
+          image: {{ include "qbd-csi.image" . }}
+          command: [qbd-csi]
+          args:
+            - controller
+            - --endpoint=unix:///csi/csi.sock
+            - {{ printf "--managers=%s" $managers | quote }}
+            - --credentials=/etc/qbd-csi
+          {{- include "qbd-csi.unprivileged" . | nindent 10 }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          resources: {{- toYaml .Values.controller.resources | nindent 12 }}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+            - {name: credentials, mountPath: /etc/qbd-csi, readOnly: true}
+        - name: provisioner
+          image: {{ quote .Values.sidecars.provisioner }}
+          {{- include "qbd-csi.sidecar" . | nindent 10 }}
+            # The driver names each volume after its claim.
+            - --extra-create-metadata
+            - --default-fstype=ext4
+        - name: attacher
+          image: {{ quote .Values.sidecars.attacher }}
+          {{- include "qbd-csi.sidecar" . | nindent 10 }}
+            # A pod waits for its volume, so retry sooner than the default of five minutes.
+            - --retry-interval-max=30s
+        - name: resizer
+          image: {{ quote .Values.sidecars.resizer }}
+          {{- include "qbd-csi.sidecar" . | nindent 10 }}
+            # A volume can grow while it is in use, so the resizer need not watch the pods.
+            - --handle-volume-inuse-error=false
+        {{- if .Values.snapshots.enabled }}
+        - name: snapshotter
+          image: {{ quote .Values.sidecars.snapshotter }}
+          {{- include "qbd-csi.sidecar" . | nindent 10 }}
+            - --extra-create-metadata
+        {{- end }}
+        {{- if .Values.healthMonitor.enabled }}
+        - name: health-monitor
+          image: {{ quote .Values.sidecars.healthMonitor }}
+          {{- include "qbd-csi.sidecar" . | nindent 10 }}
+        {{- end }}
+      volumes:
+        - name: socket
+          emptyDir: {medium: Memory}
+        - name: credentials
+          secret:
+            secretName: {{ quote .Values.credentialsSecret }}
+            defaultMode: 0440
+            # The pod does not start if a key is missing, and its events name the key.
+            items:
+              - {key: ca-cert.pem, path: ca-cert.pem}
+              - {key: user, path: user}
+              - {key: password, path: password}
+        - name: token
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap:
+                  name: kube-root-ca.crt
+                  items: [{key: ca.crt, path: ca.crt}]
+              - downwardAPI:
+                  items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]

@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+# The node plugin attaches and mounts volumes. It registers itself with kubelet, and never calls the
+# API of Kubernetes. Devices and mounts belong to the host, so they outlive this pod.
+{{- $kubelet := .Values.node.kubeletDir }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: qbd-csi-node
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "qbd-csi.labels" . | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{- include "qbd-csi.selector" "node" | nindent 6 }}
+  updateStrategy:
+    type: RollingUpdate
+    # Two plugins on one node would compete for its devices.
+    rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
+  template:
+    metadata:
+      labels: {{- include "qbd-csi.selector" "node" | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      # The connections of a device must outlive the pod's network namespace. Also, the kernel
+      # reports failed connections only in the host's namespace. The plugin listens on no port.
+      hostNetwork: true
+      priorityClassName: system-node-critical
+      nodeSelector:
+        {{- $linux := dict "kubernetes.io/os" "linux" }}
+        {{- merge $linux .Values.node.nodeSelector | toYaml | nindent 8 }}
+      tolerations: {{- toYaml .Values.node.tolerations | nindent 8 }}
+      {{- include "qbd-csi.imagePullSecrets" . | nindent 6 }}
+      # There is no liveness probe, because a restart cannot end an outage of the storage.
+      containers:
+        - name: qbd-csi
+          image: {{ include "qbd-csi.image" . }}
+          command: [qbd-csi]
+          args:
+            - node
+            - --endpoint=unix://{{ $kubelet }}/plugins/csi.qbd/csi.sock
+            - --registration-socket={{ $kubelet }}/plugins_registry/csi.qbd-reg.sock
+            - --root=/var/lib/qbd
+            - --max-volumes={{ int .Values.node.maxVolumes }}
+          securityContext:
+            # Kubernetes allows Bidirectional mounts only in a privileged container. The plugin also
+            # configures the nbd driver, opens its devices, and mounts and grows file systems.
+            privileged: true
+            runAsUser: 0
+            readOnlyRootFilesystem: true
+          terminationMessagePolicy: FallbackToLogsOnError
+          resources: {{- toYaml .Values.node.resources | nindent 12 }}
+          volumeMounts:
+            # The plugin creates its sockets and the pods' mounts here. kubelet sends the host's
+            # paths, and must see the mounts.
+            - name: kubelet
+              mountPath: {{ quote $kubelet }}
+              mountPropagation: Bidirectional
+            # The kernel creates nbd devices on demand, and only the host's /dev shows them.
+            - {name: dev, mountPath: /dev}
+            # The agents read the host's certificate and address book, which the host renews. They
+            # write their records and logs there too.
+            - {name: qbd, mountPath: /var/lib/qbd}
+            # The agents keep their locks here.
+            - {name: run, mountPath: /run}
+      volumes:
+        - name: kubelet
+          hostPath: {path: {{ quote $kubelet }}, type: Directory}
+        - name: dev
+          hostPath: {path: /dev, type: Directory}
+        - name: qbd
+          hostPath: {path: {{ quote .Values.node.qbdDir }}, type: Directory}
+        - name: run
+          emptyDir: {medium: Memory}

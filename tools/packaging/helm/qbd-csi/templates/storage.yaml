@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata:
+  name: csi.qbd
+  labels: {{- include "qbd-csi.labels" . | nindent 4 }}
+spec:
+  # The attachment gives a volume to one node, and fences the previous node.
+  attachRequired: true
+  podInfoOnMount: false
+  fsGroupPolicy: File
+  volumeLifecycleModes: [Persistent]
+{{- with .Values.storageClass }}
+{{- if .create }}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: {{ quote .name }}
+  labels: {{- include "qbd-csi.labels" $ | nindent 4 }}
+  annotations:
+    storageclass.kubernetes.io/is-default-class: {{ quote .default }}
+provisioner: csi.qbd
+parameters:
+  csi.storage.k8s.io/fstype: {{ .fsType }}
+  {{- range $key, $value := .parameters }}
+  {{- /* Helm reads numbers as floating point, and would print a million as 1e+06. */}}
+  {{ $key }}: {{ kindIs "string" $value | ternary $value (int64 $value) | quote }}
+  {{- end }}
+mountOptions: {{ toJson .mountOptions }}
+reclaimPolicy: {{ .reclaimPolicy }}
+allowVolumeExpansion: true
+# Every node reaches every volume, so a claim need not wait for its pod.
+volumeBindingMode: Immediate
+{{- end }}
+{{- end }}
+{{- if .Values.snapshots.enabled }}
+---
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: {{ quote .Values.snapshots.className }}
+  labels: {{- include "qbd-csi.labels" . | nindent 4 }}
+  annotations:
+    # Each driver has its own default.
+    snapshot.storage.kubernetes.io/is-default-class: "true"
+driver: csi.qbd
+deletionPolicy: {{ .Values.snapshots.deletionPolicy }}
+{{- end }}

@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+# docs/guide/kubernetes.md explains the installation. Only `image` and `managers` are required.
+
+# The image that you have built from tools/packaging/Containerfile, with its tag or digest.
+image: ""
+# The names of Secrets for a private registry.
+imagePullSecrets: []
+
+# The API addresses of all qbd managers, such as 192.0.2.11:7400.
+managers: []
+# The Secret in the release's namespace that has the keys ca-cert.pem, user and password.
+credentialsSecret: qbd-csi
+
+storageClass:
+  create: true
+  name: qbd
+  # Whether claims that name no class get this one.
+  default: false
+  # Kubernetes does not let an upgrade change the next three values. Delete the class first, which
+  # does not affect existing volumes.
+  fsType: ext4
+  reclaimPolicy: Delete
+  # The keys are replicas, iops-limit and bandwidth-limit, as in `qbd volume set`.
+  parameters:
+    replicas: 3
+  # Without discard, the space of deleted files stays in use until you run fstrim.
+  mountOptions: [discard]
+
+snapshots:
+  # Adds the snapshotter and a VolumeSnapshotClass. Kubernetes must have the snapshot CRDs.
+  enabled: true
+  className: qbd
+  deletionPolicy: Delete
+
+healthMonitor:
+  # Adds the health monitor, which reports an unhealthy volume as an event of its claim. It is an
+  # alpha feature of Kubernetes, and may read all pods.
+  enabled: false
+
+controller:
+  nodeSelector: {}
+  # These are added to the tolerations that move the pod away from a dead node.
+  tolerations: []
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+
+node:
+  # The --root-dir of kubelet. It must not be a symbolic link.
+  kubeletDir: /var/lib/kubelet
+  # The directory in which `qbd cluster join` has stored the host's identity.
+  qbdDir: /var/lib/qbd
+  # The scheduler puts at most this many volumes on a node. See "Limits" in docs/guide/attach.md.
+  maxVolumes: 50
+  # Every selected node must have joined the qbd cluster.
+  nodeSelector: {}
+  tolerations:
+    - operator: Exists
+  # Set no memory limit. The pod runs one agent for each volume, and a volume cannot change to
+  # another front end while its agent is dead.
+  resources:
+    requests: {cpu: 10m, memory: 128Mi}
+
+# Check templates/rbac.yaml against the release notes of a sidecar before you change its version.
+sidecars:
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.1.1
+  attacher: registry.k8s.io/sig-storage/csi-attacher:v4.11.0
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.1.0
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.5.0
+  healthMonitor: registry.k8s.io/sig-storage/csi-external-health-monitor-controller:v0.16.0
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
