@@ -22,7 +22,9 @@ WELL_KNOWN = {".csi.v1.BoolValue", ".csi.v1.Int64Value", ".csi.v1.Timestamp"}
 
 def embedded_file(program, package):
     """Finds the descriptor of a package. Go's generators store it either compressed or as it is."""
-    start = re.compile(rb"\n.[\w/.-]+\.proto\x12." + re.escape(package.encode()) + rb"[\x1a\"]", re.S)
+    start = re.compile(
+        rb"\n.[\w/.-]+\.proto\x12." + re.escape(package.encode()) + rb"[\x1a\"]", re.S
+    )
     for found in re.finditer(rb"\x1f\x8b\x08\0\0\0\0\0", program):
         try:
             data = zlib.decompressobj(31).decompress(program[found.start() :][: 1 << 16], 1 << 20)

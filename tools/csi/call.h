@@ -44,12 +44,12 @@ struct grpc_method {
 };
 
 /* A row of such a table. It checks that the handler takes the given types. */
-#define GRPC_METHOD(service, name, Request, Response, handler)                                     \
-    {                                                                                              \
-        &service##__descriptor, name,                                                              \
-            (grpc_handler *)_Generic(handler, int (*)(struct grpc_call *, const Request *,         \
-                                                      Response *)                                  \
-                                     : (handler))                                                  \
+#define GRPC_METHOD(service, name, Request, Response, handler)                                \
+    {                                                                                         \
+        &service##__descriptor, name,                                                         \
+            (grpc_handler *)_Generic(handler,                                                 \
+                                     int (*)(struct grpc_call *, const Request *, Response *) \
+                                     : (handler))                                             \
     }
 
 /* Returns the state that was registered together with the table of methods. */

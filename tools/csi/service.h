@@ -26,8 +26,8 @@ extern const struct csi_service csi_controller, csi_node;
 extern const struct grpc_method csi_identity_methods[];
 
 /* A row of a table of methods, such as CSI_METHOD(node, NodeGetInfo, get_info). */
-#define CSI_METHOD(service, Name, handler)                                                         \
-    GRPC_METHOD(csi__v1__##service, #Name, Csi__V1__##Name##Request, Csi__V1__##Name##Response,    \
+#define CSI_METHOD(service, Name, handler)                                                      \
+    GRPC_METHOD(csi__v1__##service, #Name, Csi__V1__##Name##Request, Csi__V1__##Name##Response, \
                 handler)
 
 /* Fails with GRPC_INVALID_ARGUMENT if a string field of the request is empty. */
