@@ -60,6 +60,14 @@
  */
 #define STUCK_MS 10000u
 
+/* An agent shows its state to other processes by locking these bytes of its lock file. */
+enum { BYTE_RUNNING, BYTE_SEARCHING };
+
+static struct flock byte_lock(short type, off_t byte)
+{
+    return (struct flock){.l_type = type, .l_whence = SEEK_SET, .l_start = byte, .l_len = 1};
+}
+
 static volatile sig_atomic_t stop_asked, renew_asked;
 
 static void on_signal(int signo)
@@ -99,6 +107,8 @@ static int find_link(struct agent *a, struct nbd_export *ret)
 {
     uint64_t try_ms = TRY_MS + (a->died_ms ? now_ms() - a->died_ms : 0) / 4;
     int fd = frontends_connect(&a->frontends, (unsigned)min_u64(try_ms, TRY_MAX_MS), ret);
+    struct flock state = byte_lock(fd < 0 ? F_WRLCK : F_UNLCK, BYTE_SEARCHING);
+    fcntl(a->lock, F_SETLK, &state);
     a->is_searching = fd < 0;
     if (fd >= 0)
         tune(a, fd);
@@ -472,7 +482,7 @@ static int open_lock(uint32_t index)
 
 static int lock_device(const struct agent *a, struct why *why)
 {
-    struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
+    struct flock lock = byte_lock(F_WRLCK, BYTE_RUNNING);
     int fd = open_lock(a->setup.index);
     if (fd < 0)
         return because(why, "cannot open the lock file of %s in /run: %s%s", a->device,
@@ -487,14 +497,24 @@ static int lock_device(const struct agent *a, struct why *why)
     return -1;
 }
 
-pid_t agent_of(uint32_t index)
+static pid_t holder_of(uint32_t index, off_t byte)
 {
-    struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
+    struct flock lock = byte_lock(F_WRLCK, byte);
     int fd = open_lock(index);
     bool held = fd >= 0 && fcntl(fd, F_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
     if (fd >= 0)
         close(fd);
     return held ? lock.l_pid : 0;
+}
+
+pid_t agent_of(uint32_t index)
+{
+    return holder_of(index, BYTE_RUNNING);
+}
+
+bool agent_is_searching(uint32_t index)
+{
+    return holder_of(index, BYTE_SEARCHING) != 0;
 }
 
 bool agent_has_ended(uint32_t index)
@@ -531,7 +551,8 @@ int agent_run(struct agent *a, struct why *why)
     sigaction(SIGTERM, &act, NULL);
     sigaction(SIGINT, &act, NULL);
     sigaction(SIGHUP, &act, NULL);
-    if (lock_device(a, why) < 0 || (stream_has_tls() && stream_load_tls(why) < 0) ||
+    a->lock = lock_device(a, why);
+    if (a->lock < 0 || (stream_has_tls() && stream_load_tls(why) < 0) ||
         nbd_driver_open(&a->driver, why) < 0)
         return -1;
     int ours = is_ours(a, why), err = ours < 0 ? -1 : 0;

@@ -22,6 +22,7 @@ struct agent {
     void (*on_attached)(struct agent *a); /* Called once, when the device can be used. */
     atomic_bool is_searching;             /* No front end accepted the last connection. */
     /* These fields are private to the agent. Times are on the clock of now_ms(). */
+    int lock;
     struct nbd_driver driver;
     struct stream control; /* asks the holder for the volume's size and limit */
     uint64_t next_ask_ms;
@@ -52,6 +53,8 @@ MUST_USE int agent_run(struct agent *a, struct why *why);
 
 /* Returns the pid of the agent of /dev/nbd<index>, or 0 if there is none. */
 pid_t agent_of(uint32_t index);
+/* Returns true if that agent needs a connection, and no front end has accepted its last attempt. */
+bool agent_is_searching(uint32_t index);
 /* Stops that agent, if there is one. Returns 0 or -1. */
 MUST_USE int agent_stop(uint32_t index, const char *device, struct why *why);
 /* Waits a few seconds for that agent to exit. Returns true if it has. */

@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "base/daemon/node_dir.h"
+#include "base/io/error.h"
 #include "base/proto/table.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
@@ -82,6 +83,8 @@ bool attachment_from_json(json_t *json, struct attachment *ret)
         nbd_device_parse(json_text_or(json, "device", ""), &a.index, &ignored) < 0)
         return false;
     TEXT_SET(a.volume, name);
+    snprintf(a.staged_at, sizeof a.staged_at, "%s", json_text_or(json, "staged_at", ""));
+    a.is_raw = json_is_true(json_object_get(json, "raw"));
     *ret = a;
     return true;
 }
@@ -94,45 +97,68 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
                   json_sprintf("/dev/nbd%" PRIu32, a->index), "shared", a->shared);
     if (!uuid_is_zero(&a->snapshot))
         json_object_set_new(json, "snapshot", json_string(snapshot_id_text(&a->snapshot).s));
-    int err = json_file_save(directory(c).s, file_name(a).s, json, why->text);
+    int err = 0;
+    if (a->staged_at[0] &&
+        json_object_update_new(
+            json, json_pack("{ss sb}", "staged_at", a->staged_at, "raw", a->is_raw)) < 0)
+        err = because(why, "the staging path of %s is not valid UTF-8", a->volume);
+    if (!err)
+        err = json_file_save(directory(c).s, file_name(a).s, json, why->text);
     json_decref(json);
     return err ? -1 : 0;
 }
 
+/* Returns 1, 0 if another process has just removed the file, or -1. */
 static int load(const char *dir, const char *name, struct attachment *ret, struct why *why)
 {
     json_t *json;
-    if (json_file_load(dir, name, &json, why->text) < 0)
-        return -1;
+    int err = json_file_load(dir, name, &json, why->text);
+    if (err)
+        return err == -ENOENT ? 0 : -1;
     bool is_valid = attachment_from_json(json, ret);
     json_decref(json);
-    return is_valid ? 0
+    return is_valid ? 1
                     : because(why, "%s/%s is damaged; remove it, and attach that volume again", dir,
                               name);
+}
+
+int attachment_list(const struct cluster_handle *c, struct attachment **ret, struct why *why)
+{
+    struct path path = directory(c);
+    struct attachment *all = NULL;
+    int n = 0;
+    DIR *dir = opendir(path.s);
+    if (!dir && errno != ENOENT)
+        return because(why, "cannot read %s: %s", path.s, strerror(errno));
+    for (const struct dirent *e; dir && n >= 0 && (e = readdir(dir));) {
+        if (fnmatch("*.json", e->d_name, 0) != 0)
+            continue;
+        all = realloc_must(all, (size_t)(n + 1) * sizeof *all);
+        int loaded = load(path.s, e->d_name, &all[n], why);
+        n = loaded < 0 ? -1 : n + loaded;
+    }
+    if (dir)
+        closedir(dir);
+    if (n < 0)
+        free(all);
+    else
+        *ret = all;
+    return n;
 }
 
 /* Finds an attachment that has the name, the id or the device of `key`. */
 static int find(const struct cluster_handle *c, struct attachment key, struct attachment *ret,
                 struct why *why)
 {
-    struct path path = directory(c);
-    struct attachment a = {0};
-    int found = 0;
-    DIR *dir = opendir(path.s);
-    if (!dir)
-        return errno == ENOENT ? 0 : because(why, "cannot read %s: %s", path.s, strerror(errno));
-    for (const struct dirent *e; found == 0 && (e = readdir(dir));) {
-        if (fnmatch("*.json", e->d_name, 0) != 0)
-            continue;
-        if (load(path.s, e->d_name, &a, why) < 0)
-            found = -1;
-        else
-            found = attachment_is_same(&a, &key) || a.index == key.index ||
-                    strcmp(a.volume, key.volume) == 0;
+    struct attachment *all = NULL;
+    int n = attachment_list(c, &all, why), found = n < 0 ? -1 : 0;
+    for (int i = 0; i < n && !found; i++) {
+        found = attachment_is_same(&all[i], &key) || all[i].index == key.index ||
+                strcmp(all[i].volume, key.volume) == 0;
+        if (found)
+            *ret = all[i];
     }
-    closedir(dir);
-    if (found == 1)
-        *ret = a;
+    free(all);
     return found;
 }
 
@@ -256,7 +282,7 @@ int attachment_release(struct cluster_handle *c, const struct attachment *a, str
 {
     struct path file;
     struct why cause;
-    if (!a->shared && make_shared(c, a, &cause) < 0)
+    if (!a->shared && !a->staged_at[0] && make_shared(c, a, &cause) < 0)
         return because(why,
                        "%s has no device here, but may still be exclusive to this host: %s. Run "
                        "qbd detach %s%s later",

@@ -20,6 +20,12 @@ struct attachment {
     uint64_t id, token;
     uint32_t index; /* N of /dev/nbdN */
     bool shared;
+    /*
+     * The path at which qbd-csi has staged the volume, or "". The CSI controller grants and ends
+     * such an attachment, so this host does neither.
+     */
+    char staged_at[PATH_MAX];
+    bool is_raw; /* It was staged as a raw block volume. */
 };
 
 /* Returns true for VOLUME and for VOLUME@NAME. */
@@ -31,6 +37,9 @@ bool attachment_is_same(const struct attachment *a, const struct attachment *b);
 MUST_USE bool attachment_from_json(json_t *json, struct attachment *ret);
 /* Waits until no other command changes attachments. Returns a descriptor that holds the lock. */
 MUST_USE int attachment_lock(const struct cluster_handle *c, struct why *why);
+/* Returns the number of this host's attachments. The caller frees *ret. */
+MUST_USE int attachment_list(const struct cluster_handle *c, struct attachment **ret,
+                             struct why *why);
 /* These functions return 1 if this host has such an attachment, and 0 if not. */
 MUST_USE int attachment_of_device(const struct cluster_handle *c, uint32_t index,
                                   struct attachment *ret, struct why *why);

@@ -72,7 +72,8 @@ int frontends_connect(struct frontends *f, unsigned timeout_ms, struct nbd_expor
         f->refusal = one->why;
         f->is_stale =
             strncmp(one->why.text, NBD_STALE_TOKEN_TEXT, strlen(NBD_STALE_TOKEN_TEXT)) == 0 ||
-            strstr(one->why.text, NBD_NO_SNAPSHOT_TEXT);
+            strstr(one->why.text, NBD_NO_SNAPSHOT_TEXT) ||
+            (f->is_fenced_by_list && strstr(one->why.text, FRONTENDS_DENIED_TEXT));
         hint = strstr(one->why.text, held_by);
         hint = hint ? hint + strlen(held_by) : "";
     }

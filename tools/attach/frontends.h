@@ -7,6 +7,8 @@
 #include "tools/admin/client.h"
 
 #define FRONTENDS_EXTRA_MAX 16u
+/* A refusal contains this text if the volume's list of clients lacks this host. */
+#define FRONTENDS_DENIED_TEXT " is denied for "
 
 struct frontend {
     char name[NAME_MAX_BYTES], address[ADDRESS_MAX_BYTES];
@@ -23,6 +25,7 @@ struct frontends {
     const char *host; /* The front end of this host is preferred. */
     uint64_t group;
     char export[NBD_EXPORT_BYTES];
+    bool is_fenced_by_list; /* A removal from the list of clients counts as a stale token. */
     /* The front end that accepted the last connection. */
     struct frontend serving;
     bool is_stale; /* The token was refused for good, or the snapshot was deleted. */

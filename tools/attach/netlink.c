@@ -230,16 +230,29 @@ int nbd_driver_disconnect(struct nbd_driver *d, uint32_t index)
     return call(d, begin_device(d, &m, NBD_CMD_DISCONNECT, index), NULL, NULL);
 }
 
-int nbd_driver_void(struct nbd_driver *d, uint32_t index)
+/* Begins a request that changes nothing so far. */
+static struct nlmsghdr *begin_change(struct nbd_driver *d, struct message *m, uint32_t index)
 {
     char backend[NBD_BACKEND_BYTES];
-    struct message m;
-    struct nlmsghdr *h = begin_device(d, &m, NBD_CMD_RECONFIGURE, index);
+    struct nlmsghdr *h = begin_device(d, m, NBD_CMD_RECONFIGURE, index);
     nbd_device_backend(index, backend);
     if (backend[0])
         mnl_attr_put_strz(h, NBD_ATTR_BACKEND_IDENTIFIER, backend);
+    return h;
+}
+
+int nbd_driver_void(struct nbd_driver *d, uint32_t index)
+{
+    struct message m;
+    struct nlmsghdr *h = begin_change(d, &m, index);
     mnl_attr_put_u64(h, NBD_ATTR_SIZE_BYTES, 0);
     return call(d, h, NULL, NULL);
+}
+
+bool nbd_driver_is_disabled(struct nbd_driver *d, uint32_t index)
+{
+    struct message m;
+    return nbd_device_is_void(index) || call(d, begin_change(d, &m, index), NULL, NULL) == -EINVAL;
 }
 
 /* ---- events ---- */
@@ -313,7 +326,12 @@ static unsigned long long read_number(uint32_t index, const char *what)
 
 bool nbd_device_is_void(uint32_t index)
 {
-    return nbd_device_is_attached(index) && read_number(index, "size") == 0;
+    return nbd_device_is_attached(index) && nbd_device_size_bytes(index) == 0;
+}
+
+uint64_t nbd_device_size_bytes(uint32_t index)
+{
+    return read_number(index, "size") * 512;
 }
 
 /*

@@ -71,6 +71,8 @@ MUST_USE int nbd_driver_disconnect(struct nbd_driver *d, uint32_t index);
  * gets new sockets. Returns -EINVAL if the device accepts no sockets anyway (Linux 6.1).
  */
 MUST_USE int nbd_driver_void(struct nbd_driver *d, uint32_t index);
+/* Returns true if a device that is still open was disconnected, and will never work again. */
+bool nbd_driver_is_disabled(struct nbd_driver *d, uint32_t index);
 /*
  * Waits until sockets of the device die, timeout_ms have passed or a signal arrives. Returns the
  * number of sockets that died, or NBD_LINKS_MAX if the number is not known.
@@ -80,6 +82,7 @@ MUST_USE int nbd_driver_wait(struct nbd_driver *d, uint32_t index, unsigned time
 bool nbd_device_is_attached(uint32_t index);
 /* Returns true if the device is attached and has size 0. */
 bool nbd_device_is_void(uint32_t index);
+uint64_t nbd_device_size_bytes(uint32_t index);
 /* The I/O counters of a device since its creation. */
 struct nbd_work {
     uint64_t requests, took_ms; /* completed requests, and the sum of their durations */

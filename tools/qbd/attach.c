@@ -202,6 +202,10 @@ static int obtain(struct attach_command *c, struct why *why)
     int found = attachment_of_volume(&c->cluster, args->volume, a, why);
     if (found < 0)
         return -1;
+    /* qbd-csi runs this command with the name that it has put into the file. */
+    if (found && a->staged_at[0] && (args->force || strcmp(args->volume, a->volume) != 0))
+        return because(why, "qbd-csi has staged %s on this host; stop the pods that use it first",
+                       args->volume);
     bool has_device = found && attachment_has_device(&c->cluster, a);
     /* A device never gets a new token, because its cache may be older than that token. */
     if (has_device &&
@@ -303,7 +307,8 @@ static void configure_agent(struct attach_command *c)
     *f = (struct frontends){.book = c->cluster.book,
                             .n_extra = from->n_servers,
                             .host = c->cluster.host,
-                            .group = t->id};
+                            .group = t->id,
+                            .is_fenced_by_list = t->shared && t->staged_at[0]};
     memcpy(f->extra, from->server, sizeof f->extra);
     if (!uuid_is_zero(&t->snapshot))
         snprintf(f->export, sizeof f->export, "%s+id=%" PRIu64 "+snapshot=%s", t->volume, t->id,
