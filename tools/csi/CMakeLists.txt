@@ -32,8 +32,16 @@ add_library(qbd_csi_controller STATIC controller.c)
 target_link_libraries(qbd_csi_controller PUBLIC qbd_grpc qbd_tools)
 
 # The Node service.
-add_library(qbd_csi_node STATIC node.c)
-target_link_libraries(qbd_csi_node PUBLIC qbd_grpc qbd_tools)
+pkg_check_modules(UTIL_LINUX IMPORTED_TARGET blkid mount)
+find_file(XFS_HEADER xfs/xfs.h)
+if(NOT UTIL_LINUX_FOUND OR NOT XFS_HEADER)
+  message(FATAL_ERROR "qbd-csi needs libblkid, libmount and the headers of XFS, which are missing. "
+    "Run 'tools/install-packages build' (Debian packages: libblkid-dev, libmount-dev and "
+    "xfslibs-dev).")
+endif()
+add_library(qbd_csi_node STATIC node/device.c node/filesystem.c node/format.c node/mounts.c
+  node/node.c node/program.c node/publish.c node/stage.c)
+target_link_libraries(qbd_csi_node PUBLIC qbd_grpc qbd_tools PkgConfig::UTIL_LINUX)
 
 add_executable(qbd-csi main.c)
 target_link_libraries(qbd-csi PRIVATE qbd_csi_controller qbd_csi_node)

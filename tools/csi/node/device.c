@@ -1,0 +1,282 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See device.h.
+ *
+ * Invariants:
+ * - The attachment's file exists before the device does, and until no mount refers to the device.
+ *   It reserves the device's number, so that an old mount never leads to another volume.
+ * - qbd attach finds the token in that file, so it never asks a manager for one.
+ * - The supervisor only takes over devices that exist. It does not wait for any call. */
+#include "tools/csi/node/device.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/ioctl.h>
+#include <sys/mount.h>
+#include <unistd.h>
+
+#include "base/proto/nbd.h"
+#include "base/util/json.h"
+#include "base/util/log.h"
+#include "base/util/thread.h"
+#include "tools/attach/attach.h"
+#include "tools/common/process.h"
+#include "tools/csi/node/program.h"
+
+#define ROUND_MS 1000u
+#define RETRY_MS 10000u    /* After an agent could not be started. */
+#define REMINDER_MS 60000u /* Between two messages about a fault that needs an administrator. */
+
+struct device_path device_path(const struct attachment *a)
+{
+    struct device_path p;
+    snprintf(p.s, sizeof p.s, "/dev/nbd%" PRIu32, a->index);
+    return p;
+}
+
+/* An agent ends when it has disabled its device, so only a device without one is examined. */
+bool device_is_usable(const struct devices *d, const struct attachment *a)
+{
+    struct nbd_driver driver;
+    struct why ignored;
+    if (!attachment_has_device(&d->cluster, a))
+        return false;
+    if (agent_of(a->index) != 0 || nbd_driver_open(&driver, &ignored) < 0)
+        return true;
+    bool is_disabled = nbd_driver_is_disabled(&driver, a->index);
+    nbd_driver_close(&driver);
+    return !is_disabled;
+}
+
+int device_ask_size(struct devices *d, uint64_t volume_id, uint64_t *ret_bytes)
+{
+    struct api_client once = d->cluster.api;
+    struct why ignored;
+    char path[64];
+    once.wait_ms = 0;
+    cluster_refresh(&d->cluster);
+    snprintf(path, sizeof path, "/v1/volumes/%" PRIu64, volume_id);
+    json_t *volume = api_client_call(&once, "GET", path, NULL, &ignored);
+    int64_t size_bytes = json_number_or(volume, "size_bytes", 0);
+    json_decref(volume);
+    if (size_bytes <= 0)
+        return strcmp(once.code, "not_found") == 0 ? 0 : -1;
+    *ret_bytes = (uint64_t)size_bytes;
+    return 1;
+}
+
+/* ---- attaching and detaching ---- */
+
+static int run_qbd(const struct devices *d, const char *command, const struct attachment *a,
+                   const char *option, struct why *why)
+{
+    const char *argv[] = {d->qbd, command, a->volume, "--root", d->cluster.root, option, NULL};
+    return program_run(argv, why) == 0 ? 0 : -1;
+}
+
+static int start_agent(const struct devices *d, const struct attachment *a, struct why *why)
+{
+    return run_qbd(d, "attach", a, a->shared ? "--shared" : NULL, why);
+}
+
+static int choose_index(const struct devices *d, struct attachment *a, struct why *why)
+{
+    struct attachment *all = NULL;
+    struct mounts mounts = {0};
+    bool is_reserved[DEVICES_MAX] = {0};
+    int n = attachment_list(&d->cluster, &all, why);
+    for (int i = 0; i < n; i++)
+        if (all[i].index < DEVICES_MAX)
+            is_reserved[all[i].index] = true;
+    free(all);
+    if (n < 0 || mounts_read(&mounts, why) < 0)
+        return -1;
+    for (a->index = 0; a->index < DEVICES_MAX; a->index++)
+        if (!is_reserved[a->index] && !nbd_device_is_attached(a->index) &&
+            !mounts_of(&mounts, a->index, NULL))
+            break;
+    mounts_free(&mounts);
+    return a->index < DEVICES_MAX ? 0 : because(why, "all %u nbd devices are in use", DEVICES_MAX);
+}
+
+static int reserve(const struct devices *d, struct attachment *a, struct why *why)
+{
+    int lock = attachment_lock(&d->cluster, why);
+    if (lock < 0)
+        return -1;
+    int err = choose_index(d, a, why) < 0 ? -1 : attachment_save(&d->cluster, a, why);
+    close(lock);
+    return err;
+}
+
+/* The caller has flushed the device. --force only keeps qbd detach from waiting for its I/O. */
+static int disconnect(struct devices *d, const struct attachment *a, struct why *why)
+{
+    pthread_mutex_lock(&d->lock);
+    int err = run_qbd(d, "detach", a, "--force", why);
+    d->next_try_ms[a->index % DEVICES_MAX] = 0;
+    pthread_mutex_unlock(&d->lock);
+    return err;
+}
+
+int device_set_read_only(const struct attachment *a, bool read_only, struct why *why)
+{
+    struct device_path path = device_path(a);
+    int fd = open(path.s, O_RDONLY | O_CLOEXEC), value = read_only, err = 0;
+    if (fd < 0 || ioctl(fd, BLKROSET, &value) < 0)
+        err = because(why, "cannot make %s %s: %s%s", path.s, read_only ? "read-only" : "writable",
+                      strerror(errno), errno == ENOENT ? "; the driver needs the host's /dev" : "");
+    if (fd >= 0)
+        close(fd);
+    return err;
+}
+
+int device_attach(struct devices *d, struct attachment *a, struct why *why)
+{
+    char backend[NBD_BACKEND_BYTES];
+    struct why second;
+    /* The name stays valid when the volume is renamed, and the id selects the export. */
+    snprintf(a->volume, sizeof a->volume, "csi-%" PRIu64, a->id);
+    if (reserve(d, a, why) < 0)
+        return -1;
+    int err = start_agent(d, a, why);
+    if (err &&
+        (strstr(why->text, NBD_STALE_TOKEN_TEXT) || strstr(why->text, FRONTENDS_DENIED_TEXT)))
+        err = -EACCES;
+    nbd_device_backend(a->index, backend);
+    if (!err && !backend[0])
+        err = because(why, "this kernel cannot hand a device over to a new agent; the driver needs "
+                           "Linux 5.14 or newer");
+    if (!err)
+        err = device_set_read_only(a, false, why);
+    if (err && disconnect(d, a, &second) < 0)
+        why_append(why, "%s", second.text);
+    return err;
+}
+
+static int flush(const struct attachment *a, struct why *why)
+{
+    struct device_path path = device_path(a);
+    int fd = open(path.s, O_RDONLY | O_EXCL | O_CLOEXEC);
+    if (fd < 0 && errno == EBUSY) {
+        because(why,
+                "%s is still mounted or claimed, perhaps in another container or by LVM; see "
+                "lsblk on the node",
+                path.s);
+        return -EBUSY;
+    }
+    if (fd < 0)
+        return because(why, "cannot open %s: %s", path.s, strerror(errno));
+    /* The kernel has dropped the pages that it could not write, so a second try would not help. */
+    if (fsync(fd) < 0)
+        log_warning("volume %" PRIu64 ": cannot flush %s: %s; writes that were not synced are lost",
+                    a->id, path.s, strerror(errno));
+    program_close(fd);
+    return 0;
+}
+
+int device_detach(struct devices *d, const struct attachment *a, struct why *why)
+{
+    struct why ignored;
+    bool has_device = attachment_has_device(&d->cluster, a);
+    int err = has_device ? flush(a, why) : 0;
+    if (err)
+        return err;
+    /* The kernel would keep the flag for the next user of this number. */
+    if (a->is_raw && (has_device || !nbd_device_is_attached(a->index)))
+        (void)!device_set_read_only(a, false, &ignored);
+    return disconnect(d, a, why);
+}
+
+/* ---- the supervisor ---- */
+
+static bool lacks_agent(const struct devices *d, const struct attachment *a)
+{
+    return a->staged_at[0] && attachment_has_device(&d->cluster, a) && agent_of(a->index) == 0;
+}
+
+/* Returns how long to leave the device alone. */
+static unsigned replace_agent(const struct devices *d, const struct attachment *a)
+{
+    struct why why;
+    if (!device_is_usable(d, a)) {
+        log_error("volume %" PRIu64
+                  ": %s returns I/O errors, because this node has lost the volume; "
+                  "delete the pods that use it. See %s/logs/attach-nbd%" PRIu32 ".log",
+                  a->id, device_path(a).s, d->cluster.root, a->index);
+        return REMINDER_MS;
+    }
+    if (start_agent(d, a, &why) < 0) {
+        log_error("volume %" PRIu64 ": %s has no agent, so lost connections are not replaced: %s",
+                  a->id, device_path(a).s, why.text);
+        return RETRY_MS;
+    }
+    log_info("volume %" PRIu64 ": a new agent has taken over %s", a->id, device_path(a).s);
+    return 0;
+}
+
+static void supervise_device(struct devices *d, const struct attachment *a)
+{
+    uint64_t *next_try_ms = &d->next_try_ms[a->index % DEVICES_MAX];
+    struct attachment now;
+    struct why ignored;
+    pthread_mutex_lock(&d->lock);
+    /* The device may have been detached since the list was read. */
+    if (now_ms() >= *next_try_ms && attachment_of_id(&d->cluster, a->id, &now, &ignored) == 1 &&
+        now.index == a->index && lacks_agent(d, &now))
+        *next_try_ms = now_ms() + replace_agent(d, &now);
+    pthread_mutex_unlock(&d->lock);
+}
+
+static void *supervise(void *user)
+{
+    struct devices *d = user;
+    for (uint64_t next_complaint_ms = 0;; sleep_ms(ROUND_MS)) {
+        struct attachment *all = NULL;
+        struct why why;
+        int n = attachment_list(&d->cluster, &all, &why);
+        if (n < 0 && now_ms() >= next_complaint_ms) {
+            log_error("cannot supervise the agents: %s", why.text);
+            next_complaint_ms = now_ms() + REMINDER_MS;
+        }
+        for (int i = 0; i < n; i++)
+            if (lacks_agent(d, &all[i]))
+                supervise_device(d, &all[i]);
+        free(all);
+        program_reap_orphans();
+    }
+    return NULL;
+}
+
+/* After a reboot, kubelet does not unstage the volumes of pods that were deleted meanwhile. */
+static int forget_leftovers(struct devices *d, struct why *why)
+{
+    struct attachment *all = NULL;
+    struct mounts mounts = {0};
+    int n = attachment_list(&d->cluster, &all, why), err = n < 0 ? -1 : mounts_read(&mounts, why);
+    for (int i = 0; !err && i < n; i++) {
+        const struct attachment *a = &all[i];
+        if (!a->staged_at[0] || attachment_has_device(&d->cluster, a) ||
+            mounts_of(&mounts, a->index, NULL))
+            continue;
+        log_info("volume %" PRIu64 " is no longer staged, because its device is gone", a->id);
+        err = device_detach(d, a, why);
+    }
+    mounts_free(&mounts);
+    free(all);
+    return err;
+}
+
+int devices_start(struct devices *d, const struct cluster_option *o, struct why *why)
+{
+    if (cluster_open(&d->cluster, o, why) < 0 || find_program(NULL, "qbd", d->qbd, why) < 0)
+        return -1;
+    unsetenv("NOTIFY_SOCKET"); /* qbd attach would then wait for a front end without a limit. */
+    pthread_mutex_init(&d->lock, NULL);
+    if (forget_leftovers(d, why) < 0)
+        log_warning("%s", why->text);
+    int err = thread_start(supervise, d);
+    return err ? because(why, "cannot start a thread: %s", strerror(-err)) : 0;
+}

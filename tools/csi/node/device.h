@@ -1,0 +1,48 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The devices of staged volumes, and the supervision of their agents (docs/internals/csi.md).
+ *
+ * A device is an attachment of this host whose `staged_at` is set. Only one thread at a time may
+ * change a volume's device. Functions that return int return 0 or -1, unless stated otherwise. */
+#ifndef QBD_TOOLS_CSI_NODE_DEVICE_H
+#define QBD_TOOLS_CSI_NODE_DEVICE_H
+
+#include <pthread.h>
+
+#include "tools/csi/node/mounts.h"
+
+#define DEVICES_MAX 4096u
+
+struct devices {
+    struct cluster_handle cluster;
+    /* The remaining fields are private. */
+    char qbd[PATH_MAX];
+    /* It keeps the supervisor from starting an agent for a device that is being detached. Its
+     * holder never waits for a device's I/O. It also protects the array. */
+    pthread_mutex_t lock;
+    uint64_t next_try_ms[DEVICES_MAX];
+};
+
+/* Opens the cluster, and starts the supervisor. `d` must stay valid until the process exits. */
+MUST_USE int devices_start(struct devices *d, const struct cluster_option *o, struct why *why);
+
+struct device_path {
+    char s[24];
+};
+
+struct device_path device_path(const struct attachment *a);
+
+/* Returns false if the device is gone or was disabled, as after a reboot or after fencing. */
+bool device_is_usable(const struct devices *d, const struct attachment *a);
+/* Asks the managers once. Returns 1 with the size, 0 if the volume does not exist, or -1. */
+int device_ask_size(struct devices *d, uint64_t volume_id, uint64_t *ret_bytes);
+
+/* Sets a->volume and a->index, saves the attachment, and connects the device. It leaves nothing
+ * behind if it fails. It returns -EACCES if the volume is not attached to this host. */
+MUST_USE int device_attach(struct devices *d, struct attachment *a, struct why *why);
+/* Makes the device itself refuse or accept writes. */
+MUST_USE int device_set_read_only(const struct attachment *a, bool read_only, struct why *why);
+/* Flushes and disconnects the device, and removes the attachment's file. It returns -EBUSY, and
+ * changes nothing, if the device is mounted or claimed. */
+MUST_USE int device_detach(struct devices *d, const struct attachment *a, struct why *why);
+
+#endif

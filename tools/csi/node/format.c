@@ -1,0 +1,256 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See format.h.
+ *
+ * Invariants:
+ * - mkfs runs only if every byte of the device is known to be zero, except for the marker.
+ * - The marker is durable before mkfs starts, and its removal is durable before the first mount.
+ * - Data is erased only if the device has the marker and no valid superblock. mkfs.ext4 and
+ *   mkfs.xfs make the superblock valid last, so such a file system has never been mounted. */
+#include "tools/csi/node/format.h"
+
+#include <blkid.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/io/error.h"
+#include "base/util/bits.h"
+#include "base/util/text.h"
+#include "tools/backup/region.h"
+#include "tools/csi/node/program.h"
+
+/* The marker's distance from the end of the device. Both mkfs programs overwrite the last 128 KiB,
+ * and leave free space before that. If one overwrites the marker, only the recovery is lost. */
+#define MARKER_DISTANCE_BYTES (UINT64_C(512) << 10)
+#define RUN_BLOCKS 256u
+#define XFS_IN_PROGRESS_OFFSET 126 /* The superblock's field sb_inprogress. */
+
+static const uint8_t zeroes[BLOCK_SIZE];
+
+struct disk {
+    const struct format_request *request;
+    int fd;
+    uint64_t size_bytes, marker_offset;
+    uint8_t marker[BLOCK_SIZE];
+    bool has_marker;
+    bool is_half_made;  /* It holds only what an interrupted mkfs has written. */
+    char signature[80]; /* What libblkid has found, or "". */
+};
+
+/* ---- blocks ---- */
+
+static int read_at(const struct disk *d, void *data, size_t len, uint64_t offset, struct why *why)
+{
+    for (size_t done = 0; done < len;) {
+        ssize_t n = pread(d->fd, (char *)data + done, len - done, (off_t)(offset + done));
+        if (n <= 0) {
+            because(why,
+                    "cannot read %s at byte %" PRIu64 ": %s; it is not formatted while its "
+                    "contents are unknown. Run qbd status",
+                    d->request->device, offset + done,
+                    n < 0 ? strerror(errno) : "the device ends there");
+            return -EIO;
+        }
+        done += (size_t)n;
+    }
+    return 0;
+}
+
+static int cannot_write(const struct disk *d, struct why *why)
+{
+    because(why, "cannot write to %s: %s; run qbd status", d->request->device, strerror(errno));
+    return -EIO;
+}
+
+static int write_block(const struct disk *d, const uint8_t *data, uint64_t offset, struct why *why)
+{
+    errno = EIO; /* A short write sets none. */
+    return pwrite(d->fd, data, BLOCK_SIZE, (off_t)offset) == BLOCK_SIZE ? 0 : cannot_write(d, why);
+}
+
+static int set_marker(const struct disk *d, bool on, struct why *why)
+{
+    int err = write_block(d, on ? d->marker : zeroes, d->marker_offset, why);
+    return !err && fsync(d->fd) < 0 ? cannot_write(d, why) : err;
+}
+
+/* ---- what the device holds ---- */
+
+static int probe(struct disk *d, struct why *why)
+{
+    const char *found = NULL;
+    int rc = -1;
+    blkid_probe p = blkid_new_probe();
+    if (p && blkid_probe_set_device(p, d->fd, 0, 0) == 0 &&
+        blkid_probe_enable_partitions(p, true) == 0)
+        rc = blkid_do_safeprobe(p);
+    if (rc == -2)
+        found = "several signatures";
+    else if (rc == 0 && blkid_probe_lookup_value(p, "TYPE", &found, NULL) < 0)
+        found = "a partition table";
+    TEXT_SET(d->signature, found ? found : "");
+    blkid_free_probe(p);
+    if (found || rc == 1)
+        return 0;
+    because(why,
+            "cannot read the signatures of %s; it is not formatted while its contents are "
+            "unknown. Run qbd status",
+            d->request->device);
+    return -EIO;
+}
+
+static int examine(struct disk *d, struct why *why)
+{
+    uint8_t first[BLOCK_SIZE], late[BLOCK_SIZE];
+    off_t size = lseek(d->fd, 0, SEEK_END);
+    if (size < (off_t)(2 * MARKER_DISTANCE_BYTES) || size % BLOCK_SIZE != 0) {
+        because(why, "%s has %lld bytes, which does not suit a file system", d->request->device,
+                (long long)size);
+        return -EMEDIUMTYPE;
+    }
+    d->size_bytes = (uint64_t)size;
+    d->marker_offset = d->size_bytes - MARKER_DISTANCE_BYTES;
+    if (read_at(d, first, sizeof first, 0, why) < 0 ||
+        read_at(d, late, sizeof late, d->marker_offset, why) < 0 || probe(d, why) < 0)
+        return -EIO;
+    bool is_unfinished_xfs = memcmp(first, "XFSB", 4) == 0 && first[XFS_IN_PROGRESS_OFFSET] &&
+                             (!d->signature[0] || strcmp(d->signature, "xfs") == 0);
+    d->has_marker = memcmp(late, d->marker, sizeof late) == 0;
+    d->is_half_made = d->has_marker && (is_unfinished_xfs ||
+                                        (!d->signature[0] && bytes_are_zero(first, sizeof first)));
+    return 0;
+}
+
+/* The caller closes the device, unless d->fd is negative. */
+static int open_disk(struct disk *d, struct why *why)
+{
+    const struct format_request *r = d->request;
+    d->fd = open(r->device, (r->read_only ? O_RDONLY : O_RDWR) | O_EXCL | O_CLOEXEC);
+    if (d->fd >= 0)
+        return examine(d, why);
+    if (errno == EBUSY) {
+        because(why, "%s is in use by another mount or program; see lsblk on the node", r->device);
+        return -EBUSY;
+    }
+    because(why, "cannot open %s: %s", r->device, strerror(errno));
+    return -EIO;
+}
+
+/* ---- proving that it is empty ---- */
+
+static int clear_run(const struct disk *d, uint64_t offset, uint32_t n_blocks, uint8_t *data,
+                     struct why *why)
+{
+    int err = read_at(d, data, (size_t)n_blocks * BLOCK_SIZE, offset, why);
+    for (uint32_t i = 0; !err && i < n_blocks; i++, offset += BLOCK_SIZE, data += BLOCK_SIZE) {
+        if (bytes_are_zero(data, BLOCK_SIZE) || (d->is_half_made && offset == d->marker_offset))
+            continue;
+        if (!d->is_half_made) {
+            because(why,
+                    "%s holds data in the block at byte %" PRIu64 ", but no known file "
+                    "system, so it is not formatted; repair the file system, or use a new volume",
+                    d->request->device, offset);
+            return -EMEDIUMTYPE;
+        }
+        err = write_block(d, zeroes, offset, why);
+    }
+    return err;
+}
+
+static int clear_region(const struct disk *d, uint64_t region, uint8_t *data, struct why *why)
+{
+    uint64_t bits[MAP_BLOCKS / 64] = {0}, start = region * MAP_BYTES;
+    uint32_t n_blocks = (uint32_t)min_u64(MAP_BLOCKS, (d->size_bytes - start) / BLOCK_SIZE);
+    int err = d->request->find_data(d->request->user, region, n_blocks, bits, why) < 0 ? -EIO : 0;
+    /* The start is read in any case, because nearly all data begins there. */
+    for (uint32_t i = 0; region == 0 && i < RUN_BLOCKS; i++)
+        bit_set(bits, i);
+    for (uint32_t i = 0, n; !err && (i = bits_next(bits, i, MAP_BLOCKS)) < n_blocks; i += n) {
+        for (n = 1; n < RUN_BLOCKS && i + n < n_blocks && bit_get(bits, i + n);)
+            n++;
+        err = clear_run(d, start + (uint64_t)i * BLOCK_SIZE, n, data, why);
+    }
+    return err;
+}
+
+/* Succeeds only if the whole device is zero. It makes that true for a half-made file system. */
+static int clear(const struct disk *d, struct why *why)
+{
+    uint8_t *data = calloc_must(RUN_BLOCKS, BLOCK_SIZE);
+    int err = 0;
+    for (uint64_t region = 0; !err && region * MAP_BYTES < d->size_bytes; region++)
+        err = clear_region(d, region, data, why);
+    free(data);
+    return err;
+}
+
+/* ---- formatting ---- */
+
+/* Neither program may discard the device, because that would remove the marker. ext4 would
+ * otherwise write zeroes to its inode tables, which take space on every replica. */
+static int run_mkfs(const struct format_request *r, struct why *why)
+{
+    const char *xfs[] = {"mkfs.xfs", "-q", "-K", r->device, NULL};
+    const char *ext4[] = {"mkfs.ext4",    "-q",
+                          "-b4096",       "-m0",
+                          "-eremount-ro", "-Enodiscard,assume_storage_prezeroed=1",
+                          r->device,      NULL};
+    return program_run(strcmp(r->type, "xfs") == 0 ? xfs : ext4, why) == 0 ? 0 : -EIO;
+}
+
+static int create(struct disk *d, struct why *why)
+{
+    if (d->request->read_only) {
+        because(why, "%s has no file system, and a read-only volume is not formatted",
+                d->request->device);
+        return -EMEDIUMTYPE;
+    }
+    int err = clear(d, why);
+    if (!err)
+        err = set_marker(d, true, why);
+    if (err)
+        return err;
+    program_close(d->fd);
+    d->fd = -1;
+    err = run_mkfs(d->request, why);
+    return err ? err : open_disk(d, why);
+}
+
+static int accept_file_system(const struct disk *d, const char **ret_type, struct why *why)
+{
+    const struct format_request *r = d->request;
+    const char *type = strcmp(d->signature, "xfs") == 0 ? "xfs" : "ext4";
+    if (d->is_half_made || !d->signature[0]) {
+        because(why, "mkfs has left no complete file system on %s", r->device);
+        return -EIO;
+    }
+    if (strcmp(d->signature, type) != 0 || (r->type[0] && strcmp(r->type, type) != 0)) {
+        because(why,
+                "%s holds %s and not %s, so it is neither mounted nor formatted; change the "
+                "volume's fsType or volumeMode",
+                r->device, d->signature, r->type[0] ? r->type : "ext4 or xfs");
+        return -EMEDIUMTYPE;
+    }
+    int err = d->has_marker && !r->read_only ? set_marker(d, false, why) : 0;
+    if (!err)
+        *ret_type = type;
+    return err;
+}
+
+int format_if_empty(const struct format_request *r, const char **ret_type, struct why *why)
+{
+    struct disk d = {.request = r};
+    snprintf((char *)d.marker, sizeof d.marker, "qbd-csi is formatting %s\n", r->identity);
+    int err = open_disk(&d, why);
+    bool is_new = !err && (d.is_half_made || !d.signature[0]);
+    if (is_new)
+        err = create(&d, why);
+    if (!err)
+        err = accept_file_system(&d, ret_type, why);
+    if (d.fd >= 0)
+        program_close(d.fd);
+    return err ? err : is_new;
+}

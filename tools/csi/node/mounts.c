@@ -1,0 +1,186 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See mounts.h. */
+#include "tools/csi/node/mounts.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <libmount.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/mount.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/io/error.h"
+
+/* A call for statistics keeps a mount busy for a moment. */
+#define UNMOUNT_TRIES 20u
+#define UNMOUNT_PAUSE_MS 50u
+
+/* ---- the table ---- */
+
+static bool has_ro(const char *options)
+{
+    return options && mnt_optstr_get_option(options, "ro", NULL, NULL) == 0;
+}
+
+static struct mount_entry entry_of(struct libmnt_fs *fs)
+{
+    struct mount_entry e = {.path = mnt_fs_get_target(fs),
+                            .type = mnt_fs_get_fstype(fs),
+                            .index = ATTACHMENT_NO_DEVICE,
+                            .read_only = has_ro(mnt_fs_get_vfs_options(fs)),
+                            .fs_read_only = has_ro(mnt_fs_get_fs_options(fs))};
+    struct why ignored;
+    e.is_raw = mnt_fs_match_fstype(fs, "devtmpfs,tmpfs");
+    /* The root of a bound node is "/nbdN". A container runtime may bind nodes into /dev. */
+    const char *device = e.is_raw ? mnt_fs_get_root(fs) + 1 : mnt_fs_get_source(fs);
+    if (device && strncmp(e.path, "/dev/nbd", 8) != 0)
+        (void)!nbd_device_parse(device, &e.index, &ignored);
+    return e;
+}
+
+int mounts_read(struct mounts *ret, struct why *why)
+{
+    struct mounts m = {.table = mnt_new_table_from_file("/proc/self/mountinfo")};
+    if (!m.table)
+        return because(why, "cannot read /proc/self/mountinfo: %s", strerror(errno));
+    struct libmnt_iter *iterator = mnt_new_iter(MNT_ITER_FORWARD);
+    if (!iterator)
+        error_out_of_memory();
+    m.all = calloc_must((size_t)mnt_table_get_nents(m.table), sizeof *m.all);
+    for (struct libmnt_fs *fs; mnt_table_next_fs(m.table, iterator, &fs) == 0;)
+        m.all[m.n++] = entry_of(fs);
+    mnt_free_iter(iterator);
+    *ret = m;
+    return 0;
+}
+
+void mounts_free(struct mounts *m)
+{
+    free(m->all);
+    mnt_unref_table(m->table);
+    *m = (struct mounts){0};
+}
+
+const struct mount_entry *mounts_at(const struct mounts *m, const char *path)
+{
+    for (size_t i = m->n; i-- > 0;)
+        if (strcmp(m->all[i].path, path) == 0)
+            return &m->all[i];
+    return NULL;
+}
+
+static bool stat_parent(const char *path, struct stat *ret)
+{
+    char parent[PATH_MAX];
+    snprintf(parent, sizeof parent, "%.*s", (int)(strrchr(path, '/') - path) + 1, path);
+    return stat(parent, ret) == 0;
+}
+
+/* If kubelet's directory is itself a bind mount, every mount in it appears under two paths. */
+static bool is_same_place(const char *a, const char *b)
+{
+    struct stat x, y;
+    return strcmp(a, b) == 0 ||
+           (strcmp(strrchr(a, '/'), strrchr(b, '/')) == 0 && stat_parent(a, &x) &&
+            stat_parent(b, &y) && x.st_dev == y.st_dev && x.st_ino == y.st_ino);
+}
+
+const struct mount_entry *mounts_of(const struct mounts *m, uint32_t index, const char *except)
+{
+    for (size_t i = 0; i < m->n; i++)
+        if (m->all[i].index == index && !(except && is_same_place(m->all[i].path, except)))
+            return &m->all[i];
+    return NULL;
+}
+
+/* The last component is not examined, because it may be the root of a dead file system. */
+bool mounts_resolve(const char *path, char ret[PATH_MAX])
+{
+    char parent[PATH_MAX], real[PATH_MAX];
+    size_t len = strlen(path);
+    while (len > 0 && path[len - 1] == '/')
+        len--;
+    if (path[0] != '/' || len == 0 || len >= sizeof parent)
+        return false;
+    snprintf(parent, sizeof parent, "%.*s", (int)len, path);
+    char *name = strrchr(parent, '/');
+    *name++ = '\0';
+    const char *dir = realpath(parent, real) ? real : parent;
+    return strcmp(name, ".") != 0 && strcmp(name, "..") != 0 &&
+           snprintf(ret, PATH_MAX, "%s/%s", strcmp(dir, "/") == 0 ? "" : dir, name) < PATH_MAX;
+}
+
+/* ---- mounting ---- */
+
+int mounts_parse_options(char *const *options, size_t n, struct mount_options *ret, struct why *why)
+{
+    static const unsigned long refused =
+        MS_BIND | MS_MOVE | MS_REMOUNT | MS_SHARED | MS_SLAVE | MS_PRIVATE | MS_UNBINDABLE;
+    struct mount_options o = {0};
+    char *all = NULL, *generic = NULL, *data = NULL;
+    int err = 0;
+    for (size_t i = 0; i < n && !err; i++)
+        err = mnt_optstr_append_option(&all, options[i], NULL);
+    if (!err && all)
+        err = mnt_split_optstr(all, NULL, &generic, &data, 0, 0);
+    if (!err && generic)
+        err = mnt_optstr_get_flags(generic, &o.flags, mnt_get_builtin_optmap(MNT_LINUX_MAP));
+    if (err || (o.flags & refused) ||
+        snprintf(o.data, sizeof o.data, "%s", data ? data : "") >= (int)sizeof o.data)
+        err = because(why, "mount_flags are malformed or too long, or ask for a bind, a move, a "
+                           "remount or a propagation; correct the mountOptions");
+    o.read_only = o.flags & MS_RDONLY;
+    if (!err)
+        *ret = o;
+    free(all);
+    free(generic);
+    free(data);
+    return err;
+}
+
+int mounts_mount(const char *device, const char *path, const char *type, const char *needed,
+                 const struct mount_options *o, struct why *why)
+{
+    char data[sizeof o->data + 64];
+    snprintf(data, sizeof data, "%s%s", needed, o->data);
+    if (mount(device, path, type, o->flags | (o->read_only ? MS_RDONLY : 0), data) == 0)
+        return 0;
+    return because(why, "cannot mount %s from %s: %s; %s", type, device, strerror(errno),
+                   errno == ENODEV ? "load the file system's kernel module on the node"
+                                   : "check the mountOptions, and see dmesg on the node");
+}
+
+/* The mount is read-only before it appears. A later remount would not propagate from this container
+ * to the host, whose copy the pods get. */
+int mounts_bind(const char *from, const char *to, bool read_only, struct why *why)
+{
+    struct mount_attr attributes = {.attr_set = read_only ? MOUNT_ATTR_RDONLY : 0};
+    int tree = open_tree(AT_FDCWD, from, OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC), err = 0;
+    if (tree < 0 || mount_setattr(tree, "", AT_EMPTY_PATH, &attributes, sizeof attributes) < 0 ||
+        move_mount(tree, "", AT_FDCWD, to, MOVE_MOUNT_F_EMPTY_PATH) < 0)
+        err = because(why, "cannot bind %s to %s: %s", from, to, strerror(errno));
+    if (tree >= 0)
+        close(tree);
+    return err;
+}
+
+int mounts_unmount(const char *path, uint32_t index, struct why *why)
+{
+    for (unsigned tries = 1;; tries++) {
+        struct mounts m = {0};
+        if (mounts_read(&m, why) < 0)
+            return -1;
+        const struct mount_entry *top = mounts_at(&m, path);
+        bool is_mounted = top && top->index == index;
+        mounts_free(&m);
+        if (!is_mounted)
+            return 0;
+        if (umount2(path, UMOUNT_NOFOLLOW) == 0)
+            continue;
+        if (errno != EBUSY || tries >= UNMOUNT_TRIES)
+            return because(why, "cannot unmount %s: %s", path, strerror(errno));
+        sleep_ms(UNMOUNT_PAUSE_MS);
+    }
+}

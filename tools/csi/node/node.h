@@ -1,0 +1,49 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the handlers of the Node service share. They follow the conventions of service.h. */
+#ifndef QBD_TOOLS_CSI_NODE_NODE_H
+#define QBD_TOOLS_CSI_NODE_NODE_H
+
+#include "tools/csi/node/device.h"
+#include "tools/csi/service.h"
+
+/* What this node knows about the volume of a call. */
+struct node_volume {
+    struct grpc_call *call;
+    struct devices *devices;
+    uint64_t id;
+    bool is_attached, is_staged; /* With only the first, qbd attach was run by hand. */
+    struct attachment attachment;
+    struct mounts mounts; /* It is read once, and freed when the call ends. */
+};
+
+/* Marks the volume as busy, and looks it up. Returns NULL after grpc_fail(). */
+struct node_volume *node_lock_volume(struct grpc_call *call, const char *volume_id);
+/* Like grpc_fail(), with the volume in front of the message. */
+int node_fail(const struct node_volume *v, enum grpc_code code, const char *fmt, ...)
+    PRINTF_LIKE(3, 4);
+/* Fails if the device returns only errors. */
+MUST_USE int node_require_usable(const struct node_volume *v);
+
+/* Removes the volume's mounts at a resolved path, and leaves any other mount alone. */
+MUST_USE int node_unmount(const struct node_volume *v, const char *path);
+
+/* Resolves a field of the request with mounts_resolve(). */
+#define NODE_REQUIRE_PATH(call, request, field, ret) \
+    node_require_path(call, #field, (request)->field, ret)
+MUST_USE int node_require_path(struct grpc_call *call, const char *field, const char *path,
+                               char ret[PATH_MAX]);
+/* Parses a capability. options->read_only also covers the access mode. */
+MUST_USE int node_require_access(struct grpc_call *call,
+                                 const Csi__V1__VolumeCapability *capability,
+                                 struct csi_access *access, struct mount_options *options);
+
+int node_stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *request,
+               Csi__V1__NodeStageVolumeResponse *response);
+int node_unstage(struct grpc_call *call, const Csi__V1__NodeUnstageVolumeRequest *request,
+                 Csi__V1__NodeUnstageVolumeResponse *response);
+int node_publish(struct grpc_call *call, const Csi__V1__NodePublishVolumeRequest *request,
+                 Csi__V1__NodePublishVolumeResponse *response);
+int node_unpublish(struct grpc_call *call, const Csi__V1__NodeUnpublishVolumeRequest *request,
+                   Csi__V1__NodeUnpublishVolumeResponse *response);
+
+#endif
