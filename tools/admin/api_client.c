@@ -39,6 +39,17 @@ static size_t on_data(char *data, size_t size, size_t n, void *user)
     return n;
 }
 
+static size_t on_header(char *line, size_t size, size_t n, void *user)
+{
+    static const char name[] = "Set-Cookie: ";
+    struct api_client *c = user;
+    const char *end = memchr(line, ';', n);
+    if (end && !c->unverified && strncasecmp(line, name, strlen(name)) == 0)
+        snprintf(c->cookie, sizeof c->cookie, "%.*s", (int)(end - line) - (int)strlen(name),
+                 line + strlen(name));
+    return n;
+}
+
 static void set_file(CURL *curl, CURLoption option, const char *dir, const char *name)
 {
     char path[PATH_MAX + 32];
@@ -71,6 +82,7 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     snprintf(url, sizeof url, "%s://" PKI_MANAGER_NAME "%s", is_unix ? "http" : "https", x->path);
     snprintf(route, sizeof route, "::%s", c->leader);
     struct curl_slist routes = {.data = route},
+                      origin = {.data = (char *)"Origin: https://" PKI_MANAGER_NAME},
                       headers = {.data = (char *)"Content-Type: application/json"};
     CURL *curl = curl_easy_init(); /* If it is NULL, all of the following calls fail. */
     if (is_unix) {
@@ -78,6 +90,10 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     } else {
         curl_easy_setopt(curl, CURLOPT_CONNECT_TO, &routes);
         set_tls(curl, c);
+    }
+    if (c->cookie[0] && !is_unix) {
+        curl_easy_setopt(curl, CURLOPT_COOKIE, c->cookie);
+        headers.next = &origin; /* A manager accepts no change with a cookie alone. */
     }
     curl_easy_setopt(curl, CURLOPT_URL, url);
     curl_easy_setopt(curl, CURLOPT_PROXY, "");
@@ -90,6 +106,8 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     curl_easy_setopt(curl, CURLOPT_TIMEOUT_MS, x->timeout_ms);
     curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, on_data);
     curl_easy_setopt(curl, CURLOPT_WRITEDATA, x);
+    curl_easy_setopt(curl, CURLOPT_HEADERFUNCTION, on_header);
+    curl_easy_setopt(curl, CURLOPT_HEADERDATA, c);
     curl_easy_setopt(curl, CURLOPT_ERRORBUFFER, error);
     long sent_bytes = 0, cause = 0;
     CURLcode result = curl_easy_perform(curl);

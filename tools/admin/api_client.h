@@ -9,12 +9,13 @@
 #include "tools/common/cli.h"
 
 #define API_CLIENT_WAIT_MS 15000u
+#define API_COOKIE_BYTES 128
 
 struct api_client {
     const struct book *book; /* It lists the managers. */
     /* HTTPS needs one of these three fields. */
     const char *tls_dir;   /* The host's credentials. */
-    const char *authority; /* The CA's certificate as PEM text, for an anonymous caller. */
+    const char *authority; /* The CA's certificate as PEM text, for any other caller. */
     bool unverified;       /* The caller sends no secret, and verifies the reply itself. */
     unsigned wait_ms;      /* How long to look for a leader. With 0, each manager is asked once. */
     unsigned answer_ms;    /* How long a manager may work on a request. 0 selects the default. */
@@ -22,6 +23,8 @@ struct api_client {
     const char *command;
 
     char leader[ADDRESS_MAX_BYTES]; /* The manager that is asked first. Each call updates it. */
+    /* The session of a user as NAME=VALUE, or "". A call of POST /v1/session sets it. */
+    char cookie[API_COOKIE_BYTES];
     /* The result of the last call. The status is 0 if no manager has answered. The code is then
      * "no_leader", or "outcome_unknown" if a manager may have received a change. */
     long status;
