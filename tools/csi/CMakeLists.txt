@@ -28,7 +28,9 @@ add_library(qbd_grpc STATIC call.c connection.c server.c service.c identity.c re
 target_include_directories(qbd_grpc SYSTEM PUBLIC ${generated})
 target_link_libraries(qbd_grpc PUBLIC qbd_tools PkgConfig::NGHTTP2 PkgConfig::PROTOBUF_C)
 
-add_library(qbd_csi_controller STATIC controller.c)
+add_library(qbd_csi_controller STATIC controller.c controller_api.c controller_create.c
+  controller_list.c controller_names.c controller_parameters.c controller_publish.c
+  controller_snapshot.c controller_volume.c)
 target_link_libraries(qbd_csi_controller PUBLIC qbd_grpc qbd_tools)
 
 # The Node service.

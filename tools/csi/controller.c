@@ -1,23 +1,134 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The Controller service. */
-#include "tools/csi/service.h"
+/* The options and the methods of the Controller service. */
+#include "tools/csi/controller.h"
 
-static int get_capabilities(struct grpc_call *call, const Csi__V1__ControllerGetCapabilitiesRequest *request,
+#include <stdlib.h>
+
+#include "base/util/text.h"
+
+enum { OPTION_MANAGERS = 0x100, OPTION_CREDENTIALS };
+
+static const struct argp_option options[] = {
+    {"managers", OPTION_MANAGERS, "LIST", 0,
+     "The addresses of the managers' API, as HOST:PORT or unix:PATH, separated by commas", 0},
+    {"credentials", OPTION_CREDENTIALS, "DIR", 0,
+     "The directory with the files ca-cert.pem, user and password (not needed for unix sockets)",
+     0},
+    {0},
+};
+
+static bool is_unix(const char *address)
+{
+    return strncmp(address, "unix:", 5) == 0;
+}
+
+static bool is_address(const char *text)
+{
+    const char *colon = strrchr(text, ':');
+    if (!colon || colon == text || !colon[1] || strlen(text) >= ADDRESS_MAX_BYTES)
+        return false;
+    return is_unix(text) || (!strpbrk(text, "/ ") && !colon[1 + strspn(colon + 1, "0123456789")]);
+}
+
+static void add_managers(struct argp_state *state, struct managers *m, const char *list)
+{
+    char *copy = strdup(list), *rest = copy;
+    if (!m->book)
+        m->book = book_new(&(struct uuid){0});
+    for (const char *address; (address = strsep(&rest, ","));) {
+        struct node n = {.role = ROLE_MANAGER};
+        if (!is_address(address))
+            usage_error(state, "'%s' in --managers is not an address such as 192.0.2.11:7400",
+                        address);
+        random_uuid(&n.identity);
+        TEXT_SET(n.client_address, address);
+        book_publish(m->book, &n);
+    }
+    free(copy);
+}
+
+static void check_options(struct argp_state *state, const struct managers *m)
+{
+    struct node n;
+    if (!m->book)
+        usage_error(state, "--managers is required");
+    for (uint32_t cursor = 0; book_next(m->book, ROLE_MANAGER, &cursor, &n);)
+        if (!m->credentials && !is_unix(n.client_address))
+            usage_error(state, "the manager at %s needs --credentials", n.client_address);
+}
+
+static error_t parse_option(int key, char *arg, struct argp_state *state)
+{
+    struct managers *m = state->input;
+    if (key == OPTION_MANAGERS)
+        add_managers(state, m, arg);
+    else if (key == OPTION_CREDENTIALS)
+        m->credentials = arg;
+    else if (key == ARGP_KEY_END)
+        check_options(state, m);
+    else
+        return ARGP_ERR_UNKNOWN;
+    return 0;
+}
+
+static const struct argp argp = {
+    .options = options,
+    .parser = parse_option,
+    .doc = "Serve the Controller service of CSI, which manages volumes and snapshots through the "
+           "managers' API."};
+
+#define CAPABILITY(name) CSI__V1__CONTROLLER_SERVICE_CAPABILITY__RPC__TYPE__##name
+
+static int get_capabilities(struct grpc_call *call,
+                            const Csi__V1__ControllerGetCapabilitiesRequest *request,
                             Csi__V1__ControllerGetCapabilitiesResponse *response)
 {
+    static const Csi__V1__ControllerServiceCapability__RPC__Type types[] = {
+        CAPABILITY(CREATE_DELETE_VOLUME),
+        CAPABILITY(PUBLISH_UNPUBLISH_VOLUME),
+        CAPABILITY(LIST_VOLUMES),
+        CAPABILITY(GET_CAPACITY),
+        CAPABILITY(CREATE_DELETE_SNAPSHOT),
+        CAPABILITY(LIST_SNAPSHOTS),
+        CAPABILITY(CLONE_VOLUME),
+        CAPABILITY(EXPAND_VOLUME),
+        CAPABILITY(LIST_VOLUMES_PUBLISHED_NODES),
+        CAPABILITY(VOLUME_CONDITION),
+        CAPABILITY(GET_VOLUME),
+        CAPABILITY(SINGLE_NODE_MULTI_WRITER),
+        CAPABILITY(MODIFY_VOLUME),
+    };
+    for (size_t i = 0; i < ARRAY_LEN(types); i++) {
+        Csi__V1__ControllerServiceCapability *capability = GRPC_ADD(call, response, capabilities);
+        GRPC_SET(call, capability, rpc)->type = types[i];
+    }
     return 0;
 }
 
 static const struct grpc_method methods[] = {
     CSI_METHOD(controller, ControllerGetCapabilities, get_capabilities),
+    CSI_METHOD(controller, CreateVolume, controller_create_volume),
+    CSI_METHOD(controller, DeleteVolume, controller_delete_volume),
+    CSI_METHOD(controller, ControllerExpandVolume, controller_expand_volume),
+    CSI_METHOD(controller, ControllerModifyVolume, controller_modify_volume),
+    CSI_METHOD(controller, ValidateVolumeCapabilities, controller_validate),
+    CSI_METHOD(controller, ControllerPublishVolume, controller_publish),
+    CSI_METHOD(controller, ControllerUnpublishVolume, controller_unpublish),
+    CSI_METHOD(controller, CreateSnapshot, controller_create_snapshot),
+    CSI_METHOD(controller, DeleteSnapshot, controller_delete_snapshot),
+    CSI_METHOD(controller, ControllerGetVolume, controller_get_volume),
+    CSI_METHOD(controller, ListVolumes, controller_list_volumes),
+    CSI_METHOD(controller, ListSnapshots, controller_list_snapshots),
+    CSI_METHOD(controller, GetCapacity, controller_get_capacity),
     {0},
 };
 
-static const struct argp argp = {0};
-
 static int start(void *state, struct why *why)
 {
-    return 0;
+    return managers_start(state, why);
 }
 
-const struct csi_service csi_controller = {.argp = &argp, .start = start, .methods = methods};
+static struct managers managers;
+
+const struct csi_service csi_controller = {
+    .argp = &argp, .state = &managers, .start = start, .methods = methods};

@@ -1,0 +1,170 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the files of the Controller service share (docs/internals/csi.md).
+ *
+ * A function that takes a call and returns int or a pointer returns -1 or NULL after grpc_fail().
+ * Every JSON value and every text that it returns belongs to the call. */
+#ifndef QBD_TOOLS_CSI_CONTROLLER_H
+#define QBD_TOOLS_CSI_CONTROLLER_H
+
+#include <pthread.h>
+#include <semaphore.h>
+
+#include "base/util/json.h"
+#include "tools/admin/api_client.h"
+#include "tools/csi/service.h"
+
+/* ---- controller_api.c: requests to the managers ---- */
+
+/* The state of the service. */
+struct managers {
+    struct book *book;
+    const char *credentials; /* A directory, or NULL if all addresses are unix sockets. */
+    sem_t free_requests;
+    pthread_mutex_t login_lock;
+    pthread_mutex_t lock; /* It protects the two fields below, and is never held for a request. */
+    char leader[ADDRESS_MAX_BYTES], cookie[API_COOKIE_BYTES];
+};
+
+/* Needs `book` and `credentials`, and sends no request. Returns 0 or -1. */
+MUST_USE int managers_start(struct managers *m, struct why *why);
+
+struct answer {
+    json_t *json;              /* NULL if the request has failed. The call then has a status. */
+    char code[NAME_MAX_BYTES]; /* The API's code for the failure, or "". */
+};
+
+/* Sends a request to the leader, and logs in if necessary. It takes the reference to `body`, which
+ * may be NULL. */
+struct answer managers_ask(struct grpc_call *call, const char *method, json_t *body,
+                           const char *path_format, ...) PRINTF_LIKE(4, 5);
+
+static inline bool answer_is(const struct answer *a, const char *code)
+{
+    return strcmp(a->code, code) == 0;
+}
+
+/* Passes the reference to the call, and returns `json`. */
+json_t *controller_keep(struct grpc_call *call, json_t *json);
+
+/* Returns a member of an object, or "". */
+static inline const char *text_of(json_t *object, const char *key)
+{
+    return json_text_or(object, key, "");
+}
+
+/* ---- controller_names.c: what the names of volumes and snapshots say ---- */
+
+/* Each of these functions takes the name that the orchestrator has chosen as `csi_name`. */
+
+/* Returns the hash that is part of every name which is made from `csi_name`. */
+const char *names_hash(struct grpc_call *call, const char *csi_name);
+/* `namespace` and `claim` may be NULL. `request` is any text that describes the wanted volume. */
+const char *names_volume(struct grpc_call *call, const char *csi_name, const char *namespace,
+                         const char *claim, const char *request);
+/* Returns true if names_volume() has made `name` for this hash, with any other arguments. */
+bool names_is_volume(const char *name, const char *hash);
+/* Returns true if two results of names_volume() have the same `csi_name` and `request`. */
+bool names_have_same_request(const char *a, const char *b);
+/* Returns the name for a deleted volume that is kept for its snapshots. */
+const char *names_deleted(struct grpc_call *call, const char *name, const char *id);
+bool names_is_deleted(const char *name, const char *id);
+/* `title` is the name that the user knows, or NULL. */
+const char *names_snapshot(struct grpc_call *call, const char *csi_name, const char *title);
+bool names_is_snapshot(const char *name, const char *hash);
+/* Returns the name of the snapshot that exists only while a volume is being cloned. */
+const char *names_temporary(struct grpc_call *call, const char *csi_name);
+bool names_is_temporary(const char *name);
+
+/* ---- controller_parameters.c ---- */
+
+#define CONTROLLER_REPLICAS_DEFAULT 3
+#define CONTROLLER_MIB (INT64_C(1) << 20)
+
+/* Adds the parameters of a StorageClass to `settings`, as members of PATCH /v1/volumes/ID. */
+#define CONTROLLER_PARSE_SETTINGS(call, request, field, settings) \
+    controller_parse_settings(call, (const void *)(request)->field, (request)->n_##field, settings)
+MUST_USE int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *const *map,
+                                       size_t n, json_t *settings);
+/* Returns true for the parameters that Kubernetes adds by itself. */
+bool controller_is_metadata(const char *key);
+/* Returns the first key of `settings` whose value the volume does not have, or NULL. */
+const char *controller_differing_setting(json_t *settings, json_t *volume);
+
+/* A checked CapacityRange. An absent limit is INT64_MAX. */
+struct size_range {
+    int64_t required_bytes, limit_bytes;
+};
+
+MUST_USE int controller_parse_range(struct grpc_call *call, const Csi__V1__CapacityRange *range,
+                                    struct size_range *ret);
+/* Returns `least_bytes` if that is enough, and otherwise the required size in whole MiB, or in
+ * whole blocks if the limit demands that. `reason` says what `least_bytes` are needed for. Returns
+ * -1 after GRPC_OUT_OF_RANGE. */
+int64_t controller_choose_size(struct grpc_call *call, struct size_range range, int64_t least_bytes,
+                               const char *reason);
+
+/* ---- controller_volume.c ---- */
+
+/* A volume as the manager describes it. */
+struct volume_view {
+    json_t *json;
+    const char *id, *name;
+    const char *attached_to; /* A host, or "". */
+    int64_t size_bytes;      /* It is 0 if no disk reports the volume. */
+    bool is_current;         /* A majority of its replicas answers. Otherwise it may be outdated. */
+    bool is_hidden;          /* It is deleted, and the manager keeps it for its clones. */
+    bool is_deleted;         /* It is hidden, or it is kept for its snapshots. */
+};
+
+struct volume_view controller_view(json_t *volume);
+/* Gets any volume that the manager has. It fails with GRPC_NOT_FOUND only if there is none. */
+MUST_USE int controller_find(struct grpc_call *call, const char *id, struct volume_view *ret);
+/* Fails with GRPC_UNAVAILABLE unless the view is current. */
+MUST_USE int controller_require_current(struct grpc_call *call, const struct volume_view *v);
+/* Fails with GRPC_NOT_FOUND if the volume is deleted. */
+MUST_USE int controller_require_live(struct grpc_call *call, const struct volume_view *v);
+/* Gets a current view of a volume that is not deleted. */
+MUST_USE int controller_load(struct grpc_call *call, const char *id, struct volume_view *ret);
+/* Finishes the deletion of a volume that was kept for its snapshots, if none of them is left. */
+MUST_USE int controller_finish_deletion(struct grpc_call *call, const char *id);
+
+/* ---- controller_publish.c ---- */
+
+/* Returns an array with the names of the nodes to which a volume is published. */
+json_t *controller_published_nodes(struct grpc_call *call, const struct volume_view *v);
+/* Returns true if a clone has got its client list from a published origin. */
+bool controller_has_inherited_nodes(const struct volume_view *v);
+
+/* ---- controller_snapshot.c ---- */
+
+/* Takes a snapshot with a name that the volume does not have yet. */
+struct answer controller_take_snapshot(struct grpc_call *call, const struct volume_view *v,
+                                       const char *name);
+/* Returns a snapshot that can be restored. It fails with GRPC_NOT_FOUND only if there is none. */
+json_t *controller_find_snapshot(struct grpc_call *call, const char *snapshot_id);
+/* Returns false for a snapshot that is deleted or temporary. */
+bool controller_snapshot_is_visible(json_t *snapshot);
+char *controller_snapshot_id(struct grpc_call *call, json_t *snapshot);
+void controller_describe_snapshot(struct grpc_call *call, json_t *snapshot, Csi__V1__Snapshot *ret);
+
+/* ---- the handlers ---- */
+
+#define CONTROLLER_HANDLER(handler, Name)                                        \
+    int handler(struct grpc_call *call, const Csi__V1__##Name##Request *request, \
+                Csi__V1__##Name##Response *response)
+
+CONTROLLER_HANDLER(controller_create_volume, CreateVolume);
+CONTROLLER_HANDLER(controller_delete_volume, DeleteVolume);
+CONTROLLER_HANDLER(controller_expand_volume, ControllerExpandVolume);
+CONTROLLER_HANDLER(controller_modify_volume, ControllerModifyVolume);
+CONTROLLER_HANDLER(controller_validate, ValidateVolumeCapabilities);
+CONTROLLER_HANDLER(controller_publish, ControllerPublishVolume);
+CONTROLLER_HANDLER(controller_unpublish, ControllerUnpublishVolume);
+CONTROLLER_HANDLER(controller_create_snapshot, CreateSnapshot);
+CONTROLLER_HANDLER(controller_delete_snapshot, DeleteSnapshot);
+CONTROLLER_HANDLER(controller_get_volume, ControllerGetVolume);
+CONTROLLER_HANDLER(controller_list_volumes, ListVolumes);
+CONTROLLER_HANDLER(controller_list_snapshots, ListSnapshots);
+CONTROLLER_HANDLER(controller_get_capacity, GetCapacity);
+
+#endif

@@ -1,0 +1,214 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Sends the controller's requests to the managers, and turns their errors into gRPC codes.
+ *
+ * All calls share one session. The files of the credentials are read whenever they are needed,
+ * because Kubernetes replaces them when their Secret changes. */
+#include <curl/curl.h>
+#include <errno.h>
+#include <limits.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/log.h"
+#include "base/util/text.h"
+#include "tools/csi/controller.h"
+
+#define REQUESTS_MAX 32 /* A manager accepts 64 connections from one address. */
+#define LEADER_WAIT_MS 10000u
+#define RETRY_MS 200u
+#define CREDENTIAL_MAX_BYTES 16384
+
+struct credential {
+    char text[CREDENTIAL_MAX_BYTES];
+};
+
+static int read_credential(const struct managers *m, const char *name, struct credential *ret,
+                           struct why *why)
+{
+    char path[PATH_MAX];
+    snprintf(path, sizeof path, "%s/%s", m->credentials, name);
+    FILE *f = fopen(path, "re");
+    size_t len = f ? fread(ret->text, 1, sizeof ret->text, f) : 0;
+    int error = !f || ferror(f) ? errno : len == sizeof ret->text ? EFBIG : 0;
+    if (f)
+        fclose(f);
+    if (error)
+        return because(why, "cannot read %s: %s; see `man qbd-csi`", path, strerror(error));
+    while (len > 0 && (ret->text[len - 1] == '\n' || ret->text[len - 1] == '\r'))
+        len--;
+    ret->text[len] = '\0';
+    return len > 0 ? 0 : because(why, "the file %s is empty; see `man qbd-csi`", path);
+}
+
+int managers_start(struct managers *m, struct why *why)
+{
+    static const char *const files[] = {"ca-cert.pem", "user", "password"};
+    struct credential unused;
+    for (size_t i = 0; m->credentials && i < ARRAY_LEN(files); i++)
+        if (read_credential(m, files[i], &unused, why) < 0)
+            return -1;
+    if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK)
+        return because(why, "libcurl cannot be initialized");
+    json_object_seed(0);
+    sem_init(&m->free_requests, 0, REQUESTS_MAX);
+    pthread_mutex_init(&m->login_lock, NULL);
+    pthread_mutex_init(&m->lock, NULL);
+    return 0;
+}
+
+static void release_json(void *json)
+{
+    json_decref(json);
+}
+
+json_t *controller_keep(struct grpc_call *call, json_t *json)
+{
+    grpc_defer(call, release_json, json);
+    return json;
+}
+
+/* ---- the session ---- */
+
+static void take_session(struct managers *m, struct api_client *api)
+{
+    pthread_mutex_lock(&m->lock);
+    TEXT_SET(api->leader, m->leader);
+    TEXT_SET(api->cookie, m->cookie);
+    pthread_mutex_unlock(&m->lock);
+}
+
+static void publish_session(struct managers *m, const struct api_client *api, bool is_new)
+{
+    pthread_mutex_lock(&m->lock);
+    TEXT_SET(m->leader, api->leader);
+    if (is_new)
+        TEXT_SET(m->cookie, api->cookie);
+    pthread_mutex_unlock(&m->lock);
+}
+
+/* It does not wait for a leader, because other calls wait for the lock. */
+static bool send_login(struct managers *m, struct api_client *api, struct why *why)
+{
+    struct credential user, password;
+    TEXT_SET(api->code, "login_failed");
+    if (read_credential(m, "user", &user, why) < 0 ||
+        read_credential(m, "password", &password, why) < 0)
+        return false;
+    api->wait_ms = 0;
+    json_t *body = json_pack("{so so}", "name", json_lossy_string(user.text), "password",
+                             json_lossy_string(password.text));
+    json_t *reply = api_client_call(api, "POST", "/v1/session", body, why);
+    if (!reply) {
+        struct why cause = *why;
+        because(why, "cannot log in with the credentials in %s: %s", m->credentials, cause.text);
+        return false;
+    }
+    log_info("logged in as %s at the manager at %s", text_of(reply, "name"), api->leader);
+    publish_session(m, api, true);
+    json_decref(reply);
+    return true;
+}
+
+/* Replaces the session that a manager has refused. Only one call logs in, because the managers
+ * limit concurrent attempts. The others take its session. */
+static bool renew_session(struct managers *m, struct api_client *api, struct why *why)
+{
+    struct api_client shared;
+    pthread_mutex_lock(&m->login_lock);
+    take_session(m, &shared);
+    bool renewed = strcmp(shared.cookie, api->cookie) != 0;
+    if (renewed)
+        take_session(m, api);
+    else
+        renewed = send_login(m, api, why);
+    pthread_mutex_unlock(&m->login_lock);
+    return renewed;
+}
+
+/* A request that was refused for its session has changed nothing, so it can be sent again. */
+static json_t *send_with_session(struct managers *m, struct api_client *api, const char *method,
+                                 const char *path, json_t *body, struct why *why)
+{
+    uint64_t until_ms = now_ms() + LEADER_WAIT_MS;
+    take_session(m, api);
+    for (unsigned attempt = 0;; attempt++) {
+        api->wait_ms = (unsigned)(until_ms - min_u64(now_ms(), until_ms));
+        json_t *reply = api_client_call(api, method, path, json_incref(body), why);
+        publish_session(m, api, false);
+        if (strcmp(api->code, "login_required") != 0 || !m->credentials ||
+            (attempt > 0 && now_ms() >= until_ms))
+            return reply;
+        if (renew_session(m, api, why))
+            continue;
+        if (api->status / 100 == 4 || now_ms() >= until_ms)
+            return NULL;
+        sleep_ms(RETRY_MS);
+    }
+}
+
+/* ---- requests ---- */
+
+/* Orchestrators take UNAVAILABLE and ABORTED to mean that the call may still have an effect. */
+static enum grpc_code code_for(const char *api_code)
+{
+    static const struct {
+        const char *name;
+        enum grpc_code code;
+    } codes[] = {
+        {"no_leader", GRPC_UNAVAILABLE},       {"unavailable", GRPC_UNAVAILABLE},
+        {"outcome_unknown", GRPC_UNAVAILABLE}, {"login_required", GRPC_UNAVAILABLE},
+        {"too_many_logins", GRPC_UNAVAILABLE}, {"login_failed", GRPC_UNAUTHENTICATED},
+        {"forbidden", GRPC_PERMISSION_DENIED}, {"not_found", GRPC_NOT_FOUND},
+        {"name_taken", GRPC_ABORTED},          {"attached", GRPC_FAILED_PRECONDITION},
+        {"in_use", GRPC_FAILED_PRECONDITION},  {"has_clones", GRPC_FAILED_PRECONDITION},
+        {"refused", GRPC_FAILED_PRECONDITION}, {"too_few_hosts", GRPC_RESOURCE_EXHAUSTED},
+        {"no_space", GRPC_RESOURCE_EXHAUSTED},
+    };
+    for (size_t i = 0; i < ARRAY_LEN(codes); i++)
+        if (strcmp(codes[i].name, api_code) == 0)
+            return codes[i].code;
+    return GRPC_INTERNAL;
+}
+
+static struct answer ask(struct grpc_call *call, const char *method, const char *path, json_t *body)
+{
+    struct managers *m = grpc_state(call);
+    struct api_client api = {.book = m->book};
+    struct credential authority;
+    struct answer answer = {0};
+    struct why why;
+    /* A request of an abandoned call could undo the work of the orchestrator's next call. */
+    if (grpc_is_cancelled(call)) {
+        grpc_fail(call, GRPC_ABORTED, "the call was canceled before it was finished; repeat it");
+        return answer;
+    }
+    if (m->credentials && read_credential(m, "ca-cert.pem", &authority, &why) < 0) {
+        grpc_fail(call, GRPC_UNAVAILABLE, "%s", why.text);
+        return answer;
+    }
+    api.authority = m->credentials ? authority.text : NULL;
+    answer.json = controller_keep(call, send_with_session(m, &api, method, path, body, &why));
+    TEXT_SET(answer.code, api.code);
+    if (!answer.json)
+        grpc_fail(call, code_for(api.code), "%s", why.text);
+    return answer;
+}
+
+struct answer managers_ask(struct grpc_call *call, const char *method, json_t *body,
+                           const char *path_format, ...)
+{
+    struct managers *m = grpc_state(call);
+    char path[512];
+    va_list args;
+    va_start(args, path_format);
+    int len = vsnprintf(path, sizeof path, path_format, args);
+    va_end(args);
+    assert(len < (int)sizeof path); /* Only ids and valid names are part of a path. */
+    while (sem_wait(&m->free_requests) < 0)
+        continue;
+    struct answer answer = ask(call, method, path, body);
+    sem_post(&m->free_requests);
+    json_decref(body);
+    return answer;
+}

@@ -1,0 +1,316 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* CreateVolume: an empty volume, or a clone of a snapshot or of another volume.
+ *
+ * The volume's name identifies the request. A repeated call therefore finds the volume, and does
+ * the steps that follow its creation again. */
+#include <inttypes.h>
+
+#include "base/proto/table.h"
+#include "base/util/log.h"
+#include "base/util/units.h"
+#include "tools/csi/controller.h"
+
+#define SIZE_DEFAULT_BYTES (1024 * CONTROLLER_MIB)
+#define EXT4_MIN_BYTES (8 * CONTROLLER_MIB) /* A smaller file system gets no journal. */
+#define XFS_MIN_BYTES (300 * CONTROLLER_MIB)
+/* Each base costs a round trip for a read. The margin to CLONE_DEPTH_MAX lets a chain grow while
+ * the disks have no room for a copy. */
+#define FLATTEN_ABOVE_DEPTH (CLONE_DEPTH_MAX / 2)
+
+struct creation {
+    struct grpc_call *call;
+    const char *csi_name, *name;
+    struct size_range range;
+    int64_t least_bytes; /* The file system of an empty volume needs this size. */
+    int64_t replicas, iops_limit, bandwidth_limit_bytes;
+    const char *source_snapshot, *source_volume; /* They are ids, and at least one is "". */
+};
+
+/* ---- the request ---- */
+
+static int parse_capabilities(struct creation *c, const Csi__V1__CreateVolumeRequest *request)
+{
+    if (request->n_volume_capabilities == 0)
+        return grpc_fail(c->call, GRPC_INVALID_ARGUMENT, "volume_capabilities is missing");
+    for (size_t i = 0; i < request->n_volume_capabilities; i++) {
+        struct csi_access access;
+        if (csi_require_access(c->call, request->volume_capabilities[i], &access) < 0)
+            return -1;
+        int64_t least_bytes = access.block                         ? BLOCK_SIZE
+                              : strcmp(access.fs_type, "xfs") == 0 ? XFS_MIN_BYTES
+                                                                   : EXT4_MIN_BYTES;
+        if (least_bytes > c->least_bytes)
+            c->least_bytes = least_bytes;
+    }
+    return 0;
+}
+
+static int parse_source(struct creation *c, const Csi__V1__VolumeContentSource *source)
+{
+    c->source_snapshot = c->source_volume = "";
+    if (!source)
+        return 0;
+    if (source->type_case == CSI__V1__VOLUME_CONTENT_SOURCE__TYPE_SNAPSHOT)
+        c->source_snapshot = source->snapshot->snapshot_id;
+    else if (source->type_case == CSI__V1__VOLUME_CONTENT_SOURCE__TYPE_VOLUME)
+        c->source_volume = source->volume->volume_id;
+    if (*c->source_snapshot || *c->source_volume)
+        return 0;
+    return grpc_fail(c->call, GRPC_INVALID_ARGUMENT,
+                     "volume_content_source needs the id of a snapshot or of a volume");
+}
+
+static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest *request)
+{
+    struct grpc_call *call = c->call;
+    json_t *settings = controller_keep(call, json_object());
+    if (CSI_REQUIRE(call, request, name) < 0 || parse_capabilities(c, request) < 0 ||
+        controller_parse_range(call, request->capacity_range, &c->range) < 0 ||
+        CONTROLLER_PARSE_SETTINGS(call, request, parameters, settings) < 0 ||
+        CONTROLLER_PARSE_SETTINGS(call, request, mutable_parameters, settings) < 0 ||
+        parse_source(c, request->volume_content_source) < 0)
+        return -1;
+    c->replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
+    c->iops_limit = json_number_or(settings, "iops_limit", 0);
+    c->bandwidth_limit_bytes = json_number_or(settings, "bandwidth_limit_bytes", 0);
+    c->csi_name = request->name;
+    c->name = names_volume(
+        call, request->name, GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/namespace"),
+        GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/name"),
+        grpc_text(call, "%" PRId64 " %" PRId64 " %" PRId64 " %s %s", c->replicas, c->iops_limit,
+                  c->bandwidth_limit_bytes, c->source_snapshot, c->source_volume));
+    return 0;
+}
+
+/* Returns 1 with the volume of an earlier call, 0 if there is none, or -1. */
+static int find_existing(const struct creation *c, struct volume_view *ret)
+{
+    const char *hash = names_hash(c->call, c->csi_name);
+    json_t *volume,
+        *volumes =
+            managers_ask(c->call, "GET", NULL, "/v1/volumes?detailed=true&search=%s", hash).json;
+    size_t i;
+    json_array_foreach(volumes, i, volume) {
+        struct volume_view v = controller_view(volume);
+        if (!names_is_volume(v.name, hash))
+            continue;
+        if (controller_require_current(c->call, &v) < 0)
+            return -1;
+        if (!names_have_same_request(v.name, c->name))
+            return grpc_fail(c->call, GRPC_ALREADY_EXISTS,
+                             "volume %s was created for this name with another source or other "
+                             "parameters; choose another name",
+                             v.name);
+        if (v.size_bytes < c->range.required_bytes || v.size_bytes > c->range.limit_bytes)
+            return grpc_fail(c->call, GRPC_ALREADY_EXISTS,
+                             "volume %s was created for this name, and has %s; choose another name",
+                             v.name, size_text((uint64_t)v.size_bytes).s);
+        *ret = v;
+        return 1;
+    }
+    return volumes ? 0 : -1;
+}
+
+/* ---- creating ---- */
+
+/* `snapshot` is NULL for an empty volume. Returns the volume. */
+static json_t *create(const struct creation *c, json_t *snapshot)
+{
+    struct size_range range = c->range;
+    if (!snapshot && range.required_bytes == 0)
+        range.required_bytes = (int64_t)min_u64(SIZE_DEFAULT_BYTES, (uint64_t)range.limit_bytes /
+                                                                        BLOCK_SIZE * BLOCK_SIZE);
+    int64_t size_bytes = controller_choose_size(
+        c->call, range, json_number_or(snapshot, "size_bytes", c->least_bytes),
+        snapshot ? "the contents of the source" : "the smallest volume of this type");
+    if (size_bytes < 0)
+        return NULL;
+    json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", text_of(snapshot, "volume_id"),
+                                        "snapshot", text_of(snapshot, "id"))
+                            : NULL;
+    json_t *body =
+        json_pack("{ss sI sI so*}", "name", c->name, "size_bytes", (json_int_t)size_bytes,
+                  "replicas", (json_int_t)c->replicas, "from", from);
+    struct answer a = managers_ask(c->call, "POST", body, "/v1/volumes");
+    if (answer_is(&a, "refused")) /* The source has reached a limit for its clones. */
+        grpc_fail(c->call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(c->call));
+    if (a.json)
+        log_info("volume %s (id %s) was created with %s%s%s", c->name, text_of(a.json, "id"),
+                 size_text((uint64_t)size_bytes).s, snapshot ? " from a snapshot of " : "",
+                 text_of(snapshot, "volume"));
+    return a.json;
+}
+
+/* The clone keeps the snapshot's data for as long as it needs it. */
+static int drop_temporary(const struct creation *c, const char *origin)
+{
+    struct answer a =
+        managers_ask(c->call, "DELETE", NULL, "/v1/volumes/%s/snapshots/%s?deferred=true", origin,
+                     names_temporary(c->call, c->csi_name));
+    return a.json || answer_is(&a, "not_found") ? 0 : -1;
+}
+
+static json_t *clone_volume(const struct creation *c)
+{
+    struct grpc_call *call = c->call;
+    const char *name = names_temporary(call, c->csi_name);
+    struct volume_view source;
+    if (controller_load(call, c->source_volume, &source) < 0 ||
+        controller_choose_size(call, c->range, source.size_bytes, "the contents of the source") < 0)
+        return NULL;
+    struct answer a = controller_take_snapshot(call, &source, name);
+    /* The snapshot of an interrupted call may be arbitrarily old. */
+    if (answer_is(&a, "name_taken") && drop_temporary(c, source.id) == 0)
+        a = controller_take_snapshot(call, &source, name);
+    if (!a.json)
+        return NULL;
+    json_t *volume = create(c, a.json);
+    /* After UNAVAILABLE, the orchestrator repeats the call, and that removes the snapshot. */
+    if (!volume && grpc_code(call) != GRPC_UNAVAILABLE) {
+        /* If the snapshot has vanished, only the next call can tell whether its volume has. */
+        enum grpc_code code = grpc_code(call) == GRPC_NOT_FOUND ? GRPC_ABORTED : grpc_code(call);
+        const char *message = grpc_text(call, "%s", grpc_message(call));
+        if (drop_temporary(c, source.id) == 0)
+            grpc_fail(call, code, "%s", message);
+    }
+    return volume;
+}
+
+static json_t *create_from_source(const struct creation *c)
+{
+    if (*c->source_volume)
+        return clone_volume(c);
+    if (!*c->source_snapshot)
+        return create(c, NULL);
+    json_t *snapshot = controller_find_snapshot(c->call, c->source_snapshot);
+    return snapshot ? create(c, snapshot) : NULL;
+}
+
+/* ---- finishing ---- */
+
+static const char *origin_of(json_t *volume)
+{
+    return json_text_or(json_object_get(volume, "base"), "volume_id", NULL);
+}
+
+/* A clone begins with the limits and the client list of its origin. */
+static int apply_settings(const struct creation *c, const struct volume_view *v)
+{
+    json_t *changes = controller_keep(
+        c->call, json_pack("{sI sI}", "iops_limit", (json_int_t)c->iops_limit,
+                           "bandwidth_limit_bytes", (json_int_t)c->bandwidth_limit_bytes));
+    if (controller_has_inherited_nodes(v))
+        json_object_set_new(changes, "clients", json_array());
+    if (!controller_differing_setting(changes, v->json))
+        return 0;
+    return managers_ask(c->call, "PATCH", json_incref(changes), "/v1/volumes/%s", v->id).json ? 0
+                                                                                              : -1;
+}
+
+/* What a clone depends on. */
+struct ancestry {
+    unsigned depth;
+    bool is_weaker;  /* A base has fewer replicas than the clone. */
+    bool is_crowded; /* The origin has used up half of its snapshots or clones. */
+};
+
+static int survey_bases(const struct creation *c, const struct volume_view *v, struct ancestry *ret)
+{
+    struct ancestry a = {0};
+    json_t *snapshot,
+        *snapshots =
+            managers_ask(c->call, "GET", NULL, "/v1/volumes/%s/snapshots", origin_of(v->json)).json;
+    size_t i, n_clones = 0;
+    if (!snapshots)
+        return -1;
+    json_array_foreach(snapshots, i, snapshot)
+        n_clones += json_array_size(json_object_get(snapshot, "clones"));
+    /* Only a clone of a volume has a snapshot of its own, which its flattening would free. */
+    a.is_crowded = n_clones > PINS_MAX / 2 ||
+                   (*c->source_volume && json_array_size(snapshots) > SNAPSHOTS_MAX / 2);
+    for (struct volume_view base = *v; origin_of(base.json) && a.depth < CLONE_DEPTH_MAX;) {
+        if (controller_find(c->call, origin_of(base.json), &base) < 0)
+            return -1;
+        a.depth++;
+        a.is_weaker |= json_number_or(base.json, "replicas", 0) < c->replicas;
+    }
+    *ret = a;
+    return 0;
+}
+
+/* A volume with snapshots cannot be flattened, so this has to begin before the volume is used.
+ * Returns 0, -1, or 1 if the volume is at the greatest depth and cannot be flattened. */
+static int flatten_if_needed(const struct creation *c, const struct volume_view *v)
+{
+    struct ancestry bases;
+    if (!origin_of(v->json) || *text_of(v->json, "job"))
+        return 0;
+    if (survey_bases(c, v, &bases) < 0)
+        return -1;
+    if (bases.depth <= FLATTEN_ABOVE_DEPTH && !bases.is_weaker && !bases.is_crowded)
+        return 0;
+    struct answer a = managers_ask(c->call, "POST", json_object(), "/v1/volumes/%s/flatten", v->id);
+    if (a.json) {
+        log_info("volume %s is being flattened, because %s", v->name,
+                 bases.is_weaker    ? "its source has fewer replicas"
+                 : bases.is_crowded ? "its source has many snapshots or clones"
+                                    : "its chain of bases is long");
+        return 0;
+    }
+    if (!answer_is(&a, "no_space") && !answer_is(&a, "refused"))
+        return -1;
+    if (bases.depth == CLONE_DEPTH_MAX)
+        return 1;
+    log_warning("volume %s still depends on its source: %s", v->name, grpc_message(c->call));
+    return 0;
+}
+
+/* The snapshots of such a volume could never be restored, so it is not handed out. */
+static int refuse_too_deep(const struct creation *c, const struct volume_view *v, bool is_new)
+{
+    const char *cause = grpc_text(c->call, "%s", grpc_message(c->call));
+    bool deleted = is_new && managers_ask(c->call, "DELETE", NULL, "/v1/volumes/%s", v->id).json;
+    return grpc_fail(c->call, deleted ? GRPC_RESOURCE_EXHAUSTED : GRPC_UNAVAILABLE,
+                     "volume %s ends a chain of %d clones, and needs its own copy of the data: %s",
+                     v->name, CLONE_DEPTH_MAX, cause);
+}
+
+static int finish(const struct creation *c, const struct volume_view *v, bool is_new)
+{
+    const char *origin = origin_of(v->json);
+    int result = 0;
+    if ((*c->source_volume && origin && drop_temporary(c, origin) < 0) ||
+        apply_settings(c, v) < 0 || (result = flatten_if_needed(c, v)) < 0)
+        /* Any other code would let the orchestrator forget a volume that exists. */
+        return grpc_fail(c->call, GRPC_UNAVAILABLE, "volume %s is not ready yet: %s", v->name,
+                         grpc_message(c->call));
+    return result == 0 ? 0 : refuse_too_deep(c, v, is_new);
+}
+
+int controller_create_volume(struct grpc_call *call, const Csi__V1__CreateVolumeRequest *request,
+                             Csi__V1__CreateVolumeResponse *response)
+{
+    struct creation c = {.call = call};
+    struct volume_view v;
+    if (parse_request(&c, request) < 0 || csi_lock(call, "the volume name %s", request->name) < 0)
+        return -1;
+    int found = find_existing(&c, &v);
+    if (found < 0)
+        return -1;
+    if (!found) {
+        json_t *volume = create_from_source(&c);
+        if (!volume)
+            return -1;
+        v = controller_view(volume);
+        /* The description of a volume that no disk has reported lacks its base. */
+        if (controller_require_current(call, &v) < 0)
+            return -1;
+    }
+    if (finish(&c, &v, !found) < 0)
+        return -1;
+    Csi__V1__Volume *volume = GRPC_SET(call, response, volume);
+    volume->volume_id = grpc_text(call, "%s", v.id);
+    volume->capacity_bytes = v.size_bytes;
+    volume->content_source = request->volume_content_source;
+    return 0;
+}

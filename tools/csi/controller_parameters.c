@@ -1,0 +1,110 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Checks the parameters and the sizes of a request, before anything is changed. */
+#include <inttypes.h>
+
+#include "base/util/parse.h"
+#include "base/util/units.h"
+#include "tools/csi/controller.h"
+
+#define METADATA_PREFIX "csi.storage.k8s.io/"
+#define SIZE_MAX_BYTES ((int64_t)(GROUP_BLOCKS_MAX * BLOCK_SIZE))
+
+/* The ranges are those of PATCH /v1/volumes/ID. A value is `least` plus a multiple of `step`. */
+static const struct parameter {
+    const char *name, *member;
+    uint64_t least, most, step;
+    bool is_size, may_be_none;
+    const char *rule;
+} parameters[] = {
+    {"replicas", "replicas", 1, 5, 2, false, false, "1, 3 or 5"},
+    {"iops-limit", "iops_limit", 10, 1000000000, 1, false, true,
+     "a number from 10 to 1000000000, or none"},
+    {"bandwidth-limit", "bandwidth_limit_bytes", UINT64_C(1) << 20, UINT64_C(1) << 40, 1024, true,
+     true, "a multiple of 1K from 1M to 1T, such as 200M, or none"},
+};
+
+bool controller_is_metadata(const char *key)
+{
+    return strncmp(key, METADATA_PREFIX, strlen(METADATA_PREFIX)) == 0;
+}
+
+static bool parse_value(const struct parameter *p, const char *text, uint64_t *value)
+{
+    *value = 0;
+    if (p->may_be_none && strcmp(text, "none") == 0)
+        return true;
+    return (p->is_size || !text[strspn(text, "0123456789")]) && parse_size(text, value) == 0 &&
+           *value >= p->least && *value <= p->most && (*value - p->least) % p->step == 0;
+}
+
+int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *const *map, size_t n,
+                              json_t *settings)
+{
+    for (size_t i = 0; i < n; i++) {
+        const struct parameter *p = parameters, *end = parameters + ARRAY_LEN(parameters);
+        uint64_t value;
+        if (controller_is_metadata(map[i]->key))
+            continue;
+        while (p < end && strcmp(p->name, map[i]->key) != 0)
+            p++;
+        if (p == end)
+            return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                             "the parameter '%.80s' is unknown; use replicas, iops-limit or "
+                             "bandwidth-limit",
+                             map[i]->key);
+        if (!parse_value(p, map[i]->value, &value))
+            return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                             "the parameter %s is '%.80s', but must be %s", p->name, map[i]->value,
+                             p->rule);
+        json_object_set_new(settings, p->member, json_integer((json_int_t)value));
+    }
+    return 0;
+}
+
+const char *controller_differing_setting(json_t *settings, json_t *volume)
+{
+    const char *key;
+    json_t *value;
+    json_object_foreach(settings, key, value)
+        if (!json_equal(value, json_object_get(volume, key)))
+            return key;
+    return NULL;
+}
+
+int controller_parse_range(struct grpc_call *call, const Csi__V1__CapacityRange *range,
+                           struct size_range *ret)
+{
+    struct size_range r = {range ? range->required_bytes : 0,
+                           range && range->limit_bytes ? range->limit_bytes : INT64_MAX};
+    if (r.required_bytes < 0 || r.limit_bytes < r.required_bytes)
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                         "capacity_range has a negative size, or a limit below the required size");
+    *ret = r;
+    return 0;
+}
+
+static int64_t round_up_to(int64_t bytes, int64_t unit)
+{
+    return (bytes + unit - 1) / unit * unit;
+}
+
+int64_t controller_choose_size(struct grpc_call *call, struct size_range range, int64_t least_bytes,
+                               const char *reason)
+{
+    if (range.required_bytes > SIZE_MAX_BYTES)
+        return grpc_fail(call, GRPC_OUT_OF_RANGE, "a volume can have at most %s",
+                         size_text(SIZE_MAX_BYTES).s);
+    int64_t size_bytes = least_bytes;
+    if (range.required_bytes > least_bytes) {
+        reason = "a whole number of 4 KiB blocks";
+        size_bytes = round_up_to(range.required_bytes, CONTROLLER_MIB);
+        if (size_bytes > range.limit_bytes)
+            size_bytes = round_up_to(range.required_bytes, BLOCK_SIZE);
+    }
+    if (size_bytes > range.limit_bytes)
+        return grpc_fail(call, GRPC_OUT_OF_RANGE,
+                         "the size is limited to %" PRId64 " bytes, but %" PRId64
+                         " bytes are needed for %s; raise the limit",
+                         range.limit_bytes, size_bytes, reason);
+    return size_bytes;
+}

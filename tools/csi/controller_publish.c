@@ -1,0 +1,245 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Publishes volumes to nodes, and fences the nodes when it unpublishes them.
+ *
+ * A volume for one node is attached to that node. A shared volume has its nodes in its client
+ * list, after the element csi:ID with the volume's own id. That element tells such a list from an
+ * administrator's, and from one that a clone has inherited.
+ *
+ * The manager handles the changes of a volume in their order. A request for the attachment thus
+ * also waits for the changes of abandoned calls, and the client list is read again after it. */
+#include "base/util/log.h"
+#include "base/util/parse.h"
+#include "tools/csi/controller.h"
+
+#define LIST_MARK "csi:"
+
+enum list_kind { LIST_EMPTY, LIST_OF_NODES, LIST_INHERITED, LIST_FOREIGN };
+
+static enum list_kind kind_of_list(const struct volume_view *v)
+{
+    const char *list = text_of(v->json, "clients");
+    if (strncmp(list, LIST_MARK, strlen(LIST_MARK)) != 0)
+        return *list ? LIST_FOREIGN : LIST_EMPTY;
+    const char *id = list + strlen(LIST_MARK);
+    bool is_own = strcspn(id, ",") == strlen(v->id) && strncmp(id, v->id, strlen(v->id)) == 0;
+    return is_own ? LIST_OF_NODES : LIST_INHERITED;
+}
+
+bool controller_has_inherited_nodes(const struct volume_view *v)
+{
+    return kind_of_list(v) == LIST_INHERITED;
+}
+
+static json_t *shared_nodes(struct grpc_call *call, const struct volume_view *v)
+{
+    json_t *nodes = controller_keep(call, json_array());
+    if (kind_of_list(v) != LIST_OF_NODES)
+        return nodes;
+    for (const char *at = text_of(v->json, "clients"); (at = strchr(at, ','));) {
+        at++;
+        json_array_append_new(nodes, json_stringn(at, strcspn(at, ",")));
+    }
+    return nodes;
+}
+
+static const char *first_of(json_t *nodes)
+{
+    return json_string_value(json_array_get(nodes, 0));
+}
+
+/* Returns the size of the array if it lacks the node. */
+static size_t index_of(json_t *nodes, const char *node)
+{
+    size_t i = 0;
+    while (i < json_array_size(nodes) &&
+           strcmp(json_string_value(json_array_get(nodes, i)), node) != 0)
+        i++;
+    return i;
+}
+
+static bool has_node(json_t *nodes, const char *node)
+{
+    return index_of(nodes, node) < json_array_size(nodes);
+}
+
+json_t *controller_published_nodes(struct grpc_call *call, const struct volume_view *v)
+{
+    json_t *nodes = shared_nodes(call, v);
+    if (*v->attached_to && !has_node(nodes, v->attached_to))
+        json_array_append_new(nodes, json_string(v->attached_to));
+    return nodes;
+}
+
+static int store_nodes(struct grpc_call *call, const struct volume_view *v, json_t *nodes)
+{
+    json_t *list = json_array();
+    if (json_array_size(nodes) > 0)
+        json_array_append_new(list, json_sprintf(LIST_MARK "%s", v->id));
+    json_array_extend(list, nodes);
+    json_t *body = json_pack("{so}", "clients", list);
+    return managers_ask(call, "PATCH", body, "/v1/volumes/%s", v->id).json ? 0 : -1;
+}
+
+static struct answer attach(struct grpc_call *call, const struct volume_view *v, json_t *body)
+{
+    return managers_ask(call, "POST", body, "/v1/volumes/%s/attachment", v->id);
+}
+
+/* ---- publishing ---- */
+
+static int require_host(struct grpc_call *call, const char *node)
+{
+    if (name_is_valid(node)) {
+        struct answer a = managers_ask(call, "GET", NULL, "/v1/hosts/%s", node);
+        if (!answer_is(&a, "not_found"))
+            return a.json ? 0 : -1;
+    }
+    return grpc_fail(call, GRPC_NOT_FOUND,
+                     "the node '%.80s' is not a host of the qbd cluster; run `qbd cluster join` "
+                     "on it, and see `qbd host list`",
+                     node);
+}
+
+static int refuse_other_mode(struct grpc_call *call, const struct volume_view *v, const char *node,
+                             const char *mode)
+{
+    return grpc_fail(call, GRPC_ALREADY_EXISTS,
+                     "volume %s is already published to %s with an access mode for %s; unpublish "
+                     "it first",
+                     v->name, node, mode);
+}
+
+static int refuse_other_node(struct grpc_call *call, const struct volume_view *v, const char *node)
+{
+    return grpc_fail(call, GRPC_FAILED_PRECONDITION,
+                     "volume %s is published to %s; it can be used here after it was unpublished "
+                     "there",
+                     v->name, node);
+}
+
+static int check_conflicts(struct grpc_call *call, const struct volume_view *v, const char *node,
+                           bool shared)
+{
+    json_t *nodes = shared_nodes(call, v);
+    if (*v->attached_to && strcmp(v->attached_to, node) != 0)
+        return refuse_other_node(call, v, v->attached_to);
+    if (shared && *v->attached_to)
+        return refuse_other_mode(call, v, node, "one node");
+    if (!shared && has_node(nodes, node))
+        return refuse_other_mode(call, v, node, "several nodes");
+    if (!shared && first_of(nodes))
+        return refuse_other_node(call, v, first_of(nodes));
+    if (shared && kind_of_list(v) == LIST_FOREIGN)
+        return grpc_fail(call, GRPC_FAILED_PRECONDITION,
+                         "volume %s has a client list, but the list of a shared volume must name "
+                         "its nodes; run `qbd volume set %s clients \"\"`",
+                         v->name, v->name);
+    return 0;
+}
+
+static int add_node(struct grpc_call *call, struct volume_view *v, const char *node)
+{
+    if (controller_load(call, v->id, v) < 0)
+        return -1;
+    json_t *nodes = shared_nodes(call, v);
+    if (has_node(nodes, node))
+        return 0;
+    if (first_of(nodes) &&
+        strlen(text_of(v->json, "clients")) + 1 + strlen(node) >= LABEL_CLIENTS_BYTES)
+        return grpc_fail(call, GRPC_RESOURCE_EXHAUSTED,
+                         "volume %s is published to %zu nodes, and its client list has no room for "
+                         "%s; use it on fewer nodes",
+                         v->name, json_array_size(nodes), node);
+    json_array_append_new(nodes, json_string(node));
+    return store_nodes(call, v, nodes);
+}
+
+int controller_publish(struct grpc_call *call,
+                       const Csi__V1__ControllerPublishVolumeRequest *request,
+                       Csi__V1__ControllerPublishVolumeResponse *response)
+{
+    const char *node = request->node_id;
+    struct csi_access access;
+    struct volume_view v;
+    if (CSI_REQUIRE(call, request, volume_id) < 0 || CSI_REQUIRE(call, request, node_id) < 0 ||
+        csi_require_access(call, request->volume_capability, &access) < 0 ||
+        csi_lock(call, "volume %s", request->volume_id) < 0 ||
+        controller_load(call, request->volume_id, &v) < 0 || require_host(call, node) < 0 ||
+        check_conflicts(call, &v, node, access.shared) < 0)
+        return -1;
+    bool was_published = has_node(controller_published_nodes(call, &v), node);
+    struct answer a = attach(call, &v, json_pack("{ss sb}", "host", node, "shared", access.shared));
+    if (!a.json || (access.shared && add_node(call, &v, node) < 0))
+        return -1;
+    if (!was_published)
+        log_info("volume %s was published to %s", v.name, node);
+    GRPC_PUT(call, response, publish_context, "token", text_of(a.json, "token"));
+    if (access.shared)
+        GRPC_PUT(call, response, publish_context, "shared", "true");
+    return 0;
+}
+
+/* ---- unpublishing ---- */
+
+/* Ends the attachment of this node, and of no other host. When it has succeeded, no write of the
+ * node can take effect (M16). */
+static int detach(struct grpc_call *call, const struct volume_view *v, const char *node)
+{
+    struct answer a =
+        managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/attachment?host=%s", v->id, node);
+    if (answer_is(&a, "in_use")) {
+        /* With force, only the token keeps the request from ending another host's attachment. */
+        a = attach(call, v, json_pack("{ss}", "host", node));
+        if (a.json)
+            a = managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/attachment?force=true&token=%s",
+                             v->id, text_of(a.json, "token"));
+        if (a.json)
+            log_warning("%s was still connected to volume %s, and was fenced", node, v->name);
+    }
+    return a.json || answer_is(&a, "attached") || answer_is(&a, "not_found") ? 0 : -1;
+}
+
+/* An empty list admits every host, so the last nodes must lose their token first. Only a change of
+ * the attachment draws a new one. */
+static int remove_all_nodes(struct grpc_call *call, const struct volume_view *v, const char *node)
+{
+    bool is_shared = !*v->attached_to;
+    if ((is_shared && !attach(call, v, json_pack("{ss sb}", "host", node, "force", true)).json) ||
+        store_nodes(call, v, controller_keep(call, json_array())) < 0)
+        return -1;
+    return is_shared ? detach(call, v, node) : 0;
+}
+
+/* An empty `node` means all nodes. */
+static int remove_node(struct grpc_call *call, struct volume_view *v, const char *node)
+{
+    if (controller_load(call, v->id, v) < 0)
+        return -1;
+    json_t *nodes = shared_nodes(call, v);
+    if (*node ? !has_node(nodes, node) : !first_of(nodes))
+        return 0;
+    if (!*node || json_array_size(nodes) == 1)
+        return remove_all_nodes(call, v, first_of(nodes));
+    json_array_remove(nodes, index_of(nodes, node));
+    return store_nodes(call, v, nodes);
+}
+
+int controller_unpublish(struct grpc_call *call,
+                         const Csi__V1__ControllerUnpublishVolumeRequest *request,
+                         Csi__V1__ControllerUnpublishVolumeResponse *response)
+{
+    const char *node = request->node_id;
+    struct volume_view v;
+    if (CSI_REQUIRE(call, request, volume_id) < 0 ||
+        csi_lock(call, "volume %s", request->volume_id) < 0)
+        return -1;
+    if (controller_load(call, request->volume_id, &v) < 0)
+        return grpc_code(call) == GRPC_NOT_FOUND ? 0 : -1;
+    json_t *before = controller_published_nodes(call, &v);
+    const char *host = *node ? node : v.attached_to;
+    if ((name_is_valid(host) && detach(call, &v, host) < 0) || remove_node(call, &v, node) < 0)
+        return -1;
+    if (*node ? has_node(before, node) : first_of(before) != NULL)
+        log_info("volume %s was unpublished from %s", v.name, *node ? node : "all nodes");
+    return 0;
+}

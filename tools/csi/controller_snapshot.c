@@ -1,0 +1,166 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Takes, finds and deletes snapshots. A snapshot stays usable after its volume was deleted. */
+#include <inttypes.h>
+#include <time.h>
+
+#include "base/proto/table.h"
+#include "base/util/log.h"
+#include "tools/csi/controller.h"
+
+bool controller_snapshot_is_visible(json_t *snapshot)
+{
+    return strcmp(text_of(snapshot, "state"), "live") == 0 &&
+           !names_is_temporary(text_of(snapshot, "name"));
+}
+
+char *controller_snapshot_id(struct grpc_call *call, json_t *snapshot)
+{
+    return grpc_text(call, "%s@%s", text_of(snapshot, "volume_id"), text_of(snapshot, "id"));
+}
+
+void controller_describe_snapshot(struct grpc_call *call, json_t *snapshot, Csi__V1__Snapshot *ret)
+{
+    struct tm tm = {0};
+    bool has_time = strptime(text_of(snapshot, "created_at"), "%Y-%m-%dT%H:%M:%SZ", &tm);
+    ret->snapshot_id = controller_snapshot_id(call, snapshot);
+    ret->source_volume_id = grpc_text(call, "%s", text_of(snapshot, "volume_id"));
+    ret->size_bytes = json_number_or(snapshot, "size_bytes", 0);
+    GRPC_SET(call, ret, creation_time)->seconds = has_time ? timegm(&tm) : 0;
+    ret->ready_to_use = true;
+}
+
+static json_t *refuse_unknown(struct grpc_call *call, const char *snapshot_id)
+{
+    grpc_fail(call, GRPC_NOT_FOUND, "there is no snapshot with the id '%.80s'", snapshot_id);
+    return NULL;
+}
+
+json_t *controller_find_snapshot(struct grpc_call *call, const char *snapshot_id)
+{
+    struct volume_view v;
+    uint64_t volume;
+    struct uuid id;
+    if (!csi_snapshot_id_parse(snapshot_id, &volume, &id))
+        return refuse_unknown(call, snapshot_id);
+    if (controller_find(call, grpc_text(call, "%" PRIu64, volume), &v) < 0)
+        return NULL;
+    if (v.is_hidden)
+        return refuse_unknown(call, snapshot_id);
+    if (controller_require_current(call, &v) < 0)
+        return NULL;
+    json_t *snapshot = managers_ask(call, "GET", NULL, "/v1/volumes/%s/snapshots/%s", v.id,
+                                    snapshot_id_text(&id).s)
+                           .json;
+    if (snapshot && !controller_snapshot_is_visible(snapshot))
+        return refuse_unknown(call, snapshot_id);
+    return snapshot;
+}
+
+/* ---- taking ---- */
+
+struct answer controller_take_snapshot(struct grpc_call *call, const struct volume_view *v,
+                                       const char *name)
+{
+    struct answer a = managers_ask(call, "POST", json_pack("{ss}", "name", name),
+                                   "/v1/volumes/%s/snapshots", v->id);
+    if (!answer_is(&a, "refused"))
+        return a;
+    if (*text_of(v->json, "job"))
+        grpc_fail(call, GRPC_UNAVAILABLE,
+                  "volume %s gets no snapshot until its %s has finished; see `qbd volume show %s`",
+                  v->name, text_of(v->json, "job"), v->name);
+    else
+        grpc_fail(call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(call));
+    return a;
+}
+
+static json_t *find_by_hash(json_t *snapshots, const char *hash)
+{
+    json_t *snapshot;
+    size_t i;
+    json_array_foreach(snapshots, i, snapshot)
+        if (controller_snapshot_is_visible(snapshot) &&
+            names_is_snapshot(text_of(snapshot, "name"), hash))
+            return snapshot;
+    return NULL;
+}
+
+static int require_unused_name(struct grpc_call *call, const char *hash)
+{
+    json_t *all = managers_ask(call, "GET", NULL, "/v1/snapshots").json;
+    json_t *other = find_by_hash(all, hash);
+    if (other)
+        return grpc_fail(call, GRPC_ALREADY_EXISTS,
+                         "snapshot %s@%s was taken for this name; choose another name",
+                         text_of(other, "volume"), text_of(other, "name"));
+    return all ? 0 : -1;
+}
+
+static json_t *find_or_take(struct grpc_call *call, const Csi__V1__CreateSnapshotRequest *request,
+                            const struct volume_view *v)
+{
+    const char *hash = names_hash(call, request->name);
+    json_t *own = managers_ask(call, "GET", NULL, "/v1/volumes/%s/snapshots", v->id).json;
+    json_t *snapshot = find_by_hash(own, hash);
+    if (!own || snapshot)
+        return snapshot;
+    if (controller_require_live(call, v) < 0 || require_unused_name(call, hash) < 0)
+        return NULL;
+    const char *title = GRPC_GET(request, parameters, "csi.storage.k8s.io/volumesnapshot/name");
+    const char *name = names_snapshot(call, request->name, title);
+    snapshot = controller_take_snapshot(call, v, name).json;
+    if (snapshot)
+        log_info("snapshot %s@%s was taken", v->name, name);
+    return snapshot;
+}
+
+int controller_create_snapshot(struct grpc_call *call,
+                               const Csi__V1__CreateSnapshotRequest *request,
+                               Csi__V1__CreateSnapshotResponse *response)
+{
+    struct volume_view v;
+    if (CSI_REQUIRE(call, request, name) < 0 || CSI_REQUIRE(call, request, source_volume_id) < 0)
+        return -1;
+    for (size_t i = 0; i < request->n_parameters; i++)
+        if (!controller_is_metadata(request->parameters[i]->key))
+            return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                             "the parameter '%.80s' is unknown; a snapshot has no parameters",
+                             request->parameters[i]->key);
+    if (csi_lock(call, "the snapshot name %s", request->name) < 0 ||
+        csi_lock(call, "volume %s", request->source_volume_id) < 0 ||
+        controller_find(call, request->source_volume_id, &v) < 0 ||
+        controller_require_current(call, &v) < 0)
+        return -1;
+    json_t *snapshot = find_or_take(call, request, &v);
+    if (!snapshot)
+        return -1;
+    controller_describe_snapshot(call, snapshot, GRPC_SET(call, response, snapshot));
+    return 0;
+}
+
+/* ---- deleting ---- */
+
+int controller_delete_snapshot(struct grpc_call *call,
+                               const Csi__V1__DeleteSnapshotRequest *request,
+                               Csi__V1__DeleteSnapshotResponse *response)
+{
+    uint64_t volume;
+    struct uuid id;
+    if (CSI_REQUIRE(call, request, snapshot_id) < 0)
+        return -1;
+    if (!csi_snapshot_id_parse(request->snapshot_id, &volume, &id))
+        return 0;
+    if (csi_lock(call, "snapshot %s", request->snapshot_id) < 0)
+        return -1;
+    const char *volume_id = grpc_text(call, "%" PRIu64, volume);
+    json_t *snapshot = controller_find_snapshot(call, request->snapshot_id);
+    if (snapshot && managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/snapshots/%s?deferred=true",
+                                 volume_id, snapshot_id_text(&id).s)
+                        .json)
+        log_info("snapshot %s@%s was deleted", text_of(snapshot, "volume"),
+                 text_of(snapshot, "name"));
+    else if (grpc_code(call) != GRPC_NOT_FOUND)
+        return -1;
+    /* An earlier call may have ended between the snapshot and its volume. */
+    return controller_finish_deletion(call, volume_id);
+}

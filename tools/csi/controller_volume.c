@@ -1,0 +1,274 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Finds, changes and deletes the volumes that a request names by their ids.
+ *
+ * Silence is never taken for absence, and no decision rests on a minority of the replicas. */
+#include <errno.h>
+
+#include "base/util/log.h"
+#include "base/util/parse.h"
+#include "base/util/units.h"
+#include "tools/csi/controller.h"
+
+#define SCHEDULE_SNAPSHOT_PREFIX "auto-"
+
+/* P14: a majority knows every change that was answered. */
+struct volume_view controller_view(json_t *volume)
+{
+    struct volume_view v = {.json = volume,
+                            .id = text_of(volume, "id"),
+                            .name = text_of(volume, "name"),
+                            .attached_to = text_of(volume, "attached_to"),
+                            .size_bytes = json_number_or(volume, "size_bytes", 0),
+                            .is_hidden = json_is_true(json_object_get(volume, "hidden"))};
+    v.is_current = 2 * json_number_or(volume, "answering", 0) > json_number_or(volume, "voters", 0);
+    v.is_deleted = v.is_hidden || names_is_deleted(v.name, v.id);
+    return v;
+}
+
+/* A catalog that was rebuilt lacks a volume until a majority of its replicas has answered. */
+static int refuse_orphan(struct grpc_call *call, const char *id)
+{
+    json_t *orphans = managers_ask(call, "GET", NULL, "/v1/orphans").json, *orphan;
+    size_t i;
+    json_array_foreach(orphans, i, orphan)
+        if (strcmp(text_of(orphan, "id"), id) == 0)
+            return grpc_fail(call, GRPC_UNAVAILABLE,
+                             "volume %s is not in the catalog, and too few of its replicas answer; "
+                             "see `qbd orphan list`",
+                             id);
+    return orphans ? 0 : -1;
+}
+
+int controller_find(struct grpc_call *call, const char *id, struct volume_view *ret)
+{
+    if (!csi_volume_id_parse(id))
+        return grpc_fail(call, GRPC_NOT_FOUND,
+                         "there is no volume with the id '%.80s'; `qbd volume show` prints ids",
+                         id);
+    struct answer a = managers_ask(call, "GET", NULL, "/v1/volumes/%s", id);
+    /* The list of orphans polls all disks, after which the manager may have adopted the volume. */
+    if (answer_is(&a, "not_found") && refuse_orphan(call, id) == 0)
+        a = managers_ask(call, "GET", NULL, "/v1/volumes/%s", id);
+    if (!a.json)
+        return -1;
+    *ret = controller_view(a.json);
+    return 0;
+}
+
+int controller_require_current(struct grpc_call *call, const struct volume_view *v)
+{
+    if (v->is_current)
+        return 0;
+    return grpc_fail(call, GRPC_UNAVAILABLE,
+                     "a majority of the replicas of volume %s does not answer; see `qbd status`",
+                     v->name);
+}
+
+int controller_require_live(struct grpc_call *call, const struct volume_view *v)
+{
+    return v->is_deleted ? grpc_fail(call, GRPC_NOT_FOUND, "volume %s was deleted", v->id) : 0;
+}
+
+int controller_load(struct grpc_call *call, const char *id, struct volume_view *ret)
+{
+    if (controller_find(call, id, ret) < 0 || controller_require_live(call, ret) < 0)
+        return -1;
+    return controller_require_current(call, ret);
+}
+
+/* ---- deleting ---- */
+
+/* Schedules and backups take their snapshots without being asked, so those go with the volume. */
+static bool keeps_volume(json_t *snapshot)
+{
+    const char *name = text_of(snapshot, "name");
+    return controller_snapshot_is_visible(snapshot) &&
+           strncmp(name, SCHEDULE_SNAPSHOT_PREFIX, strlen(SCHEDULE_SNAPSHOT_PREFIX)) != 0 &&
+           strncmp(name, BACKUP_SNAPSHOT_PREFIX, strlen(BACKUP_SNAPSHOT_PREFIX)) != 0;
+}
+
+/* Returns 0 if the volume is gone, 1 if snapshots keep it, or -1. */
+static int delete_unless_kept(struct grpc_call *call, const struct volume_view *v)
+{
+    struct answer a = managers_ask(call, "GET", NULL, "/v1/volumes/%s/snapshots", v->id);
+    json_t *snapshot;
+    size_t i;
+    json_array_foreach(a.json, i, snapshot)
+        if (keeps_volume(snapshot))
+            return 1;
+    if (a.json)
+        a = managers_ask(call, "DELETE", NULL, "/v1/volumes/%s?deferred=true", v->id);
+    if (a.json)
+        log_info("volume %s (id %s) was deleted", v->name, v->id);
+    return a.json || answer_is(&a, "not_found") ? 0 : -1;
+}
+
+/* A schedule would replace the last useful backups with copies of the deleted volume. */
+static int mark_deleted(struct grpc_call *call, const struct volume_view *v)
+{
+    const char *name = names_deleted(call, v->name, v->id);
+    struct answer a = managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/schedule", v->id);
+    if ((!a.json && !answer_is(&a, "not_found")) ||
+        !managers_ask(call, "PATCH", json_pack("{ss}", "name", name), "/v1/volumes/%s", v->id).json)
+        return -1;
+    log_info("volume %s was deleted, and stays as %s until its last snapshot is deleted", v->name,
+             name);
+    return 0;
+}
+
+/* Returns 1 with a current view, 0 if the manager needs no request to delete it, or -1. */
+static int find_to_delete(struct grpc_call *call, const char *id, struct volume_view *ret)
+{
+    if (controller_find(call, id, ret) < 0)
+        return grpc_code(call) == GRPC_NOT_FOUND ? 0 : -1;
+    if (ret->is_hidden)
+        return 0;
+    return controller_require_current(call, ret) < 0 ? -1 : 1;
+}
+
+int controller_finish_deletion(struct grpc_call *call, const char *id)
+{
+    struct volume_view v;
+    int found = find_to_delete(call, id, &v);
+    if (found <= 0)
+        return found;
+    return v.is_deleted && delete_unless_kept(call, &v) < 0 ? -1 : 0;
+}
+
+int controller_delete_volume(struct grpc_call *call, const Csi__V1__DeleteVolumeRequest *request,
+                             Csi__V1__DeleteVolumeResponse *response)
+{
+    struct volume_view v;
+    if (CSI_REQUIRE(call, request, volume_id) < 0 ||
+        csi_lock(call, "volume %s", request->volume_id) < 0)
+        return -1;
+    int found = find_to_delete(call, request->volume_id, &v);
+    if (found <= 0)
+        return found;
+    const char *node = json_string_value(json_array_get(controller_published_nodes(call, &v), 0));
+    if (node)
+        return grpc_fail(call, GRPC_FAILED_PRECONDITION,
+                         "volume %s is still published to %s; unpublish it first", v.name, node);
+    int kept = delete_unless_kept(call, &v);
+    if (kept <= 0 || v.is_deleted)
+        return kept < 0 ? -1 : 0;
+    /* A DeleteSnapshot that has ended before the mark was set has left the volume alone. */
+    return mark_deleted(call, &v) < 0 ? -1 : controller_finish_deletion(call, v.id);
+}
+
+/* ---- changing ---- */
+
+int controller_expand_volume(struct grpc_call *call,
+                             const Csi__V1__ControllerExpandVolumeRequest *request,
+                             Csi__V1__ControllerExpandVolumeResponse *response)
+{
+    struct size_range range;
+    struct volume_view v;
+    if (CSI_REQUIRE(call, request, volume_id) < 0 ||
+        controller_parse_range(call, request->capacity_range, &range) < 0)
+        return -1;
+    if (range.required_bytes == 0 && range.limit_bytes == INT64_MAX)
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT, "capacity_range is missing");
+    if ((request->volume_capability &&
+         csi_require_access(call, request->volume_capability, NULL) < 0) ||
+        csi_lock(call, "volume %s", request->volume_id) < 0 ||
+        controller_load(call, request->volume_id, &v) < 0)
+        return -1;
+    int64_t size_bytes = controller_choose_size(call, range, v.size_bytes, "its present contents");
+    if (size_bytes < 0)
+        return -1;
+    if (size_bytes > v.size_bytes) {
+        json_t *body = json_pack("{sI}", "size_bytes", (json_int_t)size_bytes);
+        if (!managers_ask(call, "PATCH", body, "/v1/volumes/%s", v.id).json)
+            return -1;
+        log_info("volume %s was expanded to %s", v.name, size_text((uint64_t)size_bytes).s);
+    }
+    response->capacity_bytes = size_bytes;
+    /* For a raw block volume too, only the node can tell when its device has the new size. */
+    response->node_expansion_required = true;
+    return 0;
+}
+
+int controller_modify_volume(struct grpc_call *call,
+                             const Csi__V1__ControllerModifyVolumeRequest *request,
+                             Csi__V1__ControllerModifyVolumeResponse *response)
+{
+    json_t *settings = controller_keep(call, json_object());
+    struct volume_view v;
+    if (CSI_REQUIRE(call, request, volume_id) < 0 ||
+        CONTROLLER_PARSE_SETTINGS(call, request, mutable_parameters, settings) < 0)
+        return -1;
+    if (request->n_mutable_parameters == 0)
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT, "mutable_parameters is missing");
+    if (csi_lock(call, "volume %s", request->volume_id) < 0 ||
+        controller_load(call, request->volume_id, &v) < 0)
+        return -1;
+    if (!controller_differing_setting(settings, v.json))
+        return 0;
+    if (!managers_ask(call, "PATCH", json_incref(settings), "/v1/volumes/%s", v.id).json)
+        return -1;
+    log_info("volume %s has new parameters", v.name);
+    return 0;
+}
+
+/* ---- validating ---- */
+
+/* Sets `*obstacle` if a capability is valid, but no volume can have it. */
+static int check_capabilities(struct grpc_call *call,
+                              const Csi__V1__ValidateVolumeCapabilitiesRequest *request,
+                              char **obstacle, bool *writes)
+{
+    if (request->n_volume_capabilities == 0)
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT, "volume_capabilities is missing");
+    for (size_t i = 0; i < request->n_volume_capabilities; i++) {
+        struct csi_access access;
+        struct why why;
+        int err = csi_access_parse(request->volume_capabilities[i], &access, &why);
+        if (err == -EINVAL)
+            return grpc_fail(call, GRPC_INVALID_ARGUMENT, "%s", why.text);
+        if (err < 0)
+            *obstacle = grpc_text(call, "%s", why.text);
+        else
+            *writes |= !access.read_only;
+    }
+    return 0;
+}
+
+int controller_validate(struct grpc_call *call,
+                        const Csi__V1__ValidateVolumeCapabilitiesRequest *request,
+                        Csi__V1__ValidateVolumeCapabilitiesResponse *response)
+{
+    json_t *settings = controller_keep(call, json_object());
+    struct volume_view v;
+    char *obstacle = NULL;
+    bool writes = false;
+    if (CSI_REQUIRE(call, request, volume_id) < 0 ||
+        check_capabilities(call, request, &obstacle, &writes) < 0 ||
+        CONTROLLER_PARSE_SETTINGS(call, request, parameters, settings) < 0 ||
+        CONTROLLER_PARSE_SETTINGS(call, request, mutable_parameters, settings) < 0 ||
+        controller_load(call, request->volume_id, &v) < 0)
+        return -1;
+    const char *differing = controller_differing_setting(settings, v.json);
+    if (differing)
+        obstacle = grpc_text(call, "volume %s has another value of %s", v.name, differing);
+    if (writes && json_is_true(json_object_get(v.json, "read_only")))
+        obstacle = grpc_text(call, "volume %s is read-only", v.name);
+    if (obstacle) {
+        response->message = obstacle;
+        return 0;
+    }
+    Csi__V1__ValidateVolumeCapabilitiesResponse__Confirmed *confirmed =
+        GRPC_SET(call, response, confirmed);
+    confirmed->n_volume_capabilities = request->n_volume_capabilities;
+    confirmed->volume_capabilities = request->volume_capabilities;
+    for (size_t i = 0; i < request->n_volume_context; i++)
+        GRPC_PUT(call, confirmed, volume_context, request->volume_context[i]->key,
+                 request->volume_context[i]->value);
+    for (size_t i = 0; i < request->n_parameters; i++)
+        GRPC_PUT(call, confirmed, parameters, request->parameters[i]->key,
+                 request->parameters[i]->value);
+    for (size_t i = 0; i < request->n_mutable_parameters; i++)
+        GRPC_PUT(call, confirmed, mutable_parameters, request->mutable_parameters[i]->key,
+                 request->mutable_parameters[i]->value);
+    return 0;
+}
