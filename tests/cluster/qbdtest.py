@@ -560,6 +560,7 @@ class Test:
         self.name = name
         self.random = random.Random(SEED)
         self.clusters, self.loads, self.processes, self.mounts = [], [], [], []
+        self.on_failure = []  # functions that print further logs
         # This path also tests long paths: a unix socket address has room for only 107 bytes.
         self.dir = tempfile.mkdtemp(
             prefix=f"qbd-{name}-", dir=os.environ.get("QBD_TEST_DIR", os.getcwd())
@@ -647,6 +648,8 @@ class Test:
                     print(f"--- {name}, its end\n" + "".join(f.readlines()[-25:]), flush=True)
         for load in self.loads:
             print(f"--- load\n{load.output()[-2000:]}", flush=True)
+        for show in self.on_failure:
+            show()
 
 
 def main(scenario):

@@ -368,8 +368,8 @@ class VM:
             self.control.close()
 
 
-def initramfs(path, kernel, script, programs, variables, files=None):
-    """files: what else is there, as {name: text}."""
+def initramfs(path, kernel, script, programs, variables, files=None, modules=()):
+    """`files` are further files, as {name: text}. `modules` are loaded in addition to MODULES."""
     a = Initramfs()
     for d in ("proc", "sys", "dev", "tmp", "mnt", "etc", "bin"):
         a.directory(d)
@@ -391,7 +391,7 @@ def initramfs(path, kernel, script, programs, variables, files=None):
     if os.path.exists("/etc/mke2fs.conf"):
         a.file("etc/mke2fs.conf", "/etc/mke2fs.conf")
     order = []
-    for m in kernel.with_dependencies(MODULES):
+    for m in kernel.with_dependencies([*MODULES, *modules]):
         name = "modules/" + os.path.basename(m)
         a.file(name, m)
         order.append("/" + name)
