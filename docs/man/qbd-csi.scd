@@ -25,7 +25,7 @@ If kubelet refuses the driver, the driver logs the reason and asks again every 3
 # SIGNALS
 
 *SIGTERM*, *SIGINT*
-	Accept no more calls, wait up to 20 seconds for the running ones, remove the sockets and exit.
+	Accept no more calls, wait up to 20 seconds for running ones, remove the sockets and exit.
 	The exit status is 1 if a call was still running. The orchestrator repeats such a call.
 
 # ENVIRONMENT

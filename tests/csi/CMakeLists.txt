@@ -2,6 +2,7 @@
 # Tests of qbd-csi. They use the helpers of the cluster tests and of the kernel tests.
 # csi_test(NAME SECONDS) adds test_NAME.py, with SECONDS as its time limit.
 function(csi_test name limit)
+  math(EXPR limit "${limit} * ${QBD_TEST_SCALE}")
   python_test(csi/${name} ${limit} test_${name}.py)
   set(environment ASAN_OPTIONS=detect_leaks=0 QBD_BIN=${CMAKE_BINARY_DIR}/bin
     QBD_SCALE=${QBD_TEST_SCALE} PYTHONDONTWRITEBYTECODE=1)

@@ -15,8 +15,9 @@ static int hold(struct grpc_call *call, const Csi__V1__ControllerUnpublishVolume
         csi_lock(call, "volume %s", request->volume_id) < 0)
         return -1;
     log_info("holds %s.", request->volume_id);
-    while (!grpc_is_cancelled(call))
-        sleep_ms(50);
+    /* The pauses grow, so that hundreds of these calls cost little CPU time. */
+    for (unsigned ms = 20; !grpc_is_cancelled(call); ms = ms < 500 ? 2 * ms : ms)
+        sleep_ms(ms);
     log_info("cancelled %s.", request->volume_id);
     while (request->node_id[0] && access(request->node_id, F_OK) < 0)
         sleep_ms(50);
