@@ -131,6 +131,9 @@ int credentials_found(const struct host *h, int64_t life_s, struct why *why)
 
 /* ---- joining ---- */
 
+/* A busy manager gets several attempts, and a wrong address is still reported soon. */
+#define FIRST_CONTACT_MS 6000u
+
 static struct book *book_of_token(const struct join_token *t)
 {
     struct book *book = book_new(&t->cluster);
@@ -205,7 +208,7 @@ int credentials_join(struct host *h, const struct join_token *t, struct why *why
 {
     struct application a = {0};
     struct book *managers = book_of_token(t);
-    struct api_client api = {.book = managers};
+    struct api_client api = {.book = managers, .wait_ms = FIRST_CONTACT_MS};
     json_t *authority = fetch_authority(&api, t, why);
     api.authority = json_text_or(authority, "certificate", NULL);
     api.wait_ms = API_CLIENT_WAIT_MS;
