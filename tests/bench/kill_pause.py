@@ -38,8 +38,9 @@ def longest(buckets, begin_ms, end_ms):
 
 def scenario(t):
     c = t.cluster()
-    uri = c.small()
-    load = t.load(uri, "--depth", 1, "--connections", 1, "--workload", "write", timeline=True)
+    uri = c.small("--wal-size", "256M")
+    options = ("--depth", 1, "--connections", 1, "--workload", "write", "--size", "64M")
+    load = t.load(uri, *options, timeline=True)
     load.wait_progress(300)
     events = []
     for name in REPLICAS * ROUNDS:

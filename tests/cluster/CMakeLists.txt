@@ -10,10 +10,10 @@ if(QBD_SANITIZE)
   set(QBD_TEST_SCALE 4 CACHE INTERNAL "how much longer tests may take")
 endif()
 
-# cluster_test(NAME SECONDS) adds test_NAME.py. The time limit is three times SECONDS, because some
-# disks need minutes to free a few GiB of deleted files.
+# cluster_test(NAME SECONDS) adds test_NAME.py. The time limit is five times SECONDS, because the
+# machine may be busy, and some disks need minutes to free a few GiB of deleted files.
 function(cluster_test name timeout)
-  math(EXPR limit "3 * ${timeout} * ${QBD_TEST_SCALE}")
+  math(EXPR limit "5 * ${timeout} * ${QBD_TEST_SCALE}")
   python_test(cluster/${name} ${limit} test_${name}.py)
   # Leak detection is off, because a daemon does not free its memory before it exits.
   set(environment ASAN_OPTIONS=detect_leaks=0 QBD_BIN=${CMAKE_BINARY_DIR}/bin

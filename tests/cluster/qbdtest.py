@@ -11,6 +11,8 @@ Environment:
   QBD_SCALE   multiplies time limits, for sanitizer builds
   QBD_SEED    the seed for random choices
 """
+import contextlib
+import glob
 import http.client
 import json
 import mmap
@@ -39,6 +41,10 @@ MIB = 1 << 20
 BLOCK = 4096
 REPLICAS = ("replica-1", "replica-2", "replica-3")  # of a cluster that is started as it comes
 SKIPPED = 77
+PATIENCE = 4 * SCALE  # Multiplies the limits of waits. Only a test that fails reaches them.
+LONGEST_PAUSE_S = 0.4
+# qbd says this about a daemon that has not replied within 1.5 s.
+TIMED_OUT = re.compile("(it|connection but) does not answer")
 
 
 class Failure(Exception):
@@ -58,14 +64,32 @@ STARTED = time.monotonic()
 
 
 def wait_until(what, condition, timeout=30.0, pause=0.02):
-    """Waits for an event; returns what the condition returned."""
-    until = time.monotonic() + timeout * SCALE
+    """Waits for an event; returns what the condition returned.
+
+    `timeout` is a generous limit for an idle machine. The pause grows during a long wait, because
+    many conditions start a program. With pause=0, the condition itself must block.
+    """
+    began, limit = time.monotonic(), timeout * PATIENCE
     while True:
         got = condition()
         if got:
             return got
-        require(time.monotonic() < until, f"waited {timeout * SCALE:.0f} s in vain: {what}")
-        time.sleep(pause)
+        waited = time.monotonic() - began
+        require(waited < limit, f"waited {limit:.0f} s in vain: {what}")
+        time.sleep(pause and max(pause, min(waited / 4, LONGEST_PAUSE_S)))
+
+
+def eventually(check, timeout=30.0):
+    """Repeats a check of a state that may need time. Returns its result, or its last failure."""
+    until = time.monotonic() + timeout * PATIENCE
+    while True:
+        try:
+            return check()
+        except Failure as e:
+            if time.monotonic() > until:
+                raise
+            say(f"not yet: {str(e)[:200]}")
+        time.sleep(LONGEST_PAUSE_S)
 
 
 def run(argv, timeout=120.0, check=True, **kw):
@@ -137,12 +161,26 @@ class Cluster:
         )
 
     def tool(self, command, *args, check=True, timeout=120.0):
-        """Any other command of qbd, on this cluster."""
-        return run(
-            [os.path.join(BIN, "qbd"), command, *map(str, args), "--dir", self.dir],
-            check=check,
-            timeout=timeout,
-        )
+        """Any other command of qbd, on this cluster.
+
+        A report is taken again if a daemon was too late for it, because the machine may stall.
+        """
+        argv = [QBD, command, *map(str, args), "--dir", self.dir]
+        is_report = command in ("status", "metrics") or args[:1] in (("list",), ("show",))
+        for _ in range(3):
+            r = run(argv, check=check, timeout=timeout)
+            if not is_report or not TIMED_OUT.search(r.stdout) or self.has_paused_daemon():
+                break
+            say(f"a daemon was too late for qbd {command}")
+        return r
+
+    def has_paused_daemon(self):
+        for path in glob.glob("run/*.pid", root_dir=self.dir):
+            with contextlib.suppress(OSError), open(os.path.join(self.dir, path)) as pid_file:
+                with open(f"/proc/{pid_file.read().split()[0]}/stat") as f:
+                    if f.read().rsplit(")", 1)[1].split()[0] == "T":
+                        return True
+        return False
 
     def json(self, *command):
         return json.loads(self.tool(*command, "--json").stdout)
@@ -222,9 +260,10 @@ class Cluster:
     def small(self, *args):
         """A cluster with small disks.
 
-        Its logs hold about 128 MiB, so a load needs --rate if a replica has to catch up with it.
+        A format writes the whole log, and each start reads it, so larger logs make a test slow.
+        These hold about 32 MiB. A replica that misses more than that needs a resync.
         """
-        return self.start("--size", "256M", "--wal-size", "256M", "--extent-size", "64M", *args)
+        return self.start("--size", "256M", "--wal-size", "64M", "--extent-size", "64M", *args)
 
     def pid(self, name):
         r = self.qbd("pid", name, check=False)
@@ -237,7 +276,13 @@ class Cluster:
         return json.loads(self.qbd("status", "--json").stdout)
 
     def component(self, name):
-        return next(c for c in self.local_status()["components"] if c["name"] == name)
+        """Describes a daemon. One that runs is asked until it has sent its status."""
+
+        def ask():
+            found = next(c for c in self.local_status()["components"] if c["name"] == name)
+            return (found["state"] != "running" or found.get("status")) and found
+
+        return wait_until(f"{name} answers", ask)
 
     def read(self, *path):
         """Returns the contents of a JSON file in the cluster's directory."""
@@ -273,6 +318,25 @@ class Cluster:
         wait_until(
             f"{n} replicas up to date", lambda: self.status()["up_to_date"] >= n, timeout, 0.1
         )
+
+    def wait_written_back(self, names=REPLICAS):
+        """Waits until these replicas have applied the first volume's log, and written it back.
+
+        The overlay is also empty between a checkpoint and the next entry, so this compares slots.
+        """
+
+        def is_written_back():
+            found = {c["name"]: c.get("status") for c in self.local_status()["components"]}
+            if not all(found[name] for name in REPLICAS):
+                return False
+            last = max(found[name]["groups"][0]["last"] for name in REPLICAS)
+            return all(
+                s["groups"][0]["applied"] == last
+                and not (s["store"]["overlay_bytes"] or s["store"]["checkpointing"])
+                for s in map(found.get, names)
+            )
+
+        wait_until(f"the writes are in the extents of {names}", is_written_back, 120, 0.2)
 
     def require_clean_scrub(self, volume):
         """The exit status is not enough, because it is 0 after a successful repair."""
@@ -350,7 +414,7 @@ class FrontEnd:
 
     def end(self, how):
         self.process.send_signal(how)
-        return self.process.wait(timeout=60)
+        return self.process.wait(60 * PATIENCE)
 
     def check_log(self):
         with open(self.t.path("many.log"), errors="replace") as f:
@@ -376,14 +440,16 @@ class Load:
         options = {
             "--workload": "unaligned",
             "--connections": 2,
-            "--size": 64 * MIB,
+            "--size": 16 * MIB,
             "--seed": 1,
             "--runtime": seconds,
-            "--reconnect": 60,
+            "--reconnect": int(60 * PATIENCE),
         }
         options.update(zip(args[::2], args[1::2], strict=True))
         if options["--workload"] == "unaligned":
             options.setdefault("--read-percent", 15)
+            options.setdefault("--block-size", "16K")
+        self.in_flight = int(options["--connections"]) * int(options.get("--depth", 32))
         argv = [
             QBD,
             "bench",
@@ -438,6 +504,26 @@ class Load:
             0.005,
         )
 
+    def require_stall(self, client, offset, seconds):
+        """Requires that no new write is acknowledged. Returns a function that awaits one of them.
+
+        Earlier writes may still be acknowledged, at any later time. The load therefore only has a
+        bound, and `client` sends one new write to the unused `offset`.
+        """
+        most = self.acked() + self.in_flight
+        cookie = client.aio_pwrite(nbd.Buffer.from_bytearray(bytearray(BLOCK)), offset)
+
+        def is_answered():
+            if client.aio_in_flight():
+                client.poll(100)
+            return client.aio_command_completed(cookie)  # It raises the write's error.
+
+        until = time.monotonic() + seconds
+        while time.monotonic() < until:
+            require(not is_answered(), "a write was acknowledged without a majority")
+        require(self.alive() and self.acked() <= most, "the load goes on without a majority")
+        return lambda: wait_until("the write that waited is answered", is_answered, 60, 0)
+
     def finish(self, timeout=60.0):
         """Ends it as its time would; returns its report."""
         if self.process.poll() is None:
@@ -445,7 +531,7 @@ class Load:
             if not self.drain:
                 self.process.send_signal(signal.SIGINT)  # the second signal ends it at once
         try:
-            self.process.wait(timeout * SCALE)
+            self.process.wait(timeout * PATIENCE)
         except subprocess.TimeoutExpired:
             raise Failure("the load does not end") from None
         text = self.output()

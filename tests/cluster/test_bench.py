@@ -203,7 +203,7 @@ def reports(t, c, uri):
     r = report(uri, "--rate", 200, "--ops", 200)
     took = time.monotonic() - began
     require(took > 0.99, f"200 requests at 200 a second took {took:.2f} s")
-    r = bench(uri, "--runtime", "1.5", "--workload", "write", "--overwrite")
+    r = bench(uri, "--rate", 200, "--ops", 400, "--workload", "write", "--overwrite")
     require(
         re.search(r"^write +\d+ ", r.stdout, re.M)
         and "write latency" in r.stdout
@@ -211,7 +211,7 @@ def reports(t, c, uri):
         r.stdout,
     )
     require(
-        re.search(r"^ +1 s +\d+ /s .*in flight$", r.stderr, re.M)
+        re.search(r"^ +\d+ s +\d+ /s .*in flight$", r.stderr, re.M)
         and "\033" not in r.stderr
         and "\r" not in r.stderr,
         repr(r.stderr),
@@ -220,14 +220,14 @@ def reports(t, c, uri):
     ours, theirs = pty.openpty()
     require(
         t.popen(
-            [QBD, "bench", uri, "--runtime", "2.5"], stdout=subprocess.DEVNULL, stderr=theirs
+            [QBD, "bench", uri, "--rate=200", "--ops=400"], stdout=subprocess.DEVNULL, stderr=theirs
         ).wait()
         == 0,
         "on a terminal it fails",
     )
     seen = os.read(ours, 65536).decode()
     require(
-        seen.startswith("\r\033[K    1 s ") and "\n" not in seen and seen.endswith("\r\033[K"),
+        re.match("\r\033\\[K +\\d+ s ", seen) and "\n" not in seen and seen.endswith("\r\033[K"),
         f"on a terminal: {seen!r}",
     )
     os.close(ours)
@@ -406,11 +406,14 @@ def ends_by_itself(t, c, uri):
         "--reconnect",
         int(60 * SCALE),
     )
-    for _ in range(2):  # of 16 places 8 each time
-        progress(p, t.path("journal-4"), 100)
+    for _ in range(8):  # Each round takes up to 8 of the 16 places.
+        target = acked(t.path("journal-4")) + 100
+        wait_until("it writes", lambda: p.poll() or acked(t.path("journal-4")) >= target, 60)
+        if p.poll():
+            break
         for n in ("replica-1", "replica-2"):
             c.kill(n)
-        time.sleep(0.3)  # what was under way is answered, and eight writes wait
+        time.sleep(0.3)  # The load gets time to fill its queue with writes that wait.
         c.kill("nbdserver-1")
         for n in ("replica-1", "replica-2", "nbdserver-1"):
             c.restart(n)
@@ -419,14 +422,15 @@ def ends_by_itself(t, c, uri):
         p.returncode == 1 and "use a larger --size" in err,
         f"no place is left: {p.returncode} {err}",
     )
+    c.hold()  # The short limit of this load is not meant for the first opening of the volume.
     p = verifying(t, uri, t.path("journal-5"), "--workload", "write", "--reconnect", 2)
     progress(p, t.path("journal-5"), 100)
-    c.kill("nbdserver-1")
     path = socket_path(uri)
     os.unlink(path)
     with socket.socket(socket.AF_UNIX) as silent:
         silent.bind(path)
         silent.listen()
+        c.kill("nbdserver-1")
         _, err = p.communicate(timeout=60 * SCALE)
     require(
         p.returncode == 1 and "did not complete the handshake" in err,

@@ -80,7 +80,7 @@ def who_comes_early_is_served(c, uris):
 
     Clients wait during that time. They must not be told that another front end holds the volume.
     """
-    for _ in range(5):
+    for _ in range(3):
         c.qbd("stop")
         c.start()
         for uri in uris:

@@ -238,7 +238,7 @@ def check_running_replica(t, c):
     t.popen(["nbdcopy", t.path("image"), f"nbd://127.0.0.1:{port}/vol0"], stderr=subprocess.DEVNULL)
     words = f"cannot create the extent file {extent}: Is a directory"
     replica.expect(words)
-    require(words in status(), f"the status lacks the extent file's error: {status()}")
+    wait_until("the status has the extent file's error", lambda: words in status())
 
 
 def links(directory):

@@ -26,6 +26,8 @@ def scenario(t):
         "30",
         "--block-size",
         65536,
+        "--size",
+        "64M",
     )
     wait_until(
         f"{HANGUPS} connections more than it began with",

@@ -13,6 +13,7 @@ import os
 from qbdtest import main, say, verify
 
 ROUNDS = int(os.environ.get("QBD_ROUNDS", "5"))
+LOAD = ("--depth", 12, "--block-size", "256K", "--size", "64M")
 
 
 def scenario(t):
@@ -21,7 +22,7 @@ def scenario(t):
     load = None
     for i in range(ROUNDS):
         if load is None:
-            load = t.load(uri, "--depth", 12, "--seed", i + 1, drain=False)
+            load = t.load(uri, *LOAD, "--seed", i + 1, drain=False)
         load.wait_progress(t.random.randrange(50, 1200))
         c.kill("all")
         survives = i % 2 == 0 and i + 1 < ROUNDS

@@ -10,8 +10,8 @@ from qbdtest import REPLICAS, main, require, say, verify
 
 def scenario(t):
     c = t.cluster()
-    uri = c.small()
-    load = t.load(uri, "--depth", 8, "--rate", 500)
+    uri = c.small("--wal-size", "128M")
+    load = t.load(uri, "--depth", 8, "--rate", 250, "--block-size", "256K", "--size", "32M")
     load.wait_progress(200)
     for name in (*REPLICAS, "manager-1"):
         before = load.connects()

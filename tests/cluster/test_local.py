@@ -8,7 +8,20 @@ import signal
 import socket
 import time
 
-from qbdtest import BIN, MIB, QBD, SCALE, main, nbd_go, require, run, say, socket_path, wait_until
+from qbdtest import (
+    BIN,
+    MIB,
+    QBD,
+    SCALE,
+    eventually,
+    main,
+    nbd_go,
+    require,
+    run,
+    say,
+    socket_path,
+    wait_until,
+)
 
 
 def fails(c, *args, status=1):
@@ -47,10 +60,14 @@ def start_and_look(c):
     require("replica-2" in table and "nbdserver-1" in table, f"the table: {table}")
     say("\n" + table)
     client = c.hold()
-    text = c.tool("volume", "show", "db").stdout
+
+    def shows_the_volume():
+        text = c.tool("volume", "show", "db").stdout
+        require("3 of 3 replicas up to date" in text and "nbdserver-1" in text, text)
+        return text
+
+    say("\n" + eventually(shows_the_volume))
     client.shutdown()
-    require("3 of 3 replicas up to date" in text and "nbdserver-1" in text, f"the volume: {text}")
-    say("\n" + text)
     return uri
 
 
@@ -113,8 +130,7 @@ def health_check(c):
             f"--check, not {status}, {words}: {r.returncode}, {r.stdout}",
         )
 
-    wait_until("the restarted daemons work", lambda: c.json("status")["health"] == "ok")
-    check(0, "any 1 disk may fail")
+    eventually(lambda: check(0, "any 1 disk may fail"))
     c.kill("replica-3")
     check(2, "the failure of a disk can stop a volume")
     c.kill("replica-2")

@@ -27,6 +27,7 @@ def require_lost(c, evidence):
     require(
         r.returncode == 1 and status["state"] == "failed", f"exit status {r.returncode}, {status}"
     )
+    wait_until("it logs the loss", lambda: "state lost" in c.log("replica-2")[before:])
     for where, text in (
         ("qbd local restart", r.stderr),
         ("the status", status["reason"]),

@@ -22,6 +22,7 @@ from qbdtest import (
     REPLICAS,
     SCALE,
     Failure,
+    eventually,
     main,
     require,
     rot,
@@ -210,7 +211,7 @@ def the_server(e):
         e.page()
 
 
-def all_is_well(c, e, load):
+def healthy_page(c, e):
     page = e.page()
     status = c.status()
     require(
@@ -250,9 +251,13 @@ def all_is_well(c, e, load):
         if v
     ]
     require(attached == [status["holder"]], f"attached: {attached}")
-    before = page.counters()
+    return page
+
+
+def all_is_well(c, e, load):
+    before = eventually(lambda: healthy_page(c, e)).counters()
     load.wait_progress(100)
-    after = e.page().counters()
+    after = eventually(lambda: healthy_page(c, e)).counters()
     require(set(before) == set(after), "counters come and go")
     fallen = [k for k in before if after[k] < before[k]]
     require(not fallen, f"fell: {fallen}")
@@ -267,8 +272,12 @@ def all_is_well(c, e, load):
         <= rose,
         f"rose: {rose}",
     )
-    once = Page(run([QBD, "metrics", "--dir", c.dir, "--once"]).stdout)
-    require(set(once.series) == set(e.page().series), "--once has other series")
+
+    def once_has_the_same_series():
+        once = Page(run([QBD, "metrics", "--dir", c.dir, "--once"]).stdout)
+        require(set(once.series) == set(e.page().series), "--once has other series")
+
+    eventually(once_has_the_same_series)
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "w") as nobody_reads, open("/dev/full", "w") as full:
@@ -309,7 +318,7 @@ def killed(c, e):
     require(page.get("qbd_exporter_scrape_errors") == 1, "errors")
     c.restart("replica-2")
     c.wait_up_to_date()
-    require(e.page().get("qbd_volume_redundancy") == 1, "back")
+    wait_until("it counts again", lambda: e.page().get("qbd_volume_redundancy") == 1)
 
 
 class Tormentor(threading.Thread):
@@ -421,7 +430,7 @@ def address_book_breaks(t, c):
     e = Exporter(t, "--root", root)
     with open(os.path.join(root, "book.json"), "a") as f:
         f.write("nonsense")
-    require(e.page().get("qbd_volume_redundancy") == 1, "the known addresses are used")
+    wait_until("the known addresses are used", lambda: e.page().get("qbd_volume_redundancy") == 1)
     leaks_nothing(e)
     e.end(signal.SIGTERM)
 
@@ -451,15 +460,12 @@ def wiped_and_rebuilt(t, c, e):
     seen = set()
     while rebuild.poll() is None:  # every page of these is checked
         seen.add(e.page().state("replica-3"))
-        time.sleep(0.01)
+        time.sleep(0.05)
     require(rebuild.returncode == 0, f"rebuild: {rebuild.stderr.read()}")
     say(f"states during the rebuild: {sorted(seen)}")
-    c.wait_up_to_date()
-    page = e.page()
+    page = wait_until("it counts", lambda: (p := e.page()).get("qbd_volume_redundancy") == 1 and p)
     require(
-        page.get("qbd_volume_redundancy") == 1
-        and page.get("qbd_volume_replicas_lost") == 0
-        and page.state("replica-3") == "up_to_date",
+        page.get("qbd_volume_replicas_lost") == 0 and page.state("replica-3") == "up_to_date",
         "rebuilt",
     )
     require(
@@ -471,12 +477,7 @@ def wiped_and_rebuilt(t, c, e):
 
 def rotten(c, e, data):
     # A large write is in the extents at once, but a scrub reads only the chunks that the map has.
-    wait_until(
-        "replica-1 has written its overlay back",
-        lambda: e.page().get("qbd_replica_overlay_bytes", replica="replica-1") == 0,
-        60,
-        0.5,
-    )
+    c.wait_written_back(["replica-1"])
     rot(c, "replica-1", data, 5)
     run([QBD, "scrub", "--dir", c.dir, "--now"])
     page = e.page()
@@ -503,10 +504,11 @@ def rotten(c, e, data):
 
 
 def leaks_nothing(e):
-    for _ in range(100):
+    scrapes = 200
+    for _ in range(50):
         e.request()
     before = e.resources()
-    for _ in range(500):
+    for _ in range(scrapes):
         e.request()
     after = wait_until(
         "threads end",
@@ -517,11 +519,12 @@ def leaks_nothing(e):
         0.1,
     )
     say(
-        f"500 scrapes: memory {before[0] // 1024} to {after[0] // 1024} KiB, descriptors "
+        f"{scrapes} scrapes: memory {before[0] // 1024} to {after[0] // 1024} KiB, descriptors "
         f"{before[1]} to {after[1]}"
     )
     if SCALE == 1:  # a sanitizer keeps what is freed for a while
-        require(after[0] - before[0] < 4 * MIB, f"memory grew from {before[0]} to {after[0]}")
+        grown = after[0] - before[0]
+        require(grown < scrapes * 8192, f"memory grew from {before[0]} to {after[0]}")
 
 
 def scenario(t):

@@ -6,14 +6,16 @@ A replica misses 100 MiB of random 4 KiB writes to a thin volume of 100 GiB. Som
 that are full of data. The replica must copy only the changed blocks.
 Afterwards a scrub compares it with its peers, and the volume survives the death of another replica.
 """
+import os
 import random
+import signal
 
 import nbd
 from qbdtest import BLOCK, MIB, SEED, main, require, say, wait_until
 
 SIZE = 100 << 30
 WRITES = 100 * MIB // BLOCK
-FULL = 256  # MiB of data at the start of the volume
+FULL = 64  # MiB of data at the start of the volume
 IN_FULL = 200  # of the writes
 DEPTH = 64
 
@@ -64,21 +66,13 @@ def content(block, version):
     return (block * 2 + version).to_bytes(8, "little") * (BLOCK // 8)
 
 
-def is_written_back(c, name):
-    """The overlay is also empty between a checkpoint and the next entry, so compare the slots."""
-    last = max(c.component(f"replica-{i}")["status"]["groups"][0]["last"] for i in (1, 2, 3))
-    status = c.component(name)["status"]
-    store = status["store"]
-    return (
-        status["groups"][0]["applied"] == last
-        and store["overlay_bytes"] == 0
-        and not store["checkpointing"]
-    )
-
-
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", SIZE, "--wal-size", "64M", "--extent-size", "256M")
+    # A replica counts the resynced bytes of all its groups. The manager would write events into the
+    # catalog while replica-3 is away, and the catalog would then need a resync too.
+    os.kill(c.pid("manager-1"), signal.SIGTERM)
+    wait_until("the manager ends", lambda: c.pid("manager-1") is None)
     p = Pipe(uri)
     full = FULL * MIB // BLOCK
     for mib in range(FULL):
@@ -86,7 +80,7 @@ def scenario(t):
     p.end()
     c.wait_up_to_date()
     # Otherwise it does not know after the kill that its last entries are committed.
-    wait_until("replica-3 has written back", lambda: is_written_back(c, "replica-3"), 60, 0.2)
+    c.wait_written_back(["replica-3"])
     c.kill("replica-3")
     rnd = random.Random(SEED)
     blocks = [rnd.randrange(full) for _ in range(IN_FULL)] + [
@@ -101,7 +95,8 @@ def scenario(t):
     c.restart("replica-3")
     c.wait_up_to_date(3, 120)
     resynced = c.component("replica-3")["status"]["counters"]["bytes_resynced"]
-    say(f"replica-3 is complete; it resynced {resynced / MIB:.1f} MiB")
+    say(f"replica-3 is complete; it resynced {resynced // BLOCK} blocks")
+    require(".catalog: resync started" not in c.log("replica-3"), "the catalog has changed")
     # The last few writes may come from the log.
     require(len(changed) * 0.9 <= resynced / BLOCK <= len(changed), "not the changed blocks")
     c.tool("scrub", "--now", timeout=300)

@@ -7,9 +7,7 @@ With two replicas stopped, requests wait until one of them resumes.
 A stopped process is the worst case of a slow process: its sockets stay open and accept data until
 they are full.
 """
-import time
-
-from qbdtest import REPLICAS, main, require, say, verify
+from qbdtest import MIB, REPLICAS, main, require, say, verify
 
 
 def scenario(t):
@@ -29,21 +27,16 @@ def scenario(t):
 
     load = t.load(uri, "--depth", 2)
     load.wait_progress(200)
+    client = c.hold()
     say("SIGSTOP replica-1 and replica-3")
     c.qbd("pause", "replica-1")
     c.qbd("pause", "replica-3")
-    # Writes that were durable before the stop may still be acknowledged, but no later write may.
-    # The wait also outlasts a lease.
-    time.sleep(1)
-    at = load.acked()
-    time.sleep(3.5)
-    require(load.acked() == at, f"{load.acked() - at} writes were acknowledged without a majority")
-    load.alive()
+    wait_for_write = load.require_stall(client, 128 * MIB, 3.5)  # It outlasts a lease.
     say("SIGCONT replica-3")
     c.qbd("resume", "replica-3")
+    wait_for_write()
     load.wait_progress(300)
     report = load.finish()
-    require(report["longest_ms"] > 3000, "the requests that waited complete")
     require(report["lost"] == 0, f"requests failed instead of waiting: {report}")
     c.qbd("resume", "replica-1")
     c.wait_up_to_date()

@@ -106,18 +106,21 @@ def replace(t, c, lost, blows):
 
 def scenario(t):
     c = t.cluster()
-    uri = c.start("--size", "512M", "--wal-size", "64M", "--extent-size", "128M")
-    t.write_random(uri, "bulk", 192)
+    uri = c.start("--size", "512M", "--wal-size", "64M", "--extent-size", "64M")
+    c.set("resync-floor", "16M")  # Beside the load, a resync would slow down to its floor.
+    t.write_random(uri, "bulk", 96)
     t.load_now = t.load(
         uri,
         "--depth",
         4,
+        "--block-size",
+        "256K",
         "--rate",
-        300,
+        50,
         "--offset",
         256 * MIB,
         "--size",
-        64 * MIB,
+        16 * MIB,
         seconds=600 + 60 * ROUNDS,
     )
     job = (
@@ -129,7 +132,7 @@ def scenario(t):
                 "--bs=4k",
                 "--iodepth=8",
                 "--offset=384M",
-                "--size=64M",
+                "--size=16M",
                 f"--rate_iops={400 if ROUNDS <= 2 else 40}",
                 "--verify=crc32c",
                 "--do_verify=1",

@@ -10,7 +10,7 @@ import subprocess
 
 from qbdtest import MIB, SCALE, main, require, run, say, socket_path, wait_until
 
-SIZE = 64 * MIB
+SIZE = 32 * MIB
 WRITES = 4 * SIZE // 4096  # of one load; another one begins when they are done too early
 RESTARTS = 8
 
@@ -51,7 +51,7 @@ def finish(bench, restarts):
 
 def scenario(t):
     c = t.cluster()
-    uri = c.start("--size", "64M")
+    uri = c.small("--size", SIZE)
     image = (
         f"driver=raw,file.driver=nbd,file.server.type=unix,file.server.path={socket_path(uri)},"
         "file.export=vol0,file.reconnect-delay=60"

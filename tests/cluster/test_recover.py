@@ -33,7 +33,9 @@ def two_disks_lost(t, c):
     c.kill("all")
     c.qbd("wipe", "replica-2")
     c.qbd("wipe", "replica-3")
-    r = c.qbd("start", "--timeout", "4", check=False)
+    for name in c.names():  # The short limit below would also apply to the formats.
+        c.restart(name)
+    r = c.qbd("start", "--timeout", 2, check=False)
     require(r.returncode == 1, "a volume without a majority serves")
     text = c.tool("status").stdout
     require("majority" in text, f"the status says what is missing: {text}")

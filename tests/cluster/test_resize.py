@@ -28,7 +28,7 @@ def is_zero(t, uri, first, end):
     with open(t.path("back"), "rb") as f:
         f.seek(first * MIB)
         for i in range(first, end):
-            require(not any(f.read(MIB)), f"there is something left in MiB {i}")
+            require(f.read(MIB) == bytes(MIB), f"there is something left in MiB {i}")
     os.remove(t.path("back"))
 
 

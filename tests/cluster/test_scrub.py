@@ -9,7 +9,7 @@ import errno
 import os
 
 import nbd
-from qbdtest import BLOCK, MIB, REPLICAS, find, main, require, rot, run, say, verify, wait_until
+from qbdtest import BLOCK, MIB, REPLICAS, find, main, require, rot, run, say, verify
 
 SIZE = 24 * MIB
 NOWHERE = 4000  # rots on every replica
@@ -46,14 +46,8 @@ def scenario(t):
     with open(t.path("bulk"), "wb") as f:
         f.write(data)
     run(["nbdcopy", "--requests=8", t.path("bulk"), uri])
+    c.wait_written_back()  # A scrub reads only what a checkpoint has mapped.
     for name in REPLICAS:
-        # A large write is in its place at once; a scrub reads what a checkpoint has mapped.
-        wait_until(
-            f"{name} wrote it back",
-            lambda name=name: c.component(name)["status"]["store"]["overlay_bytes"] == 0,
-            60,
-            0.2,
-        )
         require(
             all(find(c, name, data[b * BLOCK : (b + 1) * BLOCK]) for b in (0, SIZE // BLOCK - 1)),
             f"{name} has no such blocks",

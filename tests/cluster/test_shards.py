@@ -12,7 +12,9 @@ import signal
 import wire
 from qbdtest import REPLICAS, FrontEnd, main, reactor_threads, require, say, verify
 
-VOLUMES = [f"many{i}" for i in range(5)]
+VOLUMES = [f"many{i}" for i in range(3)]
+# The thread sanitizer finds a race from the order of the accesses, so a light load is enough.
+LOAD = ("--depth", 4, "--block-size", "16K", "--size", "2M", "--rate", 100)
 
 
 def shard_of(group, n):
@@ -57,14 +59,11 @@ def scenario(t):
             f"each shard has its own files: {files}",
         )
         require(reactor_threads(c.pid(name)) >= 2, f"{name} has two threads")
-    loads = {
-        n: t.load(front.uri(n), "--depth", 4, "--block-size", "65536", "--rate", 200, model=n)
-        for n in volumes_in_both_shards(c)
-    }
+    loads = {n: t.load(front.uri(n), *LOAD, model=n) for n in volumes_in_both_shards(c)}
 
-    def progress(n=150):
+    def progress():
         for load in loads.values():
-            load.wait_progress(n)
+            load.wait_progress(50)
 
     progress()
     say("a replica dies and returns")
@@ -77,7 +76,7 @@ def scenario(t):
     say("a replica loses its disk, and gets one of three shards")
     c.kill("replica-3")
     c.qbd("wipe", "replica-3")
-    progress(50)
+    progress()
     more_shards(c, 3)
     c.restart("replica-3")
     c.tool("rebuild", "--lost", "replica-3", timeout=300)
@@ -85,7 +84,7 @@ def scenario(t):
     c.kill("replica-1")  # from now on, reads depend on replica-3's resynced data
     progress()
     c.restart("replica-1")
-    progress(50)
+    progress()
 
     say("everything dies at once")
     front.end(signal.SIGKILL)
@@ -93,7 +92,7 @@ def scenario(t):
     c.start()
     c.kill(front.name)
     front.start()
-    progress(50)
+    progress()
     for n, load in loads.items():
         load.finish()
         verify(front.uri(n), t.path(n))

@@ -1,21 +1,47 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
 """`qbd recover` takes an origin back to a time before one of its pins and one of its snapshots."""
-from qbdtest import main, require, wait_until
+from qbdtest import REPLICAS, main, require, wait_until
 
 
-def codes(c):
-    return [p["code"] for p in c.json("status")["problems"]]
+def codes(report):
+    return [p["code"] for p in report["problems"]]
+
+
+def disks(c):
+    return {d["name"]: d["state"] for d in c.json("disk", "list")}
+
+
+def kill_disk(c, name):
+    """A clone is placed by the last reports, so the manager must know that the disk is down."""
+    c.kill(name)
+    wait_until(f"{name} is down", lambda: disks(c)[name] == "down", pause=0.1)
+
+
+def keep_tombstones(c):
+    """A tombstone stays while a disk is away. Without the tombstone of a deleted clone, the pin
+    that the recovery brings back is an orphan, which only an operator may remove."""
+    c.set("rebalance", "off")
+    name = c.qbd("add", "replica").stdout.strip()
+    wait_until(f"{name} has joined", lambda: disks(c).get(name) == "up", pause=0.1)
+    kill_disk(c, name)
+
+
+def has_whole_log(c, name):
+    """The replicas may not know the newest commit yet, and a kill loses what is not durable."""
+    logs = {n: c.component(n)["status"]["groups"][0] for n in REPLICAS}
+    return logs[name]["durable"] == max(log["last"] for log in logs.values())
 
 
 def scenario(t):
     c = t.cluster()
-    c.start("--size", "16M", "--wal-size", "64M", "--extent-size", "64M", "--lease-ms", 500)
+    c.small("--size", "16M")
+    keep_tombstones(c)
     t.write_random(c.uri, "data", 1)
     c.tool("snapshot", "create", "vol0@kept")
     c.tool("volume", "clone", "vol0@kept", "deleted")
-    wait_until("replica-3 has the pin", lambda: c.replica("replica-3")["behind"] == 0, pause=0.1)
-    c.kill("replica-3")
+    wait_until("replica-3 has the pin", lambda: has_whole_log(c, "replica-3"), pause=0.1)
+    kill_disk(c, "replica-3")
     c.tool("volume", "delete", "deleted", "--yes")
     c.tool("volume", "clone", "vol0@kept", "unpinned", "--replicas", 1)
     c.tool("snapshot", "create", "vol0@lost")
@@ -24,7 +50,8 @@ def scenario(t):
     c.kill("all")
     c.restart("replica-3")
     c.tool("recover", "--from", "replica-3", "--volume", "vol0", "--i-accept-data-loss")
-    c.start()
+    for name in ("replica-1", "replica-2", "nbdserver-1", "manager-1"):
+        c.restart(name)
     wait_until("the clone is pinned again", lambda: "has it again" in c.log("manager-1"), 60, 0.2)
     wait_until(
         "only the live clone has a pin",
@@ -33,10 +60,10 @@ def scenario(t):
     )
     t.compare(c.uri_of("unpinned"), "data")
 
-    problems = [p["code"] for p in c.status("baseless")["problems"]]
-    require("base_gone" in problems, problems)
+    # The manager reports this only while it has the origin's newest table, which still changes.
+    wait_until("the base is missed", lambda: "base_gone" in codes(c.status("baseless")), pause=0.1)
     c.tool("volume", "delete", "baseless", "--yes")
-    require("base_gone" not in codes(c), "the problem outlasts the clone")
+    require("base_gone" not in codes(c.json("status")), "the problem outlasts the clone")
 
 
 main(scenario)

@@ -23,15 +23,6 @@ def allocated_mib(c, name):
     return sum(os.stat(f).st_blocks for f in files if not f.endswith(".tmp")) * 512 // MIB
 
 
-def is_written_back(c):
-    """All replicas have applied every write, and have it in their extents."""
-    replicas = [c.component(name)["status"] for name in REPLICAS]
-    if len({r["groups"][0][key] for r in replicas for key in ("applied", "last")}) > 1:
-        return False
-    stores = [r["store"] for r in replicas]
-    return not any(store["overlay_bytes"] or store["checkpointing"] for store in stores)
-
-
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", SIZE)
@@ -42,7 +33,7 @@ def scenario(t):
 
     options = ["--rw=randwrite", "--bs=4k", "--iodepth=32", f"--io_size={WRITTEN_MIB}M"]
     run(fio(uri, "thin", *options, "--norandommap", f"--randseed={SEED}"), timeout=300)
-    wait_until("the writes are in the extents", lambda: is_written_back(c), 120, 0.5)
+    c.wait_written_back()
     grown = growth()
     say(f"{WRITTEN_MIB} MiB of writes have grown the disks from {before} MiB by {grown} MiB")
     require(max(grown) <= GROWTH_MIB, f"a disk has grown by more than {GROWTH_MIB} MiB")

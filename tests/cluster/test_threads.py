@@ -11,7 +11,10 @@ import signal
 
 from qbdtest import FrontEnd, main, require, run, say, verify, wait_until
 
-VOLUMES = [f"many{i}" for i in range(5)]
+VOLUMES = [f"many{i}" for i in range(4)]
+# The thread sanitizer finds a race from the order of the accesses, so a light load is enough.
+LOAD = ("--depth", 4, "--block-size", "16K", "--size", "2M", "--rate", 100)
+WRITES = 60
 
 
 def reclaims(task):
@@ -40,13 +43,12 @@ def scenario(t):
         sorted(x["export-name"] for x in listed) == [*VOLUMES, "vol0"],
         f"every volume is listed: {listed}",
     )
-    loads = {
-        n: t.load(front.uri(n), "--depth", 4, "--block-size", "65536", model=n) for n in VOLUMES
-    }
+    loads = {n: t.load(front.uri(n), *LOAD, model=n) for n in VOLUMES}
     for load in loads.values():
-        load.wait_progress(300)
+        load.wait_progress(WRITES)
 
-    require(all(c.status(n)["holder"] == front.name for n in VOLUMES), "it holds all volumes")
+    for n in VOLUMES:
+        wait_until(f"it holds {n}", lambda: c.status(n)["holder"] == front.name)
     connections = 2 * len(VOLUMES)
     wait_until(
         "its status counts the clients of both threads",
@@ -61,22 +63,22 @@ def scenario(t):
     say("a replica dies and returns")
     c.kill("replica-2")
     for load in loads.values():
-        load.wait_progress(200)
+        load.wait_progress(WRITES)
     c.restart("replica-2")
     for load in loads.values():
-        load.wait_progress(200)
+        load.wait_progress(WRITES)
 
     say("the front end dies and returns")
     front.end(signal.SIGKILL)
     front.start()
     for load in loads.values():
-        load.wait_progress(200)
+        load.wait_progress(WRITES)
 
     say("the front end stops in order and returns")
     require(front.end(signal.SIGTERM) == 0, "it ends by itself")
     front.start()
     for n, load in loads.items():
-        load.wait_progress(200)
+        load.wait_progress(WRITES)
         load.finish()
     for n in VOLUMES:
         verify(front.uri(n), t.path(n))

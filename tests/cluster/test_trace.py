@@ -9,7 +9,7 @@ import json
 import os
 import subprocess
 
-from qbdtest import BIN, main, require, run, say, wait_until
+from qbdtest import BIN, eventually, main, require, run, say, wait_until
 
 QBD = os.path.join(BIN, "qbd")
 
@@ -28,10 +28,9 @@ def check_sums(v, replicas):
         own = sum(r[k] for k in ("receive_us", "wait_us", "disk_us", "answer_us"))
         # The samples of the two ends are the same but for those that one look separates.
         require(own <= r["ack_us"] * 2 + 5000, f"{name}: parts of {own} us in {r['ack_us']} us")
-    require(
-        abs(sum(r["decided"] for r in replicas.values()) - v["writes"]) <= 1,
-        f"every write is decided by one replica: {v}",
-    )
+    # This holds in every trace, so it is no Failure that eventually() would forgive.
+    decided = sum(r["decided"] for r in replicas.values())
+    assert abs(decided - v["writes"]) <= 1, f"every write is decided by one replica: {v}"
 
 
 def tells_all_stages(v):
@@ -62,39 +61,31 @@ def with_slow_log(t, c, name, delay_us):
         return t.popen([*argv, "--inject", f"wal-delay={delay_us}us"], stdout=log, stderr=log)
 
 
-def scenario(t):
-    c = t.cluster()
-    load = t.load(c.small(), "--depth", 4, "--block-size", 4096)
-    load.wait_progress(2000)
+def text_of_trace(c, interval_ms):
+    return run([QBD, "trace", "--dir", c.dir, "--count=1", f"--interval={interval_ms}"]).stdout
+
+
+def all_acknowledge(c):
+    """Returns the time of the slowest disk."""
     v, replicas = trace(c)
     check_sums(v, replicas)
     require(
-        len(replicas) == 3 and all(r["acks"] > 0 and r["disk_us"] > 0 for r in replicas.values()),
+        len(replicas) == 3 and all(r["acks"] > 0 and r["disk_us"] for r in replicas.values()),
         f"three replicas acknowledge: {replicas}",
     )
-    wait_until("a look that tells all stages", lambda: tells_all_stages(trace(c, 500)[0]))
     say(f"{v['writes']} sampled writes, {v['quorum_us']:.0f} us to a majority")
-    text = run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "500"]).stdout
+    text = text_of_trace(c, 500)
     require("replica-2" in text and "sampled writes" in text, f"for people: {text}")
+    return max(r["disk_us"] for r in replicas.values())
 
+
+def one_is_slow(c, delay_us):
     # With --root, the command does not assume that all daemons share a clock.
-    which = ["--root", c.dir]
-    delay_us = 20000 + 10 * round(
-        max(r["disk_us"] for r in replicas.values())
-    )  # on a slow disk, too, it is the slowest
-    slow = with_slow_log(t, c, "replica-2", delay_us)
-    wait_until(
-        "acknowledgements of the replica that came back",
-        lambda: trace(c, 200, which)[1]["replica-2"]["acks"] > 0,
-    )
-    load.wait_progress(2000)
-    v, replicas = trace(c, which=which)
+    v, replicas = trace(c, which=["--root", c.dir])
     check_sums(v, replicas)
     r = replicas["replica-2"]
-    require(
-        r["acks"] > 0 and r["disk_us"] >= delay_us and r["ack_us"] >= delay_us,
-        f"replica-2's log answers late: {r}",
-    )
+    require(all(x["acks"] and x["disk_us"] for x in replicas.values()), f"a sample is missing: {v}")
+    require(min(r["disk_us"], r["ack_us"]) >= delay_us, f"replica-2's log answers late: {r}")
     require(
         all(x["fan_out_us"] is None for x in replicas.values()),
         f"clocks that may be two machines' are not compared: {replicas}",
@@ -105,13 +96,12 @@ def scenario(t):
     )
     require(
         r["decided"] * 2 <= v["writes"] and v["quorum_us"] < r["ack_us"],
-        f"nobody waits for it: {v}",
+        f"the writes wait for it: {v}",
     )
     say(f"slow log: {r['disk_us']:.0f} us there, {v['quorum_us']:.0f} us to a majority")
 
-    slow.kill()
-    slow.wait()
-    load.wait_progress(2000)
+
+def one_is_missing(c):
     v, replicas = trace(c)
     check_sums(v, replicas)
     r = replicas["replica-2"]
@@ -119,18 +109,35 @@ def scenario(t):
         r["acks"] == 0 and r["decided"] == 0 and r["disk_us"] is None and r["ack_us"] is None,
         f"it is not there: {r}",
     )
-    text = run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "1500"]).stdout
+    text = text_of_trace(c, 1500)
     require(
         [line.split()[0] for line in text.splitlines() if "no acknowledgements" in line]
         == ["replica-2"],
         f"it is named: {text}",
     )
 
+
+def scenario(t):
+    """A trace is a measurement. A stall of the machine can spoil one, so it is repeated."""
+    c = t.cluster()
+    load = t.load(c.small(), "--depth", 4, "--block-size", 4096, "--rate", 1000)
+    load.wait_progress(100)
+    disk_us = eventually(lambda: all_acknowledge(c))
+    wait_until("a look that tells all stages", lambda: tells_all_stages(trace(c, 500)[0]))
+
+    delay_us = 20000 + 10 * round(min(disk_us, 20000))
+    slow = with_slow_log(t, c, "replica-2", delay_us)
+    c.wait_up_to_date()
+    eventually(lambda: one_is_slow(c, delay_us))
+    slow.kill()
+    slow.wait()
+    load.wait_progress(100)
+    eventually(lambda: one_is_missing(c))
+
     c.qbd("pause", "replica-3")
     wait_until(
         "a stall is not told as a volume that is idle",
-        lambda: "wait for a majority"
-        in run([QBD, "trace", "--dir", c.dir, "--count", "1", "--interval", "100"]).stdout,
+        lambda: "wait for a majority" in text_of_trace(c, 100),
     )
     c.qbd("resume", "replica-3")
     load.finish()

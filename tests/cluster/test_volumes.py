@@ -106,7 +106,7 @@ def delete_while_a_disk_is_away(c):
         return next(d["used_bytes"] for d in c.json("disk", "list") if d["name"] == away)
 
     away = c.status("orders")["disks"][0]
-    before = used()
+    before = wait_until("the disk has the data", lambda: (n := used()) >= 16 * MIB and n)
     fails(c, 1, "--yes", "volume", "delete", "orders")
     require(delete_on_terminal(c, b"\n") == 1, "an empty answer has confirmed the deletion")
     client = c.hold(c.uri_of("orders"))
@@ -126,7 +126,7 @@ def delete_while_a_disk_is_away(c):
 
 def scenario(t):
     c = t.cluster()
-    c.start("--size", "16M", "--wal-size", "128M", "--extent-size", "64M", "--replicas", 4)
+    c.start("--size", "16M", "--wal-size", "64M", "--extent-size", "64M", "--replicas", 4)
     c.tool("cluster", "set", "rebalance", "off")
     bad_input(c)
     create_and_change(t, c)

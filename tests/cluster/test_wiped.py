@@ -7,10 +7,9 @@ A daemon refuses a data directory that is foreign, locked or unknown, and gives 
 import json
 import os
 import shutil
-import time
 
 import wire
-from qbdtest import BIN, main, require, run, say, verify
+from qbdtest import BIN, MIB, main, require, run, say, verify
 
 
 def refusal(c, data, name, *words):
@@ -22,7 +21,7 @@ def refusal(c, data, name, *words):
     shutil.copytree(c.state_dir(name), state, dirs_exist_ok=True)
     with open(os.path.join(state, "node.json"), "w") as f:
         json.dump(c.read("nodes", name, "node.json") | {"data": data}, f)
-    r = run([os.path.join(BIN, "qbd-replica"), "--state", state], check=False, timeout=20)
+    r = run([os.path.join(BIN, "qbd-replica"), "--state", state], check=False)
     lines = [line for line in r.stderr.strip().splitlines() if " info: waiting up to " not in line]
     require(r.returncode == 1, f"{data} as {name}: exit status {r.returncode}, not 1: {r.stderr}")
     require(len(lines) == 1, f"one line was promised: {r.stderr}")
@@ -83,19 +82,16 @@ def scenario(t):
     new = c.component("replica-2")["status"]["identity"]
     require(new != old, "a wiped replica has a new identity")
     require_no_member(c)
-    require(c.status()["up_to_date"] == 2, "it does not count as a copy")
+    c.wait_up_to_date(2)
+    require(c.status()["up_to_date"] <= 2, "it does not count as a copy")
     load.wait_progress(100)
 
+    client = c.hold()
     c.kill("replica-3")
     # One member of three is left, and one that must not vote.
-    time.sleep(1)
-    at = load.acked()
-    time.sleep(3)
-    require(
-        load.acked() == at,
-        f"{load.acked() - at} writes were acknowledged by a replica that lost its data",
-    )
+    wait_for_write = load.require_stall(client, 128 * MIB, 3)
     c.restart("replica-3")
+    wait_for_write()
     load.wait_progress(200)
     load.finish()
     verify(uri, t.path("model"))

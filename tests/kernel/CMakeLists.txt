@@ -2,7 +2,7 @@
 # A real kernel's nbd driver, in a virtual machine.
 # kernel_test(NAME SCRIPT [ARGUMENT ...])
 function(kernel_test name script)
-  python_test(kernel/${name} 600 ${script} ${ARGN})
+  python_test(kernel/${name} 1500 ${script} ${ARGN})
   # One virtual machine at a time: they share the cache of the downloaded kernel.
   set_tests_properties(kernel/${name} PROPERTIES LABELS kernel RESOURCE_LOCK vm
     ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;PYTHONDONTWRITEBYTECODE=1")

@@ -33,17 +33,7 @@ FIO = os.environ.get("QBD_KERNEL_FIO", "--size=16M --rate_iops=1500")
 
 def scenario(t):
     cluster = t.cluster()
-    cluster.start(
-        "--size",
-        "256M",
-        "--wal-size",
-        "256M",
-        "--extent-size",
-        "128M",
-        "--nbdservers",
-        2,
-        *(["--tls"] if TLS else []),
-    )
+    cluster.small("--nbdservers", 2, *(["--tls"] if TLS else []))
     granted = attach(cluster, shared=True)
     cluster.kill("manager-1")
     frontends = Frontends(t, cluster)

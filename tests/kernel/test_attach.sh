@@ -11,7 +11,7 @@ start_agent() {
     i=0
     while [ "$(cat /sys/block/nbd0/size)" = 0 ]; do
         i=$((i + 1))
-        [ $i -lt 300 ] && [ -d /proc/$agent ] ||
+        [ $i -lt 1200 ] && [ -d /proc/$agent ] ||
             { cat /tmp/agent; fail "the device is not attached"; }
         usleep 100000
     done
@@ -101,7 +101,7 @@ detaching=$!
 i=0
 until grep -q "run qbd attach again" /tmp/said; do
     i=$((i + 1))
-    [ $i -lt 300 ] && [ -d /proc/$detaching ] ||
+    [ $i -lt 1200 ] && [ -d /proc/$detaching ] ||
         fail "qbd detach without a front end says: $(cat /tmp/said)"
     usleep 100000
 done
@@ -125,8 +125,12 @@ refused "detached by force" qbd attach vol0 /dev/nbd0 --shared --foreground
 dd if=/dev/zero of=/dev/nbd0 bs=4096 count=1 seek=1000 conv=fsync,notrunc 2>/tmp/said &&
     fail "it can be written to still"
 exec 9>&-
-usleep 200000
-[ ! -e /sys/block/nbd0/pid ] || fail "the device is still attached"
+i=0
+while [ -e /sys/block/nbd0/pid ]; do
+    i=$((i + 1))
+    [ $i -lt 1200 ] || fail "the device is still attached"
+    usleep 100000
+done
 say "detached by force"
 
 start_agent

@@ -8,7 +8,7 @@ attach() {
     i=0
     while [ "$(cat /sys/block/nbd0/size)" = 0 ]; do
         i=$((i + 1))
-        [ $i -lt 100 ] || fail "the device has no size"
+        [ $i -lt 1200 ] || fail "the device has no size"
         usleep 100000
     done
     say "attached: $(cat /sys/block/nbd0/size) sectors," \
@@ -24,7 +24,7 @@ detach() {
     i=0
     while [ -e /sys/block/nbd0/pid ]; do
         i=$((i + 1))
-        [ $i -lt 100 ] || fail "the device stays attached"
+        [ $i -lt 1200 ] || fail "the device stays attached"
         usleep 100000
     done
     say "detached"

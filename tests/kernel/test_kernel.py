@@ -36,19 +36,8 @@ def scenario(t):
     if not port:
         port = free_port()
         cluster = t.cluster()
-        say(
-            cluster.start(
-                "--size",
-                "512M",
-                "--wal-size",
-                "256M",
-                "--extent-size",
-                "128M",
-                "--listen",
-                f"127.0.0.1:{port}",
-                *(["--tls"] if TLS else []),
-            )
-        )
+        listen = ("--listen", f"127.0.0.1:{port}")
+        say(cluster.small("--size", "512M", *listen, *(["--tls"] if TLS else [])))
     kernel = Kernel(os.environ.get("QBD_KERNEL_CACHE", os.path.join(os.getcwd(), "kernel")))
     options, files = "", {}
     if TLS:

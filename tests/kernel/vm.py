@@ -17,7 +17,7 @@ import socket
 import subprocess
 import time
 
-from qbdtest import SCALE, SKIPPED, Failure, require, say
+from qbdtest import PATIENCE, SCALE, SKIPPED, Failure, require, say
 
 MODULES = [
     "virtio_pci",
@@ -214,7 +214,7 @@ poweroff -f
 class VM:
     # A subclass may change the network, and add kernel parameters and options of qemu.
     netdev, append, devices = "user", (), ()
-    boot_limit_s = 60
+    boot_limit_s = 120
 
     def __init__(self, test, kernel, initrd, memory="512M"):
         self.test, self.kernel, self.initrd, self.memory = test, kernel, initrd, memory
@@ -346,7 +346,7 @@ class VM:
         self.control.sendall(text.encode() + b"\n")
 
     def _serve(self, on_request, timeout):
-        until = time.monotonic() + timeout * SCALE
+        until = time.monotonic() + timeout * PATIENCE
         while True:
             line = self.request(max(1.0, until - time.monotonic()))
             if line == "done":
