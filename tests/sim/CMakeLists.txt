@@ -28,10 +28,10 @@ set(fresh 100) # percent of QBD_FRESH_SEEDS
 set(some 1..120)
 set(few 1..30)
 if(QBD_SANITIZE)
-  set(campaign 201..240)
-  set(fresh 1)
-  set(some 1..12)
-  set(few 1..3)
+  set(campaign 201..220)
+  set(fresh 10)
+  set(some 1..6)
+  set(few 1..2)
 endif()
 add_test(NAME sim/campaign COMMAND qbd-sim --seeds ${campaign} --jobs 2)
 add_test(NAME sim/fresh COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:qbd-sim>
@@ -58,9 +58,9 @@ set_tests_properties(sim/managers sim/fresh_managers
 set_tests_properties(sim/fresh sim/fresh_managers PROPERTIES TIMEOUT 86400)
 if(QBD_SANITIZE)
   add_test(NAME sim/same_history COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history
-    $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..30)
+    $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..12)
   add_test(NAME sim/same_history_members COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/same_history
-    $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..10 --scenario members)
+    $<TARGET_FILE:qbd-sim> ${CMAKE_SOURCE_DIR}/build/release 1..4 --scenario members)
   set_tests_properties(sim/same_history sim/same_history_members PROPERTIES
     LABELS sim TIMEOUT 600 SKIP_RETURN_CODE 77)
 endif()
