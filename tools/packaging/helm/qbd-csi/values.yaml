@@ -62,10 +62,10 @@ node:
 
 # Check templates/rbac.yaml against the release notes of a sidecar before you change its version.
 sidecars:
-  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.1.1
-  attacher: registry.k8s.io/sig-storage/csi-attacher:v4.11.0
-  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.1.0
-  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.5.0
-  healthMonitor: registry.k8s.io/sig-storage/csi-external-health-monitor-controller:v0.16.0
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
+  attacher: registry.k8s.io/sig-storage/csi-attacher:v4.12.0
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.2.1
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
+  healthMonitor: registry.k8s.io/sig-storage/csi-external-health-monitor-controller:v0.18.0
   resources:
     requests: {cpu: 10m, memory: 32Mi}
