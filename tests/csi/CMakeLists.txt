@@ -13,5 +13,7 @@ endfunction()
 add_executable(stub-csi stub_services.c $<TARGET_OBJECTS:qbd-csi>)
 target_link_libraries(stub-csi PRIVATE qbd_grpc)
 
+csi_test(chart 600)
+csi_test(nomad 600)
 csi_test(grpc 300)
 csi_test(protocol 120)

@@ -24,7 +24,8 @@ CHART = os.path.join(HERE, "..", "..", "tools", "packaging", "helm", "qbd-csi")
 # Later versions of kubelet need a newer containerd than Debian 12 has.
 KUBERNETES = "kubernetes-server=1.34"
 CONDA_PACKAGES = {
-    "helm": "kubernetes-helm",
+    "helm": "kubernetes-helm=4.2",
+    "kubectl": "kubernetes-client=1.34",
     "kube-apiserver": KUBERNETES,
     "kube-controller-manager": KUBERNETES,
     "kube-scheduler": KUBERNETES,

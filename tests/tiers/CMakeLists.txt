@@ -80,6 +80,8 @@ set(rows
   "kernel/exclusive             nightly  -        -     60"
   "kernel/*                     nightly  -        -     120"
   "csi/grpc                     quick    full     full  5"
+  "csi/chart                    full     -        -     50"
+  "csi/nomad                    full     -        -     30"
   "csi/*                        full     -        -     60"
   "package/*                    nightly  -        -     240"
   "bench/*                      nightly  -        -     30")

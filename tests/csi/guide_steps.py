@@ -1,0 +1,35 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Test helpers: runs steps of docs/guide/kubernetes.md, so that a test fails if they are wrong."""
+import os
+
+from guide import guide
+from hosts import Host
+from qbdtest import BIN, require, run
+
+MANAGERS = ["192.0.2.11:7400", "192.0.2.12:7400", "192.0.2.13:7400"]
+
+
+def blocks(heading, language="sh"):
+    return guide("kubernetes", heading, language)
+
+
+def replace(text, old, new):
+    require(old in text, f"the guide no longer has '{old}' in: {text}")
+    return text.replace(old, new)
+
+
+def shell(t, script, **environment):
+    """Runs the script in the test's directory."""
+    environment["PATH"] = f"{os.path.abspath(BIN)}:{os.environ['PATH']}"
+    return run(
+        ["bash", "-e", "-o", "pipefail", "-c", script], cwd=t.dir, env=os.environ | environment
+    )
+
+
+def host_with_login(t):
+    """Returns a cluster of one host, and its manager's address. It also creates qbd-login."""
+    host = Host(t, "host1")
+    host.init()
+    (script,) = blocks("Create a login")
+    shell(t, replace(script, "/var/lib/qbd", host.dir), QBD_ROOT=host.dir)
+    return host, host.node("manager")["client_address"]

@@ -1,0 +1,240 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The Helm chart passes helm lint, and installs into a real API server as the guide describes.
+
+The server accepts every object of the chart and of the guide with strict validation, and judges the
+privileges of the pods. The real driver accepts the chart's arguments, Secret and classes.
+"""
+import base64
+import json
+import os
+import re
+
+import yaml
+
+import kube
+from csitest import DRIVER_NAME, QBD_CSI, Client, is_listening, mount, socket_dir
+from guide_steps import MANAGERS, blocks, host_with_login, replace, shell
+from qbdtest import MIB, main, require, run, say, wait_until
+
+SOURCE = os.path.realpath(os.path.join(kube.HERE, "..", ".."))
+WORKLOADS = "/apis/apps/v1/namespaces/qbd"
+SNAPSHOT_API = "snapshot.storage.k8s.io/v1"
+REQUIRED = {"image": "example.com/qbd-csi:1", "managers": MANAGERS}
+
+# Together with the defaults, these values take every branch of the templates.
+TOLERATION = {"key": "storage", "operator": "Exists"}
+CHANGED = {
+    "image": "example.com:5000/qbd-csi@sha256:" + "0" * 64,
+    "imagePullSecrets": ["registry"],
+    "managers": ["[2001:db8::1]:7400", "qbd.example.com:7400"],
+    "credentialsSecret": "123",
+    "storageClass": {
+        "name": "456",
+        "default": True,
+        "fsType": "xfs",
+        "reclaimPolicy": "Retain",
+        "parameters": {"replicas": "1", "iops-limit": 1000000, "bandwidth-limit": "200M"},
+        "mountOptions": [],
+    },
+    "snapshots": {"className": "789", "deletionPolicy": "Retain"},
+    "healthMonitor": {"enabled": True},
+    "controller": {"nodeSelector": {"qbd": "true"}, "tolerations": [TOLERATION]},
+    "node": {
+        "kubeletDir": "/var/lib/k0s/kubelet",
+        "qbdDir": "/srv/qbd",
+        "maxVolumes": 200,
+        "nodeSelector": {"qbd": "true"},
+        "tolerations": [],
+    },
+}
+SMALLEST = REQUIRED | {"storageClass": {"create": False}, "snapshots": {"enabled": False}}
+
+# Wrong values, and a word of the message for each.
+MISTAKES = [
+    ({"managers": MANAGERS}, "Set image"),
+    ({"image": "a"}, "Set managers"),
+    (REQUIRED | {"managers": ["192.0.2.11"]}, "managers"),
+    (REQUIRED | {"storageclass": {}}, "storageclass"),
+    (REQUIRED | {"storageClass": {"parameters": {"replicas": 2}}}, "replicas"),
+    (REQUIRED | {"node": {"kubeletDir": "/var/lib/kubelet/"}}, "kubeletDir"),
+]
+
+
+def values_option(t, values):
+    with open(t.path("values.json"), "w") as f:
+        json.dump(values, f)
+    return f"--values={t.path('values.json')}"
+
+
+def lint_and_render(t):
+    """Returns the objects of all variants."""
+    run(["helm", "lint", kube.CHART])
+    objects = []
+    for values in REQUIRED, CHANGED, SMALLEST:
+        run(["helm", "lint", "--strict", kube.CHART, values_option(t, values)])
+        objects += kube.render(values_option(t, values))
+    for values, word in MISTAKES:
+        r = run(["helm", "template", kube.CHART, values_option(t, values)], check=False)
+        require(r.returncode and word in r.stderr, f"expected '{word}' for {values}: {r.stderr}")
+    with open(f"{kube.CHART}/Chart.yaml") as f:
+        version = yaml.safe_load(f)["appVersion"]
+    printed = re.findall(r"[\d.]+", run([QBD_CSI, "--version"]).stdout)[0]
+    require(printed == version, f"Chart.yaml has the version {version}, but qbd-csi has {printed}")
+    say("helm lint passes, and wrong values are refused")
+    return objects
+
+
+def objects_of_guide():
+    with open(f"{SOURCE}/docs/guide/kubernetes.md") as f:
+        texts = re.findall(r"^```yaml\n(apiVersion.*?)^```", f.read(), re.M | re.S)
+    objects = [obj for text in texts for obj in yaml.safe_load_all(text)]
+    require(any(obj["kind"] == "StatefulSet" for obj in objects), "the guide has no database")
+    return objects
+
+
+def pod_of(workload):
+    template = workload["spec"]["template"]
+    metadata = template["metadata"] | {"name": "pod"}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]}
+
+
+def validate(k, objects):
+    known = [obj for obj in objects if obj["apiVersion"] != SNAPSHOT_API]
+    for obj in known:
+        k.create(obj, "dryRun=All")
+        if "template" in obj.get("spec", {}):  # A pod has stricter rules than its template.
+            k.create(pod_of(obj), "dryRun=All")
+    misspelled = known[0] | {"spce": {}}
+    path = f"{k.path_of(misspelled)}?fieldValidation=Strict&dryRun=All"
+    require(k.call("POST", path, misspelled)[0] == 400, "the server accepts an unknown field")
+    say(f"the server accepts {len(known)} of {len(objects)} objects; the others are for snapshots")
+
+
+def install(t, k, manager):
+    (values,) = blocks("Install the driver", "yaml")
+    with open(t.path("qbd-values.yaml"), "w") as f:
+        f.write(replace(values, ", ".join(MANAGERS), manager))
+        f.write("snapshots: {enabled: false}\n")
+    os.symlink(f"{SOURCE}/tools", t.path("tools"))
+    for heading in "Install the driver", "Upgrade and maintain":
+        shell(t, *blocks(heading), KUBECONFIG=k.kubeconfig, HOME=t.dir)
+    require(k.get("/apis/storage.k8s.io/v1/csidrivers/" + DRIVER_NAME), "no CSIDriver")
+    say("the commands of the guide install and upgrade the chart")
+
+
+def check_privileges(k, controller, node):
+    labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+    metadata = {"name": "restricted", "labels": labels}
+    k.create({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
+    for pod, expected in (controller, 201), (node, 403):
+        status, reply = k.call("POST", "/api/v1/namespaces/restricted/pods?dryRun=All", pod)
+        require(status == expected, f"the standard 'restricted': {status} {reply}")
+    require(node["spec"]["automountServiceAccountToken"] is False, "the node plugin has a token")
+
+    def is_allowed(verb, resource, group="", namespace="qbd"):
+        attributes = {"verb": verb, "resource": resource, "group": group, "namespace": namespace}
+        user = f"system:serviceaccount:qbd:{controller['spec']['serviceAccountName']}"
+        spec = {"user": user, "resourceAttributes": attributes}
+        reply = k.expect(
+            "POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", {"spec": spec}
+        )
+        return reply["status"]["allowed"]
+
+    for right in ("create", "persistentvolumes", "", ""), (
+        "update",
+        "leases",
+        "coordination.k8s.io",
+    ):
+        wait_until(f"the sidecars may {right}", lambda: is_allowed(*right))
+    for right in [
+        ("get", "secrets"),
+        ("list", "secrets"),
+        ("list", "pods"),
+        ("create", "pods"),
+        ("patch", "nodes"),
+        ("delete", "persistentvolumeclaims"),
+        ("update", "leases", "coordination.k8s.io", "kube-system"),
+    ]:
+        require(not is_allowed(*right), f"the sidecars may {right}")
+    say("the controller is restricted, and the sidecars' rights are limited")
+
+
+def start_driver(t, k, pod, host):
+    """Runs the pod's driver. In its arguments, a directory replaces each mounted volume."""
+    container, paths = pod["spec"]["containers"][0], {}
+    volumes = {volume["name"]: volume for volume in pod["spec"]["volumes"]}
+    for volume_mount in container["volumeMounts"]:
+        volume = volumes[volume_mount["name"]]
+        is_host = volume.get("hostPath", {}).get("path") == "/var/lib/qbd"
+        path = paths[volume_mount["mountPath"]] = host.dir if is_host else socket_dir(t)
+        if volume["name"] == "kubelet":  # kubelet creates these before it starts a pod.
+            os.mkdir(f"{path}/plugins")
+            os.mkdir(f"{path}/plugins_registry")
+        if "secret" in volume:
+            data = k.get(f"/api/v1/namespaces/qbd/secrets/{volume['secret']['secretName']}")["data"]
+            for item in volume["secret"]["items"]:
+                with open(f"{path}/{item['path']}", "wb") as f:
+                    f.write(base64.b64decode(data[item["key"]]))
+    mounted = rf"(=|=unix://)({'|'.join(paths)})(?=/|$)"
+    args = [re.sub(mounted, lambda m: m[1] + paths[m[2]], arg) for arg in container["args"]]
+    options = dict(arg.split("=", 1) for arg in args[1:])
+    endpoint = options["--endpoint"].removeprefix("unix://")
+    require(endpoint.startswith(tuple(paths.values())), f"{endpoint} is in no volume")
+    require(container["command"] == [os.path.basename(QBD_CSI)], container["command"])
+    process = t.popen([QBD_CSI, *args])
+
+    def is_ready():
+        require(process.poll() is None, f"qbd-csi {args} has ended")
+        return is_listening(options.get("--registration-socket", endpoint))
+
+    wait_until("qbd-csi listens", is_ready, 60)
+    return Client(f"unix:{endpoint}")
+
+
+def check_classes(driver, objects):
+    """Passes the parameters of each class to the driver, as the sidecars would."""
+    parameters = {
+        kind: {json.dumps(obj["parameters"]) for obj in objects if obj["kind"] == kind}
+        for kind in ("StorageClass", "VolumeAttributesClass")
+    }
+    require(all(parameters.values()), f"a kind of class is missing: {parameters}")
+    for obj in objects:
+        name = obj.get("provisioner") or obj.get("driver") or obj.get("driverName")
+        require(name == DRIVER_NAME or "Class" not in obj["kind"], f"another driver: {obj}")
+    for i, text in enumerate(parameters["StorageClass"]):
+        values = json.loads(text)
+        driver.GetCapacity(parameters=values)
+        volume = driver.CreateVolume(
+            name=f"pvc-{i}",
+            capacity_range={"required_bytes": 8 * MIB},
+            volume_capabilities=[mount(values.pop("csi.storage.k8s.io/fstype"))],
+            parameters=values | {"replicas": "1"},  # The cluster has only one host.
+        ).volume
+    driver.refuses("INVALID_ARGUMENT", "GetCapacity", parameters={"replicas": "2"})
+    for text in parameters["VolumeAttributesClass"]:
+        driver.ControllerModifyVolume(
+            volume_id=volume.volume_id, mutable_parameters=json.loads(text)
+        )
+    say("the controller logs in with the Secret, and accepts the parameters of all classes")
+
+
+def scenario(t):
+    objects = lint_and_render(t) + objects_of_guide()
+    host, manager = host_with_login(t)
+    k = kube.ControlPlane(t, namespace="scratch")
+    for obj in objects:
+        if "namespace" in obj["metadata"]:
+            obj["metadata"]["namespace"] = k.namespace
+    validate(k, objects)
+    install(t, k, manager)
+    controller = pod_of(k.get(f"{WORKLOADS}/deployments/qbd-csi-controller"))
+    node = pod_of(k.get(f"{WORKLOADS}/daemonsets/qbd-csi-node"))
+    check_privileges(k, controller, node)
+    check_classes(start_driver(t, k, controller, host), objects)
+    info = start_driver(t, k, node, host).NodeGetInfo()
+    require((info.node_id, info.max_volumes_per_node) == (host.name, 50), f"NodeGetInfo: {info}")
+
+
+kube.require_programs("helm", "kubectl")
+main(scenario)
