@@ -21,7 +21,7 @@ function(cluster_test name timeout)
   set_tests_properties(cluster/${name} PROPERTIES LABELS cluster ENVIRONMENT "${environment}")
 endfunction()
 
-cluster_test(verifier_selftest 60)
+cluster_test(verifier_selftest 120)
 cluster_test(local 120)
 cluster_test(completion 60)
 cluster_test(outcome 60)

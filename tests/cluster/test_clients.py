@@ -93,7 +93,7 @@ def who_comes_early_is_served(c, uris):
 
 def scenario(t):
     c = t.cluster()
-    first = c.small("--nbdservers", 2).replace(
+    first = c.small("--size", "64M", "--nbdservers", 2).replace(
         "nbdserver-2", "nbdserver-1"
     )  # either may serve first
     uris = (first, first.replace("nbdserver-1", "nbdserver-2"))

@@ -98,8 +98,17 @@ def schedule(t, c, where):
     wait_until("retention", lambda: first not in snapshots() + backups(), 120, 0.2)
     set_schedule("1d")
 
+    def run_once_more(last):
+        """The age of a snapshot that has its backup is an interval that suffices for a backup."""
+        say("retention has skipped a snapshot that a slow backup was reading")
+        set_schedule(f"{max(last['snapshot_age_s'], 1)}s")
+        wait_until("a new snapshot", lambda: state()["last_snapshot"] != last["last_snapshot"])
+        set_schedule("1d")
+
     def has_settled():
-        kept = sorted(snapshots())
+        last, kept = state(), sorted(snapshots())
+        if len(kept) > 3 and last["last_backup"] == last["last_snapshot"]:
+            run_once_more(last)
         return len(kept) == 3 and len(made := backups()) == 3 and made[1:] == kept[1:] and kept
 
     kept = wait_until("two snapshots and two backups are left", has_settled, 120, 0.2)

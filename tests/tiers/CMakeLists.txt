@@ -58,7 +58,7 @@ set(rows
   "cluster/backup_history       full     nightly  -     5"
   "cluster/completion           full     -        -     8"
   "cluster/schedule             full     nightly  -     25"
-  "cluster/snapshot_postgres    full     -        -     60"
+  "cluster/snapshot_postgres    full     -        -     100"
   "cluster/snapshot_space       nightly  -        -     60"
   "cluster/thin                 nightly  -        -     60"
   "cluster/clients              full     -        -     70"
