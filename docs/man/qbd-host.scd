@@ -12,6 +12,9 @@ maintenance, and the restarts of other hosts wait. Run it again, or end the main
 After *remove*, the cluster refuses the host's certificate, and its name can never join again. To
 add a host, see *qbd-cluster*(8).
 
+*promote* starts a manager on the storage host on which it runs, unless the cluster already has
+three. Use it after you have removed a host that ran a manager. If it is interrupted, run it again.
+
 # EXAMPLES
 
 Upgrade this host:

@@ -183,13 +183,14 @@ static bool choose_role(struct api_request *rq, struct applicant *a, bool storag
     const struct join *j = rq->route_user;
     json_t *record = catalog_get(rq->catalog, "host", a->request.name);
     const struct pki_kind *had = pki_find_kind(record_text(record, "role"));
+    bool needs_manager = count_managers(rq->catalog, j->book) < JOIN_MANAGERS_MAX;
     if (!record && !book_has_host(j->book, a->request.name)) {
-        bool needs_manager = count_managers(rq->catalog, j->book) < JOIN_MANAGERS_MAX;
         a->request.kind = pki_find_kind(!storage        ? "client"
                                         : needs_manager ? "manager"
                                                         : "storage");
     } else if (had && had->server == storage && record_has(record, "public_key", a->public_key)) {
-        a->request.kind = had;
+        /* qbd host promote joins again. The token would give a new host the same role. */
+        a->request.kind = storage && needs_manager ? pki_find_kind("manager") : had;
     } else {
         api_fail(rq, 409, "name_taken",
                  "the cluster already has a host named %s; join with another --name",

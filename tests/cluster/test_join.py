@@ -118,6 +118,24 @@ def replace_manager(t, a, c):
     refused(e.join(a.token(), "--name", "c", check=False), "was removed")
     e.join(a.token(), e.disk())
     require(role(e) == "manager", "the removed manager was not replaced")
+    return e
+
+
+def promote(a, d, lost):
+    refused(d.qbd("host", "promote", check=False), "already has three managers")
+    require(not os.path.exists(f"{d.dir}/ca"), "a storage host has the CA")
+    lost.end()
+    a.qbd("rebuild", "--lost", f"{lost.name}-disk1", "--yes")
+    require("qbd host promote" in a.qbd("host", "remove", lost.name).stdout, "no next step")
+    before = d.read("host.json")
+    d.qbd("host", "promote")
+    # This is the state after an interruption that follows the manager's answer.
+    with open(f"{d.dir}/host.json", "w") as f:
+        f.write(before)
+    for _ in range(2):
+        d.qbd("host", "promote")
+    require(role(d) == "manager" and d.read("ca/ca-key.pem") == a.read("ca/ca-key.pem"), "no CA")
+    wait_until("three managers", lambda: a.json("status")["managers"] == {"total": 3, "up": 3})
 
 
 def scenario(t):
@@ -140,7 +158,8 @@ def scenario(t):
     require(names(client, "volume") == ["db"], "the client does not see the volume")
     refused(client.qbd("disk", "add", client.disk(), check=False), "is a client host")
     disks(d)
-    replace_manager(t, a, c)
+    refused(client.qbd("host", "promote", check=False), "is a client host")
+    promote(a, d, replace_manager(t, a, c))
     secure = d.uri("db").replace("nbd:", "nbds:")
     t.compare(f"{secure}?tls-certificates={client.dir}/tls", "image")
 

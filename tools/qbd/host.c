@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd host (docs/guide/maintenance.md). */
+#include "base/cluster/join_token.h"
 #include "tools/manage/output.h"
 #include "tools/qbd/setup.h"
 
@@ -46,13 +47,32 @@ static int ok_to_stop(struct invocation *in)
     return because(&in->why, "%s", message);
 }
 
+static bool could_promote(struct invocation *in)
+{
+    size_t i;
+    struct why ignored;
+    unsigned managers = 0, others = 0;
+    json_t *host, *hosts = cluster_call(&in->cluster, "GET", NULL, &ignored, "/v1/hosts");
+    json_array_foreach(hosts, i, host) {
+        managers += strcmp(json_text_or(host, "role", ""), "manager") == 0;
+        others += strcmp(json_text_or(host, "role", ""), "storage") == 0;
+    }
+    json_decref(hosts);
+    return managers < JOIN_MANAGERS_MAX && others > 0;
+}
+
 static int remove_host(struct invocation *in)
 {
     const char *host = in->argument[0];
-    return output_result(in, verb_call(in, "DELETE", NULL, "/v1/hosts/%s", host),
+    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/hosts/%s", host);
+    const char *advice = reply && !in->option[VERB_JSON] && could_promote(in)
+                             ? "\nthe cluster has fewer than three managers; run qbd host promote "
+                               "on a storage host that has none"
+                             : "";
+    return output_result(in, reply,
                          "removed the host %s, and the cluster no longer accepts its certificate; "
-                         "if it still runs, run qbd cluster stop there",
-                         host);
+                         "if it still runs, run qbd cluster stop there%s",
+                         host, advice);
 }
 
 int command_host(int argc, char **argv)
@@ -66,6 +86,7 @@ int command_host(int argc, char **argv)
          .options = TAKES(JSON), .details = "The exit status is 0 only if the host may stop."},
         {"restart", "", "Restart the daemons of this host when that is safe",
          .command = command_host_restart},
+        {"promote", "", "Run a manager on this storage host", .command = command_host_promote},
         {"remove", "HOST", "Remove a host whose disks are drained", remove_host,
          .options = TAKES(JSON)},
     };

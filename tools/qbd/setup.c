@@ -278,6 +278,18 @@ int command_cluster_stop(int argc, char **argv)
                    service_stop_all);
 }
 
+int command_host_promote(int argc, char **argv)
+{
+    struct argp argp = {
+        .doc = "Run a manager on this storage host.\v"
+               "Use it after you have removed a host that ran a manager. A cluster has at most "
+               "three managers. The host receives the key of the cluster's certificate authority."};
+    struct arguments a = {.groups = for_any};
+    struct why why;
+    bool good = parse(argp, argc, argv, &a, &why) == 0;
+    return command_end(argv[0], good ? setup_promote(&a.host, &why) : -1, &why);
+}
+
 int command_host_restart(int argc, char **argv)
 {
     static const struct argp_option options[] = {

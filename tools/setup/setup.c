@@ -108,8 +108,9 @@ static void print_next_command(const struct host *h)
     json_t *reply = host_call(h, "POST", "/v1/tokens", json_object(), &why);
     if (reply)
         printf("To add a host, run this command on it within an hour, with a DIR for each disk:\n\n"
-               "  qbd cluster join %s DIR...\n",
-               json_text_or(reply, "token", ""));
+               "  qbd cluster join %s%s%s%s DIR...\n",
+               json_text_or(reply, "token", ""), h->systemd ? "" : " --no-systemd",
+               !h->systemd && h->user[0] ? " --user " : "", h->systemd ? "" : h->user);
     else
         printf("To add a host, create a token with qbd cluster token.\n");
     json_decref(reply);
@@ -215,5 +216,41 @@ int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
         return -1;
     for (unsigned i = 0; i < disks->n; i++)
         printf("The disk %s is in the cluster.\n", disks->node[i].name);
+    return 0;
+}
+
+/* Only a join delivers the key of the CA, so the host joins again with a token of its own. */
+static int join_again(struct host *h, struct why *why)
+{
+    struct join_token t;
+    json_t *reply = host_call(h, "POST", "/v1/tokens", json_object(), why);
+    if (!reply)
+        return -1;
+    const char *wrong = join_token_parse(json_text_or(reply, "token", ""), &t);
+    json_decref(reply);
+    return wrong ? because(why, "the manager has sent an invalid token: %s", wrong)
+                 : credentials_join(h, &t, why);
+}
+
+int setup_promote(struct host *h, struct why *why)
+{
+    static const struct node renewer = {.role = ROLE_TOOL, .name = HOST_RENEWER};
+    struct new_disks none = {0};
+    if (host_load(h, why) < 0)
+        return -1;
+    if (host_is(h, "client"))
+        return because(why, "%s is a client host, and only a storage host can run a manager",
+                       h->name);
+    if (begin(h, true, &none, why) < 0 || (!host_is(h, "manager") && join_again(h, why) < 0))
+        return -1;
+    if (!host_is(h, "manager"))
+        return because(why,
+                       "%s stays a storage host, because the cluster already has three managers; "
+                       "if the host of one is lost, run qbd host remove first",
+                       h->name);
+    /* The renewer reads the host's role only when it starts. */
+    if (bring_up(h, &none, why) < 0 || service_restart(h, &renewer, why) < 0)
+        return why_append(why, REPEAT);
+    printf("%s runs a manager.\n", h->name);
     return 0;
 }
