@@ -76,11 +76,12 @@ static struct advice advice_for_silence(const struct health_input *in,
                              "Afterward, run `qbd host maintenance %s off`.",
                              disk->node.host);
     if (in->heal_after_ns > silent_ns)
-        healing =
-            advice_format(" Healing begins in %s.", duration_text(in->heal_after_ns - silent_ns).s);
-    return advice_format("Check qbd-replica on %s, and the network. If the disk is lost, run "
-                         "`qbd rebuild --lost %s`.%s",
-                         disk->node.host, disk->node.name, healing.s);
+        healing = advice_format(" Healing begins in %s, if another disk can take the replicas.",
+                                duration_text(in->heal_after_ns - silent_ns).s);
+    return advice_format(
+        "Check qbd-replica on %s, and the network. If the disk is lost, replace it and run "
+        "`qbd rebuild --lost %s`.%s",
+        disk->node.host, disk->node.name, healing.s);
 }
 
 static void judge_silence(const struct health_input *in, const struct inventory_node *disk,

@@ -318,7 +318,8 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
                                  &(struct plan_step){.reason = PLAN_MOVE});
     planner_free(&p);
     if (reasons[fit] && g->move_to == PLAN_NONE)
-        return fit == FIT_NO_ROOM ? "no other disk has enough room"
-                                  : "no other disk is available on a suitable host or rack";
+        return fit == FIT_NO_ROOM
+                   ? "no other disk has enough room"
+                   : "no other disk is on a suitable host or rack; add a disk or a host";
     return reasons[fit];
 }

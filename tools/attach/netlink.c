@@ -136,7 +136,8 @@ int nbd_driver_open(struct nbd_driver *d, struct why *why)
         return 0;
     nbd_driver_close(d);
     return rc == -ENOENT
-               ? because(why, "the kernel's nbd driver is not loaded; load it with modprobe nbd")
+               ? because(why, "the kernel's nbd driver is not loaded; run modprobe nbd, or install "
+                              "a kernel that has the module")
                : because(why, "cannot communicate with the kernel's nbd driver: %s", strerror(-rc));
 }
 

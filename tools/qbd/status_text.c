@@ -36,7 +36,7 @@ static void print_volumes(FILE *f, json_t *status)
             separator = ", ";
         }
     }
-    fprintf(f, "), %" PRIu64 " open; ", number(volumes, "in_use"));
+    fprintf(f, "), %" PRIu64 " in use; ", number(volumes, "in_use"));
     if (strcmp(json_text_or(status, "health", ""), "error") == 0)
         fputs("requests wait or fail", f);
     else if (may_fail > 0)

@@ -210,7 +210,7 @@ static int format(const struct host *h, const struct node_config *c, const struc
     if (find_program(NULL, "qbd-replica", program, why) < 0 ||
         host_make_daemon_dir(h, c->data, 0700, why) < 0)
         return -1;
-    printf("Formatting %s as the disk %s.\n", c->data, c->node.name);
+    printf("Formatting %s as the disk %s. This can take a minute.\n", c->data, c->node.name);
     outcome_flush_stdout();
     /* If an interrupted command has completed the format, the refusal names this identity. */
     return service_run(h, "qbd-replica format", argv, why) == 0 || strstr(why->text, identity) ? 0
