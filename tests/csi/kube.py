@@ -87,7 +87,7 @@ class ControlPlane:
         self._write_credentials()
         self.context = ssl.create_default_context(cafile=self.cert)
         self._start_apiserver(self._start_etcd())
-        wait_until("kube-apiserver is ready", self._is_ready, 600, 0.5)
+        wait_until("kube-apiserver is ready", self._is_ready, 150, 0.5)
         self.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}})
         say(f"kube-apiserver {self.get('/version')['gitVersion']} is ready")
 

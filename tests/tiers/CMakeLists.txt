@@ -80,6 +80,7 @@ set(rows
   "kernel/exclusive             nightly  -        -     60"
   "kernel/*                     nightly  -        -     120"
   "csi/grpc                     quick    full     full  5"
+  "csi/kubelet                  full     -        -     240"
   "csi/chart                    full     -        -     50"
   "csi/nomad                    full     -        -     30"
   "csi/*                        full     -        -     60"
