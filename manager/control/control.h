@@ -39,6 +39,8 @@ struct table_query {
     bool was_behind;
 };
 
+enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, RECORD_UNKNOWN };
+
 /* What the leader knows about a group, in addition to the inventory and the catalog. */
 struct tracked {
     struct manager *manager;
@@ -60,6 +62,7 @@ struct tracked {
     unsigned n_jobs;     /* The API requests that work on the group. */
     unsigned n_creates, n_member_orders; /* In flight. */
     bool orphan, unplaced;
+    enum record_state record_state; /* A copy, because a search of the catalog is slow. */
 
     /* The last table that was fetched. It may be older than the membership. */
     struct group_table *table;
@@ -209,8 +212,6 @@ const struct tracked *disk_find_last_copy(const struct manager *m,
                                           const struct inventory_node *disk);
 
 /* ---- groups.c ---- */
-
-enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, RECORD_UNKNOWN };
 
 void tracked_groups_load(struct manager *m);
 void tracked_groups_free(struct manager *m);

@@ -40,6 +40,18 @@ static void follow_reports(struct tracked *t, const struct inventory_group *g)
     group_learn(t, &g->membership);
 }
 
+/* Only this file changes the records of volumes, and it calls this function after each change. */
+static void read_record_state(struct tracked *t)
+{
+    json_t *record = group_record(t);
+    const char *state = field_text(record, "state");
+    t->record_state = !record                          ? RECORD_NONE
+                      : strcmp(state, "live") == 0     ? RECORD_LIVE
+                      : strcmp(state, "creating") == 0 ? RECORD_CREATING
+                      : strcmp(state, "deleted") == 0  ? RECORD_DELETED
+                                                       : RECORD_UNKNOWN;
+}
+
 static void on_timer(struct timer *timer)
 {
     struct tracked *t = container_of(timer, struct tracked, timer);
@@ -56,6 +68,7 @@ struct tracked *group_track(struct manager *m, uint64_t id)
         t->timer.fn = on_timer;
         t->settled_ns = manager_now(m);
         list_init(&t->changes);
+        read_record_state(t);
         hash_put(&m->term.groups, id, t);
         group_wake(t, 0);
     }
@@ -169,13 +182,7 @@ json_t *group_record(const struct tracked *t)
 
 enum record_state group_record_state(const struct tracked *t)
 {
-    json_t *record = group_record(t);
-    const char *state = field_text(record, "state");
-    return !record                          ? RECORD_NONE
-           : strcmp(state, "live") == 0     ? RECORD_LIVE
-           : strcmp(state, "creating") == 0 ? RECORD_CREATING
-           : strcmp(state, "deleted") == 0  ? RECORD_DELETED
-                                            : RECORD_UNKNOWN;
+    return t->record_state;
 }
 
 uint64_t group_recorded_origin(const struct tracked *t)
@@ -210,6 +217,7 @@ int group_update_record(struct tracked *t, json_t *changes)
     t->surveyed_until_ns = 0;
     release_names(t);
     int err = catalog_update(t->manager->term.catalog, "volume", group_key(t->id).text, changes);
+    read_record_state(t);
     claim_names(t);
     return err;
 }
@@ -234,6 +242,7 @@ void group_delete_record(struct tracked *t)
 {
     release_names(t);
     catalog_delete(t->manager->term.catalog, "volume", group_key(t->id).text);
+    read_record_state(t);
     group_wake(t, 0);
 }
 

@@ -184,6 +184,11 @@ static bool same_state(const struct member_row *a, const struct member_row *b)
            memcmp(&a->membership, &b->membership, sizeof a->membership) == 0;
 }
 
+static bool is_flagged(const struct member_row *row)
+{
+    return row->flags & INVENTORY_DETAIL_FLAGS;
+}
+
 void inventory_put_row(struct inventory *inv, struct inventory_node *disk,
                        struct inventory_shard *shard, const struct member_row *row)
 {
@@ -191,6 +196,7 @@ void inventory_put_row(struct inventory *inv, struct inventory_node *disk,
     bool changed = !m || !same_state(&m->row, row);
     if (!m)
         m = add_member(inv, disk, shard, row);
+    disk->n_flagged = disk->n_flagged - is_flagged(&m->row) + is_flagged(row);
     m->row = *row;
     m->listing = shard->listing;
     if (changed) {
@@ -210,6 +216,7 @@ void inventory_remove_member(struct inventory *inv, struct inventory_member *m)
     list_remove(&m->shard_link);
     list_remove(&m->detail_link);
     m->disk->n_members--;
+    m->disk->n_flagged -= is_flagged(&m->row);
     json_decref(m->detail);
     free(m);
     if (g->members)

@@ -56,6 +56,7 @@ struct inventory_node {
     /* Only for a disk: */
     uint32_t n_shards; /* 0 until it has answered. */
     uint32_t n_members;
+    uint32_t n_flagged; /* The members that have one of INVENTORY_DETAIL_FLAGS. */
     /* When a report last said that a holder hears it. This is updated only while it is not up. */
     uint64_t holder_heard_ns;
     struct inventory_shard shard[INVENTORY_SHARDS_MAX];
@@ -65,16 +66,17 @@ struct inventory_node {
     struct inventory_rate read_us, write_us; /* The sums of the requests' latencies. */
 };
 
+/* The row is large. It comes last, so that a scan of all members reads few cache lines. */
 struct inventory_member {
-    struct member_row row;
+    struct list shard_link, detail_link;
+    uint64_t listing;   /* The shard's listing that last had this row. */
+    uint64_t detail_ns; /* When its detail arrived. */
+    json_t *detail;     /* Its entry in a STATUS reply, or NULL. */
     struct inventory_node *disk;
     struct inventory_shard *shard; /* The row is fresh if shard->up is set. */
     struct inventory_group *group;
     struct inventory_member *next; /* The group's next member. */
-    json_t *detail;                /* Its entry in a STATUS reply, or NULL. */
-    uint64_t detail_ns;            /* When that reply arrived. */
-    uint64_t listing;              /* The shard's listing that last had this row. */
-    struct list shard_link, detail_link;
+    struct member_row row;
 };
 
 struct inventory_group {

@@ -128,7 +128,7 @@ static void ask_members(struct refresh *f, struct inventory_node *disk, enum urg
                         uint32_t first, uint32_t end)
 {
     uint32_t n = 0;
-    for (uint32_t i = 0; i < disk->n_shards; i++) {
+    for (uint32_t i = 0; disk->n_flagged > 0 && i < disk->n_shards; i++) {
         list_for_each(l, &disk->shard[i].members) {
             const struct inventory_member *m = container_of(l, struct inventory_member, shard_link);
             if (!m->shard->up || n == end || f->n_details == DETAILS_MAX)
