@@ -84,7 +84,8 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     struct curl_slist routes = {.data = route},
                       origin = {.data = (char *)"Origin: https://" PKI_MANAGER_NAME},
                       headers = {.data = (char *)"Content-Type: application/json"};
-    CURL *curl = curl_easy_init(); /* If it is NULL, all of the following calls fail. */
+    /* If it is NULL, all of the following calls fail. */
+    CURL *curl = c->curl ? c->curl : curl_easy_init();
     if (is_unix) {
         curl_easy_setopt(curl, CURLOPT_UNIX_SOCKET_PATH, c->leader + 5);
     } else {
@@ -120,7 +121,10 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
                 cause      ? error_text((int)-cause)
                 : error[0] ? error
                            : curl_easy_strerror(result));
-    curl_easy_cleanup(curl);
+    if (c->curl)
+        curl_easy_reset(curl);
+    else
+        curl_easy_cleanup(curl);
     return sent_bytes > 0;
 }
 

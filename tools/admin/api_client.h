@@ -21,6 +21,10 @@ struct api_client {
     unsigned answer_ms;    /* How long a manager may work on a request. 0 selects the default. */
     /* If it is set, a long wait for a leader is announced on stderr under this name. */
     const char *command;
+    /* If it is set, this handle from curl_easy_init() keeps the connections between calls. Every
+     * request must then be safe to repeat, because libcurl does that when such a connection ends.
+     */
+    void *curl;
 
     char leader[ADDRESS_MAX_BYTES]; /* The manager that is asked first. Each call updates it. */
     /* The session of a user as NAME=VALUE, or "". A call of POST /v1/session sets it. */
@@ -31,9 +35,9 @@ struct api_client {
     char code[NAME_MAX_BYTES];
 };
 
-/* Sends a request to the leader, and takes the reference to `body`, which may be NULL. It never
- * repeats a change that may have arrived. Returns the reply, which the caller owns, or NULL. A
- * reply in plain text becomes a JSON string. */
+/* Sends a request to the leader, and takes the reference to `body`, which may be NULL. Without
+ * `curl`, it never repeats a change that may have arrived. Returns the reply, which the caller
+ * owns, or NULL. A reply in plain text becomes a JSON string. */
 json_t *api_client_call(struct api_client *c, const char *method, const char *path, json_t *body,
                         struct why *why);
 

@@ -28,9 +28,10 @@ add_library(qbd_grpc STATIC call.c connection.c server.c service.c identity.c re
 target_include_directories(qbd_grpc SYSTEM PUBLIC ${generated})
 target_link_libraries(qbd_grpc PUBLIC qbd_tools PkgConfig::NGHTTP2 PkgConfig::PROTOBUF_C)
 
-add_library(qbd_csi_controller STATIC controller.c controller_api.c controller_create.c
-  controller_list.c controller_names.c controller_parameters.c controller_publish.c
-  controller_snapshot.c controller_volume.c)
+# The Controller service.
+add_library(qbd_csi_controller STATIC controller/api.c controller/controller.c controller/create.c
+  controller/list.c controller/names.c controller/parameters.c controller/publish.c
+  controller/snapshot.c controller/volume.c)
 target_link_libraries(qbd_csi_controller PUBLIC qbd_grpc qbd_tools)
 
 # The Node service.

@@ -13,7 +13,9 @@
 #include "tools/admin/api_client.h"
 #include "tools/csi/service.h"
 
-/* ---- controller_api.c: requests to the managers ---- */
+/* ---- api.c: requests to the managers ---- */
+
+#define MANAGERS_REQUESTS_MAX 32 /* A manager accepts 64 connections from one address. */
 
 /* The state of the service. */
 struct managers {
@@ -21,8 +23,11 @@ struct managers {
     const char *credentials; /* A directory, or NULL if all addresses are unix sockets. */
     sem_t free_requests;
     pthread_mutex_t login_lock;
-    pthread_mutex_t lock; /* It protects the two fields below, and is never held for a request. */
+    pthread_mutex_t lock; /* It protects the fields below, and is never held for a request. */
     char leader[ADDRESS_MAX_BYTES], cookie[API_COOKIE_BYTES];
+    /* Handles of libcurl, which keep their connections. The last one was used most recently. */
+    void *idle[MANAGERS_REQUESTS_MAX];
+    unsigned n_idle;
 };
 
 /* Needs `book` and `credentials`, and sends no request. Returns 0 or -1. */
@@ -52,7 +57,7 @@ static inline const char *text_of(json_t *object, const char *key)
     return json_text_or(object, key, "");
 }
 
-/* ---- controller_names.c: what the names of volumes and snapshots say ---- */
+/* ---- names.c: what the names of volumes and snapshots say ---- */
 
 /* Each of these functions takes the name that the orchestrator has chosen as `csi_name`. */
 
@@ -75,7 +80,7 @@ bool names_is_snapshot(const char *name, const char *hash);
 const char *names_temporary(struct grpc_call *call, const char *csi_name);
 bool names_is_temporary(const char *name);
 
-/* ---- controller_parameters.c ---- */
+/* ---- parameters.c ---- */
 
 #define CONTROLLER_REPLICAS_DEFAULT 3
 #define CONTROLLER_MIB (INT64_C(1) << 20)
@@ -103,7 +108,7 @@ MUST_USE int controller_parse_range(struct grpc_call *call, const Csi__V1__Capac
 int64_t controller_choose_size(struct grpc_call *call, struct size_range range, int64_t least_bytes,
                                const char *reason);
 
-/* ---- controller_volume.c ---- */
+/* ---- volume.c ---- */
 
 /* A volume as the manager describes it. */
 struct volume_view {
@@ -128,14 +133,14 @@ MUST_USE int controller_load(struct grpc_call *call, const char *id, struct volu
 /* Finishes the deletion of a volume that was kept for its snapshots, if none of them is left. */
 MUST_USE int controller_finish_deletion(struct grpc_call *call, const char *id);
 
-/* ---- controller_publish.c ---- */
+/* ---- publish.c ---- */
 
 /* Returns an array with the names of the nodes to which a volume is published. */
 json_t *controller_published_nodes(struct grpc_call *call, const struct volume_view *v);
 /* Returns true if a clone has got its client list from a published origin. */
 bool controller_has_inherited_nodes(const struct volume_view *v);
 
-/* ---- controller_snapshot.c ---- */
+/* ---- snapshot.c ---- */
 
 /* Takes a snapshot with a name that the volume does not have yet. */
 struct answer controller_take_snapshot(struct grpc_call *call, const struct volume_view *v,

@@ -7,7 +7,7 @@
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/units.h"
-#include "tools/csi/controller.h"
+#include "tools/csi/controller/controller.h"
 
 #define SCHEDULE_SNAPSHOT_PREFIX "auto-"
 

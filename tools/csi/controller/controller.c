@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The options and the methods of the Controller service. */
-#include "tools/csi/controller.h"
+#include "tools/csi/controller/controller.h"
 
 #include <stdlib.h>
 

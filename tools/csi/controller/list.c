@@ -4,7 +4,7 @@
 #include <stdlib.h>
 
 #include "manager/plan/plan.h"
-#include "tools/csi/controller.h"
+#include "tools/csi/controller/controller.h"
 
 /* A token names the last id of its page, so a deletion does not shift the later pages. */
 #define TOKEN_PREFIX "after:"

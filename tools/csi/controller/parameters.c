@@ -4,7 +4,7 @@
 
 #include "base/util/parse.h"
 #include "base/util/units.h"
-#include "tools/csi/controller.h"
+#include "tools/csi/controller/controller.h"
 
 #define METADATA_PREFIX "csi.storage.k8s.io/"
 #define SIZE_MAX_BYTES ((int64_t)(GROUP_BLOCKS_MAX * BLOCK_SIZE))

@@ -8,7 +8,7 @@
 #include "base/proto/table.h"
 #include "base/util/log.h"
 #include "base/util/units.h"
-#include "tools/csi/controller.h"
+#include "tools/csi/controller/controller.h"
 
 #define SIZE_DEFAULT_BYTES (1024 * CONTROLLER_MIB)
 #define EXT4_MIN_BYTES (8 * CONTROLLER_MIB) /* A smaller file system gets no journal. */

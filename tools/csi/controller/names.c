@@ -4,7 +4,7 @@
 #include <openssl/sha.h>
 #include <stdio.h>
 
-#include "tools/csi/controller.h"
+#include "tools/csi/controller/controller.h"
 
 #define HASH_DIGITS 16
 #define REQUEST_DIGITS 4

@@ -9,7 +9,7 @@
  * also waits for the changes of abandoned calls, and the client list is read again after it. */
 #include "base/util/log.h"
 #include "base/util/parse.h"
-#include "tools/csi/controller.h"
+#include "tools/csi/controller/controller.h"
 
 #define LIST_MARK "csi:"
 

@@ -5,7 +5,7 @@
 
 #include "base/proto/table.h"
 #include "base/util/log.h"
-#include "tools/csi/controller.h"
+#include "tools/csi/controller/controller.h"
 
 bool controller_snapshot_is_visible(json_t *snapshot)
 {

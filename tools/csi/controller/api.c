@@ -12,9 +12,8 @@
 
 #include "base/util/log.h"
 #include "base/util/text.h"
-#include "tools/csi/controller.h"
+#include "tools/csi/controller/controller.h"
 
-#define REQUESTS_MAX 32 /* A manager accepts 64 connections from one address. */
 #define LEADER_WAIT_MS 10000u
 #define RETRY_MS 200u
 #define CREDENTIAL_MAX_BYTES 16384
@@ -51,7 +50,7 @@ int managers_start(struct managers *m, struct why *why)
     if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK)
         return because(why, "libcurl cannot be initialized");
     json_object_seed(0);
-    sem_init(&m->free_requests, 0, REQUESTS_MAX);
+    sem_init(&m->free_requests, 0, MANAGERS_REQUESTS_MAX);
     pthread_mutex_init(&m->login_lock, NULL);
     pthread_mutex_init(&m->lock, NULL);
     return 0;
@@ -149,6 +148,25 @@ static json_t *send_with_session(struct managers *m, struct api_client *api, con
 
 /* ---- requests ---- */
 
+/* Waits until another request may be sent. Returns a handle, or NULL if there is no memory. */
+static CURL *take_handle(struct managers *m)
+{
+    while (sem_wait(&m->free_requests) < 0)
+        continue;
+    pthread_mutex_lock(&m->lock);
+    CURL *curl = m->n_idle > 0 ? m->idle[--m->n_idle] : NULL;
+    pthread_mutex_unlock(&m->lock);
+    return curl ? curl : curl_easy_init();
+}
+
+static void return_handle(struct managers *m, CURL *curl)
+{
+    pthread_mutex_lock(&m->lock);
+    m->idle[m->n_idle++] = curl;
+    pthread_mutex_unlock(&m->lock);
+    sem_post(&m->free_requests);
+}
+
 /* Orchestrators take UNAVAILABLE and ABORTED to mean that the call may still have an effect. */
 static enum grpc_code code_for(const char *api_code)
 {
@@ -171,10 +189,11 @@ static enum grpc_code code_for(const char *api_code)
     return GRPC_INTERNAL;
 }
 
-static struct answer ask(struct grpc_call *call, const char *method, const char *path, json_t *body)
+static struct answer ask(struct grpc_call *call, CURL *curl, const char *method, const char *path,
+                         json_t *body)
 {
     struct managers *m = grpc_state(call);
-    struct api_client api = {.book = m->book};
+    struct api_client api = {.book = m->book, .curl = curl};
     struct credential authority;
     struct answer answer = {0};
     struct why why;
@@ -205,10 +224,9 @@ struct answer managers_ask(struct grpc_call *call, const char *method, json_t *b
     int len = vsnprintf(path, sizeof path, path_format, args);
     va_end(args);
     assert(len < (int)sizeof path); /* Only ids and valid names are part of a path. */
-    while (sem_wait(&m->free_requests) < 0)
-        continue;
-    struct answer answer = ask(call, method, path, body);
-    sem_post(&m->free_requests);
+    CURL *curl = take_handle(m);
+    struct answer answer = ask(call, curl, method, path, body);
+    return_handle(m, curl);
     json_decref(body);
     return answer;
 }
