@@ -7,6 +7,7 @@ import os
 import shutil
 import ssl
 import subprocess
+import sys
 import threading
 import time
 
@@ -77,6 +78,11 @@ class Proxy(http.server.ThreadingHTTPServer):
         """The base class would look up the name of the address."""
         self.socket.bind(self.server_address)
         self.server_address = self.socket.getsockname()
+
+    def handle_error(self, *args):
+        """A controller may end a connection, for example because it distrusts the certificate."""
+        if not isinstance(sys.exc_info()[1], OSError):
+            super().handle_error(*args)
 
 
 class Relay(http.server.BaseHTTPRequestHandler):
