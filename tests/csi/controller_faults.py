@@ -131,6 +131,24 @@ def lost_replies(lab):
     csi.delete(v, s, clone)
 
 
+def empty_disks(lab):
+    """A disk that answers without the volume's data does not count for the majority."""
+    v = lab.csi.create("v")
+    s = lab.csi.snapshot(v, "s")
+
+    def lose_two(method, path, body, forward):
+        status, reply = forward()
+        if path == f"/v1/volumes/{v}" and status == 200:
+            reply["members"][1:] = 2 * [{"role": "voter", "state": "missing"}]
+        return status, reply
+
+    lab.proxied.volumes()
+    lab.proxy.hook = lose_two
+    for method, fields in calls_for(v, s):
+        lab.proxied.refuses("UNAVAILABLE", method, **fields)
+    lab.csi.delete(s, v)
+
+
 def dying_manager(lab):
     csi, killed = lab.proxied, []
 

@@ -12,7 +12,7 @@ from functools import partial
 
 from csitest import QBD_CSI, block, enum_name, mount
 from controller import api_address
-from controller_faults import concurrency, dying_manager, logins, lost_replies, silence
+from controller_faults import concurrency, dying_manager, empty_disks, logins, lost_replies, silence
 from controller_lab import (
     SHARED,
     SIZE,
@@ -429,8 +429,33 @@ def chain(lab):
     csi.delete(volume, *ids, single, triple, late)
 
 
+def replicas(lab):
+    """No change gives a clone more replicas than one of its bases has."""
+    csi, one = lab.csi, {"parameters": {"replicas": "1"}}
+
+    def change(volume, n):
+        return {"volume_id": volume, "mutable_parameters": {"replicas": n, "iops-limit": "100"}}
+
+    def refuse(volume, n, cause):
+        before = lab.settings(volume)
+        message = csi.refuses("INVALID_ARGUMENT", "ControllerModifyVolume", **change(volume, n))
+        require(cause in message and lab.settings(volume) == before, message)
+
+    strong, weak = csi.create("strong"), csi.create("weak", **one)
+    refuse(strong, "5", "5 hosts")
+    of_strong = csi.create("of-strong", **from_volume(strong))
+    refuse(strong, "1", "of-strong")
+    of_weak = csi.create("of-weak", **one, **from_volume(weak))
+    csi.delete(weak)
+    refuse(of_weak, "3", "-deleted-")
+    for volume, n in (of_strong, "1"), (of_strong, "3"), (of_strong, "1"), (strong, "1"):
+        csi.ControllerModifyVolume(**change(volume, n))
+        require(lab.settings(volume)[0] == int(n), lab.settings(volume))
+    csi.delete(strong, of_strong, of_weak)
+
+
 STEPS = [options, bad_arguments, volumes, fencing, sharing, snapshots, every_order, chain]
-STEPS += [concurrency, lost_replies, dying_manager, silence, logins]
+STEPS += [replicas, concurrency, lost_replies, empty_disks, dying_manager, silence, logins]
 
 
 def scenario(t):

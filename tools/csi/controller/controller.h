@@ -115,6 +115,7 @@ struct volume_view {
     json_t *json;
     const char *id, *name;
     const char *attached_to; /* A host, or "". */
+    const char *origin;      /* The id of the volume that has its base, or NULL. */
     int64_t size_bytes;      /* It is 0 if no disk reports the volume. */
     bool is_current;         /* A majority of its replicas answers. Otherwise it may be outdated. */
     bool is_hidden;          /* It is deleted, and the manager keeps it for its clones. */

@@ -188,11 +188,6 @@ static json_t *create_from_source(const struct creation *c)
 
 /* ---- finishing ---- */
 
-static const char *origin_of(json_t *volume)
-{
-    return json_text_or(json_object_get(volume, "base"), "volume_id", NULL);
-}
-
 /* A clone begins with the limits and the client list of its origin. */
 static int apply_settings(const struct creation *c, const struct volume_view *v)
 {
@@ -218,8 +213,7 @@ static int survey_bases(const struct creation *c, const struct volume_view *v, s
 {
     struct ancestry a = {0};
     json_t *snapshot,
-        *snapshots =
-            managers_ask(c->call, "GET", NULL, "/v1/volumes/%s/snapshots", origin_of(v->json)).json;
+        *snapshots = managers_ask(c->call, "GET", NULL, "/v1/volumes/%s/snapshots", v->origin).json;
     size_t i, n_clones = 0;
     if (!snapshots)
         return -1;
@@ -228,8 +222,8 @@ static int survey_bases(const struct creation *c, const struct volume_view *v, s
     /* Only a clone of a volume has a snapshot of its own, which its flattening would free. */
     a.is_crowded = n_clones > PINS_MAX / 2 ||
                    (*c->source_volume && json_array_size(snapshots) > SNAPSHOTS_MAX / 2);
-    for (struct volume_view base = *v; origin_of(base.json) && a.depth < CLONE_DEPTH_MAX;) {
-        if (controller_find(c->call, origin_of(base.json), &base) < 0)
+    for (struct volume_view base = *v; base.origin && a.depth < CLONE_DEPTH_MAX;) {
+        if (controller_find(c->call, base.origin, &base) < 0)
             return -1;
         a.depth++;
         a.is_weaker |= json_number_or(base.json, "replicas", 0) < c->replicas;
@@ -243,7 +237,7 @@ static int survey_bases(const struct creation *c, const struct volume_view *v, s
 static int flatten_if_needed(const struct creation *c, const struct volume_view *v)
 {
     struct ancestry bases;
-    if (!origin_of(v->json) || *text_of(v->json, "job"))
+    if (!v->origin || *text_of(v->json, "job"))
         return 0;
     if (survey_bases(c, v, &bases) < 0)
         return -1;
@@ -277,9 +271,8 @@ static int refuse_too_deep(const struct creation *c, const struct volume_view *v
 
 static int finish(const struct creation *c, const struct volume_view *v, bool is_new)
 {
-    const char *origin = origin_of(v->json);
     int result = 0;
-    if ((*c->source_volume && origin && drop_temporary(c, origin) < 0) ||
+    if ((*c->source_volume && v->origin && drop_temporary(c, v->origin) < 0) ||
         apply_settings(c, v) < 0 || (result = flatten_if_needed(c, v)) < 0)
         /* Any other code would let the orchestrator forget a volume that exists. */
         return grpc_fail(c->call, GRPC_UNAVAILABLE, "volume %s is not ready yet: %s", v->name,

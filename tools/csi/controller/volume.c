@@ -11,6 +11,18 @@
 
 #define SCHEDULE_SNAPSHOT_PREFIX "auto-"
 
+/* The figure `answering` also counts a disk that runs without the volume's data. Only a member
+ * that has the volume's log can be `behind` by a number of entries. */
+static int64_t count_witnesses(json_t *volume)
+{
+    json_t *member;
+    int64_t n = 0;
+    size_t i;
+    json_array_foreach(json_object_get(volume, "members"), i, member)
+        n += strcmp(text_of(member, "role"), "voter") == 0 && json_object_get(member, "behind");
+    return n;
+}
+
 /* P14: a majority knows every change that was answered. */
 struct volume_view controller_view(json_t *volume)
 {
@@ -20,7 +32,8 @@ struct volume_view controller_view(json_t *volume)
                             .attached_to = text_of(volume, "attached_to"),
                             .size_bytes = json_number_or(volume, "size_bytes", 0),
                             .is_hidden = json_is_true(json_object_get(volume, "hidden"))};
-    v.is_current = 2 * json_number_or(volume, "answering", 0) > json_number_or(volume, "voters", 0);
+    v.origin = json_text_or(json_object_get(volume, "base"), "volume_id", NULL);
+    v.is_current = 2 * count_witnesses(volume) > json_number_or(volume, "voters", 0);
     v.is_deleted = v.is_hidden || names_is_deleted(v.name, v.id);
     return v;
 }
@@ -189,6 +202,39 @@ int controller_expand_volume(struct grpc_call *call,
     return 0;
 }
 
+/* A clone reads from its bases, so it is lost with the weakest of them. */
+static int require_strong_bases(struct grpc_call *call, const struct volume_view *v,
+                                int64_t replicas)
+{
+    struct volume_view base = *v;
+    for (unsigned depth = 0; base.origin && depth < CLONE_DEPTH_MAX; depth++) {
+        if (controller_find(call, base.origin, &base) < 0 ||
+            controller_require_current(call, &base) < 0)
+            return -1;
+        if (json_number_or(base.json, "replicas", 0) < replicas)
+            return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                             "volume %s reads from %s, which has fewer replicas; flatten the "
+                             "first with `qbd volume flatten`, or give the second more replicas",
+                             v->name, base.name);
+    }
+    return 0;
+}
+
+static int require_weak_clones(struct grpc_call *call, const struct volume_view *v,
+                               int64_t replicas)
+{
+    json_t *clones = managers_ask(call, "GET", NULL, "/v1/volumes?hidden=true&base=%s", v->id).json;
+    json_t *clone;
+    size_t i;
+    json_array_foreach(clones, i, clone)
+        if (json_number_or(clone, "replicas", 0) > replicas)
+            return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                             "volume %s reads from %s, and would lose its redundancy; flatten the "
+                             "first with `qbd volume flatten`, or give it fewer replicas too",
+                             text_of(clone, "name"), v->name);
+    return clones ? 0 : -1;
+}
+
 int controller_modify_volume(struct grpc_call *call,
                              const Csi__V1__ControllerModifyVolumeRequest *request,
                              Csi__V1__ControllerModifyVolumeResponse *response)
@@ -205,7 +251,16 @@ int controller_modify_volume(struct grpc_call *call,
         return -1;
     if (!controller_differing_setting(settings, v.json))
         return 0;
-    if (!managers_ask(call, "PATCH", json_incref(settings), "/v1/volumes/%s", v.id).json)
+    int64_t present = json_number_or(v.json, "replicas", 0);
+    int64_t wanted = json_number_or(settings, "replicas", present);
+    if ((wanted > present && require_strong_bases(call, &v, wanted) < 0) ||
+        (wanted < present && require_weak_clones(call, &v, wanted) < 0))
+        return -1;
+    struct answer a = managers_ask(call, "PATCH", json_incref(settings), "/v1/volumes/%s", v.id);
+    /* After RESOURCE_EXHAUSTED, Kubernetes would repeat this change and accept no other one. */
+    if (answer_is(&a, "too_few_hosts"))
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT, "%s", grpc_message(call));
+    if (!a.json)
         return -1;
     log_info("volume %s has new parameters", v.name);
     return 0;
