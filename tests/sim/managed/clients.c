@@ -243,8 +243,9 @@ void clients_verify(struct managed *s, struct user_volume *v)
 {
     struct client *c = &s->clients[CLIENT_HOSTS];
     c->verified = false;
-    /* A front end that is just learning that it was fenced closes the connection. */
     for (unsigned tries = 0; tries < 2 && !c->verified; tries++) {
+        if (tries > 0)
+            managed_wait(s, NULL, FENCE_NOTICE_NS);
         connect_to(c, v, v->group->membership.label.token);
         managed_wait(s, &c->verified, 20 * NS_PER_S);
         clients_stop(s);

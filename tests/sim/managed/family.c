@@ -439,10 +439,11 @@ void family_start(struct managed *s)
 
 static void must_read(struct family *f, const struct user_volume *v, struct shot *shot)
 {
-    /* A front end that is just learning that it was fenced closes the connection. */
-    for (unsigned tries = 0; tries < 2; tries++)
+    for (unsigned tries = 0; tries < 2; tries++) {
         if (f->sim->result->failed || read_blocks(f, v, shot, 20 * NS_PER_S))
             return;
+        managed_wait(f->sim, NULL, FENCE_NOTICE_NS);
+    }
     managed_fail(f->sim, "the status is ok, but %s cannot be read: %s", f->export_name,
                  f->nbd.refusal);
 }

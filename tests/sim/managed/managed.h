@@ -140,6 +140,9 @@ void managed_fail(struct managed *s, const char *format, ...) PRINTF_LIKE(2, 3);
 void managed_tell(struct managed *s, const char *format, ...) PRINTF_LIKE(2, 3); /* For --faults. */
 /* Runs until *flag is set, the time has passed or the run has failed. `flag` may be NULL. */
 void managed_wait(struct managed *s, const bool *flag, uint64_t ns);
+/* A former holder needs more than a lease to conclude that it was fenced. Until then it refuses
+ * new clients, and then it closes its connections. A final read is repeated after this time. */
+#define FENCE_NOTICE_NS (2 * LEASE_DEFAULT_MS * NS_PER_MS)
 
 /* ---- daemons.c ---- */
 
