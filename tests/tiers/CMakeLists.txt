@@ -80,7 +80,7 @@ set(rows
   "kernel/exclusive             nightly  -        -     60"
   "kernel/*                     nightly  -        -     120"
   "csi/grpc                     quick    full     full  5"
-  "csi/kubelet                  full     -        -     240"
+  "csi/kubelet                  nightly  -        -     240"
   "csi/controller               nightly  -        -     400"
   "csi/chart                    full     -        -     50"
   "csi/nomad                    full     -        -     30"
