@@ -25,6 +25,7 @@
 #include "tools/common/process.h"
 #include "tools/csi/node/program.h"
 
+#define MANAGER_MS 5000u /* It delays each staging while no manager leads. */
 #define ROUND_MS 1000u
 #define RETRY_MS 10000u    /* After an agent could not be started. */
 #define REMINDER_MS 60000u /* Between two messages about a fault that needs an administrator. */
@@ -52,17 +53,17 @@ bool device_is_usable(const struct devices *d, const struct attachment *a)
 
 int device_ask_size(struct devices *d, uint64_t volume_id, uint64_t *ret_bytes)
 {
-    struct api_client once = d->cluster.api;
+    struct api_client api = d->cluster.api;
     struct why ignored;
     char path[64];
-    once.wait_ms = 0;
+    api.wait_ms = MANAGER_MS;
     cluster_refresh(&d->cluster);
     snprintf(path, sizeof path, "/v1/volumes/%" PRIu64, volume_id);
-    json_t *volume = api_client_call(&once, "GET", path, NULL, &ignored);
+    json_t *volume = api_client_call(&api, "GET", path, NULL, &ignored);
     int64_t size_bytes = json_number_or(volume, "size_bytes", 0);
     json_decref(volume);
     if (size_bytes <= 0)
-        return strcmp(once.code, "not_found") == 0 ? 0 : -1;
+        return strcmp(api.code, "not_found") == 0 ? 0 : -1;
     *ret_bytes = (uint64_t)size_bytes;
     return 1;
 }
@@ -93,12 +94,14 @@ static int choose_index(const struct devices *d, struct attachment *a, struct wh
     free(all);
     if (n < 0 || mounts_read(&mounts, why) < 0)
         return -1;
-    for (a->index = 0; a->index < DEVICES_MAX; a->index++)
-        if (!is_reserved[a->index] && !nbd_device_is_attached(a->index) &&
-            !mounts_of(&mounts, a->index, NULL))
-            break;
+    bool is_free = false;
+    for (uint32_t i = 0, first = d->first_index; i < DEVICES_MAX && !is_free; i++) {
+        a->index = (first + i) % DEVICES_MAX;
+        is_free = !is_reserved[a->index] && !nbd_device_is_attached(a->index) &&
+                  !mounts_of(&mounts, a->index, NULL);
+    }
     mounts_free(&mounts);
-    return a->index < DEVICES_MAX ? 0 : because(why, "all %u nbd devices are in use", DEVICES_MAX);
+    return is_free ? 0 : because(why, "all %u nbd devices are in use", DEVICES_MAX);
 }
 
 static int reserve(const struct devices *d, struct attachment *a, struct why *why)
@@ -145,6 +148,9 @@ int device_attach(struct devices *d, struct attachment *a, struct why *why)
     if (err &&
         (strstr(why->text, NBD_STALE_TOKEN_TEXT) || strstr(why->text, FRONTENDS_DENIED_TEXT)))
         err = -EACCES;
+    /* The kernel refuses a free device while a process has it open. The next call takes another. */
+    if (err && strstr(why->text, strerror(EBUSY)))
+        d->first_index = a->index + 1;
     nbd_device_backend(a->index, backend);
     if (!err && !backend[0])
         err = because(why, "this kernel cannot hand a device over to a new agent; the driver needs "

@@ -16,6 +16,7 @@ struct devices {
     struct cluster_handle cluster;
     /* The remaining fields are private. */
     char qbd[PATH_MAX];
+    _Atomic uint32_t first_index; /* The search for a free device starts here. */
     /* It keeps the supervisor from starting an agent for a device that is being detached. Its
      * holder never waits for a device's I/O. It also protects the array. */
     pthread_mutex_t lock;
@@ -33,7 +34,7 @@ struct device_path device_path(const struct attachment *a);
 
 /* Returns false if the device is gone or was disabled, as after a reboot or after fencing. */
 bool device_is_usable(const struct devices *d, const struct attachment *a);
-/* Asks the managers once. Returns 1 with the size, 0 if the volume does not exist, or -1. */
+/* Asks a manager. Returns 1 with the size, 0 if the volume does not exist, or -1. */
 int device_ask_size(struct devices *d, uint64_t volume_id, uint64_t *ret_bytes);
 
 /* Sets a->volume and a->index, saves the attachment, and connects the device. It leaves nothing

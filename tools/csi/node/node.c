@@ -221,7 +221,10 @@ static int expand(struct grpc_call *call, const Csi__V1__NodeExpandVolumeRequest
                   (range->limit_bytes != 0 && range->limit_bytes < range->required_bytes)))
         return grpc_fail(call, GRPC_INVALID_ARGUMENT, "capacity_range is negative or empty");
     const struct node_volume *v = node_lock_volume(call, request->volume_id);
-    if (!v || require_at(v, request->volume_path, &m) < 0)
+    /* For a raw volume, kubelet may name the target of a pod that has ended. */
+    bool by_staging = v && v->is_staged && v->attachment.is_raw && request->staging_target_path[0];
+    if (!v ||
+        require_at(v, by_staging ? request->staging_target_path : request->volume_path, &m) < 0)
         return -1;
     if (request->volume_capability && access.block != v->attachment.is_raw)
         return node_fail(v, GRPC_INVALID_ARGUMENT, "it is staged with another access type");

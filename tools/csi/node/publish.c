@@ -85,8 +85,11 @@ int node_publish(struct grpc_call *call, const Csi__V1__NodePublishVolumeRequest
     if (strcmp(staging, t.path) == 0)
         return grpc_fail(call, GRPC_INVALID_ARGUMENT, "target_path must not be the staging path");
     t.read_only = request->readonly || options.read_only;
-    const struct node_volume *v = node_lock_volume(call, request->volume_id);
+    struct node_volume *v = node_lock_volume(call, request->volume_id);
     if (!v)
+        return -1;
+    bool is_elsewhere = v->is_staged && strcmp(v->attachment.staged_at, staging) != 0;
+    if (!is_elsewhere && !mounts_at(&v->mounts, t.path) && node_mend(v, request) < 0)
         return -1;
     if (!v->is_staged || strcmp(v->attachment.staged_at, staging) != 0)
         return node_fail(v, GRPC_FAILED_PRECONDITION,

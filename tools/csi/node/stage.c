@@ -16,6 +16,13 @@
 #include "tools/csi/node/filesystem.h"
 #include "tools/csi/node/format.h"
 
+static int read_mounts_again(struct node_volume *v)
+{
+    struct why why;
+    mounts_free(&v->mounts);
+    return mounts_read(&v->mounts, &why) < 0 ? node_fail(v, GRPC_INTERNAL, "%s", why.text) : 0;
+}
+
 /* ---- unstaging ---- */
 
 /* A container that sees the host's files without mount propagation keeps a copy of every mount that
@@ -51,8 +58,7 @@ static int take_down(struct node_volume *v)
                          why.text);
     log_info("volume %" PRIu64 " was unstaged, and %s was detached", v->id, device_path(a).s);
     v->is_attached = v->is_staged = false;
-    mounts_free(&v->mounts);
-    return mounts_read(&v->mounts, &why) < 0 ? node_fail(v, GRPC_INTERNAL, "%s", why.text) : 0;
+    return read_mounts_again(v);
 }
 
 int node_unstage(struct grpc_call *call, const Csi__V1__NodeUnstageVolumeRequest *request,
@@ -218,8 +224,9 @@ static int require_mount(struct node_volume *v, const char *type, const struct m
     return 0;
 }
 
-int node_stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *request,
-               Csi__V1__NodeStageVolumeResponse *response)
+/* It locks the volume if `v` is NULL. */
+static int stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *request,
+                 struct node_volume *v)
 {
     struct attachment wanted = {0};
     struct csi_access access;
@@ -232,8 +239,7 @@ int node_stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *re
     const char *shared = GRPC_GET(request, publish_context, "shared");
     wanted.shared = shared && strcmp(shared, "true") == 0;
     wanted.is_raw = access.block;
-    struct node_volume *v = node_lock_volume(call, request->volume_id);
-    if (!v)
+    if (!v && !(v = node_lock_volume(call, request->volume_id)))
         return -1;
     if (wanted.shared && !access.block)
         return node_fail(v, GRPC_FAILED_PRECONDITION,
@@ -241,4 +247,36 @@ int node_stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *re
     if (require_device(v, &wanted) < 0)
         return -1;
     return access.block ? 0 : require_mount(v, access.fs_type, &options);
+}
+
+int node_stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *request,
+               Csi__V1__NodeStageVolumeResponse *response)
+{
+    return stage(call, request, NULL);
+}
+
+int node_mend(struct node_volume *v, const Csi__V1__NodePublishVolumeRequest *request)
+{
+    /* Both maps of strings have the same layout. */
+    const Csi__V1__NodeStageVolumeRequest again = {
+        .volume_id = request->volume_id,
+        .n_publish_context = request->n_publish_context,
+        .publish_context = (void *)request->publish_context,
+        .staging_target_path = request->staging_target_path,
+        .volume_capability = request->volume_capability};
+    const struct attachment *a = &v->attachment;
+    if (v->is_staged) {
+        const struct mount_entry *m = mounts_at(&v->mounts, a->staged_at);
+        bool is_broken = !device_is_usable(v->devices, a) ||
+                         (m && m->index == a->index && !m->read_only &&
+                          (m->fs_read_only || filesystem_has_errors(m->index, m->path)));
+        if (is_broken && take_down(v) < 0)
+            return -1;
+        if (!is_broken && (m || a->is_raw))
+            return 0;
+    }
+    if (!GRPC_GET(request, publish_context, "token"))
+        return node_fail(v, GRPC_FAILED_PRECONDITION,
+                         "it is not staged; NodeStageVolume must come first");
+    return stage(v->call, &again, v) < 0 ? -1 : read_mounts_again(v);
 }
