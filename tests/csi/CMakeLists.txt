@@ -13,15 +13,16 @@ endfunction()
 add_executable(stub-csi stub_services.c $<TARGET_OBJECTS:qbd-csi>)
 target_link_libraries(stub-csi PRIVATE qbd_grpc)
 
-# csi_vm_test(NAME) adds a test that boots a guest. It shares the kernel of the kernel tests.
-function(csi_vm_test name)
-  csi_test(${name} 1500)
+# csi_vm_test(NAME SECONDS) adds a test that boots a guest with the kernel of the kernel tests.
+function(csi_vm_test name limit)
+  csi_test(${name} ${limit})
   set_tests_properties(csi/${name} PROPERTIES RESOURCE_LOCK vm)
   set_property(TEST csi/${name} APPEND PROPERTY
     ENVIRONMENT QBD_KERNEL_CACHE=${CMAKE_BINARY_DIR}/tests/kernel/kernel)
 endfunction()
 
-csi_vm_test(kubelet)
+csi_vm_test(kubelet 1500)
+csi_vm_test(node 3000)
 csi_test(chart 600)
 csi_test(nomad 600)
 csi_test(grpc 300)

@@ -82,6 +82,7 @@ set(rows
   "csi/grpc                     quick    full     full  5"
   "csi/kubelet                  nightly  -        -     240"
   "csi/controller               nightly  -        -     400"
+  "csi/node                     nightly  -        -     500"
   "csi/chart                    full     -        -     50"
   "csi/nomad                    full     -        -     30"
   "csi/*                        full     -        -     60"
