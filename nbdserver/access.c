@@ -9,9 +9,9 @@ static bool element_is(const char *element, size_t len, const char *name)
     return len > 0 && strlen(name) == len && memcmp(element, name, len) == 0;
 }
 
-bool access_is_listed(const struct label *label, const struct client_identity *who)
+static bool list_admits(const struct label *label, const struct client_identity *who)
 {
-    if (!label->clients[0] || who->is_operator)
+    if (!label->clients[0])
         return true;
     for (const char *at = label->clients; *at;) {
         size_t len = strcspn(at, ",");
@@ -21,6 +21,11 @@ bool access_is_listed(const struct label *label, const struct client_identity *w
         at += len + (at[len] == ',');
     }
     return false;
+}
+
+bool access_is_listed(const struct label *label, const struct client_identity *who)
+{
+    return who->is_operator || list_admits(label, who);
 }
 
 static const char *describe(const struct export_client *c, char text[TLS_SUBJECT_MAX])
@@ -46,6 +51,23 @@ static void check_exclusive(const struct label *l, const struct export_client *c
         export_answer_set(ret, EXPORT_DENIED,
                           "%s is attached exclusively to %s, so its token is not valid for %s",
                           l->name, l->attached_to, describe(c, text));
+}
+
+/*
+ * The writers of a shared volume have no token of their own, so only the list can fence one of
+ * them. It must therefore hold for a storage host too.
+ */
+static void check_writer(const struct label *l, const struct export_client *c, bool has_tls,
+                         struct export_answer *ret)
+{
+    char text[TLS_SUBJECT_MAX];
+    if (l->attached_to[0])
+        check_exclusive(l, c, has_tls, ret);
+    else if (!list_admits(l, &c->who))
+        export_answer_set(ret, EXPORT_DENIED,
+                          "writing to volume %s is denied for %s, which is not in its list of "
+                          "clients; see qbd volume set --help",
+                          l->name, describe(c, text));
 }
 
 void access_check(const struct label *l, const struct export_client *c, bool has_tls,
@@ -81,6 +103,6 @@ void access_check(const struct label *l, const struct export_client *c, bool has
             ": the attachment of %s has changed, and it is now %s%s; detach the device "
             "and attach the volume again",
             l->name, l->attached_to[0] ? "attached exclusively to " : "shared", l->attached_to);
-    else if (l->attached_to[0] && !n->read_only && !n->scout)
-        check_exclusive(l, c, has_tls, ret);
+    else if (!n->read_only && !n->scout)
+        check_writer(l, c, has_tls, ret);
 }

@@ -322,6 +322,27 @@ static void tls_identifies_hosts_and_keys(void **state)
     }
 }
 
+static void the_list_fences_a_storage_host_from_a_shared_volume(void **state)
+{
+    struct label l = {.name = "v", .clients = "a,b"};
+    struct export_client c = {.who = {.host = "b", .is_operator = true}};
+    struct export_answer answer;
+    access_check(&l, &c, true, &answer);
+    assert_int_equal(answer.verdict, EXPORT_ADMIT);
+
+    strcpy(l.clients, "a");
+    access_check(&l, &c, true, &answer);
+    assert_int_equal(answer.verdict, EXPORT_DENIED);
+    c.asked.read_only = true;
+    access_check(&l, &c, true, &answer);
+    assert_int_equal(answer.verdict, EXPORT_ADMIT);
+
+    strcpy(l.attached_to, "b");
+    c.asked = (struct export_name){.has_token = true};
+    access_check(&l, &c, true, &answer);
+    assert_int_equal(answer.verdict, EXPORT_ADMIT);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -343,6 +364,7 @@ int main(void)
         SCENARIO(connected_clients_obey_a_new_label),
         SCENARIO(the_cluster_can_require_tls),
         cmocka_unit_test(tls_identifies_hosts_and_keys),
+        cmocka_unit_test(the_list_fences_a_storage_host_from_a_shared_volume),
     };
     return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
 }
