@@ -417,9 +417,12 @@ def outage(rig, ext4, xfs):
     xfs.unstage("ABORTED")
     ext4.publish(target_path=ext4.target + "2")
     ext4.unpublish(target_path=ext4.target + "2")
+    rig.sh("echo damaged >/var/lib/qbd/attach/1.json")  # It must not affect other volumes.
     agents = rig.sh("pids=$(pidof qbd) && kill -9 $pids 2>/dev/null; echo $pids").stdout.split()
     require(len(agents) >= 2 and all(map(str.isdigit, agents)), f"the agents are {agents}")
     rig.expect(" && ".join(f"test ! -e /proc/{pid}" for pid in agents))  # No zombie stays.
+    ext4.await_condition(True, "no front end serves")  # Only a new agent reports that.
+    rig.sh("rm /var/lib/qbd/attach/1.json")
     require(not unstaging.done(), "a file system was unmounted without its device")
     rig.storage.qbd("cluster", "start")
     unstaging.result()

@@ -122,42 +122,47 @@ static int load(const char *dir, const char *name, struct attachment *ret, struc
                               name);
 }
 
-int attachment_list(const struct cluster_handle *c, struct attachment **ret, struct why *why)
+int attachment_list(const struct cluster_handle *c, struct attachment **ret, size_t *ret_n,
+                    struct why *why)
 {
     struct path path = directory(c);
-    struct attachment *all = NULL;
-    int n = 0;
+    struct why ignored;
+    int err = 0;
+    *ret = NULL;
+    *ret_n = 0;
     DIR *dir = opendir(path.s);
-    if (!dir && errno != ENOENT)
-        return because(why, "cannot read %s: %s", path.s, strerror(errno));
-    for (const struct dirent *e; dir && n >= 0 && (e = readdir(dir));) {
+    if (!dir)
+        return errno == ENOENT ? 0 : because(why, "cannot read %s: %s", path.s, strerror(errno));
+    for (const struct dirent *e; (e = readdir(dir));) {
         if (fnmatch("*.json", e->d_name, 0) != 0)
             continue;
-        all = realloc_must(all, (size_t)(n + 1) * sizeof *all);
-        int loaded = load(path.s, e->d_name, &all[n], why);
-        n = loaded < 0 ? -1 : n + loaded;
+        *ret = realloc_must(*ret, (*ret_n + 1) * sizeof **ret);
+        int loaded = load(path.s, e->d_name, *ret + *ret_n, err ? &ignored : why);
+        if (loaded < 0)
+            err = -1;
+        else
+            *ret_n += (size_t)loaded;
     }
-    if (dir)
-        closedir(dir);
-    if (n < 0)
-        free(all);
-    else
-        *ret = all;
-    return n;
+    closedir(dir);
+    return err;
 }
 
-/* Finds an attachment that has the name, the id or the device of `key`. */
+/*
+ * Finds an attachment that has the name, the id or the device of `key`. An unreadable file is an
+ * error only if no other file matches, because then it may be the one.
+ */
 static int find(const struct cluster_handle *c, struct attachment key, struct attachment *ret,
                 struct why *why)
 {
-    struct attachment *all = NULL;
-    int n = attachment_list(c, &all, why), found = n < 0 ? -1 : 0;
-    for (int i = 0; i < n && !found; i++) {
-        found = attachment_is_same(&all[i], &key) || all[i].index == key.index ||
-                strcmp(all[i].volume, key.volume) == 0;
-        if (found)
-            *ret = all[i];
-    }
+    struct attachment *all;
+    size_t n;
+    int found = attachment_list(c, &all, &n, why);
+    for (const struct attachment *a = all; n > 0 && found != 1; a++, n--)
+        if (attachment_is_same(a, &key) || a->index == key.index ||
+            strcmp(a->volume, key.volume) == 0) {
+            *ret = *a;
+            found = 1;
+        }
     free(all);
     return found;
 }

@@ -37,8 +37,9 @@ bool attachment_is_same(const struct attachment *a, const struct attachment *b);
 MUST_USE bool attachment_from_json(json_t *json, struct attachment *ret);
 /* Waits until no other command changes attachments. Returns a descriptor that holds the lock. */
 MUST_USE int attachment_lock(const struct cluster_handle *c, struct why *why);
-/* Returns the number of this host's attachments. The caller frees *ret. */
-MUST_USE int attachment_list(const struct cluster_handle *c, struct attachment **ret,
+/* Lists this host's attachments. Returns -1 if a file is unreadable, but still lists the others.
+ * The caller always frees *ret. */
+MUST_USE int attachment_list(const struct cluster_handle *c, struct attachment **ret, size_t *ret_n,
                              struct why *why);
 /* These functions return 1 if this host has such an attachment, and 0 if not. */
 MUST_USE int attachment_of_device(const struct cluster_handle *c, uint32_t index,

@@ -2,10 +2,10 @@
 /* The agent's helper thread: see refresh.h. */
 #include "tools/attach/refresh.h"
 
-#include <signal.h>
 #include <time.h>
 
 #include "base/util/log.h"
+#include "base/util/thread.h"
 
 #define STEP_MS 200u
 #define BOOK_URGENT_MS 1000u
@@ -29,22 +29,19 @@ static void *run(void *arg)
             credentials_ms = now_ms();
         }
     }
+    sem_post(&r->has_stopped);
     return NULL;
 }
 
 int refresher_start(struct refresher *r, struct why *why)
 {
-    sigset_t all, before;
-    /* Signals must interrupt the waits of the main thread. */
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &before);
-    int err = pthread_create(&r->thread, NULL, run, r);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
-    return err ? because(why, "cannot start a thread: %s", strerror(err)) : 0;
+    sem_init(&r->has_stopped, 0, 0);
+    int err = thread_start(run, r);
+    return err ? because(why, "cannot start a thread: %s", strerror(-err)) : 0;
 }
 
 void refresher_stop(struct refresher *r)
 {
     r->stops = true;
-    pthread_timedjoin_np(r->thread, NULL, &(struct timespec){.tv_sec = time(NULL) + STOP_S});
+    sem_timedwait(&r->has_stopped, &(struct timespec){.tv_sec = time(NULL) + STOP_S});
 }

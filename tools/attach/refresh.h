@@ -6,7 +6,7 @@
 #ifndef QBD_TOOLS_ATTACH_REFRESH_H
 #define QBD_TOOLS_ATTACH_REFRESH_H
 
-#include <pthread.h>
+#include <semaphore.h>
 #include <stdatomic.h>
 
 #include "tools/admin/cluster.h"
@@ -14,8 +14,8 @@
 struct refresher {
     struct cluster_handle *cluster;
     const atomic_bool *is_urgent; /* While it is set, the book is refreshed every second. */
-    pthread_t thread;
     atomic_bool stops;
+    sem_t has_stopped;
 };
 
 /* Set the first two fields. They and r must stay valid until the process exits. Returns 0 or -1. */

@@ -84,15 +84,16 @@ static int start_agent(const struct devices *d, const struct attachment *a, stru
 
 static int choose_index(const struct devices *d, struct attachment *a, struct why *why)
 {
-    struct attachment *all = NULL;
+    struct attachment *all;
     struct mounts mounts = {0};
     bool is_reserved[DEVICES_MAX] = {0};
-    int n = attachment_list(&d->cluster, &all, why);
-    for (int i = 0; i < n; i++)
+    size_t n;
+    int err = attachment_list(&d->cluster, &all, &n, why);
+    for (size_t i = 0; i < n; i++)
         if (all[i].index < DEVICES_MAX)
             is_reserved[all[i].index] = true;
     free(all);
-    if (n < 0 || mounts_read(&mounts, why) < 0)
+    if (err || mounts_read(&mounts, why) < 0)
         return -1;
     bool is_free = false;
     for (uint32_t i = 0, first = d->first_index; i < DEVICES_MAX && !is_free; i++) {
@@ -240,14 +241,14 @@ static void *supervise(void *user)
 {
     struct devices *d = user;
     for (uint64_t next_complaint_ms = 0;; sleep_ms(ROUND_MS)) {
-        struct attachment *all = NULL;
+        struct attachment *all;
         struct why why;
-        int n = attachment_list(&d->cluster, &all, &why);
-        if (n < 0 && now_ms() >= next_complaint_ms) {
-            log_error("cannot supervise the agents: %s", why.text);
+        size_t n;
+        if (attachment_list(&d->cluster, &all, &n, &why) < 0 && now_ms() >= next_complaint_ms) {
+            log_error("cannot supervise every agent: %s", why.text);
             next_complaint_ms = now_ms() + REMINDER_MS;
         }
-        for (int i = 0; i < n; i++)
+        for (size_t i = 0; i < n; i++)
             if (lacks_agent(d, &all[i]))
                 supervise_device(d, &all[i]);
         free(all);
@@ -259,10 +260,11 @@ static void *supervise(void *user)
 /* After a reboot, kubelet does not unstage the volumes of pods that were deleted meanwhile. */
 static int forget_leftovers(struct devices *d, struct why *why)
 {
-    struct attachment *all = NULL;
+    struct attachment *all;
     struct mounts mounts = {0};
-    int n = attachment_list(&d->cluster, &all, why), err = n < 0 ? -1 : mounts_read(&mounts, why);
-    for (int i = 0; !err && i < n; i++) {
+    size_t n;
+    int err = attachment_list(&d->cluster, &all, &n, why) < 0 ? -1 : mounts_read(&mounts, why);
+    for (size_t i = 0; !err && i < n; i++) {
         const struct attachment *a = &all[i];
         if (!a->staged_at[0] || attachment_has_device(&d->cluster, a) ||
             mounts_of(&mounts, a->index, NULL))
