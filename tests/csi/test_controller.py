@@ -419,6 +419,8 @@ def chain(lab):
     say("a clone does not depend on fewer replicas than it has, or use up its origin's snapshots")
     single = csi.create("single", parameters={"replicas": "1"}, **from_volume(volume))
     require(lab.volume(single)["base"] and not lab.volume(single)["job"], "a needless flatten")
+    weak = creation("triple", **from_volume(single))
+    require("replicas" in lab.proxied.refuses("RESOURCE_EXHAUSTED", "CreateVolume", **weak), "")
     triple = csi.create("triple", **from_volume(single))
     lab.wait_until_flat(triple)
     lab.require_image(triple, image)

@@ -165,6 +165,8 @@ static void finish_calls(struct server *s)
         s->n_calls--;
         grpc_connection_reply(call);
     }
+    if (s->stop_by_ms != NEVER)
+        s->stop_by_ms = now_ms() + GRPC_STOP_MS;
 }
 
 /* ---- clients ---- */
@@ -229,18 +231,20 @@ static void begin_stop(struct server *s)
             grpc_connection_stop(c->connection);
 }
 
-static bool has_work(const struct server *s)
+static bool has_stopped(const struct server *s)
 {
+    if (s->stop_by_ms == NEVER || s->n_calls > 0)
+        return false;
     for (const struct client *c = s->clients; c < s->clients + GRPC_CONNECTIONS_MAX; c++)
         if (c->connection && grpc_connection_has_output(c->connection))
-            return true;
-    return s->n_calls > 0;
+            return now_ms() >= s->stop_by_ms;
+    return true;
 }
 
 /* Returns the result of poll(). The array must be zeroed. */
 static int wait_for_events(const struct server *s, struct pollfd *fds)
 {
-    uint64_t now = now_ms(), wake_ms = s->stop_by_ms;
+    uint64_t now = now_ms(), wake_ms = s->n_calls > 0 ? NEVER : s->stop_by_ms;
     bool running = s->stop_by_ms == NEVER, paused = s->accept_at_ms > now;
     bool accepts = running && !paused && s->n_clients < GRPC_CONNECTIONS_MAX;
     nfds_t n = AT_CLIENTS; /* poll() refuses more entries than RLIMIT_NOFILE. */
@@ -295,12 +299,9 @@ int grpc_serve(struct grpc_socket *sockets, size_t n_sockets, const struct grpc_
     assert(n_sockets <= GRPC_SOCKETS_MAX);
     if (pipe2(s.finished, O_NONBLOCK | O_CLOEXEC) < 0)
         return because(why, "cannot create a pipe: %s", strerror(errno));
-    while (s.stop_by_ms == NEVER || (has_work(&s) && now_ms() < s.stop_by_ms))
+    while (!has_stopped(&s))
         if (serve_once(&s, why) < 0)
             return -1;
-    if (s.n_calls > 0)
-        return because(why, "stopped after %u s with running calls: %u; their clients repeat them",
-                       GRPC_STOP_MS / 1000, s.n_calls);
     for (struct client *c = s.clients; c < s.clients + GRPC_CONNECTIONS_MAX; c++)
         if (c->connection)
             close_client(c);

@@ -11,8 +11,7 @@
 #define GRPC_SOCKETS_MAX 2u
 #define GRPC_CONNECTIONS_MAX 256u /* Further clients wait until a connection ends. */
 #define GRPC_CALLS_MAX 256u       /* Further calls fail with GRPC_UNAVAILABLE. */
-/* How long running calls may delay the stop. Kubernetes kills a pod after 30 s by default. */
-#define GRPC_STOP_MS 20000u
+#define GRPC_STOP_MS 5000u        /* How long a client that does not read may delay the stop. */
 
 struct grpc_socket {
     const char *path; /* It is absolute. The caller sets it, and zeroes the other fields. */
@@ -31,8 +30,9 @@ MUST_USE int grpc_socket_open(struct grpc_socket *socket, struct why *why);
 void grpc_socket_close(struct grpc_socket *socket);
 
 /* Serves all routes on each of the open sockets, until `stop_fd` is readable. Then it cancels the
- * running calls, and sends their results. Returns 0 or -1. After -1, handlers may still be running,
- * so the caller must end the process with _exit(). */
+ * running calls, waits for them without a limit, and sends their results. A call may wait for a
+ * device, whose agent would end with this process. Returns 0 or -1. After -1, handlers may still be
+ * running, so the caller must end the process with _exit(). */
 MUST_USE int grpc_serve(struct grpc_socket *sockets, size_t n_sockets,
                         const struct grpc_route *routes, int stop_fd, struct why *why);
 

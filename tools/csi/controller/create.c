@@ -233,8 +233,9 @@ static int survey_bases(const struct creation *c, const struct volume_view *v, s
 }
 
 /* A volume with snapshots cannot be flattened, so this has to begin before the volume is used.
- * Returns 0, -1, or 1 if the volume is at the greatest depth and cannot be flattened. */
-static int flatten_if_needed(const struct creation *c, const struct volume_view *v)
+ * Returns 0 or -1. It sets *ret_defect if the volume keeps a base that makes it unfit for use. */
+static int flatten_if_needed(const struct creation *c, const struct volume_view *v,
+                             const char **ret_defect)
 {
     struct ancestry bases;
     if (!v->origin || *text_of(v->json, "job"))
@@ -253,31 +254,34 @@ static int flatten_if_needed(const struct creation *c, const struct volume_view 
     }
     if (!answer_is(&a, "no_space") && !answer_is(&a, "refused"))
         return -1;
-    if (bases.depth == CLONE_DEPTH_MAX)
-        return 1;
-    log_warning("volume %s still depends on its source: %s", v->name, grpc_message(c->call));
+    if (bases.is_weaker)
+        *ret_defect = "has more replicas than its source";
+    else if (bases.depth == CLONE_DEPTH_MAX)
+        *ret_defect = "ends a chain of clones that cannot grow";
+    else
+        log_warning("volume %s still depends on its source: %s", v->name, grpc_message(c->call));
     return 0;
 }
 
-/* The snapshots of such a volume could never be restored, so it is not handed out. */
-static int refuse_too_deep(const struct creation *c, const struct volume_view *v, bool is_new)
+static int refuse_unflattened(const struct creation *c, const struct volume_view *v, bool is_new,
+                              const char *defect)
 {
     const char *cause = grpc_text(c->call, "%s", grpc_message(c->call));
     bool deleted = is_new && managers_ask(c->call, "DELETE", NULL, "/v1/volumes/%s", v->id).json;
     return grpc_fail(c->call, deleted ? GRPC_RESOURCE_EXHAUSTED : GRPC_UNAVAILABLE,
-                     "volume %s ends a chain of %d clones, and needs its own copy of the data: %s",
-                     v->name, CLONE_DEPTH_MAX, cause);
+                     "volume %s %s, so it needs its own copy of the data: %s", v->name, defect,
+                     cause);
 }
 
 static int finish(const struct creation *c, const struct volume_view *v, bool is_new)
 {
-    int result = 0;
+    const char *defect = NULL;
     if ((*c->source_volume && v->origin && drop_temporary(c, v->origin) < 0) ||
-        apply_settings(c, v) < 0 || (result = flatten_if_needed(c, v)) < 0)
+        apply_settings(c, v) < 0 || flatten_if_needed(c, v, &defect) < 0)
         /* Any other code would let the orchestrator forget a volume that exists. */
         return grpc_fail(c->call, GRPC_UNAVAILABLE, "volume %s is not ready yet: %s", v->name,
                          grpc_message(c->call));
-    return result == 0 ? 0 : refuse_too_deep(c, v, is_new);
+    return defect ? refuse_unflattened(c, v, is_new, defect) : 0;
 }
 
 int controller_create_volume(struct grpc_call *call, const Csi__V1__CreateVolumeRequest *request,

@@ -24,6 +24,9 @@ spec:
       # reports failed connections only in the host's namespace. The plugin listens on no port.
       hostNetwork: true
       priorityClassName: system-node-critical
+      # The plugin stops at once unless a call waits for a volume. If it were killed then, the
+      # container could not end, and no device of this node would reconnect.
+      terminationGracePeriodSeconds: 3600
       nodeSelector:
         {{- $linux := dict "kubernetes.io/os" "linux" }}
         {{- merge $linux .Values.node.nodeSelector | toYaml | nindent 8 }}
