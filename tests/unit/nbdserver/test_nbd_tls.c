@@ -131,9 +131,8 @@ static void no_tls_never_asks_for_it(void **state)
     harness_close(&h);
 }
 
-/* Who has compared its clients with the list itself; but only by a certificate of the cluster's
- * authority. */
-static void front_ends_are_on_every_list(void **state)
+/* Only a certificate of the cluster's authority identifies a storage host. */
+static void storage_hosts_may_read_without_being_listed(void **state)
 {
     static const struct {
         const char *unit;
@@ -153,6 +152,8 @@ static void front_ends_are_on_every_list(void **state)
         assert_int_equal(count_listed("big"), cases[i].may);
         assert_int_equal(log_warning_count(), 0);
         send_go(&c, NBD_OPT_INFO, "big");
+        expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_POLICY, "denied for CN=fe-2");
+        send_go(&c, NBD_OPT_INFO, "big+ro");
         if (cases[i].may)
             assert_int_equal(take_option_reply(&c, NBD_OPT_INFO).type, NBD_REP_INFO);
         else
@@ -169,7 +170,7 @@ int main(void)
         cmocka_unit_test(old_clients_hear_nothing_of_tls),
         cmocka_unit_test(selective_tls_is_needed_where_clients_are_named),
         cmocka_unit_test(no_tls_never_asks_for_it),
-        cmocka_unit_test(front_ends_are_on_every_list),
+        cmocka_unit_test(storage_hosts_may_read_without_being_listed),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
