@@ -319,7 +319,7 @@ class Cluster:
             f"{n} replicas up to date", lambda: self.status()["up_to_date"] >= n, timeout, 0.1
         )
 
-    def wait_written_back(self, names=REPLICAS):
+    def wait_written_back(self, names=REPLICAS, running=REPLICAS):
         """Waits until these replicas have applied the first volume's log, and written it back.
 
         The overlay is also empty between a checkpoint and the next entry, so this compares slots.
@@ -327,9 +327,9 @@ class Cluster:
 
         def is_written_back():
             found = {c["name"]: c.get("status") for c in self.local_status()["components"]}
-            if not all(found[name] for name in REPLICAS):
+            if not all(found[name] for name in running):
                 return False
-            last = max(found[name]["groups"][0]["last"] for name in REPLICAS)
+            last = max(found[name]["groups"][0]["last"] for name in running)
             return all(
                 s["groups"][0]["applied"] == last
                 and not (s["store"]["overlay_bytes"] or s["store"]["checkpointing"])

@@ -66,6 +66,12 @@ def wait_for_three_voters(c):
 
 
 def given_up_disks_return(t, c):
+    # Unless a replica has applied more than the survivor, it may learn of its removal from the log.
+    c.restart("replica-1")
+    c.wait_up_to_date(3)
+    c.kill("replica-2")
+    t.write_random(c.uri, "given-up", 1)
+    c.wait_written_back(["replica-1"], ["replica-1", "replica-3"])
     c.kill("all")
     c.restart("replica-2")
     refused(c, "does not answer", "--from", "replica-1", "--all")
