@@ -26,6 +26,12 @@ until [ -e /run/stop ]; do
     sleep 0.3
 done
 """
+# By default, ext4 writes 220 MiB of zeros to the new volume, most of them after the mount. An
+# emulated host needs minutes for that, and its replica is not up to date meanwhile.
+SMALL_EXT4 = (
+    r"sed -i 's/inode_ratio = 16384/inode_ratio = 4194304\nlazy_journal_init = true/'"
+    " /etc/mke2fs.conf"
+)
 
 
 def follow(m, page, heading):
@@ -103,9 +109,11 @@ def scenario(t):
     m.boot()
     follow(m, "install", "Install the package")
     hosts = deploy(t, m)
+    m.sh(SMALL_EXT4)
     follow(m, "attach", "Attach and mount a new volume")
     follow(m, "attach", "At boot")
     m.sh("head -c 4M /dev/urandom >/srv/db/first; sha256sum /srv/db/first >/root/sums")
+    wait_healthy(hosts[0])
     upgrade(t, m, hosts)
     wait_healthy(hosts[0])
     follow(m, "encryption", "Create an encrypted volume")
