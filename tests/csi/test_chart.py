@@ -45,6 +45,15 @@ CHANGED = {
         "qbdDir": "/srv/qbd",
         "maxVolumes": 200,
         "nodeSelector": {"qbd": "true"},
+        "affinity": {
+            "nodeAffinity": {
+                "requiredDuringSchedulingIgnoredDuringExecution": {
+                    "nodeSelectorTerms": [
+                        {"matchExpressions": [{"key": "no-qbd", "operator": "DoesNotExist"}]}
+                    ]
+                }
+            }
+        },
         "tolerations": [],
     },
 }

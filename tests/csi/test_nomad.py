@@ -44,13 +44,15 @@ client {
 class Nomad:
     """An agent in development mode, which is both server and client."""
 
-    def __init__(self, t):
+    def __init__(self, t, client_config):
         self.t, address = t, loopback_address()
         self.dir = socket_dir(t)
         self.env = os.environ | {"NOMAD_ADDR": f"http://{address}:4646", "TMPDIR": self.dir}
         config = self.write("agent.hcl", CONFIG % {"address": address})
+        client = self.write("client.hcl", client_config)
         with open(t.path("nomad.log"), "w") as log:
             argv = ["nomad", "agent", "-dev", "-log-level=info", f"-config={config}"]
+            argv.append(f"-config={client}")
             self.agent = t.popen(argv, stdout=log, stderr=log, env=self.env)
         t.on_failure.append(self.show_logs)
         self.wait("Nomad is ready", "node status -json", lambda r: r and r[0]["Status"] == "ready")
@@ -103,14 +105,15 @@ def use_volume(nomad, host, text):
 
 
 def scenario(t):
-    job, volume, node_job = blocks("Nomad", "hcl")
+    client, job, volume, node_job, user_job = blocks("Nomad", "hcl")
     host, manager = host_with_login(t)
     job = replace(job, "/usr/bin/qbd-csi", os.path.abspath(QBD_CSI))
     job = replace(job, "/etc/qbd/csi", t.path("qbd-login"))
     job = replace(job, ",".join(MANAGERS), manager)
-    nomad = Nomad(t)
+    nomad = Nomad(t, client)
     try:
         nomad.run("job", "validate", nomad.write("node.hcl", node_job))
+        nomad.run("job", "validate", nomad.write("user.hcl", user_job))
         nomad.run("job", "run", "-detach", nomad.write("controller.hcl", job))
         nomad.wait(
             "the controller is healthy",

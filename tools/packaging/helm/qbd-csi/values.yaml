@@ -51,8 +51,9 @@ node:
   qbdDir: /var/lib/qbd
   # The scheduler puts at most this many volumes on a node. See "Limits" in docs/guide/attach.md.
   maxVolumes: 50
-  # Every selected node must have joined the qbd cluster.
+  # Every selected node must have joined the qbd cluster. By default, these are all nodes.
   nodeSelector: {}
+  affinity: {}
   tolerations:
     - operator: Exists
   # Set no memory limit. The pod runs one agent for each volume, and a volume cannot change to

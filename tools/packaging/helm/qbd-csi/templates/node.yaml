@@ -30,6 +30,7 @@ spec:
       nodeSelector:
         {{- $linux := dict "kubernetes.io/os" "linux" }}
         {{- merge $linux .Values.node.nodeSelector | toYaml | nindent 8 }}
+      affinity: {{- toYaml .Values.node.affinity | nindent 8 }}
       tolerations: {{- toYaml .Values.node.tolerations | nindent 8 }}
       {{- include "qbd-csi.imagePullSecrets" . | nindent 6 }}
       # There is no liveness probe, because a restart cannot end an outage of the storage.
