@@ -31,6 +31,10 @@ def require_no_black_hole(checks):
 
 
 def healthy(one, client):
+    # A host learns of new daemons a moment after they have joined.
+    for host, ports in (one, 5), (client, 2):
+        wanted = f"host2 answers on {ports} ports"
+        wait_until(wanted, lambda: wanted in json.dumps(doctor(host)), 120, 0.5)
     checks = doctor(one)
     require(not any(c["level"] == "error" for c in checks), checks)
     expect_finding(checks, "path", "ok", "5 ports, also with large packets; MTU 1500", "host2")
@@ -76,6 +80,7 @@ def failures(one, two):
     run(["prlimit", "--nofile=900", f"--pid={next(one.pids('*-disk1'))}"])
     checks = doctor(one)
     expect_finding(checks, "path", "error", "qbd cluster start` on host2", "host2-disk1")
+    expect_finding(checks, "path", "error", "qbd rebuild --lost host2-disk1", "host2-disk1")
     expect_finding(checks, "path", "error", "Connection refused", "host2-manager")
     expect_finding(checks, "limits", "warning", "900 for open files", "host1-disk1")
     require(not any(c["subject"] == "host2-frontend" for c in checks), checks)

@@ -182,6 +182,11 @@ static struct why advice_to_start(const struct visit *v, const struct node *n)
                 "Run `qbd cluster start` on %s. If the daemon runs, open the port in the "
                 "firewalls.",
                 v->host);
+    if (n->role == ROLE_REPLICA) {
+        struct why start = advice;
+        because(&advice, "%s If the disk is lost or replaced, run `qbd rebuild --lost %s%s`.",
+                start.text, n->name, c->option);
+    }
     return advice;
 }
 
