@@ -93,8 +93,6 @@ def write_images(path, images):
 class KubeletVm(NodeVm):
     """A node of the kube.ControlPlane `k`. It has BUSYBOX_IMAGE and DRIVER_IMAGE."""
 
-    counts_instructions = True
-
     def __init__(self, t, storage, k):
         unpack("containerd")
         unpack("runc")
@@ -119,6 +117,17 @@ class KubeletVm(NodeVm):
             "etc/machine-id": os.urandom(16).hex(),
         }.items():
             write(self.root, path, text)
+
+    def _accel(self):
+        """Lets the clock of an emulated guest follow its instructions, at one per nanosecond.
+
+        Otherwise, the periodic work of kubelet takes all of the guest's time on a busy host, and
+        calls inside the guest time out. While the guest is idle, its clock runs in real time.
+        """
+        options = super()._accel()
+        if "kvm" in options:
+            return options
+        return [o.replace("thread=multi", "thread=single") for o in options] + ["-icount", "0"]
 
     def start(self):
         self.boot()

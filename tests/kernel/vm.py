@@ -215,10 +215,6 @@ class VM:
     # A subclass may change the network, and add kernel parameters and options of qemu.
     netdev, append, devices = "user", (), ()
     boot_limit_s = 120
-    # The clock of an emulated guest can follow its instructions, at one per nanosecond. Otherwise,
-    # the periodic work of a large system takes all of the guest's time on a busy host, and calls
-    # inside the guest time out. While the guest is idle, its clock runs in real time.
-    counts_instructions = False
 
     def __init__(self, test, kernel, initrd, memory="512M"):
         self.test, self.kernel, self.initrd, self.memory = test, kernel, initrd, memory
@@ -231,8 +227,6 @@ class VM:
             flags = f.read()
         if os.access("/dev/kvm", os.R_OK | os.W_OK) and re.search(r"\b(vmx|svm)\b", flags):
             return ["-accel", "kvm", "-cpu", "host"]
-        if self.counts_instructions:
-            return ["-accel", "tcg,thread=single", "-icount", "0", "-cpu", "Westmere,+rdrand"]
         return ["-accel", "tcg,thread=multi", "-cpu", "Westmere,+rdrand"]
 
     def run(self, on_request, timeout):
