@@ -323,6 +323,7 @@ class Cluster:
         """Waits until these replicas have applied the first volume's log, and written it back.
 
         The overlay is also empty between a checkpoint and the next entry, so this compares slots.
+        The log ends at the last slot of the replicas in `running`.
         """
 
         def is_written_back():

@@ -66,7 +66,8 @@ def wait_for_three_voters(c):
 
 
 def given_up_disks_return(t, c):
-    # Unless a replica has applied more than the survivor, it may learn of its removal from the log.
+    # Give replica-1 newer data than the survivor. Otherwise it may catch up from the survivor's
+    # log, and the manager then drops it without a quarantine.
     c.restart("replica-1")
     c.wait_up_to_date(3)
     c.kill("replica-2")

@@ -51,8 +51,8 @@ class Nomad:
         config = self.write("agent.hcl", CONFIG % {"address": address})
         client = self.write("client.hcl", client_config)
         with open(t.path("nomad.log"), "w") as log:
-            argv = ["nomad", "agent", "-dev", "-log-level=info", f"-config={config}"]
-            argv.append(f"-config={client}")
+            argv = ["nomad", "agent", "-dev", "-log-level=info"]
+            argv += [f"-config={config}", f"-config={client}"]
             self.agent = t.popen(argv, stdout=log, stderr=log, env=self.env)
         t.on_failure.append(self.show_logs)
         self.wait("Nomad is ready", "node status -json", lambda r: r and r[0]["Status"] == "ready")

@@ -51,7 +51,7 @@ node:
   qbdDir: /var/lib/qbd
   # The scheduler puts at most this many volumes on a node. See "Limits" in docs/guide/attach.md.
   maxVolumes: 50
-  # Every selected node must have joined the qbd cluster. By default, these are all nodes.
+  # Every selected node must have joined the qbd cluster. All nodes are selected by default.
   nodeSelector: {}
   affinity: {}
   tolerations:
