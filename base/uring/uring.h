@@ -67,6 +67,7 @@ MUST_USE int uring_dev_open(struct dir *d, const char *name, unsigned lock_wait_
 /* Makes dev_read_cached() use the page cache instead of direct I/O. Returns false if descriptors
  * are short; reads then stay direct. Devices from dev_create() do not need this call. */
 bool uring_dev_open_cached(struct dir *d, struct dev *dev);
+/* Releases the lock at once, so no operation may be in flight on the device. Accepts NULL. */
 void uring_dev_close(struct dev *dev);
 
 /* For tests: uring_dev_slow() delays the completion of each write that begins while `on` is set.

@@ -486,6 +486,23 @@ static void a_locked_device_is_refused_then_waited_for(void **state)
     uring_dev_close(d);
 }
 
+/* A child process stands in for a kernel worker thread that still refers to the open file. */
+static void closing_releases_the_lock_at_once(void **state)
+{
+    struct dev *d = create("released", 4096);
+    pid_t pid = fork();
+    if (pid == 0) {
+        prctl(PR_SET_PDEATHSIG, SIGKILL);
+        pause();
+    }
+    uring_dev_close(d);
+    int err = uring_dev_open(dir, "released", 0, &d);
+    kill(pid, SIGKILL);
+    waitpid(pid, NULL, 0);
+    assert_int_equal(err, 0);
+    uring_dev_close(d);
+}
+
 /* The answer is late, the result and the contents are what they were; reads are as fast as ever,
  * and it can be switched off. */
 static void slow_writes_are_answered_late(void **state)
@@ -793,6 +810,7 @@ int main(void)
         TEST(a_blank_device_that_was_left_is_taken),
         TEST(space_is_allocated_and_returned),
         TEST(a_locked_device_is_refused_then_waited_for),
+        TEST(closing_releases_the_lock_at_once),
         TEST(slow_writes_are_answered_late),
         TEST(any_number_of_operations_may_be_in_flight),
         TEST(several_devices_are_made_at_once),
