@@ -243,7 +243,12 @@ static void records_repeated_dropped_or_cut_short_are_noticed(void **state)
     intercept("hello");
     expect_refusal("bad record mac");
     begin(true);
-    say(record, intercept("hello") - 1);
+    /* The next record's first byte replaces the missing byte, so the two must differ. */
+    while (len = intercept("hello"), record[len - 1] == record[0]) {
+        say(record, len);
+        assert_int_equal(hear_all(), 5);
+    }
+    say(record, len - 1);
     assert_int_equal(hear_all(), 0);
     assert_false(ours->ended);
     expect_refusal("bad record mac");
