@@ -462,8 +462,8 @@ void uring_dev_close(struct dev *dev)
         return;
     if (udev_of(dev)->cached_fd >= 0)
         close(udev_of(dev)->cached_fd);
-    /* close() alone may leave the lock for seconds, because an io_uring worker thread can keep its
-     * reference to the file after the operation has completed. */
+    /* close() alone may not release the lock, because an io_uring worker thread can keep its
+     * reference to the file long after the operation has completed. */
     flock(udev_of(dev)->fd, LOCK_UN);
     close(udev_of(dev)->fd);
     free(dev);

@@ -243,8 +243,9 @@ static void records_repeated_dropped_or_cut_short_are_noticed(void **state)
     intercept("hello");
     expect_refusal("bad record mac");
     begin(true);
-    /* The next record's first byte replaces the missing byte, so the two must differ. */
-    while (len = intercept("hello"), record[len - 1] == record[0]) {
+    /* The next record's first byte takes the place of the byte that is cut off. All records begin
+     * with the same byte, so pass on any record that also ends with it: it would stay valid. */
+    for (len = intercept("hello"); record[len - 1] == record[0]; len = intercept("hello")) {
         say(record, len);
         assert_int_equal(hear_all(), 5);
     }

@@ -491,6 +491,7 @@ static void closing_releases_the_lock_at_once(void **state)
 {
     struct dev *d = create("released", 4096);
     pid_t pid = fork();
+    assert_true(pid >= 0);
     if (pid == 0) {
         prctl(PR_SET_PDEATHSIG, SIGKILL);
         pause();
