@@ -716,7 +716,7 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
         n->index = i;
         snprintf(n->host, sizeof n->host, "r%u", i + 1);
         snprintf(n->name, sizeof n->name, "replica-%u", (uint8_t)(i + 1));
-        snprintf(n->address, sizeof n->address, "unix:r%u", i + 1);
+        snprintf(n->address, sizeof n->address, "r%u:7000", i + 1);
         n->dir = sim_dir_new(w, n->host, ROOM_BYTES);
         cluster_reset_room(n);
         if (sizes->threads) {
@@ -746,8 +746,8 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
         f->cluster = c;
         f->index = i;
         snprintf(f->host, sizeof f->host, "fe%u", i + 1);
-        snprintf(f->nbd_address, sizeof f->nbd_address, "unix:fe%u-nbd", i + 1);
-        snprintf(f->status_address, sizeof f->status_address, "unix:fe%u-status", i + 1);
+        snprintf(f->nbd_address, sizeof f->nbd_address, "fe%u:10809", i + 1);
+        snprintf(f->status_address, sizeof f->status_address, "fe%u:7001", i + 1);
         make_uuid(&f->identity, 0xfe00 + i, seed);
         publish(c, ROLE_FRONTEND, &f->identity, f->host, f->status_address);
         f->kept_down = i >= SIM_FRONTENDS;

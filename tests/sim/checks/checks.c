@@ -87,8 +87,7 @@ static void stream_feed(struct checks *ck, struct ck_stream *s, const char *host
 static unsigned node_at(const struct checks *ck, const char *address)
 {
     for (unsigned i = 0; i < ck->cluster->n_nodes; i++)
-        if (strncmp(address, "unix:", 5) == 0 &&
-            strcmp(ck->cluster->node[i].host, address + 5) == 0)
+        if (strcmp(ck->cluster->node[i].address, address) == 0)
             return i;
     return SIM_NODES;
 }

@@ -159,9 +159,9 @@ void daemon_new_address(struct daemon *d)
 {
     char name[sizeof d->host + 12];
     snprintf(name, sizeof name, "%s.%u", d->host, d->n_starts);
-    snprintf(d->node.address, ADDRESS_MAX_BYTES, "unix:%s", name);
+    snprintf(d->node.address, ADDRESS_MAX_BYTES, "%s:7000", name);
     if (d->node.role != ROLE_REPLICA)
-        snprintf(d->node.client_address, ADDRESS_MAX_BYTES, "unix:%s.clients", name);
+        snprintf(d->node.client_address, ADDRESS_MAX_BYTES, "%s:10809", name);
 }
 
 struct daemon *daemon_add(struct managed *s, enum node_role role, unsigned host)

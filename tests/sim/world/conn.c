@@ -178,7 +178,15 @@ size_t sim_net_unsent(const struct conn *c)
 bool sim_net_has_ended(const struct conn *c)
 {
     const struct sim_sock *s = sock_of(c);
-    return !s->wire || s->failed || pipe_in(s)->fin;
+    if (!s->wire || s->failed || pipe_in(s)->fin)
+        return true;
+    return s->wire->is_unix && s->established && !s->wire->end[1 - s->side];
+}
+
+uint32_t sim_flow_of(const struct conn *c)
+{
+    const struct sim_sock *s = sock_of(c);
+    return s->wire ? 2 * s->wire->id + s->side : 0;
 }
 
 void sim_net_set_low_water(struct conn *c, size_t bytes)
@@ -418,7 +426,8 @@ void sim_net_close(struct conn *c)
         /* As Linux does: bytes that nobody read make it a reset. */
         bool rst = pipe_in(s)->rx_n > 0 || sim_chance(s->reactor->world, 4);
         /* Bytes that a broken link holds back are still in the sender's kernel. */
-        if (c->abrupt && pipe_out(s)->link->down && !pipe_out(s)->rst_queued) {
+        if (c->abrupt && pipe_out(s)->link->down && !pipe_out(s)->delayed &&
+            !pipe_out(s)->rst_queued) {
             sim_pipe_purge(pipe_out(s));
             rst = true;
         }

@@ -95,7 +95,7 @@ void sim_heal(struct sim_world *w, const char *a, const char *b)
 static void pipe_arm(struct sim_pipe *p)
 {
     struct sim_world *w = p->wire->world;
-    if (list_empty(&p->pieces))
+    if (list_empty(&p->pieces) || p->delayed)
         sim_event_cancel(w, &p->arrival);
     else if (!p->arrival.index)
         sim_event_set(w, &p->arrival, container_of(p->pieces.next, struct sim_piece, node)->at_ns);
@@ -315,25 +315,24 @@ void sim_wire_drop_end(struct sim_wire *w, unsigned side, bool silent)
         wire_free(w);
 }
 
+/* The side of a TCP connection between the two hosts that is `from`'s, or -1. */
+static int side_of(const struct sim_wire *wire, const struct sim_host *from,
+                   const struct sim_host *to)
+{
+    for (int side = 0; side < 2 && !wire->is_unix; side++)
+        if (wire->host[side] == from && wire->host[1 - side] == to)
+            return side;
+    return -1;
+}
+
 void sim_reset(struct sim_world *w, const char *a, const char *b)
 {
     struct sim_host *ha = sim_host_get(w, a), *hb = sim_host_get(w, b);
     list_for_each(l, &w->net->wires) {
         struct sim_wire *wire = container_of(l, struct sim_wire, node);
-        if ((wire->host[0] == ha && wire->host[1] == hb) ||
-            (wire->host[0] == hb && wire->host[1] == ha))
+        if (side_of(wire, ha, hb) >= 0)
             wire_reset(wire);
     }
-}
-
-/* The side of a wire between the two hosts that is `from`'s, or -1. */
-static int side_of(const struct sim_wire *wire, const struct sim_host *from,
-                   const struct sim_host *to)
-{
-    for (int side = 0; side < 2; side++)
-        if (wire->host[side] == from && wire->host[1 - side] == to)
-            return side;
-    return -1;
 }
 
 void sim_hold(struct sim_world *w, const char *from, const char *to, uint64_t ns)
@@ -375,6 +374,56 @@ unsigned sim_break(struct sim_world *w, const char *from, const char *to)
     return n;
 }
 
+/* ---- single flows ---- */
+
+static struct sim_pipe *flow_find(struct sim_world *w, uint32_t flow)
+{
+    list_for_each(l, &w->net->wires) {
+        struct sim_wire *wire = container_of(l, struct sim_wire, node);
+        if (wire->id == flow / 2 && !wire->is_unix)
+            return &wire->pipe[flow % 2];
+    }
+    return NULL;
+}
+
+uint32_t sim_flow_next(struct sim_world *w, const char *from, const char *address, uint32_t after)
+{
+    list_for_each(l, &w->net->wires) {
+        struct sim_wire *wire = container_of(l, struct sim_wire, node);
+        if (2 * wire->id > after && wire->end[0] && strcmp(wire->host[0]->name, from) == 0 &&
+            strcmp(wire->address, address) == 0)
+            return 2 * wire->id;
+    }
+    return 0;
+}
+
+void sim_flow_delay(struct sim_world *w, uint32_t flow)
+{
+    struct sim_pipe *p = flow_find(w, flow);
+    if (!p)
+        return;
+    sim_note(w, NULL, 84, flow, "connection %u: the bytes from %s are delayed", flow / 2,
+             p->wire->host[flow % 2]->name);
+    p->delayed = true;
+    pipe_arm(p);
+}
+
+void sim_flow_release(struct sim_world *w, uint32_t flow, uint64_t close_after_ns)
+{
+    struct sim_pipe *p = flow_find(w, flow);
+    if (!p || !p->delayed)
+        return;
+    sim_note(w, NULL, 84, flow, "connection %u: the bytes from %s are released", flow / 2,
+             p->wire->host[flow % 2]->name);
+    p->delayed = false;
+    list_for_each(l, &p->pieces) {
+        struct sim_piece *piece = container_of(l, struct sim_piece, node);
+        if (piece->kind == PIECE_FIN || piece->kind == PIECE_RST)
+            piece->at_ns = w->now_ns + close_after_ns;
+    }
+    pipe_arm(p);
+}
+
 /* ---- connecting ---- */
 
 static struct sim_listener *listener_find(struct sim_net *n, const char *address)
@@ -400,6 +449,10 @@ static struct sim_host *place_find(struct sim_net *n, const char *address)
 static void wire_set_target(struct sim_wire *w, struct sim_host *to)
 {
     w->host[1] = to;
+    if (w->is_unix) {
+        w->pipe[0].link = w->pipe[1].link = &w->world->net->unix_link;
+        return;
+    }
     w->pipe[0].link = link_get(w->world, w->host[0], to);
     w->pipe[1].link = link_get(w->world, to, w->host[0]);
 }
@@ -413,7 +466,7 @@ static void syn_arrives(struct sim_event *e)
     struct sim_listener *listener = listener_find(world->net, w->address);
     if (listener)
         wire_set_target(w, listener->reactor->host);
-    if (w->pipe[0].link->down || w->pipe[1].link->down || w->host[1]->silent) {
+    if (w->pipe[0].link->down || w->pipe[1].link->down || (w->host[1]->silent && !w->is_unix)) {
         if (world->now_ns >= w->syn_deadline_ns) {
             sim_sock_fail(w->end[0], ETIMEDOUT);
             return;
@@ -429,7 +482,7 @@ static void syn_arrives(struct sim_event *e)
     }
     struct sim_sock *s = sim_sock_new(listener->reactor, w, 1);
     s->established = true;
-    snprintf(s->c.peer, sizeof s->c.peer, "%s#%u", w->host[0]->name, w->id);
+    snprintf(s->c.peer, sizeof s->c.peer, "%s:%u", w->host[0]->name, w->id);
     list_push_back(&listener->backlog, &s->backlog_node);
     sim_ready_add(listener->reactor, &listener->ready);
     sim_pipe_put(&w->pipe[1], PIECE_OPEN, NULL);
@@ -451,6 +504,7 @@ struct sim_wire *sim_wire_new(struct sim_sock *from, const char *address)
         w->pipe[i].space.fn = pipe_space;
     }
     strcpy(w->address, address);
+    w->is_unix = strncmp(address, "unix:", 5) == 0;
     /* An address that nobody ever had is refused by the own host. */
     struct sim_host *to = place_find(world->net, address);
     wire_set_target(w, to ? to : w->host[0]);
@@ -554,7 +608,7 @@ int sim_net_listen(struct reactor *io, const char *address,
     return 0;
 }
 
-static void listener_leave(struct sim_listener *l, bool silent)
+static void listener_leave(struct sim_listener *l, bool power_cut)
 {
     l->closed = true;
     list_remove(&l->net_node);
@@ -562,6 +616,7 @@ static void listener_leave(struct sim_listener *l, bool silent)
         struct sim_sock *s = container_of(n, struct sim_sock, backlog_node);
         if (!s->wire)
             continue;
+        bool silent = power_cut && !s->wire->is_unix;
         if (!silent)
             sim_pipe_put(&s->wire->pipe[s->side], PIECE_RST, NULL);
         sim_wire_drop_end(s->wire, s->side, silent);
@@ -587,6 +642,7 @@ struct sim_net *sim_net_new(struct sim_world *w)
     list_init(&n->listeners);
     list_init(&n->places);
     n->next_port = 30000;
+    n->unix_link.latency_ns = (struct sim_range){1000, 20000};
     return n;
 }
 
@@ -610,9 +666,10 @@ void sim_net_crash(struct sim_reactor *r, enum sim_crash how)
         struct sim_sock *s = container_of(l, struct sim_sock, node);
         if (!s->wire)
             continue;
-        if (how == SIM_KILL)
+        bool silent = how == SIM_POWER && !s->wire->is_unix;
+        if (!silent)
             sim_pipe_put(&s->wire->pipe[s->side], sim_chance(r->world, 3) ? PIECE_RST : PIECE_FIN,
                          NULL);
-        sim_wire_drop_end(s->wire, s->side, how == SIM_POWER);
+        sim_wire_drop_end(s->wire, s->side, silent);
     }
 }

@@ -35,6 +35,7 @@ struct sim_pipe {
     size_t rx_head, rx_n;
     bool fin; /* the sender's orderly end has arrived */
     bool rst_queued;
+    bool delayed; /* Nothing arrives until sim_flow_release(). */
 };
 
 struct sim_wire {
@@ -45,6 +46,7 @@ struct sim_wire {
     struct sim_sock *end[2]; /* 0: who connected. NULL: gone */
     bool silent[2];          /* gone by a power cut: nobody there to say so */
     struct sim_pipe pipe[2]; /* pipe[i]: from end i to the other */
+    bool is_unix;
     struct sim_event syn;
     uint64_t syn_deadline_ns;
     uint64_t syn_retry_ns;
@@ -116,6 +118,7 @@ struct sim_place {
 
 struct sim_net {
     struct list wires, listeners, places;
+    struct sim_link unix_link; /* It carries all unix sockets, and has no faults. */
     uint32_t n_wires, n_socks, next_port;
 };
 

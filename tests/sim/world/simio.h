@@ -275,6 +275,12 @@ struct dir *sim_dir_open(struct sim_reactor *r, struct sim_dir *d);
 
 /* ---- network ---- */
 
+/*
+ * An address that begins with "unix:" is a unix socket. Every host can reach it, and no network
+ * fault affects it. When one end closes or dies, conn_has_ended() is true at the other end at once,
+ * however many bytes are still to be read. The peer of an accepted connection is "HOST:NUMBER".
+ */
+
 /* One direction between two hosts; made at the first mention. While it is down, bytes wait (as TCP
  * repeats them); new connections time out. */
 struct sim_link {
@@ -308,5 +314,17 @@ unsigned sim_break(struct sim_world *w, const char *from, const char *to);
 /* As shutdown(SHUT_RDWR): what was sent is on its way with the end behind it, and a byte that comes
  * is answered with a reset. */
 void sim_shut_down(struct conn *c);
+
+/* A flow is one direction of one connection. Its number is that of its sender in sim_tap, and
+ * `flow ^ 1` is the opposite direction. This returns the flow that c sends, or 0 if c is closed. */
+uint32_t sim_flow_of(const struct conn *c);
+/* Lists the flows of the connections that host `from` has opened to `address` and not closed,
+ * oldest first. Start with after = 0. It returns 0 at the end. */
+uint32_t sim_flow_next(struct sim_world *w, const char *from, const char *address, uint32_t after);
+/* Holds back the bytes and the close of a TCP flow, even if its sender closes it or dies. */
+void sim_flow_delay(struct sim_world *w, uint32_t flow);
+/* Delivers the bytes now. If the sender has closed the flow, the close follows close_after_ns
+ * later. Both calls ignore unix sockets and flows that no longer exist. */
+void sim_flow_release(struct sim_world *w, uint32_t flow, uint64_t close_after_ns);
 
 #endif

@@ -483,6 +483,46 @@ static void test_delayed_bytes_arrive_behind_a_new_connection(void **state)
     free(server_old);
 }
 
+static void test_delayed_flow_outlives_its_sender(void **state)
+{
+    struct net *n = net_new(1);
+    uint32_t flow = sim_flow_of(n->client.conn);
+    assert_int_equal(sim_flow_next(n->w, "a", ADDRESS, 0), flow);
+    assert_int_equal(sim_flow_next(n->w, "a", ADDRESS, flow), 0);
+    sim_flow_delay(n->w, flow);
+    send_stream(&n->client, sim_reactor_io(n->a)->arena, 5000);
+    sim_run_for(n->w, NS_PER_MS);
+    conn_close(n->client.conn);
+    sim_run_for(n->w, 1000 * NS_PER_S);
+    assert_int_equal(n->server.received, 0);
+
+    sim_flow_release(n->w, flow, NS_PER_S);
+    sim_run_for(n->w, NS_PER_S / 2);
+    assert_int_equal(n->server.received, 5000);
+    assert_false(conn_has_ended(n->server.conn));
+    assert_true(sim_run_until(n->w, server_closed, n, NS_PER_S));
+    net_free(n);
+}
+
+static void test_unix_socket_shows_its_close_at_once(void **state)
+{
+    struct net *n = net_new(1);
+    n->client = n->server = (struct end){.w = n->w};
+    sim_cut(n->w, "a", "b");
+    assert_int_equal(io_listen(sim_reactor_io(n->b), "unix:/s", net_accept, n, &n->listener), 0);
+    assert_int_equal(
+        io_connect(sim_reactor_io(n->a), "unix:/s", &end_handler, &n->client, &n->client.conn), 0);
+    assert_true(sim_run_until(n->w, both_open, n, NS_PER_S));
+    conn_recv_pause(n->server.conn, true);
+    send_stream(&n->client, sim_reactor_io(n->a)->arena, 2 * MIB);
+    sim_reset(n->w, "a", "b");
+    sim_run_for(n->w, NS_PER_S);
+    assert_false(conn_has_ended(n->server.conn));
+    conn_close(n->client.conn);
+    assert_true(conn_has_ended(n->server.conn));
+    net_free(n);
+}
+
 static void test_speed(void **state)
 {
     struct net *n = net_new(10);
@@ -625,7 +665,7 @@ static uint64_t chaos_run(uint64_t seed, struct chaos *c)
         struct party *p = &c->party[i];
         p->chaos = c;
         snprintf(p->host, sizeof p->host, "%c", 'a' + (char)i);
-        snprintf(p->address, sizeof p->address, "unix:/%c", 'a' + (char)i);
+        snprintf(p->address, sizeof p->address, "%c:7000", 'a' + (char)i);
         party_start(p);
     }
     for (unsigned round = 0; round < 200; round++) {
@@ -706,6 +746,8 @@ int main(void)
         cmocka_unit_test(test_paused_process),
         cmocka_unit_test(test_old_bytes_after_new),
         cmocka_unit_test(test_delayed_bytes_arrive_behind_a_new_connection),
+        cmocka_unit_test(test_delayed_flow_outlives_its_sender),
+        cmocka_unit_test(test_unix_socket_shows_its_close_at_once),
         cmocka_unit_test(test_speed),
         cmocka_unit_test(test_chaos),
         cmocka_unit_test(test_one_seed_one_history),
