@@ -11,15 +11,15 @@ add_executable(qbd-sim main.c
   checks/audit.c checks/checks.c checks/disk.c checks/frontend.c checks/further.c checks/history.c
   checks/image.c checks/members.c checks/memory.c checks/messages.c checks/model.c checks/reads.c
   checks/resync.c checks/slots.c checks/status.c checks/views.c checks/wal.c
-  faults/alter.c faults/atlas.c faults/disk.c faults/faults.c faults/full.c faults/lost.c
-  faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c faults/storm.c
+  faults/alter.c faults/atlas.c faults/disk.c faults/faults.c faults/full.c faults/guests.c
+  faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
+  faults/storm.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
-  managed/family.c managed/pins.c managed/run.c
+  managed/family.c managed/guests.c managed/pins.c managed/run.c
   workload/cells.c workload/clone_client.c workload/members.c workload/nbd_client.c
   workload/operators.c workload/mover.c workload/requests.c workload/resizes.c
   workload/side_groups.c workload/snapshot_operator.c workload/snapshot_reader.c
-  workload/snapshot_work.c
-  workload/workload.c)
+  workload/snapshot_work.c workload/client_host.c workload/guest.c workload/workload.c)
 target_link_libraries(qbd-sim PRIVATE qbd_sim qbd_replica qbd_nbdserver qbd_manager)
 # The campaign runs fixed seeds, and sim/fresh runs seeds derived from the commit. A sanitizer build
 # is ten times slower.
@@ -44,6 +44,7 @@ add_test(NAME sim/stamps COMMAND qbd-sim --scenario stamps --seeds ${some} --job
 add_test(NAME sim/lost COMMAND qbd-sim --scenario lost --seeds ${some} --jobs 2)
 add_test(NAME sim/full COMMAND qbd-sim --scenario full --seeds ${few} --jobs 2)
 add_test(NAME sim/snapshots COMMAND qbd-sim --scenario snapshots --seeds ${some} --jobs 2)
+add_test(NAME sim/guests COMMAND qbd-sim --scenario guests --seeds ${some} --jobs 2)
 add_test(NAME sim/status COMMAND qbd-sim --scenario status --seeds ${some} --jobs 2)
 add_test(NAME sim/threads COMMAND qbd-sim --threads --seeds ${some} --jobs 2)
 add_test(NAME sim/beyond_resync COMMAND qbd-sim --beyond --scenario resync --seeds ${some} --jobs 2)
@@ -52,7 +53,7 @@ add_test(NAME sim/fresh_managers COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TAR
   ${CMAKE_SOURCE_DIR} ${fresh} --managers --jobs 2)
 set_tests_properties(sim/managers sim/fresh_managers
   sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore
-  sim/full sim/snapshots sim/status sim/threads sim/beyond_resync sim/stamps
+  sim/full sim/snapshots sim/status sim/threads sim/beyond_resync sim/stamps sim/guests
   PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)
 # Their length depends on QBD_FRESH_SEEDS.
 set_tests_properties(sim/fresh sim/fresh_managers PROPERTIES TIMEOUT 86400)

@@ -152,12 +152,13 @@ void cluster_draw_member(struct machine *n)
 }
 
 static void publish(struct cluster *c, enum node_role role, const struct uuid *identity,
-                    const char *name, const char *address)
+                    const char *name, const char *address, const char *client_address)
 {
     struct node node = {.identity = *identity, .role = role, .level_min = 1, .level_max = 1};
     TEXT_SET(node.name, name);
     TEXT_SET(node.host, name);
     TEXT_SET(node.address, address);
+    TEXT_SET(node.client_address, client_address);
     book_publish(c->book, &node);
 }
 
@@ -179,7 +180,7 @@ static void format_begin(struct machine *n, const struct uuid *identity)
     TEXT_SET(sb.name, n->name);
     n->identity = *identity;
     cluster_draw_member(n);
-    publish(c, ROLE_REPLICA, identity, n->name, n->address);
+    publish(c, ROLE_REPLICA, identity, n->name, n->address, "");
     n->disks++;
     for (unsigned i = 0; i < sizeof sb.salt; i++)
         sb.salt[i] = (uint8_t)sim_rand(c->world);
@@ -522,6 +523,8 @@ static int open_service(struct frontend *f)
         pool_init(&f->pool, (struct service *[]){f->first_service, f->service}, 2);
     if (!err && f->index < SIM_FRONTENDS) /* a tool's session serves nobody */
         err = service_listen(f->first_service, f->nbd_address);
+    if (!err && c->sizes.forwards)
+        err = service_listen(f->first_service, f->local_address);
     if (!err)
         err = service_listen_status(f->first_service, f->status_address);
     return err;
@@ -586,8 +589,9 @@ static void draw_limits(struct cluster *c)
         sim_chance(w, 6) ? sim_draw(w, (struct sim_range){SIM_KIB, 100 * SIM_KIB}) : 64 * SIM_MIB;
     c->limits.in_flight = sim_chance(w, 6) ? (uint32_t)sim_draw(w, (struct sim_range){1, 8}) : 1024;
     c->limits.attach_wait_ns = sim_draw(w, (struct sim_range){1, 100}) * (NS_PER_S * 3 / 10);
-    c->fail_after_ns =
-        sim_chance(w, 12) ? sim_draw(w, (struct sim_range){50, 3000}) * NS_PER_MS : 0;
+    c->fail_after_ns = sim_chance(w, 12) && !c->sizes.forwards
+                           ? sim_draw(w, (struct sim_range){50, 3000}) * NS_PER_MS
+                           : 0;
 }
 
 /* ---- the cluster ---- */
@@ -746,9 +750,11 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
         f->index = i;
         snprintf(f->host, sizeof f->host, "fe%u", i + 1);
         snprintf(f->nbd_address, sizeof f->nbd_address, "fe%u:10809", i + 1);
+        snprintf(f->local_address, sizeof f->local_address, "unix:fe%u", i + 1);
         snprintf(f->status_address, sizeof f->status_address, "fe%u:7001", i + 1);
         make_uuid(&f->identity, 0xfe00 + i, seed);
-        publish(c, ROLE_FRONTEND, &f->identity, f->host, f->status_address);
+        publish(c, ROLE_FRONTEND, &f->identity, f->host, f->status_address,
+                sizes->forwards && i < SIM_FRONTENDS ? f->nbd_address : "");
         f->kept_down = i >= SIM_FRONTENDS;
         cluster_start_frontend(f);
     }

@@ -43,7 +43,8 @@ struct cluster_sizes {
     /* front ends and replicas have two reactors, and the volume is the second's; but on a disk that
      * came later */
     bool threads;
-    bool spares; /* there are SIM_NODES machines, and voters may change */
+    bool forwards; /* A standby finds the holder in the book, and forwards requests to it. */
+    bool spares;   /* there are SIM_NODES machines, and voters may change */
 };
 
 /* One replica's host: its directory and disks live on, processes come and go. */
@@ -81,7 +82,7 @@ struct frontend {
     unsigned index;
     char host[16];
     struct uuid identity;
-    char nbd_address[32], status_address[32];
+    char nbd_address[32], local_address[32], status_address[32];
     struct sim_reactor *reactor;       /* NULL: down */
     struct sim_reactor *first_reactor; /* of the process */
     struct service *service;           /* that has the volume, on `reactor` */

@@ -86,7 +86,8 @@ static const struct argp_option options[] = {
      3},
     {"scenario", KEY_SCENARIO, "NAME", 0,
      "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, "
-     "tails, scrub, resync, members, resize, lost, restore, stamps, status or full",
+     "tails, scrub, resync, members, resize, lost, restore, stamps, status, full, snapshots or "
+     "guests",
      3},
     {0},
 };

@@ -12,6 +12,7 @@
 #include "tests/sim/workload/side_groups.h"
 #include "tests/sim/workload/snapshot_work.h"
 #include "tests/sim/faults/full.h"
+#include "tests/sim/faults/guests.h"
 #include "tests/sim/faults/restore.h"
 
 #define LIVENESS_NS (120 * NS_PER_S)
@@ -93,6 +94,7 @@ static void judge_liveness(struct trial *r)
     }
     snapshot_work_settle(r);
     full_play(r);
+    guests_finish(r);
     workload_read_all(r);
     if (!sim_run_until(r->world, all_read, r, LIVENESS_NS)) {
         cluster_describe(c, how, sizeof how);
@@ -188,6 +190,7 @@ static void fill_result(struct trial *r, struct run_result *ret)
     ret->longest_wait_ns = r->longest_wait_ns;
     ret->unavailable = r->unavailable;
     faults_fill_result(r, ret);
+    guests_fill_result(r, ret);
     if (c->broken) {
         ret->failed = true;
         strncpy(ret->why, c->broken, sizeof ret->why - 1);
@@ -270,6 +273,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     if (!r.cluster->broken)
         r.checks = checks_new(r.cluster);
     workload_start(&r);
+    guests_start(&r);
     faults_start(&r);
     side_groups_start(&r);
     snapshot_work_start(&r);

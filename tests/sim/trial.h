@@ -25,6 +25,7 @@ struct scale {
 };
 
 struct workload;
+struct guests;
 struct members;
 struct resizes;
 struct side_groups;
@@ -45,6 +46,7 @@ struct trial {
     struct resizes *resizes;         /* NULL: nor does the size */
     struct side_groups *side_groups; /* NULL: there are none */
     struct snapshot_work *snapshots; /* NULL: no snapshot is taken */
+    struct guests *guests;           /* NULL in other scenarios than `guests`. */
     struct status_check *status;
     unsigned n_tools;
     uint32_t n_clients; /* connections that ask; may be made smaller between workload_draw() and

@@ -122,6 +122,8 @@ static void apply_range(struct model *m, const struct entry_format *f, const uin
             assert(b->version);
         }
         b->version[b->n++] = v;
+        if (all->on_version)
+            all->on_version(all->cluster->user, block, v.crc);
     }
 }
 

@@ -64,6 +64,8 @@ struct models {
     bool stale;                      /* A chosen value could not be seen, so nothing is known. */
     struct model *volume[MODEL_VOLUMES_MAX];
     unsigned n;
+    /* Optional. It is called with the cluster's `user` for each new version of a block. */
+    void (*on_version)(void *user, uint64_t block, uint32_t crc);
 };
 
 /* Adds a volume with its first membership. `base` is NULL unless it is a clone. */

@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "tests/sim/faults/guests.h"
 #include "tests/sim/workload/members.h"
 #include "tests/sim/workload/resizes.h"
 #include "tests/sim/workload/snapshot_work.h"
@@ -75,6 +76,9 @@ static const char *const names[FAULT_KINDS] = {
     [FAULT_EMPTY_CATALOG] = "catalog rebuilt",
     [FAULT_STALE_CATALOG] = "catalog recovered from a stale member",
     [FAULT_COPIED_DISK] = "disk copied",
+    [FAULT_DELAYED_FLOW] = "delayed flow",
+    [FAULT_GUEST_FRONTEND] = "outage of a guest's front end",
+    [FAULT_DEPOSED_HOLDER] = "holder cut from the replicas",
     [FAULT_TAILS] = "stream to a tail that was not heard",
     [FAULT_STORAGE_GONE] = "storage gone while running",
     [FAULT_BLANK_WAL] = "WAL of zeroes",
@@ -311,11 +315,9 @@ static bool race(struct faults *f, struct fault_rng *g)
     return any;
 }
 
-static bool pause_host(struct faults *f, struct fault_rng *g, unsigned first, unsigned n)
+bool faults_pause(struct faults *f, unsigned i, uint64_t ns)
 {
     struct cluster *c = f->run->cluster;
-    unsigned i = first + (unsigned)fault_draw(g, 0, n - 1);
-    uint64_t ns = fault_outage(g);
     struct sim_reactor *r =
         i < c->n_nodes ? c->node[i].reactor : c->frontend[i - c->n_nodes].reactor;
     bool *paused = i < c->n_nodes ? &c->node[i].paused : &c->frontend[i - c->n_nodes].paused;
@@ -327,6 +329,12 @@ static bool pause_host(struct faults *f, struct fault_rng *g, unsigned first, un
     sim_pause(r);
     fault_later(f, ns, on_resume, i, 0, 0);
     return true;
+}
+
+static bool pause_host(struct faults *f, struct fault_rng *g, unsigned first, unsigned n)
+{
+    unsigned i = first + (unsigned)fault_draw(g, 0, n - 1);
+    return faults_pause(f, i, fault_outage(g));
 }
 
 /* To the bound, or anywhere within it; it lasts. */
@@ -377,6 +385,10 @@ static bool apply_to_process(struct faults *f, enum fault kind, struct fault_rng
     case FAULT_TORN_LOG:
     case FAULT_TAILS:
         return faults_scene(f, kind, g);
+    case FAULT_DELAYED_FLOW:
+    case FAULT_GUEST_FRONTEND:
+    case FAULT_DEPOSED_HOLDER:
+        return guests_apply_fault(f, kind, g);
     default:
         return false;
     }
@@ -492,6 +504,8 @@ static void draw_position(struct faults *f)
     struct fault_rng g = fault_stream(f, UINT64_MAX - 50);
     struct cluster_sizes *z = &f->run->scale.sizes;
     uint64_t shape = fault_draw(&g, 0, 2), blocks = z->volume_bytes / BLOCK_SIZE;
+    if (f->scenario_kind == SCENARIO_GUESTS) /* It has chosen the position. */
+        shape = 0;
     if (shape == 1)
         z->unused_bytes = fault_draw(&g, 1, CHUNK_BLOCKS - 1) * BLOCK_SIZE;
     if (shape == 2 && f->scenario_kind != SCENARIO_RESTORE)

@@ -83,6 +83,10 @@ enum fault {
     FAULT_EMPTY_CATALOG,
     FAULT_STALE_CATALOG,
     FAULT_COPIED_DISK,
+    /* of runs with guests (tests/sim/workload/guest.h) */
+    FAULT_DELAYED_FLOW,
+    FAULT_GUEST_FRONTEND,
+    FAULT_DEPOSED_HOLDER,
     FAULT_KINDS
 };
 
@@ -117,6 +121,8 @@ enum scenario_kind {
     SCENARIO_STAMPS,  /* a disk is restored or copied while an observer survives. Never drawn */
     SCENARIO_SNAPSHOTS, /* many snapshots and clones, with resyncs, rot or moves. A share of all
  other runs has fewer of them */
+    SCENARIO_GUESTS, /* clients repeat their writes on new connections. A share of the ordinary runs
+                        has this scenario */
     SCENARIO_KINDS
 };
 

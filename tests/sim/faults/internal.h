@@ -72,6 +72,8 @@ void fault_later(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *
 void fault_surely(struct faults *f, uint64_t ns, void (*fn)(struct fault_action *a), unsigned a,
                   unsigned b, uint64_t x);
 const char *fault_host(struct faults *f, unsigned i);
+/* Suspends the process of host i for ns. Returns false if it does not run. */
+bool faults_pause(struct faults *f, unsigned i, uint64_t ns);
 void fault_restart_node(struct fault_action *a);
 bool faults_crash_frontend(struct faults *f, struct frontend *fe, enum sim_crash how,
                            uint64_t outage_ns);
@@ -83,6 +85,7 @@ void faults_net_stop(struct faults *f);
 /* What host a sends to host b waits until faults_release(). */
 void faults_hold(struct faults *f, unsigned a, unsigned b);
 void faults_release(struct faults *f, unsigned a, unsigned b);
+void faults_cut(struct faults *f, unsigned a, unsigned b, uint64_t ns); /* Both, ns apart. */
 /* From host a to host b only bursts of at most `bytes` pass, until the faults are over. */
 void faults_pass_only(struct faults *f, unsigned a, unsigned b, uint32_t bytes);
 /* What host a sends to host b takes late_ns and ns_per_kib more, for so long. */

@@ -53,7 +53,7 @@ void faults_pass_only(struct faults *f, unsigned a, unsigned b, uint32_t bytes)
     link_of(f, a, b)->burst_max_bytes = bytes;
 }
 
-static void cut_link(struct faults *f, unsigned a, unsigned b, uint64_t ns)
+void faults_cut(struct faults *f, unsigned a, unsigned b, uint64_t ns)
 {
     faults_hold(f, a, b);
     fault_later(f, ns, end_cut, a, b, 0);
@@ -66,9 +66,9 @@ static void cut_pair(struct faults *f, struct fault_rng *g, bool one_way)
     uint64_t ns = fault_outage(g);
     fault_say(f, "%s %s %s for %.3f s", fault_host(f, a),
               one_way ? "does not reach" : "is cut from", fault_host(f, b), (double)ns / 1e9);
-    cut_link(f, a, b, ns);
+    faults_cut(f, a, b, ns);
     if (!one_way)
-        cut_link(f, b, a, ns);
+        faults_cut(f, b, a, ns);
 }
 
 static void isolate_host(struct faults *f, struct fault_rng *g)
@@ -85,9 +85,9 @@ static void isolate_host(struct faults *f, struct fault_rng *g)
         if (b == a)
             continue;
         if (how != 1)
-            cut_link(f, a, b, ns);
+            faults_cut(f, a, b, ns);
         if (how != 0)
-            cut_link(f, b, a, ns);
+            faults_cut(f, b, a, ns);
     }
 }
 
@@ -101,10 +101,10 @@ static void isolate_pair(struct faults *f, struct fault_rng *g)
     for (unsigned x = 0; x < f->n_hosts; x++) {
         if (x == a || x == b)
             continue;
-        cut_link(f, a, x, ns);
-        cut_link(f, x, a, ns);
-        cut_link(f, b, x, ns);
-        cut_link(f, x, b, ns);
+        faults_cut(f, a, x, ns);
+        faults_cut(f, x, a, ns);
+        faults_cut(f, b, x, ns);
+        faults_cut(f, x, b, ns);
     }
 }
 

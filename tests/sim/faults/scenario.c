@@ -9,6 +9,7 @@
  */
 #include "tests/sim/checks/status.h"
 #include "tests/sim/faults/full.h"
+#include "tests/sim/faults/guests.h"
 
 static const char *const names[SCENARIO_KINDS] = {
     [SCENARIO_NONE] = "none",           [SCENARIO_ROT] = "rot",
@@ -20,7 +21,7 @@ static const char *const names[SCENARIO_KINDS] = {
     [SCENARIO_RESIZE] = "resize",       [SCENARIO_LOST] = "lost",
     [SCENARIO_RESTORE] = "restore",     [SCENARIO_STATUS] = "status",
     [SCENARIO_FULL] = "full",           [SCENARIO_STAMPS] = "stamps",
-    [SCENARIO_SNAPSHOTS] = "snapshots",
+    [SCENARIO_SNAPSHOTS] = "snapshots", [SCENARIO_GUESTS] = "guests",
 };
 
 const char *scenario_name(unsigned scenario_kind)
@@ -41,6 +42,8 @@ static enum scenario_kind choose(const struct trial *r, struct fault_rng *g)
         return SCENARIO_STATUS;
     if (!plain && !any && fault_chance(&own, 24))
         return SCENARIO_FULL;
+    if (!plain && !any && fault_chance(&own, 6))
+        return SCENARIO_GUESTS;
     return any && !plain ? drawn : SCENARIO_NONE;
 }
 
@@ -293,6 +296,9 @@ void faults_draw_scenario(struct faults *f)
         break;
     case SCENARIO_SNAPSHOTS:
         draw_snapshots(f, &g);
+        break;
+    case SCENARIO_GUESTS:
+        guests_draw(f, &g);
         break;
     case SCENARIO_LOST:
         only(f, FAULT_FRONTEND_KILL, 500 * NS_PER_MS);

@@ -2,7 +2,8 @@
 /* Client hosts, and the checks of their data.
  *
  * A client uses the plain name or the last token that its host was given, however old that token
- * is. It stays connected through long idle times, as a device with a page cache does. The checks:
+ * is. It connects over TCP, or to the unix socket of a storage host or a client host. It stays
+ * connected through long idle times, as a device with a page cache does. The checks:
  * - An acknowledged write is never lost, and a block never has other contents than its write's.
  * - A connection that was fenced gets no write through.
  * - A write that had not landed when its connection was fenced never lands. */
@@ -11,6 +12,7 @@
 
 #include "base/proto/nbd.h"
 #include "tests/sim/managed/managed.h"
+#include "tests/sim/workload/client_host.h"
 #include "tests/sim/workload/nbd_client.h"
 
 #define READ_BLOCKS 4u
@@ -20,6 +22,7 @@ struct client {
     unsigned host; /* CLIENT_HOSTS for the client that verifies the volumes at the end. */
     struct fault_rng rng;
     struct nbd_client nbd;
+    struct client_host forwarder; /* It starts when the client first uses it. */
     struct timer timer;
     char address[ADDRESS_MAX_BYTES], export_name[128];
     struct user_volume *volume;
@@ -159,16 +162,30 @@ static void on_wrong(struct nbd_client *nbd, const char *what)
     fail_block(nbd->user, 0, what);
 }
 
+static void use_attachment_socket(struct client *c, const struct user_volume *v, uint64_t token)
+{
+    struct export_name name = {.group = v->group->id, .has_token = token != 0, .token = token};
+    TEXT_SET(name.volume, v->group->membership.label.name);
+    if (!c->forwarder.process)
+        client_host_start(&c->forwarder, c->sim->world, c->sim->daemon->book, c->host);
+    client_host_attach(&c->forwarder, &name);
+    TEXT_SET(c->address, c->forwarder.address);
+    c->export_name[0] = '\0';
+}
+
 static void connect_to(struct client *c, struct user_volume *v, uint64_t token)
 {
     const struct daemon *frontend;
     do
         frontend = &c->sim->daemon[fault_draw(&c->rng, 0, c->sim->n_daemons - 1)];
     while (frontend->node.role != ROLE_FRONTEND);
-    TEXT_SET(c->address, frontend->node.client_address);
+    TEXT_SET(c->address,
+             fault_chance(&c->rng, 2) ? frontend->local_address : frontend->node.client_address);
     TEXT_SET(c->export_name, v->group->membership.label.name);
     if (token)
         sprintf(c->export_name + strlen(c->export_name), "+token=%016" PRIx64, token);
+    if (c->host < CLIENT_HOSTS && fault_chance(&c->rng, 4))
+        use_attachment_socket(c, v, token);
     c->volume = v;
     c->admission.token = token;
     nbd_client_connect(&c->nbd, &(struct nbd_client_options){.address = c->address,
@@ -181,7 +198,7 @@ static void connect_somewhere(struct client *c)
 {
     for (unsigned tries = 0; tries < c->sim->n_volumes; tries++) {
         struct user_volume *v = &c->sim->volume[fault_draw(&c->rng, 0, c->sim->n_volumes - 1)];
-        if (v->group && !v->in_family) {
+        if (v->group && !v->in_family && !v->has_guests) {
             connect_to(c, v, fault_chance(&c->rng, 3) ? 0 : v->token[c->host]);
             return;
         }

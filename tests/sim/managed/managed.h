@@ -25,6 +25,7 @@ struct daemon {
     struct managed *sim;
     char host[16]; /* Names the process in the simulated network. */
     struct node node;
+    char local_address[32];      /* The unix socket of a front end. */
     unsigned host_number;        /* Its failure domain. */
     struct book *book;           /* It survives a restart, like the state directory. */
     struct sim_reactor *process; /* NULL while the daemon is down. */
@@ -87,6 +88,7 @@ struct user_volume {
     bool deleted;                 /* One of them has succeeded. */
     uint64_t token[CLIENT_HOSTS]; /* What each host has got from its last attach, or 0. */
     bool in_family;               /* family.c writes it and deletes it. */
+    bool has_guests;              /* Only guests.c writes it, and it is never deleted. */
     bool pin_ordered;             /* It is a clone, and a PIN was sent for it. */
     unsigned n_writes;
     struct write {
@@ -107,10 +109,11 @@ struct managed {
     unsigned n_volumes;
     struct group *groups;
     struct client *clients;
-    struct family *family;      /* NULL in the half of the runs that take no snapshots. */
-    struct uuid lost_disk;      /* The last disk that has lost its data, or zero. */
-    struct uuid destroyed_disk; /* The last disk that will never answer again, or zero. */
-    bool may_have_orphans;      /* A member may have outlasted its tombstone. */
+    struct family *family;         /* NULL in the half of the runs that take no snapshots. */
+    struct managed_guests *guests; /* NULL in three quarters of the runs. */
+    struct uuid lost_disk;         /* The last disk that has lost its data, or zero. */
+    struct uuid destroyed_disk;    /* The last disk that will never answer again, or zero. */
+    bool may_have_orphans;         /* A member may have outlasted its tombstone. */
     bool catalog_in_doubt;  /* The newest catalog may have a single voter that has not reported. */
     uint64_t delays_end_ns; /* When the last delayed message arrives. */
     /* The fault hits the sender of the next message of this type. */
@@ -205,6 +208,13 @@ void clients_verify(struct managed *s, struct user_volume *v);
 void family_start(struct managed *s);
 void family_act(struct managed *s);
 void family_check_end(struct managed *s);
+
+/* ---- guests.c ---- */
+
+void managed_guests_start(struct managed *s);
+void managed_guests_fault(struct managed *s);
+/* Each guest must make progress, and the holder must follow the local guest. */
+void managed_guests_finish(struct managed *s);
 
 /* ---- pins.c ---- */
 

@@ -202,8 +202,9 @@ static void act_on_volume(struct managed *s, struct user_volume *v)
 {
     const struct membership *m = &v->group->membership;
     const struct daemon *from = daemon_of_member(s, &m->voter[draw(s, 0, m->n_voters - 1u)]);
-    uint64_t id = v->group->id, choice = draw(s, v->in_family ? 9 : 0, 11);
-    if (v->in_family && !from)
+    bool only_moves = v->in_family || v->has_guests;
+    uint64_t id = v->group->id, choice = draw(s, only_moves ? 9 : 0, 11);
+    if (only_moves && !from)
         return;
     if (choice < 3)
         attach(s, v);

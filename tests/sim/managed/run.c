@@ -72,7 +72,10 @@ static void found_cluster(struct managed *s)
     if (!operator_ask(s, json_object(), "POST /v1/catalog"))
         managed_fail(s, "the catalog cannot be founded");
     operator_configure(s);
-    operator_create(s);
+    if (s->options->seed % 4 == 1)
+        managed_guests_start(s);
+    else
+        operator_create(s);
     operator_create(s);
     managed_wait(s, NULL, draw(s, 0, 3000) * NS_PER_MS);
 }
@@ -92,6 +95,8 @@ static void run_actions(struct managed *s)
             continue;
         if (chance(s, fault_one_in))
             managed_fault(s);
+        else if (s->guests && chance(s, 3))
+            managed_guests_fault(s);
         else
             operator_act(s);
     }
@@ -179,6 +184,8 @@ static void finish(struct managed *s)
     clients_stop(s);
     sim_at(s->world, began + KEEPALIVE_NS, on_keepalive, s);
     managed_wait(s, NULL, max_u64(s->delays_end_ns, began) - began);
+    if (s->guests)
+        managed_guests_finish(s);
     while (wrong && !s->result->failed) {
         managed_wait(s, NULL, 2 * NS_PER_S + (sim_now(s->world) - began) / 4);
         operator_clean_up(s);

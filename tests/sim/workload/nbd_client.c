@@ -131,6 +131,8 @@ static bool check_export(struct nbd_client *c, uint64_t size_bytes, uint16_t fla
                         NBD_FLAG_SEND_CACHE | NBD_FLAG_SEND_FAST_ZERO |
                         (c->structured ? NBD_FLAG_SEND_DF : 0) |
                         (c->extended && c->has_context ? NBD_FLAG_BLOCK_STATUS_PAYLOAD : 0);
+    if (strstr(c->options.export_name, "+single"))
+        expected &= ~NBD_FLAG_CAN_MULTI_CONN;
     if (c->options.read_only)
         expected = (expected | NBD_FLAG_READ_ONLY) &
                    ~(NBD_FLAG_SEND_TRIM | NBD_FLAG_SEND_WRITE_ZEROES | NBD_FLAG_SEND_FAST_ZERO);

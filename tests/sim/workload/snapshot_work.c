@@ -75,7 +75,7 @@ void snapshot_work_draw(struct faults *f)
     bool ends_checks =
         k == SCENARIO_RESTORE || k == SCENARIO_STAMPS; /* The model ends with them. */
     bool drawn = fault_chance(&g, 3);
-    if (ends_checks || !(drawn || in_scenario || r->options->snapshots))
+    if (ends_checks || k == SCENARIO_GUESTS || !(drawn || in_scenario || r->options->snapshots))
         return;
     struct snapshot_work *all = r->snapshots = calloc_must(1, sizeof *all);
     bool many = in_scenario && fault_chance(&g, 10); /* The table has several pages. */

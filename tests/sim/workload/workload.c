@@ -390,6 +390,10 @@ void workload_start(struct trial *r)
 {
     struct workload *w = r->workload;
     w->n_lanes = r->n_clients < LANES_MAX ? r->n_clients : LANES_MAX;
+    if (r->faults->scenario_kind == SCENARIO_GUESTS) { /* The guests replace the lanes. */
+        w->n_lanes = 0;
+        w->final_next = r->n_cells;
+    }
     w->left = r->scale.requests;
     w->pause_ns = r->scale.fault_ns / r->scale.requests * w->n_lanes;
     for (uint32_t i = 0; i < w->n_lanes; i++)

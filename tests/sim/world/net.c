@@ -424,6 +424,14 @@ void sim_flow_release(struct sim_world *w, uint32_t flow, uint64_t close_after_n
     pipe_arm(p);
 }
 
+void sim_flow_break(struct sim_world *w, uint32_t flow)
+{
+    const struct sim_pipe *p = flow_find(w, flow);
+    struct sim_sock *sender = p ? p->wire->end[flow % 2] : NULL;
+    if (sender && sender->established && !sender->failed)
+        sim_sock_fail(sender, ECONNRESET);
+}
+
 /* ---- connecting ---- */
 
 static struct sim_listener *listener_find(struct sim_net *n, const char *address)

@@ -326,5 +326,7 @@ void sim_flow_delay(struct sim_world *w, uint32_t flow);
 /* Delivers the bytes now. If the sender has closed the flow, the close follows close_after_ns
  * later. Both calls ignore unix sockets and flows that no longer exist. */
 void sim_flow_release(struct sim_world *w, uint32_t flow, uint64_t close_after_ns);
+/* Like sim_break(), but for the sender of one flow. */
+void sim_flow_break(struct sim_world *w, uint32_t flow);
 
 #endif

@@ -1,0 +1,74 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See client_host.h. */
+#include "tests/sim/workload/client_host.h"
+
+#include <stdio.h>
+
+#include "base/io/error.h"
+#include "nbdserver/sockets.h"
+
+static void open_socket(struct client_host *h)
+{
+    if (!h->process || h->attached.group == 0)
+        return;
+    int err = attachment_socket_open(h->service, h->address, &h->attached, &h->socket);
+    assert(err == 0);
+    sim_wake(h->process);
+}
+
+static void start(void *user)
+{
+    struct client_host *h = user;
+    struct service_options o = {.book = h->book,
+                                .name = h->name,
+                                .host = h->name,
+                                .only_forwards = true,
+                                .payload_limit_bytes = 16 << 20};
+    h->n_starts++;
+    h->process = sim_reactor_new(h->world, h->name, 64 << 20);
+    h->service = calloc_must(1, sizeof *h->service);
+    sim_bury(h->service);
+    service_init(h->service, sim_reactor_io(h->process), &o, &(struct service_callbacks){0});
+    open_socket(h);
+}
+
+void client_host_start(struct client_host *h, struct sim_world *w, struct book *book,
+                       unsigned number)
+{
+    *h = (struct client_host){.world = w, .book = book};
+    snprintf(h->name, sizeof h->name, "forwarder%u", number % 100);
+    snprintf(h->address, sizeof h->address, "unix:forwarder%u", number);
+    start(h);
+}
+
+void client_host_attach(struct client_host *h, const struct export_name *name)
+{
+    assert(!h->is_suspended);
+    if (h->socket)
+        attachment_socket_close(h->socket);
+    h->attached = *name;
+    open_socket(h);
+}
+
+static void resume(void *user)
+{
+    struct client_host *h = user;
+    h->is_suspended = false;
+    sim_resume(h->process);
+}
+
+const char *client_host_disturb(struct client_host *h, struct fault_rng *rng, uint64_t outage_ns)
+{
+    if (!h->process || h->is_suspended)
+        return "is already away";
+    h->is_suspended = !fault_chance(rng, 4);
+    sim_at(h->world, sim_now(h->world) + outage_ns, h->is_suspended ? resume : start, h);
+    if (h->is_suspended) {
+        sim_pause(h->process);
+        return "is suspended";
+    }
+    sim_reactor_crash(h->process, SIM_KILL);
+    h->process = NULL;
+    h->socket = NULL;
+    return "is killed";
+}
