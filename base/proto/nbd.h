@@ -235,8 +235,8 @@ struct nbd_request_header {
 } NBD_PACKED;
 static_assert(sizeof(struct nbd_request_header) == 28, "as on the wire");
 
-/* With NBD_CMD_FLAG_PAYLOAD_LEN, `length` is the payload's length. Otherwise it is the length of
- * the affected range of the export. */
+/* In a WRITE and with NBD_CMD_FLAG_PAYLOAD_LEN, `length` is the payload's length. Otherwise it is
+ * the length of the affected range of the export. */
 struct nbd_extended_request {
     uint32_t magic;
     uint16_t flags;

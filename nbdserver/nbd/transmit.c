@@ -69,13 +69,8 @@ static uint32_t check(const struct nbd_conn *c, const struct nbd_header *h, cons
     *why = "no metadata context was selected for this export";
     if (h->type == NBD_CMD_BLOCK_STATUS && !c->contexts)
         return NBD_EINVAL;
-    /* "For NBD_CMD_WRITE, the flag MUST be set". "If the server ... detects duplicate or unknown
-     * metacontext ids in the client's payload, the server MUST gracefully consume the client's
-     * payload before failing with NBD_EINVAL". */
-    *why = "the write request has no payload";
-    if (h->type == NBD_CMD_WRITE && c->agreed.extended_headers &&
-        !(h->flags & NBD_CMD_FLAG_PAYLOAD_LEN))
-        return NBD_EINVAL;
+    /* "If the server ... detects duplicate or unknown metacontext ids in the client's payload, the
+     * server MUST gracefully consume the client's payload before failing with NBD_EINVAL". */
     *why = "the payload must name selected metadata contexts, each at most once";
     if (h->type == NBD_CMD_BLOCK_STATUS && h->payload > 0)
         return NBD_EINVAL;
@@ -570,7 +565,8 @@ static size_t on_extended_header(struct nbd_conn *c, const uint8_t *data, size_t
         .flags = be16toh(w.flags),
     };
     size_t used = sizeof w;
-    if (h.flags & NBD_CMD_FLAG_PAYLOAD_LEN) {
+    /* The specification requires the flag on a WRITE, but qemu sends the payload without it. */
+    if (h.type == NBD_CMD_WRITE || (h.flags & NBD_CMD_FLAG_PAYLOAD_LEN)) {
         /* "A server SHOULD initiate hard disconnect if a client sets the NBD_CMD_FLAG_PAYLOAD_LEN
          * flag and uses a length larger than a server's advertised or default maximum payload
          * length". */

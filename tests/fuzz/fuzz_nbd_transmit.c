@@ -38,7 +38,7 @@ static bool parse_extended(const uint8_t *p, size_t len, struct request *ret)
     memcpy(&h, p, sizeof h);
     *ret = (struct request){be16toh(h.type),   be16toh(h.flags), h.cookie, be64toh(h.offset),
                             be64toh(h.length), sizeof h,         0};
-    if (ret->flags & NBD_CMD_FLAG_PAYLOAD_LEN)
+    if (ret->type == NBD_CMD_WRITE || (ret->flags & NBD_CMD_FLAG_PAYLOAD_LEN))
         ret->payload = ret->length;
     if (ret->type == NBD_CMD_BLOCK_STATUS && ret->payload == sizeof about &&
         len >= sizeof h + sizeof about) {
@@ -67,7 +67,7 @@ static void check_reply(struct connection *s, const struct request *q, const uin
     bool writes =
         q->type == NBD_CMD_WRITE || q->type == NBD_CMD_TRIM || q->type == NBD_CMD_WRITE_ZEROES;
     bool plain =
-        q->flags == (s->c.extended && q->type == NBD_CMD_WRITE ? NBD_CMD_FLAG_PAYLOAD_LEN : 0);
+        !(q->flags & ~(s->c.extended && q->type == NBD_CMD_WRITE ? NBD_CMD_FLAG_PAYLOAD_LEN : 0));
     struct reply_seen r =
         take_reply(&s->c, s->structured, q->type, q->flags, q->offset, q->length, got);
     MUST(r.cookie == q->cookie);

@@ -150,7 +150,7 @@ static void test_38_nothing_is_truncated(void **state)
 
 /* ---- 38, 39: payloads ---- */
 
-static void test_38_write_without_payload(void **state)
+static void test_38_write_without_the_flag(void **state)
 {
     client_enter(&c, &h, "disk", true);
     struct nbd_extended_request r = {htobe32(NBD_EXTENDED_REQUEST_MAGIC),
@@ -160,8 +160,9 @@ static void test_38_write_without_payload(void **state)
                                      htobe64(4096),
                                      htobe64(100)};
     client_send(&c, &r, sizeof r);
-    expect_reply(&c, true, NBD_CMD_WRITE, 6, NBD_EINVAL);
-    assert_int_equal(h.disk.submitted, 0);
+    client_send(&c, pattern, 100);
+    expect_reply(&c, true, NBD_CMD_WRITE, 6, 0);
+    assert_memory_equal(h.disk.bytes + 4096, pattern, 100);
     expect_alive(&c, true);
     client_close(&c);
 }
@@ -276,7 +277,7 @@ int main(void)
         BOTH(test_38_long_requests),
         BOTH(test_38_long_status),
         BOTH(test_38_nothing_is_truncated),
-        BOTH(test_38_write_without_payload),
+        BOTH(test_38_write_without_the_flag),
         BOTH(test_39_unexpected_payloads),
         BOTH(test_39_endless_payload),
         BOTH(test_40_status_payload),
