@@ -14,7 +14,8 @@
  *   GET    /v1/volumes[?name=NAME][&poll=false] -> [VOLUME]. Without `name`, it takes the fields
  *                          of struct volume_selection (manager/health/health.h).
  *   GET    /v1/volumes/ID  -> VOLUME
- *   POST   /v1/volumes     {name, size_bytes, [replicas]} -> 201 VOLUME with `warnings`: [text].
+ *   POST   /v1/volumes     {name, size_bytes, [replicas], [sector_size_bytes]}
+ *                          -> 201 VOLUME with `warnings`: [text].
  *                          200 if an equal volume exists, and 409 name_taken if it differs.
  *                          With {from: {volume_id, snapshot}} it is a clone, and needs no size.
  *   PATCH  /v1/volumes/ID  {[name], [size_bytes], [shrink], [replicas], [clients: [text]],

@@ -461,6 +461,7 @@ void relay_update(struct relay *r)
          */
         x->size_bytes = session->size_bytes;
     x->read_only = r->own && session->read_only; /* Otherwise the holder decides. */
+    x->sector_bytes = session->sector_bytes;     /* It never changes, so the hint has it too. */
     x->stands_by = !r->own;
     say(r, session, served);
     if (x->attached != was_attached || x->refused != was_refused || r->own != was_own)

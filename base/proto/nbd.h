@@ -62,7 +62,8 @@ enum nbd_info_type {
     NBD_INFO_DESCRIPTION = 2,
     NBD_INFO_BLOCK_SIZE = 3,
     NBD_INFO_QBD_TOKEN = 0x7162, /* Not in the specification. Only a standby gets it. */
-    NBD_INFO_QBD_LIMIT = 0x7163  /* Not in the specification. qbd attach asks for it. */
+    NBD_INFO_QBD_LIMIT = 0x7163, /* Not in the specification. qbd attach asks for it. */
+    NBD_INFO_QBD_SECTOR = 0x7164 /* Not in the specification. qbd attach asks for it. */
 };
 
 enum nbd_transmission_flag {
@@ -143,6 +144,13 @@ struct NBD_PACKED nbd_info_limit {
     uint32_t iops, kib_per_s;
 };
 static_assert(sizeof(struct nbd_info_limit) == 10, "nbd_info_limit has no padding");
+
+/* The sector size for a device of this export. It does not constrain requests. */
+struct NBD_PACKED nbd_info_sector {
+    uint16_t type;
+    uint32_t sector_bytes;
+};
+static_assert(sizeof(struct nbd_info_sector) == 6, "nbd_info_sector has no padding");
 
 /* The size constraints that this server advertises. They are the specification's defaults, so the
  * server need not refuse clients that do not ask for them. */

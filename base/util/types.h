@@ -100,6 +100,8 @@ enum label_state {
     LABEL_DELETED = 2,  /* This state is final. */
 };
 
+#define SMALL_SECTOR_BYTES 512u
+
 enum label_flag {
     LABEL_READ_ONLY = 1,
     LABEL_CATALOG = 2, /* The volume is the managers' catalog, and is never exported. */
@@ -108,6 +110,9 @@ enum label_flag {
     LABEL_CLONE = 4,
     /* The volume's deletion was deferred. It admits no client, and only serves its clones. */
     LABEL_HIDDEN = 8,
+    /* Devices have sectors of SMALL_SECTOR_BYTES instead of BLOCK_SIZE. The flag never changes,
+     * because partition tables and file systems depend on it. */
+    LABEL_SMALL_SECTORS = 16,
 };
 
 /* Identifies a snapshot. All zeroes mean "none". */
@@ -167,6 +172,11 @@ struct label {
     struct rate_limit limit;
 };
 static_assert(sizeof(struct label) == 512, "label has no padding");
+
+static inline uint32_t label_sector_bytes(const struct label *l)
+{
+    return l->flags & LABEL_SMALL_SECTORS ? SMALL_SECTOR_BYTES : BLOCK_SIZE;
+}
 
 /* Says how far a shard had durably come. A disk that was restored or copied cannot confirm a newer
  * stamp of itself. All zeroes mean "none". */

@@ -130,6 +130,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
                                         "base", describe_base(in, &label->base), "job",
                                         label->job < ARRAY_LEN(job) ? job[label->job] : NULL,
                                         "hidden", label->flags & LABEL_HIDDEN));
+    health_count(o, "sector_size_bytes", label_sector_bytes(label));
     health_count(o, "iops_limit", label->limit.iops);
     health_count(o, "bandwidth_limit_bytes", (uint64_t)label->limit.kib_per_s << 10);
     if (detailed) {

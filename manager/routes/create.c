@@ -21,6 +21,7 @@ struct creation {
     /* Only for a clone: */
     uint64_t origin;
     const char *snapshot;
+    uint32_t asked_sector_bytes; /* It is 0 if the request names no sector size. */
     struct change pin; /* Its outcome does not matter to the caller if the creation fails. */
 };
 
@@ -190,13 +191,15 @@ static void meet_existing(struct creation *c, const struct tracked *t)
     else if (memcmp(&ms->label.base, &c->first.label.base, sizeof ms->label.base) != 0)
         job_fail(&c->job, 409, "name_taken",
                  "a volume with this name already exists; choose another name");
-    else if (ms->size_blocks == c->first.size_blocks && ms->label.n_replicas == c->first.n_voters)
+    else if (ms->size_blocks == c->first.size_blocks && ms->label.n_replicas == c->first.n_voters &&
+             label_sector_bytes(&ms->label) == label_sector_bytes(&c->first.label))
         reply(&c->job, t, 200);
     else
-        job_fail(
-            &c->job, 409, "name_taken",
-            "a volume with this name already exists (size %s, replicas %u); choose another name",
-            size_text((uint64_t)ms->size_blocks * BLOCK_SIZE).s, ms->label.n_replicas);
+        job_fail(&c->job, 409, "name_taken",
+                 "a volume with this name already exists (size %s, replicas %u, sector size %u); "
+                 "choose another name",
+                 size_text((uint64_t)ms->size_blocks * BLOCK_SIZE).s, ms->label.n_replicas,
+                 label_sector_bytes(&ms->label));
 }
 
 static void begin(struct job *job)
@@ -252,7 +255,7 @@ static void inherit(struct creation *c, const struct tracked *origin,
 {
     const struct label *from = &origin->membership.label;
     struct label *label = &c->first.label;
-    label->flags = LABEL_CLONE;
+    label->flags = LABEL_CLONE | (from->flags & LABEL_SMALL_SECTORS);
     label->base = (struct clone_base){origin->id, row->ref, row->size_blocks};
     TEXT_SET(label->clients, from->clients);
     label->limit = from->limit;
@@ -288,6 +291,10 @@ static void choose_base(struct job *job)
     else if (c->first.size_blocks < row->size_blocks)
         job_fail(job, 400, "invalid", "a clone must be at least as large as its snapshot (%s)",
                  size_text(row->size_blocks * BLOCK_SIZE).s);
+    else if (c->asked_sector_bytes && c->asked_sector_bytes != label_sector_bytes(&c->first.label))
+        job_fail(job, 400, "invalid",
+                 "a clone must have the sector size of its snapshot (%u bytes)",
+                 label_sector_bytes(&c->first.label));
     else
         begin(job);
 }
@@ -308,17 +315,28 @@ static void start_clone(struct creation *c, json_t *from)
                  "there is no volume with the id %.64s; see `qbd volume list`", id);
 }
 
+static bool check_sector_size(struct api_request *rq, json_int_t bytes)
+{
+    if (bytes == SMALL_SECTOR_BYTES || bytes == BLOCK_SIZE)
+        return true;
+    api_fail(rq, 400, "invalid", "the sector size must be 512 or 4096 bytes");
+    return false;
+}
+
 void route_create_volume(struct api_request *rq)
 {
     const char *name;
     json_t *from = json_object_get(rq->body, "from");
     bool has_size = !from || json_object_get(rq->body, "size_bytes");
     bool has_replicas = !from || json_object_get(rq->body, "replicas");
-    json_int_t size_bytes = 0, replicas = from ? 0 : REPLICAS_DEFAULT;
-    if (!request_unpack(rq, from ? "{ss s?I s?I so}" : "{ss sI s?I s?o}", "name", &name,
-                        "size_bytes", &size_bytes, "replicas", &replicas, "from", &from) ||
+    bool has_sector_size = json_object_get(rq->body, "sector_size_bytes");
+    json_int_t size_bytes = 0, sector_bytes = 0, replicas = from ? 0 : REPLICAS_DEFAULT;
+    if (!request_unpack(rq, from ? "{ss s?I s?I s?I so}" : "{ss sI s?I s?I s?o}", "name", &name,
+                        "size_bytes", &size_bytes, "replicas", &replicas, "sector_size_bytes",
+                        &sector_bytes, "from", &from) ||
         !request_check_name(rq, "volume", name) ||
         (has_size && !request_check_size(rq, size_bytes)) ||
+        (has_sector_size && !check_sector_size(rq, sector_bytes)) ||
         (has_replicas && !request_check_replicas(rq, replicas)))
         return;
     struct creation *c = job_start(rq, sizeof *c, "create volume %s", name);
@@ -329,6 +347,8 @@ void route_create_volume(struct api_request *rq)
                                              .n_replicas = (uint8_t)replicas,
                                              .level = LEVEL_MIN}};
     TEXT_SET(c->first.label.name, name);
+    c->first.label.flags = sector_bytes == SMALL_SECTOR_BYTES ? LABEL_SMALL_SECTORS : 0;
+    c->asked_sector_bytes = (uint32_t)sector_bytes;
     if (from)
         start_clone(c, from);
     else

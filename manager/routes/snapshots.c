@@ -59,10 +59,11 @@ static json_t *describe(const struct tracked *t, const struct snapshot_row *row,
     const char *state = !snapshot_has_data(row) ? "bookmark" : hidden ? "hidden" : "live";
     /* The row of a snapshot that was just taken lacks its position. */
     json_t *slot = row->ref.at.slot ? json_integer((json_int_t)row->ref.at.slot) : NULL;
-    return json_pack("{ss ss ss ss so sI so ss so so*}", "id", snapshot_id_text(&row->ref.id).s,
+    return json_pack("{ss ss ss ss so sI si so ss so so*}", "id", snapshot_id_text(&row->ref.id).s,
                      "name", row->name, "volume", group_name(t), "volume_id", group_key(t->id).text,
                      "created_at", time_json(row->created_at), "size_bytes",
-                     (json_int_t)row->size_blocks * BLOCK_SIZE, "frees_bytes",
+                     (json_int_t)row->size_blocks * BLOCK_SIZE, "sector_size_bytes",
+                     (int)label_sector_bytes(&t->membership.label), "frees_bytes",
                      frees_bytes ? json_integer((json_int_t)*frees_bytes) : json_null(), "state",
                      state, "clones", clones_list(t, row), "position", slot);
 }

@@ -14,6 +14,7 @@ import { deleteVolume, resizeVolume, takeSnapshot } from "./volume_actions.js";
 
 function title(volume) {
     return [volume.name, badge(volume.health), volume.read_only && h("span.tag", "read-only"),
+        volume.sector_size_bytes === 512 && h("span.tag", "512-byte sectors"),
         volume.job && h("span.tag", `${volume.job} in progress`)];
 }
 

@@ -27,6 +27,12 @@ function replicasField() {
         option(5, "5 (any 2 disks may fail)"))));
 }
 
+function sectorField() {
+    return h("div.field", h("label", "Sector size", h("select", { name: "sector" },
+        h("option", { value: 4096, selected: true }, "4096 bytes (fastest)"),
+        h("option", { value: 512 }, "512 bytes (for images of other disks)"))));
+}
+
 export function createVolume() {
     ask({
         title: "Create a volume",
@@ -35,9 +41,14 @@ export function createVolume() {
             field("Name", { name: "name" }, NAME_HINT),
             field("Size", { name: "size", placeholder: "100G" }, SIZE_HINT),
             replicasField(),
+            sectorField(),
         ],
-        submit: ({ name, size, replicas }) =>
-            createAndOpen({ name, size_bytes: format.parseSize(size), replicas: Number(replicas) }),
+        submit: ({ name, size, replicas, sector }) => createAndOpen({
+            name,
+            size_bytes: format.parseSize(size),
+            replicas: Number(replicas),
+            sector_size_bytes: Number(sector),
+        }),
     });
 }
 

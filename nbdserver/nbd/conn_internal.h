@@ -129,7 +129,7 @@ struct nbd_queries {
 /* A parsed option that needs the directory. */
 struct nbd_go {
     uint32_t option;
-    bool want_name, want_description, want_block_size, want_token, want_limit;
+    bool want_name, want_description, want_block_size, want_token, want_limit, want_sector;
     struct nbd_queries queries;
     struct export *export;
     uint64_t deadline_ns; /* The end of the wait for the export. */

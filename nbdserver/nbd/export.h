@@ -122,6 +122,7 @@ struct export
     const char *name;
     const char *description;
     uint64_t size_bytes;
+    uint32_t sector_bytes; /* The sector size for devices, or 0 if it is unknown. */
     bool read_only;
     struct uuid snapshot; /* The snapshot's id, or zero for a volume. */
     /* While this is false, clients wait or are refused, and `state` gives the reason. */

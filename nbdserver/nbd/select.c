@@ -98,6 +98,11 @@ static void send_infos(struct nbd_conn *c)
                                    .token = htobe64(c->client.token)};
         option_reply(c, go->option, NBD_REP_INFO, &t, sizeof t);
     }
+    if (go->want_sector && x->sector_bytes) {
+        struct nbd_info_sector s = {.type = htobe16(NBD_INFO_QBD_SECTOR),
+                                    .sector_bytes = htobe32(x->sector_bytes)};
+        option_reply(c, go->option, NBD_REP_INFO, &s, sizeof s);
+    }
     const struct limiter *limiter = nbd_volume_of(go->export)->limiter;
     if (go->want_limit && limiter_has_limit(limiter)) {
         struct nbd_info_limit l = {.type = htobe16(NBD_INFO_QBD_LIMIT),
@@ -310,6 +315,7 @@ void on_info_or_go(struct nbd_conn *c, uint32_t option, struct bytes d)
         go.want_block_size |= type == NBD_INFO_BLOCK_SIZE;
         go.want_token |= type == NBD_INFO_QBD_TOKEN;
         go.want_limit |= type == NBD_INFO_QBD_LIMIT;
+        go.want_sector |= type == NBD_INFO_QBD_SECTOR;
     }
     go_start(c, &go, name);
 }

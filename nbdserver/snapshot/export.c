@@ -128,6 +128,7 @@ void snapshot_export_open(struct snapshot_export *x, const struct snapshot_reade
     x->export = (struct export){.name = x->name,
                                 .description = x->description,
                                 .size_bytes = row->size_blocks * BLOCK_SIZE,
+                                .sector_bytes = label_sector_bytes(&membership->label),
                                 .read_only = true,
                                 .attached = true,
                                 .snapshot = row->ref.id,

@@ -28,6 +28,7 @@ void members_adopt(struct volume *v, const struct membership *m)
 
     TEXT_SET(v->name, m->label.name);
     v->export.read_only = m->label.flags & LABEL_READ_ONLY;
+    v->export.sector_bytes = label_sector_bytes(&m->label);
     /* `qbd attach` recognizes the volume by this description. */
     snprintf(v->description, sizeof v->description, "qbd %s %s",
              uuid_format(book_cluster(v->options.book), cluster), v->name);

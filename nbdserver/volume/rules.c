@@ -48,6 +48,8 @@ static int judge_label(const struct label *a, const struct label *b,
 {
     if (((a->flags ^ b->flags) & LABEL_CLONE) || memcmp(&a->base, &b->base, sizeof a->base) != 0)
         return refuse(EINVAL, "the base of a clone changes only when its flattening ends", why);
+    if (label_sector_bytes(a) != label_sector_bytes(b))
+        return refuse(EINVAL, "the sector size of a volume cannot change", why);
     if (a->flags & ~b->flags & LABEL_HIDDEN)
         return refuse(EINVAL, "the deletion of the volume was deferred and cannot be undone", why);
     if (b->state == LABEL_DELETED && table_n_pins(table) > 0)

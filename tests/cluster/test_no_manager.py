@@ -14,7 +14,8 @@ MANAGERS = ["manager-1", "manager-2"]
 
 
 def volumes(c):
-    return {v["name"]: (v["id"], v["size_bytes"]) for v in c.json("volume", "list")}
+    keys = "id", "size_bytes", "sector_size_bytes"
+    return {v["name"]: [v[key] for key in keys] for v in c.json("volume", "list")}
 
 
 def work_without_managers(t, c):
@@ -53,7 +54,7 @@ def scenario(t):
     t.write_random(c.create("first", "4M"), "data", 4)
     c.tool("volume", "rename", "first", "renamed")
     c.tool("volume", "resize", "renamed", "8M")
-    c.create("single", "1M", "--replicas", 1)
+    c.create("single", "1M", "--replicas", 1, "--sector-size", 512)
     c.create("broken", "1M")
     refused = c.tool("cluster", "rebuild-catalog", "--yes", check=False)
     require(refused.returncode == 1 and "works" in refused.stderr, refused.stderr)

@@ -59,6 +59,7 @@ def bad_arguments(lab):
     small = {"capacity_range": {"limit_bytes": SIZE}}
     capabilities = [{}, {"block": {}}, mount("ntfs"), mount(mode="MULTI_NODE_MULTI_WRITER")]
     parameters = [{"replica": "3"}, *({"replicas": n} for n in ("2", "7", "", "none", "-1"))]
+    parameters += [{"sector-size": n} for n in ("0", "1024", "7680")]
     parameters += [{"iops-limit": n} for n in ("9", "1K", "1000000001")]
     parameters += [{"bandwidth-limit": n} for n in ("1023K", "1048577", "2T", "5Mi")]
     ranges = [{"required_bytes": -1}, {"limit_bytes": -1}, {"required_bytes": 2, "limit_bytes": 1}]
@@ -197,6 +198,21 @@ def volumes(lab):
     require(0.7 * disk < three <= 0.85 * disk and 2.7 * three < one and five == 0, (one, three))
     require(csi.GetCapacity(volume_capabilities=[{"mount": {}}]).available_capacity, "no capacity")
     require(not csi.GetCapacity(volume_capabilities=[mount("ntfs")]).available_capacity, "ntfs")
+
+
+def sectors(lab):
+    csi = lab.csi
+    small, large = {"sector-size": "512"}, {"sector-size": "4096"}
+    v, default = csi.create("v", parameters=small), csi.create("default")
+    clone = csi.create("clone", **from_volume(v))
+    sizes = [lab.volume(volume)["sector_size_bytes"] for volume in (v, clone, default)]
+    require(sizes == [512, 512, 4096], sizes)
+    require(csi.create("v", parameters=small) == v, "a repeated call has another result")
+    csi.refuses("ALREADY_EXISTS", "CreateVolume", **creation("v", parameters=large))
+    other = creation("other", parameters=large) | from_volume(v)
+    require("512 bytes" in csi.refuses("INVALID_ARGUMENT", "CreateVolume", **other), "no reason")
+    csi.refuses("INVALID_ARGUMENT", "ControllerModifyVolume", volume_id=v, mutable_parameters=large)
+    csi.delete(clone, v, default)
 
 
 def fencing(lab):
@@ -456,7 +472,7 @@ def replicas(lab):
     csi.delete(strong, of_strong, of_weak)
 
 
-STEPS = [options, bad_arguments, volumes, fencing, sharing, snapshots, every_order, chain]
+STEPS = [options, bad_arguments, volumes, sectors, fencing, sharing, snapshots, every_order, chain]
 STEPS += [replicas, concurrency, lost_replies, empty_disks, dying_manager, silence, logins]
 
 

@@ -20,6 +20,10 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_REPLICAS] = {.name = "replicas",
                        .arg = "N",
                        .doc = "Keep 1, 3 or 5 replicas (default: 3)"},
+    [VERB_SECTOR_SIZE] =
+        {.name = "sector-size",
+         .arg = "BYTES",
+         .doc = "Give the volume's devices sectors of 512 or 4096 bytes (default: 4096)"},
     [VERB_SHRINK] = {.name = "shrink",
                      .doc = "Allow a smaller size, which discards the data beyond the new end"},
     [VERB_FROM] = {.name = "from", .arg = "DISK", .doc = "Move the replica that is on this disk"},

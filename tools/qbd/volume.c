@@ -40,13 +40,23 @@ static json_t *patch(struct invocation *in, json_t *volume, json_t *change)
     return NULL;
 }
 
+static int sector_size_option(struct invocation *in)
+{
+    const char *text = in->option[VERB_SECTOR_SIZE];
+    uint64_t bytes = BLOCK_SIZE;
+    if (text &&
+        (parse_size(text, &bytes) < 0 || (bytes != SMALL_SECTOR_BYTES && bytes != BLOCK_SIZE)))
+        verb_misused(in, "--sector-size must be 512 or 4096, not \"%s\"", text);
+    return (int)bytes;
+}
+
 static int create_volume(struct invocation *in)
 {
     const char *name = in->argument[0];
     uint64_t bytes = size_argument(in, in->argument[1]);
     int n = verb_replicas(in, in->option[VERB_REPLICAS]);
-    json_t *body =
-        json_pack("{s:s, s:I, s:i}", "name", name, "size_bytes", (json_int_t)bytes, "replicas", n);
+    json_t *body = json_pack("{s:s, s:I, s:i, s:i}", "name", name, "size_bytes", (json_int_t)bytes,
+                             "replicas", n, "sector_size_bytes", sector_size_option(in));
     json_t *volume = verb_call(in, "POST", body, "/v1/volumes");
     if (!volume && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
@@ -120,6 +130,7 @@ static int show_volume(struct invocation *in)
     static const struct column fields[] = {{"name:", "name"},
                                            {"id:", "id"},
                                            {"size:", "size_bytes"},
+                                           {"sector size:", "sector_size_bytes"},
                                            {"used:", "used_bytes"},
                                            {"snapshots:", "snapshots"},
                                            {"they hold:", "snapshot_bytes"},
@@ -399,7 +410,7 @@ int command_volume(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"create", "NAME SIZE", "Create a thin volume", create_volume,
-         .options = TAKES(REPLICAS) | TAKES(JSON),
+         .options = TAKES(REPLICAS) | TAKES(SECTOR_SIZE) | TAKES(JSON),
          .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host."},
         {"list", "", "List the volumes", list_volumes, .options = TAKES(ALL) | TAKES(JSON),
          .details = "USED is the present data, and THEY HOLD is the data that only snapshots have. "

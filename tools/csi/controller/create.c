@@ -23,6 +23,7 @@ struct creation {
     struct size_range range;
     int64_t least_bytes; /* The file system of an empty volume needs this size. */
     int64_t replicas, iops_limit, bandwidth_limit_bytes;
+    json_t *sector_size; /* NULL selects the sector size of the source, or the default. */
     const char *source_snapshot, *source_volume; /* They are ids, and at least one is "". */
 };
 
@@ -71,6 +72,7 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
         parse_source(c, request->volume_content_source) < 0)
         return -1;
     c->replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
+    c->sector_size = json_object_get(settings, "sector_size_bytes");
     c->iops_limit = json_number_or(settings, "iops_limit", 0);
     c->bandwidth_limit_bytes = json_number_or(settings, "bandwidth_limit_bytes", 0);
     c->csi_name = request->name;
@@ -96,7 +98,9 @@ static int find_existing(const struct creation *c, struct volume_view *ret)
             continue;
         if (controller_require_current(c->call, &v) < 0)
             return -1;
-        if (!names_have_same_request(v.name, c->name))
+        if (!names_have_same_request(v.name, c->name) ||
+            (c->sector_size &&
+             !json_equal(c->sector_size, json_object_get(volume, "sector_size_bytes"))))
             return grpc_fail(c->call, GRPC_ALREADY_EXISTS,
                              "volume %s was created for this name with another source or other "
                              "parameters; choose another name",
@@ -128,9 +132,9 @@ static json_t *create(const struct creation *c, json_t *snapshot)
     json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", text_of(snapshot, "volume_id"),
                                         "snapshot", text_of(snapshot, "id"))
                             : NULL;
-    json_t *body =
-        json_pack("{ss sI sI so*}", "name", c->name, "size_bytes", (json_int_t)size_bytes,
-                  "replicas", (json_int_t)c->replicas, "from", from);
+    json_t *body = json_pack("{ss sI sI sO* so*}", "name", c->name, "size_bytes",
+                             (json_int_t)size_bytes, "replicas", (json_int_t)c->replicas,
+                             "sector_size_bytes", c->sector_size, "from", from);
     struct answer a = managers_ask(c->call, "POST", body, "/v1/volumes");
     if (answer_is(&a, "refused")) /* The source has reached a limit for its clones. */
         grpc_fail(c->call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(c->call));

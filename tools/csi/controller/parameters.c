@@ -9,7 +9,7 @@
 #define METADATA_PREFIX "csi.storage.k8s.io/"
 #define SIZE_MAX_BYTES ((int64_t)(GROUP_BLOCKS_MAX * BLOCK_SIZE))
 
-/* The ranges are those of PATCH /v1/volumes/ID. A value is `least` plus a multiple of `step`. */
+/* The ranges are those of the manager's API. A value is `least` plus a multiple of `step`. */
 static const struct parameter {
     const char *name, *member;
     uint64_t least, most, step;
@@ -17,6 +17,8 @@ static const struct parameter {
     const char *rule;
 } parameters[] = {
     {"replicas", "replicas", 1, 5, 2, false, false, "1, 3 or 5"},
+    {"sector-size", "sector_size_bytes", SMALL_SECTOR_BYTES, BLOCK_SIZE,
+     BLOCK_SIZE - SMALL_SECTOR_BYTES, false, false, "512 or 4096"},
     {"iops-limit", "iops_limit", 10, 1000000000, 1, false, true,
      "a number from 10 to 1000000000, or none"},
     {"bandwidth-limit", "bandwidth_limit_bytes", UINT64_C(1) << 20, UINT64_C(1) << 40, 1024, true,
@@ -49,8 +51,8 @@ int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *co
             p++;
         if (p == end)
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,
-                             "the parameter '%.80s' is unknown; use replicas, iops-limit or "
-                             "bandwidth-limit",
+                             "the parameter '%.80s' is unknown; use replicas, sector-size, "
+                             "iops-limit or bandwidth-limit",
                              map[i]->key);
         if (!parse_value(p, map[i]->value, &value))
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,

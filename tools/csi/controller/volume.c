@@ -246,6 +246,10 @@ int controller_modify_volume(struct grpc_call *call,
         return -1;
     if (request->n_mutable_parameters == 0)
         return grpc_fail(call, GRPC_INVALID_ARGUMENT, "mutable_parameters is missing");
+    if (json_object_get(settings, "sector_size_bytes"))
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                         "the sector size of a volume cannot change; set sector-size in the "
+                         "StorageClass of a new volume");
     if (csi_lock(call, "volume %s", request->volume_id) < 0 ||
         controller_load(call, request->volume_id, &v) < 0)
         return -1;

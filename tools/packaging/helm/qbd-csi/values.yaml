@@ -20,7 +20,7 @@ storageClass:
   # does not affect existing volumes.
   fsType: ext4
   reclaimPolicy: Delete
-  # The keys are replicas, iops-limit and bandwidth-limit, as in `qbd volume set`.
+  # The keys are replicas, sector-size, iops-limit and bandwidth-limit, as in `qbd volume`.
   parameters:
     replicas: 3
   # Without discard, the space of deleted files stays in use until you run fstrim.
