@@ -174,9 +174,9 @@ static void found_again(struct fault_action *a)
         uuid_same_disk(&n->identity, &m->run->cluster->founders.voter[n->index]))
         return;
     snprintf(name, sizeof name, "founder%u", ++m->run->n_tools);
-    snprintf(address, sizeof address, "unix:%.8s", n->host);
     x->reactor = sim_reactor_new(m->run->world, name, 4 * SIM_MIB);
-    int err = wire_peer_connect(&x->peer, sim_reactor_io(x->reactor), address, &founder_handler, x);
+    int err =
+        wire_peer_connect(&x->peer, sim_reactor_io(x->reactor), n->address, &founder_handler, x);
     assert(err == 0);
     sim_at(m->run->world, now(m) + FOUNDER_STAYS_NS, founder_leaves, x);
 }

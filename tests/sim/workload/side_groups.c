@@ -286,7 +286,6 @@ static void connect_client(struct client *c)
 {
     static const struct wire_handler handler = {
         .on_open = on_open, .on_msg = on_msg, .on_closed = on_closed};
-    char address[32];
     if (c->disks != c->node->disks)
         c->life = ABSENT;
     c->disks = c->node->disks;
@@ -294,8 +293,8 @@ static void connect_client(struct client *c)
     c->greeted = c->has_stream = false;
     c->waiting = true;
     c->asked_ns = sim_now(c->all->run->world);
-    snprintf(address, sizeof address, "unix:%s", c->node->host);
-    int err = wire_peer_connect(&c->peer, sim_reactor_io(c->all->reactor), address, &handler, c);
+    int err =
+        wire_peer_connect(&c->peer, sim_reactor_io(c->all->reactor), c->node->address, &handler, c);
     assert(err == 0);
 }
 
