@@ -3,7 +3,8 @@ add_compile_options(${QBD_COVERAGE_OPTIONS})
 
 add_library(qbd_nbdserver STATIC
   access.c admin.c admission.c orders.c relay.c served.c service.c snapshots.c status.c threads.c
-  nbd/name.c nbd/select.c
+  forward.c scout.c sockets.c writers.c
+  nbd/hangup.c nbd/name.c nbd/select.c
   nbd/client.c nbd/conn.c nbd/export.c nbd/fairness.c nbd/handshake.c nbd/meta_context.c
   nbd/limit.c nbd/limiter.c nbd/reply.c nbd/tls.c nbd/transmit.c
   snapshot/answer.c snapshot/contents.c snapshot/export.c snapshot/reader.c snapshot/resolver.c

@@ -75,11 +75,7 @@ void access_check(const struct label *l, const struct export_client *c, bool has
 {
     const struct export_name *n = &c->asked;
     char text[TLS_SUBJECT_MAX];
-    /*
-     * The name does not matter once a client is admitted, or if it gave the id. A standby always
-     * gives the id, and gives the name only if it matters.
-     */
-    bool by_name = n->volume[0] && !n->is_bound && (n->group == 0 || n->standby);
+    bool by_name = export_name_selects_by_name(n) && !n->is_bound;
     bool renamed = by_name && strcmp(n->volume, l->name) != 0;
     ret->verdict = EXPORT_ADMIT;
     if (!label_is_exported(l) || renamed)

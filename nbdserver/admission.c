@@ -53,7 +53,7 @@ static bool check_hosts(const struct service *s, const struct export_client *c,
 static bool check_peer(const struct service *s, const struct export_client *c,
                        struct export_answer *ret)
 {
-    if (!c->peer && book_settings(s->options.book).require_tls)
+    if (!c->peer && !c->binding && book_settings(s->options.book).require_tls)
         export_answer_set(
             ret, EXPORT_DENIED,
             "the cluster's setting require-tls is on, and this connection has no TLS");
@@ -208,11 +208,20 @@ static struct served_volume *offer_to_standby(struct service *s, uint64_t group,
     return NULL;
 }
 
+/* A standby's scout only watches. The scout of a client host stands for that host's clients. */
+static bool keeps_volume_open(const struct export_client *c)
+{
+    return !c->asked.scout || !c->asked.standby;
+}
+
 static bool join(struct service *s, struct admission *a, struct export_answer *ret)
 {
     struct served_volume *sv = NULL;
     if (a->client->asked.standby)
         sv = offer_to_standby(s, a->found.group, ret);
+    else if (a->client->asked.relay && served_was_yielded(s, a->found.group) &&
+             !service_find_group(s, a->found.group))
+        export_answer_set(ret, EXPORT_ELSEWHERE, "it has released the volume");
     else if (served_open(s, a->found.group, &a->found.membership, &sv) < 0)
         export_answer_set(ret, EXPORT_ELSEWHERE, "%s cannot open the volume; see its log",
                           s->options.name);
@@ -221,7 +230,7 @@ static bool join(struct service *s, struct admission *a, struct export_answer *r
     a->volume = sv;
     a->joined_ns = io_now(s->reactor);
     list_push_back(&sv->admissions, &a->link);
-    sv->n_clients += !a->client->asked.scout;
+    sv->n_clients += keeps_volume_open(a->client);
     relay_set_wanted(&sv->relay, sv->is_kept || sv->n_clients > 0);
     return true;
 }
@@ -234,7 +243,7 @@ static void part(struct admission *a)
     if (!sv)
         return;
     relay_leave(a->client);
-    if (!a->client->asked.scout) {
+    if (keeps_volume_open(a->client)) {
         sv->n_clients--;
         sv->client_until_ns = io_now(sv->service->reactor) + SERVICE_CLIENT_LINGER_NS;
     }
@@ -250,29 +259,52 @@ static void check_label(const struct served_volume *sv, const struct export_clie
     access_check(&volume_membership(sv->volume)->label, c, sv->service->options.cluster_tls, ret);
 }
 
+/* Leaves *ret unchanged if the client must wait. */
+static void judge_as_holder(struct admission *a, struct export_answer *ret)
+{
+    struct served_volume *sv = a->volume;
+    struct export_client *c = a->client;
+    struct export_answer answer = *ret;
+    relay_leave(c); /* An earlier holder may still be asked about this client. */
+    check_label(sv, c, &answer);
+    bool admits = answer.verdict == EXPORT_ADMIT;
+    /*
+     * A refusal is final, and an admitted scout ends a client host's search. Neither must come from
+     * a holder that may have been replaced.
+     */
+    if ((!admits || (c->asked.scout && !c->asked.standby)) && !volume_has_lease(sv->volume))
+        return;
+    if (admits && nbd_client_writes(c) && !writers_admit(a)) {
+        export_answer_set(ret, EXPORT_WAIT,
+                          "%s is not available: the writes of an earlier connection have not "
+                          "finished; see qbd status",
+                          ret->export->name);
+        return;
+    }
+    *ret = answer;
+    c->token = volume_membership(sv->volume)->label.token;
+    if (admits && ret->export == &sv->relay.export)
+        relay_add_own(&sv->relay, c);
+}
+
 static void judge(struct admission *a, struct export_answer *ret)
 {
     struct served_volume *sv = a->volume;
     struct export_client *c = a->client;
     struct export *session = volume_export(sv->volume);
-    bool direct = c->asked.holder || c->asked.standby; /* R5 */
+    bool direct = c->asked.holder || c->asked.relay; /* A request is forwarded at most once. */
     ret->export = direct ? session : &sv->relay.export;
     export_answer_set(ret, EXPORT_WAIT, "%s is not available: %s", session->name,
                       ret->export->state);
     if (sv->is_closing || (c->asked.standby && session->refused)) {
         ret->verdict = EXPORT_ELSEWHERE;
     } else if (sv->relay.own && volume_admits(sv->volume)) {
-        relay_leave(c); /* An earlier holder may still be asked about this client. */
-        struct export_answer answer = *ret;
-        check_label(sv, c, &answer);
-        /* A refusal is final, so it must not come from a holder that may have been replaced. */
-        if (answer.verdict == EXPORT_ADMIT || volume_has_lease(sv->volume))
-            *ret = answer;
-        c->token = volume_membership(sv->volume)->label.token;
+        judge_as_holder(a, ret);
     } else if (sv->missed_ns > a->joined_ns && !a->was_misled && !c->asked.standby) {
         ret->verdict = EXPORT_UNKNOWN;
     } else if (direct ? session->refused && relay_holder_stays(&sv->relay) : ret->export->refused) {
         ret->verdict = EXPORT_ELSEWHERE;
+        ret->holder = volume_holder(sv->volume);
     } else if (!direct) {
         relay_admit(&sv->relay, c, ret);
     }
@@ -385,7 +417,7 @@ void admission_judge_again(const struct service *s, struct export_client *c,
 void admission_review(struct served_volume *sv)
 {
     list_for_each(n, &sv->admissions) {
-        struct export_client *c = container_of(n, struct admission, link)->client;
+        struct export_client *c = admission_client(n);
         struct export_answer answer;
         nbd_client_wake(c);
         if (!nbd_client_is_active(c) || !volume_admits(sv->volume))
@@ -403,7 +435,7 @@ void admission_drop_removed(struct served_volume *sv)
         return;
     sv->book_digest = digest;
     list_for_each(n, &sv->admissions) {
-        struct export_client *c = container_of(n, struct admission, link)->client;
+        struct export_client *c = admission_client(n);
         struct export_answer answer;
         if (nbd_client_is_active(c) && !check_hosts(sv->service, c, &answer))
             nbd_client_drop(c, answer.why);
@@ -413,7 +445,7 @@ void admission_drop_removed(struct served_volume *sv)
 void admission_drop_all(struct served_volume *sv, const char *why)
 {
     list_for_each(n, &sv->admissions) {
-        struct export_client *c = container_of(n, struct admission, link)->client;
+        struct export_client *c = admission_client(n);
         if (nbd_client_is_active(c))
             nbd_client_drop(c, why);
     }

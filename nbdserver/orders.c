@@ -90,15 +90,25 @@ void orders_request(void *service, struct operator_caller who, const struct orde
 
 /* ---- connected clients ---- */
 
+static bool is_client(const struct export_client *c)
+{
+    return !c->asked.scout;
+}
+
+static bool writes_by_name(const struct export_client *c)
+{
+    return nbd_client_writes(c) && export_name_selects_by_name(&c->asked);
+}
+
 /* Returns the number of connections, and lists as many of their addresses as fit. */
-static unsigned list_clients(const struct served_volume *sv, bool readers_too, char *text,
-                             size_t cap)
+static unsigned list_clients(const struct served_volume *sv,
+                             bool (*counts)(const struct export_client *), char *text, size_t cap)
 {
     unsigned count = 0;
     size_t len = 0;
     list_for_each(n, &sv->admissions) {
-        const struct export_client *c = container_of(n, struct admission, link)->client;
-        if (!nbd_client_is_active(c) || c->asked.scout || (c->asked.read_only && !readers_too))
+        const struct export_client *c = admission_client(n);
+        if (!nbd_client_is_active(c) || !counts(c))
             continue;
         count++;
         if (len < cap)
@@ -117,7 +127,8 @@ bool orders_evict_clients(void *served_volume, struct volume *v, const struct or
     const struct label *from = &volume_membership(v)->label, *to = &order->membership.label;
     bool ends_service = rules_ends_service(from, to);
     char addresses[120];
-    unsigned n = list_clients(sv, ends_service, addresses, sizeof addresses);
+    unsigned n =
+        list_clients(sv, ends_service ? is_client : nbd_client_writes, addresses, sizeof addresses);
     if (n > 0 && !(order->flags & ORDER_FORCE)) {
         snprintf(why, DONE_TEXT_BYTES, "volume %.63s is in use by %u connection%s from %s",
                  volume_export(v)->name, n, n == 1 ? "" : "s", addresses);
@@ -126,6 +137,19 @@ bool orders_evict_clients(void *served_volume, struct volume *v, const struct or
     admission_drop_all(sv, rules_starts_rollback(from, to) ? "the volume is being rolled back"
                            : ends_service                  ? "the volume is being deleted"
                                           : "the attachment of the volume is being changed");
-    relay_abandon(&sv->relay);
     return true;
+}
+
+/* C1: a writer that connects again by name would reach the next volume that gets this name. */
+bool orders_allow_rename(void *served_volume, char why[DONE_TEXT_BYTES])
+{
+    struct served_volume *sv = served_volume;
+    char addresses[64];
+    if (list_clients(sv, writes_by_name, addresses, sizeof addresses) == 0)
+        return true;
+    snprintf(why, DONE_TEXT_BYTES,
+             "volume %.63s is in use under this name by %s; stop that client first, or let it "
+             "select the volume with +id=",
+             sv->relay.export.name, addresses);
+    return false;
 }

@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Passes requests to the volume's holder: see relay.h. The rules R1 to R6 are in
+ * Passes requests to the volume's holder: see relay.h. The rules C1 to C10 are in
  * docs/internals/failover.md.
  *
  * Invariants:
- * - Each request is in exactly one place: in the local session, on its client's link to the holder,
+ * - Each request is in exactly one place: in the local session, on its client's relay connection,
  *   or in that client's queue.
- * - A request returns from a link to the queue only if repeating it changes nothing (R2).
- * - A request never moves from the local session to another place (R3).
- * - A client has a link whenever the holder is reachable, and each link presents its token (R6).
+ * - A client has one relay connection at a time, which presents its token and its latest ticket.
+ * - Requests go to a session or a relay connection only if the client had not hung up after the
+ *   admission there (C5). The barrier of any later writer therefore finds that connection.
  */
 #include "nbdserver/relay.h"
 
@@ -19,29 +19,65 @@
 #include "base/proto/nbd.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"
+#include "base/util/text.h"
 
-#define LOOK_NS (100 * NS_PER_MS) /* How often a standby looks for the holder. */
-#define PING_NS NS_PER_S
-/* How often to ask a holder again that reports a smaller size than the replicas do. */
-#define ASK_AGAIN_NS (10 * NS_PER_S)
-/* The ping timeout. A holder answers pings at once, whatever its replicas do. */
-#define SILENT_NS (5 * NS_PER_S)
+/* The holder's barrier may wait for many writes. The holder itself gives up earlier than this. */
+#define ADMISSION_NS (40 * NS_PER_S)
+/* A relay connection that brings no reply for this long is replaced. The time doubles each time. */
+#define STALL_NS (10 * NS_PER_S)
 
-/* A client that arrived while the volume was not held here. */
 struct relay_client {
     struct list link; /* relay->clients */
     struct relay *relay;
     struct export_client *client; /* NULL if the client is gone. */
+    struct list queue;            /* The requests that wait for a holder. */
+    bool pumping, pump_again;
+    /* The way to the local session. */
+    uint64_t session; /* The session that has admitted the client, or 0. */
+    uint32_t n_in_session;
+    void (*done)(struct export_request *q); /* The callback of the requests in the session. */
+    /* The way to another front end. */
     struct nbd_link to_holder;
     struct export_name name; /* What it asks the holder for. It is bound once it is admitted. */
     char name_text[EXPORT_NAME_MAX_BYTES];
-    bool is_refused; /* The holder does not admit it. to_holder has the reason. */
+    uint32_t refusal; /* The holder's final refusal, or 0. to_holder.problem has the reason. */
     uint64_t next_open_ns;
-    struct list queue; /* The requests that have not been sent. */
-    bool pumping, pump_again;
+    uint64_t progress, progress_ns, stall_ns;
 };
 
-/* ---- clients ---- */
+static void client_pump(struct relay_client *k);
+
+static struct relay_client *client_of(struct list *link)
+{
+    return container_of(link, struct relay_client, link);
+}
+
+static struct export_request *request_of(struct list *link)
+{
+    return container_of(link, struct export_request, link);
+}
+
+/*
+ * A remote client may have abandoned its connection without this host knowing it. Its writes are
+ * therefore never repeated.
+ */
+static bool may_repeat(const struct relay_client *k)
+{
+    return k->client && (k->client->is_local || k->client->read_only);
+}
+
+/* C5: a client that has hung up may have written newer data elsewhere. It is dropped. */
+static bool confirm_client(struct relay_client *k)
+{
+    if (k->client && !nbd_client_has_hung_up(k->client))
+        return true;
+    MARK_IF(!list_empty(&k->queue), "relay: the requests of a client that has hung up are dropped");
+    if (k->client)
+        nbd_client_drop(k->client, NULL);
+    return false;
+}
+
+/* ---- the queue ---- */
 
 static void answer(struct export_request *q, int error)
 {
@@ -49,21 +85,24 @@ static void answer(struct export_request *q, int error)
     q->done(q);
 }
 
-/*
- * Returns true if a queued request has waited too long for a holder. Its scratch[0] is the time
- * when it was queued.
- */
+static void enqueue(struct relay_client *k, struct export_request *q)
+{
+    q->scratch[0] = io_now(k->relay->reactor);
+    list_push_back(&k->queue, &q->link);
+}
+
 static bool is_overdue(const struct relay *r, const struct export_request *q)
 {
-    uint64_t since = q->scratch[0] > r->awake_ns ? q->scratch[0] : r->awake_ns;
-    return r->fail_after_ns != 0 && io_now(r->reactor) >= since + r->fail_after_ns;
+    uint64_t limit_ns = q->fail_after_ns ? q->fail_after_ns : r->fail_after_ns;
+    return limit_ns != 0 &&
+           io_now(r->reactor) - max_u64(q->scratch[0], r->scout.awake_ns) >= limit_ns;
 }
 
 static void drop_unwanted(struct relay_client *k)
 {
     list_for_each_safe(n, &k->queue) {
-        struct export_request *q = container_of(n, struct export_request, link);
-        if (q->abandoned || k->is_refused || k->relay->closing) { /* R4 */
+        struct export_request *q = request_of(n);
+        if (q->abandoned || !k->client || k->relay->closing) {
             list_remove(n);
             answer(q, ESHUTDOWN);
         } else if (is_overdue(k->relay, q)) {
@@ -74,43 +113,172 @@ static void drop_unwanted(struct relay_client *k)
     }
 }
 
+/* ---- the local session ---- */
+
+static bool uses_session(const struct relay_client *k)
+{
+    return k->relay->own && k->session == k->relay->session;
+}
+
+static void on_session_done(struct export_request *q)
+{
+    struct relay_client *k = q->user;
+    q->done = k->done;
+    if (q->error == ESHUTDOWN && volume_is_fencing(k->relay->volume) && may_repeat(k)) {
+        MARK("relay: a request of a lost session is repeated");
+        k->session = 0;
+        export_drop_read_data(q);
+        enqueue(k, q);
+    } else {
+        q->done(q);
+    }
+    if (--k->n_in_session == 0 && !k->client)
+        client_pump(k);
+}
+
+static void submit_to_session(struct relay_client *k, struct export_request *q)
+{
+    struct export *session = volume_export(k->relay->volume);
+    k->n_in_session++;
+    k->done = q->done;
+    q->done = on_session_done;
+    q->user = k;
+    session->submit(session, q);
+}
+
+/* ---- the relay connection ---- */
+
 static void client_connect(struct relay_client *k)
 {
     struct relay *r = k->relay;
+    const struct node *holder = &r->scout.holder;
     uint64_t now = io_now(r->reactor);
-    if (k->is_refused || (!k->client && list_empty(&k->queue)) || r->scout.state != NBD_LINK_UP ||
-        now < k->next_open_ns)
+    if (k->refusal || !scout_is_up(&r->scout) || now < k->next_open_ns)
         return;
-    k->next_open_ns = now + LOOK_NS; /* the holder may have no room for more clients */
+    k->next_open_ns = now + SCOUT_POLL_NS; /* The holder may have no room for more clients. */
     export_name_format(&k->name, k->name_text);
-    if (!nbd_link_open(&k->to_holder, r->holder.client_address, k->name_text) &&
+    if (!nbd_link_open(&k->to_holder, holder->client_address, k->name_text) &&
         error_filter_admits(&r->log_filter, now, k->to_holder.problem))
-        log_warning("volume %s: cannot connect to the holder %s: %s", r->export.name,
-                    r->holder.name, k->to_holder.problem);
+        log_warning("volume %s: cannot connect to the holder %s: %s", r->export.name, holder->name,
+                    k->to_holder.problem);
 }
+
+static void take_properties(struct relay *r, const struct nbd_link *l)
+{
+    r->export.size_bytes = l->size_bytes;
+    r->export.sector_bytes = l->sector_bytes;
+}
+
+static void on_link_up(struct nbd_link *l)
+{
+    struct relay_client *k = l->user;
+    take_properties(k->relay, l);
+    k->name.ticket = l->ticket;
+    k->progress_ns = io_now(l->reactor);
+    k->pumping = true;
+    if (confirm_client(k))
+        nbd_client_wake(k->client);
+    k->pumping = false;
+    client_pump(k);
+}
+
+/* The holder refuses with ERR_SHUTDOWN if it cannot decide. Every other refusal is its verdict. */
+static bool is_verdict(const struct nbd_link *l)
+{
+    return l->refusal != 0 && l->refusal != NBD_REP_ERR_SHUTDOWN;
+}
+
+static void client_refused(struct relay_client *k, const struct nbd_link *l)
+{
+    k->refusal = l->refusal;
+    memmove(k->to_holder.problem, l->problem, sizeof l->problem);
+    if (k->client && k->name.is_bound)
+        nbd_client_drop(k->client, l->problem);
+    else if (k->client)
+        nbd_client_wake(k->client);
+}
+
+static void on_link_closed(struct nbd_link *l)
+{
+    struct relay_client *k = l->user;
+    k->pumping = true;
+    if (is_verdict(l))
+        client_refused(k, l);
+    /* C7: a new relay connection would make this client newer than its own successor. */
+    if (k->client && k->name.is_bound && k->name.single && !may_repeat(k))
+        nbd_client_drop(k->client, "the connection to the volume's holder was lost");
+    for (struct list *n; (n = list_pop_front(&l->sent));) {
+        struct export_request *q = request_of(n);
+        if (!export_op_writes(q->op)) {
+            MARK("relay: a read is asked again");
+            enqueue(k, q);
+        } else if (may_repeat(k)) {
+            MARK("relay: a write is repeated");
+            enqueue(k, q);
+        } else {
+            MARK("relay: a write in doubt");
+            answer(q, EXPORT_IN_DOUBT);
+        }
+    }
+    k->pumping = false;
+    client_pump(k);
+}
+
+static const struct nbd_link_handler link_handler = {.up = on_link_up, .closed = on_link_closed};
+
+/* The network can drop one flow while the scout's flow works. TCP would try for many minutes. */
+static void replace_stalled_link(struct relay_client *k, uint64_t now)
+{
+    struct nbd_link *l = &k->to_holder;
+    if (l->state != NBD_LINK_UP || !may_repeat(k))
+        return;
+    if (list_empty(&l->sent))
+        k->stall_ns = STALL_NS;
+    if (list_empty(&l->sent) || l->n_received != k->progress) {
+        k->progress = l->n_received;
+        k->progress_ns = now;
+    } else if (now - max_u64(k->progress_ns, k->relay->scout.awake_ns) > k->stall_ns) {
+        MARK("relay: a stalled connection is replaced");
+        k->stall_ns *= 2;
+        nbd_link_close(l);
+    }
+}
+
+/* Ends the relay connection of a client that is gone, unless it has writes from before a DISC. */
+static void end_link(struct nbd_link *l)
+{
+    list_for_each(n, &l->sent)
+        if (!request_of(n)->abandoned)
+            return;
+    if (list_empty(&l->sent))
+        nbd_link_finish(l);
+    else
+        nbd_link_close(l); /* The holder then drops the requests that have no slot. */
+}
+
+/* ---- clients ---- */
 
 static void client_step(struct relay_client *k)
 {
     struct relay *r = k->relay;
     struct nbd_link *l = &k->to_holder;
-    struct export *session = volume_export(r->volume);
-    struct list *n;
-    /* The owner judges connected clients. This covers the requests that outlive a DISC. */
-    if (r->own && !k->client && k->name.is_bound)
-        k->is_refused |= k->name.bound_token != volume_membership(r->volume)->label.token;
     drop_unwanted(k);
     if (r->closing || r->own)
         nbd_link_close(l);
-    if (l->state == NBD_LINK_UP)
-        while ((n = list_pop_front(&k->queue)))
-            nbd_link_send(l, container_of(n, struct export_request, link));
-    else if (l->state == NBD_LINK_CLOSED && r->own)
-        while ((n = list_pop_front(&k->queue)))
-            session->submit(session, container_of(n, struct export_request, link));
-    else if (l->state == NBD_LINK_CLOSED)
+    if (!k->client || r->closing) {
+        end_link(l);
+    } else if (l->state == NBD_LINK_UP) {
+        while (!list_empty(&k->queue))
+            nbd_link_send(l, request_of(list_pop_front(&k->queue)));
+    } else if (l->state == NBD_LINK_CLOSED && !r->own) {
         client_connect(k);
-    if (!k->client && list_empty(&k->queue))
-        nbd_link_finish(l);
+    } else if (l->state == NBD_LINK_CLOSED && k->name.is_bound) {
+        /* The owner has judged the connected clients by the label whenever the volume admits. */
+        if (!uses_session(k) && volume_admits(r->volume) && confirm_client(k))
+            k->session = r->session;
+        while (uses_session(k) && !list_empty(&k->queue))
+            submit_to_session(k, request_of(list_pop_front(&k->queue)));
+    }
 }
 
 /* Answering a request may close the client's connection, which calls this function again. */
@@ -125,83 +293,25 @@ static void client_pump(struct relay_client *k)
         client_step(k);
     }
     k->pumping = false;
-    if (k->to_holder.state != NBD_LINK_CLOSED || !list_empty(&k->queue) ||
-        (k->client && !k->relay->own))
+    if (k->client || k->n_in_session > 0 || k->to_holder.state != NBD_LINK_CLOSED)
         return;
-    if (k->client)
-        k->client->data = NULL; /* from now on its requests go to the own session directly */
+    assert(list_empty(&k->queue));
     list_remove(&k->link);
     free(k);
 }
 
-static void client_link_up(struct nbd_link *l)
-{
-    struct relay_client *k = l->user;
-    struct relay *r = k->relay;
-    r->export.size_bytes = r->scout.size_bytes = l->size_bytes; /* This is the newest report. */
-    if (k->client)
-        nbd_client_wake(k->client);
-    client_pump(k);
-}
-
-/* The holder refuses with ERR_SHUTDOWN if it cannot decide. Every other refusal is its verdict. */
-static bool is_verdict(const struct nbd_link *l)
-{
-    return l->refusal != 0 && l->refusal != NBD_REP_ERR_SHUTDOWN;
-}
-
-static void client_refused(struct relay_client *k)
-{
-    k->is_refused = true;
-    if (k->client && k->name.is_bound)
-        nbd_client_drop(k->client, k->to_holder.problem);
-    else if (k->client)
-        nbd_client_wake(k->client);
-}
-
-/*
- * R2: an unanswered request is sent again if repeating it changes nothing. For any other request,
- * it is unknown whether it was executed.
- */
-static void client_link_closed(struct nbd_link *l)
-{
-    struct relay_client *k = l->user;
-    struct list again;
-    list_init(&again);
-    k->pumping = true;
-    if (is_verdict(l))
-        client_refused(k);
-    for (struct list *n; (n = list_pop_front(&l->sent));) {
-        struct export_request *q = container_of(n, struct export_request, link);
-        if ((q->op == EXPORT_READ || q->op == EXPORT_BLOCK_STATUS || q->op == EXPORT_CACHE) &&
-            !q->abandoned) {
-            MARK("relay: a read is asked again");
-            q->scratch[0] = io_now(k->relay->reactor);
-            list_push_back(&again, n);
-        } else {
-            MARK("relay: a write in doubt");
-            answer(q, EXPORT_IN_DOUBT);
-        }
-    }
-    while (!list_empty(&again)) {
-        struct list *last = again.prev;
-        list_remove(last);
-        list_push_front(&k->queue, last);
-    }
-    k->pumping = false;
-    client_pump(k);
-}
-
-static const struct nbd_link_handler client_link = {.up = client_link_up,
-                                                    .closed = client_link_closed};
-
+/* A request that enters the session may finish the requests of other clients, which frees them. */
 static void pump_all(struct relay *r)
 {
-    list_for_each_safe(n, &r->clients)
-        client_pump(container_of(n, struct relay_client, link));
+    struct list rest;
+    list_init(&rest);
+    while (!list_empty(&r->clients))
+        list_push_back(&rest, list_pop_front(&r->clients));
+    for (struct list *n; (n = list_pop_front(&rest));) {
+        list_push_back(&r->clients, n);
+        client_pump(client_of(n));
+    }
 }
-
-/* ---- the export ---- */
 
 static struct relay_client *client_new(struct relay *r, struct export_client *client)
 {
@@ -209,29 +319,53 @@ static struct relay_client *client_new(struct relay *r, struct export_client *cl
     k->name = client->asked;
     if (k->name.group != 0)
         k->name.volume[0] = '\0';
-    k->name.standby = true;
-    k->name.group = r->group;
+    k->name.relay = true;
+    k->name.standby = r->volume;
+    k->name.local = client->is_local;
+    k->name.group = r->scout.name.group;
     k->name.client = client->who;
+    TEXT_SET(k->name.via, r->frontend_name);
     k->relay = r;
     k->client = client;
-    nbd_link_init(&k->to_holder, r->reactor, &client_link, k);
+    k->stall_ns = STALL_NS;
+    nbd_link_init(&k->to_holder, r->reactor, &link_handler, k);
     k->to_holder.tls = r->tls;
+    k->to_holder.only_asks = client->only_asks;
+    k->to_holder.admission_ns = ADMISSION_NS;
     list_init(&k->queue);
     list_push_back(&r->clients, &k->link);
     client->data = k;
     return k;
 }
 
+/* qbd attach asks for the size several times a second, which must not cost a TLS handshake. */
+static bool holder_has_admitted(const struct relay *r, const struct export_client *client)
+{
+    list_for_each(n, &r->clients) {
+        const struct relay_client *k = client_of(n);
+        if (k->client && k->client->binding == client->binding &&
+            k->to_holder.state == NBD_LINK_UP && k->client->read_only == client->read_only)
+            return client->binding && scout_is_up(&r->scout);
+    }
+    return false;
+}
+
 void relay_admit(struct relay *r, struct export_client *client, struct export_answer *ret)
 {
-    if (r->own)
+    struct relay_client *k = client->data;
+    if (r->own ||
+        (!k && nbd_client_writes(client) && !nbd_earlier_writers_have_ended(client, &r->export)))
         return;
-    struct relay_client *k = client->data ? client->data : client_new(r, client);
+    if (!k && client->only_asks && holder_has_admitted(r, client)) {
+        ret->verdict = EXPORT_ADMIT;
+        return;
+    }
+    k = k ? k : client_new(r, client);
     const struct nbd_link *l = &k->to_holder;
-    if (k->is_refused) {
+    if (k->refusal) {
         export_answer_set(ret,
-                          l->refusal == NBD_REP_ERR_UNKNOWN    ? EXPORT_UNKNOWN
-                          : l->refusal == NBD_REP_ERR_TLS_REQD ? EXPORT_DENIED
+                          k->refusal == NBD_REP_ERR_UNKNOWN    ? EXPORT_UNKNOWN
+                          : k->refusal == NBD_REP_ERR_TLS_REQD ? EXPORT_DENIED
                                                                : EXPORT_FORBIDDEN,
                           "%s", l->problem);
     } else if (l->state == NBD_LINK_UP && l->has_token) {
@@ -244,37 +378,44 @@ void relay_admit(struct relay *r, struct export_client *client, struct export_an
     }
 }
 
-static void relay_submit(struct export *x, struct export_request *q)
+void relay_add_own(struct relay *r, struct export_client *client)
 {
-    struct relay *r = container_of(x, struct relay, export);
-    struct relay_client *k = q->client->data;
-    assert(k || r->own);
-    if (!k) {
-        struct export *session = volume_export(r->volume);
-        session->submit(session, q);
-    } else if (q->op == EXPORT_FLUSH) {
-        /* A flush covers the answered writes, which are chosen and therefore durable. */
-        answer(q, 0);
-    } else {
-        q->scratch[0] = io_now(r->reactor);
-        list_push_back(&k->queue, &q->link);
-        client_pump(k);
-    }
+    assert(r->own && !client->data);
+    struct relay_client *k = client_new(r, client);
+    k->name.is_bound = true;
+    k->name.bound_token = client->token;
+    k->session = r->session;
 }
 
 void relay_leave(struct export_client *client)
 {
     struct relay_client *k = client->data;
-    bool abandoned = false;
     if (!k)
         return;
     k->client = NULL;
     client->data = NULL;
-    list_for_each(n, &k->to_holder.sent)
-        abandoned |= container_of(n, struct export_request, link)->abandoned;
-    if (abandoned)
-        nbd_link_close(&k->to_holder); /* R4: the holder drops requests without a slot. */
     client_pump(k);
+}
+
+bool relay_keeps(const struct export_client *client)
+{
+    return client->data && may_repeat(client->data);
+}
+
+/* ---- the export ---- */
+
+static void relay_submit(struct export *x, struct export_request *q)
+{
+    struct relay_client *k = q->client->data;
+    if (uses_session(k)) {
+        submit_to_session(k, q);
+    } else if (q->op == EXPORT_FLUSH) {
+        /* A flush covers the answered writes, which are chosen and therefore durable. */
+        answer(q, 0);
+    } else {
+        enqueue(k, q);
+        client_pump(k);
+    }
 }
 
 static void relay_client_gone(struct export *x, struct export_client *client)
@@ -282,192 +423,101 @@ static void relay_client_gone(struct export *x, struct export_client *client)
     relay_leave(client);
 }
 
-void relay_abandon(struct relay *r)
-{
-    list_for_each(n, &r->clients)
-        list_for_each(q, &container_of(n, struct relay_client, link)->queue)
-            container_of(q, struct export_request, link)->abandoned = true;
-}
-
 /* ---- the holder ---- */
 
-static void on_ping(struct export_request *q)
+static void on_holder_lost(struct scout *s)
 {
-    struct relay *r = container_of(q, struct relay, ping);
-    r->holder_heard_ns = r->pinged_ns;
-    r->pinged_ns = 0;
+    list_for_each(n, &container_of(s, struct relay, scout)->clients)
+        nbd_link_close(&client_of(n)->to_holder);
 }
 
-static void scout_up(struct nbd_link *l)
+static void on_scout_change(struct scout *s)
 {
-    struct relay *r = l->user;
-    r->asked_ns = io_now(r->reactor);
-    log_info("volume %s: this front end is a standby and forwards requests to the holder %s (%s)",
-             r->export.name, r->holder.name, r->holder.client_address);
-    relay_update(r);
-}
-
-static void scout_closed(struct nbd_link *l)
-{
-    struct relay *r = l->user;
-    while (list_pop_front(&l->sent)) /* the ping */
-        r->pinged_ns = 0;
-    r->is_unreachable = !l->told && l->refusal != NBD_REP_ERR_SHUTDOWN;
+    struct relay *r = container_of(s, struct relay, scout);
     if (r->closing)
         return;
-    if (l->refusal == NBD_REP_ERR_SHUTDOWN)
-        volume_retry(r->volume); /* The holder may have released its lease. */
+    if (scout_is_up(s))
+        take_properties(r, &s->link);
+    /* The scout of a client host has the same identity as all its clients. */
+    if (!r->volume && is_verdict(&s->link))
+        list_for_each_safe(n, &r->clients)
+            if (client_of(n)->to_holder.state == NBD_LINK_CLOSED)
+                client_refused(client_of(n), &s->link);
     relay_update(r);
     r->on_state(r->user, r);
 }
 
-static const struct nbd_link_handler scout_handler = {.up = scout_up, .closed = scout_closed};
-
-/* Closes all links to the holder, which ends their unanswered requests (R2). */
-static void leave_holder(struct relay *r)
+static void watch_holder(struct relay *r)
 {
-    nbd_link_close(&r->scout);
-    list_for_each(n, &r->clients)
-        nbd_link_close(&container_of(n, struct relay_client, link)->to_holder);
-}
-
-/*
- * Pings the holder and leaves it if it is silent. Its connections may stay open long after its host
- * is gone.
- */
-static void ping(struct relay *r, uint64_t now)
-{
-    if (r->pinged_ns && now - r->pinged_ns > SILENT_NS) {
-        MARK("relay: the holder is silent");
-        log_warning("volume %s: the holder %s (%s) has stopped answering", r->export.name,
-                    r->holder.name, r->holder.client_address);
-        leave_holder(r);
-    } else if (!r->pinged_ns && now >= r->next_ping_ns) {
-        r->ping = (struct export_request){.op = EXPORT_FLUSH, .done = on_ping};
-        r->pinged_ns = now;
-        r->next_ping_ns = now + PING_NS;
-        nbd_link_send(&r->scout, &r->ping);
+    bool has_local_writer = false;
+    scout_poll(&r->scout, r->is_wanted);
+    list_for_each(n, &r->clients) {
+        struct relay_client *k = client_of(n);
+        replace_stalled_link(k, io_now(r->reactor));
+        has_local_writer |= k->name.is_bound && may_repeat(k) && nbd_client_writes(k->client);
     }
+    if (r->volume)
+        scout_set_candidate(&r->scout, has_local_writer && volume_reaches_majority(r->volume));
 }
 
-/*
- * Returns true if the holder must be asked for the size again. That is so when the replicas report
- * a resize. The holder may also have answered during a shrink, and if that shrink is abandoned, no
- * message says so.
- */
-static bool size_is_doubtful(const struct relay *r, uint64_t session_bytes)
+static void describe(struct relay *r)
 {
-    bool smaller = r->scout.state == NBD_LINK_UP && r->scout.size_bytes < session_bytes;
-    return r->session_bytes != session_bytes ||
-           (smaller && io_now(r->reactor) - r->asked_ns > ASK_AGAIN_NS);
-}
-
-/*
- * Limits the rate of attempts, because the server at the holder's address may refuse each of them
- * at once. The timer calls this function again.
- */
-static void open_scout(struct relay *r, uint64_t now)
-{
-    if (now < r->next_scout_ns)
-        return;
-    r->next_scout_ns = now + LOOK_NS;
-    if (nbd_link_open(&r->scout, r->holder.client_address, r->scout_export))
-        r->pinged_ns = r->next_ping_ns = 0;
+    struct export *x = &r->export;
+    const char *holder = r->scout.holder.name;
+    const char *problem = r->scout.link.problem[0] ? r->scout.link.problem : "no answer yet";
+    if (r->volume && !holder[0])
+        memcpy(x->state, x->session->state, sizeof x->state);
+    else if (x->attached)
+        snprintf(x->state, sizeof x->state, "volume %s is served through %s", x->name, holder);
+    else if (r->volume)
+        snprintf(x->state, sizeof x->state,
+                 "volume %.30s is held by %.30s, which is unreachable: %.50s", x->name, holder,
+                 problem);
     else
-        r->is_unreachable = true;
+        snprintf(x->state, sizeof x->state, "no storage host serves it: %.110s; see qbd status",
+                 problem);
 }
 
-/* Copies the holder's entry from the book. Returns true if its name or its address has changed. */
-static bool follow_holder(struct relay *r)
+static void follow_session(struct relay *r)
 {
-    const char *name = volume_holder(r->volume);
-    uint64_t digest = book_digest(r->book);
-    struct node holder;
-    if (!name || (strcmp(name, r->holder.name) == 0 && digest == r->book_digest))
-        return false;
-    if (!book_find_name(r->book, name, &holder) || holder.role != ROLE_FRONTEND ||
-        !holder.client_address[0])
-        holder = (struct node){0};
-    bool changed = strcmp(holder.name, r->holder.name) != 0 ||
-                   strcmp(holder.client_address, r->holder.client_address) != 0;
-    r->holder = holder;
-    r->book_digest = digest;
-    return changed;
-}
-
-static void look_for_holder(struct relay *r)
-{
-    uint64_t now = io_now(r->reactor);
-    uint64_t session_bytes = volume_export(r->volume)->size_bytes;
-    if (follow_holder(r)) {
-        r->is_unreachable = false;
-        leave_holder(r);
-        r->next_scout_ns = 0;
-    } else if (size_is_doubtful(r, session_bytes)) {
-        nbd_link_close(&r->scout); /* the holder is asked anew */
-    }
-    r->session_bytes = session_bytes;
-    if (r->scout.state == NBD_LINK_UP)
-        ping(r, now);
-    else if (r->scout.state == NBD_LINK_CLOSED && r->holder.name[0] && r->is_wanted)
-        open_scout(r, now);
-}
-
-/* ---- its state ---- */
-
-static void say(struct relay *r, const struct export *session, bool served)
-{
-    if (r->own || !r->holder.name[0])
-        memcpy(r->export.state, session->state, sizeof r->export.state);
-    else if (served)
-        snprintf(r->export.state, sizeof r->export.state, "volume %s is served through %s",
-                 r->export.name, r->holder.name);
-    else
-        snprintf(r->export.state, sizeof r->export.state,
-                 "volume %.30s is held by %.30s, which is unreachable: %.50s", r->export.name,
-                 r->holder.name, r->scout.problem[0] ? r->scout.problem : "no answer yet");
+    struct export *x = &r->export;
+    const struct export *session = x->session;
+    x->refused =
+        session->refused && !r->own && (!r->scout.holder.name[0] || is_verdict(&r->scout.link));
+    x->read_only = r->own && session->read_only; /* Otherwise the holder decides. */
+    if (r->own)
+        x->attached = session->attached;
+    /* Before it has served, the session knows only the size in its hint. */
+    if (r->own || x->size_bytes == 0)
+        x->size_bytes = session->size_bytes;
 }
 
 void relay_update(struct relay *r)
 {
-    const struct export *session = volume_export(r->volume);
     struct export *x = &r->export;
     bool was_attached = x->attached, was_refused = x->refused, was_own = r->own;
     if (r->closing)
         return;
-    uint64_t now = io_now(r->reactor);
-    if (now > r->looked_ns + 10 * LOOK_NS)
-        r->awake_ns = now;
-    r->looked_ns = now;
-    if (volume_admits(r->volume) && !r->own) {
+    if (r->volume && volume_admits(r->volume) && !r->own) {
         MARK("relay: this front end has become the holder");
         r->own = true;
-        r->holder = (struct node){0};
-        nbd_link_close(&r->scout);
+        for (r->session = 0; r->session == 0;)
+            io_random(r->reactor, &r->session, sizeof r->session);
+        scout_stop(&r->scout);
     }
     if (!r->own)
-        look_for_holder(r);
-    if (!r->own || !session->attached)
-        /* The state can change in more ways than `attached` shows, so keep polling. */
-        timer_set(r->reactor, &r->timer, io_now(r->reactor) + LOOK_NS);
-    bool served = !r->own && r->scout.state == NBD_LINK_UP;
-    x->attached = r->own ? session->attached : served;
-    x->refused = session->refused && (r->own || !r->holder.name[0] || is_verdict(&r->scout));
-    if (served)
-        x->size_bytes = r->scout.size_bytes;
-    else if (r->own || x->size_bytes == 0)
-        /*
-         * Before it has served, the session knows only the size in its hint.
-         */
-        x->size_bytes = session->size_bytes;
-    x->read_only = r->own && session->read_only; /* Otherwise the holder decides. */
-    x->sector_bytes = session->sector_bytes;     /* It never changes, so the hint has it too. */
+        watch_holder(r);
+    x->attached = scout_is_up(&r->scout);
     x->stands_by = !r->own;
-    say(r, session, served);
+    if (r->volume)
+        follow_session(r);
+    describe(r);
+    /* The state can change in more ways than `attached` shows, so keep polling. */
+    if (!r->own || !x->attached)
+        timer_set(r->reactor, &r->timer, io_now(r->reactor) + SCOUT_POLL_NS);
     if (x->attached != was_attached || x->refused != was_refused || r->own != was_own)
         r->on_state(r->user, r);
-    if (!r->own || !was_own)
-        pump_all(r);
+    pump_all(r);
 }
 
 static void on_timer(struct timer *t)
@@ -475,22 +525,30 @@ static void on_timer(struct timer *t)
     relay_update(container_of(t, struct relay, timer));
 }
 
-void relay_open(struct relay *r)
+void relay_open(struct relay *r, const struct export_name *what, const char *name)
 {
-    struct export *session = volume_export(r->volume);
-    r->export = (struct export){
-        .name = session->name,
-        .description = session->description,
-        .submit = relay_submit,
-        .client_gone = relay_client_gone,
-        .session = session,
+    r->export =
+        (struct export){.name = name, .submit = relay_submit, .client_gone = relay_client_gone};
+    if (r->volume) {
+        r->export.session = volume_export(r->volume);
+        r->export.description = r->export.session->description;
+        r->export.sector_bytes = r->export.session->sector_bytes;
+    }
+    r->scout = (struct scout){
+        .book = r->book,
+        .volume = r->volume,
+        .name = {.relay = true,
+                 .standby = r->volume,
+                 .group = what->group,
+                 .snapshot_id = what->snapshot_id},
+        .volume_name = name,
+        .on_change = on_scout_change,
+        .on_lost = on_holder_lost,
     };
-    export_name_format(&(struct export_name){.standby = true, .scout = true, .group = r->group},
-                       r->scout_export);
+    TEXT_SET(r->scout.name.via, r->frontend_name);
+    scout_init(&r->scout, r->reactor, r->tls);
     r->timer.fn = on_timer;
     list_init(&r->clients);
-    nbd_link_init(&r->scout, r->reactor, &scout_handler, r);
-    r->scout.tls = r->tls;
     relay_update(r);
 }
 
@@ -503,12 +561,12 @@ void relay_set_wanted(struct relay *r, bool is_wanted)
 
 bool relay_holder_stays(const struct relay *r)
 {
-    return !r->holder.name[0] || r->scout.state == NBD_LINK_UP || r->is_unreachable;
+    return !r->scout.holder.name[0] || scout_is_up(&r->scout) || r->scout.is_unreachable;
 }
 
 void relay_fenced(struct relay *r)
 {
-    r->own = false; /* R3: all clients of the lost session have been disconnected. */
+    r->own = false;
     relay_update(r);
 }
 
@@ -517,11 +575,11 @@ void relay_close(struct relay *r)
     r->closing = true;
     r->export.attached = false;
     timer_cancel(r->reactor, &r->timer);
-    nbd_link_close(&r->scout);
+    scout_stop(&r->scout);
     pump_all(r);
 }
 
 bool relay_is_idle(const struct relay *r)
 {
-    return r->closing && r->scout.state == NBD_LINK_CLOSED && list_empty(&r->clients);
+    return r->closing && r->scout.link.state == NBD_LINK_CLOSED && list_empty(&r->clients);
 }

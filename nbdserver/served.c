@@ -3,8 +3,8 @@
  * The life cycle of the volumes that a service has open.
  *
  * Invariants:
- * - A volume is released only without clients and orders, unless the service stops. A job keeps it
- *   open too, unless another front end has a client for it.
+ * - A volume is released only without orders and clients of its own, unless the service stops. A
+ * job keeps it open too, unless another front end has a client for it.
  * - It is freed when no connection, request or link to a holder points to it.
  * - Its clients are judged by a new label before the relay passes their requests to the session.
  */
@@ -24,7 +24,7 @@ struct nbd_waiters served_waiters(const struct served_volume *sv)
 {
     struct nbd_waiters w = {0};
     list_for_each(n, &sv->admissions)
-        nbd_client_count(container_of(n, struct admission, link)->client, &w);
+        nbd_client_count(admission_client(n), &w);
     return w;
 }
 
@@ -53,16 +53,15 @@ void served_report(struct served_volume *sv)
     if (role == REPORT_SERVING || !served_is_wanted(sv))
         sv->served_ns = io_now(s->reactor);
     else if (role == REPORT_STANDBY)
-        sv->served_ns = max_u64(sv->served_ns, sv->relay.holder_heard_ns);
+        sv->served_ns = max_u64(sv->served_ns, sv->relay.scout.heard_ns);
 }
 
 /* ---- opening ---- */
 
-/* A standby allows half the burst, so that its requests rarely wait again at the holder. */
 static void follow_limit(struct served_volume *sv)
 {
     limiter_set(&sv->limiter, volume_membership(sv->volume)->label.limit,
-                sv->relay.own ? LIMITER_BURST_NS : LIMITER_BURST_NS / 2);
+                sv->relay.own ? LIMITER_BURST_NS : RELAY_BURST_NS);
 }
 
 static void on_relay_state(void *user, struct relay *r)
@@ -71,11 +70,38 @@ static void on_relay_state(void *user, struct relay *r)
     admission_review(user);
 }
 
+static void drop_scouts(struct served_volume *sv, bool standbys_too)
+{
+    list_for_each(n, &sv->admissions) {
+        struct export_client *c = admission_client(n);
+        if (c->asked.scout && nbd_client_is_active(c) && (standbys_too || !c->asked.standby))
+            nbd_client_drop(c, NULL);
+    }
+}
+
+static void follow_label(struct served_volume *sv)
+{
+    const struct label *label = &volume_membership(sv->volume)->label;
+    struct export *session = volume_export(sv->volume);
+    /* NBD cannot announce a change. A scout learns it from its next handshake. */
+    if (session->size_bytes != sv->size_bytes ||
+        memcmp(&label->limit, &sv->label.limit, sizeof label->limit) != 0)
+        drop_scouts(sv, true);
+    sv->size_bytes = session->size_bytes;
+    if (!volume_admits(sv->volume))
+        return;
+    /* C10: a removed client must not write later, even if it has sent DISC and left. */
+    if (strcmp(label->clients, sv->label.clients) != 0)
+        nbd_server_abandon_orphans(&sv->service->nbd, session);
+    sv->label = *label;
+}
+
 static void on_state(void *user, struct volume *v)
 {
     struct served_volume *sv = user;
     struct service *s = sv->service;
     follow_limit(sv);
+    follow_label(sv);
     /* Report first, so that the status shows this front end when a client's handshake ends. */
     served_report(sv);
     admission_review(sv);
@@ -89,7 +115,12 @@ static void on_fenced(void *user, struct volume *v)
 {
     struct served_volume *sv = user;
     struct service *s = sv->service;
-    admission_drop_all(sv, "another front end has taken over the volume");
+    /* C6: relay connections and remote writers end with the session that has admitted them. */
+    list_for_each(n, &sv->admissions) {
+        struct export_client *c = admission_client(n);
+        if (nbd_client_is_active(c) && !relay_keeps(c))
+            nbd_client_drop(c, "another front end has taken over the volume");
+    }
     relay_fenced(&sv->relay);
     sv->order_until_ns = 0;
     served_sweep_soon(s);
@@ -115,24 +146,18 @@ static int open_session(struct served_volume *sv, const struct membership *hint)
     struct volume_callbacks cb = {.on_state = on_state,
                                   .on_fenced = on_fenced,
                                   .evict_clients = orders_evict_clients,
+                                  .allows_rename = orders_allow_rename,
                                   .user = sv};
     int rc = volume_open(s->reactor, &o, &cb, &sv->volume);
     if (rc < 0)
         return rc;
-    sv->relay = (struct relay){
-        .reactor = s->reactor,
-        .book = s->options.book,
-        .group = sv->group,
-        .volume = sv->volume,
-        .tls = s->options.cluster_tls,
-        .fail_after_ns = s->options.fail_after_ns,
-        .on_state = on_relay_state,
-        .user = sv,
-    };
+    sv->relay = service_relay(s, on_relay_state, sv);
+    sv->relay.volume = sv->volume;
     limiter_init(&sv->limiter, s->reactor);
     volume_export(sv->volume)->limiter = &sv->limiter;
     follow_limit(sv);
-    relay_open(&sv->relay);
+    relay_open(&sv->relay, &(struct export_name){.group = sv->group},
+               volume_export(sv->volume)->name);
     served_report(sv); /* Each link sends the report as soon as it is up. */
     return 0;
 }
@@ -182,7 +207,7 @@ bool served_is_missing(const struct served_volume *sv)
     return sv->missed_ns != 0 && volume_needs_hint(sv->volume) && !volume_has_lease(sv->volume);
 }
 
-void served_look_again(struct served_volume *sv)
+static void look_again(struct served_volume *sv)
 {
     struct service *s = sv->service;
     if (sv->lookup.reactor || !volume_needs_hint(sv->volume))
@@ -193,6 +218,20 @@ void served_look_again(struct served_volume *sv)
                                  .request.group = sv->group,
                                  .done = on_found};
     lookup_start(&sv->lookup);
+}
+
+void served_review(struct served_volume *sv)
+{
+    admission_drop_removed(sv);
+    served_report(sv);
+    look_again(sv);
+    /* This front end may be cut off from the replicas. A client host must then try the others. */
+    if (!volume_has_lease(sv->volume))
+        drop_scouts(sv, false);
+    if (!sv->service->stopping && writers_want_handover(sv)) {
+        admission_drop_all(sv, NULL);
+        served_yield(sv);
+    }
 }
 
 /* ---- releasing ---- */

@@ -5,6 +5,8 @@
  * - service.c: listeners, starting and stopping.
  * - served.c: opening and releasing volumes.
  * - admission.c: the way of a client from its export name to its volume.
+ * - writers.c: the holder's rules that keep abandoned writes from arriving late.
+ * - forward.c: the directory of a client host, which replaces admission.c there.
  * - snapshots.c: the exports of snapshots.
  * - orders.c: the managers' orders.
  * - status.c: the answer to STATUS.
@@ -18,6 +20,9 @@
 #include "nbdserver/service.h"
 #include "nbdserver/snapshot/resolver.h"
 
+/* A relay allows half the burst, so that its requests rarely wait again at the holder. */
+#define RELAY_BURST_NS (LIMITER_BURST_NS / 2)
+
 /* A volume that the service has open, as its holder or as a standby. */
 struct served_volume {
     struct list link; /* service->volumes or service->closing */
@@ -28,7 +33,7 @@ struct served_volume {
     struct limiter limiter; /* For all its clients at this front end. */
     /* The reasons to keep it open. */
     struct list admissions;
-    uint32_t n_clients; /* The admissions, except those of scouts. */
+    uint32_t n_clients; /* The admissions, except those of the standbys' scouts. */
     uint32_t n_orders;  /* The unanswered orders. */
     uint64_t client_until_ns, order_until_ns;
     bool is_kept; /* See service_keep_open(). */
@@ -42,6 +47,13 @@ struct served_volume {
     bool is_closing, is_closed;
     uint32_t clients_at_stop;
     uint64_t book_digest; /* Of the book that admission_drop_removed() has applied. */
+    /* The label and the size at the last change of the volume's state. */
+    struct label label;
+    uint64_t size_bytes;
+    uint64_t n_tickets;
+    /* The standby that should hold the volume, or "", and the time since which that is so. */
+    char successor[NAME_MAX_BYTES];
+    uint64_t successor_since_ns;
 };
 
 /* A client from its first question to the directory until it leaves. */
@@ -57,12 +69,22 @@ struct admission {
     struct found_group found; /* Its group is 0 until the volume is found. */
     struct served_volume *volume;
     uint64_t joined_ns;
+    uint64_t barrier_session; /* The session in which it has retired relay connections, or 0. */
     /* They get the table of a snapshot's volume, or the tables for LIST. */
     struct resolver *resolver;
     uint32_t n_resolvers;
 };
 
+/* Returns the client of an element of a list of admissions. */
+static inline struct export_client *admission_client(struct list *link)
+{
+    return container_of(link, struct admission, link)->client;
+}
+
 /* ---- nbdserver/service.c ---- */
+/* Returns a relay without a volume that has the service's settings, ready for relay_open(). */
+struct relay service_relay(const struct service *s, void (*on_state)(void *, struct relay *),
+                           void *user);
 /* Returns the errno that keeps new clients out of the front end, or 0. */
 int service_accept_error(const struct service *s);
 /* Ends service_stop() if all volumes are closed. */
@@ -77,13 +99,13 @@ void served_report(struct served_volume *sv);
 /* Releases the volumes that are no longer needed, and frees those that are closed. */
 void served_sweep(struct service *s);
 void served_sweep_soon(struct service *s);
-/* Looks for the members if they may have moved. Call it about once a second. */
-void served_look_again(struct served_volume *sv);
+/* Does the periodic work, which may release the volume. Call it about once a second. */
+void served_review(struct served_volume *sv);
 /* Returns true if the volume was probably deleted while this front end could not hear of it. */
 bool served_is_missing(const struct served_volume *sv);
 /* Returns true if a client uses the volume or waits for it. */
 bool served_is_wanted(const struct served_volume *sv);
-/* Releases a volume that no client wants, so that another front end can take it. */
+/* Releases a volume that has no client here, so that another front end can take it. */
 void served_yield(struct served_volume *sv);
 bool served_was_yielded(const struct service *s, uint64_t group);
 void served_close(struct served_volume *sv);
@@ -100,6 +122,21 @@ void admission_drop_all(struct served_volume *sv, const char *why);
 /* Disconnects an active client if the label or the book no longer admits it. */
 void admission_judge_again(const struct service *s, struct export_client *c,
                            const struct label *label);
+
+/* ---- nbdserver/writers.c ---- */
+/*
+ * Call this for a writer that the label admits. Returns true and gives the client its ticket when
+ * no abandoned write can overwrite its data. Otherwise the client is woken later.
+ */
+bool writers_admit(struct admission *a);
+/* Returns true if the holder should release the volume. Call it about once a second. */
+bool writers_want_handover(struct served_volume *sv);
+
+/* ---- nbdserver/forward.c ---- */
+extern const struct export_directory forward_directory;
+/* Closes the exports that are no longer needed, and frees those that are closed. */
+void forward_sweep(struct service *s);
+bool forward_is_idle(const struct service *s);
 
 /* ---- nbdserver/snapshots.c ---- */
 /* Gets the table of a->found into a->resolver. Returns true when that has succeeded or failed. */
@@ -123,6 +160,7 @@ void snapshots_close(struct service *s);
 void orders_request(void *service, struct operator_caller who, const struct order *order);
 bool orders_evict_clients(void *served_volume, struct volume *v, const struct order *order,
                           char why[DONE_TEXT_BYTES]);
+bool orders_allow_rename(void *served_volume, char why[DONE_TEXT_BYTES]);
 void status_request(void *service, struct operator_caller who);
 /* Returns the answer to STATUS at once, without the parts of the front end's other services. The
  * caller owns the reference. */

@@ -14,6 +14,7 @@
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "nbdserver/served.h"
+#include "nbdserver/sockets.h"
 #include "nbdserver/threads.h"
 
 /* Returns the errno that keeps new clients out of this service, or 0. */
@@ -42,11 +43,9 @@ static void on_report_timer(struct timer *t)
     struct service *s = container_of(t, struct service, report_timer);
     service_accept_error(s); /* The first service tells the others, even if it has no volume. */
     served_sweep(s);
-    list_for_each(n, &s->volumes) {
-        admission_drop_removed(container_of(n, struct served_volume, link));
-        served_report(container_of(n, struct served_volume, link));
-        served_look_again(container_of(n, struct served_volume, link));
-    }
+    forward_sweep(s);
+    list_for_each_safe(n, &s->volumes)
+        served_review(container_of(n, struct served_volume, link));
     snapshots_review(s);
     timer_set(s->reactor, t, io_now(s->reactor) + REPORT_INTERVAL_NS);
 }
@@ -65,7 +64,24 @@ static void on_accept(struct listener *l, struct conn *c)
 {
     struct service *s = l->user;
     s->nbd.tls_required = requires_tls(s);
-    nbd_server_accept(&s->nbd, c);
+    if (strncmp(l->address, "unix:", 5) == 0)
+        nbd_server_accept_local(&s->nbd, c, NULL);
+    else
+        nbd_server_accept(&s->nbd, c);
+}
+
+struct relay service_relay(const struct service *s, void (*on_state)(void *, struct relay *),
+                           void *user)
+{
+    return (struct relay){
+        .reactor = s->reactor,
+        .book = s->options.book,
+        .frontend_name = s->options.name,
+        .tls = s->options.cluster_tls,
+        .fail_after_ns = s->options.fail_after_ns,
+        .on_state = on_state,
+        .user = user,
+    };
 }
 
 struct volume *service_find_group(const struct service *s, uint64_t group)
@@ -111,6 +127,7 @@ static void close_volumes(struct service *s)
     while (!list_empty(&s->volumes))
         served_close(container_of(s->volumes.next, struct served_volume, link));
     snapshots_close(s);
+    forward_sweep(s);
     list_for_each(n, &s->seekers) {
         lookup_end(&container_of(n, struct admission, link)->lookup);
         snapshots_forget_tables(container_of(n, struct admission, link));
@@ -133,7 +150,7 @@ static void on_drain_timeout(struct timer *t)
                 (unsigned)(SERVICE_DRAIN_TIMEOUT_NS / NS_PER_S));
     /*
      * Close the connections instead of failing the requests. An error would reach the file system,
-     * while after a lost connection the kernel continues at another front end.
+     * while after a lost connection the client connects again and repeats them.
      */
     nbd_server_drop(&s->nbd, NULL, "the front end is stopping, and requests have not completed");
     close_volumes(s);
@@ -151,6 +168,7 @@ void service_stop(struct service *s)
     for (unsigned i = 0; i < s->n_listeners; i++)
         listener_close(s->listener[i]);
     s->n_listeners = 0;
+    attachment_sockets_stop(s);
     s->drain_timer.fn = on_drain_timeout;
     timer_set(s->reactor, &s->drain_timer, io_now(s->reactor) + SERVICE_DRAIN_TIMEOUT_NS);
     nbd_server_shutdown(&s->nbd, on_drained);
@@ -161,8 +179,9 @@ bool service_is_idle(const struct service *s)
     list_for_each(n, &s->closing)
         if (!relay_is_idle(&container_of(n, struct served_volume, link)->relay))
             return false;
-    return s->stopped && s->nbd.n_connections == 0 && s->nbd.n_arriving == 0 &&
-           s->nbd.requests_out == 0 && !(s->has_status && s->operators.n_connections > 0);
+    return s->stopped && forward_is_idle(s) && s->nbd.n_connections == 0 &&
+           s->nbd.n_arriving == 0 && s->nbd.requests_out == 0 &&
+           !(s->has_status && s->operators.n_connections > 0);
 }
 
 bool service_free(struct service *s)
@@ -173,6 +192,8 @@ bool service_free(struct service *s)
     list_for_each_safe(n, &s->closing)
         served_free(container_of(n, struct served_volume, link));
     snapshots_sweep(s);
+    forward_sweep(s);
+    attachment_sockets_free(s);
     hash_free(&s->by_group);
     nbd_server_free(&s->nbd);
     return true;
@@ -197,6 +218,8 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     list_init(&s->closing);
     list_init(&s->seekers);
     list_init(&s->snapshots);
+    list_init(&s->forwarded);
+    list_init(&s->sockets);
     s->sweep_timer.fn = on_sweep_timer;
     s->report_timer.fn = on_report_timer;
     timer_set(r, &s->report_timer, s->started_ns + REPORT_INTERVAL_NS);
@@ -204,15 +227,17 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     s->nbd.tls = o->client_tls;
     s->nbd.tls_required = o->tls_required;
     s->nbd.tls_is_cluster = o->client_tls_is_cluster;
-    s->directory = admission_directory;
+    s->directory = o->only_forwards ? forward_directory : admission_directory;
     s->nbd.directory = &s->directory;
+    if (o->connections_max)
+        s->nbd.connections_max = o->connections_max;
     if (o->payload_limit_bytes)
         s->nbd.payload_limit_bytes = o->payload_limit_bytes;
 }
 
 int service_listen(struct service *s, const char *address)
 {
-    assert(s->n_listeners < SERVICE_LISTENERS_MAX);
+    assert(!s->options.only_forwards && s->n_listeners < SERVICE_LISTENERS_MAX);
     int rc = io_listen(s->reactor, address, on_accept, s, &s->listener[s->n_listeners]);
     if (rc < 0) {
         log_error("cannot listen on %s: %s", address, error_text_listen(rc));

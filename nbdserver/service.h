@@ -34,6 +34,11 @@ struct service_options {
     struct book *book; /* Must live as long as the service. */
     /* The name that other front ends see as the holder. Must live as long as the service. */
     const char *name;
+    /* The name with which the clients of attachments act. Must live as long as the service. */
+    const char *host;
+    /* This is a client host. It has only attachment sockets, and forwards all their requests. */
+    bool only_forwards;
+    uint32_t connections_max;     /* The limit for NBD connections. 0 selects the default. */
     struct uuid identity;         /* The identity of this front end in the book. */
     int pid;                      /* The process ID to show in the status. */
     uint64_t payload_limit_bytes; /* The limit for client data in memory. 0 selects the default. */
@@ -77,6 +82,8 @@ struct service {
     struct list closing;   /* The volumes that were released and are not freed yet. */
     struct list seekers;   /* The clients that wait for a lookup or a table of snapshots. */
     struct list snapshots; /* The snapshots that clients read (nbdserver/snapshots.c). */
+    struct list forwarded; /* The exports of a client host (nbdserver/forward.c). */
+    struct list sockets;   /* The sockets of attachments (nbdserver/sockets.h). */
     struct listener *listener[SERVICE_LISTENERS_MAX];
     unsigned n_listeners;
     struct timer drain_timer, report_timer, sweep_timer;

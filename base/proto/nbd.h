@@ -61,7 +61,10 @@ enum nbd_info_type {
     NBD_INFO_NAME = 1,
     NBD_INFO_DESCRIPTION = 2,
     NBD_INFO_BLOCK_SIZE = 3,
-    NBD_INFO_QBD_TOKEN = 0x7162, /* Not in the specification. Only a standby gets it. */
+    /* Not in the specification. It precedes the refusal of a relay connection, and has the name of
+     * the front end that holds the volume. */
+    NBD_INFO_QBD_HOLDER = 0x7161,
+    NBD_INFO_QBD_TOKEN = 0x7162, /* Not in the specification. Only a relay connection gets it. */
     NBD_INFO_QBD_LIMIT = 0x7163, /* Not in the specification. qbd attach asks for it. */
     NBD_INFO_QBD_SECTOR = 0x7164 /* Not in the specification. qbd attach asks for it. */
 };
@@ -131,12 +134,13 @@ static_assert(sizeof(struct nbd_info_block_size) == 14, "NBD_INFO_BLOCK_SIZE: le
 /* A refusal contains this text if a majority has confirmed that the snapshot does not exist. */
 #define NBD_NO_SNAPSHOT_TEXT " has no snapshot "
 
-/* The fencing token under which the holder has admitted a standby's client. */
+/* The fencing token and the ticket with which the holder has admitted a relay connection. */
 struct NBD_PACKED nbd_info_token {
     uint16_t type;
     uint64_t token;
+    uint64_t session, serial;
 };
-static_assert(sizeof(struct nbd_info_token) == 10, "nbd_info_token has no padding");
+static_assert(sizeof(struct nbd_info_token) == 26, "nbd_info_token has no padding");
 
 /* The volume's struct rate_limit. It is sent only if there is a limit. */
 struct NBD_PACKED nbd_info_limit {
@@ -225,13 +229,6 @@ enum nbd_error {
     NBD_ENOTSUP = 95,
     NBD_ESHUTDOWN = 108,
 };
-
-/* An extension that only front ends use (docs/internals/failover.md, R4). NBD_EAGAIN
- * answers a request that was not executed and that the standby will send again. With
- * NBD_LIFE_COOKIE, which no ordinary request uses, it asks the standby whether its client is still
- * alive. The standby confirms this with a FLUSH that has the same cookie. */
-#define NBD_EAGAIN 11u
-#define NBD_LIFE_COOKIE 0u
 
 struct nbd_request_header {
     uint32_t magic;

@@ -26,7 +26,7 @@
 
 /* The link's state for a request, stored in export_request.scratch. */
 struct on_its_way {
-    uint64_t cookie; /* 0 if the request is to be sent as soon as l->doubted is false. */
+    uint64_t cookie;
     /* The progress. TRIM and ZERO are sent in parts, and a READ's data arrives in parts. */
     uint64_t done_bytes, part_bytes;
 };
@@ -102,8 +102,11 @@ static void send_context(struct nbd_link *l)
 
 static void send_go(struct nbd_link *l)
 {
-    uint16_t infos[] = {htobe16(1), htobe16(NBD_INFO_QBD_TOKEN)};
-    send_named(l, NBD_OPT_GO, infos, sizeof infos, NBD_LINK_GO);
+    uint16_t infos[] = {htobe16(3), htobe16(NBD_INFO_QBD_SECTOR), htobe16(NBD_INFO_QBD_TOKEN),
+                        htobe16(NBD_INFO_QBD_LIMIT)};
+    send_named(l, l->only_asks ? NBD_OPT_INFO : NBD_OPT_GO, infos, sizeof infos, NBD_LINK_GO);
+    if (l->admission_ns != 0)
+        timer_set(l->reactor, &l->timer, io_now(l->reactor) + l->admission_ns);
 }
 
 static size_t on_greeting(struct nbd_link *l, const uint8_t *data, size_t len)
@@ -133,10 +136,38 @@ static void refused(struct nbd_link *l, const char *what, const uint8_t *text, u
     leave(l, &abort, sizeof abort);
 }
 
+static void on_info(struct nbd_link *l, const uint8_t *data, uint32_t len)
+{
+    union {
+        uint16_t type;
+        struct nbd_info_export export;
+        struct nbd_info_token token;
+        struct nbd_info_limit limit;
+        struct nbd_info_sector sector;
+    } info = {0};
+    memcpy(&info, data, min_u64(len, sizeof info));
+    uint16_t type = be16toh(info.type);
+    if (type == NBD_INFO_EXPORT && len == sizeof info.export) {
+        l->size_bytes = be64toh(info.export.size_bytes);
+        l->read_only = be16toh(info.export.flags) & NBD_FLAG_READ_ONLY;
+        l->told = true;
+    } else if (type == NBD_INFO_QBD_TOKEN && len == sizeof info.token) {
+        l->token = be64toh(info.token.token);
+        l->ticket = (struct ticket){be64toh(info.token.session), be64toh(info.token.serial)};
+        l->has_token = true;
+    } else if (type == NBD_INFO_QBD_LIMIT && len == sizeof info.limit) {
+        l->limit = (struct rate_limit){.iops = be32toh(info.limit.iops),
+                                       .kib_per_s = be32toh(info.limit.kib_per_s)};
+    } else if (type == NBD_INFO_QBD_SECTOR && len == sizeof info.sector) {
+        l->sector_bytes = be32toh(info.sector.sector_bytes);
+    } else if (type == NBD_INFO_QBD_HOLDER && len > sizeof type) {
+        snprintf(l->holder, sizeof l->holder, "%.*s", (int)(len - sizeof type),
+                 (const char *)data + sizeof type);
+    }
+}
+
 static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *data, uint32_t len)
 {
-    struct nbd_info_export e;
-    struct nbd_info_token t;
     if (type & NBD_REP_ERR(0)) {
         l->refusal = l->state == NBD_LINK_GO ? type : 0;
         refused(l, l->state == NBD_LINK_STARTTLS ? "cannot start TLS: " : "", data, len);
@@ -148,22 +179,12 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
     } else if (l->state == NBD_LINK_CONTEXT) {
         if (type == NBD_REP_ACK)
             send_go(l);
-    } else if (type == NBD_REP_INFO && len == sizeof e) {
-        memcpy(&e, data, sizeof e);
-        if (be16toh(e.type) == NBD_INFO_EXPORT) {
-            l->size_bytes = be64toh(e.size_bytes);
-            l->read_only = be16toh(e.flags) & NBD_FLAG_READ_ONLY;
-            l->told = true;
-        }
-    } else if (type == NBD_REP_INFO && len == sizeof t) {
-        memcpy(&t, data, sizeof t);
-        if (be16toh(t.type) == NBD_INFO_QBD_TOKEN) {
-            l->token = be64toh(t.token);
-            l->has_token = true;
-        }
+    } else if (type == NBD_REP_INFO) {
+        on_info(l, data, len);
     } else if (type == NBD_REP_ACK && l->told) {
         timer_cancel(l->reactor, &l->timer);
         l->state = NBD_LINK_UP;
+        l->answer_ns = NBD_LINK_ANSWER_NS;
         l->problem[0] = '\0';
         l->handler->up(l);
     } else if (type == NBD_REP_ACK) {
@@ -212,16 +233,6 @@ static void receive_piece(struct nbd_link *l)
 {
     struct export_request *r = l->reading;
     conn_recv_into(l->conn, r->data[l->piece]->data + r->data_off[l->piece], r->data_len[l->piece]);
-}
-
-/* Drops the data of a READ that will be sent again. */
-static void drop_data(struct export_request *r)
-{
-    if (r->op != EXPORT_READ)
-        return;
-    for (; r->n_pieces > 0; r->n_pieces--)
-        buf_unref(r->data[r->n_pieces - 1]);
-    way_of(r)->done_bytes = 0;
 }
 
 /*
@@ -290,7 +301,7 @@ static struct export_request *find_sent(struct nbd_link *l, uint64_t cookie)
 {
     list_for_each(n, &l->sent) {
         struct export_request *r = container_of(n, struct export_request, link);
-        if (way_of(r)->cookie == cookie && cookie != 0)
+        if (way_of(r)->cookie == cookie)
             return r;
     }
     return NULL;
@@ -311,53 +322,19 @@ static void succeeded(struct nbd_link *l, struct export_request *r)
 }
 
 /*
- * R4: the holder has not read this connection for a long time. It executes nothing until it knows
- * that the client is alive. Wait before confirming that, so that a client that is gone has time to
- * be detected.
- */
-static void on_doubt(struct nbd_link *l, uint32_t error)
-{
-    l->doubted = error != NBD_SUCCESS;
-    if (l->doubted) {
-        timer_set(l->reactor, &l->timer, io_now(l->reactor) + NBD_LINK_LIFE_NS);
-        return;
-    }
-    list_for_each(n, &l->sent) {
-        struct export_request *r = container_of(n, struct export_request, link);
-        if (way_of(r)->cookie == 0)
-            send_part(l, r);
-    }
-}
-
-static void say_that_client_lives(struct nbd_link *l)
-{
-    struct nbd_request_header flush = {.magic = htobe32(NBD_REQUEST_MAGIC),
-                                       .type = htobe16(NBD_CMD_FLUSH),
-                                       .cookie = NBD_LIFE_COOKIE};
-    conn_send(l->conn, &(struct segment){NULL, &flush, sizeof flush}, 1);
-}
-
-/*
  * Handles an error reply or a successful reply without data. Returns false if it fits no request.
  */
 static bool take_result(struct nbd_link *l, uint64_t cookie, uint32_t error)
 {
     struct export_request *r = find_sent(l, cookie);
-    if (cookie == NBD_LIFE_COOKIE) {
-        on_doubt(l, error);
-    } else if (!r ||
-               (error == NBD_SUCCESS && (r->op == EXPORT_READ || r->op == EXPORT_BLOCK_STATUS))) {
+    if (!r || (error == NBD_SUCCESS && (r->op == EXPORT_READ || r->op == EXPORT_BLOCK_STATUS)))
         return false;
-    } else if (error == NBD_EAGAIN && l->doubted) {
-        drop_data(r);
-        way_of(r)->cookie = 0;
-    } else if (error == NBD_ESHUTDOWN) {
+    if (error == NBD_ESHUTDOWN)
         fail(l, "it is stopping"); /* Another front end can execute the rest. */
-    } else if (error == NBD_SUCCESS) {
+    else if (error == NBD_SUCCESS)
         succeeded(l, r);
-    } else {
+    else
         answered(l, r, error <= NBD_ESHUTDOWN ? (int)error : EIO);
-    }
     return true;
 }
 
@@ -436,6 +413,7 @@ static size_t on_data(struct conn *c, const uint8_t *data, size_t len)
 {
     struct nbd_link *l = c->user;
     size_t used = 0, n = 1;
+    l->n_received++;
     while (n > 0 && l->state != NBD_LINK_CLOSING) {
         n = l->state == NBD_LINK_GREETING ? on_greeting(l, data + used, len - used)
             : l->state == NBD_LINK_UP     ? on_reply(l, data + used, len - used)
@@ -451,6 +429,7 @@ static void on_filled(struct conn *c)
     struct export_request *r = l->reading;
     if (l->state != NBD_LINK_UP)
         return;
+    l->n_received++;
     if (++l->piece < r->n_pieces) {
         receive_piece(l);
         return;
@@ -472,7 +451,7 @@ static void on_closed(struct conn *c, int err)
                  : err  ? strerror(-err)
                         : "it closed the connection");
     list_for_each(n, &l->sent)
-        drop_data(container_of(n, struct export_request, link));
+        export_drop_read_data(container_of(n, struct export_request, link));
     l->reading = NULL;
     l->conn = NULL;
     l->state = NBD_LINK_CLOSED;
@@ -485,10 +464,8 @@ static const struct conn_handler handler = {
 static void on_timer(struct timer *t)
 {
     struct nbd_link *l = container_of(t, struct nbd_link, timer);
-    if (l->state == NBD_LINK_UP) {
-        say_that_client_lives(l);
-        return;
-    }
+    l->was_silent = l->state != NBD_LINK_GO;
+    l->answer_ns = min_u64(2 * l->answer_ns, NBD_LINK_ANSWER_MAX_NS);
     MARK("standby: the holder does not greet");
     fail(l, "%s",
          l->state == NBD_LINK_CONNECTING ? error_text_timeout(l->conn, false, false)
@@ -499,6 +476,7 @@ void nbd_link_init(struct nbd_link *l, struct reactor *r, const struct nbd_link_
                    void *user)
 {
     *l = (struct nbd_link){.reactor = r, .handler = h, .user = user, .timer.fn = on_timer};
+    l->answer_ns = NBD_LINK_ANSWER_NS;
     list_init(&l->sent);
 }
 
@@ -510,12 +488,14 @@ bool nbd_link_open(struct nbd_link *l, const char *address, const char *export)
         snprintf(l->problem, sizeof l->problem, "%s", error_text_connect(rc));
         return false;
     }
-    l->conn->abrupt = true; /* R4: requests in transit must end with their client. */
+    l->conn->abrupt = true; /* The unsent requests of a closed link would only waste bandwidth. */
     l->export = export;
     l->refusal = 0;
-    l->has_token = l->told = l->finishing = l->doubted = false;
+    l->has_token = l->told = l->finishing = l->was_silent = false;
+    l->limit = (struct rate_limit){0};
+    l->holder[0] = '\0';
     l->state = NBD_LINK_CONNECTING;
-    timer_set(l->reactor, &l->timer, io_now(l->reactor) + NBD_LINK_ANSWER_NS);
+    timer_set(l->reactor, &l->timer, io_now(l->reactor) + l->answer_ns);
     return true;
 }
 
@@ -524,8 +504,11 @@ void nbd_link_finish(struct nbd_link *l)
     struct nbd_request_header disc = {.magic = htobe32(NBD_REQUEST_MAGIC),
                                       .type = htobe16(NBD_CMD_DISC)};
     l->finishing = true;
+    struct nbd_option_header abort = option_header(NBD_OPT_ABORT, 0);
     if (l->state != NBD_LINK_UP)
         nbd_link_close(l);
+    else if (l->only_asks)
+        leave(l, &abort, sizeof abort);
     else if (list_empty(&l->sent))
         leave(l, &disc, sizeof disc);
 }
@@ -573,10 +556,9 @@ static void send_part(struct nbd_link *l, struct export_request *r)
 
 void nbd_link_send(struct nbd_link *l, struct export_request *r)
 {
-    assert(l->state == NBD_LINK_UP &&
+    assert(l->state == NBD_LINK_UP && !l->only_asks &&
            (r->op == EXPORT_WRITE || r->op == EXPORT_BLOCK_STATUS) == (r->n_pieces > 0));
     *way_of(r) = (struct on_its_way){0};
     list_push_back(&l->sent, &r->link);
-    if (!l->doubted)
-        send_part(l, r);
+    send_part(l, r);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * An NBD client connection to another front end (docs/internals/failover.md). It uses structured
- * replies and base:allocation. Requests may be answered in any order.
+ * A relay connection: an NBD client connection to another front end (docs/internals/failover.md).
+ * It uses structured replies and base:allocation. Requests may be answered in any order.
  *
  * The link owns a sent request until the request is answered or the link is closed. closed() hands
  * the unanswered requests back.
@@ -12,10 +12,10 @@
 #include "base/io/io.h"
 #include "nbdserver/nbd/export.h"
 
-/* The time limit for connecting and completing the handshake. */
+/* The time limit for the handshake. It doubles after each timeout, for a peer that is overloaded.
+ */
 #define NBD_LINK_ANSWER_NS (2 * NS_PER_S)
-/* If a client that was sent a reply is gone, the reset from its host arrives within this time. */
-#define NBD_LINK_LIFE_NS (50 * NS_PER_MS)
+#define NBD_LINK_ANSWER_MAX_NS (8 * NS_PER_S)
 
 struct nbd_link;
 
@@ -49,14 +49,24 @@ struct nbd_link {
      * selects plain text.
      */
     struct tls *tls;
+    bool only_asks; /* The link sends INFO in place of GO, and no requests. */
+    uint64_t
+        admission_ns; /* The time limit for the answer to GO, or 0 for that of the handshake. */
+    /* The link sets the next fields. */
     enum nbd_link_state state;
     uint64_t size_bytes;
+    uint32_t sector_bytes;
     bool told; /* The server has reported the size. */
     bool read_only;
     bool has_token; /* The holder has reported the token to which the link is bound. */
     uint64_t token;
-    uint32_t refusal;  /* The type of the error reply to the last GO, or 0. */
-    char problem[256]; /* The reason why the link was last closed, or "". */
+    struct ticket ticket;
+    struct rate_limit limit;
+    char holder[NAME_MAX_BYTES]; /* The front end that a refusal has named as the holder, or "". */
+    bool was_silent;             /* The handshake timed out before it came to GO. */
+    uint64_t n_received;         /* Counts the arrivals of data. */
+    uint32_t refusal;            /* The type of the error reply to the last GO, or 0. */
+    char problem[256];           /* The reason why the link was last closed, or "". */
     /* The remaining fields are private. */
     const char *export;
     struct conn *conn;
@@ -66,10 +76,7 @@ struct nbd_link {
     struct export_request *reading; /* The READ whose data is arriving. */
     uint32_t piece;                 /* The index of its piece that is being received. */
     bool finishing;
-    /*
-     * The server has asked whether the client is alive. No request is sent until that is settled.
-     */
-    bool doubted;
+    uint64_t answer_ns;
 };
 
 void nbd_link_init(struct nbd_link *l, struct reactor *r, const struct nbd_link_handler *handler,
@@ -88,7 +95,7 @@ void nbd_link_send(struct nbd_link *l, struct export_request *r);
 void nbd_link_finish(struct nbd_link *l);
 /*
  * Closes the link at once, without sending DISC. After a DISC the server would have to execute the
- * sent requests, which another front end may be executing by then (R4). Later replies are ignored,
+ * sent requests, which another front end may be executing by then. Later replies are ignored,
  * and closed() is called in a later iteration. Does nothing if the link is closed.
  */
 void nbd_link_close(struct nbd_link *l);

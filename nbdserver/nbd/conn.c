@@ -15,7 +15,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/util/mark.h"
 #include "nbdserver/nbd/conn_internal.h"
 
 struct nbd_request_slab {
@@ -89,107 +88,10 @@ static void stop_waiting(struct nbd_conn *c)
 
 void nbd_pause(struct nbd_conn *c, enum nbd_pause why)
 {
-    struct nbd_server *s = c->server;
-    if (c->paused == 0 && c->state != NBD_CLOSED) {
+    if (c->paused == 0 && c->state != NBD_CLOSED)
         conn_recv_pause(c->conn, true);
-        uint64_t now = io_iteration_now(s->reactor);
-        c->alive_ns = now < s->stale_until_ns ? 0 : now;
-        c->asked_ns = 0;
-    }
-    if (!s->look_timer.heap_index)
-        timer_set(s->reactor, &s->look_timer, io_now(s->reactor) + NBD_LOOK_NS);
+    nbd_watch_paused(c->server);
     c->paused |= why;
-}
-
-/*
- * R4: at a standby, a DISC keeps the requests valid for only half a second. The standby may reach
- * the holder much later, when the client has written the same blocks there. A holder executes all
- * requests before a DISC, however long that takes.
- */
-bool nbd_left_long_ago(const struct nbd_conn *c)
-{
-    return c->export->stands_by &&
-           io_iteration_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
-}
-
-/*
- * Checks whether the client has hung up, because input that waited in the socket may be old. Such a
- * client may have sent the same requests elsewhere, followed by newer writes, which the old
- * requests must not undo. Or it may have sent DISC, and then all requests must be executed. Only
- * the end of the stream tells which, so the stream is read now, whatever paused it.
- */
-void nbd_look_for_end(struct nbd_conn *c)
-{
-    if (c->state == NBD_DISC_SEEN && conn_has_ended(c->conn)) {
-        c->said_disc &= !nbd_left_long_ago(c);
-        if (!c->said_disc) /* This is also the case in a shutdown, when nothing more is read. */
-            nbd_close(c);
-        return;
-    }
-    if (c->parting || !nbd_in_transmission(c) || c->state >= NBD_DISC_SEEN ||
-        !conn_has_ended(c->conn))
-        return;
-    /* L4: hanging up must not be a way around the limit, unless requests must be abandoned. */
-    if (c->limit_waiter.limiter && c->in_flight == 0)
-        return;
-    c->parting = true;
-    if (c->state == NBD_ADMISSION) {
-        stop_waiting(c);
-        if (!nbd_admit(c)) {
-            nbd_wait_for_memory(c);
-            return;
-        }
-    }
-    nbd_resume(c, NBD_PAUSE_LIMIT);
-    nbd_resume(c, NBD_PAUSE_MEMORY);
-    nbd_resume(c, NBD_PAUSE_IN_FLIGHT);
-    nbd_resume(c, NBD_PAUSE_IN_DOUBT);
-}
-
-/*
- * If a client has sent more than the network can buffer, the end of its stream is stuck behind that
- * data and cannot be seen. However, the host of a client that is gone answers a reply with a reset.
- * So after a long pause, a connection is read again only when a reply has caused no reset.
- */
-static bool is_in_doubt(const struct nbd_conn *c)
-{
-    return nbd_in_transmission(c) && !c->parting &&
-           io_iteration_now(c->server->reactor) - c->alive_ns > NBD_STALE_NS;
-}
-
-static void look_for_life(struct nbd_conn *c)
-{
-    uint64_t now = io_iteration_now(c->server->reactor);
-    if (c->relayed || c->asked_ns == 0 || now - c->asked_ns < NBD_LOOK_NS)
-        return;
-    c->alive_ns = now;
-    c->asked_ns = 0;
-    nbd_resume(c, NBD_PAUSE_IN_DOUBT);
-}
-
-/*
- * A suspended or lost standby closes no connection, even if its client is gone. So ask it to
- * confirm that the client is alive. The confirmation arrives behind all its earlier requests, and
- * none of them is executed before that.
- */
-void nbd_ask_standby(struct nbd_conn *c)
-{
-    MARK("nbd: a standby is asked whether its client lives");
-    c->doubted_ns = io_iteration_now(c->server->reactor);
-    nbd_reply_error(c, &(struct nbd_header){.cookie = NBD_LIFE_COOKIE}, NBD_EAGAIN, "");
-}
-
-/*
- * The standby has not confirmed in time. Refuse its requests to free their memory for live clients.
- */
-static void give_back_doubted(struct nbd_conn *c)
-{
-    while (c->doubted_ns && !c->parting && !list_empty(&c->parted)) {
-        struct nbd_request *r = container_of(list_pop_front(&c->parted), struct nbd_request, link);
-        c->n_parted--;
-        nbd_reply_error(c, &r->header, NBD_EAGAIN, "");
-        nbd_request_put(r);
-    }
 }
 
 void nbd_resume(struct nbd_conn *c, enum nbd_pause why)
@@ -197,44 +99,8 @@ void nbd_resume(struct nbd_conn *c, enum nbd_pause why)
     if (!(c->paused & why))
         return;
     c->paused &= ~(uint32_t)why;
-    if (c->paused != 0 || c->state == NBD_CLOSED)
-        return;
-    nbd_look_for_end(c);
-    bool doubt = is_in_doubt(c);
-    if (!doubt || c->relayed) {
+    if (c->paused == 0 && c->state != NBD_CLOSED)
         conn_recv_pause(c->conn, false);
-        if (doubt && !c->doubted_ns)
-            nbd_ask_standby(c);
-        return;
-    }
-    MARK("nbd: a client was throttled for so long that it may have timed out");
-    c->paused = NBD_PAUSE_IN_DOUBT;
-    if (c->asked_ns == 0)
-        /*
-         * The connection waited for memory. The event that freed the memory is about to answer this
-         * connection's requests too.
-         */
-        c->asked_ns = io_iteration_now(c->server->reactor);
-}
-
-/*
- * Polls the paused connections, whose end would otherwise go unnoticed. Their waiting requests,
- * here or at another front end, must end with them.
- */
-static void on_look_timer(struct timer *t)
-{
-    struct nbd_server *s = container_of(t, struct nbd_server, look_timer);
-    bool again = false;
-    list_for_each_safe(n, &s->connections) {
-        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
-        if (c->paused) {
-            nbd_look_for_end(c);
-            look_for_life(c);
-        }
-        again |= c->paused != 0;
-    }
-    if (again)
-        timer_set(s->reactor, t, io_now(s->reactor) + NBD_LOOK_NS);
 }
 
 static void count_unsent(struct nbd_conn *c)
@@ -264,8 +130,6 @@ static bool has_too_much_unsent(const struct nbd_conn *c)
 void nbd_after_send(struct nbd_conn *c)
 {
     count_unsent(c);
-    if (c->asked_ns == 0)
-        c->asked_ns = io_iteration_now(c->server->reactor);
     if ((c->paused & NBD_PAUSE_UNSENT) || !has_too_much_unsent(c))
         return;
     uint64_t quarter = c->unsent_charge / 4;
@@ -276,10 +140,6 @@ void nbd_after_send(struct nbd_conn *c)
 void nbd_wait_for_memory(struct nbd_conn *c)
 {
     struct nbd_server *s = c->server;
-    if (c->parting) {
-        nbd_fail(c, "out of memory for the requests that it sent before it disconnected");
-        return;
-    }
     nbd_pause(c, NBD_PAUSE_MEMORY);
     if (!s->stall_timer.heap_index)
         timer_set(s->reactor, &s->stall_timer, io_now(s->reactor) + NBD_STALL_CHECK_NS);
@@ -392,7 +252,7 @@ void nbd_client_count(const struct export_client *client, struct nbd_waiters *su
     if (c->state == NBD_CLOSED)
         return;
     uint64_t since = waiting_since(c);
-    sum->n_connected += !client->asked.standby;
+    sum->n_connected += !client->asked.standby && !(client->asked.scout && c->export);
     sum->waits_for_memory |= waits_for_memory(c);
     if (since != 0 && (sum->oldest_ns == 0 || since < sum->oldest_ns))
         sum->oldest_ns = since;
@@ -406,37 +266,20 @@ bool nbd_client_is_active(const struct export_client *client)
 
 /* ---- closing ---- */
 
-/* Requests that the export has continue without the connection. */
-static void let_go_of_requests(struct nbd_conn *c)
-{
-    /*
-     * After DISC "the server MUST handle all outstanding requests". Otherwise a request that has no
-     * slot yet may be dropped, because the client may have sent it again elsewhere (P11 in
-     * docs/internals/protocol.md#proposer). A shutdown does not count as DISC.
-     */
-    bool keep = c->said_disc;
-    for (struct list *n; (n = list_pop_front(&c->requests));) {
-        struct nbd_request *r = container_of(n, struct nbd_request, link);
-        r->conn = NULL;
-        r->x.abandoned = !keep;
-        nbd_share_give(c, &r->header);
-    }
-    for (struct list *n; (n = list_pop_front(&c->parted));) {
-        MARK("nbd: old requests of a client that is gone");
-        nbd_request_put(container_of(n, struct nbd_request, link));
-    }
-    assert(c->in_flight == 0);
-}
-
 /* Takes the connection out of service and releases its resources. */
 static void detach(struct nbd_conn *c)
 {
     timer_cancel(c->server->reactor, &c->timer);
     stop_waiting(c);
-    let_go_of_requests(c);
+    nbd_orphan_requests(c);
     c->state = NBD_CLOSED;
     count_unsent(c);
-    if (c->export && c->export->client_gone)
+    if (!c->export)
+        return;
+    nbd_volume_of(c->export)->n_connections--;
+    if (c->client.binding)
+        atomic_fetch_sub(&c->client.binding->n_clients, 1);
+    if (c->export->client_gone)
         c->export->client_gone(c->export, &c->client);
 }
 
@@ -465,7 +308,7 @@ void nbd_client_drop(struct export_client *client, const char *why)
 {
     struct nbd_conn *c = container_of(client, struct nbd_conn, client);
     c->said_disc = false;
-    if (client->asked.scout)
+    if (!why || client->asked.scout)
         nbd_close(c);
     else
         nbd_fail(c, "%s", why);
@@ -486,7 +329,7 @@ void nbd_finish(struct nbd_conn *c)
 void nbd_abandon(struct nbd_conn *c, const char *why)
 {
     log_warning("NBD client %s: %s; connection closed", c->conn->peer, why);
-    let_go_of_requests(c);
+    nbd_orphan_requests(c);
     nbd_finish(c);
 }
 
@@ -506,38 +349,16 @@ static void on_timer(struct timer *t)
     struct nbd_conn *c = container_of(t, struct nbd_conn, timer);
     if (c->state == NBD_FINISHING)
         nbd_close(c);
-    else if (nbd_in_transmission(c))
-        give_back_doubted(c);
     else
         nbd_handshake_timer(c);
 }
 
 /* ---- callbacks of the connection ---- */
 
-/*
- * After this process was suspended, the input in its sockets is old. Treat input as old for a
- * while, because it does not all appear in the first iteration: a process that was suspended while
- * it slept wakes up without any events.
- */
-static void note_standstill(struct nbd_server *s)
-{
-    uint64_t now = io_iteration_now(s->reactor);
-    if (s->due_ns && now > s->due_ns + NBD_STALE_NS - NBD_PULSE_NS)
-        s->stale_until_ns = now + NBD_STALE_NS;
-}
-
-static bool is_stale(struct nbd_server *s)
-{
-    note_standstill(s);
-    return io_iteration_now(s->reactor) < s->stale_until_ns;
-}
-
 static size_t on_data(struct conn *conn, const uint8_t *data, size_t len)
 {
     struct nbd_conn *c = conn->user;
     size_t used = 0;
-    if (is_stale(c->server))
-        nbd_look_for_end(c);
     while (c->state != NBD_CLOSED && c->paused == 0) {
         size_t n = nbd_in_transmission(c) ? nbd_transmit_data(c, data + used, len - used)
                                           : nbd_handshake_data(c, data + used, len - used);
@@ -552,11 +373,8 @@ static size_t on_data(struct conn *conn, const uint8_t *data, size_t len)
 static void on_filled(struct conn *conn)
 {
     struct nbd_conn *c = conn->user;
-    if (c->state != NBD_PAYLOAD)
-        return;
-    if (is_stale(c->server))
-        nbd_look_for_end(c);
-    nbd_payload_filled(c);
+    if (c->state == NBD_PAYLOAD)
+        nbd_payload_filled(c);
 }
 
 static void on_drained(struct conn *conn)
@@ -589,6 +407,7 @@ static void on_closed(struct conn *conn, int err)
     nbd_leave_directory(c);
     list_remove(&c->link);
     s->n_connections--;
+    nbd_binding_unref(c->client.binding);
     free(c);
 }
 
@@ -621,15 +440,13 @@ static void refuse(struct conn *conn, const char *why)
 
 /*
  * Returns true if the client has sent DISC and hung up, so that its requests can continue without
- * the connection. The number of such clients is limited, because their requests use memory too. A
- * standby is excluded: there these connections soon end by themselves, together with their
- * unfinished requests (R4).
+ * the connection. The number of such clients is limited, because their requests use memory too.
  */
 static bool has_left(const struct nbd_conn *c)
 {
     const struct nbd_server *s = c->server;
-    return c->state == NBD_DISC_SEEN && c->said_disc && !c->export->stands_by &&
-           conn_has_ended(c->conn) && s->requests_out < s->connections_max * s->in_flight_max;
+    return c->state == NBD_DISC_SEEN && c->said_disc && conn_has_ended(c->conn) &&
+           s->requests_out < s->connections_max * s->in_flight_max;
 }
 
 /*
@@ -678,7 +495,8 @@ static void take_over(struct nbd_server *s, struct nbd_conn *c)
     timer_set(s->reactor, &c->timer, c->handshake_deadline_ns);
 }
 
-void nbd_server_accept(struct nbd_server *s, struct conn *conn)
+static void accept_client(struct nbd_server *s, struct conn *conn, bool is_unix,
+                          struct nbd_binding *binding)
 {
     const char *why = why_refused(s);
     struct nbd_conn *c = why ? NULL : calloc(1, sizeof *c);
@@ -691,10 +509,29 @@ void nbd_server_accept(struct nbd_server *s, struct conn *conn)
     c->timer.fn = on_timer;
     list_init(&c->memory_link);
     list_init(&c->requests);
-    list_init(&c->parted);
+    c->is_unix = is_unix;
+    c->client.binding = binding;
+    if (binding)
+        atomic_fetch_add(&binding->refs, 1);
     c->handshake_deadline_ns = io_now(s->reactor) + s->handshake_timeout_ns;
     take_over(s, c);
     nbd_greet(c);
+}
+
+void nbd_server_accept(struct nbd_server *s, struct conn *conn)
+{
+    accept_client(s, conn, false, NULL);
+}
+
+void nbd_server_accept_local(struct nbd_server *s, struct conn *conn, struct nbd_binding *binding)
+{
+    accept_client(s, conn, true, binding);
+}
+
+void nbd_binding_unref(struct nbd_binding *b)
+{
+    if (b && atomic_fetch_sub(&b->refs, 1) == 1)
+        free(b);
 }
 
 /* ---- between the servers of one front end ---- */
@@ -707,6 +544,7 @@ static void on_moved(struct conn *conn)
     atomic_fetch_sub(&s->n_arriving, 1);
     if (why) {
         nbd_leave_directory(c);
+        nbd_binding_unref(c->client.binding);
         free(c);
         refuse(conn, why);
         return;
@@ -762,18 +600,9 @@ static void end_shutdown(struct nbd_server *s)
     }
 }
 
-static void on_pulse(struct timer *t)
-{
-    /* on_iteration does the rest */
-}
-
 static void on_iteration(struct iteration_hook *h)
 {
     struct nbd_server *s = container_of(h, struct nbd_server, hook);
-    note_standstill(s);
-    s->due_ns = s->n_connections > 0 ? io_iteration_now(s->reactor) + NBD_PULSE_NS : 0;
-    if (s->due_ns && !s->pulse.heap_index)
-        timer_set(s->reactor, &s->pulse, s->due_ns);
     serve_memory_waiters(s);
     if (s->shutting_down)
         end_shutdown(s);
@@ -791,12 +620,11 @@ void nbd_server_init(struct nbd_server *s, struct reactor *r)
     s->in_flight_max = 1024;
     s->hook.fn = on_iteration;
     s->stall_timer.fn = on_stall_timer;
-    s->look_timer.fn = on_look_timer;
-    s->pulse.fn = on_pulse;
     s->zeroes = (struct buf){
         .data = (uint8_t *)zero_bytes, .cap = NBD_ZEROES_BYTES, .refs = 1, .arena = r->arena};
     list_init(&s->connections);
     list_init(&s->memory_waiters);
+    list_init(&s->orphans);
     list_init(&s->free_requests);
     reactor_add_hook(r, &s->hook);
 }
@@ -805,8 +633,7 @@ void nbd_server_free(struct nbd_server *s)
 {
     assert(s->n_connections == 0 && s->requests_out == 0 && s->payload_bytes == 0);
     timer_cancel(s->reactor, &s->stall_timer);
-    timer_cancel(s->reactor, &s->look_timer);
-    timer_cancel(s->reactor, &s->pulse);
+    timer_cancel(s->reactor, &s->hangup_timer);
     for (struct nbd_request_slab *slab; (slab = s->slabs);) {
         s->slabs = slab->next;
         free(slab);
@@ -819,6 +646,15 @@ void nbd_server_drop(struct nbd_server *s, const struct export *x, const char *w
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (nbd_in_transmission(c) && (!x || c->export == x))
             nbd_fail(c, "%s", why);
+    }
+}
+
+void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *binding)
+{
+    list_for_each(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        if (c->client.binding == binding)
+            nbd_client_drop(&c->client, c->export ? "the volume was detached" : NULL);
     }
 }
 

@@ -21,6 +21,21 @@ struct nbd_counters {
     uint64_t read_us, write_us; /* The sums of the times from their submission to their replies. */
 };
 
+/*
+ * Restricts the clients of an attachment's socket to one export, and gives them an identity without
+ * TLS (C1 in docs/internals/failover.md). The threads of a front end share it.
+ */
+struct nbd_binding {
+    struct export_name name;
+    struct client_identity who;
+    atomic_uint refs;       /* The socket and each connection hold a reference. */
+    atomic_uint n_clients;  /* The connections in the transmission phase. */
+    atomic_bool is_revoked; /* No further client is admitted. */
+};
+
+/* Drops a reference, and calls free() after the last one. Accepts NULL. */
+void nbd_binding_unref(struct nbd_binding *b);
+
 struct nbd_server {
     struct reactor *reactor;
     struct export_directory *directory;
@@ -62,15 +77,9 @@ struct nbd_server {
     struct list memory_waiters; /* The connections that wait for memory, oldest first. */
     /* Once per iteration, gives memory to waiting connections and advances a shutdown. */
     struct iteration_hook hook;
-    /*
-     * Forces regular iterations while there are connections, so that a long gap shows that this
-     * process was suspended.
-     */
-    struct timer pulse;
-    uint64_t due_ns; /* The time by which the next iteration is due, or 0 without connections. */
-    uint64_t stale_until_ns;  /* Until this time, input from clients may be old. */
-    struct timer stall_timer; /* Runs while a connection waits for memory, and once more. */
-    struct timer look_timer;  /* Runs while a connection is paused. */
+    struct list orphans;       /* The unfinished writes whose connection has ended. */
+    struct timer stall_timer;  /* Runs while a connection waits for memory, and once more. */
+    struct timer hangup_timer; /* Runs while a connection is paused. */
     /* The source of the zeroes in replies. Its reference count never drops to 0. */
     struct buf zeroes;
     struct list free_requests; /* The request pool. Requests can outlive their connections. */
@@ -87,6 +96,12 @@ void nbd_server_init(struct nbd_server *s, struct reactor *r);
 void nbd_server_free(struct nbd_server *s);
 /* Takes ownership of an accepted connection. A refused connection is logged and closed. */
 void nbd_server_accept(struct nbd_server *s, struct conn *c);
+/* Does the same for a connection on a unix socket. `binding` may be NULL. */
+void nbd_server_accept_local(struct nbd_server *s, struct conn *c, struct nbd_binding *binding);
+/* Closes all connections with this binding. */
+void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *binding);
+/* Abandons the writes to x that continue after their client has sent DISC and left. */
+void nbd_server_abandon_orphans(struct nbd_server *s, struct export *x);
 /*
  * Closes all connections that use export x in the transmission phase, for example after fencing
  * (P7). If x is NULL, it closes those of all exports.

@@ -3,6 +3,7 @@
  * Declarations that the files of the NBD server share: connection states and requests.
  *
  * - conn.c: accepting, reading, limits and the connections that wait for them, closing, shutdown.
+ * - hangup.c: clients that have hung up, and the writes that they leave behind.
  * - handshake.c: options.
  * - select.c: the options that select or list exports.
  * - meta_context.c: the options for metadata contexts.
@@ -49,8 +50,7 @@ enum nbd_pause {
     NBD_PAUSE_MEMORY = 4,    /* payload_limit_bytes or the arena is used up. */
     NBD_PAUSE_ATTACHING = 8, /* The client sent data although an option is unanswered. */
     NBD_PAUSE_END = 16,      /* No more input is wanted. */
-    NBD_PAUSE_IN_DOUBT = 32, /* The client may have abandoned the connection during a pause. */
-    NBD_PAUSE_LIMIT = 64,    /* A request waits for the volume's limit. */
+    NBD_PAUSE_LIMIT = 32,    /* A request waits for the volume's limit. */
 };
 
 /* Reading resumes below this many unsent bytes, which keep any link busy in the meantime. */
@@ -70,16 +70,6 @@ enum nbd_pause {
  */
 #define NBD_STALL_NS (60 * NS_PER_S)
 #define NBD_STALL_BYTES (1u << 20)
-/*
- * Input older than this may be obsolete. Clients time a request out after one second at the
- * earliest, and then send it again over another connection.
- */
-#define NBD_STALE_NS (500 * NS_PER_MS)
-#define NBD_PULSE_NS (100 * NS_PER_MS)
-/* A completely received write that a standby may no longer want keeps its memory this long. */
-#define NBD_DOUBT_NS (2 * NS_PER_S)
-#define NBD_LOOK_NS (20 * NS_PER_MS) /* The interval for checking paused connections. */
-#define NBD_PARTING_MAX 4096u /* The most requests that are kept for a client that has hung up. */
 #define NBD_SLAB_REQUESTS 64u
 #define NBD_ZEROES_BYTES (256u << 10)
 #define NBD_MESSAGE_MAX 256u /* The size limit for the server's error messages. */
@@ -110,7 +100,7 @@ struct nbd_header {
 
 struct nbd_request {
     struct export_request x;
-    struct list link; /* In the connection's `requests` or `parted`, or in the pool. */
+    struct list link; /* In the connection's `requests`, in `orphans`, or in the pool. */
     struct nbd_server *server;
     struct nbd_conn *conn; /* NULL if the connection is gone. No reply is sent then. */
     struct export *volume; /* The export whose payload_bytes also counts the charge. */
@@ -157,13 +147,9 @@ struct nbd_conn {
     struct list link;        /* server->connections */
     struct list memory_link; /* server->memory_waiters */
     enum nbd_state state;
-    uint32_t paused;   /* Bits of enum nbd_pause. */
-    uint64_t alive_ns; /* While paused: the last time when the client was known to be alive. */
-    uint64_t asked_ns; /* The time of the first reply after alive_ns, or 0. */
-    /*
-     * Depending on the state: the handshake timeout, the attach poll, NBD_DOUBT_NS or
-     * NBD_LINGER_NS.
-     */
+    uint32_t paused; /* Bits of enum nbd_pause. */
+    bool is_unix;
+    /* Depending on the state: the handshake timeout, the attach poll or NBD_LINGER_NS. */
     struct timer timer;
     uint64_t handshake_deadline_ns;
     /* negotiated */
@@ -172,7 +158,6 @@ struct nbd_conn {
     struct nbd_agreed agreed;
     struct export *export; /* Set in the transmission phase. */
     uint32_t contexts;     /* Those for which the client may send BLOCK_STATUS. */
-    bool relayed;          /* The client is a standby that acts for a client of its own. */
     struct export_client client;
     /* handshake */
     struct nbd_go go;
@@ -184,18 +169,7 @@ struct nbd_conn {
     struct list requests; /* The submitted requests that are not done. */
     /* The client sent DISC. Its requests are executed even if it hangs up. */
     bool said_disc;
-    bool said_forbidden; /* A denied access was logged. Only the first is logged. */
-    /*
-     * The client has hung up. Requests that are read now are late, and wait in `parted` for a DISC.
-     */
-    bool parting;
-    /*
-     * For a relayed connection: the time when the standby was asked whether its client is alive, or
-     * 0 if no such question is open.
-     */
-    uint64_t doubted_ns;
-    struct list parted;
-    uint32_t n_parted;
+    bool said_forbidden;      /* A denied access was logged. Only the first is logged. */
     uint32_t in_flight, load; /* `load` is in the units of fairness.c. */
     uint64_t submitted_ns;    /* The time of the last submission. */
     uint64_t unsent_charge;
@@ -210,8 +184,6 @@ struct nbd_conn {
     const char *drain_why;
     /* the volume's limit */
     struct limiter_waiter limit_waiter;
-    uint64_t confirmed_ns; /* The time when a standby last confirmed that its client is alive. */
-    bool pauses_after_request; /* The reply to the current request must show a live client. */
     /* the stall check */
     uint64_t stall_mark, stall_since_ns;
 };
@@ -254,16 +226,8 @@ void nbd_finish(struct nbd_conn *c); /* Sends the queued replies, then closes. *
 void nbd_abandon(struct nbd_conn *c, const char *why);
 /* Reads no more requests, and finishes when the requests in flight are answered. */
 void nbd_end_when_idle(struct nbd_conn *c);
-/*
- * For a client that has hung up: returns true if this is a standby and the client was last known to
- * be alive more than NBD_STALE_NS ago.
- */
-bool nbd_left_long_ago(const struct nbd_conn *c);
-/* Checks whether the client has hung up, and then reads its input regardless of any pause. */
-void nbd_look_for_end(struct nbd_conn *c);
 void nbd_pause(struct nbd_conn *c, enum nbd_pause why);
 void nbd_resume(struct nbd_conn *c, enum nbd_pause why);
-void nbd_ask_standby(struct nbd_conn *c); /* Asks a standby whether its client is alive. */
 /* Counts the unsent bytes, and pauses the connection if there are too many. */
 void nbd_after_send(struct nbd_conn *c);
 /*
@@ -283,6 +247,13 @@ void nbd_request_put(struct nbd_request *r); /* Releases the request, its buffer
  */
 size_t nbd_handshake_data(struct nbd_conn *c, const uint8_t *data, size_t len);
 size_t nbd_transmit_data(struct nbd_conn *c, const uint8_t *data, size_t len);
+
+/* ---- nbdserver/nbd/hangup.c ---- */
+/* Starts to check the paused connections, whose end is not read. */
+void nbd_watch_paused(struct nbd_server *s);
+/* Takes the submitted requests from a connection that ends. The export keeps them until done(). */
+void nbd_orphan_requests(struct nbd_conn *c);
+void nbd_orphan_done(struct nbd_request *r);
 
 /* ---- nbdserver/nbd/handshake.c ---- */
 void nbd_greet(struct nbd_conn *c);
@@ -324,8 +295,6 @@ void nbd_share_go_on(struct nbd_conn *c);
  * connection, and admits the request later.
  */
 bool nbd_limit_admits(struct nbd_conn *c);
-/* Counts a request that is executed without waiting for the limit. */
-void nbd_limit_charge(struct nbd_conn *c, const struct nbd_header *h);
 
 /* ---- nbdserver/nbd/reply.c ---- */
 /* Sends the reply for the result in r->x.error. For BLOCK_STATUS, it is that of one context. */

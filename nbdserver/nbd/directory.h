@@ -30,6 +30,7 @@ struct export_answer {
     struct nbd_server *server;
     /* If `export` is a snapshot: its volume's table, which is valid during this iteration. */
     const struct group_table *table;
+    const char *holder; /* With EXPORT_ELSEWHERE: the name of the volume's holder, or NULL. */
     char why[EXPORT_WHY_MAX];
 };
 
@@ -59,8 +60,26 @@ void nbd_client_wake(struct export_client *client);
 void nbd_client_list(struct export_client *client, const char *name, const char *description);
 /* Returns true if the client is in the transmission phase and its connection has not ended. */
 bool nbd_client_is_active(const struct export_client *client);
-/* Closes the connection and abandons its requests. leave() follows in a later iteration. */
+/*
+ * Closes the connection and abandons its requests. leave() follows in a later iteration. `why` is
+ * logged unless it is NULL.
+ */
 void nbd_client_drop(struct export_client *client, const char *why);
+
+/* Returns true if the client is known to have hung up. Its earlier requests may still be unread. */
+bool nbd_client_has_hung_up(const struct export_client *client);
+/*
+ * For a client that waits to write to x: returns true if no writer of x that has hung up is still
+ * connected, and all writes of ended connections are finished or dropped. Otherwise the client is
+ * woken when that may have changed.
+ */
+bool nbd_earlier_writers_have_ended(struct export_client *client, struct export *x);
+
+/* Returns true if the client has selected its export for writing, or is about to. */
+static inline bool nbd_client_writes(const struct export_client *client)
+{
+    return !client->only_asks && !client->read_only;
+}
 
 /* The clients of one volume, for its health report. */
 struct nbd_waiters {

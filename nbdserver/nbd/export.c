@@ -29,6 +29,12 @@ uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES
     return n;
 }
 
+void export_drop_read_data(struct export_request *r)
+{
+    while (r->op == EXPORT_READ && r->n_pieces > 0)
+        buf_unref(r->data[--r->n_pieces]);
+}
+
 void export_set_extents(struct export_request *r, const struct status_extent *extent, uint32_t n)
 {
     struct export_extent *to = (struct export_extent *)(void *)r->data[0]->data;

@@ -30,6 +30,11 @@ enum export_op {
     EXPORT_CACHE
 };
 
+static inline bool export_op_writes(enum export_op op)
+{
+    return op == EXPORT_WRITE || op == EXPORT_TRIM || op == EXPORT_ZERO;
+}
+
 /* Caching more than this would evict the start of the range from a replica's memory. */
 #define EXPORT_CACHE_MAX_BLOCKS ((UINT64_C(1) << 30) / BLOCK_SIZE)
 
@@ -53,9 +58,16 @@ struct export_client {
     struct client_identity who;      /* Behind a trusted standby, this is the standby's client. */
     const struct tls_identity *peer; /* The other end of the connection. NULL without TLS. */
     bool peer_is_cluster_host;
+    /* The client uses a unix socket, here or at the front end that relays its requests. */
+    bool is_local;
+    struct nbd_binding *binding; /* That of an attachment's socket, or NULL. */
+    bool only_asks; /* Its option is a question such as INFO, which no transmission follows. */
     /* The directory sets these fields when it admits the client. */
     uint64_t token; /* The fencing token to which the connection is bound. */
     bool read_only;
+    struct ticket ticket;
+    /* Optional. The server calls it once, before it submits the client's first write. */
+    void (*before_first_write)(struct export_client *client);
 };
 
 /*
@@ -71,6 +83,11 @@ struct export_request {
     uint32_t flags;
     uint64_t offset;
     uint64_t length; /* At most 32 MiB for READ and WRITE. */
+    /*
+     * The request fails with EIO after waiting this long for a holder, a majority or an intact
+     * block. With 0, the front end's own limit applies.
+     */
+    uint64_t fail_after_ns;
     /*
      * The data, in pieces. Piece i has data_len[i] bytes at data[i]->data + data_off[i], and the
      * lengths add up to `length`. The request's owner owns one reference to each buffer.
@@ -142,7 +159,10 @@ struct export
     void (*submit)(struct export * x, struct export_request * r);
     /* Optional. The NBD server applies it to the clients. Several exports may share it. */
     struct limiter *limiter;
-    /* The NBD server maintains the next six fields. */
+    /* The NBD server maintains the fields from here to failed_error. */
+    uint32_t n_connections; /* The connections that use this export. */
+    uint32_t n_orphans;     /* The unfinished writes whose connection has ended. */
+    bool has_new_writer;    /* A client may be waiting for nbd_earlier_writers_have_ended(). */
     uint32_t n_requests;    /* The requests that point to this export. */
     uint32_t n_busy;        /* The number of connections that are busy with this export. */
     uint64_t payload_bytes; /* This export's part of the server's payload_bytes. */
@@ -167,6 +187,9 @@ struct export
  */
 uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES_MAX],
                     uint32_t len[EXPORT_PIECES_MAX]);
+
+/* Releases the data that an unfinished READ has collected, so that it can be submitted again. */
+void export_drop_read_data(struct export_request *r);
 
 /* Returns the number of the first block after the request's range. */
 static inline uint64_t export_end_block(const struct export_request *r)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Applies a volume's limits on IOPS and bandwidth to its connections. The rules L1 to L4 are in
- * docs/internals/throttling.md.
+ * Applies a volume's limits on IOPS and bandwidth to its connections
+ * (docs/internals/throttling.md).
  *
  * Invariant: a request that waits for the limit is only a header. It has no memory, its payload is
  * not read, and its connection is paused.
@@ -33,37 +33,13 @@ static struct limiter_cost cost_of(const struct nbd_header *h)
     }
 }
 
-void nbd_limit_charge(struct nbd_conn *c, const struct nbd_header *h)
-{
-    if (limiter_has_limit(limiter_of(c)))
-        limiter_charge(limiter_of(c), cost_of(h));
-}
-
-/*
- * L2, L3: the client may have abandoned a request that has waited for long. Unlike after other
- * pauses, no reply is on its way that would reveal this.
- */
-static void check_life(struct nbd_conn *c)
-{
-    uint64_t now = io_iteration_now(c->server->reactor);
-    if (c->relayed && now - c->confirmed_ns > NBD_STALE_NS) {
-        nbd_ask_standby(c);
-    } else if (!c->relayed && now - c->alive_ns > NBD_STALE_NS) {
-        c->pauses_after_request = true;
-        c->alive_ns = now;
-    }
-}
-
 static void on_turn(struct limiter_waiter *w)
 {
     struct nbd_conn *c = container_of(w, struct nbd_conn, limit_waiter);
     c->header_ns = io_iteration_now(c->server->reactor); /* The wait so far was no stall. */
-    nbd_look_for_end(c);
-    if (c->parting || c->state != NBD_ADMISSION)
-        return;
-    nbd_limit_charge(c, &c->header);
-    check_life(c);
-    if (c->state == NBD_ADMISSION && !nbd_admit(c))
+    if (limiter_has_limit(limiter_of(c)))
+        limiter_charge(limiter_of(c), cost_of(&c->header));
+    if (!nbd_admit(c))
         nbd_wait_for_memory(c);
     nbd_resume(c, NBD_PAUSE_LIMIT);
 }
@@ -78,8 +54,6 @@ bool nbd_limit_admits(struct nbd_conn *c)
     /* CACHE is only a hint, and a long range would use up the allowance of minutes. */
     if (h->type == NBD_CMD_CACHE)
         h->length = min_u64(h->length, ENTRY_MAX_BYTES);
-    if (c->parting) /* L4 */
-        return true;
     if (limiter_allows(t, &c->limit_waiter)) {
         limiter_charge(t, cost_of(h));
         return true;

@@ -27,6 +27,15 @@ static bool take_id(const char *decimal, uint64_t *ret)
     return *ret != 0;
 }
 
+static bool take_seconds(const char *decimal, uint32_t *ret)
+{
+    uint64_t seconds;
+    if (!take_id(decimal, &seconds) || seconds > UINT32_MAX)
+        return false;
+    *ret = (uint32_t)seconds;
+    return true;
+}
+
 /* Refuses control characters, because the text appears in messages. */
 static bool take_text(const char *hex, char *text, size_t cap)
 {
@@ -55,10 +64,18 @@ static bool take_flag(struct export_name *n, const char *key)
         return set_once(&n->read_only);
     if (strcmp(key, "holder") == 0)
         return set_once(&n->holder);
+    if (strcmp(key, "single") == 0)
+        return set_once(&n->single);
+    if (strcmp(key, "relay") == 0)
+        return set_once(&n->relay);
     if (strcmp(key, "standby") == 0)
-        return set_once(&n->standby);
-    if (n->standby && strcmp(key, "scout") == 0)
+        return set_once(&n->relay) && set_once(&n->standby);
+    if (n->relay && strcmp(key, "scout") == 0)
         return set_once(&n->scout);
+    if (n->relay && strcmp(key, "local") == 0)
+        return set_once(&n->local);
+    if (n->standby && strcmp(key, "candidate") == 0)
+        return set_once(&n->candidate);
     return n->standby && strcmp(key, "operator") == 0 && set_once(&n->client.is_operator);
 }
 
@@ -71,10 +88,20 @@ static bool take_value(struct export_name *n, const char *key, const char *value
         return n->group == 0 && take_id(value, &n->group);
     if (strcmp(key, "snapshot") == 0)
         return uuid_is_zero(&n->snapshot_id) && snapshot_id_parse(value, &n->snapshot_id);
-    if (!n->standby)
+    if (strcmp(key, "fail-after") == 0)
+        return n->fail_after_s == 0 && take_seconds(value, &n->fail_after_s);
+    if (!n->relay)
         return false;
     if (strcmp(key, "bound") == 0)
         return set_once(&n->is_bound) && take_number(value, &n->bound_token);
+    if (strcmp(key, "session") == 0)
+        return n->ticket.session == 0 && take_number(value, &n->ticket.session);
+    if (strcmp(key, "serial") == 0)
+        return n->ticket.serial == 0 && take_number(value, &n->ticket.serial);
+    if (!n->standby)
+        return false;
+    if (strcmp(key, "via") == 0)
+        return take_text(value, n->via, sizeof n->via);
     if (strcmp(key, "host") == 0)
         return take_text(value, c->host, sizeof c->host);
     if (strcmp(key, "psk") == 0)
@@ -102,7 +129,8 @@ const char *export_name_parse(const uint8_t *text, size_t len, struct export_nam
         char *value = strsep(&options, "+"), *key = strsep(&value, "=");
         if (!(value ? take_value(&n, key, value) : take_flag(&n, key)))
             return "no such export: an option is unknown, malformed or repeated; the options are "
-                   "+ro, +holder, +id=ID, +snapshot=ID and +token=HEX";
+                   "+ro, +single, +holder, +id=ID, +snapshot=ID, +token=HEX and "
+                   "+fail-after=SECONDS";
     }
     if (n.standby && export_name_has_snapshot(&n))
         return "no such export: a snapshot has no holder, so +standby does not apply";
@@ -125,7 +153,7 @@ static char *put_number(char *at, const char *key, uint64_t number)
     return at + snprintf(at, 17, "%" PRIx64, number);
 }
 
-static_assert(2 * NAME_MAX_BYTES + 2 * sizeof(struct client_identity) + 210 < EXPORT_NAME_MAX_BYTES,
+static_assert(4 * NAME_MAX_BYTES + 2 * sizeof(struct client_identity) + 320 < EXPORT_NAME_MAX_BYTES,
               "the names, the client's texts, and all keys and numbers fit");
 
 void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_BYTES])
@@ -141,12 +169,25 @@ void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_B
         at += snprintf(at, 25, "+id=%" PRIu64, n->group);
     if (!uuid_is_zero(&n->snapshot_id))
         at = stpcpy(stpcpy(at, "+snapshot="), snapshot_id_text(&n->snapshot_id).s);
-    if (!n->standby)
+    at = stpcpy(at, n->single ? "+single" : "");
+    if (n->fail_after_s != 0)
+        at += snprintf(at, 23, "+fail-after=%" PRIu32, n->fail_after_s);
+    if (!n->relay)
         return;
-    at = stpcpy(at, n->scout ? "+standby+scout" : "+standby");
-    at = stpcpy(at, n->client.is_operator ? "+operator" : "");
+    at = stpcpy(at, n->standby ? "+standby" : "+relay");
+    at = stpcpy(at, n->scout ? "+scout" : "");
+    at = stpcpy(at, n->local ? "+local" : "");
     if (n->is_bound)
         at = put_number(at, "+bound=", n->bound_token);
+    if (n->ticket.session != 0)
+        at = put_number(at, "+session=", n->ticket.session);
+    if (n->ticket.serial != 0)
+        at = put_number(at, "+serial=", n->ticket.serial);
+    if (!n->standby)
+        return;
+    at = stpcpy(at, n->candidate ? "+candidate" : "");
+    at = stpcpy(at, n->client.is_operator ? "+operator" : "");
+    at = put_text(at, "+via=", n->via);
     at = put_text(at, "+host=", n->client.host);
     at = put_text(at, "+psk=", n->client.psk);
     put_text(at, "+from=", n->client.address);

@@ -101,7 +101,7 @@ void nbd_reply_error(struct nbd_conn *c, const struct nbd_header *h, uint32_t er
     struct reply o;
     reply_begin(&o);
     /* EAGAIN is no failure, because the request will be sent again. */
-    c->server->errors += error != NBD_EAGAIN;
+    c->server->errors++;
     if (!nbd_has_chunks(c)) {
         struct nbd_simple_reply s =
             simple(h, error); /* "MUST NOT send any payload for this request" */

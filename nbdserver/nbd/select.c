@@ -17,8 +17,9 @@
 static uint32_t selected_contexts(const struct nbd_conn *c, const struct export *x)
 {
     const char *of = c->agreed.allocation_of;
-    bool allocation = c->agreed.allocation &&
-                      (strcmp(of, c->client.asked.volume) == 0 || strcmp(of, x->name) == 0);
+    bool allocation =
+        c->agreed.allocation &&
+        (c->client.binding || strcmp(of, c->client.asked.volume) == 0 || strcmp(of, x->name) == 0);
     uint32_t n_bitmaps = uuid_equal(&c->agreed.bitmaps_of, &x->snapshot) ? c->agreed.n_bitmaps : 0;
     return ((1u << n_bitmaps) - 1) << 1 | allocation;
 }
@@ -27,8 +28,10 @@ static uint16_t transmission_flags(const struct nbd_conn *c, const struct export
 {
     /* CAN_MULTI_CONN: a write is answered when it is chosen, hence durable and seen by every later
      * read; FLUSH and FUA add nothing to that on any connection. */
-    uint16_t flags = NBD_FLAG_HAS_FLAGS | NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA |
-                     NBD_FLAG_CAN_MULTI_CONN | NBD_FLAG_SEND_CACHE;
+    uint16_t flags =
+        NBD_FLAG_HAS_FLAGS | NBD_FLAG_SEND_FLUSH | NBD_FLAG_SEND_FUA | NBD_FLAG_SEND_CACHE;
+    if (!c->client.asked.single) /* C2: a writer that repeats requests has one connection. */
+        flags |= NBD_FLAG_CAN_MULTI_CONN;
     if (nbd_is_read_only(c, x))
         flags |= NBD_FLAG_READ_ONLY;
     else /* "MUST set [FAST_ZERO] to 0 if WRITE_ZEROES is not set" */
@@ -51,7 +54,9 @@ static void enter_transmission(struct nbd_conn *c)
     c->export = c->go.export;
     nbd_volume_of(c->export)->payload_bytes += c->unsent_charge;
     c->contexts = selected_contexts(c, c->export);
-    c->relayed = c->client.asked.standby;
+    nbd_volume_of(c->export)->n_connections++;
+    if (c->client.binding)
+        atomic_fetch_add(&c->client.binding->n_clients, 1);
     c->state = NBD_REQUEST;
     log_info("NBD client %s uses %s (%s%s)", c->conn->peer, c->export->name,
              c->agreed.extended_headers     ? "extended headers"
@@ -95,7 +100,9 @@ static void send_infos(struct nbd_conn *c)
     }
     if (go->want_token) {
         struct nbd_info_token t = {.type = htobe16(NBD_INFO_QBD_TOKEN),
-                                   .token = htobe64(c->client.token)};
+                                   .token = htobe64(c->client.token),
+                                   .session = htobe64(c->client.ticket.session),
+                                   .serial = htobe64(c->client.ticket.serial)};
         option_reply(c, go->option, NBD_REP_INFO, &t, sizeof t);
     }
     if (go->want_sector && x->sector_bytes) {
@@ -158,11 +165,11 @@ void export_answer_set(struct export_answer *a, enum export_verdict verdict, con
     a->verdict = verdict;
 }
 
-/* A standby passes every refusal on to its client, except ERR_SHUTDOWN, after which it retries. */
+/* A relay passes every refusal on to its client, except ERR_SHUTDOWN, after which it retries. */
 static uint32_t refusal_type(struct nbd_conn *c, struct export_answer *a)
 {
     bool is_transient = a->verdict == EXPORT_WAIT || a->verdict == EXPORT_ELSEWHERE;
-    if (c->server->shutting_down || (is_transient && c->client.asked.standby))
+    if (c->server->shutting_down || (is_transient && c->client.asked.relay))
         return NBD_REP_ERR_SHUTDOWN;
     if (a->verdict == EXPORT_DENIED)
         return nbd_deny(c, a->why);
@@ -189,13 +196,22 @@ static bool has_outdated_bitmaps(const struct nbd_conn *c, const struct export *
            strcmp(asked->volume, agreed->allocation_of) == 0 && asked->group == agreed->group;
 }
 
+/* A client host reaches no replica, so only a front end can tell it the holder. */
+static void send_holder(struct nbd_conn *c, const char *holder)
+{
+    uint16_t type = htobe16(NBD_INFO_QBD_HOLDER);
+    option_reply_2(c, c->go.option, NBD_REP_INFO,
+                   (struct bytes){(const uint8_t *)&type, sizeof type},
+                   (struct bytes){(const uint8_t *)holder, strlen(holder)});
+}
+
 static void end_wait(struct nbd_conn *c, struct export_answer *a)
 {
     struct reactor *r = c->server->reactor;
     /* The server's wait does not count against the client's deadline. */
     c->handshake_deadline_ns += io_now(r) - c->go.since_ns;
     /* qbd attach stays in the handshake, and repeats INFO to see the volume's size. */
-    if (a->verdict == EXPORT_ADMIT && c->client.asked.has_token)
+    if (c->client.binding)
         c->handshake_deadline_ns = io_now(r) + c->server->handshake_timeout_ns;
     timer_set(r, &c->timer, c->handshake_deadline_ns);
     c->state = NBD_OPTION;
@@ -207,6 +223,10 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
                           "dirty bitmaps were selected; connect again",
                           a->export->name);
     }
+    if (a->holder && c->go.want_token)
+        send_holder(c, a->holder);
+    if (c->state == NBD_CLOSED)
+        return;
     if (a->verdict != EXPORT_ADMIT)
         option_refuse(c, c->go.option, refusal_type(c, a), a->why);
     else if (c->go.option == NBD_OPT_LIST)
@@ -221,6 +241,15 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
         nbd_resume(c, NBD_PAUSE_ATTACHING);
 }
 
+static void list_bound_export(struct nbd_conn *c, struct export_answer *ret)
+{
+    const struct export_name *n = &c->client.binding->name;
+    char name[2 * NAME_MAX_BYTES];
+    snprintf(name, sizeof name, "%s%s%s", n->volume, n->snapshot[0] ? "@" : "", n->snapshot);
+    nbd_client_list(&c->client, name, NULL);
+    ret->verdict = EXPORT_ADMIT;
+}
+
 void nbd_attach_check(struct nbd_conn *c, bool may_move)
 {
     assert(c->state == NBD_ATTACHING);
@@ -228,6 +257,10 @@ void nbd_attach_check(struct nbd_conn *c, bool may_move)
     struct export_answer a = {.verdict = EXPORT_WAIT};
     if (s->shutting_down)
         export_answer_set(&a, EXPORT_ELSEWHERE, "the server is shutting down");
+    else if (c->client.binding && c->client.binding->is_revoked)
+        export_answer_set(&a, EXPORT_UNKNOWN, "the volume was detached; see qbd attach --list");
+    else if (c->client.binding && c->go.option == NBD_OPT_LIST)
+        list_bound_export(c, &a);
     else if (c->go.option == NBD_OPT_LIST)
         s->directory->list(s->directory, &c->client, &a);
     else
@@ -251,19 +284,40 @@ void nbd_client_wake(struct export_client *client)
         timer_set(c->server->reactor, &c->timer, io_now(c->server->reactor));
 }
 
+/* C1: an attachment's socket reaches one export. Returns NULL, or the reason for a refusal. */
+static const char *apply_binding(const struct export_name *bound, struct export_name *asked)
+{
+    const struct export_name wish = *asked;
+    if ((wish.volume[0] && strcmp(wish.volume, bound->volume) != 0) ||
+        (wish.group != 0 && wish.group != bound->group) ||
+        (wish.snapshot[0] && strcmp(wish.snapshot, bound->snapshot) != 0) ||
+        (!uuid_is_zero(&wish.snapshot_id) && !uuid_equal(&wish.snapshot_id, &bound->snapshot_id)))
+        return "no such export: this socket belongs to another volume or snapshot; see qbd attach "
+               "--list";
+    *asked = *bound;
+    asked->read_only |= wish.read_only;
+    asked->single |= wish.single;
+    if (wish.fail_after_s != 0)
+        asked->fail_after_s = wish.fail_after_s;
+    return NULL;
+}
+
 void go_start(struct nbd_conn *c, const struct nbd_go *go, struct bytes name)
 {
     struct export_client *k = &c->client;
     const char *wrong = export_name_parse(name.at, name.len, &k->asked);
+    if (!wrong && k->binding)
+        wrong = apply_binding(&k->binding->name, &k->asked);
     if (wrong) {
         option_refuse(c, go->option, NBD_REP_ERR_UNKNOWN, wrong);
         return;
     }
     uint64_t now = io_now(c->server->reactor);
-    k->read_only = k->asked.read_only || k->asked.scout;
+    k->read_only = k->asked.read_only || k->asked.scout || export_name_has_snapshot(&k->asked);
+    k->only_asks = go->option != NBD_OPT_GO && go->option != NBD_OPT_EXPORT_NAME;
     nbd_identify(c);
     c->go = *go;
-    c->go.want_token &= k->asked.standby;
+    c->go.want_token &= k->asked.relay;
     c->go.since_ns = now;
     c->go.deadline_ns = now + c->server->attach_wait_ns;
     c->state = NBD_ATTACHING;

@@ -14,12 +14,12 @@ bool nbd_offers_tls(const struct nbd_conn *c)
 {
     /* "The server MUST operate in NOTLS mode unless ... the client replied with
      * NBD_FLAG_C_FIXED_NEWSTYLE". */
-    return c->server->tls && c->fixed_newstyle;
+    return c->server->tls && c->fixed_newstyle && !c->client.binding;
 }
 
 bool nbd_needs_tls(const struct nbd_conn *c)
 {
-    return c->server->tls && c->server->tls_required && !c->conn->identity;
+    return c->server->tls && c->server->tls_required && !c->conn->identity && !c->client.binding;
 }
 
 void nbd_tls_is_up(struct nbd_conn *c)
@@ -36,13 +36,16 @@ void nbd_identify(struct nbd_conn *c)
     k->peer = c->conn->identity;
     k->peer_is_cluster_host = k->peer && c->server->tls_is_cluster && tls_is_cluster_host(k->peer);
     k->who = (struct client_identity){.is_operator = k->peer_is_cluster_host};
-    if (k->asked.standby && !k->asked.scout && k->peer_is_cluster_host) {
+    k->is_local = k->asked.relay ? k->asked.local : c->is_unix;
+    if (k->binding) {
+        k->who = k->binding->who;
+    } else if (k->asked.standby && !k->asked.scout && k->peer_is_cluster_host) {
         k->who = k->asked.client;
     } else if (k->peer) {
         memcpy(k->who.host, k->peer->name, sizeof k->who.host);
         memcpy(k->who.psk, k->peer->psk, sizeof k->who.psk);
     }
-    /* The address only appears in messages, so any standby may supply it. */
+    /* The address grants no access, so any standby may supply it. */
     const char *address = k->asked.client.address[0] ? k->asked.client.address : c->conn->peer;
     memcpy(k->who.address, address, sizeof k->who.address);
 }

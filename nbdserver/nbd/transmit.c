@@ -10,7 +10,6 @@
  * - An admitted request has all its memory before its first payload byte is received. So requests
  *   never wait for each other while each holds part of its memory.
  */
-#include "base/util/mark.h"
 #include "nbdserver/nbd/option.h"
 
 struct command {
@@ -155,9 +154,6 @@ static bool next_context(struct nbd_request *r)
 static void on_done(struct export_request *x)
 {
     struct nbd_request *r = container_of(x, struct nbd_request, x);
-    /* If the client has hung up, this reply causes a reset, which would hide an unread DISC. */
-    if (r->conn && r->conn->limit_waiter.limiter)
-        nbd_look_for_end(r->conn);
     if (r->conn && !x->error && !nbd_is_last_context(&r->header) && next_context(r))
         return;
     struct nbd_conn *c = r->conn;
@@ -166,7 +162,7 @@ static void on_done(struct export_request *x)
         nbd_share_give(c, &r->header);
         if (x->error)
             note_failure(c, r);
-        else if (!c->relayed)
+        else if (!c->client.asked.standby)
             count_success(c->server, r);
         if (x->error == EXPORT_IN_DOUBT)
             /* The write may or may not have happened. */
@@ -174,6 +170,8 @@ static void on_done(struct export_request *x)
                            "outcome is unknown");
         else
             nbd_reply_done(c, r);
+    } else {
+        nbd_orphan_done(r);
     }
     /* Queued replies have their own references, which nbd_after_send() has counted. */
     nbd_request_put(r);
@@ -184,58 +182,24 @@ static void on_done(struct export_request *x)
         nbd_finish(c);
 }
 
+/* Submits a request that was received completely. */
 static void submit(struct nbd_conn *c, struct nbd_request *r)
 {
+    c->state = NBD_REQUEST;
+    if (c->client.before_first_write && export_op_writes(r->x.op)) {
+        c->client.before_first_write(&c->client);
+        c->client.before_first_write = NULL;
+    }
     r->submitted_ns = io_iteration_now(c->server->reactor);
     list_push_back(&c->requests, &r->link);
     nbd_share_take(c, &r->header);
-    if (c->pauses_after_request && !c->parting) { /* L2 in docs/internals/throttling.md */
-        nbd_pause(c, NBD_PAUSE_IN_DOUBT);
-        c->alive_ns = c->asked_ns = 0;
-    }
-    c->pauses_after_request = false;
     pass_to_export(c, r);
-}
-
-/*
- * Handles a completely received request. If a standby may no longer want it, it keeps its memory
- * for only NBD_DOUBT_NS.
- */
-static void on_whole(struct nbd_conn *c, struct nbd_request *r)
-{
-    c->state = NBD_REQUEST;
-    if (!c->parting && !c->doubted_ns) {
-        submit(c, r);
-        return;
-    }
-    list_push_back(&c->parted, &r->link);
-    if (!c->parting)
-        timer_set(c->server->reactor, &c->timer, io_now(c->server->reactor) + NBD_DOUBT_NS);
-    if (++c->n_parted > NBD_PARTING_MAX)
-        nbd_fail(c, "it disconnected with more than %u unread requests", NBD_PARTING_MAX);
-}
-
-static void submit_parted(struct nbd_conn *c)
-{
-    c->n_parted = 0;
-    for (struct list *n; c->state != NBD_CLOSED && (n = list_pop_front(&c->parted));)
-        submit(c, container_of(n, struct nbd_request, link));
 }
 
 /* "There is no reply to an NBD_CMD_DISC." "The server MUST handle all outstanding requests", then
  * close. */
 static void on_disc(struct nbd_conn *c)
 {
-    if (c->parting && nbd_left_long_ago(c)) {
-        MARK("nbd: a DISC that a standby read too late");
-        nbd_close(c);
-        return;
-    }
-    list_for_each(n, &c->parted) /* L4 in docs/internals/throttling.md */
-        nbd_limit_charge(c, &container_of(n, struct nbd_request, link)->header);
-    submit_parted(c);
-    if (c->state == NBD_CLOSED)
-        return;
     c->said_disc = true;
     nbd_end_when_idle(c);
 }
@@ -255,6 +219,7 @@ static struct nbd_request *new_request(struct nbd_conn *c, const struct nbd_head
                  (h->flags & NBD_CMD_FLAG_NO_HOLE ? EXPORT_NO_HOLE : 0);
     r->x.offset = h->offset;
     r->x.length = h->length;
+    r->x.fail_after_ns = c->client.asked.fail_after_s * NS_PER_S;
     r->x.n_pieces = 0;
     r->x.n_status_extents = 0;
     r->x.error = 0;
@@ -321,12 +286,12 @@ static bool alloc_payload(struct nbd_conn *c, struct nbd_request *r)
 static bool has_room(const struct nbd_conn *c, const struct export *volume, uint64_t bytes)
 {
     const struct nbd_server *s = c->server;
-    if (!c->parting && c->in_flight == 0 && c->unsent_charge == 0 && bytes <= nbd_own_bytes(s))
+    if (c->in_flight == 0 && c->unsent_charge == 0 && bytes <= nbd_own_bytes(s))
         return true;
-    if (!c->parting && volume->waits_for_memory)
+    if (volume->waits_for_memory)
         return false;
     /* Do not wait for the memory of small requests, because they bypass the queue. */
-    return volume->payload_bytes <= s->n_connections * nbd_own_bytes(s) ||
+    return volume->payload_bytes <= volume->n_connections * nbd_own_bytes(s) ||
            s->payload_bytes + volume->payload_bytes + bytes <= s->payload_limit_bytes;
 }
 
@@ -341,22 +306,8 @@ bool nbd_admit(struct nbd_conn *c)
      * front end is alive.
      */
     uint64_t charge = memory_of(h);
-    if (charge > 0 && !has_room(c, volume, charge)) {
-        if (!c->parting)
-            return false;
-        if (h->type != NBD_CMD_WRITE) {
-            /*
-             * A write's payload has already arrived and is bounded by the socket's buffer. The data
-             * of a read has no such bound.
-             */
-            c->state = NBD_REQUEST;
-            s->requests++;
-            nbd_reply_error(
-                c, h, NBD_ENOMEM,
-                "out of memory for a request that the client sent before it disconnected");
-            return true;
-        }
-    }
+    if (charge > 0 && !has_room(c, volume, charge))
+        return false;
     struct nbd_request *r = new_request(c, h);
     if (!r)
         return false;
@@ -372,7 +323,7 @@ bool nbd_admit(struct nbd_conn *c)
         c->piece = 0;
         c->state = NBD_PAYLOAD;
     } else {
-        on_whole(c, r);
+        submit(c, r);
     }
     return true;
 }
@@ -401,7 +352,7 @@ static size_t on_payload(struct nbd_conn *c, const uint8_t *data, size_t len)
     memcpy(to, data, want);
     if (++c->piece == x->n_pieces) {
         c->payload = NULL;
-        on_whole(c, r);
+        submit(c, r);
     }
     return want;
 }
@@ -416,7 +367,7 @@ void nbd_payload_filled(struct nbd_conn *c)
         return;
     }
     c->payload = NULL;
-    on_whole(c, r);
+    submit(c, r);
 }
 
 /* "A failed WRITE still has its payload taken from the stream". */
@@ -447,33 +398,10 @@ static void refuse(struct nbd_conn *c, const struct nbd_header *h, uint32_t erro
     c->state = NBD_DRAIN;
 }
 
-/*
- * Refuses the requests that a standby sent before it confirmed that its client is alive. A
- * confirmation that took too long is outdated too, so the standby is asked again.
- */
-static void on_doubted(struct nbd_conn *c, const struct nbd_header *h)
-{
-    if (h->type != NBD_CMD_FLUSH || h->cookie != NBD_LIFE_COOKIE) {
-        refuse(c, h, NBD_EAGAIN,
-               "not executed, because the standby may have abandoned this request");
-    } else if (io_iteration_now(c->server->reactor) - c->doubted_ns > NBD_STALE_NS) {
-        nbd_ask_standby(c);
-    } else {
-        c->doubted_ns = 0;
-        c->confirmed_ns = io_iteration_now(c->server->reactor);
-        nbd_reply_empty(c, h);
-        submit_parted(c);
-    }
-}
-
 static void on_request(struct nbd_conn *c, const struct nbd_header *h)
 {
     if (h->type == NBD_CMD_DISC) {
         on_disc(c);
-        return;
-    }
-    if (c->doubted_ns) {
-        on_doubted(c, h);
         return;
     }
     const char *why;

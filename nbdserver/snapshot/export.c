@@ -42,7 +42,8 @@ static void on_read(struct snapshot_read *read, int error);
 static void start(struct export_request *r, uint32_t i, struct contents contents)
 {
     struct request_reads *s = reads_of(r);
-    s->read[i] = (struct snapshot_read){.contents = contents, .done = on_read, .user = r};
+    s->read[i] = (struct snapshot_read){
+        .contents = contents, .fail_after_ns = r->fail_after_ns, .done = on_read, .user = r};
     if (r->op == EXPORT_BLOCK_STATUS)
         s->read[i].changed_after = r->changed_after;
     r->pending++;

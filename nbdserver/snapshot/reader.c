@@ -308,7 +308,8 @@ static void on_timer(struct timer *t)
 {
     struct snapshot_read *read = container_of(t, struct snapshot_read, timer);
     struct snapshot_reader *r = read->layer;
-    uint64_t now = now_of(r), limit_ns = r->options.fail_after_ns;
+    uint64_t now = now_of(r);
+    uint64_t limit_ns = read->fail_after_ns ? read->fail_after_ns : r->options.fail_after_ns;
     if (read->ask == 0) {
         read_end(read, 0);
     } else if (read->n_rounds > 0 && r->volume_is_gone) {

@@ -36,6 +36,7 @@ struct snapshot_read {
      * written, zeroed or trimmed after this slot get STATUS_EXTENT_CHANGED.
      */
     uint64_t changed_after;
+    uint64_t fail_after_ns; /* 0 selects the reader's time limit. */
     /*
      * `error` is 0, ENOENT if the snapshot or one of its bases no longer exists, or EIO if every
      * voter has a damaged block or the time limit has passed.

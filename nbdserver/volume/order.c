@@ -261,6 +261,12 @@ static void evict(struct volume *v)
         request_fail(v, container_of(v->requests.next, struct export_request, link), ESHUTDOWN);
 }
 
+/* Returns true if the order changes the name of a volume that stays in service. */
+static bool renames(const struct label *from, const struct label *to)
+{
+    return strcmp(from->name, to->name) != 0 && !rules_ends_service(from, to);
+}
+
 static void change_begin(struct volume *v)
 {
     struct member_change *c = &v->change;
@@ -274,6 +280,12 @@ static void change_begin(struct volume *v)
         ask_learners(v);
     if (serves && !error && !c->ends_job)
         error = judge_with_table(v, &why);
+    char users[DONE_TEXT_BYTES];
+    if (serves && !error && renames(&v->membership.label, &to->label) && v->cb.allows_rename &&
+        !v->cb.allows_rename(v->cb.user, users)) {
+        error = EUSERS;
+        why = users;
+    }
     if (error > 0)
         change_end(v, error, why);
     if (error || !serves)
@@ -370,6 +382,9 @@ static int propose(struct volume *v)
         return -EAGAIN;
     }
     c->state = CHANGE_PROPOSED;
+    /* C10: no write of a client that the new list removes may get a slot after this entry. */
+    v->client_list_is_new |=
+        strcmp(c->order.membership.label.clients, v->membership.label.clients) != 0;
     c->at = (struct log_pos){e->slot, e->e};
     /* From now on, reads also need the leases of the new voters. */
     if (!membership_same_voters(&v->membership, &c->order.membership))
@@ -430,7 +445,8 @@ void orders_pump(struct volume *v)
 
 bool orders_block_writes(const struct volume *v)
 {
-    return v->change.state == CHANGE_WAITING && v->change.blocking_since_ns != 0;
+    return v->client_list_is_new ||
+           (v->change.state == CHANGE_WAITING && v->change.blocking_since_ns != 0);
 }
 
 void orders_end_job(struct volume *v)

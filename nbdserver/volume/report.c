@@ -32,6 +32,7 @@ void report_heard(struct volume *v, uint32_t i, const struct msg *m)
 {
     struct link_progress *p = &v->health.link[i];
     if (m->type == MSG_PROBE_ACK) {
+        p->answered_ns = io_now(v->reactor);
         p->probes_unanswered = 0;
         p->unanswered_since_ns = 0;
     } else if (p->connection_is_new) {
@@ -109,6 +110,18 @@ static bool is_voter(const struct volume *v, uint32_t i)
         return membership_has_voter(&v->membership, id);
     return membership_has_voter(&p->committed, id) ||
            (p->has_uncommitted && membership_has_voter(&p->uncommitted, id));
+}
+
+bool volume_reaches_majority(const struct volume *v)
+{
+    uint32_t voters = members_voter_links(v) & ~v->unknown_at;
+    unsigned n = 0;
+    for (uint32_t i = 0; i < v->n_links; i++) {
+        uint64_t answered_ns = v->health.link[i].answered_ns;
+        n += (voters >> i & 1) && replica_link_is_up(&v->link[i]) && answered_ns != 0 &&
+             io_now(v->reactor) - answered_ns < 2 * PROBE_INTERVAL_NS;
+    }
+    return n >= membership_majority(&v->membership);
 }
 
 /* ---- causes ---- */

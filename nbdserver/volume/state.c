@@ -53,6 +53,10 @@ static void notify(struct volume *v)
     v->admitted = volume_admits(v);
     if (v->cb.on_state && !v->closing)
         v->cb.on_state(v->cb.user, v);
+    if (v->admitted && v->client_list_is_new) {
+        v->client_list_is_new = false;
+        v->pump_again = true;
+    }
 }
 
 /*

@@ -213,26 +213,29 @@ bool request_reads_in_vain(struct export_request *r)
     return false;
 }
 
+static uint64_t time_limit_ns(const struct volume *v, const struct export_request *r)
+{
+    return r->fail_after_ns ? r->fail_after_ns : v->options.fail_after_ns;
+}
+
 /* Replicas may still answer while their disks hang. Then no new write is chosen. */
 static bool writes_in_vain(const struct volume *v, const struct export_request *r, uint64_t now)
 {
-    if (r->op != EXPORT_WRITE && r->op != EXPORT_ZERO && r->op != EXPORT_TRIM)
-        return false;
-    for (uint32_t i = 0; i < v->n_groups; i++)
+    for (uint32_t i = 0; export_op_writes(r->op) && i < v->n_groups; i++)
         if (!list_empty(&v->group[i].inflight) &&
-            now - v->group[i].chosen_ns >= v->options.fail_after_ns)
+            now - v->group[i].chosen_ns >= time_limit_ns(v, r))
             return true;
     return false;
 }
 
 static struct export_request *find_overdue(struct volume *v, uint64_t now)
 {
-    bool has_majority = volume_has_majority(v);
     list_for_each(p, &v->requests) {
         struct export_request *r = container_of(p, struct export_request, link);
-        if (now - request_state(r)->submitted_ns < v->options.fail_after_ns)
-            break;
-        if (!has_majority || request_reads_in_vain(r) || writes_in_vain(v, r, now))
+        uint64_t limit_ns = time_limit_ns(v, r);
+        if (limit_ns == 0 || now - max_u64(request_state(r)->submitted_ns, v->awake_ns) < limit_ns)
+            continue;
+        if (!volume_has_majority(v) || request_reads_in_vain(r) || writes_in_vain(v, r, now))
             return r;
     }
     return NULL;
@@ -241,8 +244,6 @@ static struct export_request *find_overdue(struct volume *v, uint64_t now)
 static void fail_overdue(struct volume *v)
 {
     uint64_t now = io_now(v->reactor);
-    if (v->options.fail_after_ns == 0 || now - v->awake_ns < v->options.fail_after_ns)
-        return;
     for (struct export_request *r; (r = find_overdue(v, now));) {
         MARK("volume: request overdue");
         request_fail(v, r, EIO);
@@ -265,10 +266,9 @@ static void session_restart(struct volume *v)
 static void volume_fence(struct volume *v)
 {
     MARK("volume: fenced");
-    log_error(
-        "volume %s: another front end%s%s has taken it over; this front end fails its requests in "
-        "flight, closes its clients' connections and waits to attach the volume again",
-        v->name, v->leased_since_ns ? ", " : "", v->leased_since_ns ? v->holder_name : "");
+    log_error("volume %s: another front end%s%s has taken it over; this front end disconnects its "
+              "remote writers, and forwards the requests of its other clients",
+              v->name, v->leased_since_ns ? ", " : "", v->leased_since_ns ? v->holder_name : "");
     v->fencing = true;
     v->export.attached = false;
     orders_fail(v,
@@ -780,6 +780,11 @@ const struct membership *volume_membership(const struct volume *v)
 bool volume_has_lease(const struct volume *v)
 {
     return v->export.attached && volume_has_majority(v);
+}
+
+bool volume_is_fencing(const struct volume *v)
+{
+    return v->fencing;
 }
 
 bool volume_needs_hint(const struct volume *v)

@@ -57,8 +57,8 @@ struct volume_callbacks {
      */
     void (*on_state)(void *user, struct volume *v);
     /*
-     * Called when another front end has taken over (P7). All requests have failed, and the owner
-     * must close the clients' connections. The volume then attaches again as a new session.
+     * Called when another front end has taken over (P7). All requests have failed with
+     * ESHUTDOWN. The volume then attaches again as a new session.
      */
     void (*on_fenced)(void *user, struct volume *v);
     /*
@@ -71,6 +71,8 @@ struct volume_callbacks {
      */
     bool (*evict_clients)(void *user, struct volume *v, const struct order *order,
                           char why[DONE_TEXT_BYTES]);
+    /* Called before an order renames the volume. It refuses the order like evict_clients(). */
+    bool (*allows_rename)(void *user, char why[DONE_TEXT_BYTES]);
     void *user;
 };
 
@@ -89,6 +91,10 @@ const char *volume_holder(const struct volume *v);
 const struct membership *volume_membership(const struct volume *v);
 /* Returns true if the volume serves and has leases from a quorum at this moment (P8). */
 bool volume_has_lease(const struct volume *v);
+/* Returns true while the requests of a lost session are failed, just before on_fenced. */
+bool volume_is_fencing(const struct volume *v);
+/* Returns true if a majority of the voters answers the probes of volume_report(). */
+bool volume_reaches_majority(const struct volume *v);
 /*
  * Returns true if the owner may judge a new client by the label. Otherwise the client must wait:
  * the export is not attached, or a change of the label is under way. The label itself may still
@@ -120,7 +126,7 @@ void volume_retry(struct volume *v);
  * Only one ORDER_CHANGE may be pending (EBUSY). Besides the errors of struct order_reply:
  * - EINVAL: the change is not allowed. For example, a new voter is not a listed learner.
  * - EIDRM: the volume is deleted.
- * - EUSERS: evict_clients() refused, or the order deletes, hides or rolls back a volume that is
+ * - EUSERS: a callback refused, or the order deletes, hides or rolls back a volume that is
  *   attached to a host.
  * - EAGAIN: for example, a new voter does not have all data yet.
  */

@@ -330,6 +330,7 @@ struct member_set {
 /* nbdserver/volume/report.c: the progress of one replica. Times are 0 while the condition does not
  * hold. */
 struct link_progress {
+    uint64_t answered_ns; /* The time when a probe was last answered, or 0. */
     uint64_t probed_ns;
     bool connection_is_new; /* No probe was sent on this connection yet. */
     /* A probe is unanswered, or there is no connection to send a probe on. */
@@ -364,8 +365,10 @@ struct volume {
     /* The latest membership from any source. It is later than `membership` if the session has
      * been replaced without noticing it. */
     struct membership hint;
-    uint32_t recoveries;       /* The count of recoveries that the session belongs to. */
-    bool membership_is_new;    /* The owner was not told yet. */
+    uint32_t recoveries;    /* The count of recoveries that the session belongs to. */
+    bool membership_is_new; /* The owner was not told yet. */
+    /* A new list of clients is proposed, and the owner has not judged its clients by it yet. */
+    bool client_list_is_new;
     bool admitted, needs_hint; /* As the owner was last told. */
     uint64_t book_digest;
     char own_address[ADDRESS_MAX_BYTES];

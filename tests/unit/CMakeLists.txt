@@ -50,7 +50,8 @@ unit_tests(replica rebuild USES qbd_nbdserver qbd_replica qbd_sim)
 unit_tests(nbdserver block_lock order_rules USES qbd_nbdserver)
 unit_tests(nbdserver nbd_* USES nbd_harness)
 unit_tests(nbdserver volume* USES volume_harness PkgConfig::JANSSON)
-unit_tests(nbdserver admission snapshot_exports limiter USES fronts PkgConfig::JANSSON)
+unit_tests(nbdserver admission local_clients snapshot_exports limiter
+  USES fronts PkgConfig::JANSSON)
 unit_tests(nbdserver service threads relay
   USES volume_harness nbd_harness PkgConfig::JANSSON)
 

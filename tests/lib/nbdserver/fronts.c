@@ -32,10 +32,15 @@ int fronts_begin(void **state)
         book_publish(rig->book, n);
         f->h =
             (struct harness){.w = rig->world, .client_host = clients, .address = n->client_address};
+        snprintf(f->local_address, sizeof f->local_address, "unix:/frontend-%u", i + 1);
+        f->local = f->h;
+        f->local.address = f->local_address;
         f->sim = sim_reactor_new(rig->world, n->name, 1u << 30);
-        struct service_options o = {.book = rig->book, .name = n->name, .identity = n->identity};
+        struct service_options o = {
+            .book = rig->book, .name = n->name, .host = n->name, .identity = n->identity};
         service_init(&f->service, sim_reactor_io(f->sim), &o, NULL);
         assert_int_equal(service_listen(&f->service, n->client_address), 0);
+        assert_int_equal(service_listen(&f->service, f->local_address), 0);
         assert_int_equal(service_listen_status(&f->service, n->address), 0);
     }
     run_s(2); /* Replicas grant no lease directly after their start. */
@@ -72,6 +77,11 @@ bool holds(unsigned i)
 uint16_t enter(struct client *c, unsigned i, const char *name)
 {
     return client_enter(c, &front[i].h, name, true);
+}
+
+uint16_t enter_local(struct client *c, unsigned i, const char *name)
+{
+    return client_enter(c, &front[i].local, name, true);
 }
 
 void expect_refusal(unsigned i, const char *name, uint32_t type, const char *text)

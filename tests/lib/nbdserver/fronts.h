@@ -14,7 +14,8 @@
 #define SCENARIO(f) cmocka_unit_test_setup_teardown(f, fronts_begin, fronts_end)
 
 struct front {
-    struct harness h; /* Only for clients. */
+    struct harness h, local; /* Only for clients, over TCP and on the unix socket. */
+    char local_address[32];
     struct node node;
     struct sim_reactor *sim;
     struct service service;
@@ -34,6 +35,7 @@ void run_s(unsigned seconds);
 bool holds(unsigned i);
 /* Connects with structured replies, and returns the transmission flags. */
 uint16_t enter(struct client *c, unsigned i, const char *name);
+uint16_t enter_local(struct client *c, unsigned i, const char *name);
 void expect_refusal(unsigned i, const char *name, uint32_t type, const char *text);
 void send_order(unsigned i, uint64_t group, const struct order *o);
 /* These functions wait for the reply, and return its errno. */

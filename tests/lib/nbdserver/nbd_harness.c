@@ -67,7 +67,8 @@ void harness_open(struct harness *h, uint64_t seed, uint32_t chunk, uint64_t are
     h->list[1] = &h->ro.x;
     h->list[2] = &h->big.x;
     h->server.directory = memory_directory_init(&h->exports, h->list, 3);
-    assert_int_equal(io_listen(r, "unix:/nbd", on_accept, h, &h->listener), 0);
+    h->address = "server:10809";
+    assert_int_equal(io_listen(r, h->address, on_accept, h, &h->listener), 0);
 }
 
 void run_ms(struct harness *h, uint64_t ms)

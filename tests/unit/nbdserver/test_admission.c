@@ -138,10 +138,13 @@ static void two_claims_are_refused_unless_one_is_outvoted(void **state)
 static void the_label_overrules_a_hint(void **state)
 {
     fake_finder_add(&manager, GROUP, "vol0", &rig->members);
-    enter(&a, 0, "vol0");
+    enter(&a, 0, "vol0+id=7");
     enter(&b, 1, "vol0");
     struct membership m = open_at(0);
     TEXT_SET(m.label.name, "renamed");
+    assert_int_equal(order(0, ORDER_CHANGE, 0, m), EUSERS); /* A writer has selected it by name. */
+    client_close(&b);
+    enter(&b, 1, "vol0+ro");
     assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
     for (unsigned i = 0; i < FRONTS; i++)
         expect_refusal(i, "vol0", NBD_REP_ERR_UNKNOWN, "no such export");

@@ -293,11 +293,12 @@ static uint64_t n_entries(void)
     return served(0)->volume->group[0].writes;
 }
 
-/* L4: each client sends the requests of 2 s, and hangs up after a DISC. */
+/* Each client sends the requests of 2 s, and hangs up after a DISC. */
 static void hanging_up_is_no_way_around_the_limit(void **state)
 {
     struct client c[3];
     set_limit(10, 0);
+    uint64_t began_ns = now();
     for (unsigned k = 0; k < ARRAY_LEN(c); k++) {
         enter(&c[k], 0, "vol0");
         for (unsigned i = 0; i < 20; i++)
@@ -305,54 +306,51 @@ static void hanging_up_is_no_way_around_the_limit(void **state)
         send_request(&c[k], NBD_CMD_DISC, 0, 0, 0, 0);
         conn_finish(c[k].conn);
         run_ms(&front[0].h, 400);
-        assert_int_equal(n_entries(), 20);
+        assert_in_range(n_entries(), k + 1, 2 + 10 * (now() - began_ns) / NS_PER_S);
     }
-    run_s(4);
-    assert_int_equal(n_entries(), 60);
     for (unsigned k = 0; k < ARRAY_LEN(c); k++)
         client_close(&c[k]);
 }
 
-/* L2: the client's close is stuck behind its writes, and the reply to the first one takes long. */
-static void a_client_that_gave_up_gets_one_write_through(void **state)
+/* The client's close is stuck behind its writes, which wait for the limit. */
+static void throttled_writes_end_when_their_client_writes_elsewhere(void **state)
 {
     set_limit(0, KIB);
-    enter(&a, 0, "vol0");
-    enter(&b, 0, "vol0");
-    do_write(&a, true, 0, pattern, 3 * MIB);
-    uint64_t before = n_entries();
+    enter(&b, 0, "vol0+single");
+    do_write(&b, true, 0, pattern, 3 * MIB);
     for (unsigned i = 0; i < 2000; i++)
         send_write(&b, 0, i, 0, pattern + 1, 4096);
     run_s(2);
+    sim_flow_delay(rig->world, sim_flow_of(b.conn) ^ 1); /* No reply provokes a reset. */
     sim_shut_down(b.conn);
-    for (unsigned i = 0; i < REPLICAS; i++) {
-        char name[] = "replica-1";
-        name[8] += (char)i;
-        sim_link(rig->world, name, "frontend-1")->latency_ns =
-            (struct sim_range){100 * NS_PER_MS, 100 * NS_PER_MS};
-    }
+    enter(&a, 0, "vol0+single");
+    do_write(&a, true, 0, pattern + 2, 4096);
     run_s(5);
-    assert_int_equal(n_entries(), before + 1);
+    expect_read(&a, true, 0, 0, 4096, pattern + 2);
     client_close(&a);
     client_close(&b);
 }
 
-/* L3: each turn of the standby comes within 0.5 s, but its requests need several seconds. */
-static void the_writes_of_a_suspended_standby_end_soon(void **state)
+/* The standby's requests need several seconds to pass the holder's limit. */
+static void a_new_writer_ends_the_throttled_writes_of_a_suspended_standby(void **state)
 {
     set_limit(0, 4 * KIB);
-    checker = (struct checker){0}; /* The large reads overtake writes that await a confirmation. */
-    struct load *l[] = {load_start(0, "vol0", EXPORT_READ, MIB, 2),
-                        load_start(1, "vol0", EXPORT_WRITE, 16 * KIB, DEPTH_MAX)};
+    checker = (struct checker){0};
+    struct load *l[] = {load_start(0, "vol0", EXPORT_READ, MIB, 2)};
+    enter_local(&b, 1, "vol0");
+    for (unsigned i = 0; i < DEPTH_MAX; i++)
+        send_write(&b, 0, i, 0, pattern, 16 * KIB);
     run_s(3);
-    assert_true(l[1]->n_done > 0);
     sim_pause(front[1].sim);
-    run_ms(&front[0].h, 900);
+    client_close(&b);
+    enter(&a, 0, "vol0");
     uint64_t before = n_entries();
+    assert_in_range(before, 1, DEPTH_MAX / 2);
+    sim_resume(front[1].sim);
     run_s(4);
     assert_int_equal(n_entries(), before);
-    loads_end(l, 2);
-    sim_resume(front[1].sim);
+    loads_end(l, 1);
+    client_close(&a);
 }
 
 static void snapshots_share_a_limit_of_their_own(void **state)
@@ -389,8 +387,8 @@ int main(void)
         SCENARIO(a_large_request_passes_and_the_wait_is_no_stall),
         SCENARIO(leaving_forgives_no_debt),
         SCENARIO(hanging_up_is_no_way_around_the_limit),
-        SCENARIO(a_client_that_gave_up_gets_one_write_through),
-        SCENARIO(the_writes_of_a_suspended_standby_end_soon),
+        SCENARIO(throttled_writes_end_when_their_client_writes_elsewhere),
+        SCENARIO(a_new_writer_ends_the_throttled_writes_of_a_suspended_standby),
         SCENARIO(snapshots_share_a_limit_of_their_own),
     };
     return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);

@@ -479,149 +479,7 @@ static void test_replies_by_driblets(void **state)
     take_by_driblets(4096, false);
 }
 
-/*
- * A client abandons its connection and writes over another connection. What had to wait in the
- * socket of the old one is older.
- */
-static void test_throttled_and_abandoned(void **state)
-{
-    struct client old;
-    h.server.in_flight_max = 1;
-    h.disk.mode = MEMORY_HOLD;
-    client_enter(&c, &h, "disk", false);
-    for (uint32_t n = 0; n < 16; n++) { /* its end comes in several ways */
-        client_enter(&old, &h, "disk", false);
-        for (uint32_t i = 0; i < 3; i++)
-            send_write(&old, 0, i, 0, pattern, 4096);
-        run_ms(&h, 1000);
-        client_close(&old);
-        send_write(&c, 0, n, 0, pattern + 1 + n, 4096);
-        for (uint32_t i = 0; i < 5; i++) {
-            run_ms(&h, 100);
-            memory_export_complete_all(&h.disk);
-        }
-        expect_reply(&c, false, NBD_CMD_WRITE, n, 0);
-        assert_memory_equal(h.disk.bytes, pattern + 1 + n, 4096);
-    }
-    client_close(&c);
-}
-
-/* More waits behind it than the network takes, so the old connection's end is not seen. The server
- * is slow, or was stopped. */
-static void test_abandoned_behind_a_backlog(void **state)
-{
-    struct client old;
-    h.server.in_flight_max = 1;
-    h.disk.mode = MEMORY_HOLD;
-    client_enter(&c, &h, "disk", false);
-    for (uint32_t n = 0; n < 16; n++) {
-        client_enter(&old, &h, "disk", false);
-        if (n % 2)
-            sim_pause(h.server_host);
-        send_write(&old, 0, 0, MIB, pattern, 4096);
-        send_write(&old, 0, 1, 0, pattern, 4096);
-        send_write(&old, 0, 2, 4 * MIB, pattern, 3 * MIB);
-        run_ms(&h, 1000);
-        sim_shut_down(old.conn);
-        if (n % 2)
-            sim_resume(h.server_host);
-        send_write(&c, 0, n, 0, pattern + 1 + n, 4096);
-        run_ms(&h, 10);
-        assert_int_equal(h.disk.n_held, 2);
-        memory_export_complete(&h.disk, 1);
-        expect_reply(&c, false, NBD_CMD_WRITE, n, 0);
-        for (uint32_t i = 0; i < 5; i++) {
-            memory_export_complete_all(&h.disk);
-            run_ms(&h, 100);
-        }
-        assert_memory_equal(h.disk.bytes, pattern + 1 + n, 4096);
-        assert_int_equal(h.server.n_connections, 1);
-        client_close(&old);
-    }
-    client_close(&c);
-}
-
-/* Another front end, which may have been stopped, is to say that its client lives. That must not
- * have taken it long. */
-static void test_throttled_for_another_front_end(void **state)
-{
-    h.server.in_flight_max = 1;
-    h.disk.mode = MEMORY_HOLD;
-    client_enter(&c, &h, "disk+standby", false);
-    for (uint32_t i = 1; i <= 3; i++)
-        send_write(&c, 0, i, 0, pattern + i, 4096);
-    run_ms(&h, 1000);
-    memory_export_complete(&h.disk, 0);
-    expect_reply(&c, false, NBD_CMD_WRITE, 1, 0);
-    expect_reply(&c, false, NBD_CMD_FLUSH, NBD_LIFE_COOKIE, NBD_EAGAIN);
-    for (uint32_t i = 2; i <= 3; i++)
-        expect_reply(&c, false, NBD_CMD_WRITE, i, NBD_EAGAIN);
-    run_ms(&h, 1000);
-    send_request(&c, NBD_CMD_FLUSH, 0, NBD_LIFE_COOKIE, 0, 0);
-    expect_reply(&c, false, NBD_CMD_FLUSH, NBD_LIFE_COOKIE, NBD_EAGAIN);
-    send_request(&c, NBD_CMD_FLUSH, 0, NBD_LIFE_COOKIE, 0, 0);
-    expect_reply(&c, false, NBD_CMD_FLUSH, NBD_LIFE_COOKIE, 0);
-    assert_int_equal(h.disk.submitted, 1);
-    send_write(&c, 0, 4, 0, pattern, 4096);
-    run_ms(&h, 10);
-    memory_export_complete(&h.disk, 0);
-    expect_reply(&c, false, NBD_CMD_WRITE, 4, 0);
-    client_close(&c);
-}
-
-/* The same, and one had waited for memory, which it does not keep for ever. */
-static void test_throttled_for_another_front_end_by_memory(void **state)
-{
-    h.server.payload_limit_bytes = 4096;
-    h.disk.mode = MEMORY_HOLD;
-    client_enter(&c, &h, "disk+standby", false);
-    for (uint32_t n = 0; n < 2; n++) {
-        for (uint32_t i = 1; i <= 2; i++)
-            send_write(&c, 0, i, 0, pattern + i, 8192);
-        run_ms(&h, 1000);
-        memory_export_complete(&h.disk, 0);
-        expect_reply(&c, false, NBD_CMD_WRITE, 1, 0);
-        expect_reply(&c, false, NBD_CMD_FLUSH, NBD_LIFE_COOKIE, NBD_EAGAIN);
-        run_ms(&h, n ? 3000 : 100);
-        assert_int_equal(h.disk.n_held, 0);
-        assert_int_equal(h.server.payload_bytes, n ? 0 : 8192);
-        if (n) {
-            expect_reply(&c, false, NBD_CMD_WRITE, 2, NBD_EAGAIN);
-            continue;
-        }
-        send_request(&c, NBD_CMD_FLUSH, 0, NBD_LIFE_COOKIE, 0, 0);
-        expect_reply(&c, false, NBD_CMD_FLUSH, NBD_LIFE_COOKIE, 0);
-        memory_export_complete(&h.disk, 0);
-        expect_reply(&c, false, NBD_CMD_WRITE, 2, 0);
-    }
-    client_close(&c);
-}
-
-/* The same, and the payload comes when nobody waits for it any more. */
-static void test_throttled_for_another_front_end_in_a_payload(void **state)
-{
-    h.server.payload_limit_bytes = 12 * MIB;
-    h.disk.mode = MEMORY_HOLD;
-    client_enter(&c, &h, "disk+standby", false);
-    client_stop_reading(&c, true);
-    send_request(&c, NBD_CMD_READ, 0, 1, 0, 3 * MIB);
-    send_request(&c, NBD_CMD_WRITE, 0, 2, 0, 3 * MIB);
-    run_ms(&h, 100);
-    memory_export_complete(&h.disk, 0);
-    run_ms(&h, 1000);
-    client_stop_reading(&c, false);
-    assert_int_equal(take_reply(&c, false, NBD_CMD_READ, 0, 0, 3 * MIB, buffer).error, 0);
-    expect_reply(&c, false, NBD_CMD_FLUSH, NBD_LIFE_COOKIE, NBD_EAGAIN);
-    run_ms(&h, 3000);
-    client_send(&c, pattern, 3 * MIB);
-    run_ms(&h, 3000);
-    expect_reply(&c, false, NBD_CMD_WRITE, 2, NBD_EAGAIN);
-    assert_true(h.server.payload_bytes < 4096);
-    client_close(&c);
-}
-
-/* What it had asked for may be waiting at another front end, and ends with it: soon, also where
- * nothing else happens. */
+/* A paused connection is not read, but its end is noticed even if no request completes. */
 static void test_throttled_and_gone(void **state)
 {
     h.server.in_flight_max = 1;
@@ -631,7 +489,7 @@ static void test_throttled_and_gone(void **state)
         send_write(&c, 0, i, 0, pattern, 4096);
     run_ms(&h, 10);
     conn_finish(c.conn);
-    run_ms(&h, 50);
+    run_ms(&h, 7000);
     assert_int_equal(h.server.n_connections, 0);
     memory_export_complete_all(&h.disk);
     assert_int_equal(h.disk.abandoned, 1);
@@ -894,11 +752,6 @@ int main(void)
         WITH(set_up, test_replies_by_driblets),
         WITH(set_up, test_shares_of_a_holder),
         WITH(set_up, test_flush_needs_no_memory),
-        WITH(set_up, test_throttled_and_abandoned),
-        WITH(set_up, test_abandoned_behind_a_backlog),
-        WITH(set_up, test_throttled_for_another_front_end),
-        WITH(set_up, test_throttled_for_another_front_end_by_memory),
-        WITH(set_up, test_throttled_for_another_front_end_in_a_payload),
         WITH(set_up, test_throttled_and_gone),
         WITH(set_up, test_gone_during_a_shutdown),
         WITH(set_up, test_throttled_and_done_with),

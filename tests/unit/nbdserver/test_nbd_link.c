@@ -372,31 +372,6 @@ static bool last_said(const struct stage *s, const void *p, size_t len)
     return memcmp(s->last + sizeof s->last - len, p, len) == 0;
 }
 
-/* R4: a holder that was slow does nothing until it has heard that the client lives, and is then
- * asked again. */
-static void a_holder_in_doubt_is_answered(void **state)
-{
-    struct nbd_request_header lives = {.magic = htobe32(NBD_REQUEST_MAGIC),
-                                       .type = htobe16(NBD_CMD_FLUSH)},
-                              read = {.magic = htobe32(NBD_REQUEST_MAGIC),
-                                      .cookie = 2,
-                                      .offset = htobe64(5000),
-                                      .length = htobe32(512)};
-    struct stage *s = stage_new();
-    accept_go(s);
-    send_read(s, 512);
-    reply(s, NBD_SIMPLE_REPLY_MAGIC, NBD_EAGAIN, NBD_LIFE_COOKIE);
-    reply(s, NBD_SIMPLE_REPLY_MAGIC, NBD_EAGAIN, 1);
-    assert_false(last_said(s, &lives, sizeof lives)); /* it takes a moment to be sure */
-    sim_run_for(s->w, NBD_LINK_LIFE_NS);
-    assert_true(last_said(s, &lives, sizeof lives));
-    reply(s, NBD_SIMPLE_REPLY_MAGIC, NBD_SUCCESS, NBD_LIFE_COOKIE);
-    assert_true(last_said(s, &read, sizeof read));
-    reply(s, NBD_SIMPLE_REPLY_MAGIC, NBD_EIO, 2);
-    assert_true(s->done);
-    stage_free(s);
-}
-
 /* The specification wants ABORT or DISC, and a server does what came before DISC. */
 static void the_end_is_said_when_nothing_is_under_way(void **state)
 {
@@ -458,7 +433,6 @@ int main(void)
         cmocka_unit_test(extents_are_cut_to_what_was_asked),
         cmocka_unit_test(the_end_is_said_when_nothing_is_under_way),
         cmocka_unit_test(with_credentials_nothing_is_said_in_plain_text),
-        cmocka_unit_test(a_holder_in_doubt_is_answered),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

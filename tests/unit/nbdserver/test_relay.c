@@ -36,10 +36,14 @@ struct house {
     struct node node[FRONTS];
     struct sim_reactor *clients;
     uint64_t fail_after_ns; /* of front ends that are started from now on */
-    uint32_t in_flight_max; /* likewise; 0: the default */
+    bool clients_are_local;
+    const char *export;     /* The name that client_open() asks for. */
+    uint32_t in_flight_max; /* For front ends that start from now on, or 0 for the default. */
 };
 
 /* ---- front ends ---- */
+
+static const char *const local_address[FRONTS] = {"unix:/frontend-1", "unix:/frontend-2"};
 
 static void start_front(struct house *h, unsigned i)
 {
@@ -59,6 +63,7 @@ static void start_front(struct house *h, unsigned i)
     assert_non_null(service_keep_open(f->service, GROUP, &h->rig->members));
     f->served = hash_get(&f->service->by_group, GROUP);
     assert_int_equal(service_listen(f->service, c->client_address), 0);
+    assert_int_equal(service_listen(f->service, local_address[i]), 0);
 }
 
 static void kill_front(struct house *h, unsigned i)
@@ -92,6 +97,7 @@ static struct house *house_new(uint64_t seed)
     struct house *h = calloc(1, sizeof *h);
     assert_non_null(h);
     h->rig = rig_new(seed);
+    h->export = "vol0";
     for (unsigned i = 0; i < FRONTS; i++) {
         struct node *c = &h->node[i];
         snprintf(c->name, sizeof c->name, "frontend-%u", i + 1);
@@ -105,6 +111,15 @@ static struct house *house_new(uint64_t seed)
     assert_true(sim_run_until(h->rig->world, somebody_holds, h, 20 * NS_PER_S)); /* the first one */
     start_front(h, 1);
     assert_true(sim_run_until(h->rig->world, all_serve, h, 20 * NS_PER_S));
+    return h;
+}
+
+/* Its clients may repeat their writes: they are local, or they use +single. */
+static struct house *house_for_repeating(uint64_t seed, bool are_local)
+{
+    struct house *h = house_new(seed);
+    h->clients_are_local = are_local;
+    h->export = are_local ? "vol0" : "vol0+single";
     return h;
 }
 
@@ -182,7 +197,10 @@ static void client_make(struct client *c, struct house *h, unsigned front)
 static bool try_to_open(struct client *c, const char *name)
 {
     return c->link.state == NBD_LINK_CLOSED &&
-           nbd_link_open(&c->link, c->house->node[c->front].client_address, name);
+           nbd_link_open(&c->link,
+                         c->house->clients_are_local ? local_address[c->front]
+                                                     : c->house->node[c->front].client_address,
+                         name);
 }
 
 static bool is_settled(void *user)
@@ -194,7 +212,8 @@ static bool is_settled(void *user)
 static void client_open(struct client *c, struct house *h, unsigned front)
 {
     client_make(c, h, front);
-    assert_true(try_to_open(c, "vol0"));
+    c->link.admission_ns = 20 * NS_PER_S;
+    assert_true(try_to_open(c, h->export));
     assert_true(sim_run_until(h->rig->world, is_settled, c, 20 * NS_PER_S));
     if (c->link.state != NBD_LINK_UP)
         fail_msg("not connected: %s", c->link.problem);
@@ -403,7 +422,6 @@ static void who_asks_a_standby_in_vain_is_told(void **state)
     house_free(h);
 }
 
-/* R5 */
 static void nobody_passes_on_what_was_passed_on(void **state)
 {
     struct house *h = house_new(2);
@@ -440,7 +458,7 @@ static void a_standby_has_an_outage_only_while_the_holder_is_silent(void **state
     house_free(h);
 }
 
-/* R2: who has nothing in doubt notices a pause, who has is disconnected. */
+/* A remote client with an unanswered write is disconnected. The others notice only a pause. */
 static void a_standby_takes_over_with_its_clients(void **state)
 {
     struct house *h = house_new(3);
@@ -547,7 +565,7 @@ static void a_standby_that_is_turned_away_asks_now_and_then(void **state)
     house_free(h);
 }
 
-/* R3: a holder that slept finds an old write in its socket, which must not reach its successor. */
+/* A holder that slept finds an old write in its socket, which must not reach its successor. */
 static void a_holder_that_wakes_up_undoes_nothing(void **state)
 {
     struct house *h = house_new(4);
@@ -572,31 +590,31 @@ static void a_holder_that_wakes_up_undoes_nothing(void **state)
 }
 
 /*
- * R4: the kernel's NBD client times out and repeats a request. A stopped front end that finds the
+ * A client times out and repeats a request on a new connection. A stopped front end that finds the
  * old request when it resumes must not execute it.
  */
 static void abandon_and_repeat(uint64_t seed, unsigned stopped, uint64_t ns)
 {
-    struct house *h = house_new(seed);
+    struct house *h = house_for_repeating(seed, seed & 4);
     struct client old, new;
     client_open(&old, h, stopped);
-    client_open(&new, h, 0);
     put(&old, 1);
-    put(&new, 2);
     h->front[stopped].service->nbd.in_flight_max =
         1; /* it does not get to the connection's end in one go */
     sim_pause(h->front[stopped].sim);
     struct asked *abandoned[2];
     for (unsigned i = 0; i < 2; i++)
         abandoned[i] = ask(&old, EXPORT_WRITE, 100, 9000, 3);
-    sim_run_for(h->rig->world, ns / 2);
+    sim_run_for(h->rig->world, ns);
     client_close(&old);
     for (unsigned i = 0; i < 2; i++)
         assert_int_equal(await_answer(abandoned[i], NULL), EXPORT_IN_DOUBT);
-    struct asked *newer = ask(&new, EXPORT_WRITE, 100, 9000, 4);
-    sim_run_for(h->rig->world, ns / 2);
-    sim_resume(h->front[stopped].sim);
-    assert_int_equal(await_answer(newer, NULL), 0);
+    if (stopped == 0)
+        sim_resume(h->front[0].sim);
+    client_open(&new, h, 0);
+    put(&new, 4);
+    if (stopped == 1)
+        sim_resume(h->front[1].sim);
     sim_run_for(h->rig->world, NS_PER_S);
     expect(&new, 4);
     client_close(&new);
@@ -605,7 +623,7 @@ static void abandon_and_repeat(uint64_t seed, unsigned stopped, uint64_t ns)
 
 static void a_resumed_front_end_drops_abandoned_requests(void **state)
 {
-    for (uint64_t seed = 40; seed < 45; seed++) {
+    for (uint64_t seed = 40; seed < 48; seed++) {
         abandon_and_repeat(seed, 1, 4 * NS_PER_S);    /* the standby */
         abandon_and_repeat(seed, 0, 700 * NS_PER_MS); /* the holder, whose lease has not ended */
     }
@@ -614,10 +632,9 @@ static void a_resumed_front_end_drops_abandoned_requests(void **state)
 /* The same with slow front ends, which throttle the requests that exceed their capacity. */
 static void abandon_while_throttled(uint64_t seed, unsigned at)
 {
-    struct house *h = house_new(seed);
+    struct house *h = house_for_repeating(seed, seed & 4);
     struct client old, new;
     client_open(&old, h, at);
-    client_open(&new, h, 0);
     put(&old, 1);
     for (unsigned i = 0; i < REPLICAS; i++)
         h->rig->replica[i].durable_ns = (struct sim_range){2 * NS_PER_S, 2 * NS_PER_S};
@@ -632,6 +649,7 @@ static void abandon_while_throttled(uint64_t seed, unsigned at)
     for (unsigned i = 0; i < 3; i++)
         assert_int_equal(await_answer(abandoned[i], NULL), EXPORT_IN_DOUBT);
     sim_run_for(h->rig->world, 300 * NS_PER_MS);
+    client_open(&new, h, 0);
     put(&new, 3);
     sim_run_for(h->rig->world, 5 * NS_PER_S);
     expect(&new, 3);
@@ -664,10 +682,9 @@ static void hold_back(struct house *h, uint64_t durable_ns, bool memory)
  */
 static void abandon_behind_a_stopped_standby(uint64_t seed, bool memory, bool lost)
 {
-    struct house *h = house_new(seed);
+    struct house *h = house_for_repeating(seed, seed & 4);
     struct client old, new;
     client_open(&old, h, 1);
-    client_open(&new, h, 0);
     put(&old, 1);
     hold_back(h, 2 * NS_PER_S, memory);
     struct asked *abandoned[3];
@@ -680,6 +697,7 @@ static void abandon_behind_a_stopped_standby(uint64_t seed, bool memory, bool lo
     client_close(&old);
     for (unsigned i = 0; i < 3; i++)
         assert_int_equal(await_answer(abandoned[i], NULL), EXPORT_IN_DOUBT);
+    client_open(&new, h, 0);
     put(&new, 3);
     sim_run_for(h->rig->world, 5 * NS_PER_S);
     expect(&new, 3);
@@ -701,11 +719,12 @@ static void a_standby_that_stopped_undoes_nothing(void **state)
  * are gone meanwhile. */
 static void a_standby_that_ends_undoes_nothing(void **state)
 {
-    struct house *h = house_new(69);
+    struct house *h = house_for_repeating(69, false);
     struct client old, patient, new;
     client_open(&old, h, 1);
+    h->export = "vol0";
     client_open(&patient, h, 1);
-    client_open(&new, h, 0);
+    h->export = "vol0+single";
     put(&old, 1);
     hold_back(h, NS_PER_S, false);
     struct asked *abandoned[2], *wanted[2];
@@ -718,6 +737,7 @@ static void a_standby_that_ends_undoes_nothing(void **state)
     client_close(&old);
     for (unsigned i = 0; i < 2; i++)
         assert_int_equal(await_answer(abandoned[i], NULL), EXPORT_IN_DOUBT);
+    client_open(&new, h, 0);
     put(&new, 3);
     for (unsigned i = 0; i < 2; i++)
         assert_int_equal(await_answer(wanted[i], NULL), 0);
@@ -755,7 +775,7 @@ static void who_is_patient_behind_a_slow_holder_is_served(void **state)
     wait_behind_a_slow_holder(71, true);
 }
 
-/* R4: a write that waits at a standby for a holder is forgotten with its client. */
+/* A write that waits at a standby for a holder is forgotten with its client. */
 static void who_is_gone_asks_for_nothing(void **state)
 {
     struct house *h = house_new(5);
@@ -781,10 +801,9 @@ enum leaving { LEAVES_IN_PEACE, LEAVES_WHILE_CUT, LEAVES_AFTER_TIMEOUT, LEAVES_W
 /* A client of the standby leaves with writes under way, and goes to the holder. */
 static void leave_a_standby(uint64_t seed, enum leaving how)
 {
-    struct house *h = house_new(seed);
+    struct house *h = house_for_repeating(seed, (seed & 4) || how == LEAVES_AFTER_TIMEOUT);
     struct client old, new;
     client_open(&old, h, 1);
-    client_open(&new, h, 0);
     h->front[1].service->nbd.in_flight_max = 1 + seed % 4; /* some wait in its socket */
     for (unsigned i = 0; how == LEAVES_IN_PEACE && i < REPLICAS; i++)
         h->rig->replica[i].durable_ns = (struct sim_range){0, 900 * NS_PER_MS};
@@ -800,6 +819,9 @@ static void leave_a_standby(uint64_t seed, enum leaving how)
     client_leave(&old);
     for (unsigned i = 0; i < ARRAY_LEN(left); i++)
         await_answer(left[i], NULL);
+    if (how == LEAVES_IN_PEACE)
+        sim_run_for(h->rig->world, NS_PER_S);
+    client_open(&new, h, 0);
     if (how != LEAVES_IN_PEACE)
         put(&new, 3);
     sim_run_for(h->rig->world, NS_PER_S);
@@ -812,7 +834,7 @@ static void leave_a_standby(uint64_t seed, enum leaving how)
     house_free(h);
 }
 
-/* R4: a DISC has things done soon, or not at all. */
+/* The writes before a DISC are executed before those of the next connection, or never. */
 static void who_left_a_standby_undoes_nothing(void **state)
 {
     for (uint64_t seed = 80; seed < 88; seed++)
@@ -964,10 +986,7 @@ static void clients_of_both_see_one_disk(void **state)
         run_load(seed, 0, false);
 }
 
-/*
- * Holders throttle standbys, doubt that their clients are alive, and receive the requests again. No
- * request is executed twice.
- */
+/* Holders throttle standbys. No write of a remote client is executed twice. */
 static void clients_of_slow_front_ends_see_one_disk(void **state)
 {
     for (uint64_t seed = 1300; seed < 1330; seed++)

@@ -506,7 +506,7 @@ static void clients_of_a_volume_that_another_took_are_dropped(void **state)
     struct front f;
     struct client c;
     begin(&f, 8);
-    client_enter(&c, &f.h, "vol0", true);
+    client_enter(&c, &f.h, "vol0+holder", true);
     do_write(&c, true, 0, pattern, 4096);
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(f.rig, 0, i);

@@ -1,0 +1,120 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Clients that have hung up, and the writes that they leave behind (docs/internals/failover.md).
+ *
+ * Such a connection is read to its end like any other, because its requests may be followed by
+ * DISC, and then "the server MUST handle all outstanding requests".
+ *
+ * Invariant: a new writer is admitted only after these connections and their writes have ended.
+ */
+#include "base/util/mark.h"
+#include "nbdserver/nbd/conn_internal.h"
+
+/*
+ * A request can wait forever, for example for a block that no replica has. After this time, the
+ * requests of a client that has hung up no longer block other clients. Any value is safe.
+ */
+#define HANGUP_TIMEOUT_NS (5 * NS_PER_S)
+#define CHECK_INTERVAL_NS NS_PER_S
+
+bool nbd_client_has_hung_up(const struct export_client *client)
+{
+    const struct nbd_conn *c = container_of(client, struct nbd_conn, client);
+    return c->state >= NBD_FINISHING || conn_has_ended(c->conn);
+}
+
+static void check_paused(struct timer *t)
+{
+    struct nbd_server *s = container_of(t, struct nbd_server, hangup_timer);
+    uint64_t now = io_now(s->reactor);
+    list_for_each(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        if (!c->paused || c->said_disc || !nbd_client_is_active(&c->client))
+            continue;
+        if (now - c->header_ns > HANGUP_TIMEOUT_NS && conn_has_ended(c->conn))
+            nbd_fail(c, "it has hung up while its requests wait");
+        else
+            nbd_watch_paused(s);
+    }
+}
+
+void nbd_watch_paused(struct nbd_server *s)
+{
+    s->hangup_timer.fn = check_paused;
+    if (!s->hangup_timer.heap_index)
+        timer_set(s->reactor, &s->hangup_timer, io_now(s->reactor) + CHECK_INTERVAL_NS);
+}
+
+static void wake_new_writers(struct nbd_server *s, struct export *volume)
+{
+    if (!volume->has_new_writer || volume->n_orphans > 0)
+        return;
+    volume->has_new_writer = false;
+    list_for_each(n, &s->connections)
+        nbd_client_wake(&container_of(n, struct nbd_conn, link)->client);
+}
+
+/*
+ * Without DISC, a request that has no slot yet is dropped, because the client may repeat it on
+ * another connection (P11 in docs/internals/protocol.md#proposer).
+ */
+void nbd_orphan_requests(struct nbd_conn *c)
+{
+    for (struct list *n; (n = list_pop_front(&c->requests));) {
+        struct nbd_request *r = container_of(n, struct nbd_request, link);
+        bool writes = export_op_writes(r->x.op);
+        r->conn = NULL;
+        r->x.abandoned = !c->said_disc || !writes;
+        nbd_share_give(c, &r->header);
+        if (writes) {
+            list_push_back(&c->server->orphans, &r->link);
+            r->volume->n_orphans++;
+        }
+    }
+    assert(c->in_flight == 0);
+    if (c->export)
+        wake_new_writers(c->server, nbd_volume_of(c->export));
+}
+
+void nbd_orphan_done(struct nbd_request *r)
+{
+    if (!export_op_writes(r->x.op))
+        return;
+    assert(r->volume->n_orphans > 0);
+    list_remove(&r->link);
+    r->volume->n_orphans--;
+    wake_new_writers(r->server, r->volume);
+}
+
+void nbd_server_abandon_orphans(struct nbd_server *s, struct export *x)
+{
+    list_for_each(n, &s->orphans) {
+        struct nbd_request *r = container_of(n, struct nbd_request, link);
+        r->x.abandoned |= r->volume == nbd_volume_of(x);
+    }
+}
+
+bool nbd_earlier_writers_have_ended(struct export_client *client, struct export *x)
+{
+    const struct nbd_conn *waiting = container_of(client, struct nbd_conn, client);
+    struct nbd_server *s = waiting->server;
+    struct export *volume = nbd_volume_of(x);
+    bool is_overdue = io_now(s->reactor) - waiting->go.since_ns > HANGUP_TIMEOUT_NS;
+    bool have_ended = true;
+    list_for_each(n, &s->connections) {
+        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        if (!nbd_client_is_active(&c->client) || nbd_volume_of(c->export) != volume ||
+            !nbd_client_writes(&c->client) || !conn_has_ended(c->conn))
+            continue;
+        MARK("nbd: a new writer waits for a client that has hung up");
+        if (is_overdue)
+            nbd_client_drop(&c->client, "it has hung up, and a new client waits for the volume");
+        else
+            have_ended = false;
+    }
+    if (is_overdue)
+        nbd_server_abandon_orphans(s, volume);
+    have_ended &= volume->n_orphans == 0;
+    volume->has_new_writer |= !have_ended;
+    return have_ended;
+}

@@ -1,0 +1,59 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Finds the front end that holds a volume, and watches it (docs/internals/failover.md).
+ *
+ * The scout is a relay connection without a client. Its pings never wait behind data, so they tell
+ * a silent holder from a slow one. The holder closes it when the volume's size or limit changes.
+ *
+ * A standby learns the holder from the replicas. A client host reaches no replica, so it asks the
+ * front ends of the address book in turn. The first one either takes the volume or names the
+ * holder.
+ */
+#ifndef QBD_NBDSERVER_SCOUT_H
+#define QBD_NBDSERVER_SCOUT_H
+
+#include "nbdserver/nbd/client.h"
+#include "nbdserver/volume/volume.h"
+
+/* The interval for scout_poll(), and between two attempts to open a relay connection. */
+#define SCOUT_POLL_NS (100 * NS_PER_MS)
+
+struct scout {
+    /* The owner sets these fields before scout_init(), and zeroes the others. */
+    const struct book *book;
+    struct volume *volume;              /* The local session, or NULL on a client host. */
+    struct export_name name;            /* The export to ask for. */
+    const char *volume_name;            /* For messages. */
+    void (*on_change)(struct scout *s); /* The link has come up or has closed. */
+    void (*on_lost)(struct scout *s);   /* The holder is silent, or another front end is tried. */
+    /* The owner may read these fields. */
+    struct node holder;   /* Its name is "" if it is unknown or not in the book. */
+    struct nbd_link link; /* It is up while the holder serves. */
+    bool is_unreachable;  /* The last attempt failed, and not because of a release. */
+    uint64_t heard_ns;    /* When the newest answered ping was sent, or 0. */
+    uint64_t awake_ns;    /* The time of the first poll after this process was suspended. */
+    /* The remaining fields are private. */
+    char name_text[EXPORT_NAME_MAX_BYTES];
+    uint64_t book_digest; /* Of the book from which `holder` was copied. */
+    uint32_t n_tried;     /* On a client host: how many front ends it has chosen without a hint. */
+    bool tries_next, is_logged;
+    struct export_request ping;
+    uint64_t pinged_ns; /* The time when the outstanding ping was sent, or 0. */
+    uint64_t next_ping_ns, next_open_ns, polled_ns;
+};
+
+/* `tls` has the cluster's credentials, or is NULL. */
+void scout_init(struct scout *s, struct reactor *r, struct tls *tls);
+/* Follows the holder and pings it. The link is opened only if `is_wanted` is true. */
+void scout_poll(struct scout *s, bool is_wanted);
+/* Tells the holder whether this standby wants to take the volume over (C8). */
+void scout_set_candidate(struct scout *s, bool is_candidate);
+/* Forgets the holder and closes the link. The scout may be freed when the link is closed. */
+void scout_stop(struct scout *s);
+
+static inline bool scout_is_up(const struct scout *s)
+{
+    return s->link.state == NBD_LINK_UP;
+}
+
+#endif

@@ -1,0 +1,96 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See sockets.h. */
+#include "nbdserver/sockets.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/util/text.h"
+#include "nbdserver/threads.h"
+
+struct attachment_socket {
+    struct list link; /* service->sockets */
+    struct service *service;
+    struct listener *listener; /* NULL once the service stops. */
+    struct nbd_binding *binding;
+    struct pool_call closing;
+};
+
+static void on_accept(struct listener *l, struct conn *c)
+{
+    struct attachment_socket *k = l->user;
+    nbd_server_accept_local(&k->service->nbd, c, k->binding);
+}
+
+int attachment_socket_open(struct service *s, const char *address, const struct export_name *name,
+                           struct attachment_socket **ret)
+{
+    assert(name->group != 0 && (!name->snapshot[0] || !uuid_is_zero(&name->snapshot_id)));
+    struct attachment_socket *k = calloc_must(1, sizeof *k);
+    int rc = s->stopping ? -ESHUTDOWN : io_listen(s->reactor, address, on_accept, k, &k->listener);
+    if (rc < 0) {
+        free(k);
+        return rc;
+    }
+    k->service = s;
+    k->binding = calloc_must(1, sizeof *k->binding);
+    k->binding->refs = 1;
+    k->binding->name = *name;
+    k->binding->who.is_operator = !s->options.only_forwards && s->options.cluster_tls;
+    TEXT_SET(k->binding->who.host, s->options.host ? s->options.host : "");
+    list_push_back(&s->sockets, &k->link);
+    *ret = k;
+    return 0;
+}
+
+uint32_t attachment_socket_clients(const struct attachment_socket *k)
+{
+    return k->binding->n_clients;
+}
+
+static void stop_listening(struct attachment_socket *k)
+{
+    if (k->listener)
+        listener_close(k->listener);
+    k->listener = NULL;
+}
+
+static void socket_free(struct attachment_socket *k)
+{
+    list_remove(&k->link);
+    nbd_binding_unref(k->binding);
+    free(k);
+}
+
+static void drop_clients(struct pool_call *c)
+{
+    nbd_server_drop_bound(&c->to->nbd, container_of(c, struct attachment_socket, closing)->binding);
+    pool_return(c);
+}
+
+static void on_clients_dropped(struct pool_call *c)
+{
+    socket_free(container_of(c, struct attachment_socket, closing));
+}
+
+void attachment_socket_close(struct attachment_socket *k)
+{
+    struct service *s = k->service;
+    stop_listening(k);
+    k->binding->is_revoked = true; /* This stops a connection that is between two threads. */
+    nbd_server_drop_bound(&s->nbd, k->binding);
+    pool_call(&k->closing, s, pool_service_of(s, k->binding->name.group), drop_clients,
+              on_clients_dropped);
+}
+
+void attachment_sockets_stop(struct service *s)
+{
+    list_for_each(n, &s->sockets)
+        stop_listening(container_of(n, struct attachment_socket, link));
+}
+
+void attachment_sockets_free(struct service *s)
+{
+    list_for_each_safe(n, &s->sockets)
+        socket_free(container_of(n, struct attachment_socket, link));
+}

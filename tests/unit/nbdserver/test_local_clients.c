@@ -1,0 +1,340 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Clients on unix sockets, at storage hosts and at a client host (docs/internals/failover.md). */
+#include "tests/lib/nbdserver/fronts.h"
+
+#include "base/util/text.h"
+#include "nbdserver/sockets.h"
+#include "nbdserver/volume/volume_internal.h"
+
+static struct client a, b;
+static struct front app;        /* The front end of a client host. */
+static struct harness attached; /* For the clients of the attachment's socket. */
+static const struct export_name vol0 = {.volume = "vol0", .group = GROUP};
+
+static struct attachment_socket *attach_at(struct front *f, const struct export_name *name)
+{
+    struct attachment_socket *k;
+    attached = front[0].h;
+    attached.address = "unix:/volumes/vol0.sock";
+    assert_int_equal(attachment_socket_open(&f->service, attached.address, name, &k), 0);
+    return k;
+}
+
+static int with_client_host(void **state)
+{
+    fronts_begin(state);
+    app.sim = sim_reactor_new(rig->world, "app", 1u << 30);
+    struct service_options o = {.book = rig->book, .name = "app", .only_forwards = true};
+    service_init(&app.service, sim_reactor_io(app.sim), &o, NULL);
+    return 0;
+}
+
+static int end_client_host(void **state)
+{
+    client_close(&a);
+    run_s(5);
+    assert_true(list_empty(&app.service.forwarded));
+    service_stop(&app.service);
+    run_s(1);
+    assert_true(service_free(&app.service));
+    sim_reactor_free(app.sim);
+    return fronts_end(state);
+}
+
+static void isolate(unsigned i, bool is_isolated)
+{
+    for (unsigned k = 0; k < REPLICAS; k++)
+        (is_isolated ? cut : heal)(rig, i, k);
+}
+
+static struct membership open_at(unsigned i)
+{
+    assert_int_equal(order(i, ORDER_OPEN, 0, rig->members), 0);
+    return reply.membership;
+}
+
+static unsigned holder(void)
+{
+    assert_int_equal(holds(0) + holds(1) + holds(2), 1);
+    return holds(1) + 2 * holds(2);
+}
+
+static void expect_socket_refusal(const char *name, uint32_t type, const char *text)
+{
+    client_greet(&b, &attached, 3);
+    send_go(&b, NBD_OPT_GO, name);
+    expect_option_error(&b, NBD_OPT_GO, type, text);
+    client_close(&b);
+}
+
+/* ---- failover and handover ---- */
+
+static void a_fenced_holder_repeats_the_requests_of_its_local_clients(void **state)
+{
+    enter_local(&a, 0, "vol0");
+    enter(&b, 1, "vol0+ro");
+    isolate(0, true);
+    send_write(&a, 0, 1, 100, pattern, 9000);
+    run_s(5);
+    assert_true(holds(1));
+    isolate(0, false);
+    run_s(15);
+    expect_reply(&a, true, NBD_CMD_WRITE, 1, 0);
+    expect_read(&b, true, 0, 100, 9000, pattern);
+    client_close(&a);
+    client_close(&b);
+}
+
+static void the_holder_follows_a_migrated_writer(void **state)
+{
+    enter_local(&a, 0, "vol0");
+    enter_local(&b, 1, "vol0");
+    run_s(10);
+    assert_int_equal(holder(), 0);
+    client_close(&a);
+    for (unsigned i = 0; i < 100; i++) {
+        do_write(&b, true, 0, pattern + i, 4096);
+        run_ms(&front[0].h, 50);
+    }
+    assert_int_equal(holder(), 1);
+    client_close(&b);
+}
+
+static void the_holder_stays_for_readers_and_for_writers_on_two_hosts(void **state)
+{
+    struct client reader, second;
+    enter_local(&a, 0, "vol0");
+    enter_local(&reader, 1, "vol0+ro");
+    client_close(&a);
+    run_s(10);
+    assert_int_equal(holder(), 0);
+    enter_local(&b, 1, "vol0");
+    enter_local(&second, 2, "vol0");
+    run_s(10);
+    assert_int_equal(holder(), 0);
+    client_close(&b);
+    client_close(&second);
+    client_close(&reader);
+}
+
+static void the_holder_does_not_follow_to_a_host_without_replicas(void **state)
+{
+    enter_local(&a, 0, "vol0");
+    enter_local(&b, 1, "vol0");
+    isolate(1, true);
+    run_s(5);
+    client_close(&a);
+    run_s(20);
+    do_write(&b, true, 0, pattern, 4096);
+    assert_int_equal(holder(), 0);
+    isolate(1, false);
+    client_close(&b);
+}
+
+/* ---- the barrier and fencing ---- */
+
+static void a_client_that_has_hung_up_does_not_block_the_volume(void **state)
+{
+    enter_local(&a, 0, "vol0");
+    struct membership m = open_at(0);
+    m.label.limit.kib_per_s = 1;
+    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    do_write(&a, true, 0, pattern, 24 << 10);
+    send_write(&a, 0, 1, 0, pattern + 1, 4096); /* It would wait for 24 s. */
+    run_s(1);
+    client_close(&a);
+    enter_local(&b, 0, "vol0");
+    run_s(30);
+    expect_read(&b, true, 0, 0, 4096, pattern);
+    client_close(&b);
+}
+
+/* C10: the operator who has removed a client may start its successor as soon as the order ends. */
+static void no_write_of_a_removed_client_follows_the_new_list(void **state)
+{
+    enter(&a, 0, "vol0");
+    struct order o = {.verb = ORDER_CHANGE, .membership = open_at(0)};
+    TEXT_SET(o.membership.label.clients, "another-host");
+    for (unsigned i = 0; i < REPLICAS; i++)
+        rig->replica[i].durable_ns = (struct sim_range){100 * NS_PER_MS, 100 * NS_PER_MS};
+    n_replies = 0;
+    send_order(0, GROUP, &o);
+    for (unsigned i = 0; n_replies == 0; i++) {
+        if (!a.gone)
+            send_write(&a, 0, i, 0, pattern, 4096);
+        run_ms(&front[0].h, 10);
+    }
+    run_s(1);
+    assert_true(reply.error == 0 && a.gone);
+    assert_int_equal(service_find_group(&front[0].service, GROUP)->group[0].chosen,
+                     reply.membership.slot);
+    client_close(&a);
+}
+
+static void a_request_fails_after_its_own_time_limit_and_not_earlier(void **state)
+{
+    enter_local(&a, 0, "vol0+fail-after=8");
+    enter_local(&b, 0, "vol0");
+    isolate(0, true);
+    send_write(&b, 0, 1, 0, pattern, 4096);
+    run_s(10);
+    send_write(&a, 0, 1, 8192, pattern, 4096);
+    run_s(7);
+    assert_int_equal(unread(&a), 0);
+    expect_reply(&a, true, NBD_CMD_WRITE, 1, NBD_EIO);
+    isolate(0, false);
+    expect_reply(&b, true, NBD_CMD_WRITE, 1, 0);
+    client_close(&a);
+    client_close(&b);
+}
+
+static void only_a_write_replaces_a_single_connection(void **state)
+{
+    assert_false(enter(&a, 0, "vol0+single") & NBD_FLAG_CAN_MULTI_CONN);
+    enter(&b, 1, "vol0+single");
+    do_write(&a, true, 0, pattern, 4096);
+    expect_read(&b, true, 0, 0, 4096, pattern);
+    expect_alive(&a, true);
+    do_write(&b, true, 0, pattern, 4096);
+    expect_end(&a);
+    client_close(&a);
+    client_close(&b);
+}
+
+/* ---- the sockets of attachments ---- */
+
+static void a_socket_reaches_one_volume_as_its_host(void **state)
+{
+    struct membership m = open_at(0);
+    TEXT_SET(m.label.clients, "frontend-1");
+    TEXT_SET(m.label.name, "renamed");
+    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    struct attachment_socket *k = attach_at(&front[0], &vol0);
+    client_enter(&a, &attached, "", true);
+    do_write(&a, true, 0, pattern, 4096);
+    expect_socket_refusal("other", NBD_REP_ERR_UNKNOWN, "another volume");
+    expect_socket_refusal("+id=8", NBD_REP_ERR_UNKNOWN, "another volume");
+    expect_socket_refusal("vol0@monday", NBD_REP_ERR_UNKNOWN, "another volume");
+    assert_int_equal(attachment_socket_clients(k), 1);
+    attachment_socket_close(k);
+    expect_end(&a);
+    client_close(&a);
+}
+
+/* ---- a client host ---- */
+
+static void enter_at_client_host(void)
+{
+    attach_at(&app, &vol0);
+    client_enter(&a, &attached, "", true);
+    do_write(&a, true, 0, pattern, 4096);
+}
+
+static void expect_write_within(unsigned seconds)
+{
+    send_write(&a, 0, 1, 0, pattern + 1, 4096);
+    run_s(seconds);
+    assert_true(unread(&a) > 0);
+    expect_reply(&a, true, NBD_CMD_WRITE, 1, 0);
+    expect_read(&a, true, 0, 0, 4096, pattern + 1);
+}
+
+static void a_client_host_finds_the_holder(void **state)
+{
+    unsigned last_choice = (shard_of_group(GROUP, FRONTS) + 2) % FRONTS;
+    enter(&b, last_choice, "vol0");
+    enter_at_client_host();
+    expect_read(&b, true, 0, 0, 4096, pattern);
+    assert_null(service_find_group(&front[(last_choice + 2) % FRONTS].service, GROUP));
+    client_close(&b);
+}
+
+static void a_client_host_leaves_a_suspended_holder(void **state)
+{
+    enter_at_client_host();
+    unsigned old = holder();
+    sim_pause(front[old].sim);
+    expect_write_within(6);
+    sim_resume(front[old].sim);
+}
+
+static void a_client_host_leaves_a_holder_that_reaches_no_replica(void **state)
+{
+    enter_at_client_host();
+    unsigned old = holder();
+    isolate(old, true);
+    expect_write_within(8);
+    isolate(old, false);
+}
+
+static void a_client_host_replaces_a_stalled_flow(void **state)
+{
+    enter_at_client_host();
+    const char *address = front[holder()].node.client_address;
+    uint32_t scout = sim_flow_next(rig->world, "app", address, 0);
+    uint32_t flow = sim_flow_next(rig->world, "app", address, scout);
+    sim_flow_delay(rig->world, flow);
+    expect_write_within(12);
+    do_write(&a, true, 0, pattern + 2, 4096);
+    sim_flow_release(rig->world, flow, NS_PER_S);
+    run_s(2);
+    expect_read(&a, true, 0, 0, 4096, pattern + 2);
+}
+
+static void a_client_host_learns_a_new_size(void **state)
+{
+    struct membership m = open_at(0);
+    m.size_blocks /= 2;
+    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    enter_at_client_host();
+    m = open_at(holder());
+    m.size_blocks *= 2;
+    assert_int_equal(order(holder(), ORDER_CHANGE, 0, m), 0);
+    run_s(1);
+    do_write(&a, true, VOLUME_BYTES - 4096, pattern, 4096);
+}
+
+static void a_new_token_disconnects_the_client_of_a_client_host(void **state)
+{
+    enter_at_client_host();
+    struct membership m = open_at(holder());
+    m.label.token++;
+    assert_int_equal(order(holder(), ORDER_CHANGE, 0, m), EUSERS);
+    assert_int_equal(order(holder(), ORDER_CHANGE, ORDER_FORCE, m), 0);
+    expect_end(&a);
+}
+
+static void a_removed_client_host_is_told_the_reason(void **state)
+{
+    enter_at_client_host();
+    struct membership m = open_at(holder());
+    TEXT_SET(m.label.clients, "another-host");
+    assert_int_equal(order(holder(), ORDER_CHANGE, 0, m), 0);
+    expect_end(&a);
+    expect_socket_refusal("", NBD_REP_ERR_POLICY, " is denied for ");
+}
+
+#define AT_CLIENT_HOST(f) cmocka_unit_test_setup_teardown(f, with_client_host, end_client_host)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        SCENARIO(a_fenced_holder_repeats_the_requests_of_its_local_clients),
+        SCENARIO(the_holder_follows_a_migrated_writer),
+        SCENARIO(the_holder_stays_for_readers_and_for_writers_on_two_hosts),
+        SCENARIO(the_holder_does_not_follow_to_a_host_without_replicas),
+        SCENARIO(a_client_that_has_hung_up_does_not_block_the_volume),
+        SCENARIO(no_write_of_a_removed_client_follows_the_new_list),
+        SCENARIO(a_request_fails_after_its_own_time_limit_and_not_earlier),
+        SCENARIO(only_a_write_replaces_a_single_connection),
+        SCENARIO(a_socket_reaches_one_volume_as_its_host),
+        AT_CLIENT_HOST(a_client_host_finds_the_holder),
+        AT_CLIENT_HOST(a_client_host_leaves_a_suspended_holder),
+        AT_CLIENT_HOST(a_client_host_leaves_a_holder_that_reaches_no_replica),
+        AT_CLIENT_HOST(a_client_host_replaces_a_stalled_flow),
+        AT_CLIENT_HOST(a_client_host_learns_a_new_size),
+        AT_CLIENT_HOST(a_new_token_disconnects_the_client_of_a_client_host),
+        AT_CLIENT_HOST(a_removed_client_host_is_told_the_reason),
+    };
+    return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
+}
