@@ -61,8 +61,12 @@ enum nbd_info_type {
     NBD_INFO_NAME = 1,
     NBD_INFO_DESCRIPTION = 2,
     NBD_INFO_BLOCK_SIZE = 3,
-    NBD_INFO_QBD_TOKEN = 0x7162, /* Not in the specification. Only a standby gets it. */
-    NBD_INFO_QBD_LIMIT = 0x7163  /* Not in the specification. qbd attach asks for it. */
+    /* Not in the specification. It precedes the refusal of a relay connection, and has the name of
+     * the front end that holds the volume. */
+    NBD_INFO_QBD_HOLDER = 0x7161,
+    NBD_INFO_QBD_TOKEN = 0x7162, /* Not in the specification. Only a relay connection gets it. */
+    NBD_INFO_QBD_LIMIT = 0x7163, /* Not in the specification. qbd attach asks for it. */
+    NBD_INFO_QBD_SECTOR = 0x7164 /* Not in the specification. qbd attach asks for it. */
 };
 
 enum nbd_transmission_flag {
@@ -130,12 +134,13 @@ static_assert(sizeof(struct nbd_info_block_size) == 14, "NBD_INFO_BLOCK_SIZE: le
 /* A refusal contains this text if a majority has confirmed that the snapshot does not exist. */
 #define NBD_NO_SNAPSHOT_TEXT " has no snapshot "
 
-/* The fencing token under which the holder has admitted a standby's client. */
+/* The fencing token and the ticket with which the holder has admitted a relay connection. */
 struct NBD_PACKED nbd_info_token {
     uint16_t type;
     uint64_t token;
+    uint64_t session, serial;
 };
-static_assert(sizeof(struct nbd_info_token) == 10, "nbd_info_token has no padding");
+static_assert(sizeof(struct nbd_info_token) == 26, "nbd_info_token has no padding");
 
 /* The volume's struct rate_limit. It is sent only if there is a limit. */
 struct NBD_PACKED nbd_info_limit {
@@ -143,6 +148,13 @@ struct NBD_PACKED nbd_info_limit {
     uint32_t iops, kib_per_s;
 };
 static_assert(sizeof(struct nbd_info_limit) == 10, "nbd_info_limit has no padding");
+
+/* The sector size for a device of this export. It does not constrain requests. */
+struct NBD_PACKED nbd_info_sector {
+    uint16_t type;
+    uint32_t sector_bytes;
+};
+static_assert(sizeof(struct nbd_info_sector) == 6, "nbd_info_sector has no padding");
 
 /* The size constraints that this server advertises. They are the specification's defaults, so the
  * server need not refuse clients that do not ask for them. */
@@ -218,13 +230,6 @@ enum nbd_error {
     NBD_ESHUTDOWN = 108,
 };
 
-/* An extension that only front ends use (docs/internals/failover.md, R4). NBD_EAGAIN
- * answers a request that was not executed and that the standby will send again. With
- * NBD_LIFE_COOKIE, which no ordinary request uses, it asks the standby whether its client is still
- * alive. The standby confirms this with a FLUSH that has the same cookie. */
-#define NBD_EAGAIN 11u
-#define NBD_LIFE_COOKIE 0u
-
 struct nbd_request_header {
     uint32_t magic;
     uint16_t flags;
@@ -235,8 +240,8 @@ struct nbd_request_header {
 } NBD_PACKED;
 static_assert(sizeof(struct nbd_request_header) == 28, "as on the wire");
 
-/* With NBD_CMD_FLAG_PAYLOAD_LEN, `length` is the payload's length. Otherwise it is the length of
- * the affected range of the export. */
+/* In a WRITE and with NBD_CMD_FLAG_PAYLOAD_LEN, `length` is the payload's length. Otherwise it is
+ * the length of the affected range of the export. */
 struct nbd_extended_request {
     uint32_t magic;
     uint16_t flags;
