@@ -25,6 +25,8 @@
 #define ADMISSION_NS (40 * NS_PER_S)
 /* A relay connection that brings no reply for this long is replaced. The time doubles each time. */
 #define STALL_NS (10 * NS_PER_S)
+/* A storage host that reaches no majority for this long lets another front end try. */
+#define CUT_OFF_NS (5 * NS_PER_S)
 
 struct relay_client {
     struct list link; /* relay->clients */
@@ -447,6 +449,31 @@ static void on_scout_change(struct scout *s)
     r->on_state(r->user, r);
 }
 
+/*
+ * An attachment cannot use another front end by itself. If this host is cut off from the replicas,
+ * a front end that it still reaches may not be.
+ */
+static void search_if_cut_off(struct relay *r)
+{
+    uint64_t now = io_now(r->reactor);
+    bool has_attachment = false;
+    list_for_each(n, &r->clients)
+        has_attachment |= client_of(n)->client && client_of(n)->client->binding;
+    if (!has_attachment || volume_has_lease(r->volume) || volume_holder(r->volume) ||
+        volume_reaches_majority(r->volume))
+        r->cut_off_since_ns = 0;
+    else if (r->cut_off_since_ns == 0)
+        r->cut_off_since_ns = now;
+    scout_set_searching(&r->scout,
+                        r->cut_off_since_ns != 0 && now - r->cut_off_since_ns >= CUT_OFF_NS);
+    if (r->own && !scout_searches(&r->scout)) {
+        scout_stop(&r->scout);
+    } else if (r->own && scout_is_up(&r->scout)) {
+        MARK("relay: a holder that is cut off finds its successor");
+        volume_end_session(r->volume);
+    }
+}
+
 static void watch_holder(struct relay *r)
 {
     bool has_local_writer = false;
@@ -465,7 +492,7 @@ static void describe(struct relay *r)
     struct export *x = &r->export;
     const char *holder = r->scout.holder.name;
     const char *problem = r->scout.link.problem[0] ? r->scout.link.problem : "no answer yet";
-    if (r->volume && !holder[0])
+    if (r->volume && (!holder[0] || (scout_searches(&r->scout) && !scout_is_up(&r->scout))))
         memcpy(x->state, x->session->state, sizeof x->state);
     else if (x->attached)
         snprintf(x->state, sizeof x->state, "volume %s is served through %s", x->name, holder);
@@ -505,7 +532,10 @@ void relay_update(struct relay *r)
             io_random(r->reactor, &r->session, sizeof r->session);
         scout_stop(&r->scout);
     }
-    if (!r->own)
+    if (r->volume)
+        search_if_cut_off(r);
+    bool watches = !r->own || scout_searches(&r->scout);
+    if (watches)
         watch_holder(r);
     x->attached = scout_is_up(&r->scout);
     x->stands_by = !r->own;
@@ -513,7 +543,7 @@ void relay_update(struct relay *r)
         follow_session(r);
     describe(r);
     /* The state can change in more ways than `attached` shows, so keep polling. */
-    if (!r->own || !x->attached)
+    if (watches || !x->attached)
         timer_set(r->reactor, &r->timer, io_now(r->reactor) + SCOUT_POLL_NS);
     if (x->attached != was_attached || x->refused != was_refused || r->own != was_own)
         r->on_state(r->user, r);

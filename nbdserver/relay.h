@@ -35,6 +35,7 @@ struct relay {
     /* The remaining fields are private. */
     bool is_wanted;
     bool closing;
+    uint64_t cut_off_since_ns; /* Since when attachments have waited for the replicas, or 0. */
     struct list clients;
     struct timer timer;
     struct error_filter log_filter;
@@ -45,7 +46,7 @@ struct relay {
  * text `name` is for messages, and must outlive the relay.
  */
 void relay_open(struct relay *r, const struct export_name *what, const char *name);
-/* Call this when the volume's state has changed. */
+/* Call this when the volume's state has changed, and about once a second. */
 void relay_update(struct relay *r);
 /* The relay contacts the holder only while a client wants the volume. */
 void relay_set_wanted(struct relay *r, bool is_wanted);

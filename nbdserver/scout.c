@@ -72,7 +72,7 @@ static const struct nbd_link_handler handler = {.up = on_up, .closed = on_closed
 static bool find_frontend(const struct scout *s, const char *name, struct node *ret)
 {
     return book_find_name(s->book, name, ret) && ret->role == ROLE_FRONTEND &&
-           ret->client_address[0];
+           ret->client_address[0] && strcmp(name, s->name.via) != 0;
 }
 
 /* Copies a front end's entry from the book, and leaves the old holder if that is a change. */
@@ -116,7 +116,7 @@ static void try_next_frontend(struct scout *s)
 
 static void open_link(struct scout *s, uint64_t now)
 {
-    if (!s->volume && (s->tries_next || !s->holder.name[0]))
+    if (scout_searches(s) && (s->tries_next || !s->holder.name[0]))
         try_next_frontend(s);
     if (!s->holder.name[0])
         return;
@@ -133,11 +133,21 @@ void scout_poll(struct scout *s, bool is_wanted)
     if (now > s->polled_ns + 10 * SCOUT_POLL_NS)
         s->awake_ns = now;
     s->polled_ns = now;
-    follow(s, s->volume ? volume_holder(s->volume) : s->holder.name);
+    follow(s, scout_searches(s) ? s->holder.name : volume_holder(s->volume));
     if (scout_is_up(s))
         ping(s, now);
     else if (s->link.state == NBD_LINK_CLOSED && is_wanted && now >= s->next_open_ns)
         open_link(s, now);
+}
+
+void scout_set_searching(struct scout *s, bool searches)
+{
+    if (searches == scout_searches(s))
+        return;
+    s->name.standby =
+        !searches; /* The scout of a standby does not make its peer open the volume. */
+    s->tries_next = false;
+    nbd_link_close(&s->link);
 }
 
 void scout_set_candidate(struct scout *s, bool is_candidate)

@@ -5,8 +5,8 @@
  * The scout is a relay connection without a client. Its pings never wait behind data, so they tell
  * a silent holder from a slow one. The holder closes it when the volume's size or limit changes.
  *
- * A standby learns the holder from the replicas. A client host reaches no replica, so it asks the
- * front ends of the address book in turn. The first one either takes the volume or names the
+ * A standby learns the holder from the replicas. A client host reaches no replica, so it searches:
+ * it asks the front ends of the address book in turn, and each takes the volume or names the
  * holder.
  */
 #ifndef QBD_NBDSERVER_SCOUT_H
@@ -35,7 +35,7 @@ struct scout {
     /* The remaining fields are private. */
     char name_text[EXPORT_NAME_MAX_BYTES];
     uint64_t book_digest; /* Of the book from which `holder` was copied. */
-    uint32_t n_tried;     /* On a client host: how many front ends it has chosen without a hint. */
+    uint32_t n_tried;     /* How many front ends the search has chosen without a hint. */
     bool tries_next, is_logged;
     struct export_request ping;
     uint64_t pinged_ns; /* The time when the outstanding ping was sent, or 0. */
@@ -46,10 +46,17 @@ struct scout {
 void scout_init(struct scout *s, struct reactor *r, struct tls *tls);
 /* Follows the holder and pings it. The link is opened only if `is_wanted` is true. */
 void scout_poll(struct scout *s, bool is_wanted);
+/* Makes a standby search like a client host, or follow the replicas again. */
+void scout_set_searching(struct scout *s, bool searches);
 /* Tells the holder whether this standby wants to take the volume over (C8). */
 void scout_set_candidate(struct scout *s, bool is_candidate);
 /* Forgets the holder and closes the link. The scout may be freed when the link is closed. */
 void scout_stop(struct scout *s);
+
+static inline bool scout_searches(const struct scout *s)
+{
+    return !s->name.standby;
+}
 
 static inline bool scout_is_up(const struct scout *s)
 {

@@ -52,7 +52,7 @@ void served_report(struct served_volume *sv)
     enum report_role role = volume_last_report(sv->volume)->role;
     if (role == REPORT_SERVING || !served_is_wanted(sv))
         sv->served_ns = io_now(s->reactor);
-    else if (role == REPORT_STANDBY)
+    else if (role == REPORT_STANDBY || scout_searches(&sv->relay.scout))
         sv->served_ns = max_u64(sv->served_ns, sv->relay.scout.heard_ns);
 }
 
@@ -223,6 +223,7 @@ static void look_again(struct served_volume *sv)
 void served_review(struct served_volume *sv)
 {
     admission_drop_removed(sv);
+    relay_update(&sv->relay);
     served_report(sv);
     look_again(sv);
     /* This front end may be cut off from the replicas. A client host must then try the others. */

@@ -304,7 +304,7 @@ static bool volume_is_fenced(const struct volume *v)
     for (uint32_t i = 0; i < v->n_groups; i++)
         if (v->group[i].proposer->state == PROPOSER_FENCED)
             return true; /* P6: a volume that is fenced in one group is fenced in all. */
-    return false;
+    return v->has_successor;
 }
 
 /* ---- the pump ---- */
@@ -666,7 +666,7 @@ static void session_begin(struct volume *v)
     do
         io_random(v->reactor, v->proposer_id.b, sizeof v->proposer_id.b);
     while (uuid_is_zero(&v->proposer_id));
-    v->served = v->has_majority = false;
+    v->served = v->has_majority = v->has_successor = false;
     v->majority_lost_ns = 0;
     v->leased_since_ns = v->leased_until_ns = 0;
     for (uint32_t i = 0; i < v->n_links; i++)
@@ -780,6 +780,12 @@ const struct membership *volume_membership(const struct volume *v)
 bool volume_has_lease(const struct volume *v)
 {
     return v->export.attached && volume_has_majority(v);
+}
+
+void volume_end_session(struct volume *v)
+{
+    v->has_successor = true;
+    volume_pump_soon(v);
 }
 
 bool volume_is_fencing(const struct volume *v)

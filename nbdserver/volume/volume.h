@@ -91,6 +91,8 @@ const char *volume_holder(const struct volume *v);
 const struct membership *volume_membership(const struct volume *v);
 /* Returns true if the volume serves and has leases from a quorum at this moment (P8). */
 bool volume_has_lease(const struct volume *v);
+/* Fences the session soon, because the owner has learned that another front end has the leases. */
+void volume_end_session(struct volume *v);
 /* Returns true while the requests of a lost session are failed, just before on_fenced. */
 bool volume_is_fencing(const struct volume *v);
 /* Returns true if a majority of the voters answers the probes of volume_report(). */

@@ -369,6 +369,7 @@ struct volume {
     bool membership_is_new; /* The owner was not told yet. */
     /* A new list of clients is proposed, and the owner has not judged its clients by it yet. */
     bool client_list_is_new;
+    bool has_successor;        /* See volume_end_session(). */
     bool admitted, needs_hint; /* As the owner was last told. */
     uint64_t book_digest;
     char own_address[ADDRESS_MAX_BYTES];

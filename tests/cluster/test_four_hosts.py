@@ -56,8 +56,8 @@ def scenario(t):
         idle[i].connect_uri(hosts[i % 4].uri(name))
         loads.append(t.load((leader, admin)[i % 2].uri(name), *LOAD, model=name))
     progress(loads)
-    # A standby that loses its holder disconnects a client whose write is in doubt (R2). That client
-    # connects again, as `qbd attach` does. All other clients must keep their connections.
+    # A standby that loses its holder disconnects a client whose write is in doubt. That client
+    # connects again. All other clients must keep their connections.
     steady = [load for i, load in enumerate(loads) if hosts[i % 4] in (leader, admin)]
     connects = [load.connects() for load in steady]
 

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Connections that nobody reads, and whose other side hangs up with more unsent than this side
- * takes: how that is noticed (docs/internals/failover.md, R4). */
+/* conn_has_ended() on a paused connection whose peer hangs up with unsent data. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -234,7 +234,7 @@ static void a_reader_prevents_only_a_deletion(void **state)
     client_close(&a);
 }
 
-/* R6: the standby of client b sees nothing of an exclusive attachment that comes and goes. */
+/* The standby of client b sees nothing of an exclusive attachment that comes and goes. */
 static void outlast_an_attachment(bool standby_takes_over)
 {
     enter(&a, 0, "vol0");

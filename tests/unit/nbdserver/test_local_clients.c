@@ -221,6 +221,21 @@ static void a_socket_reaches_one_volume_as_its_host(void **state)
     client_close(&a);
 }
 
+static void an_attachment_works_while_its_host_reaches_no_replica(void **state)
+{
+    attach_at(&front[0], &vol0);
+    client_enter(&a, &attached, "", true);
+    isolate(0, true);
+    send_write(&a, 0, 1, 0, pattern, 4096);
+    run_s(15);
+    expect_reply(&a, true, NBD_CMD_WRITE, 1, 0);
+    isolate(0, false);
+    run_s(20);
+    assert_int_equal(holder(), 0);
+    expect_read(&a, true, 0, 0, 4096, pattern);
+    client_close(&a);
+}
+
 /* ---- a client host ---- */
 
 static void enter_at_client_host(void)
@@ -328,6 +343,7 @@ int main(void)
         SCENARIO(a_request_fails_after_its_own_time_limit_and_not_earlier),
         SCENARIO(only_a_write_replaces_a_single_connection),
         SCENARIO(a_socket_reaches_one_volume_as_its_host),
+        SCENARIO(an_attachment_works_while_its_host_reaches_no_replica),
         AT_CLIENT_HOST(a_client_host_finds_the_holder),
         AT_CLIENT_HOST(a_client_host_leaves_a_suspended_holder),
         AT_CLIENT_HOST(a_client_host_leaves_a_holder_that_reaches_no_replica),
