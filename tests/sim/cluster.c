@@ -9,6 +9,7 @@
 #include "base/cluster/hello.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
+#include "nbdserver/sockets.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/replica_internal.h"
 #include "replica/store/disk/superblock.h"
@@ -508,6 +509,15 @@ static struct service *new_service(struct frontend *f, struct sim_reactor *r)
     return s;
 }
 
+static int listen_locally(struct frontend *f)
+{
+    static const struct export_name name = {.volume = "vol0", .group = SIM_GROUP};
+    struct attachment_socket *socket;
+    if (sim_chance(f->cluster->world, 3))
+        return service_listen(f->first_service, f->local_address);
+    return attachment_socket_open(f->first_service, f->local_address, &name, &socket);
+}
+
 /* Of two reactors, the first accepts connections and the second has the volume. */
 static int open_service(struct frontend *f)
 {
@@ -524,7 +534,7 @@ static int open_service(struct frontend *f)
     if (!err && f->index < SIM_FRONTENDS) /* a tool's session serves nobody */
         err = service_listen(f->first_service, f->nbd_address);
     if (!err && c->sizes.forwards)
-        err = service_listen(f->first_service, f->local_address);
+        err = listen_locally(f);
     if (!err)
         err = service_listen_status(f->first_service, f->status_address);
     return err;
@@ -588,6 +598,8 @@ static void draw_limits(struct cluster *c)
     c->limits.unsent_bytes =
         sim_chance(w, 6) ? sim_draw(w, (struct sim_range){SIM_KIB, 100 * SIM_KIB}) : 64 * SIM_MIB;
     c->limits.in_flight = sim_chance(w, 6) ? (uint32_t)sim_draw(w, (struct sim_range){1, 8}) : 1024;
+    if (c->sizes.forwards && sim_chance(w, 2)) /* The requests of a guest stay unread. */
+        c->limits.in_flight = 1;
     c->limits.attach_wait_ns = sim_draw(w, (struct sim_range){1, 100}) * (NS_PER_S * 3 / 10);
     c->fail_after_ns = sim_chance(w, 12) && !c->sizes.forwards
                            ? sim_draw(w, (struct sim_range){50, 3000}) * NS_PER_MS

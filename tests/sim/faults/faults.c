@@ -79,6 +79,7 @@ static const char *const names[FAULT_KINDS] = {
     [FAULT_DELAYED_FLOW] = "delayed flow",
     [FAULT_GUEST_FRONTEND] = "outage of a guest's front end",
     [FAULT_DEPOSED_HOLDER] = "holder cut from the replicas",
+    [FAULT_STALE_TICKET] = "admission at a deposed holder",
     [FAULT_TAILS] = "stream to a tail that was not heard",
     [FAULT_STORAGE_GONE] = "storage gone while running",
     [FAULT_BLANK_WAL] = "WAL of zeroes",
@@ -388,6 +389,7 @@ static bool apply_to_process(struct faults *f, enum fault kind, struct fault_rng
     case FAULT_DELAYED_FLOW:
     case FAULT_GUEST_FRONTEND:
     case FAULT_DEPOSED_HOLDER:
+    case FAULT_STALE_TICKET:
         return guests_apply_fault(f, kind, g);
     default:
         return false;

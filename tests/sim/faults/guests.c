@@ -14,12 +14,31 @@
 #define GUESTS_MAX 3u
 #define CLIENT_HOSTS 2u
 #define FRONTENDS (SIM_FRONTENDS + CLIENT_HOSTS)
+#define POLL_NS (5 * NS_PER_MS)
+#define STAGE_NS (2 * NS_PER_S)
 #define RECONNECT_NS 20000u
 #define PROGRESS_NS (60 * NS_PER_S)
 /* The holder starts at most 4 GiB of a trim at a time, in aligned parts. */
 #define LONG_TRIM_BYTES (4096 * SIM_MIB - BLOCK_SIZE)
 
+enum stage {
+    NO_SCENE,
+    AT_OLD_HOLDER,
+    AT_NEW_HOLDER,
+    WRITES_DELAYED,
+    BACK_AT_OLD_HOLDER,
+    FORWARDED
+};
+
+/* See advance_scene(). */
+struct ticket_scene {
+    enum stage stage;
+    uint64_t since_ns, n_writes; /* At the start of the stage. */
+    unsigned old_holder;
+};
+
 struct guests {
+    struct ticket_scene scene;
     struct guest guest[GUESTS_MAX];
     unsigned n;
     struct client_host host[CLIENT_HOSTS];
@@ -84,16 +103,19 @@ static void on_version(void *user, uint64_t block, uint32_t crc)
 
 /* ---- faults ---- */
 
+/* Returns the next open relay connection between two front ends, as sim_flow_next() does. */
+static uint32_t next_relay_flow(const struct trial *r, unsigned from, unsigned to, uint32_t after)
+{
+    return sim_flow_next(r->world, host_of(r, from), r->cluster->frontend[to].nbd_address, after);
+}
+
 static uint32_t newest_relay_flow(const struct trial *r)
 {
     uint32_t newest = 0;
     for (unsigned from = 0; from < FRONTENDS; from++)
-        for (unsigned to = 0; to < SIM_FRONTENDS; to++) {
-            const char *address = r->cluster->frontend[to].nbd_address;
-            for (uint32_t flow;
-                 (flow = sim_flow_next(r->world, host_of(r, from), address, newest));)
+        for (unsigned to = 0; to < SIM_FRONTENDS; to++)
+            for (uint32_t flow; (flow = next_relay_flow(r, from, to, newest));)
                 newest = flow;
-        }
     return newest;
 }
 
@@ -151,8 +173,7 @@ static bool delay_path(struct faults *f, struct fault_rng *g, const struct guest
     const char *host = host_of(r, guest->active->frontend);
     bool any = false;
     for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
-        const char *holder = r->cluster->frontend[i].nbd_address;
-        for (uint32_t flow = 0; (flow = sim_flow_next(r->world, host, holder, flow));) {
+        for (uint32_t flow = 0; (flow = next_relay_flow(r, guest->active->frontend, i, flow));) {
             if (fault_chance(g, 2))
                 continue;
             delay_flow(f, g, flow, host, fault_chance(g, 2));
@@ -175,30 +196,150 @@ static bool suspend(struct faults *f, struct fault_rng *g, unsigned frontend)
     return true;
 }
 
-/* The holder does not learn of its successor, so it goes on admitting clients. */
-static bool depose(struct faults *f, struct fault_rng *g)
+/* Releases flow a when front end b has a later session than x. */
+static void release_in_next_session(struct fault_action *a)
 {
-    struct cluster *c = f->run->cluster;
-    const struct frontend *holder = cluster_serving(c, fault_draw(g, 0, SIM_FRONTENDS - 1));
+    struct trial *r = a->faults->run;
+    if (r->faults_over || r->cluster->frontend[a->b].session > a->x)
+        fault_surely(a->faults, 0, release_flow, a->a, 0, POLL_NS);
+    else
+        fault_surely(a->faults, POLL_NS, release_in_next_session, a->a, a->b, a->x);
+}
+
+static void cut_from_replicas(struct faults *f, unsigned frontend, uint64_t ns)
+{
+    const struct cluster *c = f->run->cluster;
+    fault_say(f, "%s is cut from the replicas for %.3f s", host_of(f->run, frontend),
+              (double)ns / 1e9);
+    for (unsigned i = 0; i < c->n_nodes; i++)
+        faults_cut(f, c->n_nodes + frontend, i, ns);
+}
+
+/* A short cut only stalls the writes. After a longer one, the holder does not learn of its
+ * successor, and the requests of its relay connections may arrive when it has the volume again. */
+static bool depose(struct faults *f, struct fault_rng *g, unsigned forwarder)
+{
+    struct trial *r = f->run;
+    const struct frontend *holder =
+        cluster_serving(r->cluster, fault_draw(g, 0, SIM_FRONTENDS - 1));
     if (!holder)
         return false;
-    uint64_t ns = c->lease_ms * NS_PER_MS + draw_outage(f, g);
-    fault_say(f, "%s is cut from the replicas for %.3f s", holder->host, (double)ns / 1e9);
-    for (unsigned i = 0; i < c->n_nodes; i++)
-        faults_cut(f, c->n_nodes + holder->index, i, ns);
+    uint64_t ns = draw_outage(f, g);
+    cut_from_replicas(f, holder->index, ns);
+    if (ns < 2 * NS_PER_MS * r->cluster->lease_ms)
+        return true;
+    for (uint32_t flow = 0; (flow = next_relay_flow(r, forwarder, holder->index, flow));) {
+        sim_flow_delay(r->world, flow);
+        fault_surely(f, POLL_NS, release_in_next_session, flow, holder->index, holder->session);
+    }
     return true;
 }
+
+/* ---- the ticket of a deposed holder (C4) ---- */
+
+static void release_after_stage(struct fault_action *a)
+{
+    enum stage stage = a->faults->run->guests->scene.stage;
+    if (stage == NO_SCENE || stage > a->b)
+        release_flow(a);
+    else
+        fault_surely(a->faults, POLL_NS, release_after_stage, a->a, a->b, a->x);
+}
+
+static void delay_through_stage(struct faults *f, unsigned from, unsigned to, bool replies,
+                                enum stage last)
+{
+    for (uint32_t flow = 0; (flow = next_relay_flow(f->run, from, to, flow));) {
+        sim_flow_delay(f->run->world, flow ^ replies);
+        fault_surely(f, POLL_NS, release_after_stage, flow ^ replies, last, POLL_NS);
+    }
+}
+
+/*
+ * One client host has found the new holder, and the guest leaves delayed writes there. It then
+ * connects through the other client host, which still uses the old holder, so the barrier runs at
+ * the wrong front end. Returns true when the present stage is complete.
+ */
+static bool advance_scene(struct faults *f, struct ticket_scene *s, struct guest *g)
+{
+    const unsigned stale = SIM_FRONTENDS, informed = stale + 1;
+    struct trial *r = f->run;
+    const struct frontend *holder = cluster_serving(r->cluster, 0);
+    bool has_written = g->n_writes > s->n_writes;
+    switch (s->stage) {
+    case AT_OLD_HOLDER:
+        if (!has_written || !holder)
+            return false;
+        s->old_holder = holder->index;
+        cut_from_replicas(f, s->old_holder, 4 * g->lease_ns + NS_PER_S / 2);
+        delay_through_stage(f, stale, s->old_holder, true, BACK_AT_OLD_HOLDER);
+        guest_pin(g, informed);
+        return true;
+    case AT_NEW_HOLDER:
+        sim_break(r->world, host_of(r, informed), host_of(r, s->old_holder));
+        if (has_written)
+            delay_through_stage(f, informed, 1 - s->old_holder, false, FORWARDED);
+        return has_written;
+    case WRITES_DELAYED:
+        if (sim_now(r->world) - s->since_ns < 2 * g->think_ns)
+            return false;
+        guest_pin(g, stale);
+        return true;
+    case BACK_AT_OLD_HOLDER:
+        return g->active->nbd.state == NBD_CLIENT_READY;
+    default:
+        return has_written;
+    }
+}
+
+static void enter_stage(struct trial *r, enum stage stage)
+{
+    r->guests->scene.stage = stage;
+    r->guests->scene.since_ns = sim_now(r->world);
+    r->guests->scene.n_writes = r->guests->guest->n_writes;
+}
+
+static void poll_scene(struct fault_action *a)
+{
+    struct trial *r = a->faults->run;
+    struct ticket_scene *s = &r->guests->scene;
+    if (r->faults_over || sim_now(r->world) - s->since_ns > STAGE_NS)
+        s->stage = NO_SCENE;
+    else if (advance_scene(a->faults, s, r->guests->guest))
+        enter_stage(r, s->stage == FORWARDED ? NO_SCENE : s->stage + 1);
+    if (s->stage == NO_SCENE)
+        guest_unpin(r->guests->guest);
+    else
+        fault_surely(a->faults, POLL_NS, poll_scene, 0, 0, 0);
+}
+
+static bool begin_scene(struct faults *f)
+{
+    struct guest *g = f->run->guests->guest;
+    if (!g->is_local)
+        return false;
+    fault_say(f, "%s is led to a deposed holder", g->host);
+    guest_pin(g, SIM_FRONTENDS);
+    enter_stage(f->run, AT_OLD_HOLDER);
+    fault_surely(f, POLL_NS, poll_scene, 0, 0, 0);
+    return true;
+}
+
+/* ---- the course of a run ---- */
 
 bool guests_apply_fault(struct faults *f, enum fault kind, struct fault_rng *g)
 {
     const struct guests *all = f->run->guests;
     const struct guest *guest = &all->guest[fault_draw(g, 0, all->n - 1)];
+    if (all->scene.stage != NO_SCENE)
+        return false;
+    if (kind == FAULT_STALE_TICKET)
+        return begin_scene(f);
     if (kind == FAULT_DELAYED_FLOW)
         return delay_path(f, g, guest);
-    return kind == FAULT_DEPOSED_HOLDER ? depose(f, g) : suspend(f, g, guest->active->frontend);
+    return kind == FAULT_DEPOSED_HOLDER ? depose(f, g, guest->active->frontend)
+                                        : suspend(f, g, guest->active->frontend);
 }
-
-/* ---- the course of a run ---- */
 
 void guests_draw(struct faults *f, struct fault_rng *g)
 {
@@ -206,14 +347,15 @@ void guests_draw(struct faults *f, struct fault_rng *g)
         enum fault kind;
         unsigned weight;
     } kinds[] = {{FAULT_GUEST_FRONTEND, 16},
-                 {FAULT_DEPOSED_HOLDER, 16},
+                 {FAULT_DEPOSED_HOLDER, 30},
                  {FAULT_FRONTEND_KILL, 3},
                  {FAULT_FRONTEND_POWER, 2},
                  {FAULT_PAUSE_FRONTEND, 2},
                  {FAULT_KILL, 2},
                  {FAULT_CUT, 4},
                  {FAULT_RESET, 4},
-                 {FAULT_SLOW_DISK, 4}};
+                 {FAULT_SLOW_DISK, 4},
+                 {FAULT_STALE_TICKET, 2}};
     struct scale *s = &f->run->scale;
     memset(f->weight, 0, sizeof f->weight);
     f->total = f->weight[FAULT_DELAYED_FLOW] = 60;
@@ -223,7 +365,7 @@ void guests_draw(struct faults *f, struct fault_rng *g)
     s->sizes.forwards = true;
     s->sizes.volume_bytes = SIM_MIB;
     s->sizes.scrub_bytes_per_s = 0;
-    s->sizes.unused_bytes = fault_chance(g, 4) ? LONG_TRIM_BYTES + BLOCK_SIZE : 0;
+    s->sizes.unused_bytes = fault_chance(g, 3) ? LONG_TRIM_BYTES + BLOCK_SIZE : 0;
     s->fault_ns = 80 * NS_PER_MS * s->sizes.lease_ms;
     f->gap_ns = (struct sim_range){NS_PER_MS, s->sizes.lease_ms * NS_PER_MS << fault_draw(g, 0, 1)};
 }

@@ -139,6 +139,8 @@ static int open_frontend(struct daemon *d)
     d->service = calloc_must(1, sizeof *d->service);
     service_init(d->service, sim_reactor_io(d->process), &o, &(struct service_callbacks){0});
     int err = service_listen(d->service, d->node.client_address);
+    if (d->sim->guests)
+        managed_guests_attach(d);
     snprintf(d->local_address, sizeof d->local_address, "unix:%s", d->host);
     err = err ? err : service_listen(d->service, d->local_address);
     return err ? err : service_listen_status(d->service, d->node.address);

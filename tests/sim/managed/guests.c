@@ -6,11 +6,13 @@
  */
 #include <stdio.h>
 
+#include "nbdserver/sockets.h"
 #include "tests/sim/managed/managed.h"
 #include "tests/sim/workload/client_host.h"
 #include "tests/sim/workload/guest.h"
 
 #define PROGRESS_S 60u
+#define HANDOVER_S 20u
 
 struct managed_guests {
     struct group *group;
@@ -32,7 +34,7 @@ static const char *address_of(const struct guest *g, unsigned frontend)
     const struct daemon *d = all_of(g)->frontend[frontend];
     if (!d)
         return all_of(g)->host.address;
-    return g->is_local ? d->local_address : d->node.client_address;
+    return g->is_local ? d->guests_address : d->node.client_address;
 }
 
 static uint64_t epoch_of(const struct guest *g, unsigned frontend)
@@ -51,6 +53,15 @@ static void on_tell(const struct guest *g, const char *text)
 static void on_fail(const struct guest *g, const char *text)
 {
     managed_fail(g->user, "%s", text);
+}
+
+void managed_guests_attach(struct daemon *d)
+{
+    struct attachment_socket *socket;
+    snprintf(d->guests_address, sizeof d->guests_address, "unix:%s/guests", d->host);
+    int err = attachment_socket_open(d->service, d->guests_address, &d->sim->guests->host.attached,
+                                     &socket);
+    assert(err == 0);
 }
 
 void managed_guests_start(struct managed *s)
@@ -74,6 +85,8 @@ void managed_guests_start(struct managed *s)
     client_host_start(&all->host, s->world, s->daemon->book, CLIENT_HOSTS);
     client_host_attach(&all->host,
                        &(struct export_name){.volume = "guests", .group = v->group->id});
+    for (unsigned i = 0; i < all->n_frontends; i++)
+        managed_guests_attach(all->frontend[i]);
     all->n = (unsigned)draw(s, 1, 2);
     for (unsigned i = 0; i < all->n; i++) {
         struct guest *g = &all->guest[i];
@@ -162,11 +175,12 @@ static bool holds(const struct managed_guests *all, unsigned frontend)
 
 static void check_holder_follows(struct managed *s, struct guest *g)
 {
+    managed_keepalive(s);
+    write_and_verify(s, g);
     unsigned target = holds(s->guests, 0);
     guest_finish(g, UINT32_MAX);
     guest_migrate(g, target);
-    /* The connections of a host that has lost power last until the keepalive. */
-    for (unsigned i = 0; i < 2 * PROGRESS_S && !holds(s->guests, target); i++)
+    for (unsigned i = 0; i < HANDOVER_S && !holds(s->guests, target); i++)
         managed_wait(s, NULL, NS_PER_S);
     if (!holds(s->guests, target))
         managed_fail(s, "the holder does not follow %s to %s", g->host, address_of(g, target));

@@ -25,6 +25,7 @@ struct daemon {
     struct managed *sim;
     char host[16]; /* Names the process in the simulated network. */
     struct node node;
+    char guests_address[32];     /* The socket of its attachment, for a front end. */
     char local_address[32];      /* The unix socket of a front end. */
     unsigned host_number;        /* Its failure domain. */
     struct book *book;           /* It survives a restart, like the state directory. */
@@ -143,6 +144,9 @@ void managed_fail(struct managed *s, const char *format, ...) PRINTF_LIKE(2, 3);
 void managed_tell(struct managed *s, const char *format, ...) PRINTF_LIKE(2, 3); /* For --faults. */
 /* Runs until *flag is set, the time has passed or the run has failed. `flag` may be NULL. */
 void managed_wait(struct managed *s, const bool *flag, uint64_t ns);
+/* Resets the connections between the front ends of `user`, a struct managed. The simulated network
+ * has no TCP keepalive, which would end those of a dead standby. */
+void managed_keepalive(void *user);
 /* A former holder needs more than a lease to conclude that it was fenced. Until then it refuses
  * new clients, and then it closes its connections. A final read is repeated after this time. */
 #define FENCE_NOTICE_NS (2 * LEASE_DEFAULT_MS * NS_PER_MS)
@@ -212,6 +216,8 @@ void family_check_end(struct managed *s);
 /* ---- guests.c ---- */
 
 void managed_guests_start(struct managed *s);
+/* Opens the socket of the guests' volume at a front end that has started. */
+void managed_guests_attach(struct daemon *d);
 void managed_guests_fault(struct managed *s);
 /* Each guest must make progress, and the holder must follow the local guest. */
 void managed_guests_finish(struct managed *s);

@@ -165,8 +165,7 @@ static const char *check_cluster(struct managed *s, char text[400])
     return NULL;
 }
 
-/* The simulated network has no TCP keepalive, which would end the connections of a dead standby. */
-static void on_keepalive(void *user)
+void managed_keepalive(void *user)
 {
     struct managed *s = user;
     for_each_daemon(a, s)
@@ -182,7 +181,7 @@ static void finish(struct managed *s)
     char text[400];
     daemons_end_outages(s);
     clients_stop(s);
-    sim_at(s->world, began + KEEPALIVE_NS, on_keepalive, s);
+    sim_at(s->world, began + KEEPALIVE_NS, managed_keepalive, s);
     managed_wait(s, NULL, max_u64(s->delays_end_ns, began) - began);
     if (s->guests)
         managed_guests_finish(s);

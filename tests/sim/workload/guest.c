@@ -72,7 +72,7 @@ static void begin(struct guest *g, struct guest_block *b, uint16_t type)
 /* Only the first bytes of a block are ever not zero, so a short write also replaces all of it. */
 static void begin_write(struct guest *g, struct guest_block *b)
 {
-    bool trims = b == g->block && fault_chance(&g->rng, 3);
+    bool trims = b == g->block && !b->is_busy && fault_chance(&g->rng, 2);
     uint64_t value = trims ? 0 : fault_draw(&g->rng, 1, INT64_MAX);
     memset(b->data, 0, BLOCK_SIZE);
     memcpy(b->data, &value, sizeof value);
@@ -102,9 +102,12 @@ static void begin_requests(struct guest *g)
     }
 }
 
+/* Repeated requests need not keep their order. */
 static void send_requests(struct guest *g)
 {
-    for_each_block(b, g) {
+    uint64_t first = fault_draw(&g->rng, 0, GUEST_BLOCKS - 1);
+    for (unsigned i = 0; i < GUEST_BLOCKS; i++) {
+        struct guest_block *b = &g->block[(first + i) % GUEST_BLOCKS];
         if (b->is_busy && !b->is_sent)
             nbd_client_submit(&g->active->nbd, &b->io);
         b->is_sent = b->is_busy;
@@ -137,7 +140,8 @@ static void connect_to(struct guest *g, struct guest_connection *c, unsigned fro
 
 static void connect_anywhere(struct guest *g, struct guest_connection *c)
 {
-    connect_to(g, c, (unsigned)fault_draw(&g->rng, 0, g->n_frontends - 1));
+    connect_to(g, c,
+               g->is_pinned ? g->pinned_to : (unsigned)fault_draw(&g->rng, 0, g->n_frontends - 1));
 }
 
 static bool must_be_kept(const struct guest *g, const struct guest_connection *c)
@@ -162,7 +166,8 @@ static void abandon(struct guest *g)
 static void step_second(struct guest *g)
 {
     struct guest_connection *second = second_of(g);
-    if (second->nbd.state == NBD_CLIENT_DOWN && !g->is_calm && fault_chance(&g->rng, 64))
+    if (second->nbd.state == NBD_CLIENT_DOWN && !g->is_calm && !g->is_pinned &&
+        fault_chance(&g->rng, 64))
         connect_anywhere(g, second);
     if (second->nbd.state != NBD_CLIENT_READY || is_waiting(g) || !fault_chance(&g->rng, 8))
         return;
@@ -178,7 +183,7 @@ static void step_second(struct guest *g)
 static uint64_t draw_patience(struct guest *g)
 {
     bool is_ready = g->active->nbd.state == NBD_CLIENT_READY;
-    if (g->is_calm)
+    if (g->is_calm || g->is_pinned)
         return g->is_local && is_ready ? 0 : KEEPALIVE_NS;
     if (fault_chance(&g->rng, 24))
         return fault_draw_log(&g->rng, MOMENT_NS, 2 * NS_PER_MS);
@@ -254,7 +259,7 @@ static void on_lost(struct nbd_client *nbd, struct nbd_io *io)
     struct guest *g = nbd->user;
     struct guest_block *b = container_of(io, struct guest_block, io);
     b->is_sent = false;
-    if (is_writing(b) && b->replaced_crc == b->crc && fault_chance(&g->rng, 3))
+    if (is_writing(b) && b->replaced_crc == b->crc && fault_chance(&g->rng, 2))
         begin_write(g, b);
 }
 
@@ -306,6 +311,18 @@ void guest_start(struct guest *g, struct sim_world *w)
 uint32_t guest_flow(const struct guest *g)
 {
     return g->active->nbd.conn ? sim_flow_of(g->active->nbd.conn) : 0;
+}
+
+void guest_pin(struct guest *g, unsigned frontend)
+{
+    g->is_pinned = true;
+    g->pinned_to = frontend;
+    nbd_client_abort(&g->active->nbd);
+}
+
+void guest_unpin(struct guest *g)
+{
+    g->is_pinned = false;
 }
 
 void guest_finish(struct guest *g, unsigned n_writes)

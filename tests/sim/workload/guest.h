@@ -68,7 +68,8 @@ struct guest {
     struct timer timer;
     uint64_t deadline_ns; /* It abandons the connection then. 0 if it does not wait. */
     uint64_t last_write;  /* After the faults, it writes until n_writes reaches this number. */
-    bool is_calm, is_stopped;
+    bool is_calm, is_stopped, is_pinned;
+    unsigned pinned_to;
 };
 
 void guest_start(struct guest *g, struct sim_world *w);
@@ -76,6 +77,9 @@ void guest_start(struct guest *g, struct sim_world *w);
 void guest_note_effect(struct guest *g, uint64_t block, uint32_t crc);
 /* Returns the flow to its front end, or 0. */
 uint32_t guest_flow(const struct guest *g);
+/* The guest abandons its connection, and then waits at this front end until guest_unpin(). */
+void guest_pin(struct guest *g, unsigned frontend);
+void guest_unpin(struct guest *g);
 /* After the faults, the guest makes n_writes more writes, verifies its blocks and stays connected.
  * From now on, a local guest never abandons a connection that was admitted. */
 void guest_finish(struct guest *g, unsigned n_writes);
