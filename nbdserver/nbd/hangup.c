@@ -56,15 +56,18 @@ static void wake_new_writers(struct nbd_server *s, struct export *volume)
 
 /*
  * Without DISC, a request that has no slot yet is dropped, because the client may repeat it on
- * another connection (P11 in docs/internals/protocol.md#proposer).
+ * another connection (P11 in docs/internals/protocol.md#proposer). DISC does not change that for a
+ * remote client with +single. Its next connection may be admitted already, and could not retire
+ * requests that have no connection (C7).
  */
 void nbd_orphan_requests(struct nbd_conn *c)
 {
+    bool keeps_writes = c->said_disc && (c->client.is_local || !c->client.asked.single);
     for (struct list *n; (n = list_pop_front(&c->requests));) {
         struct nbd_request *r = container_of(n, struct nbd_request, link);
         bool writes = export_op_writes(r->x.op);
         r->conn = NULL;
-        r->x.abandoned = !c->said_disc || !writes;
+        r->x.abandoned = !keeps_writes || !writes;
         nbd_share_give(c, &r->header);
         if (writes) {
             list_push_back(&c->server->orphans, &r->link);

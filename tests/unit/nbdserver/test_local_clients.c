@@ -188,6 +188,27 @@ static void a_request_fails_after_its_own_time_limit_and_not_earlier(void **stat
     client_close(&b);
 }
 
+/* C7: the rest of a long trim would otherwise follow the writes of the client's next connection. */
+static void a_single_connection_leaves_no_write_behind(void **state)
+{
+    enter(&a, 0, "vol0+single");
+    do_write(&a, true, 0, pattern, 4096);
+    isolate(0, true);
+    send_write(&a, 0, 1, 0, pattern + 1, 512); /* It gets no slot before the block is read. */
+    send_request(&a, NBD_CMD_DISC, 0, 2, 0, 0);
+    enter(&b, 0, "vol0+single");
+    sim_flow_break(rig->world, sim_flow_of(a.conn) ^ 1);
+    run_ms(&front[0].h, 10);
+    send_write(&b, 0, 3, 4096, pattern, 4096);
+    run_ms(&front[0].h, 10);
+    isolate(0, false);
+    run_s(5);
+    expect_reply(&b, true, NBD_CMD_WRITE, 3, 0);
+    expect_read(&b, true, 0, 0, 4096, pattern);
+    client_close(&a);
+    client_close(&b);
+}
+
 static void only_a_write_replaces_a_single_connection(void **state)
 {
     assert_false(enter(&a, 0, "vol0+single") & NBD_FLAG_CAN_MULTI_CONN);
@@ -341,6 +362,7 @@ int main(void)
         SCENARIO(a_client_that_has_hung_up_does_not_block_the_volume),
         SCENARIO(no_write_of_a_removed_client_follows_the_new_list),
         SCENARIO(a_request_fails_after_its_own_time_limit_and_not_earlier),
+        SCENARIO(a_single_connection_leaves_no_write_behind),
         SCENARIO(only_a_write_replaces_a_single_connection),
         SCENARIO(a_socket_reaches_one_volume_as_its_host),
         SCENARIO(an_attachment_works_while_its_host_reaches_no_replica),
