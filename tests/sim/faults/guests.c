@@ -123,7 +123,8 @@ static uint64_t draw_outage(struct faults *f, struct fault_rng *g)
 {
     struct trial *r = f->run;
     uint64_t lease_ns = r->cluster->lease_ms * NS_PER_MS;
-    uint64_t ns = fault_draw_log(g, lease_ns / 8, (fault_chance(g, 64) ? 128 : 8) * lease_ns);
+    uint64_t ns =
+        fault_draw_log(g, lease_ns / 8, fault_chance(g, 64) ? 30 * NS_PER_S : 8 * lease_ns);
     r->guests->outages_end_ns = max_u64(r->guests->outages_end_ns, sim_now(r->world) + ns);
     return ns;
 }
@@ -361,12 +362,12 @@ void guests_draw(struct faults *f, struct fault_rng *g)
     f->total = f->weight[FAULT_DELAYED_FLOW] = 60;
     for (unsigned i = 0; i < ARRAY_LEN(kinds); i++)
         f->total += f->weight[kinds[i].kind] = fault_chance(g, 3) ? 0 : kinds[i].weight;
-    s->sizes.lease_ms = (uint32_t)fault_draw(g, 60, 250);
+    s->sizes.lease_ms = fault_chance(g, 8) ? LEASE_DEFAULT_MS : (uint32_t)fault_draw(g, 60, 250);
     s->sizes.forwards = true;
     s->sizes.volume_bytes = SIM_MIB;
     s->sizes.scrub_bytes_per_s = 0;
     s->sizes.unused_bytes = fault_chance(g, 3) ? LONG_TRIM_BYTES + BLOCK_SIZE : 0;
-    s->fault_ns = 80 * NS_PER_MS * s->sizes.lease_ms;
+    s->fault_ns = min_u64(80 * NS_PER_MS * s->sizes.lease_ms, 60 * NS_PER_S);
     f->gap_ns = (struct sim_range){NS_PER_MS, s->sizes.lease_ms * NS_PER_MS << fault_draw(g, 0, 1)};
 }
 
