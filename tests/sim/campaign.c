@@ -212,7 +212,7 @@ static void work(const struct campaign *h, struct board *b, struct stats *stats,
         o.seed = campaign_seed(h, i);
         stats_begin();
         run_one(&o, &r);
-        stats_add(stats, &r);
+        stats_add(stats, o.seed, &r);
         if (h->hashes)
             b->hash[i] = r.hash;
         else if (r.failed || h->verbose)

@@ -260,7 +260,7 @@ static int run_one(const struct arguments *a)
     campaign_print_result(a->campaign.run.seed, &r);
     if (a->stats) {
         struct stats *s = stats_new();
-        stats_add(s, &r);
+        stats_add(s, a->campaign.run.seed, &r);
         stats_print(s);
     }
     if (a->campaign.run.managers) {

@@ -11,6 +11,7 @@
 
 struct sum {
     uint64_t times, runs; /* altogether, and in how many runs */
+    uint64_t seed;        /* of one of those runs */
 };
 
 struct stats {
@@ -53,15 +54,16 @@ static void add(uint64_t *to, uint64_t n)
     __atomic_fetch_add(to, n, __ATOMIC_RELAXED);
 }
 
-static void sum_add(struct sum *s, uint64_t n)
+static void sum_add(struct sum *s, uint64_t seed, uint64_t n)
 {
     if (!n)
         return;
     add(&s->times, n);
-    add(&s->runs, 1);
+    if (__atomic_fetch_add(&s->runs, 1, __ATOMIC_RELAXED) == 0)
+        s->seed = seed;
 }
 
-void stats_add(struct stats *s, const struct run_result *r)
+void stats_add(struct stats *s, uint64_t seed, const struct run_result *r)
 {
     add(&s->simulated_ns, r->simulated_ns);
     add(&s->writes, r->writes);
@@ -72,10 +74,10 @@ void stats_add(struct stats *s, const struct run_result *r)
     add(&s->fenced, r->fenced);
     add(&s->failed, r->failed);
     for (unsigned i = 0; i < FAULT_KINDS; i++)
-        sum_add(&s->fault[i], r->faults[i]);
+        sum_add(&s->fault[i], seed, r->faults[i]);
     const struct mark *m = mark_first();
     for (size_t i = 0; i < s->n_marks; i++)
-        sum_add(&s->mark[i], m[i].count);
+        sum_add(&s->mark[i], seed, m[i].count);
     add(&s->seeds, 1);
 }
 
@@ -115,8 +117,8 @@ static int by_name(const void *a, const void *b)
 
 static void print_line(const struct line *l)
 {
-    printf("%14llu %10llu  %s\n", (unsigned long long)l->sum.times, (unsigned long long)l->sum.runs,
-           l->name);
+    printf("%14llu %10llu %20llu  %s\n", (unsigned long long)l->sum.times,
+           (unsigned long long)l->sum.runs, (unsigned long long)l->sum.seed, l->name);
 }
 
 /* Marks in the order of their names; those of one name are one (of their runs the most counts). */
@@ -133,6 +135,7 @@ static size_t collect_marks(const struct stats *s, struct line *line)
             continue;
         }
         struct sum *to = &line[kept - 1].sum;
+        to->seed = to->runs ? to->seed : line[i].sum.seed;
         to->times += line[i].sum.times;
         to->runs = to->runs > line[i].sum.runs ? to->runs : line[i].sum.runs;
     }
@@ -141,10 +144,10 @@ static size_t collect_marks(const struct stats *s, struct line *line)
 
 unsigned stats_print(const struct stats *s)
 {
-    printf("\n         times       runs  fault\n");
+    printf("\n         times       runs           first seed  fault\n");
     for (unsigned i = 0; i < FAULT_KINDS; i++)
         print_line(&(struct line){fault_name(i), s->fault[i]});
-    printf("\n         times       runs  mark\n");
+    printf("\n         times       runs           first seed  mark\n");
     struct line *line = calloc(s->n_marks + 1, sizeof *line);
     if (!line)
         abort();

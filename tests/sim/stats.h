@@ -15,7 +15,7 @@ void stats_begin(void);
 /* Returns how often the marks of this name were reached since stats_begin(), or -1 if there is no
  * such mark. */
 int64_t mark_total(const char *name);
-void stats_add(struct stats *s, const struct run_result *r);
+void stats_add(struct stats *s, uint64_t seed, const struct run_result *r);
 uint64_t stats_seeds(const struct stats *s);
 uint64_t stats_simulated_ns(const struct stats *s);
 /* In one paragraph: seeds, time, requests. */
