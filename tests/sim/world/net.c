@@ -10,7 +10,6 @@
 #include <stdlib.h>
 
 #include "base/util/crc32c.h"
-#include "base/util/mark.h"
 
 #define RX_MIN_BYTES 4096u
 #define RETRY_MIN_NS (50 * NS_PER_MS)
@@ -203,8 +202,6 @@ static void data_arrives(struct sim_pipe *p, struct sim_piece *piece, struct sim
     uint32_t len = piece->len;
     /* Not of one that is about to end by a reset anyway: more may come before that, and no stream
      * has a gap. */
-    MARK_IF(link->reset_after_bytes && p->rst_queued,
-            "network: a reset is due on a connection that is already being reset");
     bool reset = link->reset_after_bytes && len >= link->reset_after_bytes && !p->rst_queued;
     if (reset)
         len = (uint32_t)link->reset_after_bytes;

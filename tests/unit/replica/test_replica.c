@@ -450,6 +450,28 @@ static void blocks_are_given_to_other_replicas(void **state)
     rr_free(rr);
 }
 
+static bool is_reading(void *user)
+{
+    const struct rr *rr = user;
+    list_for_each(n, &rr->replica->connections)
+        if (container_of(n, struct connection, link)->reading_bytes > 0)
+            return true;
+    return false;
+}
+
+static void a_source_that_becomes_incomplete_during_a_read_gives_no_blocks(void **state)
+{
+    struct rr *rr = begin(27);
+    written(rr);
+    rr_run(rr, 60 * NS_PER_S); /* After the checkpoint, the blocks are only on the disk. */
+    struct rr_probe *peer = rr_greet(rr, ROLE_REPLICA);
+    rr_ask_blocks(peer, 51, 10, 6, (struct log_pos){0});
+    assert_true(sim_run_until(rr->world, is_reading, rr, NS_PER_S));
+    acceptor_set_needs_resync(&rr_group(rr)->acceptor, true);
+    take_blocks(peer, 51, SOURCE_INCOMPLETE);
+    rr_free(rr);
+}
+
 static void reads_wait_for_what_was_chosen_or_are_sent_elsewhere(void **state)
 {
     struct rr *rr = begin(8);
@@ -863,6 +885,7 @@ int main(void)
         cmocka_unit_test(block_status_are_told_as_reads_are_answered),
         cmocka_unit_test(caching_answers_without_data),
         cmocka_unit_test(blocks_are_given_to_other_replicas),
+        cmocka_unit_test(a_source_that_becomes_incomplete_during_a_read_gives_no_blocks),
         cmocka_unit_test(reads_wait_for_what_was_chosen_or_are_sent_elsewhere),
         cmocka_unit_test(a_read_that_finds_no_memory_is_sent_elsewhere),
         cmocka_unit_test(a_full_log_delays_only_entries),

@@ -504,6 +504,24 @@ static void test_delayed_flow_outlives_its_sender(void **state)
     net_free(n);
 }
 
+static void test_second_reset_leaves_no_gap(void **state)
+{
+    struct net *n = net_new(1);
+    uint32_t flow = sim_flow_of(n->client.conn);
+    sim_flow_delay(n->w, flow);
+    send_stream(&n->client, sim_reactor_io(n->a)->arena, 200000);
+    conn_recv_pause(n->client.conn, true);
+    send_stream(&n->server, sim_reactor_io(n->b)->arena, 10);
+    sim_run_for(n->w, NS_PER_MS);
+    conn_close(n->client.conn); /* The unread bytes make this a reset. */
+    sim_link(n->w, "a", "b")->reset_after_bytes = 100;
+    sim_flow_release(n->w, flow, NS_PER_MS);
+    assert_true(sim_run_until(n->w, server_closed, n, NS_PER_S));
+    assert_int_equal(n->server.err, -ECONNRESET);
+    assert_int_equal(n->server.received, 200000);
+    net_free(n);
+}
+
 static void test_unix_socket_shows_its_close_at_once(void **state)
 {
     struct net *n = net_new(1);
@@ -747,6 +765,7 @@ int main(void)
         cmocka_unit_test(test_old_bytes_after_new),
         cmocka_unit_test(test_delayed_bytes_arrive_behind_a_new_connection),
         cmocka_unit_test(test_delayed_flow_outlives_its_sender),
+        cmocka_unit_test(test_second_reset_leaves_no_gap),
         cmocka_unit_test(test_unix_socket_shows_its_close_at_once),
         cmocka_unit_test(test_speed),
         cmocka_unit_test(test_chaos),
