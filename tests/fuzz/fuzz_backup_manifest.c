@@ -16,6 +16,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     MUST(memcmp(&m, &again, offsetof(struct manifest, region)) == 0);
     MUST(m.n_regions == again.n_regions &&
          memcmp(m.region, again.region, m.n_regions * sizeof *m.region) == 0);
+    MUST(m.n_older == again.n_older && ranges_bytes(&m.lost) == ranges_bytes(&again.lost));
     free(text.p);
     manifest_clear(&again);
     manifest_clear(&m);

@@ -13,7 +13,7 @@ struct backup_request {
     const char *volume;
     const char *snapshot; /* With NULL, a snapshot is taken, and is a bookmark afterward. */
     const char *target, *key_file;
-    bool freeze, full;
+    bool freeze, full, salvage;
 };
 
 /* The caller zeroes it, and afterward clears the manifest and releases the warnings. */
@@ -27,9 +27,17 @@ struct backup_result {
 MUST_USE int backup_create(struct cluster_handle *c, const struct backup_request *rq,
                            struct backup_result *result, struct why *why);
 
-/* Creates the volume `name` with the data of the backup. The volume has another name until it is
- * whole. The caller holds a lock, and releases *ret_volume, which is a VOLUME of the API. */
-MUST_USE int backup_restore(struct cluster_handle *c, struct repo *r, const struct manifest *m,
-                            const char *name, int n_replicas, json_t **ret_volume, struct why *why);
+struct restore_request {
+    struct repo *repo;
+    const struct backup *backup; /* It is loaded. */
+    const char *name;
+    int n_replicas;
+    bool salvage;
+};
+
+/* Creates the volume with the data of the backup. The volume has another name until it is whole.
+ * The caller releases *ret_volume, which is a VOLUME of the API, and clears *ret_lost. */
+MUST_USE int backup_restore(struct cluster_handle *c, const struct restore_request *rq,
+                            json_t **ret_volume, struct ranges *ret_lost, struct why *why);
 
 #endif

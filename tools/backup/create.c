@@ -1,12 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Creates a backup: see backup.h.
  *
- * The id of a snapshot that this command takes consists of the target's id and the token of the
- * command's lock. A later command can therefore recognize the snapshot of a command that was
- * killed, and can never mistake a user's snapshot or that of a running backup for one. */
+ * The id of a snapshot that this command takes has a checksum, and names the host. The command
+ * holds a lock on that host for the id. A later command can therefore recognize the snapshot of a
+ * command that was killed. No answer of the target takes part in the decision to delete a snapshot.
+ */
 #include "tools/backup/backup.h"
 
+#include <stdlib.h>
 #include <time.h>
+#include <unistd.h>
 
 #include "base/util/json.h"
 #include "base/util/log.h"
@@ -15,14 +18,19 @@
 #include "tools/backup/copy.h"
 #include "tools/backup/lock.h"
 #include "tools/backup/task.h"
+#include "tools/common/process.h"
 #include "tools/manage/snapshot.h"
 
 #define PARENTS_TRIED 4u
+#define SEQUENCE_STEP 1000u
 
-struct own_id {
-    struct tag target, token;
+union own_id {
+    struct uuid id;
+    struct {
+        uint8_t random[6], target[2], host[4], check[4]; /* The last three are hashes. */
+    };
 };
-static_assert(sizeof(struct own_id) == sizeof(struct uuid), "it is the id of a snapshot");
+static_assert(sizeof(union own_id) == sizeof(struct uuid), "it is the id of a snapshot");
 
 struct creation {
     struct cluster_handle *cluster;
@@ -30,7 +38,11 @@ struct creation {
     struct backup_result *result;
     struct manifest *m;
     struct repo repo;
+    struct lineage lineage;
     struct lock lock;
+    union own_id own;
+    int own_lock_fd;
+    struct copy_out copy;
     struct backups earlier;      /* The backups of this volume, oldest first. */
     const struct backup *parent; /* One of them, or NULL. */
     int64_t created_s;
@@ -88,13 +100,53 @@ static int find_snapshot(struct creation *c, const char *name_or_id, struct why 
     return is_valid ? 0 : because(why, "%s has no such live snapshot", m->volume);
 }
 
+static void put_hash(uint8_t *field, size_t size, const void *data, size_t len)
+{
+    struct digest d = digest_sha256(data, len);
+    memcpy(field, &d, size);
+}
+
+static union own_id with_check(union own_id u)
+{
+    put_hash(u.check, sizeof u.check, &u, offsetof(union own_id, check));
+    return u;
+}
+
+static bool is_temporary(union own_id u)
+{
+    union own_id right = with_check(u);
+    return uuid_equal(&u.id, &right.id);
+}
+
+static bool is_for_this_target(const struct creation *c, union own_id u)
+{
+    return is_temporary(u) && memcmp(u.target, c->own.target, sizeof u.target) == 0;
+}
+
+static int lock_snapshot(const struct uuid *id)
+{
+    return process_lock("qbd/backup-%s", HEX(*id).s);
+}
+
+static int choose_id(struct creation *c, struct why *why)
+{
+    random_uuid(&c->own.id);
+    put_hash(c->own.target, sizeof c->own.target, c->rq->target, strlen(c->rq->target));
+    put_hash(c->own.host, sizeof c->own.host, c->cluster->host, strlen(c->cluster->host));
+    c->own = with_check(c->own);
+    c->own_lock_fd = lock_snapshot(&c->own.id);
+    if (c->own_lock_fd < 0)
+        return because(why, "cannot take a lock: %s", strerror(-c->own_lock_fd));
+    return 0;
+}
+
 static int take_snapshot(struct creation *c, struct why *why)
 {
     char date[20], name[NAME_MAX_BYTES];
     struct tm tm;
     strftime(date, sizeof date, "%Y%m%d-%H%M%S", gmtime_r(&(time_t){time(NULL)}, &tm));
-    snprintf(name, sizeof name, BACKUP_SNAPSHOT_PREFIX "%s-%.4s", date, HEX(c->lock.token).s);
-    memcpy(&c->m->snapshot_id, &(struct own_id){c->repo.id, c->lock.token}, sizeof(struct uuid));
+    snprintf(name, sizeof name, BACKUP_SNAPSHOT_PREFIX "%s-%.4s", date, HEX(c->own.random).s);
+    c->m->snapshot_id = c->own.id;
     json_t *snapshot =
         snapshot_take(c->cluster, c->m->volume_id, name, &c->m->snapshot_id, c->rq->freeze, why);
     c->may_own_snapshot = snapshot || strcmp(c->cluster->api.code, "outcome_unknown") == 0;
@@ -114,11 +166,6 @@ static int drop_snapshot(struct creation *c, const struct uuid *id, bool leaves_
     return reply || strcmp(c->cluster->api.code, "not_found") == 0 ? 0 : -1;
 }
 
-static bool is_own(const struct creation *c, const struct uuid *id)
-{
-    return memcmp(id, &c->repo.id, sizeof c->repo.id) == 0;
-}
-
 static struct backup *find_earlier(const struct creation *c, const struct uuid *id)
 {
     for (size_t i = c->earlier.n; i-- > 0;)
@@ -127,72 +174,113 @@ static struct backup *find_earlier(const struct creation *c, const struct uuid *
     return NULL;
 }
 
-/* A command takes its lock before its snapshot, and keeps it longer. So the snapshots are listed
- * before the locks. */
-static int drop_leftovers(struct creation *c, struct why *why)
+typedef int snapshot_visit(struct creation *c, json_t *snapshot, const struct uuid *id,
+                           struct why *why);
+
+static int visit_snapshots(struct creation *c, snapshot_visit *visit, struct why *why)
 {
     json_t *snapshot, *all = cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes/%s/snapshots",
                                           c->m->volume_id);
     size_t i;
     int err = all ? 0 : -1;
     json_array_foreach(all, i, snapshot) {
-        union {
-            struct uuid id;
-            struct own_id parts;
-        } u;
-        if (err || !hex_parse(json_text_or(snapshot, "id", ""), &u, sizeof u) ||
-            !is_own(c, &u.id) || strcmp(json_text_or(snapshot, "state", ""), "live") != 0)
-            continue;
-        int held = lock_is_held(&c->lock, &u.parts.token, why);
-        if (held < 0 || (!held && drop_snapshot(c, &u.id, find_earlier(c, &u.id), why) < 0))
-            err = -1;
+        struct uuid id;
+        if (!err && hex_parse(json_text_or(snapshot, "id", ""), &id, sizeof id))
+            err = visit(c, snapshot, &id, why);
     }
     json_decref(all);
     return err;
 }
 
+static int drop_if_left_over(struct creation *c, json_t *snapshot, const struct uuid *id,
+                             struct why *why)
+{
+    const char *name = json_text_or(snapshot, "name", "");
+    union own_id u = {*id};
+    if (!is_temporary(u) || strcmp(json_text_or(snapshot, "state", ""), "live") != 0 ||
+        strncmp(name, BACKUP_SNAPSHOT_PREFIX, strlen(BACKUP_SNAPSHOT_PREFIX)) != 0)
+        return 0;
+    if (memcmp(u.host, c->own.host, sizeof u.host) != 0) {
+        warn(c,
+             "a backup on another host has taken a snapshot; if that backup no longer runs, free "
+             "the space with qbd snapshot delete %s@%s%s",
+             c->m->volume, name, c->cluster->option);
+        return 0;
+    }
+    int fd = lock_snapshot(id);
+    if (fd < 0)
+        return 0;
+    close(fd);
+    return drop_snapshot(c, id, !is_for_this_target(c, u) || find_earlier(c, id), why);
+}
+
+static int note_if_older(struct creation *c, json_t *snapshot, const struct uuid *id,
+                         struct why *why)
+{
+    if ((uint64_t)json_number_or(snapshot, "position", 0) < c->m->position)
+        manifest_add_older(c->m, id);
+    return 0;
+}
+
+static json_t *get_snapshot_or_bookmark(struct creation *c, const struct uuid *id, struct why *why)
+{
+    return cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes/%s/snapshots/%s?bookmark=true",
+                        c->m->volume_id, HEX(*id).s);
+}
+
+/* A volume has few bookmarks, and those for this target must not push out the others. The id comes
+ * from the target, so the cluster must confirm that the new bookmark replaces this one. */
+static void drop_replaced_bookmark(struct creation *c, const struct uuid *id)
+{
+    struct why why;
+    if (!is_for_this_target(c, (union own_id){*id}))
+        return;
+    json_t *row = get_snapshot_or_bookmark(c, id, &why);
+    if (strcmp(json_text_or(row, "state", ""), "bookmark") == 0 &&
+        (uint64_t)json_number_or(row, "position", 0) < c->m->position)
+        drop_snapshot(c, id, false, &why);
+    json_decref(row);
+}
+
 static void release_snapshot(struct creation *c, bool is_backed_up)
 {
     struct why why;
-    if (drop_snapshot(c, &c->m->snapshot_id, is_backed_up, &why) < 0) {
-        warn(c, "a snapshot of %s is left, and the next backup to this target deletes it: %s",
+    if (drop_snapshot(c, &c->own.id, is_backed_up, &why) < 0)
+        warn(c, "a snapshot of %s is left, and the next backup on this host deletes it: %s",
              c->m->volume, why.text);
-        return;
-    }
-    /* A volume has few bookmarks. Ours must not push out those of other targets. */
-    const struct backup *last = c->earlier.n ? &c->earlier.backup[c->earlier.n - 1] : NULL;
-    if (is_backed_up && last && is_own(c, &last->id))
-        drop_snapshot(c, &last->id, false, &why);
+    else if (is_backed_up && c->earlier.n > 0)
+        drop_replaced_bookmark(c, &c->earlier.backup[c->earlier.n - 1].id);
 }
 
 /* ---- earlier backups ---- */
 
+/* A backup that only the index names has usually been deleted. */
 static int list_earlier(struct creation *c, struct why *why)
 {
     struct backups *list = &c->earlier;
-    struct tag lineage = repo_lineage(&c->repo, c->m);
     size_t n = 0;
-    if (repo_list_backups(&c->repo, list, why) < 0)
+    c->parent = NULL;
+    backups_clear(list);
+    if (repo_list_backups(&c->repo, &c->lineage.tag, list, why) < 0)
         return -1;
     for (size_t i = 0; i < list->n; i++)
-        if (memcmp(&list->backup[i].lineage, &lineage, sizeof lineage) == 0)
+        if (!list->backup[i].is_listed && repo_load_backup(&c->repo, &list->backup[i], why) < 0)
+            return -1;
+    for (size_t i = 0; i < list->n; i++) {
+        if (list->backup[i].is_missing)
+            free(list->backup[i].damage);
+        else
             list->backup[n++] = list->backup[i];
+    }
     list->n = n;
     return 0;
-}
-
-/* Returns 0 also if the manifest is missing or damaged. It then stays unloaded. */
-static int load_earlier(struct creation *c, struct backup *b, struct why *why)
-{
-    int err = backup_is_loaded(b) ? 0 : repo_load_backup(&c->repo, b, why);
-    return repo_is_damage(err) ? 0 : err;
 }
 
 /* A caller of the API chooses the id of a snapshot, and may repeat that of a deleted one. */
 static int check_id(struct creation *c, struct why *why)
 {
     struct backup *same = find_earlier(c, &c->m->snapshot_id);
-    if (same && load_earlier(c, same, why) < 0)
+    if (same && repo_load_backup(&c->repo, same, why) < 0)
         return -1;
     if (same && backup_is_loaded(same) && same->manifest.position != c->m->position)
         return because(why,
@@ -205,9 +293,7 @@ static int check_id(struct creation *c, struct why *why)
 /* Returns 1 if the volume's snapshot or bookmark with the id of `b` is the one that `b` holds. */
 static int has_snapshot_of(struct creation *c, const struct backup *b, struct why *why)
 {
-    json_t *row =
-        cluster_call(c->cluster, "GET", NULL, why, "/v1/volumes/%s/snapshots/%s?bookmark=true",
-                     c->m->volume_id, HEX(b->id).s);
+    json_t *row = get_snapshot_or_bookmark(c, &b->id, why);
     if (!row)
         return strcmp(c->cluster->api.code, "not_found") == 0 ? 0 : -1;
     uint64_t position = (uint64_t)json_number_or(row, "position", 0);
@@ -227,11 +313,12 @@ static int try_parent(struct creation *c, struct backup *b, struct why *why)
     }
     if (usable <= 0)
         return usable;
-    int err = backup_is_loaded(b) ? 0 : repo_load_backup(&c->repo, b, why);
-    if (err == -EBADMSG)
-        warn(c, "%s", why->text);
-    if (err)
-        return repo_is_damage(err) ? 0 : err;
+    if (repo_load_backup(&c->repo, b, why) < 0)
+        return -1;
+    if (!backup_is_loaded(b)) {
+        warn(c, "%s", b->damage);
+        return 0;
+    }
     usable = has_snapshot_of(c, b, why);
     if (usable > 0)
         c->parent = b;
@@ -259,19 +346,45 @@ static int choose_parent(struct creation *c, struct why *why)
     return 0;
 }
 
-/* The number is the snapshot's time in milliseconds. Where the order of two snapshots is known, it
- * is raised to agree with that order, so that a wrong clock cannot make a new backup look old. */
-static uint64_t choose_sequence(const struct creation *c)
+/* Clocks jump, and qbd recover lowers positions, so neither can order two backups. But this
+ * snapshot still exists, so every backup of a newer snapshot names it as older. The snapshot's time
+ * is used where it agrees with that order, because a listing then mixes the volumes by their age.
+ */
+static int choose_sequence(struct creation *c, struct why *why)
 {
-    const struct backup *same = find_earlier(c, &c->m->snapshot_id), *before = c->parent;
-    const struct backup *last = c->earlier.n ? &c->earlier.backup[c->earlier.n - 1] : NULL;
-    uint64_t sequence = c->created_s > 0 ? (uint64_t)c->created_s * 1000 : 0;
-    if (same)
-        return min_u64(same->sequence, SEQUENCE_MAX);
-    if (last &&
-        (!c->rq->snapshot || (backup_is_loaded(last) && last->manifest.position < c->m->position)))
-        before = last;
-    return min_u64(max_u64(sequence, before ? before->sequence + 1 : 0), SEQUENCE_MAX);
+    uint64_t time_ms = c->created_s > 0 ? (uint64_t)c->created_s * 1000 : 0;
+    uint64_t before = 0, after = SEQUENCE_MAX;
+    struct backup *same = find_earlier(c, &c->m->snapshot_id);
+    if (same && repo_load_backup(&c->repo, same, why) < 0)
+        return -1;
+    if (same && backup_is_loaded(same)) {
+        c->m->sequence = same->sequence;
+        return 0;
+    }
+    for (size_t i = c->earlier.n; i-- > 0;) {
+        struct backup *b = &c->earlier.backup[i];
+        if (repo_load_backup(&c->repo, b, why) < 0)
+            return -1;
+        if (manifest_has_older(&b->manifest, &c->m->snapshot_id)) {
+            after = b->sequence;
+            before = 0;
+        } else if (backup_is_loaded(b)) {
+            before = max_u64(before, b->sequence);
+            break;
+        } else if (b->sequence <
+                   SEQUENCE_MAX / 2) { /* A forged name must not use up the numbers. */
+            before = max_u64(before, b->sequence);
+        }
+    }
+    if (before + SEQUENCE_STEP >= SEQUENCE_MAX)
+        return because(
+            why,
+            "the newest backup of %s in %s has an impossible date; delete it with qbd backup prune",
+            c->m->volume, c->rq->target);
+    c->m->sequence = max_u64(time_ms, before + SEQUENCE_STEP);
+    if (c->m->sequence >= after)
+        c->m->sequence = before + (after - before) / 2;
+    return 0;
 }
 
 /* ---- the backup ---- */
@@ -279,59 +392,90 @@ static uint64_t choose_sequence(const struct creation *c)
 static int copy_data(struct creation *c, struct why *why)
 {
     const struct manifest *m = c->m;
-    c->spec = (struct export_spec){.cluster = c->cluster, .size_bytes = m->size_bytes};
+    c->spec = (struct export_spec){
+        .cluster = c->cluster, .snapshot_id = m->snapshot_id, .size_bytes = m->size_bytes};
     TEXT_SET(c->spec.title, manifest_name(m).s);
-    snprintf(c->spec.name, sizeof c->spec.name, "%s+id=%.20s+snapshot=%.32s", m->volume,
-             m->volume_id, HEX(m->snapshot_id).s);
+    TEXT_SET(c->spec.volume, m->volume);
+    TEXT_SET(c->spec.volume_id, m->volume_id);
     for (unsigned i = 0; i < TASK_THREADS; i++)
         c->link[i].spec = &c->spec;
     int err = c->rq->full ? 0 : choose_parent(c, why);
-    struct copy_out copy = {.repo = &c->repo,
-                            .link = c->link,
-                            .parent = c->parent ? &c->parent->manifest : NULL,
-                            .rewrites = c->rq->full};
+    c->copy = (struct copy_out){.lineage = &c->lineage,
+                                .link = c->link,
+                                .parent = c->parent ? &c->parent->manifest : NULL,
+                                .rewrites = c->rq->full,
+                                .salvages = c->rq->salvage};
     if (!err)
-        err = copy_out(&copy, c->m, why);
+        err = copy_out(&c->copy, c->m, why);
     for (unsigned i = 0; i < TASK_THREADS; i++)
         export_close(&c->link[i]);
     if (c->parent)
-        c->result->parent = manifest_name(copy.parent);
-    c->result->read_bytes = copy.read_bytes;
-    c->result->written_bytes = copy.written_bytes;
-    if (copy.n_lost > 0)
+        c->result->parent = manifest_name(c->copy.parent);
+    c->result->read_bytes = c->copy.read_bytes;
+    c->result->written_bytes = c->copy.written_bytes;
+    if (c->copy.n_lost > 0)
         warn(c,
              "%llu of the objects of %s are missing or damaged, so their data was read again; run "
              "qbd backup verify to check the older backups",
-             (unsigned long long)copy.n_lost, c->result->parent.s);
+             (unsigned long long)c->copy.n_lost, c->result->parent.s);
     return err;
 }
 
-/* A sweep removes expired locks before it lists the manifests. If the lock still exists after the
- * manifest was written, then no sweep has removed an object of this backup, and none will. */
+/* The new backup replaces others of the same snapshot, unless it lacks data that they may have. */
+static void remove_replaced(struct creation *c, const struct backup *b)
+{
+    const struct backup *identical = backups_find(&c->earlier, b);
+    struct why why;
+    for (size_t i = 0; i < c->earlier.n && c->m->lost.n == 0; i++) {
+        const struct backup *old = &c->earlier.backup[i];
+        if (old != identical && uuid_equal(&old->id, &b->id) &&
+            repo_remove_backup(&c->repo, old, &why) < 0)
+            warn(c, "the target has two backups of this snapshot: %s", why.text);
+    }
+}
+
+/* The lock may have expired, or a sweep may not have seen it. Every sweep that begins after the
+ * manifest is written keeps its objects, and lock_confirm() waits for the earlier ones. So the
+ * backup is safe if all its objects exist after that. */
 static int commit(struct creation *c, struct why *why)
 {
     struct backup *b = &c->result->backup;
     struct why second;
-    bool existed = false;
-    if (c->earlier.n && load_earlier(c, &c->earlier.backup[c->earlier.n - 1], why) < 0)
+    if (copy_out_confirm(&c->copy, why) < 0 || list_earlier(c, why) < 0 ||
+        choose_sequence(c, why) < 0)
         return -1;
-    c->m->sequence = choose_sequence(c);
-    if (lock_confirm(&c->lock, why) < 0)
+    if (repo_put_backup(&c->repo, b, why) < 0 || repo_check_backup(&c->repo, b, why) < 0 ||
+        lock_confirm(&c->lock, why) < 0 || copy_out_confirm(&c->copy, why) < 0) {
+        task_ignore_signal(true);
+        if (!backups_find(&c->earlier, b) && repo_remove_backup(&c->repo, b, &second) < 0)
+            warn(c, "the failed backup may be listed; run qbd backup verify: %s", second.text);
         return -1;
-    task_forgive(); /* The remaining steps are short. */
-    int err = repo_put_backup(&c->repo, b, why) < 0 ? -1 : lock_confirm(&c->lock, why);
-    for (size_t i = 0; i < c->earlier.n; i++) {
-        const struct backup *old = &c->earlier.backup[i];
-        if (digest_equal(&old->digest, &b->digest) && old->sequence == b->sequence)
-            existed = true;
-        else if (!err && uuid_equal(&old->id, &b->id) &&
-                 repo_remove_backup(&c->repo, old, &second) < 0)
-            warn(c, "the target has two backups of this snapshot: %s", second.text);
     }
-    task_forgive();
-    if (err && !existed && repo_remove_backup(&c->repo, b, &second) < 0)
-        warn(c, "the failed backup may be listed; run qbd backup verify: %s", second.text);
-    return err;
+    task_ignore_signal(true); /* The remaining steps are short. */
+    if (repo_put_index(&c->lineage, &c->earlier, b, &second) < 0)
+        warn(c, "the backup is complete, but the index does not name it: %s", second.text);
+    remove_replaced(c, b);
+    return 0;
+}
+
+static int open_target(struct creation *c, struct why *why)
+{
+    if (repo_open(&c->repo, c->rq->target, c->rq->key_file, true, why) < 0)
+        return -1;
+    c->lineage = (struct lineage){&c->repo, repo_lineage(&c->repo, c->m->cluster, c->m->volume_id)};
+    if (lock_take(&c->lock, &c->lineage, LOCK_WRITER, why) < 0 || list_earlier(c, why) < 0)
+        return -1;
+    return c->earlier.n == 0 && repo_begin_index(&c->lineage, why) < 0 ? -1 : 0;
+}
+
+static int prepare_snapshot(struct creation *c, struct why *why)
+{
+    if (c->rq->snapshot)
+        return check_id(c, why);
+    if (choose_id(c, why) < 0 || visit_snapshots(c, drop_if_left_over, why) < 0 ||
+        task_check(why) < 0)
+        return -1;
+    return take_snapshot(c, why);
 }
 
 static int back_up(struct creation *c, struct why *why)
@@ -339,11 +483,8 @@ static int back_up(struct creation *c, struct why *why)
     const struct backup_request *rq = c->rq;
     if (find_volume(c, why) < 0 || (rq->snapshot && find_snapshot(c, rq->snapshot, why) < 0))
         return why_append(why, "nothing was changed");
-    if (repo_open(&c->repo, rq->target, rq->key_file, true, why) < 0 ||
-        lock_take(&c->lock, &c->repo, LOCK_WRITE, why) < 0 || list_earlier(c, why) < 0 ||
-        (rq->snapshot && check_id(c, why) < 0) ||
-        (!rq->snapshot &&
-         (drop_leftovers(c, why) < 0 || task_check(why) < 0 || take_snapshot(c, why) < 0)))
+    if (open_target(c, why) < 0 || prepare_snapshot(c, why) < 0 ||
+        visit_snapshots(c, note_if_older, why) < 0)
         return why_append(why, "no backup was made");
     if (copy_data(c, why) < 0 || commit(c, why) < 0)
         return why_append(why, "no backup was made; a repetition reuses what was stored");
@@ -353,13 +494,19 @@ static int back_up(struct creation *c, struct why *why)
 int backup_create(struct cluster_handle *cluster, const struct backup_request *rq,
                   struct backup_result *result, struct why *why)
 {
-    struct creation c = {
-        .cluster = cluster, .rq = rq, .result = result, .m = &result->backup.manifest};
+    struct creation c = {.cluster = cluster,
+                         .rq = rq,
+                         .result = result,
+                         .m = &result->backup.manifest,
+                         .own_lock_fd = -1};
     result->warnings = json_array();
     int err = back_up(&c, why);
     if (c.may_own_snapshot)
         release_snapshot(&c, !err);
+    if (c.own_lock_fd >= 0)
+        close(c.own_lock_fd);
     lock_release(&c.lock);
+    digest_set_clear(&c.copy.needed);
     backups_clear(&c.earlier);
     repo_close(&c.repo);
     return err;

@@ -10,10 +10,15 @@
 #include "tools/backup/task.h"
 
 #define POLL_MS 100
-#define SILENCE_MS 45000u  /* Longer than a front end waits for a volume. */
-#define PATIENCE_MS 60000u /* How long to look for a front end that answers. */
+#define SILENCE_MS 45000u /* Longer than a front end waits for a volume. */
+/* How long to wait for the cluster. A restore outlasts the reboot of a host. */
+#define READER_PATIENCE_MS 60000u
+#define WRITER_PATIENCE_MS 600000u
+#define UNKNOWN_PATIENCE_MS                                              \
+    20000u /* A front end that has just started may not know the volume. \
+            */
 #define PAUSE_MS 250u
-#define ATTEMPTS 5u
+#define ATTEMPTS_MIN 3u
 #define DEPTH 32
 
 static int nbd_failed(struct why *why)
@@ -58,12 +63,26 @@ static unsigned choose_frontend(const struct cluster_handle *c, unsigned turn, s
     return n;
 }
 
-/* Returns 0, -EPERM if the front end has refused the export, or -1. */
-static int connect_to(struct export_link *l, const struct node *frontend, struct why *why)
+static uint64_t patience_ms(const struct export_spec *s)
+{
+    return s->token[0] ? WRITER_PATIENCE_MS : READER_PATIENCE_MS;
+}
+
+static void format_export_name(const struct export_spec *s, char *name, size_t size)
+{
+    if (s->token[0])
+        snprintf(name, size, "%s+id=%s+token=%s", s->volume, s->volume_id, s->token);
+    else
+        snprintf(name, size, "%s+id=%s+snapshot=%s", s->volume, s->volume_id,
+                 HEX(s->snapshot_id).s);
+}
+
+static int handshake(struct export_link *l, const struct node *frontend, struct why *why)
 {
     const struct export_spec *s = l->spec;
-    char uri[4 * PATH_MAX];
-    nbd_uri(frontend->client_address, s->name, s->cluster->tls[0] ? s->cluster->tls : NULL, uri,
+    char name[4 * NAME_MAX_BYTES], uri[4 * PATH_MAX];
+    format_export_name(s, name, sizeof name);
+    nbd_uri(frontend->client_address, name, s->cluster->tls[0] ? s->cluster->tls : NULL, uri,
             sizeof uri);
     l->nbd = nbd_create();
     if (!l->nbd || nbd_set_uri_allow_local_file(l->nbd, true) < 0 ||
@@ -74,47 +93,70 @@ static int connect_to(struct export_link *l, const struct node *frontend, struct
     int err = nbd_aio_connect_uri(l->nbd, uri) < 0 ? nbd_failed(why) : 0;
     while (!err && nbd_aio_is_connecting(l->nbd))
         err = wait_for_server(l->nbd, why);
-    if (!err && !nbd_aio_is_ready(l->nbd))
-        err = nbd_failed(why);
-    /* libnbd does not pass on the server's own words. */
-    if (err && strstr(why->text, "policy")) {
-        because(why, "this host is not allowed to use it; check the volume's list of clients");
-        return -EPERM;
-    }
-    if (err && strstr(why->text, "no export")) {
-        because(why, "it was deleted or is unavailable; run qbd status%s", s->cluster->option);
-        return -EPERM;
-    }
-    if (!err && (uint64_t)nbd_get_size(l->nbd) != s->size_bytes) {
+    return !err && !nbd_aio_is_ready(l->nbd) ? nbd_failed(why) : err;
+}
+
+/* The failures are in ascending order of their certainty. */
+enum answer { ANSWER_READY, ANSWER_NONE, ANSWER_UNKNOWN, ANSWER_REFUSED };
+
+static enum answer connect_to(struct export_link *l, const struct node *frontend, struct why *why)
+{
+    struct why cause;
+    if (handshake(l, frontend, &cause) == 0) {
+        if ((uint64_t)nbd_get_size(l->nbd) == l->spec->size_bytes)
+            return ANSWER_READY;
         because(why, "its size has changed");
-        return -EPERM;
+        return ANSWER_REFUSED;
     }
-    return err;
+    /* libnbd does not pass on the server's own words. */
+    if (strstr(cause.text, "policy")) {
+        because(why, "this host is not allowed to use it; check the volume's list of clients%s",
+                l->spec->token[0] ? ", and that it is not attached" : "");
+        return ANSWER_REFUSED;
+    }
+    if (strstr(cause.text, "no export")) {
+        because(why, "it was deleted or is unavailable; run qbd status%s",
+                l->spec->cluster->option);
+        return ANSWER_UNKNOWN;
+    }
+    because(why, "%s does not serve it: %s; run qbd status%s", frontend->name, cause.text,
+            l->spec->cluster->option);
+    return ANSWER_NONE;
+}
+
+static enum answer try_all_frontends(struct export_link *l, struct why *why)
+{
+    enum answer best = ANSWER_NONE;
+    struct node frontend;
+    struct why cause;
+    because(why, "the cluster has no front end");
+    for (unsigned i = 0; i < choose_frontend(l->spec->cluster, l->turn, &frontend);
+         i++, l->turn++) {
+        enum answer answer = connect_to(l, &frontend, &cause);
+        if (answer == ANSWER_READY)
+            return answer;
+        export_close(l);
+        if (answer >= best) {
+            best = answer;
+            *why = cause;
+        }
+    }
+    return best;
 }
 
 static int connect_link(struct export_link *l, struct why *why)
 {
-    struct node frontend;
-    struct why cause, refusal = {""};
-    for (uint64_t until_ms = now_ms() + PATIENCE_MS, tries = 1;; tries++, l->turn++) {
-        unsigned n = choose_frontend(l->spec->cluster, l->turn, &frontend);
-        if (n == 0)
-            return because(why, "cannot open %s: the cluster has no front end", l->spec->title);
-        int err = connect_to(l, &frontend, &cause);
-        if (!err)
+    struct why cause;
+    for (uint64_t began_ms = now_ms(), silent_ms = began_ms;;) {
+        enum answer answer = try_all_frontends(l, &cause);
+        l->was_refused = answer != ANSWER_READY && (answer != ANSWER_NONE || l->was_refused);
+        if (answer == ANSWER_READY)
             return 0;
-        export_close(l);
-        if (err == -EPERM)
-            refusal = cause;
-        if (task_check(why) < 0)
-            return -1;
-        if (tries % n != 0)
-            continue;
-        if (refusal.text[0])
-            return because(why, "cannot open %s: %s", l->spec->title, refusal.text);
-        if (now_ms() >= until_ms)
-            return because(why, "cannot open %s through %s: %s; run qbd status%s", l->spec->title,
-                           frontend.name, cause.text, l->spec->cluster->option);
+        if (answer == ANSWER_NONE)
+            silent_ms = now_ms();
+        if (answer == ANSWER_REFUSED || now_ms() >= silent_ms + UNKNOWN_PATIENCE_MS ||
+            now_ms() >= began_ms + patience_ms(l->spec))
+            return because(why, "cannot open %s: %s", l->spec->title, cause.text);
         if (task_sleep(PAUSE_MS, why) < 0)
             return -1;
     }
@@ -165,22 +207,28 @@ static int drain(struct export_link *l, struct job *j, int64_t cookie, int depth
     return j->error ? because(why, "%s", strerror(j->error)) : 0;
 }
 
-/* Every job is safe to repeat: a snapshot does not change, and a restore writes each block once. */
+/* Every job is safe to repeat: a snapshot does not change, and a restore gives a block only one
+ * value. */
 static int perform(struct export_link *l, struct job *j, struct why *why)
 {
     struct why cause;
+    uint64_t until_ms = now_ms() + patience_ms(l->spec);
     for (unsigned attempt = 1;; attempt++, l->turn++) {
         if (!l->nbd && connect_link(l, why) < 0)
             return -1;
         j->error = 0;
-        if (j->run(l, j, &cause) == 0)
+        if (j->run(l, j, &cause) == 0) {
+            task_advance(0);
             return 0;
-        bool is_full = j->error == ENOSPC;
+        }
+        int error = j->error;
         export_close(l); /* No request may refer to the job any longer. */
-        if (is_full || attempt == ATTEMPTS)
+        if (error == EIO && j->pack && !j->writes)
+            return EXPORT_UNREADABLE;
+        if (error == ENOSPC || error == EPERM || (attempt >= ATTEMPTS_MIN && now_ms() >= until_ms))
             return because(why, "cannot %s %s: %s; run qbd status%s", j->verb, l->spec->title,
                            cause.text, l->spec->cluster->option);
-        if (task_sleep((uint64_t)PAUSE_MS * attempt, why) < 0)
+        if (task_sleep(PAUSE_MS * min_u64(attempt, 8), why) < 0)
             return -1;
     }
 }
@@ -203,11 +251,19 @@ static int run_transfer(struct export_link *l, struct job *j, struct why *why)
     return drain(l, j, 0, 0, why);
 }
 
+/* An outage or a deleted snapshot can also cause EIO, but then the block status fails too. */
 int export_read(struct export_link *l, uint64_t region, const struct pack *pack, uint8_t *data,
                 struct why *why)
 {
     struct job j = {"read", run_transfer, region * MAP_BYTES, .pack = pack, .data = data};
-    return perform(l, &j, why);
+    int result = EXPORT_UNREADABLE;
+    for (unsigned attempt = 0; attempt < 2 && result == EXPORT_UNREADABLE; attempt++) {
+        uint64_t allocated = 0, dirty = 0;
+        result = perform(l, &j, why);
+        if (result == EXPORT_UNREADABLE && export_status(l, region, 1, &allocated, &dirty, why) < 0)
+            return -1;
+    }
+    return result;
 }
 
 int export_write(struct export_link *l, uint64_t region, const struct pack *pack, uint8_t *data,
@@ -215,6 +271,19 @@ int export_write(struct export_link *l, uint64_t region, const struct pack *pack
 {
     struct job j = {"write to",   run_transfer, region * MAP_BYTES,
                     .pack = pack, .data = data, .writes = true};
+    return perform(l, &j, why);
+}
+
+static int run_zero(struct export_link *l, struct job *j, struct why *why)
+{
+    return drain(l, j, nbd_aio_zero(l->nbd, j->end - j->start, j->start, completion(j), 0), 0, why);
+}
+
+int export_zero(struct export_link *l, uint64_t region, uint32_t first, uint32_t n_blocks,
+                struct why *why)
+{
+    uint64_t start = region * MAP_BYTES + (uint64_t)first * BLOCK_SIZE;
+    struct job j = {"write to", run_zero, start, .end = start + (uint64_t)n_blocks * BLOCK_SIZE};
     return perform(l, &j, why);
 }
 

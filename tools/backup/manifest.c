@@ -12,22 +12,42 @@
 void manifest_clear(struct manifest *m)
 {
     free(m->region);
+    free(m->older);
+    ranges_clear(&m->lost);
     *m = (struct manifest){0};
+}
+
+void manifest_add_older(struct manifest *m, const struct uuid *id)
+{
+    m->older = realloc_must(m->older, (m->n_older + 1) * sizeof *id);
+    m->older[m->n_older++] = *id;
+}
+
+bool manifest_has_older(const struct manifest *m, const struct uuid *id)
+{
+    for (size_t i = 0; i < m->n_older; i++)
+        if (uuid_equal(&m->older[i], id))
+            return true;
+    return false;
 }
 
 struct blob manifest_encode(const struct manifest *m)
 {
-    json_t *regions = json_array();
+    json_t *regions = json_array(), *older = json_array();
+    for (size_t i = 0; i < m->n_older; i++)
+        if (json_array_append_new(older, json_string(HEX(m->older[i]).s)) < 0)
+            error_out_of_memory();
     for (size_t i = 0; i < m->n_regions; i++)
         if (json_array_append_new(regions, json_pack("[I, s]", (json_int_t)m->region[i].index,
                                                      HEX(m->region[i].map).s)) < 0)
             error_out_of_memory();
-    json_t *json = json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:o}", "cluster",
-                             m->cluster, "volume", m->volume, "volume_id", m->volume_id, "snapshot",
-                             m->snapshot, "snapshot_id", HEX(m->snapshot_id).s, "created_at",
-                             m->created_at, "position", (json_int_t)m->position, "sequence",
-                             (json_int_t)m->sequence, "size_bytes", (json_int_t)m->size_bytes,
-                             "data_bytes", (json_int_t)m->data_bytes, "regions", regions);
+    json_t *json =
+        json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:o, s:o, s:o}", "cluster",
+                  m->cluster, "volume", m->volume, "volume_id", m->volume_id, "snapshot",
+                  m->snapshot, "snapshot_id", HEX(m->snapshot_id).s, "created_at", m->created_at,
+                  "position", (json_int_t)m->position, "sequence", (json_int_t)m->sequence,
+                  "size_bytes", (json_int_t)m->size_bytes, "data_bytes", (json_int_t)m->data_bytes,
+                  "regions", regions, "older", older, "lost", ranges_to_json(&m->lost));
     char *text = json_dumps(json, JSON_COMPACT);
     json_decref(json);
     if (!text)
@@ -63,6 +83,34 @@ static bool take_regions(json_t *regions, struct manifest *m)
     return json_is_array(regions);
 }
 
+static bool take_older(json_t *older, struct manifest *m)
+{
+    size_t i;
+    json_t *text;
+    json_array_foreach(older, i, text) {
+        struct uuid id;
+        if (!json_is_string(text) || !hex_parse(json_string_value(text), &id, sizeof id))
+            return false;
+        manifest_add_older(m, &id);
+    }
+    return json_is_array(older);
+}
+
+static bool take_lost(json_t *lost, struct manifest *m)
+{
+    size_t i;
+    json_t *range;
+    json_array_foreach(lost, i, range) {
+        uint64_t offset, length;
+        if (!take_number(json_object_get(range, "offset"), m->size_bytes, &offset) ||
+            !take_number(json_object_get(range, "length"), m->size_bytes - offset, &length) ||
+            length == 0 || (offset | length) % BLOCK_SIZE != 0)
+            return false;
+        ranges_add(&m->lost, offset, length);
+    }
+    return json_is_array(lost);
+}
+
 bool manifest_decode(const struct blob *b, struct manifest *ret)
 {
     struct manifest m = {0};
@@ -78,7 +126,9 @@ bool manifest_decode(const struct blob *b, struct manifest *ret)
                           &m.size_bytes) &&
               m.size_bytes > 0 && m.size_bytes % BLOCK_SIZE == 0 &&
               take_number(json_object_get(j, "data_bytes"), m.size_bytes, &m.data_bytes) &&
-              take_regions(json_object_get(j, "regions"), &m);
+              take_regions(json_object_get(j, "regions"), &m) &&
+              take_older(json_object_get(j, "older"), &m) &&
+              take_lost(json_object_get(j, "lost"), &m);
     json_decref(j);
     if (ok)
         *ret = m;

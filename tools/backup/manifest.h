@@ -5,6 +5,7 @@
 
 #include <jansson.h>
 
+#include "tools/backup/ranges.h"
 #include "tools/backup/region.h"
 
 #define MANIFEST_MAX_BYTES (TARGET_FILE_MAX_BYTES / 2)
@@ -27,12 +28,19 @@ struct manifest {
     /* The regions that have data, in ascending order. */
     struct region_ref *region;
     size_t n_regions;
+    /* The volume's older snapshots that existed when the backup was made. */
+    struct uuid *older;
+    size_t n_older;
+    struct ranges lost; /* The data that --salvage has left out. */
 };
 
 void manifest_clear(struct manifest *m);
 /* The caller frees the result. */
 struct blob manifest_encode(const struct manifest *m);
 MUST_USE bool manifest_decode(const struct blob *b, struct manifest *ret);
+
+void manifest_add_older(struct manifest *m, const struct uuid *id);
+bool manifest_has_older(const struct manifest *m, const struct uuid *id);
 
 /* Returns the name of the region's map, or NULL if the region has no data. */
 const struct digest *manifest_find(const struct manifest *m, uint64_t index);

@@ -17,12 +17,13 @@ static_assert(MAP_BLOCKS / SMALL_BLOCKS + SMALL_PACKS_MAX + MAP_BLOCKS / PACK_BL
 /* The byte layouts. Numbers are little-endian, as on every host that qbd supports. */
 struct stored_pack {
     struct digest name;
+    uint32_t stored_bytes;
     uint16_t n_blocks, n_runs;
 };
 struct stored_run {
     uint16_t first, n_blocks, place;
 };
-static_assert(sizeof(struct stored_pack) == 36 && sizeof(struct stored_run) == 6, "no padding");
+static_assert(sizeof(struct stored_pack) == 40 && sizeof(struct stored_run) == 6, "no padding");
 static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "the format is little-endian");
 
 void region_map_clear(struct region_map *m)
@@ -39,7 +40,7 @@ void region_map_add(struct region_map *m, const struct pack *pack)
     m->pack[m->n_packs++] = *pack;
 }
 
-static uint32_t used_blocks(const struct pack *p)
+uint32_t pack_used_blocks(const struct pack *p)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < p->n_blocks; i++)
@@ -51,7 +52,7 @@ uint64_t region_map_data_bytes(const struct region_map *m)
 {
     uint64_t n = 0;
     for (uint32_t i = 0; i < m->n_packs; i++)
-        n += used_blocks(&m->pack[i]);
+        n += pack_used_blocks(&m->pack[i]);
     return n * BLOCK_SIZE;
 }
 
@@ -72,7 +73,7 @@ struct blob region_map_encode(const struct region_map *m)
     uint8_t *end = start;
     for (uint32_t k = 0; k < m->n_packs; k++) {
         const struct pack *p = &m->pack[k];
-        struct stored_pack head = {p->name, (uint16_t)p->n_blocks, 0};
+        struct stored_pack head = {p->name, p->stored_bytes, (uint16_t)p->n_blocks, 0};
         uint8_t *head_at = end;
         end += sizeof head;
         for (uint32_t i = 0, n; i < p->n_blocks; i += n ? n : 1) {
@@ -103,6 +104,7 @@ static bool decode_pack(struct blob *rest, uint32_t n_blocks, uint64_t *taken, s
     if (!take(rest, &head, sizeof head) || head.n_blocks > PACK_BLOCKS || head.n_runs == 0)
         return false;
     ret->name = head.name;
+    ret->stored_bytes = head.stored_bytes;
     ret->n_blocks = head.n_blocks;
     memset(ret->place, 0xff, sizeof ret->place);
     for (uint32_t k = 0, next = 0; k < head.n_runs; k++) {
@@ -150,16 +152,16 @@ uint32_t region_map_inherit(struct region_map *m, const struct digest_set *prese
             if (p->place[i] != PLACE_NONE &&
                 (bit_get(changed, p->place[i]) || !bit_get(allocated, p->place[i])))
                 p->place[i] = PLACE_NONE;
-        uint32_t used = used_blocks(p);
+        uint32_t used = pack_used_blocks(p);
         n_small += used > 0 && used < SMALL_BLOCKS;
     }
     for (uint32_t k = 0; k < m->n_packs; k++) {
         const struct pack *p = &m->pack[k];
-        uint32_t used = used_blocks(p);
+        uint32_t used = pack_used_blocks(p);
         bool is_missing = used > 0 && !digest_set_get(present, &p->name);
         n_missing += is_missing;
         /* So a restore reads at most twice its data, however many backups came before. */
-        bool is_wasteful = 2 * used < p->n_blocks;
+        bool is_wasteful = used == 0 || 2 * used < p->n_blocks;
         if (!is_missing && !is_wasteful && (used >= SMALL_BLOCKS || n_small <= SMALL_PACKS_MAX)) {
             memmove(&m->pack[n_kept++], p, sizeof *p);
             continue;

@@ -18,6 +18,7 @@
 struct pack {
     struct digest name;
     uint32_t n_blocks;
+    uint32_t stored_bytes; /* The size of its file. */
     /* For each of its blocks, the block of the region, or PLACE_NONE if it is no longer used. */
     uint32_t place[PACK_BLOCKS];
 };
@@ -31,6 +32,7 @@ struct region_map {
 void region_map_clear(struct region_map *m);
 void region_map_add(struct region_map *m, const struct pack *pack);
 uint64_t region_map_data_bytes(const struct region_map *m);
+uint32_t pack_used_blocks(const struct pack *p);
 /* Returns how many blocks from number i on have consecutive places, or 0 if i has no place. */
 uint32_t pack_run(const struct pack *p, uint32_t i);
 

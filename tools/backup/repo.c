@@ -7,56 +7,29 @@
 
 #include "base/io/error.h"
 #include "base/util/json.h"
+#include "base/util/units.h"
 #include "tools/backup/task.h"
 
 #define CONFIG_KEY "qbd-backup.json"
-#define FORMAT 1
+#define FORMAT 2
+#define INDEX_NONE "none\n"
+/* These limits bound the memory that a target can make a command use. */
+#define BACKUPS_MAX 500000u
+#define OBJECTS_MAX 50000000u
+#define LINEAGES_MAX 100000u
+
+static const char *const manifest_folders[] = {"backups", "copies"};
 
 /* ---- the configuration ---- */
 
-static void count_entry(void *user, const struct target_entry *e)
-{
-    ++*(size_t *)user;
-}
-
-static int write_config(struct repo *r, struct why *why)
+static int write_config(struct repo *r, enum put_mode mode, struct why *why)
 {
     struct target *t = r->target;
-    struct uuid random;
     char text[256];
-    random_uuid(&random);
-    int len = snprintf(
-        text, sizeof text, "{\"format\": %d, \"id\": \"%s\", \"key_check\": \"%s\"}\n", FORMAT,
-        hex_text(&random, sizeof r->id).s, r->keys.is_keyed ? HEX(r->keys.check).s : "");
-    int err =
-        t->ops->put(t, CONFIG_KEY, &(struct blob){(uint8_t *)text, (size_t)len}, PUT_NEW, why);
-    return err && err != -EEXIST ? -1 : t->ops->sync(t, "", why);
-}
-
-static int read_config(struct repo *r, bool may_create, struct blob *ret, struct why *why)
-{
-    struct target *t = r->target;
-    size_t n_backups = 0;
-    int err = t->ops->get(t, CONFIG_KEY, ret, why);
-    if (err != -ENOENT)
-        return err;
-    if (t->ops->list(t, "backups", count_entry, &n_backups, why) < 0)
-        return -1;
-    if (n_backups == 0 && !may_create)
-        return because(why,
-                       "%s has no backups: it has no file " CONFIG_KEY
-                       "; check the target's name, and that a share is mounted",
-                       t->name);
-    if (n_backups == 0 && write_config(r, why) < 0)
-        return -1;
-    /* Another command may have written it first. */
-    err = t->ops->get(t, CONFIG_KEY, ret, why);
-    if (err == -ENOENT)
-        return because(why,
-                       "%s has backups, but its file " CONFIG_KEY " is missing; copy that file "
-                       "from a new target with the same key",
-                       t->name);
-    return err;
+    int len = snprintf(text, sizeof text, "{\"format\": %d, \"key_check\": \"%s\"}\n", FORMAT,
+                       r->keys.is_keyed ? HEX(r->keys.check).s : "");
+    int err = t->ops->put(t, CONFIG_KEY, &(struct blob){(uint8_t *)text, (size_t)len}, mode, why);
+    return err && err != -EEXIST ? err : t->ops->sync(t, "", why);
 }
 
 static int check_config(struct repo *r, json_t *config, const char *key_file, struct why *why)
@@ -64,39 +37,83 @@ static int check_config(struct repo *r, json_t *config, const char *key_file, st
     const char *name = r->target->name, *text = json_text_or(config, "key_check", "?");
     int64_t format = json_number_or(config, "format", 0);
     struct digest check = {0};
-    if (format > FORMAT)
-        return because(why, "%s has the backup format %lld; use a newer version of qbd", name,
-                       (long long)format);
-    if (format != FORMAT || !hex_parse(json_text_or(config, "id", ""), &r->id, sizeof r->id) ||
-        (*text && !hex_parse(text, &check, sizeof check)))
-        return because(why,
-                       "%s/" CONFIG_KEY " is damaged; replace it with that file from a new target "
-                       "with the same key",
-                       name);
+    if (format > 0 && format != FORMAT) {
+        because(why, "%s has the backup format %lld; use %s version of qbd, or another target",
+                name, (long long)format, format > FORMAT ? "a newer" : "an older");
+        return -EPROTO;
+    }
+    if (format != FORMAT || (*text && !hex_parse(text, &check, sizeof check))) {
+        because(why, "%s/" CONFIG_KEY " is damaged", name);
+        return -EBADMSG;
+    }
     if (*text && !key_file)
-        return because(why, "%s is encrypted; give its key with --key-file", name);
-    if (!*text && key_file)
-        return because(why, "%s is not encrypted; omit --key-file, or use another target", name);
-    if (key_file && !digest_equal(&check, &r->keys.check))
-        return because(why, "%s is the wrong key for %s", key_file, name);
-    return 0;
+        because(why, "%s is encrypted; give its key with --key-file", name);
+    else if (!*text && key_file)
+        because(why, "%s is not encrypted; use a new target for encrypted backups", name);
+    else if (key_file && !digest_equal(&check, &r->keys.check))
+        because(why, "%s is the wrong key for %s", key_file, name);
+    else
+        return 0;
+    return -EKEYREJECTED;
+}
+
+static int read_config(struct repo *r, const char *key_file, struct why *why)
+{
+    struct blob text;
+    int err = r->target->ops->get(r->target, CONFIG_KEY, &text, why);
+    if (err)
+        return err;
+    json_t *config = json_loadb((const char *)text.p, text.len, 0, NULL);
+    err = check_config(r, config, key_file, why);
+    json_decref(config);
+    free(text.p);
+    return err;
+}
+
+/* A manifest that can be read proves the key and the format, so a bad configuration never prevents
+ * a restore. `problem` and `why` are the result of read_config(). */
+static int do_without_config(struct repo *r, int problem, bool may_create, struct why *why)
+{
+    struct backups list = {0};
+    struct why cause = *why;
+    bool is_proven = false;
+    int err = repo_list_backups(r, NULL, &list, why);
+    size_t n = list.n;
+    for (size_t i = 0; !err && !is_proven && i < min_u64(n, TASK_THREADS); i++) {
+        err = repo_load_backup(r, &list.backup[n - 1 - i], why);
+        is_proven = backup_is_loaded(&list.backup[n - 1 - i]);
+    }
+    backups_clear(&list);
+    if (err || (is_proven && !may_create))
+        return err;
+    if (is_proven || (may_create && n == 0 && repo_is_damage(problem)))
+        return write_config(r, problem == -ENOENT ? PUT_NEW : PUT_REPLACE, why);
+    *why = cause;
+    if (problem == -ENOENT && n == 0)
+        because(why,
+                "%s has no backups: it has no file " CONFIG_KEY
+                "; check the target's name, and that a share is mounted",
+                r->target->name);
+    else if (repo_is_damage(problem))
+        why_append(why, "no backup can be read either; check --key-file");
+    return problem;
 }
 
 int repo_open(struct repo *r, const char *target, const char *key_file, bool may_create,
               struct why *why)
 {
-    struct blob text;
     *r = (struct repo){0};
     if (key_file && seal_keys_load(key_file, &r->keys, why) < 0)
-        return -1;
+        return -ENOKEY;
     r->target = (strncmp(target, "s3://", 5) == 0 ? target_s3_open : target_dir_open)(target, why);
-    if (!r->target || read_config(r, may_create, &text, why) < 0)
-        return -1;
-    json_t *config = json_loadb((const char *)text.p, text.len, 0, NULL);
-    int err = check_config(r, config, key_file, why);
-    json_decref(config);
-    free(text.p);
-    return err;
+    if (!r->target)
+        return -EINVAL;
+    int err = read_config(r, key_file, why);
+    if (!repo_is_damage(err) && err != -EKEYREJECTED)
+        return err;
+    err = do_without_config(r, err, may_create, why);
+    /* Another command may have written the file first, with another key. */
+    return err || !may_create ? err : read_config(r, key_file, why);
 }
 
 void repo_close(struct repo *r)
@@ -114,8 +131,8 @@ static int damaged(const struct repo *r, const char *key, const char *problem, s
     return -EBADMSG;
 }
 
-static int get_sealed(struct repo *r, const char *key, enum seal_kind kind,
-                      const struct digest *name, struct blob *ret, struct why *why)
+static int get_once(struct repo *r, const char *key, enum seal_kind kind, const struct digest *name,
+                    struct blob *ret, struct why *why)
 {
     struct blob stored;
     int err = r->target->ops->get(r->target, key, &stored, why);
@@ -129,183 +146,283 @@ static int get_sealed(struct repo *r, const char *key, enum seal_kind kind,
     return problem ? damaged(r, key, problem, why) : 0;
 }
 
-static int put_sealed(struct repo *r, const char *key, const struct blob *content,
-                      uint64_t *ret_stored_bytes, struct why *why)
+static bool target_answers(struct target *t)
 {
-    struct blob stored = seal(&r->keys, content);
-    int err = r->target->ops->put(r->target, key, &stored, PUT_REPLACE, why);
-    free(stored.p);
-    if (err)
-        return -1;
-    *ret_stored_bytes = stored.len;
-    return 0;
+    struct blob text = {0};
+    struct why ignored;
+    int err = t->ops->get(t, CONFIG_KEY, &text, &ignored);
+    free(text.p);
+    return !err && task_check(&ignored) == 0;
 }
 
-/* ---- objects ---- */
-
-struct repo_key repo_object_key(const struct digest *name)
+/* A file also counts as damaged if the target refuses it while it serves another one, as after a
+ * bad sector. */
+static int get_sealed(struct repo *r, const char *key, enum seal_kind kind,
+                      const struct digest *name, struct blob *ret, struct why *why)
 {
-    struct repo_key key;
-    snprintf(key.s, sizeof key.s, "objects/%s", HEX(*name).s);
-    return key;
-}
-
-static void note_object(void *user, const struct target_entry *e)
-{
-    struct digest name;
-    if (e->size_bytes > 0 && hex_parse(e->name, &name, sizeof name))
-        digest_set_put(user, &name, (uint32_t)min_u64(e->size_bytes, UINT32_MAX));
-}
-
-int repo_list_objects(struct repo *r, struct digest_set *set, struct why *why)
-{
-    return r->target->ops->list(r->target, "objects", note_object, set, why);
-}
-
-int repo_put_object(struct repo *r, const struct digest *name, const struct blob *content,
-                    uint64_t *ret_stored_bytes, struct why *why)
-{
-    assert(content->len <= PACK_BYTES);
-    return put_sealed(r, repo_object_key(name).s, content, ret_stored_bytes, why);
-}
-
-int repo_get_map(struct repo *r, const struct digest *name, uint32_t n_blocks,
-                 struct region_map *ret, struct why *why)
-{
-    struct repo_key key = repo_object_key(name);
-    struct blob content;
-    int err = get_sealed(r, key.s, SEAL_OBJECT, name, &content, why);
-    if (err)
-        return err;
-    bool is_valid = region_map_decode(&content, n_blocks, ret);
-    free(content.p);
-    return is_valid ? 0 : damaged(r, key.s, "it is not a valid map", why);
-}
-
-int repo_get_pack(struct repo *r, const struct digest *name, uint32_t n_blocks, struct blob *ret,
-                  struct why *why)
-{
-    struct repo_key key = repo_object_key(name);
-    struct blob content;
-    int err = get_sealed(r, key.s, SEAL_OBJECT, name, &content, why);
-    if (err)
-        return err;
-    if (content.len != (size_t)n_blocks * BLOCK_SIZE) {
-        free(content.p);
-        return damaged(r, key.s, "its size differs from the size in the map", why);
+    int err = -ENOENT;
+    for (unsigned attempt = 0; attempt < 2 && repo_is_damage(err); attempt++) {
+        err = get_once(r, key, kind, name, ret, why);
+        if (err && !repo_is_damage(err) && target_answers(r->target))
+            err = -EBADMSG;
     }
-    *ret = content;
-    return 0;
+    task_advance(0);
+    return err;
 }
 
-/* ---- backups ---- */
+static int too_many(const struct repo *r, const char *things, struct why *why)
+{
+    because(why, "%s lists more %s than qbd supports; check the server", r->target->name, things);
+    return -E2BIG;
+}
 
-struct tag repo_lineage(const struct repo *r, const struct manifest *m)
+/* ---- lineages ---- */
+
+struct tag repo_lineage(const struct repo *r, const char *cluster, const char *volume_id)
 {
     char text[2 * NAME_MAX_BYTES];
     struct tag tag;
-    int len = snprintf(text, sizeof text, "%s/%s", m->cluster, m->volume_id);
+    int len = snprintf(text, sizeof text, "%.63s/%.63s", cluster, volume_id);
     struct digest d =
         seal_name(&r->keys, SEAL_MANIFEST, &(struct blob){(uint8_t *)text, (size_t)len});
     memcpy(&tag, &d, sizeof tag);
     return tag;
 }
 
-static struct repo_key backup_key(const struct backup *b)
+bool tags_have(const struct tags *set, const struct tag *tag)
+{
+    for (size_t i = set->n; i-- > 0;)
+        if (tag_equal(&set->tag[i], tag))
+            return true;
+    return false;
+}
+
+void tags_add(struct tags *set, const struct tag *tag)
+{
+    if (tags_have(set, tag))
+        return;
+    set->tag = realloc_must(set->tag, (set->n + 1) * sizeof *tag);
+    set->tag[set->n++] = *tag;
+}
+
+static void note_lineage(void *user, const struct target_entry *e)
+{
+    struct tags *set = user;
+    struct tag tag;
+    char text[18];
+    task_advance(0);
+    if (set->n < LINEAGES_MAX && sscanf(e->name, "%17[^.]", text) == 1 &&
+        hex_parse(text, &tag, sizeof tag))
+        tags_add(set, &tag);
+}
+
+int repo_list_lineages(struct repo *r, const char *folder, struct tags *set, struct why *why)
+{
+    int err = r->target->ops->list(r->target, folder, note_lineage, set, why);
+    return set->n >= LINEAGES_MAX ? too_many(r, "volumes", why) : err;
+}
+
+/* ---- objects ---- */
+
+struct repo_key repo_key(const struct lineage *l, const char *folder, const char *name)
 {
     struct repo_key key;
-    snprintf(key.s, sizeof key.s, "backups/%.16s.%016" PRIx64 ".%.32s.%s", HEX(b->lineage).s,
-             b->sequence, HEX(b->id).s, HEX(b->digest).s);
+    snprintf(key.s, sizeof key.s, "%.16s%.16s.%.128s", folder, HEX(l->tag).s, name);
     return key;
+}
+
+static void note_object(void *user, const struct target_entry *e)
+{
+    struct digest_set *set = user;
+    struct digest name;
+    task_advance(0);
+    if (set->n < OBJECTS_MAX && hex_parse(e->name, &name, sizeof name))
+        digest_set_put(set, &name, (uint32_t)min_u64(max_u64(e->size_bytes, 1), UINT32_MAX));
+}
+
+static int list_names(const struct lineage *l, const char *folder, struct digest_set *set,
+                      struct why *why)
+{
+    struct target *t = l->repo->target;
+    int err = t->ops->list(t, repo_key(l, folder, "").s, note_object, set, why);
+    return set->n == OBJECTS_MAX ? too_many(l->repo, "objects", why) : err;
+}
+
+/* Retention relies on the flags, so a single listing must not be able to hide one. */
+int repo_list_objects(const struct lineage *l, struct object_list *list, struct why *why)
+{
+    int err = list_names(l, REPO_FLAGS, &list->flagged, why);
+    if (!err)
+        err = list_names(l, REPO_OBJECTS, &list->sizes, why);
+    return err ? err : list_names(l, REPO_FLAGS, &list->flagged, why);
+}
+
+bool object_looks_sound(const struct object_list *list, const struct digest *name,
+                        uint32_t stored_bytes)
+{
+    return stored_bytes > 0 && digest_set_get(&list->sizes, name) == stored_bytes &&
+           !digest_set_get(&list->flagged, name);
+}
+
+void object_list_clear(struct object_list *list)
+{
+    digest_set_clear(&list->sizes);
+    digest_set_clear(&list->flagged);
+}
+
+int repo_flag_object(const struct lineage *l, const struct digest *name, bool is_damaged,
+                     struct why *why)
+{
+    struct target *t = l->repo->target;
+    struct repo_key key = repo_key(l, REPO_FLAGS, HEX(*name).s);
+    if (!is_damaged)
+        return t->ops->remove(t, key.s, why);
+    int err = t->ops->put(t, key.s, &(struct blob){0}, PUT_REPLACE, why);
+    return err ? err : t->ops->sync(t, "damaged", why);
+}
+
+static struct repo_key object_key(const struct lineage *l, const struct digest *name)
+{
+    return repo_key(l, REPO_OBJECTS, HEX(*name).s);
+}
+
+int repo_put_object(const struct lineage *l, const struct digest *name, const struct blob *stored,
+                    struct why *why)
+{
+    struct target *t = l->repo->target;
+    return t->ops->put(t, object_key(l, name).s, stored, PUT_REPLACE, why);
+}
+
+int repo_check_object(const struct lineage *l, const struct digest *name, struct why *why)
+{
+    struct blob content = {0};
+    int err = get_sealed(l->repo, object_key(l, name).s, SEAL_OBJECT, name, &content, why);
+    free(content.p);
+    return err;
+}
+
+int repo_get_map(const struct lineage *l, const struct digest *name, uint32_t n_blocks,
+                 struct region_map *ret, struct why *why)
+{
+    struct repo_key key = object_key(l, name);
+    struct blob content;
+    int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, &content, why);
+    if (err)
+        return err;
+    bool is_valid = region_map_decode(&content, n_blocks, ret);
+    free(content.p);
+    return is_valid ? 0 : damaged(l->repo, key.s, "it is not a valid map", why);
+}
+
+int repo_get_pack(const struct lineage *l, const struct digest *name, uint32_t n_blocks,
+                  struct blob *ret, struct why *why)
+{
+    struct repo_key key = object_key(l, name);
+    struct blob content;
+    int err = get_sealed(l->repo, key.s, SEAL_OBJECT, name, &content, why);
+    if (err)
+        return err;
+    if (content.len != (size_t)n_blocks * BLOCK_SIZE) {
+        free(content.p);
+        return damaged(l->repo, key.s, "its size differs from the size in the map", why);
+    }
+    *ret = content;
+    return 0;
+}
+
+/* ---- listing backups ---- */
+
+static struct repo_key backup_key(const char *folder, const struct backup *b)
+{
+    struct repo_key key;
+    snprintf(key.s, sizeof key.s, "%.16s%s%.16s.%016" PRIx64 ".%.32s.%s", folder,
+             *folder ? "/" : "", HEX(b->lineage).s, b->sequence, HEX(b->id).s, HEX(b->digest).s);
+    return key;
+}
+
+static struct repo_key index_key(const struct lineage *l)
+{
+    return repo_key(l, "index/", "txt");
+}
+
+struct listing {
+    const struct tag *only;
+    struct backups list;
+};
+
+static void add_backup(struct listing *l, const char *name, bool is_listed)
+{
+    struct backup b = {.is_listed = is_listed};
+    char lineage[17], sequence[17], id[33], digest[65], extra;
+    if (sscanf(name, "%16[0-9a-f].%16[0-9a-f].%32[0-9a-f].%64[0-9a-f]%c", lineage, sequence, id,
+               digest, &extra) != 4 ||
+        strlen(sequence) != 16 || !hex_parse(lineage, &b.lineage, sizeof b.lineage) ||
+        !hex_parse(id, &b.id, sizeof b.id) || !hex_parse(digest, &b.digest, sizeof b.digest) ||
+        (l->only && !tag_equal(l->only, &b.lineage)) || l->list.n == BACKUPS_MAX)
+        return;
+    b.sequence = strtoull(sequence, NULL, 16);
+    l->list.backup = realloc_must(l->list.backup, (l->list.n + 1) * sizeof b);
+    l->list.backup[l->list.n++] = b;
 }
 
 static void note_backup(void *user, const struct target_entry *e)
 {
-    struct backups *list = user;
-    struct backup b = {0};
-    char lineage[17], sequence[17], id[33], digest[65], extra;
-    if (sscanf(e->name, "%16[0-9a-f].%16[0-9a-f].%32[0-9a-f].%64[0-9a-f]%c", lineage, sequence, id,
-               digest, &extra) != 4 ||
-        strlen(sequence) != 16 || !hex_parse(lineage, &b.lineage, sizeof b.lineage) ||
-        !hex_parse(id, &b.id, sizeof b.id) || !hex_parse(digest, &b.digest, sizeof b.digest))
-        return;
-    b.sequence = strtoull(sequence, NULL, 16);
-    list->backup = realloc_must(list->backup, (list->n + 1) * sizeof b);
-    list->backup[list->n++] = b;
+    add_backup(user, e->name, true);
+}
+
+static int add_indexed(struct repo *r, struct listing *l, struct why *why)
+{
+    struct blob b;
+    int err = r->target->ops->get(r->target, index_key(&(struct lineage){r, *l->only}).s, &b, why);
+    if (err) /* The next backup replaces an index that cannot be read. */
+        return repo_is_damage(err) || target_answers(r->target) ? 0 : err;
+    char *text = realloc_must(b.p, b.len + 1);
+    text[b.len] = '\0';
+    for (char *rest = text; rest;)
+        add_backup(l, strsep(&rest, "\n"), false);
+    free(text);
+    return 0;
 }
 
 static int compare_age(const void *a, const void *b)
 {
     const struct backup *x = a, *y = b;
     int order = (x->sequence > y->sequence) - (x->sequence < y->sequence);
-    return order ? order : memcmp(&x->digest, &y->digest, sizeof x->digest);
+    return order ? order : strcmp(backup_key("", x).s, backup_key("", y).s);
 }
 
-int repo_list_backups(struct repo *r, struct backups *ret, struct why *why)
+int repo_list_backups(struct repo *r, const struct tag *only, struct backups *ret, struct why *why)
 {
-    struct backups list = {0};
-    if (r->target->ops->list(r->target, "backups", note_backup, &list, why) < 0) {
-        backups_clear(&list);
-        return -1;
+    struct listing l = {.only = only};
+    int err = only ? add_indexed(r, &l, why) : 0;
+    for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++) {
+        char prefix[TARGET_KEY_BYTES];
+        snprintf(prefix, sizeof prefix, "%s/", manifest_folders[i]);
+        err = r->target->ops->list(r->target, prefix, note_backup, &l, why);
     }
-    if (list.n > 0)
-        qsort(list.backup, list.n, sizeof *list.backup, compare_age);
-    *ret = list;
-    return 0;
-}
-
-int repo_load_backup(struct repo *r, struct backup *b, struct why *why)
-{
-    struct repo_key key = backup_key(b);
-    struct manifest m;
-    struct blob content;
-    int err = get_sealed(r, key.s, SEAL_MANIFEST, &b->digest, &content, why);
-    if (err)
-        return err;
-    bool is_valid = manifest_decode(&content, &m);
-    free(content.p);
-    if (!is_valid)
-        return damaged(r, key.s, "it is not a valid manifest", why);
-    struct tag lineage = repo_lineage(r, &m);
-    if (memcmp(&lineage, &b->lineage, sizeof lineage) != 0 || m.sequence != b->sequence ||
-        !uuid_equal(&m.snapshot_id, &b->id)) {
-        manifest_clear(&m);
-        return damaged(r, key.s, "it belongs to another backup", why);
-    }
-    b->manifest = m;
-    return 0;
-}
-
-struct loading {
-    struct repo *repo;
-    struct backups list;
-};
-
-static int load_one(void *user, uint64_t i, unsigned thread, struct why *why)
-{
-    struct loading *l = user;
-    struct backup *b = &l->list.backup[i];
-    int err = repo_load_backup(l->repo, b, why);
-    if (err == -EBADMSG && !(b->damage = strdup(why->text)))
-        error_out_of_memory();
-    return repo_is_damage(err) ? 0 : err;
-}
-
-int repo_load_backups(struct repo *r, struct backups *ret, struct why *why)
-{
-    struct loading l = {.repo = r};
-    size_t n = 0;
-    if (repo_list_backups(r, &l.list, why) < 0 || task_run(l.list.n, load_one, &l, why) < 0) {
+    if (l.list.n == BACKUPS_MAX)
+        err = too_many(r, "backups", why);
+    if (err) {
         backups_clear(&l.list);
-        return -1;
+        return err;
     }
-    /* Another command has deleted the remaining ones since the listing. */
-    for (size_t i = 0; i < l.list.n; i++)
-        if (backup_is_loaded(&l.list.backup[i]) || l.list.backup[i].damage)
-            l.list.backup[n++] = l.list.backup[i];
-    l.list.n = n;
-    *ret = l.list;
+    struct backup *all = l.list.backup;
+    size_t n = 0;
+    if (l.list.n > 0)
+        qsort(all, l.list.n, sizeof *all, compare_age);
+    for (size_t i = 0; i < l.list.n; i++) {
+        if (n > 0 && compare_age(&all[n - 1], &all[i]) == 0)
+            all[n - 1].is_listed |= all[i].is_listed;
+        else
+            all[n++] = all[i];
+    }
+    *ret = (struct backups){all, n};
     return 0;
+}
+
+struct backup *backups_find(const struct backups *list, const struct backup *b)
+{
+    return list->n ? bsearch(b, list->backup, list->n, sizeof *b, compare_age) : NULL;
 }
 
 void backups_clear(struct backups *list)
@@ -318,26 +435,185 @@ void backups_clear(struct backups *list)
     *list = (struct backups){0};
 }
 
+/* ---- reading manifests ---- */
+
+void backup_set_damage(struct backup *b, const char *text)
+{
+    if (!b->damage && !(b->damage = strdup(text)))
+        error_out_of_memory();
+}
+
+static int get_manifest(struct repo *r, const char *folder, const struct backup *b,
+                        struct manifest *ret, struct why *why)
+{
+    struct repo_key key = backup_key(folder, b);
+    struct manifest m;
+    struct blob content;
+    int err = get_sealed(r, key.s, SEAL_MANIFEST, &b->digest, &content, why);
+    if (err)
+        return err;
+    bool is_valid = manifest_decode(&content, &m);
+    free(content.p);
+    if (!is_valid)
+        return damaged(r, key.s, "it is not a valid manifest", why);
+    struct tag lineage = repo_lineage(r, m.cluster, m.volume_id);
+    if (!tag_equal(&lineage, &b->lineage) || m.sequence != b->sequence ||
+        !uuid_equal(&m.snapshot_id, &b->id)) {
+        manifest_clear(&m);
+        return damaged(r, key.s, "it belongs to another backup", why);
+    }
+    *ret = m;
+    return 0;
+}
+
+int repo_load_backup(struct repo *r, struct backup *b, struct why *why)
+{
+    struct why problem;
+    if (backup_is_loaded(b) || b->damage)
+        return 0;
+    int first = get_manifest(r, manifest_folders[0], b, &b->manifest, &problem);
+    int err = first ? get_manifest(r, manifest_folders[1], b, &b->manifest, why) : 0;
+    if (err && !repo_is_damage(first)) {
+        *why = problem;
+        return first;
+    }
+    if (err && !repo_is_damage(err))
+        return err;
+    b->is_missing = first == -ENOENT && err == -ENOENT;
+    if (b->manifest.lost.n > 0)
+        because(&problem, "it was made with --salvage, and lacks %s",
+                size_text(ranges_bytes(&b->manifest.lost)).s);
+    if (err || b->manifest.lost.n > 0)
+        backup_set_damage(b, problem.text);
+    return 0;
+}
+
+int repo_check_backup(struct repo *r, const struct backup *b, struct why *why)
+{
+    int err = 0;
+    for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++) {
+        struct manifest m = {0};
+        err = get_manifest(r, manifest_folders[i], b, &m, why);
+        manifest_clear(&m);
+    }
+    return err;
+}
+
+struct loading {
+    struct repo *repo;
+    struct backups list;
+    _Atomic bool misses_listed;
+};
+
+static int load_one(void *user, uint64_t i, unsigned thread, struct why *why)
+{
+    struct loading *l = user;
+    struct backup *b = &l->list.backup[i];
+    int err = repo_load_backup(l->repo, b, why);
+    if (b->is_missing && b->is_listed)
+        l->misses_listed = true;
+    return err;
+}
+
+/* Another command may delete a backup after the listing. A missing manifest counts as deleted only
+ * if the listings no longer have it. */
+int repo_load_backups(struct repo *r, const struct tag *only, struct backups *ret, struct why *why)
+{
+    struct loading l = {.repo = r};
+    struct backups later = {0};
+    size_t n = 0;
+    if (repo_list_backups(r, only, &l.list, why) < 0 || task_run(l.list.n, load_one, &l, why) < 0 ||
+        (l.misses_listed && repo_list_backups(r, NULL, &later, why) < 0)) {
+        backups_clear(&l.list);
+        return -EIO;
+    }
+    for (size_t i = 0; i < l.list.n; i++) {
+        if (l.list.backup[i].is_missing && !backups_find(&later, &l.list.backup[i]))
+            free(l.list.backup[i].damage);
+        else
+            l.list.backup[n++] = l.list.backup[i];
+    }
+    backups_clear(&later);
+    *ret = (struct backups){l.list.backup, n};
+    return 0;
+}
+
+/* ---- writing manifests ---- */
+
+int repo_sync_backups(struct repo *r, struct why *why)
+{
+    int err = 0;
+    for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++)
+        err = r->target->ops->sync(r->target, manifest_folders[i], why);
+    return err;
+}
+
 int repo_put_backup(struct repo *r, struct backup *b, struct why *why)
 {
     struct target *t = r->target;
-    struct blob content = manifest_encode(&b->manifest);
-    uint64_t stored_bytes;
-    b->lineage = repo_lineage(r, &b->manifest);
+    struct blob content = manifest_encode(&b->manifest), stored = seal(&r->keys, &content);
+    b->lineage = repo_lineage(r, b->manifest.cluster, b->manifest.volume_id);
     b->sequence = b->manifest.sequence;
     b->id = b->manifest.snapshot_id;
     b->digest = seal_name(&r->keys, SEAL_MANIFEST, &content);
-    int err = content.len > MANIFEST_MAX_BYTES
-                  ? because(why, "the volume has too much data for one manifest")
-                  : t->ops->sync(t, "objects", why);
-    if (!err)
-        err = put_sealed(r, backup_key(b).s, &content, &stored_bytes, why);
+    int err = t->ops->sync(t, "objects", why);
+    if (content.len > MANIFEST_MAX_BYTES) {
+        because(why, "the volume has too much data for one manifest");
+        err = -EFBIG;
+    }
+    for (size_t i = 0; !err && i < ARRAY_LEN(manifest_folders); i++)
+        err = t->ops->put(t, backup_key(manifest_folders[i], b).s, &stored, PUT_REPLACE, why);
     free(content.p);
-    return err ? -1 : t->ops->sync(t, "backups", why);
+    free(stored.p);
+    return err ? err : repo_sync_backups(r, why);
 }
 
 int repo_remove_backup(struct repo *r, const struct backup *b, struct why *why)
 {
-    struct target *t = r->target;
-    return t->ops->remove(t, backup_key(b).s, why) < 0 ? -1 : t->ops->sync(t, "backups", why);
+    int err = 0;
+    for (size_t i = ARRAY_LEN(manifest_folders); !err && i-- > 0;)
+        err = r->target->ops->remove(r->target, backup_key(manifest_folders[i], b).s, why);
+    task_advance(0);
+    return err ? err : repo_sync_backups(r, why);
+}
+
+/* ---- the index ---- */
+
+int repo_begin_index(const struct lineage *l, struct why *why)
+{
+    struct target *t = l->repo->target;
+    struct blob text = {(uint8_t *)INDEX_NONE, strlen(INDEX_NONE)};
+    int err = t->ops->put(t, index_key(l).s, &text, PUT_NEW, why);
+    return err == -EEXIST ? 0 : err;
+}
+
+bool repo_index_says_none(const struct lineage *l)
+{
+    struct target *t = l->repo->target;
+    struct blob text = {0};
+    struct why ignored;
+    bool says_none = t->ops->get(t, index_key(l).s, &text, &ignored) == 0 &&
+                     text.len == strlen(INDEX_NONE) && memcmp(text.p, INDEX_NONE, text.len) == 0;
+    free(text.p);
+    return says_none;
+}
+
+int repo_put_index(const struct lineage *l, const struct backups *earlier,
+                   const struct backup *latest, struct why *why)
+{
+    struct target *t = l->repo->target;
+    char *text = calloc_must(earlier->n + 1, TARGET_KEY_BYTES + 1), *end = text;
+    for (size_t i = 0; i <= earlier->n; i++) {
+        const struct backup *b = i < earlier->n ? &earlier->backup[i] : latest;
+        end = stpcpy(stpcpy(end, backup_key("", b).s), "\n");
+    }
+    struct blob content = {(uint8_t *)text, (size_t)(end - text)};
+    int err = t->ops->put(t, index_key(l).s, &content, PUT_REPLACE, why);
+    free(text);
+    return err ? err : t->ops->sync(t, "index", why);
+}
+
+int repo_remove_index(const struct lineage *l, struct why *why)
+{
+    return l->repo->target->ops->remove(l->repo->target, index_key(l).s, why);
 }

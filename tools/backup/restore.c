@@ -1,132 +1,225 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Restores a backup: see backup.h. The volume gets its name last, so a volume with that name is
- * always whole. The temporary name follows from the final one and from this host's name, and a lock
- * admits one command of the host to it. A command that has the lock and finds that volume thus
- * knows that an earlier command was killed, and deletes the volume. */
+ * whole. Until then it is a draft. The draft's name follows from the final one and from this host's
+ * name, and a lock admits one command of the host to it. A command that finds the draft continues.
+ *
+ * qbd recover can take back acknowledged writes, and changes the volume's token. So the restore
+ * succeeds only if the token was the same from before the copy until after the rename. */
 #include "tools/backup/backup.h"
 
 #include <errno.h>
+#include <fcntl.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "tools/backup/copy.h"
+#include "tools/backup/lock.h"
 #include "tools/backup/task.h"
 #include "tools/common/process.h"
 
-/* The holder may need this long to see that the connections have ended. */
-#define CLOSING_MS 10000u
+#define PATIENCE_MS 600000u /* It outlasts the reboot of a host. */
+#define PAUSE_MS 500u
+#define PASSES_MAX 5u
 
-struct draft {
-    char name[NAME_MAX_BYTES];
-    char id[NAME_MAX_BYTES]; /* Empty while the volume is not known to exist. */
+struct restore {
+    struct cluster_handle *cluster;
+    const struct restore_request *rq;
+    struct export_spec draft; /* Its id is empty while the volume is not known to exist. */
+    struct export_link link;
+    struct copy_in copy;
+    bool may_be_renamed;
+    json_t *volume;
 };
 
-/* Stores the id of the volume, or "" if there is none. */
-static int look_up(struct cluster_handle *c, const char *name, char id[NAME_MAX_BYTES],
-                   struct why *why)
+/* ---- requests to the manager ---- */
+
+static bool may_pass(const char *code)
 {
-    json_t *list = cluster_call(c, "GET", NULL, why, "/v1/volumes?name=%s&poll=false", name);
-    text_set(id, json_text_or(json_array_get(list, 0), "id", ""), NAME_MAX_BYTES);
+    return strcmp(code, "no_leader") == 0 || strcmp(code, "outcome_unknown") == 0 ||
+           strcmp(code, "unavailable") == 0;
+}
+
+/* Repeats a request for the draft during an outage, so the request must be idempotent. */
+static json_t *call(struct restore *r, const char *method, const char *suffix, json_t *body,
+                    struct why *why)
+{
+    const char *id = r->draft.volume_id;
+    uint64_t until_ms = now_ms() + PATIENCE_MS;
+    json_t *reply;
+    do {
+        reply = cluster_call(r->cluster, method, json_incref(body), why, "/v1/volumes%s%s%s",
+                             *id ? "/" : "", id, suffix);
+    } while (!reply && may_pass(r->cluster->api.code) && now_ms() < until_ms &&
+             task_sleep(PAUSE_MS, why) == 0);
+    json_decref(body);
+    return reply;
+}
+
+static int check_name(struct restore *r, struct why *why)
+{
+    const char *name = r->rq->name;
+    json_t *list =
+        cluster_call(r->cluster, "GET", NULL, why, "/v1/volumes?name=%s&poll=false", name);
+    size_t n = json_array_size(list);
     json_decref(list);
+    if (n > 0)
+        return because(why, "the volume %s already exists; choose another name", name);
     return list ? 0 : -1;
 }
 
-static int discard(struct cluster_handle *c, const struct draft *d, struct why *why)
+/* The manager answers with an existing volume if that has the same size and number of replicas. */
+static int open_draft(struct restore *r, struct why *why)
 {
-    for (uint64_t until_ms = now_ms() + CLOSING_MS;; sleep_ms(100)) {
-        json_t *reply = cluster_call(c, "DELETE", NULL, why, "/v1/volumes/%s", d->id);
-        json_decref(reply);
-        if (reply || strcmp(c->api.code, "not_found") == 0)
-            return 0;
-        if (strcmp(c->api.code, "in_use") != 0 || now_ms() > until_ms)
-            return -1;
-    }
-}
-
-static int clear_the_way(struct cluster_handle *c, const char *name, struct draft d,
-                         struct why *why)
-{
-    if (look_up(c, name, d.id, why) < 0)
-        return -1;
-    if (d.id[0])
-        return because(why, "the volume %s already exists; choose another name", name);
-    if (look_up(c, d.name, d.id, why) < 0)
-        return -1;
-    if (d.id[0] && discard(c, &d, why) < 0)
-        return why_append(why, "an earlier restore to %s has left that volume", name);
-    return 0;
-}
-
-static int create_draft(struct cluster_handle *c, struct draft *d, uint64_t size_bytes,
-                        int n_replicas, struct why *why)
-{
-    json_t *body = json_pack("{s:s, s:I, s:i}", "name", d->name, "size_bytes",
-                             (json_int_t)size_bytes, "replicas", n_replicas);
-    json_t *volume = cluster_call(c, "POST", body, why, "/v1/volumes");
-    /* Only a new volume is known to read as zeroes. */
-    if (volume && c->api.status == 201)
-        TEXT_SET(d->id, json_text_or(volume, "id", ""));
-    else if (volume)
-        because(why, "another restore has just created the volume %s", d->name);
-    else if (strcmp(c->api.code, "outcome_unknown") == 0)
-        why_append(why, "the empty volume %s may exist, and a repetition deletes it", d->name);
+    json_t *body = json_pack("{s:s, s:I, s:i}", "name", r->draft.volume, "size_bytes",
+                             (json_int_t)r->draft.size_bytes, "replicas", r->rq->n_replicas);
+    json_t *volume = call(r, "POST", "", body, why);
+    if (!volume && strcmp(r->cluster->api.code, "name_taken") == 0)
+        return why_append(
+            why,
+            "an earlier restore to %s has left that volume, and qbd volume delete %s%s deletes it",
+            r->rq->name, r->draft.volume, r->cluster->option);
+    r->copy.is_blank = r->cluster->api.status == 201;
+    TEXT_SET(r->draft.volume_id, json_text_or(volume, "id", ""));
     json_decref(volume);
-    return d->id[0] ? 0 : -1;
+    return volume ? 0 : -1;
 }
 
-static int fill(struct cluster_handle *c, struct repo *r, const struct manifest *m,
-                const struct draft *d, struct why *why)
+/* Returns 1 if the token differs from the last one, and 0 if not. A shared attachment changes
+ * nothing. */
+static int update_token(struct restore *r, struct why *why)
 {
-    struct export_spec spec = {.cluster = c, .size_bytes = m->size_bytes};
-    TEXT_SET(spec.title, d->name);
-    snprintf(spec.name, sizeof spec.name, "%s+id=%s", d->name, d->id);
-    return copy_in(r, m, &spec, why);
+    json_t *reply = call(r, "POST", "/attachment", json_pack("{s:b}", "shared", true), why);
+    if (!reply)
+        return -1;
+    bool differs = strcmp(r->draft.token, json_text_or(reply, "token", "")) != 0;
+    TEXT_SET(r->draft.token, json_text_or(reply, "token", ""));
+    json_decref(reply);
+    return differs;
 }
 
-static int restore_through(struct draft d, struct cluster_handle *c, struct repo *r,
-                           const struct manifest *m, const char *name, int n_replicas,
-                           json_t **ret_volume, struct why *why)
+static int rename_to(struct restore *r, const char *name, struct why *why)
+{
+    json_decref(r->volume);
+    r->may_be_renamed = true;
+    r->volume = call(r, "PATCH", "", json_pack("{s:s}", "name", name), why);
+    return r->volume ? 0 : -1;
+}
+
+/* ---- the restore ---- */
+
+enum pass_result { PASS_DONE, PASS_AGAIN, PASS_FAILED };
+
+static enum pass_result run_pass(struct restore *r, struct why *why)
 {
     struct why second;
-    if (clear_the_way(c, name, d, why) < 0 || task_check(why) < 0 ||
-        create_draft(c, &d, m->size_bytes, n_replicas, why) < 0)
-        return why_append(why, "nothing was restored");
-    if (fill(c, r, m, &d, why) < 0) {
-        if (discard(c, &d, &second) < 0)
-            why_append(why, "the volume %s is left, and a repetition deletes it", d.name);
-        return why_append(why, "nothing was restored");
+    bool is_copied = copy_in(&r->copy, &r->rq->backup->manifest, why) == 0;
+    export_close(&r->link);
+    r->copy.is_blank = false;
+    if (!is_copied) {
+        if (task_check(&second) < 0 || !r->link.was_refused)
+            return PASS_FAILED;
+        /* The token may be out of date, or the volume may have been unavailable. */
+        return update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
     }
-    json_t *volume =
-        cluster_call(c, "PATCH", json_pack("{s:s}", "name", name), why, "/v1/volumes/%s", d.id);
-    if (!volume)
-        return why_append(why,
-                          "all data is restored; if the volume still has the name %s, rename it "
-                          "with qbd volume rename%s",
-                          d.name, c->option);
-    *ret_volume = volume;
-    return 0;
+    int differs = update_token(r, why);
+    if (differs == 0)
+        differs = rename_to(r, r->rq->name, why) < 0 ? -1 : update_token(r, why);
+    if (differs <= 0)
+        return differs == 0 ? PASS_DONE : PASS_FAILED;
+    if (r->may_be_renamed && rename_to(r, r->draft.volume, why) < 0)
+        return PASS_FAILED;
+    r->may_be_renamed = false;
+    because(why, "the volume was recovered or attached during the restore");
+    return PASS_AGAIN;
 }
 
-int backup_restore(struct cluster_handle *c, struct repo *r, const struct manifest *m,
-                   const char *name, int n_replicas, json_t **ret_volume, struct why *why)
+/* The restore also works without the journal. Its entries must come from this user. */
+static int open_journal(const char *path)
+{
+    struct stat st;
+    int fd = open(path, O_RDWR | O_CREAT | O_APPEND | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600);
+    if (fd < 0)
+        return -errno;
+    if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode) && st.st_uid == geteuid() && st.st_nlink == 1)
+        return fd;
+    close(fd);
+    return -EACCES;
+}
+
+static int fill_draft(struct restore *r, struct why *why)
+{
+    char journal[PATH_MAX + 2 * NAME_MAX_BYTES];
+    enum pass_result result = update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
+    snprintf(journal, sizeof journal, "%s/%s.journal", r->cluster->root, r->draft.volume);
+    r->copy.journal_fd = open_journal(journal);
+    for (unsigned i = 0; i < PASSES_MAX && result == PASS_AGAIN; i++)
+        result = run_pass(r, why);
+    if (r->copy.journal_fd >= 0) {
+        if (result == PASS_DONE || lseek(r->copy.journal_fd, 0, SEEK_END) == 0)
+            unlink(journal);
+        close(r->copy.journal_fd);
+    }
+    if (result == PASS_DONE)
+        return 0;
+    if (r->may_be_renamed)
+        return why_append(why,
+                          "all data was written to the volume with the id %s; if it still has the "
+                          "name %s, repeat the command, or rename it with qbd volume rename%s",
+                          r->draft.volume_id, r->draft.volume, r->cluster->option);
+    return why_append(why,
+                      "the restore is incomplete; repeat it on this host to continue, or run qbd "
+                      "volume delete %s%s",
+                      r->draft.volume, r->cluster->option);
+}
+
+/* Returns the descriptor that holds the lock, or -1. */
+static int lock_draft(struct restore *r, struct why *why)
 {
     char owner[3 * NAME_MAX_BYTES], cluster[37];
-    struct draft d = {0};
-    snprintf(owner, sizeof owner, "%s %.63s %.63s", uuid_format(book_cluster(c->book), cluster),
-             c->host, name);
+    const char *name = r->rq->name;
+    snprintf(owner, sizeof owner, "%s %.63s %.63s",
+             uuid_format(book_cluster(r->cluster->book), cluster), r->cluster->host, name);
     struct digest hash = digest_sha256(owner, strlen(owner));
-    snprintf(d.name, sizeof d.name, "incomplete-restore-%.8s-%.32s", HEX(hash).s, name);
-    int lock = process_lock("qbd/%s", d.name);
-    if (lock == -EADDRINUSE)
+    snprintf(r->draft.volume, sizeof r->draft.volume, "incomplete-restore-%.8s-%.32s", HEX(hash).s,
+             name);
+    TEXT_SET(r->draft.title, r->draft.volume);
+    int fd = process_lock("qbd/%s", r->draft.volume);
+    if (fd == -EADDRINUSE)
         return because(why,
                        "another restore to %s is running on this host; wait for it, or choose "
-                       "another name; nothing was restored",
+                       "another name",
                        name);
-    if (lock < 0)
-        return because(why, "cannot take a lock: %s; nothing was restored", strerror(-lock));
-    int err = restore_through(d, c, r, m, name, n_replicas, ret_volume, why);
-    close(lock);
-    return err;
+    return fd < 0 ? because(why, "cannot take a lock: %s", strerror(-fd)) : fd;
+}
+
+int backup_restore(struct cluster_handle *c, const struct restore_request *rq, json_t **ret_volume,
+                   struct ranges *ret_lost, struct why *why)
+{
+    struct lineage lineage = {rq->repo, rq->backup->lineage};
+    struct lock lock = {0};
+    struct restore r = {.cluster = c,
+                        .rq = rq,
+                        .draft = {.cluster = c, .size_bytes = rq->backup->manifest.size_bytes},
+                        .link.spec = &r.draft,
+                        .copy = {.lineage = &lineage, .link = &r.link, .salvages = rq->salvage}};
+    int fd = lock_draft(&r, why), err;
+    if (fd < 0 || check_name(&r, why) < 0 || lock_take(&lock, &lineage, LOCK_READER, why) < 0 ||
+        task_check(why) < 0 || open_draft(&r, why) < 0)
+        err = why_append(why, "nothing was restored");
+    else
+        err = fill_draft(&r, why);
+    lock_release(&lock);
+    if (fd >= 0)
+        close(fd);
+    if (err) {
+        json_decref(r.volume);
+        ranges_clear(&r.copy.lost);
+        return -1;
+    }
+    *ret_volume = r.volume;
+    *ret_lost = r.copy.lost;
+    return 0;
 }

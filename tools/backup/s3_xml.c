@@ -96,10 +96,20 @@ static bool take_error(void *user, const char *path, const char *text)
     return true;
 }
 
+/* Unicode has control characters that a terminal would obey. */
+static void keep_ascii(char *text)
+{
+    for (; *text; text++)
+        if ((uint8_t)*text > '~')
+            *text = '?';
+}
+
 struct s3_error s3_xml_error(const struct blob *xml)
 {
     struct s3_error e = {0};
     read_elements(xml, take_error, &e);
+    keep_ascii(e.code);
+    keep_ascii(e.message);
     return e;
 }
 

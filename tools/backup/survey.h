@@ -1,19 +1,37 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Walks from backups to their objects, in order to verify them or to remove the other objects.
- * The functions return 0, or a negative value with the reason in `why`. */
+/* Walks from the backups of one lineage to their objects, and sets `damage` in the backups that
+ * need a bad object. The functions return 0, or -1 with the reason in `why`. Damage is no failure.
+ */
 #ifndef QBD_TOOLS_BACKUP_SURVEY_H
 #define QBD_TOOLS_BACKUP_SURVEY_H
 
 #include "tools/backup/repo.h"
 
-/* Reads each object of the chosen backups once, and sets `damage` in those that cannot be
- * restored. Damage is not a failure of this function. `problems` is an array, which gets a text for
- * each bad object. The caller holds a lock. */
-MUST_USE int survey_verify(struct repo *r, struct backups *list, json_t *problems,
-                           uint64_t *ret_verified_bytes, struct why *why);
+#define PARTS_MAX 1000000u
 
-/* Takes the lock, and removes the objects that no backup needs. It removes nothing if it cannot
- * read a manifest or a map. -EBUSY: another command uses the target. */
-MUST_USE int survey_sweep(struct repo *r, uint64_t *ret_freed_bytes, struct why *why);
+/* The names of the packs divide them into `total` parts, which count from 1. A zeroed struct
+ * selects no part. */
+struct parts {
+    uint32_t first, last, total;
+};
+
+struct verification {
+    struct parts parts;
+    bool is_passive; /* It writes neither a lock nor flags. */
+    /* Each call adds to these results. */
+    json_t *problems; /* The caller's array, which gets a text for each bad file. */
+    uint64_t read_bytes;
+    struct why unrecorded; /* Empty, or why a bad object could not be flagged. */
+};
+
+/* Reads the maps of the chosen backups, the packs of the selected parts, and all packs that do not
+ * look sound in the listings. It flags the bad objects, so that later commands read them too. A
+ * backup that another command has deleted gets is_deleted instead of is_chosen. */
+MUST_USE int survey_verify(const struct lineage *l, struct backups *list, struct verification *v,
+                           struct why *why);
+
+/* Adds the objects of the chosen backups to the set. It reads only maps. */
+MUST_USE int survey_needed(const struct lineage *l, struct backups *list, struct digest_set *needed,
+                           struct why *why);
 
 #endif

@@ -18,6 +18,8 @@
 #define PREFIX_BYTES 512u
 #define CONNECT_S 10L
 #define STALL_S 60L
+#define STALL_BYTES_PER_S 512L
+#define PAGES_MAX 100000u /* It ends a listing that a server would continue forever. */
 #define FIRST_PAUSE_MS 100u
 #define LAST_PAUSE_MS 5000u
 /* A server that has never answered is more likely a wrong address than an outage. */
@@ -129,7 +131,7 @@ static void set_server(CURL *curl, const struct s3 *s)
     }
     curl_easy_setopt(curl, CURLOPT_NOSIGNAL, 1L);
     curl_easy_setopt(curl, CURLOPT_CONNECTTIMEOUT, CONNECT_S);
-    curl_easy_setopt(curl, CURLOPT_LOW_SPEED_LIMIT, 1L);
+    curl_easy_setopt(curl, CURLOPT_LOW_SPEED_LIMIT, STALL_BYTES_PER_S);
     curl_easy_setopt(curl, CURLOPT_LOW_SPEED_TIME, STALL_S);
     curl_easy_setopt(curl, CURLOPT_UPLOAD_BUFFERSIZE, 1L << 19);
     curl_easy_setopt(curl, CURLOPT_BUFFERSIZE, 1L << 19);
@@ -187,12 +189,14 @@ static const char *advice_for(const struct request *r)
         return "; check the server and AWS_ENDPOINT_URL";
     if (strcmp(r->error.code, "NoSuchBucket") == 0)
         return "; create the bucket first";
+    if (r->status == 507 || strstr(r->error.code, "Quota"))
+        return "; qbd backup list shows what the target holds, and qbd backup prune frees space";
     if (r->status == 301 || r->status == 400 || r->status == 403)
         return "; check the credentials, the bucket's policy and AWS_REGION";
     return "";
 }
 
-/* Every request is safe to repeat. Returns 0 for a status of success, and otherwise -1. */
+/* Every request is safe to repeat. Returns 0 for a status of success, and otherwise -EIO. */
 static int perform(struct s3 *s, struct request *r, struct why *why)
 {
     uint64_t until_ms = 0;
@@ -210,12 +214,13 @@ static int perform(struct s3 *s, struct request *r, struct why *why)
     if (may_pass(r)) /* The cleanup must not wait for the same outage again. */
         s->has_answered = false;
     if (task_check(why) < 0)
-        return -1;
+        return -EIO;
     char status[96] = "";
     if (r->status)
         snprintf(status, sizeof status, "HTTP %ld %s: ", r->status, r->error.code);
-    return because(why, "%s %s%s%s failed: %s%s%s", r->key ? r->method : "listing", s->bucket_url,
-                   s->prefix, r->key ? r->key : "", status, r->error.message, advice_for(r));
+    because(why, "%s %s%s%s failed: %s%s%s", r->key ? r->method : "listing", s->bucket_url,
+            s->prefix, r->key ? r->key : "", status, r->error.message, advice_for(r));
+    return -EIO;
 }
 
 static bool is_missing(const struct request *r)
@@ -233,7 +238,7 @@ static int s3_get(struct target *t, const char *key, struct blob *ret, struct wh
         return 0;
     }
     free(r.reply.p);
-    return is_missing(&r) ? -ENOENT : r.result == CURLE_WRITE_ERROR ? -EBADMSG : -1;
+    return is_missing(&r) ? -ENOENT : r.result == CURLE_WRITE_ERROR ? -EBADMSG : -EIO;
 }
 
 static int s3_put(struct target *t, const char *key, const struct blob *data, enum put_mode mode,
@@ -271,25 +276,29 @@ static int list_page(struct s3 *s, const char *prefix, char token[S3_TEXT_BYTES]
     curl_free(safe_token);
     struct request r = {.method = "GET", .query = query};
     int err = perform(s, &r, why);
-    if (!err &&
-        (!s3_xml_page(&r.reply, prefix, visit, user, next) || (*next && strcmp(next, token) == 0)))
-        err = because(why, "the listing of %s%s is not valid; check AWS_ENDPOINT_URL",
-                      s->bucket_url, prefix);
+    if (!err && (!s3_xml_page(&r.reply, prefix, visit, user, next) ||
+                 (*next && strcmp(next, token) == 0))) {
+        because(why, "the listing of %s%s is not valid; check AWS_ENDPOINT_URL", s->bucket_url,
+                prefix);
+        err = -EIO;
+    }
     memcpy(token, next, sizeof next);
     free(r.reply.p);
     return err;
 }
 
-static int s3_list(struct target *t, const char *folder, target_visit *visit, void *user,
+static int s3_list(struct target *t, const char *prefix, target_visit *visit, void *user,
                    struct why *why)
 {
-    char prefix[PREFIX_BYTES + 32], token[S3_TEXT_BYTES] = "";
-    snprintf(prefix, sizeof prefix, "%s%s/", s3_of(t)->prefix, folder);
-    do {
-        if (list_page(s3_of(t), prefix, token, visit, user, why) < 0)
-            return -1;
-    } while (*token);
-    return 0;
+    char whole[PREFIX_BYTES + TARGET_KEY_BYTES], token[S3_TEXT_BYTES] = "";
+    snprintf(whole, sizeof whole, "%s%s", s3_of(t)->prefix, prefix);
+    for (unsigned i = 0; i < PAGES_MAX; i++) {
+        int err = list_page(s3_of(t), whole, token, visit, user, why);
+        if (err || !*token)
+            return err;
+    }
+    because(why, "the listing of %s/%s does not end; check the server", t->name, prefix);
+    return -EIO;
 }
 
 static int s3_sync(struct target *t, const char *folder, struct why *why)

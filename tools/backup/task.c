@@ -14,6 +14,7 @@
 
 #define CHECK_MS 100u
 #define LINE_MS 5000u /* Between two lines of text in a log. */
+#define JSON_LINE_MS 1000u
 #define LINE_WIDTH 79
 
 static atomic_int caught_signal;
@@ -28,7 +29,7 @@ static struct {
     enum progress_style style;
     const char *verb; /* NULL while no progress is shown. */
     uint64_t total_bytes, began_ms, next_line_ms;
-    _Atomic uint64_t done_bytes;
+    _Atomic uint64_t done_bytes, json_line_ms;
     bool needs_erasing;
 } meter;
 
@@ -48,6 +49,7 @@ void task_begin(enum progress_style style, uint64_t rate_bytes_per_s)
         if (sigaction(signals[i], NULL, &old) == 0 && old.sa_handler != SIG_IGN)
             sigaction(signals[i], &action, NULL);
     meter.style = style;
+    meter.json_line_ms = now_ms();
     pace.bytes_per_s = rate_bytes_per_s;
 }
 
@@ -62,9 +64,9 @@ int task_check(struct why *why)
     return is_interrupted || has_failed ? because(why, "interrupted") : 0;
 }
 
-void task_forgive(void)
+void task_ignore_signal(bool on)
 {
-    is_interrupted = false;
+    is_interrupted = !on && caught_signal;
 }
 
 int task_sleep(uint64_t ms, struct why *why)
@@ -84,9 +86,12 @@ int task_pace(uint64_t bytes, struct why *why)
     uint64_t now_us = now_ms() * 1000;
     pthread_mutex_lock(&pace.lock);
     pace.next_us = max_u64(pace.next_us, now_us) + bytes * 1000000 / pace.bytes_per_s;
-    uint64_t wait_us = pace.next_us - now_us;
+    uint64_t until_ms = pace.next_us / 1000;
     pthread_mutex_unlock(&pace.lock);
-    return task_sleep(wait_us / 1000, why);
+    for (uint64_t now; (now = now_ms()) < until_ms; task_advance(0))
+        if (task_sleep(min_u64(until_ms - now, CHECK_MS), why) < 0)
+            return -1;
+    return task_check(why);
 }
 
 /* ---- progress ---- */
@@ -101,7 +106,12 @@ void task_expect(const char *verb, uint64_t total_bytes)
 
 void task_advance(uint64_t bytes)
 {
+    uint64_t last_ms = meter.json_line_ms, now = now_ms();
     meter.done_bytes += bytes;
+    if (meter.style == PROGRESS_JSON && now >= last_ms + JSON_LINE_MS &&
+        atomic_compare_exchange_strong(&meter.json_line_ms, &last_ms, now))
+        fprintf(stderr, "{\"done_bytes\":%" PRIu64 ",\"total_bytes\":%" PRIu64 "}\n",
+                min_u64(meter.done_bytes, meter.total_bytes), meter.total_bytes);
 }
 
 static void show_progress(void)
@@ -109,7 +119,7 @@ static void show_progress(void)
     char text[160], time_left[48] = "";
     uint64_t now = now_ms(), done = min_u64(meter.done_bytes, meter.total_bytes);
     uint64_t rate = done / max_u64(now - meter.began_ms, 1) * 1000;
-    if (!meter.verb || meter.style == PROGRESS_NONE)
+    if (!meter.verb || meter.style != PROGRESS_TEXT)
         return;
     if (rate > 0)
         snprintf(
@@ -117,10 +127,7 @@ static void show_progress(void)
             duration_text(min_u64((meter.total_bytes - done) / rate, UINT32_MAX) * NS_PER_S).s);
     snprintf(text, sizeof text, "%s %s of %s, %s/s%s", meter.verb, size_text(done).s,
              size_text(meter.total_bytes).s, size_text(rate).s, time_left);
-    if (meter.style == PROGRESS_JSON) {
-        fprintf(stderr, "{\"done_bytes\":%" PRIu64 ",\"total_bytes\":%" PRIu64 "}\n", done,
-                meter.total_bytes);
-    } else if (isatty(STDERR_FILENO)) {
+    if (isatty(STDERR_FILENO)) {
         fprintf(stderr, "\r%-*.*s", LINE_WIDTH, LINE_WIDTH, text);
         meter.needs_erasing = true;
     } else if (now >= meter.next_line_ms) {
@@ -134,7 +141,8 @@ static void end_progress(void)
     if (meter.needs_erasing)
         fprintf(stderr, "\r%*s\r", LINE_WIDTH, "");
     meter.needs_erasing = false;
-    meter.verb = NULL;
+    if (meter.done_bytes >= meter.total_bytes)
+        meter.verb = NULL;
 }
 
 /* ---- threads ---- */

@@ -19,8 +19,8 @@ void task_end(void);
 /* Returns -1 after a signal, or if another thread of task_run() has failed. Every long wait must
  * call it several times a second. */
 MUST_USE int task_check(struct why *why);
-/* Lets the cleanup run although a signal has arrived. */
-void task_forgive(void);
+/* While this is on, a cleanup can run although a signal has arrived before. */
+void task_ignore_signal(bool on);
 MUST_USE int task_sleep(uint64_t ms, struct why *why);
 /* Waits until the rate limit allows these bytes. */
 MUST_USE int task_pace(uint64_t bytes, struct why *why);
@@ -30,8 +30,11 @@ typedef int task_step(void *user, uint64_t i, unsigned thread, struct why *why);
 /* Calls `step` for each i below n, on several threads. Returns 0, or -1 with the first failure. */
 MUST_USE int task_run(uint64_t n, task_step *step, void *user, struct why *why);
 
-/* Makes the next task_run() show its progress on stderr. `verb` is a word such as "restored". */
+/* Makes task_run() show its progress on stderr until these bytes are done. `verb` is a word such as
+ * "restored". */
 void task_expect(const char *verb, uint64_t total_bytes);
+/* Reports progress, which may be 0 bytes. With PROGRESS_JSON, only this call prints a line, so that
+ * the reader can tell a slow command from one that is stuck. */
 void task_advance(uint64_t bytes);
 
 #endif

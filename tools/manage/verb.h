@@ -26,6 +26,8 @@ enum verb_option {
     VERB_RATE,
     VERB_KEEP,
     VERB_FULL,
+    VERB_SALVAGE,
+    VERB_PART,
     VERB_NO_FREEZE,
     VERB_DEFERRED,
     VERB_ALL,
@@ -39,7 +41,7 @@ enum verb_option {
     VERB_LIMIT,
     VERB_OPTIONS
 };
-#define TAKES(option) (1u << VERB_##option)
+#define TAKES(option) (UINT64_C(1) << VERB_##option)
 
 struct invocation {
     const struct verb *verb;
@@ -59,7 +61,7 @@ struct verb {
     const char *arguments;
     const char *summary;
     int (*run)(struct invocation *in); /* Returns 0, or -1 with the reason in in->why. */
-    unsigned options;
+    uint64_t options;
     const char *details; /* Optional text for the end of --help. */
     /* Set instead of `run` if the verb parses its own arguments. It returns the exit status. */
     int (*command)(int argc, char **argv);

@@ -7,7 +7,7 @@
 
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/backup/lock.h"
+#include "tools/backup/prune.h"
 #include "tools/backup/survey.h"
 #include "tools/backup/task.h"
 #include "tools/common/outcome.h"
@@ -56,11 +56,13 @@ static json_t *describe(const struct backup *b)
     const struct manifest *m = &b->manifest;
     json_t *o = json_pack("{s:s}", "id", HEX(b->id).s);
     if (backup_is_loaded(b))
-        json_object_update_new(o, json_pack("{s:s, s:s, s:s, s:s, s:s, s:I, s:I}", "name",
-                                            manifest_name(m).s, "volume", m->volume, "volume_id",
-                                            m->volume_id, "snapshot", m->snapshot, "created_at",
-                                            m->created_at, "size_bytes", (json_int_t)m->size_bytes,
-                                            "data_bytes", (json_int_t)m->data_bytes));
+        json_object_update_new(
+            o, json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:I, s:I}", "name", manifest_name(m).s,
+                         "cluster", m->cluster, "volume", m->volume, "volume_id", m->volume_id,
+                         "snapshot", m->snapshot, "created_at", m->created_at, "size_bytes",
+                         (json_int_t)m->size_bytes, "data_bytes", (json_int_t)m->data_bytes));
+    if (m->lost.n > 0)
+        json_object_set_new(o, "lost", ranges_to_json(&m->lost));
     if (b->damage)
         json_object_set_new(o, "damage", json_lossy_string(b->damage));
     return o;
@@ -73,6 +75,21 @@ static struct backup_name label(const struct backup *b)
     return backup_is_loaded(b) ? manifest_name(&b->manifest) : id;
 }
 
+/* Prints the result of a command that has skipped data, and begins its error. */
+static void print_salvaged(struct invocation *in, json_t *result, const char *kind,
+                           const char *name, const struct ranges *lost)
+{
+    json_object_set_new(result, "lost", ranges_to_json(lost));
+    if (in->option[VERB_JSON])
+        output_json(result);
+    for (size_t i = 0; !in->option[VERB_JSON] && i < lost->n; i++)
+        printf("lost %llu bytes at offset %llu\n", (unsigned long long)lost->range[i].length,
+               (unsigned long long)lost->range[i].offset);
+    fflush(stdout);
+    because(&in->why, "the %s %s was created, but %s in %zu range%s could not be read", kind, name,
+            size_text(ranges_bytes(lost)).s, lost->n, plural(lost->n));
+}
+
 /* ---- create ---- */
 
 static int print_created(struct invocation *in, const struct backup_result *r)
@@ -82,6 +99,11 @@ static int print_created(struct invocation *in, const struct backup_result *r)
                                         r->parent.s[0] ? r->parent.s : NULL, "read_bytes",
                                         (json_int_t)r->read_bytes, "written_bytes",
                                         (json_int_t)r->written_bytes, "warnings", r->warnings));
+    if (r->backup.manifest.lost.n > 0) {
+        print_salvaged(in, o, "backup", label(&r->backup).s, &r->backup.manifest.lost);
+        return why_append(&in->why,
+                          "overwrite that data in the volume, or take it from an older backup");
+    }
     if (strcmp(r->parent.s, label(&r->backup).s) == 0 && r->read_bytes == 0)
         return output_result(in, o, "%s already has the backup %s", in->argument[1], r->parent.s);
     return output_result(in, o, "backed up %s to %s%s%s: read %s, stored %s", label(&r->backup).s,
@@ -106,7 +128,8 @@ static int create(struct invocation *in)
                                 .target = in->argument[1],
                                 .key_file = in->option[VERB_KEY_FILE],
                                 .freeze = !in->option[VERB_NO_FREEZE],
-                                .full = in->option[VERB_FULL]};
+                                .full = in->option[VERB_FULL],
+                                .salvage = in->option[VERB_SALVAGE]};
     begin(in);
     int err = open_cluster(in) < 0 ? -1 : backup_create(&in->cluster, &rq, &result, &in->why);
     json_array_foreach(result.warnings, i, warning)
@@ -123,9 +146,10 @@ static int create(struct invocation *in)
 /* The verbs whose first argument is the target, and whose second one chooses backups. */
 struct choice {
     struct repo repo;
-    struct lock lock;
     struct backups list;
     size_t n_chosen;
+    struct tags lineages; /* Those of the chosen backups. */
+    struct verification verification;
 };
 
 static bool matches(const struct backup *b, const char *pattern)
@@ -134,6 +158,14 @@ static bool matches(const struct backup *b, const char *pattern)
     const char *const volumes[] = {m->volume, m->volume_id};
     if (!pattern || strcmp(pattern, HEX(b->id).s) == 0)
         return true;
+    const char *slash = strchr(pattern, '/');
+    if (slash) {
+        char cluster[NAME_MAX_BYTES];
+        snprintf(cluster, sizeof cluster, "%.*s*", (int)(slash - pattern), pattern);
+        if (slash == pattern || fnmatch(cluster, m->cluster, 0) != 0)
+            return false;
+        pattern = slash + 1;
+    }
     for (size_t i = 0; backup_is_loaded(b) && i < ARRAY_LEN(volumes); i++) {
         struct backup_name name;
         snprintf(name.s, sizeof name.s, "%.63s@%s", volumes[i], m->snapshot);
@@ -143,24 +175,76 @@ static bool matches(const struct backup *b, const char *pattern)
     return false;
 }
 
-static int with_backups(struct invocation *in, bool reads_objects,
-                        int (*act)(struct invocation *in, struct choice *c))
+static struct parts parts_option(struct invocation *in)
 {
-    struct choice c = {0};
+    const char *text = in->option[VERB_PART];
+    char *end;
+    if (!text)
+        return (struct parts){0};
+    unsigned long first = strtoul(text, &end, 10);
+    unsigned long last = *end == '-' ? strtoul(end + 1, &end, 10) : first;
+    unsigned long total = *end == '/' ? strtoul(end + 1, &end, 10) : 0;
+    if (*end || first == 0 || first > last || last > total || total > PARTS_MAX)
+        verb_misused(in,
+                     "--part needs a value such as 3/7 or 1-2/7, with at most %u parts, not \"%s\"",
+                     PARTS_MAX, text);
+    return (struct parts){(uint32_t)first, (uint32_t)last, (uint32_t)total};
+}
+
+static int with_backups(struct invocation *in, int (*act)(struct invocation *in, struct choice *c))
+{
+    struct choice c = {.verification.parts = parts_option(in)};
     begin(in);
-    int err = repo_open(&c.repo, in->argument[0], in->option[VERB_KEY_FILE], false, &in->why);
-    if (!err && reads_objects)
-        err = lock_take(&c.lock, &c.repo, LOCK_READ, &in->why);
-    if (!err)
-        err = repo_load_backups(&c.repo, &c.list, &in->why);
-    for (size_t i = 0; i < c.list.n; i++)
-        c.n_chosen += c.list.backup[i].is_chosen = matches(&c.list.backup[i], in->argument[1]);
-    if (!err)
-        err = act(in, &c);
-    lock_release(&c.lock);
+    c.verification.problems = keep(in, json_array());
+    bool is_open =
+        repo_open(&c.repo, in->argument[0], in->option[VERB_KEY_FILE], false, &in->why) == 0 &&
+        repo_load_backups(&c.repo, NULL, &c.list, &in->why) == 0;
+    for (size_t i = 0; i < c.list.n; i++) {
+        struct backup *b = &c.list.backup[i];
+        c.n_chosen += b->is_chosen = matches(b, in->argument[1]);
+        if (b->is_chosen)
+            tags_add(&c.lineages, &b->lineage);
+    }
+    int err = is_open ? act(in, &c) : -1;
+    free(c.lineages.tag);
     backups_clear(&c.list);
     repo_close(&c.repo);
-    return err ? -1 : 0;
+    return err;
+}
+
+/* Sets `damage` in the chosen backups of these lineages. */
+static int find_damage(struct invocation *in, struct choice *c, const struct tags *lineages)
+{
+    for (size_t i = 0; i < lineages->n; i++) {
+        struct lineage l = {&c->repo, lineages->tag[i]};
+        if (tags_have(&c->lineages, &l.tag) &&
+            survey_verify(&l, &c->list, &c->verification, &in->why) < 0)
+            return -1;
+    }
+    if (c->verification.unrecorded.text[0])
+        fprintf(stderr,
+                "%s: warning: the damage could not be recorded, so make the next backup with "
+                "--full: %s\n",
+                in->name, c->verification.unrecorded.text);
+    return 0;
+}
+
+/* Volumes of two clusters can have the same name and the same id. */
+static int check_one_cluster(struct invocation *in, const struct choice *c)
+{
+    const char *pattern = in->argument[1], *first = NULL;
+    for (size_t i = 0; pattern && !strchr(pattern, '/') && i < c->list.n; i++) {
+        const struct backup *b = &c->list.backup[i];
+        if (!b->is_chosen || !backup_is_loaded(b))
+            continue;
+        if (first && strcmp(first, b->manifest.cluster) != 0)
+            return because(&in->why,
+                           "%s matches backups of several clusters, such as %s and %s; name the "
+                           "cluster, as in %.8s/%s; nothing was changed",
+                           pattern, first, b->manifest.cluster, first, b->manifest.volume);
+        first = b->manifest.cluster;
+    }
+    return 0;
 }
 
 static const struct backup *find_unreadable(const struct choice *c)
@@ -201,7 +285,7 @@ static const struct backup *the_only_one(struct invocation *in, const struct cho
                 in->verb->options & TAKES(KEEP) ? ", or add --keep N" : "");
             return NULL;
         }
-        if (b->is_chosen && (!found || !b->damage))
+        if (b->is_chosen && (!found || !b->damage || !backup_is_loaded(found)))
             found = b;
     }
     if (!found)
@@ -210,29 +294,60 @@ static const struct backup *the_only_one(struct invocation *in, const struct cho
 }
 
 /* A pattern must not hide a backup that might match it if it could be read. */
+static bool is_shown(const struct backup *b)
+{
+    return !b->is_deleted && (b->is_chosen || !backup_is_loaded(b));
+}
+
 static json_t *describe_chosen(const struct choice *c)
 {
     json_t *rows = json_array();
     for (size_t i = 0; i < c->list.n; i++)
-        if (c->list.backup[i].is_chosen || c->list.backup[i].damage)
+        if (is_shown(&c->list.backup[i]))
             json_array_append_new(rows, describe(&c->list.backup[i]));
     return rows;
 }
 
 /* ---- list and verify ---- */
 
+static void print_table(json_t *rows)
+{
+    static const struct column columns[] = {{"BACKUP", "name"},      {"CLUSTER", "cluster"},
+                                            {"TAKEN", "created_at"}, {"SIZE", "size_bytes"},
+                                            {"DATA", "data_bytes"},  {"ID", "id"},
+                                            {"DAMAGE", "damage"},    {0}};
+    size_t i;
+    json_t *o;
+    json_array_foreach(rows, i, o) {
+        json_object_set_new(o, "cluster", json_sprintf("%.8s", json_text_or(o, "cluster", "-")));
+        if (json_object_get(o, "damage"))
+            json_object_set_new(o, "damage", json_string("yes"));
+    }
+    output_table(rows, columns);
+}
+
+static int find_recorded_damage(struct invocation *in, struct choice *c)
+{
+    struct tags flagged = {0};
+    c->verification.is_passive = true;
+    int err = repo_list_lineages(&c->repo, REPO_FLAGS, &flagged, &in->why) < 0
+                  ? -1
+                  : find_damage(in, c, &flagged);
+    free(flagged.tag);
+    return err;
+}
+
 static int list_chosen(struct invocation *in, struct choice *c)
 {
-    static const struct column columns[] = {{"BACKUP", "name"},     {"TAKEN", "created_at"},
-                                            {"SIZE", "size_bytes"}, {"DATA", "data_bytes"},
-                                            {"ID", "id"},           {0}};
+    if (find_recorded_damage(in, c) < 0)
+        return -1;
     const struct backup *unreadable = find_unreadable(c);
     json_t *rows = keep(in, describe_chosen(c));
     warn_if_nothing_matches(in, c);
     if (in->option[VERB_JSON])
         output_json(rows);
     else
-        output_table(rows, columns);
+        print_table(rows);
     if (unreadable)
         return because(&in->why, "the backup %s cannot be read: %s", label(unreadable).s,
                        unreadable->damage);
@@ -241,7 +356,7 @@ static int list_chosen(struct invocation *in, struct choice *c)
 
 static int list(struct invocation *in)
 {
-    return with_backups(in, false, list_chosen);
+    return with_backups(in, list_chosen);
 }
 
 static void print_verdicts(struct invocation *in, json_t *rows, json_t *problems)
@@ -260,20 +375,30 @@ static void print_verdicts(struct invocation *in, json_t *rows, json_t *problems
 
 static int verify_chosen(struct invocation *in, struct choice *c)
 {
-    json_t *problems = keep(in, json_array());
+    json_t *problems = c->verification.problems;
     const struct backup *first = NULL;
-    uint64_t bytes;
     size_t n_bad = 0;
     if (in->argument[1] && c->n_chosen == 0)
         return nothing_matches(in, c);
-    if (survey_verify(&c->repo, &c->list, problems, &bytes, &in->why) < 0)
+    if (!in->option[VERB_PART])
+        c->verification.parts = (struct parts){1, 1, 1};
+    if (find_damage(in, c, &c->lineages) < 0)
         return -1;
-    for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
+    for (size_t i = 0; i < c->list.n; i++) {
+        const struct backup *b = &c->list.backup[i];
+        if (!is_shown(b))
+            continue;
         if (b->damage && n_bad++ == 0)
             first = b;
-        if (b->damage && !backup_is_loaded(b))
-            json_array_append_new(problems, json_lossy_string(b->damage));
+        int err = repo_check_backup(&c->repo, b, &in->why);
+        if (err && !repo_is_damage(err))
+            return -1;
+        if (err && backup_is_loaded(b))
+            why_append(&in->why, "the other copy of this manifest is used");
+        if (err)
+            json_array_append_new(problems, json_lossy_string(in->why.text));
     }
+    uint64_t bytes = c->verification.read_bytes;
     json_t *rows = keep(in, describe_chosen(c));
     size_t n = json_array_size(rows);
     if (in->option[VERB_JSON])
@@ -284,17 +409,18 @@ static int verify_chosen(struct invocation *in, struct choice *c)
     fflush(stdout); /* In a log of both streams, the conclusion comes last. */
     if (first)
         return because(&in->why,
-                       "%zu of %zu backup%s cannot be restored (%s: %s); make a new backup with "
-                       "qbd backup create --full",
+                       "%zu of %zu backup%s cannot be restored (%s: %s); the next backup stores "
+                       "the damaged data again, and qbd backup restore --salvage restores the rest",
                        n_bad, n, plural(n), label(first).s, first->damage);
     if (!in->option[VERB_JSON])
-        printf("verified %zu backup%s with %s of data\n", n, plural(n), size_text(bytes).s);
+        printf("verified %s%zu backup%s with %s of data\n",
+               in->option[VERB_PART] ? "a part of " : "", n, plural(n), size_text(bytes).s);
     return 0;
 }
 
 static int verify(struct invocation *in)
 {
-    return with_backups(in, true, verify_chosen);
+    return with_backups(in, verify_chosen);
 }
 
 /* ---- prune ---- */
@@ -308,75 +434,142 @@ static unsigned keep_option(struct invocation *in)
     return (unsigned)strtoul(text, NULL, 10);
 }
 
-/* Leaves only those backups chosen that have n_kept newer, readable ones of the same volume. */
-static void spare_newest(struct choice *c, unsigned n_kept)
+/* Without --keep, every chosen backup expires. */
+static bool has_expired(struct invocation *in, const struct choice *c, size_t i)
 {
-    for (size_t i = 0; i < c->list.n; i++) {
-        struct backup *b = &c->list.backup[i];
-        const struct uuid *previous = &b->id;
-        unsigned n_newer = 0;
-        for (const struct backup *o = b + 1; o < c->list.backup + c->list.n; o++) {
-            if (!o->is_chosen || o->damage || uuid_equal(&o->id, previous) ||
-                memcmp(&o->lineage, &b->lineage, sizeof b->lineage) != 0)
-                continue;
-            previous = &o->id;
-            n_newer++;
-        }
-        if (b->is_chosen && n_newer < n_kept) {
-            b->is_chosen = false;
-            c->n_chosen--;
-        }
-    }
+    return prune_has_expired(&c->list, &c->list.backup[i],
+                             in->option[VERB_KEEP] ? keep_option(in) : 0);
 }
 
 static int confirm_loss(struct invocation *in, const struct choice *c)
 {
-    const struct backup *first = c->list.backup, *last = first + c->list.n - 1;
-    while (!first->is_chosen)
-        first++;
-    while (!last->is_chosen)
-        last--;
-    if (first == last)
-        return verb_confirm(in, "destroys the backup %s", label(first).s);
-    if (c->n_chosen == c->list.n)
-        return verb_confirm(in, "destroys all %zu backups in %s", c->list.n, in->argument[0]);
-    return verb_confirm(in, "destroys %zu of the %zu backups, from %s to %s", c->n_chosen,
-                        c->list.n, label(first).s, label(last).s);
+    const struct backup *first = NULL, *last = NULL;
+    size_t n = 0;
+    for (size_t i = 0; i < c->list.n; i++) {
+        if (!has_expired(in, c, i))
+            continue;
+        last = &c->list.backup[i];
+        first = n++ ? first : last;
+    }
+    if (in->option[VERB_FORCE] &&
+        verb_confirm(in, "destroys the data in %s whose manifests are gone", in->argument[0]) < 0)
+        return -1;
+    if (n <= 1)
+        return n ? verb_confirm(in, "destroys the backup %s", label(first).s) : 0;
+    if (n == c->list.n)
+        return verb_confirm(in, "destroys all %zu backups in %s", n, in->argument[0]);
+    return verb_confirm(in, "destroys %zu of the %zu backups, from %s to %s", n, c->list.n,
+                        label(first).s, label(last).s);
+}
+
+static int delete_expired(struct invocation *in, struct choice *c, json_t *deleted)
+{
+    for (size_t i = 0; i < c->list.n; i++) {
+        struct backup *b = &c->list.backup[i];
+        if (!has_expired(in, c, i))
+            continue;
+        if (task_check(&in->why) < 0 || repo_remove_backup(&c->repo, b, &in->why) < 0)
+            return why_append(&in->why, "%zu of the backups were deleted; repeat the command",
+                              json_array_size(deleted));
+        b->is_deleted = true;
+        json_array_append_new(deleted, json_string(label(b).s));
+    }
+    return 0;
+}
+
+/* The whole ids of a cluster and a volume also name a volume whose first backup has failed. */
+static void add_named_lineage(struct choice *c, const char *pattern)
+{
+    char cluster[37], volume_id[21], next = '@';
+    if (sscanf(pattern, "%36[0-9a-f-]/%20[0-9]%c", cluster, volume_id, &next) < 2 ||
+        strlen(cluster) != 36 || next != '@')
+        return;
+    struct tag tag = repo_lineage(&c->repo, cluster, volume_id);
+    tags_add(&c->lineages, &tag);
+}
+
+/* A problem with one volume does not stop the others. in->why gets the worst problem. */
+static enum sweep_result sweep_all(struct invocation *in, struct choice *c, uint64_t *freed_bytes)
+{
+    enum sweep_result worst = SWEEP_DONE;
+    struct why why;
+    if (!in->argument[1] && repo_list_lineages(&c->repo, REPO_OBJECTS, &c->lineages, &in->why) < 0)
+        return SWEEP_FAILED;
+    for (size_t i = 0; i < c->lineages.n; i++) {
+        struct lineage l = {&c->repo, c->lineages.tag[i]};
+        if (task_check(&in->why) < 0)
+            return SWEEP_FAILED;
+        enum sweep_result result =
+            prune_sweep(&l, &c->list, in->option[VERB_FORCE], freed_bytes, &why);
+        if (result > worst) {
+            worst = result;
+            in->why = why;
+        }
+    }
+    return worst;
+}
+
+static json_t *describe_kept(const struct choice *c)
+{
+    json_t *damaged = json_array();
+    const struct backup *good = NULL;
+    json_int_t n = 0;
+    for (size_t i = 0; i < c->list.n; i++) {
+        const struct backup *b = &c->list.backup[i];
+        n += !b->is_deleted;
+        if (!is_shown(b) || !tags_have(&c->lineages, &b->lineage))
+            continue;
+        if (b->damage)
+            json_array_append_new(damaged, describe(b));
+        else
+            good = b;
+    }
+    return json_pack("{s:I, s:o, s:o?, s:I}", "kept", n, "damaged", damaged, "newest_good",
+                     good ? describe(good) : NULL, "verified_bytes",
+                     (json_int_t)c->verification.read_bytes);
+}
+
+static int sweep_and_report(struct invocation *in, struct choice *c, json_t *deleted)
+{
+    uint64_t freed_bytes = 0;
+    json_t *o = keep(in, describe_kept(c));
+    enum sweep_result result = sweep_all(in, c, &freed_bytes);
+    size_t n = json_array_size(deleted), n_damaged = json_array_size(json_object_get(o, "damaged"));
+    json_t *error = result == SWEEP_DONE ? json_null() : json_lossy_string(in->why.text);
+    json_object_update_new(o, json_pack("{s:O, s:b, s:o, s:I}", "deleted", deleted, "swept",
+                                        result == SWEEP_DONE, "sweep_error", error, "freed_bytes",
+                                        (json_int_t)freed_bytes));
+    if (result == SWEEP_FAILED) {
+        if (in->option[VERB_JSON])
+            output_json(o);
+        return why_append(&in->why, "%zu backup%s deleted, but not all unused space was freed", n,
+                          n == 1 ? " was" : "s were");
+    }
+    if (result == SWEEP_SKIPPED)
+        fprintf(stderr, "%s: warning: unused space is left for a later prune, because %s\n",
+                in->name, in->why.text);
+    if (n_damaged > 0)
+        fprintf(stderr, "%s: warning: %zu kept backup%s damaged; see qbd backup verify\n", in->name,
+                n_damaged, n_damaged == 1 ? " is" : "s are");
+    return output_result(in, o, "deleted %zu backup%s, kept %lld, and freed %s", n, plural(n),
+                         (long long)json_number_or(o, "kept", 0), size_text(freed_bytes).s);
 }
 
 static int prune_chosen(struct invocation *in, struct choice *c)
 {
     json_t *deleted = keep(in, json_array());
-    uint64_t freed_bytes = 0;
+    if (in->argument[1])
+        add_named_lineage(c, in->argument[1]);
     /* A script with a mistyped pattern would otherwise let the target fill up unnoticed. */
-    if (in->argument[1] && c->n_chosen == 0)
+    if (in->argument[1] && c->lineages.n == 0)
         return nothing_matches(in, c);
-    if (in->option[VERB_KEEP])
-        spare_newest(c, keep_option(in));
-    else if (!the_only_one(in, c))
+    if (check_one_cluster(in, c) < 0 || (!in->option[VERB_KEEP] && !the_only_one(in, c)))
         return -1;
-    if (c->n_chosen > 0 && confirm_loss(in, c) < 0)
+    if (in->option[VERB_KEEP] && keep_option(in) > 0 && find_damage(in, c, &c->lineages) < 0)
+        return why_append(&in->why, "nothing was deleted");
+    if (confirm_loss(in, c) < 0 || delete_expired(in, c, deleted) < 0)
         return -1;
-    for (const struct backup *b = c->list.backup; b < c->list.backup + c->list.n; b++) {
-        if (!b->is_chosen)
-            continue;
-        if (task_check(&in->why) < 0 || repo_remove_backup(&c->repo, b, &in->why) < 0)
-            return why_append(&in->why, "%zu of %zu backups were deleted; repeat the command",
-                              json_array_size(deleted), c->n_chosen);
-        json_array_append_new(deleted, json_string(label(b).s));
-    }
-    size_t n = c->n_chosen, n_left = c->list.n - n;
-    int err = survey_sweep(&c->repo, &freed_bytes, &in->why);
-    if (err && err != -EBUSY)
-        return why_append(&in->why, "%zu backup%s deleted, and the next prune frees the space", n,
-                          n == 1 ? " was" : "s were");
-    if (err)
-        fprintf(stderr, "%s: warning: no space was freed, because %s; the next prune frees it\n",
-                in->name, in->why.text);
-    json_t *o = json_pack("{s:O, s:I, s:b, s:I}", "deleted", deleted, "kept", (json_int_t)n_left,
-                          "swept", !err, "freed_bytes", (json_int_t)freed_bytes);
-    return output_result(in, keep(in, o), "deleted %zu backup%s, kept %zu, and freed %s", n,
-                         plural(n), n_left, size_text(freed_bytes).s);
+    return sweep_and_report(in, c, deleted);
 }
 
 static int prune(struct invocation *in)
@@ -385,7 +578,9 @@ static int prune(struct invocation *in)
         keep_option(in);
     else if (!in->argument[1])
         verb_misused(in, "specify --keep N, or the backup to delete");
-    return with_backups(in, false, prune_chosen);
+    else if (in->option[VERB_PART])
+        verb_misused(in, "--part needs --keep N");
+    return with_backups(in, prune_chosen);
 }
 
 /* ---- restore ---- */
@@ -393,15 +588,28 @@ static int prune(struct invocation *in)
 static int restore_chosen(struct invocation *in, struct choice *c)
 {
     const char *name = in->argument[2], *replicas = in->option[VERB_REPLICAS];
-    const struct backup *b = the_only_one(in, c);
+    const struct backup *b = check_one_cluster(in, c) < 0 ? NULL : the_only_one(in, c);
+    struct restore_request rq = {&c->repo, b, name, verb_replicas(in, replicas),
+                                 in->option[VERB_SALVAGE]};
+    struct ranges lost;
     json_t *volume;
     if (!b)
         return -1;
-    if (b->damage)
-        return because(&in->why, "%s; nothing was restored", b->damage);
-    if (open_cluster(in) < 0 || backup_restore(&in->cluster, &c->repo, &b->manifest, name,
-                                               verb_replicas(in, replicas), &volume, &in->why) < 0)
+    if (!backup_is_loaded(b))
+        return because(&in->why, "%s; choose another backup; nothing was restored", b->damage);
+    if (b->damage && !rq.salvage)
+        return because(
+            &in->why,
+            "%s is incomplete: %s; add --salvage to restore the rest; nothing was restored",
+            label(b).s, b->damage);
+    if (open_cluster(in) < 0 || backup_restore(&in->cluster, &rq, &volume, &lost, &in->why) < 0)
         return -1;
+    if (lost.n > 0) {
+        print_salvaged(in, keep(in, volume), "volume", name, &lost);
+        ranges_clear(&lost);
+        return why_append(&in->why,
+                          "the volume has zeroes there, so check its contents before you use it");
+    }
     return output_result(in, keep(in, volume), "restored %s as the volume %s: %s, with %s of data",
                          label(b).s, name, size_text(b->manifest.size_bytes).s,
                          size_text(b->manifest.data_bytes).s);
@@ -410,33 +618,36 @@ static int restore_chosen(struct invocation *in, struct choice *c)
 static int restore(struct invocation *in)
 {
     verb_replicas(in, in->option[VERB_REPLICAS]);
-    return with_backups(in, true, restore_chosen);
+    return with_backups(in, restore_chosen);
 }
 
 #define COMMON (TAKES(KEY_FILE) | TAKES(JSON))
 #define COPYING (COMMON | TAKES(RATE) | TAKES(QUIET))
 #define TARGET_HELP "TARGET is a directory, or s3://BUCKET/PREFIX with the usual AWS_* variables. "
-#define PATTERN_HELP \
-    "PATTERN is VOLUME, VOLUME@NAME or the id of a backup. It may have wildcards, as in 'db@a*'. "
+#define PATTERN_HELP                                                                               \
+    "PATTERN is VOLUME, VOLUME@NAME or the id of a backup. It may have wildcards, as in 'db@a*'. " \
+    "CLUSTER/ before the volume selects a cluster by the start of its id. "
 
 int command_backup(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"create", "VOLUME[@NAME] TARGET", "Back up a snapshot", create,
-         .options = COPYING | TAKES(FULL) | TAKES(NO_FREEZE),
+         .options = COPYING | TAKES(FULL) | TAKES(SALVAGE) | TAKES(NO_FREEZE),
          .details = TARGET_HELP "Without @NAME, the command takes a snapshot, and deletes it "
                                 "afterward. It reads only what has changed since the last backup."},
         {"list", "TARGET [PATTERN]", "List the backups", list, .options = COMMON,
          .details = TARGET_HELP PATTERN_HELP "SIZE is the size of the volume, and DATA is the part "
                                              "of it that has data, before compression."},
         {"verify", "TARGET [PATTERN]", "Read and check all data of the backups", verify,
-         .options = COPYING, .details = TARGET_HELP PATTERN_HELP},
+         .options = COPYING | TAKES(PART), .details = TARGET_HELP PATTERN_HELP},
         {"prune", "TARGET [PATTERN]", "Delete backups, and free their space", prune,
-         .options = COMMON | TAKES(KEEP) | TAKES(YES) | TAKES(QUIET),
-         .details = TARGET_HELP PATTERN_HELP "--keep counts the matching backups of each volume. "
-                                             "Without it, PATTERN names one backup to delete."},
+         .options = COPYING | TAKES(KEEP) | TAKES(PART) | TAKES(FORCE) | TAKES(YES),
+         .details = TARGET_HELP PATTERN_HELP
+         "--keep counts the matching backups of each volume. "
+         "Without it, PATTERN names one backup to delete. --force also frees the data of a volume "
+         "whose manifests have all disappeared."},
         {"restore", "TARGET VOLUME@NAME NEW", "Create the volume NEW from a backup", restore,
-         .options = COPYING | TAKES(REPLICAS),
+         .options = COPYING | TAKES(REPLICAS) | TAKES(SALVAGE),
          .details = TARGET_HELP "The id of a backup may take the place of VOLUME@NAME."},
     };
     int status = verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);

@@ -229,7 +229,7 @@ static void a_sweep_respects_running_commands_only(void **state)
     touch(REMOTE ".alive", 0);
     assert_int_equal(sweep(), -EBUSY);
     touch(REMOTE ".alive", 2 * LOCK_EXPIRY_S);
-    assert_int_equal(lock_take(&lock, &repo, LOCK_WRITE, &why), 0);
+    assert_int_equal(lock_take(&lock, &repo, LOCK_WRITER, &why), 0);
     assert_false(exists(REMOTE) || exists(REMOTE ".alive"));
     assert_int_equal(sweep(), -EBUSY);
     assert_int_equal(lock_confirm(&lock, &why), 0);
