@@ -284,13 +284,12 @@ static int open_listeners(struct frontend *f)
 static int frontend_start(struct frontend *f)
 {
     struct service *services[REACTORS_MAX];
-    int err = uring_pool_each(f->threads, open_service, f);
-    if (err < 0)
-        return err;
+    if (uring_pool_each(f->threads, open_service, f) < 0)
+        return -1;
     for (unsigned i = 0; i < f->n; i++)
         services[i] = &f->service[i];
     pool_init(&f->pool, services, f->n);
-    err = open_listeners(f);
+    int err = open_listeners(f);
     if (err < 0)
         return err;
     daemon_node_start(&f->node, uring_pool_reactor(f->threads, 0));

@@ -5,15 +5,21 @@ of many volumes. The first backup of a volume reads all data, and each later one
 changed blocks. Still, every backup is complete: you can restore or delete them in any order.
 
 *create* and *restore* run on a host of the cluster. The other verbs need only the target. Every
-verb can be interrupted and repeated.
+verb can be interrupted and repeated. A repeated *restore* on the same host continues.
+
+*verify* records the damage that it finds, and the next backup stores that data again. *prune
+--keep* _N_ keeps the newest _N_ backups, and also the newest _N_ that are not known to be damaged.
 
 The first backup decides whether a target is encrypted. Keep a copy of the key outside the cluster.
 *Without the key, nothing can be restored.*
 
 # JSON
 
-A backup has _id_, _name_, _volume_, _volume_id_, _snapshot_, _created_at_, _size_bytes_ and
-_data_bytes_. One that cannot be restored has _damage_, and may lack all other members except _id_.
+A backup has _id_, _name_, _cluster_, _volume_, _volume_id_, _snapshot_, _created_at_, _size_bytes_
+and _data_bytes_. One that cannot be restored completely has _damage_, and may lack all other
+members except _id_. If *--salvage* has skipped data, the backup or the volume has _lost_, an array
+of _offset_ and _length_ in bytes.
+
 With *--json*, the verbs print these results:
 
 *create*
@@ -26,17 +32,19 @@ With *--json*, the verbs print these results:
 	_ok_, _verified_bytes_, _backups_ and _problems_.
 
 *prune*
-	_deleted_ (names), _kept_ (a count), _swept_ and _freed_bytes_.
+	_deleted_ (names), _kept_ (a count), _damaged_ (kept backups), _newest_good_ (a backup or
+	null), _verified_bytes_, _swept_, _sweep_error_ (a text or null) and _freed_bytes_.
 
 *restore*
 	The new volume.
 
-Progress then goes to standard error once a second, as an object with _done_bytes_ and
-_total_bytes_.
+Progress then goes to standard error, as an object with _done_bytes_ and _total_bytes_ of the
+current phase. A line appears at most once a second, and only if the command has advanced.
 
 # EXIT STATUS
 
-0 on success, 1 on a failure or if *verify* finds damage, and 2 if the command line is wrong.
+0 on success, and 2 if the command line is wrong. 1 on a failure, if *verify* finds a damaged
+backup, or if *--salvage* has skipped data.
 
 # ENVIRONMENT
 

@@ -84,18 +84,20 @@ def read(target, keys, key):
     return data
 
 
-def restore(target, keys, manifest, image):
+def restore(target, keys, lineage, manifest, image):
     image.truncate(manifest["size_bytes"])
     for index, name in manifest["regions"]:
-        region, at = read(target, keys, f"objects/{name}"), 0
+        region, at = read(target, keys, f"objects/{lineage}.{name}"), 0
         while at < len(region):
-            pack, _, n_runs = struct.unpack_from("<32sHH", region, at)
-            data = read(target, keys, f"objects/{pack.hex()}")
-            runs = region[at + 36 : at + 36 + 6 * n_runs]
+            pack, _, _, n_runs = struct.unpack_from("<32sIHH", region, at)
+            data = read(target, keys, f"objects/{lineage}.{pack.hex()}")
+            runs = region[at + 40 : at + 40 + 6 * n_runs]
             for first, n, place in struct.iter_unpack("<HHH", runs):
                 image.seek(index * REGION + place * BLOCK)
                 image.write(data[first * BLOCK : (first + n) * BLOCK])
-            at += 36 + len(runs)
+            at += 40 + len(runs)
+    if manifest["lost"]:
+        sys.exit(f"the backup lacks these ranges: {manifest['lost']}")
 
 
 def main(where, wanted, path, key_file=None):
@@ -107,13 +109,13 @@ def main(where, wanted, path, key_file=None):
             p: derive(secret, p) for p in ("wrapping", "object names", "manifest names", "check")
         }
     config = json.loads(target.get("qbd-backup.json"))
-    if config["format"] != 1 or config["key_check"] != keys.get("check", b"").hex():
+    if config["format"] != 2 or config["key_check"] != keys.get("check", b"").hex():
         sys.exit("the format is unknown, or the key is wrong")
     for name in target.names("backups"):
         manifest = json.loads(read(target, keys, f"backups/{name}"))
         if wanted == f"{manifest['volume']}@{manifest['snapshot']}":
             with open(path, "wb") as image:
-                return restore(target, keys, manifest, image)
+                return restore(target, keys, name[:16], manifest, image)
     sys.exit(f"there is no backup {wanted}")
 
 

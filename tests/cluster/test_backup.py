@@ -115,9 +115,10 @@ def damage(r):
             refused(r.backup("verify", r.target, "-q", check=False), f"{pack} {text}")
             failed = r.restore("db@named", check=False)
             require(failed.returncode == 1 and f"{pack} {text}" in failed.stderr, failed)
-    require(r.drafts() == [], "a failed restore has left a volume")
+    require(len(r.drafts()) == 1 and "new" not in r.drafts(), r.drafts())
     first, second, _ = r.files("backups")
-    with replaced(first, get(second)):
+    copy = f"{r.target}/copies/{os.path.basename(first)}"
+    with replaced(first, get(second)), replaced(copy, get(second)):
         refused(r.backup("list", r.target, check=False), "is damaged")
         refused(r.backup("prune", r.target, "--keep", 9, "-q", check=False), "is damaged")
 
@@ -154,10 +155,10 @@ def interruptions(r):
 
     for how in (signal.SIGTERM, signal.SIGKILL):
         process = r.start("restore", r.target, name, "new", "--replicas", "1")
-        wait_until("it has its volume", r.drafts)
+        wait_until("it has its volume", lambda: r.drafts() and r.files("locks"))
         stop(process, how)
         left = r.drafts()
-        require("new" not in left and (how == signal.SIGKILL or not left), left)
+        require("new" not in left and len(left) == 1, left)
     r.check(name)
     require(r.drafts() == [], "the crashed restore was not cleaned up")
     refused(r.backup("restore", r.target, name, "db", check=False), "already exists")

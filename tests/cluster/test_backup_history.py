@@ -78,6 +78,7 @@ def clock_has_gone_back(r):
     compress = ["zstd", "-q", f"--stream-size={len(text)}", "-o", f"{r.target}/backups/{name}"]
     subprocess.run(compress, input=text, check=True)
     os.remove(path)
+    os.remove(f"{r.target}/copies/{os.path.basename(path)}")
 
     r.c.tool("snapshot", "create", "db@now")
     r.back_up("db@now", "--full")

@@ -102,12 +102,12 @@ static int load_host(struct cluster_handle *c, const struct cluster_option *o, s
     if (!realpath(o->root, c->root))
         return errno == ENOENT ? no_cluster(o, why)
                                : because(why, "cannot access %s: %s", o->root, strerror(errno));
-    int err = json_file_load(c->root, "host.json", &json, text);
-    if (err)
-        return err == -ENOENT ? no_cluster(o, why) : because(why, "%s", text);
+    int load_err = json_file_load(c->root, "host.json", &json, text);
+    if (load_err)
+        return load_err == -ENOENT ? no_cluster(o, why) : because(why, "%s", text);
     TEXT_SET(c->host, json_text_or(json, "host", ""));
     TEXT_SET(c->role, json_text_or(json, "role", ""));
-    err = check_place(c->root, json_text_or(json, "directory", c->root), why);
+    int err = check_place(c->root, json_text_or(json, "directory", c->root), why);
     if (!err && uuid_parse(json_text_or(json, "cluster", ""), &id) < 0)
         err = because(why, "%s/host.json is damaged: it does not name a cluster", c->root);
     if (!err)

@@ -26,7 +26,9 @@ struct copy_out {
 /* Writes the objects, and sets the regions, data_bytes and lost ranges of `m`, whose size_bytes
  * must be set. */
 MUST_USE int copy_out(struct copy_out *c, struct manifest *m, struct why *why);
-/* Checks that the target has all objects that copy_out() has written or reused. */
+/* Checks that the target has all objects that copy_out() has written or reused. It returns
+ * COPY_INCOMPLETE, with the reason in `why`, if one is missing or damaged. */
+#define COPY_INCOMPLETE 1
 MUST_USE int copy_out_confirm(const struct copy_out *c, struct why *why);
 
 struct copy_in {

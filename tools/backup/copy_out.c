@@ -295,17 +295,23 @@ int copy_out(struct copy_out *c, struct manifest *m, struct why *why)
 struct confirming {
     const struct copy_out *c;
     struct object_list listed;
+    _Atomic bool is_incomplete;
 };
 
 static int confirm_object(void *user, uint64_t i, unsigned thread, struct why *why)
 {
-    const struct confirming *f = user;
+    struct confirming *f = user;
     const struct digest_slot *slot = &f->c->needed.slot[i];
     struct why ignored; /* A flag that stays only makes other commands read the object. */
     if (!slot->value || object_looks_sound(&f->listed, &slot->key, slot->value))
         return 0;
-    if (repo_check_object(f->c->lineage, &slot->key, why) < 0)
-        return why_append(why, "the target has not kept what this backup needs");
+    int err = repo_check_object(f->c->lineage, &slot->key, why);
+    if (repo_is_damage(err)) {
+        f->is_incomplete = true;
+        why_append(why, "the target has not kept what this backup needs");
+    }
+    if (err)
+        return -1;
     if (digest_set_get(&f->listed.flagged, &slot->key))
         repo_flag_object(f->c->lineage, &slot->key, false, &ignored);
     return 0;
@@ -318,5 +324,5 @@ int copy_out_confirm(const struct copy_out *c, struct why *why)
                   ? -1
                   : task_run(c->needed.n_slots, confirm_object, &f, why);
     object_list_clear(&f.listed);
-    return err;
+    return f.is_incomplete ? COPY_INCOMPLETE : err;
 }

@@ -436,21 +436,34 @@ static void remove_replaced(struct creation *c, const struct backup *b)
 
 /* The lock may have expired, or a sweep may not have seen it. Every sweep that begins after the
  * manifest is written keeps its objects, and lock_confirm() waits for the earlier ones. So the
- * backup is safe if all its objects exist after that. */
-static int commit(struct creation *c, struct why *why)
+ * backup is safe if all its objects exist after that.
+ *
+ * A prune may already have deleted older backups in favor of this one. So a failure removes the
+ * manifest only if the target serves it, and lacks one of its objects. */
+static int publish(struct creation *c, struct backup *b, struct why *why)
+{
+    struct why ignored;
+    bool is_written = repo_put_backup(&c->repo, b, why) == 0 && lock_confirm(&c->lock, why) == 0;
+    int result = is_written ? copy_out_confirm(&c->copy, why) : -1;
+    if (result == 0 && repo_check_backup(&c->repo, b, why) == 0)
+        return 0;
+    if (result == COPY_INCOMPLETE && !backups_find(&c->earlier, b) &&
+        repo_check_backup(&c->repo, b, &ignored) == 0 &&
+        repo_remove_backup(&c->repo, b, &ignored) == 0)
+        return why_append(why, "no backup was made");
+    return why_append(why, "the backup may be listed, but is not confirmed; repeat the command");
+}
+
+static int store(struct creation *c, struct why *why)
 {
     struct backup *b = &c->result->backup;
     struct why second;
-    if (copy_out_confirm(&c->copy, why) < 0 || list_earlier(c, why) < 0 ||
+    if (copy_data(c, why) < 0 || lock_confirm(&c->lock, why) < 0 ||
+        copy_out_confirm(&c->copy, why) != 0 || list_earlier(c, why) < 0 ||
         choose_sequence(c, why) < 0)
+        return why_append(why, "no backup was made; a repetition reuses what was stored");
+    if (publish(c, b, why) < 0)
         return -1;
-    if (repo_put_backup(&c->repo, b, why) < 0 || repo_check_backup(&c->repo, b, why) < 0 ||
-        lock_confirm(&c->lock, why) < 0 || copy_out_confirm(&c->copy, why) < 0) {
-        task_ignore_signal(true);
-        if (!backups_find(&c->earlier, b) && repo_remove_backup(&c->repo, b, &second) < 0)
-            warn(c, "the failed backup may be listed; run qbd backup verify: %s", second.text);
-        return -1;
-    }
     task_ignore_signal(true); /* The remaining steps are short. */
     if (repo_put_index(&c->lineage, &c->earlier, b, &second) < 0)
         warn(c, "the backup is complete, but the index does not name it: %s", second.text);
@@ -486,9 +499,7 @@ static int back_up(struct creation *c, struct why *why)
     if (open_target(c, why) < 0 || prepare_snapshot(c, why) < 0 ||
         visit_snapshots(c, note_if_older, why) < 0)
         return why_append(why, "no backup was made");
-    if (copy_data(c, why) < 0 || commit(c, why) < 0)
-        return why_append(why, "no backup was made; a repetition reuses what was stored");
-    return 0;
+    return store(c, why);
 }
 
 int backup_create(struct cluster_handle *cluster, const struct backup_request *rq,

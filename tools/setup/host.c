@@ -138,13 +138,13 @@ int host_load(struct host *h, struct why *why)
         return because(why,
                        "%s belongs to no cluster; run qbd cluster init or qbd cluster join first",
                        h->root);
-    if (!err && !host_from_json(h, json))
-        err = because(
-            why,
-            "%s was not set up by qbd cluster init or join; for a local cluster, use qbd local",
-            h->root);
+    bool is_loaded = !err && host_from_json(h, json);
+    if (!err && !is_loaded)
+        because(why,
+                "%s was not set up by qbd cluster init or join; for a local cluster, use qbd local",
+                h->root);
     json_decref(json);
-    return err ? -1 : 0;
+    return is_loaded ? 0 : -1;
 }
 
 int host_save(const struct host *h, struct why *why)

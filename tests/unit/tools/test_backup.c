@@ -6,6 +6,7 @@
 #include <stdint.h>
 
 #include <cmocka.h>
+#include <semaphore.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <time.h>
@@ -15,7 +16,7 @@
 #include "base/util/bits.h"
 #include "tools/backup/lock.h"
 #include "tools/backup/s3_xml.h"
-#include "tools/backup/survey.h"
+#include "tools/backup/prune.h"
 
 #define TEXT(s) (&(struct blob){(uint8_t *)(s), strlen(s)})
 
@@ -174,10 +175,12 @@ static void a_doubtful_listing_is_refused(void **state)
 
 static char dir[32];
 static struct repo repo;
+static struct lineage lineage = {.repo = &repo};
 
 static int open_repo(void **state)
 {
     snprintf(dir, sizeof dir, "backup-XXXXXX");
+    lineage.tag = repo_lineage(&repo, "c", "1");
     return mkdtemp(dir) ? repo_open(&repo, dir, NULL, true, &why) : -1;
 }
 
@@ -209,43 +212,52 @@ static bool exists(const char *key)
 static struct digest put_object(const struct blob *content)
 {
     struct digest name = seal_name(&repo.keys, SEAL_OBJECT, content);
-    assert_int_equal(repo_put_object(&repo, &name, content, &(uint64_t){0}, &why), 0);
+    struct blob stored = seal(&repo.keys, content);
+    assert_int_equal(repo_put_object(&lineage, &name, &stored, &why), 0);
+    free(stored.p);
     return name;
 }
 
-static int sweep(void)
+static struct repo_key object_key(const struct digest *name)
 {
-    return survey_sweep(&repo, &(uint64_t){0}, &why);
+    return repo_key(&lineage, REPO_OBJECTS, HEX(*name).s);
+}
+
+static enum sweep_result sweep(void)
+{
+    return prune_sweep(&lineage, &(struct backups){0}, true, &(uint64_t){0}, &why);
 }
 
 static void a_sweep_respects_running_commands_only(void **state)
 {
-#define REMOTE "locks/write.0000000000000001.0000000000000002.3"
+    struct repo_key remote =
+        repo_key(&lineage, "locks/write.", "0000000000000001.0000000000000002.3");
     struct digest garbage = put_object(TEXT("garbage"));
-    struct lock lock;
-    touch(REMOTE, 0);
-    assert_int_equal(sweep(), -EBUSY);
-    touch(REMOTE, 10 * LOCK_EXPIRY_S);
-    touch(REMOTE ".alive", 0);
-    assert_int_equal(sweep(), -EBUSY);
-    touch(REMOTE ".alive", 2 * LOCK_EXPIRY_S);
-    assert_int_equal(lock_take(&lock, &repo, LOCK_WRITER, &why), 0);
-    assert_false(exists(REMOTE) || exists(REMOTE ".alive"));
-    assert_int_equal(sweep(), -EBUSY);
-    assert_int_equal(lock_confirm(&lock, &why), 0);
-    assert_true(exists(repo_object_key(&garbage).s));
-
-    /* A command that was stalled finds out that a sweep may have run. */
+    struct lock lock, of_another_volume;
+    touch(remote.s, 0);
+    assert_int_equal(sweep(), SWEEP_SKIPPED);
+    touch(remote.s, 2 * LOCK_EXPIRY_S);
+    assert_int_equal(lock_take(&lock, &lineage, LOCK_WRITER, &why), 0);
+    assert_false(exists(remote.s));
+    assert_int_equal(sweep(), SWEEP_SKIPPED);
     touch(lock.key, 2 * LOCK_EXPIRY_S);
-    assert_int_equal(sweep(), 0);
-    assert_false(exists(repo_object_key(&garbage).s));
-    assert_int_equal(lock_confirm(&lock, &why), -1);
+    assert_int_equal(lock_confirm(&lock, &why), 0);
+    assert_int_equal(sweep(), SWEEP_SKIPPED);
+    assert_true(exists(object_key(&garbage).s));
     lock_release(&lock);
+
+    touch(remote.s, -100 * LOCK_EXPIRY_S);
+    assert_int_equal(
+        lock_take(&of_another_volume, &(struct lineage){.repo = &repo}, LOCK_WRITER, &why), 0);
+    assert_int_equal(sweep(), SWEEP_DONE);
+    assert_false(exists(object_key(&garbage).s));
+    lock_release(&of_another_volume);
 }
 
 static void a_sweep_removes_only_what_is_known_to_be_garbage(void **state)
 {
-#define UNFINISHED TARGET_UNFINISHED "00000000000000000000000000000001"
+#define UNFINISHED \
+    repo_key(&lineage, REPO_OBJECTS, TARGET_UNFINISHED "00000000000000000000000000000001").s
     struct pack p = {.name = put_object(TEXT("needed")), .n_blocks = 1};
     struct blob map = region_map_encode(&(struct region_map){&p, 1});
     struct region_ref ref = {0, put_object(&map)};
@@ -255,19 +267,77 @@ static void a_sweep_removes_only_what_is_known_to_be_garbage(void **state)
     touch(UNFINISHED, 0);
     touch("objects/notes.txt", 0);
 
-    assert_int_equal(unlink(path_of(repo_object_key(&ref.map).s)), 0);
-    assert_int_equal(sweep(), -1);
-    assert_true(exists(repo_object_key(&p.name).s) && exists(UNFINISHED));
+    assert_int_equal(unlink(path_of(object_key(&ref.map).s)), 0);
+    assert_int_equal(sweep(), SWEEP_FAILED);
+    assert_true(exists(object_key(&p.name).s) && exists(UNFINISHED));
 
     put_object(&map);
-    assert_int_equal(sweep(), 0);
-    assert_true(exists(repo_object_key(&p.name).s) && !exists(UNFINISHED));
+    assert_int_equal(sweep(), SWEEP_DONE);
+    assert_true(exists(object_key(&p.name).s) && !exists(UNFINISHED));
 
     assert_int_equal(repo_remove_backup(&repo, &b, &why), 0);
-    assert_int_equal(sweep(), 0);
-    assert_false(exists(repo_object_key(&p.name).s) || exists(repo_object_key(&ref.map).s));
+    assert_int_equal(sweep(), SWEEP_DONE);
+    assert_false(exists(object_key(&p.name).s) || exists(object_key(&ref.map).s));
     assert_true(exists("objects/notes.txt"));
     free(map.p);
+}
+
+/* ---- directories ---- */
+
+static void files_are_private_and_links_are_not_followed(void **state)
+{
+    struct target *t = repo.target;
+    struct blob got;
+    struct stat st;
+    char secret[256];
+    umask(0);
+    assert_int_equal(t->ops->put(t, "outside/secret", TEXT("secret"), PUT_NEW, &why), 0);
+    snprintf(secret, sizeof secret, "%s", path_of("outside/secret"));
+    assert_true(stat(path_of("outside"), &st) == 0 && (st.st_mode & 077) == 0);
+
+    assert_int_equal(symlink("outside", path_of("backups")), 0);
+    assert_true(t->ops->get(t, "backups/secret", &got, &why) < 0);
+    assert_true(t->ops->put(t, "backups/secret", TEXT("x"), PUT_REPLACE, &why) < 0);
+    assert_true(t->ops->remove(t, "backups/secret", &why) < 0);
+    assert_true(t->ops->list(t, "backups/", note_entry, NULL, &why) < 0);
+
+    assert_int_equal(symlink("../outside/secret", path_of("objects/soft")), 0);
+    assert_int_equal(link(secret, path_of("objects/hard")), 0);
+    assert_true(t->ops->get(t, "objects/soft", &got, &why) < 0);
+    assert_int_equal(t->ops->put(t, "objects/soft", TEXT("x"), PUT_REPLACE, &why), 0);
+    assert_int_equal(t->ops->put(t, "objects/hard", TEXT(""), PUT_REPLACE, &why), 0);
+    assert_true(stat(secret, &st) == 0 && st.st_size == 6 && (st.st_mode & 077) == 0);
+}
+
+static sem_t may_answer, is_closed;
+
+static int list_late(struct target *t, const char *prefix, target_visit *visit, void *user,
+                     struct why *unused)
+{
+    sem_wait(&may_answer);
+    visit(user, &(struct target_entry){"a&b", 12, 86401});
+    return 0;
+}
+
+static void note_closing(struct target *t)
+{
+    sem_post(&is_closed);
+}
+
+static void a_call_that_hangs_is_abandoned(void **state)
+{
+    static const struct target_ops ops = {.list = list_late, .close = note_closing};
+    static struct target hung = {&ops, "hung"};
+    struct target *t = target_with_timeout(&hung, 1);
+    int n = 0;
+    sem_init(&may_answer, 0, 0);
+    sem_init(&is_closed, 0, 0);
+    assert_int_equal(t->ops->list(t, "locks/", note_entry, &n, &why), -ETIMEDOUT);
+    assert_int_equal(t->ops->remove(t, "locks/own", &why), -ETIMEDOUT);
+    t->ops->close(t);
+    sem_post(&may_answer);
+    sem_wait(&is_closed);
+    assert_int_equal(n, 0);
 }
 
 int main(void)
@@ -280,6 +350,9 @@ int main(void)
                                         remove_repo),
         cmocka_unit_test_setup_teardown(a_sweep_removes_only_what_is_known_to_be_garbage, open_repo,
                                         remove_repo),
+        cmocka_unit_test_setup_teardown(files_are_private_and_links_are_not_followed, open_repo,
+                                        remove_repo),
+        cmocka_unit_test(a_call_that_hangs_is_abandoned),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -144,11 +144,10 @@ int device_attach(struct devices *d, struct attachment *a, struct why *why)
     /* The name stays valid when the volume is renamed, and the id selects the export. */
     snprintf(a->volume, sizeof a->volume, "csi-%" PRIu64, a->id);
     if (reserve(d, a, why) < 0)
-        return -1;
+        return -EIO;
     int err = start_agent(d, a, why);
-    if (err &&
-        (strstr(why->text, NBD_STALE_TOKEN_TEXT) || strstr(why->text, FRONTENDS_DENIED_TEXT)))
-        err = -EACCES;
+    bool is_denied = err && (strstr(why->text, NBD_STALE_TOKEN_TEXT) ||
+                             strstr(why->text, FRONTENDS_DENIED_TEXT));
     /* The kernel refuses a free device while a process has it open. The next call takes another. */
     if (err && strstr(why->text, strerror(EBUSY)))
         d->first_index = a->index + 1;
@@ -160,7 +159,7 @@ int device_attach(struct devices *d, struct attachment *a, struct why *why)
         err = device_set_read_only(a, false, why);
     if (err && disconnect(d, a, &second) < 0)
         why_append(why, "%s", second.text);
-    return err;
+    return is_denied ? -EACCES : err ? -EIO : 0;
 }
 
 static int flush(const struct attachment *a, struct why *why)
@@ -174,8 +173,10 @@ static int flush(const struct attachment *a, struct why *why)
                 path.s);
         return -EBUSY;
     }
-    if (fd < 0)
-        return because(why, "cannot open %s: %s", path.s, strerror(errno));
+    if (fd < 0) {
+        because(why, "cannot open %s: %s", path.s, strerror(errno));
+        return -EIO;
+    }
     /* The kernel has dropped the pages that it could not write, so a second try would not help. */
     if (fsync(fd) < 0)
         log_warning("volume %" PRIu64 ": cannot flush %s: %s; writes that were not synced are lost",
@@ -194,7 +195,7 @@ int device_detach(struct devices *d, const struct attachment *a, struct why *why
     /* The kernel would keep the flag for the next user of this number. */
     if (a->is_raw && (has_device || !nbd_device_is_attached(a->index)))
         (void)!device_set_read_only(a, false, &ignored);
-    return disconnect(d, a, why);
+    return disconnect(d, a, why) < 0 ? -EIO : 0;
 }
 
 /* ---- the supervisor ---- */
@@ -270,7 +271,7 @@ static int forget_leftovers(struct devices *d, struct why *why)
             mounts_of(&mounts, a->index, NULL))
             continue;
         log_info("volume %" PRIu64 " is no longer staged, because its device is gone", a->id);
-        err = device_detach(d, a, why);
+        err = device_detach(d, a, why) < 0 ? -1 : 0;
     }
     mounts_free(&mounts);
     free(all);

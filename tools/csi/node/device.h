@@ -38,12 +38,13 @@ bool device_is_usable(const struct devices *d, const struct attachment *a);
 int device_ask_size(struct devices *d, uint64_t volume_id, uint64_t *ret_bytes);
 
 /* Sets a->volume and a->index, saves the attachment, and connects the device. It leaves nothing
- * behind if it fails. It returns -EACCES if the volume is not attached to this host. */
+ * behind if it fails. It returns -EACCES if the volume is not attached to this host, and -EIO for
+ * other failures. */
 MUST_USE int device_attach(struct devices *d, struct attachment *a, struct why *why);
 /* Makes the device itself refuse or accept writes. */
 MUST_USE int device_set_read_only(const struct attachment *a, bool read_only, struct why *why);
 /* Flushes and disconnects the device, and removes the attachment's file. It returns -EBUSY, and
- * changes nothing, if the device is mounted or claimed. */
+ * changes nothing, if the device is mounted or claimed. Other failures return -EIO. */
 MUST_USE int device_detach(struct devices *d, const struct attachment *a, struct why *why);
 
 #endif

@@ -99,9 +99,10 @@ int node_require_access(struct grpc_call *call, const Csi__V1__VolumeCapability 
     struct why why;
     int err = csi_access_parse(capability, access, &why);
     *options = (struct mount_options){0};
-    if (!err && !access->block)
-        err = mounts_parse_options(capability->mount->mount_flags, capability->mount->n_mount_flags,
-                                   options, &why);
+    if (!err && !access->block &&
+        mounts_parse_options(capability->mount->mount_flags, capability->mount->n_mount_flags,
+                             options, &why) < 0)
+        err = -EINVAL;
     if (err)
         return grpc_fail(call, err == -ENOTSUP ? GRPC_FAILED_PRECONDITION : GRPC_INVALID_ARGUMENT,
                          "%s", why.text);

@@ -1,0 +1,119 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""A restore continues after a failure and outlasts restarts. --salvage skips only bad data."""
+import glob
+import json
+import os
+import shutil
+import subprocess
+
+from backups import SMALL, connect, require_equal, volume_image
+from hosts import refused
+from qbdtest import BLOCK, MIB, QBD, SCALE, main, require, rot, say, wait_until
+
+
+class Rig:
+    """The backup has three packs: one with an unused block, a whole one, and one of one block."""
+
+    def __init__(self, t):
+        self.t, self.c, self.target = t, t.cluster(), t.path("target")
+        self.c.start(*SMALL)
+        self.data = t.random.randbytes(6 * MIB)
+        for offset, data in (0, self.data), (MIB, t.random.randbytes(BLOCK)):
+            self.write("vol0", offset, data)
+            self.name = self.c.json("backup", "create", "vol0", self.target)["name"]
+        self.image = volume_image(self.c.uri_of("vol0"))
+        objects = sorted(glob.glob(f"{self.target}/objects/*"), key=os.path.getsize)
+        self.small_pack, *self.large_packs = objects[-3:]
+        shutil.copytree(self.target, t.path("original"))
+
+    def write(self, volume, offset, data):
+        client = connect(self.c.uri_of(volume))
+        for at in range(0, len(data), MIB):
+            client.pwrite(data[at : at + MIB], offset + at)
+        client.shutdown()
+
+    def lack_only(self, *paths):
+        shutil.copytree(self.t.path("original"), self.target, dirs_exist_ok=True)
+        for path in paths:
+            os.remove(path)
+
+    def words(self, new):
+        return ["backup", "restore", self.target, self.name, new, "--replicas=1", "-q"]
+
+    def draft(self):
+        names = (v["name"] for v in self.c.json("volume", "list"))
+        return next((name for name in names if name.startswith("incomplete-restore-")), None)
+
+    def check(self, volume, lost=-1):
+        expected = {at: block for at, block in self.image.items() if at != lost}
+        require_equal(volume_image(self.c.uri_of(volume)), expected, volume)
+
+
+def require_loss(result, offset):
+    refused(result, "could not be read")
+    require(json.loads(result.stdout)["lost"] == [{"offset": offset, "length": BLOCK}], result)
+
+
+def repetition_downloads_only_the_rest(r):
+    r.lack_only(r.small_pack)
+    refused(r.c.tool(*r.words("continued"), check=False), "--salvage")
+    r.lack_only(*r.large_packs)
+    r.c.tool(*r.words("continued"))
+    r.check("continued")
+    require(not r.draft() and not glob.glob(f"{r.c.dir}/*.journal"), "something is left")
+
+
+def salvage_into_a_modified_volume(r):
+    r.lack_only(r.small_pack)
+    refused(r.c.tool(*r.words("salvaged"), check=False), "--salvage")
+    for offset in 0, MIB, 5 * MIB, 9 * MIB:
+        r.write(r.draft(), offset, b"x" * BLOCK)
+    require_loss(r.c.tool(*r.words("salvaged"), "--salvage", "--json", check=False), MIB)
+    r.check("salvaged", lost=MIB)
+    r.lack_only()
+
+
+def all_daemons_restart(r):
+    argv = [QBD, *r.words("restarted"), "--dir", r.c.dir, "--rate=2M"]
+    r.c.kill("nbdserver-1")  # The restore cannot end without it.
+    process = r.t.popen(argv, stderr=subprocess.PIPE, text=True)
+    wait_until("it has its volume", r.draft, pause=0.2)
+    r.c.restart("nbdserver-1")
+    for name in "manager-1", "replica-1", "nbdserver-1":
+        r.c.kill(name)
+    for name in "nbdserver-1", "replica-1", "manager-1":
+        r.c.restart(name)
+    errors = process.communicate(timeout=120 * SCALE)[1]
+    require(process.returncode == 0, errors)
+    r.check("restarted")
+
+
+def unreadable_block(r):
+    data = r.t.random.randbytes(BLOCK)
+    r.write("vol0", 3 * MIB, data)
+    r.c.qbd("stop")
+    rot(r.c, "replica-1", data, 0)
+    r.c.start()
+    create = ["backup", "create", "vol0", r.target, "--full", "-q"]
+    refused(r.c.tool(*create, check=False), f"at offset {3 * MIB} of vol0")
+    made = r.c.tool(*create, "--salvage", "--json", check=False)
+    require_loss(made, 3 * MIB)
+    r.name = json.loads(made.stdout)["name"]
+    require_loss(r.c.tool(*r.words("rest"), "--salvage", "--json", check=False), 3 * MIB)
+    r.check("rest", lost=3 * MIB)
+
+
+def scenario(t):
+    r = Rig(t)
+    for step in (
+        repetition_downloads_only_the_rest,
+        salvage_into_a_modified_volume,
+        all_daemons_restart,
+        unreadable_block,
+    ):
+        say(step.__name__)
+        step(r)
+
+
+main(scenario)
