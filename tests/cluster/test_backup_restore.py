@@ -4,6 +4,7 @@
 import glob
 import json
 import os
+import re
 import shutil
 import subprocess
 
@@ -75,12 +76,10 @@ def salvage_into_a_modified_volume(r):
 
 
 def all_daemons_restart(r):
-    argv = [QBD, *r.words("restarted"), "--dir", r.c.dir, "--rate=2M"]
-    r.c.kill("nbdserver-1")  # The restore cannot end without it.
+    argv = [QBD, *r.words("restarted"), "--dir", r.c.dir, "--rate=1M"]
     process = r.t.popen(argv, stderr=subprocess.PIPE, text=True)
-    wait_until("it has its volume", r.draft, pause=0.2)
-    r.c.restart("nbdserver-1")
-    for name in "manager-1", "replica-1", "nbdserver-1":
+    wait_until("it writes", lambda: re.search(r"uses \S+-restarted", r.c.log("nbdserver-1")))
+    for name in "nbdserver-1", "manager-1", "replica-1":
         r.c.kill(name)
     for name in "nbdserver-1", "replica-1", "manager-1":
         r.c.restart(name)

@@ -119,7 +119,7 @@ static enum answer connect_to(struct export_link *l, const struct node *frontend
                 l->spec->cluster->option);
         return ANSWER_UNKNOWN;
     }
-    because(why, "%s does not serve it: %s; run qbd status%s", frontend->name, cause.text,
+    because(why, "the front end %s has failed: %s; run qbd status%s", frontend->name, cause.text,
             l->spec->cluster->option);
     return ANSWER_NONE;
 }
@@ -157,7 +157,7 @@ static int connect_link(struct export_link *l, struct why *why)
         if (answer == ANSWER_REFUSED || now_ms() >= silent_ms + UNKNOWN_PATIENCE_MS ||
             now_ms() >= began_ms + patience_ms(l->spec))
             return because(why, "cannot open %s: %s", l->spec->title, cause.text);
-        if (task_sleep(PAUSE_MS, why) < 0)
+        if (task_retry_after(PAUSE_MS, began_ms, cause.text, why) < 0)
             return -1;
     }
 }
@@ -222,8 +222,10 @@ static int perform(struct export_link *l, struct job *j, struct why *why)
             return 0;
         }
         int error = j->error;
-        export_close(l); /* No request may refer to the job any longer. */
-        if (error == EIO && j->pack && !j->writes)
+        bool is_unreadable = error == EIO && j->pack && !j->writes;
+        if (!is_unreadable || nbd_aio_in_flight(l->nbd) > 0)
+            export_close(l); /* No request may refer to the job any longer. */
+        if (is_unreadable)
             return EXPORT_UNREADABLE;
         if (error == ENOSPC || error == EPERM || (attempt >= ATTEMPTS_MIN && now_ms() >= until_ms))
             return because(why, "cannot %s %s: %s; run qbd status%s", j->verb, l->spec->title,

@@ -139,7 +139,7 @@ static int write_lock(const struct lock *l, struct why *why)
 
 int lock_confirm(struct lock *l, struct why *why)
 {
-    for (unsigned n = 0;; n++) {
+    for (uint64_t n = 0, began_ms = now_ms();; n++) {
         l->confirmed_s = uptime_s();
         l->is_written = write_lock(l, why) == 0;
         if (!l->is_written && l->mode == LOCK_WRITER)
@@ -148,9 +148,7 @@ int lock_confirm(struct lock *l, struct why *why)
         if (!(err == -EAGAIN && n < UNLISTED_WAITS) &&
             !(err == -EBUSY && l->mode == LOCK_WRITER && n < SWEEP_WAITS))
             return err;
-        if (n == 2)
-            fprintf(stderr, "waiting, because %s\n", why->text);
-        if (task_sleep(WAIT_MS, why) < 0)
+        if (task_retry_after(WAIT_MS, began_ms, why->text, why) < 0)
             return -EINTR;
     }
 }

@@ -47,13 +47,13 @@ static json_t *call(struct restore *r, const char *method, const char *suffix, j
                     struct why *why)
 {
     const char *id = r->draft.volume_id;
-    uint64_t until_ms = now_ms() + PATIENCE_MS;
+    uint64_t began_ms = now_ms();
     json_t *reply;
     do {
         reply = cluster_call(r->cluster, method, json_incref(body), why, "/v1/volumes%s%s%s",
                              *id ? "/" : "", id, suffix);
-    } while (!reply && may_pass(r->cluster->api.code) && now_ms() < until_ms &&
-             task_sleep(PAUSE_MS, why) == 0);
+    } while (!reply && may_pass(r->cluster->api.code) && now_ms() < began_ms + PATIENCE_MS &&
+             task_retry_after(PAUSE_MS, began_ms, why->text, why) == 0);
     json_decref(body);
     return reply;
 }

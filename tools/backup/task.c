@@ -13,7 +13,8 @@
 #include "base/util/units.h"
 
 #define CHECK_MS 100u
-#define LINE_MS 5000u /* Between two lines of text in a log. */
+#define LINE_MS 5000u    /* Between two lines of text in a log. */
+#define NOTICE_MS 60000u /* Between two notices about a wait. */
 #define JSON_LINE_MS 1000u
 #define LINE_WIDTH 79
 
@@ -29,7 +30,7 @@ static struct {
     enum progress_style style;
     const char *verb; /* NULL while no progress is shown. */
     uint64_t total_bytes, began_ms, next_line_ms;
-    _Atomic uint64_t done_bytes, json_line_ms;
+    _Atomic uint64_t done_bytes, json_line_ms, next_notice_ms;
     bool needs_erasing;
 } meter;
 
@@ -79,6 +80,16 @@ int task_sleep(uint64_t ms, struct why *why)
     return task_check(why);
 }
 
+int task_retry_after(uint64_t ms, uint64_t began_ms, const char *reason, struct why *why)
+{
+    uint64_t next_ms = meter.next_notice_ms, now = now_ms();
+    if (meter.style != PROGRESS_NONE && now >= max_u64(began_ms + LINE_MS, next_ms) &&
+        atomic_compare_exchange_strong(&meter.next_notice_ms, &next_ms, now + NOTICE_MS))
+        fprintf(stderr, "%swaiting: %-*s\n", isatty(STDERR_FILENO) ? "\r" : "",
+                isatty(STDERR_FILENO) ? LINE_WIDTH : 0, reason);
+    return task_sleep(ms, why);
+}
+
 int task_pace(uint64_t bytes, struct why *why)
 {
     if (!pace.bytes_per_s)
@@ -119,7 +130,7 @@ static void show_progress(void)
     char text[160], time_left[48] = "";
     uint64_t now = now_ms(), done = min_u64(meter.done_bytes, meter.total_bytes);
     uint64_t rate = done / max_u64(now - meter.began_ms, 1) * 1000;
-    if (!meter.verb || meter.style != PROGRESS_TEXT)
+    if (!meter.verb || meter.total_bytes == 0 || meter.style != PROGRESS_TEXT)
         return;
     if (rate > 0)
         snprintf(

@@ -22,6 +22,9 @@ MUST_USE int task_check(struct why *why);
 /* While this is on, a cleanup can run although a signal has arrived before. */
 void task_ignore_signal(bool on);
 MUST_USE int task_sleep(uint64_t ms, struct why *why);
+/* Sleeps before another attempt. It tells the user the reason now and then, once the attempts have
+ * failed for some seconds since began_ms. */
+MUST_USE int task_retry_after(uint64_t ms, uint64_t began_ms, const char *reason, struct why *why);
 /* Waits until the rate limit allows these bytes. */
 MUST_USE int task_pace(uint64_t bytes, struct why *why);
 

@@ -27,7 +27,7 @@ WRAP(export_zero);
 WRAP(snapshot_take);
 WRAP(target_dir_open);
 WRAP(task_run);
-WRAP(task_sleep);
+WRAP(task_retry_after);
 
 #define REGION_DATA_BLOCKS (WORLD_BLOCKS / 2)
 #define FORMAT_INTO(text, format)                  \
@@ -54,7 +54,7 @@ int fake_task_run(uint64_t n, task_step *step, void *user, struct why *why)
 }
 
 /* A command that has to wait is interrupted instead. */
-int fake_task_sleep(uint64_t ms, struct why *why)
+int fake_task_retry_after(uint64_t ms, uint64_t began_ms, const char *reason, struct why *why)
 {
     return because(why, "interrupted");
 }
