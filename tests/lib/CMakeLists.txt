@@ -31,7 +31,6 @@ harness(module_rig store/module_rig.c USES qbd_replica_store qbd_sim)
 harness(backup_world tools/backup_world.c USES qbd_tools)
 foreach(name book_cluster cluster_call cluster_open cluster_refresh export_flush
     export_offers_bitmap export_read export_status export_write export_zero snapshot_take
-    target_dir_open task_run
-    task_retry_after)
+    target_dir_open task_run task_retry_after)
   target_link_options(backup_world INTERFACE LINKER:--wrap=${name})
 endforeach()

@@ -65,7 +65,7 @@ static unsigned choose_frontend(const struct cluster_handle *c, unsigned turn, s
 
 static uint64_t patience_ms(const struct export_spec *s)
 {
-    return s->token[0] ? WRITER_PATIENCE_MS : READER_PATIENCE_MS;
+    return s->writes ? WRITER_PATIENCE_MS : READER_PATIENCE_MS;
 }
 
 static void format_export_name(const struct export_spec *s, char *name, size_t size)
@@ -111,7 +111,7 @@ static enum answer connect_to(struct export_link *l, const struct node *frontend
     /* libnbd does not pass on the server's own words. */
     if (strstr(cause.text, "policy")) {
         because(why, "this host is not allowed to use it; check the volume's list of clients%s",
-                l->spec->token[0] ? ", and that it is not attached" : "");
+                l->spec->writes ? ", and that it is not attached" : "");
         return ANSWER_REFUSED;
     }
     if (strstr(cause.text, "no export")) {
@@ -154,10 +154,11 @@ static int connect_link(struct export_link *l, struct why *why)
             return 0;
         if (answer == ANSWER_NONE)
             silent_ms = now_ms();
+        because(why, "cannot open %s: %s", l->spec->title, cause.text);
         if (answer == ANSWER_REFUSED || now_ms() >= silent_ms + UNKNOWN_PATIENCE_MS ||
             now_ms() >= began_ms + patience_ms(l->spec))
-            return because(why, "cannot open %s: %s", l->spec->title, cause.text);
-        if (task_retry_after(PAUSE_MS, began_ms, cause.text, why) < 0)
+            return -1;
+        if (task_retry_after(PAUSE_MS, began_ms, why->text, why) < 0)
             return -1;
     }
 }

@@ -17,10 +17,11 @@ struct export_spec {
     const struct cluster_handle *cluster;
     char title[2 * NAME_MAX_BYTES]; /* For messages. */
     char volume[NAME_MAX_BYTES], volume_id[NAME_MAX_BYTES];
-    /* A reader has the id of a snapshot. A writer has the volume's token instead, and must use only
-     * one link, because a link repeats writes after it has connected again. */
+    char token[NAME_MAX_BYTES]; /* The volume's token in hex, or "" to select the snapshot. */
     struct uuid snapshot_id;
-    char token[NAME_MAX_BYTES];
+    /* A writer must use only one link, because a link repeats writes after it has connected again.
+     */
+    bool writes;
     uint64_t size_bytes;
     char bitmap[64]; /* The context of the dirty bitmap, or "". */
 };

@@ -200,11 +200,12 @@ int backup_restore(struct cluster_handle *c, const struct restore_request *rq, j
 {
     struct lineage lineage = {rq->repo, rq->backup->lineage};
     struct lock lock = {0};
-    struct restore r = {.cluster = c,
-                        .rq = rq,
-                        .draft = {.cluster = c, .size_bytes = rq->backup->manifest.size_bytes},
-                        .link.spec = &r.draft,
-                        .copy = {.lineage = &lineage, .link = &r.link, .salvages = rq->salvage}};
+    struct restore r = {
+        .cluster = c,
+        .rq = rq,
+        .draft = {.cluster = c, .writes = true, .size_bytes = rq->backup->manifest.size_bytes},
+        .link.spec = &r.draft,
+        .copy = {.lineage = &lineage, .link = &r.link, .salvages = rq->salvage}};
     int fd = lock_draft(&r, why), err;
     if (fd < 0 || check_name(&r, why) < 0 || lock_take(&lock, &lineage, LOCK_READER, why) < 0 ||
         task_check(why) < 0 || open_draft(&r, why) < 0)

@@ -163,8 +163,9 @@ static const char *prepare(const struct node_volume *v, const char *type, bool r
     struct format_request request = {device.s, identity, type, read_only, find_data, &link};
     struct why why;
     attachment_backend(spec.cluster, a, identity);
-    snprintf(spec.name, sizeof spec.name, "%.40s+id=%" PRIu64 "+token=%" PRIx64, a->volume, a->id,
-             a->token);
+    snprintf(spec.volume, sizeof spec.volume, "%.40s", a->volume);
+    snprintf(spec.volume_id, sizeof spec.volume_id, "%" PRIu64, a->id);
+    snprintf(spec.token, sizeof spec.token, "%" PRIx64, a->token);
     int rc = format_if_empty(&request, &type, &why);
     export_close(&link);
     if (rc < 0) {
