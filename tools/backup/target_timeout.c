@@ -133,7 +133,8 @@ static int wait_for_call(struct call *c, struct why *why)
         return err;
     }
     while (!err && !ends_within_a_tick(thread)) {
-        unsigned idle_ms = c->idle_ms += TICK_MS;
+        c->idle_ms += TICK_MS;
+        unsigned idle_ms = c->idle_ms;
         if (idle_ms >= c->guard->timeout_ms || c->guard->hangs) {
             err = timed_out(c->guard, why);
         } else if (idle_ms >= CLEANUP_MS && task_check(why) < 0) {
