@@ -26,10 +26,11 @@ add_library(qbd_tools STATIC
   admin/stream.c admin/recovery.c admin/survey.c
   attach/attach.c attach/attachment.c attach/disk_user.c attach/frontends.c attach/netlink.c
   attach/freeze.c attach/queue.c attach/refresh.c qbd/detach.c manage/snapshot.c qbd/snapshot.c
-  backup/copy_in.c backup/copy_out.c backup/create.c backup/digest.c backup/export.c backup/lock.c
-  backup/manifest.c backup/prune.c backup/ranges.c backup/region.c backup/repo.c backup/restore.c
-  backup/s3_xml.c backup/seal.c backup/survey.c backup/target_dir.c backup/target_s3.c
-  backup/target_timeout.c backup/task.c qbd/backup.c
+  backup/io/digest.c backup/io/s3_xml.c backup/io/target_dir.c backup/io/target_s3.c
+  backup/io/target_timeout.c backup/io/task.c
+  backup/copy_in.c backup/copy_out.c backup/create.c backup/export.c backup/lock.c backup/manifest.c
+  backup/prune.c backup/ranges.c backup/region.c backup/repo.c backup/restore.c backup/seal.c
+  backup/survey.c qbd/backup.c
   bench/histogram.c bench/journal.c bench/report.c bench/run.c bench/verify.c
   common/cli.c common/clock.c common/outcome.c common/process.c common/table.c
   local/components.c local/create.c local/dir.c local/launch.c local/local.c local/start.c

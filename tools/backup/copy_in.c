@@ -13,7 +13,7 @@
 #include "base/io/error.h"
 #include "base/util/bits.h"
 #include "base/util/units.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 
 struct restoring {
     struct copy_in *c;

@@ -9,7 +9,7 @@
 #include "base/io/error.h"
 #include "base/util/bits.h"
 #include "base/util/text.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 
 struct backing_up {
     struct copy_out *c;

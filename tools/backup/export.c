@@ -7,7 +7,7 @@
 #include <stdio.h>
 
 #include "base/util/bits.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 
 #define POLL_MS 100
 #define SILENCE_MS 45000u /* Longer than a front end waits for a volume. */

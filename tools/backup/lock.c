@@ -14,7 +14,7 @@
 
 #include "base/io/error.h"
 #include "base/util/text.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 
 #define RENEW_MS 30000
 #define WAIT_MS 1000u

@@ -9,7 +9,7 @@
 #include "base/util/units.h"
 #include "tools/backup/lock.h"
 #include "tools/backup/survey.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 
 /* A sweep removes this many files, and then asks again for locks and new backups. */
 #define BATCH_FILES 512u

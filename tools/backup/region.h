@@ -4,8 +4,8 @@
 #ifndef QBD_TOOLS_BACKUP_REGION_H
 #define QBD_TOOLS_BACKUP_REGION_H
 
-#include "tools/backup/digest.h"
-#include "tools/backup/target.h"
+#include "tools/backup/io/digest.h"
+#include "tools/backup/io/target.h"
 
 #define MAP_BLOCKS 65536u /* A region of a backup has 256 MiB. */
 #define MAP_BYTES ((uint64_t)MAP_BLOCKS * BLOCK_SIZE)

@@ -8,7 +8,7 @@
 #include "base/io/error.h"
 #include "base/util/json.h"
 #include "base/util/units.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 
 #define CONFIG_KEY "qbd-backup.json"
 #define FORMAT 2

@@ -17,7 +17,7 @@
 #include "base/util/text.h"
 #include "tools/backup/copy.h"
 #include "tools/backup/lock.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 #include "tools/common/process.h"
 
 #define PATIENCE_MS 600000u /* It outlasts the reboot of a host. */

@@ -4,8 +4,8 @@
 #ifndef QBD_TOOLS_BACKUP_SEAL_H
 #define QBD_TOOLS_BACKUP_SEAL_H
 
-#include "tools/backup/digest.h"
-#include "tools/backup/target.h"
+#include "tools/backup/io/digest.h"
+#include "tools/backup/io/target.h"
 
 #define SEAL_SECRET_MIN_BYTES 32u
 

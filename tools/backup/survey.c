@@ -7,7 +7,7 @@
 #include "base/io/error.h"
 #include "base/util/json.h"
 #include "tools/backup/lock.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 
 struct survey {
     const struct lineage *lineage;

@@ -9,7 +9,7 @@
 #include "base/util/text.h"
 #include "tools/backup/prune.h"
 #include "tools/backup/survey.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 #include "tools/common/outcome.h"
 #include "tools/manage/output.h"
 #include "tools/manage/snapshot.h"

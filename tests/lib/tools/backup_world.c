@@ -9,7 +9,7 @@
 #include "base/util/bits.h"
 #include "base/util/text.h"
 #include "tools/backup/export.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 #include "tools/manage/snapshot.h"
 
 /* Declares fake_NAME(), which the linker's --wrap puts in place of NAME(). */

@@ -15,7 +15,7 @@
 
 #include "base/util/bits.h"
 #include "tools/backup/lock.h"
-#include "tools/backup/s3_xml.h"
+#include "tools/backup/io/s3_xml.h"
 #include "tools/backup/prune.h"
 
 #define TEXT(s) (&(struct blob){(uint8_t *)(s), strlen(s)})

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See task.h. */
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 
 #include <inttypes.h>
 #include <pthread.h>

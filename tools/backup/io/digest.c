@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See digest.h. */
-#include "tools/backup/digest.h"
+#include "tools/backup/io/digest.h"
 
 #include <openssl/sha.h>
 #include <stdlib.h>

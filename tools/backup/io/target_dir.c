@@ -3,7 +3,7 @@
  *
  * Another user may control the directory. So no symbolic link below it is followed, and no existing
  * file is opened for writing. */
-#include "tools/backup/target.h"
+#include "tools/backup/io/target.h"
 
 #include <dirent.h>
 #include <fcntl.h>
@@ -14,7 +14,7 @@
 
 #include "base/io/error.h"
 #include "base/util/text.h"
-#include "tools/backup/digest.h"
+#include "tools/backup/io/digest.h"
 
 #define TIMEOUT_MS 300000u
 #define FOLDER_FLAGS (O_RDONLY | O_DIRECTORY | O_CLOEXEC)

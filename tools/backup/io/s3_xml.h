@@ -3,7 +3,7 @@
 #ifndef QBD_TOOLS_BACKUP_S3_XML_H
 #define QBD_TOOLS_BACKUP_S3_XML_H
 
-#include "tools/backup/target.h"
+#include "tools/backup/io/target.h"
 
 #define S3_TEXT_BYTES 2048u
 

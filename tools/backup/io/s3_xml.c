@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See s3_xml.h. A listing decides what a sweep deletes, so a doubtful page is refused. */
-#include "tools/backup/s3_xml.h"
+#include "tools/backup/io/s3_xml.h"
 
 #include <expat.h>
 #include <stdio.h>

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A target in an S3 bucket. libcurl signs the requests. Version 7.88 signs the URL as it is, so
  * keys have only characters that need no encoding, and queries are sorted and encoded here. */
-#include "tools/backup/target.h"
+#include "tools/backup/io/target.h"
 
 #include <curl/curl.h>
 #include <pthread.h>
@@ -10,9 +10,9 @@
 
 #include "base/io/error.h"
 #include "base/util/text.h"
-#include "tools/backup/digest.h"
-#include "tools/backup/s3_xml.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/digest.h"
+#include "tools/backup/io/s3_xml.h"
+#include "tools/backup/io/task.h"
 
 #define WORD "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
 #define PREFIX_BYTES 512u

@@ -2,7 +2,7 @@
 /* A time limit for the calls of a target. No signal ends a system call on a hung network file
  * system, so each call runs on a thread of its own, which the caller can abandon. That thread uses
  * only copies of the arguments. */
-#include "tools/backup/target.h"
+#include "tools/backup/io/target.h"
 
 #include <pthread.h>
 #include <signal.h>
@@ -11,7 +11,7 @@
 
 #include "base/io/error.h"
 #include "base/util/text.h"
-#include "tools/backup/task.h"
+#include "tools/backup/io/task.h"
 
 #define TICK_MS 100u
 #define CLEANUP_MS 5000u /* The limit for each call after an interrupted call. */
