@@ -8,7 +8,7 @@ changed blocks. Still, every backup is complete: you can restore or delete them 
 verb can be interrupted and repeated. A repeated *restore* on the same host continues.
 
 *verify* records the damage that it finds, and the next backup stores that data again.
-*prune --keep* _N_ keeps the newest _N_ backups, and the newest _N_ that are not known to be damaged.
+*prune --keep* _N_ keeps the newest _N_ backups, and the newest _N_ without known damage.
 
 The first backup decides whether a target is encrypted. Keep a copy of the key outside the cluster.
 *Without the key, nothing can be restored.*

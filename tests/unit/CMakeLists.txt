@@ -57,6 +57,7 @@ unit_tests(nbdserver service threads relay
 unit_tests(tools backup bench* histogram client disk_user freeze queue USES qbd_tools)
 set_tests_properties(unit/tools/test_freeze PROPERTIES SKIP_RETURN_CODE 77)
 unit_tests(tools backup_faults USES backup_world)
+set_tests_properties(unit/tools/test_backup_faults PROPERTIES TIMEOUT 1200)
 unit_tests(tools csi_format USES qbd_csi_node)
 
 unit_tests(manager collector USES qbd_inventory qbd_sim)
