@@ -86,7 +86,8 @@ static const struct argp_option options[] = {
      3},
     {"scenario", KEY_SCENARIO, "NAME", 0,
      "Every run has this scenario: none, rot, stale, answers, crowd, repair, torn, slow-reads, "
-     "tails, scrub, resync, members, resize, lost, restore, stamps, status or full",
+     "tails, scrub, resync, members, resize, lost, restore, stamps, status, full, snapshots or "
+     "guests",
      3},
     {0},
 };
@@ -259,7 +260,7 @@ static int run_one(const struct arguments *a)
     campaign_print_result(a->campaign.run.seed, &r);
     if (a->stats) {
         struct stats *s = stats_new();
-        stats_add(s, &r);
+        stats_add(s, a->campaign.run.seed, &r);
         stats_print(s);
     }
     if (a->campaign.run.managers) {
