@@ -144,7 +144,7 @@ def passed_on(t, c, uri):
     c.tool("volume", "set", "vol0", "clients", "client")
     c.hold()
     run(["nbdinfo", "--size", standby])
-    other = run(["nbdinfo", "--size", standby.replace("/pki/client", "/pki/other")], check=False)
+    other = run(["nbdinfo", "--map", standby.replace("/pki/client", "/pki/other")], check=False)
     require(other.returncode != 0, "a client that is not on the list was let in")
     wait_until(
         "nbdserver-2 logs the refusal",

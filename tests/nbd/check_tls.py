@@ -276,7 +276,7 @@ def who_is_not_let_in(c):
 
     def refused(uri, *says):
         try:
-            run("nbdinfo", "--size", uri)
+            run("nbdinfo", "--map", uri)  # With --size, nbdinfo 1.22 omits the reason.
         except AssertionError as e:
             assert any(x in str(e) for x in says), e
         else:

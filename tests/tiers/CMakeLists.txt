@@ -86,6 +86,7 @@ set(rows
   "csi/chart                    full     -        -     50"
   "csi/nomad                    full     -        -     30"
   "csi/*                        full     -        -     60"
+  "package/debian13_clients     full     -        -     60"
   "package/*                    nightly  -        -     240"
   "bench/*                      nightly  -        -     30")
 
