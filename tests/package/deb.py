@@ -83,6 +83,8 @@ def enter(root, *options):
     need("bwrap")
     prefix = ["bwrap", "--unshare-pid", "--die-with-parent", "--bind", root, "/", "--proc", "/proc"]
     prefix += ["--dev-bind", "/dev", "/dev", "--ro-bind", "/sys", "/sys"]
+    # Otherwise the installation of procps would apply the root's sysctl settings to this machine.
+    prefix += ["--ro-bind", "/proc/sys", "/proc/sys"]
     for path in "/etc/hosts", "/etc/resolv.conf":
         prefix += ["--ro-bind-try", path, path]
     for name in "QBD_BIN", "QBD_TEST_DIR", "PYTHONPATH", "TMPDIR":
