@@ -50,6 +50,11 @@ def scenario(t):
     c.tool("volume", "flatten", "clone")
     expect(c, "clone", 512)
 
+    say("a backup keeps it")
+    c.tool("backup", "create", "vm@s", t.path("backups"))
+    c.tool("backup", "restore", t.path("backups"), "vm@s", "restored")
+    expect(c, "restored", 512)
+
     say("other changes of the label and a recovery keep it")
     c.tool("volume", "rollback", "vm@s", "--yes")
     c.tool("volume", "set", "vm", "read-only", "on")

@@ -79,6 +79,7 @@ static int find_snapshot(struct creation *c, const char *name_or_id, struct why 
     TEXT_SET(m->snapshot, json_text_or(snapshot, "name", ""));
     TEXT_SET(m->created_at, json_text_or(snapshot, "created_at", ""));
     m->size_bytes = (uint64_t)json_number_or(snapshot, "size_bytes", 0);
+    m->sector_bytes = (uint64_t)json_number_or(snapshot, "sector_size_bytes", BLOCK_SIZE);
     m->position = (uint64_t)json_number_or(snapshot, "position", 0);
     bool is_valid =
         hex_parse(json_text_or(snapshot, "id", ""), &m->snapshot_id, sizeof m->snapshot_id) &&

@@ -28,6 +28,8 @@ struct blob manifest_encode(const struct manifest *m)
                              m->created_at, "position", (json_int_t)m->position, "sequence",
                              (json_int_t)m->sequence, "size_bytes", (json_int_t)m->size_bytes,
                              "data_bytes", (json_int_t)m->data_bytes, "regions", regions);
+    if (json_object_set_new(json, "sector_size_bytes", json_integer((json_int_t)m->sector_bytes)))
+        error_out_of_memory();
     char *text = json_dumps(json, JSON_COMPACT);
     json_decref(json);
     if (!text)
@@ -68,6 +70,7 @@ bool manifest_decode(const struct blob *b, struct manifest *ret)
     struct manifest m = {0};
     json_t *j = json_loadb((const char *)b->p, b->len, JSON_REJECT_DUPLICATES, NULL);
     TEXT_SET(m.created_at, json_text_or(j, "created_at", ""));
+    m.sector_bytes = (uint64_t)json_number_or(j, "sector_size_bytes", BLOCK_SIZE);
     bool ok = take_name(j, "cluster", m.cluster) && take_name(j, "volume_id", m.volume_id) &&
               take_name(j, "volume", m.volume) && take_name(j, "snapshot", m.snapshot) &&
               hex_parse(json_text_or(j, "snapshot_id", ""), &m.snapshot_id, sizeof m.snapshot_id) &&
@@ -77,6 +80,7 @@ bool manifest_decode(const struct blob *b, struct manifest *ret)
               take_number(json_object_get(j, "size_bytes"), GROUP_BLOCKS_MAX * BLOCK_SIZE,
                           &m.size_bytes) &&
               m.size_bytes > 0 && m.size_bytes % BLOCK_SIZE == 0 &&
+              (m.sector_bytes == SMALL_SECTOR_BYTES || m.sector_bytes == BLOCK_SIZE) &&
               take_number(json_object_get(j, "data_bytes"), m.size_bytes, &m.data_bytes) &&
               take_regions(json_object_get(j, "regions"), &m);
     json_decref(j);

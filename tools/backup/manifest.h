@@ -23,6 +23,7 @@ struct manifest {
     char created_at[NAME_MAX_BYTES]; /* The snapshot's, in RFC 3339 and UTC. */
     uint64_t sequence;               /* It orders the backups of one volume by their age. */
     uint64_t size_bytes;
+    uint64_t sector_bytes;
     uint64_t data_bytes; /* The blocks that are not zero. */
     /* The regions that have data, in ascending order. */
     struct region_ref *region;

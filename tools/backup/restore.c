@@ -59,11 +59,12 @@ static int clear_the_way(struct cluster_handle *c, const char *name, struct draf
     return 0;
 }
 
-static int create_draft(struct cluster_handle *c, struct draft *d, uint64_t size_bytes,
+static int create_draft(struct cluster_handle *c, struct draft *d, const struct manifest *m,
                         int n_replicas, struct why *why)
 {
-    json_t *body = json_pack("{s:s, s:I, s:i}", "name", d->name, "size_bytes",
-                             (json_int_t)size_bytes, "replicas", n_replicas);
+    json_t *body =
+        json_pack("{s:s, s:I, s:I, s:i}", "name", d->name, "size_bytes", (json_int_t)m->size_bytes,
+                  "sector_size_bytes", (json_int_t)m->sector_bytes, "replicas", n_replicas);
     json_t *volume = cluster_call(c, "POST", body, why, "/v1/volumes");
     /* Only a new volume is known to read as zeroes. */
     if (volume && c->api.status == 201)
@@ -91,7 +92,7 @@ static int restore_through(struct draft d, struct cluster_handle *c, struct repo
 {
     struct why second;
     if (clear_the_way(c, name, d, why) < 0 || task_check(why) < 0 ||
-        create_draft(c, &d, m->size_bytes, n_replicas, why) < 0)
+        create_draft(c, &d, m, n_replicas, why) < 0)
         return why_append(why, "nothing was restored");
     if (fill(c, r, m, &d, why) < 0) {
         if (discard(c, &d, &second) < 0)
