@@ -249,8 +249,8 @@ static void a_sweep_removes_only_what_is_known_to_be_garbage(void **state)
     struct pack p = {.name = put_object(TEXT("needed")), .n_blocks = 1};
     struct blob map = region_map_encode(&(struct region_map){&p, 1});
     struct region_ref ref = {0, put_object(&map)};
-    struct backup b = {.manifest = {"c", "1", "db", "s", .size_bytes = BLOCK_SIZE, .region = &ref,
-                                    .n_regions = 1}};
+    struct backup b = {.manifest = {"c", "1", "db", "s", .sector_bytes = BLOCK_SIZE,
+                                    .size_bytes = BLOCK_SIZE, .region = &ref, .n_regions = 1}};
     assert_int_equal(repo_put_backup(&repo, &b, &why), 0);
     touch(UNFINISHED, 0);
     touch("objects/notes.txt", 0);
