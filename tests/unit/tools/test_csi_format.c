@@ -23,7 +23,8 @@
 #define SIZE_BYTES (301 * MIB) /* It has two regions, and is enough for XFS. */
 #define MARKER_OFFSET (SIZE_BYTES - MIB / 2)
 #define WIPE_FIRST_BLOCK "dd if=/dev/zero of=image bs=4k count=1 conv=notrunc status=none"
-#define SET_IN_PROGRESS "printf '\\1' | dd of=image bs=1 seek=126 conv=notrunc status=none"
+/* xfs_db also updates the superblock's checksum, which newer versions of libblkid verify. */
+#define SET_IN_PROGRESS "xfs_db -x -c 'sb 0' -c 'write -d inprogress 1' image >/dev/null"
 
 static int image = -1;
 static struct format_request request;

@@ -26,9 +26,10 @@
 
 /* The mounts belong to this process's namespace, and the loop devices end with their mounts. */
 static const char setup[] = "set -e; cd /mnt; truncate -s 24M image; mkdir part again stacked\n"
+                            "echo 2048,16384 | sfdisk --quiet --no-tell-kernel image\n"
                             "disk=$(losetup --find --show --partscan image)\n"
                             "trap 'losetup --detach $disk' EXIT\n"
-                            "addpart $disk 1 2048 16384\n"
+                            "partx --update $disk\n"
                             "mknod /mnt/p1 b $(tr : ' ' </sys/class/block/${disk#/dev/}p1/dev)\n"
                             "mkfs.ext4 -q p1; mkfs.ext4 -qF -E offset=12582912 $disk 8M\n"
                             "mount p1 part; mount --bind part again\n"
