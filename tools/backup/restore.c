@@ -70,11 +70,13 @@ static int check_name(struct restore *r, struct why *why)
     return list ? 0 : -1;
 }
 
-/* The manager answers with an existing volume if that has the same size and number of replicas. */
+/* The manager answers with an existing volume if that has the same properties. */
 static int open_draft(struct restore *r, struct why *why)
 {
-    json_t *body = json_pack("{s:s, s:I, s:i}", "name", r->draft.volume, "size_bytes",
-                             (json_int_t)r->draft.size_bytes, "replicas", r->rq->n_replicas);
+    json_t *body =
+        json_pack("{s:s, s:I, s:I, s:i}", "name", r->draft.volume, "size_bytes",
+                  (json_int_t)r->draft.size_bytes, "sector_size_bytes",
+                  (json_int_t)r->rq->backup->manifest.sector_bytes, "replicas", r->rq->n_replicas);
     json_t *volume = call(r, "POST", "", body, why);
     if (!volume && strcmp(r->cluster->api.code, "name_taken") == 0)
         return why_append(
