@@ -9,7 +9,7 @@ add_library(qbd_base STATIC
   proto/codec.c proto/codec_admin.c proto/codec_common.c proto/codec_consensus.c
   proto/codec_read.c proto/codec_report.c proto/codec_resync.c proto/codec_scrub.c proto/entry.c
   proto/pending_conn.c proto/table.c proto/wire.c
-  tls/ktls.c tls/pki.c tls/pki_dir.c tls/stream.c tls/tls.c
+  tls/pki.c tls/pki_dir.c tls/stream.c tls/tls.c
   uring/addr.c uring/conn.c uring/dev.c uring/dev_check.c uring/dev_create.c uring/inject.c
   uring/listen.c uring/migrate.c uring/msg_queue.c uring/recv.c uring/resolve.c uring/send.c
   uring/threads.c uring/uring.c uring/work.c

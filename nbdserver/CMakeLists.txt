@@ -13,5 +13,5 @@ add_library(qbd_nbdserver STATIC
   volume/observer.c volume/order.c volume/rules.c volume/state.c volume/table.c volume/write.c)
 target_link_libraries(qbd_nbdserver PUBLIC qbd_consensus qbd_base)
 
-add_executable(qbd-nbdserver main.c)
+add_executable(qbd-nbdserver attachments.c main.c)
 target_link_libraries(qbd-nbdserver PRIVATE qbd_nbdserver)

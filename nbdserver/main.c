@@ -3,15 +3,16 @@
  * threads and signals. The front end's logic is in service.c, with one instance per thread, and in
  * nbdserver/threads.c.
  *
- * SIGTERM starts an orderly shutdown: the daemon accepts no new requests, completes those in
- * flight, releases its leases and exits with status 0. A second signal stops it immediately. SIGHUP
- * reloads the TLS credentials. */
+ * SIGTERM starts an orderly shutdown: the daemon waits for the resize of an attached device, then
+ * accepts no new requests, completes those in flight, releases its leases and exits with status 0.
+ * A second signal stops it immediately. SIGHUP reloads the TLS credentials. */
 #include <argp.h>
 #include <errno.h>
 #include <malloc.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/resource.h>
 #include <unistd.h>
 
 #include "base/daemon/node.h"
@@ -20,12 +21,17 @@
 #include "base/util/parse.h"
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
+#include "nbdserver/attachments.h"
 #include "nbdserver/threads.h"
 
 #define PAYLOAD_LIMIT_DEFAULT (UINT64_C(128) << 20)
 #define PAYLOAD_LIMIT_MIN (UINT64_C(34) << 20) /* one request of 32 MiB at any offset must fit */
 #define RETAIN_BYTES (UINT64_C(64) << 20)
 #define RETAIN_TOTAL_BYTES (4 * RETAIN_BYTES) /* for all volumes of one thread */
+#define FILES_PER_CONNECTION 4u /* The others are for its relay and its attachment's socket. */
+#define CONNECTIONS_MIN 256u
+#define CONNECTIONS_MAX 16384u
+#define RESIZE_POLL_NS (200 * NS_PER_MS)
 
 struct frontend_arguments {
     const char *state, *user;
@@ -48,7 +54,9 @@ struct frontend {
     bool client_tls_is_cluster;
     struct service service[REACTORS_MAX];
     struct thread_pool pool;
-    bool stopping;
+    struct attachments *attachments; /* NULL if this front end serves none. */
+    struct timer stop_timer;
+    bool only_forwards, stopping;
 };
 
 enum {
@@ -197,13 +205,13 @@ static int open_client_tls(struct frontend *f)
         o.certificates = f->node.config.tls;
     if (!o.certificates && !o.psk_file) {
         log_error("--tls needs --tls-certificates or --tls-psk, because the cluster has no TLS");
-        return -1;
+        return -EINVAL;
     }
     f->client_tls.what = "the NBD listener's";
-    if (tls_new(&o, &f->client_tls.tls, why) == 0)
-        return 0;
-    log_error("%s", why);
-    return -1;
+    int err = tls_new(&o, &f->client_tls.tls, why);
+    if (err)
+        log_error("%s", why);
+    return err;
 }
 
 /* Returns each thread's share of --payload-limit in bytes, which is at least PAYLOAD_LIMIT_MIN. */
@@ -228,12 +236,19 @@ static int frontend_load(struct frontend *f, struct frontend_arguments *a)
 {
     const struct node_config *c = &f->node.config;
     f->arguments = a;
-    if (daemon_node_open(&f->node, a->state, ROLE_FRONTEND) < 0)
-        return -1;
+    int err = daemon_node_open(&f->node, a->state, ROLE_FRONTEND);
+    if (err)
+        return err;
     log_open(c->node.name, a->log_level);
     f->node.on_renewed = on_renewed;
     f->n = a->threads ? a->threads : (unsigned)min_u64(max_u64(c->threads, 1), REACTORS_MAX);
-    if (!a->tls_said)
+    f->only_forwards = node_only_forwards(&c->node);
+    if (f->only_forwards && (a->n_listen || a->tls || f->n > 1)) {
+        log_error("the front end of a client host serves only the sockets of qbd attach, in one "
+                  "thread; remove --listen, --tls and --threads");
+        return -EINVAL;
+    }
+    if (!a->tls_said && !f->only_forwards)
         a->tls = c->tls[0];
     return open_client_tls(f);
 }
@@ -246,6 +261,14 @@ static void stop_now(void *user)
     uring_pool_reactor(f->threads, 0)->stopping = true; /* the other reactors stop with it */
 }
 
+static uint32_t connections_max(void)
+{
+    struct rlimit files = {0};
+    getrlimit(RLIMIT_NOFILE, &files);
+    return (uint32_t)min_u64(max_u64(files.rlim_cur / FILES_PER_CONNECTION, CONNECTIONS_MIN),
+                             CONNECTIONS_MAX);
+}
+
 /* Opens the service of one thread. Runs in that thread's context. */
 static int open_service(void *user, unsigned thread)
 {
@@ -255,6 +278,9 @@ static int open_service(void *user, unsigned thread)
         .book = f->node.book,
         .name = f->node.config.node.name,
         .identity = f->node.config.node.identity,
+        .host = f->node.config.node.host,
+        .only_forwards = f->only_forwards,
+        .connections_max = connections_max(),
         .pid = (int)getpid(),
         .payload_limit_bytes = payload_share(f),
         .retain_bytes = RETAIN_BYTES,
@@ -267,18 +293,17 @@ static int open_service(void *user, unsigned thread)
     };
     struct service_callbacks cb = {.on_stopped = stop_now, .user = f};
     service_init(&f->service[thread], uring_pool_reactor(f->threads, thread), &o, &cb);
+    daemon_watch_loop(f->service[thread].reactor);
     return 0;
 }
 
 static int open_listeners(struct frontend *f)
 {
     struct frontend_arguments *a = f->arguments;
-    if (service_listen(&f->service[0], f->node.client_listen) < 0)
-        return -1;
-    for (unsigned i = 0; i < a->n_listen; i++)
-        if (service_listen(&f->service[0], a->listen[i]) < 0)
-            return -1;
-    return service_listen_status(&f->service[0], f->node.listen);
+    int err = service_listen(&f->service[0], f->node.client_listen);
+    for (unsigned i = 0; i < a->n_listen && !err; i++)
+        err = service_listen(&f->service[0], a->listen[i]);
+    return err ? err : service_listen_status(&f->service[0], f->node.listen);
 }
 
 static int frontend_start(struct frontend *f)
@@ -290,12 +315,36 @@ static int frontend_start(struct frontend *f)
     for (unsigned i = 0; i < f->n; i++)
         services[i] = &f->service[i];
     pool_init(&f->pool, services, f->n);
-    err = open_listeners(f);
+    err = f->only_forwards ? 0 : open_listeners(f);
     if (err < 0)
+        return err;
+    if (f->node.config.sockets[0])
+        err = attachments_start(&f->service[0], &f->node, &f->attachments);
+    /* The front end of a storage host can still serve the other hosts. */
+    if (err < 0 && f->only_forwards)
         return err;
     daemon_node_start(&f->node, uring_pool_reactor(f->threads, 0));
     daemon_tls_watch(&f->client_tls, uring_pool_reactor(f->threads, 0));
     return 0;
+}
+
+/* Returns false if it has to try again later. */
+static bool try_stop(struct frontend *f)
+{
+    struct reactor *r = f->service[0].reactor;
+    if (f->attachments && !attachments_try_stop(f->attachments)) {
+        daemon_delay_stop();
+        timer_set(r, &f->stop_timer, io_now(r) + RESIZE_POLL_NS);
+        return false;
+    }
+    daemon_node_stop(&f->node);
+    pool_stop(&f->pool);
+    return true;
+}
+
+static void on_stop_timer(struct timer *t)
+{
+    try_stop(container_of(t, struct frontend, stop_timer));
 }
 
 static void on_signal(int signo, void *user)
@@ -309,8 +358,10 @@ static void on_signal(int signo, void *user)
     } else {
         log_info("stopping (%s)", strsignal(signo));
         f->stopping = true;
-        daemon_node_stop(&f->node);
-        pool_stop(&f->pool);
+        f->stop_timer.fn = on_stop_timer;
+        if (!try_stop(f))
+            log_warning("waiting until the kernel has resized an attached device; do not kill this "
+                        "front end, because the device would hang until a reboot");
     }
 }
 

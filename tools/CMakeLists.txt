@@ -24,8 +24,8 @@ add_library(qbd_tools STATIC
   admin/api_client.c admin/client.c admin/cluster.c
   admin/report.c
   admin/stream.c admin/recovery.c admin/survey.c
-  attach/attach.c attach/attachment.c attach/disk_user.c attach/frontends.c attach/netlink.c
-  attach/freeze.c attach/queue.c attach/refresh.c qbd/detach.c manage/snapshot.c qbd/snapshot.c
+  attach/attach.c attach/attachment.c attach/disk_user.c attach/frontend.c attach/netlink.c
+  attach/freeze.c attach/queue.c attach/link.c qbd/detach.c manage/snapshot.c qbd/snapshot.c
   backup/copy.c backup/create.c backup/digest.c backup/export.c backup/lock.c backup/manifest.c
   backup/region.c backup/repo.c backup/restore.c backup/s3_xml.c backup/seal.c backup/survey.c
   backup/target_dir.c backup/target_s3.c backup/task.c qbd/backup.c
@@ -35,7 +35,7 @@ add_library(qbd_tools STATIC
   local/status.c local/tls.c
   manage/output.c manage/progress.c manage/verb.c
   metrics/http.c
-  qbd/events.c qbd/user.c
+  qbd/attach_list.c qbd/events.c qbd/user.c
   qbd/cluster.c qbd/disk.c qbd/host.c qbd/status_text.c
   qbd/attach.c qbd/bench.c qbd/metrics.c qbd/pki.c qbd/recover.c qbd/schedule.c qbd/scrub.c
   qbd/status.c qbd/trace.c qbd/volume.c qbd/setup.c

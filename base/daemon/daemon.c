@@ -175,13 +175,13 @@ int daemon_become(const char *user)
     return err;
 }
 
-int daemon_lock_memory(bool whole)
+int daemon_lock_memory(void)
 {
     struct rlimit lock = {RLIM_INFINITY, RLIM_INFINITY};
     /* Under a limit, MCL_FUTURE would make later allocations fail. So lock nothing unless the limit
      * can be lifted. */
     if (setrlimit(RLIMIT_MEMLOCK, &lock) < 0 ||
-        mlockall(MCL_CURRENT | MCL_FUTURE | (whole ? 0 : MCL_ONFAULT)) < 0)
+        mlockall(MCL_CURRENT | MCL_FUTURE | MCL_ONFAULT) < 0)
         return -errno;
     return 0;
 }
@@ -210,7 +210,7 @@ void daemon_finish_setup(struct reactor *r, unsigned n_threads,
 {
     char reactor[200], locking[80], flusher[80];
     uint64_t buffer_bytes = n_threads * arena_limit_bytes(r->arena);
-    int lock_error = daemon_lock_memory(false);
+    int lock_error = daemon_lock_memory();
     uring_describe(r, reactor, sizeof reactor);
     log_info("running with %u thread%s, %s, cluster TLS %s, memory locking %s, I/O flusher mode %s",
              n_threads, n_threads == 1 ? "" : "s", reactor, cluster_tls->tls ? "on" : "off",
@@ -220,26 +220,39 @@ void daemon_finish_setup(struct reactor *r, unsigned n_threads,
     warn_of_memory_limit(RLIMIT_DATA, "ulimit -d, LimitDATA= in the unit", buffer_bytes);
 }
 
+/* It stays open, so that a shortage of descriptors cannot trigger the watchdog. */
+static int watchdog_fd = -1;
+
 /* Implements sd_notify(3): sends one datagram to the socket that $NOTIFY_SOCKET names. A leading
  * '@' denotes an abstract socket. */
-static void *send_ready(void *arg)
+static int notify(const char *text, int flags)
 {
-    static const char ready[] = "READY=1";
     const char *path = getenv("NOTIFY_SOCKET");
     struct sockaddr_un to = {.sun_family = AF_UNIX};
     size_t len = path ? strlen(path) : 0;
     if (len == 0 || len >= sizeof to.sun_path)
-        return NULL;
+        return 0;
     memcpy(to.sun_path, path, len);
     if (to.sun_path[0] == '@')
         to.sun_path[0] = '\0';
-    int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
-    if (fd < 0 || sendto(fd, ready, sizeof ready - 1, MSG_NOSIGNAL, (struct sockaddr *)&to,
-                         (socklen_t)(offsetof(struct sockaddr_un, sun_path) + len)) < 0)
-        log_warning("cannot notify the service manager that the daemon is ready: %s",
-                    strerror(errno));
-    if (fd >= 0)
+    int fd = watchdog_fd >= 0 ? watchdog_fd : socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    if (fd < 0)
+        return -errno;
+    socklen_t to_len = (socklen_t)(offsetof(struct sockaddr_un, sun_path) + len);
+    ssize_t n =
+        sendto(fd, text, strlen(text), MSG_NOSIGNAL | flags, (struct sockaddr *)&to, to_len);
+    int err = n < 0 ? -errno : 0;
+    if (fd != watchdog_fd)
         close(fd);
+    return err;
+}
+
+static void *send_ready(void *arg)
+{
+    int err = notify("READY=1", 0);
+    if (err)
+        log_warning("cannot notify the service manager that the daemon is ready: %s",
+                    strerror(-err));
     return NULL;
 }
 
@@ -249,4 +262,48 @@ void daemon_tell_ready(void)
 {
     if (getenv("NOTIFY_SOCKET") && thread_start(send_ready, NULL) < 0)
         send_ready(NULL);
+}
+
+void daemon_delay_stop(void)
+{
+    notify("EXTEND_TIMEOUT_USEC=60000000", MSG_DONTWAIT);
+}
+
+/* ---- the watchdog ---- */
+
+#define WATCHDOG_TICKS 8u /* Each event loop ticks this often within the watchdog's time limit. */
+
+static struct watched_loop {
+    struct reactor *reactor;
+    struct timer timer;
+    uint64_t interval_ns;
+    atomic_bool has_ticked;
+} watched[REACTORS_MAX];
+static unsigned n_watched;
+
+static void on_tick(struct timer *t)
+{
+    struct watched_loop *w = container_of(t, struct watched_loop, timer);
+    timer_set(w->reactor, t, io_now(w->reactor) + w->interval_ns);
+    w->has_ticked = true;
+    for (unsigned i = 0; i < n_watched; i++)
+        if (!watched[i].has_ticked)
+            return;
+    for (unsigned i = 0; i < n_watched; i++)
+        watched[i].has_ticked = false;
+    notify("WATCHDOG=1", MSG_DONTWAIT);
+}
+
+void daemon_watch_loop(struct reactor *r)
+{
+    const char *limit_us = getenv("WATCHDOG_USEC");
+    uint64_t interval_ns = limit_us ? strtoull(limit_us, NULL, 10) * 1000 / WATCHDOG_TICKS : 0;
+    if (interval_ns == 0)
+        return;
+    if (watchdog_fd < 0)
+        watchdog_fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    assert(n_watched < ARRAY_LEN(watched));
+    struct watched_loop *w = &watched[n_watched++];
+    *w = (struct watched_loop){.reactor = r, .timer.fn = on_tick, .interval_ns = interval_ns};
+    timer_set(r, &w->timer, io_now(r) + interval_ns);
 }

@@ -47,9 +47,8 @@ MUST_USE int daemon_become(const char *user);
 #define DAEMON_USER_HELP \
     "Switch from root to this user before opening any file (default: keep the current user)"
 /* Locks the process's memory, to avoid the same deadlock as daemon_prepare(). Call it when the
- * setup is complete. `whole` also locks pages that have not been used yet, for a program that may
- * be stored on the device itself. Returns 0, or -errno if the memory is not locked. */
-int daemon_lock_memory(bool whole);
+ * setup is complete. Returns 0, or -errno if the memory is not locked. */
+int daemon_lock_memory(void);
 /* Locks the memory and logs the daemon's effective settings. r is the first of its n_threads
  * reactors. */
 void daemon_finish_setup(struct reactor *r, unsigned n_threads,
@@ -58,5 +57,10 @@ void daemon_finish_setup(struct reactor *r, unsigned n_threads,
 /* Tells the service manager (systemd's Type=notify) that the daemon is ready, without waiting for
  * it. Does nothing if there is no service manager. */
 void daemon_tell_ready(void);
+/* Asks the service manager to wait one more minute for the daemon to stop. */
+void daemon_delay_stop(void);
+/* Feeds the service manager's watchdog for as long as all watched event loops run. Call it in the
+ * thread of each reactor, one after the other, before the loops start. */
+void daemon_watch_loop(struct reactor *r);
 
 #endif

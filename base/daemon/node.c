@@ -2,6 +2,7 @@
 /* See node.h. */
 #include "base/daemon/node.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 
@@ -13,29 +14,48 @@
 
 #define WATCH_INTERVAL_NS NS_PER_S
 
+/* On a client host, the qbd command and the renewer save the managers' book in these places. */
+static const char *const host_books[] = {"../..", "../renew"};
+
 struct node_watch {
     struct daemon_node *node;
     struct reactor *reactor;
-    struct discovery *discovery; /* NULL while the node is not started. */
+    struct discovery *discovery; /* NULL on a client host. */
+    bool is_started;
     struct timer timer;
     struct node configured; /* Has the addresses of node.json. */
     /* The helper thread owns the fields below while it runs. */
     struct node found; /* Has the addresses that the host has now. */
     uint64_t saved_digest;
-    struct timespec credentials_changed;
+    struct timespec credentials_changed, book_changed[ARRAY_LEN(host_books)];
     bool renewed, save_failed;
 };
 
-/* Renewal replaces files by rename, which changes the time of their directory. */
-static bool credentials_have_changed(struct node_watch *w)
+/* Files are replaced by rename, which changes the time of their directory. */
+static bool directory_has_changed(const char *path, struct timespec *seen)
 {
     struct stat st;
-    if (stat(w->node->config.tls, &st) < 0)
+    if (stat(path, &st) < 0)
         return false;
-    bool changed = st.st_ctim.tv_sec != w->credentials_changed.tv_sec ||
-                   st.st_ctim.tv_nsec != w->credentials_changed.tv_nsec;
-    w->credentials_changed = st.st_ctim;
+    bool changed = st.st_ctim.tv_sec != seen->tv_sec || st.st_ctim.tv_nsec != seen->tv_nsec;
+    *seen = st.st_ctim;
     return changed;
+}
+
+static bool credentials_have_changed(struct node_watch *w)
+{
+    return directory_has_changed(w->node->config.tls, &w->credentials_changed);
+}
+
+static void merge_host_books(struct node_watch *w)
+{
+    char dir[PATH_MAX], why[NODE_WHY_MAX];
+    for (size_t i = 0; i < ARRAY_LEN(host_books); i++) {
+        snprintf(dir, sizeof dir, "%s/%s", w->node->dir, host_books[i]);
+        if (directory_has_changed(dir, &w->book_changed[i]) &&
+            book_load(dir, w->node->book, why) < 0)
+            w->book_changed[i] = (struct timespec){0};
+    }
 }
 
 static void save_book(struct node_watch *w)
@@ -57,6 +77,8 @@ static void inspect_host(void *arg)
     struct node_watch *w = arg;
     if (w->node->config.follow_address)
         host_address_follow(w->node->book, &w->configured, &w->found);
+    if (node_only_forwards(&w->configured))
+        merge_host_books(w);
     w->renewed = credentials_have_changed(w);
     save_book(w);
 }
@@ -82,7 +104,7 @@ static void on_inspected(void *arg)
 {
     struct node_watch *w = arg;
     struct daemon_node *n = w->node;
-    if (!w->discovery)
+    if (!w->is_started)
         return;
     if (take_addresses(w))
         discovery_update(w->discovery, &n->config.node);
@@ -98,8 +120,8 @@ static void on_timer(struct timer *t)
 {
     struct node_watch *w = container_of(t, struct node_watch, timer);
     const struct daemon_node *n = w->node;
-    bool has_work =
-        n->config.follow_address || n->tls.tls || book_digest(n->book) != w->saved_digest;
+    bool has_work = n->config.follow_address || node_only_forwards(&w->configured) || n->tls.tls ||
+                    book_digest(n->book) != w->saved_digest;
     if (!has_work || uring_run_blocking(w->reactor, inspect_host, on_inspected, w) < 0)
         schedule(w);
 }
@@ -127,7 +149,9 @@ static int load_config(struct daemon_node *n, enum node_role role)
 static int load_credentials(struct daemon_node *n)
 {
     char why[TLS_WHY_MAX];
-    struct tls_options options = {.certificates = n->config.tls, .cluster = true};
+    struct tls_options options = {.certificates = n->config.tls,
+                                  .cluster = true,
+                                  .connects_alone = node_only_forwards(&n->config.node)};
     n->tls.what = "the cluster's";
     if (!n->config.tls[0])
         return 0;
@@ -159,7 +183,7 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
         return err;
     }
     unsigned level = book_settings(n->book).level;
-    if (level < LEVEL_MIN || level > LEVEL_MAX) {
+    if (!node_only_forwards(&n->config.node) && (level < LEVEL_MIN || level > LEVEL_MAX)) {
         log_error("the cluster is at format level %u, but this build supports only levels %d to "
                   "%d; install a version of qbd that supports it (see docs/guide/upgrade.md)",
                   level, LEVEL_MIN, LEVEL_MAX);
@@ -189,7 +213,9 @@ int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role
 void daemon_node_start(struct daemon_node *n, struct reactor *r)
 {
     n->watch->reactor = r;
-    n->watch->discovery = discovery_start(r, n->book, &n->config.node, n->tls.tls);
+    n->watch->is_started = true;
+    if (!node_only_forwards(&n->config.node))
+        n->watch->discovery = discovery_start(r, n->book, &n->config.node, n->tls.tls);
     daemon_tls_watch(&n->tls, r);
     schedule(n->watch);
 }
@@ -197,11 +223,12 @@ void daemon_node_start(struct daemon_node *n, struct reactor *r)
 void daemon_node_stop(struct daemon_node *n)
 {
     struct node_watch *w = n->watch;
-    if (!w || !w->discovery)
+    if (!w || !w->is_started)
         return;
     timer_cancel(w->reactor, &w->timer);
     discovery_free(w->discovery);
     w->discovery = NULL;
+    w->is_started = false;
 }
 
 void daemon_node_close(struct daemon_node *n)

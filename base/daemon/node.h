@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Makes a daemon's process a node of its cluster. It loads the state directory and runs discovery.
  * A helper thread saves the address book, notices a new address of the host, and notices renewed
- * credentials. */
+ * credentials. The front end of a client host runs no discovery, and reads the host's books
+ * instead. */
 #ifndef QBD_BASE_DAEMON_NODE_H
 #define QBD_BASE_DAEMON_NODE_H
 

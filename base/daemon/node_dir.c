@@ -94,16 +94,21 @@ static bool resolve_path(char ret[PATH_MAX], const char *dir, const char *path)
 
 static const char *config_from_json(json_t *json, const char *dir, struct node_config *c)
 {
-    const char *cluster, *tls = "", *data = "";
+    const char *cluster, *tls = "", *data = "", *sockets = "";
     json_t *node;
     json_int_t threads = 0;
     int follow = 0;
-    if (json_unpack(json, "{s:s, s:o, s?b, s?I, s?s, s?s}", "cluster", &cluster, "node", &node,
-                    "follow_address", &follow, "threads", &threads, "tls", &tls, "data",
-                    &data) < 0 ||
+    if (json_unpack(json, "{s:s, s:o, s?b, s?I, s?s, s?s, s?s}", "cluster", &cluster, "node", &node,
+                    "follow_address", &follow, "threads", &threads, "tls", &tls, "data", &data,
+                    "sockets", &sockets) < 0 ||
         uuid_parse(cluster, &c->cluster) < 0 || threads < 0 || threads > REACTORS_MAX ||
-        !resolve_path(c->tls, dir, tls) || !resolve_path(c->data, dir, data))
+        !resolve_path(c->tls, dir, tls) || !resolve_path(c->data, dir, data) ||
+        !resolve_path(c->sockets, dir, sockets))
         return "a field is missing or invalid";
+    /* The path of a socket must be short, so it should not contain "..". */
+    char real[PATH_MAX];
+    if (sockets[0] == '.' && realpath(c->sockets, real))
+        memcpy(c->sockets, real, strlen(real) + 1);
     c->follow_address = follow;
     c->threads = (uint32_t)threads;
     return node_from_json(node, &c->node);
@@ -128,9 +133,9 @@ int node_config_save(const char *dir, const struct node_config *c, char why[NODE
 {
     char id[37];
     json_t *json =
-        json_pack("{s:s, s:o, s:b, s:i, s:s, s:s}", "cluster", uuid_format(&c->cluster, id), "node",
-                  node_to_json(&c->node), "follow_address", c->follow_address, "threads",
-                  (int)c->threads, "tls", c->tls, "data", c->data);
+        json_pack("{s:s, s:o, s:b, s:i, s:s, s:s, s:s}", "cluster", uuid_format(&c->cluster, id),
+                  "node", node_to_json(&c->node), "follow_address", c->follow_address, "threads",
+                  (int)c->threads, "tls", c->tls, "data", c->data, "sockets", c->sockets);
     if (!json)
         return fail(why, -EINVAL, "write", dir, "node.json", "a path is not valid UTF-8");
     int err = json_file_save(dir, "node.json", json, why);

@@ -23,10 +23,21 @@ struct node_config {
     /* If set, the daemon listens on all addresses of the host, and publishes another address when
      * the host loses the one in `node`. Otherwise it uses exactly the addresses in `node`. */
     bool follow_address;
-    uint32_t threads;    /* 0 selects the daemon's default. */
-    char tls[PATH_MAX];  /* The directory with the host's credentials, or "" for plain text. */
-    char data[PATH_MAX]; /* A replica's data directory, or "". */
+    uint32_t threads;       /* 0 selects the daemon's default. */
+    char tls[PATH_MAX];     /* The directory with the host's credentials, or "" for plain text. */
+    char data[PATH_MAX];    /* A replica's data directory, or "". */
+    char sockets[PATH_MAX]; /* A front end's directory for the sockets of attachments, or "". */
 };
+
+/* These two files are in that directory as well (docs/internals/attach.md#sockets). */
+#define NODE_CONTROL_SOCKET ".control"
+#define NODE_RESIZE_LOCK ".resize"
+
+/* The front end of a client host has no address, and is in no address book. */
+static inline bool node_only_forwards(const struct node *n)
+{
+    return n->role == ROLE_FRONTEND && !n->address[0];
+}
 
 /* Relative paths in the file are resolved against `dir`. */
 MUST_USE int node_config_load(const char *dir, struct node_config *ret, char why[NODE_WHY_MAX]);

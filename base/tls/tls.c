@@ -237,24 +237,6 @@ static int take_authority(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MA
 
 /* ---- contexts ---- */
 
-/* OpenSSL reports secrets as key log lines for network analyzers. A line has a label, the
- * client's random value and the secret. */
-static void take_secret(const char *line, const char *which, struct tls_secret *ret)
-{
-    if (strncmp(line, which, strlen(which)) == 0)
-        OPENSSL_hexstr2buf_ex(ret->bytes, sizeof ret->bytes, &ret->len, strrchr(line, ' ') + 1,
-                              '\0');
-}
-
-static void on_secret(const SSL *ssl, const char *line)
-{
-    struct tls_secrets *wanted = SSL_get_app_data(ssl);
-    if (!wanted)
-        return;
-    take_secret(line, "CLIENT_TRAFFIC_SECRET_0 ", &wanted->client);
-    take_secret(line, "SERVER_TRAFFIC_SECRET_0 ", &wanted->server);
-}
-
 static SSL_CTX *new_context(const struct tls *t)
 {
     SSL_CTX *ctx = SSL_CTX_new(TLS_method());
@@ -263,7 +245,6 @@ static SSL_CTX *new_context(const struct tls *t)
     SSL_CTX_set_options(ctx, SSL_OP_NO_TICKET | SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION |
                                  SSL_OP_CIPHER_SERVER_PREFERENCE | SSL_OP_PRIORITIZE_CHACHA);
     SSL_CTX_set_session_cache_mode(ctx, SSL_SESS_CACHE_OFF);
-    SSL_CTX_set_keylog_callback(ctx, on_secret);
     if (SSL_CTX_set_min_proto_version(ctx, t->cluster ? TLS1_3_VERSION : TLS1_2_VERSION) != 1 ||
         SSL_CTX_set_num_tickets(ctx, 0) != 1 || SSL_CTX_set_ciphersuites(ctx, SUITES) != 1 ||
         SSL_CTX_set_cipher_list(ctx, CIPHERS) != 1 || SSL_CTX_set_dh_auto(ctx, 1) != 1) {
@@ -443,12 +424,6 @@ SSL *tls_session(struct tls *t, bool server)
     else if (ssl)
         SSL_set_connect_state(ssl);
     return ssl;
-}
-
-bool tls_session_want_secrets(SSL *ssl, struct tls_secrets *ret)
-{
-    *ret = (struct tls_secrets){0};
-    return SSL_set_app_data(ssl, ret) == 1;
 }
 
 /* Copies the subject's only value of that kind. The result is empty if there is no value,

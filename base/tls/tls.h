@@ -45,15 +45,6 @@ static inline bool tls_is_cluster_host(const struct tls_identity *who)
     return strcmp(who->unit, "manager") == 0 || strcmp(who->unit, "storage") == 0;
 }
 
-/* The secrets from which each side derives its keys after a TLS 1.3 handshake
- * (application_traffic_secret_0 in RFC 8446 section 7.1). */
-struct tls_secrets {
-    struct tls_secret {
-        uint8_t bytes[TLS_SECRET_MAX];
-        size_t len;
-    } client, server;
-};
-
 /* Reads the credential files. Returns 0, or -errno with the file and its problem in `why`. The
  * caller frees *ret with tls_free(). */
 MUST_USE int tls_new(const struct tls_options *o, struct tls **ret, char why[TLS_WHY_MAX]);
@@ -73,9 +64,6 @@ const char *tls_identity_text(const struct tls_identity *who, char buf[TLS_SUBJE
  * does its I/O and frees it. Returns NULL if memory is short or there are no credentials for
  * that role. */
 struct ssl_st *tls_session(struct tls *t, bool server);
-/* Makes the handshake store its secrets in *ret. Call it before the handshake. Returns false if
- * memory is short. */
-MUST_USE bool tls_session_want_secrets(struct ssl_st *ssl, struct tls_secrets *ret);
 /* Stores the peer's proven identity in *ret. Call it after the handshake. */
 void tls_session_identity(struct ssl_st *ssl, struct tls_identity *ret);
 /* Writes the reason for the session's last failure to `why`, as a sentence about the peer. */

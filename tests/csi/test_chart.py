@@ -242,7 +242,7 @@ def scenario(t):
     check_privileges(k, controller, node)
     check_classes(start_driver(t, k, controller, host), objects)
     info = start_driver(t, k, node, host).NodeGetInfo()
-    require((info.node_id, info.max_volumes_per_node) == (host.name, 50), f"NodeGetInfo: {info}")
+    require((info.node_id, info.max_volumes_per_node) == (host.name, 500), f"NodeGetInfo: {info}")
 
 
 kube.require_programs("helm", "kubectl")

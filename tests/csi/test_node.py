@@ -195,7 +195,7 @@ class Volume:
 
 def identity(rig):
     info = rig.csi.NodeGetInfo()
-    require((info.node_id, info.max_volumes_per_node) == (rig.vm.name, 50), info)
+    require((info.node_id, info.max_volumes_per_node) == (rig.vm.name, 500), info)
     names = {enum_name(c.rpc, "type") for c in rig.csi.NodeGetCapabilities().capabilities}
     wanted = "STAGE_UNSTAGE_VOLUME GET_VOLUME_STATS EXPAND_VOLUME VOLUME_CONDITION"
     require(names == {*wanted.split(), "SINGLE_NODE_MULTI_WRITER"}, names)

@@ -166,10 +166,9 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 #define NBD_OPT_INFO 6u
 #define NBD_REP_INFO 3u
 #define NBD_INFO_EXPORT 0u
-#define NBD_INFO_DESCRIPTION 2u
 #define NBD_INFO_QBD_LIMIT 0x7163u
+#define NBD_INFO_QBD_SECTOR 0x7164u
 #define NBD_REP_ERROR 0x80000000u
-#define NBD_REP_ERR_TLS_REQD (NBD_REP_ERROR + 5)
 /*
  * With this suffix on a volume's name, only the volume's holder serves the export
  * (docs/guide/failover.md#connecting-to-the-holder-directly).
@@ -185,6 +184,11 @@ struct nbd_reply {
 struct nbd_info_limit {
     uint16_t type;
     uint32_t iops, kib_per_s;
+} __attribute__((packed));
+
+struct nbd_info_sector {
+    uint16_t type;
+    uint32_t sector_bytes;
 } __attribute__((packed));
 
 struct nbd_info_export {
@@ -209,11 +213,13 @@ static void take_info(const char *text, uint32_t len, struct nbd_export *ret)
 {
     struct nbd_info_export x;
     struct nbd_info_limit l;
+    struct nbd_info_sector s;
     uint16_t type = 0;
     if (len >= sizeof type)
         memcpy(&type, text, sizeof type);
-    if (be16toh(type) == NBD_INFO_DESCRIPTION) {
-        snprintf(ret->description, sizeof ret->description, "%.159s", text + sizeof type);
+    if (be16toh(type) == NBD_INFO_QBD_SECTOR && len == sizeof s) {
+        memcpy(&s, text, sizeof s);
+        ret->sector_bytes = be32toh(s.sector_bytes);
     } else if (be16toh(type) == NBD_INFO_EXPORT && len == sizeof x) {
         memcpy(&x, text, sizeof x);
         ret->size_bytes = be64toh(x.size_bytes);
@@ -245,9 +251,6 @@ static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret,
             take_info(text, len, ret);
         if (type == NBD_REP_ACK)
             return 0;
-        if (type == NBD_REP_ERR_TLS_REQD && stream_has_tls())
-            return because(
-                why, "%s, but the kernel supports TLS only over TCP, not over a unix socket", text);
         if (type & NBD_REP_ERROR && len)
             return because(why, "%s", text);
         if (type & NBD_REP_ERROR)
@@ -290,11 +293,12 @@ static int nbd_go(struct stream *s, uint32_t option, const char *volume, uint64_
 {
     assert(strlen(volume) < NBD_EXPORT_BYTES);
     char name[NBD_EXPORT_BYTES + sizeof NBD_HOLDER];
-    uint32_t name_len = (uint32_t)snprintf(name, sizeof name, "%s" NBD_HOLDER, volume),
+    uint32_t name_len =
+                 (uint32_t)snprintf(name, sizeof name, "%s%s", volume, *volume ? NBD_HOLDER : ""),
              be_name_len = htobe32(name_len);
-    uint16_t infos[] = {htobe16(2), htobe16(NBD_INFO_DESCRIPTION), htobe16(NBD_INFO_QBD_LIMIT)};
+    uint16_t infos[] = {htobe16(2), htobe16(NBD_INFO_QBD_SECTOR), htobe16(NBD_INFO_QBD_LIMIT)};
     uint8_t go[4 + sizeof name + sizeof infos], *p = go;
-    struct nbd_export told = {0};
+    struct nbd_export told = {.sector_bytes = BLOCK_SIZE};
     p = mempcpy(p, &be_name_len, 4);
     p = mempcpy(p, name, name_len);
     p = mempcpy(p, infos, sizeof infos); /* The number of information requests comes first. */
@@ -306,24 +310,18 @@ static int nbd_go(struct stream *s, uint32_t option, const char *volume, uint64_
     return 0;
 }
 
-/*
- * Connects and completes the handshake. Afterwards this process, or the kernel's nbd driver if
- * for_kernel is set, can send requests. Without a volume, the handshake stays open.
- */
-static int nbd_connect(struct stream *s, const char *address, const char *volume, bool for_kernel,
+/* Connects and completes the handshake. Without a volume, the handshake stays open. */
+static int nbd_connect(struct stream *s, const char *address, const char *volume, bool secure,
                        unsigned timeout_ms, struct nbd_export *ret, struct why *why)
 {
     uint64_t until_ms = now_ms() + timeout_ms;
-    /* Kernel TLS works only over TCP. Data on a unix socket does not leave the machine. */
-    bool secure = stream_has_tls() && !(for_kernel && strncmp(address, "unix:", 5) == 0);
     if (stream_open(s, address, until_ms, why) < 0)
         return -1;
     int err = nbd_begin(s, until_ms, why);
     if (!err && secure)
         err = nbd_agree(s, NBD_OPT_STARTTLS, NULL, 0, until_ms, ret, why);
     if (!err && secure)
-        err = for_kernel ? stream_secure_in_kernel(s, until_ms, why)
-                         : stream_secure(s, until_ms, NULL, why);
+        err = stream_secure(s, until_ms, NULL, why);
     if (!err && volume)
         err = nbd_go(s, NBD_OPT_GO, volume, until_ms, ret, why);
     if (err)
@@ -331,22 +329,21 @@ static int nbd_connect(struct stream *s, const char *address, const char *volume
     return err;
 }
 
-int nbd_open(const char *address, const char *volume, unsigned timeout_ms, struct nbd_export *ret,
-             struct why *why)
+int nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret, struct why *why)
 {
     struct timeval none = {0};
     struct stream s;
-    if (nbd_connect(&s, address, volume, true, timeout_ms, ret, why) < 0)
+    if (nbd_connect(&s, address, "", false, timeout_ms, ret, why) < 0)
         return -1;
     setsockopt(s.fd, SOL_SOCKET, SO_SNDTIMEO, &none, sizeof none);
     return s.fd;
 }
 
-int nbd_ask(struct stream *s, const char *address, const char *volume, unsigned timeout_ms,
-            struct nbd_export *ret, struct why *why)
+int nbd_ask(struct stream *s, const char *address, unsigned timeout_ms, struct nbd_export *ret,
+            struct why *why)
 {
     if (s->fd >= 0 || nbd_connect(s, address, NULL, false, timeout_ms, ret, why) == 0) {
-        if (nbd_go(s, NBD_OPT_INFO, volume, now_ms() + timeout_ms, ret, why) == 0)
+        if (nbd_go(s, NBD_OPT_INFO, "", now_ms() + timeout_ms, ret, why) == 0)
             return 0;
         stream_close(s);
     }
@@ -376,7 +373,7 @@ int nbd_probe(const char *address, const char *volume, unsigned timeout_ms, stru
     struct nbd_export ignored;
     struct stream s;
     struct why unsaid;
-    if (nbd_connect(&s, address, volume, false, timeout_ms, &ignored, why) < 0)
+    if (nbd_connect(&s, address, volume, stream_has_tls(), timeout_ms, &ignored, why) < 0)
         return -1;
     (void)!stream_send(&s, &nbd_goodbye, sizeof nbd_goodbye, now_ms() + timeout_ms, &unsaid);
     stream_close(&s);

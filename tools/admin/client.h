@@ -64,29 +64,22 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 struct nbd_export {
     uint64_t size_bytes;
     uint16_t flags; /* NBD's transmission flags */
-    /* Empty if the server sends no description. A qbd front end sends "qbd CLUSTER VOLUME". */
-    char description[160];
+    uint32_t sector_bytes;
     struct rate_limit limit; /* All zero if the volume has none. */
 };
 
 /*
- * Connects to the front end that holds the volume and completes the NBD handshake with NBD_OPT_GO,
- * within timeout_ms in total. Returns a blocking socket without timeouts that is ready for
- * requests. The caller owns it.
- *
- * If the command has TLS credentials, the kernel encrypts the connection, transparently to the user
- * of the socket. A unix socket is not encrypted.
- *
- * Returns -1 on failure, with the server's error message if there is one. A standby refuses the
- * connection.
+ * Connects to the socket of an attachment and completes the NBD handshake with NBD_OPT_GO, within
+ * timeout_ms in total. Returns a blocking socket without timeouts that is ready for requests. The
+ * caller owns it. Returns -1 on failure, with the server's error message if there is one.
  */
-MUST_USE int nbd_open(const char *address, const char *volume, unsigned timeout_ms,
-                      struct nbd_export *ret, struct why *why);
+MUST_USE int nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret,
+                      struct why *why);
 /*
- * Asks the holder about the volume with NBD_OPT_INFO. It connects if s->fd is -1, and keeps the
+ * Asks that socket about its volume with NBD_OPT_INFO. It connects if s->fd is -1, and keeps the
  * connection for the next call. Returns 0, or -1 after closing the connection.
  */
-MUST_USE int nbd_ask(struct stream *s, const char *address, const char *volume, unsigned timeout_ms,
+MUST_USE int nbd_ask(struct stream *s, const char *address, unsigned timeout_ms,
                      struct nbd_export *ret, struct why *why);
 /* Sends NBD_CMD_DISC and closes the socket. */
 void nbd_leave(int fd);

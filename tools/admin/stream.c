@@ -5,7 +5,7 @@
  */
 #include "tools/admin/stream.h"
 
-#include "base/tls/ktls.h"
+#include "base/tls/tls.h"
 
 #include <errno.h>
 #include <limits.h>
@@ -188,19 +188,6 @@ int stream_load_tls(struct why *why)
     return ssl ? 0 : -1;
 }
 
-int stream_renew_tls(struct why *why)
-{
-    char text[TLS_WHY_MAX] = "out of memory";
-    struct tls *renewed;
-    if (read_credentials(&renewed, text) < 0)
-        return because(why, "cannot read the credentials in %s: %s", credentials_dir, text);
-    pthread_mutex_lock(&credentials_lock);
-    tls_free(credentials);
-    credentials = renewed;
-    pthread_mutex_unlock(&credentials_lock);
-    return 0;
-}
-
 /* ---- streams ---- */
 
 int stream_open_with_mtu(struct stream *s, const char *address, unsigned mtu, uint64_t until_ms,
@@ -272,37 +259,6 @@ int stream_secure(struct stream *s, uint64_t until_ms, struct tls_identity *who,
     return 0;
 }
 
-static int give_keys(struct stream *s, const struct tls_secrets *secrets, struct why *why)
-{
-    int err = tls_kernel_give(s->fd, secrets);
-    if (err == -ENOENT)
-        return because(why, "kernel TLS is not available; load it with modprobe tls");
-    return err ? because(why, "cannot hand the TLS session over to the kernel: %s", strerror(-err))
-               : 0;
-}
-
-int stream_secure_in_kernel(struct stream *s, uint64_t until_ms, struct why *why)
-{
-    struct tls_secrets secrets;
-    int off = 0;
-    s->ssl = new_session(why);
-    if (!s->ssl)
-        return -1;
-    if (SSL_set_ciphersuites(s->ssl, TLS_KERNEL_SUITE) != 1 ||
-        !tls_session_want_secrets(s->ssl, &secrets))
-        return because(
-            why, "OpenSSL does not support the cipher suite or key export that kernel TLS needs");
-    int err = shake_hands(s, until_ms, why) < 0 ? -1 : give_keys(s, &secrets, why);
-    explicit_bzero(&secrets, sizeof secrets);
-    SSL_free(s->ssl);
-    s->ssl = NULL;
-    if (err < 0)
-        return -1;
-    return ioctl(s->fd, FIONBIO, &off) < 0
-               ? because(why, "cannot prepare a socket: %s", strerror(errno))
-               : 0;
-}
-
 static int send_sealed(struct stream *s, const char *p, size_t n, uint64_t until_ms,
                        struct why *why)
 {
@@ -355,12 +311,6 @@ int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct w
         ssize_t r = recv(s->fd, c, n, MSG_DONTWAIT);
         if (r < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
-        /*
-         * Kernel TLS returns EIO for a record that is not data. Such a record refuses or ends the
-         * connection.
-         */
-        if (r < 0 && errno == EIO)
-            return because(why, "the daemon ended the TLS session; see its log for the reason");
         if (r < 0)
             return because(why, "cannot receive: %s", strerror(errno));
         if (r == 0)

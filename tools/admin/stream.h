@@ -21,19 +21,14 @@ struct stream {
  */
 void stream_use_tls(const char *dir);
 bool stream_has_tls(void);
-/*
- * Reads the credentials now, for a caller that may be unable to read from disk later. Returns 0 or
- * -1.
- */
+/* Reads the credentials now. Returns 0 or -1. */
 MUST_USE int stream_load_tls(struct why *why);
-/* Reads the credentials again. Returns 0, or -1 and keeps the previous credentials. */
-MUST_USE int stream_renew_tls(struct why *why);
 
 /* Returns the text for an error of getaddrinfo. Call it at once, because it may need errno. */
 const char *stream_resolve_error(int gai_error);
 
 /*
- * Connects to `address`, which is unix:PATH or HOST:PORT. This function and the next five return 0,
+ * Connects to `address`, which is unix:PATH or HOST:PORT. This function and the next four return 0,
  * or -1 with the reason in `why`. They return by the deadline until_ms, on the clock of now_ms().
  */
 MUST_USE int stream_open(struct stream *s, const char *address, uint64_t until_ms, struct why *why);
@@ -43,11 +38,6 @@ MUST_USE int stream_open_with_mtu(struct stream *s, const char *address, unsigne
 /* Starts TLS on the stream. Stores the peer's identity in *who, unless `who` is NULL. */
 MUST_USE int stream_secure(struct stream *s, uint64_t until_ms, struct tls_identity *who,
                            struct why *why);
-/*
- * Starts TLS and passes the keys to the kernel, which then encrypts s->fd for every user of the
- * socket. Works only over TCP.
- */
-MUST_USE int stream_secure_in_kernel(struct stream *s, uint64_t until_ms, struct why *why);
 MUST_USE int stream_send(struct stream *s, const void *p, size_t n, uint64_t until_ms,
                          struct why *why);
 MUST_USE int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct why *why);

@@ -3,390 +3,210 @@
  * The agent of qbd attach, which makes a volume a block device of the local kernel
  * (docs/guide/attach.md).
  *
- * The kernel's nbd driver does the I/O. The agent gives it connections to front ends. It replaces
- * each dead connection with one to the front end that serves the volume at that time. Until then,
- * the kernel lets requests wait.
+ * The kernel's nbd driver does the I/O, over one connection to the attachment's socket. The agent
+ * replaces that connection after the host's front end has restarted, and follows the volume's size.
  *
  * Invariants:
- * - The device has a request timeout and waits for new connections, regardless of which process set
- *   it up.
+ * - The agent opens a connection only after the front end has reported that the device has none. It
+ *   keeps no connection that the driver did not take.
  * - The agent may exit at any time. A new agent continues with the device in its current state.
- * - The agent's main thread reads no file while the device is attached, because the file may be
- *   stored on the device.
  * - All connections of a device present the same token. If it is stale, the device is disabled.
  */
 #include "tools/attach/attach.h"
 
 #include "base/daemon/daemon.h"
+#include "base/proto/nbd.h"
+#include "base/util/text.h"
+#include "tools/attach/link.h"
 
 #include <errno.h>
 #include <fcntl.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
-/* How long to wait at startup for a front end that serves the volume. */
-#define START_MS 30000u
-/*
- * The initial time limit for one front end's answer. It grows by a quarter of the time for which
- * connections have been dead.
- */
-#define TRY_MS 500u
-/*
- * The maximum of that limit. A dead host must not keep the agent from trying another front end that
- * has just taken over.
- */
-#define TRY_MAX_MS 30000u
-#define PAUSE_MS 50u     /* between two attempts */
-#define IDLE_MS 250u     /* interval for checking the device and the size of the volume */
-#define ASK_MS 1000u     /* the time limit for asking for the size */
-#define AGENT_MS 3000u   /* the time that an agent gets to exit */
-#define REPEAT_MS 10000u /* interval for logging why requests wait */
-/*
- * How often a new socket is offered. The event for a dead socket can arrive shortly before the
- * driver marks the socket as dead.
- */
-#define OFFERS 10u
-#define OFFER_PAUSE_MS 10u
-#define OPENERS 20u
-#define TIMEOUT_MAX_S 60u
-/*
- * If requests make no progress for this long beyond their timeout, the agent assumes that
- * connections are dead, without waiting for the driver's event.
- */
-#define STUCK_MS 10000u
+#define START_MS 30000u /* How long to try for the first connection. */
+#define ROUND_MS 1000u  /* The interval for checking the connection and the volume's size. */
+#define PAUSE_MS 100u   /* The same interval while the device has no connection. */
+#define POLL_MS 10u
+#define INFO_MS 3000u    /* The time limit for asking for the size. */
+#define AGENT_MS 3000u   /* The time that an agent gets to exit. */
+#define REPEAT_MS 10000u /* The interval for logging why requests wait. */
+#define STALL_MS 5000u   /* After this time without progress, a device counts as waiting. */
+#define BUSY_MS 1000u    /* A program that scans all devices may have this one open briefly. */
+#define WAIT_FOR_EVER_S (UINT64_C(100) * 365 * 24 * 3600)
+#define SEND_BUFFER_BYTES (2 << 20) /* The default of a unix socket is smaller than one request. \
+                                     */
 
 /* An agent shows its state to other processes by locking these bytes of its lock file. */
-enum { BYTE_RUNNING, BYTE_SEARCHING };
+enum { BYTE_RUNNING, BYTE_WAITING };
 
 static struct flock byte_lock(short type, off_t byte)
 {
     return (struct flock){.l_type = type, .l_whence = SEEK_SET, .l_start = byte, .l_len = 1};
 }
 
-static volatile sig_atomic_t stop_asked, renew_asked;
+static volatile sig_atomic_t stop_asked;
 
 static void on_signal(int signo)
 {
-    if (signo == SIGHUP) {
-        renew_asked = 1;
-        return;
-    }
     stop_asked = signo;
-    /* A front end may have up to 30 s to answer, but the agent must stop promptly. */
     stream_cancel_all();
 }
 
-/* ---- front ends ---- */
+/* ---- the connection ---- */
 
-static void tune(const struct agent *a, int fd)
+/* Returns the number of the socket's clients, or -1 with the reason in a->refusal. */
+static int count_clients(struct agent *a)
 {
-    int domain, on = 1, idle_s = 5, interval_s = 1,
-                unacknowledged_ms = (int)(a->setup.timeout_s * 1000);
-    socklen_t len = sizeof domain;
-    if (getsockopt(fd, SOL_SOCKET, SO_DOMAIN, &domain, &len) < 0 || domain == AF_UNIX)
-        return;
-    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
-    /* Keepalives detect a host that has silently disappeared, before the next request is sent. */
-    setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof on);
-    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof idle_s);
-    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &interval_s, sizeof interval_s);
-    /*
-     * When the driver resends a request over another connection, TCP must have stopped
-     * retransmitting the original.
-     */
-    setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unacknowledged_ms, sizeof unacknowledged_ms);
+    struct socket_state state;
+    if (attachment_sync(a->frontend, a->attachment, &state, &a->refusal) == 0 && !state.is_open)
+        because(&a->refusal, "the attachment has no socket; run qbd attach or qbd detach again");
+    return state.is_open ? (int)state.clients : -1;
 }
 
-/* Returns a new connection, or -1 if no front end accepts one now. */
-static int find_link(struct agent *a, struct nbd_export *ret)
+/* Returns a new connection, or -1 with the reason in a->refusal. */
+static int open_connection(struct agent *a, unsigned timeout_ms, struct nbd_export *ret)
 {
-    uint64_t try_ms = TRY_MS + (a->died_ms ? now_ms() - a->died_ms : 0) / 4;
-    int fd = frontends_connect(&a->frontends, (unsigned)min_u64(try_ms, TRY_MAX_MS), ret);
-    struct flock state = byte_lock(fd < 0 ? F_WRLCK : F_UNLCK, BYTE_SEARCHING);
-    fcntl(a->lock, F_SETLK, &state);
-    a->is_searching = fd < 0;
-    if (fd >= 0)
-        tune(a, fd);
-    return fd;
-}
-
-/* ---- the device's connections ---- */
-
-/* Opens all of the device's connections, because their number cannot grow later. */
-static int first_links(struct agent *a, int fds[NBD_LINKS_MAX], struct nbd_export *ret,
-                       struct why *why)
-{
-    char text[400];
-    unsigned n = 0;
-    a->died_ms = now_ms(); /* no connection exists yet */
-    /*
-     * Under a service manager, wait without limit: after a power failure, this host may start
-     * before any front end.
-     */
-    bool told = false, patient = getenv("NOTIFY_SOCKET");
-    while (n < a->n_links && !stop_asked && !a->frontends.is_stale &&
-           (patient || now_ms() < a->died_ms + START_MS)) {
-        /* Let the rest of the host start meanwhile. A mount of the device still waits for it. */
-        if (patient && !told && now_ms() >= a->died_ms + START_MS) {
-            log_warning("no front end serves %s yet; still trying: %s", a->volume,
-                        frontends_reasons(&a->frontends, text, sizeof text));
-            daemon_tell_ready();
-            told = true;
-        }
-        fds[n] = find_link(a, ret);
-        if (fds[n] >= 0)
-            n++;
-        else
-            sleep_ms(PAUSE_MS);
+    const char *text = a->refusal.text;
+    int fd = nbd_open(a->address, timeout_ms, ret, &a->refusal), bytes = SEND_BUFFER_BYTES;
+    if (fd >= 0) {
+        setsockopt(fd, SOL_SOCKET, SO_SNDBUFFORCE, &bytes, sizeof bytes);
+        return fd;
     }
-    a->died_ms = 0;
-    if (n == a->n_links)
-        return 0;
-    while (n > 0)
-        nbd_leave(fds[--n]);
-    if (stop_asked)
-        return because(why, "interrupted; %s was not attached", a->device);
-    if (a->frontends.is_stale)
-        return because(why, "%.300s (qbd detach %s)", a->frontends.refusal.text, a->volume);
-    return because(why, "no front end serves %s: %s; %s was not attached", a->volume,
-                   frontends_reasons(&a->frontends, text, sizeof text), a->device);
+    /* The CSI controller fences a node of a shared volume by removing it from the list. */
+    bool is_fenced_by_list = a->attachment->shared && a->attachment->staged_at[0];
+    a->is_fenced = strncmp(text, NBD_STALE_TOKEN_TEXT, strlen(NBD_STALE_TOKEN_TEXT)) == 0 ||
+                   strstr(text, NBD_NO_SNAPSHOT_TEXT) ||
+                   (is_fenced_by_list && strstr(text, FRONTEND_DENIED_TEXT));
+    return -1;
+}
+
+/* Under a service manager it waits without limit, because this host may start before the others. */
+static int first_connection(struct agent *a, struct nbd_export *ret, struct why *why)
+{
+    const char *volume = a->attachment->volume;
+    for (uint64_t until_ms = now_ms() + START_MS; !stop_asked; sleep_ms(PAUSE_MS)) {
+        int fd = count_clients(a) < 0 ? -1 : open_connection(a, FRONTEND_HANDSHAKE_MS, ret);
+        if (fd >= 0)
+            return fd;
+        if (a->is_fenced)
+            return because(why, "%.300s (qbd detach %s)", a->refusal.text, volume);
+        if (now_ms() < until_ms)
+            continue;
+        if (!getenv("NOTIFY_SOCKET"))
+            return because(why, "no front end serves %s: %s; %s was not attached", volume,
+                           a->refusal.text, a->device);
+        /* Let the rest of the host start meanwhile. A mount of the device still waits for it. */
+        log_warning("no front end serves %s yet; still trying: %s", volume, a->refusal.text);
+        daemon_tell_ready();
+        until_ms = UINT64_MAX;
+    }
+    return because(why, "interrupted; %s was not attached", a->device);
 }
 
 static int connect_device(struct agent *a, struct why *why)
 {
-    struct nbd_export x;
-    int fds[NBD_LINKS_MAX];
-    if (first_links(a, fds, &x, why) < 0)
+    struct nbd_export x = {0};
+    int fd = first_connection(a, &x, why), rc;
+    if (fd < 0)
         return -1;
-    a->setup.size_bytes = a->size_bytes = x.size_bytes;
+    a->setup.size_bytes = x.size_bytes;
+    a->setup.block_bytes = x.sector_bytes;
     a->setup.flags = x.flags;
-    int allowed = nbd_device_allow_requests(a->setup.index, QUEUE_REQUEST_KIB);
-    int rc = nbd_driver_connect(&a->driver, &a->setup, fds, a->n_links);
-    /* A program that scans all devices may have this one open briefly. */
-    for (unsigned i = 0; i < OPENERS && rc == -EBUSY; i++) {
+    link_remove(a->setup.index); /* A link that is left over must not lead to this volume. */
+    uint64_t until_ms = now_ms() + BUSY_MS;
+    while ((rc = nbd_driver_connect(&a->driver, &a->setup, fd)) == -EBUSY && now_ms() < until_ms)
         sleep_ms(PAUSE_MS);
-        rc = nbd_driver_connect(&a->driver, &a->setup, fds, a->n_links);
+    if (rc < 0) {
+        nbd_leave(fd);
+        return because(why, "the kernel cannot attach %s: %s; %s", a->device, strerror(-rc),
+                       rc == -EPERM ? "this needs root (CAP_SYS_ADMIN)" : "see dmesg for details");
     }
-    for (unsigned i = 0; i < a->n_links; i++)
-        if (rc < 0)
-            nbd_leave(fds[i]);
-        else
-            close(fds[i]);
-    if (rc == -EPERM)
-        return because(why, "attaching a device needs root (CAP_SYS_ADMIN)");
-    if (rc < 0)
-        return because(why, "the kernel cannot attach %s: %s; see dmesg for details", a->device,
-                       strerror(-rc));
-    if (allowed < 0)
-        log_warning("cannot raise the maximum request size of %s (%s); to speed up large writes, "
-                    "write %u to /sys/block/nbd%u/queue/max_sectors_kb",
-                    a->device, strerror(-allowed), QUEUE_REQUEST_KIB, (unsigned)a->setup.index);
-    log_info("volume %s is attached as %s: %llu MiB, %u connections to %s", a->volume, a->device,
-             (unsigned long long)x.size_bytes >> 20, a->n_links, a->frontends.serving.name);
+    close(fd);
+    log_info("volume %s is attached as %s: %llu MiB, in sectors of %u bytes", a->attachment->volume,
+             a->device, (unsigned long long)x.size_bytes >> 20, (unsigned)x.sector_bytes);
+    queue_fit(&a->queue, queue_shape_for(x.limit));
+    for (until_ms = now_ms() + ROUND_MS; !queue_is_settled(&a->queue) && now_ms() < until_ms;)
+        sleep_ms(POLL_MS);
+    nbd_device_announce(a->setup.index);
     return 0;
 }
 
-static void cannot_mend(struct agent *a, const char *what, const char *detail)
-{
-    if (now_ms() >= a->said_ms + REPEAT_MS) {
-        a->said_ms = now_ms();
-        log_warning("%s lost connections, and %s; requests wait. %s", a->device, what, detail);
-    }
-    sleep_ms(PAUSE_MS);
-}
-
-/*
- * Replaces one dead connection, if a front end accepts a new one. Returns the number of connections
- * that are still dead.
- */
-static unsigned mend(struct agent *a, unsigned dead)
+/* Returns false with the reason in a->refusal. The next round shows whether the driver took it. */
+static bool offer_connection(struct agent *a)
 {
     struct nbd_export x;
-    struct frontend had = a->frontends.serving;
-    int fd = find_link(a, &x), rc = 0;
-    a->searched |= fd < 0 || strcmp(a->frontends.serving.address, had.address) != 0;
-    if (a->frontends.is_stale)
-        return dead;
-    if (fd < 0) {
-        char what[200], text[600];
-        snprintf(what, sizeof what, "no front end serves %s now", a->volume);
-        cannot_mend(a, what, frontends_reasons(&a->frontends, text, sizeof text));
-        return dead;
-    }
-    a->size_bytes = x.size_bytes; /* The volume may have grown. */
-    for (unsigned i = 0; i < OFFERS && rc == 0; i++) {
-        if (i > 0)
-            sleep_ms(OFFER_PAUSE_MS);
-        rc = nbd_driver_offer(&a->driver, &a->setup, fd);
-    }
-    if (rc == 1) {
-        close(fd);
-        a->replaced++;
-        return dead - 1;
-    }
-    nbd_leave(fd);
-    if (rc == 0) /* No socket was dead. */
-        return 0;
-    cannot_mend(a, "the kernel refuses a new connection", strerror(-rc));
-    return dead;
-}
-
-/* ---- how long requests may take ---- */
-
-/*
- * Doubles the request timeout, up to TIMEOUT_MAX_S. The timeout never shrinks. A socket keeps its
- * initial TCP_USER_TIMEOUT, and it must have stopped delivering a request when the driver resends
- * that request elsewhere.
- */
-static void allow_twice(struct agent *a)
-{
-    uint64_t timeout_s =
-        2 * a->setup.timeout_s < TIMEOUT_MAX_S ? 2 * a->setup.timeout_s : TIMEOUT_MAX_S;
-    if (timeout_s <= a->setup.timeout_s)
-        return;
-    a->setup.timeout_s = timeout_s;
-    int rc = nbd_driver_adjust(&a->driver, &a->setup);
+    int fd = open_connection(
+        a, (unsigned)min_u64(FRONTEND_HANDSHAKE_MS, a->setup.patience_s * 1000), &x);
+    if (fd < 0)
+        return false;
+    int rc = nbd_driver_offer(&a->driver, &a->setup, fd);
+    close(fd);
     if (rc < 0)
-        log_warning("%s: requests are slow, but their timeout cannot be raised to %llu s: %s",
-                    a->device, (unsigned long long)timeout_s, strerror(-rc));
-    else
-        log_info("%s: connections timed out because requests are slow; the timeout is now %llu s",
-                 a->device, (unsigned long long)timeout_s);
+        because(&a->refusal, "the kernel refuses a new connection: %s", strerror(-rc));
+    return rc == 0;
+}
+
+/* ---- the size and the limit ---- */
+
+/* Returns true if the device is idle, or completes a request soon. */
+static bool makes_progress(const struct agent *a)
+{
+    uint64_t before = nbd_device_work(a->setup.index).requests;
+    for (uint64_t until_ms = now_ms() + ROUND_MS; now_ms() < until_ms; sleep_ms(POLL_MS)) {
+        struct nbd_work work = nbd_device_work(a->setup.index);
+        if (work.under_way == 0 || work.requests != before)
+            return true;
+    }
+    return false;
 }
 
 /*
- * Returns true if requests took at least a quarter of the timeout on average, since all connections
- * were last alive. Also true if requests are in flight and none has completed.
+ * The driver waits for the requests in flight, under a lock that any device needs to reconnect. A
+ * resize therefore begins only while that wait is likely to be short, and the front end stays.
  */
-static bool requests_are_slow(const struct agent *a)
+static void resize(struct agent *a, uint64_t size_bytes)
 {
-    struct nbd_work now = nbd_device_work(a->setup.index);
-    uint64_t requests = now.requests - a->work.requests;
-    if (requests == 0)
-        return now.under_way > 0;
-    return (now.took_ms - a->work.took_ms) * 4 >= requests * a->setup.timeout_s * 1000;
-}
-
-static void connections_died(struct agent *a)
-{
-    if (a->died_ms)
+    if (!queue_is_settled(&a->queue) || !makes_progress(a))
         return;
-    a->died_ms = now_ms();
-    a->said_ms = 0;
-    a->replaced = 0;
-    a->searched = false;
-    if (a->control.fd >= 0)
-        stream_close(&a->control);
-    a->control.fd = -1;
-}
-
-static void connections_are_back(struct agent *a)
-{
-    if (a->replaced > 0)
-        log_info("%s has all its connections again after %.1f s; %u were replaced, the last with a "
-                 "connection to %s",
-                 a->device, (double)(now_ms() - a->died_ms) / 1000, a->replaced,
-                 a->frontends.serving.name);
-    a->died_ms = 0;
-    /*
-     * If connections died while their front end kept serving and requests are slow, the kernel has
-     * timed them out. Resending the requests would not make them faster.
-     */
-    if (a->replaced > 0 && !a->searched && requests_are_slow(a))
-        allow_twice(a);
-    a->back_ms = now_ms();
+    int lock = frontend_begin_resize(a->frontend);
+    if (lock < 0)
+        return;
+    if (count_clients(a) > 0) {
+        a->setup.size_bytes = size_bytes;
+        int rc = nbd_driver_resize(&a->driver, &a->setup);
+        if (rc < 0)
+            log_warning("cannot resize %s to the volume's size of %llu MiB: %s", a->device,
+                        (unsigned long long)size_bytes >> 20, strerror(-rc));
+    }
+    close(lock);
 }
 
 /* NBD has no message that announces a new size or limit, so the agent asks for them. */
-static void ask_holder(struct agent *a)
+static void follow_volume(struct agent *a)
 {
-    const struct frontends *f = &a->frontends;
     struct nbd_export x;
-    struct why ignored; /* The driver reports a front end that has failed. */
-    if (now_ms() < a->next_ask_ms)
+    struct why ignored; /* The next round notices a front end that has failed. */
+    if (nbd_ask(&a->info, a->address, INFO_MS, &x, &ignored) < 0)
         return;
-    unsigned timeout_ms = ASK_MS + (a->control.fd < 0 ? 2 * f->serving.took_ms : 0);
-    if (nbd_ask(&a->control, f->serving.address, f->export, timeout_ms, &x, &ignored) < 0) {
-        a->next_ask_ms = now_ms() + 3 * (uint64_t)ASK_MS;
-        return;
-    }
-    a->size_bytes = x.size_bytes;
-    queue_fit(&a->queue, queue_shape_for(x.limit, a->n_links, a->first_timeout_s));
-}
-
-/*
- * Passes a new size to the driver when that is safe. To resize, the driver waits until no request
- * is in flight, and accepts no new connection meanwhile. A request that was lost with a connection
- * stays in flight until it times out. If another connection died before then, the device could not
- * be repaired.
- */
-static void tell_size(struct agent *a)
-{
-    if (a->size_bytes == 0 || a->size_bytes == a->setup.size_bytes ||
-        now_ms() - a->back_ms < (a->setup.timeout_s + 1) * 1000)
-        return;
-    a->setup.size_bytes = a->size_bytes;
-    int rc = nbd_driver_resize(&a->driver, &a->setup);
-    if (rc < 0)
-        log_warning("cannot resize %s to the volume's size of %llu MiB: %s", a->device,
-                    (unsigned long long)a->size_bytes >> 20, strerror(-rc));
+    if (x.size_bytes != a->setup.size_bytes)
+        resize(a, x.size_bytes);
+    queue_fit(&a->queue, queue_shape_for(x.limit));
 }
 
 /* ---- the agent ---- */
 
-/*
- * Returns true if the device was detached, was detached by force but is still open, or now belongs
- * to another program.
- */
-static bool is_over(const struct agent *a)
-{
-    char backend[NBD_BACKEND_BYTES];
-    if (!nbd_device_is_attached(a->setup.index) || nbd_device_is_void(a->setup.index))
-        return true;
-    nbd_device_backend(a->setup.index, backend);
-    return a->named && strcmp(backend, a->setup.backend) != 0;
-}
-
-/*
- * Returns true if requests have made no progress for too long. The agent can miss a dead
- * connection, because the driver reports it only once, and only in the host's initial network
- * namespace.
- */
-static bool is_stuck(struct agent *a)
-{
-    struct nbd_work now = nbd_device_work(a->setup.index);
-    bool moves = now.requests != a->work.requests || now.under_way == 0;
-    a->work = now;
-    if (moves || a->moved_ms == 0)
-        a->moved_ms = now_ms();
-    if (now_ms() - a->moved_ms < a->setup.timeout_s * 1000 + STUCK_MS)
-        return false;
-    a->moved_ms = 0;
-    return true;
-}
-
-static void renew_credentials(void)
-{
-    struct why why;
-    renew_asked = 0;
-    if (!stream_has_tls())
-        return;
-    if (stream_renew_tls(&why) < 0)
-        log_warning("%s; the previous credentials stay in use", why.text);
-    else
-        log_info("credentials were read again");
-}
-
 /* Makes the requests of the device fail. They would otherwise wait for a connection forever. */
 static int disable_device(struct agent *a, struct why *why)
 {
-    log_error("%s has lost its volume, and now returns I/O errors: %s", a->device,
-              a->frontends.refusal.text);
+    log_error("%s has %s, and now returns I/O errors: %s", a->device,
+              a->is_fenced ? "lost its volume" : "had no connection for the time of --fail-after",
+              a->refusal.text);
+    link_remove(a->setup.index);
     int rc = nbd_driver_disconnect(&a->driver, a->setup.index);
     if (rc >= 0 && nbd_device_is_attached(a->setup.index))
         rc = nbd_driver_void(&a->driver, a->setup.index);
@@ -396,77 +216,93 @@ static int disable_device(struct agent *a, struct why *why)
                    strerror(-rc), a->device);
 }
 
-/* Runs the agent's main loop. `dead` is the number of connections that may already be dead. */
-static int watch(struct agent *a, unsigned dead, struct why *why)
+static void publish_state(struct agent *a)
 {
-    char backend[NBD_BACKEND_BYTES];
-    nbd_device_backend(a->setup.index, backend);
-    a->named = strcmp(backend, a->setup.backend) == 0;
-    a->first_timeout_s = a->setup.timeout_s;
-    queue_init(&a->queue, a->setup.index);
-    while (!stop_asked) {
-        if (renew_asked)
-            renew_credentials();
-        int died = nbd_driver_wait(&a->driver, a->setup.index, dead ? 0 : IDLE_MS);
-        if (died < 0)
-            return because(why,
-                           "cannot receive the kernel's events for %s: %s; the device stays "
-                           "attached. Run the same command again",
-                           a->device, strerror(-died));
-        if (is_over(a)) {
-            log_info("%s was detached", a->device);
-            return 0;
-        }
-        dead = dead + (unsigned)died < NBD_LINKS_MAX ? dead + (unsigned)died : NBD_LINKS_MAX;
-        if (dead > 0) {
-            connections_died(a);
-            dead = mend(a, dead);
-        }
-        if (a->frontends.is_stale)
-            return disable_device(a, why);
-        if (dead == 0 && a->died_ms)
-            connections_are_back(a);
-        if (dead == 0) {
-            tell_size(a);
-            ask_holder(a);
-            if (is_stuck(a))
-                dead = NBD_LINKS_MAX;
+    struct nbd_work work = nbd_device_work(a->setup.index);
+    if (work.requests != a->work.requests || work.under_way == 0)
+        a->moved_ms = now_ms();
+    a->work = work;
+    bool is_waiting = a->lost_ms || now_ms() - a->moved_ms > STALL_MS;
+    struct flock state = byte_lock(is_waiting ? F_WRLCK : F_UNLCK, BYTE_WAITING);
+    fcntl(a->lock, F_SETLK, &state);
+}
+
+static void round_with_connection(struct agent *a)
+{
+    if (a->lost_ms)
+        log_info("%s is connected again after %.1f s", a->device,
+                 (double)(now_ms() - a->lost_ms) / 1000);
+    else /* Just after an offer, the front end may still count a connection that was not taken. */
+        follow_volume(a);
+    a->lost_ms = a->logged_ms = 0;
+    publish_state(a);
+    /* The end of the front end closes this connection too, and ends the wait. */
+    if (!stop_asked &&
+        poll(&(struct pollfd){.fd = a->info.fd, .events = POLLIN}, 1, ROUND_MS) > 0) {
+        stream_close(&a->info);
+        a->info.fd = -1;
+    }
+}
+
+/* Returns false if the device's requests must fail. */
+static bool round_without_connection(struct agent *a, bool has_socket)
+{
+    if (!a->lost_ms)
+        a->lost_ms = now_ms();
+    publish_state(a);
+    if (!(has_socket && offer_connection(a)) && !stop_asked) {
+        /* The driver never fails a request that it has sent on the dead socket. */
+        uint64_t waited_ms = now_ms() - max_u64(a->lost_ms, a->moved_ms);
+        if (a->is_fenced || (a->work.under_way > 0 && waited_ms >= a->setup.patience_s * 1000))
+            return false;
+        if (!a->logged_ms || now_ms() >= a->logged_ms + REPEAT_MS) {
+            a->logged_ms = now_ms();
+            log_warning("%s has no connection, so its requests wait: %s", a->device,
+                        a->refusal.text);
         }
     }
-    log_warning("%s stays attached, but lost connections are no longer replaced; run qbd attach "
-                "again, or run qbd detach %s",
-                a->device, a->device);
+    sleep_ms(PAUSE_MS);
+    return true;
+}
+
+static int watch(struct agent *a, struct why *why)
+{
+    a->moved_ms = now_ms();
+    while (!stop_asked) {
+        int clients = count_clients(a);
+        if (!attachment_has_device(a->cluster, a->attachment) ||
+            nbd_device_is_void(a->setup.index)) {
+            log_info("%s was detached", a->device);
+            link_remove(a->setup.index);
+            return 0;
+        }
+        if (clients > 0)
+            round_with_connection(a);
+        else if (!round_without_connection(a, clients == 0))
+            return disable_device(a, why);
+    }
+    log_info("stopping; unless %s is being detached, run qbd attach again to keep it connected",
+             a->device);
     return 0;
 }
 
-/*
- * Returns 1 if an earlier agent has attached the device to this volume, or 0 if it is not attached.
- * Returns -1 if it cannot be used, for example because it is attached to something else.
- */
-static int is_ours(struct agent *a, struct why *why)
+/* Continues with a device that an earlier agent has attached. */
+static int take_over(struct agent *a, struct why *why)
 {
     char backend[NBD_BACKEND_BYTES];
-    uint64_t timeout_s = nbd_device_timeout_s(a->setup.index);
-    if (!nbd_device_is_attached(a->setup.index))
-        return 0;
     nbd_device_backend(a->setup.index, backend);
     if (strcmp(backend, a->setup.backend) != 0)
         return because(why, "%s is in use (%s); choose another device, or detach it first",
                        a->device, backend[0] ? backend : "by another program");
-    if (timeout_s > a->setup.timeout_s) /* An earlier agent has raised the timeout. */
-        a->setup.timeout_s = timeout_s;
-    int rc =
-        nbd_device_is_void(a->setup.index) ? -EINVAL : nbd_driver_adjust(&a->driver, &a->setup);
-    if (rc == -EPERM)
-        return because(why, "attaching a device needs root (CAP_SYS_ADMIN)");
-    if (rc < 0 && rc != -EINVAL)
-        log_warning("cannot set the timeouts of %s: %s", a->device, strerror(-rc));
-    if (rc == -EINVAL)
+    if (nbd_driver_is_disabled(&a->driver, a->setup.index))
         return because(why,
                        "%s was detached by force and is still open; unmount it or stop the program "
                        "that uses it first (see lsblk %s)",
                        a->device, a->device);
-    return 1;
+    a->setup.size_bytes = nbd_device_size_bytes(a->setup.index);
+    log_info("%s is already attached to %s; taking over the device", a->device,
+             a->attachment->volume);
+    return 0;
 }
 
 /*
@@ -512,12 +348,12 @@ pid_t agent_of(uint32_t index)
     return holder_of(index, BYTE_RUNNING);
 }
 
-bool agent_is_searching(uint32_t index)
+bool agent_is_waiting(uint32_t index)
 {
-    return holder_of(index, BYTE_SEARCHING) != 0;
+    return holder_of(index, BYTE_WAITING) != 0;
 }
 
-bool agent_has_ended(uint32_t index)
+static bool agent_has_ended(uint32_t index)
 {
     for (uint64_t until = now_ms() + AGENT_MS; agent_of(index) != 0; sleep_ms(20))
         if (now_ms() > until)
@@ -544,35 +380,37 @@ int agent_stop(uint32_t index, const char *device, struct why *why)
                    device);
 }
 
+static void configure(struct agent *a)
+{
+    const struct attachment *t = a->attachment;
+    a->setup.index = a->queue.index = t->index;
+    a->setup.patience_s = t->fail_after_s ? t->fail_after_s : WAIT_FOR_EVER_S;
+    attachment_backend(a->cluster, t, a->setup.backend);
+    TEXT_SET(a->device, device_path(t).s);
+    frontend_address(a->frontend, t->socket, a->address);
+    a->info.fd = -1;
+}
+
 int agent_run(struct agent *a, struct why *why)
 {
     struct sigaction act = {.sa_handler = on_signal};
-    a->control.fd = -1;
     sigaction(SIGTERM, &act, NULL);
     sigaction(SIGINT, &act, NULL);
-    sigaction(SIGHUP, &act, NULL);
+    signal(SIGHUP, SIG_IGN);
+    configure(a);
     a->lock = lock_device(a, why);
-    if (a->lock < 0 || (stream_has_tls() && stream_load_tls(why) < 0) ||
-        nbd_driver_open(&a->driver, why) < 0)
+    if (a->lock < 0 || nbd_driver_open(&a->driver, why) < 0)
         return -1;
-    int ours = is_ours(a, why), err = ours < 0 ? -1 : 0;
-    if (ours == 0)
-        err = connect_device(a, why);
+    int err = nbd_device_is_attached(a->setup.index) ? take_over(a, why) : connect_device(a, why);
     if (err == 0) {
+        if (link_create(a->attachment, why) < 0)
+            log_warning("%s; use %s instead", why->text, a->device);
+        /* Reclaiming dirty pages may depend on the agent's work. */
         daemon_prepare();
-        /*
-         * Lock the memory. Reclaiming dirty pages may depend on the agent's work, and its
-         * executable may be stored on the device.
-         */
-        daemon_lock_memory(true);
+        daemon_lock_memory();
         daemon_tell_ready();
         a->on_attached(a);
-        if (ours) {
-            log_info("%s is already attached to %s; taking over the device", a->device, a->volume);
-            connections_died(a); /* Any connection may have died, for a reason that is not known. */
-            a->searched = true;
-        }
-        err = watch(a, ours ? NBD_LINKS_MAX : 0, why);
+        err = watch(a, why);
     }
     nbd_driver_close(&a->driver);
     return err;

@@ -20,7 +20,6 @@
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/attach/attach.h"
 
 /* After a device is detached, the holder may need this long to see its connections end. */
 #define CLOSING_MS 10000u
@@ -73,28 +72,48 @@ static struct file_name file_name(const struct attachment *a)
 
 bool attachment_from_json(json_t *json, struct attachment *ret)
 {
-    struct attachment a = {.shared = json_is_true(json_object_get(json, "shared"))};
+    struct attachment a = {.index = ATTACHMENT_NO_DEVICE,
+                           .owner = (uid_t)json_number_or(json, "owner", 0),
+                           .fail_after_s = (uint32_t)json_number_or(json, "fail_after_s", 0),
+                           .shared = json_is_true(json_object_get(json, "shared"))};
+    const char *device = json_text_or(json, "device", NULL);
     const char *name = json_text_or(json, "volume", "");
     struct why ignored;
     if (strchr(name, '@') && !snapshot_id_parse(json_text_or(json, "snapshot", ""), &a.snapshot))
         return false;
     if (!attachment_name_is_valid(name) || !take_number(json, "id", 10, &a.id) || a.id == 0 ||
         !take_number(json, "token", 16, &a.token) ||
-        nbd_device_parse(json_text_or(json, "device", ""), &a.index, &ignored) < 0)
+        (device && nbd_device_parse(device, &a.index, &ignored) < 0))
         return false;
     TEXT_SET(a.volume, name);
+    TEXT_SET(a.socket, json_text_or(json, "socket", ""));
     snprintf(a.staged_at, sizeof a.staged_at, "%s", json_text_or(json, "staged_at", ""));
     a.is_raw = json_is_true(json_object_get(json, "raw"));
     *ret = a;
     return true;
 }
 
+static json_t *export_name(const struct attachment *a)
+{
+    char limit[32] = "";
+    if (a->fail_after_s)
+        snprintf(limit, sizeof limit, "+fail-after=%" PRIu32, a->fail_after_s);
+    if (uuid_is_zero(&a->snapshot))
+        return json_sprintf("%s+id=%" PRIu64 "+token=%" PRIx64 "%s", a->volume, a->id, a->token,
+                            limit);
+    return json_sprintf("%s+id=%" PRIu64 "+snapshot=%s%s", a->volume, a->id,
+                        snapshot_id_text(&a->snapshot).s, limit);
+}
+
 int attachment_save(const struct cluster_handle *c, const struct attachment *a, struct why *why)
 {
     json_t *json =
-        json_pack("{ss so so so sb}", "volume", a->volume, "id", json_sprintf("%" PRIu64, a->id),
-                  "token", json_sprintf("%016" PRIx64, a->token), "device",
-                  json_sprintf("/dev/nbd%" PRIu32, a->index), "shared", a->shared);
+        json_pack("{ss so so sb sI ss sI so}", "volume", a->volume, "id",
+                  json_sprintf("%" PRIu64, a->id), "token", json_sprintf("%016" PRIx64, a->token),
+                  "shared", a->shared, "fail_after_s", (json_int_t)a->fail_after_s, "socket",
+                  a->socket, "owner", (json_int_t)a->owner, "export", export_name(a));
+    if (a->index != ATTACHMENT_NO_DEVICE)
+        json_object_set_new(json, "device", json_string(device_path(a).s));
     if (!uuid_is_zero(&a->snapshot))
         json_object_set_new(json, "snapshot", json_string(snapshot_id_text(&a->snapshot).s));
     int err = 0;
@@ -158,7 +177,8 @@ static int find(const struct cluster_handle *c, struct attachment key, struct at
     size_t n;
     int found = attachment_list(c, &all, &n, why);
     for (const struct attachment *a = all; n > 0 && found != 1; a++, n--)
-        if (attachment_is_same(a, &key) || a->index == key.index ||
+        if (attachment_is_same(a, &key) ||
+            (key.index != ATTACHMENT_NO_DEVICE && a->index == key.index) ||
             strcmp(a->volume, key.volume) == 0) {
             *ret = *a;
             found = 1;
@@ -167,14 +187,25 @@ static int find(const struct cluster_handle *c, struct attachment key, struct at
     return found;
 }
 
+/* Lets a front end that runs as another user read the files, but not change them. */
+static bool share_directory(int fd, const struct host_frontend *f)
+{
+    struct stat st;
+    return fstat(fd, &st) == 0 && (st.st_uid == f->user ||
+                                   (fchown(fd, st.st_uid, f->group) == 0 && fchmod(fd, 0750) == 0));
+}
+
 int attachment_lock(const struct cluster_handle *c, struct why *why)
 {
     struct path path = directory(c);
+    struct host_frontend f;
+    if (frontend_find(c, &f, why) < 0)
+        return -1;
     /* The directory is private, because a token gives access to a volume. */
     if (mkdir(path.s, 0700) == 0 ? file_sync_dir(c->root) < 0 : errno != EEXIST)
         return because(why, "cannot create %s: %s", path.s, strerror(errno));
-    int fd = open(path.s, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (fd >= 0 && flock(fd, LOCK_EX) == 0)
+    int fd = open(path.s, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+    if (fd >= 0 && share_directory(fd, &f) && flock(fd, LOCK_EX) == 0)
         return fd;
     because(why, "cannot lock %s: %s", path.s, strerror(errno));
     if (fd >= 0)
@@ -235,11 +266,18 @@ int attachment_of_volume(struct cluster_handle *c, const char *name, struct atta
 
 /* ---- the device ---- */
 
+struct device_path device_path(const struct attachment *a)
+{
+    struct device_path p;
+    snprintf(p.s, sizeof p.s, "/dev/nbd%" PRIu32, a->index);
+    return p;
+}
+
 void attachment_backend(const struct cluster_handle *c, const struct attachment *a,
                         char ret[NBD_BACKEND_BYTES])
 {
     char id[37];
-    snprintf(ret, NBD_BACKEND_BYTES, "qbd %.36s %.118s", uuid_format(book_cluster(c->book), id),
+    snprintf(ret, NBD_BACKEND_BYTES, "qbd %.36s %s", uuid_format(book_cluster(c->book), id),
              a->volume);
 }
 
@@ -248,9 +286,46 @@ bool attachment_has_device(const struct cluster_handle *c, const struct attachme
     char ours[NBD_BACKEND_BYTES], backend[NBD_BACKEND_BYTES];
     attachment_backend(c, a, ours);
     nbd_device_backend(a->index, backend);
-    /* Linux before 5.14 stores no backend, but a running agent shows whose device it is. */
-    return nbd_device_is_attached(a->index) &&
-           (backend[0] ? strcmp(backend, ours) == 0 : agent_of(a->index) != 0);
+    return nbd_device_is_attached(a->index) && strcmp(backend, ours) == 0;
+}
+
+/* ---- the socket ---- */
+
+int attachment_name_socket(const struct host_frontend *f, struct attachment *a, struct why *why)
+{
+    char address[ADDRESS_MAX_BYTES];
+    if (snprintf(a->socket, sizeof a->socket, "%s.sock", a->volume) < (int)sizeof a->socket &&
+        frontend_address(f, a->socket, address))
+        return 0;
+    /* The ids replace a name that is too long. No name begins with "@". */
+    struct file_name ids = file_name(a);
+    snprintf(a->socket, sizeof a->socket, "@%.*s.sock", (int)strcspn(ids.s, "."), ids.s);
+    if (frontend_address(f, a->socket, address))
+        return 0;
+    return because(why,
+                   "the path of a socket for %s in %s would be too long; use a shorter name or a "
+                   "shorter root directory",
+                   a->volume, f->sockets);
+}
+
+int attachment_sync(const struct host_frontend *f, const struct attachment *a,
+                    struct socket_state *state, struct why *why)
+{
+    return frontend_sync(f, file_name(a).s, FRONTEND_SYNC_MS, state, why);
+}
+
+int attachment_close_socket(const struct cluster_handle *c, struct attachment *a, struct why *why)
+{
+    struct host_frontend f;
+    struct socket_state state;
+    bool was_open = a->socket[0];
+    a->socket[0] = '\0';
+    if (frontend_find(c, &f, why) < 0 || (was_open && attachment_save(c, a, why) < 0))
+        return -1;
+    if (attachment_sync(&f, a, &state, why) == 0 || state.is_down)
+        return 0;
+    return why_append(why, "the socket of %s may still be open, so run qbd detach %s%s again",
+                      a->volume, a->volume, c->option);
 }
 
 /* ---- the manager ---- */
@@ -283,13 +358,15 @@ static int make_shared(struct cluster_handle *c, const struct attachment *a, str
     }
 }
 
-int attachment_release(struct cluster_handle *c, const struct attachment *a, struct why *why)
+int attachment_release(struct cluster_handle *c, struct attachment *a, struct why *why)
 {
     struct path file;
     struct why cause;
+    if (attachment_close_socket(c, a, why) < 0)
+        return -1;
     if (!a->shared && !a->staged_at[0] && make_shared(c, a, &cause) < 0)
         return because(why,
-                       "%s has no device here, but may still be exclusive to this host: %s. Run "
+                       "%s is detached here, but may still be exclusive to this host: %s. Run "
                        "qbd detach %s%s later",
                        a->volume, cause.text, a->volume, c->option);
     snprintf(file.s, sizeof file.s, "%s/attach/%s", c->root, file_name(a).s);

@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * This host's attachments. A manager grants an attachment, and the host keeps it in
- * ROOT/attach/ID.json until it is released, so that reconnecting needs no manager.
+ * ROOT/attach/ID.json until it is released, so that reconnecting needs no manager. The
+ * host's front end reads the same file.
  *
  * The functions that return int return -1 on failure, with the reason in `why`.
  */
 #ifndef QBD_TOOLS_ATTACH_ATTACHMENT_H
 #define QBD_TOOLS_ATTACH_ATTACHMENT_H
 
-#include "tools/admin/cluster.h"
+#include "tools/attach/frontend.h"
 #include "tools/attach/netlink.h"
 
 #define ATTACHMENT_NO_DEVICE UINT32_MAX
@@ -18,7 +19,11 @@ struct attachment {
     /* Zero for the volume itself. A snapshot counts as shared, and has no token. */
     struct uuid snapshot;
     uint64_t id, token;
-    uint32_t index; /* N of /dev/nbdN */
+    uint32_t index; /* N of /dev/nbdN, or ATTACHMENT_NO_DEVICE after --socket. */
+    /* The file name of its socket, or "" before it is opened and after it is closed. */
+    char socket[ADDRESS_MAX_BYTES];
+    uid_t owner;           /* This user may connect to the socket too. */
+    uint32_t fail_after_s; /* With 0, requests wait indefinitely. */
     bool shared;
     /*
      * The path at which qbd-csi has staged the volume, or "". The CSI controller grants and ends
@@ -50,19 +55,34 @@ MUST_USE int attachment_of_id(const struct cluster_handle *c, uint64_t volume_id
 MUST_USE int attachment_of_volume(struct cluster_handle *c, const char *name,
                                   struct attachment *ret, struct why *why);
 
+struct device_path {
+    char s[24];
+};
+
+struct device_path device_path(const struct attachment *a);
 /* Writes the text by which the kernel's device identifies the volume. */
 void attachment_backend(const struct cluster_handle *c, const struct attachment *a,
                         char ret[NBD_BACKEND_BYTES]);
 /* Returns true if the attachment's device is attached, and not to something else. */
 bool attachment_has_device(const struct cluster_handle *c, const struct attachment *a);
 
+/* Sets a->socket. */
+MUST_USE int attachment_name_socket(const struct host_frontend *f, struct attachment *a,
+                                    struct why *why);
+/* Calls frontend_sync() for the attachment's file. */
+MUST_USE int attachment_sync(const struct host_frontend *f, const struct attachment *a,
+                             struct socket_state *state, struct why *why);
+/* Closes the socket for good, which disconnects its clients. */
+MUST_USE int attachment_close_socket(const struct cluster_handle *c, struct attachment *a,
+                                     struct why *why);
+
 /* Gets a->token from a manager. */
 MUST_USE int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool force,
                                 struct why *why);
 MUST_USE int attachment_save(const struct cluster_handle *c, const struct attachment *a,
                              struct why *why);
-/* Makes the volume shared if this attachment is still its exclusive one, and removes the file. */
-MUST_USE int attachment_release(struct cluster_handle *c, const struct attachment *a,
-                                struct why *why);
+/* Closes the socket, makes the volume shared if this attachment is still its exclusive one, and
+ * removes the file. */
+MUST_USE int attachment_release(struct cluster_handle *c, struct attachment *a, struct why *why);
 
 #endif

@@ -9,17 +9,12 @@
 #include <libmnl/libmnl.h>
 #include <linux/genetlink.h>
 #include <linux/nbd-netlink.h>
-#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/socket.h>
-#include <sys/time.h>
 #include <unistd.h>
 
-/*
- * A buffer for one netlink message. NBD_LINKS_MAX sockets take 16 bytes each, and the other
- * attributes are small.
- */
+/* A buffer for one netlink message. */
 struct message {
     _Alignas(struct nlmsghdr) char b[8192];
 };
@@ -63,90 +58,49 @@ static int call(struct nbd_driver *d, const struct nlmsghdr *h, mnl_cb_t on_answ
     }
 }
 
-/* ---- the family and its multicast group ---- */
-
-struct family {
-    uint16_t id;
-    uint32_t group;
-};
-
-static int on_group(const struct nlattr *a, void *user)
-{
-    struct family *f = user;
-    const struct nlattr *of;
-    uint32_t id = 0;
-    bool ours = false;
-    mnl_attr_for_each_nested(of, a)
-    {
-        if (mnl_attr_get_type(of) == CTRL_ATTR_MCAST_GRP_ID &&
-            mnl_attr_validate(of, MNL_TYPE_U32) == 0)
-            id = mnl_attr_get_u32(of);
-        if (mnl_attr_get_type(of) == CTRL_ATTR_MCAST_GRP_NAME &&
-            mnl_attr_validate(of, MNL_TYPE_NUL_STRING) == 0)
-            ours = strcmp(mnl_attr_get_str(of), NBD_GENL_MCAST_GROUP_NAME) == 0;
-    }
-    if (ours)
-        f->group = id;
-    return MNL_CB_OK;
-}
+/* ---- the family ---- */
 
 static int on_family(const struct nlmsghdr *h, void *user)
 {
-    struct family *f = user;
+    struct nbd_driver *d = user;
     const struct nlattr *a;
     mnl_attr_for_each(a, h, sizeof(struct genlmsghdr))
     {
         if (mnl_attr_get_type(a) == CTRL_ATTR_FAMILY_ID && mnl_attr_validate(a, MNL_TYPE_U16) == 0)
-            f->id = mnl_attr_get_u16(a);
-        if (mnl_attr_get_type(a) == CTRL_ATTR_MCAST_GROUPS)
-            mnl_attr_parse_nested(a, on_group, f);
+            d->family = mnl_attr_get_u16(a);
     }
     return MNL_CB_OK;
 }
 
-static int find_family(struct nbd_driver *d, struct family *ret)
+static int find_family(struct nbd_driver *d)
 {
     struct message m;
     struct nlmsghdr *h = begin(d, &m, GENL_ID_CTRL, CTRL_CMD_GETFAMILY, 1);
     mnl_attr_put_strz(h, CTRL_ATTR_FAMILY_NAME, NBD_GENL_FAMILY_NAME);
-    int rc = call(d, h, on_family, ret);
-    return rc < 0 ? rc : ret->id == 0 || ret->group == 0 ? -ENOENT : 0;
-}
-
-static int open_socket(struct mnl_socket **ret)
-{
-    *ret = mnl_socket_open2(NETLINK_GENERIC, SOCK_CLOEXEC);
-    return !*ret || mnl_socket_bind(*ret, 0, MNL_SOCKET_AUTOPID) < 0 ? -errno : 0;
+    int rc = call(d, h, on_family, d);
+    return rc == 0 && d->family == 0 ? -ENOENT : rc;
 }
 
 int nbd_driver_open(struct nbd_driver *d, struct why *why)
 {
-    struct family f = {0};
-    *d = (struct nbd_driver){0};
-    int rc = open_socket(&d->calls);
-    if (rc == 0)
-        rc = find_family(d, &f);
-    if (rc == 0)
-        rc = open_socket(&d->events);
-    if (rc == 0 &&
-        mnl_socket_setsockopt(d->events, NETLINK_ADD_MEMBERSHIP, &f.group, sizeof f.group) < 0)
-        rc = -errno;
-    d->family = f.id;
+    *d = (struct nbd_driver){.calls = mnl_socket_open2(NETLINK_GENERIC, SOCK_CLOEXEC)};
+    int rc =
+        !d->calls || mnl_socket_bind(d->calls, 0, MNL_SOCKET_AUTOPID) < 0 ? -errno : find_family(d);
     if (rc == 0)
         return 0;
     nbd_driver_close(d);
-    return rc == -ENOENT
-               ? because(why, "the kernel's nbd driver is not loaded; run modprobe nbd, or install "
-                              "a kernel that has the module")
-               : because(why, "cannot communicate with the kernel's nbd driver: %s", strerror(-rc));
+    if (rc == -ENOENT)
+        because(why, "the kernel's nbd driver is not loaded; run modprobe nbd, or install a kernel "
+                     "that has the module");
+    else
+        because(why, "cannot communicate with the kernel's nbd driver: %s", strerror(-rc));
+    return rc;
 }
 
 void nbd_driver_close(struct nbd_driver *d)
 {
     if (d->calls)
         mnl_socket_close(d->calls);
-    if (d->events)
-        mnl_socket_close(d->events);
 }
 
 /* ---- devices ---- */
@@ -159,61 +113,35 @@ static struct nlmsghdr *begin_device(struct nbd_driver *d, struct message *m, ui
     return h;
 }
 
-static void put_setup(struct nlmsghdr *h, const struct nbd_setup *s, const int *fds, unsigned n)
+/* NBD_ATTR_TIMEOUT is left out. Its default is 0, and sending it would reset queue/io_timeout. */
+static void put_socket(struct nlmsghdr *h, const struct nbd_setup *s, int fd)
 {
-    assert(s->timeout_s > 0 && n <= NBD_LINKS_MAX);
-    mnl_attr_put_u64(h, NBD_ATTR_TIMEOUT, s->timeout_s);
     mnl_attr_put_u64(h, NBD_ATTR_DEAD_CONN_TIMEOUT, s->patience_s);
     mnl_attr_put_strz(h, NBD_ATTR_BACKEND_IDENTIFIER, s->backend);
     struct nlattr *sockets = mnl_attr_nest_start(h, NBD_ATTR_SOCKETS);
-    for (unsigned i = 0; i < n; i++) {
-        struct nlattr *item = mnl_attr_nest_start(h, NBD_SOCK_ITEM);
-        mnl_attr_put_u32(h, NBD_SOCK_FD, (uint32_t)fds[i]);
-        mnl_attr_nest_end(h, item);
-    }
+    struct nlattr *item = mnl_attr_nest_start(h, NBD_SOCK_ITEM);
+    mnl_attr_put_u32(h, NBD_SOCK_FD, (uint32_t)fd);
+    mnl_attr_nest_end(h, item);
     mnl_attr_nest_end(h, sockets);
 }
 
-int nbd_driver_connect(struct nbd_driver *d, const struct nbd_setup *s, const int *fds, unsigned n)
+int nbd_driver_connect(struct nbd_driver *d, const struct nbd_setup *s, int fd)
 {
     struct message m;
     struct nlmsghdr *h = begin_device(d, &m, NBD_CMD_CONNECT, s->index);
     mnl_attr_put_u64(h, NBD_ATTR_SIZE_BYTES, s->size_bytes);
     mnl_attr_put_u64(h, NBD_ATTR_BLOCK_SIZE_BYTES, s->block_bytes);
     mnl_attr_put_u64(h, NBD_ATTR_SERVER_FLAGS, s->flags);
-    put_setup(h, s, fds, n);
-    return call(d, h, NULL, NULL);
-}
-
-static int reconfigure(struct nbd_driver *d, const struct nbd_setup *s, const int *fd)
-{
-    struct message m;
-    struct nlmsghdr *h = begin_device(d, &m, NBD_CMD_RECONFIGURE, s->index);
-    put_setup(h, s, fd, fd != NULL);
+    put_socket(h, s, fd);
     return call(d, h, NULL, NULL);
 }
 
 int nbd_driver_offer(struct nbd_driver *d, const struct nbd_setup *s, int fd)
 {
-    struct timeval limit = {0};
-    socklen_t len = sizeof limit;
-    if (setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit) < 0)
-        return -errno;
-    int rc = reconfigure(d, s, &fd);
-    if (rc < 0)
-        return rc;
-    /*
-     * The driver reports success even if it did not use the socket. If it did, it has set the
-     * socket's send timeout to the request timeout.
-     */
-    if (getsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &limit, &len) < 0)
-        return -errno;
-    return limit.tv_sec != 0 || limit.tv_usec != 0;
-}
-
-int nbd_driver_adjust(struct nbd_driver *d, const struct nbd_setup *s)
-{
-    return reconfigure(d, s, NULL);
+    struct message m;
+    struct nlmsghdr *h = begin_device(d, &m, NBD_CMD_RECONFIGURE, s->index);
+    put_socket(h, s, fd);
+    return call(d, h, NULL, NULL);
 }
 
 int nbd_driver_resize(struct nbd_driver *d, const struct nbd_setup *s)
@@ -221,7 +149,7 @@ int nbd_driver_resize(struct nbd_driver *d, const struct nbd_setup *s)
     struct message m;
     struct nlmsghdr *h = begin_device(d, &m, NBD_CMD_RECONFIGURE, s->index);
     mnl_attr_put_u64(h, NBD_ATTR_SIZE_BYTES, s->size_bytes);
-    put_setup(h, s, NULL, 0);
+    mnl_attr_put_strz(h, NBD_ATTR_BACKEND_IDENTIFIER, s->backend);
     return call(d, h, NULL, NULL);
 }
 
@@ -254,48 +182,6 @@ bool nbd_driver_is_disabled(struct nbd_driver *d, uint32_t index)
 {
     struct message m;
     return nbd_device_is_void(index) || call(d, begin_change(d, &m, index), NULL, NULL) == -EINVAL;
-}
-
-/* ---- events ---- */
-
-struct deaths {
-    uint32_t index;
-    int n;
-};
-
-static int on_event(const struct nlmsghdr *h, void *user)
-{
-    struct deaths *of = user;
-    const struct genlmsghdr *g = mnl_nlmsg_get_payload(h);
-    const struct nlattr *a;
-    if (mnl_nlmsg_get_payload_len(h) < sizeof *g || g->cmd != NBD_CMD_LINK_DEAD)
-        return MNL_CB_OK;
-    mnl_attr_for_each(a, h, sizeof *g) if (mnl_attr_get_type(a) == NBD_ATTR_INDEX &&
-                                           mnl_attr_validate(a, MNL_TYPE_U32) == 0) of->n +=
-        mnl_attr_get_u32(a) == of->index;
-    return MNL_CB_OK;
-}
-
-int nbd_driver_wait(struct nbd_driver *d, uint32_t index, unsigned timeout_ms)
-{
-    struct message m;
-    struct deaths deaths = {.index = index};
-    struct pollfd p = {.fd = mnl_socket_get_fd(d->events), .events = POLLIN};
-    for (int n = poll(&p, 1, (int)timeout_ms); n != 0; n = poll(&p, 1, 0)) {
-        /* The agent must survive a shortage of memory. */
-        if (n < 0 && errno != EINTR && errno != ENOMEM)
-            return -errno;
-        if (n < 0)
-            break;
-        ssize_t len = mnl_socket_recvfrom(d->events, m.b, sizeof m.b);
-        if (len < 0 && errno == ENOBUFS)
-            deaths.n = NBD_LINKS_MAX; /* Events were lost. */
-        else if (len < 0 && errno != EINTR)
-            return -errno;
-        else if (len > 0 && mnl_cb_run(m.b, (size_t)len, 0, 0, on_event, &deaths) < 0)
-            return -errno;
-    }
-    return deaths.n < (int)NBD_LINKS_MAX ? deaths.n : (int)NBD_LINKS_MAX;
 }
 
 /* ---- sysfs ---- */
@@ -350,31 +236,18 @@ struct nbd_work nbd_device_work(uint32_t index)
         i++;
     if (f)
         fclose(f);
-    return (struct nbd_work){
-        .requests = v[0] + v[4] + v[11], .took_ms = v[3] + v[7] + v[14], .under_way = v[8]};
+    return (struct nbd_work){.requests = v[0] + v[4] + v[11], .under_way = v[8]};
 }
 
-uint64_t nbd_device_timeout_s(uint32_t index)
-{
-    return read_number(index, "queue/io_timeout") / 1000;
-}
-
-uint64_t nbd_device_queue_depth(uint32_t index)
-{
-    return read_number(index, "queue/nr_requests");
-}
-
-int nbd_device_allow_requests(uint32_t index, unsigned kib)
+void nbd_device_announce(uint32_t index)
 {
     char path[64];
-    if (read_number(index, "queue/max_sectors_kb") >= kib)
-        return 0;
-    snprintf(path, sizeof path, "/sys/block/nbd%u/queue/max_sectors_kb", (unsigned)index);
+    snprintf(path, sizeof path, "/sys/block/nbd%u/uevent", (unsigned)index);
     FILE *f = fopen(path, "we");
     if (!f)
-        return -errno;
-    fprintf(f, "%u\n", kib);
-    return fclose(f) == 0 ? 0 : -errno;
+        return;
+    fputs("change", f);
+    fclose(f);
 }
 
 void nbd_device_backend(uint32_t index, char ret[NBD_BACKEND_BYTES])
@@ -394,8 +267,10 @@ int nbd_device_parse(const char *device, uint32_t *ret_index, struct why *why)
     const char *name = strncmp(device, "/dev/", 5) == 0 ? device + 5 : device;
     const char *number = strncmp(name, "nbd", 3) == 0 ? name + 3 : "";
     size_t n = strlen(number);
-    if (n == 0 || n > 6 || strspn(number, "0123456789") != n)
-        return because(why, "%s is not an NBD device; specify a device such as /dev/nbd0", device);
+    if (n == 0 || n > 6 || strspn(number, "0123456789") != n) {
+        because(why, "%s is not an NBD device; specify a device such as /dev/nbd0", device);
+        return -EINVAL;
+    }
     *ret_index = (uint32_t)strtoul(number, NULL, 10);
     return 0;
 }

@@ -9,34 +9,24 @@
 #include <unistd.h>
 
 #include "base/util/log.h"
-#include "tools/attach/netlink.h"
 
 #define DEPTH_MIN 4u   /* The kernel accepts no less. */
 #define DEPTH_MAX 128u /* The driver's own depth. */
-#define REQUEST_MIN_KIB                                                      \
-    64u /* The kernel accepts no less than a page, which may have this size. \
-         */
+/* The kernel accepts no less than a page, which may have this size. */
+#define REQUEST_MIN_KIB 64u
 
-struct queue_shape queue_shape_for(struct rate_limit limit, unsigned n_links, uint64_t timeout_s)
+struct queue_shape queue_shape_for(struct rate_limit limit)
 {
     uint64_t depth = DEPTH_MAX, request_kib = QUEUE_REQUEST_KIB;
     if (limit.iops)
-        depth = min_u64(depth, limit.iops * timeout_s / 2 / n_links);
+        depth = min_u64(depth, limit.iops * (uint64_t)QUEUE_TIMER_MS / 2 / 1000);
     if (limit.kib_per_s) {
-        uint64_t link_kib = limit.kib_per_s * timeout_s / 2 / n_links;
-        while (request_kib > REQUEST_MIN_KIB && DEPTH_MIN * request_kib > link_kib)
+        uint64_t queue_kib = limit.kib_per_s * (uint64_t)QUEUE_TIMER_MS / 2 / 1000;
+        while (request_kib > REQUEST_MIN_KIB && DEPTH_MIN * request_kib > queue_kib)
             request_kib /= 2;
-        depth = min_u64(depth, link_kib / request_kib);
+        depth = min_u64(depth, queue_kib / request_kib);
     }
     return (struct queue_shape){(unsigned)max_u64(depth, DEPTH_MIN), (unsigned)request_kib};
-}
-
-void queue_init(struct device_queue *q, uint32_t index)
-{
-    *q = (struct device_queue){.index = index};
-    /* A shorter queue is left over from an earlier limit, and is then set in any case. */
-    if (nbd_device_queue_depth(index) >= DEPTH_MAX)
-        q->shape = (struct queue_shape){DEPTH_MAX, QUEUE_REQUEST_KIB};
 }
 
 /* A write to sysfs. It is prepared before the fork, because the agent has threads. */
@@ -54,21 +44,22 @@ static struct setting setting_of(uint32_t index, const char *name, unsigned valu
 
 static void write_or_exit(const struct setting *s)
 {
-    int fd = open(s->path, O_WRONLY | O_CLOEXEC);
-    if (fd < 0 || write(fd, s->value, strlen(s->value)) < 0)
+    char present[sizeof s->value] = "";
+    int fd = open(s->path, O_RDWR | O_CLOEXEC);
+    if (fd < 0 || read(fd, present, sizeof present - 1) < 0 ||
+        (strcmp(present, s->value) != 0 && pwrite(fd, s->value, strlen(s->value), 0) < 0))
         _exit(errno);
 }
 
 static void warn(const struct device_queue *q, int error)
 {
-    log_warning("/dev/nbd%u: cannot fit its queue to the volume's limit (%s); if requests time "
-                "out, write %u to nr_requests and %u to max_sectors_kb in /sys/block/nbd%u/queue",
-                (unsigned)q->index, strerror(error), q->shape.depth, q->shape.request_kib,
-                (unsigned)q->index);
+    log_warning("/dev/nbd%u: cannot set up its queue (%s); write %u to io_timeout, %u to "
+                "nr_requests and %u to max_sectors_kb in /sys/block/nbd%u/queue",
+                (unsigned)q->index, strerror(error), QUEUE_TIMER_MS, q->shape.depth,
+                q->shape.request_kib, (unsigned)q->index);
 }
 
-/* Returns true if no child process is changing the queue. */
-static bool reap(struct device_queue *q)
+bool queue_is_settled(struct device_queue *q)
 {
     int status = 0;
     if (q->writer && waitpid(q->writer, &status, WNOHANG) == 0)
@@ -85,16 +76,18 @@ static bool reap(struct device_queue *q)
  */
 void queue_fit(struct device_queue *q, struct queue_shape shape)
 {
-    if (!reap(q) || (shape.depth == q->shape.depth && shape.request_kib == q->shape.request_kib))
+    if (!queue_is_settled(q) ||
+        (shape.depth == q->shape.depth && shape.request_kib == q->shape.request_kib))
         return;
-    struct setting depth = setting_of(q->index, "nr_requests", shape.depth),
+    struct setting timer = setting_of(q->index, "io_timeout", QUEUE_TIMER_MS),
+                   depth = setting_of(q->index, "nr_requests", shape.depth),
                    size = setting_of(q->index, "max_sectors_kb", shape.request_kib);
     q->shape = shape;
-    log_info("/dev/nbd%u: for the volume's limit, each connection now takes %u requests of up to "
-             "%u KiB",
-             (unsigned)q->index, shape.depth, shape.request_kib);
+    log_info("/dev/nbd%u takes %u requests of up to %u KiB", (unsigned)q->index, shape.depth,
+             shape.request_kib);
     pid_t pid = fork();
     if (pid == 0) {
+        write_or_exit(&timer);
         write_or_exit(&depth);
         write_or_exit(&size);
         _exit(0);

@@ -84,8 +84,7 @@ struct local_component *local_append(struct local_dir *d, const struct local_kin
         because(why, "a local cluster can have at most %u %ss", kind->max, kind->name);
     if (!c || kind == &local_replica || !d->tls)
         return c;
-    /* Kernel TLS does not work over unix sockets (docs/guide/attach.md#tls), and the API checks
-     * certificates only over TCP. */
+    /* Clients check a certificate against a TCP address, and the API uses TLS only over TCP. */
     TEXT_SET(c->node.client_address, "127.0.0.1:0");
     return nbd_choose_port(c->node.client_address, ADDRESS_MAX_BYTES, why) < 0 ? NULL : c;
 }
@@ -212,6 +211,8 @@ int local_ensure_state(struct local_dir *d, struct local_component *c, struct wh
                                  .node = c->node,
                                  .threads = (uint32_t)d->shape.threads,
                                  .tls = "../../tls"};
+    if (strcmp(c->node.name, LOCAL_ATTACHING_FRONTEND) == 0)
+        snprintf(config.sockets, sizeof config.sockets, "%s/volumes", d->run);
     if (c->kind == &local_replica) {
         TEXT_SET(config.data, local_path(d, "data", c->node.name, "").s);
         TEXT_SET(config.tls, local_path(d, "pki", c->node.host, "").s);

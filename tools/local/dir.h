@@ -28,6 +28,7 @@
 #define LOCAL_THREADS_MAX 16u
 /* The host of the front ends, the managers and the qbd command. replica-N is on host-N. */
 #define LOCAL_HOST "local"
+#define LOCAL_ATTACHING_FRONTEND "nbdserver-1" /* It has the sockets of qbd attach. */
 
 struct local_kind {
     const char *name; /* The components are NAME-N, and their program is qbd-NAME. */

@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd attach. It gets the attachment, chooses a device and starts the agent (see
- * tools/attach/). */
+/* The command qbd attach. It gets the attachment, has the front end open its socket, chooses a
+ * device and starts the agent (see tools/attach/). */
 #include "tools/attach/attach.h"
 #include "tools/attach/attachment.h"
-#include "tools/attach/refresh.h"
+#include "tools/attach/link.h"
 #include "tools/common/outcome.h"
+#include "tools/qbd/attach_list.h"
 
-#include "base/proto/table.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
 
 #include <errno.h>
 #include <fcntl.h>
-#include <inttypes.h>
+#include <pwd.h>
 #include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,24 +21,20 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define LINKS_DEFAULT 4u
-#define WAIT_FOR_EVER_S (UINT64_C(100) * 365 * 24 * 3600)
-
 struct attach_arguments {
     struct cluster_option cluster;
-    bool shared, force, foreground;
+    bool shared, force, foreground, socket, list, json, has_owner, has_fail_after;
     const char *volume;
-    const char *server[FRONTENDS_EXTRA_MAX];
-    unsigned n_servers;
-    uint32_t index, links, timeout_s, fail_after_s, block_bytes;
+    uid_t owner;
+    uint32_t index, fail_after_s;
 };
 
 enum {
-    OPTION_SERVER = 256,
-    OPTION_LINKS,
-    OPTION_TIMEOUT,
+    OPTION_SOCKET = 256,
+    OPTION_OWNER,
+    OPTION_LIST,
+    OPTION_JSON,
     OPTION_FAIL_AFTER,
-    OPTION_BLOCK_SIZE,
     OPTION_FORCE,
     OPTION_SHARED,
     OPTION_FOREGROUND
@@ -51,21 +47,16 @@ static const struct argp_option attach_options[] = {
      "Take the volume from the host or the clients that use it. They get I/O errors", 0},
     {"foreground", OPTION_FOREGROUND, NULL, 0,
      "Run until the device is detached, and log to stderr", 0},
-    {"server", OPTION_SERVER, "ADDR", 0,
-     "Use the front end that accepts NBD clients on unix:PATH or HOST:PORT, in addition to those "
-     "of the cluster (repeatable)",
-     1},
-    {"connections", OPTION_LINKS, "N", 0, "Open N connections for the device (default: 4)", 1},
-    {"timeout", OPTION_TIMEOUT, "SECONDS", 0,
-     "Resend a request on another connection after SECONDS. The timeout grows automatically while "
-     "requests are slow (default: the cluster's lease duration)",
-     1},
+    {"socket", OPTION_SOCKET, NULL, 0,
+     "Make no device, and print the path of a unix socket for an NBD client such as qemu", 0},
+    {"owner", OPTION_OWNER, "USER", 0, "Let this user connect to that socket (default: only root)",
+     0},
     {"fail-after", OPTION_FAIL_AFTER, "SECONDS", 0,
-     "Fail requests after SECONDS without any front end (default: wait indefinitely)", 1},
-    {"block-size", OPTION_BLOCK_SIZE, "BYTES", 0,
-     "Set the device's sector size: 512, 1024, 2048 or 4096 bytes (default: 4096, which is "
-     "fastest)",
-     1},
+     "Fail requests after the volume has been unavailable for SECONDS (default: 0, which waits "
+     "indefinitely)",
+     0},
+    {"list", OPTION_LIST, NULL, 0, "List the attachments of this host", 0},
+    {"json", OPTION_JSON, NULL, 0, "Print that list as JSON", 0},
     {0},
 };
 
@@ -81,14 +72,12 @@ static uint32_t parse_number(struct argp_state *state, const char *option, const
     return (uint32_t)v;
 }
 
-static void add_server(struct attach_arguments *a, const char *address, struct argp_state *state)
+static uid_t parse_owner(struct argp_state *state, const char *name)
 {
-    if (a->n_servers == ARRAY_LEN(a->server))
-        usage_error(state, "--server can be given at most %zu times", ARRAY_LEN(a->server));
-    if (strlen(address) >= ADDRESS_MAX_BYTES ||
-        (strncmp(address, "unix:", 5) != 0 && !strchr(address, ':')))
-        usage_error(state, "--server must be unix:PATH or HOST:PORT, not \"%.100s\"", address);
-    a->server[a->n_servers++] = address;
+    const struct passwd *user = getpwnam(name);
+    if (!user && name[strspn(name, "0123456789")])
+        usage_error(state, "--owner: this host has no user '%s'", name);
+    return user ? user->pw_uid : parse_number(state, "owner", name, 0, UINT32_MAX - 1);
 }
 
 static uint32_t parse_device(struct argp_state *state, const char *device)
@@ -98,6 +87,29 @@ static uint32_t parse_device(struct argp_state *state, const char *device)
     if (nbd_device_parse(device, &index, &why) < 0)
         usage_error(state, "%s", why.text);
     return index;
+}
+
+static void check_arguments(struct attach_arguments *a, struct argp_state *state)
+{
+    if (a->has_owner && !a->socket)
+        usage_error(state, "--owner needs --socket");
+    if (a->list &&
+        (a->volume || a->socket || a->shared || a->force || a->foreground || a->has_fail_after))
+        usage_error(state, "--list takes no volume, and none of the options for attaching");
+    if (a->list)
+        return;
+    if (a->json)
+        usage_error(state, "--json needs --list");
+    if (a->socket && (a->foreground || a->index != ATTACHMENT_NO_DEVICE))
+        usage_error(state,
+                    "--socket needs no agent, so it takes neither a device nor --foreground");
+    if (!a->volume)
+        usage_error(state, "specify a volume: qbd attach VOLUME [/dev/nbdN]");
+    if (!attachment_name_is_valid(a->volume))
+        usage_error(state, "'%s' is not the name of a volume or a snapshot; " NAME_RULE, a->volume);
+    if (strchr(a->volume, '@') && a->force)
+        usage_error(state, "any host can attach a snapshot, so --force has no meaning here");
+    a->shared |= strchr(a->volume, '@') != NULL;
 }
 
 static error_t parse_attach(int key, char *arg, struct argp_state *state)
@@ -113,22 +125,22 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
     case OPTION_FOREGROUND:
         a->foreground = true;
         return 0;
-    case OPTION_SERVER:
-        add_server(a, arg, state);
+    case OPTION_SOCKET:
+        a->socket = true;
         return 0;
-    case OPTION_LINKS:
-        a->links = parse_number(state, "connections", arg, 1, NBD_LINKS_MAX);
+    case OPTION_OWNER:
+        a->has_owner = true;
+        a->owner = parse_owner(state, arg);
         return 0;
-    case OPTION_TIMEOUT:
-        a->timeout_s = parse_number(state, "timeout", arg, 1, 3600);
+    case OPTION_LIST:
+        a->list = true;
+        return 0;
+    case OPTION_JSON:
+        a->json = true;
         return 0;
     case OPTION_FAIL_AFTER:
-        a->fail_after_s = parse_number(state, "fail-after", arg, 1, UINT32_MAX);
-        return 0;
-    case OPTION_BLOCK_SIZE:
-        a->block_bytes = parse_number(state, "block-size", arg, 512, 4096);
-        if (a->block_bytes & (a->block_bytes - 1))
-            usage_error(state, "--block-size must be 512, 1024, 2048 or 4096, not %s", arg);
+        a->has_fail_after = true;
+        a->fail_after_s = parse_number(state, "fail-after", arg, 0, UINT32_MAX);
         return 0;
     case ARGP_KEY_ARG:
         if (state->arg_num > 1)
@@ -139,14 +151,7 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
             a->index = parse_device(state, arg);
         return 0;
     case ARGP_KEY_END:
-        if (!a->volume)
-            usage_error(state, "specify a volume: qbd attach VOLUME [/dev/nbdN]");
-        if (!attachment_name_is_valid(a->volume))
-            usage_error(state, "'%s' is not the name of a volume or a snapshot; " NAME_RULE,
-                        a->volume);
-        if (strchr(a->volume, '@') && a->force)
-            usage_error(state, "any host can attach a snapshot, so --force has no meaning here");
-        a->shared |= strchr(a->volume, '@') != NULL;
+        check_arguments(a, state);
         return 0;
     default:
         return cluster_option_parse(key, arg, state, &a->cluster);
@@ -156,11 +161,12 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
 static const struct argp attach_argp = {
     .options = attach_options,
     .parser = parse_attach,
-    .args_doc = "VOLUME[@SNAPSHOT] [/dev/nbdN]",
-    .doc = "Attach a volume as a block device of this host, and print the device. No other host "
-           "can write to the volume until qbd detach. An agent in the background keeps the device "
-           "connected to a front end. If the agent ends, the device stays attached, and the same "
-           "command starts a new agent. A snapshot is attached read-only, on any number of hosts.",
+    .args_doc = "VOLUME[@SNAPSHOT] [/dev/nbdN]\n--list",
+    .doc = "Attach a volume as a block device of this host, and print the device. /dev/qbd/VOLUME "
+           "points to it. No other host can write to the volume until qbd detach. An agent in the "
+           "background keeps the device connected to this host's front end. If the agent ends, the "
+           "device stays attached, and the same command starts a new agent. A snapshot is attached "
+           "read-only, on any number of hosts.",
     .children = cluster_option_children,
 };
 
@@ -169,30 +175,87 @@ struct attach_command {
     struct cluster_handle cluster;
     struct attachment attachment;
     struct agent agent;
-    struct refresher refresher;
-    bool is_tentative; /* This command has acquired the attachment, and no device uses it yet. */
+    struct host_frontend frontend;
+    bool is_tentative; /* This command has acquired the attachment, which is not in use yet. */
     int report_fd;     /* The socket to the waiting command, or -1. An empty text means success. */
 };
 
 /* ---- the attachment ---- */
 
+/* Returns the name of the user of a device, or NULL if `a` can have it. */
+static const char *device_user(const struct attachment *a, const struct attachment *all, size_t n)
+{
+    for (size_t i = 0; i < n; i++)
+        if (all[i].index == a->index && !attachment_is_same(&all[i], a))
+            return all[i].volume;
+    return nbd_device_is_attached(a->index) ? "another program" : NULL;
+}
+
 /* Sets the attachment's device to the requested one, or else to its previous or a free one. */
 static int choose_device(struct attach_command *c, struct why *why)
 {
-    struct attachment *a = &c->attachment, other;
+    struct attachment *a = &c->attachment, *all;
+    size_t n;
     uint32_t wanted = c->arguments.index != ATTACHMENT_NO_DEVICE ? c->arguments.index : a->index;
-    for (a->index = wanted != ATTACHMENT_NO_DEVICE ? wanted : 0;; a->index++) {
-        int found = attachment_of_device(&c->cluster, a->index, &other, why);
-        if (found < 0)
-            return -1;
-        bool is_reserved = found && !attachment_is_same(&other, a);
-        if (!is_reserved && !nbd_device_is_attached(a->index))
-            return 0;
+    int err = attachment_list(&c->cluster, &all, &n, why);
+    a->index = wanted != ATTACHMENT_NO_DEVICE ? wanted : 0;
+    /* A damaged file of another volume must not keep this one from its own device at boot. */
+    if (!err || wanted != ATTACHMENT_NO_DEVICE)
+        err = link_check(&c->cluster, a, why);
+    for (const char *user; !err && (user = device_user(a, all, n)); a->index++)
         if (wanted != ATTACHMENT_NO_DEVICE)
-            return because(why,
-                           "/dev/nbd%u is in use by %s; choose another device, or detach it first",
-                           (unsigned)wanted, is_reserved ? other.volume : "another program");
-    }
+            err = because(why, "%s is in use by %s; choose another device, or detach it first",
+                          device_path(a).s, user);
+    free(all);
+    return err;
+}
+
+static bool changes_socket(const struct attach_arguments *args, const struct attachment *a)
+{
+    return (args->has_owner && args->owner != a->owner) ||
+           (args->has_fail_after && args->fail_after_s != a->fail_after_s);
+}
+
+/* Fails if the arguments contradict the attachment that this host already has. */
+static int check_existing(const struct attach_command *c, struct why *why)
+{
+    const struct attach_arguments *args = &c->arguments;
+    const struct attachment *a = &c->attachment;
+    /* qbd-csi runs this command with the name that it has put into the file. */
+    if (a->staged_at[0] && (args->force || strcmp(args->volume, a->volume) != 0))
+        return because(why, "qbd-csi has staged %s on this host; stop the pods that use it first",
+                       args->volume);
+    if (args->socket != (a->index == ATTACHMENT_NO_DEVICE))
+        return because(why, "this host has attached %s %s --socket; detach it first", args->volume,
+                       args->socket ? "without" : "with");
+    /* A client never gets a new token, because its cache may be older than that token. */
+    if (attachment_has_device(&c->cluster, a) &&
+        (args->force || (args->index != ATTACHMENT_NO_DEVICE && args->index != a->index)))
+        return because(why, "%s is already attached as %s; detach it first", args->volume,
+                       device_path(a).s);
+    if (args->socket && a->socket[0] && (args->force || changes_socket(args, a)))
+        return because(why, "%s is already attached as %s; stop its clients and detach it first",
+                       args->volume, frontend_path(&c->frontend, a->socket).s);
+    if (!args->force && a->shared != args->shared)
+        return because(why, "this host has attached %s %s --shared; detach it first", args->volume,
+                       a->shared ? "with" : "without");
+    return 0;
+}
+
+static int acquire(struct attach_command *c, struct why *why)
+{
+    struct attachment *a = &c->attachment;
+    struct socket_state state;
+    /* The volume is not taken from another host unless this host can serve it. */
+    if (attachment_sync(&c->frontend, a, &state, why) < 0)
+        return -1;
+    a->shared = c->arguments.shared;
+    if (uuid_is_zero(&a->snapshot) &&
+        attachment_acquire(&c->cluster, a, c->arguments.force, why) < 0)
+        return -1;
+    c->is_tentative = true;
+    cluster_refresh(&c->cluster);
+    return 0;
 }
 
 static int obtain(struct attach_command *c, struct why *why)
@@ -200,32 +263,24 @@ static int obtain(struct attach_command *c, struct why *why)
     const struct attach_arguments *args = &c->arguments;
     struct attachment *a = &c->attachment;
     int found = attachment_of_volume(&c->cluster, args->volume, a, why);
-    if (found < 0)
+    if (found < 0 || (found && check_existing(c, why) < 0))
         return -1;
-    /* qbd-csi runs this command with the name that it has put into the file. */
-    if (found && a->staged_at[0] && (args->force || strcmp(args->volume, a->volume) != 0))
-        return because(why, "qbd-csi has staged %s on this host; stop the pods that use it first",
-                       args->volume);
-    bool has_device = found && attachment_has_device(&c->cluster, a);
-    /* A device never gets a new token, because its cache may be older than that token. */
-    if (has_device &&
-        (args->force || (args->index != ATTACHMENT_NO_DEVICE && args->index != a->index)))
-        return because(why, "%s is already attached as /dev/nbd%u; detach it first", args->volume,
-                       (unsigned)a->index);
-    if (found && !args->force && a->shared != args->shared)
-        return because(why, "this host has attached %s %s --shared; detach it first", args->volume,
-                       a->shared ? "with" : "without");
-    if (has_device)
-        return 0;
-    if (choose_device(c, why) < 0)
-        return -1;
-    if (!found || args->force) {
-        a->shared = args->shared;
-        if (uuid_is_zero(&a->snapshot) && attachment_acquire(&c->cluster, a, args->force, why) < 0)
+    if (found && attachment_has_device(&c->cluster, a)) {
+        if (a->socket[0] && !changes_socket(args, a))
+            return 0;
+        /* The front end will replace the socket, which it must not do during a resize. */
+        if (agent_stop(a->index, device_path(a).s, why) < 0)
             return -1;
-        c->is_tentative = true;
-        cluster_refresh(&c->cluster);
+    } else if (!args->socket && choose_device(c, why) < 0) {
+        return -1;
     }
+    if (args->has_owner)
+        a->owner = args->owner;
+    if (args->has_fail_after)
+        a->fail_after_s = args->fail_after_s;
+    if (attachment_name_socket(&c->frontend, a, why) < 0 ||
+        ((!found || args->force) && acquire(c, why) < 0))
+        return -1;
     return attachment_save(&c->cluster, a, why);
 }
 
@@ -239,18 +294,23 @@ static void load_driver(void)
         waitpid(child, NULL, 0);
 }
 
-/* Changes nothing in the cluster unless this host can attach devices. */
-static int prepare(struct attach_command *c, struct why *why)
+static int check_driver(struct why *why)
 {
     struct nbd_driver driver;
-    if (cluster_open(&c->cluster, &c->arguments.cluster, why) < 0)
-        return -1;
     load_driver();
     if (nbd_driver_open(&driver, why) < 0)
         return -1;
     nbd_driver_close(&driver);
     if (geteuid() != 0)
         return because(why, "attaching a device needs root (CAP_SYS_ADMIN)");
+    return 0;
+}
+
+/* Changes nothing in the cluster unless this host can use the attachment. */
+static int prepare(struct attach_command *c, struct why *why)
+{
+    if (!c->arguments.socket && check_driver(why) < 0)
+        return -1;
     outcome_if_interrupted(
         "%s may be attached to this host. Run the same command again, or run qbd detach %s",
         c->arguments.volume, c->arguments.volume);
@@ -260,6 +320,24 @@ static int prepare(struct attach_command *c, struct why *why)
     int err = obtain(c, why);
     close(lock);
     return err;
+}
+
+/* Prints the socket's path once the volume can be reached through it. */
+static int publish_socket(struct attach_command *c, struct why *why)
+{
+    const struct attachment *a = &c->attachment;
+    char address[ADDRESS_MAX_BYTES];
+    struct socket_state state;
+    struct stream s = {.fd = -1};
+    struct nbd_export x;
+    struct why cause;
+    frontend_address(&c->frontend, a->socket, address);
+    if (attachment_sync(&c->frontend, a, &state, &cause) < 0 ||
+        nbd_ask(&s, address, FRONTEND_HANDSHAKE_MS, &x, &cause) < 0)
+        return because(why, "cannot use %s: %s", a->volume, cause.text);
+    stream_close(&s);
+    puts(frontend_path(&c->frontend, a->socket).s);
+    return 0;
 }
 
 /* ---- the agent ---- */
@@ -278,7 +356,7 @@ static void on_attached(struct agent *a)
     struct attach_command *c = container_of(a, struct attach_command, agent);
     c->is_tentative = false;
     if (c->arguments.foreground) {
-        puts(a->device);
+        puts(device_path(&c->attachment).s);
         outcome_flush_stdout();
     } else {
         setsid(); /* Until now, an interrupt at the terminal has also reached the agent. */
@@ -286,50 +364,16 @@ static void on_attached(struct agent *a)
     }
 }
 
-static void configure_agent(struct attach_command *c)
-{
-    const struct attach_arguments *from = &c->arguments;
-    const struct attachment *t = &c->attachment;
-    struct agent *a = &c->agent;
-    struct frontends *f = &a->frontends;
-    a->setup.index = t->index;
-    snprintf(a->device, sizeof a->device, "/dev/nbd%u", (unsigned)t->index);
-    a->volume = from->volume;
-    a->n_links = from->links;
-    a->on_attached = on_attached;
-    a->setup.block_bytes = from->block_bytes;
-    /* The timeout defaults to the lease duration. Another front end can take over only after the
-     * lease expires, so resending a request earlier would not help. */
-    a->setup.timeout_s =
-        from->timeout_s ? from->timeout_s : (book_settings(c->cluster.book).lease_ms + 999) / 1000;
-    a->setup.patience_s = from->fail_after_s ? from->fail_after_s : WAIT_FOR_EVER_S;
-    attachment_backend(&c->cluster, t, a->setup.backend);
-    *f = (struct frontends){.book = c->cluster.book,
-                            .n_extra = from->n_servers,
-                            .host = c->cluster.host,
-                            .group = t->id,
-                            .is_fenced_by_list = t->shared && t->staged_at[0]};
-    memcpy(f->extra, from->server, sizeof f->extra);
-    if (!uuid_is_zero(&t->snapshot))
-        snprintf(f->export, sizeof f->export, "%s+id=%" PRIu64 "+snapshot=%s", t->volume, t->id,
-                 snapshot_id_text(&t->snapshot).s);
-    else
-        snprintf(f->export, sizeof f->export, "%s+id=%" PRIu64 "+token=%" PRIx64, t->volume, t->id,
-                 t->token);
-    c->refresher.cluster = &c->cluster;
-    c->refresher.is_urgent = &a->is_searching;
-}
-
 static int run_agent(struct attach_command *c, struct why *why)
 {
     log_open("qbd attach", LOG_INFO);
     if (log_start_writer() < 0)
         return because(why, "cannot start the thread that writes the log");
-    if (refresher_start(&c->refresher, why) < 0)
-        return -1;
-    int err = agent_run(&c->agent, why);
-    refresher_stop(&c->refresher);
-    return err;
+    c->agent = (struct agent){.cluster = &c->cluster,
+                              .attachment = &c->attachment,
+                              .frontend = &c->frontend,
+                              .on_attached = on_attached};
+    return agent_run(&c->agent, why);
 }
 
 /* Leaves the agent with none of the caller's descriptors, for which the caller might wait. */
@@ -371,33 +415,38 @@ static int run_in_background(struct attach_command *c, struct why *why)
                        c->cluster.root);
     if (why->text[0])
         return -1;
-    puts(c->agent.device);
+    puts(device_path(&c->attachment).s);
     return 0;
 }
 
 static int attach(struct attach_command *c, struct why *why)
 {
+    if (cluster_open(&c->cluster, &c->arguments.cluster, why) < 0 ||
+        frontend_find(&c->cluster, &c->frontend, why) < 0)
+        return -1;
+    if (c->arguments.list)
+        return attach_list(&c->cluster, &c->frontend, c->arguments.json, why);
     if (prepare(c, why) < 0)
         return -1;
-    configure_agent(c);
+    if (c->arguments.socket)
+        return publish_socket(c, why);
     uint32_t index = c->attachment.index;
     /* A unit's agent replaces one that was started by hand. */
     if (c->arguments.foreground && getenv("NOTIFY_SOCKET") &&
-        agent_stop(index, c->agent.device, why) < 0)
+        agent_stop(index, device_path(&c->attachment).s, why) < 0)
         return -1;
     if (c->arguments.foreground)
         return run_agent(c, why);
     if (agent_of(index) == 0 || !nbd_device_is_attached(index))
         return run_in_background(c, why);
-    puts(c->agent.device);
+    puts(device_path(&c->attachment).s);
     return 0;
 }
 
 int command_attach(int argc, char **argv)
 {
     static struct attach_command c;
-    c.arguments = (struct attach_arguments){
-        .index = ATTACHMENT_NO_DEVICE, .links = LINKS_DEFAULT, .block_bytes = BLOCK_SIZE};
+    c.arguments = (struct attach_arguments){.index = ATTACHMENT_NO_DEVICE};
     c.report_fd = -1;
     struct why why, second;
     parse_arguments(&attach_argp, argc, argv, &c.arguments);

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command qbd detach. It flushes and disconnects the device, and only then releases the
- * attachment. */
+/* The command qbd detach. It flushes and disconnects the device, closes the socket, and only then
+ * releases the attachment. */
 #include "tools/attach/attach.h"
 #include "tools/attach/attachment.h"
 #include "tools/attach/disk_user.h"
+#include "tools/attach/link.h"
 #include "tools/common/outcome.h"
 
 #include "base/util/json.h"
@@ -31,7 +32,8 @@ struct detach_arguments {
 
 static const struct argp_option detach_options[] = {
     {"force", OPTION_FORCE, NULL, 0,
-     "Detach the device even if it is in use or cannot be flushed. Unflushed writes are lost, and "
+     "Detach the device or socket even if it is in use or cannot be flushed. Unflushed writes are "
+     "lost, and "
      "programs that use the device get errors. If another host has attached the volume, end its "
      "attachment",
      0},
@@ -49,6 +51,8 @@ static error_t parse_detach(int key, char *arg, struct argp_state *state)
     case ARGP_KEY_ARG:
         if (state->arg_num > 0)
             usage_error(state, "unexpected argument '%s'", arg);
+        if (strncmp(arg, LINK_DIR "/", sizeof LINK_DIR) == 0)
+            arg += sizeof LINK_DIR;
         if (attachment_name_is_valid(arg))
             a->volume = arg;
         else if (nbd_device_parse(arg, &a->index, &why) < 0)
@@ -65,7 +69,8 @@ static const struct argp detach_argp = {
     .options = detach_options,
     .parser = parse_detach,
     .args_doc = "/dev/nbdN|VOLUME[@SNAPSHOT]",
-    .doc = "Flush and detach a block device that qbd attach has attached, and end its agent. Other "
+    .doc = "Flush and detach a block device that qbd attach has attached, and end its agent, or "
+           "close the socket of qbd attach --socket. Other "
            "hosts can then attach the volume.",
     .children = cluster_option_children,
 };
@@ -97,7 +102,7 @@ static pid_t start_reminder(uint32_t index, const char *device)
             "qbd detach: still waiting to flush %s: %s, or discard the unflushed writes with qbd "
             "detach --force %s\n",
             device,
-            agent_of(index) ? "check that a front end serves the volume"
+            agent_of(index) ? "check qbd attach --list and qbd status"
                             : "run qbd attach again to reconnect the device",
             device);
     _exit(0);
@@ -147,8 +152,12 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
             return -1;
     }
     /* The agent would reconnect a device that is still open. */
-    if (force && agent_stop(index, device, why) < 0)
+    if (agent_stop(index, device, why) < 0) {
+        if (fd >= 0)
+            close(fd);
         return -1;
+    }
+    link_remove(index);
     int rc = nbd_driver_disconnect(d, index);
     if (fd >= 0)
         close(fd);
@@ -178,8 +187,6 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
                 "qbd detach: programs that still use %s now get I/O errors; it can be attached "
                 "again after they close it (see lsblk %s)\n",
                 device, device);
-    /* Wait for the agent to exit, so that a new qbd attach can start immediately. */
-    agent_has_ended(index);
     return 0;
 }
 
@@ -242,6 +249,41 @@ static int detach_unknown_device(const struct cluster_handle *c, const struct de
     return disconnect(a->index, a->force, why);
 }
 
+static int check_socket_unused(const struct cluster_handle *c, const struct attachment *t,
+                               struct why *why)
+{
+    struct host_frontend f;
+    struct socket_state state;
+    if (frontend_find(c, &f, why) < 0)
+        return -1;
+    for (uint64_t until = now_ms() + LOOKERS_MS;; sleep_ms(20)) {
+        if (attachment_sync(&f, t, &state, why) < 0)
+            return why_append(why,
+                              "a client of %s may be waiting to reconnect; if none is, use --force",
+                              t->volume);
+        if (state.clients == 0)
+            return 0;
+        if (now_ms() > until)
+            return because(
+                why, "%s is in use: a client is connected to %s; stop it first, or use --force",
+                t->volume, frontend_path(&f, t->socket).s);
+    }
+}
+
+static int end_device(const struct cluster_handle *c, struct attachment *t, bool force,
+                      struct why *why)
+{
+    /* An agent may still wait for its first connection. */
+    if (!attachment_has_device(c, t))
+        return nbd_device_is_attached(t->index) ? 0 : agent_stop(t->index, t->volume, why);
+    /* The driver cannot disconnect while it waits to send a request, so the front end closes the
+     * connection first. The agent stops before that, so that no resize is in progress. */
+    if (force &&
+        (agent_stop(t->index, device_path(t).s, why) < 0 || attachment_close_socket(c, t, why) < 0))
+        return -1;
+    return disconnect(t->index, force, why);
+}
+
 static int detach(struct cluster_handle *c, const struct detach_arguments *a, struct why *why)
 {
     struct attachment t;
@@ -258,14 +300,15 @@ static int detach(struct cluster_handle *c, const struct detach_arguments *a, st
     if (!found)
         return a->volume ? detach_unrecorded(c, &t, a->force, why)
                          : detach_unknown_device(c, a, why);
-    if (attachment_has_device(c, &t) && disconnect(t.index, a->force, why) < 0)
+    bool is_device = t.index != ATTACHMENT_NO_DEVICE;
+    if (is_device && end_device(c, &t, a->force, why) < 0)
+        return -1;
+    if (!is_device && t.socket[0] && !a->force && check_socket_unused(c, &t, why) < 0)
         return -1;
     outcome_if_interrupted(
         "%s may still be exclusive to this host. It is safe to run the same command again",
         t.volume);
-    /* An agent may still wait for its first front end. */
-    if ((!nbd_device_is_attached(t.index) && agent_stop(t.index, t.volume, why) < 0) ||
-        attachment_release(c, &t, why) < 0)
+    if (attachment_release(c, &t, why) < 0)
         return -1;
     warn_of_next_boot(t.volume);
     return 0;

@@ -274,7 +274,9 @@ int command_cluster_start(int argc, char **argv)
 
 int command_cluster_stop(int argc, char **argv)
 {
-    return control(argc, argv, "Stop the daemons of this host. The other hosts keep running.",
+    return control(argc, argv,
+                   "Stop the daemons of this host. The other hosts keep running. The volumes that "
+                   "this host has attached wait until qbd cluster start.",
                    service_stop_all);
 }
 

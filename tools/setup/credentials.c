@@ -14,6 +14,7 @@
 #include "tools/setup/address.h"
 
 #define CHECK_INTERVAL_MAX_MS 60000u
+#define BOOK_INTERVAL_MS 10000u /* It replaces that maximum on a client host. */
 #define CHECK_INTERVAL_MIN_MS 200u
 #define CHECKS_IN_LIFE 30
 /* It notes the generation of the catalog that has this host's record. */
@@ -260,12 +261,14 @@ static bool is_recorded(const struct application *a)
     return recorded;
 }
 
-/* A client host has no daemon that would follow the addresses of the cluster. */
+/* The front end of a client host runs no discovery, and reads this book instead. */
 static int refresh_book(const struct application *a, struct why *why)
 {
     json_t *reply = host_call(a->host, "GET", "/v1/book", NULL, why);
-    int err =
-        reply ? take_book(a->book, reply, host_path(a->host, "nodes/" HOST_RENEWER).s, why) : -1;
+    uint64_t known = book_digest(a->book);
+    int err = reply ? 0 : -1;
+    if (reply && (book_merge_json(a->book, reply) || book_digest(a->book) != known))
+        err = take_book(a->book, reply, host_path(a->host, "nodes/" HOST_RENEWER).s, why);
     json_decref(reply);
     return err;
 }
@@ -303,6 +306,7 @@ void credentials_watch(const struct host *h)
         application_close(&a);
         uint64_t interval_ms =
             max_u64((uint64_t)life_s * 1000 / CHECKS_IN_LIFE, CHECK_INTERVAL_MIN_MS);
-        sleep_ms((unsigned)min_u64(interval_ms, CHECK_INTERVAL_MAX_MS));
+        sleep_ms((unsigned)min_u64(interval_ms, host_is(h, "client") ? BOOK_INTERVAL_MS
+                                                                     : CHECK_INTERVAL_MAX_MS));
     }
 }

@@ -11,6 +11,7 @@
 #include "tools/common/cli.h"
 
 #define HOST_DEFAULT_ROOT "/var/lib/qbd"
+#define HOST_DEFAULT_SOCKETS "/run/qbd/volumes" /* Another root has them in run/volumes. */
 #define HOST_ROOT_MAX 400
 /* The names of the daemons add a suffix to the name of their host. */
 #define HOST_NAME_LEN_MAX 54

@@ -48,7 +48,8 @@ static int stage(const struct host *h, struct book *book, const struct node_conf
                  struct why *why)
 {
     struct host_path dir = staging_dir(h, c->node.role);
-    book_publish(book, &c->node);
+    if (!node_only_forwards(&c->node))
+        book_publish(book, &c->node);
     if (host_make_daemon_dir(h, dir.s, 0755, why) < 0 || book_save(dir.s, book, why->text) < 0 ||
         node_config_save(dir.s, c, why->text) < 0)
         return -1;
@@ -66,19 +67,29 @@ static int commit(const struct host *h, const struct node *n, struct why *why)
     return err ? because(why, "cannot create %s: %s", to.s, strerror(-err)) : 0;
 }
 
+static int choose_ports(const struct host *h, struct book *book, struct node *n, struct why *why)
+{
+    bool manager = n->role == ROLE_MANAGER;
+    int port = address_choose_port(h, book, manager ? PORT_API : PORT_NBD, n->client_address, why);
+    if (port < 0 ||
+        address_choose_port(h, book, manager ? port + 1 : PORT_FRONTEND, n->address, why) < 0)
+        return -1;
+    return 0;
+}
+
 static int add_daemon(const struct host *h, struct book *book, enum node_role role, struct why *why)
 {
-    bool manager = role == ROLE_MANAGER;
-    struct node_config c = new_config(h, role, manager ? "manager" : "frontend");
+    struct node_config c = new_config(h, role, role == ROLE_MANAGER ? "manager" : "frontend");
     if (node_exists(h, &c.node))
         return 0;
-    int port =
-        address_choose_port(h, book, manager ? PORT_API : PORT_NBD, c.node.client_address, why);
-    if (port < 0 ||
-        address_choose_port(h, book, manager ? port + 1 : PORT_FRONTEND, c.node.address, why) < 0 ||
-        stage(h, book, &c, why) < 0)
+    if (role == ROLE_FRONTEND)
+        TEXT_SET(c.sockets, strcmp(h->root, HOST_DEFAULT_ROOT) == 0 ? HOST_DEFAULT_SOCKETS
+                                                                    : "../../run/volumes");
+    if (host_is(h, "client"))
+        c.follow_address = false;
+    else if (choose_ports(h, book, &c.node, why) < 0)
         return -1;
-    return commit(h, &c.node, why);
+    return stage(h, book, &c, why) < 0 ? -1 : commit(h, &c.node, why);
 }
 
 int nodes_add_daemons(const struct host *h, struct why *why)
@@ -87,7 +98,7 @@ int nodes_add_daemons(const struct host *h, struct why *why)
     int err = host_make_daemon_dir(h, host_path(h, "nodes/" HOST_RENEWER).s, 0755, why);
     if (!err && host_is(h, "manager"))
         err = add_daemon(h, book, ROLE_MANAGER, why);
-    if (!err && !host_is(h, "client"))
+    if (!err)
         err = add_daemon(h, book, ROLE_FRONTEND, why);
     book_free(book);
     return err;

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/util/text.h"
+#include "tools/attach/frontend.h"
 #include "tools/common/process.h"
 
 #define STOP_WAIT_MS 60000u
@@ -79,8 +80,9 @@ static int systemctl(const struct host *h, const char *verb, const struct node *
 int service_prepare(const struct host *h, struct why *why)
 {
     char path[PATH_MAX];
-    for (size_t i = 0; i < ARRAY_LEN(programs) && !host_is(h, "client"); i++)
-        if (find_program(NULL, programs[i].name, path, why) < 0)
+    for (size_t i = 0; i < ARRAY_LEN(programs); i++)
+        if ((programs[i].role == ROLE_FRONTEND || !host_is(h, "client")) &&
+            find_program(NULL, programs[i].name, path, why) < 0)
             return -1;
     if (!h->systemd)
         return 0;
@@ -93,10 +95,15 @@ int service_prepare(const struct host *h, struct why *why)
             "systemd does not run on this host; add --no-systemd to start the daemons directly");
     if (geteuid() != 0)
         return because(why, "only root can enable the systemd units; run the command with sudo");
-    if (getpwnam(h->user))
+    if (!getpwnam(h->user) &&
+        service_run(h, "systemd-sysusers",
+                    (const char *[]){ENV_PROGRAM, "systemd-sysusers", "qbd.conf", NULL}, why) < 0)
+        return -1;
+    if (access(HOST_DEFAULT_SOCKETS, F_OK) == 0)
         return 0;
-    return service_run(h, "systemd-sysusers",
-                       (const char *[]){ENV_PROGRAM, "systemd-sysusers", "qbd.conf", NULL}, why);
+    return service_run(
+        h, "systemd-tmpfiles",
+        (const char *[]){ENV_PROGRAM, "systemd-tmpfiles", "--create", "qbd.conf", NULL}, why);
 }
 
 int service_allow_data(const struct host *h, const struct node_config *c, struct why *why)
@@ -160,6 +167,12 @@ static int spawn(const struct host *h, const char *name, const char *const *argv
     return err;
 }
 
+static struct host_path socket_dir(const struct host *h)
+{
+    return strcmp(h->root, HOST_DEFAULT_ROOT) == 0 ? (struct host_path){HOST_DEFAULT_SOCKETS}
+                                                   : host_path(h, "run/volumes");
+}
+
 static int start_process(const struct host *h, const struct node *n, struct why *why)
 {
     const struct program *p = program_of(n);
@@ -171,6 +184,8 @@ static int start_process(const struct host *h, const struct node *n, struct why 
         return spawn(h, n->name,
                      (const char *[]){path, "cluster", "renew", "--watch", "--root", h->root, NULL},
                      why);
+    if (n->role == ROLE_FRONTEND && host_make_daemon_dir(h, socket_dir(h).s, 0755, why) < 0)
+        return -1;
     const char *argv[ARGUMENTS_MAX + 1] = {path, "--state", state.s, "--user", h->user};
     unsigned argc = h->user[0] ? 5 : 3;
     const char *variable = getenv(p->options_variable);
@@ -193,7 +208,8 @@ static int find_process(const struct host *h, const struct node *n, struct proce
                : 0;
 }
 
-static int stop_process(const struct process *p, const char *name, struct why *why)
+static int stop_process(const struct host *h, const struct process *p, const char *name,
+                        struct why *why)
 {
     static const int signals[] = {SIGTERM, SIGKILL};
     for (size_t i = 0; i < ARRAY_LEN(signals); i++) {
@@ -204,6 +220,11 @@ static int stop_process(const struct process *p, const char *name, struct why *w
             return because(why, "cannot stop %s: %s", name, strerror(-err));
         if (process_wait_gone(p, STOP_WAIT_MS))
             return 0;
+        if (frontend_is_resizing(socket_dir(h).s))
+            return because(why,
+                           "%s has not stopped, because the kernel is resizing a device whose "
+                           "requests wait; see qbd status, and run the same command again",
+                           name);
     }
     return because(why, "%s (process %d) does not end; check its disk", name, (int)p->pid);
 }
@@ -227,7 +248,7 @@ int service_stop(const struct host *h, const struct node *n, bool for_good, stru
         return for_good && systemctl(h, "disable", n, why) < 0 ? -1 : systemctl(h, "stop", n, why);
     if (find_process(h, n, &p, why) < 0)
         return -1;
-    return p.state == PROCESS_GONE ? 0 : stop_process(&p, n->name, why);
+    return p.state == PROCESS_GONE ? 0 : stop_process(h, &p, n->name, why);
 }
 
 int service_restart(const struct host *h, const struct node *n, struct why *why)
@@ -256,7 +277,7 @@ static int visit(void *user, const struct node_config *c, struct why *why)
     struct pass *p = user;
     if (c->node.role != p->role)
         return 0;
-    bool removed = c->node.role != ROLE_TOOL && host_node_is_removed(p->book, c->node.name);
+    bool removed = c->node.address[0] && host_node_is_removed(p->book, c->node.name);
     if (p->fn)
         p->failed = p->failed || (!removed && p->fn(p->user, c, why) < 0);
     else if (p->start && !removed)

@@ -11,6 +11,7 @@
 #include "base/uring/uring.h"
 #include "base/util/units.h"
 #include "base/util/version.h"
+#include "tools/attach/frontend.h"
 #include "tools/common/process.h"
 #include "tools/support/checks.h"
 #include "tools/support/subtask.h"
@@ -28,7 +29,7 @@ static bool is_client(const struct examination *e)
 
 /* ---- the kernel ---- */
 
-static void check_io_uring(const struct examination *e)
+static void check_io_uring(void)
 {
     struct topic t = {"io_uring", ""};
     struct reactor *r;
@@ -36,8 +37,6 @@ static void check_io_uring(const struct examination *e)
     if (uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 64 * MIB}, &r, &why) == 0) {
         uring_reactor_free(r);
         found_ok(t, "io_uring works");
-    } else if (is_client(e)) {
-        found_ok(t, "io_uring does not work, but a client host does not need it");
     } else {
         found(t, LEVEL_ERROR, "Allow io_uring, because no daemon starts without it.", "%s", why);
     }
@@ -49,12 +48,12 @@ void check_kernel(const struct examination *e, const char *subject)
     struct topic t = {"kernel", ""};
     struct utsname u = {0};
     uname(&u);
-    if (strverscmp(u.release, "6.1") >= 0 || is_client(e))
+    if (strverscmp(u.release, "6.1") >= 0)
         found_ok(t, "Linux %s on %s", u.release, u.machine);
     else
         found(t, LEVEL_WARNING, "Install Linux 6.1 or newer.",
               "Linux %s is old: qbd needs 5.19, and performs best from 6.1 on", u.release);
-    check_io_uring(e);
+    check_io_uring();
 }
 
 static bool module_is_installed(const struct examination *e, const char *name)
@@ -66,29 +65,34 @@ static bool module_is_installed(const struct examination *e, const char *name)
     return err == 0;
 }
 
-/* A request to one of these drivers could load its module, so this function only reads lists. */
+/* A request to the driver could load its module, so this function only reads lists. */
 void check_modules(const struct examination *e, const char *subject)
 {
     static const char install[] =
         "Install a kernel that has the module, if this host is to attach volumes.";
-    struct topic nbd = {"nbd", ""}, tls = {"kernel_tls", ""};
-    char protocols[256];
+    struct topic nbd = {"nbd", ""};
     if (access("/sys/module/nbd", F_OK) == 0)
         found_ok(nbd, "the nbd driver is loaded");
     else if (module_is_installed(e, "nbd"))
         found_ok(nbd, "the module nbd is installed, and qbd attach loads it");
     else
         found(nbd, LEVEL_WARNING, install, "the kernel has no module nbd, and qbd attach needs it");
+}
 
-    read_line("/proc/sys/net/ipv4/tcp_available_ulp", protocols, sizeof protocols);
-    if (strstr(protocols, "tls"))
-        found_ok(tls, "kernel TLS is loaded");
-    else if (module_is_installed(e, "tls"))
-        found_ok(tls, "the module tls is installed, and the kernel loads it when it is needed");
-    else if (e->cluster && !e->cluster->tls[0])
-        found_ok(tls, "the kernel has no module tls, but this cluster does not use TLS");
+void check_frontend(const struct examination *e, const char *subject)
+{
+    struct topic t = {"attach", ""};
+    struct host_frontend f;
+    struct socket_state state;
+    struct why why;
+    /* No volume has the id 0, so the request changes nothing. */
+    if (frontend_find(e->cluster, &f, &why) == 0 &&
+        frontend_sync(&f, "0.json", e->step_ms, &state, &why) == 0)
+        found_ok(t, "%s serves the volumes that this host attaches", f.name);
     else
-        found(tls, LEVEL_WARNING, install, "the kernel has no module tls, and qbd attach needs it");
+        found(t, LEVEL_ERROR,
+              geteuid() ? "Run the command as root." : "Start the front end, or see its log.",
+              "this host cannot use attached volumes: %s", why.text);
 }
 
 /* ---- resources ---- */
@@ -136,7 +140,7 @@ static void check_inherited_limits(void)
     struct topic t = {"limits", ""};
     if (check_limits_of("this shell", 0) == 0)
         found_ok(t, "the limits of this shell suffice for the daemons that it starts");
-    if (daemon_lock_memory(false) < 0)
+    if (daemon_lock_memory() < 0)
         found(t, LEVEL_WARNING,
               "If this host attaches volumes, use the systemd units or set `ulimit -l unlimited`.",
               "daemons that this shell starts cannot lock their memory, so a volume that is "
@@ -156,7 +160,7 @@ void check_resources(const struct examination *e, const char *subject)
               e->n_disks, size_text(DISK_MEMORY_BYTES).s);
     if (e->host.systemd)
         found_ok((struct topic){"limits", ""}, "the systemd units set the limits of the daemons");
-    else if (!is_client(e))
+    else
         check_inherited_limits();
 }
 
@@ -247,7 +251,9 @@ void check_programs(const struct examination *e, const char *subject)
     uint64_t until_ms = now_ms() + 2 * (uint64_t)e->step_ms;
     struct why why;
     bool good = true;
-    for (size_t i = 0; i < ARRAY_LEN(daemons) && !is_client(e); i++) {
+    for (size_t i = 0; i < ARRAY_LEN(daemons); i++) {
+        if (is_client(e) && strcmp(daemons[i], "qbd-nbdserver") != 0)
+            continue;
         if (compare_program(daemons[i], until_ms, &why) == 0)
             continue;
         found((struct topic){"version", daemons[i]}, LEVEL_ERROR,

@@ -43,8 +43,8 @@ bool read_line(const char *path, char *text, size_t size);
 typedef void check_fn(const struct examination *e, const char *subject);
 
 /* These checks have no subject. */
-check_fn check_kernel, check_modules, check_resources, check_clock, check_credentials,
-    check_programs;
+check_fn check_kernel, check_modules, check_frontend, check_resources, check_clock,
+    check_credentials, check_programs;
 /* The subject is a directory. The first finding names the `device` of its file system. */
 check_fn check_disk;
 /* The subject is a host of the address book. */

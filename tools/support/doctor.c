@@ -121,8 +121,10 @@ static void choose_checks(struct doctor *d, const struct doctor_request *rq)
              "Run the command as root. If the file is damaged, the daemon cannot start.", &why);
     for (unsigned i = 0; i < rq->n_dirs; i++)
         add_check(d, "disk", check_disk, rq->dirs[i]);
-    if (d->examination.cluster)
-        add_paths(d);
+    if (!d->examination.cluster)
+        return;
+    add_check(d, "attach", check_frontend, "");
+    add_paths(d);
 }
 
 /* ---- running them ---- */

@@ -1,18 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tests base/tls/stream.c against a plain OpenSSL peer in every TLS 1.3 cipher suite, including
- * forged records, and the keys that base/tls/ktls.c derives. */
+ * forged records. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <cmocka.h>
 
-#include <linux/tls.h>
-#include <netinet/in.h>
 #include <openssl/err.h>
 #include <openssl/ssl.h>
 
-#include "base/tls/ktls.h"
 #include "base/tls/stream.h"
 #include "tests/lib/base/tls_fixture.h"
 
@@ -26,7 +23,6 @@ static uint8_t fragments; /* what the peer asks for */
 static struct tls *credentials;
 static struct tls_stream *ours;
 static SSL *peer;
-static struct tls_secrets secrets;
 static unsigned key_updates; /* that the peer has received */
 
 static void count_key_updates(int sent, int version, int type, const void *message, size_t len,
@@ -69,7 +65,7 @@ static void begin(bool server)
     ours = tls_stream_new(credentials, server);
     peer = tls_session(credentials, !server);
     SSL_set_bio(peer, BIO_new(BIO_s_mem()), BIO_new(BIO_s_mem()));
-    assert_true(SSL_set_ciphersuites(peer, suite) && tls_session_want_secrets(peer, &secrets));
+    assert_true(SSL_set_ciphersuites(peer, suite));
     SSL_set_tlsext_max_fragment_length(peer, fragments);
     assert_int_equal(tls_stream_open(ours), 0);
     tls_stream_read(ours, NULL, 0);
@@ -269,45 +265,6 @@ static void a_flood_of_key_updates_is_refused(void **state)
     }
 }
 
-/* ---- the keys for the kernel ---- */
-
-static struct tls12_crypto_info_chacha20_poly1305 given[TLS_RX + 1];
-
-/* Replaces the system call, so that the test needs no kernel with TLS. */
-int setsockopt(int fd, int level, int name, const void *value, socklen_t len)
-{
-    if (level == SOL_TLS) {
-        assert_int_equal(len, sizeof given[name]);
-        memcpy(&given[name], value, len);
-    }
-    return 0;
-}
-
-static void expect_key_decrypts(int direction, const uint8_t *first_record)
-{
-    uint8_t text[5];
-    int n;
-    EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
-    assert_true(
-        EVP_DecryptInit(ctx, EVP_chacha20_poly1305(), given[direction].key, given[direction].iv));
-    assert_true(EVP_DecryptUpdate(ctx, text, &n, first_record + HEADER_BYTES, sizeof text));
-    assert_memory_equal(text, "hello", sizeof text);
-    EVP_CIPHER_CTX_free(ctx);
-}
-
-static void the_kernel_gets_the_keys_of_both_directions(void **state)
-{
-    char text[] = "hello";
-    suite = TLS_KERNEL_SUITE;
-    begin(true);
-    assert_int_equal(tls_kernel_give(-1, &secrets), 0);
-    intercept(text);
-    expect_key_decrypts(TLS_TX, record);
-    assert_int_equal(tls_stream_write(ours, &(struct iovec){text, 5}, 1), 5);
-    expect_key_decrypts(TLS_RX, ours->out + ours->out_at);
-    end();
-}
-
 int main(void)
 {
     static const char *const suites[] = {"TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384",
@@ -332,9 +289,6 @@ int main(void)
         print_message("%s\n", suite);
         failed += cmocka_run_group_tests(tests, NULL, NULL);
     }
-    const struct CMUnitTest kernel_tests[] = {
-        cmocka_unit_test(the_kernel_gets_the_keys_of_both_directions)};
-    failed += cmocka_run_group_tests(kernel_tests, NULL, NULL);
     tls_free(credentials);
     return remove_dir(NULL) || failed;
 }

@@ -86,12 +86,12 @@ static void the_end_is_said(void **state)
     struct nbd_export x;
     struct why why;
     server_start(&s, GO_BYTES, REFUSAL, sizeof REFUSAL - 1);
-    assert_int_equal(nbd_open(s.address, "vol0", TIMEOUT_MS, &x, &why), -1);
+    assert_int_equal(nbd_open(s.address, TIMEOUT_MS, &x, &why), -1);
     assert_string_equal(why.text, "held");
     server_heard(&s, ABORT, sizeof ABORT - 1);
 
     server_start(&s, GO_BYTES, CONSENT, sizeof CONSENT - 1);
-    int fd = nbd_open(s.address, "vol0", TIMEOUT_MS, &x, &why);
+    int fd = nbd_open(s.address, TIMEOUT_MS, &x, &why);
     assert_true(fd >= 0 && x.size_bytes == 1 << 20 && x.flags == 1);
     nbd_leave(fd);
     server_heard(&s, DISC, sizeof DISC - 1);
@@ -100,11 +100,10 @@ static void the_end_is_said(void **state)
 static void with_credentials_nothing_is_said_in_plain_text(void **state)
 {
     struct server s;
-    struct nbd_export x;
     struct why why;
     stream_use_tls("none that are needed");
     server_start(&s, STARTTLS_BYTES, NO_TLS, sizeof NO_TLS - 1);
-    assert_int_equal(nbd_open(s.address, "vol0", TIMEOUT_MS, &x, &why), -1);
+    assert_int_equal(nbd_probe(s.address, "vol0", TIMEOUT_MS, &why), -1);
     assert_string_equal(why.text, "none");
     server_heard(&s, ABORT, sizeof ABORT - 1);
     stream_use_tls("");
@@ -127,7 +126,7 @@ static void a_signal_ends_the_wait(void **state)
     sigaction(SIGALRM, &act, NULL);
     uint64_t began = now_ms();
     alarm(1);
-    assert_int_equal(nbd_open(s.address, "vol0", TIMEOUT_MS, &x, &why), -1);
+    assert_int_equal(nbd_open(s.address, TIMEOUT_MS, &x, &why), -1);
     assert_true(now_ms() - began < TIMEOUT_MS / 2);
     close(s.listener);
 }

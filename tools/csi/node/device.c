@@ -30,13 +30,6 @@
 #define RETRY_MS 10000u    /* After an agent could not be started. */
 #define REMINDER_MS 60000u /* Between two messages about a fault that needs an administrator. */
 
-struct device_path device_path(const struct attachment *a)
-{
-    struct device_path p;
-    snprintf(p.s, sizeof p.s, "/dev/nbd%" PRIu32, a->index);
-    return p;
-}
-
 /* An agent ends when it has disabled its device, so only a device without one is examined. */
 bool device_is_usable(const struct devices *d, const struct attachment *a)
 {
@@ -137,33 +130,26 @@ int device_set_read_only(const struct attachment *a, bool read_only, struct why 
     return err;
 }
 
-int device_attach(struct devices *d, struct attachment *a, struct why *why)
+enum device_result device_attach(struct devices *d, struct attachment *a, struct why *why)
 {
-    char backend[NBD_BACKEND_BYTES];
     struct why second;
     /* The name stays valid when the volume is renamed, and the id selects the export. */
     snprintf(a->volume, sizeof a->volume, "csi-%" PRIu64, a->id);
     if (reserve(d, a, why) < 0)
-        return -1;
-    int err = start_agent(d, a, why);
-    if (err &&
-        (strstr(why->text, NBD_STALE_TOKEN_TEXT) || strstr(why->text, FRONTENDS_DENIED_TEXT)))
-        err = -EACCES;
+        return DEVICE_FAILED;
+    if (start_agent(d, a, why) == 0 && device_set_read_only(a, false, why) == 0)
+        return DEVICE_DONE;
+    bool is_denied =
+        strstr(why->text, NBD_STALE_TOKEN_TEXT) || strstr(why->text, FRONTEND_DENIED_TEXT);
     /* The kernel refuses a free device while a process has it open. The next call takes another. */
-    if (err && strstr(why->text, strerror(EBUSY)))
+    if (strstr(why->text, strerror(EBUSY)))
         d->first_index = a->index + 1;
-    nbd_device_backend(a->index, backend);
-    if (!err && !backend[0])
-        err = because(why, "this kernel cannot hand a device over to a new agent; the driver needs "
-                           "Linux 5.14 or newer");
-    if (!err)
-        err = device_set_read_only(a, false, why);
-    if (err && disconnect(d, a, &second) < 0)
+    if (disconnect(d, a, &second) < 0)
         why_append(why, "%s", second.text);
-    return err;
+    return is_denied ? DEVICE_DENIED : DEVICE_FAILED;
 }
 
-static int flush(const struct attachment *a, struct why *why)
+static enum device_result flush(const struct attachment *a, struct why *why)
 {
     struct device_path path = device_path(a);
     int fd = open(path.s, O_RDONLY | O_EXCL | O_CLOEXEC);
@@ -172,29 +158,31 @@ static int flush(const struct attachment *a, struct why *why)
                 "%s is still mounted or claimed, perhaps in another container or by LVM; see "
                 "lsblk on the node",
                 path.s);
-        return -EBUSY;
+        return DEVICE_BUSY;
     }
-    if (fd < 0)
-        return because(why, "cannot open %s: %s", path.s, strerror(errno));
+    if (fd < 0) {
+        because(why, "cannot open %s: %s", path.s, strerror(errno));
+        return DEVICE_FAILED;
+    }
     /* The kernel has dropped the pages that it could not write, so a second try would not help. */
     if (fsync(fd) < 0)
         log_warning("volume %" PRIu64 ": cannot flush %s: %s; writes that were not synced are lost",
                     a->id, path.s, strerror(errno));
     program_close(fd);
-    return 0;
+    return DEVICE_DONE;
 }
 
-int device_detach(struct devices *d, const struct attachment *a, struct why *why)
+enum device_result device_detach(struct devices *d, const struct attachment *a, struct why *why)
 {
     struct why ignored;
     bool has_device = attachment_has_device(&d->cluster, a);
-    int err = has_device ? flush(a, why) : 0;
-    if (err)
-        return err;
+    enum device_result result = has_device ? flush(a, why) : DEVICE_DONE;
+    if (result != DEVICE_DONE)
+        return result;
     /* The kernel would keep the flag for the next user of this number. */
     if (a->is_raw && (has_device || !nbd_device_is_attached(a->index)))
         (void)!device_set_read_only(a, false, &ignored);
-    return disconnect(d, a, why);
+    return disconnect(d, a, why) < 0 ? DEVICE_FAILED : DEVICE_DONE;
 }
 
 /* ---- the supervisor ---- */
@@ -270,7 +258,7 @@ static int forget_leftovers(struct devices *d, struct why *why)
             mounts_of(&mounts, a->index, NULL))
             continue;
         log_info("volume %" PRIu64 " is no longer staged, because its device is gone", a->id);
-        err = device_detach(d, a, why);
+        err = device_detach(d, a, why) == DEVICE_DONE ? 0 : -1;
     }
     mounts_free(&mounts);
     free(all);

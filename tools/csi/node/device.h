@@ -26,11 +26,12 @@ struct devices {
 /* Opens the cluster, and starts the supervisor. `d` must stay valid until the process exits. */
 MUST_USE int devices_start(struct devices *d, const struct cluster_option *o, struct why *why);
 
-struct device_path {
-    char s[24];
+enum device_result {
+    DEVICE_DONE,
+    DEVICE_FAILED,
+    DEVICE_DENIED, /* The volume is not attached to this host. */
+    DEVICE_BUSY    /* The device is mounted or claimed, and nothing was changed. */
 };
-
-struct device_path device_path(const struct attachment *a);
 
 /* Returns false if the device is gone or was disabled, as after a reboot or after fencing. */
 bool device_is_usable(const struct devices *d, const struct attachment *a);
@@ -38,12 +39,12 @@ bool device_is_usable(const struct devices *d, const struct attachment *a);
 int device_ask_size(struct devices *d, uint64_t volume_id, uint64_t *ret_bytes);
 
 /* Sets a->volume and a->index, saves the attachment, and connects the device. It leaves nothing
- * behind if it fails. It returns -EACCES if the volume is not attached to this host. */
-MUST_USE int device_attach(struct devices *d, struct attachment *a, struct why *why);
+ * behind if it fails. */
+MUST_USE enum device_result device_attach(struct devices *d, struct attachment *a, struct why *why);
 /* Makes the device itself refuse or accept writes. */
 MUST_USE int device_set_read_only(const struct attachment *a, bool read_only, struct why *why);
-/* Flushes and disconnects the device, and removes the attachment's file. It returns -EBUSY, and
- * changes nothing, if the device is mounted or claimed. */
-MUST_USE int device_detach(struct devices *d, const struct attachment *a, struct why *why);
+/* Flushes and disconnects the device, and removes the attachment's file. */
+MUST_USE enum device_result device_detach(struct devices *d, const struct attachment *a,
+                                          struct why *why);
 
 #endif

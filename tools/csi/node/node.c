@@ -15,7 +15,7 @@
 #include "tools/csi/node/filesystem.h"
 
 /* A device has 5 connections, and a front end with one thread accepts 256. */
-#define MAX_VOLUMES_DEFAULT 50u
+#define MAX_VOLUMES_DEFAULT 500u
 #define GROWTH_MS 10000u /* The agent usually passes on a new size within a second. */
 #define GROWTH_POLL_MS 100u
 
@@ -143,8 +143,9 @@ static const char *device_problem(const struct node_volume *v)
 {
     if (!device_is_usable(v->devices, &v->attachment))
         return lost_text;
-    if (agent_is_searching(v->attachment.index))
-        return "no front end serves the volume, so its I/O waits; run qbd status";
+    if (agent_is_waiting(v->attachment.index))
+        return "no front end serves the volume, so its I/O waits; run qbd status, and qbd doctor "
+               "on the node";
     if (agent_of(v->attachment.index) == 0)
         return "the device has no agent, so lost connections are not replaced; see the driver's "
                "log";
@@ -292,7 +293,7 @@ enum { OPTION_MAX_VOLUMES = 256 };
 
 static const struct argp_option options[] = {
     {"max-volumes", OPTION_MAX_VOLUMES, "N", 0,
-     "Let the scheduler put at most N volumes on this node (default: 50, which is what one thread "
+     "Let the scheduler put at most N volumes on this node (default: 500, which is what one thread "
      "of a front end serves)",
      0},
     {0},

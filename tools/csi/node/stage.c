@@ -48,13 +48,13 @@ static int take_down(struct node_volume *v)
                          "it is still published at %s; stop the pod that uses it", user->path);
     if (mounts_unmount(a->staged_at, a->index, &why) < 0)
         return node_fail(v, GRPC_INTERNAL, "%s", why.text);
-    int err = device_detach(v->devices, a, &why);
-    if (err == -EBUSY && !a->is_raw) {
+    enum device_result result = device_detach(v->devices, a, &why);
+    if (result == DEVICE_BUSY && !a->is_raw) {
         drop_copies(a->staged_at);
-        err = device_detach(v->devices, a, &why);
+        result = device_detach(v->devices, a, &why);
     }
-    if (err)
-        return node_fail(v, err == -EBUSY ? GRPC_FAILED_PRECONDITION : GRPC_INTERNAL, "%s",
+    if (result != DEVICE_DONE)
+        return node_fail(v, result == DEVICE_BUSY ? GRPC_FAILED_PRECONDITION : GRPC_INTERNAL, "%s",
                          why.text);
     log_info("volume %" PRIu64 " was unstaged, and %s was detached", v->id, device_path(a).s);
     v->is_attached = v->is_staged = false;
@@ -107,13 +107,13 @@ static int attach(struct node_volume *v, const struct attachment *wanted)
         return node_fail(v, GRPC_NOT_FOUND, "it does not exist; see qbd volume list");
     v->attachment = *wanted;
     v->attachment.id = v->id;
-    int err = device_attach(v->devices, &v->attachment, &why);
-    if (err == -EACCES)
+    enum device_result result = device_attach(v->devices, &v->attachment, &why);
+    if (result == DEVICE_DENIED)
         return node_fail(v, GRPC_FAILED_PRECONDITION,
                          "it is no longer published to this node; delete the pod, so that the "
                          "volume is published again: %s",
                          why.text);
-    if (err)
+    if (result != DEVICE_DONE)
         return node_fail(v, GRPC_UNAVAILABLE, "%s", why.text);
     v->is_attached = v->is_staged = true;
     log_info("volume %" PRIu64 " is attached as %s", v->id, device_path(&v->attachment).s);
@@ -199,7 +199,7 @@ static const char *mount_new(struct node_volume *v, const char *type, const stru
     if (type)
         node_fail(v, GRPC_INTERNAL, "%s", why.text);
     /* kubelet does not unstage a volume whose staging has failed. */
-    if (!other && device_detach(v->devices, a, &why) < 0)
+    if (!other && device_detach(v->devices, a, &why) != DEVICE_DONE)
         log_warning("volume %" PRIu64 ": %s", v->id, why.text);
     return NULL;
 }

@@ -49,8 +49,8 @@ node:
   kubeletDir: /var/lib/kubelet
   # The directory in which `qbd cluster join` has stored the host's identity.
   qbdDir: /var/lib/qbd
-  # The scheduler puts at most this many volumes on a node. See "Limits" in docs/guide/attach.md.
-  maxVolumes: 50
+  # The scheduler puts at most this many volumes on a node.
+  maxVolumes: 500
   # Every selected node must have joined the qbd cluster. All nodes are selected by default.
   nodeSelector: {}
   affinity: {}

@@ -20,8 +20,8 @@ spec:
       labels: {{- include "qbd-csi.selector" "node" | nindent 8 }}
     spec:
       automountServiceAccountToken: false
-      # The connections of a device must outlive the pod's network namespace. Also, the kernel
-      # reports failed connections only in the host's namespace. The plugin listens on no port.
+      # The plugin reaches the managers as its host does, even before the pod network works. It
+      # listens on no port.
       hostNetwork: true
       priorityClassName: system-node-critical
       # The plugin stops at once unless a call waits for a volume. If it were killed then, the
@@ -60,11 +60,13 @@ spec:
               mountPropagation: Bidirectional
             # The kernel creates nbd devices on demand, and only the host's /dev shows them.
             - {name: dev, mountPath: /dev}
-            # The agents read the host's certificate and address book, which the host renews. They
-            # write their records and logs there too.
+            # The plugin reads the host's certificate and address book, which the host renews. The
+            # agents write their records and logs there too.
             - {name: qbd, mountPath: /var/lib/qbd}
             # The agents keep their locks here.
             - {name: run, mountPath: /run}
+            # The host's front end has a socket here for each attached volume.
+            - {name: sockets, mountPath: /run/qbd}
       volumes:
         - name: kubelet
           hostPath: {path: {{ quote $kubelet }}, type: Directory}
@@ -74,3 +76,5 @@ spec:
           hostPath: {path: {{ quote .Values.node.qbdDir }}, type: Directory}
         - name: run
           emptyDir: {medium: Memory}
+        - name: sockets
+          hostPath: {path: /run/qbd, type: DirectoryOrCreate}

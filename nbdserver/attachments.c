@@ -1,0 +1,330 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * See attachments.h. A thread serves the control socket and reads the records, so that the event
+ * loop waits for neither. It passes one request at a time to the loop.
+ *
+ * Invariants:
+ * - Only root, the daemon's user and the owner in the record can ever connect to a socket.
+ * - A record that cannot be read leaves its socket as it is.
+ */
+#include "nbdserver/attachments.h"
+
+#include <dirent.h>
+#include <endian.h>
+#include <fcntl.h>
+#include <fnmatch.h>
+#include <linux/posix_acl.h>
+#include <linux/posix_acl_xattr.h>
+#include <semaphore.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/eventfd.h>
+#include <sys/file.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/xattr.h>
+#include <unistd.h>
+
+#include "base/io/error.h"
+#include "base/uring/uring.h"
+#include "base/util/json.h"
+#include "base/util/text.h"
+#include "base/util/thread.h"
+#include "base/util/why.h"
+#include "nbdserver/sockets.h"
+
+#define PRIVATE_UMASK 0177
+#define REQUEST_TIMEOUT_S 2
+#define ACCEPT_RETRY_US 100000u
+#define UNIX_PREFIX "unix:"
+
+/* The part of an attachment's file that concerns the front end. */
+struct record {
+    char file[NAME_MAX_BYTES];
+    char address[ADDRESS_MAX_BYTES]; /* "" if the attachment has no socket. */
+    char export[EXPORT_NAME_MAX_BYTES];
+    uid_t owner;
+};
+
+struct open_socket {
+    struct list link;
+    struct record record;
+    struct attachment_socket *socket;
+};
+
+struct request {
+    struct record record;
+    bool is_readable;
+    /* The results. `why` is set if the socket is not as the record describes it. */
+    bool is_open;
+    uint32_t clients;
+    struct why why;
+};
+
+struct attachments {
+    struct service *service;
+    const char *socket_dir;
+    char record_dir[PATH_MAX], control_address[ADDRESS_MAX_BYTES];
+    int control, wakeup, resize_lock;
+    struct list sockets;
+    bool is_stopping;
+    struct request *_Atomic request; /* The loop owns it until it posts `answered`. */
+    sem_t answered;
+};
+
+static bool format_address(const struct attachments *a, const char *name,
+                           char ret[ADDRESS_MAX_BYTES])
+{
+    return snprintf(ret, ADDRESS_MAX_BYTES, UNIX_PREFIX "%s/%s", a->socket_dir, name) <
+           ADDRESS_MAX_BYTES;
+}
+
+static const char *path_of(const char *address)
+{
+    return address + strlen(UNIX_PREFIX);
+}
+
+/* ---- records ---- */
+
+static bool is_record(const char *file)
+{
+    return fnmatch("*.json", file, FNM_PATHNAME) == 0;
+}
+
+static void read_record(const struct attachments *a, const char *file, struct request *rq)
+{
+    struct record *r = &rq->record;
+    char why[NODE_WHY_MAX];
+    json_t *json = NULL;
+    *rq = (struct request){0};
+    TEXT_SET(r->file, file);
+    int err = json_file_load(a->record_dir, file, &json, why);
+    const char *name = json_text_or(json, "socket", "");
+    TEXT_SET(r->export, json_text_or(json, "export", ""));
+    r->owner = (uid_t)json_number_or(json, "owner", 0);
+    if (err && err != -ENOENT)
+        because(&rq->why, "%s", why);
+    else if (name[0] && (strchr(name, '/') || !format_address(a, name, r->address)))
+        because(&rq->why, "%s/%s is not a valid path for a socket", a->socket_dir, name);
+    else
+        rq->is_readable = true;
+    json_decref(json);
+}
+
+/* ---- sockets ---- */
+
+/* An unprivileged process cannot give a file away, but it can add a user to the file's ACL. */
+static int admit_user(const char *path, uid_t user)
+{
+    uint16_t read_write = htole16(ACL_READ | ACL_WRITE);
+    struct {
+        struct posix_acl_xattr_header header;
+        struct posix_acl_xattr_entry entry[5];
+    } acl = {{htole32(POSIX_ACL_XATTR_VERSION)},
+             {{htole16(ACL_USER_OBJ), read_write, 0},
+              {htole16(ACL_USER), read_write, htole32(user)},
+              {htole16(ACL_GROUP_OBJ), 0, 0},
+              {htole16(ACL_MASK), read_write, 0},
+              {htole16(ACL_OTHER), 0, 0}}};
+    if (user == 0 || user == geteuid())
+        return 0;
+    return lsetxattr(path, "system.posix_acl_access", &acl, sizeof acl, 0) < 0 ? -errno : 0;
+}
+
+/* Returns NULL with the reason in `why`. */
+static struct open_socket *open_socket(struct attachments *a, const struct record *r,
+                                       struct why *why)
+{
+    struct export_name name;
+    struct attachment_socket *socket = NULL;
+    if (export_name_parse((const uint8_t *)r->export, strlen(r->export), &name) || !name.group) {
+        because(why, "%s/%s is damaged; detach the volume, and attach it again", a->record_dir,
+                r->file);
+        return NULL;
+    }
+    mode_t mask = umask(PRIVATE_UMASK);
+    int err = attachment_socket_open(a->service, r->address, &name, &socket);
+    umask(mask);
+    if (err) {
+        because(why, "cannot listen on %s: %s", r->address, error_text_listen(err));
+        return NULL;
+    }
+    err = admit_user(path_of(r->address), r->owner);
+    if (err) {
+        because(why, "cannot give user %u access to %s: %s; its file system must support ACLs",
+                (unsigned)r->owner, path_of(r->address), error_text(err));
+        attachment_socket_close(socket);
+        return NULL;
+    }
+    struct open_socket *k = calloc_must(1, sizeof *k);
+    *k = (struct open_socket){.record = *r, .socket = socket};
+    list_push_back(&a->sockets, &k->link);
+    return k;
+}
+
+/* Closes the sockets that the record replaces: its earlier one, and another one at its address. */
+static void close_outdated(struct attachments *a, const struct record *r)
+{
+    list_for_each_safe(n, &a->sockets) {
+        struct open_socket *k = container_of(n, struct open_socket, link);
+        bool same_file = strcmp(k->record.file, r->file) == 0,
+             same_address = strcmp(k->record.address, r->address) == 0;
+        if (!same_file && !same_address)
+            continue;
+        if (same_file && same_address && k->record.owner == r->owner &&
+            strcmp(k->record.export, r->export) == 0)
+            continue;
+        attachment_socket_close(k->socket);
+        list_remove(&k->link);
+        free(k);
+    }
+}
+
+static struct open_socket *find_socket(struct attachments *a, const char *file)
+{
+    list_for_each(n, &a->sockets) {
+        struct open_socket *k = container_of(n, struct open_socket, link);
+        if (strcmp(k->record.file, file) == 0)
+            return k;
+    }
+    return NULL;
+}
+
+static void apply(struct attachments *a, struct request *rq)
+{
+    if (rq->is_readable)
+        close_outdated(a, &rq->record);
+    const struct open_socket *k = find_socket(a, rq->record.file);
+    if (!k && rq->is_readable && rq->record.address[0])
+        k = open_socket(a, &rq->record, &rq->why);
+    rq->is_open = k != NULL;
+    rq->clients = k ? attachment_socket_clients(k->socket) : 0;
+}
+
+static void open_recorded(struct attachments *a)
+{
+    struct request rq;
+    DIR *dir = opendir(a->record_dir);
+    if (!dir) {
+        if (errno != ENOENT)
+            log_error("cannot read %s: %s; run qbd attach again for each attached volume",
+                      a->record_dir, error_text(-errno));
+        return;
+    }
+    for (const struct dirent *e; (e = readdir(dir));) {
+        if (!is_record(e->d_name))
+            continue;
+        read_record(a, e->d_name, &rq);
+        apply(a, &rq);
+        if (rq.why.text[0])
+            log_error("an attached volume has no socket: %s; see qbd attach --list", rq.why.text);
+    }
+    closedir(dir);
+}
+
+/* ---- the control socket ---- */
+
+static void on_request(void *arg)
+{
+    struct attachments *a = arg;
+    struct request *rq = a->request;
+    if (a->is_stopping)
+        because(&rq->why, "it is stopping");
+    else
+        apply(a, rq);
+    sem_post(&a->answered);
+}
+
+static void answer(struct attachments *a, int fd)
+{
+    struct timeval timeout = {.tv_sec = REQUEST_TIMEOUT_S};
+    char file[NAME_MAX_BYTES] = "", text[2 * WHY_MAX];
+    struct request rq;
+    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
+    if (recv(fd, file, sizeof file - 1, 0) <= 0 || !is_record(file))
+        return;
+    read_record(a, file, &rq);
+    a->request = &rq;
+    (void)eventfd_write(a->wakeup, 1); /* A single increment cannot overflow the counter. */
+    while (sem_wait(&a->answered) < 0)
+        ;
+    a->request = NULL;
+    json_t *reply = json_pack("{sb si so}", "open", rq.is_open, "clients", (int)rq.clients, "error",
+                              json_lossy_string(rq.why.text));
+    size_t len = json_dumpb(reply, text, sizeof text, JSON_COMPACT);
+    json_decref(reply);
+    send(fd, text, min_u64(len, sizeof text), MSG_NOSIGNAL | MSG_DONTWAIT);
+}
+
+static void *serve_control(void *arg)
+{
+    struct attachments *a = arg;
+    for (;;) {
+        int fd = accept4(a->control, NULL, NULL, SOCK_CLOEXEC);
+        if (fd < 0) {
+            usleep(ACCEPT_RETRY_US);
+            continue;
+        }
+        answer(a, fd);
+        close(fd);
+    }
+    return NULL;
+}
+
+/* ---- starting and stopping ---- */
+
+static int open_control(struct attachments *a)
+{
+    char lock[ADDRESS_MAX_BYTES];
+    if (!format_address(a, NODE_CONTROL_SOCKET, a->control_address) ||
+        !format_address(a, NODE_RESIZE_LOCK, lock))
+        return -ENAMETOOLONG;
+    if ((mkdir(a->socket_dir, 0755) < 0 && errno != EEXIST) || chmod(a->socket_dir, 0755) < 0)
+        return -errno;
+    a->resize_lock = open(path_of(lock), O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
+    if (a->resize_lock < 0)
+        return -errno;
+    mode_t mask = umask(PRIVATE_UMASK);
+    a->control = uring_listen_socket(a->control_address);
+    umask(mask);
+    if (a->control < 0)
+        return a->control;
+    if (fcntl(a->control, F_SETFL, 0) < 0) /* The thread blocks in accept. */
+        return -errno;
+    a->wakeup = uring_wakeup_new(a->service->reactor, on_request, a);
+    return a->wakeup < 0 ? a->wakeup : thread_start(serve_control, a);
+}
+
+int attachments_start(struct service *s, const struct daemon_node *node, struct attachments **ret)
+{
+    struct attachments *a = calloc_must(1, sizeof *a);
+    *a = (struct attachments){
+        .service = s, .socket_dir = node->config.sockets, .control = -1, .resize_lock = -1};
+    snprintf(a->record_dir, sizeof a->record_dir, "%s/../../attach", node->dir);
+    list_init(&a->sockets);
+    sem_init(&a->answered, 0, 0);
+    /* The control socket comes first, so that a command can report a record that changes now. */
+    int err = open_control(a);
+    if (err) {
+        log_error("cannot create sockets in %s: %s; this host cannot attach volumes until you "
+                  "correct that and restart its front end",
+                  a->socket_dir, error_text_listen(err));
+        if (a->control >= 0)
+            close(a->control);
+        if (a->resize_lock >= 0)
+            close(a->resize_lock);
+        free(a);
+        return err;
+    }
+    open_recorded(a);
+    *ret = a;
+    return 0;
+}
+
+bool attachments_try_stop(struct attachments *a)
+{
+    if (flock(a->resize_lock, LOCK_EX | LOCK_NB) < 0 && errno == EWOULDBLOCK)
+        return false;
+    a->is_stopping = true;
+    return true;
+}
