@@ -64,7 +64,7 @@ struct request {
 struct attachments {
     struct service *service;
     const char *socket_dir;
-    char record_dir[PATH_MAX], control_address[ADDRESS_MAX_BYTES];
+    char record_dir[PATH_MAX], short_dir[PATH_MAX];
     int control, wakeup, resize_lock;
     struct list sockets;
     bool is_stopping;
@@ -75,7 +75,7 @@ struct attachments {
 static bool format_address(const struct attachments *a, const char *name,
                            char ret[ADDRESS_MAX_BYTES])
 {
-    return snprintf(ret, ADDRESS_MAX_BYTES, UNIX_PREFIX "%s/%s", a->socket_dir, name) <
+    return snprintf(ret, ADDRESS_MAX_BYTES, UNIX_PREFIX "%s/%s", a->short_dir, name) <
            ADDRESS_MAX_BYTES;
 }
 
@@ -275,17 +275,18 @@ static void *serve_control(void *arg)
 
 static int open_control(struct attachments *a)
 {
-    char lock[ADDRESS_MAX_BYTES];
-    if (!format_address(a, NODE_CONTROL_SOCKET, a->control_address) ||
-        !format_address(a, NODE_RESIZE_LOCK, lock))
-        return -ENAMETOOLONG;
+    char lock[ADDRESS_MAX_BYTES], control[ADDRESS_MAX_BYTES];
     if ((mkdir(a->socket_dir, 0755) < 0 && errno != EEXIST) || chmod(a->socket_dir, 0755) < 0)
         return -errno;
+    node_short_path(a->socket_dir, a->short_dir);
+    if (!format_address(a, NODE_CONTROL_SOCKET, control) ||
+        !format_address(a, NODE_RESIZE_LOCK, lock))
+        return -ENAMETOOLONG;
     a->resize_lock = open(path_of(lock), O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     if (a->resize_lock < 0)
         return -errno;
     mode_t mask = umask(PRIVATE_UMASK);
-    a->control = uring_listen_socket(a->control_address);
+    a->control = uring_listen_socket(control);
     umask(mask);
     if (a->control < 0)
         return a->control;

@@ -13,6 +13,8 @@
 #include "base/io/io.h"
 #include "base/util/log.h"
 
+#define SHORT_PATH_MAX 48u
+
 static int fail(char why[NODE_WHY_MAX], int err, const char *verb, const char *dir,
                 const char *name, const char *cause)
 {
@@ -141,6 +143,15 @@ int node_config_save(const char *dir, const struct node_config *c, char why[NODE
     int err = json_file_save(dir, "node.json", json, why);
     json_decref(json);
     return err;
+}
+
+void node_short_path(const char *dir, char ret[PATH_MAX])
+{
+    int fd = strlen(dir) > SHORT_PATH_MAX ? open(dir, O_PATH | O_DIRECTORY | O_CLOEXEC) : -1;
+    if (fd >= 0)
+        snprintf(ret, PATH_MAX, "/proc/self/fd/%d", fd);
+    else
+        snprintf(ret, PATH_MAX, "%s", dir);
 }
 
 int book_load(const char *dir, struct book *b, char why[NODE_WHY_MAX])

@@ -4,9 +4,11 @@ import glob
 import http.client
 import json
 import os
+import shutil
 import signal
 import ssl
 import sys
+import tempfile
 
 from qbdtest import QBD, SCALE, SKIPPED, Cluster, require, run, say, wait_until
 
@@ -32,7 +34,24 @@ class Host:
         """`prefix` is a command that runs its arguments on the host."""
         self.name, self.dir, self.prefix = name, t.path(name), prefix
         self.address = address or loopback_address()
+        self.sockets = None
         t.clusters.append(self)
+
+    def shorten_sockets(self):
+        """Call it before the host joins. The test's directory may be too long for --socket."""
+        self.sockets = tempfile.mkdtemp(prefix="qbd-sockets-", dir="/tmp")
+        os.makedirs(f"{self.dir}/run")
+        os.symlink(self.sockets, f"{self.dir}/run/volumes")
+        return self
+
+    def attach_socket(self, volume, *args):
+        """Returns the URI of the socket."""
+        path = self.qbd("attach", volume, "--socket", *args).stdout.strip()
+        return f"nbd+unix:///?socket={path}"
+
+    def kill_frontend(self):
+        self.kill("*-frontend")
+        wait_until("the front end has ended", lambda: not any(self.pids("*-frontend")))
 
     def argv(self, *args):
         return [*self.prefix, QBD, *map(str, args), "--root", self.dir]
@@ -88,6 +107,8 @@ class Host:
         if any(self.pids()):
             self.kill()
             run([QBD, "cluster", "stop", "--root", self.dir])
+        if self.sockets:
+            shutil.rmtree(self.sockets, ignore_errors=True)
 
 
 def enter_network():

@@ -64,6 +64,24 @@ def scheduled_backup(target):
     return wait_until(f"the backup in {target} ends", result, 120, 0.2)["error"]
 
 
+def socket_with_owner(host):
+    """The front end has no privileges, and /run is empty after a reboot."""
+    path = run(["qbd", "attach", "db", "--socket", "--owner", str(UID + 1)]).stdout.strip()
+    require(path == "/run/qbd/volumes/db.sock", path)
+
+    def admits(user):
+        argv = ["nbdinfo", "--size", f"nbd+unix:///?socket={path}"]
+        return run(argv, check=False, user=user, group=user, extra_groups=[]).returncode == 0
+
+    require(admits(UID + 1) and not admits(UID + 2), "the socket has the wrong owner")
+    host.kill_frontend()
+    run(["find", "/run/qbd/volumes", "-mindepth", "1", "-delete"])
+    run(["systemctl", "--quiet", "start", "qbd-nbdserver@a-frontend.service"])
+    wait_until("the socket admits its owner again", lambda: admits(UID + 1))
+    require(not admits(UID + 2), "the socket admits another user")
+    require(os.stat("/var/lib/qbd/attach").st_mode & 0o027 == 0, "others can read the tokens")
+
+
 def scenario(t):
     install(t)
     host = Host(t, "a")
@@ -86,9 +104,10 @@ def scenario(t):
         require("cannot write" not in host.log(name), host.log(name))
     for key in "tls/client-key.pem", "tls/server-key.pem", "ca/ca-key.pem":
         require(os.stat(f"{host.dir}/{key}").st_mode & 0o077 == 0, f"others can read {key}")
+    socket_with_owner(host)
     run(["qbd", "cluster", "stop"])
     verbs = sorted(run(["cut", "-d ", "-f1", "/srv/calls"]).stdout.split())
-    require(verbs == ["enable"] * 5 + ["start"] * 5 + ["stop"] * 5, verbs)
+    require(verbs == ["enable"] * 5 + ["start"] * 6 + ["stop"] * 5, verbs)
 
 
 if sys.argv[1:] != ["--in-namespace"]:

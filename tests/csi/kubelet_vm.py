@@ -96,7 +96,7 @@ class KubeletVm(NodeVm):
     def __init__(self, t, storage, k):
         unpack("containerd")
         unpack("runc")
-        super().__init__(t, storage, PROGRAMS, ["overlay"], has_driver=False)
+        super().__init__(t, storage, PROGRAMS, ["overlay"])
         self.k = k
         install_busybox(f"{self.root}/images/busybox")
         install(f"{self.root}/images/driver", DRIVER_PROGRAMS)

@@ -138,7 +138,9 @@ class Scenario:
         self.storage.kill("*-frontend")
         wait_until("the front end ends", lambda: not any(self.storage.pids("*-frontend")))
         self.storage.qbd("cluster", "start")
-        say("the front end was killed and started again")
+        self.vm.kill_frontend()
+        self.vm.sh("qbd cluster start")
+        say("the holder and the node's front end were killed and started again")
 
     def finish_pod(self, name):
         """Deletes the pod when it has succeeded, and waits until its volume has left the node."""

@@ -16,13 +16,13 @@ from csitest import CallError, Client, block, enum_name, mount
 
 import nbd
 from hosts import Api, Host
-from node_vm import NodeVm, write
+from node_vm import AGENTS, DRIVER_PROGRAMS, NodeVm, write
 from qbdtest import BLOCK, MIB, main, require, say, wait_until
 
 SOCKET = "/csi/csi.sock"
 START_DRIVER = f"""
 /usr/bin/unshare -m -p -f --mount-proc --propagation unchanged /bin/sh -c '
-    mount -t tmpfs run /run
+    mount --bind /run/qbd /mnt; mount -t tmpfs run /run; mkdir /run/qbd; mount --move /mnt /run/qbd
     PATH=/opt:$PATH exec qbd-csi node --endpoint unix://{SOCKET}' >>/var/log/driver.log 2>&1 &
 until netstat -lx | grep -q {SOCKET}; do usleep 500000; done
 """
@@ -57,10 +57,10 @@ class Rig:
         self.storage = Host(t, "storage")
         self.storage.init("--capacity", "1T")
         self.api = Api(self.storage, self.storage)
-        self.vm = NodeVm(t, self.storage, ["unshare"], modules=["xfs"])
-        self.sh = self.vm.sh
+        self.vm = NodeVm(t, self.storage, ["unshare", *DRIVER_PROGRAMS], modules=["xfs"])
+        self.sh, self.holds, self.expect = self.vm.sh, self.vm.holds, self.vm.expect
+        self.require_failure = self.vm.require_failure
         self.pool = concurrent.futures.ThreadPoolExecutor(16)
-        t.on_failure.append(lambda: self.vm.show_logs("/var/lib/qbd/logs/attach*"))
 
     def boot(self):
         write(self.vm.root, "opt/mkfs.xfs", SMALL_LOG_MKFS, 0o755)
@@ -71,25 +71,16 @@ class Rig:
 
     def kill_driver(self):
         """The end of process 1 also kills the agents."""
-        self.sh("kill -9 $(pidof qbd-csi); while pidof qbd-csi qbd; do usleep 500000; done")
+        self.sh("kill -9 $(pidof qbd-csi)")
+        self.expect(f'test -z "$(pidof qbd-csi; {AGENTS})"')
 
     def start_driver(self):
         self.sh(START_DRIVER)
         self.csi.reconnect()
         self.csi.NodeGetInfo(timeout=600)  # The socket exists before the service has started.
 
-    def holds(self, command):
-        return self.sh(command, check=False).returncode == 0
-
-    def expect(self, command):
-        wait_until(command, lambda: self.holds(command), 120, 1)
-
-    def require_failure(self, command, words):
-        r = self.sh(command, check=False)
-        require(r.returncode and words in r.stdout, f"expected '{words}': {r}")
-
     def require_clean(self):
-        left = self.sh("ls /sys/block/*/pid /var/lib/qbd/attach/* 2>/dev/null; :").stdout
+        left = self.sh("ls /sys/block/*/pid /var/lib/qbd/attach/* /dev/qbd/* 2>/dev/null; :").stdout
         left += self.sh("grep nbd /proc/self/mountinfo; grep -H 1 /sys/block/nbd*/ro; :").stdout
         require(not left, f"the driver has left behind: {left}")
 
@@ -376,7 +367,7 @@ def foreign_data(rig, unreadable):
 
 def by_hand(rig, v):
     """Attaches a volume by hand, and ends its agent. The driver must leave it alone."""
-    rig.sh(f"qbd attach {v.name} /dev/nbd0 && mkdir -p {v.staging} && kill -9 $(pidof qbd)")
+    rig.sh(f"qbd attach {v.name} /dev/nbd0 && mkdir -p {v.staging} && kill -9 $({AGENTS})")
     require("by hand" in v.stage("FAILED_PRECONDITION", publish_context={"token": "1"}), "text")
     v.down()
 
@@ -397,15 +388,18 @@ def outage(rig, ext4, xfs):
         rig.sh("rm -f /tmp/wrote")
         rig.expect("test -e /tmp/wrote")
 
-    say("the driver dies during mkfs, and then the front end dies")
+    say("the driver dies during mkfs, and then the holder and the node's front end die")
     rig.storage.qbd("volume", "rename", ext4.name, "renamed")
     ext4.name = "renamed"
     require(not staging.done(), "the call has not waited for mkfs")
     rig.kill_driver()
     require(isinstance(staging.exception(), CallError), "the call has survived the driver")
     require_progress()
+    rig.storage.kill_frontend()  # The loss of the holder needs no agent.
+    rig.storage.qbd("cluster", "start")
+    require_progress()
     rig.sh(f"cp /tmp/data {xfs.target}/unsynced")
-    rig.storage.kill("*frontend")
+    rig.vm.kill_frontend()
     rig.start_driver()
 
     say("a call that waits for a dead device delays no other call, and no new agent")
@@ -418,13 +412,13 @@ def outage(rig, ext4, xfs):
     ext4.publish(target_path=ext4.target + "2")
     ext4.unpublish(target_path=ext4.target + "2")
     rig.sh("echo damaged >/var/lib/qbd/attach/1.json")  # It must not affect other volumes.
-    agents = rig.sh("pids=$(pidof qbd) && kill -9 $pids 2>/dev/null; echo $pids").stdout.split()
+    agents = rig.sh(f"pids=$({AGENTS}); kill -9 $pids 2>/dev/null; echo $pids").stdout.split()
     require(len(agents) >= 2 and all(map(str.isdigit, agents)), f"the agents are {agents}")
     rig.expect(" && ".join(f"test ! -e /proc/{pid}" for pid in agents))  # No zombie stays.
     ext4.await_condition(True, "no front end serves")  # Only a new agent reports that.
     rig.sh("rm /var/lib/qbd/attach/1.json")
     require(not unstaging.done(), "a file system was unmounted without its device")
-    rig.storage.qbd("cluster", "start")
+    rig.sh("qbd cluster start")
     unstaging.result()
     require_progress()
     rig.sh("touch /tmp/stop")

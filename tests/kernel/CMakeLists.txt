@@ -14,10 +14,11 @@ target_link_libraries(rewrite PRIVATE Threads::Threads)
 
 kernel_test(ext4 test_kernel.py)
 kernel_test(ext4_tls test_kernel.py --tls)
-kernel_test(attach test_attach.py)
-kernel_test(attach_tls test_attach.py --tls)
-kernel_test(exclusive test_exclusive.py)
 kernel_test(libvirt test_libvirt.py)
 
-# These tests limit the duration of a failover in an emulated guest, which other tests slow down.
-set_tests_properties(kernel/attach kernel/attach_tls PROPERTIES RUN_SERIAL ON)
+# These tests run with the distribution's default kernel, and with Linux 6.12.
+foreach(name attach client_host exclusive)
+  kernel_test(${name} test_${name}.py)
+  kernel_test(${name}_6.12 test_${name}.py)
+  set_property(TEST kernel/${name}_6.12 APPEND PROPERTY ENVIRONMENT QBD_KERNEL=6.12)
+endforeach()

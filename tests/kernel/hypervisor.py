@@ -17,7 +17,9 @@ mkdir /run/shared /run/etc /run/etc-work
 mount --bind shared /run/shared
 mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc-work overlay /etc
 ln -s "$ROOT" /var/lib/qbd
-rm -rf /etc/hosts /etc/pki/qemu /etc/libvirt
+mkdir /run/qbd
+ln -s "$ROOT/run/volumes" /run/qbd/volumes
+rm -rf /etc/hosts /etc/libvirt
 mkdir /etc/libvirt /run/shared/$NAME
 echo "$HOSTS" >/etc/hosts
 getent passwd libvirt-qemu || useradd --system --user-group libvirt-qemu

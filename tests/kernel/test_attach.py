@@ -1,76 +1,137 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Tests qbd attach with a real Linux kernel and two front ends.
-
-The holder of the volume is killed during a verifying fio load on /dev/nbd0. fio must see no error
-and no data loss, and the pause must be about one lease. A holder that is stopped and resumed must
-not execute requests that the kernel has resent to the other front end.
-
-The guest has a stored attachment, and the manager is dead throughout.
-
-With --tls, the front ends require TLS, and the kernel encrypts the connections.
-"""
+"""Tests the agent of qbd attach, and qbd detach, with a real Linux kernel on a client host."""
 import json
 import os
 import signal
-import sys
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path.insert(0, os.path.join(HERE, "..", "cluster"))
+from node_vm import AGENTS, NodeVm
 
-from attachment import attach  # noqa: E402
-from guest import Frontends, guest_with_qbd, skip_without  # noqa: E402
-from qbdtest import BIN, SCALE, main, require, say  # noqa: E402
+from hosts import Host, next_token
+from qbdtest import BIN, main, require, say, wait_until
 
-# Requests in flight are resent after this time. A pause of less than half of it means that no
-# request was in flight.
-LEASE_MS = 2000
-RESENT_MS = 3000  # at most, from then on, or from when the other front end has taken over
-BOOT_SECONDS = 15  # at most, on a machine that has time
-TLS = "--tls" in sys.argv
-FIO = os.environ.get("QBD_KERNEL_FIO", "--size=16M --rate_iops=1500")
+PUT = "dd if=/dev/zero of=/dev/nbd0 bs=4k count=1 oflag=direct"
+KILL_AGENT = f'kill -9 $({AGENTS}); while [ -n "$({AGENTS})" ]; do usleep 100000; done'
+# A virtual machine opens a device without claiming it.
+KEEP_OPEN = "sleep 100000 <>/dev/nbd0 >/dev/null 2>&1 & echo $! >/run/opener"
+CLOSE = "kill $(cat /run/opener)"
+
+
+def expect_state(vm, state):
+    def states():
+        return [
+            a["state"] for a in json.loads(vm.sh("qbd attach --list --json 2>/dev/null").stdout)
+        ]
+
+    wait_until(f"the attachment is {state}", lambda: states() == [state], 120, 0.5)
+
+
+def signal_replica(host, signo):
+    os.kill(next(host.pids("*-disk1")), signo)
+
+
+def device_settings(vm, hosts):
+    """The driver creates a device with such a high number only when it is attached."""
+    hosts[0].qbd("volume", "create", "old", "16M", "--replicas", 1, "--sector-size", 512)
+    vm.require_failure("qbd detach /dev/nbd0", "is not attached")
+    for volume, device, sector in ("db", "nbd0", "4096"), ("old", "nbd600", "512"):
+        vm.sh(f"qbd attach {volume} /dev/{device} && test /dev/qbd/{volume} -ef /dev/{device}")
+        queue = f"cd /sys/block/{device}/queue; cat logical_block_size io_timeout max_sectors_kb"
+        vm.expect(f'test "$({queue} | xargs)" = "{sector} 3000 1024"')
+    vm.sh("qbd detach /dev/qbd/old && test ! -L /dev/qbd/old")
+    vm.require_failure("qbd attach db --foreground", "another qbd attach")
+    vm.sh(KEEP_OPEN)
+    vm.require_failure("qbd detach /dev/nbd0", "has it open")
+    vm.sh(CLOSE)
+    expect_state(vm, "connected")
+
+
+def without_agent_and_managers(vm, hosts):
+    vm.spawn("rewrite", "rewrite /dev/nbd0")
+    name = wait_until("a holder", lambda: hosts[0].json("volume", "show", "db")["holder"])
+    (holder,) = (pid for host in hosts for pid in host.pids(name))
+    for host in hosts:
+        host.kill("*-manager")
+    vm.sh(KILL_AGENT)
+    expect_state(vm, "no-agent")
+    # When the holder resumes, the old requests are still in its sockets.
+    for signo in signal.SIGSTOP, signal.SIGCONT:
+        os.kill(holder, signo)
+        vm.wait_for_requests(500)
+    vm.sh("qbd host restart && qbd attach db")
+    vm.wait_for_requests(500)
+    vm.sh("qbd host restart")
+    vm.wait_for_requests(500)
+    vm.sh("kill $(pidof rewrite)")
+    vm.finish("rewrite")
+    for host in hosts:
+        host.qbd("cluster", "start")
+
+
+def detaching_waits_for_a_connection(vm, hosts):
+    vm.sh(f"{KILL_AGENT}; qbd host restart")
+    vm.spawn("detach", "qbd detach /dev/nbd0")
+    vm.expect("grep -q 'run qbd attach again' /var/log/detach.log")
+    vm.spawn("agent", "qbd attach db --foreground")
+    vm.finish("detach")
+    vm.finish("agent")
+    vm.sh("test ! -e /sys/block/nbd0/pid")
+
+
+def requests_fail_after_a_time(vm, hosts):
+    vm.sh("qbd attach db && qbd attach db --fail-after 3")
+    expect_state(vm, "connected")
+    signal_replica(hosts[0], signal.SIGSTOP)
+    vm.require_failure(PUT, "error")
+    signal_replica(hosts[0], signal.SIGCONT)
+    vm.expect(PUT)
+    # This request is lost with the front end, which does not return in time.
+    vm.signal_frontend("STOP")
+    vm.spawn("put", PUT)
+    vm.expect("grep -q 1 /sys/block/nbd0/inflight")
+    vm.kill_frontend()
+    vm.finish("put", 1)
+    vm.sh("qbd cluster start && qbd detach --force db")
+
+
+def detaching_by_force_during_an_outage(vm, hosts):
+    wants = "/etc/systemd/system/multi-user.target.wants"
+    vm.sh(
+        f"mkdir -p {wants}; touch {wants}/qbd-attach@db.service; qbd attach db /dev/nbd0 --shared"
+    )
+    vm.sh(f"cp -r /var/lib/qbd/attach /run/stored; {KEEP_OPEN}")
+    signal_replica(hosts[0], signal.SIGSTOP)
+    vm.spawn("put", "dd if=/dev/zero of=/dev/nbd0 bs=128M count=1 oflag=direct")
+    expect_state(vm, "waiting")
+    said = vm.sh("qbd detach --force /dev/nbd0").stdout
+    require("now get I/O errors" in said and "systemctl disable qbd-attach@db" in said, said)
+    vm.finish("put", 1)
+    signal_replica(hosts[0], signal.SIGCONT)
+    vm.sh("cp /run/stored/* /var/lib/qbd/attach")
+    vm.require_failure("qbd attach db --shared", "detached by force")
+    require(not vm.holds(PUT), "the device can still be written")
+    vm.sh(CLOSE)
+    vm.expect("test ! -e /sys/block/nbd0/pid")
+    vm.sh(f"qbd attach db --shared && {PUT} && qbd detach db")
 
 
 def scenario(t):
-    cluster = t.cluster()
-    cluster.small("--nbdservers", 2, *(["--tls"] if TLS else []))
-    granted = attach(cluster, shared=True)
-    cluster.kill("manager-1")
-    frontends = Frontends(t, cluster)
-    files = frontends.root("var/lib/qbd", "client", "pki/client" if TLS else None)
-    files[f"stored/{granted['id']}.json"] = json.dumps(
-        granted | {"volume": "vol0", "device": "/dev/nbd0", "shared": True}
-    )
-    programs = ["fio", os.path.join(BIN, "rewrite")]
-    vm = guest_with_qbd(t, "test_attach.sh", programs, {"FIO": f"'{FIO}'"}, files)
-    stopped = []
-
-    def on_request(line):
-        word, _, rest = line.partition(" ")
-        if word in ("kill", "end"):
-            frontends.restart_holder(
-                signal.SIGKILL if word == "kill" else signal.SIGTERM, "without an agent" not in rest
-            )
-        elif word == "stop":
-            stopped.append(frontends.processes[frontends.end_holder(signal.SIGSTOP)])
-        elif word == "wake":
-            stopped.pop().send_signal(signal.SIGCONT)
-        elif word == "pause":
-            pause_ms, start_ms = map(int, rest.split())
-            most = max(LEASE_MS + start_ms, frontends.takeover_ms) + RESENT_MS * max(
-                SCALE, vm.boot_seconds / BOOT_SECONDS
-            )  # an emulated machine among busy neighbours is slow in everything
-            say(
-                f"the longest write took {pause_ms} ms, the other front end "
-                f"{frontends.takeover_ms:.0f} to take over"
-            )
-            require(
-                LEASE_MS / 2 < pause_ms < most,
-                f"the longest write took {pause_ms} ms, not {LEASE_MS // 2} to {most:.0f}",
-            )
-
-    vm.run(on_request, 240)
+    a, b = hosts = [Host(t, name) for name in "ab"]
+    token = next_token(a.init("--fixed-address"))
+    a.qbd("volume", "create", "db", "256M", "--replicas", 1)
+    a.qbd("cluster", "set", "rebalance", "off")
+    b.join(token, "--fixed-address", b.disk())
+    vm = NodeVm(t, a, [os.path.join(BIN, "rewrite")])
+    vm.boot()
+    for step in (
+        device_settings,
+        without_agent_and_managers,
+        detaching_waits_for_a_connection,
+        requests_fail_after_a_time,
+        detaching_by_force_during_an_outage,
+    ):
+        say(step.__name__.replace("_", " "))
+        step(vm, hosts)
 
 
-skip_without("fio")
 main(scenario)

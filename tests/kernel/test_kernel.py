@@ -38,7 +38,7 @@ def scenario(t):
         cluster = t.cluster()
         listen = ("--listen", f"127.0.0.1:{port}")
         say(cluster.small("--size", "512M", *listen, *(["--tls"] if TLS else [])))
-    kernel = Kernel(os.environ.get("QBD_KERNEL_CACHE", os.path.join(os.getcwd(), "kernel")))
+    kernel = Kernel()
     options, files = "", {}
     if TLS:
         options = "-tlshostname localhost " + " ".join(

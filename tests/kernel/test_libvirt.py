@@ -14,12 +14,11 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(0, os.path.join(HERE, "..", "cluster"))
 
 import disk_image  # noqa: E402
-from guest import skip_without  # noqa: E402
 from guide import guide  # noqa: E402
 from hosts import Host, next_token  # noqa: E402
 from hypervisor import Hypervisor  # noqa: E402
 from qbdtest import SKIPPED, main, require, run, say, wait_until  # noqa: E402
-from vm import Kernel  # noqa: E402
+from vm import Kernel, skip_without  # noqa: E402
 
 PAGE = "virtual-machines"
 CLONE_NEWNET = 0x40000000
@@ -85,7 +84,7 @@ def start_cluster(t):
     """The hosts get a network of their own, in which the guide's port is free."""
     require(ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0, "cannot create a network namespace")
     run(["ip", "link", "set", "lo", "up"])
-    hosts = [Host(t, f"host-{i}", f"127.0.1.{i}") for i in (1, 2, 3)]
+    hosts = [Host(t, f"host-{i}", f"127.0.1.{i}").shorten_sockets() for i in (1, 2, 3)]
     token = next_token(hosts[0].init("--fixed-address"))
     for host in hosts[1:]:
         token = next_token(host.join(token, "--fixed-address", host.disk()))
@@ -94,7 +93,8 @@ def start_cluster(t):
 
 
 def migrate(source, target, guest):
-    (commands,) = guide(PAGE, "Migrate it live")
+    prepare, commands = guide(PAGE, "Migrate it live")
+    target.sh(prepare)
     before = len(guest.files("wrote"))
     source.sh(commands.replace("qemu+ssh://host-2/system", f"'{target.uri}'"))
     say(f"the guest wrote {len(guest.files('wrote')) - before} files during the migration")
@@ -104,7 +104,7 @@ def migrate(source, target, guest):
 
 
 def restart_frontend(host, hypervisor, guest):
-    """Kills the guest's own front end, or the holder that it forwards to."""
+    """Kills the guest's own front end, or that of its previous hypervisor."""
     (resume,) = guide(PAGE, "When a front end restarts")
     is_own = host.name == hypervisor.name
     host.kill("*-frontend")
@@ -115,7 +115,8 @@ def restart_frontend(host, hypervisor, guest):
     enough = len(guest.files("wrote")) + 10
 
     def has_resumed():
-        hypervisor.sh(resume)
+        if is_own:
+            hypervisor.sh(resume)
         return len(guest.files("wrote")) >= enough
 
     wait_until("the guest writes again", has_resumed, 300, 1)
@@ -141,22 +142,18 @@ def check_data(t, hypervisor, guest):
     wrote = guest.files("wrote")
     lost = wrote - guest.files("found")
     require(not lost, f"these files are lost or damaged: {lost}")
-    hypervisor.sh(
-        "virsh destroy vm1; nbdcopy 'nbds://localhost/vm1?tls-certificates=/etc/pki/qemu' copy"
-    )
+    hypervisor.sh("virsh destroy vm1; nbdcopy 'nbd+unix:///?socket=/run/qbd/volumes/vm1.sock' copy")
     run(["e2fsck", "-fn", f"{t.path('copy')}?offset={disk_image.ROOT_OFFSET}"])
     say(f"all {len(wrote)} files are intact, and the file system is clean")
 
 
 def scenario(t):
-    kernel = Kernel(os.environ.get("QBD_KERNEL_CACHE", os.path.join(os.getcwd(), "kernel")))
+    kernel = Kernel()
     disk_image.build(t, t.path("image.qcow2"), kernel, os.path.join(HERE, "test_libvirt.sh"))
     with open(t.path("vm1.xml"), "w") as f:
         f.write(DOMAIN.format(disk=guide(PAGE, "Create a guest", "xml")[0]))
     hosts, guest = start_cluster(t), Guest(t)
     first, second = (Hypervisor(t, host, hosts) for host in hosts[:2])
-    for hypervisor in first, second:
-        hypervisor.sh(*guide(PAGE, "Prepare each hypervisor"))
     first.sh("".join(guide(PAGE, "Create a guest")))
     guest.wait_for_writes("after its boot")
     migrate(first, second, guest)

@@ -10,38 +10,36 @@ to the host and waits for the replies.
 """
 import glob
 import gzip
+import lzma
 import os
 import re
 import shutil
 import socket
+import struct
 import subprocess
 import time
 
-from qbdtest import PATIENCE, SCALE, SKIPPED, Failure, require, say
+from qbdtest import BIN, PATIENCE, SCALE, SKIPPED, Failure, require, say
 
-MODULES = [
-    "virtio_pci",
-    "virtio_net",
-    "virtio_console",
-    "crc32c-intel",
-    "nbd",
-    "tls",
-    "aesni-intel",
-    "chacha-x86_64",
-    "poly1305-x86_64",
-    "chacha20poly1305",
-]
+MODULES = ["virtio_pci", "virtio_net", "virtio_console", "crc32c-intel", "nbd"]
 KERNEL_PARAMETERS = (
     "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests random.trust_cpu=on "
     "no_timer_check"  # On a busy host, this check fails and ends the boot.
 )
-LZ4_LEGACY_MAGIC = b"\x02\x21\x4c\x18"
+COMPRESSORS = {b"\x02\x21\x4c\x18": "lz4", b"\x28\xb5\x2f\xfd": "zstd"}
 
 
 def free_port():
     with socket.socket() as s:
         s.bind(("127.0.0.1", 0))
         return s.getsockname()[1]
+
+
+def skip_without(*programs):
+    for program in [*programs, "strip", "qemu-system-x86_64", "lz4", "zstd", "busybox"]:
+        if not shutil.which(program):
+            print(f"SKIP: {program} is not installed")
+            raise SystemExit(SKIPPED)
 
 
 def attempt(argv, otherwise, **kw):
@@ -56,14 +54,21 @@ def attempt(argv, otherwise, **kw):
 
 
 class Kernel:
-    """vmlinux and modules, from the cache or from the distribution's package."""
+    """vmlinux and modules, from the cache or from the distribution's package.
 
-    def __init__(self, cache):
+    QBD_KERNEL selects a series such as 6.12. The default is the distribution's own: Linux 6.1 in
+    Debian 12, and Linux 6.12 in Debian 13.
+    """
+
+    def __init__(self):
+        self.series = os.environ.get("QBD_KERNEL", "")
+        caches = os.environ.get("QBD_KERNEL_CACHE", f"{BIN}/../tests/kernel/kernel")
+        cache = self.cache = os.path.abspath(f"{caches}/{self.series or 'default'}")
         os.makedirs(cache, exist_ok=True)
-        self.cache = cache
         found = glob.glob(os.path.join(cache, "vmlinux-*"))
         self.vmlinux = found[0] if found else self.fetch()
         self.version = os.path.basename(self.vmlinux).removeprefix("vmlinux-")
+        say(f"the guest runs Linux {self.version}")
         self.modules = {}
         for path in glob.glob(
             os.path.join(cache, "root/lib/modules", self.version, "**/*.ko"), recursive=True
@@ -71,12 +76,14 @@ class Kernel:
             self.modules[os.path.basename(path)[:-3].replace("-", "_")] = path
 
     def fetch(self):
+        # A series has a package of its own only where it is not the default.
+        names = [f"linux-image-{self.series}-cloud-amd64", "linux-image-cloud-amd64"]
         depends = attempt(
-            ["apt-cache", "depends", "linux-image-cloud-amd64"],
+            ["apt-cache", "depends", *(f"^{name}$" for name in names)],
             "apt does not know linux-image-cloud-amd64 (apt-get update)",
         )
-        package = re.search(r"Depends: (linux-image-\S+)", depends)
-        require(package, f"linux-image-cloud-amd64 depends on no kernel: {depends}")
+        package = re.search(rf"Depends: (linux-image-{re.escape(self.series)}\b\S+)", depends)
+        require(package, f"apt knows no Linux {self.series}: {depends}")
         say(f"downloading {package[1]}")
         root = os.path.join(self.cache, "root")
         shutil.rmtree(root, ignore_errors=True)
@@ -88,6 +95,12 @@ class Kernel:
         deb = glob.glob(os.path.join(self.cache, package[1] + "_*.deb"))[0]
         subprocess.run(["dpkg-deb", "-x", deb, root], check=True)
         os.unlink(deb)
+        if not os.path.exists(f"{root}/lib"):
+            os.symlink("usr/lib", f"{root}/lib")
+        for path in glob.glob(f"{root}/lib/modules/**/*.ko.xz", recursive=True):
+            with lzma.open(path) as packed, open(path.removesuffix(".xz"), "wb") as module:
+                shutil.copyfileobj(packed, module)
+            os.unlink(path)
         vmlinuz = glob.glob(os.path.join(root, "boot/vmlinuz-*"))[0]
         return self.uncompress(vmlinuz)
 
@@ -95,18 +108,15 @@ class Kernel:
         """Uncompresses the kernel, because emulating its decompressor takes longer than booting."""
         with open(vmlinuz, "rb") as f:
             image = f.read()
-        at = image.find(LZ4_LEGACY_MAGIC)
-        require(at > 0, f"{vmlinuz} is not compressed with lz4")
+        # The header of the x86 boot protocol locates the payload, which ends with its full size.
+        offset, length = struct.unpack_from("<II", image, 0x248)
+        payload = image[(image[0x1F1] + 1) * 512 + offset :][: length - 4]
+        require(payload[:4] in COMPRESSORS, f"{vmlinuz} has an unknown compression")
         to = os.path.join(
             self.cache, "vmlinux-" + os.path.basename(vmlinuz).removeprefix("vmlinuz-")
         )
-        # Something follows the stream; lz4 complains about it after it has written everything.
         r = subprocess.run(
-            ["lz4", "-dc"],
-            input=image[at:],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            check=False,
+            [COMPRESSORS[payload[:4]], "-dc"], input=payload, capture_output=True, check=True
         )
         require(r.stdout.startswith(b"\x7fELF"), "the kernel did not unpack")
         with open(to + ".new", "wb") as f:

@@ -59,7 +59,7 @@ class Machine(VM):
         """The package is in /root. `neighbors` are the addresses of the test's side of the link."""
         deb.need("qemu-system-x86_64", "busybox", "lz4", "ip", "mke2fs")
         system = deb.system(deb.dependencies(package))
-        kernel = Kernel(os.environ.get("QBD_KERNEL_CACHE", f"{deb.BUILD}/tests/kernel/kernel"))
+        kernel = Kernel()
         super().__init__(t, kernel, t.path("initrd"), memory="1536M")
         self.devices = ("-drive", f"file={t.path('disk')},format=raw,if=virtio,cache=unsafe")
         # On a busy host, a second processor would spend its time waiting for the first.

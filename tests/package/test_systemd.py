@@ -76,6 +76,7 @@ def upgrade(t, m, hosts):
 
 def check_data(m):
     wait_mounted(m, "/dev/nbd0", "/srv/db")
+    m.sh("udevadm info --query=symlink /dev/nbd0 | grep -w qbd/db")
     m.sh("sha256sum --check /root/sums")
     log = m.sh("journalctl -q _TRANSPORT=kernel --grep 'nbd|EXT4'")  # It covers all boots.
     require(not re.search("I/O error|EXT4-fs error|recovery complete", log), "the kernel complains")
@@ -100,7 +101,7 @@ def purge(m, hosts):
     follow(m, "install", "Install the package")
     m.sh("qbd cluster start")
     wait_healthy(hosts[0])
-    m.sh("qbd attach db; mount /dev/nbd0 /srv/db")
+    m.sh("qbd attach db; mount /dev/qbd/db /srv/db")
     check_data(m)
 
 

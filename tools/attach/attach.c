@@ -38,8 +38,9 @@
 #define STALL_MS 5000u   /* After this time without progress, a device counts as waiting. */
 #define BUSY_MS 1000u    /* A program that scans all devices may have this one open briefly. */
 #define WAIT_FOR_EVER_S (UINT64_C(100) * 365 * 24 * 3600)
-#define SEND_BUFFER_BYTES (2 << 20) /* The default of a unix socket is smaller than one request. \
-                                     */
+#define SEND_BUFFER_BYTES                                                  \
+    (2 << 20) /* The default of a unix socket is smaller than one request. \
+               */
 
 /* An agent shows its state to other processes by locking these bytes of its lock file. */
 enum { BYTE_RUNNING, BYTE_WAITING };

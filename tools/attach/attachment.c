@@ -291,16 +291,22 @@ bool attachment_has_device(const struct cluster_handle *c, const struct attachme
 
 /* ---- the socket ---- */
 
+/* Only the agent of a device can use the short form of the directory. */
+static bool socket_fits(const struct host_frontend *f, const struct attachment *a)
+{
+    const char *dir = a->index == ATTACHMENT_NO_DEVICE ? f->sockets : f->short_dir;
+    return sizeof "unix:/" + strlen(dir) + strlen(a->socket) <= ADDRESS_MAX_BYTES;
+}
+
 int attachment_name_socket(const struct host_frontend *f, struct attachment *a, struct why *why)
 {
-    char address[ADDRESS_MAX_BYTES];
     if (snprintf(a->socket, sizeof a->socket, "%s.sock", a->volume) < (int)sizeof a->socket &&
-        frontend_address(f, a->socket, address))
+        socket_fits(f, a))
         return 0;
     /* The ids replace a name that is too long. No name begins with "@". */
     struct file_name ids = file_name(a);
     snprintf(a->socket, sizeof a->socket, "@%.*s.sock", (int)strcspn(ids.s, "."), ids.s);
-    if (frontend_address(f, a->socket, address))
+    if (socket_fits(f, a))
         return 0;
     return because(why,
                    "the path of a socket for %s in %s would be too long; use a shorter name or a "

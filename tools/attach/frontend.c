@@ -41,6 +41,7 @@ int frontend_find(const struct cluster_handle *c, struct host_frontend *ret, str
                                .start_command = c->local ? "qbd local start" : "qbd cluster start"};
     TEXT_SET(ret->name, config.node.name);
     TEXT_SET(ret->sockets, config.sockets);
+    node_short_path(ret->sockets, ret->short_dir);
     return 0;
 }
 
@@ -51,10 +52,11 @@ struct socket_path frontend_path(const struct host_frontend *f, const char *sock
     return p;
 }
 
-bool frontend_address(const struct host_frontend *f, const char *socket,
+void frontend_address(const struct host_frontend *f, const char *socket,
                       char ret[ADDRESS_MAX_BYTES])
 {
-    return snprintf(ret, ADDRESS_MAX_BYTES, "unix:%s/%s", f->sockets, socket) < ADDRESS_MAX_BYTES;
+    if (snprintf(ret, ADDRESS_MAX_BYTES, "unix:%s/%s", f->short_dir, socket) >= ADDRESS_MAX_BYTES)
+        ret[0] = '\0';
 }
 
 /* Returns the reply, or NULL with errno set. A signal interrupts the wait. */
@@ -84,7 +86,8 @@ static json_t *exchange(int fd, const char *path, const char *request, unsigned 
 int frontend_sync(const struct host_frontend *f, const char *record, unsigned timeout_ms,
                   struct socket_state *state, struct why *why)
 {
-    struct socket_path path = frontend_path(f, NODE_CONTROL_SOCKET);
+    struct socket_path path;
+    snprintf(path.s, sizeof path.s, "%s/" NODE_CONTROL_SOCKET, f->short_dir);
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     json_t *reply = fd < 0 ? NULL : exchange(fd, path.s, record, timeout_ms);
     int cause = errno == EAGAIN ? ETIMEDOUT : errno;
@@ -99,8 +102,8 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                        "this host's front end %s does not listen in %s; run %s, or see its log",
                        f->name, f->sockets, f->start_command);
     if (!reply)
-        return because(why, "cannot reach this host's front end %s at %s: %s; %s", f->name, path.s,
-                       strerror(cause),
+        return because(why, "cannot reach this host's front end %s in %s: %s; %s", f->name,
+                       f->sockets, strerror(cause),
                        cause == EACCES ? "run the command as root" : "see its log");
     const char *error = json_text_or(reply, "error", "");
     int err = error[0] ? because(why, "this host's front end %s reports: %s", f->name, error) : 0;

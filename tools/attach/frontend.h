@@ -18,7 +18,8 @@
 
 struct host_frontend {
     char name[NAME_MAX_BYTES];
-    char sockets[PATH_MAX]; /* The directory of its sockets. */
+    char sockets[PATH_MAX];   /* The directory of its sockets. */
+    char short_dir[PATH_MAX]; /* The same directory, from node_short_path(). */
     uid_t user;
     gid_t group;
     const char *start_command;
@@ -38,8 +39,8 @@ struct socket_path {
 MUST_USE int frontend_find(const struct cluster_handle *c, struct host_frontend *ret,
                            struct why *why);
 struct socket_path frontend_path(const struct host_frontend *f, const char *socket);
-/* Writes "unix:PATH". Returns false if that is too long for a socket. */
-bool frontend_address(const struct host_frontend *f, const char *socket,
+/* Writes "unix:PATH". attachment_name_socket() has chosen a name that fits. */
+void frontend_address(const struct host_frontend *f, const char *socket,
                       char ret[ADDRESS_MAX_BYTES]);
 /* Makes the front end open, keep or close a socket, as the file ROOT/attach/`record` says. It sets
  * *state even if it fails. */

@@ -391,7 +391,7 @@ static int leave_caller(struct attach_command *c, struct why *why)
         return because(why, "cannot open the agent's log %s: %s", path, strerror(errno));
     c->report_fd = 3;
     closefrom(4);
-    return 0;
+    return frontend_find(&c->cluster, &c->frontend, why); /* It may have had a descriptor. */
 }
 
 /* Returns twice: in the command once the device is attached, and in the agent when it ends. */

@@ -58,7 +58,9 @@ int host_make_dir(const char *path, mode_t mode, struct why *why)
     if (errno == ENOENT && host_make_dir(parent, 0755, why) < 0)
         return -1;
     /* The umask must not hide the directory from the user of the daemons. */
-    int err = mkdir(path, mode) < 0 || chmod(path, mode) < 0 ? -errno : file_sync_dir(parent);
+    mode_t mask = umask(0);
+    int err = mkdir(path, mode) < 0 ? -errno : file_sync_dir(parent);
+    umask(mask);
     return err && err != -EEXIST ? because(why, "cannot create %s: %s", path, strerror(-err)) : 0;
 }
 

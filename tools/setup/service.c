@@ -95,15 +95,10 @@ int service_prepare(const struct host *h, struct why *why)
             "systemd does not run on this host; add --no-systemd to start the daemons directly");
     if (geteuid() != 0)
         return because(why, "only root can enable the systemd units; run the command with sudo");
-    if (!getpwnam(h->user) &&
-        service_run(h, "systemd-sysusers",
-                    (const char *[]){ENV_PROGRAM, "systemd-sysusers", "qbd.conf", NULL}, why) < 0)
-        return -1;
-    if (access(HOST_DEFAULT_SOCKETS, F_OK) == 0)
+    if (getpwnam(h->user))
         return 0;
-    return service_run(
-        h, "systemd-tmpfiles",
-        (const char *[]){ENV_PROGRAM, "systemd-tmpfiles", "--create", "qbd.conf", NULL}, why);
+    return service_run(h, "systemd-sysusers",
+                       (const char *[]){ENV_PROGRAM, "systemd-sysusers", "qbd.conf", NULL}, why);
 }
 
 int service_allow_data(const struct host *h, const struct node_config *c, struct why *why)
@@ -184,8 +179,6 @@ static int start_process(const struct host *h, const struct node *n, struct why 
         return spawn(h, n->name,
                      (const char *[]){path, "cluster", "renew", "--watch", "--root", h->root, NULL},
                      why);
-    if (n->role == ROLE_FRONTEND && host_make_daemon_dir(h, socket_dir(h).s, 0755, why) < 0)
-        return -1;
     const char *argv[ARGUMENTS_MAX + 1] = {path, "--state", state.s, "--user", h->user};
     unsigned argc = h->user[0] ? 5 : 3;
     const char *variable = getenv(p->options_variable);
@@ -234,6 +227,8 @@ static int stop_process(const struct host *h, const struct process *p, const cha
 int service_start(const struct host *h, const struct node *n, struct why *why)
 {
     struct process p;
+    if (n->role == ROLE_FRONTEND && host_make_daemon_dir(h, socket_dir(h).s, 0755, why) < 0)
+        return -1;
     if (h->systemd)
         return systemctl(h, "enable", n, why) < 0 ? -1 : systemctl(h, "start", n, why);
     if (find_process(h, n, &p, why) < 0)

@@ -16,8 +16,7 @@
 #include "tools/admin/client.h"
 
 #define TIMEOUT_MS 20000u
-#define GO_BYTES \
-    41u /* the client's flags, and GO for "vol0+holder" that asks for two information items */
+#define GO_BYTES 30u /* the client's flags, and GO for "" that asks for two information items */
 #define STARTTLS_BYTES 20u /* likewise */
 
 #define GREETING "NBDMAGICIHAVEOPT\0\1"

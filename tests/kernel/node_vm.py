@@ -15,19 +15,20 @@ import subprocess
 import sys
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path += [os.path.join(HERE, "..", "cluster"), os.path.join(HERE, "..", "kernel")]
+sys.path.append(os.path.join(HERE, "..", "cluster"))
 
-from guest import skip_without  # noqa: E402
-from hosts import Host  # noqa: E402
 from qbdtest import BIN, QBD, SCALE, Failure, require, run, say, wait_until  # noqa: E402
-from vm import VM, Kernel, free_port, initramfs  # noqa: E402
+from vm import VM, Kernel, free_port, initramfs, skip_without  # noqa: E402
 
+HOST_PROGRAMS = [QBD, os.path.join(BIN, "qbd-nbdserver")]
 # The node plugin and the programs that it runs.
 DRIVER_PROGRAMS = [
     QBD,
     os.path.join(BIN, "qbd-csi"),
     *"mkfs.ext4 e2fsck mkfs.xfs".split(),
 ]
+# A shell command that prints the process IDs of the agents of qbd attach.
+AGENTS = "for p in $(pidof qbd); do grep -q attach /proc/$p/cmdline && echo $p; done 2>/dev/null"
 FORWARDS = 4  # the number of sockets that forward() can serve
 END_OF_OUTPUT = b"\nthe exit status of the test's command is "
 
@@ -72,7 +73,7 @@ def install_busybox(root):
 class NodeVm(VM):
     """`storage` is a hosts.Host with a running manager. `modules` are loaded in addition to nbd.
 
-    The guest has busybox, socat, `programs`, and DRIVER_PROGRAMS if `has_driver` is true.
+    The guest has busybox, socat, HOST_PROGRAMS and `programs`, and joins the cluster when it boots.
     The guest's disk is made from the directory `root` at the first boot. Until then, a test may add
     files there. When the test fails, the guest's /var/log/*.log and its kernel log are printed.
     """
@@ -81,11 +82,12 @@ class NodeVm(VM):
     append = ("init_on_alloc=0",)
     boot_limit_s = 180
 
-    def __init__(self, t, storage, programs=(), modules=(), has_driver=True):
-        programs = ["socat", *programs]
-        skip_without(*programs, *(p for p in DRIVER_PROGRAMS if not p.startswith(BIN)))
-        kernel = Kernel(os.environ.get("QBD_KERNEL_CACHE", os.path.join(os.getcwd(), "kernel")))
-        super().__init__(t, kernel, t.path("initrd"), "2G")
+    def __init__(self, t, storage, programs=(), modules=(), memory="2G"):
+        programs = ["socat", *HOST_PROGRAMS, *programs]
+        skip_without(*programs)
+        kernel = Kernel()
+        super().__init__(t, kernel, t.path("initrd"), memory)
+        self.storage = storage
         self.root, self.disk, self.forwarded = t.path("guest"), t.path("guest.img"), []
         self.shell_port, *self.ports = (free_port() for _ in range(1 + FORWARDS))
         self.netdev = "user" + "".join(
@@ -105,10 +107,7 @@ class NodeVm(VM):
             os.makedirs(f"{self.root}/{directory}")
         os.symlink("/proc/mounts", f"{self.root}/etc/mtab")
         install_busybox(self.root)
-        install(self.root, programs + (DRIVER_PROGRAMS if has_driver else []))
-        host = Host(t, self.name)
-        host.join(storage.token("--role", "client"))
-        shutil.copytree(host.dir, f"{self.root}/var/lib/qbd")
+        install(self.root, programs)
         t.on_failure.append(self.show_logs)
 
     def boot(self):
@@ -122,6 +121,43 @@ class NodeVm(VM):
         say(f"the guest's shell listens on 127.0.0.1:{self.shell_port}")
         for path, port in zip(self.forwarded, self.ports):
             self._relay(path, port)
+        self.join(self.name)
+
+    def join(self, name, options=""):
+        token = self.storage.token("--role", "client")
+        self.sh(f"qbd cluster join --no-systemd --name {name} {token} {options}", timeout=480)
+
+    def holds(self, command):
+        return self.sh(command, check=False).returncode == 0
+
+    def expect(self, command):
+        wait_until(command, lambda: self.holds(command), 120, 0.5)
+
+    def require_failure(self, command, words):
+        r = self.sh(command, check=False)
+        require(r.returncode and words in r.stdout, f"expected '{words}': {r}")
+
+    def spawn(self, name, script):
+        """Runs a script in the background. finish() waits for it, and returns its output."""
+        self.sh(
+            f"rm -f /run/{name}.status; (({script}); echo $? >/run/{name}.status) >/var/log/{name}.log 2>&1 &"
+        )
+
+    def finish(self, name, status=0):
+        wait_until(f"{name} ends", lambda: self.holds(f"test -s /run/{name}.status"), 300, 1)
+        return self.sh(f"cat /var/log/{name}.log; grep -qx {status} /run/{name}.status").stdout
+
+    def signal_frontend(self, signal):
+        self.sh(f"kill -{signal} $(cut -d' ' -f1 /var/lib/qbd/run/*-frontend.pid)")
+
+    def kill_frontend(self):
+        self.signal_frontend("KILL")
+        self.expect("! pidof qbd-nbdserver")
+
+    def wait_for_requests(self, more):
+        """Waits until /dev/nbd0 has completed `more` further requests."""
+        count = "awk '{ print $1 + $5 }' /sys/block/nbd0/stat"
+        self.expect(f"test $({count}) -ge {int(self.sh(count).stdout) + more}")
 
     def sh(self, script, check=True, timeout=120):
         """Returns the `returncode`, and in `stdout` both the output and the errors.
@@ -172,7 +208,8 @@ class NodeVm(VM):
 
     def show_logs(self, more=""):
         try:
-            script = f"dmesg >/var/log/kernel.log; tail -v -n 40 /var/log/*.log {more}"
+            script = "dmesg | grep -v 'stuck request' >/var/log/kernel.log\n"
+            script += f"tail -v -n 40 /var/log/*.log /var/lib/qbd/logs/* {more}"
             print(self.sh(script, check=False, timeout=30).stdout, flush=True)
         except Failure as e:
             print(f"{e}\n{self.log()[-2000:]}\n{self.console()[-2000:]}", flush=True)

@@ -14,7 +14,7 @@ for d in dev proc sys; do mount --move /$d /mnt/$d; done
 mount -t tmpfs run /mnt/run
 
 # The shell stays as process 1, and reaps the orphans while it waits.
-export PATH=/usr/sbin:/usr/bin:/bin
+export PATH=/usr/sbin:/usr/bin:/bin QBD_NBDSERVER_OPTIONS=--no-polling
 exec switch_root /mnt /bin/sh -c "
     socat TCP-LISTEN:$SHELL_PORT,fork,nodelay,backlog=64 EXEC:/bin/sh,nofork 3>&- &
     until netstat -ltn 2>/dev/null | grep -q :$SHELL_PORT; do usleep 100000; done

@@ -1,0 +1,53 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""A client host attaches 500 volumes with the default options, and uses all of them at once."""
+import resource
+
+import nbd
+from hosts import Host
+from qbdtest import BLOCK, main, require, run, say
+
+VOLUMES = 500
+
+
+def connect_all(uris):
+    """Like the agent of a device, each client keeps a second connection in the handshake."""
+    clients = [(nbd.NBD(), nbd.NBD()) for _ in uris]
+    for (client, info), uri in zip(clients, uris):
+        client.connect_uri(uri)
+        info.set_opt_mode(True)
+        info.connect_uri(uri)
+        info.opt_info()
+    return clients
+
+
+def block(number):
+    return number.to_bytes(2, "little") * (BLOCK // 2)
+
+
+def scenario(t):
+    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
+    storage, host = Host(t, "storage"), Host(t, "client").shorten_sockets()
+    storage.init("--fixed-address")
+    host.join(storage.token("--role", "client"))
+    uris = []
+    for number in range(VOLUMES):
+        storage.qbd("volume", "create", f"v{number}", "1M", "--replicas", 1)
+        uris.append(host.attach_socket(f"v{number}"))
+    say(f"{VOLUMES} volumes are attached")
+    clients = connect_all(uris)
+    for number, (client, _) in enumerate(clients):
+        client.pwrite(block(number), 0)
+    states = [a["state"] for a in host.json("attach", "--list")]
+    require(states == ["connected"] * VOLUMES, states)
+    for h in storage, host:
+        status = f"/proc/{next(h.pids('*-frontend'))}/status"
+        say(f"the front end of {h.name}: {run(['grep', 'VmRSS', status]).stdout.strip()}")
+    host.qbd("host", "restart")
+    for number, (client, info) in enumerate(connect_all(uris)):
+        require(client.pread(BLOCK, 0) == block(number), f"v{number} has other data")
+        info.opt_info()
+
+
+main(scenario)

@@ -1,0 +1,144 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""Tests qbd attach --socket on a storage host and on a client host, in a cluster that needs TLS."""
+import fcntl
+import os
+import signal
+import socket
+
+import nbd
+from hosts import Host, next_token, refused
+from qbdtest import BIN, BLOCK, PATIENCE, Failure, main, require, run, say, verify, wait_until
+
+LOAD = ("--size", "2M", "--connections", 1, "--depth", 4, "--rate", 200)
+OFFSET = 4 << 20  # The load does not write here.
+OLD, NEW = b"o" * BLOCK, b"n" * BLOCK
+
+
+def connect(uri):
+    client = nbd.NBD()
+    client.connect_uri(uri)
+    return client
+
+
+def read(uri):
+    client = connect(uri)
+    data = client.pread(BLOCK, OFFSET)
+    client.shutdown()
+    return data
+
+
+def require_error(what, action):
+    try:
+        action()
+    except nbd.Error:
+        return
+    raise Failure(what)
+
+
+def expect_states(host, states):
+    def listed():
+        return {a["volume"]: a["state"] for a in host.json("attach", "--list")}
+
+    wait_until(f"{host.name} lists {states}", lambda: listed() == states)
+
+
+def only_forwards(client, a):
+    (pid,) = client.pids("*-frontend")
+    require(f"pid={pid}," not in run(["ss", "-Hltnp"]).stdout, "the client host has opened a port")
+    for book in a.read("nodes/a-manager/book.json"), client.read("book.json"):
+        require("client-frontend" not in book, "the client host is in an address book")
+    for name in os.listdir(client.sockets):
+        require(os.stat(f"{client.sockets}/{name}").st_mode & 0o077 == 0, f"others can use {name}")
+
+
+def failover(t, uri, client, a, b):
+    """The client host must learn of b by itself, because b joins after the attachment."""
+    load = t.load(uri, *LOAD)
+    load.wait_progress(20)
+    connects = load.connects()
+    expect_states(client, {"db": "connected"})
+    refused(client.qbd("detach", "db", check=False), "is in use")
+    a.kill_frontend()
+    load.wait_progress(20)
+    require(load.connects() == connects, "the holder's death has disconnected a local client")
+    say("the socket returns after a crash, and keeps its volume when another one gets the name")
+    b.qbd("volume", "rename", "db", "renamed")
+    b.qbd("volume", "create", "db", "8M", "--replicas", 1)
+    client.kill_frontend()
+    expect_states(client, {"db": "no-socket"})
+    refused(client.qbd("detach", "db", check=False), "may be waiting to reconnect")
+    client.qbd("cluster", "start")
+    load.wait_progress(20)
+    load.finish()
+    verify(uri, t.path("model"))
+
+
+def fencing(t, uri, client, b):
+    writer = connect(uri)
+    writer.pwrite(OLD, OFFSET)
+    b.qbd("snapshot", "create", "renamed@old")
+    refused(b.qbd("attach", "renamed", "--socket", check=False), "attached exclusively to client")
+    taken = b.attach_socket("renamed", "--force")
+    connect(taken).pwrite(NEW, OFFSET)
+    require_error("the fenced host can write", lambda: writer.pwrite(OLD, OFFSET))
+    require_error("the fenced host can connect", lambda: connect(uri))
+    refused(client.qbd("attach", "db", "--socket", check=False), "stale token")
+    client.qbd("detach", "db")
+    require(not os.path.exists(f"{client.sockets}/db.sock"), "the socket is left behind")
+    verify(taken, t.path("model"))
+    for host in client, b:
+        snapshot = host.attach_socket("renamed@old")
+        require(read(snapshot) == OLD and connect(snapshot).is_read_only(), "a wrong snapshot")
+        host.qbd("detach", "renamed@old", "--force")
+    expect_states(client, {})
+    return taken
+
+
+def stop_waits_for_resize(uri, host):
+    """The test holds the lock that an agent holds while the kernel resizes its device."""
+    with open(f"{host.sockets}/.resize") as lock:
+        fcntl.flock(lock, fcntl.LOCK_SH)
+        os.kill(next(host.pids("*-frontend")), signal.SIGTERM)
+        wait_until("the stop waits", lambda: "has resized" in host.log(f"{host.name}-frontend"))
+        require(read(uri) == NEW, "a write of the fenced host has taken effect")
+    wait_until("the front end stops", lambda: not any(host.pids("*-frontend")))
+
+
+def watchdog(t, host):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(f"{host.sockets}/notify")
+        manager.settimeout(30 * PATIENCE)
+        variables = {"NOTIFY_SOCKET": manager.getsockname(), "WATCHDOG_USEC": "400000"}
+        state = f"{host.dir}/nodes/{host.name}-frontend"
+        t.popen(
+            [f"{BIN}/qbd-nbdserver", "--state", state, "--threads=2"], env=os.environ | variables
+        )
+        require([manager.recv(64) for _ in range(4)].count(b"WATCHDOG=1") >= 3, "no keep-alive")
+
+
+def scenario(t):
+    a, b, client = (Host(t, name).shorten_sockets() for name in ("a", "b", "client"))
+    token = next_token(a.init("--fixed-address"))
+    a.qbd("cluster", "set", "require-tls", "on")
+    for name in "db", "other":
+        a.qbd("volume", "create", name, "8M", "--replicas", 1)
+    client.join(a.token("--role", "client"))
+    uri = client.attach_socket("db")
+    require(uri.endswith("/db.sock") and client.attach_socket("db") == uri, uri)
+    require_error("a socket reaches other volumes", lambda: connect(uri.replace("/?", "/other?")))
+    b.join(token, "--fixed-address", b.disk())
+    only_forwards(client, a)
+    failover(t, uri, client, a, b)
+    say("a storage host takes the volume")
+    uri = fencing(t, uri, client, b)
+    stop_waits_for_resize(uri, b)
+    watchdog(t, b)
+    writer = connect(uri)
+    writer.pwrite(OLD, OFFSET)
+    b.qbd("detach", "renamed", "--force")
+    require_error("a detached socket can write", lambda: writer.pwrite(OLD, OFFSET))
+    require(not b.json("volume", "show", "renamed")["attached_to"], "the volume stays exclusive")
+
+
+main(scenario)
