@@ -3,14 +3,47 @@
 The command needs root and the kernel's nbd driver, on a host that has joined the cluster. It takes
 the first free device unless you name one.
 
-Requests do not fail when a front end fails. They wait until another front end serves the volume.
+Requests pass through this host's front end. They wait while it is stopped or the volume is
+unavailable. With *--fail-after* they fail instead, and if the front end itself is away for that
+long, you must detach and attach the device again. The attachment keeps the value of that option.
 When the volume grows, the device gets the new size within about a second.
 
 Always mount with the option *\_netdev*. Without it, a shutdown stops the network before it unmounts
 the file system. With *--shared*, nothing prevents a mount on a second host, which destroys a file
 system such as ext4 or XFS.
 
+With *--socket*, the command needs neither the driver nor an agent. The socket leads only to this
+volume, needs no TLS, and returns by itself after a reboot.
+
+# STATES
+
+*--list* shows one of these states for each attachment:
+
+*connected*
+	The device or a client is connected to the front end.
+
+*waiting*
+	The device has no connection, or its requests make no progress. See *qbd status*.
+
+*no-client*
+	The socket has no client.
+
+*no-socket*
+	The host's front end does not answer, or cannot open the socket. See *qbd doctor*.
+
+*no-agent*, *no-device*
+	The agent has ended, or the host was rebooted or fenced. Run *qbd attach* again.
+
+*incomplete*
+	*qbd detach* has not finished. Run it again.
+
 # FILES
+
+_/dev/qbd/VOLUME_
+	A link to the device. udev also names its partitions _/dev/qbd/VOLUME+partN_.
+
+_/run/qbd/volumes/VOLUME.sock_
+	The socket. With *--root* or *--dir*, it is in _DIR/run/volumes_.
 
 _/etc/qbd/attach-VOLUME.env_
 	The device and options for the unit *qbd-attach@*_VOLUME_, as a line such as
@@ -39,7 +72,13 @@ systemctl enable --now qbd-attach@db
 To mount it at boot too, add this line to _/etc/fstab_:
 
 ```
-/dev/nbd0 /srv/db ext4 _netdev,nofail,x-systemd.device-timeout=0 0 2
+/dev/qbd/db /srv/db ext4 _netdev,nofail,x-systemd.device-timeout=0 0 2
+```
+
+Make a socket for qemu:
+
+```
+qbd attach vm1 --socket --owner libvirt-qemu
 ```
 
 Take the volume from a host that has failed. No write of that host takes effect afterward.

@@ -1,7 +1,8 @@
 # DESCRIPTION
 
 The command refuses while the device is mounted or open in a process. It cannot detect a loop device
-on top of the device.
+on top of the device, or a process in another container. It refuses to close a socket that has a
+client.
 
 If no manager answers, the command detaches the device and then fails, because the volume is still
 exclusive to this host. Run it again later.

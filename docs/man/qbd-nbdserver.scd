@@ -1,8 +1,9 @@
 # DESCRIPTION
 
 You do not start this daemon yourself. *qbd-cluster*(8) enables the unit
-*qbd-nbdserver@*_HOST_*-frontend* on every storage host. It logs to the journal. It accepts NBD
-clients on TCP port 10809, and other daemons on port 7402.
+*qbd-nbdserver@*_HOST_*-frontend* on every host. It logs to the journal. On a storage host, it
+accepts NBD clients on TCP port 10809, and other daemons on port 7402. On a client host, it opens no
+port, and only forwards the requests from the sockets of *qbd-attach*(8).
 
 A front end stores no data, and every front end serves every volume. The first one that gets a
 client for a volume becomes the volume's *holder*. The others forward their clients' requests to it,

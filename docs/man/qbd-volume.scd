@@ -24,7 +24,7 @@ Grow it and its ext4 file system while it is mounted:
 
 ```
 qbd volume resize db 1T
-resize2fs /dev/nbd0
+resize2fs /dev/qbd/db
 ```
 
 Admit only two hosts, which must use TLS:

@@ -77,9 +77,9 @@ Create a volume, and use it:
 
 ```
 qbd volume create db 500G
-qbd attach db /dev/nbd0
-mkfs.ext4 /dev/nbd0
-mount --mkdir -o _netdev /dev/nbd0 /srv/db
+qbd attach db
+mkfs.ext4 /dev/qbd/db
+mount --mkdir -o _netdev /dev/qbd/db /srv/db
 qbd status
 ```
 

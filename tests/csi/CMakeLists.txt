@@ -17,8 +17,6 @@ target_link_libraries(stub-csi PRIVATE qbd_grpc)
 function(csi_vm_test name limit)
   csi_test(${name} ${limit})
   set_tests_properties(csi/${name} PROPERTIES RESOURCE_LOCK vm)
-  set_property(TEST csi/${name} APPEND PROPERTY
-    ENVIRONMENT QBD_KERNEL_CACHE=${CMAKE_BINARY_DIR}/tests/kernel/kernel)
 endfunction()
 
 csi_vm_test(kubelet 1500)

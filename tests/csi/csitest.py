@@ -21,7 +21,8 @@ import weakref
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-sys.path.insert(1, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "cluster"))
+for folder in "kernel", "cluster":
+    sys.path.insert(1, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", folder))
 
 from qbdtest import BIN, SCALE, Failure, require, wait_until
 

@@ -163,7 +163,7 @@ def scenario(t):
     check_data(t, first, guest)
 
 
-skip_without("libvirtd", "virsh", "syslinux", "mformat", "mkfs.ext4", "nbdcopy", "qemu-nbd", "ip")
+skip_without("libvirtd", "virsh", "syslinux", "mformat", "mkfs.ext4", "nbdcopy", "qemu-img", "ip")
 if not os.path.exists(disk_image.MBR):
     print("SKIP: syslinux-common is not installed")
     sys.exit(SKIPPED)

@@ -79,7 +79,7 @@ _qbd_option_value() {
     case $1 in
     -d | --dir | --root) echo DIR ;;
     --volume) echo VOLUME ;;
-    --name | --user | --host) echo TEXT ;;
+    --name | --user | --owner | --host) echo TEXT ;;
     *) sed -n "s/^ *\(-., \)\{0,1\}$1\(, --[a-z-]*\)\{0,1\}=\([^ ]*\).*/\3/p" <<<"$help" ;;
     esac
 }
