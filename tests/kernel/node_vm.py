@@ -131,7 +131,7 @@ class NodeVm(VM):
         return self.sh(command, check=False).returncode == 0
 
     def expect(self, command):
-        wait_until(command, lambda: self.holds(command), 120, 0.5)
+        wait_until(command, lambda: self.holds(command), 120, 1)
 
     def require_failure(self, command, words):
         r = self.sh(command, check=False)

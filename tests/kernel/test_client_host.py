@@ -14,10 +14,12 @@ from node_vm import NodeVm
 from hosts import Host, next_token
 from qbdtest import BIN, main, require, say, wait_until
 
-MEMORY_MIB, FILE_MIB = 160, 168
+MEMORY_MIB, FILE_MIB = 120, 128
 SLOW_S, OUTAGE_S = 6, 20
 PROGRAMS = ["fio", "tc", "mkfs.ext4", "e2fsck", os.path.join(BIN, "rewrite")]
+# The libraries of fio map more memory than the guest has.
 FIO = f"""
+echo 1 >/proc/sys/vm/overcommit_memory
 until [ -e /run/stop ]; do
     fio --name=big --directory=/mnt --size={FILE_MIB}M --bs=256k --rw=randwrite --randrepeat=0 \\
         --end_fsync=1 --verify=xxhash --verify_fatal=1 --thread --max-jobs=1 || exit
