@@ -233,8 +233,7 @@ static bool has_room(struct tls_stream *t)
     return sizeof t->out - t->out_end >= WRITE_ROOM;
 }
 
-/* TLS 1.2 has no KeyUpdate. ChaCha20 needs none, and `qbd attach` relies on getting none (see
- * TLS_KERNEL_SUITE). */
+/* TLS 1.2 has no KeyUpdate. ChaCha20 needs none. */
 static bool needs_key_updates(const SSL *ssl)
 {
     return SSL_version(ssl) >= TLS1_3_VERSION &&

@@ -12,7 +12,6 @@
 #define TLS_SUBJECT_MAX 256
 #define TLS_PSK_NAME_MAX 128
 #define TLS_WHY_MAX 1024
-#define TLS_SECRET_MAX 48
 
 struct tls;
 

@@ -273,9 +273,12 @@ static int check_socket_unused(const struct cluster_handle *c, const struct atta
 static int end_device(const struct cluster_handle *c, struct attachment *t, bool force,
                       struct why *why)
 {
-    /* An agent may still wait for its first connection. */
+    if (!nbd_device_is_attached(t->index)) {
+        link_remove(t->index);
+        return agent_stop(t->index, t->volume, why); /* It may wait for its first connection. */
+    }
     if (!attachment_has_device(c, t))
-        return nbd_device_is_attached(t->index) ? 0 : agent_stop(t->index, t->volume, why);
+        return 0;
     /* The driver cannot disconnect while it waits to send a request, so the front end closes the
      * connection first. The agent stops before that, so that no resize is in progress. */
     if (force &&

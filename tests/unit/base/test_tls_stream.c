@@ -153,7 +153,7 @@ static void a_key_that_wears_out_is_changed(void **state)
     ours->records_left = 3;
     for (unsigned i = 0; i < 5; i++)
         expect_to_go(100, i);
-    assert_int_equal(key_updates, strcmp(suite, TLS_KERNEL_SUITE) == 0 ? 0 : 1);
+    assert_int_equal(key_updates, strstr(suite, "CHACHA20") ? 0 : 1);
     end();
 }
 
