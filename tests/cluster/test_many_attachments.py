@@ -4,8 +4,8 @@
 import resource
 
 import nbd
-from hosts import Host
-from qbdtest import BLOCK, main, require, run, say
+from hosts import Api, Host
+from qbdtest import BLOCK, MIB, main, require, run, say
 
 VOLUMES = 500
 
@@ -31,9 +31,11 @@ def scenario(t):
     storage, host = Host(t, "storage"), Host(t, "client").shorten_sockets()
     storage.init("--fixed-address")
     host.join(storage.token("--role", "client"))
-    uris = []
+    api, uris = Api(storage, storage), []
     for number in range(VOLUMES):
-        storage.qbd("volume", "create", f"v{number}", "1M", "--replicas", 1)
+        api.expect(
+            201, "POST", "/v1/volumes", {"name": f"v{number}", "size_bytes": MIB, "replicas": 1}
+        )
         uris.append(host.attach_socket(f"v{number}"))
     say(f"{VOLUMES} volumes are attached")
     clients = connect_all(uris)

@@ -25,7 +25,6 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/socket.h>
 #include <unistd.h>
 
 #define START_MS 30000u /* How long to try for the first connection. */
@@ -38,9 +37,6 @@
 #define STALL_MS 5000u   /* After this time without progress, a device counts as waiting. */
 #define BUSY_MS 1000u    /* A program that scans all devices may have this one open briefly. */
 #define WAIT_FOR_EVER_S (UINT64_C(100) * 365 * 24 * 3600)
-#define SEND_BUFFER_BYTES                                                  \
-    (2 << 20) /* The default of a unix socket is smaller than one request. \
-               */
 
 /* An agent shows its state to other processes by locking these bytes of its lock file. */
 enum { BYTE_RUNNING, BYTE_WAITING };
@@ -73,11 +69,9 @@ static int count_clients(struct agent *a)
 static int open_connection(struct agent *a, unsigned timeout_ms, struct nbd_export *ret)
 {
     const char *text = a->refusal.text;
-    int fd = nbd_open(a->address, timeout_ms, ret, &a->refusal), bytes = SEND_BUFFER_BYTES;
-    if (fd >= 0) {
-        setsockopt(fd, SOL_SOCKET, SO_SNDBUFFORCE, &bytes, sizeof bytes);
+    int fd = nbd_open(a->address, timeout_ms, ret, &a->refusal);
+    if (fd >= 0)
         return fd;
-    }
     /* The CSI controller fences a node of a shared volume by removing it from the list. */
     bool is_fenced_by_list = a->attachment->shared && a->attachment->staged_at[0];
     a->is_fenced = strncmp(text, NBD_STALE_TOKEN_TEXT, strlen(NBD_STALE_TOKEN_TEXT)) == 0 ||
