@@ -72,7 +72,7 @@ systemctl enable --now qbd-attach@db
 To mount it at boot too, add this line to _/etc/fstab_:
 
 ```
-/dev/qbd/db /srv/db ext4 _netdev,nofail,x-systemd.device-timeout=0 0 2
+/dev/qbd/db /srv ext4 _netdev,nofail,x-systemd.device-timeout=0 0 2
 ```
 
 Make a socket for qemu:

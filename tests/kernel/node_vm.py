@@ -139,9 +139,8 @@ class NodeVm(VM):
 
     def spawn(self, name, script):
         """Runs a script in the background. finish() waits for it, and returns its output."""
-        self.sh(
-            f"rm -f /run/{name}.status; (({script}); echo $? >/run/{name}.status) >/var/log/{name}.log 2>&1 &"
-        )
+        status = f"/run/{name}.status"
+        self.sh(f"rm -f {status}; (({script}); echo $? >{status}) >/var/log/{name}.log 2>&1 &")
 
     def finish(self, name, status=0):
         wait_until(f"{name} ends", lambda: self.holds(f"test -s /run/{name}.status"), 300, 1)

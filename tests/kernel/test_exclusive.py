@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Two client hosts compete for a volume with qbd attach. They are two root directories in one guest.
+"""Two client hosts compete for a volume with qbd attach. They are root directories in one guest.
 
 The second host is refused. After the first host is fenced, none of its writes takes effect. The
 device also follows a new size, a limit and a new name. The second host freezes its file system for
@@ -49,7 +49,7 @@ def first_host_is_fenced(vm, storage):
 
 
 def frozen_snapshot(vm, storage):
-    """Only a frozen file system has the cached file, and needs no recovery on a read-only device."""
+    """Only a frozen file system has the cached file, and needs no recovery when it is read-only."""
     vm.sh("mkfs.ext4 -q -F /dev/nbd1 16M && mount -t ext4 /dev/nbd1 /mnt && cp /tmp/old /mnt/file")
     said = vm.sh(f"qbd snapshot create vol0@s {SECOND} >/mnt/said 2>&1; cat /mnt/said").stdout
     require("froze and thawed /mnt" in said, said)
