@@ -444,8 +444,10 @@ void acceptor_on_recover(struct acceptor *a, struct acceptor_effects *fx,
     if (label.state == LABEL_CREATING)
         label.state = LABEL_LIVE;
     /* The label may be of a truncated entry. A rollback must not name slots that are used again. */
-    if (label.rollback_to >= e->slot) {
+    if (label.job == LABEL_JOB_ROLLBACK && label.rollback_to >= e->slot)
         label.job = LABEL_JOB_NONE;
+    if (label.job != LABEL_JOB_ROLLBACK) { /* The writes of a finished rollback may be lost. */
+        label.rollback_state = ROLLBACK_NONE;
         label.rollback_to = label.rollback_from = 0;
     }
     if (label.rollback_from >= e->slot)

@@ -27,7 +27,8 @@
  *   GET    /v1/volumes/ID/snapshots/SNAP/changes?since=SNAP[&offset=N]
  *                          -> {extents: [{offset, length}], next_offset: N|null}
  *   POST   /v1/volumes/ID/flatten {[force]} -> 202 JOB. GET polls, DELETE cancels.
- *   POST   /v1/volumes/ID/rollback {snapshot, [force]} -> 202 JOB. GET polls.
+ *   POST   /v1/volumes/ID/rollback {snapshot, [force]} -> 202 JOB. GET polls, DELETE cancels.
+ *                          The JOB has `rollback`, a ROLLBACK: {state, position, message} or null.
  *   POST   /v1/volumes/ID/move {from: DISK, [to: DISK]} -> 202 PROGRESS. GET polls, DELETE cancels.
  *   POST   /v1/volumes/ID/attachment {[host], [shared], [force]}
  *                          -> {id, name, attached_to: host|null, token: 16 hex digits, holder}

@@ -9,7 +9,8 @@ add_library(qbd_replica STATIC
   group/latency.c group/peer.c group/peer_problem.c group/problem.c group/reports.c
   resync/catchup.c resync/catchup_source.c resync/fetch.c resync/fill.c resync/list.c
   resync/resync.c resync/source.c resync/throttle.c
-  scrub/compare.c scrub/repair.c scrub/repair_lost.c scrub/scrub.c scrub/status.c
+  scrub/compare.c scrub/failed_reads.c
+  scrub/repair.c scrub/repair_lost.c scrub/scrub.c scrub/status.c
   server/accept_backlog.c server/conn.c server/failed.c server/read.c server/reply_budget.c
   server/inventory.c server/level.c server/snapshots.c server/stamps.c server/trace.c)
 target_link_libraries(qbd_replica PUBLIC qbd_replica_store PkgConfig::JANSSON)

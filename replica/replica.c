@@ -423,6 +423,7 @@ void replica_stop_group(struct replica_group *g)
     catchup_stop(g);
     resync_stop(g);
     divergence_stop(g);
+    failed_reads_stop(g);
 }
 
 void replica_free_group(struct replica_group *g)
@@ -433,6 +434,7 @@ void replica_free_group(struct replica_group *g)
     acceptor_free(&g->acceptor);
     reports_free(&g->reports);
     free(g->contacts.contact);
+    free(g->failed_reads);
     free(g->trace.sample);
     free(g);
 }

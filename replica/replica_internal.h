@@ -10,6 +10,7 @@
 #include "base/proto/pending_conn.h"
 #include "base/proto/wire.h"
 #include "consensus/acceptor.h"
+#include "replica/scrub/failed_reads.h"
 #include "replica/resync/resync.h"
 #include "replica/replica.h"
 #include "replica/storage_watch.h"
@@ -323,8 +324,9 @@ struct replica_group {
     struct catchup catchup;
     struct resync resync;
     struct divergence divergence;
-    uint32_t n_repairs;     /* This group's share of replica.repairs. */
-    enum group_state state; /* The state at the last status_note_state(). */
+    struct failed_reads *failed_reads; /* NULL if there are none. */
+    uint32_t n_repairs;                /* This group's share of replica.repairs. */
+    enum group_state state;            /* The state at the last status_note_state(). */
     uint64_t state_since_ns;
     struct accept_trace trace;
     struct reports reports;

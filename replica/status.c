@@ -229,7 +229,8 @@ static bool has_any(json_t *problems)
 
 bool status_group_has_problem(const struct replica_group *g)
 {
-    return g->life == GROUP_LIVE && (has_any(member_problems(g)) || scrub_has_findings(g));
+    return g->life == GROUP_LIVE &&
+           (has_any(member_problems(g)) || scrub_has_findings(g) || g->failed_reads);
 }
 
 bool status_shard_has_problem(const struct replica *r)
@@ -291,6 +292,7 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
         json_object_set_new(o, "uncommitted_voters",
                             ids_json(a->uncommitted.voter, a->uncommitted.n_voters));
     set_unless_empty(o, "problems", group_problems(g));
+    set_unless_empty(o, "failed_reads", failed_reads_json(g));
     set_unless_empty(o, "frontends", reports_json(&g->reports, now));
     json_object_set_new(o, "trace", trace_json(g));
     if (g->replica->shards)

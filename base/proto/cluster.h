@@ -187,7 +187,7 @@ struct order {
     uint32_t verb;  /* enum order_verb */
     uint32_t flags; /* enum order_flag */
     struct membership membership;
-    /* For ORDER_CHANGE. The holder itself sets the label's table_version and rollback_from. */
+    /* For ORDER_CHANGE. The holder sets table_version, rollback_from and rollback_state. */
     struct table_change table_change;
 };
 
@@ -204,7 +204,8 @@ struct order_reply {
      * - ETIMEDOUT: the outcome is unknown. After every other error, the membership is unchanged. */
     int32_t error;
     /* The progress of the label's job at this holder. A new holder begins at 0, and quickly passes
-     * what is done. job_error is 0, or the errno of a failure after which the job tries again. */
+     * what is done. job_error is 0, or the errno of a failure after which the job tries again.
+     * EDQUOT means that a rollback with ROLLBACK_RECHECKING needs more than its room. */
     int32_t job_error;
     uint64_t job_done_bytes, job_total_bytes;
     char text[DONE_TEXT_BYTES];

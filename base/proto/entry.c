@@ -62,9 +62,8 @@ static bool base_is_valid(const struct label *l)
 
 static bool job_is_valid(const struct label *l)
 {
-    if (l->job == LABEL_JOB_ROLLBACK)
-        return l->rollback_to > 0;
-    return l->job <= LABEL_JOB_FLATTEN && l->rollback_to == 0 && l->rollback_from == 0;
+    return l->rollback_state <= ROLLBACK_NO_SPACE &&
+           (l->job == LABEL_JOB_ROLLBACK ? l->rollback_to > 0 : l->job <= LABEL_JOB_FLATTEN);
 }
 
 /* A label of a higher level may use further flags and fields. It is valid, so that it can be

@@ -133,6 +133,20 @@ enum label_job {
     LABEL_JOB_ROLLBACK = 2, /* The volume admits no client. */
 };
 
+/* The phase of the label's rollback, or the outcome of the last one. */
+enum rollback_state {
+    ROLLBACK_NONE = 0,
+    ROLLBACK_CHECKING = 1,   /* No block has changed yet. */
+    ROLLBACK_RECHECKING = 2, /* It checks, but has replaced a rollback that had begun to copy. */
+    ROLLBACK_COPYING = 3,
+    ROLLBACK_DONE = 4,
+    ROLLBACK_PARTIAL = 5, /* It was canceled after the copy had begun. */
+    /* With the following outcomes, no block has changed. */
+    ROLLBACK_CANCELED = 6,
+    ROLLBACK_UNREADABLE = 7,
+    ROLLBACK_NO_SPACE = 8,
+};
+
 /* The rates that all clients of a volume may use together. 0 means no limit. */
 struct rate_limit {
     uint32_t iops;
@@ -157,13 +171,19 @@ struct label {
      * element is the common name of a certificate, or "psk:" and the name of a pre-shared key. */
     char clients[LABEL_CLIENTS_BYTES];
     struct clone_base base;
-    /* With LABEL_JOB_ROLLBACK, the slot of the snapshot, and the last slot before the job began. */
+    /* The slot of the snapshot of the current or last rollback, and the last slot before it. */
     uint64_t rollback_to, rollback_from;
     uint32_t table_version; /* Counts the changes of the group's table (base/proto/table.h). */
     uint8_t job;            /* enum label_job */
-    uint8_t reserved[3];
+    uint8_t rollback_state; /* enum rollback_state */
+    uint8_t reserved[2];
+    union {
+        uint64_t rollback_room_bytes; /* For the check: the disks' free space, or 0 to ignore it. */
+        uint64_t rollback_need_bytes; /* With ROLLBACK_NO_SPACE. */
+        uint64_t rollback_bad_offset; /* With ROLLBACK_UNREADABLE: the first byte of the chunk. */
+    };
     /* For a layout, a width, 11 allocations of 7 bytes each, and the volume's id. */
-    uint8_t reserved_wide[96];
+    uint8_t reserved_wide[88];
     struct rate_limit limit;
 };
 static_assert(sizeof(struct label) == 512, "label has no padding");

@@ -74,7 +74,8 @@ struct tracked {
     struct {
         uint64_t done_bytes, total_bytes;
         int error;
-    } progress; /* Of the label's job, from the holder's last answer. */
+        uint64_t moved_ns; /* When the job was first seen or last advanced. */
+    } progress;            /* Of the label's job, from the holder's last answer. */
     /* The planner's view of a closed, healthy volume is reused until this time or any change. */
     uint64_t surveyed_until_ns;
     struct plan_group surveyed;
@@ -238,6 +239,8 @@ bool group_is_hidden(const struct tracked *t);
 bool group_votes_on(const struct tracked *t, const struct uuid *disk);
 bool group_lists_disk(const struct tracked *t, const struct uuid *disk);
 const char *group_name(const struct tracked *t);
+/* Returns why the label's job makes no progress, or NULL if no reason is known. */
+const char *group_job_obstacle(const struct tracked *t);
 
 json_t *group_record(const struct tracked *t);
 enum record_state group_record_state(const struct tracked *t);

@@ -2,7 +2,9 @@
 /* The leader's table of groups, their records in the catalog, and the owners of volumes' names. */
 #include <stdlib.h>
 
-#include "manager/control/control.h"
+#include "manager/control/rules.h"
+
+#define JOB_SILENT_NS (60 * NS_PER_S)
 
 static const char *const name_fields[] = {"name", "new_name"};
 
@@ -22,6 +24,11 @@ void group_learn(struct tracked *t, const struct membership *committed)
     if (committed->n_voters == 0 ||
         (t->membership.n_voters && !membership_is_later(committed, &t->membership)))
         return;
+    const struct label *was = &t->membership.label, *is = &committed->label;
+    if (was->job != is->job || was->rollback_from != is->rollback_from) {
+        memset(&t->progress, 0, sizeof t->progress);
+        t->progress.moved_ns = manager_now(t->manager);
+    }
     t->membership = *committed;
     t->confirmed = false;
     t->surveyed_until_ns = 0;
@@ -166,6 +173,30 @@ bool group_lists_disk(const struct tracked *t, const struct uuid *disk)
         if (uuid_same_disk(&t->membership.learner[i], disk))
             return true;
     return group_votes_on(t, disk);
+}
+
+const char *group_job_obstacle(const struct tracked *t)
+{
+    if (!rule_has_majority(t, 0))
+        return "a majority of its replicas does not answer";
+    if (!t->opened_ns)
+        return "no front end holds the volume";
+    switch (t->progress.error) {
+    case 0:
+        return manager_now(t->manager) - t->progress.moved_ns >= JOB_SILENT_NS
+                   ? "its reads or writes get no answer"
+                   : NULL;
+    case ENOSPC:
+        return "its disks are full; delete snapshots or volumes, or add a disk";
+    case EDQUOT:
+        return "its disks lack room; free space, and order the rollback again";
+    case ENOTCONN:
+        return "no replica answers with the snapshot from which it copies";
+    case ENOENT:
+        return "the snapshot from which it copies no longer exists";
+    default:
+        return "no replica can read a block that it needs";
+    }
 }
 
 const char *group_name(const struct tracked *t)

@@ -141,6 +141,8 @@ static int read_reply(struct change *c, const struct order_reply *reply)
     if (reply->error)
         return change_refuse(c, -reply->error, "%s",
                              reply->text[0] ? reply->text : strerror(reply->error));
+    if (reply->job_done_bytes > t->progress.done_bytes)
+        t->progress.moved_ns = manager_now(t->manager);
     t->progress.done_bytes = reply->job_done_bytes;
     t->progress.total_bytes = reply->job_total_bytes;
     t->progress.error = reply->job_error;

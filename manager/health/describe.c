@@ -106,6 +106,52 @@ const char *volume_health_name(enum health_level level)
     return health[level];
 }
 
+static json_t *rollback_message(const struct label *l)
+{
+    switch (l->rollback_state) {
+    case ROLLBACK_CHECKING:
+        return json_string(
+            "the snapshot and the free space are being checked; nothing has changed");
+    case ROLLBACK_RECHECKING:
+        return json_string("the snapshot and the free space are being checked; the rollback before "
+                           "this one has left the volume partly restored");
+    case ROLLBACK_COPYING:
+        return json_string("the changed blocks are being copied from the snapshot");
+    case ROLLBACK_DONE:
+        return json_string("the rollback has finished");
+    case ROLLBACK_PARTIAL:
+        return json_string("the rollback was canceled during its copy, and has left a mixture of "
+                           "the previous contents and the snapshot, which is not consistent; roll "
+                           "back again before you use the volume");
+    case ROLLBACK_CANCELED:
+        return json_string("the rollback was canceled before it changed anything");
+    case ROLLBACK_UNREADABLE:
+        return json_sprintf(
+            "no replica can read a block of the snapshot in the MiB at byte %" PRIu64
+            ", so the rollback has changed nothing; choose another snapshot, or get the rest of "
+            "this one with `qbd volume clone`",
+            l->rollback_bad_offset);
+    default:
+        return json_sprintf(
+            "a disk lacks the %s that the rollback needs, so it has changed nothing; free space, "
+            "or use `qbd volume clone`, which shares the snapshot's data",
+            size_text(l->rollback_need_bytes).s);
+    }
+}
+
+json_t *health_rollback(const struct label *label)
+{
+    static const char *const states[] = {
+        [ROLLBACK_CHECKING] = "checking",     [ROLLBACK_RECHECKING] = "checking",
+        [ROLLBACK_COPYING] = "copying",       [ROLLBACK_DONE] = "done",
+        [ROLLBACK_PARTIAL] = "partial",       [ROLLBACK_CANCELED] = "canceled",
+        [ROLLBACK_UNREADABLE] = "unreadable", [ROLLBACK_NO_SPACE] = "no_space"};
+    if (label->rollback_state == ROLLBACK_NONE || label->rollback_state >= ARRAY_LEN(states))
+        return json_null();
+    return json_pack("{ss sI so}", "state", states[label->rollback_state], "position",
+                     (json_int_t)label->rollback_to, "message", rollback_message(label));
+}
+
 json_t *health_volume(const struct health_input *in, const struct inventory_group *g, bool detailed)
 {
     const struct label *label = &g->membership.label;
@@ -134,6 +180,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     health_count(o, "bandwidth_limit_bytes", (uint64_t)label->limit.kib_per_s << 10);
     if (detailed) {
         add_details(o, &v);
+        json_object_set_new(o, "rollback", health_rollback(label));
         json_object_set(o, "problems", problems);
     }
     json_decref(problems);

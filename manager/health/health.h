@@ -47,8 +47,13 @@ struct health_input {
     bool (*is_hidden)(void *user, const struct inventory_group *g);
     /* Sets *ret to the last known table of a group, and returns true if that table is current. */
     bool (*table_of)(void *user, uint64_t group, const struct group_table **ret);
+    /* Returns why the job of a group has stalled, or NULL if it has not. */
+    const char *(*job_obstacle)(void *user, uint64_t group);
     void *user;
 };
+
+/* Returns a ROLLBACK (manager/api.h), or JSON null if the label records none. */
+json_t *health_rollback(const struct label *label);
 
 /* Returns the status: `health`, `problems`, `notes`, counts, capacity, rates and progress. Its size
  * does not depend on the number of volumes. */

@@ -121,6 +121,58 @@ static void judge_undescribed(const struct verdict *v, struct problems *p)
                      "a replica or a front end reports a problem");
 }
 
+static void judge_job(const struct health_input *in, const struct verdict *v, struct problems *p)
+{
+    const struct label *l = &v->group->membership.label;
+    const char *why = l->job && in->job_obstacle ? in->job_obstacle(in->user, v->group->id) : NULL;
+    const char *verb = l->job == LABEL_JOB_ROLLBACK ? "rollback" : "flatten";
+    if (why)
+        problems_add(
+            p, HEALTH_ERROR, "job_stalled", "",
+            advice_format("Remove the cause, or run `qbd volume %s %s --cancel`.", verb, l->name).s,
+            "the %s of %s makes no progress, because %s", verb, l->name, why);
+}
+
+static json_t *failed_reads(const struct copy *c)
+{
+    return json_object_get(copy_detail(c), "failed_reads");
+}
+
+static bool fails_everywhere(const struct verdict *v, const json_t *read)
+{
+    for (unsigned i = 0; i < v->n_voters; i++) {
+        bool fails = v->copy[i].state != COPY_UP_TO_DATE && v->copy[i].state != COPY_BEHIND;
+        size_t k;
+        json_t *other;
+        json_array_foreach(failed_reads(&v->copy[i]), k, other)
+            fails |= json_equal(read, other);
+        if (!fails)
+            return false;
+    }
+    return true;
+}
+
+static void judge_failed_reads(const struct verdict *v, struct problems *p)
+{
+    size_t k;
+    json_t *read;
+    for (unsigned i = 0; i < v->n_voters; i++) {
+        json_array_foreach(failed_reads(&v->copy[i]), k, read) {
+            const char *snapshot = json_text_or(read, "snapshot", "");
+            if (!fails_everywhere(v, read))
+                continue;
+            problems_add(
+                p, HEALTH_ERROR, "data_unreadable", "",
+                "Start all disks and run `qbd scrub --now`, which lists all such blocks. Overwrite "
+                "them with data from a backup, or delete the snapshot that has them.",
+                "no replica can read the block at byte %" PRId64 " of %s%s%s",
+                json_number_or(read, "offset", 0), v->group->membership.label.name,
+                *snapshot ? "@" : "", snapshot);
+            return;
+        }
+    }
+}
+
 void judge_volume(const struct health_input *in, const struct inventory_group *g,
                   struct problems *p, struct verdict *v)
 {
@@ -138,6 +190,10 @@ void judge_volume(const struct health_input *in, const struct inventory_group *g
         judge_reports(in, v, p);
         judge_undescribed(v, p);
     }
-    v->level = p->volume_level;
+    /* The following errors leave the volume available, unless a rollback keeps clients out. */
+    bool serves = p->volume_level < HEALTH_ERROR && g->membership.label.job != LABEL_JOB_ROLLBACK;
+    judge_job(in, v, p);
+    judge_failed_reads(v, p);
+    v->level = serves && p->volume_level == HEALTH_ERROR ? HEALTH_WARNING : p->volume_level;
     problems_select(p, 0, NULL);
 }

@@ -149,13 +149,19 @@ enum fit place_choose(struct planner *p, struct search *s, struct plan_step *ste
     return FIT_OK;
 }
 
+/* A clone is the way back to a snapshot if the disks have no room for a rollback. */
+unsigned plan_fill_max_percent(const struct plan_group *g)
+{
+    return g->is_new_clone ? FILL_NO_HEALING_PERCENT : FILL_NO_VOLUMES_PERCENT;
+}
+
 int plan_place(const struct plan_input *in, const struct plan_group *g,
                uint32_t ret_disk[MEMBERS_MAX])
 {
     struct planner p;
     struct plan_step step = {0};
     struct search s = {
-        .group = g, .n_voters = g->n_wanted, .fill_max_percent = FILL_NO_VOLUMES_PERCENT};
+        .group = g, .n_voters = g->n_wanted, .fill_max_percent = plan_fill_max_percent(g)};
     assert(g->n_wanted <= MEMBERS_MAX);
     planner_init(&p, in);
     enum fit fit = place_choose(&p, &s, &step);

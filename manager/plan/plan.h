@@ -66,6 +66,7 @@ struct plan_group {
     /* An operator's move, if has_move is set. move_to may be PLAN_NONE. */
     bool has_move;
     uint32_t move_from, move_to;
+    bool is_new_clone; /* Only for plan_place(). */
 };
 
 struct plan_input {
@@ -124,5 +125,7 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
 
 /* Returns how full a shard is, from 0 to 100, in blocks or in region rows. */
 double plan_fill_percent(const struct plan_shard *s);
+/* Returns the fill from which plan_place() passes over a disk. */
+unsigned plan_fill_max_percent(const struct plan_group *g);
 
 #endif

@@ -38,6 +38,8 @@ static const struct wording {
      "canceled the flattening of volume {subject}"},
     {"POST", "/v1/volumes/{}/rollback", "rollback_ordered",
      "began to roll volume {subject} back to its snapshot {snapshot}"},
+    {"DELETE", "/v1/volumes/{}/rollback", "rollback_canceled",
+     "canceled the rollback of volume {subject}"},
     {"POST", "/v1/volumes/{}/snapshots", "snapshot_created", "took snapshot {subject}@{name}"},
     {"DELETE", "/v1/volumes/{}/snapshots/{}", "snapshot_deleted",
      "deleted snapshot {subject}@{second}"},

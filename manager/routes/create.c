@@ -210,7 +210,8 @@ static void begin(struct job *job)
     }
     struct plan_group g = {.id = draw_group_id(m),
                            .size_bytes = (uint64_t)c->first.size_blocks * BLOCK_SIZE,
-                           .n_wanted = c->first.n_voters};
+                           .n_wanted = c->first.n_voters,
+                           .is_new_clone = c->first.label.flags & LABEL_CLONE};
     uint32_t disks[MEMBERS_MAX];
     struct survey s;
     survey_take(m, &s);
@@ -228,7 +229,7 @@ static void begin(struct job *job)
         job_fail(job, 507, "no_space",
                  "too few disks have room (a disk takes no new volume when it is %u %% full); add "
                  "a disk or delete volumes",
-                 FILL_NO_VOLUMES_PERCENT);
+                 plan_fill_max_percent(&g));
     else if (g.n_wanted > 1 && group_track(m, m->term.group)->membership.n_voters < 3)
         job_retry(job, begin, "the catalog does not have three replicas yet");
     else

@@ -14,35 +14,23 @@ struct rewrite {
     uint64_t token, token_slot; /* The last order's token or 0, and the revision that it named. */
 };
 
-static json_t *obstacle_json(const struct tracked *t)
-{
-    if (!rule_has_majority(t, 0))
-        return json_string("a majority of its replicas does not answer");
-    if (!t->opened_ns)
-        return json_string("no front end holds the volume");
-    if (t->progress.error == ENOSPC)
-        return json_string("its disks are full; delete snapshots or volumes, or add a disk");
-    if (t->progress.error)
-        return json_sprintf("a read or write has failed (%s); see `qbd status`",
-                            error_text(-t->progress.error));
-    return json_null();
-}
-
 static void reply(struct job *job, unsigned status)
 {
     const struct tracked *t = job->group;
     const struct label *label = &t->membership.label;
     enum label_job kind = container_of(job, struct rewrite, job)->kind;
     bool running = label->job == kind;
-    /* A flatten that was canceled is neither running nor done. */
-    bool done = !running && (kind != LABEL_JOB_FLATTEN || !label->base.group);
+    /* A job that was canceled or has failed is neither running nor done. */
+    bool done =
+        kind == LABEL_JOB_FLATTEN ? !label->base.group : label->rollback_state == ROLLBACK_DONE;
     uint64_t total = running ? t->progress.total_bytes : 0;
     uint64_t left = total - min_u64(t->progress.done_bytes, total);
     api_reply(job->rq, status,
-              json_pack("{ss ss sb sb sI sI so}", "id", group_key(t->id).text, "name", label->name,
-                        "done", done, "running", running, "total_bytes", (json_int_t)total,
-                        "left_bytes", (json_int_t)left, "blocked",
-                        running ? obstacle_json(t) : json_null()));
+              json_pack("{ss ss sb sb sI sI ss? so*}", "id", group_key(t->id).text, "name",
+                        label->name, "done", done, "running", running, "total_bytes",
+                        (json_int_t)total, "left_bytes", (json_int_t)left, "blocked",
+                        running ? group_job_obstacle(t) : NULL, "rollback",
+                        kind == LABEL_JOB_ROLLBACK ? health_rollback(label) : NULL));
 }
 
 static void reply_accepted(struct job *job)
@@ -69,21 +57,34 @@ static struct rewrite *start(struct api_request *rq, enum label_job kind, const 
 
 /* ---- room ---- */
 
-static int check_room(struct change *c, uint64_t need_bytes)
+static uint64_t room_bytes(const struct inventory_member *m)
+{
+    const struct shard_summary *s = &m->shard->summary;
+    return s->capacity_bytes - min_u64(s->used_bytes, s->capacity_bytes);
+}
+
+/* Returns the voter with the least free space, or NULL if the request ignores the space. */
+static const struct inventory_member *fullest_voter(const struct change *c)
 {
     const struct rewrite *r = c->user;
     const struct inventory_group *g = r->force ? NULL : group_reports(c->group);
-    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next) {
-        const struct shard_summary *s = &m->shard->summary;
-        uint64_t room = s->capacity_bytes - min_u64(s->used_bytes, s->capacity_bytes);
-        if (inventory_member_works(m) && room < need_bytes &&
+    const struct inventory_member *fullest = NULL;
+    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
+        if (inventory_member_works(m) && (!fullest || room_bytes(m) < room_bytes(fullest)) &&
             membership_has_voter(&c->group->membership, &m->row.identity))
-            return change_refuse(c, -ENOSPC,
-                                 "that may need up to %s on each disk, and %s has %s free; free "
-                                 "space, or use --force and let it wait if the disks fill up",
-                                 size_text(need_bytes).s, m->disk->node.name, size_text(room).s);
-    }
-    return 0;
+            fullest = m;
+    return fullest;
+}
+
+static int check_room(struct change *c, uint64_t need_bytes)
+{
+    const struct inventory_member *m = fullest_voter(c);
+    if (!m || room_bytes(m) >= need_bytes)
+        return 0;
+    return change_refuse(c, -ENOSPC,
+                         "that may need up to %s on each disk, and %s has %s free; free "
+                         "space, or use --force and let it wait if the disks fill up",
+                         size_text(need_bytes).s, m->disk->node.name, size_text(room_bytes(m)).s);
 }
 
 /* Returns an upper bound for the data that a clone reads from its bases. */
@@ -99,15 +100,6 @@ static uint64_t base_bytes(const struct tracked *t)
         base = &g->membership.label.base;
     }
     return min_u64(sum, size_bytes);
-}
-
-/* A rollback writes data that the snapshot shows and the volume no longer has. Only snapshots hold
- * such data, or else the base of a clone. */
-static uint64_t rollback_bytes(const struct tracked *t, const struct snapshot_row *row)
-{
-    const struct inventory_group *g = group_reports(t);
-    uint64_t held = g ? inventory_space(g).snapshot_bytes : 0;
-    return min_u64(held + base_bytes(t), row->size_blocks * BLOCK_SIZE);
 }
 
 /* ---- flatten ---- */
@@ -138,20 +130,6 @@ void route_flatten(struct api_request *rq)
     job_change(&r->job, begin_flatten, reply_accepted);
 }
 
-static int end_flatten(struct change *c, struct membership *m)
-{
-    if (m->label.job == LABEL_JOB_FLATTEN)
-        m->label.job = LABEL_JOB_NONE;
-    return 0;
-}
-
-void route_cancel_flatten(struct api_request *rq)
-{
-    struct rewrite *r = start(rq, LABEL_JOB_FLATTEN, "stop flattening");
-    if (r)
-        job_change(&r->job, end_flatten, reply_state);
-}
-
 /* ---- rollback ---- */
 
 static int begin_rollback(struct change *c, struct membership *m)
@@ -166,7 +144,9 @@ static int begin_rollback(struct change *c, struct membership *m)
     int err = change_find_snapshot(c, r->snapshot, &r->id, &row);
     if (err < 0)
         return err;
-    if (label->job == LABEL_JOB_ROLLBACK && label->rollback_to == row->ref.at.slot)
+    /* A repeated request joins the rollback, unless that needs a new figure for its room. */
+    if (label->job == LABEL_JOB_ROLLBACK && label->rollback_to == row->ref.at.slot &&
+        c->group->progress.error != EDQUOT)
         return 0;
     if (label->attached_to[0])
         return change_refuse(c, -EPERM, "it is attached to %s; run `qbd detach %s` there first",
@@ -182,7 +162,9 @@ static int begin_rollback(struct change *c, struct membership *m)
     label->job = LABEL_JOB_ROLLBACK;
     label->rollback_to = row->ref.at.slot;
     label->token = r->token;
-    return check_room(c, rollback_bytes(c->group, row));
+    const struct inventory_member *fullest = fullest_voter(c);
+    label->rollback_room_bytes = fullest ? max_u64(room_bytes(fullest), 1) : 0;
+    return 0;
 }
 
 static void on_rollback_begun(struct job *job)
@@ -192,7 +174,7 @@ static void on_rollback_begun(struct job *job)
     reply_accepted(job);
 }
 
-/* The estimate of the space must include the writes that led to the wish for a rollback. */
+/* The free space must reflect the writes that led to the wish for a rollback. */
 static void order_rollback(struct job *job)
 {
     job->change.needs_table = true;
@@ -206,6 +188,33 @@ void route_rollback(struct api_request *rq)
         !request_check_name(rq, "snapshot", r->snapshot))
         return;
     job_refresh_members(&r->job, order_rollback);
+}
+
+/* ---- cancellation ---- */
+
+static int end_job(struct change *c, struct membership *m)
+{
+    const struct rewrite *r = c->user;
+    if (m->label.job == r->kind)
+        m->label.job = LABEL_JOB_NONE;
+    return 0;
+}
+
+static void cancel(struct api_request *rq, enum label_job kind, const char *action)
+{
+    struct rewrite *r = start(rq, kind, action);
+    if (r)
+        job_change(&r->job, end_job, reply_state);
+}
+
+void route_cancel_flatten(struct api_request *rq)
+{
+    cancel(rq, LABEL_JOB_FLATTEN, "stop flattening");
+}
+
+void route_cancel_rollback(struct api_request *rq)
+{
+    cancel(rq, LABEL_JOB_ROLLBACK, "cancel the rollback of");
 }
 
 /* ---- progress ---- */

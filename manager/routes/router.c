@@ -33,6 +33,7 @@ static const struct api_route builtin[] = {
     {"DELETE", "/v1/volumes/{}/flatten", API_OPERATOR, false, route_cancel_flatten},
     {"GET", "/v1/volumes/{}/rollback", API_VIEWER, false, route_get_rollback},
     {"POST", "/v1/volumes/{}/rollback", API_OPERATOR, false, route_rollback},
+    {"DELETE", "/v1/volumes/{}/rollback", API_OPERATOR, false, route_cancel_rollback},
     {"GET", "/v1/volumes/{}/snapshots", API_VIEWER, false, route_get_snapshots},
     {"POST", "/v1/volumes/{}/snapshots", API_CLIENT, false, route_create_snapshot},
     {"GET", "/v1/volumes/{}/snapshots/{}", API_VIEWER, false, route_get_snapshots},

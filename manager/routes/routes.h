@@ -172,7 +172,8 @@ route_fn route_list_backup_jobs, route_start_backup_job, route_get_backup_job,
     route_cancel_backup_job;
 route_fn route_create_snapshot, route_get_snapshots, route_list_snapshots, route_delete_snapshot,
     route_get_changes;
-route_fn route_flatten, route_get_flatten, route_cancel_flatten, route_rollback, route_get_rollback;
+route_fn route_flatten, route_get_flatten, route_cancel_flatten, route_rollback, route_get_rollback,
+    route_cancel_rollback;
 route_fn route_attach, route_detach;
 route_fn route_begin_restart, route_end_restart;
 route_fn route_log_in, route_get_session, route_log_out, route_list_users, route_add_user,

@@ -20,6 +20,16 @@ static bool table_of(void *user, uint64_t group, const struct group_table **ret)
     return t && group_has_table(t);
 }
 
+/* A restart of a daemon blocks a job for a few seconds. */
+static const char *job_obstacle(void *user, uint64_t group)
+{
+    const struct manager *m = user;
+    const struct tracked *t = hash_get(&m->term.groups, group);
+    if (!t || !t->membership.label.job || manager_now(m) - t->progress.moved_ns < 10 * NS_PER_S)
+        return NULL;
+    return group_job_obstacle(t);
+}
+
 /* Iterates over a volume's orphan pins. Start with *cursor = 0. */
 static const struct pin_row *next_orphan_pin(const struct tracked *t, unsigned *cursor)
 {
@@ -46,6 +56,7 @@ void view_take(struct manager *m, struct view *v)
     v->in.restarting = restarting_host(m->term.catalog);
     v->in.is_hidden = is_hidden;
     v->in.table_of = table_of;
+    v->in.job_obstacle = job_obstacle;
     v->in.user = m;
     for (uint32_t i = 0; i < disks->n; i++)
         v->disks[i] = disk_facts(m, disks->at[i]);

@@ -6,7 +6,12 @@
  * need work. A worker takes one such chunk, asks which of its blocks are wanted, reads those from
  * the source and writes them. At the end the holder commits a label without the job.
  *
+ * A rollback makes two such passes. The first one, the *check*, writes nothing. It shows that the
+ * source is readable, and counts the space that the second pass needs.
+ *
  * Invariants:
+ * - A rollback writes only under a committed label with ROLLBACK_COPYING.
+ * - A rollback ends by itself only if the volume equals the snapshot, or has not changed.
  * - A finished block is no longer wanted. So a job has no durable state besides the label, and can
  *   be stopped and begun again at any time.
  * - No entry of a job gets a slot after a label that ends or replaces the job.
@@ -26,6 +31,7 @@
 /* For this long after a client's request, one worker runs, and only for half of the time. */
 #define BESIDE_CLIENTS_NS (200 * NS_PER_MS)
 #define PAUSE_MAX_NS (100 * NS_PER_MS)
+#define CHUNK_MAP_BLOCKS 2u /* A chunk with new data may need a leaf and a page of its history. */
 #define RETRY_NS NS_PER_S
 #define MEMORY_RETRY_NS (10 * NS_PER_MS)
 /* A chunk, and the replies of three voters that are asked for it. */
@@ -33,7 +39,14 @@
 
 struct worker {
     struct job *job;
-    enum { WORKER_IDLE, WORKER_DUE, WORKER_ASKING, WORKER_READING, WORKER_WRITING } state;
+    enum {
+        WORKER_IDLE,
+        WORKER_DUE,
+        WORKER_ASKING,
+        WORKER_SIZING,
+        WORKER_READING,
+        WORKER_WRITING
+    } state;
     bool waits;        /* The request of its state is not done. */
     int error;         /* The result of that request. */
     int last_failure;  /* The reason why the chunk is tried again, or 0. */
@@ -41,6 +54,9 @@ struct worker {
     struct block_range chunk;
     uint32_t n_asked; /* `wanted` is known for this many blocks. */
     uint64_t wanted[CHUNK_BLOCKS / 64];
+    /* For the check: the blocks whose overwrite takes no space, which is known for n_sized. */
+    uint32_t n_sized;
+    uint64_t has_place[CHUNK_BLOCKS / 64];
     struct volume_read status;
     struct snapshot_read source;
     struct export_request write;
@@ -63,10 +79,13 @@ struct job {
     struct volume *volume;
     bool flattens;
     struct snapshot_reader *source;
-    uint64_t born_after, born_through; /* A rollback's range of births. Both are 0 otherwise. */
+    uint64_t born_after, born_through; /* A rollback's range of births. */
+    bool checks;
+    uint64_t need_bytes;           /* What the check has counted so far. */
+    struct block_range unreadable; /* A chunk that has failed the check, or empty. */
     struct scan scan;
     struct worker worker[WORKERS_MAX];
-    uint64_t order_at_ns; /* The earliest time to propose the final label. */
+    uint64_t order_at_ns; /* The earliest time to propose the next label. */
     struct timer timer;
     struct error_filter log_filter;
 };
@@ -92,9 +111,9 @@ static void note_failure(struct job *j, int error)
         log_warning("volume %s: %s waits, because %s", j->volume->name, job_name(j), why);
 }
 
-/* Asks the volume itself which blocks were never written, or have changed since the snapshot. */
+/* Asks the volume itself for the status of blocks, or for their changes since the snapshot. */
 static void ask_volume(struct job *j, struct volume_read *read, uint64_t block, uint64_t end,
-                       void (*done)(struct volume_read *, int))
+                       bool changes, void (*done)(struct volume_read *, int))
 {
     volume_read_begin(&j->volume->group[0], read,
                       &(struct volume_read){.ask = MSG_BLOCK_STATUS,
@@ -102,8 +121,8 @@ static void ask_volume(struct job *j, struct volume_read *read, uint64_t block, 
                                             .nblocks = (uint32_t)min_u64(end - block, UINT32_MAX),
                                             .most = SCAN_EXTENTS,
                                             .own_only = true,
-                                            .born_after = j->born_after,
-                                            .born_through = j->born_through,
+                                            .born_after = changes ? j->born_after : 0,
+                                            .born_through = changes ? j->born_through : 0,
                                             .done = done});
 }
 
@@ -144,7 +163,7 @@ static void scan_ask(struct job *j)
     struct scan *s = &j->scan;
     s->waits = true;
     if (!j->flattens) {
-        ask_volume(j, &s->own, s->next, s->end, on_volume_scanned);
+        ask_volume(j, &s->own, s->next, s->end, true, on_volume_scanned);
         return;
     }
     uint32_t nblocks = (uint32_t)min_u64(s->end - s->next, UINT32_MAX);
@@ -193,6 +212,18 @@ static void on_status(struct volume_read *read, int error)
     worker_done(w, error);
 }
 
+/* A damaged map is a reason for a rollback, so blocks without a status only count as new data. */
+static void on_sized(struct volume_read *read, int error)
+{
+    struct worker *w = container_of(read, struct worker, status);
+    for (uint32_t i = 0; !error && i < read->n_status_extents; i++)
+        for (uint32_t k = 0; k < read->extent[i].nblocks; k++)
+            block_bit_set(w->has_place, w->n_sized++, read->extent[i].flags == 0);
+    while (error && w->n_sized < w->chunk.nblocks)
+        block_bit_set(w->has_place, w->n_sized++, false);
+    worker_done(w, 0);
+}
+
 static void on_source(struct snapshot_read *read, int error)
 {
     struct worker *w = read->user;
@@ -210,7 +241,15 @@ static void worker_ask(struct worker *w)
     w->state = WORKER_ASKING;
     w->waits = true;
     ask_volume(w->job, &w->status, w->chunk.block + w->n_asked, w->chunk.block + w->chunk.nblocks,
-               on_status);
+               !w->job->flattens, on_status);
+}
+
+static void worker_size(struct worker *w)
+{
+    w->state = WORKER_SIZING;
+    w->waits = true;
+    ask_volume(w->job, &w->status, w->chunk.block + w->n_sized, w->chunk.block + w->chunk.nblocks,
+               false, on_sized);
 }
 
 /*
@@ -324,6 +363,22 @@ static void worker_end_attempt(struct worker *w, uint64_t now)
         note_failure(w->job, w->last_failure);
 }
 
+/* The space that trims return does not count, because they may come last. */
+static void worker_check(struct worker *w, uint64_t now)
+{
+    struct job *j = w->job;
+    uint64_t n = 0;
+    for (uint32_t i = 0; !w->error && i < w->chunk.nblocks; i++)
+        n += needed_entry(w, i) == ENTRY_WRITE && !block_bit(w->has_place, i);
+    if (n > 0)
+        j->need_bytes += (n + CHUNK_MAP_BLOCKS) * BLOCK_SIZE;
+    if (w->error && j->volume->membership.label.rollback_state == ROLLBACK_CHECKING) {
+        j->unreadable = w->chunk;
+        w->error = 0;
+    }
+    worker_end_attempt(w, now);
+}
+
 static void worker_begin(struct worker *w, uint64_t now)
 {
     struct job *j = w->job;
@@ -340,7 +395,7 @@ static void worker_begin(struct worker *w, uint64_t now)
         s->next += n;
     }
     w->begin_ns = now;
-    w->n_asked = 0;
+    w->n_asked = w->n_sized = 0;
     worker_ask(w);
 }
 
@@ -348,12 +403,16 @@ static void worker_step(struct worker *w, uint64_t now)
 {
     if (w->state == WORKER_IDLE || w->state == WORKER_DUE)
         worker_begin(w, now);
+    else if (w->state == WORKER_READING && w->job->checks)
+        worker_check(w, now);
     else if (w->error || w->state == WORKER_WRITING)
         worker_end_attempt(w, now);
     else if (w->state == WORKER_READING)
         worker_write(w);
     else if (w->n_asked < w->chunk.nblocks)
         worker_ask(w);
+    else if (w->job->checks && w->n_sized < w->chunk.nblocks)
+        worker_size(w);
     else
         worker_read(w, now);
 }
@@ -369,6 +428,11 @@ static uint64_t job_end_block(const struct membership *m)
 {
     return m->label.job == LABEL_JOB_FLATTEN ? min_u64(m->size_blocks, m->label.base.size_blocks)
                                              : m->size_blocks;
+}
+
+static bool is_checking(const struct label *l)
+{
+    return l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING;
 }
 
 /* Leaves v->job NULL while the source is not known. */
@@ -389,13 +453,16 @@ static void job_begin(struct volume *v)
     j->volume = v;
     j->flattens = flattens;
     j->source = clone_open_reader(v, &source);
+    j->checks = is_checking(label);
     j->born_after = label->rollback_to;
     j->born_through = label->rollback_from;
-    j->scan.end = job_end_block(&v->membership);
+    /* The volume grows to the size of the snapshot only after the check. */
+    j->scan.end = max_u64(job_end_block(&v->membership), flattens ? 0 : source.size_blocks);
     j->timer.fn = on_timer;
     for (unsigned i = 0; i < WORKERS_MAX; i++)
         j->worker[i].job = j;
-    log_info("volume %s: this front end works on %s", v->name, job_name(j));
+    log_info("volume %s: this front end works on %s%s", v->name, j->checks ? "the check for " : "",
+             job_name(j));
 }
 
 void job_stop(struct volume *v)
@@ -436,7 +503,7 @@ static bool job_may_run(const struct volume *v)
     const struct proposer *p = v->group[0].proposer;
     return has_job(label) && v->export.attached && !v->closing && !v->change.evicted &&
            (!p->has_uncommitted || keeps_job(label, &p->uncommitted.label) ||
-            (v->change.state == CHANGE_PROPOSED && v->change.ends_job));
+            (v->change.state == CHANGE_PROPOSED && v->change.from_job));
 }
 
 /* Returns the first block that may still need work. */
@@ -449,11 +516,59 @@ static uint64_t job_position(const struct job *j)
     return block;
 }
 
+static bool lacks_room(const struct job *j)
+{
+    uint64_t room_bytes = j->volume->membership.label.rollback_room_bytes;
+    return j->checks && room_bytes != 0 && j->need_bytes > room_bytes;
+}
+
+/* Clients must not find a partly restored volume unless an operator has canceled the rollback. */
+static bool pass_is_over(const struct job *j)
+{
+    if (lacks_room(j) && j->volume->membership.label.rollback_state == ROLLBACK_RECHECKING)
+        return false;
+    return j->unreadable.nblocks > 0 || job_position(j) == j->scan.end;
+}
+
+static void conclude_check(const struct job *j, struct membership *next)
+{
+    struct label *l = &next->label;
+    if (j->unreadable.nblocks > 0) {
+        l->rollback_state = ROLLBACK_UNREADABLE;
+        l->rollback_bad_offset = j->unreadable.block * BLOCK_SIZE;
+    } else if (lacks_room(j)) {
+        l->rollback_state = ROLLBACK_NO_SPACE;
+        l->rollback_need_bytes = j->need_bytes;
+    } else {
+        l->rollback_state = ROLLBACK_COPYING;
+        next->size_blocks = j->scan.end;
+        return;
+    }
+    MARK("job: a rollback fails its check");
+    log_warning("volume %s: the rollback ends without a change, because %s; see qbd volume show",
+                j->volume->name,
+                j->unreadable.nblocks > 0 ? "its snapshot cannot be read" : "the disks lack room");
+    l->job = LABEL_JOB_NONE;
+}
+
+static void conclude_copy(const struct job *j, struct label *next)
+{
+    MARK_IF(j->flattens, "job: a flatten ends");
+    MARK_IF(!j->flattens, "job: a rollback ends");
+    log_info("volume %s: %s has copied all blocks", j->volume->name, job_name(j));
+    if (j->flattens)
+        next->base = (struct clone_base){0};
+    else
+        next->rollback_state = ROLLBACK_DONE;
+    next->job = LABEL_JOB_NONE;
+}
+
 void job_pump(struct volume *v)
 {
-    if (!job_may_run(v))
+    bool may_run = job_may_run(v);
+    if (!may_run || (v->job && v->job->checks != is_checking(&v->membership.label)))
         job_stop(v);
-    else if (!v->job)
+    if (may_run && !v->job)
         job_begin(v);
     struct job *j = v->job;
     if (!j)
@@ -464,12 +579,14 @@ void job_pump(struct volume *v)
     for (struct worker *w = j->worker; w < j->worker + WORKERS_MAX; w++)
         if (!w->waits)
             worker_step(w, now);
-    if (job_position(j) == j->scan.end && v->change.state == CHANGE_NONE && now >= j->order_at_ns) {
-        MARK_IF(j->flattens, "job: a flatten ends");
-        MARK_IF(!j->flattens, "job: a rollback ends");
-        log_info("volume %s: %s has copied all blocks", v->name, job_name(j));
+    if (pass_is_over(j) && v->change.state == CHANGE_NONE && now >= j->order_at_ns) {
+        struct membership next = v->membership;
+        if (j->checks)
+            conclude_check(j, &next);
+        else
+            conclude_copy(j, &next.label);
         j->order_at_ns = now + RETRY_NS;
-        orders_end_job(v);
+        orders_advance_job(v, &next);
     }
 }
 
@@ -487,10 +604,15 @@ void job_progress(const struct volume *v, struct order_reply *reply)
             reply->job_error = ENOENT;
         return;
     }
+    reply->job_total_bytes = j->scan.end * BLOCK_SIZE;
     reply->job_done_bytes = min_u64(job_position(j) * BLOCK_SIZE, reply->job_total_bytes);
+    if (!j->flattens) /* Each of the two passes counts as one half. */
+        reply->job_done_bytes = (reply->job_done_bytes + !j->checks * reply->job_total_bytes) / 2;
     reply->job_error = snapshot_read_is_stuck(&j->scan.source) ? ENOTCONN : j->scan.last_failure;
     for (const struct worker *w = j->worker; w < j->worker + WORKERS_MAX && !reply->job_error; w++)
         reply->job_error = snapshot_read_is_stuck(&w->source) ? ENOTCONN : w->last_failure;
+    if (lacks_room(j) && label->rollback_state == ROLLBACK_RECHECKING)
+        reply->job_error = EDQUOT;
 }
 
 bool volume_has_job(const struct volume *v)

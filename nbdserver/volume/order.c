@@ -239,7 +239,7 @@ static int judge_with_table(struct volume *v, const char **why)
     }
     int error = rules_judge(&v->membership, v->table.copy, &c->order, why);
     if (!error)
-        rules_complete(&v->membership, v->table.copy, &c->order);
+        rules_complete(&v->membership, &c->order);
     return error;
 }
 
@@ -272,7 +272,7 @@ static void change_begin(struct volume *v)
     int error = serves ? judge(v, to, &why) : session_error(v, c->pending);
     if (error == EAGAIN)
         ask_learners(v);
-    if (serves && !error && !c->ends_job)
+    if (serves && !error && !c->from_job)
         error = judge_with_table(v, &why);
     if (error > 0)
         change_end(v, error, why);
@@ -395,7 +395,7 @@ static void change_wait(struct volume *v)
      * every later write.
      */
     bool delays_clients = rc == -EAGAIN && !c->evicted && v->group[0].proposer->blocked_slot == 0 &&
-                          c->order.table_change.verb == TABLE_KEEP && !c->ends_job;
+                          c->order.table_change.verb == TABLE_KEEP && !c->from_job;
     if ((rc != -EAGAIN && rc != -ENOTCONN) ||
         now - c->blocking_since_ns > (delays_clients ? CHANGE_BLOCKS_WRITES_NS : CHANGE_TIMEOUT_NS))
         change_end(v, EAGAIN, c->why);
@@ -433,17 +433,12 @@ bool orders_block_writes(const struct volume *v)
     return v->change.state == CHANGE_WAITING && v->change.blocking_since_ns != 0;
 }
 
-void orders_end_job(struct volume *v)
+void orders_advance_job(struct volume *v, const struct membership *next)
 {
-    struct order order = {.verb = ORDER_CHANGE, .membership = v->membership};
-    struct label *label = &order.membership.label;
+    struct order order = {.verb = ORDER_CHANGE, .membership = *next};
     assert(v->change.state == CHANGE_NONE);
-    if (label->job == LABEL_JOB_FLATTEN)
-        label->base = (struct clone_base){0};
-    label->job = LABEL_JOB_NONE;
-    label->rollback_to = label->rollback_from = 0;
     volume_order(v, &order, NULL, NULL);
-    v->change.ends_job = true;
+    v->change.from_job = true;
 }
 
 void orders_unplaced(struct volume *v)

@@ -66,8 +66,8 @@ static int judge_running_job(const struct membership *from, const struct order *
         return refuse(EINPROGRESS, "the volume is being flattened; wait for that, or cancel it",
                       why);
     if (a->job == LABEL_JOB_ROLLBACK &&
-        (snapshots || resizes || b->job != a->job || b->attached_to[0]))
-        return refuse(EINPROGRESS, "the volume is being rolled back; wait until that has finished",
+        (snapshots || resizes || b->job == LABEL_JOB_FLATTEN || b->attached_to[0]))
+        return refuse(EINPROGRESS, "the volume is being rolled back; wait for that, or cancel it",
                       why);
     return 0;
 }
@@ -105,8 +105,8 @@ static int judge_table_change(const struct label *a, const struct group_table *t
     const struct snapshot_row *row = table_find_id(table, &c->id);
     if (!adds && row && a->job == LABEL_JOB_ROLLBACK && row->ref.at.slot == a->rollback_to)
         return refuse(EINPROGRESS,
-                      "the volume is being rolled back to this snapshot; wait until that has "
-                      "finished",
+                      "the volume is being rolled back to this snapshot; wait for that, or "
+                      "cancel it",
                       why);
     return -table_check(table, c, why);
 }
@@ -125,20 +125,33 @@ int rules_judge(const struct membership *from, const struct group_table *table,
     return error ? error : judge_table_change(a, table, order, ret_why);
 }
 
-void rules_complete(const struct membership *from, const struct group_table *table,
-                    struct order *order)
+/* An order chooses only the snapshot and the room of a new rollback. The holder derives the state,
+ * because only the committed label tells whether blocks may have changed. */
+static void complete_rollback(const struct label *a, struct label *b)
 {
-    struct membership *to = &order->membership;
-    struct label *b = &to->label;
+    bool runs = a->job == LABEL_JOB_ROLLBACK;
+    bool has_copied = runs && a->rollback_state != ROLLBACK_CHECKING;
+    b->rollback_from = a->rollback_from;
+    if (rules_starts_rollback(a, b)) {
+        MARK_IF(has_copied, "job: a rollback replaces one that has copied blocks");
+        b->rollback_state = has_copied ? ROLLBACK_RECHECKING : ROLLBACK_CHECKING;
+        return;
+    }
+    b->rollback_to = a->rollback_to;
+    b->rollback_room_bytes = a->rollback_room_bytes;
+    b->rollback_state = a->rollback_state;
+    if (runs && b->job != LABEL_JOB_ROLLBACK)
+        b->rollback_state = has_copied ? ROLLBACK_PARTIAL : ROLLBACK_CANCELED;
+}
+
+void rules_complete(const struct membership *from, struct order *order)
+{
+    struct label *b = &order->membership.label;
     b->table_version = from->label.table_version + (order->table_change.verb != TABLE_KEEP);
     /* No client will read a hidden volume, and its clones read only its snapshots. */
     if ((b->flags & LABEL_HIDDEN) && b->job != LABEL_JOB_NONE) {
         MARK("job: ends because the volume is hidden");
         b->job = LABEL_JOB_NONE;
-        b->rollback_to = 0;
     }
-    b->rollback_from = b->job == LABEL_JOB_ROLLBACK ? from->label.rollback_from : 0;
-    if (rules_starts_rollback(&from->label, b))
-        to->size_blocks =
-            max_u64(to->size_blocks, table_find_slot(table, b->rollback_to)->size_blocks);
+    complete_rollback(&from->label, b);
 }

@@ -297,7 +297,7 @@ struct member_change {
     } state;
     struct order order;
     struct pending_order *pending;
-    bool ends_job;     /* It is the holder's own order. */
+    bool from_job;     /* It is the holder's own order. */
     bool relabels;     /* It changes the label. */
     bool evicted;      /* The clients were disconnected for it. */
     struct log_pos at; /* In CHANGE_PROPOSED: the position of its entry. */
@@ -491,8 +491,8 @@ void orders_unplaced(struct volume *v);
  * The volume must be serving.
  */
 uint64_t orders_size_bytes(const struct volume *v);
-/* Orders a label without the finished job. No other change may be under way. */
-void orders_end_job(struct volume *v);
+/* Orders the next phase of the job, or its end. No other change may be under way. */
+void orders_advance_job(struct volume *v, const struct membership *next);
 /* Fails the change under way. If the volume is closing, it fails all orders. */
 void orders_fail(struct volume *v, const char *text);
 

@@ -245,6 +245,7 @@ static void on_installed(void *user, int err)
     struct replica *r = rp->group->replica;
     if (err == 0) {
         r->n_repaired++;
+        failed_reads_retry(rp->group);
         MARK("repair: block repaired from a peer");
         log_info("%s: block %llu repaired from %s", rp->group->label, (unsigned long long)in->block,
                  rp->peer ? rp->peer->node.name : "a peer");

@@ -210,7 +210,8 @@ static void begin_pass(struct scrub *sc)
     sc->group = 0;
     sc->cursor = &sc->replica->groups;
     sc->rate = full_rate(sc);
-    sc->waiting = false;
+    sc->waiting = sc->resumes = false;
+    sc->still.blocks = sc->still.n = 0;
     sc->stalled = false;
     sc->next_step_ns = now_ns(sc);
     sc->meta = (struct store_scrub_meta){0};
@@ -236,8 +237,11 @@ static void end_pass(struct scrub *sc)
     sc->now.found = sc->still;
     sc->now.finished_at = io_wall_clock(sc->replica->reactor) / NS_PER_S;
     sc->last = sc->now;
-    list_for_each(l, &sc->replica->groups)
-        roster_watch(container_of(l, struct replica_group, link));
+    list_for_each(l, &sc->replica->groups) {
+        struct replica_group *g = container_of(l, struct replica_group, link);
+        roster_watch(g);
+        failed_reads_retry(g);
+    }
     say_findings(&sc->last);
     MARK("scrub: a pass is over");
     MARK_IF(sc->last.bad_blocks > 0 && sc->last.found.blocks == 0,
@@ -336,12 +340,24 @@ static void on_reread(struct store_read *rd)
     pay(sc, (uint64_t)rd->nblocks * BLOCK_SIZE, 0);
 }
 
+static void end_recheck(struct scrub *sc)
+{
+    if (!sc->resumes) {
+        end_pass(sc);
+        wait_for_pass(sc);
+        return;
+    }
+    sc->resumes = false;
+    sc->now.found.blocks = sc->now.found.n = 0;
+    sc->state = SCRUB_VERIFY;
+    scrub_schedule(sc, now_ns(sc));
+}
+
 static void recheck(struct scrub *sc)
 {
     struct scrub_range *next = &sc->recheck;
     if (next->nblocks == 0 && sc->next_recheck == sc->now.found.n) {
-        end_pass(sc);
-        wait_for_pass(sc);
+        end_recheck(sc);
         return;
     }
     if (next->nblocks == 0)
@@ -365,9 +381,8 @@ static void settle(struct scrub *sc)
         scrub_schedule(sc, now_ns(sc) + SCRUB_AGAIN_NS);
         return;
     }
-    memset(&sc->still, 0, sizeof sc->still);
     /* Blocks that are not rechecked count as unrepaired. */
-    sc->still.blocks = sc->now.found.blocks;
+    sc->still.blocks += sc->now.found.blocks;
     for (uint32_t i = 0; i < sc->now.found.n; i++)
         sc->still.blocks -= sc->now.found.range[i].nblocks;
     sc->recheck.nblocks = 0;
@@ -405,6 +420,10 @@ static void run(struct scrub *sc)
         return;
     if (sc->asked.id != 0 && !sc->now.asked)
         sc->state = SCRUB_IDLE; /* A background pass yields to the requested pass. */
+    if (sc->state == SCRUB_VERIFY && sc->now.found.n > SCRUB_FINDINGS_MAX - CHUNK_BLOCKS) {
+        sc->resumes = true;
+        begin_settling(sc);
+    }
     switch (sc->state) {
     case SCRUB_IDLE:
         wait_for_pass(sc);

@@ -26,7 +26,7 @@
 /* How long repairs may take before the remaining bad blocks count as unrepaired. */
 #define SCRUB_SETTLE_NS (20 * NS_PER_S)
 #define SCRUB_ASKS 3u /* The number of attempts to compare a chunk at a common slot. */
-/* The number of ranges that are kept. Further findings are counted but not rechecked. */
+/* The number of ranges that are kept. A pass rechecks its findings before they exceed it. */
 #define SCRUB_FINDINGS_MAX 1024u
 #define SCRUB_NAMED_MAX 64u /* The number of ranges that the status lists. */
 
@@ -105,6 +105,7 @@ struct scrub {
     struct scrub_range recheck; /* The rest of the range that is being read again. */
     uint32_t next_recheck;
     struct scrub_list still;
+    bool resumes; /* The pass continues after the recheck. */
     /* The comparison with the peers. */
     struct scrub_answer answer[MEMBERS_MAX];
     unsigned n_answers, asks;

@@ -164,6 +164,9 @@ static void on_read(struct store_read *r)
         bool damaged = any_bit(r->bad) || any_bit(r->lost);
         MARK_IF(damaged, "read: damaged here");
         MARK_IF(r->err && !damaged, "read: not possible now");
+        /* A front end reads block by block before it gives up. */
+        if (damaged && r->nblocks == 1 && !p->group->acceptor.needs_resync)
+            failed_reads_add(p->group, r->view, r->block);
         /* An error such as a lack of memory is not damage, even if all replicas have it. */
         if (is_superseded(p) || (r->err && !damaged))
             answer_status(s, p, status_of_failure(p, r->err));

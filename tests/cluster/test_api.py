@@ -162,6 +162,7 @@ def schemas(api):
         ("POST", "/v1/upgrade", None),
         ("POST", "/v1/tokens", None),
         ("POST", "/v1/volumes/{id}/rollback", {"snapshot": "s"}),
+        ("DELETE", "/v1/volumes/{id}/rollback", None),
         ("DELETE", "/v1/volumes/{id}", None),
     ]:
         d.call(method, path, body, **arguments)

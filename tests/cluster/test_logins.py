@@ -36,6 +36,7 @@ ORDERS = [
     ("DELETE", "/v1/disks/{disk}/lost", None, 200),
     ("DELETE", "/v1/volumes/{id}/move", None, 200),
     ("POST", "/v1/volumes/{id}/rollback", {"snapshot": "s"}, 202),
+    ("DELETE", "/v1/volumes/{id}/rollback", None, 200),
     ("DELETE", "/v1/volumes/{id}", None, 200),
 ]
 

@@ -61,6 +61,7 @@ set(rows
   "cluster/completion           full     -        -     8"
   "cluster/schedule             full     nightly  -     25"
   "cluster/snapshot_postgres    full     -        -     100"
+  "cluster/rollback_faults      nightly  -        -     40"
   "cluster/snapshot_space       nightly  -        -     60"
   "cluster/thin                 nightly  -        -     60"
   "cluster/clients              full     -        -     70"

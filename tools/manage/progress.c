@@ -18,7 +18,8 @@
 
 static const char continues[] = "the manager continues the work; repeat the command to watch it";
 /* A repetition after its end would start another rollback. */
-static const char job_continues[] = "the work goes on; qbd volume show shows whether it has ended";
+static const char job_continues[] =
+    "the work goes on; qbd volume show shows whether it has ended, and --cancel ends it";
 
 static bool is_job(json_t *progress)
 {
@@ -110,12 +111,18 @@ static int explain_blockage(struct invocation *in, json_t *progress)
                    json_text_or(volume, "blocked", "see qbd status"), continues);
 }
 
+static int64_t rollback_position(json_t *progress)
+{
+    return json_number_or(json_object_get(progress, "rollback"), "position", 0);
+}
+
 int progress_watch(struct invocation *in, json_t *progress, const char *kind, const char *id,
                    const char *action)
 {
     struct meter m = {.began_ms = now_ms(), .next_line_ms = now_ms() + 1000};
     uint64_t unblocked_ms = m.began_ms;
     unsigned poll_ms = FIRST_POLL_MS;
+    int64_t position = rollback_position(progress);
     int err = 0;
     const char *outcome = is_job(progress) ? job_continues : continues;
     outcome_if_interrupted("%s", outcome);
@@ -131,9 +138,17 @@ int progress_watch(struct invocation *in, json_t *progress, const char *kind, co
             cluster_call(&in->cluster, "GET", NULL, &in->why, "/v1/%s/%s/%s", kind, id, action);
         if (!progress)
             err = why_append(&in->why, "the work is not known to be finished; %s", outcome);
+        else if (rollback_position(progress) != position)
+            err = because(&in->why,
+                          "another rollback or a recovery has replaced this rollback, so %s does "
+                          "not hold the snapshot; see qbd volume show",
+                          json_text_or(progress, "name", ""));
         else if (json_is_false(json_object_get(progress, "running")) &&
                  json_is_false(json_object_get(progress, "done")))
-            err = because(&in->why, "another command has canceled the work");
+            err = because(&in->why, "the work on %s has not finished: %s",
+                          json_text_or(progress, "name", ""),
+                          json_text_or(json_object_get(progress, "rollback"), "message",
+                                       "another command has canceled it"));
         else if (!is_blocked(progress))
             unblocked_ms = now_ms();
         else if (now_ms() - unblocked_ms > BLOCKED_MS)

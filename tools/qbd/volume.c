@@ -66,6 +66,8 @@ static void add_texts(json_t *volume)
 {
     json_t *base = json_object_get(volume, "base");
     const char *job = json_text_or(volume, "job", NULL);
+    json_object_set(volume, "rollback_text",
+                    json_object_get(json_object_get(volume, "rollback"), "message"));
     if (json_is_object(base))
         json_object_set_new(
             volume, "base_text",
@@ -125,6 +127,7 @@ static int show_volume(struct invocation *in)
                                            {"they hold:", "snapshot_bytes"},
                                            {"base:", "base_text"},
                                            {"job:", "job"},
+                                           {"rollback:", "rollback_text"},
                                            {"health:", "health"},
                                            {"redundancy:", "redundancy"},
                                            {"attached to:", "attached_to"},
@@ -374,8 +377,28 @@ static int flatten_volume(struct invocation *in)
     return 0;
 }
 
+/* The argument may still have the @NAME of the command that began the rollback. */
+static int cancel_rollback(struct invocation *in)
+{
+    struct snapshot_name full;
+    const char *name = in->argument[0];
+    if (strchr(name, '@')) {
+        full = snapshot_argument(in, name);
+        name = full.volume;
+    }
+    json_t *volume = volume_find(in, name, false);
+    if (!volume)
+        return -1;
+    json_t *job = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/rollback", id_of(volume));
+    return output_result(
+        in, job, "%s admits clients: %s", name,
+        json_text_or(json_object_get(job, "rollback"), "message", "it has no rollback to cancel"));
+}
+
 static int roll_back_volume(struct invocation *in)
 {
+    if (in->option[VERB_CANCEL])
+        return cancel_rollback(in);
     struct snapshot_name name = snapshot_argument(in, in->argument[0]);
     json_t *snapshot = snapshot_find(in, &name, false);
     const char *id = json_text_or(snapshot, "volume_id", "");
@@ -387,7 +410,9 @@ static int roll_back_volume(struct invocation *in)
         json_pack("{ss sb}", "snapshot", id_of(snapshot), "force", in->option[VERB_FORCE] != NULL);
     json_t *job = verb_call(in, "POST", body, "/v1/volumes/%s/rollback", id);
     if (in->option[VERB_NO_WAIT])
-        return output_result(in, job, "%s is being rolled back, and admits no client meanwhile",
+        return output_result(in, job,
+                             "%s is being rolled back, and admits no client meanwhile; qbd volume "
+                             "show shows the outcome",
                              name.volume);
     if (!job || progress_watch(in, job, "volumes", id, "rollback") < 0)
         return -1;
@@ -430,10 +455,11 @@ int command_volume(int argc, char **argv)
          .details =
              "Clients go on meanwhile. With --force, it starts even if the disks may lack room."},
         {"rollback", "VOLUME@NAME", "Return a volume to a snapshot", roll_back_volume,
-         .options = TAKES(YES) | TAKES(NO_WAIT) | TAKES(QUIET) | TAKES(FORCE),
+         .options = TAKES(YES) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
          .details =
              "The volume must be detached, and admits no client until the rollback has finished. "
-             "All snapshots stay. With --force, it starts even if the disks may lack room."},
+             "All snapshots stay. The rollback first checks the snapshot's data and, without "
+             "--force, the free space. With --cancel, the name of the volume is enough."},
         {"delete", "NAME", "Delete a volume, its data and its snapshots", delete_volume,
          .options = TAKES(YES) | TAKES(FORCE) | TAKES(DEFERRED),
          .details = "A majority of the replicas must confirm that the volume is not in use. With "

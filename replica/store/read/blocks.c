@@ -44,19 +44,20 @@ void blocks_view_map(const struct blocks *b, const struct group *g, uint64_t chu
 }
 
 static const struct overlay_block *last_change(const struct overlay_chunk *c, unsigned i,
-                                               uint64_t view)
+                                               uint64_t view, uint64_t since)
 {
     const struct overlay_block *change = overlay_find(c, i, view);
     for (const struct overlay_fact *f = NULL; (f = overlay_next_fact(c, i, f));)
-        if (f->block.pointer.birth <= view && (!change || change->pointer.birth <= f->through))
+        if (f->block.pointer.birth <= view && since <= f->through &&
+            (!change || change->pointer.birth <= f->through))
             change = &f->block;
     return change;
 }
 
-const struct overlay_block *view_change(const struct chunk_view *v, unsigned i)
+const struct overlay_block *view_change(const struct chunk_view *v, unsigned i, uint64_t since)
 {
-    const struct overlay_block *change = last_change(v->newer, i, v->slot);
-    return change ? change : last_change(v->older, i, v->slot);
+    const struct overlay_block *change = last_change(v->newer, i, v->slot, since);
+    return change ? change : last_change(v->older, i, v->slot, since);
 }
 
 struct block_state view_block(const struct chunk_view *v, unsigned i)
@@ -281,7 +282,7 @@ void blocks_on_rotten(struct blocks *b, uint32_t group_page, uint64_t chunk)
     blocks_view(b, g, chunk, &v);
     /* The resync fetches the blocks of a stale chunk. */
     for (unsigned i = 0; i < CHUNK_BLOCKS && !v.stale; i++)
-        bit_assign(bits, i, !view_change(&v, i));
+        bit_assign(bits, i, !view_change(&v, i, 0));
     blocks_report(b, g, chunk, bits);
 }
 

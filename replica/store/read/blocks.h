@@ -82,8 +82,8 @@ static inline const struct overlay_block *view_entry_change(const struct chunk_v
 }
 
 /* Returns the newest change to block i, or NULL if only the map knows the block. It may be a fact
- * that is older than the block. */
-const struct overlay_block *view_change(const struct chunk_view *v, unsigned i);
+ * that is older than the block, but not one that ends before the slot `since`. */
+const struct overlay_block *view_change(const struct chunk_view *v, unsigned i, uint64_t since);
 /* Returns the state of block i. Without blocks_view_map(), an entry must have changed the block,
  * and the result may have HOLE in place of ZERO. */
 struct block_state view_block(const struct chunk_view *v, unsigned i);

@@ -68,8 +68,15 @@ static void report_damage(const struct reading *rd)
         blocks_report_view(rd->op.blocks, rd->op.group, first_chunk(r) + k, view_of(r), bits[k]);
 }
 
+static bool replaces(const struct overlay_block *change, uint64_t place)
+{
+    return change &&
+           (change->buf || change->pointer.state != POINTER_DATA || change->pointer.place != place);
+}
+
 /* A block that failed on disk counts as damaged unless it has been replaced in the meantime. Such a
- * change is still in the overlay, because write-back waits for this read. */
+ * change is still in the overlay, because write-back waits for this read. The repair of an older
+ * version of the block is no such change. */
 static void note_failures(struct reading *rd, const struct fragment *f)
 {
     for (uint32_t i = f->first; i < f->first + f->n; i++) {
@@ -79,9 +86,9 @@ static void note_failures(struct reading *rd, const struct fragment *f)
             continue;
         blocks_view(rd->op.blocks, rd->op.group, block / CHUNK_BLOCKS, &v);
         v.slot = view_of(rd->r);
-        const struct overlay_block *change = view_change(&v, block % CHUNK_BLOCKS);
-        if (!change || (!change->buf && change->pointer.state == POINTER_DATA &&
-                        change->pointer.place == f->place + (i - f->first)))
+        uint64_t place = f->place + (i - f->first), read_at = min_u64(v.slot, rd->r->applied);
+        if (!replaces(view_change(&v, block % CHUNK_BLOCKS, 0), place) ||
+            !replaces(view_change(&v, block % CHUNK_BLOCKS, read_at), place))
             bit_set(rd->damaged, i);
     }
 }

@@ -174,7 +174,7 @@ bool repairs_mark_divergent(struct repairs *r, uint64_t group, uint64_t block, u
     if (blocks_refusal_if_incomplete(b, g))
         return false;
     blocks_view(b, g, block / CHUNK_BLOCKS, &v);
-    if (view_change(&v, block % CHUNK_BLOCKS) ||
+    if (view_change(&v, block % CHUNK_BLOCKS, 0) ||
         !map_make_region(b->map, g->page, block / REGION_BLOCKS))
         return false;
     MARK("scrub: block divergent");

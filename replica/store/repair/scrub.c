@@ -51,7 +51,7 @@ static void collect(struct page_check *k, const struct chunk_view *v)
         bit_assign(c->lost, i, lost);
         bit_assign(c->seen, i, found || !is_new);
         /* A replica that has come back may have a lost block. */
-        bit_assign(report, i, found && !(lost && view_change(v, i)));
+        bit_assign(report, i, found && !(lost && view_change(v, i, birth)));
         bit_assign(c->unread, i,
                    is_new && s.condition == BLOCK_GOOD && s.pointer.state == POINTER_DATA);
     }

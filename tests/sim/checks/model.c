@@ -107,6 +107,10 @@ static void apply_range(struct model *m, const struct entry_format *f, const uin
                               .chosen_ns = sim_now(all->cluster->world),
                               .crc = CRC32C_ZERO_BLOCK,
                               .has_data = f->kind == ENTRY_WRITE};
+    const struct label *l = &m->membership.label;
+    if (l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING)
+        MODEL_FAIL(m, "block %llu changes during the check of a rollback",
+                   (unsigned long long)f->block);
     for (uint64_t block = max_u64(f->block, all->first_block);
          block < f->block + f->nblocks && block < all->end_block; block++) {
         struct model_block *b = &m->block[block - all->first_block];
@@ -281,20 +285,34 @@ static void begin_rollback(struct model *m)
 {
     uint64_t to = m->membership.label.rollback_to;
     m->n_rollbacks++;
+    m->rollback_slot = m->chosen;
     m->rollback_to = model_view_within(m, to, to + 1, m->chosen);
-    if (!m->rollback_to || m->rollback_to->size_blocks > m->membership.size_blocks)
-        MODEL_FAIL(m, "N7: a rollback begins to slot %llu, which has no snapshot that fits",
+    if (!m->rollback_to)
+        MODEL_FAIL(m, "N7: a rollback begins to slot %llu, which has no snapshot",
                    (unsigned long long)to);
 }
 
+/* The outcome in the label must say what the volume holds. */
 static void end_rollback(struct model *m)
 {
-    MARK("model: a rollback is finished");
+    enum rollback_state outcome = m->membership.label.rollback_state;
+    bool done = outcome == ROLLBACK_DONE;
+    m->n_rollbacks++;
+    m->rollback_slot = m->chosen;
+    MARK_IF(done, "model: a rollback is finished");
+    MARK_IF(outcome == ROLLBACK_PARTIAL, "model: a rollback is canceled during its copy");
+    MARK_IF(outcome == ROLLBACK_CANCELED, "model: a rollback is canceled during its check");
+    if (outcome < ROLLBACK_DONE ||
+        (done && m->rollback_to->size_blocks > m->membership.size_blocks))
+        MODEL_FAIL(m, "the rollback ends in state %u, or with too small a volume", outcome);
+    if (outcome == ROLLBACK_PARTIAL)
+        return;
+    uint64_t slot = done ? m->rollback_to->slot : m->locked_slot;
     for (uint64_t block = m->all->first_block; block < m->all->end_block; block++)
         if (block < m->membership.size_blocks &&
-            model_crc(m, block, m->chosen) != model_crc(m, block, m->rollback_to->slot))
-            MODEL_FAIL(m, "the rollback ends, and block %llu differs from snapshot %s",
-                       (unsigned long long)block, m->rollback_to->name);
+            model_crc(m, block, m->chosen) != model_crc(m, block, slot))
+            MODEL_FAIL(m, "the rollback ends, and block %llu differs from %s",
+                       (unsigned long long)block, done ? m->rollback_to->name : "its old contents");
 }
 
 static void drop_base(struct model *m)
@@ -334,6 +352,8 @@ static void apply_member(struct model *m, const uint8_t *tail)
         MODEL_FAIL(m, "the table's version goes from %u to %u", a->table_version, b->table_version);
     if (change.verb != TABLE_KEEP)
         change_table(m, &change);
+    if (a->job != LABEL_JOB_ROLLBACK)
+        m->locked_slot = m->chosen;
     if (b->job == LABEL_JOB_ROLLBACK && (a->job != b->job || a->token != b->token))
         begin_rollback(m);
     if (b->state != LABEL_DELETED && a->job == LABEL_JOB_ROLLBACK && b->job != a->job &&

@@ -54,7 +54,9 @@ struct model {
     struct model_snapshot *base;
     uint64_t pinned_at, unpinned_at;
     /* The number of rollbacks that have begun, and the snapshot of the last one. */
-    unsigned n_rollbacks;
+    unsigned n_rollbacks;   /* Counts both their beginnings and their ends. */
+    uint64_t rollback_slot; /* The slot of the last beginning or end. */
+    uint64_t locked_slot;   /* The slot from which rollbacks have kept the clients out. */
     const struct model_snapshot *rollback_to;
 };
 

@@ -56,7 +56,8 @@ static bool is_changed_or_bad(const struct machine *n, uint64_t block)
 {
     struct chunk_view v;
     blocks_view(&store_of(n)->blocks, group_of(n), block / CHUNK_BLOCKS, &v);
-    return view_change(&v, block % CHUNK_BLOCKS) || damage_is_bad(v.damage, block % CHUNK_BLOCKS);
+    return view_change(&v, block % CHUNK_BLOCKS, 0) ||
+           damage_is_bad(v.damage, block % CHUNK_BLOCKS);
 }
 
 /* Another content, with its checksum where the replica keeps it in memory. */

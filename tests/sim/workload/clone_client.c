@@ -3,7 +3,7 @@
  * base's image and its own writes. Its requests in flight never overlap.
  *
  * A write without a successful reply may take effect at any later time, so its checksum stays
- * possible until the next rollback. A rollback gives all blocks the snapshot's checksums. */
+ * possible until the next rollback. The model checks the blocks that a rollback leaves. */
 #include <stdlib.h>
 
 #include "base/io/error.h"
@@ -91,8 +91,8 @@ static void learn_image(struct clone_client *cc, uint64_t slot)
 static void follow_rollbacks(struct clone_client *cc)
 {
     const struct model *m = cc->volume->model;
-    if (cc->n_rollbacks != m->n_rollbacks && m->rollback_to)
-        learn_image(cc, m->rollback_to->slot);
+    if (cc->n_rollbacks != m->n_rollbacks)
+        learn_image(cc, m->rollback_slot);
 }
 
 static bool is_unanswered(const struct known_block *b, uint32_t crc)

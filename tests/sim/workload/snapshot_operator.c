@@ -366,7 +366,11 @@ static void wish_rollback(struct tended *t, const struct model_snapshot *s, stru
     o->flags = chance(t, 4) ? 0 : ORDER_FORCE;
     l->job = LABEL_JOB_ROLLBACK;
     l->rollback_to = s->slot;
+    /* A rollback that replaces another one would wait for more room forever. */
+    l->rollback_room_bytes =
+        t->model->membership.label.job == LABEL_JOB_NONE && chance(t, 4) ? BLOCK_SIZE : 0;
     l->token++;
+    t->n_wishes += chance(t, 2) ? 3 : 0; /* Further wishes may interrupt the rollback. */
 }
 
 /* Returns true if the wish needs an order. */
@@ -381,10 +385,9 @@ static bool wish_for_further(struct tended *t, const struct model_snapshot *s, s
     } else if (x < 5 || (x < 7 && l->job == LABEL_JOB_NONE && !chance(t, 4))) {
         t->wants_flatten = x >= 4;
         return false;
-    } else if (x < 7) { /* This cancels a flatten, or asks for one that may be forbidden. */
+    } else if (x < 7) { /* This cancels a job, or asks for a flatten that may be forbidden. */
         t->wants_flatten = false;
         l->job = l->job == LABEL_JOB_NONE && l->base.group ? LABEL_JOB_FLATTEN : LABEL_JOB_NONE;
-        l->rollback_to = l->rollback_from = 0;
     } else if (x < 9) {
         t->wants_move = true;
         return false;
@@ -404,6 +407,13 @@ static bool plan_wish(struct tended *t, struct order *o)
         n += model_is_named(&t->model->snapshot[i], t->model->chosen);
     *o = (struct order){
         .verb = ORDER_CHANGE, .flags = ORDER_FORCE, .membership = t->model->membership};
+    if (o->membership.label.job == LABEL_JOB_ROLLBACK && !chance(t, 3)) {
+        if (s && chance(t, 2))
+            wish_rollback(t, s, o);
+        else
+            o->membership.label.job = LABEL_JOB_NONE;
+        return true;
+    }
     if (s && all->models->n <= all->n_volumes && chance(t, all->models->n == 1 ? 2 : 5)) {
         add_volume(all, chance(t, 6) ? NULL : s);
         return false;
@@ -436,6 +446,14 @@ static bool may_wish(const struct tended *t)
     return t->n_wishes > 0 && t->all->wishes_left > 0 && !t->all->run->faults_over;
 }
 
+/* Without this wait, nearly all wishes would interrupt a rollback during its check. */
+static bool awaits_copy(struct tended *t)
+{
+    const struct label *l = &t->model->membership.label;
+    return l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING &&
+           l->rollback_from % 4 != 0 && !chance(t, 500);
+}
+
 static void on_timer(struct timer *timer)
 {
     struct tended *t = container_of(timer, struct tended, timer);
@@ -449,6 +467,9 @@ static void on_timer(struct timer *timer)
     } else if (!t->is_open && (has_order || has_job || !members_done || t->n_wishes > 0)) {
         o = (struct order){.verb = ORDER_OPEN, .membership = t->model->membership};
         has_order = true;
+    } else if (!has_order && may_wish(t) && awaits_copy(t)) {
+        step_after(t, NS_PER_MS / 2);
+        return;
     } else if (!has_order && may_wish(t)) {
         t->all->wishes_left--;
         t->n_wishes--;

@@ -12,12 +12,14 @@
 /* Returns the label after an order that sets these flags during a rollback. */
 static struct label during_rollback(uint8_t flags)
 {
-    const struct membership from = {
-        .label = {
-            .state = LABEL_LIVE, .job = LABEL_JOB_ROLLBACK, .rollback_to = 5, .rollback_from = 9}};
+    const struct membership from = {.label = {.state = LABEL_LIVE,
+                                              .job = LABEL_JOB_ROLLBACK,
+                                              .rollback_state = ROLLBACK_COPYING,
+                                              .rollback_to = 5,
+                                              .rollback_from = 9}};
     struct order order = {.membership = from};
     order.membership.label.flags = flags;
-    rules_complete(&from, NULL, &order);
+    rules_complete(&from, &order);
     return order.membership.label;
 }
 
@@ -25,8 +27,7 @@ static void hiding_a_volume_ends_its_job(void **state)
 {
     struct label label = during_rollback(LABEL_HIDDEN);
     assert_int_equal(label.job, LABEL_JOB_NONE);
-    assert_int_equal(label.rollback_to, 0);
-    assert_int_equal(label.rollback_from, 0);
+    assert_int_equal(label.rollback_state, ROLLBACK_PARTIAL);
 }
 
 static void another_order_keeps_the_job(void **state)

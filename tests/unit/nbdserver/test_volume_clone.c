@@ -402,7 +402,7 @@ static void a_rollback_serves_no_client_and_keeps_its_snapshot(void **state)
     assert_int_equal(set_job(rig, LABEL_JOB_ROLLBACK, slot), 0);
     reopen(rig);
     assert_int_equal(await(rig, submit(rig->frontend, EXPORT_READ, 0, 1, NULL, 0, 0)), ESHUTDOWN);
-    assert_int_equal(set_job(rig, LABEL_JOB_NONE, 0), EINPROGRESS);
+    sim_run_for(rig->world, NS_PER_S);
     assert_int_equal(resize(rig, 256), EINPROGRESS);
     assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "c", 0), EINPROGRESS);
     assert_int_equal(change_table(rig, TABLE_HIDE, "a", 0), EINPROGRESS);
@@ -411,6 +411,72 @@ static void a_rollback_serves_no_client_and_keeps_its_snapshot(void **state)
     await_job(rig);
     check_value(rig, 0, VOLUME_BYTES, 1);
     assert_true(rig->replica[0].head.birth[0] < slot); /* Only what has changed is written. */
+    rig_free(rig);
+}
+
+static void roll_back_within(struct rig *rig, uint64_t slot, uint64_t room_bytes)
+{
+    struct order o = order_draft(rig);
+    o.membership.label.job = LABEL_JOB_ROLLBACK;
+    o.membership.label.rollback_to = slot;
+    o.membership.label.rollback_room_bytes = room_bytes;
+    o.membership.label.token++;
+    assert_int_equal(order_run(rig, &o), 0);
+    sim_run_for(rig->world, 3 * NS_PER_S);
+}
+
+static void set_bad(struct rig *rig, uint64_t block, bool bad)
+{
+    for (unsigned i = 0; i < REPLICAS; i++)
+        rig->replica[i].bad[block] = bad;
+}
+
+static void a_rollback_that_fails_its_check_changes_nothing(void **state)
+{
+    struct rig *rig = rig_attached(32);
+    write_value(rig, 0, 3 * MIB, 1);
+    uint64_t slot = take_snapshot(rig, "a").ref.at.slot;
+    write_value(rig, 0, 2 * MIB, 2);
+    assert_int_equal(resize(rig, 2 * CHUNK_BLOCKS), 0);
+    set_bad(rig, CHUNK_BLOCKS + 7, true);
+    roll_back_within(rig, slot, 0);
+    assert_int_equal(label_of(rig)->rollback_state, ROLLBACK_UNREADABLE);
+    assert_int_equal(label_of(rig)->rollback_bad_offset, MIB);
+    set_bad(rig, CHUNK_BLOCKS + 7, false);
+
+    /* Only the trimmed chunk needs space, because the other two are overwritten in place. */
+    roll_back_within(rig, slot, MIB);
+    assert_int_equal(label_of(rig)->rollback_state, ROLLBACK_NO_SPACE);
+    assert_in_range(label_of(rig)->rollback_need_bytes, MIB + 1, MIB + 16 * KIB);
+    assert_int_equal(order_draft(rig).membership.size_blocks, 2 * CHUNK_BLOCKS);
+    check_value(rig, 0, 2 * MIB, 2);
+    roll_back_within(rig, slot, label_of(rig)->rollback_need_bytes);
+    assert_int_equal(label_of(rig)->rollback_state, ROLLBACK_DONE);
+    check_value(rig, 0, 3 * MIB, 1);
+    rig_free(rig);
+}
+
+static void only_a_cancellation_opens_a_partly_restored_volume(void **state)
+{
+    struct rig *rig = rig_attached(33);
+    write_value(rig, 0, 2 * MIB, 1);
+    uint64_t slot = take_snapshot(rig, "a").ref.at.slot;
+    write_value(rig, MIB, MIB, 2);
+    take_snapshot(rig, "b");
+    write_value(rig, 2 * MIB, MIB, 2);
+    set_credits(rig, 0);
+    roll_back_within(rig, slot, 0);
+    assert_int_equal(progress(rig).job_error, ENOSPC);
+    roll_back_within(rig, slot, 1);
+    assert_int_equal(progress(rig).job_error, EDQUOT);
+    set_bad(rig, CHUNK_BLOCKS, true);
+    roll_back_within(rig, slot, 0);
+    assert_int_equal(progress(rig).job_error, EIO);
+    set_bad(rig, CHUNK_BLOCKS, false);
+    assert_int_equal(set_job(rig, LABEL_JOB_NONE, 0), 0);
+    assert_int_equal(label_of(rig)->rollback_state, ROLLBACK_PARTIAL);
+    set_credits(rig, 10000);
+    check_value(rig, MIB, MIB, 2);
     rig_free(rig);
 }
 
@@ -429,6 +495,8 @@ int main(void)
         cmocka_unit_test(retained_entries_of_a_job_keep_only_their_own_blocks),
         cmocka_unit_test(a_rollback_is_continued_or_replaced_at_any_time),
         cmocka_unit_test(a_rollback_serves_no_client_and_keeps_its_snapshot),
+        cmocka_unit_test(a_rollback_that_fails_its_check_changes_nothing),
+        cmocka_unit_test(only_a_cancellation_opens_a_partly_restored_volume),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
