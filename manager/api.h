@@ -21,7 +21,7 @@
  *                          [read_only], [iops_limit], [bandwidth_limit_bytes]} -> VOLUME
  *   DELETE /v1/volumes/ID[?force=true][&deferred=true] -> {id, deferred}
  *   GET    /v1/snapshots[?space=true], /v1/volumes/ID/snapshots[?space=true] -> [SNAPSHOT]
- *   POST   /v1/volumes/ID/snapshots {name, [id]} -> 201 SNAPSHOT, or 200 if it has this id already
+ *   POST   /v1/volumes/ID/snapshots {name, [id], [force]} -> 201 SNAPSHOT, or 200 for a known id
  *   GET    /v1/volumes/ID/snapshots/SNAP[?space=true] -> SNAPSHOT. SNAP is a name or an id.
  *   DELETE /v1/volumes/ID/snapshots/SNAP[?deferred=true][&bookmark=true] -> {id, name, deferred}
  *   GET    /v1/volumes/ID/snapshots/SNAP/changes?since=SNAP[&offset=N]
@@ -43,12 +43,12 @@
  *   DELETE /v1/hosts/NAME/restart -> the same. 409 refused until its replicas have caught up.
  *   DELETE /v1/hosts/NAME  -> {name}. 409 disk_in_use while a volume lists one of its disks.
  *   GET    /v1/schedules[?volume_id=ID] -> [SCHEDULE]
- *   GET, DELETE /v1/volumes/ID/schedule -> SCHEDULE
- *   PUT    /v1/volumes/ID/schedule SCHEDULE_REQUEST -> SCHEDULE
+ *   GET, DELETE /v1/volumes/ID/schedule[?name=NAME] -> SCHEDULE
+ *   PUT    /v1/volumes/ID/schedule[?name=NAME] SCHEDULE_REQUEST -> SCHEDULE
  *   POST   /v1/backup-jobs BACKUP_REQUEST -> 202 BACKUP_JOB;  GET -> [BACKUP_JOB] without results
  *   GET    /v1/backup-jobs/JOB -> BACKUP_JOB. DELETE cancels it.
  *   GET    /v1/orphans     -> [{id, name, used_bytes, disks: [name]}];  DELETE /v1/orphans/ID
- *   GET    /v1/volumes/ID/backups -> {target: text|null, backups}, from the schedule's target
+ *   GET    /v1/volumes/ID/backups[?name=NAME] -> {target: text|null, backups} of that schedule
  *   GET    /v1/volumes/ID/trace[?seconds=N] -> {interval_ms, volumes} (manager/metrics/trace.h)
  *   GET    /v1/events[?before=SEQUENCE][&limit=N][&volume_id=ID] -> [EVENT], the newest first
  *   GET    /v1/history     -> {interval_seconds, samples, capacity} (manager/history/)
@@ -63,13 +63,14 @@
  * PROGRESS is {id, name (both of the disk), done, volumes_left, left_bytes, volumes_blocked,
  * volumes: [{id, name, left_bytes, to: name|null, blocked: text|null}]}, with at most 100 volumes.
  *
- * SCHEDULE_REQUEST is {every: "1h", keep, [target], [key_file], [rate_bytes]}. SCHEDULE also has
- * volume, volume_id, every_s, state ("ok", "failed" or "overdue"), error, next_at, last_snapshot,
- * last_snapshot_at, last_backup, last_backup_at, [snapshot_age_s] and [backup_age_s].
+ * SCHEDULE_REQUEST is {every: "1h", [at: "02:00"], keep, [target], [keep_backups], [key_file],
+ * [rate_bytes]}. SCHEDULE also has name, volume, volume_id, every_s, state ("ok", "failed" or
+ * "overdue"), error, next_at, last_snapshot, last_snapshot_at, last_backup, last_backup_at,
+ * [snapshot_age_s] and [backup_age_s].
  *
  * BACKUP_REQUEST is {action, target, [key_file], [backup], [name], [keep], [rate_bytes], [full],
- * [replicas]} (docs/guide/api.md). BACKUP_JOB is {id, request, scheduled, state, created_at,
- * ended_at, done_bytes, total_bytes, error, result}.
+ * [part], [salvage], [replicas]} (docs/guide/api.md). BACKUP_JOB is {id, request, scheduled, state,
+ * created_at, ended_at, done_bytes, total_bytes, error, result}.
  *
  * SNAPSHOT is {id, name, volume, volume_id, created_at, size_bytes, frees_bytes: N|null, state:
  * "live"|"hidden", clones: [name]}. JOB is {id, name, done, running, total_bytes, left_bytes,

@@ -1,7 +1,10 @@
 # DESCRIPTION
 
 A *schedule* takes snapshots of a volume regularly, optionally makes a backup of each, and deletes
-its own old ones. A volume has at most one schedule. The first run begins at once, so *list* shows
+its own old ones. Each run also verifies a part of the backups, so that all their data is read in
+30 days. A volume can have several schedules with different names.
+
+The first run begins at once, so *list* shows
 within seconds whether the schedule works. *qbd-status*(8) warns if a later run fails or is overdue.
 
 A schedule freezes no file system. Its snapshots hold what a disk would hold after a power cut.
@@ -23,10 +26,11 @@ Keep the hourly snapshots of one day:
 qbd schedule set db --every 1h --keep 24
 ```
 
-Keep the daily snapshots and encrypted backups of one month instead:
+Also keep the nightly snapshots of one week, and their encrypted backups of one month:
 
 ```
-qbd schedule set db --every 1d --keep 30 \\
+qbd schedule set db --name nightly --every 1d --at 02:00 \\
+  --keep 7 --keep-backups 30 \\
   --backup s3://backups/qbd --key-file /etc/qbd/backup.key
 qbd schedule list
 ```

@@ -11,7 +11,7 @@
  *   host      name      rack, role, maintenance, restarting, removed
  *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
  *                       base
- *   schedule  volume id see manager/schedule/schedule.h
+ *   schedule  id/name   see manager/schedule/schedule.h
  *   token     any       defined by the routes that join hosts
  *   user      name      see manager/login/sessions.h
  *

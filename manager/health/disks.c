@@ -155,7 +155,7 @@ void judge_disk(const struct health_input *in, const struct inventory_node *disk
 }
 
 void judge_full(const struct inventory_node *disk, const struct inventory_shard *s,
-                struct problems *p)
+                const char *users, struct problems *p)
 {
     if (!s->up || !(s->summary.flags & SHARD_FULL))
         return;
@@ -166,8 +166,10 @@ void judge_full(const struct inventory_node *disk, const struct inventory_shard 
                      "places");
     else
         problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
-                     "Free space on its file system, delete or trim volumes, or add a disk with "
-                     "`qbd disk add DIR`.",
+                     advice_format("%sFree space on its file system, delete snapshots, delete or "
+                                   "trim volumes, or add a disk with `qbd disk add DIR`.",
+                                   users)
+                         .s,
                      "this disk has no space for new writes");
 }
 

@@ -112,8 +112,9 @@ const char *disk_state_name(const struct health_input *in, const struct inventor
 void judge_disk(const struct health_input *in, const struct inventory_node *disk,
                 struct problems *p);
 /* Adds the problem of a full shard, if it is full. */
+/* `users` begins the advice. It says what takes the space, or is "". */
 void judge_full(const struct inventory_node *disk, const struct inventory_shard *s,
-                struct problems *p);
+                const char *users, struct problems *p);
 /* Adds the findings of the disk's last scrub in this group, or in all groups if it is 0. */
 void judge_scrub(const struct inventory_node *disk, uint64_t group, struct problems *p);
 

@@ -29,14 +29,38 @@ double disk_fill_percent(const struct inventory_node *disk)
     return most;
 }
 
-static void judge_fill(const struct inventory_nodes *disks, struct problems *p)
+/* Names the volume with the most data on the disk, and the one whose snapshots hold the most. */
+static struct advice largest_users(const struct health_input *in, const struct inventory_node *disk)
 {
+    const struct member_row *data = NULL, *held = NULL;
+    struct advice snapshots = {""};
+    for (uint32_t i = 0; i < in->inventory->n_groups; i++) {
+        for (const struct inventory_member *m = in->inventory->groups[i]->members; m; m = m->next) {
+            if (m->disk != disk || (m->row.membership.label.flags & LABEL_CATALOG))
+                continue;
+            data = data && data->used_bytes >= m->row.used_bytes ? data : &m->row;
+            held = held && held->snapshot_bytes >= m->row.snapshot_bytes ? held : &m->row;
+        }
+    }
+    if (!data || !held)
+        return snapshots;
+    if (held->snapshot_bytes > 0)
+        snapshots = advice_format(", and the snapshots of %s hold %s (see `qbd snapshot list`)",
+                                  held->membership.label.name, size_text(held->snapshot_bytes).s);
+    return advice_format("On %s, the largest volume is %s with %s%s. ", disk->node.name,
+                         data->membership.label.name, size_text(data->used_bytes).s, snapshots.s);
+}
+
+static void judge_fill(const struct health_input *in, struct problems *p)
+{
+    const struct inventory_nodes *disks = &in->inventory->disks;
     const struct inventory_node *worst = NULL;
     uint32_t n = 0;
     for (uint32_t i = 0; i < disks->n; i++) {
         const struct inventory_node *disk = disks->at[i];
         for (uint32_t k = 0; k < disk->n_shards; k++)
-            judge_full(disk, &disk->shard[k], p);
+            if (disk->shard[k].summary.flags & SHARD_FULL)
+                judge_full(disk, &disk->shard[k], largest_users(in, disk).s, p);
         if (!disk->up || (inventory_disk_summary(disk).flags & SHARD_FULL) ||
             disk_fill_percent(disk) < FILL_WARNING_PERCENT)
             continue;
@@ -45,7 +69,8 @@ static void judge_fill(const struct inventory_nodes *disks, struct problems *p)
             worst = disk;
     }
     if (worst)
-        problems_add(p, HEALTH_WARNING, "space_low", "", make_room,
+        problems_add(p, HEALTH_WARNING, "space_low", "",
+                     advice_format("%s%s", largest_users(in, worst).s, make_room).s,
                      "%" PRIu32 " %s at least %u %% full (%s: %.0f %%); a disk takes no new "
                      "volumes or snapshots from %u %%, and no healing from %u %%",
                      n, n == 1 ? "disk is" : "disks are", FILL_WARNING_PERCENT, worst->node.name,
@@ -103,7 +128,7 @@ static void judge_largest_host(const struct health_input *in, struct problems *p
 
 void judge_space(const struct health_input *in, struct problems *p)
 {
-    judge_fill(&in->inventory->disks, p);
+    judge_fill(in, p);
     judge_growth(&in->inventory->disks, p);
     judge_largest_host(in, p);
 }

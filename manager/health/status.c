@@ -2,6 +2,8 @@
 /* The status of the whole cluster: see health_status(). */
 #include "manager/health/health_internal.h"
 
+#include <stdlib.h>
+
 /* Sums over all volumes. */
 struct totals {
     uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_unrestricted;
@@ -166,17 +168,21 @@ static json_t *judge_schedules(const struct health_input *in, struct problems *p
         if (strcmp(state, "ok") == 0)
             continue;
         health_count(counts, state, 1);
-        problems_select(p, i + 1, volume);
+        const char *name = json_text_or(s, "name", "");
+        problems_select(p, strtoull(json_text_or(s, "volume_id", "0"), NULL, 10), volume);
         if (strcmp(state, "failed") == 0)
             problems_add(p, HEALTH_WARNING, "schedule_failed", "",
                          "Remove the cause. The schedule tries again by itself, and `qbd schedule "
-                         "list` shows the error of each volume.",
-                         "the schedule of %s has failed: %s", volume, json_text_or(s, "error", ""));
+                         "list` shows the error of each schedule. If a target is full, `qbd backup "
+                         "list` shows what it holds, and a lower --keep-backups frees space.",
+                         "the schedule %s of %s has failed: %s", name, volume,
+                         json_text_or(s, "error", ""));
         else
             problems_add(p, HEALTH_WARNING, "schedule_overdue", "",
                          "Check `qbd schedule list`. If the schedule does not catch up, choose a "
                          "longer interval, a higher rate or a faster target.",
-                         "the schedule of %s is overdue: %s", volume, json_text_or(s, "error", ""));
+                         "the schedule %s of %s is overdue: %s", name, volume,
+                         json_text_or(s, "error", ""));
     }
     problems_select(p, 0, NULL);
     return counts;

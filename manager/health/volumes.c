@@ -30,9 +30,10 @@ static void judge_majority(const struct verdict *v, struct problems *p)
     unsigned majority = membership_majority(&v->group->membership);
     bool lost = v->n_lost > v->n_voters - majority;
     if (v->n_up_to_date >= majority && v->may_fail < 0 && v->n_full > 0)
-        problems_add(p, HEALTH_ERROR, "no_space", "",
-                     "Delete or trim volumes, or add a disk with `qbd disk add DIR`.",
-                     "no space: writes fail with ENOSPC");
+        problems_add(
+            p, HEALTH_ERROR, "no_space", "",
+            "Delete snapshots, delete or trim volumes, or add a disk with `qbd disk add DIR`.",
+            "no space: writes fail with ENOSPC");
     else if (v->n_up_to_date >= majority)
         return;
     else if (is_catalog(v))
@@ -97,7 +98,7 @@ static void judge_copy(const struct health_input *in, const struct verdict *v, c
     if (c->disk && votes && !inventory_is_removed(c->disk))
         judge_disk(in, c->disk, p);
     if (c->member) {
-        judge_full(c->member->disk, c->member->shard, p);
+        judge_full(c->member->disk, c->member->shard, "", p);
         judge_scrub(c->member->disk, v->group->id, p);
         problems_add_reported(p, c->name, json_object_get(copy_detail(c), "problems"));
         judge_stalls(in, v, c, p);

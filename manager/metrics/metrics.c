@@ -185,6 +185,7 @@ static void put_schedules(struct page *p, bool ok, uint32_t *n)
             continue;
         struct metric_labels labels =
             metrics_label(&p->cluster, "volume", json_text_or(s, "volume", ""));
+        labels = metrics_label(&labels, "schedule", json_text_or(s, "name", ""));
         put(p, METRIC_SCHEDULE_OK, &labels, ok);
         put_table(p, METRICS_SCHEDULE, &labels, s);
     }

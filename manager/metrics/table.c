@@ -38,7 +38,7 @@ static const struct metric_row cluster_rows[] = {
           "Replicas that need a resync or are resyncing."),
     GAUGE("qbd_cluster_resync_left_bytes", "resync.left_bytes", PLAIN,
           "Upper bound on the data that the running resyncs must still fetch."),
-    GAUGE("qbd_cluster_schedules", "schedules.total", PLAIN, "Volumes that have a schedule."),
+    GAUGE("qbd_cluster_schedules", "schedules.total", PLAIN, "Schedules of all volumes."),
     GAUGE("qbd_cluster_schedules_failed", "schedules.failed", PLAIN,
           "Schedules whose last attempt has failed."),
     GAUGE("qbd_cluster_schedules_overdue", "schedules.overdue", PLAIN,

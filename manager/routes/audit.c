@@ -44,9 +44,10 @@ static const struct wording {
     {"DELETE", "/v1/volumes/{}/snapshots/{}", "snapshot_deleted",
      "deleted snapshot {subject}@{second}"},
     {"PUT", "/v1/volumes/{}/schedule", "schedule_set",
-     "set the schedule of volume {subject}: every {every}, keep {keep}[, backups in {target}]"},
+     "set the schedule {name} of volume {subject}: every {every}[ at {at}], keep {keep}[, backups "
+     "in {target}]"},
     {"DELETE", "/v1/volumes/{}/schedule", "schedule_deleted",
-     "deleted the schedule of volume {subject}"},
+     "deleted the schedule {name} of volume {subject}"},
     {"DELETE", "/v1/disks/{}", "disk_removed", "removed disk {subject}"},
     {"POST", "/v1/disks/{}/drain", "drain_ordered", "began to drain disk {subject}"},
     {"DELETE", "/v1/disks/{}/drain", "drain_canceled", "canceled the drain of disk {subject}"},

@@ -28,41 +28,54 @@ static void host_submit(void *user, struct api_request *rq)
 
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 {
-    struct scheduler_host host = {host_catalog, host_volume_name, host_submit, m};
+    struct scheduler_host host = {host_catalog, host_volume_name, host_submit, m,
+                                  *book_cluster(m->book)};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
 
 /* ---- schedules ---- */
 
-static json_t *describe(struct api_request *rq, const struct tracked *t)
+static const char *requested_name(const struct api_request *rq)
+{
+    const char *name = field_text(rq->query, "name");
+    return *name ? name : SCHEDULE_DEFAULT_NAME;
+}
+
+/* Like request_volume(), and also returns the key of the schedule that the query names. */
+static const struct tracked *request_schedule(struct api_request *rq, struct schedule_key *ret_key)
+{
+    const struct tracked *t = request_volume(rq);
+    if (!t || !request_check_name(rq, "schedule", requested_name(rq)))
+        return NULL;
+    *ret_key = schedule_key(rq->argument, requested_name(rq));
+    return t;
+}
+
+static json_t *describe(struct api_request *rq, const struct tracked *t,
+                        const struct schedule_key *key)
 {
     struct schedule s;
-    if (schedule_find(rq->catalog, rq->argument, &s))
+    if (schedule_find(rq->catalog, key->text, &s))
         return schedule_describe(&s, group_name(t), wall_clock_s(rq->manager->reactor));
-    api_fail(rq, 404, "not_found", "the volume %s has no schedule; see `qbd schedule list`",
-             group_name(t));
+    api_fail(rq, 404, "not_found",
+             "the volume %s has no schedule with the name %s; `qbd schedule list` shows the names "
+             "for --name",
+             group_name(t), requested_name(rq));
     return NULL;
 }
 
 void route_list_schedules(struct api_request *rq)
 {
-    const char *key = field_text(rq->query, "volume_id"),
-               *name = host_volume_name(rq->manager, key);
-    struct schedule s;
-    if (!*key)
-        api_reply(rq, 200, scheduler_describe(rq->manager->scheduler, rq->catalog));
-    else if (name && schedule_find(rq->catalog, key, &s))
-        api_reply(
-            rq, 200,
-            json_pack("[o]", schedule_describe(&s, name, wall_clock_s(rq->manager->reactor))));
-    else
-        api_reply(rq, 200, json_array());
+    api_reply(rq, 200,
+              scheduler_describe(rq->manager->scheduler, rq->catalog,
+                                 field_text(rq->query, "volume_id")));
 }
 
 void route_get_schedule(struct api_request *rq)
 {
-    const struct tracked *t = request_volume(rq);
-    json_t *schedule = t ? describe(rq, t) : NULL;
+    struct schedule_key key;
+    const struct tracked *t = request_schedule(rq, &key);
+    json_t *schedule = t ? describe(rq, t, &key) : NULL;
     if (schedule)
         api_reply(rq, 200, schedule);
 }
@@ -70,37 +83,41 @@ void route_get_schedule(struct api_request *rq)
 void route_set_schedule(struct api_request *rq)
 {
     struct manager *m = rq->manager;
-    const struct tracked *t = request_volume(rq);
+    struct schedule_key key;
+    const struct tracked *t = request_schedule(rq, &key);
     struct schedule old;
     struct why why;
     if (!t)
         return;
-    bool exists = schedule_find(rq->catalog, rq->argument, &old);
+    bool exists = schedule_find(rq->catalog, key.text, &old);
     json_t *changes = NULL;
     if (!host_volume_name(m, rq->argument))
         because(&why, "it was deleted");
     else
         changes = schedule_configure(exists ? &old : NULL, rq->body, wall_clock_s(m->reactor),
                                      manager_random(m), &why);
-    if (!changes) {
+    if (!changes ||
+        schedule_check_room(rq->catalog, key.text, field_number(changes, "keep"), &why) < 0) {
+        json_decref(changes);
         api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s", group_name(t),
                  why.text);
         return;
     }
     if (!exists) /* An unreadable record must not leave any of its members. */
-        catalog_delete(rq->catalog, SCHEDULE_KIND, rq->argument);
-    if (request_check_stored(rq, catalog_update(rq->catalog, SCHEDULE_KIND, rq->argument, changes)))
-        api_reply_when_durable(rq, 200, describe(rq, t));
+        catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);
+    if (request_check_stored(rq, catalog_update(rq->catalog, SCHEDULE_KIND, key.text, changes)))
+        api_reply_when_durable(rq, 200, describe(rq, t, &key));
 }
 
 void route_delete_schedule(struct api_request *rq)
 {
-    const struct tracked *t = request_volume(rq);
-    json_t *schedule = t ? describe(rq, t) : NULL;
+    struct schedule_key key;
+    const struct tracked *t = request_schedule(rq, &key);
+    json_t *schedule = t ? describe(rq, t, &key) : NULL;
     if (!schedule)
         return;
-    catalog_delete(rq->catalog, SCHEDULE_KIND, rq->argument);
-    log_info("the schedule of volume %s was deleted", group_name(t));
+    catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);
+    log_info("the schedule %s of volume %s was deleted", requested_name(rq), group_name(t));
     api_reply_when_durable(rq, 200, schedule);
 }
 
@@ -200,13 +217,14 @@ static void end_listing(struct job *job)
 
 void route_list_backups(struct api_request *rq)
 {
-    const struct tracked *t = request_volume(rq);
+    struct schedule_key key;
+    const struct tracked *t = request_schedule(rq, &key);
     struct schedule s;
     if (!t)
         return;
-    bool has_target = schedule_find(rq->catalog, rq->argument, &s) && *s.target;
+    bool has_target = schedule_find(rq->catalog, key.text, &s) && *s.target;
     /* The first backup creates the target. */
-    if (!has_target || !*s.backup) {
+    if (!has_target || s.target_s) {
         api_reply(rq, 200,
                   json_pack("{ss? s[]}", "target", has_target ? s.target : NULL, "backups"));
         return;

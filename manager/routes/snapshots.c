@@ -73,6 +73,7 @@ struct taking {
     struct job job;
     struct table_change wanted;
     struct snapshot_row row; /* The result, without its position if it is new. */
+    int force;               /* Nearly full disks do not prevent it. */
     bool repeated;           /* An earlier request has taken it. */
 };
 
@@ -85,10 +86,11 @@ static int check_fill(struct change *c)
             continue;
         double percent = health_shard_fill_percent(&m->shard->summary);
         if (percent >= FILL_NO_VOLUMES_PERCENT)
-            return change_refuse(c, -ENOSPC,
-                                 "its disk %s is %.0f %% full, and takes no new snapshots from %u "
-                                 "%%; delete snapshots or volumes, or add a disk",
-                                 m->disk->node.name, percent, FILL_NO_VOLUMES_PERCENT);
+            return change_refuse(
+                c, -ENOSPC,
+                "its disk %s is %.0f %% full, and takes no new snapshots from %u "
+                "%%; `qbd status` names what takes the space; delete that, or add a disk",
+                m->disk->node.name, percent, FILL_NO_VOLUMES_PERCENT);
     }
     return 0;
 }
@@ -129,7 +131,7 @@ static int take(struct change *c, struct membership *m)
                                    .state = SNAPSHOT_LIVE};
     TEXT_SET(s->row.name, s->wanted.name);
     c->table_change = s->wanted;
-    return check_fill(c);
+    return s->force && rq->role >= API_OPERATOR ? 0 : check_fill(c);
 }
 
 static void on_taken(struct job *job)
@@ -144,12 +146,14 @@ static void on_taken(struct job *job)
 void route_create_snapshot(struct api_request *rq)
 {
     const char *name, *id = NULL;
+    int force = 0;
     struct uuid ambiguous;
     struct tracked *t = request_volume(rq);
-    if (!t || !request_unpack(rq, "{ss s?s}", "name", &name, "id", &id) ||
+    if (!t || !request_unpack(rq, "{ss s?s s?b}", "name", &name, "id", &id, "force", &force) ||
         !request_check_name(rq, "snapshot", name))
         return;
     struct taking *s = job_start(rq, sizeof *s, "take snapshot %s@%s", group_name(t), name);
+    s->force = force;
     s->wanted.verb = TABLE_SNAPSHOT;
     TEXT_SET(s->wanted.name, name);
     io_random(rq->manager->reactor, &s->wanted.id, sizeof s->wanted.id);

@@ -149,7 +149,7 @@ static json_t *render_metrics(struct api_request *rq, const struct view *v)
 {
     const struct manager *m = rq->manager;
     struct health_input in = v->in;
-    in.schedules = m->term.leading ? scheduler_describe(m->scheduler, m->term.catalog) : NULL;
+    in.schedules = m->term.leading ? scheduler_describe(m->scheduler, m->term.catalog, "") : NULL;
     rq->response.text = health_metrics(&in);
     json_decref(in.schedules);
     api_reply(rq, 200, NULL);

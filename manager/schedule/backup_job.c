@@ -12,6 +12,7 @@
 #include "manager/schedule/schedule.h"
 
 #define POLL_NS (25 * NS_PER_MS)
+#define POLL_STALLED_NS (5 * NS_PER_S)
 #define STOP_NS (30 * NS_PER_S) /* How long a canceled child may clean up. */
 #define READ_BYTES 16384u
 /* This bounds the time of a poll. It is more than a pipe holds, so the last poll misses nothing. */
@@ -64,6 +65,7 @@ static void take_line(struct backup_job *job)
     job->line[job->line_len] = '\0';
     json_t *progress = json_loadb(job->line, job->line_len, 0, NULL);
     if (json_is_object(progress)) {
+        job->has_advanced = true;
         job->done_bytes = field_number(progress, "done_bytes");
         job->total_bytes = field_number(progress, "total_bytes");
     } else if (job->line[0] && !job->canceled_ns) {
@@ -135,6 +137,9 @@ static void poll_job(struct backup_jobs *jobs, struct backup_job *job)
     struct why why = {""};
     enum child_state state = jobs->launcher->check(job->child, &why);
     read_output(jobs->launcher, job);
+    if (job->has_advanced)
+        job->advanced_ns = io_now(jobs->reactor);
+    job->has_advanced = false;
     if (state != CHILD_RUNNING)
         finish_job(jobs, job, state, why);
     else if (job->canceled_ns && io_now(jobs->reactor) >= job->canceled_ns + STOP_NS)
@@ -149,6 +154,7 @@ static void start_job(struct backup_jobs *jobs, struct backup_job *job)
         backup_request_to_command(job->request, job->flags, &command);
         job->child = jobs->launcher->start(jobs->launcher, &command.launch, &why);
     }
+    job->advanced_ns = io_now(jobs->reactor);
     if (job->child)
         job->state = BACKUP_RUNNING;
     else
@@ -177,21 +183,40 @@ static void forget_ended(struct backup_jobs *jobs)
     }
 }
 
+/* A child on a file system that hangs cannot even be killed. It must block only its own target. */
+static bool may_start(const struct backup_jobs *jobs, const struct backup_job *job)
+{
+    unsigned n_active = 0, n_stalled = 0;
+    list_for_each(p, &jobs->all) {
+        const struct backup_job *other = job_of(p);
+        if (other->state != BACKUP_RUNNING)
+            continue;
+        if (backup_job_is_stalled(jobs, other))
+            n_stalled += strcmp(field_text(other->request, "target"),
+                                field_text(job->request, "target")) == 0;
+        else
+            n_active += !((other->flags | job->flags) & BACKUP_ADMITTED);
+    }
+    return n_active < BACKUP_JOBS_RUNNING_MAX && n_stalled < BACKUP_JOBS_RUNNING_MAX;
+}
+
 static void on_timer(struct timer *timer)
 {
     struct backup_jobs *jobs = container_of(timer, struct backup_jobs, timer);
     list_for_each(p, &jobs->all)
         if (job_of(p)->state == BACKUP_RUNNING)
             poll_job(jobs, job_of(p));
-    unsigned n_running = backup_jobs_count(jobs, BACKUP_RUNNING);
+    uint64_t poll_ns = UINT64_MAX;
     list_for_each(p, &jobs->all) {
-        if (job_of(p)->state == BACKUP_WAITING && n_running < BACKUP_JOBS_RUNNING_MAX) {
-            start_job(jobs, job_of(p));
-            n_running += job_of(p)->state == BACKUP_RUNNING;
-        }
+        struct backup_job *job = job_of(p);
+        if (job->state == BACKUP_WAITING && may_start(jobs, job))
+            start_job(jobs, job);
+        if (job->state == BACKUP_RUNNING)
+            poll_ns =
+                min_u64(poll_ns, backup_job_is_stalled(jobs, job) ? POLL_STALLED_NS : POLL_NS);
     }
-    if (n_running > 0)
-        timer_set(jobs->reactor, timer, io_now(jobs->reactor) + POLL_NS);
+    if (poll_ns != UINT64_MAX)
+        timer_set(jobs->reactor, timer, io_now(jobs->reactor) + poll_ns);
     forget_ended(jobs);
 }
 
@@ -203,6 +228,7 @@ struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, uns
     snprintf(job->id, sizeof job->id, "%016" PRIx64, id);
     job->request = request;
     job->flags = flags;
+    job->advanced_ns = io_now(jobs->reactor);
     job->created_s = wall_clock_s(jobs->reactor);
     list_push_back(&jobs->all, &job->link);
     wake(jobs);

@@ -10,7 +10,9 @@
 #include "base/io/io.h"
 #include "manager/schedule/launcher.h"
 
+/* It limits the jobs of the API that make progress, and the stalled jobs of each target. */
 #define BACKUP_JOBS_RUNNING_MAX 4u
+#define BACKUP_STALL_NS (60 * NS_PER_S)
 #define BACKUP_JOBS_WAITING_MAX 64u
 #define BACKUP_JOBS_ENDED_MAX 64u /* This many results stay for the API. */
 #define BACKUP_RESULT_MAX_BYTES (8u << 20)
@@ -24,14 +26,15 @@ struct backup_job {
     enum backup_state state;
     uint64_t created_s, ended_s; /* Since 1970. */
     uint64_t done_bytes, total_bytes;
-    json_t *result; /* With BACKUP_DONE, the command's output. */
-    struct why why; /* With BACKUP_FAILED and BACKUP_CANCELED. */
+    uint64_t advanced_ns; /* When the job was added or started, or last reported progress. */
+    uint64_t canceled_ns; /* 0 unless the child was asked to stop. */
+    json_t *result;       /* The command's output. A job that has failed may have one too. */
+    struct why why;       /* With BACKUP_FAILED and BACKUP_CANCELED. */
     /* Private: */
     struct list link;
     struct child *child;
     unsigned flags;
-    bool released;
-    uint64_t canceled_ns; /* 0 unless the child was asked to stop. */
+    bool released, has_advanced;
     char *output;
     size_t output_len, line_len;
     char line[WHY_MAX];
@@ -54,6 +57,8 @@ enum backup_job_flag {
     BACKUP_SCHEDULED = 1,
     /* An earlier backup went to this target, so a missing directory must not be created again. */
     BACKUP_TARGET_EXISTS = 2,
+    /* The scheduler limits such jobs itself, so they and the jobs of the API do not compete. */
+    BACKUP_ADMITTED = 4,
 };
 
 void backup_jobs_init(struct backup_jobs *jobs);
@@ -83,12 +88,18 @@ static inline bool backup_job_has_ended(const struct backup_job *job)
     return job->state > BACKUP_RUNNING;
 }
 
+static inline bool backup_job_is_stalled(const struct backup_jobs *jobs,
+                                         const struct backup_job *job)
+{
+    return io_now(jobs->reactor) - job->advanced_ns >= BACKUP_STALL_NS;
+}
+
 /* ---- backup_request.c ---- */
 
 /* A command line. It borrows from the request. */
 struct backup_command {
     struct launch launch;
-    char key_file[320], keep[32], rate[32], replicas[32];
+    char key_file[320], keep[32], rate[32], replicas[32], part[40];
 };
 /* The request must have passed backup_request_check(). */
 void backup_request_to_command(json_t *request, unsigned flags, struct backup_command *ret);

@@ -10,24 +10,35 @@
 /* Both paths must fit into the record of a schedule. */
 #define TARGET_MAX_BYTES 500u
 #define KEY_FILE_MAX_BYTES 250u
-#define BACKUP_MAX_BYTES (2u * NAME_MAX_BYTES)
+#define BACKUP_MAX_BYTES (3u * NAME_MAX_BYTES)
+#define PART_MAX_BYTES 30u
 
-enum member { BACKUP = 1, NAME = 2, KEEP = 4, RATE = 8, FULL = 16, REPLICAS = 32 };
+enum member {
+    BACKUP = 1,
+    NAME = 2,
+    KEEP = 4,
+    RATE = 8,
+    FULL = 16,
+    REPLICAS = 32,
+    PART = 64,
+    SALVAGE = 128
+};
 
 static const struct action {
     const char *name;
     unsigned required, optional;
 } actions[] = {
-    {"create", BACKUP, RATE | FULL},
-    {"restore", BACKUP | NAME, RATE | REPLICAS},
-    {"verify", 0, BACKUP | RATE},
-    {"prune", 0, BACKUP | KEEP},
+    {"create", BACKUP, RATE | FULL | SALVAGE},
+    {"restore", BACKUP | NAME, RATE | REPLICAS | SALVAGE},
+    {"verify", 0, BACKUP | RATE | PART},
+    {"prune", 0, BACKUP | KEEP | RATE | PART},
     {"list", 0, BACKUP},
 };
 
 static int check_members(json_t *request, const struct action *a, struct why *why)
 {
-    static const char *const names[] = {"backup", "name", "keep", "rate_bytes", "full", "replicas"};
+    static const char *const names[] = {"backup", "name",     "keep", "rate_bytes",
+                                        "full",   "replicas", "part", "salvage"};
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
         bool given = json_object_get(request, names[i]);
         if (!given && a->required >> i & 1)
@@ -66,6 +77,9 @@ static int check_values(json_t *request, struct why *why)
     if (json_object_get(request, "backup") &&
         !is_printable(field_text(request, "backup"), BACKUP_MAX_BYTES))
         return because(why, "the member backup must be VOLUME, VOLUME@NAME or a pattern");
+    if (json_object_get(request, "part") &&
+        !is_printable(field_text(request, "part"), PART_MAX_BYTES))
+        return because(why, "the member part must be FIRST[-LAST]/TOTAL, such as 3/30");
     if (json_object_get(request, "name") && !name_is_valid(field_text(request, "name")))
         return because(why, "the name of the new volume is not valid; " NAME_RULE);
     for (unsigned i = 0; i < ARRAY_LEN(numbers); i++)
@@ -78,8 +92,9 @@ int backup_request_check(json_t *request, struct why *why)
 {
     json_error_t error;
     if (json_unpack_ex(request, &error, JSON_STRICT | JSON_VALIDATE_ONLY,
-                       "{ss ss s?s s?s s?s s?I s?I s?b s?I}", "action", "target", "key_file",
-                       "backup", "name", "keep", "rate_bytes", "full", "replicas") < 0)
+                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b}", "action", "target",
+                       "key_file", "backup", "name", "keep", "rate_bytes", "full", "replicas",
+                       "part", "salvage") < 0)
         return because(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
     for (const struct action *a = actions; a < actions + ARRAY_LEN(actions); a++)
         if (strcmp(a->name, field_text(request, "action")) == 0)
@@ -119,6 +134,11 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
     add_number(l, c->keep, "keep", field_number(request, "keep"));
     add_number(l, c->rate, "rate", field_number(request, "rate_bytes"));
     add_number(l, c->replicas, "replicas", field_number(request, "replicas"));
+    if (json_object_get(request, "part")) {
+        snprintf(c->part, sizeof c->part, "--part=%s", field_text(request, "part"));
+        add(l, c->part);
+    }
+    add(l, field_flag(request, "salvage") ? "--salvage" : "");
     add(l, field_flag(request, "full") ? "--full" : "");
     /* The result must not depend on whether the volume is mounted on the leader's host. */
     add(l, creates ? "--no-freeze" : "");

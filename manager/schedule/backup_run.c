@@ -1,55 +1,202 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The backup of a schedule's newest snapshot. The target is pruned only after that backup has
- * succeeded. Both commands are idempotent, so a new leader simply begins again. */
+/* The backup of a schedule's newest snapshot, followed by a prune, which also verifies a part of
+ * the backups. Both commands are idempotent, so a new leader simply begins again.
+ *
+ * A run lasts as long as its child, so a target that hangs does not collect further children. */
+#include <inttypes.h>
+
 #include "base/util/text.h"
 #include "manager/schedule/scheduler.h"
+
+#define VERIFY_PARTS 1000000u
+#define CATCH_UP_MAX_S 86400u /* After an outage, a long verification would delay the backups. */
+#define GIVE_UP_NS (600 * NS_PER_S)
 
 static bool is_pruning(const struct backup_run *run)
 {
     return strcmp(field_text(run->job->request, "action"), "prune") == 0;
 }
 
-void backup_run_start(struct scheduler *s, struct backup_run *run, const struct schedule *schedule)
+static void update(struct scheduler *s, const struct backup_run *run, json_t *changes)
 {
-    json_t *request = schedule_backup_request(schedule, "create");
-    *run = (struct backup_run){.ref = schedule_ref(schedule), .snapshot_s = schedule->snapshot_s};
-    TEXT_SET(run->snapshot, schedule->snapshot);
-    json_object_set_new(
-        request, "backup",
-        json_sprintf("%s@%s", s->host.volume_name(s->host.user, schedule->key), run->snapshot));
+    schedule_update(s->catalog, run->ref.key.text, changes);
+}
+
+static void note_failure(struct scheduler *s, const struct backup_run *run, const struct why *why)
+{
+    struct schedule schedule;
+    if (scheduler_find(s, &run->ref, &schedule))
+        scheduler_note_failure(s, &schedule, "backup_error", "backup_retry_s", why);
+}
+
+/* ---- the backup ---- */
+
+bool backup_run_may_start(const struct scheduler *s, const struct schedule *schedule)
+{
+    unsigned n = 0, n_active = 0, n_at_target = 0;
+    for (const struct backup_run *r = s->backup_run; r < s->backup_run + BACKUP_RUNS_MAX; r++) {
+        if (!r->job)
+            continue;
+        bool at_target = strcmp(field_text(r->job->request, "target"), schedule->target) == 0;
+        /* A prune frees no space while another command uses the volume's backups. */
+        if (at_target &&
+            strcmp(schedule_key_volume(r->ref.key.text).text, schedule->volume.text) == 0)
+            return false;
+        n++;
+        n_active += !backup_job_is_stalled(&s->jobs, r->job);
+        n_at_target += at_target;
+    }
+    return n < BACKUP_RUNS_MAX && n_at_target < BACKUP_RUNS_SHARED &&
+           n_active < (n_at_target ? BACKUP_RUNS_SHARED : BACKUP_RUNS_ACTIVE_MAX);
+}
+
+bool backup_run_reads(const struct scheduler *s, const char *snapshot)
+{
+    for (const struct backup_run *r = s->backup_run; r < s->backup_run + BACKUP_RUNS_MAX; r++)
+        if (r->job && !r->job->canceled_ns && !is_pruning(r) && strcmp(r->snapshot, snapshot) == 0)
+            return true;
+    return false;
+}
+
+static json_t *new_request(const struct schedule *schedule, const char *action, json_t *backup)
+{
+    json_t *request = schedule_backup_request(schedule, action);
+    json_object_set_new(request, "backup", backup);
     if (schedule->rate_bytes)
         json_object_set_new(request, "rate_bytes", json_integer((json_int_t)schedule->rate_bytes));
-    run->job = backup_job_add(&s->jobs, request,
-                              BACKUP_SCHEDULED | (*schedule->backup ? BACKUP_TARGET_EXISTS : 0));
+    return request;
+}
+
+void backup_run_start(struct scheduler *s, const struct schedule *schedule)
+{
+    struct backup_run *run = s->backup_run;
+    while (run->job)
+        run++;
+    *run = (struct backup_run){.ref = schedule_ref(schedule), .snapshot_s = schedule->snapshot_s};
+    TEXT_SET(run->snapshot, schedule->snapshot);
+    json_t *backup = json_sprintf("%s@%s", s->host.volume_name(s->host.user, schedule->volume.text),
+                                  run->snapshot);
+    run->job = backup_job_add(&s->jobs, new_request(schedule, "create", backup),
+                              BACKUP_SCHEDULED | BACKUP_ADMITTED |
+                                  (schedule->target_s ? 0 : BACKUP_TARGET_EXISTS));
+}
+
+/* ---- the prune ---- */
+
+/* The size of the part follows the time since the last one, because slow backups skip runs. */
+static json_t *next_part(struct backup_run *run, const struct schedule *schedule, uint64_t now_s)
+{
+    uint64_t since_s = schedule->verified_s ? now_s - min_u64(now_s, schedule->verified_s) : 0;
+    uint64_t span_s = max_u64(schedule->every_s, min_u64(since_s, CATCH_UP_MAX_S));
+    uint64_t first = schedule->verified_parts % VERIFY_PARTS + 1;
+    run->last_part = min_u64(first + span_s * VERIFY_PARTS / SCHEDULE_VERIFY_S, VERIFY_PARTS);
+    return json_sprintf("%" PRIu64 "-%" PRIu64 "/%u", first, run->last_part, VERIFY_PARTS);
 }
 
 static void prune(struct scheduler *s, struct backup_run *run, const struct schedule *schedule)
 {
-    json_t *request = schedule_backup_request(schedule, "prune");
-    json_object_set_new(request, "backup", schedule_backup_pattern(schedule));
-    json_object_set_new(request, "keep", json_integer((json_int_t)schedule->keep));
+    json_t *request =
+        new_request(schedule, "prune", schedule_backup_pattern(schedule, &s->host.cluster));
+    json_object_set_new(request, "keep", json_integer((json_int_t)schedule->keep_backups));
+    json_object_set_new(request, "part", next_part(run, schedule, wall_clock_s(s->jobs.reactor)));
     backup_job_release(&s->jobs, run->job);
-    run->job = backup_job_add(&s->jobs, request, BACKUP_SCHEDULED);
-    schedule_update(
-        s->catalog, run->ref.key.text,
-        json_pack("{ss sI}", "backup", run->snapshot, "backup_s", (json_int_t)run->snapshot_s));
-    run->snapshot[0] = '\0'; /* Retention may now delete it. */
+    run->job = backup_job_add(&s->jobs, request, BACKUP_SCHEDULED | BACKUP_ADMITTED);
 }
 
-static void finish(struct scheduler *s, struct backup_run *run, const struct schedule *schedule)
+/*
+ * Retention also follows a failed backup, because the target may be full. But a prune discards the
+ * partial upload. It therefore waits for a second failure, comes once for each snapshot, and spares
+ * the first, full backup.
+ */
+static void on_created(struct scheduler *s, struct backup_run *run, const struct schedule *schedule)
 {
     struct why why;
-    if (run->job->state == BACKUP_DONE) {
-        schedule_update(
-            s->catalog, run->ref.key.text,
-            json_pack("{ss sn sn}", "pruned", schedule->backup, "backup_retry_s", "backup_error"));
+    run->has_backup = run->job->state == BACKUP_DONE;
+    if (run->has_backup) {
+        prune(s, run, schedule);
+        update(s, run,
+               json_pack("{ss sI sn}", "backup", run->snapshot, "backup_s",
+                         (json_int_t)run->snapshot_s, "target_s"));
+        return;
+    }
+    run->has_stalled = false; /* The following error must stay. */
+    bool prunes = *schedule->backup_error && !schedule->target_s &&
+                  run->job->state == BACKUP_FAILED && strcmp(schedule->pruned, run->snapshot) != 0;
+    because(&why, "cannot make a backup: %s", run->job->why.text);
+    if (prunes)
+        prune(s, run, schedule);
+    note_failure(s, run, &why);
+    if (!prunes)
+        backup_run_end(s, run);
+}
+
+/* Records what a prune has found. Returns false if the last backup is damaged or missing. */
+static bool take_findings(struct scheduler *s, const struct backup_run *run,
+                          const struct schedule *schedule)
+{
+    const json_t *result = run->job->result;
+    const char *good = field_text(json_object_get(result, "newest_good"), "snapshot");
+    bool is_intact = strcmp(good, schedule->backup) == 0;
+    json_t *changes =
+        json_pack("{sI sI sI sI}", "verified_parts", (json_int_t)run->last_part, "verified_s",
+                  (json_int_t)wall_clock_s(s->jobs.reactor), "n_damaged",
+                  (json_int_t)json_array_size(json_object_get(result, "damaged")), "n_unswept",
+                  (json_int_t)(field_flag(result, "swept") ? 0 : schedule->n_unswept + 1));
+    if (field_flag(result, "swept"))
+        json_object_set_new(changes, "pruned", json_string(run->snapshot));
+    if (!is_intact)
+        json_object_update_new(changes,
+                               json_pack("{ss? sn}", "backup",
+                                         schedule_owns(schedule, good) ? good : NULL, "backup_s"));
+    update(s, run, changes);
+    return is_intact;
+}
+
+static void on_pruned(struct scheduler *s, struct backup_run *run, const struct schedule *schedule)
+{
+    struct why why = {""};
+    if (run->job->result && !take_findings(s, run, schedule))
+        because(&why,
+                "the backup of %s in %s is damaged or missing; the next attempt uploads it again; "
+                "check the target's storage",
+                run->snapshot, field_text(run->job->request, "target"));
+    else if (run->job->state != BACKUP_DONE)
+        because(&why, "cannot verify and prune its backups: %s", run->job->why.text);
+    /* After a failed backup, its own error stays. */
+    if (run->has_backup && why.text[0]) {
+        note_failure(s, run, &why);
+    } else if (run->has_backup) {
+        update(
+            s, run,
+            json_pack("{ss sn sn}", "finished", run->snapshot, "backup_retry_s", "backup_error"));
         s->backup_is_done = true;
-    } else {
-        because(&why, "cannot %s: %s", is_pruning(run) ? "prune its backups" : "make a backup",
-                run->job->why.text);
-        scheduler_note_failure(s, schedule, "backup_error", "backup_retry_s", &why);
     }
     backup_run_end(s, run);
+}
+
+/* ---- the run ---- */
+
+/* The status names a stall for as long as it lasts, unless it has another failure to report. */
+static void watch_progress(struct scheduler *s, struct backup_run *run,
+                           const struct schedule *schedule)
+{
+    struct why why;
+    bool is_stalled = backup_job_is_stalled(&s->jobs, run->job);
+    if (!is_stalled && run->has_stalled) {
+        run->has_stalled = false;
+        update(s, run, json_pack("{sn}", "backup_error"));
+    }
+    if (!is_stalled)
+        return;
+    because(&why,
+            "on %s, the work in the target %s makes no progress; check that target and the volume",
+            s->jobs.manager_name, schedule->target);
+    if (io_now(s->jobs.reactor) - run->job->advanced_ns >= GIVE_UP_NS)
+        backup_job_cancel(&s->jobs, run->job, why.text);
+    if (!*schedule->backup_error) {
+        run->has_stalled = true;
+        note_failure(s, run, &why);
+    }
 }
 
 static bool is_wanted(const struct backup_run *run, const struct schedule *schedule)
@@ -57,8 +204,8 @@ static bool is_wanted(const struct backup_run *run, const struct schedule *sched
     const json_t *request = run->job->request;
     return strcmp(field_text(request, "target"), schedule->target) == 0 &&
            strcmp(field_text(request, "key_file"), schedule->key_file) == 0 &&
-           field_number(request, "rate_bytes") == (is_pruning(run) ? 0 : schedule->rate_bytes) &&
-           field_number(request, "keep") == (is_pruning(run) ? schedule->keep : 0);
+           field_number(request, "rate_bytes") == schedule->rate_bytes &&
+           field_number(request, "keep") == (is_pruning(run) ? schedule->keep_backups : 0);
 }
 
 void backup_run_continue(struct scheduler *s, struct backup_run *run)
@@ -68,10 +215,12 @@ void backup_run_continue(struct scheduler *s, struct backup_run *run)
         return;
     if (!scheduler_find(s, &run->ref, &schedule) || !is_wanted(run, &schedule))
         backup_run_end(s, run);
-    else if (run->job->state == BACKUP_DONE && !is_pruning(run))
-        prune(s, run, &schedule);
-    else if (backup_job_has_ended(run->job))
-        finish(s, run, &schedule);
+    else if (!backup_job_has_ended(run->job))
+        watch_progress(s, run, &schedule);
+    else if (is_pruning(run))
+        on_pruned(s, run, &schedule);
+    else
+        on_created(s, run, &schedule);
 }
 
 void backup_run_end(struct scheduler *s, struct backup_run *run)

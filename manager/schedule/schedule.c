@@ -13,33 +13,66 @@
 #include "manager/schedule/backup_job.h"
 
 #define NAME_TIME_LEN (sizeof "20260101-000000" - 1)
-#define ERROR_BYTES 700
+#define ERROR_BYTES 600
 #define RETRY_MAX_S 900u
-#define LATE_S 300u /* A schedule is overdue when it is this late. */
+#define LATE_S 300u /* A schedule is overdue when its snapshot is this late. */
+#define SKEW_S 5u   /* The clocks of two managers may differ by this much without any effect. */
+#define DAY_S 86400u
+#define UNSWEPT_MAX 2u
+/* Besides those that it keeps, a schedule has its new snapshot and that of a slow backup. */
+#define EXTRA_SNAPSHOTS 2u
+
+struct schedule_key schedule_key(const char *volume_id, const char *name)
+{
+    struct schedule_key key;
+    snprintf(key.text, sizeof key.text, "%.20s/%.63s", volume_id, name);
+    return key;
+}
+
+struct group_key schedule_key_volume(const char *key)
+{
+    struct group_key volume = {""};
+    memcpy(volume.text, key, min_u64(strcspn(key, "/"), sizeof volume.text - 1));
+    return volume;
+}
 
 bool schedule_read(const json_t *record, struct schedule *ret)
 {
     struct schedule s = {.key = field_text(record, "key"),
                          .every_s = field_number(record, "every_s"),
                          .keep = field_number(record, "keep"),
+                         .keep_backups = field_number(record, "keep_backups"),
+                         .at = field_text(record, "at"),
                          .rate_bytes = field_number(record, "rate_bytes"),
                          .target = field_text(record, "target"),
                          .key_file = field_text(record, "key_file"),
                          .tag = field_text(record, "tag"),
                          .due_s = field_number(record, "due_s"),
                          .pending = field_text(record, "pending"),
+                         .pending_s = field_number(record, "pending_s"),
                          .retry_s = field_number(record, "retry_s"),
                          .snapshot = field_text(record, "snapshot"),
                          .snapshot_s = field_number(record, "snapshot_s"),
                          .bookmark = field_text(record, "bookmark"),
                          .error = field_text(record, "error"),
+                         .n_forced = field_number(record, "n_forced"),
+                         .forced_keep = field_number(record, "forced_keep"),
                          .target_s = field_number(record, "target_s"),
                          .backup = field_text(record, "backup"),
                          .backup_s = field_number(record, "backup_s"),
                          .pruned = field_text(record, "pruned"),
+                         .finished = field_text(record, "finished"),
+                         .verified_parts = field_number(record, "verified_parts"),
+                         .verified_s = field_number(record, "verified_s"),
+                         .n_damaged = field_number(record, "n_damaged"),
+                         .n_unswept = field_number(record, "n_unswept"),
                          .backup_retry_s = field_number(record, "backup_retry_s"),
                          .backup_error = field_text(record, "backup_error")};
-    if (!group_key_parse(s.key) || s.every_s == 0 || s.every_s > SCHEDULE_EVERY_MAX_S ||
+    s.volume = schedule_key_volume(s.key);
+    const char *slash = s.key + strlen(s.volume.text);
+    s.name = *slash == '/' ? slash + 1 : "";
+    if (!group_key_parse(s.volume.text) || !name_is_valid(s.name) ||
+        (*s.target && s.keep_backups == 0) || s.every_s == 0 || s.every_s > SCHEDULE_EVERY_MAX_S ||
         s.keep == 0 || strspn(s.tag, "0123456789abcdef") != SCHEDULE_TAG_DIGITS ||
         s.tag[SCHEDULE_TAG_DIGITS])
         return false;
@@ -55,9 +88,29 @@ bool schedule_find(const struct catalog *c, const char *key, struct schedule *re
 void schedule_update(struct catalog *c, const char *key, json_t *changes)
 {
     if (catalog_update(c, SCHEDULE_KIND, key, changes) < 0)
-        log_error("the schedule of the volume with the id %s does not fit into its record; delete "
+        log_error("the schedule %s does not fit into its record; delete "
                   "it and set it again",
                   key);
+}
+
+/* ---- the time of day ---- */
+
+/* Returns the seconds since midnight, or -1 unless the text is "HH:MM". */
+static int time_of_day_s(const char *at)
+{
+    struct tm tm = {0};
+    const char *end = strlen(at) <= strlen("HH:MM") ? strptime(at, "%H:%M", &tm) : NULL;
+    return end && !*end ? tm.tm_hour * 3600 + tm.tm_min * 60 : -1;
+}
+
+/* Returns the last time up to latest_s that agrees with the schedule's time of day. */
+static uint64_t align(const struct schedule *s, uint64_t latest_s)
+{
+    int at_s = time_of_day_s(s->at);
+    if (at_s < 0)
+        return latest_s;
+    return latest_s -
+           min_u64(latest_s, (latest_s + DAY_S - (unsigned)at_s) % min_u64(s->every_s, DAY_S));
 }
 
 /* ---- an operator's request ---- */
@@ -81,8 +134,8 @@ json_t *schedule_backup_request(const struct schedule *s, const char *action)
 static int check_backup(const struct schedule *s, json_t *request, struct why *why)
 {
     if (!json_object_get(request, "target"))
-        return *s->key_file || s->rate_bytes
-                   ? because(why, "a key file or a rate needs a target for backups")
+        return *s->key_file || s->rate_bytes || json_object_get(request, "keep_backups")
+                   ? because(why, "a key file, a rate or a number of backups needs a target")
                    : 0;
     json_t *job = schedule_backup_request(s, "list");
     int err = backup_request_check(job, why);
@@ -92,26 +145,54 @@ static int check_backup(const struct schedule *s, json_t *request, struct why *w
 
 static int parse_request(json_t *request, struct schedule *s, struct why *why)
 {
-    json_int_t keep, rate_bytes = 0;
+    json_int_t keep, keep_backups = (json_int_t)field_number(request, "keep"), rate_bytes = 0;
     json_error_t error;
     const char *every;
     uint64_t every_ns;
-    *s = (struct schedule){.target = "", .key_file = ""};
-    if (json_unpack_ex(request, &error, JSON_STRICT, "{ss sI s?s s?s s?I}", "every", &every, "keep",
-                       &keep, "target", &s->target, "key_file", &s->key_file, "rate_bytes",
-                       &rate_bytes) < 0)
+    *s = (struct schedule){.target = "", .key_file = "", .at = ""};
+    if (json_unpack_ex(request, &error, JSON_STRICT, "{ss sI s?s s?s s?I s?I s?s}", "every", &every,
+                       "keep", &keep, "target", &s->target, "key_file", &s->key_file, "rate_bytes",
+                       &rate_bytes, "keep_backups", &keep_backups, "at", &s->at) < 0)
         return because(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
     if (parse_duration(every, &every_ns) < 0 || every_ns == 0 || every_ns % NS_PER_S ||
         every_ns / NS_PER_S > SCHEDULE_EVERY_MAX_S)
         return because(why, "the interval must be from 1s to 366d, such as 15m or 1h");
     if (keep < 1 || keep > SCHEDULE_KEEP_MAX)
         return because(why, "a schedule can keep from 1 to %u snapshots", SCHEDULE_KEEP_MAX);
+    if (keep_backups < 1 || keep_backups > SCHEDULE_KEEP_BACKUPS_MAX)
+        return because(why, "a schedule can keep from 1 to %u backups", SCHEDULE_KEEP_BACKUPS_MAX);
     if (rate_bytes < 0)
         return because(why, "the rate must not be negative");
     s->every_s = every_ns / NS_PER_S;
+    if (json_object_get(request, "at") && time_of_day_s(s->at) < 0)
+        return because(why, "the time of day must be from 00:00 to 23:59, in UTC");
+    if (*s->at && s->every_s % DAY_S && DAY_S % s->every_s)
+        return because(
+            why,
+            "a time of day needs an interval of whole days, or one that divides a day, such as 6h");
     s->keep = (uint64_t)keep;
+    s->keep_backups = *s->target ? (uint64_t)keep_backups : 0;
     s->rate_bytes = (uint64_t)rate_bytes;
     return check_backup(s, request, why);
+}
+
+/* The first run begins at once, even with a time of day, because it shows whether all works. */
+static json_t *first_run(struct schedule s, uint64_t now_s, uint64_t random)
+{
+    char tag[SCHEDULE_TAG_DIGITS + 1];
+    snprintf(tag, sizeof tag, "%0*x", SCHEDULE_TAG_DIGITS, (unsigned)random & 0xffffff);
+    s.tag = tag;
+    if (!*s.at)
+        return json_pack("{ss sI}", "tag", tag, "due_s", (json_int_t)now_s);
+    return json_pack("{ss sI so sI}", "tag", tag, "due_s", (json_int_t)align(&s, now_s + s.every_s),
+                     "pending", schedule_new_name(&s, now_s), "pending_s", (json_int_t)now_s);
+}
+
+/* Returns due_s after a change of the interval or of the time of day. */
+static uint64_t changed_due_s(const struct schedule *s, uint64_t last_s, uint64_t now_s)
+{
+    uint64_t next_s = *s->at ? align(s, now_s + min_u64(s->every_s, DAY_S)) : now_s;
+    return max_u64(next_s, last_s ? align(s, min_u64(last_s, now_s) + s->every_s) : 0);
 }
 
 json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t now_s,
@@ -125,20 +206,41 @@ json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t
                                 (json_int_t)s.keep, "target", text_or_null(s.target), "key_file",
                                 text_or_null(s.key_file), "rate_bytes",
                                 number_or_null(s.rate_bytes), "retry_s", "backup_retry_s");
+    json_object_update_new(changes,
+                           json_pack("{so so sn}", "keep_backups", number_or_null(s.keep_backups),
+                                     "at", text_or_null(s.at), "pruned"));
     if (!old)
-        json_object_set_new(changes, "tag",
-                            json_sprintf("%0*x", SCHEDULE_TAG_DIGITS, (unsigned)random & 0xffffff));
-    if (!old || old->every_s != s.every_s) {
-        uint64_t last_s = old ? min_u64(old->snapshot_s, now_s) : 0;
+        json_object_update_new(changes, first_run(s, now_s, random));
+    else if (old->every_s != s.every_s || strcmp(old->at, s.at) != 0)
         json_object_set_new(changes, "due_s",
-                            number_or_null(max_u64(now_s, last_s ? last_s + s.every_s : 0)));
-    }
+                            number_or_null(changed_due_s(&s, old->snapshot_s, now_s)));
     if (!old || strcmp(old->target, s.target) != 0)
-        json_object_update_new(
-            changes, json_pack("{sn sn sn sn}", "backup", "backup_s", "pruned", "backup_error"));
-    if (!old || strcmp(old->target, s.target) != 0 || old->every_s != s.every_s)
-        json_object_set_new(changes, "target_s", number_or_null(now_s));
+        json_object_update_new(changes, json_pack("{sI sn sn sn sn sn sn sn sn}", "target_s",
+                                                  (json_int_t)now_s, "backup", "backup_s",
+                                                  "finished", "backup_error", "verified_parts",
+                                                  "verified_s", "n_damaged", "n_unswept"));
     return changes;
+}
+
+int schedule_check_room(const struct catalog *c, const char *key, uint64_t keep, struct why *why)
+{
+    struct group_key volume = schedule_key_volume(key);
+    json_t *all = catalog_all(c, SCHEDULE_KIND), *record;
+    uint64_t n_others = 0, left = SCHEDULE_KEEP_MAX;
+    const char *other;
+    json_object_foreach(all, other, record) {
+        if (strcmp(schedule_key_volume(other).text, volume.text) != 0 || strcmp(other, key) == 0)
+            continue;
+        n_others++;
+        left -= min_u64(left, field_number(record, "keep") + EXTRA_SNAPSHOTS);
+    }
+    if (n_others >= SCHEDULES_PER_VOLUME_MAX)
+        return because(why, "a volume can have %u schedules; delete another one first",
+                       SCHEDULES_PER_VOLUME_MAX);
+    if (keep > left)
+        return because(why, "its other schedules leave room for %u snapshots; keep fewer",
+                       (unsigned)left);
+    return 0;
 }
 
 /* ---- names and times ---- */
@@ -160,9 +262,39 @@ bool schedule_owns(const struct schedule *s, const char *name)
            strcmp(name + NAME_TIME_LEN + 1, s->tag) == 0;
 }
 
-json_t *schedule_backup_pattern(const struct schedule *s)
+json_t *schedule_backup_pattern(const struct schedule *s, const struct uuid *cluster)
 {
-    return json_sprintf("%s@" SCHEDULE_PREFIX "*-%s", s->key, s->tag);
+    char id[37];
+    return json_sprintf("%s/%s@" SCHEDULE_PREFIX "*-%s", uuid_format(cluster, id), s->volume.text,
+                        s->tag);
+}
+
+/* A past event moves with a step of the clock, so that its age stays right. If it lies in the
+ * future all the same, its age is unknown, and it gets the time unknown_s. */
+static void follow_clock(json_t *changes, const char *key, uint64_t at_s, uint64_t now_s,
+                         uint64_t back_s, uint64_t unknown_s)
+{
+    uint64_t moved_s = at_s > back_s && at_s - back_s <= now_s + SKEW_S ? at_s - back_s : unknown_s;
+    if (at_s && moved_s != at_s)
+        json_object_set_new(changes, key, number_or_null(moved_s));
+}
+
+/* The next run never comes early, or a clock that keeps jumping would use up the retention. */
+json_t *schedule_follow_clock(const struct schedule *s, uint64_t now_s, uint64_t back_s)
+{
+    uint64_t last_s =
+        max_u64(max_u64(s->pending_s, s->snapshot_s), max_u64(s->backup_s, s->target_s));
+    bool is_far = s->due_s > now_s + 2 * s->every_s;
+    if (!back_s && !is_far && last_s <= now_s + SKEW_S)
+        return NULL;
+    json_t *changes = json_object();
+    if (is_far)
+        json_object_set_new(changes, "due_s", number_or_null(align(s, now_s + s->every_s)));
+    follow_clock(changes, "pending_s", s->pending_s, now_s, back_s, 0);
+    follow_clock(changes, "snapshot_s", s->snapshot_s, now_s, back_s, 0);
+    follow_clock(changes, "backup_s", s->backup_s, now_s, back_s, 0);
+    follow_clock(changes, "target_s", s->target_s, now_s, back_s, now_s);
+    return changes;
 }
 
 uint64_t schedule_next_due_s(const struct schedule *s, uint64_t now_s)
@@ -221,31 +353,55 @@ static json_t *lateness(const struct schedule *s, uint64_t now_s)
         return json_sprintf("its snapshot is %s late, because other schedules came first or no "
                             "manager led the cluster",
                             age_text(s->due_s, now_s).s);
-    if (*s->target && now_s > since_s + 2 * s->every_s + LATE_S)
+    if (*s->target && (since_s == 0 || since_s > now_s + SKEW_S))
+        return json_string("the age of its newest backup is unknown, because the clock has gone "
+                           "back; the next backup ends this warning");
+    if (*s->target && now_s > since_s + 2 * s->every_s)
         return json_sprintf("the changes of the last %s have no backup, because backups are too "
                             "slow or no manager led the cluster",
                             age_text(since_s, now_s).s);
     return NULL;
 }
 
+/* Returns why the schedule does not do what the operator has asked for, or NULL. */
+static json_t *failure(const struct schedule *s)
+{
+    if (*s->error || *s->backup_error)
+        return json_sprintf("%s%s%s", s->error, *s->error && *s->backup_error ? "; " : "",
+                            s->backup_error);
+    if (s->n_damaged > 0)
+        return json_sprintf(
+            "%s has damage in %u of the older backups, and none is known in the newest one; `qbd "
+            "backup verify` lists them, and `qbd backup prune` deletes them",
+            s->target, (unsigned)s->n_damaged);
+    if (s->forced_keep > 0 && s->forced_keep < s->keep)
+        return json_sprintf("it keeps only %u of %u snapshots, because a disk of the volume is "
+                            "nearly full; `qbd status` names what takes the space",
+                            (unsigned)s->forced_keep, (unsigned)s->keep);
+    if (s->n_unswept > UNSWEPT_MAX)
+        return json_sprintf("its last %u runs could not free space in %s, because another command "
+                            "uses the volume's backups; wait for that command, or end it",
+                            (unsigned)s->n_unswept, s->target);
+    return NULL;
+}
+
 bool schedule_is_ok(const struct schedule *s, uint64_t now_s)
 {
-    json_t *cause = lateness(s, now_s);
-    bool ok = !cause && !*s->error && !*s->backup_error;
+    json_t *error = failure(s), *cause = error ? error : lateness(s, now_s);
+    bool ok = !cause;
     json_decref(cause);
     return ok;
 }
 
 json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t now_s)
 {
-    const char *error = *s->error ? s->error : s->backup_error;
-    json_t *cause = *error ? json_string(error) : lateness(s, now_s);
+    json_t *error = failure(s), *cause = error ? error : lateness(s, now_s);
     json_t *o =
         json_pack("{so ss so sI so so so ss so? so}", "volume", json_lossy_string(volume),
-                  "volume_id", s->key, "every", interval_to_json(s->every_s), "keep",
+                  "volume_id", s->volume.text, "every", interval_to_json(s->every_s), "keep",
                   (json_int_t)s->keep, "target", text_or_null(s->target), "key_file",
                   text_or_null(s->key_file), "rate_bytes", number_or_null(s->rate_bytes), "state",
-                  *error  ? "failed"
+                  error   ? "failed"
                   : cause ? "overdue"
                           : "ok",
                   "error", cause, "next_at", time_to_json(s->due_s));
@@ -253,11 +409,13 @@ json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t
                                         "last_snapshot_at", time_to_json(s->snapshot_s),
                                         "last_backup", text_or_null(s->backup), "last_backup_at",
                                         time_to_json(s->backup_s)));
-    json_object_set_new(o, "every_s", number_or_null(s->every_s));
-    if (*s->snapshot)
+    json_object_update_new(o, json_pack("{ss so so so}", "name", s->name, "every_s",
+                                        number_or_null(s->every_s), "at", text_or_null(s->at),
+                                        "keep_backups", number_or_null(s->keep_backups)));
+    if (s->snapshot_s)
         json_object_set_new(o, "snapshot_age_s",
                             json_integer((json_int_t)(now_s - min_u64(now_s, s->snapshot_s))));
-    if (*s->backup)
+    if (s->backup_s)
         json_object_set_new(o, "backup_age_s",
                             json_integer((json_int_t)(now_s - min_u64(now_s, s->backup_s))));
     return o;

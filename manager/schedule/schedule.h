@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The record of a volume's schedule (docs/internals/cluster.md#schedules). Its kind is "schedule",
- * and its key is the volume's id. It holds all progress, so a new leader needs nothing else. */
+/* The record of a schedule (docs/internals/cluster.md#schedules). Its kind is "schedule", and its
+ * key is "VOLUME_ID/NAME". It holds all progress, so a new leader needs nothing else. */
 #ifndef QBD_MANAGER_SCHEDULE_SCHEDULE_H
 #define QBD_MANAGER_SCHEDULE_SCHEDULE_H
 
@@ -14,31 +14,52 @@
 #define SCHEDULE_EVERY_MAX_S (366 * UINT64_C(86400))
 /* A table must have room for the new snapshot before the oldest one is deleted. */
 #define SCHEDULE_KEEP_MAX 250u
+#define SCHEDULE_KEEP_BACKUPS_MAX 10000u
+#define SCHEDULES_PER_VOLUME_MAX 8u
+#define SCHEDULE_DEFAULT_NAME "default"
 #define SCHEDULE_TAG_DIGITS 6
+/* All data of the backups is read in this time. */
+#define SCHEDULE_VERIFY_S (30 * UINT64_C(86400))
+
+struct schedule_key {
+    char text[sizeof(struct group_key) + NAME_MAX_BYTES];
+};
+struct schedule_key schedule_key(const char *volume_id, const char *name);
+struct group_key schedule_key_volume(const char *key);
 
 /* The members of a record. Texts belong to the record, and are "" if they are missing. Times are
  * seconds since 1970 by a leader's wall clock, and are 0 if they are missing. */
 struct schedule {
-    const char *key;
+    const char *key, *name;
+    struct group_key volume;
 
     /* The operator's choices. */
-    uint64_t every_s, keep, rate_bytes;
+    uint64_t every_s, keep, keep_backups, rate_bytes;
+    const char *at; /* The time of day, as "HH:MM" in UTC. */
     const char *target, *key_file;
 
     /* Random hexadecimal digits, which end the name of each snapshot of this schedule. */
     const char *tag;
     uint64_t due_s;       /* When the next run begins. */
     const char *pending;  /* The snapshot of a run that has begun and has not succeeded. */
+    uint64_t pending_s;   /* When that run began. */
     uint64_t retry_s;     /* When that run is tried again after a failure. */
     const char *snapshot; /* The newest snapshot that was taken. */
     uint64_t snapshot_s;
     const char *bookmark; /* The id of the bookmark that retention has left for the next backup. */
     const char *error;
+    /* The number of consecutive snapshots that were taken on nearly full disks, and the number of
+     * snapshots that the schedule had with the first of them. */
+    uint64_t n_forced, forced_keep;
 
-    uint64_t target_s;  /* When the target or the interval was chosen. */
-    const char *backup; /* The newest snapshot that has a backup in the target. */
-    uint64_t backup_s;  /* The snapshot_s of that snapshot. */
-    const char *pruned; /* The value of `backup` when the target was last pruned. */
+    uint64_t target_s;    /* When the target was chosen. It is 0 after the first backup. */
+    const char *backup;   /* The newest snapshot whose backup is not known to be damaged. */
+    uint64_t backup_s;    /* The snapshot_s of that snapshot, if it is known. */
+    const char *finished; /* The newest snapshot whose backup and prune have both succeeded. */
+    const char *pruned;   /* The snapshot of the last run that has pruned the target. */
+    uint64_t verified_parts, verified_s; /* The position of the verification, and when it moved. */
+    uint64_t n_damaged;                  /* The damaged backups at the last prune. */
+    uint64_t n_unswept;                  /* The consecutive prunes that could not free space. */
     uint64_t backup_retry_s;
     const char *backup_error;
 };
@@ -53,6 +74,12 @@ void schedule_update(struct catalog *c, const char *key, json_t *changes);
  * that is not valid. `old` is NULL for a new schedule, which takes its tag from `random`. */
 json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t now_s,
                            uint64_t random, struct why *why);
+/* Returns 0 if the volume has room for this schedule beside its other ones, or else -1. */
+MUST_USE int schedule_check_room(const struct catalog *c, const char *key, uint64_t keep,
+                                 struct why *why);
+/* Returns the changes of the record if the wall clock has gone back, or NULL. back_s is the size of
+ * a step that this leader has just observed, or 0. */
+json_t *schedule_follow_clock(const struct schedule *s, uint64_t now_s, uint64_t back_s);
 /* Returns the members of a BACKUP_REQUEST that all backup jobs of the schedule have. */
 json_t *schedule_backup_request(const struct schedule *s, const char *action);
 /* Returns true if the schedule has neither failed nor is overdue. */
@@ -64,7 +91,7 @@ json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t
 json_t *schedule_new_name(const struct schedule *s, uint64_t now_s);
 bool schedule_owns(const struct schedule *s, const char *name);
 /* Returns the pattern by which `qbd backup prune` selects the schedule's backups. */
-json_t *schedule_backup_pattern(const struct schedule *s);
+json_t *schedule_backup_pattern(const struct schedule *s, const struct uuid *cluster);
 
 /* Returns due_s for the run after one that begins now. It skips the runs that were missed. */
 uint64_t schedule_next_due_s(const struct schedule *s, uint64_t now_s);

@@ -17,7 +17,7 @@ struct shortlist {
         uint64_t since_s;
     } at[SNAPSHOT_RUNS_MAX + 1];
 };
-static_assert(BACKUP_RUNS_MAX <= SNAPSHOT_RUNS_MAX, "a shortlist serves both kinds of runs");
+static_assert(BACKUP_RUNS_SHARED <= SNAPSHOT_RUNS_MAX, "a shortlist serves both kinds of runs");
 
 struct schedule_ref schedule_ref(const struct schedule *s)
 {
@@ -30,17 +30,17 @@ struct schedule_ref schedule_ref(const struct schedule *s)
 bool scheduler_find(const struct scheduler *s, const struct schedule_ref *ref, struct schedule *ret)
 {
     return schedule_find(s->catalog, ref->key.text, ret) && strcmp(ret->tag, ref->tag) == 0 &&
-           s->host.volume_name(s->host.user, ref->key.text);
+           s->host.volume_name(s->host.user, ret->volume.text);
 }
 
 void scheduler_note_failure(struct scheduler *s, const struct schedule *schedule,
                             const char *error_key, const char *retry_key, const struct why *why)
 {
-    struct group_key key = schedule_ref(schedule).key;
+    struct schedule_key key = schedule_ref(schedule).key;
     uint64_t retry_s = schedule_retry_s(schedule, wall_clock_s(s->jobs.reactor));
     if (!*field_text(catalog_get(s->catalog, SCHEDULE_KIND, key.text), error_key))
-        log_warning("the schedule of volume %s has failed: %s",
-                    s->host.volume_name(s->host.user, key.text), why->text);
+        log_warning("the schedule %s of volume %s has failed: %s", schedule->name,
+                    s->host.volume_name(s->host.user, schedule->volume.text), why->text);
     schedule_update(
         s->catalog, key.text,
         json_pack("{so sI}", error_key, schedule_error(why), retry_key, (json_int_t)retry_s));
@@ -56,21 +56,12 @@ static void nominate(struct shortlist *l, const struct schedule *schedule, uint6
     l->n += l->n < l->n_max;
 }
 
-/* With the key "", these functions count the unused runs. */
-
+/* With the key "", it counts the unused runs. */
 static unsigned count_snapshot_runs(const struct scheduler *s, const char *key)
 {
     unsigned n = 0;
     for (unsigned i = 0; i < SNAPSHOT_RUNS_MAX; i++)
         n += strcmp(s->snapshot_run[i].ref.key.text, key) == 0;
-    return n;
-}
-
-static unsigned count_backup_runs(const struct scheduler *s, const char *key)
-{
-    unsigned n = 0;
-    for (unsigned i = 0; i < BACKUP_RUNS_MAX; i++)
-        n += strcmp(s->backup_run[i].ref.key.text, key) == 0;
     return n;
 }
 
@@ -82,12 +73,24 @@ static void consider(const struct scheduler *s, const struct schedule *c, uint64
     if ((due || (*c->pending && schedule_may_retry(c, c->retry_s, now_s))) &&
         !count_snapshot_runs(s, c->key))
         nominate(snapshots, c, due ? c->due_s : min_u64(c->retry_s, now_s));
-    if (*c->target && strcmp(c->snapshot, c->pruned) != 0 &&
-        schedule_may_retry(c, c->backup_retry_s, now_s) && !count_backup_runs(s, c->key))
+    if (*c->target && strcmp(c->snapshot, c->finished) != 0 &&
+        schedule_may_retry(c, c->backup_retry_s, now_s) && backup_run_may_start(s, c))
         nominate(backups, c, max_u64(c->backup_s + c->every_s, min_u64(c->backup_retry_s, now_s)));
 }
 
-static void survey(struct scheduler *s, struct shortlist *snapshots, struct shortlist *backups)
+/* Corrects the times in the record, and reads it again. Returns false if that fails. */
+static bool follow_clock(struct scheduler *s, struct schedule *c, uint64_t now_s, uint64_t back_s)
+{
+    json_t *changes = schedule_follow_clock(c, now_s, back_s);
+    if (!changes)
+        return true;
+    struct schedule_ref ref = schedule_ref(c);
+    schedule_update(s->catalog, ref.key.text, changes);
+    return scheduler_find(s, &ref, c);
+}
+
+static void survey(struct scheduler *s, uint64_t back_s, struct shortlist *snapshots,
+                   struct shortlist *backups)
 {
     uint64_t now_s = wall_clock_s(s->jobs.reactor);
     struct schedule c;
@@ -96,30 +99,45 @@ static void survey(struct scheduler *s, struct shortlist *snapshots, struct shor
     void *next;
     json_object_foreach_safe(catalog_all(s->catalog, SCHEDULE_KIND), next, key, record)
     {
-        if (!s->host.volume_name(s->host.user, key))
+        if (!s->host.volume_name(s->host.user, schedule_key_volume(key).text))
             catalog_delete(s->catalog, SCHEDULE_KIND, key);
-        else if (!schedule_read(record, &c))
-            continue;
-        else if (c.due_s > now_s + 2 * c.every_s) /* The clock has gone back. */
-            schedule_update(s->catalog, schedule_ref(&c).key.text,
-                            json_pack("{sI}", "due_s", (json_int_t)(now_s + c.every_s)));
-        else
+        else if (schedule_read(record, &c) && follow_clock(s, &c, now_s, back_s))
             consider(s, &c, now_s, snapshots, backups);
     }
 }
 
-static void start_runs(struct scheduler *s)
+/* Returns true if a backup has begun. The shortlist may then have hidden those of other targets. */
+static bool start_runs(struct scheduler *s, uint64_t back_s)
 {
     struct shortlist snapshots = {.n_max = s->tick_is_due ? count_snapshot_runs(s, "") : 0};
-    struct shortlist backups = {.n_max = count_backup_runs(s, "")};
+    struct shortlist backups = {.n_max = BACKUP_RUNS_SHARED};
     struct schedule c;
-    survey(s, &snapshots, &backups);
+    s->tick_is_due = s->backup_is_done = false;
+    survey(s, back_s, &snapshots, &backups);
     for (unsigned i = 0, k = 0; i < SNAPSHOT_RUNS_MAX && k < snapshots.n; i++)
         if (!s->snapshot_run[i].ref.key.text[0] && scheduler_find(s, &snapshots.at[k++].ref, &c))
             snapshot_run_start(s, &s->snapshot_run[i], &c);
-    for (unsigned i = 0, k = 0; i < BACKUP_RUNS_MAX && k < backups.n; i++)
-        if (!s->backup_run[i].ref.key.text[0] && scheduler_find(s, &backups.at[k++].ref, &c))
-            backup_run_start(s, &s->backup_run[i], &c);
+    bool has_begun = false;
+    for (unsigned k = 0; k < backups.n; k++) {
+        if (scheduler_find(s, &backups.at[k].ref, &c) && backup_run_may_start(s, &c)) {
+            backup_run_start(s, &c);
+            has_begun = true;
+        }
+    }
+    return has_begun;
+}
+
+/* Returns by how much the wall clock has gone back since the last call, and corrects the runs. */
+static uint64_t watch_clock(struct scheduler *s)
+{
+    uint64_t now_ns = io_now(s->jobs.reactor), wall_ns = io_wall_clock(s->jobs.reactor);
+    uint64_t expected_ns = s->wall_clock_ns ? s->wall_clock_ns + (now_ns - s->clock_ns) : 0;
+    uint64_t back_s = expected_ns > wall_ns ? (expected_ns - wall_ns) / NS_PER_S : 0;
+    s->clock_ns = now_ns;
+    s->wall_clock_ns = wall_ns;
+    for (unsigned i = 0; back_s && i < BACKUP_RUNS_MAX; i++)
+        s->backup_run[i].snapshot_s -= min_u64(s->backup_run[i].snapshot_s, back_s);
+    return back_s;
 }
 
 /* While the lease is in doubt, the runs wait for the next tick or for the end of the term. */
@@ -130,13 +148,15 @@ static void on_timer(struct timer *timer)
     if (!catalog)
         return;
     s->catalog = catalog;
+    uint64_t back_s = watch_clock(s);
+    if (back_s) /* The records must be corrected before a run stores a time of the new clock. */
+        start_runs(s, back_s);
     for (unsigned i = 0; i < SNAPSHOT_RUNS_MAX; i++)
         snapshot_run_continue(&s->snapshot_run[i]);
     for (unsigned i = 0; i < BACKUP_RUNS_MAX; i++)
         backup_run_continue(s, &s->backup_run[i]);
-    if (s->tick_is_due || s->backup_is_done)
-        start_runs(s);
-    s->tick_is_due = s->backup_is_done = false;
+    for (bool again = s->tick_is_due || s->backup_is_done; again;)
+        again = start_runs(s, 0);
 }
 
 void scheduler_wake(struct scheduler *s)
@@ -181,6 +201,7 @@ void scheduler_abort(struct scheduler *s)
         backup_run_end(s, &s->backup_run[i]);
     timer_cancel(s->jobs.reactor, &s->timer);
     s->catalog = NULL;
+    s->wall_clock_ns = 0;
 }
 
 void scheduler_free(struct scheduler *s)
@@ -190,14 +211,16 @@ void scheduler_free(struct scheduler *s)
     free(s);
 }
 
-static int compare_volumes(const void *a, const void *b)
+static int compare_names(const void *a, const void *b)
 {
-    return strcmp(field_text(*(json_t *const *)a, "volume"),
-                  field_text(*(json_t *const *)b, "volume"));
+    const json_t *x = *(json_t *const *)a, *y = *(json_t *const *)b;
+    int order = strcmp(field_text(x, "volume"), field_text(y, "volume"));
+    return order ? order : strcmp(field_text(x, "name"), field_text(y, "name"));
 }
 
 /* If `n_ok` is not NULL, the schedules in the state ok are only counted. */
-static json_t *describe(const struct scheduler *s, const struct catalog *c, uint32_t *n_ok)
+static json_t *describe(const struct scheduler *s, const struct catalog *c, const char *volume_id,
+                        uint32_t *n_ok)
 {
     uint64_t now_s = wall_clock_s(s->jobs.reactor);
     json_t *records = catalog_all(c, SCHEDULE_KIND), *all = json_array(), *record;
@@ -206,7 +229,10 @@ static json_t *describe(const struct scheduler *s, const struct catalog *c, uint
     struct schedule schedule;
     const char *key;
     json_object_foreach(records, key, record) {
-        const char *volume = s->host.volume_name(s->host.user, key);
+        struct group_key id = schedule_key_volume(key);
+        if (*volume_id && strcmp(id.text, volume_id) != 0)
+            continue;
+        const char *volume = s->host.volume_name(s->host.user, id.text);
         if (!volume || !schedule_read(record, &schedule))
             continue;
         if (n_ok && schedule_is_ok(&schedule, now_s))
@@ -214,21 +240,22 @@ static json_t *describe(const struct scheduler *s, const struct catalog *c, uint
         else
             sorted[n++] = schedule_describe(&schedule, volume, now_s);
     }
-    qsort(sorted, n, sizeof(json_t *), compare_volumes);
+    qsort(sorted, n, sizeof(json_t *), compare_names);
     for (size_t i = 0; i < n; i++)
         json_array_append_new(all, sorted[i]);
     free(sorted);
     return all;
 }
 
-json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c)
+json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c,
+                           const char *volume_id)
 {
-    return describe(s, c, NULL);
+    return describe(s, c, volume_id, NULL);
 }
 
 json_t *scheduler_describe_faults(const struct scheduler *s, const struct catalog *c,
                                   uint32_t *ret_n_ok)
 {
     *ret_n_ok = 0;
-    return describe(s, c, ret_n_ok);
+    return describe(s, c, "", ret_n_ok);
 }

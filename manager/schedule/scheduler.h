@@ -3,7 +3,7 @@
  *
  * A schedule has two independent activities, so that a slow target never delays snapshots:
  * - snapshot_run.c takes the snapshot that is due, and deletes the oldest ones.
- * - backup_run.c makes a backup of the newest snapshot, and prunes the oldest backups. */
+ * - backup_run.c makes a backup of the newest snapshot, and verifies and prunes the backups. */
 #ifndef QBD_MANAGER_SCHEDULE_SCHEDULER_H
 #define QBD_MANAGER_SCHEDULE_SCHEDULER_H
 
@@ -14,8 +14,11 @@
 
 /* This many runs are under way at most, and this many begin in one tick. */
 #define SNAPSHOT_RUNS_MAX 16u
-/* One child is left for the jobs of the API. */
-#define BACKUP_RUNS_MAX (BACKUP_JOBS_RUNNING_MAX - 1)
+/* All targets share this many backups at a time. Beyond that, a target without a backup may begin
+ * one, up to BACKUP_RUNS_ACTIVE_MAX. Stalled backups count only toward BACKUP_RUNS_MAX. */
+#define BACKUP_RUNS_SHARED 3u
+#define BACKUP_RUNS_ACTIVE_MAX 8u
+#define BACKUP_RUNS_MAX 64u
 
 /* What the scheduler needs from its manager. */
 struct scheduler_host {
@@ -26,11 +29,12 @@ struct scheduler_host {
     /* Like api_submit(). */
     void (*submit)(void *user, struct api_request *rq);
     void *user;
+    struct uuid cluster;
 };
 
-/* Identifies a schedule. The tag tells it from a later schedule of the same volume. */
+/* Identifies a schedule. The tag tells it from a later schedule with the same key. */
 struct schedule_ref {
-    struct group_key key; /* "" if the run is unused. */
+    struct schedule_key key; /* "" if the run is unused. */
     char tag[SCHEDULE_TAG_DIGITS + 1];
 };
 
@@ -39,7 +43,7 @@ struct snapshot_run {
     struct scheduler *scheduler;
     /* It continues the run when the awaited event has come. */
     void (*step)(struct snapshot_run *run, const struct schedule *s);
-    bool waiting, resumed;
+    bool waiting, resumed, forced;
     struct api_request rq;
     char path[192];
     json_t *expired; /* The snapshots that are left to delete, oldest first. */
@@ -51,6 +55,8 @@ struct backup_run {
     struct backup_job *job;
     char snapshot[NAME_MAX_BYTES];
     uint64_t snapshot_s;
+    bool has_backup, has_stalled;
+    uint64_t last_part; /* The end of the part that the prune verifies. */
 };
 
 struct scheduler {
@@ -58,6 +64,7 @@ struct scheduler {
     struct backup_jobs jobs;
     struct catalog *catalog; /* That of the present term, from its first tick on. */
     struct timer timer;
+    uint64_t clock_ns, wall_clock_ns; /* Both clocks when they were last compared, or 0. */
     bool tick_is_due, backup_is_done; /* Each is a reason to start further runs. */
     bool is_listing;                  /* A request of the API lists the backups of a schedule. */
     struct snapshot_run snapshot_run[SNAPSHOT_RUNS_MAX];
@@ -73,8 +80,10 @@ void scheduler_tick(struct scheduler *s);
  * and before the catalog is closed. */
 void scheduler_abort(struct scheduler *s);
 void scheduler_free(struct scheduler *s);
-/* Returns an array of SCHEDULE (manager/api.h), sorted by the names of the volumes. */
-json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c);
+/* Returns an array of SCHEDULE (manager/api.h), sorted by volume and name. It has only the
+ * schedules of one volume unless volume_id is "". */
+json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c,
+                           const char *volume_id);
 /* Like scheduler_describe(), but only counts the schedules in the state ok, which is faster. */
 json_t *scheduler_describe_faults(const struct scheduler *s, const struct catalog *c,
                                   uint32_t *ret_n_ok);
@@ -96,7 +105,11 @@ void snapshot_run_start(struct scheduler *s, struct snapshot_run *run,
 void snapshot_run_continue(struct snapshot_run *run);
 void snapshot_run_end(struct snapshot_run *run);
 
-void backup_run_start(struct scheduler *s, struct backup_run *run, const struct schedule *schedule);
+/* Returns false if the schedule must wait for other backups. */
+bool backup_run_may_start(const struct scheduler *s, const struct schedule *schedule);
+/* Returns true while a backup needs the snapshot with this name. */
+bool backup_run_reads(const struct scheduler *s, const char *snapshot);
+void backup_run_start(struct scheduler *s, const struct schedule *schedule);
 void backup_run_continue(struct scheduler *s, struct backup_run *run);
 void backup_run_end(struct scheduler *s, struct backup_run *run);
 

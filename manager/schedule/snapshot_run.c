@@ -5,6 +5,8 @@
  * - The snapshot's name and the time of the next run are durable before the snapshot is ordered. A
  *   new leader therefore finishes the run, and does not repeat it.
  * - Retention leaves the newest `keep` snapshots that exist. It never counts the new one early.
+ * - On nearly full disks the number of snapshots does not grow. Those from before that time still
+ *   stay for `keep` runs.
  * - The order of the snapshots is that of the volume's log, so it does not depend on any clock. */
 #include <stdio.h>
 
@@ -45,8 +47,8 @@ static void call(struct snapshot_run *run, const char *method, const char *id, j
                  step_fn *step)
 {
     bool posts = strcmp(method, "POST") == 0;
-    snprintf(run->path, sizeof run->path, "/v1/volumes/%s/snapshots%s%.64s", run->ref.key.text,
-             *id ? "/" : "", id);
+    snprintf(run->path, sizeof run->path, "/v1/volumes/%s/snapshots%s%.64s",
+             schedule_key_volume(run->ref.key.text).text, *id ? "/" : "", id);
     clear_request(run);
     run->rq = (struct api_request){.method = method,
                                    .path = run->path,
@@ -82,21 +84,13 @@ static void finish(struct snapshot_run *run, const struct schedule *s)
     if (run->why.text[0])
         scheduler_note_failure(run->scheduler, s, "error", "retry_s", &run->why);
     else
-        update(run, json_pack("{sn sn sn}", "pending", "retry_s", "error"));
+        update(run, json_pack("{sn sn sn sn}", "pending", "pending_s", "retry_s", "error"));
     snapshot_run_end(run);
 }
 
 /* ---- retention ---- */
 
 static step_fn delete_next;
-
-static bool is_being_read(const struct snapshot_run *run, const char *name)
-{
-    for (unsigned i = 0; i < BACKUP_RUNS_MAX; i++)
-        if (strcmp(run->scheduler->backup_run[i].snapshot, name) == 0)
-            return true;
-    return false;
-}
 
 /* A snapshot that cannot be deleted does not keep the newer ones. */
 static void on_deleted(struct snapshot_run *run, const struct schedule *s)
@@ -120,7 +114,7 @@ static void on_bookmark_deleted(struct snapshot_run *run, const struct schedule 
 static void delete_next(struct snapshot_run *run, const struct schedule *s)
 {
     while (json_array_size(run->expired) &&
-           is_being_read(run, field_text(json_array_get(run->expired, 0), "name")))
+           backup_run_reads(run->scheduler, field_text(json_array_get(run->expired, 0), "name")))
         json_array_remove(run->expired, 0);
     const json_t *oldest = json_array_get(run->expired, 0);
     const char *id = field_text(oldest, "id");
@@ -138,43 +132,67 @@ static void delete_next(struct snapshot_run *run, const struct schedule *s)
     }
 }
 
+/* Returns true if snapshot i of the schedule's n snapshots stays. The oldest one has i = 0. */
+static bool is_kept(const struct schedule *s, size_t i, size_t n)
+{
+    uint64_t keep = s->forced_keep ? min_u64(s->forced_keep, s->keep) : s->keep;
+    /* Until the oldest snapshot has had its time, a forced snapshot replaces the one before it. */
+    if (s->forced_keep && s->forced_keep + s->n_forced - 1 <= s->keep)
+        return i + 1 < keep || i + 1 == n;
+    return n - i <= keep;
+}
+
 static void on_listed(struct snapshot_run *run, const struct schedule *s)
 {
-    const json_t *all = succeeded(run, NULL) ? run->rq.response.json : NULL;
-    uint64_t n_newer = 0;
+    json_t *all = succeeded(run, NULL) ? run->rq.response.json : NULL, *snapshot;
+    struct schedule changed;
+    size_t i;
     run->expired = json_array();
-    for (size_t i = json_array_size(all); i-- > 0;) {
-        json_t *snapshot = json_array_get(all, i);
+    json_array_foreach(all, i, snapshot)
         if (strcmp(field_text(snapshot, "state"), "live") == 0 &&
-            schedule_owns(s, field_text(snapshot, "name")) && n_newer++ >= s->keep)
-            json_array_insert(run->expired, 0, snapshot);
-    }
-    delete_next(run, s);
+            schedule_owns(s, field_text(snapshot, "name")))
+            json_array_append(run->expired, snapshot);
+    size_t n = json_array_size(run->expired);
+    if (s->n_forced && !s->forced_keep)
+        update(run, json_pack("{sI si}", "forced_keep", (json_int_t)n, "n_forced", 1));
+    if (!scheduler_find(run->scheduler, &run->ref, &changed))
+        return;
+    for (i = n; i-- > 0;)
+        if (is_kept(&changed, i, n))
+            json_array_remove(run->expired, i);
+    delete_next(run, &changed);
 }
 
 /* ---- the new snapshot ---- */
 
-/* Snapshots may have filled the disks or the table. A lower `keep` must then be able to help. */
-static bool may_lack_room(const struct snapshot_run *run)
+/* If the name was taken, an earlier attempt has made the snapshot, perhaps long ago. */
+static void note_snapshot(struct snapshot_run *run, const struct schedule *s)
 {
-    const char *code = reply_error(run, "code");
-    return strcmp(code, "no_space") == 0 || strcmp(code, "refused") == 0;
+    bool is_new = run->rq.response.status / 100 == 2;
+    json_t *changes = json_pack("{ss sI}", "snapshot", s->pending, "snapshot_s",
+                                (json_int_t)(is_new ? now_s(run) : s->pending_s));
+    if (run->forced || (!is_new && s->n_forced))
+        json_object_set_new(changes, "n_forced", json_integer((json_int_t)(s->n_forced + 1)));
+    else
+        json_object_update_new(changes, json_pack("{sn sn}", "n_forced", "forced_keep"));
+    update(run, changes);
 }
 
 static void on_taken(struct snapshot_run *run, const struct schedule *s)
 {
-    if (!succeeded(run, "name_taken")) {
-        if (may_lack_room(run))
-            call(run, "GET", "", NULL, on_listed);
-        else
-            finish(run, s);
+    /* Without new snapshots, the old ones that fill the disks would never expire. */
+    if (!run->forced && strcmp(reply_error(run, "code"), "no_space") == 0) {
+        run->forced = true;
+        call(run, "POST", "", json_pack("{ss sb}", "name", s->pending, "force", true), on_taken);
+    } else if (!succeeded(run, "name_taken")) {
+        call(run, "GET", "", NULL, on_listed);
     } else if (run->rq.response.status / 100 != 2 && !run->resumed) {
         /* The clock has gone back to the time of an earlier run. */
-        update(run, json_pack("{sn sI}", "pending", "due_s", (json_int_t)now_s(run) + 1));
+        update(run, json_pack("{sn sI}", "pending", "due_s",
+                              (json_int_t)(*s->at ? s->due_s : now_s(run) + 1)));
         snapshot_run_end(run);
     } else {
-        update(run,
-               json_pack("{ss sI}", "snapshot", s->pending, "snapshot_s", (json_int_t)now_s(run)));
+        note_snapshot(run, s);
         call(run, "GET", "", NULL, on_listed);
     }
 }
@@ -212,7 +230,8 @@ void snapshot_run_start(struct scheduler *s, struct snapshot_run *run,
         return;
     }
     if (!run->resumed)
-        update(run, json_pack("{so sI sn}", "pending", schedule_new_name(schedule, at_s), "due_s",
+        update(run, json_pack("{so sI sI sn}", "pending", schedule_new_name(schedule, at_s),
+                              "pending_s", (json_int_t)at_s, "due_s",
                               (json_int_t)schedule_next_due_s(schedule, at_s), "retry_s"));
     catalog_sync(s->catalog, on_synced, run);
 }

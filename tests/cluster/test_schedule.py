@@ -133,6 +133,14 @@ def schedule(t, c, where):
     os.rename(t.path("away"), where["target"])
     wait_until("it recovers", lambda: set_schedule("1d") or state()["state"] == "ok", 120, 0.5)
 
+    say("a second schedule needs a name, and leaves the first one alone")
+    hourly = ["schedule", "set", "db", "--every", "1h", "--at", "00:15", "--keep", 1]
+    require("ends its backups" in c.tool(*hourly, check=False).stderr, "the backups have ended")
+    require(c.json(*hourly, "--name", "hourly")["next_at"].endswith(":15:00Z"), "the time is wrong")
+    listed = [(s["name"], s["keep_backups"]) for s in c.json("schedule", "list")]
+    require(listed == [("default", 2), ("hourly", None)], listed)
+    c.tool("schedule", "delete", "db", "--name", "hourly")
+
     c.tool("schedule", "set", "restored", "--every", "1h", "--keep", 1)
     c.tool("schedule", "delete", "db")
     require(len(snapshots()) >= 3, "the snapshots went with the schedule")

@@ -16,6 +16,7 @@ set(rows
   "mutants/*                    nightly  -        -     600"
   "unit/base/test_uring_threads quick    full     full  3"
   "unit/tools/*_backup_faults   full     nightly  -     20"
+  "unit/manager/*_schedule_year full     nightly  -     6"
   "unit/replica/*               quick    full     -     5"
   "unit/*                       quick    full     -     2"
   "fuzz/*                       quick    full     -     1"

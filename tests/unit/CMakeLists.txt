@@ -65,7 +65,7 @@ target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/do
 
 unit_tests(manager catalog events logins USES catalog_rig)
 unit_tests(manager rules USES qbd_manager health_rig nbd_harness)
-unit_tests(manager schedule USES schedule_rig)
+unit_tests(manager schedule schedule_year USES schedule_rig)
 unit_tests(manager plan USES plan_model)
 
 unit_tests(sim simio simnet simmove USES qbd_sim)

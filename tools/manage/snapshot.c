@@ -40,7 +40,10 @@ json_t *snapshot_take(struct cluster_handle *c, const char *volume_id, const cha
         why_append(why, "--no-freeze takes a snapshot that is like the disk after a power cut");
         return NULL;
     }
-    json_t *body = json_pack("{ss ss}", "name", name, "id", snapshot_id_text(id).s);
+    /* A backup deletes its snapshot again, and must stay possible on nearly full disks. */
+    json_t *body =
+        json_pack("{ss ss sb}", "name", name, "id", snapshot_id_text(id).s, "force",
+                  strncmp(name, BACKUP_SNAPSHOT_PREFIX, strlen(BACKUP_SNAPSHOT_PREFIX)) == 0);
     const char *command = c->api.command;
     c->api.command = f.n ? NULL : command; /* stderr may be a file that is frozen. */
     json_t *snapshot = cluster_call(c, "POST", body, why, "/v1/volumes/%s/snapshots", volume_id);

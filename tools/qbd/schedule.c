@@ -32,52 +32,101 @@ static json_t *absolute_path(struct invocation *in, const char *path)
     return json_lossy_string(joined);
 }
 
+static const char *schedule_name(struct invocation *in)
+{
+    const char *name = in->option[VERB_SCHEDULE] ? in->option[VERB_SCHEDULE] : "default";
+    verb_name(in, name);
+    return name;
+}
+
+static json_int_t parse_count(struct invocation *in, const char *option, const char *text)
+{
+    uint64_t n;
+    if (text[strspn(text, "0123456789")] || parse_size(text, &n) < 0 || n == 0)
+        verb_misused(in, "%s needs a number that is at least 1, not \"%s\"", option, text);
+    return (json_int_t)min_u64(n, INT64_MAX);
+}
+
 static json_t *request_of(struct invocation *in)
 {
     const char *every = in->option[VERB_EVERY], *keep = in->option[VERB_KEEP];
-    const char *rate = in->option[VERB_RATE];
-    uint64_t every_ns, n_keep, rate_bytes = 0;
+    const char *rate = in->option[VERB_RATE], *backups = in->option[VERB_KEEP_BACKUPS],
+               *at = in->option[VERB_AT];
+    uint64_t every_ns, rate_bytes = 0;
     if (!every || !keep)
         verb_misused(in, "--every and --keep are required, as in --every 1h --keep 24");
     if (parse_duration(every, &every_ns) < 0 || every_ns == 0 || every_ns % NS_PER_S)
         verb_misused(
             in, "\"%s\" is not a valid interval: use a whole number with s, m, h or d, such as 1h",
             every);
-    if (keep[strspn(keep, "0123456789")] || parse_size(keep, &n_keep) < 0 || n_keep == 0)
-        verb_misused(in, "--keep needs a number that is at least 1, not \"%s\"", keep);
+    json_int_t n_keep = parse_count(in, "--keep", keep);
+    json_int_t n_backups = backups ? parse_count(in, "--keep-backups", backups) : 0;
     if (rate && (parse_size(rate, &rate_bytes) < 0 || rate_bytes == 0))
         verb_misused(in, "\"%s\" is not a valid rate: use bytes per second, such as 50M", rate);
-    if (!in->option[VERB_BACKUP] && (rate || in->option[VERB_KEY_FILE]))
-        verb_misused(in, "--key-file and --rate need --backup");
+    if (!in->option[VERB_BACKUP] && (rate || backups || in->option[VERB_KEY_FILE]))
+        verb_misused(in, "--keep-backups, --key-file and --rate need --backup");
     json_t *target = absolute_path(in, in->option[VERB_BACKUP]);
     json_t *key_file = absolute_path(in, in->option[VERB_KEY_FILE]);
-    return json_pack("{s:s, s:I, s:o*, s:o*, s:I}", "every", every, "keep",
-                     (json_int_t)min_u64(n_keep, INT64_MAX), "target", target, "key_file", key_file,
-                     "rate_bytes", (json_int_t)min_u64(rate_bytes, INT64_MAX));
+    return json_pack("{ss sI so* so* sI so* so*}", "every", every, "keep", n_keep, "target", target,
+                     "key_file", key_file, "rate_bytes", (json_int_t)min_u64(rate_bytes, INT64_MAX),
+                     "keep_backups", backups ? json_integer(n_backups) : NULL, "at",
+                     at ? json_lossy_string(at) : NULL);
+}
+
+/* An option that was merely left out must not end the backups of a schedule, or delete them. */
+static int confirm_replacement(struct invocation *in, json_t *old, json_t *request)
+{
+    const char *target = json_text_or(old, "target", NULL);
+    int64_t n_backups = json_number_or(old, "keep_backups", 0),
+            keep = json_number_or(request, "keep", 0);
+    if (target && !in->option[VERB_BACKUP])
+        return verb_confirm(in,
+                            "replaces the schedule %s of %s, and ends its backups in %s (another "
+                            "--name adds a second schedule instead)",
+                            schedule_name(in), in->argument[0], target);
+    if (!in->option[VERB_KEEP_BACKUPS] && n_backups > keep &&
+        n_backups != json_number_or(old, "keep", 0))
+        return verb_confirm(
+            in, "keeps only %d instead of %d backups of %s, because --keep-backups is missing",
+            (int)keep, (int)n_backups, in->argument[0]);
+    return 0;
 }
 
 static int set_schedule(struct invocation *in)
 {
-    json_t *request = request_of(in);
+    const char *name = schedule_name(in);
+    json_t *request = request_of(in), *old;
     json_array_append_new(in->replies, request);
     const char *id = find_volume_id(in);
-    if (!id)
+    json_t *all = id ? verb_call(in, "GET", NULL, "/v1/schedules?volume_id=%s", id) : NULL;
+    char backups[PATH_MAX] = "";
+    size_t i;
+    if (!all)
         return -1;
-    json_t *reply = verb_call(in, "PUT", json_incref(request), "/v1/volumes/%s/schedule", id);
-    const char *target = json_text_or(reply, "target", "");
-    return output_result(in, reply,
-                         "%s gets a snapshot every %s%s%s, and the newest %s are kept; the next "
-                         "run is at %s, and qbd schedule list%s shows its result",
-                         in->argument[0], json_text_or(reply, "every", ""),
-                         *target ? " with a backup in " : "", target, in->option[VERB_KEEP],
-                         json_text_or(reply, "next_at", ""), in->cluster.option);
+    json_array_foreach(all, i, old)
+        if (strcmp(json_text_or(old, "name", ""), name) == 0 &&
+            confirm_replacement(in, old, request) < 0)
+            return -1;
+    json_t *reply =
+        verb_call(in, "PUT", json_incref(request), "/v1/volumes/%s/schedule?name=%s", id, name);
+    if (in->option[VERB_BACKUP])
+        snprintf(backups, sizeof backups, ", and %d as backups in %s",
+                 (int)json_number_or(reply, "keep_backups", 0), json_text_or(reply, "target", ""));
+    return output_result(
+        in, reply,
+        "the schedule %s takes a snapshot of %s every %s, and keeps the newest %s%s; the next "
+        "regular run is at %s, and qbd schedule list%s shows the results",
+        name, in->argument[0], json_text_or(reply, "every", ""), in->option[VERB_KEEP], backups,
+        json_text_or(reply, "next_at", ""), in->cluster.option);
 }
 
 static int list_schedules(struct invocation *in)
 {
     static const struct column columns[] = {{"VOLUME", "volume"},
+                                            {"NAME", "name"},
                                             {"EVERY", "every"},
                                             {"KEEP", "keep"},
+                                            {"BACKUPS", "keep_backups"},
                                             {"STATE", "state"},
                                             {"LAST SNAPSHOT", "last_snapshot_at"},
                                             {"LAST BACKUP", "last_backup_at"},
@@ -90,18 +139,19 @@ static int list_schedules(struct invocation *in)
         return -1;
     json_array_foreach(json_array_get(in->replies, 0), i, s)
         if (!in->option[VERB_JSON] && json_text_or(s, "error", NULL))
-            printf("\n%s: %s\n", json_text_or(s, "volume", ""), json_text_or(s, "error", ""));
+            printf("\n%s, %s: %s\n", json_text_or(s, "volume", ""), json_text_or(s, "name", ""),
+                   json_text_or(s, "error", ""));
     return 0;
 }
 
 static int delete_schedule(struct invocation *in)
 {
-    const char *id = find_volume_id(in);
-    return output_result(in,
-                         id ? verb_call(in, "DELETE", NULL, "/v1/volumes/%s/schedule", id) : NULL,
-                         "deleted the schedule of %s; its snapshots and backups stay until you "
-                         "delete them",
-                         in->argument[0]);
+    const char *name = schedule_name(in), *id = find_volume_id(in);
+    return output_result(
+        in, id ? verb_call(in, "DELETE", NULL, "/v1/volumes/%s/schedule?name=%s", id, name) : NULL,
+        "deleted the schedule %s of %s; its snapshots and backups stay until you "
+        "delete them",
+        name, in->argument[0]);
 }
 
 int command_schedule(int argc, char **argv)
@@ -109,9 +159,10 @@ int command_schedule(int argc, char **argv)
     static const struct verb verbs[] = {
         {"set", "VOLUME", "Take snapshots and backups of a volume regularly", set_schedule,
          .options = TAKES(JSON) | TAKES(EVERY) | TAKES(KEEP) | TAKES(BACKUP) | TAKES(KEY_FILE) |
-                    TAKES(RATE),
+                    TAKES(RATE) | TAKES(SCHEDULE) | TAKES(AT) | TAKES(KEEP_BACKUPS) | TAKES(YES),
          .details =
-             "The command replaces all options of an existing schedule. After each new snapshot "
+             "The command replaces all options of the schedule with the same --name. After each "
+             "new snapshot "
              "and backup, the schedule deletes its own oldest ones.\n\n"
              "The leading manager makes the backups. The directory and the key file must therefore "
              "be available on the host of each manager. For S3, the managers read the AWS_* "
@@ -119,7 +170,7 @@ int command_schedule(int argc, char **argv)
         {"list", "", "List the schedules and their last results", list_schedules,
          .options = TAKES(JSON)},
         {"delete", "VOLUME", "End a schedule, and keep its snapshots and backups", delete_schedule,
-         .options = TAKES(JSON)},
+         .options = TAKES(JSON) | TAKES(SCHEDULE)},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

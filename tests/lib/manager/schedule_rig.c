@@ -26,18 +26,40 @@ static uint64_t wall_clock(struct reactor *r)
 
 /* ---- children ---- */
 
+/* A prune reports the last backup that was made with the same tag as intact. */
+static void answer_prune(struct child *c)
+{
+    const char *tag = strrchr(c->command, '-');
+    for (const struct child *made = rig.child; made < c; made++) {
+        const char *name = strchr(made->command, '@');
+        if (made->command[0] == 'c' && made->state == CHILD_SUCCEEDED && strstr(name, tag))
+            snprintf(c->result, sizeof c->result,
+                     "{\"swept\":true,\"newest_good\":{\"snapshot\":\"%.*s\"}}",
+                     (int)strcspn(name + 1, " "), name + 1);
+    }
+}
+
 static struct child *start(struct launcher *self, const struct launch *l, struct why *why)
 {
-    assert(rig.n_children < ARRAY_LEN(rig.child));
-    struct child *c = &rig.child[rig.n_children++];
+    struct child *c = rig.child;
+    while (c < rig.child + rig.n_children && !(rig.on_child && c->freed))
+        c++;
+    rig.n_children += c == rig.child + rig.n_children;
+    assert(rig.n_children <= ARRAY_LEN(rig.child));
+    bool fails = rig.new_child_state == CHILD_FAILED;
     *c = (struct child){.may_create = l->may_create,
                         .state = rig.new_child_state,
-                        .output = {"{}", rig.new_child_state == CHILD_FAILED ? "no bucket\n" : ""}};
+                        .output = {fails ? "" : c->result, fails ? "no bucket\n" : ""},
+                        .result = "{}"};
     for (size_t i = 0, len = 0; l->arguments[i]; i++) {
         len += (size_t)snprintf(c->command + len, sizeof c->command - len, "%s%s", i ? " " : "",
                                 l->arguments[i]);
         assert(len < sizeof c->command);
     }
+    if (rig.on_child)
+        rig.on_child(c);
+    else if (strcmp(l->arguments[0], "prune") == 0)
+        answer_prune(c);
     return c;
 }
 
@@ -60,7 +82,7 @@ static void stop(struct child *c, bool force)
 {
     c->stopped = true;
     c->killed = force;
-    c->state = force ? CHILD_ABORTED : c->state;
+    c->state = force && !c->ignores_signals ? CHILD_ABORTED : c->state;
 }
 
 static void free_child(struct child *c)
@@ -87,18 +109,19 @@ static json_t *snapshots_of(const char *key)
     return found;
 }
 
-static struct api_response take(const char *key, const char *name)
+static struct api_response take(const char *key, const char *name, bool force)
 {
     json_t *s;
     size_t i;
-    if (rig.is_full)
-        return error(507, "no_space");
     json_array_foreach(rig.snapshots, i, s)
         if (!strcmp(field_text(s, "volume_id"), key) && !strcmp(field_text(s, "name"), name))
             return error(409, "name_taken");
+    if (rig.is_full && !force)
+        return error(507, "no_space");
     json_array_append_new(rig.snapshots,
-                          json_pack("{so ss ss ss}", "id", json_sprintf("%032x", ++rig.n_taken),
-                                    "name", name, "volume_id", key, "state", "live"));
+                          json_pack("{so ss ss ss sI}", "id", json_sprintf("%032x", ++rig.n_taken),
+                                    "name", name, "volume_id", key, "state", "live", "taken_s",
+                                    (json_int_t)rig_now_s()));
     return (struct api_response){.status = 201};
 }
 
@@ -130,8 +153,10 @@ static void submit(void *user, struct api_request *rq)
     if (rig.failing_method && strcmp(rq->method, rig.failing_method) == 0) {
         rq->response = error(503, "unavailable");
     } else if (strcmp(rq->method, "POST") == 0) {
-        assert(catalog_is_durable(rig.catalog, SCHEDULE_KIND, key));
-        rq->response = take(key, field_text(rq->body, "name"));
+        const struct snapshot_run *run = rq->user;
+        bool force = field_flag(rq->body, "force");
+        assert(force || catalog_is_durable(rig.catalog, SCHEDULE_KIND, run->ref.key.text));
+        rq->response = take(key, field_text(rq->body, "name"), force);
     } else if (strcmp(rq->method, "GET") == 0) {
         rq->response = (struct api_response){.status = 200, .json = snapshots_of(key)};
     } else {
@@ -165,7 +190,8 @@ static void on_loaded(void *user, uint32_t n_invalid)
 static void begin_term(void)
 {
     static struct launcher launcher = {start, check, read_output, stop, free_child};
-    struct scheduler_host host = {leading_catalog, volume_name, submit, NULL};
+    struct scheduler_host host = {
+        .catalog = leading_catalog, .volume_name = volume_name, .submit = submit};
     rig.catalog = catalog_open(reactor, &volume.x, &(struct catalog_callbacks){on_loaded, 0, 0});
     rig.scheduler = scheduler_new(reactor, &host, &launcher, "manager-1");
     sim_run_for(world, NS_PER_S);
@@ -222,13 +248,24 @@ void rig_run(unsigned seconds)
     }
 }
 
-int rig_set(unsigned id, json_t *request)
+void rig_sleep(uint64_t seconds)
 {
-    struct group_key key = group_key(id);
+    sim_run_for(world, seconds * NS_PER_S);
+}
+
+uint64_t rig_now_s(void)
+{
+    return sim_now(world) / NS_PER_S;
+}
+
+int rig_set(unsigned id, const char *name, json_t *request)
+{
+    struct schedule_key key = schedule_key(group_key(id).text, name);
     struct schedule old;
     struct why why;
-    json_t *changes = schedule_configure(schedule_find(rig.catalog, key.text, &old) ? &old : NULL,
-                                         request, wall_clock_s(reactor), 0xabc000 + id, &why);
+    json_t *changes = schedule_configure(
+        schedule_find(rig.catalog, key.text, &old) ? &old : NULL, request, wall_clock_s(reactor),
+        0xabc001 + json_object_size(catalog_all(rig.catalog, SCHEDULE_KIND)), &why);
     json_decref(request);
     return changes && catalog_update(rig.catalog, SCHEDULE_KIND, key.text, changes) == 0 ? 0 : -1;
 }

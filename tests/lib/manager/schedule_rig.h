@@ -11,6 +11,8 @@ struct child {
     bool may_create, stopped, killed, freed;
     enum child_state state;
     const char *output[2]; /* What is left to read from each enum child_stream. */
+    char result[512];
+    bool ignores_signals;
 };
 
 extern struct schedule_rig {
@@ -22,13 +24,15 @@ extern struct schedule_rig {
     json_t *snapshots; /* Oldest first. A deferred deletion hides those with the member "pinned". */
     json_t *bookmarks; /* Its keys are their ids. */
     unsigned n_taken;
-    bool is_full;               /* The volumes get no new snapshots. */
+    bool is_full;               /* The volumes get only forced snapshots. */
     const char *failing_method; /* Requests with this method fail. */
     bool loses_replies;         /* Requests take effect, and wait until the term ends. */
 
     struct child child[256];
     unsigned n_children;
     enum child_state new_child_state; /* CHILD_SUCCEEDED at first. */
+    /* If it is set, it decides each child's state and output, and freed children are reused. */
+    void (*on_child)(struct child *c);
 } rig;
 
 void rig_start(void);
@@ -37,7 +41,11 @@ void rig_end(void);
 void rig_change_leader(void);
 /* Lets time pass, with one tick in each second. */
 void rig_run(unsigned seconds);
+/* Lets time pass without a tick. */
+void rig_sleep(uint64_t seconds);
+/* Returns the true time, which clock_offset_s does not change. Snapshots have it as "taken_s". */
+uint64_t rig_now_s(void);
 /* Sets a schedule, and takes the reference to the SCHEDULE_REQUEST. Returns 0 or -1. */
-int rig_set(unsigned volume, json_t *request);
+int rig_set(unsigned volume, const char *name, json_t *request);
 
 #endif

@@ -26,7 +26,8 @@ static int tear_down(void **state)
 static void set(unsigned volume, const char *every, int keep, const char *target)
 {
     assert_int_equal(
-        rig_set(volume, json_pack("{ss si ss*}", "every", every, "keep", keep, "target", target)),
+        rig_set(volume, "default",
+                json_pack("{ss si ss*}", "every", every, "keep", keep, "target", target)),
         0);
 }
 
@@ -34,7 +35,7 @@ static void set(unsigned volume, const char *every, int keep, const char *target
 static const char *shown(const char *key)
 {
     static char text[WHY_MAX];
-    json_t *all = scheduler_describe(rig.scheduler, rig.catalog);
+    json_t *all = scheduler_describe(rig.scheduler, rig.catalog, "");
     TEXT_SET(text, field_text(json_array_get(all, 0), key));
     json_decref(all);
     return text;
@@ -123,20 +124,22 @@ static void an_old_snapshot_with_the_same_name_is_not_taken_for_the_new_one(void
     assert_true(rig.n_taken > 6);
 }
 
-static void a_failure_deletes_nothing_and_stays_visible(void **state)
+static void a_failure_deletes_only_the_surplus_and_stays_visible(void **state)
 {
     set(1, "1h", 3, NULL);
     rig_run(3 * HOUR - 10);
-    set(1, "1h", 1, NULL);
     rig.failing_method = "POST";
     rig_run(5 * HOUR + 100);
     rig_change_leader();
     expect_snapshots("1 2 3");
     assert_string_equal(shown("state"), "failed");
     assert_string_equal(shown("error"), "unavailable");
+    set(1, "1h", 1, NULL);
+    rig_run(5);
+    expect_snapshots("3");
     rig.failing_method = "DELETE";
     rig_run(HOUR / 4);
-    expect_snapshots("1 2 3 4");
+    expect_snapshots("3 4");
     assert_string_equal(shown("state"), "failed");
     rig.failing_method = NULL;
     rig_run(HOUR / 4);
@@ -144,20 +147,63 @@ static void a_failure_deletes_nothing_and_stays_visible(void **state)
     assert_string_equal(shown("state"), "ok");
 }
 
-static void a_lower_retention_frees_a_full_volume(void **state)
+static void full_disks_stop_the_growth_but_not_the_rotation(void **state)
 {
-    set(1, "1h", 3, NULL);
-    rig_run(3 * HOUR - 10);
+    static const char *const expected[] = {"1 2 3", "1 2 4", "1 2 5", "2 5 6", "5 6 7"};
+    set(1, "1h", 5, NULL);
+    rig_run(2 * HOUR - 100);
     rig.is_full = true;
-    rig_run(2 * HOUR);
-    expect_snapshots("1 2 3");
-    set(1, "1h", 2, NULL);
-    rig_run(5);
-    expect_snapshots("2 3");
-    assert_string_equal(shown("error"), "no_space");
+    for (unsigned i = 0; i < ARRAY_LEN(expected); i++) {
+        rig_run(HOUR);
+        rig_change_leader();
+        expect_snapshots(expected[i]);
+        assert_non_null(strstr(shown("error"), "only 3 of 5"));
+    }
     rig.is_full = false;
-    rig_run(HOUR / 4);
+    rig_run(HOUR);
+    expect_snapshots("5 6 7 8");
     assert_string_equal(shown("state"), "ok");
+}
+
+static void two_schedules_have_their_own_times_and_retention(void **state)
+{
+    struct why why;
+    json_t *daily = json_pack("{ss ss si si ss}", "every", "1d", "at", "10:30", "keep", 1,
+                              "keep_backups", 30, "target", "/b");
+    assert_int_equal(rig_set(1, "daily", daily), 0);
+    rig_run(5);
+    assert_string_equal(shown("next_at"), "2027-01-15T10:30:00Z");
+    assert_non_null(strstr(rig.child[1].command, "--keep=30"));
+    set(1, "1h", 2, NULL);
+    rig_run(4 * HOUR + 10);
+    expect_snapshots("5 6 7");
+    assert_string_equal(shown("last_backup"), "auto-20270115-103000-abc001");
+    rig.clock_offset_s = -100 * (int64_t)HOUR;
+    rig_run(2);
+    assert_string_equal(shown("next_at"), "2027-01-11T10:30:00Z");
+    assert_int_equal(schedule_check_room(rig.catalog, "1/daily", 246, &why), 0);
+    assert_int_equal(schedule_check_room(rig.catalog, "1/third", 246, &why), -1);
+}
+
+static void hung_targets_are_named_and_delay_no_other(void **state)
+{
+    char target[16];
+    rig.new_child_state = CHILD_RUNNING;
+    for (unsigned i = 1; i <= BACKUP_RUNS_ACTIVE_MAX; i++) {
+        snprintf(target, sizeof target, "/hung/%u", i);
+        set(i, "1h", 1, target);
+    }
+    rig_run(70);
+    assert_non_null(strstr(shown("error"), "/hung/1 makes no progress"));
+    rig.child[0].output[CHILD_STDERR] = "{}\n";
+    rig.new_child_state = CHILD_SUCCEEDED;
+    set(99, "1h", 1, "/b");
+    rig_run(10);
+    assert_string_equal(shown("state"), "ok");
+    assert_int_equal(count_children("prune"), 1);
+    rig_run(HOUR / 2);
+    assert_true(rig.child[0].killed);
+    assert_int_equal(count_children("prune"), 1 + BACKUP_RUNS_ACTIVE_MAX);
 }
 
 static void many_schedules_take_turns_and_end_with_their_volumes(void **state)
@@ -170,33 +216,36 @@ static void many_schedules_take_turns_and_end_with_their_volumes(void **state)
         rig_run(1);
         assert_in_range(rig.n_taken - before, 1, SNAPSHOT_RUNS_MAX);
     }
-    assert_int_equal(rig.n_children, BACKUP_RUNS_MAX);
+    assert_int_equal(rig.n_children, BACKUP_RUNS_SHARED);
     rig.volumes_are_deleted = true;
     rig_run(1);
     assert_int_equal(json_object_size(catalog_all(rig.catalog, SCHEDULE_KIND)), 0);
     assert_true(rig.child[0].stopped);
 }
 
-static void only_a_successful_backup_is_followed_by_a_prune(void **state)
+static void a_prune_follows_a_success_or_a_repeated_failure(void **state)
 {
     set(1, "1h", 1, "/b");
     rig_run(10);
     assert_string_equal(rig.child[0].command,
                         "create --json --yes --no-freeze -- vol1@auto-20270115-080001-abc001 /b");
-    assert_string_equal(rig.child[1].command, "prune --json --yes --keep=1 -- /b 1@auto-*-abc001");
+    assert_string_equal(rig.child[1].command,
+                        "prune --json --yes --keep=1 --part=1-1389/1000000 -- /b "
+                        "00000000-0000-0000-0000-000000000000/1@auto-*-abc001");
     rig.new_child_state = CHILD_FAILED;
     rig_run(3 * HOUR);
     rig_change_leader();
     assert_true(rig.child[0].may_create && !rig.child[2].may_create);
     assert_string_equal(shown("error"), "cannot make a backup: on manager-1: no bucket");
-    assert_int_equal(count_children("prune"), 1);
+    unsigned n_prunes = count_children("prune");
+    assert_int_equal(n_prunes, count_children("create") - 1);
     assert_in_range(count_children("create"), 20, 40);
     expect_snapshots("4");
     assert_non_null(json_object_get(rig.bookmarks, "00000000000000000000000000000001"));
     rig.new_child_state = CHILD_SUCCEEDED;
     rig_run(3 * HOUR);
     assert_string_equal(shown("state"), "ok");
-    assert_int_equal(count_children("prune"), 5);
+    assert_int_equal(count_children("prune"), n_prunes + 4);
     assert_int_equal(json_object_size(rig.bookmarks), 1);
     assert_non_null(json_object_get(rig.bookmarks, "00000000000000000000000000000006"));
 }
@@ -205,7 +254,10 @@ static void a_slow_backup_keeps_its_snapshot_and_delays_no_other(void **state)
 {
     rig.new_child_state = CHILD_RUNNING;
     set(1, "2m", 1, "s3://b");
-    rig_run(610);
+    for (unsigned i = 0; i < 61; i++) {
+        rig_run(10);
+        rig.child[0].output[CHILD_STDERR] = "{}\n";
+    }
     expect_snapshots("1 6");
     assert_int_equal(rig.n_children, 1);
     assert_string_equal(shown("state"), "overdue");
@@ -259,6 +311,9 @@ static void bad_requests_are_refused(void **state)
 {
     static const char *const schedules[] = {
         "{\"every\":\"1h\"}",
+        "{\"every\":\"1d\",\"keep\":1,\"at\":\"24:00\"}",
+        "{\"every\":\"7h\",\"keep\":1,\"at\":\"02:00\"}",
+        "{\"every\":\"1h\",\"keep\":1,\"keep_backups\":2}",
         "{\"every\":\"1500ms\",\"keep\":1}",
         "{\"every\":\"1h\",\"keep\":0}",
         "{\"every\":\"1h\",\"keep\":251}",
@@ -276,7 +331,7 @@ static void bad_requests_are_refused(void **state)
     };
     struct why why;
     for (size_t i = 0; i < ARRAY_LEN(schedules); i++)
-        assert_int_equal(rig_set(1, json_loads(schedules[i], 0, NULL)), -1);
+        assert_int_equal(rig_set(1, "default", json_loads(schedules[i], 0, NULL)), -1);
     for (size_t i = 0; i < ARRAY_LEN(jobs); i++) {
         json_t *request = json_loads(jobs[i], 0, NULL);
         assert_true(request && backup_request_check(request, &why) < 0);
@@ -292,10 +347,12 @@ int main(void)
         TEST(a_new_leader_finishes_a_run_and_does_not_repeat_it),
         TEST(outages_and_jumps_of_the_clock_cause_one_run),
         TEST(an_old_snapshot_with_the_same_name_is_not_taken_for_the_new_one),
-        TEST(a_failure_deletes_nothing_and_stays_visible),
-        TEST(a_lower_retention_frees_a_full_volume),
+        TEST(a_failure_deletes_only_the_surplus_and_stays_visible),
+        TEST(full_disks_stop_the_growth_but_not_the_rotation),
+        TEST(two_schedules_have_their_own_times_and_retention),
+        TEST(hung_targets_are_named_and_delay_no_other),
         TEST(many_schedules_take_turns_and_end_with_their_volumes),
-        TEST(only_a_successful_backup_is_followed_by_a_prune),
+        TEST(a_prune_follows_a_success_or_a_repeated_failure),
         TEST(a_slow_backup_keeps_its_snapshot_and_delays_no_other),
         TEST(jobs_are_bounded_and_report_their_ends),
         TEST(bad_requests_are_refused),

@@ -117,11 +117,23 @@ static int delete_unless_kept(struct grpc_call *call, const struct volume_view *
 }
 
 /* A schedule would replace the last useful backups with copies of the deleted volume. */
+static bool delete_schedules(struct grpc_call *call, const struct volume_view *v)
+{
+    json_t *all = managers_ask(call, "GET", NULL, "/v1/schedules?volume_id=%s", v->id).json, *s;
+    size_t i;
+    json_array_foreach(all, i, s) {
+        struct answer a = managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/schedule?name=%s",
+                                       v->id, json_text_or(s, "name", ""));
+        if (!a.json && !answer_is(&a, "not_found"))
+            return false;
+    }
+    return all != NULL;
+}
+
 static int mark_deleted(struct grpc_call *call, const struct volume_view *v)
 {
     const char *name = names_deleted(call, v->name, v->id);
-    struct answer a = managers_ask(call, "DELETE", NULL, "/v1/volumes/%s/schedule", v->id);
-    if ((!a.json && !answer_is(&a, "not_found")) ||
+    if (!delete_schedules(call, v) ||
         !managers_ask(call, "PATCH", json_pack("{ss}", "name", name), "/v1/volumes/%s", v->id).json)
         return -1;
     log_info("volume %s was deleted, and stays as %s until its last snapshot is deleted", v->name,
