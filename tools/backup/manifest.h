@@ -5,6 +5,7 @@
 
 #include <jansson.h>
 
+#include "tools/backup/ranges.h"
 #include "tools/backup/region.h"
 
 #define MANIFEST_MAX_BYTES (TARGET_FILE_MAX_BYTES / 2)
@@ -23,16 +24,24 @@ struct manifest {
     char created_at[NAME_MAX_BYTES]; /* The snapshot's, in RFC 3339 and UTC. */
     uint64_t sequence;               /* It orders the backups of one volume by their age. */
     uint64_t size_bytes;
+    uint64_t sector_bytes;
     uint64_t data_bytes; /* The blocks that are not zero. */
     /* The regions that have data, in ascending order. */
     struct region_ref *region;
     size_t n_regions;
+    /* The volume's older snapshots that existed when the backup was made. */
+    struct uuid *older;
+    size_t n_older;
+    struct ranges lost; /* The data that --salvage has left out. */
 };
 
 void manifest_clear(struct manifest *m);
 /* The caller frees the result. */
 struct blob manifest_encode(const struct manifest *m);
 MUST_USE bool manifest_decode(const struct blob *b, struct manifest *ret);
+
+void manifest_add_older(struct manifest *m, const struct uuid *id);
+bool manifest_has_older(const struct manifest *m, const struct uuid *id);
 
 /* Returns the name of the region's map, or NULL if the region has no data. */
 const struct digest *manifest_find(const struct manifest *m, uint64_t index);

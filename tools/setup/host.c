@@ -58,7 +58,9 @@ int host_make_dir(const char *path, mode_t mode, struct why *why)
     if (errno == ENOENT && host_make_dir(parent, 0755, why) < 0)
         return -1;
     /* The umask must not hide the directory from the user of the daemons. */
-    int err = mkdir(path, mode) < 0 || chmod(path, mode) < 0 ? -errno : file_sync_dir(parent);
+    mode_t mask = umask(0);
+    int err = mkdir(path, mode) < 0 ? -errno : file_sync_dir(parent);
+    umask(mask);
     return err && err != -EEXIST ? because(why, "cannot create %s: %s", path, strerror(-err)) : 0;
 }
 
@@ -138,13 +140,13 @@ int host_load(struct host *h, struct why *why)
         return because(why,
                        "%s belongs to no cluster; run qbd cluster init or qbd cluster join first",
                        h->root);
-    if (!err && !host_from_json(h, json))
-        err = because(
-            why,
-            "%s was not set up by qbd cluster init or join; for a local cluster, use qbd local",
-            h->root);
+    bool is_loaded = !err && host_from_json(h, json);
+    if (!err && !is_loaded)
+        because(why,
+                "%s was not set up by qbd cluster init or join; for a local cluster, use qbd local",
+                h->root);
     json_decref(json);
-    return err ? -1 : 0;
+    return is_loaded ? 0 : -1;
 }
 
 int host_save(const struct host *h, struct why *why)

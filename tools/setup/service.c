@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/util/text.h"
+#include "tools/attach/frontend.h"
 #include "tools/common/process.h"
 
 #define STOP_WAIT_MS 60000u
@@ -79,8 +80,9 @@ static int systemctl(const struct host *h, const char *verb, const struct node *
 int service_prepare(const struct host *h, struct why *why)
 {
     char path[PATH_MAX];
-    for (size_t i = 0; i < ARRAY_LEN(programs) && !host_is(h, "client"); i++)
-        if (find_program(NULL, programs[i].name, path, why) < 0)
+    for (size_t i = 0; i < ARRAY_LEN(programs); i++)
+        if ((programs[i].role == ROLE_FRONTEND || !host_is(h, "client")) &&
+            find_program(NULL, programs[i].name, path, why) < 0)
             return -1;
     if (!h->systemd)
         return 0;
@@ -160,6 +162,12 @@ static int spawn(const struct host *h, const char *name, const char *const *argv
     return err;
 }
 
+static struct host_path socket_dir(const struct host *h)
+{
+    return strcmp(h->root, HOST_DEFAULT_ROOT) == 0 ? (struct host_path){HOST_DEFAULT_SOCKETS}
+                                                   : host_path(h, "run/volumes");
+}
+
 static int start_process(const struct host *h, const struct node *n, struct why *why)
 {
     const struct program *p = program_of(n);
@@ -193,7 +201,8 @@ static int find_process(const struct host *h, const struct node *n, struct proce
                : 0;
 }
 
-static int stop_process(const struct process *p, const char *name, struct why *why)
+static int stop_process(const struct host *h, const struct process *p, const char *name,
+                        struct why *why)
 {
     static const int signals[] = {SIGTERM, SIGKILL};
     for (size_t i = 0; i < ARRAY_LEN(signals); i++) {
@@ -204,6 +213,11 @@ static int stop_process(const struct process *p, const char *name, struct why *w
             return because(why, "cannot stop %s: %s", name, strerror(-err));
         if (process_wait_gone(p, STOP_WAIT_MS))
             return 0;
+        if (frontend_is_resizing(socket_dir(h).s))
+            return because(why,
+                           "%s has not stopped, because the kernel is resizing a device whose "
+                           "requests wait; see qbd status, and run the same command again",
+                           name);
     }
     return because(why, "%s (process %d) does not end; check its disk", name, (int)p->pid);
 }
@@ -213,6 +227,8 @@ static int stop_process(const struct process *p, const char *name, struct why *w
 int service_start(const struct host *h, const struct node *n, struct why *why)
 {
     struct process p;
+    if (n->role == ROLE_FRONTEND && host_make_daemon_dir(h, socket_dir(h).s, 0755, why) < 0)
+        return -1;
     if (h->systemd)
         return systemctl(h, "enable", n, why) < 0 ? -1 : systemctl(h, "start", n, why);
     if (find_process(h, n, &p, why) < 0)
@@ -227,7 +243,7 @@ int service_stop(const struct host *h, const struct node *n, bool for_good, stru
         return for_good && systemctl(h, "disable", n, why) < 0 ? -1 : systemctl(h, "stop", n, why);
     if (find_process(h, n, &p, why) < 0)
         return -1;
-    return p.state == PROCESS_GONE ? 0 : stop_process(&p, n->name, why);
+    return p.state == PROCESS_GONE ? 0 : stop_process(h, &p, n->name, why);
 }
 
 int service_restart(const struct host *h, const struct node *n, struct why *why)
@@ -256,7 +272,7 @@ static int visit(void *user, const struct node_config *c, struct why *why)
     struct pass *p = user;
     if (c->node.role != p->role)
         return 0;
-    bool removed = c->node.role != ROLE_TOOL && host_node_is_removed(p->book, c->node.name);
+    bool removed = c->node.address[0] && host_node_is_removed(p->book, c->node.name);
     if (p->fn)
         p->failed = p->failed || (!removed && p->fn(p->user, c, why) < 0);
     else if (p->start && !removed)
