@@ -32,7 +32,7 @@ struct child {
     pid_t pid; /* 0 after it was reaped. */
     int fd[N_PIPES];
     char directory[PATH_MAX], parent[PATH_MAX], key_file[PATH_MAX]; /* "" if there is none. */
-    char config[PATH_MAX + 16];
+    char config[PATH_MAX + 16], manifests[PATH_MAX + 16];
 };
 
 /* ---- in the child: the manager has threads, so only async-signal-safe calls are allowed ---- */
@@ -43,6 +43,11 @@ static _Noreturn void give_up(struct obstacle o)
     _exit(EXIT_FAILURE);
 }
 
+static bool is_missing(const char *path)
+{
+    return access(path, F_OK) < 0 && errno == ENOENT;
+}
+
 static void check_paths(const struct child *c, const struct launch *l)
 {
     int mode = R_OK | X_OK | (l->writes ? W_OK : 0);
@@ -50,7 +55,7 @@ static void check_paths(const struct child *c, const struct launch *l)
         (errno != ENOENT || !l->may_create || access(c->parent, W_OK | X_OK) < 0))
         give_up((struct obstacle){AT_DIRECTORY, errno});
     /* A mount point exists even while nothing is mounted on it. */
-    if (c->directory[0] && !l->may_create && access(c->config, F_OK) < 0 && errno == ENOENT)
+    if (c->directory[0] && !l->may_create && is_missing(c->config) && is_missing(c->manifests))
         give_up((struct obstacle){AT_CONFIG, errno});
     if (c->key_file[0] && access(c->key_file, R_OK) < 0)
         give_up((struct obstacle){AT_KEY_FILE, errno});
@@ -137,6 +142,7 @@ static struct child *start(struct launcher *self, const struct launch *l, struct
     TEXT_SET(c->directory, target_is_s3(l->target) ? "" : l->target);
     TEXT_SET(c->key_file, l->key_file ? l->key_file : "");
     snprintf(c->config, sizeof c->config, "%s/qbd-backup.json", c->directory);
+    snprintf(c->manifests, sizeof c->manifests, "%s/backups", c->directory);
     TEXT_SET(copy, c->directory);
     TEXT_SET(c->parent, dirname(copy));
     int err = spawn(c, l);

@@ -53,6 +53,7 @@ def replace_leader(c):
 
 def jobs(t, c, where):
     run_job(c, action="create", backup="db@mine", **where)
+    os.remove(f"{where['target']}/qbd-backup.json")
     run_job(c, action="verify", **where)
     for change, advice in (
         ({"target": t.path("no/such")}, "mount or create it"),
