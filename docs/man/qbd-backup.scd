@@ -48,6 +48,9 @@ backup, or if *--salvage* has skipped data.
 
 # ENVIRONMENT
 
+*QBD_JOURNAL_DIR*
+	The directory for the journal with which a restore continues (default: that of *--root*).
+
 *AWS_ACCESS_KEY_ID*, *AWS_SECRET_ACCESS_KEY*
 	The credentials for S3. Profiles and instance roles are not supported.
 

@@ -67,7 +67,10 @@ def repetition_downloads_only_the_rest(r):
 
 def salvage_into_a_modified_volume(r):
     r.lack_only(r.small_pack)
+    os.environ["QBD_JOURNAL_DIR"] = journals = r.t.path("journals")
+    os.mkdir(journals)
     refused(r.c.tool(*r.words("salvaged"), check=False), "--salvage")
+    require(os.listdir(journals), "the journal is not in QBD_JOURNAL_DIR")
     for offset in 0, MIB, 5 * MIB, 9 * MIB:
         r.write(r.draft(), offset, b"x" * BLOCK)
     require_loss(r.c.tool(*r.words("salvaged"), "--salvage", "--json", check=False), MIB)

@@ -9,6 +9,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -154,8 +155,10 @@ static int open_journal(const char *path)
 static int fill_draft(struct restore *r, struct why *why)
 {
     char journal[PATH_MAX + 2 * NAME_MAX_BYTES];
+    const char *dir = getenv("QBD_JOURNAL_DIR");
     enum pass_result result = update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
-    snprintf(journal, sizeof journal, "%s/%s.journal", r->cluster->root, r->draft.volume);
+    snprintf(journal, sizeof journal, "%s/%s.journal", dir && *dir ? dir : r->cluster->root,
+             r->draft.volume);
     r->copy.journal_fd = open_journal(journal);
     for (unsigned i = 0; i < PASSES_MAX && result == PASS_AGAIN; i++)
         result = run_pass(r, why);
