@@ -96,7 +96,7 @@ static int note_loss(struct region_work *w, const struct digest *name, const str
     uint64_t start = w->index * MAP_BYTES;
     uint64_t bytes = (uint64_t)(p ? pack_used_blocks(p) : w->n_blocks) * BLOCK_SIZE;
     struct why ignored;
-    if (!repo_is_damage(err))
+    if (!repo_is_damage(err) || repo_check_present(c->lineage->repo, why) < 0)
         return -1;
     repo_flag_object(c->lineage, name, true, &ignored);
     if (!c->salvages)

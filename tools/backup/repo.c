@@ -109,6 +109,7 @@ int repo_open(struct repo *r, const char *target, const char *key_file, bool may
     if (!r->target)
         return -EINVAL;
     int err = read_config(r, key_file, why);
+    r->had_config = err != -ENOENT;
     if (!repo_is_damage(err) && err != -EKEYREJECTED)
         return err;
     err = do_without_config(r, err, may_create, why);
@@ -153,6 +154,15 @@ static bool target_answers(struct target *t)
     int err = t->ops->get(t, CONFIG_KEY, &text, &ignored);
     free(text.p);
     return !err && task_check(&ignored) == 0;
+}
+
+int repo_check_present(struct repo *r, struct why *why)
+{
+    if (!r->had_config || target_answers(r->target))
+        return 0;
+    because(why, "%s has disappeared during this command; check its mount or its server",
+            r->target->name);
+    return -EIO;
 }
 
 /* A file also counts as damaged if the target refuses it while it serves another one, as after a

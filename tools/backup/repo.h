@@ -23,6 +23,7 @@ static inline bool tag_equal(const struct tag *a, const struct tag *b)
 struct repo {
     struct target *target;
     struct seal_keys keys;
+    bool had_config; /* The configuration existed when the target was opened. */
 };
 
 /* The part of a target that belongs to one volume of one cluster. Lineages share no files. */
@@ -43,6 +44,9 @@ void tags_add(struct tags *set, const struct tag *tag);
 MUST_USE int repo_open(struct repo *r, const char *target, const char *key_file, bool may_create,
                        struct why *why);
 void repo_close(struct repo *r); /* It is safe after a failed repo_open(). */
+
+/* Fails if the whole target has disappeared, as a share does when it is unmounted. */
+MUST_USE int repo_check_present(struct repo *r, struct why *why);
 
 static inline bool repo_is_damage(int err)
 {

@@ -341,6 +341,17 @@ static void a_pattern_must_not_mix_clusters(void **state)
     REQUIRE(restore(0) && restore(4));
 }
 
+static void a_target_that_disappears_is_not_salvaged(void **state)
+{
+    make_three_backups();
+    for (unsigned at = 0; plan.n_operations > plan.at; at++) {
+        plan = (struct plan){.fault = FAULT_VANISH, .at = at};
+        world.restored_name[0] = '\0';
+        int status = world_run("restore T %s new --salvage", world.snapshot[2].id);
+        REQUIRE((status == 0) == (strcmp(world.restored_name, "new") == 0));
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -355,6 +366,7 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup(a_recovery_at_any_request_does_not_spoil_a_restore, set_up),
         cmocka_unit_test_setup(a_salvaged_backup_never_passes_for_a_whole_one, set_up),
         cmocka_unit_test_setup(a_pattern_must_not_mix_clusters, set_up),
+        cmocka_unit_test_setup(a_target_that_disappears_is_not_salvaged, set_up),
     };
     if (argc > 1)
         cmocka_set_test_filter(argv[1]);
