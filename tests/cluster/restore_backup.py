@@ -79,7 +79,8 @@ def read(target, keys, key):
     data = pipe(["zstd", "-dc"], data)
     naming = keys.get("object names" if key.startswith("objects/") else "manifest names")
     actual = hmac.new(naming, data, "sha256") if keys else hashlib.sha256(data)
-    if actual.hexdigest() != name:
+    n_digits = 56 if key.startswith("objects/") else 64
+    if actual.hexdigest()[:n_digits] != name[:n_digits]:
         sys.exit(f"{key} is damaged")
     return data
 

@@ -15,6 +15,7 @@ struct copy_out {
     /* NULL, or a backup of the snapshot that the links' bitmap names. Without a bitmap, it is a
      * backup of the same snapshot. */
     const struct manifest *parent;
+    uint32_t salt; /* That of the lock. */
     bool rewrites; /* Writes objects even if the target has them. */
     bool salvages;
     /* The results. The caller clears `needed`, which has the stored size of each object. */

@@ -67,7 +67,7 @@ static bool is_data_of(const struct restoring *r, const struct pack *p, const st
     bool is_whole = pack_used_blocks(p) == p->n_blocks;
     struct digest d = is_whole ? seal_name(&r->c->lineage->repo->keys, SEAL_OBJECT, data)
                                : checksum_of_used(r, p, data);
-    return is_whole ? digest_equal(&d, &p->name) : digest_set_get(&r->journal, &d) != 0;
+    return is_whole ? seal_same_content(&d, &p->name) : digest_set_get(&r->journal, &d) != 0;
 }
 
 /* Returns 1 if the volume has the data of the pack, and 0 if not. */

@@ -31,6 +31,15 @@ struct region_work {
     uint64_t wanted[MAP_WORDS];     /* The blocks to read. */
 };
 
+/* `old` is NULL or an object of the parent, which no sweep removes. Equal content keeps its name.
+ */
+static struct digest choose_name(const struct copy_out *c, const struct blob *content,
+                                 const struct digest *old)
+{
+    struct digest name = seal_name(&c->lineage->repo->keys, SEAL_OBJECT, content);
+    return old && seal_same_content(&name, old) ? *old : seal_salted(name, c->salt);
+}
+
 /* Another thread may still be writing an equal object. If that fails, the whole backup fails. */
 static int store_pack(struct region_work *w, struct pack *p, struct why *why)
 {
@@ -38,7 +47,7 @@ static int store_pack(struct region_work *w, struct pack *p, struct why *why)
     const struct seal_keys *keys = &b->c->lineage->repo->keys;
     struct blob content = {w->buffer, (size_t)p->n_blocks * BLOCK_SIZE};
     struct blob stored = seal(keys, &content);
-    p->name = seal_name(keys, SEAL_OBJECT, &content);
+    p->name = choose_name(b->c, &content, &p->name);
     p->stored_bytes = (uint32_t)stored.len;
     pthread_mutex_lock(&b->lock);
     bool writes = !digest_set_get(&b->written, &p->name) &&
@@ -199,10 +208,10 @@ static int plan_region(struct region_work *w, struct why *why)
  * full backup, while scattered changes share one pack. */
 static int save_packs(struct region_work *w, struct why *why)
 {
-    struct pack p;
     for (uint32_t at = 0; at < w->n_blocks;) {
+        struct pack p = {0};
         uint32_t first = at;
-        for (p.n_blocks = 0; at < w->n_blocks; at += PACK_BLOCKS) {
+        for (; at < w->n_blocks; at += PACK_BLOCKS) {
             const uint64_t *window = w->wanted + at / 64;
             if (p.n_blocks + bits_count(window, PACK_BLOCKS) > PACK_BLOCKS)
                 break;
@@ -239,7 +248,8 @@ static int save_map(struct region_work *w, struct why *why)
     struct manifest *m = w->b->manifest;
     const struct seal_keys *keys = &c->lineage->repo->keys;
     struct blob content = region_map_encode(&w->map), stored = seal(keys, &content);
-    struct region_ref ref = {w->index, seal_name(keys, SEAL_OBJECT, &content)};
+    const struct digest *old = c->parent ? manifest_find(c->parent, w->index) : NULL;
+    struct region_ref ref = {w->index, choose_name(c, &content, old)};
     int err = store_map(w, &ref.map, &stored, why);
     free(content.p);
     free(stored.p);

@@ -404,6 +404,7 @@ static int copy_data(struct creation *c, struct why *why)
     c->copy = (struct copy_out){.lineage = &c->lineage,
                                 .link = c->link,
                                 .parent = c->parent ? &c->parent->manifest : NULL,
+                                .salt = c->lock.salt,
                                 .rewrites = c->rq->full,
                                 .salvages = c->rq->salvage};
     if (!err)

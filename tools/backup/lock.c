@@ -55,6 +55,47 @@ static struct hex_text pid_space(void)
     return hex_text(&d, sizeof(struct tag));
 }
 
+/* ---- the salt ---- */
+
+static struct repo_key salt_key(const struct lock *l, const char *name)
+{
+    return repo_key(&(struct lineage){.tag = l->lineage}, "salts/", name);
+}
+
+/* A sweep writes its lock before each batch, so each stall gives one file. */
+static int add_salt(const struct lock *l, const char *sweep_key, int64_t written_s, struct why *why)
+{
+    struct target *t = l->target;
+    char text[TARGET_KEY_BYTES + 32];
+    snprintf(text, sizeof text, "%s %" PRId64, sweep_key, written_s);
+    struct digest name = digest_sha256(text, strlen(text));
+    int err = t->ops->put(t, salt_key(l, HEX(name).s).s, &empty, PUT_REPLACE, why);
+    return err ? err : t->ops->sync(t, "salts", why);
+}
+
+void lock_change_salt(const struct lock *l)
+{
+    struct why ignored;
+    task_ignore_signal(true);
+    add_salt(l, l->key, 0, &ignored);
+    task_ignore_signal(false);
+}
+
+static void note_salt(void *user, const struct target_entry *e)
+{
+    uint32_t *sum = user, words[sizeof(struct digest) / sizeof *sum];
+    if (hex_parse(e->name, words, sizeof words))
+        *sum += words[0];
+}
+
+static int read_salt(const struct lock *l, uint32_t *salt, struct why *why)
+{
+    *salt = 0;
+    if (l->mode != LOCK_WRITER)
+        return 0;
+    return l->target->ops->list(l->target, salt_key(l, "").s, note_salt, salt, why);
+}
+
 /* ---- the locks of all commands ---- */
 
 struct holder {
@@ -101,8 +142,8 @@ static bool is_running(const struct holders *all, const struct holder *h)
     return strcmp(h->space, all->space.s) != 0 || kill(h->pid, 0) == 0 || errno != ESRCH;
 }
 
-/* Returns -EAGAIN if the listing is out of date. An expired lock has no effect, so it does not
- * matter whether it can be removed. */
+/* Returns -EAGAIN if the listing is out of date. The expired lock of a sweep must
+ * change the salt first. Beyond that, it does not matter whether a lock can be removed. */
 static int find_conflict(struct lock *l, struct why *why)
 {
     struct target *t = l->target;
@@ -116,9 +157,13 @@ static int find_conflict(struct lock *l, struct why *why)
     bool removes = all.has_own;
     for (size_t i = 0; !err && i < all.n; i++) {
         const struct holder *h = &all.holder[i];
+        bool is_sweep = strcmp(h->mode, "sweep") == 0;
         if (!is_running(&all, h)) {
-            removes = removes && t->ops->remove(t, h->key, &ignored) == 0;
-        } else if (l->mode == LOCK_SWEEP || strcmp(h->mode, "sweep") == 0) {
+            if (!is_sweep || add_salt(l, h->key, h->written_s, why) == 0)
+                removes = removes && t->ops->remove(t, h->key, &ignored) == 0;
+            else if (l->mode == LOCK_WRITER)
+                err = -EIO;
+        } else if (l->mode == LOCK_SWEEP || is_sweep) {
             because(why,
                     "another command uses the volume's backups in %s (%s; a lock expires %d "
                     "minutes after its command has crashed)",
@@ -137,7 +182,7 @@ static int write_lock(const struct lock *l, struct why *why)
     return l->target->ops->put(l->target, l->key, &empty, PUT_REPLACE, why);
 }
 
-int lock_confirm(struct lock *l, struct why *why)
+static int acquire(struct lock *l, struct why *why)
 {
     for (uint64_t n = 0, began_ms = now_ms();; n++) {
         l->confirmed_s = uptime_s();
@@ -151,6 +196,19 @@ int lock_confirm(struct lock *l, struct why *why)
         if (task_retry_after(WAIT_MS, began_ms, why->text, why) < 0)
             return -EINTR;
     }
+}
+
+int lock_confirm(struct lock *l, struct why *why)
+{
+    uint32_t salt = 0;
+    int err = acquire(l, why);
+    if (!err)
+        err = read_salt(l, &salt, why);
+    if (err || salt == l->salt)
+        return err;
+    because(why, "a prune of %s has stalled during this backup, and may still remove its data",
+            l->target->name);
+    return -ESTALE;
 }
 
 int lock_check_fresh(const struct lock *l, struct why *why)
@@ -191,7 +249,9 @@ int lock_take(struct lock *l, const struct lineage *lineage, enum lock_mode mode
     *l = (struct lock){.target = lineage->repo->target, .lineage = lineage->tag, .mode = mode};
     snprintf(l->key, sizeof l->key, "locks/%s.%.16s.%.16s.%.16s.%d", modes[mode], HEX(l->lineage).s,
              HEX(token).s, pid_space().s, (int)getpid());
-    int err = lock_confirm(l, why);
+    int err = acquire(l, why);
+    if (!err)
+        err = read_salt(l, &l->salt, why);
     return err ? err : start_renewer(l, why);
 }
 

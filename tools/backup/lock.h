@@ -22,6 +22,8 @@ enum lock_mode {
 /* It must not be moved while it is held. */
 struct lock {
     bool is_written; /* The target has accepted the file in the last lock_confirm(). */
+    /* For LOCK_WRITER. No late removal of an earlier sweep can hit a name with this salt. */
+    uint32_t salt;
     /* The remaining fields are private. */
     struct target *target;
     struct tag lineage;
@@ -38,9 +40,11 @@ MUST_USE int lock_take(struct lock *l, const struct lineage *lineage, enum lock_
 void lock_release(struct lock *l); /* It is safe for a zeroed lock, and after a failure. */
 
 /* Takes the lock again. It may have expired meanwhile, so the caller must then check what other
- * commands may have changed. */
+ * commands may have changed. It fails if the salt has changed. */
 MUST_USE int lock_confirm(struct lock *l, struct why *why);
 /* Checks, without a request, that the lock cannot have expired since lock_confirm(). */
 MUST_USE int lock_check_fresh(const struct lock *l, struct why *why);
+/* A sweep calls this after a removal has failed, because the target may still perform it. */
+void lock_change_salt(const struct lock *l);
 
 #endif

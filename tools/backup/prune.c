@@ -185,8 +185,10 @@ static enum sweep_result remove_garbage(struct sweep *w, struct why *why)
         if (result != SWEEP_DONE)
             return result;
         n = min_u64(w->n - w->n_removed, w->lock.is_written ? BATCH_FILES : UNLOCKED_BATCH_FILES);
-        if (task_run(n, remove_one, w, why) < 0)
+        if (task_run(n, remove_one, w, why) < 0) {
+            lock_change_salt(&w->lock);
             return SWEEP_FAILED;
+        }
     }
     return w->keeps_any || repo_remove_index(w->lineage, why) == 0 ? SWEEP_DONE : SWEEP_FAILED;
 }

@@ -72,6 +72,20 @@ int seal_keys_load(const char *path, struct seal_keys *ret, struct why *why)
     return err;
 }
 
+#define UNSALTED_BYTES (sizeof(struct digest) - sizeof(uint32_t))
+
+struct digest seal_salted(struct digest name, uint32_t salt)
+{
+    for (size_t i = UNSALTED_BYTES; i < sizeof name; i++, salt >>= 8)
+        name.b[i] ^= (uint8_t)salt;
+    return name;
+}
+
+bool seal_same_content(const struct digest *a, const struct digest *b)
+{
+    return memcmp(a, b, UNSALTED_BYTES) == 0;
+}
+
 struct digest seal_name(const struct seal_keys *k, enum seal_kind kind, const struct blob *content)
 {
     struct digest name;
@@ -163,7 +177,9 @@ const char *unseal(const struct seal_keys *k, enum seal_kind kind, const struct 
         packed.len = (size_t)BIO_get_mem_data(plain, &packed.p);
     if (decompress(packed.p, packed.len, max_bytes, &content)) {
         struct digest actual = seal_name(k, kind, &content);
-        problem = digest_equal(&actual, name) ? NULL : "its content does not match its name";
+        bool matches =
+            kind == SEAL_OBJECT ? seal_same_content(&actual, name) : digest_equal(&actual, name);
+        problem = matches ? NULL : "its content does not match its name";
     } else {
         problem = "it cannot be decompressed";
     }

@@ -23,6 +23,10 @@ void seal_keys_derive(const void *secret, size_t len, struct seal_keys *ret);
 MUST_USE int seal_keys_load(const char *path, struct seal_keys *ret, struct why *why);
 
 struct digest seal_name(const struct seal_keys *k, enum seal_kind kind, const struct blob *content);
+/* The last four bytes of an object's name depend on a salt (lock.h), and not only on the content.
+ */
+struct digest seal_salted(struct digest name, uint32_t salt);
+bool seal_same_content(const struct digest *a, const struct digest *b);
 /* Returns the bytes to store, which the caller frees. */
 struct blob seal(const struct seal_keys *k, const struct blob *content);
 /* Reverses seal(), and checks that the content has this name and at most max_bytes. Returns NULL,

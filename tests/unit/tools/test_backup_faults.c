@@ -352,6 +352,21 @@ static void a_target_that_disappears_is_not_salvaged(void **state)
     }
 }
 
+static void back_up_old_data_after_a_long_time(void)
+{
+    world.now_s += LOCK_EXPIRY_S + 1;
+    world.volume = world.snapshot[0].image;
+    REQUIRE(world_run("create db T --full") == 0);
+    made |= 1u << newest();
+}
+
+static void a_stalled_sweep_removes_nothing_that_a_later_backup_needs(void **state)
+{
+    struct plan with = {.fault = FAULT_INTERLUDE, .interlude = back_up_old_data_after_a_long_time};
+    make_three_backups();
+    try_everywhere(run_prune, with, "a backup after the lock's expiry", OP_ANY);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -367,6 +382,7 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup(a_salvaged_backup_never_passes_for_a_whole_one, set_up),
         cmocka_unit_test_setup(a_pattern_must_not_mix_clusters, set_up),
         cmocka_unit_test_setup(a_target_that_disappears_is_not_salvaged, set_up),
+        cmocka_unit_test_setup(a_stalled_sweep_removes_nothing_that_a_later_backup_needs, set_up),
     };
     if (argc > 1)
         cmocka_set_test_filter(argv[1]);
