@@ -154,6 +154,7 @@ static int find_conflict(struct lock *l, struct why *why)
         because(why, "%s does not list the lock that was just written; check its server", t->name);
         err = -EAGAIN;
     }
+    l->now_s = all.now_s;
     bool removes = all.has_own;
     for (size_t i = 0; !err && i < all.n; i++) {
         const struct holder *h = &all.holder[i];

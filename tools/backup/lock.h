@@ -22,6 +22,7 @@ enum lock_mode {
 /* It must not be moved while it is held. */
 struct lock {
     bool is_written; /* The target has accepted the file in the last lock_confirm(). */
+    int64_t now_s;   /* The time of that call, on the target's clock if the file was written. */
     /* For LOCK_WRITER. No late removal of an earlier sweep can hit a name with this salt. */
     uint32_t salt;
     /* The remaining fields are private. */

@@ -108,7 +108,7 @@ static enum sweep_result find_kept(struct sweep *w, struct why *why)
 
 static int find_needed(struct sweep *w, struct why *why)
 {
-    if (survey_needed(w->lineage, &w->kept, &w->needed, why) < 0)
+    if (survey_needed(w->lineage, &w->kept, w->lock.now_s, &w->needed, why) < 0)
         return -1;
     for (size_t i = 0; i < w->kept.n; i++) {
         const struct backup *b = &w->kept.backup[i];

@@ -311,6 +311,15 @@ int repo_check_object(const struct lineage *l, const struct digest *name, struct
     return err;
 }
 
+bool repo_object_is_corrupt(const struct lineage *l, const struct digest *name)
+{
+    struct blob content = {0};
+    struct why ignored;
+    int err = get_once(l->repo, object_key(l, name).s, SEAL_OBJECT, name, &content, &ignored);
+    free(content.p);
+    return err == -EBADMSG;
+}
+
 int repo_get_map(const struct lineage *l, const struct digest *name, uint32_t n_blocks,
                  struct region_map *ret, struct why *why)
 {

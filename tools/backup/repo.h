@@ -85,6 +85,8 @@ int repo_flag_object(const struct lineage *l, const struct digest *name, bool is
 MUST_USE int repo_put_object(const struct lineage *l, const struct digest *name,
                              const struct blob *stored, struct why *why);
 MUST_USE int repo_check_object(const struct lineage *l, const struct digest *name, struct why *why);
+/* Returns true only if the target serves the object, and its content is wrong. */
+bool repo_object_is_corrupt(const struct lineage *l, const struct digest *name);
 MUST_USE int repo_get_map(const struct lineage *l, const struct digest *name, uint32_t n_blocks,
                           struct region_map *ret, struct why *why);
 /* The result has exactly n_blocks blocks. The caller frees it. */

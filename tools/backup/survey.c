@@ -13,6 +13,7 @@ struct survey {
     const struct lineage *lineage;
     struct verification *v;
     struct object_list listed;
+    int64_t now_s;
     /* The objects to read, with the blocks of the region or of the pack as values. */
     struct digest_set maps;
     pthread_mutex_t lock; /* It protects the following fields, and the results in `v`. */
@@ -89,7 +90,7 @@ static int read_map(void *user, uint64_t i, unsigned thread, struct why *why)
     return note_result(s, &slot->key, err, why);
 }
 
-static int read_maps(struct survey *s, const struct backups *list, struct why *why)
+static void find_maps(struct survey *s, const struct backups *list)
 {
     for (size_t i = 0; i < list->n; i++) {
         const struct manifest *m = &list->backup[i].manifest;
@@ -97,6 +98,10 @@ static int read_maps(struct survey *s, const struct backups *list, struct why *w
             digest_set_put(&s->maps, &m->region[k].map,
                            manifest_region_blocks(m, m->region[k].index));
     }
+}
+
+static int read_maps(struct survey *s, struct why *why)
+{
     return task_run(s->maps.n_slots, read_map, s, why);
 }
 
@@ -114,13 +119,56 @@ static void blame_backups(const struct survey *s, struct backups *list)
     }
 }
 
-int survey_needed(const struct lineage *l, struct backups *list, struct digest_set *needed,
-                  struct why *why)
+/* ---- finding the needed objects ---- */
+
+enum { FLAG_RECENT = 1, FLAG_OLD };
+
+static void note_flag(void *user, const struct target_entry *e)
 {
-    struct verification v = {.parts = {1, 1, 1}, .is_passive = true, .problems = json_array()};
+    struct survey *s = user;
+    struct digest name;
+    if (hex_parse(e->name, &name, sizeof name) && digest_set_get(&s->maps, &name))
+        digest_set_put(&s->listed.flagged, &name,
+                       e->modified_s < s->now_s - SURVEY_GIVE_UP_S ? FLAG_OLD : FLAG_RECENT);
+}
+
+/* A map that is only missing or refused may come back, such as from an archive. */
+static bool has_map_in_doubt(const struct survey *s, const struct manifest *m)
+{
+    for (size_t k = 0; k < m->n_regions; k++) {
+        const struct digest *map = &m->region[k].map;
+        if (digest_set_get(&s->bad, map) && (digest_set_get(&s->listed.flagged, map) != FLAG_OLD ||
+                                             !repo_object_is_corrupt(s->lineage, map)))
+            return true;
+    }
+    return false;
+}
+
+/* Only a newer backup without known damage justifies the loss of a corrupt map's packs. */
+static void give_up_corrupt_maps(const struct survey *s, struct backups *list)
+{
+    bool has_newer = false;
+    for (size_t i = list->n; i-- > 0;) {
+        struct backup *b = &list->backup[i];
+        if (b->has_bad_object && has_newer)
+            b->has_bad_object = has_map_in_doubt(s, &b->manifest);
+        has_newer |= covers(s, b) && !b->damage;
+    }
+}
+
+int survey_needed(const struct lineage *l, struct backups *list, int64_t now_s,
+                  struct digest_set *needed, struct why *why)
+{
+    struct target *t = l->repo->target;
+    struct verification v = {.parts = {1, 1, 1}, .problems = json_array()};
     struct survey s = {.lineage = l, .v = &v, .lock = PTHREAD_MUTEX_INITIALIZER, .packs = *needed};
-    int err = read_maps(&s, list, why);
+    s.now_s = now_s;
+    find_maps(&s, list);
+    int err = t->ops->list(t, repo_key(l, REPO_FLAGS, "").s, note_flag, &s, why) < 0
+                  ? -1
+                  : read_maps(&s, why);
     blame_backups(&s, list);
+    give_up_corrupt_maps(&s, list);
     for (size_t i = 0; i < s.maps.n_slots; i++)
         if (s.maps.slot[i].value)
             digest_set_put(&s.packs, &s.maps.slot[i].key, 1);
@@ -169,14 +217,15 @@ static int leave_out_deleted(const struct survey *s, struct backups *list, struc
 static int verify(struct survey *s, struct backups *list, struct why *why)
 {
     uint64_t bytes = 0;
-    if (repo_list_objects(s->lineage, &s->listed, why) < 0 || read_maps(s, list, why) < 0)
+    find_maps(s, list);
+    if (repo_list_objects(s->lineage, &s->listed, why) < 0 || read_maps(s, why) < 0)
         return -1;
     for (size_t i = 0; i < s->packs.n_slots; i++)
         bytes += (uint64_t)s->packs.slot[i].value * BLOCK_SIZE;
     task_expect("verified", bytes);
     if (task_run(s->packs.n_slots, read_pack, s, why) < 0)
         return -1;
-    if (s->bad.n > 0 && (read_maps(s, list, why) < 0 || leave_out_deleted(s, list, why) < 0))
+    if (s->bad.n > 0 && (read_maps(s, why) < 0 || leave_out_deleted(s, list, why) < 0))
         return -1;
     blame_backups(s, list);
     s->v->read_bytes += bytes;

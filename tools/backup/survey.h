@@ -30,8 +30,11 @@ struct verification {
 MUST_USE int survey_verify(const struct lineage *l, struct backups *list, struct verification *v,
                            struct why *why);
 
-/* Adds the objects of the chosen backups to the set. It reads only maps. */
-MUST_USE int survey_needed(const struct lineage *l, struct backups *list, struct digest_set *needed,
-                           struct why *why);
+/* Adds the objects of the chosen backups to the set. It reads only maps, and flags the bad
+ * ones. It sets has_bad_object in the backups that may need further objects. A map that is corrupt,
+ * and was flagged SURVEY_GIVE_UP_S before now_s, needs none. */
+#define SURVEY_GIVE_UP_S 86400
+MUST_USE int survey_needed(const struct lineage *l, struct backups *list, int64_t now_s,
+                           struct digest_set *needed, struct why *why);
 
 #endif

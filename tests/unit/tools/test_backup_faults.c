@@ -11,6 +11,7 @@
 
 #include "tests/lib/tools/backup_world.h"
 #include "tools/backup/lock.h"
+#include "tools/backup/survey.h"
 
 #define KEEP 2u
 #define REQUIRE(condition) require(condition, #condition, __LINE__)
@@ -367,6 +368,37 @@ static void a_stalled_sweep_removes_nothing_that_a_later_backup_needs(void **sta
     try_everywhere(run_prune, with, "a backup after the lock's expiry", OP_ANY);
 }
 
+/* The last object that a backup writes is a map. */
+static struct file *last_object(void)
+{
+    struct file *f = &world.file[WORLD_FILES - 1];
+    while (!strstr(f->key, "objects/"))
+        f--;
+    return f;
+}
+
+static void a_corrupt_map_stops_the_sweep_only_for_a_day(void **state)
+{
+    make_three_backups();
+    struct file *map = last_object();
+    map->data[0] ^= 1;
+    REQUIRE(!prune());
+    world.now_s += SURVEY_GIVE_UP_S;
+    REQUIRE(!prune()); /* No newer backup exists. */
+    map->data[0] ^= 1;
+    REQUIRE(prune() && restore(2) && create());
+
+    map->data[0] ^= 1;
+    REQUIRE(!prune() && !prune());
+    world.now_s += SURVEY_GIVE_UP_S;
+    map->key[0] ^= 1;
+    REQUIRE(!prune()); /* The map is missing. */
+    map->key[0] ^= 1;
+    plan = (struct plan){.fault = FAULT_FULL};
+    REQUIRE(world_run("prune T %s --yes --json", world.snapshot[1].id) == 0);
+    REQUIRE(!strstr(world_output, "\"freed_bytes\": 0") && exists(2) && restore(3));
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -383,6 +415,7 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup(a_pattern_must_not_mix_clusters, set_up),
         cmocka_unit_test_setup(a_target_that_disappears_is_not_salvaged, set_up),
         cmocka_unit_test_setup(a_stalled_sweep_removes_nothing_that_a_later_backup_needs, set_up),
+        cmocka_unit_test_setup(a_corrupt_map_stops_the_sweep_only_for_a_day, set_up),
     };
     if (argc > 1)
         cmocka_set_test_filter(argv[1]);
