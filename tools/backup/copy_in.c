@@ -67,7 +67,7 @@ static bool is_data_of(const struct restoring *r, const struct pack *p, const st
     bool is_whole = pack_used_blocks(p) == p->n_blocks;
     struct digest d = is_whole ? seal_name(&r->c->lineage->repo->keys, SEAL_OBJECT, data)
                                : checksum_of_used(r, p, data);
-    return is_whole ? digest_equal(&d, &p->name) : digest_set_get(&r->journal, &d) != 0;
+    return is_whole ? seal_same_content(&d, &p->name) : digest_set_get(&r->journal, &d) != 0;
 }
 
 /* Returns 1 if the volume has the data of the pack, and 0 if not. */
@@ -96,7 +96,7 @@ static int note_loss(struct region_work *w, const struct digest *name, const str
     uint64_t start = w->index * MAP_BYTES;
     uint64_t bytes = (uint64_t)(p ? pack_used_blocks(p) : w->n_blocks) * BLOCK_SIZE;
     struct why ignored;
-    if (!repo_is_damage(err))
+    if (!repo_is_damage(err) || repo_check_present(c->lineage->repo, why) < 0)
         return -1;
     repo_flag_object(c->lineage, name, true, &ignored);
     if (!c->salvages)

@@ -11,6 +11,7 @@
 
 #include "tests/lib/tools/backup_world.h"
 #include "tools/backup/lock.h"
+#include "tools/backup/survey.h"
 
 #define KEEP 2u
 #define REQUIRE(condition) require(condition, #condition, __LINE__)
@@ -341,6 +342,63 @@ static void a_pattern_must_not_mix_clusters(void **state)
     REQUIRE(restore(0) && restore(4));
 }
 
+static void a_target_that_disappears_is_not_salvaged(void **state)
+{
+    make_three_backups();
+    for (unsigned at = 0; plan.n_operations > plan.at; at++) {
+        plan = (struct plan){.fault = FAULT_VANISH, .at = at};
+        world.restored_name[0] = '\0';
+        int status = world_run("restore T %s new --salvage", world.snapshot[2].id);
+        REQUIRE((status == 0) == (strcmp(world.restored_name, "new") == 0));
+    }
+}
+
+static void back_up_old_data_after_a_long_time(void)
+{
+    world.now_s += LOCK_EXPIRY_S + 1;
+    world.volume = world.snapshot[0].image;
+    REQUIRE(world_run("create db T --full") == 0);
+    made |= 1u << newest();
+}
+
+static void a_stalled_sweep_removes_nothing_that_a_later_backup_needs(void **state)
+{
+    struct plan with = {.fault = FAULT_INTERLUDE, .interlude = back_up_old_data_after_a_long_time};
+    make_three_backups();
+    try_everywhere(run_prune, with, "a backup after the lock's expiry", OP_ANY);
+}
+
+/* The last object that a backup writes is a map. */
+static struct file *last_object(void)
+{
+    struct file *f = &world.file[WORLD_FILES - 1];
+    while (!strstr(f->key, "objects/"))
+        f--;
+    return f;
+}
+
+static void a_corrupt_map_stops_the_sweep_only_for_a_day(void **state)
+{
+    make_three_backups();
+    struct file *map = last_object();
+    map->data[0] ^= 1;
+    REQUIRE(!prune());
+    world.now_s += SURVEY_GIVE_UP_S;
+    REQUIRE(!prune()); /* No newer backup exists. */
+    map->data[0] ^= 1;
+    REQUIRE(prune() && restore(2) && create());
+
+    map->data[0] ^= 1;
+    REQUIRE(!prune() && !prune());
+    world.now_s += SURVEY_GIVE_UP_S;
+    map->key[0] ^= 1;
+    REQUIRE(!prune()); /* The map is missing. */
+    map->key[0] ^= 1;
+    plan = (struct plan){.fault = FAULT_FULL};
+    REQUIRE(world_run("prune T %s --yes --json", world.snapshot[1].id) == 0);
+    REQUIRE(!strstr(world_output, "\"freed_bytes\": 0") && exists(2) && restore(3));
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -355,6 +413,9 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup(a_recovery_at_any_request_does_not_spoil_a_restore, set_up),
         cmocka_unit_test_setup(a_salvaged_backup_never_passes_for_a_whole_one, set_up),
         cmocka_unit_test_setup(a_pattern_must_not_mix_clusters, set_up),
+        cmocka_unit_test_setup(a_target_that_disappears_is_not_salvaged, set_up),
+        cmocka_unit_test_setup(a_stalled_sweep_removes_nothing_that_a_later_backup_needs, set_up),
+        cmocka_unit_test_setup(a_corrupt_map_stops_the_sweep_only_for_a_day, set_up),
     };
     if (argc > 1)
         cmocka_set_test_filter(argv[1]);
