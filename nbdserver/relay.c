@@ -246,6 +246,20 @@ static void replace_stalled_link(struct relay_client *k, uint64_t now)
     }
 }
 
+/*
+ * A front end that serves a snapshot has no lease to lose, and answers pings even if it reaches no
+ * replica. It then admits nobody, so a new handshake of the scout makes the search continue.
+ */
+static void recheck_snapshot_server(struct relay_client *k, uint64_t now)
+{
+    struct scout *s = &k->relay->scout;
+    if (export_name_has_snapshot(&s->name) && scout_is_up(s) && k->to_holder.state == NBD_LINK_GO &&
+        now > k->next_open_ns + CUT_OFF_NS) {
+        k->next_open_ns = now;
+        nbd_link_close(&s->link);
+    }
+}
+
 /* Ends the relay connection of a client that is gone, unless it has writes from before a DISC. */
 static void end_link(struct nbd_link *l)
 {
@@ -481,6 +495,7 @@ static void watch_holder(struct relay *r)
     list_for_each(n, &r->clients) {
         struct relay_client *k = client_of(n);
         replace_stalled_link(k, io_now(r->reactor));
+        recheck_snapshot_server(k, io_now(r->reactor));
         has_local_writer |= k->name.is_bound && may_repeat(k) && nbd_client_writes(k->client);
     }
     if (r->volume)

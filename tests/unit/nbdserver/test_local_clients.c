@@ -350,6 +350,23 @@ static void a_removed_client_host_is_told_the_reason(void **state)
     expect_socket_refusal("", NBD_REP_ERR_POLICY, " is denied for ");
 }
 
+static void a_client_host_reads_a_snapshot_through_another_front_end(void **state)
+{
+    struct order o = {.verb = ORDER_CHANGE, .membership = open_at(0)};
+    o.table_change =
+        (struct table_change){.verb = TABLE_SNAPSHOT, .id = snapshot_id("s"), .name = "s"};
+    assert_int_equal(run_order(0, &o), 0);
+    fake_finder_add(&manager, GROUP, "vol0", &rig->members);
+    attach_at(&app, &(struct export_name){.group = GROUP, .snapshot_id = snapshot_id("s")});
+    client_enter(&a, &attached, "", true);
+    isolate(shard_of_group(GROUP, FRONTS), true);
+    send_request(&a, NBD_CMD_READ, 0, 1, 0, 4096);
+    run_s(25);
+    assert_true(unread(&a) > 0);
+    assert_int_equal(take_reply(&a, true, NBD_CMD_READ, 0, 0, 4096, buffer).error, 0);
+    isolate(shard_of_group(GROUP, FRONTS), false);
+}
+
 #define AT_CLIENT_HOST(f) cmocka_unit_test_setup_teardown(f, with_client_host, end_client_host)
 
 int main(void)
@@ -373,6 +390,7 @@ int main(void)
         AT_CLIENT_HOST(a_client_host_learns_a_new_size),
         AT_CLIENT_HOST(a_new_token_disconnects_the_client_of_a_client_host),
         AT_CLIENT_HOST(a_removed_client_host_is_told_the_reason),
+        AT_CLIENT_HOST(a_client_host_reads_a_snapshot_through_another_front_end),
     };
     return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
 }
