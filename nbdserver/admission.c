@@ -83,17 +83,26 @@ static void wait_as_seeker(struct service *s, struct admission *a, struct export
                       name[0] ? name : "the list of volumes", a->cause);
 }
 
+/*
+ * A name may be misspelled, but an id has belonged to a volume, whose disks may all be among the
+ * silent ones. A refusal would disconnect the clients of a client host.
+ */
+static bool proves_absence(const struct lookup *l)
+{
+    return lookup_is_conclusive(l) && (l->request.group == 0 || l->n_disks_answered == l->n_disks);
+}
+
 /* Returns true when a->lookup has a result. It repeats a lookup that too few daemons answer. */
 static bool look_up(struct service *s, struct admission *a, struct export_answer *ret)
 {
     struct lookup *l = &a->lookup;
     const char *name = a->client->asked.volume;
     uint64_t group = a->client->asked.group, now = io_now(s->reactor);
-    if (l->is_done && (lookup_is_conclusive(l) || ((name[0] || group != 0) && l->n_claims > 0)))
+    if (l->is_done && (proves_absence(l) || ((name[0] || group != 0) && l->n_claims > 0)))
         return true;
     if (l->is_done) {
-        snprintf(a->cause, sizeof a->cause, "no manager leads, and only %u of %u disks answer",
-                 l->n_disks_answered, l->n_disks);
+        snprintf(a->cause, sizeof a->cause, "no manager %s, and only %u of %u disks answer",
+                 group != 0 ? "has found it" : "leads", l->n_disks_answered, l->n_disks);
         if (a->next_lookup_ns == 0 && l->failure[0])
             log_warning("NBD client %s waits: %s; %s", a->client->who.address, a->cause,
                         l->failure);

@@ -367,6 +367,22 @@ static void a_client_host_reads_a_snapshot_through_another_front_end(void **stat
     isolate(shard_of_group(GROUP, FRONTS), false);
 }
 
+static void a_client_host_waits_while_only_other_disks_answer(void **state)
+{
+    static struct fake_finder other[REPLICAS + 1];
+    for (unsigned i = 0; i < ARRAY_LEN(other); i++)
+        fake_finder_open(&other[i], rig->world, rig->book, ROLE_REPLICA,
+                         (char[]){(char)('p' + i), 0});
+    manager.is_mute = true;
+    enter_at_client_host();
+    for (unsigned i = 0; i < FRONTS; i++)
+        isolate(i, true);
+    run_s(40);
+    for (unsigned i = 0; i < FRONTS; i++)
+        isolate(i, false);
+    expect_write_within(20);
+}
+
 #define AT_CLIENT_HOST(f) cmocka_unit_test_setup_teardown(f, with_client_host, end_client_host)
 
 int main(void)
@@ -391,6 +407,7 @@ int main(void)
         AT_CLIENT_HOST(a_new_token_disconnects_the_client_of_a_client_host),
         AT_CLIENT_HOST(a_removed_client_host_is_told_the_reason),
         AT_CLIENT_HOST(a_client_host_reads_a_snapshot_through_another_front_end),
+        AT_CLIENT_HOST(a_client_host_waits_while_only_other_disks_answer),
     };
     return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
 }
