@@ -54,7 +54,7 @@ struct open_socket {
 
 struct request {
     struct record record;
-    bool is_readable;
+    bool is_readable, lacks_socket_file;
     /* The results. `why` is set if the socket is not as the record describes it. */
     bool is_open;
     uint32_t clients;
@@ -108,6 +108,8 @@ static void read_record(const struct attachments *a, const char *file, struct re
         because(&rq->why, "%s/%s is not a valid path for a socket", a->socket_dir, name);
     else
         rq->is_readable = true;
+    rq->lacks_socket_file =
+        rq->is_readable && name[0] && access(path_of(r->address), F_OK) < 0 && errno == ENOENT;
     json_decref(json);
 }
 
@@ -131,29 +133,36 @@ static int admit_user(const char *path, uid_t user)
     return lsetxattr(path, "system.posix_acl_access", &acl, sizeof acl, 0) < 0 ? -errno : 0;
 }
 
+/* Creates the socket's file, and also the socket if *socket is NULL. Returns 0 or -1. */
+static int listen_privately(struct attachments *a, const struct record *r,
+                            struct attachment_socket **socket, struct why *why)
+{
+    struct export_name name;
+    if (export_name_parse((const uint8_t *)r->export, strlen(r->export), &name) || !name.group)
+        return because(why, "%s/%s is damaged; detach the volume, and attach it again",
+                       a->record_dir, r->file);
+    mode_t mask = umask(PRIVATE_UMASK);
+    int err = *socket ? attachment_socket_listen(*socket, r->address)
+                      : attachment_socket_open(a->service, r->address, &name, socket);
+    umask(mask);
+    if (err)
+        return because(why, "cannot listen on %s: %s", r->address, error_text_listen(err));
+    err = admit_user(path_of(r->address), r->owner);
+    if (err)
+        return because(why,
+                       "cannot give user %u access to %s: %s; its file system must support ACLs",
+                       (unsigned)r->owner, path_of(r->address), error_text(err));
+    return 0;
+}
+
 /* Returns NULL with the reason in `why`. */
 static struct open_socket *open_socket(struct attachments *a, const struct record *r,
                                        struct why *why)
 {
-    struct export_name name;
     struct attachment_socket *socket = NULL;
-    if (export_name_parse((const uint8_t *)r->export, strlen(r->export), &name) || !name.group) {
-        because(why, "%s/%s is damaged; detach the volume, and attach it again", a->record_dir,
-                r->file);
-        return NULL;
-    }
-    mode_t mask = umask(PRIVATE_UMASK);
-    int err = attachment_socket_open(a->service, r->address, &name, &socket);
-    umask(mask);
-    if (err) {
-        because(why, "cannot listen on %s: %s", r->address, error_text_listen(err));
-        return NULL;
-    }
-    err = admit_user(path_of(r->address), r->owner);
-    if (err) {
-        because(why, "cannot give user %u access to %s: %s; its file system must support ACLs",
-                (unsigned)r->owner, path_of(r->address), error_text(err));
-        attachment_socket_close(socket);
+    if (listen_privately(a, r, &socket, why) < 0) {
+        if (socket)
+            attachment_socket_close(socket);
         return NULL;
     }
     struct open_socket *k = calloc_must(1, sizeof *k);
@@ -194,9 +203,11 @@ static void apply(struct attachments *a, struct request *rq)
 {
     if (rq->is_readable)
         close_outdated(a, &rq->record);
-    const struct open_socket *k = find_socket(a, rq->record.file);
+    struct open_socket *k = find_socket(a, rq->record.file);
     if (!k && rq->is_readable && rq->record.address[0])
         k = open_socket(a, &rq->record, &rq->why);
+    else if (k && rq->lacks_socket_file)
+        listen_privately(a, &k->record, &k->socket, &rq->why);
     rq->is_open = k != NULL;
     rq->clients = k ? attachment_socket_clients(k->socket) : 0;
 }

@@ -11,7 +11,7 @@
 struct attachment_socket {
     struct list link; /* service->sockets */
     struct service *service;
-    struct listener *listener; /* NULL once the service stops. */
+    struct listener *listener; /* NULL if the service stops, or listening has failed. */
     struct nbd_binding *binding;
     struct pool_call closing;
 };
@@ -27,12 +27,12 @@ int attachment_socket_open(struct service *s, const char *address, const struct 
 {
     assert(name->group != 0 && (!name->snapshot[0] || !uuid_is_zero(&name->snapshot_id)));
     struct attachment_socket *k = calloc_must(1, sizeof *k);
-    int rc = s->stopping ? -ESHUTDOWN : io_listen(s->reactor, address, on_accept, k, &k->listener);
+    k->service = s;
+    int rc = attachment_socket_listen(k, address);
     if (rc < 0) {
         free(k);
         return rc;
     }
-    k->service = s;
     k->binding = calloc_must(1, sizeof *k->binding);
     k->binding->refs = 1;
     k->binding->name = *name;
@@ -53,6 +53,14 @@ static void stop_listening(struct attachment_socket *k)
     if (k->listener)
         listener_close(k->listener);
     k->listener = NULL;
+}
+
+int attachment_socket_listen(struct attachment_socket *k, const char *address)
+{
+    stop_listening(k);
+    if (k->service->stopping)
+        return -ESHUTDOWN;
+    return io_listen(k->service->reactor, address, on_accept, k, &k->listener);
 }
 
 static void socket_free(struct attachment_socket *k)

@@ -18,6 +18,8 @@ struct attachment_socket;
  */
 MUST_USE int attachment_socket_open(struct service *s, const char *address,
                                     const struct export_name *name, struct attachment_socket **ret);
+/* Listens anew, which restores a deleted socket file. The clients stay. Returns 0 or -errno. */
+MUST_USE int attachment_socket_listen(struct attachment_socket *k, const char *address);
 /* Stops listening, disconnects the socket's clients on all threads, and frees the socket. */
 void attachment_socket_close(struct attachment_socket *k);
 /* Returns the number of the socket's connections that are in the transmission phase. */

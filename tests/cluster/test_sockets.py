@@ -125,7 +125,11 @@ def scenario(t):
         a.qbd("volume", "create", name, "8M", "--replicas", 1)
     client.join(a.token("--role", "client"))
     uri = client.attach_socket("db")
+    writer = connect(uri)
+    os.unlink(f"{client.sockets}/db.sock")
     require(uri.endswith("/db.sock") and client.attach_socket("db") == uri, uri)
+    writer.pwrite(OLD, OFFSET)  # The socket's file is back, and its client has stayed.
+    writer.shutdown()
     require_error("a socket reaches other volumes", lambda: connect(uri.replace("/?", "/other?")))
     b.join(token, "--fixed-address", b.disk())
     only_forwards(client, a)
