@@ -56,7 +56,7 @@ struct request {
     struct record record;
     bool is_readable, lacks_socket_file;
     /* The results. `why` is set if the socket is not as the record describes it. */
-    bool is_open;
+    bool is_open, waits, was_refused;
     uint32_t clients;
     struct why why;
 };
@@ -209,6 +209,8 @@ static void apply(struct attachments *a, struct request *rq)
     else if (k && rq->lacks_socket_file)
         listen_privately(a, &k->record, &k->socket, &rq->why);
     rq->is_open = k != NULL;
+    rq->waits = k && attachment_socket_waits(k->socket);
+    rq->was_refused = k && attachment_socket_was_refused(k->socket);
     rq->clients = k ? attachment_socket_clients(k->socket) : 0;
 }
 
@@ -260,7 +262,8 @@ static void answer(struct attachments *a, int fd)
     while (sem_wait(&a->answered) < 0)
         ;
     a->request = NULL;
-    json_t *reply = json_pack("{sb si so}", "open", rq.is_open, "clients", (int)rq.clients, "error",
+    json_t *reply = json_pack("{sb sb sb si so}", "open", rq.is_open, "waits", rq.waits, "refused",
+                              rq.was_refused, "clients", (int)rq.clients, "error",
                               json_lossy_string(rq.why.text));
     size_t len = json_dumpb(reply, text, sizeof text, JSON_COMPACT);
     json_decref(reply);

@@ -47,6 +47,7 @@ static void on_report_timer(struct timer *t)
     list_for_each_safe(n, &s->volumes)
         served_review(container_of(n, struct served_volume, link));
     snapshots_review(s);
+    nbd_server_mark_stalls(&s->nbd, REPORT_STALL_NS);
     timer_set(s->reactor, t, io_now(s->reactor) + REPORT_INTERVAL_NS);
 }
 

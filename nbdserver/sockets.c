@@ -48,6 +48,17 @@ uint32_t attachment_socket_clients(const struct attachment_socket *k)
     return k->binding->n_clients;
 }
 
+bool attachment_socket_waits(const struct attachment_socket *k)
+{
+    uint64_t stalled_ns = k->binding->stalled_ns;
+    return stalled_ns != 0 && io_now(k->service->reactor) < stalled_ns + 2 * REPORT_INTERVAL_NS;
+}
+
+bool attachment_socket_was_refused(const struct attachment_socket *k)
+{
+    return k->binding->was_refused;
+}
+
 static void stop_listening(struct attachment_socket *k)
 {
     if (k->listener)

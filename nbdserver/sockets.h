@@ -24,6 +24,10 @@ MUST_USE int attachment_socket_listen(struct attachment_socket *k, const char *a
 void attachment_socket_close(struct attachment_socket *k);
 /* Returns the number of the socket's connections that are in the transmission phase. */
 uint32_t attachment_socket_clients(const struct attachment_socket *k);
+/* Returns true if a request or a handshake of a client has been waiting for seconds. */
+bool attachment_socket_waits(const struct attachment_socket *k);
+/* Returns true if the cluster has refused the socket's most recent client. */
+bool attachment_socket_was_refused(const struct attachment_socket *k);
 
 /* For service_stop() and service_free(). */
 void attachment_sockets_stop(struct service *s);

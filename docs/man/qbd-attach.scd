@@ -23,7 +23,12 @@ volume, needs no TLS, and returns by itself after a reboot.
 	The device or a client is connected to the front end.
 
 *waiting*
-	The device has no connection, or its requests make no progress. See *qbd status*.
+	The device has no connection, or the requests of the device or a client make no progress. See
+	*qbd status* and *qbd doctor*.
+
+*refused*
+	The socket's last client was refused, for example because this host was fenced or the volume
+	was deleted. The same *qbd attach* command prints the reason.
 
 *no-client*
 	The socket has no client.

@@ -258,6 +258,19 @@ void nbd_client_count(const struct export_client *client, struct nbd_waiters *su
         sum->oldest_ns = since;
 }
 
+void nbd_server_mark_stalls(struct nbd_server *s, uint64_t limit_ns)
+{
+    uint64_t now = io_now(s->reactor);
+    list_for_each(n, &s->connections) {
+        const struct nbd_conn *c = container_of(n, struct nbd_conn, link);
+        uint64_t since = waiting_since(c);
+        /* A handshake continues to wait after its client has given up. */
+        if (c->client.binding && since != 0 && now > since + limit_ns &&
+            !nbd_client_has_hung_up(&c->client))
+            c->client.binding->stalled_ns = now;
+    }
+}
+
 bool nbd_client_is_active(const struct export_client *client)
 {
     const struct nbd_conn *c = container_of(client, struct nbd_conn, client);

@@ -28,9 +28,12 @@ struct nbd_counters {
 struct nbd_binding {
     struct export_name name;
     struct client_identity who;
-    atomic_uint refs;       /* The socket and each connection hold a reference. */
-    atomic_uint n_clients;  /* The connections in the transmission phase. */
-    atomic_bool is_revoked; /* No further client is admitted. */
+    atomic_uint refs;      /* The socket and each connection hold a reference. */
+    atomic_uint n_clients; /* The connections in the transmission phase. */
+    /* When a client was last seen to have waited for seconds, or 0. */
+    _Atomic uint64_t stalled_ns;
+    atomic_bool was_refused; /* The last handshake has ended with a final refusal. */
+    atomic_bool is_revoked;  /* No further client is admitted. */
 };
 
 /* Drops a reference, and calls free() after the last one. Accepts NULL. */
@@ -98,6 +101,8 @@ void nbd_server_free(struct nbd_server *s);
 void nbd_server_accept(struct nbd_server *s, struct conn *c);
 /* Does the same for a connection on a unix socket. `binding` may be NULL. */
 void nbd_server_accept_local(struct nbd_server *s, struct conn *c, struct nbd_binding *binding);
+/* Sets stalled_ns in the bindings of the clients that have waited for longer than limit_ns. */
+void nbd_server_mark_stalls(struct nbd_server *s, uint64_t limit_ns);
 /* Closes all connections with this binding. */
 void nbd_server_drop_bound(struct nbd_server *s, const struct nbd_binding *binding);
 /* Abandons the writes to x that continue after their client has sent DISC and left. */

@@ -216,6 +216,8 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
     timer_set(r, &c->timer, c->handshake_deadline_ns);
     c->state = NBD_OPTION;
     c->go.export = a->export;
+    if (c->client.binding && c->go.option != NBD_OPT_LIST)
+        c->client.binding->was_refused = a->verdict != EXPORT_ADMIT && a->verdict != EXPORT_WAIT;
     if (a->verdict == EXPORT_ADMIT && has_outdated_bitmaps(c, a->export)) {
         MARK("nbd: a snapshot is replaced after its bitmaps were selected");
         export_answer_set(a, EXPORT_UNKNOWN,

@@ -96,6 +96,8 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
     *state = (struct socket_state){.is_down = !reply && (cause == ENOENT || cause == ECONNREFUSED),
                                    .has_answered = reply != NULL,
                                    .is_open = json_is_true(json_object_get(reply, "open")),
+                                   .waits = json_is_true(json_object_get(reply, "waits")),
+                                   .was_refused = json_is_true(json_object_get(reply, "refused")),
                                    .clients = (unsigned)json_number_or(reply, "clients", 0)};
     if (state->is_down)
         return because(why,

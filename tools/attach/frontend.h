@@ -27,7 +27,7 @@ struct host_frontend {
 
 struct socket_state {
     bool is_down; /* The front end does not run. */
-    bool has_answered, is_open;
+    bool has_answered, is_open, waits, was_refused;
     unsigned clients;
 };
 

@@ -10,6 +10,15 @@
 #include "tools/attach/attach.h"
 #include "tools/manage/output.h"
 
+static const char *state_of_socket(const struct socket_state *socket)
+{
+    if (socket->waits)
+        return "waiting";
+    if (socket->clients)
+        return "connected";
+    return socket->was_refused ? "refused" : "no-client";
+}
+
 static const char *state_of(const struct cluster_handle *c, const struct attachment *a,
                             const struct socket_state *socket)
 {
@@ -18,7 +27,7 @@ static const char *state_of(const struct cluster_handle *c, const struct attachm
     if (!socket->is_open)
         return "no-socket";
     if (a->index == ATTACHMENT_NO_DEVICE)
-        return socket->clients ? "connected" : "no-client";
+        return state_of_socket(socket);
     if (!attachment_has_device(c, a))
         return "no-device";
     /* The agents of qbd-csi may run in a container, where this command cannot see them. */

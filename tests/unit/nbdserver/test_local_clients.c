@@ -383,6 +383,22 @@ static void a_client_host_waits_while_only_other_disks_answer(void **state)
     expect_write_within(20);
 }
 
+static void a_socket_shows_that_its_client_waits(void **state)
+{
+    struct attachment_socket *k = attach_at(&app, &vol0);
+    client_enter(&a, &attached, "", true);
+    for (unsigned i = 0; i < FRONTS; i++)
+        sim_cut(rig->world, "app", front[i].node.name);
+    send_write(&a, 0, 1, 0, pattern, 4096);
+    run_s(7);
+    assert_true(attachment_socket_waits(k));
+    for (unsigned i = 0; i < FRONTS; i++)
+        sim_heal(rig->world, "app", front[i].node.name);
+    run_s(20);
+    expect_reply(&a, true, NBD_CMD_WRITE, 1, 0);
+    assert_false(attachment_socket_waits(k));
+}
+
 #define AT_CLIENT_HOST(f) cmocka_unit_test_setup_teardown(f, with_client_host, end_client_host)
 
 int main(void)
@@ -408,6 +424,7 @@ int main(void)
         AT_CLIENT_HOST(a_removed_client_host_is_told_the_reason),
         AT_CLIENT_HOST(a_client_host_reads_a_snapshot_through_another_front_end),
         AT_CLIENT_HOST(a_client_host_waits_while_only_other_disks_answer),
+        AT_CLIENT_HOST(a_socket_shows_that_its_client_waits),
     };
     return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
 }
