@@ -66,6 +66,8 @@ static bool take_flag(struct export_name *n, const char *key)
         return set_once(&n->holder);
     if (strcmp(key, "single") == 0)
         return set_once(&n->single);
+    if (strcmp(key, "device") == 0)
+        return set_once(&n->device);
     if (strcmp(key, "relay") == 0)
         return set_once(&n->relay);
     if (strcmp(key, "standby") == 0)
@@ -170,6 +172,7 @@ void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_B
     if (!uuid_is_zero(&n->snapshot_id))
         at = stpcpy(stpcpy(at, "+snapshot="), snapshot_id_text(&n->snapshot_id).s);
     at = stpcpy(at, n->single ? "+single" : "");
+    at = stpcpy(at, n->device ? "+device" : "");
     if (n->fail_after_s != 0)
         at += snprintf(at, 23, "+fail-after=%" PRIu32, n->fail_after_s);
     if (!n->relay)

@@ -31,6 +31,7 @@ struct export_name {
     uint64_t token;
     uint64_t group; /* +id=DECIMAL selects the volume whatever its name is. Otherwise it is 0. */
     bool single; /* +single: the client has one connection at a time, and may repeat its writes. */
+    bool device; /* +device: the connection is for the block device of an attachment. */
     uint32_t fail_after_s; /* +fail-after=SECONDS, or 0. See export_request.fail_after_ns. */
     /* +relay or +standby: another front end asks. Only then may the name have the next options. */
     bool relay;

@@ -174,6 +174,9 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
  * (docs/guide/nbd.md#export-names).
  */
 #define NBD_HOLDER "+holder"
+/* The socket of an attached device admits only this name. Other sockets of attachments accept it.
+ */
+#define NBD_DEVICE "+device"
 #define NBD_FLAG_FIXED_NEWSTYLE 1u
 
 struct nbd_reply {
@@ -293,8 +296,8 @@ static int nbd_go(struct stream *s, uint32_t option, const char *volume, uint64_
 {
     assert(strlen(volume) < NBD_EXPORT_BYTES);
     char name[NBD_EXPORT_BYTES + sizeof NBD_HOLDER];
-    uint32_t name_len =
-                 (uint32_t)snprintf(name, sizeof name, "%s%s", volume, *volume ? NBD_HOLDER : ""),
+    uint32_t name_len = (uint32_t)snprintf(name, sizeof name, "%s%s", volume,
+                                           *volume ? NBD_HOLDER : NBD_DEVICE),
              be_name_len = htobe32(name_len);
     uint16_t infos[] = {htobe16(2), htobe16(NBD_INFO_QBD_SECTOR), htobe16(NBD_INFO_QBD_LIMIT)};
     uint8_t go[4 + sizeof name + sizeof infos], *p = go;

@@ -95,14 +95,15 @@ bool attachment_from_json(json_t *json, struct attachment *ret)
 
 static json_t *export_name(const struct attachment *a)
 {
+    const char *device = a->index != ATTACHMENT_NO_DEVICE ? "+device" : "";
     char limit[32] = "";
     if (a->fail_after_s)
         snprintf(limit, sizeof limit, "+fail-after=%" PRIu32, a->fail_after_s);
     if (uuid_is_zero(&a->snapshot))
-        return json_sprintf("%s+id=%" PRIu64 "+token=%" PRIx64 "%s", a->volume, a->id, a->token,
-                            limit);
-    return json_sprintf("%s+id=%" PRIu64 "+snapshot=%s%s", a->volume, a->id,
-                        snapshot_id_text(&a->snapshot).s, limit);
+        return json_sprintf("%s+id=%" PRIu64 "+token=%" PRIx64 "%s%s", a->volume, a->id, a->token,
+                            device, limit);
+    return json_sprintf("%s+id=%" PRIu64 "+snapshot=%s%s%s", a->volume, a->id,
+                        snapshot_id_text(&a->snapshot).s, device, limit);
 }
 
 int attachment_save(const struct cluster_handle *c, const struct attachment *a, struct why *why)

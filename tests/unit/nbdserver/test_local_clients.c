@@ -399,6 +399,14 @@ static void a_socket_shows_that_its_client_waits(void **state)
     assert_false(attachment_socket_waits(k));
 }
 
+static void the_socket_of_a_device_refuses_other_clients(void **state)
+{
+    attach_at(&app, &(struct export_name){.group = GROUP, .device = true});
+    expect_socket_refusal("", NBD_REP_ERR_UNKNOWN, "belongs to a block device");
+    client_enter(&a, &attached, "+device", true);
+    do_write(&a, true, 0, pattern, 4096);
+}
+
 #define AT_CLIENT_HOST(f) cmocka_unit_test_setup_teardown(f, with_client_host, end_client_host)
 
 int main(void)
@@ -425,6 +433,7 @@ int main(void)
         AT_CLIENT_HOST(a_client_host_reads_a_snapshot_through_another_front_end),
         AT_CLIENT_HOST(a_client_host_waits_while_only_other_disks_answer),
         AT_CLIENT_HOST(a_socket_shows_that_its_client_waits),
+        AT_CLIENT_HOST(the_socket_of_a_device_refuses_other_clients),
     };
     return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
 }

@@ -16,7 +16,7 @@
 #include "tools/admin/client.h"
 
 #define TIMEOUT_MS 20000u
-#define GO_BYTES 30u /* the client's flags, and GO for "" that asks for two information items */
+#define GO_BYTES 37u       /* the client's flags, and GO for "+device" with two information items */
 #define STARTTLS_BYTES 20u /* likewise */
 
 #define GREETING "NBDMAGICIHAVEOPT\0\1"
