@@ -77,6 +77,18 @@ def new_name(vm, storage):
     require(not storage.json("volume", "show", "db")["attached_to"], "the volume is still attached")
 
 
+def volume_is_deleted(vm, storage):
+    """The agent is suspended meanwhile, so it never learns that its token has become stale."""
+    vm.spawn("agent", "sh -c 'echo $$ >/run/agent; exec qbd attach db --foreground'")
+    vm.expect("test -b /dev/qbd/db")
+    vm.sh("kill -STOP $(cat /run/agent)")
+    storage.qbd("detach", "--force", "db")
+    storage.qbd("volume", "delete", "db", "--yes")
+    vm.sh("kill -CONT $(cat /run/agent)")
+    vm.finish("agent")
+    vm.expect("test ! -e /sys/block/nbd0/pid")
+
+
 def scenario(t):
     storage = Host(t, "storage")
     storage.init("--fixed-address")
@@ -91,6 +103,7 @@ def scenario(t):
         frozen_snapshot,
         size_and_limit,
         new_name,
+        volume_is_deleted,
     ):
         say(step.__name__.replace("_", " "))
         step(vm, storage)

@@ -36,6 +36,8 @@
 #define REPEAT_MS 10000u /* The interval for logging why requests wait. */
 #define STALL_MS 5000u   /* After this time without progress, a device counts as waiting. */
 #define BUSY_MS 1000u    /* A program that scans all devices may have this one open briefly. */
+/* A front end that has just started may not know all disks yet, and therefore miss a volume. */
+#define MISSING_MS 10000u
 #define WAIT_FOR_EVER_S (UINT64_C(100) * 365 * 24 * 3600)
 
 /* An agent shows its state to other processes by locking these bytes of its lock file. */
@@ -70,12 +72,17 @@ static int open_connection(struct agent *a, unsigned timeout_ms, struct nbd_expo
 {
     const char *text = a->refusal.text;
     int fd = nbd_open(a->address, timeout_ms, ret, &a->refusal);
+    if (fd >= 0 || !strstr(text, FRONTEND_MISSING_TEXT))
+        a->missing_ms = 0;
+    else if (!a->missing_ms)
+        a->missing_ms = now_ms();
     if (fd >= 0)
         return fd;
     /* The CSI controller fences a node of a shared volume by removing it from the list. */
     bool is_fenced_by_list = a->attachment->shared && a->attachment->staged_at[0];
     a->is_fenced = strncmp(text, NBD_STALE_TOKEN_TEXT, strlen(NBD_STALE_TOKEN_TEXT)) == 0 ||
                    strstr(text, NBD_NO_SNAPSHOT_TEXT) ||
+                   (a->missing_ms && now_ms() - a->missing_ms >= MISSING_MS) ||
                    (is_fenced_by_list && strstr(text, FRONTEND_DENIED_TEXT));
     return -1;
 }

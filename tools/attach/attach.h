@@ -24,6 +24,7 @@ struct agent {
     struct stream info;   /* It asks for the volume's size and limit. */
     struct why refusal;   /* The reason why the device has no connection. */
     bool is_fenced;       /* That refusal is final. */
+    uint64_t missing_ms;  /* Since when each refusal has said that the volume is gone, or 0. */
     uint64_t lost_ms;     /* Since when the device has had no connection, or 0. */
     uint64_t logged_ms;   /* When the agent last logged that. */
     struct nbd_work work; /* The device's counters in the last round. */

@@ -15,6 +15,8 @@
 #define FRONTEND_HANDSHAKE_MS 120000u
 /* A refusal contains this text if the volume's list of clients lacks this host. */
 #define FRONTEND_DENIED_TEXT " is denied for "
+/* A refusal contains this text if all disks have answered, and the volume is on none of them. */
+#define FRONTEND_MISSING_TEXT "no volume with the id "
 
 struct host_frontend {
     char name[NAME_MAX_BYTES];
