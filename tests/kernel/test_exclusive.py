@@ -77,6 +77,12 @@ def new_name(vm, storage):
     require(not storage.json("volume", "show", "db")["attached_to"], "the volume is still attached")
 
 
+def host_is_removed(vm, storage):
+    vm.sh(f"qbd attach db /dev/nbd1 --shared {SECOND}")
+    storage.qbd("host", "remove", "second", "--yes")
+    vm.expect("test ! -e /sys/block/nbd1/pid")
+
+
 def volume_is_deleted(vm, storage):
     """The agent is suspended meanwhile, so it never learns that its token has become stale."""
     vm.spawn("agent", "sh -c 'echo $$ >/run/agent; exec qbd attach db --foreground'")
@@ -103,6 +109,7 @@ def scenario(t):
         frozen_snapshot,
         size_and_limit,
         new_name,
+        host_is_removed,
         volume_is_deleted,
     ):
         say(step.__name__.replace("_", " "))
