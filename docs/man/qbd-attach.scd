@@ -23,8 +23,8 @@ volume, needs no TLS, and returns by itself after a reboot.
 	The device or a client is connected to the front end.
 
 *waiting*
-	The device has no connection, or the requests of the device or a client make no progress. See
-	*qbd status* and *qbd doctor*.
+	The device has no connection, or the requests of the device or a client make no progress.
+	See *qbd status* and *qbd doctor*.
 
 *refused*
 	The socket's last client was refused, for example because this host was fenced or the volume
