@@ -157,6 +157,18 @@ static const struct inventory_node *find_frontend(const struct health_input *in,
     return found;
 }
 
+/*
+ * The report of a release can be lost. A front end that still wanted the volume after this long
+ * would list an outage.
+ */
+static bool has_released(const struct inventory_node *n, json_t *report)
+{
+    json_t *outages = json_object_get(n->status, "outages");
+    return json_number_or(n->status, "volumes_open", 1) == 0 ||
+           (age_ms(report) > 4 * STALL_MS && outages && json_array_size(outages) == 0 &&
+            json_array_size(json_object_get(n->status, "missing_threads")) == 0);
+}
+
 /* A front end that has restarted opens the volume again when a client returns. */
 bool report_is_obsolete(const struct health_input *in, json_t *report)
 {
@@ -169,7 +181,7 @@ bool report_is_obsolete(const struct health_input *in, json_t *report)
         return json_number_or(report, "clients", 0) == 0 || (n && n->up);
     return n && n->up &&
            (json_number_or(n->status, "uptime_ms", INT64_MAX) <= age_ms(report) ||
-            json_number_or(n->status, "volumes_open", 1) == 0);
+            has_released(n, report));
 }
 
 /* Returns true if the last holder has left the volume while it was in use. */

@@ -274,6 +274,15 @@ static void a_front_end_lists_outages_that_no_replica_knows(void **state)
     expect("error", 1, "frontend_waiting");
 }
 
+static void a_lost_report_of_a_release_is_no_outage(void **state)
+{
+    start_with_reports(REPORT("fe-1", "serving", "'age_ms':30000"));
+    rig_status(rig.frontend, "{'volumes_open':1,'outages':[],'missing_threads':[1]}");
+    expect("error", 1, "no_frontend frontend_silent");
+    rig_status(rig.frontend, "{'volumes_open':1,'outages':[]}");
+    expect("ok", 1, "");
+}
+
 static void an_outage_without_requests_is_no_error_while_another_front_end_serves(void **state)
 {
     struct node other = {.identity = {{'f', 2}}, .role = ROLE_FRONTEND, .name = "fe-2"};
@@ -397,6 +406,7 @@ int main(void)
         cmocka_unit_test(a_restart_ends_when_the_host_has_caught_up),
         cmocka_unit_test(requests_wait_or_fail),
         cmocka_unit_test(a_front_end_lists_outages_that_no_replica_knows),
+        cmocka_unit_test(a_lost_report_of_a_release_is_no_outage),
         cmocka_unit_test(an_outage_without_requests_is_no_error_while_another_front_end_serves),
         cmocka_unit_test(a_stopped_front_end_matters_if_it_had_clients),
         cmocka_unit_test(an_old_report_is_forgotten),
