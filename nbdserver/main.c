@@ -316,12 +316,12 @@ static int frontend_start(struct frontend *f)
     pool_init(&f->pool, services, f->n);
     int err = f->only_forwards ? 0 : open_listeners(f);
     if (err < 0)
-        return err;
+        return -1;
     if (f->node.config.sockets[0])
         err = attachments_start(&f->service[0], &f->node, &f->attachments);
     /* The front end of a storage host can still serve the other hosts. */
     if (err < 0 && f->only_forwards)
-        return err;
+        return -1;
     daemon_node_start(&f->node, uring_pool_reactor(f->threads, 0));
     daemon_tls_watch(&f->client_tls, uring_pool_reactor(f->threads, 0));
     return 0;
