@@ -216,6 +216,8 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
     timer_set(r, &c->timer, c->handshake_deadline_ns);
     c->state = NBD_OPTION;
     c->go.export = a->export;
+    if (c->client.binding && c->go.option != NBD_OPT_LIST)
+        c->client.binding->was_refused = a->verdict != EXPORT_ADMIT && a->verdict != EXPORT_WAIT;
     if (a->verdict == EXPORT_ADMIT && has_outdated_bitmaps(c, a->export)) {
         MARK("nbd: a snapshot is replaced after its bitmaps were selected");
         export_answer_set(a, EXPORT_UNKNOWN,
@@ -294,7 +296,12 @@ static const char *apply_binding(const struct export_name *bound, struct export_
         (!uuid_is_zero(&wish.snapshot_id) && !uuid_equal(&wish.snapshot_id, &bound->snapshot_id)))
         return "no such export: this socket belongs to another volume or snapshot; see qbd attach "
                "--list";
+    /* Another client would write beneath the device, and the agent would take it for the kernel. */
+    if (bound->device && !wish.device)
+        return "no such export: this socket belongs to a block device; use that device, or detach "
+               "it and run qbd attach --socket";
     *asked = *bound;
+    asked->device = false; /* The option does not concern the holder. */
     asked->read_only |= wish.read_only;
     asked->single |= wish.single;
     if (wish.fail_after_s != 0)

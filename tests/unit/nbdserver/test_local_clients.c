@@ -350,6 +350,63 @@ static void a_removed_client_host_is_told_the_reason(void **state)
     expect_socket_refusal("", NBD_REP_ERR_POLICY, " is denied for ");
 }
 
+static void a_client_host_reads_a_snapshot_through_another_front_end(void **state)
+{
+    struct order o = {.verb = ORDER_CHANGE, .membership = open_at(0)};
+    o.table_change =
+        (struct table_change){.verb = TABLE_SNAPSHOT, .id = snapshot_id("s"), .name = "s"};
+    assert_int_equal(run_order(0, &o), 0);
+    fake_finder_add(&manager, GROUP, "vol0", &rig->members);
+    attach_at(&app, &(struct export_name){.group = GROUP, .snapshot_id = snapshot_id("s")});
+    client_enter(&a, &attached, "", true);
+    isolate(shard_of_group(GROUP, FRONTS), true);
+    send_request(&a, NBD_CMD_READ, 0, 1, 0, 4096);
+    run_s(25);
+    assert_true(unread(&a) > 0);
+    assert_int_equal(take_reply(&a, true, NBD_CMD_READ, 0, 0, 4096, buffer).error, 0);
+    isolate(shard_of_group(GROUP, FRONTS), false);
+}
+
+static void a_client_host_waits_while_only_other_disks_answer(void **state)
+{
+    static struct fake_finder other[REPLICAS + 1];
+    for (unsigned i = 0; i < ARRAY_LEN(other); i++)
+        fake_finder_open(&other[i], rig->world, rig->book, ROLE_REPLICA,
+                         (char[]){(char)('p' + i), 0});
+    manager.is_mute = true;
+    enter_at_client_host();
+    for (unsigned i = 0; i < FRONTS; i++)
+        isolate(i, true);
+    run_s(40);
+    for (unsigned i = 0; i < FRONTS; i++)
+        isolate(i, false);
+    expect_write_within(20);
+}
+
+static void a_socket_shows_that_its_client_waits(void **state)
+{
+    struct attachment_socket *k = attach_at(&app, &vol0);
+    client_enter(&a, &attached, "", true);
+    for (unsigned i = 0; i < FRONTS; i++)
+        sim_cut(rig->world, "app", front[i].node.name);
+    send_write(&a, 0, 1, 0, pattern, 4096);
+    run_s(7);
+    assert_true(attachment_socket_waits(k));
+    for (unsigned i = 0; i < FRONTS; i++)
+        sim_heal(rig->world, "app", front[i].node.name);
+    run_s(20);
+    expect_reply(&a, true, NBD_CMD_WRITE, 1, 0);
+    assert_false(attachment_socket_waits(k));
+}
+
+static void the_socket_of_a_device_refuses_other_clients(void **state)
+{
+    attach_at(&app, &(struct export_name){.group = GROUP, .device = true});
+    expect_socket_refusal("", NBD_REP_ERR_UNKNOWN, "belongs to a block device");
+    client_enter(&a, &attached, "+device", true);
+    do_write(&a, true, 0, pattern, 4096);
+}
+
 #define AT_CLIENT_HOST(f) cmocka_unit_test_setup_teardown(f, with_client_host, end_client_host)
 
 int main(void)
@@ -373,6 +430,10 @@ int main(void)
         AT_CLIENT_HOST(a_client_host_learns_a_new_size),
         AT_CLIENT_HOST(a_new_token_disconnects_the_client_of_a_client_host),
         AT_CLIENT_HOST(a_removed_client_host_is_told_the_reason),
+        AT_CLIENT_HOST(a_client_host_reads_a_snapshot_through_another_front_end),
+        AT_CLIENT_HOST(a_client_host_waits_while_only_other_disks_answer),
+        AT_CLIENT_HOST(a_socket_shows_that_its_client_waits),
+        AT_CLIENT_HOST(the_socket_of_a_device_refuses_other_clients),
     };
     return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
 }
