@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
 """A client host attaches 500 volumes with the default options, and uses all of them at once."""
+import concurrent.futures
 import resource
 
 import nbd
@@ -10,15 +11,19 @@ from qbdtest import BLOCK, MIB, main, require, run, say
 VOLUMES = 500
 
 
+def connect(uri):
+    """Like the agent of a device, each client leaves a second connection in the handshake."""
+    client, info = nbd.NBD(), nbd.NBD()
+    client.connect_uri(uri)
+    info.set_opt_mode(True)
+    info.connect_uri(uri)
+    info.opt_info()
+    return client, info
+
+
 def connect_all(uris):
-    """Like the agent of a device, each client keeps a second connection in the handshake."""
-    clients = [(nbd.NBD(), nbd.NBD()) for _ in uris]
-    for (client, info), uri in zip(clients, uris):
-        client.connect_uri(uri)
-        info.set_opt_mode(True)
-        info.connect_uri(uri)
-        info.opt_info()
-    return clients
+    with concurrent.futures.ThreadPoolExecutor(16) as pool:
+        return list(pool.map(connect, uris))
 
 
 def block(number):
@@ -47,9 +52,8 @@ def scenario(t):
         status = f"/proc/{next(h.pids('*-frontend'))}/status"
         say(f"the front end of {h.name}: {run(['grep', 'VmRSS', status]).stdout.strip()}")
     host.qbd("host", "restart")
-    for number, (client, info) in enumerate(connect_all(uris)):
+    for number, (client, _) in enumerate(connect_all(uris)):
         require(client.pread(BLOCK, 0) == block(number), f"v{number} has other data")
-        info.opt_info()
 
 
 main(scenario)

@@ -14,7 +14,7 @@ from node_vm import NodeVm
 from hosts import Host, next_token
 from qbdtest import BIN, main, require, say, wait_until
 
-MEMORY_MIB, FILE_MIB = 120, 128
+MEMORY_MIB, FILE_MIB = 128, 132
 SLOW_S, OUTAGE_S = 6, 20
 PROGRAMS = ["fio", "tc", "mkfs.ext4", "e2fsck", os.path.join(BIN, "rewrite")]
 # The libraries of fio map more memory than the guest has.
@@ -25,14 +25,15 @@ until [ -e /run/stop ]; do
         --end_fsync=1 --verify=xxhash --verify_fatal=1 --thread --max-jobs=1 || exit
 done
 """
-# Only the present connections to the holder become slow, so a new one can overtake them.
+# Only the present connections to the cluster become slow, so a new one can overtake them.
 SLOW_DOWN = """
 set -e
 tc=$(which tc)
 $tc qdisc add dev eth0 root handle 1: htb
 $tc class add dev eth0 parent 1: classid 1:1 htb rate 128kbit quantum 1514
-ports=$(netstat -tn | awk '$5 == "%s" && /ESTABLISHED/ { sub(/.*:/, "", $4); print $4 }')
-test -n "$ports"
+until [ -n "$ports" ]; do
+    ports=$(netstat -tn | awk '$5 !~ /^10[.]/ && /ESTABLISHED/ { sub(/.*:/, "", $4); print $4 }')
+done
 for port in $ports; do
     $tc filter add dev eth0 parent 1: protocol ip u32 match ip sport $port 0xffff flowid 1:1
 done
@@ -49,7 +50,7 @@ def slow_flow(vm, hosts):
     """A write that arrives late shows only where blocks are overwritten."""
     vm.spawn("rewrite", "touch /mnt/small; rewrite /mnt/small")
     vm.expect("test -s /mnt/small")
-    vm.sh(SLOW_DOWN % holder(hosts).node("frontend")["client_address"])
+    vm.sh(SLOW_DOWN)
     time.sleep(SLOW_S)
     vm.sh(SPEED_UP)
     vm.wait_for_requests(200)

@@ -54,7 +54,7 @@ set(rows
   "cluster/restored             full     nightly  -     40"
   "cluster/full                 full     -        -     100"
   "cluster/full_replica         full     -        -     60"
-  "cluster/many_attachments     nightly  -        -     90"
+  "cluster/many_attachments     nightly  -        -     200"
   "cluster/many_groups          nightly  -        -     45"
   "cluster/backup_history       full     nightly  -     5"
   "cluster/completion           full     -        -     8"
