@@ -15,6 +15,8 @@ set(rows
   "mutants/stale*               quick    -        -     1"
   "mutants/*                    nightly  -        -     600"
   "unit/base/test_uring_threads quick    full     full  3"
+  "unit/tools/*_backup_faults   full     nightly  -     20"
+  "unit/manager/*_schedule_year full     nightly  -     6"
   "unit/replica/*               quick    full     -     5"
   "unit/*                       quick    full     -     2"
   "fuzz/*                       quick    full     -     1"
@@ -57,9 +59,11 @@ set(rows
   "cluster/many_attachments     nightly  -        -     200"
   "cluster/many_groups          nightly  -        -     45"
   "cluster/backup_history       full     nightly  -     5"
+  "cluster/backup_restore       nightly  nightly  -     25"
   "cluster/completion           full     -        -     8"
   "cluster/schedule             full     nightly  -     25"
   "cluster/snapshot_postgres    full     -        -     100"
+  "cluster/rollback_faults      nightly  -        -     40"
   "cluster/snapshot_space       nightly  -        -     60"
   "cluster/thin                 nightly  -        -     60"
   "cluster/clients              full     -        -     70"
@@ -87,6 +91,7 @@ set(rows
   "csi/chart                    full     -        -     50"
   "csi/nomad                    full     -        -     30"
   "csi/*                        full     -        -     60"
+  "package/debian13_clients     full     -        -     60"
   "package/*                    nightly  -        -     240"
   "bench/*                      nightly  -        -     30")
 

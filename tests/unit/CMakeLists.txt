@@ -57,6 +57,8 @@ unit_tests(nbdserver service threads relay
 
 unit_tests(tools backup bench* histogram client disk_user freeze queue USES qbd_tools)
 set_tests_properties(unit/tools/test_freeze PROPERTIES SKIP_RETURN_CODE 77)
+unit_tests(tools backup_faults USES backup_world)
+set_tests_properties(unit/tools/test_backup_faults PROPERTIES TIMEOUT 1200)
 unit_tests(tools csi_format USES qbd_csi_node)
 
 unit_tests(manager collector USES qbd_inventory qbd_sim)
@@ -65,7 +67,7 @@ target_compile_definitions(test_metrics PRIVATE QBD_DOCS="${CMAKE_SOURCE_DIR}/do
 
 unit_tests(manager catalog events logins USES catalog_rig)
 unit_tests(manager rules USES qbd_manager health_rig nbd_harness)
-unit_tests(manager schedule USES schedule_rig)
+unit_tests(manager schedule schedule_year USES schedule_rig)
 unit_tests(manager plan USES plan_model)
 
 unit_tests(sim simio simnet simmove USES qbd_sim)

@@ -54,7 +54,9 @@ struct model {
     struct model_snapshot *base;
     uint64_t pinned_at, unpinned_at;
     /* The number of rollbacks that have begun, and the snapshot of the last one. */
-    unsigned n_rollbacks;
+    unsigned n_rollbacks;   /* Counts both their beginnings and their ends. */
+    uint64_t rollback_slot; /* The slot of the last beginning or end. */
+    uint64_t locked_slot;   /* The slot from which rollbacks have kept the clients out. */
     const struct model_snapshot *rollback_to;
 };
 
@@ -64,6 +66,8 @@ struct models {
     bool stale;                      /* A chosen value could not be seen, so nothing is known. */
     struct model *volume[MODEL_VOLUMES_MAX];
     unsigned n;
+    /* Optional. It is called with the cluster's `user` for each new version of a block. */
+    void (*on_version)(void *user, uint64_t block, uint32_t crc);
 };
 
 /* Adds a volume with its first membership. `base` is NULL unless it is a clone. */

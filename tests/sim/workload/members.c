@@ -165,7 +165,7 @@ static void found_again(struct fault_action *a)
     struct members *m = members_of(a);
     struct machine *n = &m->run->cluster->node[a->a];
     struct founder *x = calloc(1, sizeof *x);
-    char name[24], address[32];
+    char name[24];
     assert(x);
     sim_bury(x);
     x->members = m;
