@@ -2,6 +2,7 @@
 /* The client list, the attachment and the fencing token: see access.h. */
 #include "nbdserver/access.h"
 
+#include "base/cluster/draft.h"
 #include "base/proto/nbd.h"
 
 static bool element_is(const char *element, size_t len, const char *name)
@@ -63,6 +64,9 @@ static void check_writer(const struct label *l, const struct export_client *c, b
     char text[TLS_SUBJECT_MAX];
     if (l->attached_to[0])
         check_exclusive(l, c, has_tls, ret);
+    else if (name_is_draft(l->name) && !c->asked.has_token)
+        export_answer_set(ret, EXPORT_FORBIDDEN, "only a restore may write to %s; " DRAFT_ADVICE,
+                          l->name);
     else if (!list_admits(l, &c->who))
         export_answer_set(ret, EXPORT_DENIED,
                           "writing to volume %s is denied for %s, which is not in its list of "

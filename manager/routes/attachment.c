@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/cluster/draft.h"
 #include "manager/routes/routes.h"
 
 #define TOKEN_TEXT_BYTES 17
@@ -10,7 +11,7 @@
 struct attachment {
     struct job job;
     const char *host; /* "" if an operator names none. */
-    bool shared, force;
+    bool shared, force, restores;
     struct label label; /* The result. The group's own label may already be newer. */
 };
 
@@ -59,6 +60,8 @@ static int attach(struct change *c, struct membership *m)
         return -EIDRM;
     if (a->job.rq->role < API_OPERATOR && !admits_host(&m->label, a->host))
         return change_refuse(c, -EACCES, "its client list does not admit %s", a->host);
+    if (name_is_draft(m->label.name) && !a->restores)
+        return change_refuse(c, -EPERM, "only a restore may write to it; " DRAFT_ADVICE);
     if (*present && differs && !a->force)
         return change_refuse(c, -EPERM,
                              "it is attached exclusively to %s; detach it there, or use --force",
@@ -74,6 +77,8 @@ static int detach(struct change *c, struct membership *m)
     struct attachment *a = c->user;
     const char *present = m->label.attached_to, *token = field_text(a->job.rq->query, "token");
     char current[TOKEN_TEXT_BYTES];
+    if (!*present && name_is_draft(m->label.name)) /* The reply would reveal the token. */
+        return change_refuse(c, -EPERM, "it is an incomplete restore, and is not attached");
     if (*present && !a->force && strcmp(present, a->host) != 0)
         return change_refuse(c, -EPERM,
                              "it is attached exclusively to %s; detach it there, or use --force",
@@ -117,13 +122,15 @@ static struct attachment *start(struct api_request *rq, const char *verb, const 
 void route_attach(struct api_request *rq)
 {
     const char *host = "";
-    int shared = 0, force = 0;
-    if (!request_unpack(rq, "{s?s s?b s?b}", "host", &host, "shared", &shared, "force", &force))
+    int shared = 0, force = 0, restore = 0;
+    if (!request_unpack(rq, "{s?s s?b s?b s?b}", "host", &host, "shared", &shared, "force", &force,
+                        "restore", &restore))
         return;
     struct attachment *a = start(rq, "attach", host, force);
     if (!a || (!shared && !request_check_name(rq, "host", a->host)))
         return;
     a->shared = shared;
+    a->restores = restore && rq->role == API_OPERATOR;
     job_change(&a->job, attach, reply);
 }
 

@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/cluster/draft.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
 
@@ -74,6 +75,10 @@ static int alter(struct change *c, struct membership *m)
                              "it has %s, and a smaller size discards data; use --shrink to do that",
                              size_text((uint64_t)m->size_blocks * BLOCK_SIZE).s);
     m->size_blocks = size_blocks;
+    /* A restore must notice that other clients could write while its volume had another name. */
+    if (a->name && name_is_draft(a->name) && !name_is_draft(m->label.name) &&
+        !m->label.attached_to[0])
+        m->label.token = draw_token(a->job.manager);
     if (a->name)
         TEXT_SET(m->label.name, a->name);
     if (a->replicas)

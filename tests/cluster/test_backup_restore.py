@@ -8,6 +8,8 @@ import re
 import shutil
 import subprocess
 
+import nbd
+
 from backups import SMALL, connect, require_equal, volume_image
 from hosts import refused
 from qbdtest import BLOCK, MIB, QBD, SCALE, main, require, rot, say, wait_until
@@ -65,14 +67,34 @@ def repetition_downloads_only_the_rest(r):
     require(not r.draft() and not glob.glob(f"{r.c.dir}/*.journal"), "something is left")
 
 
+def no_other_client_writes(r):
+    r.lack_only(r.small_pack)
+    refused(r.c.tool(*r.words("guarded"), check=False), "qbd volume delete")
+    draft = r.draft()
+    try:
+        r.write(draft, 0, b"x" * BLOCK)
+        require(False, "another client has written to the draft")
+    except nbd.Error as error:
+        require("policy" in str(error), error)
+    path = f"/v1/volumes/{r.c.json('volume', 'show', draft)['id']}/attachment"
+    for body in {"shared": True}, {"host": "other", "force": True}:
+        status, text = r.c.call("POST", path, body)
+        require(status == 409 and "only a restore" in text, text)
+    r.c.tool("volume", "delete", draft, "--yes")
+
+
 def salvage_into_a_modified_volume(r):
     r.lack_only(r.small_pack)
     os.environ["QBD_JOURNAL_DIR"] = journals = r.t.path("journals")
     os.mkdir(journals)
     refused(r.c.tool(*r.words("salvaged"), check=False), "--salvage")
     require(os.listdir(journals), "the journal is not in QBD_JOURNAL_DIR")
+    draft = r.draft()
+    r.c.tool("volume", "rename", draft, "modified")
     for offset in 0, MIB, 5 * MIB, 9 * MIB:
-        r.write(r.draft(), offset, b"x" * BLOCK)
+        r.write("modified", offset, b"x" * BLOCK)
+    rename = ["volume", "rename", "modified", draft]
+    wait_until("the writer has left", lambda: r.c.tool(*rename, check=False).returncode == 0)
     require_loss(r.c.tool(*r.words("salvaged"), "--salvage", "--json", check=False), MIB)
     r.check("salvaged", lost=MIB)
     r.lack_only()
@@ -110,6 +132,7 @@ def scenario(t):
     r = Rig(t)
     for step in (
         repetition_downloads_only_the_rest,
+        no_other_client_writes,
         salvage_into_a_modified_volume,
         all_daemons_restart,
         unreadable_block,

@@ -13,6 +13,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/cluster/draft.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
@@ -94,12 +95,17 @@ static int open_draft(struct restore *r, struct why *why)
  * nothing. */
 static int update_token(struct restore *r, struct why *why)
 {
-    json_t *reply = call(r, "POST", "/attachment", json_pack("{s:b}", "shared", true), why);
+    json_t *body = json_pack("{s:b, s:b}", "shared", true, "restore", true);
+    json_t *reply = call(r, "POST", "/attachment", body, why);
     if (!reply)
         return -1;
     bool differs = strcmp(r->draft.token, json_text_or(reply, "token", "")) != 0;
     TEXT_SET(r->draft.token, json_text_or(reply, "token", ""));
+    bool is_exposed = !r->may_be_renamed && !name_is_draft(json_text_or(reply, "name", ""));
     json_decref(reply);
+    if (is_exposed)
+        return because(why, "%s was renamed during the restore; give it that name again",
+                       r->draft.volume);
     return differs;
 }
 
@@ -132,7 +138,7 @@ static enum pass_result run_pass(struct restore *r, struct why *why)
         differs = rename_to(r, r->rq->name, why) < 0 ? -1 : update_token(r, why);
     if (differs <= 0)
         return differs == 0 ? PASS_DONE : PASS_FAILED;
-    if (r->may_be_renamed && rename_to(r, r->draft.volume, why) < 0)
+    if (r->may_be_renamed && (rename_to(r, r->draft.volume, why) < 0 || update_token(r, why) < 0))
         return PASS_FAILED;
     r->may_be_renamed = false;
     because(why, "the volume was recovered or attached during the restore");
@@ -188,8 +194,7 @@ static int lock_draft(struct restore *r, struct why *why)
     snprintf(owner, sizeof owner, "%s %.63s %.63s",
              uuid_format(book_cluster(r->cluster->book), cluster), r->cluster->host, name);
     struct digest hash = digest_sha256(owner, strlen(owner));
-    snprintf(r->draft.volume, sizeof r->draft.volume, "incomplete-restore-%.8s-%.32s", HEX(hash).s,
-             name);
+    snprintf(r->draft.volume, sizeof r->draft.volume, DRAFT_PREFIX "%.8s-%.32s", HEX(hash).s, name);
     TEXT_SET(r->draft.title, r->draft.volume);
     int fd = process_lock("qbd/%s", r->draft.volume);
     if (fd == -EADDRINUSE)
