@@ -13,7 +13,8 @@ add_library(qbd_manager STATIC
   routes/progress.c routes/restart.c routes/router.c routes/views.c routes/volumes.c)
 target_sources(qbd_manager PRIVATE
   routes/schedules.c schedule/backup_job.c schedule/backup_request.c schedule/backup_run.c
-  schedule/process.c schedule/schedule.c schedule/scheduler.c schedule/snapshot_run.c)
+  schedule/process.c schedule/restore_job.c schedule/schedule.c schedule/scheduler.c
+  schedule/snapshot_run.c)
 target_sources(qbd_manager PRIVATE
   history/capacity.c history/conditions.c history/events.c history/load.c
   login/sessions.c login/throttle.c routes/audit.c routes/logins.c routes/observer.c routes/trace.c)

@@ -62,6 +62,12 @@ static int attach(struct change *c, struct membership *m)
         return change_refuse(c, -EACCES, "its client list does not admit %s", a->host);
     if (name_is_draft(m->label.name) && !a->restores)
         return change_refuse(c, -EPERM, "only a restore may write to it; " DRAFT_ADVICE);
+    if (a->restores && a->force) { /* It fences earlier runs, but no user of a finished volume. */
+        if (name_is_draft(m->label.name))
+            m->label.token = draw_token(c->group->manager);
+        a->label = m->label;
+        return 0;
+    }
     if (*present && differs && !a->force)
         return change_refuse(c, -EPERM,
                              "it is attached exclusively to %s; detach it there, or use --force",

@@ -8,6 +8,7 @@
 #include "base/util/json.h"
 #include "base/util/parse.h"
 #include "manager/routes/routes.h"
+#include "manager/schedule/restore_job.h"
 
 static const struct api_route builtin[] = {
     {"GET", "/metrics", API_VIEWER, true, route_metrics},
@@ -257,6 +258,9 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
         api_fail(rq, 503, "no_leader", "%s is shutting down; try again", m->self.name);
     } else if (!role_is_known || (!route->without_leader && !rq->catalog)) {
         refer_to_leader(m, rq);
+    } else if (rq->catalog && rq->role == API_OPERATOR &&
+               !restore_jobs_admit(m->scheduler, rq->query)) {
+        api_fail(rq, 409, "refused", "the restore job was canceled, or a new leader continues it");
     } else {
         rq->route = route;
         audit_begin(rq);

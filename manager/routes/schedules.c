@@ -1,7 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes of schedules and backup jobs, and the scheduler's access to its manager. */
+#include <inttypes.h>
+#include <stdio.h>
+
 #include "manager/routes/routes.h"
-#include "manager/schedule/scheduler.h"
+#include "manager/schedule/restore_job.h"
 
 /* ---- the scheduler's host ---- */
 
@@ -123,8 +126,10 @@ void route_delete_schedule(struct api_request *rq)
 
 /* ---- backup jobs ---- */
 
+/* Brings the jobs and their records into agreement first, because a term may have just begun. */
 static struct backup_jobs *jobs_of(const struct api_request *rq)
 {
+    restore_jobs_reconcile(rq->manager->scheduler, rq->catalog);
     return &rq->manager->scheduler->jobs;
 }
 
@@ -134,7 +139,8 @@ static struct backup_job *request_backup_job(struct api_request *rq)
     if (!job)
         api_fail(rq, 404, "not_found",
                  "there is no backup job %s; only the last %u results are kept, and a change of "
-                 "the leader ends all jobs; check the target, and start the job again if needed",
+                 "the leader keeps only unfinished restores; check the target or the volume, and "
+                 "start the job again if needed",
                  rq->argument, BACKUP_JOBS_ENDED_MAX);
     return job;
 }
@@ -142,6 +148,31 @@ static struct backup_job *request_backup_job(struct api_request *rq)
 void route_list_backup_jobs(struct api_request *rq)
 {
     api_reply(rq, 200, backup_jobs_describe(jobs_of(rq)));
+}
+
+static json_t *accept_job(const struct backup_job *job)
+{
+    log_info("backup job %s was accepted: %s, with the target %s", job->id,
+             field_text(job->request, "action"), field_text(job->request, "target"));
+    return backup_job_describe(job, true);
+}
+
+/* All jobs that restore to one name use the same draft, so only one of them may be unfinished. */
+static void start_restore(struct api_request *rq)
+{
+    const char *name = field_text(rq->body, "name"), *other = restore_jobs_find(rq->catalog, name);
+    char id[17];
+    if (other) {
+        api_fail(rq, 409, "name_taken",
+                 "the backup job %s already restores to %s; wait for it, or choose another name",
+                 other, name);
+        return;
+    }
+    snprintf(id, sizeof id, "%016" PRIx64, manager_random(rq->manager));
+    json_t *record = json_pack("{so sI}", "request", json_deep_copy(rq->body), "created_s",
+                               (json_int_t)wall_clock_s(rq->manager->reactor));
+    if (request_check_stored(rq, catalog_update(rq->catalog, RESTORE_KIND, id, record)))
+        api_reply_when_durable(rq, 202, accept_job(backup_jobs_find(jobs_of(rq), id)));
 }
 
 void route_start_backup_job(struct api_request *rq)
@@ -153,11 +184,10 @@ void route_start_backup_job(struct api_request *rq)
         api_fail(rq, 503, "unavailable",
                  "cannot start the backup job: %u jobs are already waiting; try again later",
                  BACKUP_JOBS_WAITING_MAX);
+    } else if (strcmp(field_text(rq->body, "action"), "restore") == 0) {
+        start_restore(rq);
     } else {
-        const struct backup_job *job = backup_job_add(jobs_of(rq), json_deep_copy(rq->body), 0);
-        log_info("backup job %s was accepted: %s, with the target %s", job->id,
-                 field_text(rq->body, "action"), field_text(rq->body, "target"));
-        api_reply(rq, 202, backup_job_describe(job, true));
+        api_reply(rq, 202, accept_job(backup_job_add(jobs_of(rq), json_deep_copy(rq->body), 0)));
     }
 }
 
@@ -174,7 +204,8 @@ void route_cancel_backup_job(struct api_request *rq)
     if (!job)
         return;
     backup_job_cancel(jobs_of(rq), job, "an operator has asked for that");
-    api_reply(rq, 200, backup_job_describe(job, true));
+    restore_jobs_reconcile(rq->manager->scheduler, rq->catalog);
+    api_reply_when_durable(rq, 200, backup_job_describe(job, true));
 }
 
 /* ---- the backups of a volume ---- */

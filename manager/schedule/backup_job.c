@@ -152,6 +152,7 @@ static void start_job(struct backup_jobs *jobs, struct backup_job *job)
     struct backup_command command;
     if (jobs->launcher && backup_request_check(job->request, &why) == 0) {
         backup_request_to_command(job->request, job->flags, &command);
+        command.launch.variable = job->run[0] ? job->variable : NULL;
         job->child = jobs->launcher->start(jobs->launcher, &command.launch, &why);
     }
     job->advanced_ns = io_now(jobs->reactor);
@@ -235,6 +236,18 @@ struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, uns
     return job;
 }
 
+struct backup_job *backup_job_add_recorded(struct backup_jobs *jobs, const json_t *record)
+{
+    struct backup_job *job =
+        backup_job_add(jobs, json_deep_copy(json_object_get(record, "request")), 0);
+    TEXT_SET(job->run, job->id);
+    TEXT_SET(job->id, field_text(record, "key"));
+    job->created_s = field_number(record, "created_s");
+    snprintf(job->variable, sizeof job->variable, "QBD_RESTORE_RUN=%.16s %.63s", job->run,
+             field_text(record, "checkpoint"));
+    return job;
+}
+
 void backup_job_cancel(struct backup_jobs *jobs, struct backup_job *job, const char *reason)
 {
     if (backup_job_has_ended(job) || job->canceled_ns)
@@ -298,10 +311,16 @@ unsigned backup_jobs_count(const struct backup_jobs *jobs, enum backup_state sta
     return n;
 }
 
+/* A run of an earlier term has left its id to the next run, even if its child has not ended. */
+static bool is_superseded(const struct backup_job *job)
+{
+    return job->run[0] && job->released;
+}
+
 struct backup_job *backup_jobs_find(const struct backup_jobs *jobs, const char *id)
 {
     list_for_each(p, &jobs->all)
-        if (strcmp(job_of(p)->id, id) == 0)
+        if (strcmp(job_of(p)->id, id) == 0 && !is_superseded(job_of(p)))
             return job_of(p);
     return NULL;
 }
@@ -310,6 +329,7 @@ json_t *backup_jobs_describe(const struct backup_jobs *jobs)
 {
     json_t *all = json_array();
     list_for_each(p, &jobs->all)
-        json_array_append_new(all, backup_job_describe(job_of(p), false));
+        if (!is_superseded(job_of(p)))
+            json_array_append_new(all, backup_job_describe(job_of(p), false));
     return all;
 }

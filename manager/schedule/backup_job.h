@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Backup jobs: the commands `qbd backup ... --json` that the leader runs for the API and for the
- * schedules (docs/guide/schedules.md). Jobs exist only in the leader's memory, because each of the
- * commands can be interrupted and repeated. */
+ * schedules (docs/guide/schedules.md). Jobs exist in the leader's memory, and each of the
+ * commands can be interrupted and repeated. restore_job.h passes restores on to the next leader. */
 #ifndef QBD_MANAGER_SCHEDULE_BACKUP_JOB_H
 #define QBD_MANAGER_SCHEDULE_BACKUP_JOB_H
 
@@ -22,6 +22,7 @@ enum backup_state { BACKUP_WAITING, BACKUP_RUNNING, BACKUP_DONE, BACKUP_FAILED, 
 /* Only backup_job.c changes a job. */
 struct backup_job {
     char id[17];
+    char run[17]; /* It identifies this attempt at a recorded job, and is "" for other jobs. */
     json_t *request;
     enum backup_state state;
     uint64_t created_s, ended_s; /* Since 1970. */
@@ -35,6 +36,7 @@ struct backup_job {
     struct child *child;
     unsigned flags;
     bool released, has_advanced;
+    char variable[128];
     char *output;
     size_t output_len, line_len;
     char line[WHY_MAX];
@@ -77,9 +79,11 @@ MUST_USE int backup_request_check(json_t *request, struct why *why);
 /* Queues a job, and takes the reference to the request. The job fails if the request is not valid.
  * Without BACKUP_SCHEDULED, the result is valid until the next iteration of the reactor. */
 struct backup_job *backup_job_add(struct backup_jobs *jobs, json_t *request, unsigned flags);
+/* Queues a new run of the job with this record (restore_job.h). */
+struct backup_job *backup_job_add_recorded(struct backup_jobs *jobs, const json_t *record);
 /* A running job ends later, and may still succeed. Does nothing if the job has ended. */
 void backup_job_cancel(struct backup_jobs *jobs, struct backup_job *job, const char *reason);
-/* Gives up a scheduled job, and cancels it unless it has ended. */
+/* Gives up a scheduled or recorded job, and cancels it unless it has ended. */
 void backup_job_release(struct backup_jobs *jobs, struct backup_job *job);
 json_t *backup_job_describe(const struct backup_job *job, bool with_result);
 

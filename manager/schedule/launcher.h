@@ -13,6 +13,7 @@ struct child;
 struct launch {
     /* The words after `qbd backup`, beginning with the verb. The rest of the array is NULL. */
     const char *arguments[LAUNCH_ARGUMENTS_MAX];
+    const char *variable; /* NAME=VALUE for the environment, or NULL. */
     /* What the command needs on this host. A launcher explains what is missing. */
     const char *target;
     const char *key_file; /* May be NULL. */

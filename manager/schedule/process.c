@@ -62,7 +62,7 @@ static void check_paths(const struct child *c, const struct launch *l)
 }
 
 static _Noreturn void become_command(const struct child *c, const struct launch *l,
-                                     const int output[N_PIPES], pid_t manager)
+                                     char **environment, const int output[N_PIPES], pid_t manager)
 {
     const char *argv[LAUNCH_ARGUMENTS_MAX + 4] = {c->launcher->program, "backup", l->arguments[0],
                                                   c->launcher->cluster_option};
@@ -82,7 +82,7 @@ static _Noreturn void become_command(const struct child *c, const struct launch 
     signal(SIGTERM, SIG_DFL);
     sigprocmask(SIG_SETMASK, &none, NULL);
     check_paths(c, l);
-    execv(argv[0], (char **)argv);
+    execve(argv[0], (char **)argv, environment);
     give_up((struct obstacle){AT_PROGRAM, errno});
 }
 
@@ -94,6 +94,18 @@ static void free_child(struct child *c)
         if (c->fd[i] >= 0)
             close(c->fd[i]);
     free(c);
+}
+
+/* The caller frees only the array. */
+static char **environment_with(const char *variable)
+{
+    size_t n = 0;
+    while (environ[n])
+        n++;
+    char **all = calloc_must(n + 2, sizeof *all);
+    memcpy(all, environ, n * sizeof *all);
+    all[n] = (char *)variable;
+    return all;
 }
 
 /* Returns 0 or -errno. */
@@ -110,10 +122,12 @@ static int spawn(struct child *c, const struct launch *l)
         err = fcntl(ends[0], F_SETFL, O_NONBLOCK) < 0 ? -errno : 0;
     }
     pid_t manager = getpid();
+    char **environment = environment_with(l->variable);
     if (!err && (c->pid = fork()) < 0)
         err = -errno;
     if (!err && c->pid == 0)
-        become_command(c, l, output, manager);
+        become_command(c, l, environment, output, manager);
+    free(environment);
     for (unsigned i = 0; i < ARRAY_LEN(output); i++)
         if (output[i] >= 0)
             close(output[i]);

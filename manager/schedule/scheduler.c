@@ -8,6 +8,7 @@
 #include "base/io/error.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
+#include "manager/schedule/restore_job.h"
 
 /* The schedules that have waited longest, in that order. */
 struct shortlist {
@@ -148,6 +149,7 @@ static void on_timer(struct timer *timer)
     if (!catalog)
         return;
     s->catalog = catalog;
+    restore_jobs_reconcile(s, catalog);
     uint64_t back_s = watch_clock(s);
     if (back_s) /* The records must be corrected before a run stores a time of the new clock. */
         start_runs(s, back_s);
@@ -168,7 +170,7 @@ void scheduler_tick(struct scheduler *s)
 {
     const struct catalog *catalog = s->host.catalog(s->host.user);
     s->tick_is_due = true;
-    if (catalog && catalog_all(catalog, SCHEDULE_KIND))
+    if (catalog && (catalog_all(catalog, SCHEDULE_KIND) || catalog_all(catalog, RESTORE_KIND)))
         scheduler_wake(s);
 }
 
@@ -195,6 +197,7 @@ struct scheduler *scheduler_new(struct reactor *r, const struct scheduler_host *
 void scheduler_abort(struct scheduler *s)
 {
     backup_jobs_cancel(&s->jobs, "the manager no longer leads the cluster");
+    restore_jobs_release(s);
     for (unsigned i = 0; i < SNAPSHOT_RUNS_MAX; i++)
         snapshot_run_end(&s->snapshot_run[i]);
     for (unsigned i = 0; i < BACKUP_RUNS_MAX; i++)

@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import subprocess
+from pathlib import Path
 
 import nbd
 
@@ -20,7 +21,7 @@ class Rig:
 
     def __init__(self, t):
         self.t, self.c, self.target = t, t.cluster(), t.path("target")
-        self.c.start(*SMALL)
+        self.c.start(*SMALL, "--managers", 2, "--no-polling")
         self.data = t.random.randbytes(6 * MIB)
         for offset, data in (0, self.data), (MIB, t.random.randbytes(BLOCK)):
             self.write("vol0", offset, data)
@@ -104,13 +105,76 @@ def all_daemons_restart(r):
     argv = [QBD, *r.words("restarted"), "--dir", r.c.dir, "--rate=1M"]
     process = r.t.popen(argv, stderr=subprocess.PIPE, text=True)
     wait_until("it writes", lambda: re.search(r"uses \S+-restarted", r.c.log("nbdserver-1")))
-    for name in "nbdserver-1", "manager-1", "replica-1":
+    for name in "nbdserver-1", "manager-1", "manager-2", "replica-1":
         r.c.kill(name)
-    for name in "nbdserver-1", "replica-1", "manager-1":
+    for name in "nbdserver-1", "replica-1", "manager-1", "manager-2":
         r.c.restart(name)
     errors = process.communicate(timeout=120 * SCALE)[1]
     require(process.returncode == 0, errors)
     r.check("restarted")
+
+
+def a_job_outlasts_its_leaders(r):
+    """The job's rate stalls its commands. The test runs a faster command in their place."""
+
+    def call(method, path, body=None, expected=200):
+        status, text = r.c.call(method, path, body)
+        require(status == expected, text)
+        return json.loads(text)
+
+    def await_job(member):
+        return wait_until(member, lambda: (j := call("GET", path))[member] and j, 120, 0.1)
+
+    def current_run():
+        await_job("total_bytes")
+        pid = r.c.pid(r.c.leader())
+        (child,) = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+        return re.search("QBD_RESTORE_RUN=[^\0]*", Path(f"/proc/{child}/environ").read_text())[0]
+
+    def run_as(run):
+        argv = ["env", run, QBD, *r.words("job"), "--dir", r.c.dir]
+        return subprocess.run(argv, capture_output=True, text=True, timeout=120 * SCALE)
+
+    def replace_leader():
+        old = r.c.leader()
+        r.c.kill(old)
+        wait_until("another manager leads", lambda: r.c.leader() != old, 60, 0.1)
+        r.c.restart(old)
+
+    def token():
+        body = {"shared": True, "restore": True}
+        return call("POST", f"/v1/volumes/{volume}/attachment", body)["token"]
+
+    jobs = "/v1/backup-jobs"
+    request = {"action": "restore", "target": r.target, "backup": r.name, "name": "job"}
+    request |= {"replicas": 1, "rate_bytes": 1024}
+    path = canceled = f"{jobs}/{call('POST', jobs, request, 202)['id']}"
+    await_job("total_bytes")
+    volume = r.c.json("volume", "show", r.draft())["id"]
+    call("POST", jobs, request, 409)
+    call("DELETE", path)
+    await_job("ended_at")
+
+    host_file = Path(r.c.dir, "host.json")
+    host = host_file.read_text()
+    host_file.write_text(json.dumps(json.loads(host) | {"host": "other"}))
+    path = f"{jobs}/{call('POST', jobs, request, 202)['id']}"
+    first, first_token = current_run(), token()
+    host_file.write_text(host)
+    replace_leader()
+    second = current_run()
+    call("GET", canceled, expected=404)
+    require(token() != first_token, "the first run can still write")
+    refused(run_as(first), "a new leader continues it")
+    require((result := run_as(second)).returncode == 0, result)
+    r.check("job")
+
+    r.write("job", 0, b"x" * BLOCK)
+    image = volume_image(r.c.uri_of("job"))
+    replace_leader()
+    job = await_job("ended_at")
+    require(job["state"] == "done" and job["result"]["id"] == volume and not r.draft(), job)
+    require_equal(volume_image(r.c.uri_of("job")), image, "the finished volume")
 
 
 def unreadable_block(r):
@@ -135,6 +199,7 @@ def scenario(t):
         no_other_client_writes,
         salvage_into_a_modified_volume,
         all_daemons_restart,
+        a_job_outlasts_its_leaders,
         unreadable_block,
     ):
         say(step.__name__)

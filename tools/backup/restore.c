@@ -4,7 +4,10 @@
  * name, and a lock admits one command of the host to it. A command that finds the draft continues.
  *
  * qbd recover can take back acknowledged writes, and changes the volume's token. So the restore
- * succeeds only if the token was the same from before the copy until after the rename. */
+ * succeeds only if the token was the same from before the copy until after the rename.
+ *
+ * For a job of the manager, the draft belongs to no host, and the leader admits one run to it
+ * (docs/internals/backup-format.md#restore-jobs). */
 #include "tools/backup/backup.h"
 
 #include <errno.h>
@@ -34,6 +37,9 @@ struct restore {
     struct copy_in copy;
     bool may_be_renamed;
     json_t *volume;
+    /* Only for a job of the manager: */
+    char run[17];
+    char checkpoint[64]; /* The volume's id. After the copy, "-TOKEN" or "-salvaged" follows. */
 };
 
 /* ---- requests to the manager ---- */
@@ -51,9 +57,12 @@ static json_t *call(struct restore *r, const char *method, const char *suffix, j
     const char *id = r->draft.volume_id;
     uint64_t began_ms = now_ms();
     json_t *reply;
+    char query[128] = "";
+    if (r->run[0])
+        snprintf(query, sizeof query, "?restore_run=%s&checkpoint=%s", r->run, r->checkpoint);
     do {
-        reply = cluster_call(r->cluster, method, json_incref(body), why, "/v1/volumes%s%s%s",
-                             *id ? "/" : "", id, suffix);
+        reply = cluster_call(r->cluster, method, json_incref(body), why, "/v1/volumes%s%s%s%s",
+                             *id ? "/" : "", id, suffix, query);
     } while (!reply && may_pass(r->cluster->api.code) && now_ms() < began_ms + PATIENCE_MS &&
              task_retry_after(PAUSE_MS, began_ms, why->text, why) == 0);
     json_decref(body);
@@ -87,6 +96,7 @@ static int open_draft(struct restore *r, struct why *why)
             r->rq->name, r->draft.volume, r->cluster->option);
     r->copy.is_blank = r->cluster->api.status == 201;
     TEXT_SET(r->draft.volume_id, json_text_or(volume, "id", ""));
+    TEXT_SET(r->checkpoint, r->draft.volume_id);
     json_decref(volume);
     return volume ? 0 : -1;
 }
@@ -133,6 +143,8 @@ static enum pass_result run_pass(struct restore *r, struct why *why)
         /* The token may be out of date, or the volume may have been unavailable. */
         return update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
     }
+    snprintf(r->checkpoint, sizeof r->checkpoint, "%.20s-%.16s", r->draft.volume_id,
+             r->copy.lost.n > 0 ? "salvaged" : r->draft.token);
     int differs = update_token(r, why);
     if (differs == 0)
         differs = rename_to(r, r->rq->name, why) < 0 ? -1 : update_token(r, why);
@@ -181,27 +193,82 @@ static int fill_draft(struct restore *r, struct why *why)
                           "name %s, repeat the command, or rename it with qbd volume rename%s",
                           r->draft.volume_id, r->draft.volume, r->cluster->option);
     return why_append(why,
-                      "the restore is incomplete; repeat it on this host to continue, or run qbd "
+                      "the restore is incomplete; repeat %s to continue, or run qbd "
                       "volume delete %s%s",
-                      r->draft.volume, r->cluster->option);
+                      r->run[0] ? "the job" : "it on this host", r->draft.volume,
+                      r->cluster->option);
+}
+
+/* ---- jobs of the manager ---- */
+
+static void read_job(struct restore *r)
+{
+    const char *text = getenv("QBD_RESTORE_RUN");
+    if (text && sscanf(text, "%16s %63s", r->run, r->checkpoint) == 2)
+        snprintf(r->draft.volume_id, sizeof r->draft.volume_id, "%.*s",
+                 (int)strcspn(r->checkpoint, "-"), r->checkpoint);
+}
+
+/* The volume may be in use by now, so it must not be written. */
+static int confirm_finished(struct restore *r, json_t *attachment, struct why *why)
+{
+    const char *name = json_text_or(attachment, "name", ""), *end = strchr(r->checkpoint, '-');
+    if (!end)
+        return because(why,
+                       "the volume was renamed to %s before the restore was complete; delete it, "
+                       "and repeat the job",
+                       name);
+    if (strcmp(end + 1, "salvaged") == 0)
+        return because(why,
+                       "the volume %s was created, but has zeroes where data could not be read; "
+                       "the leader has changed, so restore to another name to list those ranges",
+                       name);
+    if (strcmp(end + 1, json_text_or(attachment, "token", "")) != 0)
+        return because(why,
+                       "all data was written to the volume %s, but it was attached or recovered "
+                       "before the job could confirm that; after qbd recover, restore it again",
+                       name);
+    r->volume = call(r, "GET", "", NULL, why);
+    return r->volume ? 0 : -1;
+}
+
+/* A draft gets a new token, which ends the connection of an earlier run. */
+static int take_over(struct restore *r, struct why *why)
+{
+    json_t *body = json_pack("{s:b, s:b, s:b}", "shared", true, "restore", true, "force", true);
+    json_t *reply = call(r, "POST", "/attachment", body, why);
+    if (!reply)
+        return why_append(why, "repeat the job to continue, or run qbd volume delete %s%s",
+                          r->draft.volume, r->cluster->option);
+    int err = name_is_draft(json_text_or(reply, "name", "")) ? fill_draft(r, why)
+                                                             : confirm_finished(r, reply, why);
+    json_decref(reply);
+    return err;
+}
+
+/* ---- the command ---- */
+
+static void name_draft(struct restore *r)
+{
+    char owner[3 * NAME_MAX_BYTES], cluster[37];
+    const char *name = r->rq->name;
+    snprintf(owner, sizeof owner, "%s %.63s %.63s",
+             uuid_format(book_cluster(r->cluster->book), cluster),
+             r->run[0] ? "" : r->cluster->host, name);
+    struct digest hash = digest_sha256(owner, strlen(owner));
+    snprintf(r->draft.volume, sizeof r->draft.volume, DRAFT_PREFIX "%.8s-%.32s", HEX(hash).s, name);
+    TEXT_SET(r->draft.title, r->draft.volume);
 }
 
 /* Returns the descriptor that holds the lock, or -1. */
 static int lock_draft(struct restore *r, struct why *why)
 {
-    char owner[3 * NAME_MAX_BYTES], cluster[37];
-    const char *name = r->rq->name;
-    snprintf(owner, sizeof owner, "%s %.63s %.63s",
-             uuid_format(book_cluster(r->cluster->book), cluster), r->cluster->host, name);
-    struct digest hash = digest_sha256(owner, strlen(owner));
-    snprintf(r->draft.volume, sizeof r->draft.volume, DRAFT_PREFIX "%.8s-%.32s", HEX(hash).s, name);
-    TEXT_SET(r->draft.title, r->draft.volume);
     int fd = process_lock("qbd/%s", r->draft.volume);
     if (fd == -EADDRINUSE)
         return because(why,
                        "another restore to %s is running on this host; wait for it, or choose "
                        "another name",
-                       name);
+                       r->rq->name);
     return fd < 0 ? because(why, "cannot take a lock: %s", strerror(-fd)) : fd;
 }
 
@@ -216,12 +283,16 @@ int backup_restore(struct cluster_handle *c, const struct restore_request *rq, j
         .draft = {.cluster = c, .writes = true, .size_bytes = rq->backup->manifest.size_bytes},
         .link.spec = &r.draft,
         .copy = {.lineage = &lineage, .link = &r.link, .salvages = rq->salvage}};
-    int fd = lock_draft(&r, why), err;
-    if (fd < 0 || check_name(&r, why) < 0 || lock_take(&lock, &lineage, LOCK_READER, why) < 0 ||
-        task_check(why) < 0 || open_draft(&r, why) < 0)
+    read_job(&r);
+    name_draft(&r);
+    bool is_job = r.run[0], has_volume = r.draft.volume_id[0];
+    int fd = is_job ? -1 : lock_draft(&r, why), err;
+    if ((!is_job && fd < 0) || (!has_volume && check_name(&r, why) < 0) ||
+        lock_take(&lock, &lineage, LOCK_READER, why) < 0 || task_check(why) < 0 ||
+        (!has_volume && open_draft(&r, why) < 0))
         err = why_append(why, "nothing was restored");
     else
-        err = fill_draft(&r, why);
+        err = is_job ? take_over(&r, why) : fill_draft(&r, why);
     lock_release(&lock);
     if (fd >= 0)
         close(fd);
