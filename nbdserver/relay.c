@@ -248,7 +248,7 @@ static void replace_stalled_link(struct relay_client *k, uint64_t now)
 
 /*
  * A front end that serves a snapshot has no lease to lose, and answers pings even if it reaches no
- * replica. It then admits nobody, so a new handshake of the scout makes the search continue.
+ * replica. It then admits no client, so a new handshake of the scout makes the search continue.
  */
 static void recheck_snapshot_server(struct relay_client *k, uint64_t now)
 {

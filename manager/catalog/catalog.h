@@ -12,6 +12,7 @@
  *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
  *                       base
  *   schedule  id/name   see manager/schedule/schedule.h
+ *   restore   job id    see manager/schedule/restore_job.h
  *   token     any       defined by the routes that join hosts
  *   user      name      see manager/login/sessions.h
  *

@@ -174,8 +174,7 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
  * (docs/guide/nbd.md#export-names).
  */
 #define NBD_HOLDER "+holder"
-/* The socket of an attached device admits only this name. Other sockets of attachments accept it.
- */
+/* The socket of a device admits only this name. The other sockets of attachments accept it too. */
 #define NBD_DEVICE "+device"
 #define NBD_FLAG_FIXED_NEWSTYLE 1u
 
