@@ -326,7 +326,8 @@ json_t *fake_cluster_call(struct cluster_handle *c, const char *method, json_t *
         return answer_for_snapshots(method, path);
     if (strstr(path, "?name="))
         return strstr(path, "=db&") ? json_pack("[{ss}]", "id", "1") : json_array();
-    return json_pack("{ss so}", "id", "2", "token", json_sprintf("%d", world.token));
+    return json_pack("{ss ss so}", "id", "2", "name", world.restored_name, "token",
+                     json_sprintf("%d", world.token));
 }
 
 /* ---- the front ends ---- */
