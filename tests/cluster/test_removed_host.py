@@ -11,7 +11,7 @@ import nbd
 
 import wire
 from hosts import Api, Host, next_token, refused
-from qbdtest import main, run, wait_until
+from qbdtest import main, require, run, wait_until
 
 BOOK, BOOK_REPLY, ROLE_TOOL = 96, 97, 3
 
@@ -61,6 +61,7 @@ def scenario(t):
     a.qbd("host", "remove", "b")
     announcer.announce()
     Api(a, b).expect(403, "GET", "/v1/status")
+    guest.shorten_sockets()
     refused(guest.join(token_of_b, check=False), "removed host b")
     wait_until("the removed front end ends its connections", lambda: is_disconnected(client))
     wait_until(
@@ -71,9 +72,15 @@ def scenario(t):
     t.compare(a.uri("db"), "data")
 
     guest.join(a.token("--role", "client"))
+    a.qbd("volume", "create", "own", "16M", "--replicas", "1")
+    a.qbd("volume", "set", "own", "clients", "guest")
+    guest.attach_socket("own")
     client = connect(f"{a.uri('db').replace('nbd:', 'nbds:')}?tls-certificates={guest.dir}/tls")
     a.qbd("host", "remove", "guest")
     wait_until("the removed client is disconnected", lambda: is_disconnected(client))
+    refused(guest.qbd("detach", "own", check=False), "qbd detach --force own on a storage host")
+    require(not guest.json("attach", "--list"), "the removed host has kept its attachment")
+    a.qbd("detach", "--force", "own")
 
 
 main(scenario)

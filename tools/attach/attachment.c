@@ -371,13 +371,20 @@ int attachment_release(struct cluster_handle *c, struct attachment *a, struct wh
     struct why cause;
     if (attachment_close_socket(c, a, why) < 0)
         return -1;
-    if (!a->shared && !a->staged_at[0] && make_shared(c, a, &cause) < 0)
+    bool stays_exclusive = !a->shared && !a->staged_at[0] && make_shared(c, a, &cause) < 0;
+    /* A removed host can never release the volume, so it must not keep the record for that. */
+    if (stays_exclusive && !strstr(cause.text, " was removed from the cluster"))
         return because(why,
                        "%s is detached here, but may still be exclusive to this host: %s. Run "
                        "qbd detach %s%s later",
                        a->volume, cause.text, a->volume, c->option);
     snprintf(file.s, sizeof file.s, "%s/attach/%s", c->root, file_name(a).s);
     int err = unlink(file.s) < 0 && errno != ENOENT ? -errno : file_sync_dir(directory(c).s);
+    if (!err && stays_exclusive)
+        return because(why,
+                       "%s is detached here, but this host was removed from the cluster and cannot "
+                       "release it; run qbd detach --force %s on a storage host",
+                       a->volume, a->volume);
     return err ? because(why, "%s is detached, but %s cannot be removed: %s", a->volume, file.s,
                          strerror(-err))
                : 0;
