@@ -134,6 +134,8 @@ static void test_shares_of_a_holder(void **state)
     run_ms(&h, 200);
     assert_in_range(session.n_held, 1024 - 1024 / 8, 1024);
     client_close(&c);
+    run_ms(&h, 7000); /* The export must outlive the paused connection. */
+    assert_int_equal(h.server.n_connections, 0);
     memory_export_complete_all(&session);
     memory_export_free(&session);
 }
