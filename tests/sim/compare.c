@@ -234,7 +234,7 @@ const char *cluster_compare_replicas(struct cluster *c)
             block += ENTRY_MAX_BLOCKS;
         else if (++tries == COMPARE_TRIES ||
                  !sim_run_until(c->world, stays_level, c, 60 * NS_PER_S))
-            wrong = "they do not stay at one slot although nobody writes";
+            wrong = "they do not stay at one slot although no client writes";
     }
     return wrong;
 }
