@@ -59,7 +59,17 @@ pkg_check_modules(LIBNBD IMPORTED_TARGET libnbd)
 
 enable_testing()
 
-# Each folder builds one library. tests/lint/check_layers enforces which may include which.
+# library(NAME FOLDERS... USES LIBRARIES...) builds all C files of the folders, except main.c.
+# tests/lint/check_layers enforces which folder may use which.
+function(library name)
+  cmake_parse_arguments(PARSE_ARGV 1 arg "" "" "USES")
+  list(TRANSFORM arg_UNPARSED_ARGUMENTS APPEND /*.c OUTPUT_VARIABLE patterns)
+  file(GLOB sources CONFIGURE_DEPENDS RELATIVE ${CMAKE_CURRENT_SOURCE_DIR} ${patterns})
+  list(REMOVE_ITEM sources main.c qbd/main.c)
+  add_library(${name} STATIC ${sources})
+  target_link_libraries(${name} PUBLIC ${arg_USES})
+endfunction()
+
 add_subdirectory(base)
 add_subdirectory(consensus)
 add_subdirectory(replica)

@@ -2,7 +2,8 @@
 /* The manager's API without its transport. All calls belong to the manager's reactor.
  *
  * ID is a volume's id. DISK is a disk's id or name. Members in brackets are optional. Success is
- * 200 unless noted. Routes marked * need no leader. manager/health describes VOLUME, DISK and HOST.
+ * 200 unless noted. Routes marked * need no leader. manager/view/health describes VOLUME, DISK and
+ * HOST.
  *
  *   GET    /v1/status, /metrics *, /v1/book *
  *   GET    /v1/catalog *   -> {leader: name|null, leads, generation, voters, disks_up}
@@ -12,7 +13,7 @@
  *   PATCH  /v1/settings    {KEY: VALUE, ...} -> all settings
  *   POST   /v1/upgrade     -> {level, previous_level}
  *   GET    /v1/volumes[?name=NAME][&poll=false] -> [VOLUME]. Without `name`, it takes the fields
- *                          of struct volume_selection (manager/health/health.h).
+ *                          of struct volume_selection (manager/view/health/health.h).
  *   GET    /v1/volumes/ID  -> VOLUME
  *   POST   /v1/volumes     {name, size_bytes, [replicas], [sector_size_bytes]}
  *                          -> 201 VOLUME with `warnings`: [text].
@@ -50,13 +51,13 @@
  *   GET    /v1/backup-jobs/JOB -> BACKUP_JOB. DELETE cancels it.
  *   GET    /v1/orphans     -> [{id, name, used_bytes, disks: [name]}];  DELETE /v1/orphans/ID
  *   GET    /v1/volumes/ID/backups[?name=NAME] -> {target: text|null, backups} of that schedule
- *   GET    /v1/volumes/ID/trace[?seconds=N] -> {interval_ms, volumes} (manager/metrics/trace.h)
- *   GET    /v1/events[?before=SEQUENCE][&limit=N][&volume_id=ID] -> [EVENT], the newest first
- *   GET    /v1/history     -> {interval_seconds, samples, capacity} (manager/history/)
- *   POST   /v1/session     {name, password} -> {name, role, cluster, managers: [{name, url}]}
- *   GET    /v1/session     -> the same;  DELETE /v1/session -> {name}
- *   GET    /v1/users -> [USER];  POST /v1/users {name, password, role} -> 201 USER
- *   PATCH  /v1/users/NAME  {password} -> USER;  DELETE /v1/users/NAME -> {name}
+ *   GET    /v1/volumes/ID/trace[?seconds=N] -> {interval_ms, volumes}
+ * (manager/view/metrics/trace.h) GET    /v1/events[?before=SEQUENCE][&limit=N][&volume_id=ID] ->
+ * [EVENT], the newest first GET    /v1/history     -> {interval_seconds, samples, capacity}
+ * (manager/history/) POST   /v1/session     {name, password} -> {name, role, cluster, managers:
+ * [{name, url}]} GET    /v1/session     -> the same;  DELETE /v1/session -> {name} GET    /v1/users
+ * -> [USER];  POST /v1/users {name, password, role} -> 201 USER PATCH  /v1/users/NAME  {password}
+ * -> USER;  DELETE /v1/users/NAME -> {name}
  *
  * EVENT is {sequence, time, severity, code, message, actor: name|null, actor_type: "user"|"host"|
  * null, volume_id: ID|null}. USER is {name, role: "operator"|"viewer", created_at}.

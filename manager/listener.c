@@ -5,9 +5,9 @@
 
 #include <stdlib.h>
 
-#include "base/cluster/discovery.h"
-#include "base/cluster/hello.h"
-#include "base/proto/pending_conn.h"
+#include "base/rpc/discovery.h"
+#include "base/rpc/hello.h"
+#include "base/rpc/pending_conn.h"
 #include "manager/control/control.h"
 
 #define CALLERS_MAX 8192u

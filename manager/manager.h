@@ -6,7 +6,7 @@
 #ifndef QBD_MANAGER_MANAGER_H
 #define QBD_MANAGER_MANAGER_H
 
-#include "base/cluster/book.h"
+#include "base/rpc/book.h"
 #include "base/io/io.h"
 
 struct launcher;

@@ -31,7 +31,7 @@
 #include "base/util/text.h"
 #include "base/util/thread.h"
 #include "base/util/why.h"
-#include "nbdserver/sockets.h"
+#include "nbdserver/service/sockets.h"
 
 #define PRIVATE_UMASK 0177
 #define REQUEST_TIMEOUT_S 2

@@ -8,7 +8,7 @@
 #define QBD_NBDSERVER_ATTACHMENTS_H
 
 #include "base/daemon/node.h"
-#include "nbdserver/service.h"
+#include "nbdserver/service/service.h"
 
 struct attachments;
 

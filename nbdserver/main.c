@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* qbd-nbdserver is the daemon of a front end. This file handles its command line, credentials,
  * threads and signals. The front end's logic is in service.c, with one instance per thread, and in
- * nbdserver/threads.c.
+ * nbdserver/service/threads.c.
  *
  * SIGTERM starts an orderly shutdown: the daemon waits for the resize of an attached device, then
  * accepts no new requests, completes those in flight, releases its leases and exits with status 0.
@@ -22,7 +22,7 @@
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
 #include "nbdserver/attachments.h"
-#include "nbdserver/threads.h"
+#include "nbdserver/service/threads.h"
 
 #define PAYLOAD_LIMIT_DEFAULT (UINT64_C(128) << 20)
 #define PAYLOAD_LIMIT_MIN (UINT64_C(34) << 20) /* one request of 32 MiB at any offset must fit */

@@ -15,7 +15,7 @@
 #ifndef QBD_REPLICA_REPLICA_H
 #define QBD_REPLICA_REPLICA_H
 
-#include "base/cluster/book.h"
+#include "base/rpc/book.h"
 #include "base/io/io.h"
 #include "replica/store/store.h"
 

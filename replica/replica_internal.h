@@ -7,7 +7,7 @@
 #include "base/io/error.h"
 #include "base/util/hash.h"
 #include "base/util/log.h"
-#include "base/proto/pending_conn.h"
+#include "base/rpc/pending_conn.h"
 #include "base/proto/wire.h"
 #include "consensus/acceptor.h"
 #include "replica/scrub/failed_reads.h"

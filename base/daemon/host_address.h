@@ -4,7 +4,7 @@
 #ifndef QBD_BASE_DAEMON_HOST_ADDRESS_H
 #define QBD_BASE_DAEMON_HOST_ADDRESS_H
 
-#include "base/cluster/book.h"
+#include "base/rpc/book.h"
 
 /* Replaces the host of a TCP address with the wildcard of its family. */
 void host_address_to_wildcard(char address[ADDRESS_MAX_BYTES]);

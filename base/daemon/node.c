@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <sys/stat.h>
 
-#include "base/cluster/book_json.h"
+#include "base/rpc/book_json.h"
 #include "base/daemon/host_address.h"
 #include "base/io/error.h"
 #include "base/uring/uring.h"

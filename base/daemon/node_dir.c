@@ -8,7 +8,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/cluster/book_json.h"
+#include "base/rpc/book_json.h"
 #include "base/io/error.h"
 #include "base/io/io.h"
 #include "base/util/log.h"

@@ -11,7 +11,7 @@
 #include <jansson.h>
 #include <limits.h>
 
-#include "base/cluster/book.h"
+#include "base/rpc/book.h"
 
 #define NODE_WHY_MAX 512
 

@@ -8,7 +8,7 @@
 #ifndef QBD_BASE_PROTO_REPORT_H
 #define QBD_BASE_PROTO_REPORT_H
 
-#include "base/util/types.h"
+#include "base/proto/membership.h"
 
 #define REPORT_INTERVAL_NS NS_PER_S
 /* A request, a replica or a disk that makes no progress for this long is reported. */

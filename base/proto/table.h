@@ -9,7 +9,7 @@
 #ifndef QBD_BASE_PROTO_TABLE_H
 #define QBD_BASE_PROTO_TABLE_H
 
-#include "base/util/types.h"
+#include "base/proto/membership.h"
 
 #define SNAPSHOTS_MAX 256u /* This includes the hidden snapshots. */
 #define BOOKMARKS_MAX 32u  /* A further bookmark replaces the oldest one. */

@@ -11,7 +11,7 @@
 
 #include "base/io/error.h"
 #include "manager/catalog/record.h"
-#include "nbdserver/nbd/export.h"
+#include "nbdserver/volume/common/export.h"
 
 /* An aligned range of this many blocks is written atomically, by one log entry. */
 #define BATCH_BLOCKS 16u

@@ -7,7 +7,7 @@
  *
  *   kind      key       other members
  *   settings  cluster   version, level, and each setting that was changed
- *   node      identity  node (base/cluster/book_json.h), draining, lost, replaced, former, stamps
+ *   node      identity  node (base/rpc/book_json.h), draining, lost, replaced, former, stamps
  *   host      name      rack, role, maintenance, restarting, removed
  *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
  *                       base

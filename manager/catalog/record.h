@@ -6,6 +6,7 @@
 #include <jansson.h>
 #include <time.h>
 
+#include "base/proto/membership.h"
 #include "base/io/io.h"
 
 /* Returns 0, or -EMSGSIZE if the record does not fit. */

@@ -12,8 +12,8 @@
 #include "base/util/text.h"
 #include "manager/catalog/catalog.h"
 #include "manager/catalog/record.h"
-#include "manager/health/health.h"
-#include "manager/inventory/collector.h"
+#include "manager/view/health/health.h"
+#include "manager/view/inventory/collector.h"
 #include "manager/manager.h"
 
 #define RETRY_MIN_NS (10 * NS_PER_MS)

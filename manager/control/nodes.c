@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The leader's records of nodes and hosts, and the states of disks. */
-#include "base/cluster/book_json.h"
-#include "base/cluster/discovery.h"
+#include "base/rpc/book_json.h"
+#include "base/rpc/discovery.h"
 #include "manager/control/rules.h"
 
 json_t *node_record(const struct manager *m, const struct uuid *identity)

@@ -6,8 +6,8 @@
  * - A certificate leaves the manager only after the use of its token is durable. */
 #include "manager/join/join.h"
 
-#include "base/cluster/book_json.h"
-#include "base/cluster/join_token.h"
+#include "base/rpc/book_json.h"
+#include "base/rpc/join_token.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"

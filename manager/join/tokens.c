@@ -4,7 +4,7 @@
 
 #include <time.h>
 
-#include "base/cluster/join_token.h"
+#include "base/rpc/join_token.h"
 #include "base/util/text.h"
 
 #define TOKENS_MAX 1024u

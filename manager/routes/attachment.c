@@ -3,7 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "base/cluster/draft.h"
+#include "base/rpc/draft.h"
 #include "manager/routes/routes.h"
 
 #define TOKEN_TEXT_BYTES 17

@@ -5,7 +5,7 @@
 
 #include "base/util/parse.h"
 #include "manager/routes/routes.h"
-#include "nbdserver/snapshot/reader.h"
+#include "nbdserver/volume/snapshot/reader.h"
 
 #define EXTENTS_PER_REPLY 4096u
 #define BLOCKS_PER_READ (1u << 24)

@@ -2,7 +2,7 @@
 /* The routes for the cluster as a whole: its catalog, its settings and its format level. */
 #include <inttypes.h>
 
-#include "base/cluster/book_json.h"
+#include "base/rpc/book_json.h"
 #include "manager/routes/routes.h"
 
 void route_book(struct api_request *rq)

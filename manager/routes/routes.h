@@ -113,7 +113,7 @@ MUST_USE int change_find_snapshot(struct change *c, const char *text, struct uui
 
 /* ---- views.c ---- */
 
-/* The input of manager/health/health.h. */
+/* The input of manager/view/health/health.h. */
 struct view {
     struct health_input in;
     struct health_disk *disks;

@@ -3,7 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
-#include "base/cluster/draft.h"
+#include "base/rpc/draft.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
 

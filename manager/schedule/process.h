@@ -15,7 +15,7 @@ struct process_launcher {
     char cluster_option[PATH_MAX + 8]; /* "--root=DIR" or "--dir=DIR" */
 };
 
-/* `root` is the host's root directory (tools/admin/cluster.h). If it or the program is missing,
+/* `root` is the host's root directory (tools/qbd/admin/cluster.h). If it or the program is missing,
  * each child fails with that reason. */
 void process_launcher_init(struct process_launcher *p, const char *root);
 

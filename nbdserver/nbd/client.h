@@ -10,7 +10,7 @@
 #define QBD_NBDSERVER_NBD_CLIENT_H
 
 #include "base/io/io.h"
-#include "nbdserver/nbd/export.h"
+#include "nbdserver/volume/common/export.h"
 
 /* The time limit for the handshake. It doubles after each timeout, for a peer that is overloaded.
  */

@@ -252,7 +252,7 @@ void nbd_client_count(const struct export_client *client, struct nbd_waiters *su
     if (c->state == NBD_CLOSED)
         return;
     uint64_t since = waiting_since(c);
-    sum->n_connected += !client->asked.standby && !(client->asked.scout && c->export);
+    sum->n_connected += !client->asked.standby && !(client->asked.watcher && c->export);
     sum->waits_for_memory |= waits_for_memory(c);
     if (since != 0 && (sum->oldest_ns == 0 || since < sum->oldest_ns))
         sum->oldest_ns = since;
@@ -321,7 +321,7 @@ void nbd_client_drop(struct export_client *client, const char *why)
 {
     struct nbd_conn *c = container_of(client, struct nbd_conn, client);
     c->said_disc = false;
-    if (!why || client->asked.scout)
+    if (!why || client->asked.watcher)
         nbd_close(c);
     else
         nbd_fail(c, "%s", why);

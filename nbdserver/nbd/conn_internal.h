@@ -26,7 +26,7 @@
 #include "base/util/log.h"
 #include "nbdserver/nbd/conn.h"
 #include "base/proto/nbd.h"
-#include "nbdserver/nbd/limiter.h"
+#include "nbdserver/volume/common/limiter.h"
 
 enum nbd_state {
     NBD_CLIENT_FLAGS, /* The greeting was sent. */

@@ -8,7 +8,7 @@
 #ifndef QBD_NBDSERVER_NBD_DIRECTORY_H
 #define QBD_NBDSERVER_NBD_DIRECTORY_H
 
-#include "nbdserver/nbd/export.h"
+#include "nbdserver/volume/common/export.h"
 
 #define EXPORT_WHY_MAX 512u
 

@@ -320,7 +320,7 @@ void go_start(struct nbd_conn *c, const struct nbd_go *go, struct bytes name)
         return;
     }
     uint64_t now = io_now(c->server->reactor);
-    k->read_only = k->asked.read_only || k->asked.scout || export_name_has_snapshot(&k->asked);
+    k->read_only = k->asked.read_only || k->asked.watcher || export_name_has_snapshot(&k->asked);
     k->only_asks = go->option != NBD_OPT_GO && go->option != NBD_OPT_EXPORT_NAME;
     nbd_identify(c);
     c->go = *go;

@@ -39,7 +39,7 @@ void nbd_identify(struct nbd_conn *c)
     k->is_local = k->asked.relay ? k->asked.local : c->is_unix;
     if (k->binding) {
         k->who = k->binding->who;
-    } else if (k->asked.standby && !k->asked.scout && k->peer_is_cluster_host) {
+    } else if (k->asked.standby && !k->asked.watcher && k->peer_is_cluster_host) {
         k->who = k->asked.client;
     } else if (k->peer) {
         memcpy(k->who.host, k->peer->name, sizeof k->who.host);

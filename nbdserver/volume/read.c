@@ -16,7 +16,7 @@
  * The check happens here, after the last hop, so it catches corruption anywhere on the way.
  */
 #include "base/util/mark.h"
-#include "nbdserver/snapshot/answer.h"
+#include "nbdserver/volume/snapshot/answer.h"
 #include "nbdserver/volume/volume_internal.h"
 
 #define COOKIE_MARK (UINT64_C(1) << 63) /* Distinguishes a READ's cookie from other cookies. */

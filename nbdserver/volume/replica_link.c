@@ -6,7 +6,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
-#include "base/cluster/hello.h"
+#include "base/rpc/hello.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"

@@ -13,7 +13,7 @@
 #ifndef QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
 #define QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
 
-#include "base/cluster/book.h"
+#include "base/rpc/book.h"
 #include "base/io/error.h"
 #include "base/proto/wire.h"
 

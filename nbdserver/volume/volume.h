@@ -9,10 +9,10 @@
 #ifndef QBD_NBDSERVER_VOLUME_VOLUME_H
 #define QBD_NBDSERVER_VOLUME_VOLUME_H
 
-#include "base/cluster/rpc.h"
+#include "base/rpc/rpc.h"
 #include "base/io/io.h"
 #include "base/proto/msg.h"
-#include "nbdserver/nbd/export.h"
+#include "nbdserver/volume/common/export.h"
 
 struct volume;
 

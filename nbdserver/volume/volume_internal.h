@@ -29,7 +29,7 @@
 #include "base/util/crc32c.h"
 #include "base/util/log.h"
 #include "consensus/proposer.h"
-#include "nbdserver/snapshot/reader.h"
+#include "nbdserver/volume/snapshot/reader.h"
 #include "nbdserver/volume/block_lock.h"
 #include "nbdserver/volume/observer.h"
 #include "nbdserver/volume/replica_link.h"

@@ -9,8 +9,8 @@
  * - fetch.c fetches the blocks of one chunk: it chooses the source and processes the replies.
  * - throttle.c limits the rate.
  */
-#ifndef QBD_REPLICA_RESYNC_H
-#define QBD_REPLICA_RESYNC_H
+#ifndef QBD_REPLICA_RESYNC_RESYNC_H
+#define QBD_REPLICA_RESYNC_RESYNC_H
 
 #include "replica/store/store.h"
 

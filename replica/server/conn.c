@@ -15,8 +15,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/cluster/hello.h"
-#include "base/cluster/discovery.h"
+#include "base/rpc/hello.h"
+#include "base/rpc/discovery.h"
 #include "base/tls/tls.h"
 #include "base/util/mark.h"
 #include "replica/shards.h"

@@ -9,8 +9,8 @@
 #include <jansson.h>
 #include <stdlib.h>
 
-#include "base/cluster/hello.h"
-#include "base/cluster/discovery.h"
+#include "base/rpc/hello.h"
+#include "base/rpc/discovery.h"
 
 struct failed {
     struct superblock superblock;

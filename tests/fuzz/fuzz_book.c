@@ -3,7 +3,7 @@
  * changes nothing. An accepted book is equal after it is written and read again. */
 #include <stdlib.h>
 
-#include "base/cluster/book_json.h"
+#include "base/rpc/book_json.h"
 #include "base/util/parse.h"
 #include "tests/fuzz/fuzz.h"
 

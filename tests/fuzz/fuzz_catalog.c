@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A block of the catalog, and the values in its record. An accepted value is equal after it is
  * written and read again. */
-#include "base/cluster/book_json.h"
+#include "base/rpc/book_json.h"
 #include "manager/catalog/record.h"
 #include "tests/fuzz/fuzz.h"
 

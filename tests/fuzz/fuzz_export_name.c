@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Export names. A name that parses must mean the same after a standby has formatted it again. */
-#include "nbdserver/nbd/name.h"
+#include "nbdserver/volume/common/name.h"
 #include "tests/fuzz/fuzz.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
@@ -13,6 +13,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     MUST(!export_name_parse((const uint8_t *)text, strlen(text), &again));
     /* The parser zeroes the padding. */
     MUST(memcmp((const uint8_t *)&name, (const uint8_t *)&again, sizeof name) == 0);
-    MUST(name.standby || !(name.is_bound || name.scout || name.client.is_operator));
+    MUST(name.standby || !(name.is_bound || name.watcher || name.client.is_operator));
     return 0;
 }

@@ -3,7 +3,7 @@
  * replica hears its operators on the one address that it has: fuzz_replica.)
  *
  * It answers by the rules, the volume goes on serving, and in the end nothing is left. */
-#include "nbdserver/service.h"
+#include "nbdserver/service/service.h"
 #include "tests/fuzz/frames.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 

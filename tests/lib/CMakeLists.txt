@@ -12,7 +12,7 @@ harness(record base/record.c USES qbd_sim)
 harness(wire_samples base/wire_samples.c USES record)
 harness(px_cluster consensus/px_cluster.c consensus/px_front.c consensus/px_message.c
   consensus/px_node.c consensus/px_resync.c USES qbd_consensus qbd_base)
-harness(health_rig manager/health_rig.c USES qbd_health)
+harness(health_rig manager/health_rig.c USES qbd_view)
 harness(nbd_harness nbdserver/nbd_harness.c ../nbd/memory_export.c USES qbd_nbdserver qbd_sim)
 harness(catalog_rig manager/catalog_rig.c USES qbd_manager nbd_harness)
 harness(schedule_rig manager/schedule_rig.c USES qbd_manager nbd_harness)

@@ -6,7 +6,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "nbdserver/access.h"
+#include "nbdserver/service/access.h"
 
 #define MUST(cond)                                                                                 \
     do {                                                                                           \

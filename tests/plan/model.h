@@ -4,7 +4,7 @@
 #ifndef QBD_TESTS_PLAN_MODEL_H
 #define QBD_TESTS_PLAN_MODEL_H
 
-#include "manager/plan/plan.h"
+#include "manager/view/plan/plan.h"
 
 #define GIB (UINT64_C(1) << 30)
 #define MODEL_DISK_BYTES (4096 * GIB)

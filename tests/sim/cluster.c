@@ -6,10 +6,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/cluster/hello.h"
+#include "base/rpc/hello.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
-#include "nbdserver/sockets.h"
+#include "nbdserver/service/sockets.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/replica_internal.h"
 #include "replica/store/disk/superblock.h"

@@ -8,8 +8,8 @@
 #ifndef QBD_TESTS_SIM_CLUSTER_H
 #define QBD_TESTS_SIM_CLUSTER_H
 
-#include "base/cluster/book.h"
-#include "nbdserver/threads.h"
+#include "base/rpc/book.h"
+#include "nbdserver/service/threads.h"
 #include "replica/shards.h"
 #include "tests/sim/world/simio.h"
 

@@ -29,10 +29,7 @@ target_include_directories(qbd_grpc SYSTEM PUBLIC ${generated})
 target_link_libraries(qbd_grpc PUBLIC qbd_tools PkgConfig::NGHTTP2 PkgConfig::PROTOBUF_C)
 
 # The Controller service.
-add_library(qbd_csi_controller STATIC controller/api.c controller/controller.c controller/create.c
-  controller/list.c controller/names.c controller/parameters.c controller/publish.c
-  controller/snapshot.c controller/volume.c)
-target_link_libraries(qbd_csi_controller PUBLIC qbd_grpc qbd_tools)
+library(qbd_csi_controller controller USES qbd_grpc)
 
 # The Node service.
 pkg_check_modules(UTIL_LINUX IMPORTED_TARGET blkid mount)
@@ -42,9 +39,7 @@ if(NOT UTIL_LINUX_FOUND OR NOT XFS_HEADER)
     "Run 'tools/install-packages build' (Debian packages: libblkid-dev, libmount-dev and "
     "xfslibs-dev).")
 endif()
-add_library(qbd_csi_node STATIC node/device.c node/filesystem.c node/format.c node/mounts.c
-  node/node.c node/program.c node/publish.c node/stage.c)
-target_link_libraries(qbd_csi_node PUBLIC qbd_grpc qbd_tools PkgConfig::UTIL_LINUX)
+library(qbd_csi_node node USES qbd_grpc PkgConfig::UTIL_LINUX)
 
 add_executable(qbd-csi main.c)
 target_link_libraries(qbd-csi PRIVATE qbd_csi_controller qbd_csi_node)

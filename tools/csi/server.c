@@ -16,7 +16,7 @@
 
 #include "base/util/log.h"
 #include "base/util/thread.h"
-#include "tools/common/cli.h"
+#include "tools/qbd/common/cli.h"
 #include "tools/csi/connection.h"
 
 #define ACCEPT_PAUSE_MS 1000u

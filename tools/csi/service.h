@@ -4,7 +4,7 @@
 #ifndef QBD_TOOLS_CSI_SERVICE_H
 #define QBD_TOOLS_CSI_SERVICE_H
 
-#include "tools/common/cli.h"
+#include "tools/qbd/common/cli.h"
 #include "tools/csi/call.h"
 #include "tools/csi/csi.pb-c.h"
 

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd attach. It gets the attachment, has the front end open its socket, chooses a
- * device and starts the agent (see tools/attach/). */
-#include "tools/attach/attach.h"
-#include "tools/attach/attachment.h"
-#include "tools/attach/link.h"
-#include "tools/common/outcome.h"
+ * device and starts the agent (see tools/qbd/attach/). */
+#include "tools/qbd/attach/attach.h"
+#include "tools/qbd/attach/attachment.h"
+#include "tools/qbd/attach/link.h"
+#include "tools/qbd/common/outcome.h"
 #include "tools/qbd/attach_list.h"
 
 #include "base/util/log.h"

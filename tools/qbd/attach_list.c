@@ -7,8 +7,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "tools/attach/attach.h"
-#include "tools/manage/output.h"
+#include "tools/qbd/attach/attach.h"
+#include "tools/qbd/manage/output.h"
 
 static const char *state_of_socket(const struct socket_state *socket)
 {

@@ -3,7 +3,7 @@
 #ifndef QBD_TOOLS_QBD_ATTACH_LIST_H
 #define QBD_TOOLS_QBD_ATTACH_LIST_H
 
-#include "tools/attach/frontend.h"
+#include "tools/qbd/attach/frontend.h"
 
 /* Prints this host's attachments. Returns 0, or -1 if the list is incomplete. */
 MUST_USE int attach_list(const struct cluster_handle *c, const struct host_frontend *f,

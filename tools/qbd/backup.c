@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd backup (docs/guide/backup.md). */
-#include "tools/backup/backup.h"
+#include "tools/qbd/backup/backup.h"
 
 #include <fnmatch.h>
 #include <stdlib.h>
 
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/backup/prune.h"
-#include "tools/backup/survey.h"
-#include "tools/backup/io/task.h"
-#include "tools/common/outcome.h"
-#include "tools/manage/output.h"
-#include "tools/manage/snapshot.h"
+#include "tools/qbd/backup/prune.h"
+#include "tools/qbd/backup/survey.h"
+#include "tools/qbd/backup/io/task.h"
+#include "tools/qbd/common/outcome.h"
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/snapshot.h"
 
 #define PROBLEMS_SHOWN 20u
 

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd bench (docs/man/qbd-bench.scd). This file parses the command line and refuses to
- * overwrite data without --overwrite. The workloads are in tools/bench/. */
+ * overwrite data without --overwrite. The workloads are in tools/qbd/bench/. */
 #include "base/util/parse.h"
-#include "tools/bench/bench.h"
-#include "tools/local/local.h"
+#include "tools/qbd/bench/bench.h"
+#include "tools/qbd/local/local.h"
 
 #include <errno.h>
 #include <inttypes.h>

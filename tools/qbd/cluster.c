@@ -4,7 +4,7 @@
 #include <inttypes.h>
 
 #include "base/util/parse.h"
-#include "tools/manage/output.h"
+#include "tools/qbd/manage/output.h"
 #include "tools/qbd/setup.h"
 
 static int get_settings(struct invocation *in)

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd detach. It flushes and disconnects the device, closes the socket, and only then
  * releases the attachment. */
-#include "tools/attach/attach.h"
-#include "tools/attach/attachment.h"
-#include "tools/attach/disk_user.h"
-#include "tools/attach/link.h"
-#include "tools/common/outcome.h"
+#include "tools/qbd/attach/attach.h"
+#include "tools/qbd/attach/attachment.h"
+#include "tools/qbd/attach/disk_user.h"
+#include "tools/qbd/attach/link.h"
+#include "tools/qbd/common/outcome.h"
 
 #include "base/util/json.h"
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The commands qbd disk and qbd rebuild (docs/guide/replace-a-disk.md). The manager does the work.
  * These commands only request it and watch it, so they can be interrupted and repeated. */
-#include "tools/manage/output.h"
-#include "tools/manage/progress.h"
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/progress.h"
 #include "tools/qbd/setup.h"
 
 static int list_disks(struct invocation *in)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd host (docs/guide/maintenance.md). */
-#include "base/cluster/join_token.h"
-#include "tools/manage/output.h"
+#include "base/rpc/join_token.h"
+#include "tools/qbd/manage/output.h"
 #include "tools/qbd/setup.h"
 
 static int list_hosts(struct invocation *in)

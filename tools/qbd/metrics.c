@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd metrics serves a cluster's Prometheus metrics over HTTP, or prints them once
  * (docs/guide/metrics.md). */
-#include "tools/metrics/http.h"
+#include "tools/qbd/metrics/http.h"
 
 #include <errno.h>
 #include <stdlib.h>
 
-#include "tools/admin/report.h"
+#include "tools/qbd/admin/report.h"
 
 #define LISTEN_DEFAULT "127.0.0.1:10909"
 

@@ -3,7 +3,7 @@
 #include "base/tls/pki.h"
 
 #include "base/util/parse.h"
-#include "tools/common/outcome.h"
+#include "tools/qbd/common/outcome.h"
 
 #include <errno.h>
 #include <stdio.h>

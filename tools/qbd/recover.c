@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command line of qbd recover. tools/admin/recovery.c does the work. */
+/* The command line of qbd recover. tools/qbd/admin/recovery.c does the work. */
 #include <stdio.h>
 
 #include "base/util/log.h"
-#include "tools/admin/cluster.h"
-#include "tools/admin/recovery.h"
-#include "tools/admin/survey.h"
-#include "tools/common/outcome.h"
+#include "tools/qbd/admin/cluster.h"
+#include "tools/qbd/admin/recovery.h"
+#include "tools/qbd/admin/survey.h"
+#include "tools/qbd/common/outcome.h"
 
 struct recover_arguments {
     struct cluster_option cluster;

@@ -5,7 +5,7 @@
 #include <unistd.h>
 
 #include "base/util/parse.h"
-#include "tools/manage/output.h"
+#include "tools/qbd/manage/output.h"
 
 /* Returns the id of the volume that the first argument names, or NULL. */
 static const char *find_volume_id(struct invocation *in)

@@ -7,9 +7,9 @@
 #include "base/io/error.h"
 #include "base/util/json.h"
 #include "base/util/units.h"
-#include "tools/admin/cluster.h"
-#include "tools/common/outcome.h"
-#include "tools/common/table.h"
+#include "tools/qbd/admin/cluster.h"
+#include "tools/qbd/common/outcome.h"
+#include "tools/qbd/common/table.h"
 
 #include <argp.h>
 #include <errno.h>

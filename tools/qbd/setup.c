@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The command lines of the commands that change this host. Their steps are in tools/setup/. */
+/* The command lines of the commands that change this host. Their steps are in tools/qbd/setup/. */
 #include "tools/qbd/setup.h"
 
 #include <stdlib.h>
@@ -7,10 +7,10 @@
 #include "base/daemon/daemon.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/setup/credentials.h"
-#include "tools/setup/restart.h"
-#include "tools/setup/service.h"
-#include "tools/setup/setup.h"
+#include "tools/qbd/setup/credentials.h"
+#include "tools/qbd/setup/restart.h"
+#include "tools/qbd/setup/service.h"
+#include "tools/qbd/setup/setup.h"
 
 #define CERTIFICATE_LIFE_MIN_NS (10 * NS_PER_S)
 

@@ -3,7 +3,7 @@
 #ifndef QBD_TOOLS_QBD_SETUP_H
 #define QBD_TOOLS_QBD_SETUP_H
 
-#include "tools/common/cli.h"
+#include "tools/qbd/common/cli.h"
 
 int command_cluster_init(int argc, char **argv);
 int command_cluster_join(int argc, char **argv);

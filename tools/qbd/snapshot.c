@@ -5,9 +5,9 @@
 #include <sys/random.h>
 
 #include "base/util/parse.h"
-#include "tools/common/outcome.h"
-#include "tools/manage/output.h"
-#include "tools/manage/snapshot.h"
+#include "tools/qbd/common/outcome.h"
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/snapshot.h"
 
 static const char *text_of(json_t *o, const char *key)
 {

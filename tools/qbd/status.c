@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd status prints the health of the cluster (docs/guide/monitoring.md). */
-#include "tools/admin/report.h"
-#include "tools/common/process.h"
-#include "tools/manage/output.h"
+#include "tools/qbd/admin/report.h"
+#include "tools/qbd/common/process.h"
+#include "tools/qbd/manage/output.h"
 #include "tools/qbd/status_text.h"
 
 struct status_arguments {

@@ -4,9 +4,9 @@
 #include <unistd.h>
 
 #include "base/util/parse.h"
-#include "tools/manage/output.h"
-#include "tools/support/bundle.h"
-#include "tools/support/doctor.h"
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/support/bundle.h"
+#include "tools/qbd/support/doctor.h"
 
 #define DOCTOR_TIMEOUT_MS 15000u
 /* It is longer than qbd doctor takes, and than a command looks for a manager. */

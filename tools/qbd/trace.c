@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd trace shows where writes spend their time, and which replica slows them down.
- * It asks the daemons itself, and manager/metrics/trace.h computes the report. */
+ * It asks the daemons itself, and manager/view/metrics/trace.h computes the report. */
 #include "base/util/json.h"
-#include "manager/metrics/trace.h"
-#include "tools/admin/cluster.h"
-#include "tools/common/outcome.h"
-#include "tools/common/table.h"
+#include "manager/view/metrics/trace.h"
+#include "tools/qbd/admin/cluster.h"
+#include "tools/qbd/common/outcome.h"
+#include "tools/qbd/common/table.h"
 
 #include <argp.h>
 #include <errno.h>

@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "tools/manage/output.h"
+#include "tools/qbd/manage/output.h"
 
 #define PASSWORD_DETAILS                                                                        \
     "On a terminal, the command asks for the password twice. Otherwise it reads one line from " \

@@ -3,10 +3,10 @@
 #include <inttypes.h>
 
 #include "base/util/parse.h"
-#include "tools/admin/report.h"
-#include "tools/manage/output.h"
-#include "tools/manage/progress.h"
-#include "tools/manage/snapshot.h"
+#include "tools/qbd/admin/report.h"
+#include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/progress.h"
+#include "tools/qbd/manage/snapshot.h"
 
 static uint64_t size_argument(struct invocation *in, const char *text)
 {

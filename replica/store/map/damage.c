@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "base/proto/membership.h"
 #include "base/util/mark.h"
 
 static uint64_t key_of(uint32_t group_page, uint64_t chunk)

@@ -10,8 +10,8 @@
 #include <stdlib.h>
 
 #include "base/util/json.h"
-#include "manager/health/health.h"
-#include "manager/inventory/update.h"
+#include "manager/view/health/health.h"
+#include "manager/view/inventory/update.h"
 
 #include <cmocka.h>
 

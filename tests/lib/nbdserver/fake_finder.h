@@ -3,7 +3,7 @@
 #ifndef QBD_TESTS_LIB_NBDSERVER_FAKE_FINDER_H
 #define QBD_TESTS_LIB_NBDSERVER_FAKE_FINDER_H
 
-#include "base/cluster/book.h"
+#include "base/rpc/book.h"
 #include "base/proto/wire.h"
 #include "tests/sim/world/simio.h"
 

@@ -6,7 +6,7 @@
 
 #include "tests/lib/nbdserver/nbd_harness.h"
 
-#include "nbdserver/served.h"
+#include "nbdserver/service/served.h"
 #include "tests/lib/nbdserver/fake_finder.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 

@@ -8,9 +8,9 @@
 #include "base/io/error.h"
 #include "base/util/bits.h"
 #include "base/util/text.h"
-#include "tools/backup/export.h"
-#include "tools/backup/io/task.h"
-#include "tools/manage/snapshot.h"
+#include "tools/qbd/backup/export.h"
+#include "tools/qbd/backup/io/task.h"
+#include "tools/qbd/manage/snapshot.h"
 
 /* Declares fake_NAME(), which the linker's --wrap puts in place of NAME(). */
 #define WRAP(name) __typeof__(name) fake_##name __asm__("__wrap_" #name)

@@ -31,7 +31,7 @@
 #ifndef QBD_TESTS_SIM_CHECKS_HISTORY_H
 #define QBD_TESTS_SIM_CHECKS_HISTORY_H
 
-#include "base/util/types.h"
+#include "base/proto/membership.h"
 
 struct history;
 

@@ -8,9 +8,9 @@
 
 #include "base/util/json.h"
 #include "base/util/mark.h"
-#include "manager/health/health.h"
-#include "manager/inventory/update.h"
-#include "nbdserver/served.h"
+#include "manager/view/health/health.h"
+#include "manager/view/inventory/update.h"
+#include "nbdserver/service/served.h"
 #include "replica/replica_internal.h"
 #include "tests/sim/workload/workload_internal.h"
 

@@ -3,7 +3,7 @@
 #include <stdio.h>
 
 #include "manager/manager.h"
-#include "nbdserver/service.h"
+#include "nbdserver/service/service.h"
 #include "replica/replica.h"
 #include "replica/store/disk/superblock.h"
 #include "tests/sim/managed/managed.h"

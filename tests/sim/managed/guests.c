@@ -6,7 +6,7 @@
  */
 #include <stdio.h>
 
-#include "nbdserver/sockets.h"
+#include "nbdserver/service/sockets.h"
 #include "tests/sim/managed/managed.h"
 #include "tests/sim/workload/client_host.h"
 #include "tests/sim/workload/guest.h"

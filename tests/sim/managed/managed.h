@@ -7,7 +7,7 @@
 #ifndef QBD_TESTS_SIM_MANAGED_MANAGED_H
 #define QBD_TESTS_SIM_MANAGED_MANAGED_H
 
-#include "base/cluster/discovery.h"
+#include "base/rpc/discovery.h"
 #include "base/io/error.h"
 #include "base/util/json.h"
 #include "base/util/mark.h"

@@ -5,7 +5,7 @@
 #include <stdio.h>
 
 #include "base/io/error.h"
-#include "nbdserver/sockets.h"
+#include "nbdserver/service/sockets.h"
 
 static void open_socket(struct client_host *h)
 {

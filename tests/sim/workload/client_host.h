@@ -3,7 +3,7 @@
 #ifndef QBD_TESTS_SIM_WORKLOAD_CLIENT_HOST_H
 #define QBD_TESTS_SIM_WORKLOAD_CLIENT_HOST_H
 
-#include "nbdserver/service.h"
+#include "nbdserver/service/service.h"
 #include "tests/sim/faults/rng.h"
 #include "tests/sim/world/simio.h"
 

@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/cluster/hello.h"
+#include "base/rpc/hello.h"
 #include "base/util/mark.h"
 #include "base/proto/wire.h"
 #include "nbdserver/volume/volume_internal.h"

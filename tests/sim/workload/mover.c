@@ -6,7 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/cluster/rpc.h"
+#include "base/rpc/rpc.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
 #include "replica/replica_internal.h"

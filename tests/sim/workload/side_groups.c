@@ -6,7 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/cluster/hello.h"
+#include "base/rpc/hello.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/replica_internal.h"

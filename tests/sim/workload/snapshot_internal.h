@@ -5,7 +5,7 @@
 #ifndef QBD_TESTS_SIM_WORKLOAD_SNAPSHOT_INTERNAL_H
 #define QBD_TESTS_SIM_WORKLOAD_SNAPSHOT_INTERNAL_H
 
-#include "base/cluster/rpc.h"
+#include "base/rpc/rpc.h"
 #include "base/proto/nbd.h"
 #include "tests/sim/checks/model.h"
 #include "tests/sim/workload/nbd_client.h"

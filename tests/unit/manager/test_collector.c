@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The collector polls a scripted disk with two shards over a simulated network. */
-#include "manager/inventory/collector.h"
+#include "manager/view/inventory/collector.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

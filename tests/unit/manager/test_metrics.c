@@ -5,7 +5,7 @@
 #include <regex.h>
 
 #include "base/util/text.h"
-#include "manager/metrics/table.h"
+#include "manager/view/metrics/table.h"
 
 #define LINES_MAX 4000
 

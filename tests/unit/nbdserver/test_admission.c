@@ -5,7 +5,7 @@
 #include <stdio.h>
 
 #include "base/util/text.h"
-#include "nbdserver/access.h"
+#include "nbdserver/service/access.h"
 
 static struct fake_finder stray_disk;
 static struct client a, b;

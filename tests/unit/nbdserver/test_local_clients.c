@@ -3,7 +3,7 @@
 #include "tests/lib/nbdserver/fronts.h"
 
 #include "base/util/text.h"
-#include "nbdserver/sockets.h"
+#include "nbdserver/service/sockets.h"
 #include "nbdserver/volume/volume_internal.h"
 
 static struct client a, b;
@@ -307,8 +307,8 @@ static void a_client_host_replaces_a_stalled_flow(void **state)
 {
     enter_at_client_host();
     const char *address = front[holder()].node.client_address;
-    uint32_t scout = sim_flow_next(rig->world, "app", address, 0);
-    uint32_t flow = sim_flow_next(rig->world, "app", address, scout);
+    uint32_t watcher = sim_flow_next(rig->world, "app", address, 0);
+    uint32_t flow = sim_flow_next(rig->world, "app", address, watcher);
     sim_flow_delay(rig->world, flow);
     expect_write_within(12);
     do_write(&a, true, 0, pattern + 2, 4096);

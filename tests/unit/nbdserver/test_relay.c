@@ -15,7 +15,7 @@
 
 #include "base/util/log.h"
 #include "base/proto/nbd.h"
-#include "nbdserver/served.h"
+#include "nbdserver/service/served.h"
 #include "tests/lib/nbdserver/byte_history.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 

@@ -10,7 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "nbdserver/service.h"
+#include "nbdserver/service/service.h"
 #include "tests/lib/base/record.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 
 #include "base/util/text.h"
-#include "nbdserver/snapshot/reader.h"
+#include "nbdserver/volume/snapshot/reader.h"
 
 #define BITMAP NBD_DIRTY_BITMAP_PREFIX
 #define ID_OF_A "61000000000000000000000000000000"

@@ -9,7 +9,7 @@
 #include <stdlib.h>
 
 #include "base/util/text.h"
-#include "nbdserver/threads.h"
+#include "nbdserver/service/threads.h"
 #include "tests/lib/base/record.h"
 #include "tests/lib/nbdserver/fake_finder.h"
 #include "tests/lib/nbdserver/volume_harness.h"

@@ -14,7 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/cluster/hello.h"
+#include "base/rpc/hello.h"
 #include "nbdserver/volume/volume_internal.h"
 #include "replica/replica_internal.h"
 #include "replica/store/disk/superblock.h"

@@ -4,7 +4,7 @@
 
 #include <errno.h>
 
-#include "base/cluster/hello.h"
+#include "base/rpc/hello.h"
 
 static struct rr *rr;
 

@@ -14,9 +14,9 @@
 #include <utime.h>
 
 #include "base/util/bits.h"
-#include "tools/backup/lock.h"
-#include "tools/backup/io/s3_xml.h"
-#include "tools/backup/prune.h"
+#include "tools/qbd/backup/lock.h"
+#include "tools/qbd/backup/io/s3_xml.h"
+#include "tools/qbd/backup/prune.h"
 
 #define TEXT(s) (&(struct blob){(uint8_t *)(s), strlen(s)})
 

@@ -10,8 +10,8 @@
 #include <malloc.h>
 
 #include "tests/lib/tools/backup_world.h"
-#include "tools/backup/lock.h"
-#include "tools/backup/survey.h"
+#include "tools/qbd/backup/lock.h"
+#include "tools/qbd/backup/survey.h"
 
 #define KEEP 2u
 #define REQUIRE(condition) require(condition, #condition, __LINE__)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The journal and the stamps of qbd bench --verify: what a block may look like after which history,
  * and that every kind of wrong content is told. */
-#include "tools/bench/journal.h"
+#include "tools/qbd/bench/journal.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd's NBD client (tools/admin/client.h) against a server that says what it is told to: what the
- * server hears, to the end. */
+/* qbd's NBD client (tools/qbd/admin/client.h) against a server that says what it is told to: what
+ * the server hears, to the end. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -13,7 +13,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "tools/admin/client.h"
+#include "tools/qbd/admin/client.h"
 
 #define TIMEOUT_MS 20000u
 #define GO_BYTES 37u       /* the client's flags, and GO for "+device" with two information items */

@@ -16,8 +16,8 @@
 #include <cmocka.h>
 
 #include "base/util/bits.h"
-#include "tools/backup/region.h"
-#include "tools/common/cli.h"
+#include "tools/qbd/backup/region.h"
+#include "tools/qbd/common/cli.h"
 
 #define MIB (UINT64_C(1) << 20)
 #define SIZE_BYTES (301 * MIB) /* It has two regions, and is enough for XFS. */

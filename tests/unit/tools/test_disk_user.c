@@ -15,7 +15,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "tools/attach/disk_user.h"
+#include "tools/qbd/attach/disk_user.h"
 
 #define SIZE (1 << 20)
 

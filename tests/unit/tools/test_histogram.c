@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The histogram of durations: its buckets leave out nothing and overlap nowhere, a percentile is
  * what sorting says to within one bucket, and no value is too large. */
-#include "tools/bench/histogram.h"
+#include "tools/qbd/bench/histogram.h"
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -7,7 +7,7 @@
 
 #include <cmocka.h>
 
-#include "tools/attach/queue.h"
+#include "tools/qbd/attach/queue.h"
 
 static void a_high_limit_keeps_the_whole_queue(void **state)
 {

@@ -3,14 +3,14 @@
  *
  * A function that takes a call and returns int or a pointer returns -1 or NULL after grpc_fail().
  * Every JSON value and every text that it returns belongs to the call. */
-#ifndef QBD_TOOLS_CSI_CONTROLLER_H
-#define QBD_TOOLS_CSI_CONTROLLER_H
+#ifndef QBD_TOOLS_CSI_CONTROLLER_CONTROLLER_H
+#define QBD_TOOLS_CSI_CONTROLLER_CONTROLLER_H
 
 #include <pthread.h>
 #include <semaphore.h>
 
 #include "base/util/json.h"
-#include "tools/admin/api_client.h"
+#include "tools/qbd/admin/api_client.h"
 #include "tools/csi/service.h"
 
 /* ---- api.c: requests to the managers ---- */

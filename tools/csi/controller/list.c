@@ -3,7 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "manager/plan/plan.h"
+#include "manager/view/plan/plan.h"
 #include "tools/csi/controller/controller.h"
 
 /* A token names the last id of its page, so a deletion does not shift the later pages. */

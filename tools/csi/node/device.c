@@ -21,8 +21,8 @@
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/thread.h"
-#include "tools/attach/attach.h"
-#include "tools/common/process.h"
+#include "tools/qbd/attach/attach.h"
+#include "tools/qbd/common/process.h"
 #include "tools/csi/node/program.h"
 
 #define MANAGER_MS 5000u /* It delays each staging while no manager leads. */

@@ -19,7 +19,7 @@
 #include "base/io/error.h"
 #include "base/util/bits.h"
 #include "base/util/text.h"
-#include "tools/backup/region.h"
+#include "tools/qbd/backup/region.h"
 #include "tools/csi/node/program.h"
 
 /* The marker's distance from the end of the device. Both mkfs programs overwrite the last 128 KiB,

@@ -4,7 +4,7 @@
 #ifndef QBD_TOOLS_CSI_NODE_MOUNTS_H
 #define QBD_TOOLS_CSI_NODE_MOUNTS_H
 
-#include "tools/attach/attachment.h"
+#include "tools/qbd/attach/attachment.h"
 
 struct mount_entry {
     const char *path, *type;

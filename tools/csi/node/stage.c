@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/util/log.h"
-#include "tools/backup/export.h"
+#include "tools/qbd/backup/export.h"
 #include "tools/csi/node/filesystem.h"
 #include "tools/csi/node/format.h"
 

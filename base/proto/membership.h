@@ -1,0 +1,229 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Ballots, labels and memberships, and the meaning of each count of members.
+ *
+ * A vote and a copy of the data are different things. Code outside consensus/ asks the functions
+ * of this header about either, and never divides a number of voters itself. */
+#ifndef QBD_BASE_PROTO_MEMBERSHIP_H
+#define QBD_BASE_PROTO_MEMBERSHIP_H
+
+#include "base/util/types.h"
+
+/* Ballots order proposers, first by round and then by proposer ID. No proposer uses round 0. See
+ * docs/internals/protocol.md#state. */
+struct ballot {
+    uint64_t round;
+    struct uuid proposer;
+};
+
+/* Higher rounds are rejected as corrupt, because no proposer could ever outbid them. */
+#define BALLOT_ROUND_MAX (UINT64_C(1) << 62)
+
+static inline int ballot_compare(const struct ballot *a, const struct ballot *b)
+{
+    if (a->round != b->round)
+        return a->round < b->round ? -1 : 1;
+    return memcmp(a->proposer.b, b->proposer.b, sizeof a->proposer.b);
+}
+
+static inline bool ballot_equal(const struct ballot *a, const struct ballot *b)
+{
+    return ballot_compare(a, b) == 0;
+}
+
+/* A position in a group's log: a slot and the ballot under which its entry was FIRST proposed.
+ * Slots start at 1. Slot 0 with the zero ballot is the beginning of every log. */
+struct log_pos {
+    uint64_t slot;
+    struct ballot e;
+};
+
+#define MEMBERS_MAX 7
+/* The largest size of a group, in blocks. It is limited by the region numbers on disk. */
+#define GROUP_BLOCKS_MAX (UINT64_C(1) << 46)
+
+/* A member is one disk's replica of one group. Its identity begins with this many bytes of its
+ * disk's identity. The remaining bytes are drawn for this member alone, so an identity that has
+ * left a membership never returns. */
+#define MEMBER_DISK_BYTES 12
+
+/* Returns true if two identities, of members or of disks, belong to the same disk. */
+static inline bool uuid_same_disk(const struct uuid *a, const struct uuid *b)
+{
+    return memcmp(a->b, b->b, MEMBER_DISK_BYTES) == 0;
+}
+
+enum label_state {
+    LABEL_LIVE = 0,
+    LABEL_CREATING = 1, /* The volume admits no client yet. */
+    LABEL_DELETED = 2,  /* This state is final. */
+};
+
+#define SMALL_SECTOR_BYTES 512u
+
+enum label_flag {
+    LABEL_READ_ONLY = 1,
+    LABEL_CATALOG = 2, /* The volume is the managers' catalog, and is never exported. */
+    /* The volume was created as a clone, so its members tell blocks that were never written from
+     * zeroes. The flag stays when the clone is flattened. */
+    LABEL_CLONE = 4,
+    /* The volume's deletion was deferred. It admits no client, and only serves its clones. */
+    LABEL_HIDDEN = 8,
+    /* Devices have sectors of SMALL_SECTOR_BYTES instead of BLOCK_SIZE. The flag never changes,
+     * because partition tables and file systems depend on it. */
+    LABEL_SMALL_SECTORS = 16,
+};
+
+/* Identifies a snapshot. All zeroes mean "none". */
+struct snapshot_ref {
+    struct uuid id;    /* It is random, and is never used again. */
+    struct log_pos at; /* The entry that took the snapshot. */
+};
+
+/* The snapshot from which a clone reads the blocks that it has not written. All zeroes mean
+ * "none". */
+struct clone_base {
+    uint64_t group;
+    struct snapshot_ref snapshot;
+    uint64_t size_blocks; /* The snapshot's. The base reads as zeroes beyond it. */
+};
+
+#define CLONE_DEPTH_MAX 8 /* The longest chain of bases. */
+
+/* Work that every holder of the volume continues (docs/internals/snapshots.md). */
+enum label_job {
+    LABEL_JOB_NONE = 0,
+    LABEL_JOB_FLATTEN = 1,
+    LABEL_JOB_ROLLBACK = 2, /* The volume admits no client. */
+};
+
+/* The phase of the label's rollback, or the outcome of the last one. */
+enum rollback_state {
+    ROLLBACK_NONE = 0,
+    ROLLBACK_CHECKING = 1,   /* No block has changed yet. */
+    ROLLBACK_RECHECKING = 2, /* It checks, but has replaced a rollback that had begun to copy. */
+    ROLLBACK_COPYING = 3,
+    ROLLBACK_DONE = 4,
+    ROLLBACK_PARTIAL = 5, /* It was canceled after the copy had begun. */
+    /* With the following outcomes, no block has changed. */
+    ROLLBACK_CANCELED = 6,
+    ROLLBACK_UNREADABLE = 7,
+    ROLLBACK_NO_SPACE = 8,
+};
+
+/* The rates that all clients of a volume may use together. 0 means no limit. */
+struct rate_limit {
+    uint32_t iops;
+    uint32_t kib_per_s;
+};
+
+#define LABEL_CLIENTS_BYTES 168
+
+/* A group's description of itself (docs/internals/cluster.md). Texts are padded with NULs. */
+struct label {
+    char name[NAME_MAX_BYTES];
+    /* The host to which the volume is attached exclusively, or "" if the volume is shared. */
+    char attached_to[NAME_MAX_BYTES];
+    uint64_t token;      /* The fencing token. Client connections end when it changes. */
+    uint64_t generation; /* Only for a catalog: managers use the highest generation. */
+    uint32_t recoveries; /* `qbd recover` raises it. Slots are comparable only at equal counts. */
+    uint8_t state;       /* enum label_state */
+    uint8_t flags;       /* enum label_flag */
+    uint8_t n_replicas;  /* The number of voters that the operator wants. */
+    uint8_t level;       /* The format level that a daemon needs to use the group. */
+    /* The clients that may use the volume, separated by commas, or "" to admit all clients. An
+     * element is the common name of a certificate, or "psk:" and the name of a pre-shared key. */
+    char clients[LABEL_CLIENTS_BYTES];
+    struct clone_base base;
+    /* The slot of the snapshot of the current or last rollback, and the last slot before it. */
+    uint64_t rollback_to, rollback_from;
+    uint32_t table_version; /* Counts the changes of the group's table (base/proto/table.h). */
+    uint8_t job;            /* enum label_job */
+    uint8_t rollback_state; /* enum rollback_state */
+    uint8_t reserved[2];
+    union {
+        uint64_t rollback_room_bytes; /* For the check: the disks' free space, or 0 to ignore it. */
+        uint64_t rollback_need_bytes; /* With ROLLBACK_NO_SPACE. */
+        uint64_t rollback_bad_offset; /* With ROLLBACK_UNREADABLE: the first byte of the chunk. */
+    };
+    /* For a layout, a width, 11 allocations of 7 bytes each, and the volume's id. */
+    uint8_t reserved_wide[88];
+    struct rate_limit limit;
+};
+static_assert(sizeof(struct label) == 512, "label has no padding");
+
+static inline uint32_t label_sector_bytes(const struct label *l)
+{
+    return l->flags & LABEL_SMALL_SECTORS ? SMALL_SECTOR_BYTES : BLOCK_SIZE;
+}
+
+/* Says how far a shard had durably come. A disk that was restored or copied cannot confirm a newer
+ * stamp of itself. All zeroes mean "none". */
+struct stamp {
+    uint64_t incarnation; /* Counts the shard's starts. */
+    uint64_t nonce;       /* Drawn at that start. */
+    uint64_t batch;       /* The last durable WAL batch. */
+};
+
+/* A group's voters, learners, size and label from a given slot on. The layout is fixed, because a
+ * MEMBER entry contains this struct on the wire and on disk. */
+struct membership {
+    uint64_t slot; /* the entry's slot; 0 for the group's initial membership */
+    uint8_t n_voters;
+    uint8_t n_learners;
+    uint64_t size_blocks : 48; /* 0 means the size at creation (docs/guide/resize.md) */
+    struct uuid voter[MEMBERS_MAX];
+    struct uuid learner[MEMBERS_MAX];
+    struct label label;
+};
+static_assert(sizeof(struct membership) == 16 + 2 * MEMBERS_MAX * 16 + sizeof(struct label),
+              "membership has no padding");
+
+static inline unsigned membership_majority(const struct membership *m)
+{
+    return m->n_voters / 2u + 1;
+}
+
+static inline bool membership_has_voter(const struct membership *m, const struct uuid *identity)
+{
+    for (unsigned i = 0; i < m->n_voters && i < MEMBERS_MAX; i++)
+        if (uuid_equal(&m->voter[i], identity))
+            return true;
+    return false;
+}
+
+static inline bool membership_has_learner(const struct membership *m, const struct uuid *identity)
+{
+    for (unsigned i = 0; i < m->n_learners && i < MEMBERS_MAX; i++)
+        if (uuid_equal(&m->learner[i], identity))
+            return true;
+    return false;
+}
+
+static inline bool membership_lists(const struct membership *m, const struct uuid *identity)
+{
+    return membership_has_voter(m, identity) || membership_has_learner(m, identity);
+}
+
+/* Returns true if `a` supersedes `b`. Both are committed memberships of one group. */
+static inline bool membership_is_later(const struct membership *a, const struct membership *b)
+{
+    if (a->label.recoveries != b->label.recoveries)
+        return a->label.recoveries > b->label.recoveries;
+    return a->slot > b->slot;
+}
+
+/* Returns true if both memberships have the same voters, in any order. */
+static inline bool membership_same_voters(const struct membership *a, const struct membership *b)
+{
+    bool same = a->n_voters == b->n_voters;
+    for (unsigned i = 0; same && i < a->n_voters; i++)
+        same = membership_has_voter(b, &a->voter[i]);
+    return same;
+}
+
+static inline uint64_t membership_size(const struct membership *m, uint64_t created_blocks)
+{
+    return m->size_blocks ? m->size_blocks : created_blocks;
+}
+
+#endif

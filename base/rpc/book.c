@@ -1,0 +1,257 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See book.h. Merging is commutative and idempotent, so books that exchange their entries in any
+ * order become equal. */
+#include "base/rpc/book.h"
+
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/util/crc32c.h"
+#include "base/util/hash.h"
+#include "base/util/version.h"
+
+struct book {
+    struct uuid cluster;
+    _Atomic uint64_t digest; /* The sum of the hashes of the settings and of all nodes. */
+    pthread_mutex_t lock;    /* Protects the fields below. It is never held during I/O. */
+    struct cluster_settings settings;
+    struct node **nodes;
+    uint32_t n_nodes;
+    struct hash by_identity;
+};
+
+static void lock(const struct book *b)
+{
+    pthread_mutex_lock((pthread_mutex_t *)&b->lock);
+}
+
+static void unlock(const struct book *b)
+{
+    pthread_mutex_unlock((pthread_mutex_t *)&b->lock);
+}
+
+/* The square keeps equal changes of two entries from cancelling each other in the sum. */
+static uint64_t hash_of(const void *p, size_t len)
+{
+    uint64_t crc = crc32c(p, len);
+    return crc * crc + 1;
+}
+
+struct book *book_new(const struct uuid *cluster)
+{
+    struct book *b = calloc_must(1, sizeof *b);
+    b->cluster = *cluster;
+    b->settings = (struct cluster_settings){.lease_ms = LEASE_DEFAULT_MS, .level = LEVEL_MIN};
+    b->digest = hash_of(&b->settings, sizeof b->settings);
+    pthread_mutex_init(&b->lock, NULL);
+    return b;
+}
+
+void book_free(struct book *b)
+{
+    if (!b)
+        return;
+    for (uint32_t i = 0; i < b->n_nodes; i++)
+        free(b->nodes[i]);
+    free(b->nodes);
+    hash_free(&b->by_identity);
+    pthread_mutex_destroy(&b->lock);
+    free(b);
+}
+
+const struct uuid *book_cluster(const struct book *b)
+{
+    return &b->cluster;
+}
+
+uint64_t book_digest(const struct book *b)
+{
+    return b->digest;
+}
+
+/* Returns the key under which the identity is stored, or would be stored. */
+static uint64_t key_of(const struct book *b, const struct uuid *identity)
+{
+    uint64_t key = crc32c(identity->b, MEMBER_DISK_BYTES);
+    const struct node *n;
+    while ((n = hash_get(&b->by_identity, key)) && !uuid_same_disk(&n->identity, identity))
+        key++;
+    return key;
+}
+
+static struct node *find(const struct book *b, const struct uuid *identity)
+{
+    return hash_get(&b->by_identity, key_of(b, identity));
+}
+
+static bool is_removed(const struct node *n)
+{
+    return n->flags & NODE_REMOVED;
+}
+
+static bool supersedes(const struct node *n, const struct node *old)
+{
+    if (is_removed(n) != is_removed(old))
+        return is_removed(n);
+    if (n->version != old->version)
+        return n->version > old->version;
+    /* Any fixed order will do. If the wrong entry wins, its daemon publishes a higher version. */
+    return memcmp(n, old, sizeof *n) > 0;
+}
+
+static bool merge(struct book *b, struct node n)
+{
+    node_make_canonical(&n);
+    struct node *entry = find(b, &n.identity);
+    if (entry ? !supersedes(&n, entry) : b->n_nodes == BOOK_NODES_MAX)
+        return false;
+    b->digest += hash_of(&n, sizeof n) - (entry ? hash_of(entry, sizeof *entry) : 0);
+    if (!entry) {
+        entry = calloc_must(1, sizeof *entry);
+        b->nodes = realloc_must(b->nodes, (b->n_nodes + 1) * sizeof(struct node *));
+        b->nodes[b->n_nodes++] = entry;
+        hash_put(&b->by_identity, key_of(b, &n.identity), entry);
+    }
+    *entry = n;
+    return true;
+}
+
+bool book_merge(struct book *b, const struct node *n)
+{
+    lock(b);
+    bool changed = merge(b, *n);
+    unlock(b);
+    return changed;
+}
+
+static const struct node *find_name(const struct book *b, const char *name)
+{
+    const struct node *best = NULL;
+    for (uint32_t i = 0; i < b->n_nodes; i++) {
+        const struct node *n = b->nodes[i];
+        if (!is_removed(n) && strcmp(n->name, name) == 0 && (!best || supersedes(n, best)))
+            best = n;
+    }
+    return best;
+}
+
+bool book_publish(struct book *b, const struct node *self)
+{
+    struct node n = *self;
+    bool changed = false;
+    node_make_canonical(&n);
+    lock(b);
+    const struct node *old = find(b, &n.identity);
+    n.version = old ? old->version : 0;
+    if (!old || memcmp(&n, old, sizeof n) != 0) {
+        /* A disk that replaces another under the same name must win in book_find_name(). */
+        const struct node *namesake = find_name(b, n.name);
+        n.version = max_u64(n.version, namesake ? namesake->version : 0);
+        n.version = min_u64(n.version + 1, NODE_VERSION_MAX);
+        changed = merge(b, n);
+    }
+    unlock(b);
+    return changed;
+}
+
+void book_remove(struct book *b, const struct uuid *identity)
+{
+    struct node n;
+    if (!book_find(b, identity, &n))
+        return;
+    n.flags |= NODE_REMOVED;
+    book_merge(b, &n);
+}
+
+static bool copy_and_unlock(const struct book *b, const struct node *n, struct node *ret)
+{
+    if (n)
+        *ret = *n;
+    unlock(b);
+    return n != NULL;
+}
+
+bool book_find(const struct book *b, const struct uuid *identity, struct node *ret)
+{
+    lock(b);
+    return copy_and_unlock(b, find(b, identity), ret);
+}
+
+bool book_find_name(const struct book *b, const char *name, struct node *ret)
+{
+    lock(b);
+    return copy_and_unlock(b, find_name(b, name), ret);
+}
+
+bool book_next(const struct book *b, enum node_role role, uint32_t *cursor, struct node *ret)
+{
+    lock(b);
+    while (*cursor < b->n_nodes) {
+        const struct node *n = b->nodes[(*cursor)++];
+        if (n->role == role && !is_removed(n))
+            return copy_and_unlock(b, n, ret);
+    }
+    unlock(b);
+    return false;
+}
+
+bool book_get(const struct book *b, uint32_t index, struct node *ret)
+{
+    lock(b);
+    return copy_and_unlock(b, index < b->n_nodes ? b->nodes[index] : NULL, ret);
+}
+
+uint32_t book_size(const struct book *b)
+{
+    lock(b);
+    uint32_t n = b->n_nodes;
+    unlock(b);
+    return n;
+}
+
+bool book_host_is_removed(const struct book *b, const char *host)
+{
+    uint32_t n_nodes = 0, n_removed = 0;
+    lock(b);
+    for (uint32_t i = 0; i < b->n_nodes; i++) {
+        if (strcmp(b->nodes[i]->host, host) == 0) {
+            n_nodes++;
+            n_removed += is_removed(b->nodes[i]);
+        }
+    }
+    unlock(b);
+    return n_nodes > 0 && n_removed == n_nodes;
+}
+
+struct cluster_settings book_settings(const struct book *b)
+{
+    lock(b);
+    struct cluster_settings s = b->settings;
+    unlock(b);
+    return s;
+}
+
+static bool settings_are_newer(const struct cluster_settings *s, const struct cluster_settings *old)
+{
+    return s->generation != old->generation ? s->generation > old->generation
+                                            : s->version > old->version;
+}
+
+void book_merge_settings(struct book *b, const struct cluster_settings *s)
+{
+    lock(b);
+    struct cluster_settings merged = settings_are_newer(s, &b->settings) ? *s : b->settings;
+    merged.level = (uint16_t)max_u64(s->level, b->settings.level);
+    b->digest += hash_of(&merged, sizeof merged) - hash_of(&b->settings, sizeof merged);
+    b->settings = merged;
+    unlock(b);
+}
+
+void book_merge_reply(struct book *b, const struct book_reply *reply)
+{
+    book_merge_settings(b, &reply->settings);
+    for (uint32_t i = 0; i < reply->n; i++)
+        book_merge(b, &reply->node[i]);
+}

@@ -1,0 +1,181 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See discovery.h. */
+#include "base/rpc/discovery.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/tls/tls.h"
+
+#define TIMEOUT_NS (3 * NS_PER_S)
+#define QUICK_ROUNDS 4u
+#define ANNOUNCEMENTS_PER_ROUND 64u /* Limits the connections of a daemon in a large cluster. */
+#define ROUNDS_PER_RANDOM_PEER 15u  /* While a manager answers. Otherwise every round has one. */
+
+struct discovery {
+    struct reactor *reactor;
+    struct book *book;
+    struct node self;
+    struct tls *tls;
+    struct rpc *rpc;
+    struct timer timer;
+    struct list exchanges;
+    uint64_t round;
+    /* The nodes at these indices of the book have not been told this daemon's address yet. */
+    uint32_t announce_next, announce_end;
+    bool manager_answered; /* In the current round. */
+};
+
+/* Fetches the book of one peer, page by page. */
+struct exchange {
+    struct list link;
+    struct discovery *discovery;
+    struct uuid peer;
+    bool with_manager;
+    uint64_t first;
+};
+
+static void ask(struct exchange *x);
+
+/* The daemons of a host start together, so a manager may be only a moment late. */
+static void hasten_first_rounds(struct discovery *d)
+{
+    if (d->round > QUICK_ROUNDS || d->manager_answered)
+        return;
+    uint64_t at_ns = io_now(d->reactor) + (DISCOVERY_INTERVAL_NS >> (QUICK_ROUNDS + 1 - d->round));
+    timer_set(d->reactor, &d->timer, min_u64(at_ns, d->timer.at_ns));
+}
+
+static void on_reply(void *user, const struct rpc_result *result)
+{
+    struct exchange *x = user;
+    if (result->error == 0 && result->reply->type == MSG_BOOK_REPLY) {
+        const struct book_reply *reply = result->reply->u.book_reply;
+        book_merge_reply(x->discovery->book, reply);
+        x->discovery->manager_answered |= x->with_manager;
+        x->first += reply->n;
+        if (reply->more && x->first < BOOK_NODES_MAX) {
+            ask(x);
+            return;
+        }
+    }
+    if (result->error && x->with_manager)
+        hasten_first_rounds(x->discovery);
+    list_remove(&x->link);
+    free(x);
+}
+
+static void ask(struct exchange *x)
+{
+    struct discovery *d = x->discovery;
+    struct book_request request = {.digest = book_digest(d->book), .first = x->first};
+    book_find(d->book, &d->self.identity, &request.sender);
+    rpc_call(d->rpc, &x->peer, &(struct msg){.type = MSG_BOOK, .u.book = &request}, TIMEOUT_NS,
+             on_reply, x);
+}
+
+/* Returns false if the node is no peer, or if an exchange with it is already under way. */
+static bool exchange_with(struct discovery *d, const struct node *n)
+{
+    if ((n->flags & NODE_REMOVED) || !n->address[0] || uuid_equal(&n->identity, &d->self.identity))
+        return false;
+    list_for_each(l, &d->exchanges)
+        if (uuid_equal(&container_of(l, struct exchange, link)->peer, &n->identity))
+            return false;
+    struct exchange *x = calloc_must(1, sizeof *x);
+    *x = (struct exchange){
+        .discovery = d, .peer = n->identity, .with_manager = n->role == ROLE_MANAGER};
+    list_push_back(&d->exchanges, &x->link);
+    ask(x);
+    return true;
+}
+
+static void exchange_with_random_peer(struct discovery *d)
+{
+    uint32_t size = book_size(d->book), start;
+    struct node n;
+    io_random(d->reactor, &start, sizeof start);
+    for (uint32_t i = 0; i < size; i++)
+        if (book_get(d->book, (start % size + i) % size, &n) && exchange_with(d, &n))
+            return;
+}
+
+static void announce_again(struct discovery *d)
+{
+    d->announce_next = 0;
+    d->announce_end = book_size(d->book);
+}
+
+static void on_round(struct timer *t)
+{
+    struct discovery *d = container_of(t, struct discovery, timer);
+    struct node n;
+    /* A peer may have returned an outdated entry of this daemon with a higher version. */
+    if (book_publish(d->book, &d->self))
+        announce_again(d);
+    for (uint32_t cursor = 0; book_next(d->book, ROLE_MANAGER, &cursor, &n);)
+        exchange_with(d, &n);
+    for (uint32_t sent = 0; sent < ANNOUNCEMENTS_PER_ROUND && d->announce_next < d->announce_end;)
+        sent += book_get(d->book, d->announce_next++, &n) && exchange_with(d, &n);
+    if (++d->round % ROUNDS_PER_RANDOM_PEER == 0 || !d->manager_answered)
+        exchange_with_random_peer(d);
+    d->manager_answered = d->self.role == ROLE_MANAGER;
+    timer_set(d->reactor, t, io_now(d->reactor) + DISCOVERY_INTERVAL_NS);
+}
+
+static void cancel_exchanges(struct discovery *d)
+{
+    rpc_free(d->rpc);
+    for (struct list *l; (l = list_pop_front(&d->exchanges));)
+        free(container_of(l, struct exchange, link));
+}
+
+void discovery_update(struct discovery *d, const struct node *self)
+{
+    /* Connections from the old address no longer work. */
+    cancel_exchanges(d);
+    d->self = *self;
+    d->rpc = rpc_new(d->reactor, d->book, self, d->tls);
+    book_publish(d->book, self);
+    announce_again(d);
+    timer_set(d->reactor, &d->timer, io_now(d->reactor));
+}
+
+struct discovery *discovery_start(struct reactor *r, struct book *book, const struct node *self,
+                                  struct tls *tls)
+{
+    struct discovery *d = calloc_must(1, sizeof *d);
+    *d = (struct discovery){.reactor = r, .book = book, .tls = tls, .timer.fn = on_round};
+    list_init(&d->exchanges);
+    discovery_update(d, self);
+    return d;
+}
+
+void discovery_free(struct discovery *d)
+{
+    if (!d)
+        return;
+    timer_cancel(d->reactor, &d->timer);
+    cancel_exchanges(d);
+    free(d);
+}
+
+void discovery_answer(struct book *book, struct wire_peer *peer, const struct msg *request)
+{
+    const struct book_request *q = request->u.book;
+    const struct tls_identity *who = peer->conn->identity;
+    /* A new entry would undo a host's removal. The host still gets the reply, to learn of it. */
+    if (!uuid_is_zero(&q->sender.identity) && !(who && book_host_is_removed(book, who->name)))
+        book_merge(book, &q->sender);
+    uint32_t size = book_size(book);
+    uint32_t first = q->digest == book_digest(book) ? size : (uint32_t)min_u64(q->first, size);
+    uint32_t n = (uint32_t)min_u64(size - first, BOOK_REPLY_NODES);
+    struct book_reply *reply = calloc_must(1, sizeof *reply + n * sizeof reply->node[0]);
+    *reply = (struct book_reply){.settings = book_settings(book), .n = n, .more = first + n < size};
+    for (uint32_t i = 0; i < n; i++)
+        book_get(book, first + i, &reply->node[i]);
+    wire_peer_send(
+        peer,
+        &(struct msg){.type = MSG_BOOK_REPLY, .cookie = request->cookie, .u.book_reply = reply});
+    free(reply);
+}

@@ -1,0 +1,64 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See hello.h. */
+#include "base/rpc/hello.h"
+
+#include <stdio.h>
+
+#include "base/tls/tls.h"
+#include "base/util/text.h"
+
+/* The cluster's level never falls, so the levels below it are of no use any more. */
+static uint16_t lowest_level(const struct book *book)
+{
+    return (uint16_t)max_u64(LEVEL_MIN, book_settings(book).level);
+}
+
+struct msg hello_make(const struct book *book, enum node_role role, const struct uuid *identity,
+                      const char *name)
+{
+    struct msg m = {.type = MSG_HELLO,
+                    .u.hello = {.version = WIRE_VERSION,
+                                .role = role,
+                                .level_min = lowest_level(book),
+                                .level_max = LEVEL_MAX,
+                                .cluster = *book_cluster(book),
+                                .identity = *identity}};
+    TEXT_SET(m.u.hello.name, name);
+    return m;
+}
+
+static bool has_common_level(const struct book *book, const struct msg *m)
+{
+    uint64_t peer_max = max_u64(m->u.hello.level_max, 1);
+    return max_u64(lowest_level(book), m->u.hello.level_min) <= min_u64(LEVEL_MAX, peer_max);
+}
+
+static const char *describe_versions(const struct msg *m)
+{
+    static _Thread_local char why[160];
+    snprintf(why, sizeof why,
+             "the protocol versions differ: this side uses protocol version %u, not %u; run the "
+             "same version of qbd on all hosts",
+             WIRE_VERSION, m->u.hello.version);
+    return why;
+}
+
+const char *hello_check(const struct book *book, const struct tls_identity *who,
+                        const struct msg *m)
+{
+    if (m->type != MSG_HELLO)
+        return "the first message must be HELLO";
+    if (m->u.hello.version != WIRE_VERSION)
+        return describe_versions(m);
+    if (who && book_host_is_removed(book, who->name))
+        return "its host was removed from the cluster";
+    const char *wrong = wire_check_identity(who, m);
+    if (wrong)
+        return wrong;
+    if (m->u.hello.role != ROLE_TOOL && !uuid_equal(&m->u.hello.cluster, book_cluster(book)))
+        return "it belongs to another cluster";
+    if (!has_common_level(book, m))
+        return "one side does not support the cluster's format level; compare qbd --version on "
+               "both hosts, and upgrade the older one";
+    return NULL;
+}

@@ -1,0 +1,59 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Finds out where volumes are (docs/internals/cluster.md). A lookup asks the managers first. It
+ * asks all disks if no manager knows the volume or answers soon. Its result is only a hint.
+ */
+#ifndef QBD_BASE_RPC_LOOKUP_H
+#define QBD_BASE_RPC_LOOKUP_H
+
+#include "base/rpc/rpc.h"
+
+#define LOOKUP_TIMEOUT_NS (2 * NS_PER_S)
+/* How long to wait for the managers, and for further disks after a disk has found the volume. */
+#define LOOKUP_PATIENCE_NS (200 * NS_PER_MS)
+#define LOOKUP_CLAIMS_MAX 4096u
+
+/* Returns true if clients may use the volume and its snapshots. */
+static inline bool label_is_exported(const struct label *label)
+{
+    return label->state == LABEL_LIVE && !(label->flags & (LABEL_CATALOG | LABEL_HIDDEN));
+}
+
+struct claim {
+    struct found_group found; /* The latest membership that any answer had. */
+    uint32_t n_disks;         /* The number of disks that have named this group. */
+};
+
+struct lookup {
+    /* The owner sets these fields before lookup_start(), and zeroes the others. */
+    struct reactor *reactor;
+    struct rpc *rpc;
+    const struct book *book;
+    struct find_request request;
+    bool skips_managers;
+    void (*done)(struct lookup *l); /* Never called from inside lookup_start(). */
+    /* The result. A lookup without a group finds only live volumes that may be exported. */
+    bool is_done;
+    struct claim *claim;
+    uint32_t n_claims;
+    uint32_t n_disks, n_disks_answered;
+    bool manager_answered;
+    char failure[256]; /* The first disk that has not answered, and the reason. */
+    /* The remaining fields are private. */
+    struct list questions;
+    uint32_t n_managers_pending, n_disks_pending;
+    bool asks_disks;
+    struct timer timer;
+};
+
+void lookup_start(struct lookup *l);
+/* Cancels the lookup, frees its result and zeroes it. Accepts a zeroed lookup. */
+void lookup_end(struct lookup *l);
+
+/* Returns true if enough daemons have answered to tell a client that there is no other volume. */
+static inline bool lookup_is_conclusive(const struct lookup *l)
+{
+    return l->manager_answered || 2 * l->n_disks_answered > l->n_disks;
+}
+
+#endif

@@ -1,0 +1,66 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Describes a clone's base, and finds the problems that the clone has through its bases. */
+#include "manager/view/health/health_internal.h"
+
+/* Returns the base's row in the origin's table, or NULL. */
+static const struct snapshot_row *find_row(const struct health_input *in,
+                                           const struct clone_base *base, bool *ret_gone)
+{
+    const struct inventory_group *g = inventory_find_group(in->inventory, base->group);
+    const struct group_table *table = NULL;
+    bool current = in->table_of && in->table_of(in->user, base->group, &table);
+    const struct snapshot_row *row = table_find_id(table, &base->snapshot.id);
+    bool has_majority = g && inventory_working_voters(g) >= membership_majority(&g->membership);
+    *ret_gone = (g && g->membership.label.state == LABEL_DELETED) ||
+                (current && has_majority && !(row && snapshot_has_data(row)));
+    return row;
+}
+
+json_t *describe_base(const struct health_input *in, const struct clone_base *base)
+{
+    if (!base->group)
+        return json_null();
+    bool gone;
+    const struct inventory_group *g = inventory_find_group(in->inventory, base->group);
+    const struct snapshot_row *row = find_row(in, base, &gone);
+    return json_pack("{s:o?, s:o, s:s?, s:s}", "volume",
+                     g ? json_lossy_string(g->membership.label.name) : NULL, "volume_id",
+                     json_sprintf("%" PRIu64, base->group), "snapshot",
+                     row && row->name[0] ? row->name : NULL, "snapshot_id",
+                     snapshot_id_text(&base->snapshot.id).s);
+}
+
+/* Any complete member serves a snapshot, even without a majority. */
+static int count_sources(const struct inventory_group *g)
+{
+    int n = 0;
+    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
+        n += inventory_member_works(m) && (m->row.flags & MEMBER_COMPLETE) &&
+             membership_has_voter(&g->membership, &m->row.identity);
+    return n;
+}
+
+void judge_bases(const struct health_input *in, struct verdict *v, struct problems *p)
+{
+    const struct clone_base *base = &v->group->membership.label.base;
+    for (unsigned depth = 0; base && base->group && depth < CLONE_DEPTH_MAX; depth++) {
+        const struct inventory_group *g = inventory_find_group(in->inventory, base->group);
+        const char *name = g ? g->membership.label.name : "";
+        bool gone;
+        find_row(in, base, &gone);
+        int may_fail = gone ? -1 : count_sources(g) - 1;
+        v->may_fail = may_fail < v->may_fail ? may_fail : v->may_fail;
+        if (gone)
+            problems_add(p, HEALTH_ERROR, "base_gone", name,
+                         "Copy what the clones have written, and restore the rest from a backup.",
+                         "a snapshot that is the base of clones no longer exists, so they cannot "
+                         "read the blocks that they have not written");
+        else if (may_fail < 0)
+            problems_add(p, HEALTH_ERROR, "base_unavailable", name,
+                         "Bring back the disks of the origin. If it was deleted with --force, "
+                         "restore the clones from a backup.",
+                         "no replica of the origin of clones answers with all its data, so they "
+                         "cannot read the blocks that they have not written");
+        base = g ? &g->membership.label.base : NULL;
+    }
+}

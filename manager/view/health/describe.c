@@ -1,0 +1,258 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The JSON form of volumes and disks (docs/guide/health.md). */
+#include "manager/view/health/health_internal.h"
+
+#include <stdlib.h>
+
+void health_count(json_t *o, const char *key, uint64_t n)
+{
+    uint64_t sum = (uint64_t)json_number_or(o, key, 0) + n;
+    json_object_set_new(o, key, json_integer((json_int_t)sum));
+}
+
+struct sort_item {
+    const char *name;
+    size_t index;
+    json_t *value;
+};
+
+static int compare_items(const void *a, const void *b)
+{
+    const struct sort_item *x = a, *y = b;
+    int order = strverscmp(x->name, y->name);
+    return order ? order : (x->index > y->index) - (x->index < y->index);
+}
+
+json_t *health_sort(json_t *array)
+{
+    size_t i, n = json_array_size(array);
+    struct sort_item *items = calloc_must(n + 1, sizeof *items);
+    json_t *value;
+    json_array_foreach(array, i, value)
+        items[i] = (struct sort_item){json_text_or(value, "name", ""), i, json_incref(value)};
+    qsort(items, n, sizeof *items, compare_items);
+    for (i = 0; i < n; i++)
+        json_array_set_new(array, i, items[i].value);
+    free(items);
+    return array;
+}
+
+/* ---- volumes ---- */
+
+static json_t *text_or_null(const char *text)
+{
+    return *text ? json_lossy_string(text) : json_null();
+}
+
+static json_t *member_json(const struct verdict *v, const struct copy *c, const char *role)
+{
+    char id[37];
+    json_t *o = json_pack("{s:s, s:s?, s:s, s:s, s:s}", "disk", c->name, "host",
+                          c->disk ? c->disk->node.host : NULL, "id", uuid_format(c->identity, id),
+                          "role", role, "state", copy_state_name(c->state));
+    if (!c->member) {
+        if (c->disk && !c->disk->up)
+            json_object_set_new(o, "error", json_lossy_string(c->disk->why));
+        return o;
+    }
+    const struct member_row *row = &c->member->row;
+    health_count(o, "position", row->last);
+    if (inventory_member_works(c->member))
+        health_count(o, "behind", v->commit - min_u64(v->commit, row->last));
+    health_count(o, "used_bytes", row->used_bytes);
+    health_count(o, "snapshot_bytes", row->snapshot_bytes);
+    health_count(o, "resync_done_bytes", row->resync_done_bytes);
+    health_count(o, "resync_left_bytes", row->resync_left_bytes);
+    json_object_set_new(o, "in_stream", json_boolean(row->flags & MEMBER_IN_STREAM));
+    /* The result may go to another thread, so it shares nothing with the inventory. */
+    if (c->member->detail)
+        json_object_set_new(o, "detail", json_deep_copy(c->member->detail));
+    return o;
+}
+
+static json_t *redundancy_json(const struct verdict *v)
+{
+    char margin[32];
+    snprintf(margin, sizeof margin, "any %d may fail", v->may_fail);
+    return json_sprintf("%u of %u replicas up to date; %s", v->n_up_to_date, v->n_voters,
+                        v->level == HEALTH_ERROR ? "requests wait or fail"
+                        : v->may_fail > 0        ? margin
+                                                 : "none of them may fail");
+}
+
+static void add_details(json_t *o, const struct verdict *v)
+{
+    const struct label *label = &v->group->membership.label;
+    json_t *members = json_array();
+    for (unsigned i = 0; i < v->n_copies; i++)
+        json_array_append_new(members,
+                              member_json(v, &v->copy[i], i < v->n_voters ? "voter" : "learner"));
+    json_object_set_new(o, "read_only", json_boolean(label->flags & LABEL_READ_ONLY));
+    json_object_set_new(o, "clients", json_lossy_string(label->clients));
+    health_count(o, "connections", v->n_clients);
+    health_count(o, "voters", v->n_voters);
+    health_count(o, "up_to_date", v->n_up_to_date);
+    health_count(o, "answering", v->n_answering);
+    health_count(o, "lost", v->n_lost);
+    health_count(o, "commit", v->commit);
+    json_object_set_new(o, "redundancy", redundancy_json(v));
+    json_object_set_new(o, "members", members);
+}
+
+const char *volume_health_name(enum health_level level)
+{
+    static const char *const health[] = {
+        [HEALTH_OK] = "healthy", [HEALTH_WARNING] = "degraded", [HEALTH_ERROR] = "unavailable"};
+    return health[level];
+}
+
+static json_t *rollback_message(const struct label *l)
+{
+    switch (l->rollback_state) {
+    case ROLLBACK_CHECKING:
+        return json_string(
+            "the snapshot and the free space are being checked; nothing has changed");
+    case ROLLBACK_RECHECKING:
+        return json_string("the snapshot and the free space are being checked; the rollback before "
+                           "this one has left the volume partly restored");
+    case ROLLBACK_COPYING:
+        return json_string("the changed blocks are being copied from the snapshot");
+    case ROLLBACK_DONE:
+        return json_string("the rollback has finished");
+    case ROLLBACK_PARTIAL:
+        return json_string("the rollback was canceled during its copy, and has left a mixture of "
+                           "the previous contents and the snapshot, which is not consistent; roll "
+                           "back again before you use the volume");
+    case ROLLBACK_CANCELED:
+        return json_string("the rollback was canceled before it changed anything");
+    case ROLLBACK_UNREADABLE:
+        return json_sprintf(
+            "no replica can read a block of the snapshot in the MiB at byte %" PRIu64
+            ", so the rollback has changed nothing; choose another snapshot, or get the rest of "
+            "this one with `qbd volume clone`",
+            l->rollback_bad_offset);
+    default:
+        return json_sprintf(
+            "a disk lacks the %s that the rollback needs, so it has changed nothing; free space, "
+            "or use `qbd volume clone`, which shares the snapshot's data",
+            size_text(l->rollback_need_bytes).s);
+    }
+}
+
+json_t *health_rollback(const struct label *label)
+{
+    static const char *const states[] = {
+        [ROLLBACK_CHECKING] = "checking",     [ROLLBACK_RECHECKING] = "checking",
+        [ROLLBACK_COPYING] = "copying",       [ROLLBACK_DONE] = "done",
+        [ROLLBACK_PARTIAL] = "partial",       [ROLLBACK_CANCELED] = "canceled",
+        [ROLLBACK_UNREADABLE] = "unreadable", [ROLLBACK_NO_SPACE] = "no_space"};
+    if (label->rollback_state == ROLLBACK_NONE || label->rollback_state >= ARRAY_LEN(states))
+        return json_null();
+    return json_pack("{ss sI so}", "state", states[label->rollback_state], "position",
+                     (json_int_t)label->rollback_to, "message", rollback_message(label));
+}
+
+json_t *health_volume(const struct health_input *in, const struct inventory_group *g, bool detailed)
+{
+    const struct label *label = &g->membership.label;
+    static const char *const job[] = {
+        [LABEL_JOB_FLATTEN] = "flatten", [LABEL_JOB_ROLLBACK] = "rollback"};
+    struct inventory_space space = inventory_space(g);
+    struct problems p = {0};
+    struct verdict v;
+    judge_volume(in, g, &p, &v);
+    json_t *disks = json_array(), *problems = problems_finish(&p);
+    for (unsigned i = 0; i < v.n_voters; i++)
+        json_array_append_new(disks, json_string(v.copy[i].name));
+    json_t *o =
+        json_pack("{s:o, s:o, s:I, s:I, s:I, s:s, s:o, s:o, s:i, s:i, s:o}", "name",
+                  json_lossy_string(label->name), "id", json_sprintf("%" PRIu64, g->id),
+                  "size_bytes", (json_int_t)g->membership.size_blocks * BLOCK_SIZE, "used_bytes",
+                  (json_int_t)space.used_bytes, "snapshot_bytes", (json_int_t)space.snapshot_bytes,
+                  "health", volume_health_name(v.level), "attached_to",
+                  text_or_null(label->attached_to), "disks", disks, "replicas", label->n_replicas,
+                  "may_fail", v.may_fail, "holder", text_or_null(v.leased ? v.holder : ""));
+    json_object_update_new(o, json_pack("{s:i, s:o, s:s?, s:b}", "snapshots", space.n_snapshots,
+                                        "base", describe_base(in, &label->base), "job",
+                                        label->job < ARRAY_LEN(job) ? job[label->job] : NULL,
+                                        "hidden", label->flags & LABEL_HIDDEN));
+    health_count(o, "sector_size_bytes", label_sector_bytes(label));
+    health_count(o, "iops_limit", label->limit.iops);
+    health_count(o, "bandwidth_limit_bytes", (uint64_t)label->limit.kib_per_s << 10);
+    if (detailed) {
+        add_details(o, &v);
+        json_object_set_new(o, "rollback", health_rollback(label));
+        json_object_set(o, "problems", problems);
+    }
+    json_decref(problems);
+    return o;
+}
+
+json_t *health_missing_volume(const struct health_missing *volume)
+{
+    return json_pack("{s:o, s:o, s:i, s:i, s:i, s:s, s:n, s:[], s:n, s:i, s:n, s:n, s:b}", "name",
+                     json_lossy_string(volume->name), "id", json_sprintf("%" PRIu64, volume->id),
+                     "size_bytes", 0, "used_bytes", 0, "snapshot_bytes", 0, "health", "unavailable",
+                     "attached_to", "disks", "holder", "snapshots", 0, "base", "job", "hidden",
+                     false);
+}
+
+/* ---- disks ---- */
+
+/* Returns the number of volumes that each disk votes in. The memberships are counted, because the
+ * rows of a silent disk are old or unknown. The caller frees the array. */
+static uint32_t *count_volumes(const struct health_input *in)
+{
+    const struct inventory *inv = in->inventory;
+    uint32_t *counts = calloc_must(inv->disks.n + 1, sizeof *counts);
+    for (uint32_t i = 0; i < inv->n_groups; i++) {
+        const struct membership *m = &inv->groups[i]->membership;
+        if (!health_is_volume(in, inv->groups[i]))
+            continue;
+        for (unsigned k = 0; k < m->n_voters; k++) {
+            const struct inventory_node *n = inventory_find_node(inv, &m->voter[k]);
+            if (n && n->node.role == ROLE_REPLICA)
+                counts[n->index]++;
+        }
+    }
+    return counts;
+}
+
+static json_t *disk_json(const struct health_input *in, const struct inventory_node *disk,
+                         uint32_t n_volumes)
+{
+    struct shard_summary sum = inventory_disk_summary(disk);
+    char id[37];
+    json_t *o = json_pack("{s:s, s:s, s:s, s:s?, s:s, s:o}", "name", disk->node.name, "id",
+                          uuid_format(&disk->node.identity, id), "host", disk->node.host, "rack",
+                          disk_marks(in, disk).rack, "state", disk_state_name(in, disk), "address",
+                          json_lossy_string(disk->node.address));
+    health_count(o, "capacity_bytes", sum.capacity_bytes);
+    health_count(o, "used_bytes", sum.used_bytes);
+    health_count(o, "fill_percent", (uint64_t)disk_fill_percent(disk));
+    health_count(o, "volumes", n_volumes);
+    if (!disk->up) {
+        health_count(o, "silent_s", (in->now_ns - disk->heard_ns) / NS_PER_S);
+        json_object_set_new(o, "error", json_lossy_string(disk->why));
+    }
+    return o;
+}
+
+json_t *health_disk(const struct health_input *in, const struct inventory_node *disk)
+{
+    uint32_t *counts = count_volumes(in);
+    json_t *o = disk_json(in, disk, counts[disk->index]);
+    free(counts);
+    return o;
+}
+
+json_t *health_disks(const struct health_input *in)
+{
+    uint32_t *counts = count_volumes(in);
+    json_t *array = json_array();
+    for (uint32_t i = 0; i < in->inventory->disks.n; i++)
+        if (!inventory_is_removed(in->inventory->disks.at[i]))
+            json_array_append_new(array, disk_json(in, in->inventory->disks.at[i], counts[i]));
+    free(counts);
+    return health_sort(array);
+}

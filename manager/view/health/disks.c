@@ -1,0 +1,198 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Finds the state and the problems of one disk. */
+#include "manager/view/health/health_internal.h"
+
+struct health_disk disk_marks(const struct health_input *in, const struct inventory_node *disk)
+{
+    bool known = in->disks && disk->node.role == ROLE_REPLICA;
+    return known ? in->disks[disk->index] : (struct health_disk){0};
+}
+
+/* Returns the disk that runs under the name and on the host of one that does not answer. */
+static const struct inventory_node *successor_of(const struct health_input *in,
+                                                 const struct inventory_node *disk)
+{
+    const struct inventory_nodes *all = &in->inventory->disks;
+    for (uint32_t i = 0; !disk->up && i < all->n; i++)
+        if (all->at[i]->up && strcmp(all->at[i]->node.name, disk->node.name) == 0 &&
+            strcmp(all->at[i]->node.host, disk->node.host) == 0)
+            return all->at[i];
+    return NULL;
+}
+
+bool disk_is_lost(const struct health_input *in, const struct inventory_node *disk)
+{
+    return disk_marks(in, disk).lost || successor_of(in, disk);
+}
+
+/* A status is out of date if the shards no longer flag anything. */
+static json_t *flagged_status(const struct inventory_node *disk)
+{
+    return disk->status && inventory_disk_summary(disk).flags ? disk->status : NULL;
+}
+
+bool disk_has_problem(const struct inventory_node *disk, const char *code)
+{
+    size_t i;
+    json_t *problem;
+    json_array_foreach(json_object_get(flagged_status(disk), "problems"), i, problem)
+        if (strcmp(json_text_or(problem, "code", ""), code) == 0)
+            return true;
+    return false;
+}
+
+const char *disk_failure(const struct inventory_node *disk)
+{
+    json_t *status = flagged_status(disk);
+    if (strcmp(json_text_or(status, "state", ""), "failed") == 0)
+        return json_text_or(status, "reason", "it has failed");
+    return NULL;
+}
+
+const char *disk_state_name(const struct health_input *in, const struct inventory_node *disk)
+{
+    struct health_disk marks = disk_marks(in, disk);
+    if (inventory_is_removed(disk))
+        return "removed";
+    if (disk_is_lost(in, disk))
+        return "lost";
+    if (disk_failure(disk) ||
+        (disk->up && (inventory_disk_summary(disk).flags & SHARD_STORAGE_LOST)))
+        return "failed";
+    if (!disk->up)
+        return marks.gone ? "gone" : "down";
+    if (marks.draining)
+        return disk->n_members > 0 ? "draining" : "drained";
+    return "up";
+}
+
+static struct advice advice_for_silence(const struct health_input *in,
+                                        const struct inventory_node *disk)
+{
+    uint64_t silent_ns = in->now_ns - inventory_silent_since_ns(disk);
+    struct advice healing = {""};
+    if (disk_marks(in, disk).maintenance)
+        return advice_format("Its host is under maintenance, so its replicas are not replaced. "
+                             "Afterward, run `qbd host maintenance %s off`.",
+                             disk->node.host);
+    if (in->heal_after_ns > silent_ns)
+        healing = advice_format(" Healing begins in %s, if another disk can take the replicas.",
+                                duration_text(in->heal_after_ns - silent_ns).s);
+    return advice_format(
+        "Check qbd-replica on %s, and the network. If the disk is lost, replace it and run "
+        "`qbd rebuild --lost %s`.%s",
+        disk->node.host, disk->node.name, healing.s);
+}
+
+static void judge_silence(const struct health_input *in, const struct inventory_node *disk,
+                          struct problems *p)
+{
+    const char *name = disk->node.name;
+    struct advice advice = advice_for_silence(in, disk);
+    struct unit_text silence = duration_text(in->now_ns - disk->heard_ns);
+    if (disk_marks(in, disk).gone)
+        problems_add(p, HEALTH_WARNING, "disk_gone", name, advice.s,
+                     "this disk has been gone for %s, and is not removed yet: %s", silence.s,
+                     disk->why);
+    else if (disk->n_shards > 0)
+        problems_add(p, HEALTH_WARNING, "disk_down", name, advice.s,
+                     "this disk has been unreachable for %s: %s", silence.s, disk->why);
+    else
+        problems_add(p, HEALTH_WARNING, "disk_down", name, advice.s, "this disk is unreachable: %s",
+                     disk->why);
+}
+
+static void judge_flags(const struct inventory_node *disk, struct problems *p)
+{
+    uint32_t flags = inventory_disk_summary(disk).flags;
+    problems_add_reported(p, disk->node.name, json_object_get(flagged_status(disk), "problems"));
+    if (disk->status)
+        return;
+    if (flags & SHARD_STORAGE_LOST)
+        problems_add(p, HEALTH_WARNING, "storage_lost", disk->node.name,
+                     "Read its log before you restart it.", "its files are gone or unusable");
+    else if (flags & SHARD_HAS_PROBLEM)
+        problems_add(p, HEALTH_WARNING, "disk_problem", disk->node.name, "Read its log.",
+                     "it has a problem, but has not described it");
+}
+
+/* A rebuild needs a leading manager. */
+static bool catalog_has_majority(const struct health_input *in)
+{
+    const struct inventory_group *catalog = inventory_find_catalog(in->inventory);
+    return !catalog ||
+           inventory_working_voters(catalog) >= membership_majority(&catalog->membership);
+}
+
+void judge_disk(const struct health_input *in, const struct inventory_node *disk,
+                struct problems *p)
+{
+    const char *name = disk->node.name, *failure = disk_failure(disk);
+    if (disk_is_lost(in, disk))
+        problems_add(p, HEALTH_WARNING, "disk_lost", name,
+                     advice_format("Run `qbd rebuild --lost %s` to replace its replicas and to "
+                                   "remove it.",
+                                   name)
+                         .s,
+                     "this disk is lost%s",
+                     successor_of(in, disk) ? ", and a new disk has its name" : "");
+    else if (failure && !catalog_has_majority(in))
+        problems_add(p, HEALTH_WARNING, "replica_failed", name,
+                     "It does not recover automatically. Read its log. It can be replaced only "
+                     "after the catalog has a majority again.",
+                     "%s", failure);
+    else if (failure)
+        problems_add(p, HEALTH_WARNING, "replica_failed", name,
+                     advice_format("It does not recover automatically. Read its log. To replace "
+                                   "it, run `qbd rebuild --lost %s`.",
+                                   name)
+                         .s,
+                     "%s", failure);
+    else if (!disk->up)
+        judge_silence(in, disk, p);
+    else
+        judge_flags(disk, p);
+}
+
+void judge_full(const struct inventory_node *disk, const struct inventory_shard *s,
+                const char *users, struct problems *p)
+{
+    if (!s->up || !(s->summary.flags & SHARD_FULL))
+        return;
+    if (s->summary.regions_max > 0 && s->summary.regions >= s->summary.regions_max)
+        problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
+                     "Delete volumes, or add a disk with `qbd disk add DIR`. Trims do not help.",
+                     "its region table is full, because its volumes were written in too many "
+                     "places");
+    else
+        problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
+                     advice_format("%sFree space on its file system, delete snapshots, delete or "
+                                   "trim volumes, or add a disk with `qbd disk add DIR`.",
+                                   users)
+                         .s,
+                     "this disk has no space for new writes");
+}
+
+static bool has_range(json_t *ranges, uint64_t group)
+{
+    size_t i;
+    json_t *range;
+    json_array_foreach(ranges, i, range)
+        if (group == 0 || (uint64_t)json_number_or(range, "group", 0) == group)
+            return true;
+    return false;
+}
+
+void judge_scrub(const struct inventory_node *disk, uint64_t group, struct problems *p)
+{
+    static const char advice[] = "Start all disks and run `qbd scrub --now`. It lists the blocks.";
+    json_t *last = json_object_get(json_object_get(disk->status, "scrub"), "last");
+    if (has_range(json_object_get(last, "unrepaired"), group))
+        problems_add(p, HEALTH_WARNING, "blocks_damaged", disk->node.name, advice,
+                     "%" PRId64 " damaged blocks could not be repaired",
+                     json_number_or(last, "unrepaired_blocks", 0));
+    if (has_range(json_object_get(last, "undecided"), group))
+        problems_add(p, HEALTH_WARNING, "blocks_differ", disk->node.name, advice,
+                     "%" PRId64 " blocks differ between replicas",
+                     json_number_or(last, "undecided_blocks", 0));
+}

@@ -1,0 +1,110 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The health of a cluster, as pure functions of its inventory (docs/guide/health.md).
+ *
+ * The manager's API, `qbd status` and the metrics all show these results. Call
+ * collector_refresh(COLLECT_HEALTH) first, so that they describe the present. The caller owns every
+ * JSON value that is returned. The simulator checks two statements:
+ * - If clients' requests have waited or failed for more than 10 s, a problem names the cause.
+ * - If a volume's `may_fail` is N, it goes on serving when any N of its disks fail. */
+#ifndef QBD_MANAGER_VIEW_HEALTH_HEALTH_H
+#define QBD_MANAGER_VIEW_HEALTH_HEALTH_H
+
+#include "base/proto/table.h"
+#include "manager/view/inventory/inventory.h"
+#include "manager/view/plan/plan.h"
+
+/* What only the leading manager knows about a disk. */
+struct health_disk {
+    bool draining, lost, gone, maintenance;
+    const char *rack; /* May be NULL. */
+};
+
+/* A live volume of the catalog that no disk reports. */
+struct health_missing {
+    uint64_t id;
+    const char *name;
+};
+
+struct health_input {
+    const struct inventory *inventory;
+    uint64_t now_ns;
+
+    /* The remaining fields are optional. They are zero if no manager leads. */
+    const char *leader;              /* The name of the leading manager. */
+    const struct health_disk *disks; /* One for each of inventory->disks. */
+    const char *restarting;          /* The host that has the turn to restart its daemons. */
+    uint64_t heal_after_ns;
+    enum plan_guard guard;
+    const uint64_t *unplaced; /* The ids of the groups that have no legal place for a member. */
+    uint32_t n_unplaced;
+    const struct health_missing *missing;
+    uint32_t n_missing;
+    uint32_t n_orphans, n_orphan_pins;
+    json_t *schedules;       /* An array of SCHEDULE (manager/api.h). */
+    uint32_t n_ok_schedules; /* Further schedules in the state ok, which the array lacks. */
+    /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
+     * an orphan. */
+    bool (*is_hidden)(void *user, const struct inventory_group *g);
+    /* Sets *ret to the last known table of a group, and returns true if that table is current. */
+    bool (*table_of)(void *user, uint64_t group, const struct group_table **ret);
+    /* Returns why the job of a group has stalled, or NULL if it has not. */
+    const char *(*job_obstacle)(void *user, uint64_t group);
+    void *user;
+};
+
+/* Returns a ROLLBACK (manager/api.h), or JSON null if the label records none. */
+json_t *health_rollback(const struct label *label);
+
+/* Returns the status: `health`, `problems`, `notes`, counts, capacity, rates and progress. Its size
+ * does not depend on the number of volumes. */
+json_t *health_status(const struct health_input *in);
+
+/* Describes a volume. With `detailed`, the result also has `members` and `problems`. */
+json_t *health_volume(const struct health_input *in, const struct inventory_group *g,
+                      bool detailed);
+json_t *health_missing_volume(const struct health_missing *volume);
+json_t *health_disk(const struct health_input *in, const struct inventory_node *disk);
+/* Returns NULL if the book has no such host. */
+json_t *health_host(const struct health_input *in, const char *host);
+
+/* The volumes that meet all conditions. An empty text, 0 and false select all. */
+struct volume_selection {
+    const char *search; /* A part of the name, in any case. */
+    const char *health; /* "healthy", "degraded" or "unavailable". */
+    const char *disk;   /* The name of a disk with a voter or a learner. */
+    uint64_t base;      /* The id of the volume from which it was cloned. */
+    bool resyncing;
+    bool hidden; /* Also selects deleted volumes that clones still need. */
+    bool detailed;
+    uint64_t offset, limit; /* The part of the list to return. */
+};
+
+/* These functions return arrays that are sorted by name. They leave out removed nodes, the
+ * catalog, and groups that are hidden or not live. */
+json_t *health_volumes(const struct health_input *in, const struct volume_selection *s,
+                       uint32_t *ret_total);
+json_t *health_disks(const struct health_input *in);
+json_t *health_hosts(const struct health_input *in);
+
+/* Says whether every volume and the catalog keep a majority without this host, and no other host
+ * is restarting. The result has `host`, `ok`, `message`, `volume_count`, and some of those volumes'
+ * names in `volumes`. */
+json_t *health_ok_to_stop(const struct health_input *in, const char *host);
+/* Returns true if another host is restarting. */
+bool health_awaits_turn(const struct health_input *in, const char *host);
+/* Returns a string that names a daemon of the host that is not up, or counts its members that are
+ * catching up. Returns NULL if there is neither. Lost disks do not count. */
+json_t *health_host_lag(const struct health_input *in, const char *host);
+/* Returns only the problems that warn of a cluster that fills up. It visits no volume. */
+json_t *health_space_warnings(const struct health_input *in);
+
+/* Returns how full a shard is, in blocks or in regions. It is 0 for a failed disk. */
+double health_shard_fill_percent(const struct shard_summary *s);
+/* Sorts an array of objects by their names, and returns it. */
+json_t *health_sort(json_t *array);
+
+/* Returns the metrics in the text format of Prometheus. The caller frees the text. Call
+ * collector_refresh(COLLECT_METRICS) first. */
+char *health_metrics(const struct health_input *in);
+
+#endif

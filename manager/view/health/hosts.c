@@ -1,0 +1,184 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Describes hosts, and decides whether a host may be stopped. */
+#include "manager/view/health/health_internal.h"
+
+static void set_text(json_t *o, const char *key, const char *text)
+{
+    json_object_set_new(o, key, json_string(text));
+}
+
+static void add_daemon(json_t *host, const struct health_input *in, const struct inventory_node *n)
+{
+    health_count(host, "daemons", 1);
+    health_count(host, "daemons_up", n->up);
+    int64_t n_up = json_number_or(host, "daemons_up", 0);
+    set_text(host, "state",
+             n_up == json_number_or(host, "daemons", 0) ? "up"
+             : n_up > 0                                 ? "degraded"
+                                                        : "down");
+    if (n->node.role == ROLE_MANAGER)
+        set_text(host, "role", "manager");
+    else if (strcmp(json_text_or(host, "role", ""), "manager") != 0)
+        set_text(host, "role", "storage");
+    if (n->node.role != ROLE_REPLICA)
+        return;
+    struct shard_summary sum = inventory_disk_summary(n);
+    struct health_disk marks = disk_marks(in, n);
+    health_count(host, "disks", 1);
+    health_count(host, "capacity_bytes", sum.capacity_bytes);
+    health_count(host, "used_bytes", sum.used_bytes);
+    if (marks.rack)
+        set_text(host, "rack", marks.rack);
+    if (marks.maintenance)
+        json_object_set_new(host, "maintenance", json_true());
+}
+
+/* Returns an object whose keys are the hosts' names. Only the book has the client hosts. */
+static json_t *hosts_by_name(const struct health_input *in)
+{
+    json_t *hosts = json_object();
+    struct node node;
+    for (uint32_t i = 0; book_get(in->inventory->book, i, &node); i++) {
+        if (node.flags & NODE_REMOVED)
+            continue;
+        if (!json_object_get(hosts, node.host))
+            json_object_set_new(hosts, node.host,
+                                json_pack("{s:s, s:s, s:s, s:n, s:b, s:i, s:i, s:i}", "name",
+                                          node.host, "role", "client", "state", "joined", "rack",
+                                          "maintenance", false, "disks", 0, "capacity_bytes", 0,
+                                          "used_bytes", 0));
+        const struct inventory_node *n = inventory_find_node(in->inventory, &node.identity);
+        if (n)
+            add_daemon(json_object_get(hosts, node.host), in, n);
+    }
+    return hosts;
+}
+
+json_t *health_host(const struct health_input *in, const char *host)
+{
+    json_t *hosts = hosts_by_name(in), *found = json_incref(json_object_get(hosts, host));
+    json_decref(hosts);
+    return found;
+}
+
+json_t *health_hosts(const struct health_input *in)
+{
+    json_t *hosts = hosts_by_name(in), *array = json_array(), *host;
+    const char *name;
+    json_object_foreach(hosts, name, host)
+        json_array_append(array, host);
+    json_decref(hosts);
+    return health_sort(array);
+}
+
+/* A group that has no majority even now needs each of its remaining members to come back. */
+static bool needs_host(const struct health_input *in, const struct inventory_group *g,
+                       const char *host)
+{
+    bool is_there = false;
+    for (const struct inventory_member *m = g->members; m; m = m->next)
+        is_there |= strcmp(m->disk->node.host, host) == 0 &&
+                    membership_lists(&g->membership, &m->row.identity);
+    if (!is_there)
+        return false;
+    struct verdict v;
+    verdict_take(in, g, &v);
+    return verdict_margin(&v, host) < 0;
+}
+
+static json_t *stop_message(const char *host, json_t *names, uint32_t count, bool has_catalog,
+                            bool has_only_copy)
+{
+    const char *advice = has_only_copy
+                             ? "the host has the only replica of a volume, so add replicas, or "
+                               "accept a pause with `qbd host restart --force`"
+                             : "bring the other replicas up to date first (see `qbd status`)";
+    const char *first = json_string_value(json_array_get(names, 0));
+    if (count > 1)
+        return json_sprintf("%s must not stop: %" PRIu32 " volumes, such as %s, would have no "
+                            "majority; %s",
+                            host, count, first, advice);
+    if (count == 1 || has_catalog)
+        return json_sprintf("%s must not stop: %s would have no majority; %s", host,
+                            first ? first : "the catalog", advice);
+    return json_sprintf("%s may stop: every volume keeps a majority without it", host);
+}
+
+bool health_awaits_turn(const struct health_input *in, const char *host)
+{
+    return in->restarting && strcmp(in->restarting, host) != 0;
+}
+
+json_t *health_ok_to_stop(const struct health_input *in, const char *host)
+{
+    const struct inventory *inv = in->inventory;
+    const struct inventory_group *catalog = inventory_find_catalog(inv);
+    bool has_catalog = catalog && needs_host(in, catalog, host);
+    bool has_only_copy = has_catalog && catalog->membership.n_voters == 1;
+    json_t *names = json_array();
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < inv->n_groups; i++) {
+        const struct inventory_group *g = inv->groups[i];
+        if (!needs_host(in, g, host) || !health_is_volume(in, g))
+            continue;
+        has_only_copy |= g->membership.n_voters == 1;
+        if (count++ < PROBLEM_VOLUMES_NAMED)
+            json_array_append_new(names, json_lossy_string(g->membership.label.name));
+    }
+    bool waits = health_awaits_turn(in, host);
+    json_t *message =
+        waits ? json_sprintf("%s must not stop while %s is restarting; if that restart has failed, "
+                             "repeat it, or run `qbd host maintenance %s off`",
+                             host, in->restarting, in->restarting)
+              : stop_message(host, names, count, has_catalog, has_only_copy);
+    return json_pack("{s:s, s:b, s:o, s:i, s:o}", "host", host, "ok",
+                     count == 0 && !has_catalog && !waits, "message", message, "volume_count",
+                     (int)count, "volumes", names);
+}
+
+static const struct inventory_node *find_down(const struct health_input *in,
+                                              const struct inventory_nodes *all, const char *host)
+{
+    for (uint32_t i = 0; i < all->n; i++) {
+        const struct inventory_node *n = all->at[i];
+        if (!n->up && !inventory_is_removed(n) && strcmp(n->node.host, host) == 0 &&
+            !(n->node.role == ROLE_REPLICA && disk_is_lost(in, n)))
+            return n;
+    }
+    return NULL;
+}
+
+/* The other bad states do not end by waiting. They need healing, which maintenance prevents. */
+static bool catches_up(const struct health_input *in, const struct inventory_group *g,
+                       const char *host)
+{
+    struct verdict v;
+    verdict_take(in, g, &v);
+    for (const struct copy *c = v.copy; c < v.copy + v.n_voters; c++)
+        if (c->disk && strcmp(c->disk->node.host, host) == 0 &&
+            (c->state == COPY_BEHIND || c->state == COPY_NEEDS_RESYNC ||
+             c->state == COPY_RESYNCING || c->state == COPY_STALLED))
+            return true;
+    return false;
+}
+
+json_t *health_host_lag(const struct health_input *in, const char *host)
+{
+    const struct inventory *inv = in->inventory;
+    const struct inventory_nodes *roles[] = {&inv->disks, &inv->frontends, &inv->managers};
+    for (size_t i = 0; i < ARRAY_LEN(roles); i++) {
+        const struct inventory_node *down = find_down(in, roles[i], host);
+        if (down)
+            return json_sprintf("%s is not up; see `qbd status`", down->node.name);
+    }
+    const struct inventory_group *catalog = inventory_find_catalog(inv);
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < inv->n_groups; i++) {
+        const struct inventory_group *g = inv->groups[i];
+        count += (g == catalog || health_is_volume(in, g)) && catches_up(in, g, host);
+    }
+    return count == 0
+               ? NULL
+               : json_sprintf("%" PRIu32 " %s on %s %s catching up", count,
+                              count == 1 ? "replica" : "replicas", host, count == 1 ? "is" : "are");
+}

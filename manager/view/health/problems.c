@@ -1,0 +1,122 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A set of problems: see problems.h. */
+#include "manager/view/health/problems.h"
+
+#include <stdarg.h>
+#include <stdio.h>
+
+#define MESSAGE_BYTES 1200
+
+const char *health_level_name(enum health_level level)
+{
+    static const char *const name[] = {
+        [HEALTH_OK] = "ok", [HEALTH_WARNING] = "warning", [HEALTH_ERROR] = "error"};
+    return name[level];
+}
+
+struct advice advice_format(const char *fmt, ...)
+{
+    struct advice advice;
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(advice.s, sizeof advice.s, fmt, ap);
+    va_end(ap);
+    return advice;
+}
+
+void problems_select(struct problems *p, uint64_t id, const char *name)
+{
+    p->volume = name;
+    p->volume_id = id;
+    p->volume_level = HEALTH_OK;
+}
+
+static void add_volume(const struct problems *p, json_t *problem)
+{
+    json_t *last = json_object_get(problem, "last_id");
+    json_t *count = json_object_get(problem, "volume_count");
+    if (!p->volume || json_integer_value(last) == (json_int_t)p->volume_id)
+        return;
+    json_integer_set(last, (json_int_t)p->volume_id);
+    json_integer_set(count, json_integer_value(count) + 1);
+    if (json_integer_value(count) <= PROBLEM_VOLUMES_NAMED)
+        json_array_append_new(json_object_get(problem, "volumes"), json_lossy_string(p->volume));
+}
+
+void problems_add(struct problems *p, enum health_level level, const char *code,
+                  const char *subject, const char *advice, const char *fmt, ...)
+{
+    char key[2 * NAME_MAX_BYTES], message[MESSAGE_BYTES];
+    snprintf(key, sizeof key, "%.63s %.63s", code, subject);
+    if (!p->by_key)
+        p->by_key = json_object();
+    json_t *problem = json_object_get(p->by_key, key);
+    if (!problem) {
+        int used = snprintf(message, sizeof message, "%.63s%s", subject, *subject ? ": " : "");
+        va_list ap;
+        va_start(ap, fmt);
+        vsnprintf(message + used, sizeof message - (size_t)used, fmt, ap);
+        va_end(ap);
+        problem = json_pack(
+            "{s:s, s:s, s:o, s:o, s:o, s:i, s:[], s:i}", "level", health_level_name(level), "code",
+            code, "subject", json_lossy_string(subject), "message", json_lossy_string(message),
+            "advice", json_lossy_string(advice), "volume_count", 0, "volumes", "last_id", 0);
+        json_object_set_new_nocheck(p->by_key, key, problem);
+    } else if (level == HEALTH_ERROR) {
+        json_string_set(json_object_get(problem, "level"), health_level_name(level));
+    }
+    add_volume(p, problem);
+    p->n_added++;
+    p->level = level > p->level ? level : p->level;
+    p->volume_level = level > p->volume_level ? level : p->volume_level;
+}
+
+void problems_add_reported(struct problems *p, const char *subject, json_t *reported)
+{
+    size_t i;
+    json_t *r;
+    json_array_foreach(reported, i, r) {
+        const char *code = json_text_or(r, "code", "unknown");
+        problems_add(p, HEALTH_WARNING, code, subject, json_text_or(r, "advice", "Read its log."),
+                     "%s", json_text_or(r, "message", code));
+    }
+}
+
+/* Ends the message with the affected volumes, as in " (volumes a, b, c, d, e and 7 more)". */
+static void name_volumes(json_t *problem)
+{
+    char text[MESSAGE_BYTES + (PROBLEM_VOLUMES_NAMED + 2) * NAME_MAX_BYTES];
+    int64_t count = json_number_or(problem, "volume_count", 0);
+    size_t i;
+    json_t *name;
+    if (count == 0)
+        return;
+    size_t used = (size_t)snprintf(text, sizeof text, "%s (volume%s",
+                                   json_text_or(problem, "message", ""), count > 1 ? "s" : "");
+    json_array_foreach(json_object_get(problem, "volumes"), i, name)
+        used += (size_t)snprintf(text + used, sizeof text - used, "%s %.63s", i ? "," : "",
+                                 json_string_value(name));
+    if (count > PROBLEM_VOLUMES_NAMED)
+        used += (size_t)snprintf(text + used, sizeof text - used, " and %lld more",
+                                 (long long)(count - PROBLEM_VOLUMES_NAMED));
+    snprintf(text + used, sizeof text - used, ")");
+    json_object_set_new(problem, "message", json_lossy_string(text));
+}
+
+json_t *problems_finish(struct problems *p)
+{
+    json_t *array = json_array(), *problem;
+    const char *key;
+    size_t n_errors = 0;
+    json_object_foreach(p->by_key, key, problem) {
+        json_object_del(problem, "last_id");
+        name_volumes(problem);
+        if (strcmp(json_text_or(problem, "level", ""), health_level_name(HEALTH_ERROR)) == 0)
+            json_array_insert(array, n_errors++, problem);
+        else
+            json_array_append(array, problem);
+    }
+    json_decref(p->by_key);
+    p->by_key = NULL;
+    return array;
+}

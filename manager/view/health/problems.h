@@ -1,0 +1,47 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A set of problems. A problem is identified by its code and its subject, so a cause that affects
+ * many volumes is one problem. The first description of a problem is kept. */
+#ifndef QBD_MANAGER_VIEW_HEALTH_PROBLEMS_H
+#define QBD_MANAGER_VIEW_HEALTH_PROBLEMS_H
+
+#include "base/util/json.h"
+#include "base/util/types.h"
+
+#define PROBLEM_VOLUMES_NAMED 5u
+
+enum health_level {
+    HEALTH_OK,
+    HEALTH_WARNING, /* Requests are served, and something needs attention. */
+    HEALTH_ERROR,   /* Requests wait or fail. */
+};
+
+/* A zeroed struct is an empty set. */
+struct problems {
+    json_t *by_key;
+    enum health_level level; /* That of the worst problem. */
+    uint64_t n_added;        /* Counts the calls of problems_add(). */
+    /* The volume that new problems affect, or NULL. */
+    const char *volume;
+    uint64_t volume_id;
+    enum health_level volume_level; /* That of the worst problem since problems_select(). */
+};
+
+/* Returns "ok", "warning" or "error". */
+const char *health_level_name(enum health_level level);
+
+/* Attributes the following problems to this volume. `name` is not copied, and may be NULL. */
+void problems_select(struct problems *p, uint64_t id, const char *name);
+/* `subject` is the name of a daemon or a host, or "". */
+void problems_add(struct problems *p, enum health_level level, const char *code,
+                  const char *subject, const char *advice, const char *fmt, ...) PRINTF_LIKE(6, 7);
+/* Adds an array of problems from a daemon's status as warnings. Accepts NULL. */
+void problems_add_reported(struct problems *p, const char *subject, json_t *reported);
+/* Returns the problems as an array with the errors first, and frees the set's memory. */
+json_t *problems_finish(struct problems *p);
+
+struct advice {
+    char s[512];
+};
+struct advice advice_format(const char *fmt, ...) PRINTF_LIKE(1, 2);
+
+#endif

@@ -1,0 +1,141 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Warns of a cluster that fills up (docs/guide/space.md). The planner fills all disks evenly, so
+ * each warning is given once, for the worst disk. */
+#include "manager/view/health/health_internal.h"
+
+#define WEEK_S (7.0 * 86400)
+/* With this many hosts or fewer, a lost host's replicas have no other place whatever the space. */
+#define HOSTS_WITHOUT_SPARE 3u
+
+static const char make_room[] =
+    "Add a disk with `qbd disk add DIR`, or delete snapshots, or delete or trim volumes.";
+
+double health_shard_fill_percent(const struct shard_summary *s)
+{
+    struct plan_shard shard = {.capacity_bytes = s->capacity_bytes,
+                               .used_bytes = s->used_bytes,
+                               .regions = s->regions,
+                               .regions_max = s->regions_max};
+    return s->capacity_bytes > 0 ? plan_fill_percent(&shard) : 0;
+}
+
+double disk_fill_percent(const struct inventory_node *disk)
+{
+    double most = 0;
+    for (uint32_t i = 0; i < disk->n_shards; i++) {
+        double percent = health_shard_fill_percent(&disk->shard[i].summary);
+        most = percent > most ? percent : most;
+    }
+    return most;
+}
+
+/* Names the volume with the most data on the disk, and the one whose snapshots hold the most. */
+static struct advice largest_users(const struct health_input *in, const struct inventory_node *disk)
+{
+    const struct member_row *data = NULL, *held = NULL;
+    struct advice snapshots = {""};
+    for (uint32_t i = 0; i < in->inventory->n_groups; i++) {
+        for (const struct inventory_member *m = in->inventory->groups[i]->members; m; m = m->next) {
+            if (m->disk != disk || (m->row.membership.label.flags & LABEL_CATALOG))
+                continue;
+            data = data && data->used_bytes >= m->row.used_bytes ? data : &m->row;
+            held = held && held->snapshot_bytes >= m->row.snapshot_bytes ? held : &m->row;
+        }
+    }
+    if (!data || !held)
+        return snapshots;
+    if (held->snapshot_bytes > 0)
+        snapshots = advice_format(", and the snapshots of %s hold %s (see `qbd snapshot list`)",
+                                  held->membership.label.name, size_text(held->snapshot_bytes).s);
+    return advice_format("On %s, the largest volume is %s with %s%s. ", disk->node.name,
+                         data->membership.label.name, size_text(data->used_bytes).s, snapshots.s);
+}
+
+static void judge_fill(const struct health_input *in, struct problems *p)
+{
+    const struct inventory_nodes *disks = &in->inventory->disks;
+    const struct inventory_node *worst = NULL;
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < disks->n; i++) {
+        const struct inventory_node *disk = disks->at[i];
+        for (uint32_t k = 0; k < disk->n_shards; k++)
+            if (disk->shard[k].summary.flags & SHARD_FULL)
+                judge_full(disk, &disk->shard[k], largest_users(in, disk).s, p);
+        if (!disk->up || (inventory_disk_summary(disk).flags & SHARD_FULL) ||
+            disk_fill_percent(disk) < FILL_WARNING_PERCENT)
+            continue;
+        n++;
+        if (!worst || disk_fill_percent(disk) > disk_fill_percent(worst))
+            worst = disk;
+    }
+    if (worst)
+        problems_add(p, HEALTH_WARNING, "space_low", "",
+                     advice_format("%s%s", largest_users(in, worst).s, make_room).s,
+                     "%" PRIu32 " %s at least %u %% full (%s: %.0f %%); a disk takes no new "
+                     "volumes or snapshots from %u %%, and no healing from %u %%",
+                     n, n == 1 ? "disk is" : "disks are", FILL_WARNING_PERCENT, worst->node.name,
+                     disk_fill_percent(worst), FILL_NO_VOLUMES_PERCENT, FILL_NO_HEALING_PERCENT);
+}
+
+static void judge_growth(const struct inventory_nodes *disks, struct problems *p)
+{
+    const char *first = NULL;
+    double least_s = WEEK_S;
+    for (uint32_t i = 0; i < disks->n; i++) {
+        for (uint32_t k = 0; k < disks->at[i]->n_shards; k++) {
+            const struct inventory_shard *s = &disks->at[i]->shard[k];
+            double room = (double)s->summary.capacity_bytes - (double)s->summary.used_bytes;
+            if (s->up && !(s->summary.flags & SHARD_FULL) && room > 0 &&
+                room < least_s * s->growth.per_s) {
+                least_s = room / s->growth.per_s;
+                first = disks->at[i]->node.name;
+            }
+        }
+    }
+    if (first)
+        problems_add(p, HEALTH_WARNING, "full_soon", "", make_room,
+                     "at its present rate, %s will be full in %s", first,
+                     duration_text((uint64_t)(least_s * NS_PER_S)).s);
+}
+
+static void judge_largest_host(const struct health_input *in, struct problems *p)
+{
+    const struct inventory_nodes *disks = &in->inventory->disks;
+    json_t *by_host = json_object();
+    uint64_t capacity = 0, used = 0, largest = 0;
+    const char *host = "";
+    for (uint32_t i = 0; i < disks->n; i++) {
+        const struct inventory_node *disk = disks->at[i];
+        struct shard_summary sum = inventory_disk_summary(disk);
+        used += disk->up ? sum.used_bytes : 0;
+        if (!disk->up || disk_marks(in, disk).draining)
+            continue;
+        capacity += sum.capacity_bytes;
+        health_count(by_host, disk->node.host, sum.capacity_bytes);
+        uint64_t of_host = (uint64_t)json_number_or(by_host, disk->node.host, 0);
+        if (of_host > largest) {
+            largest = of_host;
+            host = disk->node.host;
+        }
+    }
+    uint64_t room = (capacity - largest) / 100 * FILL_NO_HEALING_PERCENT;
+    if (json_object_size(by_host) > HOSTS_WITHOUT_SPARE && used > room)
+        problems_add(p, HEALTH_WARNING, "no_room_to_heal", "", make_room,
+                     "if the host %s fails, the other hosts lack %s to replace its replicas", host,
+                     size_text(used - room).s);
+    json_decref(by_host);
+}
+
+void judge_space(const struct health_input *in, struct problems *p)
+{
+    judge_fill(in, p);
+    judge_growth(&in->inventory->disks, p);
+    judge_largest_host(in, p);
+}
+
+json_t *health_space_warnings(const struct health_input *in)
+{
+    struct problems p = {0};
+    judge_space(in, &p);
+    return problems_finish(&p);
+}

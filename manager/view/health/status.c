@@ -1,0 +1,331 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The status of the whole cluster: see health_status(). */
+#include "manager/view/health/health_internal.h"
+
+#include <stdlib.h>
+
+/* Sums over all volumes. */
+struct totals {
+    uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_unrestricted;
+    uint64_t size_bytes, provisioned_bytes;
+    uint64_t n_snapshots, n_clones, n_hidden, n_rollbacks;
+    uint64_t snapshot_bytes, hidden_bytes; /* On all disks that answer. */
+    uint64_t n_resyncs, resync_done_bytes, resync_left_bytes;
+    int may_fail;
+};
+
+static void count_snapshots(struct totals *t, const struct inventory_group *g)
+{
+    const struct label *label = &g->membership.label;
+    bool hidden = label->flags & LABEL_HIDDEN;
+    t->n_snapshots += inventory_space(g).n_snapshots;
+    t->n_clones += label->base.group != 0;
+    t->n_hidden += hidden;
+    t->n_rollbacks += label->job == LABEL_JOB_ROLLBACK;
+    for (const struct inventory_member *m = g->members; m; m = m->next) {
+        t->snapshot_bytes += m->disk->up ? m->row.snapshot_bytes : 0;
+        t->hidden_bytes += m->disk->up && hidden ? m->row.used_bytes + m->row.snapshot_bytes : 0;
+    }
+}
+
+static void count_volume(struct totals *t, const struct verdict *v)
+{
+    const struct membership *m = &v->group->membership;
+    uint64_t size_bytes = (uint64_t)m->size_blocks * BLOCK_SIZE;
+    if (t->n_volumes++ == 0 || v->may_fail < t->may_fail)
+        t->may_fail = v->may_fail;
+    t->by_level[v->level]++;
+    count_snapshots(t, v->group);
+    t->n_in_use += v->leased;
+    t->n_unrestricted += !m->label.clients[0];
+    t->size_bytes += size_bytes;
+    t->provisioned_bytes += size_bytes * max_u64(m->n_voters, m->label.n_replicas);
+    for (unsigned i = 0; i < v->n_copies; i++) {
+        const struct copy *c = &v->copy[i];
+        if (c->state != COPY_RESYNCING && c->state != COPY_NEEDS_RESYNC)
+            continue;
+        t->n_resyncs++;
+        t->resync_done_bytes += c->member->row.resync_done_bytes;
+        t->resync_left_bytes += c->member->row.resync_left_bytes;
+    }
+}
+
+static void judge_volumes(const struct health_input *in, struct problems *p, struct totals *t)
+{
+    const struct inventory *inv = in->inventory;
+    const struct inventory_group *catalog = inventory_find_catalog(inv);
+    struct verdict v;
+    for (uint32_t i = 0; i < inv->n_groups; i++) {
+        if (health_is_volume(in, inv->groups[i])) {
+            judge_volume(in, inv->groups[i], p, &v);
+            count_volume(t, &v);
+        }
+    }
+    if (catalog)
+        judge_volume(in, catalog, p, &v);
+    for (uint32_t i = 0; i < in->n_missing; i++) {
+        problems_select(p, in->missing[i].id, in->missing[i].name);
+        problems_add(
+            p, HEALTH_ERROR, "volume_missing", "",
+            "Bring back its disks. If they are lost, run `qbd volume delete --force NAME`.",
+            "no disk that answers has a replica");
+        t->n_volumes++;
+        t->by_level[HEALTH_ERROR]++;
+        t->may_fail = t->may_fail < 0 ? t->may_fail : -1;
+    }
+    problems_select(p, 0, NULL);
+}
+
+static uint32_t count_up(const struct inventory_nodes *nodes)
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < nodes->n; i++)
+        n += nodes->at[i]->up;
+    return n;
+}
+
+static void judge_daemons(const struct health_input *in, struct problems *p)
+{
+    const struct inventory *inv = in->inventory;
+    if (count_up(&inv->disks) == 0)
+        problems_add(p, HEALTH_ERROR, "no_answer", "", "Check the disks' daemons and the network.",
+                     "the state is unknown: no disk answers");
+    for (uint32_t i = 0; i < inv->disks.n; i++) {
+        if (!inventory_is_removed(inv->disks.at[i])) {
+            judge_disk(in, inv->disks.at[i], p);
+            judge_scrub(inv->disks.at[i], 0, p);
+        }
+    }
+    for (uint32_t i = 0; i < inv->frontends.n; i++)
+        if (!inventory_is_removed(inv->frontends.at[i]))
+            judge_frontend(inv->frontends.at[i], p);
+    for (uint32_t i = 0; i < inv->managers.n; i++) {
+        const struct inventory_node *n = inv->managers.at[i];
+        if (!n->up && !inventory_is_removed(n))
+            problems_add(p, HEALTH_WARNING, "manager_down", n->node.name,
+                         advice_format("Check qbd-manager on %s, and the network.", n->node.host).s,
+                         "this manager is unreachable: %s", n->why);
+    }
+}
+
+static const char *advice_for_leader(const struct inventory *inv)
+{
+    if (count_up(&inv->managers) == 0)
+        return "Start a manager.";
+    if (!inventory_find_catalog(inv))
+        return "No disk that answers has the catalog. Start all disks. If the catalog is lost, run "
+               "`qbd cluster rebuild-catalog`.";
+    return "A manager takes over within seconds if the catalog has a majority. Otherwise, read the "
+           "managers' logs.";
+}
+
+static void judge_management(const struct health_input *in, struct problems *p)
+{
+    if (!in->leader)
+        problems_add(p, HEALTH_WARNING, "no_manager", "", advice_for_leader(in->inventory),
+                     "no leading manager answers, so healing and changes of volumes wait; I/O "
+                     "does not need a manager");
+    if (in->guard != PLAN_GUARD_NONE)
+        problems_add(p, HEALTH_WARNING, "healing_paused", "",
+                     "Check the power and the network. Run `qbd rebuild --lost DISK` for each "
+                     "disk that is really lost.",
+                     "automatic healing is paused, because %s",
+                     in->guard == PLAN_GUARD_RACK_AWAY ? "a whole rack is unreachable"
+                                                       : "many disks are unreachable at once");
+    for (uint32_t i = 0; i < in->n_unplaced; i++) {
+        const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i]);
+        if (!g)
+            continue;
+        problems_select(p, g->id, health_is_volume(in, g) ? g->membership.label.name : NULL);
+        problems_add(p, HEALTH_WARNING, "no_placement", "",
+                     "Add a disk on a host that has no replica of the volume, or free space there.",
+                     "a new replica is needed, but no other host has a disk with room for it");
+    }
+    problems_select(p, 0, NULL);
+    if (in->n_orphans > 0)
+        problems_add(p, HEALTH_WARNING, "orphans", "",
+                     "Run `qbd orphan list` to see them. They are never deleted automatically.",
+                     "replicas that belong to no known volume take space: %" PRIu32, in->n_orphans);
+    if (in->n_orphan_pins > 0)
+        problems_add(p, HEALTH_WARNING, "orphan_pins", "",
+                     "Start all disks. If the clones are gone for good, see `qbd orphan list`.",
+                     "snapshots are kept for clones that no disk reports: %" PRIu32,
+                     in->n_orphan_pins);
+}
+
+/* Returns the counts of the schedules, or NULL if they are unknown. */
+static json_t *judge_schedules(const struct health_input *in, struct problems *p)
+{
+    size_t i;
+    json_t *s;
+    if (!in->schedules)
+        return NULL;
+    json_t *counts = json_pack("{s:i, s:i, s:i}", "total",
+                               (int)(json_array_size(in->schedules) + in->n_ok_schedules), "failed",
+                               0, "overdue", 0);
+    json_array_foreach(in->schedules, i, s) {
+        const char *state = json_text_or(s, "state", "ok"), *volume = json_text_or(s, "volume", "");
+        if (strcmp(state, "ok") == 0)
+            continue;
+        health_count(counts, state, 1);
+        const char *name = json_text_or(s, "name", "");
+        problems_select(p, strtoull(json_text_or(s, "volume_id", "0"), NULL, 10), volume);
+        if (strcmp(state, "failed") == 0)
+            problems_add(p, HEALTH_WARNING, "schedule_failed", "",
+                         "Remove the cause. The schedule tries again by itself, and `qbd schedule "
+                         "list` shows the error of each schedule. If a target is full, `qbd backup "
+                         "list` shows what it holds, and a lower --keep-backups frees space.",
+                         "the schedule %s of %s has failed: %s", name, volume,
+                         json_text_or(s, "error", ""));
+        else
+            problems_add(p, HEALTH_WARNING, "schedule_overdue", "",
+                         "Check `qbd schedule list`. If the schedule does not catch up, choose a "
+                         "longer interval, a higher rate or a faster target.",
+                         "the schedule %s of %s is overdue: %s", name, volume,
+                         json_text_or(s, "error", ""));
+    }
+    problems_select(p, 0, NULL);
+    return counts;
+}
+
+static json_t *nodes_json(const struct inventory_nodes *nodes)
+{
+    json_t *o = json_pack("{s:i, s:i}", "total", 0, "up", (int)count_up(nodes));
+    for (uint32_t i = 0; i < nodes->n; i++)
+        health_count(o, "total", !inventory_is_removed(nodes->at[i]));
+    return o;
+}
+
+static json_t *volumes_json(const struct totals *t)
+{
+    json_t *o = json_object();
+    health_count(o, "total", t->n_volumes);
+    health_count(o, "healthy", t->by_level[HEALTH_OK]);
+    health_count(o, "degraded", t->by_level[HEALTH_WARNING]);
+    health_count(o, "unavailable", t->by_level[HEALTH_ERROR]);
+    health_count(o, "in_use", t->n_in_use);
+    health_count(o, "size_bytes", t->size_bytes);
+    health_count(o, "snapshots", t->n_snapshots);
+    health_count(o, "clones", t->n_clones);
+    health_count(o, "hidden", t->n_hidden);
+    json_object_set_new(o, "may_fail", t->n_volumes ? json_integer(t->may_fail) : json_null());
+    return o;
+}
+
+/* A rate needs two samples. Its key is left out until there is one. */
+static void count_rate(json_t *o, const char *key, const struct inventory_rate *rate)
+{
+    if (rate->known && rate->per_s < 1e18)
+        health_count(o, key, (uint64_t)rate->per_s);
+}
+
+static json_t *clients_json(const struct inventory_nodes *frontends)
+{
+    json_t *o = json_pack("{s:i}", "connections", 0);
+    for (uint32_t i = 0; i < frontends->n; i++) {
+        const struct inventory_node *n = frontends->at[i];
+        if (!n->up)
+            continue;
+        health_count(o, "connections", (uint64_t)json_number_or(n->status, "clients", 0));
+        count_rate(o, "reads_per_s", &n->reads);
+        count_rate(o, "writes_per_s", &n->writes);
+        count_rate(o, "read_bytes_per_s", &n->read_bytes);
+        count_rate(o, "written_bytes_per_s", &n->written_bytes);
+    }
+    return o;
+}
+
+static void add_disks(json_t *status, const struct health_input *in, const struct totals *t)
+{
+    const struct inventory_nodes *all = &in->inventory->disks;
+    json_t *disks = nodes_json(all), *resync = json_object();
+    json_t *capacity = json_pack("{s:i, s:i}", "capacity_bytes", 0, "used_bytes", 0);
+    health_count(capacity, "provisioned_bytes", t->provisioned_bytes);
+    health_count(capacity, "snapshot_bytes", t->snapshot_bytes);
+    health_count(resync, "replicas", t->n_resyncs);
+    health_count(resync, "done_bytes", t->resync_done_bytes);
+    health_count(resync, "left_bytes", t->resync_left_bytes);
+    for (uint32_t i = 0; i < all->n; i++) {
+        const struct inventory_node *disk = all->at[i];
+        if (inventory_is_removed(disk))
+            continue;
+        health_count(disks, "draining", disk_marks(in, disk).draining);
+        health_count(disks, "maintenance", disk_marks(in, disk).maintenance);
+        for (uint32_t k = 0; disk->up && k < disk->n_shards; k++) {
+            health_count(capacity, "capacity_bytes", disk->shard[k].summary.capacity_bytes);
+            health_count(capacity, "used_bytes", disk->shard[k].summary.used_bytes);
+            count_rate(resync, "bytes_per_s", &disk->shard[k].resync);
+        }
+    }
+    json_object_set_new(status, "disks", disks);
+    json_object_set_new(status, "capacity", capacity);
+    json_object_set_new(status, "resync", resync);
+}
+
+static void add_note(json_t *notes, const char *code, json_t *message)
+{
+    json_array_append_new(notes, json_pack("{s:s, s:o}", "code", code, "message", message));
+}
+
+static json_t *notes_json(json_t *status, const struct health_input *in, const struct totals *t)
+{
+    json_t *notes = json_array(), *disks = json_object_get(status, "disks");
+    int64_t capacity = json_number_or(json_object_get(status, "capacity"), "capacity_bytes", 0);
+    if (t->n_unrestricted > 0 && !book_settings(in->inventory->book).require_tls)
+        add_note(notes, "open_access",
+                 json_sprintf("%" PRIu64 " %s any client that reaches a front end",
+                              t->n_unrestricted,
+                              t->n_unrestricted == 1 ? "volume admits" : "volumes admit"));
+    if (capacity > 0 && t->provisioned_bytes > (uint64_t)capacity)
+        add_note(notes, "overcommitted",
+                 json_sprintf("the cluster is overcommitted: full volumes would need %.1f times "
+                              "its capacity",
+                              (double)t->provisioned_bytes / (double)capacity));
+    int64_t used = json_number_or(json_object_get(status, "capacity"), "used_bytes", 0);
+    if (t->provisioned_bytes > 0 && (uint64_t)used > t->provisioned_bytes)
+        add_note(notes, "overhead",
+                 json_sprintf("the disks use more than full volumes would, because %sblock maps "
+                              "and recently overwritten data also take space",
+                              t->snapshot_bytes > 0 ? "snapshots, " : ""));
+    if (t->n_hidden > 0)
+        add_note(notes, "hidden_volumes",
+                 json_sprintf("deleted volumes that clones still need take %s; see `qbd volume "
+                              "list --all`",
+                              size_text(t->hidden_bytes).s));
+    if (t->n_rollbacks > 0)
+        add_note(notes, "rollback",
+                 json_sprintf("%" PRIu64 " %s no client until a rollback has finished",
+                              t->n_rollbacks,
+                              t->n_rollbacks == 1 ? "volume admits" : "volumes admit"));
+    if (!in->leader && json_number_or(disks, "up", 0) < json_number_or(disks, "total", 0))
+        add_note(notes, "incomplete",
+                 json_string("without a manager, a volume is known only if one of its disks "
+                             "answers"));
+    return notes;
+}
+
+json_t *health_status(const struct health_input *in)
+{
+    const struct inventory *inv = in->inventory;
+    struct problems p = {0};
+    struct totals t = {0};
+    char id[37];
+    judge_management(in, &p);
+    judge_daemons(in, &p);
+    judge_space(in, &p);
+    judge_volumes(in, &p, &t);
+    judge_outages(in, &p);
+    json_t *schedules = judge_schedules(in, &p);
+    json_t *problems = problems_finish(&p);
+    json_t *status =
+        json_pack("{s:s, s:o, s:s, s:s?, s:o, s:o, s:o, s:o}", "health", health_level_name(p.level),
+                  "problems", problems, "cluster", uuid_format(book_cluster(inv->book), id),
+                  "leader", in->leader, "managers", nodes_json(&inv->managers), "frontends",
+                  nodes_json(&inv->frontends), "volumes", volumes_json(&t), "clients",
+                  clients_json(&inv->frontends));
+    add_disks(status, in, &t);
+    if (schedules)
+        json_object_set_new(status, "schedules", schedules);
+    json_object_set_new(status, "notes", notes_json(status, in, &t));
+    return status;
+}

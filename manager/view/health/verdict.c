@@ -1,0 +1,165 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Compares the members of one volume, and computes their states and the volume's redundancy.
+ *
+ * Invariant: a voter counts only on the evidence of a fresh row. */
+#include "manager/view/health/health_internal.h"
+
+bool health_is_volume(const struct health_input *in, const struct inventory_group *g)
+{
+    const struct label *label = &g->membership.label;
+    return label->state == LABEL_LIVE && !(label->flags & LABEL_CATALOG) &&
+           !(in->is_hidden && in->is_hidden(in->user, g));
+}
+
+const char *copy_state_name(enum copy_state state)
+{
+    static const char *const name[COPY_STATES] = {
+        [COPY_UP_TO_DATE] = "up to date",
+        [COPY_BEHIND] = "behind",
+        [COPY_NEEDS_RESYNC] = "needs resync",
+        [COPY_RESYNCING] = "resyncing",
+        [COPY_STALLED] = "stalled",
+        [COPY_DISK_HANGS] = "disk hangs",
+        [COPY_UNREACHABLE] = "unreachable",
+        [COPY_DIVERGED] = "diverged",
+        [COPY_STORAGE_LOST] = "storage lost",
+        [COPY_FAILED] = "failed",
+        [COPY_QUARANTINED] = "quarantined",
+        [COPY_MISSING] = "missing",
+        [COPY_LOST] = "lost",
+    };
+    return name[state];
+}
+
+json_t *copy_detail(const struct copy *c)
+{
+    bool matters = c->member && (c->member->row.flags & INVENTORY_DETAIL_FLAGS);
+    return matters ? c->member->detail : NULL;
+}
+
+static enum copy_state state_of_row(const struct verdict *v, const struct copy *c)
+{
+    const struct member_row *row = &c->member->row;
+    if (row->flags & MEMBER_DIVERGED)
+        return COPY_DIVERGED;
+    if (c->member->shard->summary.flags & SHARD_STORAGE_LOST)
+        return COPY_STORAGE_LOST;
+    if (!inventory_member_works(c->member))
+        return COPY_QUARANTINED;
+    if (disk_has_problem(c->member->disk, "disk_hung"))
+        return COPY_DISK_HANGS;
+    if (!(row->flags & MEMBER_COMPLETE))
+        return row->resync_left_bytes || row->resync_done_bytes ? COPY_RESYNCING
+                                                                : COPY_NEEDS_RESYNC;
+    if (row->flags & MEMBER_BEHIND)
+        return COPY_BEHIND;
+    if (report_stall(v->serving, c))
+        return COPY_STALLED;
+    /* The rows were taken at different moments, so the positions in a stream are not comparable. */
+    if (row->flags & MEMBER_IN_STREAM)
+        return COPY_UP_TO_DATE;
+    /* A member that a holder has not reached yet cannot stand in for another one. */
+    bool others_stream =
+        (v->flags & MEMBER_IN_STREAM) && v->n_leases >= membership_majority(&v->group->membership);
+    return !others_stream && row->last >= v->commit ? COPY_UP_TO_DATE : COPY_BEHIND;
+}
+
+static enum copy_state state_of(const struct health_input *in, const struct verdict *v,
+                                const struct copy *c)
+{
+    if (c->member)
+        return state_of_row(v, c);
+    if (!c->disk)
+        return COPY_UNREACHABLE;
+    if (inventory_is_removed(c->disk) || disk_is_lost(in, c->disk))
+        return COPY_LOST;
+    if (disk_failure(c->disk))
+        return COPY_FAILED;
+    return c->disk->up ? COPY_MISSING : COPY_UNREACHABLE;
+}
+
+static bool is_full(const struct copy *c)
+{
+    /* The catalog's room is reserved. */
+    return c->member && (c->member->shard->summary.flags & SHARD_FULL) &&
+           !(c->member->row.membership.label.flags & LABEL_CATALOG);
+}
+
+static bool has_lost_its_data(const struct copy *c)
+{
+    if (c->state == COPY_FAILED)
+        return strstr(disk_failure(c->disk), "state lost") != NULL;
+    return c->state == COPY_QUARANTINED || c->state == COPY_MISSING || c->state == COPY_LOST;
+}
+
+static bool takes_writes(const struct copy *c, const char *stopped_host)
+{
+    return c->state == COPY_UP_TO_DATE && !is_full(c) &&
+           !(stopped_host && strcmp(c->member->disk->node.host, stopped_host) == 0);
+}
+
+static int margin_of_listed(const struct verdict *v, json_t *voters, const char *host)
+{
+    int n = 0;
+    char id[37];
+    size_t k;
+    json_t *voter;
+    json_array_foreach(voters, k, voter)
+        for (unsigned i = 0; i < v->n_copies && json_is_string(voter); i++)
+            n += takes_writes(&v->copy[i], host) &&
+                 strcmp(json_string_value(voter), uuid_format(v->copy[i].identity, id)) == 0;
+    return n - (int)(json_array_size(voters) / 2 + 1);
+}
+
+int verdict_margin(const struct verdict *v, const char *host)
+{
+    int margin = -(int)membership_majority(&v->group->membership);
+    for (unsigned i = 0; i < v->n_voters; i++)
+        margin += takes_writes(&v->copy[i], host);
+    /* While the voters change, a write needs a majority of the new voters too (P9). */
+    for (unsigned i = 0; i < v->n_voters; i++) {
+        json_t *next = json_object_get(copy_detail(&v->copy[i]), "uncommitted_voters");
+        if (next && v->copy[i].member->row.membership.slot == v->group->membership.slot) {
+            int other = margin_of_listed(v, next, host);
+            margin = other < margin ? other : margin;
+        }
+    }
+    return margin;
+}
+
+static void add_copy(const struct health_input *in, struct verdict *v, const struct uuid *identity)
+{
+    const struct inventory_member *m = inventory_find_member(v->group, identity);
+    struct copy *c = &v->copy[v->n_copies++];
+    c->identity = identity;
+    c->member = m && m->shard->up ? m : NULL;
+    c->disk = m ? m->disk : inventory_find_node(in->inventory, identity);
+    c->name = c->disk ? c->disk->node.name : "unknown";
+    if (v->n_copies > v->n_voters || !m || !inventory_member_works(m))
+        return;
+    v->commit = max_u64(v->commit, m->row.commit);
+    v->n_clients = (uint32_t)max_u64(v->n_clients, m->row.n_clients);
+    v->n_leases += m->row.leased != 0;
+    v->flags |= m->row.flags;
+}
+
+void verdict_take(const struct health_input *in, const struct inventory_group *g, struct verdict *v)
+{
+    *v = (struct verdict){.group = g, .n_voters = g->membership.n_voters};
+    for (unsigned i = 0; i < g->membership.n_voters; i++)
+        add_copy(in, v, &g->membership.voter[i]);
+    for (unsigned i = 0; i < g->membership.n_learners; i++)
+        add_copy(in, v, &g->membership.learner[i]);
+    v->holder = inventory_holder(g, &v->leased);
+    verdict_take_reports(v);
+    for (unsigned i = 0; i < v->n_copies; i++)
+        v->copy[i].state = state_of(in, v, &v->copy[i]);
+    for (unsigned i = 0; i < v->n_voters; i++) {
+        const struct copy *c = &v->copy[i];
+        v->n_answering += c->member || (c->disk && c->disk->up);
+        v->n_up_to_date += c->state == COPY_UP_TO_DATE;
+        v->n_lost += has_lost_its_data(c);
+        v->n_full += is_full(c);
+    }
+    v->may_fail = verdict_margin(v, NULL);
+}

@@ -1,0 +1,200 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Finds the problems of one volume. A fault of a disk is attributed to that disk's problem, so that
+ * each cause appears once. */
+#include "manager/view/health/health_internal.h"
+
+static bool is_catalog(const struct verdict *v)
+{
+    return v->group->membership.label.flags & LABEL_CATALOG;
+}
+
+static struct advice advice_to_recover(const struct verdict *v)
+{
+    const struct copy *best = NULL;
+    for (unsigned i = 0; i < v->n_voters; i++) {
+        const struct copy *c = &v->copy[i];
+        if (c->member && (c->member->row.flags & MEMBER_COMPLETE) &&
+            (!best || c->member->row.last > best->member->row.last))
+            best = c;
+    }
+    if (!best)
+        return advice_format("Start a disk that still has the data. `qbd recover` needs it.");
+    return advice_format("If their data cannot be restored, check what a recovery would lose: run "
+                         "`qbd recover --from %s --volume %s`.",
+                         best->name, v->group->membership.label.name);
+}
+
+static void judge_majority(const struct verdict *v, struct problems *p)
+{
+    static const char bring_back[] = "Bring back the disks that the other problems name.";
+    unsigned majority = membership_majority(&v->group->membership);
+    bool lost = v->n_lost > v->n_voters - majority;
+    if (v->n_up_to_date >= majority && v->may_fail < 0 && v->n_full > 0)
+        problems_add(
+            p, HEALTH_ERROR, "no_space", "",
+            "Delete snapshots, delete or trim volumes, or add a disk with `qbd disk add DIR`.",
+            "no space: writes fail with ENOSPC");
+    else if (v->n_up_to_date >= majority)
+        return;
+    else if (is_catalog(v))
+        problems_add(p, HEALTH_WARNING, "catalog_unavailable", "",
+                     lost ? advice_to_recover(v).s : bring_back,
+                     "the catalog has no majority, so no manager can lead");
+    else if (lost)
+        problems_add(p, HEALTH_ERROR, "majority_lost", "", advice_to_recover(v).s,
+                     "a majority is lost: too many replicas have lost their data");
+    else
+        problems_add(p, HEALTH_ERROR, "no_majority", "", bring_back,
+                     "requests wait, because no majority of the replicas is up to date");
+}
+
+/* A front end's path to a disk may be broken while the collector's path is not. */
+static void judge_stalls(const struct health_input *in, const struct verdict *v,
+                         const struct copy *c, struct problems *p)
+{
+    /* In these cases the disk itself says why it makes no progress. */
+    if (!inventory_member_works(c->member) || c->state == COPY_DISK_HANGS ||
+        (c->member->shard->summary.flags & SHARD_FULL))
+        return;
+    for (unsigned i = 0; i < v->n_reports; i++) {
+        json_t *report = v->report[i], *stall = report_stall(report, c);
+        /* If no front end serves, the reports of those that try are the best evidence. */
+        if (!stall || (v->serving ? report != v->serving : report_has_role(report, "standby")) ||
+            report_has_role(report, "stopped") || report_is_obsolete(in, report))
+            continue;
+        problems_add(p, HEALTH_WARNING, "replica_stalled", c->name,
+                     "Check the disk, and test the network from the front end with large packets "
+                     "(ping -M do -s SIZE).",
+                     "%s has seen no progress for %" PRId64 " s: %s",
+                     json_text_or(report, "name", ""), json_number_or(stall, "for_ms", 0) / 1000,
+                     json_text_or(stall, "reason", "see the front end's log"));
+    }
+}
+
+static void judge_state(const struct copy *c, struct problems *p)
+{
+    static const char replaced[] = "The manager replaces it if the other replicas are a majority.";
+    if (!c->disk)
+        problems_add(p, HEALTH_WARNING, "disk_unknown", "",
+                     "Start all disks. A running disk announces itself.",
+                     "a replica is on a disk that is not in the address book");
+    else if (c->state == COPY_BEHIND || c->state == COPY_NEEDS_RESYNC || c->state == COPY_RESYNCING)
+        problems_add(p, HEALTH_WARNING, "replica_not_up_to_date", c->name,
+                     "Wait for it to catch up.", "it is not up to date: %s",
+                     copy_state_name(c->state));
+    else if (c->state == COPY_DIVERGED)
+        problems_add(p, HEALTH_WARNING, "log_diverged", c->name,
+                     "Keep its data, and run `qbd volume show NAME` to see the next step.",
+                     "its log contradicts that of another replica");
+    else
+        problems_add(p, HEALTH_WARNING, "replica_lost", c->name, replaced, "its replica is %s",
+                     copy_state_name(c->state));
+}
+
+static void judge_copy(const struct health_input *in, const struct verdict *v, const struct copy *c,
+                       bool votes, struct problems *p)
+{
+    uint64_t before = p->n_added;
+    if (c->disk && votes && !inventory_is_removed(c->disk))
+        judge_disk(in, c->disk, p);
+    if (c->member) {
+        judge_full(c->member->disk, c->member->shard, "", p);
+        judge_scrub(c->member->disk, v->group->id, p);
+        problems_add_reported(p, c->name, json_object_get(copy_detail(c), "problems"));
+        judge_stalls(in, v, c, p);
+    }
+    if (votes && c->state != COPY_UP_TO_DATE && p->n_added == before)
+        judge_state(c, p);
+}
+
+/* The collector fetches only a limited number of details. */
+static void judge_undescribed(const struct verdict *v, struct problems *p)
+{
+    static const char advice[] = "Run `qbd volume show NAME` to see the cause.";
+    for (unsigned i = 0; i < v->n_copies; i++)
+        if (copy_detail(&v->copy[i]))
+            return;
+    if ((v->flags & MEMBER_CLIENTS_WAIT) && p->volume_level < HEALTH_ERROR)
+        problems_add(p, HEALTH_ERROR, "requests_wait", "", advice,
+                     "a front end reports that requests wait or fail");
+    else if ((v->flags & MEMBER_HAS_PROBLEM) && p->volume_level == HEALTH_OK)
+        problems_add(p, HEALTH_WARNING, "volume_problem", "", advice,
+                     "a replica or a front end reports a problem");
+}
+
+static void judge_job(const struct health_input *in, const struct verdict *v, struct problems *p)
+{
+    const struct label *l = &v->group->membership.label;
+    const char *why = l->job && in->job_obstacle ? in->job_obstacle(in->user, v->group->id) : NULL;
+    const char *verb = l->job == LABEL_JOB_ROLLBACK ? "rollback" : "flatten";
+    if (why)
+        problems_add(
+            p, HEALTH_ERROR, "job_stalled", "",
+            advice_format("Remove the cause, or run `qbd volume %s %s --cancel`.", verb, l->name).s,
+            "the %s of %s makes no progress, because %s", verb, l->name, why);
+}
+
+static json_t *failed_reads(const struct copy *c)
+{
+    return json_object_get(copy_detail(c), "failed_reads");
+}
+
+static bool fails_everywhere(const struct verdict *v, const json_t *read)
+{
+    for (unsigned i = 0; i < v->n_voters; i++) {
+        bool fails = v->copy[i].state != COPY_UP_TO_DATE && v->copy[i].state != COPY_BEHIND;
+        size_t k;
+        json_t *other;
+        json_array_foreach(failed_reads(&v->copy[i]), k, other)
+            fails |= json_equal(read, other);
+        if (!fails)
+            return false;
+    }
+    return true;
+}
+
+static void judge_failed_reads(const struct verdict *v, struct problems *p)
+{
+    size_t k;
+    json_t *read;
+    for (unsigned i = 0; i < v->n_voters; i++) {
+        json_array_foreach(failed_reads(&v->copy[i]), k, read) {
+            const char *snapshot = json_text_or(read, "snapshot", "");
+            if (!fails_everywhere(v, read))
+                continue;
+            problems_add(
+                p, HEALTH_ERROR, "data_unreadable", "",
+                "Start all disks and run `qbd scrub --now`, which lists all such blocks. Overwrite "
+                "them with data from a backup, or delete the snapshot that has them.",
+                "no replica can read the block at byte %" PRId64 " of %s%s%s",
+                json_number_or(read, "offset", 0), v->group->membership.label.name,
+                *snapshot ? "@" : "", snapshot);
+            return;
+        }
+    }
+}
+
+void judge_volume(const struct health_input *in, const struct inventory_group *g,
+                  struct problems *p, struct verdict *v)
+{
+    verdict_take(in, g, v);
+    problems_select(p, g->id, is_catalog(v) ? NULL : g->membership.label.name);
+    judge_majority(v, p);
+    for (unsigned i = 0; i < v->n_copies; i++)
+        judge_copy(in, v, &v->copy[i], i < v->n_voters, p);
+    if (!is_catalog(v)) {
+        if (v->n_voters < g->membership.label.n_replicas)
+            problems_add(p, HEALTH_WARNING, "too_few_replicas", "",
+                         "The manager adds replicas if enough hosts have a disk with room.",
+                         "there are fewer replicas than wanted");
+        judge_bases(in, v, p);
+        judge_reports(in, v, p);
+        judge_undescribed(v, p);
+    }
+    /* The following errors leave the volume available, unless a rollback keeps clients out. */
+    bool serves = p->volume_level < HEALTH_ERROR && g->membership.label.job != LABEL_JOB_ROLLBACK;
+    judge_job(in, v, p);
+    judge_failed_reads(v, p);
+    v->level = serves && p->volume_level == HEALTH_ERROR ? HEALTH_WARNING : p->volume_level;
+    problems_select(p, 0, NULL);
+}

@@ -1,0 +1,276 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Brings the whole inventory up to date on request: see collector_refresh().
+ *
+ * A refresh first waits for a new poll of every daemon. The rows then show which disks and members
+ * have a fault to describe, and the refresh asks a bounded number of them for their STATUS. */
+#include "manager/view/inventory/collector_internal.h"
+
+#include <stdlib.h>
+
+#define DETAILS_MAX 256u
+/* This many members of each disk go first, so that one disk's fault cannot hide another's. */
+#define DETAILS_PER_DISK 4u
+/* The time that a daemon gets to answer if its last request timed out. */
+#define HUNG_WAIT_NS (500 * NS_PER_MS)
+
+enum refresh_phase { REFRESH_STARTING, REFRESH_POLLING, REFRESH_ASKING };
+
+struct refresh {
+    struct list link;
+    struct collector *collector;
+    enum collector_depth depth;
+    enum refresh_phase phase;
+    uint64_t group;                 /* The only group whose details are wanted, or 0. */
+    struct uuid voter[MEMBERS_MAX]; /* If there are any, only their disks are polled. */
+    unsigned n_voters;
+    void (*done)(void *user);
+    void *user;
+    struct timer timer;
+    uint64_t began_ns;
+    uint64_t last_old_request;
+    struct list queries;
+    uint32_t n_details;
+};
+
+/* A STATUS request in flight. */
+struct query {
+    struct list link;
+    struct refresh *refresh;
+    struct inventory_node *disk;
+    uint64_t group;
+};
+
+static void wake(struct refresh *f)
+{
+    timer_set(f->collector->reactor, &f->timer, io_now(f->collector->reactor));
+}
+
+void refresh_wake_all(struct collector *c)
+{
+    list_for_each(l, &c->refreshes)
+        wake(container_of(l, struct refresh, link));
+}
+
+bool refresh_wants_metrics(const struct collector *c)
+{
+    list_for_each(l, &c->refreshes)
+        if (container_of(l, struct refresh, link)->depth == COLLECT_METRICS)
+            return true;
+    return false;
+}
+
+static void refresh_free(struct refresh *f)
+{
+    list_for_each_safe(l, &f->queries) {
+        struct query *q = container_of(l, struct query, link);
+        rpc_cancel(f->collector->rpc, q);
+        free(q);
+    }
+    timer_cancel(f->collector->reactor, &f->timer);
+    list_remove(&f->link);
+    free(f);
+}
+
+void refresh_free_all(struct collector *c)
+{
+    list_for_each_safe(l, &c->refreshes)
+        refresh_free(container_of(l, struct refresh, link));
+}
+
+void collector_cancel(struct collector *c, void *user)
+{
+    list_for_each_safe(l, &c->refreshes) {
+        struct refresh *f = container_of(l, struct refresh, link);
+        if (f->user == user)
+            refresh_free(f);
+    }
+}
+
+/* ---- details ---- */
+
+static void on_status(void *user, const struct rpc_result *result)
+{
+    struct query *q = user;
+    struct collector *c = q->refresh->collector;
+    json_t *status = collector_parse_status(result);
+    /* The reply for one group describes the disk too, but it must not replace a complete one. */
+    if (status && q->group && q->disk->status_ns >= q->refresh->began_ns)
+        inventory_take_details(c->inventory, q->disk, status, io_now(c->reactor));
+    else if (status)
+        inventory_take_status(c->inventory, q->disk, json_incref(status), io_now(c->reactor));
+    json_decref(status);
+    wake(q->refresh);
+    list_remove(&q->link);
+    free(q);
+}
+
+static void ask(struct refresh *f, struct inventory_node *disk, uint64_t group)
+{
+    struct query *q = calloc_must(1, sizeof *q);
+    *q = (struct query){.refresh = f, .disk = disk, .group = group};
+    list_push_back(&f->queries, &q->link);
+    f->n_details += group != 0;
+    rpc_call(f->collector->rpc, &disk->node.identity,
+             &(struct msg){.type = MSG_STATUS, .group = group}, COLLECTOR_TIMEOUT_NS, on_status, q);
+}
+
+enum urgency { NO_DETAIL, MAYBE_HARMLESS, URGENT };
+
+/* A front end that has died leaves its flag on all its volumes for a long time. */
+static enum urgency urgency_of(const struct inventory_member *m)
+{
+    uint32_t flags = m->row.flags & INVENTORY_DETAIL_FLAGS;
+    return flags == 0 ? NO_DETAIL : flags == MEMBER_FRONTEND_SILENT ? MAYBE_HARMLESS : URGENT;
+}
+
+/* Asks for the disk's members of this urgency, from the one with the number `first` up to `end`. */
+static void ask_members(struct refresh *f, struct inventory_node *disk, enum urgency urgency,
+                        uint32_t first, uint32_t end)
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; disk->n_flagged > 0 && i < disk->n_shards; i++) {
+        list_for_each(l, &disk->shard[i].members) {
+            const struct inventory_member *m = container_of(l, struct inventory_member, shard_link);
+            if (!m->shard->up || n == end || f->n_details == DETAILS_MAX)
+                break;
+            if (urgency_of(m) == urgency && n++ >= first)
+                ask(f, disk, m->row.group);
+        }
+    }
+}
+
+static void ask_all_members(struct refresh *f, enum urgency urgency)
+{
+    const struct inventory_nodes *disks = &f->collector->inventory->disks;
+    uint32_t before = f->n_details;
+    for (uint32_t i = 0; i < disks->n; i++)
+        ask_members(f, disks->at[i], urgency, 0, DETAILS_PER_DISK);
+    for (uint32_t i = 0; f->n_details > before && i < disks->n; i++)
+        ask_members(f, disks->at[i], urgency, DETAILS_PER_DISK, UINT32_MAX);
+}
+
+static void ask_for_details(struct refresh *f)
+{
+    const struct inventory *inv = f->collector->inventory;
+    const struct inventory_group *g = inventory_find_group(inv, f->group);
+    for (uint32_t i = 0; i < inv->disks.n; i++) {
+        struct inventory_node *disk = inv->disks.at[i];
+        if (disk->up && (f->depth == COLLECT_METRICS || inventory_disk_summary(disk).flags))
+            ask(f, disk, 0);
+    }
+    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
+        if (m->shard->up)
+            ask(f, m->disk, g->id);
+    if (!f->group) {
+        ask_all_members(f, URGENT);
+        ask_all_members(f, MAYBE_HARMLESS);
+    }
+}
+
+/* ---- polls ---- */
+
+static bool concerns(const struct refresh *f, const struct poller *p)
+{
+    bool selected = f->n_voters == 0;
+    for (unsigned i = 0; i < f->n_voters; i++)
+        selected |= uuid_same_disk(&f->voter[i], &p->node->node.identity);
+    return selected && poller_is_needed(p) &&
+           (f->depth != COLLECT_ROWS || p->node->node.role == ROLE_REPLICA);
+}
+
+static void begin_polls(struct refresh *f)
+{
+    struct collector *c = f->collector;
+    collector_read_book(c);
+    for (uint32_t i = 0; i < c->n_pollers; i++)
+        if (concerns(f, c->pollers[i]) && c->pollers[i]->sent <= f->last_old_request)
+            poller_poll(c->pollers[i]);
+    f->phase = REFRESH_POLLING;
+}
+
+/* Returns until when the refresh waits for the polls that have not ended. */
+static uint64_t polls_deadline_ns(const struct refresh *f)
+{
+    const struct collector *c = f->collector;
+    uint64_t deadline = 0;
+    for (uint32_t i = c->n_pollers; i-- > 0;) {
+        const struct poller *p = c->pollers[i];
+        if (p->ended > f->last_old_request || !concerns(f, p))
+            continue;
+        if (!p->hangs)
+            return f->began_ns + COLLECTOR_REFRESH_MAX_NS - COLLECTOR_TIMEOUT_NS;
+        if (f->depth != COLLECT_ROWS)
+            deadline = f->began_ns + HUNG_WAIT_NS;
+    }
+    return deadline;
+}
+
+static void finish(struct refresh *f)
+{
+    struct collector *c = f->collector;
+    void (*done)(void *) = f->done;
+    void *user = f->user;
+    const struct refresh *oldest = container_of(c->refreshes.next, struct refresh, link);
+    if (f->depth != COLLECT_ROWS)
+        inventory_expire_details(c->inventory, oldest->began_ns);
+    refresh_free(f);
+    done(user);
+}
+
+static void on_timer(struct timer *t)
+{
+    struct refresh *f = container_of(t, struct refresh, timer);
+    struct reactor *r = f->collector->reactor;
+    if (f->phase == REFRESH_STARTING)
+        begin_polls(f);
+    if (f->phase == REFRESH_POLLING) {
+        uint64_t deadline = polls_deadline_ns(f);
+        if (io_now(r) < deadline) {
+            timer_set(r, t, deadline);
+            return;
+        }
+        f->phase = REFRESH_ASKING;
+        if (f->depth != COLLECT_ROWS)
+            ask_for_details(f);
+    }
+    if (list_empty(&f->queries))
+        finish(f);
+}
+
+static struct refresh *start(struct collector *c, enum collector_depth depth, uint64_t group,
+                             void (*done)(void *user), void *user)
+{
+    struct refresh *f = calloc_must(1, sizeof *f);
+    *f = (struct refresh){.collector = c,
+                          .depth = depth,
+                          .group = group,
+                          .done = done,
+                          .user = user,
+                          .timer.fn = on_timer,
+                          .began_ns = io_now(c->reactor),
+                          .last_old_request = c->n_requests};
+    list_init(&f->queries);
+    list_push_back(&c->refreshes, &f->link);
+    wake(f);
+    return f;
+}
+
+void collector_refresh(struct collector *c, enum collector_depth depth, void (*done)(void *user),
+                       void *user)
+{
+    start(c, depth, 0, done, user);
+}
+
+void collector_refresh_group(struct collector *c, uint64_t group, void (*done)(void *user),
+                             void *user)
+{
+    start(c, COLLECT_HEALTH, group, done, user);
+}
+
+void collector_refresh_voters(struct collector *c, const struct membership *m,
+                              void (*done)(void *user), void *user)
+{
+    struct refresh *f = start(c, COLLECT_ROWS, 0, done, user);
+    memcpy(f->voter, m->voter, sizeof f->voter);
+    f->n_voters = m->n_voters;
+}

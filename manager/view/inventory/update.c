@@ -1,0 +1,268 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Enters the daemons' replies into an inventory: see update.h.
+ *
+ * Invariant: a row is forgotten only if its disk says so, omits it from a complete listing, is
+ * removed from the cluster, or must list its rows anew. Silence never makes a member look absent.
+ */
+#include "manager/view/inventory/update.h"
+
+#include "base/util/json.h"
+#include "base/util/text.h"
+#include "manager/view/inventory/inventory_internal.h"
+
+#define RATE_WINDOW_NS (900 * NS_PER_MS)
+/* A shorter window would take the import of one image for a trend. */
+#define GROWTH_WINDOW_NS (6 * NS_PER_S * 3600)
+
+static void sample(struct inventory_rate *r, uint64_t value, uint64_t now_ns, uint64_t window_ns)
+{
+    if (r->at_ns != 0) {
+        if (now_ns - r->at_ns < window_ns)
+            return;
+        uint64_t grown = value > r->value ? value - r->value : 0;
+        r->per_s = (double)grown * NS_PER_S / (double)(now_ns - r->at_ns);
+        r->known = true;
+    }
+    r->value = value;
+    r->at_ns = now_ns;
+}
+
+static void set_up(struct inventory *inv, struct inventory_node *n, bool up)
+{
+    bool changed = !n->polled || n->up != up;
+    n->polled = true;
+    n->up = up;
+    if (changed)
+        inventory_note_change(inv, 0);
+}
+
+static void drop_status(struct inventory_node *n)
+{
+    json_decref(n->status);
+    n->status = NULL;
+}
+
+static void forget_unlisted(struct inventory *inv, struct inventory_shard *s)
+{
+    list_for_each_safe(l, &s->members) {
+        struct inventory_member *m = container_of(l, struct inventory_member, shard_link);
+        if (m->listing != s->listing)
+            inventory_remove_member(inv, m);
+    }
+}
+
+static void forget_shards(struct inventory *inv, struct inventory_node *n, uint32_t first)
+{
+    for (uint32_t i = first; i < n->n_shards; i++) {
+        n->shard[i].up = false;
+        n->shard[i].epoch = n->shard[i].cursor = n->shard[i].listed_ns = 0;
+        n->shard[i].listing++;
+        forget_unlisted(inv, &n->shard[i]);
+    }
+}
+
+bool inventory_forget_rows(struct inventory *inv, struct inventory_shard *s,
+                           bool (*is_stale)(void *user, const struct inventory_member *m),
+                           void *user)
+{
+    bool forgot = false;
+    list_for_each_safe(l, &s->members) {
+        struct inventory_member *m = container_of(l, struct inventory_member, shard_link);
+        if (is_stale(user, m)) {
+            inventory_remove_member(inv, m);
+            forgot = true;
+        }
+    }
+    if (forgot)
+        s->epoch = s->cursor = s->listed_ns = 0;
+    return forgot;
+}
+
+/* ---- the book ---- */
+
+static void forget_node(struct inventory *inv, struct inventory_node *n)
+{
+    forget_shards(inv, n, 0);
+    drop_status(n);
+    TEXT_SET(n->why, "it was removed from the cluster");
+    set_up(inv, n, false);
+}
+
+bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
+{
+    uint64_t digest = book_digest(inv->book);
+    if (digest == inv->book_digest)
+        return false;
+    inv->book_digest = digest;
+    struct node node;
+    for (uint32_t i = 0; book_get(inv->book, i, &node); i++) {
+        if (node.role == ROLE_TOOL)
+            continue;
+        struct inventory_node *n = inventory_find_node(inv, &node.identity);
+        if (!n) {
+            n = inventory_add_node(inv, &node);
+            n->heard_ns = now_ns;
+            TEXT_SET(n->why, "it has not answered yet");
+        }
+        if (node.role == n->node.role)
+            n->node = node;
+        if (inventory_is_removed(n))
+            forget_node(inv, n);
+    }
+    inventory_note_change(inv, 0);
+    return true;
+}
+
+/* ---- polls ---- */
+
+void inventory_take_answer(struct inventory *inv, struct inventory_node *n, uint64_t now_ns)
+{
+    n->heard_ns = now_ns;
+    n->error = 0;
+    n->why[0] = '\0';
+    set_up(inv, n, true);
+}
+
+static void take_summary(struct inventory *inv, struct inventory_shard *s,
+                         const struct shard_summary *summary, uint64_t now_ns)
+{
+    bool changed = summary->flags != s->summary.flags ||
+                   summary->stamp.incarnation != s->summary.stamp.incarnation;
+    /* A resync fills a disk, but it is no growth of the cluster's data. */
+    if (summary->resynced_bytes > s->summary.resynced_bytes)
+        s->growth.value += summary->resynced_bytes - s->summary.resynced_bytes;
+    s->summary = *summary;
+    sample(&s->resync, summary->resynced_bytes, now_ns, RATE_WINDOW_NS);
+    sample(&s->growth, summary->used_bytes, now_ns, GROWTH_WINDOW_NS);
+    if (changed)
+        inventory_note_change(inv, 0);
+}
+
+void inventory_take_rows(struct inventory *inv, struct inventory_node *disk, uint32_t shard,
+                         const struct inventory_reply *reply, uint64_t sent_ns, uint64_t now_ns)
+{
+    assert(shard < reply->shard.n_shards && reply->shard.n_shards <= INVENTORY_SHARDS_MAX);
+    struct inventory_shard *s = &disk->shard[shard];
+    /* A daemon that cannot open its disk reports a single empty shard. */
+    forget_shards(inv, disk, reply->shard.n_shards);
+    disk->n_shards = reply->shard.n_shards;
+    take_summary(inv, s, &reply->shard, now_ns);
+    if (reply->epoch != s->epoch) {
+        s->listing++;
+        s->relisting = true;
+    }
+    s->epoch = reply->epoch;
+    s->cursor = reply->cursor;
+    for (uint32_t i = 0; i < reply->n; i++) {
+        struct inventory_member *m;
+        if (!(reply->row[i].flags & MEMBER_DROPPED))
+            inventory_put_row(inv, disk, s, &reply->row[i]);
+        else if ((m = inventory_member_on(inv, reply->row[i].group, disk)))
+            inventory_remove_member(inv, m);
+    }
+    if (reply->more)
+        return;
+    if (s->relisting)
+        forget_unlisted(inv, s);
+    s->relisting = false;
+    s->listed_ns = sent_ns;
+    s->up = true;
+    for (uint32_t i = 0; i < disk->n_shards; i++) {
+        if (!disk->shard[i].up) {
+            if (disk->up)
+                set_up(inv, disk, false);
+            return;
+        }
+    }
+    inventory_take_answer(inv, disk, now_ns);
+}
+
+static void take_voters_heard(struct inventory *inv, const struct member_row *row, uint64_t now_ns)
+{
+    for (unsigned i = 0; i < row->membership.n_voters; i++) {
+        struct inventory_node *disk = inventory_find_node(inv, &row->membership.voter[i]);
+        if (disk && (row->voters_heard >> i & 1))
+            disk->holder_heard_ns = now_ns;
+    }
+}
+
+void inventory_take_holders(struct inventory *inv, uint64_t now_ns)
+{
+    bool any_silent = false;
+    for (uint32_t i = 0; i < inv->disks.n; i++)
+        any_silent |= !inv->disks.at[i]->up && !inventory_is_removed(inv->disks.at[i]);
+    for (uint32_t i = 0; any_silent && i < inv->n_groups; i++)
+        for (const struct inventory_member *m = inv->groups[i]->members; m; m = m->next)
+            if (m->row.leased && inventory_member_works(m))
+                take_voters_heard(inv, &m->row, now_ns);
+}
+
+void inventory_take_failure(struct inventory *inv, struct inventory_node *n, uint32_t shard,
+                            int error, const char *why)
+{
+    n->shard[shard].up = false;
+    n->error = error;
+    TEXT_SET(n->why, why);
+    drop_status(n);
+    set_up(inv, n, false);
+}
+
+/* ---- statuses ---- */
+
+void inventory_take_details(struct inventory *inv, struct inventory_node *disk, json_t *status,
+                            uint64_t now_ns)
+{
+    size_t i;
+    json_t *detail;
+    json_array_foreach(json_object_get(status, "groups"), i, detail) {
+        uint64_t group = (uint64_t)json_number_or(detail, "group", 0);
+        struct inventory_member *m = inventory_member_on(inv, group, disk);
+        if (!m)
+            continue;
+        json_decref(m->detail);
+        m->detail = json_incref(detail);
+        m->detail_ns = now_ns;
+        list_remove(&m->detail_link);
+        list_push_back(&inv->detailed, &m->detail_link);
+    }
+}
+
+static void sample_counter(struct inventory_rate *r, const struct inventory_node *n,
+                           const char *key)
+{
+    int64_t value = json_number_or(json_object_get(n->status, "counters"), key, 0);
+    sample(r, (uint64_t)value, n->status_ns, RATE_WINDOW_NS);
+}
+
+void inventory_take_status(struct inventory *inv, struct inventory_node *n, json_t *status,
+                           uint64_t now_ns)
+{
+    drop_status(n);
+    n->status = status;
+    n->status_ns = now_ns;
+    if (n->node.role == ROLE_REPLICA) {
+        inventory_take_details(inv, n, status, now_ns);
+        return;
+    }
+    sample_counter(&n->reads, n, "reads");
+    sample_counter(&n->writes, n, "writes");
+    sample_counter(&n->read_bytes, n, "read_bytes");
+    sample_counter(&n->written_bytes, n, "written_bytes");
+    sample_counter(&n->read_us, n, "read_us");
+    sample_counter(&n->write_us, n, "write_us");
+}
+
+void inventory_expire_details(struct inventory *inv, uint64_t before_ns)
+{
+    for (uint32_t i = 0; i < inv->disks.n; i++)
+        if (inv->disks.at[i]->status_ns < before_ns)
+            drop_status(inv->disks.at[i]);
+    list_for_each_safe(l, &inv->detailed) {
+        struct inventory_member *m = container_of(l, struct inventory_member, detail_link);
+        if (m->detail_ns >= before_ns)
+            break;
+        json_decref(m->detail);
+        m->detail = NULL;
+        list_remove(l);
+    }
+}

@@ -1,0 +1,311 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The metrics of a cluster: see health_metrics() and docs/guide/metrics.md. */
+#include <stdlib.h>
+
+#include "base/util/version.h"
+#include "manager/view/health/health_internal.h"
+#include "manager/view/metrics/table.h"
+
+/* Only this many volumes get series of their own. This bounds the size and the time of a page. */
+#define VOLUMES_MAX 1000u
+
+struct page {
+    const struct health_input *in;
+    struct metrics_text text;
+    struct metric_labels cluster;
+    uint32_t n_silent;
+};
+
+static void put(struct page *p, enum computed_metric m, const struct metric_labels *labels,
+                double value)
+{
+    metrics_sample(&p->text, &metrics_computed[m], labels, value);
+}
+
+/* Adds a sample with one more label. */
+static void put_with(struct page *p, enum computed_metric m, const struct metric_labels *labels,
+                     const char *name, const char *text, double value)
+{
+    struct metric_labels more = metrics_label(labels, name, text);
+    put(p, m, &more, value);
+}
+
+static void put_table(struct page *p, enum metrics_subject subject,
+                      const struct metric_labels *labels, json_t *o)
+{
+    const struct metrics_table *t = &metrics_tables[subject];
+    double value;
+    for (size_t i = 0; o && i < t->n; i++)
+        if (metrics_number(o, &t->row[i], &value))
+            metrics_sample(&p->text, &t->row[i].family, labels, value);
+}
+
+static bool has_text(json_t *o, const char *key, const char *text)
+{
+    return strcmp(json_text_or(o, key, ""), text) == 0;
+}
+
+/* ---- the cluster ---- */
+
+static enum health_level level_at(json_t *o, const char *key)
+{
+    enum health_level level = HEALTH_OK;
+    while (level < HEALTH_ERROR && !has_text(o, key, health_level_name(level)))
+        level++;
+    return level;
+}
+
+static void put_cluster(struct page *p)
+{
+    json_t *status = health_status(p->in), *problem;
+    size_t i;
+    put(p, METRIC_HEALTH, &p->cluster, level_at(status, "health"));
+    json_array_foreach(json_object_get(status, "problems"), i, problem) {
+        struct metric_labels code =
+            metrics_label(&p->cluster, "code", json_text_or(problem, "code", ""));
+        put_with(p, METRIC_PROBLEM, &code, "subject", json_text_or(problem, "subject", ""),
+                 level_at(problem, "level"));
+    }
+    put_table(p, METRICS_CLUSTER, &p->cluster, status);
+    json_decref(status);
+}
+
+/* ---- volumes ---- */
+
+static json_t *scrub_of(const struct inventory_member *m)
+{
+    json_t *groups = json_object_get(json_object_get(m->disk->status, "scrub"), "groups"), *g;
+    size_t i;
+    json_array_foreach(groups, i, g)
+        if ((uint64_t)json_number_or(g, "group", 0) == m->row.group)
+            return g;
+    return NULL;
+}
+
+/* The successor of a lost disk may have its name. The series then describe the successor. */
+static bool is_superseded(const struct verdict *v, const struct copy *c)
+{
+    for (const struct copy *later = c + 1; later < v->copy + v->n_copies; later++)
+        if (strcmp(later->name, c->name) == 0)
+            return true;
+    return false;
+}
+
+static void put_copy(struct page *p, const struct metric_labels *volume, const struct verdict *v,
+                     const struct copy *c)
+{
+    struct metric_labels labels = metrics_label(volume, "replica", c->name);
+    char state[32];
+    snprintf(state, sizeof state, "%s", copy_state_name(c->state));
+    for (char *space; (space = strchr(state, ' '));)
+        *space = '_';
+    put_with(p, METRIC_REPLICA_STATE, &labels, "state", state, 1);
+    const struct inventory_member *m = c->member;
+    if (!m)
+        return;
+    json_t *resync = json_object_get(m->detail, "resync");
+    if (inventory_member_works(m))
+        put(p, METRIC_REPLICA_BEHIND_SLOTS, &labels,
+            (double)(v->commit - min_u64(v->commit, m->row.last)));
+    put(p, METRIC_REPLICA_RESYNC_ACTIVE, &labels, !(m->row.flags & MEMBER_COMPLETE));
+    if (resync)
+        put(p, METRIC_REPLICA_RESYNC_REFUSED, &labels, json_object_get(resync, "refused") != NULL);
+    put_table(p, METRICS_MEMBER, &labels, m->detail);
+    put_table(p, METRICS_RESYNC, &labels, resync);
+    put_table(p, METRICS_MEMBER_SCRUB, &labels, scrub_of(m));
+}
+
+static void put_volume(struct page *p, const struct inventory_group *g, enum health_level level)
+{
+    struct metric_labels labels = metrics_label(&p->cluster, "volume", g->membership.label.name);
+    struct verdict v;
+    verdict_take(p->in, g, &v);
+    json_t *described = health_volume(p->in, g, true);
+    put(p, METRIC_VOLUME_HEALTH, &labels, level);
+    put_table(p, METRICS_VOLUME, &labels, described);
+    json_decref(described);
+    put(p, METRIC_VOLUME_REPLICAS_WITHOUT_SPACE, &labels, v.n_full);
+    put(p, METRIC_VOLUME_QUORUM, &labels, v.n_up_to_date >= membership_majority(&g->membership));
+    if (v.n_answering > 0) {
+        put(p, METRIC_VOLUME_IN_USE, &labels, (v.flags & MEMBER_IN_STREAM) != 0);
+        put(p, METRIC_VOLUME_LEASE_HELD, &labels, v.leased);
+        put(p, METRIC_VOLUME_COMMIT_SLOT, &labels, (double)v.commit);
+    }
+    if (v.leased && *v.holder)
+        put_with(p, METRIC_VOLUME_HOLDER, &labels, "holder", v.holder, 1);
+    for (unsigned i = 0; i < v.n_copies; i++)
+        if (!is_superseded(&v, &v.copy[i]))
+            put_copy(p, &labels, &v, &v.copy[i]);
+}
+
+struct ranked {
+    const struct inventory_group *group;
+    enum health_level level;
+    bool in_use;
+};
+
+static int compare_ranks(const void *a, const void *b)
+{
+    const struct ranked *x = a, *y = b;
+    if (x->level != y->level)
+        return (int)y->level - (int)x->level;
+    if (x->in_use != y->in_use)
+        return y->in_use - x->in_use;
+    return (x->group->id > y->group->id) - (x->group->id < y->group->id);
+}
+
+static void put_volumes(struct page *p)
+{
+    const struct inventory *inv = p->in->inventory;
+    struct ranked *all = calloc_must(inv->n_groups + 1, sizeof *all);
+    struct problems problems = {0};
+    struct verdict v;
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < inv->n_groups; i++) {
+        if (health_is_volume(p->in, inv->groups[i])) {
+            judge_volume(p->in, inv->groups[i], &problems, &v);
+            all[n++] = (struct ranked){inv->groups[i], v.level, v.leased};
+        }
+    }
+    json_decref(problems_finish(&problems));
+    qsort(all, n, sizeof *all, compare_ranks);
+    for (uint32_t i = 0; i < n && i < VOLUMES_MAX; i++)
+        put_volume(p, all[i].group, all[i].level);
+    put(p, METRIC_EXPORTER_VOLUMES_OMITTED, &p->cluster, n > VOLUMES_MAX ? n - VOLUMES_MAX : 0);
+    free(all);
+}
+
+/* Adds the schedules that are ok, or the others, until *n reaches the limit. */
+static void put_schedules(struct page *p, bool ok, uint32_t *n)
+{
+    size_t i;
+    json_t *s;
+    json_array_foreach(p->in->schedules, i, s) {
+        if (has_text(s, "state", "ok") != ok || (*n)++ >= VOLUMES_MAX)
+            continue;
+        struct metric_labels labels =
+            metrics_label(&p->cluster, "volume", json_text_or(s, "volume", ""));
+        labels = metrics_label(&labels, "schedule", json_text_or(s, "name", ""));
+        put(p, METRIC_SCHEDULE_OK, &labels, ok);
+        put_table(p, METRICS_SCHEDULE, &labels, s);
+    }
+}
+
+/* ---- daemons ---- */
+
+/* Reports the bytes between the WAL position `from` and the head of the WAL. */
+static void put_wal(struct page *p, enum computed_metric m, const struct metric_labels *labels,
+                    json_t *status, const char *from)
+{
+    json_t *wal = json_object_get(json_object_get(status, "store"), "wal");
+    int64_t head = json_number_or(wal, "head_lsn", -1), begin = json_number_or(wal, from, -1);
+    if (begin >= 0 && head >= begin)
+        put(p, m, labels, (double)(head - begin));
+}
+
+static void put_disk(struct page *p, const struct inventory_node *n)
+{
+    char id[37];
+    struct metric_labels labels = metrics_label(&p->cluster, "replica", n->node.name);
+    put(p, METRIC_REPLICA_UP, &labels, n->up);
+    if (!n->up)
+        return;
+    struct metric_labels info =
+        metrics_label(&labels, "identity", uuid_format(&n->node.identity, id));
+    info = metrics_label(&info, "host", n->node.host);
+    put_with(p, METRIC_REPLICA_INFO, &info, "version", json_text_or(n->status, "version", ""), 1);
+    put(p, METRIC_REPLICA_FILL_RATIO, &labels, disk_fill_percent(n) / 100);
+    json_t *scrub = json_object_get(n->status, "scrub");
+    if (scrub)
+        put(p, METRIC_REPLICA_SCRUB_RUNNING, &labels, json_object_get(scrub, "now") != NULL);
+    put_wal(p, METRIC_REPLICA_WAL_LIVE_BYTES, &labels, n->status, "tail_lsn");
+    put_wal(p, METRIC_REPLICA_WAL_REDO_BYTES, &labels, n->status, "redo_lsn");
+    put_table(p, METRICS_REPLICA, &labels, n->status);
+}
+
+static void put_peers(struct page *p, const struct metric_labels *session, json_t *peers, bool up)
+{
+    size_t i;
+    json_t *peer;
+    json_array_foreach(peers, i, peer) {
+        if (has_text(peer, "name", "") || has_text(peer, "link", "up") != up)
+            continue;
+        struct metric_labels labels =
+            metrics_label(session, "peer", json_text_or(peer, "name", ""));
+        put(p, METRIC_FRONTEND_PEER_UP, &labels, up);
+        put(p, METRIC_FRONTEND_PEER_IN_STREAM, &labels, has_text(peer, "stream", "open"));
+        put_table(p, METRICS_PEER, &labels, peer);
+    }
+}
+
+static void put_session(struct page *p, const struct metric_labels *frontend, json_t *volume)
+{
+    static const char *const state[] = {"attached", "held", "waiting"};
+    struct metric_labels labels =
+        metrics_label(frontend, "volume", json_text_or(volume, "name", ""));
+    for (size_t i = 0; i < ARRAY_LEN(state); i++)
+        put_with(p, METRIC_FRONTEND_VOLUME_STATE, &labels, "state", state[i],
+                 has_text(volume, "state", state[i]));
+    put_table(p, METRICS_SESSION, &labels, volume);
+    /* Of two peers with one name, the page keeps the first. */
+    put_peers(p, &labels, json_object_get(volume, "replicas"), true);
+    put_peers(p, &labels, json_object_get(volume, "replicas"), false);
+}
+
+static void put_frontend(struct page *p, const struct inventory_node *n)
+{
+    size_t i;
+    json_t *volume;
+    struct metric_labels labels = metrics_label(&p->cluster, "frontend", n->node.name);
+    put(p, METRIC_FRONTEND_UP, &labels, n->up);
+    if (!n->up)
+        return;
+    struct metric_labels info = metrics_label(&labels, "host", n->node.host);
+    put_with(p, METRIC_FRONTEND_INFO, &info, "version", json_text_or(n->status, "version", ""), 1);
+    put_table(p, METRICS_FRONTEND, &labels, n->status);
+    json_array_foreach(json_object_get(n->status, "volumes"), i, volume)
+        if (!has_text(volume, "name", ""))
+            put_session(p, &labels, volume);
+}
+
+static void put_manager(struct page *p, const struct inventory_node *n)
+{
+    struct metric_labels labels = metrics_label(&p->cluster, "manager", n->node.name);
+    put(p, METRIC_MANAGER_UP, &labels, n->up);
+    put(p, METRIC_MANAGER_LEADS, &labels,
+        p->in->leader && strcmp(p->in->leader, n->node.name) == 0);
+}
+
+/* Of two daemons with one name, the page keeps the first. That must be the one that answers. */
+static void put_nodes(struct page *p, const struct inventory_nodes *nodes,
+                      void (*put_node)(struct page *, const struct inventory_node *))
+{
+    for (uint32_t i = 0; i < nodes->n; i++)
+        if (nodes->at[i]->up)
+            put_node(p, nodes->at[i]);
+    for (uint32_t i = 0; i < nodes->n; i++) {
+        if (!nodes->at[i]->up && !inventory_is_removed(nodes->at[i])) {
+            put_node(p, nodes->at[i]);
+            p->n_silent++;
+        }
+    }
+}
+
+char *health_metrics(const struct health_input *in)
+{
+    const struct inventory *inv = in->inventory;
+    struct page p = {.in = in};
+    char id[37];
+    p.cluster = metrics_label(&p.cluster, "cluster", uuid_format(book_cluster(inv->book), id));
+    put_cluster(&p);
+    put_volumes(&p);
+    uint32_t n_schedules = 0;
+    put_schedules(&p, false, &n_schedules);
+    put_schedules(&p, true, &n_schedules);
+    put_nodes(&p, &inv->managers, put_manager);
+    put_nodes(&p, &inv->disks, put_disk);
+    put_nodes(&p, &inv->frontends, put_frontend);
+    put_with(&p, METRIC_EXPORTER_INFO, &p.cluster, "version", QBD_VERSION, 1);
+    put(&p, METRIC_EXPORTER_SCRAPE_ERRORS, &p.cluster, p.n_silent);
+    return metrics_finish(&p.text);
+}

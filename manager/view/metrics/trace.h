@@ -1,0 +1,62 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Computes where a volume's writes have spent their time, for `qbd trace` and for the API.
+ *
+ * Front ends and replicas time one write in 64. They select it by its slot, so they all time the
+ * same writes. A daemon's status contains the sums of these times and the newest few samples. The
+ * difference between two statuses describes the interval between them.
+ *
+ * Invariants:
+ * - Timestamps from different machines are never compared, only durations.
+ * - A value that a daemon did not report is negative in a report, and is never guessed. */
+#ifndef QBD_MANAGER_VIEW_METRICS_TRACE_H
+#define QBD_MANAGER_VIEW_METRICS_TRACE_H
+
+#include "base/util/json.h"
+#include "base/proto/membership.h"
+
+/* A replica receives a write, waits for the WAL, writes to it, and answers. */
+#define TRACE_STAGES 4u
+
+/* The array indices of the fields in a front end's sample (nbdserver/volume/status.c) and in a
+ * replica's sample (replica/status.c). */
+enum {
+    SAMPLE_SLOT = 0,
+    FRONT_QUORUM = 3,
+    FRONT_ACKS = 5,
+    FRONT_PLACED_AT = 6,
+    REPLICA_RECEIVED_AT = 5,
+    REPLICA_ANSWERED_AT = 6
+};
+
+struct trace_replica {
+    const char *name;
+    int64_t acks, decided;
+    double ack_us, stage_us[TRACE_STAGES], transit_us;
+    double fan_out_us, way_back_us; /* Computed from the newest samples only. */
+};
+
+/* Times are means. It borrows from the arguments of trace_compare(). */
+struct trace_report {
+    const char *volume, *frontend;
+    bool left_out; /* The front end's status had no room for the trace. */
+    int64_t writes, waiting;
+    double receive_us, checksum_us, quorum_us, reply_us;
+    uint32_t n_replicas;
+    struct trace_replica replica[MEMBERS_MAX * 2];
+    json_t *samples;
+};
+
+/* Returns the element of an array that has this name, or NULL. */
+json_t *trace_find(json_t *array, const char *name);
+/* Returns field `i` of a sample, or -1 if it is missing. */
+int64_t trace_field(json_t *sample, size_t i);
+/* Completes an element of `replicas` in a front end's description of a volume with that disk's
+ * status of the group. Both may be NULL. */
+void trace_add_replica(json_t *replica, json_t *disk_status);
+/* Compares two such descriptions. `before` may be NULL. Only if all daemons use the `same_clock`
+ * does the report have the two directions of the transit. */
+void trace_compare(struct trace_report *v, const char *frontend, json_t *before, json_t *now,
+                   bool same_clock);
+json_t *trace_to_json(const struct trace_report *v);
+
+#endif

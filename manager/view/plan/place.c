@@ -1,0 +1,173 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The rules for a member's place, and the choice among legal disks.
+ *
+ * The choice is the emptier of two random candidates (Mitzenmacher, "The power of two choices in
+ * randomized load balancing"). Always taking the emptiest disk would send every resync to it. */
+#include <errno.h>
+
+#include "manager/view/plan/planner.h"
+
+#define RANDOM_PROBES 8u
+#define RACKS_NEEDED 3u /* With fewer racks, one of them must have a majority. */
+
+double plan_fill_percent(const struct plan_shard *s)
+{
+    if (s->used_bytes >= s->capacity_bytes)
+        return 100;
+    double blocks = 100.0 * (double)s->used_bytes / (double)s->capacity_bytes;
+    double rows = s->regions_max ? 100.0 * s->regions / s->regions_max : 0;
+    return blocks > rows ? blocks : rows;
+}
+
+struct disk_set place_members(const struct plan_group *g, unsigned without)
+{
+    struct disk_set set = {0};
+    for (unsigned i = 0; i < g->n_voters; i++)
+        if (!(without >> i & 1))
+            set.disk[set.n++] = g->voter[i].disk;
+    for (unsigned i = 0; i < g->n_learners; i++)
+        set.disk[set.n++] = g->learner[i].disk;
+    return set;
+}
+
+enum domain { DOMAIN_HOST, DOMAIN_RACK };
+
+static uint32_t domain_of(const struct planner *p, enum domain domain, uint32_t disk)
+{
+    if (disk == PLAN_NONE)
+        return PLAN_NONE;
+    return domain == DOMAIN_HOST ? p->in->disks[disk].host : p->in->disks[disk].rack;
+}
+
+/* Counts how many of the n other disks are in the same failure domain as `disk`. */
+static unsigned neighbors(const struct planner *p, enum domain domain, uint32_t disk,
+                          const uint32_t *others, unsigned n)
+{
+    uint32_t own = domain_of(p, domain, disk);
+    unsigned count = 0;
+    for (unsigned i = 0; i < n && own != PLAN_NONE; i++)
+        count += domain_of(p, domain, others[i]) == own;
+    return count;
+}
+
+static unsigned voters_per_rack(const struct planner *p, unsigned n_voters)
+{
+    return p->n_racks >= RACKS_NEEDED && n_voters >= 3 ? n_voters / 2 : 2 * MEMBERS_MAX;
+}
+
+unsigned place_host_conflicts(const struct planner *p, const struct disk_set *set)
+{
+    unsigned n = 0;
+    for (unsigned i = 1; i < set->n; i++)
+        n += neighbors(p, DOMAIN_HOST, set->disk[i], set->disk, i) > 0;
+    return n;
+}
+
+unsigned place_rack_conflicts(const struct planner *p, const struct disk_set *set,
+                              unsigned n_voters)
+{
+    unsigned n = 0;
+    for (unsigned i = 1; i < set->n; i++)
+        n += neighbors(p, DOMAIN_RACK, set->disk[i], set->disk, i) >= voters_per_rack(p, n_voters);
+    return n;
+}
+
+static bool has_member(const struct plan_group *g, uint32_t disk)
+{
+    bool has = false;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        has |= g->voter[i].disk == disk && g->voter[i].state != PLAN_MEMBER_FAILED;
+    for (unsigned i = 0; i < g->n_learners; i++)
+        has |= g->learner[i].disk == disk;
+    for (unsigned i = 0; i < g->n_leftovers; i++)
+        has |= g->leftover[i] == disk;
+    return has;
+}
+
+static bool has_room(const struct search *s, struct plan_shard shard, const struct shard_load *load)
+{
+    shard.used_bytes += load->arriving_bytes + s->group->used_bytes;
+    return shard.groups + load->arriving_groups < shard.groups_max &&
+           plan_fill_percent(&shard) < s->fill_max_percent;
+}
+
+enum fit place_fit(const struct planner *p, const struct search *s, uint32_t disk)
+{
+    if (!planner_is_target(p, disk))
+        return FIT_UNUSABLE;
+    if (has_member(s->group, disk))
+        return FIT_HAS_MEMBER;
+    if (neighbors(p, DOMAIN_HOST, disk, s->kept.disk, s->kept.n) > 0)
+        return FIT_SAME_HOST;
+    if (neighbors(p, DOMAIN_RACK, disk, s->kept.disk, s->kept.n) >= voters_per_rack(p, s->n_voters))
+        return FIT_SAME_RACK;
+    const struct plan_shard *shard = planner_shard(p, s->group, disk);
+    if (!has_room(s, *shard, &(struct shard_load){0}))
+        return FIT_NO_ROOM;
+    if (!has_room(s, *shard, planner_load(p, s->group, disk)) ||
+        (s->resyncs && p->load[disk].moves_into >= PLAN_MOVES_INTO_DISK))
+        return FIT_BUSY;
+    return FIT_OK;
+}
+
+/* Finds a random legal disk other than `except`. If a few probes fail, it looks at every disk. */
+static enum fit find_candidate(struct planner *p, const struct search *s, uint32_t except,
+                               uint32_t *ret)
+{
+    enum fit best = FIT_UNUSABLE;
+    uint32_t n = p->in->n_disks, disk = 0;
+    for (uint32_t i = 0; n > 0 && i < RANDOM_PROBES + n && best != FIT_OK; i++) {
+        disk = i < RANDOM_PROBES ? planner_random(p, n) : (disk + 1) % n;
+        if (disk != except)
+            best = (enum fit)max_u64(best, place_fit(p, s, disk));
+    }
+    if (best == FIT_OK)
+        *ret = disk;
+    return best;
+}
+
+static double expected_fill(const struct planner *p, const struct plan_group *g, uint32_t disk)
+{
+    const struct plan_shard *shard = planner_shard(p, g, disk);
+    const struct shard_load *load = planner_load(p, g, disk);
+    uint64_t bytes = max_u64(shard->used_bytes + load->arriving_bytes, load->weight_bytes);
+    return (double)bytes / (double)shard->capacity_bytes;
+}
+
+enum fit place_choose(struct planner *p, struct search *s, struct plan_step *step)
+{
+    while (s->kept.n < s->n_voters) {
+        uint32_t first = PLAN_NONE, second = PLAN_NONE;
+        enum fit fit = find_candidate(p, s, PLAN_NONE, &first);
+        if (fit != FIT_OK)
+            return fit;
+        if (find_candidate(p, s, first, &second) == FIT_OK &&
+            expected_fill(p, s->group, second) < expected_fill(p, s->group, first))
+            first = second;
+        s->kept.disk[s->kept.n++] = step->add[step->n_add++] = first;
+    }
+    return FIT_OK;
+}
+
+/* A clone is the way back to a snapshot if the disks have no room for a rollback. */
+unsigned plan_fill_max_percent(const struct plan_group *g)
+{
+    return g->is_new_clone ? FILL_NO_HEALING_PERCENT : FILL_NO_VOLUMES_PERCENT;
+}
+
+int plan_place(const struct plan_input *in, const struct plan_group *g,
+               uint32_t ret_disk[MEMBERS_MAX])
+{
+    struct planner p;
+    struct plan_step step = {0};
+    struct search s = {
+        .group = g, .n_voters = g->n_wanted, .fill_max_percent = plan_fill_max_percent(g)};
+    assert(g->n_wanted <= MEMBERS_MAX);
+    planner_init(&p, in);
+    enum fit fit = place_choose(&p, &s, &step);
+    planner_free(&p);
+    if (fit != FIT_OK)
+        return fit >= FIT_NO_ROOM ? -ENOSPC : -ENODEV;
+    memcpy(ret_disk, step.add, step.n_add * sizeof step.add[0]);
+    return 0;
+}

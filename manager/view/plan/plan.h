@@ -1,0 +1,131 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The planner decides where members belong (docs/internals/placement.md).
+ *
+ * Its functions are pure: they do no I/O and keep no state, and equal inputs give equal results.
+ * A listed learner is the only record of a move. The planner proposes changes of memberships. The
+ * manager carries them out, and decides by its own rules when a member may be dropped. */
+#ifndef QBD_MANAGER_VIEW_PLAN_PLAN_H
+#define QBD_MANAGER_VIEW_PLAN_PLAN_H
+
+#include "base/proto/membership.h"
+
+#define PLAN_NONE UINT32_MAX
+#define PLAN_SHARDS_MAX 16u
+#define PLAN_MOVES_INTO_DISK 2u
+#define PLAN_MOVES_FROM_DISK 4u
+/* The fill of a shard, in percent of its blocks or of its region rows. */
+#define FILL_WARNING_PERCENT 70u
+#define FILL_NO_VOLUMES_PERCENT 85u
+#define FILL_NO_HEALING_PERCENT 90u
+
+enum plan_disk_state {
+    PLAN_DISK_UP,   /* Its report is fresh. */
+    PLAN_DISK_AWAY, /* It does not answer, and may return. */
+    PLAN_DISK_GONE, /* It has been silent for heal-after. The guards against mass failure apply. */
+    PLAN_DISK_LOST, /* An operator or the disk itself has said that its data is lost. */
+};
+
+struct plan_shard {
+    uint64_t capacity_bytes, used_bytes;
+    uint32_t regions, regions_max;
+    uint32_t groups, groups_max;
+};
+
+struct plan_disk {
+    uint32_t host; /* A number below plan_input.n_disks. */
+    uint32_t rack; /* Likewise, or PLAN_NONE if the host has no rack. */
+    enum plan_disk_state state;
+    bool draining;
+    bool maintenance;  /* Its host is under maintenance. */
+    uint32_t n_shards; /* May be 0 unless the disk is up. */
+    struct plan_shard shard[PLAN_SHARDS_MAX];
+};
+
+enum plan_member_state {
+    PLAN_MEMBER_COMPLETE,   /* A fresh report says that it has all data. */
+    PLAN_MEMBER_INCOMPLETE, /* It resyncs, is being created, or has no fresh report. */
+    PLAN_MEMBER_PROTECTED,  /* It does not vote, but only an operator may give up its data. */
+    PLAN_MEMBER_FAILED,     /* Its disk answers, but it is missing, quarantined or diverged. */
+};
+
+struct plan_member {
+    uint32_t disk; /* An index into the disks, or PLAN_NONE if the disk was removed. */
+    enum plan_member_state state;
+};
+
+struct plan_group {
+    uint64_t id;
+    uint64_t size_bytes, used_bytes;
+    bool is_catalog;  /* The planner chooses its number of voters: 1, 3 or 5. */
+    bool busy;        /* An order is under way, or the reports are stale. It gets no step. */
+    uint8_t n_wanted; /* The number of voters that the operator wants. */
+    uint8_t n_voters, n_learners, n_leftovers;
+    struct plan_member voter[MEMBERS_MAX], learner[MEMBERS_MAX];
+    /* Disks with a member that is not listed or has failed. They cannot take another member. */
+    uint32_t leftover[MEMBERS_MAX];
+    /* An operator's move, if has_move is set. move_to may be PLAN_NONE. */
+    bool has_move;
+    uint32_t move_from, move_to;
+    bool is_new_clone; /* Only for plan_place(). */
+};
+
+struct plan_input {
+    const struct plan_disk *disks;
+    const struct plan_group *groups;
+    uint32_t n_disks, n_groups;
+    bool rebalance;   /* The setting of this name. */
+    bool rebalancing; /* plan_output.rebalancing of the previous call, or false. */
+    uint64_t seed;
+};
+
+enum plan_reason {
+    PLAN_HEAL,
+    PLAN_GROW,
+    PLAN_SHRINK,
+    PLAN_DRAIN,
+    PLAN_MOVE,
+    PLAN_SPREAD,
+    PLAN_REBALANCE
+};
+
+/* One change of one group's membership. The masks have a bit for each index in the group. */
+struct plan_step {
+    uint32_t group; /* An index into the groups. */
+    enum plan_reason reason;
+    uint8_t n_add; /* List a new learner on each disk of `add`, and then create it. */
+    uint32_t add[MEMBERS_MAX];
+    uint8_t promote; /* These learners become voters. */
+    uint8_t unlist;  /* These learners leave. */
+    uint8_t retire;  /* These voters leave. */
+};
+
+/* The guard that keeps disks in the state GONE from being healed. */
+enum plan_guard { PLAN_GUARD_NONE, PLAN_GUARD_RACK_AWAY, PLAN_GUARD_MANY_DISKS };
+
+struct plan_output {
+    struct plan_step *steps; /* The most urgent step is first. */
+    uint32_t n_steps;
+    uint32_t *unplaced; /* The groups that need a new member and have no legal place for it. */
+    uint32_t n_unplaced;
+    enum plan_guard guard;
+    bool rebalancing;
+};
+
+/* Computes the next steps. Release *ret with plan_output_free(). */
+void plan(const struct plan_input *in, struct plan_output *ret);
+void plan_output_free(struct plan_output *out);
+
+/* Chooses the disks of a new group, from its id, size_bytes and n_wanted. Returns 0, or:
+ * - -ENODEV: too few hosts or racks have a disk that is up.
+ * - -ENOSPC: too few of those disks have room. */
+MUST_USE int plan_place(const struct plan_input *in, const struct plan_group *g,
+                        uint32_t ret_disk[MEMBERS_MAX]);
+/* Checks the operator's move in g. Returns NULL, or a static phrase that says what prevents it. */
+const char *plan_check_move(const struct plan_input *in, const struct plan_group *g);
+
+/* Returns how full a shard is, from 0 to 100, in blocks or in region rows. */
+double plan_fill_percent(const struct plan_shard *s);
+/* Returns the fill from which plan_place() passes over a disk. */
+unsigned plan_fill_max_percent(const struct plan_group *g);
+
+#endif

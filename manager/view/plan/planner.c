@@ -1,0 +1,168 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Derives the planner's working state from its input: the load of each disk, and the guards against
+ * mass failure. */
+#include "manager/view/plan/planner.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+
+#define MASS_FAILURE_PERCENT 10u
+
+/* A linear congruential generator with Knuth's constants. Only its high bits are used. */
+uint32_t planner_random(struct planner *p, uint32_t below)
+{
+    p->random = p->random * UINT64_C(6364136223846793005) + UINT64_C(1442695040888963407);
+    return (uint32_t)((p->random >> 32) * below >> 32);
+}
+
+bool planner_is_up(const struct planner *p, uint32_t disk)
+{
+    return disk != PLAN_NONE && p->in->disks[disk].state == PLAN_DISK_UP &&
+           p->in->disks[disk].n_shards > 0;
+}
+
+bool planner_is_target(const struct planner *p, uint32_t disk)
+{
+    return planner_is_up(p, disk) && !p->in->disks[disk].draining &&
+           !p->in->disks[disk].maintenance;
+}
+
+const struct plan_shard *planner_shard(const struct planner *p, const struct plan_group *g,
+                                       uint32_t disk)
+{
+    return &p->in->disks[disk].shard[shard_of_group(g->id, p->in->disks[disk].n_shards)];
+}
+
+struct shard_load *planner_load(const struct planner *p, const struct plan_group *g, uint32_t disk)
+{
+    return &p->load[disk].shard[shard_of_group(g->id, p->in->disks[disk].n_shards)];
+}
+
+uint32_t planner_source(const struct planner *p, const struct plan_group *g)
+{
+    uint32_t best = PLAN_NONE, fewest = PLAN_MOVES_FROM_DISK;
+    for (unsigned i = 0; i < g->n_voters; i++) {
+        const struct plan_member *m = &g->voter[i];
+        if (m->state == PLAN_MEMBER_COMPLETE && m->disk != PLAN_NONE &&
+            p->load[m->disk].moves_from < fewest) {
+            best = m->disk;
+            fewest = p->load[best].moves_from;
+        }
+    }
+    return best;
+}
+
+static void count_member(struct planner *p, const struct plan_group *g, uint32_t disk)
+{
+    if (planner_is_up(p, disk))
+        planner_load(p, g, disk)->weight_bytes += max_u64(g->used_bytes, g->size_bytes / 4);
+}
+
+/* The data that a learner already has is counted twice, which errs on the safe side. */
+static void count_resync(struct planner *p, const struct plan_group *g, uint32_t disk)
+{
+    uint32_t source = planner_source(p, g);
+    if (source != PLAN_NONE)
+        p->load[source].moves_from++;
+    p->load[disk].moves_into++;
+    planner_load(p, g, disk)->arriving_bytes += g->used_bytes;
+    planner_load(p, g, disk)->arriving_groups++;
+}
+
+bool planner_has_majority(const struct plan_group *g)
+{
+    unsigned n_complete = 0;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        n_complete += g->voter[i].state == PLAN_MEMBER_COMPLETE;
+    return n_complete > g->n_voters / 2u;
+}
+
+static void count_group(struct planner *p, const struct plan_group *g)
+{
+    for (unsigned i = 0; i < g->n_voters; i++)
+        count_member(p, g, g->voter[i].disk);
+    for (unsigned i = 0; i < g->n_learners; i++) {
+        const struct plan_member *m = &g->learner[i];
+        count_member(p, g, m->disk);
+        /* A move that cannot go on must not keep other groups from healing. */
+        if (planner_is_up(p, m->disk) && m->state == PLAN_MEMBER_INCOMPLETE &&
+            planner_has_majority(g))
+            count_resync(p, g, m->disk);
+    }
+    for (unsigned i = 0; i < g->n_leftovers; i++)
+        if (planner_is_up(p, g->leftover[i]))
+            planner_load(p, g, g->leftover[i])->leaving_bytes += g->used_bytes;
+}
+
+void planner_add_step(struct planner *p, const struct plan_group *g, struct plan_step step)
+{
+    if (p->out.n_steps == p->steps_cap) {
+        p->steps_cap = 2 * p->steps_cap + 16;
+        p->out.steps = realloc_must(p->out.steps, p->steps_cap * sizeof step);
+    }
+    step.group = (uint32_t)(g - p->in->groups);
+    p->out.steps[p->out.n_steps++] = step;
+    for (unsigned i = 0; i < step.n_add; i++) {
+        count_member(p, g, step.add[i]);
+        count_resync(p, g, step.add[i]);
+    }
+}
+
+static bool is_unexpectedly_away(const struct plan_disk *d)
+{
+    return (d->state == PLAN_DISK_AWAY || d->state == PLAN_DISK_GONE) && !d->maintenance;
+}
+
+/* Many silent disks point to a failed switch or power supply. Their data is most likely intact, and
+ * copying it would fill and load the rest of the cluster. */
+static bool many_disks_are_away(const struct plan_input *in)
+{
+    uint32_t n_away = 0, first_host = PLAN_NONE;
+    bool several_hosts = false;
+    for (const struct plan_disk *d = in->disks; d < in->disks + in->n_disks; d++) {
+        if (!is_unexpectedly_away(d))
+            continue;
+        if (n_away++ == 0)
+            first_host = d->host;
+        several_hosts |= d->host != first_host;
+    }
+    return several_hosts && n_away * 100 > in->n_disks * MASS_FAILURE_PERCENT;
+}
+
+static void survey_racks(struct planner *p)
+{
+    const struct plan_input *in = p->in;
+    struct {
+        bool stays, has_up, has_away;
+    } *racks = calloc_must(in->n_disks, sizeof *racks);
+    for (const struct plan_disk *d = in->disks; d < in->disks + in->n_disks; d++) {
+        if (d->rack == PLAN_NONE)
+            continue;
+        racks[d->rack].stays |= d->state != PLAN_DISK_LOST && !d->draining;
+        racks[d->rack].has_up |= d->state == PLAN_DISK_UP;
+        racks[d->rack].has_away |= is_unexpectedly_away(d);
+    }
+    for (uint32_t i = 0; i < in->n_disks; i++) {
+        p->n_racks += racks[i].stays;
+        if (racks[i].has_away && !racks[i].has_up)
+            p->out.guard = PLAN_GUARD_RACK_AWAY;
+    }
+    free(racks);
+}
+
+void planner_init(struct planner *p, const struct plan_input *in)
+{
+    *p = (struct planner){
+        .in = in, .load = calloc_must(in->n_disks, sizeof *p->load), .random = in->seed};
+    if (many_disks_are_away(in))
+        p->out.guard = PLAN_GUARD_MANY_DISKS;
+    survey_racks(p);
+    for (uint32_t i = 0; i < in->n_groups; i++)
+        count_group(p, &in->groups[i]);
+}
+
+void planner_free(struct planner *p)
+{
+    free(p->load);
+}

@@ -1,0 +1,94 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The working state of one call of the planner, which its files share. */
+#ifndef QBD_MANAGER_VIEW_PLAN_PLANNER_H
+#define QBD_MANAGER_VIEW_PLAN_PLANNER_H
+
+#include "base/proto/msg.h"
+#include "manager/view/plan/plan.h"
+
+struct shard_load {
+    /* The sum of its groups, where a thin group counts as at least a quarter of its size. */
+    uint64_t weight_bytes;
+    /* What the moves under way, and those planned so far, will bring and take. */
+    uint64_t arriving_bytes, leaving_bytes;
+    uint32_t arriving_groups;
+};
+
+struct disk_load {
+    uint32_t moves_into, moves_from;
+    struct shard_load shard[PLAN_SHARDS_MAX];
+};
+
+struct planner {
+    const struct plan_input *in;
+    struct disk_load *load; /* One for each disk. */
+    uint64_t random;
+    uint32_t n_racks; /* Racks with a disk that stays in the cluster. */
+    struct plan_output out;
+    uint32_t steps_cap;
+};
+
+/* The disks of a group's voters after a change. */
+struct disk_set {
+    unsigned n;
+    uint32_t disk[2 * MEMBERS_MAX];
+};
+
+/* ---- planner.c ---- */
+
+void planner_init(struct planner *p, const struct plan_input *in);
+void planner_free(struct planner *p);
+uint32_t planner_random(struct planner *p, uint32_t below);
+/* These functions return the shard that has or would get the group. The disk must be up. */
+const struct plan_shard *planner_shard(const struct planner *p, const struct plan_group *g,
+                                       uint32_t disk);
+struct shard_load *planner_load(const struct planner *p, const struct plan_group *g, uint32_t disk);
+bool planner_is_up(const struct planner *p, uint32_t disk);
+/* Returns true if the disk is up and may receive members. */
+bool planner_is_target(const struct planner *p, uint32_t disk);
+/* Returns the complete voter's disk with the fewest resyncs, or PLAN_NONE if all are at the limit.
+ */
+uint32_t planner_source(const struct planner *p, const struct plan_group *g);
+/* Returns true if a majority of the voters is complete. */
+bool planner_has_majority(const struct plan_group *g);
+/* Appends the step, and counts its new learners against the limits. */
+void planner_add_step(struct planner *p, const struct plan_group *g, struct plan_step step);
+
+/* ---- place.c ---- */
+
+/* Why a disk cannot take a member. A later value is closer to success. */
+enum fit {
+    FIT_UNUSABLE,
+    FIT_HAS_MEMBER,
+    FIT_SAME_HOST,
+    FIT_SAME_RACK,
+    FIT_NO_ROOM,
+    FIT_BUSY,
+    FIT_OK
+};
+
+struct search {
+    const struct plan_group *group;
+    struct disk_set kept; /* The new member must not share a failure domain with these. */
+    unsigned n_voters;    /* After the change. */
+    unsigned fill_max_percent;
+    bool resyncs; /* The limit of moves into a disk applies. */
+};
+
+/* Returns the disks of the voters that are not in `without`, and those of the learners. */
+struct disk_set place_members(const struct plan_group *g, unsigned without);
+/* These functions count the disks that break a rule for a group of n_voters. */
+unsigned place_host_conflicts(const struct planner *p, const struct disk_set *set);
+unsigned place_rack_conflicts(const struct planner *p, const struct disk_set *set,
+                              unsigned n_voters);
+enum fit place_fit(const struct planner *p, const struct search *s, uint32_t disk);
+/* Chooses disks until s->kept has s->n_voters, and stores them in step->add. Returns FIT_OK, or the
+ * best fit of any disk for the member that found no place. */
+enum fit place_choose(struct planner *p, struct search *s, struct plan_step *step);
+
+/* ---- rebalance.c ---- */
+
+/* Adds moves that even out the fill. Returns true if rebalancing goes on. */
+bool rebalance(struct planner *p, bool moves_under_way);
+
+#endif

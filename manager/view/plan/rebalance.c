@@ -1,0 +1,140 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Moves members from full shards to empty shards.
+ *
+ * A move must leave its target no fuller than its source. Every move therefore lowers the
+ * imbalance, and rebalancing comes to rest even if the failure domains prevent an even fill. */
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "manager/view/plan/planner.h"
+
+/* The distances from the mean fill, in percentage points, at which rebalancing starts and ends. */
+#define START_POINTS 10
+#define START_POINTS_WHEN_FULL 5
+#define FULL_PERCENT 80
+#define END_POINTS 2
+#define TARGETS_PER_MEMBER 8u
+
+struct balance {
+    struct planner *planner;
+    double mean, lowest, highest;
+    uint32_t *targets; /* The disks that have a shard below the mean and may start a resync. */
+    uint32_t n_targets;
+};
+
+static double percent_of(const struct plan_shard *s, uint64_t bytes)
+{
+    return s->capacity_bytes ? 100.0 * (double)bytes / (double)s->capacity_bytes : 100;
+}
+
+/* Returns the fill after all moves that are under way. */
+static double future_fill(const struct plan_shard *s, const struct shard_load *load)
+{
+    uint64_t bytes = s->used_bytes + load->arriving_bytes;
+    return percent_of(s, bytes - min_u64(bytes, load->leaving_bytes));
+}
+
+static double mean_fill(const struct planner *p)
+{
+    struct plan_shard sum = {0};
+    for (uint32_t d = 0; d < p->in->n_disks; d++) {
+        for (uint32_t i = 0; planner_is_target(p, d) && i < p->in->disks[d].n_shards; i++) {
+            sum.capacity_bytes += p->in->disks[d].shard[i].capacity_bytes;
+            sum.used_bytes += p->in->disks[d].shard[i].used_bytes;
+        }
+    }
+    return percent_of(&sum, sum.used_bytes);
+}
+
+static void survey(struct balance *b)
+{
+    const struct planner *p = b->planner;
+    b->mean = b->lowest = b->highest = mean_fill(p);
+    for (uint32_t d = 0; d < p->in->n_disks; d++) {
+        bool below_mean = false;
+        for (uint32_t i = 0; planner_is_target(p, d) && i < p->in->disks[d].n_shards; i++) {
+            double fill = future_fill(&p->in->disks[d].shard[i], &p->load[d].shard[i]);
+            b->lowest = fill < b->lowest ? fill : b->lowest;
+            b->highest = fill > b->highest ? fill : b->highest;
+            below_mean |= fill < b->mean;
+        }
+        if (below_mean && p->load[d].moves_into < PLAN_MOVES_INTO_DISK)
+            b->targets[b->n_targets++] = d;
+    }
+}
+
+/* A new disk hardly lowers the mean of a large cluster, so an empty shard also counts. */
+static bool is_uneven(const struct balance *b)
+{
+    double points = b->highest > FULL_PERCENT ? START_POINTS_WHEN_FULL : START_POINTS;
+    if (b->planner->in->rebalancing)
+        points = END_POINTS;
+    return b->highest > b->mean + points || b->lowest < b->mean - points;
+}
+
+static bool move_pays(const struct balance *b, const struct plan_group *g, uint32_t from,
+                      uint32_t to)
+{
+    const struct planner *p = b->planner;
+    const struct plan_shard *source = planner_shard(p, g, from), *target = planner_shard(p, g, to);
+    double source_fill = future_fill(source, planner_load(p, g, from));
+    double target_fill = future_fill(target, planner_load(p, g, to));
+    return (source_fill > b->mean + END_POINTS || target_fill < b->mean - END_POINTS) &&
+           target_fill + percent_of(target, g->used_bytes) <=
+               source_fill - percent_of(source, g->used_bytes);
+}
+
+static bool move_voter(struct balance *b, const struct plan_group *g, unsigned voter)
+{
+    struct planner *p = b->planner;
+    uint32_t from = g->voter[voter].disk;
+    const struct plan_shard *source = planner_shard(p, g, from);
+    /* Moving a group that is far smaller than its neighbors changes too little. */
+    if (future_fill(source, planner_load(p, g, from)) <= b->mean ||
+        g->used_bytes <= source->used_bytes / 4 / (source->groups + 1))
+        return false;
+    struct search s = {.group = g,
+                       .kept = place_members(g, 1u << voter),
+                       .n_voters = g->n_voters,
+                       .fill_max_percent = FILL_NO_HEALING_PERCENT,
+                       .resyncs = true};
+    uint32_t first = planner_random(p, b->n_targets);
+    for (uint32_t i = 0; i < min_u64(b->n_targets, TARGETS_PER_MEMBER); i++) {
+        uint32_t *to = &b->targets[(first + i) % b->n_targets];
+        if (!move_pays(b, g, from, *to) || place_fit(p, &s, *to) != FIT_OK)
+            continue;
+        planner_add_step(p, g,
+                         (struct plan_step){.reason = PLAN_REBALANCE, .n_add = 1, .add = {*to}});
+        planner_load(p, g, from)->leaving_bytes += g->used_bytes;
+        if (p->load[*to].moves_into == PLAN_MOVES_INTO_DISK)
+            *to = b->targets[--b->n_targets];
+        return true;
+    }
+    return false;
+}
+
+static bool may_move(const struct planner *p, const struct plan_group *g)
+{
+    if (g->busy || g->is_catalog || g->has_move || g->n_learners > 0)
+        return false;
+    for (unsigned i = 0; i < g->n_voters; i++)
+        if (g->voter[i].state != PLAN_MEMBER_COMPLETE || !planner_is_target(p, g->voter[i].disk))
+            return false;
+    return planner_source(p, g) != PLAN_NONE;
+}
+
+bool rebalance(struct planner *p, bool moves_under_way)
+{
+    const struct plan_input *in = p->in;
+    struct balance b = {.planner = p, .targets = calloc_must(in->n_disks, sizeof *b.targets)};
+    uint32_t n_steps = p->out.n_steps, first = planner_random(p, in->n_groups);
+    survey(&b);
+    for (uint32_t i = 0; is_uneven(&b) && i < in->n_groups && b.n_targets > 0; i++) {
+        const struct plan_group *g = &in->groups[(first + i) % in->n_groups];
+        bool done = !may_move(p, g);
+        for (unsigned voter = 0; voter < g->n_voters && !done; voter++)
+            done = move_voter(&b, g, voter);
+    }
+    free(b.targets);
+    return p->out.n_steps > n_steps || (in->rebalancing && moves_under_way);
+}

@@ -1,0 +1,461 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The service's directory of exports. It looks up the volume that a client names, sends the client
+ * to that volume's thread, opens the volume and has the holder judge the client.
+ *
+ * Invariants:
+ * - Only the label of a serving session admits a client to a volume, and only that of a majority of
+ *   the voters admits it to a snapshot. A lookup only says which group to ask.
+ * - An admitted client is bound to the label's token, and every later label judges it again.
+ * - A standby's connection never opens a volume.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/log.h"
+#include "nbdserver/service/access.h"
+#include "nbdserver/service/served.h"
+#include "nbdserver/service/threads.h"
+
+#define LOOKUP_RETRY_NS (400 * NS_PER_MS)
+
+static struct admission *admission_of(struct service *s, struct export_client *client)
+{
+    if (!client->admission) {
+        struct admission *a = client->admission = calloc_must(1, sizeof *a);
+        list_init(&a->link);
+        a->client = client;
+        a->since_ns = io_now(s->reactor);
+        a->found.group = client->asked.standby ? client->asked.group : 0;
+        snprintf(a->cause, sizeof a->cause, "the managers and disks have not answered yet");
+    }
+    return client->admission;
+}
+
+/* Returns false with a refusal in *ret if either end of the connection has left the cluster. */
+static bool check_hosts(const struct service *s, const struct export_client *c,
+                        struct export_answer *ret)
+{
+    const struct book *book = s->options.book;
+    struct node self;
+    if (book_find(book, &s->options.identity, &self) && (self.flags & NODE_REMOVED))
+        export_answer_set(ret, EXPORT_ELSEWHERE,
+                          "%s was removed from the cluster; use another front end", self.name);
+    else if (c->peer && s->nbd.tls_is_cluster && book_host_is_removed(book, c->peer->name))
+        export_answer_set(ret, EXPORT_DENIED, "host %s was removed from the cluster",
+                          c->peer->name);
+    else
+        return true;
+    return false;
+}
+
+/* Applies the rules that need no volume. Returns false with a refusal in *ret. */
+static bool check_peer(const struct service *s, const struct export_client *c,
+                       struct export_answer *ret)
+{
+    if (!c->peer && !c->binding && book_settings(s->options.book).require_tls)
+        export_answer_set(
+            ret, EXPORT_DENIED,
+            "the cluster's setting require-tls is on, and this connection has no TLS");
+    else if (!check_hosts(s, c, ret))
+        return false;
+    else if (c->asked.standby && s->options.cluster_tls && !c->peer_is_cluster_host)
+        export_answer_set(ret, EXPORT_FORBIDDEN,
+                          "only a front end of the cluster may use +standby");
+    else
+        return true;
+    return false;
+}
+
+/* ---- finding the volume ---- */
+
+static void on_lookup(struct lookup *l)
+{
+    nbd_client_wake(container_of(l, struct admission, lookup)->client);
+}
+
+static void wait_as_seeker(struct service *s, struct admission *a, struct export_answer *ret)
+{
+    const char *name = a->client->asked.volume;
+    if (list_empty(&a->link))
+        list_push_back(&s->seekers, &a->link);
+    export_answer_set(ret, EXPORT_WAIT, "%s is not available: %s; see qbd status",
+                      name[0] ? name : "the list of volumes", a->cause);
+}
+
+/*
+ * A name may be misspelled, but an id has belonged to a volume, whose disks may all be among the
+ * silent ones. A refusal would disconnect the clients of a client host.
+ */
+static bool proves_absence(const struct lookup *l)
+{
+    return lookup_is_conclusive(l) && (l->request.group == 0 || l->n_disks_answered == l->n_disks);
+}
+
+/* Returns true when a->lookup has a result. It repeats a lookup that too few daemons answer. */
+static bool look_up(struct service *s, struct admission *a, struct export_answer *ret)
+{
+    struct lookup *l = &a->lookup;
+    const char *name = a->client->asked.volume;
+    uint64_t group = a->client->asked.group, now = io_now(s->reactor);
+    if (l->is_done && (proves_absence(l) || ((name[0] || group != 0) && l->n_claims > 0)))
+        return true;
+    if (l->is_done) {
+        snprintf(a->cause, sizeof a->cause, "no manager %s, and only %u of %u disks answer",
+                 group != 0 ? "has found it" : "leads", l->n_disks_answered, l->n_disks);
+        if (a->next_lookup_ns == 0 && l->failure[0])
+            log_warning("NBD client %s waits: %s; %s", a->client->who.address, a->cause,
+                        l->failure);
+        a->next_lookup_ns = now + LOOKUP_RETRY_NS;
+        lookup_end(l);
+    }
+    if (!l->reactor && now >= a->next_lookup_ns) {
+        *l = (struct lookup){.reactor = s->reactor,
+                             .rpc = s->rpc,
+                             .book = s->options.book,
+                             .skips_managers = a->was_misled,
+                             .done = on_lookup};
+        l->request.group = group;
+        if (group == 0)
+            memcpy(l->request.name, name, sizeof l->request.name);
+        lookup_start(l);
+    }
+    wait_as_seeker(s, a, ret);
+    return false;
+}
+
+static void refuse_name(const struct lookup *l, struct export_answer *ret)
+{
+    const char *name = l->request.name;
+    if (l->request.group != 0)
+        export_answer_set(ret, EXPORT_UNKNOWN,
+                          "no such export: no volume with the id %llu was found; see qbd status",
+                          (unsigned long long)l->request.group);
+    else if (!name[0])
+        export_answer_set(
+            ret, EXPORT_UNKNOWN,
+            "there is no default export, because the cluster has %s; see qbd volume list",
+            l->n_claims ? "several volumes" : "no volume");
+    else if (l->n_claims > 1)
+        export_answer_set(
+            ret, EXPORT_FORBIDDEN,
+            "the volumes with the ids %llu and %llu are both named %s; see qbd status",
+            (unsigned long long)l->claim[0].found.group,
+            (unsigned long long)l->claim[1].found.group, name);
+    else if (l->manager_answered || l->n_disks_answered == l->n_disks)
+        export_answer_set(ret, EXPORT_UNKNOWN,
+                          "no such export: the cluster has no volume %s; see qbd volume list",
+                          name);
+    else
+        export_answer_set(
+            ret, EXPORT_UNKNOWN,
+            "no such export: %u of %u disks answer, and they have no volume %s; see qbd status",
+            l->n_disks_answered, l->n_disks, name);
+}
+
+/* Takes the hint from an open volume of this name, if there is exactly one. */
+static bool find_open(struct service *s, struct admission *a)
+{
+    const struct export_name *asked = &a->client->asked;
+    const struct served_volume *match = NULL;
+    list_for_each(n, &s->volumes) {
+        const struct served_volume *sv = container_of(n, struct served_volume, link);
+        const struct label *label = &volume_membership(sv->volume)->label;
+        /* A manager also opens volumes whose name belongs to another volume. */
+        if (!served_is_wanted(sv) || served_is_missing(sv) || !label_is_exported(label) ||
+            (asked->group != 0 ? sv->group != asked->group
+                               : strcmp(label->name, asked->volume) != 0))
+            continue;
+        if (match)
+            return false;
+        match = sv;
+    }
+    if (match)
+        a->found = (struct found_group){match->group, *volume_membership(match->volume)};
+    return match;
+}
+
+static bool find(struct service *s, struct admission *a, struct export_answer *ret)
+{
+    if (a->was_misled || !find_open(s, a)) {
+        if (!look_up(s, a, ret))
+            return false;
+        if (a->lookup.n_claims != 1 ||
+            !label_is_exported(&a->lookup.claim[0].found.membership.label)) {
+            refuse_name(&a->lookup, ret);
+            return false;
+        }
+        a->found = a->lookup.claim[0].found;
+    }
+    lookup_end(&a->lookup);
+    list_remove(&a->link);
+    return true;
+}
+
+/* ---- joining and leaving the volume ---- */
+
+/* Returns the volume for a standby. A volume without other clients is released instead. */
+static struct served_volume *offer_to_standby(struct service *s, uint64_t group,
+                                              struct export_answer *ret)
+{
+    struct served_volume *sv = hash_get(&s->by_group, group);
+    /*
+     * A rollback admits no client, so moving it to the standby would gain nothing. A debt would be
+     * forgotten, so that a client could escape the volume's limit by changing front ends.
+     */
+    if (sv && (served_is_wanted(sv) || limiter_has_debt(&sv->limiter) ||
+               (volume_has_job(sv->volume) &&
+                volume_membership(sv->volume)->label.job == LABEL_JOB_ROLLBACK)))
+        return sv;
+    if (sv && sv->n_orders > 0) {
+        export_answer_set(ret, EXPORT_WAIT, "it executes an order of the manager");
+        return NULL;
+    }
+    if (sv)
+        served_yield(sv);
+    export_answer_set(ret, EXPORT_ELSEWHERE, "it has released the volume");
+    return NULL;
+}
+
+/* A standby's watcher only watches. The watcher of a client host stands for that host's clients. */
+static bool keeps_volume_open(const struct export_client *c)
+{
+    return !c->asked.watcher || !c->asked.standby;
+}
+
+static bool join(struct service *s, struct admission *a, struct export_answer *ret)
+{
+    struct served_volume *sv = NULL;
+    if (a->client->asked.standby)
+        sv = offer_to_standby(s, a->found.group, ret);
+    else if (a->client->asked.relay && served_was_yielded(s, a->found.group) &&
+             !service_find_group(s, a->found.group))
+        export_answer_set(ret, EXPORT_ELSEWHERE, "it has released the volume");
+    else if (served_open(s, a->found.group, &a->found.membership, &sv) < 0)
+        export_answer_set(ret, EXPORT_ELSEWHERE, "%s cannot open the volume; see its log",
+                          s->options.name);
+    if (!sv)
+        return false;
+    a->volume = sv;
+    a->joined_ns = io_now(s->reactor);
+    list_push_back(&sv->admissions, &a->link);
+    sv->n_clients += keeps_volume_open(a->client);
+    relay_set_wanted(&sv->relay, sv->is_kept || sv->n_clients > 0);
+    return true;
+}
+
+static void part(struct admission *a)
+{
+    struct served_volume *sv = a->volume;
+    list_remove(&a->link);
+    a->volume = NULL;
+    if (!sv)
+        return;
+    relay_leave(a->client);
+    if (keeps_volume_open(a->client)) {
+        sv->n_clients--;
+        sv->client_until_ns = io_now(sv->service->reactor) + SERVICE_CLIENT_LINGER_NS;
+    }
+    relay_set_wanted(&sv->relay, sv->is_kept || sv->n_clients > 0);
+    served_sweep_soon(sv->service);
+}
+
+/* ---- the decision ---- */
+
+static void check_label(const struct served_volume *sv, const struct export_client *c,
+                        struct export_answer *ret)
+{
+    access_check(&volume_membership(sv->volume)->label, c, sv->service->options.cluster_tls, ret);
+}
+
+/* Leaves *ret unchanged if the client must wait. */
+static void judge_as_holder(struct admission *a, struct export_answer *ret)
+{
+    struct served_volume *sv = a->volume;
+    struct export_client *c = a->client;
+    struct export_answer answer = *ret;
+    relay_leave(c); /* An earlier holder may still be asked about this client. */
+    check_label(sv, c, &answer);
+    bool admits = answer.verdict == EXPORT_ADMIT;
+    /*
+     * A refusal is final, and an admitted watcher ends a client host's search. Neither must come
+     * from a holder that may have been replaced.
+     */
+    if ((!admits || (c->asked.watcher && !c->asked.standby)) && !volume_has_lease(sv->volume))
+        return;
+    if (admits && nbd_client_writes(c) && !writers_admit(a)) {
+        export_answer_set(ret, EXPORT_WAIT,
+                          "%s is not available: the writes of an earlier connection have not "
+                          "finished; see qbd status",
+                          ret->export->name);
+        return;
+    }
+    *ret = answer;
+    c->token = volume_membership(sv->volume)->label.token;
+    if (admits && ret->export == &sv->relay.export)
+        relay_add_own(&sv->relay, c);
+}
+
+static void judge(struct admission *a, struct export_answer *ret)
+{
+    struct served_volume *sv = a->volume;
+    struct export_client *c = a->client;
+    struct export *session = volume_export(sv->volume);
+    bool direct = c->asked.holder || c->asked.relay; /* A request is forwarded at most once. */
+    ret->export = direct ? session : &sv->relay.export;
+    export_answer_set(ret, EXPORT_WAIT, "%s is not available: %s", session->name,
+                      ret->export->state);
+    if (sv->is_closing || (c->asked.standby && session->refused)) {
+        ret->verdict = EXPORT_ELSEWHERE;
+    } else if (sv->relay.own && volume_admits(sv->volume)) {
+        judge_as_holder(a, ret);
+    } else if (sv->missed_ns > a->joined_ns && !a->was_misled && !c->asked.standby) {
+        ret->verdict = EXPORT_UNKNOWN;
+    } else if (direct ? session->refused && relay_holder_stays(&sv->relay) : ret->export->refused) {
+        ret->verdict = EXPORT_ELSEWHERE;
+        ret->holder = volume_holder(sv->volume);
+    } else if (!direct) {
+        relay_admit(&sv->relay, c, ret);
+    }
+}
+
+/* The members may have moved, or the name may now belong to another volume. */
+static void look_up_again(struct service *s, struct admission *a, struct export_answer *ret)
+{
+    part(a);
+    snapshots_forget_tables(a);
+    a->was_misled |= ret->verdict == EXPORT_UNKNOWN;
+    a->found.group = 0;
+    look_up(s, a, ret);
+}
+
+static void select_snapshot(struct service *s, struct admission *a, struct export_answer *ret)
+{
+    snprintf(a->cause, sizeof a->cause, "no majority of the volume's replicas has answered yet");
+    if (!snapshots_resolve(s, a)) {
+        wait_as_seeker(s, a, ret);
+        return;
+    }
+    if (!a->resolver->table) {
+        a->next_lookup_ns = io_now(s->reactor) + LOOKUP_RETRY_NS;
+        a->was_misled |= a->resolver->was_misled;
+        look_up_again(s, a, ret);
+        return;
+    }
+    access_check(&a->resolver->membership.label, a->client, s->options.cluster_tls, ret);
+    if (ret->verdict == EXPORT_ADMIT)
+        snapshots_admit(s, a, ret);
+    else if (ret->verdict == EXPORT_UNKNOWN && !a->was_misled)
+        look_up_again(s, a, ret);
+}
+
+static void on_select(struct export_directory *d, struct export_client *c,
+                      struct export_answer *ret)
+{
+    struct service *s = container_of(d, struct service, directory);
+    struct admission *a = admission_of(s, c);
+    if (!check_peer(s, c, ret) || (a->found.group == 0 && !find(s, a, ret)))
+        return;
+    struct service *owner = pool_service_of(s, a->found.group);
+    if (owner != s) {
+        *ret = (struct export_answer){.verdict = EXPORT_MOVE, .server = &owner->nbd};
+        return;
+    }
+    if (export_name_has_snapshot(&c->asked)) {
+        select_snapshot(s, a, ret);
+        return;
+    }
+    if (!a->volume && !join(s, a, ret))
+        return;
+    judge(a, ret);
+    if (ret->verdict == EXPORT_ADMIT) {
+        c->asked.is_bound = true;
+        c->asked.bound_token = c->token;
+    } else if (ret->verdict == EXPORT_UNKNOWN && !a->was_misled && !c->asked.standby) {
+        look_up_again(s, a, ret);
+    }
+}
+
+/* Lists only the volumes and snapshots that the client may use. */
+static void on_list(struct export_directory *d, struct export_client *c, struct export_answer *ret)
+{
+    struct service *s = container_of(d, struct service, directory);
+    struct admission *a = admission_of(s, c);
+    if (!check_peer(s, c, ret) || !look_up(s, a, ret))
+        return;
+    if (!snapshots_resolve_listed(s, a)) {
+        wait_as_seeker(s, a, ret);
+        return;
+    }
+    for (uint32_t i = 0; i < a->lookup.n_claims; i++) {
+        const struct label *label = &a->lookup.claim[i].found.membership.label;
+        if (access_is_listed(label, &c->who))
+            nbd_client_list(c, label->name, NULL);
+    }
+    snapshots_list(a);
+    ret->verdict = EXPORT_ADMIT;
+}
+
+static void on_leave(struct export_directory *d, struct export_client *c)
+{
+    struct admission *a = c->admission;
+    if (!a)
+        return;
+    part(a);
+    lookup_end(&a->lookup);
+    snapshots_forget_tables(a);
+    free(a);
+    c->admission = NULL;
+}
+
+const struct export_directory admission_directory = {
+    .select = on_select, .list = on_list, .leave = on_leave};
+
+void admission_judge_again(const struct service *s, struct export_client *c,
+                           const struct label *label)
+{
+    struct export_answer answer;
+    if (!nbd_client_is_active(c))
+        return;
+    if (check_hosts(s, c, &answer))
+        access_check(label, c, s->options.cluster_tls, &answer);
+    if (answer.verdict != EXPORT_ADMIT)
+        nbd_client_drop(c, answer.why);
+}
+
+void admission_review(struct served_volume *sv)
+{
+    list_for_each(n, &sv->admissions) {
+        struct export_client *c = admission_client(n);
+        struct export_answer answer;
+        nbd_client_wake(c);
+        if (!nbd_client_is_active(c) || !volume_admits(sv->volume))
+            continue;
+        check_label(sv, c, &answer);
+        if (answer.verdict != EXPORT_ADMIT)
+            nbd_client_drop(c, answer.why);
+    }
+}
+
+void admission_drop_removed(struct served_volume *sv)
+{
+    uint64_t digest = book_digest(sv->service->options.book);
+    if (digest == sv->book_digest)
+        return;
+    sv->book_digest = digest;
+    list_for_each(n, &sv->admissions) {
+        struct export_client *c = admission_client(n);
+        struct export_answer answer;
+        if (nbd_client_is_active(c) && !check_hosts(sv->service, c, &answer))
+            nbd_client_drop(c, answer.why);
+    }
+}
+
+void admission_drop_all(struct served_volume *sv, const char *why)
+{
+    list_for_each(n, &sv->admissions) {
+        struct export_client *c = admission_client(n);
+        if (nbd_client_is_active(c))
+            nbd_client_drop(c, why);
+    }
+}

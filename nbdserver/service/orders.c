@@ -1,0 +1,155 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Carries a manager's order to its volume, which may be on another thread, and decides whether
+ * connected clients prevent it (docs/internals/cluster.md).
+ *
+ * Invariant: each order is answered once, and its volume stays open until then.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/text.h"
+#include "nbdserver/service/served.h"
+#include "nbdserver/service/threads.h"
+#include "nbdserver/volume/rules.h"
+
+struct order_call {
+    struct pool_call call;
+    struct operator_caller who;
+    struct served_volume *volume;
+    struct order order;
+    struct order_reply reply;
+};
+
+static void on_done(void *user, const struct order_reply *reply)
+{
+    struct order_call *o = user;
+    struct served_volume *sv = o->volume;
+    sv->n_orders--;
+    /* A volume that does not serve must not take the lease later, when no manager wants that. */
+    sv->order_until_ns = volume_export(sv->volume)->attached
+                             ? io_now(sv->service->reactor) + SERVICE_ORDER_LINGER_NS
+                             : 0;
+    admission_review(sv);
+    served_sweep_soon(sv->service);
+    o->reply = *reply;
+    pool_return(&o->call);
+}
+
+static bool refuse(struct order_call *o, int error, const char *text)
+{
+    o->reply.error = error;
+    TEXT_SET(o->reply.text, text);
+    return false;
+}
+
+/* Sets o->volume, or returns false with a refusal in o->reply. */
+static bool find_volume(struct order_call *o, struct service *s)
+{
+    const struct membership *hint = &o->order.membership;
+    struct volume *open = service_find_group(s, o->who.group);
+    if (s->stopping)
+        return refuse(o, ENOTCONN, "this front end is stopping");
+    if (hint->label.flags & LABEL_CATALOG)
+        return refuse(o, EINVAL, "a front end does not open the catalog");
+    if (!open && o->order.verb != ORDER_OPEN)
+        return refuse(o, ENOTCONN, "this front end does not have the volume open");
+    if (!open && served_was_yielded(s, o->who.group))
+        return refuse(o, EAGAIN, "another front end is about to open the volume for a client");
+    /* The membership of a change is not committed, so it must not serve as a hint. */
+    int rc = served_open(s, o->who.group, open ? volume_membership(open) : hint, &o->volume);
+    return rc == 0 || refuse(o, -rc, "the volume cannot be opened; see the front end's log");
+}
+
+static void execute(struct pool_call *c)
+{
+    struct order_call *o = container_of(c, struct order_call, call);
+    if (!find_volume(o, c->to)) {
+        pool_return(c);
+        return;
+    }
+    o->volume->n_orders++;
+    volume_order(o->volume->volume, &o->order, on_done, o);
+}
+
+static void answer(struct pool_call *c)
+{
+    struct order_call *o = container_of(c, struct order_call, call);
+    struct msg m = {.type = MSG_ORDER_REPLY, .u.order_reply = &o->reply};
+    operator_server_reply(&c->from->operators, o->who, &m);
+    free(o);
+}
+
+void orders_request(void *service, struct operator_caller who, const struct order *order)
+{
+    struct order_call *o = calloc_must(1, sizeof *o);
+    o->who = who;
+    o->order = *order;
+    pool_call(&o->call, service, pool_service_of(service, who.group), execute, answer);
+}
+
+/* ---- connected clients ---- */
+
+static bool is_client(const struct export_client *c)
+{
+    return !c->asked.watcher;
+}
+
+static bool writes_by_name(const struct export_client *c)
+{
+    return nbd_client_writes(c) && export_name_selects_by_name(&c->asked);
+}
+
+/* Returns the number of connections, and lists as many of their addresses as fit. */
+static unsigned list_clients(const struct served_volume *sv,
+                             bool (*counts)(const struct export_client *), char *text, size_t cap)
+{
+    unsigned count = 0;
+    size_t len = 0;
+    list_for_each(n, &sv->admissions) {
+        const struct export_client *c = admission_client(n);
+        if (!nbd_client_is_active(c) || !counts(c))
+            continue;
+        count++;
+        if (len < cap)
+            len += (size_t)snprintf(text + len, cap - len, "%s%s%s%s", len ? ", " : "", c->who.host,
+                                    c->who.host[0] ? " at " : "", c->who.address);
+    }
+    if (len >= cap)
+        memcpy(text + cap - 4, "...", 4);
+    return count;
+}
+
+bool orders_evict_clients(void *served_volume, struct volume *v, const struct order *order,
+                          char why[DONE_TEXT_BYTES])
+{
+    struct served_volume *sv = served_volume;
+    const struct label *from = &volume_membership(v)->label, *to = &order->membership.label;
+    bool ends_service = rules_ends_service(from, to);
+    char addresses[120];
+    unsigned n =
+        list_clients(sv, ends_service ? is_client : nbd_client_writes, addresses, sizeof addresses);
+    if (n > 0 && !(order->flags & ORDER_FORCE)) {
+        snprintf(why, DONE_TEXT_BYTES, "volume %.63s is in use by %u connection%s from %s",
+                 volume_export(v)->name, n, n == 1 ? "" : "s", addresses);
+        return false;
+    }
+    admission_drop_all(sv, rules_starts_rollback(from, to) ? "the volume is being rolled back"
+                           : ends_service                  ? "the volume is being deleted"
+                                          : "the attachment of the volume is being changed");
+    return true;
+}
+
+/* C1: a writer that connects again by name would reach the next volume that gets this name. */
+bool orders_allow_rename(void *served_volume, char why[DONE_TEXT_BYTES])
+{
+    struct served_volume *sv = served_volume;
+    char addresses[64];
+    if (list_clients(sv, writes_by_name, addresses, sizeof addresses) == 0)
+        return true;
+    snprintf(why, DONE_TEXT_BYTES,
+             "volume %.63s is in use under this name by %s; stop that client first, or let it "
+             "select the volume with +id=",
+             sv->relay.export.name, addresses);
+    return false;
+}

@@ -1,0 +1,337 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The life cycle of the volumes that a service has open.
+ *
+ * Invariants:
+ * - A volume is released only without orders and clients of its own, unless the service stops. A
+ * job keeps it open too, unless another front end has a client for it.
+ * - It is freed when no connection, request or link to a holder points to it.
+ * - Its clients are judged by a new label before the relay passes their requests to the session.
+ */
+#include "nbdserver/service/served.h"
+
+#include <stdlib.h>
+
+#include "base/util/log.h"
+
+/*
+ * A standby cannot tell a request that waits for the limit at the holder from one that is stalled.
+ * The holder can, and reports the stalls. The standby reports only the waiting beyond this time.
+ */
+#define LIMIT_WAIT_NS (60 * NS_PER_S)
+
+struct nbd_waiters served_waiters(const struct served_volume *sv)
+{
+    struct nbd_waiters w = {0};
+    list_for_each(n, &sv->admissions)
+        nbd_client_count(admission_client(n), &w);
+    return w;
+}
+
+void served_report(struct served_volume *sv)
+{
+    struct service *s = sv->service;
+    const struct export *session = volume_export(sv->volume);
+    struct nbd_waiters w = served_waiters(sv);
+    if (w.oldest_ns && limiter_has_limit(&sv->limiter) && !sv->relay.own &&
+        sv->relay.export.attached)
+        w.oldest_ns += LIMIT_WAIT_NS;
+    struct volume_clients clients = {
+        .export = &sv->relay.export,
+        /* Stopping disconnects the clients. They then wait for another front end, which the last
+           report has to say. */
+        .n_connected = s->stopping ? sv->clients_at_stop : w.n_connected,
+        .oldest_ns = w.oldest_ns,
+        .waits_for_memory = w.waits_for_memory,
+        .failed_ns = session->failed_ns,
+        .error = session->failed_error,
+        .accept_error = service_accept_error(s),
+    };
+    volume_report(sv->volume, &clients);
+    /* A standby needs the holder's answer: a front end may have a lease and yet not serve. */
+    enum report_role role = volume_last_report(sv->volume)->role;
+    if (role == REPORT_SERVING || !served_is_wanted(sv))
+        sv->served_ns = io_now(s->reactor);
+    else if (role == REPORT_STANDBY || watcher_searches(&sv->relay.watcher))
+        sv->served_ns = max_u64(sv->served_ns, sv->relay.watcher.heard_ns);
+}
+
+/* ---- opening ---- */
+
+static void follow_limit(struct served_volume *sv)
+{
+    limiter_set(&sv->limiter, volume_membership(sv->volume)->label.limit,
+                sv->relay.own ? LIMITER_BURST_NS : RELAY_BURST_NS);
+}
+
+static void on_relay_state(void *user, struct relay *r)
+{
+    follow_limit(user);
+    admission_review(user);
+}
+
+static void drop_watchers(struct served_volume *sv, bool standbys_too)
+{
+    list_for_each(n, &sv->admissions) {
+        struct export_client *c = admission_client(n);
+        if (c->asked.watcher && nbd_client_is_active(c) && (standbys_too || !c->asked.standby))
+            nbd_client_drop(c, NULL);
+    }
+}
+
+static void follow_label(struct served_volume *sv)
+{
+    const struct label *label = &volume_membership(sv->volume)->label;
+    struct export *session = volume_export(sv->volume);
+    /* NBD cannot announce a change. A watcher learns it from its next handshake. */
+    if (session->size_bytes != sv->size_bytes ||
+        memcmp(&label->limit, &sv->label.limit, sizeof label->limit) != 0)
+        drop_watchers(sv, true);
+    sv->size_bytes = session->size_bytes;
+    if (!volume_admits(sv->volume))
+        return;
+    /* C10: a removed client must not write later, even if it has sent DISC and left. */
+    if (strcmp(label->clients, sv->label.clients) != 0)
+        nbd_server_abandon_orphans(&sv->service->nbd, session);
+    sv->label = *label;
+}
+
+static void on_state(void *user, struct volume *v)
+{
+    struct served_volume *sv = user;
+    struct service *s = sv->service;
+    follow_limit(sv);
+    follow_label(sv);
+    /* Report first, so that the status shows this front end when a client's handshake ends. */
+    served_report(sv);
+    admission_review(sv);
+    relay_update(&sv->relay);
+    served_sweep_soon(s);
+    if (s->cb.on_state)
+        s->cb.on_state(s->cb.user, v);
+}
+
+static void on_fenced(void *user, struct volume *v)
+{
+    struct served_volume *sv = user;
+    struct service *s = sv->service;
+    /* C6: relay connections and remote writers end with the session that has admitted them. */
+    list_for_each(n, &sv->admissions) {
+        struct export_client *c = admission_client(n);
+        if (nbd_client_is_active(c) && !relay_keeps(c))
+            nbd_client_drop(c, "another front end has taken over the volume");
+    }
+    relay_fenced(&sv->relay);
+    sv->order_until_ns = 0;
+    served_sweep_soon(s);
+    if (s->cb.on_fenced)
+        s->cb.on_fenced(s->cb.user, v);
+}
+
+static int open_session(struct served_volume *sv, const struct membership *hint)
+{
+    struct service *s = sv->service;
+    struct volume_options o = {
+        .book = s->options.book,
+        .rpc = s->rpc,
+        .group = sv->group,
+        .hint = hint,
+        .frontend_name = s->options.name,
+        .retain_bytes = s->options.retain_bytes,
+        .budget = s->budget.limit_bytes ? &s->budget : NULL,
+        .inflight_bytes = s->options.inflight_bytes,
+        .fail_after_ns = s->options.fail_after_ns,
+        .tls = s->options.cluster_tls,
+    };
+    struct volume_callbacks cb = {.on_state = on_state,
+                                  .on_fenced = on_fenced,
+                                  .evict_clients = orders_evict_clients,
+                                  .allows_rename = orders_allow_rename,
+                                  .user = sv};
+    int rc = volume_open(s->reactor, &o, &cb, &sv->volume);
+    if (rc < 0)
+        return rc;
+    sv->relay = service_relay(s, on_relay_state, sv);
+    sv->relay.volume = sv->volume;
+    limiter_init(&sv->limiter, s->reactor);
+    volume_export(sv->volume)->limiter = &sv->limiter;
+    follow_limit(sv);
+    relay_open(&sv->relay, &(struct export_name){.group = sv->group},
+               volume_export(sv->volume)->name);
+    served_report(sv); /* Each link sends the report as soon as it is up. */
+    return 0;
+}
+
+int served_open(struct service *s, uint64_t group, const struct membership *hint,
+                struct served_volume **ret)
+{
+    struct served_volume *sv = hash_get(&s->by_group, group);
+    if (sv) {
+        list_remove(&sv->link);
+        volume_hint(sv->volume, hint);
+    } else {
+        sv = calloc_must(1, sizeof *sv);
+        sv->service = s;
+        sv->group = group;
+        list_init(&sv->admissions);
+        int rc = open_session(sv, hint);
+        if (rc < 0) {
+            log_error("volume %s cannot be opened: %s", hint->label.name, error_text(rc));
+            free(sv);
+            return rc;
+        }
+        hash_put(&s->by_group, group, sv);
+    }
+    list_push_back(&s->volumes, &sv->link);
+    *ret = sv;
+    return 0;
+}
+
+/* ---- members that have moved ---- */
+
+static void on_found(struct lookup *l)
+{
+    struct served_volume *sv = container_of(l, struct served_volume, lookup);
+    if (l->n_claims > 0)
+        volume_hint(sv->volume, &l->claim[0].found.membership);
+    if (l->n_claims > 0 ? l->claim[0].found.membership.label.state == LABEL_DELETED
+                        : lookup_is_conclusive(l))
+        sv->missed_ns = io_now(l->reactor);
+    else
+        sv->missed_ns = 0;
+    lookup_end(l);
+}
+
+bool served_is_missing(const struct served_volume *sv)
+{
+    return sv->missed_ns != 0 && volume_needs_hint(sv->volume) && !volume_has_lease(sv->volume);
+}
+
+static void look_again(struct served_volume *sv)
+{
+    struct service *s = sv->service;
+    if (sv->lookup.reactor || !volume_needs_hint(sv->volume))
+        return;
+    sv->lookup = (struct lookup){.reactor = s->reactor,
+                                 .rpc = s->rpc,
+                                 .book = s->options.book,
+                                 .request.group = sv->group,
+                                 .done = on_found};
+    lookup_start(&sv->lookup);
+}
+
+void served_review(struct served_volume *sv)
+{
+    admission_drop_removed(sv);
+    relay_update(&sv->relay);
+    served_report(sv);
+    look_again(sv);
+    /* This front end may be cut off from the replicas. A client host must then try the others. */
+    if (!volume_has_lease(sv->volume))
+        drop_watchers(sv, false);
+    if (!sv->service->stopping && writers_want_handover(sv)) {
+        admission_drop_all(sv, NULL);
+        served_yield(sv);
+    }
+}
+
+/* ---- releasing ---- */
+
+static void on_closed(void *user)
+{
+    struct served_volume *sv = user;
+    sv->is_closed = true;
+    served_sweep_soon(sv->service);
+    service_check_stopped(sv->service);
+}
+
+void served_close(struct served_volume *sv)
+{
+    struct service *s = sv->service;
+    sv->is_closing = true;
+    hash_remove(&s->by_group, sv->group);
+    list_remove(&sv->link);
+    list_push_back(&s->closing, &sv->link);
+    lookup_end(&sv->lookup);
+    admission_drop_all(sv, "the volume was released");
+    served_report(sv);
+    relay_close(&sv->relay);
+    volume_close(sv->volume, on_closed, sv);
+}
+
+void served_free(struct served_volume *sv)
+{
+    list_remove(&sv->link);
+    volume_free(sv->volume);
+    free(sv);
+}
+
+bool served_is_wanted(const struct served_volume *sv)
+{
+    /* The requests of a client that has left would wait for ever for a volume that was deleted. */
+    return sv->is_kept || sv->n_clients > 0 ||
+           (volume_export(sv->volume)->n_requests > 0 &&
+            (sv->is_closing || !served_is_missing(sv)));
+}
+
+static void release(struct served_volume *sv, const char *why)
+{
+    const struct export *session = volume_export(sv->volume);
+    if (session->attached)
+        log_info("volume %s: released, because %s", session->name, why);
+    served_close(sv);
+}
+
+void served_yield(struct served_volume *sv)
+{
+    struct service *s = sv->service;
+    sv->yielded_until_ns = io_now(s->reactor) + book_settings(s->options.book).lease_ms * NS_PER_MS;
+    release(sv, "another front end has a client for it");
+}
+
+bool served_was_yielded(const struct service *s, uint64_t group)
+{
+    list_for_each(n, &s->closing) {
+        const struct served_volume *sv = container_of(n, struct served_volume, link);
+        if (sv->group == group && io_now(s->reactor) < sv->yielded_until_ns)
+            return true;
+    }
+    return false;
+}
+
+/* An order does not keep a standby open, which would fence the holder after a mere pause. */
+static bool lingers(const struct served_volume *sv, uint64_t now)
+{
+    if (volume_membership(sv->volume)->label.state == LABEL_DELETED)
+        return false;
+    return now < sv->client_until_ns || limiter_has_debt(&sv->limiter) ||
+           (now < sv->order_until_ns && !volume_holder(sv->volume));
+}
+
+void served_sweep(struct service *s)
+{
+    uint64_t now = io_now(s->reactor);
+    uint32_t n_idle = 0;
+    for (struct list *n = s->volumes.prev; n != &s->volumes;) {
+        struct served_volume *sv = container_of(n, struct served_volume, link);
+        n = n->prev;
+        if (s->stopping || served_is_wanted(sv) || sv->n_orders > 0 ||
+            (volume_has_job(sv->volume) && !served_is_missing(sv)))
+            continue;
+        if (!lingers(sv, now) || ++n_idle > SERVICE_IDLE_VOLUMES_MAX)
+            release(sv, "it has no client");
+    }
+    list_for_each_safe(n, &s->closing) {
+        struct served_volume *sv = container_of(n, struct served_volume, link);
+        if (sv->is_closed && list_empty(&sv->admissions) && !served_is_wanted(sv) &&
+            relay_is_idle(&sv->relay) && now >= sv->yielded_until_ns)
+            served_free(sv);
+    }
+    snapshots_sweep(s);
+}
+
+void served_sweep_soon(struct service *s)
+{
+    if (!s->closing_volumes && !s->sweep_timer.heap_index)
+        timer_set(s->reactor, &s->sweep_timer, io_now(s->reactor));
+}

@@ -1,0 +1,170 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Declarations that the files of a service share.
+ *
+ * - service.c: listeners, starting and stopping.
+ * - served.c: opening and releasing volumes.
+ * - admission.c: the way of a client from its export name to its volume.
+ * - writers.c: the holder's rules that keep abandoned writes from arriving late.
+ * - forward.c: the directory of a client host, which replaces admission.c there.
+ * - snapshots.c: the exports of snapshots.
+ * - orders.c: the managers' orders.
+ * - status.c: the answer to STATUS.
+ */
+#ifndef QBD_NBDSERVER_SERVICE_SERVED_H
+#define QBD_NBDSERVER_SERVICE_SERVED_H
+
+#include "base/rpc/lookup.h"
+#include "nbdserver/volume/common/limiter.h"
+#include "nbdserver/service/relay.h"
+#include "nbdserver/service/service.h"
+#include "nbdserver/volume/snapshot/resolver.h"
+
+/* A relay allows half the burst, so that its requests rarely wait again at the holder. */
+#define RELAY_BURST_NS (LIMITER_BURST_NS / 2)
+
+/* A volume that the service has open, as its holder or as a standby. */
+struct served_volume {
+    struct list link; /* service->volumes or service->closing */
+    struct service *service;
+    uint64_t group;
+    struct volume *volume;
+    struct relay relay;
+    struct limiter limiter; /* For all its clients at this front end. */
+    /* The reasons to keep it open. */
+    struct list admissions;
+    uint32_t n_clients; /* The admissions, except those of the standbys' watchers. */
+    uint32_t n_orders;  /* The unanswered orders. */
+    uint64_t client_until_ns, order_until_ns;
+    bool is_kept; /* See service_keep_open(). */
+    /* When it was last served, here or through the holder, or when no client wanted it. */
+    uint64_t served_ns;
+    /* The search for members that have moved. */
+    struct lookup lookup;
+    uint64_t missed_ns; /* The time when a lookup last found no trace of the volume, or 0. */
+    /* It was released for another front end. No order opens it again before this time. */
+    uint64_t yielded_until_ns;
+    bool is_closing, is_closed;
+    uint32_t clients_at_stop;
+    uint64_t book_digest; /* Of the book that admission_drop_removed() has applied. */
+    /* The label and the size at the last change of the volume's state. */
+    struct label label;
+    uint64_t size_bytes;
+    uint64_t n_tickets;
+    /* The standby that should hold the volume, or "", and the time since which that is so. */
+    char successor[NAME_MAX_BYTES];
+    uint64_t successor_since_ns;
+};
+
+/* A client from its first question to the directory until it leaves. */
+struct admission {
+    /* service->seekers, or the admissions of a volume or snapshot. None while it migrates. */
+    struct list link;
+    struct export_client *client;
+    uint64_t since_ns;
+    struct lookup lookup;
+    uint64_t next_lookup_ns;
+    char cause[120];          /* What the lookup waits for. */
+    bool was_misled;          /* A hint was wrong, so the disks are asked once more. */
+    struct found_group found; /* Its group is 0 until the volume is found. */
+    struct served_volume *volume;
+    uint64_t joined_ns;
+    uint64_t barrier_session; /* The session in which it has retired relay connections, or 0. */
+    /* They get the table of a snapshot's volume, or the tables for LIST. */
+    struct resolver *resolver;
+    uint32_t n_resolvers;
+};
+
+/* Returns the client of an element of a list of admissions. */
+static inline struct export_client *admission_client(struct list *link)
+{
+    return container_of(link, struct admission, link)->client;
+}
+
+/* ---- nbdserver/service/service.c ---- */
+/* Returns a relay without a volume that has the service's settings, ready for relay_open(). */
+struct relay service_relay(const struct service *s, void (*on_state)(void *, struct relay *),
+                           void *user);
+/* Returns the errno that keeps new clients out of the front end, or 0. */
+int service_accept_error(const struct service *s);
+/* Ends service_stop() if all volumes are closed. */
+void service_check_stopped(struct service *s);
+
+/* ---- nbdserver/service/served.c ---- */
+/* Opens the volume unless it is open. Returns 0, or logs the error and returns -errno. */
+MUST_USE int served_open(struct service *s, uint64_t group, const struct membership *hint,
+                         struct served_volume **ret);
+struct nbd_waiters served_waiters(const struct served_volume *sv);
+void served_report(struct served_volume *sv);
+/* Releases the volumes that are no longer needed, and frees those that are closed. */
+void served_sweep(struct service *s);
+void served_sweep_soon(struct service *s);
+/* Does the periodic work, which may release the volume. Call it about once a second. */
+void served_review(struct served_volume *sv);
+/* Returns true if the volume was probably deleted while this front end could not hear of it. */
+bool served_is_missing(const struct served_volume *sv);
+/* Returns true if a client uses the volume or waits for it. */
+bool served_is_wanted(const struct served_volume *sv);
+/* Releases a volume that has no client here, so that another front end can take it. */
+void served_yield(struct served_volume *sv);
+bool served_was_yielded(const struct service *s, uint64_t group);
+void served_close(struct served_volume *sv);
+void served_free(struct served_volume *sv);
+
+/* ---- nbdserver/service/admission.c ---- */
+extern const struct export_directory admission_directory;
+/* Wakes the waiting clients, and disconnects those that the label no longer admits. */
+void admission_review(struct served_volume *sv);
+/* Disconnects the clients of removed hosts, or all clients if this front end was removed. */
+void admission_drop_removed(struct served_volume *sv);
+/* Disconnects the clients that are in the transmission phase. */
+void admission_drop_all(struct served_volume *sv, const char *why);
+/* Disconnects an active client if the label or the book no longer admits it. */
+void admission_judge_again(const struct service *s, struct export_client *c,
+                           const struct label *label);
+
+/* ---- nbdserver/service/writers.c ---- */
+/*
+ * Call this for a writer that the label admits. Returns true and gives the client its ticket when
+ * no abandoned write can overwrite its data. Otherwise the client is woken later.
+ */
+bool writers_admit(struct admission *a);
+/* Returns true if the holder should release the volume. Call it about once a second. */
+bool writers_want_handover(struct served_volume *sv);
+
+/* ---- nbdserver/service/forward.c ---- */
+extern const struct export_directory forward_directory;
+/* Closes the exports that are no longer needed, and frees those that are closed. */
+void forward_sweep(struct service *s);
+bool forward_is_idle(const struct service *s);
+
+/* ---- nbdserver/service/snapshots.c ---- */
+/* Gets the table of a->found into a->resolver. Returns true when that has succeeded or failed. */
+bool snapshots_resolve(struct service *s, struct admission *a);
+/* Does the same for the volumes of a->lookup that may have snapshots. */
+bool snapshots_resolve_listed(struct service *s, struct admission *a);
+void snapshots_forget_tables(struct admission *a);
+/* Adds the snapshots of the resolved tables to the reply to LIST. */
+void snapshots_list(struct admission *a);
+/* Admits the client to its snapshot in the resolved table, or answers that there is none. */
+void snapshots_admit(struct service *s, struct admission *a, struct export_answer *ret);
+/* Follows the volumes' labels. Call it about once a second. */
+void snapshots_review(struct service *s);
+/* Frees the snapshots that have no clients. */
+void snapshots_sweep(struct service *s);
+/* Fails all requests, so that the service's RPC client can be freed. */
+void snapshots_close(struct service *s);
+
+/* ---- nbdserver/service/orders.c and nbdserver/service/status.c: callbacks of the admin listener
+ * and volumes ----
+ */
+void orders_request(void *service, struct operator_caller who, const struct order *order);
+bool orders_evict_clients(void *served_volume, struct volume *v, const struct order *order,
+                          char why[DONE_TEXT_BYTES]);
+bool orders_allow_rename(void *served_volume, char why[DONE_TEXT_BYTES]);
+void status_request(void *service, struct operator_caller who);
+/* Returns the answer to STATUS at once, without the parts of the front end's other services. The
+ * caller owns the reference. */
+struct json_t *status_peek(const struct service *s);
+
+#endif

@@ -1,0 +1,115 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See sockets.h. */
+#include "nbdserver/service/sockets.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/util/text.h"
+#include "nbdserver/service/threads.h"
+
+struct attachment_socket {
+    struct list link; /* service->sockets */
+    struct service *service;
+    struct listener *listener; /* NULL if the service stops, or listening has failed. */
+    struct nbd_binding *binding;
+    struct pool_call closing;
+};
+
+static void on_accept(struct listener *l, struct conn *c)
+{
+    struct attachment_socket *k = l->user;
+    nbd_server_accept_local(&k->service->nbd, c, k->binding);
+}
+
+int attachment_socket_open(struct service *s, const char *address, const struct export_name *name,
+                           struct attachment_socket **ret)
+{
+    assert(name->group != 0 && (!name->snapshot[0] || !uuid_is_zero(&name->snapshot_id)));
+    struct attachment_socket *k = calloc_must(1, sizeof *k);
+    k->service = s;
+    int rc = attachment_socket_listen(k, address);
+    if (rc < 0) {
+        free(k);
+        return rc;
+    }
+    k->binding = calloc_must(1, sizeof *k->binding);
+    k->binding->refs = 1;
+    k->binding->name = *name;
+    k->binding->who.is_operator = !s->options.only_forwards && s->options.cluster_tls;
+    TEXT_SET(k->binding->who.host, s->options.host ? s->options.host : "");
+    list_push_back(&s->sockets, &k->link);
+    *ret = k;
+    return 0;
+}
+
+uint32_t attachment_socket_clients(const struct attachment_socket *k)
+{
+    return k->binding->n_clients;
+}
+
+bool attachment_socket_waits(const struct attachment_socket *k)
+{
+    uint64_t stalled_ns = k->binding->stalled_ns;
+    return stalled_ns != 0 && io_now(k->service->reactor) < stalled_ns + 2 * REPORT_INTERVAL_NS;
+}
+
+bool attachment_socket_was_refused(const struct attachment_socket *k)
+{
+    return k->binding->was_refused;
+}
+
+static void stop_listening(struct attachment_socket *k)
+{
+    if (k->listener)
+        listener_close(k->listener);
+    k->listener = NULL;
+}
+
+int attachment_socket_listen(struct attachment_socket *k, const char *address)
+{
+    stop_listening(k);
+    if (k->service->stopping)
+        return -ESHUTDOWN;
+    return io_listen(k->service->reactor, address, on_accept, k, &k->listener);
+}
+
+static void socket_free(struct attachment_socket *k)
+{
+    list_remove(&k->link);
+    nbd_binding_unref(k->binding);
+    free(k);
+}
+
+static void drop_clients(struct pool_call *c)
+{
+    nbd_server_drop_bound(&c->to->nbd, container_of(c, struct attachment_socket, closing)->binding);
+    pool_return(c);
+}
+
+static void on_clients_dropped(struct pool_call *c)
+{
+    socket_free(container_of(c, struct attachment_socket, closing));
+}
+
+void attachment_socket_close(struct attachment_socket *k)
+{
+    struct service *s = k->service;
+    stop_listening(k);
+    k->binding->is_revoked = true; /* This stops a connection that is between two threads. */
+    nbd_server_drop_bound(&s->nbd, k->binding);
+    pool_call(&k->closing, s, pool_service_of(s, k->binding->name.group), drop_clients,
+              on_clients_dropped);
+}
+
+void attachment_sockets_stop(struct service *s)
+{
+    list_for_each(n, &s->sockets)
+        stop_listening(container_of(n, struct attachment_socket, link));
+}
+
+void attachment_sockets_free(struct service *s)
+{
+    list_for_each_safe(n, &s->sockets)
+        socket_free(container_of(n, struct attachment_socket, link));
+}

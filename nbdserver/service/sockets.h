@@ -1,0 +1,36 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The unix sockets of this host's attachments (C1 in docs/internals/failover.md). A socket reaches
+ * one export. Its clients act as this host, and need no TLS.
+ *
+ * Call these functions in the loop of the front end's first service.
+ */
+#ifndef QBD_NBDSERVER_SERVICE_SOCKETS_H
+#define QBD_NBDSERVER_SERVICE_SOCKETS_H
+
+#include "nbdserver/service/service.h"
+
+struct attachment_socket;
+
+/*
+ * Listens on an address of the form unix:PATH. `name` is copied, and must select the volume and any
+ * snapshot by id. Returns 0 or -errno. *ret is valid until it is closed or the service is freed.
+ */
+MUST_USE int attachment_socket_open(struct service *s, const char *address,
+                                    const struct export_name *name, struct attachment_socket **ret);
+/* Listens anew, which restores a deleted socket file. The clients stay. Returns 0 or -errno. */
+MUST_USE int attachment_socket_listen(struct attachment_socket *k, const char *address);
+/* Stops listening, disconnects the socket's clients on all threads, and frees the socket. */
+void attachment_socket_close(struct attachment_socket *k);
+/* Returns the number of the socket's connections that are in the transmission phase. */
+uint32_t attachment_socket_clients(const struct attachment_socket *k);
+/* Returns true if a request or a handshake of a client has been waiting for seconds. */
+bool attachment_socket_waits(const struct attachment_socket *k);
+/* Returns true if the cluster has refused the socket's most recent client. */
+bool attachment_socket_was_refused(const struct attachment_socket *k);
+
+/* For service_stop() and service_free(). */
+void attachment_sockets_stop(struct service *s);
+void attachment_sockets_free(struct service *s);
+
+#endif

@@ -1,0 +1,247 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The front end's answer to STATUS. Each service describes its part, and the first merges them.
+ *
+ * Invariant: the answer fits into one message, however many volumes and clients there are.
+ */
+#include <stdlib.h>
+
+#include "base/util/json.h"
+#include "base/util/log.h"
+#include "base/util/mark.h"
+#include "nbdserver/service/served.h"
+#include "nbdserver/service/threads.h"
+
+/* A status without a group lists this many volumes, lookups and outages. */
+#define LISTED_MAX 16u
+#define LISTED_VOLUME_BYTES 4096u
+#define VOLUMES_BYTES (LISTED_MAX * LISTED_VOLUME_BYTES)
+static_assert(VOLUMES_BYTES <= WIRE_BODY_MAX / 2, "the other half is plenty for the rest");
+
+/* One service's part of the status. */
+struct part {
+    struct pool_call call;
+    struct gathering *gathering;
+    uint64_t group;
+    json_t *json;
+    bool here;
+};
+
+struct gathering {
+    struct service *service;
+    struct operator_caller who;
+    struct timer timeout;
+    json_t *status; /* NULL once it is sent. */
+    unsigned n, left;
+    struct part part[];
+};
+
+static void set_count(json_t *o, const char *key, uint64_t n)
+{
+    json_object_set_new(o, key, json_integer((json_int_t)n));
+}
+
+static json_t *describe_volume(const struct served_volume *sv, char *text, size_t cap)
+{
+    json_t *o = json_loadb(text, volume_status(sv->volume, text, cap), 0, NULL);
+    if (limiter_has_limit(&sv->limiter))
+        set_count(o, "throttled_us", limiter_waited_ns(&sv->limiter) / 1000);
+    return o;
+}
+
+/* Lists the volume of the group, or else the most recently used, those with a limit first. */
+static json_t *list_volumes(const struct service *s, uint64_t group)
+{
+    size_t cap = group != 0 ? VOLUMES_BYTES : LISTED_VOLUME_BYTES;
+    char *text = realloc_must(NULL, cap);
+    json_t *list = json_array();
+    for (int limited = 1; limited >= 0; limited--) {
+        for (struct list *n = s->volumes.prev; n != &s->volumes; n = n->prev) {
+            const struct served_volume *sv = container_of(n, struct served_volume, link);
+            if (limiter_has_limit(&sv->limiter) == limited &&
+                (group != 0 ? sv->group == group : json_array_size(list) < LISTED_MAX))
+                json_array_append_new(list, describe_volume(sv, text, cap));
+        }
+    }
+    free(text);
+    return list;
+}
+
+static void add_lookups(const struct service *s, json_t *o)
+{
+    json_t *list = json_array();
+    uint64_t count = 0;
+    list_for_each(n, &s->seekers) {
+        const struct admission *a = container_of(n, struct admission, link);
+        if (count++ >= LISTED_MAX)
+            continue;
+        json_t *one = json_pack("{ss so ss}", "volume", a->client->asked.volume, "client",
+                                json_lossy_string(a->client->who.address), "cause", a->cause);
+        set_count(one, "waiting_ms", (io_now(s->reactor) - a->since_ns) / NS_PER_MS);
+        json_array_append_new(list, one);
+    }
+    set_count(o, "n_lookups", count);
+    json_object_set_new(o, "lookups", list);
+}
+
+/* Returns NULL unless the volume's requests wait or fail, or it has been without service. */
+static json_t *describe_outage(const struct served_volume *sv, uint64_t now)
+{
+    const struct report *r = volume_last_report(sv->volume);
+    uint64_t unserved_ns = r->role == REPORT_SERVING ? 0 : now - sv->served_ns;
+    if (r->waiting_ns < REPORT_STALL_NS && !r->error && unserved_ns < REPORT_STALL_NS)
+        return NULL;
+    MARK("front end: its status lists an outage");
+    json_t *o = json_pack("{so si so}", "volume", json_lossy_string(sv->relay.export.name), "error",
+                          (int)r->error, "cause", json_lossy_string(r->cause));
+    json_object_set_new(o, "standby", json_boolean(r->role == REPORT_STANDBY));
+    set_count(o, "group", sv->group);
+    set_count(o, "waiting_ms", r->waiting_ns / NS_PER_MS);
+    set_count(o, "unserved_ms", unserved_ns / NS_PER_MS);
+    return o;
+}
+
+/* The reports say the same, but they may reach no replica, and a replica that restarts forgets
+ * them. */
+static json_t *list_outages(const struct service *s)
+{
+    json_t *list = json_array(), *outage;
+    uint64_t now = io_now(s->reactor);
+    list_for_each(n, &s->volumes)
+        if (json_array_size(list) < LISTED_MAX &&
+            (outage = describe_outage(container_of(n, struct served_volume, link), now)))
+            json_array_append_new(list, outage);
+    return list;
+}
+
+static json_t *describe_service(const struct service *s, uint64_t group)
+{
+    json_t *o = json_object(), *counters = json_object();
+    set_count(o, "clients", s->nbd.n_connections);
+    set_count(o, "requests", s->nbd.requests);
+    set_count(o, "errors", s->nbd.errors);
+    set_count(o, "payload_bytes", s->nbd.payload_bytes);
+    set_count(o, "memory_bytes", arena_used_bytes(s->reactor->arena));
+    set_count(o, "memory_reserved_bytes", arena_reserved_bytes(s->reactor->arena));
+    set_count(counters, "reads", s->nbd.counters.reads);
+    set_count(counters, "writes", s->nbd.counters.writes);
+    set_count(counters, "read_bytes", s->nbd.counters.read_bytes);
+    set_count(counters, "written_bytes", s->nbd.counters.written_bytes);
+    set_count(counters, "read_us", s->nbd.counters.read_us);
+    set_count(counters, "write_us", s->nbd.counters.write_us);
+    json_object_set_new(o, "counters", counters);
+    add_lookups(s, o);
+    set_count(o, "volumes_open", s->by_group.n);
+    json_object_set_new(o, "volumes", list_volumes(s, group));
+    json_object_set_new(o, "outages", list_outages(s));
+    return o;
+}
+
+static void describe(struct pool_call *c)
+{
+    struct part *p = container_of(c, struct part, call);
+    p->json = describe_service(c->to, p->group);
+    pool_return(c);
+}
+
+/* Adds the part's numbers to those of the sum, and appends its lists. */
+static void merge(json_t *sum, json_t *part)
+{
+    for (void *it = json_object_iter(part); it; it = json_object_iter_next(part, it)) {
+        const char *key = json_object_iter_key(it);
+        json_t *from = json_object_iter_value(it), *to = json_object_get(sum, key);
+        if (!to)
+            json_object_set(sum, key, from);
+        else if (json_is_object(to))
+            merge(to, from);
+        else if (json_is_integer(to))
+            json_integer_set(to, json_integer_value(to) + json_integer_value(from));
+        else
+            for (size_t i = 0; i < json_array_size(from) && json_array_size(to) < LISTED_MAX; i++)
+                json_array_append(to, json_array_get(from, i));
+    }
+}
+
+static void answer(struct gathering *g)
+{
+    struct service *s = g->service;
+    char *text = realloc_must(NULL, WIRE_BODY_MAX);
+    timer_cancel(s->reactor, &g->timeout);
+    for (unsigned i = 0; i < g->n; i++) {
+        if (g->part[i].here)
+            merge(g->status, g->part[i].json);
+        else
+            json_array_append_new(json_object_get(g->status, "missing_threads"), json_integer(i));
+    }
+    size_t len = json_dumpb(g->status, text, WIRE_BODY_MAX, JSON_COMPACT);
+    assert(len <= WIRE_BODY_MAX);
+    struct msg m = {.type = MSG_STATUS_REPLY, .u.status_reply = {text, (uint32_t)len}};
+    operator_server_reply(&s->operators, g->who, &m);
+    free(text);
+    json_decref(g->status);
+    g->status = NULL;
+}
+
+static void one_less(struct gathering *g)
+{
+    if (--g->left > 0)
+        return;
+    if (g->status)
+        answer(g);
+    for (unsigned i = 0; i < g->n; i++)
+        json_decref(g->part[i].json);
+    free(g);
+}
+
+static void on_part(struct pool_call *c)
+{
+    struct part *p = container_of(c, struct part, call);
+    p->here = true;
+    one_less(p->gathering);
+}
+
+static void on_timeout(struct timer *t)
+{
+    answer(container_of(t, struct gathering, timeout));
+}
+
+static json_t *describe_process(const struct service *s)
+{
+    json_t *o = json_pack("{ss ss ss si ss si}", "name", s->options.name, "role", "nbdserver",
+                          "version", QBD_VERSION, "pid", s->options.pid, "state",
+                          s->stopping ? "stopping" : "up", "accept_error", service_accept_error(s));
+    set_count(o, "uptime_ms", (io_now(s->reactor) - s->started_ns) / NS_PER_MS);
+    set_count(o, "log_lines_dropped", log_dropped_lines());
+    if (s->pool) {
+        set_count(o, "threads", s->pool->n);
+        json_object_set_new(o, "missing_threads", json_array());
+    }
+    return o;
+}
+
+json_t *status_peek(const struct service *s)
+{
+    json_t *status = describe_process(s), *part = describe_service(s, 0);
+    merge(status, part);
+    json_decref(part);
+    return status;
+}
+
+void status_request(void *service, struct operator_caller who)
+{
+    struct service *s = service;
+    unsigned n = s->pool ? s->pool->n : 1;
+    struct gathering *g = calloc_must(1, sizeof *g + n * sizeof g->part[0]);
+    g->service = s;
+    g->who = who;
+    g->n = n;
+    g->left = n + 1; /* The extra count keeps g alive while the calls are made. */
+    g->status = describe_process(s);
+    g->timeout.fn = on_timeout;
+    timer_set(s->reactor, &g->timeout, io_now(s->reactor) + POOL_STATUS_WAIT_NS);
+    for (unsigned i = 0; i < n; i++) {
+        g->part[i] = (struct part){.gathering = g, .group = who.group};
+        pool_call(&g->part[i].call, s, s->pool ? s->pool->service[i] : s, describe, on_part);
+    }
+    one_less(g);
+}

@@ -1,0 +1,109 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The thread pool, which makes several services one front end: see nbdserver/service/threads.h. */
+#include "nbdserver/service/threads.h"
+
+static struct service *first(const struct thread_pool *t)
+{
+    return t->service[0];
+}
+
+/* ---- calls ---- */
+
+static void on_there(struct reactor_msg *m)
+{
+    struct pool_call *c = container_of(m, struct pool_call, msg);
+    c->there(c);
+}
+
+static void on_back(struct reactor_msg *m)
+{
+    struct pool_call *c = container_of(m, struct pool_call, msg);
+    c->from->pool->n_calls--;
+    c->back(c);
+}
+
+struct service *pool_service_of(struct service *s, uint64_t group)
+{
+    return s->pool ? s->pool->service[pool_index(group, s->pool->n)] : s;
+}
+
+void pool_call(struct pool_call *c, struct service *from, struct service *to,
+               void (*there)(struct pool_call *), void (*back)(struct pool_call *))
+{
+    *c = (struct pool_call){
+        .msg.fn = on_there, .from = from, .to = to, .there = there, .back = back};
+    if (to == from) {
+        there(c);
+        return;
+    }
+    assert(from == first(from->pool));
+    from->pool->n_calls++;
+    reactor_post(from->reactor, to->reactor, &c->msg);
+}
+
+void pool_return(struct pool_call *c)
+{
+    c->msg.fn = on_back;
+    if (c->to == c->from)
+        c->back(c);
+    else
+        reactor_post(c->to->reactor, c->from->reactor, &c->msg);
+}
+
+/* ---- stopping ---- */
+
+static void one_stopped(struct thread_pool *t)
+{
+    struct service *s = first(t);
+    if (++t->n_stopped == t->n && s->cb.on_stopped)
+        s->cb.on_stopped(s->cb.user);
+}
+
+static void on_stop(struct pool_call *c)
+{
+    c->to->stop_call = c;
+    service_stop(c->to);
+}
+
+static void on_stop_back(struct pool_call *c)
+{
+    one_stopped(c->from->pool);
+}
+
+void pool_service_stopped(struct service *s)
+{
+    if (s == first(s->pool))
+        one_stopped(s->pool);
+    else
+        pool_return(s->stop_call);
+}
+
+void pool_stop(struct thread_pool *t)
+{
+    for (unsigned i = 1; i < t->n; i++)
+        pool_call(&t->stop[i], first(t), t->service[i], on_stop, on_stop_back);
+    service_stop(first(t));
+}
+
+bool pool_free(struct thread_pool *t)
+{
+    bool idle = t->n_calls == 0;
+    for (unsigned i = 0; i < t->n; i++)
+        idle = idle && service_is_idle(t->service[i]);
+    for (unsigned i = 0; idle && i < t->n; i++)
+        (void)service_free(t->service[i]);
+    return idle;
+}
+
+/* ---- starting ---- */
+
+void pool_init(struct thread_pool *t, struct service *const *services, unsigned n)
+{
+    assert(n >= 1 && n <= REACTORS_MAX);
+    memset(t, 0, sizeof *t);
+    t->n = n;
+    for (unsigned i = 0; i < n; i++) {
+        t->service[i] = services[i];
+        services[i]->pool = n > 1 ? t : NULL;
+    }
+}

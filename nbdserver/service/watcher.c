@@ -1,0 +1,172 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See watcher.h. Its timers decide only when to try again, and never whether a write is safe. */
+#include "nbdserver/service/watcher.h"
+
+#include "base/proto/nbd.h"
+#include "base/util/log.h"
+#include "base/util/mark.h"
+
+#define PING_NS NS_PER_S
+/* A holder answers pings at once, whatever its replicas do. It gets a lease, but at least this. */
+#define SILENT_MIN_NS (2 * NS_PER_S)
+
+static void leave_holder(struct watcher *s)
+{
+    s->is_logged = false;
+    nbd_link_close(&s->link);
+    s->on_lost(s);
+}
+
+static void on_ping(struct export_request *q)
+{
+    struct watcher *s = container_of(q, struct watcher, ping);
+    s->heard_ns = s->pinged_ns;
+    s->pinged_ns = 0;
+}
+
+/* The holder's connections may stay open long after its host is gone. */
+static void ping(struct watcher *s, uint64_t now)
+{
+    if (s->pinged_ns == 0 && now >= s->next_ping_ns) {
+        s->ping = (struct export_request){.op = EXPORT_FLUSH, .done = on_ping};
+        s->pinged_ns = now;
+        s->next_ping_ns = now + PING_NS;
+        nbd_link_send(&s->link, &s->ping);
+    } else if (s->pinged_ns != 0 &&
+               now - max_u64(s->pinged_ns, s->awake_ns) >
+                   max_u64(book_settings(s->book).lease_ms * NS_PER_MS, SILENT_MIN_NS)) {
+        MARK("relay: the holder is silent");
+        log_warning("volume %s: the holder %s (%s) has stopped answering", s->volume_name,
+                    s->holder.name, s->holder.client_address);
+        s->tries_next = true;
+        leave_holder(s);
+    }
+}
+
+static void on_up(struct nbd_link *l)
+{
+    struct watcher *s = l->user;
+    if (!s->is_logged)
+        log_info("volume %s: this front end%s forwards requests to the holder %s (%s)",
+                 s->volume_name, s->volume ? " is a standby and" : "", s->holder.name,
+                 s->holder.client_address);
+    s->is_logged = true;
+    s->on_change(s);
+}
+
+static void on_closed(struct nbd_link *l)
+{
+    struct watcher *s = l->user;
+    list_init(&l->sent); /* It has at most the ping. */
+    s->is_unreachable = !l->told && l->refusal != NBD_REP_ERR_SHUTDOWN;
+    s->tries_next |= !l->told;
+    if (l->was_silent)
+        leave_holder(s);
+    if (s->volume && s->holder.name[0] && l->refusal == NBD_REP_ERR_SHUTDOWN)
+        volume_retry(s->volume); /* The holder may have released its lease. */
+    s->on_change(s);
+}
+
+static const struct nbd_link_handler handler = {.up = on_up, .closed = on_closed};
+
+static bool find_frontend(const struct watcher *s, const char *name, struct node *ret)
+{
+    return book_find_name(s->book, name, ret) && ret->role == ROLE_FRONTEND &&
+           ret->client_address[0] && strcmp(name, s->name.via) != 0;
+}
+
+/* Copies a front end's entry from the book, and leaves the old holder if that is a change. */
+static void follow(struct watcher *s, const char *name)
+{
+    uint64_t digest = book_digest(s->book);
+    struct node holder;
+    if (!name || (strcmp(name, s->holder.name) == 0 && digest == s->book_digest))
+        return;
+    if (!find_frontend(s, name, &holder))
+        holder = (struct node){0};
+    bool has_changed = strcmp(holder.name, s->holder.name) != 0 ||
+                       strcmp(holder.client_address, s->holder.client_address) != 0;
+    s->holder = holder;
+    s->book_digest = digest;
+    if (has_changed) {
+        s->is_unreachable = false;
+        leave_holder(s);
+    }
+}
+
+/* The volume's id chooses the first front end, which spreads the volumes over the storage hosts. */
+static void try_next_frontend(struct watcher *s)
+{
+    struct node node;
+    uint32_t n = 0;
+    s->tries_next = false;
+    if (find_frontend(s, s->link.holder, &node)) {
+        MARK("relay: a refusal names the holder");
+        s->link.holder[0] = '\0';
+        follow(s, node.name);
+        return;
+    }
+    for (uint32_t cursor = 0; book_next(s->book, ROLE_FRONTEND, &cursor, &node);)
+        n++;
+    uint32_t skipped = n ? (shard_of_group(s->name.group, n) + s->n_tried++) % n : 0;
+    for (uint32_t cursor = 0; book_next(s->book, ROLE_FRONTEND, &cursor, &node);)
+        if (skipped-- == 0)
+            follow(s, node.name);
+}
+
+static void open_link(struct watcher *s, uint64_t now)
+{
+    if (watcher_searches(s) && (s->tries_next || !s->holder.name[0]))
+        try_next_frontend(s);
+    if (!s->holder.name[0])
+        return;
+    s->next_open_ns = now + WATCHER_POLL_NS; /* The server may refuse each attempt at once. */
+    s->pinged_ns = s->next_ping_ns = 0;
+    export_name_format(&s->name, s->name_text);
+    if (!nbd_link_open(&s->link, s->holder.client_address, s->name_text))
+        s->is_unreachable = s->tries_next = true;
+}
+
+void watcher_poll(struct watcher *s, bool is_wanted)
+{
+    uint64_t now = io_now(s->link.reactor);
+    if (now > s->polled_ns + 10 * WATCHER_POLL_NS)
+        s->awake_ns = now;
+    s->polled_ns = now;
+    follow(s, watcher_searches(s) ? s->holder.name : volume_holder(s->volume));
+    if (watcher_is_up(s))
+        ping(s, now);
+    else if (s->link.state == NBD_LINK_CLOSED && is_wanted && now >= s->next_open_ns)
+        open_link(s, now);
+}
+
+void watcher_set_searching(struct watcher *s, bool searches)
+{
+    if (searches == watcher_searches(s))
+        return;
+    s->name.standby =
+        !searches; /* The watcher of a standby does not make its peer open the volume. */
+    s->tries_next = false;
+    nbd_link_close(&s->link);
+}
+
+void watcher_set_candidate(struct watcher *s, bool is_candidate)
+{
+    if (is_candidate == s->name.candidate)
+        return;
+    s->name.candidate = is_candidate;
+    nbd_link_close(&s->link);
+}
+
+void watcher_stop(struct watcher *s)
+{
+    s->holder = (struct node){0};
+    nbd_link_close(&s->link);
+}
+
+void watcher_init(struct watcher *s, struct reactor *r, struct tls *tls)
+{
+    s->name.watcher = true;
+    nbd_link_init(&s->link, r, &handler, s);
+    s->link.tls = tls;
+}

@@ -1,0 +1,203 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The interface between the NBD server and a volume. The server knows nothing else about volumes.
+ * nbdserver/volume/volume.c implements it. So does nbdserver/service/relay.c, which
+ * passes requests to the local or a remote session, and nbdserver/volume/snapshot/export.c.
+ *
+ * Offsets and lengths are in bytes and need no alignment. The NBD server has checked that they lie
+ * within the export. Requests may complete in any order. Each completes exactly once, through
+ * request->done, possibly before submit returns.
+ */
+#ifndef QBD_NBDSERVER_VOLUME_COMMON_EXPORT_H
+#define QBD_NBDSERVER_VOLUME_COMMON_EXPORT_H
+
+#include "base/util/buf.h"
+#include "base/util/list.h"
+#include "base/proto/msg.h"
+#include "nbdserver/volume/common/name.h"
+
+/*
+ * BLOCK_STATUS asks which ranges are allocated and which read as zeroes. CACHE announces that a
+ * range will be read soon.
+ */
+enum export_op {
+    EXPORT_READ,
+    EXPORT_WRITE,
+    EXPORT_TRIM,
+    EXPORT_ZERO,
+    EXPORT_FLUSH,
+    EXPORT_BLOCK_STATUS,
+    EXPORT_CACHE
+};
+
+static inline bool export_op_writes(enum export_op op)
+{
+    return op == EXPORT_WRITE || op == EXPORT_TRIM || op == EXPORT_ZERO;
+}
+
+/* Caching more than this would evict the start of the range from a replica's memory. */
+#define EXPORT_CACHE_MAX_BLOCKS ((UINT64_C(1) << 30) / BLOCK_SIZE)
+
+#define EXPORT_FUA 1u     /* Has no effect, because every acknowledged write is durable. */
+#define EXPORT_NO_HOLE 2u /* For ZERO: keep the space allocated. */
+
+/*
+ * A range of `length` bytes. `flags` has STATUS_EXTENT_HOLE and STATUS_EXTENT_ZERO, or
+ * NBD_STATE_DIRTY in an answer about changes. A range that is marked ZERO does read as zeroes.
+ */
+struct export_extent {
+    uint64_t length;
+    uint64_t flags;
+};
+
+/* Identifies the connection that a request came from. It lives until export->client_gone(). */
+struct export_client {
+    void *data;      /* For the export's use. It is initially NULL. */
+    void *admission; /* For the directory's use. It is initially NULL. */
+    struct export_name asked;
+    struct client_identity who;      /* Behind a trusted standby, this is the standby's client. */
+    const struct tls_identity *peer; /* The other end of the connection. NULL without TLS. */
+    bool peer_is_cluster_host;
+    /* The client uses a unix socket, here or at the front end that relays its requests. */
+    bool is_local;
+    struct nbd_binding *binding; /* That of an attachment's socket, or NULL. */
+    bool only_asks; /* Its option is a question such as INFO, which no transmission follows. */
+    /* The directory sets these fields when it admits the client. */
+    uint64_t token; /* The fencing token to which the connection is bound. */
+    bool read_only;
+    struct ticket ticket;
+    /* Optional. The server calls it once, before it submits the client's first write. */
+    void (*before_first_write)(struct export_client *client);
+};
+
+/*
+ * The result of a request whose effect is unknown. The server does not answer the request and
+ * closes the client's connection.
+ */
+#define EXPORT_IN_DOUBT (-1)
+
+struct export_request {
+    /* The NBD server sets these fields. */
+    struct export_client *client;
+    enum export_op op;
+    uint32_t flags;
+    uint64_t offset;
+    uint64_t length; /* At most 32 MiB for READ and WRITE. */
+    /*
+     * The request fails with EIO after waiting this long for a holder, a majority or an intact
+     * block. With 0, the front end's own limit applies.
+     */
+    uint64_t fail_after_ns;
+    /*
+     * The data, in pieces. Piece i has data_len[i] bytes at data[i]->data + data_off[i], and the
+     * lengths add up to `length`. The request's owner owns one reference to each buffer.
+     *
+     * WRITE: the pieces are cut so that log entries can share them.
+     * - The byte for a 4 KiB-aligned volume offset lies at a 4 KiB-aligned buffer address, so
+     *   data_off is the offset within the first block.
+     * - No piece crosses a 1 MiB boundary of the volume.
+     * - Each buffer has room for all whole blocks that its piece touches, so that a partial block
+     *   can be completed in place.
+     *
+     * READ: n_pieces is 0 on submission. The volume fills data[] with its own buffers, by the same
+     * rules. For a piece that is all zero, data[i] is NULL and data_len[i] may have any value.
+     * After an error, the owner drops the references in data[0..n_pieces) without reading the data.
+     */
+#define EXPORT_PIECES_MAX 34 /* Enough for 32 MiB at any offset. */
+    uint32_t n_pieces;
+    struct buf *data[EXPORT_PIECES_MAX];
+    uint32_t data_off[EXPORT_PIECES_MAX];
+    uint32_t data_len[EXPORT_PIECES_MAX];
+    /*
+     * BLOCK_STATUS: data[0] is the only piece. It is the NBD server's buffer, with room for `most`
+     * struct export_extent. The volume fills in n_status_extents of them, at least one. They start
+     * at `offset` and have no gaps. They may end before the range ends, but not after it.
+     */
+    uint32_t most, n_status_extents;
+    /* BLOCK_STATUS of a snapshot: a slot other than 0 asks which blocks have changed after it. */
+    uint64_t changed_after;
+    /*
+     * The result: 0, EXPORT_IN_DOUBT, or one of NBD's eight errors as a positive errno (EPERM, EIO,
+     * ENOMEM, EINVAL, ENOSPC, EOVERFLOW, ENOTSUP, ESHUTDOWN).
+     */
+    int error;
+    void (*done)(struct export_request *r);
+    void *user;
+    /*
+     * The client is gone. Drop the request if it has no slot yet (P11 in
+     * docs/internals/protocol.md#proposer).
+     */
+    bool abandoned;
+    /* The remaining fields are for the export's use. */
+    struct list link;
+    uint32_t pending;
+    uint64_t scratch[8];
+};
+
+struct export
+{
+    const char *name;
+    const char *description;
+    uint64_t size_bytes;
+    uint32_t sector_bytes; /* The sector size for devices, or 0 if it is unknown. */
+    bool read_only;
+    struct uuid snapshot; /* The snapshot's id, or zero for a volume. */
+    /* While this is false, clients wait or are refused, and `state` gives the reason. */
+    bool attached;
+    /*
+     * The export is not attached and waiting is useless for now, because another live front end
+     * holds the volume. Clients are refused at once, with `state` as the reason.
+     */
+    bool refused;
+    /* A sentence for people, such as "held by nbdserver-1 (lease ends in 1.2 s)". */
+    char state[160];
+    /*
+     * Requests go to another front end, which may be unreachable for a long time
+     * (docs/internals/failover.md).
+     */
+    bool stands_by;
+    void (*submit)(struct export * x, struct export_request * r);
+    /* Optional. The NBD server applies it to the clients. Several exports may share it. */
+    struct limiter *limiter;
+    /* The NBD server maintains the fields from here to failed_error. */
+    uint32_t n_connections; /* The connections that use this export. */
+    uint32_t n_orphans;     /* The unfinished writes whose connection has ended. */
+    bool has_new_writer;    /* A client may be waiting for nbd_earlier_writers_have_ended(). */
+    uint32_t n_requests;    /* The requests that point to this export. */
+    uint32_t n_busy;        /* The number of connections that are busy with this export. */
+    uint64_t payload_bytes; /* This export's part of the server's payload_bytes. */
+    bool waits_for_memory;  /* Some of its clients wait for memory, or did in the last iteration. */
+    uint64_t failed_ns;     /* The time when a valid request last failed, or 0. */
+    int failed_error;       /* The errno of that failure. */
+    /*
+     * Optional. Called once per client, when the client will send no more requests. Each request in
+     * flight has its own `abandoned` flag.
+     */
+    void (*client_gone)(struct export * x, struct export_client * client);
+    /*
+     * The export that NAME+holder selects, which is always the local session. NULL means this
+     * export itself.
+     */
+    struct export *session;
+};
+
+/*
+ * Cuts a byte range into pieces by the rules above and returns their number. For each piece, it
+ * sets the offset within its buffer in off[] and its length in len[].
+ */
+uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES_MAX],
+                    uint32_t len[EXPORT_PIECES_MAX]);
+
+/* Releases the data that an unfinished READ has collected, so that it can be submitted again. */
+void export_drop_read_data(struct export_request *r);
+
+/* Returns the number of the first block after the request's range. */
+static inline uint64_t export_end_block(const struct export_request *r)
+{
+    return (r->offset + r->length + BLOCK_SIZE - 1) / BLOCK_SIZE;
+}
+
+/* Sets the result of a BLOCK_STATUS from 1 to r->most extents that begin with its first block. */
+void export_set_extents(struct export_request *r, const struct status_extent *extent, uint32_t n);
+
+#endif

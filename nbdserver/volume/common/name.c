@@ -1,0 +1,197 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Parses and formats export names: see name.h. Parsing a formatted name restores it exactly. */
+#include "nbdserver/volume/common/name.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/proto/table.h"
+#include "base/util/parse.h"
+
+static const char hex_digits[] = "0123456789abcdefABCDEF";
+
+static bool take_number(const char *hex, uint64_t *ret)
+{
+    size_t len = strspn(hex, hex_digits);
+    if (len == 0 || len > 16 || hex[len])
+        return false;
+    *ret = strtoull(hex, NULL, 16);
+    return true;
+}
+
+static bool take_id(const char *decimal, uint64_t *ret)
+{
+    size_t len = strspn(decimal, "0123456789");
+    *ret = len <= 19 && !decimal[len] ? strtoull(decimal, NULL, 10) : 0;
+    return *ret != 0;
+}
+
+static bool take_seconds(const char *decimal, uint32_t *ret)
+{
+    uint64_t seconds;
+    if (!take_id(decimal, &seconds) || seconds > UINT32_MAX)
+        return false;
+    *ret = (uint32_t)seconds;
+    return true;
+}
+
+/* Refuses control characters, because the text appears in messages. */
+static bool take_text(const char *hex, char *text, size_t cap)
+{
+    size_t len = strspn(hex, hex_digits);
+    if (hex[len] || len % 2 != 0 || len / 2 >= cap || text[0])
+        return false;
+    for (size_t i = 0; i < len / 2; i++) {
+        unsigned long byte = strtoul((char[]){hex[2 * i], hex[2 * i + 1], 0}, NULL, 16);
+        if (byte < ' ' || byte == 0x7f)
+            return false;
+        text[i] = (char)byte;
+    }
+    return true;
+}
+
+static bool set_once(bool *flag)
+{
+    bool was_set = *flag;
+    *flag = true;
+    return !was_set;
+}
+
+static bool take_flag(struct export_name *n, const char *key)
+{
+    if (strcmp(key, "ro") == 0)
+        return set_once(&n->read_only);
+    if (strcmp(key, "holder") == 0)
+        return set_once(&n->holder);
+    if (strcmp(key, "single") == 0)
+        return set_once(&n->single);
+    if (strcmp(key, "device") == 0)
+        return set_once(&n->device);
+    if (strcmp(key, "relay") == 0)
+        return set_once(&n->relay);
+    if (strcmp(key, "standby") == 0)
+        return set_once(&n->relay) && set_once(&n->standby);
+    if (n->relay && strcmp(key, "scout") == 0)
+        return set_once(&n->watcher);
+    if (n->relay && strcmp(key, "local") == 0)
+        return set_once(&n->local);
+    if (n->standby && strcmp(key, "candidate") == 0)
+        return set_once(&n->candidate);
+    return n->standby && strcmp(key, "operator") == 0 && set_once(&n->client.is_operator);
+}
+
+static bool take_value(struct export_name *n, const char *key, const char *value)
+{
+    struct client_identity *c = &n->client;
+    if (strcmp(key, "token") == 0)
+        return set_once(&n->has_token) && take_number(value, &n->token);
+    if (strcmp(key, "id") == 0)
+        return n->group == 0 && take_id(value, &n->group);
+    if (strcmp(key, "snapshot") == 0)
+        return uuid_is_zero(&n->snapshot_id) && snapshot_id_parse(value, &n->snapshot_id);
+    if (strcmp(key, "fail-after") == 0)
+        return n->fail_after_s == 0 && take_seconds(value, &n->fail_after_s);
+    if (!n->relay)
+        return false;
+    if (strcmp(key, "bound") == 0)
+        return set_once(&n->is_bound) && take_number(value, &n->bound_token);
+    if (strcmp(key, "session") == 0)
+        return n->ticket.session == 0 && take_number(value, &n->ticket.session);
+    if (strcmp(key, "serial") == 0)
+        return n->ticket.serial == 0 && take_number(value, &n->ticket.serial);
+    if (!n->standby)
+        return false;
+    if (strcmp(key, "via") == 0)
+        return take_text(value, n->via, sizeof n->via);
+    if (strcmp(key, "host") == 0)
+        return take_text(value, c->host, sizeof c->host);
+    if (strcmp(key, "psk") == 0)
+        return take_text(value, c->psk, sizeof c->psk);
+    return strcmp(key, "from") == 0 && take_text(value, c->address, sizeof c->address);
+}
+
+const char *export_name_parse(const uint8_t *text, size_t len, struct export_name *ret)
+{
+    static const char bad_name[] = "no such export: the name is not valid; " NAME_RULE;
+    char copy[EXPORT_NAME_MAX_BYTES], *options = copy;
+    struct export_name n;
+    if (len >= sizeof copy || memchr(text, 0, len))
+        return bad_name;
+    memset(&n, 0, sizeof n);
+    memcpy(copy, text, len);
+    copy[len] = '\0';
+    char *snapshot = strsep(&options, "+"), *volume = strsep(&snapshot, "@");
+    if ((volume[0] && !name_is_valid(volume)) || (snapshot && !name_is_valid(snapshot)))
+        return bad_name;
+    memcpy(n.volume, volume, strlen(volume));
+    if (snapshot)
+        memcpy(n.snapshot, snapshot, strlen(snapshot));
+    while (options) {
+        char *value = strsep(&options, "+"), *key = strsep(&value, "=");
+        if (!(value ? take_value(&n, key, value) : take_flag(&n, key)))
+            return "no such export: an option is unknown, malformed or repeated; the options are "
+                   "+ro, +single, +holder, +id=ID, +snapshot=ID, +token=HEX and "
+                   "+fail-after=SECONDS";
+    }
+    if (n.standby && export_name_has_snapshot(&n))
+        return "no such export: a snapshot has no holder, so +standby does not apply";
+    memcpy(ret, &n, sizeof n);
+    return NULL;
+}
+
+static char *put_text(char *at, const char *key, const char *text)
+{
+    if (text[0])
+        at = stpcpy(at, key);
+    for (; *text; text++)
+        at += snprintf(at, 3, "%02x", (unsigned char)*text);
+    return at;
+}
+
+static char *put_number(char *at, const char *key, uint64_t number)
+{
+    at = stpcpy(at, key);
+    return at + snprintf(at, 17, "%" PRIx64, number);
+}
+
+static_assert(4 * NAME_MAX_BYTES + 2 * sizeof(struct client_identity) + 320 < EXPORT_NAME_MAX_BYTES,
+              "the names, the client's texts, and all keys and numbers fit");
+
+void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_BYTES])
+{
+    char *at = stpcpy(text, n->volume);
+    if (n->snapshot[0])
+        at = stpcpy(stpcpy(at, "@"), n->snapshot);
+    at = stpcpy(at, n->read_only ? "+ro" : "");
+    at = stpcpy(at, n->holder ? "+holder" : "");
+    if (n->has_token)
+        at = put_number(at, "+token=", n->token);
+    if (n->group != 0)
+        at += snprintf(at, 25, "+id=%" PRIu64, n->group);
+    if (!uuid_is_zero(&n->snapshot_id))
+        at = stpcpy(stpcpy(at, "+snapshot="), snapshot_id_text(&n->snapshot_id).s);
+    at = stpcpy(at, n->single ? "+single" : "");
+    at = stpcpy(at, n->device ? "+device" : "");
+    if (n->fail_after_s != 0)
+        at += snprintf(at, 23, "+fail-after=%" PRIu32, n->fail_after_s);
+    if (!n->relay)
+        return;
+    at = stpcpy(at, n->standby ? "+standby" : "+relay");
+    at = stpcpy(at, n->watcher ? "+scout" : "");
+    at = stpcpy(at, n->local ? "+local" : "");
+    if (n->is_bound)
+        at = put_number(at, "+bound=", n->bound_token);
+    if (n->ticket.session != 0)
+        at = put_number(at, "+session=", n->ticket.session);
+    if (n->ticket.serial != 0)
+        at = put_number(at, "+serial=", n->ticket.serial);
+    if (!n->standby)
+        return;
+    at = stpcpy(at, n->candidate ? "+candidate" : "");
+    at = stpcpy(at, n->client.is_operator ? "+operator" : "");
+    at = put_text(at, "+via=", n->via);
+    at = put_text(at, "+host=", n->client.host);
+    at = put_text(at, "+psk=", n->client.psk);
+    put_text(at, "+from=", n->client.address);
+}

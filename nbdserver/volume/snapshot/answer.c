@@ -1,0 +1,74 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See answer.h. */
+#include "nbdserver/volume/snapshot/answer.h"
+
+#include "base/util/crc32c.h"
+
+uint32_t answer_status(const struct msg *m)
+{
+    if (m->type == MSG_DATA)
+        return m->u.data.status;
+    return m->type == MSG_BLOCK_STATUS_REPLY ? m->u.block_status.status : DATA_BEHIND;
+}
+
+const char *answer_check(const struct msg *m, uint16_t ask, uint64_t block, uint32_t nblocks,
+                         uint32_t most)
+{
+    if (ask == MSG_BLOCK_STATUS) {
+        uint64_t n = 0;
+        for (uint32_t i = 0; m->type == MSG_BLOCK_STATUS_REPLY && i < m->u.block_status.n; i++)
+            n += m->u.block_status.extent[i].nblocks;
+        return n > 0 && n <= nblocks && m->u.block_status.n <= most &&
+                       m->u.block_status.block == block
+                   ? NULL
+                   : "it sent block status for a range that was not requested";
+    }
+    if (m->type != MSG_DATA || m->u.data.status != (ask == MSG_CACHE ? DATA_CACHED : DATA_OK))
+        return "its reply does not match the type of the request";
+    return m->u.data.block == block && m->u.data.nblocks == nblocks
+               ? NULL
+               : "it sent DATA for a range that was not requested";
+}
+
+int data_verify(const struct msg *m, const struct buf *payload)
+{
+    const uint8_t *p = payload ? payload->data : NULL;
+    for (uint32_t i = 0; i < m->u.data.nblocks; i++) {
+        if (block_bit(m->u.data.zero, i)) {
+            if (m->u.data.crc[i] != CRC32C_ZERO_BLOCK)
+                return (int)i;
+            continue;
+        }
+        if (crc32c(p, BLOCK_SIZE) != m->u.data.crc[i])
+            return (int)i;
+        p += BLOCK_SIZE;
+    }
+    return -1;
+}
+
+/*
+ * The payload holds the nonzero blocks in order. Moves each block to its position, starting with
+ * the last, and fills the gaps with zeroes.
+ */
+struct buf *data_expand(struct arena *arena, const struct msg *m, struct buf *payload)
+{
+    uint32_t n = m->u.data.nblocks, packed = m->u.data.payload_len / BLOCK_SIZE;
+    if (packed == 0)
+        return NULL;
+    struct buf *to = payload;
+    if (payload->cap < n * BLOCK_SIZE || payload->refs > 1)
+        to = buf_alloc_must(arena, n * BLOCK_SIZE);
+    else
+        buf_ref(to);
+    if (packed == n && to == payload)
+        return to;
+    for (uint32_t i = n; i-- > 0;) {
+        uint8_t *at = to->data + (size_t)i * BLOCK_SIZE;
+        if (block_bit(m->u.data.zero, i))
+            memset(at, 0, BLOCK_SIZE);
+        else
+            memmove(at, payload->data + (size_t)--packed * BLOCK_SIZE, BLOCK_SIZE);
+    }
+    assert(packed == 0);
+    return to;
+}

@@ -1,0 +1,38 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Checks of a replica's answer to READ, CACHE or BLOCK_STATUS, for volumes and for snapshots. The
+ * wire layer has already checked that the message is consistent in itself.
+ */
+#ifndef QBD_NBDSERVER_VOLUME_SNAPSHOT_ANSWER_H
+#define QBD_NBDSERVER_VOLUME_SNAPSHOT_ANSWER_H
+
+#include "base/proto/msg.h"
+
+/* For the bitmaps of a DATA message. */
+static inline bool block_bit(const uint64_t *bitmap, uint32_t i)
+{
+    return bitmap[i / 64] >> (i % 64) & 1;
+}
+
+static inline void block_bit_set(uint64_t *bitmap, uint32_t i, bool value)
+{
+    bitmap[i / 64] = (bitmap[i / 64] & ~(UINT64_C(1) << (i % 64))) | (uint64_t)value << (i % 64);
+}
+
+/* Returns the enum data_status of an answer. Any other type of message counts as DATA_BEHIND. */
+uint32_t answer_status(const struct msg *m);
+/*
+ * Checks that a successful answer fits the request, which had the type `ask`. Returns NULL, or a
+ * description of the fault.
+ */
+const char *answer_check(const struct msg *m, uint16_t ask, uint64_t block, uint32_t nblocks,
+                         uint32_t most);
+/* Returns the index of the first block that does not match its CRC, or -1. */
+int data_verify(const struct msg *m, const struct buf *payload);
+/*
+ * Returns a new reference to a buffer with all blocks of the answer, or NULL if all are zero. It
+ * may rearrange and return the payload.
+ */
+struct buf *data_expand(struct arena *arena, const struct msg *m, struct buf *payload);
+
+#endif

@@ -1,0 +1,137 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See contents.h. */
+#include "nbdserver/volume/snapshot/contents.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "nbdserver/volume/snapshot/answer.h"
+
+struct contents contents_new(uint16_t ask, uint64_t block, uint32_t nblocks, uint32_t most)
+{
+    struct contents c = {.ask = ask, .block = block, .nblocks = nblocks, .most = most};
+    assert(nblocks > 0 && (ask == MSG_BLOCK_STATUS ? most > 0 : nblocks <= ENTRY_MAX_BLOCKS));
+    if (ask != MSG_BLOCK_STATUS) {
+        memset(c.missing, 0xff, sizeof c.missing);
+        return c;
+    }
+    c.extent = calloc_must(1, sizeof *c.extent);
+    c.extent[c.n_extents++] = (struct status_extent){
+        nblocks, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO | STATUS_EXTENT_NEVER};
+    return c;
+}
+
+void contents_free(struct contents *c)
+{
+    buf_unref(c->buf);
+    free(c->extent);
+    c->buf = NULL;
+    c->extent = NULL;
+}
+
+/* Extends the range so that it ends with [from, end), unless that is empty. */
+static void range_extend(struct block_range *r, uint64_t from, uint64_t end)
+{
+    if (from >= end)
+        return;
+    if (r->nblocks == 0)
+        r->block = from;
+    r->nblocks = (uint32_t)(end - r->block);
+}
+
+struct block_range contents_missing(const struct contents *c, uint64_t from, uint64_t end)
+{
+    struct block_range r = {0};
+    uint64_t at = c->block;
+    if (c->ask == MSG_BLOCK_STATUS) {
+        for (uint32_t i = 0; i < c->n_extents; at += c->extent[i++].nblocks)
+            if (c->extent[i].flags & STATUS_EXTENT_NEVER)
+                range_extend(&r, max_u64(at, from), min_u64(at + c->extent[i].nblocks, end));
+        return r;
+    }
+    for (at = max_u64(at, from); at < min_u64(c->block + c->nblocks, end); at++)
+        if (block_bit(c->missing, (uint32_t)(at - c->block)))
+            range_extend(&r, at, at + 1);
+    return r;
+}
+
+/* ---- READ ---- */
+
+static bool all_are_missing(const struct contents *c)
+{
+    for (uint32_t i = 0; i < c->nblocks; i++)
+        if (!block_bit(c->missing, i))
+            return false;
+    return true;
+}
+
+void contents_fill_data(struct contents *c, struct arena *arena, const struct msg *m,
+                        struct buf *payload)
+{
+    uint32_t first = (uint32_t)(m->u.data.block - c->block), n = m->u.data.nblocks;
+    if (n == c->nblocks && all_are_missing(c)) {
+        buf_unref(c->buf);
+        c->buf = data_expand(arena, m, payload);
+        memcpy(c->missing, m->u.data.never, sizeof c->missing);
+        return;
+    }
+    if (!c->buf && m->u.data.payload_len > 0) {
+        c->buf = buf_alloc_must(arena, (size_t)c->nblocks * BLOCK_SIZE);
+        memset(c->buf->data, 0, (size_t)c->nblocks * BLOCK_SIZE);
+    }
+    for (size_t i = 0, packed = 0; i < n; i++) {
+        bool has_data = !block_bit(m->u.data.zero, (uint32_t)i);
+        uint32_t at = first + (uint32_t)i;
+        packed += has_data;
+        if (!block_bit(c->missing, at))
+            continue;
+        if (has_data)
+            memcpy(c->buf->data + (size_t)at * BLOCK_SIZE,
+                   payload->data + (packed - 1) * BLOCK_SIZE, BLOCK_SIZE);
+        block_bit_set(c->missing, at, block_bit(m->u.data.never, (uint32_t)i));
+    }
+}
+
+/* ---- BLOCK_STATUS ---- */
+
+/* A position in a list of extents. */
+struct cursor {
+    const struct status_extent *extent;
+    uint32_t n_left;
+    uint64_t begin; /* The first block of *extent. */
+};
+
+/* Moves to the extent that has the block. Returns false if the list ends before it. */
+static bool cursor_seek(struct cursor *k, uint64_t block)
+{
+    for (; k->n_left > 0 && k->begin + k->extent->nblocks <= block; k->n_left--)
+        k->begin += k->extent++->nblocks;
+    return k->n_left > 0;
+}
+
+void contents_fill_status(struct contents *c, struct block_range asked, const struct msg *m)
+{
+    struct cursor own = {c->extent, c->n_extents, c->block};
+    struct cursor base = {m->u.block_status.extent, m->u.block_status.n, asked.block};
+    uint32_t n = 0, room = (uint32_t)min_u64(c->most, 2 * (uint64_t)own.n_left + base.n_left);
+    struct status_extent *to = calloc_must(room, sizeof *to);
+    for (uint64_t at = c->block, end; cursor_seek(&own, at); at = end) {
+        uint32_t flags = own.extent->flags;
+        end = own.begin + own.extent->nblocks;
+        if ((flags & STATUS_EXTENT_NEVER) && at < asked.block + asked.nblocks) {
+            if (!cursor_seek(&base, at))
+                break;
+            flags = base.extent->flags;
+            end = min_u64(end, base.begin + base.extent->nblocks);
+        }
+        if (n == 0 || to[n - 1].flags != flags) {
+            if (n == room)
+                break;
+            to[n++].flags = flags;
+        }
+        to[n - 1].nblocks += (uint32_t)(end - at);
+    }
+    free(c->extent);
+    c->extent = to;
+    c->n_extents = n;
+}

@@ -1,0 +1,219 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See api_client.h. */
+#include "tools/qbd/admin/api_client.h"
+
+#include <curl/curl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "base/tls/pki.h"
+#include "base/util/text.h"
+
+#define CONNECT_MS 3000L
+#define ANSWER_MS 45000L /* Longer than the manager's own limit for a request. */
+#define PROBE_MS 1500L
+#define RETRY_MS 100u
+#define ANNOUNCE_MS 1000u
+#define REPLY_MAX_BYTES ((size_t)256 << 20)
+
+struct exchange {
+    const char *method, *path;
+    char *body, *text;
+    size_t len;
+    long timeout_ms;
+    long extra_ms; /* Grows while no manager answers, because this host may just be slow. */
+    json_t *reply;
+};
+
+static size_t on_data(char *data, size_t size, size_t n, void *user)
+{
+    struct exchange *x = user;
+    char *text = n <= REPLY_MAX_BYTES - x->len ? realloc(x->text, x->len + n + 1) : NULL;
+    if (!text)
+        return 0;
+    memcpy(text + x->len, data, n);
+    x->text = text;
+    x->len += n;
+    return n;
+}
+
+static size_t on_header(char *line, size_t size, size_t n, void *user)
+{
+    static const char name[] = "Set-Cookie: ";
+    struct api_client *c = user;
+    const char *end = memchr(line, ';', n);
+    if (end && !c->unverified && strncasecmp(line, name, strlen(name)) == 0)
+        snprintf(c->cookie, sizeof c->cookie, "%.*s", (int)(end - line) - (int)strlen(name),
+                 line + strlen(name));
+    return n;
+}
+
+static void set_file(CURL *curl, CURLoption option, const char *dir, const char *name)
+{
+    char path[PATH_MAX + 32];
+    snprintf(path, sizeof path, "%.*s/%s", PATH_MAX, dir, name);
+    curl_easy_setopt(curl, option, path);
+}
+
+static void set_tls(CURL *curl, const struct api_client *c)
+{
+    /* The system's authorities are never trusted. */
+    curl_easy_setopt(curl, CURLOPT_CAPATH, NULL);
+    curl_easy_setopt(curl, CURLOPT_CAINFO, NULL);
+    if (c->tls_dir) {
+        set_file(curl, CURLOPT_CAINFO, c->tls_dir, "ca-cert.pem");
+        set_file(curl, CURLOPT_SSLCERT, c->tls_dir, "client-cert.pem");
+        set_file(curl, CURLOPT_SSLKEY, c->tls_dir, "client-key.pem");
+    } else if (c->authority) {
+        struct curl_blob blob = {(char *)c->authority, strlen(c->authority), CURL_BLOB_COPY};
+        curl_easy_setopt(curl, CURLOPT_CAINFO_BLOB, &blob);
+    } else if (c->unverified) {
+        curl_easy_setopt(curl, CURLOPT_SSL_VERIFYPEER, 0L);
+    }
+}
+
+/* Sets c->status if the manager at c->leader answers. Returns true if the request was sent. */
+static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
+{
+    char url[2048], route[ADDRESS_MAX_BYTES + 2], error[CURL_ERROR_SIZE] = "";
+    bool is_unix = strncmp(c->leader, "unix:", 5) == 0;
+    snprintf(url, sizeof url, "%s://" PKI_MANAGER_NAME "%s", is_unix ? "http" : "https", x->path);
+    snprintf(route, sizeof route, "::%s", c->leader);
+    struct curl_slist routes = {.data = route},
+                      origin = {.data = (char *)"Origin: https://" PKI_MANAGER_NAME},
+                      headers = {.data = (char *)"Content-Type: application/json"};
+    /* If it is NULL, all of the following calls fail. */
+    CURL *curl = c->curl ? c->curl : curl_easy_init();
+    if (is_unix) {
+        curl_easy_setopt(curl, CURLOPT_UNIX_SOCKET_PATH, c->leader + 5);
+    } else {
+        curl_easy_setopt(curl, CURLOPT_CONNECT_TO, &routes);
+        set_tls(curl, c);
+    }
+    if (c->cookie[0] && !is_unix) {
+        curl_easy_setopt(curl, CURLOPT_COOKIE, c->cookie);
+        headers.next = &origin; /* A manager accepts no change with a cookie alone. */
+    }
+    curl_easy_setopt(curl, CURLOPT_URL, url);
+    curl_easy_setopt(curl, CURLOPT_PROXY, "");
+    curl_easy_setopt(curl, CURLOPT_NOSIGNAL, 1L);
+    curl_easy_setopt(curl, CURLOPT_CUSTOMREQUEST, x->method);
+    curl_easy_setopt(curl, CURLOPT_HTTPHEADER, &headers);
+    if (x->body)
+        curl_easy_setopt(curl, CURLOPT_POSTFIELDS, x->body);
+    curl_easy_setopt(curl, CURLOPT_CONNECTTIMEOUT_MS, CONNECT_MS + x->extra_ms);
+    curl_easy_setopt(curl, CURLOPT_TIMEOUT_MS, x->timeout_ms);
+    curl_easy_setopt(curl, CURLOPT_WRITEFUNCTION, on_data);
+    curl_easy_setopt(curl, CURLOPT_WRITEDATA, x);
+    curl_easy_setopt(curl, CURLOPT_HEADERFUNCTION, on_header);
+    curl_easy_setopt(curl, CURLOPT_HEADERDATA, c);
+    curl_easy_setopt(curl, CURLOPT_ERRORBUFFER, error);
+    long sent_bytes = 0, cause = 0;
+    CURLcode result = curl_easy_perform(curl);
+    curl_easy_getinfo(curl, CURLINFO_REQUEST_SIZE, &sent_bytes);
+    curl_easy_getinfo(curl, CURLINFO_OS_ERRNO, &cause);
+    if (result == CURLE_OK)
+        curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &c->status);
+    else
+        because(why, "the manager at %s does not answer: %s", c->leader,
+                cause      ? error_text((int)-cause)
+                : error[0] ? error
+                           : curl_easy_strerror(result));
+    if (c->curl)
+        curl_easy_reset(curl);
+    else
+        curl_easy_cleanup(curl);
+    return sent_bytes > 0;
+}
+
+/* A hung manager accepts connections. It would delay the real request for long, and would make the
+ * outcome of a change unknown. Any answer to this cheap request shows that the manager runs. */
+static bool responds(struct api_client *c, long extra_ms, struct why *why)
+{
+    struct exchange x = {.method = "GET",
+                         .path = "/v1/catalog",
+                         .timeout_ms = PROBE_MS + extra_ms,
+                         .extra_ms = extra_ms};
+    c->status = 0;
+    transfer(c, &x, why);
+    free(x.text);
+    return c->status != 0;
+}
+
+/* Asks c->leader, and replaces it if it redirects. Returns true if the result is final. */
+static bool ask(struct api_client *c, struct exchange *x, struct why *why)
+{
+    if (!responds(c, x->extra_ms, why))
+        return false;
+    c->status = 0;
+    x->len = 0;
+    bool sent = transfer(c, x, why);
+    if (!c->status) {
+        bool unknown = sent && strcmp(x->method, "GET") != 0;
+        TEXT_SET(c->code, unknown ? "outcome_unknown" : "no_leader");
+        if (unknown)
+            why_append(why, "the outcome is unknown");
+        return unknown;
+    }
+    json_t *json = json_loadb(x->text, x->len, 0, NULL);
+    const char *code = "invalid", *message = "the manager's reply is not valid", *leader = NULL;
+    if (c->status / 100 == 2)
+        x->reply = json ? json_incref(json) : json_stringn(x->text, x->len);
+    else
+        json_unpack(json, "{s?{s:s, s:s}, s?s}", "error", "code", &code, "message", &message,
+                    "leader", &leader);
+    TEXT_SET(c->code, x->reply ? "" : c->status == 307 ? "no_leader" : code);
+    if (!x->reply)
+        TEXT_SET(why->text, message);
+    /* An unverified server must not steer later requests, for example to a socket without TLS. */
+    if (leader && !c->unverified)
+        TEXT_SET(c->leader, leader);
+    json_decref(json);
+    return strcmp(c->code, "no_leader") != 0;
+}
+
+static bool ask_and_follow(struct api_client *c, struct exchange *x, struct why *why)
+{
+    return ask(c, x, why) || (c->status == 307 && ask(c, x, why));
+}
+
+static bool ask_all(struct api_client *c, struct exchange *x, struct why *why)
+{
+    struct node n;
+    if (c->leader[0] && ask_and_follow(c, x, why))
+        return true;
+    for (uint32_t cursor = 0; book_next(c->book, ROLE_MANAGER, &cursor, &n);) {
+        TEXT_SET(c->leader, n.client_address);
+        if (ask_and_follow(c, x, why))
+            return true;
+    }
+    c->leader[0] = 0;
+    return false;
+}
+
+json_t *api_client_call(struct api_client *c, const char *method, const char *path, json_t *body,
+                        struct why *why)
+{
+    struct exchange x = {.method = method, .path = path, .body = json_dumps(body, JSON_COMPACT)};
+    x.timeout_ms = c->answer_ms ? c->answer_ms : ANSWER_MS;
+    json_decref(body);
+    c->status = 0;
+    TEXT_SET(c->code, "no_leader");
+    because(why, "this host knows no manager");
+    bool announces = c->command;
+    for (uint64_t began = now_ms(); !ask_all(c, &x, why) && now_ms() < began + c->wait_ms;) {
+        if (announces && now_ms() >= began + ANNOUNCE_MS) {
+            fprintf(stderr,
+                    "%s: waiting up to %u s for a leading manager; qbd status works without one\n",
+                    c->command, c->wait_ms / 1000);
+            announces = false;
+        }
+        x.extra_ms = (long)(now_ms() - began) / 2;
+        sleep_ms(RETRY_MS);
+    }
+    free(x.body);
+    free(x.text);
+    return x.reply;
+}

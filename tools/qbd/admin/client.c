@@ -1,0 +1,467 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Blocking clients for the cluster protocol and for NBD.
+ *
+ * All received data is untrusted. Frames are validated by wire_check_header and wire_decode. The
+ * lengths of NBD replies are checked in this file.
+ */
+#include "tools/qbd/admin/client.h"
+
+#include "base/rpc/hello.h"
+#include "base/util/log.h"
+#include "base/tls/tls.h"
+#include "base/proto/report.h"
+#include "base/proto/wire.h"
+
+#include <endian.h>
+#include <errno.h>
+#include <limits.h>
+#include <netdb.h>
+#include <netinet/in.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#define CLIENT_ARENA_BYTES (8u << 20)
+
+static int client_send(struct client *c, const struct msg *m, struct why *why)
+{
+    uint8_t *frame = malloc(sizeof(struct wire_header) + WIRE_BODY_MAX);
+    if (!frame)
+        return because(why, "out of memory");
+    size_t len = wire_encode(m, 0, frame);
+    int err = stream_send(&c->stream, frame, len, c->until_ms, why);
+    free(frame);
+    return err;
+}
+
+/* Receives one frame. Refuses a payload, because no reply to a tool's request has one. */
+static int client_recv(struct client *c, struct msg *ret, struct why *why)
+{
+    struct wire_header h;
+    if (stream_recv(&c->stream, &h, sizeof h, c->until_ms, why) < 0)
+        return -1;
+    const char *wrong = wire_check_header(&h);
+    if (!wrong && h.payload_len)
+        wrong = "unexpected payload";
+    if (wrong)
+        return because(why, "invalid reply: %s", wrong);
+    if (stream_recv(&c->stream, c->body, h.body_len, c->until_ms, why) < 0)
+        return -1;
+    wrong = wire_decode(c->arena, &h, c->body, ret);
+    if (wrong)
+        return because(why, "invalid reply: %s", wrong);
+    if (ret->type == MSG_REFUSED)
+        return because(why, "refused: %.255s", ret->u.refused.reason);
+    return 0;
+}
+
+int client_greet(struct client *c, const char *address, const struct uuid *cluster, struct why *why)
+{
+    const struct uuid *target = &c->target;
+    struct tls_identity who;
+    char id[37];
+    if (stream_has_tls() && stream_secure(&c->stream, c->until_ms, &who, why) < 0) {
+        stream_close(&c->stream);
+        return -1;
+    }
+    c->arena = arena_new(CLIENT_ARENA_BYTES);
+    c->body = malloc(WIRE_BODY_MAX);
+    struct book *book = book_new(cluster);
+    struct uuid self;
+    random_uuid(&self);
+    struct msg hello = hello_make(book, ROLE_TOOL, &self, "qbd"), answer;
+    int err = c->arena && c->body ? client_send(c, &hello, why) : because(why, "out of memory");
+    if (!err)
+        err = client_recv(c, &answer, why);
+    if (!err && answer.type != MSG_HELLO)
+        err = because(why, "the daemon did not reply with HELLO");
+    const char *wrong = err ? NULL : hello_check(book, stream_has_tls() ? &who : NULL, &answer);
+    book_free(book);
+    if (wrong)
+        err = because(why, "cannot use the daemon at %s: %s", address, wrong);
+    if (!err && !uuid_is_zero(target) && !uuid_equal(&answer.u.hello.identity, target))
+        err = because(why,
+                      "the disk at %s is not the disk that the address book names (found %.63s, "
+                      "identity %s)",
+                      address, answer.u.hello.name, uuid_format(&answer.u.hello.identity, id));
+    if (err)
+        client_close(c);
+    return err;
+}
+
+int client_open(struct client *c, const char *address, const struct uuid *cluster,
+                const struct uuid *target, unsigned timeout_ms, struct why *why)
+{
+    *c = (struct client){
+        .target = *target, .timeout_ms = timeout_ms, .until_ms = now_ms() + timeout_ms};
+    if (stream_open(&c->stream, address, c->until_ms, why) < 0)
+        return -1;
+    return client_greet(c, address, cluster, why);
+}
+
+int client_continue(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret,
+                    struct why *why)
+{
+    if (client_send(c, m, why) < 0)
+        return -1;
+    do {
+        if (client_recv(c, ret, why) < 0)
+            return -1;
+    } while (ret->type != answer || ret->cookie != m->cookie);
+    return 0;
+}
+
+int client_call(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret,
+                struct why *why)
+{
+    c->until_ms = now_ms() + c->timeout_ms;
+    return client_continue(c, m, answer, ret, why);
+}
+
+void client_close(struct client *c)
+{
+    stream_close(&c->stream);
+    free(c->body);
+    if (c->arena)
+        arena_free(c->arena);
+}
+
+json_t *client_ask_status(struct client *c, uint64_t group, struct why *why)
+{
+    struct msg m = {.type = MSG_STATUS, .cookie = 1, .group = group, .target = c->target}, answer;
+    json_t *status = NULL;
+    if (client_continue(c, &m, MSG_STATUS_REPLY, &answer, why) == 0) {
+        json_error_t e;
+        status = json_loadb(answer.u.status_reply.json, answer.u.status_reply.len, 0, &e);
+        if (!json_is_object(status)) {
+            because(why, "its status is invalid: %s", status ? "not a JSON object" : e.text);
+            json_decref(status);
+            status = NULL;
+        }
+    }
+    return status;
+}
+
+json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
+                      uint64_t group, unsigned timeout_ms, struct why *why)
+{
+    struct client c;
+    if (client_open(&c, address, cluster, target, timeout_ms, why) < 0)
+        return NULL;
+    json_t *status = client_ask_status(&c, group, why);
+    client_close(&c);
+    return status;
+}
+
+/* NBD: the fixed newstyle handshake (all integers are big-endian). */
+#define NBD_MAGIC UINT64_C(0x4e42444d41474943)
+#define NBD_OPT_MAGIC UINT64_C(0x49484156454f5054)
+#define NBD_REPLY_MAGIC UINT64_C(0x0003e889045565a9)
+#define NBD_OPT_ABORT 2u
+#define NBD_OPT_STARTTLS 5u
+#define NBD_OPT_GO 7u
+#define NBD_REP_ACK 1u
+#define NBD_OPT_INFO 6u
+#define NBD_REP_INFO 3u
+#define NBD_INFO_EXPORT 0u
+#define NBD_INFO_QBD_LIMIT 0x7163u
+#define NBD_INFO_QBD_SECTOR 0x7164u
+#define NBD_REP_ERROR 0x80000000u
+/*
+ * With this suffix on a volume's name, only the volume's holder serves the export
+ * (docs/guide/nbd.md#export-names).
+ */
+#define NBD_HOLDER "+holder"
+/* The socket of a device admits only this name. The other sockets of attachments accept it too. */
+#define NBD_DEVICE "+device"
+#define NBD_FLAG_FIXED_NEWSTYLE 1u
+
+struct nbd_reply {
+    uint64_t magic;
+    uint32_t option, type, len;
+} __attribute__((packed));
+
+struct nbd_info_limit {
+    uint16_t type;
+    uint32_t iops, kib_per_s;
+} __attribute__((packed));
+
+struct nbd_info_sector {
+    uint16_t type;
+    uint32_t sector_bytes;
+} __attribute__((packed));
+
+struct nbd_info_export {
+    uint16_t type;
+    uint64_t size_bytes;
+    uint16_t flags;
+} __attribute__((packed));
+
+static int send_option(struct stream *s, uint32_t option, const void *data, uint32_t len,
+                       uint64_t until_ms, struct why *why)
+{
+    struct {
+        uint64_t magic;
+        uint32_t option, len;
+    } __attribute__((packed)) head = {htobe64(NBD_OPT_MAGIC), htobe32(option), htobe32(len)};
+    return stream_send(s, &head, sizeof head, until_ms, why) < 0
+               ? -1
+               : stream_send(s, data, len, until_ms, why);
+}
+
+static void take_info(const char *text, uint32_t len, struct nbd_export *ret)
+{
+    struct nbd_info_export x;
+    struct nbd_info_limit l;
+    struct nbd_info_sector s;
+    uint16_t type = 0;
+    if (len >= sizeof type)
+        memcpy(&type, text, sizeof type);
+    if (be16toh(type) == NBD_INFO_QBD_SECTOR && len == sizeof s) {
+        memcpy(&s, text, sizeof s);
+        ret->sector_bytes = be32toh(s.sector_bytes);
+    } else if (be16toh(type) == NBD_INFO_EXPORT && len == sizeof x) {
+        memcpy(&x, text, sizeof x);
+        ret->size_bytes = be64toh(x.size_bytes);
+        ret->flags = be16toh(x.flags);
+    } else if (be16toh(type) == NBD_INFO_QBD_LIMIT && len == sizeof l) {
+        memcpy(&l, text, sizeof l);
+        ret->limit = (struct rate_limit){be32toh(l.iops), be32toh(l.kib_per_s)};
+    }
+}
+
+/*
+ * Reads replies up to the option's final reply. Returns 0, or -1 with the server's error message.
+ * Stores any information about the export in *ret.
+ */
+static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret, struct why *why)
+{
+    for (;;) {
+        struct nbd_reply r;
+        char text[4097];
+        if (stream_recv(s, &r, sizeof r, until_ms, why) < 0)
+            return -1;
+        uint32_t type = be32toh(r.type), len = be32toh(r.len);
+        if (be64toh(r.magic) != NBD_REPLY_MAGIC || len >= sizeof text)
+            return because(why, "the NBD server's reply is malformed");
+        if (stream_recv(s, text, len, until_ms, why) < 0)
+            return -1;
+        text[len] = '\0';
+        if (type == NBD_REP_INFO)
+            take_info(text, len, ret);
+        if (type == NBD_REP_ACK)
+            return 0;
+        if (type & NBD_REP_ERROR && len)
+            return because(why, "%s", text);
+        if (type & NBD_REP_ERROR)
+            return because(why, "the NBD server refused access to the volume (error 0x%x)", type);
+    }
+}
+
+static int nbd_begin(struct stream *s, uint64_t until_ms, struct why *why)
+{
+    struct {
+        uint64_t magic, option_magic;
+        uint16_t flags;
+    } __attribute__((packed)) greeting;
+    if (stream_recv(s, &greeting, sizeof greeting, until_ms, why) < 0)
+        return -1;
+    if (be64toh(greeting.magic) != NBD_MAGIC || be64toh(greeting.option_magic) != NBD_OPT_MAGIC ||
+        !(be16toh(greeting.flags) & NBD_FLAG_FIXED_NEWSTYLE))
+        return because(
+            why, "the server does not use the NBD fixed newstyle handshake; check the address");
+    /* NO_ZEROES is not needed, because the reply to NBD_OPT_GO is never padded. */
+    uint32_t client_flags = htobe32(NBD_FLAG_FIXED_NEWSTYLE);
+    return stream_send(s, &client_flags, sizeof client_flags, until_ms, why);
+}
+
+/* Negotiates a required option, and aborts the handshake if it fails. Returns like take_ack. */
+static int nbd_agree(struct stream *s, uint32_t option, const void *data, uint32_t len,
+                     uint64_t until_ms, struct nbd_export *ret, struct why *why)
+{
+    struct why unsaid;
+    if (send_option(s, option, data, len, until_ms, why) < 0)
+        return -1;
+    if (take_ack(s, until_ms, ret, why) == 0)
+        return 0;
+    (void)!send_option(s, NBD_OPT_ABORT, NULL, 0, until_ms, &unsaid);
+    return -1;
+}
+
+static int nbd_go(struct stream *s, uint32_t option, const char *volume, uint64_t until_ms,
+                  struct nbd_export *ret, struct why *why)
+{
+    assert(strlen(volume) < NBD_EXPORT_BYTES);
+    char name[NBD_EXPORT_BYTES + sizeof NBD_HOLDER];
+    uint32_t name_len = (uint32_t)snprintf(name, sizeof name, "%s%s", volume,
+                                           *volume ? NBD_HOLDER : NBD_DEVICE),
+             be_name_len = htobe32(name_len);
+    uint16_t infos[] = {htobe16(2), htobe16(NBD_INFO_QBD_SECTOR), htobe16(NBD_INFO_QBD_LIMIT)};
+    uint8_t go[4 + sizeof name + sizeof infos], *p = go;
+    struct nbd_export told = {.sector_bytes = BLOCK_SIZE};
+    p = mempcpy(p, &be_name_len, 4);
+    p = mempcpy(p, name, name_len);
+    p = mempcpy(p, infos, sizeof infos); /* The number of information requests comes first. */
+    if (nbd_agree(s, option, go, (uint32_t)(p - go), until_ms, &told, why) < 0)
+        return -1;
+    if (told.size_bytes == 0)
+        return because(why, "the NBD server did not report the volume's size");
+    *ret = told;
+    return 0;
+}
+
+/* Connects and completes the handshake. Without a volume, the handshake stays open. */
+static int nbd_connect(struct stream *s, const char *address, const char *volume, bool secure,
+                       unsigned timeout_ms, struct nbd_export *ret, struct why *why)
+{
+    uint64_t until_ms = now_ms() + timeout_ms;
+    if (stream_open(s, address, until_ms, why) < 0)
+        return -1;
+    int err = nbd_begin(s, until_ms, why);
+    if (!err && secure)
+        err = nbd_agree(s, NBD_OPT_STARTTLS, NULL, 0, until_ms, ret, why);
+    if (!err && secure)
+        err = stream_secure(s, until_ms, NULL, why);
+    if (!err && volume)
+        err = nbd_go(s, NBD_OPT_GO, volume, until_ms, ret, why);
+    if (err)
+        stream_close(s);
+    return err;
+}
+
+int nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret, struct why *why)
+{
+    struct timeval none = {0};
+    struct stream s;
+    if (nbd_connect(&s, address, "", false, timeout_ms, ret, why) < 0)
+        return -1;
+    setsockopt(s.fd, SOL_SOCKET, SO_SNDTIMEO, &none, sizeof none);
+    return s.fd;
+}
+
+int nbd_ask(struct stream *s, const char *address, unsigned timeout_ms, struct nbd_export *ret,
+            struct why *why)
+{
+    if (s->fd >= 0 || nbd_connect(s, address, NULL, false, timeout_ms, ret, why) == 0) {
+        if (nbd_go(s, NBD_OPT_INFO, "", now_ms() + timeout_ms, ret, why) == 0)
+            return 0;
+        stream_close(s);
+    }
+    s->fd = -1;
+    return -1;
+}
+
+/* The disconnect request. It tells the server that the client closes the connection on purpose. */
+static const struct {
+    uint32_t magic;
+    uint16_t flags, type;
+    uint64_t cookie, offset;
+    uint32_t len;
+} __attribute__((packed))
+nbd_goodbye = {.magic = 0x13956025, .type = 0x0200}; /* NBD_CMD_DISC, big-endian */
+static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "as written down here");
+
+void nbd_leave(int fd)
+{
+    ssize_t ignored = send(fd, &nbd_goodbye, sizeof nbd_goodbye, MSG_NOSIGNAL | MSG_DONTWAIT);
+    (void)ignored;
+    close(fd);
+}
+
+int nbd_probe(const char *address, const char *volume, unsigned timeout_ms, struct why *why)
+{
+    struct nbd_export ignored;
+    struct stream s;
+    struct why unsaid;
+    if (nbd_connect(&s, address, volume, stream_has_tls(), timeout_ms, &ignored, why) < 0)
+        return -1;
+    (void)!stream_send(&s, &nbd_goodbye, sizeof nbd_goodbye, now_ms() + timeout_ms, &unsaid);
+    stream_close(&s);
+    return 0;
+}
+
+/* A server must ignore the data of NBD_OPT_ABORT, and accepts this option even without TLS. */
+int nbd_send_padding(struct stream *s, uint64_t until_ms, struct why *why)
+{
+    static const uint8_t padding[PROBE_BYTES];
+    struct nbd_export ignored;
+    if (nbd_begin(s, until_ms, why) < 0 ||
+        send_option(s, NBD_OPT_ABORT, padding, sizeof padding, until_ms, why) < 0)
+        return -1;
+    return take_ack(s, until_ms, &ignored, why);
+}
+
+static void percent_encode(const char *s, char *buf, size_t cap)
+{
+    size_t n = 0;
+    for (; *s && n + 4 < cap; s++) {
+        unsigned char c = (unsigned char)*s;
+        if ((c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') ||
+            strchr("/-._~", c))
+            buf[n++] = (char)c;
+        else
+            n += (size_t)snprintf(buf + n, cap - n, "%%%02X", c);
+    }
+    buf[n] = '\0';
+}
+
+void nbd_uri(const char *address, const char *export, const char *certificates, char *buf,
+             size_t cap)
+{
+    char name[3 * NAME_MAX_BYTES + 4], path[3 * 128 + 4], dir[PATH_MAX] = "";
+    const char *tls = certificates ? "s" : "", *query = certificates ? "tls-certificates=" : "";
+    if (certificates)
+        percent_encode(certificates, dir, sizeof dir);
+    percent_encode(export, name, sizeof name);
+    if (strncmp(address, "unix:", 5) == 0) {
+        percent_encode(address + 5, path, sizeof path);
+        snprintf(buf, cap, "nbd%s+unix:///%s?socket=%s%s%s%s", tls, name, path,
+                 certificates ? "&" : "", query, dir);
+    } else {
+        snprintf(buf, cap, "nbd%s://%s/%s%s%s%s", tls, address, name, certificates ? "?" : "",
+                 query, dir);
+    }
+}
+
+/*
+ * These ports are below the ephemeral range, which starts at 32768. No outgoing connection can
+ * therefore take the port while the front end is down. A client that keeps retrying also cannot get
+ * this port as its source port and connect to itself.
+ */
+#define PORT_FIRST 10809
+#define PORTS 20000
+#define PORT_TRIES 100u
+
+int nbd_choose_port(char *address, size_t cap, struct why *why)
+{
+    char host[256];
+    const char *colon = strrchr(address, ':');
+    if (strncmp(address, "unix:", 5) == 0 || !colon || strtoul(colon + 1, NULL, 10) != 0)
+        return 0;
+    bool v6 = *address == '[';
+    int n = (int)(colon - address);
+    snprintf(host, sizeof host, "%.*s", v6 ? n - 2 : n, address + v6);
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE}, *found;
+    int gai = getaddrinfo(host, "0", &hints, &found);
+    if (gai)
+        return because(why, "cannot resolve %s: %s", address, stream_resolve_error(gai));
+    /* An IPv6 address has the port at the same offset. */
+    struct sockaddr_in *a = (struct sockaddr_in *)found->ai_addr;
+    int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0), err = -1;
+    for (unsigned i = 0; fd >= 0 && i < PORT_TRIES && err < 0; i++) {
+        struct uuid random;
+        random_uuid(&random);
+        a->sin_port = htons((uint16_t)(PORT_FIRST + (random.b[0] << 8 | random.b[1]) % PORTS));
+        err = bind(fd, found->ai_addr, found->ai_addrlen);
+    }
+    if (err < 0)
+        because(why, "cannot listen on %s: %s", address, strerror(errno));
+    else
+        snprintf(address + n, cap - (size_t)n, ":%u", ntohs(a->sin_port));
+    if (fd >= 0)
+        close(fd);
+    freeaddrinfo(found);
+    return err;
+}

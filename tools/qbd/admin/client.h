@@ -1,0 +1,108 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The client that tools use to talk to daemons. It blocks, sends one request at a time and has a
+ * time limit. base/proto/wire.h defines the frames. The NBD handshake is the smallest that proves
+ * that a volume is being served.
+ *
+ * A function that takes `why` stores the reason for a failure there.
+ */
+#ifndef QBD_TOOLS_QBD_ADMIN_CLIENT_H
+#define QBD_TOOLS_QBD_ADMIN_CLIENT_H
+
+#include "base/proto/msg.h"
+#include "tools/qbd/admin/stream.h"
+
+#include <jansson.h>
+
+struct client {
+    struct stream stream;
+    struct arena *arena;
+    /* The body of the last reply. The pointers in the decoded reply point into this buffer. */
+    uint8_t *body;
+    struct uuid target;
+    unsigned timeout_ms;
+    /*
+     * The deadline of the current operation, on the clock of now_ms(). A daemon cannot extend it by
+     * sending its reply slowly.
+     */
+    uint64_t until_ms;
+};
+
+/*
+ * Connects to a daemon and exchanges HELLO messages, within timeout_ms in total. `target` is the
+ * replica's identity, or zero for a front end. Returns 0 or -1. After success, the caller must call
+ * client_close.
+ */
+MUST_USE int client_open(struct client *c, const char *address, const struct uuid *cluster,
+                         const struct uuid *target, unsigned timeout_ms, struct why *why);
+/*
+ * Sends `m` and waits for the reply that has the type `answer` and the same cookie, within the
+ * client's timeout_ms in total. Pointers in *ret are valid until the next call. Returns 0 or -1.
+ */
+MUST_USE int client_call(struct client *c, const struct msg *m, enum msg_type answer,
+                         struct msg *ret, struct why *why);
+void client_close(struct client *c);
+
+/* The single steps, for a caller that opens c->stream and sets c->target and c->until_ms itself.
+ * All steps share that deadline. client_greet() closes the stream if it fails. */
+MUST_USE int client_greet(struct client *c, const char *address, const struct uuid *cluster,
+                          struct why *why);
+MUST_USE int client_continue(struct client *c, const struct msg *m, enum msg_type answer,
+                             struct msg *ret, struct why *why);
+json_t *client_ask_status(struct client *c, uint64_t group, struct why *why);
+
+/*
+ * Returns the STATUS of the daemon at `address` as a JSON object, or NULL. The caller owns the
+ * reference. Takes at most timeout_ms in total, plus the time to resolve a host name. If `group`
+ * is not 0, a replica lists only that group.
+ */
+json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
+                      uint64_t group, unsigned timeout_ms, struct why *why);
+
+#define NBD_EXPORT_BYTES 256u /* The limit for a volume's name with its options. */
+
+struct nbd_export {
+    uint64_t size_bytes;
+    uint16_t flags; /* NBD's transmission flags */
+    uint32_t sector_bytes;
+    struct rate_limit limit; /* All zero if the volume has none. */
+};
+
+/*
+ * Connects to the socket of an attachment and completes the NBD handshake with NBD_OPT_GO, within
+ * timeout_ms in total. Returns a blocking socket without timeouts that is ready for requests. The
+ * caller owns it. Returns -1 on failure, with the server's error message if there is one.
+ */
+MUST_USE int nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret,
+                      struct why *why);
+/*
+ * Asks that socket about its volume with NBD_OPT_INFO. It connects if s->fd is -1, and keeps the
+ * connection for the next call. Returns 0, or -1 after closing the connection.
+ */
+MUST_USE int nbd_ask(struct stream *s, const char *address, unsigned timeout_ms,
+                     struct nbd_export *ret, struct why *why);
+/* Sends NBD_CMD_DISC and closes the socket. */
+void nbd_leave(int fd);
+/*
+ * Tests whether the holder of the volume accepts an NBD connection at `address`. Uses TLS if the
+ * command has credentials. Returns 0 or -1.
+ */
+MUST_USE int nbd_probe(const char *address, const char *volume, unsigned timeout_ms,
+                       struct why *why);
+/* Tests whether an NBD server receives PROBE_BYTES over a new stream. It opens no volume, and ends
+ * the handshake. Returns 0 or -1. */
+MUST_USE int nbd_send_padding(struct stream *s, uint64_t until_ms, struct why *why);
+/*
+ * Writes the NBD URI of an export to `buf`. `address` has the syntax of --listen. `certificates` is
+ * the directory of the client's TLS certificates, or NULL for no TLS.
+ */
+void nbd_uri(const char *address, const char *export, const char *certificates, char *buf,
+             size_t cap);
+
+/*
+ * Replaces port 0 in `address` with a free port, because clients need to know the port. Leaves
+ * other addresses unchanged. Returns 0 or -1.
+ */
+MUST_USE int nbd_choose_port(char *address, size_t cap, struct why *why);
+
+#endif

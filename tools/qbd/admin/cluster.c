@@ -1,0 +1,285 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See cluster.h. */
+#include "tools/qbd/admin/cluster.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <pthread.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/rpc/book_json.h"
+#include "base/daemon/node_dir.h"
+#include "base/io/error.h"
+#include "base/util/json.h"
+#include "base/util/log.h"
+#include "base/util/text.h"
+#include "tools/qbd/common/outcome.h"
+
+#define FIND_TIMEOUT_MS 1500u
+#define FIND_THREADS 32u
+
+/* ---- the options ---- */
+
+enum { OPTION_ROOT = 0x7000 };
+
+static const struct argp_option options[] = {
+    {"dir", 'd', "DIR", 0, "Use the local cluster in DIR (default: $QBD_DIR)", 0},
+    {"root", OPTION_ROOT, "DIR", 0,
+     "Use DIR for this host's files (default: $QBD_ROOT, or " CLUSTER_ROOT_DEFAULT ")", 0},
+    {0},
+};
+
+static struct cluster_option default_option(void)
+{
+    const char *dir = getenv("QBD_DIR"), *root = getenv("QBD_ROOT");
+    if (dir && *dir)
+        return (struct cluster_option){.root = dir, .local = true};
+    return (struct cluster_option){.root = root && *root ? root : CLUSTER_ROOT_DEFAULT};
+}
+
+static error_t parse(int key, char *arg, struct argp_state *state)
+{
+    struct cluster_option *o = state->input;
+    if (key != 'd' && key != OPTION_ROOT)
+        return ARGP_ERR_UNKNOWN;
+    if (!*arg || (o->given && o->local != (key == 'd')))
+        usage_error(state, "specify the cluster with either --dir DIR or --root DIR");
+    *o = (struct cluster_option){.root = arg, .local = key == 'd', .given = true};
+    return 0;
+}
+
+static const struct argp argp = {.options = options, .parser = parse};
+const struct argp_child cluster_option_children[] = {{&argp, 0, NULL, 0}, {0}};
+
+error_t cluster_option_parse(int key, const char *arg, struct argp_state *state,
+                             struct cluster_option *option)
+{
+    if (key == ARGP_KEY_ARG)
+        usage_error(state, "unexpected argument '%s'", arg);
+    if (key != ARGP_KEY_INIT)
+        return ARGP_ERR_UNKNOWN;
+    arguments_quiet(state);
+    *option = default_option();
+    state->child_inputs[0] = option;
+    return 0;
+}
+
+/* ---- the root directory ---- */
+
+static int no_cluster(const struct cluster_option *o, struct why *why)
+{
+    if (o->local)
+        return because(why, "%s contains no local cluster; create one with qbd local start",
+                       o->root);
+    return because(why,
+                   "this host is not in a cluster, because %s/host.json does not exist; run qbd "
+                   "cluster init or qbd cluster join, or name a local cluster with --dir DIR",
+                   o->root);
+}
+
+/* The addresses and pids in a copy of a local cluster belong to the original's daemons. */
+static int check_place(const char *root, const char *original, struct why *why)
+{
+    struct stat here, there;
+    if (stat(root, &here) == 0 && stat(original, &there) == 0 && here.st_dev == there.st_dev &&
+        here.st_ino == there.st_ino)
+        return 0;
+    return because(why,
+                   "%s was copied or moved, but a local cluster works only in its original "
+                   "directory, %s",
+                   root, original);
+}
+
+static int load_host(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
+{
+    char text[NODE_WHY_MAX];
+    struct uuid id;
+    json_t *json = NULL;
+    if (!realpath(o->root, c->root))
+        return errno == ENOENT ? no_cluster(o, why)
+                               : because(why, "cannot access %s: %s", o->root, strerror(errno));
+    int load_err = json_file_load(c->root, "host.json", &json, text);
+    if (load_err)
+        return load_err == -ENOENT ? no_cluster(o, why) : because(why, "%s", text);
+    TEXT_SET(c->host, json_text_or(json, "host", ""));
+    TEXT_SET(c->role, json_text_or(json, "role", ""));
+    int err = check_place(c->root, json_text_or(json, "directory", c->root), why);
+    if (!err && uuid_parse(json_text_or(json, "cluster", ""), &id) < 0)
+        err = because(why, "%s/host.json is damaged: it does not name a cluster", c->root);
+    if (!err)
+        c->book = book_new(&id);
+    json_decref(json);
+    return err;
+}
+
+/* One readable book is enough, because the books are copies of each other. */
+static int load_books(struct cluster_handle *c, struct why *why)
+{
+    char text[NODE_WHY_MAX], ignored[NODE_WHY_MAX], path[PATH_MAX + NAME_MAX + 16];
+    bool loaded = book_load(c->root, c->book, text) == 0;
+    snprintf(path, sizeof path, "%s/nodes", c->root);
+    DIR *dir = opendir(path);
+    for (const struct dirent *e; dir && (e = readdir(dir));) {
+        snprintf(path, sizeof path, "%s/nodes/%s", c->root, e->d_name);
+        loaded |= e->d_name[0] != '.' && book_load(path, c->book, ignored) == 0;
+    }
+    if (dir)
+        closedir(dir);
+    return loaded ? 0 : because(why, "%s", text);
+}
+
+int cluster_open(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
+{
+    *c = (struct cluster_handle){.local = o->local};
+    if (load_host(c, o, why) < 0 || load_books(c, why) < 0) {
+        cluster_close(c);
+        return -1;
+    }
+    if (o->given)
+        snprintf(c->option, sizeof c->option, " --%s %.1000s", o->local ? "dir" : "root",
+                 shell_word(c->root).s);
+    snprintf(c->tls, sizeof c->tls, "%s/tls", c->root);
+    if (access(c->tls, F_OK) < 0 && errno == ENOENT)
+        c->tls[0] = '\0';
+    stream_use_tls(c->tls);
+    c->api = (struct api_client){
+        .book = c->book, .tls_dir = c->tls[0] ? c->tls : NULL, .wait_ms = API_CLIENT_WAIT_MS};
+    return 0;
+}
+
+void cluster_close(struct cluster_handle *c)
+{
+    book_free(c->book);
+    c->book = NULL;
+}
+
+/* ---- requests ---- */
+
+void cluster_refresh(struct cluster_handle *c)
+{
+    struct api_client once = c->api;
+    struct why ignored;
+    uint64_t before = book_digest(c->book);
+    once.wait_ms = 0;
+    load_books(c, &ignored);
+    json_t *json = api_client_call(&once, "GET", "/v1/book", NULL, &ignored);
+    if (json && !book_merge_json(c->book, json) && book_digest(c->book) != before)
+        (void)!book_save(c->root, c->book, ignored.text);
+    json_decref(json);
+}
+
+json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body, struct why *why,
+                     const char *path, ...)
+{
+    char text[512];
+    va_list ap;
+    va_start(ap, path);
+    vsnprintf(text, sizeof text, path, ap);
+    va_end(ap);
+    return api_client_call(&c->api, method, text, body, why);
+}
+
+int cluster_connect(const struct cluster_handle *c, const struct node *n, unsigned timeout_ms,
+                    struct client *ret, struct why *why)
+{
+    return client_open(ret, n->address, book_cluster(c->book), &n->identity, timeout_ms, why);
+}
+
+json_t *cluster_node_status(const struct cluster_handle *c, const struct node *n, uint64_t group,
+                            unsigned timeout_ms, struct why *why)
+{
+    return client_status(n->address, book_cluster(c->book), &n->identity, group, timeout_ms, why);
+}
+
+/* ---- finding a volume ---- */
+
+/* Several threads ask the disks, so that hung disks do not add up their timeouts. */
+struct search {
+    const struct cluster_handle *cluster;
+    struct find_request request;
+    pthread_mutex_t lock; /* It protects the following fields. */
+    uint32_t cursor, n_silent;
+    struct why silence;
+    struct found_group *found; /* The latest membership of each group. */
+    size_t n_found;
+};
+
+static void note_group(struct search *s, const struct found_group *g)
+{
+    size_t i = 0;
+    while (i < s->n_found && s->found[i].group != g->group)
+        i++;
+    if (i == s->n_found)
+        s->found = realloc_must(s->found, ++s->n_found * sizeof *g);
+    else if (!membership_is_later(&g->membership, &s->found[i].membership))
+        return;
+    s->found[i] = *g;
+}
+
+static int ask_disk(struct search *s, const struct node *disk, struct why *why)
+{
+    struct msg m = {.type = MSG_FIND, .cookie = 1, .target = disk->identity}, reply;
+    struct client client;
+    m.u.find = &s->request;
+    if (cluster_connect(s->cluster, disk, FIND_TIMEOUT_MS, &client, why) < 0)
+        return -1;
+    int err = client_call(&client, &m, MSG_FOUND, &reply, why);
+    pthread_mutex_lock(&s->lock);
+    for (uint32_t i = 0; !err && i < reply.u.found->n; i++)
+        note_group(s, &reply.u.found->found[i]);
+    pthread_mutex_unlock(&s->lock);
+    client_close(&client);
+    return err;
+}
+
+static void *ask_disks(void *user)
+{
+    struct search *s = user;
+    struct node disk;
+    struct why why;
+    pthread_mutex_lock(&s->lock);
+    while (book_next(s->cluster->book, ROLE_REPLICA, &s->cursor, &disk)) {
+        pthread_mutex_unlock(&s->lock);
+        int err = ask_disk(s, &disk, &why);
+        pthread_mutex_lock(&s->lock);
+        if (err && s->n_silent++ == 0)
+            because(&s->silence, "%s: %s", disk.name, why.text);
+    }
+    pthread_mutex_unlock(&s->lock);
+    return NULL;
+}
+
+int cluster_find_volume(const struct cluster_handle *c, const char *name, struct found_group *ret,
+                        struct why *why)
+{
+    struct search s = {.cluster = c, .lock = PTHREAD_MUTEX_INITIALIZER};
+    pthread_t threads[FIND_THREADS];
+    unsigned n = 0, n_live = 0;
+    TEXT_SET(s.request.name, name);
+    while (n < FIND_THREADS && n < book_size(c->book) &&
+           pthread_create(&threads[n], NULL, ask_disks, &s) == 0)
+        n++;
+    ask_disks(&s);
+    while (n > 0)
+        pthread_join(threads[--n], NULL);
+    for (size_t i = 0; i < s.n_found; i++) {
+        const struct label *label = &s.found[i].membership.label;
+        if (label->state == LABEL_LIVE && strcmp(label->name, name) == 0)
+            s.found[n_live++] = s.found[i];
+    }
+    if (n_live == 1)
+        *ret = s.found[0];
+    else if (n_live > 1)
+        because(why, "%u volumes claim the name %s; run qbd status%s", n_live, name, c->option);
+    else if (s.n_silent)
+        because(why, "cannot find the volume %s, and %u of the disks did not answer (%s)", name,
+                s.n_silent, s.silence.text);
+    else
+        because(why, "there is no volume %s; qbd volume list%s lists the volumes", name, c->option);
+    free(s.found);
+    return n_live == 1 ? 0 : -1;
+}

@@ -1,0 +1,66 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A command's access to the cluster. All that it needs is in the host's root directory:
+ *
+ *   host.json    the cluster's id, and the name and role of this host
+ *   book.json    the address book of the qbd command
+ *   tls/         the host's credentials; missing in a cluster without TLS
+ *   nodes/NAME/  the state of each daemon on this host (base/daemon/node_dir.h)
+ *
+ * The directory of a local cluster has the same layout. A function that takes `why` and returns int
+ * returns 0 or -1. */
+#ifndef QBD_TOOLS_QBD_ADMIN_CLUSTER_H
+#define QBD_TOOLS_QBD_ADMIN_CLUSTER_H
+
+#include <limits.h>
+
+#include "tools/qbd/admin/api_client.h"
+#include "tools/qbd/admin/client.h"
+
+#define CLUSTER_ROOT_DEFAULT "/var/lib/qbd"
+
+/* The options --root and --dir. A command uses cluster_option_children as the children of its argp,
+ * and calls cluster_option_parse() in the default case of its parser. */
+struct cluster_option {
+    const char *root; /* From an option, QBD_DIR, QBD_ROOT or the default, in that order. */
+    bool local;       /* It came from --dir or QBD_DIR. */
+    bool given;       /* It came from an option. */
+};
+extern const struct argp_child cluster_option_children[];
+/* Exits with a usage error if `key` is an argument. */
+error_t cluster_option_parse(int key, const char *arg, struct argp_state *state,
+                             struct cluster_option *option);
+
+/* It must not be moved or copied while it is open. */
+struct cluster_handle {
+    char root[PATH_MAX];    /* Absolute. */
+    char tls[PATH_MAX + 8]; /* The directory with the credentials, or "". */
+    char host[NAME_MAX_BYTES], role[NAME_MAX_BYTES];
+    char option[WHY_MAX]; /* " --dir DIR", " --root DIR" or "", to append to suggested commands. */
+    bool local;
+    struct book *book; /* Merged from all address books on this host. */
+    struct api_client api;
+};
+
+/* Reads the root directory, and selects the credentials of stream.h. It contacts no daemon. */
+MUST_USE int cluster_open(struct cluster_handle *c, const struct cluster_option *option,
+                          struct why *why);
+void cluster_close(struct cluster_handle *c); /* It is safe after a failed cluster_open(). */
+/* Updates the book from this host's files and from a manager, and saves it if the user may. */
+void cluster_refresh(struct cluster_handle *c);
+
+/* Like api_client_call(), with a formatted path. c->api has the status and the error code. */
+json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body, struct why *why,
+                     const char *path, ...) PRINTF_LIKE(5, 6);
+
+/* Like client_open() and client_status(), for a daemon of the book. */
+MUST_USE int cluster_connect(const struct cluster_handle *c, const struct node *n,
+                             unsigned timeout_ms, struct client *ret, struct why *why);
+json_t *cluster_node_status(const struct cluster_handle *c, const struct node *n, uint64_t group,
+                            unsigned timeout_ms, struct why *why);
+
+/* Finds a live volume by its name, and needs no manager. The result is the latest membership that
+ * any disk knows. book_find() maps each member to its disk. */
+MUST_USE int cluster_find_volume(const struct cluster_handle *c, const char *name,
+                                 struct found_group *ret, struct why *why);
+
+#endif

@@ -1,0 +1,346 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See recovery.h. */
+#include "tools/qbd/admin/recovery.h"
+
+#include <stdio.h>
+#include <time.h>
+
+#include "base/util/json.h"
+#include "base/util/log.h"
+#include "tools/qbd/admin/client.h"
+#include "tools/qbd/common/outcome.h"
+
+#define ANSWER_TIMEOUT_MS 30000u
+#define POLL_MS 20u
+#define CLOCK_MAX_S 4000000000u /* A wrong clock must leave room for further recoveries. */
+
+static const char outcome_unknown[] =
+    "the recovery may still take effect, so do not start the disks that were given up. It is safe "
+    "to run the same command again";
+
+struct recovery {
+    const struct inventory *inv;
+    const struct recovery_request *request;
+    const struct inventory_node *disk;
+    uint64_t leases_end_ms; /* By then, the leases of stopped daemons have expired. */
+    /* The current group. */
+    const struct inventory_group *group;
+    const struct inventory_member *survivor;
+    const char *name;
+};
+
+/* Returns the member's entry in the status of its disk, or NULL. The caller owns the reference. */
+static json_t *ask_member(const struct recovery *r, const struct inventory_member *m,
+                          struct why *why)
+{
+    const struct node *disk = &m->disk->node;
+    struct why cause = {"its status does not list the volume"};
+    json_t *status = client_status(disk->address, book_cluster(r->inv->book), &disk->identity,
+                                   r->group->id, ANSWER_TIMEOUT_MS, &cause);
+    json_t *member = json_incref(json_array_get(json_object_get(status, "groups"), 0));
+    json_decref(status);
+    if (!member)
+        because(why, "cannot ask %s about %s: %s", disk->name, r->name, cause.text);
+    return member;
+}
+
+/* ---- whether a recovery is needed ---- */
+
+static bool can_vote(const struct recovery *r, const struct uuid *identity)
+{
+    const struct inventory_member *m = inventory_find_member(r->group, identity);
+    return inventory_member_works(m) && (m->row.flags & MEMBER_COMPLETE);
+}
+
+/* An unfinished change of voters also needs a majority of the new voters (P9). */
+static bool change_is_stuck(const struct recovery *r)
+{
+    if (!(r->survivor->row.flags & MEMBER_CHANGING) ||
+        r->survivor->row.membership.slot != r->group->membership.slot)
+        return false;
+    struct why ignored;
+    json_t *member = ask_member(r, r->survivor, &ignored), *voter;
+    json_t *voters = json_object_get(member, "uncommitted_voters");
+    size_t i, n = json_array_size(voters), working = 0;
+    json_array_foreach(voters, i, voter) {
+        struct uuid id;
+        working += json_is_string(voter) && uuid_parse(json_string_value(voter), &id) == 0 &&
+                   can_vote(r, &id);
+    }
+    json_decref(member);
+    return n > 0 && working <= n / 2;
+}
+
+static int check_need(const struct recovery *r, struct why *why)
+{
+    const struct membership *m = &r->group->membership;
+    const char *from = r->request->from;
+    unsigned working = 0;
+    for (unsigned i = 0; i < m->n_voters; i++)
+        working += can_vote(r, &m->voter[i]);
+    if (working < membership_majority(m) || change_is_stuck(r))
+        return 0;
+    if (m->n_voters == 1 && uuid_equal(&m->voter[0], &r->survivor->row.identity))
+        return because(why, "%s is the only voter of %s, so there is nothing to recover", from,
+                       r->name);
+    if (r->survivor->row.flags & MEMBER_DIVERGED)
+        return because(
+            why,
+            "%s has diverged, and the other replicas still serve %s. To keep the data of %s and "
+            "discard theirs, stop them and the front ends, and run this command again",
+            from, r->name, from);
+    return because(why,
+                   "%u of the %u voters of %s answer and have all data; they are a majority, so no "
+                   "recovery is needed",
+                   working, m->n_voters, r->name);
+}
+
+/* ---- whether this is the best survivor ---- */
+
+/* Compares two logs as a proposer does ("Order of logs" in docs/internals/protocol.md#state). The
+ * ballot counts before the length, because a long log may consist of entries that were never
+ * chosen. */
+static bool has_better_log(json_t *a, json_t *b)
+{
+    json_t *x = json_object_get(a, "whole"), *y = json_object_get(b, "whole");
+    int64_t order = json_number_or(a, "recoveries", 0) - json_number_or(b, "recoveries", 0);
+    if (order == 0)
+        order = json_number_or(x, "round", 0) - json_number_or(y, "round", 0);
+    if (order == 0)
+        order = strcmp(json_text_or(x, "proposer", ""), json_text_or(y, "proposer", ""));
+    return order ? order > 0 : json_number_or(x, "slot", 0) > json_number_or(y, "slot", 0);
+}
+
+static int check_rival(const struct recovery *r, json_t *own, const struct inventory_member *other,
+                       struct why *why)
+{
+    const char *disk = other->disk->node.name;
+    if (other->shard->summary.flags & SHARD_STORAGE_LOST) {
+        printf("%s: warning: the data of %s can probably still be rescued while its daemon runs. "
+               "Do not stop it; follow the advice of qbd status first\n",
+               r->name, disk);
+        return 0;
+    }
+    json_t *status = ask_member(r, other, why);
+    if (!status)
+        return -1;
+    bool better = has_better_log(status, own);
+    json_decref(status);
+    if (!better)
+        return 0;
+    if ((other->row.flags & MEMBER_COMPLETE) &&
+        membership_lists(&r->group->membership, &other->row.identity))
+        return because(why,
+                       "%s has also survived and has a more recent log of %s (it ends at slot "
+                       "%llu; the log of %s ends at slot %llu and is shorter or from an older "
+                       "session); recover from that disk instead",
+                       disk, r->name, (unsigned long long)other->row.last, r->request->from,
+                       (unsigned long long)r->survivor->row.last);
+    printf("%s: %s has newer writes (its log ends at slot %llu), but it is incomplete or no longer "
+           "a member, so those writes are discarded\n",
+           r->name, disk, (unsigned long long)other->row.last);
+    return 0;
+}
+
+static int check_survivor(const struct recovery *r, struct why *why)
+{
+    if (!(r->survivor->row.flags & MEMBER_COMPLETE))
+        return because(why, "%s does not have all data of %s; recover from another disk",
+                       r->request->from, r->name);
+    json_t *own = ask_member(r, r->survivor, why);
+    int err = own ? 0 : -1;
+    for (const struct inventory_member *m = r->group->members; m && !err; m = m->next)
+        if (m != r->survivor)
+            err = check_rival(r, own, m, why);
+    json_decref(own);
+    return err;
+}
+
+/* A disk that the address book lacks cannot be asked. It may be healthy, and the book may be old.
+ */
+static int give_up(const struct recovery *r, const struct uuid *member, struct why *why)
+{
+    const struct inventory_node *disk = inventory_find_node(r->inv, member);
+    char id[37];
+    bool known = disk;
+    if (uuid_equal(member, &r->survivor->row.identity))
+        return 0;
+    uuid_format(member, id);
+    for (unsigned i = 0; i < r->request->n_retired; i++)
+        known |= uuid_same_disk(&r->request->retired[i], member);
+    if (!known)
+        return because(why,
+                       "this host's address book lacks the disk of member %s of %s, which may "
+                       "still be intact; run this command on a host with a running daemon. If that "
+                       "disk is permanently lost, add --retired %s",
+                       id, r->name, id);
+    printf("%s: the replica on %s is given up%s\n", r->name, disk ? disk->node.name : id,
+           disk && disk->up ? "" : "; that disk does not answer, and may have newer data");
+    return 0;
+}
+
+static int describe(const struct recovery *r, struct why *why)
+{
+    const struct member_row *row = &r->survivor->row;
+    const struct membership *m = &r->group->membership;
+    printf("%s: it will be recovered from the data of %s, up to slot %llu; the log is known to be "
+           "committed up to slot %llu\n",
+           r->name, r->request->from, (unsigned long long)row->last,
+           (unsigned long long)row->commit);
+    if (row->flags & MEMBER_QUARANTINED)
+        printf("%s: warning: this replica is quarantined, so its data may be much older than the "
+               "last write\n",
+               r->name);
+    for (unsigned i = 0; i < m->n_voters + m->n_learners; i++)
+        if (give_up(r, i < m->n_voters ? &m->voter[i] : &m->learner[i - m->n_voters], why) < 0)
+            return -1;
+    return 0;
+}
+
+/* ---- the recovery ---- */
+
+static int wait_until_durable(const struct recovery *r, uint32_t recoveries, struct why *why)
+{
+    for (uint64_t until = now_ms() + ANSWER_TIMEOUT_MS; now_ms() < until; sleep_ms(POLL_MS)) {
+        json_t *m = ask_member(r, r->survivor, why);
+        if (!m)
+            return -1;
+        int64_t slot = json_number_or(m, "membership_slot", 0);
+        bool durable = json_number_or(m, "recoveries", 0) == recoveries &&
+                       json_number_or(m, "applied", 0) >= slot &&
+                       json_number_or(m, "membership_durable_slot", -1) == slot;
+        json_decref(m);
+        if (durable)
+            return 0;
+    }
+    return because(why, "it has not become durable in time");
+}
+
+/* A disk that does not answer may have been recovered too. With equal counts, the manager would
+ * compare the slots of two different logs, and could drop this survivor. The clock orders them. */
+static uint32_t next_recoveries(const struct recovery *r)
+{
+    uint64_t now_s = min_u64((uint64_t)time(NULL), CLOCK_MAX_S);
+    return (uint32_t)max_u64(r->group->membership.label.recoveries + 1, now_s);
+}
+
+static int perform(const struct recovery *r, struct why *why)
+{
+    const struct node *disk = &r->disk->node;
+    struct msg done, m = {.type = MSG_RECOVER,
+                          .group = r->group->id,
+                          .target = disk->identity,
+                          .u.recover.recoveries = next_recoveries(r)};
+    struct client c;
+    struct why cause;
+    int err;
+    random_uuid(&m.ballot.proposer);
+    if (client_open(&c, disk->address, book_cluster(r->inv->book), &disk->identity,
+                    ANSWER_TIMEOUT_MS, &cause) < 0)
+        return because(why, "%s cannot recover %s: %s; nothing was changed", disk->name, r->name,
+                       cause.text);
+    outcome_if_interrupted("%s", outcome_unknown);
+    while ((err = client_call(&c, &m, MSG_DONE, &done, &cause)) == 0 && done.u.done.error &&
+           now_ms() < r->leases_end_ms)
+        sleep_ms(POLL_MS);
+    client_close(&c);
+    if (!err && done.u.done.error)
+        return because(why, "%s cannot recover %s: %s%s%s; nothing was changed", disk->name,
+                       r->name, done.u.done.text, r->survivor->row.leased ? "; the holder is " : "",
+                       r->survivor->row.leased ? r->survivor->row.holder : "");
+    if (err || wait_until_durable(r, m.u.recover.recoveries, &cause) < 0)
+        return because(why, "%s has not confirmed the recovery of %s: %s; %s", disk->name, r->name,
+                       cause.text, outcome_unknown);
+    printf("%s: recovered; %s is its only voter now, so it is lost if that disk fails\n", r->name,
+           disk->name);
+    return 0;
+}
+
+static int recover_group(const struct recovery *r, struct why *why)
+{
+    if (check_survivor(r, why) < 0 || describe(r, why) < 0)
+        return -1;
+    outcome_flush_stdout();
+    return r->request->accepted ? perform(r, why) : 0;
+}
+
+/* ---- selecting groups ---- */
+
+/* Makes the group the current one. Returns false if the disk has no member of it, or if the group
+ * is of no use any more. */
+static bool enter_group(struct recovery *r, const struct inventory_group *g)
+{
+    const struct label *label = &g->membership.label;
+    r->group = g;
+    r->name = label->name;
+    r->survivor = g->members;
+    while (r->survivor && r->survivor->disk != r->disk)
+        r->survivor = r->survivor->next;
+    return r->survivor && label->state != LABEL_DELETED &&
+           (!(label->flags & LABEL_CATALOG) || g == inventory_find_catalog(r->inv));
+}
+
+static int recover_one(struct recovery *r, struct why *why)
+{
+    const char *volume = r->request->volume;
+    const struct inventory_group *found = NULL;
+    for (uint32_t i = 0; i < r->inv->n_groups; i++) {
+        char id[24];
+        snprintf(id, sizeof id, "%llu", (unsigned long long)r->inv->groups[i]->id);
+        if (!enter_group(r, r->inv->groups[i]) ||
+            (strcmp(volume, r->name) != 0 && strcmp(volume, id) != 0))
+            continue;
+        if (found)
+            return because(why,
+                           "%s has several volumes named %s; give the id %llu or %s to --volume",
+                           r->request->from, volume, (unsigned long long)found->id, id);
+        found = r->group;
+    }
+    if (!found || !enter_group(r, found))
+        return because(why, "%s has no data of %s; recover from another disk", r->request->from,
+                       volume);
+    return check_need(r, why) < 0 ? -1 : recover_group(r, why);
+}
+
+static int recover_all(struct recovery *r, struct why *why)
+{
+    unsigned n = 0, n_failed = 0;
+    for (uint32_t i = 0; i < r->inv->n_groups; i++) {
+        if (!enter_group(r, r->inv->groups[i]) ||
+            !membership_lists(&r->group->membership, &r->survivor->row.identity) ||
+            check_need(r, &(struct why){""}) < 0)
+            continue;
+        n++;
+        if (recover_group(r, why) < 0) {
+            printf("%s: failed: %s\n", r->name, why->text);
+            n_failed++;
+        }
+    }
+    if (n == 0)
+        return because(why,
+                       "%s has no volume that lacks a majority, so there is nothing to recover",
+                       r->request->from);
+    return n_failed
+               ? why_append(why, "%u of %u recoveries have failed, as listed above", n_failed, n)
+               : 0;
+}
+
+int recovery_run(const struct inventory *inv, const struct recovery_request *request,
+                 struct why *why)
+{
+    struct recovery r = {.inv = inv,
+                         .request = request,
+                         .leases_end_ms =
+                             now_ms() + 2 * (uint64_t)book_settings(inv->book).lease_ms};
+    /* A new disk may have taken over the name of a lost one. */
+    for (uint32_t i = 0; i < inv->disks.n; i++)
+        if (strcmp(inv->disks.at[i]->node.name, request->from) == 0 && !(r.disk && r.disk->up))
+            r.disk = inv->disks.at[i];
+    if (!r.disk)
+        return because(why, "the cluster has no disk %s; qbd status lists the disks",
+                       request->from);
+    if (!r.disk->up)
+        return because(why, "%s does not answer (%s); start it, because the recovery uses its data",
+                       request->from, r.disk->why);
+    return request->volume ? recover_one(&r, why) : recover_all(&r, why);
+}

@@ -1,0 +1,322 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Blocking connections: see stream.h. Sending and receiving block only in poll, so every operation
+ * ends at its deadline, regardless of the peer's behavior.
+ */
+#include "tools/qbd/admin/stream.h"
+
+#include "base/tls/tls.h"
+
+#include <errno.h>
+#include <limits.h>
+#include <netdb.h>
+#include <netinet/tcp.h>
+#include <openssl/err.h>
+#include <openssl/ssl.h>
+#include <poll.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdio.h>
+#include <sys/ioctl.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+/* ---- sockets ---- */
+
+static volatile sig_atomic_t interrupted;
+
+void stream_cancel_all(void)
+{
+    interrupted = 1;
+}
+
+static unsigned left_ms(uint64_t until_ms)
+{
+    uint64_t now = now_ms();
+    return now < until_ms && !interrupted ? (unsigned)(until_ms - now) : 0;
+}
+
+/* Sets the timeout of connect. It is at least 1 ms, because 0 would mean no timeout. */
+static void limit_connect(int fd, uint64_t until_ms)
+{
+    unsigned ms = left_ms(until_ms);
+    struct timeval t = {.tv_sec = ms / 1000, .tv_usec = ms ? (ms % 1000) * 1000 : 1000};
+    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &t, sizeof t);
+}
+
+const char *stream_resolve_error(int gai_error)
+{
+    return gai_error == EAI_SYSTEM ? strerror(errno) : gai_strerror(gai_error);
+}
+
+static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
+{
+    struct sockaddr_un a = {.sun_family = AF_UNIX};
+    if (strlen(path) >= sizeof a.sun_path)
+        return because(why, "the socket path %s is too long (%zu bytes at most)", path,
+                       sizeof a.sun_path - 1);
+    memcpy(a.sun_path, path, strlen(path) + 1);
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    if (fd < 0)
+        return because(why, "cannot create a socket: %s", strerror(errno));
+    limit_connect(fd, until_ms);
+    if (connect(fd, (struct sockaddr *)&a, sizeof a) < 0) {
+        because(why, "cannot connect to %s: %s", path,
+                errno == EAGAIN ? "timed out, because the daemon does not accept connections"
+                                : strerror(errno));
+        close(fd);
+        return -1;
+    }
+    return fd;
+}
+
+/* The peer learns the segment size in the handshake, so the limit applies in both directions. */
+static int limit_packets(int fd, int family, unsigned mtu)
+{
+    int header_bytes = family == AF_INET6 ? 60 : 40, mss = (int)mtu - header_bytes;
+    return mtu ? setsockopt(fd, IPPROTO_TCP, TCP_MAXSEG, &mss, sizeof mss) : 0;
+}
+
+static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, struct why *why)
+{
+    char host[256];
+    const char *colon = strrchr(address, ':');
+    if (!colon || (size_t)(colon - address) >= sizeof host)
+        return because(why, "%s is not a valid address; expected unix:PATH or HOST:PORT", address);
+    const char *from = address;
+    size_t len = (size_t)(colon - address);
+    if (len >= 2 && from[0] == '[' && from[len - 1] == ']') {
+        from++;
+        len -= 2;
+    }
+    memcpy(host, from, len);
+    host[len] = '\0';
+    struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM}, *found = NULL;
+    int err = getaddrinfo(host, colon + 1, &hints, &found);
+    if (err)
+        return because(why, "cannot resolve %s: %s", address, stream_resolve_error(err));
+    int fd = -1, last = 0;
+    for (struct addrinfo *ai = found; ai && fd < 0; ai = ai->ai_next) {
+        fd = socket(ai->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+        if (fd < 0) {
+            last = errno;
+            continue;
+        }
+        limit_connect(fd, until_ms);
+        if (limit_packets(fd, ai->ai_family, mtu) < 0 ||
+            connect(fd, ai->ai_addr, ai->ai_addrlen) < 0) {
+            last = errno;
+            close(fd);
+            fd = -1;
+        }
+    }
+    freeaddrinfo(found);
+    return fd >= 0 ? fd
+                   : because(why, "cannot connect to %s: %s", address,
+                             strerror(last == EINPROGRESS ? ETIMEDOUT : last));
+}
+
+/* Returns 0 when the socket is ready, or -1 when the deadline has passed or poll fails. */
+static int wait_ready(int fd, short events, uint64_t until_ms, struct why *why)
+{
+    struct pollfd p = {.fd = fd, .events = events};
+    int n = -1;
+    errno = EINTR;
+    for (unsigned ms = left_ms(until_ms); ms && n < 0 && errno == EINTR; ms = left_ms(until_ms))
+        n = poll(&p, 1, (int)ms);
+    if (n > 0)
+        return 0;
+    if (n < 0 && errno != EINTR)
+        return because(why, "cannot wait for the daemon: %s", strerror(errno));
+    /* The deadline applies even if more data is available, because a peer may send forever. */
+    return because(why, "%s",
+                   interrupted        ? "interrupted"
+                   : events == POLLIN ? "timed out waiting for a reply"
+                                      : "timed out sending the request");
+}
+
+/* ---- the command's credentials ---- */
+
+static char credentials_dir[PATH_MAX + 8];
+static struct tls *credentials; /* loaded on first use */
+/* Several threads query replicas at the same time. */
+static pthread_mutex_t credentials_lock = PTHREAD_MUTEX_INITIALIZER;
+
+void stream_use_tls(const char *dir)
+{
+    char own[sizeof credentials_dir] = "";
+    snprintf(own, sizeof own, "%s", dir);
+    pthread_mutex_lock(&credentials_lock);
+    if (strcmp(own, credentials_dir) != 0)
+        memcpy(credentials_dir, own, sizeof own);
+    tls_free(credentials); /* The files may have been renewed. */
+    credentials = NULL;
+    pthread_mutex_unlock(&credentials_lock);
+}
+
+bool stream_has_tls(void)
+{
+    return credentials_dir[0];
+}
+
+static int read_credentials(struct tls **ret, char text[TLS_WHY_MAX])
+{
+    return tls_new(&(struct tls_options){.certificates = credentials_dir,
+                                         .cluster = true,
+                                         .connects_alone = true},
+                   ret, text);
+}
+
+static SSL *new_session(struct why *why)
+{
+    char text[TLS_WHY_MAX] = "out of memory";
+    pthread_mutex_lock(&credentials_lock);
+    SSL *ssl = credentials || read_credentials(&credentials, text) == 0
+                   ? tls_session(credentials, false)
+                   : NULL;
+    pthread_mutex_unlock(&credentials_lock);
+    if (!ssl)
+        because(why, "cannot set up TLS for this command: %s", text);
+    return ssl;
+}
+
+int stream_load_tls(struct why *why)
+{
+    SSL *ssl = new_session(why);
+    SSL_free(ssl);
+    return ssl ? 0 : -1;
+}
+
+/* ---- streams ---- */
+
+int stream_open_with_mtu(struct stream *s, const char *address, unsigned mtu, uint64_t until_ms,
+                         struct why *why)
+{
+    bool is_unix = strncmp(address, "unix:", 5) == 0;
+    *s = (struct stream){.fd = is_unix ? connect_unix(address + 5, until_ms, why)
+                                       : connect_tcp(address, mtu, until_ms, why)};
+    return s->fd < 0 ? -1 : 0;
+}
+
+int stream_open(struct stream *s, const char *address, uint64_t until_ms, struct why *why)
+{
+    return stream_open_with_mtu(s, address, 0, until_ms, why);
+}
+
+void stream_close(struct stream *s)
+{
+    if (s->ssl)
+        SSL_shutdown(s->ssl);
+    SSL_free(s->ssl);
+    close(s->fd);
+}
+
+/*
+ * Handles the result `r` of an OpenSSL call that did not succeed. Returns 0 if the caller should
+ * repeat the call, or -1.
+ */
+static int wait_for_tls(struct stream *s, int r, uint64_t until_ms, struct why *why)
+{
+    char text[WHY_MAX - 64];
+    int socket_errno = errno, what = SSL_get_error(s->ssl, r);
+    if (what == SSL_ERROR_WANT_READ || what == SSL_ERROR_WANT_WRITE)
+        return wait_ready(s->fd, what == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT, until_ms, why);
+    if (what == SSL_ERROR_SYSCALL && socket_errno != 0) {
+        bool closed = socket_errno == ECONNRESET || socket_errno == EPIPE;
+        return because(why, "%s%s: %s",
+                       closed ? "the daemon closed the connection" : "the connection failed",
+                       SSL_is_init_finished(s->ssl) ? "" : " during the TLS handshake",
+                       strerror(socket_errno));
+    }
+    if (what == SSL_ERROR_ZERO_RETURN || (what == SSL_ERROR_SYSCALL && ERR_peek_error() == 0))
+        return because(why, "the daemon closed the connection%s",
+                       SSL_is_init_finished(s->ssl) ? "" : " during the TLS handshake");
+    tls_session_why(s->ssl, text, sizeof text);
+    return because(why, "%s", text);
+}
+
+static int shake_hands(struct stream *s, uint64_t until_ms, struct why *why)
+{
+    int on = 1, r;
+    if (ioctl(s->fd, FIONBIO, &on) < 0)
+        return because(why, "cannot prepare a socket for TLS: %s", strerror(errno));
+    if (SSL_set_fd(s->ssl, s->fd) != 1)
+        return because(why, "cannot prepare a socket for TLS: out of memory");
+    while (ERR_clear_error(), (r = SSL_do_handshake(s->ssl)) != 1)
+        if (wait_for_tls(s, r, until_ms, why) < 0)
+            return -1;
+    return 0;
+}
+
+int stream_secure(struct stream *s, uint64_t until_ms, struct tls_identity *who, struct why *why)
+{
+    s->ssl = new_session(why);
+    if (!s->ssl || shake_hands(s, until_ms, why) < 0)
+        return -1;
+    if (who)
+        tls_session_identity(s->ssl, who);
+    return 0;
+}
+
+static int send_sealed(struct stream *s, const char *p, size_t n, uint64_t until_ms,
+                       struct why *why)
+{
+    size_t sent;
+    while (n && (ERR_clear_error(), !SSL_write_ex(s->ssl, p, n, &sent)))
+        if (wait_for_tls(s, 0, until_ms, why) < 0)
+            return -1;
+    return 0;
+}
+
+static int recv_sealed(struct stream *s, char *p, size_t n, uint64_t until_ms, struct why *why)
+{
+    for (size_t got; n;) {
+        ERR_clear_error();
+        if (SSL_read_ex(s->ssl, p, n, &got)) {
+            p += got;
+            n -= got;
+        } else if (wait_for_tls(s, 0, until_ms, why) < 0) {
+            return -1;
+        }
+    }
+    return 0;
+}
+
+int stream_send(struct stream *s, const void *p, size_t n, uint64_t until_ms, struct why *why)
+{
+    if (s->ssl)
+        return send_sealed(s, p, n, until_ms, why);
+    for (const char *c = p; n;) {
+        if (wait_ready(s->fd, POLLOUT, until_ms, why) < 0)
+            return -1;
+        ssize_t w = send(s->fd, c, n, MSG_NOSIGNAL | MSG_DONTWAIT);
+        if (w < 0 && (errno == EINTR || errno == EAGAIN))
+            continue;
+        if (w < 0)
+            return because(why, "cannot send: %s", strerror(errno));
+        c += w;
+        n -= (size_t)w;
+    }
+    return 0;
+}
+
+int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct why *why)
+{
+    if (s->ssl)
+        return recv_sealed(s, p, n, until_ms, why);
+    for (char *c = p; n;) {
+        if (wait_ready(s->fd, POLLIN, until_ms, why) < 0)
+            return -1;
+        ssize_t r = recv(s->fd, c, n, MSG_DONTWAIT);
+        if (r < 0 && (errno == EINTR || errno == EAGAIN))
+            continue;
+        if (r < 0)
+            return because(why, "cannot receive: %s", strerror(errno));
+        if (r == 0)
+            return because(why, "the daemon closed the connection");
+        c += r;
+        n -= (size_t)r;
+    }
+    return 0;
+}

@@ -1,0 +1,88 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * This host's attachments. A manager grants an attachment, and the host keeps it in
+ * ROOT/attach/ID.json until it is released, so that reconnecting needs no manager. The
+ * host's front end reads the same file.
+ *
+ * The functions that return int return -1 on failure, with the reason in `why`.
+ */
+#ifndef QBD_TOOLS_QBD_ATTACH_ATTACHMENT_H
+#define QBD_TOOLS_QBD_ATTACH_ATTACHMENT_H
+
+#include "tools/qbd/attach/frontend.h"
+#include "tools/qbd/attach/netlink.h"
+
+#define ATTACHMENT_NO_DEVICE UINT32_MAX
+
+struct attachment {
+    char volume[2 * NAME_MAX_BYTES]; /* VOLUME or VOLUME@NAME, at the time of attaching. */
+    /* Zero for the volume itself. A snapshot counts as shared, and has no token. */
+    struct uuid snapshot;
+    uint64_t id, token;
+    uint32_t index; /* N of /dev/nbdN, or ATTACHMENT_NO_DEVICE after --socket. */
+    /* The file name of its socket, or "" before it is opened and after it is closed. */
+    char socket[ADDRESS_MAX_BYTES];
+    uid_t owner;           /* This user may connect to the socket too. */
+    uint32_t fail_after_s; /* With 0, requests wait indefinitely. */
+    bool shared;
+    /*
+     * The path at which qbd-csi has staged the volume, or "". The CSI controller grants and ends
+     * such an attachment, so this host does neither.
+     */
+    char staged_at[PATH_MAX];
+    bool is_raw; /* It was staged as a raw block volume. */
+};
+
+/* Returns true for VOLUME and for VOLUME@NAME. */
+bool attachment_name_is_valid(const char *name);
+/* Returns true if both are for the same volume, or for the same snapshot. */
+bool attachment_is_same(const struct attachment *a, const struct attachment *b);
+
+/* Decodes the contents of a file. Returns false if they are not valid. */
+MUST_USE bool attachment_from_json(json_t *json, struct attachment *ret);
+/* Waits until no other command changes attachments. Returns a descriptor that holds the lock. */
+MUST_USE int attachment_lock(const struct cluster_handle *c, struct why *why);
+/* Lists this host's attachments. Returns -1 if a file is unreadable, but still lists the others.
+ * The caller always frees *ret. */
+MUST_USE int attachment_list(const struct cluster_handle *c, struct attachment **ret, size_t *ret_n,
+                             struct why *why);
+/* These functions return 1 if this host has such an attachment, and 0 if not. */
+MUST_USE int attachment_of_device(const struct cluster_handle *c, uint32_t index,
+                                  struct attachment *ret, struct why *why);
+MUST_USE int attachment_of_id(const struct cluster_handle *c, uint64_t volume_id,
+                              struct attachment *ret, struct why *why);
+/* It asks a manager for the id if no attachment has the name. With 0, *ret has the name and id. */
+MUST_USE int attachment_of_volume(struct cluster_handle *c, const char *name,
+                                  struct attachment *ret, struct why *why);
+
+struct device_path {
+    char s[24];
+};
+
+struct device_path device_path(const struct attachment *a);
+/* Writes the text by which the kernel's device identifies the volume. */
+void attachment_backend(const struct cluster_handle *c, const struct attachment *a,
+                        char ret[NBD_BACKEND_BYTES]);
+/* Returns true if the attachment's device is attached, and not to something else. */
+bool attachment_has_device(const struct cluster_handle *c, const struct attachment *a);
+
+/* Sets a->socket. */
+MUST_USE int attachment_name_socket(const struct host_frontend *f, struct attachment *a,
+                                    struct why *why);
+/* Calls frontend_sync() for the attachment's file. */
+MUST_USE int attachment_sync(const struct host_frontend *f, const struct attachment *a,
+                             struct socket_state *state, struct why *why);
+/* Closes the socket for good, which disconnects its clients. */
+MUST_USE int attachment_close_socket(const struct cluster_handle *c, struct attachment *a,
+                                     struct why *why);
+
+/* Gets a->token from a manager. */
+MUST_USE int attachment_acquire(struct cluster_handle *c, struct attachment *a, bool force,
+                                struct why *why);
+MUST_USE int attachment_save(const struct cluster_handle *c, const struct attachment *a,
+                             struct why *why);
+/* Closes the socket, makes the volume shared if this attachment is still its exclusive one, and
+ * removes the file. */
+MUST_USE int attachment_release(struct cluster_handle *c, struct attachment *a, struct why *why);
+
+#endif

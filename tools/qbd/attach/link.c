@@ -1,0 +1,72 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See link.h. */
+#include "tools/qbd/attach/link.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <stdio.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+struct link_path {
+    char s[sizeof LINK_DIR + NAME_MAX + 1];
+};
+
+static struct link_path link_path(const char *name)
+{
+    struct link_path p;
+    snprintf(p.s, sizeof p.s, LINK_DIR "/%s", name);
+    return p;
+}
+
+static uint32_t target_of(const char *name)
+{
+    char target[32] = "";
+    uint32_t index;
+    struct why ignored;
+    if (readlink(link_path(name).s, target, sizeof target - 1) < 0 ||
+        nbd_device_parse(target + strspn(target, "./"), &index, &ignored) < 0)
+        return ATTACHMENT_NO_DEVICE;
+    return index;
+}
+
+int link_check(const struct cluster_handle *c, const struct attachment *a, struct why *why)
+{
+    char ours[NBD_BACKEND_BYTES], backend[NBD_BACKEND_BYTES];
+    uint32_t index = target_of(a->volume);
+    attachment_backend(c, a, ours);
+    nbd_device_backend(index, backend);
+    const char *name = strrchr(backend, ' ');
+    if (!name || strcmp(name + 1, a->volume) != 0 || strcmp(backend, ours) == 0)
+        return 0;
+    return because(
+        why,
+        "%s is a volume of another cluster; detach /dev/nbd%u, or rename one of the two volumes",
+        link_path(a->volume).s, (unsigned)index);
+}
+
+int link_create(const struct attachment *a, struct why *why)
+{
+    struct link_path path = link_path(a->volume);
+    char target[32];
+    if (target_of(a->volume) == a->index)
+        return 0;
+    snprintf(target, sizeof target, "../nbd%u", (unsigned)a->index);
+    if (mkdir(LINK_DIR, 0755) == 0)
+        chmod(LINK_DIR, 0755);
+    unlink(path.s);
+    if (symlink(target, path.s) == 0 || errno == EEXIST) /* udev may have been faster. */
+        return 0;
+    return because(why, "cannot create %s: %s", path.s, strerror(errno));
+}
+
+void link_remove(uint32_t index)
+{
+    DIR *dir = opendir(LINK_DIR);
+    if (!dir)
+        return;
+    for (const struct dirent *e; (e = readdir(dir));)
+        if (target_of(e->d_name) == index)
+            unlink(link_path(e->d_name).s);
+    closedir(dir);
+}

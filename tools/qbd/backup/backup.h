@@ -1,0 +1,43 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Creates and restores backups (docs/guide/backup.md). These are the steps that need both the
+ * target and the cluster. The caller has called task_begin().
+ *
+ * The functions return 0, or -1 with the reason and the outcome in `why`. */
+#ifndef QBD_TOOLS_QBD_BACKUP_BACKUP_H
+#define QBD_TOOLS_QBD_BACKUP_BACKUP_H
+
+#include "tools/qbd/admin/cluster.h"
+#include "tools/qbd/backup/repo.h"
+
+struct backup_request {
+    const char *volume;
+    const char *snapshot; /* With NULL, a snapshot is taken, and is a bookmark afterward. */
+    const char *target, *key_file;
+    bool freeze, full, salvage;
+};
+
+/* The caller zeroes it, and afterward clears the manifest and releases the warnings. */
+struct backup_result {
+    struct backup backup;
+    struct backup_name parent; /* Empty if all data was read. */
+    uint64_t read_bytes, written_bytes;
+    json_t *warnings; /* An array of texts, also after a failure. */
+};
+
+MUST_USE int backup_create(struct cluster_handle *c, const struct backup_request *rq,
+                           struct backup_result *result, struct why *why);
+
+struct restore_request {
+    struct repo *repo;
+    const struct backup *backup; /* It is loaded. */
+    const char *name;
+    int n_replicas;
+    bool salvage;
+};
+
+/* Creates the volume with the data of the backup. The volume has another name until it is whole.
+ * The caller releases *ret_volume, which is a VOLUME of the API, and clears *ret_lost. */
+MUST_USE int backup_restore(struct cluster_handle *c, const struct restore_request *rq,
+                            json_t **ret_volume, struct ranges *ret_lost, struct why *why);
+
+#endif

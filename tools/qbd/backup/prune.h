@@ -1,0 +1,25 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Decides which backups retention deletes, and removes the objects that no backup needs
+ * (docs/internals/backup-format.md#pruning). */
+#ifndef QBD_TOOLS_QBD_BACKUP_PRUNE_H
+#define QBD_TOOLS_QBD_BACKUP_PRUNE_H
+
+#include "tools/qbd/backup/repo.h"
+
+/* Among the chosen backups of each volume, retention keeps the newest n_kept, and also the newest
+ * n_kept without damage. Returns true if the element `b` is chosen and is none of these. */
+bool prune_has_expired(const struct backups *list, const struct backup *b, unsigned n_kept);
+
+enum sweep_result {
+    SWEEP_DONE,
+    SWEEP_SKIPPED, /* Another command is at work, or the target's answers leave a doubt. */
+    SWEEP_FAILED,
+};
+
+/* `seen` has the backups that the command has read before, with is_deleted set in those that it has
+ * deleted. `force` also frees the objects of a lineage whose manifests have all disappeared. Adds
+ * to *freed_bytes, and sets `why` unless the sweep is done. */
+MUST_USE enum sweep_result prune_sweep(const struct lineage *l, const struct backups *seen,
+                                       bool force, uint64_t *freed_bytes, struct why *why);
+
+#endif

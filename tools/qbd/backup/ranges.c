@@ -1,0 +1,67 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See ranges.h. */
+#include "tools/qbd/backup/ranges.h"
+
+#include <stdlib.h>
+
+#include "base/io/error.h"
+
+#define GROWTH 256u
+
+void ranges_add(struct ranges *r, uint64_t offset, uint64_t length)
+{
+    if (r->n > 0 && r->range[r->n - 1].offset + r->range[r->n - 1].length == offset) {
+        r->range[r->n - 1].length += length;
+        return;
+    }
+    if (r->n % GROWTH == 0)
+        r->range = realloc_must(r->range, (r->n + GROWTH) * sizeof *r->range);
+    r->range[r->n++] = (struct byte_range){offset, length};
+}
+
+static int compare_offsets(const void *a, const void *b)
+{
+    const struct byte_range *x = a, *y = b;
+    return (x->offset > y->offset) - (x->offset < y->offset);
+}
+
+void ranges_merge(struct ranges *r)
+{
+    if (r->n == 0)
+        return;
+    qsort(r->range, r->n, sizeof *r->range, compare_offsets);
+    struct byte_range *last = r->range;
+    for (const struct byte_range *next = last + 1; next < r->range + r->n; next++) {
+        if (next->offset <= last->offset + last->length)
+            last->length = max_u64(last->length, next->offset + next->length - last->offset);
+        else
+            *++last = *next;
+    }
+    r->n = (size_t)(last - r->range) + 1;
+}
+
+uint64_t ranges_bytes(const struct ranges *r)
+{
+    uint64_t bytes = 0;
+    for (size_t i = 0; i < r->n; i++)
+        bytes += r->range[i].length;
+    return bytes;
+}
+
+json_t *ranges_to_json(const struct ranges *r)
+{
+    json_t *all = json_array();
+    for (size_t i = 0; i < r->n; i++) {
+        json_t *one = json_pack("{s:I, s:I}", "offset", (json_int_t)r->range[i].offset, "length",
+                                (json_int_t)r->range[i].length);
+        if (json_array_append_new(all, one) < 0)
+            error_out_of_memory();
+    }
+    return all;
+}
+
+void ranges_clear(struct ranges *r)
+{
+    free(r->range);
+    *r = (struct ranges){0};
+}

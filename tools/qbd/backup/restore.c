@@ -1,0 +1,307 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Restores a backup: see backup.h. The volume gets its name last, so a volume with that name is
+ * whole. Until then it is a draft. The draft's name follows from the final one and from this host's
+ * name, and a lock admits one command of the host to it. A command that finds the draft continues.
+ *
+ * qbd recover can take back acknowledged writes, and changes the volume's token. So the restore
+ * succeeds only if the token was the same from before the copy until after the rename.
+ *
+ * For a job of the manager, the draft belongs to no host, and the leader admits one run to it
+ * (docs/internals/backup-format.md#restore-jobs). */
+#include "tools/qbd/backup/backup.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/rpc/draft.h"
+#include "base/util/json.h"
+#include "base/util/log.h"
+#include "base/util/text.h"
+#include "tools/qbd/backup/copy.h"
+#include "tools/qbd/backup/lock.h"
+#include "tools/qbd/backup/io/task.h"
+#include "tools/qbd/common/process.h"
+
+#define PATIENCE_MS 600000u /* It outlasts the reboot of a host. */
+#define PAUSE_MS 500u
+#define PASSES_MAX 5u
+
+struct restore {
+    struct cluster_handle *cluster;
+    const struct restore_request *rq;
+    struct export_spec draft; /* Its id is empty while the volume is not known to exist. */
+    struct export_link link;
+    struct copy_in copy;
+    bool may_be_renamed;
+    json_t *volume;
+    /* Only for a job of the manager: */
+    char run[17];
+    char checkpoint[64]; /* The volume's id. After the copy, "-TOKEN" or "-salvaged" follows. */
+};
+
+/* ---- requests to the manager ---- */
+
+static bool may_pass(const char *code)
+{
+    return strcmp(code, "no_leader") == 0 || strcmp(code, "outcome_unknown") == 0 ||
+           strcmp(code, "unavailable") == 0;
+}
+
+/* Repeats a request for the draft during an outage, so the request must be idempotent. */
+static json_t *call(struct restore *r, const char *method, const char *suffix, json_t *body,
+                    struct why *why)
+{
+    const char *id = r->draft.volume_id;
+    uint64_t began_ms = now_ms();
+    json_t *reply;
+    char query[128] = "";
+    if (r->run[0])
+        snprintf(query, sizeof query, "?restore_run=%s&checkpoint=%s", r->run, r->checkpoint);
+    do {
+        reply = cluster_call(r->cluster, method, json_incref(body), why, "/v1/volumes%s%s%s%s",
+                             *id ? "/" : "", id, suffix, query);
+    } while (!reply && may_pass(r->cluster->api.code) && now_ms() < began_ms + PATIENCE_MS &&
+             task_retry_after(PAUSE_MS, began_ms, why->text, why) == 0);
+    json_decref(body);
+    return reply;
+}
+
+static int check_name(struct restore *r, struct why *why)
+{
+    const char *name = r->rq->name;
+    json_t *list =
+        cluster_call(r->cluster, "GET", NULL, why, "/v1/volumes?name=%s&poll=false", name);
+    size_t n = json_array_size(list);
+    json_decref(list);
+    if (n > 0)
+        return because(why, "the volume %s already exists; choose another name", name);
+    return list ? 0 : -1;
+}
+
+/* The manager answers with an existing volume if that has the same properties. */
+static int open_draft(struct restore *r, struct why *why)
+{
+    json_t *body =
+        json_pack("{s:s, s:I, s:I, s:i}", "name", r->draft.volume, "size_bytes",
+                  (json_int_t)r->draft.size_bytes, "sector_size_bytes",
+                  (json_int_t)r->rq->backup->manifest.sector_bytes, "replicas", r->rq->n_replicas);
+    json_t *volume = call(r, "POST", "", body, why);
+    if (!volume && strcmp(r->cluster->api.code, "name_taken") == 0)
+        return why_append(
+            why,
+            "an earlier restore to %s has left that volume, and qbd volume delete %s%s deletes it",
+            r->rq->name, r->draft.volume, r->cluster->option);
+    r->copy.is_blank = r->cluster->api.status == 201;
+    TEXT_SET(r->draft.volume_id, json_text_or(volume, "id", ""));
+    TEXT_SET(r->checkpoint, r->draft.volume_id);
+    json_decref(volume);
+    return volume ? 0 : -1;
+}
+
+/* Returns 1 if the token differs from the last one, and 0 if not. A shared attachment changes
+ * nothing. */
+static int update_token(struct restore *r, struct why *why)
+{
+    json_t *body = json_pack("{s:b, s:b}", "shared", true, "restore", true);
+    json_t *reply = call(r, "POST", "/attachment", body, why);
+    if (!reply)
+        return -1;
+    bool differs = strcmp(r->draft.token, json_text_or(reply, "token", "")) != 0;
+    TEXT_SET(r->draft.token, json_text_or(reply, "token", ""));
+    bool is_exposed = !r->may_be_renamed && !name_is_draft(json_text_or(reply, "name", ""));
+    json_decref(reply);
+    if (is_exposed)
+        return because(why, "%s was renamed during the restore; give it that name again",
+                       r->draft.volume);
+    return differs;
+}
+
+static int rename_to(struct restore *r, const char *name, struct why *why)
+{
+    json_decref(r->volume);
+    r->may_be_renamed = true;
+    r->volume = call(r, "PATCH", "", json_pack("{s:s}", "name", name), why);
+    return r->volume ? 0 : -1;
+}
+
+/* ---- the restore ---- */
+
+enum pass_result { PASS_DONE, PASS_AGAIN, PASS_FAILED };
+
+static enum pass_result run_pass(struct restore *r, struct why *why)
+{
+    struct why second;
+    bool is_copied = copy_in(&r->copy, &r->rq->backup->manifest, why) == 0;
+    export_close(&r->link);
+    r->copy.is_blank = false;
+    if (!is_copied) {
+        if (task_check(&second) < 0 || !r->link.was_refused)
+            return PASS_FAILED;
+        /* The token may be out of date, or the volume may have been unavailable. */
+        return update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
+    }
+    snprintf(r->checkpoint, sizeof r->checkpoint, "%.20s-%.16s", r->draft.volume_id,
+             r->copy.lost.n > 0 ? "salvaged" : r->draft.token);
+    int differs = update_token(r, why);
+    if (differs == 0)
+        differs = rename_to(r, r->rq->name, why) < 0 ? -1 : update_token(r, why);
+    if (differs <= 0)
+        return differs == 0 ? PASS_DONE : PASS_FAILED;
+    if (r->may_be_renamed && (rename_to(r, r->draft.volume, why) < 0 || update_token(r, why) < 0))
+        return PASS_FAILED;
+    r->may_be_renamed = false;
+    because(why, "the volume was recovered or attached during the restore");
+    return PASS_AGAIN;
+}
+
+/* The restore also works without the journal. Its entries must come from this user. */
+static int open_journal(const char *path)
+{
+    struct stat st;
+    int fd = open(path, O_RDWR | O_CREAT | O_APPEND | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600);
+    if (fd < 0)
+        return -errno;
+    if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode) && st.st_uid == geteuid() && st.st_nlink == 1)
+        return fd;
+    close(fd);
+    return -EACCES;
+}
+
+static int fill_draft(struct restore *r, struct why *why)
+{
+    char journal[PATH_MAX + 2 * NAME_MAX_BYTES];
+    const char *dir = getenv("QBD_JOURNAL_DIR");
+    enum pass_result result = update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
+    snprintf(journal, sizeof journal, "%s/%s.journal", dir && *dir ? dir : r->cluster->root,
+             r->draft.volume);
+    r->copy.journal_fd = open_journal(journal);
+    for (unsigned i = 0; i < PASSES_MAX && result == PASS_AGAIN; i++)
+        result = run_pass(r, why);
+    if (r->copy.journal_fd >= 0) {
+        if (result == PASS_DONE || lseek(r->copy.journal_fd, 0, SEEK_END) == 0)
+            unlink(journal);
+        close(r->copy.journal_fd);
+    }
+    if (result == PASS_DONE)
+        return 0;
+    if (r->may_be_renamed)
+        return why_append(why,
+                          "all data was written to the volume with the id %s; if it still has the "
+                          "name %s, repeat the command, or rename it with qbd volume rename%s",
+                          r->draft.volume_id, r->draft.volume, r->cluster->option);
+    return why_append(why,
+                      "the restore is incomplete; repeat %s to continue, or run qbd "
+                      "volume delete %s%s",
+                      r->run[0] ? "the job" : "it on this host", r->draft.volume,
+                      r->cluster->option);
+}
+
+/* ---- jobs of the manager ---- */
+
+static void read_job(struct restore *r)
+{
+    const char *text = getenv("QBD_RESTORE_RUN");
+    if (text && sscanf(text, "%16s %63s", r->run, r->checkpoint) == 2)
+        snprintf(r->draft.volume_id, sizeof r->draft.volume_id, "%.*s",
+                 (int)strcspn(r->checkpoint, "-"), r->checkpoint);
+}
+
+/* The volume may be in use by now, so it must not be written. */
+static int confirm_finished(struct restore *r, json_t *attachment, struct why *why)
+{
+    const char *name = json_text_or(attachment, "name", ""), *end = strchr(r->checkpoint, '-');
+    if (!end)
+        return because(why,
+                       "the volume was renamed to %s before the restore was complete; delete it, "
+                       "and repeat the job",
+                       name);
+    if (strcmp(end + 1, "salvaged") == 0)
+        return because(why,
+                       "the volume %s was created, but has zeroes where data could not be read; "
+                       "the leader has changed, so restore to another name to list those ranges",
+                       name);
+    if (strcmp(end + 1, json_text_or(attachment, "token", "")) != 0)
+        return because(why,
+                       "all data was written to the volume %s, but it was attached or recovered "
+                       "before the job could confirm that; after qbd recover, restore it again",
+                       name);
+    r->volume = call(r, "GET", "", NULL, why);
+    return r->volume ? 0 : -1;
+}
+
+/* A draft gets a new token, which ends the connection of an earlier run. */
+static int take_over(struct restore *r, struct why *why)
+{
+    json_t *body = json_pack("{s:b, s:b, s:b}", "shared", true, "restore", true, "force", true);
+    json_t *reply = call(r, "POST", "/attachment", body, why);
+    if (!reply)
+        return why_append(why, "repeat the job to continue, or run qbd volume delete %s%s",
+                          r->draft.volume, r->cluster->option);
+    int err = name_is_draft(json_text_or(reply, "name", "")) ? fill_draft(r, why)
+                                                             : confirm_finished(r, reply, why);
+    json_decref(reply);
+    return err;
+}
+
+/* ---- the command ---- */
+
+static void name_draft(struct restore *r)
+{
+    char owner[3 * NAME_MAX_BYTES], cluster[37];
+    const char *name = r->rq->name;
+    snprintf(owner, sizeof owner, "%s %.63s %.63s",
+             uuid_format(book_cluster(r->cluster->book), cluster),
+             r->run[0] ? "" : r->cluster->host, name);
+    struct digest hash = digest_sha256(owner, strlen(owner));
+    snprintf(r->draft.volume, sizeof r->draft.volume, DRAFT_PREFIX "%.8s-%.32s", HEX(hash).s, name);
+    TEXT_SET(r->draft.title, r->draft.volume);
+}
+
+/* Returns the descriptor that holds the lock, or -1. */
+static int lock_draft(struct restore *r, struct why *why)
+{
+    int fd = process_lock("qbd/%s", r->draft.volume);
+    if (fd == -EADDRINUSE)
+        return because(why,
+                       "another restore to %s is running on this host; wait for it, or choose "
+                       "another name",
+                       r->rq->name);
+    return fd < 0 ? because(why, "cannot take a lock: %s", strerror(-fd)) : fd;
+}
+
+int backup_restore(struct cluster_handle *c, const struct restore_request *rq, json_t **ret_volume,
+                   struct ranges *ret_lost, struct why *why)
+{
+    struct lineage lineage = {rq->repo, rq->backup->lineage};
+    struct lock lock = {0};
+    struct restore r = {
+        .cluster = c,
+        .rq = rq,
+        .draft = {.cluster = c, .writes = true, .size_bytes = rq->backup->manifest.size_bytes},
+        .link.spec = &r.draft,
+        .copy = {.lineage = &lineage, .link = &r.link, .salvages = rq->salvage}};
+    read_job(&r);
+    name_draft(&r);
+    bool is_job = r.run[0], has_volume = r.draft.volume_id[0];
+    int fd = is_job ? -1 : lock_draft(&r, why), err;
+    if ((!is_job && fd < 0) || (!has_volume && check_name(&r, why) < 0) ||
+        lock_take(&lock, &lineage, LOCK_READER, why) < 0 || task_check(why) < 0 ||
+        (!has_volume && open_draft(&r, why) < 0))
+        err = why_append(why, "nothing was restored");
+    else
+        err = is_job ? take_over(&r, why) : fill_draft(&r, why);
+    lock_release(&lock);
+    if (fd >= 0)
+        close(fd);
+    if (err) {
+        json_decref(r.volume);
+        ranges_clear(&r.copy.lost);
+        return -1;
+    }
+    *ret_volume = r.volume;
+    *ret_lost = r.copy.lost;
+    return 0;
+}

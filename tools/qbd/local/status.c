@@ -1,0 +1,110 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* qbd local status: shows the process state and the reported status of each component. */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "base/util/json.h"
+#include "tools/qbd/common/table.h"
+#include "tools/qbd/local/local.h"
+
+#define COLUMNS 5
+
+/* Returns the slot of the first volume's log on a replica, or -1. */
+static int64_t position_of(json_t *status)
+{
+    json_t *group = json_array_get(json_object_get(status, "groups"), 0);
+    return json_number_or(group, "durable", json_number_or(group, "last", -1));
+}
+
+static void describe_replica(const struct local_dir *d, json_t *status, struct why *detail)
+{
+    json_t *group = json_array_get(json_object_get(status, "groups"), 0);
+    if (*json_text_or(status, "reason", ""))
+        because(detail, "failed: %s", json_text_or(status, "reason", ""));
+    else if (group)
+        because(detail, "%s: slot %" PRId64 ", %s", d->volume, position_of(status),
+                json_text_or(group, "state", "?"));
+    else
+        because(detail, "not a member of %s", d->volume);
+}
+
+static void describe_frontend(const struct local_dir *d, json_t *status, struct why *detail)
+{
+    size_t i;
+    json_t *v;
+    because(detail, "open volumes: %" PRId64, json_number_or(status, "volumes_open", 0));
+    json_array_foreach(json_object_get(status, "volumes"), i, v) {
+        const char *sentence = json_text_or(v, "sentence", "");
+        if (strcmp(json_text_or(v, "name", ""), d->volume) == 0)
+            because(detail, "%s", *sentence ? sentence : json_text_or(v, "state", "?"));
+    }
+}
+
+static json_t *describe(const struct local_dir *d, const struct local_component *c)
+{
+    static const char *const states[] = {
+        [PROCESS_GONE] = "stopped", [PROCESS_RUNNING] = "running", [PROCESS_PAUSED] = "paused"};
+    bool is_replica = c->kind == &local_replica;
+    struct process p = local_process(d, c->node.name);
+    struct why why, detail = {"-"};
+    json_t *status = p.state == PROCESS_RUNNING ? local_ask(d, c, &why) : NULL;
+    if (status && is_replica)
+        describe_replica(d, status, &detail);
+    else if (status && c->kind == &local_frontend)
+        describe_frontend(d, status, &detail);
+    else if (status)
+        because(&detail, json_is_true(json_object_get(status, "leads")) ? "leader" : "standby");
+    else if (p.state == PROCESS_RUNNING)
+        because(&detail, "unreachable: %s", why.text);
+    else if (is_replica && !local_replica_formatted(d, c->node.name))
+        because(&detail, "wiped");
+    int64_t position = position_of(status);
+    json_t *o =
+        json_pack("{s:s, s:s, s:s, s:s, s:o, s:o, s:o?, s:o*}", "name", c->node.name, "kind",
+                  c->kind->name, "host", c->node.host, "state", states[p.state], "address",
+                  json_lossy_string(is_replica ? c->node.address : c->node.client_address),
+                  "detail", json_lossy_string(detail.text), "pid",
+                  p.pid ? json_integer(p.pid) : NULL, "status", status);
+    if (is_replica)
+        json_object_set_new(o, "position", position >= 0 ? json_integer(position) : json_null());
+    return o;
+}
+
+static void print_components(json_t *components)
+{
+    static const char *const headings[COLUMNS] = {"NAME", "PID", "STATE", "DETAIL", "ADDRESS"};
+    const char *cells[LOCAL_COMPONENTS_MAX * COLUMNS], **cell = cells;
+    char pids[LOCAL_COMPONENTS_MAX][24];
+    size_t i;
+    json_t *c;
+    json_array_foreach(components, i, c) {
+        int64_t pid = json_number_or(c, "pid", 0);
+        snprintf(pids[i], sizeof pids[i], "%" PRId64, pid);
+        *cell++ = json_text_or(c, "name", "");
+        *cell++ = pid ? pids[i] : "-";
+        *cell++ = json_text_or(c, "state", "");
+        *cell++ = json_text_or(c, "detail", "");
+        *cell++ = json_text_or(c, "address", "");
+    }
+    print_table(headings, COLUMNS, (char *const *)cells, (unsigned)i);
+}
+
+int local_status(struct local_dir *d, const struct local_args *a, struct why *why)
+{
+    const struct local_kind *kinds[] = {&local_replica, &local_frontend, &local_manager};
+    json_t *components = json_array();
+    for (size_t i = 0; i < ARRAY_LEN(kinds); i++)
+        local_for_each(c, d)
+            if (c->kind == kinds[i])
+                json_array_append_new(components, describe(d, c));
+    json_t *o = json_pack("{s:o, s:s, s:o}", "dir", json_lossy_string(d->dir), "volume", d->volume,
+                          "components", components);
+    if (a->given & GIVEN_JSON) {
+        json_dumpf(o, stdout, JSON_INDENT(2));
+        putchar('\n');
+    } else {
+        print_components(components);
+    }
+    json_decref(o);
+    return 0;
+}

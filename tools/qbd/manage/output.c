@@ -1,0 +1,104 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Prints the replies of the API: see output.h. */
+#include "tools/qbd/manage/output.h"
+
+#include <stdarg.h>
+#include <stdlib.h>
+
+#include "base/io/error.h"
+#include "tools/qbd/common/table.h"
+
+#define COLUMNS_MAX 12u
+#define CELL_BYTES 512u
+
+void output_json(json_t *value)
+{
+    json_dumpf(value, stdout, JSON_INDENT(2) | JSON_ENCODE_ANY);
+    putchar('\n');
+}
+
+static const char *format_cell(json_t *o, const char *key, char text[CELL_BYTES])
+{
+    json_t *value = json_object_get(o, key), *item;
+    size_t i, used = 0;
+    if (json_is_boolean(value))
+        return json_is_true(value) ? "yes" : "no";
+    if (json_is_integer(value) && strstr(key, "_bytes"))
+        snprintf(text, CELL_BYTES, "%s", output_size(o, key).s);
+    else if (json_is_integer(value))
+        snprintf(text, CELL_BYTES, "%lld%s", json_integer_value(value),
+                 strstr(key, "_percent") ? " %" : "");
+    else
+        snprintf(text, CELL_BYTES, "%s", json_text_or(o, key, ""));
+    json_array_foreach(value, i, item)
+        if (json_is_string(item) && used < CELL_BYTES)
+            used += (size_t)snprintf(text + used, CELL_BYTES - used, "%s%s", i ? "," : "",
+                                     json_string_value(item));
+    return *text ? text : "-";
+}
+
+void output_table(json_t *rows, const struct column *columns)
+{
+    const char *headings[COLUMNS_MAX];
+    char text[CELL_BYTES];
+    unsigned n = 0;
+    for (; columns[n].key; n++) {
+        assert(n < COLUMNS_MAX);
+        headings[n] = columns[n].heading;
+    }
+    size_t n_cells = json_array_size(rows) * n;
+    char **cells = calloc_must(n_cells + 1, sizeof *cells);
+    for (size_t i = 0; i < n_cells; i++)
+        cells[i] = strdup(format_cell(json_array_get(rows, i / n), columns[i % n].key, text));
+    print_table(headings, n, cells, (unsigned)json_array_size(rows));
+    /* A table without rows prints nothing, which would look like a failure. */
+    for (unsigned i = 0; n_cells == 0 && i < n; i++)
+        printf("%s%c", headings[i], i + 1 < n ? ' ' : '\n');
+    for (size_t i = 0; i < n_cells; i++)
+        free(cells[i]);
+    free(cells);
+}
+
+void output_fields(json_t *o, const struct column *columns)
+{
+    char text[CELL_BYTES];
+    for (const struct column *c = columns; c->key; c++)
+        printf("%-13s %s\n", c->heading, format_cell(o, c->key, text));
+}
+
+int output_list(struct invocation *in, const char *path, const struct column *columns)
+{
+    json_t *rows = verb_call(in, "GET", NULL, "%s", path);
+    if (!rows)
+        return -1;
+    if (in->option[VERB_JSON])
+        output_json(rows);
+    else
+        output_table(rows, columns);
+    return 0;
+}
+
+int output_result(const struct invocation *in, json_t *reply, const char *fmt, ...)
+{
+    va_list ap;
+    if (!reply)
+        return -1;
+    if (in->option[VERB_JSON]) {
+        output_json(reply);
+        return 0;
+    }
+    va_start(ap, fmt);
+    vprintf(fmt, ap);
+    va_end(ap);
+    putchar('\n');
+    return 0;
+}
+
+void output_warnings(const struct invocation *in, json_t *reply)
+{
+    size_t i;
+    json_t *warning;
+    json_array_foreach(json_object_get(reply, "warnings"), i, warning)
+        if (json_is_string(warning))
+            fprintf(stderr, "%s: warning: %s\n", in->name, json_string_value(warning));
+}

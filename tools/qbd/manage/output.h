@@ -1,0 +1,32 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Prints the replies of the API, for people or as JSON. */
+#ifndef QBD_TOOLS_QBD_MANAGE_OUTPUT_H
+#define QBD_TOOLS_QBD_MANAGE_OUTPUT_H
+
+#include "base/util/units.h"
+#include "tools/qbd/manage/verb.h"
+
+/* A list of columns ends with a zeroed element. A key that ends in "_bytes" is shown as a size. */
+struct column {
+    const char *heading, *key;
+};
+
+void output_json(json_t *value);
+void output_table(json_t *rows, const struct column *columns);
+/* Prints one line for each column. */
+void output_fields(json_t *o, const struct column *columns);
+/* Gets a list from the API, and prints it as a table or, with --json, as JSON. Returns 0 or -1. */
+int output_list(struct invocation *in, const char *path, const struct column *columns);
+/* Prints a line, or the reply if --json was given. Returns 0, or -1 if `reply` is NULL. */
+int output_result(const struct invocation *in, json_t *reply, const char *fmt, ...)
+    PRINTF_LIKE(3, 4);
+
+/* Prints the `warnings` of a reply on stderr. */
+void output_warnings(const struct invocation *in, json_t *reply);
+
+static inline struct unit_text output_size(json_t *o, const char *key)
+{
+    return size_text((uint64_t)json_number_or(o, key, 0));
+}
+
+#endif

@@ -1,0 +1,161 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Watches work that goes on in the cluster: see progress.h. */
+#include "tools/qbd/manage/progress.h"
+
+#include <inttypes.h>
+#include <unistd.h>
+
+#include "tools/qbd/common/outcome.h"
+#include "tools/qbd/manage/output.h"
+
+#define BAR_WIDTH 20
+#define LINE_WIDTH 79
+#define FIRST_POLL_MS 50u
+#define POLL_MS 500u
+#define LINE_MS 5000u
+/* A restart of a daemon blocks the work for a few seconds. */
+#define BLOCKED_MS 10000u
+
+static const char continues[] = "the manager continues the work; repeat the command to watch it";
+/* A repetition after its end would start another rollback. */
+static const char job_continues[] =
+    "the work goes on; qbd volume show shows whether it has ended, and --cancel ends it";
+
+static bool is_job(json_t *progress)
+{
+    return json_object_get(progress, "running");
+}
+
+struct meter {
+    uint64_t began_ms, next_line_ms;
+    uint64_t total_bytes; /* The most that was ever left. */
+    bool has_bar;
+};
+
+void progress_print_plan(json_t *progress)
+{
+    static const struct column columns[] = {{"VOLUME", "name"},
+                                            {"TO COPY", "left_bytes"},
+                                            {"NEW DISK", "to"},
+                                            {"BLOCKED BY", "blocked"},
+                                            {0}};
+    json_t *volumes = json_object_get(progress, "volumes");
+    int64_t n = json_number_or(progress, "volumes_left", 0);
+    printf("%s (%s) has %" PRId64 " replica%s to replace, with %s to copy\n",
+           json_text_or(progress, "name", ""), json_text_or(progress, "id", ""), n,
+           n == 1 ? "" : "s", output_size(progress, "left_bytes").s);
+    if (n > 0)
+        output_table(volumes, columns);
+    if (n > (int64_t)json_array_size(volumes))
+        printf("and %" PRId64 " more\n", n - (int64_t)json_array_size(volumes));
+}
+
+static void draw_bar(struct meter *m, uint64_t done_bytes, const char *text)
+{
+    char bar[BAR_WIDTH + 1] = "";
+    int room = LINE_WIDTH - BAR_WIDTH - 3;
+    memset(bar, '.', BAR_WIDTH);
+    memset(bar, '#', done_bytes * BAR_WIDTH / max_u64(m->total_bytes, 1));
+    fprintf(stderr, "\r[%s] %-*.*s", bar, room, room, text);
+    m->has_bar = true;
+}
+
+static void show(struct meter *m, json_t *progress)
+{
+    char text[256], time_left[64] = "";
+    uint64_t left = (uint64_t)json_number_or(progress, "left_bytes", 0), now = now_ms();
+    m->total_bytes = max_u64(m->total_bytes, left);
+    m->total_bytes = max_u64(m->total_bytes, (uint64_t)json_number_or(progress, "total_bytes", 0));
+    uint64_t done = m->total_bytes - left, rate = done / max_u64(now - m->began_ms, 1) * 1000;
+    if (rate > 0)
+        snprintf(time_left, sizeof time_left, ", %s left",
+                 duration_text(min_u64(left / rate, UINT32_MAX) * NS_PER_S).s);
+    snprintf(text, sizeof text, "%s of %s, %s/s%s", size_text(done).s, size_text(m->total_bytes).s,
+             size_text(rate).s, time_left);
+    if (isatty(STDERR_FILENO)) {
+        draw_bar(m, done, text);
+    } else if (now >= m->next_line_ms) {
+        if (is_job(progress))
+            printf("passed %s\n", text);
+        else
+            printf("copied %s; replicas to go: %" PRId64 "\n", text,
+                   json_number_or(progress, "volumes_left", 0));
+        outcome_flush_stdout();
+        m->next_line_ms = now + LINE_MS;
+    }
+}
+
+static bool is_blocked(json_t *progress)
+{
+    int64_t n = json_number_or(progress, "volumes_blocked", 0);
+    if (is_job(progress))
+        return json_is_string(json_object_get(progress, "blocked"));
+    return n > 0 && n >= json_number_or(progress, "volumes_left", 0);
+}
+
+static int explain_blockage(struct invocation *in, json_t *progress)
+{
+    json_t *volumes = json_object_get(progress, "volumes"), *volume = json_array_get(volumes, 0);
+    if (is_job(progress))
+        return because(&in->why, "the work on %s waits: %s; when the cause is removed, %s",
+                       json_text_or(progress, "name", ""), json_text_or(progress, "blocked", ""),
+                       job_continues);
+    /* A user's volume is a better example than the catalog. */
+    if (json_text_or(volume, "name", "")[0] == '.' && json_array_size(volumes) > 1)
+        volume = json_array_get(volumes, 1);
+    return because(&in->why,
+                   "%" PRId64 " of the replicas on %s cannot be replaced now (%s: %s); when the "
+                   "cause is removed, %s",
+                   json_number_or(progress, "volumes_left", 0), json_text_or(progress, "name", ""),
+                   json_text_or(volume, "name", ""),
+                   json_text_or(volume, "blocked", "see qbd status"), continues);
+}
+
+static int64_t rollback_position(json_t *progress)
+{
+    return json_number_or(json_object_get(progress, "rollback"), "position", 0);
+}
+
+int progress_watch(struct invocation *in, json_t *progress, const char *kind, const char *id,
+                   const char *action)
+{
+    struct meter m = {.began_ms = now_ms(), .next_line_ms = now_ms() + 1000};
+    uint64_t unblocked_ms = m.began_ms;
+    unsigned poll_ms = FIRST_POLL_MS;
+    int64_t position = rollback_position(progress);
+    int err = 0;
+    const char *outcome = is_job(progress) ? job_continues : continues;
+    outcome_if_interrupted("%s", outcome);
+    outcome_flush_stdout();
+    json_incref(progress);
+    while (!err && !json_is_true(json_object_get(progress, "done"))) {
+        if (!in->option[VERB_QUIET])
+            show(&m, progress);
+        sleep_ms(poll_ms);
+        poll_ms = (unsigned)min_u64(poll_ms + FIRST_POLL_MS, POLL_MS);
+        json_decref(progress);
+        progress =
+            cluster_call(&in->cluster, "GET", NULL, &in->why, "/v1/%s/%s/%s", kind, id, action);
+        if (!progress)
+            err = why_append(&in->why, "the work is not known to be finished; %s", outcome);
+        else if (rollback_position(progress) != position)
+            err = because(&in->why,
+                          "another rollback or a recovery has replaced this rollback, so %s does "
+                          "not hold the snapshot; see qbd volume show",
+                          json_text_or(progress, "name", ""));
+        else if (json_is_false(json_object_get(progress, "running")) &&
+                 json_is_false(json_object_get(progress, "done")))
+            err = because(&in->why, "the work on %s has not finished: %s",
+                          json_text_or(progress, "name", ""),
+                          json_text_or(json_object_get(progress, "rollback"), "message",
+                                       "another command has canceled it"));
+        else if (!is_blocked(progress))
+            unblocked_ms = now_ms();
+        else if (now_ms() - unblocked_ms > BLOCKED_MS)
+            err = explain_blockage(in, progress);
+    }
+    if (m.has_bar)
+        fprintf(stderr, "\r%*s\r", LINE_WIDTH, "");
+    json_decref(progress);
+    return err;
+}

@@ -1,0 +1,27 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What the commands for volumes, snapshots and backups share. */
+#ifndef QBD_TOOLS_QBD_MANAGE_SNAPSHOT_H
+#define QBD_TOOLS_QBD_MANAGE_SNAPSHOT_H
+
+#include "tools/qbd/manage/verb.h"
+
+/* Takes a snapshot with a random id of the caller's choice. With `freeze`, the file systems of the
+ * volume on this host are frozen meanwhile. It prints nothing and installs no signal handler.
+ *
+ * Returns a SNAPSHOT of manager/api.h that the caller owns, or NULL with the code in c->api.code.
+ * The result also has `frozen`, the mount points that were frozen throughout, and `warnings`. */
+json_t *snapshot_take(struct cluster_handle *c, const char *volume_id, const char *name,
+                      const struct uuid *id, bool freeze, struct why *why);
+
+struct snapshot_name {
+    char volume[NAME_MAX_BYTES], snapshot[NAME_MAX_BYTES];
+};
+/* Parses VOLUME@NAME, and exits if the text is anything else. */
+struct snapshot_name snapshot_argument(struct invocation *in, const char *text);
+
+/* These functions return a reply that the invocation owns, or NULL. */
+/* Without `fresh`, the manager polls no daemon, and the figures may be a second old. */
+json_t *volume_find(struct invocation *in, const char *name, bool fresh);
+json_t *snapshot_find(struct invocation *in, const struct snapshot_name *name, bool with_space);
+
+#endif

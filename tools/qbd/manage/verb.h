@@ -1,0 +1,95 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Runs commands of the form `qbd NOUN VERB ARGUMENTS`, which call the managers' API. A table
+ * describes the verbs, so that their options, help texts and errors are uniform. */
+#ifndef QBD_TOOLS_QBD_MANAGE_VERB_H
+#define QBD_TOOLS_QBD_MANAGE_VERB_H
+
+#include "base/util/json.h"
+#include "tools/qbd/admin/cluster.h"
+
+#define VERB_ARGUMENTS_MAX 3u
+
+enum verb_option {
+    VERB_JSON,
+    VERB_YES,
+    VERB_FORCE,
+    VERB_REPLICAS,
+    VERB_SECTOR_SIZE,
+    VERB_SHRINK,
+    VERB_FROM,
+    VERB_TO,
+    VERB_LOST,
+    VERB_DRY_RUN,
+    VERB_NO_WAIT,
+    VERB_CANCEL,
+    VERB_QUIET,
+    VERB_KEY_FILE,
+    VERB_RATE,
+    VERB_KEEP,
+    VERB_FULL,
+    VERB_SALVAGE,
+    VERB_PART,
+    VERB_NO_FREEZE,
+    VERB_DEFERRED,
+    VERB_ALL,
+    VERB_ROLE,
+    VERB_LIFE,
+    VERB_EVERY,
+    VERB_AT,
+    VERB_SCHEDULE,
+    VERB_BACKUP,
+    VERB_KEEP_BACKUPS,
+    VERB_LIST,
+    VERB_REVOKE,
+    VERB_READ_ONLY,
+    VERB_LIMIT,
+    VERB_OPTIONS
+};
+#define TAKES(option) (UINT64_C(1) << VERB_##option)
+
+struct invocation {
+    const struct verb *verb;
+    const char *name; /* Such as "qbd volume create". */
+    const char *argument[VERB_ARGUMENTS_MAX];
+    const char *option[VERB_OPTIONS]; /* NULL if it was not given, and "" if it has no value. */
+    struct cluster_option where;
+    struct cluster_handle cluster;
+    struct why why;
+    json_t *replies; /* Keeps all replies until the command ends. */
+};
+
+struct verb {
+    const char *name;
+    /* Such as "NAME SIZE" or "[KEY]". The words NAME, OLD, NEW, DISK, HOST and ID are checked to be
+     * valid names, so they are safe in a path. */
+    const char *arguments;
+    const char *summary;
+    int (*run)(struct invocation *in); /* Returns 0, or -1 with the reason in in->why. */
+    uint64_t options;
+    const char *details; /* Optional text for the end of --help. */
+    /* Set instead of `run` if the verb parses its own arguments. It returns the exit status. */
+    int (*command)(int argc, char **argv);
+};
+
+/* These functions return the exit status. argv[0] is the name for messages. */
+int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv);
+int verb_run(const struct verb *verb, int argc, char **argv);
+
+/* Prints the message, and exits with the status for wrong usage. */
+_Noreturn void verb_misused(struct invocation *in, const char *fmt, ...) PRINTF_LIKE(2, 3);
+/* Calls the API, and takes the reference to `body`, which may be NULL. Returns the reply, which
+ * the invocation owns, or NULL. After a failed change, in->why also states the outcome. */
+json_t *verb_call(struct invocation *in, const char *method, json_t *body, const char *path, ...)
+    PRINTF_LIKE(4, 5);
+/* Returns true if the last call may have changed something although it failed. */
+bool verb_outcome_is_unknown(const struct invocation *in);
+/* Says what would be lost, and asks on a terminal, unless --yes was given. Returns 0 or -1. */
+MUST_USE int verb_confirm(struct invocation *in, const char *loss, ...) PRINTF_LIKE(2, 3);
+/* Returns the text if it is a valid name, and exits otherwise. */
+const char *verb_name(struct invocation *in, const char *text);
+/* Parses "on" or "off", and exits if the text is anything else. */
+bool verb_switch(struct invocation *in, const char *text);
+/* Parses a number of replicas, and exits if it is not valid. NULL gives the default. */
+int verb_replicas(struct invocation *in, const char *text);
+
+#endif

@@ -1,0 +1,312 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See credentials.h. */
+#include "tools/qbd/setup/credentials.h"
+
+#include <errno.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/rpc/book_json.h"
+#include "base/util/json.h"
+#include "base/util/log.h"
+#include "base/util/text.h"
+#include "tools/qbd/admin/api_client.h"
+#include "tools/qbd/setup/address.h"
+
+#define CHECK_INTERVAL_MAX_MS 60000u
+#define BOOK_INTERVAL_MS 10000u /* It replaces that maximum on a client host. */
+#define CHECK_INTERVAL_MIN_MS 200u
+#define CHECKS_IN_LIFE 30
+/* It notes the generation of the catalog that has this host's record. */
+#define RECORDED_FILE "recorded.json"
+
+/* What this host asks a CA to sign. */
+struct application {
+    const struct host *host;
+    struct host_path dir;
+    struct book *book;
+    char ip[HOST_IP_MAX];
+    char *key, *csr;
+    bool key_is_new;
+};
+
+/* The caller closes the application after a failure too. The key is saved before it is used, so
+ * that a host can prove that an interrupted join was its own. */
+static int application_open(struct application *a, const struct host *h, struct why *why)
+{
+    *a = (struct application){.host = h, .dir = host_path(h, "tls"), .book = host_book(h)};
+    address_current_ip(h, a->book, a->ip);
+    a->key_is_new = access(host_path(h, "tls/client-key.pem").s, F_OK) < 0 && errno == ENOENT;
+    a->key = a->key_is_new ? pki_new_key(why) : pki_read(a->dir.s, "client-key", why);
+    if (!a->key || (a->key_is_new && (host_make_daemon_dir(h, a->dir.s, 0700, why) < 0 ||
+                                      pki_write(a->dir.s, "client-key", a->key, why) < 0)))
+        return -1;
+    a->csr = pki_new_csr(a->key, why);
+    return a->csr ? 0 : -1;
+}
+
+static void application_close(struct application *a)
+{
+    pki_text_free(a->key);
+    pki_text_free(a->csr);
+    book_free(a->book);
+}
+
+static struct pki_request request_of(const struct application *a)
+{
+    const struct host *h = a->host;
+    /* With localhost, a virtual machine can use the front end of any host that it migrates to. */
+    struct pki_request r = {
+        .kind = pki_find_kind(h->role), .name = h->name, .host = {a->ip, "localhost", h->name}};
+    /* A name that consists of digits is not a DNS name. */
+    if (!host_is(h, "client"))
+        r.n_hosts = h->name[strspn(h->name, "0123456789.")] ? 3 : 2;
+    return r;
+}
+
+static json_t *body_of(const struct application *a)
+{
+    struct pki_request r = request_of(a);
+    json_t *addresses = json_array();
+    for (unsigned i = 0; i < r.n_hosts; i++)
+        json_array_append_new(addresses, json_string(r.host[i]));
+    return json_pack("{s:s, s:s*, s:o}", "csr", a->csr, "rack",
+                     a->host->rack[0] ? a->host->rack : NULL, "addresses", addresses);
+}
+
+static int replace_certificate(const struct application *a, const char *certificate,
+                               struct why *why)
+{
+    char *trusted = pki_read(a->dir.s, "ca-cert", why);
+    int err = trusted ? pki_credentials_save(a->dir.s, trusted, a->key, certificate, why) : -1;
+    pki_text_free(trusted);
+    return err;
+}
+
+static int take_book(struct book *book, json_t *json, const char *dir, struct why *why)
+{
+    const char *wrong = book_merge_json(book, json);
+    if (wrong)
+        return because(why, "the manager has sent an invalid address book: %s", wrong);
+    return book_save(dir, book, why->text) < 0 ? -1 : 0;
+}
+
+static int note_recorded(const struct application *a, struct why *why)
+{
+    json_t *json = json_pack("{s:I}", "generation", (json_int_t)book_settings(a->book).generation);
+    int err = json_file_save(a->dir.s, RECORDED_FILE, json, why->text);
+    json_decref(json);
+    return err ? -1 : 0;
+}
+
+/* ---- a manager's host signs its own certificate ---- */
+
+static int sign_here(const struct application *a, int64_t life_s, struct why *why)
+{
+    struct pki_authority authority = {0};
+    struct pki_request r = request_of(a);
+    r.seconds = life_s;
+    int err = pki_authority_load(host_path(a->host, "ca").s, &authority, why);
+    if (!err && !host_has_joined(a->host))
+        err = pki_write(a->dir.s, "ca-cert", authority.certificate, why);
+    char *certificate = err ? NULL : pki_sign(&authority, a->csr, &r, why);
+    err = certificate ? replace_certificate(a, certificate, why) : -1;
+    pki_text_free(certificate);
+    pki_authority_free(&authority);
+    return err;
+}
+
+int credentials_found(const struct host *h, int64_t life_s, struct why *why)
+{
+    struct application a;
+    struct host_path ca = host_path(h, "ca");
+    if (access(host_path(h, "ca/ca-key.pem").s, F_OK) < 0 &&
+        (host_make_daemon_dir(h, ca.s, 0700, why) < 0 || pki_init(ca.s, PKI_CA_DAYS, why) < 0))
+        return -1;
+    int err = application_open(&a, h, why) < 0 ? -1 : sign_here(&a, life_s, why);
+    if (!err)
+        err = note_recorded(&a, why);
+    application_close(&a);
+    return err;
+}
+
+/* ---- joining ---- */
+
+/* A busy manager gets several attempts, and a wrong address is still reported soon. */
+#define FIRST_CONTACT_MS 6000u
+
+static struct book *book_of_token(const struct join_token *t)
+{
+    struct book *book = book_new(&t->cluster);
+    for (unsigned i = 0; i < t->n_managers; i++) {
+        struct node n = {.role = ROLE_MANAGER};
+        random_uuid(&n.identity);
+        TEXT_SET(n.client_address, t->manager[i]);
+        book_publish(book, &n);
+    }
+    return book;
+}
+
+/* Returns a reply whose certificate matches the token, or NULL. The digest covers the whole text,
+ * so an attacker cannot append a second authority. */
+static json_t *fetch_authority(struct api_client *api, const struct join_token *t, struct why *why)
+{
+    api->unverified = true;
+    json_t *reply = api_client_call(api, "GET", "/v1/authority", NULL, why);
+    api->unverified = false;
+    if (!reply) {
+        why_append(why, "check that the managers run, and that this host can reach them");
+        return NULL;
+    }
+    const char *text = json_text_or(reply, "certificate", "");
+    struct pki_digest digest = pki_digest(text, strlen(text));
+    if (memcmp(&digest, &t->authority, sizeof digest) == 0)
+        return reply;
+    because(why,
+            "the server at %s does not have the certificate authority of the token, so the token "
+            "was not sent; create a new token on a host of the cluster",
+            api->leader);
+    json_decref(reply);
+    return NULL;
+}
+
+static int save_admission(struct host *h, const struct application *a, const char *trusted,
+                          json_t *reply, struct why *why)
+{
+    struct host_path ca = host_path(h, "ca");
+    struct pki_authority authority = {(char *)json_text_or(reply, "authority_key", NULL),
+                                      (char *)trusted};
+    TEXT_SET(h->role, json_text_or(reply, "role", ""));
+    if (!pki_find_kind(h->role))
+        return because(why, "the manager has sent an unknown role; install the same build of qbd");
+    if ((authority.key && (host_make_daemon_dir(h, ca.s, 0700, why) < 0 ||
+                           pki_authority_save(ca.s, &authority, why) < 0)) ||
+        take_book(a->book, json_object_get(reply, "book"), h->root, why) < 0 ||
+        note_recorded(a, why) < 0)
+        return -1;
+    return pki_credentials_save(a->dir.s, trusted, a->key, json_text_or(reply, "certificate", ""),
+                                why);
+}
+
+static int send_token(struct host *h, const struct application *a, struct api_client *api,
+                      const struct join_token *t, struct why *why)
+{
+    char secret[JOIN_SECRET_TEXT_BYTES];
+    join_token_secret(t, secret);
+    json_t *body = body_of(a);
+    json_object_update_new(body, json_pack("{s:s, s:s, s:s}", "secret", secret, "host", h->name,
+                                           "role", host_is(h, "client") ? "client" : "storage"));
+    json_t *reply = api_client_call(api, "POST", "/v1/join", body, why);
+    int err = reply ? save_admission(h, a, api->authority, reply, why) : -1;
+    json_decref(reply);
+    bool refused = api->status / 100 == 4;
+    if (refused && a->key_is_new && unlink(host_path(h, "tls/client-key.pem").s) == 0)
+        rmdir(a->dir.s);
+    return err && !refused ? why_append(why, "run the same command again") : err;
+}
+
+int credentials_join(struct host *h, const struct join_token *t, struct why *why)
+{
+    struct application a = {0};
+    struct book *managers = book_of_token(t);
+    struct api_client api = {.book = managers, .wait_ms = FIRST_CONTACT_MS};
+    json_t *authority = fetch_authority(&api, t, why);
+    api.authority = json_text_or(authority, "certificate", NULL);
+    api.wait_ms = API_CLIENT_WAIT_MS;
+    int err = authority && application_open(&a, h, why) == 0 ? send_token(h, &a, &api, t, why) : -1;
+    application_close(&a);
+    json_decref(authority);
+    book_free(managers);
+    return err;
+}
+
+/* ---- renewing ---- */
+
+bool credentials_work(const struct host *h)
+{
+    struct why why;
+    json_t *reply = host_call(h, "GET", "/v1/book", NULL, &why);
+    bool accepted = reply != NULL;
+    json_decref(reply);
+    return accepted;
+}
+
+static int ask_leader(const struct application *a, struct why *why)
+{
+    json_t *reply = host_call(a->host, "POST", "/v1/certificate", body_of(a), why);
+    bool good = reply && replace_certificate(a, json_text_or(reply, "certificate", ""), why) == 0 &&
+                take_book(a->book, json_object_get(reply, "book"),
+                          host_path(a->host, "nodes/" HOST_RENEWER).s, why) == 0;
+    json_decref(reply);
+    return good ? note_recorded(a, why) : -1;
+}
+
+int credentials_renew(const struct host *h, struct why *why)
+{
+    struct application a;
+    int err = application_open(&a, h, why) < 0 ? -1 : ask_leader(&a, why);
+    application_close(&a);
+    return err;
+}
+
+/* A catalog that was rebuilt lacks the host's key and rack until the host renews. */
+static bool is_recorded(const struct application *a)
+{
+    char why[NODE_WHY_MAX];
+    json_t *json = NULL;
+    bool recorded = json_file_load(a->dir.s, RECORDED_FILE, &json, why) == 0 &&
+                    (uint64_t)json_integer_value(json_object_get(json, "generation")) >=
+                        book_settings(a->book).generation;
+    json_decref(json);
+    return recorded;
+}
+
+/* The front end of a client host runs no discovery, and reads this book instead. */
+static int refresh_book(const struct application *a, struct why *why)
+{
+    json_t *reply = host_call(a->host, "GET", "/v1/book", NULL, why);
+    uint64_t known = book_digest(a->book);
+    int err = reply ? 0 : -1;
+    if (reply && (book_merge_json(a->book, reply) || book_digest(a->book) != known))
+        err = take_book(a->book, reply, host_path(a->host, "nodes/" HOST_RENEWER).s, why);
+    json_decref(reply);
+    return err;
+}
+
+static int renew_if_due(const struct application *a, int64_t *life_s, struct why *why)
+{
+    const struct host *h = a->host;
+    struct pki_certificate c = {0};
+    char *text = pki_read(a->dir.s, "client-cert", why);
+    int err = text ? pki_describe(text, &c, why) : -1;
+    bool moved = !err && !host_is(h, "client") && !pki_covers(text, a->ip);
+    pki_text_free(text);
+    if (err)
+        return -1;
+    *life_s = c.expires_s - c.issued_s;
+    bool due = moved || 3 * (c.expires_s - time(NULL)) <= *life_s;
+    if (!due && is_recorded(a))
+        return host_is(h, "client") ? refresh_book(a, why) : 0;
+    /* No manager can lead while the managers' certificates are expired. */
+    err = due && host_is(h, "manager") ? sign_here(a, *life_s, why) : ask_leader(a, why);
+    if (!err)
+        log_info("renewed the certificate of %s", h->name);
+    return err;
+}
+
+void credentials_watch(const struct host *h)
+{
+    int64_t life_s = PKI_HOST_DAYS * PKI_DAY_S;
+    for (;;) {
+        struct application a;
+        struct why why;
+        if (application_open(&a, h, &why) < 0 || renew_if_due(&a, &life_s, &why) < 0)
+            log_warning("cannot keep the certificate of %s up to date, and will try again: %s",
+                        h->name, why.text);
+        application_close(&a);
+        uint64_t interval_ms =
+            max_u64((uint64_t)life_s * 1000 / CHECKS_IN_LIFE, CHECK_INTERVAL_MIN_MS);
+        sleep_ms((unsigned)min_u64(interval_ms, host_is(h, "client") ? BOOK_INTERVAL_MS
+                                                                     : CHECK_INTERVAL_MAX_MS));
+    }
+}

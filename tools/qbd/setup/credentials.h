@@ -1,0 +1,21 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Gets and renews this host's certificate (docs/guide/tls.md). The key never changes, so replacing
+ * one file after the other never leaves a certificate beside the wrong key. */
+#ifndef QBD_TOOLS_QBD_SETUP_CREDENTIALS_H
+#define QBD_TOOLS_QBD_SETUP_CREDENTIALS_H
+
+#include "base/rpc/join_token.h"
+#include "tools/qbd/setup/host.h"
+
+/* Creates the CA unless it exists, and signs the first host's certificate. */
+MUST_USE int credentials_found(const struct host *h, int64_t life_s, struct why *why);
+/* Saves the credentials and the address book that a token gives, and updates h->role. */
+MUST_USE int credentials_join(struct host *h, const struct join_token *t, struct why *why);
+/* Returns true if a manager accepts the host's present certificate. */
+bool credentials_work(const struct host *h);
+/* Gets a new certificate from the leader, which also records the host in the catalog. */
+MUST_USE int credentials_renew(const struct host *h, struct why *why);
+/* Renews the certificate whenever that is due, and logs failures. */
+__attribute__((noreturn)) void credentials_watch(const struct host *h);
+
+#endif

@@ -1,0 +1,221 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See host.h. */
+#include "tools/qbd/setup/host.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <libgen.h>
+#include <pwd.h>
+#include <stdlib.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/util/log.h"
+#include "base/util/parse.h"
+#include "base/util/text.h"
+#include "tools/qbd/admin/api_client.h"
+
+struct host_path host_path(const struct host *h, const char *format, ...)
+{
+    struct host_path p;
+    va_list ap;
+    size_t n = (size_t)snprintf(p.s, sizeof p.s, "%s/", h->root);
+    va_start(ap, format);
+    vsnprintf(p.s + n, sizeof p.s - n, format, ap);
+    va_end(ap);
+    return p;
+}
+
+int host_resolve(const char *path, struct host_path *ret, struct why *why)
+{
+    char parent[HOST_ROOT_MAX], last[HOST_ROOT_MAX];
+    TEXT_SET(parent, path);
+    TEXT_SET(last, path);
+    if (!path[0] || strcmp(parent, path) != 0)
+        return because(why, "the path '%.100s' is empty, too long or has control characters",
+                       parent);
+    if (!realpath(path, ret->s)) {
+        if (errno != ENOENT || strcmp(path, ".") == 0)
+            return because(why, "cannot use %s: %s", path, strerror(errno));
+        if (host_resolve(dirname(parent), ret, why) < 0)
+            return -1;
+        size_t n = ret->s[1] ? strlen(ret->s) : 0;
+        snprintf(ret->s + n, sizeof ret->s - n, "/%s", basename(last));
+    }
+    return strlen(ret->s) < HOST_ROOT_MAX ? 0
+                                          : because(why, "the path %.100s... is too long", ret->s);
+}
+
+int host_make_dir(const char *path, mode_t mode, struct why *why)
+{
+    struct host_path copy;
+    if (access(path, F_OK) == 0)
+        return 0;
+    TEXT_SET(copy.s, path);
+    const char *parent = dirname(copy.s);
+    if (errno == ENOENT && host_make_dir(parent, 0755, why) < 0)
+        return -1;
+    /* The umask must not hide the directory from the user of the daemons. */
+    mode_t mask = umask(0);
+    int err = mkdir(path, mode) < 0 ? -errno : file_sync_dir(parent);
+    umask(mask);
+    return err && err != -EEXIST ? because(why, "cannot create %s: %s", path, strerror(-err)) : 0;
+}
+
+int host_make_daemon_dir(const struct host *h, const char *path, mode_t mode, struct why *why)
+{
+    const struct passwd *user = h->user[0] ? getpwnam(h->user) : NULL;
+    if (h->user[0] && !user)
+        return because(why, "the user %s does not exist; create it and try again", h->user);
+    if (host_make_dir(path, mode, why) < 0)
+        return -1;
+    if (user && lchown(path, user->pw_uid, user->pw_gid) < 0)
+        return because(why, "cannot give %s to the user %s: %s", path, h->user, strerror(errno));
+    return 0;
+}
+
+int host_set_root(struct host *h, const char *root, struct why *why)
+{
+    struct host_path p;
+    const char *variable = getenv("QBD_ROOT");
+    if (!root)
+        root = variable && variable[0] ? variable : HOST_DEFAULT_ROOT;
+    if (host_resolve(root, &p, why) < 0)
+        return -1;
+    TEXT_SET(h->root, strcmp(root, HOST_DEFAULT_ROOT) == 0 ? root : p.s);
+    return 0;
+}
+
+bool host_has_joined(const struct host *h)
+{
+    return access(host_path(h, "host.json").s, F_OK) == 0 || errno != ENOENT;
+}
+
+bool host_is(const struct host *h, const char *role)
+{
+    return strcmp(h->role, role) == 0;
+}
+
+int host_lock(const struct host *h, struct why *why)
+{
+    if (host_make_dir(h->root, 0755, why) < 0)
+        return -1;
+    int fd = open(h->root, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd >= 0 && flock(fd, LOCK_EX | LOCK_NB) == 0)
+        return 0;
+    because(why, "cannot lock %s: %s", h->root,
+            errno == EWOULDBLOCK ? "another qbd command is changing it; wait for that command"
+                                 : strerror(errno));
+    if (fd >= 0)
+        close(fd);
+    return -1;
+}
+
+static bool host_from_json(struct host *h, json_t *json)
+{
+    const char *cluster, *name, *role, *rack, *user, *ip;
+    int fixed, systemd, founding;
+    if (json_unpack(json, "{s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b}", "cluster", &cluster,
+                    "host", &name, "role", &role, "rack", &rack, "user", &user, "address", &ip,
+                    "fixed_address", &fixed, "systemd", &systemd, "founding", &founding) < 0)
+        return false;
+    TEXT_SET(h->name, name);
+    TEXT_SET(h->role, role);
+    TEXT_SET(h->rack, rack);
+    TEXT_SET(h->user, user);
+    TEXT_SET(h->ip, ip);
+    h->fixed_address = fixed;
+    h->systemd = systemd;
+    h->founding = founding;
+    return name_is_valid(name) && uuid_parse(cluster, &h->cluster) == 0;
+}
+
+int host_load(struct host *h, struct why *why)
+{
+    json_t *json = NULL;
+    int err = json_file_load(h->root, "host.json", &json, why->text);
+    if (err == -ENOENT)
+        return because(why,
+                       "%s belongs to no cluster; run qbd cluster init or qbd cluster join first",
+                       h->root);
+    bool is_loaded = !err && host_from_json(h, json);
+    if (!err && !is_loaded)
+        because(why,
+                "%s was not set up by qbd cluster init or join; for a local cluster, use qbd local",
+                h->root);
+    json_decref(json);
+    return is_loaded ? 0 : -1;
+}
+
+int host_save(const struct host *h, struct why *why)
+{
+    char id[37];
+    json_t *json = json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b}", "cluster",
+                             uuid_format(&h->cluster, id), "host", h->name, "role", h->role, "rack",
+                             h->rack, "user", h->user, "address", h->ip, "fixed_address",
+                             h->fixed_address, "systemd", h->systemd, "founding", h->founding);
+    int err = json_file_save(h->root, "host.json", json, why->text);
+    json_decref(json);
+    return err ? -1 : 0;
+}
+
+static int is_node(const struct dirent *e)
+{
+    return name_is_valid(e->d_name) && strcmp(e->d_name, HOST_RENEWER) != 0;
+}
+
+int host_each_node(const struct host *h, host_node_fn *fn, void *user, struct why *why)
+{
+    struct dirent **entries;
+    struct node_config c;
+    int err = 0, n = scandir(host_path(h, "nodes").s, &entries, is_node, versionsort);
+    if (n < 0)
+        return errno == ENOENT ? 0
+                               : because(why, "cannot read %s/nodes: %s", h->root, strerror(errno));
+    for (int i = 0; i < n; i++) {
+        if (!err)
+            err = node_config_load(host_path(h, "nodes/%s", entries[i]->d_name).s, &c, why->text);
+        if (!err)
+            err = fn(user, &c, why);
+        free(entries[i]);
+    }
+    free(entries);
+    return err ? -1 : 0;
+}
+
+struct book *host_book(const struct host *h)
+{
+    char why[NODE_WHY_MAX];
+    struct book *book = book_new(&h->cluster);
+    DIR *nodes = opendir(host_path(h, "nodes").s);
+    /* A book holds only hints, so one that cannot be read is left out. */
+    (void)!book_load(h->root, book, why);
+    for (const struct dirent *e; nodes && (e = readdir(nodes));)
+        if (name_is_valid(e->d_name))
+            (void)!book_load(host_path(h, "nodes/%s", e->d_name).s, book, why);
+    if (nodes)
+        closedir(nodes);
+    return book;
+}
+
+bool host_node_is_removed(const struct book *book, const char *name)
+{
+    struct node n;
+    for (uint32_t i = 0; book_get(book, i, &n); i++)
+        if (strcmp(n.name, name) == 0)
+            return !book_find_name(book, name, &n);
+    return false;
+}
+
+json_t *host_call(const struct host *h, const char *method, const char *path, json_t *body,
+                  struct why *why)
+{
+    struct host_path tls = host_path(h, "tls");
+    struct book *book = host_book(h);
+    struct api_client api = {.book = book, .tls_dir = tls.s, .wait_ms = API_CLIENT_WAIT_MS};
+    json_t *reply = api_client_call(&api, method, path, body, why);
+    book_free(book);
+    return reply;
+}

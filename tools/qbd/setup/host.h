@@ -1,0 +1,67 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* This host as a member of a cluster, and its root directory (docs/guide/deploy.md#files).
+ *
+ * All functions of this folder that return int return 0, or -1 with the reason in `why`. */
+#ifndef QBD_TOOLS_QBD_SETUP_HOST_H
+#define QBD_TOOLS_QBD_SETUP_HOST_H
+
+#include <sys/types.h>
+
+#include "base/daemon/node_dir.h"
+#include "tools/qbd/common/cli.h"
+
+#define HOST_DEFAULT_ROOT "/var/lib/qbd"
+#define HOST_DEFAULT_SOCKETS "/run/qbd/volumes" /* Another root has them in run/volumes. */
+#define HOST_ROOT_MAX 400
+/* The names of the daemons add a suffix to the name of their host. */
+#define HOST_NAME_LEN_MAX 54
+#define HOST_IP_MAX 96
+/* The name of the process that renews the certificate. It has a directory in nodes/ as well. */
+#define HOST_RENEWER "renew"
+
+struct host {
+    char root[HOST_ROOT_MAX]; /* An absolute path. */
+    /* The contents of host.json. */
+    struct uuid cluster;
+    char name[NAME_MAX_BYTES], rack[NAME_MAX_BYTES];
+    char role[NAME_MAX_BYTES]; /* "manager", "storage" or "client" */
+    char user[NAME_MAX_BYTES]; /* The user of the daemons, or "" for the user of this command. */
+    char ip[HOST_IP_MAX];      /* An IP address or a DNS name, at the time of joining. */
+    bool fixed_address, systemd;
+    bool founding; /* qbd cluster init has not finished. */
+};
+
+struct host_path {
+    char s[PATH_MAX];
+};
+/* Returns a path below the root. */
+struct host_path host_path(const struct host *h, const char *format, ...) PRINTF_LIKE(2, 3);
+/* Makes a path absolute, and resolves the symbolic links of the part that exists. */
+MUST_USE int host_resolve(const char *path, struct host_path *ret, struct why *why);
+/* Creates a directory and its missing parents. */
+MUST_USE int host_make_dir(const char *path, mode_t mode, struct why *why);
+/* Does the same for a directory that belongs to the user of the daemons. */
+MUST_USE int host_make_daemon_dir(const struct host *h, const char *path, mode_t mode,
+                                  struct why *why);
+
+/* NULL selects QBD_ROOT or the default. */
+MUST_USE int host_set_root(struct host *h, const char *root, struct why *why);
+bool host_has_joined(const struct host *h);
+bool host_is(const struct host *h, const char *role);
+/* Creates the root, and excludes other commands that change it until this process ends. */
+MUST_USE int host_lock(const struct host *h, struct why *why);
+MUST_USE int host_load(struct host *h, struct why *why);
+MUST_USE int host_save(const struct host *h, struct why *why);
+
+/* Calls fn for each daemon of the host, until a call fails. */
+typedef int host_node_fn(void *user, const struct node_config *c, struct why *why);
+MUST_USE int host_each_node(const struct host *h, host_node_fn *fn, void *user, struct why *why);
+/* Returns the union of the host's address books. The caller frees it. */
+struct book *host_book(const struct host *h);
+/* Calls the API with the credentials of this host, as api_client_call() does. */
+json_t *host_call(const struct host *h, const char *method, const char *path, json_t *body,
+                  struct why *why);
+/* Returns true if the book has this name only for removed nodes. */
+bool host_node_is_removed(const struct book *book, const char *name);
+
+#endif

@@ -1,0 +1,288 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See nodes.h.
+ *
+ * Invariants:
+ * - A state directory is prepared elsewhere, and appears in nodes/ only when it is complete.
+ * - A disk is never formatted with an identity under which a daemon may have run. */
+#include "tools/qbd/setup/nodes.h"
+
+#include <dirent.h>
+#include <errno.h>
+#include <inttypes.h>
+#include <unistd.h>
+
+#include "base/util/log.h"
+#include "base/util/text.h"
+#include "base/util/version.h"
+#include "tools/qbd/common/outcome.h"
+#include "tools/qbd/common/process.h"
+#include "tools/qbd/setup/address.h"
+#include "tools/qbd/setup/service.h"
+
+/* ---- any node ---- */
+
+static struct host_path staging_dir(const struct host *h, enum node_role role)
+{
+    return host_path(h, role == ROLE_REPLICA ? "new-disk" : "new-daemon");
+}
+
+static struct node_config new_config(const struct host *h, enum node_role role, const char *suffix)
+{
+    struct node_config c = {
+        .cluster = h->cluster,
+        .node = {.role = (uint16_t)role, .level_min = LEVEL_MIN, .level_max = LEVEL_MAX},
+        .follow_address = !h->fixed_address,
+        .tls = "../../tls"};
+    random_uuid(&c.node.identity);
+    snprintf(c.node.name, sizeof c.node.name, "%.*s-%.8s", HOST_NAME_LEN_MAX, h->name, suffix);
+    TEXT_SET(c.node.host, h->name);
+    return c;
+}
+
+static bool node_exists(const struct host *h, const struct node *n)
+{
+    return access(host_path(h, "nodes/%s", n->name).s, F_OK) == 0;
+}
+
+static int stage(const struct host *h, struct book *book, const struct node_config *c,
+                 struct why *why)
+{
+    struct host_path dir = staging_dir(h, c->node.role);
+    if (!node_only_forwards(&c->node))
+        book_publish(book, &c->node);
+    if (host_make_daemon_dir(h, dir.s, 0755, why) < 0 || book_save(dir.s, book, why->text) < 0 ||
+        node_config_save(dir.s, c, why->text) < 0)
+        return -1;
+    return 0;
+}
+
+static int commit(const struct host *h, const struct node *n, struct why *why)
+{
+    struct host_path nodes = host_path(h, "nodes"), to = host_path(h, "nodes/%s", n->name);
+    if (host_make_dir(nodes.s, 0755, why) < 0)
+        return -1;
+    int err = rename(staging_dir(h, n->role).s, to.s) < 0 ? -errno : file_sync_dir(nodes.s);
+    if (!err)
+        err = file_sync_dir(h->root);
+    return err ? because(why, "cannot create %s: %s", to.s, strerror(-err)) : 0;
+}
+
+static int choose_ports(const struct host *h, struct book *book, struct node *n, struct why *why)
+{
+    bool manager = n->role == ROLE_MANAGER;
+    int port = address_choose_port(h, book, manager ? PORT_API : PORT_NBD, n->client_address, why);
+    if (port < 0 ||
+        address_choose_port(h, book, manager ? port + 1 : PORT_FRONTEND, n->address, why) < 0)
+        return -1;
+    return 0;
+}
+
+static int add_daemon(const struct host *h, struct book *book, enum node_role role, struct why *why)
+{
+    struct node_config c = new_config(h, role, role == ROLE_MANAGER ? "manager" : "frontend");
+    if (node_exists(h, &c.node))
+        return 0;
+    if (role == ROLE_FRONTEND)
+        TEXT_SET(c.sockets, strcmp(h->root, HOST_DEFAULT_ROOT) == 0 ? HOST_DEFAULT_SOCKETS
+                                                                    : "../../run/volumes");
+    if (host_is(h, "client"))
+        c.follow_address = false;
+    else if (choose_ports(h, book, &c.node, why) < 0)
+        return -1;
+    return stage(h, book, &c, why) < 0 ? -1 : commit(h, &c.node, why);
+}
+
+int nodes_add_daemons(const struct host *h, struct why *why)
+{
+    struct book *book = host_book(h);
+    int err = host_make_daemon_dir(h, host_path(h, "nodes/" HOST_RENEWER).s, 0755, why);
+    if (!err && host_is(h, "manager"))
+        err = add_daemon(h, book, ROLE_MANAGER, why);
+    if (!err)
+        err = add_daemon(h, book, ROLE_FRONTEND, why);
+    book_free(book);
+    return err;
+}
+
+/* ---- disks ---- */
+
+struct disk {
+    struct host_path path;
+    bool empty, formatted;
+    struct node present;     /* The disk that the host has at this path, or zeroes. */
+    struct node interrupted; /* The disk that an earlier command began to format here, or zeroes. */
+};
+
+static int match_path(void *user, const struct node_config *c, struct why *why)
+{
+    struct disk *d = user;
+    if (strcmp(c->data, d->path.s) == 0)
+        d->present = c->node;
+    return 0;
+}
+
+static int inspect(const struct host *h, const char *path, struct disk *d, struct why *why)
+{
+    struct node_config staged;
+    *d = (struct disk){.empty = true};
+    if (host_resolve(path, &d->path, why) < 0 || host_each_node(h, match_path, d, why) < 0)
+        return -1;
+    if (node_config_load(staging_dir(h, ROLE_REPLICA).s, &staged, why->text) == 0 &&
+        strcmp(staged.data, d->path.s) == 0)
+        d->interrupted = staged.node;
+    DIR *dir = opendir(d->path.s);
+    if (!dir)
+        return errno == ENOENT
+                   ? 0
+                   : because(why,
+                             "cannot use %s: %s; a disk is a directory on a mounted file system",
+                             path, strerror(errno));
+    for (const struct dirent *e; (e = readdir(dir));) {
+        d->formatted |= strcmp(e->d_name, "superblock") == 0;
+        d->empty &= !e->d_name[strspn(e->d_name, ".")] || strcmp(e->d_name, "lost+found") == 0;
+    }
+    closedir(dir);
+    return 0;
+}
+
+static int check_disk(const struct host *h, const struct book *book, const struct disk *d,
+                      bool replace, struct why *why)
+{
+    const char *path = d->path.s, *name = d->present.name;
+    bool removed = name[0] && host_node_is_removed(book, name);
+    if (strcmp(path, h->root) == 0)
+        return because(
+            why, "%s is the root directory of this host; give the disk a directory of its own",
+            path);
+    if (h->systemd && (strpbrk(path, "\"\\%") || strncmp(path, "/home/", 6) == 0 ||
+                       strncmp(path, "/root/", 6) == 0 || strncmp(path, "/tmp/", 5) == 0 ||
+                       strncmp(path, "/var/tmp/", 9) == 0))
+        return because(why,
+                       "the systemd unit cannot use %s, which is a home or temporary directory or "
+                       "has special characters; use a path such as /srv/qbd/disk1",
+                       path);
+    if (name[0] && d->empty && !removed && !replace)
+        return because(why,
+                       "%s is empty, but it should hold the disk %s; mount that disk, or run qbd "
+                       "disk add --replace if it is lost",
+                       path, name);
+    if (removed && !d->empty)
+        return because(why,
+                       "%s holds the disk %s, which was removed from the cluster; empty the "
+                       "directory to use it again",
+                       path, name);
+    if (d->empty || name[0] || d->interrupted.name[0])
+        return 0;
+    if (d->formatted)
+        return because(why,
+                       "%s holds a disk of another cluster or host; to destroy its data and use it "
+                       "here, empty the directory",
+                       path);
+    return because(why, "%s is not empty; give the disk an empty or a new directory", path);
+}
+
+int nodes_check_disks(const struct host *h, const struct new_disks *d, struct why *why)
+{
+    struct book *book = host_book(h);
+    struct disk disk;
+    int err = 0;
+    for (unsigned i = 0; i < d->n && !err; i++)
+        err = inspect(h, d->dir[i], &disk, why) < 0 ? -1
+                                                    : check_disk(h, book, &disk, d->replace, why);
+    book_free(book);
+    return err;
+}
+
+static int format(const struct host *h, const struct node_config *c, const struct new_disks *d,
+                  struct why *why)
+{
+    struct {
+        const char *option;
+        uint64_t value;
+        char text[48];
+    } sizes[] = {{"wal-size", d->wal_bytes, ""},
+                 {"extent-size", d->extent_bytes, ""},
+                 {"capacity", d->capacity_bytes, ""},
+                 {"shards", d->shards, ""}};
+    char program[PATH_MAX], cluster[37], identity[37];
+    uuid_format(&c->cluster, cluster);
+    uuid_format(&c->node.identity, identity);
+    const char *argv[13 + ARRAY_LEN(sizes)] = {program,      "format",     "--dir",     c->data,
+                                               "--name",     c->node.name, "--cluster", cluster,
+                                               "--identity", identity,     "--user",    h->user};
+    unsigned argc = h->user[0] ? 12 : 10;
+    for (size_t i = 0; i < ARRAY_LEN(sizes); i++) {
+        snprintf(sizes[i].text, sizeof sizes[i].text, "--%s=%" PRIu64, sizes[i].option,
+                 sizes[i].value);
+        if (sizes[i].value)
+            argv[argc++] = sizes[i].text;
+    }
+    argv[argc] = NULL;
+    if (find_program(NULL, "qbd-replica", program, why) < 0 ||
+        host_make_daemon_dir(h, c->data, 0700, why) < 0)
+        return -1;
+    printf("Formatting %s as the disk %s. This can take a minute.\n", c->data, c->node.name);
+    outcome_flush_stdout();
+    /* If an interrupted command has completed the format, the refusal names this identity. */
+    return service_run(h, "qbd-replica format", argv, why) == 0 || strstr(why->text, identity) ? 0
+                                                                                               : -1;
+}
+
+/* A name is not used twice, so that it always means the same disk. */
+static struct node_config new_disk_config(const struct host *h, const struct book *book)
+{
+    for (unsigned number = 1;; number++) {
+        char suffix[16];
+        struct node other;
+        snprintf(suffix, sizeof suffix, "disk%u", number);
+        struct node_config c = new_config(h, ROLE_REPLICA, suffix);
+        if (!node_exists(h, &c.node) && !book_find_name(book, c.node.name, &other) &&
+            !host_node_is_removed(book, c.node.name))
+            return c;
+    }
+}
+
+static int retire(const struct host *h, const struct node *n, struct why *why)
+{
+    struct host_path dir = host_path(h, "nodes/%s", n->name), old = host_path(h, "old-%s", n->name);
+    if (service_stop(h, n, true, why) < 0)
+        return -1;
+    int err = rename(dir.s, old.s) < 0 ? -errno : file_remove_tree(old.s);
+    return err ? because(why, "cannot remove %s: %s", dir.s, strerror(-err)) : 0;
+}
+
+static int add_disk(const struct host *h, struct book *book, struct new_disks *d, unsigned i,
+                    struct why *why)
+{
+    struct disk disk;
+    if (inspect(h, d->dir[i], &disk, why) < 0 || check_disk(h, book, &disk, d->replace, why) < 0)
+        return -1;
+    d->node[i] = disk.present;
+    if (disk.present.name[0] && !disk.empty)
+        return 0;
+    struct node_config c = new_disk_config(h, book);
+    TEXT_SET(c.data, disk.path.s);
+    c.threads = (uint32_t)d->shards;
+    if (disk.interrupted.name[0])
+        c.node = disk.interrupted;
+    if ((disk.present.name[0] && retire(h, &disk.present, why) < 0) ||
+        address_choose_port(h, book, PORT_DISK, c.node.address, why) < 0 ||
+        stage(h, book, &c, why) < 0 || format(h, &c, d, why) < 0 ||
+        service_allow_data(h, &c, why) < 0)
+        return -1;
+    d->node[i] = c.node;
+    if (disk.present.name[0] && !host_node_is_removed(book, disk.present.name))
+        printf("To restore the volumes of the old disk now, run: qbd rebuild --lost %s\n",
+               disk.present.name);
+    return commit(h, &c.node, why);
+}
+
+int nodes_add_disks(const struct host *h, struct new_disks *d, struct why *why)
+{
+    struct book *book = host_book(h);
+    int err = 0;
+    for (unsigned i = 0; i < d->n && !err; i++)
+        err = add_disk(h, book, d, i, why);
+    book_free(book);
+    return err;
+}

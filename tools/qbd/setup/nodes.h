@@ -1,0 +1,25 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Creates the state directories of this host's daemons, and formats its disks. Each function may be
+ * repeated after an interruption. */
+#ifndef QBD_TOOLS_QBD_SETUP_NODES_H
+#define QBD_TOOLS_QBD_SETUP_NODES_H
+
+#include "tools/qbd/setup/host.h"
+
+#define NEW_DISKS_MAX 128
+
+struct new_disks {
+    const char *dir[NEW_DISKS_MAX];
+    unsigned n;
+    uint64_t wal_bytes, extent_bytes, capacity_bytes, shards; /* 0 selects the default. */
+    bool replace; /* An empty directory may replace a disk that the cluster still has. */
+    struct node node[NEW_DISKS_MAX]; /* nodes_add_disks() sets them. */
+};
+
+/* Checks that each directory is empty, missing or already a disk of this host. Changes nothing. */
+MUST_USE int nodes_check_disks(const struct host *h, const struct new_disks *d, struct why *why);
+MUST_USE int nodes_add_disks(const struct host *h, struct new_disks *d, struct why *why);
+/* Creates the directories of the other processes that the host's role needs. */
+MUST_USE int nodes_add_daemons(const struct host *h, struct why *why);
+
+#endif

@@ -1,0 +1,13 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Restarts the daemons of this host while the volumes stay in use (docs/guide/upgrade.md). */
+#ifndef QBD_TOOLS_QBD_SETUP_RESTART_H
+#define QBD_TOOLS_QBD_SETUP_RESTART_H
+
+#include "tools/qbd/setup/host.h"
+
+/* Waits for this host's turn, restarts one daemon after the other, and waits until the replicas
+ * have caught up. The waits have no time limit, and print their reasons. With `force`, it also
+ * restarts a host that a volume needs. After a failure the host keeps its turn. */
+MUST_USE int restart_host(const struct host *h, bool force, struct why *why);
+
+#endif

@@ -1,0 +1,311 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See service.h. The process that renews the certificate is treated as a node with ROLE_TOOL. */
+#include "tools/qbd/setup/service.h"
+
+#include <errno.h>
+#include <poll.h>
+#include <pwd.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#include "base/util/text.h"
+#include "tools/qbd/attach/frontend.h"
+#include "tools/qbd/common/process.h"
+
+#define STOP_WAIT_MS 60000u
+#define READY_POLL_MS 50
+#define ARGUMENTS_MAX 64
+#define ENV_PROGRAM "/usr/bin/env"
+
+/* In the order of stopping: a process stops while the daemons that it uses still run. */
+static const struct program {
+    enum node_role role;
+    const char *name, *options_variable;
+} programs[] = {
+    {ROLE_TOOL, "qbd", NULL},
+    {ROLE_MANAGER, "qbd-manager", "QBD_MANAGER_OPTIONS"},
+    {ROLE_FRONTEND, "qbd-nbdserver", "QBD_NBDSERVER_OPTIONS"},
+    {ROLE_REPLICA, "qbd-replica", "QBD_REPLICA_OPTIONS"},
+};
+
+static const struct program *program_of(const struct node *n)
+{
+    size_t i = 0;
+    while (i + 1 < ARRAY_LEN(programs) && programs[i].role != n->role)
+        i++;
+    return &programs[i];
+}
+
+int service_run(const struct host *h, const char *what, const char *const *argv, struct why *why)
+{
+    struct host_path log = host_path(h, "logs/setup.log");
+    struct process_start s = {.cwd = "/",
+                              .log = log.s,
+                              .discard_stdout = true,
+                              .argv = (char *const *)argv,
+                              .dies_with_us = true};
+    off_t log_start = process_log_size(log.s);
+    int status = 0;
+    pid_t pid = host_make_dir(host_path(h, "logs").s, 0750, why) < 0 ? -1 : process_start(&s, why);
+    if (pid < 0)
+        return -1;
+    if (!process_reap(pid, UINT_MAX, &status) || status != 0)
+        return process_explain_exit(what, status, log.s, log_start, why);
+    process_print_warnings(log.s, log_start);
+    return 0;
+}
+
+/* ---- with systemd ---- */
+
+static int control_unit(const struct host *h, const char *verb, const char *unit, struct why *why)
+{
+    if (service_run(h, "systemctl",
+                    (const char *[]){ENV_PROGRAM, "systemctl", "--quiet", verb, unit, NULL},
+                    why) < 0)
+        return why_append(why, "see journalctl -u %s", unit);
+    return 0;
+}
+
+static int systemctl(const struct host *h, const char *verb, const struct node *n, struct why *why)
+{
+    char unit[2 * NAME_MAX_BYTES] = "qbd-renew.service";
+    if (n->role != ROLE_TOOL)
+        snprintf(unit, sizeof unit, "%s@%s.service", program_of(n)->name, n->name);
+    return control_unit(h, verb, unit, why);
+}
+
+int service_prepare(const struct host *h, struct why *why)
+{
+    char path[PATH_MAX];
+    for (size_t i = 0; i < ARRAY_LEN(programs); i++)
+        if ((programs[i].role == ROLE_FRONTEND || !host_is(h, "client")) &&
+            find_program(NULL, programs[i].name, path, why) < 0)
+            return -1;
+    if (!h->systemd)
+        return 0;
+    if (strcmp(h->root, HOST_DEFAULT_ROOT) != 0)
+        return because(why, "the systemd units use " HOST_DEFAULT_ROOT
+                            "; for another --root, add --no-systemd");
+    if (access("/run/systemd/system", F_OK) < 0)
+        return because(
+            why,
+            "systemd does not run on this host; add --no-systemd to start the daemons directly");
+    if (geteuid() != 0)
+        return because(why, "only root can enable the systemd units; run the command with sudo");
+    if (getpwnam(h->user))
+        return 0;
+    return service_run(h, "systemd-sysusers",
+                       (const char *[]){ENV_PROGRAM, "systemd-sysusers", "qbd.conf", NULL}, why);
+}
+
+int service_allow_data(const struct host *h, const struct node_config *c, struct why *why)
+{
+    char dir[256], path[sizeof dir + 16], text[2 * PATH_MAX + 128];
+    if (!h->systemd)
+        return 0;
+    snprintf(dir, sizeof dir, "/etc/systemd/system/qbd-replica@%s.service.d", c->node.name);
+    snprintf(path, sizeof path, "%s/data.conf", dir);
+    snprintf(text, sizeof text,
+             "[Unit]\nRequiresMountsFor=\"%s\"\n\n[Service]\nReadWritePaths=\"%s\"\n", c->data,
+             c->data);
+    if (host_make_dir(dir, 0755, why) < 0)
+        return -1;
+    int err = file_replace(path, text);
+    return err ? because(why, "cannot write %s: %s", path, strerror(-err)) : 0;
+}
+
+/* ---- without systemd ---- */
+
+/* Returns a socket on which the next child reports that it is ready, as it would to systemd. */
+static int open_notify_socket(struct why *why)
+{
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+    socklen_t len = sizeof address;
+    int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    /* With an empty address, the kernel chooses an abstract one. */
+    if (fd >= 0 && bind(fd, (struct sockaddr *)&address, sizeof address.sun_family) == 0 &&
+        getsockname(fd, (struct sockaddr *)&address, &len) == 0) {
+        address.sun_path[0] = '@';
+        if (setenv("NOTIFY_SOCKET", address.sun_path, 1) == 0)
+            return fd;
+    }
+    because(why, "cannot create a socket: %s", strerror(errno));
+    if (fd >= 0)
+        close(fd);
+    return -1;
+}
+
+/* There is no time limit, because a replica may replay its log for minutes. */
+static int spawn(const struct host *h, const char *name, const char *const *argv, struct why *why)
+{
+    struct host_path log = host_path(h, "logs/%s.log", name),
+                     pid_file = host_path(h, "run/%s.pid", name);
+    struct process_start s = {
+        .cwd = "/", .log = log.s, .pid_file = pid_file.s, .argv = (char *const *)argv};
+    if (host_make_dir(host_path(h, "logs").s, 0750, why) < 0 ||
+        host_make_dir(host_path(h, "run").s, 0755, why) < 0)
+        return -1;
+    struct pollfd ready = {.fd = open_notify_socket(why), .events = POLLIN};
+    if (ready.fd < 0)
+        return -1;
+    off_t log_start = process_log_size(log.s);
+    pid_t pid = process_start(&s, why);
+    unsetenv("NOTIFY_SOCKET");
+    int status, err = pid < 0 ? -1 : 0;
+    while (!err && poll(&ready, 1, READY_POLL_MS) <= 0)
+        if (process_reap(pid, 0, &status))
+            err = process_explain_exit(name, status, log.s, log_start, why);
+    close(ready.fd);
+    return err;
+}
+
+static struct host_path socket_dir(const struct host *h)
+{
+    return strcmp(h->root, HOST_DEFAULT_ROOT) == 0 ? (struct host_path){HOST_DEFAULT_SOCKETS}
+                                                   : host_path(h, "run/volumes");
+}
+
+static int start_process(const struct host *h, const struct node *n, struct why *why)
+{
+    const struct program *p = program_of(n);
+    char path[PATH_MAX], options[PATH_MAX], *rest;
+    struct host_path state = host_path(h, "nodes/%s", n->name);
+    if (find_program(NULL, p->name, path, why) < 0)
+        return -1;
+    if (n->role == ROLE_TOOL)
+        return spawn(h, n->name,
+                     (const char *[]){path, "cluster", "renew", "--watch", "--root", h->root, NULL},
+                     why);
+    const char *argv[ARGUMENTS_MAX + 1] = {path, "--state", state.s, "--user", h->user};
+    unsigned argc = h->user[0] ? 5 : 3;
+    const char *variable = getenv(p->options_variable);
+    TEXT_SET(options, variable ? variable : "");
+    for (char *word = strtok_r(options, " ", &rest); word; word = strtok_r(NULL, " ", &rest)) {
+        if (argc == ARGUMENTS_MAX)
+            return because(why, "%s has too many words", p->options_variable);
+        argv[argc++] = word;
+    }
+    argv[argc] = NULL;
+    return spawn(h, n->name, argv, why);
+}
+
+static int find_process(const struct host *h, const struct node *n, struct process *ret,
+                        struct why *why)
+{
+    *ret = process_find(host_path(h, "run/%s.pid", n->name).s);
+    return ret->error
+               ? because(why, "cannot determine whether %s runs: %s", n->name, strerror(ret->error))
+               : 0;
+}
+
+static int stop_process(const struct host *h, const struct process *p, const char *name,
+                        struct why *why)
+{
+    static const int signals[] = {SIGTERM, SIGKILL};
+    for (size_t i = 0; i < ARRAY_LEN(signals); i++) {
+        int err = process_signal(p, signals[i]);
+        if (!err)
+            err = process_signal(p, SIGCONT);
+        if (err && err != -ESRCH)
+            return because(why, "cannot stop %s: %s", name, strerror(-err));
+        if (process_wait_gone(p, STOP_WAIT_MS))
+            return 0;
+        if (frontend_is_resizing(socket_dir(h).s))
+            return because(why,
+                           "%s has not stopped, because the kernel is resizing a device whose "
+                           "requests wait; see qbd status, and run the same command again",
+                           name);
+    }
+    return because(why, "%s (process %d) does not end; check its disk", name, (int)p->pid);
+}
+
+/* ---- both ---- */
+
+int service_start(const struct host *h, const struct node *n, struct why *why)
+{
+    struct process p;
+    if (n->role == ROLE_FRONTEND && host_make_daemon_dir(h, socket_dir(h).s, 0755, why) < 0)
+        return -1;
+    if (h->systemd)
+        return systemctl(h, "enable", n, why) < 0 ? -1 : systemctl(h, "start", n, why);
+    if (find_process(h, n, &p, why) < 0)
+        return -1;
+    return p.state == PROCESS_GONE ? start_process(h, n, why) : 0;
+}
+
+int service_stop(const struct host *h, const struct node *n, bool for_good, struct why *why)
+{
+    struct process p;
+    if (h->systemd)
+        return for_good && systemctl(h, "disable", n, why) < 0 ? -1 : systemctl(h, "stop", n, why);
+    if (find_process(h, n, &p, why) < 0)
+        return -1;
+    return p.state == PROCESS_GONE ? 0 : stop_process(h, &p, n->name, why);
+}
+
+int service_restart(const struct host *h, const struct node *n, struct why *why)
+{
+    if (h->systemd)
+        return systemctl(h, "restart", n, why);
+    return service_stop(h, n, false, why) < 0 ? -1 : service_start(h, n, why);
+}
+
+int service_restart_agents(const struct host *h, struct why *why)
+{
+    return h->systemd ? control_unit(h, "try-restart", "qbd-attach@*.service", why) : 0;
+}
+
+struct pass {
+    const struct host *host;
+    struct book *book;
+    enum node_role role;
+    bool start, failed;
+    host_node_fn *fn; /* If it is set, it takes the place of starting and stopping. */
+    void *user;
+};
+
+static int visit(void *user, const struct node_config *c, struct why *why)
+{
+    struct pass *p = user;
+    if (c->node.role != p->role)
+        return 0;
+    bool removed = c->node.address[0] && host_node_is_removed(p->book, c->node.name);
+    if (p->fn)
+        p->failed = p->failed || (!removed && p->fn(p->user, c, why) < 0);
+    else if (p->start && !removed)
+        p->failed |= service_start(p->host, &c->node, why) < 0;
+    else
+        p->failed |= service_stop(p->host, &c->node, removed, why) < 0;
+    return 0;
+}
+
+static int visit_all(struct pass p, struct why *why)
+{
+    const struct node_config renewer = {.node = {.role = ROLE_TOOL, .name = HOST_RENEWER}};
+    p.book = host_book(p.host);
+    for (size_t i = 0; i < ARRAY_LEN(programs); i++) {
+        p.role = programs[p.start ? ARRAY_LEN(programs) - 1 - i : i].role;
+        if (visit(&p, &renewer, why) < 0 || host_each_node(p.host, visit, &p, why) < 0)
+            p.failed = true;
+    }
+    book_free(p.book);
+    return p.failed ? -1 : 0;
+}
+
+int service_each(const struct host *h, host_node_fn *fn, void *user, struct why *why)
+{
+    return visit_all((struct pass){.host = h, .fn = fn, .user = user}, why);
+}
+
+int service_start_all(const struct host *h, struct why *why)
+{
+    return visit_all((struct pass){.host = h, .start = true}, why);
+}
+
+int service_stop_all(const struct host *h, struct why *why)
+{
+    return visit_all((struct pass){.host = h}, why);
+}

@@ -1,0 +1,31 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Starts and stops the processes of a host, as systemd units or directly. */
+#ifndef QBD_TOOLS_QBD_SETUP_SERVICE_H
+#define QBD_TOOLS_QBD_SETUP_SERVICE_H
+
+#include "tools/qbd/setup/host.h"
+
+/* Checks that the daemons can be started, and creates their user if the host uses systemd. */
+MUST_USE int service_prepare(const struct host *h, struct why *why);
+/* Lets the unit of a disk write to its data directory, and makes it wait for the mount. */
+MUST_USE int service_allow_data(const struct host *h, const struct node_config *c, struct why *why);
+/* Starts a daemon unless it runs, and waits until it is ready. With systemd, it also enables it. */
+MUST_USE int service_start(const struct host *h, const struct node *n, struct why *why);
+/* Stops a daemon. `for_good` also disables its unit. */
+MUST_USE int service_stop(const struct host *h, const struct node *n, bool for_good,
+                          struct why *why);
+/* Stops a daemon, starts it from the installed program, and waits until it is ready. */
+MUST_USE int service_restart(const struct host *h, const struct node *n, struct why *why);
+/* Restarts the running units of qbd attach. Their devices stay attached. */
+MUST_USE int service_restart_agents(const struct host *h, struct why *why);
+/* Calls fn for each process that should run, in the order of stopping, until a call fails. */
+MUST_USE int service_each(const struct host *h, host_node_fn *fn, void *user, struct why *why);
+/* These functions continue after a failure, and report the last one. */
+MUST_USE int service_start_all(const struct host *h, struct why *why);
+MUST_USE int service_stop_all(const struct host *h, struct why *why);
+
+/* Runs a program to its end, and quotes its error if it fails. argv[0] is a path. */
+MUST_USE int service_run(const struct host *h, const char *what, const char *const *argv,
+                         struct why *why);
+
+#endif

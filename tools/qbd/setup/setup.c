@@ -1,0 +1,256 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See setup.h. host.json is written when the credentials are complete. From then on, a repeated
+ * command uses the choices in that file. */
+#include "tools/qbd/setup/setup.h"
+
+#include <unistd.h>
+
+#include "base/util/json.h"
+#include "base/util/parse.h"
+#include "base/util/text.h"
+#include "tools/qbd/common/outcome.h"
+#include "tools/qbd/setup/address.h"
+#include "tools/qbd/setup/credentials.h"
+#include "tools/qbd/setup/service.h"
+
+#define DISK_WAIT_MS 60000u
+#define DISK_POLL_MS 100u
+#define REPEAT "run the same command again to continue"
+
+/* `peer` is the address of a manager, or NULL. */
+static int complete_new_host(struct host *h, const char *peer, struct why *why)
+{
+    char name[256] = "";
+    if (!h->name[0] && gethostname(name, sizeof name - 1) == 0) {
+        name[strcspn(name, ".")] = 0;
+        TEXT_SET(h->name, name);
+    }
+    if (!name_is_valid(h->name) || strlen(h->name) > HOST_NAME_LEN_MAX ||
+        strcasecmp(h->name, PKI_MANAGER_NAME) == 0)
+        return because(
+            why, "'%s' cannot be the name of a host; give another --name of at most %d characters",
+            h->name, HOST_NAME_LEN_MAX);
+    if (h->systemd)
+        TEXT_SET(h->user, "qbd");
+    return host_is(h, "client") ? 0 : address_choose_ip(h, peer, why);
+}
+
+static int load_earlier_host(struct host *h, struct why *why)
+{
+    struct host wanted = *h;
+    if (host_load(h, why) < 0)
+        return -1;
+    if (wanted.name[0] && strcmp(wanted.name, h->name) != 0)
+        return because(why,
+                       "%s already belongs to the host %s; leave out --name, or use another --root",
+                       h->root, h->name);
+    return 0;
+}
+
+static int begin(const struct host *h, bool joined, const struct new_disks *disks, struct why *why)
+{
+    if (disks->n && host_is(h, "client"))
+        return because(why,
+                       "%s is a client host, so it cannot have disks; remove it with qbd host "
+                       "remove, and join again as a storage host",
+                       h->name);
+    if (nodes_check_disks(h, disks, why) < 0 || service_prepare(h, why) < 0 ||
+        host_lock(h, why) < 0)
+        return -1;
+    if (host_has_joined(h) != joined)
+        return because(why, "another qbd command has changed %s meanwhile; run this command again",
+                       h->root);
+    outcome_if_interrupted(REPEAT);
+    return 0;
+}
+
+/* A command that follows may rely on the disk, and the wait reveals a firewall. */
+static int wait_for_disk(const struct host *h, const struct node *disk, struct why *why)
+{
+    char path[sizeof "/v1/disks/" + NAME_MAX_BYTES];
+    snprintf(path, sizeof path, "/v1/disks/%s", disk->name);
+    for (uint64_t until = now_ms() + DISK_WAIT_MS; now_ms() < until; sleep_ms(DISK_POLL_MS)) {
+        json_t *reply = host_call(h, "GET", path, NULL, why);
+        bool reached = json_integer_value(json_object_get(reply, "capacity_bytes")) > 0;
+        if (reply)
+            because(why, "the leading manager cannot reach %s", disk->address);
+        json_decref(reply);
+        if (reached)
+            return 0;
+    }
+    return why_append(why,
+                      "the disk %s runs, but is not in use yet. Check the firewall and qbd status",
+                      disk->name);
+}
+
+static int wait_for_disks(const struct host *h, const struct new_disks *disks, struct why *why)
+{
+    for (unsigned i = 0; i < disks->n; i++)
+        if (wait_for_disk(h, &disks->node[i], why) < 0)
+            return -1;
+    return 0;
+}
+
+static int bring_up(const struct host *h, struct new_disks *disks, struct why *why)
+{
+    if (host_save(h, why) < 0 || nodes_add_daemons(h, why) < 0 ||
+        nodes_add_disks(h, disks, why) < 0)
+        return -1;
+    struct book *book = host_book(h);
+    int err = book_save(h->root, book, why->text);
+    book_free(book);
+    return err ? -1 : service_start_all(h, why);
+}
+
+static void print_next_command(const struct host *h)
+{
+    struct why why;
+    json_t *reply = host_call(h, "POST", "/v1/tokens", json_object(), &why);
+    if (reply)
+        printf("To add a host, run this command on it within an hour, with a DIR for each disk:\n\n"
+               "  qbd cluster join %s%s%s%s DIR...\n",
+               json_text_or(reply, "token", ""), h->systemd ? "" : " --no-systemd",
+               !h->systemd && h->user[0] ? " --user " : "", h->systemd ? "" : h->user);
+    else
+        printf("To add a host, create a token with qbd cluster token.\n");
+    json_decref(reply);
+}
+
+static void print_page(const struct host *h)
+{
+    struct why ignored;
+    json_t *status = host_call(h, "GET", "/v1/status", NULL, &ignored);
+    if (json_object_get(status, "page"))
+        printf("Its web page is at %s. To create a login, run qbd user add NAME.\n",
+               json_text_or(status, "page", ""));
+    json_decref(status);
+}
+
+static int found_catalog(const struct host *h, struct why *why)
+{
+    struct why ignored;
+    json_t *reply = host_call(h, "POST", "/v1/catalog", json_object(), why);
+    /* An interrupted command may have founded it. Only a leader has settings. */
+    if (!reply)
+        reply = host_call(h, "GET", "/v1/settings", NULL, &ignored);
+    int err = reply ? 0 : -1;
+    json_decref(reply);
+    return err;
+}
+
+int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life_s, struct why *why)
+{
+    bool joined = host_has_joined(h);
+    h->founding = true;
+    TEXT_SET(h->role, "manager");
+    random_uuid(&h->cluster);
+    if ((joined ? load_earlier_host(h, why) : complete_new_host(h, NULL, why)) < 0)
+        return -1;
+    if (!h->founding)
+        return because(why, "%s already belongs to a cluster; to add a disk, run qbd disk add",
+                       h->root);
+    if (begin(h, joined, disks, why) < 0)
+        return -1;
+    if (credentials_found(h, certificate_life_s, why) < 0 || bring_up(h, disks, why) < 0 ||
+        found_catalog(h, why) < 0 || credentials_renew(h, why) < 0 ||
+        wait_for_disks(h, disks, why) < 0)
+        return why_append(why, REPEAT);
+    h->founding = false;
+    if (host_save(h, why) < 0)
+        return why_append(why, REPEAT);
+    outcome_if_interrupted(
+        "the cluster is ready; qbd cluster token creates a token for the next host");
+    printf("Created a cluster with the host %s at %s.\n", h->name, h->ip);
+    print_page(h);
+    print_next_command(h);
+    return 0;
+}
+
+int setup_join(struct host *h, const char *token, struct new_disks *disks, struct why *why)
+{
+    struct join_token t;
+    const char *wrong = join_token_parse(token, &t);
+    if (wrong)
+        return because(
+            why, "the token is not valid: %s; copy the whole output of qbd cluster token", wrong);
+    if (disks->n && !t.storage)
+        return because(why, "this is a token for a client, which has no disks; create one with qbd "
+                            "cluster token --role storage");
+    bool joined = host_has_joined(h), had_root = access(h->root, F_OK) == 0;
+    TEXT_SET(h->role, disks->n ? "storage" : "client");
+    h->cluster = t.cluster;
+    if ((joined ? load_earlier_host(h, why) : complete_new_host(h, t.manager[0], why)) < 0)
+        return -1;
+    if (!uuid_equal(&h->cluster, &t.cluster))
+        return because(why,
+                       "%s already belongs to another cluster; to leave that cluster, see "
+                       "docs/guide/deploy.md",
+                       h->root);
+    if (begin(h, joined, disks, why) < 0)
+        return -1;
+    if (!(joined && credentials_work(h)) && credentials_join(h, &t, why) < 0) {
+        if (!had_root)
+            rmdir(h->root);
+        return -1;
+    }
+    if (bring_up(h, disks, why) < 0 || wait_for_disks(h, disks, why) < 0)
+        return why_append(why, REPEAT);
+    printf("%s has joined the cluster as a %s host%s.\n", h->name,
+           host_is(h, "client") ? "client" : "storage",
+           host_is(h, "manager") ? ", and runs a manager" : "");
+    if (!host_is(h, "client"))
+        print_next_command(h);
+    return 0;
+}
+
+int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
+{
+    if (host_load(h, why) < 0 || begin(h, true, disks, why) < 0)
+        return -1;
+    int err = nodes_add_disks(h, disks, why);
+    for (unsigned i = 0; i < disks->n && !err; i++)
+        err = service_start(h, &disks->node[i], why);
+    if (err)
+        return why_append(why, REPEAT);
+    if (wait_for_disks(h, disks, why) < 0)
+        return -1;
+    for (unsigned i = 0; i < disks->n; i++)
+        printf("The disk %s is in the cluster.\n", disks->node[i].name);
+    return 0;
+}
+
+/* Only a join delivers the key of the CA, so the host joins again with a token of its own. */
+static int join_again(struct host *h, struct why *why)
+{
+    struct join_token t;
+    json_t *reply = host_call(h, "POST", "/v1/tokens", json_object(), why);
+    if (!reply)
+        return -1;
+    const char *wrong = join_token_parse(json_text_or(reply, "token", ""), &t);
+    json_decref(reply);
+    return wrong ? because(why, "the manager has sent an invalid token: %s", wrong)
+                 : credentials_join(h, &t, why);
+}
+
+int setup_promote(struct host *h, struct why *why)
+{
+    static const struct node renewer = {.role = ROLE_TOOL, .name = HOST_RENEWER};
+    struct new_disks none = {0};
+    if (host_load(h, why) < 0)
+        return -1;
+    if (host_is(h, "client"))
+        return because(why, "%s is a client host, and only a storage host can run a manager",
+                       h->name);
+    if (begin(h, true, &none, why) < 0 || (!host_is(h, "manager") && join_again(h, why) < 0))
+        return -1;
+    if (!host_is(h, "manager"))
+        return because(why,
+                       "%s stays a storage host, because the cluster already has three managers; "
+                       "if the host of one is lost, run qbd host remove first",
+                       h->name);
+    /* The renewer reads the host's role only when it starts. */
+    if (bring_up(h, &none, why) < 0 || service_restart(h, &renewer, why) < 0)
+        return why_append(why, REPEAT);
+    printf("%s runs a manager.\n", h->name);
+    return 0;
+}

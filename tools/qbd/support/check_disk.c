@@ -1,0 +1,201 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Checks the directory of a disk, or a directory that is to become one. It tries the operations of
+ * a replica on a file without a name, which disappears even if the process is killed. */
+#include <ctype.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <libgen.h>
+#include <mntent.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+#include "base/daemon/checks.h"
+#include "base/io/error.h"
+#include "base/util/text.h"
+#include "base/util/units.h"
+#include "tools/qbd/setup/nodes.h"
+#include "tools/qbd/support/checks.h"
+
+#define MIB (UINT64_C(1) << 20)
+/* The log, the metadata and the free space that a replica keeps ready (docs/guide/space.md). */
+#define NEW_DISK_BYTES (1280 * MIB)
+#define SMALLEST_DISK_BYTES (256 * MIB)
+#define LOW_SPACE_PERCENT 10u
+
+#define USE_EXT4 "Use ext4 or xfs on a local disk."
+
+struct place {
+    struct topic topic;
+    struct host_path dir; /* The directory, or its nearest parent that exists. */
+    bool is_formatted;
+    struct stat st;
+    struct statvfs space;
+    char mount_point[PATH_MAX], type[64];
+    bool skips_flushes;
+};
+
+static bool contains(const char *dir, const char *path)
+{
+    size_t n = dir[1] ? strlen(dir) : 0;
+    return strncmp(dir, path, n) == 0 && (path[n] == '/' || !path[n]);
+}
+
+/* The table lists a mount after those that it covers. */
+static void find_mount(struct place *p)
+{
+    FILE *mounts = setmntent("/proc/self/mounts", "re");
+    TEXT_SET(p->type, "unknown");
+    for (const struct mntent *m; mounts && (m = getmntent(mounts));) {
+        if (!contains(m->mnt_dir, p->dir.s) || strlen(m->mnt_dir) < strlen(p->mount_point))
+            continue;
+        TEXT_SET(p->mount_point, m->mnt_dir);
+        TEXT_SET(p->type, m->mnt_type);
+        p->skips_flushes = hasmntopt(m, "nobarrier") || hasmntopt(m, "barrier=0");
+    }
+    if (mounts)
+        endmntent(mounts);
+}
+
+static int locate(struct place *p, const char *path, struct why *why)
+{
+    char superblock[PATH_MAX + 16];
+    if (host_resolve(path, &p->dir, why) < 0)
+        return -1;
+    snprintf(superblock, sizeof superblock, "%s/superblock", p->dir.s);
+    p->is_formatted = access(superblock, F_OK) == 0;
+    while (stat(p->dir.s, &p->st) < 0) {
+        if (errno != ENOENT)
+            return because(why, "cannot use %s: %s", p->dir.s, strerror(errno));
+        dirname(p->dir.s); /* The path is absolute, so this shortens it in place. */
+    }
+    if (!S_ISDIR(p->st.st_mode))
+        return because(why, "%s is not a directory; a disk is a directory on a mounted file system",
+                       path);
+    if (statvfs(p->dir.s, &p->space) < 0)
+        return because(why, "cannot use %s: %s", p->dir.s, strerror(errno));
+    find_mount(p);
+    return 0;
+}
+
+static uint64_t free_bytes(const struct place *p)
+{
+    return (uint64_t)p->space.f_bavail * p->space.f_frsize;
+}
+
+static void check_space(const struct place *p)
+{
+    uint64_t total = (uint64_t)p->space.f_blocks * p->space.f_frsize, left = free_bytes(p);
+    const char *advice = "";
+    enum level level = LEVEL_OK;
+    struct why text;
+    because(&text, "%s is on %s at %s, with %s of %s free", p->topic.subject, p->type,
+            p->mount_point, size_text(left).s, size_text(total).s);
+    if (total > 0 && !p->is_formatted && left < NEW_DISK_BYTES) {
+        level = left < SMALLEST_DISK_BYTES ? LEVEL_ERROR : LEVEL_WARNING;
+        advice = level == LEVEL_ERROR ? "Use a larger file system."
+                                      : "Use a larger file system, or give a smaller --wal-size.";
+        why_append(&text, "a new disk takes %s before it holds data", size_text(NEW_DISK_BYTES).s);
+    } else if (left < total / 100 * LOW_SPACE_PERCENT) {
+        level = LEVEL_WARNING;
+        advice = "Free space on the file system, enlarge it, or add a disk.";
+        why_append(&text, "it is almost full");
+    }
+    json_t *finding = finding_new(p->topic, level, advice, text.text);
+    json_object_set_new(finding, "device", json_integer((json_int_t)p->st.st_dev));
+    finding_print(finding);
+}
+
+static void check_file_system(const struct place *p, bool is_local)
+{
+    const char *path = p->topic.subject, *is_volatile = check_volatile_dir(p->dir.s);
+    if (is_volatile)
+        found(p->topic, LEVEL_WARNING, USE_EXT4, "%s %s", path, is_volatile);
+    else if (strcmp(p->type, "ext4") != 0 && strcmp(p->type, "xfs") != 0)
+        found(p->topic, LEVEL_WARNING, USE_EXT4, "%s is on %s, with which qbd is not tested", path,
+              p->type);
+    else if (strcmp(p->mount_point, "/") == 0 && !is_local)
+        found(p->topic, LEVEL_WARNING, "Mount a file system of its own there.",
+              "%s is on the root file system, which a growing disk can fill", path);
+    if (p->skips_flushes)
+        found(p->topic, LEVEL_ERROR, "Remove the option from /etc/fstab, and mount it again.",
+              "%s is mounted with nobarrier, so a power cut can lose acknowledged writes", path);
+}
+
+static void try_operations(const struct place *p, int fd)
+{
+    static _Alignas(BLOCK_SIZE) uint8_t block[BLOCK_SIZE];
+    const char *path = p->topic.subject;
+    uint64_t began_ms = now_ms();
+    ssize_t n = pwritev2(fd, &(struct iovec){block, sizeof block}, 1, 0, RWF_DSYNC);
+    uint64_t took_ms = now_ms() - began_ms;
+    int error = n < 0 ? errno : EIO;
+    if (n != BLOCK_SIZE)
+        found(p->topic, LEVEL_ERROR,
+              error == ENOSPC ? "Free space on the file system." : "See dmesg for disk errors.",
+              "cannot write to %s: %s", path, error_text(-error));
+    else if (fallocate(fd, 0, BLOCK_SIZE, BLOCK_SIZE) < 0)
+        found(p->topic, LEVEL_ERROR, USE_EXT4,
+              "%s cannot allocate space in advance (fallocate): %s", path, error_text(-errno));
+    else if (fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, 0, BLOCK_SIZE) < 0)
+        found(p->topic, LEVEL_WARNING, USE_EXT4,
+              "%s cannot punch holes (%s), so freed space does not return to the file system", path,
+              strerror(errno));
+    else
+        found_ok(p->topic, "%s has direct I/O, fallocate and holes; a durable write took %s%u ms",
+                 path, took_ms ? "" : "under ", (unsigned)max_u64(took_ms, 1));
+}
+
+static void check_features(const struct place *p)
+{
+    const char *path = p->topic.subject;
+    int fd = open(p->dir.s, O_TMPFILE | O_RDWR | O_DIRECT | O_CLOEXEC, 0600), error = errno;
+    if (fd >= 0) {
+        try_operations(p, fd);
+        close(fd);
+    } else if (error == EOPNOTSUPP) {
+        found(p->topic, LEVEL_WARNING, USE_EXT4, "cannot test %s with a temporary file: %s", path,
+              strerror(error));
+    } else {
+        found(p->topic, LEVEL_ERROR,
+              error == EINVAL ? USE_EXT4 : "Check its mount options, its space and dmesg.",
+              "cannot create a file in %s: %s", path, error_text_dev_open(-error));
+    }
+}
+
+/* This is the check of qbd disk add. Its reasons have the form "CAUSE; REMEDY". */
+static void check_contents(const struct examination *e, const struct place *p)
+{
+    struct new_disks disk = {.dir = {p->topic.subject}, .n = 1};
+    struct why why, advice = {"Check the directory and the files of this host."};
+    if (nodes_check_disks(&e->host, &disk, &why) == 0)
+        return;
+    char *remedy = strstr(why.text, "; ");
+    if (remedy) {
+        *remedy = '\0';
+        because(&advice, "%c%s.", toupper(remedy[2]), remedy + 3);
+    }
+    found(p->topic, LEVEL_ERROR, advice.text, "%s", why.text);
+}
+
+void check_disk(const struct examination *e, const char *subject)
+{
+    struct place p = {.topic = {"disk", subject}};
+    struct why why;
+    if (locate(&p, subject, &why) < 0) {
+        found(p.topic, LEVEL_ERROR, "Check the path, and that its file system is mounted.", "%s",
+              why.text);
+        return;
+    }
+    check_space(&p);
+    check_file_system(&p, e->cluster && e->cluster->local);
+    if (access(p.dir.s, R_OK | W_OK | X_OK) < 0 && errno == EACCES) {
+        found(p.topic, LEVEL_WARNING, "Run the command as root.", "this user may not test %s",
+              subject);
+        return;
+    }
+    check_contents(e, &p);
+    check_features(&p);
+}

@@ -1,0 +1,265 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Checks the kernel, the resources, the clock, the credentials and the programs of this host. */
+#include <stdlib.h>
+#include <sys/resource.h>
+#include <sys/timex.h>
+#include <sys/utsname.h>
+#include <unistd.h>
+
+#include "base/daemon/checks.h"
+#include "base/daemon/daemon.h"
+#include "base/uring/uring.h"
+#include "base/util/units.h"
+#include "base/util/version.h"
+#include "tools/qbd/attach/frontend.h"
+#include "tools/qbd/common/process.h"
+#include "tools/qbd/support/checks.h"
+#include "tools/qbd/support/subtask.h"
+
+#define MIB (UINT64_C(1) << 20)
+/* These figures are from docs/guide/limits.md. */
+#define DISK_MEMORY_BYTES (1024 * MIB)
+#define BUFFER_BYTES (2048 * MIB)
+#define OPEN_FILES 16384u /* It leaves room for thousands of extent files and connections. */
+
+static bool is_client(const struct examination *e)
+{
+    return host_is(&e->host, "client");
+}
+
+/* ---- the kernel ---- */
+
+static void check_io_uring(void)
+{
+    struct topic t = {"io_uring", ""};
+    struct reactor *r;
+    const char *why;
+    if (uring_reactor_new(&(struct uring_options){.arena_limit_bytes = 64 * MIB}, &r, &why) == 0) {
+        uring_reactor_free(r);
+        found_ok(t, "io_uring works");
+    } else {
+        found(t, LEVEL_ERROR, "Allow io_uring, because no daemon starts without it.", "%s", why);
+    }
+}
+
+/* A distribution may have added features to an old kernel, so only io_uring itself is decisive. */
+void check_kernel(const struct examination *e, const char *subject)
+{
+    struct topic t = {"kernel", ""};
+    struct utsname u = {0};
+    uname(&u);
+    if (strverscmp(u.release, "6.1") >= 0)
+        found_ok(t, "Linux %s on %s", u.release, u.machine);
+    else
+        found(t, LEVEL_WARNING, "Install Linux 6.1 or newer.",
+              "Linux %s is old: qbd needs 5.19, and performs best from 6.1 on", u.release);
+    check_io_uring();
+}
+
+static bool module_is_installed(const struct examination *e, const char *name)
+{
+    struct subtask t;
+    subtask_start(&t, subtask_execute, (const char *[]){"/sbin/modprobe", "--dry-run", name, NULL});
+    int err = subtask_finish(&t, now_ms() + e->step_ms);
+    free(t.output);
+    return err == 0;
+}
+
+/* A request to the driver could load its module, so this function only reads lists. */
+void check_modules(const struct examination *e, const char *subject)
+{
+    static const char install[] =
+        "Install a kernel that has the module, if this host is to attach volumes.";
+    struct topic nbd = {"nbd", ""};
+    if (access("/sys/module/nbd", F_OK) == 0)
+        found_ok(nbd, "the nbd driver is loaded");
+    else if (module_is_installed(e, "nbd"))
+        found_ok(nbd, "the module nbd is installed, and qbd attach loads it");
+    else
+        found(nbd, LEVEL_WARNING, install, "the kernel has no module nbd, and qbd attach needs it");
+}
+
+void check_frontend(const struct examination *e, const char *subject)
+{
+    struct topic t = {"attach", ""};
+    struct host_frontend f;
+    struct socket_state state;
+    struct why why;
+    /* No volume has the id 0, so the request changes nothing. */
+    if (frontend_find(e->cluster, &f, &why) == 0 &&
+        frontend_sync(&f, "0.json", e->step_ms, &state, &why) == 0)
+        found_ok(t, "%s serves the volumes that this host attaches", f.name);
+    else
+        found(t, LEVEL_ERROR,
+              geteuid() ? "Run the command as root." : "Start the front end, or see its log.",
+              "this host cannot use attached volumes: %s", why.text);
+}
+
+/* ---- resources ---- */
+
+unsigned check_limits_of(const char *name, pid_t pid)
+{
+    static const struct {
+        __rlimit_resource_t resource;
+        rlim_t wanted;
+        const char *what, *option, *setting;
+    } limits[] = {
+        {RLIMIT_NOFILE, OPEN_FILES, "open files", "-n", "LimitNOFILE"},
+        {RLIMIT_FSIZE, RLIM_INFINITY, "the size of a file", "-f", "LimitFSIZE"},
+        {RLIMIT_AS, BUFFER_BYTES, "the address space", "-v", "LimitAS"},
+        {RLIMIT_DATA, BUFFER_BYTES, "the data segment", "-d", "LimitDATA"},
+    };
+    unsigned n = 0;
+    for (size_t i = 0; i < ARRAY_LEN(limits); i++) {
+        struct rlimit limit;
+        struct why advice;
+        struct unit_text value;
+        if (prlimit(pid, limits[i].resource, NULL, &limit) < 0)
+            continue;
+        /* A daemon raises this limit as far as it may. */
+        bool counts_files = limits[i].resource == RLIMIT_NOFILE;
+        rlim_t effective = counts_files ? limit.rlim_max : limit.rlim_cur;
+        if (effective >= limits[i].wanted)
+            continue;
+        value = size_text(effective);
+        if (counts_files)
+            snprintf(value.s, sizeof value.s, "%u", (unsigned)effective);
+        because(&advice, "Set `ulimit %s %s` in the shell, or %s=%s in the systemd unit.",
+                limits[i].option, counts_files ? "65536" : "unlimited", limits[i].setting,
+                counts_files ? "65536" : "infinity");
+        found((struct topic){"limits", pid ? name : ""}, LEVEL_WARNING, advice.text,
+              "%s has a limit of %s for %s, which a daemon can exceed", name, value.s,
+              limits[i].what);
+        n++;
+    }
+    return n;
+}
+
+static void check_inherited_limits(void)
+{
+    struct topic t = {"limits", ""};
+    if (check_limits_of("this shell", 0) == 0)
+        found_ok(t, "the limits of this shell suffice for the daemons that it starts");
+    if (daemon_lock_memory() < 0)
+        found(t, LEVEL_WARNING,
+              "If this host attaches volumes, use the systemd units or set `ulimit -l unlimited`.",
+              "daemons that this shell starts cannot lock their memory, so a volume that is "
+              "attached here can hang when memory is short");
+}
+
+/* check_paths() looks at the limits of the daemons that run. */
+void check_resources(const struct examination *e, const char *subject)
+{
+    struct topic t = {"memory", ""};
+    uint64_t bytes = (uint64_t)sysconf(_SC_PHYS_PAGES) * (uint64_t)sysconf(_SC_PAGESIZE);
+    if (bytes >= e->n_disks * DISK_MEMORY_BYTES)
+        found_ok(t, "the host has %s of memory", size_text(bytes).s);
+    else
+        found(t, LEVEL_WARNING, "Add memory, or lower --map-cache and --overlay of the replicas.",
+              "the host has %s of memory, but each of its %u disks can need %s", size_text(bytes).s,
+              e->n_disks, size_text(DISK_MEMORY_BYTES).s);
+    if (e->host.systemd)
+        found_ok((struct topic){"limits", ""}, "the systemd units set the limits of the daemons");
+    else
+        check_inherited_limits();
+}
+
+/* ---- the clock ---- */
+
+/* check_paths() compares the time with that of the managers. */
+void check_clock(const struct examination *e, const char *subject)
+{
+    struct topic t = {"clock_source", ""}, time = {"time", ""};
+    struct timex state = {0};
+    char source[64];
+    if (!read_line("/sys/devices/system/clocksource/clocksource0/current_clocksource", source,
+                   sizeof source))
+        found(t, LEVEL_WARNING, "Mount /sys, and make sure that it is not kvm-clock.",
+              "the clock source is unknown");
+    else if (strcmp(source, "kvm-clock") == 0 && !is_client(e))
+        found(t, LEVEL_WARNING,
+              "Add clocksource=tsc to the kernel's command line, or never pause this machine.",
+              "the clock source kvm-clock stops while this virtual machine is paused, so a front "
+              "end could return old data after a pause");
+    else
+        found_ok(t, "the clock source is %s", source);
+
+    if (adjtimex(&state) >= 0 && !(state.status & STA_UNSYNC))
+        found_ok(time, "the time is synchronized, to within %ld ms", state.maxerror / 1000 + 1);
+    else
+        found(time, LEVEL_WARNING, "Run a time service, such as systemd-timesyncd or chrony.",
+              "no time service sets the clock; certificates, tokens and schedules depend on it");
+}
+
+/* ---- the credentials ---- */
+
+static void report_expiry(struct expiry x)
+{
+    struct topic t = {"certificates", ""};
+    struct why advice;
+    because(&advice, "Check the host's time. If it is right, %s.", x.remedy);
+    if (x.days < 0)
+        found(t, LEVEL_ERROR, advice.text, "the %s has expired, so new connections fail", x.name);
+    else if (x.is_near)
+        found(t, LEVEL_WARNING, advice.text, "the %s expires in %lld days", x.name,
+              (long long)x.days);
+    else if (x.days != INT64_MAX)
+        found_ok(t, "the %s is valid for %lld more days", x.name, (long long)x.days);
+}
+
+void check_credentials(const struct examination *e, const char *subject)
+{
+    struct tls_options options = {
+        .certificates = e->cluster->tls, .cluster = true, .connects_alone = is_client(e)};
+    char why[TLS_WHY_MAX];
+    struct tls *tls;
+    if (tls_new(&options, &tls, why) < 0) {
+        found((struct topic){"certificates", ""}, LEVEL_ERROR,
+              geteuid() ? "Run the command as root." : "See docs/guide/tls.md for the files.", "%s",
+              why);
+        return;
+    }
+    for (enum tls_part part = 0; part < TLS_PARTS; part++)
+        report_expiry(check_expiry(tls, part));
+    tls_free(tls);
+}
+
+/* ---- the programs ---- */
+
+/* Returns 0 if the program has the version of this one. */
+static int compare_program(const char *name, uint64_t until_ms, struct why *why)
+{
+    char path[PATH_MAX];
+    struct subtask t;
+    if (find_program(NULL, name, path, why) < 0)
+        return -1;
+    subtask_start(&t, subtask_execute, (const char *[]){path, "--version", NULL});
+    int err = subtask_finish(&t, until_ms);
+    t.output[strcspn(t.output, "\n")] = '\0';
+    if (err)
+        because(why, "%s --version fails: %s", path, t.why.text);
+    else if (strcmp(t.output, version_text()) != 0)
+        err = because(why, "%s is \"%s\", but this command is \"%s\"", path, t.output,
+                      version_text());
+    free(t.output);
+    return err;
+}
+
+void check_programs(const struct examination *e, const char *subject)
+{
+    static const char *const daemons[] = {"qbd-manager", "qbd-nbdserver", "qbd-replica"};
+    uint64_t until_ms = now_ms() + 2 * (uint64_t)e->step_ms;
+    struct why why;
+    bool good = true;
+    for (size_t i = 0; i < ARRAY_LEN(daemons); i++) {
+        if (is_client(e) && strcmp(daemons[i], "qbd-nbdserver") != 0)
+            continue;
+        if (compare_program(daemons[i], until_ms, &why) == 0)
+            continue;
+        found((struct topic){"version", daemons[i]}, LEVEL_ERROR,
+              "Install all programs of qbd from the same build.", "%s", why.text);
+        good = false;
+    }
+    if (good)
+        found_ok((struct topic){"version", ""}, "%s", version_text());
+}

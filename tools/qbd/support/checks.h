@@ -1,0 +1,56 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The checks of qbd doctor. Each runs in a subtask, and prints a line of JSON for each finding at
+ * once, so that a later step that hangs loses nothing.
+ *
+ * Invariant: a check changes nothing. It creates no name in a directory and loads no module. */
+#ifndef QBD_TOOLS_QBD_SUPPORT_CHECKS_H
+#define QBD_TOOLS_QBD_SUPPORT_CHECKS_H
+
+#include <sys/types.h>
+
+#include "tools/qbd/admin/cluster.h"
+#include "tools/qbd/setup/host.h"
+
+/* The host under examination. */
+struct examination {
+    /* NULL unless the host has joined. With `cluster`, `host` has at least its root and cluster. */
+    const struct cluster_handle *cluster;
+    struct host host;
+    unsigned n_disks;
+    unsigned step_ms; /* How long to wait for one answer. The time allows for two such waits. */
+};
+
+/* Tells what a finding is about. */
+struct topic {
+    const char *check, *subject; /* The subject is a disk, a host or a daemon, or "". */
+};
+
+enum level { LEVEL_OK, LEVEL_WARNING, LEVEL_ERROR };
+
+/* Returns a finding, which the caller owns. `advice` is "" if there is nothing to do. */
+json_t *finding_new(struct topic t, enum level level, const char *advice, const char *message);
+/* Prints a finding, and takes its reference. */
+void finding_print(json_t *finding);
+void found_ok(struct topic t, const char *format, ...) PRINTF_LIKE(2, 3);
+void found(struct topic t, enum level level, const char *advice, const char *format, ...)
+    PRINTF_LIKE(4, 5);
+
+/* Reads the first line of a small file, without its newline. Returns false if there is none. */
+bool read_line(const char *path, char *text, size_t size);
+
+/* ---- the checks; `subject` is that of their findings ---- */
+
+typedef void check_fn(const struct examination *e, const char *subject);
+
+/* These checks have no subject. */
+check_fn check_kernel, check_modules, check_frontend, check_resources, check_clock,
+    check_credentials, check_programs;
+/* The subject is a directory. The first finding names the `device` of its file system. */
+check_fn check_disk;
+/* The subject is a host of the address book. */
+check_fn check_paths;
+
+/* Reports the limits of a process that are too low for a daemon, and returns their number. */
+unsigned check_limits_of(const char *name, pid_t pid);
+
+#endif

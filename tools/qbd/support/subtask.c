@@ -1,0 +1,113 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See subtask.h. A child writes to files in memory, so it never waits for its parent. */
+#include "tools/qbd/support/subtask.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
+#include <sys/stat.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/io/error.h"
+#include "base/util/text.h"
+#include "tools/qbd/common/process.h"
+
+/* A child that hangs must not keep a pipe open that the caller of qbd reads. */
+static _Noreturn void run_child(const struct subtask *t, pid_t parent, subtask_fn *fn,
+                                const void *argument)
+{
+    struct why why;
+    if (prctl(PR_SET_PDEATHSIG, SIGKILL) < 0 || getppid() != parent ||
+        dup2(t->stdout_fd, STDOUT_FILENO) < 0 || dup2(t->stderr_fd, STDERR_FILENO) < 0)
+        _exit(EXIT_FAILURE);
+    closefrom(STDERR_FILENO + 1);
+    close(STDIN_FILENO);
+    (void)!open("/dev/null", O_RDONLY);
+    int err = fn(argument, &why);
+    if (fflush(stdout) != 0)
+        err = because(&why, "cannot write the result: %s", error_text(-errno));
+    if (err)
+        fputs(why.text, stderr);
+    _exit(err ? EXIT_FAILURE : EXIT_SUCCESS);
+}
+
+/* Each subtask takes two descriptors, and a large cluster needs one subtask for each host. */
+static void allow_many_files(void)
+{
+    struct rlimit limit;
+    if (getrlimit(RLIMIT_NOFILE, &limit) == 0)
+        (void)setrlimit(RLIMIT_NOFILE, &(struct rlimit){limit.rlim_max, limit.rlim_max});
+}
+
+void subtask_start(struct subtask *t, subtask_fn *fn, const void *argument)
+{
+    pid_t parent = getpid();
+    allow_many_files();
+    signal(SIGCHLD, SIG_DFL); /* If it were ignored, the exit status would be lost. */
+    fflush(stdout);
+    *t = (struct subtask){.stdout_fd = memfd_create("stdout", MFD_CLOEXEC)};
+    t->stderr_fd = t->stdout_fd < 0 ? -1 : memfd_create("stderr", MFD_CLOEXEC);
+    t->pid = t->stderr_fd < 0 ? -1 : fork();
+    if (t->pid == 0)
+        run_child(t, parent, fn, argument);
+    if (t->pid < 0)
+        because(&t->why, "cannot start a process: %s", error_text(-errno));
+}
+
+int subtask_execute(const void *argv, struct why *why)
+{
+    char *const *words = argv;
+    execvp(words[0], words);
+    return because(why, "cannot run %s: %s", words[0], strerror(errno));
+}
+
+/* Returns the contents of the file as a string, and closes it. */
+static char *take_file(int fd, size_t *ret_bytes)
+{
+    struct stat st;
+    size_t size = fd >= 0 && fstat(fd, &st) == 0 ? (size_t)st.st_size : 0;
+    char *text = calloc_must(size + 1, 1);
+    ssize_t n = size ? pread(fd, text, size, 0) : 0;
+    *ret_bytes = n > 0 ? (size_t)n : 0;
+    if (fd >= 0)
+        close(fd);
+    return text;
+}
+
+/* Warnings may come before the error, which is the last line. */
+static const char *last_line(char *text, size_t n)
+{
+    while (n > 0 && text[n - 1] == '\n')
+        text[--n] = '\0';
+    const char *newline = strrchr(text, '\n');
+    return newline ? newline + 1 : text;
+}
+
+int subtask_finish(struct subtask *t, uint64_t until_ms)
+{
+    int status = 0;
+    size_t n;
+    uint64_t now = now_ms();
+    t->timed_out =
+        t->pid > 0 && !process_reap(t->pid, (unsigned)(max_u64(until_ms, now) - now), &status);
+    if (t->timed_out)
+        kill(t->pid, SIGKILL);
+    t->output = take_file(t->stdout_fd, &t->output_bytes);
+    char *errors = take_file(t->stderr_fd, &n);
+    if (t->timed_out)
+        because(&t->why, "it did not finish in time");
+    else if (WIFSIGNALED(status))
+        because(&t->why, "a signal ended it (%s)", strsignal(WTERMSIG(status)));
+    else if (status != 0)
+        TEXT_SET(t->why.text, last_line(errors, n));
+    if (status != 0 && !t->why.text[0])
+        because(&t->why, "it ended with status %d", WEXITSTATUS(status));
+    free(errors);
+    return t->why.text[0] ? -1 : 0;
+}
