@@ -72,7 +72,7 @@ static bool take_flag(struct export_name *n, const char *key)
         return set_once(&n->relay);
     if (strcmp(key, "standby") == 0)
         return set_once(&n->relay) && set_once(&n->standby);
-    if (n->relay && strcmp(key, "scout") == 0)
+    if (n->relay && strcmp(key, "watch") == 0)
         return set_once(&n->watcher);
     if (n->relay && strcmp(key, "local") == 0)
         return set_once(&n->local);
@@ -178,7 +178,7 @@ void export_name_format(const struct export_name *n, char text[EXPORT_NAME_MAX_B
     if (!n->relay)
         return;
     at = stpcpy(at, n->standby ? "+standby" : "+relay");
-    at = stpcpy(at, n->watcher ? "+scout" : "");
+    at = stpcpy(at, n->watcher ? "+watch" : "");
     at = stpcpy(at, n->local ? "+local" : "");
     if (n->is_bound)
         at = put_number(at, "+bound=", n->bound_token);

@@ -37,7 +37,7 @@ struct export_name {
     bool relay;
     bool local;           /* +local: the client is connected to that front end by a unix socket. */
     struct ticket ticket; /* +session=HEX and +serial=HEX */
-    bool watcher; /* +scout: the connection only watches the holder, and serves no client. */
+    bool watcher; /* +watch: the connection only watches the holder, and serves no client. */
     /* +bound=HEX: an earlier holder has admitted the client under this token. */
     bool is_bound;
     uint64_t bound_token;
