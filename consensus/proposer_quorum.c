@@ -72,7 +72,7 @@ static bool is_majority(const struct proposer *p, unsigned which, uint32_t mask)
         uint8_t i = p->voter_link[which][v];
         n += i != PROPOSER_NOBODY && (mask >> i & 1);
     }
-    return n >= membership_majority(m);
+    return n >= quorum_size(m->n_voters);
 }
 
 bool proposer_is_quorum(const struct proposer *p, uint32_t mask)
@@ -95,7 +95,7 @@ static uint64_t majority_value(const struct proposer *p, unsigned which, const u
             sorted[k] = sorted[k - 1];
         sorted[k] = x;
     }
-    return n == 0 ? 0 : sorted[membership_majority(m) - 1];
+    return n == 0 ? 0 : sorted[quorum_size(m->n_voters) - 1];
 }
 
 uint64_t proposer_quorum_value(const struct proposer *p, const uint64_t *value)
@@ -118,7 +118,7 @@ bool proposer_may_be_chosen(const struct proposer *p, uint32_t holds, uint32_t h
             uint8_t i = p->voter_link[which][v];
             n += i == PROPOSER_NOBODY || (holds >> i & 1) || !(heard >> i & 1);
         }
-        if (n >= membership_majority(m))
+        if (n >= quorum_size(m->n_voters))
             return true;
     }
     return false;

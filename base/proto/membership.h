@@ -178,9 +178,35 @@ struct membership {
 static_assert(sizeof(struct membership) == 16 + 2 * MEMBERS_MAX * 16 + sizeof(struct label),
               "membership has no padding");
 
-static inline unsigned membership_majority(const struct membership *m)
+/* The size of the smallest quorum. Only consensus/ and the functions below use it. */
+static inline unsigned quorum_size(unsigned n_voters)
 {
-    return m->n_voters / 2u + 1;
+    return n_voters / 2 + 1;
+}
+
+/* Returns how many of the `n_working` voters may still fail before the rest is no quorum. The
+ * result is negative if they are no quorum now. */
+static inline int failures_tolerated(unsigned n_voters, unsigned n_working)
+{
+    return (int)n_working - (int)quorum_size(n_voters);
+}
+
+/* Returns true if `n` of a group's `n_voters` voters are a quorum. Any two quorums share a voter.
+ * This says nothing about the number of copies. */
+static inline bool has_quorum(unsigned n_voters, unsigned n)
+{
+    return failures_tolerated(n_voters, n) >= 0;
+}
+
+static inline bool membership_has_quorum(const struct membership *m, unsigned n)
+{
+    return has_quorum(m->n_voters, n);
+}
+
+/* Returns true if the voters other than `n_absent` of them are a quorum. */
+static inline bool membership_has_quorum_without(const struct membership *m, unsigned n_absent)
+{
+    return n_absent < m->n_voters && membership_has_quorum(m, m->n_voters - n_absent);
 }
 
 static inline bool membership_has_voter(const struct membership *m, const struct uuid *identity)
@@ -202,6 +228,20 @@ static inline bool membership_has_learner(const struct membership *m, const stru
 static inline bool membership_lists(const struct membership *m, const struct uuid *identity)
 {
     return membership_has_voter(m, identity) || membership_has_learner(m, identity);
+}
+
+/* Returns true if the member counts as a full copy of the group's blocks. A learner does not. */
+static inline bool membership_stores_data(const struct membership *m, const struct uuid *identity)
+{
+    return membership_has_voter(m, identity);
+}
+
+static inline unsigned membership_count_copies(const struct membership *m)
+{
+    unsigned n = 0;
+    for (unsigned i = 0; i < m->n_voters && i < MEMBERS_MAX; i++)
+        n += membership_stores_data(m, &m->voter[i]);
+    return n;
 }
 
 /* Returns true if `a` supersedes `b`. Both are committed memberships of one group. */

@@ -46,7 +46,7 @@ static bool is_outvoted(const struct lookup *l, const struct claim *c)
         for (unsigned i = 0; q->answered_fully && i < m->n_voters; i++)
             n_answered += uuid_same_disk(&q->to, &m->voter[i]);
     }
-    return n_answered >= c->n_disks + membership_majority(m);
+    return n_answered > c->n_disks && membership_has_quorum(m, n_answered - c->n_disks);
 }
 
 static bool matches(const struct lookup *l, const struct claim *c)

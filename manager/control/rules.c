@@ -22,7 +22,7 @@ static unsigned count_voters(const struct tracked *t, uint32_t flags, const stru
 
 bool rule_has_majority(const struct tracked *t, uint32_t flags)
 {
-    return count_voters(t, flags, NULL) >= membership_majority(&t->membership);
+    return membership_has_quorum(&t->membership, count_voters(t, flags, NULL));
 }
 
 bool rule_is_durable(const struct tracked *t)
@@ -118,7 +118,7 @@ bool rule_creation_has_no_data(const struct tracked *t)
         n_without += rule_member_is_absent(t, voter) &&
                      !inventory_is_removed(inventory_find_node(t->manager->inventory, voter));
     }
-    return n_without >= membership_majority(&t->membership);
+    return membership_has_quorum(&t->membership, n_without);
 }
 
 /* M9. The label alone would suffice. Waiting for the tombstone ensures that the deletion is still
@@ -159,7 +159,7 @@ static bool member_was_voted_out(const struct tracked *t, const struct member_ro
 static bool quarantined_data_is_spare(const struct tracked *t, const struct member_row *row)
 {
     return !membership_is_later(&row->membership, &t->membership) &&
-           count_voters(t, MEMBER_COMPLETE, &row->identity) >= membership_majority(&t->membership);
+           membership_has_quorum(&t->membership, count_voters(t, MEMBER_COMPLETE, &row->identity));
 }
 
 /* Counts the hosts with a disk that answers, up to MEMBERS_MAX. */

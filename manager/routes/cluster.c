@@ -105,7 +105,7 @@ static void found(struct job *job)
     f->generation = highest + 1;
     if (!f->rebuild && highest)
         job_fail(job, 409, "catalog_exists", "the cluster already has one");
-    else if (n_working && n_working >= membership_majority(&g->membership))
+    else if (n_working && membership_has_quorum(&g->membership, n_working))
         job_fail(job, 409, "catalog_exists", "the present catalog has a majority and works");
     else if (n_working && !f->force)
         job_fail(job, 409, "catalog_exists",

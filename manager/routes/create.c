@@ -113,7 +113,7 @@ static void on_member_created(void *user, const struct rpc_result *result)
     c->error = err ? err : c->error;
     if (--c->n_pending > 0)
         return;
-    bool has_majority = c->n_created >= membership_majority(&c->first);
+    bool has_majority = membership_has_quorum(&c->first, c->n_created);
     if (has_majority && c->origin)
         pin_base(c);
     else if (has_majority)

@@ -158,7 +158,7 @@ static bool confirm_membership(struct volume *v)
         uint32_t link = volume_find_link(v, &p->committed.voter[i]);
         n += link < VOLUME_LINKS_MAX && p->replica[link].beat_commit >= p->committed.slot;
     }
-    if (n >= membership_majority(&p->committed))
+    if (membership_has_quorum(&p->committed, n))
         return true;
     ask_voters(v);
     return false;

@@ -121,7 +121,7 @@ bool volume_reaches_majority(const struct volume *v)
         n += (voters >> i & 1) && replica_link_is_up(&v->link[i]) && answered_ns != 0 &&
              io_now(v->reactor) - answered_ns < 2 * PROBE_INTERVAL_NS;
     }
-    return n >= membership_majority(&v->membership);
+    return membership_has_quorum(&v->membership, n);
 }
 
 /* ---- causes ---- */

@@ -103,8 +103,8 @@ static bool volume_say(struct volume *v, const struct proposer *p)
 {
     uint64_t now = io_now(v->reactor);
     struct voter_census c = count_voters(v);
-    unsigned n_voters = v->membership.n_voters, majority = membership_majority(&v->membership);
-    v->needs_hint = c.n_unknown + c.n_failed + majority > n_voters;
+    unsigned n_voters = v->membership.n_voters;
+    v->needs_hint = !membership_has_quorum_without(&v->membership, c.n_unknown + c.n_failed);
     volume_note_holder(v, p, now);
     v->absent = false;
     if (v->closing) {
@@ -124,13 +124,13 @@ static bool volume_say(struct volume *v, const struct proposer *p)
          */
         return p->holder_name[0] ? strcmp(v->holder_name, v->frontend_name) != 0
                                  : v->leased_until_ns - v->leased_since_ns > 2 * v->lease_ns;
-    } else if (c.n_unknown >= majority) {
+    } else if (has_quorum(n_voters, c.n_unknown)) {
         v->absent = true;
         say(v,
             "volume %s does not exist on a majority of its replicas: it was moved or deleted; see "
             "qbd status",
             v->name);
-    } else if (c.n_up - c.n_unknown < majority) {
+    } else if (!has_quorum(n_voters, c.n_up - c.n_unknown)) {
         const struct replica_link *l = c.first_failed;
         say(v, "volume %s waits for a majority of its replicas: %u of %u are connected%s%s%s%s",
             v->name, c.n_up - c.n_unknown, n_voters, l ? "; " : "", l ? l->name : "", l ? ": " : "",

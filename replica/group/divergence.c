@@ -309,7 +309,7 @@ static void note_conflict(struct replica_group *g, const struct uuid *identity, 
         d.peer[d.n_peers++] = *identity;
     d.peer_outvoted[i] |= peer_outvoted;
     d.slot = d.slot != 0 && d.slot < slot ? d.slot : slot;
-    d.outvoted |= voters->n_voters - d.n_peers < membership_majority(voters);
+    d.outvoted |= !membership_has_quorum_without(voters, d.n_peers);
     if (!save_record(g, &d))
         return;
     MARK("divergence: a voter contradicts the own log");

@@ -147,7 +147,7 @@ static bool must_resync(struct replica_group *g)
      */
     bool decided = g->resync.phase == RESYNC_WAITING || g->resync.phase == RESYNC_FILLING ||
                    io_now(g->replica->reactor) - c->too_old_ns >= CATCHUP_DECIDE_NS;
-    return decided && t.asked + 1 >= membership_majority(&g->acceptor.committed);
+    return decided && membership_has_quorum(&g->acceptor.committed, t.asked + 1);
 }
 
 /*
@@ -157,7 +157,7 @@ static bool must_resync(struct replica_group *g)
 static bool is_cut_off(struct replica_group *g)
 {
     unsigned known = acceptor_is_voter(&g->acceptor) + count_contacts(g).voters;
-    return known < membership_majority(&g->acceptor.committed);
+    return !membership_has_quorum(&g->acceptor.committed, known);
 }
 
 static bool looks_around(struct replica_group *g)

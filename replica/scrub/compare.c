@@ -178,7 +178,7 @@ static struct tally judge(const struct scrub *sc, const struct replica_group *g,
     unsigned n = 0, votes[MEMBERS_MAX + 1] = {0};
     struct tally v = {0};
     value[n] = sc->crcs.crc[i];
-    votes[n++] = membership_has_voter(&g->acceptor.committed, &g->acceptor.identity);
+    votes[n++] = membership_stores_data(&g->acceptor.committed, &g->acceptor.identity);
     for (unsigned k = 0; k < sc->n_answers; k++) {
         if (!sc->answer[k].here)
             continue;
@@ -191,7 +191,7 @@ static struct tally judge(const struct scrub *sc, const struct replica_group *g,
     }
     v.differing = n - 1;
     for (unsigned k = 0; k < n; k++)
-        if (2 * votes[k] > g->acceptor.committed.n_voters)
+        if (2 * votes[k] > membership_count_copies(&g->acceptor.committed))
             v = (struct tally){
                 .votes = votes[k], .differing = n - 1, .crc = value[k], .decided = true};
     return v;

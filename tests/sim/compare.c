@@ -45,7 +45,7 @@ static bool has_majority(const struct cluster *c, const struct membership *m)
         n += x->ready && !x->refused && membership_has_voter(m, &x->member) &&
              replica_find_group(x->replica, SIM_GROUP);
     }
-    return n >= membership_majority(m);
+    return n >= quorum_size(m->n_voters);
 }
 
 /* One complete replica is enough, because the others resync from it. */
@@ -82,7 +82,7 @@ bool cluster_is_level(struct cluster *c)
         applied = a;
         level++;
     }
-    return level >= membership_majority(&c->members);
+    return level >= quorum_size(c->members.n_voters);
 }
 
 void cluster_describe(struct cluster *c, char *to, size_t cap)

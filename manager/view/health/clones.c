@@ -10,7 +10,7 @@ static const struct snapshot_row *find_row(const struct health_input *in,
     const struct group_table *table = NULL;
     bool current = in->table_of && in->table_of(in->user, base->group, &table);
     const struct snapshot_row *row = table_find_id(table, &base->snapshot.id);
-    bool has_majority = g && inventory_working_voters(g) >= membership_majority(&g->membership);
+    bool has_majority = g && membership_has_quorum(&g->membership, inventory_working_voters(g));
     *ret_gone = (g && g->membership.label.state == LABEL_DELETED) ||
                 (current && has_majority && !(row && snapshot_has_data(row)));
     return row;

@@ -121,7 +121,7 @@ static bool catalog_has_majority(const struct health_input *in)
 {
     const struct inventory_group *catalog = inventory_find_catalog(in->inventory);
     return !catalog ||
-           inventory_working_voters(catalog) >= membership_majority(&catalog->membership);
+           membership_has_quorum(&catalog->membership, inventory_working_voters(catalog));
 }
 
 void judge_disk(const struct health_input *in, const struct inventory_node *disk,

@@ -127,7 +127,7 @@ void judge_frontend(const struct inventory_node *n, struct problems *p)
 
 static bool is_served(const struct verdict *v)
 {
-    return v->serving || v->n_leases >= membership_majority(&v->group->membership);
+    return v->serving || membership_has_quorum(&v->group->membership, v->n_leases);
 }
 
 static void judge_live(const struct verdict *v, json_t *report, struct problems *p)

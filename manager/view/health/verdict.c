@@ -60,7 +60,7 @@ static enum copy_state state_of_row(const struct verdict *v, const struct copy *
         return COPY_UP_TO_DATE;
     /* A member that a holder has not reached yet cannot stand in for another one. */
     bool others_stream =
-        (v->flags & MEMBER_IN_STREAM) && v->n_leases >= membership_majority(&v->group->membership);
+        (v->flags & MEMBER_IN_STREAM) && membership_has_quorum(&v->group->membership, v->n_leases);
     return !others_stream && row->last >= v->commit ? COPY_UP_TO_DATE : COPY_BEHIND;
 }
 
@@ -108,14 +108,15 @@ static int margin_of_listed(const struct verdict *v, json_t *voters, const char 
         for (unsigned i = 0; i < v->n_copies && json_is_string(voter); i++)
             n += takes_writes(&v->copy[i], host) &&
                  strcmp(json_string_value(voter), uuid_format(v->copy[i].identity, id)) == 0;
-    return n - (int)(json_array_size(voters) / 2 + 1);
+    return failures_tolerated(json_array_size(voters), n);
 }
 
 int verdict_margin(const struct verdict *v, const char *host)
 {
-    int margin = -(int)membership_majority(&v->group->membership);
+    unsigned n_working = 0;
     for (unsigned i = 0; i < v->n_voters; i++)
-        margin += takes_writes(&v->copy[i], host);
+        n_working += takes_writes(&v->copy[i], host);
+    int margin = failures_tolerated(v->n_voters, n_working);
     /* While the voters change, a write needs a majority of the new voters too (P9). */
     for (unsigned i = 0; i < v->n_voters; i++) {
         json_t *next = json_object_get(copy_detail(&v->copy[i]), "uncommitted_voters");

@@ -27,14 +27,14 @@ static struct advice advice_to_recover(const struct verdict *v)
 static void judge_majority(const struct verdict *v, struct problems *p)
 {
     static const char bring_back[] = "Bring back the disks that the other problems name.";
-    unsigned majority = membership_majority(&v->group->membership);
-    bool lost = v->n_lost > v->n_voters - majority;
-    if (v->n_up_to_date >= majority && v->may_fail < 0 && v->n_full > 0)
+    bool has_majority = membership_has_quorum(&v->group->membership, v->n_up_to_date);
+    bool lost = !membership_has_quorum_without(&v->group->membership, v->n_lost);
+    if (has_majority && v->may_fail < 0 && v->n_full > 0)
         problems_add(
             p, HEALTH_ERROR, "no_space", "",
             "Delete snapshots, delete or trim volumes, or add a disk with `qbd disk add DIR`.",
             "no space: writes fail with ENOSPC");
-    else if (v->n_up_to_date >= majority)
+    else if (has_majority)
         return;
     else if (is_catalog(v))
         problems_add(p, HEALTH_WARNING, "catalog_unavailable", "",

@@ -97,7 +97,7 @@ bool inventory_is_durable(const struct inventory_group *g)
         const struct inventory_member *m = inventory_find_member(g, &g->membership.voter[i]);
         n += shares_the_log(m) && m->row.durable_slot >= g->membership.slot;
     }
-    return n >= membership_majority(&g->membership);
+    return membership_has_quorum(&g->membership, n);
 }
 
 static unsigned count_holder(const struct inventory_group *g, const struct member_row *row)

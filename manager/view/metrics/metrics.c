@@ -125,7 +125,7 @@ static void put_volume(struct page *p, const struct inventory_group *g, enum hea
     put_table(p, METRICS_VOLUME, &labels, described);
     json_decref(described);
     put(p, METRIC_VOLUME_REPLICAS_WITHOUT_SPACE, &labels, v.n_full);
-    put(p, METRIC_VOLUME_QUORUM, &labels, v.n_up_to_date >= membership_majority(&g->membership));
+    put(p, METRIC_VOLUME_QUORUM, &labels, membership_has_quorum(&g->membership, v.n_up_to_date));
     if (v.n_answering > 0) {
         put(p, METRIC_VOLUME_IN_USE, &labels, (v.flags & MEMBER_IN_STREAM) != 0);
         put(p, METRIC_VOLUME_LEASE_HELD, &labels, v.leased);

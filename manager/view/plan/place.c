@@ -52,7 +52,9 @@ static unsigned neighbors(const struct planner *p, enum domain domain, uint32_t 
 
 static unsigned voters_per_rack(const struct planner *p, unsigned n_voters)
 {
-    return p->n_racks >= RACKS_NEEDED && n_voters >= 3 ? n_voters / 2 : 2 * MEMBERS_MAX;
+    return p->n_racks >= RACKS_NEEDED && n_voters >= 3
+               ? (unsigned)failures_tolerated(n_voters, n_voters)
+               : 2 * MEMBERS_MAX;
 }
 
 unsigned place_host_conflicts(const struct planner *p, const struct disk_set *set)

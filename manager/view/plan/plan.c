@@ -87,7 +87,7 @@ static int choose_retirees(const struct planner *p, const struct plan_group *g, 
         must_stay |= (unsigned)(g->voter[i].state == PLAN_MEMBER_PROTECTED) << i;
     for (unsigned retire = 0; retire < 1u << g->n_voters; retire++) {
         if ((retire & must_stay) || place_members(g, retire).n != n_voters ||
-            count_complete(g->voter, g->n_voters, retire) + g->n_learners <= n_voters / 2)
+            !has_quorum(n_voters, count_complete(g->voter, g->n_voters, retire) + g->n_learners))
             continue;
         uint64_t cost = cost_of_retiring(p, g, retire);
         if (cost < lowest) {

@@ -75,7 +75,7 @@ bool planner_has_majority(const struct plan_group *g)
     unsigned n_complete = 0;
     for (unsigned i = 0; i < g->n_voters; i++)
         n_complete += g->voter[i].state == PLAN_MEMBER_COMPLETE;
-    return n_complete > g->n_voters / 2u;
+    return has_quorum(g->n_voters, n_complete);
 }
 
 static void count_group(struct planner *p, const struct plan_group *g)

@@ -121,7 +121,7 @@ static bool shows_deletion(const struct snapshot_reader *r, const struct lookup 
         n_unknown += r->voter[i].is_unknown;
     bool left_its_disks = r->membership.n_voters == 0
                               ? l->n_disks_answered == l->n_disks
-                              : n_unknown >= membership_majority(&r->membership);
+                              : membership_has_quorum(&r->membership, n_unknown);
     return r->membership.label.state == LABEL_DELETED ||
            (l->n_claims == 0 && left_its_disks &&
             (l->manager_answered || l->n_disks_answered == l->n_disks));

@@ -48,7 +48,7 @@ static bool majority_has_answered(const struct resolver *r)
     for (const struct resolver_question *q = r->question; q < r->question + r->n_questions; q++)
         n += q->state == QUESTION_ANSWERED && q->recoveries == r->hint.label.recoveries &&
              membership_has_voter(&r->hint, &q->member);
-    return n >= membership_majority(&r->hint);
+    return membership_has_quorum(&r->hint, n);
 }
 
 static bool expects_answers(const struct resolver *r)

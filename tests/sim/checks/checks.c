@@ -311,7 +311,7 @@ void checks_voters_know(struct checks *ck, const struct membership *m)
             ck_look_at_root(v);
         know += !v || v->damaged || v->commit >= m->slot;
     }
-    if (know < membership_majority(m) && !ck->over)
+    if (know < quorum_size(m->n_voters) && !ck->over)
         CK_FAIL(ck, "membership: an order is done, and %u of %u voters durably know slot %llu",
                 know, m->n_voters, LLU(m->slot));
 }

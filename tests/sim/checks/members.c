@@ -42,7 +42,7 @@ static bool is_majority(const struct checks *ck, const struct membership *m, uin
     unsigned n = 0;
     for (unsigned i = 0; i < ck->n_views; i++)
         n += (mask >> i & 1) && membership_has_voter(m, &ck->view[i]->identity);
-    return n >= membership_majority(m);
+    return n >= quorum_size(m->n_voters);
 }
 
 /* The newest that was chosen under this ballot or a lower one: of what was chosen under a higher
@@ -78,7 +78,7 @@ static uint64_t majority_acked(const struct checks *ck, const struct membership 
             sorted[k] = sorted[k - 1];
         sorted[k] = b->acked[i];
     }
-    return sorted[membership_majority(m) - 1];
+    return sorted[quorum_size(m->n_voters) - 1];
 }
 
 uint64_t ck_quorum_acked(const struct checks *ck, const struct ck_ballot *b)
@@ -138,7 +138,7 @@ void ck_member_proposed(struct checks *ck, const char *host, const struct ck_ent
                     "says that it is not complete",
                     host, LLU(e->f.slot), v->node->host);
     }
-    if (hold < membership_majority(&m))
+    if (hold < quorum_size(m.n_voters))
         CK_FAIL(ck,
                 "membership: %s proposes new voters in slot %llu, and only %u of %u durably hold "
                 "everything below",

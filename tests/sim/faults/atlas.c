@@ -58,7 +58,7 @@ bool atlas_may_retire(const struct atlas *a, struct checks *ck, const struct mac
         if (x != n && replica_find_group(x->replica, SIM_GROUP)->acceptor.commit + 32 < commit)
             return false;
     }
-    return holds >= membership_majority(&c->members);
+    return holds >= quorum_size(c->members.n_voters);
 }
 
 void atlas_new_disk(struct atlas *a, const struct machine *n)

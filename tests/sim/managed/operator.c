@@ -288,7 +288,7 @@ static void clean_up_disk(struct managed *s, json_t *disk)
 static bool is_undecidable(struct managed *s, const struct group *g)
 {
     const struct membership *m = &g->membership;
-    unsigned n_destroyed = 0, majority = membership_majority(m);
+    unsigned n_destroyed = 0, majority = quorum_size(m->n_voters);
     for (unsigned i = 0; i < m->n_voters; i++)
         n_destroyed += !daemon_of_member(s, &m->voter[i]);
     return m->label.state == LABEL_CREATING && checker_count_existing(s, g) < majority &&

@@ -13,7 +13,7 @@
 
 /* The figure `answering` also counts a disk that runs without the volume's data. Only a member
  * that has the volume's log can be `behind` by a number of entries. */
-static int64_t count_witnesses(json_t *volume)
+static int64_t count_reporting_voters(json_t *volume)
 {
     json_t *member;
     int64_t n = 0;
@@ -33,7 +33,7 @@ struct volume_view controller_view(json_t *volume)
                             .size_bytes = json_number_or(volume, "size_bytes", 0),
                             .is_hidden = json_is_true(json_object_get(volume, "hidden"))};
     v.origin = json_text_or(json_object_get(volume, "base"), "volume_id", NULL);
-    v.is_current = 2 * count_witnesses(volume) > json_number_or(volume, "voters", 0);
+    v.is_current = has_quorum(json_number_or(volume, "voters", 0), count_reporting_voters(volume));
     v.is_deleted = v.is_hidden || names_is_deleted(v.name, v.id);
     return v;
 }

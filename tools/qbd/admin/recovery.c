@@ -78,7 +78,7 @@ static int check_need(const struct recovery *r, struct why *why)
     unsigned working = 0;
     for (unsigned i = 0; i < m->n_voters; i++)
         working += can_vote(r, &m->voter[i]);
-    if (working < membership_majority(m) || change_is_stuck(r))
+    if (!membership_has_quorum(m, working) || change_is_stuck(r))
         return 0;
     if (m->n_voters == 1 && uuid_equal(&m->voter[0], &r->survivor->row.identity))
         return because(why, "%s is the only voter of %s, so there is nothing to recover", from,
