@@ -45,7 +45,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
                           .on_tick = on_tick,
                           .on_term_end = on_term_end};
     list_init(&m->jobs);
-    int err = wire_listener_open(m, o->listen ? o->listen : o->self.address, &m->listener);
+    int err = manager_listen(m, o->listen ? o->listen : o->self.address);
     if (err < 0) {
         free(m);
         return err;
@@ -69,7 +69,7 @@ static void on_close_timer(struct timer *timer)
         m->on_closed(m->user);
         return;
     }
-    if (!m->term.volume && wire_listener_is_idle(m->listener)) {
+    if (!m->term.volume && server_count_callers(&m->server) == 0) {
         scheduler_free(m->scheduler);
         leader_free(m);
         collector_free(m->collector);
@@ -85,7 +85,7 @@ void manager_close(struct manager *m, void (*done)(void *user), void *user)
     m->user = user;
     jobs_abort(m);
     leader_resign(m);
-    wire_listener_close(m->listener);
+    server_close(&m->server);
     m->close_timer.fn = on_close_timer;
     timer_set(m->reactor, &m->close_timer, manager_now(m));
 }
@@ -95,7 +95,6 @@ void manager_free(struct manager *m)
     if (!m)
         return;
     assert(!m->rpc);
-    wire_listener_free(m->listener);
     routes_free(m);
     logins_free(m->logins);
     inventory_free(m->inventory);

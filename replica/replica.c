@@ -29,7 +29,7 @@ struct replica_group *replica_find_member(struct replica *r, uint64_t group)
 
 struct connection *replica_find_connection(struct replica *r, uint32_t id)
 {
-    return hash_get(&r->connections_by_id, id);
+    return (struct connection *)server_find(&r->server, id);
 }
 
 static void name_group(struct replica_group *g)
@@ -105,7 +105,7 @@ static void send_or_defer(struct replica_group *g, const struct acceptor_effect 
     if (e->after <= g->acceptor.durable_seq && list_empty(&g->deferred)) {
         struct connection *s = replica_find_connection(r, e->link);
         if (s)
-            wire_peer_send(&s->peer, &e->msg);
+            wire_peer_send(&s->caller.peer, &e->msg);
         return;
     }
     /*
@@ -117,7 +117,8 @@ static void send_or_defer(struct replica_group *g, const struct acceptor_effect 
 
 void replica_reply_when_durable(struct replica_group *g, struct connection *s, const struct msg *m)
 {
-    send_or_defer(g, &(struct acceptor_effect){.after = g->acceptor.seq, .link = s->id, .msg = *m});
+    send_or_defer(
+        g, &(struct acceptor_effect){.after = g->acceptor.seq, .link = s->caller.id, .msg = *m});
 }
 
 static void deferred_free(struct deferred *d)
@@ -140,11 +141,11 @@ void replica_send_deferred(struct replica_group *g, uint64_t through)
             break;
         list_remove(&d->link);
         struct connection *s = replica_find_connection(g->replica, d->connection);
-        if (s && s->peer.conn) {
+        if (s && s->caller.peer.conn) {
             /* The stamp must cover the record that the reply has waited for. */
             stamp_frame(d->frame->data, store_stamp(g->replica->store));
             struct segment seg = {.buf = d->frame, .ptr = d->frame->data, .len = d->frame_len};
-            conn_send(s->peer.conn, &seg, 1);
+            conn_send(s->caller.peer.conn, &seg, 1);
         }
         deferred_free(d);
     }
@@ -261,7 +262,7 @@ static void on_store_group(void *user, const struct store_group_state *st)
 
 int replica_listen(struct replica *r, char why[256])
 {
-    int err = io_listen(r->reactor, r->listen_address, connection_accept, r, &r->listener);
+    int err = server_listen(&r->server, r->listen_address);
     if (err)
         snprintf(why, 256, "cannot listen on %.112s: %s", r->listen_address,
                  error_text_listen(err));
@@ -270,7 +271,7 @@ int replica_listen(struct replica *r, char why[256])
 
 const char *replica_bound_address(const struct replica *r)
 {
-    return r->listener->address;
+    return r->server.listener->address;
 }
 
 static void on_store_ready(void *user, int err, const char *why)
@@ -457,13 +458,9 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     r->cb = *cb;
     r->pid = o->pid;
     r->started_ns = io_now(reactor);
-    r->next_connection_id = 1;
     r->next_cookie = 1;
-    r->tls = o->tls;
     strncpy(r->listen_address, o->listen_address, sizeof r->listen_address - 1);
-    list_init(&r->connections);
-    pending_conns_init(&r->pending_conns, reactor);
-    reply_budget_init(r);
+    connections_init(r, o->tls);
     serve_log_init(r);
     backlog_init(r);
     credits_init(r);
@@ -529,11 +526,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     r->closing = true;
     r->closed = done;
     r->closed_user = user;
-    if (r->listener)
-        listener_close(r->listener);
-    r->listener = NULL;
     timer_cancel(r->reactor, &r->repair_timer);
-    timer_cancel(r->reactor, &r->reply_budget_timer);
     timer_cancel(r->reactor, &r->backlog_timer);
     timer_cancel(r->reactor, &r->transfers_timer);
     scrub_stop(r);
@@ -542,9 +535,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     list_for_each(p, &r->groups)
         replica_stop_group(container_of(p, struct replica_group, link));
     peers_close(r);
-    list_for_each_safe(p, &r->connections) {
-        wire_peer_close(&container_of(p, struct connection, link)->peer);
-    }
+    server_close(&r->server);
     store_close(r->store, on_store_closed, r);
 }
 
@@ -563,7 +554,6 @@ void replica_free(struct replica *r)
     hash_free(&r->quarantined_by_id);
     peers_free(r);
     hash_free(&r->groups_by_id);
-    hash_free(&r->connections_by_id);
     serve_free_spares(r);
     if (r->store)
         store_free(r->store);

@@ -7,7 +7,8 @@
 #include "base/io/error.h"
 #include "base/util/hash.h"
 #include "base/util/log.h"
-#include "base/rpc/pending_conn.h"
+#include "base/rpc/dialer.h"
+#include "base/rpc/server.h"
 #include "base/proto/wire.h"
 #include "consensus/acceptor.h"
 #include "replica/scrub/failed_reads.h"
@@ -40,7 +41,6 @@
 #define FULL_WAIT_NS (3 * NS_PER_S)
 /* The same during a resync, which needs time to free the blocks that were trimmed. */
 #define FULL_RESYNC_WAIT_NS (10 * NS_PER_S)
-#define PEER_CONNECT_TIMEOUT_NS (2 * NS_PER_S)
 #define PEER_PROBLEM_BYTES 256u
 /* A timeout closes a connection on which no message has arrived for this long. */
 #define PEER_SILENT_NS (4 * NS_PER_S)
@@ -60,37 +60,13 @@
 
 /* ---- An incoming connection from a front end, a peer or a tool ---- */
 struct connection {
-    struct list link; /* In replica.connections. */
-    struct wire_peer peer;
+    struct caller caller; /* Its id is the acceptor's `link`. */
     struct replica *replica;
-    uint32_t id; /* The acceptor's `link`. It is never reused while the process runs. */
-    bool greeted;
-    uint64_t book_digest;   /* Of the last book in which its host was not removed. */
     uint64_t probed_ns;     /* When its last PROBE was answered. */
     uint64_t not_before_ns; /* Messages that arrive from now on were sent after this time. */
-    /*
-     * listener.error at the time of the accept. If it is set, this connection uses the descriptor
-     * that is reserved for tools.
-     */
-    int accept_error;
-    bool foreign; /* A tool of another cluster. It may only request the status. */
     /* The ids of the groups that must be told when it ends. The values mean nothing. */
     struct hash groups;
-    struct pending_conn pending_conn; /* Pending until HELLO arrives, and again after a refusal. */
-    bool paused;                      /* Reading is paused because the accept backlog is full. */
-    /* Reading is paused because the client does not read its replies (reply_budget.c). */
-    bool slow;
-    /* The client must read its replies before the connection moves to another shard. */
-    bool leaving;
-    /* The number of its requests that other shards have not answered yet (shards_admin.c). */
-    unsigned asking;
-    struct list reply_backlog; /* In replica.reply_backlog, or linked to itself. */
-    uint64_t reading_bytes;
-    /* While monitored: the bytes sent as of took_ns, the time of the last progress. */
-    int64_t taken_bytes;
-    uint64_t took_ns;
-    /* While in replica.reply_backlog: the last time that no partial message was outstanding. */
-    uint64_t brought_ns;
+    bool paused;         /* Reading is paused because the accept backlog is full. */
     struct list backlog; /* ACCEPTs that wait for space (accept_backlog.c). */
     uint64_t backlog_bytes;
     struct list backlogged_link; /* In replica.backlogged while `backlog` is not empty. */
@@ -102,10 +78,6 @@ struct connection {
     bool inventory_continues;   /* Its last INVENTORY_REPLY did not have all rows. */
     bool checked;               /* It has sent a CHECK. */
     bool awaits_manager;        /* Reading is paused until a manager has checked the shard. */
-    enum node_role role;
-    struct uuid identity;
-    char name[NAME_MAX_BYTES];
-    char address[ADDRESS_MAX_BYTES]; /* For log messages, even after the socket is closed. */
 };
 
 /* A reply that waits for a record to become durable (acceptor_effect.after). */
@@ -134,7 +106,7 @@ struct pending_read {
 
 /* ---- An outgoing connection to one shard of another replica, opened on demand ---- */
 struct peer {
-    struct wire_peer wire;
+    struct dialer dialer;
     struct replica *replica;
     struct peer *first; /* The connection to the first shard, which is in replica.peers. */
     struct list link;
@@ -147,14 +119,10 @@ struct peer {
     /* The scrub pass that last tried to connect, and the earliest time of its next attempt. */
     uint64_t scrub_pass, scrub_connect_ns;
     uint64_t gave_log_ns; /* When the peer last sent a catch-up entry, for any group. */
-    uint64_t heard_ns;    /* When its last message arrived. */
     struct node
         node; /* From the address book. The address is "" if the disk is unknown or removed. */
     enum { PEER_DOWN, PEER_CONNECTING, PEER_UP } state;
     uint64_t retry_at_ns;
-    struct timer timeout;
-    bool established;  /* The current attempt has connected and waits for the HELLO. */
-    bool refused;      /* The peer has sent REFUSED and will close the connection. */
     bool unresponsive; /* A request has timed out, and none was answered since. */
     /* Why the last attempt or request failed. It is empty once the peer answers. */
     char problem[PEER_PROBLEM_BYTES];
@@ -348,18 +316,9 @@ struct replica {
     struct cluster_settings settings; /* Those that `pace` follows. */
     struct superblock superblock;
     char listen_address[ADDRESS_MAX_BYTES];
-    struct tls *tls;
     struct replica_callbacks cb;
     struct store *store;
-    struct listener *listener;
-    struct list connections;
-    struct hash connections_by_id;
-    struct pending_conns pending_conns;
-    /* Limits log lines, because a refused daemon keeps retrying. */
-    struct error_filter connection_log_filter;
-    /* The connections whose unsent replies are being monitored. */
-    struct list reply_backlog;
-    struct timer reply_budget_timer;
+    struct server server;
     struct list transferring; /* The connections that have log transfers waiting to start. */
     struct timer transfers_timer;
     struct list groups;
@@ -375,7 +334,6 @@ struct replica {
     struct list blocked_catchups;
     struct list spare_reads; /* struct pending_read */
     unsigned n_spare_reads, n_space_queries;
-    uint32_t next_connection_id;
     struct list backlogged; /* The connections that have an accept backlog. */
     struct timer backlog_timer;
     uint64_t backlog_bytes;                /* The size of the accept backlogs of all connections. */
@@ -402,7 +360,7 @@ struct replica {
     void *closed_user;
     /* Counters for the status. */
     uint64_t n_accepts, n_reads, n_behind, n_catchup_entries, n_served_entries, n_repaired,
-        n_refused, n_blocks_served, n_lost_blocks;
+        n_blocks_served, n_lost_blocks;
     uint64_t n_bytes_resynced; /* The bytes of data blocks that resyncs have received. */
     char last_error[160];      /* The last disk error. */
     uint64_t last_error_ns;
@@ -483,31 +441,14 @@ void backlog_release(struct replica *r);
 
 /* replica/server/conn.c */
 struct json_t;
-void connection_accept(struct listener *l, struct conn *c);
+void connections_init(struct replica *r, struct tls *tls);
 void connection_send_status(struct connection *s, uint64_t cookie, struct json_t *status);
 /* Answers the request with DONE. `err` is a positive errno, or 0. */
 void connection_send_done(struct connection *s, const struct msg *request, int err,
                           const char *why);
 void connection_close_frontends(struct replica *r);
-void connection_hello(const struct replica *r, struct msg *m);
 /* Answers that this disk does not have the member that the request is for. */
 void connection_send_unknown(struct connection *s, const struct msg *request);
-/* Pauses or resumes reading according to `paused`, `slow` and `asking`. */
-void connection_pause(struct connection *s);
-
-/* replica/server/reply_budget.c */
-void reply_budget_init(struct replica *r);
-/* Call it after each message. Pauses reading if the reply backlog is too large. */
-void reply_budget_check(struct connection *s);
-/*
- * Call it before a connection moves to another shard. The move restarts the connection's timeout,
- * and copies its unsent data if the shard is on another thread. Returns true if the move must wait
- * because the reply backlog is too large. Reading then pauses until the backlog is sent.
- */
-bool reply_budget_delays_move(struct connection *s);
-/* These add and remove the blocks of a disk read to and from the connection's reply backlog. */
-void reply_budget_add(struct connection *s, uint32_t nblocks);
-void reply_budget_remove(struct connection *s, uint32_t nblocks);
 
 /* replica/server/read.c */
 void serve_read(struct connection *s, struct replica_group *g, const struct msg *m);

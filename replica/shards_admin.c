@@ -17,19 +17,15 @@
  */
 static void begin_asking(struct connection *s)
 {
-    s->asking++;
-    connection_pause(s);
+    caller_pause(&s->caller);
 }
 
 /* Returns NULL if the connection has closed. */
 static struct connection *end_asking(struct shards *sh, uint32_t connection)
 {
     struct connection *s = replica_find_connection(sh->replica[0], connection);
-    if (s) {
-        assert(s->asking > 0);
-        s->asking--;
-        connection_pause(s);
-    }
+    if (s)
+        caller_resume(&s->caller);
     return s;
 }
 
@@ -121,7 +117,7 @@ void shards_status(struct connection *s, const struct msg *m)
     unsigned n = r->shards->n;
     struct gathering *g = calloc_must(1, sizeof *g);
     g->shards = r->shards;
-    g->connection = s->id;
+    g->connection = s->caller.id;
     g->cookie = m->cookie;
     g->only = m->group;
     g->left = n;
@@ -161,7 +157,7 @@ static void on_searched(struct shard_call *c)
     }
     struct connection *s = end_asking(c->shards, f->connection);
     if (s)
-        wire_peer_send(&s->peer,
+        wire_peer_send(&s->caller.peer,
                        &(struct msg){.type = MSG_FOUND, .cookie = f->cookie, .u.found = f->reply});
     free(f->reply);
     free(f);
@@ -171,7 +167,7 @@ void shards_find(struct connection *s, const struct msg *m)
 {
     struct shards *sh = s->replica->shards;
     struct find_call *f = calloc_must(1, sizeof *f);
-    *f = (struct find_call){.connection = s->id,
+    *f = (struct find_call){.connection = s->caller.id,
                             .cookie = m->cookie,
                             .request = *m->u.find,
                             .reply = calloc_must(1, FIND_REPLY_BYTES)};
@@ -215,7 +211,7 @@ static void start_scrub(struct connection *s, const struct msg *m)
     uint64_t id = shards_next_pass(sh);
     for (unsigned i = 0; i < sh->n; i++) {
         struct scrub_call *o = calloc_must(1, sizeof *o);
-        *o = (struct scrub_call){.connection = s->id, .request = *m, .id = id};
+        *o = (struct scrub_call){.connection = s->caller.id, .request = *m, .id = id};
         begin_asking(s);
         shard_call(sh, &o->call, i, on_scrub, on_scrub_back);
     }
@@ -244,7 +240,7 @@ void shards_scrub(struct connection *s, const struct msg *m)
 {
     struct shards *sh = s->replica->shards;
     struct scrub_call *o = calloc_must(1, sizeof *o);
-    *o = (struct scrub_call){.connection = s->id, .request = *m};
+    *o = (struct scrub_call){.connection = s->caller.id, .request = *m};
     begin_asking(s);
     shard_call(sh, &o->call, shard_of_group(m->group, sh->n), on_find, on_found);
 }

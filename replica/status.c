@@ -197,12 +197,12 @@ static json_t *replica_problems(const struct replica *r)
     if (grow_error)
         problem_add(problems, "cannot_grow",
                     "Remove the cause. The replica tries again every 5 seconds.", "%s", grow_error);
-    if (r->listener && r->listener->error)
+    if (r->server.listener && r->server.listener->error)
         problem_add(problems, "cannot_accept",
                     "Raise the limit and restart the replica. Until then, front ends and peers "
                     "cannot open new connections to it.",
-                    "cannot accept connections on %s: %s", r->listener->address,
-                    error_text(r->listener->error));
+                    "cannot accept connections on %s: %s", r->server.listener->address,
+                    error_text(r->server.listener->error));
     uint64_t wait_ns = store_disk_wait_ns(r->store);
     if (storage_watch_wait_ns(r) >= REPORT_STALL_NS)
         problem_add(problems, "disk_hung",
@@ -405,7 +405,7 @@ static json_t *counters_json(const struct replica *r)
         json_pack("{s:I, s:I, s:I, s:I, s:I, s:I}", "accepts", (json_int_t)r->n_accepts, "reads",
                   (json_int_t)r->n_reads, "catchup_entries", (json_int_t)r->n_catchup_entries,
                   "served_entries", (json_int_t)r->n_served_entries, "repairs_open",
-                  (json_int_t)r->n_repairs, "refused", (json_int_t)r->n_refused);
+                  (json_int_t)r->n_repairs, "refused", (json_int_t)r->server.n_refused);
     json_object_set_new(counters, "blocks_served", json_integer((json_int_t)r->n_blocks_served));
     json_object_set_new(counters, "bytes_resynced", json_integer((json_int_t)r->n_bytes_resynced));
     json_object_set_new(counters, "bytes_unchanged", json_integer((json_int_t)unchanged));

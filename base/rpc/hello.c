@@ -27,6 +27,22 @@ struct msg hello_make(const struct book *book, enum node_role role, const struct
     return m;
 }
 
+struct endpoint endpoint_of(struct reactor *r, const struct book *book, const struct node *self,
+                            struct tls *tls)
+{
+    struct endpoint e = {r, book, tls, self->role, self->identity, "", 0};
+    TEXT_SET(e.name, self->name);
+    return e;
+}
+
+void hello_send(const struct endpoint *self, struct wire_peer *to, uint64_t cookie)
+{
+    struct msg m = hello_make(self->book, self->role, &self->identity, self->name);
+    m.cookie = cookie;
+    m.u.hello.n_shards = self->n_shards;
+    wire_peer_send(to, &m);
+}
+
 static bool has_common_level(const struct book *book, const struct msg *m)
 {
     uint64_t peer_max = max_u64(m->u.hello.level_max, 1);

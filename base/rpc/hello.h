@@ -9,7 +9,24 @@
 #include "base/rpc/book.h"
 #include "base/proto/wire.h"
 
-/* A replica must set n_shards in the result. */
+/* The time for the TLS handshake and the exchange of HELLO. */
+#define HELLO_TIMEOUT_NS (10 * NS_PER_S)
+
+/* The local side of connections. The reactor, the book and the credentials must outlive it. */
+struct endpoint {
+    struct reactor *reactor;
+    const struct book *book;
+    struct tls *tls; /* NULL selects plain text, for the simulator. */
+    enum node_role role;
+    struct uuid identity;
+    char name[NAME_MAX_BYTES];
+    uint32_t n_shards; /* Only for a replica. */
+};
+
+/* Returns an endpoint with the role, identity and name of `self`. */
+struct endpoint endpoint_of(struct reactor *r, const struct book *book, const struct node *self,
+                            struct tls *tls);
+void hello_send(const struct endpoint *self, struct wire_peer *to, uint64_t cookie);
 struct msg hello_make(const struct book *book, enum node_role role, const struct uuid *identity,
                       const char *name);
 /* Checks the type, protocol version, certificate, cluster and levels of a peer's first message.

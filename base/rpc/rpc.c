@@ -11,20 +11,16 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/rpc/hello.h"
+#include "base/rpc/dialer.h"
 #include "base/io/error.h"
 #include "base/util/crc32c.h"
 #include "base/util/hash.h"
 #include "base/util/text.h"
 
 #define IDLE_NS (5 * NS_PER_S) /* Longer than the intervals of all regular polls. */
-#define HANDSHAKE_NS (10 * NS_PER_S)
 
 struct rpc {
-    struct reactor *reactor;
-    const struct book *book;
-    struct node self;
-    struct tls *tls;
+    struct endpoint self;
     uint64_t last_cookie;
     struct list calls, remotes;
     struct hash remotes_by_identity;
@@ -41,12 +37,10 @@ struct remote {
 
 /* A connection to one shard. */
 struct channel {
-    struct wire_peer peer;
+    struct dialer dialer;
     struct remote *remote;
-    struct node node; /* The book's entry at the time of connecting. */
+    char address[ADDRESS_MAX_BYTES];
     unsigned shard;
-    bool established, greeted;
-    uint64_t opened_ns, heard_ns;
     struct list calls;
     struct timer idle;
 };
@@ -69,7 +63,7 @@ struct call {
 
 static void call_unlink(struct call *c)
 {
-    timer_cancel(c->rpc->reactor, &c->timer);
+    timer_cancel(c->rpc->self.reactor, &c->timer);
     list_remove(&c->link);
     list_remove(&c->channel_link);
 }
@@ -87,7 +81,7 @@ static void call_fail(struct call *c, int error, const char *why)
     c->channel = NULL;
     c->result.error = error;
     TEXT_SET(c->why, why);
-    timer_set(c->rpc->reactor, &c->timer, io_now(c->rpc->reactor));
+    timer_set(c->rpc->self.reactor, &c->timer, io_now(c->rpc->self.reactor));
 }
 
 /* ---- channels ---- */
@@ -96,15 +90,15 @@ static void channel_close(struct channel *ch, int error, const char *why)
 {
     list_for_each_safe(l, &ch->calls)
         call_fail(container_of(l, struct call, channel_link), error, why);
-    timer_cancel(ch->remote->rpc->reactor, &ch->idle);
+    timer_cancel(ch->remote->rpc->self.reactor, &ch->idle);
     ch->remote->channel[ch->shard] = NULL;
     ch->remote = NULL;
-    wire_peer_close(&ch->peer);
+    dialer_close(&ch->dialer);
 }
 
 static void channel_note_use(struct channel *ch)
 {
-    struct reactor *r = ch->remote->rpc->reactor;
+    struct reactor *r = ch->remote->rpc->self.reactor;
     timer_set(r, &ch->idle, io_now(r) + IDLE_NS);
 }
 
@@ -117,39 +111,13 @@ static void on_idle(struct timer *t)
         channel_note_use(ch);
 }
 
-static void on_open(struct wire_peer *p)
-{
-    struct channel *ch = p->user;
-    const struct rpc *rpc = ch->remote->rpc;
-    struct msg hello = hello_make(rpc->book, rpc->self.role, &rpc->self.identity, rpc->self.name);
-    ch->established = true;
-    wire_peer_send(p, &hello);
-}
-
-static const char *check_hello(const struct channel *ch, const struct msg *m)
-{
-    const char *wrong = hello_check(ch->remote->rpc->book, ch->peer.conn->identity, m);
-    if (wrong)
-        return wrong;
-    if (m->u.hello.n_shards > REACTORS_MAX)
-        return "it reports too many shards";
-    if (!uuid_equal(&m->u.hello.identity, &ch->node.identity) || m->u.hello.role != ch->node.role)
-        return "a daemon with another identity answers at its address";
-    return NULL;
-}
-
 static void route(struct remote *remote, struct call *c);
 
-static void on_hello(struct channel *ch, const struct msg *m)
+static void on_up(struct dialer *d)
 {
+    struct channel *ch = container_of(d, struct channel, dialer);
     struct remote *remote = ch->remote;
-    const char *wrong = check_hello(ch, m);
-    if (wrong) {
-        channel_close(ch, -EPROTO, wrong);
-        return;
-    }
-    ch->greeted = true;
-    remote->n_shards = (uint32_t)max_u64(m->u.hello.n_shards, 1);
+    remote->n_shards = d->n_shards;
     /* The calls were queued before the number of shards was known. */
     struct list waiting = LIST_INIT(waiting), *l;
     while ((l = list_pop_front(&ch->calls)))
@@ -158,9 +126,9 @@ static void on_hello(struct channel *ch, const struct msg *m)
         route(remote, container_of(l, struct call, channel_link));
 }
 
-static void on_reply(struct channel *ch, const struct msg *m, struct buf *payload)
+static void on_reply(struct dialer *d, const struct msg *m, struct buf *payload)
 {
-    list_for_each(l, &ch->calls) {
+    list_for_each(l, &container_of(d, struct channel, dialer)->calls) {
         struct call *c = container_of(l, struct call, channel_link);
         if (c->frame->cookie == m->cookie) {
             c->result.reply = m;
@@ -171,86 +139,53 @@ static void on_reply(struct channel *ch, const struct msg *m, struct buf *payloa
     }
 }
 
-static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
+static void on_problem(struct dialer *d, const struct dialer_problem *problem)
 {
-    struct channel *ch = p->user;
-    ch->heard_ns = io_now(p->conn->reactor);
-    if (m->type == MSG_REFUSED)
-        channel_close(ch, -EACCES, m->u.refused.reason);
-    else if (!ch->greeted)
-        on_hello(ch, m);
-    else
-        on_reply(ch, m, payload);
+    if (d->state != DIALER_GREETING)
+        channel_close(container_of(d, struct channel, dialer), problem->error, problem->cause);
 }
 
-static void on_closed(struct wire_peer *p, int err, const char *reason)
+static void on_closed(struct dialer *d)
 {
-    struct channel *ch = p->user;
-    if (!reason && err == 0)
-        reason = "it closed the connection";
-    else if (!reason)
-        reason = ch->established ? error_text(err) : error_text_connect(err);
-    if (ch->remote)
-        channel_close(ch, err ? err : -ECONNRESET, reason);
-    free(ch);
+    free(container_of(d, struct channel, dialer));
 }
 
-static int channel_open(struct remote *remote, unsigned shard, const struct node *node)
+static struct channel *channel_new(struct remote *remote, unsigned shard, const char *address)
 {
-    static const struct wire_handler handler = {
-        .on_open = on_open, .on_msg = on_msg, .on_closed = on_closed};
     struct channel *ch = calloc_must(1, sizeof *ch);
-    int err = wire_peer_connect(&ch->peer, remote->rpc->reactor, node->address, &handler, ch);
-    if (err) {
-        free(ch);
-        return err;
-    }
-    if (remote->rpc->tls)
-        conn_start_tls(ch->peer.conn, remote->rpc->tls);
-    ch->remote = remote;
-    ch->node = *node;
-    ch->shard = shard;
-    ch->opened_ns = io_now(remote->rpc->reactor);
-    ch->idle.fn = on_idle;
+    *ch = (struct channel){.remote = remote, .shard = shard, .idle.fn = on_idle};
+    TEXT_SET(ch->address, address);
     list_init(&ch->calls);
-    remote->channel[shard] = ch;
-    return 0;
+    return ch;
 }
 
 /* Gives the call to the channel of its shard, and sends it if that channel is ready. */
 static void route(struct remote *remote, struct call *c)
 {
+    static const struct dialer_handler handler = {
+        .on_up = on_up, .on_msg = on_reply, .on_problem = on_problem, .on_closed = on_closed};
     struct node node;
-    if (!book_find(remote->rpc->book, &remote->identity, &node) || !node.address[0]) {
+    if (!book_find(remote->rpc->self.book, &remote->identity, &node) || !node.address[0]) {
         call_fail(c, -ENOENT, "its address is unknown");
         return;
     }
     unsigned shard = shard_of_message(c->frame->type, c->frame->group, remote->n_shards);
     struct channel *ch = remote->channel[shard];
-    if (ch && strcmp(ch->node.address, node.address) != 0)
+    if (ch && strcmp(ch->address, node.address) != 0)
         channel_close(ch, -ECONNRESET, "its address has changed");
-    int err = remote->channel[shard] ? 0 : channel_open(remote, shard, &node);
-    if (err) {
-        call_fail(c, err, error_text_connect(err));
-        return;
-    }
+    if (!remote->channel[shard])
+        remote->channel[shard] = channel_new(remote, shard, node.address);
     c->channel = ch = remote->channel[shard];
     list_push_back(&ch->calls, &c->channel_link);
     channel_note_use(ch);
-    if (ch->greeted && !ch->peer.closing) {
+    if (dialer_is_up(&ch->dialer) && !ch->dialer.wire.closing) {
         struct segment frame = {.ptr = (const uint8_t *)c->frame, .len = (uint32_t)c->frame_len};
-        conn_send(ch->peer.conn, &frame, 1);
+        conn_send(ch->dialer.wire.conn, &frame, 1);
         c->result.sent = true;
+    } else if (ch->dialer.state == DIALER_CLOSED &&
+               !dialer_open(&ch->dialer, &remote->rpc->self, &node, &handler)) {
+        free(ch);
     }
-}
-
-/* On an overloaded host, a TLS handshake can take longer than a request may. If each timeout closed
- * the connection, the new handshakes would add to the load, and none of them would finish. */
-static bool handshake_may_finish(const struct channel *ch)
-{
-    const struct rpc *rpc = ch->remote->rpc;
-    return rpc->tls && ch->established && !ch->greeted &&
-           io_now(rpc->reactor) - ch->opened_ns < HANDSHAKE_NS;
 }
 
 static void on_call_timer(struct timer *t)
@@ -258,11 +193,10 @@ static void on_call_timer(struct timer *t)
     struct call *c = container_of(t, struct call, timer);
     struct channel *ch = c->channel;
     if (ch) {
-        call_fail(c, -ETIMEDOUT,
-                  ch->greeted ? "it does not answer"
-                              : error_text_timeout(ch->peer.conn, ch->established, c->rpc->tls));
-        /* The connection may be half-open after a power failure or a change of address. */
-        if (ch->heard_ns <= c->began_ns && !handshake_may_finish(ch))
+        call_fail(c, -ETIMEDOUT, dialer_describe_wait(&ch->dialer));
+        /* The connection may be half-open after a power failure or a change of address. A handshake
+         * has its own, longer timeout. */
+        if (ch->dialer.heard_ns <= c->began_ns && ch->dialer.state != DIALER_GREETING)
             channel_close(ch, -ETIMEDOUT, c->why);
     }
     call_finish(c);
@@ -299,13 +233,13 @@ void rpc_call(struct rpc *rpc, const struct uuid *to, const struct msg *m, uint6
                        .timer.fn = on_call_timer,
                        .done = done,
                        .user = user,
-                       .began_ns = io_now(rpc->reactor),
+                       .began_ns = io_now(rpc->self.reactor),
                        .result.why = c->why,
                        .frame_len = len};
     memcpy(c->frame, frame, len);
     list_init(&c->channel_link);
     list_push_back(&rpc->calls, &c->link);
-    timer_set(rpc->reactor, &c->timer, c->began_ns + timeout_ns);
+    timer_set(rpc->self.reactor, &c->timer, c->began_ns + timeout_ns);
     route(remote_of(rpc, to), c);
 }
 
@@ -324,7 +258,7 @@ struct rpc *rpc_new(struct reactor *r, const struct book *book, const struct nod
                     struct tls *tls)
 {
     struct rpc *rpc = calloc_must(1, sizeof *rpc);
-    *rpc = (struct rpc){.reactor = r, .book = book, .self = *self, .tls = tls};
+    *rpc = (struct rpc){.self = endpoint_of(r, book, self, tls)};
     list_init(&rpc->calls);
     list_init(&rpc->remotes);
     return rpc;

@@ -6,6 +6,7 @@
 #ifndef QBD_MANAGER_CONTROL_CONTROL_H
 #define QBD_MANAGER_CONTROL_CONTROL_H
 
+#include "base/rpc/server.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"
@@ -142,7 +143,7 @@ struct manager {
     struct list jobs;
     bool founding;
     struct route_table *routes;
-    struct wire_listener *listener;
+    struct server server;
     struct timer close_timer;
     void (*on_closed)(void *user); /* Set while the manager closes. */
     void *user;

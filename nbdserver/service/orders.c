@@ -13,9 +13,13 @@
 #include "nbdserver/service/threads.h"
 #include "nbdserver/volume/rules.h"
 
+/* An order may take long, so its caller may send others meanwhile. Each counts as an unsent reply
+ * of this size, which limits their number. */
+#define ORDER_RESERVED_BYTES 256u
+
 struct order_call {
     struct pool_call call;
-    struct operator_caller who;
+    struct reply_to who;
     struct served_volume *volume;
     struct order order;
     struct order_reply reply;
@@ -76,16 +80,20 @@ static void answer(struct pool_call *c)
 {
     struct order_call *o = container_of(c, struct order_call, call);
     struct msg m = {.type = MSG_ORDER_REPLY, .u.order_reply = &o->reply};
-    operator_server_reply(&c->from->operators, o->who, &m);
+    struct caller *caller = server_reply(&c->from->server, o->who, m);
+    if (caller)
+        caller_release(caller, ORDER_RESERVED_BYTES);
     free(o);
 }
 
-void orders_request(void *service, struct operator_caller who, const struct order *order)
+void orders_request(struct caller *c, const struct msg *m)
 {
+    struct service *service = container_of(c->server, struct service, server);
     struct order_call *o = calloc_must(1, sizeof *o);
-    o->who = who;
-    o->order = *order;
-    pool_call(&o->call, service, pool_service_of(service, who.group), execute, answer);
+    o->who = caller_defer(c, m);
+    o->order = *m->u.order;
+    caller_reserve(c, ORDER_RESERVED_BYTES);
+    pool_call(&o->call, service, pool_service_of(service, m->group), execute, answer);
 }
 
 /* ---- connected clients ---- */

@@ -158,11 +158,11 @@ void snapshots_close(struct service *s);
 /* ---- nbdserver/service/orders.c and nbdserver/service/status.c: callbacks of the admin listener
  * and volumes ----
  */
-void orders_request(void *service, struct operator_caller who, const struct order *order);
+void orders_request(struct caller *c, const struct msg *m);
 bool orders_evict_clients(void *served_volume, struct volume *v, const struct order *order,
                           char why[DONE_TEXT_BYTES]);
 bool orders_allow_rename(void *served_volume, char why[DONE_TEXT_BYTES]);
-void status_request(void *service, struct operator_caller who);
+void status_request(struct caller *c, const struct msg *m);
 /* Returns the answer to STATUS at once, without the parts of the front end's other services. The
  * caller owns the reference. */
 struct json_t *status_peek(const struct service *s);

@@ -10,6 +10,7 @@
 #include <errno.h>
 #include <stdio.h>
 
+#include "base/rpc/discovery.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
@@ -182,7 +183,7 @@ bool service_is_idle(const struct service *s)
             return false;
     return s->stopped && forward_is_idle(s) && s->nbd.n_connections == 0 &&
            s->nbd.n_arriving == 0 && s->nbd.requests_out == 0 &&
-           !(s->has_status && s->operators.n_connections > 0);
+           server_count_callers(&s->server) == 0;
 }
 
 bool service_free(struct service *s)
@@ -202,6 +203,20 @@ bool service_free(struct service *s)
 
 /* ---- starting ---- */
 
+static void on_book(struct caller *c, const struct msg *m)
+{
+    discovery_answer(container_of(c->server, struct service, server)->options.book, &c->peer, m);
+}
+
+static const struct server_route routes[] = {
+    [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, status_request},
+    [MSG_BOOK] = {FROM_ANY, on_book},
+    [MSG_ORDER] = {FROM_MANAGER, orders_request},
+};
+
+static const struct server_handler server_handler = {
+    .routes = routes, .n_routes = ARRAY_LEN(routes), .callers_max = SERVICE_CALLERS_MAX};
+
 void service_init(struct service *s, struct reactor *r, const struct service_options *o,
                   const struct service_callbacks *cb)
 {
@@ -214,6 +229,8 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     struct node self = {.identity = o->identity, .role = ROLE_FRONTEND};
     TEXT_SET(self.name, o->name);
     s->rpc = rpc_new(r, o->book, &self, o->cluster_tls);
+    struct endpoint endpoint = endpoint_of(r, o->book, &self, o->cluster_tls);
+    server_init(&s->server, &endpoint, &server_handler);
     s->budget.limit_bytes = o->retain_total_bytes;
     list_init(&s->volumes);
     list_init(&s->closing);
@@ -252,18 +269,10 @@ int service_listen(struct service *s, const char *address)
 
 int service_listen_status(struct service *s, const char *address)
 {
-    s->operators.book = s->options.book;
-    s->operators.identity = s->options.identity;
-    snprintf(s->operators.name, sizeof s->operators.name, "%s", s->options.name);
-    s->operators.status = status_request;
-    s->operators.order = orders_request;
-    s->operators.user = s;
-    s->operators.tls = s->options.cluster_tls;
-    int rc = operator_server_open(&s->operators, s->reactor, address);
+    int rc = server_listen(&s->server, address);
     if (rc < 0)
         log_error("cannot listen on %s: %s", address, error_text_listen(rc));
     else
-        log_info("listening on %s for status requests and orders", s->operators.listener->address);
-    s->has_status = rc == 0;
+        log_info("listening on %s for status requests and orders", s->server.listener->address);
     return rc;
 }

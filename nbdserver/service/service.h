@@ -17,12 +17,13 @@
 #define QBD_NBDSERVER_SERVICE_SERVICE_H
 
 #include "base/rpc/rpc.h"
+#include "base/rpc/server.h"
 #include "base/util/hash.h"
-#include "nbdserver/service/admin.h"
 #include "nbdserver/nbd/conn.h"
 #include "nbdserver/volume/volume.h"
 
 #define SERVICE_LISTENERS_MAX 16
+#define SERVICE_CALLERS_MAX 512u
 #define SERVICE_DRAIN_TIMEOUT_NS (5 * NS_PER_S)
 /* A volume stays open for this long after its last client, and after its last order. */
 #define SERVICE_CLIENT_LINGER_NS (2 * NS_PER_S)
@@ -73,8 +74,7 @@ struct service {
     /* Its limits may be changed between service_init() and the first service_listen(). */
     struct nbd_server nbd;
     struct export_directory directory;
-    struct operator_server operators;
-    bool has_status;
+    struct server server; /* For other daemons and the qbd command. */
     struct rpc *rpc;
     struct volume_budget budget;
     struct hash by_group;  /* The open volumes (nbdserver/service/served.h). */

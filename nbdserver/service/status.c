@@ -29,7 +29,7 @@ struct part {
 
 struct gathering {
     struct service *service;
-    struct operator_caller who;
+    struct reply_to who;
     struct timer timeout;
     json_t *status; /* NULL once it is sent. */
     unsigned n, left;
@@ -176,7 +176,9 @@ static void answer(struct gathering *g)
     size_t len = json_dumpb(g->status, text, WIRE_BODY_MAX, JSON_COMPACT);
     assert(len <= WIRE_BODY_MAX);
     struct msg m = {.type = MSG_STATUS_REPLY, .u.status_reply = {text, (uint32_t)len}};
-    operator_server_reply(&s->operators, g->who, &m);
+    struct caller *caller = server_reply(&s->server, g->who, m);
+    if (caller)
+        caller_resume(caller);
     free(text);
     json_decref(g->status);
     g->status = NULL;
@@ -227,20 +229,21 @@ json_t *status_peek(const struct service *s)
     return status;
 }
 
-void status_request(void *service, struct operator_caller who)
+void status_request(struct caller *c, const struct msg *m)
 {
-    struct service *s = service;
+    struct service *s = container_of(c->server, struct service, server);
     unsigned n = s->pool ? s->pool->n : 1;
     struct gathering *g = calloc_must(1, sizeof *g + n * sizeof g->part[0]);
     g->service = s;
-    g->who = who;
+    g->who = caller_defer(c, m);
+    caller_pause(c); /* Each request uses room in the queues of the other threads. */
     g->n = n;
     g->left = n + 1; /* The extra count keeps g alive while the calls are made. */
     g->status = describe_process(s);
     g->timeout.fn = on_timeout;
     timer_set(s->reactor, &g->timeout, io_now(s->reactor) + POOL_STATUS_WAIT_NS);
     for (unsigned i = 0; i < n; i++) {
-        g->part[i] = (struct part){.gathering = g, .group = who.group};
+        g->part[i] = (struct part){.gathering = g, .group = m->group};
         pool_call(&g->part[i].call, s, s->pool ? s->pool->service[i] : s, describe, on_part);
     }
     one_less(g);

@@ -110,7 +110,7 @@ static bool make_link(struct volume *v, const struct uuid *member)
     read_forget_replica(&v->group[0], i);
     replica_link_init(&v->link[i], v->reactor, v->options.book, member, &volume_link_handler, v, i);
     v->link[i].volume = v->name;
-    v->link[i].tls = v->options.tls;
+    v->link[i].self.tls = v->options.tls;
     replica_link_start(&v->link[i], &v->proposer_id, v->frontend_name);
     return true;
 }

@@ -26,7 +26,7 @@
 /* An order waits this long for a session, in addition to two lease periods. */
 #define SESSION_WAIT_NS (4 * NS_PER_S)
 /* An order waits this long for connections to a majority. */
-#define MAJORITY_WAIT_NS LINK_HELLO_TIMEOUT_NS
+#define MAJORITY_WAIT_NS DIALER_CONNECT_TIMEOUT_NS
 #define TABLE_WAIT_NS (10 * NS_PER_S)
 #define ASK_INTERVAL_MIN_NS NS_PER_MS
 #define LEARNER_INTERVAL_MIN_NS (5 * NS_PER_MS)

@@ -1,26 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The front end's connection to one replica. It connects, exchanges HELLO and then carries
- * messages. After a failure it reconnects by itself, with jittered backoff.
+ * The front end's connection to one replica. After a failure or a refusal it reconnects by itself,
+ * with jittered backoff.
  *
- * Invariants:
- * - The callbacks `up` and `down` alternate, starting with `up`. Messages are delivered and sent
- *   only between the two.
- * - If the peer's HELLO names an unexpected cluster, version or identity, the link logs that and
- *   refuses the peer. A wiped disk has a new identity (known mistake 18 in
- *   docs/internals/protocol.md). The link tries again later, because an operator may fix the cause.
+ * The callbacks `up` and `down` alternate, starting with `up`. Messages are delivered and sent only
+ * between the two.
  */
 #ifndef QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
 #define QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
 
-#include "base/rpc/book.h"
 #include "base/io/error.h"
-#include "base/proto/wire.h"
+#include "base/rpc/dialer.h"
 
 #define LINK_BACKOFF_MIN_NS (20 * NS_PER_MS)
 #define LINK_BACKOFF_MAX_NS (1000 * NS_PER_MS)
-/* The time limit for connecting and exchanging HELLO. */
-#define LINK_HELLO_TIMEOUT_NS (2000 * NS_PER_MS)
 /* The time that a stopping link gets to send its last bytes. */
 #define LINK_FINISH_TIMEOUT_NS (500 * NS_PER_MS)
 
@@ -36,36 +29,21 @@ struct replica_link_handler {
     void (*stopped)(struct replica_link *l); /* The last callback, after replica_link_stop(). */
 };
 
-enum replica_link_state {
-    LINK_STOPPED,
-    LINK_BACKOFF,
-    LINK_CONNECTING,
-    LINK_HELLO,
-    LINK_UP,
-    LINK_CLOSING
-};
-
 struct replica_link {
-    struct reactor *reactor;
+    struct endpoint self; /* The owner sets `tls`. */
     const struct replica_link_handler *handler;
     void *user;
     uint32_t index; /* The owner's index of this link. */
     bool in_use;    /* Set by replica_link_init(), and cleared by the owner. */
-    const struct book *book;
     struct uuid member;
     /* The member's disk, as the book last described it. The address is "" if it is unknown. */
     char name[NAME_MAX_BYTES], address[ADDRESS_MAX_BYTES];
     const char *volume; /* The volume's name, for log messages. */
-    struct tls *tls;    /* The owner's credentials. NULL selects plain text. */
-    struct uuid self;
-    char self_name[NAME_MAX_BYTES];
-    /* state */
-    enum replica_link_state state;
+    struct dialer dialer;
+    bool is_up; /* The last callback was `up`. */
     bool stopping;
-    struct wire_peer peer;
-    struct timer timer; /* For reconnecting, and for the HELLO and finish timeouts. */
+    struct timer timer; /* For reconnecting, and for the time limit of stopping. */
     uint64_t backoff_ns;
-    uint64_t heard_ns; /* The time of the last received message. */
     uint64_t connects;
     /*
      * The reason why the link is down, for the log and the status. It is "" while the link is up or
@@ -98,10 +76,12 @@ void replica_link_rename(struct replica_link *l, const struct uuid *self);
  * possibly before it returns. It does not call `down`.
  */
 void replica_link_stop(struct replica_link *l);
+/* Returns one word for the status, such as "connecting" or "up". */
+const char *replica_link_state_name(const struct replica_link *l);
 
 static inline bool replica_link_is_up(const struct replica_link *l)
 {
-    return l->state == LINK_UP;
+    return l->is_up;
 }
 
 #endif

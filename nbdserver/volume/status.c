@@ -86,13 +86,6 @@ static const char *stream_name(enum proposer_stream s)
     return name[s];
 }
 
-static const char *link_name(enum replica_link_state s)
-{
-    static const char *const name[] = {"stopped", "waiting", "connecting",
-                                       "hello",   "up",      "closing"};
-    return name[s];
-}
-
 static const char *json_bool(bool b)
 {
     return b ? "true" : "false";
@@ -183,7 +176,7 @@ static void put_counters(struct json *j, const struct volume *v, uint32_t i)
     put_u64(j, "lag",
             current && g->proposer->chosen > pr->received ? g->proposer->chosen - pr->received : 0);
     put_u64(j, "credit_bytes", pr->credits.blocks * BLOCK_SIZE);
-    put_u64(j, "unsent_bytes", replica_link_is_up(l) ? conn_unsent(l->peer.conn) : 0);
+    put_u64(j, "unsent_bytes", replica_link_is_up(l) ? conn_unsent(l->dialer.wire.conn) : 0);
     put_u64(j, "connects", l->connects);
     put_u64(j, "reads", rr->answers);
     put_u64(j, "reads_outstanding", rr->n_outstanding);
@@ -204,7 +197,7 @@ static void put_replica(struct json *j, const struct volume *v, uint32_t i)
     put_key_string(j, "name", l->name);
     put_key_string(j, "address", l->address);
     put_key_string(j, "identity", uuid_format(&l->member, identity));
-    put_key_string(j, "link", link_name(l->state));
+    put_key_string(j, "link", replica_link_state_name(l));
     put_key_string(j, "problem", l->problem);
     put_key_string(j, "stream", stream_name(pr->stream));
     put(j, "\"needs_resync\":%s,\"voter\":%s,\"learner\":%s,\"retired\":%s,",

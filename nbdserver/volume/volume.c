@@ -559,7 +559,7 @@ static void drop_silent_links(struct volume *v, bool serving)
         most = LINK_SILENT_STANDBY_NS;
     for (uint32_t i = 0; i < v->n_links && now - v->awake_ns > most; i++)
         if (!v->closing && volume_has_link(v, i) && replica_link_is_up(&v->link[i]) &&
-            now - v->link[i].heard_ns > most) {
+            now - v->link[i].dialer.heard_ns > most) {
             MARK("volume: silent link dropped");
             replica_link_drop(
                 &v->link[i],

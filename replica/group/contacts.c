@@ -100,7 +100,7 @@ static void ask_disk(struct replica_group *g, const struct uuid *disk)
     struct peer *p = peer_of_disk(g->replica, disk);
     struct find_request find = {.group = g->id};
     if (p->state == PEER_UP)
-        wire_peer_send(&p->wire, &(struct msg){.type = MSG_FIND, .target = *disk, .u.find = &find});
+        dialer_send(&p->dialer, &(struct msg){.type = MSG_FIND, .target = *disk, .u.find = &find});
     else
         peer_want(p);
 }

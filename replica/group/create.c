@@ -23,8 +23,6 @@ static int refuse_create(const struct connection *s, const struct replica_group 
 {
     const struct replica *r = s->replica;
     const struct membership *want = m->u.create.membership;
-    if (s->role != ROLE_MANAGER)
-        return EPERM;
     if (g)
         return is_repeated(g, m) ? 0 : EEXIST;
     if (m->group == 0 || m->u.create.size_blocks > GROUP_BLOCKS_MAX)
@@ -82,7 +80,7 @@ void replica_create_group(struct connection *s, const struct msg *m)
     struct msg answer = {
         .type = MSG_CREATED, .cookie = m->cookie, .group = m->group, .u.created = {.error = err}};
     if (err)
-        wire_peer_send(&s->peer, &answer);
+        wire_peer_send(&s->caller.peer, &answer);
     else
         replica_reply_when_durable(g ? g : create(s->replica, m), s, &answer);
 }
@@ -146,10 +144,6 @@ static void recover(struct replica_group *g, const struct msg *m)
 void replica_recover_group(struct connection *s, const struct msg *m)
 {
     struct replica_group *g = replica_find_member(s->replica, m->group);
-    if (s->role != ROLE_TOOL) {
-        connection_send_done(s, m, EPERM, "only the qbd tool may request a recovery");
-        return;
-    }
     if (!g) {
         connection_send_done(s, m, ENOENT, "it has no data of this volume");
         return;

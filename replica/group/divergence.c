@@ -220,7 +220,7 @@ static void send_history(struct replica_group *g, struct wire_peer *to, const st
 
 void divergence_ask(struct replica_group *g, struct peer *p)
 {
-    send_history(g, &p->wire, &contact_of(g, p)->member);
+    send_history(g, &p->dialer.wire, &contact_of(g, p)->member);
 }
 
 void divergence_peer_is_up(struct replica_group *g, struct peer *p)
@@ -338,16 +338,16 @@ static const struct uuid *sender(const struct replica_group *g, const struct con
 {
     const struct membership *m = &g->acceptor.committed;
     for (unsigned i = 0; i < m->n_voters; i++)
-        if (uuid_same_disk(&m->voter[i], &s->identity))
+        if (uuid_same_disk(&m->voter[i], &s->caller.identity))
             return &m->voter[i];
-    return &s->identity;
+    return &s->caller.identity;
 }
 
 void divergence_on_history(struct connection *s, struct replica_group *g, const struct msg *m)
 {
-    if (s->role == ROLE_REPLICA)
+    if (s->caller.role == ROLE_REPLICA)
         compare_with(g, sender(g, s), m);
-    send_history(g, &s->peer, &s->identity);
+    send_history(g, &s->caller.peer, &s->caller.identity);
 }
 
 /* ---- other messages that name a committed position ---- */
@@ -397,7 +397,7 @@ bool divergence_admits_request(struct connection *s, struct replica_group *g, co
 {
     if (m->type == MSG_HISTORY)
         return true;
-    if (s->role != ROLE_REPLICA) {
+    if (s->caller.role != ROLE_REPLICA) {
         if (divergence_is_outvoted(g))
             return false;
         if (m->type == MSG_BEAT)
@@ -410,7 +410,8 @@ bool divergence_admits_request(struct connection *s, struct replica_group *g, co
         note_conflict(g, sender(g, s), slot, false);
     if (!divergence_excludes(g, sender(g, s)))
         return true;
-    send_history(g, &s->peer, &s->identity); /* The requester may not have the proof yet. */
+    send_history(g, &s->caller.peer,
+                 &s->caller.identity); /* The requester may not have the proof yet. */
     return false;
 }
 

@@ -113,9 +113,7 @@ bool drop_is_unused(const struct replica_group *g)
 static bool check_order(struct connection *s, const struct replica_group *g, const struct msg *m)
 {
     const struct member_order *o = m->u.member_order;
-    if (s->role != ROLE_MANAGER)
-        connection_send_done(s, m, EPERM, "only a manager may drop or quarantine a member");
-    else if (g && g->acceptor.committed.label.recoveries != o->recoveries)
+    if (g && g->acceptor.committed.label.recoveries != o->recoveries)
         connection_send_done(s, m, ESTALE, "the member was recovered in the meantime");
     else if (g && o->verb == MEMBER_DROP_UNUSED && !drop_is_unused(g))
         connection_send_done(s, m, ENOTEMPTY, "the member has been used");
@@ -138,7 +136,7 @@ void drop_on_request(struct connection *s, const struct msg *m)
         if (g->life == GROUP_LIVE) {
             log_warning("%s: quarantined at the request of %s; this replica keeps its data, but no "
                         "longer votes; see qbd status",
-                        g->label, s->name);
+                        g->label, s->caller.name);
             quarantine_member(g);
         }
         replica_reply_when_durable(g, s, &done);
@@ -146,12 +144,12 @@ void drop_on_request(struct connection *s, const struct msg *m)
     }
     if (g) {
         log_info("%s: dropped at the request of %s; its space is freed in the background", g->label,
-                 s->name);
+                 s->caller.name);
         drop(g);
     }
     g = find_dropping(s->replica, m->group);
     if (g)
-        replica_defer(g, s->id, &done, UINT64_MAX);
+        replica_defer(g, s->caller.id, &done, UINT64_MAX);
     else
-        wire_peer_send(&s->peer, &done);
+        wire_peer_send(&s->caller.peer, &done);
 }

@@ -12,7 +12,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/rpc/hello.h"
 #include "base/util/mark.h"
 
 /* A connection comes up rarely, but attempts to reach an absent peer fail several times a second.
@@ -54,59 +53,20 @@ static void learn_shards(struct peer *p, unsigned n_shards)
     }
 }
 
-static void on_open(struct wire_peer *w)
+static void on_up(struct dialer *d)
 {
-    struct peer *p = w->user;
-    struct msg hello;
-    p->established = true;
-    connection_hello(p->replica, &hello);
-    wire_peer_send(w, &hello);
-}
-
-/* NULL if the HELLO comes from the expected replica. */
-static const char *check_hello(const struct peer *p, const struct msg *m)
-{
-    const char *wrong = hello_check(p->replica->book, p->wire.conn->identity, m);
-    if (wrong)
-        return wrong;
-    if (!uuid_equal(&m->u.hello.identity, &p->node.identity))
-        return "its identity differs from the address book: another daemon or a newly formatted "
-               "disk answers at this address";
-    if (m->u.hello.n_shards > SHARDS_MAX)
-        return "it has too many shards; run the same version of qbd on all hosts";
-    return m->u.hello.role == ROLE_REPLICA ? NULL : "it is not a replica";
-}
-
-static void on_hello(struct peer *p, const struct msg *m)
-{
-    const char *wrong = check_hello(p, m);
-    if (wrong) {
-        peer_set_problem(p, "%s", wrong);
-        wire_peer_close(&p->wire);
-        return;
-    }
+    static_assert(REACTORS_MAX <= SHARDS_MAX, "the dialer limits the number of shards");
+    struct peer *p = container_of(d, struct peer, dialer);
     snprintf(p->problem, sizeof p->problem, "%s", p->unresponsive ? PEER_UNRESPONSIVE_TEXT : "");
-    if (p->n_shards == 1 && m->u.hello.n_shards > 1)
-        learn_shards(p, m->u.hello.n_shards);
+    if (p->n_shards == 1 && d->n_shards > 1)
+        learn_shards(p, d->n_shards);
     p->state = PEER_UP;
-    timer_cancel(p->replica->reactor, &p->timeout);
     peer_changed(p);
 }
 
-static void on_msg(struct wire_peer *w, const struct msg *m, struct buf *payload)
+static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
 {
-    struct peer *p = w->user;
-    p->heard_ns = io_iteration_now(p->replica->reactor);
-    if (m->type == MSG_REFUSED) {
-        peer_set_problem(p, "refused: %s", m->u.refused.reason);
-        p->refused = true;
-        return;
-    }
-    if (p->state != PEER_UP) {
-        if (m->type == MSG_HELLO)
-            on_hello(p, m);
-        return;
-    }
+    struct peer *p = container_of(d, struct peer, dialer);
     if (m->type == MSG_FOUND) {
         contacts_on_found(p->replica, m->u.found);
         return;
@@ -131,62 +91,32 @@ static void on_msg(struct wire_peer *w, const struct msg *m, struct buf *payload
     resync_on_msg(g, p, m, payload);
 }
 
-static void note_closed(struct peer *p, int err, const char *reason)
+static void on_problem(struct dialer *d, const struct dialer_problem *problem)
 {
-    const char *how = err ? strerror(-err) : "end of stream";
-    if (reason)
-        peer_set_problem(p, p->wire.violation ? "protocol violation: %s" : "%s", reason);
-    else if (p->state == PEER_UP)
-        peer_set_problem(p, "connection lost: %s", how);
-    else if (p->established)
-        peer_set_problem(
-            p, "it closed the connection before sending HELLO (%s); see its log for the reason",
-            how);
-    else
-        peer_set_problem(p, "cannot connect: %s", error_text_connect(err));
+    peer_set_problem(container_of(d, struct peer, dialer), "%s", problem->text);
 }
 
-static void on_closed(struct wire_peer *w, int err, const char *reason)
+static void on_closed(struct dialer *d)
 {
-    struct peer *p = w->user;
-    if (err != -ECANCELED && !p->refused) /* In the other cases, the reason is already recorded. */
-        note_closed(p, err, reason);
+    struct peer *p = container_of(d, struct peer, dialer);
     p->state = PEER_DOWN;
     p->retry_at_ns = io_now(p->replica->reactor) + CATCHUP_RETRY_NS;
-    timer_cancel(p->replica->reactor, &p->timeout);
     if (!p->replica->closing)
         peer_changed(p);
 }
 
-static const struct wire_handler handler = {
-    .on_open = on_open, .on_msg = on_msg, .on_closed = on_closed};
-
-static void on_timeout(struct timer *t)
-{
-    struct peer *p = container_of(t, struct peer, timeout);
-    if (!p->wire.closing)
-        peer_set_problem(p, "cannot connect: %s",
-                         error_text_timeout(p->wire.conn, p->established, p->replica->tls));
-    wire_peer_close(&p->wire); /* on_closed follows */
-}
+static const struct dialer_handler handler = {
+    .on_up = on_up, .on_problem = on_problem, .on_msg = on_msg, .on_closed = on_closed};
 
 void peer_want(struct peer *p)
 {
     uint64_t now = io_now(p->replica->reactor);
     if (p->state != PEER_DOWN || now < p->retry_at_ns || !p->node.address[0] || p->replica->closing)
         return;
-    p->wire.verify_payload = true;
-    p->established = p->refused = false;
-    int err = wire_peer_connect(&p->wire, p->replica->reactor, p->node.address, &handler, p);
-    if (err < 0) {
-        peer_set_problem(p, "cannot connect: %s", error_text_connect(err));
-        p->retry_at_ns = now + PEER_CONNECT_TIMEOUT_NS;
-        return;
-    }
-    if (p->replica->tls)
-        conn_start_tls(p->wire.conn, p->replica->tls);
-    p->state = PEER_CONNECTING;
-    timer_set(p->replica->reactor, &p->timeout, now + PEER_CONNECT_TIMEOUT_NS);
+    if (dialer_open(&p->dialer, &p->replica->server.self, &p->node, &handler))
+        p->state = PEER_CONNECTING;
+    else
+        p->retry_at_ns = now + DIALER_CONNECT_TIMEOUT_NS;
 }
 
 void peers_init(struct replica *r)
@@ -200,7 +130,7 @@ static void set_node(struct peer *p, const struct node *n)
     if (!p)
         return;
     if (p->state != PEER_DOWN && strcmp(p->node.address, n->address) != 0)
-        wire_peer_close(&p->wire);
+        dialer_close(&p->dialer);
     p->node = *n;
 }
 
@@ -230,11 +160,7 @@ struct peer *peer_of_disk(struct replica *r, const struct uuid *identity)
             return known;
     }
     struct peer *p = calloc_must(1, sizeof *p);
-    *p = (struct peer){.replica = r,
-                       .first = p,
-                       .n_shards = 1,
-                       .node.identity = *identity,
-                       .timeout.fn = on_timeout};
+    *p = (struct peer){.replica = r, .first = p, .n_shards = 1, .node.identity = *identity};
     list_push_back(&r->peers, &p->link);
     look_up(p);
     return p;
@@ -244,9 +170,8 @@ static void close_peer(struct peer *p)
 {
     if (!p)
         return;
-    timer_cancel(p->replica->reactor, &p->timeout);
     if (p->state != PEER_DOWN)
-        wire_peer_close(&p->wire);
+        dialer_close(&p->dialer);
 }
 
 void peers_close(struct replica *r)
@@ -289,8 +214,7 @@ struct peer *peer_at(struct replica_group *g, const struct contact *c)
         struct peer *p = first->to_shard[shard] = malloc(sizeof *p);
         if (!p)
             error_out_of_memory();
-        *p = (struct peer){
-            .replica = r, .first = first, .node = first->node, .timeout.fn = on_timeout};
+        *p = (struct peer){.replica = r, .first = first, .node = first->node};
     }
     return first->to_shard[shard];
 }

@@ -36,8 +36,8 @@ void peer_timed_out(struct peer *p)
     p->unresponsive = true;
     peer_set_problem(p, PEER_UNRESPONSIVE_TEXT);
     /* If its host has lost power, TCP would notice that only after many minutes. */
-    if (io_now(p->replica->reactor) - p->heard_ns >= PEER_SILENT_NS)
-        wire_peer_close(&p->wire);
+    if (io_now(p->replica->reactor) - p->dialer.heard_ns >= PEER_SILENT_NS)
+        dialer_close(&p->dialer);
 }
 
 static const char *source_obstacle(uint32_t status)

@@ -125,7 +125,7 @@ static void ask(struct replica_group *g)
                     .group = g->id,
                     .target = contact_of(g, c->peer)->member,
                     .u.catchup = {.from = c->from, .max_bytes = piece_bytes(g)}};
-    wire_peer_send(&c->peer->wire, &m);
+    dialer_send(&c->peer->dialer, &m);
     wait_for_answer(g);
 }
 
@@ -254,7 +254,7 @@ static void try_peer(struct replica_group *g, struct peer *p)
         return;
     }
     c->state = CATCHUP_CONNECTING;
-    set_timer(g, PEER_CONNECT_TIMEOUT_NS);
+    set_timer(g, DIALER_CONNECT_TIMEOUT_NS);
 }
 
 static void try_next_peer(struct replica_group *g)
@@ -380,7 +380,7 @@ static void take_entry(struct replica_group *g, const struct msg *m)
         log_warning("%s: %s sent an entry out of order; catch-up stops using this peer for now, no "
                     "action needed",
                     g->label, c->peer->node.name);
-        wire_peer_close(&c->peer->wire); /* peer_failed follows */
+        dialer_close(&c->peer->dialer); /* peer_failed follows */
         return;
     }
     if (!c->entries && !(c->entries = malloc(CATCHUP_PIECE_ENTRIES * sizeof(struct entry *))))
@@ -480,7 +480,7 @@ static void take_piece(struct replica_group *g, const struct msg *m)
     const struct entry *last = c->entries[c->n_entries - 1];
     if (m->u.catchup_end.through.slot != last->slot ||
         !ballot_equal(&m->u.catchup_end.through.e, &last->e)) {
-        wire_peer_close(&c->peer->wire);
+        dialer_close(&c->peer->dialer);
         return;
     }
     uint32_t n = fitting(g);

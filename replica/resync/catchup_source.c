@@ -60,7 +60,7 @@ static void transfer_end(struct transfer *d, struct replica_group *g, struct con
                     .u.catchup_end = {.status = status, .through = d->sent}};
     if (g)
         m.u.catchup_end.commit = acceptor_commit_pos(&g->acceptor);
-    wire_peer_send(&s->peer, &m);
+    wire_peer_send(&s->caller.peer, &m);
     s->takes_log = false;
 }
 
@@ -71,7 +71,7 @@ static void send_value(struct transfer *d, struct connection *s, struct served_v
                     .cookie = d->cookie,
                     .group = d->group,
                     .u.catchup_entry.entry = e};
-    wire_peer_send(&s->peer, &m);
+    wire_peer_send(&s->caller.peer, &m);
     d->sent = (struct log_pos){.slot = e->slot, .e = e->e};
     d->bytes += entry_payload_bytes(e) + BLOCK_SIZE / 8;
     d->n++;
@@ -218,7 +218,7 @@ static void begin_waiting(struct connection *s)
 {
     struct replica *r = s->replica;
     while (!list_empty(&s->transfers) && !s->takes_log &&
-           !(s->peer.conn && conn_unsent(s->peer.conn) > CATCHUP_PIECE_BYTES)) {
+           !(s->caller.peer.conn && conn_unsent(s->caller.peer.conn) > CATCHUP_PIECE_BYTES)) {
         struct transfer *d = next_waiting(s);
         begin(d, s, replica_find_group(r, d->group));
     }
@@ -247,7 +247,7 @@ void serve_log(struct connection *s, struct replica_group *g, const struct msg *
     hash_put(&s->transfers_by_group, g->id, d);
     d->replica = r;
     d->group = g->id;
-    d->connection = s->id;
+    d->connection = s->caller.id;
     d->cookie = m->cookie;
     d->sent = m->u.catchup.from;
     d->max_bytes =

@@ -304,7 +304,7 @@ static bool ask(struct resync_request *rq, struct peer *p)
     MARK_IF(rq->newer, "resync: asks for a newer block range");
     if (!rq->newer || !replica_applied_pos(g, &m.u.blocks.at))
         resync_confirm(g, &m.u.blocks.at);
-    wire_peer_send(&p->wire, &m);
+    dialer_send(&p->dialer, &m);
     return true;
 }
 
@@ -487,7 +487,7 @@ void resync_blocks_on_msg(struct resync_request *rq, const struct msg *m, struct
     } else if (m->u.blocks_reply.block != rq->c.block + rq->first ||
                m->u.blocks_reply.nblocks != rq->nblocks ||
                m->u.blocks_reply.payload_len > rq->c.most * BLOCK_SIZE) {
-        wire_peer_close(&rq->peer->wire); /* resync_fill_peer_changed follows */
+        dialer_close(&rq->peer->dialer); /* resync_fill_peer_changed follows */
     } else {
         take(rq, m, payload);
     }

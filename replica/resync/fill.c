@@ -125,7 +125,7 @@ static void ask_delta(struct resync_fill *f)
                     .target = contact_of(g, p)->member,
                     .u.chunks.region = f->delta.chunks.region};
     resync_confirm(g, &m.u.chunks.at);
-    wire_peer_send(&p->wire, &m);
+    dialer_send(&p->dialer, &m);
 }
 
 static void delta_failed(struct resync_fill *f, uint64_t avoid_ns)

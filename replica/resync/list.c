@@ -37,7 +37,7 @@ static void ask(struct replica_group *g)
                     .group = g->id,
                     .target = contact_of(g, c->source)->member,
                     .u.regions.at = acceptor_commit_pos(&g->acceptor)};
-    wire_peer_send(&c->source->wire, &m);
+    dialer_send(&c->source->dialer, &m);
     resync_set_timer(g, RESYNC_ANSWER_NS);
 }
 
@@ -55,7 +55,7 @@ static void try_next(struct replica_group *g)
         }
         peer_want(c->source);
         if (c->source->state == PEER_CONNECTING) {
-            resync_set_timer(g, PEER_CONNECT_TIMEOUT_NS);
+            resync_set_timer(g, DIALER_CONNECT_TIMEOUT_NS);
             return;
         }
     }
@@ -167,7 +167,7 @@ void resync_list_on_msg(struct replica_group *g, struct peer *p, const struct ms
     bool same = log_pos_compare(&c->at, &m->u.regions_reply.at) == 0 &&
                 table_version(c->table) == m->u.regions_reply.membership->label.table_version;
     if (!same || !take_page(c, m)) {
-        wire_peer_close(&p->wire); /* resync_list_peer_changed follows */
+        dialer_close(&p->dialer); /* resync_list_peer_changed follows */
         return;
     }
     if (m->u.regions_reply.more)

@@ -51,7 +51,7 @@ bool resync_defers_open(struct connection *s, struct replica_group *g, const str
     MARK("resync: an OPEN is deferred during the resync start");
     list_for_each(l, &g->resync.deferred_opens) {
         struct deferred_open *h = container_of(l, struct deferred_open, link);
-        if (h->connection == s->id) {
+        if (h->connection == s->caller.id) {
             h->msg = *m;
             return true;
         }
@@ -61,7 +61,7 @@ bool resync_defers_open(struct connection *s, struct replica_group *g, const str
         log_error("out of memory for a front end's request; exiting");
         abort();
     }
-    h->connection = s->id;
+    h->connection = s->caller.id;
     h->msg = *m;
     list_push_back(&g->resync.deferred_opens, &h->link);
     return true;

@@ -45,10 +45,10 @@ static enum source_status source_reach(struct replica_group *g, const struct log
 static void refuse_listing(struct connection *s, const struct replica_group *g, const struct msg *m,
                            enum source_status status)
 {
-    wire_peer_send(&s->peer, &(struct msg){.type = MSG_REGIONS_REPLY,
-                                           .cookie = m->cookie,
-                                           .group = g->id,
-                                           .u.regions_reply.status = status});
+    wire_peer_send(&s->caller.peer, &(struct msg){.type = MSG_REGIONS_REPLY,
+                                                  .cookie = m->cookie,
+                                                  .group = g->id,
+                                                  .u.regions_reply.status = status});
 }
 
 /* Sends all pages in this iteration, so that they describe a single position. */
@@ -71,7 +71,7 @@ static void send_listing(struct connection *s, struct replica_group *g, const st
                                                 .at = *at,
                                                 .membership = &g->acceptor.committed,
                                                 .region = page}};
-        wire_peer_send(&s->peer, &reply);
+        wire_peer_send(&s->caller.peer, &reply);
         from = n > 0 ? page[n - 1].region + 1 : 0;
     } while (n == REGIONS_PER_MESSAGE);
     buf_unref(b);
@@ -119,7 +119,7 @@ static void on_chunks(struct store_chunks *c)
     if (!ok)
         m.u.chunks_reply.status = c->err == -EAGAIN ? SOURCE_INCOMPLETE : SOURCE_BUSY;
     if (s)
-        wire_peer_send(&s->peer, &m);
+        wire_peer_send(&s->caller.peer, &m);
     free(d);
 }
 
@@ -133,12 +133,12 @@ void serve_chunks(struct connection *s, struct replica_group *g, const struct ms
                          .group = g->id,
                          .u.chunks_reply = {.status = status == SOURCE_OK ? SOURCE_BUSY : status,
                                             .region = m->u.chunks.region}};
-        wire_peer_send(&s->peer, &no);
+        wire_peer_send(&s->caller.peer, &no);
         return;
     }
     *d = (struct served_chunks){
         .replica = g->replica,
-        .connection = s->id,
+        .connection = s->caller.id,
         .cookie = m->cookie,
         .chunks = {.group = g->id, .region = m->u.chunks.region, .fn = on_chunks}};
     store_get_deltas(g->replica->store, &d->chunks);
@@ -164,7 +164,7 @@ static void refuse_blocks(struct connection *s, uint64_t group, uint64_t cookie,
                     .cookie = cookie,
                     .group = group,
                     .u.blocks_reply = {.status = status, .nblocks = nblocks, .block = block}};
-    wire_peer_send(&s->peer, &m);
+    wire_peer_send(&s->caller.peer, &m);
 }
 
 static void send_blocks(struct connection *s, struct replica_group *g, struct served_blocks *d)
@@ -204,8 +204,8 @@ static void send_blocks(struct connection *s, struct replica_group *g, struct se
                                        .omitted = d->filter.omitted,
                                        .payload_len = bytes}};
     d->replica->n_blocks_served++;
-    if (s->peer.conn)
-        wire_send(s->peer.conn, &m, segs, n);
+    if (s->caller.peer.conn)
+        wire_send(s->caller.peer.conn, &m, segs, n);
 }
 
 static void on_blocks_read(struct store_read *r)
@@ -214,7 +214,7 @@ static void on_blocks_read(struct store_read *r)
     struct connection *s = replica_find_connection(d->replica, d->connection);
     struct replica_group *g = replica_find_group(d->replica, d->group);
     if (s)
-        reply_budget_remove(s, r->nblocks);
+        caller_release(&s->caller, (uint64_t)r->nblocks * BLOCK_SIZE);
     /* A snapshot that was taken since the view was chosen must not be passed over. */
     bool same_table = table_version(store_table(d->replica->store, d->group)) == d->table_version;
     MARK_IF(!same_table, "source: the table has changed during a read");
@@ -254,7 +254,7 @@ void serve_blocks(struct connection *s, struct replica_group *g, const struct ms
     }
     *d = (struct served_blocks){.replica = r,
                                 .group = g->id,
-                                .connection = s->id,
+                                .connection = s->caller.id,
                                 .cookie = m->cookie,
                                 .table_version = table_version(store_table(r->store, g->id)),
                                 .find = {.group = g->id,
@@ -271,6 +271,6 @@ void serve_blocks(struct connection *s, struct replica_group *g, const struct ms
                                            .until = m->u.blocks.until,
                                            .most = m->u.blocks.most}};
     memcpy(d->filter.want, m->u.blocks.want, sizeof d->filter.want);
-    reply_budget_add(s, nblocks);
+    caller_reserve(&s->caller, (uint64_t)nblocks * BLOCK_SIZE);
     store_find_view(r->store, &d->find);
 }

@@ -51,7 +51,7 @@ static void ask(struct scrub *sc, struct scrub_answer *a)
     /* Data that differs because the logs differ must not be repaired (D2). */
     if (sc->state == SCRUB_CRCS)
         divergence_ask(g, a->peer);
-    wire_peer_send(&a->peer->wire, &m);
+    dialer_send(&a->peer->dialer, &m);
 }
 
 /* Connects to the peer. Within a pass, an absent peer is tried only every SCRUB_CONNECT_NS. */
@@ -387,7 +387,7 @@ static struct digest_request *request_new(const struct connection *s, const stru
     if (!q)
         return NULL; /* The requester continues without this reply. */
     q->replica = s->replica;
-    q->connection = s->id;
+    q->connection = s->caller.id;
     q->cookie = m->cookie;
     return q;
 }
@@ -406,7 +406,7 @@ static void on_asked_digest(struct store_digest *d)
                                         .chunk = d->chunk}};
     memcpy(m.u.digests_reply.comparable, d->comparable, sizeof d->comparable);
     if (s)
-        wire_peer_send(&s->peer, &m);
+        wire_peer_send(&s->caller.peer, &m);
     free(q);
 }
 
@@ -437,7 +437,7 @@ static void on_asked_crcs(struct store_crcs *c)
                                      .changed_at = c->changed_at,
                                      .crc = c->crc}};
     if (s)
-        wire_peer_send(&s->peer, &m);
+        wire_peer_send(&s->caller.peer, &m);
     free(q);
 }
 

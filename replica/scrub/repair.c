@@ -143,7 +143,7 @@ static void ask(struct repair *rp, struct peer *p)
         rp->cookie = 0; /* The log no longer has the applied position. The timer asks again. */
         return;
     }
-    wire_peer_send(&p->wire, &m);
+    dialer_send(&p->dialer, &m);
 }
 
 /*

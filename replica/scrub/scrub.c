@@ -523,8 +523,8 @@ void scrub_answer_request(struct connection *s, const struct msg *m, uint64_t id
     else
         snprintf(done.u.done.text, sizeof done.u.done.text, "it does not have this volume");
     if (id)
-        log_info("scrub: requested by %s", s->name[0] ? s->name : "a tool");
-    wire_peer_send(&s->peer, &done);
+        log_info("scrub: requested by %s", s->caller.name[0] ? s->caller.name : "a tool");
+    wire_peer_send(&s->caller.peer, &done);
 }
 
 void scrub_on_request(struct connection *s, const struct msg *m)

@@ -67,8 +67,10 @@ static void update_pause(struct connection *s)
         return;
     MARK_IF(pause, "replica: a front end is paused because its backlog is full");
     s->paused = pause;
-    if (s->peer.conn)
-        connection_pause(s);
+    if (pause)
+        caller_pause(&s->caller);
+    else
+        caller_resume(&s->caller);
 }
 
 /* The rate is limited, because a WAL that is slightly too small fills many times a second. */
@@ -109,7 +111,7 @@ static bool goes_on(const struct connection *s, const struct replica_group *g, c
     struct entry *e = m->u.accept.entry;
     struct store *store = s->replica->store;
     /* The acceptor will refuse the entry or has it already, so the entry needs no space. */
-    if (g->acceptor.stream != s->id || acceptor_holds(&g->acceptor, e))
+    if (g->acceptor.stream != s->caller.id || acceptor_holds(&g->acceptor, e))
         return true;
     bool of_a_start = e->nblocks == 0 || !ballot_equal(&e->e, &m->ballot);
     bool urgent = of_a_start || (g->acceptor.committed.label.flags & LABEL_CATALOG);
@@ -140,7 +142,7 @@ bool backlog_accept(struct connection *s, struct replica_group *g, const struct 
     r->backlog_bytes += bytes_of(m);
     list_push_back(&s->backlog, &h->link);
     g->chosen = max_u64(g->chosen, m->u.accept.commit);
-    struct acceptor_event ev = {.type = ACCEPTOR_BACKLOGGED, .link = s->id, .msg = m};
+    struct acceptor_event ev = {.type = ACCEPTOR_BACKLOGGED, .link = s->caller.id, .msg = m};
     replica_step(g, &ev);
     log_waiting(r);
     update_pause(s);
@@ -175,7 +177,7 @@ static bool release_one(struct connection *s)
     struct replica_group *g = replica_find_group(s->replica, h->msg.group);
     if (!goes_on(s, g, &h->msg))
         return false;
-    struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->id, .msg = &h->msg};
+    struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->caller.id, .msg = &h->msg};
     replica_step(g, &ev);
     forget(s, h);
     return true;
@@ -217,7 +219,7 @@ static void end_stream_if_hopeless(struct connection *s, uint64_t now_ns)
         return;
     MARK("replica: a stream ends because the disk is full");
     backlog_drop(s, g);
-    replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = s->id});
+    replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = s->caller.id});
     catchup_disk_is_full(g, &pos, since_ns);
 }
 

@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Handles incoming connections: the HELLO exchange, and the dispatch of each message.
+ * Handles incoming connections: which role may send which message, and who answers it.
  *
  * Invariants:
- * - A pending connection may send only HELLO.
  * - A message for another disk ends the connection (docs/internals/protocol.md#messages).
  * - A message for an unknown member gets a NACK with `unknown` set. It is never answered as if the
  *   log were empty.
@@ -15,24 +14,19 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/rpc/hello.h"
 #include "base/rpc/discovery.h"
-#include "base/tls/tls.h"
+#include "base/util/text.h"
 #include "base/util/mark.h"
 #include "replica/shards.h"
 
 /* Removes the connection from this shard. Replies that become ready later are dropped. */
-static void leave(struct connection *s)
+static void on_leave(struct caller *c)
 {
+    struct connection *s = container_of(c, struct connection, caller);
     struct replica *r = s->replica;
-    uint32_t id = s->id;
+    uint32_t id = s->caller.id;
     backlog_drop(s, NULL);
     serve_log_leave(s);
-    pending_conn_left(&r->pending_conns, &s->pending_conn);
-    list_remove(&s->reply_backlog);
-    list_remove(&s->link);
-    hash_remove(&r->connections_by_id, id);
-    s->id = 0;
     for (uint32_t i = 0; i < s->groups.cap && !r->closing; i++) {
         const struct hash_slot *slot = &s->groups.slot[i];
         struct replica_group *g = slot->value ? replica_find_group(r, slot->key) : NULL;
@@ -44,56 +38,22 @@ static void leave(struct connection *s)
     hash_free(&s->groups);
 }
 
-static void enter(struct connection *s, struct replica *r)
+static void on_enter(struct caller *c)
 {
-    s->replica = r;
-    s->id = r->next_connection_id++;
-    s->paused = s->slow = s->takes_log = false;
-    /* Reads that are still running in another shard will not find this connection. */
-    s->reading_bytes = 0;
-    list_push_back(&r->connections, &s->link);
-    hash_put(&r->connections_by_id, s->id, s);
-}
-
-static bool has_room(struct replica *r)
-{
-    return r->connections_by_id.n < REPLICA_CONNECTIONS_MAX ||
-           pending_conns_make_room(&r->pending_conns);
-}
-
-void connection_pause(struct connection *s)
-{
-    wire_peer_pause(&s->peer, s->paused || s->slow || s->asking > 0 || s->awaits_manager);
-}
-
-void connection_hello(const struct replica *r, struct msg *m)
-{
-    *m = hello_make(r->book, ROLE_REPLICA, &r->superblock.identity, r->superblock.name);
-    m->u.hello.n_shards = r->shards ? r->shards->n : 1;
-}
-
-/* The address is no part of the cause, because each attempt comes from another port. */
-static bool is_new_failure(struct replica *r, const char *name, const char *why)
-{
-    char cause[NAME_MAX_BYTES + 256];
-    snprintf(cause, sizeof cause, "%s: %s", name, why);
-    return error_filter_admits(&r->connection_log_filter, io_now(r->reactor), cause);
-}
-
-static void refuse(struct connection *s, const char *why)
-{
-    s->replica->n_refused++;
-    if (is_new_failure(s->replica, s->name, why))
-        log_warning("refused %s (%s): %s", s->name[0] ? s->name : "a peer", s->address, why);
-    wire_peer_refuse(&s->peer, "%s: %s", s->replica->superblock.name, why);
+    struct connection *s = container_of(c, struct connection, caller);
+    s->replica = container_of(c->server, struct replica, server);
+    s->takes_log = false;
+    list_init(&s->backlog);
+    list_init(&s->backlogged_link);
+    list_init(&s->transfers);
+    list_init(&s->transfers_link);
 }
 
 /* This refusal is not logged: front ends retry all the time, and their lines would bury the error
  * that explains it. */
 static void refuse_without_storage(struct connection *s)
 {
-    s->replica->n_refused++;
-    wire_peer_refuse(&s->peer,
+    wire_peer_refuse(&s->caller.peer,
                      "%s has lost its storage and does not vote; see qbd status for what to do",
                      s->replica->superblock.name);
 }
@@ -101,12 +61,12 @@ static void refuse_without_storage(struct connection *s)
 /* Closing also discards the replies that are queued or wait for the disk. */
 void connection_close_frontends(struct replica *r)
 {
-    list_for_each_safe(p, &r->connections) {
-        struct connection *s = container_of(p, struct connection, link);
-        if (!s->greeted || s->role != ROLE_FRONTEND)
+    list_for_each_safe(p, &r->server.callers) {
+        struct connection *s = container_of(p, struct connection, caller.link);
+        if (!s->caller.greeted || s->caller.role != ROLE_FRONTEND)
             continue;
         backlog_drop(s, NULL);
-        wire_peer_close(&s->peer);
+        wire_peer_close(&s->caller.peer);
     }
 }
 
@@ -118,34 +78,6 @@ static bool needs_storage(const struct msg *m)
            m->type == MSG_FORCE || m->type == MSG_MEMBER_ORDER;
 }
 
-static void on_hello(struct connection *s, const struct msg *m)
-{
-    struct replica *r = s->replica;
-    memcpy(s->name, m->u.hello.name, sizeof s->name);
-    const char *wrong = hello_check(r->book, s->peer.conn->identity, m);
-    if (wrong) {
-        refuse(s, wrong);
-        return;
-    }
-    /* A tool may ask any replica for its status. All other senders must belong to this cluster. */
-    s->foreign = !uuid_equal(&m->u.hello.cluster, &r->superblock.cluster);
-    if (r->storage.lost && m->u.hello.role == ROLE_FRONTEND) {
-        refuse_without_storage(s);
-        return;
-    }
-    if (m->u.hello.role != ROLE_TOOL && m->u.hello.role != ROLE_MANAGER && s->accept_error) {
-        refuse(s, error_text(s->accept_error));
-        return;
-    }
-    s->greeted = true;
-    pending_conn_left(&r->pending_conns, &s->pending_conn);
-    s->role = (enum node_role)m->u.hello.role;
-    s->identity = m->u.hello.identity;
-    struct msg hello;
-    connection_hello(r, &hello);
-    wire_peer_send(&s->peer, &hello);
-}
-
 void connection_send_unknown(struct connection *s, const struct msg *request)
 {
     struct msg nack = {.type = MSG_NACK,
@@ -153,7 +85,7 @@ void connection_send_unknown(struct connection *s, const struct msg *request)
                        .group = request->group,
                        .ballot = request->ballot,
                        .u.holder = {.unknown = 1}};
-    wire_peer_send(&s->peer, &nack);
+    wire_peer_send(&s->caller.peer, &nack);
 }
 
 static void keep_codes_only(json_t *problems)
@@ -223,7 +155,7 @@ void connection_send_status(struct connection *s, uint64_t cookie, json_t *statu
     struct msg answer = {.type = MSG_STATUS_REPLY,
                          .cookie = cookie,
                          .u.status_reply = {.json = json, .len = (uint32_t)strlen(json)}};
-    wire_peer_send(&s->peer, &answer);
+    wire_peer_send(&s->caller.peer, &answer);
     free(json);
 }
 
@@ -257,7 +189,7 @@ static void on_fetched(void *user, struct entry *e, int err)
                      ballot_equal(&e->e, &f->answer.u.value.at.e);
         f->answer.u.value.found = found;
         f->answer.u.value.entry = found ? e : NULL;
-        wire_peer_send(&s->peer, &f->answer);
+        wire_peer_send(&s->caller.peer, &f->answer);
     }
     (void)err;
     entry_unref(e);
@@ -270,7 +202,7 @@ static void on_fetch(struct connection *s, struct replica_group *g, const struct
     if (!f)
         return; /* The proposer asks again. */
     f->replica = s->replica;
-    f->connection = s->id;
+    f->connection = s->caller.id;
     f->answer = (struct msg){.type = MSG_VALUE,
                              .cookie = m->cookie,
                              .group = m->group,
@@ -299,27 +231,28 @@ static bool refuse_full(struct connection *s, struct replica_group *g, const str
         return false;
     MARK_IF(no_space, "connection: stream refused, the disk is full");
     MARK_IF(no_page, "connection: ballot refused, the log is full");
-    s->replica->n_refused++;
+    s->replica->server.n_refused++;
     struct msg nack = {.type = MSG_NACK,
                        .cookie = m->cookie,
                        .group = m->group,
                        .target = m->ballot.proposer,
                        .ballot = m->ballot,
                        .u.holder = {.promised = g->acceptor.promised, .full = 1}};
-    wire_peer_send(&s->peer, &nack);
+    wire_peer_send(&s->caller.peer, &nack);
     return true;
 }
 
 static void on_consensus(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     if (!level_admits(g, m)) {
-        refuse(s, "the volume needs a higher format level; upgrade qbd on this disk's host");
+        caller_refuse(&s->caller,
+                      "the volume needs a higher format level; upgrade qbd on this disk's host");
         return;
     }
     if (m->type == MSG_ACCEPT) {
         const struct entry *e = m->u.accept.entry;
         if (e->group != g->id) {
-            refuse(s, "it proposed an entry that belongs to another volume");
+            caller_refuse(&s->caller, "it proposed an entry that belongs to another volume");
             return;
         }
         s->replica->n_accepts++;
@@ -340,7 +273,7 @@ static void on_consensus(struct connection *s, struct replica_group *g, const st
         return;
     if (m->type == MSG_BEAT)
         g->chosen = max_u64(g->chosen, m->u.beat.commit.slot);
-    struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->id, .msg = m};
+    struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->caller.id, .msg = m};
     replica_step(g, &ev);
     if (m->type == MSG_ACCEPT && m->u.accept.entry->slot % TRACE_EVERY == 0)
         trace_accept(g, m->u.accept.entry->slot);
@@ -351,7 +284,7 @@ void connection_send_done(struct connection *s, const struct msg *request, int e
     struct msg done = {
         .type = MSG_DONE, .cookie = request->cookie, .group = request->group, .u.done.error = err};
     snprintf(done.u.done.text, sizeof done.u.done.text, "%s", why);
-    wire_peer_send(&s->peer, &done);
+    wire_peer_send(&s->caller.peer, &done);
 }
 
 /* Returns the live member that the message is meant for, or NULL. */
@@ -364,7 +297,7 @@ static struct replica_group *find_target(struct connection *s, const struct msg 
 static void on_probe(struct connection *s, const struct msg *m)
 {
     struct msg ack = {.type = MSG_PROBE_ACK, .cookie = m->cookie, .group = m->group};
-    wire_peer_send(&s->peer, &ack);
+    wire_peer_send(&s->caller.peer, &ack);
     store_probe_disk(s->replica->store);
     /* A front end sends a probe only after the answer to its previous one has arrived. */
     s->not_before_ns = s->probed_ns;
@@ -374,13 +307,11 @@ static void on_probe(struct connection *s, const struct msg *m)
 static void on_report(struct connection *s, const struct msg *m)
 {
     struct replica_group *g = find_target(s, m);
-    struct report_sender from = {.name = s->name,
-                                 .identity = &s->identity,
-                                 .connection = s->id,
+    struct report_sender from = {.name = s->caller.name,
+                                 .identity = &s->caller.identity,
+                                 .connection = s->caller.id,
                                  .not_before_ns = s->not_before_ns};
-    if (s->role != ROLE_FRONTEND && s->role != ROLE_MANAGER) {
-        refuse(s, "only a front end may send a health report");
-    } else if (g) {
+    if (g) {
         hash_put(&s->groups, g->id, s);
         roster_watch(g);
         reports_take(&g->reports, &from, m, io_now(s->replica->reactor));
@@ -403,17 +334,17 @@ static bool is_for_us(struct connection *s, const struct msg *m)
 static bool dispatch_without_group(struct connection *s, const struct msg *m)
 {
     switch (m->type) {
+    case MSG_STATUS:
+        on_status(s, m);
+        return true;
     case MSG_BOOK:
-        discovery_answer(s->replica->book, &s->peer, m);
+        discovery_answer(s->replica->book, &s->caller.peer, m);
         return true;
     case MSG_FIND:
         serve_find(s, m);
         return true;
     case MSG_INVENTORY:
-        if (s->role == ROLE_MANAGER || s->role == ROLE_TOOL)
-            serve_inventory(s, m);
-        else
-            refuse(s, "only a manager or the qbd tool may ask for the inventory");
+        serve_inventory(s, m);
         return true;
     case MSG_RECOVER:
         replica_recover_group(s, m);
@@ -447,26 +378,26 @@ static bool dispatch_without_group(struct connection *s, const struct msg *m)
     }
 }
 
-static void dispatch(struct connection *s, const struct msg *m)
+static bool admits(struct caller *c, const struct msg *m)
 {
-    struct replica *r = s->replica;
-    if (m->type == MSG_STATUS) {
-        on_status(s, m);
-        return;
-    }
-    if (s->foreign) {
-        refuse(s, "it belongs to another cluster");
-        return;
-    }
-    if (!is_for_us(s, m)) {
-        refuse(s, "a message was meant for another identity: this replica's disk is not the disk "
-                  "that the sender expects");
-        return;
-    }
-    if (r->storage.lost && (s->role == ROLE_FRONTEND || needs_storage(m))) {
+    struct connection *s = container_of(c, struct connection, caller);
+    if (stamps_have_failed(s->replica))
+        caller_refuse(&s->caller, "this disk went back in time, and restarts under a new identity");
+    else if (m->type != MSG_HELLO && m->type != MSG_STATUS && !is_for_us(s, m))
+        caller_refuse(
+            &s->caller,
+            "a message was meant for another identity: this replica's disk is not the disk "
+            "that the sender expects");
+    else if (s->replica->storage.lost && (s->caller.role == ROLE_FRONTEND || needs_storage(m)))
         refuse_without_storage(s);
-        return;
-    }
+    else
+        return true;
+    return false;
+}
+
+static void dispatch(struct caller *c, const struct msg *m)
+{
+    struct connection *s = container_of(c, struct connection, caller);
     if (dispatch_without_group(s, m))
         return;
     struct replica_group *g = find_target(s, m);
@@ -475,11 +406,11 @@ static void dispatch(struct connection *s, const struct msg *m)
         return;
     }
     if (!divergence_admits_request(s, g, m)) {
-        wire_peer_send(&s->peer, &(struct msg){.type = MSG_NACK,
-                                               .cookie = m->cookie,
-                                               .group = m->group,
-                                               .target = m->ballot.proposer,
-                                               .ballot = m->ballot});
+        wire_peer_send(&s->caller.peer, &(struct msg){.type = MSG_NACK,
+                                                      .cookie = m->cookie,
+                                                      .group = m->group,
+                                                      .target = m->ballot.proposer,
+                                                      .ballot = m->ballot});
         return;
     }
     switch (m->type) {
@@ -525,141 +456,92 @@ static void dispatch(struct connection *s, const struct msg *m)
         scrub_serve_crcs(s, g, m);
         return;
     default:
-        refuse(s, "it sent a message type that a replica does not accept");
+        assert(!"the message has a route");
     }
-}
-
-/* Otherwise a removed host would keep its leases and its access to all data. */
-static bool host_was_removed(struct connection *s)
-{
-    const struct tls_identity *who = s->peer.conn->identity;
-    uint64_t digest = book_digest(s->replica->book);
-    if (who && digest != s->book_digest && book_host_is_removed(s->replica->book, who->name))
-        return true;
-    s->book_digest = digest;
-    return false;
-}
-
-static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
-{
-    struct connection *s = p->user;
-    (void)payload;
-    if (stamps_have_failed(s->replica))
-        refuse(s, "this disk went back in time, and restarts under a new identity");
-    else if (s->greeted && host_was_removed(s))
-        refuse(s, "its host was removed from the cluster");
-    else if (s->greeted)
-        dispatch(s, m);
-    else if (m->type == MSG_HELLO)
-        on_hello(s, m);
-    else
-        refuse(s, "no HELLO");
-    /* The other end may never read the refusal, so apply the timeout of pending connections. */
-    if (p->refusing && !s->pending_conn.peer)
-        pending_conn_came(&s->replica->pending_conns, &s->pending_conn, p);
-    reply_budget_check(s);
-}
-
-static void on_closed(struct wire_peer *p, int err, const char *reason)
-{
-    struct connection *s = p->user;
-    if (s->pending_conn.dropped) {
-        s->replica->n_refused++;
-        if (is_new_failure(s->replica, "", "no HELLO"))
-            log_warning("closed a pending connection: it did not send HELLO or read its refusal in "
-                        "time, or too many connections were pending; if this repeats, check which "
-                        "program connects to this address");
-    } else if (reason && is_new_failure(s->replica, s->name, reason))
-        log_warning("%s (%s): connection ended: %s", s->name[0] ? s->name : "a peer", s->address,
-                    reason);
-    else
-        log_debug("%s: connection ended (%s)", s->name[0] ? s->name : "a peer",
-                  err ? strerror(-err) : "end of stream");
-    leave(s);
-    free(s);
 }
 
 /* ---- between the shards of one replica ---- */
-
-/*
- * Adds the connection to shard r. Returns false and closes it if the shard is closing or has too
- * many connections, as connection_accept() does.
- */
-static bool arrive(struct connection *s, struct replica *r)
-{
-    bool room = has_room(r);
-    enter(s, r);
-    if (!room) {
-        r->n_refused++;
-        if (is_new_failure(r, s->name, "too many connections"))
-            log_warning("closed the connection from %s: shard %u already has %u connections, which "
-                        "is the limit",
-                        s->name, r->shard, r->connections_by_id.n - 1);
-    }
-    if (!room || r->closing)
-        wire_peer_close(&s->peer);
-    return room && !r->closing;
-}
 
 static void on_moved(struct wire_peer *p)
 {
     struct connection *s = p->user;
     atomic_fetch_sub(&s->replica->shards->moving, 1);
-    (void)arrive(s, s->replica);
+    caller_enter(&s->caller, &s->replica->server);
 }
 
 /*
  * A connection belongs to the shard of the group of its last message. Front ends and replicas use a
  * connection for only one shard, so their connections move only once.
  */
-static bool on_header(struct wire_peer *p, const struct wire_header *h)
+static bool on_header(struct caller *c, const struct wire_header *h)
 {
-    struct connection *s = p->user;
-    struct replica *r = s->replica, *home = shards_home(r, h);
-    s->leaving = false;
-    if (!s->greeted || s->foreign || home == r)
+    struct connection *s = container_of(c, struct connection, caller);
+    struct replica *r = s->replica, *home = r->shards ? shards_home(r, h) : r;
+    if (home == r)
         return true;
-    if (reply_budget_delays_move(s))
+    if (!caller_leave(c))
         return false;
     MARK("connection: goes to another shard");
-    leave(s);
     if (home->reactor == r->reactor)
-        return arrive(s, home);
+        return caller_enter(c, &home->server);
     s->replica = home;
     atomic_fetch_add(&r->shards->moving, 1);
-    wire_peer_move(p, home->reactor, on_moved);
+    wire_peer_move(&c->peer, home->reactor, on_moved);
     return false;
 }
 
-static const struct wire_handler handler = {.on_msg = on_msg, .on_closed = on_closed};
-static const struct wire_handler shard_handler = {
-    .on_header = on_header, .on_msg = on_msg, .on_closed = on_closed};
+static const struct server_route routes[] = {
+    [MSG_QUERY] = {FROM_HOLDER, dispatch},
+    [MSG_PREPARE] = {FROM_HOLDER, dispatch},
+    [MSG_FETCH] = {FROM_HOLDER, dispatch},
+    [MSG_OPEN] = {FROM_HOLDER, dispatch},
+    [MSG_ACCEPT] = {FROM_HOLDER, dispatch},
+    [MSG_BEAT] = {FROM_HOLDER, dispatch},
+    [MSG_RELEASE] = {FROM_HOLDER, dispatch},
+    [MSG_FORCE] = {FROM_HOLDER, dispatch},
+    [MSG_STAMPS] = {FROM_HOLDER, dispatch},
+    [MSG_CACHE] = {FROM_HOLDER, dispatch},
+    [MSG_REPORT] = {FROM_HOLDER, dispatch},
+    [MSG_CHECK] = {FROM_HOLDER, dispatch},
+    [MSG_READ] = {FROM_HOLDER, dispatch},
+    [MSG_BLOCK_STATUS] = {FROM_HOLDER, dispatch},
+    [MSG_TABLE] = {FROM_HOLDER, dispatch},
+    [MSG_PROBE] = {FROM_HOLDER | FROM_TOOL, dispatch},
+    [MSG_CATCHUP] = {FROM_REPLICA, dispatch},
+    [MSG_REGIONS] = {FROM_REPLICA, dispatch},
+    [MSG_CHUNKS] = {FROM_REPLICA, dispatch},
+    [MSG_BLOCKS] = {FROM_REPLICA, dispatch},
+    [MSG_DIGESTS] = {FROM_REPLICA, dispatch},
+    [MSG_CRCS] = {FROM_REPLICA, dispatch},
+    [MSG_HISTORY] = {FROM_REPLICA, dispatch},
+    [MSG_CREATE] = {FROM_MANAGER, dispatch},
+    [MSG_MEMBER_ORDER] = {FROM_MANAGER, dispatch},
+    [MSG_RECOVER] = {FROM_TOOL, dispatch},
+    [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, dispatch},
+    [MSG_SCRUB] = {FROM_MANAGER | FROM_TOOL, dispatch},
+    [MSG_INVENTORY] = {FROM_MANAGER | FROM_TOOL, dispatch},
+    [MSG_BOOK] = {FROM_ANY, dispatch},
+    [MSG_FIND] = {FROM_ANY, dispatch},
+};
 
-void connection_accept(struct listener *l, struct conn *c)
+void connections_init(struct replica *r, struct tls *tls)
 {
-    struct replica *r = l->user;
-    bool room = has_room(r);
-    struct connection *s = room ? calloc(1, sizeof *s) : NULL;
-    if (!s) {
-        const char *why = room ? error_text(-ENOMEM) : "too many connections";
-        r->n_refused++;
-        if (is_new_failure(r, "", why))
-            log_warning("refused %s, with %u connections open: %s", c->peer, r->connections_by_id.n,
-                        why);
-        pending_conn_refuse(c);
-        return;
-    }
-    snprintf(s->address, sizeof s->address, "%s", c->peer);
-    s->accept_error = l->error;
-    s->peer.verify_payload = true;
-    list_init(&s->backlog);
-    list_init(&s->backlogged_link);
-    list_init(&s->transfers);
-    list_init(&s->transfers_link);
-    list_init(&s->reply_backlog);
-    enter(s, r);
-    wire_peer_accept(&s->peer, c, r->shards ? &shard_handler : &handler, s);
-    pending_conn_came(&r->pending_conns, &s->pending_conn, &s->peer);
-    if (r->tls)
-        conn_start_tls(c, r->tls);
+    static const struct server_handler handler = {.routes = routes,
+                                                  .n_routes = ARRAY_LEN(routes),
+                                                  .caller_bytes = sizeof(struct connection),
+                                                  .callers_max = REPLICA_CONNECTIONS_MAX,
+                                                  .serves_blocks = true,
+                                                  .on_enter = on_enter,
+                                                  .on_leave = on_leave,
+                                                  .admits = admits,
+                                                  .on_header = on_header};
+    struct endpoint self = {r->reactor,
+                            r->book,
+                            tls,
+                            ROLE_REPLICA,
+                            r->superblock.identity,
+                            "",
+                            r->shards ? r->shards->n : 1};
+    TEXT_SET(self.name, r->superblock.name);
+    server_init(&r->server, &self, &handler);
 }

@@ -9,129 +9,89 @@
 #include <jansson.h>
 #include <stdlib.h>
 
-#include "base/rpc/hello.h"
 #include "base/rpc/discovery.h"
+#include "base/util/text.h"
 
 struct failed {
-    struct superblock superblock;
+    struct server server;
     struct book *book;
     uint64_t epoch;
     const char *why;
     int pid;
-    struct listener *listener;
-    struct pending_conns pending_conns;
-    struct tls *tls;
 };
 
-struct failed_connection {
-    struct wire_peer peer;
-    /* A tool's connection stays pending, because its requests fit within that timeout. */
-    struct pending_conn pending_conn;
-    bool greeted;
-    bool foreign; /* It belongs to another cluster, and may only request the status. */
-    struct failed *failed;
-};
-
-static void send_status(struct failed_connection *s, const struct msg *m)
+static struct failed *failed_of(const struct caller *c)
 {
+    return container_of(c->server, struct failed, server);
+}
+
+static void on_status(struct caller *c, const struct msg *m)
+{
+    const struct failed *f = failed_of(c);
     char identity[37], cluster[37];
-    json_t *o = json_pack(
-        "{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:s, s:[]}", "name", s->failed->superblock.name,
-        "role", "replica", "identity", uuid_format(&s->failed->superblock.identity, identity),
-        "cluster", uuid_format(&s->failed->superblock.cluster, cluster), "version", QBD_VERSION,
-        "pid", s->failed->pid, "state", "failed", "reason", s->failed->why, "groups");
-    char *text = json_dumps(o, JSON_COMPACT);
-    json_decref(o);
-    if (!text)
-        return;
-    struct msg answer = {.type = MSG_STATUS_REPLY,
-                         .cookie = m->cookie,
-                         .u.status_reply = {.json = text, .len = (uint32_t)strlen(text)}};
-    wire_peer_send(&s->peer, &answer);
+    json_t *status =
+        json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:s, s:[]}", "name", f->server.self.name,
+                  "role", "replica", "identity", uuid_format(&f->server.self.identity, identity),
+                  "cluster", uuid_format(book_cluster(f->book), cluster), "version", QBD_VERSION,
+                  "pid", f->pid, "state", "failed", "reason", f->why, "groups");
+    char *text = json_dumps(status, JSON_COMPACT);
+    if (text)
+        caller_reply(c, m,
+                     (struct msg){.type = MSG_STATUS_REPLY,
+                                  .u.status_reply = {text, (uint32_t)strlen(text)}});
+    json_decref(status);
     free(text);
 }
 
-static void send_inventory(struct failed_connection *s, const struct msg *m)
+static void on_inventory(struct caller *c, const struct msg *m)
 {
     struct inventory_reply reply = {
-        .epoch = s->failed->epoch,
+        .epoch = failed_of(c)->epoch,
         .shard = {.flags = SHARD_HAS_PROBLEM | SHARD_STORAGE_LOST, .n_shards = 1}};
-    wire_peer_send(&s->peer, &(struct msg){.type = MSG_INVENTORY_REPLY,
-                                           .cookie = m->cookie,
-                                           .group = m->group,
-                                           .u.inventory_reply = &reply});
+    caller_reply(c, m, (struct msg){.type = MSG_INVENTORY_REPLY, .u.inventory_reply = &reply});
 }
 
-/* Returns false if a failed replica does not answer this request. */
-static bool answer(struct failed_connection *s, const struct msg *m)
+static void on_book(struct caller *c, const struct msg *m)
 {
-    if (m->type == MSG_STATUS)
-        send_status(s, m);
-    else if (m->type == MSG_INVENTORY && !s->foreign)
-        send_inventory(s, m);
-    else if (m->type == MSG_BOOK && !s->foreign)
-        discovery_answer(s->failed->book, &s->peer, m);
-    else
-        return false;
-    return true;
+    discovery_answer(failed_of(c)->book, &c->peer, m);
 }
 
-static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
+/* This is not logged, because the repeated attempts would bury the error that explains it. */
+static void refuse(struct caller *c, const struct msg *m)
 {
-    struct failed_connection *s = p->user;
-    (void)payload;
-    if (conn_unsent(p->conn) > 4 * WIRE_BODY_MAX) { /* The client does not read its replies. */
-        wire_peer_close(p);
-        return;
-    }
-    if (s->greeted && answer(s, m))
-        return;
-    if (m->type != MSG_HELLO || (m->u.hello.role != ROLE_TOOL && m->u.hello.role != ROLE_MANAGER) ||
-        hello_check(s->failed->book, p->conn->identity, m)) {
-        wire_peer_refuse(p, "%s has failed: %s", s->failed->superblock.name, s->failed->why);
-        return;
-    }
-    const struct superblock *sb = &s->failed->superblock;
-    struct msg hello = hello_make(s->failed->book, ROLE_REPLICA, &sb->identity, sb->name);
-    hello.u.hello.n_shards = 1;
-    wire_peer_send(p, &hello);
-    s->greeted = true;
-    s->foreign = !uuid_equal(&m->u.hello.cluster, &s->failed->superblock.cluster);
-    if (m->u.hello.role == ROLE_MANAGER && !s->foreign)
-        pending_conn_left(&s->failed->pending_conns, &s->pending_conn);
+    wire_peer_refuse(&c->peer, "%s has failed: %s", c->server->self.name, failed_of(c)->why);
 }
 
-static void on_closed(struct wire_peer *p, int err, const char *reason)
+static bool admits(struct caller *c, const struct msg *m)
 {
-    struct failed_connection *s = p->user;
-    pending_conn_left(&s->failed->pending_conns, &s->pending_conn);
-    free(s);
+    if (c->role == ROLE_TOOL || c->role == ROLE_MANAGER)
+        return true;
+    refuse(c, m);
+    return false;
 }
 
-static const struct wire_handler handler = {.on_msg = on_msg, .on_closed = on_closed};
-
-static void on_accept(struct listener *l, struct conn *c)
-{
-    struct failed_connection *s = calloc(1, sizeof *s);
-    if (!s)
-        error_out_of_memory();
-    s->failed = l->user;
-    wire_peer_accept(&s->peer, c, &handler, s);
-    pending_conn_came(&s->failed->pending_conns, &s->pending_conn, &s->peer);
-    if (s->failed->tls)
-        conn_start_tls(c, s->failed->tls);
-}
+static const struct server_route routes[] = {
+    [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, on_status},
+    [MSG_INVENTORY] = {FROM_MANAGER | FROM_TOOL, on_inventory},
+    [MSG_BOOK] = {FROM_MANAGER | FROM_TOOL, on_book},
+};
 
 int replica_open_failed(struct reactor *r, const struct replica_options *o, const char *why)
 {
+    static const struct server_handler handler = {.routes = routes,
+                                                  .n_routes = ARRAY_LEN(routes),
+                                                  .callers_max = REPLICA_CONNECTIONS_MAX,
+                                                  .admits = admits,
+                                                  .refuse = refuse};
     /* The buffer lives as long as the reactor. */
     struct buf *b = buf_alloc_must(r->arena, sizeof(struct failed));
     struct failed *f = (void *)b->data;
-    *f = (struct failed){
-        .superblock = *o->superblock, .book = o->book, .why = why, .pid = o->pid, .tls = o->tls};
+    struct endpoint self = {r, o->book, o->tls, ROLE_REPLICA, o->superblock->identity, "", 1};
+    TEXT_SET(self.name, o->superblock->name);
+    *f = (struct failed){.book = o->book, .why = why, .pid = o->pid};
     io_random(r, &f->epoch, sizeof f->epoch);
-    pending_conns_init(&f->pending_conns, r);
-    int err = io_listen(r, o->listen_address, on_accept, f, &f->listener);
+    server_init(&f->server, &self, &handler);
+    int err = server_listen(&f->server, o->listen_address);
     if (err)
         buf_unref(b);
     return err;

@@ -256,10 +256,10 @@ void serve_inventory(struct connection *s, const struct msg *m)
         reply->cursor = m->u.inventory->cursor;
     list_changes(all, now, reply);
     s->inventory_continues = reply->more;
-    wire_peer_send(&s->peer, &(struct msg){.type = MSG_INVENTORY_REPLY,
-                                           .cookie = m->cookie,
-                                           .group = m->group,
-                                           .u.inventory_reply = reply});
+    wire_peer_send(&s->caller.peer, &(struct msg){.type = MSG_INVENTORY_REPLY,
+                                                  .cookie = m->cookie,
+                                                  .group = m->group,
+                                                  .u.inventory_reply = reply});
     buf_unref(b);
 }
 
@@ -296,7 +296,7 @@ void serve_find(struct connection *s, const struct msg *m)
     }
     struct find_reply *reply = calloc_must(1, FIND_REPLY_BYTES);
     roster_find(s->replica, m->u.find, reply);
-    wire_peer_send(&s->peer,
+    wire_peer_send(&s->caller.peer,
                    &(struct msg){.type = MSG_FOUND, .cookie = m->cookie, .u.found = reply});
     free(reply);
 }

@@ -24,7 +24,7 @@ static void answer_status(struct connection *s, const struct pending_read *p,
                         .cookie = p->cookie,
                         .group = p->group->id,
                         .u.block_status = {.status = status, .block = p->read.block}};
-        wire_peer_send(&s->peer, &m);
+        wire_peer_send(&s->caller.peer, &m);
         return;
     }
     struct msg m = {
@@ -32,7 +32,7 @@ static void answer_status(struct connection *s, const struct pending_read *p,
         .cookie = p->cookie,
         .group = p->group->id,
         .u.data = {.status = status, .nblocks = p->read.nblocks, .block = p->read.block}};
-    wire_peer_send(&s->peer, &m);
+    wire_peer_send(&s->caller.peer, &m);
 }
 
 static bool any_bit(const uint64_t *map)
@@ -55,8 +55,8 @@ static bool bit(const uint64_t *map, uint32_t i)
 static unsigned keep_little(const struct connection *s, struct store_read *r, struct segment *segs,
                             unsigned n, uint32_t bytes)
 {
-    if (bytes == 0 || bytes > r->buf->cap / 2 || !s->peer.conn ||
-        conn_unsent(s->peer.conn) < UNSENT_LITTLE)
+    if (bytes == 0 || bytes > r->buf->cap / 2 || !s->caller.peer.conn ||
+        conn_unsent(s->caller.peer.conn) < UNSENT_LITTLE)
         return n;
     struct buf *b = buf_alloc_must(s->replica->reactor->arena, bytes);
     uint32_t at = 0;
@@ -103,8 +103,8 @@ static void answer_data(struct connection *s, struct pending_read *p)
                                .zero = r->zero,
                                .never = r->never,
                                .payload_len = bytes}};
-    if (s->peer.conn)
-        wire_send(s->peer.conn, &m, segs, n);
+    if (s->caller.peer.conn)
+        wire_send(s->caller.peer.conn, &m, segs, n);
 }
 
 /*
@@ -160,7 +160,7 @@ static void on_read(struct store_read *r)
     struct pending_read *p = container_of(r, struct pending_read, read);
     struct connection *s = replica_find_connection(p->group->replica, p->connection);
     if (s) {
-        reply_budget_remove(s, r->nblocks);
+        caller_release(&s->caller, (uint64_t)r->nblocks * BLOCK_SIZE);
         bool damaged = any_bit(r->bad) || any_bit(r->lost);
         MARK_IF(damaged, "read: damaged here");
         MARK_IF(r->err && !damaged, "read: not possible now");
@@ -200,7 +200,7 @@ static void answer_block_status(struct connection *s, const struct pending_read 
                                        .block = x->block,
                                        .applied = x->applied,
                                        .extent = x->extent}};
-    wire_peer_send(&s->peer, &m);
+    wire_peer_send(&s->caller.peer, &m);
 }
 
 static void on_block_status(struct store_block_status *x)
@@ -246,7 +246,7 @@ static void refuse_pending(struct pending_read *p, enum data_status status)
     struct replica *r = p->group->replica;
     struct connection *s = replica_find_connection(r, p->connection);
     if (s) {
-        reply_budget_remove(s, cost(p));
+        caller_release(&s->caller, (uint64_t)cost(p) * BLOCK_SIZE);
         answer_status(s, p, status);
     }
     pending_put(r, p);
@@ -294,7 +294,7 @@ static struct pending_read *pending_new(struct connection *s, struct replica_gro
     /* The store fills the remaining fields. */
     memset(p, 0, offsetof(struct pending_read, read.crc));
     p->group = g;
-    p->connection = s->id;
+    p->connection = s->caller.id;
     p->type = m->type;
     p->most = m->u.read.most;
     p->cookie = m->cookie;
@@ -330,7 +330,7 @@ static bool admit(struct connection *s, struct replica_group *g, const struct ms
         status = snapshot_admit(g, &m->u.read.snapshot);
     } else {
         enum acceptor_read_decision v =
-            acceptor_read(&g->acceptor, io_iteration_now(r->reactor), s->id, m, &r->effects);
+            acceptor_read(&g->acceptor, io_iteration_now(r->reactor), s->caller.id, m, &r->effects);
         replica_run_effects(g);
         if (v == ACCEPTOR_READ_NACK)
             return false;
@@ -354,7 +354,7 @@ void serve_read(struct connection *s, struct replica_group *g, const struct msg 
         refuse_status(s, g, m, DATA_BEHIND);
         return;
     }
-    reply_budget_add(s, cost(p));
+    caller_reserve(&s->caller, (uint64_t)cost(p) * BLOCK_SIZE);
     if (store_applied(r->store, g->id) >= p->watermark) {
         start(p);
         return;

@@ -108,10 +108,10 @@ void table_send(struct connection *s, const struct replica_group *g, uint64_t co
     memcpy(r + 1, t, bytes);
     if (r->has_space)
         memcpy((uint8_t *)(r + 1) + bytes, space, space_bytes);
-    wire_peer_send(&s->peer, &(struct msg){.type = MSG_TABLE_REPLY,
-                                           .cookie = cookie,
-                                           .group = g->id,
-                                           .u.table_reply = r});
+    wire_peer_send(&s->caller.peer, &(struct msg){.type = MSG_TABLE_REPLY,
+                                                  .cookie = cookie,
+                                                  .group = g->id,
+                                                  .u.table_reply = r});
     free(r);
 }
 
@@ -150,7 +150,7 @@ void serve_table(struct connection *s, struct replica_group *g, const struct msg
     }
     struct served_space *d = calloc_must(1, sizeof *d);
     *d = (struct served_space){.replica = r,
-                               .connection = s->id,
+                               .connection = s->caller.id,
                                .cookie = m->cookie,
                                .query = {.group = g->id, .fn = on_space}};
     r->n_space_queries++;

@@ -58,7 +58,7 @@ static void fail(struct connection *s, const struct stamp *stamp)
               " in start %" PRIu64 ", and the disk does not. It was restored or copied, or its "
               "drive lost writes. It now quarantines its replicas and takes a new identity. "
               "If it has voted since, writes may be lost; see qbd status",
-              s->name, r->shard, stamp->batch, stamp->incarnation);
+              s->caller.name, r->shard, stamp->batch, stamp->incarnation);
     if (first->reactor == r->reactor) {
         write_identity(first);
         return;
@@ -73,7 +73,8 @@ static bool passes(struct connection *s, const struct stamp *stamp)
     if (store_check_stamp(s->replica->store, stamp))
         return true;
     fail(s, stamp);
-    wire_peer_refuse(&s->peer, "%s went back in time and gives up its replicas; see qbd status",
+    wire_peer_refuse(&s->caller.peer,
+                     "%s went back in time and gives up its replicas; see qbd status",
                      s->replica->superblock.name);
     return false;
 }
@@ -93,12 +94,12 @@ static void on_wait_over(struct timer *t)
 {
     struct replica *r = container_of(t, struct replica, stamps.timer);
     r->stamps.wait_until_ns = 0;
-    list_for_each_safe(p, &r->connections) {
-        struct connection *s = container_of(p, struct connection, link);
+    list_for_each_safe(p, &r->server.callers) {
+        struct connection *s = container_of(p, struct connection, caller.link);
         if (!s->awaits_manager)
             continue;
         s->awaits_manager = false;
-        connection_pause(s);
+        caller_resume(&s->caller);
     }
 }
 
@@ -128,7 +129,7 @@ bool stamps_on_inventory(struct connection *s, const struct msg *m)
     struct replica *r = s->replica;
     if (!passes(s, &m->u.inventory->stamp))
         return false;
-    if (s->role != ROLE_MANAGER || r->stamps.wait_until_ns == 0)
+    if (s->caller.role != ROLE_MANAGER || r->stamps.wait_until_ns == 0)
         return true;
     /* A manager without a stamp ends the wait too. It may need this disk to read the catalog. */
     bool others_may_know = stamp_is_none(&m->u.inventory->stamp) && count_managers(r) > 1;
@@ -167,10 +168,10 @@ void stamps_on_check(struct connection *s, const struct replica_group *g, const 
                         .cookie = m->cookie,
                         .group = m->group,
                         .u.checked = {m->u.check.stamp, *store_stamp(r->store)}};
-    wire_peer_send(&s->peer, &reply);
+    wire_peer_send(&s->caller.peer, &reply);
     if (r->stamps.wait_until_ns != 0) {
         s->awaits_manager = true;
-        connection_pause(s);
+        caller_pause(&s->caller);
     }
 }
 
@@ -220,6 +221,6 @@ void stamps_send(struct connection *s, const struct replica_group *g)
     static const struct peer_stamps none;
     const struct peer_stamps *saved = store_peer_stamps(g->replica->store, g->id);
     if (memcmp(saved, &none, sizeof none) != 0)
-        wire_peer_send(&s->peer,
+        wire_peer_send(&s->caller.peer,
                        &(struct msg){.type = MSG_STAMPS, .group = g->id, .u.stamps = saved});
 }

@@ -4,7 +4,6 @@
  *
  * Whatever the answers are, each request is answered once, no write succeeds that fewer than two
  * replicas said they have, and nothing of the volume is left when it is closed. */
-#include "base/rpc/pending_conn.h"
 #include "tests/fuzz/frames.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
@@ -25,6 +24,10 @@ struct world {
     unsigned n_requests;
 };
 
+static void ignore_closed(struct conn *c, int err)
+{
+}
+
 static void on_accept(struct listener *l, struct conn *c)
 {
     struct world *w = l->user;
@@ -32,7 +35,9 @@ static void on_accept(struct listener *l, struct conn *c)
     while (w->listener[i] != l)
         i++;
     if (w->talker[i].peer.conn) { /* it comes again before the old one is known to be gone */
-        pending_conn_refuse(c);
+        static const struct conn_handler handler = {.on_closed = ignore_closed};
+        c->handler = &handler;
+        conn_close(c);
         return;
     }
     talker_accept(&w->talker[i], c);

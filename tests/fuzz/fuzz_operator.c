@@ -65,7 +65,7 @@ static void end(struct world *w)
     MUST(is_attached(w));
     service_stop(&w->service);
     MUST(sim_run_until(w->rig->world, is_stopped, w, 20 * NS_PER_S));
-    operator_server_close(&w->service.operators);
+    server_close(&w->service.server);
     sim_run_for(w->rig->world, 100 * NS_PER_MS);
     MUST(service_free(&w->service));
     sim_reactor_free(w->frontend);

@@ -113,7 +113,7 @@ static void end(struct world *w)
     for (unsigned i = 0; i < 2; i++)
         listener_close(w->listener[i]);
     rr_run(rr, 100 * NS_PER_MS);
-    MUST(list_empty(&rr->replica->connections));
+    MUST(list_empty(&rr->replica->server.callers));
     MUST(!rr->fatal);
     sim_on_crash(rr->sim, on_crash, rr);
     sim_reactor_crash(rr->sim, SIM_KILL);

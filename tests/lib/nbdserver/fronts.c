@@ -59,7 +59,7 @@ int fronts_end(void **state)
             assert_true(list_empty(&f->service.closing));
             service_stop(&f->service);
         }
-        operator_server_close(&f->service.operators);
+        server_close(&f->service.server);
         run_s(1);
         assert_true(service_free(&f->service));
         sim_reactor_free(f->sim);

@@ -46,8 +46,11 @@ static void make(struct front *f, uint64_t seed)
     f->h.w = f->rig->world;
     f->h.client_host = sim_reactor_new(f->rig->world, "client", UINT64_C(1) << 28);
     f->sim = sim_reactor_new(f->rig->world, "frontend-1", UINT64_C(1) << 30);
-    struct service_options o = {
-        .book = f->rig->book, .name = "frontend-1", .pid = 4711, .payload_limit_bytes = 64u << 20};
+    struct service_options o = {.book = f->rig->book,
+                                .identity = {{0xfe}},
+                                .name = "frontend-1",
+                                .pid = 4711,
+                                .payload_limit_bytes = 64u << 20};
     struct service_callbacks cb = {
         .on_state = on_state, .on_fenced = on_fenced, .on_stopped = on_stopped, .user = f};
     service_init(&f->service, sim_reactor_io(f->sim), &o, &cb);
@@ -79,8 +82,8 @@ static void end_within(struct front *f, uint64_t max_ns)
         service_stop(&f->service);
     assert_true(sim_run_until(f->rig->world, is_stopped, f, max_ns));
     assert_int_equal(f->stopped, 1);
-    if (f->service.has_status)
-        operator_server_close(&f->service.operators);
+    if (f->service.server.listener)
+        server_close(&f->service.server);
     sim_run_for(f->rig->world, 100 * NS_PER_MS);
     assert_true(service_free(&f->service));
     sim_reactor_free(f->sim);
@@ -248,7 +251,7 @@ static void the_operators_socket_takes_nothing_else(void **state)
     m = ask(&f, &a, (struct msg){.type = MSG_QUERY, .group = GROUP});
     assert_int_equal(m->type, MSG_REFUSED);
     assert_string_equal(m->u.refused.reason,
-                        "frontend-1: this address accepts only STATUS, BOOK and ORDER requests");
+                        "frontend-1: a front end does not accept QUERY from the qbd command");
     let_go(&f, &a);
 
     asker_connect(&f, &a);
@@ -274,7 +277,8 @@ static void the_operators_socket_takes_nothing_else(void **state)
     assert_int_equal(m->type, MSG_BOOK_REPLY);
     m = ask(&f, &a, order);
     assert_int_equal(m->type, MSG_REFUSED);
-    assert_string_equal(m->u.refused.reason, "frontend-1: only a manager may send ORDER");
+    assert_string_equal(m->u.refused.reason,
+                        "frontend-1: a front end does not accept ORDER from the qbd command");
     let_go(&f, &a);
 
     asker_connect(&f, &a); /* of another cluster: it may look, and change nothing */
@@ -288,7 +292,7 @@ static void the_operators_socket_takes_nothing_else(void **state)
     assert_int_equal(m->type, MSG_REFUSED);
     assert_non_null(strstr(m->u.refused.reason, "another cluster"));
     let_go(&f, &a);
-    assert_int_equal(f.service.operators.n_connections, 0);
+    assert_int_equal(server_count_callers(&f.service.server), 0);
     end_within(&f, 10 * NS_PER_S);
 }
 
@@ -300,19 +304,19 @@ static bool is_closed(void *user)
 static void one_operator_too_many_is_dropped(void **state)
 {
     struct front f;
-    static struct asker a[OPERATOR_CONNECTIONS_MAX], more;
+    static struct asker a[SERVICE_CALLERS_MAX], more;
     begin(&f, 3);
-    for (unsigned i = 0; i < OPERATOR_CONNECTIONS_MAX; i++)
+    for (unsigned i = 0; i < SERVICE_CALLERS_MAX; i++)
         assert_int_equal(greet(&f, &a[i])->type, MSG_HELLO);
     asker_connect(&f, &more);
     assert_true(sim_run_until(f.rig->world, is_closed, &more, 10 * NS_PER_S));
-    assert_int_equal(f.service.operators.n_connections, OPERATOR_CONNECTIONS_MAX);
+    assert_int_equal(server_count_callers(&f.service.server), SERVICE_CALLERS_MAX);
     let_go(&f, &a[4]);
     json_decref(status(&f)); /* there is a place again */
-    for (unsigned i = 0; i < OPERATOR_CONNECTIONS_MAX; i++)
+    for (unsigned i = 0; i < SERVICE_CALLERS_MAX; i++)
         assert_int_equal(a[i].closed, i == 4);
     end_within(&f, 10 * NS_PER_S); /* with all of them open */
-    for (unsigned i = 0; i < OPERATOR_CONNECTIONS_MAX; i++)
+    for (unsigned i = 0; i < SERVICE_CALLERS_MAX; i++)
         assert_true(a[i].closed || i == 4);
 }
 
@@ -320,9 +324,9 @@ static void one_operator_too_many_is_dropped(void **state)
 static void silent_operators_make_room(void **state)
 {
     struct front f;
-    struct asker a[PENDING_CONNS_MAX];
+    struct asker a[SERVER_PENDING_MAX];
     begin(&f, 8);
-    for (unsigned i = 0; i < PENDING_CONNS_MAX; i++) {
+    for (unsigned i = 0; i < SERVER_PENDING_MAX; i++) {
         asker_connect(&f, &a[i]);
         sim_run_for(f.rig->world, 10 * NS_PER_MS);
     }
@@ -330,19 +334,10 @@ static void silent_operators_make_room(void **state)
     assert_true(a[0].closed);
     assert_false(a[1].closed);
     sim_run_for(f.rig->world, HELLO_TIMEOUT_NS);
-    for (unsigned i = 0; i < PENDING_CONNS_MAX; i++)
+    for (unsigned i = 0; i < SERVER_PENDING_MAX; i++)
         assert_true(a[i].closed);
-    assert_int_equal(f.service.operators.n_connections, 0);
+    assert_int_equal(server_count_callers(&f.service.server), 0);
     end_within(&f, 10 * NS_PER_S);
-}
-
-static void (*real_render)(void *user, struct operator_caller who);
-static unsigned rendered;
-
-static void count_render(void *user, struct operator_caller who)
-{
-    rendered++;
-    real_render(user, who);
 }
 
 static bool has_answered_5000(void *user)
@@ -350,20 +345,19 @@ static bool has_answered_5000(void *user)
     return ((struct asker *)user)->answers == 1 + 5000;
 }
 
-/* Who asks without end and takes no answer is not read from, and gets all of them later. */
+/* A caller that does not read its replies is not read from, and gets all of them later. */
 static void unread_replies_do_not_pile_up(void **state)
 {
     struct front f;
     struct asker a;
     begin(&f, 9);
-    real_render = f.service.operators.status;
-    f.service.operators.status = count_render;
     greet(&f, &a);
     wire_peer_pause(&a.peer, true);
     for (unsigned i = 0; i < 5000; i++)
         wire_peer_send(&a.peer, &(struct msg){.type = MSG_STATUS, .cookie = i});
     sim_run_for(f.rig->world, 5 * NS_PER_S);
-    assert_in_range(rendered, 1, 1000);
+    const struct caller *c = container_of(f.service.server.callers.next, struct caller, link);
+    assert_in_range(conn_unsent(c->peer.conn), WIRE_BODY_MAX, 3 * WIRE_BODY_MAX);
     wire_peer_pause(&a.peer, false);
     assert_true(sim_run_until(f.rig->world, has_answered_5000, &a, 60 * NS_PER_S));
     let_go(&f, &a);
@@ -435,7 +429,7 @@ static void what_cannot_be_served_is_an_error(void **state)
     assert_int_equal(service_listen(&f.service, "unix:/second"), 0);
     assert_int_equal(f.service.n_listeners, 2);
     assert_int_equal(service_listen_status(&f.service, "unix:/nbd"), -EADDRINUSE);
-    assert_false(f.service.has_status);
+    assert_false(f.service.server.listener);
     end_within(&f, 10 * NS_PER_S);
 }
 

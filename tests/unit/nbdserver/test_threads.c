@@ -94,7 +94,7 @@ static void end(struct front *f)
         pool_stop(&f->pool);
     assert_true(sim_run_until(f->rig->world, is_stopped, f, 10 * NS_PER_S));
     assert_int_equal(f->stopped, 1);
-    operator_server_close(&f->service[0].operators);
+    server_close(&f->service[0].server);
     sim_run_for(f->rig->world, 100 * NS_PER_MS);
     assert_true(pool_free(&f->pool));
     for (unsigned i = 0; i < THREADS; i++)

@@ -56,7 +56,7 @@ static void pending_connections_must_send_hello_first(void **state)
     for (unsigned i = 0; i < ARRAY_LEN(types); i++) {
         struct rr_probe *p = rr_connect(rr);
         rr_say(p, (struct msg){.type = types[i]});
-        rr_refused(p, "replica-1: no HELLO");
+        rr_refused(p, "replica-1: the first message must be HELLO");
     }
     struct rr_probe *p = rr_connect(rr);
     rr_say(p, (struct msg){.type = MSG_HELLO,
@@ -71,7 +71,7 @@ static void pending_connections_must_send_hello_first(void **state)
                             .u.hello = {.version = WIRE_VERSION, .role = role, .cluster = {{9}}}});
         rr_refused(p, "it belongs to another cluster");
     }
-    assert_int_equal(rr->replica->n_refused, 6);
+    assert_int_equal(rr->replica->server.n_refused, 6);
     rr_free(rr);
 }
 
@@ -108,7 +108,7 @@ static void messages_for_another_disk_or_role_end_the_connection(void **state)
     p = rr_greet(rr, ROLE_FRONTEND);
     rr_create(rr, p);
     rr_say(p, (struct msg){.type = MSG_CREATED});
-    rr_refused(p, "a message type that a replica does not accept");
+    rr_refused(p, "a replica does not accept");
 
     /* A group that is not here is never answered as an empty log. */
     p = rr_greet(rr, ROLE_FRONTEND);
@@ -453,8 +453,8 @@ static void blocks_are_given_to_other_replicas(void **state)
 static bool is_reading(void *user)
 {
     const struct rr *rr = user;
-    list_for_each(n, &rr->replica->connections)
-        if (container_of(n, struct connection, link)->reading_bytes > 0)
+    list_for_each(n, &rr->replica->server.callers)
+        if (container_of(n, struct connection, caller.link)->caller.reserved_bytes > 0)
             return true;
     return false;
 }
@@ -541,8 +541,8 @@ static struct rr *with_slow_checkpoints(uint64_t seed, uint64_t ns, struct rr_pr
 static unsigned count_paused(struct rr *rr)
 {
     unsigned n = 0;
-    list_for_each(l, &rr->replica->connections)
-        n += container_of(l, struct connection, link)->paused;
+    list_for_each(l, &rr->replica->server.callers)
+        n += container_of(l, struct connection, caller.link)->paused;
     return n;
 }
 
@@ -665,7 +665,7 @@ static void starts_that_fail_do_not_fill_the_log(void **state)
     struct rr *rr = with_slow_checkpoints(32, 1000 * NS_PER_S, &p);
     uint64_t round = 4;
     rr_run(rr, 2 * NS_PER_S); /* the lease */
-    for (; rr->replica->n_refused == 0; round++) {
+    for (; rr->replica->server.n_refused == 0; round++) {
         rr_say(p, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(round)});
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(round < 5000);
@@ -842,7 +842,7 @@ static void a_failed_replica_only_reports_its_failure(void **state)
 
     struct rr_probe *pending = rr_connect(rr);
     rr_say(pending, (struct msg){.type = MSG_STATUS});
-    rr_refused(pending, "replica-1 has failed: writing the log failed");
+    rr_refused(pending, "the first message must be HELLO");
     /* A front end hears why, and is never answered as by an empty log. */
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_REPLICA; role++) {
         struct rr_probe *p = rr_connect(rr);

@@ -58,7 +58,8 @@ static void a_dropped_group_is_unknown_and_its_space_is_free(void **state)
     struct rr *rr = begin(1, &p);
     assert_true(stats_of(rr).free_bytes + ENTRY_MAX_BYTES < stats_of(rr).provisioned_bytes);
     rr_order(p, MEMBER_DROP);
-    assert_int_equal(rr_take(p, MSG_DONE)->m.u.done.error, EPERM);
+    rr_refused(p, "does not accept MEMBER_ORDER from a front end");
+    p = rr_greet(rr, ROLE_FRONTEND);
     assert_non_null(rr_group(rr));
 
     rr_drop(rr);

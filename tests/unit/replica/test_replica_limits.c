@@ -31,8 +31,8 @@ static void a_silent_connection_is_closed_after_a_while(void **state)
     rr_run(rr, 200 * NS_PER_MS);
     assert_true(p->closed);
     assert_false(greeted->closed); /* it may be silent for as long as it likes */
-    assert_int_equal(rr->replica->n_refused, 1);
-    assert_int_equal(rr->replica->connections_by_id.n, 1);
+    assert_int_equal(rr->replica->server.n_refused, 1);
+    assert_int_equal(rr->replica->server.callers_by_id.n, 1);
     rr_free(rr);
 }
 
@@ -43,9 +43,9 @@ static void a_flood_of_silent_connections_keeps_nobody_out(void **state)
     for (unsigned i = 0; i < ARRAY_LEN(silent); i++)
         silent[i] = rr_connect(rr);
     rr_run(rr, 10 * NS_PER_MS);
-    assert_int_equal(rr->replica->connections_by_id.n, 1 + PENDING_CONNS_MAX);
+    assert_int_equal(rr->replica->server.callers_by_id.n, 1 + SERVER_PENDING_MAX);
     for (unsigned i = 0; i < ARRAY_LEN(silent); i++) /* the newest are left */
-        assert_int_equal(silent[i]->closed, i + PENDING_CONNS_MAX < ARRAY_LEN(silent));
+        assert_int_equal(silent[i]->closed, i + SERVER_PENDING_MAX < ARRAY_LEN(silent));
     expect_served(rr);
     assert_false(greeted->closed);
     rr_free(rr);
@@ -63,7 +63,7 @@ static void a_refused_one_is_gone_even_if_it_does_not_read(void **state)
     rr_run(rr, 100 * NS_PER_MS);
     rr_say(p, (struct msg){.type = MSG_CREATED});
     rr_run(rr, HELLO_TIMEOUT_NS + NS_PER_S);
-    assert_int_equal(rr->replica->connections_by_id.n, 0);
+    assert_int_equal(rr->replica->server.callers_by_id.n, 0);
     rr_free(rr);
 }
 
@@ -130,7 +130,7 @@ static void reads_no_replies(uint64_t seed, unsigned nth)
     assert_true(most < before + limit / 4 + 16 * MIB);
     expect_served(rr);
     rr_run(rr, 35 * NS_PER_S);
-    assert_int_equal(rr->replica->connections_by_id.n, 0);
+    assert_int_equal(rr->replica->server.callers_by_id.n, 0);
     assert_true(arena_used_bytes(rr->r->arena) <= before + MIB);
     rr_free(rr);
 }
@@ -161,7 +161,7 @@ static void nor_does_who_goes_on_asking_buy_time(void **state)
                                .ballot = rr_ballot(3),
                                .u.read = {.block = 4 * READ_BLOCKS, .nblocks = READ_BLOCKS}});
     }
-    assert_int_equal(rr->replica->connections_by_id.n, 0);
+    assert_int_equal(rr->replica->server.callers_by_id.n, 0);
     rr_free(rr);
 }
 

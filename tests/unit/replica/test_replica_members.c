@@ -56,8 +56,8 @@ static int recover(struct rr *rr, enum node_role role, uint32_t recoveries)
 static void expect_unknown(struct rr *rr, struct uuid member)
 {
     static const uint16_t types[] = {MSG_QUERY, MSG_PREPARE, MSG_REGIONS, MSG_DIGESTS};
-    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     for (unsigned i = 0; i < ARRAY_LEN(types); i++) {
+        struct rr_probe *p = rr_greet(rr, types[i] < MSG_CATCHUP ? ROLE_FRONTEND : ROLE_REPLICA);
         struct msg m;
         memset(&m, 0, sizeof m);
         m.type = types[i];
@@ -86,19 +86,28 @@ static void another_member_of_the_same_disk_is_unknown(void **state)
     rr_free(rr);
 }
 
+static void expect_refused(struct rr *rr, enum node_role role, struct msg m)
+{
+    struct rr_probe *p = rr_greet(rr, role);
+    rr_say(p, m);
+    rr_refused(p, "a replica does not accept");
+}
+
 static void each_request_needs_its_role(void **state)
 {
     struct rr *rr = begin(2);
+    struct membership m = rr_founders(rr);
+    struct member_order drop = {.verb = MEMBER_DROP, .identity = rr->member[0]};
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_TOOL; role++) {
-        struct rr_probe *p = rr_greet(rr, role);
-        assert_int_equal(create(rr, role), EPERM);
-        rr_order(p, MEMBER_DROP);
-        assert_int_equal(rr_take(p, MSG_DONE)->m.u.done.error, EPERM);
+        expect_refused(rr, role, (struct msg){.type = MSG_CREATE, .u.create = {RR_BLOCKS, &m}});
+        expect_refused(rr, role, (struct msg){.type = MSG_MEMBER_ORDER, .u.member_order = &drop});
     }
-    assert_int_equal(recover(rr, ROLE_MANAGER, 1), EPERM);
-    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
-    rr_say(p, (struct msg){.type = MSG_INVENTORY, .u.inventory = &(struct inventory_request){0}});
-    rr_refused(p, "only a manager");
+    expect_refused(rr, ROLE_MANAGER, (struct msg){.type = MSG_RECOVER, .ballot = rr_ballot(1)});
+    expect_refused(
+        rr, ROLE_FRONTEND,
+        (struct msg){.type = MSG_INVENTORY, .u.inventory = &(struct inventory_request){0}});
+    expect_refused(rr, ROLE_TOOL, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(9)});
+    assert_non_null(rr_group(rr));
     rr_free(rr);
 }
 

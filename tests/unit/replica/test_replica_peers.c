@@ -491,7 +491,7 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
     } rows[] = {
         {GIVE, true, false, 2, "catchup_stalled",
          "cannot connect: the connection attempt timed out"},
-        {GIVE, false, true, 2, "catchup_stalled", "its identity differs from the address book"},
+        {GIVE, false, true, 2, "catchup_stalled", "another disk answers at its address"},
         {SAY_NOTHING, false, false, 2, "catchup_stalled",
          "it is connected but does not answer requests"},
         {SAY_UNKNOWN, false, false, 1, "catchup_stalled", "it does not have this volume"},

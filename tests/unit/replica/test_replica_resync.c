@@ -851,7 +851,8 @@ static void a_group_can_be_dropped_in_every_phase(void **state)
         enum member_verb verb = i < 10 * ARRAY_LEN(phases) ? MEMBER_DROP : MEMBER_QUARANTINE;
         struct rr *rr = left_behind(200 + i);
         struct rr_probe *tool = rr_greet(rr, ROLE_MANAGER);
-        struct connection *s = container_of(rr->replica->connections.prev, struct connection, link);
+        struct connection *s =
+            container_of(rr->replica->server.callers.prev, struct connection, caller.link);
         awaited_phase = phases[i % ARRAY_LEN(phases)];
         with_sources(rr);
         tell_target(rr);

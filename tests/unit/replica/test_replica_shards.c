@@ -126,12 +126,12 @@ static void a_front_end_comes_to_its_group(void **state)
     for (uint64_t seed = 10; seed < 16; seed++) {
         struct rr_probe *p;
         struct rr *rr = with_group(seed, &p);
-        unsigned before = count(&rr->shards.replica[1]->connections);
+        unsigned before = count(&rr->shards.replica[1]->server.callers);
         if (seed % 2)
             sim_config(rr->world)->chunk_max = 1; /* byte by byte */
         rr_prepare(p, 1, NS_PER_S);
         sim_config(rr->world)->chunk_max = 64u << 10;
-        assert_int_equal(count(&rr->shards.replica[1]->connections), before + 1);
+        assert_int_equal(count(&rr->shards.replica[1]->server.callers), before + 1);
         rr_open(p, 1, (struct log_pos){0});
         for (uint64_t slot = 1; slot <= 20; slot++)
             rr_accept(p, 1, rr_entry(rr, slot, 1, slot, 1, (uint8_t)slot), slot - 1);
@@ -188,13 +188,13 @@ static void a_connection_may_break_on_its_way(void **state)
         struct rr_probe *p;
         struct rr *rr = with_group(seed, &p);
         rr_run(rr, 10 * NS_PER_MS);
-        unsigned before = count(&rr->shards.replica[1]->connections);
+        unsigned before = count(&rr->shards.replica[1]->server.callers);
         rr_say(p, (struct msg){.type = MSG_QUERY});
         assert_true(sim_run_until(rr->world, is_moving, rr, NS_PER_S));
         wire_peer_close(&p->peer);
         rr_run(rr, NS_PER_S);
         assert_int_equal(atomic_load(&rr->shards.moving), 0);
-        assert_int_equal(count(&rr->shards.replica[1]->connections), before);
+        assert_int_equal(count(&rr->shards.replica[1]->server.callers), before);
         rr_free(rr);
     }
 }
@@ -448,8 +448,9 @@ static void a_shard_has_no_more_connections_than_a_replica(void **state)
         p = rr_greet(rr, ROLE_FRONTEND);
     }
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr->shards.replica[1]->connections_by_id.n, REPLICA_CONNECTIONS_MAX);
-    assert_int_equal(rr->shards.replica[1]->n_refused, 21); /* who made the group is there, too */
+    assert_int_equal(rr->shards.replica[1]->server.callers_by_id.n, REPLICA_CONNECTIONS_MAX);
+    assert_int_equal(rr->shards.replica[1]->server.n_refused,
+                     21); /* who made the group is there, too */
     assert_false(p->closed);
     rr_free(rr);
 }
@@ -482,15 +483,15 @@ static void nobody_takes_his_debts_to_another_shard(void **state)
         p->group = home == 1 ? RR_GROUP : 6;
         assert_int_equal(shard_of(rr, p->group), home);
         take_nothing(rr, p);
-        uint32_t there = rr->shards.replica[home]->connections_by_id.n;
+        uint32_t there = rr->shards.replica[home]->server.callers_by_id.n;
         for (unsigned i = 0; i < 5; i++) {
-            assert_int_equal(rr->shards.replica[home]->connections_by_id.n,
+            assert_int_equal(rr->shards.replica[home]->server.callers_by_id.n,
                              i < 4 ? there : there - 1);
             rr_say(p,
                    (struct msg){.type = MSG_QUERY, .group = i % 2 ? p->group : FIRST_SHARDS_GROUP});
             rr_run(rr, 8 * NS_PER_S);
         }
-        assert_int_equal(rr->shards.replica[0]->connections_by_id.n, 0);
+        assert_int_equal(rr->shards.replica[0]->server.callers_by_id.n, 0);
         rr_free(rr);
     }
 }

@@ -32,14 +32,14 @@ static unsigned count_in_status(struct rr *rr, const char *text)
 
 static void expect_no_vote(struct rr *rr)
 {
-    struct rr_probe *frontend = rr_connect(rr), *tool = rr_greet(rr, ROLE_TOOL);
+    struct rr_probe *frontend = rr_connect(rr), *manager = rr_greet(rr, ROLE_MANAGER);
     rr_say(frontend, (struct msg){.type = MSG_HELLO,
                                   .u.hello = {.version = WIRE_VERSION,
                                               .role = ROLE_FRONTEND,
                                               .cluster = rr->cluster}});
     rr_refused(frontend, "has lost its storage");
-    rr_say(tool, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(9)});
-    rr_refused(tool, "has lost its storage");
+    rr_say(manager, (struct msg){.type = MSG_PREPARE, .ballot = rr_ballot(9)});
+    rr_refused(manager, "has lost its storage");
     assert_int_equal(count_in_status(rr, "\"up to date\""), 0);
     assert_int_equal(count_in_status(rr, "\"complete\":true"), 0);
     assert_int_equal(count_in_status(rr, "\"storage_lost\""), 1);

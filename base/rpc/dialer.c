@@ -1,0 +1,167 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See dialer.h. */
+#include "base/rpc/dialer.h"
+
+#include <stdio.h>
+
+#include "base/io/error.h"
+#include "base/util/log.h"
+#include "base/util/mark.h"
+
+#define CANNOT_CONNECT "cannot connect: "
+
+static void report(struct dialer *d, int error, const char *opening, const char *cause)
+{
+    char text[320];
+    snprintf(text, sizeof text, "%s%s", opening, cause);
+    d->handler->on_problem(d, &(struct dialer_problem){error, text, cause});
+}
+
+static void fail(struct dialer *d, int error, const char *opening, const char *cause)
+{
+    dialer_close(d);
+    report(d, error, opening, cause);
+}
+
+static void on_open(struct wire_peer *p)
+{
+    struct dialer *d = p->user;
+    assert(d->state == DIALER_CONNECTING);
+    d->state = DIALER_GREETING;
+    hello_send(d->self, p, 0);
+}
+
+/* A wiped disk has a new identity, and must not vote in place of the old one. */
+static void fail_for_identity(struct dialer *d, const struct msg *hello)
+{
+    char found[37], why[256] = "a daemon with another identity answers at its address";
+    struct node expected;
+    if (d->role == ROLE_REPLICA && hello->u.hello.role == ROLE_REPLICA &&
+        book_find(d->self->book, &d->identity, &expected))
+        snprintf(why, sizeof why,
+                 "another disk answers at its address (identity %s); if the disk was replaced, run "
+                 "qbd rebuild --lost %s",
+                 uuid_format(&hello->u.hello.identity, found), expected.name);
+    fail(d, -EPROTO, "", why);
+}
+
+static void on_hello(struct dialer *d, const struct msg *m)
+{
+    const char *wrong = hello_check(d->self->book, d->wire.conn->identity, m);
+    if (wrong) {
+        fail(d, -EPROTO, "", wrong);
+    } else if (m->u.hello.role != d->role || !uuid_equal(&m->u.hello.identity, &d->identity)) {
+        fail_for_identity(d, m);
+    } else if (m->u.hello.n_shards > REACTORS_MAX) {
+        fail(d, -EPROTO, "", "it has too many shards; run the same version of qbd on all hosts");
+    } else {
+        timer_cancel(d->self->reactor, &d->timer);
+        d->state = DIALER_UP;
+        d->wire.pending_conn = false;
+        d->n_shards = (uint32_t)max_u64(m->u.hello.n_shards, 1);
+        d->handler->on_up(d);
+    }
+}
+
+static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
+{
+    struct dialer *d = p->user;
+    d->heard_ns = io_iteration_now(d->self->reactor);
+    MARK_IF(m->type == MSG_REFUSED, "dialer: refused");
+    if (m->type == MSG_REFUSED)
+        fail(d, -EACCES, "refused: ", m->u.refused.reason);
+    else if (d->state == DIALER_UP)
+        d->handler->on_msg(d, m, payload);
+    else
+        on_hello(d, m);
+}
+
+static struct buf *payload_buf(struct wire_peer *p, const struct msg *m, uint32_t len)
+{
+    struct dialer *d = p->user;
+    return d->handler->payload_buf ? d->handler->payload_buf(d, m, len) : NULL;
+}
+
+static void explain_closing(struct dialer *d, int err, const char *reason)
+{
+    const char *how = err ? error_text(err) : "it closed the connection";
+    int error = err ? err : -ECONNRESET;
+    if (reason)
+        fail(d, error, d->wire.violation ? "protocol violation: " : "", reason);
+    else if (d->state == DIALER_UP)
+        fail(d, error, "connection lost: ", how);
+    else if (d->state == DIALER_GREETING)
+        fail(d, error, "",
+             "it closed the connection before sending HELLO; see its log for the reason");
+    else
+        fail(d, error, CANNOT_CONNECT, error_text_connect(err));
+}
+
+static void on_closed(struct wire_peer *p, int err, const char *reason)
+{
+    struct dialer *d = p->user;
+    if (d->state != DIALER_CLOSING)
+        explain_closing(d, err, reason);
+    d->state = DIALER_CLOSED;
+    d->handler->on_closed(d);
+}
+
+const char *dialer_describe_wait(const struct dialer *d)
+{
+    if (d->state == DIALER_UP)
+        return "it does not answer";
+    return error_text_timeout(d->wire.conn, d->state == DIALER_GREETING, d->self->tls);
+}
+
+static void on_timer(struct timer *t)
+{
+    struct dialer *d = container_of(t, struct dialer, timer);
+    uint64_t deadline_ns = d->opened_ns + HELLO_TIMEOUT_NS;
+    MARK("dialer: no answer in time");
+    if (d->state == DIALER_GREETING && io_now(d->self->reactor) < deadline_ns) {
+        timer_set(d->self->reactor, t, deadline_ns);
+        report(d, -ETIMEDOUT, CANNOT_CONNECT, dialer_describe_wait(d));
+    } else {
+        fail(d, -ETIMEDOUT, CANNOT_CONNECT, dialer_describe_wait(d));
+    }
+}
+
+bool dialer_open(struct dialer *d, const struct endpoint *self, const struct node *to,
+                 const struct dialer_handler *handler)
+{
+    static const struct wire_handler wire_handler = {
+        .on_open = on_open, .on_msg = on_msg, .payload_buf = payload_buf, .on_closed = on_closed};
+    assert(d->state == DIALER_CLOSED);
+    *d = (struct dialer){.handler = handler,
+                         .self = self,
+                         .identity = to->identity,
+                         .role = to->role,
+                         .opened_ns = io_now(self->reactor),
+                         .timer.fn = on_timer};
+    int err = wire_peer_connect(&d->wire, self->reactor, to->address, &wire_handler, d);
+    if (err < 0) {
+        fail(d, err, CANNOT_CONNECT, error_text_connect(err));
+        return false;
+    }
+    if (self->tls)
+        conn_start_tls(d->wire.conn, self->tls);
+    d->state = DIALER_CONNECTING;
+    d->wire.verify_payload = d->wire.pending_conn = true;
+    timer_set(self->reactor, &d->timer, d->opened_ns + DIALER_CONNECT_TIMEOUT_NS);
+    return true;
+}
+
+void dialer_send(struct dialer *d, const struct msg *m)
+{
+    if (d->state == DIALER_UP)
+        wire_peer_send(&d->wire, m);
+}
+
+void dialer_close(struct dialer *d)
+{
+    if (d->state == DIALER_CLOSED || d->state == DIALER_CLOSING)
+        return;
+    timer_cancel(d->self->reactor, &d->timer);
+    d->state = DIALER_CLOSING;
+    wire_peer_close(&d->wire);
+}

@@ -1,0 +1,283 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See server.h. */
+#include "base/rpc/server_internal.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/tls/tls.h"
+#include "base/util/log.h"
+#include "base/util/text.h"
+
+/* The address is no part of the cause, because each attempt comes from another port. */
+static void log_failure(struct caller *c, const char *what, const char *why)
+{
+    char cause[NAME_MAX_BYTES + 256];
+    snprintf(cause, sizeof cause, "%s: %s", c->name, why);
+    if (error_filter_admits(&c->server->log_filter, io_now(c->server->self.reactor), cause))
+        log_warning("%s %s (%s): %s", what, c->name[0] ? c->name : "a peer", c->address, why);
+}
+
+/* ---- pending connections ---- */
+
+static struct caller *oldest_pending(struct server *s)
+{
+    return s->n_pending ? container_of(s->pending.next, struct caller, pending_link) : NULL;
+}
+
+static void end_pending(struct caller *c)
+{
+    if (list_empty(&c->pending_link))
+        return;
+    c->peer.pending_conn = false;
+    list_remove(&c->pending_link);
+    if (--c->server->n_pending == 0)
+        timer_cancel(c->server->self.reactor, &c->server->pending_timer);
+}
+
+static void drop(struct caller *c, const char *why)
+{
+    c->server->n_refused += !c->peer.closing;
+    log_failure(c, "closed the connection from", why);
+    wire_peer_close(&c->peer);
+    end_pending(c);
+}
+
+static bool drop_oldest_pending(struct server *s)
+{
+    if (s->n_pending == 0)
+        return false;
+    drop(oldest_pending(s),
+         "it did not send HELLO or read its refusal in time, or too many connections were pending; "
+         "if this repeats, check which program connects to this address");
+    return true;
+}
+
+static void on_pending_timer(struct timer *t)
+{
+    struct server *s = container_of(t, struct server, pending_timer);
+    while (s->n_pending && oldest_pending(s)->pending_until_ns <= io_now(s->self.reactor))
+        drop_oldest_pending(s);
+    if (s->n_pending)
+        timer_set(s->self.reactor, t, oldest_pending(s)->pending_until_ns);
+}
+
+static void begin_pending(struct caller *c)
+{
+    struct server *s = c->server;
+    if (!list_empty(&c->pending_link))
+        return;
+    if (s->n_pending == SERVER_PENDING_MAX)
+        drop_oldest_pending(s);
+    c->peer.pending_conn = true;
+    c->pending_until_ns = io_now(s->self.reactor) + HELLO_TIMEOUT_NS;
+    list_push_back(&s->pending, &c->pending_link);
+    if (s->n_pending++ == 0)
+        timer_set(s->self.reactor, &s->pending_timer, c->pending_until_ns);
+}
+
+/* ---- messages ---- */
+
+void caller_reply(struct caller *c, const struct msg *request, struct msg reply)
+{
+    reply.cookie = request->cookie;
+    reply.group = request->group;
+    wire_peer_send(&c->peer, &reply);
+}
+
+struct caller *server_reply(struct server *s, struct reply_to to, struct msg reply)
+{
+    struct caller *c = server_find(s, to.caller);
+    if (c)
+        caller_reply(c, &(struct msg){.cookie = to.cookie, .group = to.group}, reply);
+    return c;
+}
+
+void caller_refuse(struct caller *c, const char *why)
+{
+    log_failure(c, "refused", why);
+    wire_peer_refuse(&c->peer, "%s: %s", c->server->self.name, why);
+}
+
+static bool daemon_admits(struct caller *c, const struct msg *m)
+{
+    return !c->server->handler->admits || c->server->handler->admits(c, m);
+}
+
+static void on_hello(struct caller *c, const struct msg *m)
+{
+    const struct endpoint *self = &c->server->self;
+    const char *wrong = hello_check(self->book, c->peer.conn->identity, m);
+    if (m->type == MSG_HELLO) {
+        TEXT_SET(c->name, m->u.hello.name);
+        c->role = (enum node_role)m->u.hello.role;
+        c->identity = m->u.hello.identity;
+        c->foreign = !uuid_equal(&m->u.hello.cluster, book_cluster(self->book));
+    }
+    if (wrong) {
+        caller_refuse(c, wrong);
+    } else if (c->accept_error && c->role != ROLE_TOOL && c->role != ROLE_MANAGER) {
+        caller_refuse(c, error_text(c->accept_error));
+    } else if (daemon_admits(c, m)) {
+        c->greeted = true;
+        end_pending(c);
+        hello_send(self, &c->peer, m->cookie);
+    }
+}
+
+/* Without this check, a removed host would keep its leases and its access to all data. */
+static bool host_was_removed(struct caller *c)
+{
+    const struct book *book = c->server->self.book;
+    const struct tls_identity *who = c->peer.conn->identity;
+    uint64_t digest = book_digest(book);
+    if (who && digest != c->book_digest && book_host_is_removed(book, who->name))
+        return true;
+    c->book_digest = digest;
+    return false;
+}
+
+static void refuse_type(struct caller *c, const struct msg *m)
+{
+    static const char *const party[] = {[ROLE_FRONTEND] = "a front end",
+                                        [ROLE_REPLICA] = "a replica",
+                                        [ROLE_TOOL] = "the qbd command",
+                                        [ROLE_MANAGER] = "a manager"};
+    char why[128];
+    snprintf(why, sizeof why, "%s does not accept %s from %s", party[c->server->self.role],
+             wire_type_name(m->type), party[c->role]);
+    caller_refuse(c, why);
+}
+
+static void on_request(struct caller *c, const struct msg *m)
+{
+    const struct server_handler *h = c->server->handler;
+    /* A removed host may still ask for the book, from which it learns of its removal. */
+    if (m->type != MSG_BOOK && host_was_removed(c))
+        caller_refuse(c, "its host was removed from the cluster");
+    else if (c->foreign && m->type != MSG_STATUS)
+        caller_refuse(c, "it belongs to another cluster");
+    else if (m->type >= h->n_routes || !(h->routes[m->type].roles & (1u << c->role)))
+        (h->refuse ? h->refuse : refuse_type)(c, m);
+    else if (daemon_admits(c, m))
+        h->routes[m->type].handle(c, m);
+}
+
+static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
+{
+    struct caller *c = p->user;
+    if (c->greeted)
+        on_request(c, m);
+    else
+        on_hello(c, m);
+    if (p->refusing) {
+        c->server->n_refused++;
+        begin_pending(c); /* The caller may never read the refusal. */
+    }
+    backpressure_check(c);
+}
+
+static bool on_header(struct wire_peer *p, const struct wire_header *header)
+{
+    struct caller *c = p->user;
+    const struct server_handler *h = c->server->handler;
+    c->progress.is_moving = false;
+    return !h->on_header || !c->greeted || c->foreign || h->on_header(c, header);
+}
+
+/* ---- connections ---- */
+
+bool caller_enter(struct caller *c, struct server *s)
+{
+    bool has_room = server_count_callers(s) < s->handler->callers_max || drop_oldest_pending(s);
+    c->server = s;
+    do
+        c->id = ++s->last_id;
+    while (c->id == 0 || server_find(s, c->id));
+    /* Replies that another server is still preparing will not find this caller. */
+    c->reserved_bytes = 0;
+    list_init(&c->progress.link);
+    list_init(&c->pending_link);
+    list_push_back(&s->callers, &c->link);
+    hash_put(&s->callers_by_id, c->id, c);
+    if (s->handler->on_enter)
+        s->handler->on_enter(c);
+    if (s->closed)
+        wire_peer_close(&c->peer);
+    else if (!has_room)
+        drop(c, "too many connections are open");
+    return has_room && !s->closed;
+}
+
+static void leave(struct caller *c)
+{
+    struct server *s = c->server;
+    hash_remove(&s->callers_by_id, c->id);
+    list_remove(&c->link);
+    if (s->handler->on_leave)
+        s->handler->on_leave(c);
+    end_pending(c);
+    list_remove(&c->progress.link);
+    if (server_count_callers(s) == 0) {
+        hash_free(&s->callers_by_id);
+        timer_cancel(s->self.reactor, &s->monitor_timer);
+    }
+}
+
+bool caller_leave(struct caller *c)
+{
+    assert(c->n_pauses == 0);
+    if (backpressure_delays_move(c))
+        return false;
+    leave(c);
+    return true;
+}
+
+static void on_closed(struct wire_peer *p, int err, const char *reason)
+{
+    struct caller *c = p->user;
+    if (reason)
+        log_failure(c, "lost the connection from", reason);
+    leave(c);
+    free(c);
+}
+
+static void on_accept(struct listener *l, struct conn *conn)
+{
+    static const struct wire_handler wire_handler = {
+        .on_header = on_header, .on_msg = on_msg, .on_closed = on_closed};
+    struct server *s = l->user;
+    struct caller *c = calloc_must(1, max_u64(sizeof *c, s->handler->caller_bytes));
+    TEXT_SET(c->address, conn->peer);
+    c->accept_error = l->error;
+    c->peer.verify_payload = true;
+    wire_peer_accept(&c->peer, conn, &wire_handler, c);
+    if (!caller_enter(c, s))
+        return;
+    begin_pending(c);
+    if (s->self.tls)
+        conn_start_tls(conn, s->self.tls);
+}
+
+void server_init(struct server *s, const struct endpoint *self, const struct server_handler *h)
+{
+    *s = (struct server){.self = *self, .handler = h, .pending_timer.fn = on_pending_timer};
+    list_init(&s->callers);
+    list_init(&s->pending);
+    backpressure_init(s);
+}
+
+int server_listen(struct server *s, const char *address)
+{
+    return io_listen(s->self.reactor, address, on_accept, s, &s->listener);
+}
+
+void server_close(struct server *s)
+{
+    if (s->listener)
+        listener_close(s->listener);
+    s->listener = NULL;
+    s->closed = true;
+    list_for_each(l, &s->callers)
+        wire_peer_close(&container_of(l, struct caller, link)->peer);
+}
