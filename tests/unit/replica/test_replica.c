@@ -111,10 +111,10 @@ static void messages_for_another_disk_or_role_end_the_connection(void **state)
     rr_refused(p, "a replica does not accept");
 
     /* A group that is not here is never answered as an empty log. */
-    p = rr_greet(rr, ROLE_FRONTEND);
     static const enum msg_type types[] = {MSG_QUERY, MSG_PREPARE, MSG_OPEN,
                                           MSG_BEAT,  MSG_FETCH,   MSG_CATCHUP};
     for (unsigned i = 0; i < ARRAY_LEN(types); i++) {
+        p = rr_greet(rr, types[i] == MSG_CATCHUP ? ROLE_REPLICA : ROLE_FRONTEND);
         rr_say(p, (struct msg){
                       .type = types[i], .group = 77, .cookie = 100 + i, .ballot = rr_ballot(3)});
         struct rr_got *g = rr_take(p, MSG_NACK);
