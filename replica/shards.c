@@ -15,43 +15,17 @@
 
 /* ---- calls ---- */
 
-static struct reactor *first_reactor(const struct shards *sh)
+void shard_call(struct shards *sh, struct reactor_call *c, unsigned shard, reactor_call_fn *there,
+                reactor_call_fn *back)
 {
-    return sh->replica[0]->reactor;
-}
-
-static void on_there(struct reactor_msg *m)
-{
-    struct shard_call *c = container_of(m, struct shard_call, msg);
-    c->there(c);
-}
-
-static void on_back(struct reactor_msg *m)
-{
-    struct shard_call *c = container_of(m, struct shard_call, msg);
-    c->shards->n_calls--;
-    c->back(c);
-}
-
-void shard_call(struct shards *sh, struct shard_call *c, unsigned shard,
-                void (*there)(struct shard_call *), void (*back)(struct shard_call *))
-{
-    *c = (struct shard_call){
-        .msg.fn = on_there, .shards = sh, .to = sh->replica[shard], .there = there, .back = back};
-    sh->n_calls++;
-    if (c->to->reactor == first_reactor(sh))
-        there(c);
-    else
-        reactor_post(first_reactor(sh), c->to->reactor, &c->msg);
-}
-
-void shard_return(struct shard_call *c)
-{
-    c->msg.fn = on_back;
-    if (c->to->reactor == first_reactor(c->shards))
-        on_back(&c->msg);
-    else
-        reactor_post(c->to->reactor, first_reactor(c->shards), &c->msg);
+    *c = (struct reactor_call){.from = sh->replica[0]->reactor,
+                               .to = sh->replica[shard]->reactor,
+                               .caller = sh,
+                               .callee = sh->replica[shard],
+                               .n_calls = &sh->n_calls,
+                               .there = there,
+                               .back = back};
+    reactor_call(c);
 }
 
 /* ---- placement of groups ---- */
@@ -64,13 +38,13 @@ struct replica *shards_home(struct replica *r, const struct wire_header *h)
 
 /* ---- startup ---- */
 
-static void on_begin(struct shard_call *c)
+static void on_begin(struct reactor_call *c)
 {
-    replica_begin(c->to);
-    shard_return(c);
+    replica_begin(c->callee);
+    reactor_return(c);
 }
 
-static void on_begun(struct shard_call *c)
+static void on_begun(struct reactor_call *c)
 {
 }
 
@@ -83,9 +57,9 @@ static void on_all_started(struct shards *sh)
         shard_call(sh, &sh->start[i].call, i, on_begin, on_begun);
 }
 
-static void on_started(struct shard_call *c)
+static void on_started(struct reactor_call *c)
 {
-    struct shards *sh = c->shards;
+    struct shards *sh = c->caller;
     struct shard_start *st = container_of(c, struct shard_start, call);
     sh->n_started++;
     if (st->err && !sh->refused) {
@@ -101,7 +75,6 @@ static void on_started(struct shard_call *c)
 void shards_recovered(struct replica *r, int err, const char *why)
 {
     struct shard_start *st = &r->shards->start[r->shard];
-    st->call.to = r;
     st->err = err;
     snprintf(st->why, sizeof st->why, "%s", why ? why : "");
     /* No request would reach such a group, and a CREATE would make a second one. */
@@ -113,7 +86,7 @@ void shards_recovered(struct replica *r, int err, const char *why)
         st->err = -EBADMSG;
         snprintf(st->why, sizeof st->why, "it has %s, which belongs to shard %u", g->label, home);
     }
-    shard_return(&st->call);
+    reactor_return(&st->call);
 }
 
 void shards_init(struct shards *sh, unsigned n, const struct replica_callbacks *cb)
@@ -134,7 +107,12 @@ int shards_open_one(struct shards *sh, struct reactor *r, const struct replica_o
     own.store.map_cache_bytes /= sh->n;
     if (sh->n > 1) {
         own.shards = sh;
-        sh->start[shard].call = (struct shard_call){.shards = sh, .back = on_started};
+        sh->start[shard].call =
+            (struct reactor_call){.from = shard > 0 ? sh->replica[0]->reactor : r,
+                                  .to = r,
+                                  .caller = sh,
+                                  .n_calls = &sh->n_calls,
+                                  .back = on_started};
         sh->n_calls++;
     }
     if (shard > 0)
@@ -146,17 +124,17 @@ int shards_open_one(struct shards *sh, struct reactor *r, const struct replica_o
 
 static void on_closed(void *user)
 {
-    shard_return(user);
+    reactor_return(user);
 }
 
-static void on_close(struct shard_call *c)
+static void on_close(struct reactor_call *c)
 {
-    replica_close(c->to, on_closed, c);
+    replica_close(c->callee, on_closed, c);
 }
 
-static void on_close_back(struct shard_call *c)
+static void on_close_back(struct reactor_call *c)
 {
-    struct shards *sh = c->shards;
+    struct shards *sh = c->caller;
     if (++sh->n_stopped == sh->n)
         sh->stopped(sh->stopped_user);
 }

@@ -14,26 +14,16 @@
 #ifndef QBD_REPLICA_SHARDS_H
 #define QBD_REPLICA_SHARDS_H
 
+#include "base/io/call.h"
 #include "base/proto/wire.h"
 #include "replica/replica.h"
 
 /* The status lists a thread as missing if it has not replied within this time. */
 #define SHARDS_STATUS_WAIT_NS NS_PER_S
 
-/* A call from the first shard to the shard `to`, and its return. */
-struct shard_call {
-    struct reactor_msg msg;
-    struct shards *shards;
-    struct replica *to;
-    /* Runs in the loop of `to`. It must call shard_return(c), at once or later. */
-    void (*there)(struct shard_call *c);
-    /* Runs in the first shard's loop. */
-    void (*back)(struct shard_call *c);
-};
-
 /* The result of a shard's recovery. */
 struct shard_start {
-    struct shard_call call;
+    struct reactor_call call;
     int err;
     char why[256];
 };
@@ -50,7 +40,7 @@ struct shards {
     struct shard_start start[SHARDS_MAX];
     unsigned n_started;
     bool refused;
-    struct shard_call stop[SHARDS_MAX];
+    struct reactor_call stop[SHARDS_MAX];
     unsigned n_stopped;
     void (*stopped)(void *user);
     void *stopped_user;

@@ -36,7 +36,7 @@ static struct connection *end_asking(struct shards *sh, uint32_t connection)
 /* ---- status ---- */
 
 struct part {
-    struct shard_call call;
+    struct reactor_call call;
     struct gathering *gathering;
     json_t *status; /* Belongs to the shard's thread until `here` is set. */
     bool here;
@@ -89,7 +89,7 @@ static void answer(struct gathering *g)
     json_decref(all);
 }
 
-static void on_part(struct shard_call *c)
+static void on_part(struct reactor_call *c)
 {
     struct part *p = container_of(c, struct part, call);
     struct gathering *g = p->gathering;
@@ -103,11 +103,11 @@ static void on_part(struct shard_call *c)
     free(g);
 }
 
-static void on_say(struct shard_call *c)
+static void on_say(struct reactor_call *c)
 {
     struct part *p = container_of(c, struct part, call);
-    p->status = replica_status_of(c->to, p->gathering->only);
-    shard_return(c);
+    p->status = replica_status_of(c->callee, p->gathering->only);
+    reactor_return(c);
 }
 
 static void on_timeout(struct timer *t)
@@ -138,28 +138,29 @@ void shards_status(struct connection *s, const struct msg *m)
 /* ---- FIND, which visits one shard after the other ---- */
 
 struct find_call {
-    struct shard_call call;
+    struct reactor_call call;
     uint32_t connection;
     uint64_t cookie;
     struct find_request request;
     struct find_reply *reply;
 };
 
-static void on_search(struct shard_call *c)
+static void on_search(struct reactor_call *c)
 {
     struct find_call *f = container_of(c, struct find_call, call);
-    roster_find(c->to, &f->request, f->reply);
-    shard_return(c);
+    roster_find(c->callee, &f->request, f->reply);
+    reactor_return(c);
 }
 
-static void on_searched(struct shard_call *c)
+static void on_searched(struct reactor_call *c)
 {
     struct find_call *f = container_of(c, struct find_call, call);
-    if (f->request.group == 0 && c->to->shard + 1 < c->shards->n) {
-        shard_call(c->shards, c, c->to->shard + 1, on_search, on_searched);
+    const struct replica *r = c->callee;
+    if (f->request.group == 0 && r->shard + 1 < r->shards->n) {
+        shard_call(c->caller, c, r->shard + 1, on_search, on_searched);
         return;
     }
-    struct connection *s = end_asking(c->shards, f->connection);
+    struct connection *s = end_asking(c->caller, f->connection);
     if (s)
         wire_peer_send(&s->peer,
                        &(struct msg){.type = MSG_FOUND, .cookie = f->cookie, .u.found = f->reply});
@@ -182,26 +183,26 @@ void shards_find(struct connection *s, const struct msg *m)
 /* ---- scrub ---- */
 
 struct scrub_call {
-    struct shard_call call;
+    struct reactor_call call;
     uint32_t connection;
     struct msg request;
     uint64_t id;
     bool found; /* The group exists. */
 };
 
-static void on_scrub(struct shard_call *c)
+static void on_scrub(struct reactor_call *c)
 {
     struct scrub_call *o = container_of(c, struct scrub_call, call);
-    if (!c->to->closing)
-        scrub_command(c->to, o->id, o->request.group,
-                      o->request.u.scrub.flags & SCRUB_AT_FULL_RATE);
-    shard_return(c);
+    struct replica *r = c->callee;
+    if (!r->closing)
+        scrub_command(r, o->id, o->request.group, o->request.u.scrub.flags & SCRUB_AT_FULL_RATE);
+    reactor_return(c);
 }
 
-static void on_scrub_back(struct shard_call *c)
+static void on_scrub_back(struct reactor_call *c)
 {
     struct scrub_call *o = container_of(c, struct scrub_call, call);
-    (void)end_asking(c->shards, o->connection);
+    (void)end_asking(c->caller, o->connection);
     free(o);
 }
 
@@ -222,17 +223,17 @@ static void start_scrub(struct connection *s, const struct msg *m)
     scrub_answer_request(s, m, id);
 }
 
-static void on_find(struct shard_call *c)
+static void on_find(struct reactor_call *c)
 {
     struct scrub_call *o = container_of(c, struct scrub_call, call);
-    o->found = o->request.group == 0 || replica_find_group(c->to, o->request.group);
-    shard_return(c);
+    o->found = o->request.group == 0 || replica_find_group(c->callee, o->request.group);
+    reactor_return(c);
 }
 
-static void on_found(struct shard_call *c)
+static void on_found(struct reactor_call *c)
 {
     struct scrub_call *o = container_of(c, struct scrub_call, call);
-    struct connection *s = end_asking(c->shards, o->connection);
+    struct connection *s = end_asking(c->caller, o->connection);
     if (s && o->found && !s->replica->closing)
         start_scrub(s, &o->request);
     else if (s)

@@ -11,10 +11,8 @@
  * Runs there() in the loop of `shard`, and later back() in the first shard's loop. Call it in the
  * first shard's loop. If both shards share a reactor, the callbacks are called directly.
  */
-void shard_call(struct shards *sh, struct shard_call *c, unsigned shard,
-                void (*there)(struct shard_call *), void (*back)(struct shard_call *));
-/* Completes a call. Call it in the loop of c->to. */
-void shard_return(struct shard_call *c);
+void shard_call(struct shards *sh, struct reactor_call *c, unsigned shard, reactor_call_fn *there,
+                reactor_call_fn *back);
 
 /*
  * Merges the statuses of n shards into the replica's status. part[i] is NULL if shard i did not

@@ -14,7 +14,7 @@
 #include "nbdserver/volume/rules.h"
 
 struct order_call {
-    struct pool_call call;
+    struct reactor_call call;
     struct operator_caller who;
     struct served_volume *volume;
     struct order order;
@@ -33,7 +33,7 @@ static void on_done(void *user, const struct order_reply *reply)
     admission_review(sv);
     served_sweep_soon(sv->service);
     o->reply = *reply;
-    pool_return(&o->call);
+    reactor_return(&o->call);
 }
 
 static bool refuse(struct order_call *o, int error, const char *text)
@@ -61,22 +61,23 @@ static bool find_volume(struct order_call *o, struct service *s)
     return rc == 0 || refuse(o, -rc, "the volume cannot be opened; see the front end's log");
 }
 
-static void execute(struct pool_call *c)
+static void execute(struct reactor_call *c)
 {
     struct order_call *o = container_of(c, struct order_call, call);
-    if (!find_volume(o, c->to)) {
-        pool_return(c);
+    if (!find_volume(o, c->callee)) {
+        reactor_return(c);
         return;
     }
     o->volume->n_orders++;
     volume_order(o->volume->volume, &o->order, on_done, o);
 }
 
-static void answer(struct pool_call *c)
+static void answer(struct reactor_call *c)
 {
     struct order_call *o = container_of(c, struct order_call, call);
     struct msg m = {.type = MSG_ORDER_REPLY, .u.order_reply = &o->reply};
-    operator_server_reply(&c->from->operators, o->who, &m);
+    struct service *s = c->caller;
+    operator_server_reply(&s->operators, o->who, &m);
     free(o);
 }
 

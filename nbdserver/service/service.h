@@ -61,13 +61,14 @@ struct service_callbacks { /* Each callback may be NULL. */
 };
 
 struct thread_pool;
-struct pool_call;
+struct reactor_call;
 
 struct service {
     struct reactor *reactor;
     struct thread_pool *pool; /* NULL if this service is the whole front end. */
     /* The first service's stop command, which returns when this service has stopped. */
-    struct pool_call *stop_call;
+    struct reactor_call *stop_call;
+    uint32_t n_calls; /* The calls of pool_call() that have not returned. */
     struct service_options options;
     struct service_callbacks cb;
     /* Its limits may be changed between service_init() and the first service_listen(). */

@@ -13,7 +13,7 @@ struct attachment_socket {
     struct service *service;
     struct listener *listener; /* NULL if the service stops, or listening has failed. */
     struct nbd_binding *binding;
-    struct pool_call closing;
+    struct reactor_call closing;
 };
 
 static void on_accept(struct listener *l, struct conn *c)
@@ -81,13 +81,14 @@ static void socket_free(struct attachment_socket *k)
     free(k);
 }
 
-static void drop_clients(struct pool_call *c)
+static void drop_clients(struct reactor_call *c)
 {
-    nbd_server_drop_bound(&c->to->nbd, container_of(c, struct attachment_socket, closing)->binding);
-    pool_return(c);
+    struct service *s = c->callee;
+    nbd_server_drop_bound(&s->nbd, container_of(c, struct attachment_socket, closing)->binding);
+    reactor_return(c);
 }
 
-static void on_clients_dropped(struct pool_call *c)
+static void on_clients_dropped(struct reactor_call *c)
 {
     socket_free(container_of(c, struct attachment_socket, closing));
 }

@@ -20,7 +20,7 @@ static_assert(VOLUMES_BYTES <= WIRE_BODY_MAX / 2, "the other half is plenty for 
 
 /* One service's part of the status. */
 struct part {
-    struct pool_call call;
+    struct reactor_call call;
     struct gathering *gathering;
     uint64_t group;
     json_t *json;
@@ -137,11 +137,11 @@ static json_t *describe_service(const struct service *s, uint64_t group)
     return o;
 }
 
-static void describe(struct pool_call *c)
+static void describe(struct reactor_call *c)
 {
     struct part *p = container_of(c, struct part, call);
-    p->json = describe_service(c->to, p->group);
-    pool_return(c);
+    p->json = describe_service(c->callee, p->group);
+    reactor_return(c);
 }
 
 /* Adds the part's numbers to those of the sum, and appends its lists. */
@@ -193,7 +193,7 @@ static void one_less(struct gathering *g)
     free(g);
 }
 
-static void on_part(struct pool_call *c)
+static void on_part(struct reactor_call *c)
 {
     struct part *p = container_of(c, struct part, call);
     p->here = true;

@@ -9,45 +9,23 @@ static struct service *first(const struct thread_pool *t)
 
 /* ---- calls ---- */
 
-static void on_there(struct reactor_msg *m)
-{
-    struct pool_call *c = container_of(m, struct pool_call, msg);
-    c->there(c);
-}
-
-static void on_back(struct reactor_msg *m)
-{
-    struct pool_call *c = container_of(m, struct pool_call, msg);
-    c->from->pool->n_calls--;
-    c->back(c);
-}
-
 struct service *pool_service_of(struct service *s, uint64_t group)
 {
     return s->pool ? s->pool->service[pool_index(group, s->pool->n)] : s;
 }
 
-void pool_call(struct pool_call *c, struct service *from, struct service *to,
-               void (*there)(struct pool_call *), void (*back)(struct pool_call *))
+void pool_call(struct reactor_call *c, struct service *from, struct service *to,
+               reactor_call_fn *there, reactor_call_fn *back)
 {
-    *c = (struct pool_call){
-        .msg.fn = on_there, .from = from, .to = to, .there = there, .back = back};
-    if (to == from) {
-        there(c);
-        return;
-    }
-    assert(from == first(from->pool));
-    from->pool->n_calls++;
-    reactor_post(from->reactor, to->reactor, &c->msg);
-}
-
-void pool_return(struct pool_call *c)
-{
-    c->msg.fn = on_back;
-    if (c->to == c->from)
-        c->back(c);
-    else
-        reactor_post(c->to->reactor, c->from->reactor, &c->msg);
+    assert(to == from || from == first(from->pool));
+    *c = (struct reactor_call){.from = from->reactor,
+                               .to = to->reactor,
+                               .caller = from,
+                               .callee = to,
+                               .n_calls = &from->n_calls,
+                               .there = there,
+                               .back = back};
+    reactor_call(c);
 }
 
 /* ---- stopping ---- */
@@ -59,15 +37,17 @@ static void one_stopped(struct thread_pool *t)
         s->cb.on_stopped(s->cb.user);
 }
 
-static void on_stop(struct pool_call *c)
+static void on_stop(struct reactor_call *c)
 {
-    c->to->stop_call = c;
-    service_stop(c->to);
+    struct service *s = c->callee;
+    s->stop_call = c;
+    service_stop(s);
 }
 
-static void on_stop_back(struct pool_call *c)
+static void on_stop_back(struct reactor_call *c)
 {
-    one_stopped(c->from->pool);
+    const struct service *s = c->caller;
+    one_stopped(s->pool);
 }
 
 void pool_service_stopped(struct service *s)
@@ -75,7 +55,7 @@ void pool_service_stopped(struct service *s)
     if (s == first(s->pool))
         one_stopped(s->pool);
     else
-        pool_return(s->stop_call);
+        reactor_return(s->stop_call);
 }
 
 void pool_stop(struct thread_pool *t)
@@ -87,7 +67,7 @@ void pool_stop(struct thread_pool *t)
 
 bool pool_free(struct thread_pool *t)
 {
-    bool idle = t->n_calls == 0;
+    bool idle = first(t)->n_calls == 0;
     for (unsigned i = 0; i < t->n; i++)
         idle = idle && service_is_idle(t->service[i]);
     for (unsigned i = 0; idle && i < t->n; i++)

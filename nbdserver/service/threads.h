@@ -12,30 +12,21 @@
 #ifndef QBD_NBDSERVER_SERVICE_THREADS_H
 #define QBD_NBDSERVER_SERVICE_THREADS_H
 
+#include "base/io/call.h"
 #include "nbdserver/service/service.h"
 
 /* A thread that does not supply its status within this time is reported as missing. */
 #define POOL_STATUS_WAIT_NS NS_PER_S
 
-/* A call from the first service to any service. */
-struct pool_call {
-    struct reactor_msg msg;
-    struct service *from, *to;
-    /* Runs in the loop of `to`. It must call pool_return(c), at once or later. */
-    void (*there)(struct pool_call *c);
-    void (*back)(struct pool_call *c); /* Runs afterwards in the first service's loop. */
-};
-
 struct thread_pool {
     unsigned n;
     struct service *service[REACTORS_MAX];
-    struct pool_call stop[REACTORS_MAX];
+    struct reactor_call stop[REACTORS_MAX];
     unsigned n_stopped;
     /*
      * An errno or 0. The first service writes it, because it accepts the clients of all services.
      */
     atomic_int accept_error;
-    uint32_t n_calls; /* The number of calls that have not returned. */
 };
 
 /* Returns which of n services opens the volume of a group. */
@@ -65,10 +56,9 @@ bool pool_free(struct thread_pool *t);
 
 /* Returns the service that opens the volume of a group. It may be s itself. */
 struct service *pool_service_of(struct service *s, uint64_t group);
-/* Starts a call. If `to` is `from`, both functions may run before it returns. */
-void pool_call(struct pool_call *c, struct service *from, struct service *to,
-               void (*there)(struct pool_call *), void (*back)(struct pool_call *));
+/* Starts a call from the first service to any service. */
+void pool_call(struct reactor_call *c, struct service *from, struct service *to,
+               reactor_call_fn *there, reactor_call_fn *back);
 void pool_service_stopped(struct service *s);
-void pool_return(struct pool_call *c);
 
 #endif

@@ -404,13 +404,13 @@ static void a_thread_that_does_not_answer_is_named(void **state)
     json_decref(o);
     sim_run_for(f.rig->world, 5 * NS_PER_S);
     assert_int_equal(a.answers, 2);
-    assert_int_equal(f.pool.n_calls, 0);
+    assert_int_equal(f.pool.service[0]->n_calls, 0);
     /* Whoever asks on and on meanwhile waits for one answer after the other. */
     sim_stall(f.sim[1], NS_PER_S / 2);
     for (unsigned i = 0; i < 20; i++)
         wire_peer_send(&a.peer, &(struct msg){.type = MSG_STATUS});
     sim_run_for(f.rig->world, NS_PER_S / 4);
-    assert_int_equal(f.pool.n_calls, 1);
+    assert_int_equal(f.pool.service[0]->n_calls, 1);
     sim_run_for(f.rig->world, NS_PER_S);
     assert_int_equal(a.answers, 22);
     let_go(&f, &a);
