@@ -18,7 +18,7 @@
 #define ORDER_RESERVED_BYTES 256u
 
 struct order_call {
-    struct pool_call call;
+    struct reactor_call call;
     struct reply_to who;
     struct served_volume *volume;
     struct order order;
@@ -37,7 +37,7 @@ static void on_done(void *user, const struct order_reply *reply)
     admission_review(sv);
     served_sweep_soon(sv->service);
     o->reply = *reply;
-    pool_return(&o->call);
+    reactor_return(&o->call);
 }
 
 static bool refuse(struct order_call *o, int error, const char *text)
@@ -65,22 +65,23 @@ static bool find_volume(struct order_call *o, struct service *s)
     return rc == 0 || refuse(o, -rc, "the volume cannot be opened; see the front end's log");
 }
 
-static void execute(struct pool_call *c)
+static void execute(struct reactor_call *c)
 {
     struct order_call *o = container_of(c, struct order_call, call);
-    if (!find_volume(o, c->to)) {
-        pool_return(c);
+    if (!find_volume(o, c->callee)) {
+        reactor_return(c);
         return;
     }
     o->volume->n_orders++;
     volume_order(o->volume->volume, &o->order, on_done, o);
 }
 
-static void answer(struct pool_call *c)
+static void answer(struct reactor_call *c)
 {
     struct order_call *o = container_of(c, struct order_call, call);
     struct msg m = {.type = MSG_ORDER_REPLY, .u.order_reply = &o->reply};
-    struct caller *caller = server_reply(&c->from->server, o->who, m);
+    struct service *s = c->caller;
+    struct caller *caller = server_reply(&s->server, o->who, m);
     if (caller)
         caller_release(caller, ORDER_RESERVED_BYTES);
     free(o);
