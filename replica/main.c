@@ -507,15 +507,15 @@ static int open_shards(void *user, unsigned thread)
 static int open_data(struct daemon *d)
 {
     const struct arguments *a = d->arguments;
-    char why[256];
+    struct why why;
     int err =
-        datadir_open(d->reactor, d->n, a->dir, &d->node.config.cluster, a->name, &d->data, why);
+        datadir_open(d->reactor, d->n, a->dir, &d->node.config.cluster, a->name, &d->data, &why);
     if ((err == -ENOENT || err == -EBADMSG) && datadir_peek(a->dir, &d->data.superblock)) {
-        note_lost_state(d, why);
+        note_lost_state(d, why.text);
         return 0;
     }
     if (err < 0) {
-        log_error("%s", why);
+        log_error("%s", why.text);
         return err;
     }
     const char *warning = check_volatile_dir(a->dir);
@@ -626,7 +626,8 @@ static int run_daemon(struct arguments *a, char **argv)
 
 static int run_format(struct arguments *a)
 {
-    char why[256], id[37];
+    struct why why;
+    char id[37];
     const char *uring_why;
     struct reactor *r;
     struct uring_options uo = {.arena_limit_bytes = a->memory_bytes};
@@ -639,8 +640,8 @@ static int run_format(struct arguments *a)
         a->identity.b[6] = (uint8_t)((a->identity.b[6] & 0x0f) | 0x40); /* RFC 4122, version 4 */
         a->identity.b[8] = (uint8_t)((a->identity.b[8] & 0x3f) | 0x80);
     }
-    if (datadir_format(r, a->dir, &a->cluster, &a->identity, a->name, &a->geometry, why) < 0) {
-        fprintf(stderr, "qbd-replica: %s\n", why);
+    if (datadir_format(r, a->dir, &a->cluster, &a->identity, a->name, &a->geometry, &why) < 0) {
+        fprintf(stderr, "qbd-replica: %s\n", why.text);
         return 1;
     }
     const char *warning = check_volatile_dir(a->dir);

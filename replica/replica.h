@@ -15,12 +15,7 @@
 #ifndef QBD_REPLICA_REPLICA_H
 #define QBD_REPLICA_REPLICA_H
 
-#include "base/rpc/book.h"
-#include "base/io/io.h"
-#include "replica/store/store.h"
-
-struct replica;
-struct shards;
+#include "replica/shard/shard.h"
 
 struct replica_options {
     /* Has the addresses of the peers and the bounds of resyncs. It must outlive the replica. */
@@ -36,26 +31,6 @@ struct replica_options {
     uint64_t scrub_bytes_per_s;
     /* The time from the end of one scrub pass to the start of the next. */
     uint64_t scrub_interval_ns;
-};
-
-struct replica_callbacks {
-    /*
-     * Called with err 0 when recovery has ended and the listener is open. Otherwise the daemon
-     * cannot serve: err is -errno, and `why` is a sentence that is valid during the call. -EBADMSG
-     * means that the replica has lost durable state and must never vote with this disk again.
-     */
-    void (*on_ready)(void *user, int err, const char *why);
-    /*
-     * Reports a WAL or flush error. The process must exit. Replaying the WAL repairs the store at
-     * the next start (docs/internals/store.md#errors).
-     */
-    void (*on_fatal)(void *user, int err, const char *what);
-    /*
-     * The disk went back in time and has durably taken a new identity. The replica refuses all
-     * requests until it is opened again. Called in the first shard's loop. It may be NULL.
-     */
-    void (*on_went_back)(void *user);
-    void *user;
 };
 
 MUST_USE int replica_open(struct reactor *r, const struct replica_options *o,
@@ -77,5 +52,10 @@ void replica_free(struct replica *r);
  */
 MUST_USE int replica_open_failed(struct reactor *r, const struct replica_options *o,
                                  const char *why);
+
+/* Opens the listener. Returns 0, or -errno with a sentence in `why`. */
+int replica_listen(struct replica *r, struct why *why);
+/* Starts normal operation. Call it when all shards have recovered. */
+void replica_begin(struct replica *r);
 
 #endif

@@ -1,40 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Presents several shards as one replica: see shards.h. Operator requests that concern all shards
- * are in shards_admin.c.
+ * are in admin/all_shards.c.
  */
 #include "replica/shards.h"
 
 #include <errno.h>
-#include <stdio.h>
-#include <stdlib.h>
 
-#include "base/util/mark.h"
-#include "replica/replica_internal.h"
-#include "replica/shards_internal.h"
-
-/* ---- calls ---- */
-
-void shard_call(struct shards *sh, struct reactor_call *c, unsigned shard, reactor_call_fn *there,
-                reactor_call_fn *back)
-{
-    *c = (struct reactor_call){.from = sh->replica[0]->reactor,
-                               .to = sh->replica[shard]->reactor,
-                               .caller = sh,
-                               .callee = sh->replica[shard],
-                               .n_calls = &sh->n_calls,
-                               .there = there,
-                               .back = back};
-    reactor_call(c);
-}
-
-/* ---- placement of groups ---- */
-
-struct replica *shards_home(struct replica *r, const struct wire_header *h)
-{
-    struct shards *sh = r->shards;
-    return sh->replica[shard_of_message(h->type, h->group, sh->n)];
-}
+#include "replica/server/connection.h"
 
 /* ---- startup ---- */
 
@@ -50,9 +23,9 @@ static void on_begun(struct reactor_call *c)
 
 static void on_all_started(struct shards *sh)
 {
-    char why[256];
-    int err = replica_listen(sh->replica[0], why);
-    sh->cb.on_ready(sh->cb.user, err, err ? why : NULL);
+    struct why why;
+    int err = replica_listen(sh->replica[0], &why);
+    sh->cb.on_ready(sh->cb.user, err, err ? why.text : NULL);
     for (unsigned i = 0; i < sh->n && !err; i++)
         shard_call(sh, &sh->start[i].call, i, on_begin, on_begun);
 }
@@ -63,10 +36,10 @@ static void on_started(struct reactor_call *c)
     struct shard_start *st = container_of(c, struct shard_start, call);
     sh->n_started++;
     if (st->err && !sh->refused) {
-        char why[300];
-        snprintf(why, sizeof why, "shard %u: %s", (unsigned)(st - sh->start), st->why);
+        struct why why;
+        because(&why, "shard %u: %s", (unsigned)(st - sh->start), st->why.text);
         sh->refused = true;
-        sh->cb.on_ready(sh->cb.user, st->err, why);
+        sh->cb.on_ready(sh->cb.user, st->err, why.text);
     }
     if (sh->n_started == sh->n && !sh->refused && !sh->replica[0]->closing)
         on_all_started(sh);
@@ -76,15 +49,15 @@ void shards_recovered(struct replica *r, int err, const char *why)
 {
     struct shard_start *st = &r->shards->start[r->shard];
     st->err = err;
-    snprintf(st->why, sizeof st->why, "%s", why ? why : "");
+    because(&st->why, "%s", why ? why : "");
     /* No request would reach such a group, and a CREATE would make a second one. */
-    list_for_each(p, &r->groups) {
+    list_for_each(p, &r->groups->live) {
         const struct replica_group *g = container_of(p, struct replica_group, link);
         unsigned home = shard_of_group(g->id, r->shards->n);
         if (home == r->shard || st->err)
             continue;
         st->err = -EBADMSG;
-        snprintf(st->why, sizeof st->why, "it has %s, which belongs to shard %u", g->label, home);
+        because(&st->why, "it has %s, which belongs to shard %u", g->label, home);
     }
     reactor_return(&st->call);
 }

@@ -9,7 +9,9 @@
  * - A contact is never removed, so each outstanding request finds the contact of its peer.
  * - No member with another count of recoveries is asked, because it may have a different log.
  */
-#include "replica/replica_internal.h"
+#include "replica/group/contacts.h"
+
+#include "replica/group/group.h"
 
 #define SEARCH_DISKS 16u /* The number of disks that one step of a search asks. */
 #define SEARCH_STEP_NS (400 * NS_PER_MS)
@@ -39,10 +41,11 @@ static void add_member(struct replica_group *g, const struct membership *m,
     if (!c) {
         all->contact = realloc_must(all->contact, (all->n + 1) * sizeof *c);
         c = &all->contact[all->n++];
-        *c = (struct contact){.first = peer_of_disk(g->replica, member)};
+        *c = (struct contact){.first = peer_of_disk(&g->replica->peers, member)};
     }
     if (!uuid_equal(&c->member, member))
         *c = (struct contact){.first = c->first, .member = *member, .source = c->source};
+    assert(uuid_same_disk(&c->first->node.identity, member));
     c->slot = m->slot;
     c->recoveries = m->label.recoveries;
 }
@@ -72,7 +75,7 @@ static bool may_help(const struct replica_group *g, const struct contact *c)
     if (!c->first->node.address[0] || c->recoveries != g->acceptor.committed.label.recoveries ||
         divergence_excludes(g, &c->member))
         return false;
-    return g->catchup.asks_all_contacts || contact_votes(g, c);
+    return g->contacts.asks_all || contact_votes(g, c);
 }
 
 unsigned peers_of_group(struct replica_group *g)
@@ -88,7 +91,7 @@ struct peer *peer_of_group(struct replica_group *g, unsigned i)
 {
     contacts_for_each(c, g) {
         if (may_help(g, c) && i-- == 0)
-            return peer_at(g, c);
+            return peer_at(c->first, g->id);
     }
     return NULL;
 }
@@ -97,9 +100,9 @@ struct peer *peer_of_group(struct replica_group *g, unsigned i)
 
 static void ask_disk(struct replica_group *g, const struct uuid *disk)
 {
-    struct peer *p = peer_of_disk(g->replica, disk);
+    struct peer *p = peer_of_disk(&g->replica->peers, disk);
     struct find_request find = {.group = g->id};
-    if (p->state == PEER_UP)
+    if (peer_is_up(p))
         dialer_send(&p->dialer, &(struct msg){.type = MSG_FIND, .target = *disk, .u.find = &find});
     else
         peer_want(p);

@@ -7,9 +7,10 @@
  * BEAT. Such a group is "starved", and the replica repeats its last acknowledgement as soon as the
  * credits suffice again.
  */
-#include "replica/replica_internal.h"
+#include "replica/group/credits.h"
 
 #include "base/util/mark.h"
+#include "replica/server/connection.h"
 
 #define STARVED_POLL_NS (5 * NS_PER_MS)
 #define LOG_MIB_PER_STREAM 40u /* See docs/internals/store.md#uncommitted-entries. */
@@ -20,11 +21,11 @@
  */
 static void warn_of_small_log(struct replica *r)
 {
-    unsigned n = r->n_streams;
+    unsigned n = r->streams->n;
     uint64_t mib = r->superblock.wal_bytes >> 20;
-    if (mib >= (uint64_t)n * LOG_MIB_PER_STREAM || n < 2 * r->warned_streams)
+    if (mib >= (uint64_t)n * LOG_MIB_PER_STREAM || n < 2 * r->streams->warned)
         return;
-    r->warned_streams = n;
+    r->streams->warned = n;
     log_warning(
         "shard %u serves %u volumes but has a WAL of only %llu MiB: if their front ends fail under "
         "load, writes to all of these volumes may wait until some have a front end again; "
@@ -39,9 +40,10 @@ static void set_streaming(struct replica_group *g, bool streaming)
     streaming &= !(g->acceptor.committed.label.flags & LABEL_CATALOG);
     if (g->streaming == streaming)
         return;
+    assert(streaming || r->streams->n > 0);
     g->streaming = streaming;
-    r->n_streams += streaming ? 1 : -1u;
-    store_set_streams(r->store, r->n_streams);
+    r->streams->n += streaming ? 1 : -1u;
+    store_set_streams(r->store, r->streams->n);
     warn_of_small_log(r);
 }
 
@@ -69,15 +71,15 @@ void credits_after_step(struct replica_group *g)
     if (!g->streaming || r->closing || suffice(g, c) || !c->growing ||
         !list_empty(&g->starved_link))
         return;
-    if (list_empty(&r->starved))
-        timer_set(r->reactor, &r->starved_timer, io_now(r->reactor) + STARVED_POLL_NS);
-    list_push_back(&r->starved, &g->starved_link);
+    if (list_empty(&r->streams->starved))
+        timer_set(r->reactor, &r->streams->timer, io_now(r->reactor) + STARVED_POLL_NS);
+    list_push_back(&r->streams->starved, &g->starved_link);
 }
 
 static void on_timer(struct timer *t)
 {
-    struct replica *r = container_of(t, struct replica, starved_timer);
-    list_for_each_safe(l, &r->starved) {
+    struct replica *r = container_of(t, struct streams, timer)->replica;
+    list_for_each_safe(l, &r->streams->starved) {
         struct replica_group *g = container_of(l, struct replica_group, starved_link);
         struct credits c;
         store_credits(r->store, g->id, &c);
@@ -87,20 +89,22 @@ static void on_timer(struct timer *t)
         list_remove(l);
         replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_CREDITS});
     }
-    if (!list_empty(&r->starved))
+    if (!list_empty(&r->streams->starved))
         timer_set(r->reactor, t, io_now(r->reactor) + STARVED_POLL_NS);
 }
 
 void credits_init(struct replica *r)
 {
-    list_init(&r->starved);
-    r->starved_timer.fn = on_timer;
+    r->streams = calloc_must(1, sizeof *r->streams);
+    r->streams->replica = r;
+    list_init(&r->streams->starved);
+    r->streams->timer.fn = on_timer;
 }
 
 void credits_stop(struct replica_group *g)
 {
     set_streaming(g, false);
     list_remove(&g->starved_link);
-    if (list_empty(&g->replica->starved))
-        timer_cancel(g->replica->reactor, &g->replica->starved_timer);
+    if (list_empty(&g->replica->streams->starved))
+        timer_cancel(g->replica->reactor, &g->replica->streams->timer);
 }

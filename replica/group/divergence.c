@@ -12,12 +12,13 @@
  * - A replica that can no longer be part of a majority stops voting until `qbd recover` makes it
  *   the only voter.
  */
-#include "replica/replica_internal.h"
+#include "replica/group/divergence.h"
 
 #include <stdio.h>
 
 #include "base/util/mark.h"
-#include "replica/group/problem.h"
+#include "replica/server/connection.h"
+#include "replica/shard/problem.h"
 
 /* Most contradictions show in the first request between the two sides. The periodic comparison is
  * for replicas that have nothing to ask each other. Only a log that has grown or was loaded from
@@ -60,11 +61,12 @@ static struct divergence_record current_record(const struct replica_group *g,
 
 static bool save_record(struct replica_group *g, const struct divergence_record *d)
 {
+    assert(d->n_peers <= MEMBERS_MAX && (d->n_peers > 0 || !d->outvoted));
     if (memcmp(d, store_divergence(g->replica->store, g->id), sizeof *d) == 0)
         return false;
     store_set_divergence(g->replica->store, g->id, d);
-    roster_watch(g);
-    status_note_state(g);
+    inventory_watch(g);
+    g->replica->groups->handler->on_divergence_changed(g);
     return true;
 }
 
@@ -226,8 +228,13 @@ void divergence_ask(struct replica_group *g, struct peer *p)
 void divergence_peer_is_up(struct replica_group *g, struct peer *p)
 {
     const struct contact *c = contact_of(g, p);
-    if (c && c->owes_history && peer_find(g, c) == p)
+    if (!c || !c->owes_history)
+        return;
+    struct peer *own = peer_at(c->first, g->id);
+    if (own == p)
         divergence_ask(g, p);
+    else
+        peer_want(own); /* The peer has the group in another shard. */
 }
 
 static void on_timer(struct timer *t);
@@ -267,9 +274,9 @@ static void on_timer(struct timer *t)
             (ask_all || c->owes_history) && acceptor_is_voter(&g->acceptor) && contact_votes(g, c);
         if (!c->owes_history)
             continue;
-        struct peer *p = peer_at(g, c);
+        struct peer *p = peer_at(c->first, g->id);
         unanswered = true;
-        if (p->state == PEER_UP)
+        if (peer_is_up(p))
             divergence_ask(g, p);
         else
             peer_want(p);
@@ -278,17 +285,6 @@ static void on_timer(struct timer *t)
         compare_in(g, COMPARE_UNRESOLVED_NS);
     else if (suspect || unanswered)
         compare_in(g, COMPARE_INTERVAL_NS);
-}
-
-/* No operation that is in progress may change the log from now on. */
-static void stop_voting(struct replica_group *g)
-{
-    MARK("divergence: outvoted");
-    backlog_drop_group(g);
-    if (g->acceptor.stream != ACCEPTOR_NO_LINK)
-        replica_step(
-            g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = g->acceptor.stream});
-    catchup_stop(g);
 }
 
 /*
@@ -315,7 +311,7 @@ static void note_conflict(struct replica_group *g, const struct uuid *identity, 
     MARK("divergence: a voter contradicts the own log");
     log_record(g, &d);
     if (d.outvoted && !was_outvoted)
-        stop_voting(g);
+        g->replica->groups->handler->on_outvoted(g);
     /* The other voters decide which side has a majority, and they need to know the result. */
     compare_in(g, 0);
 }
@@ -334,20 +330,20 @@ static void compare_with(struct replica_group *g, const struct uuid *identity, c
 }
 
 /* A connection names only a disk. Returns the voter on that disk, or else the disk. */
-static const struct uuid *sender(const struct replica_group *g, const struct connection *s)
+static const struct uuid *sender(const struct replica_group *g, const struct caller *from)
 {
     const struct membership *m = &g->acceptor.committed;
     for (unsigned i = 0; i < m->n_voters; i++)
-        if (uuid_same_disk(&m->voter[i], &s->caller.identity))
+        if (uuid_same_disk(&m->voter[i], &from->identity))
             return &m->voter[i];
-    return &s->caller.identity;
+    return &from->identity;
 }
 
-void divergence_on_history(struct connection *s, struct replica_group *g, const struct msg *m)
+void divergence_on_history(struct caller *from, struct replica_group *g, const struct msg *m)
 {
-    if (s->caller.role == ROLE_REPLICA)
-        compare_with(g, sender(g, s), m);
-    send_history(g, &s->caller.peer, &s->caller.identity);
+    if (from->role == ROLE_REPLICA)
+        compare_with(g, sender(g, from), m);
+    send_history(g, &from->peer, &from->identity);
 }
 
 /* ---- other messages that name a committed position ---- */
@@ -393,11 +389,11 @@ static void check_beat(struct replica_group *g, const struct msg *m)
     g->divergence.frontend_slot = slot;
 }
 
-bool divergence_admits_request(struct connection *s, struct replica_group *g, const struct msg *m)
+bool divergence_admits_request(struct caller *from, struct replica_group *g, const struct msg *m)
 {
     if (m->type == MSG_HISTORY)
         return true;
-    if (s->caller.role != ROLE_REPLICA) {
+    if (from->role != ROLE_REPLICA) {
         if (divergence_is_outvoted(g))
             return false;
         if (m->type == MSG_BEAT)
@@ -407,11 +403,10 @@ bool divergence_admits_request(struct connection *s, struct replica_group *g, co
     const struct log_pos *pos = committed_position(m);
     uint64_t slot = pos ? conflict_at(g, pos) : 0;
     if (slot != 0)
-        note_conflict(g, sender(g, s), slot, false);
-    if (!divergence_excludes(g, sender(g, s)))
+        note_conflict(g, sender(g, from), slot, false);
+    if (!divergence_excludes(g, sender(g, from)))
         return true;
-    send_history(g, &s->caller.peer,
-                 &s->caller.identity); /* The requester may not have the proof yet. */
+    send_history(g, &from->peer, &from->identity); /* The requester may not have the proof yet. */
     return false;
 }
 

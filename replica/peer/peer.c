@@ -6,103 +6,161 @@
  * There is one connection to each shard of a peer, which all groups of that shard share. The
  * peer's first HELLO tells how many shards it has.
  */
-#include "replica/replica_internal.h"
+#include "replica/peer/peer.h"
 
-#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "replica/server/connection.h"
 
-/* A connection comes up rarely, but attempts to reach an absent peer fail several times a second.
- */
-static void peer_changed(struct peer *p)
+/* A timeout closes a connection on which no message has arrived for this long. */
+#define PEER_SILENT_NS (4 * NS_PER_S)
+#define PEER_UNRESPONSIVE_TEXT                                                                \
+    "it is connected but does not answer requests (its disk or daemon hangs, or the network " \
+    "drops large packets)"
+
+#define PEER_RETRY_NS (200 * NS_PER_MS)
+
+/* ---- problems ---- */
+
+/* The connections to all shards of a peer share one filter, so that a fault is logged once. */
+static void set_problem(struct peer *p, const char *text)
 {
-    struct replica *r = p->replica;
-    if (p->state == PEER_UP) {
-        list_for_each(l, &r->groups)
-            divergence_peer_is_up(container_of(l, struct replica_group, link), p);
-    }
-    list_for_each_safe(l, &r->peer_users) {
-        struct replica_group *g = container_of(l, struct replica_group, peer_user_link);
-        catchup_peer_changed(g, p);
-        resync_peer_changed(g, p);
-        if (g->catchup.state == CATCHUP_IDLE && g->resync.phase == RESYNC_NONE)
-            list_remove(l);
-    }
-    repair_peer_changed(p);
-    scrub_peer_changed(p);
+    snprintf(p->problem, sizeof p->problem, "%s", text);
+    struct peer *common = p->first;
+    if (!error_filter_admits(&common->log_filter, io_now(p->peers->self->reactor), p->problem))
+        return;
+    common->problem_logged = true;
+    log_warning("peer %s (%s): %s", p->node.name, p->node.address, p->problem);
 }
 
-/* The groups that wait for the first shard's connection, but need another, now wait for that. */
-static void learn_shards(struct peer *p, unsigned n_shards)
+void peer_timed_out(struct peer *p)
 {
-    MARK("peer: a connection for each shard");
-    p->n_shards = n_shards;
-    list_for_each(l, &p->replica->groups) {
-        struct replica_group *g = container_of(l, struct replica_group, link);
-        const struct contact *c = contact_of(g, p);
-        struct peer *own = c ? peer_at(g, c) : p;
-        if (own == p)
-            continue;
-        catchup_peer_replaced(g, p, own);
-        resync_list_peer_replaced(g, p, own);
-        scrub_peer_replaced(g, p, own);
-        if (c->owes_history)
-            peer_want(own);
+    if (!peer_is_up(p))
+        return;
+    p->unresponsive = true;
+    set_problem(p, PEER_UNRESPONSIVE_TEXT);
+    /* If its host has lost power, TCP would notice that only after many minutes. */
+    if (io_now(p->peers->self->reactor) - p->dialer.heard_ns >= PEER_SILENT_NS)
+        dialer_close(&p->dialer);
+}
+
+static void clear_problem(struct peer *p)
+{
+    struct peer *common = p->first;
+    p->problem[0] = 0;
+    p->unresponsive = false;
+    if (common->problem_logged) {
+        log_info("peer %s (%s) answers again", p->node.name, p->node.address);
+        common->problem_logged = false;
+        common->log_filter = (struct error_filter){0};
     }
 }
+
+/* ---- requests ---- */
+
+void peer_request_end(struct peer_request *q)
+{
+    if (!q->active)
+        return;
+    if (q->cookie)
+        hash_remove(&q->peer->peers->requests_by_cookie, q->cookie);
+    list_remove(&q->link);
+    q->cookie = 0;
+    q->active = false;
+}
+
+void peer_request_wait(struct peer_request *q, struct peer *p, uint64_t group)
+{
+    assert(p->dialer.state != DIALER_CLOSED);
+    peer_request_end(q);
+    q->peer = p;
+    q->group = group;
+    q->active = true;
+    list_push_back(&p->requests, &q->link);
+}
+
+void peer_request_send(struct peer_request *q, struct peer *p, struct msg *m)
+{
+    assert(!peer_is_connecting(p));
+    peer_request_wait(q, p, m->group);
+    q->cookie = m->cookie = p->peers->next_cookie++;
+    hash_put(&p->peers->requests_by_cookie, q->cookie, q);
+    dialer_send(&p->dialer, m);
+}
+
+static void fail_request(struct peer_request *q)
+{
+    peer_request_end(q);
+    if (q->on_down)
+        q->on_down(q);
+}
+
+static void resume_request(struct peer_request *q)
+{
+    assert(q->cookie == 0);
+    struct peer *own = peer_at(q->peer->first, q->group);
+    if (own == q->peer) {
+        q->on_up(q);
+        return;
+    }
+    peer_want(own);
+    if (peer_is_connecting(own))
+        peer_request_wait(q, own, q->group);
+    else
+        fail_request(q);
+}
+
+/* Skips the requests that begin or end during the calls. */
+static void for_each_request(struct peer *p, void (*fn)(struct peer_request *q))
+{
+    struct list todo, *l;
+    list_init(&todo);
+    while ((l = list_pop_front(&p->requests)))
+        list_push_back(&todo, l);
+    while ((l = list_pop_front(&todo))) {
+        list_push_back(&p->requests, l);
+        fn(container_of(l, struct peer_request, link));
+    }
+}
+
+/* ---- connections ---- */
 
 static void on_up(struct dialer *d)
 {
     static_assert(REACTORS_MAX <= SHARDS_MAX, "the dialer limits the number of shards");
     struct peer *p = container_of(d, struct peer, dialer);
     snprintf(p->problem, sizeof p->problem, "%s", p->unresponsive ? PEER_UNRESPONSIVE_TEXT : "");
-    if (p->n_shards == 1 && d->n_shards > 1)
-        learn_shards(p, d->n_shards);
-    p->state = PEER_UP;
-    peer_changed(p);
+    if (p->n_shards == 1 && d->n_shards > 1) {
+        MARK("peer: a connection for each shard");
+        p->n_shards = d->n_shards;
+    }
+    p->peers->handler->on_up(p);
+    for_each_request(p, resume_request);
 }
 
 static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
 {
     struct peer *p = container_of(d, struct peer, dialer);
-    if (m->type == MSG_FOUND) {
-        contacts_on_found(p->replica, m->u.found);
-        return;
-    }
-    struct replica_group *g = replica_find_group(p->replica, m->group);
-    if (g && !contact_of(g, p))
-        g = NULL; /* The request came from a member that was dropped since. */
-    struct msg refusal;
-    if (g && !divergence_admits_answer(p, g, m)) {
-        /* Every requester already handles a NACK as "this peer cannot help". */
-        refusal = (struct msg){.type = MSG_NACK, .cookie = m->cookie, .group = m->group};
-        m = &refusal;
-    }
-    peer_note_answer(p, g, m);
-    if (m->type == MSG_BLOCKS_REPLY || m->type == MSG_NACK)
-        repair_on_answer(p, m, payload);
-    if (m->type == MSG_DIGESTS_REPLY || m->type == MSG_CRCS_REPLY || m->type == MSG_NACK)
-        scrub_on_answer(p, m);
-    if (!g || m->type == MSG_HISTORY)
-        return;
-    catchup_on_msg(g, p, m);
-    resync_on_msg(g, p, m, payload);
+    if (m->type != MSG_FOUND) /* This reply does not need the peer's disk. */
+        clear_problem(p);
+    bool admitted = p->peers->handler->admits(p, m);
+    struct peer_request *q = hash_get(&p->peers->requests_by_cookie, m->cookie);
+    if (q && q->peer == p && q->group == m->group)
+        q->on_reply(q, admitted ? m : &(struct msg){.type = MSG_NACK}, payload);
 }
 
 static void on_problem(struct dialer *d, const struct dialer_problem *problem)
 {
-    peer_set_problem(container_of(d, struct peer, dialer), "%s", problem->text);
+    set_problem(container_of(d, struct peer, dialer), problem->text);
 }
 
 static void on_closed(struct dialer *d)
 {
     struct peer *p = container_of(d, struct peer, dialer);
-    p->state = PEER_DOWN;
-    p->retry_at_ns = io_now(p->replica->reactor) + CATCHUP_RETRY_NS;
-    if (!p->replica->closing)
-        peer_changed(p);
+    p->retry_at_ns = io_now(p->peers->self->reactor) + PEER_RETRY_NS;
+    for_each_request(p, p->peers->closed ? peer_request_end : fail_request);
 }
 
 static const struct dialer_handler handler = {
@@ -110,26 +168,25 @@ static const struct dialer_handler handler = {
 
 void peer_want(struct peer *p)
 {
-    uint64_t now = io_now(p->replica->reactor);
-    if (p->state != PEER_DOWN || now < p->retry_at_ns || !p->node.address[0] || p->replica->closing)
+    uint64_t now = io_now(p->peers->self->reactor);
+    if (p->dialer.state != DIALER_CLOSED || now < p->retry_at_ns || !p->node.address[0] ||
+        p->peers->closed)
         return;
-    if (dialer_open(&p->dialer, &p->replica->server.self, &p->node, &handler))
-        p->state = PEER_CONNECTING;
-    else
+    if (!dialer_open(&p->dialer, p->peers->self, &p->node, &handler))
         p->retry_at_ns = now + DIALER_CONNECT_TIMEOUT_NS;
 }
 
-void peers_init(struct replica *r)
+void peers_init(struct peers *all, const struct endpoint *self, const struct peers_handler *h)
 {
-    list_init(&r->peers);
-    list_init(&r->peer_users);
+    *all = (struct peers){.self = self, .handler = h, .next_cookie = 1};
+    list_init(&all->disks);
 }
 
 static void set_node(struct peer *p, const struct node *n)
 {
     if (!p)
         return;
-    if (p->state != PEER_DOWN && strcmp(p->node.address, n->address) != 0)
+    if (strcmp(p->node.address, n->address) != 0)
         dialer_close(&p->dialer);
     p->node = *n;
 }
@@ -137,7 +194,7 @@ static void set_node(struct peer *p, const struct node *n)
 static void look_up(struct peer *first)
 {
     struct node n;
-    if (!book_find(first->replica->book, &first->node.identity, &n) || n.role != ROLE_REPLICA)
+    if (!book_find(first->peers->self->book, &first->node.identity, &n) || n.role != ROLE_REPLICA)
         return;
     if (n.flags & NODE_REMOVED)
         n.address[0] = 0;
@@ -146,37 +203,37 @@ static void look_up(struct peer *first)
         set_node(first->to_shard[shard], &n);
 }
 
-void peers_follow_book(struct replica *r)
+void peers_follow_book(struct peers *all)
 {
-    list_for_each(l, &r->peers)
+    list_for_each(l, &all->disks)
         look_up(container_of(l, struct peer, link));
 }
 
-struct peer *peer_of_disk(struct replica *r, const struct uuid *identity)
+struct peer *peer_of_disk(struct peers *all, const struct uuid *identity)
 {
-    list_for_each(l, &r->peers) {
+    list_for_each(l, &all->disks) {
         struct peer *known = container_of(l, struct peer, link);
         if (uuid_same_disk(&known->node.identity, identity))
             return known;
     }
     struct peer *p = calloc_must(1, sizeof *p);
-    *p = (struct peer){.replica = r, .first = p, .n_shards = 1, .node.identity = *identity};
-    list_push_back(&r->peers, &p->link);
+    *p = (struct peer){.peers = all, .first = p, .n_shards = 1, .node.identity = *identity};
+    list_init(&p->requests);
+    list_push_back(&all->disks, &p->link);
     look_up(p);
     return p;
 }
 
 static void close_peer(struct peer *p)
 {
-    if (!p)
-        return;
-    if (p->state != PEER_DOWN)
+    if (p)
         dialer_close(&p->dialer);
 }
 
-void peers_close(struct replica *r)
+void peers_close(struct peers *all)
 {
-    list_for_each(l, &r->peers) {
+    all->closed = true;
+    list_for_each(l, &all->disks) {
         struct peer *first = container_of(l, struct peer, link);
         close_peer(first);
         for (unsigned shard = 1; shard < SHARDS_MAX; shard++)
@@ -184,37 +241,40 @@ void peers_close(struct replica *r)
     }
 }
 
-void peers_free(struct replica *r)
+static void free_peer(struct peer *p)
 {
-    for (struct list *l; (l = list_pop_front(&r->peers));) {
-        struct peer *first = container_of(l, struct peer, link);
-        for (unsigned shard = 1; shard < SHARDS_MAX; shard++)
-            free(first->to_shard[shard]);
-        free(first);
-    }
+    if (p)
+        for_each_request(p, peer_request_end);
+    free(p);
 }
 
-const struct peer *peer_find(const struct replica_group *g, const struct contact *c)
+void peers_free(struct peers *all)
 {
-    const struct peer *first = c->first;
-    unsigned shard = shard_of_group(g->id, first->n_shards);
+    for (struct list *l; (l = list_pop_front(&all->disks));) {
+        struct peer *first = container_of(l, struct peer, link);
+        for (unsigned shard = 1; shard < SHARDS_MAX; shard++)
+            free_peer(first->to_shard[shard]);
+        free_peer(first);
+    }
+    hash_free(&all->requests_by_cookie);
+}
+
+const struct peer *peer_find(const struct peer *first, uint64_t group)
+{
+    unsigned shard = shard_of_group(group, first->n_shards);
     return shard == 0 ? first : first->to_shard[shard];
 }
 
-struct peer *peer_at(struct replica_group *g, const struct contact *c)
+struct peer *peer_at(struct peer *first, uint64_t group)
 {
-    struct replica *r = g->replica;
-    struct peer *first = c->first;
-    unsigned shard = shard_of_group(g->id, first->n_shards);
-    if (list_empty(&g->peer_user_link))
-        list_push_back(&r->peer_users, &g->peer_user_link);
+    assert(first == first->first);
+    unsigned shard = shard_of_group(group, first->n_shards);
     if (shard == 0)
         return first;
     if (!first->to_shard[shard]) {
-        struct peer *p = first->to_shard[shard] = malloc(sizeof *p);
-        if (!p)
-            error_out_of_memory();
-        *p = (struct peer){.replica = r, .first = first, .node = first->node};
+        struct peer *p = first->to_shard[shard] = calloc_must(1, sizeof *p);
+        *p = (struct peer){.peers = first->peers, .first = first, .node = first->node};
+        list_init(&p->requests);
     }
     return first->to_shard[shard];
 }

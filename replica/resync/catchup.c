@@ -19,50 +19,63 @@
  * It also needs a resync if its next entry does not fit on a full disk. Later entries may trim the
  * data that fills the disk, and only a resync gets past the entry and frees that data.
  */
-#include "replica/replica_internal.h"
+#include "replica/resync/catchup.h"
 
-#include <errno.h>
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "replica/resync/fill.h"
+#include "replica/server/connection.h"
+
+/* For this long, only the group's own voters are asked. */
+#define CATCHUP_VOTERS_NS (2 * NS_PER_S)
+#define CATCHUP_TIMEOUT_NS (5 * NS_PER_S)
+/* A slower reply may be queued behind resync data, so resyncs then slow down. */
+#define CATCHUP_LINE_NS (500 * NS_PER_MS)
+/* Resyncs stay slow for this long, so that the next peer that is asked is also free to reply. */
+#define CATCHUP_WAY_NS (6 * NS_PER_S)
+/* The same during a resync, which needs time to free the blocks that were trimmed. */
+#define FULL_RESYNC_WAIT_NS (10 * NS_PER_S)
+
+struct catchups {
+    struct list blocked; /* The catch-ups that wait for room in the store. */
+};
 
 static void set_timer(struct replica_group *g, uint64_t in_ns)
 {
-    timer_set(g->replica->reactor, &g->catchup.timer, io_now(g->replica->reactor) + in_ns);
+    timer_set(g->replica->reactor, &g->catchup->timer, io_now(g->replica->reactor) + in_ns);
 }
 
 static void wait_for_answer(struct replica_group *g)
 {
-    g->catchup.heard_ns = io_now(g->replica->reactor);
+    g->catchup->heard_ns = io_now(g->replica->reactor);
     set_timer(g, CATCHUP_LINE_NS);
 }
 
-static void drop_piece(struct catchup *c)
+static void end_request(struct catchup *c)
 {
     for (uint32_t i = 0; i < c->n_entries; i++)
         entry_unref(c->entries[i]);
     free(c->entries);
     c->entries = NULL;
     c->n_entries = 0;
-    c->received_bytes = 0;
+    peer_request_end(&c->request);
 }
 
 static void become_idle(struct replica_group *g)
 {
-    struct catchup *c = &g->catchup;
-    drop_piece(c);
+    struct catchup *c = g->catchup;
+    end_request(c);
     timer_cancel(g->replica->reactor, &c->timer);
     list_remove(&c->blocked_link);
     c->full_since_ns = 0;
     c->state = CATCHUP_IDLE;
-    c->peer = NULL;
-    c->cookie = 0;
-    status_note_state(g);
+    group_note_state(g);
 }
 
 static void forget_round(struct replica_group *g)
 {
-    struct catchup *c = &g->catchup;
+    struct catchup *c = g->catchup;
     c->failed_peers = 0;
     contacts_for_each(other, g)
         other->asked = other->too_old = other->behind = false;
@@ -93,7 +106,7 @@ static struct tally count_contacts(struct replica_group *g)
 /* A new learner may copy a whole volume from the logs, so the bounds of a resync apply. */
 static bool is_paced(const struct replica_group *g)
 {
-    return g->resync.phase == RESYNC_WAITING && !acceptor_is_voter(&g->acceptor);
+    return g->resync->phase == RESYNC_WAITING && !acceptor_is_voter(&g->acceptor);
 }
 
 /*
@@ -108,8 +121,8 @@ static uint64_t piece_bytes(const struct replica_group *g)
 
 static void ask(struct replica_group *g)
 {
-    struct catchup *c = &g->catchup;
-    drop_piece(c);
+    struct catchup *c = g->catchup;
+    end_request(c);
     uint64_t now = io_now(g->replica->reactor);
     replica_follow_book(g->replica);
     if (is_paced(g) && !pace_allows(&g->replica->pace, now)) {
@@ -118,14 +131,12 @@ static void ask(struct replica_group *g)
         return;
     }
     c->state = CATCHUP_RECEIVING;
-    c->cookie = g->replica->next_cookie++;
     c->from = acceptor_commit_pos(&g->acceptor);
     struct msg m = {.type = MSG_CATCHUP,
-                    .cookie = c->cookie,
                     .group = g->id,
-                    .target = contact_of(g, c->peer)->member,
+                    .target = contact_of(g, c->request.peer)->member,
                     .u.catchup = {.from = c->from, .max_bytes = piece_bytes(g)}};
-    dialer_send(&c->peer->dialer, &m);
+    peer_request_send(&c->request, c->request.peer, &m);
     wait_for_answer(g);
 }
 
@@ -135,7 +146,7 @@ static void ask(struct replica_group *g)
  */
 static bool must_resync(struct replica_group *g)
 {
-    const struct catchup *c = &g->catchup;
+    const struct catchup *c = g->catchup;
     struct tally t = count_contacts(g);
     if (t.too_old == 0 || divergence_is_unresolved(g))
         return false;
@@ -145,7 +156,7 @@ static bool must_resync(struct replica_group *g)
      * A replica that already needs a resync does not wait. Otherwise a replica that restarts
      * repeatedly would never begin its next resync.
      */
-    bool decided = g->resync.phase == RESYNC_WAITING || g->resync.phase == RESYNC_FILLING ||
+    bool decided = g->resync->phase == RESYNC_WAITING || g->resync->phase == RESYNC_FILLING ||
                    io_now(g->replica->reactor) - c->too_old_ns >= CATCHUP_DECIDE_NS;
     return decided && membership_has_quorum(&g->acceptor.committed, t.asked + 1);
 }
@@ -168,27 +179,27 @@ static bool looks_around(struct replica_group *g)
 /* A voter that restarts must not make all its groups ask the whole cluster. */
 static void widen_search(struct replica_group *g)
 {
-    struct catchup *c = &g->catchup;
+    struct catchup *c = g->catchup;
     uint64_t now = io_now(g->replica->reactor);
     if (c->stalled_ns == 0)
         c->stalled_ns = now;
     if (now - c->stalled_ns < CATCHUP_VOTERS_NS && !is_cut_off(g))
         return;
-    MARK_IF(!c->asks_all_contacts, "catchup: no voter that it knows of could help");
-    c->asks_all_contacts = true;
+    MARK_IF(!g->contacts.asks_all, "catchup: no voter that it knows of could help");
+    g->contacts.asks_all = true;
     contacts_search(g);
 }
 
 static void pause_or_finish(struct replica_group *g)
 {
-    struct catchup *c = &g->catchup;
+    struct catchup *c = g->catchup;
     struct tally t = count_contacts(g);
     /*
      * A peer that is not ahead of this replica has a log that reaches back far enough. It just
      * cannot confirm that for a slot that it does not know to be committed.
      */
     bool ahead =
-        g->resync.phase == RESYNC_WAITING && t.behind != 0 && t.too_old == 0 && !is_cut_off(g);
+        g->resync->phase == RESYNC_WAITING && t.behind != 0 && t.too_old == 0 && !is_cut_off(g);
     MARK_IF(ahead, "catchup: needs a resync, and is ahead of who answers");
     bool met = (c->target.slot > 0 || ahead) && c->target.slot <= g->acceptor.commit;
     if (met || ahead) {
@@ -200,19 +211,17 @@ static void pause_or_finish(struct replica_group *g)
         c->too_old_ns = 0;
     }
     /* The stream has delivered the entries in the meantime, or none were missing. */
-    if (met || (c->target.slot == 0 && g->resync.phase != RESYNC_WAITING && !looks_around(g))) {
+    if (met || (c->target.slot == 0 && g->resync->phase != RESYNC_WAITING && !looks_around(g))) {
         MARK("catchup: the stream brought it meanwhile");
-        c->asks_all_contacts = false;
+        g->contacts.asks_all = false;
         become_idle(g);
         return;
     }
-    drop_piece(c);
-    c->peer = NULL;
-    c->cookie = 0;
+    end_request(c);
     c->failed_peers = 0;
     if (must_resync(g)) {
         /* A learner is expected to be behind, and a lack of space is logged once. */
-        if (!is_paced(g) && !g->resync.waits_for_space && !resync_fill_is_freeing(g))
+        if (!is_paced(g) && !g->resync->waits_for_space && !resync_fill_is_freeing(g))
             log_error("%s: too far behind for log catch-up (slot %llu); starting resync, no action "
                       "needed",
                       g->label, (unsigned long long)g->acceptor.commit);
@@ -222,8 +231,8 @@ static void pause_or_finish(struct replica_group *g)
     }
     widen_search(g);
     c->state = CATCHUP_PAUSING;
-    status_note_state(g);
-    set_timer(g, g->resync.phase == RESYNC_WAITING ? 10 * CATCHUP_RETRY_NS : CATCHUP_RETRY_NS);
+    group_note_state(g);
+    set_timer(g, g->resync->phase == RESYNC_WAITING ? 10 * CATCHUP_RETRY_NS : CATCHUP_RETRY_NS);
 }
 
 static void try_next_peer(struct replica_group *g);
@@ -240,29 +249,30 @@ static void forget_peer(struct contact *c)
 
 static void try_peer(struct replica_group *g, struct peer *p)
 {
-    struct catchup *c = &g->catchup;
-    c->peer = p;
-    if (p->state == PEER_UP) {
+    struct catchup *c = g->catchup;
+    assert(!c->request.active);
+    c->request.peer = p;
+    if (peer_is_up(p)) {
         ask(g);
         return;
     }
     peer_want(p);
-    if (p->state != PEER_CONNECTING) {
+    if (!peer_is_connecting(p)) {
         forget_peer(contact_of(g, p));
         c->failed_peers++;
         try_next_peer(g);
         return;
     }
     c->state = CATCHUP_CONNECTING;
+    peer_request_wait(&c->request, p, g->id);
     set_timer(g, DIALER_CONNECT_TIMEOUT_NS);
 }
 
 static void try_next_peer(struct replica_group *g)
 {
-    struct catchup *c = &g->catchup;
+    struct catchup *c = g->catchup;
     unsigned n = peers_of_group(g);
-    drop_piece(c);
-    c->cookie = 0;
+    end_request(c);
     if (n == 0 || c->failed_peers >= n) {
         pause_or_finish(g);
         return;
@@ -272,13 +282,13 @@ static void try_next_peer(struct replica_group *g)
 
 static void peer_failed(struct replica_group *g)
 {
-    g->catchup.failed_peers++;
+    g->catchup->failed_peers++;
     try_next_peer(g);
 }
 
 static void peer_is_silent(struct replica_group *g)
 {
-    forget_peer(contact_of(g, g->catchup.peer));
+    forget_peer(contact_of(g, g->catchup->request.peer));
     peer_failed(g);
 }
 
@@ -295,41 +305,33 @@ static void make_resyncs_yield(struct replica_group *g, uint64_t waited_ns)
 
 static void on_timer(struct timer *t)
 {
-    struct replica_group *g = container_of(t, struct replica_group, catchup.timer);
-    struct catchup *c = &g->catchup;
+    struct replica_group *g = container_of(t, struct catchup, timer)->group;
+    struct catchup *c = g->catchup;
     uint64_t waited_ns = io_now(g->replica->reactor) - c->heard_ns;
     if (c->state == CATCHUP_PAUSING && c->target.slot <= g->acceptor.commit &&
-        g->resync.phase == RESYNC_NONE && !looks_around(g))
+        g->resync->phase == RESYNC_NONE && !looks_around(g))
         become_idle(g); /* The replica has rejoined the stream by itself. */
     else if (c->state == CATCHUP_THROTTLED)
-        try_peer(g, c->peer);
+        try_peer(g, c->request.peer);
     else if (c->state == CATCHUP_PAUSING)
         try_next_peer(g);
     else if (c->state == CATCHUP_RECEIVING && waited_ns < CATCHUP_TIMEOUT_NS)
         make_resyncs_yield(g, waited_ns);
     else if (c->state == CATCHUP_RECEIVING &&
-             io_now(g->replica->reactor) - c->peer->gave_log_ns < CATCHUP_TIMEOUT_NS) {
+             io_now(g->replica->reactor) - c->request.peer->gave_log_ns < CATCHUP_TIMEOUT_NS) {
         MARK("catchup: a source gives another group's log first");
         set_timer(g, CATCHUP_TIMEOUT_NS);
     } else if (c->state == CATCHUP_CONNECTING || c->state == CATCHUP_RECEIVING) {
         MARK("catchup: a peer did not answer in time");
-        peer_timed_out(c->peer);
+        peer_timed_out(c->request.peer);
         peer_is_silent(g);
     }
 }
 
-void catchup_init(struct replica_group *g)
-{
-    g->catchup.timer.fn = on_timer;
-    list_init(&g->catchup.blocked_link);
-    /* Keep the replicas from all asking the same peer first. */
-    g->catchup.next_peer = g->replica->superblock.identity.b[0];
-}
-
 void catchup_wanted(struct replica_group *g, const struct log_pos *target)
 {
-    struct catchup *c = &g->catchup;
-    roster_watch(g);
+    struct catchup *c = g->catchup;
+    inventory_watch(g);
     if (target->slot > c->target.slot)
         c->target = *target;
     if (c->state != CATCHUP_IDLE || g->replica->closing || g->life != GROUP_LIVE ||
@@ -342,65 +344,60 @@ void catchup_wanted(struct replica_group *g, const struct log_pos *target)
 void catchup_disk_is_full(struct replica_group *g, const struct log_pos *target, uint64_t since_ns)
 {
     catchup_wanted(g, target);
-    if (g->catchup.state != CATCHUP_IDLE && g->catchup.state != CATCHUP_SUSPENDED)
-        g->catchup.full_since_ns = since_ns;
+    if (g->catchup->state != CATCHUP_IDLE && g->catchup->state != CATCHUP_SUSPENDED)
+        g->catchup->full_since_ns = since_ns;
 }
 
 bool catchup_waits_for_space(const struct replica_group *g)
 {
-    return g->catchup.full_since_ns != 0 && store_is_full(g->replica->store);
+    return g->catchup->full_since_ns != 0 && store_is_full(g->replica->store);
 }
 
-void catchup_peer_changed(struct replica_group *g, struct peer *p)
+static void on_up(struct peer_request *q)
 {
-    struct catchup *c = &g->catchup;
-    if (c->peer != p)
-        return;
-    if (p->state == PEER_UP && c->state == CATCHUP_CONNECTING)
-        ask(g);
-    else if (p->state == PEER_DOWN &&
-             (c->state == CATCHUP_CONNECTING || c->state == CATCHUP_RECEIVING))
-        peer_is_silent(g);
+    struct replica_group *g = container_of(q, struct catchup, request)->group;
+    assert(g->catchup->state == CATCHUP_CONNECTING);
+    ask(g);
 }
 
-void catchup_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new)
+static void on_down(struct peer_request *q)
 {
-    if (g->catchup.peer == old && g->catchup.state == CATCHUP_CONNECTING)
-        try_peer(g, new);
+    struct replica_group *g = container_of(q, struct catchup, request)->group;
+    assert(g->catchup->state == CATCHUP_CONNECTING || g->catchup->state == CATCHUP_RECEIVING);
+    peer_is_silent(g);
 }
 
 /* ---- receiving ---- */
 
 static void take_entry(struct replica_group *g, const struct msg *m)
 {
-    struct catchup *c = &g->catchup;
+    struct catchup *c = g->catchup;
     struct entry *e = m->u.catchup_entry.entry;
     if (e->group != g->id || e->slot != c->from.slot + 1 + c->n_entries ||
         c->n_entries == CATCHUP_PIECE_ENTRIES) {
         log_warning("%s: %s sent an entry out of order; catch-up stops using this peer for now, no "
                     "action needed",
-                    g->label, c->peer->node.name);
-        dialer_close(&c->peer->dialer); /* peer_failed follows */
+                    g->label, c->request.peer->node.name);
+        dialer_close(&c->request.peer->dialer); /* peer_failed follows */
         return;
     }
     if (!c->entries && !(c->entries = malloc(CATCHUP_PIECE_ENTRIES * sizeof(struct entry *))))
         error_out_of_memory();
     c->entries[c->n_entries++] = entry_ref(e);
-    c->received_bytes += entry_payload_bytes(e);
     if (is_paced(g)) {
         pace_take(&g->replica->pace, entry_payload_bytes(e));
         c->learned_bytes += entry_payload_bytes(e);
-        g->replica->n_bytes_resynced += entry_payload_bytes(e);
+        g->replica->stats.bytes_resynced += entry_payload_bytes(e);
     }
     wait_for_answer(g);
 }
 
 static void block(struct replica_group *g)
 {
-    drop_piece(&g->catchup);
-    g->catchup.state = CATCHUP_BLOCKED;
-    list_push_back(&g->replica->blocked_catchups, &g->catchup.blocked_link);
-    timer_cancel(g->replica->reactor, &g->catchup.timer);
+    end_request(g->catchup);
+    g->catchup->state = CATCHUP_BLOCKED;
+    list_push_back(&g->replica->catchups->blocked, &g->catchup->blocked_link);
+    timer_cancel(g->replica->reactor, &g->catchup->timer);
 }
 
 static bool has_tail(const struct replica_group *g)
@@ -415,7 +412,7 @@ static bool has_tail(const struct replica_group *g)
  */
 static uint32_t fitting(const struct replica_group *g)
 {
-    const struct catchup *c = &g->catchup;
+    const struct catchup *c = g->catchup;
     struct store *store = g->replica->store;
     uint32_t n = 0;
     while (n < c->n_entries && acceptor_holds(&g->acceptor, c->entries[n]))
@@ -432,14 +429,14 @@ static uint32_t fitting(const struct replica_group *g)
 /* Makes the current peer the first source of a resync, unless another peer is further ahead. */
 static void note_source(struct replica_group *g, const struct log_pos *commit)
 {
-    struct catchup *c = &g->catchup;
+    struct catchup *c = g->catchup;
     if (commit->slot > c->target.slot)
         c->target = *commit;
     if (commit->slot <= c->best_commit)
         return;
     c->best_commit = commit->slot;
     for (unsigned i = 0; i < peers_of_group(g); i++)
-        if (peer_of_group(g, i) == c->peer)
+        if (peer_of_group(g, i) == c->request.peer)
             c->best_peer = i;
 }
 
@@ -450,13 +447,13 @@ static void note_source(struct replica_group *g, const struct log_pos *commit)
  */
 static void wait_for_space(struct replica_group *g, const struct log_pos *source_commit)
 {
-    struct catchup *c = &g->catchup;
+    struct catchup *c = g->catchup;
     struct replica *r = g->replica;
     uint64_t now = io_now(r->reactor);
     bool full = store_is_full(r->store) && store_can_take(r->store, c->entries, 1) == 0;
-    bool resyncing = g->resync.phase != RESYNC_NONE;
+    bool resyncing = g->resync->phase != RESYNC_NONE;
     MARK("catchup: no space for a single entry");
-    drop_piece(c);
+    end_request(c);
     note_source(g, source_commit);
     c->state = CATCHUP_PAUSING;
     set_timer(g, full ? 5 * CATCHUP_RETRY_NS : CATCHUP_RETRY_NS);
@@ -475,12 +472,12 @@ static void wait_for_space(struct replica_group *g, const struct log_pos *source
 
 static void take_piece(struct replica_group *g, const struct msg *m)
 {
-    struct catchup *c = &g->catchup;
+    struct catchup *c = g->catchup;
     struct replica *r = g->replica;
     const struct entry *last = c->entries[c->n_entries - 1];
     if (m->u.catchup_end.through.slot != last->slot ||
         !ballot_equal(&m->u.catchup_end.through.e, &last->e)) {
-        dialer_close(&c->peer->dialer);
+        dialer_close(&c->request.peer->dialer);
         return;
     }
     uint32_t n = fitting(g);
@@ -510,7 +507,7 @@ static void take_piece(struct replica_group *g, const struct msg *m)
         peer_failed(g);
         return;
     }
-    r->n_catchup_entries += n;
+    r->stats.catchup_entries += n;
     c->total_entries += n;
     c->full_since_ns = 0;
     forget_round(g);
@@ -524,16 +521,16 @@ static void take_piece(struct replica_group *g, const struct msg *m)
 
 static void note_too_old(struct replica_group *g, const struct msg *m)
 {
-    struct catchup *c = &g->catchup;
+    struct catchup *c = g->catchup;
     if (c->too_old_ns == 0)
         c->too_old_ns = io_now(g->replica->reactor);
-    contact_of(g, c->peer)->too_old = true;
+    contact_of(g, c->request.peer)->too_old = true;
     note_source(g, &m->u.catchup_end.commit);
 }
 
 static void on_end(struct replica_group *g, const struct msg *m)
 {
-    struct catchup *c = &g->catchup;
+    struct catchup *c = g->catchup;
     if (m->u.catchup_end.status == CATCHUP_OK && c->n_entries > 0) {
         take_piece(g, m);
         return;
@@ -551,11 +548,11 @@ static void on_end(struct replica_group *g, const struct msg *m)
         }
         note_too_old(g, m);
     }
-    contact_of(g, c->peer)->asked = true;
+    contact_of(g, c->request.peer)->asked = true;
     if (m->u.catchup_end.status != CATCHUP_TOO_OLD &&
         m->u.catchup_end.commit.slot <= g->acceptor.commit &&
-        contact_votes(g, contact_of(g, c->peer)))
-        contact_of(g, c->peer)->behind = true;
+        contact_votes(g, contact_of(g, c->request.peer)))
+        contact_of(g, c->request.peer)->behind = true;
     if (m->u.catchup_end.status == CATCHUP_OK && m->u.catchup_end.commit.slot > c->target.slot)
         /* The peer has more entries but could not send them now. */
         c->target = m->u.catchup_end.commit;
@@ -566,7 +563,7 @@ static void on_end(struct replica_group *g, const struct msg *m)
             log_info("%s: caught up through slot %llu (%llu entries from peers)", g->label,
                      (unsigned long long)g->acceptor.commit, (unsigned long long)c->total_entries);
         c->total_entries = 0;
-        c->asks_all_contacts = false;
+        g->contacts.asks_all = false;
         become_idle(g);
         resync_log_suffices(g);
         return;
@@ -574,13 +571,10 @@ static void on_end(struct replica_group *g, const struct msg *m)
     peer_failed(g); /* The peer has no more entries than this replica, or cannot help. */
 }
 
-void catchup_on_msg(struct replica_group *g, struct peer *p, const struct msg *m)
+static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload)
 {
-    struct catchup *c = &g->catchup;
-    if (m->type == MSG_CATCHUP_ENTRY)
-        p->gave_log_ns = io_now(g->replica->reactor);
-    if (c->state != CATCHUP_RECEIVING || c->peer != p || m->cookie != c->cookie)
-        return; /* The reply belongs to an abandoned request. */
+    struct replica_group *g = container_of(q, struct catchup, request)->group;
+    assert(g->catchup->state == CATCHUP_RECEIVING);
     if (m->type == MSG_CATCHUP_ENTRY)
         take_entry(g, m);
     else if (m->type == MSG_CATCHUP_END)
@@ -591,10 +585,12 @@ void catchup_on_msg(struct replica_group *g, struct peer *p, const struct msg *m
 
 void catchup_continue(struct replica *r)
 {
-    while (!list_empty(&r->blocked_catchups) && store_has_room(r->store)) {
-        struct replica_group *g = container_of(list_pop_front(&r->blocked_catchups),
-                                               struct replica_group, catchup.blocked_link);
-        if (g->catchup.peer && g->catchup.peer->state == PEER_UP)
+    while (!list_empty(&r->catchups->blocked) && store_has_room(r->store)) {
+        struct replica_group *g =
+            container_of(list_pop_front(&r->catchups->blocked), struct catchup, blocked_link)
+                ->group;
+        assert(g->catchup->state == CATCHUP_BLOCKED);
+        if (peer_is_up(g->catchup->request.peer))
             ask(g);
         else
             try_next_peer(g);
@@ -609,15 +605,33 @@ void catchup_stop(struct replica_group *g)
 void catchup_suspend(struct replica_group *g)
 {
     become_idle(g);
-    g->catchup.state = CATCHUP_SUSPENDED;
+    g->catchup->state = CATCHUP_SUSPENDED;
 }
 
 void catchup_release(struct replica_group *g, uint64_t in_ns)
 {
-    struct catchup *c = &g->catchup;
+    struct catchup *c = g->catchup;
     if (c->state != CATCHUP_SUSPENDED || g->replica->closing)
         return;
     forget_round(g);
     c->state = CATCHUP_PAUSING;
     set_timer(g, in_ns);
+}
+
+void catchup_init(struct replica_group *g)
+{
+    g->catchup = calloc_must(1, sizeof *g->catchup);
+    *g->catchup =
+        (struct catchup){.group = g,
+                         .request = {.on_up = on_up, .on_reply = on_reply, .on_down = on_down},
+                         .timer.fn = on_timer};
+    list_init(&g->catchup->blocked_link);
+    /* Keep the replicas from all asking the same peer first. */
+    g->catchup->next_peer = g->replica->superblock.identity.b[0];
+}
+
+void catchups_init(struct replica *r)
+{
+    r->catchups = calloc_must(1, sizeof *r->catchups);
+    list_init(&r->catchups->blocked);
 }

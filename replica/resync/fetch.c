@@ -11,33 +11,31 @@
  *   after the resync's start slot.
  * - A block is marked as lost only if every other voter of every known membership has done so.
  */
-#include "replica/resync/fill.h"
-
 #include <errno.h>
 #include <stdlib.h>
 
-#include "base/util/bits.h"
 #include "base/util/mark.h"
+#include "replica/resync/catchup.h"
+#include "replica/resync/fill.h"
+#include "replica/server/connection.h"
 
 /* How long to wait for the return of a peer that may have the block. */
 #define EXHAUSTED_NS (5 * NS_PER_S)
-static_assert(RESYNC_HOPELESS_NS >= EXHAUSTED_NS + RESYNC_ANSWER_NS,
+static_assert(RESYNC_UNAVAILABLE_NS >= EXHAUSTED_NS + RESYNC_ANSWER_NS,
               "a failed source must stay excluded until blocks are declared unrecoverable");
 
 /* ---- beginning and ending ---- */
-
-static void on_installed(struct store_resync *c);
 
 /* The disk has no space for a chunk. A later pass finds the chunk again. */
 static void note_skipped(struct resync_fill *f)
 {
     struct replica_group *g = f->group;
     MARK("resync: no space for a chunk");
-    if (!g->resync.waits_for_space && !f->skipped && !f->freed)
+    if (!g->resync->waits_for_space && !f->skipped && !f->freed)
         log_warning("%s: resync waits for space, because this disk is full; free space on its file "
                     "system or trim the volume, and the resync continues by itself",
                     g->label);
-    g->resync.waits_for_space = f->skipped = true;
+    g->resync->waits_for_space = f->skipped = true;
 }
 
 /* Begins a round for at most `most` blocks of data. rq->c.most is 0 if the disk is full. */
@@ -49,7 +47,7 @@ static bool begin_round(struct resync_request *rq, uint32_t most)
         return false;
     }
     if (rq->c.most > 0 && !rq->c.in_place)
-        rq->fill->group->resync.waits_for_space = false;
+        rq->fill->group->resync->waits_for_space = false;
     rq->fill->n_rounds++;
     rq->asked_ns = io_now(rq->fill->group->replica->reactor);
     return true;
@@ -64,11 +62,13 @@ static uint64_t round_bytes(uint32_t data_blocks)
 /* Call it when the store has ended the round, or has been told to abandon it. */
 static void end_round(struct resync_request *rq)
 {
+    assert(rq->fill->n_rounds > 0);
     if (rq->state == RESYNC_ASKED)
-        resync_source(rq->fill, rq->peer)->asked_bytes -= round_bytes(rq->c.most);
+        resync_source(rq->fill, rq->request.peer)->asked_bytes -= round_bytes(rq->c.most);
     rq->fill->n_rounds--;
     rq->state = RESYNC_TO_ASK;
-    rq->peer = NULL;
+    peer_request_end(&rq->request);
+    rq->request.peer = NULL;
 }
 
 static void abandon_round(struct resync_request *rq)
@@ -85,25 +85,6 @@ void resync_blocks_abandon(struct resync_request *rq)
     rq->fill->n_requests--;
     free(rq->damage);
     free(rq);
-}
-
-void resync_blocks_want(struct resync_fill *f, const struct store_stale *u)
-{
-    struct resync_request *rq = calloc(1, sizeof *rq);
-    if (!rq)
-        error_out_of_memory();
-    rq->fill = f;
-    rq->state = RESYNC_TO_ASK;
-    rq->since = u->since;
-    rq->c.group = u->group;
-    rq->c.block = u->block;
-    rq->c.from_view = u->from_view;
-    rq->c.fn = on_installed;
-    rq->c.user = rq;
-    memcpy(rq->c.want, u->want, sizeof rq->c.want);
-    list_push_back(&f->requests, &rq->link);
-    f->n_requests++;
-    resync_blocks_ask(rq);
 }
 
 /* ---- choosing a source ---- */
@@ -140,24 +121,24 @@ static struct peer *choose(const struct resync_request *rq, bool *ret_exhausted)
     struct replica_group *g = f->group;
     uint64_t now = io_now(g->replica->reactor);
     struct peer *best = NULL;
-    bool hope = false, asked = false;
+    bool available = false, asked = false;
     unsigned n = peers_of_group(g);
     for (unsigned i = 0; i < n; i++) {
         /* Rotate among equally good peers. */
-        struct peer *p = peer_of_group(g, (unsigned)((i + g->replica->next_cookie) % n));
+        struct peer *p = peer_of_group(g, (unsigned)((i + g->replica->peers.next_cookie) % n));
         peer_want(p);
         if (said_all_bad(rq, p)) {
             asked = true;
             continue;
         }
-        hope |= p->state == PEER_UP && now >= resync_source(f, p)->hopeless_until_ns;
-        if (p->state != PEER_UP || now < resync_source(f, p)->avoid_until_ns ||
+        available |= peer_is_up(p) && now >= resync_source(f, p)->unavailable_until_ns;
+        if (!peer_is_up(p) || now < resync_source(f, p)->avoid_until_ns ||
             resync_source(f, p)->asked_bytes >= RESYNC_PER_SOURCE_BYTES)
             continue;
         if (!best || resync_source(f, p)->asked_bytes < resync_source(f, best)->asked_bytes)
             best = p;
     }
-    *ret_exhausted = asked && !hope;
+    *ret_exhausted = asked && !available;
     return best;
 }
 
@@ -243,11 +224,11 @@ static bool may_ask(const struct resync_fill *f, uint64_t now)
      * that no peer can serve: the chosen entries may be in logs that cannot learn that they are
      * chosen until this replica counts again. On a full disk, the catch-up waits for the resync.
      */
-    bool waits = g->catchup.state == CATCHUP_IDLE || g->catchup.state == CATCHUP_PAUSING ||
+    bool waits = g->catchup->state == CATCHUP_IDLE || g->catchup->state == CATCHUP_PAUSING ||
                  store_is_full(r->store);
-    MARK_IF(g->catchup.state == CATCHUP_PAUSING && g->catchup.target.slot > g->acceptor.commit,
+    MARK_IF(g->catchup->state == CATCHUP_PAUSING && g->catchup->target.slot > g->acceptor.commit,
             "resync: continues while catch-up is paused");
-    if (!waits && g->catchup.target.slot > g->acceptor.commit)
+    if (!waits && g->catchup->target.slot > g->acceptor.commit)
         return false;
     if (pace_is_gentle(&r->pace, now) && f->n_rounds >= RESYNC_GENTLE_ROUNDS)
         return false;
@@ -297,14 +278,12 @@ static bool ask(struct resync_request *rq, struct peer *p)
         return false;
     m.u.blocks.most = rq->c.most;
     rq->state = RESYNC_ASKED;
-    rq->peer = p;
-    rq->cookie = m.cookie = g->replica->next_cookie++;
     resync_source(rq->fill, p)->asked_bytes += round_bytes(rq->c.most);
     pace_take(&g->replica->pace, round_bytes(rq->c.most));
     MARK_IF(rq->newer, "resync: asks for a newer block range");
     if (!rq->newer || !replica_applied_pos(g, &m.u.blocks.at))
         resync_confirm(g, &m.u.blocks.at);
-    dialer_send(&p->dialer, &m);
+    peer_request_send(&rq->request, p, &m);
     return true;
 }
 
@@ -333,7 +312,7 @@ void resync_blocks_ask(struct resync_request *rq)
 
 void resync_blocks_failed(struct resync_request *rq, uint64_t avoid_ns)
 {
-    resync_avoid(rq->fill, rq->peer, avoid_ns);
+    resync_avoid(rq->fill, rq->request.peer, avoid_ns);
     abandon_round(rq);
 }
 
@@ -343,7 +322,7 @@ static void note_damage_at_source(struct resync_request *rq)
     for (uint32_t i = rq->first; i < rq->first + rq->nblocks; i++) {
         if (!bit_get(c->want, i) || !bit_get(c->bad, i))
             continue;
-        const struct uuid *member = &contact_of(rq->fill->group, rq->peer)->member;
+        const struct uuid *member = &contact_of(rq->fill->group, rq->request.peer)->member;
         if (!damage_at(rq, member)) {
             rq->damage = realloc_must(rq->damage, (rq->n_damage + 1) * sizeof *rq->damage);
             rq->damage[rq->n_damage++] = (struct source_damage){.member = *member};
@@ -365,13 +344,13 @@ static void forget_damage(struct resync_request *rq)
 static void note_rejection(struct resync_request *rq)
 {
     /* Reports as of older slots prove nothing about damage that was found later. */
-    if (!rq->newer || !rq->peer) {
+    if (!rq->newer || !rq->request.peer) {
         MARK_IF(rq->said_at > 0, "resync: damaged at sources, as of before the damage here");
         forget_damage(rq);
     }
     rq->newer = true;
-    if (rq->peer)
-        resync_avoid(rq->fill, rq->peer, RESYNC_BEHIND_NS);
+    if (rq->request.peer)
+        resync_avoid(rq->fill, rq->request.peer, RESYNC_BEHIND_NS);
 }
 
 /* The blocks that were born before the new view's first slot have come with the earlier views. */
@@ -400,7 +379,7 @@ static void on_installed(struct store_resync *c)
     if (unfinished && !again)
         note_skipped(rq->fill);
     MARK_IF(too_old, "resync: a block range from before the resync start");
-    if (again && !too_old && rq->peer) {
+    if (again && !too_old && rq->request.peer) {
         MARK("resync: a chunk needs another round");
         note_damage_at_source(rq);
     }
@@ -462,10 +441,11 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
      */
     if (m->u.blocks_reply.wal_ns > 0)
         store_note_client(r->store);
-    g->resync.source_ns = m->u.blocks_reply.wal_ns;
-    r->n_bytes_resynced += m->u.blocks_reply.payload_len;
+    g->resync->source_ns = m->u.blocks_reply.wal_ns;
+    r->stats.bytes_resynced += m->u.blocks_reply.payload_len;
     pace_refund(&r->pace, (uint64_t)rq->c.most * BLOCK_SIZE - m->u.blocks_reply.payload_len);
-    resync_source(f, rq->peer)->asked_bytes -= round_bytes(rq->c.most);
+    resync_source(f, rq->request.peer)->asked_bytes -= round_bytes(rq->c.most);
+    peer_request_end(&rq->request);
     rq->state = RESYNC_INSTALLING;
     copy_reply(rq, m, payload);
     store_resync_install(r->store, &rq->c); /* This may free rq. */
@@ -473,22 +453,51 @@ static void take(struct resync_request *rq, const struct msg *m, struct buf *pay
         resync_is_ahead(f, &m->u.blocks_reply.at);
 }
 
-void resync_blocks_on_msg(struct resync_request *rq, const struct msg *m, struct buf *payload)
+static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload)
 {
+    struct resync_request *rq = container_of(q, struct resync_request, request);
+    assert(rq->state == RESYNC_ASKED);
+    resync_fill_soon(rq->fill->group);
     struct resync_fill *f = rq->fill;
     /* Any other message means that the peer does not have the volume. */
     uint32_t status = m->type == MSG_BLOCKS_REPLY ? m->u.blocks_reply.status : SOURCE_INCOMPLETE;
     if (status != SOURCE_OK) {
         MARK("resync: a source that can't give a block range");
         if (status == SOURCE_INCOMPLETE)
-            resync_source(f, rq->peer)->hopeless_until_ns =
-                io_now(f->group->replica->reactor) + RESYNC_HOPELESS_NS;
+            resync_source(f, rq->request.peer)->unavailable_until_ns =
+                io_now(f->group->replica->reactor) + RESYNC_UNAVAILABLE_NS;
         resync_blocks_failed(rq, resync_avoid_ns(status));
     } else if (m->u.blocks_reply.block != rq->c.block + rq->first ||
                m->u.blocks_reply.nblocks != rq->nblocks ||
                m->u.blocks_reply.payload_len > rq->c.most * BLOCK_SIZE) {
-        dialer_close(&rq->peer->dialer); /* resync_fill_peer_changed follows */
+        dialer_close(&rq->request.peer->dialer); /* on_down() follows */
     } else {
         take(rq, m, payload);
     }
+}
+
+static void on_down(struct peer_request *q)
+{
+    struct resync_request *rq = container_of(q, struct resync_request, request);
+    assert(rq->state == RESYNC_ASKED);
+    resync_fill_soon(rq->fill->group);
+    resync_blocks_failed(rq, 0);
+}
+
+void resync_blocks_want(struct resync_fill *f, const struct store_stale *u)
+{
+    struct resync_request *rq = calloc_must(1, sizeof *rq);
+    rq->fill = f;
+    rq->request = (struct peer_request){.on_reply = on_reply, .on_down = on_down};
+    rq->state = RESYNC_TO_ASK;
+    rq->since = u->since;
+    rq->c.group = u->group;
+    rq->c.block = u->block;
+    rq->c.from_view = u->from_view;
+    rq->c.fn = on_installed;
+    rq->c.user = rq;
+    memcpy(rq->c.want, u->want, sizeof rq->c.want);
+    list_push_back(&f->requests, &rq->link);
+    f->n_requests++;
+    resync_blocks_ask(rq);
 }

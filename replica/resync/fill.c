@@ -19,6 +19,8 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "replica/resync/catchup.h"
+#include "replica/server/connection.h"
 
 #define TICK_NS (50 * NS_PER_MS)
 /* How long to keep blocks that were read as of a slot beyond the local log. */
@@ -38,6 +40,7 @@ void resync_avoid(struct resync_fill *f, const struct peer *p, uint64_t ns)
  */
 static bool end_store_call(struct resync_fill *f)
 {
+    assert(f->in_store);
     f->in_store = false;
     if (f->group)
         return true;
@@ -103,7 +106,7 @@ static struct peer *delta_source(struct resync_fill *f)
     for (unsigned i = 0; i < peers_of_group(g); i++) {
         struct peer *p = peer_of_group(g, i);
         peer_want(p);
-        if (!found && p->state == PEER_UP && now >= resync_source(f, p)->avoid_until_ns)
+        if (!found && peer_is_up(p) && now >= resync_source(f, p)->avoid_until_ns)
             found = p;
     }
     return found;
@@ -116,21 +119,19 @@ static void ask_delta(struct resync_fill *f)
     if (!p)
         return; /* The timer tries again. */
     f->delta.state = DELTA_ASKED;
-    f->delta.peer = p;
-    f->delta.cookie = g->replica->next_cookie++;
     f->delta.asked_ns = io_now(g->replica->reactor);
     struct msg m = {.type = MSG_CHUNKS,
-                    .cookie = f->delta.cookie,
                     .group = g->id,
                     .target = contact_of(g, p)->member,
                     .u.chunks.region = f->delta.chunks.region};
     resync_confirm(g, &m.u.chunks.at);
-    dialer_send(&p->dialer, &m);
+    peer_request_send(&f->delta.request, p, &m);
 }
 
 static void delta_failed(struct resync_fill *f, uint64_t avoid_ns)
 {
-    resync_avoid(f, f->delta.peer, avoid_ns);
+    peer_request_end(&f->delta.request);
+    resync_avoid(f, f->delta.request.peer, avoid_ns);
     f->delta.state = DELTA_TO_ASK;
     ask_delta(f);
 }
@@ -145,8 +146,18 @@ static void on_taken(struct store_chunks *c)
     resync_fill_soon(f->group);
 }
 
-static void on_delta(struct resync_fill *f, const struct msg *m)
+static void on_delta_down(struct peer_request *q)
 {
+    struct resync_fill *f = container_of(q, struct resync_fill, delta.request);
+    assert(f->delta.state == DELTA_ASKED);
+    delta_failed(f, 0);
+}
+
+static void on_delta(struct peer_request *q, const struct msg *m, struct buf *payload)
+{
+    struct resync_fill *f = container_of(q, struct resync_fill, delta.request);
+    assert(f->delta.state == DELTA_ASKED);
+    peer_request_end(q);
     struct store_chunks *c = &f->delta.chunks;
     if (m->type != MSG_CHUNKS_REPLY || m->u.chunks_reply.region != c->region) {
         delta_failed(f, RESYNC_INCOMPLETE_NS);
@@ -219,7 +230,7 @@ static void on_stale(struct store_stale *u)
 static bool may_walk(const struct resync_fill *f)
 {
     /* A single chunk shows whether the disk is still full. */
-    unsigned most = f->freed && f->group->resync.waits_for_space ? 1 : RESYNC_REQUESTS_MAX;
+    unsigned most = f->freed && f->group->resync->waits_for_space ? 1 : RESYNC_REQUESTS_MAX;
     return !f->in_store && !f->blocked && f->pass != PASS_OVER && f->delta.state == DELTA_NONE &&
            f->n_requests < most;
 }
@@ -275,10 +286,10 @@ static void rest(struct resync_fill *f, uint64_t now)
 
 bool resync_fill_is_freeing(const struct replica_group *g)
 {
-    const struct resync_fill *f = g->resync.fill;
+    const struct resync_fill *f = g->resync->fill;
     if (!f || f->freed)
         return false;
-    return f->pass == PASS_DELTAS ? store_is_full(g->replica->store) : g->resync.waits_for_space;
+    return f->pass == PASS_DELTAS ? store_is_full(g->replica->store) : g->resync->waits_for_space;
 }
 
 /* ---- events ---- */
@@ -296,7 +307,7 @@ static uint64_t smooth_rate(uint64_t rate, uint64_t bytes, uint64_t ns)
 
 static void count(struct resync_fill *f, uint64_t now)
 {
-    struct resync *c = &f->group->resync;
+    struct resync *c = f->group->resync;
     uint64_t ns = now - f->counted_ns;
     if (ns < NS_PER_S)
         return;
@@ -315,8 +326,9 @@ static void tick_request(struct resync_request *rq, uint64_t now)
     struct replica_group *g = rq->fill->group;
     if (rq->state == RESYNC_ASKED && now - rq->asked_ns >= RESYNC_ANSWER_NS) {
         MARK("resync: a source did not answer in time");
-        peer_timed_out(rq->peer);
-        resync_source(rq->fill, rq->peer)->hopeless_until_ns = now + RESYNC_HOPELESS_NS;
+        peer_timed_out(rq->request.peer);
+        resync_source(rq->fill, rq->request.peer)->unavailable_until_ns =
+            now + RESYNC_UNAVAILABLE_NS;
         resync_blocks_failed(rq, RESYNC_INCOMPLETE_NS);
     }
     /*
@@ -344,7 +356,7 @@ static uint64_t next_tick(const struct resync_fill *f, uint64_t now)
 
 void resync_fill_tick(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
+    struct resync *c = g->resync;
     struct replica *r = g->replica;
     uint64_t now = io_now(r->reactor);
     look_ahead(c->fill, now);
@@ -361,7 +373,7 @@ void resync_fill_tick(struct replica_group *g)
     list_for_each_safe(l, &f->requests)
         tick_request(container_of(l, struct resync_request, link), now);
     if (f->delta.state == DELTA_ASKED && now - f->delta.asked_ns >= RESYNC_ANSWER_NS) {
-        peer_timed_out(f->delta.peer);
+        peer_timed_out(f->delta.request.peer);
         delta_failed(f, RESYNC_INCOMPLETE_NS);
     } else if (f->delta.state == DELTA_TO_ASK) {
         ask_delta(f);
@@ -372,47 +384,13 @@ void resync_fill_tick(struct replica_group *g)
         timer_set(r->reactor, &c->timer, next);
 }
 
-void resync_fill_peer_changed(struct replica_group *g, struct peer *p)
-{
-    struct resync_fill *f = g->resync.fill;
-    if (p->state == PEER_DOWN) {
-        list_for_each(l, &f->requests) {
-            struct resync_request *rq = container_of(l, struct resync_request, link);
-            if (rq->state == RESYNC_ASKED && rq->peer == p)
-                resync_blocks_failed(rq, 0);
-        }
-        if (f->delta.state == DELTA_ASKED && f->delta.peer == p)
-            delta_failed(f, 0);
-    }
-    resync_fill_soon(g);
-}
-
-void resync_fill_on_msg(struct replica_group *g, struct peer *p, const struct msg *m,
-                        struct buf *payload)
-{
-    struct resync_fill *f = g->resync.fill;
-    if (f->delta.state == DELTA_ASKED && f->delta.peer == p && f->delta.cookie == m->cookie) {
-        on_delta(f, m);
-        return;
-    }
-    list_for_each(l, &f->requests) {
-        struct resync_request *rq = container_of(l, struct resync_request, link);
-        if (rq->state != RESYNC_ASKED || rq->peer != p || rq->cookie != m->cookie)
-            continue;
-        resync_fill_soon(g);
-        resync_blocks_on_msg(rq, m, payload); /* This may free rq, and stop the fill. */
-        return;
-    }
-}
-
 void resync_fill_begin(struct replica_group *g)
 {
-    assert(!g->resync.fill);
-    struct resync_fill *f = g->resync.fill = calloc(1, sizeof *f);
-    if (!f)
-        error_out_of_memory();
+    assert(!g->resync->fill);
+    struct resync_fill *f = g->resync->fill = calloc_must(1, sizeof *f);
     f->group = g;
     f->pass = PASS_DELTAS;
+    f->delta.request = (struct peer_request){.on_reply = on_delta, .on_down = on_delta_down};
     f->stale = (struct store_stale){.group = g->id, .fn = on_stale, .user = f};
     f->delta.chunks = (struct store_chunks){.group = g->id, .fn = on_taken, .user = f};
     f->expected_blocks = RESYNC_SMALL_BLOCKS;
@@ -421,20 +399,22 @@ void resync_fill_begin(struct replica_group *g)
         c->source = (struct resync_source){0};
     f->counted_ns = io_now(g->replica->reactor);
     store_resync_state(g->replica->store, g->id, &f->counted);
-    g->resync.phase = RESYNC_FILLING;
-    status_note_state(g);
+    g->resync->phase = RESYNC_FILLING;
+    group_note_state(g);
     resync_fill_soon(g);
 }
 
 void resync_fill_stop(struct replica_group *g)
 {
-    struct resync_fill *f = g->resync.fill;
-    timer_cancel(g->replica->reactor, &g->resync.timer);
+    struct resync_fill *f = g->resync->fill;
+    timer_cancel(g->replica->reactor, &g->resync->timer);
     if (!f)
         return;
     list_for_each_safe(l, &f->requests)
         resync_blocks_abandon(container_of(l, struct resync_request, link));
-    g->resync.fill = NULL;
+    assert(f->n_requests == 0 && f->n_rounds == 0);
+    peer_request_end(&f->delta.request);
+    g->resync->fill = NULL;
     f->group = NULL;
     if (!f->in_store)
         free(f);
@@ -442,7 +422,7 @@ void resync_fill_stop(struct replica_group *g)
 
 void resync_fill_free(struct replica_group *g)
 {
-    struct resync_fill *f = g->resync.fill;
+    struct resync_fill *f = g->resync->fill;
     for (struct list *l; f && (l = list_pop_front(&f->requests));) {
         struct resync_request *rq = container_of(l, struct resync_request, link);
         free(rq->damage);

@@ -3,7 +3,7 @@
 #ifndef QBD_REPLICA_RESYNC_FILL_H
 #define QBD_REPLICA_RESYNC_FILL_H
 
-#include "replica/replica_internal.h"
+#include "replica/resync/resync.h"
 
 #define RESYNC_REQUESTS_MAX 64u /* The limit on the chunks that are fetched at the same time. */
 /* The limit on the bytes requested from one source and not yet received. */
@@ -18,7 +18,7 @@
 #define RESYNC_BEHIND_NS (200 * NS_PER_MS)
 #define RESYNC_INCOMPLETE_NS (2 * NS_PER_S)
 /* How long not to count on a source that hangs or needs a resync itself. */
-#define RESYNC_HOPELESS_NS (10 * NS_PER_S)
+#define RESYNC_UNAVAILABLE_NS (10 * NS_PER_S)
 
 /* The blocks of a chunk that were damaged at a member, at or after the start slot. */
 struct source_damage {
@@ -43,9 +43,9 @@ struct resync_request {
      */
     bool newer;
     uint64_t exhausted_ns; /* Since when no peer is left to ask, or 0 if a peer is left. */
-    /* The current round. `peer` is NULL if it records blocks that no source has. */
-    struct peer *peer;
-    uint64_t cookie, asked_ns;
+    /* The current round. Its peer is NULL if it records blocks that no source has. */
+    struct peer_request request;
+    uint64_t asked_ns;
     uint32_t first, nblocks; /* The part of the chunk that was requested. */
 };
 
@@ -61,8 +61,8 @@ struct resync_fill {
     uint64_t checkpoints; /* The store's checkpoint count when the last pass ended. */
     struct {
         enum { DELTA_NONE, DELTA_TO_ASK, DELTA_ASKED } state;
-        struct peer *peer;
-        uint64_t cookie, asked_ns;
+        struct peer_request request;
+        uint64_t asked_ns;
         struct store_chunks chunks;
     } delta;
     /* A full disk. */
@@ -109,7 +109,17 @@ void resync_blocks_want(struct resync_fill *f, const struct store_stale *u);
  */
 void resync_blocks_ask(struct resync_request *rq);
 void resync_blocks_failed(struct resync_request *rq, uint64_t avoid_ns);
-void resync_blocks_on_msg(struct resync_request *rq, const struct msg *m, struct buf *payload);
 void resync_blocks_abandon(struct resync_request *rq);
+
+void resync_fill_begin(struct replica_group *g);
+void resync_fill_stop(struct replica_group *g);
+void resync_fill_free(struct replica_group *g);
+void resync_fill_tick(struct replica_group *g);
+void resync_fill_soon(struct replica_group *g);
+/*
+ * Returns true while the resync goes through a full disk to free blocks. That needs no log entries,
+ * so the resync must not begin again until the pass has ended.
+ */
+bool resync_fill_is_freeing(const struct replica_group *g);
 
 #endif

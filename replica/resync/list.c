@@ -7,54 +7,55 @@
  * its reply is unusable, the next voter is asked. If all voters fail, catch-up decides again
  * whether a resync is needed.
  */
-#include "replica/replica_internal.h"
+#include "replica/resync/list.h"
 
-#include <errno.h>
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "replica/resync/catchup.h"
+#include "replica/server/connection.h"
 
 void resync_list_drop(struct replica_group *g)
 {
-    if (g->resync.listing) {
-        free(g->resync.listing->region);
-        free(g->resync.listing->table);
+    if (g->resync->listing) {
+        peer_request_end(&g->resync->listing->request);
+        free(g->resync->listing->region);
+        free(g->resync->listing->table);
     }
-    free(g->resync.listing);
-    g->resync.listing = NULL;
+    free(g->resync->listing);
+    g->resync->listing = NULL;
 }
 
 static void ask(struct replica_group *g)
 {
-    struct resync_listing *c = g->resync.listing;
+    struct resync_listing *c = g->resync->listing;
     c->n = 0;
     free(c->table);
     c->table = NULL;
     c->at = (struct log_pos){0};
-    c->cookie = g->replica->next_cookie++;
     struct msg m = {.type = MSG_REGIONS,
-                    .cookie = c->cookie,
                     .group = g->id,
-                    .target = contact_of(g, c->source)->member,
+                    .target = contact_of(g, c->request.peer)->member,
                     .u.regions.at = acceptor_commit_pos(&g->acceptor)};
-    dialer_send(&c->source->dialer, &m);
+    peer_request_send(&c->request, c->request.peer, &m);
     resync_set_timer(g, RESYNC_ANSWER_NS);
 }
 
 static void try_next(struct replica_group *g)
 {
-    struct resync_listing *c = g->resync.listing;
+    struct resync_listing *c = g->resync->listing;
     unsigned n = peers_of_group(g);
-    c->cookie = 0;
+    peer_request_end(&c->request);
     while (c->sources_tried < n) {
         /* Start with the peer that has the highest known commit. */
-        c->source = peer_of_group(g, (g->catchup.best_peer + c->sources_tried++) % n);
-        if (c->source->state == PEER_UP) {
+        c->request.peer = peer_of_group(g, (g->catchup->best_peer + c->sources_tried++) % n);
+        if (peer_is_up(c->request.peer)) {
             ask(g);
             return;
         }
-        peer_want(c->source);
-        if (c->source->state == PEER_CONNECTING) {
+        peer_want(c->request.peer);
+        if (peer_is_connecting(c->request.peer)) {
+            peer_request_wait(&c->request, c->request.peer, g->id);
             resync_set_timer(g, DIALER_CONNECT_TIMEOUT_NS);
             return;
         }
@@ -63,40 +64,22 @@ static void try_next(struct replica_group *g)
     resync_give_way(g, 10 * CATCHUP_RETRY_NS);
 }
 
-void resync_list_begin(struct replica_group *g)
-{
-    g->resync.phase = RESYNC_LISTING;
-    g->resync.listing = calloc(1, sizeof *g->resync.listing);
-    if (!g->resync.listing)
-        error_out_of_memory();
-    try_next(g);
-}
-
 void resync_list_timeout(struct replica_group *g)
 {
     MARK("resync: a source did not list in time");
-    if (g->resync.listing->cookie)
-        peer_timed_out(g->resync.listing->source);
+    if (g->resync->listing->request.cookie)
+        peer_timed_out(g->resync->listing->request.peer);
     try_next(g);
 }
 
-void resync_list_peer_changed(struct replica_group *g, struct peer *p)
+static void on_up(struct peer_request *q)
 {
-    struct resync_listing *c = g->resync.listing;
-    if (c->source != p)
-        return;
-    if (p->state == PEER_UP && c->cookie == 0)
-        ask(g);
-    else if (p->state == PEER_DOWN)
-        try_next(g);
+    ask(container_of(q, struct resync_listing, request)->group);
 }
 
-void resync_list_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new)
+static void on_down(struct peer_request *q)
 {
-    if (g->resync.phase != RESYNC_LISTING || g->resync.listing->source != old)
-        return;
-    g->resync.listing->source = new;
-    peer_want(new);
+    try_next(container_of(q, struct resync_listing, request)->group);
 }
 
 static bool take_page(struct resync_listing *c, const struct msg *m)
@@ -121,7 +104,7 @@ static bool take_page(struct resync_listing *c, const struct msg *m)
 
 static void listed(struct replica_group *g, const struct msg *m)
 {
-    struct resync_listing *c = g->resync.listing;
+    struct resync_listing *c = g->resync->listing;
     c->at = m->u.regions_reply.at;
     c->membership = *m->u.regions_reply.membership;
     if (c->at.slot <= g->acceptor.commit || c->at.slot > UINT64_MAX - 2 ||
@@ -133,26 +116,26 @@ static void listed(struct replica_group *g, const struct msg *m)
     /* A source that is behind may not know yet that this learner is listed. */
     if (!membership_is_later(&g->acceptor.committed, &c->membership) &&
         !membership_lists(&c->membership, &g->acceptor.identity)) {
-        MARK_IF(!g->resync.retired, "resync: retired, the membership names it no more");
-        if (!g->resync.retired)
+        MARK_IF(!g->resync->retired, "resync: retired, the membership names it no more");
+        if (!g->resync->retired)
             log_error("%s: resync stopped, because this replica is no longer a member; the manager "
                       "will remove it, no action needed",
                       g->label);
-        g->resync.retired = true;
+        g->resync->retired = true;
         resync_give_way(g, RESYNC_REFUSED_NS);
         return;
     }
-    g->resync.retired = false;
-    c->cookie = 0;
-    timer_cancel(g->replica->reactor, &g->resync.timer);
+    g->resync->retired = false;
+    peer_request_end(&c->request);
+    timer_cancel(g->replica->reactor, &g->resync->timer);
     resync_listed(g);
 }
 
-void resync_list_on_msg(struct replica_group *g, struct peer *p, const struct msg *m)
+static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload)
 {
-    struct resync_listing *c = g->resync.listing;
-    if (c->source != p || c->cookie == 0 || m->cookie != c->cookie)
-        return;
+    struct resync_listing *c = container_of(q, struct resync_listing, request);
+    struct replica_group *g = c->group;
+    assert(g->resync->phase == RESYNC_LISTING && g->resync->listing == c);
     if (m->type == MSG_TABLE_REPLY && m->u.table_reply->status == SOURCE_OK && !c->table) {
         c->table = table_copy(table_reply_table(m->u.table_reply));
         return;
@@ -167,11 +150,20 @@ void resync_list_on_msg(struct replica_group *g, struct peer *p, const struct ms
     bool same = log_pos_compare(&c->at, &m->u.regions_reply.at) == 0 &&
                 table_version(c->table) == m->u.regions_reply.membership->label.table_version;
     if (!same || !take_page(c, m)) {
-        dialer_close(&p->dialer); /* resync_list_peer_changed follows */
+        dialer_close(&q->peer->dialer); /* on_down() follows */
         return;
     }
     if (m->u.regions_reply.more)
         resync_set_timer(g, RESYNC_ANSWER_NS);
     else
         listed(g, m);
+}
+
+void resync_list_begin(struct replica_group *g)
+{
+    g->resync->phase = RESYNC_LISTING;
+    g->resync->listing = calloc_must(1, sizeof *g->resync->listing);
+    *g->resync->listing = (struct resync_listing){
+        .group = g, .request = {.on_up = on_up, .on_reply = on_reply, .on_down = on_down}};
+    try_next(g);
 }

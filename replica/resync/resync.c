@@ -13,12 +13,16 @@
  *   (resync_log_suffices).
  * - A running resync never waits for a stream.
  */
-#include "replica/replica_internal.h"
+#include "replica/resync/resync.h"
 
 #include <errno.h>
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "replica/resync/catchup.h"
+#include "replica/resync/fill.h"
+#include "replica/resync/list.h"
+#include "replica/server/connection.h"
 
 #define DRAIN_LOOK_NS (100 * NS_PER_MS)
 
@@ -33,7 +37,7 @@ static void begin_drain(struct replica_group *g, enum resync_phase phase);
 
 void resync_set_timer(struct replica_group *g, uint64_t in_ns)
 {
-    timer_set(g->replica->reactor, &g->resync.timer, io_now(g->replica->reactor) + in_ns);
+    timer_set(g->replica->reactor, &g->resync->timer, io_now(g->replica->reactor) + in_ns);
 }
 
 /* The store still finishes the steps that it has begun for such a group. */
@@ -44,42 +48,38 @@ static bool is_stopped(const struct replica_group *g)
 
 /* ---- queued OPENs ---- */
 
-bool resync_defers_open(struct connection *s, struct replica_group *g, const struct msg *m)
+bool resync_defers_open(const struct caller *c, struct replica_group *g, const struct msg *m)
 {
-    if (g->resync.phase != RESYNC_BEGINNING || m->type != MSG_OPEN)
+    if (g->resync->phase != RESYNC_BEGINNING || m->type != MSG_OPEN)
         return false;
     MARK("resync: an OPEN is deferred during the resync start");
-    list_for_each(l, &g->resync.deferred_opens) {
+    list_for_each(l, &g->resync->deferred_opens) {
         struct deferred_open *h = container_of(l, struct deferred_open, link);
-        if (h->connection == s->caller.id) {
+        if (h->connection == c->id) {
             h->msg = *m;
             return true;
         }
     }
-    struct deferred_open *h = calloc(1, sizeof *h);
-    if (!h) {
-        log_error("out of memory for a front end's request; exiting");
-        abort();
-    }
-    h->connection = s->caller.id;
+    struct deferred_open *h = calloc_must(1, sizeof *h);
+    h->connection = c->id;
     h->msg = *m;
-    list_push_back(&g->resync.deferred_opens, &h->link);
+    list_push_back(&g->resync->deferred_opens, &h->link);
     return true;
 }
 
 static void drop_deferred_opens(struct replica_group *g)
 {
     struct list *l;
-    while ((l = list_pop_front(&g->resync.deferred_opens)))
+    while ((l = list_pop_front(&g->resync->deferred_opens)))
         free(container_of(l, struct deferred_open, link));
 }
 
 static void process_deferred_opens(struct replica_group *g)
 {
     struct list *l;
-    while ((l = list_pop_front(&g->resync.deferred_opens))) {
+    while ((l = list_pop_front(&g->resync->deferred_opens))) {
         struct deferred_open *h = container_of(l, struct deferred_open, link);
-        if (replica_find_connection(g->replica, h->connection)) {
+        if (server_find(&g->replica->server, h->connection)) {
             struct acceptor_event ev = {
                 .type = ACCEPTOR_MSG, .link = h->connection, .msg = &h->msg};
             replica_step(g, &ev);
@@ -96,13 +96,13 @@ static void on_marked(void *user, int err)
     if (err || is_stopped(g))
         return; /* The store has failed, and the daemon exits soon. */
     acceptor_set_needs_resync(&g->acceptor, true);
-    status_note_state(g);
+    group_note_state(g);
     begin_drain(g, RESYNC_DRAINING);
 }
 
 void resync_wanted(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
+    struct resync *c = g->resync;
     struct replica *r = g->replica;
     if (c->phase == RESYNC_COMPLETING || c->phase == RESYNC_UNMARKING) {
         c->wanted_again = true;
@@ -126,14 +126,14 @@ void resync_wanted(struct replica_group *g)
 
 static void be_complete(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
+    struct resync *c = g->resync;
     c->phase = RESYNC_NONE;
     c->since_ns = c->rate = c->progress_rate = 0;
-    g->catchup.learned_bytes = 0;
+    g->catchup->learned_bytes = 0;
     timer_cancel(g->replica->reactor, &c->timer);
     struct acceptor_event ev = {.type = ACCEPTOR_COMPLETE};
     replica_step(g, &ev);
-    status_note_state(g);
+    group_note_state(g);
     if (c->wanted_again) {
         c->wanted_again = false;
         resync_wanted(g);
@@ -153,7 +153,7 @@ static void on_unmarked(void *user, int err)
 
 void resync_log_suffices(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
+    struct resync *c = g->resync;
     struct store_resync_state st;
     if (c->phase != RESYNC_WAITING)
         return;
@@ -170,7 +170,7 @@ void resync_log_suffices(struct replica_group *g)
 /* Cancels this attempt to begin. After in_ns, catch-up checks again whether a resync is needed. */
 void resync_give_way(struct replica_group *g, uint64_t in_ns)
 {
-    struct resync *c = &g->resync;
+    struct resync *c = g->resync;
     struct store_resync_state st;
     store_resync_start_cancel(g->replica->store, g->id);
     store_resync_state(g->replica->store, g->id, &st);
@@ -187,9 +187,9 @@ static void on_resync_started(void *user)
     struct replica_group *g = user;
     if (is_stopped(g))
         return;
-    assert(g->resync.phase == RESYNC_BEGINNING);
+    assert(g->resync->phase == RESYNC_BEGINNING);
     MARK("resync: started");
-    if (!g->resync.waits_for_space) /* Otherwise it begins again every few seconds. */
+    if (!g->resync->waits_for_space) /* Otherwise it begins again every few seconds. */
         log_info("%s: resync started at slot %llu; fetching the changed blocks from peers, no "
                  "action needed",
                  g->label, (unsigned long long)g->acceptor.commit);
@@ -206,13 +206,13 @@ static void on_resync_started(void *user)
  */
 static bool is_history_doubtful(const struct replica_group *g)
 {
-    const struct membership *own = &g->acceptor.committed, *now = &g->resync.listing->membership;
+    const struct membership *own = &g->acceptor.committed, *now = &g->resync->listing->membership;
     return !acceptor_is_voter(&g->acceptor) && !membership_same_voters(own, now);
 }
 
 static void resync_start(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
+    struct resync *c = g->resync;
     struct replica *r = g->replica;
     const struct resync_listing *l = c->listing;
     if (l->at.slot <= g->acceptor.commit) { /* A stream has reached the position first. */
@@ -262,22 +262,23 @@ static void on_drained(void *user)
     struct replica_group *g = user;
     if (is_stopped(g))
         return;
-    if (g->resync.phase == RESYNC_REDRAINING)
+    if (g->resync->phase == RESYNC_REDRAINING)
         resync_start(g);
-    else if (g->resync.phase == RESYNC_DRAINING)
+    else if (g->resync->phase == RESYNC_DRAINING)
         resync_list_begin(g);
 }
 
 static void begin_drain(struct replica_group *g, enum resync_phase phase)
 {
     resync_fill_stop(g);
-    g->resync.phase = phase;
+    g->resync->phase = phase;
     resync_set_timer(g, DRAIN_LOOK_NS);
     store_drain(g->replica->store, g->id, on_drained, g);
 }
 
 void resync_listed(struct replica_group *g)
 {
+    assert(g->resync->phase == RESYNC_LISTING);
     begin_drain(g, RESYNC_REDRAINING);
 }
 
@@ -286,7 +287,7 @@ void resync_listed(struct replica_group *g)
 static void on_complete(void *user, int err)
 {
     struct replica_group *g = user;
-    if (is_stopped(g) || g->resync.phase != RESYNC_COMPLETING)
+    if (is_stopped(g) || g->resync->phase != RESYNC_COMPLETING)
         return;
     if (err) {
         resync_fill_begin(g);
@@ -295,14 +296,14 @@ static void on_complete(void *user, int err)
     MARK("resync: complete");
     log_info("%s: resync complete; this replica has all data again", g->label);
     be_complete(g);
-    repair_run(g->replica);
 }
 
 void resync_filled(struct replica_group *g)
 {
+    assert(g->resync->phase == RESYNC_FILLING && g->resync->fill->n_requests == 0);
     resync_fill_stop(g);
-    g->resync.phase = RESYNC_COMPLETING;
-    g->resync.waits_for_space = false;
+    g->resync->phase = RESYNC_COMPLETING;
+    g->resync->waits_for_space = false;
     store_resync_complete(g->replica->store, g->id, on_complete, g);
 }
 
@@ -313,7 +314,7 @@ void resync_filled(struct replica_group *g)
 static void look_at_drain(struct replica_group *g)
 {
     uint64_t to =
-        g->resync.phase == RESYNC_DRAINING ? g->catchup.target.slot : g->resync.listing->at.slot;
+        g->resync->phase == RESYNC_DRAINING ? g->catchup->target.slot : g->resync->listing->at.slot;
     if (to > 0 && to <= g->acceptor.commit) {
         MARK("resync: nothing is missing any more, before all was drained");
         resync_give_way(g, 0);
@@ -326,18 +327,19 @@ static void look_at_drain(struct replica_group *g)
 
 static void on_timer(struct timer *t)
 {
-    struct replica_group *g = container_of(t, struct replica_group, resync.timer);
-    if (g->resync.phase == RESYNC_DRAINING || g->resync.phase == RESYNC_REDRAINING)
+    struct replica_group *g = container_of(t, struct resync, timer)->group;
+    if (g->resync->phase == RESYNC_DRAINING || g->resync->phase == RESYNC_REDRAINING)
         look_at_drain(g);
-    else if (g->resync.phase == RESYNC_LISTING)
+    else if (g->resync->phase == RESYNC_LISTING)
         resync_list_timeout(g);
-    else if (g->resync.phase == RESYNC_FILLING)
+    else if (g->resync->phase == RESYNC_FILLING)
         resync_fill_tick(g);
 }
 
 void resync_init(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
+    struct resync *c = g->resync = calloc_must(1, sizeof *c);
+    c->group = g;
     c->timer.fn = on_timer;
     list_init(&c->deferred_opens);
     if (g->acceptor.needs_resync) {
@@ -349,7 +351,7 @@ void resync_init(struct replica_group *g)
 void resync_resume(struct replica_group *g)
 {
     struct store_resync_state st;
-    if (g->resync.phase != RESYNC_WAITING)
+    if (g->resync->phase != RESYNC_WAITING)
         return;
     store_resync_state(g->replica->store, g->id, &st);
     if (!st.resyncing)
@@ -360,30 +362,13 @@ void resync_resume(struct replica_group *g)
 
 void resync_has_room(struct replica_group *g)
 {
-    if (g->resync.phase == RESYNC_FILLING)
+    if (g->resync->phase == RESYNC_FILLING)
         resync_fill_soon(g);
-}
-
-void resync_peer_changed(struct replica_group *g, struct peer *p)
-{
-    if (g->resync.phase == RESYNC_LISTING)
-        resync_list_peer_changed(g, p);
-    else if (g->resync.phase == RESYNC_FILLING)
-        resync_fill_peer_changed(g, p);
-}
-
-void resync_on_msg(struct replica_group *g, struct peer *p, const struct msg *m,
-                   struct buf *payload)
-{
-    if (g->resync.phase == RESYNC_LISTING)
-        resync_list_on_msg(g, p, m);
-    else if (g->resync.phase == RESYNC_FILLING)
-        resync_fill_on_msg(g, p, m, payload);
 }
 
 void resync_stop(struct replica_group *g)
 {
-    struct resync *c = &g->resync;
+    struct resync *c = g->resync;
     resync_fill_stop(g);
     resync_list_drop(g);
     drop_deferred_opens(g);
@@ -398,4 +383,40 @@ void resync_free(struct replica_group *g)
     resync_fill_free(g);
     resync_list_drop(g);
     drop_deferred_opens(g);
+    free(g->resync);
+}
+
+/* ---- the member's state ---- */
+
+static enum group_state state_of(const struct replica_group *g)
+{
+    bool voter = membership_has_voter(&g->acceptor.committed, &g->acceptor.identity);
+    if (g->replica->storage_lost)
+        return GROUP_STORAGE_LOST;
+    if (g->life == GROUP_QUARANTINED)
+        return GROUP_IN_QUARANTINE;
+    if (g->resync->retired || !membership_lists(&g->acceptor.committed, &g->acceptor.identity))
+        return GROUP_RETIRED;
+    /* A replica in a front end's stream is on the side that is being served. */
+    if (g->acceptor.stream == ACCEPTOR_NO_LINK &&
+        (divergence_is_unresolved(g) || g->divergence.frontend_slot != 0))
+        return GROUP_DIVERGED;
+    if (g->resync->phase == RESYNC_FILLING || g->resync->phase == RESYNC_COMPLETING)
+        return GROUP_RESYNCING;
+    if (g->acceptor.needs_resync || g->resync->phase != RESYNC_NONE)
+        return GROUP_NEEDS_RESYNC;
+    if (g->catchup->state != CATCHUP_IDLE && g->catchup->target.slot > g->acceptor.commit)
+        return GROUP_BEHIND;
+    return voter ? GROUP_UP_TO_DATE : GROUP_LEARNER_COMPLETE;
+}
+
+enum group_state group_note_state(struct replica_group *g)
+{
+    enum group_state state = state_of(g);
+    if (g->state != state) {
+        g->state = state;
+        inventory_watch(g);
+        g->state_since_ns = io_now(g->replica->reactor);
+    }
+    return state;
 }

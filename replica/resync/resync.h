@@ -7,20 +7,16 @@
  * - list.c fetches the source's list of regions.
  * - fill.c fetches the deltas and chooses the next chunk.
  * - fetch.c fetches the blocks of one chunk: it chooses the source and processes the replies.
- * - throttle.c limits the rate.
+ * - replica/shard/throttle.c limits the rate.
  */
 #ifndef QBD_REPLICA_RESYNC_RESYNC_H
 #define QBD_REPLICA_RESYNC_RESYNC_H
 
-#include "replica/store/store.h"
+#include "replica/group/group.h"
 
 #define RESYNC_ANSWER_NS (5 * NS_PER_S) /* The timeout for a source's reply. */
 /* The delay before a refused start of a resync is tried again. */
 #define RESYNC_REFUSED_NS (30 * NS_PER_S)
-
-struct peer;
-struct replica_group;
-struct resync_fill;
 
 enum resync_phase {
     RESYNC_NONE,     /* The group is complete, as far as this replica knows. */
@@ -35,20 +31,9 @@ enum resync_phase {
     RESYNC_UNMARKING, /* The logs suffice, and the removal of the mark is being made durable. */
 };
 
-/* A source's table and list of regions, as of position `at`. */
-struct resync_listing {
-    struct peer *source;
-    uint64_t cookie;
-    unsigned sources_tried;
-    struct listed_region *region;
-    uint32_t n, cap;
-    struct log_pos at;
-    struct membership membership;
-    struct group_table *table;
-};
-
 /* Every group has this struct, so the larger parts exist only in the phases that need them. */
 struct resync {
+    struct replica_group *group;
     enum resync_phase phase;
     /*
      * While a state change was being made durable, catch-up found that the logs do not reach back.
@@ -71,38 +56,26 @@ struct resync {
     uint64_t source_ns; /* The WAL latency that a source last reported. */
 };
 
-/* The rate limit that all resyncs of this replica share (throttle.c). */
-struct pace {
-    uint64_t floor, ceiling; /* In bytes per second. */
-    uint64_t rate;
-    /* The bytes that may be requested now. It is negative if bytes were requested in advance. */
-    int64_t allowance;
-    uint64_t at_ns, adjusted_ns;
-    /* Until this time, clients count as active here or at a source, or a catch-up waits. */
-    uint64_t gentle_until_ns;
-    bool gentle; /* The mode at the last adjustment. */
-    bool busy;   /* A WAL was found to be slow since the last adjustment. */
-};
-
-void pace_init(struct pace *p, uint64_t floor, uint64_t ceiling, uint64_t now_ns);
-/* Divides the floor and the ceiling among n shards that resync to the same disk. */
-void pace_share(struct pace *p, unsigned n);
-/*
- * Records the current and the quiet latency of the local WAL or a source's WAL. An `ns` of 0 means
- * that no client is active there.
- */
-void pace_observe(struct pace *p, uint64_t ns, uint64_t quiet_ns, uint64_t now_ns);
-/* Throttles until until_ns as if clients were active, because other traffic needs the network. */
-void pace_give_way(struct pace *p, uint64_t until_ns);
-/* Returns true while clients are active. Requests must then be few and small. */
-bool pace_is_gentle(const struct pace *p, uint64_t now_ns);
-/* Returns the current rate in bytes per second. */
-uint64_t pace_rate(struct pace *p, uint64_t now_ns);
-bool pace_allows(struct pace *p, uint64_t now_ns);
-void pace_take(struct pace *p, uint64_t bytes);
-/* Returns bytes that were taken for a request, but that its reply did not need. */
-void pace_refund(struct pace *p, uint64_t bytes);
-/* Returns the time at which pace_allows() becomes true. */
-uint64_t pace_next(const struct pace *p, uint64_t now_ns);
+void resync_init(struct replica_group *g);
+/* Continues an interrupted resync after recovery. */
+void resync_resume(struct replica_group *g);
+/* Call it when a write-back has freed space in the store. */
+void resync_has_room(struct replica_group *g);
+/* Catch-up calls this when no peer's log reaches back far enough. */
+void resync_wanted(struct replica_group *g);
+/* Catch-up calls this when the local log connects to the peers' logs. */
+void resync_log_suffices(struct replica_group *g);
+/* Returns true if the message was queued until the start of a resync is durable. */
+bool resync_defers_open(const struct caller *c, struct replica_group *g, const struct msg *m);
+void resync_stop(struct replica_group *g);
+/* Frees the memory of a resync that was not stopped. It calls neither the store nor the reactor. */
+void resync_free(struct replica_group *g);
+/* These functions are for the other files of the resync. */
+void resync_set_timer(struct replica_group *g, uint64_t in_ns);
+void resync_give_way(struct replica_group *g, uint64_t in_ns);
+void resync_listed(struct replica_group *g);
+void resync_filled(struct replica_group *g);
+/* Returns the group's current state, and records the time if the state has changed. */
+enum group_state group_note_state(struct replica_group *g);
 
 #endif

@@ -11,12 +11,10 @@
  * - A block's content is correct if more than half of the committed membership's voters have it. A
  *   voter that does not answer counts as having different content.
  */
-#include "replica/scrub/scrub_internal.h"
-
-#include <errno.h>
-#include <stdlib.h>
-
 #include "base/util/mark.h"
+#include "replica/scrub/repair.h"
+#include "replica/scrub/scrub_internal.h"
+#include "replica/server/connection.h"
 
 static uint64_t now_ns(const struct scrub *sc)
 {
@@ -32,14 +30,12 @@ static bool meet(uint64_t changed_a, uint64_t applied_a, uint64_t changed_b, uin
 
 static void ask(struct scrub *sc, struct scrub_answer *a)
 {
-    struct replica *r = sc->replica;
     struct replica_group *g = scrub_group(sc);
-    if (!g || !contact_of(g, a->peer))
+    if (!g || !contact_of(g, a->request.peer))
         return;
     struct msg m = {.type = sc->state == SCRUB_DIGESTS ? MSG_DIGESTS : MSG_CRCS,
-                    .cookie = r->next_cookie++,
                     .group = sc->group,
-                    .target = contact_of(g, a->peer)->member};
+                    .target = contact_of(g, a->request.peer)->member};
     if (sc->state == SCRUB_DIGESTS) {
         m.u.digests.region = sc->region;
         m.u.digests.view = sc->view;
@@ -47,11 +43,10 @@ static void ask(struct scrub *sc, struct scrub_answer *a)
         m.u.crcs.block = (uint64_t)sc->region * REGION_BLOCKS + sc->chunk * CHUNK_BLOCKS;
         m.u.crcs.view = sc->view;
     }
-    a->cookie = m.cookie;
     /* Data that differs because the logs differ must not be repaired (D2). */
     if (sc->state == SCRUB_CRCS)
-        divergence_ask(g, a->peer);
-    dialer_send(&a->peer->dialer, &m);
+        divergence_ask(g, a->request.peer);
+    peer_request_send(&a->request, a->request.peer, &m);
 }
 
 /* Connects to the peer. Within a pass, an absent peer is tried only every SCRUB_CONNECT_NS. */
@@ -65,6 +60,45 @@ static void want(struct scrub *sc, struct peer *p)
     peer_want(p);
 }
 
+static void on_up(struct peer_request *q)
+{
+    struct scrub_answer *a = container_of(q, struct scrub_answer, request);
+    peer_request_end(q);
+    ask(a->scrub, a);
+    scrub_schedule(a->scrub, now_ns(a->scrub));
+}
+
+static void on_down(struct peer_request *q)
+{
+    struct scrub_answer *a = container_of(q, struct scrub_answer, request);
+    scrub_schedule(a->scrub, now_ns(a->scrub));
+}
+
+static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload)
+{
+    struct scrub_answer *a = container_of(q, struct scrub_answer, request);
+    struct scrub *sc = a->scrub;
+    assert(sc->waiting && !a->here);
+    peer_request_end(q);
+    if (m->type == MSG_DIGESTS_REPLY && sc->state == SCRUB_DIGESTS &&
+        m->u.digests_reply.status == SOURCE_OK && m->u.digests_reply.region == sc->region) {
+        a->here = true;
+        a->applied = m->u.digests_reply.applied;
+        memcpy(a->comparable, m->u.digests_reply.comparable, sizeof a->comparable);
+        memcpy(a->chunk, m->u.digests_reply.chunk, sizeof a->chunk);
+        if (m->u.digests_reply.next < sc->next_region)
+            sc->next_region = m->u.digests_reply.next;
+    } else if (m->type == MSG_CRCS_REPLY && sc->state == SCRUB_CRCS &&
+               m->u.crcs_reply.status == SOURCE_OK) {
+        a->here = true;
+        a->applied = m->u.crcs_reply.applied;
+        a->changed_at = m->u.crcs_reply.changed_at;
+        a->nblocks = m->u.crcs_reply.nblocks;
+        memcpy(a->crc, m->u.crcs_reply.crc, a->nblocks * sizeof a->crc[0]);
+    }
+    scrub_schedule(sc, now_ns(sc));
+}
+
 static void ask_all(struct scrub *sc)
 {
     struct replica_group *g = scrub_group(sc);
@@ -76,25 +110,30 @@ static void ask_all(struct scrub *sc)
         if (!contact_votes(g, contact_of(g, p)))
             continue;
         struct scrub_answer *a = &sc->answer[sc->n_answers++];
-        a->peer = p;
-        a->cookie = 0;
+        assert(!a->request.active);
+        a->scrub = sc;
+        a->request = (struct peer_request){
+            .on_up = on_up, .on_reply = on_reply, .on_down = on_down, .peer = p};
         a->here = false;
-        want(sc, a->peer);
-        if (a->peer->state == PEER_UP)
+        want(sc, p);
+        if (peer_is_up(p))
             ask(sc, a);
+        else if (peer_is_connecting(p))
+            peer_request_wait(&a->request, p, g->id);
     }
     sc->waiting = true;
     sc->deadline_ns = now + SCRUB_ANSWER_NS;
 }
 
-static bool is_awaited(const struct scrub_answer *a)
+void scrub_stop_waiting(struct scrub *sc)
 {
-    return a->cookie != 0 || (!a->here && a->peer->state == PEER_CONNECTING);
+    sc->waiting = false;
+    for (unsigned i = 0; i < sc->n_answers; i++)
+        peer_request_end(&sc->answer[i].request);
 }
 
 static void ask_later(struct scrub *sc)
 {
-    sc->waiting = false;
     scrub_schedule(sc, now_ns(sc) + SCRUB_AGAIN_NS);
 }
 
@@ -102,7 +141,6 @@ void scrub_compare_begin(struct scrub *sc)
 {
     sc->state = SCRUB_DIGESTS;
     sc->asks = 0;
-    sc->waiting = false;
     memset(sc->todo, 0xff, sizeof sc->todo);
     memset(sc->differ, 0, sizeof sc->differ);
 }
@@ -119,7 +157,6 @@ static void next_chunk(struct scrub *sc)
     bit_clear(sc->differ, sc->chunk);
     sc->state = SCRUB_CRCS;
     sc->asks = 0;
-    sc->waiting = false;
     scrub_schedule(sc, now_ns(sc));
 }
 
@@ -172,7 +209,7 @@ struct tally {
     bool decided;
 };
 
-static struct tally judge(const struct scrub *sc, const struct replica_group *g, uint32_t i)
+static struct tally count_votes(const struct scrub *sc, const struct replica_group *g, uint32_t i)
 {
     uint32_t value[MEMBERS_MAX + 1] = {0};
     unsigned n = 0, votes[MEMBERS_MAX + 1] = {0};
@@ -203,9 +240,9 @@ static bool begin_repair(struct scrub *sc, struct replica_group *g, uint64_t blo
                     : store_mark_divergent(sc->replica->store, sc->group, block, crc);
 }
 
-static void judge_block(struct scrub *sc, struct replica_group *g, uint32_t i)
+static void check_block(struct scrub *sc, struct replica_group *g, uint32_t i)
 {
-    struct tally v = judge(sc, g, i);
+    struct tally v = count_votes(sc, g, i);
     uint64_t block = sc->crcs.block + i;
     if (v.differing == 0)
         return;
@@ -263,7 +300,7 @@ static void on_own_crcs(struct store_crcs *c)
         sc->now.skipped_chunks++;
     } else if (g && !c->err) {
         for (uint32_t i = 0; i < CHUNK_BLOCKS; i++)
-            judge_block(sc, g, i);
+            check_block(sc, g, i);
     }
     next_chunk(sc);
 }
@@ -272,10 +309,8 @@ static void on_own_crcs(struct store_crcs *c)
 
 static void take_own_side(struct scrub *sc)
 {
-    sc->waiting = false;
-    for (unsigned i = 0; i < sc->n_answers; i++)
-        sc->answer[i].cookie = 0; /* Later replies are dropped. */
-    sc->busy = true;
+    scrub_stop_waiting(sc);
+    scrub_step_begins(sc);
     if (sc->state == SCRUB_DIGESTS) {
         sc->digest = (struct store_digest){.group = sc->group,
                                            .region = sc->region,
@@ -300,156 +335,9 @@ void scrub_compare_run(struct scrub *sc)
         ask_all(sc);
     bool awaited = false;
     for (unsigned i = 0; i < sc->n_answers; i++)
-        awaited |= is_awaited(&sc->answer[i]);
+        awaited |= sc->answer[i].request.active;
     if (awaited && now_ns(sc) < sc->deadline_ns)
         scrub_schedule(sc, sc->deadline_ns);
     else
         take_own_side(sc);
-}
-
-/* ---- replies from peers ---- */
-
-static struct scrub_answer *answer_of(struct scrub *sc, const struct peer *p)
-{
-    for (unsigned i = 0; sc->waiting && i < sc->n_answers; i++)
-        if (sc->answer[i].peer == p)
-            return &sc->answer[i];
-    return NULL;
-}
-
-void scrub_peer_changed(struct peer *p)
-{
-    struct scrub *sc = p->replica->scrub;
-    struct scrub_answer *a = answer_of(sc, p);
-    if (!a)
-        return;
-    if (p->state == PEER_UP && a->cookie == 0 && !a->here)
-        ask(sc, a);
-    else if (p->state == PEER_DOWN)
-        a->cookie = 0;
-    scrub_schedule(sc, now_ns(sc));
-}
-
-void scrub_peer_replaced(struct replica_group *g, struct peer *old, struct peer *new)
-{
-    struct scrub *sc = g->replica->scrub;
-    struct scrub_answer *a = sc->group == g->id ? answer_of(sc, old) : NULL;
-    if (!a)
-        return;
-    a->peer = new;
-    want(sc, new);
-}
-
-void scrub_on_answer(struct peer *p, const struct msg *m)
-{
-    struct scrub *sc = p->replica->scrub;
-    struct scrub_answer *a = answer_of(sc, p);
-    if (!a || a->cookie == 0 || a->cookie != m->cookie)
-        return;
-    a->cookie = 0;
-    if (m->type == MSG_DIGESTS_REPLY && sc->state == SCRUB_DIGESTS &&
-        m->u.digests_reply.status == SOURCE_OK && m->u.digests_reply.region == sc->region) {
-        a->here = true;
-        a->applied = m->u.digests_reply.applied;
-        memcpy(a->comparable, m->u.digests_reply.comparable, sizeof a->comparable);
-        memcpy(a->chunk, m->u.digests_reply.chunk, sizeof a->chunk);
-        if (m->u.digests_reply.next < sc->next_region)
-            sc->next_region = m->u.digests_reply.next;
-    } else if (m->type == MSG_CRCS_REPLY && sc->state == SCRUB_CRCS &&
-               m->u.crcs_reply.status == SOURCE_OK) {
-        a->here = true;
-        a->applied = m->u.crcs_reply.applied;
-        a->changed_at = m->u.crcs_reply.changed_at;
-        a->nblocks = m->u.crcs_reply.nblocks;
-        memcpy(a->crc, m->u.crcs_reply.crc, a->nblocks * sizeof a->crc[0]);
-    }
-    scrub_schedule(sc, now_ns(sc));
-}
-
-/* ---- requests from peers ---- */
-
-struct digest_request {
-    struct replica *replica;
-    uint32_t connection;
-    uint64_t cookie;
-    struct store_digest digest;
-    struct store_crcs crcs;
-};
-
-static enum source_status source_status_of(int err)
-{
-    return err == 0 ? SOURCE_OK : err == -EAGAIN ? SOURCE_INCOMPLETE : SOURCE_BUSY;
-}
-
-static struct digest_request *request_new(const struct connection *s, const struct msg *m)
-{
-    struct digest_request *q = calloc(1, sizeof *q);
-    if (!q)
-        return NULL; /* The requester continues without this reply. */
-    q->replica = s->replica;
-    q->connection = s->caller.id;
-    q->cookie = m->cookie;
-    return q;
-}
-
-static void on_asked_digest(struct store_digest *d)
-{
-    struct digest_request *q = d->user;
-    struct connection *s = replica_find_connection(q->replica, q->connection);
-    struct msg m = {.type = MSG_DIGESTS_REPLY,
-                    .cookie = q->cookie,
-                    .group = d->group,
-                    .u.digests_reply = {.status = source_status_of(d->err),
-                                        .region = d->region,
-                                        .applied = d->applied,
-                                        .next = d->next,
-                                        .chunk = d->chunk}};
-    memcpy(m.u.digests_reply.comparable, d->comparable, sizeof d->comparable);
-    if (s)
-        wire_peer_send(&s->caller.peer, &m);
-    free(q);
-}
-
-void scrub_serve_digests(struct connection *s, struct replica_group *g, const struct msg *m)
-{
-    struct digest_request *q = request_new(s, m);
-    if (!q)
-        return;
-    q->digest = (struct store_digest){.group = g->id,
-                                      .region = m->u.digests.region,
-                                      .view = m->u.digests.view,
-                                      .fn = on_asked_digest,
-                                      .user = q};
-    store_digest(s->replica->store, &q->digest);
-}
-
-static void on_asked_crcs(struct store_crcs *c)
-{
-    struct digest_request *q = c->user;
-    struct connection *s = replica_find_connection(q->replica, q->connection);
-    struct msg m = {.type = MSG_CRCS_REPLY,
-                    .cookie = q->cookie,
-                    .group = c->group,
-                    .u.crcs_reply = {.status = source_status_of(c->err),
-                                     .nblocks = CHUNK_BLOCKS,
-                                     .block = c->block,
-                                     .applied = c->applied,
-                                     .changed_at = c->changed_at,
-                                     .crc = c->crc}};
-    if (s)
-        wire_peer_send(&s->caller.peer, &m);
-    free(q);
-}
-
-void scrub_serve_crcs(struct connection *s, struct replica_group *g, const struct msg *m)
-{
-    struct digest_request *q = request_new(s, m);
-    if (!q)
-        return;
-    q->crcs = (struct store_crcs){.group = g->id,
-                                  .block = m->u.crcs.block,
-                                  .view = m->u.crcs.view,
-                                  .fn = on_asked_crcs,
-                                  .user = q};
-    store_crcs(s->replica->store, &q->crcs);
 }

@@ -7,10 +7,10 @@
  */
 #include "replica/scrub/failed_reads.h"
 
+#include <jansson.h>
 #include <stdlib.h>
 
-#include "base/io/error.h"
-#include "replica/replica_internal.h"
+#include "replica/server/connection.h"
 
 #define FAILED_READS_MAX 8u /* The newest ones are kept, which are the same on all replicas. */
 #define RETRY_NS NS_PER_S
@@ -68,8 +68,9 @@ static void on_read(struct store_read *read)
     } else if (is_active(g)) {
         wake(f, 0);
     }
+    assert(g->n_store_reads > 0);
     g->n_store_reads--;
-    drop_poll(g);
+    group_release_if_dropped(g);
 }
 
 static void on_timer(struct timer *timer)
@@ -108,8 +109,9 @@ void failed_reads_add(struct replica_group *g, uint64_t view, uint64_t block)
     forget(f, view, block);
     if (f->n == FAILED_READS_MAX)
         forget(f, f->at[0].view, f->at[0].block);
+    assert(f->n < FAILED_READS_MAX);
     f->at[f->n++] = (struct failed_read){.view = view, .block = block, .is_due = true};
-    roster_watch(g);
+    inventory_watch(g);
 }
 
 void failed_reads_retry(struct replica_group *g)

@@ -9,35 +9,29 @@
  *
  * An overwrite does not heal the snapshots that hold the damaged version, so their repair follows.
  */
-#include "replica/replica_internal.h"
+#include "replica/scrub/repair.h"
 
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/util/bits.h"
+#include "base/util/crc32c.h"
 #include "base/util/mark.h"
+#include "replica/resync/catchup.h"
+#include "replica/scrub/failed_reads.h"
+#include "replica/server/connection.h"
 
-static void on_timer(struct timer *t)
-{
-    repair_run(container_of(t, struct replica, repair_timer));
-}
+#define REPAIR_TRIES_MAX 64u
+#define REPAIR_TIMEOUT_NS (5 * NS_PER_S)
 
-void repair_init(struct replica *r)
-{
-    list_init(&r->repairs);
-    r->repair_timer.fn = on_timer;
-}
-
-void repair_forget_all(struct replica *r)
-{
-    for (struct list *l; (l = list_pop_front(&r->repairs));)
-        free(container_of(l, struct repair, link));
-}
+static void on_up(struct peer_request *q);
+static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload);
 
 static void repair_free(struct repair *rp)
 {
-    rp->group->replica->n_repairs--;
+    assert(rp->open == 0 && rp->group->n_repairs > 0);
+    peer_request_end(&rp->request);
+    rp->group->replica->repairs->n--;
     rp->group->n_repairs--;
     list_remove(&rp->link);
     free(rp);
@@ -45,11 +39,10 @@ static void repair_free(struct repair *rp)
 
 void repair_forget_group(struct replica_group *g)
 {
-    list_for_each_safe(l, &g->replica->repairs) {
+    list_for_each_safe(l, &g->replica->repairs->list) {
         struct repair *rp = container_of(l, struct repair, link);
         if (rp->group != g)
             continue;
-        assert(rp->open == 0);
         repair_free(rp);
     }
 }
@@ -58,7 +51,7 @@ void repair_forget_group(struct replica_group *g)
 static bool join(const struct replica *r, const struct replica_group *g, uint64_t view,
                  uint64_t block, uint32_t nblocks)
 {
-    list_for_each(l, &r->repairs) {
+    list_for_each(l, &r->repairs->list) {
         struct repair *rp = container_of(l, struct repair, link);
         if (rp->group != g || rp->view != view || rp->block > block ||
             rp->block + rp->nblocks < block + nblocks)
@@ -83,20 +76,21 @@ static struct repair *repair_new(struct replica_group *g, uint64_t view, uint64_
                                  uint32_t nblocks)
 {
     struct replica *r = g->replica;
-    struct repair *rp = r->n_repairs + g->n_repairs < REPAIRS_MAX ? calloc(1, sizeof *rp) : NULL;
+    struct repair *rp = r->repairs->n + g->n_repairs < REPAIRS_MAX ? calloc(1, sizeof *rp) : NULL;
     if (!rp)
         return NULL;
     rp->group = g;
+    rp->request = (struct peer_request){.on_up = on_up, .on_reply = on_reply};
     rp->view = view;
     rp->found_at = store_applied(r->store, g->id);
     rp->since_ns = io_now(r->reactor);
     rp->block = block;
     rp->nblocks = nblocks;
-    list_push_back(&r->repairs, &rp->link);
-    r->n_repairs++;
+    list_push_back(&r->repairs->list, &rp->link);
+    r->repairs->n++;
     g->n_repairs++;
     /* Run soon, but not inside the store's callback. */
-    timer_set(r->reactor, &r->repair_timer, io_now(r->reactor));
+    timer_set(r->reactor, &r->repairs->timer, io_now(r->reactor));
     return rp;
 }
 
@@ -127,23 +121,18 @@ bool repair_divergent_snapshot(struct replica_group *g, uint64_t view, uint64_t 
 static void ask(struct repair *rp, struct peer *p)
 {
     struct replica *r = rp->group->replica;
-    rp->peer = p;
-    rp->cookie = r->next_cookie++;
     rp->asked_ns = io_now(r->reactor);
     struct msg m = {
         .type = MSG_BLOCKS,
-        .cookie = rp->cookie,
         .group = rp->group->id,
         .target = contact_of(rp->group, p)->member,
         .u.blocks = {
             .block = rp->block, .nblocks = rp->nblocks, .most = rp->nblocks, .view = rp->view}};
     for (uint32_t i = 0; i < rp->nblocks; i++)
         bit_set(m.u.blocks.want, i);
-    if (!replica_applied_pos(rp->group, &m.u.blocks.at)) {
-        rp->cookie = 0; /* The log no longer has the applied position. The timer asks again. */
-        return;
-    }
-    dialer_send(&p->dialer, &m);
+    /* If the log no longer has the applied position, the timer asks again. */
+    if (replica_applied_pos(rp->group, &m.u.blocks.at))
+        peer_request_send(&rp->request, p, &m);
 }
 
 /*
@@ -159,43 +148,36 @@ static void look_ahead(struct repair *rp)
     catchup_wanted(g, &rp->at);
 }
 
-void repair_run(struct replica *r)
+static void on_timer(struct timer *t)
 {
+    struct replica *r = container_of(t, struct repairs, timer)->replica;
     if (r->closing)
         return;
-    list_for_each(l, &r->repairs) {
+    list_for_each(l, &r->repairs->list) {
         struct repair *rp = container_of(l, struct repair, link);
         unsigned n = peers_of_group(rp->group);
-        if (rp->cookie && io_now(r->reactor) - rp->asked_ns >= REPAIR_TIMEOUT_NS) {
-            peer_timed_out(rp->peer);
-            rp->cookie = 0; /* The peer hangs. A late reply is dropped. */
+        if (rp->request.cookie && io_now(r->reactor) - rp->asked_ns >= REPAIR_TIMEOUT_NS) {
+            peer_timed_out(rp->request.peer);
+            peer_request_end(&rp->request); /* The peer hangs. A late reply is dropped. */
         }
         if (rp->open)
             look_ahead(rp);
-        if (rp->cookie || rp->open || n == 0)
+        if (rp->request.cookie || rp->open || n == 0)
             continue;
         struct peer *p = peer_of_group(rp->group, rp->tries++ % n);
-        if (p->state == PEER_UP)
+        peer_want(p);
+        if (peer_is_up(p))
             ask(rp, p);
-        else
-            peer_want(p);
+        else if (peer_is_connecting(p))
+            peer_request_wait(&rp->request, p, rp->group->id);
     }
-    if (!list_empty(&r->repairs))
-        timer_set(r->reactor, &r->repair_timer, io_now(r->reactor) + REPAIR_RETRY_NS);
+    if (!list_empty(&r->repairs->list))
+        timer_set(r->reactor, &r->repairs->timer, io_now(r->reactor) + REPAIR_RETRY_NS);
 }
 
-void repair_peer_changed(struct peer *p)
+static void on_up(struct peer_request *q)
 {
-    struct replica *r = p->replica;
-    if (list_empty(&r->repairs))
-        return;
-    list_for_each(l, &r->repairs) {
-        struct repair *rp = container_of(l, struct repair, link);
-        if (p->state == PEER_DOWN && rp->peer == p)
-            rp->cookie = 0;
-    }
-    if (p->state == PEER_UP)
-        timer_set(r->reactor, &r->repair_timer, io_now(r->reactor));
+    ask(container_of(q, struct repair, request), q->peer);
 }
 
 struct install {
@@ -244,11 +226,11 @@ static void on_installed(void *user, int err)
     struct repair *rp = in->repair;
     struct replica *r = rp->group->replica;
     if (err == 0) {
-        r->n_repaired++;
+        r->stats.repaired++;
         failed_reads_retry(rp->group);
         MARK("repair: block repaired from a peer");
         log_info("%s: block %llu repaired from %s", rp->group->label, (unsigned long long)in->block,
-                 rp->peer ? rp->peer->node.name : "a peer");
+                 rp->request.peer->node.name);
     }
     uint32_t i = (uint32_t)(in->block - rp->block);
     free(in);
@@ -268,10 +250,9 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
 {
     struct replica *r = rp->group->replica;
     const uint8_t *next = payload ? payload->data : NULL;
-    rp->cookie = 0;
     rp->open = 1; /* Keeps rp alive until all blocks are passed to the store. */
     rp->at = m->u.blocks_reply.at;
-    repair_denied(rp, rp->peer, m);
+    repair_denied(rp, rp->request.peer, m);
     for (uint32_t i = 0; i < rp->nblocks; i++) {
         bool zero = bit_get(m->u.blocks_reply.zero, i);
         if (bit_get(m->u.blocks_reply.bad, i) || bit_get(m->u.blocks_reply.lost, i)) {
@@ -313,21 +294,46 @@ static void install(struct repair *rp, const struct msg *m, const struct buf *pa
     install_over(rp);
 }
 
-void repair_on_answer(struct peer *p, const struct msg *m, struct buf *payload)
+static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload)
 {
-    list_for_each(l, &p->replica->repairs) {
-        struct repair *rp = container_of(l, struct repair, link);
-        if (rp->cookie == 0 || rp->cookie != m->cookie || rp->peer != p)
-            continue;
-        bool helps = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.status == SOURCE_OK &&
-                     m->u.blocks_reply.block == rp->block &&
-                     m->u.blocks_reply.nblocks == rp->nblocks &&
-                     !bits_any(m->u.blocks_reply.omitted, ENTRY_MAX_BLOCKS);
-        if (helps)
-            install(rp, m, payload);
-        else
-            rp->cookie = 0; /* The timer asks another peer. */
-        MARK_IF(!helps, "repair: the peer can't help");
-        return;
+    struct repair *rp = container_of(q, struct repair, request);
+    assert(rp->open == 0);
+    peer_request_end(q);
+    bool helps = m->type == MSG_BLOCKS_REPLY && m->u.blocks_reply.status == SOURCE_OK &&
+                 m->u.blocks_reply.block == rp->block && m->u.blocks_reply.nblocks == rp->nblocks &&
+                 !bits_any(m->u.blocks_reply.omitted, ENTRY_MAX_BLOCKS);
+    MARK_IF(!helps, "repair: the peer can't help");
+    if (helps) /* Otherwise the timer asks another peer. */
+        install(rp, m, payload);
+}
+
+/* The list is in the order of creation. */
+uint64_t repair_oldest_ns(const struct replica_group *g)
+{
+    list_for_each(l, &g->replica->repairs->list) {
+        const struct repair *rp = container_of(l, struct repair, link);
+        if (rp->group == g)
+            return rp->since_ns;
     }
+    return UINT64_MAX;
+}
+
+void repair_init(struct replica *r)
+{
+    r->repairs = calloc_must(1, sizeof *r->repairs);
+    r->repairs->replica = r;
+    list_init(&r->repairs->list);
+    r->repairs->timer.fn = on_timer;
+}
+
+void repair_stop(struct replica *r)
+{
+    timer_cancel(r->reactor, &r->repairs->timer);
+}
+
+void repair_forget_all(struct replica *r)
+{
+    for (struct list *l; (l = list_pop_front(&r->repairs->list));)
+        free(container_of(l, struct repair, link));
+    free(r->repairs);
 }

@@ -5,10 +5,11 @@
  * older than the discovery of the damage here. Weaker evidence is not enough, because an absent
  * voter may have the block.
  */
-#include "replica/replica_internal.h"
-
-#include "base/util/bits.h"
 #include "base/util/mark.h"
+#include "replica/scrub/repair.h"
+
+/* A peer must report damage this often, so that a transient read error loses no block. */
+#define REPAIR_DENIALS 3u
 
 /* Records which blocks of this repair the peer's reply reports as bad or lost. */
 void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m)
@@ -58,6 +59,7 @@ static bool all_deny(const struct repair *rp, const struct membership *members, 
 
 bool repair_is_lost(struct repair *rp, uint32_t i)
 {
+    assert(i < rp->nblocks && !bit_get(rp->done, i));
     struct replica_group *g = rp->group;
     uint64_t at = UINT64_MAX;
     if (!all_deny(rp, &g->acceptor.committed, i, &at) ||
@@ -73,7 +75,7 @@ bool repair_is_lost(struct repair *rp, uint32_t i)
     }
     if (!store_lose(g->replica->store, g->id, rp->block + i, at))
         return false;
-    g->replica->n_lost_blocks++;
+    g->replica->stats.lost_blocks++;
     log_error("%s: block %llu is unrecoverable, because it is damaged on every replica; reads of "
               "it fail until a client overwrites it; restore its data from a backup",
               g->label, (unsigned long long)(rp->block + i));

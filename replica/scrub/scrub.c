@@ -8,14 +8,15 @@
  * - At most one store step is in flight. The timer starts the next step when the rate allows.
  * - A requested pass starts from the beginning and replaces a background pass.
  */
-#include "replica/scrub/scrub_internal.h"
+#include "replica/scrub/scrub.h"
 
 #include <errno.h>
-#include <stdio.h>
-#include <stdlib.h>
 
 #include "base/util/mark.h"
-#include "replica/shards.h"
+#include "replica/scrub/failed_reads.h"
+#include "replica/scrub/repair.h"
+#include "replica/scrub/scrub_internal.h"
+#include "replica/server/connection.h"
 
 void scrub_schedule(struct scrub *sc, uint64_t at_ns)
 {
@@ -28,13 +29,20 @@ static uint64_t now_ns(const struct scrub *sc)
     return io_now(sc->replica->reactor);
 }
 
+void scrub_step_begins(struct scrub *sc)
+{
+    assert(!sc->busy && !sc->waiting);
+    sc->busy = true;
+    replica_begin_operation(sc->replica);
+}
+
 bool scrub_step_ended(struct scrub *sc)
 {
+    assert(sc->busy);
+    bool goes_on = !sc->replica->closing;
     sc->busy = false;
-    if (!sc->replica->closing)
-        return true;
-    replica_close_poll(sc->replica);
-    return false;
+    replica_end_operation(sc->replica);
+    return goes_on;
 }
 
 void scrub_list_add(struct scrub_list *l, uint64_t group, uint64_t view, uint64_t block, bool lost)
@@ -126,7 +134,7 @@ static void begin_region(struct scrub *sc, uint32_t region)
 /* Moves to the next group to scrub. Returns false at the end. */
 static bool next_group(struct scrub *sc)
 {
-    while (sc->cursor->next != &sc->replica->groups) {
+    while (sc->cursor->next != &sc->replica->groups->live) {
         sc->cursor = sc->cursor->next;
         struct replica_group *g = container_of(sc->cursor, struct replica_group, link);
         if (sc->now.only && g->id != sc->now.only)
@@ -201,16 +209,17 @@ static void begin_pass(struct scrub *sc)
                                     .full_rate = asked && sc->asked.full_rate,
                                     .only = asked ? sc->asked.group : 0};
     sc->asked.id = 0;
-    list_for_each(l, &sc->replica->groups) {
+    list_for_each(l, &sc->replica->groups->live) {
         const struct replica_group *g = container_of(l, struct replica_group, link);
         if (!sc->now.only || sc->now.only == g->id)
             sc->now.total_bytes += store_used_bytes(sc->replica->store, g->id) +
                                    store_snapshot_bytes(sc->replica->store, g->id);
     }
     sc->group = 0;
-    sc->cursor = &sc->replica->groups;
+    sc->cursor = &sc->replica->groups->live;
     sc->rate = full_rate(sc);
-    sc->waiting = sc->resumes = false;
+    scrub_stop_waiting(sc);
+    sc->resumes = false;
     sc->still.blocks = sc->still.n = 0;
     sc->stalled = false;
     sc->next_step_ns = now_ns(sc);
@@ -237,9 +246,9 @@ static void end_pass(struct scrub *sc)
     sc->now.found = sc->still;
     sc->now.finished_at = io_wall_clock(sc->replica->reactor) / NS_PER_S;
     sc->last = sc->now;
-    list_for_each(l, &sc->replica->groups) {
+    list_for_each(l, &sc->replica->groups->live) {
         struct replica_group *g = container_of(l, struct replica_group, link);
-        roster_watch(g);
+        inventory_watch(g);
         failed_reads_retry(g);
     }
     say_findings(&sc->last);
@@ -371,13 +380,13 @@ static void recheck(struct scrub *sc)
                                    .user = sc};
     next->block += n;
     next->nblocks -= n;
-    sc->busy = true;
+    scrub_step_begins(sc);
     store_read(sc->replica->store, &sc->read);
 }
 
 static void settle(struct scrub *sc)
 {
-    if (sc->now.found.blocks > 0 && sc->replica->n_repairs > 0 && now_ns(sc) < sc->deadline_ns) {
+    if (sc->now.found.blocks > 0 && sc->replica->repairs->n > 0 && now_ns(sc) < sc->deadline_ns) {
         scrub_schedule(sc, now_ns(sc) + SCRUB_AGAIN_NS);
         return;
     }
@@ -398,7 +407,7 @@ static void settle(struct scrub *sc)
  */
 static bool stalls(struct scrub *sc)
 {
-    if (sc->replica->n_repairs < REPAIRS_MAX / 4) {
+    if (sc->replica->repairs->n < REPAIRS_MAX / 4) {
         sc->stalled = false;
         return false;
     }
@@ -431,7 +440,7 @@ static void run(struct scrub *sc)
     case SCRUB_META:
         sc->meta.fn = on_meta;
         sc->meta.user = sc;
-        sc->busy = true;
+        scrub_step_begins(sc);
         store_scrub_meta_next(sc->replica->store, &sc->meta);
         return;
     case SCRUB_VERIFY:
@@ -439,7 +448,7 @@ static void run(struct scrub *sc)
             return;
         sc->step.fn = on_step;
         sc->step.user = sc;
-        sc->busy = true;
+        scrub_step_begins(sc);
         store_scrub_next(sc->replica->store, &sc->step);
         return;
     case SCRUB_DIGESTS:
@@ -460,16 +469,13 @@ static void on_timer(struct timer *t)
     run(container_of(t, struct scrub, timer));
 }
 
-bool scrub_init(struct replica *r, uint64_t bytes_per_s, uint64_t interval_ns)
+void scrub_init(struct replica *r, uint64_t bytes_per_s, uint64_t interval_ns)
 {
-    struct scrub *sc = r->scrub = calloc(1, sizeof *sc);
-    if (!sc)
-        return false;
+    struct scrub *sc = r->scrub = calloc_must(1, sizeof *sc);
     sc->replica = r;
     sc->timer.fn = on_timer;
     sc->background_rate = bytes_per_s;
     sc->interval_ns = interval_ns;
-    return true;
 }
 
 void scrub_start(struct replica *r)
@@ -494,9 +500,9 @@ void scrub_forget_group(struct replica_group *g)
         sc->group = 0; /* The remaining steps must not meet a new group with the same id. */
 }
 
-bool scrub_is_busy(const struct replica *r)
+uint64_t scrub_choose_id(struct replica *r)
 {
-    return r->scrub->busy;
+    return r->scrub->asked.id ? r->scrub->asked.id : next_id(r->scrub);
 }
 
 void scrub_command(struct replica *r, uint64_t id, uint64_t group, bool full_rate)
@@ -512,28 +518,4 @@ void scrub_command(struct replica *r, uint64_t id, uint64_t group, bool full_rat
     sc->asked.id = id;
     if (!sc->busy && (sc->state == SCRUB_IDLE || !sc->now.asked))
         scrub_schedule(sc, now_ns(sc));
-}
-
-void scrub_answer_request(struct connection *s, const struct msg *m, uint64_t id)
-{
-    struct msg done = {
-        .type = MSG_DONE, .cookie = m->cookie, .group = m->group, .u.done.error = id ? 0 : ENOENT};
-    if (id)
-        snprintf(done.u.done.text, sizeof done.u.done.text, "%llu", (unsigned long long)id);
-    else
-        snprintf(done.u.done.text, sizeof done.u.done.text, "it does not have this volume");
-    if (id)
-        log_info("scrub: requested by %s", s->caller.name[0] ? s->caller.name : "a tool");
-    wire_peer_send(&s->caller.peer, &done);
-}
-
-void scrub_on_request(struct connection *s, const struct msg *m)
-{
-    struct scrub *sc = s->replica->scrub;
-    uint64_t id = 0;
-    if (!m->group || replica_find_group(s->replica, m->group)) {
-        id = sc->asked.id ? sc->asked.id : next_id(sc);
-        scrub_command(s->replica, id, m->group, m->u.scrub.flags & SCRUB_AT_FULL_RATE);
-    }
-    scrub_answer_request(s, m, id);
 }

@@ -7,7 +7,7 @@
 #define QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 
 #include "base/util/bits.h"
-#include "replica/replica_internal.h"
+#include "replica/scrub/scrub.h"
 
 /* Bytes per second, when an operator requests the full rate. */
 #define SCRUB_RATE_NOW (UINT64_C(1) << 30)
@@ -57,8 +57,8 @@ struct scrub_report {
 };
 
 struct scrub_answer {
-    struct peer *peer;
-    uint64_t cookie; /* 0 if the peer was not asked or cannot answer. */
+    struct scrub *scrub;
+    struct peer_request request; /* It is active while the reply is awaited. */
     bool here;
     uint64_t applied, comparable[REGION_CHUNKS / 64];
     uint32_t next;
@@ -94,7 +94,7 @@ struct scrub {
     bool stalled;
     uint64_t stalled_ns;
     /* The current position. */
-    struct list *cursor; /* The element of replica.groups after which the pass continues. */
+    struct list *cursor; /* The element of groups.live after which the pass continues. */
     uint64_t group;      /* 0 if there is none yet, or it was dropped. */
     uint32_t region, next_region;
     struct store_scrub step;
@@ -119,6 +119,8 @@ struct scrub {
 
 /* scrub.c */
 void scrub_schedule(struct scrub *sc, uint64_t at_ns);
+/* Call it before each request to the store. */
+void scrub_step_begins(struct scrub *sc);
 /*
  * Ends the current step. Call it first in each store callback. Returns false if the replica is
  * closing.
@@ -132,5 +134,7 @@ struct replica_group *scrub_group(struct scrub *sc);
 /* replica/scrub/compare.c */
 void scrub_compare_begin(struct scrub *sc);
 void scrub_compare_run(struct scrub *sc);
+/* Ends the requests to the peers. Later replies are dropped. */
+void scrub_stop_waiting(struct scrub *sc);
 
 #endif

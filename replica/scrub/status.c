@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Reports the scrub's progress and findings in STATUS (docs/guide/monitoring.md). */
-#include "replica/scrub/status.h"
+#include <jansson.h>
 
 #include "replica/scrub/scrub_internal.h"
 

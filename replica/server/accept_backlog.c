@@ -15,11 +15,13 @@
  * - An entry that the other replicas have chosen waits only FULL_WAIT_NS on a full disk. The trims
  *   that would free space are queued behind it, so the stream ends and catch-up takes over.
  */
-#include "replica/replica_internal.h"
+#include "replica/server/accept_backlog.h"
 
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "replica/resync/catchup.h"
+#include "replica/server/connection.h"
 
 /* One and a half times the data that a front end may have in flight for one volume. */
 #define CONNECTION_BACKLOG_MAX (UINT64_C(24) << 20)
@@ -40,13 +42,14 @@ static uint64_t bytes_of(const struct msg *m)
 static void forget(struct connection *s, struct backlog_entry *h)
 {
     uint64_t bytes = bytes_of(&h->msg);
+    assert(bytes <= s->backlog.bytes && s->backlog.bytes <= s->replica->backlogs->bytes);
     list_remove(&h->link);
-    s->backlog_bytes -= bytes;
-    s->replica->backlog_bytes -= bytes;
+    s->backlog.bytes -= bytes;
+    s->replica->backlogs->bytes -= bytes;
     entry_unref(h->msg.u.accept.entry);
     free(h);
-    if (list_empty(&s->backlog))
-        list_remove(&s->backlogged_link);
+    if (list_empty(&s->backlog.entries))
+        list_remove(&s->backlog.link);
 }
 
 /*
@@ -56,17 +59,17 @@ static void forget(struct connection *s, struct backlog_entry *h)
 static bool backlog_is_full(const struct connection *s)
 {
     uint64_t most = arena_limit_bytes(s->replica->reactor->arena) / 8;
-    return s->backlog_bytes > 0 && (s->backlog_bytes >= CONNECTION_BACKLOG_MAX ||
-                                    s->backlog_bytes + s->replica->backlog_bytes >= most);
+    return s->backlog.bytes > 0 && (s->backlog.bytes >= CONNECTION_BACKLOG_MAX ||
+                                    s->backlog.bytes + s->replica->backlogs->bytes >= most);
 }
 
 static void update_pause(struct connection *s)
 {
     bool pause = backlog_is_full(s);
-    if (pause == s->paused)
+    if (pause == s->backlog.paused)
         return;
     MARK_IF(pause, "replica: a front end is paused because its backlog is full");
-    s->paused = pause;
+    s->backlog.paused = pause;
     if (pause)
         caller_pause(&s->caller);
     else
@@ -78,7 +81,8 @@ static void log_waiting(struct replica *r)
 {
     MARK("replica: streams are paused for lack of space");
     bool full = store_is_full(r->store);
-    uint64_t now = io_now(r->reactor), *said = full ? &r->said_full_ns : &r->said_paused_ns;
+    uint64_t now = io_now(r->reactor),
+             *said = full ? &r->backlogs->said_full_ns : &r->backlogs->said_paused_ns;
     if (*said != 0 && now - *said < PAUSED_SAY_NS)
         return;
     *said = now;
@@ -125,22 +129,20 @@ static bool goes_on(const struct connection *s, const struct replica_group *g, c
 bool backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = s->replica;
-    if (list_empty(&s->backlog) && goes_on(s, g, m))
+    if (list_empty(&s->backlog.entries) && goes_on(s, g, m))
         return false;
-    struct backlog_entry *h = malloc(sizeof *h);
-    if (!h)
-        error_out_of_memory();
+    struct backlog_entry *h = calloc_must(1, sizeof *h);
     MARK("replica: an entry is in the backlog until there is room");
     h->since_ns = io_now(r->reactor);
     h->msg = *m;
     entry_ref(m->u.accept.entry);
-    if (list_empty(&r->backlogged))
-        timer_set(r->reactor, &r->backlog_timer, h->since_ns + BACKLOG_POLL_NS);
-    if (list_empty(&s->backlog))
-        list_push_back(&r->backlogged, &s->backlogged_link);
-    s->backlog_bytes += bytes_of(m);
-    r->backlog_bytes += bytes_of(m);
-    list_push_back(&s->backlog, &h->link);
+    if (list_empty(&r->backlogs->connections))
+        timer_set(r->reactor, &r->backlogs->timer, h->since_ns + BACKLOG_POLL_NS);
+    if (list_empty(&s->backlog.entries))
+        list_push_back(&r->backlogs->connections, &s->backlog.link);
+    s->backlog.bytes += bytes_of(m);
+    r->backlogs->bytes += bytes_of(m);
+    list_push_back(&s->backlog.entries, &h->link);
     g->chosen = max_u64(g->chosen, m->u.accept.commit);
     struct acceptor_event ev = {.type = ACCEPTOR_BACKLOGGED, .link = s->caller.id, .msg = m};
     replica_step(g, &ev);
@@ -151,7 +153,7 @@ bool backlog_accept(struct connection *s, struct replica_group *g, const struct 
 
 void backlog_drop(struct connection *s, const struct replica_group *g)
 {
-    list_for_each_safe(l, &s->backlog) {
+    list_for_each_safe(l, &s->backlog.entries) {
         struct backlog_entry *h = container_of(l, struct backlog_entry, link);
         if (!g || h->msg.group == g->id)
             forget(s, h);
@@ -161,13 +163,14 @@ void backlog_drop(struct connection *s, const struct replica_group *g)
 
 void backlog_drop_group(const struct replica_group *g)
 {
-    list_for_each_safe(l, &g->replica->backlogged)
-        backlog_drop(container_of(l, struct connection, backlogged_link), g);
+    list_for_each_safe(l, &g->replica->backlogs->connections)
+        backlog_drop(container_of(l, struct connection, backlog.link), g);
 }
 
 static struct backlog_entry *oldest(const struct connection *s)
 {
-    return container_of(s->backlog.next, struct backlog_entry, link);
+    assert(!list_empty(&s->backlog.entries));
+    return container_of(s->backlog.entries.next, struct backlog_entry, link);
 }
 
 /* Processes one entry. Returns false if there is no space for it. */
@@ -191,23 +194,23 @@ void backlog_release(struct replica *r)
 {
     struct list refused;
     list_init(&refused);
-    for (struct list *l; (l = list_pop_front(&r->backlogged));) {
-        struct connection *s = container_of(l, struct connection, backlogged_link);
+    for (struct list *l; (l = list_pop_front(&r->backlogs->connections));) {
+        struct connection *s = container_of(l, struct connection, backlog.link);
         if (!release_one(s))
             list_push_back(&refused, l);
-        else if (!list_empty(&s->backlog))
-            list_push_back(&r->backlogged, l);
+        else if (!list_empty(&s->backlog.entries))
+            list_push_back(&r->backlogs->connections, l);
         else
             update_pause(s);
     }
     for (struct list *l; (l = list_pop_front(&refused));) {
-        list_push_back(&r->backlogged, l);
-        update_pause(container_of(l, struct connection, backlogged_link));
+        list_push_back(&r->backlogs->connections, l);
+        update_pause(container_of(l, struct connection, backlog.link));
     }
 }
 
 /* An entry that is not chosen keeps waiting: the volume may need this replica for its quorum. */
-static void end_stream_if_hopeless(struct connection *s, uint64_t now_ns)
+static void end_stream_if_disk_is_full(struct connection *s, uint64_t now_ns)
 {
     const struct backlog_entry *h = oldest(s);
     struct entry *e = h->msg.u.accept.entry;
@@ -225,21 +228,28 @@ static void end_stream_if_hopeless(struct connection *s, uint64_t now_ns)
 
 static void on_timer(struct timer *t)
 {
-    struct replica *r = container_of(t, struct replica, backlog_timer);
+    struct replica *r = container_of(t, struct backlogs, timer)->replica;
     uint64_t now = io_now(r->reactor);
     backlog_release(r); /* The store does not report memory that other users have freed. */
-    if (list_empty(&r->backlogged))
+    if (list_empty(&r->backlogs->connections))
         return;
     timer_set(r->reactor, t, now + BACKLOG_POLL_NS);
     log_waiting(r);
     if (!store_is_full(r->store))
         return;
-    list_for_each_safe(l, &r->backlogged)
-        end_stream_if_hopeless(container_of(l, struct connection, backlogged_link), now);
+    list_for_each_safe(l, &r->backlogs->connections)
+        end_stream_if_disk_is_full(container_of(l, struct connection, backlog.link), now);
 }
 
 void backlog_init(struct replica *r)
 {
-    list_init(&r->backlogged);
-    r->backlog_timer.fn = on_timer;
+    r->backlogs = calloc_must(1, sizeof *r->backlogs);
+    r->backlogs->replica = r;
+    list_init(&r->backlogs->connections);
+    r->backlogs->timer.fn = on_timer;
+}
+
+void backlog_stop(struct replica *r)
+{
+    timer_cancel(r->reactor, &r->backlogs->timer);
 }

@@ -2,20 +2,27 @@
 /* See level.h. */
 #include "replica/server/level.h"
 
-#include "replica/replica_internal.h"
+#include "replica/server/connection.h"
+
+struct level_note {
+    struct replica *replica;
+    struct superblock_writer_request request;
+    bool writing;
+};
 
 static void on_written(struct superblock_writer_request *q)
 {
-    struct replica *r = container_of(q, struct replica, level.request);
-    r->level.writing = false;
+    struct replica *r = container_of(q, struct level_note, request)->replica;
+    assert(r->level->writing);
+    r->level->writing = false;
     if (q->err) {
         r->cb.on_fatal(r->cb.user, q->err, "cannot write the format level to the superblock");
-        return;
+    } else {
+        r->superblock.features_incompat = q->now.features_incompat;
+        if (r->shard == 0)
+            log_info("this disk is now at format level %u", q->level);
     }
-    r->superblock.features_incompat = q->now.features_incompat;
-    if (r->shard == 0)
-        log_info("this disk is now at format level %u", q->level);
-    replica_close_poll(r);
+    replica_end_operation(r);
 }
 
 bool level_note(struct replica *r, unsigned level)
@@ -24,12 +31,14 @@ bool level_note(struct replica *r, unsigned level)
         return false;
     if ((features_of_level(level) & ~r->superblock.features_incompat) == 0)
         return true;
-    if (r->level.writing || r->closing)
+    if (r->level->writing || r->closing)
         return false;
-    r->level = (struct level_note){
+    replica_begin_operation(r);
+    *r->level = (struct level_note){
+        .replica = r,
         .request = {.op = SUPERBLOCK_WRITER_LEVEL, .level = level, .fn = on_written},
         .writing = true};
-    superblock_writer_submit(store_superblock_writer(r->store), r->reactor, &r->level.request);
+    superblock_writer_submit(store_superblock_writer(r->store), r->reactor, &r->level->request);
     return false;
 }
 
@@ -39,4 +48,10 @@ bool level_admits(const struct replica_group *g, const struct msg *m)
     if (e && e->kind == ENTRY_MEMBER && e->u[0].membership.label.level > LEVEL_MAX)
         return false;
     return g->acceptor.committed.label.level <= LEVEL_MAX;
+}
+
+void level_init(struct replica *r)
+{
+    r->level = calloc_must(1, sizeof *r->level);
+    r->level->replica = r;
 }

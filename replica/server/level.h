@@ -9,10 +9,7 @@
 struct replica;
 struct replica_group;
 
-struct level_note {
-    struct superblock_writer_request request;
-    bool writing;
-};
+void level_init(struct replica *r);
 
 /* Returns true if the superblock durably has this level. Otherwise it starts to write the level,
  * if this build supports it. Data of a level may be stored only after this has returned true. */

@@ -7,45 +7,46 @@
  *
  * A request for a snapshot has no ballot, and the snapshot's slot takes the place of the watermark.
  */
-#include "replica/replica_internal.h"
+#include "replica/server/read.h"
 
 #include <errno.h>
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "replica/scrub/failed_reads.h"
+#include "replica/server/snapshots.h"
 
+#define READS_WAITING_MAX 4096u
+#define SPARE_READS_MAX 64u
 #define UNSENT_LITTLE (64u << 10)
+
+/* A READ, CACHE or BLOCK_STATUS that waits for its watermark to be applied, or for the store. */
+struct pending_read {
+    struct list link;
+    struct replica_group *group;
+    struct reply_to to;
+    uint16_t type;
+    uint32_t most; /* For BLOCK_STATUS: the maximum number of extents in the reply. */
+    uint64_t watermark;
+    struct ballot ballot;
+    struct snapshot_ref snapshot; /* All zero for the volume itself. */
+    uint64_t born_after, born_through;
+    struct store_read read;
+};
 
 static void answer_status(struct connection *s, const struct pending_read *p,
                           enum data_status status)
 {
     if (p->type == MSG_BLOCK_STATUS) {
         struct msg m = {.type = MSG_BLOCK_STATUS_REPLY,
-                        .cookie = p->cookie,
-                        .group = p->group->id,
                         .u.block_status = {.status = status, .block = p->read.block}};
-        wire_peer_send(&s->caller.peer, &m);
+        server_reply(s->caller.server, p->to, m);
         return;
     }
     struct msg m = {
         .type = MSG_DATA,
-        .cookie = p->cookie,
-        .group = p->group->id,
         .u.data = {.status = status, .nblocks = p->read.nblocks, .block = p->read.block}};
-    wire_peer_send(&s->caller.peer, &m);
-}
-
-static bool any_bit(const uint64_t *map)
-{
-    uint64_t any = 0;
-    for (unsigned i = 0; i < ENTRY_MAX_BLOCKS / 64; i++)
-        any |= map[i];
-    return any != 0;
-}
-
-static bool bit(const uint64_t *map, uint32_t i)
-{
-    return map[i / 64] >> (i % 64) & 1;
+    server_reply(s->caller.server, p->to, m);
 }
 
 /*
@@ -74,9 +75,9 @@ unsigned serve_payload(const struct connection *s, struct store_read *r, const u
     unsigned n = 0;
     *ret_bytes = 0;
     for (uint32_t i = 0; i < r->nblocks; i++) {
-        if (bit(skip, i))
+        if (bit_get(skip, i))
             continue;
-        if (i > 0 && n > 0 && !bit(skip, i - 1))
+        if (i > 0 && n > 0 && !bit_get(skip, i - 1))
             segs[n - 1].len += BLOCK_SIZE;
         else
             segs[n++] = (struct segment){
@@ -93,7 +94,7 @@ static void answer_data(struct connection *s, struct pending_read *p)
     uint32_t bytes;
     unsigned n = serve_payload(s, r, r->zero, segs, &bytes);
     struct msg m = {.type = MSG_DATA,
-                    .cookie = p->cookie,
+                    .cookie = p->to.cookie,
                     .group = p->group->id,
                     .u.data = {.status = DATA_OK,
                                .nblocks = r->nblocks,
@@ -139,29 +140,30 @@ static uint32_t cost(const struct pending_read *p)
 /* Keeps some requests for reuse, because malloc is slow for objects of this size. */
 static void pending_put(struct replica *r, struct pending_read *p)
 {
-    if (r->n_spare_reads == SPARE_READS_MAX) {
+    if (r->spare_reads->n == SPARE_READS_MAX) {
         free(p);
         return;
     }
-    r->n_spare_reads++;
-    list_push_front(&r->spare_reads, &p->link);
+    r->spare_reads->n++;
+    list_push_front(&r->spare_reads->list, &p->link);
 }
 
 static void end_store_read(struct pending_read *p)
 {
     struct replica_group *g = p->group;
     pending_put(g->replica, p);
+    assert(g->n_store_reads > 0);
     g->n_store_reads--;
-    drop_poll(g);
+    group_release_if_dropped(g);
 }
 
 static void on_read(struct store_read *r)
 {
     struct pending_read *p = container_of(r, struct pending_read, read);
-    struct connection *s = replica_find_connection(p->group->replica, p->connection);
+    struct connection *s = replica_find_connection(p->group->replica, p->to.caller);
     if (s) {
         caller_release(&s->caller, (uint64_t)r->nblocks * BLOCK_SIZE);
-        bool damaged = any_bit(r->bad) || any_bit(r->lost);
+        bool damaged = bits_any(r->bad, ENTRY_MAX_BLOCKS) || bits_any(r->lost, ENTRY_MAX_BLOCKS);
         MARK_IF(damaged, "read: damaged here");
         MARK_IF(r->err && !damaged, "read: not possible now");
         /* A front end reads block by block before it gives up. */
@@ -193,21 +195,19 @@ static void answer_block_status(struct connection *s, const struct pending_read 
                                 const struct store_block_status *x)
 {
     struct msg m = {.type = MSG_BLOCK_STATUS_REPLY,
-                    .cookie = p->cookie,
-                    .group = p->group->id,
                     .u.block_status = {.status = DATA_OK,
                                        .n = x->n,
                                        .block = x->block,
                                        .applied = x->applied,
                                        .extent = x->extent}};
-    wire_peer_send(&s->caller.peer, &m);
+    server_reply(s->caller.server, p->to, m);
 }
 
 static void on_block_status(struct store_block_status *x)
 {
     struct pending_block_status *e = container_of(x, struct pending_block_status, x);
     struct pending_read *p = e->pending;
-    struct connection *s = replica_find_connection(p->group->replica, p->connection);
+    struct connection *s = replica_find_connection(p->group->replica, p->to.caller);
     if (s && (x->err || is_superseded(p)))
         answer_status(s, p, status_of_failure(p, x->err));
     else if (s)
@@ -220,7 +220,7 @@ static void start_block_status(struct pending_read *p)
 {
     struct pending_block_status *e = malloc(sizeof *e + p->most * sizeof *e->extent);
     if (!e) {
-        struct connection *s = replica_find_connection(p->group->replica, p->connection);
+        struct connection *s = replica_find_connection(p->group->replica, p->to.caller);
         if (s)
             answer_status(s, p, DATA_BEHIND);
         end_store_read(p);
@@ -244,7 +244,7 @@ static void start_block_status(struct pending_read *p)
 static void refuse_pending(struct pending_read *p, enum data_status status)
 {
     struct replica *r = p->group->replica;
-    struct connection *s = replica_find_connection(r, p->connection);
+    struct connection *s = replica_find_connection(r, p->to.caller);
     if (s) {
         caller_release(&s->caller, (uint64_t)cost(p) * BLOCK_SIZE);
         answer_status(s, p, status);
@@ -254,7 +254,7 @@ static void refuse_pending(struct pending_read *p, enum data_status status)
 
 static void start(struct pending_read *p)
 {
-    enum data_status status = p->read.view ? snapshot_find(p->group, &p->snapshot) : DATA_OK;
+    enum data_status status = p->read.view ? snapshot_check_data(p->group, &p->snapshot) : DATA_OK;
     if (status != DATA_OK) {
         MARK("read: the snapshot is gone");
         refuse_pending(p, status);
@@ -270,34 +270,26 @@ static void start(struct pending_read *p)
     p->read.group = p->group->id;
     p->read.for_client = true;
     p->read.to_cache = p->type == MSG_CACHE;
-    p->group->replica->n_reads++;
+    p->group->replica->stats.reads++;
     store_read(p->group->replica->store, &p->read);
-}
-
-void serve_free_spares(struct replica *r)
-{
-    for (struct list *l; (l = list_pop_front(&r->spare_reads));)
-        free(container_of(l, struct pending_read, link));
-    r->n_spare_reads = 0;
 }
 
 static struct pending_read *pending_new(struct connection *s, struct replica_group *g,
                                         const struct msg *m)
 {
     struct replica *r = g->replica;
-    struct list *spare = list_pop_front(&r->spare_reads);
+    struct list *spare = list_pop_front(&r->spare_reads->list);
     struct pending_read *p =
         spare ? container_of(spare, struct pending_read, link) : malloc(sizeof *p);
     if (!p)
         return NULL;
-    r->n_spare_reads -= spare != NULL;
+    r->spare_reads->n -= spare != NULL;
     /* The store fills the remaining fields. */
     memset(p, 0, offsetof(struct pending_read, read.crc));
     p->group = g;
-    p->connection = s->caller.id;
+    p->to = caller_defer(&s->caller, m);
     p->type = m->type;
     p->most = m->u.read.most;
-    p->cookie = m->cookie;
     p->ballot = m->ballot;
     p->snapshot = m->u.read.snapshot;
     p->read.view = p->snapshot.at.slot;
@@ -315,7 +307,7 @@ static void refuse_status(struct connection *s, struct replica_group *g, const s
 {
     struct pending_read p = {.group = g,
                              .type = m->type,
-                             .cookie = m->cookie,
+                             .to = caller_defer(&s->caller, m),
                              .read = {.block = m->u.read.block, .nblocks = m->u.read.nblocks}};
     answer_status(s, &p, status);
 }
@@ -325,18 +317,18 @@ static bool admit(struct connection *s, struct replica_group *g, const struct ms
 {
     struct replica *r = g->replica;
     enum data_status status;
-    assert(r->effects.n == 0);
+    assert(r->groups->effects.n == 0);
     if (m->u.read.snapshot.at.slot) {
         status = snapshot_admit(g, &m->u.read.snapshot);
     } else {
-        enum acceptor_read_decision v =
-            acceptor_read(&g->acceptor, io_iteration_now(r->reactor), s->caller.id, m, &r->effects);
+        enum acceptor_read_decision v = acceptor_read(&g->acceptor, io_iteration_now(r->reactor),
+                                                      s->caller.id, m, &r->groups->effects);
         replica_run_effects(g);
         if (v == ACCEPTOR_READ_NACK)
             return false;
         status = v == ACCEPTOR_READ_BEHIND ? DATA_BEHIND : DATA_OK;
     }
-    if (status == DATA_OK && g->n_waiting_reads >= READS_WAITING_MAX)
+    if (status == DATA_OK && g->waiting_reads->n >= READS_WAITING_MAX)
         status = DATA_BEHIND;
     MARK_IF(status == DATA_BEHIND, "read: behind the watermark");
     if (status != DATA_OK)
@@ -344,8 +336,12 @@ static bool admit(struct connection *s, struct replica_group *g, const struct ms
     return status == DATA_OK;
 }
 
-void serve_read(struct connection *s, struct replica_group *g, const struct msg *m)
+void serve_read(struct caller *c, const struct msg *m)
 {
+    struct connection *s = connection_of(c);
+    struct replica_group *g = connection_admit(s, m);
+    if (!g)
+        return;
     struct replica *r = g->replica;
     if (!admit(s, g, m))
         return;
@@ -360,26 +356,27 @@ void serve_read(struct connection *s, struct replica_group *g, const struct msg 
         return;
     }
     MARK("read: waits until applied");
-    list_push_back(&g->waiting_reads, &p->link);
-    g->n_waiting_reads++;
+    list_push_back(&g->waiting_reads->list, &p->link);
+    g->waiting_reads->n++;
 }
 
 void serve_refuse_reads(struct replica_group *g)
 {
-    for (struct list *l; (l = list_pop_front(&g->waiting_reads));)
+    for (struct list *l; (l = list_pop_front(&g->waiting_reads->list));)
         refuse_pending(container_of(l, struct pending_read, link), DATA_BEHIND);
-    g->n_waiting_reads = 0;
+    g->waiting_reads->n = 0;
 }
 
 void serve_waiting_reads(struct replica_group *g)
 {
     uint64_t applied = store_applied(g->replica->store, g->id);
-    list_for_each_safe(l, &g->waiting_reads) {
+    list_for_each_safe(l, &g->waiting_reads->list) {
         struct pending_read *p = container_of(l, struct pending_read, link);
         if (p->watermark > applied)
             continue;
         list_remove(l);
-        g->n_waiting_reads--;
+        assert(g->waiting_reads->n > 0);
+        g->waiting_reads->n--;
         if (!is_superseded(p)) {
             start(p);
             continue;
@@ -389,10 +386,16 @@ void serve_waiting_reads(struct replica_group *g)
     }
 }
 
-void serve_drop_reads(struct replica_group *g)
+struct read_list *read_list_new(void)
 {
-    struct list *l;
-    while ((l = list_pop_front(&g->waiting_reads)))
+    struct read_list *reads = calloc_must(1, sizeof *reads);
+    list_init(&reads->list);
+    return reads;
+}
+
+void read_list_free(struct read_list *reads)
+{
+    for (struct list *l; (l = list_pop_front(&reads->list));)
         free(container_of(l, struct pending_read, link));
-    g->n_waiting_reads = 0;
+    free(reads);
 }

@@ -9,11 +9,14 @@
  * - A snapshot is reported as gone only if this member's log can never bring it.
  * - A table is sent only together with the membership that it belongs to.
  */
-#include "replica/replica_internal.h"
+#include "replica/server/snapshots.h"
 
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "replica/resync/catchup.h"
+
+#define SPACE_QUERIES_MAX 64u /* The running queries for the space of snapshots. */
 
 bool snapshots_are_served(const struct replica_group *g)
 {
@@ -51,7 +54,7 @@ enum data_status snapshot_admit(struct replica_group *g, const struct snapshot_r
     return ref->at.slot <= g->acceptor.commit ? DATA_OK : DATA_BEHIND;
 }
 
-enum data_status snapshot_find(const struct replica_group *g, const struct snapshot_ref *ref)
+enum data_status snapshot_check_data(const struct replica_group *g, const struct snapshot_ref *ref)
 {
     const struct snapshot_row *row =
         table_find_slot(store_table(g->replica->store, g->id), ref->at.slot);
@@ -64,7 +67,7 @@ enum data_status snapshot_find(const struct replica_group *g, const struct snaps
 
 /* ---- tables ---- */
 
-bool table_is_current(const struct replica_group *g)
+bool snapshot_table_is_current(const struct replica_group *g)
 {
     const struct membership *m = &g->acceptor.committed;
     return m->slot <= store_applied(g->replica->store, g->id) &&
@@ -90,11 +93,11 @@ static enum source_status table_status(const struct replica_group *g, uint64_t s
     /* Other voters may have taken over, and may have changed the table without this member. */
     if (a->has_uncommitted && !membership_same_voters(&a->committed, &a->uncommitted))
         return SOURCE_BEHIND;
-    return slot <= a->commit && table_is_current(g) ? SOURCE_OK : SOURCE_BEHIND;
+    return slot <= a->commit && snapshot_table_is_current(g) ? SOURCE_OK : SOURCE_BEHIND;
 }
 
-void table_send(struct connection *s, const struct replica_group *g, uint64_t cookie,
-                enum source_status status, const uint64_t *space)
+void snapshot_table_send(const struct replica_group *g, struct reply_to to,
+                         enum source_status status, const uint64_t *space)
 {
     static const struct group_table empty;
     const struct group_table *t = store_table(g->replica->store, g->id);
@@ -108,51 +111,52 @@ void table_send(struct connection *s, const struct replica_group *g, uint64_t co
     memcpy(r + 1, t, bytes);
     if (r->has_space)
         memcpy((uint8_t *)(r + 1) + bytes, space, space_bytes);
-    wire_peer_send(&s->caller.peer, &(struct msg){.type = MSG_TABLE_REPLY,
-                                                  .cookie = cookie,
-                                                  .group = g->id,
-                                                  .u.table_reply = r});
+    server_reply(&g->replica->server, to,
+                 (struct msg){.type = MSG_TABLE_REPLY, .u.table_reply = r});
     free(r);
 }
 
 struct served_space {
     struct replica *replica;
-    uint32_t connection;
-    uint64_t cookie;
+    struct reply_to to;
     struct store_snapshot_space query;
 };
 
 static void on_space(struct store_snapshot_space *q)
 {
     struct served_space *d = container_of(q, struct served_space, query);
-    struct connection *s = replica_find_connection(d->replica, d->connection);
+    struct connection *s = replica_find_connection(d->replica, d->to.caller);
     struct replica_group *g = replica_find_group(d->replica, q->group);
     if (s && g)
-        table_send(s, g, d->cookie, q->err ? SOURCE_BUSY : table_status(g, 0), q->bytes);
+        snapshot_table_send(g, d->to, q->err ? SOURCE_BUSY : table_status(g, 0), q->bytes);
     else if (s)
-        connection_send_unknown(s, &(struct msg){.cookie = d->cookie, .group = q->group});
-    d->replica->n_space_queries--;
+        connection_send_unknown(s, &(struct msg){.cookie = d->to.cookie, .group = q->group});
+    assert(d->replica->stats.space_queries > 0);
+    d->replica->stats.space_queries--;
     free(d);
 }
 
-void serve_table(struct connection *s, struct replica_group *g, const struct msg *m)
+void serve_table(struct caller *c, const struct msg *m)
 {
+    struct connection *s = connection_of(c);
+    struct replica_group *g = connection_admit(s, m);
+    if (!g)
+        return;
     struct replica *r = g->replica;
     const struct log_pos *at = &m->u.table.at;
     if (snapshots_are_served(g))
         reach(g, at);
     enum source_status status = table_status(g, was_discarded(g, at) ? 0 : at->slot);
-    if (status == SOURCE_OK && m->u.table.wants_space && r->n_space_queries == SPACE_QUERIES_MAX)
+    if (status == SOURCE_OK && m->u.table.wants_space &&
+        r->stats.space_queries == SPACE_QUERIES_MAX)
         status = SOURCE_BUSY;
     if (status != SOURCE_OK || !m->u.table.wants_space) {
-        table_send(s, g, m->cookie, status, NULL);
+        snapshot_table_send(g, caller_defer(c, m), status, NULL);
         return;
     }
     struct served_space *d = calloc_must(1, sizeof *d);
-    *d = (struct served_space){.replica = r,
-                               .connection = s->caller.id,
-                               .cookie = m->cookie,
-                               .query = {.group = g->id, .fn = on_space}};
-    r->n_space_queries++;
+    *d = (struct served_space){
+        .replica = r, .to = caller_defer(c, m), .query = {.group = g->id, .fn = on_space}};
+    r->stats.space_queries++;
     store_snapshot_space(r->store, &d->query);
 }

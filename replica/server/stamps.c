@@ -5,8 +5,17 @@
 #include <inttypes.h>
 
 #include "base/proto/stamp.h"
-#include "replica/replica_internal.h"
-#include "replica/shards.h"
+#include "replica/server/connection.h"
+
+struct stamp_checks {
+    struct replica *replica;
+    uint64_t wait_until_ns; /* 0 if holders do not wait. */
+    struct timer timer;
+    /* Only the first shard has the remaining fields. */
+    atomic_bool failed; /* All shards read and set it. */
+    struct reactor_msg msg;
+    struct superblock_writer_request request;
+};
 
 /* ---- a failed check ---- */
 
@@ -17,34 +26,33 @@ static struct replica *first_shard(struct replica *r)
 
 bool stamps_have_failed(struct replica *r)
 {
-    return atomic_load(&first_shard(r)->stamps.failed);
+    return atomic_load(&first_shard(r)->stamps->failed);
 }
 
 static void on_identity_written(struct superblock_writer_request *q)
 {
-    struct replica *r = container_of(q, struct replica, stamps.request);
-    r->stamps.writing = false;
+    struct replica *r = container_of(q, struct stamp_checks, request)->replica;
     if (q->err)
         r->cb.on_fatal(r->cb.user, q->err, "cannot write the disk's new identity");
-    else if (r->closing)
-        replica_close_poll(r);
-    else if (r->cb.on_went_back)
+    else if (!r->closing && r->cb.on_went_back)
         r->cb.on_went_back(r->cb.user);
+    replica_end_operation(r);
 }
 
 static void write_identity(struct replica *r)
 {
     if (r->store_closed) /* The observer keeps its stamp, and checks the next start again. */
         return;
-    r->stamps.writing = true;
-    r->stamps.request = (struct superblock_writer_request){.op = SUPERBLOCK_WRITER_NEW_IDENTITY,
-                                                           .fn = on_identity_written};
-    superblock_writer_submit(store_superblock_writer(r->store), r->reactor, &r->stamps.request);
+    assert(r == first_shard(r) && stamps_have_failed(r));
+    replica_begin_operation(r);
+    r->stamps->request = (struct superblock_writer_request){.op = SUPERBLOCK_WRITER_NEW_IDENTITY,
+                                                            .fn = on_identity_written};
+    superblock_writer_submit(store_superblock_writer(r->store), r->reactor, &r->stamps->request);
 }
 
 static void on_failed_elsewhere(struct reactor_msg *m)
 {
-    struct replica *r = container_of(m, struct replica, stamps.msg);
+    struct replica *r = container_of(m, struct stamp_checks, msg)->replica;
     atomic_fetch_sub(&r->shards->moving, 1);
     write_identity(r);
 }
@@ -52,7 +60,7 @@ static void on_failed_elsewhere(struct reactor_msg *m)
 static void fail(struct connection *s, const struct stamp *stamp)
 {
     struct replica *r = s->replica, *first = first_shard(r);
-    if (atomic_exchange(&first->stamps.failed, true))
+    if (atomic_exchange(&first->stamps->failed, true))
         return;
     log_error("this disk WENT BACK IN TIME: %s knows that shard %u reached batch %" PRIu64
               " in start %" PRIu64 ", and the disk does not. It was restored or copied, or its "
@@ -64,8 +72,8 @@ static void fail(struct connection *s, const struct stamp *stamp)
         return;
     }
     atomic_fetch_add(&r->shards->moving, 1);
-    first->stamps.msg.fn = on_failed_elsewhere;
-    reactor_post(r->reactor, first->reactor, &first->stamps.msg);
+    first->stamps->msg.fn = on_failed_elsewhere;
+    reactor_post(r->reactor, first->reactor, &first->stamps->msg);
 }
 
 static bool passes(struct connection *s, const struct stamp *stamp)
@@ -92,8 +100,8 @@ static unsigned count_managers(const struct replica *r)
 
 static void on_wait_over(struct timer *t)
 {
-    struct replica *r = container_of(t, struct replica, stamps.timer);
-    r->stamps.wait_until_ns = 0;
+    struct replica *r = container_of(t, struct stamp_checks, timer)->replica;
+    r->stamps->wait_until_ns = 0;
     list_for_each_safe(p, &r->server.callers) {
         struct connection *s = container_of(p, struct connection, caller.link);
         if (!s->awaits_manager)
@@ -105,21 +113,21 @@ static void on_wait_over(struct timer *t)
 
 static void wait_until(struct replica *r, uint64_t at_ns)
 {
-    r->stamps.wait_until_ns = at_ns;
-    r->stamps.timer.fn = on_wait_over;
-    timer_set(r->reactor, &r->stamps.timer, at_ns);
+    r->stamps->wait_until_ns = at_ns;
+    r->stamps->timer.fn = on_wait_over;
+    timer_set(r->reactor, &r->stamps->timer, at_ns);
 }
 
 void stamps_start(struct replica *r)
 {
-    if (!list_empty(&r->groups) && count_managers(r) > 0)
+    if (!list_empty(&r->groups->live) && count_managers(r) > 0)
         wait_until(r, io_now(r->reactor) + STAMPS_WAIT_NS);
 }
 
 void stamps_stop(struct replica *r)
 {
-    timer_cancel(r->reactor, &r->stamps.timer);
-    r->stamps.wait_until_ns = 0;
+    timer_cancel(r->reactor, &r->stamps->timer);
+    r->stamps->wait_until_ns = 0;
 }
 
 /* ---- requests ---- */
@@ -129,18 +137,18 @@ bool stamps_on_inventory(struct connection *s, const struct msg *m)
     struct replica *r = s->replica;
     if (!passes(s, &m->u.inventory->stamp))
         return false;
-    if (s->caller.role != ROLE_MANAGER || r->stamps.wait_until_ns == 0)
+    if (s->caller.role != ROLE_MANAGER || r->stamps->wait_until_ns == 0)
         return true;
     /* A manager without a stamp ends the wait too. It may need this disk to read the catalog. */
     bool others_may_know = stamp_is_none(&m->u.inventory->stamp) && count_managers(r) > 1;
     uint64_t at_ns = io_now(r->reactor) + (others_may_know ? STAMPS_GRACE_NS : 0);
-    wait_until(r, min_u64(r->stamps.wait_until_ns, at_ns));
+    wait_until(r, min_u64(r->stamps->wait_until_ns, at_ns));
     return true;
 }
 
 bool stamps_has_former_members(const struct replica *r)
 {
-    list_for_each(p, &r->quarantined) {
+    list_for_each(p, &r->groups->quarantined) {
         const struct replica_group *g = container_of(p, struct replica_group, link);
         if (!uuid_same_disk(&g->acceptor.identity, &r->superblock.identity))
             return true;
@@ -165,11 +173,9 @@ void stamps_on_check(struct connection *s, const struct replica_group *g, const 
         stamps_send(s, g);
     s->checked = true;
     struct msg reply = {.type = MSG_CHECKED,
-                        .cookie = m->cookie,
-                        .group = m->group,
                         .u.checked = {m->u.check.stamp, *store_stamp(r->store)}};
-    wire_peer_send(&s->caller.peer, &reply);
-    if (r->stamps.wait_until_ns != 0) {
+    caller_reply(&s->caller, m, reply);
+    if (r->stamps->wait_until_ns != 0) {
         s->awaits_manager = true;
         caller_pause(&s->caller);
     }
@@ -223,4 +229,10 @@ void stamps_send(struct connection *s, const struct replica_group *g)
     if (memcmp(saved, &none, sizeof none) != 0)
         wire_peer_send(&s->caller.peer,
                        &(struct msg){.type = MSG_STAMPS, .group = g->id, .u.stamps = saved});
+}
+
+void stamps_init(struct replica *r)
+{
+    r->stamps = calloc_must(1, sizeof *r->stamps);
+    r->stamps->replica = r;
 }

@@ -20,15 +20,7 @@ struct connection;
 struct replica;
 struct replica_group;
 
-struct stamp_checks {
-    uint64_t wait_until_ns; /* 0 if holders do not wait. */
-    struct timer timer;
-    /* Only the first shard has the remaining fields. */
-    atomic_bool failed; /* All shards read and set it. */
-    struct reactor_msg msg;
-    struct superblock_writer_request request;
-    bool writing;
-};
+void stamps_init(struct replica *r);
 
 /* Call stamps_start() when recovery has ended, before the shard gets a connection. */
 void stamps_start(struct replica *r);

@@ -245,36 +245,36 @@ static void format_step(struct format *f)
     }
 }
 
-static int check_geometry(const struct datadir_geometry *g, char why[256])
+static int check_geometry(const struct datadir_geometry *g, struct why *why)
 {
     const uint64_t mib = 1 << 20, min = 64 * mib, max = 65536 * mib;
     if (g->wal_bytes < min || g->wal_bytes > max || g->wal_bytes % mib) {
-        snprintf(why, 256, "--wal-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
+        because(why, "--wal-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
         return -EINVAL;
     }
     if (g->extent_bytes &&
         (g->extent_bytes < min || g->extent_bytes > max || g->extent_bytes % mib)) {
-        snprintf(why, 256, "--extent-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
+        because(why, "--extent-size must be a multiple of 1 MiB from 64 MiB to 64 GiB");
         return -EINVAL;
     }
     if (g->shards > SHARDS_MAX) {
-        snprintf(why, 256, "--shards must be at most %u", SHARDS_MAX);
+        because(why, "--shards must be at most %u", SHARDS_MAX);
         return -EINVAL;
     }
     uint64_t shard_bytes = g->capacity_bytes / (g->shards ? g->shards : 1);
     if (g->capacity_bytes && shard_bytes < max_u64(g->extent_bytes, min)) {
-        snprintf(why, 256, "--capacity must be at least one extent%s",
-                 g->shards > 1 ? " for each shard" : "");
+        because(why, "--capacity must be at least one extent%s",
+                g->shards > 1 ? " for each shard" : "");
         return -EINVAL;
     }
     if (shard_bytes > SHARD_BYTES_MAX) {
-        snprintf(why, 256, "--capacity must be at most %u TiB for each shard; use more --shards",
-                 (unsigned)(SHARD_BYTES_MAX >> 40));
+        because(why, "--capacity must be at most %u TiB for each shard; use more --shards",
+                (unsigned)(SHARD_BYTES_MAX >> 40));
         return -EINVAL;
     }
     if (g->extent_bytes && shard_bytes / g->extent_bytes > EXTENTS_MAX) {
-        snprintf(why, 256, "--capacity needs more than %u extents; raise or omit --extent-size",
-                 EXTENTS_MAX);
+        because(why, "--capacity needs more than %u extents; raise or omit --extent-size",
+                EXTENTS_MAX);
         return -EINVAL;
     }
     return 0;
@@ -311,18 +311,18 @@ void datadir_choose_geometry(struct superblock *sb, uint64_t shard_bytes)
     };
 }
 
-static int report_in_use(const char *path, int err, char why[256])
+static int report_in_use(const char *path, int err, struct why *why)
 {
-    snprintf(why, 256, "%s: %s", path,
-             err == -EWOULDBLOCK
-                 ? "the directory is in use by a running daemon; stop that daemon first"
-                 : error_text_dev_open(err));
+    because(why, "%s: %s", path,
+            err == -EWOULDBLOCK
+                ? "the directory is in use by a running daemon; stop that daemon first"
+                : error_text_dev_open(err));
     return err;
 }
 
 /* Returns 0 if the directory is empty or has only the remains of an interrupted format: no usable
  * superblock, and WALs that were never written to. */
-static int check_vacant(struct dir *dir, const char *path, char why[256])
+static int check_vacant(struct dir *dir, const char *path, struct why *why)
 {
     struct dev *dev;
     struct superblock sb;
@@ -337,38 +337,38 @@ static int check_vacant(struct dir *dir, const char *path, char why[256])
     }
     if (!text) {
         char id[37];
-        snprintf(why, 256,
-                 "%s already holds the data of %s (identity %s); to destroy that data, remove the "
-                 "directory",
-                 path, sb.name, uuid_format(&sb.identity, id));
+        because(why,
+                "%s already holds the data of %s (identity %s); to destroy that data, remove the "
+                "directory",
+                path, sb.name, uuid_format(&sb.identity, id));
         return -EEXIST;
     }
     int blank = is_blank(dir);
     if (blank < 0)
         return report_in_use(path, blank, why);
     if (!blank || foreign) {
-        snprintf(why, 256,
-                 "%s holds data but has no usable superblock (%s); to destroy that data, remove "
-                 "the directory",
-                 path, text);
+        because(why,
+                "%s holds data but has no usable superblock (%s); to destroy that data, remove "
+                "the directory",
+                path, text);
         return -EEXIST;
     }
     return 0;
 }
 
-static int remove_file(const char *path, const char *name, char why[256])
+static int remove_file(const char *path, const char *name, struct why *why)
 {
     char file[512];
     snprintf(file, sizeof file, "%s/%s", path, name);
     if (unlink(file) == 0 || errno == ENOENT)
         return 0;
     int err = -errno;
-    snprintf(why, 256, "cannot remove %s/%s, left by an interrupted format: %s", path, name,
-             error_text(err));
+    because(why, "cannot remove %s/%s, left by an interrupted format: %s", path, name,
+            error_text(err));
     return err;
 }
 
-static int remove_shard(const char *path, unsigned shard, unsigned n_shards, char why[256])
+static int remove_shard(const char *path, unsigned shard, unsigned n_shards, struct why *why)
 {
     char name[24], extent[32];
     int err = remove_file(
@@ -380,7 +380,7 @@ static int remove_shard(const char *path, unsigned shard, unsigned n_shards, cha
 
 /* Removes the files of an interrupted format of any geometry, after check_vacant() has
  * succeeded. */
-static int remove_leftovers(const char *path, char why[256])
+static int remove_leftovers(const char *path, struct why *why)
 {
     int err = remove_file(path, "superblock", why);
     if (!err)
@@ -400,7 +400,7 @@ static void close_shard(struct store_devices *d)
 }
 
 static int format_locked(struct format *f, const char *path, const struct datadir_geometry *g,
-                         char why[256])
+                         struct why *why)
 {
     int err = check_vacant(f->dir, path, why);
     if (!err)
@@ -427,37 +427,37 @@ static int format_locked(struct format *f, const char *path, const struct datadi
     if (!err)
         err = f->err;
     if (err)
-        snprintf(why, 256, "formatting %s failed at %s: %s", path, f->what,
-                 f->create.why ? f->create.why : error_text(err));
+        because(why, "formatting %s failed at %s: %s", path, f->what,
+                f->create.why ? f->create.why : error_text(err));
     return err;
 }
 
 int datadir_format(struct reactor *r, const char *path, const struct uuid *cluster,
                    const struct uuid *identity, const char *name, const struct datadir_geometry *g,
-                   char why[256])
+                   struct why *why)
 {
     int err = check_geometry(g, why);
     if (err)
         return err;
     if (mkdir(path, 0700) < 0 && errno != EEXIST) {
         err = -errno;
-        snprintf(why, 256, "cannot create %s: %s", path, error_text(err));
+        because(why, "cannot create %s: %s", path, error_text(err));
         return err;
     }
     struct format f = {.reactor = r, .sb = {.cluster = *cluster, .identity = *identity}};
     strncpy(f.sb.name, name, sizeof f.sb.name - 1);
     err = uring_dir_open(r, path, &f.dir);
     if (err) {
-        snprintf(why, 256, "cannot open %s: %s", path, error_text(err));
+        because(why, "cannot open %s: %s", path, error_text(err));
         return err;
     }
     /* Two concurrent formats would remove each other's files. */
     int lock = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (lock < 0 || flock(lock, LOCK_EX | LOCK_NB) < 0) {
         err = -errno;
-        snprintf(why, 256, "%s: %s", path,
-                 err == -EWOULDBLOCK ? "another process is formatting this directory"
-                                     : error_text(err));
+        because(why, "%s: %s", path,
+                err == -EWOULDBLOCK ? "another process is formatting this directory"
+                                    : error_text(err));
     } else {
         err = format_locked(&f, path, g, why);
     }
@@ -472,7 +472,7 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
 /* ---- open ---- */
 
 static int open_dev(struct dir *d, const char *path, const char *name, struct dev **ret,
-                    char why[256])
+                    struct why *why)
 {
     int err = uring_dev_open(d, name, 0, ret);
     if (err == -EWOULDBLOCK) {
@@ -482,47 +482,47 @@ static int open_dev(struct dir *d, const char *path, const char *name, struct de
         err = uring_dev_open(d, name, LOCK_WAIT_MS, ret);
     }
     if (err == -EWOULDBLOCK)
-        snprintf(why, 256,
-                 "%s: the directory is in use by a running daemon (%s is locked); stop that daemon "
-                 "first",
-                 path, name);
+        because(why,
+                "%s: the directory is in use by a running daemon (%s is locked); stop that daemon "
+                "first",
+                path, name);
     else if (err == -ENOENT)
-        snprintf(why, 256, "%s/%s is missing", path, name);
+        because(why, "%s/%s is missing", path, name);
     else if (err)
-        snprintf(why, 256, "cannot open %s/%s: %s", path, name, error_text_dev_open(err));
+        because(why, "cannot open %s/%s: %s", path, name, error_text_dev_open(err));
     return err;
 }
 
 static int check_owner(const struct superblock *sb, const char *path, const struct uuid *cluster,
-                       const char *name, char why[256])
+                       const char *name, struct why *why)
 {
     char id[37];
     if (!uuid_equal(&sb->cluster, cluster)) {
-        snprintf(why, 256, "%s belongs to another cluster (%s); check which disk is mounted there",
-                 path, uuid_format(&sb->cluster, id));
+        because(why, "%s belongs to another cluster (%s); check which disk is mounted there", path,
+                uuid_format(&sb->cluster, id));
         return -EPERM;
     }
     if (strcmp(sb->name, name) != 0) {
-        snprintf(why, 256,
-                 "%s belongs to another replica (%s, not %s); check which disk is mounted there",
-                 path, sb->name, name);
+        because(why,
+                "%s belongs to another replica (%s, not %s); check which disk is mounted there",
+                path, sb->name, name);
         return -EPERM;
     }
     return 0;
 }
 
 static int open_extents(struct store_devices *d, const struct superblock *sb, const char *path,
-                        char why[256])
+                        struct why *why)
 {
     char name[32];
     if (sb->n_extents == 0 || sb->n_extents > EXTENTS_MAX) {
-        snprintf(why, 256, "%s: the superblock has an invalid number of extents (%u)", path,
-                 sb->n_extents);
+        because(why, "%s: the superblock has an invalid number of extents (%u)", path,
+                sb->n_extents);
         return -EBADMSG;
     }
     d->extents = calloc(sb->n_extents, sizeof *d->extents);
     if (!d->extents) {
-        snprintf(why, 256, "%s: out of memory", path);
+        because(why, "%s: out of memory", path);
         return -ENOMEM;
     }
     for (uint32_t i = 0; i < sb->n_extents; i++) {
@@ -531,14 +531,14 @@ static int open_extents(struct store_devices *d, const struct superblock *sb, co
             return err;
         d->n_extents = i + 1;
         if (d->extents[i]->size_bytes < sb->extent_bytes) {
-            snprintf(why, 256, "%s/%s is shorter than the size in the superblock", path, name);
+            because(why, "%s/%s is shorter than the size in the superblock", path, name);
             return -EBADMSG;
         }
     }
     return 0;
 }
 
-static int open_shard(struct datadir *data, unsigned shard, const char *path, char why[256])
+static int open_shard(struct datadir *data, unsigned shard, const char *path, struct why *why)
 {
     struct store_devices *d = &data->shard[shard];
     struct superblock sb;
@@ -553,8 +553,7 @@ static int open_shard(struct datadir *data, unsigned shard, const char *path, ch
     if (err)
         return err;
     if (d->wal->size_bytes < sb.wal_bytes || d->meta->size_bytes < meta_bytes(&sb.meta)) {
-        snprintf(why, 256, "%s: %s or %s is shorter than the size in the superblock", path, wal,
-                 meta);
+        because(why, "%s: %s or %s is shorter than the size in the superblock", path, wal, meta);
         return -EBADMSG;
     }
     return open_extents(d, &sb, path, why);
@@ -574,7 +573,7 @@ static void open_cached(struct datadir *d, const char *path)
             }
 }
 
-static int open_superblock(struct datadir *d, const char *path, char why[256])
+static int open_superblock(struct datadir *d, const char *path, struct why *why)
 {
     struct store_devices *first = &d->shard[0];
     int err = open_dev(first->dir, path, "superblock", &first->superblock, why);
@@ -585,33 +584,32 @@ static int open_superblock(struct datadir *d, const char *path, char why[256])
     if (!err && !text)
         return 0;
     if (text)
-        snprintf(why, 256, "%s: superblock: %s", path, text);
+        because(why, "%s: superblock: %s", path, text);
     /* An interrupted format leaves no superblock, but the superblock may also be lost. Do not
      * advise formatting a directory that has data. */
     int blank = foreign ? -1 : is_blank(first->dir);
     if (blank == 1)
-        snprintf(why, 256,
-                 "%s is not formatted (%s): if its file system is not mounted, mount it; otherwise "
-                 "run qbd disk add",
-                 path, text ? text : "it has no superblock");
+        because(why,
+                "%s is not formatted (%s): if its file system is not mounted, mount it; otherwise "
+                "run qbd disk add",
+                path, text ? text : "it has no superblock");
     if (blank == 0)
-        snprintf(why + strlen(why), 256 - strlen(why),
-                 "; state lost, does not vote: replace the disk (qbd rebuild --lost)");
+        why_append(why, "state lost, does not vote: replace the disk (qbd rebuild --lost)");
     return err ? err : -EBADMSG;
 }
 
 static int open_dir(struct datadir *d, unsigned shard, struct reactor *r, const char *path,
-                    char why[256])
+                    struct why *why)
 {
     int err = uring_dir_open(r, path, &d->shard[shard].dir);
     if (err)
-        snprintf(why, 256, "cannot open %s: %s", path, error_text(err));
+        because(why, "cannot open %s: %s", path, error_text(err));
     return err;
 }
 
 /* The kernel refuses writes beyond the limit even inside an existing file. The daemon would fail
  * later, and blame the disk. */
-static int check_file_size_limit(const struct superblock *sb, const char *path, char why[256])
+static int check_file_size_limit(const struct superblock *sb, const char *path, struct why *why)
 {
     struct rlimit limit;
     uint64_t largest = meta_bytes(&sb->meta);
@@ -619,15 +617,15 @@ static int check_file_size_limit(const struct superblock *sb, const char *path, 
     largest = largest < sb->extent_bytes ? sb->extent_bytes : largest;
     if (getrlimit(RLIMIT_FSIZE, &limit) < 0 || limit.rlim_cur >= largest)
         return 0;
-    snprintf(why, 256,
-             "%s has files of %llu bytes, but this process may only write the first %llu; raise "
-             "the limit (ulimit -f, LimitFSIZE= in the unit)",
-             path, (unsigned long long)largest, (unsigned long long)limit.rlim_cur);
+    because(why,
+            "%s has files of %llu bytes, but this process may only write the first %llu; raise "
+            "the limit (ulimit -f, LimitFSIZE= in the unit)",
+            path, (unsigned long long)largest, (unsigned long long)limit.rlim_cur);
     return -EFBIG;
 }
 
 int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
-                 const struct uuid *cluster, const char *name, struct datadir *ret, char why[256])
+                 const struct uuid *cluster, const char *name, struct datadir *ret, struct why *why)
 {
     struct datadir d = {0};
     int err = open_dir(&d, 0, reactors[0], path, why);

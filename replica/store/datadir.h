@@ -5,6 +5,7 @@
 #define QBD_REPLICA_STORE_DATADIR_H
 
 #include "base/uring/uring.h"
+#include "base/util/why.h"
 #include "replica/store/store.h"
 
 struct datadir {
@@ -30,7 +31,7 @@ void datadir_choose_geometry(struct superblock *sb, uint64_t shard_bytes);
  * that has been written to, even if the superblock is lost. */
 MUST_USE int datadir_format(struct reactor *r, const char *path, const struct uuid *cluster,
                             const struct uuid *identity, const char *name,
-                            const struct datadir_geometry *g, char why[256]);
+                            const struct datadir_geometry *g, struct why *why);
 
 /* Reads the superblock without a lock or a reactor. Returns false if there is no usable
  * superblock. */
@@ -46,7 +47,7 @@ unsigned datadir_count_shards(const char *path);
  * -EBADMSG with a usable superblock means that another file is missing or truncated. */
 MUST_USE int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
                           const struct uuid *cluster, const char *name, struct datadir *ret,
-                          char why[256]);
+                          struct why *why);
 void datadir_close(struct datadir *d);
 
 #endif

@@ -37,10 +37,10 @@ void replay_refuse(struct store *s, int err, const char *fmt, ...)
 {
     va_list ap;
     va_start(ap, fmt);
-    vsnprintf(s->opening.why, sizeof s->opening.why, fmt, ap);
+    vsnprintf(s->opening.why.text, sizeof s->opening.why.text, fmt, ap);
     va_end(ap);
     s->env.dead = true;
-    s->cb.on_ready(s->cb.user, err, s->opening.why);
+    s->cb.on_ready(s->cb.user, err, s->opening.why.text);
 }
 
 static void end_group_replay(struct group *g)

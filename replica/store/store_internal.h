@@ -29,7 +29,7 @@ struct opening {
     uint32_t fill_page;     /* The group and the slot whose slabs are being read. */
     uint64_t fill_slot;
     bool provisioning; /* Replay has ended, and the store waits for its first free space. */
-    char why[256];
+    struct why why;
 };
 
 struct store {

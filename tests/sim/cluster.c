@@ -11,7 +11,7 @@
 #include "base/util/text.h"
 #include "nbdserver/service/sockets.h"
 #include "nbdserver/volume/volume_internal.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "replica/store/disk/superblock.h"
 
 #define ROOM_BYTES (1024 * SIM_MIB)

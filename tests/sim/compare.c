@@ -4,7 +4,8 @@
 #include <stdio.h>
 
 #include "base/util/crc32c.h"
-#include "replica/replica_internal.h"
+#include "replica/resync/catchup.h"
+#include "replica/server/connection.h"
 #include "tests/sim/cluster.h"
 
 #define COMPARE_TRIES 20u
@@ -66,7 +67,7 @@ bool cluster_is_level(struct cluster *c)
         struct machine *n = &c->node[i];
         if (n->absent)
             continue;
-        if ((!n->ready && !n->refused) || (n->ready && n->replica->storage.lost))
+        if ((!n->ready && !n->refused) || (n->ready && n->replica->storage_lost))
             return false;
         if (n->replaced && n->ready && replica_find_group(n->replica, SIM_GROUP))
             cluster_fail(
@@ -107,7 +108,7 @@ void cluster_describe(struct cluster *c, char *to, size_t cap)
             (unsigned long long)store_applied(nd->replica->store, SIM_GROUP),
             (unsigned long long)g->acceptor.commit,
             (unsigned long long)paxos_log_last(&g->acceptor.log).slot,
-            g->acceptor.needs_resync ? " needs resync" : "", (int)g->catchup.state);
+            g->acceptor.needs_resync ? " needs resync" : "", (int)g->catchup->state);
     }
 }
 

@@ -12,7 +12,7 @@
 
 #include "base/proto/wire.h"
 #include "nbdserver/volume/volume_internal.h"
-#include "replica/replica_internal.h"
+#include "replica/resync/catchup.h"
 #include "tests/sim/workload/workload_internal.h"
 
 #define LLU(x) ((unsigned long long)(x))
@@ -425,7 +425,7 @@ static void look_at_replica(struct trace *t, unsigned i)
                                .checkpoint = st.checkpoint,
                                .n_lost = a->n_lost,
                                .needs_resync = a->needs_resync,
-                               .catchup = (int)g->catchup.state};
+                               .catchup = (int)g->catchup->state};
     if (!seen->ready)
         say(t, "%s: serves; promised %s, log %llu..%llu, commit %llu, checkpoint %llu", n->host,
             ballot_text(t, &now.promised), LLU(a->log.base.slot + 1), LLU(now.last),

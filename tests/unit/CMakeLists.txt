@@ -45,7 +45,6 @@ foreach(layer disk space map log write)
 endforeach()
 unit_tests(replica reports USES qbd_replica)
 unit_tests(replica replica* USES replica_harness)
-unit_tests(replica rebuild USES qbd_nbdserver qbd_replica qbd_sim)
 
 unit_tests(nbdserver block_lock order_rules USES qbd_nbdserver)
 unit_tests(nbdserver nbd_* USES nbd_harness)

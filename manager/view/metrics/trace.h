@@ -18,7 +18,7 @@
 #define TRACE_STAGES 4u
 
 /* The array indices of the fields in a front end's sample (nbdserver/volume/status.c) and in a
- * replica's sample (replica/status.c). */
+ * replica's sample (replica/admin/status.c). */
 enum {
     SAMPLE_SLOT = 0,
     FRONT_QUORUM = 3,

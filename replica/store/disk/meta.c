@@ -119,9 +119,9 @@ PRINTF_LIKE(3, 4) static void refuse(struct meta *m, int err, const char *fmt, .
 {
     va_list ap;
     va_start(ap, fmt);
-    vsnprintf(m->why, sizeof m->why, fmt, ap);
+    vsnprintf(m->why.text, sizeof m->why.text, fmt, ap);
     va_end(ap);
-    m->cb.on_loaded(m->cb.user, err, m->why);
+    m->cb.on_loaded(m->cb.user, err, m->why.text);
 }
 
 /* Returns the position after the last page of the window that begins at m->cursor. */

@@ -10,6 +10,7 @@
 #ifndef QBD_REPLICA_STORE_DISK_META_H
 #define QBD_REPLICA_STORE_DISK_META_H
 
+#include "base/util/why.h"
 #include "replica/store/common/env.h"
 #include "replica/store/disk/format.h"
 #include "replica/store/disk/salvage.h"
@@ -60,7 +61,7 @@ struct meta {
     struct salvage salvage;
     struct io_op op;
     uint8_t *window;
-    char why[256];
+    struct why why;
 };
 
 /* Sets the root's magic, version and CRC. */

@@ -389,8 +389,8 @@ enum outcome { BLOCK_KEPT, BLOCK_REPLACED, BLOCK_STILL_WANTED, BLOCK_REJECTED };
 
 /* Decides about a stale block. `page` is the index of its data, if it has any. For BLOCK_REPLACED,
  * *ret is its new state. */
-static enum outcome judge(const struct round *round, const struct chunk_view *v, unsigned i,
-                          uint32_t page, struct overlay_block *ret)
+static enum outcome decide_block(const struct round *round, const struct chunk_view *v, unsigned i,
+                                 uint32_t page, struct overlay_block *ret)
 {
     const struct store_resync *c = round->c;
     const struct group *g = round->op.group;
@@ -464,7 +464,8 @@ static uint32_t install_blocks(struct round *round)
         if (!bit_get(c->want, i))
             continue;
         struct block_state own = view_block(&v, i);
-        enum outcome o = own.condition == BLOCK_STALE ? judge(round, &v, i, page, &to) : BLOCK_KEPT;
+        enum outcome o =
+            own.condition == BLOCK_STALE ? decide_block(round, &v, i, page, &to) : BLOCK_KEPT;
         c->rejected |= o == BLOCK_REJECTED;
         if (o == BLOCK_STILL_WANTED || o == BLOCK_REJECTED) {
             uint64_t birth = bit_get(c->bad, i) ? through(round) : c->birth[i];

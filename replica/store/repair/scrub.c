@@ -30,7 +30,7 @@ static void end_step(struct store_scrub *c, int err)
 struct page_check {
     struct blocks_op op;
     struct store_scrub *c;
-    void (*judge)(struct page_check *k, const struct region *r);
+    void (*verify)(struct page_check *k, const struct region *r);
 };
 
 /* Reports the blocks that are known to be bad or lost without a read, and notes the blocks whose
@@ -72,7 +72,7 @@ static void verify(struct cached_page *p)
         page_cache_verify(p);
 }
 
-static void judge(struct page_check *k, const struct cached_page *p)
+static void verify_page(struct page_check *k, const struct cached_page *p)
 {
     if (!p)
         return;
@@ -82,21 +82,21 @@ static void judge(struct page_check *k, const struct cached_page *p)
     k->c->page_rewritten |= p->bad_on_disk;
 }
 
-static void judge_head(struct page_check *k, const struct region *r)
+static void verify_head_pages(struct page_check *k, const struct region *r)
 {
     struct chunk_view v;
     blocks_view_map(k->op.blocks, k->op.group, k->c->block / CHUNK_BLOCKS, false, &v);
-    judge(k, cached_at(k->op.blocks, &v.head));
+    verify_page(k, cached_at(k->op.blocks, &v.head));
     collect(k, &v);
 }
 
-static void judge_region(struct page_check *k, const struct region *r)
+static void verify_region_pages(struct page_check *k, const struct region *r)
 {
-    judge(k, cached_at(k->op.blocks, &r->row.heads));
-    judge(k, cached_at(k->op.blocks, &r->row.histories));
+    verify_page(k, cached_at(k->op.blocks, &r->row.heads));
+    verify_page(k, cached_at(k->op.blocks, &r->row.histories));
 }
 
-static void judge_history(struct page_check *k, const struct region *r)
+static void verify_history_pages(struct page_check *k, const struct region *r)
 {
     const struct blocks *b = k->op.blocks;
     unsigned chunk = k->c->block / CHUNK_BLOCKS % REGION_CHUNKS;
@@ -104,13 +104,13 @@ static void judge_history(struct page_check *k, const struct region *r)
     struct history h;
     map_history(b->map, r, chunk, &h);
     if (page.state == POINTER_HISTORY)
-        judge(k, cached_at(b, &page));
+        verify_page(k, cached_at(b, &page));
     for (uint32_t i = 0; i + 1 < h.n; i++)
-        judge(k, cached_at(b, &h.version[i].pointer));
+        verify_page(k, cached_at(b, &h.version[i].pointer));
     k->c->read_bytes = (h.n - 1) * BLOCK_SIZE;
 }
 
-static void judge_snapshot(struct page_check *k, const struct region *r)
+static void verify_snapshot_pages(struct page_check *k, const struct region *r)
 {
     struct chunk_view v;
     if (blocks_refusal_of_view(k->op.blocks, k->op.group, k->c->view))
@@ -129,7 +129,7 @@ static void on_page_held(struct map_hold *h)
     const struct region *r =
         err ? NULL : map_find_region(b->map, g->page, c->block / REGION_BLOCKS);
     if (r)
-        k->judge(k, r);
+        k->verify(k, r);
     if (c->page_rewritten)
         blocks_rewrite(b, g, c->block / CHUNK_BLOCKS);
     blocks_op_free(&k->op);
@@ -142,7 +142,7 @@ static void check(struct group *g, struct store_scrub *c, unsigned flags,
 {
     struct page_check *k = blocks_op_new(c->blocks, g, sizeof *k);
     k->c = c;
-    k->judge = fn;
+    k->verify = fn;
     bool held = blocks_op_hold_view(&k->op, c->block / CHUNK_BLOCKS, 1,
                                     c->view ? c->view : VIEW_HEAD, flags, on_page_held);
     c->read_bytes = held ? 0 : BLOCK_SIZE;
@@ -168,14 +168,14 @@ static void check_region(struct group *g, const struct region *r, struct store_s
 {
     verify(cached_at(c->blocks, &r->row.heads));
     verify(cached_at(c->blocks, &r->row.histories));
-    check(g, c, HOLD_HEADS_ONLY | HOLD_ALL_VERSIONS, judge_region);
+    check(g, c, HOLD_HEADS_ONLY | HOLD_ALL_VERSIONS, verify_region_pages);
 }
 
 static void check_head(struct group *g, const struct region *r, struct store_scrub *c)
 {
     c->was_cached = cached_leaf(c, r) != NULL;
     verify(cached_leaf(c, r));
-    check(g, c, 0, judge_head);
+    check(g, c, 0, verify_head_pages);
 }
 
 static void check_history(struct group *g, const struct region *r, struct store_scrub *c)
@@ -186,7 +186,7 @@ static void check_history(struct group *g, const struct region *r, struct store_
     for (unsigned i = 0; lists && i < PAGE_POINTERS; i++)
         verify(cached_at(c->blocks, &p->page->pointer[i]));
     verify(p);
-    check(g, c, HOLD_ALL_VERSIONS | HOLD_ONCE, judge_history);
+    check(g, c, HOLD_ALL_VERSIONS | HOLD_ONCE, verify_history_pages);
 }
 
 static void on_view_found(struct store_find_view *q)
@@ -197,7 +197,7 @@ static void on_view_found(struct store_find_view *q)
     if (q->err || c->views_checked)
         end_step(c, q->err);
     else
-        check(groups_find(c->blocks->groups, c->group), c, HOLD_ONCE, judge_snapshot);
+        check(groups_find(c->blocks->groups, c->group), c, HOLD_ONCE, verify_snapshot_pages);
 }
 
 /* Goes to the next snapshot in which the chunk has changed. */

@@ -37,6 +37,7 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
+#include "base/util/why.h"
 #include "replica/store/disk/salvage.h"
 #include "replica/store/wal/wal_internal.h"
 
@@ -115,7 +116,7 @@ struct wal_recovery {
     struct salvage salvage;
     struct io_op op;
     struct iovec iov;
-    char why[200];
+    struct why why;
 };
 
 static void walk(struct wal_recovery *r);
@@ -134,12 +135,11 @@ static void finish(struct wal_recovery *r, int err)
 {
     struct wal *w = r->w;
     struct wal_replay replay = r->replay;
-    char why[sizeof r->why];
-    memcpy(why, r->why, sizeof why);
+    struct why why = r->why;
     w->recovery = NULL;
     w->state = err ? WAL_DEAD : WAL_RUNNING;
     wal_recovery_free(r);
-    replay.on_done(replay.user, err, err ? why : NULL);
+    replay.on_done(replay.user, err, err ? why.text : NULL);
 }
 
 static void refuse(struct wal_recovery *r, int err, const char *fmt, ...) PRINTF_LIKE(3, 4);
@@ -147,7 +147,7 @@ static void refuse(struct wal_recovery *r, int err, const char *fmt, ...)
 {
     va_list ap;
     va_start(ap, fmt);
-    vsnprintf(r->why, sizeof r->why, fmt, ap);
+    vsnprintf(r->why.text, sizeof r->why.text, fmt, ap);
     va_end(ap);
     finish(r, err);
 }

@@ -5,6 +5,8 @@
 
 #include "replica/store/disk/superblock.h"
 #include "tests/lib/base/record.h"
+#include "base/util/crc32c.h"
+#include "replica/scrub/repair.h"
 
 static void quiet(void *user, enum log_level level, const char *text)
 {
@@ -616,8 +618,9 @@ void rr_expect_nothing_left(struct rr *rr)
     const struct replica *r = rr->replica;
     struct store_stats st;
     rr_run(rr, 60 * NS_PER_S);
-    assert_true(list_empty(&r->groups) && list_empty(&r->dropped) && list_empty(&r->peer_users));
-    assert_int_equal(r->n_streams + r->n_repairs, 0);
+    assert_true(list_empty(&r->groups->live) && list_empty(&r->groups->dropped));
+    assert_int_equal(r->peers.requests_by_cookie.n, 0);
+    assert_int_equal(r->streams->n + r->repairs->n, 0);
     store_get_stats(r->store, &st);
     assert_int_equal(st.groups + st.dropped_groups + st.regions, 0);
     assert_int_equal(st.reserved_bytes, 0);

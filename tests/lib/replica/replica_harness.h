@@ -12,7 +12,7 @@
 #include <cmocka.h>
 
 #include "base/util/bits.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "replica/shards.h"
 #include "tests/sim/world/simio.h"
 

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 
 #include "base/util/crc32c.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "tests/sim/checks/internal.h"
 
 #define SAMPLE_NS (20 * NS_PER_MS)

@@ -4,7 +4,7 @@
  */
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "replica/store/common/util.h"
 #include "tests/sim/checks/internal.h"
 #include "tests/sim/workload/side_groups.h"

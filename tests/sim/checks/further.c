@@ -6,7 +6,7 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "tests/sim/checks/internal.h"
 
 /* An entry that was proposed for a slot that is not chosen yet. */

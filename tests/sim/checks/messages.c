@@ -7,7 +7,7 @@
 
 #include "base/util/mark.h"
 #include "nbdserver/volume/volume_internal.h"
-#include "replica/replica_internal.h"
+#include "replica/resync/catchup.h"
 #include "tests/sim/checks/internal.h"
 #include "tests/sim/workload/side_groups.h"
 
@@ -242,7 +242,7 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
     v->opened = o->at;
     v->opened_ballot = b;
     const struct replica_group *g = acceptor_of(v);
-    v->stream_conn = g && g->catchup.state == CATCHUP_IDLE ? conn : 0;
+    v->stream_conn = g && g->catchup->state == CATCHUP_IDLE ? conn : 0;
     v->catchups_at_open = v->catchups;
     /* It may have waited for its promise to become durable, and peers have told of more meanwhile:
      * true when it was opened. */

@@ -7,7 +7,8 @@
  * (invariant V), and gives nothing to others; what is given is as of a position that was applied,
  * with the front ends' checksums.
  */
-#include "replica/replica_internal.h"
+#include "base/util/crc32c.h"
+#include "replica/group/group.h"
 #include "tests/sim/checks/internal.h"
 
 #define VIEW_FAIL(v, fmt, ...) CK_FAIL((v)->ck, "%s: " fmt, (v)->node->host, __VA_ARGS__)

@@ -11,7 +11,9 @@
 #include "manager/view/health/health.h"
 #include "manager/view/inventory/update.h"
 #include "nbdserver/service/served.h"
-#include "replica/replica_internal.h"
+#include "replica/admin/inventory.h"
+#include "replica/admin/status.h"
+#include "replica/server/connection.h"
 #include "tests/sim/workload/workload_internal.h"
 
 #define LIMIT_NS (10 * NS_PER_S)
@@ -118,11 +120,11 @@ static void poll_disk(struct status_check *s, struct inventory *inv, struct inve
             continue;
         struct inventory_reply *reply = calloc_must(1, sizeof *reply + sizeof reply->row[0]);
         reply->epoch = reply->n = 1;
-        reply->shard = roster_peek(n->replica, SIM_GROUP, reply->row);
+        reply->shard = inventory_peek(n->replica, SIM_GROUP, reply->row);
         reply->shard.n_shards = 1;
         inventory_take_rows(inv, disk, 0, reply, now, now);
         free(reply);
-        json_t *status = replica_status(n->replica);
+        json_t *status = replica_status_of(n->replica, 0);
         note_heard(s, status);
         inventory_take_status(inv, disk, status, now);
         return;

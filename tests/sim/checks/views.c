@@ -4,7 +4,7 @@
 
 #include "base/util/bits.h"
 #include "base/util/crc32c.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "tests/sim/checks/internal.h"
 
 #define VIEW_FAIL(m, n, fmt, ...)                                                            \

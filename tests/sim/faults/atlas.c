@@ -3,7 +3,7 @@
 
 #include <stdlib.h>
 
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "replica/store/store_internal.h"
 #include "replica/store/wal/wal_internal.h"
 

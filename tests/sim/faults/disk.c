@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "base/util/mark.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "replica/store/wal/wal_internal.h"
 #include "tests/sim/faults/atlas.h"
 #include "tests/sim/workload/snapshot_work.h"

@@ -5,7 +5,7 @@
 #include <errno.h>
 
 #include "base/util/mark.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "tests/sim/checks/image.h"
 #include "tests/sim/workload/snapshot_work.h"
 #include "tests/sim/workload/workload_internal.h"

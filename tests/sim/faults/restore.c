@@ -18,7 +18,9 @@
 #include <jansson.h>
 #include <stdio.h>
 
-#include "replica/replica_internal.h"
+#include "replica/admin/status.h"
+#include "replica/resync/catchup.h"
+#include "replica/resync/resync.h"
 #include "tests/sim/faults/internal.h"
 
 #define STEP_NS (5 * NS_PER_MS)
@@ -68,7 +70,7 @@ static bool reports(const struct machine *n, const char *state)
 {
     if (!n->ready)
         return false;
-    json_t *status = replica_status(n->replica), *group, *problem;
+    json_t *status = replica_status_of(n->replica, 0), *group, *problem;
     size_t i, k;
     bool found = false;
     json_array_foreach(json_object_get(status, "groups"), i, group) {
@@ -155,7 +157,7 @@ static bool has_same_data(const struct store_digest *a, const struct store_diges
 
 static bool is_complete(const struct machine *n)
 {
-    return replica_find_group(n->replica, SIM_GROUP)->resync.phase == RESYNC_NONE;
+    return replica_find_group(n->replica, SIM_GROUP)->resync->phase == RESYNC_NONE;
 }
 
 static bool commit_first_log(struct restore *s)

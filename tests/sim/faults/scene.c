@@ -23,7 +23,7 @@
 #include <stdlib.h>
 
 #include "nbdserver/volume/volume_internal.h"
-#include "replica/replica_internal.h"
+#include "replica/resync/catchup.h"
 #include "tests/sim/faults/internal.h"
 #include "tests/sim/workload/workload_internal.h"
 
@@ -140,7 +140,7 @@ static void stale_watch(struct fault_action *a)
 {
     struct faults *f = a->faults;
     const struct replica_group *g = group_of(f, f->scene.victim);
-    if (g && g->acceptor.stream != ACCEPTOR_NO_LINK && g->catchup.state == CATCHUP_RECEIVING)
+    if (g && g->acceptor.stream != ACCEPTOR_NO_LINK && g->catchup->state == CATCHUP_RECEIVING)
         stale_replaced(f);
     else if (now(f) < f->scene.until_ns)
         fault_later(f, WATCH_NS, stale_watch, 0, 0, 0);

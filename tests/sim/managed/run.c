@@ -8,7 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "tests/sim/managed/managed.h"
 
 #define KEEPALIVE_NS (60 * NS_PER_S)
@@ -122,7 +122,7 @@ static const char *check_members(struct managed *s, const struct group *g)
     for_each_daemon(d, s) {
         if (!d->replica || !is_in_cluster(s, d))
             continue;
-        if (!d->discovery || !list_empty(&d->replica->quarantined))
+        if (!d->discovery || !list_empty(&d->replica->groups->quarantined))
             return "a disk is down or has a quarantined member";
         const struct replica_group *member = replica_find_group(d->replica, g->id);
         if (member && (!survives || !membership_has_voter(m, &member->acceptor.identity)))

@@ -8,7 +8,7 @@
 #include "base/util/mark.h"
 #include "base/proto/wire.h"
 #include "nbdserver/volume/volume_internal.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "tests/sim/faults/atlas.h"
 #include "tests/sim/workload/mover.h"
 

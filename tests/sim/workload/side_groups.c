@@ -9,7 +9,7 @@
 #include "base/rpc/hello.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "tests/sim/checks/image.h"
 #include "tests/sim/faults/internal.h"
 

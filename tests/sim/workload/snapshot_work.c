@@ -4,7 +4,7 @@
 
 #include "base/io/error.h"
 #include "base/util/mark.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "replica/store/store_internal.h"
 #include "tests/sim/checks/views.h"
 #include "tests/sim/workload/snapshot_internal.h"

@@ -5,6 +5,8 @@
 
 #include <errno.h>
 #include <jansson.h>
+#include "base/util/crc32c.h"
+#include "replica/server/read.h"
 
 static struct rr *begin(uint64_t seed)
 {
@@ -489,7 +491,7 @@ static void reads_wait_for_what_was_chosen_or_are_sent_elsewhere(void **state)
     rr_accept(p, 3, rr_entry(rr, 4, 3, 10, 1, 9), 3);
     say_read(p, 3, 63, 10, 1, 4);
     rr_run(rr, 20 * NS_PER_MS);
-    assert_int_equal(rr_group(rr)->n_waiting_reads, 1);
+    assert_int_equal(rr_group(rr)->waiting_reads->n, 1);
     assert_int_equal(take_data(p, 63, DATA_OK)->data[0], 9);
 
     /* A successor comes while it waits: the answer could mix its entries in. */
@@ -542,7 +544,7 @@ static unsigned count_paused(struct rr *rr)
 {
     unsigned n = 0;
     list_for_each(l, &rr->replica->server.callers)
-        n += container_of(l, struct connection, caller.link)->paused;
+        n += container_of(l, struct connection, caller.link)->backlog.paused;
     return n;
 }
 
@@ -570,7 +572,7 @@ static void a_full_log_delays_only_entries(void **state)
     rr_prepare(other, 3, 600 * NS_PER_S);
     rr_open(other, 3, (struct log_pos){0});
     rr_accept(other, 3, rr_entry(rr, 1, 3, 0, 1, 77), 0);
-    while (rr->replica->backlog_bytes < 256u << 10) {
+    while (rr->replica->backlogs->bytes < 256u << 10) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 4, (uint8_t)slot), slot - 1);
         rr_beat(p, 3, slot - 1);
@@ -629,11 +631,11 @@ static void a_successor_frees_the_log(void **state)
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(33, NS_PER_MS, &p);
     uint64_t slot = 0;
-    while (rr->replica->backlog_bytes == 0) {
+    while (rr->replica->backlogs->bytes == 0) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 4, (uint8_t)slot), 0);
         rr_run(rr, 10 * NS_PER_MS);
-        if (rr->replica->backlog_bytes > 0) /* A checkpoint may pack the entries more tightly. */
+        if (rr->replica->backlogs->bytes > 0) /* A checkpoint may pack the entries more tightly. */
             rr_run(rr, 60 * NS_PER_S);
         assert_true(slot < 1000);
     }
@@ -687,18 +689,18 @@ static void commit_numbers_in_the_backlog_make_room(void **state)
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(33, NS_PER_MS, &p);
     uint64_t slot = 0;
-    while (rr->replica->backlog_bytes == 0) {
+    while (rr->replica->backlogs->bytes == 0) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 64, (uint8_t)slot), 0);
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(slot < 100);
     }
     rr_run(rr, 10 * NS_PER_S);
-    assert_true(rr->replica->backlog_bytes > 0);
+    assert_true(rr->replica->backlogs->bytes > 0);
     rr_accept(p, 3, rr_entry(rr, slot + 1, 3, 0, 1, 9), slot);
     while (rr_take(p, MSG_ACCEPTED)->m.u.accepted.through <= slot)
         ;
-    assert_int_equal(rr->replica->backlog_bytes, 0);
+    assert_int_equal(rr->replica->backlogs->bytes, 0);
     rr_free(rr);
 }
 
@@ -708,18 +710,18 @@ static void the_backlog_is_accepted_in_order_when_there_is_room(void **state)
     struct rr *rr = with_slow_checkpoints(17, 3 * NS_PER_S, &p);
     uint64_t slot = 0;
     for (bool backlogged = false; !backlogged || slot % 20;
-         backlogged |= rr->replica->backlog_bytes > 0) {
+         backlogged |= rr->replica->backlogs->bytes > 0) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 64, (uint8_t)slot), slot - 1);
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(slot < 100);
     }
     rr_beat(p, 3, slot);
-    for (unsigned i = 0; i < 100 && rr->replica->backlog_bytes > 0; i++) {
+    for (unsigned i = 0; i < 100 && rr->replica->backlogs->bytes > 0; i++) {
         rr_run(rr, NS_PER_S);
         rr_beat(p, 3, slot);
     }
-    assert_int_equal(rr->replica->backlog_bytes, 0);
+    assert_int_equal(rr->replica->backlogs->bytes, 0);
     rr_applied(rr, slot);
     for (uint64_t k = slot - 7; k <= slot; k++) {
         say_read(p, 3, 100 + k, k % 8 * 64, 1, slot);
@@ -739,16 +741,16 @@ static void unanswered_reads_are_forgotten(void **state)
     for (uint64_t i = 0; i < 5; i++)
         say_read(p, 3, 70 + i, 10, 1, 4);
     rr_run(rr, 20 * NS_PER_MS);
-    assert_int_equal(rr_group(rr)->n_waiting_reads, 5);
+    assert_int_equal(rr_group(rr)->waiting_reads->n, 5);
     wire_peer_close(&p->peer);
     rr_run(rr, 2 * NS_PER_S);
-    assert_int_equal(rr_group(rr)->n_waiting_reads, 0);
+    assert_int_equal(rr_group(rr)->waiting_reads->n, 0);
     p = rr_greet(rr, ROLE_FRONTEND);
     rr_open(p, 3, (struct log_pos){.slot = 4, .e = rr_ballot(3)});
     rr_accept(p, 3, rr_entry(rr, 5, 3, 10, 1, 9), 4);
     say_read(p, 3, 80, 10, 1, 5);
     rr_run(rr, 20 * NS_PER_MS);
-    assert_int_equal(rr_group(rr)->n_waiting_reads, 1);
+    assert_int_equal(rr_group(rr)->waiting_reads->n, 1);
     rr_crash(rr, SIM_KILL);
     rr_start_ok(rr);
     rr_free(rr);

@@ -6,6 +6,10 @@
 #include <errno.h>
 
 #include "replica/scrub/scrub_internal.h"
+#include "base/util/crc32c.h"
+#include "replica/resync/catchup.h"
+#include "replica/scrub/repair.h"
+#include "replica/server/read.h"
 
 #define OTHER_GROUP (RR_GROUP + 1)
 
@@ -127,10 +131,10 @@ static void reads_and_replies_in_flight_end(void **state)
     rr_ask_blocks(peer, 7, 10, 2, (struct log_pos){0});
     rr_run(rr, 10 * NS_PER_MS);
     const struct replica_group *g = rr_group(rr);
-    assert_true(g->n_store_reads == 2 && g->n_waiting_reads == 1 && !list_empty(&g->deferred));
+    assert_true(g->n_store_reads == 2 && g->waiting_reads->n == 1 && !list_empty(&g->deferred));
 
     rr_drop(rr);
-    assert_false(list_empty(&rr->replica->dropped)); /* The reads outlast the drop. */
+    assert_false(list_empty(&rr->replica->groups->dropped)); /* The reads outlast the drop. */
     for (unsigned i = 0; i < 2; i++)
         assert_int_equal(rr_take(p, MSG_DATA)->m.u.data.status, DATA_BEHIND);
     assert_int_equal(rr_take(peer, MSG_BLOCKS_REPLY)->m.u.blocks_reply.status, SOURCE_BUSY);
@@ -148,7 +152,7 @@ static void a_drop_empties_the_backlog_and_a_full_disk(void **state)
     struct rr_probe *other = rr_greet(rr, ROLE_FRONTEND);
     other->group = OTHER_GROUP;
     write_group(rr, other, 5);
-    for (uint64_t slot = 3; rr->replica->backlog_bytes == 0; slot++) {
+    for (uint64_t slot = 3; rr->replica->backlogs->bytes == 0; slot++) {
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot * 64, 64, 7), slot - 1);
         rr_run(rr, 10 * NS_PER_S);
     }
@@ -158,8 +162,8 @@ static void a_drop_empties_the_backlog_and_a_full_disk(void **state)
     rr_drop(rr);
     while (rr_take(other, MSG_ACCEPTED)->m.u.accepted.through < 3)
         ;
-    assert_int_equal(rr->replica->backlog_bytes, 0);
-    assert_int_equal(rr->replica->n_streams, 1);
+    assert_int_equal(rr->replica->backlogs->bytes, 0);
+    assert_int_equal(rr->replica->streams->n, 1);
     rr_free(rr);
 }
 
@@ -193,8 +197,8 @@ static void serve_slowly(struct rr_probe *p, const struct msg *m)
 static bool is_repairing_and_catching_up(void *user)
 {
     struct rr *rr = user;
-    return rr_group(rr)->catchup.n_entries > 0 && !list_empty(&rr->replica->repairs) &&
-           container_of(rr->replica->repairs.next, struct repair, link)->open > 0;
+    return rr_group(rr)->catchup->n_entries > 0 && !list_empty(&rr->replica->repairs->list) &&
+           container_of(rr->replica->repairs->list.next, struct repair, link)->open > 0;
 }
 
 static void catch_up_and_repairs_end(void **state)
@@ -214,7 +218,7 @@ static void catch_up_and_repairs_end(void **state)
         assert_int_equal(rr_take(p, MSG_DATA)->m.u.data.status, DATA_BAD);
         assert_int_equal(sim_run_until(rr->world, is_repairing_and_catching_up, rr, 3 * NS_PER_S),
                          with_peers);
-        assert_true(rr->replica->n_repairs > 0 && rr_group(rr)->catchup.state != CATCHUP_IDLE);
+        assert_true(rr->replica->repairs->n > 0 && rr_group(rr)->catchup->state != CATCHUP_IDLE);
         rr_drop(rr);
         rr_expect_nothing_left(rr);
         rr_free(rr);
@@ -264,7 +268,7 @@ static void the_replica_may_stop_during_a_drop(void **state)
     slow_down(rr->wal);
     rr_order(rr_greet(rr, ROLE_MANAGER), MEMBER_DROP);
     rr_run(rr, 10 * NS_PER_MS);
-    assert_false(list_empty(&rr->replica->dropped));
+    assert_false(list_empty(&rr->replica->groups->dropped));
     rr_stop(rr);
     rr_start_ok(rr);
     rr_expect_nothing_left(rr);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The answers to INVENTORY, FIND and BOOK, and the catalog on a full disk. */
 #include "tests/lib/replica/replica_harness.h"
+#include "replica/server/accept_backlog.h"
 
 static struct rr *rr;
 static struct rr_probe *manager;
@@ -67,7 +68,7 @@ static void only_changed_rows_follow_the_first_listing(void **state)
     assert_true(changes()->more);
     assert_int_equal(changes()->n, 9);
     assert_int_equal(changes()->n, 0);
-    assert_true(list_empty(&rr->replica->roster.watched));
+    assert_true(list_empty(&rr->replica->inventory->watched));
 
     struct rr_probe *p = open_stream(RR_GROUP);
     const struct member_row *row = only_change();
@@ -99,8 +100,8 @@ static void a_restart_or_many_drops_begin_a_new_listing(void **state)
     begin(2);
     create(RR_GROUP, (struct label){0});
     uint64_t epoch = changes()->epoch;
-    for (unsigned i = 0; i <= ROSTER_DROPS_MAX; i++)
-        roster_note_drop(rr->replica, 100 + i);
+    for (unsigned i = 0; i <= INVENTORY_DROPS_MAX; i++)
+        inventory_note_drop(rr->replica, 100 + i);
     only_change();
     assert_int_not_equal(position.epoch, epoch);
     rr_stop(rr);
@@ -187,7 +188,7 @@ static void the_catalog_is_written_and_volumes_are_dropped_on_a_full_disk(void *
     create(1, (struct label){.name = ".catalog", .flags = LABEL_CATALOG});
     create(RR_GROUP, (struct label){0});
     struct rr_probe *p = open_stream(RR_GROUP), *catalog = open_stream(1);
-    for (uint64_t slot = 1; list_empty(&rr->replica->backlogged); slot++) {
+    for (uint64_t slot = 1; list_empty(&rr->replica->backlogs->connections); slot++) {
         rr_accept(p, 3, rr_entry(rr, slot, 3, 8 * slot, 8, 1), slot - 1);
         rr_run(rr, 100 * NS_PER_MS);
     }

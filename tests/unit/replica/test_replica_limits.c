@@ -210,7 +210,7 @@ static void nor_is_one_that_waits_for_the_disk(void **state)
         (struct sim_range){40 * NS_PER_S, 40 * NS_PER_S};
     ask_for_data(p, 20);
     rr_run(rr, 39 * NS_PER_S);
-    assert_int_equal(rr->replica->n_reads, 20);
+    assert_int_equal(rr->replica->stats.reads, 20);
     assert_false(p->closed);
     rr_run(rr, 2 * NS_PER_S);
     take_data(p, 20);

@@ -5,6 +5,11 @@
 
 #include <errno.h>
 #include <jansson.h>
+#include "base/util/crc32c.h"
+#include "replica/admin/status.h"
+#include "replica/resync/catchup.h"
+#include "replica/resync/resync.h"
+#include "replica/scrub/repair.h"
 
 #define BEHIND 20u /* slots that the peers have */
 
@@ -225,7 +230,7 @@ static void check_complete(struct rr *rr)
     rr_run(rr, 3 * NS_PER_S);
     assert_false(says_needs_resync(rr));
     assert_false(rr_group(rr)->acceptor.needs_resync);
-    assert_int_equal(rr_group(rr)->resync.phase, RESYNC_NONE);
+    assert_int_equal(rr_group(rr)->resync->phase, RESYNC_NONE);
 }
 
 /* ---- catching up ---- */
@@ -239,9 +244,9 @@ static void it_catches_up_piece_by_piece(void **state)
     rr_applied(rr, BEHIND);
     check_content(rr);
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
+    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
     assert_in_range(source.asked, 4, 6); /* three pieces, and that there is no more */
-    assert_int_equal(rr->replica->n_catchup_entries, BEHIND);
+    assert_int_equal(rr->replica->stats.catchup_entries, BEHIND);
 
     /* It is all in the log. */
     rr_crash(rr, SIM_POWER);
@@ -337,7 +342,7 @@ static void the_stream_may_be_faster(void **state)
     struct rr *rr = behind(3);
     tell_target(rr); /* nobody listens */
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_PAUSING);
+    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_PAUSING);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_open(p, 3, (struct log_pos){0});
     for (uint64_t slot = 1; slot <= BEHIND; slot++)
@@ -345,7 +350,7 @@ static void the_stream_may_be_faster(void **state)
     rr_beat(p, 3, BEHIND);
     rr_applied(rr, BEHIND);
     rr_run(rr, 2 * NS_PER_S);
-    assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
+    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
     rr_source(rr, 1, serve);
     rr_source(rr, 2, serve);
     rr_run(rr, 10 * NS_PER_S);
@@ -403,8 +408,8 @@ static void voters_that_are_gone_are_not_all_that_it_asks(void **state)
     rr_source(rr, 2, serve); /* this one does not vote, as far as it knows */
     rr_applied(rr, BEHIND);
     check_complete(rr);
-    assert_false(rr_group(rr)->catchup.asks_all_contacts);
-    assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
+    assert_false(rr_group(rr)->contacts.asks_all);
+    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
     assert_true(source.asked > 0);
     rr_free(rr);
 }
@@ -427,7 +432,7 @@ static void who_knows_none_of_the_voters_looks_around(void **state)
     rr_source(rr, 2, serve);
     rr_applied(rr, BEHIND);
     check_complete(rr);
-    assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
+    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
     rr_free(rr);
 }
 
@@ -517,7 +522,7 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
         assert_int_equal(warnings, rows[i].warnings);
         if (rows[i].cut)
             sim_heal(rr->world, "r1", "others");
-        json_t *status = replica_status(rr->replica);
+        json_t *status = replica_status_of(rr->replica, 0);
         json_t *problem = json_array_get(
             json_object_get(json_array_get(json_object_get(status, "groups"), 0), "problems"), 0);
         assert_non_null(problem);
@@ -766,7 +771,7 @@ static bool is_damaged(struct rr *rr, uint8_t *ret_first)
 
 static bool no_repairs(void *user)
 {
-    return ((struct rr *)user)->replica->n_repairs == 0;
+    return ((struct rr *)user)->replica->repairs->n == 0;
 }
 
 static void check_repaired(struct rr *rr, uint8_t fill)
@@ -774,7 +779,7 @@ static void check_repaired(struct rr *rr, uint8_t fill)
     uint8_t got = 0;
     rr_run(rr, NS_PER_MS);
     if (!sim_run_until(rr->world, no_repairs, rr, 30 * NS_PER_S))
-        fail_msg("%u repairs are still open", rr->replica->n_repairs);
+        fail_msg("%u repairs are still open", rr->replica->repairs->n);
     assert_false(is_damaged(rr, &got));
     assert_int_equal(got, fill);
 }
@@ -795,7 +800,7 @@ static void damaged_blocks_come_back_from_a_peer(void **state)
         rr_source(rr, 2, serve);
         assert_true(is_damaged(rr, &got));
         check_repaired(rr, fill);
-        assert_int_equal(rr->replica->n_repaired, 2);
+        assert_int_equal(rr->replica->stats.repaired, 2);
         assert_true(source.blocks_asked > source.wrong_blocks);
         write_back(rr);
         rr_crash(rr, SIM_POWER); /* and they stay */
@@ -885,7 +890,7 @@ static void a_write_heals_as_well(void **state)
     struct rr *rr = rotten(10, &fill);
     assert_true(is_damaged(rr, &got));
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr->replica->n_repairs, 1); /* nobody listens */
+    assert_int_equal(rr->replica->repairs->n, 1); /* nobody listens */
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_open(p, 3, (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)});
     rr_accept(p, 3, rr_entry(rr, BEHIND + 1, 3, 40, 2, 0x77), BEHIND);
@@ -918,7 +923,7 @@ static void one_volume_does_not_take_all_repairs(void **state)
     rr_create(rr, tool);
     for (uint64_t block = 0; block < RR_BLOCKS; block += 2)
         repair_wanted(replica_find_group(rr->replica, tool->group), 0, block, 1);
-    unsigned others = rr->replica->n_repairs;
+    unsigned others = rr->replica->repairs->n;
     assert_in_range(others, 256, RR_BLOCKS / 2 - 1);
     source.fill = fill;
     rr_source(rr, 1, serve_one_group);
@@ -927,7 +932,7 @@ static void one_volume_does_not_take_all_repairs(void **state)
     rr_run(rr, 2 * NS_PER_S);
     assert_false(is_damaged(rr, &got));
     assert_int_equal(got, fill);
-    assert_int_equal(rr->replica->n_repairs, others);
+    assert_int_equal(rr->replica->repairs->n, others);
     rr_free(rr);
 }
 

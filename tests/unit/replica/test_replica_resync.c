@@ -10,6 +10,10 @@
 
 #include <errno.h>
 #include <limits.h>
+#include "base/util/crc32c.h"
+#include "replica/admin/drop.h"
+#include "replica/resync/catchup.h"
+#include "replica/server/connection.h"
 
 #define KNOWN 20u /* slots that the replica has before it is left behind */
 #define BASE 150u /* where the sources' logs begin */
@@ -266,7 +270,7 @@ static void on_blocks(struct rr_probe *p, const struct msg *m)
         how = SILENT;
     struct replica_group *g =
         p->rr->replica ? rr_group(p->rr) : NULL; /* it may have ended since it asked */
-    unsigned requests = g && g->resync.fill ? g->resync.fill->n_rounds : 0;
+    unsigned requests = g && g->resync->fill ? g->resync->fill->n_rounds : 0;
     model.most_blocks = m->u.blocks.most > model.most_blocks ? m->u.blocks.most : model.most_blocks;
     model.most_requests = requests > model.most_requests ? requests : model.most_requests;
     if (model.grow)
@@ -353,7 +357,7 @@ static bool is_complete(void *user)
 {
     struct rr *rr = user;
     struct replica_group *g = rr->replica ? rr_group(rr) : NULL;
-    return g && g->resync.phase == RESYNC_NONE && !g->acceptor.needs_resync &&
+    return g && g->resync->phase == RESYNC_NONE && !g->acceptor.needs_resync &&
            store_applied(rr->replica->store, RR_GROUP) >= model.pos;
 }
 
@@ -362,9 +366,9 @@ static void wait_complete(struct rr *rr)
     if (sim_run_until(rr->world, is_complete, rr, 120 * NS_PER_S))
         return;
     struct replica_group *g = rr_group(rr);
-    fail_msg("phase %d, catch-up %d, applied %d of %d, %u requests", g->resync.phase,
-             g->catchup.state, (int)store_applied(rr->replica->store, RR_GROUP), (int)model.pos,
-             g->resync.fill ? g->resync.fill->n_requests : 0);
+    fail_msg("phase %d, catch-up %d, applied %d of %d, %u requests", g->resync->phase,
+             g->catchup->state, (int)store_applied(rr->replica->store, RR_GROUP), (int)model.pos,
+             g->resync->fill ? g->resync->fill->n_requests : 0);
 }
 
 /* What it would give to others: every block is the model's; those in [bad_from, bad_to) are damaged
@@ -436,8 +440,8 @@ static void only_changed_blocks_are_fetched(void **state)
     assert_int_equal(model.source[1].listings + model.source[2].listings, 1);
     assert_int_equal(model.source[1].deltas + model.source[2].deltas, 1);
     assert_in_range(block_requests(), 2, 4); /* At most two rounds for each chunk. */
-    assert_null(rr_group(rr)->resync.fill);
-    assert_null(rr_group(rr)->resync.listing);
+    assert_null(rr_group(rr)->resync->fill);
+    assert_null(rr_group(rr)->resync->listing);
     assert_int_equal(rr_group(rr)->acceptor.log.base.slot, POS);
 
     rr_crash(rr, SIM_POWER); /* all of it is durable */
@@ -583,7 +587,7 @@ static void who_has_nobody_to_ask_takes_no_room(void **state)
     unsigned idle = 0;
     for (unsigned i = 0; i < 100; i++) {
         rr_run(rr, 20 * NS_PER_MS);
-        idle += rr_group(rr)->resync.fill->n_requests > 0 &&
+        idle += rr_group(rr)->resync->fill->n_requests > 0 &&
                 rr->replica->store->resyncs.requested_bytes == 0;
     }
     assert_true(idle > 50);
@@ -656,7 +660,7 @@ static void opens_wait_until_the_resync_start_is_durable(void **state)
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_beat(p, 3, model.pos);
     sim_disk_timing(rr->meta)->write_ns = (struct sim_range){40 * NS_PER_MS, 40 * NS_PER_MS};
-    while (rr_group(rr)->resync.phase != RESYNC_BEGINNING)
+    while (rr_group(rr)->resync->phase != RESYNC_BEGINNING)
         rr_run(rr, NS_PER_MS / 4);
     assert_int_equal(rr_group(rr)->acceptor.commit, POS);
     unsigned next = p->n_got;
@@ -669,13 +673,13 @@ static void opens_wait_until_the_resync_start_is_durable(void **state)
                            .ballot = rr_ballot(3),
                            .u.open = {.at = pos_of(POS)}});
     rr_run(rr, 5 * NS_PER_MS);
-    assert_int_equal(rr_group(rr)->resync.phase, RESYNC_BEGINNING);
+    assert_int_equal(rr_group(rr)->resync->phase, RESYNC_BEGINNING);
     for (unsigned i = next; i < p->n_got; i++)
         assert_true(p->got[i].m.type != MSG_OPENED && p->got[i].m.type != MSG_MISMATCH);
     struct rr_got *g = rr_take(p, MSG_OPENED); /* the last one's answer */
     assert_int_equal(g->m.cookie, 6);
     assert_true(g->m.u.opened.needs_resync);
-    assert_int_not_equal(rr_group(rr)->resync.phase, RESYNC_BEGINNING);
+    assert_int_not_equal(rr_group(rr)->resync->phase, RESYNC_BEGINNING);
 
     /* The replica receives the stream while it resyncs. */
     for (uint64_t slot = POS + 1; slot <= POS + 10; slot++) {
@@ -788,7 +792,7 @@ static void a_full_target_waits_for_later_trims(void **state)
         wait_complete(rr);
         check_content(rr);
         assert_true(model.source[1].listings + model.source[2].listings > 1);
-        assert_false(rr_group(rr)->resync.waits_for_space);
+        assert_false(rr_group(rr)->resync->waits_for_space);
         rr_free(rr);
     }
 }
@@ -838,7 +842,7 @@ static enum resync_phase awaited_phase;
 
 static bool is_in_awaited_phase(void *user)
 {
-    return rr_group(user)->resync.phase == awaited_phase;
+    return rr_group(user)->resync->phase == awaited_phase;
 }
 
 /* The request is passed on directly, because some phases are shorter than a round trip. */
@@ -1006,7 +1010,7 @@ static void a_retired_replica_is_not_resynced(void **state)
     tell_target(rr);
     rr_run(rr, 10 * NS_PER_S);
     assert_int_equal(store_applied(rr->replica->store, RR_GROUP), KNOWN);
-    assert_true(rr_group(rr)->resync.retired);
+    assert_true(rr_group(rr)->resync->retired);
     char *json = rr_status(rr);
     assert_non_null(strstr(json, "\"state\":\"not a member\""));
     free(json);

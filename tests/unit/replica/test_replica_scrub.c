@@ -6,6 +6,7 @@
 
 #include <errno.h>
 #include <jansson.h>
+#include "base/util/crc32c.h"
 
 #define SLOTS 20u
 
@@ -356,14 +357,14 @@ static void what_nobody_has_is_lost_alone(void **state)
         assert_true(fake[1].blocks_asked > 1);
         assert_true(json_is_false(json_object_get(
             json_array_get(json_object_get(last, "unrepaired"), 0), "lost"))); /* one is away */
-        assert_int_equal(rr->replica->n_lost_blocks, 0);
+        assert_int_equal(rr->replica->stats.lost_blocks, 0);
         json_decref(last);
         rr_source(rr, 2, serve);
         last = scrub(rr, 1);
         assert_field(last, "unrepaired_blocks", 2);
         assert_true(json_is_true(
             json_object_get(json_array_get(json_object_get(last, "unrepaired"), 0), "lost")));
-        assert_int_equal(rr->replica->n_lost_blocks, 2);
+        assert_int_equal(rr->replica->stats.lost_blocks, 2);
         json_decref(last);
         write_back(rr);
         assert_int_equal(read_block(rr, 40, SLOTS, &got), DATA_BAD);

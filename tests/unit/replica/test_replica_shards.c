@@ -7,6 +7,8 @@
 #include "replica/store/store_internal.h"
 #include "replica/store/disk/superblock.h"
 #include "tests/lib/replica/replica_harness.h"
+#include "replica/admin/status.h"
+#include "replica/server/connection.h"
 
 #define SHARDS 4u /* the odd ones are on the second thread, the others are on the first */
 #define FIRST_SHARDS_GROUP 4u
@@ -143,8 +145,8 @@ static void a_front_end_comes_to_its_group(void **state)
         struct rr_got *g = rr_take(p, MSG_DATA);
         assert_int_equal(g->data_len, BLOCK_SIZE);
         assert_int_equal(g->data[0], 7);
-        assert_int_equal(rr->shards.replica[0]->n_accepts, 0);
-        assert_int_equal(rr->shards.replica[1]->n_accepts, 20);
+        assert_int_equal(rr->shards.replica[0]->stats.accepts, 0);
+        assert_int_equal(rr->shards.replica[1]->stats.accepts, 20);
         rr_free(rr);
     }
 }

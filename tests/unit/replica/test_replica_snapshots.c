@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* What a member answers about its snapshots and its table. */
 #include "tests/lib/replica/replica_harness.h"
+#include "base/util/crc32c.h"
+#include "replica/admin/inventory.h"
+#include "replica/resync/catchup.h"
 
 #define ROUND 3u
 
@@ -146,7 +149,7 @@ static void a_member_without_the_slot_is_behind_and_asks_its_peers(void **state)
     struct snapshot_ref ref = {{{1}}, {9, rr_ballot(ROUND)}};
     expect_refusal(ref, DATA_BEHIND);
     assert_int_equal(ask_table(ref.at, false)->status, SOURCE_BEHIND);
-    assert_int_not_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
+    assert_int_not_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
     rr_free(rr);
 }
 
@@ -247,7 +250,7 @@ static void the_table_and_the_inventory_give_the_space_of_snapshots(void **state
     assert_int_equal(frees[0], BLOCK_SIZE);
     assert_int_equal(frees[1], 0);
     struct member_row row;
-    roster_peek(rr->replica, RR_GROUP, &row);
+    inventory_peek(rr->replica, RR_GROUP, &row);
     assert_int_equal(row.used_bytes, 2 * BLOCK_SIZE);
     assert_int_equal(row.snapshot_bytes, 2 * BLOCK_SIZE);
     assert_int_equal(row.n_snapshots, 2);

@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Credits, and streams that meet a full disk. */
 #include "tests/lib/replica/replica_harness.h"
+#include "replica/resync/catchup.h"
+#include "replica/resync/resync.h"
+#include "replica/server/accept_backlog.h"
 
 #define WRITE_BLOCKS 64u
 
@@ -50,7 +53,7 @@ static uint64_t credit_of(struct rr_probe *p)
 static uint64_t overfill(struct rr *rr, struct rr_probe *p)
 {
     uint64_t slot = 0;
-    while (rr->replica->backlog_bytes == 0) {
+    while (rr->replica->backlogs->bytes == 0) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot * WRITE_BLOCKS, WRITE_BLOCKS, 1), slot - 1);
         rr_run(rr, 10 * NS_PER_S);
@@ -94,7 +97,7 @@ static void a_starved_front_end_gets_credits_without_asking(void **state)
     struct credits told = rr_take(p, MSG_BEAT_ACK)->m.u.beat_ack.credits;
     assert_true(told.blocks < CHARGE_MAX_BLOCKS && told.growing);
     assert_true(await_accepted(p, slot).blocks >= CHARGE_MAX_BLOCKS);
-    assert_true(list_empty(&rr->replica->starved));
+    assert_true(list_empty(&rr->replica->streams->starved));
     rr_free(rr);
 }
 
@@ -105,14 +108,14 @@ static void a_full_replica_takes_sessions_and_trims(void **state)
     struct rr_probe *p = open_stream(rr, RR_GROUP), *q = rr_greet(rr, ROLE_FRONTEND);
     uint64_t slot = overfill(rr, p);
     rr_run(rr, 10 * FULL_WAIT_NS);
-    assert_true(rr_group(rr)->streaming && rr->replica->backlog_bytes > 0);
+    assert_true(rr_group(rr)->streaming && rr->replica->backlogs->bytes > 0);
     rr_prepare(q, 5, NS_PER_S);
     rr_open(q, 5, (struct log_pos){.slot = slot - 1, .e = rr_ballot(3)});
     rr_accept(q, 5, without_data(rr, slot, 5, ENTRY_SESSION, 0), slot - 1);
     rr_accept(q, 5, without_data(rr, slot + 1, 5, ENTRY_TRIM, RR_BLOCKS), slot);
     rr_accept(q, 5, rr_entry(rr, slot + 2, 5, 0, ENTRY_MAX_BLOCKS, 1), slot + 1);
     await_accepted(q, slot + 2);
-    assert_int_equal(rr->replica->backlog_bytes, 0);
+    assert_int_equal(rr->replica->backlogs->bytes, 0);
     rr_free(rr);
 }
 
@@ -127,8 +130,8 @@ static void a_chosen_entry_that_does_not_fit_ends_the_stream(void **state)
                        .u.open.at = {.slot = slot - 1, .e = rr_ballot(3)}};
     rr_beat(p, 3, slot);
     rr_run(rr, FULL_WAIT_NS);
-    assert_int_equal(rr->replica->backlog_bytes, 0);
-    assert_int_equal(status_note_state(rr_group(rr)), GROUP_BEHIND);
+    assert_int_equal(rr->replica->backlogs->bytes, 0);
+    assert_int_equal(group_note_state(rr_group(rr)), GROUP_BEHIND);
     rr_beat(p, 3, slot);
     rr_take(p, MSG_NACK); /* The front end learns that it has no stream. */
     rr_say(p, open);

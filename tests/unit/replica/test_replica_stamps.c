@@ -5,6 +5,7 @@
 #include <errno.h>
 
 #include "base/rpc/hello.h"
+#include "replica/server/stamps.h"
 
 static struct rr *rr;
 

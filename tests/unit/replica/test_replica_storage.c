@@ -2,6 +2,7 @@
 /* A replica whose storage is gone stops voting, says why, still serves its peers, and resumes when
  * the storage is back. */
 #include "tests/lib/replica/replica_harness.h"
+#include "replica/server/storage_watch.h"
 
 #define NOTICED_NS (3 * STORAGE_CHECK_NS)
 

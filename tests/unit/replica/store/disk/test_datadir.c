@@ -27,44 +27,44 @@ extern void __gcov_dump(void) __attribute__((weak));
 
 static const struct uuid cluster = {{0xc1, 1}}, identity = {{0xd1, 2}};
 static const struct datadir_geometry geometry = {.wal_bytes = 64 * MIB, .extent_bytes = 64 * MIB};
-static char why[256];
+static struct why why;
 static char data[200]; /* the directory */
 
 static void says(const char *text)
 {
-    if (!strstr(why, text))
-        fail_msg("\"%s\" instead of \"%s\"", why, text);
+    if (!strstr(why.text, text))
+        fail_msg("\"%s\" instead of \"%s\"", why.text, text);
 }
 
 static void fresh(const char *name)
 {
     snprintf(data, sizeof data, "%s", in_dir(name));
-    why[0] = 0;
+    why.text[0] = 0;
 }
 
 static int format(const struct datadir_geometry *g)
 {
-    why[0] = 0;
-    return datadir_format(reactor, data, &cluster, &identity, "replica-1", g, why);
+    why.text[0] = 0;
+    return datadir_format(reactor, data, &cluster, &identity, "replica-1", g, &why);
 }
 
 static void format_ok(void)
 {
     if (format(&geometry) < 0)
-        fail_msg("%s", why);
+        fail_msg("%s", why.text);
 }
 
 static int open_it(struct datadir *d)
 {
-    why[0] = 0;
-    return datadir_open(&reactor, 1, data, &cluster, "replica-1", d, why);
+    why.text[0] = 0;
+    return datadir_open(&reactor, 1, data, &cluster, "replica-1", d, &why);
 }
 
 static void opens(void)
 {
     struct datadir d;
     if (open_it(&d) < 0)
-        fail_msg("%s", why);
+        fail_msg("%s", why.text);
     datadir_close(&d);
 }
 
@@ -538,7 +538,7 @@ static void data_without_a_superblock_are_kept(void **state)
         if (i == 3)
             assert_int_equal(truncate(file("superblock"), SUPERBLOCK_BYTES - BLOCK_SIZE), 0);
         refused(i == 0 ? -ENOENT : -EBADMSG, now[i]);
-        assert_null(strstr(why, "run qbd disk add"));
+        assert_null(strstr(why.text, "run qbd disk add"));
         assert_int_equal(format(&geometry), -EEXIST);
         says(now[i]);
         says("to destroy that data, remove the directory");
@@ -557,7 +557,7 @@ static void data_without_a_superblock_are_kept(void **state)
     cut.io.dev_read = unreadable;
     reactor->io = &cut.io;
     refused(-EBADMSG, "superblock: the file cannot be read");
-    assert_null(strstr(why, "run qbd disk add"));
+    assert_null(strstr(why.text, "run qbd disk add"));
     assert_int_equal(format(&geometry), -EIO);
     reactor->io = cut.real;
     opens();
@@ -613,7 +613,7 @@ static void another_versions_data_are_refused_and_kept(void **state)
                 s.features_ro_compat = 0x20;
             put_superblock(&s);
             refused(-EBADMSG, text[i]);
-            assert_null(strstr(why, "run qbd disk add"));
+            assert_null(strstr(why.text, "run qbd disk add"));
             assert_int_equal(format(&geometry), -EEXIST);
             says(text[i]);
         }
@@ -626,9 +626,9 @@ static void other_owners_are_named(void **state)
     struct datadir d;
     struct uuid other = {{0xee}};
     fresh("keep");
-    assert_int_equal(datadir_open(&reactor, 1, data, &other, "replica-1", &d, why), -EPERM);
+    assert_int_equal(datadir_open(&reactor, 1, data, &other, "replica-1", &d, &why), -EPERM);
     says("belongs to another cluster (c1010000-");
-    assert_int_equal(datadir_open(&reactor, 1, data, &cluster, "replica-2", &d, why), -EPERM);
+    assert_int_equal(datadir_open(&reactor, 1, data, &cluster, "replica-2", &d, &why), -EPERM);
     says("belongs to another replica (replica-1, not replica-2)");
     snprintf(data, sizeof data, "%s", in_dir("nothing"));
     refused(-ENOENT, "cannot open ");

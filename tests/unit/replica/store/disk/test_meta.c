@@ -225,7 +225,7 @@ static void only_damage_in_a_current_page_is_refused(void **state)
         sim_disk_spoil(rig.meta_disk, p.offset == first ? first + BLOCK_SIZE : first, BLOCK_SIZE);
         sim_disk_flip(rig.meta_disk, p.offset + BLOCK_SIZE - 1, 0);
         assert_int_equal(reload(), -EBADMSG);
-        assert_non_null(strstr(meta.why, p.page == UINT32_MAX ? "index page" : "meta: page"));
+        assert_non_null(strstr(meta.why.text, p.page == UINT32_MAX ? "index page" : "meta: page"));
         sim_disk_flip(rig.meta_disk, p.offset + BLOCK_SIZE - 1, 0);
         assert_loads(&current);
     }
@@ -240,7 +240,7 @@ static void the_older_root_replaces_a_damaged_root(void **state)
     assert_loads(&older);
     sim_disk_flip(rig.meta_disk, meta_root_offset(meta.root->checkpoint) + 100, 0);
     assert_int_equal(reload(), -EBADMSG);
-    assert_non_null(strstr(meta.why, "both checkpoint roots are damaged"));
+    assert_non_null(strstr(meta.why.text, "both checkpoint roots are damaged"));
     rig_free(&rig);
 }
 
@@ -263,17 +263,17 @@ static void each_refusal_gives_its_reason(void **state)
     begin_with_two_commits();
     new_process(SIM_KILL);
     assert_int_equal(load_as(&rig.sb, 1), -EBADMSG);
-    assert_non_null(strstr(meta.why, "another shard"));
+    assert_non_null(strstr(meta.why.text, "another shard"));
 
     new_process(SIM_KILL);
     struct superblock other = rig.sb;
     other.identity.b[5] ^= 1;
     assert_int_equal(load_as(&other, 0), -EBADMSG);
-    assert_non_null(strstr(meta.why, "another replica"));
+    assert_non_null(strstr(meta.why.text, "another replica"));
 
     load_state.problem = "is not welcome";
     assert_int_equal(reload(), -EBADMSG);
-    assert_string_equal(meta.why, "meta: page 0 of checkpoint 3 is not welcome");
+    assert_string_equal(meta.why.text, "meta: page 0 of checkpoint 3 is not welcome");
     load_state.problem = NULL;
 
     sim_disk_fail(rig.meta_disk, SIM_FLUSH, 0, 1, EIO);
@@ -288,7 +288,7 @@ static void each_refusal_gives_its_reason(void **state)
     meta_commit_begin(&meta)->tail_lsn = BLOCK_SIZE;
     RIG_KICKS_UNTIL(&rig, meta_commit_advance(&meta));
     assert_int_equal(reload(), -EBADMSG);
-    assert_non_null(strstr(meta.why, "WAL positions are invalid"));
+    assert_non_null(strstr(meta.why.text, "WAL positions are invalid"));
     rig_free(&rig);
 }
 

@@ -1,0 +1,92 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See member.h. */
+#include "replica/admin/member.h"
+
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "replica/group/obstacles.h"
+#include "replica/resync/catchup.h"
+#include "replica/resync/resync.h"
+#include "replica/scrub/failed_reads.h"
+#include "replica/server/read.h"
+
+struct replica_group *replica_add_group(struct replica *r, const struct acceptor_state *s)
+{
+    struct replica_group *g = group_new(r, s);
+    g->waiting_reads = read_list_new();
+    catchup_init(g);
+    resync_init(g);
+    return g;
+}
+
+void replica_stop_group(struct replica_group *g)
+{
+    credits_stop(g);
+    catchup_stop(g);
+    resync_stop(g);
+    divergence_stop(g);
+    failed_reads_stop(g);
+}
+
+static void free_member(struct replica_group *g)
+{
+    assert(!g->catchup->request.active);
+    read_list_free(g->waiting_reads);
+    resync_free(g);
+    free(g->catchup);
+    free(g->failed_reads);
+    group_free(g);
+}
+
+static void note_state(struct replica_group *g)
+{
+    group_note_state(g);
+}
+
+/* No operation that is in progress may change the log from now on. */
+static void stop_voting(struct replica_group *g)
+{
+    MARK("divergence: outvoted");
+    backlog_drop_group(g);
+    if (g->acceptor.stream != ACCEPTOR_NO_LINK)
+        replica_step(
+            g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = g->acceptor.stream});
+    catchup_stop(g);
+}
+
+static void on_peer_up(struct peer *p)
+{
+    struct replica *r = container_of(p->peers, struct replica, peers);
+    list_for_each(l, &r->groups->live)
+        divergence_peer_is_up(container_of(l, struct replica_group, link), p);
+}
+
+static bool admits_reply(struct peer *p, const struct msg *m)
+{
+    struct replica *r = container_of(p->peers, struct replica, peers);
+    if (m->type == MSG_FOUND) {
+        contacts_on_found(r, m->u.found);
+        return true;
+    }
+    struct replica_group *g = replica_find_group(r, m->group);
+    if (!g || !contact_of(g, p))
+        return false; /* The request came from a member that was dropped since. */
+    bool admitted = divergence_admits_answer(p, g, m);
+    obstacles_note_reply(g, p,
+                         admitted ? m : &(struct msg){.type = MSG_NACK, .u.holder.unknown = 0});
+    if (admitted && m->type == MSG_CATCHUP_ENTRY)
+        p->gave_log_ns = io_now(r->reactor);
+    return admitted;
+}
+
+void members_init(struct replica *r)
+{
+    static const struct peers_handler of_peers = {.on_up = on_peer_up, .admits = admits_reply};
+    static const struct groups_handler of_groups = {.on_behind = catchup_wanted,
+                                                    .on_divergence_changed = note_state,
+                                                    .on_outvoted = stop_voting,
+                                                    .on_released = free_member};
+    peers_init(&r->peers, &r->server.self, &of_peers);
+    groups_init(r, &of_groups);
+}

@@ -1,0 +1,501 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Builds the JSON reply to STATUS. docs/guide/health.md describes how `qbd status --json`
+ * presents it.
+ */
+#include "replica/admin/status.h"
+
+#include <jansson.h>
+#include <stdlib.h>
+
+#include "replica/group/obstacles.h"
+#include "replica/resync/catchup.h"
+#include "replica/resync/resync.h"
+#include "replica/scrub/failed_reads.h"
+#include "replica/scrub/repair.h"
+#include "replica/scrub/scrub.h"
+#include "replica/server/connection.h"
+#include "replica/server/stamps.h"
+#include "replica/server/storage_watch.h"
+#include "replica/shard/problem.h"
+
+static const char *state_text(enum group_state state)
+{
+    static const char *const text[] = {
+        [GROUP_UP_TO_DATE] = "up to date",
+        [GROUP_LEARNER_COMPLETE] = "learner, complete",
+        [GROUP_BEHIND] = "behind",
+        [GROUP_NEEDS_RESYNC] = "needs resync",
+        [GROUP_RESYNCING] = "resyncing",
+        [GROUP_RETIRED] = "not a member",
+        [GROUP_IN_QUARANTINE] = "quarantined",
+        [GROUP_STORAGE_LOST] = "storage lost",
+        [GROUP_DIVERGED] = "diverged",
+    };
+    assert(state < ARRAY_LEN(text) && text[state]);
+    return text[state];
+}
+
+/* Returns the progress of the resync, or NULL if there is none. */
+static json_t *resync_json(struct replica_group *g, uint64_t now)
+{
+    const struct resync *c = g->resync;
+    struct store_resync_state st;
+    store_resync_state(g->replica->store, g->id, &st);
+    if (c->phase == RESYNC_NONE)
+        return NULL;
+    uint64_t eta = c->progress_rate > 0 ? st.stale_bytes / c->progress_rate : 0;
+    json_t *o = json_pack(
+        "{s:I, s:I, s:I, s:I, s:o, s:I, s:I}", "done_bytes", (json_int_t)st.resynced_bytes,
+        "left_bytes", (json_int_t)st.stale_bytes, "unchanged_bytes", (json_int_t)st.unchanged_bytes,
+        "rate_bytes_per_s", (json_int_t)c->rate, "eta_s",
+        c->progress_rate > 0 && st.resyncing && !c->waits_for_space ? json_integer((json_int_t)eta)
+                                                                    : json_null(),
+        "source_latency_us", (json_int_t)(c->source_ns / 1000), "since_ms",
+        (json_int_t)((now - c->since_ns) / NS_PER_MS));
+    json_object_set_new(o, "waits_for_space", json_boolean(c->waits_for_space));
+    if (c->refused)
+        json_object_set_new(o, "refused", json_string(c->refused));
+    return o;
+}
+
+static json_t *ids_json(const struct uuid *id, unsigned n)
+{
+    json_t *a = json_array();
+    for (unsigned i = 0; i < n; i++) {
+        char text[37];
+        json_array_append_new(a, json_string(uuid_format(&id[i], text)));
+    }
+    return a;
+}
+
+static json_t *lease_json(const struct replica_group *g, uint64_t now)
+{
+    const struct acceptor *a = &g->acceptor;
+    if (uuid_is_zero(&a->holder) || a->lease_until_ns <= now)
+        return json_null();
+    char id[37];
+    return json_pack("{s:s, s:s, s:I}", "name", a->holder_name, "id", uuid_format(&a->holder, id),
+                     "remaining_ms", (json_int_t)((a->lease_until_ns - now) / NS_PER_MS));
+}
+
+/* Returns the interval in microseconds, or JSON null if to_ns is 0 (not reached yet). */
+static json_t *us_json(uint64_t from_ns, uint64_t to_ns)
+{
+    return to_ns ? json_integer((json_int_t)((to_ns - from_ns) / 1000)) : json_null();
+}
+
+/*
+ * Returns the sums over all sampled entries, and the newest samples. A sample is [slot, receive,
+ * wait, disk, answer, time received, time answered], in microseconds. The last two use this
+ * machine's clock. A null means that the entry is not durable yet.
+ */
+static json_t *trace_json(const struct replica_group *g)
+{
+    const struct accept_trace *t = &g->trace;
+    uint64_t told = t->n < TRACE_TOLD ? t->n : TRACE_TOLD;
+    json_t *samples = json_array();
+    for (uint64_t i = t->n - told; i < t->n; i++) {
+        const struct accept_sample *s = &t->sample[i % TRACE_KEPT];
+        json_array_append_new(samples,
+                              json_pack("[I, o, o, o, o, o, o]", (json_int_t)s->slot,
+                                        us_json(s->received_ns, s->appended_ns),
+                                        us_json(s->appended_ns, s->submitted_ns),
+                                        us_json(s->submitted_ns, s->durable_ns),
+                                        us_json(s->durable_ns, s->answered_ns),
+                                        us_json(0, s->received_ns), us_json(0, s->answered_ns)));
+    }
+    return json_pack("{s:i, s:I, s:I, s:I, s:I, s:I, s:o}", "every", (int)TRACE_EVERY, "writes",
+                     (json_int_t)t->finished, "receive_us", (json_int_t)(t->receive_ns / 1000),
+                     "wait_us", (json_int_t)(t->wait_ns / 1000), "disk_us",
+                     (json_int_t)(t->disk_ns / 1000), "answer_us",
+                     (json_int_t)(t->answer_ns / 1000), "samples", samples);
+}
+
+/*
+ * Logs are compared by the ballot of their last entry, then by length (protocol.md "Order of
+ * logs"). For this comparison, a log ends before its first lost value.
+ */
+static json_t *whole_json(const struct acceptor *a)
+{
+    char id[37];
+    struct log_pos whole = paxos_log_last(&a->log);
+    if (a->n_lost > 0) {
+        whole.slot = a->lost[0] - 1;
+        (void)paxos_log_at(&a->log, whole.slot, &whole.e);
+    }
+    return json_pack("{s:I, s:I, s:s}", "slot", (json_int_t)whole.slot, "round",
+                     (json_int_t)whole.e.round, "proposer", uuid_format(&whole.e.proposer, id));
+}
+
+/* The faults that concern one volume on this replica. */
+static json_t *member_problems(const struct replica_group *g)
+{
+    json_t *problems = json_array();
+    divergence_report(g, problems);
+    obstacles_report(g, repair_oldest_ns(g), problems);
+    if (g->resync->phase != RESYNC_NONE && g->resync->waits_for_space)
+        problem_add(problems, "resync_stalled",
+                    "Free space on its file system, or trim or delete volumes. The resync then "
+                    "continues by itself.",
+                    "its resync waits for free space");
+    if (g->resync->phase != RESYNC_NONE && g->resync->refused)
+        problem_add(problems, "resync_refused", "Replace this replica with qbd volume move.",
+                    "cannot resync the volume: %s", g->resync->refused);
+    return problems;
+}
+
+/* Adds the shard's lack of space. */
+static json_t *group_problems(const struct replica_group *g)
+{
+    json_t *problems = member_problems(g);
+    if (store_is_out_of_regions(g->replica->store))
+        problem_add(
+            problems, "disk_full",
+            "Replace this replica with one that has a larger --capacity. Trims do not help.",
+            "its region table is full, because its volumes were written in too many places");
+    else if (store_is_full(g->replica->store))
+        problem_add(problems, "disk_full", "Free space on its file system, or trim the volume.",
+                    "its disk has no space for new writes");
+    return problems;
+}
+
+/* The faults that concern every volume on this replica. */
+static json_t *replica_problems(const struct replica *r)
+{
+    json_t *problems = json_array();
+    storage_watch_add_problem(r, problems);
+    if (stamps_has_former_members(r))
+        problem_add(problems, "went_back",
+                    "The manager replaces its replicas. If a volume stays without a majority, "
+                    "start its other disks or run qbd recover. Never restore or copy a disk.",
+                    "its disk went back in time, so its replicas are quarantined; if it voted "
+                    "before that was noticed, acknowledged writes may be lost");
+    const char *grow_error = store_grow_error(r->store);
+    if (grow_error)
+        problem_add(problems, "cannot_grow",
+                    "Remove the cause. The replica tries again every 5 seconds.", "%s", grow_error);
+    if (r->server.listener && r->server.listener->error)
+        problem_add(problems, "cannot_accept",
+                    "Raise the limit and restart the replica. Until then, front ends and peers "
+                    "cannot open new connections to it.",
+                    "cannot accept connections on %s: %s", r->server.listener->address,
+                    error_text(r->server.listener->error));
+    uint64_t wait_ns = store_disk_wait_ns(r->store);
+    if (storage_watch_wait_ns(r) >= REPORT_STALL_NS)
+        problem_add(problems, "disk_hung",
+                    "If the file system is frozen, thaw it (fsfreeze -u). Otherwise check the "
+                    "kernel log on its host.",
+                    "the file system of %s has not responded for %llu s", r->storage->dir->path,
+                    (unsigned long long)(storage_watch_wait_ns(r) / NS_PER_S));
+    else if (wait_ns >= REPORT_STALL_NS)
+        problem_add(
+            problems, "disk_hung",
+            "Check the kernel log on its host, and replace the disk if it does not recover.",
+            "its disk has not completed an operation for %llu s",
+            (unsigned long long)(wait_ns / NS_PER_S));
+    return problems;
+}
+
+/* Takes over the reference. */
+static bool has_any(json_t *problems)
+{
+    bool any = json_array_size(problems) > 0;
+    json_decref(problems);
+    return any;
+}
+
+bool status_group_has_problem(const struct replica_group *g)
+{
+    return g->life == GROUP_LIVE &&
+           (has_any(member_problems(g)) || scrub_has_findings(g) || g->failed_reads);
+}
+
+bool status_shard_has_problem(const struct replica *r)
+{
+    return has_any(replica_problems(r));
+}
+
+/* The status of all volumes has to fit into one message. */
+static void set_unless_empty(json_t *o, const char *key, json_t *array)
+{
+    if (json_array_size(array) > 0)
+        json_object_set(o, key, array);
+    json_decref(array);
+}
+
+static void add_snapshots(const struct replica_group *g, json_t *o)
+{
+    const struct store *store = g->replica->store;
+    json_object_set_new(o, "snapshots",
+                        json_integer(table_count_snapshots(store_table(store, g->id))));
+    json_object_set_new(o, "snapshot_bytes",
+                        json_integer((json_int_t)store_snapshot_bytes(store, g->id)));
+}
+
+static json_t *group_json(struct replica_group *g, uint64_t now)
+{
+    const struct acceptor *a = &g->acceptor;
+    struct log_pos last = paxos_log_last(&a->log);
+    enum group_state state = group_note_state(g);
+    uint64_t behind = g->catchup->target.slot > a->commit ? g->catchup->target.slot - a->commit : 0;
+    json_t *o = json_pack(
+        "{s:I, s:I, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b}", "group", (json_int_t)g->id,
+        "size_bytes", (json_int_t)(acceptor_size_blocks(a) * BLOCK_SIZE), "state",
+        state_text(state), "promised_round", (json_int_t)a->promised.round, "commit",
+        (json_int_t)a->commit, "applied", (json_int_t)store_applied(g->replica->store, g->id),
+        "last", (json_int_t)last.slot, "durable", (json_int_t)a->durable, "floor",
+        (json_int_t)a->log.base.slot, "behind_slots", (json_int_t)behind, "lost_slots",
+        (json_int_t)a->n_lost, "in_stream", a->match_valid && a->stream != ACCEPTOR_NO_LINK);
+    json_object_set_new(o, "used_bytes",
+                        json_integer((json_int_t)store_used_bytes(g->replica->store, g->id)));
+    add_snapshots(g, o);
+    char id[37];
+    json_object_set_new(o, "name", json_string(a->committed.label.name));
+    json_object_set_new(o, "member", json_string(uuid_format(&a->identity, id)));
+    json_object_set_new(o, "recoveries", json_integer(a->committed.label.recoveries));
+    json_object_set_new(o, "whole", whole_json(a));
+    json_object_set_new(o, "holder", lease_json(g, now));
+    json_object_set_new(o, "state_ms",
+                        json_integer((json_int_t)((now - g->state_since_ns) / NS_PER_MS)));
+    json_object_set_new(o, "complete",
+                        json_boolean(!a->needs_resync && state != GROUP_STORAGE_LOST));
+    json_object_set_new(o, "membership_slot", json_integer((json_int_t)a->committed.slot));
+    json_object_set_new(
+        o, "membership_durable_slot",
+        json_integer((json_int_t)store_durable_membership(g->replica->store, g->id)));
+    json_object_set_new(o, "voters", ids_json(a->committed.voter, a->committed.n_voters));
+    json_object_set_new(o, "learners", ids_json(a->committed.learner, a->committed.n_learners));
+    if (a->has_uncommitted)
+        json_object_set_new(o, "uncommitted_voters",
+                            ids_json(a->uncommitted.voter, a->uncommitted.n_voters));
+    set_unless_empty(o, "problems", group_problems(g));
+    set_unless_empty(o, "failed_reads", failed_reads_json(g));
+    set_unless_empty(o, "frontends", reports_json(&g->reports, now));
+    json_object_set_new(o, "trace", trace_json(g));
+    if (g->replica->shards)
+        json_object_set_new(o, "shard", json_integer(g->replica->shard));
+    json_t *resync = resync_json(g, now);
+    if (resync)
+        json_object_set_new(o, "resync", resync);
+    return o;
+}
+
+static json_t *store_json(struct replica *r)
+{
+    struct store_stats st;
+    store_get_stats(r->store, &st);
+    json_t *wal =
+        json_pack("{s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I}", "head_lsn",
+                  (json_int_t)st.wal.head_lsn, "durable_lsn", (json_int_t)st.wal.durable_lsn,
+                  "redo_lsn", (json_int_t)st.wal.redo_lsn, "tail_lsn", (json_int_t)st.wal.tail_lsn,
+                  "batches", (json_int_t)st.wal.batches, "bytes", (json_int_t)st.wal.bytes,
+                  "write_us", (json_int_t)(st.wal.write_ns_ewma / 1000), "torn_batches",
+                  (json_int_t)st.wal.torn_batches, "rotten_batches",
+                  (json_int_t)st.wal.rotten_batches, "lost_slots", (json_int_t)st.wal.lost_slots);
+    const struct {
+        const char *name;
+        uint64_t value;
+    } numbers[] = {
+        {"capacity_bytes", st.capacity_bytes},
+        {"provisioned_bytes", st.provisioned_bytes},
+        {"used_bytes", st.provisioned_bytes - st.free_bytes},
+        {"reserved_bytes", st.reserved_bytes},
+        {"retired_bytes", st.retired_bytes},
+        {"discarded_bytes", st.discarded_bytes},
+        {"groups", st.groups},
+        {"dropped_groups", st.dropped_groups},
+        {"groups_max", st.groups_max},
+        {"regions", st.regions},
+        {"regions_max", st.regions_max},
+        {"overlay_bytes", st.overlay_bytes},
+        {"overlay_peak_bytes", st.overlay_peak_bytes},
+        {"map_cache_bytes", st.map_cache_bytes},
+        {"checkpoint", st.checkpoint},
+        {"checkpoints_done", st.checkpoints_done},
+        {"write_back_bytes", st.write_back_bytes},
+        {"map_written_bytes", st.map_written_bytes},
+        {"large_bytes", st.large_bytes},
+        {"bad_blocks", st.bad_blocks},
+        {"repaired_blocks", st.repaired_blocks},
+        {"replaced_pages", st.replaced_pages},
+    };
+    json_t *o = json_pack("{s:o, s:b, s:b, s:b}", "wal", wal, "checkpointing", st.checkpointing,
+                          "can_grow", st.can_grow, "full", store_is_full(r->store));
+    for (size_t i = 0; i < ARRAY_LEN(numbers); i++)
+        json_object_set_new(o, numbers[i].name, json_integer((json_int_t)numbers[i].value));
+    return o;
+}
+
+/* The status lists the groups with the lowest rank. */
+#define RANKS 3u
+
+static unsigned rank_of(const struct replica_group *g)
+{
+    if (g->state != GROUP_UP_TO_DATE)
+        return 0;
+    return g->streaming || g->reports.n > 0 ? 1 : 2;
+}
+
+/* Stores the groups to list in `listed`, and returns their number. */
+static unsigned select_groups(struct replica *r, uint64_t only,
+                              struct replica_group *listed[STATUS_GROUPS_MAX])
+{
+    unsigned n = 0, most = STATUS_GROUPS_MAX;
+    if (only) {
+        listed[0] = replica_find_member(r, only);
+        return listed[0] != NULL;
+    }
+    if (r->shards)
+        most = (most + r->shards->n - 1) / r->shards->n;
+    for (unsigned rank = 0; rank < RANKS && n < most; rank++) {
+        list_for_each(l, &r->groups->live) {
+            struct replica_group *g = container_of(l, struct replica_group, link);
+            if (n < most && rank_of(g) == rank)
+                listed[n++] = g;
+        }
+    }
+    return n;
+}
+
+/* Returns the number of groups in each state that occurs. */
+static json_t *states_json(struct replica *r)
+{
+    json_int_t count[GROUP_STATES] = {[GROUP_IN_QUARANTINE] = r->groups->quarantined_by_id.n};
+    json_t *o = json_object();
+    list_for_each(l, &r->groups->live)
+        count[group_note_state(container_of(l, struct replica_group, link))]++;
+    for (unsigned state = 0; state < GROUP_STATES; state++)
+        if (count[state] > 0)
+            json_object_set_new(o, state_text(state), json_integer(count[state]));
+    return o;
+}
+
+static json_t *counters_json(const struct replica *r)
+{
+    uint64_t unchanged = 0;
+    list_for_each(l, &r->groups->live) {
+        struct store_resync_state st;
+        store_resync_state(r->store, container_of(l, struct replica_group, link)->id, &st);
+        unchanged += st.unchanged_bytes;
+    }
+    json_t *counters = json_pack(
+        "{s:I, s:I, s:I, s:I, s:I, s:I}", "accepts", (json_int_t)r->stats.accepts, "reads",
+        (json_int_t)r->stats.reads, "catchup_entries", (json_int_t)r->stats.catchup_entries,
+        "served_entries", (json_int_t)r->stats.served_entries, "repairs_open",
+        (json_int_t)r->repairs->n, "refused", (json_int_t)r->server.n_refused);
+    json_object_set_new(counters, "blocks_served",
+                        json_integer((json_int_t)r->stats.blocks_served));
+    json_object_set_new(counters, "bytes_resynced",
+                        json_integer((json_int_t)r->stats.bytes_resynced));
+    json_object_set_new(counters, "bytes_unchanged", json_integer((json_int_t)unchanged));
+    json_object_set_new(counters, "memory_bytes",
+                        json_integer((json_int_t)arena_used_bytes(r->reactor->arena)));
+    json_object_set_new(counters, "memory_reserved_bytes",
+                        json_integer((json_int_t)arena_reserved_bytes(r->reactor->arena)));
+    /* The process has one log, and the shards' counters are summed, so report it once. */
+    if (r->shard == 0)
+        json_object_set_new(counters, "log_lines_dropped",
+                            json_integer((json_int_t)log_dropped_lines()));
+    return counters;
+}
+
+json_t *replica_status_of(struct replica *r, uint64_t only)
+{
+    char identity[37], cluster[37];
+    struct replica_group *listed[STATUS_GROUPS_MAX];
+    json_t *states = states_json(r), *groups = json_array();
+    uint64_t now = io_now(r->reactor);
+    unsigned n = select_groups(r, only, listed);
+    for (unsigned i = 0; i < n; i++)
+        json_array_append_new(groups, group_json(listed[i], now));
+    json_t *o = json_pack("{s:s, s:s, s:s, s:s, s:s, s:i, s:s, s:I, s:o, s:o, s:o}", "name",
+                          r->superblock.name, "role", "replica", "identity",
+                          uuid_format(&r->superblock.identity, identity), "cluster",
+                          uuid_format(&r->superblock.cluster, cluster), "version", QBD_VERSION,
+                          "pid", r->pid, "state", r->storage_lost ? "storage lost" : "up",
+                          "uptime_ms", (json_int_t)((now - r->started_ns) / NS_PER_MS), "groups",
+                          groups, "store", store_json(r), "counters", counters_json(r));
+    json_object_set_new(o, "groups_omitted",
+                        json_integer(r->groups->live_by_id.n + r->groups->quarantined_by_id.n - n));
+    json_object_set_new(o, "group_states", states);
+    if (r->stats.last_error_ns)
+        json_object_set_new(o, "last_disk_error",
+                            json_pack("{s:s, s:I}", "text", r->stats.last_error.text, "ago_ms",
+                                      (json_int_t)((now - r->stats.last_error_ns) / NS_PER_MS)));
+    json_object_set_new(o, "problems", replica_problems(r));
+    json_object_set_new(o, "scrub", scrub_json(r, listed, n));
+    return o;
+}
+
+/* ---- the reply ---- */
+
+static void keep_codes_only(json_t *problems)
+{
+    size_t i;
+    json_t *problem;
+    json_array_foreach(problems, i, problem) {
+        json_object_del(problem, "message");
+        json_object_del(problem, "advice");
+    }
+}
+
+static bool omit_half(json_t *status, json_t *groups)
+{
+    size_t n = json_array_size(groups);
+    json_t *omitted = json_object_get(status, "groups_omitted");
+    json_integer_set(omitted, json_integer_value(omitted) + (json_int_t)(n - n / 2));
+    for (size_t i = n; i-- > n / 2;) {
+        json_array_remove(groups, i);
+        json_array_remove(json_object_get(json_object_get(status, "scrub"), "groups"), i);
+    }
+    return n > 0;
+}
+
+/*
+ * Shortens a status that does not fit into one message. Each step removes more. The last steps
+ * list fewer groups. Returns false if no step is left.
+ */
+static bool shorten(json_t *status, unsigned step)
+{
+    json_t *groups = json_object_get(status, "groups"), *scrub = json_object_get(status, "scrub"),
+           *group;
+    size_t i;
+    if (step == 0) {
+        json_array_foreach(groups, i, group)
+            json_object_del(group, "trace");
+    } else if (step == 1) {
+        for (i = 0; i < 2; i++) {
+            json_t *report = json_object_get(scrub, i ? "last" : "now");
+            json_object_del(report, "unrepaired");
+            json_object_del(report, "undecided");
+        }
+    } else if (step == 2) {
+        json_array_foreach(groups, i, group)
+            keep_codes_only(json_object_get(group, "problems"));
+    } else if (step == 3) {
+        json_array_foreach(groups, i, group)
+            reports_drop_stalls_of_others(json_object_get(group, "frontends"));
+    } else if (step == 4) {
+        json_array_foreach(groups, i, group)
+            reports_keep_essential(json_object_get(group, "frontends"));
+    } else {
+        return omit_half(status, groups);
+    }
+    return true;
+}
+
+void status_send(struct replica *r, struct reply_to to, json_t *status)
+{
+    char *json = json_dumps(status, JSON_COMPACT);
+    for (unsigned step = 0; json && strlen(json) > WIRE_BODY_MAX && shorten(status, step); step++) {
+        free(json);
+        json = json_dumps(status, JSON_COMPACT);
+    }
+    if (!json)
+        return;
+    struct msg answer = {.type = MSG_STATUS_REPLY,
+                         .u.status_reply = {.json = json, .len = (uint32_t)strlen(json)}};
+    server_reply(&r->server, to, answer);
+    free(json);
+}

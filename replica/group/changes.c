@@ -1,0 +1,103 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See changes.h. */
+#include "replica/group/changes.h"
+
+#include <stdlib.h>
+
+#include "replica/server/connection.h"
+
+static void note_change(struct inventory *all, struct inventory_change *c)
+{
+    c->version = ++all->version;
+    list_remove(&c->link);
+    list_push_back(&all->changes, &c->link);
+}
+
+static void set_watched(struct replica_group *g, bool watched)
+{
+    struct inventory *all = g->replica->inventory;
+    g->inventory.watched = watched;
+    list_remove(&g->inventory.link);
+    list_push_back(watched ? &all->watched : &all->idle, &g->inventory.link);
+}
+
+static void set_abandoned(struct replica_group *g, uint64_t bytes)
+{
+    struct inventory *all = g->replica->inventory;
+    assert(all->abandoned_bytes >= g->inventory.abandoned_bytes);
+    all->abandoned_bytes = all->abandoned_bytes - g->inventory.abandoned_bytes + bytes;
+    g->inventory.abandoned_bytes = bytes;
+}
+
+void inventory_watch(struct replica_group *g)
+{
+    if (!g->inventory.watched)
+        set_watched(g, true);
+}
+
+void inventory_init(struct replica *r)
+{
+    r->inventory = calloc_must(1, sizeof *r->inventory);
+    list_init(&r->inventory->changes);
+    list_init(&r->inventory->watched);
+    list_init(&r->inventory->idle);
+}
+
+static void forget_drops(struct inventory *all)
+{
+    list_for_each_safe(l, &all->changes) {
+        struct inventory_change *c = container_of(l, struct inventory_change, link);
+        if (c->dropped_group) {
+            list_remove(l);
+            free(c);
+        }
+    }
+    all->n_drops = 0;
+    all->epoch = 0;
+}
+
+void inventory_free(struct replica *r)
+{
+    forget_drops(r->inventory);
+    free(r->inventory);
+}
+
+void inventory_add(struct replica_group *g)
+{
+    list_init(&g->inventory.link);
+    list_init(&g->inventory.change.link);
+    note_change(g->replica->inventory, &g->inventory.change);
+    inventory_watch(g);
+}
+
+void inventory_remove(struct replica_group *g)
+{
+    set_abandoned(g, 0);
+    list_remove(&g->inventory.link);
+    list_remove(&g->inventory.change.link);
+    g->inventory.watched = true; /* inventory_watch() must not add it again. */
+}
+
+void inventory_note_drop(struct replica *r, uint64_t group)
+{
+    if (replica_find_member(r, group))
+        return; /* The row of the new member replaces that of the old member. */
+    struct inventory_change *c = calloc_must(1, sizeof *c);
+    c->dropped_group = group;
+    list_init(&c->link);
+    note_change(r->inventory, c);
+    if (++r->inventory->n_drops > INVENTORY_DROPS_MAX)
+        forget_drops(r->inventory);
+}
+
+void inventory_note_row(struct replica_group *g, uint32_t crc, bool may_change,
+                        uint64_t abandoned_bytes)
+{
+    assert(g->inventory.watched);
+    if (!may_change)
+        set_watched(g, false);
+    if (crc != g->inventory.row_crc)
+        note_change(g->replica->inventory, &g->inventory.change);
+    g->inventory.row_crc = crc;
+    set_abandoned(g, abandoned_bytes);
+}

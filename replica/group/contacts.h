@@ -1,0 +1,68 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The other members that a group knows. A pointer to a contact is valid until the contacts are
+ * updated. */
+#ifndef QBD_REPLICA_GROUP_CONTACTS_H
+#define QBD_REPLICA_GROUP_CONTACTS_H
+
+#include "replica/peer/peer.h"
+
+struct replica;
+struct replica_group;
+
+/* What a group knows about its member on another disk. */
+struct contact {
+    struct peer *first;
+    struct uuid member;
+    /* The latest membership that is known to list the member. */
+    uint64_t slot;
+    uint32_t recoveries;
+    /* Since the last progress of catch-up: the member has answered, its log no longer reaches back,
+     * or it is not ahead of this replica. */
+    bool asked, too_old, behind;
+    bool absent;          /* Its disk has answered that it does not have the member. */
+    bool owes_history;    /* Its HISTORY is still to come. */
+    const char *obstacle; /* Why its last reply did not help, or NULL. */
+    /* The member as a source of the running resync. */
+    struct resync_source {
+        uint64_t asked_bytes;
+        uint64_t avoid_until_ns;
+        /* The member hangs or needs a resync itself. Until this time, no request waits for blocks
+         * that it may have later. */
+        uint64_t unavailable_until_ns;
+    } source;
+};
+
+struct contacts {
+    struct contact *contact;
+    uint32_t n;
+    /*
+     * Ask every member that can be found, because the voters of the committed membership did
+     * not help. That membership may be old, and all its other voters may have been replaced.
+     */
+    bool asks_all;
+    /* The search for a later membership. */
+    uint32_t search_cursor; /* For book_next(). */
+    bool search_repeats;    /* The next step asks the same disks again. */
+    uint64_t search_at_ns;
+};
+
+#define contacts_for_each(c, g)                     \
+    for (struct contact *c = (g)->contacts.contact; \
+         c && c < (g)->contacts.contact + (g)->contacts.n; c++)
+
+/* Adds the members of the group's memberships, and follows the address book. */
+void contacts_update(struct replica_group *g);
+/* Returns the group's contact on the peer's disk. It is NULL only if the group never used it. */
+struct contact *contact_of(const struct replica_group *g, const struct peer *p);
+/* Returns true if the member is a committed voter, and the address book has its disk. */
+bool contact_votes(const struct replica_group *g, const struct contact *c);
+/* Asks the next few disks of the cluster for a later membership. It limits its own rate. */
+void contacts_search(struct replica_group *g);
+void contacts_on_found(struct replica *r, const struct find_reply *reply);
+/* Updates the contacts, and returns the number of peers that may have data that this replica lacks.
+ * They are the committed voters, or all contacts if contacts.asks_all is set. */
+unsigned peers_of_group(struct replica_group *g);
+/* Returns the i-th of those peers, or NULL. */
+struct peer *peer_of_group(struct replica_group *g, unsigned i);
+
+#endif

@@ -1,0 +1,25 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Keeps the front ends' credits current (protocol.md P10). */
+#ifndef QBD_REPLICA_GROUP_CREDITS_H
+#define QBD_REPLICA_GROUP_CREDITS_H
+
+#include "replica/shard/shard.h"
+
+struct acceptor_event;
+struct replica_group;
+
+struct streams {
+    struct replica *replica;
+    uint32_t n;          /* The number of groups that have an open stream. */
+    uint32_t warned;     /* n at the last warning that the WAL is too small. */
+    struct list starved; /* The groups whose front ends wait for credits. */
+    struct timer timer;
+};
+
+void credits_init(struct replica *r);
+/* Call these two around each step of the group's acceptor. */
+void credits_before_step(struct replica_group *g, const struct acceptor_event *ev);
+void credits_after_step(struct replica_group *g);
+void credits_stop(struct replica_group *g);
+
+#endif

@@ -1,0 +1,197 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Handles incoming connections: which role may send which message, and who answers it.
+ *
+ * Invariants:
+ * - A message for another disk ends the connection (docs/internals/protocol.md#messages).
+ * - A message for an unknown member gets a NACK with `unknown` set. It is never answered as if the
+ *   log were empty.
+ */
+#include "replica/routes.h"
+
+#include "base/rpc/discovery.h"
+#include "base/util/mark.h"
+#include "base/util/text.h"
+#include "replica/server/connection.h"
+#include "replica/server/stamps.h"
+
+/* This refusal is not logged: front ends retry all the time, and their lines would bury the error
+ * that explains it. */
+static void refuse_without_storage(struct connection *s)
+{
+    wire_peer_refuse(&s->caller.peer,
+                     "%s has lost its storage and does not vote; see qbd status for what to do",
+                     s->replica->superblock.name);
+}
+
+/* Whether the sender relies on this replica to remember the message after a restart. */
+static bool needs_storage(const struct msg *m)
+{
+    return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_PREPARE ||
+           m->type == MSG_OPEN || m->type == MSG_ACCEPT || m->type == MSG_BEAT ||
+           m->type == MSG_FORCE || m->type == MSG_MEMBER_ORDER;
+}
+
+static void on_probe(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    struct msg ack = {.type = MSG_PROBE_ACK};
+    caller_reply(&s->caller, m, ack);
+    store_probe_disk(s->replica->store);
+    /* A front end sends a probe only after the answer to its previous one has arrived. */
+    s->not_before_ns = s->probed_ns;
+    s->probed_ns = io_now(s->replica->reactor);
+}
+
+static void on_report(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    struct replica_group *g = connection_find_member(s, m);
+    struct report_sender from = {.name = s->caller.name,
+                                 .identity = &s->caller.identity,
+                                 .connection = s->caller.id,
+                                 .not_before_ns = s->not_before_ns};
+    if (g) {
+        hash_put(&s->groups, g->id, s);
+        inventory_watch(g);
+        reports_take(&g->reports, &from, m, io_now(s->replica->reactor));
+    }
+}
+
+static void on_stamps(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    struct replica_group *g = connection_find_member(s, m);
+    if (g)
+        stamps_save(g, m);
+}
+
+static void on_check(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    stamps_on_check(s, connection_find_member(s, m), m);
+}
+
+static void on_history(struct caller *c, const struct msg *m)
+{
+    struct replica_group *g = connection_admit(connection_of(c), m);
+    if (g)
+        divergence_on_history(c, g, m);
+}
+
+static void on_book(struct caller *c, const struct msg *m)
+{
+    discovery_answer(connection_of(c)->replica->book, &c->peer, m);
+}
+
+static bool is_for_us(struct connection *s, const struct msg *m)
+{
+    return uuid_same_disk(&m->target, &s->replica->superblock.identity);
+}
+
+static bool admits(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    if (stamps_have_failed(s->replica))
+        caller_refuse(&s->caller, "this disk went back in time, and restarts under a new identity");
+    else if (m->type != MSG_HELLO && m->type != MSG_STATUS && !is_for_us(s, m))
+        caller_refuse(
+            &s->caller,
+            "a message was meant for another identity: this replica's disk is not the disk "
+            "that the sender expects");
+    else if (s->replica->storage_lost && (s->caller.role == ROLE_FRONTEND || needs_storage(m)))
+        refuse_without_storage(s);
+    else
+        return true;
+    return false;
+}
+
+/* ---- between the shards of one replica ---- */
+
+static void on_moved(struct wire_peer *p)
+{
+    struct connection *s = p->user;
+    atomic_fetch_sub(&s->replica->shards->moving, 1);
+    caller_enter(&s->caller, &s->replica->server);
+}
+
+/*
+ * A connection belongs to the shard of the group of its last message. Front ends and replicas use a
+ * connection for only one shard, so their connections move only once.
+ */
+static bool on_header(struct caller *c, const struct wire_header *h)
+{
+    struct connection *s = connection_of(c);
+    struct replica *r = s->replica,
+                   *home =
+                       r->shards
+                           ? r->shards->replica[shard_of_message(h->type, h->group, r->shards->n)]
+                           : r;
+    if (home == r)
+        return true;
+    if (!caller_leave(c))
+        return false;
+    MARK("connection: goes to another shard");
+    if (home->reactor == r->reactor)
+        return caller_enter(c, &home->server);
+    s->replica = home;
+    atomic_fetch_add(&r->shards->moving, 1);
+    wire_peer_move(&c->peer, home->reactor, on_moved);
+    return false;
+}
+
+static const struct server_route routes[] = {
+    [MSG_QUERY] = {FROM_HOLDER, serve_consensus},
+    [MSG_PREPARE] = {FROM_HOLDER, serve_consensus},
+    [MSG_FETCH] = {FROM_HOLDER, serve_fetch},
+    [MSG_OPEN] = {FROM_HOLDER, serve_consensus},
+    [MSG_ACCEPT] = {FROM_HOLDER, serve_consensus},
+    [MSG_BEAT] = {FROM_HOLDER, serve_consensus},
+    [MSG_RELEASE] = {FROM_HOLDER, serve_consensus},
+    [MSG_FORCE] = {FROM_HOLDER, serve_consensus},
+    [MSG_STAMPS] = {FROM_HOLDER, on_stamps},
+    [MSG_CACHE] = {FROM_HOLDER, serve_read},
+    [MSG_REPORT] = {FROM_HOLDER, on_report},
+    [MSG_CHECK] = {FROM_HOLDER, on_check},
+    [MSG_READ] = {FROM_HOLDER, serve_read},
+    [MSG_BLOCK_STATUS] = {FROM_HOLDER, serve_read},
+    [MSG_TABLE] = {FROM_HOLDER, serve_table},
+    [MSG_PROBE] = {FROM_HOLDER | FROM_TOOL, on_probe},
+    [MSG_CATCHUP] = {FROM_REPLICA, serve_log},
+    [MSG_REGIONS] = {FROM_REPLICA, serve_regions},
+    [MSG_CHUNKS] = {FROM_REPLICA, serve_chunks},
+    [MSG_BLOCKS] = {FROM_REPLICA, serve_blocks},
+    [MSG_DIGESTS] = {FROM_REPLICA, serve_digests},
+    [MSG_CRCS] = {FROM_REPLICA, serve_crcs},
+    [MSG_HISTORY] = {FROM_REPLICA, on_history},
+    [MSG_CREATE] = {FROM_MANAGER, replica_create_group},
+    [MSG_MEMBER_ORDER] = {FROM_MANAGER, drop_on_request},
+    [MSG_RECOVER] = {FROM_TOOL, replica_recover_group},
+    [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, serve_status},
+    [MSG_SCRUB] = {FROM_MANAGER | FROM_TOOL, serve_scrub},
+    [MSG_INVENTORY] = {FROM_MANAGER | FROM_TOOL, serve_inventory},
+    [MSG_BOOK] = {FROM_ANY, on_book},
+    [MSG_FIND] = {FROM_ANY, serve_find},
+};
+
+void connections_init(struct replica *r, struct tls *tls)
+{
+    static const struct server_handler handler = {.routes = routes,
+                                                  .n_routes = ARRAY_LEN(routes),
+                                                  .caller_bytes = sizeof(struct connection),
+                                                  .callers_max = REPLICA_CONNECTIONS_MAX,
+                                                  .serves_blocks = true,
+                                                  .on_enter = connection_enter,
+                                                  .on_leave = connection_leave,
+                                                  .admits = admits,
+                                                  .on_header = on_header};
+    struct endpoint self = {r->reactor,
+                            r->book,
+                            tls,
+                            ROLE_REPLICA,
+                            r->superblock.identity,
+                            "",
+                            r->shards ? r->shards->n : 1};
+    TEXT_SET(self.name, r->superblock.name);
+    server_init(&r->server, &self, &handler);
+}

@@ -1,0 +1,10 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Says which role may send which message to a replica, and who answers it. */
+#ifndef QBD_REPLICA_ROUTES_H
+#define QBD_REPLICA_ROUTES_H
+
+#include "replica/shard/shard.h"
+
+void connections_init(struct replica *r, struct tls *tls);
+
+#endif

@@ -1,0 +1,45 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The state of an incoming connection, and the checks and replies that its handlers share. */
+#ifndef QBD_REPLICA_SERVER_CONNECTION_H
+#define QBD_REPLICA_SERVER_CONNECTION_H
+
+#include "replica/server/accept_backlog.h"
+#include "replica/server/catchup_source.h"
+
+#define REPLICA_CONNECTIONS_MAX 8192u /* A front end has one connection for each volume. */
+
+/* An incoming connection from a front end, a peer or a tool. */
+struct connection {
+    struct caller caller; /* Its id is the acceptor's `link`. */
+    struct replica *replica;
+    uint64_t probed_ns;     /* When its last PROBE was answered. */
+    uint64_t not_before_ns; /* Messages that arrive from now on were sent after this time. */
+    /* The ids of the groups that must be told when it ends. The values mean nothing. */
+    struct hash groups;
+    struct backlog backlog;
+    struct transfer_queue transfers;
+    bool inventory_continues; /* Its last INVENTORY_REPLY did not have all rows. */
+    bool checked;             /* It has sent a CHECK. */
+    bool awaits_manager;      /* Reading is paused until a manager has checked the shard. */
+};
+
+static inline struct connection *connection_of(struct caller *c)
+{
+    return container_of(c, struct connection, caller);
+}
+
+/* Returns the live member that the message is meant for, or NULL. */
+struct replica_group *connection_find_member(struct connection *s, const struct msg *m);
+/* The same, but it sends a NACK and returns NULL if the member is unknown or must not answer. */
+struct replica_group *connection_admit(struct connection *s, const struct msg *m);
+void connection_enter(struct caller *c);
+void connection_leave(struct caller *c);
+struct connection *replica_find_connection(struct replica *r, uint32_t id);
+/* Answers the request with DONE. `err` is a positive errno, or 0. */
+void connection_send_done(struct connection *s, const struct msg *request, int err,
+                          const char *why);
+void connection_close_frontends(struct replica *r);
+/* Answers that this disk does not have the member that the request is for. */
+void connection_send_unknown(struct connection *s, const struct msg *request);
+
+#endif

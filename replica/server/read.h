@@ -1,0 +1,29 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Serves READ, CACHE and BLOCK_STATUS. */
+#ifndef QBD_REPLICA_SERVER_READ_H
+#define QBD_REPLICA_SERVER_READ_H
+
+#include "replica/server/connection.h"
+
+/* The reads of a group that wait for their watermark, or a shard's unused read requests. */
+struct read_list {
+    struct list list;
+    uint32_t n;
+};
+
+struct read_list *read_list_new(void);
+/* The reads get no reply. */
+void read_list_free(struct read_list *reads);
+void serve_read(struct caller *c, const struct msg *m);
+void serve_waiting_reads(struct replica_group *g);
+/* Answers the reads that wait for their watermark with DATA_BEHIND. */
+void serve_refuse_reads(struct replica_group *g);
+/*
+ * Fills `segs` with slices of r->buf for the blocks that are not in the bitmap `skip`. Adjacent
+ * blocks share a segment. It may replace r->buf with a smaller buffer. `segs` needs space for
+ * ENTRY_MAX_BLOCKS / 2 + 1 segments. Returns their number, and their total size in *ret_bytes.
+ */
+unsigned serve_payload(const struct connection *s, struct store_read *r, const uint64_t *skip,
+                       struct segment *segs, uint32_t *ret_bytes);
+
+#endif

@@ -1,0 +1,343 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Serves the local store to peers for resync, repair and scrub (docs/internals/resync.md): the list
+ * of regions, their deltas, and blocks. Each reply is as of the applied slot.
+ *
+ * Invariants:
+ * - No data is served while this replica needs a resync itself.
+ * - No reply is as of an earlier position than the request names.
+ */
+#include "replica/server/source.h"
+
+#include <errno.h>
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "replica/resync/catchup.h"
+#include "replica/server/read.h"
+#include "replica/server/snapshots.h"
+
+/*
+ * Position `at` is committed, because the requester has applied it or has learned it from a source.
+ * If the local log has that position, advance the commit to it: after a power cut, there may be no
+ * other announcement. Otherwise catch up from the peers.
+ */
+static enum source_status source_reach(struct replica_group *g, const struct log_pos *at)
+{
+    struct replica *r = g->replica;
+    if (g->acceptor.needs_resync) {
+        MARK("source: asked while it needs a resync itself");
+        return SOURCE_INCOMPLETE;
+    }
+    if (at->slot > g->acceptor.commit) {
+        struct acceptor_event ev = {.type = ACCEPTOR_CAUGHT_UP, .through = *at};
+        replica_step(g, &ev);
+        MARK_IF(at->slot <= g->acceptor.commit, "source: the requester confirms the own log");
+        if (at->slot > g->acceptor.commit)
+            catchup_wanted(g, at);
+    }
+    if (store_applied(r->store, g->id) >= at->slot)
+        return SOURCE_OK;
+    MARK("source: asked for more than was applied");
+    return SOURCE_BEHIND;
+}
+
+/* ---- listings ---- */
+
+/* Sends all pages in this iteration, so that they describe a single position. */
+static void send_listing(struct connection *s, struct replica_group *g, const struct msg *m,
+                         const struct log_pos *at)
+{
+    assert(!g->acceptor.needs_resync && at->slot >= m->u.regions.at.slot);
+    struct buf *b = buf_alloc_must(g->replica->reactor->arena,
+                                   REGIONS_PER_MESSAGE * sizeof(struct listed_region));
+    struct listed_region *page = (void *)b->data;
+    uint32_t from = 0, n;
+    if (g->acceptor.committed.label.table_version != 0)
+        snapshot_table_send(g, caller_defer(&s->caller, m), SOURCE_OK, NULL);
+    do {
+        n = store_list_regions(g->replica->store, g->id, from, page, REGIONS_PER_MESSAGE);
+        struct msg reply = {.type = MSG_REGIONS_REPLY,
+                            .u.regions_reply = {.n = n,
+                                                .more = n == REGIONS_PER_MESSAGE,
+                                                .at = *at,
+                                                .membership = &g->acceptor.committed,
+                                                .region = page}};
+        caller_reply(&s->caller, m, reply);
+        from = n > 0 ? page[n - 1].region + 1 : 0;
+    } while (n == REGIONS_PER_MESSAGE);
+    buf_unref(b);
+}
+
+void serve_regions(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    struct replica_group *g = connection_admit(s, m);
+    if (!g)
+        return;
+    struct log_pos at;
+    enum source_status status = source_reach(g, &m->u.regions.at);
+    /*
+     * The membership at the applied slot is no longer known. The current membership will be applied
+     * soon.
+     */
+    if (status == SOURCE_OK && (!replica_applied_pos(g, &at) || !snapshot_table_is_current(g)))
+        status = SOURCE_BUSY;
+    if (status != SOURCE_OK)
+        caller_reply(c, m,
+                     (struct msg){.type = MSG_REGIONS_REPLY, .u.regions_reply.status = status});
+    else
+        send_listing(s, g, m, &at);
+}
+
+/* ---- deltas ---- */
+
+struct served_chunks {
+    struct replica *replica;
+    struct reply_to to;
+    struct store_chunks chunks;
+};
+
+static void on_chunks(struct store_chunks *c)
+{
+    struct served_chunks *d = container_of(c, struct served_chunks, chunks);
+    struct replica_group *g = replica_find_group(d->replica, c->group);
+    struct msg m = {.type = MSG_CHUNKS_REPLY,
+                    .u.chunks_reply = {.region = c->region,
+                                       .at.slot = c->deltas.applied,
+                                       .changed_at = c->deltas.changed_at,
+                                       .zero = c->deltas.zero}};
+    bool ok =
+        g && !c->err && paxos_log_at(&g->acceptor.log, c->deltas.applied, &m.u.chunks_reply.at.e);
+    if (!ok)
+        m.u.chunks_reply.status = c->err == -EAGAIN ? SOURCE_INCOMPLETE : SOURCE_BUSY;
+    server_reply(&d->replica->server, d->to, m);
+    free(d);
+}
+
+void serve_chunks(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    struct replica_group *g = connection_admit(s, m);
+    if (!g)
+        return;
+    enum source_status status = source_reach(g, &m->u.chunks.at);
+    struct served_chunks *d = status == SOURCE_OK ? calloc(1, sizeof *d) : NULL;
+    if (!d) {
+        struct msg no = {.type = MSG_CHUNKS_REPLY,
+                         .u.chunks_reply = {.status = status == SOURCE_OK ? SOURCE_BUSY : status,
+                                            .region = m->u.chunks.region}};
+        caller_reply(&s->caller, m, no);
+        return;
+    }
+    *d = (struct served_chunks){
+        .replica = g->replica,
+        .to = caller_defer(c, m),
+        .chunks = {.group = g->id, .region = m->u.chunks.region, .fn = on_chunks}};
+    store_get_deltas(g->replica->store, &d->chunks);
+}
+
+/* ---- blocks ---- */
+
+struct served_blocks {
+    struct replica *replica;
+    struct reply_to to;
+    uint32_t table_version;
+    struct store_find_view find;
+    struct store_read read;
+    struct store_read_filter filter;
+};
+
+static void refuse_blocks(struct connection *s, struct reply_to to, uint64_t block,
+                          uint32_t nblocks, enum source_status status)
+{
+    struct msg m = {.type = MSG_BLOCKS_REPLY,
+                    .u.blocks_reply = {.status = status, .nblocks = nblocks, .block = block}};
+    server_reply(s->caller.server, to, m);
+}
+
+static void send_blocks(struct connection *s, struct replica_group *g, struct served_blocks *d)
+{
+    assert(!g->acceptor.needs_resync);
+    struct store_read *r = &d->read;
+    struct segment segs[ENTRY_MAX_BLOCKS / 2 + 1];
+    uint64_t skip[ENTRY_MAX_BLOCKS / 64];
+    uint32_t bytes;
+    for (unsigned i = 0; i < ENTRY_MAX_BLOCKS / 64; i++)
+        skip[i] = r->zero[i] | r->bad[i] | r->lost[i] | d->filter.omitted[i];
+    for (uint32_t i = 0; i < r->nblocks; i++)
+        if (bit_get(r->bad, i) || bit_get(r->lost, i))
+            d->filter.birth[i] = r->crc[i] = 0;
+    unsigned n = serve_payload(s, r, skip, segs, &bytes);
+    struct log_pos at = {.slot = r->applied};
+    /* The log was emptied during the read, so the blocks do not belong to the current log. */
+    if (!paxos_log_at(&g->acceptor.log, at.slot, &at.e)) {
+        refuse_blocks(s, d->to, r->block, r->nblocks, SOURCE_BUSY);
+        return;
+    }
+    struct msg m = {.type = MSG_BLOCKS_REPLY,
+                    .cookie = d->to.cookie,
+                    .group = d->to.group,
+                    .u.blocks_reply = {.status = SOURCE_OK,
+                                       .nblocks = r->nblocks,
+                                       .block = r->block,
+                                       .at = at,
+                                       .snapshot = r->view,
+                                       .table_version = d->table_version,
+                                       .wal_ns = latency_of_clients(d->replica),
+                                       .wal_quiet_ns = d->replica->latency.quiet_ns,
+                                       .birth = d->filter.birth,
+                                       .crc = r->crc,
+                                       .zero = r->zero,
+                                       .bad = r->bad,
+                                       .lost = r->lost,
+                                       .omitted = d->filter.omitted,
+                                       .payload_len = bytes}};
+    d->replica->stats.blocks_served++;
+    if (s->caller.peer.conn)
+        wire_send(s->caller.peer.conn, &m, segs, n);
+}
+
+static void on_blocks_read(struct store_read *r)
+{
+    struct served_blocks *d = container_of(r, struct served_blocks, read);
+    struct connection *s = replica_find_connection(d->replica, d->to.caller);
+    struct replica_group *g = replica_find_group(d->replica, d->to.group);
+    if (s)
+        caller_release(&s->caller, (uint64_t)r->nblocks * BLOCK_SIZE);
+    /* A snapshot that was taken since the view was chosen must not be passed over. */
+    bool same_table =
+        table_version(store_table(d->replica->store, d->to.group)) == d->table_version;
+    MARK_IF(!same_table, "source: the table has changed during a read");
+    bool incomplete = g && g->acceptor.needs_resync;
+    MARK_IF(s && incomplete, "source: it has become incomplete during a read");
+    if (s && incomplete)
+        refuse_blocks(s, d->to, r->block, r->nblocks, SOURCE_INCOMPLETE);
+    else if (s && g && r->buf && (same_table || d->find.from == 0))
+        send_blocks(s, g, d);
+    else if (s)
+        refuse_blocks(s, d->to, r->block, r->nblocks, SOURCE_BUSY);
+    buf_unref(r->buf);
+    free(d);
+}
+
+static void on_view_found(struct store_find_view *q)
+{
+    struct served_blocks *d = container_of(q, struct served_blocks, find);
+    d->read.view = q->view;
+    if (q->err)
+        on_blocks_read(&d->read);
+    else
+        store_read(d->replica->store, &d->read);
+}
+
+void serve_blocks(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    struct replica_group *g = connection_admit(s, m);
+    if (!g)
+        return;
+    struct replica *r = g->replica;
+    uint64_t block = m->u.blocks.block;
+    uint32_t nblocks = m->u.blocks.nblocks;
+    enum source_status status = source_reach(g, &m->u.blocks.at);
+    struct served_blocks *d = status == SOURCE_OK ? calloc(1, sizeof *d) : NULL;
+    if (!d) {
+        refuse_blocks(s, caller_defer(c, m), block, nblocks,
+                      status == SOURCE_OK ? SOURCE_BUSY : status);
+        return;
+    }
+    *d = (struct served_blocks){.replica = r,
+                                .to = caller_defer(c, m),
+                                .table_version = table_version(store_table(r->store, g->id)),
+                                .find = {.group = g->id,
+                                         .block = block,
+                                         .from = m->u.blocks.view,
+                                         .skips = m->u.blocks.skips,
+                                         .fn = on_view_found},
+                                .read = {.group = g->id,
+                                         .block = block,
+                                         .nblocks = nblocks,
+                                         .filter = &d->filter,
+                                         .fn = on_blocks_read},
+                                .filter = {.since = m->u.blocks.since,
+                                           .until = m->u.blocks.until,
+                                           .most = m->u.blocks.most}};
+    memcpy(d->filter.want, m->u.blocks.want, sizeof d->filter.want);
+    caller_reserve(&s->caller, (uint64_t)nblocks * BLOCK_SIZE);
+    store_find_view(r->store, &d->find);
+}
+
+/* ---- digests and checksums for a scrub ---- */
+
+struct digest_request {
+    struct server *server;
+    struct reply_to to;
+    struct store_digest digest;
+    struct store_crcs crcs;
+};
+
+static enum source_status source_status_of(int err)
+{
+    return err == 0 ? SOURCE_OK : err == -EAGAIN ? SOURCE_INCOMPLETE : SOURCE_BUSY;
+}
+
+static void on_asked_digest(struct store_digest *d)
+{
+    struct digest_request *q = d->user;
+    struct msg m = {.type = MSG_DIGESTS_REPLY,
+                    .u.digests_reply = {.status = source_status_of(d->err),
+                                        .region = d->region,
+                                        .applied = d->applied,
+                                        .next = d->next,
+                                        .chunk = d->chunk}};
+    memcpy(m.u.digests_reply.comparable, d->comparable, sizeof d->comparable);
+    server_reply(q->server, q->to, m);
+    free(q);
+}
+
+void serve_digests(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    struct replica_group *g = connection_admit(s, m);
+    if (!g)
+        return;
+    struct digest_request *q = calloc_must(1, sizeof *q);
+    *q = (struct digest_request){.server = c->server, .to = caller_defer(c, m)};
+    q->digest = (struct store_digest){.group = g->id,
+                                      .region = m->u.digests.region,
+                                      .view = m->u.digests.view,
+                                      .fn = on_asked_digest,
+                                      .user = q};
+    store_digest(s->replica->store, &q->digest);
+}
+
+static void on_asked_crcs(struct store_crcs *c)
+{
+    struct digest_request *q = c->user;
+    struct msg m = {.type = MSG_CRCS_REPLY,
+                    .u.crcs_reply = {.status = source_status_of(c->err),
+                                     .nblocks = CHUNK_BLOCKS,
+                                     .block = c->block,
+                                     .applied = c->applied,
+                                     .changed_at = c->changed_at,
+                                     .crc = c->crc}};
+    server_reply(q->server, q->to, m);
+    free(q);
+}
+
+void serve_crcs(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    struct replica_group *g = connection_admit(s, m);
+    if (!g)
+        return;
+    struct digest_request *q = calloc_must(1, sizeof *q);
+    *q = (struct digest_request){.server = c->server, .to = caller_defer(c, m)};
+    q->crcs = (struct store_crcs){.group = g->id,
+                                  .block = m->u.crcs.block,
+                                  .view = m->u.crcs.view,
+                                  .fn = on_asked_crcs,
+                                  .user = q};
+    store_crcs(s->replica->store, &q->crcs);
+}

@@ -1,0 +1,14 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Serves the contents of the local store to peers, for resync, repair and scrub. */
+#ifndef QBD_REPLICA_SERVER_SOURCE_H
+#define QBD_REPLICA_SERVER_SOURCE_H
+
+#include "base/rpc/server.h"
+
+void serve_regions(struct caller *c, const struct msg *m);
+void serve_chunks(struct caller *c, const struct msg *m);
+void serve_blocks(struct caller *c, const struct msg *m);
+void serve_digests(struct caller *c, const struct msg *m);
+void serve_crcs(struct caller *c, const struct msg *m);
+
+#endif

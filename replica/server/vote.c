@@ -1,0 +1,120 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See vote.h. */
+#include "replica/server/vote.h"
+
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "replica/resync/catchup.h"
+#include "replica/resync/resync.h"
+#include "replica/server/connection.h"
+#include "replica/server/level.h"
+#include "replica/server/stamps.h"
+
+struct fetch {
+    struct replica *replica;
+    struct reply_to to;
+    struct msg answer;
+};
+
+static void on_fetched(void *user, struct entry *e, int err)
+{
+    struct fetch *f = user;
+    /*
+     * A value is identified by (slot, e). Another entry in that slot is not the requested
+     * value.
+     */
+    bool found =
+        e && e->slot == f->answer.u.value.at.slot && ballot_equal(&e->e, &f->answer.u.value.at.e);
+    f->answer.u.value.found = found;
+    f->answer.u.value.entry = found ? e : NULL;
+    server_reply(&f->replica->server, f->to, f->answer);
+    entry_unref(e);
+    free(f);
+}
+
+void serve_fetch(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    struct replica_group *g = connection_admit(s, m);
+    if (!g)
+        return;
+    struct fetch *f = calloc(1, sizeof *f);
+    if (!f)
+        return; /* The proposer asks again. */
+    f->replica = s->replica;
+    f->to = caller_defer(c, m);
+    f->answer = (struct msg){.type = MSG_VALUE, .ballot = m->ballot, .u.value.at = m->u.fetch.at};
+    store_value(s->replica->store, g->id, m->u.fetch.at.slot, on_fetched, f);
+}
+
+/*
+ * Refuses requests that a full store cannot take, and returns true if it did.
+ *
+ * A stream is refused while the next chosen entry does not fit, because it could only deliver that
+ * entry again. In all other cases a full store takes a stream, because trims free space.
+ *
+ * Each higher ballot uses a page of the log, and failed session starts are retried. After
+ * a refusal, the front end retries occasionally, and all other work continues.
+ */
+static bool refuse_full(struct connection *s, struct replica_group *g, const struct msg *m)
+{
+    const struct store *store = s->replica->store;
+    int c = ballot_compare(&m->ballot, &g->acceptor.promised);
+    bool no_space = m->type == MSG_OPEN && c >= 0 && catchup_waits_for_space(g);
+    bool no_page = (m->type == MSG_PREPARE || m->type == MSG_OPEN || m->type == MSG_ACCEPT) &&
+                   c > 0 && !store_can_promise(store);
+    if (!no_space && !no_page)
+        return false;
+    MARK_IF(no_space, "connection: stream refused, the disk is full");
+    MARK_IF(no_page, "connection: ballot refused, the log is full");
+    s->replica->server.n_refused++;
+    struct msg nack = {.type = MSG_NACK,
+                       .target = m->ballot.proposer,
+                       .ballot = m->ballot,
+                       .u.holder = {.promised = g->acceptor.promised, .full = 1}};
+    caller_reply(&s->caller, m, nack);
+    return true;
+}
+
+void serve_consensus(struct caller *c, const struct msg *m)
+{
+    struct connection *s = connection_of(c);
+    struct replica_group *g = connection_admit(s, m);
+    if (!g)
+        return;
+    assert(!s->replica->storage_lost || m->type == MSG_QUERY || m->type == MSG_RELEASE);
+    if (!level_admits(g, m)) {
+        caller_refuse(&s->caller,
+                      "the volume needs a higher format level; upgrade qbd on this disk's host");
+        return;
+    }
+    if (m->type == MSG_ACCEPT) {
+        const struct entry *e = m->u.accept.entry;
+        if (e->group != g->id) {
+            caller_refuse(&s->caller, "it proposed an entry that belongs to another volume");
+            return;
+        }
+        s->replica->stats.accepts++;
+        if (e->nblocks > 0)
+            store_note_client(s->replica->store);
+    }
+    if (refuse_full(s, g, m))
+        return;
+    if (m->type == MSG_PREPARE)
+        stamps_send(s, g);
+    if (m->type == MSG_OPEN)
+        hash_put(&s->groups, g->id, s);
+    if (resync_defers_open(&s->caller, g, m))
+        return;
+    if (m->type == MSG_OPEN)
+        backlog_drop(s, g);
+    if (m->type == MSG_ACCEPT && backlog_accept(s, g, m))
+        return;
+    if (m->type == MSG_BEAT)
+        g->chosen = max_u64(g->chosen, m->u.beat.commit.slot);
+    struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->caller.id, .msg = m};
+    replica_step(g, &ev);
+    if (m->type == MSG_ACCEPT && m->u.accept.entry->slot % TRACE_EVERY == 0)
+        trace_accept(g, m->u.accept.entry->slot);
+}

@@ -1,0 +1,12 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Handles a proposer's requests. */
+#ifndef QBD_REPLICA_SERVER_VOTE_H
+#define QBD_REPLICA_SERVER_VOTE_H
+
+#include "base/rpc/server.h"
+
+/* Handles QUERY, PREPARE, OPEN, ACCEPT, BEAT, RELEASE and FORCE. */
+void serve_consensus(struct caller *c, const struct msg *m);
+void serve_fetch(struct caller *c, const struct msg *m);
+
+#endif

@@ -1,0 +1,22 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "replica/shard/problem.h"
+
+#include <jansson.h>
+#include <stdarg.h>
+#include <stdio.h>
+
+#include "base/util/json.h"
+
+#define TEXT_MAX_BYTES 1024
+
+void problem_add(json_t *problems, const char *code, const char *advice, const char *fmt, ...)
+{
+    char message[TEXT_MAX_BYTES];
+    va_list ap;
+    va_start(ap, fmt);
+    vsnprintf(message, sizeof message, fmt, ap);
+    va_end(ap);
+    json_array_append_new(problems, json_pack("{s:s, s:o, s:o}", "code", code, "message",
+                                              json_lossy_string(message), "advice",
+                                              json_lossy_string(advice)));
+}
