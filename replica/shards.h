@@ -34,8 +34,6 @@ void shards_close(struct shards *sh, void (*done)(void *user), void *user);
  */
 bool shards_free(struct shards *sh);
 
-/* ---- For the replica's own code, to be called in a shard's loop ---- */
-
 /* Reports that the shard's recovery has ended (err 0) or failed (-errno). `why` is copied. */
 void shards_recovered(struct replica *r, int err, const char *why);
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Operator requests to a replica with several shards. The first shard answers for all of them
+ * STATUS, FIND and SCRUB. The first shard answers for all shards
  * (docs/internals/threads.md#4-operator-requests). The requesting connection may have closed by the
  * time the reply is ready.
  */
@@ -38,7 +38,6 @@ struct part {
 struct gathering {
     struct shards *shards;
     struct reply_to to;
-    uint64_t only;
     struct timer timeout;
     unsigned left; /* The number of parts that have not arrived. */
     bool answered;
@@ -99,7 +98,7 @@ static void on_part(struct reactor_call *c)
 static void on_say(struct reactor_call *c)
 {
     struct part *p = container_of(c, struct part, call);
-    p->status = replica_status_of(c->callee, p->gathering->only);
+    p->status = replica_status_of(c->callee, p->gathering->to.group);
     reactor_return(c);
 }
 
@@ -122,7 +121,6 @@ void serve_status(struct caller *c, const struct msg *m)
     struct gathering *g = calloc_must(1, sizeof *g);
     g->shards = r->shards;
     g->to = caller_defer(c, m);
-    g->only = m->group;
     g->left = n;
     g->timeout.fn = on_timeout;
     timer_set(r->reactor, &g->timeout, io_now(r->reactor) + SHARDS_STATUS_WAIT_NS);

@@ -26,8 +26,9 @@
 static uint32_t flags_of(struct replica_group *g)
 {
     const struct acceptor *a = &g->acceptor;
-    enum group_state state = group_note_state(g);
-    return (!a->needs_resync ? MEMBER_COMPLETE : 0) | (state == GROUP_BEHIND ? MEMBER_BEHIND : 0) |
+    group_note_state(g);
+    return (!a->needs_resync ? MEMBER_COMPLETE : 0) |
+           (g->state == GROUP_BEHIND ? MEMBER_BEHIND : 0) |
            (a->stream != ACCEPTOR_NO_LINK ? MEMBER_IN_STREAM : 0) |
            (a->has_uncommitted ? MEMBER_CHANGING : 0) |
            (g->life == GROUP_QUARANTINED ? MEMBER_QUARANTINED : 0) |

@@ -39,11 +39,6 @@ static void free_member(struct replica_group *g)
     group_free(g);
 }
 
-static void note_state(struct replica_group *g)
-{
-    group_note_state(g);
-}
-
 /* No operation that is in progress may change the log from now on. */
 static void stop_voting(struct replica_group *g)
 {
@@ -84,7 +79,7 @@ void members_init(struct replica *r)
 {
     static const struct peers_handler of_peers = {.on_up = on_peer_up, .admits = admits_reply};
     static const struct groups_handler of_groups = {.on_behind = catchup_wanted,
-                                                    .on_divergence_changed = note_state,
+                                                    .on_divergence_changed = group_note_state,
                                                     .on_outvoted = stop_voting,
                                                     .on_released = free_member};
     peers_init(&r->peers, &r->server.self, &of_peers);

@@ -237,12 +237,12 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
 {
     const struct acceptor *a = &g->acceptor;
     struct log_pos last = paxos_log_last(&a->log);
-    enum group_state state = group_note_state(g);
+    group_note_state(g);
     uint64_t behind = g->catchup->target.slot > a->commit ? g->catchup->target.slot - a->commit : 0;
     json_t *o = json_pack(
         "{s:I, s:I, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:I, s:b}", "group", (json_int_t)g->id,
         "size_bytes", (json_int_t)(acceptor_size_blocks(a) * BLOCK_SIZE), "state",
-        state_text(state), "promised_round", (json_int_t)a->promised.round, "commit",
+        state_text(g->state), "promised_round", (json_int_t)a->promised.round, "commit",
         (json_int_t)a->commit, "applied", (json_int_t)store_applied(g->replica->store, g->id),
         "last", (json_int_t)last.slot, "durable", (json_int_t)a->durable, "floor",
         (json_int_t)a->log.base.slot, "behind_slots", (json_int_t)behind, "lost_slots",
@@ -259,7 +259,7 @@ static json_t *group_json(struct replica_group *g, uint64_t now)
     json_object_set_new(o, "state_ms",
                         json_integer((json_int_t)((now - g->state_since_ns) / NS_PER_MS)));
     json_object_set_new(o, "complete",
-                        json_boolean(!a->needs_resync && state != GROUP_STORAGE_LOST));
+                        json_boolean(!a->needs_resync && g->state != GROUP_STORAGE_LOST));
     json_object_set_new(o, "membership_slot", json_integer((json_int_t)a->committed.slot));
     json_object_set_new(
         o, "membership_durable_slot",
@@ -363,8 +363,11 @@ static json_t *states_json(struct replica *r)
 {
     json_int_t count[GROUP_STATES] = {[GROUP_IN_QUARANTINE] = r->groups->quarantined_by_id.n};
     json_t *o = json_object();
-    list_for_each(l, &r->groups->live)
-        count[group_note_state(container_of(l, struct replica_group, link))]++;
+    list_for_each(l, &r->groups->live) {
+        struct replica_group *g = container_of(l, struct replica_group, link);
+        group_note_state(g);
+        count[g->state]++;
+    }
     for (unsigned state = 0; state < GROUP_STATES; state++)
         if (count[state] > 0)
             json_object_set_new(o, state_text(state), json_integer(count[state]));

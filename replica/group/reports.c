@@ -56,6 +56,7 @@ static struct frontend_report *find(struct reports *all, const struct report_sen
 
 static struct frontend_report *add(struct reports *all, const char *name)
 {
+    assert(all->n <= FRONTENDS_KEPT);
     struct frontend_report *f = calloc(1, sizeof *f);
     if (!f)
         return NULL;

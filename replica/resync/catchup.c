@@ -381,8 +381,8 @@ static void take_entry(struct replica_group *g, const struct msg *m)
         dialer_close(&c->request.peer->dialer); /* peer_failed follows */
         return;
     }
-    if (!c->entries && !(c->entries = malloc(CATCHUP_PIECE_ENTRIES * sizeof(struct entry *))))
-        error_out_of_memory();
+    if (!c->entries)
+        c->entries = calloc_must(CATCHUP_PIECE_ENTRIES, sizeof(struct entry *));
     c->entries[c->n_entries++] = entry_ref(e);
     if (is_paced(g)) {
         pace_take(&g->replica->pace, entry_payload_bytes(e));

@@ -97,6 +97,16 @@ static inline uint64_t resync_avoid_ns(uint32_t status)
 }
 
 /* fill.c */
+void resync_fill_begin(struct replica_group *g);
+void resync_fill_stop(struct replica_group *g);
+void resync_fill_free(struct replica_group *g);
+void resync_fill_tick(struct replica_group *g);
+void resync_fill_soon(struct replica_group *g);
+/*
+ * Returns true while the resync goes through a full disk to free blocks. That needs no log entries,
+ * so the resync must not begin again until the pass has ended.
+ */
+bool resync_fill_is_freeing(const struct replica_group *g);
 void resync_avoid(struct resync_fill *f, const struct peer *p, uint64_t ns);
 void resync_confirm(const struct replica_group *g, struct log_pos *ret);
 /* It may stop the fill, because catch-up may make the resync begin again. */
@@ -110,16 +120,5 @@ void resync_blocks_want(struct resync_fill *f, const struct store_stale *u);
 void resync_blocks_ask(struct resync_request *rq);
 void resync_blocks_failed(struct resync_request *rq, uint64_t avoid_ns);
 void resync_blocks_abandon(struct resync_request *rq);
-
-void resync_fill_begin(struct replica_group *g);
-void resync_fill_stop(struct replica_group *g);
-void resync_fill_free(struct replica_group *g);
-void resync_fill_tick(struct replica_group *g);
-void resync_fill_soon(struct replica_group *g);
-/*
- * Returns true while the resync goes through a full disk to free blocks. That needs no log entries,
- * so the resync must not begin again until the pass has ended.
- */
-bool resync_fill_is_freeing(const struct replica_group *g);
 
 #endif

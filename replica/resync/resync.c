@@ -410,7 +410,7 @@ static enum group_state state_of(const struct replica_group *g)
     return voter ? GROUP_UP_TO_DATE : GROUP_LEARNER_COMPLETE;
 }
 
-enum group_state group_note_state(struct replica_group *g)
+void group_note_state(struct replica_group *g)
 {
     enum group_state state = state_of(g);
     if (g->state != state) {
@@ -418,5 +418,4 @@ enum group_state group_note_state(struct replica_group *g)
         inventory_watch(g);
         g->state_since_ns = io_now(g->replica->reactor);
     }
-    return state;
 }

@@ -75,7 +75,7 @@ void resync_set_timer(struct replica_group *g, uint64_t in_ns);
 void resync_give_way(struct replica_group *g, uint64_t in_ns);
 void resync_listed(struct replica_group *g);
 void resync_filled(struct replica_group *g);
-/* Returns the group's current state, and records the time if the state has changed. */
-enum group_state group_note_state(struct replica_group *g);
+/* Updates g->state, and records the time if the state has changed. */
+void group_note_state(struct replica_group *g);
 
 #endif

@@ -254,8 +254,7 @@ void serve_log(struct caller *c, const struct msg *m)
     d->replica = r;
     d->to = caller_defer(c, m);
     d->sent = m->u.catchup.from;
-    d->max_bytes =
-        m->u.catchup.max_bytes < CATCHUP_PIECE_BYTES ? m->u.catchup.max_bytes : CATCHUP_PIECE_BYTES;
+    d->max_bytes = min_u64(m->u.catchup.max_bytes, CATCHUP_PIECE_BYTES);
     begin_waiting(s);
 }
 

@@ -39,9 +39,7 @@ void serve_fetch(struct caller *c, const struct msg *m)
     struct replica_group *g = connection_admit(s, m);
     if (!g)
         return;
-    struct fetch *f = calloc(1, sizeof *f);
-    if (!f)
-        return; /* The proposer asks again. */
+    struct fetch *f = calloc_must(1, sizeof *f);
     f->replica = s->replica;
     f->to = caller_defer(c, m);
     f->answer = (struct msg){.type = MSG_VALUE, .ballot = m->ballot, .u.value.at = m->u.fetch.at};

@@ -20,6 +20,8 @@ harness(volume_harness nbdserver/byte_history.c nbdserver/fake_finder.c nbdserve
   nbdserver/volume_harness.c USES qbd_nbdserver record)
 harness(fronts nbdserver/fronts.c USES volume_harness nbd_harness)
 harness(replica_harness replica/replica_harness.c USES qbd_replica record)
+harness(resync_sources replica/resync_sources.c USES replica_harness)
+harness(scripted_peers replica/scripted_peers.c USES replica_harness)
 harness(store_harness store/large_harness.c store/store_audit.c store/store_check.c
   store/store_forge.c store/store_harness.c store/store_model.c store/store_random.c
   store/store_snapshots.c

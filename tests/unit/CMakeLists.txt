@@ -44,6 +44,8 @@ foreach(layer disk space map log write)
   unit_tests(replica/store/${layer} * USES module_rig)
 endforeach()
 unit_tests(replica reports USES qbd_replica)
+unit_tests(replica replica_peers USES scripted_peers)
+unit_tests(replica replica_resync USES resync_sources)
 unit_tests(replica replica* USES replica_harness)
 
 unit_tests(nbdserver block_lock order_rules USES qbd_nbdserver)

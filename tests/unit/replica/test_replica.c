@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica seen from its connections: who is let in, what is refused and in which words, groups,
- * reads, and what the status says of it all. */
+/* Tests a replica through its connections: admission, refusals, groups, reads and the status. */
 #include "tests/lib/replica/replica_harness.h"
 
 #include <errno.h>
@@ -301,7 +300,7 @@ static struct rr_probe *written(struct rr *rr)
 
 /* The volume may have grown, and not all replicas have heard of it: whoever proposes an entry, or
  * asks for blocks, knows where it ends (docs/internals/resize.md S1, S2). */
-static void the_group_has_no_end_for_a_replica(void **state)
+static void a_replica_accepts_blocks_beyond_the_volume_size(void **state)
 {
     static const uint64_t block[] = {RR_BLOCKS - 1, 3 * RR_BLOCKS, GROUP_BLOCKS_MAX - 2};
     struct rr *rr = begin(4);
@@ -360,7 +359,7 @@ static struct rr_got *take_block_status(struct rr_probe *p, uint64_t cookie,
 }
 
 /* Under the same rules as a read: not below the watermark, not for a ballot that is over. */
-static void block_status_are_told_as_reads_are_answered(void **state)
+static void block_status_follows_the_rules_of_reads(void **state)
 {
     static const struct status_extent want[] = {
         {10, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO},
@@ -781,7 +780,7 @@ static void fetch_gives_the_entry_that_was_named_only(void **state)
 
 /* ---- life ---- */
 
-static void one_that_cannot_serve_says_why(void **state)
+static void a_replica_that_cannot_start_reports_the_reason(void **state)
 {
     struct rr *rr = rr_new(11);
     rr->listen = "no address";
@@ -879,12 +878,12 @@ int main(void)
         cmocka_unit_test(pending_connections_must_send_hello_first),
         cmocka_unit_test(a_tool_of_another_cluster_gets_the_status_only),
         cmocka_unit_test(messages_for_another_disk_or_role_end_the_connection),
-        cmocka_unit_test(the_group_has_no_end_for_a_replica),
+        cmocka_unit_test(a_replica_accepts_blocks_beyond_the_volume_size),
         cmocka_unit_test(groups_are_created_once_and_stay),
         cmocka_unit_test(a_learners_membership_says_the_size),
         cmocka_unit_test(the_status_says_who_holds_the_volume_and_how_far_it_is),
         cmocka_unit_test(reads_return_the_blocks_with_their_checksums),
-        cmocka_unit_test(block_status_are_told_as_reads_are_answered),
+        cmocka_unit_test(block_status_follows_the_rules_of_reads),
         cmocka_unit_test(caching_answers_without_data),
         cmocka_unit_test(blocks_are_given_to_other_replicas),
         cmocka_unit_test(a_source_that_becomes_incomplete_during_a_read_gives_no_blocks),
@@ -897,7 +896,7 @@ int main(void)
         cmocka_unit_test(the_backlog_is_accepted_in_order_when_there_is_room),
         cmocka_unit_test(unanswered_reads_are_forgotten),
         cmocka_unit_test(fetch_gives_the_entry_that_was_named_only),
-        cmocka_unit_test(one_that_cannot_serve_says_why),
+        cmocka_unit_test(a_replica_that_cannot_start_reports_the_reason),
         cmocka_unit_test(a_failed_log_ends_the_process_before_anything_is_answered),
         cmocka_unit_test(a_failed_replica_only_reports_its_failure),
     };

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What one connection may cost a replica's others: silent ones, floods of them, and those that ask
- * and take no answer. */
+/* Tests the limits on silent connections, on floods of connections, and on unread replies. */
 #include "tests/lib/replica/replica_harness.h"
 
 #define MIB (UINT64_C(1) << 20)
@@ -52,7 +51,7 @@ static void a_flood_of_silent_connections_keeps_nobody_out(void **state)
 }
 
 /* Whoever does not take a refusal is not waited for either. */
-static void a_refused_one_is_gone_even_if_it_does_not_read(void **state)
+static void a_refused_connection_closes_even_if_it_does_not_read(void **state)
 {
     struct rr *rr = begin(3);
     struct rr_probe *p = rr_greet(rr, ROLE_TOOL);
@@ -141,14 +140,14 @@ static void a_peer_that_reads_no_replies_is_paused_then_closed(void **state)
 }
 
 /* Each answer is of a buffer of 1 MiB, and sends four blocks of it. */
-static void nor_does_a_thin_volume_cost_more_than_it_sends(void **state)
+static void sparse_replies_hold_only_the_memory_of_their_data(void **state)
 {
     reads_no_replies(6, 64);
 }
 
 /* What has no data is answered with next to nothing: that it is answered does not mean that
  * anything was taken. */
-static void nor_does_who_goes_on_asking_buy_time(void **state)
+static void more_requests_do_not_extend_the_timeout(void **state)
 {
     struct rr *rr = begin(12);
     struct rr_probe *p = writer(rr, 1);
@@ -165,7 +164,7 @@ static void nor_does_who_goes_on_asking_buy_time(void **state)
     rr_free(rr);
 }
 
-static void one_that_takes_answers_slowly_gets_them_all(void **state)
+static void a_slow_reader_gets_all_replies(void **state)
 {
     struct rr *rr = begin(7);
     struct rr_probe *p = writer(rr, 1);
@@ -186,7 +185,7 @@ static void take_data(struct rr_probe *p, unsigned times)
         assert_int_equal(rr_take(p, MSG_DATA)->m.u.data.status, DATA_OK);
 }
 
-static void one_that_asks_for_much_now_and_then_is_not_closed(void **state)
+static void bursts_of_requests_do_not_close_a_connection(void **state)
 {
     struct rr *rr = begin(8);
     struct rr_probe *p = writer(rr, 1);
@@ -200,7 +199,7 @@ static void one_that_asks_for_much_now_and_then_is_not_closed(void **state)
 }
 
 /* The disk is what is slow, not who asks. */
-static void nor_is_one_that_waits_for_the_disk(void **state)
+static void a_slow_disk_does_not_close_a_connection(void **state)
 {
     struct rr *rr = begin(9);
     struct rr_probe *p = writer(rr, 1);
@@ -241,7 +240,7 @@ static void expect_reads_and_writes(struct rr *rr, struct rr_probe *p, uint64_t 
 }
 
 /* Each connection has a small reply backlog, but together they use up the memory. */
-static void many_that_take_few_answers_are_closed_when_memory_is_short(void **state)
+static void slow_readers_are_closed_when_memory_is_short(void **state)
 {
     struct rr *rr = begin(10);
     struct rr_probe *p = writer(rr, 1), *quiet = rr_greet(rr, ROLE_FRONTEND), *greedy[40];
@@ -275,7 +274,7 @@ static void begin_entry(struct rr *rr, struct rr_probe *p)
 }
 
 /* Their buffers wait for it. */
-static void so_are_those_whose_payload_never_comes(void **state)
+static void stalled_senders_are_closed_when_memory_is_short(void **state)
 {
     struct rr *rr = begin(11);
     struct rr_probe *p = writer(rr, 1), *silent[250];
@@ -298,16 +297,16 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_silent_connection_is_closed_after_a_while),
         cmocka_unit_test(a_flood_of_silent_connections_keeps_nobody_out),
-        cmocka_unit_test(a_refused_one_is_gone_even_if_it_does_not_read),
+        cmocka_unit_test(a_refused_connection_closes_even_if_it_does_not_read),
         cmocka_unit_test(no_memory_is_taken_for_a_pending_conn),
         cmocka_unit_test(a_peer_that_reads_no_replies_is_paused_then_closed),
-        cmocka_unit_test(nor_does_a_thin_volume_cost_more_than_it_sends),
-        cmocka_unit_test(nor_does_who_goes_on_asking_buy_time),
-        cmocka_unit_test(one_that_takes_answers_slowly_gets_them_all),
-        cmocka_unit_test(one_that_asks_for_much_now_and_then_is_not_closed),
-        cmocka_unit_test(nor_is_one_that_waits_for_the_disk),
-        cmocka_unit_test(many_that_take_few_answers_are_closed_when_memory_is_short),
-        cmocka_unit_test(so_are_those_whose_payload_never_comes),
+        cmocka_unit_test(sparse_replies_hold_only_the_memory_of_their_data),
+        cmocka_unit_test(more_requests_do_not_extend_the_timeout),
+        cmocka_unit_test(a_slow_reader_gets_all_replies),
+        cmocka_unit_test(bursts_of_requests_do_not_close_a_connection),
+        cmocka_unit_test(a_slow_disk_does_not_close_a_connection),
+        cmocka_unit_test(slow_readers_are_closed_when_memory_is_short),
+        cmocka_unit_test(stalled_senders_are_closed_when_memory_is_short),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica and its peers, which this test plays: catching up from their logs, giving its own,
- * repairing damaged blocks; and peers that are wrong, slow, gone or lying. */
-#include "tests/lib/replica/replica_harness.h"
+/* Tests catch-up, repair and divergence against scripted peers, which may be slow, absent or wrong.
+ */
+#include "tests/lib/replica/scripted_peers.h"
 
 #include <errno.h>
 #include <jansson.h>
@@ -10,170 +10,6 @@
 #include "replica/resync/catchup.h"
 #include "replica/resync/resync.h"
 #include "replica/scrub/repair.h"
-
-#define BEHIND 20u /* slots that the peers have */
-
-/* The sources' behavior, which each test sets. */
-static struct {
-    unsigned asked;
-    enum {
-        GIVE,
-        GIVE_WRONG_SLOT,
-        GIVE_OTHER_GROUP,
-        END_ELSEWHERE,
-        SAY_TOO_OLD,
-        SAY_UNMATCHED,
-        SAY_UNKNOWN,
-        SAY_NOTHING
-    } how;
-    unsigned wrong_asks; /* so many requests are answered wrongly, then rightly */
-    uint64_t per_piece;
-    uint32_t blocks; /* in each entry */
-    enum {
-        BLOCKS_GOOD,
-        BLOCKS_ROTTEN,
-        BLOCKS_OLD,
-        BLOCKS_AHEAD,
-        BLOCKS_BEHIND,
-        BLOCKS_BAD,
-        BLOCKS_OTHER_RANGE,
-        BLOCKS_NACK,
-        BLOCKS_NONE
-    } blocks_reply;
-    unsigned wrong_blocks, blocks_asked;
-    uint8_t fill;
-    bool zero;
-} source;
-
-static uint8_t fill_of(uint64_t slot)
-{
-    return (uint8_t)(slot * 7 + 1);
-}
-
-static struct entry *served(struct rr *rr, uint64_t slot)
-{
-    return rr_entry(rr, slot, 3, slot * source.blocks * 2, source.blocks, fill_of(slot));
-}
-
-static void end(struct rr_probe *p, const struct msg *m, enum catchup_status status,
-                uint64_t through)
-{
-    struct msg e = {
-        .type = MSG_CATCHUP_END,
-        .cookie = m->cookie,
-        .group = m->group,
-        .u.catchup_end = {.status = status,
-                          .through = {.slot = through, .e = rr_ballot(through ? 3 : 0)}}};
-    e.u.catchup_end.commit = (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)};
-    wire_peer_send(&p->peer, &e);
-}
-
-static void give(struct rr_probe *p, const struct msg *m, bool wrong)
-{
-    uint64_t slot = m->u.catchup.from.slot;
-    for (uint64_t n = 0; n < source.per_piece && slot < BEHIND; n++) {
-        struct entry *e = served(p->rr, ++slot);
-        if (wrong && source.how == GIVE_WRONG_SLOT && n == 1)
-            e->slot++;
-        if (wrong && source.how == GIVE_OTHER_GROUP)
-            e->group++;
-        struct msg c = {.type = MSG_CATCHUP_ENTRY,
-                        .cookie = m->cookie,
-                        .group = e->group,
-                        .u.catchup_entry.entry = e};
-        wire_peer_send(&p->peer, &c);
-        entry_unref(e);
-    }
-    end(p, m, CATCHUP_OK, wrong && source.how == END_ELSEWHERE ? slot - 1 : slot);
-}
-
-static void give_blocks(struct rr_probe *p, const struct msg *m)
-{
-    bool wrong = source.blocks_asked++ < source.wrong_blocks;
-    int blocks_reply = wrong ? (int)source.blocks_reply : BLOCKS_GOOD;
-    if (blocks_reply == BLOCKS_NONE)
-        return;
-    if (blocks_reply == BLOCKS_NACK) {
-        struct msg nack = {
-            .type = MSG_NACK, .cookie = m->cookie, .group = m->group, .u.holder.unknown = 1};
-        wire_peer_send(&p->peer, &nack);
-        return;
-    }
-    uint32_t crc[ENTRY_MAX_BLOCKS], n = m->u.blocks.nblocks;
-    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0};
-    uint64_t none[ENTRY_MAX_BLOCKS / 64] = {0}, birth[ENTRY_MAX_BLOCKS];
-    struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
-    memset(b->data, source.fill, n * BLOCK_SIZE);
-    for (uint32_t i = 0; i < n; i++) {
-        birth[i] = blocks_reply != BLOCKS_OLD && blocks_reply != BLOCKS_BAD;
-        crc[i] = source.zero ? CRC32C_ZERO_BLOCK : crc32c(b->data, BLOCK_SIZE);
-        if (source.zero)
-            zero[i / 64] |= UINT64_C(1) << (i % 64);
-    }
-    if (blocks_reply == BLOCKS_ROTTEN)
-        crc[0] ^= 1;
-    uint32_t bytes = n * BLOCK_SIZE;
-    if (blocks_reply == BLOCKS_BAD) { /* damaged there as well, all of it */
-        for (uint32_t i = 0; i < n; i++) {
-            bad[i / 64] |= UINT64_C(1) << (i % 64);
-            crc[i] = 0;
-        }
-        bytes = 0;
-    }
-    struct msg d = {
-        .type = MSG_BLOCKS_REPLY,
-        .cookie = m->cookie,
-        .group = m->group,
-        .u.blocks_reply = {.status = blocks_reply == BLOCKS_BEHIND ? SOURCE_BEHIND : SOURCE_OK,
-                           .nblocks = n,
-                           .block = m->u.blocks.block + (blocks_reply == BLOCKS_OTHER_RANGE),
-                           .at = blocks_reply == BLOCKS_OLD ? (struct log_pos){0}
-                                 : blocks_reply == BLOCKS_AHEAD
-                                     ? (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)}
-                                     : m->u.blocks.at,
-                           .birth = birth,
-                           .crc = crc,
-                           .zero = zero,
-                           .bad = bad,
-                           .lost = none,
-                           .omitted = none,
-                           .payload_len = source.zero ? 0 : bytes}};
-    struct segment seg = {.buf = b, .ptr = b->data, .len = bytes};
-    if (d.u.blocks_reply.status != SOURCE_OK)
-        d.u.blocks_reply.payload_len = 0;
-    wire_send(p->peer.conn, &d, &seg, d.u.blocks_reply.payload_len > 0 ? 1 : 0);
-    buf_unref(b);
-}
-
-static void serve(struct rr_probe *p, const struct msg *m)
-{
-    if (m->type == MSG_BLOCKS) {
-        give_blocks(p, m);
-        return;
-    }
-    if (m->type == MSG_REGIONS) { /* no source for a resync */
-        wire_peer_send(&p->peer, &(struct msg){.type = MSG_REGIONS_REPLY,
-                                               .cookie = m->cookie,
-                                               .group = m->group,
-                                               .u.regions_reply.status = SOURCE_INCOMPLETE});
-        return;
-    }
-    if (m->type == MSG_HISTORY)
-        return;
-    assert_int_equal(m->type, MSG_CATCHUP);
-    bool wrong = source.asked++ < source.wrong_asks;
-    if (!wrong || source.how < SAY_TOO_OLD)
-        give(p, m, wrong);
-    else if (source.how == SAY_TOO_OLD)
-        end(p, m, CATCHUP_TOO_OLD, 0);
-    else if (source.how == SAY_UNMATCHED)
-        end(p, m, CATCHUP_UNMATCHED, 0);
-    else if (source.how == SAY_UNKNOWN)
-        wire_peer_send(&p->peer, &(struct msg){.type = MSG_NACK,
-                                               .cookie = m->cookie,
-                                               .group = m->group,
-                                               .u.holder.unknown = 1});
-}
 
 static struct rr *fresh(uint64_t seed)
 {
@@ -235,7 +71,7 @@ static void check_complete(struct rr *rr)
 
 /* ---- catching up ---- */
 
-static void it_catches_up_piece_by_piece(void **state)
+static void catchup_fetches_the_log_in_pieces(void **state)
 {
     struct rr *rr = behind(1);
     rr_source(rr, 1, serve);
@@ -277,7 +113,7 @@ static void wrong_sources_harm_nothing(void **state)
     }
 }
 
-static void when_nobodys_log_reaches_back_it_says_so(void **state)
+static void a_resync_is_needed_when_no_log_reaches_back(void **state)
 {
     struct rr *rr = behind(2);
     source.how = SAY_TOO_OLD;
@@ -315,7 +151,7 @@ static void serve_no_more(struct rr_probe *p, const struct msg *m)
 /* One peer has more, in a log that does not reach back; the other has as much as this one. Once the
  * first is gone, the two that are left are a majority that lacks nothing: this one must not take
  * itself for incomplete, nor go on doing so. */
-static void nobody_waits_for_one_that_is_gone(void **state)
+static void catchup_does_not_wait_for_a_lost_peer(void **state)
 {
     for (unsigned late = 0; late < 2; late++) {
         struct rr *rr = behind(6);
@@ -390,7 +226,7 @@ static struct rr *behind_with_an_old_membership(uint64_t seed)
 
 /* Its committed membership is an old one, and all of the other voters in it have been replaced
  * since: the address book names one of the new. */
-static void voters_that_are_gone_are_not_all_that_it_asks(void **state)
+static void catchup_asks_other_members_when_the_voters_are_gone(void **state)
 {
     struct rr *rr = behind_with_an_old_membership(6);
     source.how = SAY_UNMATCHED; /* the one voter that is left has nothing, */
@@ -416,7 +252,7 @@ static void voters_that_are_gone_are_not_all_that_it_asks(void **state)
 
 /* All others that it knows of have been replaced, and those who vote now may have nobody to ask but
  * this one: it looks for them when it starts, as long as it takes. */
-static void who_knows_none_of_the_voters_looks_around(void **state)
+static void a_member_that_knows_no_voter_searches_the_cluster(void **state)
 {
     struct rr *rr = fresh(8);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -542,7 +378,7 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
     }
 }
 
-static void one_that_ends_lets_go_of_everything(void **state)
+static void a_shutdown_during_catchup_frees_everything(void **state)
 {
     for (unsigned ms = 0; ms < 40; ms += 3) { /* in the middle of whatever it does */
         struct rr *rr = behind(200 + ms);
@@ -605,7 +441,7 @@ static void check_end(struct rr_probe *p, uint64_t cookie, enum catchup_status s
         assert_int_equal(g->m.u.catchup_end.through.slot, through);
 }
 
-static void it_gives_what_is_committed_and_no_more(void **state)
+static void a_source_sends_only_committed_entries(void **state)
 {
     struct rr_probe *unused;
     struct rr *rr = with_log(6, &unused);
@@ -635,7 +471,7 @@ static bool is_trimmed(void *user)
     return rr_group(user)->acceptor.log.base.slot > 3;
 }
 
-static void it_says_when_its_log_does_not_reach_back(void **state)
+static void a_source_reports_that_its_log_does_not_reach_back(void **state)
 {
     struct rr_probe *p;
     struct rr *rr = with_log(7, &p);
@@ -658,7 +494,7 @@ static void it_says_when_its_log_does_not_reach_back(void **state)
  * One value in the log rots after its write is in place. Peers cannot catch up from this log, and
  * are told that they need a resync.
  */
-static void a_value_that_rotted_ends_the_log(void **state)
+static void a_corrupt_entry_ends_the_transfer(void **state)
 {
     struct rr_probe *unused;
     struct rr *rr = with_log(12, &unused);
@@ -679,7 +515,7 @@ static void a_value_that_rotted_ends_the_log(void **state)
  * requester that is gone costs nothing. */
 /* Its log is full of entries of which only the others know that they are chosen: that makes the
  * room that it waits for. */
-static void a_log_full_of_what_is_chosen(void **state)
+static void catchup_commits_a_log_that_is_full_of_chosen_entries(void **state)
 {
     struct rr *rr = rr_new(19);
     memset(&source, 0, sizeof source);
@@ -708,7 +544,7 @@ static void a_log_full_of_what_is_chosen(void **state)
 
 /* All volumes of a replica that returns ask at once, over one connection: none is left without an
  * answer. */
-static void one_piece_at_a_time(void **state)
+static void a_connection_carries_one_piece_at_a_time(void **state)
 {
     struct rr_probe *unused;
     struct rr *rr = with_log(8, &unused);
@@ -884,7 +720,7 @@ static void blocks_from_a_later_slot_start_a_catch_up(void **state)
     rr_free(rr);
 }
 
-static void a_write_heals_as_well(void **state)
+static void an_overwrite_ends_a_repair(void **state)
 {
     uint8_t fill, got;
     struct rr *rr = rotten(10, &fill);
@@ -1056,28 +892,28 @@ static void histories_are_compared_once_for_each_change(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(it_catches_up_piece_by_piece),
+        cmocka_unit_test(catchup_fetches_the_log_in_pieces),
         cmocka_unit_test(wrong_sources_harm_nothing),
-        cmocka_unit_test(when_nobodys_log_reaches_back_it_says_so),
-        cmocka_unit_test(nobody_waits_for_one_that_is_gone),
+        cmocka_unit_test(a_resync_is_needed_when_no_log_reaches_back),
+        cmocka_unit_test(catchup_does_not_wait_for_a_lost_peer),
         cmocka_unit_test(the_stream_may_be_faster),
         cmocka_unit_test(a_peer_with_another_identity_is_not_asked),
-        cmocka_unit_test(voters_that_are_gone_are_not_all_that_it_asks),
-        cmocka_unit_test(who_knows_none_of_the_voters_looks_around),
+        cmocka_unit_test(catchup_asks_other_members_when_the_voters_are_gone),
+        cmocka_unit_test(a_member_that_knows_no_voter_searches_the_cluster),
         cmocka_unit_test(a_replica_that_does_not_vote_is_not_asked_without_need),
         cmocka_unit_test(a_peer_that_does_not_answer_is_left_for_the_other),
         cmocka_unit_test(a_stalled_catchup_names_each_peer_and_its_cause),
         cmocka_unit_test(a_stalled_repair_names_each_peer_and_its_cause),
-        cmocka_unit_test(one_that_ends_lets_go_of_everything),
-        cmocka_unit_test(it_gives_what_is_committed_and_no_more),
-        cmocka_unit_test(it_says_when_its_log_does_not_reach_back),
-        cmocka_unit_test(a_value_that_rotted_ends_the_log),
-        cmocka_unit_test(a_log_full_of_what_is_chosen),
-        cmocka_unit_test(one_piece_at_a_time),
+        cmocka_unit_test(a_shutdown_during_catchup_frees_everything),
+        cmocka_unit_test(a_source_sends_only_committed_entries),
+        cmocka_unit_test(a_source_reports_that_its_log_does_not_reach_back),
+        cmocka_unit_test(a_corrupt_entry_ends_the_transfer),
+        cmocka_unit_test(catchup_commits_a_log_that_is_full_of_chosen_entries),
+        cmocka_unit_test(a_connection_carries_one_piece_at_a_time),
         cmocka_unit_test(damaged_blocks_come_back_from_a_peer),
         cmocka_unit_test(a_peer_that_goes_silent_is_not_waited_for),
         cmocka_unit_test(blocks_from_a_later_slot_start_a_catch_up),
-        cmocka_unit_test(a_write_heals_as_well),
+        cmocka_unit_test(an_overwrite_ends_a_repair),
         cmocka_unit_test(one_volume_does_not_take_all_repairs),
         cmocka_unit_test(a_replica_that_both_peers_contradict_stops_voting),
         cmocka_unit_test(one_contradicting_peer_is_reported_and_outvotes_no_replica),

@@ -6,7 +6,7 @@
  */
 #include "replica/resync/fill.h"
 #include "replica/store/store_internal.h"
-#include "tests/lib/replica/replica_harness.h"
+#include "tests/lib/replica/resync_sources.h"
 
 #include <errno.h>
 #include <limits.h>
@@ -14,296 +14,6 @@
 #include "replica/admin/drop.h"
 #include "replica/resync/catchup.h"
 #include "replica/server/connection.h"
-
-#define KNOWN 20u /* slots that the replica has before it is left behind */
-#define BASE 150u /* where the sources' logs begin */
-#define POS 200u  /* where they are */
-#define CHUNKS (RR_BLOCKS / CHUNK_BLOCKS)
-#define SCRIPT_SLOTS 300u
-
-enum {
-    GOOD,
-    SILENT,
-    DIES,
-    CORRUPT,
-    SAYS_BUSY,
-    SAYS_INCOMPLETE,
-    OTHER_RANGE,
-    TOO_MUCH,
-    TOO_OLD_BLOCKS
-};
-
-struct change {
-    uint64_t block;
-    uint32_t nblocks;
-    bool trim;
-};
-
-/* The sources' data and behavior. Sources 1 and 2 are those in the address book. */
-static struct {
-    uint64_t base, pos;
-    struct {
-        int how;
-        unsigned wrong;            /* this many replies are sent that way, then correct ones */
-        unsigned answers;          /* if not 0, it is silent after this many replies */
-        uint64_t bad_from, bad_to; /* blocks that are damaged there */
-        unsigned block_requests, listings, deltas;
-    } source[RR_REPLICAS];
-    bool clients;                        /* they have clients */
-    unsigned most_blocks, most_requests; /* the most blocks in a request, and requests in flight */
-    bool grow;                           /* one more slot with each reply */
-    bool trim_at_listing; /* the logs' floor rises above the position that was listed, once */
-    bool ahead_if_full;   /* replies without data are as of the next slot, which no log has */
-    bool drop_member;     /* the sources' membership does not name the replica */
-    bool list_in_two, list_two_positions;
-    struct membership membership;
-    struct change
-        script[SCRIPT_SLOTS]; /* By slot. It replaces the usual entry if nblocks is set. */
-    unsigned sent_blocks;     /* The blocks of data in all replies. */
-} model;
-
-static uint8_t fill_of(uint64_t slot)
-{
-    return (uint8_t)(slot * 11 % 255 + 1);
-}
-
-/* The known slots write all over chunks 0 to 7. The later slots write only to chunks 3 and 5. */
-static struct change change_of(uint64_t slot)
-{
-    if (slot < SCRIPT_SLOTS && model.script[slot].nblocks > 0)
-        return model.script[slot];
-    if (slot <= KNOWN)
-        return (struct change){.block = slot * 100, .nblocks = 2};
-    return (struct change){.block = (slot % 2 ? 3 : 5) * CHUNK_BLOCKS + slot * 7 % 250,
-                           .nblocks = 2};
-}
-
-/* Returns the last slot up to `slot` that changed any of n blocks, or 0. */
-static uint64_t changed_at(uint64_t first, uint64_t n, uint64_t slot)
-{
-    for (uint64_t s = slot; s > 0; s--) {
-        struct change c = change_of(s);
-        if (c.block < first + n && c.block + c.nblocks > first)
-            return s;
-    }
-    return 0;
-}
-
-static uint8_t fill_at(uint64_t block, uint64_t slot)
-{
-    uint64_t birth = changed_at(block, 1, slot);
-    return birth == 0 || change_of(birth).trim ? 0 : fill_of(birth);
-}
-
-/* Returns the number of blocks that have data at the sources and were written after `slot`. */
-static unsigned written_after(uint64_t slot)
-{
-    unsigned n = 0;
-    for (uint64_t block = 0; block < RR_BLOCKS; block++)
-        n += changed_at(block, 1, model.pos) > slot && fill_at(block, model.pos) != 0;
-    return n;
-}
-
-static struct log_pos pos_of(uint64_t slot)
-{
-    return (struct log_pos){.slot = slot, .e = rr_ballot(slot ? 3 : 0)};
-}
-
-static struct entry *entry_of(struct rr *rr, uint64_t slot)
-{
-    struct change c = change_of(slot);
-    if (!c.trim)
-        return rr_entry(rr, slot, 3, c.block, c.nblocks, fill_of(slot));
-    struct entry *e =
-        entry_new(sim_reactor_io(rr->others)->arena, ENTRY_TRIM, c.block, c.nblocks, NULL, 0);
-    assert_non_null(e);
-    e->group = RR_GROUP;
-    e->slot = slot;
-    e->e = rr_ballot(3);
-    return e;
-}
-
-/* ---- sources ---- */
-
-static void give_log(struct rr_probe *p, const struct msg *m)
-{
-    uint64_t slot = m->u.catchup.from.slot;
-    struct msg end = {.type = MSG_CATCHUP_END, .cookie = m->cookie, .group = m->group};
-    end.u.catchup_end.commit = pos_of(model.pos);
-    if (slot < model.base) {
-        end.u.catchup_end.status = CATCHUP_TOO_OLD;
-        end.u.catchup_end.through = pos_of(model.base);
-        wire_peer_send(&p->peer, &end);
-        return;
-    }
-    uint64_t bytes = 0;
-    for (unsigned n = 0; n < 8 && slot < model.pos && bytes < m->u.catchup.max_bytes; n++) {
-        struct entry *e = entry_of(p->rr, ++slot);
-        bytes += entry_payload_bytes(e);
-        wire_peer_send(&p->peer, &(struct msg){.type = MSG_CATCHUP_ENTRY,
-                                               .cookie = m->cookie,
-                                               .group = m->group,
-                                               .u.catchup_entry.entry = e});
-        entry_unref(e);
-    }
-    end.u.catchup_end.through = pos_of(slot);
-    wire_peer_send(&p->peer, &end);
-}
-
-static void give_listing(struct rr_probe *p, const struct msg *m)
-{
-    struct listed_region region = {.region = 0, .changed_at = model.pos};
-    for (uint64_t i = 0; i < CHUNKS; i++)
-        bit_assign(region.present, i, changed_at(i * CHUNK_BLOCKS, CHUNK_BLOCKS, model.pos) > 0);
-    model.source[p->index].listings++;
-    struct membership members = model.membership;
-    if (model.drop_member)
-        members.voter[0].b[3] ^= 1;
-    struct msg r = {
-        .type = MSG_REGIONS_REPLY,
-        .cookie = m->cookie,
-        .group = m->group,
-        .u.regions_reply = {
-            .n = 1, .at = pos_of(model.pos), .membership = &members, .region = &region}};
-    if (model.list_in_two || model.list_two_positions) { /* the first of them is empty */
-        struct msg first = r;
-        first.u.regions_reply.n = 0;
-        first.u.regions_reply.more = 1;
-        if (model.list_two_positions)
-            first.u.regions_reply.at = pos_of(model.pos - 1);
-        model.list_two_positions = false;
-        wire_peer_send(&p->peer, &first);
-    }
-    wire_peer_send(&p->peer, &r);
-    if (!model.trim_at_listing)
-        return;
-    model.trim_at_listing = false;
-    model.base = model.pos + 20;
-    model.pos += 40;
-}
-
-static void give_delta(struct rr_probe *p, const struct msg *m)
-{
-    uint64_t at[REGION_CHUNKS] = {0}, zero[REGION_CHUNKS / 64] = {0};
-    model.source[p->index].deltas++;
-    for (uint64_t i = 0; i < REGION_CHUNKS; i++) {
-        uint64_t first = i * CHUNK_BLOCKS;
-        at[i] = changed_at(first, CHUNK_BLOCKS, model.pos);
-        struct change c = change_of(at[i]);
-        bit_assign(zero, i,
-                   at[i] == 0 ||
-                       (c.trim && c.block <= first && c.block + c.nblocks >= first + CHUNK_BLOCKS));
-    }
-    assert_int_equal(m->u.chunks.region, 0);
-    wire_peer_send(
-        &p->peer,
-        &(struct msg){.type = MSG_CHUNKS_REPLY,
-                      .cookie = m->cookie,
-                      .group = m->group,
-                      .u.chunks_reply = {.at = pos_of(model.pos), .zero = zero, .changed_at = at}});
-}
-
-static void refuse(struct rr_probe *p, const struct msg *m, enum source_status status)
-{
-    wire_peer_send(&p->peer, &(struct msg){.type = MSG_BLOCKS_REPLY,
-                                           .cookie = m->cookie,
-                                           .group = m->group,
-                                           .u.blocks_reply = {.status = status,
-                                                              .nblocks = m->u.blocks.nblocks,
-                                                              .block = m->u.blocks.block}});
-}
-
-static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
-{
-    uint32_t crc[ENTRY_MAX_BLOCKS] = {0}, n = m->u.blocks.nblocks, bytes = 0;
-    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0};
-    uint64_t none[ENTRY_MAX_BLOCKS / 64] = {0}, omitted[ENTRY_MAX_BLOCKS / 64] = {0};
-    uint64_t pos = model.pos + (model.ahead_if_full && m->u.blocks.most == 0);
-    uint64_t birth[ENTRY_MAX_BLOCKS] = {0};
-    struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
-    for (uint32_t i = 0; i < n; i++) {
-        uint64_t block = m->u.blocks.block + i;
-        if (block >= model.source[p->index].bad_from && block < model.source[p->index].bad_to) {
-            bit_set(bad, i);
-            continue;
-        }
-        uint8_t fill = fill_at(block, pos);
-        birth[i] = changed_at(block, 1, pos);
-        memset(b->data + bytes, fill, BLOCK_SIZE);
-        crc[i] = crc32c(b->data + bytes, BLOCK_SIZE);
-        if (how == CORRUPT)
-            b->data[bytes + 100] ^= 1;
-        if (fill == 0)
-            bit_set(zero, i);
-        else if (!bit_get(m->u.blocks.want, i) || birth[i] <= m->u.blocks.since ||
-                 (bytes == m->u.blocks.most * BLOCK_SIZE && how != TOO_MUCH))
-            bit_set(omitted, i);
-        else
-            bytes += BLOCK_SIZE;
-    }
-    model.sent_blocks += bytes / BLOCK_SIZE;
-    struct msg r = {.type = MSG_BLOCKS_REPLY,
-                    .cookie = m->cookie,
-                    .group = m->group,
-                    .u.blocks_reply = {.nblocks = n,
-                                       .block = m->u.blocks.block + (how == OTHER_RANGE),
-                                       .at = how == TOO_OLD_BLOCKS ? pos_of(1) : pos_of(pos),
-                                       .wal_ns = model.clients ? 300000 : 0,
-                                       .wal_quiet_ns = 100000,
-                                       .birth = birth,
-                                       .crc = crc,
-                                       .zero = zero,
-                                       .bad = bad,
-                                       .lost = none,
-                                       .omitted = omitted,
-                                       .payload_len = bytes}};
-    struct segment seg = {.buf = b, .ptr = b->data, .len = bytes};
-    wire_send(p->peer.conn, &r, &seg, bytes ? 1 : 0);
-    buf_unref(b);
-}
-
-static void on_blocks(struct rr_probe *p, const struct msg *m)
-{
-    typeof(model.source[0]) *d = &model.source[p->index];
-    int how = d->block_requests++ < d->wrong ? d->how : GOOD;
-    if (d->answers > 0 && d->block_requests > d->answers)
-        how = SILENT;
-    struct replica_group *g =
-        p->rr->replica ? rr_group(p->rr) : NULL; /* it may have ended since it asked */
-    unsigned requests = g && g->resync->fill ? g->resync->fill->n_rounds : 0;
-    model.most_blocks = m->u.blocks.most > model.most_blocks ? m->u.blocks.most : model.most_blocks;
-    model.most_requests = requests > model.most_requests ? requests : model.most_requests;
-    if (model.grow)
-        model.pos++;
-    if (how == DIES)
-        wire_peer_close(&p->peer);
-    else if (how == SAYS_BUSY || how == SAYS_INCOMPLETE)
-        refuse(p, m, how == SAYS_BUSY ? SOURCE_BUSY : SOURCE_INCOMPLETE);
-    else if (how != SILENT)
-        give_blocks(p, m, how);
-}
-
-static void serve(struct rr_probe *p, const struct msg *m)
-{
-    switch (m->type) {
-    case MSG_CATCHUP:
-        give_log(p, m);
-        break;
-    case MSG_REGIONS:
-        give_listing(p, m);
-        break;
-    case MSG_CHUNKS:
-        give_delta(p, m);
-        break;
-    case MSG_BLOCKS:
-        on_blocks(p, m);
-        break;
-    case MSG_HISTORY:
-        break;
-    default:
-        fail_msg("a source is sent a %s", wire_type_name(m->type));
-    }
-}
 
 /* ---- the replica ---- */
 
@@ -485,7 +195,7 @@ static void serve_one_group(struct rr_probe *p, const struct msg *m)
  * Another volume's catch-up is slow, and the resync's blocks may be the traffic that fills the
  * link.
  */
-static void a_log_that_is_waited_for_is_given_way_to(void **state)
+static void a_resync_yields_to_a_waiting_catchup(void **state)
 {
     struct rr *rr = left_behind(26);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -574,7 +284,7 @@ static void an_omitted_block_that_differs_is_requested_again(void **state)
  * All volumes share the space for requests in flight. A resync that no source can serve takes none
  * of it.
  */
-static void who_has_nobody_to_ask_takes_no_room(void **state)
+static void a_resync_without_sources_reserves_no_space(void **state)
 {
     struct rr *rr = left_behind(25);
     for (unsigned i = 1; i < RR_REPLICAS; i++) {
@@ -598,7 +308,7 @@ static void who_has_nobody_to_ask_takes_no_room(void **state)
     rr_free(rr);
 }
 
-static void the_others_go_on_meanwhile(void **state)
+static void the_sources_may_advance_during_a_resync(void **state)
 {
     struct rr *rr = left_behind(3);
     model.grow = true;
@@ -642,7 +352,7 @@ static void a_resync_start_that_came_too_late_is_repeated(void **state)
  * More slots were chosen than the sources know. They learn of them only when this replica counts
  * again.
  */
-static void it_does_not_wait_for_what_nobody_can_give(void **state)
+static void a_resync_does_not_wait_for_unavailable_entries(void **state)
 {
     struct rr *rr = left_behind(8);
     with_sources(rr);
@@ -914,7 +624,7 @@ static void damage_at_one_source_is_asked_of_the_other(void **state)
 }
 
 /* Every other voter said that it has them not: they are lost, and stay so. */
-static void what_no_voter_has_is_lost(void **state)
+static void a_block_that_no_voter_has_is_lost(void **state)
 {
     struct rr *rr = left_behind(210);
     for (unsigned d = 1; d <= 2; d++) {
@@ -954,7 +664,7 @@ static void nothing_is_lost_while_a_voter_is_away(void **state)
 }
 
 /* Nor is it waited for while one that is there can't say: it needs a resync itself, or hangs. */
-static void who_cannot_say_is_not_waited_for(void **state)
+static void an_unavailable_source_is_not_waited_for(void **state)
 {
     static const int how[] = {SAYS_INCOMPLETE, SILENT};
     for (unsigned i = 0; i < ARRAY_LEN(how); i++) {
@@ -1020,7 +730,7 @@ static void a_retired_replica_is_not_resynced(void **state)
 
 /* ---- ends at any point ---- */
 
-static void it_goes_on_from_wherever_it_ended(void **state)
+static void a_resync_resumes_after_a_crash_at_any_point(void **state)
 {
     for (unsigned how = 0; how < 2; how++) {
         for (unsigned at = 0; at < 60; at++) {
@@ -1043,7 +753,7 @@ static void it_goes_on_from_wherever_it_ended(void **state)
     }
 }
 
-static void it_ends_in_order_at_any_point(void **state)
+static void a_resync_shuts_down_cleanly_at_any_point(void **state)
 {
     for (unsigned at = 0; at < 40; at++) {
         struct rr *rr = left_behind(400 + at);
@@ -1082,7 +792,7 @@ static uint64_t run_pace(struct pace *p, uint64_t *now, uint64_t ns, uint64_t wa
     return taken;
 }
 
-static void the_pace_gives_way_and_comes_back(void **state)
+static void the_rate_falls_with_latency_and_recovers(void **state)
 {
     struct pace p;
     uint64_t now = NS_PER_S, floor = 4 << 20, ceiling = 256 << 20;
@@ -1105,7 +815,7 @@ static void the_pace_gives_way_and_comes_back(void **state)
  * This is true however slow the log is meanwhile, because the resync's own writes slow it down. And
  * whoever comes finds the floor, not what was before.
  */
-static void nobody_there_is_given_way_to(void **state)
+static void the_rate_is_the_ceiling_without_clients(void **state)
 {
     struct pace p;
     uint64_t now = NS_PER_S, floor = 4 << 20, ceiling = 256 << 20;
@@ -1127,7 +837,7 @@ static void nobody_there_is_given_way_to(void **state)
 }
 
 /* What was not used for a while is not made up for at once while clients are there. */
-static void while_clients_are_there_nothing_comes_in_bursts(void **state)
+static void active_clients_prevent_bursts(void **state)
 {
     struct pace p;
     uint64_t now = NS_PER_S, floor = 16 << 20;
@@ -1146,15 +856,15 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(only_changed_blocks_are_fetched),
         cmocka_unit_test(clients_are_not_disturbed),
-        cmocka_unit_test(a_log_that_is_waited_for_is_given_way_to),
+        cmocka_unit_test(a_resync_yields_to_a_waiting_catchup),
         cmocka_unit_test(an_empty_replica_fetches_all_blocks),
         cmocka_unit_test(many_sparse_chunks_are_in_flight),
         cmocka_unit_test(an_omitted_block_that_differs_is_requested_again),
-        cmocka_unit_test(who_has_nobody_to_ask_takes_no_room),
-        cmocka_unit_test(the_others_go_on_meanwhile),
+        cmocka_unit_test(a_resync_without_sources_reserves_no_space),
+        cmocka_unit_test(the_sources_may_advance_during_a_resync),
         cmocka_unit_test(a_listing_may_come_in_parts_but_of_one_position),
         cmocka_unit_test(a_resync_start_that_came_too_late_is_repeated),
-        cmocka_unit_test(it_does_not_wait_for_what_nobody_can_give),
+        cmocka_unit_test(a_resync_does_not_wait_for_unavailable_entries),
         cmocka_unit_test(opens_wait_until_the_resync_start_is_durable),
         cmocka_unit_test(a_full_target_frees_trimmed_blocks_and_completes),
         cmocka_unit_test(a_full_target_frees_nothing_for_a_trim_that_it_has_not_applied),
@@ -1164,17 +874,17 @@ int main(void)
         cmocka_unit_test(a_full_target_takes_blocks_that_have_a_place),
         cmocka_unit_test(wrong_blocks_are_asked_elsewhere),
         cmocka_unit_test(damage_at_one_source_is_asked_of_the_other),
-        cmocka_unit_test(what_no_voter_has_is_lost),
+        cmocka_unit_test(a_block_that_no_voter_has_is_lost),
         cmocka_unit_test(nothing_is_lost_while_a_voter_is_away),
-        cmocka_unit_test(who_cannot_say_is_not_waited_for),
+        cmocka_unit_test(an_unavailable_source_is_not_waited_for),
         cmocka_unit_test(one_source_is_enough_after_a_while),
         cmocka_unit_test(sources_may_come_and_go),
         cmocka_unit_test(a_retired_replica_is_not_resynced),
-        cmocka_unit_test(it_goes_on_from_wherever_it_ended),
-        cmocka_unit_test(it_ends_in_order_at_any_point),
-        cmocka_unit_test(the_pace_gives_way_and_comes_back),
-        cmocka_unit_test(nobody_there_is_given_way_to),
-        cmocka_unit_test(while_clients_are_there_nothing_comes_in_bursts),
+        cmocka_unit_test(a_resync_resumes_after_a_crash_at_any_point),
+        cmocka_unit_test(a_resync_shuts_down_cleanly_at_any_point),
+        cmocka_unit_test(the_rate_falls_with_latency_and_recovers),
+        cmocka_unit_test(the_rate_is_the_ceiling_without_clients),
+        cmocka_unit_test(active_clients_prevent_bursts),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

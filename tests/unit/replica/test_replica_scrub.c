@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica's scrub with peers that this test plays: what rots comes back, what differs is judged
- * by the majority at equal slots and by nothing else, what nobody has is lost alone. */
+/* Tests the scrub against scripted peers: the repair of corrupt blocks, the comparison at equal
+ * slots, and blocks that no replica has. */
 #include "replica/scrub/scrub_internal.h"
 #include "tests/lib/replica/replica_harness.h"
 
@@ -265,7 +265,7 @@ static void an_unknown_group_is_refused(void **state)
     rr_free(rr);
 }
 
-static void what_rotted_comes_back(void **state)
+static void corrupt_blocks_are_repaired(void **state)
 {
     uint8_t got;
     struct rr *rr = with_data(3);
@@ -287,7 +287,7 @@ static void what_rotted_comes_back(void **state)
 }
 
 /* More than repairs there may be at a time: the pass waits for them, and leaves nothing. */
-static void however_much_rotted(void **state)
+static void one_pass_repairs_many_corrupt_blocks(void **state)
 {
     enum { LAST = SLOTS + 380 };
     struct rr *rr = with_data(11);
@@ -322,7 +322,7 @@ static void however_much_rotted(void **state)
 }
 
 /* Nobody there: it says what is still damaged, and the next pass repairs it. */
-static void what_cannot_be_repaired_is_named(void **state)
+static void unrepaired_blocks_are_listed(void **state)
 {
     struct rr *rr = with_data(4);
     rr_rot(rr, fill_of(10));
@@ -344,7 +344,7 @@ static void what_cannot_be_repaired_is_named(void **state)
 
 /* Lost only when all the others said so; EIO is for that block alone; a write heals it, as does
  * somebody who has it after all. */
-static void what_nobody_has_is_lost_alone(void **state)
+static void only_blocks_that_no_voter_has_are_lost(void **state)
 {
     for (unsigned healed_by = 0; healed_by < 2; healed_by++) {
         uint8_t got;
@@ -389,7 +389,7 @@ static void what_nobody_has_is_lost_alone(void **state)
     }
 }
 
-static void the_majority_is_right(void **state)
+static void a_block_that_differs_from_the_majority_is_replaced(void **state)
 {
     uint8_t got;
     struct rr *rr = with_data(6);
@@ -412,7 +412,7 @@ static void the_majority_is_right(void **state)
 
 /* One differs; one differs and the other is away, or has something else again: nothing is changed
  * here. */
-static void no_majority_against_it_changes_nothing(void **state)
+static void a_block_stays_unless_a_majority_differs(void **state)
 {
     for (unsigned how = 0; how < 3; how++) {
         uint8_t got;
@@ -481,7 +481,7 @@ static bool has_passed(void *user)
 
 /* In the background, by itself, again and again; one that ends in the middle of it lets go of
  * everything. */
-static void it_goes_on_in_the_background(void **state)
+static void the_scrub_runs_in_the_background(void **state)
 {
     struct rr *rr;
     for (unsigned i = 0; i < 12; i++) {
@@ -546,14 +546,14 @@ int main(void)
         cmocka_unit_test(a_pass_verifies_compares_and_says_so),
         cmocka_unit_test(a_snapshot_is_compared_and_repaired_too),
         cmocka_unit_test(an_unknown_group_is_refused),
-        cmocka_unit_test(what_rotted_comes_back),
-        cmocka_unit_test(however_much_rotted),
-        cmocka_unit_test(what_cannot_be_repaired_is_named),
-        cmocka_unit_test(what_nobody_has_is_lost_alone),
-        cmocka_unit_test(the_majority_is_right),
-        cmocka_unit_test(no_majority_against_it_changes_nothing),
+        cmocka_unit_test(corrupt_blocks_are_repaired),
+        cmocka_unit_test(one_pass_repairs_many_corrupt_blocks),
+        cmocka_unit_test(unrepaired_blocks_are_listed),
+        cmocka_unit_test(only_blocks_that_no_voter_has_are_lost),
+        cmocka_unit_test(a_block_that_differs_from_the_majority_is_replaced),
+        cmocka_unit_test(a_block_stays_unless_a_majority_differs),
         cmocka_unit_test(unequal_slots_are_not_compared),
-        cmocka_unit_test(it_goes_on_in_the_background),
+        cmocka_unit_test(the_scrub_runs_in_the_background),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -201,7 +201,7 @@ static void a_connection_may_break_on_its_way(void **state)
     }
 }
 
-static void who_moves_into_a_shutdown_is_sent_away(void **state)
+static void a_connection_that_moves_to_a_closing_shard_is_closed(void **state)
 {
     for (uint64_t seed = 60; seed < 80; seed++) {
         struct rr_probe *p;
@@ -421,7 +421,7 @@ static bool is_answered(void *user)
 }
 
 /* Each request to all shards costs memory, and places in their queues, until they have answered. */
-static void who_asks_all_shards_in_one_burst_is_answered_one_by_one(void **state)
+static void requests_to_all_shards_are_answered_one_by_one(void **state)
 {
     for (unsigned i = 0; i < 3; i++) {
         struct rr *rr = begin(100 + i);
@@ -476,7 +476,7 @@ static void take_nothing(struct rr *rr, struct rr_probe *p)
 
 /* Each shard would give it new time, and on another thread all that was not sent yet would arrive
  * as a copy. */
-static void nobody_takes_his_debts_to_another_shard(void **state)
+static void a_connection_with_unread_replies_does_not_move(void **state)
 {
     for (unsigned home = 1; home <= 2; home++) { /* on the other thread, and on the same */
         struct rr_probe *p;
@@ -498,7 +498,7 @@ static void nobody_takes_his_debts_to_another_shard(void **state)
     }
 }
 
-static void who_takes_them_goes_then(void **state)
+static void a_connection_moves_after_it_has_read_its_replies(void **state)
 {
     struct rr_probe *p;
     struct rr *rr = with_group(105, &p);
@@ -654,17 +654,17 @@ int main(void)
         cmocka_unit_test(a_front_end_comes_to_its_group),
         cmocka_unit_test(a_tool_goes_from_group_to_group),
         cmocka_unit_test(a_connection_may_break_on_its_way),
-        cmocka_unit_test(who_moves_into_a_shutdown_is_sent_away),
+        cmocka_unit_test(a_connection_that_moves_to_a_closing_shard_is_closed),
         cmocka_unit_test(the_status_is_of_all_shards),
         cmocka_unit_test(the_status_of_many_volumes_fits),
         cmocka_unit_test(the_status_fits_with_the_reports_of_many_front_ends),
         cmocka_unit_test(find_covers_all_shards_and_an_inventory_only_one),
         cmocka_unit_test(a_scrub_is_over_when_all_shards_are_through),
         cmocka_unit_test(a_scrub_of_a_group_that_nobody_has_is_refused),
-        cmocka_unit_test(who_asks_all_shards_in_one_burst_is_answered_one_by_one),
+        cmocka_unit_test(requests_to_all_shards_are_answered_one_by_one),
         cmocka_unit_test(a_shard_has_no_more_connections_than_a_replica),
-        cmocka_unit_test(nobody_takes_his_debts_to_another_shard),
-        cmocka_unit_test(who_takes_them_goes_then),
+        cmocka_unit_test(a_connection_with_unread_replies_does_not_move),
+        cmocka_unit_test(a_connection_moves_after_it_has_read_its_replies),
         cmocka_unit_test(every_shard_grows_by_its_own_extents),
         cmocka_unit_test(a_capacity_is_for_all_shards),
         cmocka_unit_test(a_group_in_the_wrong_shard_is_refused),

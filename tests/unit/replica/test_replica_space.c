@@ -131,7 +131,8 @@ static void a_chosen_entry_that_does_not_fit_ends_the_stream(void **state)
     rr_beat(p, 3, slot);
     rr_run(rr, FULL_WAIT_NS);
     assert_int_equal(rr->replica->backlogs->bytes, 0);
-    assert_int_equal(group_note_state(rr_group(rr)), GROUP_BEHIND);
+    group_note_state(rr_group(rr));
+    assert_int_equal(rr_group(rr)->state, GROUP_BEHIND);
     rr_beat(p, 3, slot);
     rr_take(p, MSG_NACK); /* The front end learns that it has no stream. */
     rr_say(p, open);
