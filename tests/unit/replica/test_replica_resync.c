@@ -26,7 +26,8 @@ enum {
     SAYS_INCOMPLETE,
     OTHER_RANGE,
     TOO_MUCH,
-    TOO_OLD_BLOCKS
+    TOO_OLD_BLOCKS,
+    AHEAD_OF_ALL_LOGS
 };
 
 struct change {
@@ -214,7 +215,8 @@ static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
     uint32_t crc[ENTRY_MAX_BLOCKS] = {0}, n = m->u.blocks.nblocks, bytes = 0;
     uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0};
     uint64_t none[ENTRY_MAX_BLOCKS / 64] = {0}, omitted[ENTRY_MAX_BLOCKS / 64] = {0};
-    uint64_t pos = model.pos + (model.ahead_if_full && m->u.blocks.most == 0);
+    uint64_t pos =
+        model.pos + (how == AHEAD_OF_ALL_LOGS || (model.ahead_if_full && m->u.blocks.most == 0));
     uint64_t birth[ENTRY_MAX_BLOCKS] = {0};
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {
@@ -895,6 +897,21 @@ static void wrong_blocks_are_asked_elsewhere(void **state)
     }
 }
 
+/* Only a source that was lost afterwards knew that the slot of its blocks is committed. */
+static void blocks_of_a_slot_that_never_arrives_are_fetched_again(void **state)
+{
+    struct rr *rr = left_behind(190);
+    for (unsigned d = 1; d <= 2; d++) {
+        model.source[d].how = AHEAD_OF_ALL_LOGS;
+        model.source[d].wrong = 1;
+    }
+    with_sources(rr);
+    tell_target(rr);
+    wait_complete(rr);
+    check_content(rr);
+    rr_free(rr);
+}
+
 static void damage_at_one_source_is_asked_of_the_other(void **state)
 {
     for (unsigned d = 1; d <= 2; d++) {
@@ -1159,6 +1176,7 @@ int main(void)
         cmocka_unit_test(a_group_can_be_dropped_in_every_phase),
         cmocka_unit_test(a_full_target_takes_blocks_that_have_a_place),
         cmocka_unit_test(wrong_blocks_are_asked_elsewhere),
+        cmocka_unit_test(blocks_of_a_slot_that_never_arrives_are_fetched_again),
         cmocka_unit_test(damage_at_one_source_is_asked_of_the_other),
         cmocka_unit_test(what_no_voter_has_is_lost),
         cmocka_unit_test(nothing_is_lost_while_a_voter_is_away),

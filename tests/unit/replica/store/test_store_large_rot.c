@@ -33,7 +33,7 @@ static void test_rot_of_an_uncommitted_value(void **state)
 
 /* No later batch confirms the entry, so its damage looks like a torn write. The earlier entry
  * stays. */
-static void test_newest_slab_is_torn(void **state)
+static void newest_slab_is_torn(bool is_unreadable)
 {
     struct store_test t;
     uint64_t off;
@@ -45,11 +45,25 @@ static void test_newest_slab_is_torn(void **state)
     struct sim_disk *d = large_slab_at(&t, 2, 1, &off);
     t_settle(&t);
     t_crash(&t, SIM_POWER);
-    sim_disk_flip(d, off + 9000, 1);
+    if (is_unreadable)
+        sim_disk_spoil(d, off + 2 * BLOCK_SIZE, BLOCK_SIZE);
+    else
+        sim_disk_flip(d, off + 9000, 1);
     assert_int_equal(t_start(&t), 0);
     assert_int_equal(t.group[0].found_log.run[t.group[0].found_log.n - 1].last, 1);
     t_crash(&t, SIM_KILL);
     t_free(&t);
+}
+
+static void test_newest_slab_is_torn(void **state)
+{
+    newest_slab_is_torn(false);
+}
+
+/* A power failure can leave a page that was being written unreadable. */
+static void test_newest_slab_has_an_unreadable_page(void **state)
+{
+    newest_slab_is_torn(true);
 }
 
 /* ---- rot in the page that confirms a batch ---- */
@@ -504,6 +518,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_rot_of_an_uncommitted_value),
         cmocka_unit_test(test_newest_slab_is_torn),
+        cmocka_unit_test(test_newest_slab_has_an_unreadable_page),
         cmocka_unit_test(test_written_over_in_place_and_the_newest_batch_rots),
         cmocka_unit_test(test_slabs_used_again),
         cmocka_unit_test(test_slabs_used_again_and_the_root_rots),
