@@ -61,15 +61,15 @@ static void on_book(struct manager *m, struct wire_peer *peer, const struct msg 
     c->announced = true;
 }
 
-static void add_found(struct find_reply *reply, const struct tracked *t, const char *name)
+static void add_found(struct find_reply *reply, const struct managed_volume *v, const char *name)
 {
-    const struct label *label = t ? &t->membership.label : NULL;
-    if (!t || (label->flags & LABEL_CATALOG) || group_record_state(t) == RECORD_DELETED)
+    const struct label *label = v ? managed_label(v) : NULL;
+    if (!v || (label->flags & LABEL_CATALOG) || v->record_state == RECORD_DELETED)
         return;
-    if (t->membership.n_voters == 0)
+    if (!managed_has_label(v))
         reply->unsure = *name != '\0';
     else if (label->state == LABEL_LIVE && (!*name || strcmp(label->name, name) == 0))
-        reply->found[reply->n++] = (struct found_group){t->id, t->membership};
+        reply->found[reply->n++] = (struct found_group){v->id, v->first.membership};
 }
 
 static void on_find(struct manager *m, struct wire_peer *peer, const struct msg *request)
@@ -77,16 +77,16 @@ static void on_find(struct manager *m, struct wire_peer *peer, const struct msg 
     const struct find_request *find = request->u.find;
     uint32_t most = find->group || find->name[0] ? 1 : ROWS_PER_MESSAGE;
     struct find_reply *reply = calloc_must(1, sizeof *reply + most * sizeof reply->found[0]);
-    const struct tracked *t;
+    const struct managed_volume *v;
     if (!manager_leads(m))
         reply->unsure = 1;
     else if (find->group)
-        add_found(reply, hash_get(&m->term.groups, find->group), "");
+        add_found(reply, managed_peek(m, find->group), "");
     else if (find->name[0])
         add_found(reply, name_user(m, find->name), find->name);
     else
-        for (uint32_t i = 0; reply->n < most && (t = groups_next(m, &i));)
-            add_found(reply, t, "");
+        for (uint32_t i = 0; reply->n < most && (v = managed_next(m, &i));)
+            add_found(reply, v, "");
     reply->unsure |= find->group && reply->n == 0;
     wire_peer_send(peer,
                    &(struct msg){.type = MSG_FOUND, .cookie = request->cookie, .u.found = reply});

@@ -8,6 +8,7 @@
 #include "base/io/error.h"
 #include "base/uring/uring.h"
 #include "base/util/parse.h"
+#include "manager/manager.h"
 #include "manager/http/page.h"
 #include "manager/http/server.h"
 #include "manager/join/join.h"

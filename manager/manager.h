@@ -8,18 +8,9 @@
 
 #include "base/rpc/book.h"
 #include "base/io/io.h"
+#include "manager/control/leader.h"
 
 struct launcher;
-struct manager;
-
-/* A field that is 0 selects the default in parentheses. */
-struct manager_timing {
-    uint64_t poll_ns;    /* Between two checks of unfinished work (1 s). */
-    uint64_t order_ns;   /* How long a daemon may take to answer an order (10 s). */
-    uint64_t request_ns; /* How long an API request may wait and try again (20 s). */
-    uint64_t reopen_ns;  /* Before a volume that was not released is opened elsewhere (60 s). */
-    uint64_t stamps_ns;  /* Between two saves of a disk's stamps (10 min). */
-};
 
 struct manager_options {
     /* The book and the credentials must outlive the manager. The owner runs discovery. */
@@ -42,8 +33,5 @@ MUST_USE int manager_open(struct reactor *r, const struct manager_options *o, st
 void manager_close(struct manager *m, void (*done)(void *user), void *user);
 /* Frees a manager after `done` was called. Accepts NULL. */
 void manager_free(struct manager *m);
-
-/* Returns true if the manager holds the catalog and has loaded it. */
-bool manager_leads(const struct manager *m);
 
 #endif

@@ -11,75 +11,76 @@
 
 #define CLONES_NAMED 5u
 
-bool group_needs_base(const struct tracked *t)
+bool managed_needs_base(const struct managed_volume *v)
 {
-    const struct label *label = &t->membership.label;
-    return t->membership.n_voters && label->base.group && label->state == LABEL_LIVE &&
-           group_record_state(t) != RECORD_DELETED;
+    const struct label *label = managed_label(v);
+    return managed_has_label(v) && label->base.group && label->state == LABEL_LIVE &&
+           v->record_state != RECORD_DELETED;
 }
 
 /* N7: both facts stay true. A clone that the catalog lacks may be on disks that are away. */
-static bool pin_is_spare(const struct tracked *clone)
+static bool pin_is_spare(const struct managed_volume *clone)
 {
     if (!clone)
         return false;
-    const struct label *label = &clone->membership.label;
+    const struct label *label = managed_label(clone);
     return rule_volume_is_deleted(clone) ||
-           (clone->membership.n_voters && label->state == LABEL_LIVE && !label->base.group &&
-            rule_is_durable(clone));
+           (managed_has_label(clone) && label->state == LABEL_LIVE && !label->base.group &&
+            rule_is_durable(&clone->first));
 }
 
 bool pin_is_orphan(const struct manager *m, const struct pin_row *pin)
 {
-    const struct tracked *clone = hash_get(&m->term.groups, pin->clone);
-    if (!clone || group_reports(clone))
+    const struct managed_volume *clone = managed_peek(m, pin->clone);
+    if (!clone || group_reports(&clone->first))
         return !clone;
     /* The record of a creation that was given up has no name. */
-    return !group_record(clone) || (group_record_state(clone) == RECORD_CREATING &&
-                                    !json_object_get(group_record(clone), "name"));
+    return !managed_record(clone) || (clone->record_state == RECORD_CREATING &&
+                                      !json_object_get(managed_record(clone), "name"));
 }
 
-static bool lacks_pin(const struct tracked *clone, const struct tracked *origin)
+static bool lacks_pin(const struct managed_volume *clone, const struct managed_volume *origin)
 {
-    return clone->membership.label.base.group == origin->id && group_needs_base(clone) &&
-           !table_find_pin(origin->table, clone->id);
+    return managed_label(clone)->base.group == origin->id && managed_needs_base(clone) &&
+           !table_find_pin(origin->snapshots, clone->id);
 }
 
-void clones_wake_unpinned(const struct tracked *origin)
+void clones_wake_unpinned(const struct managed_volume *origin)
 {
-    struct tracked *t;
-    for (uint32_t i = 0; origin->is_origin && (t = groups_next(origin->manager, &i));)
-        if (lacks_pin(t, origin))
-            group_wake(t, 0);
+    struct managed_volume *v;
+    for (uint32_t i = 0; origin->is_origin && (v = managed_next(origin->manager, &i));)
+        if (lacks_pin(v, origin))
+            managed_wake(v, 0);
 }
 
 /* ---- the names of clones ---- */
 
-json_t *clones_list(const struct tracked *origin, const struct snapshot_row *only)
+json_t *clones_list(const struct managed_volume *origin, const struct snapshot_row *only)
 {
     json_t *names = json_array();
-    const struct tracked *t;
-    for (unsigned i = 0; i < table_n_pins(origin->table); i++) {
-        const struct pin_row *pin = &table_pins(origin->table)[i];
-        t = hash_get(&origin->manager->term.groups, pin->clone);
-        if ((only && pin->slot != only->ref.at.slot) || pin_is_spare(t))
+    const struct managed_volume *v;
+    for (unsigned i = 0; i < table_n_pins(origin->snapshots); i++) {
+        const struct pin_row *pin = &table_pins(origin->snapshots)[i];
+        v = managed_peek(origin->manager, pin->clone);
+        if ((only && pin->slot != only->ref.at.slot) || pin_is_spare(v))
             continue;
-        json_array_append_new(names, t && *group_name(t) ? json_string(group_name(t))
-                                                         : json_string(group_key(pin->clone).text));
+        json_array_append_new(names, v && *managed_name(v)
+                                         ? json_string(managed_name(v))
+                                         : json_string(group_key(pin->clone).text));
     }
     /* After `qbd recover`, a clone may lack its pin for a while. */
-    for (uint32_t i = 0; origin->is_origin && (t = groups_next(origin->manager, &i));) {
-        const struct uuid *id = &t->membership.label.base.snapshot.id;
-        if (lacks_pin(t, origin) &&
-            (only ? uuid_equal(id, &only->ref.id) : table_find_id(origin->table, id) != NULL))
-            json_array_append_new(names, json_string(group_name(t)));
+    for (uint32_t i = 0; origin->is_origin && (v = managed_next(origin->manager, &i));) {
+        const struct uuid *id = &managed_label(v)->base.snapshot.id;
+        if (lacks_pin(v, origin) &&
+            (only ? uuid_equal(id, &only->ref.id) : table_find_id(origin->snapshots, id) != NULL))
+            json_array_append_new(names, json_string(managed_name(v)));
     }
     return names;
 }
 
 int clones_refuse(struct change *c, const struct snapshot_row *only)
 {
-    json_t *names = clones_list(c->group, only);
+    json_t *names = clones_list(c->group->volume, only);
     char text[CLONES_NAMED * (NAME_MAX_BYTES + 2) + 32] = "";
     size_t n = json_array_size(names), len = 0;
     for (size_t i = 0; i < n && i < CLONES_NAMED; i++)
@@ -98,11 +99,11 @@ int clones_refuse(struct change *c, const struct snapshot_row *only)
 
 bool clones_release_first(struct change *c, const struct snapshot_row *only)
 {
-    const struct group_table *table = c->group->table;
+    const struct group_table *table = c->group->volume->snapshots;
     for (unsigned i = 0; i < table_n_pins(table); i++) {
         const struct pin_row *pin = &table_pins(table)[i];
         if ((!only || pin->slot == only->ref.at.slot) &&
-            pin_is_spare(group_find(c->group->manager, pin->clone))) {
+            pin_is_spare(managed_find(c->group->manager, pin->clone))) {
             c->table_change = (struct table_change){.verb = TABLE_UNPIN, .clone = pin->clone};
             c->is_prelude = true;
             return true;
@@ -116,154 +117,157 @@ bool clones_release_first(struct change *c, const struct snapshot_row *only)
 /* An origin has at most one of these orders. With TABLE_KEEP, the order deletes the origin. */
 struct upkeep {
     struct change change;
-    struct tracked *origin;
+    struct managed_volume *origin;
     struct table_change wanted;
 };
 
 static int edit_origin(struct change *c, struct membership *m)
 {
     const struct table_change *wanted = &container_of(c, struct upkeep, change)->wanted;
-    const struct tracked *clone = group_find(c->group->manager, wanted->clone);
-    const struct snapshot_row *row = table_find_id(c->group->table, &wanted->id);
+    const struct managed_volume *clone = managed_find(c->group->manager, wanted->clone);
+    const struct snapshot_row *row = table_find_id(c->group->volume->snapshots, &wanted->id);
     c->table_change = *wanted;
     if (wanted->verb == TABLE_KEEP)
         m->label.state = LABEL_DELETED;
-    if (wanted->verb == TABLE_PIN && !(clone && group_needs_base(clone)))
+    if (wanted->verb == TABLE_PIN && !(clone && managed_needs_base(clone)))
         return change_refuse(c, -ESTALE, "the clone no longer needs its base");
     return wanted->verb == TABLE_KEEP || (wanted->verb == TABLE_DELETE && row)
                ? clones_refuse(c, row)
                : 0;
 }
 
-static void forget_origin(struct tracked *clone)
+static void forget_origin(struct managed_volume *clone)
 {
-    int err = group_update_record(clone, json_pack("{sn}", "base"));
+    int err = managed_update_record(clone, json_pack("{sn}", "base"));
     assert(err == 0); /* The record exists, and becomes shorter. */
-    group_wake(clone, 0);
+    managed_wake(clone, 0);
 }
 
 static void on_upkeep_done(struct change *c, int err)
 {
     struct upkeep *u = container_of(c, struct upkeep, change);
-    struct tracked *origin = u->origin;
+    struct managed_volume *origin = u->origin;
     struct manager *m = origin->manager;
     origin->has_upkeep = false;
     if (err == 0 && u->wanted.verb == TABLE_UNPIN) {
-        struct tracked *clone = group_find(m, u->wanted.clone);
-        if (clone && group_recorded_origin(clone))
+        struct managed_volume *clone = managed_find(m, u->wanted.clone);
+        if (clone && managed_recorded_origin(clone))
             forget_origin(clone);
     } else if (err == 0 && u->wanted.verb == TABLE_PIN) {
-        log_info("volume %s had lost the pin of a clone, and has it again", group_name(origin));
+        log_info("volume %s had lost the pin of a clone, and has it again", managed_name(origin));
     } else if (err < 0 && err != -ECANCELED) {
-        origin->upkeep_ns = manager_now(m) + manager_backoff_ns(m, origin->settled_ns);
-        if (error_filter_admits(&m->errors, manager_now(m), c->why))
-            log_info("volume %s: a change for its clones has to wait: %s", group_name(origin),
-                     c->why);
+        origin->upkeep_ns = manager_now(m) + manager_backoff_ns(m, origin->first.settled_ns);
+        if (error_filter_admits(&m->errors, manager_now(m), c->why.text))
+            log_info("volume %s: a change for its clones has to wait: %s", managed_name(origin),
+                     c->why.text);
     }
     free(u);
 }
 
-/* The caller, `t`, is checked again, because this is only one attempt and it may have to wait. */
-static void order_origin(struct tracked *t, struct tracked *origin, struct table_change wanted)
+/* The caller, `v`, is checked again, because this is only one attempt and it may have to wait. */
+static void order_origin(struct managed_volume *v, struct managed_volume *origin,
+                         struct table_change wanted)
 {
-    struct manager *m = t->manager;
-    group_wake(t, m->timing.poll_ns);
-    if (origin->has_upkeep || manager_now(m) < origin->upkeep_ns || !rule_has_majority(origin, 0) ||
-        origin->membership.label.level > LEVEL_MAX)
+    struct manager *m = v->manager;
+    managed_wake(v, m->timing.poll_ns);
+    if (origin->has_upkeep || manager_now(m) < origin->upkeep_ns ||
+        !rule_has_majority(&origin->first, 0) || managed_label(origin)->level > LEVEL_MAX)
         return;
     struct upkeep *u = calloc_must(1, sizeof *u);
     *u = (struct upkeep){
-        {.edit = edit_origin, .done = on_upkeep_done, .needs_table = true}, origin, wanted};
+        {.edit = edit_origin, .done = on_upkeep_done, .needs_snapshots = true}, origin, wanted};
     origin->has_upkeep = true;
-    change_start(&u->change, origin);
+    change_start(&u->change, &origin->first);
 }
 
 /* ---- as a clone ---- */
 
 /* The UNPIN is ordered even without a pin, because it makes a delayed PIN fail. */
-static void release_base(struct tracked *t, struct tracked *origin)
+static void release_base(struct managed_volume *v, struct managed_volume *origin)
 {
-    if (origin ? rule_volume_is_deleted(origin) : rule_all_disks_reported(t))
-        forget_origin(t);
+    if (origin ? rule_volume_is_deleted(origin) : rule_all_disks_reported(&v->first))
+        forget_origin(v);
     else if (origin)
-        order_origin(t, origin, (struct table_change){.verb = TABLE_UNPIN, .clone = t->id});
+        order_origin(v, origin, (struct table_change){.verb = TABLE_UNPIN, .clone = v->id});
     else
-        group_wake(t, t->manager->timing.order_ns);
+        managed_wake(v, v->manager->timing.order_ns);
 }
 
-static void keep_base(struct tracked *t, struct tracked *origin)
+static void keep_base(struct managed_volume *v, struct managed_volume *origin)
 {
-    const struct clone_base *base = &t->membership.label.base;
-    if (group_record(t) && group_recorded_origin(t) != base->group &&
-        group_update_record(t, json_pack("{ss}", "base", group_key(base->group).text)) < 0)
-        group_wake(t, t->manager->timing.order_ns);
+    const struct clone_base *base = &managed_label(v)->base;
+    if (managed_record(v) && managed_recorded_origin(v) != base->group &&
+        managed_update_record(v, json_pack("{ss}", "base", group_key(base->group).text)) < 0)
+        managed_wake(v, v->manager->timing.order_ns);
     if (!origin)
         return;
     if (!origin->is_origin)
-        group_wake(origin, 0);
+        managed_wake(origin, 0);
     origin->is_origin = true;
-    const struct snapshot_row *row = table_find_id(origin->table, &base->snapshot.id);
-    if (group_has_table(origin) && group_is_wanted(origin) && !group_is_hidden(origin) &&
-        lacks_pin(t, origin) && row && row->state == SNAPSHOT_LIVE && rule_has_majority(t, 0)) {
-        order_origin(t, origin,
-                     (struct table_change){.verb = TABLE_PIN, .id = row->ref.id, .clone = t->id});
+    const struct snapshot_row *row = table_find_id(origin->snapshots, &base->snapshot.id);
+    if (managed_knows_snapshots(origin) && managed_is_wanted(origin) &&
+        !managed_is_hidden(origin) && lacks_pin(v, origin) && row && row->state == SNAPSHOT_LIVE &&
+        rule_has_majority(&v->first, 0)) {
+        order_origin(v, origin,
+                     (struct table_change){.verb = TABLE_PIN, .id = row->ref.id, .clone = v->id});
     }
 }
 
 /* ---- as an origin ---- */
 
-static bool has_clones(const struct tracked *t, const struct snapshot_row *only)
+static bool has_clones(const struct managed_volume *v, const struct snapshot_row *only)
 {
-    json_t *names = clones_list(t, only);
+    json_t *names = clones_list(v, only);
     bool any = json_array_size(names) > 0;
     json_decref(names);
     return any;
 }
 
-static void finish_deletion(struct tracked *t)
+static void finish_deletion(struct managed_volume *v)
 {
-    if (!has_clones(t, NULL)) {
+    if (!has_clones(v, NULL)) {
         MARK("manager: a deferred deletion is finished");
-        order_origin(t, t, (struct table_change){.verb = TABLE_KEEP});
+        order_origin(v, v, (struct table_change){.verb = TABLE_KEEP});
         return;
     }
-    for (unsigned i = 0; i < table_n_rows(t->table); i++) {
-        const struct snapshot_row *row = &t->table->row[i];
-        if (row->state == SNAPSHOT_LIVE && !has_clones(t, row)) {
-            order_origin(t, t, (struct table_change){.verb = TABLE_DELETE, .id = row->ref.id});
+    for (unsigned i = 0; i < table_n_rows(v->snapshots); i++) {
+        const struct snapshot_row *row = &v->snapshots->row[i];
+        if (row->state == SNAPSHOT_LIVE && !has_clones(v, row)) {
+            order_origin(v, v, (struct table_change){.verb = TABLE_DELETE, .id = row->ref.id});
             return;
         }
     }
 }
 
-static void tend_origin(struct tracked *t)
+static void tend_origin(struct managed_volume *v)
 {
-    if (!group_has_table(t)) {
-        group_fetch_table(t);
+    if (!managed_knows_snapshots(v)) {
+        managed_fetch_snapshots(v);
         return;
     }
-    for (unsigned i = 0; i < table_n_pins(t->table); i++) {
-        uint64_t clone = table_pins(t->table)[i].clone;
-        if (pin_is_spare(hash_get(&t->manager->term.groups, clone))) {
-            order_origin(t, t, (struct table_change){.verb = TABLE_UNPIN, .clone = clone});
+    for (unsigned i = 0; i < table_n_pins(v->snapshots); i++) {
+        uint64_t clone = table_pins(v->snapshots)[i].clone;
+        if (pin_is_spare(managed_peek(v->manager, clone))) {
+            order_origin(v, v, (struct table_change){.verb = TABLE_UNPIN, .clone = clone});
             return;
         }
     }
-    if (group_is_hidden(t))
-        finish_deletion(t);
+    if (managed_is_hidden(v))
+        finish_deletion(v);
 }
 
-void clones_reconcile(struct tracked *t)
+void clones_reconcile(struct managed_volume *v)
 {
-    const struct inventory_group *g = group_reports(t);
-    uint64_t recorded = group_recorded_origin(t);
-    if (group_needs_base(t))
-        keep_base(t, group_find(t->manager, t->membership.label.base.group));
-    else if (recorded && pin_is_spare(t))
-        release_base(t, group_find(t->manager, recorded));
+    const struct inventory_group *reports = group_reports(&v->first);
+    uint64_t recorded = managed_recorded_origin(v);
+    if (managed_needs_base(v))
+        keep_base(v, managed_find(v->manager, managed_label(v)->base.group));
+    else if (recorded && pin_is_spare(v))
+        release_base(v, managed_find(v->manager, recorded));
 
-    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
-        t->is_origin |= m->row.n_pins > 0;
-    if ((t->is_origin || group_is_hidden(t)) && group_is_wanted(t) && rule_has_majority(t, 0))
-        tend_origin(t);
+    for (const struct inventory_member *m = reports ? reports->members : NULL; m; m = m->next)
+        v->is_origin |= m->row.n_pins > 0;
+    if ((v->is_origin || managed_is_hidden(v)) && managed_is_wanted(v) &&
+        rule_has_majority(&v->first, 0))
+        tend_origin(v);
 }

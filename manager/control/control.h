@@ -14,22 +14,22 @@
 #include "manager/catalog/record.h"
 #include "manager/view/health/health.h"
 #include "manager/view/inventory/collector.h"
-#include "manager/manager.h"
+#include "manager/control/leader.h"
+#include "base/util/why.h"
 
 #define RETRY_MIN_NS (10 * NS_PER_MS)
-#define REASON_BYTES 512
 /* These limits keep a returning disk from causing thousands of orders at once. */
 #define BACKGROUND_OPENS_PER_POLL 32u
 #define MEMBER_ORDERS_MAX 64u
 
-/* A request to a group's members for its table. The owner sets the first two fields. */
-struct table_query {
+/* A request for the snapshot table of a volume. The owner sets the first two fields. */
+struct snapshots_query {
     bool wants_space;
-    /* Called once, never from inside table_query_start(). If err is 0, group_has_table() is true.
-     * `space` is NULL, or says for each row what deleting it would free. It is valid during the
-     * call. */
-    void (*done)(struct table_query *q, int err, const uint64_t *space);
-    uint64_t group;
+    /* Called once, never from inside snapshots_query_start(). If err is 0,
+     * managed_knows_snapshots() is true. `space` is NULL, or says for each row what deleting it
+     * would free. It is valid during the call. */
+    void (*done)(struct snapshots_query *q, int err, const uint64_t *space);
+    uint64_t volume;
 
     /* Private: */
     struct manager *manager; /* NULL unless the query is under way. */
@@ -41,33 +41,48 @@ struct table_query {
 
 enum record_state { RECORD_NONE, RECORD_CREATING, RECORD_LIVE, RECORD_DELETED, RECORD_UNKNOWN };
 
-/* What the leader knows about a group, in addition to the inventory and the catalog. */
-struct tracked {
+/* What the leader knows about a group. Members and moves belong to groups. */
+struct managed_group {
     struct manager *manager;
+    struct managed_volume *volume;
     uint64_t id;
-    struct timer timer; /* Calls reconcile(). */
     /* The latest committed membership, from reports or from a holder. n_voters is 0 if unknown. */
     struct membership membership;
     bool confirmed; /* A holder has said that a majority durably knows this membership. */
+    bool unplaced;  /* It needs a member that no disk can take. */
     /* When this leader last saw or caused a change that can add members. Only a listing after this
      * time shows that a member is missing. */
     uint64_t settled_ns;
-    uint64_t unleased_ns; /* Since when a majority answers and grants no lease, or 0. */
-    uint64_t opened_ns;   /* When `holder` last answered an order, or 0. */
-    uint64_t ordered_ns;  /* When a disk last answered an order to remove a member. */
-    uint64_t retry_ns;    /* After a failure, background work waits until this time. */
-    char holder[NAME_MAX_BYTES];
-    unsigned n_failures; /* Selects another front end after each failed attempt to open. */
+    uint64_t ordered_ns; /* When a disk last answered an order to remove a member. */
+    uint64_t retry_ns;   /* After a failure, background work waits until this time. */
     struct list changes; /* Only the first one is active. */
-    unsigned n_jobs;     /* The API requests that work on the group. */
     unsigned n_creates, n_member_orders; /* In flight. */
-    bool orphan, unplaced;
-    enum record_state record_state; /* A copy, because a search of the catalog is slow. */
+    /* The planner's view of a closed, healthy group is reused until this time or any change. */
+    uint64_t surveyed_until_ns;
+    struct plan_group surveyed;
+};
 
-    /* The last table that was fetched. It may be older than the membership. */
-    struct group_table *table;
-    uint32_t table_recoveries;
-    struct table_query fetch;
+/* What the leader knows about a volume. The record or tombstone, the name, the holder and the
+ * clones belong to the volume. Its first group has its label and its snapshot table. */
+struct managed_volume {
+    struct manager *manager;
+    uint64_t id;
+    struct managed_group first;
+    struct timer timer;             /* Calls reconcile(). */
+    enum record_state record_state; /* A copy, because a search of the catalog is slow. */
+    bool orphan;
+    unsigned n_jobs; /* The API requests that work on the volume. */
+    struct {
+        char name[NAME_MAX_BYTES];
+        uint64_t opened_ns;   /* When it last answered an order, or 0. */
+        uint64_t unleased_ns; /* Since when a majority answers and grants no lease, or 0. */
+        unsigned n_failures;  /* Selects another front end after each failed attempt to open. */
+    } holder;
+
+    /* The last snapshot table that was fetched. It may be older than the label. */
+    struct group_table *snapshots;
+    uint32_t snapshots_recoveries;
+    struct snapshots_query fetch;
     bool is_origin;               /* It has had a pin or a clone during this term. */
     bool has_upkeep;              /* An order of clones.c is under way. */
     uint64_t fetch_ns, upkeep_ns; /* After a failure, the next attempt waits until this time. */
@@ -76,16 +91,13 @@ struct tracked {
         int error;
         uint64_t moved_ns; /* When the job was first seen or last advanced. */
     } progress;            /* Of the label's job, from the holder's last answer. */
-    /* The planner's view of a closed, healthy volume is reused until this time or any change. */
-    uint64_t surveyed_until_ns;
-    struct plan_group surveyed;
 };
 
 /* What the leader knows about a disk. */
-struct tracked_disk {
+struct managed_disk {
     enum plan_disk_state state;
     uint64_t stamps_saved_ns;
-    uint64_t former_seen_ns; /* When it first reported a former identity that is not judged yet. */
+    uint64_t former_seen_ns; /* When it first reported a former identity that is not checked yet. */
 };
 
 struct term {
@@ -97,9 +109,9 @@ struct term {
     bool fenced, ending, closed;
     uint64_t started_ns, leased_ns;
 
-    struct hash groups; /* id -> struct tracked */
-    json_t *names;      /* A volume's name -> the id of the record that owns it */
-    struct tracked_disk *disks;
+    struct hash volumes; /* id -> struct managed_volume */
+    json_t *names;       /* A volume's name -> the id of the record that owns it */
+    struct managed_disk *disks;
     uint32_t n_disks;
     uint64_t book_digest;
     bool nodes_changed;
@@ -136,7 +148,7 @@ struct manager {
     void (*on_tick)(struct manager *m); /* Called once in each poll_ns while the manager leads. */
     void (*on_term_end)(struct manager *m);
     struct scheduler *scheduler;
-    struct observer *observer; /* NULL unless term.leading is true. */
+    struct cluster_observer *observer; /* NULL unless term.leading is true. */
     struct logins *logins;
     const char *loopback_page;
     struct list jobs;
@@ -188,7 +200,7 @@ uint64_t settings_heal_after_ns(const struct manager *m);
 bool settings_rebalance(const struct manager *m);
 json_t *settings_to_json(const struct manager *m);
 /* Checks an operator's changes. Returns 0, or -EINVAL with a sentence in `why`. */
-MUST_USE int settings_check(const struct manager *m, json_t *changes, char why[REASON_BYTES]);
+MUST_USE int settings_check(const struct manager *m, json_t *changes, struct why *why);
 /* Like catalog_update() for the record of the settings. */
 MUST_USE int settings_update(struct manager *m, json_t *changes);
 /* Copies the durable settings into the address book. */
@@ -209,61 +221,92 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
 /* Returns the number of groups that still need a member on the disk. */
 uint32_t disk_count_groups(struct manager *m, const struct uuid *disk);
 /* Returns a group whose last copy may be on the disk, or NULL. */
-const struct tracked *disk_find_last_copy(const struct manager *m,
-                                          const struct inventory_node *disk);
+const struct managed_group *disk_find_last_copy(const struct manager *m,
+                                                const struct inventory_node *disk);
 
-/* ---- groups.c ---- */
+/* ---- group.c ---- */
 
-void tracked_groups_load(struct manager *m);
-void tracked_groups_free(struct manager *m);
-void groups_wake_all(struct manager *m);
-/* Iterates over the groups. Start with *cursor = 0, and add no group meanwhile. */
-struct tracked *groups_next(const struct manager *m, uint32_t *cursor);
-/* Finds or adds a group, and brings its membership up to date. */
-struct tracked *group_track(struct manager *m, uint64_t id);
-/* Like group_track(), but returns NULL instead of adding a group. */
-struct tracked *group_find(struct manager *m, uint64_t id);
-void group_forget(struct tracked *t);
-void group_wake(struct tracked *t, uint64_t delay_ns);
+/* An operator's request to move a member between two disks. `to` may be zero. */
+struct requested_move {
+    bool exists;
+    struct uuid from, to;
+};
+
+void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id);
+void group_cancel_orders(struct managed_group *g);
+/* Like managed_next(), for the groups of all volumes. */
+struct managed_group *groups_next(const struct manager *m, uint32_t *cursor);
 /* Takes a committed membership, if it is later than the known one. */
-void group_learn(struct tracked *t, const struct membership *committed);
+void group_learn(struct managed_group *g, const struct membership *committed);
+void group_follow_reports(struct managed_group *g);
 /* Returns the group's entry in the inventory, or NULL. */
-struct inventory_group *group_reports(const struct tracked *t);
-bool group_is_busy(const struct tracked *t);
+struct inventory_group *group_reports(const struct managed_group *g);
+bool group_is_busy(const struct managed_group *g);
+bool group_votes_on(const struct managed_group *g, const struct uuid *disk);
+bool group_lists_disk(const struct managed_group *g, const struct uuid *disk);
+struct requested_move group_move(const struct managed_group *g);
+
+/* ---- managed.c: volumes ---- */
+
+/* The label is all zeroes until a disk or a holder has reported it. */
+static inline const struct label *managed_label(const struct managed_volume *v)
+{
+    return &v->first.membership.label;
+}
+
+static inline bool managed_has_label(const struct managed_volume *v)
+{
+    return v->first.membership.n_voters > 0;
+}
+
+/* Returns a volume as it was last seen, or NULL. */
+static inline struct managed_volume *managed_peek(const struct manager *m, uint64_t id)
+{
+    return hash_get(&m->term.volumes, id);
+}
+
+void managed_load_all(struct manager *m);
+void managed_free_all(struct manager *m);
+void managed_wake_all(struct manager *m);
+/* Iterates over the volumes. Start with *cursor = 0, and add no volume meanwhile. */
+struct managed_volume *managed_next(const struct manager *m, uint32_t *cursor);
+/* Finds or adds a volume, and brings its membership up to date. */
+struct managed_volume *managed_get(struct manager *m, uint64_t id);
+/* Like managed_get(), but returns NULL instead of adding a volume. */
+struct managed_volume *managed_find(struct manager *m, uint64_t id);
+void managed_forget(struct managed_volume *v);
+void managed_wake(struct managed_volume *v, uint64_t delay_ns);
 /* Returns true for the current catalog, and for a volume that is not deleted or an orphan. */
-bool group_is_wanted(const struct tracked *t);
+bool managed_is_wanted(const struct managed_volume *v);
 /* Returns true for a live volume of the catalog that no disk reports. */
-bool group_is_missing(const struct tracked *t);
+bool managed_is_missing(const struct managed_volume *v);
 /* Returns true for a volume whose deletion was deferred. */
-bool group_is_hidden(const struct tracked *t);
-bool group_votes_on(const struct tracked *t, const struct uuid *disk);
-bool group_lists_disk(const struct tracked *t, const struct uuid *disk);
-const char *group_name(const struct tracked *t);
+bool managed_is_hidden(const struct managed_volume *v);
+const char *managed_name(const struct managed_volume *v);
 /* Returns why the label's job makes no progress, or NULL if no reason is known. */
-const char *group_job_obstacle(const struct tracked *t);
+const char *managed_job_obstacle(const struct managed_volume *v);
 
-json_t *group_record(const struct tracked *t);
-enum record_state group_record_state(const struct tracked *t);
+json_t *managed_record(const struct managed_volume *v);
 /* Returns the volume that may have a pin for this one according to the record, or 0. */
-uint64_t group_recorded_origin(const struct tracked *t);
+uint64_t managed_recorded_origin(const struct managed_volume *v);
 /* Like catalog_update(), and maintains the owners of names. */
-MUST_USE int group_update_record(struct tracked *t, json_t *changes);
-MUST_USE int group_write_tombstone(struct tracked *t);
-void group_delete_record(struct tracked *t);
-/* Returns the group whose record owns the name, or NULL. */
-struct tracked *name_owner(struct manager *m, const char *name);
+MUST_USE int managed_update_record(struct managed_volume *v, json_t *changes);
+MUST_USE int managed_write_tombstone(struct managed_volume *v);
+void managed_delete_record(struct managed_volume *v);
+/* Returns the volume whose record owns the name, or NULL. */
+struct managed_volume *name_owner(struct manager *m, const char *name);
 /* Like name_owner(), but also finds a volume that has the name only in its label. */
-struct tracked *name_user(struct manager *m, const char *name);
+struct managed_volume *name_user(struct manager *m, const char *name);
 
-/* ---- tables.c ---- */
+/* ---- snapshots.c ---- */
 
-/* Returns true if t->table is the table of t->membership. */
-bool group_has_table(const struct tracked *t);
-/* Has the table fetched in the background, and the group checked again after that. */
-void group_fetch_table(struct tracked *t);
-void table_query_start(struct table_query *q, const struct tracked *t);
+/* Returns true if v->snapshots is the table of v->first.membership. */
+bool managed_knows_snapshots(const struct managed_volume *v);
+/* Has the table fetched in the background, and the volume checked again after that. */
+void managed_fetch_snapshots(struct managed_volume *v);
+void snapshots_query_start(struct snapshots_query *q, const struct managed_volume *v);
 /* Ends a query without calling `done`. Does nothing unless the query is under way. */
-void table_query_cancel(struct table_query *q);
+void snapshots_query_cancel(struct snapshots_query *q);
 
 /* ---- order.c: orders to holders ---- */
 
@@ -274,9 +317,9 @@ struct change {
     int (*edit)(struct change *c, struct membership *m);
     /* Called once, never from inside change_start(). */
     void (*done)(struct change *c, int err);
-    bool requested;   /* An operator or a client asks. The change is tried until it is canceled. */
-    bool needs_table; /* `edit` is called only while group_has_table() is true. */
-    uint32_t flags;   /* enum order_flag */
+    bool requested; /* An operator or a client asks. The change is tried until it is canceled. */
+    bool needs_snapshots; /* `edit` is called only while managed_knows_snapshots() is true. */
+    uint32_t flags;       /* enum order_flag */
     void *user;
 
     /* `edit` may set these fields, which are zero before each call. After the order of a prelude
@@ -285,26 +328,26 @@ struct change {
     bool is_prelude;
 
     bool in_doubt; /* An order was sent, and may still take effect. */
-    char why[REASON_BYTES];
-    struct tracked *group; /* NULL unless the change is under way. */
+    struct why why;
+    struct managed_group *group; /* NULL unless the change is under way. */
     /* Private: */
     struct list link;
     struct timer timer;
-    struct table_query query;
+    struct snapshots_query query;
     struct node frontend;
     enum order_verb verb;
     uint64_t started_ns;
     bool was_in_doubt;
 };
 
-void change_start(struct change *c, struct tracked *t);
+void change_start(struct change *c, struct managed_group *g);
 /* Ends a change without calling `done`. Does nothing unless the change is under way. */
 void change_cancel(struct change *c);
 /* Sets c->why and returns err. */
 int change_refuse(struct change *c, int err, const char *format, ...) PRINTF_LIKE(3, 4);
-/* Makes one attempt to replace t->membership with `wanted`, and then creates the new learners. If
+/* Makes one attempt to replace g->membership with `wanted`, and then creates the new learners. If
  * `wanted` is NULL, it only has the volume opened. */
-void change_in_background(struct tracked *t, const struct membership *wanted);
+void change_in_background(struct managed_group *g, const struct membership *wanted);
 
 /* ---- members.c: orders to disks ---- */
 
@@ -315,26 +358,27 @@ void member_send_create(struct manager *m, uint64_t group, const struct membersh
                         const struct uuid *member, rpc_done_fn *done, void *user);
 /* Returns the result of a CREATE or a MEMBER_ORDER, as 0 or -errno. */
 int member_result(const struct rpc_result *result);
-void member_create_learner(struct tracked *t, const struct membership *committed,
+void member_create_learner(struct managed_group *g, const struct membership *committed,
                            const struct uuid *learner);
-void member_order(struct tracked *t, const struct inventory_member *member, enum member_verb verb);
+void member_order(struct managed_group *g, const struct inventory_member *member,
+                  enum member_verb verb);
 
 /* ---- reconcile.c ---- */
 
-/* Takes the next step that brings a group and its record into agreement. It may free t. */
-void reconcile(struct tracked *t);
+/* Takes the next step that brings a volume and its record into agreement. It may free v. */
+void reconcile(struct managed_volume *v);
 
 /* ---- clones.c ---- */
 
-/* Takes the next step for the group as a clone and as an origin. */
-void clones_reconcile(struct tracked *t);
-void clones_wake_unpinned(const struct tracked *origin);
-bool group_needs_base(const struct tracked *t);
+/* Takes the next step for the volume as a clone and as an origin. */
+void clones_reconcile(struct managed_volume *v);
+void clones_wake_unpinned(const struct managed_volume *origin);
+bool managed_needs_base(const struct managed_volume *v);
 /* Returns true if no disk reports the pin's clone, and the catalog does not expect it. */
 bool pin_is_orphan(const struct manager *m, const struct pin_row *pin);
 /* These functions concern the clones of one snapshot, or of all snapshots if `only` is NULL. */
 /* Returns an array of their names. An unknown clone appears with its id. */
-json_t *clones_list(const struct tracked *origin, const struct snapshot_row *only);
+json_t *clones_list(const struct managed_volume *origin, const struct snapshot_row *only);
 /* For an `edit`. Returns 0 if there is no clone, or else -EMLINK with their names in c->why. */
 MUST_USE int clones_refuse(struct change *c, const struct snapshot_row *only);
 /* For an `edit`. Returns true if it has set a prelude that removes the pin of a former clone. */
@@ -343,17 +387,18 @@ bool clones_release_first(struct change *c, const struct snapshot_row *only);
 /* ---- moves.c ---- */
 
 /* The planner's view of the cluster. The disks have the indexes of the inventory. */
-struct survey {
+struct move_survey {
     struct plan_input input;
     struct plan_disk *disks;
     struct plan_group *groups;
+    struct managed_group **managed; /* One for each of `groups`. */
     bool incomplete; /* A disk that is up has yet to say whether it has a listed member. */
 };
 
-void survey_take(struct manager *m, struct survey *ret);
-void survey_free(struct survey *s);
+void move_survey_take(struct manager *m, struct move_survey *ret);
+void move_survey_free(struct move_survey *s);
 /* Returns the group's entry in the survey, or NULL. */
-struct plan_group *survey_find(const struct survey *s, uint64_t id);
+struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id);
 /* Has the planner run soon. */
 void moves_wake(struct manager *m);
 void moves_on_timer(struct timer *timer);

@@ -43,7 +43,7 @@ static void stop_leading(struct manager *m)
 {
     m->term.leading = false;
     collector_cancel(m->collector, m);
-    tracked_groups_free(m);
+    managed_free_all(m);
     timer_cancel(m->reactor, &m->plan_timer);
 }
 
@@ -93,7 +93,7 @@ static void on_disks_polled(void *user)
     collector_forget_silent(m->collector, is_stale, m);
     m->term.leading = true;
     m->term.started_ns = manager_now(m);
-    tracked_groups_load(m);
+    managed_load_all(m);
     log_info("this manager leads the cluster, with catalog generation %" PRIu64,
              m->term.generation);
     m->on_term_begin(m);
@@ -222,7 +222,7 @@ static void on_timer(struct timer *timer)
     settings_publish(m);
     nodes_check(m);
     if (term->nodes_changed)
-        groups_wake_all(m);
+        managed_wake_all(m);
     term->nodes_changed = false;
 }
 
@@ -230,7 +230,7 @@ static void on_inventory_change(void *user, uint64_t group)
 {
     struct manager *m = user;
     if (m->term.leading && group)
-        group_wake(group_track(m, group), 0);
+        managed_wake(managed_get(m, group), 0);
     m->term.nodes_changed |= group == 0;
     if (!m->term.leading || group == 0)
         wake(m);

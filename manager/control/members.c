@@ -43,62 +43,65 @@ void member_send_create(struct manager *m, uint64_t group, const struct membersh
 /* M7: a failed CREATE is not repeated. The planner unlists a learner that does not appear. */
 static void on_learner_created(void *user, const struct rpc_result *result)
 {
-    struct tracked *t = user;
-    struct manager *m = t->manager;
+    struct managed_group *g = user;
+    struct manager *m = g->manager;
     int err = member_result(result);
-    t->n_creates--;
-    t->settled_ns = manager_now(m);
+    g->n_creates--;
+    g->settled_ns = manager_now(m);
     if (err < 0) {
         MARK("manager: a learner was not created");
         log_warning("volume %s: cannot create a new replica (%s); choosing a disk again",
-                    group_name(t), error_text(err));
-        t->retry_ns = t->settled_ns + m->timing.poll_ns;
+                    managed_name(g->volume), error_text(err));
+        g->retry_ns = g->settled_ns + m->timing.poll_ns;
     }
-    group_wake(t, 0);
+    managed_wake(g->volume, 0);
     moves_wake(m);
 }
 
-void member_create_learner(struct tracked *t, const struct membership *committed,
+void member_create_learner(struct managed_group *g, const struct membership *committed,
                            const struct uuid *learner)
 {
-    const struct inventory_node *disk = inventory_find_node(t->manager->inventory, learner);
-    log_info("volume %s: adding a replica on %s", group_name(t), disk->node.name);
-    t->n_creates++;
-    t->manager->term.n_learners_created += t->id != t->manager->term.group;
-    member_send_create(t->manager, t->id, committed, learner, on_learner_created, t);
+    const struct inventory_node *disk = inventory_find_node(g->manager->inventory, learner);
+    log_info("volume %s: adding a replica on %s", managed_name(g->volume), disk->node.name);
+    g->n_creates++;
+    g->manager->term.n_learners_created += g->id != g->manager->term.group;
+    member_send_create(g->manager, g->id, committed, learner, on_learner_created, g);
 }
 
 static void on_member_order_done(void *user, const struct rpc_result *result)
 {
-    struct tracked *t = user;
-    struct manager *m = t->manager;
-    const struct inventory_group *g = group_reports(t);
+    struct managed_group *g = user;
+    struct manager *m = g->manager;
+    const struct inventory_group *reports = group_reports(g);
     int err = member_result(result);
     m->term.n_member_orders--;
-    t->ordered_ns = manager_now(m);
+    g->ordered_ns = manager_now(m);
     if (err < 0) {
-        log_debug("volume %s: an order to a disk failed: %s", group_name(t), error_text(err));
-        t->retry_ns = manager_now(m) + m->timing.poll_ns;
+        log_debug("volume %s: an order to a disk failed: %s", managed_name(g->volume),
+                  error_text(err));
+        g->retry_ns = manager_now(m) + m->timing.poll_ns;
     }
-    if (--t->n_member_orders > 0)
+    if (--g->n_member_orders > 0)
         return;
-    for (const struct inventory_member *each = g ? g->members : NULL; each; each = each->next)
+    for (const struct inventory_member *each = reports ? reports->members : NULL; each;
+         each = each->next)
         collector_poll(m->collector, &each->disk->node.identity);
-    group_wake(t, m->timing.poll_ns);
+    managed_wake(g->volume, m->timing.poll_ns);
     moves_wake(m);
 }
 
-void member_order(struct tracked *t, const struct inventory_member *member, enum member_verb verb)
+void member_order(struct managed_group *g, const struct inventory_member *member,
+                  enum member_verb verb)
 {
-    struct manager *m = t->manager;
+    struct manager *m = g->manager;
     struct member_order order = {.verb = verb,
                                  .recoveries = member->row.membership.label.recoveries,
                                  .identity = member->row.identity};
-    struct msg msg = {.type = MSG_MEMBER_ORDER, .group = t->id, .u.member_order = &order};
-    log_info("volume %s: %s its replica on %s", group_name(t),
+    struct msg msg = {.type = MSG_MEMBER_ORDER, .group = g->id, .u.member_order = &order};
+    log_info("volume %s: %s its replica on %s", managed_name(g->volume),
              verb == MEMBER_QUARANTINE ? "quarantining" : "removing", member->disk->node.name);
-    t->n_member_orders++;
+    g->n_member_orders++;
     m->term.n_member_orders++;
     rpc_call(m->rpc, &member->disk->node.identity, &msg, m->timing.order_ns, on_member_order_done,
-             t);
+             g);
 }

@@ -18,7 +18,7 @@ static uint32_t number_of(json_t *numbers, const char *name)
     return (uint32_t)field_number(numbers, name);
 }
 
-static void survey_disks(struct manager *m, struct survey *s)
+static void survey_disks(struct manager *m, struct move_survey *s)
 {
     json_t *hosts = json_object(), *racks = json_object();
     for (uint32_t i = 0; i < s->input.n_disks; i++) {
@@ -52,29 +52,29 @@ static uint32_t disk_index(const struct manager *m, struct uuid identity)
 }
 
 /* M15: a diverged voter may have the only copy of acknowledged writes. */
-static bool awaits_operator(const struct tracked *t, const struct inventory_member *voter)
+static bool awaits_operator(const struct managed_group *g, const struct inventory_member *voter)
 {
-    json_t *move = json_object_get(group_record(t), "move");
-    struct uuid from = identity_from_json(json_object_get(move, "from"));
+    struct uuid from = group_move(g).from;
     return (voter->row.flags & MEMBER_DIVERGED) && !uuid_same_disk(&from, &voter->row.identity) &&
-           !disk_facts(t->manager, voter->disk).draining;
+           !disk_facts(g->manager, voter->disk).draining;
 }
 
-static struct plan_member survey_member(struct survey *s, const struct tracked *t,
-                                        const struct inventory_group *g, const struct uuid *id)
+static struct plan_member survey_member(struct move_survey *s, const struct managed_group *g,
+                                        const struct inventory_group *reports,
+                                        const struct uuid *id)
 {
-    const struct inventory_member *member = g ? inventory_find_member(g, id) : NULL;
-    struct plan_member p = {disk_index(t->manager, *id), PLAN_MEMBER_INCOMPLETE};
-    bool votes = membership_has_voter(&t->membership, id);
+    const struct inventory_member *member = reports ? inventory_find_member(reports, id) : NULL;
+    struct plan_member p = {disk_index(g->manager, *id), PLAN_MEMBER_INCOMPLETE};
+    bool votes = membership_has_voter(&g->membership, id);
     bool up = p.disk != PLAN_NONE && s->disks[p.disk].state == PLAN_DISK_UP;
     if (inventory_member_works(member)) {
         uint32_t needed = MEMBER_COMPLETE | (votes ? 0 : MEMBER_IN_STREAM);
         if ((member->row.flags & needed) == needed)
             p.state = PLAN_MEMBER_COMPLETE;
-    } else if (up && votes && member && awaits_operator(t, member)) {
+    } else if (up && votes && member && awaits_operator(g, member)) {
         MARK("manager: a diverged voter is kept");
         p.state = PLAN_MEMBER_PROTECTED;
-    } else if (up && (member || rule_member_is_absent(t, id))) {
+    } else if (up && (member || rule_member_is_absent(g, id))) {
         p.state = PLAN_MEMBER_FAILED;
     } else if (up) {
         s->incomplete = true;
@@ -83,67 +83,71 @@ static struct plan_member survey_member(struct survey *s, const struct tracked *
 }
 
 /* M15: a move needs fresh reports from a majority. */
-static bool may_move(const struct tracked *t)
+static bool may_move(const struct managed_group *g)
 {
-    return !group_is_busy(t) && !t->retry_ns && t->membership.label.state == LABEL_LIVE &&
-           t->membership.label.level <= LEVEL_MAX && rule_has_majority(t, 0);
+    return !group_is_busy(g) && !g->retry_ns && g->membership.label.state == LABEL_LIVE &&
+           g->membership.label.level <= LEVEL_MAX && rule_has_majority(g, 0);
 }
 
-static void survey_group(struct survey *s, const struct tracked *t, struct plan_group *p)
+static void survey_group(struct move_survey *s, const struct managed_group *g, struct plan_group *p)
 {
-    const struct membership *ms = &t->membership;
-    const struct inventory_group *g = group_reports(t);
-    json_t *move = json_object_get(group_record(t), "move");
+    const struct membership *ms = &g->membership;
+    const struct inventory_group *reports = group_reports(g);
+    struct requested_move move = group_move(g);
     *p = (struct plan_group){
-        .id = t->id,
+        .id = g->id,
         .size_bytes = (uint64_t)ms->size_blocks * BLOCK_SIZE,
-        .used_bytes = g ? inventory_stored_bytes(g) : 0,
+        .used_bytes = reports ? inventory_stored_bytes(reports) : 0,
         .is_catalog = ms->label.flags & LABEL_CATALOG,
-        .busy = !may_move(t),
-        .n_wanted = ms->label.n_replicas ? ms->label.n_replicas : ms->n_voters,
+        .busy = !may_move(g),
+        .n_wanted = ms->label.n_replicas ? ms->label.n_replicas : membership_count_copies(ms),
         .n_voters = ms->n_voters,
         .n_learners = ms->n_learners,
     };
     for (unsigned i = 0; i < ms->n_voters; i++)
-        p->voter[i] = survey_member(s, t, g, &ms->voter[i]);
+        p->voter[i] = survey_member(s, g, reports, &ms->voter[i]);
     for (unsigned i = 0; i < ms->n_learners; i++)
-        p->learner[i] = survey_member(s, t, g, &ms->learner[i]);
-    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
+        p->learner[i] = survey_member(s, g, reports, &ms->learner[i]);
+    for (const struct inventory_member *m = reports ? reports->members : NULL; m; m = m->next)
         if (m->shard->up && p->n_leftovers < MEMBERS_MAX &&
             (!membership_lists(ms, &m->row.identity) || !inventory_member_works(m)))
             p->leftover[p->n_leftovers++] = m->disk->index;
-    if (move) {
-        p->move_from = disk_index(t->manager, identity_from_json(json_object_get(move, "from")));
-        p->move_to = disk_index(t->manager, identity_from_json(json_object_get(move, "to")));
+    if (move.exists) {
+        p->move_from = disk_index(g->manager, move.from);
+        p->move_to = disk_index(g->manager, move.to);
         p->has_move = p->move_from != PLAN_NONE;
     }
 }
 
-static bool is_at_rest(const struct tracked *t, const struct plan_group *p)
+static bool is_at_rest(const struct managed_group *g, const struct plan_group *p)
 {
-    bool at_rest = t->unleased_ns && !t->timer.heap_index && !p->busy && !p->n_learners;
+    bool at_rest =
+        g->volume->holder.unleased_ns && !g->volume->timer.heap_index && !p->busy && !p->n_learners;
     for (unsigned i = 0; i < p->n_voters; i++)
         at_rest &= p->voter[i].state == PLAN_MEMBER_COMPLETE;
     return at_rest;
 }
 
-static void add_group(struct survey *s, struct tracked *t, uint64_t now_ns)
+static void add_group(struct move_survey *s, struct managed_group *g, uint64_t now_ns)
 {
-    if (now_ns >= t->surveyed_until_ns || t->manager->term.nodes_changed || group_is_busy(t)) {
-        t->surveyed_until_ns = 0;
-        if (!group_is_wanted(t))
+    if (now_ns >= g->surveyed_until_ns || g->manager->term.nodes_changed || group_is_busy(g)) {
+        g->surveyed_until_ns = 0;
+        if (!managed_is_wanted(g->volume))
             return;
-        survey_group(s, t, &t->surveyed);
-        if (is_at_rest(t, &t->surveyed))
-            t->surveyed_until_ns = now_ns + SURVEY_REUSE_POLLS * t->manager->timing.poll_ns;
+        survey_group(s, g, &g->surveyed);
+        if (is_at_rest(g, &g->surveyed))
+            g->surveyed_until_ns = now_ns + SURVEY_REUSE_POLLS * g->manager->timing.poll_ns;
     }
-    s->groups[s->input.n_groups++] = t->surveyed;
+    s->managed[s->input.n_groups] = g;
+    s->groups[s->input.n_groups++] = g->surveyed;
 }
 
-void survey_take(struct manager *m, struct survey *s)
+void move_survey_take(struct manager *m, struct move_survey *s)
 {
-    *s = (struct survey){.disks = calloc_must(m->inventory->disks.n, sizeof *s->disks),
-                         .groups = calloc_must(m->term.groups.n, sizeof *s->groups)};
+    *s = (struct move_survey){.disks = calloc_must(m->inventory->disks.n, sizeof *s->disks),
+                              .groups = calloc_must(m->term.volumes.n, sizeof *s->groups),
+                              .managed =
+                                  calloc_must(m->term.volumes.n, sizeof(struct managed_group *))};
     s->input = (struct plan_input){.disks = s->disks,
                                    .groups = s->groups,
                                    .n_disks = m->inventory->disks.n,
@@ -152,18 +156,19 @@ void survey_take(struct manager *m, struct survey *s)
                                    .seed = manager_random(m)};
     survey_disks(m, s);
     uint64_t now_ns = manager_now(m);
-    struct tracked *t;
-    for (uint32_t i = 0; (t = groups_next(m, &i));)
-        add_group(s, t, now_ns);
+    struct managed_group *g;
+    for (uint32_t i = 0; (g = groups_next(m, &i));)
+        add_group(s, g, now_ns);
 }
 
-void survey_free(struct survey *s)
+void move_survey_free(struct move_survey *s)
 {
     free(s->disks);
     free(s->groups);
+    free(s->managed);
 }
 
-struct plan_group *survey_find(const struct survey *s, uint64_t id)
+struct plan_group *move_survey_find(const struct move_survey *s, uint64_t id)
 {
     for (uint32_t i = 0; i < s->input.n_groups; i++)
         if (s->groups[i].id == id)
@@ -178,9 +183,9 @@ static void append(struct uuid list[MEMBERS_MAX], uint8_t *n, struct uuid member
 }
 
 /* M15: all promotions of a step are one entry, so a group that grows never has two voters. */
-static struct membership apply_step(const struct tracked *t, const struct plan_step *step)
+static struct membership apply_step(const struct managed_group *g, const struct plan_step *step)
 {
-    const struct membership *old = &t->membership;
+    const struct membership *old = &g->membership;
     struct membership m = {.slot = old->slot, .size_blocks = old->size_blocks, .label = old->label};
     for (unsigned i = 0; i < old->n_voters; i++)
         if (!(step->retire >> i & 1))
@@ -191,8 +196,8 @@ static struct membership apply_step(const struct tracked *t, const struct plan_s
         else if (!(step->unlist >> i & 1))
             append(m.learner, &m.n_learners, old->learner[i]);
     for (unsigned i = 0; i < step->n_add; i++) {
-        const struct node *disk = &t->manager->inventory->disks.at[step->add[i]]->node;
-        append(m.learner, &m.n_learners, draw_member_identity(t->manager, &disk->identity));
+        const struct node *disk = &g->manager->inventory->disks.at[step->add[i]]->node;
+        append(m.learner, &m.n_learners, draw_member_identity(g->manager, &disk->identity));
     }
     if (m.label.flags & LABEL_CATALOG)
         m.label.n_replicas = m.n_voters;
@@ -201,7 +206,7 @@ static struct membership apply_step(const struct tracked *t, const struct plan_s
 
 void moves_wake(struct manager *m)
 {
-    uint64_t pause_ns = RETRY_MIN_NS + (uint64_t)m->term.groups.n * PLAN_PAUSE_PER_GROUP_NS;
+    uint64_t pause_ns = RETRY_MIN_NS + (uint64_t)m->term.volumes.n * PLAN_PAUSE_PER_GROUP_NS;
     if (m->term.leading)
         manager_wake(m, &m->plan_timer, max_u64(manager_now(m), m->term.planned_ns + pause_ns));
 }
@@ -209,30 +214,30 @@ void moves_wake(struct manager *m)
 void moves_on_timer(struct timer *timer)
 {
     struct manager *m = container_of(timer, struct manager, plan_timer);
-    struct survey s;
+    struct move_survey s;
     struct plan_output out;
-    survey_take(m, &s);
+    move_survey_take(m, &s);
     plan(&s.input, &out);
     m->term.guard = out.guard;
     m->term.rebalancing = out.rebalancing;
 
-    struct tracked *t;
-    for (uint32_t i = 0; (t = groups_next(m, &i));)
-        t->unplaced = false;
+    struct managed_group *g;
+    for (uint32_t i = 0; (g = groups_next(m, &i));)
+        g->unplaced = false;
     for (uint32_t i = 0; i < out.n_unplaced; i++) {
-        t = hash_get(&m->term.groups, s.groups[out.unplaced[i]].id);
-        t->unplaced = true;
+        g = s.managed[out.unplaced[i]];
+        g->unplaced = true;
         if (s.groups[out.unplaced[i]].n_leftovers)
-            group_wake(t, 0);
+            managed_wake(g->volume, 0);
     }
     for (uint32_t i = 0; i < out.n_steps; i++) {
-        t = hash_get(&m->term.groups, s.groups[out.steps[i].group].id);
-        struct membership wanted = apply_step(t, &out.steps[i]);
-        change_in_background(t, &wanted);
+        g = s.managed[out.steps[i].group];
+        struct membership wanted = apply_step(g, &out.steps[i]);
+        change_in_background(g, &wanted);
     }
     m->term.planned_ns = manager_now(m);
     manager_wake(m, timer,
                  m->term.planned_ns + m->timing.poll_ns * (s.incomplete ? 1 : PLAN_IDLE_POLLS));
     plan_output_free(&out);
-    survey_free(&s);
+    move_survey_free(&s);
 }

@@ -61,8 +61,8 @@ void nodes_load(struct manager *m)
 }
 
 /* Returns the disk that this one was before it went back in time, unless M18 has been applied. */
-static struct inventory_node *unjudged_former(const struct manager *m,
-                                              const struct inventory_node *disk)
+static struct inventory_node *unchecked_former(const struct manager *m,
+                                               const struct inventory_node *disk)
 {
     struct uuid former = inventory_disk_summary(disk).former_identity;
     if (uuid_is_zero(&former) || field_flag(node_record(m, &disk->node.identity), "former"))
@@ -86,7 +86,7 @@ enum plan_disk_state disk_state(const struct manager *m, const struct inventory_
         return PLAN_DISK_LOST;
     if (!disk->up)
         return disk_is_gone(m, disk) ? PLAN_DISK_GONE : PLAN_DISK_AWAY;
-    return unjudged_former(m, disk) ? PLAN_DISK_AWAY : PLAN_DISK_UP;
+    return unchecked_former(m, disk) ? PLAN_DISK_AWAY : PLAN_DISK_UP;
 }
 
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk)
@@ -105,25 +105,25 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
 uint32_t disk_count_groups(struct manager *m, const struct uuid *disk)
 {
     uint32_t n = 0;
-    struct tracked *t;
-    for (uint32_t i = 0; (t = groups_next(m, &i));)
-        n += group_lists_disk(t, disk) && group_is_wanted(t);
+    struct managed_group *g;
+    for (uint32_t i = 0; (g = groups_next(m, &i));)
+        n += group_lists_disk(g, disk) && managed_is_wanted(g->volume);
     return n;
 }
 
-const struct tracked *disk_find_last_copy(const struct manager *m,
-                                          const struct inventory_node *disk)
+const struct managed_group *disk_find_last_copy(const struct manager *m,
+                                                const struct inventory_node *disk)
 {
-    const struct tracked *t;
-    for (uint32_t i = 0; (t = groups_next(m, &i));)
-        if (rule_may_have_last_copy(t, disk))
+    const struct managed_group *g;
+    for (uint32_t i = 0; (g = groups_next(m, &i));)
+        if (rule_may_have_last_copy(g, disk))
             break;
-    return t;
+    return g;
 }
 
 /* M17: stamps are saved at each start of a disk, and then at long intervals. */
 static void save_stamps(struct manager *m, const struct inventory_node *disk,
-                        struct tracked_disk *d)
+                        struct managed_disk *d)
 {
     json_t *saved = json_object_get(node_record(m, &disk->node.identity), "stamps");
     bool due = manager_now(m) - d->stamps_saved_ns >= m->timing.stamps_ns;
@@ -140,10 +140,10 @@ static void save_stamps(struct manager *m, const struct inventory_node *disk,
 }
 
 /* M18: a disk that went back in time replaces its former self, unless that one still answers. */
-static void judge_former(struct manager *m, const struct inventory_node *disk,
-                         struct tracked_disk *d)
+static void check_former(struct manager *m, const struct inventory_node *disk,
+                         struct managed_disk *d)
 {
-    const struct inventory_node *old = unjudged_former(m, disk);
+    const struct inventory_node *old = unchecked_former(m, disk);
     if (!old)
         return;
     if (!d->former_seen_ns)
@@ -168,11 +168,11 @@ static void judge_former(struct manager *m, const struct inventory_node *disk,
     save(m, &disk->node, json_pack("{sb}", "former", true));
 }
 
-static void check_disk(struct manager *m, const struct inventory_node *disk, struct tracked_disk *d)
+static void check_disk(struct manager *m, const struct inventory_node *disk, struct managed_disk *d)
 {
     const struct uuid *identity = &disk->node.identity;
     if (disk->up) {
-        judge_former(m, disk, d);
+        check_former(m, disk, d);
         save_stamps(m, disk, d);
     } else if (field_flag(node_record(m, identity), "replaced") &&
                disk_count_groups(m, identity) == 0 && !disk_find_last_copy(m, disk)) {
@@ -197,7 +197,7 @@ void nodes_check(struct manager *m)
     if (term->n_disks < disks->n)
         term->disks = realloc_must(term->disks, disks->n * sizeof *term->disks);
     while (term->n_disks < disks->n)
-        term->disks[term->n_disks++] = (struct tracked_disk){0};
+        term->disks[term->n_disks++] = (struct managed_disk){0};
     for (uint32_t i = 0; i < term->n_disks; i++)
         if (!inventory_is_removed(disks->at[i]))
             check_disk(m, disks->at[i], &term->disks[i]);

@@ -18,35 +18,35 @@ int change_refuse(struct change *c, int err, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
-    vsnprintf(c->why, sizeof c->why, format, args);
+    vsnprintf(c->why.text, sizeof c->why.text, format, args);
     va_end(args);
     return err;
 }
 
-static void activate_first(struct tracked *t)
+static void activate_first(struct managed_group *g)
 {
-    struct change *c = container_of(t->changes.next, struct change, link);
-    c->started_ns = manager_now(t->manager);
-    timer_set(t->manager->reactor, &c->timer, c->started_ns);
+    struct change *c = container_of(g->changes.next, struct change, link);
+    c->started_ns = manager_now(g->manager);
+    timer_set(g->manager->reactor, &c->timer, c->started_ns);
 }
 
 void change_cancel(struct change *c)
 {
-    struct tracked *t = c->group;
-    if (!t)
+    struct managed_group *g = c->group;
+    if (!g)
         return;
-    struct manager *m = t->manager;
-    bool was_active = t->changes.next == &c->link;
+    struct manager *m = g->manager;
+    bool was_active = g->changes.next == &c->link;
     c->group = NULL;
     list_remove(&c->link);
     timer_cancel(m->reactor, &c->timer);
     rpc_cancel(m->rpc, c);
-    table_query_cancel(&c->query);
-    if (t->id == m->term.group)
+    snapshots_query_cancel(&c->query);
+    if (g->id == m->term.group)
         volume_order_cancel(m->term.volume, c);
-    if (was_active && !list_empty(&t->changes))
-        activate_first(t);
-    group_wake(t, 0);
+    if (was_active && !list_empty(&g->changes))
+        activate_first(g);
+    managed_wake(g->volume, 0);
     moves_wake(m);
 }
 
@@ -86,7 +86,7 @@ static void attempt_again(struct change *c)
     timer_set(m->reactor, &c->timer, manager_now(m));
 }
 
-static void on_table(struct table_query *q, int err, const uint64_t *space)
+static void on_snapshots(struct snapshots_query *q, int err, const uint64_t *space)
 {
     struct change *c = container_of(q, struct change, query);
     if (err == 0)
@@ -97,9 +97,9 @@ static void on_table(struct table_query *q, int err, const uint64_t *space)
 
 static void propose(struct change *c, const struct membership *committed)
 {
-    if (c->needs_table && !group_has_table(c->group)) {
-        c->query.done = on_table;
-        table_query_start(&c->query, c->group);
+    if (c->needs_snapshots && !managed_knows_snapshots(c->group->volume)) {
+        c->query.done = on_snapshots;
+        snapshots_query_start(&c->query, c->group->volume);
         return;
     }
     c->table_change = (struct table_change){0};
@@ -129,26 +129,27 @@ static void propose(struct change *c, const struct membership *committed)
 /* Notes what a reply says about the group and its holder. Returns 0 or -errno. */
 static int read_reply(struct change *c, const struct order_reply *reply)
 {
-    struct tracked *t = c->group;
-    group_learn(t, &reply->membership);
-    t->opened_ns = 0;
+    struct managed_group *g = c->group;
+    struct managed_volume *v = g->volume;
+    group_learn(g, &reply->membership);
+    v->holder.opened_ns = 0;
     if (reply->error == 0 || reply->error == EREMOTE) {
-        TEXT_SET(t->holder, reply->error ? reply->holder : c->frontend.name);
-        t->opened_ns = manager_now(t->manager);
+        TEXT_SET(v->holder.name, reply->error ? reply->holder : c->frontend.name);
+        v->holder.opened_ns = manager_now(g->manager);
     }
     if (c->verb == ORDER_OPEN)
-        t->n_failures = t->opened_ns ? 0 : t->n_failures + 1;
+        v->holder.n_failures = v->holder.opened_ns ? 0 : v->holder.n_failures + 1;
     if (reply->error)
         return change_refuse(c, -reply->error, "%s",
                              reply->text[0] ? reply->text : strerror(reply->error));
-    if (reply->job_done_bytes > t->progress.done_bytes)
-        t->progress.moved_ns = manager_now(t->manager);
-    t->progress.done_bytes = reply->job_done_bytes;
-    t->progress.total_bytes = reply->job_total_bytes;
-    t->progress.error = reply->job_error;
+    if (reply->job_done_bytes > v->progress.done_bytes)
+        v->progress.moved_ns = manager_now(g->manager);
+    v->progress.done_bytes = reply->job_done_bytes;
+    v->progress.total_bytes = reply->job_total_bytes;
+    v->progress.error = reply->job_error;
     bool current =
-        reply->membership.n_voters && !membership_is_later(&t->membership, &reply->membership);
-    t->confirmed |= current;
+        reply->membership.n_voters && !membership_is_later(&g->membership, &reply->membership);
+    g->confirmed |= current;
     if (c->verb == ORDER_OPEN && !current)
         return change_refuse(c, -ESTALE, "%s has an outdated membership", c->frontend.name);
     return 0;
@@ -208,7 +209,8 @@ static int choose_any_frontend(struct change *c)
     while (local < all->n && strcmp(all->at[local]->node.host, m->self.host) != 0)
         local++;
     for (uint32_t i = 0; i < all->n; i++) {
-        const struct inventory_node *f = all->at[(local + c->group->n_failures + i) % all->n];
+        const struct inventory_node *f =
+            all->at[(local + c->group->volume->holder.n_failures + i) % all->n];
         if (f->up && !inventory_is_removed(f)) {
             c->frontend = f->node;
             return 0;
@@ -220,19 +222,21 @@ static int choose_any_frontend(struct change *c)
 /* M4: a new session fences the last holder, whose clients may still be waiting for it. */
 static int choose_frontend(struct change *c)
 {
-    struct tracked *t = c->group;
-    struct manager *m = t->manager;
-    const struct inventory_group *g = group_reports(t);
-    bool leased = t->opened_ns && manager_now(m) - t->opened_ns < HOLDER_HINT_NS;
-    const char *holder = leased ? t->holder : g ? inventory_holder(g, &leased) : "";
+    struct managed_volume *v = c->group->volume;
+    struct manager *m = v->manager;
+    const struct inventory_group *reports = group_reports(&v->first);
+    bool leased = v->holder.opened_ns && manager_now(m) - v->holder.opened_ns < HOLDER_HINT_NS;
+    const char *holder = leased    ? v->holder.name
+                         : reports ? inventory_holder(reports, &leased)
+                                   : "";
     if (!*holder)
         return choose_any_frontend(c);
 
     bool known = book_find_name(m->book, holder, &c->frontend);
     const struct inventory_node *last =
         known ? inventory_find_node(m->inventory, &c->frontend.identity) : NULL;
-    bool may_move = !leased && (c->requested || rule_may_open_elsewhere(t));
-    if (last && (leased || last->up) && !(may_move && t->n_failures))
+    bool may_move = !leased && (c->requested || rule_may_open_elsewhere(v));
+    if (last && (leased || last->up) && !(may_move && v->holder.n_failures))
         return 0;
     if (may_move)
         return choose_any_frontend(c);
@@ -243,35 +247,36 @@ static void on_attempt(struct timer *timer)
 {
     struct change *c = container_of(timer, struct change, timer);
     struct manager *m = c->group->manager;
-    struct tracked *t = group_track(m, c->group->id);
+    struct managed_group *g = c->group;
+    group_follow_reports(g);
     int err = check_lease(c);
     c->frontend = m->self;
-    if (err == 0 && t->membership.label.state == LABEL_DELETED)
+    if (err == 0 && g->membership.label.state == LABEL_DELETED)
         err = change_refuse(c, -EIDRM, "it was deleted");
-    if (err == 0 && t->id != m->term.group)
+    if (err == 0 && g->id != m->term.group)
         err = choose_frontend(c);
     if (err < 0)
         end_attempt(c, err);
     else
-        send_order(c, ORDER_OPEN, &t->membership);
+        send_order(c, ORDER_OPEN, &g->membership);
 }
 
-void change_start(struct change *c, struct tracked *t)
+void change_start(struct change *c, struct managed_group *g)
 {
-    c->group = t;
+    c->group = g;
     c->timer = (struct timer){.fn = on_attempt};
     c->in_doubt = false;
-    TEXT_SET(c->why, "its holder has not answered in time");
-    list_push_back(&t->changes, &c->link);
-    if (t->changes.next == &c->link)
-        activate_first(t);
+    because(&c->why, "its holder has not answered in time");
+    list_push_back(&g->changes, &c->link);
+    if (g->changes.next == &c->link)
+        activate_first(g);
 }
 
 /* ---- changes that the manager makes by itself ---- */
 
 struct background {
     struct change change;
-    struct tracked *group;
+    struct managed_group *group;
     struct membership from, wanted;
 };
 
@@ -287,36 +292,36 @@ static int edit_background(struct change *c, struct membership *m)
 /* M6: a learner is created only after a committed membership lists it. */
 static void create_listed_learners(const struct background *b)
 {
-    struct tracked *t = b->group;
+    struct managed_group *g = b->group;
     for (unsigned i = 0; i < b->wanted.n_learners; i++) {
         const struct uuid *learner = &b->wanted.learner[i];
-        if (!membership_lists(&b->from, learner) && membership_has_learner(&t->membership, learner))
-            member_create_learner(t, &t->membership, learner);
+        if (!membership_lists(&b->from, learner) && membership_has_learner(&g->membership, learner))
+            member_create_learner(g, &g->membership, learner);
     }
 }
 
 static void on_background_done(struct change *c, int err)
 {
     struct background *b = c->user;
-    struct tracked *t = b->group;
-    struct manager *m = t->manager;
+    struct managed_group *g = b->group;
+    struct manager *m = g->manager;
     if (err == 0) {
         create_listed_learners(b);
     } else if (err != -ECANCELED) {
-        t->retry_ns = manager_now(m) + manager_backoff_ns(m, t->settled_ns);
-        if (error_filter_admits(&m->errors, manager_now(m), c->why))
-            log_info("volume %s: a change has to wait: %s", group_name(t), c->why);
+        g->retry_ns = manager_now(m) + manager_backoff_ns(m, g->settled_ns);
+        if (error_filter_admits(&m->errors, manager_now(m), c->why.text))
+            log_info("volume %s: a change has to wait: %s", managed_name(g->volume), c->why.text);
     }
     free(b);
 }
 
-void change_in_background(struct tracked *t, const struct membership *wanted)
+void change_in_background(struct managed_group *g, const struct membership *wanted)
 {
     struct background *b = calloc_must(1, sizeof *b);
     b->change = (struct change){
         .edit = wanted ? edit_background : NULL, .done = on_background_done, .user = b};
-    b->group = t;
-    b->from = t->membership;
-    b->wanted = wanted ? *wanted : t->membership;
-    change_start(&b->change, t);
+    b->group = g;
+    b->from = g->membership;
+    b->wanted = wanted ? *wanted : g->membership;
+    change_start(&b->change, g);
 }

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Compares a group's reports with its record, and finishes the work of any earlier leader.
+/* Compares a volume's reports with its record, and finishes the work of any earlier leader.
  *
- * The label is the truth, and the record follows it. reconcile() runs when the group or a disk has
- * changed. It sets the group's timer only while work remains, so a healthy group costs nothing. */
+ * The label is the truth, and the record follows it. reconcile() runs when the volume or a disk has
+ * changed. It sets the volume's timer only while work remains, so a healthy volume costs nothing.
+ */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -11,64 +12,67 @@
 /* A front end keeps a volume open for 10 s after an order. */
 #define KEEP_OPEN_NS (4 * NS_PER_S)
 
-static void check_again(struct tracked *t)
+static void check_again(struct managed_volume *v)
 {
-    group_wake(t, manager_backoff_ns(t->manager, t->settled_ns));
+    managed_wake(v, manager_backoff_ns(v->manager, v->first.settled_ns));
 }
 
 /* Checks again until every disk that answers has listed its members since the last change. */
-static void await_listings(struct tracked *t)
+static void await_listings(struct managed_volume *v)
 {
-    const struct inventory_nodes *disks = &t->manager->inventory->disks;
+    const struct inventory_nodes *disks = &v->manager->inventory->disks;
     for (uint32_t i = 0; i < disks->n; i++) {
         const struct inventory_node *disk = disks->at[i];
-        if (disk->up && !inventory_is_removed(disk) && inventory_listed_ns(disk) <= t->settled_ns) {
-            group_wake(t, t->manager->timing.poll_ns);
+        if (disk->up && !inventory_is_removed(disk) &&
+            inventory_listed_ns(disk) <= v->first.settled_ns) {
+            managed_wake(v, v->manager->timing.poll_ns);
             return;
         }
     }
 }
 
-static void update_record(struct tracked *t, json_t *changes)
+static void update_record(struct managed_volume *v, json_t *changes)
 {
-    struct manager *m = t->manager;
-    if (group_update_record(t, changes) == 0)
+    struct manager *m = v->manager;
+    if (managed_update_record(v, changes) == 0)
         return;
     if (error_filter_admits(&m->errors, manager_now(m), "catalog full"))
-        log_warning("the catalog has no room for volume %s; delete unused volumes", group_name(t));
-    group_wake(t, m->timing.order_ns);
+        log_warning("the catalog has no room for volume %s; delete unused volumes",
+                    managed_name(v));
+    managed_wake(v, m->timing.order_ns);
 }
 
 /* ---- names ---- */
 
-static void rename_duplicate(struct tracked *t)
+static void rename_duplicate(struct managed_volume *v)
 {
-    struct membership wanted = t->membership;
+    struct membership wanted = v->first.membership;
     char name[NAME_MAX_BYTES];
-    snprintf(name, sizeof name, "%.40s-%" PRIu64, wanted.label.name, t->id);
+    snprintf(name, sizeof name, "%.40s-%" PRIu64, wanted.label.name, v->id);
     MARK("manager: two volumes have one name");
     log_warning("two volumes are named %s; renaming one to %s", wanted.label.name, name);
     TEXT_SET(wanted.label.name, name);
-    change_in_background(t, &wanted);
+    change_in_background(&v->first, &wanted);
 }
 
-/* Returns true if the name in the label is free for this group. Otherwise it works towards that. A
+/* Returns true if the name in the label is free for this volume. Otherwise it works towards that. A
  * stale catalog may give the name to a volume that has since been renamed or deleted. */
-static bool settle_name(struct tracked *t)
+static bool settle_name(struct managed_volume *v)
 {
-    const char *name = t->membership.label.name;
-    struct tracked *owner = name_owner(t->manager, name);
-    if (!owner || owner == t)
+    const char *name = managed_label(v)->name;
+    struct managed_volume *owner = name_owner(v->manager, name);
+    if (!owner || owner == v)
         return true;
-    const struct label *other = &owner->membership.label;
-    bool waited = manager_now(t->manager) - t->settled_ns > t->manager->timing.order_ns;
-    if (!group_is_busy(owner) && rule_group_has_vanished(owner))
-        group_delete_record(owner);
-    else if (!group_is_busy(owner) && rule_has_majority(owner, 0) && strcmp(other->name, name) != 0)
+    const struct label *other = managed_label(owner);
+    bool waited = manager_now(v->manager) - v->first.settled_ns > v->manager->timing.order_ns;
+    if (!group_is_busy(&owner->first) && rule_volume_has_vanished(owner))
+        managed_delete_record(owner);
+    else if (!group_is_busy(&owner->first) && rule_has_majority(&owner->first, 0) &&
+             strcmp(other->name, name) != 0)
         update_record(owner, json_pack("{ss sn}", "name", other->name, "new_name"));
     else if (waited || (other->state == LABEL_LIVE && strcmp(other->name, name) == 0))
-        rename_duplicate(t);
-    check_again(t);
+        rename_duplicate(v);
+    check_again(v);
     return false;
 }
 
@@ -83,184 +87,188 @@ static bool is_changing(const struct inventory_group *g)
 }
 
 /* M13: a live volume that the catalog lacks is adopted. */
-static void follow_live_label(struct tracked *t, const struct inventory_group *g)
+static void follow_live_label(struct managed_volume *v, const struct inventory_group *reports)
 {
-    const char *name = t->membership.label.name;
-    if (!settle_name(t))
+    const char *name = managed_label(v)->name;
+    if (!settle_name(v))
         return;
-    if (!group_record(t)) {
+    if (!managed_record(v)) {
         MARK("manager: a volume is adopted");
         log_info("volume %s is not in the catalog; adopting it", name);
     }
-    if (group_record_state(t) != RECORD_LIVE || name_owner(t->manager, name) != t ||
-        strcmp(field_text(group_record(t), "name"), name) != 0)
-        update_record(t, json_pack("{ss ss sn}", "name", name, "state", "live", "members"));
-    if (json_object_get(group_record(t), "new_name") && !is_changing(g))
-        update_record(t, json_pack("{sn}", "new_name"));
+    if (v->record_state != RECORD_LIVE || name_owner(v->manager, name) != v ||
+        strcmp(field_text(managed_record(v), "name"), name) != 0)
+        update_record(v, json_pack("{ss ss sn}", "name", name, "state", "live", "members"));
+    if (json_object_get(managed_record(v), "new_name") && !is_changing(reports))
+        update_record(v, json_pack("{sn}", "new_name"));
 
-    json_t *move = json_object_get(group_record(t), "move");
-    struct uuid from = identity_from_json(json_object_get(move, "from"));
-    struct uuid to = identity_from_json(json_object_get(move, "to"));
-    const struct inventory_node *target = inventory_find_node(t->manager->inventory, &to);
-    if (move && (!group_votes_on(t, &from) || (target && inventory_is_removed(target))))
-        update_record(t, json_pack("{sn}", "move"));
+    struct requested_move move = group_move(&v->first);
+    const struct inventory_node *target = inventory_find_node(v->manager->inventory, &move.to);
+    if (move.exists &&
+        (!group_votes_on(&v->first, &move.from) || (target && inventory_is_removed(target))))
+        update_record(v, json_pack("{sn}", "move"));
 }
 
 /* M12: the compare-and-swap fails if the volume has become live after all. */
-static void delete_unfinished(struct tracked *t)
+static void delete_unfinished(struct managed_volume *v)
 {
-    struct membership wanted = t->membership;
+    struct membership wanted = v->first.membership;
     MARK("manager: an unfinished volume is deleted");
     wanted.label.state = LABEL_DELETED;
-    change_in_background(t, &wanted);
+    change_in_background(&v->first, &wanted);
 }
 
 /* A clone's record may be the only explanation of a pin, so it first loses only its name. A disk
  * that is away may have a later label, so the tombstone waits until no disk can have a member. */
-static void give_up_creation(struct tracked *t)
+static void give_up_creation(struct managed_volume *v)
 {
-    if (!group_recorded_origin(t)) {
+    if (!managed_recorded_origin(v)) {
         MARK("manager: the record of a failed creation is removed");
-        group_delete_record(t);
-    } else if (rule_group_has_vanished(t)) {
+        managed_delete_record(v);
+    } else if (rule_volume_has_vanished(v)) {
         MARK("manager: a clone that was never finished gets a tombstone");
-        if (group_write_tombstone(t) < 0)
-            check_again(t);
+        if (managed_write_tombstone(v) < 0)
+            check_again(v);
     } else {
-        if (json_object_get(group_record(t), "name"))
-            update_record(t, json_pack("{sn}", "name"));
-        await_listings(t);
+        if (json_object_get(managed_record(v), "name"))
+            update_record(v, json_pack("{sn}", "name"));
+        await_listings(v);
     }
 }
 
-static void reconcile_record(struct tracked *t, const struct inventory_group *g)
+static void reconcile_record(struct managed_volume *v, const struct inventory_group *reports)
 {
-    enum record_state record = group_record_state(t);
-    uint8_t state = t->membership.label.state;
-    bool majority = rule_has_majority(t, 0);
+    enum record_state record = v->record_state;
+    uint8_t state = managed_label(v)->state;
+    bool majority = rule_has_majority(&v->first, 0);
     bool unfinished = record == RECORD_CREATING && state == LABEL_CREATING;
-    t->orphan = g && (record == RECORD_NONE || unfinished) && !majority && state != LABEL_DELETED;
+    v->orphan =
+        reports && (record == RECORD_NONE || unfinished) && !majority && state != LABEL_DELETED;
 
     if (record == RECORD_DELETED) {
-        if (rule_group_has_vanished(t) && !group_recorded_origin(t))
-            group_delete_record(t);
-        else if (!catalog_is_durable(t->manager->term.catalog, "volume", group_key(t->id).text))
-            check_again(t);
+        if (rule_volume_has_vanished(v) && !managed_recorded_origin(v))
+            managed_delete_record(v);
+        else if (!catalog_is_durable(v->manager->term.catalog, "volume", group_key(v->id).text))
+            check_again(v);
         else
-            await_listings(t);
+            await_listings(v);
     } else if (state == LABEL_DELETED) {
-        if (group_write_tombstone(t) < 0)
-            check_again(t);
-    } else if (g && state == LABEL_LIVE) {
+        if (managed_write_tombstone(v) < 0)
+            check_again(v);
+    } else if (reports && state == LABEL_LIVE) {
         if (majority || record == RECORD_CREATING)
-            follow_live_label(t, g);
+            follow_live_label(v, reports);
     } else if (majority) {
-        delete_unfinished(t);
+        delete_unfinished(v);
     } else if (record == RECORD_CREATING &&
-               (rule_creation_has_failed(t) || rule_creation_has_no_data(t))) {
-        give_up_creation(t);
+               (rule_creation_has_failed(&v->first) || rule_creation_has_no_data(&v->first))) {
+        give_up_creation(v);
     } else {
-        await_listings(t);
+        await_listings(v);
     }
 }
 
-/* ---- members ---- */
+/* ---- the members of a group ---- */
 
-static void remove_members(struct tracked *t, const struct inventory_group *g)
+/* A small volume is copied in much less time than the collector's interval. */
+static void watch_learners(struct managed_group *g)
 {
-    struct manager *m = t->manager;
-    for (const struct inventory_member *member = g->members; member; member = member->next) {
-        unsigned verb = member->shard->up ? rule_member_verdict(t, member) : 0;
-        bool current = member->shard->listed_ns >= t->ordered_ns;
+    struct manager *m = g->manager;
+    if (g->membership.n_learners == 0 || manager_backoff_ns(m, g->settled_ns) == m->timing.poll_ns)
+        return;
+    for (unsigned i = 0; i < g->membership.n_learners; i++)
+        collector_poll(m->collector, &g->membership.learner[i]);
+    check_again(g->volume);
+}
+
+static void remove_members(struct managed_group *g, const struct inventory_group *reports)
+{
+    struct manager *m = g->manager;
+    for (const struct inventory_member *member = reports->members; member; member = member->next) {
+        unsigned verb = member->shard->up ? rule_member_verdict(g, member) : 0;
+        bool current = member->shard->listed_ns >= g->ordered_ns;
         if (verb && current && m->term.n_member_orders < MEMBER_ORDERS_MAX)
-            member_order(t, member, verb);
+            member_order(g, member, verb);
         else if (verb)
-            group_wake(t, 1 + manager_random(m) % m->timing.poll_ns);
+            managed_wake(g->volume, 1 + manager_random(m) % m->timing.poll_ns);
     }
 }
 
 /* Members learn that they are behind only from a holder's beats. */
-static bool needs_holder(const struct tracked *t, const struct inventory_group *g)
+static bool needs_holder(const struct managed_group *g, const struct inventory_group *reports)
 {
     uint64_t commit = 0, last = UINT64_MAX;
-    for (const struct inventory_member *m = g->members; m; m = m->next) {
+    for (const struct inventory_member *m = reports->members; m; m = m->next) {
         const struct member_row *row = &m->row;
-        if (!inventory_member_works(m) || !membership_lists(&t->membership, &row->identity))
+        if (!inventory_member_works(m) || !membership_lists(&g->membership, &row->identity))
             continue;
         if ((row->flags & (MEMBER_COMPLETE | MEMBER_BEHIND | MEMBER_CHANGING)) != MEMBER_COMPLETE ||
-            row->membership.slot < t->membership.slot ||
+            row->membership.slot < g->membership.slot ||
             ((m->shard->summary.flags & SHARD_LOG_ABANDONED) && row->last > row->commit))
             return true;
         commit = max_u64(commit, row->commit);
         last = min_u64(last, row->last);
     }
     /* The positions of an open volume differ, because the disks report at different times. */
-    return t->membership.n_learners || (t->unleased_ns && (last < commit || !rule_is_durable(t)));
+    return g->membership.n_learners ||
+           (g->volume->holder.unleased_ns && (last < commit || !rule_is_durable(g)));
 }
 
-static void keep_open(struct tracked *t)
+/* ---- the holder of the volume ---- */
+
+static void keep_open(struct managed_volume *v)
 {
-    struct manager *m = t->manager;
-    group_wake(t, m->timing.poll_ns);
-    if (group_is_busy(t) || (t->opened_ns && manager_now(m) - t->opened_ns < KEEP_OPEN_NS))
+    struct manager *m = v->manager;
+    managed_wake(v, m->timing.poll_ns);
+    if (group_is_busy(&v->first) ||
+        (v->holder.opened_ns && manager_now(m) - v->holder.opened_ns < KEEP_OPEN_NS))
         return;
-    if (t->unleased_ns && m->term.n_opens++ >= BACKGROUND_OPENS_PER_POLL)
+    if (v->holder.unleased_ns && m->term.n_opens++ >= BACKGROUND_OPENS_PER_POLL)
         return;
-    MARK_IF(t->unleased_ns, "manager: a closed volume is opened");
-    change_in_background(t, NULL);
+    MARK_IF(v->holder.unleased_ns, "manager: a closed volume is opened");
+    change_in_background(&v->first, NULL);
 }
 
-static void watch_lease(struct tracked *t, const struct inventory_group *g)
+static void watch_lease(struct managed_volume *v, const struct inventory_group *reports)
 {
     bool leased = true;
-    if (rule_has_majority(t, 0))
-        inventory_holder(g, &leased);
+    if (rule_has_majority(&v->first, 0))
+        inventory_holder(reports, &leased);
     if (leased)
-        t->unleased_ns = 0;
-    else if (!t->unleased_ns)
-        t->unleased_ns = manager_now(t->manager);
+        v->holder.unleased_ns = 0;
+    else if (!v->holder.unleased_ns)
+        v->holder.unleased_ns = manager_now(v->manager);
 }
 
-/* A small volume is copied in much less time than the collector's interval. */
-static void watch_learners(struct tracked *t)
+void reconcile(struct managed_volume *v)
 {
-    struct manager *m = t->manager;
-    if (t->membership.n_learners == 0 || manager_backoff_ns(m, t->settled_ns) == m->timing.poll_ns)
-        return;
-    for (unsigned i = 0; i < t->membership.n_learners; i++)
-        collector_poll(m->collector, &t->membership.learner[i]);
-    check_again(t);
-}
-
-void reconcile(struct tracked *t)
-{
-    struct manager *m = t->manager;
-    const struct inventory_group *g = group_reports(t);
-    const struct label *label = &t->membership.label;
+    struct manager *m = v->manager;
+    const struct inventory_group *reports = group_reports(&v->first);
+    const struct label *label = managed_label(v);
     uint64_t now = manager_now(m);
-    watch_lease(t, g);
-    if (group_is_busy(t) || label->level > LEVEL_MAX || group_record_state(t) == RECORD_UNKNOWN)
+    watch_lease(v, reports);
+    if (group_is_busy(&v->first) || label->level > LEVEL_MAX || v->record_state == RECORD_UNKNOWN)
         return;
-    if (!manager_leads(m) || now < t->retry_ns) {
-        group_wake(t, now < t->retry_ns ? t->retry_ns - now : m->timing.poll_ns);
+    if (!manager_leads(m) || now < v->first.retry_ns) {
+        managed_wake(v, now < v->first.retry_ns ? v->first.retry_ns - now : m->timing.poll_ns);
         return;
     }
-    if (t->retry_ns)
+    if (v->first.retry_ns)
         moves_wake(m);
-    t->retry_ns = 0;
-    if (!g && !group_record(t)) {
-        group_forget(t);
+    v->first.retry_ns = 0;
+    if (!reports && !managed_record(v)) {
+        managed_forget(v);
         return;
     }
     if (!(label->flags & LABEL_CATALOG))
-        reconcile_record(t, g);
-    clones_reconcile(t);
-    if (!g)
+        reconcile_record(v, reports);
+    clones_reconcile(v);
+    if (!reports)
         return;
-    remove_members(t, g);
-    if (!group_is_wanted(t) || label->state != LABEL_LIVE || !rule_has_majority(t, 0))
+    remove_members(&v->first, reports);
+    if (!managed_is_wanted(v) || label->state != LABEL_LIVE || !rule_has_majority(&v->first, 0))
         return;
-    watch_learners(t);
-    if (t->id != m->term.group && (label->job || needs_holder(t, g)))
-        keep_open(t);
+    watch_learners(&v->first);
+    if (v->id != m->term.group && (label->job || needs_holder(&v->first, reports)))
+        keep_open(v);
 }

@@ -7,31 +7,31 @@
 #include "manager/control/control.h"
 
 /* Returns true if a majority of the voters has fresh reports with all these member flags. */
-bool rule_has_majority(const struct tracked *t, uint32_t flags);
-/* Returns true if a majority durably knows t->membership. */
-bool rule_is_durable(const struct tracked *t);
+bool rule_has_majority(const struct managed_group *g, uint32_t flags);
+/* Returns true if a majority durably knows g->membership. */
+bool rule_is_durable(const struct managed_group *g);
 /* Returns true if the member's disk was removed, or has listed its members without this one. */
-bool rule_member_is_absent(const struct tracked *t, const struct uuid *member);
+bool rule_member_is_absent(const struct managed_group *g, const struct uuid *member);
 /* M4: may the manager by itself move a volume away from a holder that did not release it? */
-bool rule_may_open_elsewhere(const struct tracked *t);
+bool rule_may_open_elsewhere(const struct managed_volume *v);
 /* M8 to M12: returns the enum member_verb for a reported member, or 0 to keep it. */
-unsigned rule_member_verdict(const struct tracked *t, const struct inventory_member *member);
+unsigned rule_member_verdict(const struct managed_group *g, const struct inventory_member *member);
 /* M12: returns true if too few members of a new volume exist for it ever to become live. */
-bool rule_creation_has_failed(const struct tracked *t);
+bool rule_creation_has_failed(const struct managed_group *g);
 /* M9: returns true if the volume's deletion is final. */
-bool rule_volume_is_deleted(const struct tracked *t);
+bool rule_volume_is_deleted(const struct managed_volume *v);
 /* Returns true if every disk has listed its members since the group last changed. */
-bool rule_all_disks_reported(const struct tracked *t);
+bool rule_all_disks_reported(const struct managed_group *g);
 /* M12: returns true if a majority of a new volume's voters is absent or unused. The volume has then
  * not been live, whatever the members on silent disks have stored. */
-bool rule_creation_has_no_data(const struct tracked *t);
+bool rule_creation_has_no_data(const struct managed_group *g);
 /* M14: returns true if every disk has reported that it has no member of the group. */
-bool rule_group_has_vanished(const struct tracked *t);
+bool rule_volume_has_vanished(const struct managed_volume *v);
 /* M14: returns true if an earlier leader may have dropped this member of a silent disk, and has
  * then removed the tombstone. */
 bool rule_row_may_be_outdated(const struct manager *m, const struct inventory_member *member);
 /* Returns true if the group has no majority, and the disk has or may have some of its data. That
  * includes an orphan, a quarantined member, and a volume that no disk has reported. */
-bool rule_may_have_last_copy(const struct tracked *t, const struct inventory_node *disk);
+bool rule_may_have_last_copy(const struct managed_group *g, const struct inventory_node *disk);
 
 #endif

@@ -91,7 +91,7 @@ json_t *settings_to_json(const struct manager *m)
     return all;
 }
 
-int settings_check(const struct manager *m, json_t *changes, char why[REASON_BYTES])
+int settings_check(const struct manager *m, json_t *changes, struct why *why)
 {
     uint64_t values[N_SETTINGS] = {[FLOOR] = value_of(m, FLOOR), [CEILING] = value_of(m, CEILING)};
     const char *key;
@@ -101,18 +101,17 @@ int settings_check(const struct manager *m, json_t *changes, char why[REASON_BYT
         while (id < N_SETTINGS && strcmp(settings[id].name, key) != 0)
             id++;
         if (id == N_SETTINGS)
-            snprintf(why, REASON_BYTES, "there is no setting '%.64s'; see `qbd cluster get`", key);
+            because(why, "there is no setting '%.64s'; see `qbd cluster get`", key);
         else if (!parse(&settings[id], field_text(changes, key), &values[id]))
-            snprintf(why, REASON_BYTES, "the value of %s must be %s", key, settings[id].rule);
+            because(why, "the value of %s must be %s", key, settings[id].rule);
         else
             continue;
         return -EINVAL;
     }
     if (values[CEILING] && values[FLOOR] > values[CEILING])
-        snprintf(why, REASON_BYTES, "resync-floor must not be above resync-ceiling");
+        because(why, "resync-floor must not be above resync-ceiling");
     else if (values[REQUIRE_TLS] && !m->tls)
-        snprintf(why, REASON_BYTES,
-                 "require-tls would refuse all clients: this cluster has no TLS");
+        because(why, "require-tls would refuse all clients: this cluster has no TLS");
     else
         return 0;
     return -EINVAL;

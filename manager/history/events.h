@@ -32,7 +32,7 @@ struct event_filter {
     uint64_t limit;
 };
 
-/* Returns an array of EVENT (manager/api.h), with the newest first. */
+/* Returns an array of EVENT (openapi.json), with the newest first. */
 json_t *events_list(const struct catalog *c, const struct event_filter *filter);
 
 #endif

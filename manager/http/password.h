@@ -3,7 +3,7 @@
 #ifndef QBD_MANAGER_HTTP_PASSWORD_H
 #define QBD_MANAGER_HTTP_PASSWORD_H
 
-#include "manager/api.h"
+#include "manager/api/request.h"
 
 /* Sets p->hash. It blocks for tens of milliseconds, so the reactor must not call it. Returns 0 or
  * -errno. */

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Turns the untrusted parts of an HTTP request into a request of manager/api.h. */
+/* Turns the untrusted parts of an HTTP request into a request of the API. */
 #ifndef QBD_MANAGER_HTTP_REQUEST_H
 #define QBD_MANAGER_HTTP_REQUEST_H
 
-#include "manager/api.h"
+#include "manager/routes/router.h"
 #include "manager/http/page.h"
 
 #define HTTP_BODY_MAX_BYTES 65536u

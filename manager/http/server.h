@@ -8,7 +8,7 @@
 #define QBD_MANAGER_HTTP_SERVER_H
 
 #include "base/util/why.h"
-#include "manager/manager.h"
+#include "manager/routes/router.h"
 
 struct http_server;
 

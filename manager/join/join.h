@@ -16,7 +16,7 @@
 #define QBD_MANAGER_JOIN_JOIN_H
 
 #include "base/tls/pki.h"
-#include "manager/api.h"
+#include "manager/routes/router.h"
 
 #define JOIN_TOKEN_CHECK_PATH "/v1/token-check"
 

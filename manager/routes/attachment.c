@@ -9,7 +9,7 @@
 #define TOKEN_TEXT_BYTES 17
 
 struct attachment {
-    struct job job;
+    struct api_job job;
     const char *host; /* "" if an operator names none. */
     bool shared, force, restores;
     struct label label; /* The result. The group's own label may already be newer. */
@@ -21,15 +21,15 @@ static char *token_text(uint64_t token, char text[TOKEN_TEXT_BYTES])
     return text;
 }
 
-static void reply(struct job *job)
+static void reply(struct api_job *job)
 {
     const struct attachment *a = container_of(job, struct attachment, job);
     const char *host = a->label.attached_to;
     char token[TOKEN_TEXT_BYTES];
     api_reply(job->rq, 200,
-              json_pack("{ss ss ss? ss ss}", "id", group_key(job->group->id).text, "name",
+              json_pack("{ss ss ss? ss ss}", "id", group_key(job->volume->id).text, "name",
                         a->label.name, "attached_to", *host ? host : NULL, "token",
-                        token_text(a->label.token, token), "holder", job->group->holder));
+                        token_text(a->label.token, token), "holder", job->volume->holder.name));
 }
 
 /* Every change of the attachment has a new token, which ends the connections of the old one. */
@@ -106,10 +106,10 @@ static bool may_act_for(const struct api_request *rq, const char *host, bool for
 static struct attachment *start(struct api_request *rq, const char *verb, const char *host,
                                 bool force)
 {
-    struct tracked *t = request_volume(rq);
-    if (!t)
+    struct managed_volume *v = request_volume(rq);
+    if (!v)
         return NULL;
-    struct attachment *a = job_start(rq, sizeof *a, "%s volume %s", verb, group_name(t));
+    struct attachment *a = job_start(rq, sizeof *a, "%s volume %s", verb, managed_name(v));
     a->host = *host || !rq->host ? host : rq->host;
     a->force = force;
     rq->without_event = true; /* Until the attachment changes. */
@@ -118,10 +118,10 @@ static struct attachment *start(struct api_request *rq, const char *verb, const 
         job_fail(&a->job, 403, "forbidden",
                  "a client host may act only for itself, and without --force; run `qbd detach "
                  "--force %s` on a host with disks",
-                 group_name(t));
+                 managed_name(v));
         return NULL;
     }
-    job_claim(&a->job, t);
+    job_claim(&a->job, v);
     return a;
 }
 

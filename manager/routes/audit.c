@@ -180,14 +180,13 @@ void audit_begin(struct api_request *rq)
 {
     struct manager *m = rq->manager;
     struct uuid identity;
-    const struct tracked *t = is_below(rq, "/v1/volumes/")
-                                  ? hash_get(&m->term.groups, group_key_parse(rq->argument))
-                                  : NULL;
+    const struct managed_volume *v =
+        is_below(rq, "/v1/volumes/") ? managed_peek(m, group_key_parse(rq->argument)) : NULL;
     const struct inventory_node *disk =
         is_below(rq, "/v1/disks/") && uuid_parse(rq->argument, &identity) == 0
             ? inventory_find_node(m->inventory, &identity)
             : NULL;
-    TEXT_SET(rq->subject, t ? group_name(t) : disk ? disk->node.name : rq->argument);
+    TEXT_SET(rq->subject, v ? managed_name(v) : disk ? disk->node.name : rq->argument);
 }
 
 static bool is_order(const struct api_request *rq)

@@ -11,7 +11,7 @@
 #define BLOCKS_PER_READ (1u << 24)
 
 struct comparison {
-    struct job job;
+    struct api_job job;
     struct snapshot_reader *reader;
     struct snapshot_read read;
     uint64_t since_slot, next_block, end_block;
@@ -79,14 +79,14 @@ static void read_next(struct comparison *c)
     snapshot_read_start(c->reader, &c->read);
 }
 
-static void begin(struct job *job)
+static void begin(struct api_job *job)
 {
     struct comparison *c = container_of(job, struct comparison, job);
     struct manager *m = job->manager;
-    const struct tracked *t = group_find(m, job->query.group);
+    const struct managed_volume *v = managed_find(m, job->query.volume);
     const struct snapshot_row *older, *newer;
-    if (!(newer = job_find_snapshot(job, t, job->rq->second_argument, false)) ||
-        !(older = job_find_snapshot(job, t, field_text(job->rq->query, "since"), true)))
+    if (!(newer = job_find_snapshot(job, v, job->rq->second_argument, false)) ||
+        !(older = job_find_snapshot(job, v, field_text(job->rq->query, "since"), true)))
         return;
     if (older->ref.at.slot > newer->ref.at.slot) {
         job_fail(job, 400, "invalid", "%s is the newer one; name the older snapshot first",
@@ -97,12 +97,12 @@ static void begin(struct job *job)
     c->end_block = newer->size_blocks;
     c->reader = snapshot_reader_open(
         &(struct snapshot_reader_options){m->reactor, m->rpc, m->book, m->timing.order_ns},
-        &(struct clone_base){t->id, newer->ref, newer->size_blocks}, &t->membership);
-    TEXT_SET(job->why, "its replicas have not answered in time");
+        &(struct clone_base){v->id, newer->ref, newer->size_blocks}, &v->first.membership);
+    because(&job->why, "its replicas have not answered in time");
     read_next(c);
 }
 
-static void end(struct job *job)
+static void end(struct api_job *job)
 {
     struct comparison *c = container_of(job, struct comparison, job);
     snapshot_read_cancel(&c->read);
@@ -113,18 +113,18 @@ static void end(struct job *job)
 
 void route_get_changes(struct api_request *rq)
 {
-    const struct tracked *t = request_volume(rq);
+    const struct managed_volume *v = request_volume(rq);
     const char *offset_text = field_text(rq->query, "offset");
     uint64_t offset = 0;
-    if (!t || !request_check_name(rq, "snapshot in `since`", field_text(rq->query, "since")))
+    if (!v || !request_check_name(rq, "snapshot in `since`", field_text(rq->query, "since")))
         return;
     if (*offset_text && (parse_size(offset_text, &offset) < 0 || offset % BLOCK_SIZE)) {
         api_fail(rq, 400, "invalid", "the offset must be a multiple of 4096");
         return;
     }
-    struct comparison *c = job_start(rq, sizeof *c, "compare snapshots of %s", group_name(t));
+    struct comparison *c = job_start(rq, sizeof *c, "compare snapshots of %s", managed_name(v));
     c->next_block = offset / BLOCK_SIZE;
     c->extents = json_array();
     c->job.on_end = end;
-    job_fetch_table(&c->job, t, false, begin);
+    job_fetch_snapshots(&c->job, v, false, begin);
 }

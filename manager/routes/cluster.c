@@ -28,13 +28,13 @@ void route_get_catalog(struct api_request *rq)
 /* ---- founding a catalog ---- */
 
 struct founding {
-    struct job job;
+    struct api_job job;
     bool rebuild, force;
     uint64_t generation;
     struct uuid member;
 };
 
-static void await_leader(struct job *job)
+static void await_leader(struct api_job *job)
 {
     const struct founding *f = container_of(job, struct founding, job);
     if (job->manager->term.generation >= f->generation && leader_name(job->manager))
@@ -93,7 +93,7 @@ static const struct inventory_node *choose_first_disk(const struct inventory *in
 
 static job_step_fn poll_before_founding;
 
-static void found(struct job *job)
+static void found(struct api_job *job)
 {
     struct founding *f = container_of(job, struct founding, job);
     struct manager *m = job->manager;
@@ -118,12 +118,12 @@ static void found(struct job *job)
         create_catalog(f, disk);
 }
 
-static void poll_before_founding(struct job *job)
+static void poll_before_founding(struct api_job *job)
 {
     job_refresh(job, COLLECT_ROWS, found);
 }
 
-static void end_founding(struct job *job)
+static void end_founding(struct api_job *job)
 {
     job->manager->founding = false;
 }
@@ -155,9 +155,9 @@ void route_get_settings(struct api_request *rq)
 
 void route_set_settings(struct api_request *rq)
 {
-    char why[REASON_BYTES] = "the request names no setting";
-    if (!json_object_size(rq->body) || settings_check(rq->manager, rq->body, why) < 0)
-        api_fail(rq, 400, "invalid", "%s", why);
+    struct why why = {"the request names no setting"};
+    if (!json_object_size(rq->body) || settings_check(rq->manager, rq->body, &why) < 0)
+        api_fail(rq, 400, "invalid", "%s", why.text);
     else if (request_check_stored(rq, settings_update(rq->manager, json_deep_copy(rq->body))))
         api_reply_when_durable(rq, 200, settings_to_json(rq->manager));
 }

@@ -12,7 +12,7 @@
 #define REPLICAS_DEFAULT 3
 
 struct creation {
-    struct job job;
+    struct api_job job;
     struct membership first;
     unsigned n_pending, n_created;
     int error;
@@ -25,33 +25,33 @@ struct creation {
     struct change pin; /* Its outcome does not matter to the caller if the creation fails. */
 };
 
-static void reply(struct job *job, const struct tracked *t, unsigned status)
+static void reply(struct api_job *job, const struct managed_volume *v, unsigned status)
 {
-    struct view v;
-    view_take(job->manager, &v);
-    json_t *volume = view_volume(&v, t), *texts = json_array();
-    json_t *warnings = health_space_warnings(&v.in), *warning;
+    struct view view;
+    view_take(job->manager, &view);
+    json_t *volume = view_volume(&view, v), *texts = json_array();
+    json_t *warnings = health_space_warnings(&view.in), *warning;
     size_t i;
     json_array_foreach(warnings, i, warning)
         json_array_append_new(texts, json_sprintf("%s; %s", field_text(warning, "message"),
                                                   field_text(warning, "advice")));
     json_object_set_new(volume, "warnings", texts);
     json_decref(warnings);
-    view_free(&v);
+    view_free(&view);
     job->rq->without_event |= status == 200; /* The volume existed. */
     api_reply(job->rq, status, volume);
 }
 
-static void on_reported(struct job *job)
+static void on_reported(struct api_job *job)
 {
-    reply(job, job->group, 201);
+    reply(job, job->volume, 201);
 }
 
-static void on_live(struct job *job)
+static void on_live(struct api_job *job)
 {
-    struct tracked *t = job->group;
-    log_info("volume %s was created with id %" PRIu64, group_name(t), t->id);
-    int err = group_update_record(t, json_pack("{ss sn}", "state", "live", "members"));
+    struct managed_volume *v = job->volume;
+    log_info("volume %s was created with id %" PRIu64, managed_name(v), v->id);
+    int err = managed_update_record(v, json_pack("{ss sn}", "state", "live", "members"));
     assert(err == 0); /* The record exists, and becomes shorter. */
     job_refresh_members(job, on_reported);
 }
@@ -73,9 +73,9 @@ static int add_pin(struct change *pin, struct membership *m)
 {
     const struct creation *c = pin->user;
     const struct uuid *id = &c->first.label.base.snapshot.id;
-    if (!table_find_pin(pin->group->table, c->job.group->id))
+    if (!table_find_pin(pin->group->volume->snapshots, c->job.volume->id))
         pin->table_change =
-            (struct table_change){.verb = TABLE_PIN, .id = *id, .clone = c->job.group->id};
+            (struct table_change){.verb = TABLE_PIN, .id = *id, .clone = c->job.volume->id};
     return 0;
 }
 
@@ -94,12 +94,12 @@ static void on_pinned(struct change *pin, int err)
 /* N7: the origin's log decides between this clone and a deletion of the snapshot. */
 static void pin_base(struct creation *c)
 {
-    struct tracked *origin = group_find(c->job.manager, c->origin);
+    struct managed_volume *origin = managed_find(c->job.manager, c->origin);
     c->pin = (struct change){
-        .edit = add_pin, .done = on_pinned, .requested = true, .needs_table = true, .user = c};
-    TEXT_SET(c->job.why, "its origin has not confirmed the clone in time");
-    if (origin && origin->membership.n_voters)
-        change_start(&c->pin, origin);
+        .edit = add_pin, .done = on_pinned, .requested = true, .needs_snapshots = true, .user = c};
+    because(&c->job.why, "its origin has not confirmed the clone in time");
+    if (origin && managed_has_label(origin))
+        change_start(&c->pin, &origin->first);
     else
         on_pinned(&c->pin, -EIDRM);
 }
@@ -125,30 +125,30 @@ static void on_member_created(void *user, const struct rpc_result *result)
                  c->n_created, c->first.n_voters, error_text(c->error));
 }
 
-static void create_members(struct job *job)
+static void create_members(struct api_job *job)
 {
     struct creation *c = container_of(job, struct creation, job);
-    TEXT_SET(job->why, "its disks have not answered in time");
+    because(&job->why, "its disks have not answered in time");
     c->n_pending = c->first.n_voters;
     for (unsigned i = 0; i < c->first.n_voters; i++)
-        member_send_create(job->manager, job->group->id, &c->first, &c->first.voter[i],
+        member_send_create(job->manager, job->volume->id, &c->first, &c->first.voter[i],
                            on_member_created, c);
 }
 
 /* If no order to become live can take effect, the tombstone frees the name at once. */
-static void end_creation(struct job *job)
+static void end_creation(struct api_job *job)
 {
-    struct tracked *t = job->group;
+    struct managed_volume *v = job->volume;
     change_cancel(&container_of(job, struct creation, job)->pin);
-    t->settled_ns = manager_now(job->manager);
-    if (!job->changed && !job->change.in_doubt && group_write_tombstone(t) == 0)
+    v->first.settled_ns = manager_now(job->manager);
+    if (!job->changed && !job->change.in_doubt && managed_write_tombstone(v) == 0)
         MARK("manager: a failed creation leaves a tombstone");
 }
 
 static void write_record(struct creation *c, uint64_t id, const uint32_t disks[MEMBERS_MAX])
 {
     struct manager *m = c->job.manager;
-    struct tracked *t = group_track(m, id);
+    struct managed_volume *v = managed_get(m, id);
     json_t *members = json_array();
     for (unsigned i = 0; i < c->first.n_voters; i++) {
         const struct node *disk = &m->inventory->disks.at[disks[i]]->node;
@@ -159,10 +159,10 @@ static void write_record(struct creation *c, uint64_t id, const uint32_t disks[M
                                "members", members);
     if (c->origin)
         json_object_set_new(record, "base", json_string(group_key(c->origin).text));
-    if (!request_check_stored(c->job.rq, group_update_record(t, record)))
+    if (!request_check_stored(c->job.rq, managed_update_record(v, record)))
         return;
-    group_learn(t, &c->first);
-    job_claim(&c->job, t);
+    group_learn(&v->first, &c->first);
+    job_claim(&c->job, v);
     c->job.on_end = end_creation;
     job_sync(&c->job, create_members);
 }
@@ -176,14 +176,14 @@ static void poll_and_begin(struct creation *c)
 }
 
 /* A repeated request finds the volume that the first one created. */
-static void meet_existing(struct creation *c, const struct tracked *t)
+static void meet_existing(struct creation *c, const struct managed_volume *v)
 {
-    const struct membership *ms = &t->membership;
-    if (t->orphan)
+    const struct membership *ms = &v->first.membership;
+    if (v->orphan)
         job_fail(&c->job, 409, "name_taken",
-                 "an orphan with the id %" PRIu64 " has this name; see `qbd status`", t->id);
-    else if (group_record_state(t) != RECORD_LIVE || t->n_jobs || ms->label.state != LABEL_LIVE ||
-             strcmp(group_name(t), c->first.label.name) != 0)
+                 "an orphan with the id %" PRIu64 " has this name; see `qbd status`", v->id);
+    else if (v->record_state != RECORD_LIVE || v->n_jobs || ms->label.state != LABEL_LIVE ||
+             strcmp(managed_name(v), c->first.label.name) != 0)
         job_retry(&c->job, begin, "an earlier request for this name is not finished");
     else if (ms->n_voters == 0)
         job_fail(&c->job, 409, "name_taken",
@@ -193,7 +193,7 @@ static void meet_existing(struct creation *c, const struct tracked *t)
                  "a volume with this name already exists; choose another name");
     else if (ms->size_blocks == c->first.size_blocks && ms->label.n_replicas == c->first.n_voters &&
              label_sector_bytes(&ms->label) == label_sector_bytes(&c->first.label))
-        reply(&c->job, t, 200);
+        reply(&c->job, v, 200);
     else
         job_fail(&c->job, 409, "name_taken",
                  "a volume with this name already exists (size %s, replicas %u, sector size %u); "
@@ -202,11 +202,11 @@ static void meet_existing(struct creation *c, const struct tracked *t)
                  label_sector_bytes(&ms->label));
 }
 
-static void begin(struct job *job)
+static void begin(struct api_job *job)
 {
     struct creation *c = container_of(job, struct creation, job);
     struct manager *m = job->manager;
-    const struct tracked *existing = name_user(m, c->first.label.name);
+    const struct managed_volume *existing = name_user(m, c->first.label.name);
     if (existing) {
         meet_existing(c, existing);
         return;
@@ -216,10 +216,10 @@ static void begin(struct job *job)
                            .n_wanted = c->first.n_voters,
                            .is_new_clone = c->first.label.flags & LABEL_CLONE};
     uint32_t disks[MEMBERS_MAX];
-    struct survey s;
-    survey_take(m, &s);
+    struct move_survey s;
+    move_survey_take(m, &s);
     int err = plan_place(&s.input, &g, disks);
-    survey_free(&s);
+    move_survey_free(&s);
 
     if (err < 0 && !c->has_polled)
         poll_and_begin(c);
@@ -233,7 +233,7 @@ static void begin(struct job *job)
                  "too few disks have room (a disk takes no new volume when it is %u %% full); add "
                  "a disk or delete volumes",
                  plan_fill_max_percent(&g));
-    else if (g.n_wanted > 1 && group_track(m, m->term.group)->membership.n_voters < 3)
+    else if (g.n_wanted > 1 && managed_get(m, m->term.group)->first.membership.n_voters < 3)
         job_retry(job, begin, "the catalog does not have three replicas yet");
     else
         write_record(c, g.id, disks);
@@ -242,19 +242,19 @@ static void begin(struct job *job)
 /* ---- the base of a clone ---- */
 
 /* Returns the length of the chain of bases that a clone of this volume would have. */
-static unsigned clone_depth(const struct tracked *origin)
+static unsigned clone_depth(const struct managed_volume *origin)
 {
     unsigned depth = 1;
-    for (; origin && origin->membership.label.base.group && depth <= CLONE_DEPTH_MAX; depth++)
-        origin = group_find(origin->manager, origin->membership.label.base.group);
+    for (; origin && managed_label(origin)->base.group && depth <= CLONE_DEPTH_MAX; depth++)
+        origin = managed_find(origin->manager, managed_label(origin)->base.group);
     /* A volume that no disk reports may have further bases. */
-    return origin && origin->membership.n_voters ? depth : 0;
+    return origin && managed_has_label(origin) ? depth : 0;
 }
 
-static void inherit(struct creation *c, const struct tracked *origin,
+static void inherit(struct creation *c, const struct managed_volume *origin,
                     const struct snapshot_row *row)
 {
-    const struct label *from = &origin->membership.label;
+    const struct label *from = managed_label(origin);
     struct label *label = &c->first.label;
     label->flags = LABEL_CLONE | (from->flags & LABEL_SMALL_SECTORS);
     label->base = (struct clone_base){origin->id, row->ref, row->size_blocks};
@@ -268,27 +268,27 @@ static void inherit(struct creation *c, const struct tracked *origin,
 }
 
 /* A clone does not wait for a poll of all disks, unless the last reports leave no place for it. */
-static void choose_base(struct job *job)
+static void choose_base(struct api_job *job)
 {
     struct creation *c = container_of(job, struct creation, job);
-    const struct tracked *origin = group_find(job->manager, c->origin);
+    const struct managed_volume *origin = managed_find(job->manager, c->origin);
     const struct snapshot_row *row = job_find_snapshot(job, origin, c->snapshot, false);
     if (!row)
         return;
     unsigned depth = clone_depth(origin);
     inherit(c, origin, row);
-    if (row->state != SNAPSHOT_LIVE || group_is_hidden(origin))
+    if (row->state != SNAPSHOT_LIVE || managed_is_hidden(origin))
         job_fail(job, 404, "not_found", "the snapshot %s was deleted", c->snapshot);
-    else if (origin->membership.label.level > LEVEL_MAX)
+    else if (managed_label(origin)->level > LEVEL_MAX)
         job_fail(job, 409, "refused", "its origin is too new for this manager; upgrade qbd");
     else if (depth == 0)
         job_fail(job, 503, "unavailable", "no disk reports a base of %s; see `qbd status`",
-                 group_name(origin));
+                 managed_name(origin));
     else if (depth > CLONE_DEPTH_MAX)
         job_fail(job, 409, "refused",
                  "a chain of clones is limited to a depth of %d; clone a snapshot that is closer "
                  "to the first volume, or flatten %s",
-                 CLONE_DEPTH_MAX, group_name(origin));
+                 CLONE_DEPTH_MAX, managed_name(origin));
     else if (c->first.size_blocks < row->size_blocks)
         job_fail(job, 400, "invalid", "a clone must be at least as large as its snapshot (%s)",
                  size_text(row->size_blocks * BLOCK_SIZE).s);
@@ -308,9 +308,9 @@ static void start_clone(struct creation *c, json_t *from)
         return;
     }
     c->origin = group_key_parse(id);
-    const struct tracked *origin = group_find(c->job.manager, c->origin);
-    if (origin && group_record_state(origin) == RECORD_LIVE)
-        job_fetch_table(&c->job, origin, false, choose_base);
+    const struct managed_volume *origin = managed_find(c->job.manager, c->origin);
+    if (origin && origin->record_state == RECORD_LIVE)
+        job_fetch_snapshots(&c->job, origin, false, choose_base);
     else
         job_fail(&c->job, 404, "not_found",
                  "there is no volume with the id %.64s; see `qbd volume list`", id);

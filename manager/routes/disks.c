@@ -33,7 +33,7 @@ struct inventory_node *request_disk(struct api_request *rq, const char *text, bo
 }
 
 struct emptying {
-    struct job job;
+    struct api_job job;
     bool lost; /* Otherwise the disk is drained. */
 };
 
@@ -45,12 +45,12 @@ static void start(struct api_request *rq, bool lost, job_step_fn *step)
     job_refresh(&e->job, COLLECT_ROWS, step);
 }
 
-static bool is_lost(struct job *job)
+static bool is_lost(struct api_job *job)
 {
     return container_of(job, struct emptying, job)->lost;
 }
 
-static void set_mark(struct job *job, const struct inventory_node *disk, bool on)
+static void set_mark(struct api_job *job, const struct inventory_node *disk, bool on)
 {
     struct manager *m = job->manager;
     const char *mark = is_lost(job) ? "lost" : "draining";
@@ -61,7 +61,7 @@ static void set_mark(struct job *job, const struct inventory_node *disk, bool on
     api_reply_when_durable(job->rq, on ? 202 : 200, progress_of(m, disk, NULL));
 }
 
-static void mark(struct job *job)
+static void mark(struct api_job *job)
 {
     struct api_request *rq = job->rq;
     const struct inventory_node *disk = request_disk(rq, rq->argument, is_lost(job));
@@ -79,14 +79,14 @@ static void mark(struct job *job)
         set_mark(job, disk, true);
 }
 
-static void unmark(struct job *job)
+static void unmark(struct api_job *job)
 {
     const struct inventory_node *disk = request_disk(job->rq, job->rq->argument, is_lost(job));
     if (disk)
         set_mark(job, disk, false);
 }
 
-static void report(struct job *job)
+static void report(struct api_job *job)
 {
     const struct inventory_node *disk = request_disk(job->rq, job->rq->argument, is_lost(job));
     if (disk)
@@ -127,7 +127,7 @@ bool request_check_unused(struct api_request *rq, const struct inventory_node *d
 {
     const char *name = disk->node.name;
     uint32_t n = disk_count_groups(rq->manager, &disk->node.identity);
-    const struct tracked *last = disk_find_last_copy(rq->manager, disk);
+    const struct managed_group *last = disk_find_last_copy(rq->manager, disk);
     bool works = disk_state(rq->manager, disk) == PLAN_DISK_UP;
     if (inventory_is_removed(disk) || request_has_flag(rq, "force"))
         return true;
@@ -135,14 +135,15 @@ bool request_check_unused(struct api_request *rq, const struct inventory_node *d
         api_fail(rq, 409, "disk_in_use",
                  "disk %s may have the last copy of volume %s, which has no majority; start its "
                  "disks, use `qbd recover`, or give it up with `qbd %s`",
-                 name, group_name(last), last->orphan ? "orphan delete" : "volume delete --force");
+                 name, managed_name(last->volume),
+                 last->volume->orphan ? "orphan delete" : "volume delete --force");
     else if (n)
         api_fail(rq, 409, "disk_in_use", "disk %s still has %u replica%s; run `qbd %s %s` first",
                  name, n, n == 1 ? "" : "s", works ? "disk drain" : "rebuild --lost", name);
     return !n && !last;
 }
 
-static void remove_disk(struct job *job)
+static void remove_disk(struct api_job *job)
 {
     struct api_request *rq = job->rq;
     const struct inventory_node *disk = request_disk(rq, rq->argument, true);
@@ -157,6 +158,6 @@ static void remove_disk(struct job *job)
 
 void route_remove_disk(struct api_request *rq)
 {
-    job_refresh(job_start(rq, sizeof(struct job), "remove disk %s", rq->argument), COLLECT_ROWS,
+    job_refresh(job_start(rq, sizeof(struct api_job), "remove disk %s", rq->argument), COLLECT_ROWS,
                 remove_disk);
 }

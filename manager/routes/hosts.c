@@ -68,7 +68,7 @@ static void remove_nodes(struct manager *m, const char *host)
         node_remove(m, &n.identity);
 }
 
-static void remove_host(struct job *job)
+static void remove_host(struct api_job *job)
 {
     struct api_request *rq = job->rq;
     struct manager *m = job->manager;
@@ -94,7 +94,7 @@ void route_remove_host(struct api_request *rq)
 {
     if (has_nodes(rq->manager->book, rq->argument) ||
         catalog_get(rq->catalog, "host", rq->argument))
-        job_refresh(job_start(rq, sizeof(struct job), "remove host %s", rq->argument),
+        job_refresh(job_start(rq, sizeof(struct api_job), "remove host %s", rq->argument),
                     COLLECT_HEALTH, remove_host);
     else
         fail_unknown(rq);

@@ -6,43 +6,43 @@
 
 #include "manager/routes/routes.h"
 
-void job_fail(struct job *job, unsigned status, const char *code, const char *format, ...)
+void job_fail(struct api_job *job, unsigned status, const char *code, const char *format, ...)
 {
-    char why[REASON_BYTES];
+    struct why why;
     va_list args;
     va_start(args, format);
-    vsnprintf(why, sizeof why, format, args);
+    vsnprintf(why.text, sizeof why.text, format, args);
     va_end(args);
     if (job->changed || job->change.in_doubt)
         api_fail(job->rq, 504, "outcome_unknown",
                  "the outcome of the request to %s is unknown: %s; it is safe to repeat it",
-                 job->action, why);
+                 job->action, why.text);
     else
-        api_fail(job->rq, status, code, "cannot %s: %s", job->action, why);
+        api_fail(job->rq, status, code, "cannot %s: %s", job->action, why.text);
 }
 
 static void on_deadline(struct timer *timer)
 {
-    struct job *job = container_of(timer, struct job, deadline);
+    struct api_job *job = container_of(timer, struct api_job, deadline);
     job_fail(job, 503, "unavailable", "%s; see `qbd status`",
-             job->change.group ? job->change.why : job->why);
+             job->change.group ? job->change.why.text : job->why.text);
 }
 
 static void resume(void *user)
 {
-    struct job *job = user;
+    struct api_job *job = user;
     job->step(job);
 }
 
 static void on_timer(struct timer *timer)
 {
-    resume(container_of(timer, struct job, timer));
+    resume(container_of(timer, struct api_job, timer));
 }
 
 void *job_start(struct api_request *rq, size_t size, const char *format, ...)
 {
     struct manager *m = rq->manager;
-    struct job *job = rq->job = calloc_must(1, size);
+    struct api_job *job = rq->job = calloc_must(1, size);
     va_list args;
     va_start(args, format);
     vsnprintf(job->action, sizeof job->action, format, args);
@@ -57,30 +57,30 @@ void *job_start(struct api_request *rq, size_t size, const char *format, ...)
     return job;
 }
 
-void job_claim(struct job *job, struct tracked *t)
+void job_claim(struct api_job *job, struct managed_volume *v)
 {
-    job->group = t;
-    t->n_jobs++;
+    job->volume = v;
+    v->n_jobs++;
 }
 
-void job_end(struct job *job)
+void job_end(struct api_job *job)
 {
     struct manager *m = job->manager;
     if (job->on_end)
         job->on_end(job);
     change_cancel(&job->change);
-    table_query_cancel(&job->query);
+    snapshots_query_cancel(&job->query);
     rpc_cancel(m->rpc, job);
     collector_cancel(m->collector, job);
     if (m->term.catalog)
         catalog_cancel(m->term.catalog, job);
     timer_cancel(m->reactor, &job->timer);
     timer_cancel(m->reactor, &job->deadline);
-    if (job->group) {
-        job->group->n_jobs--;
-        group_wake(job->group, 0);
+    if (job->volume) {
+        job->volume->n_jobs--;
+        managed_wake(job->volume, 0);
     }
-    if (job->group || job->changed)
+    if (job->volume || job->changed)
         moves_wake(m);
     job->rq->job = NULL;
     list_remove(&job->link);
@@ -91,56 +91,57 @@ void job_end(struct job *job)
 void jobs_abort(struct manager *m)
 {
     list_for_each_safe(p, &m->jobs) {
-        struct job *job = container_of(p, struct job, link);
+        struct api_job *job = container_of(p, struct api_job, link);
         if (!job->without_leader || m->on_closed)
             job_fail(job, 503, "no_leader", "%s no longer leads the cluster", m->self.name);
     }
 }
 
-static void await(struct job *job, job_step_fn *step, const char *why)
+static void await(struct api_job *job, job_step_fn *step, const char *why)
 {
     job->step = step;
-    TEXT_SET(job->why, why);
+    TEXT_SET(job->why.text, why);
 }
 
-void job_refresh(struct job *job, enum collector_depth depth, job_step_fn *step)
+void job_refresh(struct api_job *job, enum collector_depth depth, job_step_fn *step)
 {
     await(job, step, "the disks have not reported in time");
     collector_refresh(job->manager->collector, depth, resume, job);
 }
 
-void job_refresh_group(struct job *job, uint64_t group, job_step_fn *step)
+void job_refresh_group(struct api_job *job, uint64_t group, job_step_fn *step)
 {
     await(job, step, "its disks have not reported in time");
     collector_refresh_group(job->manager->collector, group, resume, job);
 }
 
-void job_refresh_members(struct job *job, job_step_fn *step)
+void job_refresh_members(struct api_job *job, job_step_fn *step)
 {
     await(job, step, "its disks have not reported in time");
-    collector_refresh_voters(job->manager->collector, &job->group->membership, resume, job);
+    collector_refresh_voters(job->manager->collector, &job->volume->first.membership, resume, job);
 }
 
-static void on_table(struct table_query *q, int err, const uint64_t *space)
+static void on_snapshots(struct snapshots_query *q, int err, const uint64_t *space)
 {
-    struct job *job = container_of(q, struct job, query);
-    const struct tracked *t = group_find(job->manager, q->group);
+    struct api_job *job = container_of(q, struct api_job, query);
+    const struct managed_volume *v = managed_find(job->manager, q->volume);
     job->space = space;
-    if (!t)
+    if (!v)
         job_fail(job, 404, "not_found", "the volume was deleted");
-    else if (group_has_table(t))
+    else if (managed_knows_snapshots(v))
         resume(job);
     else
         job_fail(job, 503, "unavailable",
-                 "no replica of %s answers with its snapshots; see `qbd status`", group_name(t));
+                 "no replica of %s answers with its snapshots; see `qbd status`", managed_name(v));
 }
 
-void job_fetch_table(struct job *job, const struct tracked *t, bool wants_space, job_step_fn *step)
+void job_fetch_snapshots(struct api_job *job, const struct managed_volume *v, bool wants_space,
+                         job_step_fn *step)
 {
     await(job, step, "no replica has sent the list of snapshots");
     job->query.wants_space = wants_space;
-    job->query.done = on_table;
-    table_query_start(&job->query, t);
+    job->query.done = on_snapshots;
+    snapshots_query_start(&job->query, v);
 }
 
 /* jobs_abort() runs before the catalog is closed, so a job never sees a failed sync. */
@@ -150,28 +151,28 @@ static void on_synced(void *user, int err)
     resume(user);
 }
 
-void job_sync(struct job *job, job_step_fn *step)
+void job_sync(struct api_job *job, job_step_fn *step)
 {
     await(job, step, "the catalog could not be written in time");
     catalog_sync(job->manager->term.catalog, on_synced, job);
 }
 
-void job_sleep(struct job *job, uint64_t delay_ns, job_step_fn *step)
+void job_sleep(struct api_job *job, uint64_t delay_ns, job_step_fn *step)
 {
     job->step = step;
     timer_set(job->manager->reactor, &job->timer, manager_now(job->manager) + delay_ns);
 }
 
-void job_retry(struct job *job, job_step_fn *step, const char *format, ...)
+void job_retry(struct api_job *job, job_step_fn *step, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
-    vsnprintf(job->why, sizeof job->why, format, args);
+    vsnprintf(job->why.text, sizeof job->why.text, format, args);
     va_end(args);
     job_sleep(job, manager_backoff_ns(job->manager, job->started_ns), step);
 }
 
-void job_fail_change(struct job *job, const struct change *c, int err)
+void job_fail_change(struct api_job *job, const struct change *c, int err)
 {
     static const struct {
         int err;
@@ -185,12 +186,12 @@ void job_fail_change(struct job *job, const struct change *c, int err)
     while (refusals[i].err && refusals[i].err != err)
         i++;
     job_fail(job, refusals[i].status, refusals[i].code, "%s",
-             err == -EIDRM ? "the volume was deleted" : c->why);
+             err == -EIDRM ? "the volume was deleted" : c->why.text);
 }
 
 static void on_change_done(struct change *c, int err)
 {
-    struct job *job = c->user;
+    struct api_job *job = c->user;
     bool deleting = strcmp(job->rq->method, "DELETE") == 0;
     if (err == 0 || (err == -EIDRM && deleting)) {
         job->changed = true;
@@ -200,15 +201,15 @@ static void on_change_done(struct change *c, int err)
     }
 }
 
-void job_change(struct job *job, int (*edit)(struct change *c, struct membership *m),
+void job_change(struct api_job *job, int (*edit)(struct change *c, struct membership *m),
                 job_step_fn *step)
 {
-    struct tracked *t = job->group;
-    if (t->membership.n_voters == 0) {
+    struct managed_volume *v = job->volume;
+    if (!managed_has_label(v)) {
         job_fail(job, 503, "unavailable", "no disk reports it; see `qbd status`");
         return;
     }
-    if (t->membership.label.level > LEVEL_MAX) {
+    if (managed_label(v)->level > LEVEL_MAX) {
         job_fail(job, 409, "refused", "its format is too new for this manager; upgrade qbd");
         return;
     }
@@ -217,10 +218,10 @@ void job_change(struct job *job, int (*edit)(struct change *c, struct membership
     job->change.done = on_change_done;
     job->change.requested = true;
     job->change.user = job;
-    change_start(&job->change, t);
+    change_start(&job->change, &v->first);
 }
 
-static void send_result(struct job *job)
+static void send_result(struct api_job *job)
 {
     settings_publish(job->manager);
     api_reply(job->rq, job->status, json_incref(job->result));
@@ -228,7 +229,8 @@ static void send_result(struct job *job)
 
 void api_reply_when_durable(struct api_request *rq, unsigned status, json_t *json)
 {
-    struct job *job = rq->job ? rq->job : job_start(rq, sizeof *job, "%s %s", rq->method, rq->path);
+    struct api_job *job =
+        rq->job ? rq->job : job_start(rq, sizeof *job, "%s %s", rq->method, rq->path);
     job->changed = true;
     job->status = status;
     job->result = json;

@@ -20,7 +20,7 @@
 #define EVENTS_PER_REPLY_MAX 1000u
 
 /* It exists during one term of leadership. */
-struct observer {
+struct cluster_observer {
     struct manager *manager;
     struct conditions conditions;
     struct load_history load;
@@ -31,8 +31,8 @@ struct observer {
 
 /* ---- conditions ---- */
 
-static void note_daemons(struct observer *o, const struct inventory_nodes *nodes, const char *noun,
-                         const char *down_code, const char *up_code)
+static void note_daemons(struct cluster_observer *o, const struct inventory_nodes *nodes,
+                         const char *noun, const char *down_code, const char *up_code)
 {
     for (uint32_t i = 0; i < nodes->n; i++) {
         const struct inventory_node *n = nodes->at[i];
@@ -56,14 +56,14 @@ static void note_daemons(struct observer *o, const struct inventory_nodes *nodes
     }
 }
 
-static void note_problem(struct observer *o, const json_t *problem)
+static void note_problem(struct cluster_observer *o, const json_t *problem)
 {
     /* The events of the daemons and of the volumes' health say the same. */
     static const char *const repeated[] = {"disk_down", "manager_down", "frontend_silent",
                                            "replica_not_up_to_date"};
     const char *code = field_text(problem, "code"), *message = field_text(problem, "message");
     const json_t *volumes = json_object_get(problem, "volumes");
-    const struct tracked *t =
+    const struct managed_volume *v =
         json_array_size(volumes) == 1
             ? name_owner(o->manager, json_string_value(json_array_get(volumes, 0)))
             : NULL;
@@ -77,12 +77,12 @@ static void note_problem(struct observer *o, const json_t *problem)
                                         .begin = {.severity = field_text(problem, "level"),
                                                   .code = code,
                                                   .message = message,
-                                                  .volume_id = t ? t->id : 0},
+                                                  .volume_id = v ? v->id : 0},
                                         .end_code = "problem_ended",
                                         .end_message = end.text});
 }
 
-static void note_volumes(struct observer *o, const json_t *volumes)
+static void note_volumes(struct cluster_observer *o, const json_t *volumes)
 {
     uint64_t total = field_number(volumes, "total"), n = total - field_number(volumes, "healthy");
     struct why text;
@@ -102,7 +102,7 @@ static void note_volumes(struct observer *o, const json_t *volumes)
 }
 
 /* A small replica may be created and complete between two looks. Returns true if any is noted. */
-static bool note_healing(struct observer *o, const json_t *resync)
+static bool note_healing(struct cluster_observer *o, const json_t *resync)
 {
     uint64_t n_created = o->manager->term.n_learners_created - o->n_learners_created;
     uint64_t n = max_u64(field_number(resync, "replicas"), n_created);
@@ -125,7 +125,7 @@ static bool note_healing(struct observer *o, const json_t *resync)
 
 static void look(void *user)
 {
-    struct observer *o = user;
+    struct cluster_observer *o = user;
     struct manager *m = o->manager;
     const struct inventory *inv = m->inventory;
     struct view v;
@@ -188,7 +188,7 @@ void observer_begin(struct manager *m)
 
 void observer_tick(struct manager *m)
 {
-    struct observer *o = m->observer;
+    struct cluster_observer *o = m->observer;
     struct capacity_sample capacity = measure_capacity(m);
     bool is_wanted = o->must_look_again || o->looked_version != m->inventory->version;
     load_take(&o->load, m->inventory, manager_now(m), capacity.time_s);

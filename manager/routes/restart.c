@@ -51,7 +51,7 @@ static json_t *other_maintenance(const struct api_request *rq)
     return NULL;
 }
 
-static void begin(struct job *job)
+static void begin(struct api_job *job)
 {
     struct api_request *rq = job->rq;
     struct view v;
@@ -71,11 +71,11 @@ void route_begin_restart(struct api_request *rq)
 {
     int force;
     if (request_unpack(rq, "{s?b}", "force", &force))
-        job_refresh(job_start(rq, sizeof(struct job), "restart host %s", rq->argument),
+        job_refresh(job_start(rq, sizeof(struct api_job), "restart host %s", rq->argument),
                     COLLECT_HEALTH, begin);
 }
 
-static void end(struct job *job)
+static void end(struct api_job *job)
 {
     struct view v;
     view_take(job->manager, &v);
@@ -85,6 +85,6 @@ static void end(struct job *job)
 
 void route_end_restart(struct api_request *rq)
 {
-    job_refresh(job_start(rq, sizeof(struct job), "end the restart of host %s", rq->argument),
+    job_refresh(job_start(rq, sizeof(struct api_job), "end the restart of host %s", rq->argument),
                 COLLECT_HEALTH, end);
 }

@@ -5,7 +5,7 @@
 #include "manager/routes/routes.h"
 
 struct rewrite {
-    struct job job;
+    struct api_job job;
     enum label_job kind;
     int force;
     /* Only for a rollback: */
@@ -14,31 +14,31 @@ struct rewrite {
     uint64_t token, token_slot; /* The last order's token or 0, and the revision that it named. */
 };
 
-static void reply(struct job *job, unsigned status)
+static void reply(struct api_job *job, unsigned status)
 {
-    const struct tracked *t = job->group;
-    const struct label *label = &t->membership.label;
+    const struct managed_volume *v = job->volume;
+    const struct label *label = managed_label(v);
     enum label_job kind = container_of(job, struct rewrite, job)->kind;
     bool running = label->job == kind;
     /* A job that was canceled or has failed is neither running nor done. */
     bool done =
         kind == LABEL_JOB_FLATTEN ? !label->base.group : label->rollback_state == ROLLBACK_DONE;
-    uint64_t total = running ? t->progress.total_bytes : 0;
-    uint64_t left = total - min_u64(t->progress.done_bytes, total);
+    uint64_t total = running ? v->progress.total_bytes : 0;
+    uint64_t left = total - min_u64(v->progress.done_bytes, total);
     api_reply(job->rq, status,
-              json_pack("{ss ss sb sb sI sI ss? so*}", "id", group_key(t->id).text, "name",
+              json_pack("{ss ss sb sb sI sI ss? so*}", "id", group_key(v->id).text, "name",
                         label->name, "done", done, "running", running, "total_bytes",
                         (json_int_t)total, "left_bytes", (json_int_t)left, "blocked",
-                        running ? group_job_obstacle(t) : NULL, "rollback",
+                        running ? managed_job_obstacle(v) : NULL, "rollback",
                         kind == LABEL_JOB_ROLLBACK ? health_rollback(label) : NULL));
 }
 
-static void reply_accepted(struct job *job)
+static void reply_accepted(struct api_job *job)
 {
     reply(job, 202);
 }
 
-static void reply_state(struct job *job)
+static void reply_state(struct api_job *job)
 {
     reply(job, 200);
 }
@@ -46,12 +46,12 @@ static void reply_state(struct job *job)
 /* Returns NULL after it has ended the request. */
 static struct rewrite *start(struct api_request *rq, enum label_job kind, const char *action)
 {
-    struct tracked *t = request_volume(rq);
-    if (!t)
+    struct managed_volume *v = request_volume(rq);
+    if (!v)
         return NULL;
-    struct rewrite *r = job_start(rq, sizeof *r, "%s volume %s", action, group_name(t));
+    struct rewrite *r = job_start(rq, sizeof *r, "%s volume %s", action, managed_name(v));
     r->kind = kind;
-    job_claim(&r->job, t);
+    job_claim(&r->job, v);
     return r;
 }
 
@@ -71,7 +71,7 @@ static const struct inventory_member *fullest_voter(const struct change *c)
     const struct inventory_member *fullest = NULL;
     for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
         if (inventory_member_works(m) && (!fullest || room_bytes(m) < room_bytes(fullest)) &&
-            membership_has_voter(&c->group->membership, &m->row.identity))
+            membership_stores_data(&c->group->membership, &m->row.identity))
             fullest = m;
     return fullest;
 }
@@ -88,16 +88,17 @@ static int check_room(struct change *c, uint64_t need_bytes)
 }
 
 /* Returns an upper bound for the data that a clone reads from its bases. */
-static uint64_t base_bytes(const struct tracked *t)
+static uint64_t base_bytes(const struct managed_volume *v)
 {
-    const struct clone_base *base = &t->membership.label.base;
+    const struct clone_base *base = &managed_label(v)->base;
     uint64_t size_bytes = base->size_blocks * BLOCK_SIZE, sum = 0;
     for (unsigned depth = 0; base->group && depth < CLONE_DEPTH_MAX; depth++) {
-        const struct inventory_group *g = inventory_find_group(t->manager->inventory, base->group);
-        if (!g)
+        const struct inventory_group *reports =
+            inventory_find_group(v->manager->inventory, base->group);
+        if (!reports)
             break;
-        sum += inventory_stored_bytes(g);
-        base = &g->membership.label.base;
+        sum += inventory_stored_bytes(reports);
+        base = &reports->membership.label.base;
     }
     return min_u64(sum, size_bytes);
 }
@@ -112,13 +113,13 @@ static int begin_flatten(struct change *c, struct membership *m)
         return change_refuse(c, -EINVAL, "it is not a clone");
     if (!m->label.base.group || m->label.job == LABEL_JOB_FLATTEN)
         return 0;
-    if (table_count_snapshots(c->group->table) > 0)
+    if (table_count_snapshots(c->group->volume->snapshots) > 0)
         return change_refuse(c, -EINVAL,
                              "its own snapshots need its base; delete them first (see `qbd "
                              "snapshot list %s`)",
                              m->label.name);
     m->label.job = LABEL_JOB_FLATTEN;
-    return check_room(c, base_bytes(c->group));
+    return check_room(c, base_bytes(c->group->volume));
 }
 
 void route_flatten(struct api_request *rq)
@@ -126,7 +127,7 @@ void route_flatten(struct api_request *rq)
     struct rewrite *r = start(rq, LABEL_JOB_FLATTEN, "flatten");
     if (!r || !request_unpack(rq, "{s?b}", "force", &r->force))
         return;
-    r->job.change.needs_table = true;
+    r->job.change.needs_snapshots = true;
     job_change(&r->job, begin_flatten, reply_accepted);
 }
 
@@ -146,7 +147,7 @@ static int begin_rollback(struct change *c, struct membership *m)
         return err;
     /* A repeated request joins the rollback, unless that needs a new figure for its room. */
     if (label->job == LABEL_JOB_ROLLBACK && label->rollback_to == row->ref.at.slot &&
-        c->group->progress.error != EDQUOT)
+        c->group->volume->progress.error != EDQUOT)
         return 0;
     if (label->attached_to[0])
         return change_refuse(c, -EPERM, "it is attached to %s; run `qbd detach %s` there first",
@@ -167,17 +168,17 @@ static int begin_rollback(struct change *c, struct membership *m)
     return 0;
 }
 
-static void on_rollback_begun(struct job *job)
+static void on_rollback_begun(struct api_job *job)
 {
-    log_info("volume %s is being rolled back to %s", group_name(job->group),
+    log_info("volume %s is being rolled back to %s", managed_name(job->volume),
              container_of(job, struct rewrite, job)->snapshot);
     reply_accepted(job);
 }
 
 /* The free space must reflect the writes that led to the wish for a rollback. */
-static void order_rollback(struct job *job)
+static void order_rollback(struct api_job *job)
 {
-    job->change.needs_table = true;
+    job->change.needs_snapshots = true;
     job_change(job, begin_rollback, on_rollback_begun);
 }
 
@@ -230,14 +231,15 @@ static void get_progress(struct api_request *rq, enum label_job kind)
     struct rewrite *r = start(rq, kind, "read the progress of");
     if (!r)
         return;
-    struct job *job = &r->job;
-    if (job->group->membership.n_voters == 0) {
+    struct api_job *job = &r->job;
+    if (!managed_has_label(job->volume)) {
         job_fail(job, 503, "unavailable", "no disk reports it; see `qbd status`");
-    } else if (job->group->membership.label.job != kind || !rule_has_majority(job->group, 0)) {
+    } else if (managed_label(job->volume)->job != kind ||
+               !rule_has_majority(&job->volume->first, 0)) {
         reply_state(job);
     } else {
         job->change = (struct change){.done = on_asked, .user = job};
-        change_start(&job->change, job->group);
+        change_start(&job->change, &job->volume->first);
     }
 }
 

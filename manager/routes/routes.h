@@ -1,15 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The handlers of the API's routes (manager/api.h), and what they share. */
+/* The handlers of the API's routes (openapi.json), and what they share. */
 #ifndef QBD_MANAGER_ROUTES_ROUTES_H
 #define QBD_MANAGER_ROUTES_ROUTES_H
 
-#include "manager/api.h"
+#include "manager/routes/router.h"
 #include "manager/control/rules.h"
+#include "manager/schedule/launcher.h"
 
 /* ---- router.c ---- */
 
 void routes_init(struct manager *m);
 void routes_free(struct manager *m);
+
+/* ---- request.c ---- */
 
 /* The following functions end the request if they return false. */
 
@@ -41,23 +44,24 @@ void logins_identify(struct api_request *rq);
 
 /* ---- job.c ---- */
 
-struct job;
-typedef void job_step_fn(struct job *job);
+struct api_job;
+typedef void job_step_fn(struct api_job *job);
 
 /* A request that takes several steps. api_reply() and api_fail() cancel and free it. It fails by
  * itself at its deadline, and when the term of leadership ends. */
-struct job {
+struct api_job {
     struct manager *manager;
     struct api_request *rq;
-    struct tracked *group; /* Set by job_claim(). */
+    struct managed_volume *volume; /* Set by job_claim(). */
     struct change change;
-    struct table_query query;
-    const uint64_t *space; /* As in table_query.done, during the step after job_fetch_table(). */
-    bool changed;          /* From now on, a failure is reported as an unknown outcome. */
-    bool without_leader;   /* It survives the end of a term. */
-    job_step_fn *on_end;   /* Optional. */
-    char action[160];      /* For messages, such as "delete volume db". */
-    char why[REASON_BYTES];
+    struct snapshots_query query;
+    const uint64_t
+        *space;   /* As in snapshots_query.done, during the step after job_fetch_snapshots(). */
+    bool changed; /* From now on, a failure is reported as an unknown outcome. */
+    bool without_leader; /* It survives the end of a term. */
+    job_step_fn *on_end; /* Optional. */
+    char action[160];    /* For messages, such as "delete volume db". */
+    struct why why;
     uint64_t started_ns;
     /* Private: */
     struct list link;
@@ -69,32 +73,32 @@ struct job {
 
 /* Returns `size` zeroed bytes that begin with the job. The format gives its action. */
 void *job_start(struct api_request *rq, size_t size, const char *format, ...) PRINTF_LIKE(3, 4);
-/* Keeps the control loop away from the group until the job ends. */
-void job_claim(struct job *job, struct tracked *t);
+/* Keeps the control loop away from the volume until the job ends. */
+void job_claim(struct api_job *job, struct managed_volume *v);
 /* Ends the request with "cannot ACTION: REASON", or with an unknown outcome. */
-void job_fail(struct job *job, unsigned status, const char *code, const char *format, ...)
+void job_fail(struct api_job *job, unsigned status, const char *code, const char *format, ...)
     PRINTF_LIKE(4, 5);
-void job_end(struct job *job);
+void job_end(struct api_job *job);
 void jobs_abort(struct manager *m);
 
 /* Each of these functions continues with `step` later. */
 
-void job_refresh(struct job *job, enum collector_depth depth, job_step_fn *step);
-void job_refresh_group(struct job *job, uint64_t group, job_step_fn *step);
-void job_refresh_members(struct job *job, job_step_fn *step); /* Of the claimed group. */
-/* During `step`, the group job->query.group exists and has its table. A failure ends the request.
- */
-void job_fetch_table(struct job *job, const struct tracked *t, bool wants_space, job_step_fn *step);
-void job_sync(struct job *job, job_step_fn *step);
-void job_sleep(struct job *job, uint64_t delay_ns, job_step_fn *step);
+void job_refresh(struct api_job *job, enum collector_depth depth, job_step_fn *step);
+void job_refresh_group(struct api_job *job, uint64_t group, job_step_fn *step);
+void job_refresh_members(struct api_job *job, job_step_fn *step); /* Of the claimed volume. */
+/* During `step`, job->query.volume exists and its snapshots are known. A failure ends the job. */
+void job_fetch_snapshots(struct api_job *job, const struct managed_volume *v, bool wants_space,
+                         job_step_fn *step);
+void job_sync(struct api_job *job, job_step_fn *step);
+void job_sleep(struct api_job *job, uint64_t delay_ns, job_step_fn *step);
 /* Waits briefly. The format says what is missing, in case the deadline passes. */
-void job_retry(struct job *job, job_step_fn *step, const char *format, ...) PRINTF_LIKE(3, 4);
-/* Changes the claimed group. c->user is the job. A refusal ends the request. */
-void job_change(struct job *job, int (*edit)(struct change *c, struct membership *m),
+void job_retry(struct api_job *job, job_step_fn *step, const char *format, ...) PRINTF_LIKE(3, 4);
+/* Changes the claimed volume. c->user is the job. A refusal ends the request. */
+void job_change(struct api_job *job, int (*edit)(struct change *c, struct membership *m),
                 job_step_fn *step);
 
 /* Ends the request after a change has failed. */
-void job_fail_change(struct job *job, const struct change *c, int err);
+void job_fail_change(struct api_job *job, const struct change *c, int err);
 
 /* ---- snapshots.c ---- */
 
@@ -103,8 +107,8 @@ static inline bool label_is_visible(const struct label *label)
     return label->state == LABEL_LIVE && !(label->flags & LABEL_HIDDEN);
 }
 
-/* Finds a snapshot in t->table by its name or id. It ends the request if it returns NULL. */
-const struct snapshot_row *job_find_snapshot(struct job *job, const struct tracked *t,
+/* Finds a snapshot in v->snapshots by its name or id. It ends the request if it returns NULL. */
+const struct snapshot_row *job_find_snapshot(struct api_job *job, const struct managed_volume *v,
                                              const char *text, bool or_bookmark);
 /* For an `edit`. It finds a row by `text` and sets *id, or by *id if an earlier attempt has set
  * that. Returns 0, or -ENOENT and sets *ret to NULL. */
@@ -122,7 +126,7 @@ struct view {
 };
 void view_take(struct manager *m, struct view *ret);
 void view_free(struct view *v);
-json_t *view_volume(const struct view *v, const struct tracked *t);
+json_t *view_volume(const struct view *view, const struct managed_volume *v);
 json_t *view_status(const struct manager *m, const struct view *v); /* Only during a term. */
 /* Returns the URL of a manager's web page, or NULL if it is unknown. */
 json_t *view_page(const struct manager *m, const struct uuid *manager);
@@ -136,7 +140,7 @@ void observer_end(struct manager *m); /* Does nothing unless observer_begin() wa
 /* ---- volumes.c, disks.c: these functions end the request if they return NULL or false ---- */
 
 /* Returns the live volume whose id is the request's argument. */
-struct tracked *request_volume(struct api_request *rq);
+struct managed_volume *request_volume(struct api_request *rq);
 bool request_check_size(struct api_request *rq, json_int_t size_bytes);
 bool request_check_replicas(struct api_request *rq, json_int_t n);
 /* Finds a disk by its id or name. Of two disks with one name, `older` selects the replaced one. */
@@ -145,10 +149,10 @@ bool request_check_unused(struct api_request *rq, const struct inventory_node *d
 
 /* ---- progress.c ---- */
 
-/* Describes how far the members have left a disk. If `only` is set, other groups are ignored. With
+/* Describes how far the members have left a disk. If `only` is set, other volumes are ignored. With
  * no disk, the work is done. */
 json_t *progress_of(struct manager *m, const struct inventory_node *disk,
-                    const struct tracked *only);
+                    const struct managed_volume *only);
 
 /* ---- restart.c ---- */
 

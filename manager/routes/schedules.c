@@ -18,10 +18,10 @@ static struct catalog *host_catalog(void *user)
 static const char *host_volume_name(void *user, const char *key)
 {
     const struct manager *m = user;
-    const struct tracked *t = hash_get(&m->term.groups, group_key_parse(key));
-    if (!t || group_record_state(t) == RECORD_DELETED || t->membership.label.flags & LABEL_HIDDEN)
+    const struct managed_volume *v = managed_peek(m, group_key_parse(key));
+    if (!v || v->record_state == RECORD_DELETED || managed_label(v)->flags & LABEL_HIDDEN)
         return NULL;
-    return group_name(t);
+    return managed_name(v);
 }
 
 static void host_submit(void *user, struct api_request *rq)
@@ -45,25 +45,26 @@ static const char *requested_name(const struct api_request *rq)
 }
 
 /* Like request_volume(), and also returns the key of the schedule that the query names. */
-static const struct tracked *request_schedule(struct api_request *rq, struct schedule_key *ret_key)
+static const struct managed_volume *request_schedule(struct api_request *rq,
+                                                     struct schedule_key *ret_key)
 {
-    const struct tracked *t = request_volume(rq);
-    if (!t || !request_check_name(rq, "schedule", requested_name(rq)))
+    const struct managed_volume *v = request_volume(rq);
+    if (!v || !request_check_name(rq, "schedule", requested_name(rq)))
         return NULL;
     *ret_key = schedule_key(rq->argument, requested_name(rq));
-    return t;
+    return v;
 }
 
-static json_t *describe(struct api_request *rq, const struct tracked *t,
+static json_t *describe(struct api_request *rq, const struct managed_volume *v,
                         const struct schedule_key *key)
 {
     struct schedule s;
     if (schedule_find(rq->catalog, key->text, &s))
-        return schedule_describe(&s, group_name(t), wall_clock_s(rq->manager->reactor));
+        return schedule_describe(&s, managed_name(v), wall_clock_s(rq->manager->reactor));
     api_fail(rq, 404, "not_found",
              "the volume %s has no schedule with the name %s; `qbd schedule list` shows the names "
              "for --name",
-             group_name(t), requested_name(rq));
+             managed_name(v), requested_name(rq));
     return NULL;
 }
 
@@ -77,8 +78,8 @@ void route_list_schedules(struct api_request *rq)
 void route_get_schedule(struct api_request *rq)
 {
     struct schedule_key key;
-    const struct tracked *t = request_schedule(rq, &key);
-    json_t *schedule = t ? describe(rq, t, &key) : NULL;
+    const struct managed_volume *v = request_schedule(rq, &key);
+    json_t *schedule = v ? describe(rq, v, &key) : NULL;
     if (schedule)
         api_reply(rq, 200, schedule);
 }
@@ -87,10 +88,10 @@ void route_set_schedule(struct api_request *rq)
 {
     struct manager *m = rq->manager;
     struct schedule_key key;
-    const struct tracked *t = request_schedule(rq, &key);
+    const struct managed_volume *v = request_schedule(rq, &key);
     struct schedule old;
     struct why why;
-    if (!t)
+    if (!v)
         return;
     bool exists = schedule_find(rq->catalog, key.text, &old);
     json_t *changes = NULL;
@@ -102,25 +103,25 @@ void route_set_schedule(struct api_request *rq)
     if (!changes ||
         schedule_check_room(rq->catalog, key.text, field_number(changes, "keep"), &why) < 0) {
         json_decref(changes);
-        api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s", group_name(t),
+        api_fail(rq, 400, "invalid", "cannot set the schedule of volume %s: %s", managed_name(v),
                  why.text);
         return;
     }
     if (!exists) /* An unreadable record must not leave any of its members. */
         catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);
     if (request_check_stored(rq, catalog_update(rq->catalog, SCHEDULE_KIND, key.text, changes)))
-        api_reply_when_durable(rq, 200, describe(rq, t, &key));
+        api_reply_when_durable(rq, 200, describe(rq, v, &key));
 }
 
 void route_delete_schedule(struct api_request *rq)
 {
     struct schedule_key key;
-    const struct tracked *t = request_schedule(rq, &key);
-    json_t *schedule = t ? describe(rq, t, &key) : NULL;
+    const struct managed_volume *v = request_schedule(rq, &key);
+    json_t *schedule = v ? describe(rq, v, &key) : NULL;
     if (!schedule)
         return;
     catalog_delete(rq->catalog, SCHEDULE_KIND, key.text);
-    log_info("the schedule %s of volume %s was deleted", requested_name(rq), group_name(t));
+    log_info("the schedule %s of volume %s was deleted", requested_name(rq), managed_name(v));
     api_reply_when_durable(rq, 200, schedule);
 }
 
@@ -211,14 +212,14 @@ void route_cancel_backup_job(struct api_request *rq)
 /* ---- the backups of a volume ---- */
 
 struct listing {
-    struct job job;
+    struct api_job job;
     json_t *request;
     struct backup_job *child; /* NULL while another listing runs. */
 };
 
 /* Viewers may list backups, so only one listing runs at a time. The other children are left for the
  * backups themselves. */
-static void await_listing(struct job *job)
+static void await_listing(struct api_job *job)
 {
     struct listing *l = container_of(job, struct listing, job);
     struct scheduler *s = job->manager->scheduler;
@@ -236,7 +237,7 @@ static void await_listing(struct job *job)
                             json_deep_copy(l->child->result)));
 }
 
-static void end_listing(struct job *job)
+static void end_listing(struct api_job *job)
 {
     struct listing *l = container_of(job, struct listing, job);
     if (l->child) {
@@ -249,9 +250,9 @@ static void end_listing(struct job *job)
 void route_list_backups(struct api_request *rq)
 {
     struct schedule_key key;
-    const struct tracked *t = request_schedule(rq, &key);
+    const struct managed_volume *v = request_schedule(rq, &key);
     struct schedule s;
-    if (!t)
+    if (!v)
         return;
     bool has_target = schedule_find(rq->catalog, key.text, &s) && *s.target;
     /* The first backup creates the target. */
@@ -260,7 +261,7 @@ void route_list_backups(struct api_request *rq)
                   json_pack("{ss? s[]}", "target", has_target ? s.target : NULL, "backups"));
         return;
     }
-    struct listing *l = job_start(rq, sizeof *l, "list the backups of volume %s", group_name(t));
+    struct listing *l = job_start(rq, sizeof *l, "list the backups of volume %s", managed_name(v));
     l->job.on_end = end_listing;
     l->request = schedule_backup_request(&s, "list");
     json_object_set_new(l->request, "backup", json_string(rq->argument));

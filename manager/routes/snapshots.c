@@ -19,25 +19,25 @@ static const struct snapshot_row *find_row(const struct group_table *table, cons
     return snapshot_id_parse(text, &id) ? table_find_id(table, &id) : table_find_name(table, text);
 }
 
-const struct snapshot_row *job_find_snapshot(struct job *job, const struct tracked *t,
+const struct snapshot_row *job_find_snapshot(struct api_job *job, const struct managed_volume *v,
                                              const char *text, bool or_bookmark)
 {
-    const struct snapshot_row *row = find_row(t->table, text);
+    const struct snapshot_row *row = find_row(v->snapshots, text);
     if (row && (or_bookmark || snapshot_has_data(row)))
         return row;
     job_fail(job, 404, "not_found", "volume %s has no snapshot %.64s; see `qbd snapshot list %s`",
-             group_name(t), text, group_name(t));
+             managed_name(v), text, managed_name(v));
     return NULL;
 }
 
 int change_find_snapshot(struct change *c, const char *text, struct uuid *id,
                          const struct snapshot_row **ret)
 {
-    const struct group_table *table = c->group->table;
+    const struct group_table *table = c->group->volume->snapshots;
     *ret = uuid_is_zero(id) ? find_row(table, text) : table_find_id(table, id);
     if (!*ret)
         return change_refuse(c, -ENOENT, "there is no such snapshot; see `qbd snapshot list %s`",
-                             group_name(c->group));
+                             managed_name(c->group->volume));
     *id = (*ret)->ref.id;
     return 0;
 }
@@ -52,26 +52,26 @@ static json_t *time_json(uint64_t seconds)
 }
 
 /* `frees_bytes` is NULL if it is unknown. */
-static json_t *describe(const struct tracked *t, const struct snapshot_row *row,
+static json_t *describe(const struct managed_volume *v, const struct snapshot_row *row,
                         const uint64_t *frees_bytes)
 {
-    bool hidden = row->state == SNAPSHOT_HIDDEN || group_is_hidden(t);
+    bool hidden = row->state == SNAPSHOT_HIDDEN || managed_is_hidden(v);
     const char *state = !snapshot_has_data(row) ? "bookmark" : hidden ? "hidden" : "live";
     /* The row of a snapshot that was just taken lacks its position. */
     json_t *slot = row->ref.at.slot ? json_integer((json_int_t)row->ref.at.slot) : NULL;
     return json_pack("{ss ss ss ss so sI si so ss so so*}", "id", snapshot_id_text(&row->ref.id).s,
-                     "name", row->name, "volume", group_name(t), "volume_id", group_key(t->id).text,
-                     "created_at", time_json(row->created_at), "size_bytes",
+                     "name", row->name, "volume", managed_name(v), "volume_id",
+                     group_key(v->id).text, "created_at", time_json(row->created_at), "size_bytes",
                      (json_int_t)row->size_blocks * BLOCK_SIZE, "sector_size_bytes",
-                     (int)label_sector_bytes(&t->membership.label), "frees_bytes",
+                     (int)label_sector_bytes(managed_label(v)), "frees_bytes",
                      frees_bytes ? json_integer((json_int_t)*frees_bytes) : json_null(), "state",
-                     state, "clones", clones_list(t, row), "position", slot);
+                     state, "clones", clones_list(v, row), "position", slot);
 }
 
 /* ---- taking ---- */
 
 struct taking {
-    struct job job;
+    struct api_job job;
     struct table_change wanted;
     struct snapshot_row row; /* The result, without its position if it is new. */
     int force;               /* Nearly full disks do not prevent it. */
@@ -83,7 +83,7 @@ static int check_fill(struct change *c)
     const struct inventory_group *g = group_reports(c->group);
     for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next) {
         if (!inventory_member_works(m) ||
-            !membership_has_voter(&c->group->membership, &m->row.identity))
+            !membership_stores_data(&c->group->membership, &m->row.identity))
             continue;
         double percent = health_shard_fill_percent(&m->shard->summary);
         if (percent >= FILL_NO_VOLUMES_PERCENT)
@@ -105,7 +105,7 @@ static int take(struct change *c, struct membership *m)
 {
     struct taking *s = c->user;
     const struct api_request *rq = s->job.rq;
-    const struct snapshot_row *row = table_find_id(c->group->table, &s->wanted.id);
+    const struct snapshot_row *row = table_find_id(c->group->volume->snapshots, &s->wanted.id);
     if (!label_is_visible(&m->label))
         return -EIDRM;
     if (!may_snapshot(rq, &m->label))
@@ -122,7 +122,7 @@ static int take(struct change *c, struct membership *m)
         s->repeated = !c->in_doubt;
         return 0;
     }
-    if (row || table_find_name(c->group->table, s->wanted.name))
+    if (row || table_find_name(c->group->volume->snapshots, s->wanted.name))
         return change_refuse(c, -EEXIST, "the volume already has a snapshot with this %s",
                              row ? "id" : "name; choose another name, or delete that snapshot");
     s->wanted.created_at = io_wall_clock(s->job.manager->reactor) / NS_PER_S;
@@ -135,13 +135,13 @@ static int take(struct change *c, struct membership *m)
     return s->force && rq->role >= API_OPERATOR ? 0 : check_fill(c);
 }
 
-static void on_taken(struct job *job)
+static void on_taken(struct api_job *job)
 {
     const struct taking *s = container_of(job, struct taking, job);
     if (!s->repeated)
-        log_info("snapshot %s@%s was taken", group_name(job->group), s->row.name);
+        log_info("snapshot %s@%s was taken", managed_name(job->volume), s->row.name);
     job->rq->without_event |= s->repeated;
-    api_reply(job->rq, s->repeated ? 200 : 201, describe(job->group, &s->row, NULL));
+    api_reply(job->rq, s->repeated ? 200 : 201, describe(job->volume, &s->row, NULL));
 }
 
 void route_create_snapshot(struct api_request *rq)
@@ -149,11 +149,11 @@ void route_create_snapshot(struct api_request *rq)
     const char *name, *id = NULL;
     int force = 0;
     struct uuid ambiguous;
-    struct tracked *t = request_volume(rq);
-    if (!t || !request_unpack(rq, "{ss s?s s?b}", "name", &name, "id", &id, "force", &force) ||
+    struct managed_volume *v = request_volume(rq);
+    if (!v || !request_unpack(rq, "{ss s?s s?b}", "name", &name, "id", &id, "force", &force) ||
         !request_check_name(rq, "snapshot", name))
         return;
-    struct taking *s = job_start(rq, sizeof *s, "take snapshot %s@%s", group_name(t), name);
+    struct taking *s = job_start(rq, sizeof *s, "take snapshot %s@%s", managed_name(v), name);
     s->force = force;
     s->wanted.verb = TABLE_SNAPSHOT;
     TEXT_SET(s->wanted.name, name);
@@ -163,8 +163,8 @@ void route_create_snapshot(struct api_request *rq)
     } else if (id && !snapshot_id_parse(id, &s->wanted.id)) {
         job_fail(&s->job, 400, "invalid", "the id must be 32 random lower-case hex digits");
     } else {
-        job_claim(&s->job, t);
-        s->job.change.needs_table = true;
+        job_claim(&s->job, v);
+        s->job.change.needs_snapshots = true;
         job_change(&s->job, take, on_taken);
     }
 }
@@ -172,7 +172,7 @@ void route_create_snapshot(struct api_request *rq)
 /* ---- deleting ---- */
 
 struct deletion {
-    struct job job;
+    struct api_job job;
     struct uuid id; /* A later attempt must not delete a new snapshot with the same name. */
     char name[NAME_MAX_BYTES];
     bool deferred; /* Clones still need it. */
@@ -185,7 +185,7 @@ static void name_deletion(struct deletion *d, const struct snapshot_row *row)
         return;
     TEXT_SET(d->name, row->name);
     snprintf(d->job.action, sizeof d->job.action, "delete snapshot %.63s@%s",
-             group_name(d->job.group), d->name);
+             managed_name(d->job.volume), d->name);
 }
 
 static int delete_row(struct change *c, struct membership *m)
@@ -210,7 +210,7 @@ static int delete_row(struct change *c, struct membership *m)
     err = clones_refuse(c, row);
     /* A snapshot that is hidden before all its pins are back would be removed too early. */
     if (err < 0 && (!request_has_flag(rq, "deferred") ||
-                    table_count_pins(c->group->table, row->ref.at.slot) == 0))
+                    table_count_pins(c->group->volume->snapshots, row->ref.at.slot) == 0))
         return err;
     d->deferred = err < 0;
     if (row->state != SNAPSHOT_HIDDEN)
@@ -221,14 +221,14 @@ static int delete_row(struct change *c, struct membership *m)
     return 0;
 }
 
-static void on_row_deleted(struct job *job)
+static void on_row_deleted(struct api_job *job)
 {
     const struct deletion *d = container_of(job, struct deletion, job);
     if (uuid_is_zero(&d->id)) {
-        api_fail(job->rq, 404, "not_found", "volume %s was deleted", group_name(job->group));
+        api_fail(job->rq, 404, "not_found", "volume %s was deleted", managed_name(job->volume));
         return;
     }
-    log_info("snapshot %s@%s was %s", group_name(job->group),
+    log_info("snapshot %s@%s was %s", managed_name(job->volume),
              d->name[0] ? d->name : job->rq->second_argument, d->deferred ? "hidden" : "deleted");
     api_reply(job->rq, 200,
               json_pack("{ss ss sb}", "id", snapshot_id_text(&d->id).s, "name", d->name, "deferred",
@@ -237,58 +237,58 @@ static void on_row_deleted(struct job *job)
 
 void route_delete_snapshot(struct api_request *rq)
 {
-    struct tracked *t = request_volume(rq);
-    if (!t)
+    struct managed_volume *v = request_volume(rq);
+    if (!v)
         return;
     struct deletion *d =
-        job_start(rq, sizeof *d, "delete snapshot %s@%s", group_name(t), rq->second_argument);
-    job_claim(&d->job, t);
-    name_deletion(d, find_row(t->table, rq->second_argument));
-    d->job.change.needs_table = true;
+        job_start(rq, sizeof *d, "delete snapshot %s@%s", managed_name(v), rq->second_argument);
+    job_claim(&d->job, v);
+    name_deletion(d, find_row(v->snapshots, rq->second_argument));
+    d->job.change.needs_snapshots = true;
     job_change(&d->job, delete_row, on_row_deleted);
 }
 
 /* ---- reading ---- */
 
-static const uint64_t *frees_of(const struct job *job, const struct tracked *t,
+static const uint64_t *frees_of(const struct api_job *job, const struct managed_volume *v,
                                 const struct snapshot_row *row)
 {
-    return job->space ? &job->space[row - t->table->row] : NULL;
+    return job->space ? &job->space[row - v->snapshots->row] : NULL;
 }
 
-static json_t *append_rows(json_t *list, const struct job *job, const struct tracked *t)
+static json_t *append_rows(json_t *list, const struct api_job *job, const struct managed_volume *v)
 {
-    for (unsigned i = 0; i < table_n_rows(t->table); i++) {
-        const struct snapshot_row *row = &t->table->row[i];
+    for (unsigned i = 0; i < table_n_rows(v->snapshots); i++) {
+        const struct snapshot_row *row = &v->snapshots->row[i];
         if (snapshot_has_data(row))
-            json_array_append_new(list, describe(t, row, frees_of(job, t, row)));
+            json_array_append_new(list, describe(v, row, frees_of(job, v, row)));
     }
     return list;
 }
 
-static void reply_rows(struct job *job)
+static void reply_rows(struct api_job *job)
 {
-    const struct tracked *t = group_find(job->manager, job->query.group);
+    const struct managed_volume *v = managed_find(job->manager, job->query.volume);
     const char *wanted = job->rq->second_argument;
     const struct snapshot_row *row;
     if (!*wanted)
-        api_reply(job->rq, 200, append_rows(json_array(), job, t));
-    else if ((row = job_find_snapshot(job, t, wanted, request_has_flag(job->rq, "bookmark"))))
-        api_reply(job->rq, 200, describe(t, row, frees_of(job, t, row)));
+        api_reply(job->rq, 200, append_rows(json_array(), job, v));
+    else if ((row = job_find_snapshot(job, v, wanted, request_has_flag(job->rq, "bookmark"))))
+        api_reply(job->rq, 200, describe(v, row, frees_of(job, v, row)));
 }
 
 void route_get_snapshots(struct api_request *rq)
 {
-    const struct tracked *t = request_volume(rq);
-    if (!t)
+    const struct managed_volume *v = request_volume(rq);
+    if (!v)
         return;
-    struct job *job = job_start(rq, sizeof *job, "read the snapshots of %s", group_name(t));
-    job_fetch_table(job, t, request_has_flag(rq, "space"), reply_rows);
+    struct api_job *job = job_start(rq, sizeof *job, "read the snapshots of %s", managed_name(v));
+    job_fetch_snapshots(job, v, request_has_flag(rq, "space"), reply_rows);
 }
 
 /* The snapshots of all volumes. A volume whose table no replica gives is left out. */
 struct listing {
-    struct job job;
+    struct api_job job;
     json_t *volumes; /* Their names and ids, sorted by name. */
     json_t *rows;
     size_t next;
@@ -296,23 +296,23 @@ struct listing {
 
 static void list_next(struct listing *l);
 
-static void on_listed(struct table_query *q, int err, const uint64_t *space)
+static void on_listed(struct snapshots_query *q, int err, const uint64_t *space)
 {
     struct listing *l = container_of(q, struct listing, job.query);
-    const struct tracked *t = group_find(l->job.manager, q->group);
+    const struct managed_volume *v = managed_find(l->job.manager, q->volume);
     l->job.space = space;
-    if (t && group_has_table(t))
-        append_rows(l->rows, &l->job, t);
+    if (v && managed_knows_snapshots(v))
+        append_rows(l->rows, &l->job, v);
     list_next(l);
 }
 
 static void list_next(struct listing *l)
 {
-    struct job *job = &l->job;
-    const struct tracked *t = NULL;
-    while (!t && l->next < json_array_size(l->volumes))
-        t = group_find(job->manager, field_number(json_array_get(l->volumes, l->next++), "id"));
-    if (!t) {
+    struct api_job *job = &l->job;
+    const struct managed_volume *v = NULL;
+    while (!v && l->next < json_array_size(l->volumes))
+        v = managed_find(job->manager, field_number(json_array_get(l->volumes, l->next++), "id"));
+    if (!v) {
         api_reply(job->rq, 200, json_incref(l->rows));
         return;
     }
@@ -321,10 +321,10 @@ static void list_next(struct listing *l)
         manager_now(job->manager) - job->started_ns < job->manager->timing.request_ns / 4;
     job->query.wants_space = has_time && request_has_flag(job->rq, "space");
     job->query.done = on_listed;
-    table_query_start(&job->query, t);
+    snapshots_query_start(&job->query, v);
 }
 
-static void end_listing(struct job *job)
+static void end_listing(struct api_job *job)
 {
     struct listing *l = container_of(job, struct listing, job);
     json_decref(l->volumes);
@@ -334,15 +334,15 @@ static void end_listing(struct job *job)
 void route_list_snapshots(struct api_request *rq)
 {
     struct listing *l = job_start(rq, sizeof *l, "list the snapshots");
-    const struct tracked *t;
+    const struct managed_volume *v;
     l->job.on_end = end_listing;
-    TEXT_SET(l->job.why, "the replicas have not answered in time");
+    because(&l->job.why, "the replicas have not answered in time");
     l->volumes = json_array();
     l->rows = json_array();
-    for (uint32_t i = 0; (t = groups_next(rq->manager, &i));)
-        if (t->membership.label.table_version && group_record_state(t) == RECORD_LIVE)
+    for (uint32_t i = 0; (v = managed_next(rq->manager, &i));)
+        if (managed_label(v)->table_version && v->record_state == RECORD_LIVE)
             json_array_append_new(l->volumes,
-                                  json_pack("{ss sI}", "name", group_name(t), "id", t->id));
+                                  json_pack("{ss sI}", "name", managed_name(v), "id", v->id));
     health_sort(l->volumes);
     list_next(l);
 }

@@ -14,7 +14,7 @@ struct question {
 };
 
 struct tracing {
-    struct job job;
+    struct api_job job;
     uint64_t group, interval_ns;
     struct question question[1 + 2 * MEMBERS_MAX]; /* The holder is first. */
     unsigned n_questions, n_pending;
@@ -69,7 +69,7 @@ static void on_answer(void *user, const struct rpc_result *result)
     }
 }
 
-static void begin_round(struct job *job)
+static void begin_round(struct api_job *job)
 {
     struct tracing *t = container_of(job, struct tracing, job);
     t->n_pending = t->n_questions;
@@ -79,7 +79,7 @@ static void begin_round(struct job *job)
                  on_answer, q);
 }
 
-static void end(struct job *job)
+static void end(struct api_job *job)
 {
     struct tracing *t = container_of(job, struct tracing, job);
     for (struct question *q = t->question; q < t->question + t->n_questions; q++) {
@@ -97,17 +97,17 @@ static void add_question(struct tracing *t, const struct node *daemon)
 
 void route_get_trace(struct api_request *rq)
 {
-    const struct tracked *volume = request_volume(rq);
+    const struct managed_volume *volume = request_volume(rq);
     uint64_t seconds = SECONDS_DEFAULT;
     struct node holder;
     if (!volume || !request_number(rq, "seconds", 1, SECONDS_MAX, &seconds))
         return;
-    const struct inventory_group *g = group_reports(volume);
-    struct tracing *t = job_start(rq, sizeof *t, "trace volume %s", group_name(volume));
+    const struct inventory_group *g = group_reports(&volume->first);
+    struct tracing *t = job_start(rq, sizeof *t, "trace volume %s", managed_name(volume));
     t->job.on_end = end;
     t->group = volume->id;
     t->interval_ns = seconds * NS_PER_S;
-    TEXT_SET(t->job.why, "its daemons have not answered in time");
+    because(&t->job.why, "its daemons have not answered in time");
     if (!g || !book_find_name(rq->manager->book, inventory_holder(g, NULL), &holder)) {
         reply(t, NULL);
         return;

@@ -5,70 +5,71 @@
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
 
-static bool is_hidden(void *user, const struct inventory_group *g)
+static bool is_hidden(void *user, const struct inventory_group *reports)
 {
     const struct manager *m = user;
-    const struct tracked *t = hash_get(&m->term.groups, g->id);
-    return t && !group_is_wanted(t);
+    const struct managed_volume *v = managed_peek(m, reports->id);
+    return v && !managed_is_wanted(v);
 }
 
 static bool table_of(void *user, uint64_t group, const struct group_table **ret)
 {
     const struct manager *m = user;
-    const struct tracked *t = hash_get(&m->term.groups, group);
-    *ret = t ? t->table : NULL;
-    return t && group_has_table(t);
+    const struct managed_volume *v = managed_peek(m, group);
+    *ret = v ? v->snapshots : NULL;
+    return v && managed_knows_snapshots(v);
 }
 
 /* A restart of a daemon blocks a job for a few seconds. */
 static const char *job_obstacle(void *user, uint64_t group)
 {
     const struct manager *m = user;
-    const struct tracked *t = hash_get(&m->term.groups, group);
-    if (!t || !t->membership.label.job || manager_now(m) - t->progress.moved_ns < 10 * NS_PER_S)
+    const struct managed_volume *v = managed_peek(m, group);
+    if (!v || !managed_label(v)->job || manager_now(m) - v->progress.moved_ns < 10 * NS_PER_S)
         return NULL;
-    return group_job_obstacle(t);
+    return managed_job_obstacle(v);
 }
 
 /* Iterates over a volume's orphan pins. Start with *cursor = 0. */
-static const struct pin_row *next_orphan_pin(const struct tracked *t, unsigned *cursor)
+static const struct pin_row *next_orphan_pin(const struct managed_volume *v, unsigned *cursor)
 {
-    while (*cursor < table_n_pins(t->table) && group_has_table(t) && group_is_wanted(t)) {
-        const struct pin_row *pin = &table_pins(t->table)[(*cursor)++];
-        if (pin_is_orphan(t->manager, pin))
+    while (*cursor < table_n_pins(v->snapshots) && managed_knows_snapshots(v) &&
+           managed_is_wanted(v)) {
+        const struct pin_row *pin = &table_pins(v->snapshots)[(*cursor)++];
+        if (pin_is_orphan(v->manager, pin))
             return pin;
     }
     return NULL;
 }
 
-void view_take(struct manager *m, struct view *v)
+void view_take(struct manager *m, struct view *view)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
-    *v = (struct view){
+    *view = (struct view){
         .in = {.inventory = m->inventory, .now_ns = manager_now(m), .leader = leader_name(m)}};
     if (!m->term.leading)
         return;
-    v->in.disks = v->disks = calloc_must(disks->n, sizeof *v->disks);
-    v->in.unplaced = v->unplaced = calloc_must(m->term.groups.n, sizeof *v->unplaced);
-    v->in.missing = v->missing = calloc_must(m->term.groups.n, sizeof *v->missing);
-    v->in.heal_after_ns = settings_heal_after_ns(m);
-    v->in.guard = m->term.guard;
-    v->in.restarting = restarting_host(m->term.catalog);
-    v->in.is_hidden = is_hidden;
-    v->in.table_of = table_of;
-    v->in.job_obstacle = job_obstacle;
-    v->in.user = m;
+    view->in.disks = view->disks = calloc_must(disks->n, sizeof *view->disks);
+    view->in.unplaced = view->unplaced = calloc_must(m->term.volumes.n, sizeof *view->unplaced);
+    view->in.missing = view->missing = calloc_must(m->term.volumes.n, sizeof *view->missing);
+    view->in.heal_after_ns = settings_heal_after_ns(m);
+    view->in.guard = m->term.guard;
+    view->in.restarting = restarting_host(m->term.catalog);
+    view->in.is_hidden = is_hidden;
+    view->in.table_of = table_of;
+    view->in.job_obstacle = job_obstacle;
+    view->in.user = m;
     for (uint32_t i = 0; i < disks->n; i++)
-        v->disks[i] = disk_facts(m, disks->at[i]);
-    const struct tracked *t;
-    for (uint32_t i = 0; (t = groups_next(m, &i));) {
-        v->in.n_orphans += t->orphan;
-        for (unsigned k = 0; next_orphan_pin(t, &k);)
-            v->in.n_orphan_pins++;
-        if (t->unplaced)
-            v->unplaced[v->in.n_unplaced++] = t->id;
-        if (!t->n_jobs && group_is_missing(t))
-            v->missing[v->in.n_missing++] = (struct health_missing){t->id, group_name(t)};
+        view->disks[i] = disk_facts(m, disks->at[i]);
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
+        view->in.n_orphans += v->orphan;
+        for (unsigned k = 0; next_orphan_pin(v, &k);)
+            view->in.n_orphan_pins++;
+        if (v->first.unplaced)
+            view->unplaced[view->in.n_unplaced++] = v->id;
+        if (!v->n_jobs && managed_is_missing(v))
+            view->missing[view->in.n_missing++] = (struct health_missing){v->id, managed_name(v)};
     }
 }
 
@@ -79,23 +80,23 @@ void view_free(struct view *v)
     free(v->missing);
 }
 
-json_t *view_volume(const struct view *v, const struct tracked *t)
+json_t *view_volume(const struct view *view, const struct managed_volume *v)
 {
-    const struct inventory_group *g = group_reports(t);
-    if (!g)
-        return health_missing_volume(&(struct health_missing){t->id, group_name(t)});
-    return health_volume(&v->in, g, true);
+    const struct inventory_group *reports = group_reports(&v->first);
+    if (!reports)
+        return health_missing_volume(&(struct health_missing){v->id, managed_name(v)});
+    return health_volume(&view->in, reports, true);
 }
 
 /* Returns the body, or NULL after it has ended the request. */
 typedef json_t *render_fn(struct api_request *rq, const struct view *v);
 
 struct viewing {
-    struct job job;
+    struct api_job job;
     render_fn *render;
 };
 
-static void render(struct job *job)
+static void render(struct api_job *job)
 {
     struct view v;
     view_take(job->manager, &v);
@@ -105,7 +106,7 @@ static void render(struct job *job)
         api_reply(job->rq, 200, body);
 }
 
-static struct job *start_viewing(struct api_request *rq, render_fn *fn)
+static struct api_job *start_viewing(struct api_request *rq, render_fn *fn)
 {
     struct viewing *v = job_start(rq, sizeof *v, "read %s", rq->path);
     v->render = fn;
@@ -158,7 +159,7 @@ static json_t *render_metrics(struct api_request *rq, const struct view *v)
 
 void route_metrics(struct api_request *rq)
 {
-    struct job *job = start_viewing(rq, render_metrics);
+    struct api_job *job = start_viewing(rq, render_metrics);
     job->without_leader = true;
     job_refresh(job, COLLECT_METRICS, render);
 }
@@ -186,40 +187,40 @@ static json_t *render_all_volumes(struct api_request *rq, const struct view *v)
     return health_volumes(&v->in, &s, &rq->response.total);
 }
 
-static json_t *render_volumes(struct api_request *rq, const struct view *v)
+static json_t *render_volumes(struct api_request *rq, const struct view *view)
 {
     if (!json_object_get(rq->query, "name"))
-        return render_all_volumes(rq, v);
+        return render_all_volumes(rq, view);
     const char *name = field_text(rq->query, "name");
-    const struct tracked *t = name_owner(rq->manager, name);
-    if (!t || group_record_state(t) != RECORD_LIVE || strcmp(group_name(t), name) != 0)
+    const struct managed_volume *v = name_owner(rq->manager, name);
+    if (!v || v->record_state != RECORD_LIVE || strcmp(managed_name(v), name) != 0)
         return json_array();
-    return json_pack("[o]", view_volume(v, t));
+    return json_pack("[o]", view_volume(view, v));
 }
 
 void route_list_volumes(struct api_request *rq)
 {
-    const struct tracked *t = name_owner(rq->manager, field_text(rq->query, "name"));
-    struct job *job = start_viewing(rq, render_volumes);
+    const struct managed_volume *v = name_owner(rq->manager, field_text(rq->query, "name"));
+    struct api_job *job = start_viewing(rq, render_volumes);
     if (strcmp(field_text(rq->query, "poll"), "false") == 0)
         render(job);
-    else if (t)
-        job_refresh_group(job, t->id, render);
+    else if (v)
+        job_refresh_group(job, v->id, render);
     else
         job_refresh(job, COLLECT_HEALTH, render);
 }
 
-static json_t *render_volume(struct api_request *rq, const struct view *v)
+static json_t *render_volume(struct api_request *rq, const struct view *view)
 {
-    const struct tracked *t = request_volume(rq);
-    return t ? view_volume(v, t) : NULL;
+    const struct managed_volume *v = request_volume(rq);
+    return v ? view_volume(view, v) : NULL;
 }
 
 void route_get_volume(struct api_request *rq)
 {
-    const struct tracked *t = request_volume(rq);
-    if (t)
-        job_refresh_group(start_viewing(rq, render_volume), t->id, render);
+    const struct managed_volume *v = request_volume(rq);
+    if (v)
+        job_refresh_group(start_viewing(rq, render_volume), v->id, render);
 }
 
 static json_t *render_disks(struct api_request *rq, const struct view *v)
@@ -280,33 +281,34 @@ void route_ok_to_stop(struct api_request *rq)
     job_refresh(start_viewing(rq, render_ok_to_stop), COLLECT_HEALTH, render);
 }
 
-static void add_orphan_pins(json_t *all, const struct tracked *t)
+static void add_orphan_pins(json_t *all, const struct managed_volume *v)
 {
     const struct pin_row *pin;
-    for (unsigned i = 0; (pin = next_orphan_pin(t, &i));) {
-        const struct snapshot_row *row = table_find_slot(t->table, pin->slot);
-        json_t *base = json_sprintf("%s@%s", group_name(t),
+    for (unsigned i = 0; (pin = next_orphan_pin(v, &i));) {
+        const struct snapshot_row *row = table_find_slot(v->snapshots, pin->slot);
+        json_t *base = json_sprintf("%s@%s", managed_name(v),
                                     row->name[0] ? row->name : snapshot_id_text(&row->ref.id).s);
         json_array_append_new(all, json_pack("{ss ss si s[] so}", "id", group_key(pin->clone).text,
                                              "name", "", "used_bytes", 0, "disks", "pins", base));
     }
 }
 
-static json_t *render_orphans(struct api_request *rq, const struct view *v)
+static json_t *render_orphans(struct api_request *rq, const struct view *view)
 {
     json_t *all = json_array();
-    const struct tracked *t;
-    for (uint32_t i = 0; (t = groups_next(rq->manager, &i));) {
-        const struct inventory_group *g = t->orphan ? group_reports(t) : NULL;
-        add_orphan_pins(all, t);
-        if (!g)
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(rq->manager, &i));) {
+        const struct inventory_group *reports = v->orphan ? group_reports(&v->first) : NULL;
+        add_orphan_pins(all, v);
+        if (!reports)
             continue;
         json_t *disks = json_array();
-        for (const struct inventory_member *m = g->members; m; m = m->next)
+        for (const struct inventory_member *m = reports->members; m; m = m->next)
             json_array_append_new(disks, json_string(m->disk->node.name));
-        json_array_append_new(
-            all, json_pack("{ss ss sI so}", "id", group_key(t->id).text, "name", group_name(t),
-                           "used_bytes", (json_int_t)inventory_stored_bytes(g), "disks", disks));
+        json_array_append_new(all, json_pack("{ss ss sI so}", "id", group_key(v->id).text, "name",
+                                             managed_name(v), "used_bytes",
+                                             (json_int_t)inventory_stored_bytes(reports), "disks",
+                                             disks));
     }
     return all;
 }

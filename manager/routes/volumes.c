@@ -7,16 +7,16 @@
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
 
-static struct tracked *find_argument(struct api_request *rq)
+static struct managed_volume *find_argument(struct api_request *rq)
 {
-    return group_find(rq->manager, group_key_parse(rq->argument));
+    return managed_find(rq->manager, group_key_parse(rq->argument));
 }
 
-struct tracked *request_volume(struct api_request *rq)
+struct managed_volume *request_volume(struct api_request *rq)
 {
-    struct tracked *t = find_argument(rq);
-    if (t && group_record_state(t) == RECORD_LIVE)
-        return t;
+    struct managed_volume *v = find_argument(rq);
+    if (v && v->record_state == RECORD_LIVE)
+        return v;
     api_fail(rq, 404, "not_found", "there is no volume with the id %s; see `qbd volume list`",
              rq->argument);
     return NULL;
@@ -49,7 +49,7 @@ bool request_check_replicas(struct api_request *rq, json_int_t n)
 #define BANDWIDTH_LIMIT_MAX_BYTES (INT64_C(1) << 40)
 
 struct alteration {
-    struct job job;
+    struct api_job job;
     const char *name;
     json_int_t size_bytes, replicas, iops_limit, bandwidth_limit_bytes;
     int shrink, read_only;
@@ -94,25 +94,25 @@ static int alter(struct change *c, struct membership *m)
     return 0;
 }
 
-static void reply_altered(struct job *job)
+static void reply_altered(struct api_job *job)
 {
     struct view v;
     view_take(job->manager, &v);
-    api_reply(job->rq, 200, view_volume(&v, job->group));
+    api_reply(job->rq, 200, view_volume(&v, job->volume));
     view_free(&v);
 }
 
-static void on_altered(struct job *job)
+static void on_altered(struct api_job *job)
 {
     const struct alteration *a = container_of(job, struct alteration, job);
     if (a->name &&
-        group_update_record(job->group, json_pack("{ss sn}", "name", a->name, "new_name")))
+        managed_update_record(job->volume, json_pack("{ss sn}", "name", a->name, "new_name")))
         job_fail(job, 507, "no_space", "its record is too long");
     else
         job_refresh(job, COLLECT_ROWS, reply_altered);
 }
 
-static void send_alteration(struct job *job)
+static void send_alteration(struct api_job *job)
 {
     job_change(job, alter, on_altered);
 }
@@ -120,14 +120,14 @@ static void send_alteration(struct job *job)
 /* The record owns both names until the label has changed, so a new leader gives away neither. */
 static void reserve_name(struct alteration *a)
 {
-    struct tracked *t = a->job.group, *user = name_user(t->manager, a->name);
-    const char *pending = field_text(group_record(t), "new_name");
-    if (user && user != t)
+    struct managed_volume *v = a->job.volume, *user = name_user(v->manager, a->name);
+    const char *pending = field_text(managed_record(v), "new_name");
+    if (user && user != v)
         job_fail(&a->job, 409, "name_taken", "a volume named %s already exists", a->name);
     else if (*pending && strcmp(pending, a->name) != 0)
         job_fail(&a->job, 409, "refused", "it is being renamed to %s; try again later", pending);
     else if (request_check_stored(a->job.rq,
-                                  group_update_record(t, json_pack("{ss}", "new_name", a->name))))
+                                  managed_update_record(v, json_pack("{ss}", "new_name", a->name))))
         job_sync(&a->job, send_alteration);
 }
 
@@ -174,15 +174,15 @@ static bool check_limits(struct alteration *a)
 
 static bool check_hosts(struct alteration *a)
 {
-    const struct tracked *t = a->job.group;
-    struct plan_group g = {.id = t->id, .n_wanted = (uint8_t)a->replicas};
+    const struct managed_volume *v = a->job.volume;
+    struct plan_group g = {.id = v->id, .n_wanted = (uint8_t)a->replicas};
     uint32_t disks[MEMBERS_MAX];
-    struct survey s;
-    if (a->replicas <= t->membership.label.n_replicas)
+    struct move_survey s;
+    if (a->replicas <= managed_label(v)->n_replicas)
         return true;
-    survey_take(t->manager, &s);
+    move_survey_take(v->manager, &s);
     int err = plan_place(&s.input, &g, disks);
-    survey_free(&s);
+    move_survey_free(&s);
     if (err == -ENODEV)
         job_fail(&a->job, 409, "too_few_hosts",
                  "it needs a usable disk on each of %u hosts; add or start hosts", g.n_wanted);
@@ -191,11 +191,11 @@ static bool check_hosts(struct alteration *a)
 
 void route_change_volume(struct api_request *rq)
 {
-    struct tracked *t = request_volume(rq);
-    if (!t)
+    struct managed_volume *v = request_volume(rq);
+    if (!v)
         return;
-    struct alteration *a = job_start(rq, sizeof *a, "change volume %s", group_name(t));
-    job_claim(&a->job, t);
+    struct alteration *a = job_start(rq, sizeof *a, "change volume %s", managed_name(v));
+    job_claim(&a->job, v);
     if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?b s?I s?I}", "name", &a->name, "size_bytes",
                         &a->size_bytes, "shrink", &a->shrink, "replicas", &a->replicas, "clients",
                         &a->clients, "read_only", &a->read_only, "iops_limit", &a->iops_limit,
@@ -213,27 +213,27 @@ void route_change_volume(struct api_request *rq)
 
 /* ---- deleting ---- */
 
-static void reply_deleted(struct api_request *rq, struct tracked *t)
+static void reply_deleted(struct api_request *rq, struct managed_volume *v)
 {
-    if (!request_check_stored(rq, group_write_tombstone(t)))
+    if (!request_check_stored(rq, managed_write_tombstone(v)))
         return;
-    log_info("volume %s was deleted", group_name(t));
+    log_info("volume %s was deleted", managed_name(v));
     api_reply_when_durable(rq, 200,
-                           json_pack("{ss sb}", "id", group_key(t->id).text, "deferred", false));
+                           json_pack("{ss sb}", "id", group_key(v->id).text, "deferred", false));
 }
 
-static void on_deleted(struct job *job)
+static void on_deleted(struct api_job *job)
 {
-    struct tracked *t = job->group;
-    if (t->membership.label.state == LABEL_DELETED || !group_is_hidden(t)) {
-        reply_deleted(job->rq, t);
+    struct managed_volume *v = job->volume;
+    if (managed_label(v)->state == LABEL_DELETED || !managed_is_hidden(v)) {
+        reply_deleted(job->rq, v);
         return;
     }
-    json_t *changes = json_pack("{ss sn}", "name", group_name(t), "new_name");
-    if (!request_check_stored(job->rq, group_update_record(t, changes)))
+    json_t *changes = json_pack("{ss sn}", "name", managed_name(v), "new_name");
+    if (!request_check_stored(job->rq, managed_update_record(v, changes)))
         return;
-    log_info("volume %s is hidden until its last clone is gone", group_name(t));
-    api_reply(job->rq, 200, json_pack("{ss sb}", "id", group_key(t->id).text, "deferred", true));
+    log_info("volume %s is hidden until its last clone is gone", managed_name(v));
+    api_reply(job->rq, 200, json_pack("{ss sb}", "id", group_key(v->id).text, "deferred", true));
 }
 
 /* The new name frees the old one, and lets an operator still address the volume. */
@@ -257,20 +257,20 @@ static int mark_deleted(struct change *c, struct membership *m)
     int err = clones_refuse(c, NULL);
     if (err == 0)
         m->label.state = LABEL_DELETED;
-    else if (request_has_flag(((struct job *)c->user)->rq, "deferred"))
+    else if (request_has_flag(((struct api_job *)c->user)->rq, "deferred"))
         hide(&m->label, c->group->id);
     else
         return err;
     return 0;
 }
 
-static void delete_volume(struct job *job)
+static void delete_volume(struct api_job *job)
 {
-    job->change.needs_table = true;
-    if (rule_has_majority(job->group, 0))
+    job->change.needs_snapshots = true;
+    if (rule_has_majority(&job->volume->first, 0))
         job_change(job, mark_deleted, on_deleted);
     else if (request_has_flag(job->rq, "force") && !request_has_flag(job->rq, "deferred"))
-        reply_deleted(job->rq, job->group);
+        reply_deleted(job->rq, job->volume);
     else
         job_fail(job, 503, "unavailable",
                  "a majority of its replicas does not answer; start their disks, or use --force");
@@ -278,44 +278,45 @@ static void delete_volume(struct job *job)
 
 void route_delete_volume(struct api_request *rq)
 {
-    struct tracked *t = find_argument(rq);
-    if (t && group_record_state(t) == RECORD_DELETED) {
-        reply_deleted(rq, t);
+    struct managed_volume *v = find_argument(rq);
+    if (v && v->record_state == RECORD_DELETED) {
+        reply_deleted(rq, v);
     } else if (request_volume(rq)) {
-        struct job *job = job_start(rq, sizeof *job, "delete volume %s", group_name(t));
-        job_claim(job, t);
+        struct api_job *job = job_start(rq, sizeof *job, "delete volume %s", managed_name(v));
+        job_claim(job, v);
         job_refresh(job, COLLECT_ROWS, delete_volume);
     }
 }
 
 /* Returns the volume that has an orphan pin for this clone, or NULL. */
-static const struct tracked *find_pinned(const struct manager *m, uint64_t clone)
+static const struct managed_volume *find_pinned(const struct manager *m, uint64_t clone)
 {
-    const struct tracked *t;
-    for (uint32_t i = 0; (t = groups_next(m, &i));) {
-        const struct pin_row *pin = table_find_pin(t->table, clone);
+    const struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));) {
+        const struct pin_row *pin = table_find_pin(v->snapshots, clone);
         if (pin && pin_is_orphan(m, pin))
             break;
     }
-    return t;
+    return v;
 }
 
 /* The tombstone has the pin removed, and the clone too if its disks return. */
-static void delete_orphan_pin(struct api_request *rq, const struct tracked *origin)
+static void delete_orphan_pin(struct api_request *rq, const struct managed_volume *origin)
 {
-    struct tracked *t = group_track(rq->manager, group_key_parse(rq->argument));
+    struct managed_volume *v = managed_get(rq->manager, group_key_parse(rq->argument));
     json_t *record = json_pack("{ss ss ss}", "state", "deleted", "name", rq->argument, "base",
                                group_key(origin->id).text);
-    if (request_check_stored(rq, group_update_record(t, record)))
-        reply_deleted(rq, t);
+    if (request_check_stored(rq, managed_update_record(v, record)))
+        reply_deleted(rq, v);
 }
 
-static void delete_orphan(struct job *job)
+static void delete_orphan(struct api_job *job)
 {
-    struct tracked *t = find_argument(job->rq);
-    const struct tracked *origin = find_pinned(job->manager, group_key_parse(job->rq->argument));
-    if (t && t->orphan && !rule_has_majority(t, 0))
-        reply_deleted(job->rq, t);
+    struct managed_volume *v = find_argument(job->rq);
+    const struct managed_volume *origin =
+        find_pinned(job->manager, group_key_parse(job->rq->argument));
+    if (v && v->orphan && !rule_has_majority(&v->first, 0))
+        reply_deleted(job->rq, v);
     else if (origin)
         delete_orphan_pin(job->rq, origin);
     else
@@ -324,6 +325,6 @@ static void delete_orphan(struct job *job)
 
 void route_delete_orphan(struct api_request *rq)
 {
-    job_refresh(job_start(rq, sizeof(struct job), "delete the orphan %s", rq->argument),
+    job_refresh(job_start(rq, sizeof(struct api_job), "delete the orphan %s", rq->argument),
                 COLLECT_ROWS, delete_orphan);
 }

@@ -70,10 +70,10 @@ void backup_jobs_cancel(struct backup_jobs *jobs, const char *reason);
 void backup_jobs_clear(struct backup_jobs *jobs);
 unsigned backup_jobs_count(const struct backup_jobs *jobs, enum backup_state state);
 struct backup_job *backup_jobs_find(const struct backup_jobs *jobs, const char *id);
-/* Returns an array of BACKUP_JOB (manager/api.h) without their results. */
+/* Returns an array of BACKUP_JOB (openapi.json) without their results. */
 json_t *backup_jobs_describe(const struct backup_jobs *jobs);
 
-/* Checks an untrusted BACKUP_REQUEST (manager/api.h). Returns 0 or -1. */
+/* Checks an untrusted BACKUP_REQUEST (openapi.json). Returns 0 or -1. */
 MUST_USE int backup_request_check(json_t *request, struct why *why);
 
 /* Queues a job, and takes the reference to the request. The job fails if the request is not valid.

@@ -70,7 +70,7 @@ bool schedule_find(const struct catalog *c, const char *key, struct schedule *re
 /* Changes an existing record like catalog_update(). The bounds of all members make it fit. */
 void schedule_update(struct catalog *c, const char *key, json_t *changes);
 
-/* Returns the changes of the record for an untrusted SCHEDULE_REQUEST (manager/api.h), or NULL if
+/* Returns the changes of the record for an untrusted SCHEDULE_REQUEST (openapi.json), or NULL if
  * that is not valid. `old` is NULL for a new schedule, which takes its tag from `random`. */
 json_t *schedule_configure(const struct schedule *old, json_t *request, uint64_t now_s,
                            uint64_t random, struct why *why);
@@ -84,7 +84,7 @@ json_t *schedule_follow_clock(const struct schedule *s, uint64_t now_s, uint64_t
 json_t *schedule_backup_request(const struct schedule *s, const char *action);
 /* Returns true if the schedule has neither failed nor is overdue. */
 bool schedule_is_ok(const struct schedule *s, uint64_t now_s);
-/* Returns a SCHEDULE (manager/api.h). */
+/* Returns a SCHEDULE (openapi.json). */
 json_t *schedule_describe(const struct schedule *s, const char *volume, uint64_t now_s);
 
 /* The names of the schedule's snapshots are "auto-DATE-TIME-TAG", in UTC. */

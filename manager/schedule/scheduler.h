@@ -7,7 +7,7 @@
 #ifndef QBD_MANAGER_SCHEDULE_SCHEDULER_H
 #define QBD_MANAGER_SCHEDULE_SCHEDULER_H
 
-#include "manager/api.h"
+#include "manager/api/request.h"
 #include "manager/catalog/record.h"
 #include "manager/schedule/backup_job.h"
 #include "manager/schedule/schedule.h"
@@ -80,7 +80,7 @@ void scheduler_tick(struct scheduler *s);
  * and before the catalog is closed. */
 void scheduler_abort(struct scheduler *s);
 void scheduler_free(struct scheduler *s);
-/* Returns an array of SCHEDULE (manager/api.h), sorted by volume and name. It has only the
+/* Returns an array of SCHEDULE (openapi.json), sorted by volume and name. It has only the
  * schedules of one volume unless volume_id is "". */
 json_t *scheduler_describe(const struct scheduler *s, const struct catalog *c,
                            const char *volume_id);

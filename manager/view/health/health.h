@@ -40,7 +40,7 @@ struct health_input {
     const struct health_missing *missing;
     uint32_t n_missing;
     uint32_t n_orphans, n_orphan_pins;
-    json_t *schedules;       /* An array of SCHEDULE (manager/api.h). */
+    json_t *schedules;       /* An array of SCHEDULE (openapi.json). */
     uint32_t n_ok_schedules; /* Further schedules in the state ok, which the array lacks. */
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */
@@ -52,7 +52,7 @@ struct health_input {
     void *user;
 };
 
-/* Returns a ROLLBACK (manager/api.h), or JSON null if the label records none. */
+/* Returns a ROLLBACK (openapi.json), or JSON null if the label records none. */
 json_t *health_rollback(const struct label *label);
 
 /* Returns the status: `health`, `problems`, `notes`, counts, capacity, rates and progress. Its size

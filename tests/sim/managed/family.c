@@ -10,7 +10,7 @@
 #include <stdlib.h>
 
 #include "base/proto/nbd.h"
-#include "manager/api.h"
+#include "manager/routes/router.h"
 #include "tests/sim/managed/managed.h"
 #include "tests/sim/workload/nbd_client.h"
 

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 
 #include "base/util/log.h"
-#include "manager/api.h"
+#include "manager/routes/router.h"
 #include "tests/sim/managed/managed.h"
 
 #define NAMES 4u /* There are few names, so that they collide and are used again. */

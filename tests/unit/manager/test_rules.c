@@ -10,7 +10,8 @@
 static struct sim_world *world;
 static struct memory_export volume;
 static struct manager manager;
-static struct tracked group;
+static struct managed_volume managed;
+static struct managed_group *const group = &managed.first;
 
 static void on_loaded(void *user, uint32_t n_invalid)
 {
@@ -25,7 +26,8 @@ static int set_up(void **state)
     memory_export_init(&volume, r, CATALOG_NAME, (uint64_t)CATALOG_BLOCKS * BLOCK_SIZE);
     manager = (struct manager){
         .reactor = r, .inventory = rig.inventory, .term.catalog = catalog_open(r, &volume.x, &cb)};
-    group = (struct tracked){.manager = &manager, .id = RIG_GROUP};
+    managed = (struct managed_volume){.manager = &manager, .id = RIG_GROUP};
+    *group = (struct managed_group){.manager = &manager, .volume = &managed, .id = RIG_GROUP};
     return 0;
 }
 
@@ -39,9 +41,9 @@ static int tear_down(void **state)
 
 static unsigned verdict(unsigned disk)
 {
-    const struct inventory_group *g = group_reports(&group);
-    group.membership = g->membership;
-    return rule_member_verdict(&group, inventory_find_member(g, &rig_disk(disk)->node.identity));
+    const struct inventory_group *g = group_reports(group);
+    group->membership = g->membership;
+    return rule_member_verdict(group, inventory_find_member(g, &rig_disk(disk)->node.identity));
 }
 
 static void report(unsigned disk, struct membership m, uint64_t durable_slot, uint32_t flags)
@@ -84,7 +86,7 @@ static void a_recovery_outranks_later_slots(void **state)
     assert_int_equal(verdict(1), MEMBER_QUARANTINE);
     report(1, old, 900, MEMBER_QUARANTINED);
     assert_int_equal(verdict(1), KEEP);
-    group.unplaced = true;
+    group->unplaced = true;
     assert_int_equal(verdict(1), MEMBER_DROP);
     rig_fail(2);
     rig_fail(3);
@@ -110,7 +112,7 @@ static void silence_does_not_prove_a_failed_creation(void **state)
     report(1, m, 0, MEMBER_DROPPED);
     report(2, m, 0, MEMBER_DROPPED);
     report(0, m, 0, MEMBER_UNUSED);
-    group.settled_ns = rig.in.now_ns++;
+    group->settled_ns = rig.in.now_ns++;
     rig_report(1, NULL);
     assert_int_equal(verdict(0), KEEP);
     rig_report(2, NULL);
@@ -127,43 +129,43 @@ static void a_volume_that_was_never_live_has_no_last_copy(void **state)
     report(2, m, 0, MEMBER_DROPPED);
     report(0, m, 0, MEMBER_UNUSED);
     rig_fail(2);
-    group.settled_ns = rig.in.now_ns++;
-    group.orphan = true;
+    group->settled_ns = rig.in.now_ns++;
+    managed.orphan = true;
     assert_int_equal(verdict(0), KEEP);
-    assert_true(rule_may_have_last_copy(&group, rig_disk(2)));
+    assert_true(rule_may_have_last_copy(group, rig_disk(2)));
     rig_report(1, NULL);
-    assert_false(rule_may_have_last_copy(&group, rig_disk(2)));
+    assert_false(rule_may_have_last_copy(group, rig_disk(2)));
     assert_int_equal(verdict(0), KEEP);
     /* This member and the silent one may have chosen the label live. */
     report(0, m, 0, MEMBER_CHANGING);
-    assert_true(rule_may_have_last_copy(&group, rig_disk(2)));
+    assert_true(rule_may_have_last_copy(group, rig_disk(2)));
 }
 
 static void a_tombstone_counts_when_durable_and_waits_for_all_disks(void **state)
 {
     sim_run_for(world, NS_PER_S);
     assert_int_equal(verdict(0), KEEP);
-    assert_int_equal(group_update_record(&group, json_pack("{ss}", "state", "deleted")), 0);
+    assert_int_equal(managed_update_record(&managed, json_pack("{ss}", "state", "deleted")), 0);
     assert_int_equal(verdict(0), KEEP);
     sim_run_for(world, NS_PER_S);
     assert_int_equal(verdict(0), MEMBER_DROP);
-    group.settled_ns = rig.in.now_ns++;
+    group->settled_ns = rig.in.now_ns++;
     for (unsigned i = 0; i < 3; i++)
-        report(i, group.membership, 0, MEMBER_DROPPED);
-    assert_false(rule_group_has_vanished(&group));
+        report(i, group->membership, 0, MEMBER_DROPPED);
+    assert_false(rule_volume_has_vanished(&managed));
     rig_report(3, NULL);
-    assert_true(rule_group_has_vanished(&group));
+    assert_true(rule_volume_has_vanished(&managed));
 }
 
 static void a_row_without_a_record_is_outdated_unless_the_catalog_is_newer(void **state)
 {
-    const struct inventory_member *member = group_reports(&group)->members;
+    const struct inventory_member *member = group_reports(group)->members;
     sim_run_for(world, NS_PER_S);
     assert_true(rule_row_may_be_outdated(&manager, member));
     manager.last_catalog.complete_since_ns = member->shard->listed_ns + 1;
     assert_false(rule_row_may_be_outdated(&manager, member));
     manager.last_catalog.complete_since_ns = 0;
-    assert_int_equal(group_update_record(&group, json_pack("{ss}", "state", "deleted")), 0);
+    assert_int_equal(managed_update_record(&managed, json_pack("{ss}", "state", "deleted")), 0);
     assert_false(rule_row_may_be_outdated(&manager, member));
     sim_run_for(world, NS_PER_S);
 }

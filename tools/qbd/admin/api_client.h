@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A blocking client of the managers' API (manager/api.h), over HTTPS or a unix socket. */
+/* A blocking client of the managers' API (openapi.json), over HTTPS or a unix socket. */
 #ifndef QBD_TOOLS_QBD_ADMIN_API_CLIENT_H
 #define QBD_TOOLS_QBD_ADMIN_API_CLIENT_H
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Watches a move, a flatten or a rollback. `progress` is a PROGRESS or a JOB of manager/api.h. */
+/* Watches a move, a flatten or a rollback. `progress` is a PROGRESS or a JOB of openapi.json. */
 #ifndef QBD_TOOLS_QBD_MANAGE_PROGRESS_H
 #define QBD_TOOLS_QBD_MANAGE_PROGRESS_H
 

@@ -8,7 +8,7 @@
 /* Takes a snapshot with a random id of the caller's choice. With `freeze`, the file systems of the
  * volume on this host are frozen meanwhile. It prints nothing and installs no signal handler.
  *
- * Returns a SNAPSHOT of manager/api.h that the caller owns, or NULL with the code in c->api.code.
+ * Returns a SNAPSHOT of openapi.json that the caller owns, or NULL with the code in c->api.code.
  * The result also has `frozen`, the mount points that were frozen throughout, and `warnings`. */
 json_t *snapshot_take(struct cluster_handle *c, const char *volume_id, const char *name,
                       const struct uuid *id, bool freeze, struct why *why);

@@ -1,0 +1,76 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A request to the manager's API, without its transport. manager/http/openapi.json describes the
+ * routes. Of the requests that fail, only one with outcome_unknown may have changed something. */
+#ifndef QBD_MANAGER_API_REQUEST_H
+#define QBD_MANAGER_API_REQUEST_H
+
+#include "base/rpc/book.h"
+#include "manager/catalog/catalog.h"
+#include "manager/login/sessions.h"
+
+/* A role may use the routes of all lower roles. */
+enum api_role {
+    API_ANONYMOUS,
+    API_VIEWER, /* It may read the status, the metrics and the lists. */
+    API_CLIENT, /* It may also attach and detach its own host, and snapshot what it has attached. */
+    API_OPERATOR, /* It may do everything. */
+};
+
+struct api_response {
+    unsigned status; /* An HTTP status code. */
+    json_t *json;    /* The body, unless `text` is set. No other reference to any part exists. */
+    char *text;      /* A plain-text body from malloc(), or NULL. */
+    char leader[ADDRESS_MAX_BYTES]; /* With status 307, the API address of the leader. */
+    bool has_total;
+    uint32_t total; /* With has_total, the length of the whole list that the body is a part of. */
+    bool sets_session; /* The client must keep `session`, or forget its own if that is empty. */
+    struct session_token session;
+};
+
+/* With this status, the request is not finished. The transport must set password.hash outside the
+ * reactor, and then submit the request again. */
+#define API_STATUS_NEEDS_HASH 100u
+
+struct api_password {
+    const char *text;  /* It belongs to the body. */
+    char setting[128]; /* A hash whose method and salt are to be used. "" asks for a new salt. */
+    char hash[128];    /* Padded with NULs. */
+};
+
+/* The caller owns the request and all that it points to, and keeps them until `done`. */
+struct api_request {
+    const char *method;
+    const char *path; /* Decoded, without the query. */
+    json_t *query;    /* An object of strings, or NULL. */
+    json_t *body;     /* NULL if there is none. */
+    enum api_role role;
+    const char *host; /* The verified name of the caller's host, or NULL without TLS. */
+    const char *unit; /* The OU of its certificate, if `host` comes from a certificate. */
+    /* The token of a session, or NULL. If it is set, its user determines the role. */
+    const char *session;
+    char address[48]; /* The caller's network address without its port, or "". */
+    /* The event log leaves the request out. A handler sets it if the request has changed nothing.
+     */
+    bool without_event;
+    struct api_password password;
+    /* Called exactly once, possibly from inside api_submit(). The callee then owns the response. */
+    void (*done)(struct api_request *rq);
+    void *user;
+    struct api_response response;
+
+    /* api_submit() sets the following fields for the route's handler. */
+    struct manager *manager;
+    struct catalog *catalog;       /* NULL unless the manager leads. Valid during the handler. */
+    char argument[NAME_MAX_BYTES]; /* The part of the path that matched "{}". */
+    char second_argument[NAME_MAX_BYTES]; /* The part that matched a second "{}", or "". */
+    char user_name[NAME_MAX_BYTES];       /* The user of the session, or "". */
+    void *route_user;
+
+    /* Private: */
+    const struct api_route *route;
+    struct api_job *job;
+    char subject[NAME_MAX_BYTES];
+    struct timer audit_timer;
+};
+
+#endif

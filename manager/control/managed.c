@@ -1,0 +1,242 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The leader's volumes, their records in the catalog, and the owners of their names. */
+#include <stdlib.h>
+
+#include "manager/control/rules.h"
+
+#define JOB_SILENT_NS (60 * NS_PER_S)
+
+static const char *const name_fields[] = {"name", "new_name"};
+
+void managed_wake(struct managed_volume *v, uint64_t delay_ns)
+{
+    v->first.surveyed_until_ns = 0;
+    manager_wake(v->manager, &v->timer, manager_now(v->manager) + delay_ns);
+}
+
+/* Only this file changes the records of volumes, and it calls this function after each change. */
+static void read_record_state(struct managed_volume *v)
+{
+    json_t *record = managed_record(v);
+    const char *state = field_text(record, "state");
+    v->record_state = !record                          ? RECORD_NONE
+                      : strcmp(state, "live") == 0     ? RECORD_LIVE
+                      : strcmp(state, "creating") == 0 ? RECORD_CREATING
+                      : strcmp(state, "deleted") == 0  ? RECORD_DELETED
+                                                       : RECORD_UNKNOWN;
+}
+
+static void on_timer(struct timer *timer)
+{
+    struct managed_volume *v = container_of(timer, struct managed_volume, timer);
+    reconcile(managed_get(v->manager, v->id));
+}
+
+struct managed_volume *managed_get(struct manager *m, uint64_t id)
+{
+    struct managed_volume *v = managed_peek(m, id);
+    if (!v) {
+        v = calloc_must(1, sizeof *v);
+        *v = (struct managed_volume){.manager = m, .id = id, .timer.fn = on_timer};
+        group_init(&v->first, v, id);
+        read_record_state(v);
+        hash_put(&m->term.volumes, id, v);
+        managed_wake(v, 0);
+    }
+    group_follow_reports(&v->first);
+    return v;
+}
+
+struct managed_volume *managed_find(struct manager *m, uint64_t id)
+{
+    return managed_peek(m, id) ? managed_get(m, id) : NULL;
+}
+
+static void destroy(struct managed_volume *v)
+{
+    group_cancel_orders(&v->first);
+    timer_cancel(v->manager->reactor, &v->timer);
+    snapshots_query_cancel(&v->fetch);
+    free(v->snapshots);
+    free(v);
+}
+
+void managed_forget(struct managed_volume *v)
+{
+    hash_remove(&v->manager->term.volumes, v->id);
+    destroy(v);
+}
+
+struct managed_volume *managed_next(const struct manager *m, uint32_t *cursor)
+{
+    struct managed_volume *v = NULL;
+    while (!v && *cursor < m->term.volumes.cap)
+        v = m->term.volumes.slot[(*cursor)++].value;
+    return v;
+}
+
+void managed_wake_all(struct manager *m)
+{
+    struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));)
+        managed_wake(v, 0);
+}
+
+void managed_free_all(struct manager *m)
+{
+    struct managed_volume *v;
+    for (uint32_t i = 0; (v = managed_next(m, &i));)
+        destroy(v);
+    hash_free(&m->term.volumes);
+    json_decref(m->term.names);
+    m->term.names = NULL;
+}
+
+bool managed_is_wanted(const struct managed_volume *v)
+{
+    if (managed_label(v)->flags & LABEL_CATALOG)
+        return v->id == v->manager->term.group;
+    return managed_has_label(v) && !v->orphan && managed_label(v)->state != LABEL_DELETED &&
+           v->record_state != RECORD_DELETED;
+}
+
+bool managed_is_missing(const struct managed_volume *v)
+{
+    return !group_reports(&v->first) && v->record_state == RECORD_LIVE;
+}
+
+bool managed_is_hidden(const struct managed_volume *v)
+{
+    return managed_label(v)->flags & LABEL_HIDDEN;
+}
+
+const char *managed_job_obstacle(const struct managed_volume *v)
+{
+    if (!rule_has_majority(&v->first, 0))
+        return "a majority of its replicas does not answer";
+    if (!v->holder.opened_ns)
+        return "no front end holds the volume";
+    switch (v->progress.error) {
+    case 0:
+        return manager_now(v->manager) - v->progress.moved_ns >= JOB_SILENT_NS
+                   ? "its reads or writes get no answer"
+                   : NULL;
+    case ENOSPC:
+        return "its disks are full; delete snapshots or volumes, or add a disk";
+    case EDQUOT:
+        return "its disks lack room; free space, and order the rollback again";
+    case ENOTCONN:
+        return "no replica answers with the snapshot from which it copies";
+    case ENOENT:
+        return "the snapshot from which it copies no longer exists";
+    default:
+        return "no replica can read a block that it needs";
+    }
+}
+
+const char *managed_name(const struct managed_volume *v)
+{
+    return managed_has_label(v) ? managed_label(v)->name : field_text(managed_record(v), "name");
+}
+
+/* ---- records and names ---- */
+
+json_t *managed_record(const struct managed_volume *v)
+{
+    return catalog_get(v->manager->term.catalog, "volume", group_key(v->id).text);
+}
+
+uint64_t managed_recorded_origin(const struct managed_volume *v)
+{
+    return group_key_parse(field_text(managed_record(v), "base"));
+}
+
+static void claim_names(const struct managed_volume *v)
+{
+    json_t *names = v->manager->term.names;
+    if (v->record_state == RECORD_DELETED)
+        return;
+    for (size_t i = 0; i < ARRAY_LEN(name_fields); i++) {
+        const char *name = field_text(managed_record(v), name_fields[i]);
+        if (*name && !json_object_get(names, name))
+            json_object_set_new(names, name, json_integer((json_int_t)v->id));
+    }
+}
+
+static void release_names(const struct managed_volume *v)
+{
+    json_t *names = v->manager->term.names;
+    for (size_t i = 0; i < ARRAY_LEN(name_fields); i++) {
+        const char *name = field_text(managed_record(v), name_fields[i]);
+        if (field_number(names, name) == v->id)
+            json_object_del(names, name);
+    }
+}
+
+int managed_update_record(struct managed_volume *v, json_t *changes)
+{
+    v->first.surveyed_until_ns = 0;
+    release_names(v);
+    int err = catalog_update(v->manager->term.catalog, "volume", group_key(v->id).text, changes);
+    read_record_state(v);
+    claim_names(v);
+    return err;
+}
+
+int managed_write_tombstone(struct managed_volume *v)
+{
+    uint64_t origin = managed_label(v)->base.group;
+    json_t *changes = json_pack("{ss ss sn sn sn}", "state", "deleted", "name", managed_name(v),
+                                "new_name", "members", "move");
+    if (origin && v->record_state != RECORD_DELETED)
+        json_object_set_new(changes, "base", json_string(group_key(origin).text));
+    int err = managed_update_record(v, changes);
+    if (err == 0) {
+        v->first.settled_ns = manager_now(v->manager);
+        v->orphan = false;
+        managed_wake(v, 0);
+    }
+    return err;
+}
+
+void managed_delete_record(struct managed_volume *v)
+{
+    release_names(v);
+    catalog_delete(v->manager->term.catalog, "volume", group_key(v->id).text);
+    read_record_state(v);
+    managed_wake(v, 0);
+}
+
+struct managed_volume *name_owner(struct manager *m, const char *name)
+{
+    uint64_t id = field_number(m->term.names, name);
+    return id ? managed_get(m, id) : NULL;
+}
+
+struct managed_volume *name_user(struct manager *m, const char *name)
+{
+    struct managed_volume *v = name_owner(m, name);
+    const struct inventory_group *reports = NULL;
+    while (!v && (reports = inventory_find_name(m->inventory, name, reports))) {
+        struct managed_volume *labeled = managed_get(m, reports->id);
+        const struct label *label = managed_label(labeled);
+        if (label->state == LABEL_LIVE && !(label->flags & LABEL_CATALOG) &&
+            strcmp(label->name, name) == 0 && labeled->record_state != RECORD_DELETED)
+            v = labeled;
+    }
+    return v;
+}
+
+void managed_load_all(struct manager *m)
+{
+    json_t *records = catalog_all(m->term.catalog, "volume"), *record;
+    const char *key;
+    m->term.names = json_object();
+    json_object_foreach(records, key, record) {
+        uint64_t id = group_key_parse(key);
+        if (id)
+            claim_names(managed_get(m, id));
+    }
+    for (uint32_t i = 0; i < m->inventory->n_groups; i++)
+        managed_get(m, m->inventory->groups[i]->id);
+}

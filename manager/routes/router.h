@@ -1,0 +1,31 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Passes requests to the handlers of their routes. All calls belong to the manager's reactor. */
+#ifndef QBD_MANAGER_ROUTES_ROUTER_H
+#define QBD_MANAGER_ROUTES_ROUTER_H
+
+#include "manager/api/request.h"
+
+void api_submit(struct manager *m, struct api_request *rq);
+
+/* ---- for the handlers of routes ---- */
+
+struct api_route {
+    const char *method;
+    const char *path;   /* Up to two segments may be "{}". */
+    enum api_role role; /* The lowest role that may use it. */
+    bool without_leader;
+    /* It ends the request with one of the functions below. rq->body is an object or NULL. */
+    void (*handle)(struct api_request *rq);
+};
+
+/* Adds routes, which are not copied. Their handlers find `user` in rq->route_user. */
+void api_add_routes(struct manager *m, const struct api_route *routes, size_t n, void *user);
+
+/* These functions take the reference to `json`. */
+void api_reply(struct api_request *rq, unsigned status, json_t *json);
+/* Replies when the handler's changes of the catalog are durable, or with outcome_unknown. */
+void api_reply_when_durable(struct api_request *rq, unsigned status, json_t *json);
+void api_fail(struct api_request *rq, unsigned status, const char *code, const char *format, ...)
+    PRINTF_LIKE(4, 5);
+
+#endif
