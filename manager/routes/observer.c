@@ -44,7 +44,7 @@ static void note_daemons(struct cluster_observer *o, const struct inventory_node
         if (n->up || !n->polled || inventory_is_removed(n))
             continue;
         because(&down, "%s %s on host %s does not answer: %s", noun, n->node.name, n->node.host,
-                n->why);
+                n->why.text);
         because(&up, "%s %s on host %s answers again", noun, n->node.name, n->node.host);
         conditions_note(&o->conditions, &(struct condition){.subject = id,
                                                             .urgent = true,

@@ -12,7 +12,7 @@ static bool is_hidden(void *user, const struct inventory_group *reports)
     return v && !managed_is_wanted(v);
 }
 
-static bool table_of(void *user, uint64_t group, const struct group_table **ret)
+static bool snapshots_of(void *user, uint64_t group, const struct group_table **ret)
 {
     const struct manager *m = user;
     const struct managed_volume *v = managed_peek(m, group);
@@ -56,7 +56,7 @@ void view_take(struct manager *m, struct view *view)
     view->in.guard = m->term.guard;
     view->in.restarting = restarting_host(m->term.catalog);
     view->in.is_hidden = is_hidden;
-    view->in.table_of = table_of;
+    view->in.snapshots_of = snapshots_of;
     view->in.job_obstacle = job_obstacle;
     view->in.user = m;
     for (uint32_t i = 0; i < disks->n; i++)

@@ -8,7 +8,7 @@ static const struct snapshot_row *find_row(const struct health_input *in,
 {
     const struct inventory_group *g = inventory_find_group(in->inventory, base->group);
     const struct group_table *table = NULL;
-    bool current = in->table_of && in->table_of(in->user, base->group, &table);
+    bool current = in->snapshots_of && in->snapshots_of(in->user, base->group, &table);
     const struct snapshot_row *row = table_find_id(table, &base->snapshot.id);
     bool has_majority = g && membership_has_quorum(&g->membership, inventory_working_voters(g));
     *ret_gone = (g && g->membership.label.state == LABEL_DELETED) ||
@@ -40,7 +40,7 @@ static int count_sources(const struct inventory_group *g)
     return n;
 }
 
-void judge_bases(const struct health_input *in, struct verdict *v, struct problems *p)
+void health_check_bases(const struct health_input *in, struct verdict *v, struct problems *p)
 {
     const struct clone_base *base = &v->group->membership.label.base;
     for (unsigned depth = 0; base && base->group && depth < CLONE_DEPTH_MAX; depth++) {

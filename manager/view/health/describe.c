@@ -52,7 +52,7 @@ static json_t *member_json(const struct verdict *v, const struct copy *c, const 
                           "role", role, "state", copy_state_name(c->state));
     if (!c->member) {
         if (c->disk && !c->disk->up)
-            json_object_set_new(o, "error", json_lossy_string(c->disk->why));
+            json_object_set_new(o, "error", json_lossy_string(c->disk->why.text));
         return o;
     }
     const struct member_row *row = &c->member->row;
@@ -66,7 +66,7 @@ static json_t *member_json(const struct verdict *v, const struct copy *c, const 
     json_object_set_new(o, "in_stream", json_boolean(row->flags & MEMBER_IN_STREAM));
     /* The result may go to another thread, so it shares nothing with the inventory. */
     if (c->member->detail)
-        json_object_set_new(o, "detail", json_deep_copy(c->member->detail));
+        json_object_set_new(o, "detail", json_deep_copy(c->member->detail->json));
     return o;
 }
 
@@ -160,7 +160,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     struct inventory_space space = inventory_space(g);
     struct problems p = {0};
     struct verdict v;
-    judge_volume(in, g, &p, &v);
+    health_check_volume(in, g, &p, &v);
     json_t *disks = json_array(), *problems = problems_finish(&p);
     for (unsigned i = 0; i < v.n_voters; i++)
         json_array_append_new(disks, json_string(v.copy[i].name));
@@ -233,7 +233,7 @@ static json_t *disk_json(const struct health_input *in, const struct inventory_n
     health_count(o, "volumes", n_volumes);
     if (!disk->up) {
         health_count(o, "silent_s", (in->now_ns - disk->heard_ns) / NS_PER_S);
-        json_object_set_new(o, "error", json_lossy_string(disk->why));
+        json_object_set_new(o, "error", json_lossy_string(disk->why.text));
     }
     return o;
 }

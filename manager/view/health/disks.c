@@ -26,27 +26,22 @@ bool disk_is_lost(const struct health_input *in, const struct inventory_node *di
 }
 
 /* A status is out of date if the shards no longer flag anything. */
-static json_t *flagged_status(const struct inventory_node *disk)
+static bool is_flagged(const struct inventory_node *disk)
 {
-    return disk->status && inventory_disk_summary(disk).flags ? disk->status : NULL;
+    return inventory_disk_summary(disk).flags != 0;
 }
 
 bool disk_has_problem(const struct inventory_node *disk, const char *code)
 {
-    size_t i;
-    json_t *problem;
-    json_array_foreach(json_object_get(flagged_status(disk), "problems"), i, problem)
-        if (strcmp(json_text_or(problem, "code", ""), code) == 0)
-            return true;
+    for (size_t i = 0; i < disk->status.n_problems; i++)
+        if (strcmp(disk->status.problems[i].code, code) == 0)
+            return is_flagged(disk);
     return false;
 }
 
 const char *disk_failure(const struct inventory_node *disk)
 {
-    json_t *status = flagged_status(disk);
-    if (strcmp(json_text_or(status, "state", ""), "failed") == 0)
-        return json_text_or(status, "reason", "it has failed");
-    return NULL;
+    return disk->status.failure && is_flagged(disk) ? disk->status.failure : NULL;
 }
 
 const char *disk_state_name(const struct health_input *in, const struct inventory_node *disk)
@@ -84,7 +79,7 @@ static struct advice advice_for_silence(const struct health_input *in,
         disk->node.host, disk->node.name, healing.s);
 }
 
-static void judge_silence(const struct health_input *in, const struct inventory_node *disk,
+static void check_silence(const struct health_input *in, const struct inventory_node *disk,
                           struct problems *p)
 {
     const char *name = disk->node.name;
@@ -93,20 +88,22 @@ static void judge_silence(const struct health_input *in, const struct inventory_
     if (disk_marks(in, disk).gone)
         problems_add(p, HEALTH_WARNING, "disk_gone", name, advice.s,
                      "this disk has been gone for %s, and is not removed yet: %s", silence.s,
-                     disk->why);
+                     disk->why.text);
     else if (disk->n_shards > 0)
         problems_add(p, HEALTH_WARNING, "disk_down", name, advice.s,
-                     "this disk has been unreachable for %s: %s", silence.s, disk->why);
+                     "this disk has been unreachable for %s: %s", silence.s, disk->why.text);
     else
         problems_add(p, HEALTH_WARNING, "disk_down", name, advice.s, "this disk is unreachable: %s",
-                     disk->why);
+                     disk->why.text);
 }
 
-static void judge_flags(const struct inventory_node *disk, struct problems *p)
+static void check_flags(const struct inventory_node *disk, struct problems *p)
 {
     uint32_t flags = inventory_disk_summary(disk).flags;
-    problems_add_reported(p, disk->node.name, json_object_get(flagged_status(disk), "problems"));
-    if (disk->status)
+    problems_add_bad_key(p, disk->node.name, disk->status.bad_key);
+    if (flags)
+        problems_add_reported(p, disk->node.name, disk->status.problems, disk->status.n_problems);
+    if (disk->status.json)
         return;
     if (flags & SHARD_STORAGE_LOST)
         problems_add(p, HEALTH_WARNING, "storage_lost", disk->node.name,
@@ -124,8 +121,8 @@ static bool catalog_has_majority(const struct health_input *in)
            membership_has_quorum(&catalog->membership, inventory_working_voters(catalog));
 }
 
-void judge_disk(const struct health_input *in, const struct inventory_node *disk,
-                struct problems *p)
+void health_check_disk(const struct health_input *in, const struct inventory_node *disk,
+                       struct problems *p)
 {
     const char *name = disk->node.name, *failure = disk_failure(disk);
     if (disk_is_lost(in, disk))
@@ -149,13 +146,13 @@ void judge_disk(const struct health_input *in, const struct inventory_node *disk
                          .s,
                      "%s", failure);
     else if (!disk->up)
-        judge_silence(in, disk, p);
+        check_silence(in, disk, p);
     else
-        judge_flags(disk, p);
+        check_flags(disk, p);
 }
 
-void judge_full(const struct inventory_node *disk, const struct inventory_shard *s,
-                const char *users, struct problems *p)
+void health_check_full(const struct inventory_node *disk, const struct inventory_shard *s,
+                       const char *users, struct problems *p)
 {
     if (!s->up || !(s->summary.flags & SHARD_FULL))
         return;
@@ -173,26 +170,22 @@ void judge_full(const struct inventory_node *disk, const struct inventory_shard 
                      "this disk has no space for new writes");
 }
 
-static bool has_range(json_t *ranges, uint64_t group)
+static bool affects(const struct scrub_findings *f, uint64_t group)
 {
-    size_t i;
-    json_t *range;
-    json_array_foreach(ranges, i, range)
-        if (group == 0 || (uint64_t)json_number_or(range, "group", 0) == group)
+    for (size_t i = 0; i < f->n_groups; i++)
+        if (f->groups[i] == group)
             return true;
-    return false;
+    return group == 0 && f->n_blocks > 0;
 }
 
-void judge_scrub(const struct inventory_node *disk, uint64_t group, struct problems *p)
+void health_check_scrub(const struct inventory_node *disk, uint64_t group, struct problems *p)
 {
     static const char advice[] = "Start all disks and run `qbd scrub --now`. It lists the blocks.";
-    json_t *last = json_object_get(json_object_get(disk->status, "scrub"), "last");
-    if (has_range(json_object_get(last, "unrepaired"), group))
+    if (affects(&disk->status.unrepaired, group))
         problems_add(p, HEALTH_WARNING, "blocks_damaged", disk->node.name, advice,
                      "%" PRId64 " damaged blocks could not be repaired",
-                     json_number_or(last, "unrepaired_blocks", 0));
-    if (has_range(json_object_get(last, "undecided"), group))
+                     disk->status.unrepaired.n_blocks);
+    if (affects(&disk->status.undecided, group))
         problems_add(p, HEALTH_WARNING, "blocks_differ", disk->node.name, advice,
-                     "%" PRId64 " blocks differ between replicas",
-                     json_number_or(last, "undecided_blocks", 0));
+                     "%" PRId64 " blocks differ between replicas", disk->status.undecided.n_blocks);
 }

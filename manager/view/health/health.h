@@ -46,7 +46,7 @@ struct health_input {
      * an orphan. */
     bool (*is_hidden)(void *user, const struct inventory_group *g);
     /* Sets *ret to the last known table of a group, and returns true if that table is current. */
-    bool (*table_of)(void *user, uint64_t group, const struct group_table **ret);
+    bool (*snapshots_of)(void *user, uint64_t group, const struct group_table **ret);
     /* Returns why the job of a group has stalled, or NULL if it has not. */
     const char *(*job_obstacle)(void *user, uint64_t group);
     void *user;
@@ -100,6 +100,8 @@ json_t *health_space_warnings(const struct health_input *in);
 
 /* Returns how full a shard is, in blocks or in regions. It is 0 for a failed disk. */
 double health_shard_fill_percent(const struct shard_summary *s);
+/* Returns the fill of the disk's fullest shard. */
+double disk_fill_percent(const struct inventory_node *disk);
 /* Sorts an array of objects by their names, and returns it. */
 json_t *health_sort(json_t *array);
 

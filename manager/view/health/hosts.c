@@ -114,14 +114,14 @@ json_t *health_ok_to_stop(const struct health_input *in, const char *host)
     const struct inventory *inv = in->inventory;
     const struct inventory_group *catalog = inventory_find_catalog(inv);
     bool has_catalog = catalog && needs_host(in, catalog, host);
-    bool has_only_copy = has_catalog && catalog->membership.n_voters == 1;
+    bool has_only_copy = has_catalog && membership_count_copies(&catalog->membership) == 1;
     json_t *names = json_array();
     uint32_t count = 0;
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *g = inv->groups[i];
         if (!needs_host(in, g, host) || !health_is_volume(in, g))
             continue;
-        has_only_copy |= g->membership.n_voters == 1;
+        has_only_copy |= membership_count_copies(&g->membership) == 1;
         if (count++ < PROBLEM_VOLUMES_NAMED)
             json_array_append_new(names, json_lossy_string(g->membership.label.name));
     }

@@ -71,15 +71,20 @@ void problems_add(struct problems *p, enum health_level level, const char *code,
     p->volume_level = level > p->volume_level ? level : p->volume_level;
 }
 
-void problems_add_reported(struct problems *p, const char *subject, json_t *reported)
+void problems_add_reported(struct problems *p, const char *subject,
+                           const struct reported_problem *reported, size_t n)
 {
-    size_t i;
-    json_t *r;
-    json_array_foreach(reported, i, r) {
-        const char *code = json_text_or(r, "code", "unknown");
-        problems_add(p, HEALTH_WARNING, code, subject, json_text_or(r, "advice", "Read its log."),
-                     "%s", json_text_or(r, "message", code));
-    }
+    for (size_t i = 0; i < n; i++)
+        problems_add(p, HEALTH_WARNING, reported[i].code, subject, reported[i].advice, "%s",
+                     reported[i].message);
+}
+
+void problems_add_bad_key(struct problems *p, const char *subject, const char *bad_key)
+{
+    if (bad_key)
+        problems_add(p, HEALTH_WARNING, "status_unreadable", subject,
+                     "Read its log, and install the same version of qbd on all hosts.",
+                     "its health is unknown, because its status has no valid '%s'", bad_key);
 }
 
 /* Ends the message with the affected volumes, as in " (volumes a, b, c, d, e and 7 more)". */

@@ -4,8 +4,7 @@
 #ifndef QBD_MANAGER_VIEW_HEALTH_PROBLEMS_H
 #define QBD_MANAGER_VIEW_HEALTH_PROBLEMS_H
 
-#include "base/util/json.h"
-#include "base/util/types.h"
+#include "manager/view/inventory/status.h"
 
 #define PROBLEM_VOLUMES_NAMED 5u
 
@@ -34,8 +33,11 @@ void problems_select(struct problems *p, uint64_t id, const char *name);
 /* `subject` is the name of a daemon or a host, or "". */
 void problems_add(struct problems *p, enum health_level level, const char *code,
                   const char *subject, const char *advice, const char *fmt, ...) PRINTF_LIKE(6, 7);
-/* Adds an array of problems from a daemon's status as warnings. Accepts NULL. */
-void problems_add_reported(struct problems *p, const char *subject, json_t *reported);
+/* Adds the problems from a daemon's status as warnings. */
+void problems_add_reported(struct problems *p, const char *subject,
+                           const struct reported_problem *reported, size_t n);
+/* Adds a warning that a daemon's status cannot be read, unless `bad_key` is NULL. */
+void problems_add_bad_key(struct problems *p, const char *subject, const char *bad_key);
 /* Returns the problems as an array with the errors first, and frees the set's memory. */
 json_t *problems_finish(struct problems *p);
 

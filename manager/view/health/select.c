@@ -39,7 +39,7 @@ static bool matches_group(const struct health_input *in, const struct volume_sel
         return false;
     if (!*s->health && !*s->disk && !s->resyncing)
         return true;
-    judge_volume(in, g, scratch, &v);
+    health_check_volume(in, g, scratch, &v);
     return matches_verdict(s, &v);
 }
 

@@ -51,7 +51,7 @@ static struct advice largest_users(const struct health_input *in, const struct i
                          data->membership.label.name, size_text(data->used_bytes).s, snapshots.s);
 }
 
-static void judge_fill(const struct health_input *in, struct problems *p)
+static void check_fill(const struct health_input *in, struct problems *p)
 {
     const struct inventory_nodes *disks = &in->inventory->disks;
     const struct inventory_node *worst = NULL;
@@ -60,7 +60,7 @@ static void judge_fill(const struct health_input *in, struct problems *p)
         const struct inventory_node *disk = disks->at[i];
         for (uint32_t k = 0; k < disk->n_shards; k++)
             if (disk->shard[k].summary.flags & SHARD_FULL)
-                judge_full(disk, &disk->shard[k], largest_users(in, disk).s, p);
+                health_check_full(disk, &disk->shard[k], largest_users(in, disk).s, p);
         if (!disk->up || (inventory_disk_summary(disk).flags & SHARD_FULL) ||
             disk_fill_percent(disk) < FILL_WARNING_PERCENT)
             continue;
@@ -77,7 +77,7 @@ static void judge_fill(const struct health_input *in, struct problems *p)
                      disk_fill_percent(worst), FILL_NO_VOLUMES_PERCENT, FILL_NO_HEALING_PERCENT);
 }
 
-static void judge_growth(const struct inventory_nodes *disks, struct problems *p)
+static void check_growth(const struct inventory_nodes *disks, struct problems *p)
 {
     const char *first = NULL;
     double least_s = WEEK_S;
@@ -98,7 +98,7 @@ static void judge_growth(const struct inventory_nodes *disks, struct problems *p
                      duration_text((uint64_t)(least_s * NS_PER_S)).s);
 }
 
-static void judge_largest_host(const struct health_input *in, struct problems *p)
+static void check_largest_host(const struct health_input *in, struct problems *p)
 {
     const struct inventory_nodes *disks = &in->inventory->disks;
     json_t *by_host = json_object();
@@ -126,16 +126,16 @@ static void judge_largest_host(const struct health_input *in, struct problems *p
     json_decref(by_host);
 }
 
-void judge_space(const struct health_input *in, struct problems *p)
+void health_check_space(const struct health_input *in, struct problems *p)
 {
-    judge_fill(in, p);
-    judge_growth(&in->inventory->disks, p);
-    judge_largest_host(in, p);
+    check_fill(in, p);
+    check_growth(&in->inventory->disks, p);
+    check_largest_host(in, p);
 }
 
 json_t *health_space_warnings(const struct health_input *in)
 {
     struct problems p = {0};
-    judge_space(in, &p);
+    health_check_space(in, &p);
     return problems_finish(&p);
 }

@@ -39,7 +39,7 @@ static void count_volume(struct totals *t, const struct verdict *v)
     t->n_in_use += v->leased;
     t->n_unrestricted += !m->label.clients[0];
     t->size_bytes += size_bytes;
-    t->provisioned_bytes += size_bytes * max_u64(m->n_voters, m->label.n_replicas);
+    t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas);
     for (unsigned i = 0; i < v->n_copies; i++) {
         const struct copy *c = &v->copy[i];
         if (c->state != COPY_RESYNCING && c->state != COPY_NEEDS_RESYNC)
@@ -50,19 +50,19 @@ static void count_volume(struct totals *t, const struct verdict *v)
     }
 }
 
-static void judge_volumes(const struct health_input *in, struct problems *p, struct totals *t)
+static void check_volumes(const struct health_input *in, struct problems *p, struct totals *t)
 {
     const struct inventory *inv = in->inventory;
     const struct inventory_group *catalog = inventory_find_catalog(inv);
     struct verdict v;
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         if (health_is_volume(in, inv->groups[i])) {
-            judge_volume(in, inv->groups[i], p, &v);
+            health_check_volume(in, inv->groups[i], p, &v);
             count_volume(t, &v);
         }
     }
     if (catalog)
-        judge_volume(in, catalog, p, &v);
+        health_check_volume(in, catalog, p, &v);
     for (uint32_t i = 0; i < in->n_missing; i++) {
         problems_select(p, in->missing[i].id, in->missing[i].name);
         problems_add(
@@ -84,7 +84,7 @@ static uint32_t count_up(const struct inventory_nodes *nodes)
     return n;
 }
 
-static void judge_daemons(const struct health_input *in, struct problems *p)
+static void check_daemons(const struct health_input *in, struct problems *p)
 {
     const struct inventory *inv = in->inventory;
     if (count_up(&inv->disks) == 0)
@@ -92,19 +92,19 @@ static void judge_daemons(const struct health_input *in, struct problems *p)
                      "the state is unknown: no disk answers");
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         if (!inventory_is_removed(inv->disks.at[i])) {
-            judge_disk(in, inv->disks.at[i], p);
-            judge_scrub(inv->disks.at[i], 0, p);
+            health_check_disk(in, inv->disks.at[i], p);
+            health_check_scrub(inv->disks.at[i], 0, p);
         }
     }
     for (uint32_t i = 0; i < inv->frontends.n; i++)
         if (!inventory_is_removed(inv->frontends.at[i]))
-            judge_frontend(inv->frontends.at[i], p);
+            health_check_frontend(inv->frontends.at[i], p);
     for (uint32_t i = 0; i < inv->managers.n; i++) {
         const struct inventory_node *n = inv->managers.at[i];
         if (!n->up && !inventory_is_removed(n))
             problems_add(p, HEALTH_WARNING, "manager_down", n->node.name,
                          advice_format("Check qbd-manager on %s, and the network.", n->node.host).s,
-                         "this manager is unreachable: %s", n->why);
+                         "this manager is unreachable: %s", n->why.text);
     }
 }
 
@@ -119,7 +119,7 @@ static const char *advice_for_leader(const struct inventory *inv)
            "managers' logs.";
 }
 
-static void judge_management(const struct health_input *in, struct problems *p)
+static void check_management(const struct health_input *in, struct problems *p)
 {
     if (!in->leader)
         problems_add(p, HEALTH_WARNING, "no_manager", "", advice_for_leader(in->inventory),
@@ -154,7 +154,7 @@ static void judge_management(const struct health_input *in, struct problems *p)
 }
 
 /* Returns the counts of the schedules, or NULL if they are unknown. */
-static json_t *judge_schedules(const struct health_input *in, struct problems *p)
+static json_t *check_schedules(const struct health_input *in, struct problems *p)
 {
     size_t i;
     json_t *s;
@@ -164,7 +164,8 @@ static json_t *judge_schedules(const struct health_input *in, struct problems *p
                                (int)(json_array_size(in->schedules) + in->n_ok_schedules), "failed",
                                0, "overdue", 0);
     json_array_foreach(in->schedules, i, s) {
-        const char *state = json_text_or(s, "state", "ok"), *volume = json_text_or(s, "volume", "");
+        const char *state = json_text_or(s, "state", "failed"),
+                   *volume = json_text_or(s, "volume", "");
         if (strcmp(state, "ok") == 0)
             continue;
         health_count(counts, state, 1);
@@ -226,7 +227,7 @@ static json_t *clients_json(const struct inventory_nodes *frontends)
         const struct inventory_node *n = frontends->at[i];
         if (!n->up)
             continue;
-        health_count(o, "connections", (uint64_t)json_number_or(n->status, "clients", 0));
+        health_count(o, "connections", (uint64_t)n->status.n_clients);
         count_rate(o, "reads_per_s", &n->reads);
         count_rate(o, "writes_per_s", &n->writes);
         count_rate(o, "read_bytes_per_s", &n->read_bytes);
@@ -310,12 +311,12 @@ json_t *health_status(const struct health_input *in)
     struct problems p = {0};
     struct totals t = {0};
     char id[37];
-    judge_management(in, &p);
-    judge_daemons(in, &p);
-    judge_space(in, &p);
-    judge_volumes(in, &p, &t);
-    judge_outages(in, &p);
-    json_t *schedules = judge_schedules(in, &p);
+    check_management(in, &p);
+    check_daemons(in, &p);
+    health_check_space(in, &p);
+    check_volumes(in, &p, &t);
+    health_check_outages(in, &p);
+    json_t *schedules = check_schedules(in, &p);
     json_t *problems = problems_finish(&p);
     json_t *status =
         json_pack("{s:s, s:o, s:s, s:s?, s:o, s:o, s:o, s:o}", "health", health_level_name(p.level),

@@ -31,12 +31,6 @@ const char *copy_state_name(enum copy_state state)
     return name[state];
 }
 
-json_t *copy_detail(const struct copy *c)
-{
-    bool matters = c->member && (c->member->row.flags & INVENTORY_DETAIL_FLAGS);
-    return matters ? c->member->detail : NULL;
-}
-
 static enum copy_state state_of_row(const struct verdict *v, const struct copy *c)
 {
     const struct member_row *row = &c->member->row;
@@ -98,30 +92,24 @@ static bool takes_writes(const struct copy *c, const char *stopped_host)
            !(stopped_host && strcmp(c->member->disk->node.host, stopped_host) == 0);
 }
 
-static int margin_of_listed(const struct verdict *v, json_t *voters, const char *host)
+static int margin_of(const struct verdict *v, const struct uuid *voters, size_t n, const char *host)
 {
-    int n = 0;
-    char id[37];
-    size_t k;
-    json_t *voter;
-    json_array_foreach(voters, k, voter)
-        for (unsigned i = 0; i < v->n_copies && json_is_string(voter); i++)
-            n += takes_writes(&v->copy[i], host) &&
-                 strcmp(json_string_value(voter), uuid_format(v->copy[i].identity, id)) == 0;
-    return failures_tolerated(json_array_size(voters), n);
+    unsigned n_working = 0;
+    for (size_t i = 0; i < n; i++)
+        for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++)
+            n_working += uuid_equal(&voters[i], c->identity) && takes_writes(c, host);
+    return failures_tolerated(n, n_working);
 }
 
 int verdict_margin(const struct verdict *v, const char *host)
 {
-    unsigned n_working = 0;
-    for (unsigned i = 0; i < v->n_voters; i++)
-        n_working += takes_writes(&v->copy[i], host);
-    int margin = failures_tolerated(v->n_voters, n_working);
+    const struct membership *m = &v->group->membership;
+    int margin = margin_of(v, m->voter, m->n_voters, host);
     /* While the voters change, a write needs a majority of the new voters too (P9). */
     for (unsigned i = 0; i < v->n_voters; i++) {
-        json_t *next = json_object_get(copy_detail(&v->copy[i]), "uncommitted_voters");
-        if (next && v->copy[i].member->row.membership.slot == v->group->membership.slot) {
-            int other = margin_of_listed(v, next, host);
+        const struct member_detail *d = v->copy[i].detail;
+        if (d->n_uncommitted_voters && v->copy[i].member->row.membership.slot == m->slot) {
+            int other = margin_of(v, d->uncommitted_voters, d->n_uncommitted_voters, host);
             margin = other < margin ? other : margin;
         }
     }
@@ -130,10 +118,14 @@ int verdict_margin(const struct verdict *v, const char *host)
 
 static void add_copy(const struct health_input *in, struct verdict *v, const struct uuid *identity)
 {
+    static const struct member_detail none;
     const struct inventory_member *m = inventory_find_member(v->group, identity);
     struct copy *c = &v->copy[v->n_copies++];
     c->identity = identity;
+    c->stores_data = membership_stores_data(&v->group->membership, identity);
     c->member = m && m->shard->up ? m : NULL;
+    c->detail =
+        c->member && (m->row.flags & INVENTORY_DETAIL_FLAGS) && m->detail ? m->detail : &none;
     c->disk = m ? m->disk : inventory_find_node(in->inventory, identity);
     c->name = c->disk ? c->disk->node.name : "unknown";
     if (v->n_copies > v->n_voters || !m || !inventory_member_works(m))

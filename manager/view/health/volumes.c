@@ -13,7 +13,7 @@ static struct advice advice_to_recover(const struct verdict *v)
     const struct copy *best = NULL;
     for (unsigned i = 0; i < v->n_voters; i++) {
         const struct copy *c = &v->copy[i];
-        if (c->member && (c->member->row.flags & MEMBER_COMPLETE) &&
+        if (c->stores_data && c->member && (c->member->row.flags & MEMBER_COMPLETE) &&
             (!best || c->member->row.last > best->member->row.last))
             best = c;
     }
@@ -24,7 +24,7 @@ static struct advice advice_to_recover(const struct verdict *v)
                          best->name, v->group->membership.label.name);
 }
 
-static void judge_majority(const struct verdict *v, struct problems *p)
+static void check_majority(const struct verdict *v, struct problems *p)
 {
     static const char bring_back[] = "Bring back the disks that the other problems name.";
     bool has_majority = membership_has_quorum(&v->group->membership, v->n_up_to_date);
@@ -49,7 +49,7 @@ static void judge_majority(const struct verdict *v, struct problems *p)
 }
 
 /* A front end's path to a disk may be broken while the collector's path is not. */
-static void judge_stalls(const struct health_input *in, const struct verdict *v,
+static void check_stalls(const struct health_input *in, const struct verdict *v,
                          const struct copy *c, struct problems *p)
 {
     /* In these cases the disk itself says why it makes no progress. */
@@ -57,21 +57,21 @@ static void judge_stalls(const struct health_input *in, const struct verdict *v,
         (c->member->shard->summary.flags & SHARD_FULL))
         return;
     for (unsigned i = 0; i < v->n_reports; i++) {
-        json_t *report = v->report[i], *stall = report_stall(report, c);
+        const struct relayed_report *report = v->report[i];
+        const struct reported_stall *stall = report_stall(report, c);
         /* If no front end serves, the reports of those that try are the best evidence. */
-        if (!stall || (v->serving ? report != v->serving : report_has_role(report, "standby")) ||
-            report_has_role(report, "stopped") || report_is_obsolete(in, report))
+        if (!stall || (v->serving ? report != v->serving : report->role == REPORT_STANDBY) ||
+            report->role == REPORT_STOPPED || report_is_obsolete(in, report))
             continue;
         problems_add(p, HEALTH_WARNING, "replica_stalled", c->name,
                      "Check the disk, and test the network from the front end with large packets "
                      "(ping -M do -s SIZE).",
-                     "%s has seen no progress for %" PRId64 " s: %s",
-                     json_text_or(report, "name", ""), json_number_or(stall, "for_ms", 0) / 1000,
-                     json_text_or(stall, "reason", "see the front end's log"));
+                     "%s has seen no progress for %" PRId64 " s: %s", report->name,
+                     stall->for_ms / 1000, stall->reason);
     }
 }
 
-static void judge_state(const struct copy *c, struct problems *p)
+static void check_state(const struct copy *c, struct problems *p)
 {
     static const char replaced[] = "The manager replaces it if the other replicas are a majority.";
     if (!c->disk)
@@ -91,28 +91,29 @@ static void judge_state(const struct copy *c, struct problems *p)
                      copy_state_name(c->state));
 }
 
-static void judge_copy(const struct health_input *in, const struct verdict *v, const struct copy *c,
+static void check_copy(const struct health_input *in, const struct verdict *v, const struct copy *c,
                        bool votes, struct problems *p)
 {
     uint64_t before = p->n_added;
     if (c->disk && votes && !inventory_is_removed(c->disk))
-        judge_disk(in, c->disk, p);
+        health_check_disk(in, c->disk, p);
     if (c->member) {
-        judge_full(c->member->disk, c->member->shard, "", p);
-        judge_scrub(c->member->disk, v->group->id, p);
-        problems_add_reported(p, c->name, json_object_get(copy_detail(c), "problems"));
-        judge_stalls(in, v, c, p);
+        health_check_full(c->member->disk, c->member->shard, "", p);
+        health_check_scrub(c->member->disk, v->group->id, p);
+        problems_add_reported(p, c->name, c->detail->problems, c->detail->n_problems);
+        problems_add_bad_key(p, c->name, c->detail->bad_key);
+        check_stalls(in, v, c, p);
     }
     if (votes && c->state != COPY_UP_TO_DATE && p->n_added == before)
-        judge_state(c, p);
+        check_state(c, p);
 }
 
 /* The collector fetches only a limited number of details. */
-static void judge_undescribed(const struct verdict *v, struct problems *p)
+static void check_undescribed(const struct verdict *v, struct problems *p)
 {
     static const char advice[] = "Run `qbd volume show NAME` to see the cause.";
     for (unsigned i = 0; i < v->n_copies; i++)
-        if (copy_detail(&v->copy[i]))
+        if (v->copy[i].detail->json)
             return;
     if ((v->flags & MEMBER_CLIENTS_WAIT) && p->volume_level < HEALTH_ERROR)
         problems_add(p, HEALTH_ERROR, "requests_wait", "", advice,
@@ -122,7 +123,7 @@ static void judge_undescribed(const struct verdict *v, struct problems *p)
                      "a replica or a front end reports a problem");
 }
 
-static void judge_job(const struct health_input *in, const struct verdict *v, struct problems *p)
+static void check_job(const struct health_input *in, const struct verdict *v, struct problems *p)
 {
     const struct label *l = &v->group->membership.label;
     const char *why = l->job && in->job_obstacle ? in->job_obstacle(in->user, v->group->id) : NULL;
@@ -134,67 +135,58 @@ static void judge_job(const struct health_input *in, const struct verdict *v, st
             "the %s of %s makes no progress, because %s", verb, l->name, why);
 }
 
-static json_t *failed_reads(const struct copy *c)
+static bool fails_everywhere(const struct verdict *v, const struct unreadable_block *read)
 {
-    return json_object_get(copy_detail(c), "failed_reads");
-}
-
-static bool fails_everywhere(const struct verdict *v, const json_t *read)
-{
-    for (unsigned i = 0; i < v->n_voters; i++) {
-        bool fails = v->copy[i].state != COPY_UP_TO_DATE && v->copy[i].state != COPY_BEHIND;
-        size_t k;
-        json_t *other;
-        json_array_foreach(failed_reads(&v->copy[i]), k, other)
-            fails |= json_equal(read, other);
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++) {
+        bool fails = !c->stores_data || (c->state != COPY_UP_TO_DATE && c->state != COPY_BEHIND);
+        const struct unreadable_block *own = c->detail->failed_reads;
+        for (size_t k = 0; k < c->detail->n_failed_reads; k++)
+            fails |= own[k].offset == read->offset && strcmp(own[k].snapshot, read->snapshot) == 0;
         if (!fails)
             return false;
     }
     return true;
 }
 
-static void judge_failed_reads(const struct verdict *v, struct problems *p)
+static void check_failed_reads(const struct verdict *v, struct problems *p)
 {
-    size_t k;
-    json_t *read;
     for (unsigned i = 0; i < v->n_voters; i++) {
-        json_array_foreach(failed_reads(&v->copy[i]), k, read) {
-            const char *snapshot = json_text_or(read, "snapshot", "");
+        for (size_t k = 0; k < v->copy[i].detail->n_failed_reads; k++) {
+            const struct unreadable_block *read = &v->copy[i].detail->failed_reads[k];
             if (!fails_everywhere(v, read))
                 continue;
             problems_add(
                 p, HEALTH_ERROR, "data_unreadable", "",
                 "Start all disks and run `qbd scrub --now`, which lists all such blocks. Overwrite "
                 "them with data from a backup, or delete the snapshot that has them.",
-                "no replica can read the block at byte %" PRId64 " of %s%s%s",
-                json_number_or(read, "offset", 0), v->group->membership.label.name,
-                *snapshot ? "@" : "", snapshot);
+                "no replica can read the block at byte %" PRId64 " of %s%s%s", read->offset,
+                v->group->membership.label.name, *read->snapshot ? "@" : "", read->snapshot);
             return;
         }
     }
 }
 
-void judge_volume(const struct health_input *in, const struct inventory_group *g,
-                  struct problems *p, struct verdict *v)
+void health_check_volume(const struct health_input *in, const struct inventory_group *g,
+                         struct problems *p, struct verdict *v)
 {
     verdict_take(in, g, v);
     problems_select(p, g->id, is_catalog(v) ? NULL : g->membership.label.name);
-    judge_majority(v, p);
+    check_majority(v, p);
     for (unsigned i = 0; i < v->n_copies; i++)
-        judge_copy(in, v, &v->copy[i], i < v->n_voters, p);
+        check_copy(in, v, &v->copy[i], i < v->n_voters, p);
     if (!is_catalog(v)) {
-        if (v->n_voters < g->membership.label.n_replicas)
+        if (membership_count_copies(&g->membership) < g->membership.label.n_replicas)
             problems_add(p, HEALTH_WARNING, "too_few_replicas", "",
                          "The manager adds replicas if enough hosts have a disk with room.",
                          "there are fewer replicas than wanted");
-        judge_bases(in, v, p);
-        judge_reports(in, v, p);
-        judge_undescribed(v, p);
+        health_check_bases(in, v, p);
+        health_check_reports(in, v, p);
+        check_undescribed(v, p);
     }
     /* The following errors leave the volume available, unless a rollback keeps clients out. */
     bool serves = p->volume_level < HEALTH_ERROR && g->membership.label.job != LABEL_JOB_ROLLBACK;
-    judge_job(in, v, p);
-    judge_failed_reads(v, p);
+    check_job(in, v, p);
+    check_failed_reads(v, p);
     v->level = serves && p->volume_level == HEALTH_ERROR ? HEALTH_WARNING : p->volume_level;
     problems_select(p, 0, NULL);
 }

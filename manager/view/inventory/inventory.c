@@ -217,7 +217,7 @@ void inventory_remove_member(struct inventory *inv, struct inventory_member *m)
     list_remove(&m->detail_link);
     m->disk->n_members--;
     m->disk->n_flagged -= is_flagged(&m->row);
-    json_decref(m->detail);
+    member_detail_free(m->detail);
     free(m);
     if (g->members)
         choose_membership(inv, g);
@@ -240,7 +240,7 @@ struct inventory *inventory_new(const struct book *book)
 static void free_nodes(struct inventory_nodes *nodes)
 {
     for (uint32_t i = 0; i < nodes->n; i++) {
-        json_decref(nodes->at[i]->status);
+        daemon_status_clear(&nodes->at[i]->status);
         free(nodes->at[i]);
     }
     free(nodes->at);
@@ -253,7 +253,7 @@ void inventory_free(struct inventory *inv)
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         for (struct inventory_member *m = inv->groups[i]->members, *next; m; m = next) {
             next = m->next;
-            json_decref(m->detail);
+            member_detail_free(m->detail);
             free(m);
         }
         free(inv->groups[i]);

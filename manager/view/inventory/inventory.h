@@ -8,14 +8,13 @@
 #ifndef QBD_MANAGER_VIEW_INVENTORY_INVENTORY_H
 #define QBD_MANAGER_VIEW_INVENTORY_INVENTORY_H
 
-#include <jansson.h>
-
 #include "base/rpc/book.h"
 #include "base/util/hash.h"
 #include "base/util/list.h"
+#include "base/util/why.h"
+#include "manager/view/inventory/status.h"
 
 #define INVENTORY_SHARDS_MAX 16u
-#define INVENTORY_WHY_BYTES 256
 /* The health of a member with one of these flags depends on its detail. */
 #define INVENTORY_DETAIL_FLAGS (MEMBER_HAS_PROBLEM | MEMBER_CHANGING | MEMBER_FRONTEND_SILENT)
 
@@ -48,10 +47,10 @@ struct inventory_node {
     bool up;          /* It answered the last poll. For a disk, all its shards are up. */
     /* When it was last up, or else when the inventory learned of it. */
     uint64_t heard_ns;
-    int error;                     /* Unless it is up: -errno, or 0 before the first poll ends. */
-    char why[INVENTORY_WHY_BYTES]; /* Unless it is up: a phrase with the reason. */
-    json_t *status;                /* Its reply to STATUS, or NULL. A healthy disk is not asked. */
-    uint64_t status_ns;            /* When that reply arrived. */
+    int error;                   /* Unless it is up: -errno, or 0 before the first poll ends. */
+    struct why why;              /* Unless it is up: a phrase with the reason. */
+    struct daemon_status status; /* Its reply to STATUS. A healthy disk is not asked. */
+    uint64_t status_ns;          /* When that reply arrived. */
 
     /* Only for a disk: */
     uint32_t n_shards; /* 0 until it has answered. */
@@ -69,9 +68,9 @@ struct inventory_node {
 /* The row is large. It comes last, so that a scan of all members reads few cache lines. */
 struct inventory_member {
     struct list shard_link, detail_link;
-    uint64_t listing;   /* The shard's listing that last had this row. */
-    uint64_t detail_ns; /* When its detail arrived. */
-    json_t *detail;     /* Its entry in a STATUS reply, or NULL. */
+    uint64_t listing;             /* The shard's listing that last had this row. */
+    uint64_t detail_ns;           /* When its detail arrived. */
+    struct member_detail *detail; /* Its entry in a STATUS reply, or NULL. */
     struct inventory_node *disk;
     struct inventory_shard *shard; /* The row is fresh if shard->up is set. */
     struct inventory_group *group;

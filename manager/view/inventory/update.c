@@ -36,12 +36,6 @@ static void set_up(struct inventory *inv, struct inventory_node *n, bool up)
         inventory_note_change(inv, 0);
 }
 
-static void drop_status(struct inventory_node *n)
-{
-    json_decref(n->status);
-    n->status = NULL;
-}
-
 static void forget_unlisted(struct inventory *inv, struct inventory_shard *s)
 {
     list_for_each_safe(l, &s->members) {
@@ -83,8 +77,8 @@ bool inventory_forget_rows(struct inventory *inv, struct inventory_shard *s,
 static void forget_node(struct inventory *inv, struct inventory_node *n)
 {
     forget_shards(inv, n, 0);
-    drop_status(n);
-    TEXT_SET(n->why, "it was removed from the cluster");
+    daemon_status_clear(&n->status);
+    TEXT_SET(n->why.text, "it was removed from the cluster");
     set_up(inv, n, false);
 }
 
@@ -102,7 +96,7 @@ bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
         if (!n) {
             n = inventory_add_node(inv, &node);
             n->heard_ns = now_ns;
-            TEXT_SET(n->why, "it has not answered yet");
+            TEXT_SET(n->why.text, "it has not answered yet");
         }
         if (node.role == n->node.role)
             n->node = node;
@@ -119,7 +113,7 @@ void inventory_take_answer(struct inventory *inv, struct inventory_node *n, uint
 {
     n->heard_ns = now_ns;
     n->error = 0;
-    n->why[0] = '\0';
+    n->why.text[0] = '\0';
     set_up(inv, n, true);
 }
 
@@ -202,8 +196,8 @@ void inventory_take_failure(struct inventory *inv, struct inventory_node *n, uin
 {
     n->shard[shard].up = false;
     n->error = error;
-    TEXT_SET(n->why, why);
-    drop_status(n);
+    TEXT_SET(n->why.text, why);
+    daemon_status_clear(&n->status);
     set_up(inv, n, false);
 }
 
@@ -219,8 +213,8 @@ void inventory_take_details(struct inventory *inv, struct inventory_node *disk, 
         struct inventory_member *m = inventory_member_on(inv, group, disk);
         if (!m)
             continue;
-        json_decref(m->detail);
-        m->detail = json_incref(detail);
+        member_detail_free(m->detail);
+        m->detail = status_decode_member(json_incref(detail));
         m->detail_ns = now_ns;
         list_remove(&m->detail_link);
         list_push_back(&inv->detailed, &m->detail_link);
@@ -230,20 +224,21 @@ void inventory_take_details(struct inventory *inv, struct inventory_node *disk, 
 static void sample_counter(struct inventory_rate *r, const struct inventory_node *n,
                            const char *key)
 {
-    int64_t value = json_number_or(json_object_get(n->status, "counters"), key, 0);
+    int64_t value = json_number_or(json_object_get(n->status.json, "counters"), key, 0);
     sample(r, (uint64_t)value, n->status_ns, RATE_WINDOW_NS);
 }
 
 void inventory_take_status(struct inventory *inv, struct inventory_node *n, json_t *status,
                            uint64_t now_ns)
 {
-    drop_status(n);
-    n->status = status;
+    daemon_status_clear(&n->status);
     n->status_ns = now_ns;
     if (n->node.role == ROLE_REPLICA) {
+        n->status = status_decode_disk(status);
         inventory_take_details(inv, n, status, now_ns);
         return;
     }
+    n->status = status_decode_frontend(status);
     sample_counter(&n->reads, n, "reads");
     sample_counter(&n->writes, n, "writes");
     sample_counter(&n->read_bytes, n, "read_bytes");
@@ -256,12 +251,12 @@ void inventory_expire_details(struct inventory *inv, uint64_t before_ns)
 {
     for (uint32_t i = 0; i < inv->disks.n; i++)
         if (inv->disks.at[i]->status_ns < before_ns)
-            drop_status(inv->disks.at[i]);
+            daemon_status_clear(&inv->disks.at[i]->status);
     list_for_each_safe(l, &inv->detailed) {
         struct inventory_member *m = container_of(l, struct inventory_member, detail_link);
         if (m->detail_ns >= before_ns)
             break;
-        json_decref(m->detail);
+        member_detail_free(m->detail);
         m->detail = NULL;
         list_remove(l);
     }

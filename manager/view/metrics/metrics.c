@@ -2,8 +2,10 @@
 /* The metrics of a cluster: see health_metrics() and docs/guide/metrics.md. */
 #include <stdlib.h>
 
+#include "base/io/error.h"
+#include "base/util/log.h"
 #include "base/util/version.h"
-#include "manager/view/health/health_internal.h"
+#include "manager/view/health/verdict.h"
 #include "manager/view/metrics/table.h"
 
 /* Only this many volumes get series of their own. This bounds the size and the time of a page. */
@@ -74,7 +76,7 @@ static void put_cluster(struct page *p)
 
 static json_t *scrub_of(const struct inventory_member *m)
 {
-    json_t *groups = json_object_get(json_object_get(m->disk->status, "scrub"), "groups"), *g;
+    json_t *groups = json_object_get(json_object_get(m->disk->status.json, "scrub"), "groups"), *g;
     size_t i;
     json_array_foreach(groups, i, g)
         if ((uint64_t)json_number_or(g, "group", 0) == m->row.group)
@@ -103,14 +105,15 @@ static void put_copy(struct page *p, const struct metric_labels *volume, const s
     const struct inventory_member *m = c->member;
     if (!m)
         return;
-    json_t *resync = json_object_get(m->detail, "resync");
+    json_t *detail = m->detail ? m->detail->json : NULL;
+    json_t *resync = json_object_get(detail, "resync");
     if (inventory_member_works(m))
         put(p, METRIC_REPLICA_BEHIND_SLOTS, &labels,
             (double)(v->commit - min_u64(v->commit, m->row.last)));
     put(p, METRIC_REPLICA_RESYNC_ACTIVE, &labels, !(m->row.flags & MEMBER_COMPLETE));
     if (resync)
         put(p, METRIC_REPLICA_RESYNC_REFUSED, &labels, json_object_get(resync, "refused") != NULL);
-    put_table(p, METRICS_MEMBER, &labels, m->detail);
+    put_table(p, METRICS_MEMBER, &labels, detail);
     put_table(p, METRICS_RESYNC, &labels, resync);
     put_table(p, METRICS_MEMBER_SCRUB, &labels, scrub_of(m));
 }
@@ -163,7 +166,7 @@ static void put_volumes(struct page *p)
     uint32_t n = 0;
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         if (health_is_volume(p->in, inv->groups[i])) {
-            judge_volume(p->in, inv->groups[i], &problems, &v);
+            health_check_volume(p->in, inv->groups[i], &problems, &v);
             all[n++] = (struct ranked){inv->groups[i], v.level, v.leased};
         }
     }
@@ -213,14 +216,15 @@ static void put_disk(struct page *p, const struct inventory_node *n)
     struct metric_labels info =
         metrics_label(&labels, "identity", uuid_format(&n->node.identity, id));
     info = metrics_label(&info, "host", n->node.host);
-    put_with(p, METRIC_REPLICA_INFO, &info, "version", json_text_or(n->status, "version", ""), 1);
+    put_with(p, METRIC_REPLICA_INFO, &info, "version", json_text_or(n->status.json, "version", ""),
+             1);
     put(p, METRIC_REPLICA_FILL_RATIO, &labels, disk_fill_percent(n) / 100);
-    json_t *scrub = json_object_get(n->status, "scrub");
+    json_t *scrub = json_object_get(n->status.json, "scrub");
     if (scrub)
         put(p, METRIC_REPLICA_SCRUB_RUNNING, &labels, json_object_get(scrub, "now") != NULL);
-    put_wal(p, METRIC_REPLICA_WAL_LIVE_BYTES, &labels, n->status, "tail_lsn");
-    put_wal(p, METRIC_REPLICA_WAL_REDO_BYTES, &labels, n->status, "redo_lsn");
-    put_table(p, METRICS_REPLICA, &labels, n->status);
+    put_wal(p, METRIC_REPLICA_WAL_LIVE_BYTES, &labels, n->status.json, "tail_lsn");
+    put_wal(p, METRIC_REPLICA_WAL_REDO_BYTES, &labels, n->status.json, "redo_lsn");
+    put_table(p, METRICS_REPLICA, &labels, n->status.json);
 }
 
 static void put_peers(struct page *p, const struct metric_labels *session, json_t *peers, bool up)
@@ -261,9 +265,10 @@ static void put_frontend(struct page *p, const struct inventory_node *n)
     if (!n->up)
         return;
     struct metric_labels info = metrics_label(&labels, "host", n->node.host);
-    put_with(p, METRIC_FRONTEND_INFO, &info, "version", json_text_or(n->status, "version", ""), 1);
-    put_table(p, METRICS_FRONTEND, &labels, n->status);
-    json_array_foreach(json_object_get(n->status, "volumes"), i, volume)
+    put_with(p, METRIC_FRONTEND_INFO, &info, "version", json_text_or(n->status.json, "version", ""),
+             1);
+    put_table(p, METRICS_FRONTEND, &labels, n->status.json);
+    json_array_foreach(json_object_get(n->status.json, "volumes"), i, volume)
         if (!has_text(volume, "name", ""))
             put_session(p, &labels, volume);
 }

@@ -49,7 +49,7 @@ struct member_row rig_row(unsigned disk)
     return inventory_find_member(g, &rig_disk(disk)->node.identity)->row;
 }
 
-void rig_status(struct inventory_node *n, const char *json)
+static json_t *parse(const char *json)
 {
     char text[8192];
     snprintf(text, sizeof text, "%s", json);
@@ -57,6 +57,38 @@ void rig_status(struct inventory_node *n, const char *json)
         *p = '"';
     json_t *status = json_loads(text, 0, NULL);
     assert_non_null(status);
+    return status;
+}
+
+/* Adds the required keys that an object and its children lack. `name` is the key of the object. */
+static void complete(const char *name, json_t *o)
+{
+    static const char *const defaults[][2] = {
+        {"disk", "{'state':'up','problems':[],'scrub':{}}"},
+        {"frontend", "{'accept_error':0,'uptime_ms':86400000,'clients':0,'volumes_open':1,"
+                     "'lookups':[],'outages':[]}"},
+        {"frontends", "{'cause':'','connected':false,'error':0,'process':0,'round':0,"
+                      "'waiting_ms':0,'clients':0,'stalled':[]}"},
+        {"stalled", "{'for_ms':0}"},
+        {"lookups", "{'cause':''}"},
+        {"outages", "{'waiting_ms':0,'unserved_ms':0,'error':0,'standby':false}"},
+    };
+    const char *key;
+    json_t *child;
+    size_t i;
+    json_array_foreach(o, i, child)
+        complete(name, child);
+    json_object_foreach(o, key, child)
+        complete(key, child);
+    for (i = 0; i < ARRAY_LEN(defaults); i++)
+        if (strcmp(name, defaults[i][0]) == 0)
+            json_object_update_missing_new(o, parse(defaults[i][1]));
+}
+
+void rig_status(struct inventory_node *n, const char *json)
+{
+    json_t *status = parse(json);
+    complete(n->node.role == ROLE_REPLICA ? "disk" : "frontend", status);
     inventory_take_status(rig.inventory, n, status, rig.in.now_ns);
 }
 

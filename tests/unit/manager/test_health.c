@@ -343,6 +343,43 @@ static void a_problem_is_reported_even_without_its_detail(void **state)
     expect("error", 1, "requests_wait");
 }
 
+/* Sends the node's status again without each key of `part`, which is an object in that status. */
+static void expect_all_keys_required(struct inventory_node *n, json_t *part)
+{
+    json_t *status = json_incref(n->status.json), *all = json_copy(part), *value;
+    const char *key;
+    assert_true(json_object_size(all) > 0);
+    json_object_foreach(all, key, value) {
+        json_object_del(part, key);
+        inventory_take_status(rig.inventory, n, json_deep_copy(status), rig.in.now_ns);
+        expect("warning", 1, "status_unreadable");
+        assert_non_null(strstr(message, key));
+        json_object_set(part, key, value);
+    }
+    inventory_take_status(rig.inventory, n, status, rig.in.now_ns);
+    expect("ok", 1, "");
+    json_decref(all);
+}
+
+static void a_status_that_lacks_a_key_is_not_healthy(void **state)
+{
+    rig_start(3);
+    rig_status(rig.frontend, "{}");
+    expect_all_keys_required(rig.frontend, rig.frontend->status.json);
+    rig_status(rig_disk(0), "{}");
+    expect_all_keys_required(rig_disk(0), rig_disk(0)->status.json);
+    start_with_reports(SERVING);
+    json_t *detail = json_array_get(json_object_get(rig_disk(0)->status.json, "groups"), 0);
+    expect_all_keys_required(rig_disk(0), json_array_get(json_object_get(detail, "frontends"), 0));
+}
+
+static void a_shortened_status_still_shows_damaged_blocks(void **state)
+{
+    rig_start(3);
+    rig_status(rig_disk(0), "{'scrub':{'last':{'unrepaired_blocks':2,'undecided_blocks':0}}}");
+    expect("warning", 1, "blocks_damaged");
+}
+
 static void the_manager_adds_its_knowledge(void **state)
 {
     rig_start(3);
@@ -412,6 +449,8 @@ int main(void)
         cmocka_unit_test(an_old_report_is_forgotten),
         cmocka_unit_test(two_front_ends_of_one_name),
         cmocka_unit_test(a_problem_is_reported_even_without_its_detail),
+        cmocka_unit_test(a_status_that_lacks_a_key_is_not_healthy),
+        cmocka_unit_test(a_shortened_status_still_shows_damaged_blocks),
         cmocka_unit_test(the_manager_adds_its_knowledge),
         cmocka_unit_test(a_list_has_the_selected_volumes),
     };

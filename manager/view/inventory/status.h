@@ -1,0 +1,88 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The parts of the daemons' JSON status on which the health depends.
+ *
+ * A zeroed struct means that there is no status. Texts belong to `json`. `bad_key` names a key that
+ * is missing or has a wrong value, and the health reports that as a problem. */
+#ifndef QBD_MANAGER_VIEW_INVENTORY_STATUS_H
+#define QBD_MANAGER_VIEW_INVENTORY_STATUS_H
+
+#include "base/proto/report.h"
+#include "base/util/json.h"
+
+struct reported_problem {
+    const char *code, *message, *advice;
+};
+
+struct reported_stall {
+    struct uuid replica;
+    int64_t for_ms;
+    const char *reason;
+};
+
+/* A struct report, as a member passes it on. */
+struct relayed_report {
+    const char *name, *cause;
+    enum report_role role;
+    bool connected;
+    int error, accept_error;
+    int64_t process, round, age_ms, waiting_ms, n_clients;
+    struct reported_stall *stalls;
+    size_t n_stalls;
+};
+
+struct unreadable_block {
+    int64_t offset;
+    const char *snapshot; /* "" for the volume itself. */
+};
+
+struct member_detail {
+    json_t *json;
+    const char *bad_key;
+    struct reported_problem *problems;
+    struct relayed_report *reports;
+    struct unreadable_block *failed_reads;
+    struct uuid *uncommitted_voters;
+    size_t n_problems, n_reports, n_failed_reads, n_uncommitted_voters;
+};
+
+/* A volume that a front end cannot serve. A lookup has only the first three fields. */
+struct reported_outage {
+    const char *volume, *cause;
+    int64_t waiting_ms, unserved_ms;
+    uint64_t group;
+    int error;
+    bool standby;
+};
+
+struct scrub_findings {
+    int64_t n_blocks;
+    uint64_t *groups; /* Some of the groups that have these blocks. */
+    size_t n_groups;
+};
+
+struct daemon_status {
+    json_t *json;
+    const char *bad_key;
+
+    /* Only for a disk: */
+    const char *failure; /* Why the daemon runs only to report its failure, or NULL. */
+    struct reported_problem *problems;
+    size_t n_problems;
+    struct scrub_findings unrepaired, undecided; /* Of its last scrub. */
+
+    /* Only for a front end: */
+    int accept_error;
+    int64_t uptime_ms, n_clients, n_volumes_open;
+    struct reported_outage *lookups, *outages;
+    size_t n_lookups, n_outages, n_missing_threads;
+};
+
+/* These functions take the reference to `json`. */
+struct daemon_status status_decode_disk(json_t *json);
+struct daemon_status status_decode_frontend(json_t *json);
+struct member_detail *status_decode_member(json_t *json);
+
+void daemon_status_clear(struct daemon_status *s);
+void member_detail_free(struct member_detail *d); /* Accepts NULL. */
+
+#endif
