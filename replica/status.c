@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Builds the JSON reply to STATUS. docs/guide/health.md describes how `qbd status --json`
+ * Builds the JSON reply to STATUS. docs/reference/health.md describes how `qbd status --json`
  * presents it.
  */
 #include "replica/replica_internal.h"

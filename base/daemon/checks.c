@@ -43,9 +43,9 @@ struct expiry check_expiry(struct tls *t, enum tls_part part)
         int warn_days; /* short for revocation lists, which are reissued every few days or weeks */
     } parts[TLS_PARTS] = {
         [TLS_CERTIFICATE] = {"certificate", "renew it (qbd cluster renew)", 30},
-        [TLS_AUTHORITY] = {"CA (ca-cert.pem)",
-                           "create a new CA and reissue all certificates (see docs/guide/tls.md)",
-                           30},
+        [TLS_AUTHORITY] =
+            {"CA (ca-cert.pem)",
+             "create a new CA and reissue all certificates (see docs/reference/tls.md)", 30},
         [TLS_REVOCATIONS] = {"list of revoked certificates (ca-crl.pem)",
                              "replace it with a newer list from the CA", 2},
     };

@@ -161,9 +161,9 @@ static int load_credentials(struct daemon_node *n)
         log_error("%s; make %s readable for the user that runs %s", why, n->config.tls,
                   n->config.node.name);
     else if (err)
-        log_error(
-            "%s; the cluster uses TLS, so %s needs this host's credentials (see docs/guide/tls.md)",
-            why, n->config.node.name);
+        log_error("%s; the cluster uses TLS, so %s needs this host's credentials (see "
+                  "docs/reference/tls.md)",
+                  why, n->config.node.name);
     return err;
 }
 

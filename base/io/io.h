@@ -427,8 +427,8 @@ static inline void conn_finish(struct conn *c)
     c->reactor->io->conn_finish(c);
 }
 
-/* Switches both directions to TLS (docs/guide/tls.md). Bytes that were queued before this call are
- * sent in plain text. The simulator does not implement TLS.
+/* Switches both directions to TLS (docs/reference/tls.md). Bytes that were queued before this call
+ * are sent in plain text. The simulator does not implement TLS.
  *
  * For a new connection, call it in on_accept or right after io_connect(). on_open comes before the
  * handshake, and newly queued bytes wait for the handshake. For a connection that is already in

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The codecs of the health messages: REPORT, PROBE and PROBE_ACK (docs/guide/health.md). */
+/* The codecs of the health messages: REPORT, PROBE and PROBE_ACK (docs/reference/health.md). */
 #include "base/proto/codec.h"
 #include "base/util/text.h"
 

@@ -47,7 +47,7 @@ enum msg_type {
     MSG_BLOCK_STATUS_REPLY,
     MSG_TABLE, /* asks a member for its table of snapshots; it needs no ballot */
     MSG_TABLE_REPLY,
-    /* health (docs/guide/health.md) */
+    /* health (docs/reference/health.md) */
     MSG_REPORT = 56, /* front end -> replica; it is not answered */
     MSG_PROBE,       /* front end -> replica, with PROBE_BYTES of padding */
     MSG_PROBE_ACK,   /* likewise, in the other direction */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The health report that a front end sends to each replica of a volume once a second
- * (docs/guide/health.md).
+ * (docs/reference/health.md).
  *
  * Only a front end knows whether its clients wait, and which replica keeps up with its writes. The
  * replicas pass the newest report on in their status, so a tool that can reach any replica learns

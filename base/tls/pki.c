@@ -270,7 +270,7 @@ static char *sign(X509 *ca, EVP_PKEY *ca_key, EVP_PKEY *key, const struct pki_re
         return NULL;
     if (X509_cmp_current_time(X509_get0_notAfter(ca)) < 0) {
         because(why, "the certificate authority has expired, so its certificates are not accepted; "
-                     "create a new authority (see docs/guide/tls.md)");
+                     "create a new authority (see docs/reference/tls.md)");
         return NULL;
     }
     X509 *x = new_certificate(key, r->kind->unit, r->name, X509_get_subject_name(ca),

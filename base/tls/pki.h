@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The cluster's own certificate authority, or CA (docs/guide/tls.md#credentials).
+/* The cluster's own certificate authority, or CA (docs/reference/tls.md#credentials).
  *
  * Keys, certificates and certificate signing requests (CSRs) are passed as PEM text. A function
  * that returns text returns NULL on failure, and the caller frees the text with pki_text_free(). A

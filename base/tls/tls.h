@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* TLS credentials: the certificates and keys that this process presents, and the peers that it
- * trusts (docs/guide/tls.md#credentials).
+ * trusts (docs/reference/tls.md#credentials).
  *
  * All connections and threads of a process share a struct tls. Reloading it does not disturb
  * them. */

@@ -1,6 +1,6 @@
 # DESCRIPTION
 
-The command works on any storage host and needs no manager. The page _guide/metrics.md_ of the
+The command works on any storage host and needs no manager. The page _reference/metrics.md_ of the
 documentation lists all metrics.
 
 # EXAMPLES

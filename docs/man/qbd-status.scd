@@ -2,7 +2,7 @@
 
 The health is *ok* if there is no problem, *warning* if requests are served but something needs
 attention, and *error* if requests wait or fail. The most important problems follow, each with the
-next step to take. The page _guide/health.md_ of the documentation explains every problem.
+next step to take. The page _reference/health.md_ of the documentation explains every problem.
 
 # EXIT STATUS
 

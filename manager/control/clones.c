@@ -11,7 +11,7 @@
 
 #define CLONES_NAMED 5u
 
-bool managed_needs_base(const struct managed_volume *v)
+static bool needs_base(const struct managed_volume *v)
 {
     const struct label *label = managed_label(v);
     return managed_has_label(v) && label->base.group && label->state == LABEL_LIVE &&
@@ -41,7 +41,7 @@ bool pin_is_orphan(const struct manager *m, const struct pin_row *pin)
 
 static bool lacks_pin(const struct managed_volume *clone, const struct managed_volume *origin)
 {
-    return managed_label(clone)->base.group == origin->id && managed_needs_base(clone) &&
+    return managed_label(clone)->base.group == origin->id && needs_base(clone) &&
            !table_find_pin(origin->snapshots, clone->id);
 }
 
@@ -129,7 +129,7 @@ static int edit_origin(struct change *c, struct membership *m)
     c->table_change = *wanted;
     if (wanted->verb == TABLE_KEEP)
         m->label.state = LABEL_DELETED;
-    if (wanted->verb == TABLE_PIN && !(clone && managed_needs_base(clone)))
+    if (wanted->verb == TABLE_PIN && !(clone && needs_base(clone)))
         return change_refuse(c, -ESTALE, "the clone no longer needs its base");
     return wanted->verb == TABLE_KEEP || (wanted->verb == TABLE_DELETE && row)
                ? clones_refuse(c, row)
@@ -260,7 +260,7 @@ void clones_reconcile(struct managed_volume *v)
 {
     const struct inventory_group *reports = group_reports(&v->first);
     uint64_t recorded = managed_recorded_origin(v);
-    if (managed_needs_base(v))
+    if (needs_base(v))
         keep_base(v, managed_find(v->manager, managed_label(v)->base.group));
     else if (recorded && pin_is_spare(v))
         release_base(v, managed_find(v->manager, recorded));

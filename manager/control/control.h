@@ -212,7 +212,6 @@ void settings_publish(struct manager *m);
 void nodes_load(struct manager *m);
 /* Registers new nodes, saves stamps, and notices disks that are gone, restored or copied. */
 void nodes_check(struct manager *m);
-json_t *node_record(const struct manager *m, const struct uuid *identity);
 /* Like catalog_update() for a node's record. */
 MUST_USE int node_update(struct manager *m, const struct uuid *identity, json_t *changes);
 void node_remove(struct manager *m, const struct uuid *identity);
@@ -373,7 +372,6 @@ void reconcile(struct managed_volume *v);
 /* Takes the next step for the volume as a clone and as an origin. */
 void clones_reconcile(struct managed_volume *v);
 void clones_wake_unpinned(const struct managed_volume *origin);
-bool managed_needs_base(const struct managed_volume *v);
 /* Returns true if no disk reports the pin's clone, and the catalog does not expect it. */
 bool pin_is_orphan(const struct manager *m, const struct pin_row *pin);
 /* These functions concern the clones of one snapshot, or of all snapshots if `only` is NULL. */

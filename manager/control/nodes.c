@@ -4,7 +4,7 @@
 #include "base/rpc/discovery.h"
 #include "manager/control/rules.h"
 
-json_t *node_record(const struct manager *m, const struct uuid *identity)
+static json_t *node_record(const struct manager *m, const struct uuid *identity)
 {
     char key[37];
     return catalog_get(m->term.catalog, "node", uuid_format(identity, key));

@@ -27,8 +27,9 @@ static bool has_authority(struct api_request *rq)
 {
     const struct join *j = rq->route_user;
     if (!j->authority.key)
-        api_fail(rq, 409, "refused",
-                 "this manager has no certificate authority; see its log and docs/guide/tls.md");
+        api_fail(
+            rq, 409, "refused",
+            "this manager has no certificate authority; see its log and docs/reference/tls.md");
     return j->authority.key != NULL;
 }
 

@@ -1,17 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes of the API that admit hosts and viewers (docs/guide/security.md).
  *
- *   POST   /v1/tokens      {[role], [life_seconds]} -> 201 TOKEN with `token`, its text
- *   GET    /v1/tokens      -> [TOKEN];  DELETE /v1/tokens/ID -> {id}
- *   POST   /v1/token-check {token} -> TOKEN, if it is a valid token of a viewer
- *   GET    /v1/authority   -> {certificate}
- *   POST   /v1/join        {secret, host, role, csr, [rack], [addresses]}
- *                          -> {role, certificate, book, [authority_key]}
- *   POST   /v1/certificate {csr, [rack], [addresses]} -> {role, certificate, book}
- *
- * TOKEN is {id, role, expires: time|null, used_by: host|null}. The catalog stores only the hash of
- * a secret. The record of a host has the hash of its public key, so that a host can repeat its own
- * join, but cannot take the name of another host. */
+ * The catalog stores only the hash of a secret. The record of a host has the hash of its public
+ * key, so that a host can repeat its own join, but cannot take the name of another host. */
 #ifndef QBD_MANAGER_JOIN_JOIN_H
 #define QBD_MANAGER_JOIN_JOIN_H
 

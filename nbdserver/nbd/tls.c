@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * TLS for NBD clients (docs/guide/tls.md): when it is required, and who a client is.
+ * TLS for NBD clients (docs/reference/tls.md): when it is required, and who a client is.
  *
  * In the NBD specification's terms, a server without credentials is in NOTLS mode. A server with
  * credentials is in SELECTIVETLS mode, or in FORCEDTLS mode if it requires TLS.
@@ -29,7 +29,7 @@ void nbd_tls_is_up(struct nbd_conn *c)
              tls_identity_text(c->conn->identity, who), c->conn->identity->how);
 }
 
-/* Only a host of the cluster may speak for a client (docs/guide/failover.md#access-control). */
+/* Only a host of the cluster may speak for a client (docs/reference/failover.md#access-control). */
 void nbd_identify(struct nbd_conn *c)
 {
     struct export_client *k = &c->client;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The rules by which a volume's label admits clients (docs/guide/nbd.md#export-names). */
+/* The rules by which a volume's label admits clients (docs/reference/nbd.md#export-names). */
 #ifndef QBD_NBDSERVER_SERVICE_ACCESS_H
 #define QBD_NBDSERVER_SERVICE_ACCESS_H
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The health report of a volume session: which replicas make no progress, and why requests wait
- * (docs/guide/health.md).
+ * (docs/reference/health.md).
  *
  * A replica makes progress if it acknowledges each entry, and answers each probe, within
  * REPORT_STALL_NS. Probes are large messages. They find a broken path while the volume is idle,

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The newest health report of each front end of a volume, kept for the replica's status
- * (docs/guide/health.md). */
+ * (docs/reference/health.md). */
 #ifndef QBD_REPLICA_GROUP_REPORTS_H
 #define QBD_REPLICA_GROUP_REPORTS_H
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Remembers the blocks that this replica could not deliver to a front end, until they are readable
- * again. The status is an error if all voters list the same block (docs/guide/health.md).
+ * again. The status is an error if all voters list the same block (docs/reference/health.md).
  */
 #ifndef QBD_REPLICA_SCRUB_FAILED_READS_H
 #define QBD_REPLICA_SCRUB_FAILED_READS_H

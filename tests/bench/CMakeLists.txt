@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-# Benchmarks are run by hand (docs/guide/performance.md). These tests check only that the scripts
-# still work, and that the death of a replica stalls no client.
+# Benchmarks are run by hand (docs/reference/performance.md). These tests check only that the scripts
+# still work, that the death of a replica stalls no client, and that memory use does not grow.
 if(NOT LIBNBD_FOUND)
   return()
 endif()
@@ -16,11 +16,16 @@ python_test(bench/snapshots_runs 600 snapshots --smoke
 set_tests_properties(bench/kill_pause bench/compare_runs bench/snapshots_runs
   PROPERTIES LABELS bench)
 
-foreach(name forwarding slow_replica memory)
+foreach(name forwarding slow_replica)
   python_test(bench/${name}_runs 600 ${name}.py)
   set_tests_properties(bench/${name}_runs PROPERTIES LABELS bench
-    ENVIRONMENT "${environment};QBD_SECONDS=0.25;QBD_ROUNDS=1;QBD_MINUTES=0.2;QBD_SIZE=256M")
+    ENVIRONMENT "${environment};QBD_SECONDS=0.25;QBD_ROUNDS=1;QBD_SIZE=256M")
 endforeach()
+
+# The script checks growth only in a run of at least 10 minutes.
+python_test(bench/memory_runs 1200 memory.py)
+set_tests_properties(bench/memory_runs PROPERTIES LABELS bench
+  ENVIRONMENT "${environment};QBD_MINUTES=10;QBD_SIZE=256M")
 
 python_test(bench/many_volumes_runs 600 many_volumes.py)
 set_tests_properties(bench/many_volumes_runs PROPERTIES LABELS bench

@@ -1,4 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
+add_executable(test_chunk_model test_chunk_model.c)
+target_link_libraries(test_chunk_model PRIVATE PkgConfig::CMOCKA)
+add_test(NAME model/test_chunk_model COMMAND test_chunk_model)
+set_tests_properties(model/test_chunk_model PROPERTIES LABELS model TIMEOUT 300)
+
 # Checks the Promela model of the protocol (docs/internals/testing.md, "The model"). The model does
 # not depend on the build, so only the release build runs it.
 if(QBD_SANITIZE)

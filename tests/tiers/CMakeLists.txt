@@ -30,6 +30,7 @@ set(rows
   "plan/years_100               quick    -        -     2"
   "plan/years_1000              nightly  -        -     90"
   "monitoring/*                 nightly  -        -     30"
+  "model/test_chunk_model       quick    full     -     5"
   "model/*                      nightly  -        -     120"
   "cluster/kill_each            quick    nightly  -     30"
   "cluster/kill_all             quick    nightly  -     30"
@@ -93,6 +94,7 @@ set(rows
   "csi/*                        full     -        -     60"
   "package/debian13_clients     full     -        -     60"
   "package/*                    nightly  -        -     240"
+  "bench/memory_runs            nightly  -        -     620"
   "bench/*                      nightly  -        -     30")
 
 if(QBD_FUZZ OR QBD_COVERAGE)
@@ -118,7 +120,7 @@ endfunction()
 # The target tier-TIER builds the programs that the tier's tests run. The release build is always
 # built whole, so this covers only the suites that also run under sanitizers.
 function(add_programs tier test)
-  if(test MATCHES "^unit/(.*/)?(test_.*)")
+  if(test MATCHES "^(unit.*|model)/(test_.*)")
     add_dependencies(tier-${tier} ${CMAKE_MATCH_2})
   elseif(test MATCHES "^fuzz/(.*)")
     add_dependencies(tier-${tier} fuzz_${CMAKE_MATCH_1})

@@ -37,7 +37,6 @@ unit_tests(consensus explore histories USES px_cluster)
 
 unit_tests(replica/store store* write_pace USES store_harness)
 unit_tests(replica/store/repair resync* USES resync_harness)
-unit_tests(replica/store/repair chunk_model)
 unit_tests(replica/store/disk datadir USES qbd_replica_store)
 unit_tests(replica/store/wal * USES wal_harness)
 foreach(layer disk space map log write)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd metrics serves a cluster's Prometheus metrics over HTTP, or prints them once
- * (docs/guide/metrics.md). */
+ * (docs/reference/metrics.md). */
 #include "tools/qbd/metrics/http.h"
 
 #include <errno.h>

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The JSON form of volumes and disks (docs/guide/health.md). */
+/* The JSON form of volumes and disks (docs/reference/health.md). */
 #include "manager/view/health/health_internal.h"
 
 #include <stdlib.h>

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The health of a cluster, as pure functions of its inventory (docs/guide/health.md).
+/* The health of a cluster, as pure functions of its inventory (docs/reference/health.md).
  *
  * The manager's API, `qbd status` and the metrics all show these results. Call
  * collector_refresh(COLLECT_HEALTH) first, so that they describe the present. The caller owns every

@@ -8,7 +8,7 @@
 
 #define VERDICT_REPORTS_MAX 16u
 
-/* The states of a member (docs/guide/health.md). */
+/* The states of a member (docs/reference/health.md). */
 enum copy_state {
     COPY_UP_TO_DATE,
     COPY_BEHIND,

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The metrics of a cluster: see health_metrics() and docs/guide/metrics.md. */
+/* The metrics of a cluster: see health_metrics() and docs/reference/metrics.md. */
 #include <stdlib.h>
 
 #include "base/io/error.h"

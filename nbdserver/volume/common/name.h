@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Export names, which have the form VOLUME[@SNAPSHOT][+OPTION]... (docs/guide/nbd.md). */
+/* Export names, which have the form VOLUME[@SNAPSHOT][+OPTION]... (docs/reference/nbd.md). */
 #ifndef QBD_NBDSERVER_VOLUME_COMMON_NAME_H
 #define QBD_NBDSERVER_VOLUME_COMMON_NAME_H
 

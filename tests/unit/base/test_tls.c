@@ -412,7 +412,7 @@ static void copy_to_end(const char *from, const char *to)
     fclose(t);
 }
 
-/* As docs/guide/tls.md says to do it: for a while both count. */
+/* As docs/reference/tls.md says to do it: for a while both count. */
 static void one_authority_takes_over_from_another(void **state)
 {
     char text[TLS_WHY_MAX];

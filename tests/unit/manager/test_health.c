@@ -369,6 +369,7 @@ static void a_status_that_lacks_a_key_is_not_healthy(void **state)
     rig_status(rig_disk(0), "{}");
     expect_all_keys_required(rig_disk(0), rig_disk(0)->status.json);
     start_with_reports(SERVING);
+    set_holder("fe-1");
     json_t *detail = json_array_get(json_object_get(rig_disk(0)->status.json, "groups"), 0);
     expect_all_keys_required(rig_disk(0), json_array_get(json_object_get(detail, "frontends"), 0));
 }

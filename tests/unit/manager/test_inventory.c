@@ -93,7 +93,7 @@ static void a_disk_is_not_silent_while_a_holder_hears_it(void **state)
     assert_int_equal(inventory_silent_since_ns(rig_disk(2)), NS_PER_S);
 }
 
-static void writes_are_no_change(void **state)
+static void writes_do_not_raise_the_version(void **state)
 {
     rig_start(3);
     uint64_t version = rig.inventory->version;
@@ -113,7 +113,7 @@ int main(void)
         cmocka_unit_test(names_follow_the_label),
         cmocka_unit_test(only_removal_forgets_the_rows_of_a_silent_disk),
         cmocka_unit_test(a_disk_is_not_silent_while_a_holder_hears_it),
-        cmocka_unit_test(writes_are_no_change),
+        cmocka_unit_test(writes_do_not_raise_the_version),
     };
     return cmocka_run_group_tests(tests, NULL, rig_teardown);
 }

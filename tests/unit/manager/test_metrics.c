@@ -206,7 +206,7 @@ static unsigned count(const struct sheet *s, const char *text)
 
 static const char *const usual[4] = {good_replica, full_replica, good_replica, NULL};
 
-static void says_what_the_statuses_say(void **state)
+static void metrics_have_the_values_of_the_statuses(void **state)
 {
     struct sheet s;
     sheet_make(&s, usual, full_frontend);
@@ -331,7 +331,7 @@ static void a_large_cluster_lists_the_volumes_with_problems(void **state)
 }
 
 /* A status is another process's: it may be of another version, or nonsense. */
-static void nonsense_makes_a_valid_page(void **state)
+static void a_malformed_status_gives_a_valid_page(void **state)
 {
     static const char *const nonsense[] = {
         "{}",
@@ -360,80 +360,110 @@ static void nonsense_makes_a_valid_page(void **state)
     }
 }
 
-/* ---- the list ---- */
+/* ---- the reference page ---- */
 
-struct listing {
-    const struct sheet *sheet;
-    char *docs;
-    unsigned n;
-};
+#define REFERENCE QBD_DOCS "/reference/metrics.md"
 
-static void check_listed(struct listing *l, const struct metric_family *m)
+/* A metric belongs to the first section whose pattern matches a sample of it. */
+static const char *section_of(const struct sheet *s, const char *name)
 {
-    const char *name = m->name, *type = m->type, *help = m->help;
-    char head[256], row[160];
-    snprintf(head, sizeof head, "# TYPE %s %s", name, type);
-    bool there = false;
-    for (unsigned i = 0; i < l->sheet->n; i++)
-        there |= strcmp(l->sheet->line[i], head) == 0;
-    if (!there)
-        fail_msg("%s is in the list and not on a page that has everything", name);
-    snprintf(row, sizeof row, "| `%s` | %s | ", name, type);
-    if (!strstr(l->docs, row))
-        fail_msg("docs/guide/metrics.md has no row that begins with %s", row);
-    /* The last column of the row is the HELP text, apart from Markdown's backquotes. */
-    const char *cell = strstr(strstr(l->docs, row) + strlen(row), " | ") + 3;
-    char meaning[512];
-    size_t n = 0;
-    for (; strncmp(cell, " |\n", 3) != 0 && n < sizeof meaning - 1; cell++)
-        if (*cell != '`')
-            meaning[n++] = *cell;
-    meaning[n] = '\0';
-    assert_string_equal(help, meaning);
-    l->n++;
+    static const char *const sections[][2] = {
+        {"^qbd_volume_", "Volumes"},
+        {"^qbd_schedule_", "Schedules"},
+        {"^qbd_replica_resync_.*volume=", "Resyncs"},
+        {"^qbd_replica_.*volume=", "Replicas, per volume"},
+        {"^qbd_replica_scrub_", "Scrubs"},
+        {"^qbd_replica_", "Replicas"},
+        {"^qbd_frontend_.*peer=", "Front ends, per volume and replica"},
+        {"^qbd_frontend_.*volume=", "Front ends, per volume"},
+        {"^qbd_frontend_", "Front ends"},
+        {"^qbd_", "Cluster"},
+    };
+    for (unsigned i = 0; i < s->n; i++) {
+        if (strncmp(s->line[i], name, strlen(name)) != 0 || s->line[i][strlen(name)] != '{')
+            continue;
+        for (size_t k = 0; k < ARRAY_LEN(sections); k++)
+            if (matches(sections[k][0], s->line[i]))
+                return sections[k][1];
+    }
+    fail_msg("%s is defined, but a page with all metrics lacks it", name);
+    return "";
 }
 
-/* The page, the list and docs/guide/metrics.md describe the same metrics. */
-static void all_are_on_the_page_and_in_the_docs(void **state)
+static bool put_row(FILE *out, const struct sheet *s, const char *section,
+                    const struct metric_family *m)
 {
+    return strcmp(section_of(s, m->name), section) == 0 &&
+           fprintf(out, "| `%s` | %s | %s |\n", m->name, m->type, m->help) > 0;
+}
+
+/* Returns the number of rows. */
+static unsigned put_table(FILE *out, const struct sheet *s, const char *section)
+{
+    unsigned n = 0;
+    fputs("| metric | type | meaning |\n|---|---|---|\n", out);
+    for (unsigned i = 0; i < METRICS_COMPUTED; i++)
+        n += put_row(out, s, section, &metrics_computed[i]);
+    for (unsigned i = 0; i < METRICS_SUBJECTS; i++)
+        for (size_t k = 0; k < metrics_tables[i].n; k++)
+            n += put_row(out, s, section, &metrics_tables[i].row[k].family);
+    return n;
+}
+
+/* Returns the reference page with new tables. The caller frees it. */
+static char *generate_reference(const struct sheet *s, const char *old)
+{
+    char *text, section[64] = "";
+    size_t size;
+    unsigned n_rows = 0, n_families = 0;
+    FILE *out = open_memstream(&text, &size);
+    for (const char *line = old, *end; (end = strchr(line, '\n')); line = end + 1) {
+        sscanf(line, "### %63[^\n]", section);
+        if (*line != '|')
+            fprintf(out, "%.*s\n", (int)(end - line), line);
+        else if (line[1] == '-')
+            n_rows += put_table(out, s, section);
+    }
+    fclose(out);
+    for (unsigned i = 0; i < s->n; i++)
+        n_families += strncmp(s->line[i], "# TYPE ", 7) == 0;
+    assert_int_equal(n_rows, n_families);
+    return text;
+}
+
+static void the_reference_has_the_generated_tables(void **state)
+{
+    static char old[1 << 18];
     struct sheet s;
-    FILE *f = fopen(QBD_DOCS "/guide/metrics.md", "r");
+    FILE *f = fopen(REFERENCE, "r");
     assert_non_null(f);
-    char *docs = calloc(1, 1 << 18);
-    assert_non_null(docs);
-    assert_true(fread(docs, 1, (1 << 18) - 1, f) > 0 && feof(f));
+    assert_true(fread(old, 1, sizeof old - 1, f) > 0 && feof(f));
     fclose(f);
     sheet_make(&s, usual, full_frontend);
     rig.in.schedules = json_pack("[{ss ss si si si}]", "volume", "vol7", "state", "failed",
                                  "every_s", 60, "snapshot_age_s", 1, "backup_age_s", 2);
     sheet_write(&s);
     json_decref(rig.in.schedules);
-    struct listing l = {.sheet = &s, .docs = docs};
-    for (unsigned i = 0; i < METRICS_COMPUTED; i++)
-        check_listed(&l, &metrics_computed[i]);
-    for (unsigned i = 0; i < METRICS_SUBJECTS; i++)
-        for (size_t k = 0; k < metrics_tables[i].n; k++)
-            check_listed(&l, &metrics_tables[i].row[k].family);
-    unsigned families = 0, rows = 0;
-    for (unsigned i = 0; i < s.n; i++)
-        families += strncmp(s.line[i], "# TYPE ", 7) == 0;
-    for (const char *p = docs; (p = strstr(p, "\n| `qbd_")); p++)
-        rows++;
-    assert_int_equal(families, l.n);
-    assert_int_equal(rows, l.n);
-    free(docs);
+    char *text = generate_reference(&s, old);
+    if (getenv("QBD_UPDATE_DOCS")) {
+        f = fopen(REFERENCE, "w");
+        assert_true(f && fputs(text, f) >= 0 && fclose(f) == 0);
+    } else if (strcmp(text, old) != 0) {
+        fail_msg("%s is out of date; run this test with QBD_UPDATE_DOCS=1", REFERENCE);
+    }
+    free(text);
     free(s.text);
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(says_what_the_statuses_say),
+        cmocka_unit_test(metrics_have_the_values_of_the_statuses),
         cmocka_unit_test(a_silent_daemon_has_up_0_and_nothing_else),
         cmocka_unit_test(a_learner_is_listed),
         cmocka_unit_test(a_large_cluster_lists_the_volumes_with_problems),
-        cmocka_unit_test(nonsense_makes_a_valid_page),
-        cmocka_unit_test(all_are_on_the_page_and_in_the_docs),
+        cmocka_unit_test(a_malformed_status_gives_a_valid_page),
+        cmocka_unit_test(the_reference_has_the_generated_tables),
     };
     return cmocka_run_group_tests(tests, NULL, rig_teardown);
 }

@@ -68,7 +68,7 @@ static void healing_waits_for_the_timeout_and_for_maintenance(void **state)
     assert_true(model_is_whole(&m, false));
 }
 
-static void a_mass_failure_heals_only_on_the_operators_word(void **state)
+static void a_mass_failure_heals_only_disks_marked_as_lost(void **state)
 {
     start(10, 0, 0);
     for (unsigned i = 0; i < 20; i++)
@@ -223,7 +223,7 @@ int main(void)
         TEST(a_new_volume_needs_hosts_and_room),
         TEST(a_thin_volume_counts_as_a_quarter_of_its_size),
         TEST(healing_waits_for_the_timeout_and_for_maintenance),
-        TEST(a_mass_failure_heals_only_on_the_operators_word),
+        TEST(a_mass_failure_heals_only_disks_marked_as_lost),
         TEST(a_group_without_a_place_stays_degraded),
         TEST(a_group_without_a_majority_gets_no_step),
         TEST(a_lost_learner_is_replaced),

@@ -55,7 +55,7 @@ static void report(unsigned disk, struct membership m, uint64_t durable_slot, ui
                                           .membership = m});
 }
 
-static void a_voter_goes_when_a_majority_durably_knows_its_successor(void **state)
+static void a_voter_is_dropped_when_a_majority_durably_knows_its_successor(void **state)
 {
     struct membership m = rig_row(0).membership;
     m.slot = 5;
@@ -189,7 +189,7 @@ static void only_an_older_catalog_is_dropped(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(a_voter_goes_when_a_majority_durably_knows_its_successor),
+        TEST(a_voter_is_dropped_when_a_majority_durably_knows_its_successor),
         TEST(a_recovery_outranks_later_slots),
         TEST(quarantined_data_needs_a_complete_majority),
         TEST(silence_does_not_prove_a_failed_creation),

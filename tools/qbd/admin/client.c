@@ -171,7 +171,7 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 #define NBD_REP_ERROR 0x80000000u
 /*
  * With this suffix on a volume's name, only the volume's holder serves the export
- * (docs/guide/nbd.md#export-names).
+ * (docs/reference/nbd.md#export-names).
  */
 #define NBD_HOLDER "+holder"
 /* The socket of a device admits only this name. The other sockets of attachments accept it too. */

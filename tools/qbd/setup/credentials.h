@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Gets and renews this host's certificate (docs/guide/tls.md). The key never changes, so replacing
- * one file after the other never leaves a certificate beside the wrong key. */
+/* Gets and renews this host's certificate (docs/reference/tls.md). The key never changes, so
+ * replacing one file after the other never leaves a certificate beside the wrong key. */
 #ifndef QBD_TOOLS_QBD_SETUP_CREDENTIALS_H
 #define QBD_TOOLS_QBD_SETUP_CREDENTIALS_H
 

@@ -17,7 +17,7 @@
 #include "tools/qbd/support/subtask.h"
 
 #define MIB (UINT64_C(1) << 20)
-/* These figures are from docs/guide/limits.md. */
+/* These figures are from docs/reference/limits.md. */
 #define DISK_MEMORY_BYTES (1024 * MIB)
 #define BUFFER_BYTES (2048 * MIB)
 #define OPEN_FILES 16384u /* It leaves room for thousands of extent files and connections. */
@@ -215,8 +215,8 @@ void check_credentials(const struct examination *e, const char *subject)
     struct tls *tls;
     if (tls_new(&options, &tls, why) < 0) {
         found((struct topic){"certificates", ""}, LEVEL_ERROR,
-              geteuid() ? "Run the command as root." : "See docs/guide/tls.md for the files.", "%s",
-              why);
+              geteuid() ? "Run the command as root." : "See docs/reference/tls.md for the files.",
+              "%s", why);
         return;
     }
     for (enum tls_part part = 0; part < TLS_PARTS; part++)
