@@ -23,7 +23,8 @@ _VOLUME_*+ro*
 _VOLUME_*@*_SNAPSHOT_
 	A snapshot, read-only.
 
-The page _reference/nbd.md_ of the documentation lists the other forms, and the features of the server.
+The page _reference/nbd.md_ of the documentation lists the other forms, and the features of the
+server.
 
 # SIGNALS
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# Benchmarks are run by hand (docs/reference/performance.md). These tests check only that the scripts
+# Benchmarks are run by hand (docs/reference/performance.md). These tests check that the scripts
 # still work, that the death of a replica stalls no client, and that memory use does not grow.
 if(NOT LIBNBD_FOUND)
   return()

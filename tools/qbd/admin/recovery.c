@@ -341,6 +341,6 @@ int recovery_run(const struct inventory *inv, const struct recovery_request *req
                        request->from);
     if (!r.disk->up)
         return because(why, "%s does not answer (%s); start it, because the recovery uses its data",
-                       request->from, r.disk->why);
+                       request->from, r.disk->why.text);
     return request->volume ? recover_one(&r, why) : recover_all(&r, why);
 }
