@@ -335,7 +335,7 @@ struct daemon {
     bool open, stopping;
     bool restarting; /* The process executes its program again after it has stopped. */
     /* The reason that the status reports if the replica has lost durable state. Empty otherwise. */
-    char lost[512];
+    char lost[2 * WHY_MAX];
     int exit_status;
 };
 

@@ -202,7 +202,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     backlog_init(r);
     credits_init(r);
     members_init(r);
-    inventory_init(r);
+    shard_inventory_init(r);
     catchups_init(r);
     repair_init(r);
     scrub_init(r, o->scrub_bytes_per_s, o->scrub_interval_ns);
@@ -263,8 +263,8 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
 void replica_free(struct replica *r)
 {
     peers_free(&r->peers);
-    inventory_free(r);
-    groups_free(r);
+    shard_inventory_free(r);
+    shard_groups_free(r);
     read_list_free(r->spare_reads);
     if (r->store)
         store_free(r->store);

@@ -12,8 +12,15 @@
 #include "base/rpc/discovery.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
-#include "replica/server/connection.h"
+#include "replica/admin/all_shards.h"
+#include "replica/admin/create.h"
+#include "replica/admin/drop.h"
+#include "replica/admin/inventory.h"
+#include "replica/server/read.h"
+#include "replica/server/snapshots.h"
+#include "replica/server/source.h"
 #include "replica/server/stamps.h"
+#include "replica/server/vote.h"
 
 /* This refusal is not logged: front ends retry all the time, and their lines would bury the error
  * that explains it. */

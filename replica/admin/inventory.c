@@ -88,7 +88,7 @@ static void examine(struct replica_group *g, uint64_t now_ns)
                        row.leased ? 0 : store_unapplied_bytes(g->replica->store, g->id));
 }
 
-static void examine_members(struct inventory *all, uint64_t now_ns)
+static void examine_members(struct shard_inventory *all, uint64_t now_ns)
 {
     for (unsigned i = 0; i < IDLE_EXAMINED && !list_empty(&all->idle); i++)
         inventory_watch(container_of(all->idle.next, struct replica_group, inventory.link));
@@ -133,7 +133,8 @@ struct shard_summary inventory_peek(struct replica *r, uint64_t group, struct me
 }
 
 /* Lists the changes after reply->cursor, and advances it. */
-static void list_changes(struct inventory *all, uint64_t now_ns, struct inventory_reply *reply)
+static void list_changes(struct shard_inventory *all, uint64_t now_ns,
+                         struct inventory_reply *reply)
 {
     struct list *l = &all->changes;
     while (l->prev != &all->changes &&
@@ -161,7 +162,7 @@ void serve_inventory(struct caller *c, const struct msg *m)
 {
     struct connection *s = connection_of(c);
     struct replica *r = s->replica;
-    struct inventory *all = r->inventory;
+    struct shard_inventory *all = r->inventory;
     uint64_t now = io_now(r->reactor);
     if (!stamps_on_inventory(s, m))
         return;

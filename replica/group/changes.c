@@ -6,7 +6,7 @@
 
 #include "replica/server/connection.h"
 
-static void note_change(struct inventory *all, struct inventory_change *c)
+static void note_change(struct shard_inventory *all, struct inventory_change *c)
 {
     c->version = ++all->version;
     list_remove(&c->link);
@@ -15,7 +15,7 @@ static void note_change(struct inventory *all, struct inventory_change *c)
 
 static void set_watched(struct replica_group *g, bool watched)
 {
-    struct inventory *all = g->replica->inventory;
+    struct shard_inventory *all = g->replica->inventory;
     g->inventory.watched = watched;
     list_remove(&g->inventory.link);
     list_push_back(watched ? &all->watched : &all->idle, &g->inventory.link);
@@ -23,7 +23,7 @@ static void set_watched(struct replica_group *g, bool watched)
 
 static void set_abandoned(struct replica_group *g, uint64_t bytes)
 {
-    struct inventory *all = g->replica->inventory;
+    struct shard_inventory *all = g->replica->inventory;
     assert(all->abandoned_bytes >= g->inventory.abandoned_bytes);
     all->abandoned_bytes = all->abandoned_bytes - g->inventory.abandoned_bytes + bytes;
     g->inventory.abandoned_bytes = bytes;
@@ -35,7 +35,7 @@ void inventory_watch(struct replica_group *g)
         set_watched(g, true);
 }
 
-void inventory_init(struct replica *r)
+void shard_inventory_init(struct replica *r)
 {
     r->inventory = calloc_must(1, sizeof *r->inventory);
     list_init(&r->inventory->changes);
@@ -43,7 +43,7 @@ void inventory_init(struct replica *r)
     list_init(&r->inventory->idle);
 }
 
-static void forget_drops(struct inventory *all)
+static void forget_drops(struct shard_inventory *all)
 {
     list_for_each_safe(l, &all->changes) {
         struct inventory_change *c = container_of(l, struct inventory_change, link);
@@ -56,7 +56,7 @@ static void forget_drops(struct inventory *all)
     all->epoch = 0;
 }
 
-void inventory_free(struct replica *r)
+void shard_inventory_free(struct replica *r)
 {
     forget_drops(r->inventory);
     free(r->inventory);

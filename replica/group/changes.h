@@ -17,7 +17,7 @@ struct inventory_change {
     uint64_t dropped_group; /* 0 if this struct is a part of a member. */
 };
 
-struct inventory_member {
+struct inventory_entry {
     struct inventory_change change;
     struct list link; /* In inventory.watched or inventory.idle. */
     bool watched;
@@ -25,7 +25,7 @@ struct inventory_member {
     uint64_t abandoned_bytes; /* Its uncommitted data, while it has no holder. */
 };
 
-struct inventory {
+struct shard_inventory {
     uint64_t epoch, version; /* The epoch is 0 until the next request draws it. */
     struct list changes;     /* In the order of their versions. */
     struct list watched, idle;
@@ -33,9 +33,9 @@ struct inventory {
     uint64_t abandoned_bytes;
 };
 
-void inventory_init(struct replica *r);
+void shard_inventory_init(struct replica *r);
 /* Call it before the groups are freed. */
-void inventory_free(struct replica *r);
+void shard_inventory_free(struct replica *r);
 void inventory_add(struct replica_group *g);
 void inventory_remove(struct replica_group *g);
 /* Call it when the drop of a member is durable. */

@@ -256,9 +256,9 @@ void group_release_if_dropped(struct replica_group *g)
     g->replica->groups->handler->on_released(g);
 }
 
-void groups_init(struct replica *r, const struct groups_handler *handler)
+void shard_groups_init(struct replica *r, const struct groups_handler *handler)
 {
-    struct groups *all = r->groups = calloc_must(1, sizeof *all);
+    struct shard_groups *all = r->groups = calloc_must(1, sizeof *all);
     all->handler = handler;
     list_init(&all->live);
     list_init(&all->quarantined);
@@ -268,9 +268,9 @@ void groups_init(struct replica *r, const struct groups_handler *handler)
     all->effects.effect = realloc_must(NULL, EFFECTS_MAX * sizeof *all->effects.effect);
 }
 
-void groups_free(struct replica *r)
+void shard_groups_free(struct replica *r)
 {
-    struct groups *all = r->groups;
+    struct shard_groups *all = r->groups;
     struct list *lists[] = {&all->live, &all->quarantined, &all->dropped};
     for (size_t i = 0; i < ARRAY_LEN(lists); i++)
         for (struct list *l; (l = list_pop_front(lists[i]));)

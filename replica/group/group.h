@@ -48,7 +48,7 @@ struct replica_group {
     uint64_t state_since_ns;
     struct accept_trace trace;
     struct reports reports;
-    struct inventory_member inventory;
+    struct inventory_entry inventory;
 
     /* The state of the modules above, which they define and allocate. */
     struct catchup *catchup;
@@ -67,7 +67,7 @@ struct groups_handler {
     void (*on_released)(struct replica_group *g); /* A dropped group must be freed now. */
 };
 
-struct groups {
+struct shard_groups {
     const struct groups_handler *handler;
     struct list live, quarantined;
     struct hash live_by_id, quarantined_by_id;
@@ -76,9 +76,9 @@ struct groups {
     uint8_t *scratch; /* An encoding buffer for a header and WIRE_BODY_MAX bytes. */
 };
 
-void groups_init(struct replica *r, const struct groups_handler *handler);
+void shard_groups_init(struct replica *r, const struct groups_handler *handler);
 /* Calls on_released for all groups. */
-void groups_free(struct replica *r);
+void shard_groups_free(struct replica *r);
 /* Adds a live group, without the state of the modules above. */
 struct replica_group *group_new(struct replica *r, const struct acceptor_state *s);
 void group_free(struct replica_group *g);

@@ -150,7 +150,7 @@ static void look_ahead(struct repair *rp)
 
 static void on_timer(struct timer *t)
 {
-    struct replica *r = container_of(t, struct repairs, timer)->replica;
+    struct replica *r = container_of(t, struct shard_repairs, timer)->replica;
     if (r->closing)
         return;
     list_for_each(l, &r->repairs->list) {

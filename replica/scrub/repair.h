@@ -39,7 +39,7 @@ struct repair {
     unsigned n_denials;
 };
 
-struct repairs {
+struct shard_repairs {
     struct replica *replica;
     struct list list;
     uint32_t n;

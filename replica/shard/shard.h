@@ -97,11 +97,11 @@ struct replica {
     void *closed_user;
 
     /* Each module above defines and allocates its own state. */
-    struct groups *groups;
+    struct shard_groups *groups;
     struct streams *streams;
-    struct inventory *inventory;
+    struct shard_inventory *inventory;
     struct catchups *catchups;
-    struct repairs *repairs;
+    struct shard_repairs *repairs;
     struct scrub *scrub;
     struct backlogs *backlogs;
     struct read_list *spare_reads;

@@ -162,7 +162,8 @@ static void give_blocks(struct rr_probe *p, const struct msg *m, int how)
     uint32_t crc[ENTRY_MAX_BLOCKS] = {0}, n = m->u.blocks.nblocks, bytes = 0;
     uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0};
     uint64_t none[ENTRY_MAX_BLOCKS / 64] = {0}, omitted[ENTRY_MAX_BLOCKS / 64] = {0};
-    uint64_t pos = model.pos + (model.ahead_if_full && m->u.blocks.most == 0);
+    uint64_t pos =
+        model.pos + (how == AHEAD_OF_ALL_LOGS || (model.ahead_if_full && m->u.blocks.most == 0));
     uint64_t birth[ENTRY_MAX_BLOCKS] = {0};
     struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
     for (uint32_t i = 0; i < n; i++) {

@@ -20,7 +20,8 @@ enum {
     SAYS_INCOMPLETE,
     OTHER_RANGE,
     TOO_MUCH,
-    TOO_OLD_BLOCKS
+    TOO_OLD_BLOCKS,
+    AHEAD_OF_ALL_LOGS
 };
 
 struct change {

@@ -609,6 +609,21 @@ static void wrong_blocks_are_asked_elsewhere(void **state)
     }
 }
 
+/* Only a source that was lost afterwards knew that the slot of its blocks is committed. */
+static void blocks_of_a_slot_that_never_arrives_are_fetched_again(void **state)
+{
+    struct rr *rr = left_behind(190);
+    for (unsigned d = 1; d <= 2; d++) {
+        model.source[d].how = AHEAD_OF_ALL_LOGS;
+        model.source[d].wrong = 1;
+    }
+    with_sources(rr);
+    tell_target(rr);
+    wait_complete(rr);
+    check_content(rr);
+    rr_free(rr);
+}
+
 static void damage_at_one_source_is_asked_of_the_other(void **state)
 {
     for (unsigned d = 1; d <= 2; d++) {
@@ -873,6 +888,7 @@ int main(void)
         cmocka_unit_test(a_group_can_be_dropped_in_every_phase),
         cmocka_unit_test(a_full_target_takes_blocks_that_have_a_place),
         cmocka_unit_test(wrong_blocks_are_asked_elsewhere),
+        cmocka_unit_test(blocks_of_a_slot_that_never_arrives_are_fetched_again),
         cmocka_unit_test(damage_at_one_source_is_asked_of_the_other),
         cmocka_unit_test(a_block_that_no_voter_has_is_lost),
         cmocka_unit_test(nothing_is_lost_while_a_voter_is_away),
