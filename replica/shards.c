@@ -7,7 +7,7 @@
 
 #include <errno.h>
 
-#include "replica/server/connection.h"
+#include "replica/group/group.h"
 
 /* ---- startup ---- */
 

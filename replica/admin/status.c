@@ -14,7 +14,6 @@
 #include "replica/scrub/failed_reads.h"
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub.h"
-#include "replica/server/connection.h"
 #include "replica/server/stamps.h"
 #include "replica/server/storage_watch.h"
 #include "replica/shard/problem.h"

@@ -4,7 +4,7 @@
 
 #include <stdlib.h>
 
-#include "replica/server/connection.h"
+#include "replica/group/group.h"
 
 static void note_change(struct shard_inventory *all, struct inventory_change *c)
 {

@@ -10,7 +10,7 @@
 #include "replica/group/credits.h"
 
 #include "base/util/mark.h"
-#include "replica/server/connection.h"
+#include "replica/group/group.h"
 
 #define STARVED_POLL_NS (5 * NS_PER_MS)
 #define LOG_MIB_PER_STREAM 40u /* See docs/internals/store.md#uncommitted-entries. */

@@ -17,7 +17,7 @@
 #include <stdio.h>
 
 #include "base/util/mark.h"
-#include "replica/server/connection.h"
+#include "replica/group/group.h"
 #include "replica/shard/problem.h"
 
 /* Most contradictions show in the first request between the two sides. The periodic comparison is

@@ -8,7 +8,6 @@
 
 #include "base/proto/stamp.h"
 #include "base/util/mark.h"
-#include "replica/server/connection.h"
 
 #define EFFECTS_MAX (CATCHUP_PIECE_ENTRIES + 16u)
 

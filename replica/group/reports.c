@@ -7,7 +7,6 @@
 #include <stdlib.h>
 
 #include "base/util/json.h"
-#include "replica/server/connection.h"
 
 #define FRONTENDS_KEPT 8u
 

@@ -12,7 +12,6 @@
 #include <stdlib.h>
 
 #include "base/util/mark.h"
-#include "replica/server/connection.h"
 
 /* A timeout closes a connection on which no message has arrived for this long. */
 #define PEER_SILENT_NS (4 * NS_PER_S)

@@ -25,7 +25,6 @@
 
 #include "base/util/mark.h"
 #include "replica/resync/fill.h"
-#include "replica/server/connection.h"
 
 /* For this long, only the group's own voters are asked. */
 #define CATCHUP_VOTERS_NS (2 * NS_PER_S)

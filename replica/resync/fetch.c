@@ -17,7 +17,6 @@
 #include "base/util/mark.h"
 #include "replica/resync/catchup.h"
 #include "replica/resync/fill.h"
-#include "replica/server/connection.h"
 
 /* How long to wait for the return of a peer that may have the block. */
 #define EXHAUSTED_NS (5 * NS_PER_S)

@@ -20,7 +20,6 @@
 
 #include "base/util/mark.h"
 #include "replica/resync/catchup.h"
-#include "replica/server/connection.h"
 
 #define TICK_NS (50 * NS_PER_MS)
 /* How long to keep blocks that were read as of a slot beyond the local log. */

@@ -13,7 +13,6 @@
 
 #include "base/util/mark.h"
 #include "replica/resync/catchup.h"
-#include "replica/server/connection.h"
 
 void resync_list_drop(struct replica_group *g)
 {

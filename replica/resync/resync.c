@@ -22,7 +22,6 @@
 #include "replica/resync/catchup.h"
 #include "replica/resync/fill.h"
 #include "replica/resync/list.h"
-#include "replica/server/connection.h"
 
 #define DRAIN_LOOK_NS (100 * NS_PER_MS)
 
@@ -69,15 +68,13 @@ bool resync_defers_open(const struct caller *c, struct replica_group *g, const s
 
 static void drop_deferred_opens(struct replica_group *g)
 {
-    struct list *l;
-    while ((l = list_pop_front(&g->resync->deferred_opens)))
+    for (struct list *l; (l = list_pop_front(&g->resync->deferred_opens));)
         free(container_of(l, struct deferred_open, link));
 }
 
 static void process_deferred_opens(struct replica_group *g)
 {
-    struct list *l;
-    while ((l = list_pop_front(&g->resync->deferred_opens))) {
+    for (struct list *l; (l = list_pop_front(&g->resync->deferred_opens));) {
         struct deferred_open *h = container_of(l, struct deferred_open, link);
         if (server_find(&g->replica->server, h->connection)) {
             struct acceptor_event ev = {

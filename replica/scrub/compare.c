@@ -14,12 +14,6 @@
 #include "base/util/mark.h"
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub_internal.h"
-#include "replica/server/connection.h"
-
-static uint64_t now_ns(const struct scrub *sc)
-{
-    return io_now(sc->replica->reactor);
-}
 
 static bool meet(uint64_t changed_a, uint64_t applied_a, uint64_t changed_b, uint64_t applied_b)
 {

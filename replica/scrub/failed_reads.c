@@ -10,7 +10,7 @@
 #include <jansson.h>
 #include <stdlib.h>
 
-#include "replica/server/connection.h"
+#include "replica/group/group.h"
 
 #define FAILED_READS_MAX 8u /* The newest ones are kept, which are the same on all replicas. */
 #define RETRY_NS NS_PER_S

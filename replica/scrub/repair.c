@@ -19,7 +19,6 @@
 #include "base/util/mark.h"
 #include "replica/resync/catchup.h"
 #include "replica/scrub/failed_reads.h"
-#include "replica/server/connection.h"
 
 #define REPAIR_TRIES_MAX 64u
 #define REPAIR_TIMEOUT_NS (5 * NS_PER_S)

@@ -16,17 +16,11 @@
 #include "replica/scrub/failed_reads.h"
 #include "replica/scrub/repair.h"
 #include "replica/scrub/scrub_internal.h"
-#include "replica/server/connection.h"
 
 void scrub_schedule(struct scrub *sc, uint64_t at_ns)
 {
     if (!sc->replica->closing)
         timer_set(sc->replica->reactor, &sc->timer, at_ns);
-}
-
-static uint64_t now_ns(const struct scrub *sc)
-{
-    return io_now(sc->replica->reactor);
 }
 
 void scrub_step_begins(struct scrub *sc)

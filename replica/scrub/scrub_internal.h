@@ -61,7 +61,6 @@ struct scrub_answer {
     struct peer_request request; /* It is active while the reply is awaited. */
     bool here;
     uint64_t applied, comparable[REGION_CHUNKS / 64];
-    uint32_t next;
     struct chunk_digest chunk[REGION_CHUNKS];
     uint64_t changed_at; /* This field and those below describe a single chunk. */
     uint32_t nblocks;
@@ -136,5 +135,10 @@ void scrub_compare_begin(struct scrub *sc);
 void scrub_compare_run(struct scrub *sc);
 /* Ends the requests to the peers. Later replies are dropped. */
 void scrub_stop_waiting(struct scrub *sc);
+
+static inline uint64_t now_ns(const struct scrub *sc)
+{
+    return io_now(sc->replica->reactor);
+}
 
 #endif

@@ -2,7 +2,7 @@
 /* See level.h. */
 #include "replica/server/level.h"
 
-#include "replica/server/connection.h"
+#include "replica/group/group.h"
 
 struct level_note {
     struct replica *replica;

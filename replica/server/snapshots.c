@@ -138,8 +138,7 @@ static void on_space(struct store_snapshot_space *q)
 
 void serve_table(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
-    struct replica_group *g = connection_admit(s, m);
+    struct replica_group *g = connection_admit(connection_of(c), m);
     if (!g)
         return;
     struct replica *r = g->replica;

@@ -298,8 +298,7 @@ static void on_asked_digest(struct store_digest *d)
 
 void serve_digests(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
-    struct replica_group *g = connection_admit(s, m);
+    struct replica_group *g = connection_admit(connection_of(c), m);
     if (!g)
         return;
     struct digest_request *q = calloc_must(1, sizeof *q);
@@ -309,7 +308,7 @@ void serve_digests(struct caller *c, const struct msg *m)
                                       .view = m->u.digests.view,
                                       .fn = on_asked_digest,
                                       .user = q};
-    store_digest(s->replica->store, &q->digest);
+    store_digest(g->replica->store, &q->digest);
 }
 
 static void on_asked_crcs(struct store_crcs *c)
@@ -328,8 +327,7 @@ static void on_asked_crcs(struct store_crcs *c)
 
 void serve_crcs(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
-    struct replica_group *g = connection_admit(s, m);
+    struct replica_group *g = connection_admit(connection_of(c), m);
     if (!g)
         return;
     struct digest_request *q = calloc_must(1, sizeof *q);
@@ -339,5 +337,5 @@ void serve_crcs(struct caller *c, const struct msg *m)
                                   .view = m->u.crcs.view,
                                   .fn = on_asked_crcs,
                                   .user = q};
-    store_crcs(s->replica->store, &q->crcs);
+    store_crcs(g->replica->store, &q->crcs);
 }

@@ -35,15 +35,14 @@ static void on_fetched(void *user, struct entry *e, int err)
 
 void serve_fetch(struct caller *c, const struct msg *m)
 {
-    struct connection *s = connection_of(c);
-    struct replica_group *g = connection_admit(s, m);
+    struct replica_group *g = connection_admit(connection_of(c), m);
     if (!g)
         return;
     struct fetch *f = calloc_must(1, sizeof *f);
-    f->replica = s->replica;
+    f->replica = g->replica;
     f->to = caller_defer(c, m);
     f->answer = (struct msg){.type = MSG_VALUE, .ballot = m->ballot, .u.value.at = m->u.fetch.at};
-    store_value(s->replica->store, g->id, m->u.fetch.at.slot, on_fetched, f);
+    store_value(g->replica->store, g->id, m->u.fetch.at.slot, on_fetched, f);
 }
 
 /*

@@ -5,7 +5,6 @@
 
 #include "base/util/crc32c.h"
 #include "replica/resync/catchup.h"
-#include "replica/server/connection.h"
 #include "tests/sim/cluster.h"
 
 #define COMPARE_TRIES 20u

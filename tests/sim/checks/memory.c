@@ -8,7 +8,6 @@
 
 #include "consensus/proposer.h"
 #include "nbdserver/volume/volume_internal.h"
-#include "replica/server/connection.h"
 #include "replica/scrub/scrub_internal.h"
 #include "replica/store/store_internal.h"
 #include "replica/store/wal/wal_internal.h"

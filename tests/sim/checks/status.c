@@ -13,7 +13,6 @@
 #include "nbdserver/service/served.h"
 #include "replica/admin/inventory.h"
 #include "replica/admin/status.h"
-#include "replica/server/connection.h"
 #include "tests/sim/workload/workload_internal.h"
 
 #define LIMIT_NS (10 * NS_PER_S)

@@ -9,7 +9,7 @@
 #include "base/rpc/rpc.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
-#include "replica/server/connection.h"
+#include "replica/group/group.h"
 
 #define CALL_NS (10 * NS_PER_S)
 #define RETRY_NS (100 * NS_PER_MS)

@@ -9,7 +9,7 @@
 
 #include "base/util/mark.h"
 #include "base/util/text.h"
-#include "replica/server/connection.h"
+#include "replica/group/group.h"
 #include "tests/sim/workload/side_groups.h"
 #include "tests/sim/workload/snapshot_internal.h"
 
