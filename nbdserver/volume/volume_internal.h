@@ -31,8 +31,8 @@
 #include "consensus/proposer.h"
 #include "nbdserver/volume/snapshot/reader.h"
 #include "nbdserver/volume/block_lock.h"
-#include "nbdserver/volume/observer.h"
-#include "nbdserver/volume/replica_link.h"
+#include "nbdserver/volume/group/observer.h"
+#include "nbdserver/volume/group/replica_link.h"
 #include "nbdserver/volume/volume.h"
 
 /*
@@ -327,7 +327,7 @@ struct member_set {
     struct uuid member[VOLUME_LINKS_MAX];
 };
 
-/* nbdserver/volume/report.c: the progress of one replica. Times are 0 while the condition does not
+/* nbdserver/volume/group/report.c: the progress of one replica. Times are 0 while the condition does not
  * hold. */
 struct link_progress {
     uint64_t answered_ns; /* The time when a probe was last answered, or 0. */
@@ -441,14 +441,14 @@ void request_put(struct volume *v, struct export_request *r);
 /* True if the request reads a block that none of the connected replicas could deliver. */
 bool request_reads_in_vain(struct export_request *r);
 
-/* ---- nbdserver/volume/report.c ---- */
+/* ---- nbdserver/volume/group/report.c ---- */
 void report_link_up(struct volume *v, uint32_t link);
 /* A message has arrived on the link. */
 void report_heard(struct volume *v, uint32_t link, const struct msg *m);
 /* Sends the last report, if any was sent before. */
 void report_stopped(struct volume *v);
 
-/* ---- nbdserver/volume/state.c ---- */
+/* ---- nbdserver/volume/group/state.c ---- */
 /* Returns true if all groups serve and have leases from a quorum. */
 bool volume_has_majority(const struct volume *v);
 /* Updates the export's state, and tells the owner of changes. */
@@ -456,7 +456,7 @@ void volume_update_state(struct volume *v);
 /* Does the same for the size and for volume_admits(). It is cheap enough for every pump. */
 void volume_update_access(struct volume *v);
 
-/* ---- nbdserver/volume/members.c ---- */
+/* ---- nbdserver/volume/group/members.c ---- */
 /* Sets v->membership, and the export's fields that follow the label. */
 void members_adopt(struct volume *v, const struct membership *m);
 /* Adopts the proposer's committed membership, if the proposer serves. */
@@ -479,7 +479,7 @@ void members_begin(struct volume *v);
 /* Reconnects the links that have a new address at either end. */
 void members_follow_book(struct volume *v);
 
-/* ---- nbdserver/volume/order.c ---- */
+/* ---- nbdserver/volume/group/order.c ---- */
 void orders_init(struct volume *v);
 void orders_free(struct volume *v);
 /* Calls the callbacks of the answered orders. */
@@ -500,7 +500,7 @@ void orders_advance_job(struct volume *v, const struct membership *next);
 /* Fails the change under way. If the volume is closing, it fails all orders. */
 void orders_fail(struct volume *v, const char *text);
 
-/* ---- nbdserver/volume/table.c ---- */
+/* ---- nbdserver/volume/group/snapshot_table.c ---- */
 /*
  * Returns true if v->table.copy belongs to v->membership. Otherwise it asks the members, and the
  * pump runs again when it is worth another call. The volume must be serving.
@@ -560,7 +560,7 @@ void request_refuse(struct volume *v, struct export_request *r, int error);
 /* Answers the request now. Ops that have a slot continue without it. */
 void request_fail(struct volume *v, struct export_request *r, int error);
 
-/* ---- nbdserver/volume/space.c ---- */
+/* ---- nbdserver/volume/group/space.c ---- */
 /* Adds the op to the queue. A TRIM or ZERO goes ahead of the recent writes that it does not
  * overlap. */
 void space_enqueue(struct volume_op *op);
@@ -572,7 +572,7 @@ MUST_USE int space_propose(struct volume_op *op);
 /* Notices when a full volume has space again. The proposer must be serving. */
 void space_pump(struct volume_group *g);
 
-/* ---- nbdserver/volume/trace.c ---- */
+/* ---- nbdserver/volume/group/trace.c ---- */
 /* Returns the current time if the next slot is sampled, and otherwise 0. */
 uint64_t trace_clock(const struct volume_group *g);
 /* Records that the op got its slot. */
@@ -590,14 +590,14 @@ struct write_sample *trace_chosen(struct volume_group *g, uint64_t slot);
 void trace_replied(struct volume_group *g, struct write_sample *s);
 void trace_forget(struct write_trace *t);
 
-/* ---- nbdserver/volume/route.c ---- */
+/* ---- nbdserver/volume/group/route.c ---- */
 enum read_class route_class(const struct volume_read *r);
 /* Returns the untried replica to ask next, or VOLUME_LINKS_MAX if there is none. */
 uint32_t route_choose(const struct volume_group *g, const struct volume_read *r, uint64_t watermark,
                       uint64_t now);
 void route_sample(struct read_latency *l, uint64_t now, uint64_t took_ns);
 
-/* ---- nbdserver/volume/read.c ---- */
+/* ---- nbdserver/volume/group/read.c ---- */
 void read_init(struct volume_group *g);
 /* Clears the latencies and counters of a link that gets another member. */
 void read_forget_replica(struct volume_group *g, uint32_t replica);
@@ -632,7 +632,7 @@ const char *read_answer(struct volume_group *g, uint32_t replica, const struct m
 struct buf *read_payload_buf(struct volume_group *g, uint32_t replica, const struct msg *m,
                              uint32_t len);
 
-/* ---- nbdserver/volume/block_status.c ---- */
+/* ---- nbdserver/volume/read.c ---- */
 void block_status_submit(struct volume *v, struct export_request *r);
 void cache_submit(struct volume *v, struct export_request *r);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Measures where entries spend their time in a replica. One slot in TRACE_EVERY is sampled, the
- * same slots that front ends sample (nbdserver/volume/trace.c). The stages are:
+ * same slots that front ends sample (nbdserver/volume/group/trace.c). The stages are:
  * - receive: from the start of the iteration that read the entry from its connection. This covers
  *   the checksums, the acceptor's step and the append to the open WAL batch.
  * - wait: until the write of its batch starts. Other batches are being written, or the iteration

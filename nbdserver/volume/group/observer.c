@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See observer.h. */
-#include "nbdserver/volume/observer.h"
+#include "nbdserver/volume/group/observer.h"
 
 #include "base/proto/stamp.h"
 #include "base/util/mark.h"

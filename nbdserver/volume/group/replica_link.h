@@ -10,8 +10,8 @@
  *   refuses the peer. A wiped disk has a new identity (known mistake 18 in
  *   docs/internals/protocol.md). The link tries again later, because an operator may fix the cause.
  */
-#ifndef QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
-#define QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
+#ifndef QBD_NBDSERVER_VOLUME_GROUP_REPLICA_LINK_H
+#define QBD_NBDSERVER_VOLUME_GROUP_REPLICA_LINK_H
 
 #include "base/rpc/book.h"
 #include "base/io/error.h"

@@ -6,8 +6,8 @@
  *   fails a check answers nothing more, so every reply comes from a disk that has passed them.
  * - A promise does not count while its member has not passed a stamp that another member has saved.
  * - A member gets a newer stamp of another member only after that one has passed the older. */
-#ifndef QBD_NBDSERVER_VOLUME_OBSERVER_H
-#define QBD_NBDSERVER_VOLUME_OBSERVER_H
+#ifndef QBD_NBDSERVER_VOLUME_GROUP_OBSERVER_H
+#define QBD_NBDSERVER_VOLUME_GROUP_OBSERVER_H
 
 #include "consensus/proposer.h"
 

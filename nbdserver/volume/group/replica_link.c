@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The front end's connection to one replica: see replica_link.h. */
-#include "nbdserver/volume/replica_link.h"
+#include "nbdserver/volume/group/replica_link.h"
 
 #include <errno.h>
 #include <stdarg.h>
