@@ -24,6 +24,16 @@ static inline json_t *json_lossy_string(const char *text)
     return json_stringn(valid, len);
 }
 
+static inline void json_put_text(json_t *o, const char *key, const char *text)
+{
+    json_object_set_new(o, key, json_lossy_string(text));
+}
+
+static inline void json_put_count(json_t *o, const char *key, uint64_t n)
+{
+    json_object_set_new(o, key, json_integer((json_int_t)n));
+}
+
 /* The following functions accept NULL, and a value of the wrong type counts as missing. */
 
 static inline int64_t json_number_or(json_t *o, const char *key, int64_t otherwise)

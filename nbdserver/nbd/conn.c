@@ -296,7 +296,7 @@ static void detach(struct nbd_conn *c)
         c->export->client_gone(c->export, &c->client);
 }
 
-void nbd_close(struct nbd_conn *c)
+void nbd_conn_close(struct nbd_conn *c)
 {
     if (c->state == NBD_CLOSED)
         return;
@@ -314,7 +314,7 @@ void nbd_fail(struct nbd_conn *c, const char *fmt, ...)
     vsnprintf(why, sizeof why, fmt, ap);
     va_end(ap);
     log_warning("NBD client %s: %s; connection closed", c->conn->peer, why);
-    nbd_close(c);
+    nbd_conn_close(c);
 }
 
 void nbd_client_drop(struct export_client *client, const char *why)
@@ -322,7 +322,7 @@ void nbd_client_drop(struct export_client *client, const char *why)
     struct nbd_conn *c = container_of(client, struct nbd_conn, client);
     c->said_disc = false;
     if (!why || client->asked.watcher)
-        nbd_close(c);
+        nbd_conn_close(c);
     else
         nbd_fail(c, "%s", why);
 }
@@ -361,7 +361,7 @@ static void on_timer(struct timer *t)
 {
     struct nbd_conn *c = container_of(t, struct nbd_conn, timer);
     if (c->state == NBD_FINISHING)
-        nbd_close(c);
+        nbd_conn_close(c);
     else
         nbd_handshake_timer(c);
 }
@@ -471,7 +471,7 @@ static bool make_room(struct nbd_server *s)
     list_for_each(n, &s->connections) {
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (has_left(c)) {
-            nbd_close(c);
+            nbd_conn_close(c);
             return true;
         }
         if (!nbd_in_transmission(c) && c->state != NBD_ATTACHING && c->state != NBD_CLOSED) {
@@ -571,7 +571,7 @@ void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to)
     struct nbd_server *from = c->server;
     assert(to != from && c->state == NBD_ATTACHING && c->in_flight == 0 && !c->payload);
     if (conn_has_ended(c->conn)) {
-        nbd_close(c);
+        nbd_conn_close(c);
         return;
     }
     nbd_resume(c, NBD_PAUSE_ATTACHING);

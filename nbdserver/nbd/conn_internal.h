@@ -220,8 +220,8 @@ static inline bool nbd_has_chunks(const struct nbd_conn *c)
 /* ---- nbdserver/nbd/conn.c ---- */
 /* Logs the peer and the reason, and closes the connection at once. */
 void nbd_fail(struct nbd_conn *c, const char *fmt, ...) PRINTF_LIKE(2, 3);
-void nbd_close(struct nbd_conn *c);  /* Closes at once, without logging. */
-void nbd_finish(struct nbd_conn *c); /* Sends the queued replies, then closes. */
+void nbd_conn_close(struct nbd_conn *c); /* Closes at once, without logging. */
+void nbd_finish(struct nbd_conn *c);     /* Sends the queued replies, then closes. */
 /* Like nbd_finish(), but leaves the requests in flight unanswered and logs `why`. */
 void nbd_abandon(struct nbd_conn *c, const char *why);
 /* Reads no more requests, and finishes when the requests in flight are answered. */

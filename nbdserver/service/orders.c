@@ -122,7 +122,7 @@ static unsigned list_clients(const struct served_volume *sv,
 }
 
 bool orders_evict_clients(void *served_volume, struct volume *v, const struct order *order,
-                          char why[DONE_TEXT_BYTES])
+                          struct why *why)
 {
     struct served_volume *sv = served_volume;
     const struct label *from = &volume_membership(v)->label, *to = &order->membership.label;
@@ -131,8 +131,8 @@ bool orders_evict_clients(void *served_volume, struct volume *v, const struct or
     unsigned n =
         list_clients(sv, ends_service ? is_client : nbd_client_writes, addresses, sizeof addresses);
     if (n > 0 && !(order->flags & ORDER_FORCE)) {
-        snprintf(why, DONE_TEXT_BYTES, "volume %.63s is in use by %u connection%s from %s",
-                 volume_export(v)->name, n, n == 1 ? "" : "s", addresses);
+        because(why, "volume %.63s is in use by %u connection%s from %s", volume_export(v)->name, n,
+                n == 1 ? "" : "s", addresses);
         return false;
     }
     admission_drop_all(sv, rules_starts_rollback(from, to) ? "the volume is being rolled back"
@@ -142,15 +142,15 @@ bool orders_evict_clients(void *served_volume, struct volume *v, const struct or
 }
 
 /* C1: a writer that connects again by name would reach the next volume that gets this name. */
-bool orders_allow_rename(void *served_volume, char why[DONE_TEXT_BYTES])
+bool orders_allow_rename(void *served_volume, struct why *why)
 {
     struct served_volume *sv = served_volume;
     char addresses[64];
     if (list_clients(sv, writes_by_name, addresses, sizeof addresses) == 0)
         return true;
-    snprintf(why, DONE_TEXT_BYTES,
-             "volume %.63s is in use under this name by %s; stop that client first, or let it "
-             "select the volume with +id=",
-             sv->relay.export.name, addresses);
+    because(why,
+            "volume %.63s is in use under this name by %s; stop that client first, or let it "
+            "select the volume with +id=",
+            sv->relay.export.name, addresses);
     return false;
 }

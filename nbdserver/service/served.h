@@ -160,8 +160,8 @@ void snapshots_close(struct service *s);
  */
 void orders_request(void *service, struct operator_caller who, const struct order *order);
 bool orders_evict_clients(void *served_volume, struct volume *v, const struct order *order,
-                          char why[DONE_TEXT_BYTES]);
-bool orders_allow_rename(void *served_volume, char why[DONE_TEXT_BYTES]);
+                          struct why *why);
+bool orders_allow_rename(void *served_volume, struct why *why);
 void status_request(void *service, struct operator_caller who);
 /* Returns the answer to STATUS at once, without the parts of the front end's other services. The
  * caller owns the reference. */

@@ -36,16 +36,11 @@ struct gathering {
     struct part part[];
 };
 
-static void set_count(json_t *o, const char *key, uint64_t n)
+static json_t *describe_volume(const struct served_volume *sv, size_t cap)
 {
-    json_object_set_new(o, key, json_integer((json_int_t)n));
-}
-
-static json_t *describe_volume(const struct served_volume *sv, char *text, size_t cap)
-{
-    json_t *o = json_loadb(text, volume_status(sv->volume, text, cap), 0, NULL);
+    json_t *o = volume_status(sv->volume, cap);
     if (limiter_has_limit(&sv->limiter))
-        set_count(o, "throttled_us", limiter_waited_ns(&sv->limiter) / 1000);
+        json_put_count(o, "throttled_us", limiter_waited_ns(&sv->limiter) / 1000);
     return o;
 }
 
@@ -53,17 +48,15 @@ static json_t *describe_volume(const struct served_volume *sv, char *text, size_
 static json_t *list_volumes(const struct service *s, uint64_t group)
 {
     size_t cap = group != 0 ? VOLUMES_BYTES : LISTED_VOLUME_BYTES;
-    char *text = realloc_must(NULL, cap);
     json_t *list = json_array();
     for (int limited = 1; limited >= 0; limited--) {
         for (struct list *n = s->volumes.prev; n != &s->volumes; n = n->prev) {
             const struct served_volume *sv = container_of(n, struct served_volume, link);
             if (limiter_has_limit(&sv->limiter) == limited &&
                 (group != 0 ? sv->group == group : json_array_size(list) < LISTED_MAX))
-                json_array_append_new(list, describe_volume(sv, text, cap));
+                json_array_append_new(list, describe_volume(sv, cap));
         }
     }
-    free(text);
     return list;
 }
 
@@ -77,10 +70,10 @@ static void add_lookups(const struct service *s, json_t *o)
             continue;
         json_t *one = json_pack("{ss so ss}", "volume", a->client->asked.volume, "client",
                                 json_lossy_string(a->client->who.address), "cause", a->cause);
-        set_count(one, "waiting_ms", (io_now(s->reactor) - a->since_ns) / NS_PER_MS);
+        json_put_count(one, "waiting_ms", (io_now(s->reactor) - a->since_ns) / NS_PER_MS);
         json_array_append_new(list, one);
     }
-    set_count(o, "n_lookups", count);
+    json_put_count(o, "n_lookups", count);
     json_object_set_new(o, "lookups", list);
 }
 
@@ -95,9 +88,9 @@ static json_t *describe_outage(const struct served_volume *sv, uint64_t now)
     json_t *o = json_pack("{so si so}", "volume", json_lossy_string(sv->relay.export.name), "error",
                           (int)r->error, "cause", json_lossy_string(r->cause));
     json_object_set_new(o, "standby", json_boolean(r->role == REPORT_STANDBY));
-    set_count(o, "group", sv->group);
-    set_count(o, "waiting_ms", r->waiting_ns / NS_PER_MS);
-    set_count(o, "unserved_ms", unserved_ns / NS_PER_MS);
+    json_put_count(o, "group", sv->group);
+    json_put_count(o, "waiting_ms", r->waiting_ns / NS_PER_MS);
+    json_put_count(o, "unserved_ms", unserved_ns / NS_PER_MS);
     return o;
 }
 
@@ -117,21 +110,21 @@ static json_t *list_outages(const struct service *s)
 static json_t *describe_service(const struct service *s, uint64_t group)
 {
     json_t *o = json_object(), *counters = json_object();
-    set_count(o, "clients", s->nbd.n_connections);
-    set_count(o, "requests", s->nbd.requests);
-    set_count(o, "errors", s->nbd.errors);
-    set_count(o, "payload_bytes", s->nbd.payload_bytes);
-    set_count(o, "memory_bytes", arena_used_bytes(s->reactor->arena));
-    set_count(o, "memory_reserved_bytes", arena_reserved_bytes(s->reactor->arena));
-    set_count(counters, "reads", s->nbd.counters.reads);
-    set_count(counters, "writes", s->nbd.counters.writes);
-    set_count(counters, "read_bytes", s->nbd.counters.read_bytes);
-    set_count(counters, "written_bytes", s->nbd.counters.written_bytes);
-    set_count(counters, "read_us", s->nbd.counters.read_us);
-    set_count(counters, "write_us", s->nbd.counters.write_us);
+    json_put_count(o, "clients", s->nbd.n_connections);
+    json_put_count(o, "requests", s->nbd.requests);
+    json_put_count(o, "errors", s->nbd.errors);
+    json_put_count(o, "payload_bytes", s->nbd.payload_bytes);
+    json_put_count(o, "memory_bytes", arena_used_bytes(s->reactor->arena));
+    json_put_count(o, "memory_reserved_bytes", arena_reserved_bytes(s->reactor->arena));
+    json_put_count(counters, "reads", s->nbd.counters.reads);
+    json_put_count(counters, "writes", s->nbd.counters.writes);
+    json_put_count(counters, "read_bytes", s->nbd.counters.read_bytes);
+    json_put_count(counters, "written_bytes", s->nbd.counters.written_bytes);
+    json_put_count(counters, "read_us", s->nbd.counters.read_us);
+    json_put_count(counters, "write_us", s->nbd.counters.write_us);
     json_object_set_new(o, "counters", counters);
     add_lookups(s, o);
-    set_count(o, "volumes_open", s->by_group.n);
+    json_put_count(o, "volumes_open", s->by_group.n);
     json_object_set_new(o, "volumes", list_volumes(s, group));
     json_object_set_new(o, "outages", list_outages(s));
     return o;
@@ -210,10 +203,10 @@ static json_t *describe_process(const struct service *s)
     json_t *o = json_pack("{ss ss ss si ss si}", "name", s->options.name, "role", "nbdserver",
                           "version", QBD_VERSION, "pid", s->options.pid, "state",
                           s->stopping ? "stopping" : "up", "accept_error", service_accept_error(s));
-    set_count(o, "uptime_ms", (io_now(s->reactor) - s->started_ns) / NS_PER_MS);
-    set_count(o, "log_lines_dropped", log_dropped_lines());
+    json_put_count(o, "uptime_ms", (io_now(s->reactor) - s->started_ns) / NS_PER_MS);
+    json_put_count(o, "log_lines_dropped", log_dropped_lines());
     if (s->pool) {
-        set_count(o, "threads", s->pool->n);
+        json_put_count(o, "threads", s->pool->n);
         json_object_set_new(o, "missing_threads", json_array());
     }
     return o;

@@ -29,11 +29,16 @@ void clone_close(struct volume *v)
 
 void clone_follow_label(struct volume *v)
 {
-    const struct clone_base *base = &v->membership.label.base;
+    const struct clone_base *base = &v->root->membership.label.base;
     if (base->group == v->base.group || v->closing)
         return;
     job_stop(v);
-    read_restart_all(&v->group[0]);
+    read_restart_all(v->root);
+    list_for_each_safe(l, &v->reads_at_base) {
+        struct volume_read *r = container_of(l, struct volume_read, link);
+        clone_cancel_read(r);
+        session_read_restart(&r->part);
+    }
     clone_close(v);
     v->base = *base;
     if (base->group != 0)
@@ -48,62 +53,68 @@ void clone_cancel_read(struct volume_read *r)
     contents_free(&r->base->contents);
     free(r->base);
     r->base = NULL;
+    list_remove(&r->link);
 }
 
 static void on_base_read(struct snapshot_read *read, int error)
 {
     struct volume_read *r = read->user;
-    struct volume *v = r->group->volume;
+    struct volume *v = r->volume;
     struct contents c = read->contents;
     free(read);
     r->base = NULL;
+    list_remove(&r->link);
     if (error == ENOENT && !r->base_was_gone) {
         /* A later holder may have flattened the clone. The new read needs a lease, so it ends only
          * if this front end still holds the volume. */
         MARK("volume: a read meets a base that is gone");
         r->base_was_gone = true;
-        read_restart(r);
+        session_read_restart(&r->part);
+    } else if (error) {
+        r->done(r, EIO);
     } else {
-        r->buf = c.buf;
+        r->part.buf = c.buf;
         c.buf = NULL;
-        r->extent = c.extent;
-        r->n_status_extents = c.n_extents;
-        read_end(r, error ? EIO : 0);
+        r->part.extent = c.extent;
+        r->part.n_status_extents = c.n_extents;
+        r->done(r, 0);
     }
     contents_free(&c);
     volume_pump(v);
 }
 
-/* Returns what the clone's replica has answered. It takes r->buf. */
+/* Returns what the clone's replica has answered. It takes r->part.buf. */
 static struct contents own_contents(struct volume_read *r)
 {
-    struct contents c = contents_new(r->ask, r->block, r->nblocks, r->most);
-    if (r->ask == MSG_READ) {
-        memcpy(c.missing, r->never, sizeof c.missing);
-        c.buf = r->buf;
-        r->buf = NULL;
-    } else if (r->ask == MSG_BLOCK_STATUS) {
-        c.n_extents = r->n_status_extents;
+    const struct read_query *q = &r->part.query;
+    struct contents c = contents_new(q->ask, r->block, q->nblocks, q->most);
+    if (q->ask == MSG_READ) {
+        memcpy(c.missing, r->part.never, sizeof c.missing);
+        c.buf = r->part.buf;
+        r->part.buf = NULL;
+    } else if (q->ask == MSG_BLOCK_STATUS) {
+        c.n_extents = r->part.n_status_extents;
         c.extent = realloc_must(c.extent, c.n_extents * sizeof *c.extent);
-        memcpy(c.extent, r->extent, c.n_extents * sizeof *c.extent);
+        memcpy(c.extent, r->part.extent, c.n_extents * sizeof *c.extent);
     }
     return c;
 }
 
 bool clone_read_base(struct volume_read *r)
 {
-    struct volume *v = r->group->volume;
+    struct volume *v = r->volume;
     if (!v->base_reader || r->own_only)
         return false;
     struct contents c = own_contents(r);
     if (contents_missing(&c, 0, v->base.size_blocks).nblocks == 0) {
-        r->buf = c.buf;
+        r->part.buf = c.buf;
         free(c.extent);
         return false;
     }
     MARK("volume: a clone reads its base");
     r->base = calloc_must(1, sizeof *r->base);
     *r->base = (struct snapshot_read){.contents = c, .done = on_base_read, .user = r};
+    list_push_back(&v->reads_at_base, &r->link);
     snapshot_read_start(v->base_reader, r->base);
     return true;
 }

@@ -38,7 +38,7 @@
 #define WORKER_BYTES (4 * (uint64_t)CHUNK_BLOCKS * BLOCK_SIZE)
 
 struct worker {
-    struct job *job;
+    struct volume_job *job;
     enum {
         WORKER_IDLE,
         WORKER_DUE,
@@ -75,7 +75,7 @@ struct scan {
     struct snapshot_read source; /* A flatten scans the base's data. */
 };
 
-struct job {
+struct volume_job {
     struct volume *volume;
     bool flattens;
     struct snapshot_reader *source;
@@ -90,45 +90,43 @@ struct job {
     struct error_filter log_filter;
 };
 
-static const char *job_name(const struct job *j)
+static const char *job_name(const struct volume_job *j)
 {
     return j->flattens ? "flattening" : "the rollback";
 }
 
-static void wake_at(struct job *j, uint64_t at_ns)
+static void wake_at(struct volume_job *j, uint64_t at_ns)
 {
     if (!j->timer.heap_index || at_ns < j->timer.at_ns)
         timer_set(j->volume->reactor, &j->timer, at_ns);
 }
 
-static void note_failure(struct job *j, int error)
+static void note_failure(struct volume_job *j, int error)
 {
     const char *why = error == ENOSPC ? "the replicas have no space; delete snapshots or add disks"
                       : error == ENOENT ? "the snapshot from which it copies no longer exists"
                                         : "blocks cannot be read or written; see qbd status";
     MARK("job: waits after a failure");
     if (error_filter_admits(&j->log_filter, io_now(j->volume->reactor), why))
-        log_warning("volume %s: %s waits, because %s", j->volume->name, job_name(j), why);
+        log_warning("volume %s: %s waits, because %s", j->volume->env.name, job_name(j), why);
 }
 
 /* Asks the volume itself for the status of blocks, or for their changes since the snapshot. */
-static void ask_volume(struct job *j, struct volume_read *read, uint64_t block, uint64_t end,
+static void ask_volume(struct volume_job *j, struct volume_read *read, uint64_t block, uint64_t end,
                        bool changes, void (*done)(struct volume_read *, int))
 {
-    volume_read_begin(&j->volume->group[0], read,
-                      &(struct volume_read){.ask = MSG_BLOCK_STATUS,
-                                            .block = block,
-                                            .nblocks = (uint32_t)min_u64(end - block, UINT32_MAX),
-                                            .most = SCAN_EXTENTS,
-                                            .own_only = true,
-                                            .born_after = changes ? j->born_after : 0,
-                                            .born_through = changes ? j->born_through : 0,
-                                            .done = done});
+    struct read_query q = {.block = block,
+                           .nblocks = (uint32_t)min_u64(end - block, UINT32_MAX),
+                           .most = SCAN_EXTENTS,
+                           .born_after = changes ? j->born_after : 0,
+                           .born_through = changes ? j->born_through : 0};
+    volume_read_own_status(j->volume, read, q, done);
 }
 
 /* ---- the scan ---- */
 
-static void scan_done(struct job *j, const struct status_extent *extent, uint32_t n, int error)
+static void scan_done(struct volume_job *j, const struct status_extent *extent, uint32_t n,
+                      int error)
 {
     struct scan *s = &j->scan;
     s->waits = false;
@@ -146,19 +144,19 @@ static void scan_done(struct job *j, const struct status_extent *extent, uint32_
 
 static void on_volume_scanned(struct volume_read *read, int error)
 {
-    scan_done(container_of(read, struct job, scan.own), read->extent, read->n_status_extents,
-              error);
+    scan_done(container_of(read, struct volume_job, scan.own), read->part.extent,
+              read->part.n_status_extents, error);
 }
 
 static void on_base_scanned(struct snapshot_read *read, int error)
 {
-    struct job *j = read->user;
+    struct volume_job *j = read->user;
     scan_done(j, read->contents.extent, read->contents.n_extents, error);
     contents_free(&read->contents);
     volume_pump(j->volume);
 }
 
-static void scan_ask(struct job *j)
+static void scan_ask(struct volume_job *j)
 {
     struct scan *s = &j->scan;
     s->waits = true;
@@ -175,7 +173,7 @@ static void scan_ask(struct job *j)
 }
 
 /* Moves scan.next to a block that may need work. Returns false if none is known now. */
-static bool scan_advance(struct job *j, uint64_t now)
+static bool scan_advance(struct volume_job *j, uint64_t now)
 {
     struct scan *s = &j->scan;
     for (; s->i < s->n; s->begin += s->extent[s->i++].nblocks) {
@@ -199,16 +197,16 @@ static void worker_done(struct worker *w, int error)
 {
     w->waits = false;
     w->error = error;
-    w->job->volume->pump_again = true;
+    w->job->volume->env.pump_again = true;
 }
 
 static void on_status(struct volume_read *read, int error)
 {
     struct worker *w = container_of(read, struct worker, status);
     uint32_t flag = w->job->flattens ? STATUS_EXTENT_NEVER : STATUS_EXTENT_CHANGED;
-    for (uint32_t i = 0; !error && i < read->n_status_extents; i++)
-        for (uint32_t k = 0; k < read->extent[i].nblocks; k++)
-            block_bit_set(w->wanted, w->n_asked++, read->extent[i].flags & flag);
+    for (uint32_t i = 0; !error && i < read->part.n_status_extents; i++)
+        for (uint32_t k = 0; k < read->part.extent[i].nblocks; k++)
+            block_bit_set(w->wanted, w->n_asked++, read->part.extent[i].flags & flag);
     worker_done(w, error);
 }
 
@@ -216,9 +214,9 @@ static void on_status(struct volume_read *read, int error)
 static void on_sized(struct volume_read *read, int error)
 {
     struct worker *w = container_of(read, struct worker, status);
-    for (uint32_t i = 0; !error && i < read->n_status_extents; i++)
-        for (uint32_t k = 0; k < read->extent[i].nblocks; k++)
-            block_bit_set(w->has_place, w->n_sized++, read->extent[i].flags == 0);
+    for (uint32_t i = 0; !error && i < read->part.n_status_extents; i++)
+        for (uint32_t k = 0; k < read->part.extent[i].nblocks; k++)
+            block_bit_set(w->has_place, w->n_sized++, read->part.extent[i].flags == 0);
     while (error && w->n_sized < w->chunk.nblocks)
         block_bit_set(w->has_place, w->n_sized++, false);
     worker_done(w, 0);
@@ -258,7 +256,7 @@ static void worker_size(struct worker *w)
  */
 static struct buf *alloc_chunk(const struct worker *w)
 {
-    const struct job *j = w->job;
+    const struct volume_job *j = w->job;
     struct arena *arena = j->volume->reactor->arena;
     size_t bytes = (size_t)w->chunk.nblocks * BLOCK_SIZE;
     bool has_chunk = false;
@@ -322,7 +320,7 @@ static void worker_write(struct worker *w)
 {
     struct volume *v = w->job->volume;
     /* Several entries must fit into the limit for the bytes in flight. */
-    uint64_t most = v->group[0].proposer->params.inflight_bytes / 8 / BLOCK_SIZE;
+    uint64_t most = v->root->proposer->params.inflight_bytes / 8 / BLOCK_SIZE;
     w->state = WORKER_WRITING;
     w->waits = true;
     w->write = (struct export_request){.op = EXPORT_WRITE,
@@ -343,7 +341,7 @@ static void worker_write(struct worker *w)
     request_put(v, &w->write);
 }
 
-static bool has_clients(const struct job *j, uint64_t now)
+static bool has_clients(const struct volume_job *j, uint64_t now)
 {
     return j->flattens && j->volume->client_request_ns != 0 &&
            now < j->volume->client_request_ns + BESIDE_CLIENTS_NS;
@@ -358,7 +356,7 @@ static void worker_end_attempt(struct worker *w, uint64_t now)
     w->last_failure = w->error == EAGAIN ? 0 : w->error;
     w->error = 0;
     w->begin_ns = now + (w->last_failure ? RETRY_NS : pause_ns);
-    w->job->volume->pump_again = true;
+    w->job->volume->env.pump_again = true;
     if (w->last_failure)
         note_failure(w->job, w->last_failure);
 }
@@ -366,13 +364,13 @@ static void worker_end_attempt(struct worker *w, uint64_t now)
 /* The space that trims return does not count, because they may come last. */
 static void worker_check(struct worker *w, uint64_t now)
 {
-    struct job *j = w->job;
+    struct volume_job *j = w->job;
     uint64_t n = 0;
     for (uint32_t i = 0; !w->error && i < w->chunk.nblocks; i++)
         n += needed_entry(w, i) == ENTRY_WRITE && !block_bit(w->has_place, i);
     if (n > 0)
         j->need_bytes += (n + CHUNK_MAP_BLOCKS) * BLOCK_SIZE;
-    if (w->error && j->volume->membership.label.rollback_state == ROLLBACK_CHECKING) {
+    if (w->error && j->volume->root->membership.label.rollback_state == ROLLBACK_CHECKING) {
         j->unreadable = w->chunk;
         w->error = 0;
     }
@@ -381,7 +379,7 @@ static void worker_check(struct worker *w, uint64_t now)
 
 static void worker_begin(struct worker *w, uint64_t now)
 {
-    struct job *j = w->job;
+    struct volume_job *j = w->job;
     struct scan *s = &j->scan;
     if (now < w->begin_ns) {
         wake_at(j, w->begin_ns);
@@ -421,7 +419,7 @@ static void worker_step(struct worker *w, uint64_t now)
 
 static void on_timer(struct timer *t)
 {
-    volume_pump(container_of(t, struct job, timer)->volume);
+    volume_pump(container_of(t, struct volume_job, timer)->volume);
 }
 
 static uint64_t job_end_block(const struct membership *m)
@@ -438,18 +436,19 @@ static bool is_checking(const struct label *l)
 /* Leaves v->job NULL while the source is not known. */
 static void job_begin(struct volume *v)
 {
-    const struct label *label = &v->membership.label;
+    const struct label *label = &v->root->membership.label;
     struct clone_base source = label->base;
     bool flattens = label->job == LABEL_JOB_FLATTEN;
     if (!flattens) {
-        if (!volume_table_fetch(v))
+        if (!snapshot_table_fetch(v->root))
             return;
-        const struct snapshot_row *row = table_find_slot(v->table.copy, label->rollback_to);
+        const struct snapshot_row *row =
+            table_find_slot(v->root->snapshot_table.copy, label->rollback_to);
         if (!row)
             return; /* N7 excludes this. job_progress() reports it. */
-        source = (struct clone_base){v->group[0].id, row->ref, row->size_blocks};
+        source = (struct clone_base){v->root->id, row->ref, row->size_blocks};
     }
-    struct job *j = v->job = calloc_must(1, sizeof *j);
+    struct volume_job *j = v->job = calloc_must(1, sizeof *j);
     j->volume = v;
     j->flattens = flattens;
     j->source = clone_open_reader(v, &source);
@@ -457,17 +456,17 @@ static void job_begin(struct volume *v)
     j->born_after = label->rollback_to;
     j->born_through = label->rollback_from;
     /* The volume grows to the size of the snapshot only after the check. */
-    j->scan.end = max_u64(job_end_block(&v->membership), flattens ? 0 : source.size_blocks);
+    j->scan.end = max_u64(job_end_block(&v->root->membership), flattens ? 0 : source.size_blocks);
     j->timer.fn = on_timer;
     for (unsigned i = 0; i < WORKERS_MAX; i++)
         j->worker[i].job = j;
-    log_info("volume %s: this front end works on %s%s", v->name, j->checks ? "the check for " : "",
-             job_name(j));
+    log_info("volume %s: this front end works on %s%s", v->env.name,
+             j->checks ? "the check for " : "", job_name(j));
 }
 
 void job_stop(struct volume *v)
 {
-    struct job *j = v->job;
+    struct volume_job *j = v->job;
     if (!j)
         return;
     for (struct worker *w = j->worker; w < j->worker + WORKERS_MAX; w++) {
@@ -499,15 +498,15 @@ static bool keeps_job(const struct label *from, const struct label *to)
 /* A write of a replaced rollback would be born above the new job's range, and would stay. */
 static bool job_may_run(const struct volume *v)
 {
-    const struct label *label = &v->membership.label;
-    const struct proposer *p = v->group[0].proposer;
-    return has_job(label) && v->export.attached && !v->closing && !v->change.evicted &&
+    const struct label *label = &v->root->membership.label;
+    const struct proposer *p = v->root->proposer;
+    return has_job(label) && v->export.attached && !v->closing && !change_has_evicted(v) &&
            (!p->has_uncommitted || keeps_job(label, &p->uncommitted.label) ||
-            (v->change.state == CHANGE_PROPOSED && v->change.from_job));
+            (v->root->change.state == CHANGE_PROPOSED && v->change.from_job));
 }
 
 /* Returns the first block that may still need work. */
-static uint64_t job_position(const struct job *j)
+static uint64_t job_position(const struct volume_job *j)
 {
     uint64_t block = j->scan.next;
     for (const struct worker *w = j->worker; w < j->worker + WORKERS_MAX; w++)
@@ -516,21 +515,21 @@ static uint64_t job_position(const struct job *j)
     return block;
 }
 
-static bool lacks_room(const struct job *j)
+static bool lacks_room(const struct volume_job *j)
 {
-    uint64_t room_bytes = j->volume->membership.label.rollback_room_bytes;
+    uint64_t room_bytes = j->volume->root->membership.label.rollback_room_bytes;
     return j->checks && room_bytes != 0 && j->need_bytes > room_bytes;
 }
 
 /* Clients must not find a partly restored volume unless an operator has canceled the rollback. */
-static bool pass_is_over(const struct job *j)
+static bool pass_is_over(const struct volume_job *j)
 {
-    if (lacks_room(j) && j->volume->membership.label.rollback_state == ROLLBACK_RECHECKING)
+    if (lacks_room(j) && j->volume->root->membership.label.rollback_state == ROLLBACK_RECHECKING)
         return false;
     return j->unreadable.nblocks > 0 || job_position(j) == j->scan.end;
 }
 
-static void conclude_check(const struct job *j, struct membership *next)
+static void conclude_check(const struct volume_job *j, struct membership *next)
 {
     struct label *l = &next->label;
     if (j->unreadable.nblocks > 0) {
@@ -546,16 +545,16 @@ static void conclude_check(const struct job *j, struct membership *next)
     }
     MARK("job: a rollback fails its check");
     log_warning("volume %s: the rollback ends without a change, because %s; see qbd volume show",
-                j->volume->name,
+                j->volume->env.name,
                 j->unreadable.nblocks > 0 ? "its snapshot cannot be read" : "the disks lack room");
     l->job = LABEL_JOB_NONE;
 }
 
-static void conclude_copy(const struct job *j, struct label *next)
+static void conclude_copy(const struct volume_job *j, struct label *next)
 {
     MARK_IF(j->flattens, "job: a flatten ends");
     MARK_IF(!j->flattens, "job: a rollback ends");
-    log_info("volume %s: %s has copied all blocks", j->volume->name, job_name(j));
+    log_info("volume %s: %s has copied all blocks", j->volume->env.name, job_name(j));
     if (j->flattens)
         next->base = (struct clone_base){0};
     else
@@ -566,41 +565,41 @@ static void conclude_copy(const struct job *j, struct label *next)
 void job_pump(struct volume *v)
 {
     bool may_run = job_may_run(v);
-    if (!may_run || (v->job && v->job->checks != is_checking(&v->membership.label)))
+    if (!may_run || (v->job && v->job->checks != is_checking(&v->root->membership.label)))
         job_stop(v);
     if (may_run && !v->job)
         job_begin(v);
-    struct job *j = v->job;
+    struct volume_job *j = v->job;
     if (!j)
         return;
     uint64_t now = io_now(v->reactor);
     if (!j->flattens)
-        snapshot_reader_hint(j->source, &v->membership);
+        snapshot_reader_hint(j->source, &v->root->membership);
     for (struct worker *w = j->worker; w < j->worker + WORKERS_MAX; w++)
         if (!w->waits)
             worker_step(w, now);
-    if (pass_is_over(j) && v->change.state == CHANGE_NONE && now >= j->order_at_ns) {
-        struct membership next = v->membership;
+    if (pass_is_over(j) && v->root->change.state == CHANGE_NONE && now >= j->order_at_ns) {
+        struct membership next = v->root->membership;
         if (j->checks)
             conclude_check(j, &next);
         else
             conclude_copy(j, &next.label);
         j->order_at_ns = now + RETRY_NS;
-        orders_advance_job(v, &next);
+        change_advance_job(v, &next);
     }
 }
 
 void job_progress(const struct volume *v, struct order_reply *reply)
 {
-    const struct job *j = v->job;
-    const struct label *label = &v->membership.label;
+    const struct volume_job *j = v->job;
+    const struct label *label = &v->root->membership.label;
     if (!has_job(label))
         return;
-    reply->job_total_bytes = job_end_block(&v->membership) * BLOCK_SIZE;
+    reply->job_total_bytes = job_end_block(&v->root->membership) * BLOCK_SIZE;
     if (!j) {
         if (label->job == LABEL_JOB_ROLLBACK &&
-            table_version(v->table.copy) == label->table_version &&
-            !table_find_slot(v->table.copy, label->rollback_to))
+            table_version(v->root->snapshot_table.copy) == label->table_version &&
+            !table_find_slot(v->root->snapshot_table.copy, label->rollback_to))
             reply->job_error = ENOENT;
         return;
     }
@@ -617,5 +616,5 @@ void job_progress(const struct volume *v, struct order_reply *reply)
 
 bool volume_has_job(const struct volume *v)
 {
-    return v->served && has_job(&v->membership.label);
+    return v->root->state.served && has_job(&v->root->membership.label);
 }

@@ -43,7 +43,7 @@ static bool is_in_use(const struct label *l)
     return l->state == LABEL_LIVE && !(l->flags & (LABEL_HIDDEN | LABEL_CATALOG));
 }
 
-static int judge_label(const struct label *a, const struct label *b,
+static int check_label(const struct label *a, const struct label *b,
                        const struct group_table *table, const char **why)
 {
     if (((a->flags ^ b->flags) & LABEL_CLONE) || memcmp(&a->base, &b->base, sizeof a->base) != 0)
@@ -57,7 +57,7 @@ static int judge_label(const struct label *a, const struct label *b,
     return 0;
 }
 
-static int judge_running_job(const struct membership *from, const struct order *order,
+static int check_running_job(const struct membership *from, const struct order *order,
                              const char **why)
 {
     const struct membership *to = &order->membership;
@@ -74,7 +74,7 @@ static int judge_running_job(const struct membership *from, const struct order *
     return 0;
 }
 
-static int judge_new_job(const struct membership *from, const struct group_table *table,
+static int check_new_job(const struct membership *from, const struct group_table *table,
                          const struct order *order, const char **why)
 {
     const struct membership *to = &order->membership;
@@ -96,7 +96,7 @@ static int judge_new_job(const struct membership *from, const struct group_table
     return 0;
 }
 
-static int judge_table_change(const struct label *a, const struct group_table *table,
+static int check_table_change(const struct label *a, const struct group_table *table,
                               const struct order *order, const char **why)
 {
     const struct table_change *c = &order->table_change;
@@ -113,18 +113,18 @@ static int judge_table_change(const struct label *a, const struct group_table *t
     return -table_check(table, c, why);
 }
 
-int rules_judge(const struct membership *from, const struct group_table *table,
+int rules_check(const struct membership *from, const struct group_table *table,
                 const struct order *order, const char **ret_why)
 {
     const struct label *a = &from->label, *b = &order->membership.label;
     if (!table_change_is_valid(&order->table_change))
         return refuse(EINVAL, "the requested change of the table is invalid", ret_why);
-    int error = judge_label(a, b, table, ret_why);
+    int error = check_label(a, b, table, ret_why);
     if (!error)
-        error = judge_running_job(from, order, ret_why);
+        error = check_running_job(from, order, ret_why);
     if (!error && starts_job(a, b))
-        error = judge_new_job(from, table, order, ret_why);
-    return error ? error : judge_table_change(a, table, order, ret_why);
+        error = check_new_job(from, table, order, ret_why);
+    return error ? error : check_table_change(a, table, order, ret_why);
 }
 
 /* An order chooses only the snapshot and the room of a new rollback. The holder derives the state,

@@ -12,10 +12,10 @@
 bool rules_starts_rollback(const struct label *from, const struct label *to);
 /* Returns true if no client may use the volume after the step, not even a reader. */
 bool rules_ends_service(const struct label *from, const struct label *to);
-/* Returns false if rules_judge() does not look at the table for this order. */
+/* Returns false if rules_check() does not look at the table for this order. */
 bool rules_need_table(const struct membership *from, const struct order *order);
 /* Returns 0, or an errno of struct order_reply with a static sentence in *ret_why. */
-MUST_USE int rules_judge(const struct membership *from, const struct group_table *table,
+MUST_USE int rules_check(const struct membership *from, const struct group_table *table,
                          const struct order *order, const char **ret_why);
 /* Sets the fields of an allowed order that the holder decides, except a new rollback_from. */
 void rules_complete(const struct membership *from, struct order *order);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * A volume session: the export of one volume, its proposers and its links to the replicas.
+ * An open volume: its export, and the group session (group/session.h) that serves the requests.
  *
  * Writes become log entries of whole blocks. A partial block is read, modified and written under a
  * lock on that block. Reads go to an up-to-date replica with a watermark, and the front end
@@ -9,10 +9,12 @@
 #ifndef QBD_NBDSERVER_VOLUME_VOLUME_H
 #define QBD_NBDSERVER_VOLUME_VOLUME_H
 
+#include <jansson.h>
+
 #include "base/rpc/rpc.h"
-#include "base/io/io.h"
-#include "base/proto/msg.h"
 #include "nbdserver/volume/common/export.h"
+#include "base/util/why.h"
+#include "nbdserver/volume/group/order.h"
 
 struct volume;
 
@@ -69,10 +71,9 @@ struct volume_callbacks {
      * close all client connections, submit no further requests of theirs and return true. The
      * volume then fails the requests that have no slot with ESHUTDOWN (P11).
      */
-    bool (*evict_clients)(void *user, struct volume *v, const struct order *order,
-                          char why[DONE_TEXT_BYTES]);
+    bool (*evict_clients)(void *user, struct volume *v, const struct order *order, struct why *why);
     /* Called before an order renames the volume. It refuses the order like evict_clients(). */
-    bool (*allows_rename)(void *user, char why[DONE_TEXT_BYTES]);
+    bool (*allows_rename)(void *user, struct why *why);
     void *user;
 };
 
@@ -98,7 +99,7 @@ bool volume_is_fencing(const struct volume *v);
 /* Returns true if a majority of the voters answers the probes of volume_report(). */
 bool volume_reaches_majority(const struct volume *v);
 /*
- * Returns true if the owner may judge a new client by the label. Otherwise the client must wait:
+ * Returns true if the owner may check a new client by the label. Otherwise the client must wait:
  * the export is not attached, or a change of the label is under way. The label itself may still
  * refuse the client, for example because its state is not LABEL_LIVE.
  */
@@ -132,8 +133,7 @@ void volume_retry(struct volume *v);
  *   attached to a host.
  * - EAGAIN: for example, a new voter does not have all data yet.
  */
-typedef void volume_order_fn(void *user, const struct order_reply *reply);
-void volume_order(struct volume *v, const struct order *order, volume_order_fn *done, void *user);
+void volume_order(struct volume *v, const struct order *order, order_reply_fn *done, void *user);
 /* Cancels the callbacks of the orders with this `user`. The orders themselves continue. */
 void volume_order_cancel(struct volume *v, void *user);
 
@@ -162,10 +162,10 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user);
 void volume_free(struct volume *v);
 
 /*
- * Writes the session's state (proposer, links, latencies) as JSON into buf and returns its length.
- * If cap is too small, it omits parts in this order: the trace's samples, the trace's sums, the
- * replicas' counters, the replicas.
+ * Returns the session's state (proposer, links, latencies). To keep the compact text below `cap`
+ * bytes, it omits parts in this order: the trace's samples, the trace's sums, the replicas'
+ * counters, the replicas.
  */
-size_t volume_status(const struct volume *v, char *buf, size_t cap);
+json_t *volume_status(const struct volume *v, size_t cap);
 
 #endif

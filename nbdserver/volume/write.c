@@ -3,8 +3,7 @@
  * Writes: how a request becomes entries, and how the entries get their slots in an order that makes
  * sub-block writes atomic.
  *
- * Whole blocks go into entries unchanged. The entry shares the payload with the client's request,
- * and each block's CRC is computed here, once.
+ * Whole blocks go into entries unchanged. The entry shares the payload with the client's request.
  *
  * A partial block at either end of a request is read, modified and written under an exclusive lock
  * on that block. All earlier writes of the block are chosen before it is read, so the read's
@@ -13,123 +12,62 @@
  */
 #include "nbdserver/volume/volume_internal.h"
 
-#include <stdlib.h>
-
 #include "base/util/mark.h"
 
-/* ---- ops ---- */
-
-#define OPS_AT_ONCE 64
 #define RANGE_OPS_MAX 64u /* The most ops of one TRIM or ZERO at a time: 4 GiB. */
-
-/*
- * Creates an op for the request from the volume's pool. The pool grows to the most ops that were
- * ever in flight, which the NBD server's payload limit bounds.
- */
-struct volume_op *op_new(struct volume *v, struct volume_group *g, struct export_request *r)
-{
-    if (list_empty(&v->ops_free)) {
-        struct op_chunk *chunk = malloc(sizeof *chunk + OPS_AT_ONCE * sizeof(struct volume_op));
-        if (!chunk) {
-            log_error("out of memory");
-            abort();
-        }
-        chunk->next = v->op_chunks;
-        v->op_chunks = chunk;
-        for (unsigned i = 0; i < OPS_AT_ONCE; i++)
-            list_push_back(&v->ops_free, &chunk->op[i].link);
-    }
-    struct volume_op *op = container_of(list_pop_front(&v->ops_free), struct volume_op, link);
-    memset(op, 0, sizeof *op);
-    list_init(&op->link);
-    list_init(&op->lock.link);
-    op->group = g;
-    op->request = r;
-    list_push_back(&request_state(r)->ops, &op->of_request);
-    r->pending++;
-    return op;
-}
-
-static void range_go_on(struct volume *v, struct export_request *r);
-
-void op_finish(struct volume *v, struct volume_op *op, int error)
-{
-    struct export_request *r = op->request;
-    list_remove(&op->link);
-    volume_read_cancel(&op->read);
-    if (op->kind != 0)
-        block_lock_release(&op->group->locks, &op->lock);
-    if (op->state != OP_INFLIGHT)
-        entry_unref(op->entry);
-    buf_unref(op->payload);
-    list_remove(&op->of_request);
-    list_push_front(&v->ops_free, &op->link);
-    v->pump_again = true; /* Releasing the lock may have unblocked other ops. */
-    if (r) {
-        if (error && !r->error)
-            r->error = error;
-        range_go_on(v, r);
-        request_put(v, r);
-    }
-}
-
-void request_refuse(struct volume *v, struct export_request *r, int error)
-{
-    r->pending++; /* Keeps the request from completing during the loop. */
-    if (!r->error)
-        r->error = error;
-    list_for_each_safe(p, &request_state(r)->ops) {
-        struct volume_op *op = container_of(p, struct volume_op, of_request);
-        if (op->state != OP_INFLIGHT)
-            op_finish(v, op, error);
-    }
-    request_put(v, r);
-}
-
-void request_fail(struct volume *v, struct export_request *r, int error)
-{
-    r->pending++;
-    list_for_each_safe(p, &request_state(r)->ops) {
-        struct volume_op *op = container_of(p, struct volume_op, of_request);
-        if (op->state != OP_INFLIGHT)
-            continue;
-        list_remove(&op->of_request);
-        op->request = NULL;
-        r->pending--;
-    }
-    v->requests_failed++;
-    request_refuse(v, r, error);
-    request_put(v, r);
-}
+#define EMERGENCY_WRITE_MAX_BYTES (64u << 10) /* See group/space.c. */
 
 /* ---- from the lock to the queue ---- */
+
+static void op_enqueue(struct volume_op *op)
+{
+    struct volume *v = op->volume;
+    const struct request_state *s = request_state(op->request);
+    struct group_range to = layout_map(&v->layout, (struct block_range){op->block, op->nblocks});
+    assert(to.nblocks == op->nblocks);
+    op->write.group = volume_session(v, to.group);
+    op->write.block = to.block;
+    op->write.nblocks = to.nblocks;
+    op->write.arrived_ns = s->submitted_ns;
+    op->write.may_use_emergency_space =
+        !s->is_job && (op->sub_block || op->request->length <= EMERGENCY_WRITE_MAX_BYTES);
+    space_enqueue(&op->write);
+    if (op->lock.exclusive) {
+        block_lock_downgrade(&v->locks, &op->lock);
+        v->env.pump_again = true;
+    }
+}
+
+static void op_ask_status(struct volume_op *op, uint64_t block,
+                          void (*done)(struct volume_read *, int))
+{
+    uint32_t nblocks = (uint32_t)(op->block + op->nblocks - block);
+    struct read_query q = {.block = block, .nblocks = nblocks, .most = 1};
+    volume_read_own_status(op->volume, &op->read, q, done);
+}
 
 static void sub_block_read_done(struct volume_read *read, int error)
 {
     struct volume_op *op = container_of(read, struct volume_op, read);
-    struct volume_group *g = op->group;
-    struct volume *v = g->volume;
     if (error) {
-        op_finish(v, op, error);
+        op_finish(op, error);
         return;
     }
     MARK("volume: part of a block written");
     /* Only this read uses the block's buffer, so merging in place is safe. */
-    struct buf *block = read->buf;
-    read->buf = NULL;
+    struct buf *block = read->part.buf;
+    read->part.buf = NULL;
     if (!block) {
-        block = buf_alloc_must(v->reactor->arena, BLOCK_SIZE);
+        block = buf_alloc_must(op->volume->reactor->arena, BLOCK_SIZE);
         memset(block->data, 0, BLOCK_SIZE);
     }
     if (op->sub_data)
         memcpy(block->data + op->sub_off, op->sub_data, op->sub_len);
     else
         memset(block->data + op->sub_off, 0, op->sub_len);
-    op->payload = block;
-    op->payload_off = 0;
-    space_enqueue(op);
-    block_lock_downgrade(&g->locks, &op->lock);
-    v->pump_again = true;
+    op->write.payload = block;
+    op->write.payload_off = 0;
+    op_enqueue(op);
 }
 
 /*
@@ -139,42 +77,43 @@ static void sub_block_read_done(struct volume_read *read, int error)
 static void never_status_done(struct volume_read *read, int error)
 {
     struct volume_op *op = container_of(read, struct volume_op, read);
-    struct volume_group *g = op->group;
-    if (error || !(read->extent[0].flags & STATUS_EXTENT_NEVER)) {
+    if (error || !(read->part.extent[0].flags & STATUS_EXTENT_NEVER)) {
         MARK("volume: a client has written a block before the flatten");
-        op_finish(g->volume, op, error ? error : EAGAIN);
-    } else if (read->extent[0].nblocks < read->nblocks) {
-        op_ask_status(op, read->block + read->extent[0].nblocks, never_status_done);
+        op_finish(op, error ? error : EAGAIN);
+    } else if (read->part.extent[0].nblocks < op->block + op->nblocks - read->block) {
+        op_ask_status(op, read->block + read->part.extent[0].nblocks, never_status_done);
     } else {
-        space_enqueue(op);
-        block_lock_downgrade(&g->locks, &op->lock);
-        g->volume->pump_again = true;
+        op_enqueue(op);
     }
 }
 
 static void op_locked(struct volume_op *op)
 {
     if (op->sub_block) {
-        op->state = OP_READ;
-        volume_read_start(op->group, &op->read, op->block, 1, sub_block_read_done);
+        struct read_query q = {.ask = MSG_READ, .block = op->block, .nblocks = 1};
+        volume_read_begin(op->volume, &op->read, q, sub_block_read_done);
     } else if (op->only_if_never) {
-        op->state = OP_READ;
         op_ask_status(op, op->block, never_status_done);
     } else {
-        space_enqueue(op);
+        op_enqueue(op);
     }
 }
 
 static void op_granted(struct block_lock *lock)
 {
     struct volume_op *op = container_of(lock, struct volume_op, lock);
-    list_push_back(&op->group->granted, &op->link);
+    list_push_back(&op->volume->ops_granted, &op->link);
+}
+
+void write_granted(struct volume *v)
+{
+    while (!list_empty(&v->ops_granted))
+        op_locked(container_of(list_pop_front(&v->ops_granted), struct volume_op, link));
 }
 
 static void op_begin(struct volume_op *op)
 {
-    op->state = OP_LOCK;
-    if (block_lock_acquire(&op->group->locks, &op->lock, op->block, op->nblocks,
+    if (block_lock_acquire(&op->volume->locks, &op->lock, op->block, op->nblocks,
                            op->sub_block || op->only_if_never, op_granted))
         op_locked(op);
 }
@@ -184,9 +123,8 @@ static void op_begin(struct volume_op *op)
 static struct volume_op *op_for(struct volume *v, struct export_request *r, enum entry_kind kind,
                                 uint64_t block, uint32_t nblocks)
 {
-    /* With stripes, this is where a block finds its group. */
-    struct volume_op *op = op_new(v, &v->group[0], r);
-    op->kind = kind;
+    struct volume_op *op = op_new(v, r);
+    op->write.kind = kind;
     op->block = block;
     op->nblocks = nblocks;
     return op;
@@ -205,22 +143,13 @@ static void cut_sub_block(struct volume *v, struct export_request *r, uint64_t a
     op_begin(op);
 }
 
-/* Starts the next part of a TRIM or ZERO, up to the next multiple of 64 MiB. */
-static void range_next(struct volume *v, struct export_request *r)
+void write_continue_range(struct volume *v, struct export_request *r)
 {
     struct request_state *s = request_state(r);
-    uint64_t block = s->next, n = ENTRY_MAX_RANGE_BLOCKS - block % ENTRY_MAX_RANGE_BLOCKS;
-    n = n < s->end - block ? n : s->end - block;
-    s->next += n;
-    op_begin(op_for(v, r, s->kind, block, (uint32_t)n));
-}
-
-/* Starts the next part of a range after one of its ops has ended. */
-static void range_go_on(struct volume *v, struct export_request *r)
-{
-    const struct request_state *s = request_state(r);
-    if (s->kind != 0 && s->next < s->end && !r->error)
-        range_next(v, r);
+    if (s->kind == 0 || s->rest.next == s->rest.end || r->error)
+        return;
+    struct block_range part = layout_cut(&s->rest, ENTRY_MAX_RANGE_BLOCKS);
+    op_begin(op_for(v, r, s->kind, part.block, part.nblocks));
 }
 
 /*
@@ -232,10 +161,9 @@ static void cut_range(struct volume *v, struct export_request *r, enum entry_kin
 {
     struct request_state *s = request_state(r);
     s->kind = kind;
-    s->next = block;
-    s->end = block + nblocks;
-    for (unsigned i = 0; i < RANGE_OPS_MAX && s->next < s->end; i++)
-        range_next(v, r);
+    s->rest = (struct block_cursor){block, block + nblocks};
+    for (unsigned i = 0; i < RANGE_OPS_MAX && s->rest.next < s->rest.end; i++)
+        write_continue_range(v, r);
 }
 
 static void cut_zeroes(struct volume *v, struct export_request *r)
@@ -276,8 +204,8 @@ static void cut_piece(struct volume *v, struct export_request *r, uint64_t at, u
         /* See the rules for pieces in export.h. */
         assert(whole <= ENTRY_MAX_BLOCKS && (uintptr_t)data % BLOCK_SIZE == 0);
         struct volume_op *op = op_for(v, r, ENTRY_WRITE, at / BLOCK_SIZE, whole);
-        op->payload = buf_ref(buf);
-        op->payload_off = (uint32_t)(data - buf->data);
+        op->write.payload = buf_ref(buf);
+        op->write.payload_off = (uint32_t)(data - buf->data);
         op_begin(op);
         data += (size_t)whole * BLOCK_SIZE;
         at += (uint64_t)whole * BLOCK_SIZE;
@@ -304,38 +232,17 @@ void write_copy(struct volume *v, struct export_request *r, struct block_range r
                 struct buf *buf, uint32_t off, bool only_if_never)
 {
     struct volume_op *op = op_for(v, r, buf ? ENTRY_WRITE : ENTRY_TRIM, range.block, range.nblocks);
-    op->payload = buf ? buf_ref(buf) : NULL;
-    op->payload_off = buf ? off : 0;
+    op->write.payload = buf ? buf_ref(buf) : NULL;
+    op->write.payload_off = buf ? off : 0;
     op->only_if_never = only_if_never;
     op_begin(op);
 }
 
-/* ---- slots ---- */
+/* ---- calls from the group ---- */
 
-/* Returns false if memory is short. The caller tries again later. */
-static bool op_make_entry(struct volume_op *op)
+bool op_keeps_write(struct session_write *w)
 {
-    struct entry *e = entry_new(op->group->volume->reactor->arena, op->kind, op->block, op->nblocks,
-                                op->payload, op->payload_off);
-    if (!e)
-        return false;
-    op->payload = NULL; /* The entry owns it now. */
-    e->group = op->group->id;
-    if (op->kind == ENTRY_WRITE) {
-        uint32_t *crc = entry_crcs(e);
-        uint64_t began_ns = trace_clock(op->group);
-        for (uint32_t i = 0; i < op->nblocks; i++)
-            crc[i] = crc32c(entry_block_data(e, i), BLOCK_SIZE);
-        op->checksum_ns = trace_clock(op->group) - began_ns;
-    }
-    op->entry = e;
-    return true;
-}
-
-/* Assigns a slot to the queue's first op, or drops the op. Returns false if the op must wait. */
-static bool op_place(struct volume_group *g, struct volume_op *op)
-{
-    struct volume *v = g->volume;
+    struct volume_op *op = container_of(w, struct volume_op, write);
     struct export_request *r = op->request;
     if (!r) {
         /*
@@ -343,82 +250,22 @@ static bool op_place(struct volume_group *g, struct volume_op *op)
          * and never will be.
          */
         MARK("volume: unplaced write was answered with an error meanwhile");
-        op_finish(v, op, 0);
-        return true;
+        op_finish(op, 0);
+        return false;
     }
     if (r->abandoned) { /* P11 */
         MARK("volume: queued write of a client that is gone");
-        request_refuse(v, r, ESHUTDOWN);
-        return true;
-    }
-    if (!op->entry && !op_make_entry(op))
-        return false;
-    switch (space_propose(op)) {
-    case 0:
-        op->state = OP_INFLIGHT;
-        op->slot = op->entry->slot;
-        assert(list_empty(&g->inflight) ||
-               container_of(g->inflight.prev, struct volume_op, link)->slot < op->slot);
-        list_remove(&op->link);
-        list_push_back(&g->inflight, &op->link);
-        trace_placed(g, op);
-        g->writes++;
-        return true;
-    case -ENOSPC: /* P10: answered before a slot is assigned */
-        MARK("volume: no space");
-        request_refuse(v, r, ENOSPC);
-        return true;
-    default: /* EAGAIN, ENOTCONN: retry later, in order. ESTALE: fencing handles it. */
+        request_refuse(op->volume, r, ESHUTDOWN);
         return false;
     }
+    return true;
 }
 
-void write_pump(struct volume_group *g)
+void op_on_written(struct session_write *w, int error)
 {
-    while (!list_empty(&g->granted)) {
-        struct volume_op *op = container_of(list_pop_front(&g->granted), struct volume_op, link);
-        op_locked(op);
-    }
-    if (g->proposer->state != PROPOSER_SERVING)
-        return;
-    space_pump(g);
-    while (!list_empty(&g->unplaced)) {
-        MARK("volume: unplaced write queued again");
-        struct list *last = g->unplaced.prev;
-        list_remove(last);
-        list_push_front(&g->queue, last);
-    }
-    while (!list_empty(&g->queue)) {
-        if (!op_place(g, container_of(g->queue.next, struct volume_op, link)))
-            break;
-    }
-}
-
-void write_chosen(struct volume_group *g)
-{
-    while (!list_empty(&g->inflight)) {
-        struct volume_op *op = container_of(g->inflight.next, struct volume_op, link);
-        if (op->slot > g->chosen)
-            break;
-        struct write_sample *s = trace_chosen(g, op->slot);
-        op_finish(g->volume, op, 0);
-        if (s)
-            trace_replied(g, s);
-    }
-}
-
-void write_unplaced(struct volume_group *g, struct entry *e)
-{
-    list_for_each(p, &g->inflight) {
-        struct volume_op *op = container_of(p, struct volume_op, link);
-        if (op->entry != e)
-            continue;
-        list_remove(&op->link);
-        list_push_back(&g->unplaced, &op->link);
-        op->state = OP_QUEUED;
-        op->slot = 0;
-        e->flags &= ~ENTRY_FROM_RESERVE; /* space_propose() decides again. */
-        return;
-    }
-    entry_unref(e); /* The entry is a session start, which belongs to no op. */
+    struct volume_op *op = container_of(w, struct volume_op, write);
+    if (error && op->request)
+        request_refuse(op->volume, op->request, error);
+    else
+        op_finish(op, error);
 }

@@ -377,7 +377,7 @@ static void on_state(void *user, struct volume *v)
     f->session = ++c->n_sessions;
     c->count.attached++;
     if (c->on_session)
-        c->on_session(c->user, f->session, &v->group[0].proposer->ballot);
+        c->on_session(c->user, f->session, &v->root->proposer->ballot);
 }
 
 static void end_session(struct frontend *f)

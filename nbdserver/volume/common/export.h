@@ -14,6 +14,7 @@
 #include "base/util/buf.h"
 #include "base/util/list.h"
 #include "base/proto/msg.h"
+#include "nbdserver/volume/common/layout.h"
 #include "nbdserver/volume/common/name.h"
 
 /*
@@ -191,10 +192,13 @@ uint32_t export_cut(uint64_t offset, uint32_t length, uint32_t off[EXPORT_PIECES
 /* Releases the data that an unfinished READ has collected, so that it can be submitted again. */
 void export_drop_read_data(struct export_request *r);
 
-/* Returns the number of the first block after the request's range. */
-static inline uint64_t export_end_block(const struct export_request *r)
+/* Returns the blocks that a READ, CACHE or BLOCK_STATUS touches, up to the limit for its kind. */
+static inline struct block_cursor export_blocks(const struct export_request *r)
 {
-    return (r->offset + r->length + BLOCK_SIZE - 1) / BLOCK_SIZE;
+    uint64_t first = r->offset / BLOCK_SIZE;
+    uint64_t end = (r->offset + r->length + BLOCK_SIZE - 1) / BLOCK_SIZE;
+    uint64_t most = r->op == EXPORT_CACHE ? EXPORT_CACHE_MAX_BLOCKS : UINT32_MAX;
+    return (struct block_cursor){first, min_u64(end, first + most)};
 }
 
 /* Sets the result of a BLOCK_STATUS from 1 to r->most extents that begin with its first block. */

@@ -4,14 +4,14 @@
 
 #include "base/proto/stamp.h"
 #include "base/util/mark.h"
-#include "nbdserver/volume/volume_internal.h"
+#include "nbdserver/volume/group/session.h"
 
 /* Returns NULL unless the member has a link that has been up. */
-static struct observed_member *find(struct volume_group *g, const struct uuid *member)
+static struct observed_member *find(struct group_session *g, const struct uuid *member)
 {
-    for (uint32_t i = 0; i < g->volume->n_links && !uuid_is_zero(member); i++)
+    for (uint32_t i = 0; i < g->n_links && !uuid_is_zero(member); i++)
         if (uuid_equal(&g->observer.link[i].member, member) &&
-            uuid_equal(&g->volume->link[i].member, member))
+            uuid_equal(&g->link[i].member, member))
             return &g->observer.link[i];
     return NULL;
 }
@@ -22,39 +22,39 @@ static bool awaits_check(const struct observed_member *source, unsigned i,
     return (source->unpassed >> i & 1) && uuid_equal(&source->saved.peer[i].member, member);
 }
 
-static bool is_unchecked(const struct volume_group *g, const struct uuid *member)
+static bool is_unchecked(const struct group_session *g, const struct uuid *member)
 {
-    for (uint32_t k = 0; k < g->volume->n_links; k++)
+    for (uint32_t k = 0; k < g->n_links; k++)
         for (unsigned i = 0; i < MEMBERS_MAX; i++)
             if (awaits_check(&g->observer.link[k], i, member))
                 return true;
     return false;
 }
 
-static void tell_proposer(struct volume_group *g)
+static void tell_proposer(struct group_session *g)
 {
     uint32_t unchecked = 0;
-    for (uint32_t i = 0; i < g->volume->n_links; i++)
-        unchecked |= (uint32_t)is_unchecked(g, &g->volume->link[i].member) << i;
-    volume_group_step(g, (struct proposer_event){.type = PROPOSER_UNCHECKED, .links = unchecked});
+    for (uint32_t i = 0; i < g->n_links; i++)
+        unchecked |= (uint32_t)is_unchecked(g, &g->link[i].member) << i;
+    session_step(g, (struct proposer_event){.type = PROPOSER_UNCHECKED, .links = unchecked});
 }
 
-static void send_check(struct volume_group *g, const struct observed_member *o,
+static void send_check(struct group_session *g, const struct observed_member *o,
                        const struct stamp *stamp)
 {
     struct msg m = {.type = MSG_CHECK, .group = g->id, .target = o->member, .u.check = {*stamp}};
-    replica_link_send(&g->volume->link[o - g->observer.link], &m);
+    replica_link_send(&g->link[o - g->observer.link], &m);
 }
 
-void observer_link_up(struct volume_group *g, uint32_t link)
+void observer_link_up(struct group_session *g, uint32_t link)
 {
     struct observed_member *o = &g->observer.link[link];
-    if (!uuid_equal(&o->member, &g->volume->link[link].member))
-        *o = (struct observed_member){.member = g->volume->link[link].member};
+    if (!uuid_equal(&o->member, &g->link[link].member))
+        *o = (struct observed_member){.member = g->link[link].member};
     o->greeted = false;
     o->told = 0;
     send_check(g, o, &o->newest);
-    for (uint32_t k = 0; k < g->volume->n_links; k++)
+    for (uint32_t k = 0; k < g->n_links; k++)
         for (unsigned i = 0; i < MEMBERS_MAX; i++)
             if (awaits_check(&g->observer.link[k], i, &o->member))
                 send_check(g, o, &g->observer.link[k].saved.peer[i].stamp);
@@ -62,7 +62,7 @@ void observer_link_up(struct volume_group *g, uint32_t link)
 
 /* ---- what the members send ---- */
 
-static void on_saved(struct volume_group *g, struct observed_member *source,
+static void on_saved(struct group_session *g, struct observed_member *source,
                      const struct peer_stamps *saved)
 {
     for (unsigned i = 0; i < MEMBERS_MAX; i++) {
@@ -82,10 +82,11 @@ static void on_saved(struct volume_group *g, struct observed_member *source,
     tell_proposer(g);
 }
 
-static void on_passed(struct volume_group *g, struct observed_member *o, const struct stamp *passed)
+static void on_passed(struct group_session *g, struct observed_member *o,
+                      const struct stamp *passed)
 {
     o->greeted = true;
-    for (uint32_t k = 0; k < g->volume->n_links; k++) {
+    for (uint32_t k = 0; k < g->n_links; k++) {
         struct observed_member *source = &g->observer.link[k];
         for (unsigned i = 0; i < MEMBERS_MAX; i++)
             if (awaits_check(source, i, &o->member) &&
@@ -95,7 +96,7 @@ static void on_passed(struct volume_group *g, struct observed_member *o, const s
     tell_proposer(g);
 }
 
-bool observer_on_msg(struct volume_group *g, uint32_t link, const struct msg *m)
+bool observer_on_msg(struct group_session *g, uint32_t link, const struct msg *m)
 {
     struct observed_member *o = &g->observer.link[link];
     switch (m->type) {
@@ -127,7 +128,7 @@ bool observer_on_msg(struct volume_group *g, uint32_t link, const struct msg *m)
 
 /* ---- passing stamps on ---- */
 
-void observer_before_send(struct volume_group *g, uint32_t link, const struct msg *m)
+void observer_before_send(struct group_session *g, uint32_t link, const struct msg *m)
 {
     struct observed_member *to = &g->observer.link[link];
     bool is_occasion = m->type == MSG_OPEN || m->type == MSG_BEAT || m->type == MSG_RELEASE;
@@ -143,9 +144,9 @@ void observer_before_send(struct volume_group *g, uint32_t link, const struct ms
     }
     to->told = g->observer.news;
     if (n > 0)
-        replica_link_send(&g->volume->link[link], &(struct msg){.type = MSG_STAMPS,
-                                                                .group = g->id,
-                                                                .target = to->member,
-                                                                .ballot = m->ballot,
-                                                                .u.stamps = &stamps});
+        replica_link_send(&g->link[link], &(struct msg){.type = MSG_STAMPS,
+                                                        .group = g->id,
+                                                        .target = to->member,
+                                                        .ballot = m->ballot,
+                                                        .u.stamps = &stamps});
 }

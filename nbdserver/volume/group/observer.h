@@ -11,7 +11,7 @@
 
 #include "consensus/proposer.h"
 
-struct volume_group;
+struct group_session;
 
 struct observed_member {
     struct uuid member;
@@ -23,8 +23,8 @@ struct observed_member {
     uint64_t told;            /* observer.news when it was last sent the stamps. */
 };
 
-/* All zero at first. It outlives the volume's sessions. */
-struct observer {
+/* All zero at first. It outlives the group's proposers. */
+struct stamp_observer {
     struct observed_member link[PROPOSER_REPLICAS_MAX];
     /* Counts the stamps that cover something new of this group. Passing on the others too would
      * make every idle group of a busy shard rewrite its page. */
@@ -32,10 +32,10 @@ struct observer {
 };
 
 /* Call it before anything else is sent on the new connection. */
-void observer_link_up(struct volume_group *g, uint32_t link);
+void observer_link_up(struct group_session *g, uint32_t link);
 /* Call it before the proposer gets a message. Returns true if it is only for the observer. */
-bool observer_on_msg(struct volume_group *g, uint32_t link, const struct msg *m);
+bool observer_on_msg(struct group_session *g, uint32_t link, const struct msg *m);
 /* Call it before a message of the proposer is sent. It does not step the proposer. */
-void observer_before_send(struct volume_group *g, uint32_t link, const struct msg *m);
+void observer_before_send(struct group_session *g, uint32_t link, const struct msg *m);
 
 #endif

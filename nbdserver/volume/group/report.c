@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The health report of a volume session: which replicas make no progress, and why requests wait
- * (docs/guide/health.md).
+/* The health report of a group session: which replicas make no progress (docs/guide/health.md).
  *
  * A replica makes progress if it acknowledges each entry, and answers each probe, within
  * REPORT_STALL_NS. Probes are large messages. They find a broken path while the volume is idle,
  * before a write depends on that path. Nothing here changes what the session does; it only
  * observes. */
-#include "nbdserver/volume/volume_internal.h"
+#include "nbdserver/volume/group/session.h"
 
 #include <stdio.h>
 
@@ -16,11 +15,11 @@
 
 /* ---- probes ---- */
 
-static void probe(struct volume *v, uint32_t i, uint64_t now)
+static void probe(struct group_session *g, uint32_t i, uint64_t now)
 {
-    struct link_progress *p = &v->health.link[i];
-    struct msg m = {.type = MSG_PROBE, .group = v->group[0].id, .target = v->link[i].member};
-    replica_link_send(&v->link[i], &m);
+    struct link_progress *p = &g->health.link[i];
+    struct msg m = {.type = MSG_PROBE, .group = g->id, .target = g->link[i].member};
+    replica_link_send(&g->link[i], &m);
     p->probed_ns = now;
     p->connection_is_new = false;
     if (p->unanswered_since_ns == 0)
@@ -28,22 +27,22 @@ static void probe(struct volume *v, uint32_t i, uint64_t now)
     p->probes_unanswered++;
 }
 
-void report_heard(struct volume *v, uint32_t i, const struct msg *m)
+void report_heard(struct group_session *g, uint32_t i, const struct msg *m)
 {
-    struct link_progress *p = &v->health.link[i];
+    struct link_progress *p = &g->health.link[i];
     if (m->type == MSG_PROBE_ACK) {
-        p->answered_ns = io_now(v->reactor);
+        p->answered_ns = io_now(g->reactor);
         p->probes_unanswered = 0;
         p->unanswered_since_ns = 0;
     } else if (p->connection_is_new) {
-        probe(v, i, io_now(v->reactor));
+        probe(g, i, io_now(g->reactor));
     }
 }
 
 /* ---- progress ---- */
 
 /* Returns the newest slot that was proposed REPORT_STALL_NS ago or earlier. */
-static uint64_t overdue_slot(struct volume_health *h, const struct proposer *p, uint64_t now)
+static uint64_t overdue_slot(struct session_health *h, const struct proposer *p, uint64_t now)
 {
     if (!ballot_equal(&h->ballot, &p->ballot) || p->state != PROPOSER_SERVING) {
         h->ballot = p->ballot; /* acknowledgements are counted anew under each ballot */
@@ -60,18 +59,18 @@ static uint64_t overdue_slot(struct volume_health *h, const struct proposer *p, 
     return 0;
 }
 
-static void watch_link(struct volume *v, uint32_t i, uint64_t overdue, uint64_t now)
+static void watch_link(struct group_session *g, uint32_t i, uint64_t overdue, uint64_t now)
 {
-    struct link_progress *p = &v->health.link[i];
-    bool up = replica_link_is_up(&v->link[i]);
+    struct link_progress *p = &g->health.link[i];
+    bool up = replica_link_is_up(&g->link[i]);
     bool due = p->connection_is_new ||
                (p->probes_unanswered == 0 && now - p->probed_ns >= PROBE_INTERVAL_NS);
     if (p->unanswered_since_ns == 0 && !up)
         p->unanswered_since_ns = now;
     if (up && due)
-        probe(v, i, now);
+        probe(g, i, now);
     /* A replica that catches up from its peers says so itself. */
-    const struct proposer_replica *r = &v->group[0].proposer->replica[i];
+    const struct proposer_replica *r = &g->proposer->replica[i];
     if (r->acked >= overdue || r->needs_resync || r->stream == STREAM_BEHIND)
         p->lagging_since_ns = 0;
     else if (p->lagging_since_ns == 0)
@@ -79,11 +78,11 @@ static void watch_link(struct volume *v, uint32_t i, uint64_t overdue, uint64_t 
 }
 
 /* Returns false if the link's replica makes progress. */
-static bool describe_stall(const struct volume *v, uint32_t i, uint64_t now,
+static bool describe_stall(const struct group_session *g, uint32_t i, uint64_t now,
                            struct report_stall *ret)
 {
-    const struct replica_link *l = &v->link[i];
-    const struct link_progress *p = &v->health.link[i];
+    const struct replica_link *l = &g->link[i];
+    const struct link_progress *p = &g->health.link[i];
     bool silent = p->unanswered_since_ns != 0 && now - p->unanswered_since_ns >= REPORT_STALL_NS;
     if (!silent && p->lagging_since_ns == 0)
         return false;
@@ -102,148 +101,81 @@ static bool describe_stall(const struct volume *v, uint32_t i, uint64_t now,
     return true;
 }
 
-static bool is_voter(const struct volume *v, uint32_t i)
+static bool is_voter(const struct group_session *g, uint32_t i)
 {
-    const struct proposer *p = v->group[0].proposer;
-    const struct uuid *id = &v->link[i].member;
+    const struct proposer *p = g->proposer;
+    const struct uuid *id = &g->link[i].member;
     if (!p->has_membership)
-        return membership_has_voter(&v->membership, id);
+        return membership_has_voter(&g->membership, id);
     return membership_has_voter(&p->committed, id) ||
            (p->has_uncommitted && membership_has_voter(&p->uncommitted, id));
 }
 
-bool volume_reaches_majority(const struct volume *v)
+bool report_reaches_majority(const struct group_session *g)
 {
-    uint32_t voters = members_voter_links(v) & ~v->unknown_at;
+    uint32_t voters = members_voter_links(g) & ~g->unknown_at;
     unsigned n = 0;
-    for (uint32_t i = 0; i < v->n_links; i++) {
-        uint64_t answered_ns = v->health.link[i].answered_ns;
-        n += (voters >> i & 1) && replica_link_is_up(&v->link[i]) && answered_ns != 0 &&
-             io_now(v->reactor) - answered_ns < 2 * PROBE_INTERVAL_NS;
+    for (uint32_t i = 0; i < g->n_links; i++) {
+        uint64_t answered_ns = g->health.link[i].answered_ns;
+        n += (voters >> i & 1) && replica_link_is_up(&g->link[i]) && answered_ns != 0 &&
+             io_now(g->reactor) - answered_ns < 2 * PROBE_INTERVAL_NS;
     }
-    return membership_has_quorum(&v->membership, n);
-}
-
-/* ---- causes ---- */
-
-static const char *failure_cause(int error)
-{
-    switch (error) {
-    case ENOSPC:
-        return "no majority of the replicas has free space";
-    case EIO:
-        return "no replica has an intact copy of a block, or the replicas did not answer within "
-               "--fail-after";
-    default:
-        return "the front end is out of memory";
-    }
-}
-
-static const char *wait_cause(const struct volume *v, const struct volume_clients *c)
-{
-    const struct volume_group *g = &v->group[0];
-    if (list_empty(&v->requests))
-        return c->waits_for_memory ? "other clients are using all of the front end's request memory"
-                                   : "the front end is busy";
-    struct export_request *oldest = container_of(v->requests.next, struct export_request, link);
-    if (request_reads_in_vain(oldest))
-        return "no reachable replica has an intact copy of a requested block";
-    if (oldest->op == EXPORT_READ || oldest->op == EXPORT_BLOCK_STATUS ||
-        oldest->op == EXPORT_CACHE)
-        return "the replicas do not answer reads";
-    if (!list_empty(&g->inflight))
-        return "no majority of the replicas acknowledges writes";
-    return list_empty(&g->queue) ? "the replicas do not answer reads"
-                                 : "no majority of the replicas has room for new writes";
-}
-
-static enum report_role role_of(const struct volume *v)
-{
-    if (v->export.attached && v->has_majority)
-        return REPORT_SERVING;
-    return v->export.refused ? REPORT_STANDBY : REPORT_WAITING;
-}
-
-static void describe_clients(const struct volume *v, const struct volume_clients *c, uint64_t now,
-                             struct report *ret)
-{
-    const char *cause = "";
-    ret->n_clients = c->n_connected;
-    ret->waiting_ns = c->oldest_ns != 0 && now > c->oldest_ns ? now - c->oldest_ns : 0;
-    ret->error =
-        c->failed_ns != 0 && now - c->failed_ns < REPORT_FAILURE_NS ? (uint32_t)c->error : 0;
-    ret->accept_error = (uint32_t)c->accept_error;
-    /* A relay does not update its copy of the state while the session stays attached, as it does
-     * when it loses its majority. */
-    if (ret->role != REPORT_SERVING)
-        cause = v->export.attached ? v->export.state : c->export->state;
-    else if (ret->waiting_ns >= REPORT_STALL_NS)
-        cause = wait_cause(v, c);
-    else if (ret->error)
-        cause = failure_cause(c->error);
-    snprintf(ret->cause, sizeof ret->cause, "%.*s", (int)sizeof ret->cause - 1, cause);
+    return membership_has_quorum(&g->membership, n);
 }
 
 /* ---- sending ---- */
 
-static void send_report(struct volume *v, uint32_t i)
+static void send_report(struct group_session *g, uint32_t i)
 {
     struct msg m = {
         .type = MSG_REPORT,
-        .group = v->group[0].id,
-        .target = v->link[i].member,
-        .ballot = v->group[0].proposer->ballot,
-        .u.report = &v->health.report,
+        .group = g->id,
+        .target = g->link[i].member,
+        .ballot = g->proposer->ballot,
+        .u.report = &g->health.report,
     };
-    replica_link_send(&v->link[i], &m);
+    replica_link_send(&g->link[i], &m);
 }
 
-static void send_to_all(struct volume *v)
+static void send_to_all(struct group_session *g)
 {
-    for (uint32_t i = 0; i < v->n_links; i++)
-        if (volume_has_link(v, i))
-            send_report(v, i);
+    for (uint32_t i = 0; i < g->n_links; i++)
+        if (members_has_link(g, i))
+            send_report(g, i);
 }
 
-void report_link_up(struct volume *v, uint32_t i)
+void report_link_up(struct group_session *g, uint32_t i)
 {
-    if (v->health.report.role == 0)
+    if (g->health.report.role == 0)
         return; /* the owner of this session does not report */
     /* The probe follows the replica's first answer. Sent now, it would share a large packet with
      * the report, and a path with a wrong MTU would drop both. Sent later, it would wait behind the
      * entries that the replica has missed. */
-    send_report(v, i);
-    v->health.link[i].connection_is_new = true;
+    send_report(g, i);
+    g->health.link[i].connection_is_new = true;
 }
 
-void volume_report(struct volume *v, const struct volume_clients *clients)
+void report_send(struct group_session *g, const struct report *report)
 {
-    struct report *r = &v->health.report;
-    uint64_t now = io_now(v->reactor),
-             overdue = overdue_slot(&v->health, v->group[0].proposer, now);
-    *r = (struct report){.t_ns = now, .role = role_of(v)};
-    describe_clients(v, clients, now, r);
-    for (uint32_t i = 0; i < v->n_links; i++) {
-        if (!volume_has_link(v, i))
+    struct report *r = &g->health.report;
+    uint64_t now = report->t_ns, overdue = overdue_slot(&g->health, g->proposer, now);
+    *r = *report;
+    for (uint32_t i = 0; i < g->n_links; i++) {
+        if (!members_has_link(g, i))
             continue;
-        watch_link(v, i, overdue, now);
-        if (r->n_stalls < MEMBERS_MAX && is_voter(v, i))
-            r->n_stalls += describe_stall(v, i, now, &r->stall[r->n_stalls]);
+        watch_link(g, i, overdue, now);
+        if (r->n_stalls < MEMBERS_MAX && is_voter(g, i))
+            r->n_stalls += describe_stall(g, i, now, &r->stall[r->n_stalls]);
     }
-    send_to_all(v);
+    send_to_all(g);
 }
 
-const struct report *volume_last_report(const struct volume *v)
+void report_stopped(struct group_session *g)
 {
-    return &v->health.report;
-}
-
-void report_stopped(struct volume *v)
-{
-    struct report *r = &v->health.report;
+    struct report *r = &g->health.report;
     if (r->role == 0)
         return;
     *r = (struct report){
-        .t_ns = io_now(v->reactor), .role = REPORT_STOPPED, .n_clients = r->n_clients};
-    send_to_all(v);
+        .t_ns = io_now(g->reactor), .role = REPORT_STOPPED, .n_clients = r->n_clients};
+    send_to_all(g);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The holder's copy of its group's table (docs/internals/snapshots.md#orders).
+ * The holder's copy of its group's snapshot table (docs/internals/snapshots.md#orders).
  *
  * Only orders need the table, so it is fetched when the first of them does. A table of the
  * committed version is the same on all members, so any member may supply it.
@@ -8,7 +8,7 @@
  * Invariant: the copy belongs to the current session. A recovery, which may use a version again,
  * begins a new session.
  */
-#include "nbdserver/volume/volume_internal.h"
+#include "nbdserver/volume/group/session.h"
 
 #include <stdlib.h>
 
@@ -17,63 +17,64 @@
 #define TABLE_COOKIE (UINT64_C(1) << 62)
 #define ASK_INTERVAL_MIN_NS (4 * NS_PER_MS)
 
-static void replace(struct volume *v, struct group_table *table)
+static void replace(struct group_session *g, struct group_table *table)
 {
-    free(v->table.copy);
-    v->table = (struct volume_table){.copy = table};
+    free(g->snapshot_table.copy);
+    g->snapshot_table = (struct snapshot_table_cache){.copy = table};
 }
 
-void volume_table_forget(struct volume *v)
+void snapshot_table_forget(struct group_session *g)
 {
-    replace(v, NULL);
+    replace(g, NULL);
 }
 
-static void ask_members(struct volume *v)
+static void ask_members(struct group_session *g)
 {
-    const struct proposer *p = v->group[0].proposer;
-    struct msg m = {.type = MSG_TABLE, .cookie = TABLE_COOKIE, .group = v->group[0].id};
+    const struct proposer *p = g->proposer;
+    struct msg m = {.type = MSG_TABLE, .cookie = TABLE_COOKIE, .group = g->id};
     if (paxos_log_at(&p->log, p->chosen, &m.u.table.at.e))
         m.u.table.at.slot = p->chosen;
-    for (uint32_t i = 0; i < v->n_links; i++) {
-        m.target = v->link[i].member;
-        if (volume_has_link(v, i) && membership_has_voter(&v->membership, &m.target))
-            replica_link_send(&v->link[i], &m);
+    for (uint32_t i = 0; i < g->n_links; i++) {
+        m.target = g->link[i].member;
+        if (members_has_link(g, i) && membership_has_voter(&g->membership, &m.target))
+            replica_link_send(&g->link[i], &m);
     }
 }
 
-bool volume_table_fetch(struct volume *v)
+bool snapshot_table_fetch(struct group_session *g)
 {
-    struct volume_table *t = &v->table;
-    uint64_t now = io_now(v->reactor);
-    if (table_version(t->copy) == v->membership.label.table_version)
+    struct snapshot_table_cache *t = &g->snapshot_table;
+    uint64_t now = io_now(g->reactor);
+    if (table_version(t->copy) == g->membership.label.table_version)
         return true;
     if (now >= t->ask_at_ns) {
         MARK("volume: the holder fetches the table");
-        ask_members(v);
-        t->interval_ns = min_u64(max_u64(2 * t->interval_ns, ASK_INTERVAL_MIN_NS), v->lease_ns);
+        ask_members(g);
+        t->interval_ns =
+            min_u64(max_u64(2 * t->interval_ns, ASK_INTERVAL_MIN_NS), g->env->lease_ns);
         t->ask_at_ns = now + t->interval_ns;
     }
-    if (!v->orders.timer.heap_index)
-        timer_set(v->reactor, &v->orders.timer, t->ask_at_ns);
+    if (!g->orders.timer.heap_index)
+        timer_set(g->reactor, &g->orders.timer, t->ask_at_ns);
     return false;
 }
 
-bool volume_table_on_msg(struct volume *v, const struct msg *m)
+bool snapshot_table_on_msg(struct group_session *g, const struct msg *m)
 {
     if (m->type != MSG_TABLE_REPLY)
         return m->type == MSG_NACK && m->cookie == TABLE_COOKIE;
     const struct table_reply *r = m->u.table_reply;
-    const struct label *theirs = &r->membership.label, *ours = &v->membership.label;
-    if (r->status == SOURCE_OK && theirs->recoveries == v->recoveries &&
+    const struct label *theirs = &r->membership.label, *ours = &g->membership.label;
+    if (r->status == SOURCE_OK && theirs->recoveries == g->recoveries &&
         theirs->table_version == ours->table_version)
-        replace(v, table_copy(table_reply_table(r)));
+        replace(g, table_copy(table_reply_table(r)));
     return true;
 }
 
-void volume_table_apply(struct volume *v, const struct table_change *change,
-                        const struct log_pos *at)
+void snapshot_table_apply(struct group_session *g, const struct table_change *change,
+                          const struct log_pos *at)
 {
-    if (change->verb != TABLE_KEEP && v->membership.slot == at->slot &&
-        table_version(v->table.copy) + 1 == v->membership.label.table_version)
-        replace(v, table_apply(v->table.copy, change, &v->membership, at));
+    if (change->verb != TABLE_KEEP && g->membership.slot == at->slot &&
+        table_version(g->snapshot_table.copy) + 1 == g->membership.label.table_version)
+        replace(g, table_apply(g->snapshot_table.copy, change, &g->membership, at));
 }

@@ -9,12 +9,12 @@
  * - A small write may use the emergency credit, within an allowance.
  * - Any other write fails with ENOSPC, once the credits are up to date.
  *
- * Only the queue's first op is examined, and it stays in the queue meanwhile. No overlapping op can
- * get ahead of it, so no TRIM frees its blocks between the answer about their status and its slot.
- * An order can get ahead of it, so the question is repeated after each order.
+ * Only the queue's first write is examined, and it stays in the queue meanwhile. No overlapping
+ * write can get ahead of it, so no TRIM frees its blocks between the answer about their status and
+ * its slot. An order can get ahead of it, so the question is repeated after each order.
  */
 #include "base/util/mark.h"
-#include "nbdserver/volume/volume_internal.h"
+#include "nbdserver/volume/group/session.h"
 
 /*
  * To delete a file, a file system writes journal and metadata blocks that it may never have written
@@ -25,43 +25,37 @@
  * allowance grows for the deletion that follows. It ends when the remaining emergency credit is
  * less than the part that was used, so there is always some credit left for another attempt.
  */
-#define EMERGENCY_WRITE_MAX_BYTES (64u << 10)
 #define EMERGENCY_ALLOWANCE_BLOCKS 64u
 #define EMERGENCY_PAUSE_NS (2 * NS_PER_S)
 /* A write waits for the checkpoints of its volume's trims. Later trims therefore pass it only for
  * this long, or a steady stream of them would make it wait forever. */
 #define PASSING_NS NS_PER_S
 
-static struct volume_op *op_of(struct list *link)
+/* Returns the link of the list's last write that overlaps `w`, or the list's head. */
+static struct list *last_overlap(struct list *writes, const struct session_write *w)
 {
-    return container_of(link, struct volume_op, link);
-}
-
-/* Returns the link of the list's last op that overlaps `op`, or the list's head. */
-static struct list *last_overlap(struct list *ops, const struct volume_op *op)
-{
-    struct list *p = ops->prev;
-    while (p != ops && (op_of(p)->block >= op->block + op->nblocks ||
-                        op->block >= op_of(p)->block + op_of(p)->nblocks))
+    struct list *p = writes->prev;
+    while (p != writes && (write_of(p)->block >= w->block + w->nblocks ||
+                           w->block >= write_of(p)->block + write_of(p)->nblocks))
         p = p->prev;
     return p;
 }
 
-void space_enqueue(struct volume_op *op)
+void space_enqueue(struct session_write *w)
 {
-    struct volume_group *g = op->group;
-    struct list *next = &g->queue;
-    op->queued_ns = io_iteration_now(g->volume->reactor);
-    if (op->kind != ENTRY_WRITE) {
-        next = last_overlap(&g->queue, op)->next;
-        while (next != &g->queue && (op_of(next)->kind != ENTRY_WRITE ||
-                                     op->queued_ns - op_of(next)->queued_ns > PASSING_NS))
+    struct group_session *g = w->group;
+    struct list *next = &g->writes.queue;
+    w->queued_ns = io_iteration_now(g->reactor);
+    if (w->kind != ENTRY_WRITE) {
+        next = last_overlap(&g->writes.queue, w)->next;
+        while (next != &g->writes.queue && (write_of(next)->kind != ENTRY_WRITE ||
+                                            w->queued_ns - write_of(next)->queued_ns > PASSING_NS))
             next = next->next;
-        MARK_IF(next != &g->queue, "volume: trim passes a waiting write");
+        MARK_IF(next != &g->writes.queue, "volume: trim passes a waiting write");
     }
-    op->state = OP_QUEUED;
-    op->trim_slot = g->space.trim_slot;
-    list_insert(next->prev, next, &op->link);
+    w->state = WRITE_QUEUED;
+    w->trim_slot = g->space.trim_slot;
+    list_insert(next->prev, next, &w->link);
 }
 
 /* ---- overwrites ---- */
@@ -71,77 +65,80 @@ void space_enqueue(struct volume_op *op)
  * replica may have received the block through a resync, as a hole. A block that a snapshot shares
  * does not count either, because the write cannot take its place.
  */
-static void on_status(struct volume_read *read, int error)
+static void on_status(struct session_read *read, int error)
 {
-    struct volume_op *op = container_of(read, struct volume_op, read);
+    struct session_write *w = container_of(read, struct session_write, status);
     if (error || read->extent[0].flags != 0)
-        op->needs_space = true;
+        w->needs_space = true;
     else
-        op->n_held += read->extent[0].nblocks;
-    op->group->volume->pump_again = true;
+        w->n_held += read->extent[0].nblocks;
+    w->group->env->pump_again = true;
 }
 
 /* Returns 0 if all blocks hold data, -ENOSPC if not, and -EAGAIN while that is unknown. */
-static int check_overwrite(struct volume_op *op)
+static int check_overwrite(struct session_write *w)
 {
-    struct volume_group *g = op->group;
+    struct group_session *g = w->group;
     /* An order may take a snapshot, which shares all blocks, or delete one. */
     if (g->proposer->has_uncommitted)
         return -EAGAIN;
-    if (op->held_at != g->proposer->committed.slot) {
-        MARK_IF(op->n_held > 0 || op->read.active, "volume: an order outdates a block status");
-        volume_read_cancel(&op->read);
-        op->held_at = g->proposer->committed.slot;
-        op->n_held = 0;
-        op->needs_space = false;
+    if (w->held_at != g->proposer->committed.slot) {
+        MARK_IF(w->n_held > 0 || w->status.active, "volume: an order outdates a block status");
+        session_read_cancel(&w->status);
+        w->held_at = g->proposer->committed.slot;
+        w->n_held = 0;
+        w->needs_space = false;
     }
-    if (op->needs_space)
+    if (w->needs_space)
         return -ENOSPC;
-    if (op->n_held == op->nblocks) {
+    if (w->n_held == w->nblocks) {
         MARK("volume: overwrite borrows from the reserve");
         return 0;
     }
+    struct read_query rest = {.ask = MSG_BLOCK_STATUS,
+                              .block = w->block + w->n_held,
+                              .nblocks = w->nblocks - w->n_held,
+                              .most = 1};
     /* The status reflects only the chosen entries. */
-    if (last_overlap(&g->inflight, op) != &g->inflight)
+    if (last_overlap(&g->writes.inflight, w) != &g->writes.inflight)
         MARK("volume: block status waits for an entry in flight");
-    else if (!op->read.active)
-        op_ask_status(op, op->block + op->n_held, on_status);
+    else if (!w->status.active)
+        session_read_begin(g, &w->status, rest, on_status);
     return -EAGAIN;
 }
 
 /* ---- emergency space ---- */
 
-/* Returns 0 if the op may use emergency space, which it then takes from the allowance. */
-static int take_emergency_space(struct volume_op *op)
+/* Returns 0 if the write may use emergency space, which it then takes from the allowance. */
+static int take_emergency_space(struct session_write *w)
 {
-    struct volume_group *g = op->group;
-    struct volume_space *s = &g->space;
-    uint64_t now = io_iteration_now(g->volume->reactor);
-    if (request_state(op->request)->is_job ||
-        (!op->sub_block && op->request->length > EMERGENCY_WRITE_MAX_BYTES))
+    struct group_session *g = w->group;
+    struct session_space *s = &g->space;
+    uint64_t now = io_iteration_now(g->reactor);
+    if (!w->may_use_emergency_space)
         return -ENOSPC;
     if (now - s->emergency_wanted_ns >= EMERGENCY_PAUSE_NS)
         s->emergency_used = 0;
     s->emergency_wanted_ns = now;
-    bool beyond = s->emergency_used + op->nblocks > EMERGENCY_ALLOWANCE_BLOCKS;
+    bool beyond = s->emergency_used + w->nblocks > EMERGENCY_ALLOWANCE_BLOCKS;
     if (beyond && !s->is_full) {
         MARK("volume: emergency allowance used up");
         return -ENOSPC;
     }
-    uint32_t needed = entry_charge(op->entry) + (beyond ? s->emergency_used : 0);
+    uint32_t needed = entry_charge(w->entry) + (beyond ? s->emergency_used : 0);
     int rc = proposer_check_credit(g->proposer, now, CREDIT_EMERGENCY, needed);
     if (rc == 0) {
         MARK("volume: small write uses emergency space");
-        s->emergency_used += op->nblocks;
+        s->emergency_used += w->nblocks;
     }
     return rc;
 }
 
 /* ---- trims ---- */
 
-static int check_any_credit(struct volume_group *g, uint32_t charge)
+static int check_any_credit(struct group_session *g, uint32_t charge)
 {
-    uint64_t now = io_iteration_now(g->volume->reactor);
+    uint64_t now = io_iteration_now(g->reactor);
     int rc = proposer_check_credit(g->proposer, now, CREDIT_ORDINARY, charge);
     int emergency = rc == 0 ? 0 : proposer_check_credit(g->proposer, now, CREDIT_EMERGENCY, charge);
     return emergency == -ENOSPC ? rc : emergency;
@@ -151,23 +148,22 @@ static int check_any_credit(struct volume_group *g, uint32_t charge)
  * In a clone or a volume with snapshots, a TRIM or ZERO takes map pages and may free nothing. A
  * replica without room for them could accept no later entry, not even the deletion of a snapshot.
  */
-static int check_zeroing(struct volume_op *op)
+static int check_zeroing(struct session_write *w)
 {
-    struct volume_group *g = op->group;
-    struct volume *v = g->volume;
-    bool is_clone = v->membership.label.flags & LABEL_CLONE;
-    if (!is_clone && v->membership.label.table_version == 0 && !g->proposer->has_uncommitted)
+    struct group_session *g = w->group;
+    bool is_clone = g->membership.label.flags & LABEL_CLONE;
+    if (!is_clone && g->membership.label.table_version == 0 && !g->proposer->has_uncommitted)
         return 0;
     uint32_t in_flight = 0;
-    list_for_each(l, &g->inflight)
-        if (op_of(l)->kind != ENTRY_WRITE)
-            in_flight += zeroing_charge(op_of(l)->block, op_of(l)->nblocks);
-    int rc = check_any_credit(g, in_flight + zeroing_charge(op->block, op->nblocks));
+    list_for_each(l, &g->writes.inflight)
+        if (write_of(l)->kind != ENTRY_WRITE)
+            in_flight += zeroing_charge(write_of(l)->block, write_of(l)->nblocks);
+    int rc = check_any_credit(g, in_flight + zeroing_charge(w->block, w->nblocks));
     if (rc == 0)
         return 0;
-    if (g->proposer->has_uncommitted || (!is_clone && !volume_table_fetch(v)))
+    if (g->proposer->has_uncommitted || (!is_clone && !snapshot_table_fetch(g)))
         return -EAGAIN;
-    if (!is_clone && table_count_snapshots(v->table.copy) == 0)
+    if (!is_clone && table_count_snapshots(g->snapshot_table.copy) == 0)
         return 0;
     MARK("volume: a trim lacks space for its map pages");
     return in_flight > 0 ? -EAGAIN : rc;
@@ -176,16 +172,16 @@ static int check_zeroing(struct volume_op *op)
 /* ---- the decision ---- */
 
 /*
- * The entries before the op may give space back when they are applied. Later trims do not count,
- * because a steady stream of them would make the op wait forever.
+ * The entries before the write may give space back when they are applied. Later trims do not count,
+ * because a steady stream of them would make the write wait forever.
  */
-static int refuse_or_wait(struct volume_op *op)
+static int refuse_or_wait(struct session_write *w)
 {
-    struct volume_group *g = op->group;
-    uint64_t slot = max_u64(op->trim_slot, g->space.write_slot), last = g->proposer->next - 1;
+    struct group_session *g = w->group;
+    uint64_t slot = max_u64(w->trim_slot, g->space.write_slot), last = g->proposer->next - 1;
     /* A new ballot may have shortened the log (P7). */
-    if (!proposer_refresh_credits(g->proposer, io_now(g->volume->reactor),
-                                  slot < last ? slot : last, &g->sink)) {
+    if (!proposer_refresh_credits(g->proposer, io_now(g->reactor), slot < last ? slot : last,
+                                  &g->sink)) {
         MARK("volume: refusal waits for newer credits");
         return -EAGAIN;
     }
@@ -193,31 +189,31 @@ static int refuse_or_wait(struct volume_op *op)
         log_error("volume %s: no space: fewer than a majority of its replicas have free space; "
                   "writes to unallocated blocks fail until you trim the volume or add space "
                   "(qbd status gives details)",
-                  g->volume->name);
+                  g->env->name);
     g->space.is_full = true;
     return -ENOSPC;
 }
 
-int space_propose(struct volume_op *op)
+int space_propose(struct session_write *w)
 {
-    struct volume_group *g = op->group;
-    struct entry *e = op->entry;
-    int rc = e->kind == ENTRY_WRITE ? 0 : check_zeroing(op);
+    struct group_session *g = w->group;
+    struct entry *e = w->entry;
+    int rc = e->kind == ENTRY_WRITE ? 0 : check_zeroing(w);
     if (rc != 0)
-        return rc == -ENOSPC ? refuse_or_wait(op) : rc;
-    rc = group_propose(g, e);
+        return rc == -ENOSPC ? refuse_or_wait(w) : rc;
+    rc = session_propose(g, e);
     if (rc == -ENOSPC) {
-        rc = check_overwrite(op);
+        rc = check_overwrite(w);
         if (rc == -ENOSPC)
-            rc = take_emergency_space(op);
+            rc = take_emergency_space(w);
         if (rc != 0)
-            return rc == -ENOSPC ? refuse_or_wait(op) : rc;
+            return rc == -ENOSPC ? refuse_or_wait(w) : rc;
         e->flags |= ENTRY_FROM_RESERVE;
-        rc = group_propose(g, e);
+        rc = session_propose(g, e);
     }
     if (rc != 0)
         return rc;
-    volume_read_cancel(&op->read); /* Credit may have arrived before the block status. */
+    session_read_cancel(&w->status); /* Credit may have arrived before the block status. */
     if (e->kind == ENTRY_TRIM)
         g->space.trim_slot = e->slot;
     else if (e->kind == ENTRY_WRITE)
@@ -225,12 +221,11 @@ int space_propose(struct volume_op *op)
     return 0;
 }
 
-void space_pump(struct volume_group *g)
+void space_pump(struct group_session *g)
 {
-    if (!g->space.is_full ||
-        proposer_check_credit(g->proposer, io_iteration_now(g->volume->reactor), CREDIT_ORDINARY,
-                              CHARGE_MAX_BLOCKS) != 0)
+    if (!g->space.is_full || proposer_check_credit(g->proposer, io_iteration_now(g->reactor),
+                                                   CREDIT_ORDINARY, CHARGE_MAX_BLOCKS) != 0)
         return;
     g->space.is_full = false;
-    log_info("volume %s has free space again", g->volume->name);
+    log_info("volume %s has free space again", g->env->name);
 }

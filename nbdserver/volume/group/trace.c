@@ -11,7 +11,7 @@
  * - The samples are sorted by ascending slot.
  * - Each event of a sample is recorded once, or never if the ring has overwritten the sample.
  */
-#include "nbdserver/volume/volume_internal.h"
+#include "nbdserver/volume/group/session.h"
 
 static void part_add(struct trace_part *p, uint64_t from_ns, uint64_t to_ns)
 {
@@ -28,33 +28,33 @@ static struct write_sample *sample_at(struct write_trace *t, uint64_t i)
 void trace_forget(struct write_trace *t)
 {
     t->chosen = t->n;
-    for (uint32_t i = 0; i < VOLUME_LINKS_MAX; i++)
+    for (uint32_t i = 0; i < SESSION_LINKS_MAX; i++)
         t->acked[i] = t->n;
 }
 
-uint64_t trace_clock(const struct volume_group *g)
+uint64_t trace_clock(const struct group_session *g)
 {
-    return g->proposer->next % TRACE_EVERY == 0 ? io_now(g->volume->reactor) : 0;
+    return g->proposer->next % TRACE_EVERY == 0 ? io_now(g->reactor) : 0;
 }
 
-void trace_placed(struct volume_group *g, const struct volume_op *op)
+void trace_placed(struct group_session *g, const struct session_write *w)
 {
     struct write_trace *t = &g->trace;
-    if (op->slot % TRACE_EVERY != 0)
+    if (w->slot % TRACE_EVERY != 0)
         return;
-    if (t->n > 0 && sample_at(t, t->n - 1)->slot >= op->slot)
+    if (t->n > 0 && sample_at(t, t->n - 1)->slot >= w->slot)
         trace_forget(t); /* Slots are being reused. Their earlier entries were not chosen. */
     struct write_sample *s = sample_at(t, t->n++);
     memset(s, 0, sizeof *s);
-    s->slot = op->slot;
-    s->nblocks = op->nblocks;
-    s->arrived_ns = request_state(op->request)->submitted_ns;
-    s->placed_ns = io_now(g->volume->reactor);
+    s->slot = w->slot;
+    s->nblocks = w->nblocks;
+    s->arrived_ns = w->arrived_ns;
+    s->placed_ns = io_now(g->reactor);
     part_add(&t->prepare, s->arrived_ns, s->placed_ns);
-    part_add(&t->checksum, 0, op->checksum_ns);
+    part_add(&t->checksum, 0, w->checksum_ns);
 }
 
-void trace_acked(struct volume_group *g, uint32_t link, uint64_t through)
+void trace_acked(struct group_session *g, uint32_t link, uint64_t through)
 {
     struct write_trace *t = &g->trace;
     uint64_t i = t->acked[link], now = 0;
@@ -66,14 +66,14 @@ void trace_acked(struct volume_group *g, uint32_t link, uint64_t through)
     for (; i < t->n && sample_at(t, i)->slot <= through; i++) {
         struct write_sample *s = sample_at(t, i);
         if (now == 0)
-            now = io_now(g->volume->reactor);
+            now = io_now(g->reactor);
         s->acked_ns[link] = now;
         part_add(&t->ack[link], s->placed_ns, now);
     }
     t->acked[link] = i;
 }
 
-struct write_sample *trace_chosen(struct volume_group *g, uint64_t slot)
+struct write_sample *trace_chosen(struct group_session *g, uint64_t slot)
 {
     struct write_trace *t = &g->trace;
     if (slot % TRACE_EVERY != 0)
@@ -85,14 +85,14 @@ struct write_sample *trace_chosen(struct volume_group *g, uint64_t slot)
     if (t->chosen == t->n || sample_at(t, t->chosen)->slot != slot)
         return NULL;
     struct write_sample *s = sample_at(t, t->chosen++);
-    s->chosen_ns = io_now(g->volume->reactor);
+    s->chosen_ns = io_now(g->reactor);
     part_add(&t->quorum, s->placed_ns, s->chosen_ns);
     t->decided[t->by]++;
     return s;
 }
 
-void trace_replied(struct volume_group *g, struct write_sample *s)
+void trace_replied(struct group_session *g, struct write_sample *s)
 {
-    s->replied_ns = io_now(g->volume->reactor);
+    s->replied_ns = io_now(g->reactor);
     part_add(&g->trace.reply, s->chosen_ns, s->replied_ns);
 }

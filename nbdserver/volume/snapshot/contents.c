@@ -65,10 +65,10 @@ static bool all_are_missing(const struct contents *c)
     return true;
 }
 
-void contents_fill_data(struct contents *c, struct arena *arena, const struct msg *m,
-                        struct buf *payload)
+void contents_fill_data(struct contents *c, struct arena *arena, uint64_t block,
+                        const struct msg *m, struct buf *payload)
 {
-    uint32_t first = (uint32_t)(m->u.data.block - c->block), n = m->u.data.nblocks;
+    uint32_t first = (uint32_t)(block - c->block), n = m->u.data.nblocks;
     if (n == c->nblocks && all_are_missing(c)) {
         buf_unref(c->buf);
         c->buf = data_expand(arena, m, payload);

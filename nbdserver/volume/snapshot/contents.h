@@ -9,6 +9,7 @@
 #define QBD_NBDSERVER_VOLUME_SNAPSHOT_CONTENTS_H
 
 #include "base/proto/msg.h"
+#include "nbdserver/volume/common/layout.h"
 
 struct contents {
     uint16_t ask; /* MSG_READ, MSG_CACHE or MSG_BLOCK_STATUS */
@@ -30,15 +31,11 @@ struct contents {
 struct contents contents_new(uint16_t ask, uint64_t block, uint32_t nblocks, uint32_t most);
 void contents_free(struct contents *c); /* It may be repeated. */
 
-struct block_range {
-    uint64_t block;
-    uint32_t nblocks;
-};
 /* Returns the shortest range that has all missing blocks of [from, end). It may be empty. */
 struct block_range contents_missing(const struct contents *c, uint64_t from, uint64_t end);
-/* Takes a verified DATA for a part of the range. */
-void contents_fill_data(struct contents *c, struct arena *arena, const struct msg *m,
-                        struct buf *payload);
+/* Takes a verified DATA for the part of the range that begins at `block`. */
+void contents_fill_data(struct contents *c, struct arena *arena, uint64_t block,
+                        const struct msg *m, struct buf *payload);
 /*
  * Takes a BLOCK_STATUS_REPLY to a request for `asked`, which begins at the first missing block. If
  * the reply ends early, the extents end at the first missing block that it does not describe.

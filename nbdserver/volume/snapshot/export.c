@@ -14,7 +14,7 @@ struct request_reads {
     struct snapshot_export *export;
     struct snapshot_read *read; /* One for each piece of a READ. Other requests have one. */
     uint32_t n;
-    uint64_t next, end; /* CACHE: the blocks that are left. */
+    struct block_cursor rest; /* CACHE: the blocks that are left. */
 };
 static_assert(sizeof(struct request_reads) <= sizeof(((struct export_request *)0)->scratch),
               "request_reads fits the request's scratch");
@@ -53,10 +53,8 @@ static void start(struct export_request *r, uint32_t i, struct contents contents
 /* Caches one MiB at a time. No client waits for this data, while clients do wait for reads. */
 static void cache_next(struct export_request *r)
 {
-    struct request_reads *s = reads_of(r);
-    uint64_t n = min_u64(ENTRY_MAX_BLOCKS - s->next % ENTRY_MAX_BLOCKS, s->end - s->next);
-    s->next += n;
-    start(r, 0, contents_new(MSG_CACHE, s->next - n, (uint32_t)n, 0));
+    struct block_range piece = layout_cut(&reads_of(r)->rest, ENTRY_MAX_BLOCKS);
+    start(r, 0, contents_new(MSG_CACHE, piece.block, piece.nblocks, 0));
 }
 
 static void on_read(struct snapshot_read *read, int error)
@@ -73,7 +71,7 @@ static void on_read(struct snapshot_read *read, int error)
         c->buf = NULL;
     } else if (r->op == EXPORT_BLOCK_STATUS) {
         export_set_extents(r, c->extent, c->n_extents);
-    } else if (s->next < s->end) {
+    } else if (s->rest.next < s->rest.end) {
         cache_next(r);
     }
     if (--r->pending == 0)
@@ -83,23 +81,21 @@ static void on_read(struct snapshot_read *read, int error)
 static void start_reads(struct export_request *r)
 {
     struct request_reads *s = reads_of(r);
-    uint64_t block = r->offset / BLOCK_SIZE, nblocks = export_end_block(r) - block;
+    s->rest = export_blocks(r);
     if (r->op == EXPORT_READ)
         r->n_pieces = export_cut(r->offset, (uint32_t)r->length, r->data_off, r->data_len);
     s->n = r->op == EXPORT_READ ? r->n_pieces : 1;
     s->read = calloc_must(s->n, sizeof *s->read);
     if (r->op == EXPORT_BLOCK_STATUS) {
-        nblocks = min_u64(nblocks, UINT32_MAX);
-        start(r, 0, contents_new(MSG_BLOCK_STATUS, block, (uint32_t)nblocks, r->most));
+        uint32_t nblocks = (uint32_t)(s->rest.end - s->rest.next);
+        start(r, 0, contents_new(MSG_BLOCK_STATUS, s->rest.next, nblocks, r->most));
     } else if (r->op == EXPORT_CACHE) {
-        s->next = block;
-        s->end = block + min_u64(nblocks, EXPORT_CACHE_MAX_BLOCKS);
         cache_next(r);
     } else {
-        for (uint32_t i = 0; i < r->n_pieces; i++, block += nblocks) {
-            nblocks = (r->data_off[i] + r->data_len[i] + BLOCK_SIZE - 1) / BLOCK_SIZE;
+        for (uint32_t i = 0; i < r->n_pieces; i++) {
+            struct block_range piece = layout_cut(&s->rest, ENTRY_MAX_BLOCKS);
             r->data[i] = NULL;
-            start(r, i, contents_new(MSG_READ, block, (uint32_t)nblocks, 0));
+            start(r, i, contents_new(MSG_READ, piece.block, piece.nblocks, 0));
         }
     }
 }

@@ -45,6 +45,7 @@ struct attempt {
 struct snapshot_reader {
     struct snapshot_reader_options options;
     struct clone_base snapshot;
+    struct layout layout;
     struct membership membership;
     struct voter voter[MEMBERS_MAX];
     struct list reads, attempts;
@@ -196,12 +197,14 @@ static void send_attempt(struct snapshot_read *read, unsigned voter)
         r->voter[voter].silent_since_ns = now_of(r);
     read->tried |= 1u << voter;
 
-    struct msg m = {.type = read->ask, .group = r->snapshot.group};
+    struct msg m = {.type = read->ask, .group = r->layout.root};
     if (read->ask == MSG_TABLE) {
         m.u.table.at = r->snapshot.snapshot.at;
     } else {
-        m.u.read.block = read->range.block;
-        m.u.read.nblocks = read->range.nblocks;
+        struct group_range to = layout_map(&r->layout, read->range);
+        m.group = to.group;
+        m.u.read.block = to.block;
+        m.u.read.nblocks = to.nblocks;
         m.u.read.most = read->contents.most;
         m.u.read.snapshot = r->snapshot.snapshot;
         m.u.read.born_after = read->changed_after;
@@ -370,10 +373,11 @@ static uint32_t take_contents(struct snapshot_read *read, const struct msg *m, s
 {
     struct snapshot_reader *r = read->layer;
     struct block_range range = read->range;
+    struct group_range asked = layout_map(&r->layout, range);
     uint32_t status = answer_status(m);
     if (status != DATA_OK && status != DATA_CACHED)
         return status;
-    if (answer_check(m, read->ask, range.block, range.nblocks, read->contents.most)) {
+    if (answer_check(m, read->ask, asked.block, asked.nblocks, read->contents.most)) {
         complain(r, "a replica's answer does not match the request; asking another replica");
         return DATA_BEHIND;
     }
@@ -383,7 +387,7 @@ static uint32_t take_contents(struct snapshot_read *read, const struct msg *m, s
         return DATA_BAD;
     }
     if (read->ask == MSG_READ)
-        contents_fill_data(&read->contents, r->options.reactor->arena, m, payload);
+        contents_fill_data(&read->contents, r->options.reactor->arena, range.block, m, payload);
     else if (read->ask == MSG_BLOCK_STATUS)
         contents_fill_status(&read->contents, range, m);
     read->next = range.block + range.nblocks;
@@ -448,6 +452,7 @@ struct snapshot_reader *snapshot_reader_open(const struct snapshot_reader_option
     struct snapshot_reader *r = calloc_must(1, sizeof *r);
     r->options = *o;
     r->snapshot = *snapshot;
+    r->layout = (struct layout){.root = snapshot->group};
     list_init(&r->reads);
     list_init(&r->attempts);
     if (hint)

@@ -44,7 +44,7 @@ static const struct proposer *proposer_at(const struct checks *ck, const char *h
     for (unsigned i = 0; i < SIM_PROPOSERS; i++) {
         const struct frontend *f = &ck->cluster->frontend[i];
         if (strcmp(f->host, host) == 0 && f->reactor && f->volume)
-            return f->volume->group[0].proposer;
+            return f->volume->root->proposer;
     }
     return NULL;
 }

@@ -133,7 +133,7 @@ static void sample_node(struct checks *ck, const struct machine *n)
  * and a simulated arena may be smaller than those entries. Returns the size of their buffers. */
 static uint64_t recovered_bytes(const struct frontend *f)
 {
-    const struct proposer *p = f->volume ? f->volume->group[0].proposer : NULL;
+    const struct proposer *p = f->volume ? f->volume->root->proposer : NULL;
     uint64_t bytes = BLOCK_SIZE; /* The session start and a membership ignore the limit too. */
     for (uint64_t slot = p ? p->floor + 1 : 0; p && slot < p->next; slot++) {
         const struct entry *e = p->params.ring[slot & (p->params.ring_slots - 1)].entry;
@@ -150,8 +150,8 @@ static void sample_frontend(struct checks *ck, const struct frontend *f)
         arena_used_bytes(r->arena) > arena_limit_bytes(r->arena) + recovered_bytes(f))
         CK_FAIL(ck, "%s: its buffers hold %llu bytes, and %llu are its limit", f->host,
                 LLU(arena_used_bytes(r->arena)), LLU(arena_limit_bytes(r->arena)));
-    for (uint32_t i = 0; f->volume && i < f->volume->n_groups; i++) {
-        const struct proposer *p = f->volume->group[i].proposer;
+    if (f->volume) {
+        const struct proposer *p = f->volume->root->proposer;
         if (p->retained_bytes > p->params.retain_bytes + RETAIN_SLACK)
             CK_FAIL(ck, "%s: it retains %llu bytes of entries, and is told to keep %llu", f->host,
                     LLU(p->retained_bytes), LLU(p->params.retain_bytes));
@@ -221,7 +221,7 @@ static uint64_t kept_ns(const struct ck_view *v, const struct uuid *proposer)
  * believes. */
 static void sample_lease(struct checks *ck, const struct frontend *f)
 {
-    const struct proposer *p = f->volume->group[0].proposer;
+    const struct proposer *p = f->volume->root->proposer;
     uint64_t now = io_now(sim_reactor_io(f->reactor)), watermark;
     if (!p || p->state != PROPOSER_SERVING || !proposer_can_read(p, now, &watermark))
         return;

@@ -29,7 +29,7 @@ static void session_begins(struct checks *ck, struct ck_ballot *b)
         const struct frontend *f = &c->frontend[i];
         if (!f->reactor || !f->volume)
             continue;
-        const struct proposer *p = f->volume->group[0].proposer;
+        const struct proposer *p = f->volume->root->proposer;
         uint64_t watermark;
         if (p && p->state == PROPOSER_SERVING && !uuid_equal(&p->ballot.proposer, &b->b.proposer) &&
             ballot_compare(&p->ballot, &b->b) <

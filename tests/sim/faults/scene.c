@@ -168,7 +168,7 @@ static bool play_stale(struct faults *f)
 static const struct proposer *proposer_of(const struct faults *f, unsigned frontend)
 {
     const struct frontend *fe = &f->run->cluster->frontend[frontend];
-    return fe->reactor && fe->volume ? fe->volume->group[0].proposer : NULL;
+    return fe->reactor && fe->volume ? fe->volume->root->proposer : NULL;
 }
 
 static void answers_arrive(struct fault_action *a)

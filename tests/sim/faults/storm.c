@@ -169,7 +169,7 @@ struct frontend *faults_find_rival(struct faults *f)
 {
     for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
         struct frontend *fe = &f->run->cluster->frontend[i];
-        const struct proposer *p = fe->reactor && fe->volume ? fe->volume->group[0].proposer : NULL;
+        const struct proposer *p = fe->reactor && fe->volume ? fe->volume->root->proposer : NULL;
         if (p && p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_STARTING)
             return fe;
     }

@@ -153,7 +153,7 @@ static void run_watched(uint64_t ms, uint64_t payload_bytes)
         for (unsigned i = 0; i < FRONTS; i++) {
             assert_in_range(front[i].service.nbd.payload_bytes, 0, payload_bytes);
             if (served(i))
-                assert_in_range(served(i)->volume->health.report.waiting_ns, 0, NS_PER_S);
+                assert_in_range(served(i)->volume->root->health.report.waiting_ns, 0, NS_PER_S);
         }
     }
 }
@@ -290,7 +290,7 @@ static void leaving_forgives_no_debt(void **state)
 
 static uint64_t n_entries(void)
 {
-    return served(0)->volume->group[0].writes;
+    return served(0)->volume->root->writes.count;
 }
 
 /* Each client sends the requests of 2 s, and hangs up after a DISC. */

@@ -166,7 +166,7 @@ static void no_write_of_a_removed_client_follows_the_new_list(void **state)
     }
     run_s(1);
     assert_true(reply.error == 0 && a.gone);
-    assert_int_equal(service_find_group(&front[0].service, GROUP)->group[0].chosen,
+    assert_int_equal(service_find_group(&front[0].service, GROUP)->root->chosen,
                      reply.membership.slot);
     client_close(&a);
 }

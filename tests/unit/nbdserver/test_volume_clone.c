@@ -344,7 +344,7 @@ static void retained_entries_of_a_job_keep_only_their_own_blocks(void **state)
     cut(clone, 0, 2);
     assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
     await_job(clone);
-    assert_true(f->volume->group[0].proposer->retained_bytes >= VOLUME_BYTES / MIB * BLOCK_SIZE);
+    assert_true(f->volume->root->proposer->retained_bytes >= VOLUME_BYTES / MIB * BLOCK_SIZE);
     assert_true(arena_used_bytes(f->reactor->arena) < used_bytes + MIB);
     check_value(clone, MIB, BLOCK_SIZE, 1);
     rig_free(clone);

@@ -273,7 +273,7 @@ static void a_disk_may_be_replaced_any_number_of_times(void **state)
 {
     struct test *t = *state;
     start(t);
-    for (unsigned k = 0; k < 2 * VOLUME_LINKS_MAX; k++) {
+    for (unsigned k = 0; k < 2 * SESSION_LINKS_MAX; k++) {
         struct membership m = replacement(t);
         take_learner(t);
         complete(t);

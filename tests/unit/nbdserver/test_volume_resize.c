@@ -149,7 +149,7 @@ static void any_end_of_the_front_end_leaves_one_size_or_the_other(void **state)
 
 static bool is_proposed(void *user)
 {
-    return ((struct rig *)user)->frontend[0].volume->group[0].proposer->has_uncommitted;
+    return ((struct rig *)user)->frontend[0].volume->root->proposer->has_uncommitted;
 }
 
 /* Proposed when the replicas were lost: whoever asked was told that it is open, and asks for

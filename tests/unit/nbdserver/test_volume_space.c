@@ -94,7 +94,7 @@ static void test_space_at_a_majority_and_growing(void **state)
 static void test_only_credit_ends_the_full_state(void **state)
 {
     struct rig *rig = rig_full(142, 0);
-    const struct volume_space *s = &rig->frontend[0].volume->group[0].space;
+    const struct session_space *s = &rig->frontend[0].volume->root->space;
     assert_int_equal(try_write(rig, MIB, MIB), ENOSPC);
     assert_int_equal(try_write(rig, 0, MIB), 0);
     assert_true(s->is_full);

@@ -45,7 +45,8 @@ static void the_table_is_fetched_once_and_only_for_an_order(void **state)
     sim_run_for(rig->world, NS_PER_S);
     assert_int_equal(rig->replica[0].n_tables, 1);
     const struct group_table *table = rig->replica[0].table;
-    assert_memory_equal(rig->frontend[0].volume->table.copy, table, table_bytes(table));
+    assert_memory_equal(rig->frontend[0].volume->root->snapshot_table.copy, table,
+                        table_bytes(table));
     rig_free(rig);
 }
 
@@ -123,7 +124,7 @@ static void a_snapshot_outlasts_slow_writes(void **state)
 static bool has_asked_for_status(void *user)
 {
     const struct rig *rig = user;
-    return rig->frontend[0].volume->group[0].reads > 0;
+    return rig->frontend[0].volume->root->reads.count > 0;
 }
 
 static void a_full_volume_does_not_overwrite_what_a_snapshot_holds(void **state)

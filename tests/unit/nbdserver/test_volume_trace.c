@@ -14,12 +14,12 @@
 
 static struct write_trace *trace_of(struct rig *rig)
 {
-    return &rig->frontend[0].volume->group[0].trace;
+    return &rig->frontend[0].volume->root->trace;
 }
 
 static uint64_t chosen(struct rig *rig)
 {
-    return rig->frontend[0].volume->group[0].chosen;
+    return rig->frontend[0].volume->root->chosen;
 }
 
 static void write_until_slot(struct rig *rig, uint64_t slot)

@@ -1,0 +1,184 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The volume's part of a change: the rules for snapshots and jobs, the eviction of clients, and the
+ * trim before a shrink (docs/internals/resize.md). group/order.c commits the change.
+ */
+#include "nbdserver/volume/volume_internal.h"
+
+#include "base/util/mark.h"
+#include "nbdserver/volume/rules.h"
+
+#define TABLE_WAIT_NS (10 * NS_PER_S)
+
+/* Returns 0, an errno and its explanation, or -EAGAIN while the snapshot table is fetched. */
+static int check_rules(struct volume *v, const char **why)
+{
+    struct member_change *c = &v->root->change;
+    *why = "the volume is attached to a host; detach it first";
+    if (rules_ends_service(&v->root->membership.label, &c->order.membership.label) &&
+        v->root->membership.label.attached_to[0])
+        return EUSERS;
+    if (rules_need_table(&v->root->membership, &c->order) && !snapshot_table_fetch(v->root)) {
+        *why = "no replica has sent the volume's table of snapshots; see qbd status";
+        return io_now(v->reactor) - c->since_ns > TABLE_WAIT_NS ? EAGAIN : -EAGAIN;
+    }
+    int error = rules_check(&v->root->membership, v->root->snapshot_table.copy, &c->order, why);
+    if (!error)
+        rules_complete(&v->root->membership, &c->order);
+    return error;
+}
+
+/* P13: no request that was admitted under the old token gets a slot after the new label. */
+static void evict(struct volume *v)
+{
+    struct member_change *c = &v->root->change;
+    struct why why = {"clients are connected"};
+    v->change.evicted = true;
+    v->admitted = false; /* The owner is told when this ends, even if it ends at once. */
+    bool agreed = !v->cb.evict_clients || v->cb.evict_clients(v->cb.user, v, &c->order, &why);
+    if (v->closing)
+        return;
+    if (agreed)
+        requests_fail_all(v, ESHUTDOWN);
+    else
+        change_end(v->root, EUSERS, why.text);
+}
+
+/* Returns true if the order changes the name of a volume that stays in service. */
+static bool renames(const struct label *from, const struct label *to)
+{
+    return strcmp(from->name, to->name) != 0 && !rules_ends_service(from, to);
+}
+
+static void change_begin(struct volume *v)
+{
+    struct member_change *c = &v->root->change;
+    const struct membership *from = &v->root->membership, *to = &c->order.membership;
+    const char *why = NULL;
+    struct why users;
+    int error = v->change.from_job ? 0 : check_rules(v, &why);
+    if (!error && renames(&from->label, &to->label) && v->cb.allows_rename &&
+        !v->cb.allows_rename(v->cb.user, &users)) {
+        error = EUSERS;
+        why = users.text;
+    }
+    if (error > 0)
+        change_end(v->root, error, why);
+    if (error)
+        return;
+    bool evicts =
+        to->label.token != from->label.token || rules_ends_service(&from->label, &to->label);
+    c->state = to->size_blocks < from->size_blocks ? CHANGE_EMPTYING : CHANGE_WAITING;
+    c->since_ns = io_now(v->reactor);
+    c->starts_rollback = rules_starts_rollback(&from->label, &to->label);
+    /* A change of the snapshot table or the end of a job waits only for the entries in flight, and
+     * so does every later write. */
+    c->may_block_writes = evicts || c->order.table_change.verb != TABLE_KEEP || v->change.from_job;
+    v->change.relabels = memcmp(&to->label, &from->label, sizeof to->label) != 0;
+    if (evicts)
+        evict(v);
+}
+
+/* ---- shrinking ---- */
+
+uint64_t change_size_bytes(const struct volume *v)
+{
+    const struct member_change *c = &v->root->change;
+    uint64_t size = proposer_size_blocks(v->root->proposer);
+    if (c->state > CHANGE_RECEIVED)
+        size = min_u64(size, c->order.membership.size_blocks);
+    return size * BLOCK_SIZE;
+}
+
+static void on_trimmed(struct export_request *r)
+{
+    struct volume *v = r->user;
+    if (v->root->change.state != CHANGE_EMPTYING)
+        return; /* orders_fail() has already ended the change. */
+    if (r->error) {
+        change_end(v->root, r->error,
+                   "trimming the data beyond the new end failed; part of that data may already be "
+                   "discarded");
+        return;
+    }
+    v->root->change.state = CHANGE_WAITING;
+    v->root->change.since_ns = io_now(v->reactor);
+    v->env.pump_again = true;
+}
+
+/*
+ * S4: trims the range beyond the new end, so that it reads as zeroes if the volume grows again. New
+ * requests beyond that end are already refused. Earlier requests must finish first, because a write
+ * that got its slot after the trim would remain.
+ */
+static void empty_the_rest(struct volume *v)
+{
+    struct member_change *c = &v->root->change;
+    uint64_t from = (uint64_t)c->order.membership.size_blocks * BLOCK_SIZE,
+             to = proposer_size_blocks(v->root->proposer) * BLOCK_SIZE;
+    if (v->change.trim.done || !v->export.attached || v->export.size_bytes > from)
+        return;
+    list_for_each(l, &v->requests) {
+        const struct export_request *r = container_of(l, struct export_request, link);
+        if (r->offset + r->length <= from || !export_op_writes(r->op))
+            continue;
+        MARK("volume: shrinking waits for requests beyond its new end");
+        if (io_now(v->reactor) - c->since_ns > CHANGE_TIMEOUT_NS)
+            change_end(v->root, EAGAIN, "writes beyond the new end are still waiting for replicas");
+        return;
+    }
+    v->change.trim = (struct export_request){
+        .op = EXPORT_TRIM, .offset = from, .length = to - from, .done = on_trimmed, .user = v};
+    v->export.submit(&v->export, &v->change.trim);
+}
+
+/* ---- the course of a change ---- */
+
+void change_pump(struct volume *v)
+{
+    struct group_session *g = v->root;
+    if (g->change.state == CHANGE_RECEIVED && change_check(g))
+        change_begin(v);
+    if (g->change.state == CHANGE_EMPTYING)
+        empty_the_rest(v);
+    if (g->change.state == CHANGE_WAITING && change_propose(g))
+        /* C10: no write of a client that the new list removes may get a slot after this entry. */
+        v->client_list_is_new |=
+            strcmp(g->change.order.membership.label.clients, g->membership.label.clients) != 0;
+    if (g->change.state == CHANGE_PROPOSED)
+        change_confirm(g);
+}
+
+bool change_has_evicted(const struct volume *v)
+{
+    return v->change.evicted && v->root->change.state != CHANGE_NONE;
+}
+
+void change_advance_job(struct volume *v, const struct membership *next)
+{
+    struct order order = {.verb = ORDER_CHANGE, .membership = *next};
+    assert(v->root->change.state == CHANGE_NONE);
+    volume_order(v, &order, NULL, NULL);
+    v->change.from_job = true;
+}
+
+bool volume_admits(const struct volume *v)
+{
+    const struct proposer *p = v->root->proposer;
+    if (!v->export.attached || (v->root->change.state != CHANGE_NONE && v->change.relabels))
+        return false;
+    /* A label whose order has timed out may still be committed. */
+    return !p->has_uncommitted ||
+           memcmp(&p->uncommitted.label, &v->root->membership.label, sizeof(struct label)) == 0;
+}
+
+void volume_order(struct volume *v, const struct order *order, order_reply_fn *done, void *user)
+{
+    if (orders_submit(v->root, order, done, user))
+        v->change = (struct volume_change){0};
+}
+
+void volume_order_cancel(struct volume *v, void *user)
+{
+    orders_cancel(v->root, user);
+}

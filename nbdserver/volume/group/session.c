@@ -1,0 +1,400 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A group session's life cycle, its proposer's steps and the messages of its links. */
+#include "nbdserver/volume/group/session.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+
+#define RING_SLOTS_MIN 1024u
+#define RING_SLOTS_MAX 65536u
+#define LINK_SILENT_LEASES 5u
+/* The limit while the volume is not served, when replicas are asked only every second or two. */
+#define LINK_SILENT_STANDBY_NS (10 * NS_PER_S)
+#define ATTACH_TIMEOUT_NS (2000 * NS_PER_MS)
+
+/* SplitMix64 is good enough for jitter and avoids a system call per message. */
+uint64_t session_random(struct group_session *g)
+{
+    return mix_u64(g->env->random_state += UINT64_C(0x9E3779B97F4A7C15));
+}
+
+/* ---- the proposer ---- */
+
+static void on_effect(struct proposer_sink *sink, const struct proposer_effect *e)
+{
+    struct group_session *g = container_of(sink, struct group_session, sink);
+    switch (e->type) {
+    case PROPOSER_SEND:
+        observer_before_send(g, e->link, &e->msg);
+        replica_link_send(&g->link[e->link], &e->msg);
+        break;
+    case PROPOSER_DISCONNECT:
+        g->disconnect |= 1u << e->link;
+        g->disconnect_why[e->link] = e->why;
+        break;
+    case PROPOSER_CHOSEN:
+        if (e->slot > g->chosen) {
+            g->chosen = e->slot;
+            g->chosen_ns = io_now(g->reactor);
+        }
+        break;
+    case PROPOSER_STATE:
+        g->state_changed = true;
+        break;
+    case PROPOSER_RETAIN:
+        entry_ref(e->entry);
+        break;
+    case PROPOSER_FORGET:
+        entry_unref(e->entry);
+        break;
+    case PROPOSER_UNPLACED:
+        if (e->entry->kind == ENTRY_MEMBER) {
+            entry_unref(e->entry);
+            orders_unplaced(g);
+        } else {
+            write_unplaced(g, e->entry);
+        }
+        break;
+    case PROPOSER_WANT_SESSION_ENTRY:
+        g->want_session = true;
+        break;
+    case PROPOSER_WANT_LINK:
+        members_wanted(g, &e->identity);
+        break;
+    }
+}
+
+void session_step(struct group_session *g, struct proposer_event ev)
+{
+    ev.now_ns = io_now(g->reactor);
+    ev.random = session_random(g);
+    proposer_step(g->proposer, &ev, &g->sink);
+}
+
+int session_propose(struct group_session *g, struct entry *e)
+{
+    return proposer_submit(g->proposer, io_iteration_now(g->reactor), e, &g->sink);
+}
+
+static void give_session_entry(struct group_session *g)
+{
+    struct entry *e = entry_new(g->reactor->arena, ENTRY_SESSION, 0, 0, NULL, 0);
+    e->group = g->id;
+    g->want_session = false;
+    session_step(g, (struct proposer_event){.type = PROPOSER_SESSION_ENTRY, .entry = e});
+}
+
+static void on_due(struct timer *t)
+{
+    struct group_session *g = container_of(t, struct group_session, due_timer);
+    session_step(g, (struct proposer_event){.type = PROPOSER_TICK});
+    g->env->cb->pump(g);
+}
+
+void session_set_due_timer(struct group_session *g)
+{
+    uint64_t due = proposer_due_ns(g->proposer);
+    if (due != 0 && !g->due_timer.heap_index)
+        timer_set(g->reactor, &g->due_timer, due);
+}
+
+bool session_pump(struct group_session *g)
+{
+    for (uint32_t i = 0; g->disconnect != 0; i++, g->disconnect &= ~(1u << (i - 1)))
+        if (g->disconnect >> i & 1)
+            replica_link_drop(&g->link[i], g->disconnect_why[i]);
+    if (g->want_session)
+        give_session_entry(g);
+    /* A slot that was chosen after the fence may hold another proposer's entry. */
+    if (g->proposer->state == PROPOSER_FENCED)
+        return false;
+    members_follow_log(g);
+    return true;
+}
+
+void session_pump_soon(struct group_session *g)
+{
+    timer_set(g->reactor, &g->orders.timer, io_now(g->reactor));
+}
+
+void session_retry(struct group_session *g)
+{
+    if (g->closing || g->state.attached)
+        return;
+    g->unknown_at = 0; /* The members may have been created since they last answered. */
+    g->state.absent = false;
+    session_step(g, (struct proposer_event){.type = PROPOSER_RETRY});
+    session_pump_soon(g);
+}
+
+/* ---- links ---- */
+
+static void link_up(struct replica_link *l)
+{
+    struct group_session *g = l->user;
+    observer_link_up(g, l->index);
+    report_link_up(g, l->index);
+    session_step(g, (struct proposer_event){.type = PROPOSER_LINK_UP, .link = l->index});
+    g->env->cb->pump(g);
+}
+
+static void link_down(struct replica_link *l)
+{
+    struct group_session *g = l->user;
+    g->unknown_at &= ~(1u << l->index);
+    if (!g->env->fencing)
+        session_step(g, (struct proposer_event){.type = PROPOSER_LINK_DOWN, .link = l->index});
+    read_link_down(g, l->index);
+    g->env->cb->pump(g);
+}
+
+/* Returns the highest format level in the labels that a reply reports. */
+static uint64_t level_of(const struct msg *m)
+{
+    uint64_t level = 0;
+    if (m->type == MSG_QUERY_ACK && m->u.holder.membership)
+        level = m->u.holder.membership->label.level;
+    for (uint32_t i = 0; m->type == MSG_PROMISE && i < m->u.promise.n_memberships; i++)
+        level = max_u64(level, m->u.promise.memberships[i].label.level);
+    return level;
+}
+
+static void link_msg(struct replica_link *l, const struct msg *m, struct buf *payload)
+{
+    struct group_session *g = l->user;
+    const char *wrong = NULL;
+    if (m->group != g->id) {
+        replica_link_drop(l, "it sent a message for a group that does not belong to this volume");
+        return;
+    }
+    if (level_of(m) > LEVEL_MAX) {
+        replica_link_drop(l, "the volume needs a higher format level; upgrade qbd on this host");
+        return;
+    }
+    if (observer_on_msg(g, l->index, m) || snapshot_table_on_msg(g, m)) {
+        g->env->cb->pump(g);
+        return;
+    }
+    report_heard(g, l->index, m);
+    if (m->type == MSG_PROBE_ACK)
+        return;
+    if (m->type == MSG_NACK && m->u.holder.unknown)
+        g->unknown_at |= 1u << l->index;
+    else
+        g->unknown_at &= ~(1u << l->index);
+    if (!members_screen(g, l->index, m)) {
+        g->env->cb->pump(g);
+        return;
+    }
+    struct proposer_event received = {.type = PROPOSER_MSG, .link = l->index, .msg = m};
+    switch (m->type) {
+    case MSG_DATA:
+    case MSG_BLOCK_STATUS_REPLY:
+        wrong = read_answer(g, l->index, m, payload);
+        break;
+    case MSG_NACK:
+        /*
+         * If this refuses a READ, the read goes to another replica. The proposer learns of the
+         * higher ballot in either case.
+         */
+        session_step(g, received);
+        wrong = read_answer(g, l->index, m, NULL);
+        break;
+    case MSG_ACCEPTED:
+        trace_acked(g, l->index, m->u.accepted.through);
+        session_step(g, received);
+        break;
+    case MSG_QUERY_ACK:
+    case MSG_PROMISE:
+    case MSG_VALUE:
+    case MSG_OPENED:
+    case MSG_MISMATCH:
+    case MSG_BEAT_ACK:
+        session_step(g, received);
+        break;
+    default:
+        wrong = "it sent a message type that a front end does not accept";
+    }
+    if (wrong)
+        replica_link_drop(l, wrong);
+    g->env->cb->pump(g);
+}
+
+static struct buf *link_payload_buf(struct replica_link *l, const struct msg *m, uint32_t len)
+{
+    struct group_session *g = l->user;
+    return m->group == g->id ? read_payload_buf(g, l->index, m, len) : NULL;
+}
+
+static void link_stopped(struct replica_link *l)
+{
+    struct group_session *g = l->user;
+    if (!g->closing) {
+        members_link_removed(g, l->index);
+        return;
+    }
+    assert(g->links_open > 0);
+    if (--g->links_open == 0)
+        g->env->cb->on_closed(g);
+}
+
+const struct replica_link_handler session_link_handler = {
+    .up = link_up,
+    .down = link_down,
+    .msg = link_msg,
+    .payload_buf = link_payload_buf,
+    .stopped = link_stopped,
+};
+
+/*
+ * Every replica answers heartbeats, or queries about the holder. A replica that is silent for this
+ * long may be gone: a power cut leaves a half-open connection. Reconnecting detects that, and
+ * releases the old connection's unsent bytes and unanswered reads.
+ */
+static void drop_silent_links(struct group_session *g, bool serving, uint64_t awake_ns)
+{
+    uint64_t now = io_now(g->reactor), most = LINK_SILENT_LEASES * g->env->lease_ns;
+    if (!serving && most < LINK_SILENT_STANDBY_NS)
+        most = LINK_SILENT_STANDBY_NS;
+    for (uint32_t i = 0; i < g->n_links && now - awake_ns > most; i++)
+        if (!g->closing && members_has_link(g, i) && replica_link_is_up(&g->link[i]) &&
+            now - g->link[i].heard_ns > most) {
+            MARK("volume: silent link dropped");
+            replica_link_drop(
+                &g->link[i],
+                "it stopped answering (its host or daemon hangs, or the network drops packets)");
+        }
+}
+
+bool session_tick(struct group_session *g, uint64_t awake_ns)
+{
+    session_step(g, (struct proposer_event){.type = PROPOSER_TICK});
+    bool serving = g->proposer->state == PROPOSER_SERVING;
+    drop_silent_links(g, serving, awake_ns);
+    return serving;
+}
+
+/* ---- life cycle ---- */
+
+static void start_proposer(struct group_session *g)
+{
+    struct proposer_params p = {
+        .group = g->id,
+        .id = g->env->proposer_id,
+        .lease_ns = g->env->lease_ns,
+        .beat_ns = g->env->beat_ns,
+        .timeout_ns = ATTACH_TIMEOUT_NS,
+        .retain_bytes = g->env->retain_bytes,
+        .inflight_bytes = g->env->inflight_bytes,
+        .n_replicas = g->n_links,
+        .ring = g->ring,
+        .ring_slots = g->ring_slots,
+        .ring_is_zero = g->sessions == 1,
+    };
+    snprintf(p.name, sizeof p.name, "%s", g->env->frontend_name);
+    uint32_t voters = members_voter_links(g);
+    for (uint32_t i = 0; i < g->n_links; i++)
+        if (voters >> i & 1)
+            p.identity[i] = g->link[i].member;
+    g->chosen = 0;
+    g->disconnect = 0;
+    g->want_session = false;
+    g->space = (struct session_space){0};
+    g->state_changed = true;
+    trace_forget(&g->trace);
+    proposer_init(g->proposer, &p);
+    members_update_links(g);
+    session_step(g, (struct proposer_event){.type = PROPOSER_ATTACH});
+}
+
+void session_begin(struct group_session *g)
+{
+    g->sessions++;
+    g->state.served = g->state.has_majority = false;
+    g->state.majority_lost_ns = g->state.leased_since_ns = g->state.leased_until_ns = 0;
+    /* The links send the proposer ID in their HELLO, so they reconnect. */
+    for (uint32_t i = 0; i < g->n_links; i++)
+        if (members_has_link(g, i))
+            replica_link_rename(&g->link[i], &g->env->proposer_id);
+    snapshot_table_forget(g);
+    members_begin(g);
+    start_proposer(g);
+}
+
+static uint32_t ring_slots_for(uint64_t retain_bytes)
+{
+    uint32_t n = RING_SLOTS_MIN;
+    while (n < RING_SLOTS_MAX && (uint64_t)n * BLOCK_SIZE < retain_bytes)
+        n *= 2;
+    return n;
+}
+
+struct group_session *session_new(struct reactor *r, struct session_env *env, uint64_t id,
+                                  const struct membership *hint)
+{
+    struct group_session *g = calloc(1, sizeof *g);
+    if (!g)
+        return NULL;
+    g->reactor = r;
+    g->env = env;
+    g->id = id;
+    g->hint = *hint;
+    g->sink.fn = on_effect;
+    g->due_timer.fn = on_due;
+    list_init(&g->writes.queue);
+    list_init(&g->writes.unplaced);
+    list_init(&g->writes.inflight);
+    read_init(g);
+    orders_init(g);
+    members_adopt(g, hint);
+    snprintf(g->state.text, sizeof g->state.text, "volume %s is being attached", env->name);
+    g->ring_slots = ring_slots_for(g->env->retain_bytes);
+    /* Only the pages of these arrays that are used take memory. */
+    g->ring = calloc(g->ring_slots, sizeof *g->ring);
+    g->proposer = malloc(sizeof *g->proposer);
+    g->reads.attempts = malloc(READ_ATTEMPTS_MAX * sizeof *g->reads.attempts);
+    if (g->ring && g->proposer && g->reads.attempts)
+        return g;
+    session_free(g);
+    return NULL;
+}
+
+void session_stop(struct group_session *g)
+{
+    g->closing = true;
+    orders_fail(g, "the front end has released the volume");
+}
+
+void session_close(struct group_session *g)
+{
+    timer_cancel(g->reactor, &g->reads.timer);
+    timer_cancel(g->reactor, &g->due_timer);
+    /* Without this beat, the last entries would stay uncommitted in the members' logs. */
+    session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
+    session_step(g, (struct proposer_event){.type = PROPOSER_DETACH});
+    report_stopped(g);
+    for (uint32_t i = 0; i < g->n_links; i++)
+        g->links_open += g->link[i].in_use;
+    if (g->links_open == 0)
+        g->env->cb->on_closed(g);
+    for (uint32_t i = 0; i < g->n_links; i++)
+        if (members_has_link(g, i))
+            replica_link_stop(&g->link[i]);
+}
+
+void session_free(struct group_session *g)
+{
+    for (uint32_t i = 0; i < g->n_links; i++)
+        if (g->link[i].in_use)
+            timer_cancel(g->reactor, &g->link[i].timer);
+    timer_cancel(g->reactor, &g->reads.timer);
+    timer_cancel(g->reactor, &g->due_timer);
+    free(g->ring);
+    free(g->proposer);
+    free(g->reads.attempts);
+    orders_free(g);
+    snapshot_table_forget(g);
+    free(g);
+}

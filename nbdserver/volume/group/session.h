@@ -1,0 +1,237 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * A group session: the front end's proposer for one group, with its membership, links, reads,
+ * writes and orders. It knows its owner, a volume, only through struct session_env.
+ *
+ * Invariant: event handlers only record what happened, and the owner's pump acts on it. So no
+ * proposer step runs inside another step.
+ */
+#ifndef QBD_NBDSERVER_VOLUME_GROUP_SESSION_H
+#define QBD_NBDSERVER_VOLUME_GROUP_SESSION_H
+
+#include <errno.h>
+
+#include "base/util/log.h"
+#include "nbdserver/volume/group/observer.h"
+#include "nbdserver/volume/group/order.h"
+#include "nbdserver/volume/group/replica_link.h"
+#include "nbdserver/volume/group/write.h"
+
+struct session_callbacks {
+    /* Asks the owner to call session_pump() and to act on the recorded events. */
+    void (*pump)(struct group_session *g);
+    void (*on_membership)(struct group_session *g); /* g->membership was set. */
+    /* Lets the owner add to an order's reply while the session serves. */
+    void (*complete_reply)(struct group_session *g, struct order_reply *reply);
+    /* Called before a write gets a slot. If it returns false, the owner has released the write. */
+    bool (*keeps_write)(struct session_write *w);
+    /* The write is chosen, or has failed. The owner must call write_release(). */
+    void (*on_written)(struct session_write *w, int error);
+    void (*on_closed)(struct group_session *g); /* All links have stopped. */
+};
+
+/* The sessions of one owner share this struct. They change only its last two fields. */
+struct session_env {
+    const struct session_callbacks *cb;
+    const struct book *book;
+    struct tls *tls;
+    char name[NAME_MAX_BYTES]; /* The volume's name, for messages. */
+    char frontend_name[NAME_MAX_BYTES];
+    struct uuid proposer_id;
+    uint64_t lease_ns, beat_ns, retain_bytes, inflight_bytes; /* See struct proposer_params. */
+    bool fencing;    /* The sessions are lost, and the next ones have not begun. */
+    bool pump_again; /* The pump has more work. */
+    uint64_t random_state;
+};
+
+struct snapshot_table_cache {
+    struct group_table *copy; /* It is outdated unless it has the label's table_version. */
+    uint64_t ask_at_ns, interval_ns;
+};
+
+struct member_set {
+    uint32_t n;
+    struct uuid member[SESSION_LINKS_MAX];
+};
+
+/* The progress of one replica. Times are 0 while the condition does not hold. */
+struct link_progress {
+    uint64_t answered_ns; /* The time when a probe was last answered, or 0. */
+    uint64_t probed_ns;
+    bool connection_is_new; /* No probe was sent on this connection yet. */
+    /* A probe is unanswered, or there is no connection to send a probe on. */
+    uint64_t unanswered_since_ns;
+    uint32_t probes_unanswered; /* Each connection adds at most one. */
+    uint64_t lagging_since_ns;  /* The replica has not acknowledged an entry in time. */
+};
+
+struct session_health {
+    struct report report; /* The newest report. Its role is 0 before the first report. */
+    struct ballot ballot; /* The ballot that the marks belong to. */
+    struct slot_mark {
+        uint64_t at_ns, slot;
+    } mark[REPORT_STALL_NS / REPORT_INTERVAL_NS +
+           1]; /* the end of the log at each interval, newest first */
+    unsigned n_marks;
+    struct link_progress link[SESSION_LINKS_MAX];
+};
+
+/* The results of session_update_state(). */
+struct session_state {
+    bool attached;   /* The proposer serves. */
+    bool refused;    /* Another live front end holds the group. */
+    char text[160];  /* A sentence for people. */
+    bool needs_hint; /* A majority of the voters is unreachable, or does not have the group. */
+    /* The other front end that holds the group, while leased_since_ns != 0. */
+    char holder_name[NAME_MAX_BYTES];
+    uint64_t leased_since_ns, leased_until_ns;
+    char warned_of[NAME_MAX_BYTES]; /* The holder that was already logged. */
+    bool absent;                    /* A majority of the replicas does not have the group. */
+    bool has_majority;
+    uint64_t majority_lost_ns; /* The time when the majority was lost, or 0 while it is not lost. */
+    bool served;               /* The group has served since the session began. */
+};
+
+struct group_session {
+    struct reactor *reactor;
+    struct session_env *env;
+    uint64_t id;
+    struct proposer *proposer;
+    struct proposer_slot *ring;
+    uint32_t ring_slots;
+    struct proposer_sink sink;
+    struct stamp_observer observer;
+    /* The sink records these fields, and the pump acts on them. */
+    uint64_t chosen;     /* The highest chosen slot that the sink reported. */
+    uint64_t chosen_ns;  /* The time of that report. */
+    uint32_t disconnect; /* A bit mask of the links to disconnect. */
+    const char *disconnect_why[SESSION_LINKS_MAX];
+    bool want_session, state_changed;
+    struct timer due_timer; /* Runs while the proposer has entries that wait to be sent. */
+    uint64_t sessions;      /* The number of calls of session_begin(). */
+    bool closing;
+    /* The committed membership while the session serves, and otherwise the latest known one. */
+    struct membership membership;
+    /* The latest membership from any source. It is later than `membership` if the session has
+     * been replaced without noticing it. */
+    struct membership hint;
+    uint32_t recoveries;    /* The count of recoveries that the session belongs to. */
+    bool membership_is_new; /* The owner was not told yet. */
+    uint32_t n_links;       /* Some of them may be unused. */
+    struct replica_link link[SESSION_LINKS_MAX];
+    uint32_t removing; /* A bit mask of links. */
+    bool links_are_stale;
+    struct member_set wanted; /* The voters for which the proposer has asked for a link. */
+    uint32_t unknown_at;      /* A bit mask of the links whose replica does not have the group. */
+    uint32_t links_open;      /* While closing: the number of links that have not stopped. */
+    struct session_state state;
+    struct session_reads reads;
+    struct session_writes writes;
+    struct session_space space;
+    struct write_trace trace;
+    struct session_orders orders;
+    struct member_change change;
+    struct snapshot_table_cache snapshot_table;
+    struct session_health health;
+};
+
+/* SplitMix64's finaliser: each bit of the result depends on all of z. */
+static inline uint64_t mix_u64(uint64_t z)
+{
+    z = (z ^ z >> 30) * UINT64_C(0xBF58476D1CE4E5B9);
+    z = (z ^ z >> 27) * UINT64_C(0x94D049BB133111EB);
+    return z ^ z >> 31;
+}
+
+static inline bool members_has_link(const struct group_session *g, uint32_t i)
+{
+    return g->link[i].in_use && !(g->removing >> i & 1);
+}
+
+/* ---- session.c ---- */
+/* Returns NULL if memory is short. `hint` is any committed membership of the group. */
+struct group_session *session_new(struct reactor *r, struct session_env *env, uint64_t id,
+                                  const struct membership *hint);
+/* Begins to acquire the group under env->proposer_id. An earlier proposer must have detached. */
+void session_begin(struct group_session *g);
+/* Acts on the proposer's effects. After false, it is fenced and no write may count as chosen. */
+bool session_pump(struct group_session *g);
+/* Runs the pump from a timer, so that the caller sees no callback. */
+void session_pump_soon(struct group_session *g);
+/* Schedules the sending of delayed entries. Call it when the pump has no more work. */
+void session_set_due_timer(struct group_session *g);
+/* Returns true if the proposer serves. Silence before awake_ns does not count against a link. */
+bool session_tick(struct group_session *g, uint64_t awake_ns);
+/* Asks the members for the lease again now. */
+void session_retry(struct group_session *g);
+/* Fails all orders. The owner then ends its reads and writes, and closes the session. */
+void session_stop(struct group_session *g);
+/* Releases the leases and stops the links. on_closed may be called before it returns. */
+void session_close(struct group_session *g);
+void session_free(struct group_session *g);
+uint64_t session_random(struct group_session *g);
+/* Steps the group's proposer and records its effects for the pump. */
+void session_step(struct group_session *g, struct proposer_event ev);
+extern const struct replica_link_handler session_link_handler;
+/* Submits an entry for a slot and handles the effects. Returns the result of proposer_submit(). */
+MUST_USE int session_propose(struct group_session *g, struct entry *e);
+
+/* ---- state.c ---- */
+/* Returns true if the proposer serves and has leases from a quorum. */
+bool session_has_majority(const struct group_session *g);
+/* Returns true if the session is also attached. */
+bool session_has_lease(const struct group_session *g);
+/* Returns true if state.attached, state.refused or state.needs_hint has changed. */
+bool session_update_state(struct group_session *g);
+/* Returns true if another front end has taken over the group (P7). */
+bool session_is_fenced(const struct group_session *g);
+/* Ends the service, and fails the change under way. */
+void session_fence(struct group_session *g);
+
+/* ---- members.c ---- */
+/* Sets g->membership, and tells the owner. */
+void members_adopt(struct group_session *g, const struct membership *m);
+/* Adopts the proposer's committed membership, if the proposer serves. */
+void members_follow_log(struct group_session *g);
+/* Returns true if the hint is later than all that is known. */
+bool members_take_hint(struct group_session *g, const struct membership *m);
+/* Takes the hint in a message. Returns false if the proposer must not see the message. */
+bool members_screen(struct group_session *g, uint32_t link, const struct msg *m);
+/* Returns a bit mask of the links to the voters of g->membership. */
+uint32_t members_voter_links(const struct group_session *g);
+/* Returns the index of the link to this replica, or SESSION_LINKS_MAX. */
+uint32_t members_find_link(const struct group_session *g, const struct uuid *identity);
+/* Frees the place of a removed link after the link has stopped. */
+void members_link_removed(struct group_session *g, uint32_t i);
+void members_wanted(struct group_session *g, const struct uuid *identity);
+/* Adds and removes links, and tells the proposer. */
+void members_update_links(struct group_session *g);
+/* Prepares the membership and the first links for a new session. */
+void members_begin(struct group_session *g);
+/* Takes the lease from g->env, and reconnects the links that have a new address at either end. */
+void members_follow_book(struct group_session *g, bool self_has_moved);
+
+/* ---- snapshot_table.c ---- */
+/*
+ * Returns true if g->snapshot_table.copy belongs to g->membership. Otherwise it asks the members,
+ * and the pump runs again when it is worth another call. The session must be serving.
+ */
+bool snapshot_table_fetch(struct group_session *g);
+/* Returns true if the message answers a request for the table. */
+bool snapshot_table_on_msg(struct group_session *g, const struct msg *m);
+/* Follows a change that this session has committed at `at`, which saves the next fetch. */
+void snapshot_table_apply(struct group_session *g, const struct table_change *change,
+                          const struct log_pos *at);
+void snapshot_table_forget(struct group_session *g);
+
+/* ---- report.c ---- */
+void report_link_up(struct group_session *g, uint32_t link);
+/* A message has arrived on the link. */
+void report_heard(struct group_session *g, uint32_t link, const struct msg *m);
+/* Sends the last report, if any was sent before. */
+void report_stopped(struct group_session *g);
+/* Probes the replicas, adds their stalls to the report, and sends it to them. */
+void report_send(struct group_session *g, const struct report *report);
+bool report_reaches_majority(const struct group_session *g);
+
+#endif

@@ -1,0 +1,117 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Gives slots to a group's writes: see write.h. Each block's CRC is computed here, once. */
+#include "base/util/crc32c.h"
+#include "base/util/mark.h"
+#include "nbdserver/volume/group/session.h"
+
+/* Returns false if memory is short. The caller tries again later. */
+static bool write_make_entry(struct session_write *w)
+{
+    struct entry *e = entry_new(w->group->reactor->arena, w->kind, w->block, w->nblocks, w->payload,
+                                w->payload_off);
+    if (!e)
+        return false;
+    w->payload = NULL; /* The entry owns it now. */
+    e->group = w->group->id;
+    if (w->kind == ENTRY_WRITE) {
+        uint32_t *crc = entry_crcs(e);
+        uint64_t began_ns = trace_clock(w->group);
+        for (uint32_t i = 0; i < w->nblocks; i++)
+            crc[i] = crc32c(entry_block_data(e, i), BLOCK_SIZE);
+        w->checksum_ns = trace_clock(w->group) - began_ns;
+    }
+    w->entry = e;
+    return true;
+}
+
+/* Assigns a slot to the queue's first write, or drops the write. Returns false if the write must
+ * wait. */
+static bool write_place(struct group_session *g, struct session_write *w)
+{
+    if (!g->env->cb->keeps_write(w))
+        return true;
+    if (!w->entry && !write_make_entry(w))
+        return false;
+    switch (space_propose(w)) {
+    case 0:
+        w->state = WRITE_INFLIGHT;
+        w->slot = w->entry->slot;
+        assert(list_empty(&g->writes.inflight) ||
+               write_of(g->writes.inflight.prev)->slot < w->slot);
+        list_remove(&w->link);
+        list_push_back(&g->writes.inflight, &w->link);
+        trace_placed(g, w);
+        g->writes.count++;
+        return true;
+    case -ENOSPC: /* P10: answered before a slot is assigned */
+        MARK("volume: no space");
+        g->env->cb->on_written(w, ENOSPC);
+        return true;
+    default: /* EAGAIN, ENOTCONN: retry later, in order. ESTALE: fencing handles it. */
+        return false;
+    }
+}
+
+void write_pump(struct group_session *g)
+{
+    if (g->proposer->state != PROPOSER_SERVING)
+        return;
+    space_pump(g);
+    while (!list_empty(&g->writes.unplaced)) {
+        MARK("volume: unplaced write queued again");
+        struct list *last = g->writes.unplaced.prev;
+        list_remove(last);
+        list_push_front(&g->writes.queue, last);
+    }
+    while (!list_empty(&g->writes.queue)) {
+        if (!write_place(g, write_of(g->writes.queue.next)))
+            break;
+    }
+}
+
+void write_chosen(struct group_session *g)
+{
+    while (!list_empty(&g->writes.inflight)) {
+        struct session_write *w = write_of(g->writes.inflight.next);
+        if (w->slot > g->chosen)
+            break;
+        struct write_sample *s = trace_chosen(g, w->slot);
+        g->env->cb->on_written(w, 0);
+        if (s)
+            trace_replied(g, s);
+    }
+}
+
+void write_unplaced(struct group_session *g, struct entry *e)
+{
+    list_for_each(p, &g->writes.inflight) {
+        struct session_write *w = write_of(p);
+        if (w->entry != e)
+            continue;
+        list_remove(&w->link);
+        list_push_back(&g->writes.unplaced, &w->link);
+        w->state = WRITE_QUEUED;
+        w->slot = 0;
+        e->flags &= ~ENTRY_FROM_RESERVE; /* space_propose() decides again. */
+        return;
+    }
+    entry_unref(e); /* The entry is a session start, which belongs to no write. */
+}
+
+void write_release(struct session_write *w)
+{
+    if (w->state != WRITE_NEW)
+        list_remove(&w->link);
+    session_read_cancel(&w->status);
+    if (w->state != WRITE_INFLIGHT)
+        entry_unref(w->entry);
+    buf_unref(w->payload);
+}
+
+void write_fail_all(struct group_session *g, int error)
+{
+    struct list *const lists[] = {&g->writes.inflight, &g->writes.unplaced, &g->writes.queue};
+    for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
+        while (!list_empty(lists[i]))
+            g->env->cb->on_written(write_of(lists[i]->next), error);
+}

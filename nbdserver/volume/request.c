@@ -1,0 +1,225 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The requests of a volume and their ops: how they begin, end and fail. */
+#include "nbdserver/volume/volume_internal.h"
+
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+
+#define OPS_AT_ONCE 64
+
+/*
+ * Creates an op for the request from the volume's pool. The pool grows to the most ops that were
+ * ever in flight, which the NBD server's payload limit bounds.
+ */
+struct volume_op *op_new(struct volume *v, struct export_request *r)
+{
+    if (list_empty(&v->ops_free)) {
+        struct op_chunk *chunk =
+            realloc_must(NULL, sizeof *chunk + OPS_AT_ONCE * sizeof *chunk->op);
+        chunk->next = v->op_chunks;
+        v->op_chunks = chunk;
+        for (unsigned i = 0; i < OPS_AT_ONCE; i++)
+            list_push_back(&v->ops_free, &chunk->op[i].link);
+    }
+    struct volume_op *op = container_of(list_pop_front(&v->ops_free), struct volume_op, link);
+    memset(op, 0, sizeof *op);
+    list_init(&op->link);
+    list_init(&op->lock.link);
+    op->volume = v;
+    op->request = r;
+    list_push_back(&request_state(r)->ops, &op->of_request);
+    r->pending++;
+    return op;
+}
+
+void op_finish(struct volume_op *op, int error)
+{
+    struct volume *v = op->volume;
+    struct export_request *r = op->request;
+    list_remove(&op->link);
+    volume_read_cancel(&op->read);
+    if (op->write.kind != 0)
+        block_lock_release(&v->locks, &op->lock);
+    write_release(&op->write);
+    list_remove(&op->of_request);
+    list_push_front(&v->ops_free, &op->link);
+    v->env.pump_again = true; /* Releasing the lock may have unblocked other ops. */
+    if (r) {
+        if (error && !r->error)
+            r->error = error;
+        write_continue_range(v, r);
+        request_put(v, r);
+    }
+}
+
+/* ---- requests ---- */
+
+void request_begin(struct volume *v, struct export_request *r)
+{
+    struct request_state *s = request_state(r);
+    r->error = 0;
+    r->pending = 1; /* Keeps the request from completing before all its ops exist. */
+    *s = (struct request_state){.submitted_ns = io_iteration_now(v->reactor)};
+    list_init(&s->ops);
+    list_push_back(&v->requests, &r->link);
+    v->n_requests++;
+    v->reactor->queue_depth++;
+}
+
+void request_put(struct volume *v, struct export_request *r)
+{
+    assert(r->pending > 0);
+    if (--r->pending > 0)
+        return;
+    assert(list_empty(&request_state(r)->ops));
+    list_remove(&r->link);
+    v->n_requests--;
+    v->reactor->queue_depth--;
+    r->done(r);
+}
+
+/*
+ * A request can lie beyond the end if its client was told a larger size, or if it was in transit
+ * when the volume shrank.
+ */
+static bool is_beyond_end(const struct volume *v, const struct export_request *r)
+{
+    return r != &v->change.trim &&
+           (r->length > v->export.size_bytes || r->offset > v->export.size_bytes - r->length);
+}
+
+/* During a rollback the volume is half restored, whichever holder has begun it. */
+static bool refuses_clients(const struct volume *v)
+{
+    const struct label *label = &v->root->membership.label;
+    return change_has_evicted(v) || label->state == LABEL_DELETED ||
+           label->job == LABEL_JOB_ROLLBACK;
+}
+
+void volume_submit(struct export *x, struct export_request *r)
+{
+    struct volume *v = container_of(x, struct volume, export);
+    request_begin(v, r);
+    v->client_request_ns = request_state(r)->submitted_ns;
+    if (v->env.fencing || v->closing || (r != &v->change.trim && refuses_clients(v)))
+        r->error = ESHUTDOWN;
+    else if (is_beyond_end(v, r))
+        r->error = r->op == EXPORT_WRITE || r->op == EXPORT_ZERO ? ENOSPC : EINVAL;
+    else if (r->op == EXPORT_READ)
+        read_submit(v, r);
+    else if (r->op == EXPORT_BLOCK_STATUS)
+        block_status_submit(v, r);
+    else if (r->op == EXPORT_CACHE)
+        cache_submit(v, r);
+    else if (r->op != EXPORT_FLUSH)
+        write_submit(v, r);
+    /*
+     * A FLUSH covers the writes that were answered before it. Those were chosen before they were
+     * answered, so they are durable on a majority. A FLUSH therefore has nothing to do or wait for,
+     * and neither has FUA.
+     */
+    request_put(v, r);
+    volume_pump(v);
+}
+
+/* ---- failures ---- */
+
+void request_refuse(struct volume *v, struct export_request *r, int error)
+{
+    r->pending++; /* Keeps the request from completing during the loop. */
+    if (!r->error)
+        r->error = error;
+    list_for_each_safe(p, &request_state(r)->ops) {
+        struct volume_op *op = container_of(p, struct volume_op, of_request);
+        if (op->write.state != WRITE_INFLIGHT)
+            op_finish(op, error);
+    }
+    request_put(v, r);
+}
+
+void request_fail(struct volume *v, struct export_request *r, int error)
+{
+    r->pending++;
+    list_for_each_safe(p, &request_state(r)->ops) {
+        struct volume_op *op = container_of(p, struct volume_op, of_request);
+        if (op->write.state != WRITE_INFLIGHT)
+            continue;
+        list_remove(&op->of_request);
+        op->request = NULL;
+        r->pending--;
+    }
+    v->requests_failed++;
+    request_refuse(v, r, error);
+    request_put(v, r);
+}
+
+void requests_fail_all(struct volume *v, int error)
+{
+    while (!list_empty(&v->requests))
+        request_fail(v, container_of(v->requests.next, struct export_request, link), error);
+}
+
+/*
+ * Drops abandoned requests (P11). This includes requests that wait for a block that no replica
+ * delivers, or for the lock of such a block, because they could wait forever.
+ */
+static void drop_abandoned(struct volume *v)
+{
+    list_for_each_safe(p, &v->requests) {
+        struct export_request *r = container_of(p, struct export_request, link);
+        if (!r->abandoned)
+            continue;
+        MARK("volume: request of a client that is gone, some time ago");
+        request_refuse(v, r, ESHUTDOWN);
+        if (v->closing)
+            return;
+    }
+}
+
+bool request_read_is_stalled(struct export_request *r)
+{
+    list_for_each(p, &request_state(r)->ops) {
+        const struct volume_op *op = container_of(p, struct volume_op, of_request);
+        if (session_read_is_stalled(&op->read.part) || session_read_is_stalled(&op->write.status) ||
+            (op->read.base && snapshot_read_is_stuck(op->read.base)))
+            return true;
+    }
+    return false;
+}
+
+static uint64_t time_limit_ns(const struct volume *v, const struct export_request *r)
+{
+    return r->fail_after_ns ? r->fail_after_ns : v->options.fail_after_ns;
+}
+
+/* Replicas may still answer while their disks hang. Then no new write is chosen. */
+static bool write_is_stalled(const struct volume *v, const struct export_request *r, uint64_t now)
+{
+    return export_op_writes(r->op) && !list_empty(&v->root->writes.inflight) &&
+           now - v->root->chosen_ns >= time_limit_ns(v, r);
+}
+
+static struct export_request *find_overdue(struct volume *v, uint64_t now)
+{
+    list_for_each(p, &v->requests) {
+        struct export_request *r = container_of(p, struct export_request, link);
+        uint64_t limit_ns = time_limit_ns(v, r);
+        if (limit_ns == 0 || now - max_u64(request_state(r)->submitted_ns, v->awake_ns) < limit_ns)
+            continue;
+        if (!session_has_majority(v->root) || request_read_is_stalled(r) ||
+            write_is_stalled(v, r, now))
+            return r;
+    }
+    return NULL;
+}
+
+void requests_expire(struct volume *v)
+{
+    drop_abandoned(v);
+    uint64_t now = io_now(v->reactor);
+    for (struct export_request *r; (r = find_overdue(v, now));) {
+        MARK("volume: request overdue");
+        request_fail(v, r, EIO);
+    }
+}

@@ -1,0 +1,137 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The state of a volume as its owner sees it, and the causes in its health report. */
+#include "nbdserver/volume/volume_internal.h"
+
+#include <stdio.h>
+
+#include "base/util/text.h"
+
+static void notify(struct volume *v)
+{
+    v->root->membership_is_new = false;
+    v->admitted = volume_admits(v);
+    if (v->cb.on_state && !v->closing)
+        v->cb.on_state(v->cb.user, v);
+    if (v->admitted && v->client_list_is_new) {
+        v->client_list_is_new = false;
+        v->env.pump_again = true;
+    }
+}
+
+/* Returns true if the export's size has changed. A standby learns the size from the replicas. */
+static bool update_size(struct volume *v)
+{
+    uint64_t size = v->export.size_bytes;
+    if (v->export.attached)
+        size = change_size_bytes(v);
+    else if (!v->root->state.served)
+        size = (uint64_t)v->root->membership.size_blocks * BLOCK_SIZE;
+    if (size == v->export.size_bytes)
+        return false;
+    v->export.size_bytes = size;
+    log_info("volume %s: its size is now %llu bytes", v->env.name, (unsigned long long)size);
+    v->env.pump_again = true; /* Work that waits for the new size can continue. */
+    return true;
+}
+
+/*
+ * The export is attached only while the volume serves. At other times, new clients wait in their
+ * handshake, and the requests of connected clients wait.
+ */
+void volume_copy_state(struct volume *v)
+{
+    v->export.attached = v->root->state.attached;
+    v->export.refused = v->root->state.refused;
+    TEXT_SET(v->export.state, v->root->state.text);
+}
+
+void volume_update_state(struct volume *v)
+{
+    bool has_changed = session_update_state(v->root);
+    volume_copy_state(v);
+    if (update_size(v) || has_changed || v->root->membership_is_new)
+        notify(v);
+}
+
+void volume_update_access(struct volume *v)
+{
+    if (update_size(v) || volume_admits(v) != v->admitted)
+        notify(v);
+}
+
+/* ---- the health report ---- */
+
+static const char *failure_cause(int error)
+{
+    switch (error) {
+    case ENOSPC:
+        return "no majority of the replicas has free space";
+    case EIO:
+        return "no replica has an intact copy of a block, or the replicas did not answer within "
+               "--fail-after";
+    default:
+        return "the front end is out of memory";
+    }
+}
+
+static const char *wait_cause(const struct volume *v, const struct volume_clients *c)
+{
+    const struct group_session *g = v->root;
+    if (list_empty(&v->requests))
+        return c->waits_for_memory ? "other clients are using all of the front end's request memory"
+                                   : "the front end is busy";
+    struct export_request *oldest = container_of(v->requests.next, struct export_request, link);
+    if (request_read_is_stalled(oldest))
+        return "no reachable replica has an intact copy of a requested block";
+    if (oldest->op == EXPORT_READ || oldest->op == EXPORT_BLOCK_STATUS ||
+        oldest->op == EXPORT_CACHE)
+        return "the replicas do not answer reads";
+    if (!list_empty(&g->writes.inflight))
+        return "no majority of the replicas acknowledges writes";
+    return list_empty(&g->writes.queue) ? "the replicas do not answer reads"
+                                        : "no majority of the replicas has room for new writes";
+}
+
+static enum report_role role_of(const struct volume *v)
+{
+    if (v->export.attached && v->root->state.has_majority)
+        return REPORT_SERVING;
+    return v->export.refused ? REPORT_STANDBY : REPORT_WAITING;
+}
+
+static void describe_clients(const struct volume *v, const struct volume_clients *c, uint64_t now,
+                             struct report *ret)
+{
+    const char *cause = "";
+    ret->n_clients = c->n_connected;
+    ret->waiting_ns = c->oldest_ns != 0 && now > c->oldest_ns ? now - c->oldest_ns : 0;
+    ret->error =
+        c->failed_ns != 0 && now - c->failed_ns < REPORT_FAILURE_NS ? (uint32_t)c->error : 0;
+    ret->accept_error = (uint32_t)c->accept_error;
+    /* A relay does not update its copy of the state while the session stays attached, as it does
+     * when it loses its majority. */
+    if (ret->role != REPORT_SERVING)
+        cause = v->export.attached ? v->export.state : c->export->state;
+    else if (ret->waiting_ns >= REPORT_STALL_NS)
+        cause = wait_cause(v, c);
+    else if (ret->error)
+        cause = failure_cause(c->error);
+    snprintf(ret->cause, sizeof ret->cause, "%.*s", (int)sizeof ret->cause - 1, cause);
+}
+
+void volume_report(struct volume *v, const struct volume_clients *clients)
+{
+    struct report r = {.t_ns = io_now(v->reactor), .role = role_of(v)};
+    describe_clients(v, clients, r.t_ns, &r);
+    report_send(v->root, &r);
+}
+
+const struct report *volume_last_report(const struct volume *v)
+{
+    return &v->root->health.report;
+}
+
+bool volume_reaches_majority(const struct volume *v)
+{
+    return report_reaches_majority(v->root);
+}
