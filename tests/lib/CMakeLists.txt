@@ -18,6 +18,7 @@ harness(catalog_rig manager/catalog_rig.c USES qbd_manager nbd_harness)
 harness(schedule_rig manager/schedule_rig.c USES qbd_manager nbd_harness)
 harness(volume_harness nbdserver/byte_history.c nbdserver/fake_finder.c nbdserver/fake_replica.c
   nbdserver/volume_harness.c USES qbd_nbdserver record)
+harness(front_pair nbdserver/front_pair.c USES volume_harness)
 harness(fronts nbdserver/fronts.c USES volume_harness nbd_harness)
 harness(replica_harness replica/replica_harness.c USES qbd_replica record)
 harness(store_harness store/large_harness.c store/store_audit.c store/store_check.c

@@ -47,13 +47,13 @@ unit_tests(replica reports USES qbd_replica)
 unit_tests(replica replica* USES replica_harness)
 unit_tests(replica rebuild USES qbd_nbdserver qbd_replica qbd_sim)
 
-unit_tests(nbdserver block_lock order_rules USES qbd_nbdserver)
+unit_tests(nbdserver block_lock layout order_rules USES qbd_nbdserver)
 unit_tests(nbdserver nbd_* USES nbd_harness)
 unit_tests(nbdserver volume* USES volume_harness PkgConfig::JANSSON)
 unit_tests(nbdserver admission local_clients snapshot_exports limiter
   USES fronts PkgConfig::JANSSON)
-unit_tests(nbdserver service threads relay
-  USES volume_harness nbd_harness PkgConfig::JANSSON)
+unit_tests(nbdserver relay* USES front_pair)
+unit_tests(nbdserver service threads USES volume_harness nbd_harness PkgConfig::JANSSON)
 
 unit_tests(tools backup bench* histogram client disk_user freeze queue USES qbd_tools)
 set_tests_properties(unit/tools/test_freeze PROPERTIES SKIP_RETURN_CODE 77)

@@ -97,12 +97,11 @@ static void on_fenced(void *user, struct volume *v)
         f->unanswered_at_fence += q->frontend == f && !q->done;
 }
 
-static bool evict_clients(void *user, struct volume *v, const struct order *order,
-                          char why[DONE_TEXT_BYTES])
+static bool evict_clients(void *user, struct volume *v, const struct order *order, struct why *why)
 {
     struct rig_frontend *f = user;
     assert_false(volume_admits(v));
-    snprintf(why, DONE_TEXT_BYTES, "a writer is connected");
+    because(why, "a writer is connected");
     if (f->has_writers && !(order->flags & ORDER_FORCE))
         return false;
     f->evictions++;
@@ -466,4 +465,13 @@ void compare_replicas(struct rig *rig)
         assert_memory_equal(rig->replica[i].head.crc, rig->replica[0].head.crc,
                             sizeof rig->replica[i].head.crc);
     }
+}
+
+size_t status_text(const struct volume *v, char *text, size_t cap)
+{
+    json_t *status = volume_status(v, cap);
+    size_t len = json_dumpb(status, text, cap, JSON_COMPACT);
+    json_decref(status);
+    assert_in_range(len, 1, cap - 1);
+    return len;
 }

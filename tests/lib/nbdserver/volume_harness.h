@@ -109,6 +109,9 @@ int change_table(struct rig *rig, enum table_verb verb, const char *name, uint64
 /* Takes a snapshot, or fails the test. Returns its row. */
 struct snapshot_row take_snapshot(struct rig *rig, const char *name);
 
+/* Writes volume_status() without a terminator, and returns its length. */
+size_t status_text(const struct volume *v, char *text, size_t cap);
+
 /* Once all is quiet and every replica is there, they hold the same bytes. */
 void compare_replicas(struct rig *rig);
 

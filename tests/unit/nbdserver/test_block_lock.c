@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Block locks: who waits for whom, in which order they are granted, and a random run against a
- * naive model. */
+/* Tests which block locks conflict, and in which order they are granted. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -29,7 +28,7 @@ static void take(struct block_locks *t, struct owner *o, uint64_t block, uint64_
     o->held = block_lock_acquire(t, &o->lock, block, n, exclusive, on_granted);
 }
 
-static void test_shared_go_together(void **state)
+static void test_shared_locks_are_compatible(void **state)
 {
     struct block_locks t;
     struct owner a, b;
@@ -202,7 +201,7 @@ static void test_random_against_model(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_shared_go_together),
+        cmocka_unit_test(test_shared_locks_are_compatible),
         cmocka_unit_test(test_exclusive_waits_for_all_earlier),
         cmocka_unit_test(test_neighbours_do_not_wait),
         cmocka_unit_test(test_fifo_fair),

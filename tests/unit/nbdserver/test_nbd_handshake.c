@@ -518,7 +518,7 @@ static void test_attach_wait(void **state)
     client_close(&c);
 }
 
-static void test_attach_told(void **state)
+static void test_attach_wakes_a_waiting_client(void **state)
 {
     detach_disk("", false);
     client_greet(&c, &h, 3);
@@ -578,7 +578,7 @@ static void test_attach_refused(void **state)
     assert_true(logged("held by nbdserver-2; connection closed"));
 }
 
-static void test_attach_impatient_client(void **state)
+static void test_attach_client_does_not_wait(void **state)
 {
     detach_disk("", false);
     client_greet(&c, &h, 3);
@@ -674,7 +674,7 @@ static void on_drained(struct nbd_server *s)
     h.drained++;
 }
 
-static void test_shutdown_of_haggling(void **state)
+static void test_shutdown_during_negotiation(void **state)
 {
     struct client busy, named, aborting, waiting, late;
     h.disk.mode = MEMORY_HOLD;
@@ -813,14 +813,14 @@ int main(void)
         BOTH(test_7_strings),
         BOTH(test_7_error_texts),
         BOTH(test_attach_wait),
-        BOTH(test_attach_told),
+        BOTH(test_attach_wakes_a_waiting_client),
         BOTH(test_attach_time_out),
         BOTH(test_attach_refused),
-        BOTH(test_attach_impatient_client),
+        BOTH(test_attach_client_does_not_wait),
         BOTH(test_handshake_timeout),
         BOTH(test_connection_limit),
         BOTH(test_client_that_never_reads),
-        BOTH(test_shutdown_of_haggling),
+        BOTH(test_shutdown_during_negotiation),
         BOTH(test_shutdown_without_clients),
         BOTH(test_truncation_everywhere),
         BOTH(test_garbage),

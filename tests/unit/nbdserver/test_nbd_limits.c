@@ -417,7 +417,7 @@ static void test_stalled_but_alone(void **state)
 
 /* A payload that comes bit by bit has all the time while nobody else wants the memory, or only now
  * and then. */
-static void test_payload_by_driblets(void **state)
+static void test_slowly_sent_payload(void **state)
 {
     struct client slow;
     h.server.payload_limit_bytes = 9 * MIB;
@@ -475,7 +475,7 @@ static void take_by_driblets(size_t bytes, bool enough)
     client_close(&c);
 }
 
-static void test_replies_by_driblets(void **state)
+static void test_slowly_read_replies(void **state)
 {
     take_by_driblets(5 * MIB / 4, true);
     take_by_driblets(4096, false);
@@ -515,7 +515,7 @@ static void test_gone_during_a_shutdown(void **state)
 }
 
 /* 33: the requests before a DISC are executed, however long they are throttled. */
-static void test_throttled_and_done_with(void **state)
+static void test_throttled_client_disconnects(void **state)
 {
     h.server.in_flight_max = 1;
     h.server.payload_limit_bytes = 4096;
@@ -538,7 +538,7 @@ static void test_throttled_and_done_with(void **state)
 }
 
 /* Reads have no payload in the socket that would bound them. */
-static void test_reads_of_one_who_hung_up_are_bounded(void **state)
+static void test_reads_after_a_hangup_are_bounded(void **state)
 {
     h.server.payload_limit_bytes = 4 * MIB;
     h.big.mode = MEMORY_HOLD;
@@ -586,7 +586,7 @@ static void test_pending_connections_keep_no_client_out(void **state)
 
 /* Their volume does not answer, and they said DISC and left. What they had written is done all the
  * same. */
-static void test_those_who_left_keep_nobody_out(void **state)
+static void test_ended_connections_keep_no_client_out(void **state)
 {
     struct client left[8], other;
     h.server.connections_max = 8;
@@ -745,16 +745,16 @@ int main(void)
         WITH(set_up, test_slow_client_that_was_first),
         WITH(set_up, test_stalled_client),
         WITH(set_up, test_stalled_but_alone),
-        WITH(set_up, test_payload_by_driblets),
-        WITH(set_up, test_replies_by_driblets),
+        WITH(set_up, test_slowly_sent_payload),
+        WITH(set_up, test_slowly_read_replies),
         WITH(set_up, test_shares_of_a_holder),
         WITH(set_up, test_flush_needs_no_memory),
         WITH(set_up, test_throttled_and_gone),
         WITH(set_up, test_gone_during_a_shutdown),
-        WITH(set_up, test_throttled_and_done_with),
-        WITH(set_up, test_reads_of_one_who_hung_up_are_bounded),
+        WITH(set_up, test_throttled_client_disconnects),
+        WITH(set_up, test_reads_after_a_hangup_are_bounded),
         WITH(set_up, test_pending_connections_keep_no_client_out),
-        WITH(set_up, test_those_who_left_keep_nobody_out),
+        WITH(set_up, test_ended_connections_keep_no_client_out),
         WITH(set_up, test_drop),
         WITH(set_up, test_drop_inside_submit),
         WITH(set_up, test_33_shutdown),

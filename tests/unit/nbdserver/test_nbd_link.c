@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The connection between front ends against a server that says anything: what is malformed ends it,
- * with a reason, and gives back what was not answered. */
+/* Tests the connection between front ends against a faulty server. A malformed reply closes it
+ * with a reason, and the unanswered requests return to their owner. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -198,7 +198,7 @@ static void stage_free(struct stage *s)
     free(s);
 }
 
-static void handshakes_that_lead_nowhere(void **state)
+static void bad_handshakes_close_the_link(void **state)
 {
     struct stage *s = stage_new();
     say(s, "HTTP/1.1 400 Bad Request\r\n", 26);
@@ -229,7 +229,7 @@ static void handshakes_that_lead_nowhere(void **state)
     stage_free(s);
 }
 
-static void replies_that_nobody_waits_for(void **state)
+static void unexpected_replies_close_the_link(void **state)
 {
     struct stage *s = stage_new();
     accept_go(s);
@@ -250,7 +250,7 @@ static void replies_that_nobody_waits_for(void **state)
     stage_free(s);
 }
 
-static void errors_are_the_requests(void **state)
+static void an_error_fails_only_its_request(void **state)
 {
     static const struct {
         uint32_t said;
@@ -293,7 +293,7 @@ static void a_long_zeroing_goes_part_by_part(void **state)
 }
 
 /* Two pieces, of which the second does not come. */
-static void an_end_amid_the_data(void **state)
+static void the_connection_ends_inside_a_payload(void **state)
 {
     static uint8_t data[(1 << 20) + 100];
     struct stage *s = stage_new();
@@ -342,7 +342,7 @@ static void chunks_that_do_not_make_up_the_read(void **state)
     }
 }
 
-static void extents_are_cut_to_what_was_asked(void **state)
+static void extents_are_cut_to_the_request(void **state)
 {
     const uint32_t said[] = {
         htobe32(1), htobe32(4096), htobe32(0xff), htobe32(1 << 20), 0, htobe32(4096), 0};
@@ -373,7 +373,7 @@ static bool last_said(const struct stage *s, const void *p, size_t len)
 }
 
 /* The specification wants ABORT or DISC, and a server does what came before DISC. */
-static void the_end_is_said_when_nothing_is_under_way(void **state)
+static void an_idle_link_disconnects_cleanly(void **state)
 {
     struct nbd_option_header abort = {htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_ABORT), 0};
     struct nbd_request_header disc = {.magic = htobe32(NBD_REQUEST_MAGIC),
@@ -406,7 +406,7 @@ static void the_end_is_said_when_nothing_is_under_way(void **state)
 
 /* Whoever sits between the two can say no to STARTTLS, and hears nothing for it. What comes behind
  * a yes takes real sockets: tests/cluster/test_tls.py. */
-static void with_credentials_nothing_is_said_in_plain_text(void **state)
+static void a_link_with_credentials_requires_tls(void **state)
 {
     struct nbd_option_header said[] = {{htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_STARTTLS), 0},
                                        {htobe64(NBD_OPTION_MAGIC), htobe32(NBD_OPT_ABORT), 0}};
@@ -424,15 +424,15 @@ static void with_credentials_nothing_is_said_in_plain_text(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(handshakes_that_lead_nowhere),
-        cmocka_unit_test(replies_that_nobody_waits_for),
-        cmocka_unit_test(errors_are_the_requests),
+        cmocka_unit_test(bad_handshakes_close_the_link),
+        cmocka_unit_test(unexpected_replies_close_the_link),
+        cmocka_unit_test(an_error_fails_only_its_request),
         cmocka_unit_test(a_long_zeroing_goes_part_by_part),
-        cmocka_unit_test(an_end_amid_the_data),
+        cmocka_unit_test(the_connection_ends_inside_a_payload),
         cmocka_unit_test(chunks_that_do_not_make_up_the_read),
-        cmocka_unit_test(extents_are_cut_to_what_was_asked),
-        cmocka_unit_test(the_end_is_said_when_nothing_is_under_way),
-        cmocka_unit_test(with_credentials_nothing_is_said_in_plain_text),
+        cmocka_unit_test(extents_are_cut_to_the_request),
+        cmocka_unit_test(an_idle_link_disconnects_cleanly),
+        cmocka_unit_test(a_link_with_credentials_requires_tls),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

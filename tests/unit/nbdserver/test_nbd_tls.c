@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What an NBD client is told before TLS: NOTLS, SELECTIVETLS and FORCEDTLS, rule by rule. What
- * comes after STARTTLS takes real sockets: test_tls.c and tests/nbd/check_tls.py. */
+/* Tests the modes NOTLS, SELECTIVETLS and FORCEDTLS up to STARTTLS. The rest needs real sockets:
+ * see test_tls.c and tests/nbd/check_tls.py. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <stdio.h>
@@ -67,7 +67,7 @@ static void forced_tls_answers_nothing_else(void **state)
 
 /* "The server MUST operate in NOTLS mode unless ... the client replied with
  * NBD_FLAG_C_FIXED_NEWSTYLE", and there it never says TLS_REQD. */
-static void old_clients_hear_nothing_of_tls(void **state)
+static void old_clients_are_not_offered_tls(void **state)
 {
     open_harness(true);
     client_greet(&c, &h, 0);
@@ -167,7 +167,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(forced_tls_answers_nothing_else),
-        cmocka_unit_test(old_clients_hear_nothing_of_tls),
+        cmocka_unit_test(old_clients_are_not_offered_tls),
         cmocka_unit_test(selective_tls_is_needed_where_clients_are_named),
         cmocka_unit_test(no_tls_never_asks_for_it),
         cmocka_unit_test(storage_hosts_may_read_without_being_listed),

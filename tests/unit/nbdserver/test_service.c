@@ -183,7 +183,7 @@ static void check_string(const json_t *o, const char *key, const char *want)
         fail_msg("%s: %s instead of %s", key, s ? s : "nothing", want);
 }
 
-static void the_status_tells_clients_volumes_and_replicas(void **state)
+static void the_status_lists_clients_volumes_and_replicas(void **state)
 {
     struct front f;
     struct client c;
@@ -219,7 +219,7 @@ static void the_status_tells_clients_volumes_and_replicas(void **state)
 }
 
 /* Whatever a replica says, or who answers at its address. */
-static void the_status_is_readable_whatever_replicas_say(void **state)
+static void the_status_is_valid_with_any_text_from_replicas(void **state)
 {
     struct front f;
     begin(&f, 10);
@@ -424,7 +424,7 @@ static void the_status_lists_a_volume_without_service(void **state)
 
 /* ---- beginnings ---- */
 
-static void what_cannot_be_served_is_an_error(void **state)
+static void a_failure_to_serve_is_an_error(void **state)
 {
     struct front f;
     make(&f, 5);
@@ -446,7 +446,7 @@ static bool rival_is_attached(void *user)
     return ((struct front *)user)->rig->frontend[1].export->attached;
 }
 
-static void stopping_completes_what_is_under_way_and_lets_the_volume_go(void **state)
+static void stopping_completes_requests_and_releases_the_volume(void **state)
 {
     struct front f;
     struct client c, late;
@@ -529,16 +529,16 @@ static void clients_of_a_volume_that_another_took_are_dropped(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_status_tells_clients_volumes_and_replicas),
-        cmocka_unit_test(the_status_is_readable_whatever_replicas_say),
+        cmocka_unit_test(the_status_lists_clients_volumes_and_replicas),
+        cmocka_unit_test(the_status_is_valid_with_any_text_from_replicas),
         cmocka_unit_test(the_operators_socket_takes_nothing_else),
         cmocka_unit_test(one_operator_too_many_is_dropped),
         cmocka_unit_test(silent_operators_make_room),
         cmocka_unit_test(unread_replies_do_not_pile_up),
         cmocka_unit_test(the_status_shows_clients_that_wait_for_a_lookup),
         cmocka_unit_test(the_status_lists_a_volume_without_service),
-        cmocka_unit_test(what_cannot_be_served_is_an_error),
-        cmocka_unit_test(stopping_completes_what_is_under_way_and_lets_the_volume_go),
+        cmocka_unit_test(a_failure_to_serve_is_an_error),
+        cmocka_unit_test(stopping_completes_requests_and_releases_the_volume),
         cmocka_unit_test(without_a_majority_stopping_does_not_wait_for_ever),
         cmocka_unit_test(clients_of_a_volume_that_another_took_are_dropped),
     };

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A front end of two threads over fake replicas: clients come to the one and go to the other, the
- * status is of both, and both end. */
+/* Tests a front end with two threads: the migration of clients, the status and the shutdown. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <errno.h>
@@ -104,7 +103,7 @@ static void end(struct front *f)
 
 /* ---- clients ---- */
 
-static void a_client_goes_where_its_volume_is(void **state)
+static void a_client_migrates_to_the_thread_of_its_volume(void **state)
 {
     struct front f;
     struct client c;
@@ -195,7 +194,7 @@ static bool is_moving(void *user)
     return atomic_load(&((struct front *)user)->service[1].nbd.n_arriving) > 0;
 }
 
-static void a_client_may_leave_on_its_way(void **state)
+static void a_client_may_disconnect_while_it_migrates(void **state)
 {
     for (uint64_t seed = 20; seed < 40; seed++) {
         struct front f;
@@ -212,7 +211,7 @@ static void a_client_may_leave_on_its_way(void **state)
     }
 }
 
-static void who_moves_into_a_shutdown_is_refused(void **state)
+static void a_stopping_thread_refuses_a_migrating_client(void **state)
 {
     for (uint64_t seed = 40; seed < 60; seed++) {
         struct front f;
@@ -229,7 +228,7 @@ static void who_moves_into_a_shutdown_is_refused(void **state)
     }
 }
 
-static void a_full_thread_refuses_who_comes(void **state)
+static void a_full_thread_refuses_a_migrating_client(void **state)
 {
     struct front f;
     struct client c[3];
@@ -340,7 +339,7 @@ static void the_status_is_bounded_and_can_show_any_volume(void **state)
     end(&f);
 }
 
-static void the_status_is_of_all_threads(void **state)
+static void the_status_covers_all_threads(void **state)
 {
     static const char *const names[] = {"third", "first", "vol0"};
     struct front f;
@@ -443,14 +442,14 @@ static void commands_go_to_the_thread_that_has_the_volume(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_client_goes_where_its_volume_is),
+        cmocka_unit_test(a_client_migrates_to_the_thread_of_its_volume),
         cmocka_unit_test(a_selected_context_goes_with_its_client),
         cmocka_unit_test(a_client_may_ask_for_one_volume_after_the_other),
-        cmocka_unit_test(a_client_may_leave_on_its_way),
-        cmocka_unit_test(who_moves_into_a_shutdown_is_refused),
-        cmocka_unit_test(a_full_thread_refuses_who_comes),
+        cmocka_unit_test(a_client_may_disconnect_while_it_migrates),
+        cmocka_unit_test(a_stopping_thread_refuses_a_migrating_client),
+        cmocka_unit_test(a_full_thread_refuses_a_migrating_client),
         cmocka_unit_test(the_status_is_bounded_and_can_show_any_volume),
-        cmocka_unit_test(the_status_is_of_all_threads),
+        cmocka_unit_test(the_status_covers_all_threads),
         cmocka_unit_test(a_thread_that_does_not_answer_is_named),
         cmocka_unit_test(commands_go_to_the_thread_that_has_the_volume),
     };

@@ -1,7 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The volume session, with the real proposer, the real wire, simulated connections, and replicas
- * made of the real acceptor: what clients see of sizes, edges, and majorities that come and go.
- * Virtual time. */
+/* Tests a volume over fake replicas: request sizes, boundaries and the loss of the majority. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -355,7 +353,7 @@ static void test_volume_that_was_never_created(void **state)
     rig_free(rig);
 }
 
-static void test_majority_lost_and_found_is_said_once(void **state)
+static void test_loss_and_return_of_the_majority_are_logged_once(void **state)
 {
     struct rig *rig = rig_attached(171);
     struct said said[] = {{"volume vol0: no majority of the replicas answers; requests wait", 0},
@@ -394,14 +392,14 @@ static void test_wrong_identity_is_not_used(void **state)
     sim_run_for(rig->world, 3 * NS_PER_S);
     assert_int_equal(rig->replica[1].applied, 0);
     char json[16384];
-    size_t n = volume_status(rig->frontend[0].volume, json, sizeof json);
+    size_t n = status_text(rig->frontend[0].volume, json, sizeof json);
     assert_true(n > 0 && n < sizeof json);
     json[n] = 0;
     assert_non_null(strstr(json, "\"state\":\"attached\""));
     assert_non_null(strstr(json, "run qbd rebuild --lost replica-2"));
     char small[200];
-    n = volume_status(rig->frontend[0].volume, small,
-                      sizeof small); /* what does not fit is not cut in the middle */
+    n = status_text(rig->frontend[0].volume, small,
+                    sizeof small); /* what does not fit is not cut in the middle */
     small[n] = 0;
     assert_string_equal(small, "{\"error\":\"status does not fit\"}");
     rig_free(rig);
@@ -459,7 +457,7 @@ int main(void)
         cmocka_unit_test(test_a_sleep_is_no_outage),
         cmocka_unit_test(test_abandoned_requests_get_no_slot),
         cmocka_unit_test(test_volume_that_was_never_created),
-        cmocka_unit_test(test_majority_lost_and_found_is_said_once),
+        cmocka_unit_test(test_loss_and_return_of_the_majority_are_logged_once),
         cmocka_unit_test(test_wrong_identity_is_not_used),
         cmocka_unit_test(test_wrong_cluster_is_not_used),
         cmocka_unit_test(test_crash_of_the_front_end),

@@ -1,7 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The volume session, with the real proposer, the real wire, simulated connections, and replicas
- * made of the real acceptor: what it tells the block status, and what it has cached. Virtual time.
- */
+/* Tests BLOCK_STATUS and CACHE of a volume over fake replicas. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -33,7 +31,7 @@ static struct rig *written(uint64_t seed)
     return rig;
 }
 
-static void test_block_status_are_the_request_s(void **state)
+static void test_block_status_stays_within_the_request(void **state)
 {
     struct rig *rig = written(300);
     struct rig_frontend *f = &rig->frontend[0];
@@ -52,7 +50,7 @@ static void test_block_status_are_the_request_s(void **state)
 }
 
 /* It is told as of the moment of the question or later, whoever is asked. */
-static void test_block_status_see_what_was_answered(void **state)
+static void test_block_status_sees_acknowledged_writes(void **state)
 {
     struct rig *rig = rig_attached(301);
     rig->replica[1].durable_ns = (struct sim_range){30 * NS_PER_MS, 60 * NS_PER_MS};
@@ -71,7 +69,7 @@ static void test_block_status_see_what_was_answered(void **state)
     rig_free(rig);
 }
 
-static void test_block_status_are_asked_elsewhere(void **state)
+static void test_block_status_tries_another_replica(void **state)
 {
     struct rig *rig = written(302);
     const struct export_extent data[] = {{3 * BLOCK_SIZE, 0}};
@@ -109,7 +107,7 @@ static void test_cache_reaches_a_replica(void **state)
     rig_free(rig);
 }
 
-static void test_cache_of_what_nobody_has(void **state)
+static void test_cache_of_a_block_damaged_everywhere(void **state)
 {
     struct rig *rig = written(304);
     rig->replica[0].bad[3] = rig->replica[1].bad[3] = true;
@@ -136,11 +134,11 @@ static void test_cache_ends_with_its_client(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_block_status_are_the_request_s),
-        cmocka_unit_test(test_block_status_see_what_was_answered),
-        cmocka_unit_test(test_block_status_are_asked_elsewhere),
+        cmocka_unit_test(test_block_status_stays_within_the_request),
+        cmocka_unit_test(test_block_status_sees_acknowledged_writes),
+        cmocka_unit_test(test_block_status_tries_another_replica),
         cmocka_unit_test(test_cache_reaches_a_replica),
-        cmocka_unit_test(test_cache_of_what_nobody_has),
+        cmocka_unit_test(test_cache_of_a_block_damaged_everywhere),
         cmocka_unit_test(test_cache_ends_with_its_client),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,7 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The volume session, with the real proposer, the real wire, simulated connections, and replicas
- * made of the real acceptor: another front end takes over, tries to, or comes to nothing. Virtual
- * time. */
+/* Tests successful and failed takeovers of a volume by another front end. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdlib.h>

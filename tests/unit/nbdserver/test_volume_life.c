@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The life of a volume in a process: closing, memory, and changes of the address book. */
+/* The life of a volume in a process: closing, memory, time limits and changes of the address book.
+ */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -64,8 +65,7 @@ static void on_state(void *user, struct volume *v)
     count_down(o);
 }
 
-static bool evict_clients(void *user, struct volume *v, const struct order *order,
-                          char why[DONE_TEXT_BYTES])
+static bool evict_clients(void *user, struct volume *v, const struct order *order, struct why *why)
 {
     count_down(user);
     return true;
@@ -149,12 +149,38 @@ static void a_volume_follows_the_book(void **state)
     rig_free(rig);
 }
 
+/* Each request has its own time limit, however long the majority has been lost. */
+static void no_request_fails_before_its_time_limit(void **state)
+{
+    const uint64_t limit_ns = 10 * NS_PER_S;
+    struct request *requests[8];
+    struct rig *rig = rig_new(4);
+    rig_start_frontend(rig, 0, limit_ns);
+    rig_attach(rig, 0);
+    for (unsigned i = 0; i < REPLICAS; i++)
+        cut(rig, 0, i);
+    for (unsigned i = 0; i < ARRAY_LEN(requests); i++) {
+        enum export_op op = i % 2 ? EXPORT_READ : EXPORT_WRITE;
+        requests[i] = submit(&rig->frontend[0], op, 0, BLOCK_SIZE, NULL, 1, 0);
+        sim_run_for(rig->world, limit_ns / 4);
+    }
+    for (unsigned i = 0; i < ARRAY_LEN(requests); i++) {
+        assert_int_equal(await(rig, requests[i]), EIO);
+        assert_in_range(requests[i]->answered_ns - requests[i]->submitted_ns, limit_ns,
+                        limit_ns + NS_PER_S);
+    }
+    for (unsigned i = 0; i < REPLICAS; i++)
+        heal(rig, 0, i);
+    rig_free(rig);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_volume_may_close_in_any_callback),
         cmocka_unit_test(an_idle_volume_returns_memory_to_the_budget),
         cmocka_unit_test(a_volume_follows_the_book),
+        cmocka_unit_test(no_request_fails_before_its_time_limit),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

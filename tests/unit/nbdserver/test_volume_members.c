@@ -98,7 +98,7 @@ static void publish_spare(struct test *t, const char *address)
 static bool status_has(struct test *t, const char *what)
 {
     static char json[64 << 10];
-    size_t n = volume_status(volume(t), json, sizeof json - 1);
+    size_t n = status_text(volume(t), json, sizeof json - 1);
     json[n] = 0;
     return strstr(json, what) != NULL;
 }
@@ -176,7 +176,7 @@ static void replace(struct test *t)
 
 /* Two who change the voters at once: the later one has to look again, or it would undo what the
  * earlier one did. */
-static void who_does_not_know_the_voters_changes_none(void **state)
+static void a_change_needs_the_current_membership(void **state)
 {
     struct test *t = *state;
     start(t);
@@ -418,7 +418,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         T(a_disk_is_replaced_while_the_volume_serves),
-        T(who_does_not_know_the_voters_changes_none),
+        T(a_change_needs_the_current_membership),
         T(a_new_front_end_finds_a_voter_that_its_hint_does_not_name),
         T(a_voter_is_found_when_the_book_has_its_address),
         T(a_failed_change_blocks_writes_only_briefly),

@@ -1,7 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The volume session, with the real proposer, the real wire, simulated connections, and replicas
- * made of the real acceptor: many overlapping requests at once against a model of what each byte
- * may be, in any order of completion, while replicas come and go and rot. Virtual time. */
+/* Checks overlapping requests against a model of each byte, while replicas fail and return. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdlib.h>

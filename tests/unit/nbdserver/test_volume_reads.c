@@ -1,7 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The volume session, with the real proposer, the real wire, simulated connections, and replicas
- * made of the real acceptor: where reads go when a replica is bad, slow, mute or gone, and when
- * they must wait. Virtual time. */
+/* Tests the routing of reads when a replica is damaged, slow, silent or disconnected. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -245,7 +243,7 @@ static void test_each_mib_has_a_home(void **state)
 }
 
 /* As who warms a volume up before using it: nothing is known of any replica's reads yet. */
-static void test_what_is_cached_first_goes_home(void **state)
+static void test_cache_goes_to_the_home_replica(void **state)
 {
     struct rig *rig = rig_of_equals(961);
     uint64_t expected[REPLICAS] = {0};
@@ -259,7 +257,7 @@ static void test_what_is_cached_first_goes_home(void **state)
     rig_free(rig);
 }
 
-static void test_home_outlasts_a_hiccup_but_not_many(void **state)
+static void test_home_changes_only_after_many_slow_answers(void **state)
 {
     struct rig *rig = rig_of_equals(962);
     unsigned home = home_of(rig, 0), hiccups = 0;
@@ -289,7 +287,7 @@ static void test_slow_home_is_left_and_found_again(void **state)
 static unsigned long long status_number(struct rig_frontend *f, const char *key)
 {
     char json[16384];
-    size_t n = volume_status(f->volume, json, sizeof json - 1);
+    size_t n = status_text(f->volume, json, sizeof json - 1);
     json[n] = 0;
     const char *at = strstr(json, key);
     assert_non_null(at);
@@ -321,7 +319,7 @@ static void test_hedging_has_a_budget(void **state)
 /*
  * A connection whose peer has vanished times out, and a connection that only stalled is made again.
  */
-static void test_silent_link_is_made_anew(void **state)
+static void test_silent_link_reconnects(void **state)
 {
     struct rig *rig = rig_attached(98);
     write_value(rig, 0, MIB, 5);
@@ -371,11 +369,11 @@ int main(void)
         cmocka_unit_test(test_mute_replica),
         cmocka_unit_test(test_reads_spread_at_depth),
         cmocka_unit_test(test_each_mib_has_a_home),
-        cmocka_unit_test(test_what_is_cached_first_goes_home),
-        cmocka_unit_test(test_home_outlasts_a_hiccup_but_not_many),
+        cmocka_unit_test(test_cache_goes_to_the_home_replica),
+        cmocka_unit_test(test_home_changes_only_after_many_slow_answers),
         cmocka_unit_test(test_slow_home_is_left_and_found_again),
         cmocka_unit_test(test_hedging_has_a_budget),
-        cmocka_unit_test(test_silent_link_is_made_anew),
+        cmocka_unit_test(test_silent_link_reconnects),
         cmocka_unit_test(test_reads_wait_for_the_lease),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A volume that grows and shrinks while it serves (docs/internals/resize.md): what clients see,
- * what is left beyond the end, and what becomes of it when the front end dies at any moment. */
+/* Tests resizing under load, and crashes of the front end during it (docs/internals/resize.md). */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -36,7 +35,7 @@ static int ask(struct rig *rig, enum export_op op, uint64_t offset)
     return await(rig, submit(&rig->frontend[0], op, offset, 4096, NULL, 9, 0));
 }
 
-static void what_was_cut_off_is_zero_when_it_comes_back(void **state)
+static void a_removed_range_is_zero_after_growth(void **state)
 {
     struct rig *rig = rig_attached(1);
     struct export *x = rig->frontend[0].export;
@@ -176,7 +175,7 @@ static void no_other_size_before_the_last_one_is_committed(void **state)
 }
 
 /* It may have been replaced, and the volume have another size by now. */
-static void who_has_no_lease_does_not_say_done(void **state)
+static void a_resize_is_not_confirmed_without_a_lease(void **state)
 {
     struct rig *rig = rig_attached(6);
     for (unsigned i = 0; i < REPLICAS; i++)
@@ -210,12 +209,12 @@ static void a_front_end_that_stands_by_learns_the_size(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(what_was_cut_off_is_zero_when_it_comes_back),
+        cmocka_unit_test(a_removed_range_is_zero_after_growth),
         cmocka_unit_test(requests_under_way_end_before_the_volume_does),
         cmocka_unit_test(a_write_across_the_new_end_is_not_overtaken_by_the_trim),
         cmocka_unit_test(any_end_of_the_front_end_leaves_one_size_or_the_other),
         cmocka_unit_test(no_other_size_before_the_last_one_is_committed),
-        cmocka_unit_test(who_has_no_lease_does_not_say_done),
+        cmocka_unit_test(a_resize_is_not_confirmed_without_a_lease),
         cmocka_unit_test(a_front_end_that_stands_by_learns_the_size),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the front end notes of sampled writes: each slot that is a multiple of TRACE_EVERY once,
- * every replica's acknowledgement of it, and whose made it chosen. Virtual time. */
+/* Tests that the front end records each event of a sampled write once. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -67,7 +66,7 @@ static void test_each_sampled_slot_once(void **state)
 static void check_status(struct rig *rig, const char *want)
 {
     static char json[1 << 16];
-    size_t n = volume_status(rig->frontend[0].volume, json, sizeof json - 1);
+    size_t n = status_text(rig->frontend[0].volume, json, sizeof json - 1);
     json[n] = 0;
     assert_non_null(strstr(json, want));
     assert_null(strstr(json, "does not fit"));
@@ -75,7 +74,7 @@ static void check_status(struct rig *rig, const char *want)
 
 /* A replica that is away for longer than samples are kept, and comes back: what is gone is not
  * told, and everything else once. */
-static void test_ring_goes_over_what_is_late(void **state)
+static void test_overwritten_samples_ignore_late_events(void **state)
 {
     struct rig *rig = rig_attached(71);
     struct write_trace *t = trace_of(rig);
@@ -105,7 +104,7 @@ static void test_status_with_little_room(void **state)
     write_until_slot(rig, TRACE_TOLD * TRACE_EVERY);
     size_t room = sizeof text;
     for (size_t gone = 0; gone <= ARRAY_LEN(goes); gone++) {
-        size_t n = volume_status(rig->frontend[0].volume, text, room);
+        size_t n = status_text(rig->frontend[0].volume, text, room);
         assert_in_range(n, 1, room - 1);
         text[n] = 0;
         json_t *parsed = json_loads(text, 0, NULL);
@@ -122,7 +121,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_each_sampled_slot_once),
-        cmocka_unit_test(test_ring_goes_over_what_is_late),
+        cmocka_unit_test(test_overwritten_samples_ignore_late_events),
         cmocka_unit_test(test_status_with_little_room),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
