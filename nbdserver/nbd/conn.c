@@ -296,7 +296,7 @@ static void detach(struct nbd_conn *c)
         c->export->client_gone(c->export, &c->client);
 }
 
-void nbd_conn_close(struct nbd_conn *c)
+static void nbd_conn_close(struct nbd_conn *c)
 {
     if (c->state == NBD_CLOSED)
         return;

@@ -220,8 +220,7 @@ static inline bool nbd_has_chunks(const struct nbd_conn *c)
 /* ---- nbdserver/nbd/conn.c ---- */
 /* Logs the peer and the reason, and closes the connection at once. */
 void nbd_fail(struct nbd_conn *c, const char *fmt, ...) PRINTF_LIKE(2, 3);
-void nbd_conn_close(struct nbd_conn *c); /* Closes at once, without logging. */
-void nbd_finish(struct nbd_conn *c);     /* Sends the queued replies, then closes. */
+void nbd_finish(struct nbd_conn *c); /* Sends the queued replies, then closes. */
 /* Like nbd_finish(), but leaves the requests in flight unanswered and logs `why`. */
 void nbd_abandon(struct nbd_conn *c, const char *why);
 /* Reads no more requests, and finishes when the requests in flight are answered. */
@@ -272,7 +271,7 @@ void nbd_tls_is_up(struct nbd_conn *c);
 /* Sets the identity of c->client, whose export name is known. */
 void nbd_identify(struct nbd_conn *c);
 /* Returns the type of the error reply for EXPORT_DENIED. It may change the reason. */
-uint32_t nbd_deny(struct nbd_conn *c, char why[EXPORT_WHY_MAX]);
+uint32_t nbd_deny(struct nbd_conn *c, struct why *why);
 
 /* ---- nbdserver/nbd/transmit.c ---- */
 void nbd_payload_filled(struct nbd_conn *c);

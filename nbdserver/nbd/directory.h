@@ -8,9 +8,8 @@
 #ifndef QBD_NBDSERVER_NBD_DIRECTORY_H
 #define QBD_NBDSERVER_NBD_DIRECTORY_H
 
+#include "base/util/why.h"
 #include "nbdserver/volume/common/export.h"
-
-#define EXPORT_WHY_MAX 512u
 
 struct nbd_server;
 
@@ -31,7 +30,7 @@ struct export_answer {
     /* If `export` is a snapshot: its volume's table, which is valid during this iteration. */
     const struct group_table *table;
     const char *holder; /* With EXPORT_ELSEWHERE: the name of the volume's holder, or NULL. */
-    char why[EXPORT_WHY_MAX];
+    struct why why;
 };
 
 struct export_directory {

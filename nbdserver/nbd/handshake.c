@@ -90,7 +90,7 @@ const char *option_check_string(struct bytes s)
  */
 void option_error(struct nbd_conn *c, uint32_t option, uint32_t type, const char *why)
 {
-    uint8_t text[EXPORT_WHY_MAX];
+    uint8_t text[2 * NBD_MESSAGE_MAX];
     size_t len = strlen(why);
     assert(len < sizeof text);
     memcpy(text, why, len);

@@ -160,7 +160,7 @@ void export_answer_set(struct export_answer *a, enum export_verdict verdict, con
 {
     va_list ap;
     va_start(ap, fmt);
-    vsnprintf(a->why, sizeof a->why, fmt, ap);
+    vsnprintf(a->why.text, sizeof a->why.text, fmt, ap);
     va_end(ap);
     a->verdict = verdict;
 }
@@ -172,7 +172,7 @@ static uint32_t refusal_type(struct nbd_conn *c, struct export_answer *a)
     if (c->server->shutting_down || (is_transient && c->client.asked.relay))
         return NBD_REP_ERR_SHUTDOWN;
     if (a->verdict == EXPORT_DENIED)
-        return nbd_deny(c, a->why);
+        return nbd_deny(c, &a->why);
     /* Allowing only one writer is a policy. A volume without a majority is merely unavailable. */
     return a->verdict == EXPORT_WAIT || a->verdict == EXPORT_UNKNOWN ? NBD_REP_ERR_UNKNOWN
                                                                      : NBD_REP_ERR_POLICY;
@@ -230,7 +230,7 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
     if (c->state == NBD_CLOSED)
         return;
     if (a->verdict != EXPORT_ADMIT)
-        option_refuse(c, c->go.option, refusal_type(c, a), a->why);
+        option_refuse(c, c->go.option, refusal_type(c, a), a->why.text);
     else if (c->go.option == NBD_OPT_LIST)
         option_ack(c, c->go.option);
     else if (c->go.option == NBD_OPT_LIST_META_CONTEXT || c->go.option == NBD_OPT_SET_META_CONTEXT)

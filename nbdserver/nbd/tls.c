@@ -50,18 +50,17 @@ void nbd_identify(struct nbd_conn *c)
     memcpy(k->who.address, address, sizeof k->who.address);
 }
 
-uint32_t nbd_deny(struct nbd_conn *c, char why[EXPORT_WHY_MAX])
+uint32_t nbd_deny(struct nbd_conn *c, struct why *why)
 {
     const struct export_name *asked = &c->client.asked;
     if (asked->standby)
         return NBD_REP_ERR_TLS_REQD; /* The standby knows whether its client can start TLS. */
     if (c->conn->identity || !nbd_offers_tls(c)) {
         if (!c->said_forbidden)
-            log_warning("NBD client %s: %s", c->conn->peer, why);
+            log_warning("NBD client %s: %s", c->conn->peer, why->text);
         c->said_forbidden = true;
         return NBD_REP_ERR_POLICY;
     }
-    snprintf(why, EXPORT_WHY_MAX, "%s%s requires TLS", asked->volume[0] ? "volume " : "the volume",
-             asked->volume);
+    because(why, "%s%s requires TLS", asked->volume[0] ? "volume " : "the volume", asked->volume);
     return NBD_REP_ERR_TLS_REQD;
 }

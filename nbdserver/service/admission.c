@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The service's directory of exports. It looks up the volume that a client names, sends the client
- * to that volume's thread, opens the volume and has the holder judge the client.
+ * to that volume's thread, opens the volume and has the holder check the client.
  *
  * Invariants:
  * - Only the label of a serving session admits a client to a volume, and only that of a majority of
  *   the voters admits it to a snapshot. A lookup only says which group to ask.
- * - An admitted client is bound to the label's token, and every later label judges it again.
+ * - An admitted client is bound to the label's token, and every later label checks it again.
  * - A standby's connection never opens a volume.
  */
 #include <stdio.h>
@@ -74,11 +74,11 @@ static void on_lookup(struct lookup *l)
     nbd_client_wake(container_of(l, struct admission, lookup)->client);
 }
 
-static void wait_as_seeker(struct service *s, struct admission *a, struct export_answer *ret)
+static void wait_for_lookup(struct service *s, struct admission *a, struct export_answer *ret)
 {
     const char *name = a->client->asked.volume;
     if (list_empty(&a->link))
-        list_push_back(&s->seekers, &a->link);
+        list_push_back(&s->pending_lookups, &a->link);
     export_answer_set(ret, EXPORT_WAIT, "%s is not available: %s; see qbd status",
                       name[0] ? name : "the list of volumes", a->cause);
 }
@@ -120,7 +120,7 @@ static bool look_up(struct service *s, struct admission *a, struct export_answer
             memcpy(l->request.name, name, sizeof l->request.name);
         lookup_start(l);
     }
-    wait_as_seeker(s, a, ret);
+    wait_for_lookup(s, a, ret);
     return false;
 }
 
@@ -269,7 +269,7 @@ static void check_label(const struct served_volume *sv, const struct export_clie
 }
 
 /* Leaves *ret unchanged if the client must wait. */
-static void judge_as_holder(struct admission *a, struct export_answer *ret)
+static void check_as_holder(struct admission *a, struct export_answer *ret)
 {
     struct served_volume *sv = a->volume;
     struct export_client *c = a->client;
@@ -296,7 +296,7 @@ static void judge_as_holder(struct admission *a, struct export_answer *ret)
         relay_add_own(&sv->relay, c);
 }
 
-static void judge(struct admission *a, struct export_answer *ret)
+static void check_client(struct admission *a, struct export_answer *ret)
 {
     struct served_volume *sv = a->volume;
     struct export_client *c = a->client;
@@ -308,7 +308,7 @@ static void judge(struct admission *a, struct export_answer *ret)
     if (sv->is_closing || (c->asked.standby && session->refused)) {
         ret->verdict = EXPORT_ELSEWHERE;
     } else if (sv->relay.own && volume_admits(sv->volume)) {
-        judge_as_holder(a, ret);
+        check_as_holder(a, ret);
     } else if (sv->missed_ns > a->joined_ns && !a->was_misled && !c->asked.standby) {
         ret->verdict = EXPORT_UNKNOWN;
     } else if (direct ? session->refused && relay_holder_stays(&sv->relay) : ret->export->refused) {
@@ -333,7 +333,7 @@ static void select_snapshot(struct service *s, struct admission *a, struct expor
 {
     snprintf(a->cause, sizeof a->cause, "no majority of the volume's replicas has answered yet");
     if (!snapshots_resolve(s, a)) {
-        wait_as_seeker(s, a, ret);
+        wait_for_lookup(s, a, ret);
         return;
     }
     if (!a->resolver->table) {
@@ -367,7 +367,7 @@ static void on_select(struct export_directory *d, struct export_client *c,
     }
     if (!a->volume && !join(s, a, ret))
         return;
-    judge(a, ret);
+    check_client(a, ret);
     if (ret->verdict == EXPORT_ADMIT) {
         c->asked.is_bound = true;
         c->asked.bound_token = c->token;
@@ -384,7 +384,7 @@ static void on_list(struct export_directory *d, struct export_client *c, struct 
     if (!check_peer(s, c, ret) || !look_up(s, a, ret))
         return;
     if (!snapshots_resolve_listed(s, a)) {
-        wait_as_seeker(s, a, ret);
+        wait_for_lookup(s, a, ret);
         return;
     }
     for (uint32_t i = 0; i < a->lookup.n_claims; i++) {
@@ -411,7 +411,7 @@ static void on_leave(struct export_directory *d, struct export_client *c)
 const struct export_directory admission_directory = {
     .select = on_select, .list = on_list, .leave = on_leave};
 
-void admission_judge_again(const struct service *s, struct export_client *c,
+void admission_check_again(const struct service *s, struct export_client *c,
                            const struct label *label)
 {
     struct export_answer answer;
@@ -420,7 +420,7 @@ void admission_judge_again(const struct service *s, struct export_client *c,
     if (check_hosts(s, c, &answer))
         access_check(label, c, s->options.cluster_tls, &answer);
     if (answer.verdict != EXPORT_ADMIT)
-        nbd_client_drop(c, answer.why);
+        nbd_client_drop(c, answer.why.text);
 }
 
 void admission_review(struct served_volume *sv)
@@ -433,7 +433,7 @@ void admission_review(struct served_volume *sv)
             continue;
         check_label(sv, c, &answer);
         if (answer.verdict != EXPORT_ADMIT)
-            nbd_client_drop(c, answer.why);
+            nbd_client_drop(c, answer.why.text);
     }
 }
 
@@ -447,7 +447,7 @@ void admission_drop_removed(struct served_volume *sv)
         struct export_client *c = admission_client(n);
         struct export_answer answer;
         if (nbd_client_is_active(c) && !check_hosts(sv->service, c, &answer))
-            nbd_client_drop(c, answer.why);
+            nbd_client_drop(c, answer.why.text);
     }
 }
 

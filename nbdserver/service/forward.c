@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The directory of a client host's front end. It never holds a volume and reaches no replica. The
- * holder judges its relay connections by the host's certificate (C9 in docs/internals/failover.md).
+ * holder checks its relay connections by the host's certificate (C9 in docs/internals/failover.md).
  *
  * Invariant: an export is freed when no client, request or relay connection points to it.
  */

@@ -289,7 +289,7 @@ static void client_step(struct relay_client *k)
     } else if (l->state == NBD_LINK_CLOSED && !r->own) {
         client_connect(k);
     } else if (l->state == NBD_LINK_CLOSED && k->name.is_bound) {
-        /* The owner has judged the connected clients by the label whenever the volume admits. */
+        /* The owner has checked the connected clients by the label whenever the volume admits. */
         if (!uses_session(k) && volume_admits(r->volume) && confirm_client(k))
             k->session = r->session;
         while (uses_session(k) && !list_empty(&k->queue))

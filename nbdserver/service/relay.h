@@ -53,7 +53,7 @@ void relay_set_wanted(struct relay *r, bool is_wanted);
 /* Returns false while the other front end that holds the volume may be about to release it. */
 bool relay_holder_stays(const struct relay *r);
 /*
- * Has the holder judge a client. It leaves *ret unchanged while there is no answer, and wakes the
+ * Has the holder check a client. It leaves *ret unchanged while there is no answer, and wakes the
  * client when the answer arrives.
  */
 void relay_admit(struct relay *r, struct export_client *client, struct export_answer *ret);

@@ -6,7 +6,7 @@
  * - A volume is released only without orders and clients of its own, unless the service stops. A
  * job keeps it open too, unless another front end has a client for it.
  * - It is freed when no connection, request or link to a holder points to it.
- * - Its clients are judged by a new label before the relay passes their requests to the session.
+ * - Its clients are checked by a new label before the relay passes their requests to the session.
  */
 #include "nbdserver/service/served.h"
 

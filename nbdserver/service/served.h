@@ -58,7 +58,8 @@ struct served_volume {
 
 /* A client from its first question to the directory until it leaves. */
 struct admission {
-    /* service->seekers, or the admissions of a volume or snapshot. None while it migrates. */
+    /* service->pending_lookups, or the admissions of a volume or snapshot. None while it migrates.
+     */
     struct list link;
     struct export_client *client;
     uint64_t since_ns;
@@ -120,7 +121,7 @@ void admission_drop_removed(struct served_volume *sv);
 /* Disconnects the clients that are in the transmission phase. */
 void admission_drop_all(struct served_volume *sv, const char *why);
 /* Disconnects an active client if the label or the book no longer admits it. */
-void admission_judge_again(const struct service *s, struct export_client *c,
+void admission_check_again(const struct service *s, struct export_client *c,
                            const struct label *label);
 
 /* ---- nbdserver/service/writers.c ---- */

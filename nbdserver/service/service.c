@@ -129,7 +129,7 @@ static void close_volumes(struct service *s)
         served_close(container_of(s->volumes.next, struct served_volume, link));
     snapshots_close(s);
     forward_sweep(s);
-    list_for_each(n, &s->seekers) {
+    list_for_each(n, &s->pending_lookups) {
         lookup_end(&container_of(n, struct admission, link)->lookup);
         snapshots_forget_tables(container_of(n, struct admission, link));
     }
@@ -217,7 +217,7 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     s->budget.limit_bytes = o->retain_total_bytes;
     list_init(&s->volumes);
     list_init(&s->closing);
-    list_init(&s->seekers);
+    list_init(&s->pending_lookups);
     list_init(&s->snapshots);
     list_init(&s->forwarded);
     list_init(&s->sockets);

@@ -78,10 +78,10 @@ struct service {
     bool has_status;
     struct rpc *rpc;
     struct volume_budget budget;
-    struct hash by_group;  /* The open volumes (nbdserver/service/served.h). */
-    struct list volumes;   /* The same volumes. The least recently used is the first. */
-    struct list closing;   /* The volumes that were released and are not freed yet. */
-    struct list seekers;   /* The clients that wait for a lookup or a table of snapshots. */
+    struct hash by_group;        /* The open volumes (nbdserver/service/served.h). */
+    struct list volumes;         /* The same volumes. The least recently used is the first. */
+    struct list closing;         /* The volumes that were released and are not freed yet. */
+    struct list pending_lookups; /* The clients that wait for a lookup or a table of snapshots. */
     struct list snapshots; /* The snapshots that clients read (nbdserver/service/snapshots.c). */
     struct list forwarded; /* The exports of a client host (nbdserver/service/forward.c). */
     struct list sockets;   /* The sockets of attachments (nbdserver/service/sockets.h). */

@@ -4,7 +4,7 @@
  *
  * Invariants:
  * - Each client's name is resolved anew in its handshake. The connection then keeps that snapshot.
- * - The volume's label judges the client then, and again whenever a lookup finds a later label.
+ * - The volume's label checks the client then, and again whenever a lookup finds a later label.
  * - A snapshot is freed when no connection and no request points to it, and its debt is paid.
  * - The snapshots of a volume share one limiter, which has the volume's limit.
  */
@@ -196,7 +196,7 @@ void snapshots_review(struct service *s)
         list_for_each(k, &ss->admissions) {
             struct admission *a = container_of(k, struct admission, link);
             snapshots_forget_tables(a); /* Only the handshake needs them. */
-            admission_judge_again(s, a->client, label);
+            admission_check_again(s, a->client, label);
         }
         follow_limit(ss);
         snapshot_export_drop_abandoned(&ss->export);

@@ -64,7 +64,7 @@ static void add_lookups(const struct service *s, json_t *o)
 {
     json_t *list = json_array();
     uint64_t count = 0;
-    list_for_each(n, &s->seekers) {
+    list_for_each(n, &s->pending_lookups) {
         const struct admission *a = container_of(n, struct admission, link);
         if (count++ >= LISTED_MAX)
             continue;

@@ -83,8 +83,7 @@ static const char *wait_cause(const struct volume *v, const struct volume_client
     struct export_request *oldest = container_of(v->requests.next, struct export_request, link);
     if (request_read_is_stalled(oldest))
         return "no reachable replica has an intact copy of a requested block";
-    if (oldest->op == EXPORT_READ || oldest->op == EXPORT_BLOCK_STATUS ||
-        oldest->op == EXPORT_CACHE)
+    if (!export_op_writes(oldest->op))
         return "the replicas do not answer reads";
     if (!list_empty(&g->writes.inflight))
         return "no majority of the replicas acknowledges writes";

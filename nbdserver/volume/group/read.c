@@ -56,16 +56,6 @@ static struct read_attempt *attempt_find(struct group_session *g, uint32_t repli
     return a->in_use && a->replica == replica && attempt_cookie(g, a) == cookie ? a : NULL;
 }
 
-static void attempt_free(struct group_session *g, struct read_attempt *a)
-{
-    assert(a->in_use && !a->read);
-    list_remove(&a->link);
-    g->reads.replica[a->replica].n_outstanding--;
-    a->in_use = false;
-    a->generation = (a->generation + 1) & 0x7fffffff;
-    list_push_front(&g->reads.attempts_free, &a->link);
-}
-
 /* Detaches an attempt from its read, which no longer waits for it. */
 static void attempt_detach(struct read_attempt *a)
 {
@@ -78,6 +68,18 @@ static void attempt_detach(struct read_attempt *a)
         }
     }
     assert(!"an attempt is one of its read's");
+}
+
+static void attempt_free(struct group_session *g, struct read_attempt *a)
+{
+    assert(a->in_use);
+    if (a->read)
+        attempt_detach(a);
+    list_remove(&a->link);
+    g->reads.replica[a->replica].n_outstanding--;
+    a->in_use = false;
+    a->generation = (a->generation + 1) & 0x7fffffff;
+    list_push_front(&g->reads.attempts_free, &a->link);
 }
 
 /* ---- sending ---- */
@@ -425,8 +427,6 @@ const char *read_answer(struct group_session *g, uint32_t replica, const struct 
         route_sample(&g->reads.replica[replica].latency[a->class], now, now - a->sent_ns);
         g->reads.replica[replica].answers++;
     }
-    if (r)
-        attempt_detach(a);
     attempt_free(g, a);
     if (!r) {
         MARK("volume: late answer to a read that is done");
@@ -448,8 +448,6 @@ void read_link_down(struct group_session *g, uint32_t replica)
         struct read_attempt *a = container_of(out->next, struct read_attempt, link);
         struct session_read *r = a->read;
         MARK("volume: read under way when its link went");
-        if (r)
-            attempt_detach(a);
         attempt_free(g, a);
         if (r)
             read_try(g, r, io_now(g->reactor));
@@ -463,8 +461,7 @@ void read_pump(struct group_session *g)
     uint64_t now, watermark;
     if (list_empty(&g->reads.waiting) || !can_read(g, now = io_now(g->reactor), &watermark))
         return;
-    struct list again;
-    list_init(&again);
+    struct list again = LIST_INIT(again);
     while (!list_empty(&g->reads.waiting))
         read_move(container_of(g->reads.waiting.next, struct session_read, link), &again);
     while (!list_empty(&again))

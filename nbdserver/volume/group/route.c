@@ -26,10 +26,8 @@
  * all replicas share the reads of a popular MiB.
  */
 #define HOME_QUEUE_MORE 16u
-#define STEADY_ANSWERS 256u /* The steady latency is the mean of about this many answers. */
-#define STEADY_NS                                                                   \
-    (128 * NS_PER_MS) /* If answers are rarer, it is the mean over about this time. \
-                       */
+#define STEADY_ANSWERS 256u         /* The steady latency is the mean of about this many answers. */
+#define STEADY_NS (128 * NS_PER_MS) /* If answers are rarer, it is the mean over this time. */
 
 enum read_class route_class(const struct session_read *r)
 {

@@ -53,7 +53,7 @@ int fronts_end(void **state)
     rpc_free(orders);
     run_s(20);
     for (struct front *f = front; f < front + FRONTS; f++) {
-        assert_true(list_empty(&f->service.volumes) && list_empty(&f->service.seekers) &&
+        assert_true(list_empty(&f->service.volumes) && list_empty(&f->service.pending_lookups) &&
                     list_empty(&f->service.snapshots));
         if (!f->service.stopping) {
             assert_true(list_empty(&f->service.closing));
