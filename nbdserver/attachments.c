@@ -56,8 +56,8 @@ struct request {
     struct record record;
     bool is_readable, lacks_socket_file;
     /* The results. `why` is set if the socket is not as the record describes it. */
-    bool is_open, waits, was_refused;
-    uint32_t clients;
+    bool is_open;
+    struct socket_status status;
     struct why why;
 };
 
@@ -209,9 +209,8 @@ static void apply(struct attachments *a, struct request *rq)
     else if (k && rq->lacks_socket_file)
         listen_privately(a, &k->record, &k->socket, &rq->why);
     rq->is_open = k != NULL;
-    rq->waits = k && attachment_socket_waits(k->socket);
-    rq->was_refused = k && attachment_socket_was_refused(k->socket);
-    rq->clients = k ? attachment_socket_clients(k->socket) : 0;
+    if (k)
+        rq->status = attachment_socket_status(k->socket);
 }
 
 static void open_recorded(struct attachments *a)
@@ -262,9 +261,10 @@ static void answer(struct attachments *a, int fd)
     while (sem_wait(&a->answered) < 0)
         ;
     a->request = NULL;
-    json_t *reply = json_pack("{sb sb sb si so}", "open", rq.is_open, "waits", rq.waits, "refused",
-                              rq.was_refused, "clients", (int)rq.clients, "error",
-                              json_lossy_string(rq.why.text));
+    json_t *reply =
+        json_pack("{sb sb sb si si so}", "open", rq.is_open, "waits", rq.status.waits, "refused",
+                  rq.status.was_refused, "refusal", (int)rq.status.refusal, "clients",
+                  (int)rq.status.n_clients, "error", json_lossy_string(rq.why.text));
     size_t len = json_dumpb(reply, text, sizeof text, JSON_COMPACT);
     json_decref(reply);
     send(fd, text, min_u64(len, sizeof text), MSG_NOSIGNAL | MSG_DONTWAIT);

@@ -145,13 +145,14 @@ int node_config_save(const char *dir, const struct node_config *c, char why[NODE
     return err;
 }
 
-void node_short_path(const char *dir, char ret[PATH_MAX])
+int node_short_path(const char *dir, char ret[PATH_MAX])
 {
     int fd = strlen(dir) > SHORT_PATH_MAX ? open(dir, O_PATH | O_DIRECTORY | O_CLOEXEC) : -1;
     if (fd >= 0)
         snprintf(ret, PATH_MAX, "/proc/self/fd/%d", fd);
     else
         snprintf(ret, PATH_MAX, "%s", dir);
+    return fd;
 }
 
 int book_load(const char *dir, struct book *b, char why[NODE_WHY_MAX])

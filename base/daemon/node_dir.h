@@ -34,8 +34,9 @@ struct node_config {
 #define NODE_RESIZE_LOCK ".resize"
 
 /* Writes a path to that directory which leaves room for a name in a socket's address. For a long
- * directory, the path leads through a descriptor that stays open. */
-void node_short_path(const char *dir, char ret[PATH_MAX]);
+ * directory, the path leads through a descriptor that stays open.
+ * Returns the descriptor, or -1 if the path needs none. */
+int node_short_path(const char *dir, char ret[PATH_MAX]);
 
 /* The front end of a client host has no address, and is in no address book. */
 static inline bool node_only_forwards(const struct node *n)

@@ -64,9 +64,11 @@ enum nbd_info_type {
     /* Not in the specification. It precedes the refusal of a relay connection, and has the name of
      * the front end that holds the volume. */
     NBD_INFO_QBD_HOLDER = 0x7161,
-    NBD_INFO_QBD_TOKEN = 0x7162, /* Not in the specification. Only a relay connection gets it. */
-    NBD_INFO_QBD_LIMIT = 0x7163, /* Not in the specification. qbd attach asks for it. */
-    NBD_INFO_QBD_SECTOR = 0x7164 /* Not in the specification. qbd attach asks for it. */
+    NBD_INFO_QBD_TOKEN = 0x7162,  /* Not in the specification. Only a relay connection gets it. */
+    NBD_INFO_QBD_LIMIT = 0x7163,  /* Not in the specification. qbd attach asks for it. */
+    NBD_INFO_QBD_SECTOR = 0x7164, /* Not in the specification. qbd attach asks for it. */
+    /* Not in the specification. It gives a relay connection the 16-bit code of its refusal. */
+    NBD_INFO_QBD_REFUSAL = 0x7165
 };
 
 enum nbd_transmission_flag {
@@ -129,10 +131,15 @@ struct nbd_info_block_size {
 } NBD_PACKED;
 static_assert(sizeof(struct nbd_info_block_size) == 14, "NBD_INFO_BLOCK_SIZE: length MUST be 14");
 
-/* Begins the refusal of a token that will never be valid again. qbd attach recognizes it. */
-#define NBD_STALE_TOKEN_TEXT "stale token"
-/* A refusal contains this text if a majority has confirmed that the snapshot does not exist. */
-#define NBD_NO_SNAPSHOT_TEXT " has no snapshot "
+/* The refusals of an export on which a program acts. Other processes read these numbers. */
+enum nbd_refusal {
+    NBD_REFUSAL_OTHER = 0,       /* There is no refusal, or it has no code. */
+    NBD_REFUSAL_STALE_TOKEN = 1, /* The token will never be valid again. */
+    NBD_REFUSAL_NOT_LISTED = 2,  /* The volume's list of clients lacks the client. */
+    NBD_REFUSAL_NO_VOLUME = 3,   /* No disk has a volume with this id. */
+    NBD_REFUSAL_NO_SNAPSHOT = 4, /* A majority has confirmed that the snapshot does not exist. */
+    NBD_REFUSAL_REMOVED = 5,     /* The client's host or its front end has left the cluster. */
+};
 
 /* The fencing token and the ticket with which the holder has admitted a relay connection. */
 struct NBD_PACKED nbd_info_token {

@@ -169,7 +169,7 @@ static void check_certificate(struct http_server *s, struct client *c)
     } else if (who->name[0] && book_host_is_removed(s->options.book, who->name)) {
         because(&why, "the host %s was removed from the cluster; join again under another name",
                 who->name);
-        http_request_fail(r, 403, "forbidden", why.text);
+        http_request_fail(r, 403, "host_removed", why.text);
     } else if (pki_find_kind(who->unit)) {
         r->api.role = tls_is_cluster_host(who) ? API_OPERATOR : API_CLIENT;
         r->api.host = who->name;

@@ -246,7 +246,7 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
     if (rq->session && rq->catalog)
         logins_identify(rq);
     if (rq->host && book_host_is_removed(m->book, rq->host)) {
-        api_fail(rq, 403, "forbidden", "the host %s was removed from the cluster", rq->host);
+        api_fail(rq, 403, "host_removed", "the host %s was removed from the cluster", rq->host);
     } else if (role_is_known && rq->role < route->role) {
         refuse_role(rq);
     } else if (rq->body && !json_is_object(rq->body)) {

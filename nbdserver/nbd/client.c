@@ -139,7 +139,7 @@ static void refused(struct nbd_link *l, const char *what, const uint8_t *text, u
 static void on_info(struct nbd_link *l, const uint8_t *data, uint32_t len)
 {
     union {
-        uint16_t type;
+        uint16_t type, type_and_code[2];
         struct nbd_info_export export;
         struct nbd_info_token token;
         struct nbd_info_limit limit;
@@ -160,6 +160,8 @@ static void on_info(struct nbd_link *l, const uint8_t *data, uint32_t len)
                                        .kib_per_s = be32toh(info.limit.kib_per_s)};
     } else if (type == NBD_INFO_QBD_SECTOR && len == sizeof info.sector) {
         l->sector_bytes = be32toh(info.sector.sector_bytes);
+    } else if (type == NBD_INFO_QBD_REFUSAL && len == sizeof info.type_and_code) {
+        l->refusal_code = be16toh(info.type_and_code[1]);
     } else if (type == NBD_INFO_QBD_HOLDER && len > sizeof type) {
         snprintf(l->holder, sizeof l->holder, "%.*s", (int)(len - sizeof type),
                  (const char *)data + sizeof type);
@@ -490,7 +492,7 @@ bool nbd_link_open(struct nbd_link *l, const char *address, const char *export)
     }
     l->conn->abrupt = true; /* The unsent requests of a closed link would only waste bandwidth. */
     l->export = export;
-    l->refusal = 0;
+    l->refusal = l->refusal_code = 0;
     l->has_token = l->told = l->finishing = l->was_silent = false;
     l->limit = (struct rate_limit){0};
     l->holder[0] = '\0';

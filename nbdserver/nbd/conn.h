@@ -33,6 +33,7 @@ struct nbd_binding {
     /* When a client was last seen to have waited for seconds, or 0. */
     _Atomic uint64_t stalled_ns;
     atomic_bool was_refused; /* The last handshake has ended with a final refusal. */
+    atomic_int refusal;      /* Its enum nbd_refusal, until the next client connects. */
     atomic_bool is_revoked;  /* No further client is admitted. */
 };
 

@@ -8,6 +8,7 @@
 #ifndef QBD_NBDSERVER_NBD_DIRECTORY_H
 #define QBD_NBDSERVER_NBD_DIRECTORY_H
 
+#include "base/proto/nbd.h"
 #include "base/util/why.h"
 #include "nbdserver/volume/common/export.h"
 
@@ -30,6 +31,7 @@ struct export_answer {
     /* If `export` is a snapshot: its volume's table, which is valid during this iteration. */
     const struct group_table *table;
     const char *holder; /* With EXPORT_ELSEWHERE: the name of the volume's holder, or NULL. */
+    enum nbd_refusal code;
     struct why why;
 };
 
@@ -47,9 +49,11 @@ struct export_directory {
     void (*leave)(struct export_directory *d, struct export_client *client);
 };
 
-/* Sets the verdict and its reason. */
-void export_answer_set(struct export_answer *a, enum export_verdict verdict, const char *fmt, ...)
-    PRINTF_LIKE(3, 4);
+/* Sets the verdict, its code and its reason. */
+void export_answer_code(struct export_answer *a, enum export_verdict verdict, enum nbd_refusal code,
+                        const char *fmt, ...) PRINTF_LIKE(4, 5);
+#define export_answer_set(a, verdict, ...) \
+    export_answer_code(a, verdict, NBD_REFUSAL_OTHER, __VA_ARGS__)
 
 /* A directory may call these functions for a client until leave(). */
 

@@ -156,13 +156,15 @@ static void set_attach_timer(struct nbd_conn *c)
     timer_set(c->server->reactor, &c->timer, at < c->go.deadline_ns ? at : c->go.deadline_ns);
 }
 
-void export_answer_set(struct export_answer *a, enum export_verdict verdict, const char *fmt, ...)
+void export_answer_code(struct export_answer *a, enum export_verdict verdict, enum nbd_refusal code,
+                        const char *fmt, ...)
 {
     va_list ap;
     va_start(ap, fmt);
     vsnprintf(a->why.text, sizeof a->why.text, fmt, ap);
     va_end(ap);
     a->verdict = verdict;
+    a->code = code;
 }
 
 /* A relay passes every refusal on to its client, except ERR_SHUTDOWN, after which it retries. */
@@ -197,12 +199,14 @@ static bool has_outdated_bitmaps(const struct nbd_conn *c, const struct export *
 }
 
 /* A client host reaches no replica, so only a front end can tell it the holder. */
-static void send_holder(struct nbd_conn *c, const char *holder)
+static void explain_to_relay(struct nbd_conn *c, const struct export_answer *a)
 {
-    uint16_t type = htobe16(NBD_INFO_QBD_HOLDER);
+    uint16_t type = htobe16(a->holder ? NBD_INFO_QBD_HOLDER : NBD_INFO_QBD_REFUSAL);
+    uint16_t code = htobe16((uint16_t)a->code);
     option_reply_2(c, c->go.option, NBD_REP_INFO,
                    (struct bytes){(const uint8_t *)&type, sizeof type},
-                   (struct bytes){(const uint8_t *)holder, strlen(holder)});
+                   a->holder ? (struct bytes){(const uint8_t *)a->holder, strlen(a->holder)}
+                             : (struct bytes){(const uint8_t *)&code, sizeof code});
 }
 
 static void end_wait(struct nbd_conn *c, struct export_answer *a)
@@ -216,8 +220,10 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
     timer_set(r, &c->timer, c->handshake_deadline_ns);
     c->state = NBD_OPTION;
     c->go.export = a->export;
-    if (c->client.binding && c->go.option != NBD_OPT_LIST)
+    if (c->client.binding && c->go.option != NBD_OPT_LIST) {
+        c->client.binding->refusal = a->code;
         c->client.binding->was_refused = a->verdict != EXPORT_ADMIT && a->verdict != EXPORT_WAIT;
+    }
     if (a->verdict == EXPORT_ADMIT && has_outdated_bitmaps(c, a->export)) {
         MARK("nbd: a snapshot is replaced after its bitmaps were selected");
         export_answer_set(a, EXPORT_UNKNOWN,
@@ -225,8 +231,8 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
                           "dirty bitmaps were selected; connect again",
                           a->export->name);
     }
-    if (a->holder && c->go.want_token)
-        send_holder(c, a->holder);
+    if ((a->holder || a->code) && c->go.want_token)
+        explain_to_relay(c, a);
     if (c->state == NBD_CLOSED)
         return;
     if (a->verdict != EXPORT_ADMIT)

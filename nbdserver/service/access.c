@@ -68,10 +68,10 @@ static void check_writer(const struct label *l, const struct export_client *c, b
         export_answer_set(ret, EXPORT_FORBIDDEN, "only a restore may write to %s; " DRAFT_ADVICE,
                           l->name);
     else if (!list_admits(l, &c->who))
-        export_answer_set(ret, EXPORT_DENIED,
-                          "writing to volume %s is denied for %s, which is not in its list of "
-                          "clients; see qbd volume set --help",
-                          l->name, describe(c, text));
+        export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
+                           "writing to volume %s is denied for %s, which is not in its list of "
+                           "clients; see qbd volume set --help",
+                           l->name, describe(c, text));
 }
 
 void access_check(const struct label *l, const struct export_client *c, bool has_tls,
@@ -87,8 +87,8 @@ void access_check(const struct label *l, const struct export_client *c, bool has
                           "no such export: volume %s was deleted or renamed; see qbd volume list",
                           n->volume[0] ? n->volume : l->name);
     else if (!access_is_listed(l, &c->who))
-        export_answer_set(ret, EXPORT_DENIED, "access to volume %s is denied for %s", l->name,
-                          describe(c, text));
+        export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
+                           "access to volume %s is denied for %s", l->name, describe(c, text));
     else if (export_name_has_snapshot(n))
         return;
     else if (l->job == LABEL_JOB_ROLLBACK && !n->watcher)
@@ -97,10 +97,9 @@ void access_check(const struct label *l, const struct export_client *c, bool has
                           "finished (see qbd volume show %s)",
                           l->name, l->name);
     else if ((n->has_token && n->token != l->token) || (n->is_bound && n->bound_token != l->token))
-        export_answer_set(
-            ret, EXPORT_FORBIDDEN,
-            NBD_STALE_TOKEN_TEXT
-            ": the attachment of %s has changed, and it is now %s%s; detach the device "
+        export_answer_code(
+            ret, EXPORT_FORBIDDEN, NBD_REFUSAL_STALE_TOKEN,
+            "stale token: the attachment of %s has changed, and it is now %s%s; detach the device "
             "and attach the volume again",
             l->name, l->attached_to[0] ? "attached exclusively to " : "shared", l->attached_to);
     else if (!n->read_only && !n->watcher)

@@ -39,11 +39,11 @@ static bool check_hosts(const struct service *s, const struct export_client *c,
     const struct book *book = s->options.book;
     struct node self;
     if (book_find(book, &s->options.identity, &self) && (self.flags & NODE_REMOVED))
-        export_answer_set(ret, EXPORT_ELSEWHERE,
-                          "%s was removed from the cluster; use another front end", self.name);
+        export_answer_code(ret, EXPORT_ELSEWHERE, NBD_REFUSAL_REMOVED,
+                           "%s was removed from the cluster; use another front end", self.name);
     else if (c->peer && s->nbd.tls_is_cluster && book_host_is_removed(book, c->peer->name))
-        export_answer_set(ret, EXPORT_DENIED, "host %s was removed from the cluster",
-                          c->peer->name);
+        export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_REMOVED,
+                           "host %s was removed from the cluster", c->peer->name);
     else
         return true;
     return false;
@@ -128,9 +128,9 @@ static void refuse_name(const struct lookup *l, struct export_answer *ret)
 {
     const char *name = l->request.name;
     if (l->request.group != 0)
-        export_answer_set(ret, EXPORT_UNKNOWN,
-                          "no such export: no volume with the id %llu was found; see qbd status",
-                          (unsigned long long)l->request.group);
+        export_answer_code(ret, EXPORT_UNKNOWN, NBD_REFUSAL_NO_VOLUME,
+                           "no such export: no volume with the id %llu was found; see qbd status",
+                           (unsigned long long)l->request.group);
     else if (!name[0])
         export_answer_set(
             ret, EXPORT_UNKNOWN,

@@ -193,6 +193,7 @@ static bool is_verdict(const struct nbd_link *l)
 static void client_refused(struct relay_client *k, const struct nbd_link *l)
 {
     k->refusal = l->refusal;
+    k->to_holder.refusal_code = l->refusal_code;
     memmove(k->to_holder.problem, l->problem, sizeof l->problem);
     if (k->client && k->name.is_bound)
         nbd_client_drop(k->client, l->problem);
@@ -379,11 +380,11 @@ void relay_admit(struct relay *r, struct export_client *client, struct export_an
     k = k ? k : client_new(r, client);
     const struct nbd_link *l = &k->to_holder;
     if (k->refusal) {
-        export_answer_set(ret,
-                          k->refusal == NBD_REP_ERR_UNKNOWN    ? EXPORT_UNKNOWN
-                          : k->refusal == NBD_REP_ERR_TLS_REQD ? EXPORT_DENIED
-                                                               : EXPORT_FORBIDDEN,
-                          "%s", l->problem);
+        export_answer_code(ret,
+                           k->refusal == NBD_REP_ERR_UNKNOWN    ? EXPORT_UNKNOWN
+                           : k->refusal == NBD_REP_ERR_TLS_REQD ? EXPORT_DENIED
+                                                                : EXPORT_FORBIDDEN,
+                           l->refusal_code, "%s", l->problem);
     } else if (l->state == NBD_LINK_UP && l->has_token) {
         k->name.is_bound = true;
         k->name.bound_token = client->token = l->token;

@@ -170,11 +170,10 @@ void snapshots_admit(struct service *s, struct admission *a, struct export_answe
     const struct snapshot_row *row = by_id ? table_find_id(r->table, &asked->snapshot_id)
                                            : table_find_name(r->table, asked->snapshot);
     if (!row || row->state != SNAPSHOT_LIVE) {
-        export_answer_set(ret, EXPORT_UNKNOWN,
-                          "no such export: volume %s" NBD_NO_SNAPSHOT_TEXT
-                          "%s%s; see qbd snapshot list",
-                          r->membership.label.name, by_id ? "with the id " : "",
-                          by_id ? snapshot_id_text(&asked->snapshot_id).s : asked->snapshot);
+        export_answer_code(ret, EXPORT_UNKNOWN, NBD_REFUSAL_NO_SNAPSHOT,
+                           "no such export: volume %s has no snapshot %s%s; see qbd snapshot list",
+                           r->membership.label.name, by_id ? "with the id " : "",
+                           by_id ? snapshot_id_text(&asked->snapshot_id).s : asked->snapshot);
         return;
     }
     struct served_snapshot *ss = open_snapshot(s, r, row);

@@ -19,6 +19,7 @@ struct attachment_socket {
 static void on_accept(struct listener *l, struct conn *c)
 {
     struct attachment_socket *k = l->user;
+    k->binding->refusal = NBD_REFUSAL_OTHER;
     nbd_server_accept_local(&k->service->nbd, c, k->binding);
 }
 
@@ -43,20 +44,15 @@ int attachment_socket_open(struct service *s, const char *address, const struct 
     return 0;
 }
 
-uint32_t attachment_socket_clients(const struct attachment_socket *k)
+struct socket_status attachment_socket_status(const struct attachment_socket *k)
 {
-    return k->binding->n_clients;
-}
-
-bool attachment_socket_waits(const struct attachment_socket *k)
-{
-    uint64_t stalled_ns = k->binding->stalled_ns;
-    return stalled_ns != 0 && io_now(k->service->reactor) < stalled_ns + 2 * REPORT_INTERVAL_NS;
-}
-
-bool attachment_socket_was_refused(const struct attachment_socket *k)
-{
-    return k->binding->was_refused;
+    const struct nbd_binding *b = k->binding;
+    uint64_t stalled_ns = b->stalled_ns, now = io_now(k->service->reactor);
+    return (struct socket_status){.n_clients = b->n_clients,
+                                  .waits =
+                                      stalled_ns != 0 && now < stalled_ns + 2 * REPORT_INTERVAL_NS,
+                                  .was_refused = b->was_refused,
+                                  .refusal = b->refusal};
 }
 
 static void stop_listening(struct attachment_socket *k)

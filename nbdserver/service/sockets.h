@@ -22,12 +22,14 @@ MUST_USE int attachment_socket_open(struct service *s, const char *address,
 MUST_USE int attachment_socket_listen(struct attachment_socket *k, const char *address);
 /* Stops listening, disconnects the socket's clients on all threads, and frees the socket. */
 void attachment_socket_close(struct attachment_socket *k);
-/* Returns the number of the socket's connections that are in the transmission phase. */
-uint32_t attachment_socket_clients(const struct attachment_socket *k);
-/* Returns true if a request or a handshake of a client has been waiting for seconds. */
-bool attachment_socket_waits(const struct attachment_socket *k);
-/* Returns true if the cluster has refused the socket's most recent client. */
-bool attachment_socket_was_refused(const struct attachment_socket *k);
+
+struct socket_status {
+    uint32_t n_clients; /* The clients in the transmission phase. */
+    bool waits;         /* A request or a handshake has been waiting for seconds. */
+    bool was_refused;   /* The cluster has refused the most recent client. */
+    enum nbd_refusal refusal;
+};
+struct socket_status attachment_socket_status(const struct attachment_socket *k);
 
 /* For service_stop() and service_free(). */
 void attachment_sockets_stop(struct service *s);

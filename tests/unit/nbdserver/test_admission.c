@@ -195,7 +195,7 @@ static void an_exclusive_volume_admits_its_token_and_readers(void **state)
     for (unsigned i = 0; i < 2; i++) { /* At the holder, and through a standby. */
         expect_refusal(i, "vol0", NBD_REP_ERR_POLICY,
                        "attached exclusively to host-7; use vol0+ro");
-        expect_refusal(i, "vol0+token=abd", NBD_REP_ERR_POLICY, NBD_STALE_TOKEN_TEXT);
+        expect_refusal(i, "vol0+token=abd", NBD_REP_ERR_POLICY, "stale token");
         assert_true(enter(&b, i, "vol0+ro") & NBD_FLAG_READ_ONLY);
         send_write(&b, 0, 5, 0, pattern + 1, 4096);
         expect_reply(&b, true, NBD_CMD_WRITE, 5, NBD_EPERM);

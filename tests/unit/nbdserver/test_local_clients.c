@@ -236,7 +236,7 @@ static void a_socket_reaches_one_volume_as_its_host(void **state)
     expect_socket_refusal("other", NBD_REP_ERR_UNKNOWN, "another volume");
     expect_socket_refusal("+id=8", NBD_REP_ERR_UNKNOWN, "another volume");
     expect_socket_refusal("vol0@monday", NBD_REP_ERR_UNKNOWN, "another volume");
-    assert_int_equal(attachment_socket_clients(k), 1);
+    assert_int_equal(attachment_socket_status(k).n_clients, 1);
     attachment_socket_close(k);
     expect_end(&a);
     client_close(&a);
@@ -391,12 +391,42 @@ static void a_socket_shows_that_its_client_waits(void **state)
         sim_cut(rig->world, "app", front[i].node.name);
     send_write(&a, 0, 1, 0, pattern, 4096);
     run_s(7);
-    assert_true(attachment_socket_waits(k));
+    assert_true(attachment_socket_status(k).waits);
     for (unsigned i = 0; i < FRONTS; i++)
         sim_heal(rig->world, "app", front[i].node.name);
     run_s(20);
     expect_reply(&a, true, NBD_CMD_WRITE, 1, 0);
-    assert_false(attachment_socket_waits(k));
+    assert_false(attachment_socket_status(k).waits);
+}
+
+/* Asks at a client host, and at each storage host, whether it holds the volume or stands by. */
+static void expect_code(struct export_name name, uint32_t type, enum nbd_refusal code)
+{
+    for (unsigned i = 0; i <= FRONTS; i++) {
+        struct attachment_socket *k = attach_at(i < FRONTS ? &front[i] : &app, &name);
+        expect_socket_refusal("", type, "");
+        assert_int_equal(attachment_socket_status(k).refusal, code);
+        client_greet(&b, &attached, 3);
+        assert_int_equal(attachment_socket_status(k).refusal, NBD_REFUSAL_OTHER);
+        client_close(&b);
+        attachment_socket_close(k);
+        run_s(1);
+    }
+}
+
+static void a_socket_shows_the_code_of_its_last_refusal(void **state)
+{
+    enter_local(&a, 0, "vol0");
+    expect_code((struct export_name){.group = GROUP, .has_token = true, .token = 99},
+                NBD_REP_ERR_POLICY, NBD_REFUSAL_STALE_TOKEN);
+    expect_code((struct export_name){.group = GROUP + 1}, NBD_REP_ERR_UNKNOWN,
+                NBD_REFUSAL_NO_VOLUME);
+    expect_code((struct export_name){.group = GROUP, .snapshot_id = snapshot_id("s")},
+                NBD_REP_ERR_UNKNOWN, NBD_REFUSAL_NO_SNAPSHOT);
+    struct membership m = open_at(holder());
+    TEXT_SET(m.label.clients, "another-host");
+    assert_int_equal(order(holder(), ORDER_CHANGE, 0, m), 0);
+    expect_code(vol0, NBD_REP_ERR_POLICY, NBD_REFUSAL_NOT_LISTED);
 }
 
 static void the_socket_of_a_device_refuses_other_clients(void **state)
@@ -433,6 +463,7 @@ int main(void)
         AT_CLIENT_HOST(a_client_host_reads_a_snapshot_through_another_front_end),
         AT_CLIENT_HOST(a_client_host_waits_while_only_other_disks_answer),
         AT_CLIENT_HOST(a_socket_shows_that_its_client_waits),
+        AT_CLIENT_HOST(a_socket_shows_the_code_of_its_last_refusal),
         AT_CLIENT_HOST(the_socket_of_a_device_refuses_other_clients),
     };
     return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);

@@ -181,7 +181,7 @@ static enum grpc_code code_for(const char *api_code)
         {"name_taken", GRPC_ABORTED},          {"attached", GRPC_FAILED_PRECONDITION},
         {"in_use", GRPC_FAILED_PRECONDITION},  {"has_clones", GRPC_FAILED_PRECONDITION},
         {"refused", GRPC_FAILED_PRECONDITION}, {"too_few_hosts", GRPC_RESOURCE_EXHAUSTED},
-        {"no_space", GRPC_RESOURCE_EXHAUSTED},
+        {"no_space", GRPC_RESOURCE_EXHAUSTED}, {"host_removed", GRPC_PERMISSION_DENIED},
     };
     for (size_t i = 0; i < ARRAY_LEN(codes); i++)
         if (strcmp(codes[i].name, api_code) == 0)

@@ -130,6 +130,18 @@ int device_set_read_only(const struct attachment *a, bool read_only, struct why 
     return err;
 }
 
+static bool was_denied(const struct devices *d, const struct attachment *a)
+{
+    struct host_frontend frontend;
+    struct why ignored;
+    if (frontend_find(&d->cluster, &frontend, &ignored) < 0)
+        return false;
+    enum nbd_refusal code = attachment_refusal(&frontend, a);
+    if (frontend.short_fd >= 0)
+        close(frontend.short_fd);
+    return code == NBD_REFUSAL_STALE_TOKEN || code == NBD_REFUSAL_NOT_LISTED;
+}
+
 enum device_result device_attach(struct devices *d, struct attachment *a, struct why *why)
 {
     struct why second;
@@ -139,8 +151,7 @@ enum device_result device_attach(struct devices *d, struct attachment *a, struct
         return DEVICE_FAILED;
     if (start_agent(d, a, why) == 0 && device_set_read_only(a, false, why) == 0)
         return DEVICE_DONE;
-    bool is_denied =
-        strstr(why->text, NBD_STALE_TOKEN_TEXT) || strstr(why->text, FRONTEND_DENIED_TEXT);
+    bool is_denied = was_denied(d, a);
     /* The kernel refuses a free device while a process has it open. The next call takes another. */
     if (strstr(why->text, strerror(EBUSY)))
         d->first_index = a->index + 1;

@@ -67,20 +67,13 @@ static int count_clients(struct agent *a)
     return state.is_open ? (int)state.clients : -1;
 }
 
-/* A removal is final. A refusal may also quote that of another host, but does not begin with it. */
-static bool says_removed(const char *text, const char *kind, const char *name)
-{
-    char start[WHY_MAX];
-    snprintf(start, sizeof start, "%s%s was removed from the cluster", kind, name);
-    return strncmp(text, start, strlen(start)) == 0;
-}
-
 /* Returns a new connection, or -1 with the reason in a->refusal. */
 static int open_connection(struct agent *a, unsigned timeout_ms, struct nbd_export *ret)
 {
-    const char *text = a->refusal.text;
     int fd = nbd_open(a->address, timeout_ms, ret, &a->refusal);
-    if (fd >= 0 || !strstr(text, FRONTEND_MISSING_TEXT))
+    enum nbd_refusal code =
+        fd >= 0 || stop_asked ? NBD_REFUSAL_OTHER : attachment_refusal(a->frontend, a->attachment);
+    if (code != NBD_REFUSAL_NO_VOLUME)
         a->missing_ms = 0;
     else if (!a->missing_ms)
         a->missing_ms = now_ms();
@@ -88,12 +81,10 @@ static int open_connection(struct agent *a, unsigned timeout_ms, struct nbd_expo
         return fd;
     /* The CSI controller fences a node of a shared volume by removing it from the list. */
     bool is_fenced_by_list = a->attachment->shared && a->attachment->staged_at[0];
-    a->is_fenced = strncmp(text, NBD_STALE_TOKEN_TEXT, strlen(NBD_STALE_TOKEN_TEXT)) == 0 ||
-                   strstr(text, NBD_NO_SNAPSHOT_TEXT) ||
-                   says_removed(text, "host ", a->cluster->host) ||
-                   says_removed(text, "", a->frontend->name) ||
+    a->is_fenced = code == NBD_REFUSAL_STALE_TOKEN || code == NBD_REFUSAL_NO_SNAPSHOT ||
+                   code == NBD_REFUSAL_REMOVED ||
                    (a->missing_ms && now_ms() - a->missing_ms >= MISSING_MS) ||
-                   (is_fenced_by_list && strstr(text, FRONTEND_DENIED_TEXT));
+                   (is_fenced_by_list && code == NBD_REFUSAL_NOT_LISTED);
     return -1;
 }
 

@@ -23,6 +23,7 @@
 
 /* After a device is detached, the holder may need this long to see its connections end. */
 #define CLOSING_MS 10000u
+#define REFUSAL_MS 3000u /* A front end that has just refused a client answers at once. */
 
 struct path {
     char s[PATH_MAX + 80];
@@ -321,6 +322,14 @@ int attachment_sync(const struct host_frontend *f, const struct attachment *a,
     return frontend_sync(f, file_name(a).s, FRONTEND_SYNC_MS, state, why);
 }
 
+enum nbd_refusal attachment_refusal(const struct host_frontend *f, const struct attachment *a)
+{
+    struct socket_state state;
+    struct why ignored;
+    (void)!frontend_sync(f, file_name(a).s, REFUSAL_MS, &state, &ignored);
+    return state.refusal;
+}
+
 int attachment_close_socket(const struct cluster_handle *c, struct attachment *a, struct why *why)
 {
     struct host_frontend f;
@@ -373,7 +382,7 @@ int attachment_release(struct cluster_handle *c, struct attachment *a, struct wh
         return -1;
     bool stays_exclusive = !a->shared && !a->staged_at[0] && make_shared(c, a, &cause) < 0;
     /* A removed host can never release the volume, so it must not keep the record for that. */
-    if (stays_exclusive && !strstr(cause.text, " was removed from the cluster"))
+    if (stays_exclusive && strcmp(c->api.code, "host_removed") != 0)
         return because(why,
                        "%s is detached here, but may still be exclusive to this host: %s. Run "
                        "qbd detach %s%s later",

@@ -69,6 +69,8 @@ bool attachment_has_device(const struct cluster_handle *c, const struct attachme
 /* Sets a->socket. */
 MUST_USE int attachment_name_socket(const struct host_frontend *f, struct attachment *a,
                                     struct why *why);
+/* Asks the front end why it has refused the most recent client of the attachment's socket. */
+enum nbd_refusal attachment_refusal(const struct host_frontend *f, const struct attachment *a);
 /* Calls frontend_sync() for the attachment's file. */
 MUST_USE int attachment_sync(const struct host_frontend *f, const struct attachment *a,
                              struct socket_state *state, struct why *why);

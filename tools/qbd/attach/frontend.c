@@ -41,7 +41,7 @@ int frontend_find(const struct cluster_handle *c, struct host_frontend *ret, str
                                .start_command = c->local ? "qbd local start" : "qbd cluster start"};
     TEXT_SET(ret->name, config.node.name);
     TEXT_SET(ret->sockets, config.sockets);
-    node_short_path(ret->sockets, ret->short_dir);
+    ret->short_fd = node_short_path(ret->sockets, ret->short_dir);
     return 0;
 }
 
@@ -98,6 +98,7 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                                    .is_open = json_is_true(json_object_get(reply, "open")),
                                    .waits = json_is_true(json_object_get(reply, "waits")),
                                    .was_refused = json_is_true(json_object_get(reply, "refused")),
+                                   .refusal = (enum nbd_refusal)json_number_or(reply, "refusal", 0),
                                    .clients = (unsigned)json_number_or(reply, "clients", 0)};
     if (state->is_down)
         return because(why,

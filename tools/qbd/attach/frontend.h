@@ -8,20 +8,18 @@
 
 #include <sys/types.h>
 
+#include "base/proto/nbd.h"
 #include "tools/qbd/admin/cluster.h"
 
 #define FRONTEND_SYNC_MS 30000u
 /* The front end itself refuses a handshake after the volume has been unavailable for 30 s. */
 #define FRONTEND_HANDSHAKE_MS 120000u
-/* A refusal contains this text if the volume's list of clients lacks this host. */
-#define FRONTEND_DENIED_TEXT " is denied for "
-/* A refusal contains this text if all disks have answered, and the volume is on none of them. */
-#define FRONTEND_MISSING_TEXT "no volume with the id "
 
 struct host_frontend {
     char name[NAME_MAX_BYTES];
     char sockets[PATH_MAX];   /* The directory of its sockets. */
     char short_dir[PATH_MAX]; /* The same directory, from node_short_path(). */
+    int short_fd;             /* The descriptor that short_dir needs, or -1. */
     uid_t user;
     gid_t group;
     const char *start_command;
@@ -30,6 +28,7 @@ struct host_frontend {
 struct socket_state {
     bool is_down; /* The front end does not run. */
     bool has_answered, is_open, waits, was_refused;
+    enum nbd_refusal refusal; /* That of the most recent client. */
     unsigned clients;
 };
 
