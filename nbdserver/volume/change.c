@@ -14,17 +14,17 @@
 static int check_rules(struct volume *v, const char **why)
 {
     struct member_change *c = &v->root->change;
+    const struct membership *from = &v->root->membership;
     *why = "the volume is attached to a host; detach it first";
-    if (rules_ends_service(&v->root->membership.label, &c->order.membership.label) &&
-        v->root->membership.label.attached_to[0])
+    if (rules_ends_service(&from->label, &c->order.membership.label) && from->label.attached_to[0])
         return EUSERS;
-    if (rules_need_table(&v->root->membership, &c->order) && !snapshot_table_fetch(v->root)) {
+    if (rules_need_table(from, &c->order) && !snapshot_table_fetch(v->root)) {
         *why = "no replica has sent the volume's table of snapshots; see qbd status";
         return io_now(v->reactor) - c->since_ns > TABLE_WAIT_NS ? EAGAIN : -EAGAIN;
     }
-    int error = rules_check(&v->root->membership, v->root->snapshot_table.copy, &c->order, why);
+    int error = rules_check(from, v->root->snapshot_table.copy, &c->order, why);
     if (!error)
-        rules_complete(&v->root->membership, &c->order);
+        rules_complete(from, &c->order);
     return error;
 }
 

@@ -68,10 +68,10 @@ struct link_progress {
 struct session_health {
     struct report report; /* The newest report. Its role is 0 before the first report. */
     struct ballot ballot; /* The ballot that the marks belong to. */
+    /* The end of the log at each interval, newest first. */
     struct slot_mark {
         uint64_t at_ns, slot;
-    } mark[REPORT_STALL_NS / REPORT_INTERVAL_NS +
-           1]; /* the end of the log at each interval, newest first */
+    } mark[REPORT_STALL_NS / REPORT_INTERVAL_NS + 1];
     unsigned n_marks;
     struct link_progress link[SESSION_LINKS_MAX];
 };
