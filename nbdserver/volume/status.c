@@ -19,13 +19,6 @@ static const char *stream_name(enum proposer_stream s)
     return name[s];
 }
 
-static const char *link_name(enum replica_link_state s)
-{
-    static const char *const name[] = {"stopped", "waiting", "connecting",
-                                       "hello",   "up",      "closing"};
-    return name[s];
-}
-
 static json_t *list_voters(const struct membership *m)
 {
     char text[37];
@@ -108,7 +101,7 @@ static void put_counters(json_t *j, const struct group_session *g, uint32_t i)
         j, "lag",
         current && g->proposer->chosen > pr->received ? g->proposer->chosen - pr->received : 0);
     json_put_count(j, "credit_bytes", pr->credits.blocks * BLOCK_SIZE);
-    json_put_count(j, "unsent_bytes", replica_link_is_up(l) ? conn_unsent(l->peer.conn) : 0);
+    json_put_count(j, "unsent_bytes", replica_link_is_up(l) ? conn_unsent(l->dialer.wire.conn) : 0);
     json_put_count(j, "connects", l->connects);
     json_put_count(j, "reads", rr->answers);
     json_put_count(j, "reads_outstanding", rr->n_outstanding);
@@ -128,7 +121,7 @@ static json_t *describe_replica(const struct group_session *g, uint32_t i, enum 
     json_put_text(j, "name", l->name);
     json_put_text(j, "address", l->address);
     json_put_text(j, "identity", uuid_format(&l->member, identity));
-    json_put_text(j, "link", link_name(l->state));
+    json_put_text(j, "link", replica_link_state_name(l));
     json_put_text(j, "problem", l->problem);
     json_put_text(j, "stream", stream_name(pr->stream));
     json_object_set_new(j, "needs_resync", json_boolean(pr->needs_resync));

@@ -100,7 +100,7 @@ static bool make_link(struct group_session *g, const struct uuid *member)
     read_forget_replica(g, i);
     replica_link_init(&g->link[i], g->reactor, g->env->book, member, &session_link_handler, g, i);
     g->link[i].volume = g->env->name;
-    g->link[i].tls = g->env->tls;
+    g->link[i].self.tls = g->env->tls;
     replica_link_start(&g->link[i], &g->env->proposer_id, g->env->frontend_name);
     return true;
 }

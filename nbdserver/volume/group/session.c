@@ -260,7 +260,7 @@ static void drop_silent_links(struct group_session *g, bool serving, uint64_t aw
         most = LINK_SILENT_STANDBY_NS;
     for (uint32_t i = 0; i < g->n_links && now - awake_ns > most; i++)
         if (!g->closing && members_has_link(g, i) && replica_link_is_up(&g->link[i]) &&
-            now - g->link[i].heard_ns > most) {
+            now - g->link[i].dialer.heard_ns > most) {
             MARK("volume: silent link dropped");
             replica_link_drop(
                 &g->link[i],
