@@ -28,15 +28,15 @@ static void on_book(struct caller *c, const struct msg *request)
     from->announced = true;
 }
 
-static void add_found(struct find_reply *reply, const struct tracked *t, const char *name)
+static void add_found(struct find_reply *reply, const struct managed_volume *v, const char *name)
 {
-    const struct label *label = t ? &t->membership.label : NULL;
-    if (!t || (label->flags & LABEL_CATALOG) || group_record_state(t) == RECORD_DELETED)
+    const struct label *label = v ? managed_label(v) : NULL;
+    if (!v || (label->flags & LABEL_CATALOG) || v->record_state == RECORD_DELETED)
         return;
-    if (t->membership.n_voters == 0)
+    if (!managed_has_label(v))
         reply->unsure = *name != '\0';
     else if (label->state == LABEL_LIVE && (!*name || strcmp(label->name, name) == 0))
-        reply->found[reply->n++] = (struct found_group){t->id, t->membership};
+        reply->found[reply->n++] = (struct found_group){v->id, v->first.membership};
 }
 
 static void on_find(struct caller *c, const struct msg *request)
@@ -45,16 +45,16 @@ static void on_find(struct caller *c, const struct msg *request)
     const struct find_request *find = request->u.find;
     uint32_t most = find->group || find->name[0] ? 1 : ROWS_PER_MESSAGE;
     struct find_reply *reply = calloc_must(1, sizeof *reply + most * sizeof reply->found[0]);
-    const struct tracked *t;
+    const struct managed_volume *v;
     if (!manager_leads(m))
         reply->unsure = 1;
     else if (find->group)
-        add_found(reply, hash_get(&m->term.groups, find->group), "");
+        add_found(reply, managed_peek(m, find->group), "");
     else if (find->name[0])
         add_found(reply, name_user(m, find->name), find->name);
     else
-        for (uint32_t i = 0; reply->n < most && (t = groups_next(m, &i));)
-            add_found(reply, t, "");
+        for (uint32_t i = 0; reply->n < most && (v = managed_next(m, &i));)
+            add_found(reply, v, "");
     reply->unsure |= find->group && reply->n == 0;
     caller_reply(c, request, (struct msg){.type = MSG_FOUND, .u.found = reply});
     free(reply);

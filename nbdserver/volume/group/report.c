@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The health report of a group session: which replicas make no progress (docs/guide/health.md).
+/* The health report of a group session, which names stalled replicas (docs/reference/health.md).
  *
  * A replica makes progress if it acknowledges each entry, and answers each probe, within
  * REPORT_STALL_NS. Probes are large messages. They find a broken path while the volume is idle,
