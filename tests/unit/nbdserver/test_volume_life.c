@@ -153,7 +153,6 @@ static void a_volume_follows_the_book(void **state)
 static void no_request_fails_before_its_time_limit(void **state)
 {
     const uint64_t limit_ns = 10 * NS_PER_S;
-    const uint64_t drift_ns = limit_ns / 100; /* The front end's clock may gain this much. */
     struct request *requests[8];
     struct rig *rig = rig_new(4);
     rig_start_frontend(rig, 0, limit_ns);
@@ -163,11 +162,14 @@ static void no_request_fails_before_its_time_limit(void **state)
     for (unsigned i = 0; i < ARRAY_LEN(requests); i++) {
         enum export_op op = i % 2 ? EXPORT_READ : EXPORT_WRITE;
         requests[i] = submit(&rig->frontend[0], op, 0, BLOCK_SIZE, NULL, 1, 0);
+        /* A request arrives at the start of an iteration, but this test submits between two. */
+        struct reactor *r = rig->frontend[0].reactor;
+        requests[i]->submitted_ns -= io_now(r) - io_iteration_now(r);
         sim_run_for(rig->world, limit_ns / 4);
     }
     for (unsigned i = 0; i < ARRAY_LEN(requests); i++) {
         assert_int_equal(await(rig, requests[i]), EIO);
-        assert_in_range(requests[i]->answered_ns - requests[i]->submitted_ns, limit_ns - drift_ns,
+        assert_in_range(requests[i]->answered_ns - requests[i]->submitted_ns, limit_ns,
                         limit_ns + NS_PER_S);
     }
     for (unsigned i = 0; i < REPLICAS; i++)
