@@ -49,10 +49,6 @@ struct shard_repairs {
 /* Returns when the group's oldest open repair began, or UINT64_MAX. */
 uint64_t repair_oldest_ns(const struct replica_group *g);
 void repair_stop(struct replica *r);
-void repair_denied(struct repair *rp, const struct peer *p, const struct msg *m);
-/* Returns true if no voter has block i of the repair intact. A block of the volume itself is then
- * marked as lost. */
-bool repair_is_lost(struct repair *rp, uint32_t i);
 /* `view` is the slot of a snapshot, or 0 for the volume itself. */
 void repair_wanted(struct replica_group *g, uint64_t view, uint64_t block, uint32_t nblocks);
 /* Replaces a snapshot's block by one with this checksum. Returns false if too many repairs are

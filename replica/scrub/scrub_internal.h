@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The declarations that the scrub's files share (docs/internals/resync.md#9-scrub). scrub.c runs
- * the passes, compare.c compares with the peers, and status.c reports the results.
+ * the passes and reports their results, and compare.c compares with the peers.
  */
 #ifndef QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 #define QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H

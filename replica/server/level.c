@@ -2,7 +2,7 @@
 /* See level.h. */
 #include "replica/server/level.h"
 
-#include "replica/group/group.h"
+#include "replica/store/disk/superblock_writer.h"
 
 struct level_note {
     struct replica *replica;

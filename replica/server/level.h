@@ -4,10 +4,7 @@
 #ifndef QBD_REPLICA_SERVER_LEVEL_H
 #define QBD_REPLICA_SERVER_LEVEL_H
 
-#include "replica/store/disk/superblock_writer.h"
-
-struct replica;
-struct replica_group;
+#include "replica/group/group.h"
 
 void level_init(struct replica *r);
 

@@ -5,7 +5,7 @@
 #include <inttypes.h>
 
 #include "base/proto/stamp.h"
-#include "replica/server/connection.h"
+#include "replica/store/disk/superblock_writer.h"
 
 struct stamp_checks {
     struct replica *replica;

@@ -8,17 +8,12 @@
 #ifndef QBD_REPLICA_SERVER_STAMPS_H
 #define QBD_REPLICA_SERVER_STAMPS_H
 
-#include "base/proto/cluster.h"
-#include "replica/store/disk/superblock_writer.h"
+#include "replica/server/connection.h"
 
 /* After a start, holders wait at most this long for a manager to check the shard. */
 #define STAMPS_WAIT_NS (5 * NS_PER_S)
 /* The time that the other managers get if the first one has no stamp. */
 #define STAMPS_GRACE_NS (250 * NS_PER_MS)
-
-struct connection;
-struct replica;
-struct replica_group;
 
 void stamps_init(struct replica *r);
 
