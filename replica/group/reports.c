@@ -2,11 +2,12 @@
 /* The newest health report of each front end of a volume: see reports.h. */
 #include "replica/group/reports.h"
 
-#include <jansson.h>
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/proto/cluster.h"
 #include "base/util/json.h"
+#include "base/util/log.h"
 
 #define FRONTENDS_KEPT 8u
 

@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/util/log.h"
 #include "base/util/mark.h"
 
 /* A timeout closes a connection on which no message has arrived for this long. */
