@@ -7,15 +7,15 @@ target_link_libraries(qbd_sim PUBLIC qbd_base)
 
 # qbd-sim runs a whole cluster. It includes the logic of `qbd status`.
 add_executable(qbd-sim main.c
-  campaign.c cluster.c compare.c memory.c run.c shrink.c stats.c trace.c
-  checks/audit.c checks/checks.c checks/disk.c checks/frontend.c checks/further.c checks/history.c
+  campaign.c cluster.c compare.c memory.c peek.c run.c shrink.c stats.c trace.c
+  checks/audit.c checks/checks.c checks/disk.c checks/frontend.c checks/groups.c checks/history.c
   checks/image.c checks/members.c checks/memory.c checks/messages.c checks/model.c checks/reads.c
   checks/resync.c checks/slots.c checks/status.c checks/views.c checks/wal.c
   faults/alter.c faults/atlas.c faults/disk.c faults/faults.c faults/full.c faults/guests.c
   faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
   faults/storm.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
-  managed/family.c managed/guests.c managed/pins.c managed/run.c
+  managed/family.c managed/pins.c managed/run.c
   workload/cells.c workload/clone_client.c workload/members.c workload/nbd_client.c
   workload/operators.c workload/mover.c workload/requests.c workload/resizes.c
   workload/side_groups.c workload/snapshot_operator.c workload/snapshot_reader.c

@@ -9,10 +9,10 @@
 #include "base/rpc/hello.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
+#include "manager/manager.h"
 #include "nbdserver/service/sockets.h"
-#include "nbdserver/volume/volume_internal.h"
-#include "replica/replica_internal.h"
 #include "replica/store/disk/superblock.h"
+#include "tests/sim/peek.h"
 
 #define ROOM_BYTES (1024 * SIM_MIB)
 #define NODE_ARENA_BYTES (256 * SIM_MIB)
@@ -46,19 +46,12 @@ static struct dev *open_disk(struct sim_reactor *r, struct sim_dir *dir, const c
     return dev;
 }
 
-/* Each shard has a directory of its own here, with the names of a replica that has but one:
- * checkers look at the group's. */
-static struct sim_dir *dir_of(const struct machine *n, unsigned shard)
-{
-    return shard == n->shard ? n->dir : n->idle_dir;
-}
-
 static void open_devices(struct machine *n, struct sim_reactor *r, unsigned shard,
                          const struct superblock *all, struct store_devices *ret)
 {
     static struct dev *extents[4096];
     struct superblock sb;
-    struct sim_dir *dir = dir_of(n, shard);
+    struct sim_dir *dir = n->shard_at[shard].dir;
     superblock_of_shard(all, shard, &sb);
     *ret =
         (struct store_devices){.shard = shard,
@@ -141,7 +134,7 @@ static void format_shards(struct machine *n, const struct superblock *sb)
     struct formatting *f = malloc(sizeof *f);
     assert(f);
     *f = (struct formatting){.node = n, .sb = *sb};
-    make_shard(n->cluster, n->idle_dir);
+    make_shard(n->cluster, n->other_dir);
     open_devices(n, n->reactor, 1, sb, &d);
     store_format(sim_reactor_io(n->reactor), &d, sb, on_second_formatted, f);
 }
@@ -167,7 +160,6 @@ static void publish(struct cluster *c, enum node_role role, const struct uuid *i
 static void format_begin(struct machine *n, const struct uuid *identity)
 {
     struct cluster *c = n->cluster;
-    n->shard = shard_of_group(SIM_GROUP, c->sizes.threads ? 2 : 1);
     struct superblock sb = {.cluster = c->id,
                             .identity = *identity,
                             .generation = 1,
@@ -208,7 +200,7 @@ void cluster_lose_disk(struct machine *n)
         cluster_crash_node(n, SIM_POWER);
     for (struct sim_disk *d; (d = sim_dir_next(n->dir, NULL));)
         sim_disk_remove(d);
-    for (struct sim_disk *d; n->idle_dir && (d = sim_dir_next(n->idle_dir, NULL));)
+    for (struct sim_disk *d; n->other_dir && (d = sim_dir_next(n->other_dir, NULL));)
         sim_disk_remove(d);
     n->absent = true;
     n->refused = n->went_back = n->io_failed = false;
@@ -223,6 +215,28 @@ void cluster_new_disk(struct machine *n)
     make_uuid(&identity, n->disks == 0 ? 0xd1 + n->index : 0xe1 + n->index + 0x100 * (n->disks - 1),
               n->cluster->seed);
     format_begin(n, &identity);
+}
+
+static void copy_directory(struct sim_world *w, struct sim_dir *to, struct sim_dir *from)
+{
+    for (struct sim_disk *d; (d = sim_dir_next(to, NULL));)
+        sim_disk_remove(d);
+    for (struct sim_disk *d = NULL; (d = sim_dir_next(from, d));)
+        sim_disk_copy(sim_disk_new_sparse(w, to, sim_disk_name(d), sim_disk_size(d)), d);
+}
+
+void cluster_back_up(const struct machine *n, struct disk_backup *ret)
+{
+    for (unsigned i = 0; i < cluster_n_shards(n->cluster); i++) {
+        ret->shard[i] = sim_dir_new(n->cluster->world, "backup", UINT64_MAX);
+        copy_directory(n->cluster->world, ret->shard[i], n->shard_at[i].dir);
+    }
+}
+
+void cluster_restore(struct machine *n, const struct disk_backup *backup)
+{
+    for (unsigned i = 0; i < cluster_n_shards(n->cluster); i++)
+        copy_directory(n->cluster->world, n->shard_at[i].dir, backup->shard[i]);
 }
 
 bool cluster_votes(const struct membership *m, const struct machine *n)
@@ -251,9 +265,14 @@ static void failed(struct machine *n, bool refused, int err, const char *what)
 static void on_ready(void *user, int err, const char *why)
 {
     struct machine *n = user;
+    struct cluster *c = n->cluster;
+    if (!n->reactor)
+        return; /* It has crashed in this iteration. */
     n->ready = !err;
     if (err)
         failed(n, true, err, why ? why : "?");
+    else if (c->on_listening)
+        c->on_listening(c->user, n->host, n->first_reactor);
 }
 
 static void on_fatal(void *user, int err, const char *what)
@@ -263,12 +282,16 @@ static void on_fatal(void *user, int err, const char *what)
     failed(n, false, err, what);
 }
 
-/* No manager gives the disk new members under its new identity, so the machine stays down. */
+/* Without a manager, the disk gets no members under its new identity, so the machine stays down. */
 static void on_went_back(void *user)
 {
     struct machine *n = user;
     struct cluster *c = n->cluster;
     MARK("stamps: a disk takes a new identity");
+    if (c->on_went_back) {
+        c->on_went_back(c->user, n);
+        return;
+    }
     if (!c->may_have_forgotten || !c->may_have_forgotten(c->user, n))
         cluster_fail(c, "stamps: %s fails a check, although it has lost nothing", n->host);
     cluster_crash_node(n, SIM_KILL);
@@ -295,11 +318,10 @@ void cluster_start_node(struct machine *n)
 {
     struct cluster *c = n->cluster;
     assert(!n->reactor && !n->absent);
-    n->restart_planned = false;
     n->starts++;
     c->count.restarts++;
     assert(!n->formatting);
-    n->reactor = sim_reactor_new(c->world, n->host, NODE_ARENA_BYTES);
+    n->first_reactor = n->reactor = sim_reactor_new(c->world, n->host, NODE_ARENA_BYTES);
     static uint8_t image[SUPERBLOCK_BYTES];
     struct superblock sb;
     /* Like the daemon, take the lock first. No write of the previous process lands after that. */
@@ -310,12 +332,14 @@ void cluster_start_node(struct machine *n)
         failed(n, true, -EBADMSG, wrong);
         return;
     }
-    if (!uuid_is_zero(&sb.former_identity)) {
+    if (!uuid_is_zero(&sb.former_identity) && !c->sizes.managed) {
         on_went_back(n);
         return;
     }
+    n->identity = sb.identity;
+    TEXT_SET(n->name, sb.name);
     struct replica_options o = {
-        .book = c->book,
+        .book = n->book,
         .superblock = &sb,
         .listen_address = n->address,
         .store = {.overlay_bytes = c->sizes.overlay_bytes,
@@ -346,8 +370,8 @@ void cluster_restore_storage(struct machine *n)
         return;
     n->storage_gone_ns = 0;
     sim_dir_set_fault(n->dir, DIR_INTACT, "");
-    if (n->idle_dir)
-        sim_dir_set_fault(n->idle_dir, DIR_INTACT, "");
+    if (n->other_dir)
+        sim_dir_set_fault(n->other_dir, DIR_INTACT, "");
 }
 
 void cluster_crash_node(struct machine *n, enum sim_crash how)
@@ -377,7 +401,7 @@ static void on_state(void *user, struct volume *v)
     f->session = ++c->n_sessions;
     c->count.attached++;
     if (c->on_session)
-        c->on_session(c->user, f->session, &v->group[0].proposer->ballot);
+        c->on_session(c->user, f->session, &peek_proposer(f, SIM_GROUP)->ballot);
 }
 
 static void end_session(struct frontend *f)
@@ -490,7 +514,7 @@ static bool is_forced_out(struct frontend *f)
 static struct service *new_service(struct frontend *f, struct sim_reactor *r)
 {
     struct cluster *c = f->cluster;
-    struct service_options o = {.book = c->book,
+    struct service_options o = {.book = f->book,
                                 .identity = f->identity,
                                 .name = f->host,
                                 .payload_limit_bytes = c->limits.payload_bytes,
@@ -513,7 +537,7 @@ static int listen_locally(struct frontend *f)
 {
     static const struct export_name name = {.volume = "vol0", .group = SIM_GROUP};
     struct attachment_socket *socket;
-    if (sim_chance(f->cluster->world, 3))
+    if (f->cluster->sizes.managed || sim_chance(f->cluster->world, 3))
         return service_listen(f->first_service, f->local_address);
     return attachment_socket_open(f->first_service, f->local_address, &name, &socket);
 }
@@ -525,13 +549,14 @@ static int open_service(struct frontend *f)
     if (c->sizes.threads)
         f->first_service = new_service(f, f->first_reactor);
     f->service = new_service(f, f->reactor);
-    f->volume = service_keep_open(f->service, SIM_GROUP, &c->hint);
-    int err = f->volume ? 0 : -EINVAL;
+    if (!c->sizes.managed)
+        f->volume = service_keep_open(f->service, SIM_GROUP, &c->hint);
+    int err = f->volume || c->sizes.managed ? 0 : -EINVAL;
     if (!c->sizes.threads)
         f->first_service = f->service;
     else if (!err)
         pool_init(&f->pool, (struct service *[]){f->first_service, f->service}, 2);
-    if (!err && f->index < SIM_FRONTENDS) /* a tool's session serves nobody */
+    if (!err && f->index < c->n_services) /* a tool's session serves nobody */
         err = service_listen(f->first_service, f->nbd_address);
     if (!err && c->sizes.forwards)
         err = listen_locally(f);
@@ -540,20 +565,32 @@ static int open_service(struct frontend *f)
     return err;
 }
 
+static int open_manager(struct frontend *f)
+{
+    struct manager_options o = {.book = f->book,
+                                .self = *f->manager_node,
+                                .timing = {.order_ns = 3 * NS_PER_S,
+                                           .request_ns = 8 * NS_PER_S,
+                                           .reopen_ns = 5 * NS_PER_S,
+                                           .stamps_ns = 30 * NS_PER_S}};
+    return manager_open(sim_reactor_io(f->reactor), &o, &f->manager);
+}
+
 void cluster_start_frontend(struct frontend *f)
 {
     struct cluster *c = f->cluster;
     assert(!f->reactor);
-    f->restart_planned = false;
     if (f->kept_down || is_forced_out(f))
         return;
     f->starts++;
     f->first_reactor = f->reactor = sim_reactor_new(c->world, f->host, c->limits.arena_bytes);
-    if (c->sizes.threads)
+    if (c->sizes.threads && !f->manager_node)
         f->reactor = sim_reactor_another(f->first_reactor, c->limits.arena_bytes);
-    int err = open_service(f);
+    int err = f->manager_node ? open_manager(f) : open_service(f);
     if (err)
         cluster_fail(c, "%s: can't start: %s", f->host, strerror(-err));
+    else if (c->on_listening)
+        c->on_listening(c->user, f->host, f->first_reactor);
 }
 
 void cluster_crash_frontend(struct frontend *f, enum sim_crash how)
@@ -564,6 +601,7 @@ void cluster_crash_frontend(struct frontend *f, enum sim_crash how)
     c->count.frontend_kills++;
     sim_reactor_crash(f->reactor, how);
     bury_services(f);
+    f->manager = NULL;
     f->reactor = NULL;
     f->service = f->first_service = NULL;
     f->volume = NULL;
@@ -578,9 +616,10 @@ uint64_t cluster_created_bytes(const struct cluster *c)
 
 struct frontend *cluster_serving(struct cluster *c, uint64_t random)
 {
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
-        struct frontend *f = &c->frontend[(random + i) % SIM_FRONTENDS];
-        if (f->reactor && f->session && !f->draining && volume_export(f->volume)->attached)
+    for (unsigned i = 0; i < c->n_services; i++) {
+        struct frontend *f = &c->frontend[(random + i) % c->n_services];
+        struct volume *v = peek_volume(f, c->focus.group);
+        if (v && (f->session || c->sizes.managed) && !f->draining && volume_export(v)->attached)
             return f;
     }
     return NULL;
@@ -591,7 +630,7 @@ struct frontend *cluster_serving(struct cluster *c, uint64_t random)
 static void draw_limits(struct cluster *c)
 {
     struct sim_world *w = c->world;
-    bool small = sim_chance(w, 6);
+    bool small = sim_chance(w, 6) && !c->sizes.managed;
     c->limits.payload_bytes =
         small ? sim_draw(w, (struct sim_range){2 * SIM_MIB, 4 * SIM_MIB}) : 64 * SIM_MIB;
     c->limits.arena_bytes = 4 * c->limits.payload_bytes + c->sizes.retain_bytes;
@@ -601,6 +640,8 @@ static void draw_limits(struct cluster *c)
     if (c->sizes.forwards && sim_chance(w, 2)) /* The requests of a guest stay unread. */
         c->limits.in_flight = 1;
     c->limits.attach_wait_ns = sim_draw(w, (struct sim_range){1, 100}) * (NS_PER_S * 3 / 10);
+    if (c->sizes.managed) /* The final reads expect to wait until the volume is open. */
+        c->limits.attach_wait_ns = 30 * NS_PER_S;
     c->fail_after_ns = sim_chance(w, 12) && !c->sizes.forwards
                            ? sim_draw(w, (struct sim_range){50, 3000}) * NS_PER_MS
                            : 0;
@@ -709,45 +750,82 @@ static void create_group(struct cluster *c)
     sim_reactor_crash(r, SIM_KILL);
 }
 
-struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct cluster_sizes *sizes)
+static void init_machine(struct cluster *c, unsigned i)
+{
+    struct machine *n = &c->node[i];
+    *n = (struct machine){
+        .cluster = c,
+        .index = i,
+        .book = c->book,
+        .absent = true,
+        .shard = shard_of_group(c->sizes.managed ? c->seed / 8 : SIM_GROUP, cluster_n_shards(c))};
+    snprintf(n->host, sizeof n->host, "r%u", i + 1);
+    snprintf(n->name, sizeof n->name, "replica-%u", (uint8_t)(i + 1));
+    snprintf(n->address, sizeof n->address, "r%u:7000", i + 1);
+    n->dir = sim_dir_new(c->world, n->host, ROOM_BYTES);
+    cluster_reset_room(n);
+    if (c->sizes.threads) {
+        char other[sizeof n->host + 8];
+        snprintf(other, sizeof other, "%s.other", n->host);
+        n->other_dir = sim_dir_new(c->world, other, ROOM_BYTES);
+    }
+    for (unsigned k = 0; k < SIM_SHARDS; k++)
+        n->shard_at[k] = (struct sim_shard){c, n, k, k == n->shard ? n->dir : n->other_dir};
+}
+
+static void init_frontend(struct cluster *c, unsigned i)
+{
+    struct frontend *f = &c->frontend[i];
+    *f = (struct frontend){.cluster = c, .index = i, .book = c->book};
+    snprintf(f->host, sizeof f->host, "fe%u", i + 1);
+    snprintf(f->nbd_address, sizeof f->nbd_address, "fe%u:10809", i + 1);
+    snprintf(f->local_address, sizeof f->local_address, "unix:fe%u", i + 1);
+    snprintf(f->guests_address, sizeof f->guests_address, "unix:fe%u%s", i + 1,
+             c->sizes.managed ? "/guests" : "");
+    snprintf(f->status_address, sizeof f->status_address, "fe%u:7001", i + 1);
+    make_uuid(&f->identity, 0xfe00 + i, c->seed);
+}
+
+struct cluster *cluster_new_empty(struct sim_world *w, uint64_t seed,
+                                  const struct cluster_sizes *sizes, unsigned n_nodes,
+                                  unsigned n_frontends)
 {
     struct cluster *c = calloc(1, sizeof *c);
-    c->world = w;
-    c->seed = seed;
-    c->sizes = *sizes;
-    c->geometry =
-        (struct meta_geometry){.group_pages = sizes->two_index_pages ? INDEX_ENTRIES - 1 : 8,
-                               .bitmap_pages = 2,
-                               .region_pages = 16};
+    assert(c && n_nodes <= SIM_NODES_MAX && n_frontends <= SIM_PROPOSERS_MAX);
+    *c = (struct cluster){.world = w,
+                          .seed = seed,
+                          .sizes = *sizes,
+                          .n_nodes = n_nodes,
+                          .n_frontends = n_frontends,
+                          .n_services = n_frontends,
+                          .focus = {SIM_GROUP, {0, 1, 2}},
+                          .geometry = {.group_pages = sizes->managed ? 64 : 8,
+                                       .bitmap_pages = sizes->managed ? 8 : 2,
+                                       .region_pages = 16}};
+    if (sizes->two_index_pages)
+        c->geometry.group_pages = INDEX_ENTRIES - 1;
     make_book(c);
+    draw_limits(c);
+    for (unsigned i = 0; i < n_nodes; i++)
+        init_machine(c, i);
+    for (unsigned i = 0; i < n_frontends; i++)
+        init_frontend(c, i);
+    return c;
+}
+
+struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct cluster_sizes *sizes)
+{
+    struct cluster *c =
+        cluster_new_empty(w, seed, sizes, sizes->spares ? SIM_NODES : SIM_REPLICAS, SIM_PROPOSERS);
+    c->n_services = SIM_FRONTENDS;
     c->members = (struct membership){
         .size_blocks = cluster_created_bytes(c) / BLOCK_SIZE,
         .label = {.name = "vol0", .token = 1, .n_replicas = SIM_REPLICAS, .level = 1}};
-    draw_limits(c);
-    c->n_nodes = sizes->spares ? SIM_NODES : SIM_REPLICAS;
-    for (unsigned i = 0; i < c->n_nodes; i++) {
-        struct machine *n = &c->node[i];
-        n->cluster = c;
-        n->index = i;
-        snprintf(n->host, sizeof n->host, "r%u", i + 1);
-        snprintf(n->name, sizeof n->name, "replica-%u", (uint8_t)(i + 1));
-        snprintf(n->address, sizeof n->address, "r%u:7000", i + 1);
-        n->dir = sim_dir_new(w, n->host, ROOM_BYTES);
-        cluster_reset_room(n);
-        if (sizes->threads) {
-            char idle[sizeof n->host + 8];
-            snprintf(idle, sizeof idle, "%s.idle", n->host);
-            n->idle_dir = sim_dir_new(w, idle, ROOM_BYTES);
-        }
-        n->absent = i >= SIM_REPLICAS;
-        if (n->absent)
-            continue;
-        struct uuid identity;
-        make_uuid(&identity, 0xd1 + i, seed);
-        format_begin(n, &identity);
+    for (struct machine *n = c->node; n < c->node + SIM_REPLICAS; n++) {
+        cluster_new_disk(n);
+        n->replaced = false;
         c->members.voter[c->members.n_voters++] = n->member;
         sim_run_until(w, is_formatted, n, 60 * NS_PER_S);
-        assert(!n->formatting);
         cluster_start_node(n);
         if (!sim_run_until(w, is_ready, n, 60 * NS_PER_S))
             cluster_fail(c, "%s was not ready within a minute", n->host);
@@ -758,13 +836,6 @@ struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct clu
     create_group(c);
     for (unsigned i = 0; i < SIM_PROPOSERS && !c->broken; i++) {
         struct frontend *f = &c->frontend[i];
-        f->cluster = c;
-        f->index = i;
-        snprintf(f->host, sizeof f->host, "fe%u", i + 1);
-        snprintf(f->nbd_address, sizeof f->nbd_address, "fe%u:10809", i + 1);
-        snprintf(f->local_address, sizeof f->local_address, "unix:fe%u", i + 1);
-        snprintf(f->status_address, sizeof f->status_address, "fe%u:7001", i + 1);
-        make_uuid(&f->identity, 0xfe00 + i, seed);
         publish(c, ROLE_FRONTEND, &f->identity, f->host, f->status_address,
                 sizes->forwards && i < SIM_FRONTENDS ? f->nbd_address : "");
         f->kept_down = i >= SIM_FRONTENDS;

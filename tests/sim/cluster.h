@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A whole cluster in one world: replicas with their disks, front ends, faults. The object code is
- * the daemons'; only main() and the kernel are missing.
+/* The simulated daemons of a cluster. They run the product's code, and this module takes the place
+ * of their main() functions. Each formatted disk gets an identity that no other disk ever had.
  *
- * What always holds: the first SIM_REPLICAS nodes found the group. The others are spares: machines
- * without a disk until somebody puts one in. A disk that is formatted has an identity that no other
- * disk ever had. All processes share one address book. */
+ * Without managers, the first SIM_REPLICAS machines found the group SIM_GROUP, the others start
+ * without a disk, and all processes share one address book. A managed cluster starts empty, and
+ * managed/daemons.c gives each daemon its own book and address. */
 #ifndef QBD_TESTS_SIM_CLUSTER_H
 #define QBD_TESTS_SIM_CLUSTER_H
 
@@ -18,6 +18,9 @@
 #define SIM_FRONTENDS 2
 #define SIM_PROPOSERS \
     3 /* with the one that an operator's tool starts for a volume that nobody has */
+#define SIM_NODES_MAX 9     /* In a managed cluster. */
+#define SIM_PROPOSERS_MAX 6 /* Front ends and managers. */
+#define SIM_SHARDS 2
 #define SIM_GROUP 1
 #define STORAGE_NOTICED_NS \
     (3 * NS_PER_S) /* a replica may vote for this long after its storage has gone */
@@ -31,8 +34,8 @@ struct cluster;
 struct cluster_sizes {
     uint64_t volume_bytes, wal_bytes, extent_bytes;
     uint64_t unused_bytes; /* No client writes data to so many bytes at the volume's start. */
-    uint64_t capacity_bytes[SIM_NODES]; /* The limit for the extents of each shard, or 0. */
-    uint64_t host_bytes[SIM_NODES];     /* The space for extents in the host's file system, or 0. */
+    uint64_t capacity_bytes[SIM_NODES_MAX]; /* The limit for the extents of each shard, or 0. */
+    uint64_t host_bytes[SIM_NODES_MAX]; /* The space for extents in the host's file system, or 0. */
     bool two_index_pages;   /* meta is so large that its rows are in a second index page. */
     uint64_t created_bytes; /* the volume's size at first; 0: volume_bytes, which it may grow to */
     uint64_t overlay_bytes, map_cache_bytes, checkpoint_idle_ns; /* store_options */
@@ -40,24 +43,35 @@ struct cluster_sizes {
     uint64_t scrub_bytes_per_s, scrub_interval_ns;               /* 0: replicas do not scrub */
     uint64_t resync_ceiling_bytes_per_s;                         /* 0: the daemon's own */
     uint32_t lease_ms;                                           /* 0: drawn */
-    /* front ends and replicas have two reactors, and the volume is the second's; but on a disk that
-     * came later */
-    bool threads;
+    bool threads; /* Front ends and replicas have two reactors. */
+    bool managed;
     bool forwards; /* A standby finds the holder in the book, and forwards requests to it. */
     bool spares;   /* there are SIM_NODES machines, and voters may change */
 };
 
-/* One replica's host: its directory and disks live on, processes come and go. */
+/* The files of one shard of a replica. Each shard has a directory of its own. */
+struct sim_shard {
+    struct cluster *cluster;
+    struct machine *node;
+    unsigned index;
+    struct sim_dir *dir;
+};
+
+/* A replica's host, whose files outlast its processes. Its main shard has SIM_GROUP, if that
+ * exists, and suffers the faults of the disk. */
 struct machine {
     struct cluster *cluster;
     unsigned index;
     char host[16];
-    struct sim_dir *dir;         /* of the shard that has the group, and the superblock */
-    struct sim_dir *idle_dir;    /* of the other one, where there are two */
-    struct sim_reactor *reactor; /* of the shard that has the group; NULL: down */
+    struct sim_dir *dir;       /* of the main shard, and the superblock */
+    struct sim_dir *other_dir; /* of the other one, where there are two */
+    struct sim_reactor *first_reactor;
+    struct sim_reactor *reactor; /* of the main shard; NULL: down */
     struct replica *replica;     /* that shard */
     unsigned shard;              /* its number */
     struct shards shards;
+    struct sim_shard shard_at[SIM_SHARDS];
+    struct book *book;
     bool ready, paused;
     bool formatting; /* its reactor makes a data directory anew */
     bool replaced;  /* its disk is a new one since the group was founded, and nobody has asked it to
@@ -67,22 +81,26 @@ struct machine {
     struct uuid identity; /* of the one that it has */
     struct uuid member;   /* The identity of that disk's member of the group, present or future. */
     unsigned members;     /* The number of member identities that were drawn. */
-    char name[16], address[32];
+    char name[NAME_MAX_BYTES], address[32];
     bool refused;   /* it does not serve with this disk any more */
     bool went_back; /* It has failed the check of a stamp, and is `refused` as well. */
     bool io_failed; /* some operation on its disks failed: it may have set slabs aside for good */
     uint64_t storage_gone_ns; /* since when its process has been running without its storage; 0: the
                                  storage is there */
-    bool restart_planned;
     unsigned starts;
 };
 
+/* A process that can hold a volume: a front end, or a manager, which holds the catalog. */
 struct frontend {
     struct cluster *cluster;
     unsigned index;
     char host[16];
     struct uuid identity;
+    struct book *book;
+    const struct node *manager_node; /* NULL for a front end. */
+    struct manager *manager;
     char nbd_address[32], local_address[32], status_address[32];
+    char guests_address[32];           /* The unix socket for local guests. */
     struct sim_reactor *reactor;       /* NULL: down */
     struct sim_reactor *first_reactor; /* of the process */
     struct service *service;           /* that has the volume, on `reactor` */
@@ -96,7 +114,6 @@ struct frontend {
     uint32_t session; /* 0: not attached since its start or fencing */
     bool paused;
     bool draining; /* it was told to stop */
-    bool restart_planned;
 };
 
 struct cluster {
@@ -106,9 +123,16 @@ struct cluster {
     struct book *book;
     uint32_t lease_ms;
     struct membership hint; /* Front ends start with it. It may be outdated. */
-    struct machine node[SIM_NODES];
+    struct machine node[SIM_NODES_MAX];
     unsigned n_nodes;
-    struct frontend frontend[SIM_PROPOSERS];
+    struct frontend frontend[SIM_PROPOSERS_MAX];
+    unsigned n_frontends;
+    unsigned n_services; /* The first of them, which are restarted after a crash. */
+    /* The group that storms and scenes aim at, and the machines of three of its voters. */
+    struct {
+        uint64_t group;
+        unsigned replica[SIM_REPLICAS];
+    } focus;
     struct membership members; /* as the chosen log has it: the checkers keep it */
     struct membership founders;
     uint64_t said_done; /* The slot of the membership after the last finished move. */
@@ -139,6 +163,11 @@ struct cluster {
     bool (*on_node_failed)(void *user, struct machine *n, bool refused, int err, const char *what);
     /* Returns true if a fault may have removed durable state from the disk. */
     bool (*may_have_forgotten)(void *user, const struct machine *n);
+    /* These hooks are set only in a managed cluster. */
+    void (*on_listening)(void *user, const char *host, struct sim_reactor *first);
+    void (*on_went_back)(void *user, struct machine *n);
+    void (*on_sent)(void *user, const char *host, const struct segment *segs, unsigned n);
+    bool (*may_damage)(void *user); /* Returns true if all groups would survive a lost disk. */
     void *user;
     /* how often what was done */
     struct {
@@ -147,6 +176,26 @@ struct cluster {
     } count;
 };
 
+static inline unsigned cluster_n_shards(const struct cluster *c)
+{
+    return c->sizes.threads ? SIM_SHARDS : 1;
+}
+
+static inline const struct sim_shard *main_shard(const struct machine *n)
+{
+    return &n->shard_at[n->shard];
+}
+
+static inline const struct sim_shard *machine_shard_of(const struct machine *n, uint64_t group)
+{
+    return group ? &n->shard_at[shard_of_group(group, cluster_n_shards(n->cluster))]
+                 : main_shard(n);
+}
+
+/* Returns a cluster whose machines have no disks, and whose front ends do not run. */
+struct cluster *cluster_new_empty(struct sim_world *w, uint64_t seed,
+                                  const struct cluster_sizes *sizes, unsigned n_nodes,
+                                  unsigned n_frontends);
 /* Formats the disks, starts the replicas, creates the group, starts the front ends. */
 struct cluster *cluster_new(struct sim_world *w, uint64_t seed, const struct cluster_sizes *sizes);
 void cluster_free(struct cluster *c);
@@ -162,6 +211,12 @@ void cluster_restore_storage(struct machine *n);
 void cluster_lose_disk(struct machine *n);
 /* A machine without a disk gets one: formatted under a new identity, then its replica starts. */
 void cluster_new_disk(struct machine *n);
+/* Copies all files of a replica. Its process must be down when they are restored. */
+struct disk_backup {
+    struct sim_dir *shard[SIM_SHARDS];
+};
+void cluster_back_up(const struct machine *n, struct disk_backup *ret);
+void cluster_restore(struct machine *n, const struct disk_backup *backup);
 /* Draws the identity for the next member on the machine's disk. */
 void cluster_draw_member(struct machine *n);
 /* In these voters a replica with this disk has a vote. */

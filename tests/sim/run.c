@@ -273,7 +273,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     if (!r.cluster->broken)
         r.checks = checks_new(r.cluster);
     workload_start(&r);
-    guests_start(&r);
+    guests_start(&r, "vol0", r.scale.sizes.unused_bytes / BLOCK_SIZE);
     faults_start(&r);
     side_groups_start(&r);
     snapshot_work_start(&r);
@@ -295,7 +295,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     snapshot_work_free(&r);
     workload_free(&r);
     side_groups_free(&r);
-    checks_free(r.checks);
+    sim_set_tap(r.world, NULL);
     cluster_free(r.cluster);
     sim_world_free(r.world);
     faults_free(&r);

@@ -48,6 +48,7 @@ struct trial {
     struct snapshot_work *snapshots; /* NULL: no snapshot is taken */
     struct guests *guests;           /* NULL in other scenarios than `guests`. */
     struct status_check *status;
+    struct managed *managed; /* NULL without managers. With them, `workload` is NULL. */
     unsigned n_tools;
     uint32_t n_clients; /* connections that ask; may be made smaller between workload_draw() and
                            workload_start() */
@@ -95,6 +96,8 @@ void fault_tell(struct trial *r, const char *fmt, ...) PRINTF_LIKE(2, 3);
 
 void faults_draw(struct trial *r);
 void faults_start(struct trial *r);
+/* Ends the present faults, except for lasting damage. More faults may follow. */
+void faults_end_outages(struct trial *r);
 /* The last fault is over: links are whole, everything runs. */
 void faults_stop(struct trial *r);
 void faults_fill_result(const struct trial *r, struct run_result *ret);

@@ -12,18 +12,19 @@
 #include "tests/sim/checks/internal.h"
 
 #define AUDIT_FAIL(a, fmt, ...)                                                         \
-    CK_FAIL((a)->view->ck, "%s: audit of checkpoint %llu: " fmt, (a)->view->node->host, \
+    CK_FAIL((a)->disk->ck, "%s: audit of checkpoint %llu: " fmt, (a)->disk->node->host, \
             LLU((a)->root->checkpoint), __VA_ARGS__)
 
 /* During a run, each root reads another part of the data. */
 #define DATA_SAMPLE 64u
 
 struct audit {
-    struct ck_view *view;
+    struct ck_disk *disk;
     const struct root *root;
     bool thorough;
     const struct region_row *row;
     const struct group_page *group; /* The owner of the current row, or NULL if it is damaged. */
+    struct ck_view *member;         /* Of that group, or NULL. */
     const struct model *model; /* Of that group, or NULL if the checkers do not know its log. */
     /* The slots of the first and the last view that see the current version, or 0. */
     uint64_t first_view, last_view;
@@ -34,13 +35,11 @@ struct audit {
     const struct bitmap_page *bitmap;
     uint32_t zone;                        /* Of `bitmap`. */
     uint64_t present[REGION_CHUNKS / 64]; /* The chunks that the current row's pages have. */
-    /* For each model, the chunks that are present or stale. */
-    uint64_t seen[MODEL_VOLUMES_MAX][REGION_CHUNKS / 64];
 };
 
 static const struct bitmap_page *bitmap_of(struct audit *a, uint32_t zone)
 {
-    const struct machine *n = a->view->node;
+    const struct sim_shard *n = a->disk->shard;
     if (!a->bitmap || a->zone != zone)
         a->bitmap = image_meta_page(n, a->root, meta_bitmap_page0(&n->cluster->geometry) + zone);
     a->zone = zone;
@@ -59,31 +58,30 @@ static bool may_share(const struct audit *a, const struct image_item *item,
     return item->level == IMAGE_BLOCK && o->use != CK_MAP && o->block == item->block &&
            pointer_equal(&o->pointer, item->pointer) &&
            ((item->older && pointer_equal(item->older, item->pointer)) || is_stale(item) ||
-            a->view->damaged || a->view->node->io_failed);
+            a->disk->damaged || a->disk->node->io_failed);
 }
 
 static void take_place(struct audit *a, const struct image_item *item)
 {
     uint64_t place = item->pointer->place;
-    if (place / ZONE_BLOCKS >= a->view->ck->cluster->geometry.bitmap_pages) {
+    if (place / ZONE_BLOCKS >= a->disk->ck->cluster->geometry.bitmap_pages) {
         AUDIT_FAIL(a, "place %llu does not exist", LLU(place));
         return;
     }
-    struct ck_owner *o = ck_owner(a->view, place);
+    struct ck_owner *o = ck_owner(a->disk, place);
     const struct bitmap_page *bitmap = bitmap_of(a, (uint32_t)(place / ZONE_BLOCKS));
     a->head_places += item->level == IMAGE_BLOCK && item->until == IMAGE_HEAD;
-    if (o->audit == a->view->audits) {
+    if (o->audit == a->disk->audits) {
         if (!may_share(a, item, o))
             AUDIT_FAIL(a, "place %llu is used twice", LLU(place));
         return;
     }
     if (bitmap && !(bitmap->slab[place % ZONE_BLOCKS / SLAB_BLOCKS] >> place % SLAB_BLOCKS & 1))
         AUDIT_FAIL(a, "place %llu is used, and the bitmap says that it is free", LLU(place));
-    *o = (struct ck_owner){.audit = a->view->audits,
+    *o = (struct ck_owner){.audit = a->disk->audits,
                            .checkpoint = a->root->checkpoint,
-                           .use = item->level != IMAGE_BLOCK       ? CK_MAP
-                                  : a->model == a->view->ck->model ? CK_DATA
-                                                                   : CK_SIDE_DATA,
+                           .use = item->level != IMAGE_BLOCK ? CK_MAP : CK_DATA,
+                           .member = a->member,
                            .block = item->block,
                            .pointer = *item->pointer};
     a->n_places++;
@@ -102,7 +100,7 @@ static void audit_in_view(struct audit *a, const struct image_item *item, uint64
         AUDIT_FAIL(a,
                    "block %llu of %s has checksum %08x at slot %llu, and the front end's is %08x",
                    LLU(item->block), a->model->membership.label.name, crc, LLU(slot), want);
-    if (model_block(a->model, item->block) &&
+    if ((v || model_in_range(a->model, item->block)) &&
         (p->birth < (v ? v->lowest_birth : 0) || p->birth > (v ? v->slot : 0) ||
          (v && v->has_data) != (p->state == POINTER_DATA)))
         AUDIT_FAIL(a, "block %llu of %s has the birth %llu at slot %llu, and slot %llu has set it",
@@ -112,17 +110,18 @@ static void audit_in_view(struct audit *a, const struct image_item *item, uint64
 
 static void audit_data(struct audit *a, const struct image_item *item)
 {
-    const struct ck_view *v = a->view;
+    const struct ck_disk *disk = a->disk;
     const struct model *m = a->model;
     uint64_t birth = item->pointer->birth;
-    if (v->damaged || (!a->thorough && (item->block + a->root->checkpoint * 7) % DATA_SAMPLE != 0))
+    if (disk->damaged ||
+        (!a->thorough && (item->block + a->root->checkpoint * 7) % DATA_SAMPLE != 0))
         return;
     /* The place may hold the data of a newer entry, or a torn write of it. */
     const struct model_version *newest = model_version_at(m, item->block, m->chosen);
     if (newest && newest->slot > a->group->applied.slot &&
         !model_version_is_held(m, item->block, birth, m->chosen))
         return;
-    const void *data = image_block(v->node, item->pointer->place);
+    const void *data = image_block(disk->shard, item->pointer->place);
     if (!data || crc32c(data, BLOCK_SIZE) != item->pointer->crc)
         AUDIT_FAIL(a, "the durable data of block %llu of %s, born at %llu, does not match its CRC",
                    LLU(item->block), m->membership.label.name, LLU(birth));
@@ -135,14 +134,13 @@ static void audit_block(struct audit *a, const struct image_item *item)
     if (!a->model || a->last_view == 0 || p->state == POINTER_LOST || p->state == POINTER_UNKNOWN ||
         (is_stale(item) && p->birth <= a->group->resync_start))
         return;
-    a->view->ck->stats.audited_blocks++;
     audit_in_view(a, item, a->last_view);
     if (p->birth > a->first_view)
         audit_in_view(a, item, a->first_view);
     if (p->state != POINTER_DATA)
         return;
     if (older && older->state == POINTER_DATA && older->birth == p->birth && older->crc == p->crc &&
-        older->place != p->place && !a->view->damaged)
+        older->place != p->place && !a->disk->damaged)
         AUDIT_FAIL(a, "block %llu with the birth %llu is stored twice", LLU(item->block),
                    LLU(p->birth));
     audit_data(a, item);
@@ -170,12 +168,13 @@ static void find_views(struct audit *a, const struct image_item *item)
 }
 
 /* The walk leaves out the chunks that the map lacks. No chosen entry may have put data there. */
-static void audit_absent_chunks(struct audit *a, const struct group_page *g, unsigned volume)
+static void audit_absent_chunks(struct audit *a, const struct group_page *g,
+                                const struct ck_view *v)
 {
-    const struct models *all = &a->view->ck->models;
-    const struct model *m = all->volume[volume];
+    const struct model *m = v->group->model;
+    const struct models *all = m->all;
     for (uint64_t block = all->first_block; block < all->end_block; block++) {
-        if (bit_get(a->seen[volume], block / CHUNK_BLOCKS - all->first_block / CHUNK_BLOCKS))
+        if (bit_get(v->audited_chunks, block / CHUNK_BLOCKS - all->first_block / CHUNK_BLOCKS))
             block += CHUNK_BLOCKS - 1 - block % CHUNK_BLOCKS;
         else if (model_lowest_birth(m, block, g->applied.slot) != 0)
             AUDIT_FAIL(a, "block %llu of %s is set at slot %llu, and the map lacks its chunk",
@@ -185,16 +184,16 @@ static void audit_absent_chunks(struct audit *a, const struct group_page *g, uns
 
 /* ---- rows and pages ---- */
 
-static void note_chunks(struct audit *a, const struct region_row *row, unsigned volume)
+static void note_chunks(struct audit *a, const struct region_row *row)
 {
-    const struct models *all = &a->view->ck->models;
+    const struct models *all = a->model->all;
     uint64_t first = all->first_block / CHUNK_BLOCKS;
     for (uint64_t chunk = first; chunk * CHUNK_BLOCKS < all->end_block; chunk++) {
         unsigned i = chunk % REGION_CHUNKS;
         assert(chunk - first < REGION_CHUNKS);
         if (chunk / REGION_CHUNKS == row->region &&
             (bit_get(row->present, i) || bit_get(row->stale, i)))
-            bit_set(a->seen[volume], chunk - first);
+            bit_set(a->member->audited_chunks, chunk - first);
     }
 }
 
@@ -208,9 +207,8 @@ static void end_row(struct audit *a)
 
 static void audit_row(struct audit *a, const struct image_item *item)
 {
-    const struct models *all = &a->view->ck->models;
     const struct region_row *row = item->row;
-    const struct group_page *g = image_meta_page(a->view->node, a->root, row->group_page);
+    const struct group_page *g = image_meta_page(a->disk->shard, a->root, row->group_page);
     bool live = g && !(g->flags & GROUP_FLAG_DROPPED);
     end_row(a);
     a->row = row;
@@ -218,11 +216,10 @@ static void audit_row(struct audit *a, const struct image_item *item)
     a->model = NULL;
     a->counted_heads += row->used_blocks;
     a->counted_places += row->used_blocks + row->snapshot_blocks;
-    for (unsigned i = 0; i < all->n && live; i++) {
-        if (all->volume[i]->group == g->group && !all->stale) {
-            a->model = all->volume[i];
-            note_chunks(a, row, i);
-        }
+    a->member = live ? ck_view_of_page(a->disk, g) : NULL;
+    if (a->member && !a->member->group->model->all->stale) {
+        a->model = a->member->group->model;
+        note_chunks(a, row);
     }
     if (g && g->group == 0)
         AUDIT_FAIL(a, "region %u belongs to the free page %u", row->region, row->group_page);
@@ -240,7 +237,7 @@ static void audit_page(struct audit *a, const struct image_item *item)
     for (unsigned i = 0; item->page && i < PAGE_POINTERS; i++)
         birth = birth > item->page->pointer[i].birth ? birth : item->page->pointer[i].birth;
     a->complete &= item->page != NULL;
-    if (!item->page && !a->view->damaged)
+    if (!item->page && !a->disk->damaged)
         AUDIT_FAIL(a, "the page of the map at place %llu is not durable",
                    LLU(item->pointer->place));
     bool is_bound = item->level == IMAGE_LEAF && item->until != IMAGE_HEAD;
@@ -269,13 +266,13 @@ static void on_item(void *user, const struct image_item *item)
 static void audit_totals(struct audit *a)
 {
     uint64_t allocated = 0, known = a->n_places + a->root->retired_blocks;
-    for (uint32_t zone = 0; zone < a->view->ck->cluster->geometry.bitmap_pages; zone++)
+    for (uint32_t zone = 0; zone < a->disk->ck->cluster->geometry.bitmap_pages; zone++)
         allocated += bits_count((const void *)bitmap_of(a, zone), ZONE_BLOCKS);
     bool leaks = a->root->replaced_pages > 0;
-    if (leaks && !a->view->damaged && !a->view->node->io_failed)
+    if (leaks && !a->disk->damaged && !a->disk->node->io_failed)
         AUDIT_FAIL(a, "%u pages of the map were replaced on an intact disk",
                    a->root->replaced_pages);
-    if (a->root->retired_blocks > 0 && !a->view->node->io_failed)
+    if (a->root->retired_blocks > 0 && !a->disk->node->io_failed)
         AUDIT_FAIL(a, "%llu blocks are retired, and no write has failed",
                    LLU(a->root->retired_blocks));
     if (leaks ? allocated < known : allocated != known)
@@ -290,7 +287,7 @@ static void audit_totals(struct audit *a)
 static void audit_table(struct audit *a, const struct group_page *g, const struct model *m)
 {
     const struct group_table *table;
-    const char *wrong = image_table(a->view->node, g, &table)
+    const char *wrong = image_table(a->disk->shard, g, &table)
                             ? model_compare_table(m, g->applied.slot, table)
                             : NULL;
     if (wrong)
@@ -298,7 +295,7 @@ static void audit_table(struct audit *a, const struct group_page *g, const struc
                    wrong);
 }
 
-static void audit_group(struct audit *a, const struct group_page *g, unsigned volume)
+static void audit_group(struct audit *a, const struct group_page *g, const struct ck_view *v)
 {
     bool needs_resync = g->flags & GROUP_FLAG_NEEDS_RESYNC, begun = g->since != GROUP_SINCE_NONE;
     if (g->resync_start > g->applied.slot ||
@@ -306,40 +303,42 @@ static void audit_group(struct audit *a, const struct group_page *g, unsigned vo
         AUDIT_FAIL(a, "resync began at %llu since %llu, at slot %llu%s: impossible",
                    LLU(g->resync_start), LLU(g->since), LLU(g->applied.slot),
                    needs_resync ? "" : ", complete");
-    if (a->view->ck->models.stale)
+    if (v->group->model->all->stale)
         return;
-    audit_absent_chunks(a, g, volume);
-    audit_table(a, g, a->view->ck->models.volume[volume]);
+    audit_absent_chunks(a, g, v);
+    audit_table(a, g, v->group->model);
 }
 
-void ck_audit_root(struct ck_view *v, const struct root *r, bool thorough)
+void ck_audit_root(struct ck_disk *disk, const struct root *r, bool thorough)
 {
-    struct audit a = {.view = v, .root = r, .thorough = thorough, .complete = true};
-    v->audits++;
-    image_walk(v->node, r, on_item, &a);
+    struct audit a = {.disk = disk, .root = r, .thorough = thorough, .complete = true};
+    disk->audits++;
+    ck_for_each_view(v, disk)
+        memset(v->audited_chunks, 0, sizeof v->audited_chunks);
+    image_walk(disk->shard, r, on_item, &a);
     end_row(&a);
-    if (!image_is_whole(v->node, r)) {
-        if (!v->damaged)
+    if (!image_is_whole(disk->shard, r)) {
+        if (!disk->damaged)
             AUDIT_FAIL(&a, "%s", "a page of meta is not durable");
         return;
     }
-    for (unsigned i = 0; i < v->ck->models.n; i++) {
-        const struct group_page *g = image_group(v->node, r, v->ck->models.volume[i]->group);
-        if (g)
-            audit_group(&a, g, i);
-        else if (i == 0 && v->created && !v->damaged && r->tail_lsn > v->created_lsn)
-            AUDIT_FAIL(&a, "%s", "the group has no page");
+    ck_for_each_view(v, disk) {
+        const struct group_page *g = image_group(disk->shard, r, v->group->id);
+        if (ck_view_of_page(disk, g))
+            audit_group(&a, g, v);
+        else if (ck_is_followed(v) && !v->dropped && !disk->damaged && r->tail_lsn > v->created_lsn)
+            AUDIT_FAIL(&a, "group %llu has no page", LLU(v->group->id));
     }
     if (a.complete)
         audit_totals(&a);
 }
 
-void ck_audit_view(struct ck_view *v)
+void ck_audit_disk(struct ck_disk *disk)
 {
-    ck_look_at_root(v);
-    const struct root *r = image_root(v->meta);
+    ck_look_at_root(disk);
+    const struct root *r = image_root(disk->meta);
     if (r)
-        ck_audit_root(v, r, true);
-    else if (!v->damaged)
-        CK_FAIL(v->ck, "%s: audit: no root is valid", v->node->host);
+        ck_audit_root(disk, r, true);
+    else if (!disk->damaged)
+        CK_FAIL(disk->ck, "%s: audit: no root is valid", disk->node->host);
 }

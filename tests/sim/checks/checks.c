@@ -6,10 +6,10 @@
 #include <stdlib.h>
 
 #include "base/util/crc32c.h"
-#include "replica/replica_internal.h"
 #include "tests/sim/checks/internal.h"
 
 #define SAMPLE_NS (20 * NS_PER_MS)
+#define MANAGED_SAMPLE_NS (250 * NS_PER_MS) /* These runs are longer and have longer leases. */
 
 /* ---- frames ---- */
 
@@ -24,7 +24,7 @@ static void take_frame(struct checks *ck, struct ck_stream *s, const char *host,
     const struct wire_header *h = (const void *)frame;
     s->skip = h->payload_len;
     s->have = 0;
-    ck_message(ck, host, s->conn, h, frame + sizeof *h);
+    ck_message(ck, host, s, h, frame + sizeof *h);
 }
 
 static void stream_reserve(struct ck_stream *s, uint32_t need)
@@ -83,44 +83,44 @@ static void stream_feed(struct checks *ck, struct ck_stream *s, const char *host
     }
 }
 
-/* Returns the index of the replica with this address, or SIM_NODES. */
-static unsigned node_at(const struct checks *ck, const char *address)
-{
-    for (unsigned i = 0; i < ck->cluster->n_nodes; i++)
-        if (strcmp(ck->cluster->node[i].address, address) == 0)
-            return i;
-    return SIM_NODES;
-}
-
 static void on_sent(void *user, const char *host, uint32_t conn, const char *address,
                     const struct segment *segs, unsigned n)
 {
     struct checks *ck = user;
+    const struct cluster *c = ck->cluster;
     struct ck_stream *s = &ck->stream[conn % CK_STREAMS];
     if (s->conn !=
         conn) { /* numbers are not used again; so many connections do not live at a time */
         s->conn = conn;
         s->have = s->skip = 0;
-        s->node = node_at(ck, address);
-        s->foreign = s->node == SIM_NODES;
+        s->node = s->sender = NULL;
+        for (const struct machine *x = c->node; x < c->node + c->n_nodes; x++) {
+            if (strcmp(x->address, address) == 0)
+                s->node = x;
+            if (strcmp(x->host, host) == 0)
+                s->sender = x;
+        }
+        s->foreign = !s->node;
     }
     for (unsigned i = 0; i < n && !s->foreign; i++)
         stream_feed(ck, s, host, segs[i].ptr, segs[i].len);
+    if (c->on_sent)
+        c->on_sent(c->user, host, segs, n);
 }
 
 /* ---- writes ---- */
 
-/* Returns the view of the replica that has this disk, or NULL if the disk is not watched. */
-static struct ck_view *view_of_disk(struct checks *ck, const struct sim_disk *d)
+/* Returns NULL if the file belongs to no disk that the checkers follow. */
+static struct ck_disk *disk_of_file(struct checks *ck, const struct sim_disk *d)
 {
     for (unsigned i = 0; i < ck->cluster->n_nodes && !ck->cluster->broken; i++) {
         const struct machine *n = &ck->cluster->node[i];
-        if (n->dir != sim_disk_dir(d) || n->formatting)
+        const struct sim_shard *shard = &n->shard_at[n->shard_at[0].dir != sim_disk_dir(d)];
+        if (shard->dir != sim_disk_dir(d) || n->formatting)
             continue;
-        struct ck_view *v = ck_view_of(ck, i);
-        ck_view_alive(v);
-        ck_further_follow(ck, n);
-        return v->gone ? NULL : v;
+        struct ck_disk *disk = ck_disk_of(ck, shard);
+        ck_note_process(disk);
+        return disk->gone ? NULL : disk;
     }
     return NULL;
 }
@@ -128,23 +128,23 @@ static struct ck_view *view_of_disk(struct checks *ck, const struct sim_disk *d)
 static void on_written(void *user, struct sim_disk *d, uint64_t off, const uint8_t *data,
                        uint64_t len, unsigned flags)
 {
-    struct ck_view *v = view_of_disk(user, d);
-    if (!v)
+    struct ck_disk *disk = disk_of_file(user, d);
+    if (!disk)
         return;
-    ck_sample_tail(v);
-    if (d == v->wal)
-        ck_wal_written(v, data, len);
-    else if (d == v->meta && off < 2 * BLOCK_SIZE)
-        ck_look_at_root(v); /* Each root is checked before the next is written. */
+    ck_sample_tail(disk);
+    if (d == disk->wal)
+        ck_wal_written(disk, data, len);
+    else if (d == disk->meta && off < 2 * BLOCK_SIZE)
+        ck_look_at_root(disk); /* Each root is checked before the next is written. */
     else if (image_is_extent(d))
-        ck_extent_written(v, d, off, data, len, flags);
+        ck_extent_written(disk, d, off, data, len, flags);
 }
 
 static void on_discarded(void *user, struct sim_disk *d, uint64_t off, uint64_t len)
 {
-    struct ck_view *v = view_of_disk(user, d);
-    if (v)
-        ck_extent_discarded(v, d, off, len);
+    struct ck_disk *disk = disk_of_file(user, d);
+    if (disk)
+        ck_extent_discarded(disk, d, off, len);
 }
 
 /* ---- what a client was told ---- */
@@ -177,11 +177,10 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
             whole && write ? whole_block(q, block * BLOCK_SIZE - q->offset) : NULL;
         bool known = data || (whole && !write);
         uint32_t crc = data ? crc32c(data, BLOCK_SIZE) : CRC32C_ZERO_BLOCK;
-        const struct model_block *b = model_block(ck->model, block);
+        const struct model_block *b = model_block(ck->first->model, block);
         bool found = false;
         for (uint32_t i = b->n; i-- > 0 && b->version[i].chosen_ns >= began_ns && !found;)
             found = !known || b->version[i].crc == crc;
-        ck->stats.answered_blocks++;
         if (!found) {
             CK_FAIL(ck,
                     "durability: a client is told that its write of block %llu is done, and no "
@@ -194,30 +193,16 @@ void checks_answered(struct checks *ck, const struct export_request *q, uint64_t
 
 /* ---- life ---- */
 
-/* Unless damage goes beyond a minority, no replica forgets an acknowledgement, so every report of a
- * contradiction is a false alarm. */
-static void sample_divergence(struct checks *ck)
-{
-    for (unsigned i = 0; i < ck->cluster->n_nodes && !ck->cluster->beyond; i++) {
-        const struct machine *n = &ck->cluster->node[i];
-        const struct replica_group *g =
-            n->ready && n->replica ? replica_find_group(n->replica, SIM_GROUP) : NULL;
-        if (g && (g->divergence.frontend_slot != 0 ||
-                  store_divergence(n->replica->store, SIM_GROUP)->n_peers > 0))
-            CK_FAIL(ck, "divergence: %s reports a contradiction, and all committed logs agree",
-                    n->host);
-    }
-}
-
 static void sample(void *user)
 {
     struct checks *ck = user;
     if (ck->cluster->broken || ck->over)
         return;
     ck_sample_memory(ck);
-    ck_sample_leases(ck);
-    sample_divergence(ck);
-    sim_at(ck->cluster->world, sim_now(ck->cluster->world) + SAMPLE_NS, sample, ck);
+    for (struct ck_group *grp = ck->volumes; grp; grp = grp->next)
+        ck_sample_leases(grp);
+    uint64_t ns = ck->cluster->sizes.managed ? MANAGED_SAMPLE_NS : SAMPLE_NS;
+    sim_at(ck->cluster->world, sim_now(ck->cluster->world) + ns, sample, ck);
 }
 
 struct checks *checks_new(struct cluster *c)
@@ -228,11 +213,9 @@ struct checks *checks_new(struct cluster *c)
     ck->models = (struct models){.cluster = c,
                                  .first_block = c->sizes.unused_bytes / BLOCK_SIZE,
                                  .end_block = c->sizes.volume_bytes / BLOCK_SIZE};
-    ck->model = models_add(&ck->models, SIM_GROUP, &c->members, NULL);
-    ck->members[0].m = c->members;
-    ck->n_members = 1;
-    for (unsigned i = 0; i < SIM_REPLICAS; i++)
-        ck_view_of(ck, i);
+    sim_bury(ck);
+    if (!c->sizes.managed)
+        ck->first = ck_note_volume(ck, SIM_GROUP, &c->members, c->members.size_blocks);
     struct sim_tap tap = {
         .sent = on_sent, .written = on_written, .discarded = on_discarded, .user = ck};
     sim_set_tap(c->world, &tap);
@@ -240,92 +223,104 @@ struct checks *checks_new(struct cluster *c)
     return ck;
 }
 
+static struct ck_disk *main_disk(struct checks *ck, unsigned node)
+{
+    return ck_disk_of(ck, main_shard(&ck->cluster->node[node]));
+}
+
+/* Returns the machine's present member of the first volume, or NULL. */
+static const struct ck_view *first_view(const struct ck_disk *disk)
+{
+    const struct ck_view *v = ck_view_on(disk, SIM_GROUP);
+    return v && uuid_equal(&v->identity, &disk->node->member) ? v : NULL;
+}
+
 void checks_damage(struct checks *ck, unsigned node)
 {
-    if (!ck)
-        return;
-    struct ck_view *v = ck_view_of(ck, node);
-    ck_look_at_root(v); /* The damage may hit a root that the checker has not seen yet. */
-    v->damaged = true;
+    for (unsigned i = 0; ck && i < cluster_n_shards(ck->cluster); i++) {
+        struct ck_disk *disk = ck_disk_of(ck, &ck->cluster->node[node].shard_at[i]);
+        ck_look_at_root(disk); /* The damage may hit a root that the checker has not seen yet. */
+        disk->damaged = true;
+    }
+}
+
+void checks_restored(struct checks *ck, unsigned node)
+{
+    for (unsigned i = 0; i < cluster_n_shards(ck->cluster); i++)
+        ck_disk_of(ck, &ck->cluster->node[node].shard_at[i])->damaged = true;
 }
 
 void checks_state_lost(struct checks *ck, unsigned node, const char *how)
 {
-    struct ck_view *v = ck_view_of(ck, node);
-    v->lost = how;
-    v->damaged = v->gone = true;
+    struct ck_disk *disk = main_disk(ck, node);
+    disk->lost = how;
+    disk->damaged = disk->gone = true;
 }
 
 bool checks_is_damaged(struct checks *ck, unsigned node)
 {
-    const struct ck_view *v = ck->of_node[node];
-    return v && v->disk == ck->cluster->node[node].disks && v->damaged;
+    const struct machine *n = &ck->cluster->node[node];
+    const struct ck_disk *disk = ck->disk[node][n->shard];
+    return disk && disk->number == n->disks && disk->damaged;
 }
 
 uint64_t checks_durable_commit(struct checks *ck, unsigned node)
 {
-    struct ck_view *v = ck_view_of(ck, node);
-    ck_view_advance(v);
-    return v->commit;
+    struct ck_disk *disk = main_disk(ck, node);
+    ck_advance(disk);
+    return first_view(disk) ? first_view(disk)->commit : 0;
 }
 
 bool checks_member_is_gone(struct checks *ck, unsigned node)
 {
-    struct ck_view *v = ck_view_of(ck, node);
-    ck_look_at_root(v);
-    const struct root *root = image_root(v->meta);
+    struct ck_disk *disk = main_disk(ck, node);
+    ck_look_at_root(disk);
+    const struct root *root = image_root(disk->meta);
     for (uint32_t page = 0; root && page < ck->cluster->geometry.group_pages; page++) {
-        const struct group_page *g = image_meta_page(v->node, root, page);
+        const struct group_page *g = image_meta_page(disk->shard, root, page);
         if (g && g->group == SIM_GROUP)
             return false;
     }
-    return v->dropped && root;
+    return first_view(disk) && first_view(disk)->dropped && root;
 }
 
-/* The new view continues to read the WAL where the old view has stopped. */
-void checks_new_member(struct checks *ck, unsigned node)
+void checks_voters_know(struct checks *ck, uint64_t group, const struct membership *m)
 {
-    struct ck_view *old = ck_view_of(ck, node);
-    old->gone = true;
-    ck->of_node[node] = NULL;
-    struct ck_view *v = ck_view_of(ck, node);
-    v->lsn = old->lsn;
-    v->seq = old->seq;
-    v->prev_lsn = old->prev_lsn;
-    v->prev_crc = old->prev_crc;
-    v->incarnation = old->incarnation;
-    v->start_lsn = old->start_lsn;
-    v->want_start = old->want_start;
-    v->has_side_group = old->has_side_group;
-    v->damaged = old->damaged;
-    ck_look_at_root(v);
-}
-
-void checks_voters_know(struct checks *ck, const struct membership *m)
-{
+    const struct ck_group *grp = ck_find_volume(ck, group);
     unsigned know = 0;
-    for (unsigned i = 0; i < m->n_voters; i++) {
-        const struct machine *n = cluster_node_of(ck->cluster, &m->voter[i]);
-        struct ck_view *v = n ? ck_view_of(ck, n->index) : NULL;
-        if (v)
-            ck_look_at_root(v);
-        know += !v || v->damaged || v->commit >= m->slot;
+    if (ck->over || grp->forked)
+        return;
+    for (unsigned i = 0; i < grp->n_views; i++) {
+        const struct ck_view *v = grp->view[i];
+        if (!membership_has_voter(m, &v->identity))
+            continue;
+        ck_look_at_root(v->disk);
+        know += ck_is_gone(v) || v->disk->damaged || v->commit >= m->slot;
     }
-    if (know < quorum_size(m->n_voters) && !ck->over)
-        CK_FAIL(ck, "membership: an order is done, and %u of %u voters durably know slot %llu",
-                know, m->n_voters, LLU(m->slot));
+    if (know < quorum_size(m->n_voters))
+        GROUP_FAIL(grp, "membership: an order is done, and %u of %u voters durably know slot %llu",
+                   know, m->n_voters, LLU(m->slot));
 }
 
 void checks_audit(struct checks *ck)
 {
-    if (!ck || ck->over)
-        return;
-    for (unsigned i = 0; i < ck->n_views && !ck->cluster->broken; i++) {
-        ck_view_advance(ck->view[i]);
-        if (!ck->cluster->broken && !ck->view[i]->gone &&
-            (ck->view[i]->created || (ck->models.n > 1 && !ck->view[i]->node->formatting)))
-            ck_audit_view(ck->view[i]);
+    for (unsigned i = 0; ck && !ck->over && i < ck->cluster->n_nodes; i++) {
+        for (unsigned k = 0; k < SIM_SHARDS && !ck->cluster->broken; k++) {
+            struct ck_disk *disk = ck->disk[i][k];
+            if (disk)
+                ck_advance(disk);
+            if (disk && disk->views && !disk->gone && !ck->cluster->broken)
+                ck_audit_disk(disk);
+        }
     }
+}
+
+bool ck_has_snapshots(const struct checks *ck)
+{
+    for (unsigned i = 0; i < ck->models.n; i++)
+        if (ck->models.volume[i]->n_snapshots > 0)
+            return true;
+    return false;
 }
 
 struct models *checks_models(struct checks *ck)
@@ -333,32 +328,8 @@ struct models *checks_models(struct checks *ck)
     return &ck->models;
 }
 
-const struct checks_stats *checks_stats(const struct checks *ck)
-{
-    return &ck->stats;
-}
-
 void checks_end(struct checks *ck)
 {
     ck->over = true;
     sim_set_tap(ck->cluster->world, NULL);
-}
-
-void checks_free(struct checks *ck)
-{
-    if (!ck)
-        return;
-    sim_set_tap(ck->cluster->world, NULL);
-    for (unsigned i = 0; i < CK_STREAMS; i++)
-        free(ck->stream[i].buf);
-    for (unsigned i = 0; i < ck->n_views; i++) {
-        free(ck->view[i]->slot);
-        free(ck->view[i]->owner);
-        free(ck->view[i]->reference);
-        free(ck->view[i]);
-    }
-    ck_slots_free(ck);
-    ck_further_free(ck);
-    models_free(&ck->models);
-    free(ck);
 }

@@ -2,7 +2,7 @@
 /*
  * The checkers are independent of the code under test. They watch what processes send and write,
  * read the disks with their own reader, and keep a model of the chosen entries. They check the
- * invariants in docs/internals/consistency.md:
+ * invariants in docs/internals/consistency.md, for every group and every shard:
  *
  * - A name (slot, e) has one value, which e's proposer proposed first. A slot has one chosen value,
  *   and every replica commits, applies or resyncs only that value.
@@ -41,9 +41,8 @@
 
 struct checks;
 
-/* From now on. Before the group's first message. */
+/* Call it before the first proposal. The memory is dropped with the run. */
 struct checks *checks_new(struct cluster *c);
-void checks_free(struct checks *ck); /* NULL is fine */
 /* Nothing is watched or sampled any more. */
 void checks_end(struct checks *ck);
 
@@ -61,23 +60,16 @@ bool checks_is_damaged(struct checks *ck, unsigned node);
 uint64_t checks_durable_commit(struct checks *ck, unsigned node);
 /* Returns true if the disk has durably dropped its member and freed all of its space. */
 bool checks_member_is_gone(struct checks *ck, unsigned node);
-/* After that, starts to follow the disk's next member. */
-void checks_new_member(struct checks *ck, unsigned node);
+/* The machine's new disk is an older image of some disk. It counts as damaged. */
+void checks_restored(struct checks *ck, unsigned node);
 /* A holder reports that these voters are in force. A majority of them must know that durably.
  */
-void checks_voters_know(struct checks *ck, const struct membership *m);
+void checks_voters_know(struct checks *ck, uint64_t group, const struct membership *m);
 /* The replicas' disks as they stand, read independently: maps, bitmap, checksums. For the end of a
  * run, while the processes run or after. */
 void checks_audit(struct checks *ck);
 
 /* Returns the model of all volumes (model.h). */
 struct models *checks_models(struct checks *ck);
-
-struct checks_stats {
-    uint64_t resync_starts, memberships, resync_blocks;
-    uint64_t messages, accepts, acknowledged, chosen, durable_batches, data_blocks, read_sessions,
-        extent_blocks, roots, audited_blocks, answered_blocks, resyncs;
-};
-const struct checks_stats *checks_stats(const struct checks *ck);
 
 #endif

@@ -2,98 +2,161 @@
 /* What a replica may write to its extents, and what it may return to the host. audit.c notes what
  * the durable root uses each place for, and wal.c notes the slabs that the durable log refers to.
  */
+#include <stdlib.h>
+
+#include "base/io/error.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
-#include "replica/replica_internal.h"
-#include "replica/store/common/util.h"
 #include "tests/sim/checks/internal.h"
-#include "tests/sim/workload/side_groups.h"
-
-#define VIEW_FAIL(v, fmt, ...) CK_FAIL((v)->ck, "%s: " fmt, (v)->node->host, __VA_ARGS__)
 
 /* A block that is about to be written. */
 struct written {
     uint64_t place;
     uint32_t crc;
     enum ck_use use;
-    uint32_t slot;   /* For CK_DATA: the lowest slot with such a block, or 0 if there is none. */
-    bool in_further; /* A further volume has such a block. */
-    bool large;      /* It belongs to a large write, and not to write-back. */
+    struct ck_crc sent;
+    bool large; /* It belongs to a large write, and not to write-back. */
 };
 
-struct ck_owner *ck_owner(struct ck_view *v, uint64_t place)
+/* ---- proposed blocks ---- */
+
+static bool crc_is_noted(const struct ck_crc *c)
 {
-    v->owner = store_reserve(v->owner, &v->n_owners, (uint32_t)place + 1, sizeof *v->owner);
-    return &v->owner[place];
+    return c->slot != 0;
+}
+
+/* Returns the checksum's element of the hash table, or the free element for it. */
+static struct ck_crc *crc_place(const struct checks *ck, uint32_t crc)
+{
+    uint32_t i = (crc * 0x9e3779b1u) & (ck->cap_by_crc - 1);
+    while (crc_is_noted(&ck->by_crc[i]) && ck->by_crc[i].crc != crc)
+        i = (i + 1) & (ck->cap_by_crc - 1);
+    return &ck->by_crc[i];
+}
+
+static void grow_crcs(struct checks *ck)
+{
+    struct ck_crc *old = ck->by_crc;
+    uint32_t n = ck->cap_by_crc;
+    ck->cap_by_crc = n ? 2 * n : 1u << 11;
+    ck->by_crc = calloc_must(ck->cap_by_crc, sizeof *old);
+    for (uint32_t i = 0; i < n; i++)
+        if (crc_is_noted(&old[i]))
+            *crc_place(ck, old[i].crc) = old[i];
+    free(old);
+}
+
+void ck_note_crcs(struct checks *ck, const struct ck_entry *e)
+{
+    for (uint32_t i = 0; e->f.kind == ENTRY_WRITE && i < e->f.nblocks; i++) {
+        uint32_t crc;
+        memcpy(&crc, e->data + sizeof e->f + i * sizeof crc, sizeof crc);
+        if (2 * (ck->n_by_crc + 1) > ck->cap_by_crc)
+            grow_crcs(ck);
+        struct ck_crc *c = crc_place(ck, crc);
+        ck->n_by_crc += !crc_is_noted(c);
+        c->crc = crc;
+        c->group = c->slot == 0 || c->group == e->f.group ? e->f.group : 0;
+        if (c->slot == 0 || e->f.slot < c->slot)
+            c->slot = e->f.slot & (INT32_MAX >> 1);
+    }
+}
+
+void ck_note_block(struct checks *ck, uint32_t crc, const uint8_t *data)
+{
+    struct ck_crc *c = ck->cap_by_crc ? crc_place(ck, crc) : NULL;
+    if (c && crc_is_noted(c) && !c->like_page)
+        c->like_page = image_looks_like_table(data) || image_looks_like_map(data);
+}
+
+static struct ck_crc find_crc(const struct checks *ck, uint32_t crc)
+{
+    return ck->cap_by_crc ? *crc_place(ck, crc) : (struct ck_crc){0};
+}
+
+/* ---- places ---- */
+
+struct ck_owner *ck_owner(struct ck_disk *disk, uint64_t place)
+{
+    disk->owner =
+        store_reserve(disk->owner, &disk->n_owners, (uint32_t)place + 1, sizeof *disk->owner);
+    return &disk->owner[place];
 }
 
 void ck_refer(struct ck_view *v, uint32_t slab, uint64_t slot, uint64_t hash, uint64_t block)
 {
-    v->reference = store_reserve(v->reference, &v->n_references, slab + 1, sizeof *v->reference);
-    v->reference[slab] = (struct ck_reference){.slot = slot, .hash = hash, .block = block};
+    v->disk->reference = store_reserve(v->disk->reference, &v->disk->n_references, slab + 1,
+                                       sizeof *v->disk->reference);
+    v->disk->reference[slab] =
+        (struct ck_reference){.member = v, .slot = slot, .hash = hash, .block = block};
 }
 
 void ck_refer_no_more(struct ck_view *v, uint64_t slot)
 {
-    for (uint32_t i = 0; i < v->n_references; i++)
-        if (v->reference[i].slot == slot)
-            v->reference[i].slot = 0;
+    for (uint32_t i = 0; i < v->disk->n_references; i++)
+        if (v->disk->reference[i].slot == slot && v->disk->reference[i].member == v)
+            v->disk->reference[i].slot = 0;
 }
 
 /* A value that the disk would not give, time after time, is lost to this replica, and its slabs are
  * free. */
 static bool is_unrecoverable(const struct ck_view *v, uint64_t slot)
 {
-    const struct replica_group *g = v->node->io_failed && v->node->replica
-                                        ? replica_find_group(v->node->replica, SIM_GROUP)
-                                        : NULL;
-    for (uint32_t i = 0; g && i < g->acceptor.n_lost; i++)
-        if (g->acceptor.lost[i] == slot)
+    const struct acceptor *a = v->node->io_failed ? peek_acceptor(v->node, v->group->id) : NULL;
+    for (uint32_t i = 0; a && i < a->n_lost; i++)
+        if (a->lost[i] == slot)
             return true;
     return false;
 }
 
 /* Returns the reference if a restart would take the place for a part of an entry's value. */
-static const struct ck_reference *reference_to(const struct ck_view *v, uint64_t place)
+static const struct ck_reference *reference_to(const struct ck_disk *disk, uint64_t place)
 {
     const struct ck_reference *r =
-        place / SLAB_BLOCKS < v->n_references ? &v->reference[place / SLAB_BLOCKS] : NULL;
-    bool needed =
-        r && !v->dropped && r->slot > v->root_applied && ck_view_hash(v, r->slot) == r->hash;
+        place / SLAB_BLOCKS < disk->n_references ? &disk->reference[place / SLAB_BLOCKS] : NULL;
+    const struct ck_view *v = r ? r->member : NULL;
+    bool needed = ck_is_followed(v) && !v->dropped && r->slot > v->root_applied &&
+                  ck_view_hash(v, r->slot) == r->hash;
     return needed && !is_unrecoverable(v, r->slot) ? r : NULL;
 }
 
-/* Returns true if the written block may be a version of this block. */
-static bool is_version_of(const struct checks *ck, uint64_t block, const struct written *w)
+/* Returns true if the written block may be a version of this block of the member. */
+static bool is_version_of(const struct ck_view *v, uint64_t block, const struct written *w)
 {
-    const struct model_block *b = model_block(ck->model, block);
-    if (w->use != CK_DATA || w->large || !b)
+    if (w->use != CK_DATA || w->large)
         return false;
-    for (uint32_t i = b->n; i-- > 0;)
+    if (!ck_is_followed(v))
+        return true;
+    const struct model_block *b = model_block(v->group->model, block);
+    for (uint32_t i = b ? b->n : 0; i-- > 0;)
         if (b->version[i].crc == w->crc)
             return true;
-    return ck->models.stale;
+    return v->group->model->all->stale;
 }
 
 /* Returns what is wrong with the write, or NULL. Write-back may overwrite a block with another
  * version of it, because the WAL has that version. */
-static const char *judge_write(struct ck_view *v, const struct written *w)
+static const char *check_write(struct ck_disk *disk, const struct written *w)
 {
-    const struct ck_owner *o = ck_owner(v, w->place);
-    const struct ck_reference *r = reference_to(v, w->place);
-    bool used = o->checkpoint == v->root_checkpoint && o->checkpoint != 0;
+    const struct ck_owner *o = ck_owner(disk, w->place);
+    const struct ck_reference *r = reference_to(disk, w->place);
+    bool used = o->checkpoint == disk->root_checkpoint && o->checkpoint != 0;
     if (used && o->use == CK_MAP)
         return "over a page of the map of the durable root";
-    if (used && (o->use == CK_DATA ? !is_version_of(v->ck, o->block, w)
-                                   : (w->use != CK_SIDE_DATA && !w->in_further) || w->large))
+    if (used && !is_version_of(o->member, o->block, w))
         return "over another block's data of the durable root";
-    if (used && o->use == CK_DATA && o->pointer.state == POINTER_DATA && o->pointer.crc != w->crc &&
-        !v->ck->models.stale &&
-        model_version_is_held(v->ck->model, o->block, o->pointer.birth, v->commit))
+    if (used && ck_is_followed(o->member) && o->pointer.state == POINTER_DATA &&
+        o->pointer.crc != w->crc && !disk->ck->models.stale &&
+        model_version_is_held(o->member->group->model, o->block, o->pointer.birth,
+                              o->member->commit))
         return "over a block that a snapshot holds (N4)";
-    if (r && !is_version_of(v->ck, r->block + w->place % SLAB_BLOCKS, w))
+    if (r && !is_version_of(r->member, r->block + w->place % SLAB_BLOCKS, w))
         return "over a large write that its log refers to";
-    if (!w->large && w->slot > v->commit)
+    const struct ck_view *v = ck_view_on(disk, w->sent.group);
+    /* Write-back may still be busy with a dropped predecessor of the member. */
+    if (v && v->earliest_lsn && disk->root_tail_lsn <= v->created_lsn)
+        return NULL;
+    if (!w->large && w->use == CK_DATA && ck_is_followed(v) && w->sent.slot > v->commit)
         return "the data of an entry that is not durably committed";
     return NULL;
 }
@@ -101,60 +164,56 @@ static const char *judge_write(struct ck_view *v, const struct written *w)
 /* A run has so many blocks that a page of a map or of a table may have the checksum of one. */
 static struct ck_crc find_proposed(const struct checks *ck, const uint8_t *block, uint32_t crc)
 {
-    struct ck_crc sent = ck_find_crc(ck, crc);
+    struct ck_crc sent = find_crc(ck, crc);
     bool is_another = sent.slot != 0 && !sent.like_page &&
                       (image_looks_like_map(block) || image_looks_like_table(block));
     MARK_IF(is_another, "checker: a page has the checksum of a proposed block");
     return is_another ? (struct ck_crc){0} : sent;
 }
 
-void ck_extent_written(struct ck_view *v, const struct sim_disk *d, uint64_t off,
+void ck_extent_written(struct ck_disk *disk, const struct sim_disk *d, uint64_t off,
                        const uint8_t *data, uint64_t len, unsigned flags)
 {
-    struct checks *ck = v->ck;
+    struct checks *ck = disk->ck;
     struct written w = {.place = image_place(d, off), .large = flags & IO_DURABLE};
-    ck_view_advance(v); /* The records that refer to the place are read before it changes. */
+    ck_advance(disk); /* The records that refer to the place are read before it changes. */
     for (const uint8_t *p = data; p < data + len && !ck->cluster->broken;
          p += BLOCK_SIZE, w.place++) {
         w.crc = crc32c(p, BLOCK_SIZE);
-        struct ck_crc sent = find_proposed(ck, p, w.crc);
-        w.slot = w.crc == CRC32C_ZERO_BLOCK ? 0 : sent.slot;
-        w.in_further = sent.in_further;
-        w.use = side_groups_wrote(p) ? CK_SIDE_DATA : image_looks_like_map(p) ? CK_MAP : CK_DATA;
-        if (w.slot && w.use == CK_MAP && ck_owner(v, w.place)->use == CK_DATA)
+        bool is_zero = w.crc == CRC32C_ZERO_BLOCK;
+        w.sent = is_zero ? (struct ck_crc){0} : find_proposed(ck, p, w.crc);
+        bool is_known = is_zero || w.sent.slot != 0;
+        w.use = image_looks_like_map(p) ? CK_MAP : CK_DATA;
+        if (is_known && ck_owner(disk, w.place)->use == CK_DATA)
             w.use = CK_DATA; /* A block with a few small bytes can look like pointers. */
-        if (w.slot == 0 && !w.in_further && w.crc != CRC32C_ZERO_BLOCK &&
-            ck->model->n_snapshots > 0 && image_looks_like_table(p))
+        if (!is_known && ck_has_snapshots(ck) && image_looks_like_table(p))
             w.use = CK_MAP;
-        ck->stats.extent_blocks++;
-        if (w.use == CK_DATA && w.slot == 0 && !w.in_further && w.crc != CRC32C_ZERO_BLOCK)
-            VIEW_FAIL(v, "writes a block that no front end ever sent (checksum %08x)", w.crc);
-        if (w.use != CK_DATA || w.in_further)
-            w.slot = 0;
-        if (v->damaged || !judge_write(v, &w))
+        if (!is_known && w.use == CK_DATA)
+            DISK_FAIL(disk, "writes a block that no front end ever sent (checksum %08x)", w.crc);
+        if (disk->damaged || !check_write(disk, &w))
             continue;
-        ck_look_at_root(v);
-        const char *wrong = judge_write(v, &w);
+        ck_look_at_root(disk);
+        const char *wrong = check_write(disk, &w);
         if (wrong)
-            VIEW_FAIL(v, "writes at place %llu %s (checkpoint %llu, commit %llu)", LLU(w.place),
-                      wrong, LLU(v->root_checkpoint), LLU(v->commit));
+            DISK_FAIL(disk, "writes at place %llu %s (checkpoint %llu)", LLU(w.place), wrong,
+                      LLU(disk->root_checkpoint));
     }
 }
 
 /* Recovery uses the older root if the newer one has rotted, so neither may refer to the space. */
-void ck_extent_discarded(struct ck_view *v, const struct sim_disk *d, uint64_t off, uint64_t len)
+void ck_extent_discarded(struct ck_disk *disk, const struct sim_disk *d, uint64_t off, uint64_t len)
 {
     uint64_t first = image_place(d, off);
-    ck_look_at_root(v);
-    for (uint64_t place = first; place < first + len / BLOCK_SIZE && !v->damaged; place++) {
-        uint64_t checkpoint = ck_owner(v, place)->checkpoint;
-        if (checkpoint != 0 && checkpoint + 1 >= v->root_checkpoint)
-            VIEW_FAIL(v,
+    ck_look_at_root(disk);
+    for (uint64_t place = first; place < first + len / BLOCK_SIZE && !disk->damaged; place++) {
+        uint64_t checkpoint = ck_owner(disk, place)->checkpoint;
+        if (checkpoint != 0 && checkpoint + 1 >= disk->root_checkpoint)
+            DISK_FAIL(disk,
                       "returns place %llu to the host, although checkpoint %llu refers to it and "
                       "the newest is %llu",
-                      LLU(place), LLU(checkpoint), LLU(v->root_checkpoint));
-        if (reference_to(v, place))
-            VIEW_FAIL(v, "returns place %llu to the host, although its log refers to it",
+                      LLU(place), LLU(checkpoint), LLU(disk->root_checkpoint));
+        if (reference_to(disk, place))
+            DISK_FAIL(disk, "returns place %llu to the host, although its log refers to it",
                       LLU(place));
     }
 }

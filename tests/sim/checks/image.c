@@ -42,10 +42,10 @@ static const void *indexed_page(const struct sim_disk *meta, const struct page_i
 
 /* Returns the first page in [*page, end) that is not absent, and stores its number in *page. If
  * there is none, *page becomes `end`. Returns NULL then, and for a damaged page. */
-static const void *next_stored(const struct machine *n, const struct root *r, uint32_t *page,
+static const void *next_stored(const struct sim_shard *shard, const struct root *r, uint32_t *page,
                                uint32_t end)
 {
-    const struct sim_disk *meta = sim_dir_find(n->dir, "meta");
+    const struct sim_disk *meta = sim_dir_find(shard->dir, "meta");
     while (*page < end) {
         uint32_t i = *page / INDEX_ENTRIES, first = i * INDEX_ENTRIES;
         const struct page_index *index =
@@ -55,47 +55,48 @@ static const void *next_stored(const struct machine *n, const struct root *r, ui
         *page = first + bits_next(index->present, *page - first, INDEX_ENTRIES);
         if (*page < end && *page < first + INDEX_ENTRIES)
             return indexed_page(meta, index, *page - first,
-                                meta_page_offset(&n->cluster->geometry, *page, false));
+                                meta_page_offset(&shard->cluster->geometry, *page, false));
     }
     *page = end;
     return NULL;
 }
 
-const void *image_meta_page(const struct machine *n, const struct root *r, uint32_t page)
+const void *image_meta_page(const struct sim_shard *shard, const struct root *r, uint32_t page)
 {
     static const _Alignas(8) uint8_t absent[BLOCK_SIZE];
     uint32_t found = page;
-    const void *bytes = next_stored(n, r, &found, page + 1);
+    const void *bytes = next_stored(shard, r, &found, page + 1);
     return found == page ? bytes : absent;
 }
 
-const struct group_page *image_group(const struct machine *n, const struct root *r, uint64_t group)
+const struct group_page *image_group(const struct sim_shard *shard, const struct root *r,
+                                     uint64_t group)
 {
-    for (uint32_t page = 0, end = n->cluster->geometry.group_pages; page < end; page++) {
-        const struct group_page *g = next_stored(n, r, &page, end);
+    for (uint32_t page = 0, end = shard->cluster->geometry.group_pages; page < end; page++) {
+        const struct group_page *g = next_stored(shard, r, &page, end);
         if (g && g->group == group && !(g->flags & GROUP_FLAG_DROPPED))
             return g;
     }
     return NULL;
 }
 
-bool image_is_whole(const struct machine *n, const struct root *r)
+bool image_is_whole(const struct sim_shard *shard, const struct root *r)
 {
-    for (uint32_t page = 0, end = meta_pages(&n->cluster->geometry); page < end; page++)
-        if (!next_stored(n, r, &page, end) && page < end)
+    for (uint32_t page = 0, end = meta_pages(&shard->cluster->geometry); page < end; page++)
+        if (!next_stored(shard, r, &page, end) && page < end)
             return false;
     return true;
 }
 
 /* ---- extents ---- */
 
-struct sim_disk *image_locate(const struct machine *n, uint64_t place, uint64_t *ret_off)
+struct sim_disk *image_locate(const struct sim_shard *shard, uint64_t place, uint64_t *ret_off)
 {
-    uint64_t blocks = n->cluster->sizes.extent_bytes / BLOCK_SIZE;
+    uint64_t blocks = shard->cluster->sizes.extent_bytes / BLOCK_SIZE;
     char name[32];
     snprintf(name, sizeof name, "extents/%05u", (unsigned)(place / blocks));
     *ret_off = place % blocks * BLOCK_SIZE;
-    return sim_dir_find(n->dir, name);
+    return sim_dir_find(shard->dir, name);
 }
 
 bool image_is_extent(const struct sim_disk *d)
@@ -109,17 +110,17 @@ uint64_t image_place(const struct sim_disk *extent, uint64_t off)
            BLOCK_SIZE;
 }
 
-const void *image_block(const struct machine *n, uint64_t place)
+const void *image_block(const struct sim_shard *shard, uint64_t place)
 {
     uint64_t off;
-    const struct sim_disk *d = image_locate(n, place, &off);
+    const struct sim_disk *d = image_locate(shard, place, &off);
     return d ? sim_disk_page(d, off, true) : NULL;
 }
 
 /* Returns the page that the pointer points to, or NULL if there is none or it is damaged. */
-static const void *intact_page(const struct machine *n, const struct pointer *p)
+static const void *intact_page(const struct sim_shard *shard, const struct pointer *p)
 {
-    const void *page = pointer_has_page(p) ? image_block(n, p->place) : NULL;
+    const void *page = pointer_has_page(p) ? image_block(shard, p->place) : NULL;
     return page && crc32c(page, BLOCK_SIZE) == p->crc ? page : NULL;
 }
 
@@ -132,26 +133,27 @@ bool image_looks_like_table(const void *page)
            next[0].crc == next[1].crc && next[0].birth == 0 && next[1].birth == 0;
 }
 
-static const struct table_page *readable_copy(const struct machine *n, const struct pointer *copies)
+static const struct table_page *readable_copy(const struct sim_shard *shard,
+                                              const struct pointer *copies)
 {
     for (unsigned i = 0; i < TABLE_COPIES; i++) {
         uint64_t off;
-        const struct table_page *page = intact_page(n, &copies[i]);
-        const struct sim_disk *d = image_locate(n, copies[i].place, &off);
+        const struct table_page *page = intact_page(shard, &copies[i]);
+        const struct sim_disk *d = image_locate(shard, copies[i].place, &off);
         if (page && !sim_media_spoiled(d, off, BLOCK_SIZE))
             return page;
     }
     return NULL;
 }
 
-bool image_table(const struct machine *n, const struct group_page *g,
+bool image_table(const struct sim_shard *shard, const struct group_page *g,
                  const struct group_table **ret)
 {
     static _Alignas(8) uint8_t bytes[TABLE_PAGES_MAX][TABLE_PAGE_BYTES];
     const struct pointer *copies = g->table;
     *ret = copies->state == POINTER_DATA ? (const void *)bytes : NULL;
     for (unsigned i = 0; copies->state == POINTER_DATA; i++) {
-        const struct table_page *page = readable_copy(n, copies);
+        const struct table_page *page = readable_copy(shard, copies);
         if (!page)
             return false;
         assert(i < TABLE_PAGES_MAX);
@@ -161,13 +163,13 @@ bool image_table(const struct machine *n, const struct group_page *g,
     return true;
 }
 
-bool image_lacks_table(const struct machine *n)
+bool image_lacks_table(const struct sim_shard *shard)
 {
-    const struct root *r = image_root(sim_dir_find(n->dir, "meta"));
+    const struct root *r = image_root(sim_dir_find(shard->dir, "meta"));
     const struct group_table *table;
-    for (uint32_t page = 0, end = n->cluster->geometry.group_pages; r && page < end; page++) {
-        const struct group_page *g = next_stored(n, r, &page, end);
-        if (g && !image_table(n, g, &table))
+    for (uint32_t page = 0, end = shard->cluster->geometry.group_pages; r && page < end; page++) {
+        const struct group_page *g = next_stored(shard, r, &page, end);
+        if (g && !image_table(shard, g, &table))
             return true;
     }
     return false;
@@ -189,7 +191,7 @@ bool image_looks_like_map(const void *page)
 }
 
 struct walk {
-    const struct machine *node;
+    const struct sim_shard *shard;
     void (*fn)(void *user, const struct image_item *item);
     void *user;
 };
@@ -197,7 +199,7 @@ struct walk {
 /* Returns the item's page, or NULL. */
 static const struct map_page *visit(const struct walk *w, struct image_item item)
 {
-    item.page = intact_page(w->node, item.pointer);
+    item.page = intact_page(w->shard, item.pointer);
     w->fn(w->user, &item);
     return item.page;
 }
@@ -219,7 +221,7 @@ static void visit_table(const struct walk *w, const struct pointer *copies)
 static const struct map_page *visit_version(const struct walk *w, struct image_item item,
                                             const struct map_page *older)
 {
-    const struct cluster_sizes *z = &w->node->cluster->sizes;
+    const struct cluster_sizes *z = &w->shard->cluster->sizes;
     const struct map_page *leaf = visit(w, item);
     bool unused = item.block + CHUNK_BLOCKS <= z->unused_bytes / BLOCK_SIZE;
     if (!leaf && (unused || pointer_has_page(item.pointer)))
@@ -281,17 +283,17 @@ static void visit_region(const struct walk *w, const struct region_row *row)
     }
 }
 
-void image_walk(const struct machine *n, const struct root *r,
+void image_walk(const struct sim_shard *shard, const struct root *r,
                 void (*fn)(void *user, const struct image_item *item), void *user)
 {
-    const struct meta_geometry *g = &n->cluster->geometry;
-    const struct walk w = {n, fn, user};
+    const struct meta_geometry *g = &shard->cluster->geometry;
+    const struct walk w = {shard, fn, user};
     for (uint32_t page = 0; page < g->group_pages; page++) {
-        const struct group_page *group = next_stored(n, r, &page, g->group_pages);
+        const struct group_page *group = next_stored(shard, r, &page, g->group_pages);
         visit_table(&w, group ? group->table : NULL);
     }
     for (uint32_t page = meta_regions_page0(g), end = page + g->region_pages; page < end; page++) {
-        const struct regions_page *rows = next_stored(n, r, &page, end);
+        const struct regions_page *rows = next_stored(shard, r, &page, end);
         for (unsigned i = 0; rows && i < ROWS_PER_PAGE; i++) {
             const struct region_row *row = &rows->row[i];
             if (bits_any(row->present, REGION_CHUNKS) || bits_any(row->stale, REGION_CHUNKS))

@@ -11,19 +11,20 @@
 const struct root *image_root(const struct sim_disk *meta);
 /* Returns a logical page of meta. An absent page is all zero. Returns NULL if the page or its index
  * page is damaged. */
-const void *image_meta_page(const struct machine *n, const struct root *r, uint32_t page);
+const void *image_meta_page(const struct sim_shard *shard, const struct root *r, uint32_t page);
 /* Returns the intact page of a group that is not dropped, or NULL. */
-const struct group_page *image_group(const struct machine *n, const struct root *r, uint64_t group);
+const struct group_page *image_group(const struct sim_shard *shard, const struct root *r,
+                                     uint64_t group);
 /* Returns true if all pages of meta that the root refers to are intact. */
-bool image_is_whole(const struct machine *n, const struct root *r);
+bool image_is_whole(const struct sim_shard *shard, const struct root *r);
 
 /* Returns the extent that has this place, or NULL, and stores the place's offset in it. */
-struct sim_disk *image_locate(const struct machine *n, uint64_t place, uint64_t *ret_off);
+struct sim_disk *image_locate(const struct sim_shard *shard, uint64_t place, uint64_t *ret_off);
 /* Returns the place of an offset in an extent. */
 uint64_t image_place(const struct sim_disk *extent, uint64_t off);
 bool image_is_extent(const struct sim_disk *d);
 /* Returns the block at this place, or NULL if no extent has it. */
-const void *image_block(const struct machine *n, uint64_t place);
+const void *image_block(const struct sim_shard *shard, uint64_t place);
 /* Returns true if the bytes are 256 pointers or packed versions. The workloads' data rarely is. */
 bool image_looks_like_map(const void *page);
 /* Returns true if the page begins with the pointers of a table's page. */
@@ -31,10 +32,10 @@ bool image_looks_like_table(const void *page);
 
 /* Reads the group's table, which is valid until the next call. *ret is NULL if it has no rows.
  * Returns false if both copies of one of its pages are damaged. */
-bool image_table(const struct machine *n, const struct group_page *g,
+bool image_table(const struct sim_shard *shard, const struct group_page *g,
                  const struct group_table **ret);
 /* Returns true if the newest root has a group whose table is damaged in that way. */
-bool image_lacks_table(const struct machine *n);
+bool image_lacks_table(const struct sim_shard *shard);
 
 enum image_level {
     IMAGE_TABLE,     /* One copy of a page of a group's table. It has no row. */
@@ -66,7 +67,7 @@ struct image_item {
  * below them. It goes by address, and within a chunk from the oldest version to the head. A version
  * without a leaf stands for 256 blocks with the version's pointer. The walk leaves out those blocks
  * where no client writes, chunks that are not present, and the contents of damaged pages. */
-void image_walk(const struct machine *n, const struct root *r,
+void image_walk(const struct sim_shard *shard, const struct root *r,
                 void (*fn)(void *user, const struct image_item *item), void *user);
 
 #endif

@@ -2,75 +2,59 @@
 /* Who votes, by the log that is chosen: quorums are counted here from what the wire and the disks
  * showed, apart from what any proposer believes.
  *
- * What always holds: ck->members are the memberships that are chosen, in order of their slots, each
- * with the ballot under which it was. A ballot whose proposer holds a membership above all that is
- * chosen needs majorities of both (protocol.md "Quorum Q"). */
+ * What always holds: grp->members are the memberships that are chosen, in order of their slots,
+ * each with the ballot under which it was. A ballot whose proposer holds a membership above all
+ * that is chosen needs majorities of both (protocol.md "Quorum Q"). */
 #include <stdlib.h>
 
 #include "base/util/crc32c.h"
 #include "consensus/paxos.h"
 #include "tests/sim/checks/internal.h"
 
-struct ck_view *ck_view_of(struct checks *ck, unsigned node)
+const struct membership *ck_members(const struct ck_group *grp)
 {
-    const struct machine *n = &ck->cluster->node[node];
-    struct ck_view *v = ck->of_node[node];
-    if (v && v->disk == n->disks)
-        return v;
-    if (v)
-        v->gone = true;
-    assert(ck->n_views < CK_DISKS);
-    v = calloc(1, sizeof *v);
-    assert(v);
-    ck_view_init(v, ck, ck->n_views, n);
-    ck->view[ck->n_views++] = v;
-    return ck->of_node[node] = v;
+    return &grp->members[grp->n_members - 1].m;
 }
 
-const struct membership *ck_members(const struct checks *ck)
+const struct membership *ck_members_open(const struct ck_group *grp, const struct ck_ballot *b)
 {
-    return &ck->members[ck->n_members - 1].m;
+    return b->member_slot > grp->chosen_through ? &b->member : NULL;
 }
 
-const struct membership *ck_members_open(const struct checks *ck, const struct ck_ballot *b)
-{
-    return b->member_slot > ck->chosen_through ? &b->member : NULL;
-}
-
-static bool is_majority(const struct checks *ck, const struct membership *m, uint32_t mask)
+static bool is_majority(const struct ck_group *grp, const struct membership *m, uint32_t mask)
 {
     unsigned n = 0;
-    for (unsigned i = 0; i < ck->n_views; i++)
-        n += (mask >> i & 1) && membership_has_voter(m, &ck->view[i]->identity);
+    for (unsigned i = 0; i < grp->n_views; i++)
+        n += (mask >> i & 1) && membership_has_voter(m, &grp->view[i]->identity);
     return n >= quorum_size(m->n_voters);
 }
 
 /* The newest that was chosen under this ballot or a lower one: of what was chosen under a higher
  * one its proposer need not know. */
-static const struct ck_members *members_as_of(const struct checks *ck, const struct ballot *b,
+static const struct ck_members *members_as_of(const struct ck_group *grp, const struct ballot *b,
                                               bool below)
 {
-    unsigned k = ck->n_members - 1;
-    while (k > 0 && ballot_compare(&ck->ballot[ck->members[k].ballot]->b, b) > (below ? -1 : 0))
+    unsigned k = grp->n_members - 1;
+    while (k > 0 && ballot_compare(&grp->ballot[grp->members[k].ballot]->b, b) > (below ? -1 : 0))
         k--;
-    return &ck->members[k];
+    return &grp->members[k];
 }
 
-bool ck_is_quorum(const struct checks *ck, const struct ck_ballot *b, uint32_t mask)
+bool ck_is_quorum(const struct ck_group *grp, const struct ck_ballot *b, uint32_t mask)
 {
-    const struct membership *open = ck_members_open(ck, b);
-    return is_majority(ck, &members_as_of(ck, &b->b, false)->m, mask) &&
-           (!open || is_majority(ck, open, mask));
+    const struct membership *open = ck_members_open(grp, b);
+    return is_majority(grp, &members_as_of(grp, &b->b, false)->m, mask) &&
+           (!open || is_majority(grp, open, mask));
 }
 
 /* The highest that a majority of m's voters acknowledged. */
-static uint64_t majority_acked(const struct checks *ck, const struct membership *m,
+static uint64_t majority_acked(const struct ck_group *grp, const struct membership *m,
                                const struct ck_ballot *b)
 {
     uint64_t sorted[MEMBERS_MAX + 1] = {0}; /* falling */
     unsigned n = 0;
-    for (unsigned i = 0; i < ck->n_views; i++) {
-        if (!membership_has_voter(m, &ck->view[i]->identity))
+    for (unsigned i = 0; i < grp->n_views; i++) {
+        if (!membership_has_voter(m, &grp->view[i]->identity))
             continue;
         unsigned k = n++;
         assert(n <= MEMBERS_MAX);
@@ -81,11 +65,11 @@ static uint64_t majority_acked(const struct checks *ck, const struct membership 
     return sorted[quorum_size(m->n_voters) - 1];
 }
 
-uint64_t ck_quorum_acked(const struct checks *ck, const struct ck_ballot *b)
+uint64_t ck_quorum_acked(const struct ck_group *grp, const struct ck_ballot *b)
 {
-    const struct membership *open = ck_members_open(ck, b);
-    uint64_t n = majority_acked(ck, ck_members(ck), b),
-             both = open ? majority_acked(ck, open, b) : n;
+    const struct membership *open = ck_members_open(grp, b);
+    uint64_t n = majority_acked(grp, ck_members(grp), b),
+             both = open ? majority_acked(grp, open, b) : n;
     return both < n ? both : n;
 }
 
@@ -95,9 +79,8 @@ static void take_membership(const struct ck_entry *e, struct membership *ret)
     ret->slot = e->f.slot;
 }
 
-void ck_member_sent(struct checks *ck, struct ck_ballot *b, const struct ck_entry *e)
+void ck_member_sent(struct ck_ballot *b, const struct ck_entry *e)
 {
-    (void)ck;
     if (e->f.slot <= b->member_slot)
         return;
     b->member_slot = e->f.slot;
@@ -107,126 +90,134 @@ void ck_member_sent(struct checks *ck, struct ck_ballot *b, const struct ck_entr
 /* P9: the pipeline is drained, no other change is open, and a majority of the new voters durably
  * holds everything below. Whoever joins is complete (docs/internals/resync.md section 6; wrong 7).
  */
-void ck_member_proposed(struct checks *ck, const char *host, const struct ck_entry *e)
+void ck_member_proposed(struct ck_group *grp, const char *host, const struct ck_entry *e)
 {
     struct membership m;
     unsigned hold = 0;
     take_membership(e, &m);
-    if (ck->cluster->on_voters_proposed && m.n_learners == 0)
-        ck->cluster->on_voters_proposed(ck->cluster->user, host);
-    if (e->f.slot <= ck->chosen_through && ballot_compare(&ck->serving, &e->e) > 0)
+    if (grp == grp->checks->first && grp->cluster->on_voters_proposed && m.n_learners == 0)
+        grp->cluster->on_voters_proposed(grp->cluster->user, host);
+    if (e->f.slot <= grp->chosen_through && ballot_compare(&grp->serving, &e->e) > 0)
         return; /* deposed, and has not heard of it */
-    if (e->f.slot != ck->chosen_through + 1) {
-        CK_FAIL(ck, "membership: %s proposes new voters in slot %llu, and %llu are chosen", host,
-                LLU(e->f.slot), LLU(ck->chosen_through));
+    if (e->f.slot != grp->chosen_through + 1) {
+        GROUP_FAIL(grp, "membership: %s proposes new voters in slot %llu, and %llu are chosen",
+                   host, LLU(e->f.slot), LLU(grp->chosen_through));
         return;
     }
     if (membership_same_voters(
             &m, ck_members(
-                    ck))) /* a resize is as any other entry: one of them may just have been lost */
+                    grp))) /* a resize is as any other entry: one of them may just have been lost */
         return;
-    for (unsigned i = 0; i < ck->n_views; i++) {
-        struct ck_view *v = ck->view[i];
-        if (!membership_has_voter(&m, &v->identity) || v->gone)
+    for (unsigned i = 0; i < grp->n_views; i++) {
+        struct ck_view *v = grp->view[i];
+        if (!membership_has_voter(&m, &v->identity) || ck_is_gone(v))
             continue;
-        ck_view_advance(v);
+        ck_advance(v->disk);
         bool incomplete = ck_is_incomplete(v);
-        hold += v->damaged || (!incomplete && v->last + 1 >= e->f.slot);
-        if (incomplete && !v->damaged && !membership_has_voter(ck_members(ck), &v->identity))
-            CK_FAIL(ck,
-                    "membership: %s proposes in slot %llu that %s votes, and what is durable there "
-                    "says that it is not complete",
-                    host, LLU(e->f.slot), v->node->host);
+        hold += v->disk->damaged || (!incomplete && v->last + 1 >= e->f.slot);
+        if (incomplete && !v->disk->damaged && !membership_has_voter(ck_members(grp), &v->identity))
+            GROUP_FAIL(
+                grp,
+                "membership: %s proposes in slot %llu that %s votes, and what is durable there "
+                "says that it is not complete",
+                host, LLU(e->f.slot), v->node->host);
     }
     if (hold < quorum_size(m.n_voters))
-        CK_FAIL(ck,
-                "membership: %s proposes new voters in slot %llu, and only %u of %u durably hold "
-                "everything below",
-                host, LLU(e->f.slot), hold, m.n_voters);
+        GROUP_FAIL(
+            grp,
+            "membership: %s proposes new voters in slot %llu, and only %u of %u durably hold "
+            "everything below",
+            host, LLU(e->f.slot), hold, m.n_voters);
 }
 
-static uint64_t size_blocks(const struct checks *ck, const struct membership *m)
+static uint64_t size_blocks(const struct ck_group *grp, const struct membership *m)
 {
-    return membership_size(m, cluster_created_bytes(ck->cluster) / BLOCK_SIZE);
+    return membership_size(m, grp->members[0].m.size_blocks);
 }
 
-void ck_range_chosen(struct checks *ck, const struct entry_format *f)
+void ck_range_chosen(struct ck_group *grp, const struct entry_format *f)
 {
-    uint64_t size = size_blocks(ck, ck_members(ck));
+    uint64_t size = size_blocks(grp, ck_members(grp));
     if (f->block + f->nblocks > size)
-        CK_FAIL(ck, "size: slot %llu is of blocks %llu+%u, and there are %llu", LLU(f->slot),
-                LLU(f->block), f->nblocks, LLU(size));
+        GROUP_FAIL(grp, "size: slot %llu is of blocks %llu+%u, and there are %llu", LLU(f->slot),
+                   LLU(f->block), f->nblocks, LLU(size));
 }
 
 /* S4: what comes back one day is zero. */
-static void check_beyond(struct checks *ck, uint64_t slot)
+static void check_beyond(struct ck_group *grp, uint64_t slot)
 {
     uint32_t crc;
-    uint64_t size = size_blocks(ck, ck_members(ck));
-    for (uint64_t b = max_u64(size, ck->models.first_block); b < ck->models.end_block; b++)
-        if (ck_block_at(ck, b, slot, &crc) == CK_KNOWN && crc != CRC32C_ZERO_BLOCK) {
-            CK_FAIL(ck,
-                    "size: the volume ends before block %llu from slot %llu on, and something "
-                    "stands there",
-                    LLU(b), LLU(slot));
+    uint64_t size = size_blocks(grp, ck_members(grp));
+    for (uint64_t b = max_u64(size, grp->model->all->first_block); b < grp->model->all->end_block;
+         b++)
+        if (ck_block_at(grp, b, slot, &crc) == CK_KNOWN && crc != CRC32C_ZERO_BLOCK) {
+            GROUP_FAIL(grp,
+                       "size: the volume ends before block %llu from slot %llu on, and something "
+                       "stands there",
+                       LLU(b), LLU(slot));
             return;
         }
 }
 
-void ck_member_chosen(struct checks *ck, uint64_t slot, const uint8_t *data, uint32_t bytes,
+void ck_member_chosen(struct ck_group *grp, uint64_t slot, const uint8_t *data, uint32_t bytes,
                       uint32_t ballot)
 {
     struct ck_entry e;
-    if (!ck_entry_parse(data, bytes, &e) || ck->n_members == CK_MEMBERSHIPS) {
-        CK_FAIL(ck, "the membership in slot %llu can't be taken in", LLU(slot));
+    if (!ck_entry_parse(data, bytes, &e)) {
+        GROUP_FAIL(grp, "the membership in slot %llu can't be taken in", LLU(slot));
         return;
     }
-    struct ck_members *m = &ck->members[ck->n_members++];
+    grp->members =
+        store_reserve(grp->members, &grp->cap_members, grp->n_members + 1, sizeof *grp->members);
+    struct ck_members *m = &grp->members[grp->n_members++];
     take_membership(&e, &m->m);
     m->ballot = ballot;
     if (m->m.n_voters == 0 || m->m.n_voters > MEMBERS_MAX)
-        CK_FAIL(ck, "the membership in slot %llu has %u voters", LLU(slot), m->m.n_voters);
+        GROUP_FAIL(grp, "the membership in slot %llu has %u voters", LLU(slot), m->m.n_voters);
     for (unsigned i = 0; i < m->m.n_voters && i < MEMBERS_MAX; i++)
-        if (!membership_lists(&ck->cluster->members, &m->m.voter[i]))
-            CK_FAIL(ck, "membership: slot %llu adds a voter that was no listed learner", LLU(slot));
-    ck->cluster->members = m->m;
-    ck->stats.memberships++;
-    check_beyond(ck, slot);
+        if (!membership_lists(&m[-1].m, &m->m.voter[i]))
+            GROUP_FAIL(grp, "membership: slot %llu adds a voter that was no listed learner",
+                       LLU(slot));
+    if (grp == grp->checks->first)
+        grp->cluster->members = m->m;
+    check_beyond(grp, slot);
 }
 
 /* P2: a majority of the voters promised, by the newest membership that was chosen under a lower
  * ballot, and by the one that its own log holds above that. What was chosen under a higher ballot
  * it need not know. */
-void ck_session_proposed(struct checks *ck, const char *host, const struct ck_ballot *b)
+void ck_session_proposed(struct ck_group *grp, const char *host, const struct ck_ballot *b)
 {
-    const struct membership *m = &members_as_of(ck, &b->b, true)->m;
-    if (!is_majority(ck, m, b->promised))
-        CK_FAIL(ck,
-                "membership: %s begins a session of ballot %llu without promises of a majority of "
-                "the voters of slot %llu",
-                host, LLU(b->b.round), LLU(m->slot));
-    const struct membership *open = ck_members_open(ck, b);
-    if (open && !is_majority(ck, open, b->promised))
-        CK_FAIL(ck,
-                "membership: %s begins a session of ballot %llu without promises of a majority of "
-                "the voters that its log proposes in slot %llu",
-                host, LLU(b->b.round), LLU(open->slot));
+    const struct membership *m = &members_as_of(grp, &b->b, true)->m;
+    if (!is_majority(grp, m, b->promised))
+        GROUP_FAIL(
+            grp,
+            "membership: %s begins a session of ballot %llu without promises of a majority of "
+            "the voters of slot %llu",
+            host, LLU(b->b.round), LLU(m->slot));
+    const struct membership *open = ck_members_open(grp, b);
+    if (open && !is_majority(grp, open, b->promised))
+        GROUP_FAIL(
+            grp,
+            "membership: %s begins a session of ballot %llu without promises of a majority of "
+            "the voters that its log proposes in slot %llu",
+            host, LLU(b->b.round), LLU(open->slot));
 }
 
 void ck_members_kept(struct ck_view *v, const struct group_page *g)
 {
-    const struct checks *ck = v->ck;
-    unsigned k = ck->n_members - 1;
-    while (k > 0 && ck->members[k].m.slot > g->applied.slot)
+    const struct ck_group *grp = v->group;
+    unsigned k = grp->n_members - 1;
+    while (k > 0 && grp->members[k].m.slot > g->applied.slot)
         k--;
-    const struct membership *want = &ck->members[k].m, *is = &g->committed;
+    const struct membership *want = &grp->members[k].m, *is = &g->committed;
     bool same = is->slot != want->slot ||
-                (is->n_voters == want->n_voters && size_blocks(ck, is) == size_blocks(ck, want));
+                (is->n_voters == want->n_voters && size_blocks(grp, is) == size_blocks(grp, want));
     for (unsigned i = 0; i < want->n_voters && same && is->slot == want->slot; i++)
         same = membership_has_voter(is, &want->voter[i]);
     if (is->slot < want->slot || !same)
-        CK_FAIL(v->ck,
-                "%s: a checkpoint holds slots through %llu, and the voters of slot %llu, where "
-                "those of slot %llu were chosen",
-                v->node->host, LLU(g->applied.slot), LLU(is->slot), LLU(want->slot));
+        GROUP_FAIL(v->group,
+                   "%s: a checkpoint holds slots through %llu, and the voters of slot %llu, where "
+                   "those of slot %llu were chosen",
+                   v->node->host, LLU(g->applied.slot), LLU(is->slot), LLU(want->slot));
 }

@@ -7,7 +7,6 @@
 #include <stdlib.h>
 
 #include "consensus/proposer.h"
-#include "nbdserver/volume/volume_internal.h"
 #include "replica/replica_internal.h"
 #include "replica/scrub/scrub_internal.h"
 #include "replica/store/store_internal.h"
@@ -24,9 +23,10 @@
 
 /* Nothing here gives a block other contents under a good checksum: replicas that differ at equal
  * slots were not at equal slots, and what a scrub "repairs" then is an intact block. */
-static void sample_scrub(struct checks *ck, const struct machine *n)
+static void sample_scrub(struct checks *ck, const struct sim_shard *shard)
 {
-    const struct scrub *sc = n->replica->scrub;
+    const struct machine *n = shard->node;
+    const struct scrub *sc = peek_replica(shard)->scrub;
     const struct scrub_report *report[] = {&sc->now, &sc->last};
     for (unsigned i = 0; i < ARRAY_LEN(report) && !ck->cluster->beyond; i++)
         if (report[i]->divergent_blocks + report[i]->divergent_peer_blocks +
@@ -41,11 +41,13 @@ static void sample_scrub(struct checks *ck, const struct machine *n)
      * A replica with undamaged disks finds no damage, except for blocks that no source could supply
      * during a resync.
      */
-    const struct group *g = groups_find(&n->replica->store->groups, SIM_GROUP);
+    const struct ck_disk *disk = ck_disk_of(ck, shard);
+    bool may_lack_blocks = false;
+    ck_for_each_view(v, disk)
+        may_lack_blocks |= v->resync_start > 0 || v->root_incomplete || v->record_incomplete;
     uint64_t bad = sc->now.bad_blocks + sc->last.bad_blocks,
              pages = sc->now.rewritten_pages + sc->last.rewritten_pages;
-    if (!ck_view_of(ck, n->index)->damaged && !n->io_failed &&
-        (pages > 0 || (bad > 0 && g && g->resync.start == 0)))
+    if (!disk->damaged && !n->io_failed && (pages > 0 || (bad > 0 && !may_lack_blocks)))
         CK_FAIL(ck, "scrub: %s finds %llu bad blocks and %llu bad pages on disks that are intact",
                 n->host, LLU(bad), LLU(pages));
 }
@@ -60,9 +62,10 @@ static uint64_t count_loose(const struct store *s, uint32_t slab)
 
 /* Each loose block belongs to an unapplied entry or to a generation of the overlay
  * (docs/internals/large-writes.md). Otherwise its space would be gone until the next restart. */
-static void sample_loose(struct checks *ck, const struct machine *n)
+static void sample_loose(struct checks *ck, const struct sim_shard *shard)
 {
-    const struct store *s = n->replica->store;
+    const struct machine *n = shard->node;
+    const struct store *s = peek_store(shard);
     const struct loose_list *lists[] = {&s->large.active, &s->large.frozen};
     uint64_t known = 0;
     if (s->env.dead || s->allocator.loose_blocks == 0 || !list_empty(&s->large.writes))
@@ -85,9 +88,10 @@ static void sample_loose(struct checks *ck, const struct machine *n)
 
 /* Only pinned pages may exceed the cache's limit. A page is pinned while an operation uses it, and
  * while it waits to replace its damaged copy on disk. */
-static void sample_map_cache(struct checks *ck, const struct machine *n)
+static void sample_map_cache(struct checks *ck, const struct sim_shard *shard)
 {
-    const struct store *s = n->replica->store;
+    const struct machine *n = shard->node;
+    const struct store *s = peek_store(shard);
     const struct page_cache *c = &s->map.cache;
     uint64_t most = s->env.options.map_cache_bytes / CACHED_PAGE_BYTES, pinned = 0;
     list_for_each(l, &c->pinned) {
@@ -97,12 +101,29 @@ static void sample_map_cache(struct checks *ck, const struct machine *n)
             CK_FAIL(ck, "%s: a page of the map is pinned, and no operation uses it", n->host);
     }
     /* Write-back also pins up to eight pages of each chunk's history. */
-    if (c->n_pages > most + pinned || pinned > (ck->model->n_snapshots > 0 ? 9 * 64 : 64))
+    if (c->n_pages > most + pinned || pinned > (ck_has_snapshots(ck) ? 9 * 64 : 64))
         CK_FAIL(ck, "%s: the cache of the map holds %llu pages", n->host, LLU(c->n_pages));
 }
 
-static void sample_node(struct checks *ck, const struct machine *n)
+static void sample_member(const struct ck_view *v)
 {
+    const struct replica_group *g = peek_member(v->node, v->group->id);
+    if (!g)
+        return;
+    uint64_t slots = paxos_log_last(&g->acceptor.log).slot - g->acceptor.log.base.slot;
+    if (slots > STORE_SLOTS_MAX || g->acceptor.n_lost > LOST_MAX)
+        VIEW_FAIL(v, "its log has %llu slots", LLU(slots));
+    acceptor_check(&g->acceptor);
+    /* Unless damage goes beyond a minority, no replica forgets an acknowledgement. */
+    if (!v->group->cluster->beyond && ck_is_followed(v) &&
+        (g->divergence.frontend_slot != 0 ||
+         store_divergence(peek_store(v->disk->shard), v->group->id)->n_peers > 0))
+        VIEW_FAIL(v, "%s", "divergence: it reports a contradiction, and all committed logs agree");
+}
+
+static void sample_shard(struct checks *ck, const struct sim_shard *shard)
+{
+    const struct machine *n = shard->node;
     struct store_stats st;
     struct reactor *r = sim_reactor_io(n->reactor);
     if (arena_used_bytes(r->arena) > arena_limit_bytes(r->arena))
@@ -110,30 +131,25 @@ static void sample_node(struct checks *ck, const struct machine *n)
                 LLU(arena_used_bytes(r->arena)), LLU(arena_limit_bytes(r->arena)));
     if (!n->ready || !n->replica)
         return;
-    const struct store *s = n->replica->store;
+    const struct store *s = peek_store(shard);
     store_get_stats(s, &st);
     if (st.overlay_bytes > s->env.options.overlay_bytes + OVERLAY_SLACK)
         CK_FAIL(ck, "%s: the overlay holds %llu bytes", n->host, LLU(st.overlay_bytes));
     if (s->write_back.batch.overdrawn_blocks > 0)
         CK_FAIL(ck, "%s: N6: write-back has taken %llu blocks more than were reserved", n->host,
                 LLU(s->write_back.batch.overdrawn_blocks));
-    sample_map_cache(ck, n);
-    sample_scrub(ck, n);
-    sample_loose(ck, n);
-    const struct replica_group *g = replica_find_group(n->replica, SIM_GROUP);
-    if (!g)
-        return;
-    uint64_t slots = paxos_log_last(&g->acceptor.log).slot - g->acceptor.log.base.slot;
-    if (slots > STORE_SLOTS_MAX || g->acceptor.n_lost > LOST_MAX)
-        CK_FAIL(ck, "%s: its log has %llu slots", n->host, LLU(slots));
-    acceptor_check(&g->acceptor);
+    sample_map_cache(ck, shard);
+    sample_scrub(ck, shard);
+    sample_loose(ck, shard);
+    ck_for_each_view(v, ck_disk_of(ck, shard))
+        sample_member(v);
 }
 
 /* A new session must fetch its predecessor's uncommitted entries regardless of the arena's limit,
  * and a simulated arena may be smaller than those entries. Returns the size of their buffers. */
 static uint64_t recovered_bytes(const struct frontend *f)
 {
-    const struct proposer *p = f->volume ? f->volume->group[0].proposer : NULL;
+    const struct proposer *p = peek_proposer(f, f->cluster->focus.group);
     uint64_t bytes = BLOCK_SIZE; /* The session start and a membership ignore the limit too. */
     for (uint64_t slot = p ? p->floor + 1 : 0; p && slot < p->next; slot++) {
         const struct entry *e = p->params.ring[slot & (p->params.ring_slots - 1)].entry;
@@ -150,8 +166,10 @@ static void sample_frontend(struct checks *ck, const struct frontend *f)
         arena_used_bytes(r->arena) > arena_limit_bytes(r->arena) + recovered_bytes(f))
         CK_FAIL(ck, "%s: its buffers hold %llu bytes, and %llu are its limit", f->host,
                 LLU(arena_used_bytes(r->arena)), LLU(arena_limit_bytes(r->arena)));
-    for (uint32_t i = 0; f->volume && i < f->volume->n_groups; i++) {
-        const struct proposer *p = f->volume->group[i].proposer;
+    for (const struct ck_group *grp = ck->volumes; grp; grp = grp->next) {
+        const struct proposer *p = peek_proposer(f, grp->id);
+        if (!p)
+            continue;
         if (p->retained_bytes > p->params.retain_bytes + RETAIN_SLACK)
             CK_FAIL(ck, "%s: it retains %llu bytes of entries, and is told to keep %llu", f->host,
                     LLU(p->retained_bytes), LLU(p->params.retain_bytes));
@@ -166,25 +184,24 @@ void ck_sample_memory(struct checks *ck)
 {
     struct cluster *c = ck->cluster;
     for (unsigned i = 0; i < c->n_nodes; i++)
-        if (c->node[i].reactor)
-            sample_node(ck, &c->node[i]);
-    for (unsigned i = 0; i < SIM_PROPOSERS; i++)
+        for (unsigned k = 0; c->node[i].reactor && k < cluster_n_shards(c); k++)
+            sample_shard(ck, &c->node[i].shard_at[k]);
+    for (unsigned i = 0; i < c->n_frontends; i++)
         if (c->frontend[i].reactor)
             sample_frontend(ck, &c->frontend[i]);
 }
 
-void ck_sample_tail(struct ck_view *v)
+void ck_sample_tail(struct ck_disk *disk)
 {
-    const struct replica *r = v->node->replica;
-    const struct wal *w = r && v->node->ready && r->store ? r->store->wal : NULL;
-    if (!w || v->damaged || w->tail.lsn <= v->root_tail_lsn)
+    const struct wal *w = disk->node->ready ? peek_store(disk->shard)->wal : NULL;
+    if (!w || disk->damaged || w->tail.lsn <= disk->root_tail_lsn)
         return;
-    ck_look_at_root(v);
-    if (w->tail.lsn > v->root_tail_lsn)
-        CK_FAIL(v->ck,
+    ck_look_at_root(disk);
+    if (w->tail.lsn > disk->root_tail_lsn)
+        CK_FAIL(disk->ck,
                 "%s: WAL space below LSN %llu is free to be used again, and the durable root's "
                 "tail is %llu",
-                v->node->host, LLU(w->tail.lsn), LLU(v->root_tail_lsn));
+                disk->node->host, LLU(w->tail.lsn), LLU(disk->root_tail_lsn));
 }
 
 /* ---- leases (A8, P8), in the world's time ---- */
@@ -206,11 +223,9 @@ static uint64_t true_ns(const struct sim_reactor *r, uint64_t until_ns)
 static uint64_t kept_ns(const struct ck_view *v, const struct uuid *proposer)
 {
     const struct machine *n = v->node;
-    const struct replica_group *g =
-        n->reactor && n->ready && n->replica ? replica_find_group(n->replica, SIM_GROUP) : NULL;
-    if (!g || v->gone)
+    const struct acceptor *a = n->ready ? peek_acceptor(n, v->group->id) : NULL;
+    if (!a || ck_is_gone(v) || !uuid_equal(&a->identity, &v->identity))
         return UINT64_MAX;
-    const struct acceptor *a = &g->acceptor;
     uint64_t lease = uuid_equal(&a->holder, proposer) ? true_ns(n->reactor, a->lease_until_ns) : 0;
     uint64_t wait =
         uuid_equal(&a->promised.proposer, proposer) ? true_ns(n->reactor, a->restart_until_ns) : 0;
@@ -219,9 +234,9 @@ static uint64_t kept_ns(const struct ck_view *v, const struct uuid *proposer)
 
 /* A front end that can read has leases of a majority that last there at least as long as it
  * believes. */
-static void sample_lease(struct checks *ck, const struct frontend *f)
+static void sample_lease(struct ck_group *grp, const struct frontend *f)
 {
-    const struct proposer *p = f->volume->group[0].proposer;
+    const struct proposer *p = peek_proposer(f, grp->id);
     uint64_t now = io_now(sim_reactor_io(f->reactor)), watermark;
     if (!p || p->state != PROPOSER_SERVING || !proposer_can_read(p, now, &watermark))
         return;
@@ -230,25 +245,26 @@ static void sample_lease(struct checks *ck, const struct frontend *f)
         if (p->replica[i].needs_resync)
             continue; /* as it has heard, so that what it grants does not count */
         uint64_t believed = true_ns(f->reactor, p->replica[i].lease_until_ns);
-        for (unsigned k = 0; k < ck->n_views && believed > 0; k++) {
-            if (!uuid_equal(&ck->view[k]->identity, &p->params.identity[i]))
+        for (unsigned k = 0; k < grp->n_views && believed > 0; k++) {
+            if (!uuid_equal(&grp->view[k]->identity, &p->params.identity[i]))
                 continue;
-            uint64_t kept = kept_ns(ck->view[k], &p->params.id);
+            uint64_t kept = kept_ns(grp->view[k], &p->params.id);
             backed |= (uint32_t)(believed <= kept || believed - kept <= ROUNDING_NS) << k;
         }
     }
-    if (!ck_is_quorum(ck, ck_ballot(ck, &p->ballot), backed))
-        CK_FAIL(ck,
-                "leases: %s believes that it can read under ballot %llu, for longer than a quorum "
-                "keeps others away",
-                f->host, LLU(p->ballot.round));
+    if (!ck_is_quorum(grp, ck_ballot(grp, &p->ballot), backed))
+        GROUP_FAIL(
+            grp,
+            "leases: %s believes that it can read under ballot %llu, for longer than a quorum "
+            "keeps others away",
+            f->host, LLU(p->ballot.round));
 }
 
-void ck_sample_leases(struct checks *ck)
+void ck_sample_leases(struct ck_group *grp)
 {
-    if (sim_now(ck->cluster->world) < ck->forced_until_ns)
+    if (grp->forked || sim_now(grp->cluster->world) < grp->forced_until_ns)
         return;
-    for (unsigned i = 0; i < SIM_PROPOSERS; i++)
-        if (ck->cluster->frontend[i].reactor && ck->cluster->frontend[i].volume)
-            sample_lease(ck, &ck->cluster->frontend[i]);
+    for (unsigned i = 0; i < grp->cluster->n_frontends; i++)
+        if (grp->cluster->frontend[i].reactor)
+            sample_lease(grp, &grp->cluster->frontend[i]);
 }

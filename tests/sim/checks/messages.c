@@ -6,107 +6,101 @@
 #include <stdio.h>
 
 #include "base/util/mark.h"
-#include "nbdserver/volume/volume_internal.h"
 #include "replica/replica_internal.h"
 #include "tests/sim/checks/internal.h"
-#include "tests/sim/workload/side_groups.h"
-
-#define VIEW_FAIL(v, fmt, ...) CK_FAIL((v)->ck, "%s: " fmt, (v)->node->host, __VA_ARGS__)
 
 /* ---- what is chosen ---- */
 
 /* A session begins: from now on nobody else may be able to read by a lease (P8, A8). */
-static void session_begins(struct checks *ck, struct ck_ballot *b)
+static void session_begins(struct ck_group *grp, struct ck_ballot *b)
 {
-    struct cluster *c = ck->cluster;
+    struct cluster *c = grp->cluster;
     b->session_chosen = true;
-    if (ballot_compare(&b->b, &ck->serving) > 0)
-        ck->serving = b->b;
-    ck->stats.read_sessions++;
-    if (sim_now(c->world) < ck->forced_until_ns)
+    if (ballot_compare(&b->b, &grp->serving) > 0)
+        grp->serving = b->b;
+    if (sim_now(c->world) < grp->forced_until_ns)
         return;
-    for (unsigned i = 0; i < SIM_PROPOSERS; i++) {
+    for (unsigned i = 0; i < c->n_frontends; i++) {
         const struct frontend *f = &c->frontend[i];
-        if (!f->reactor || !f->volume)
-            continue;
-        const struct proposer *p = f->volume->group[0].proposer;
+        const struct proposer *p = peek_proposer(f, grp->id);
         uint64_t watermark;
         if (p && p->state == PROPOSER_SERVING && !uuid_equal(&p->ballot.proposer, &b->b.proposer) &&
             ballot_compare(&p->ballot, &b->b) <
                 0 && /* what is chosen late under a lower ballot begins nothing */
             proposer_can_read(p, io_now(sim_reactor_io(f->reactor)), &watermark))
-            CK_FAIL(ck,
-                    "leases: the session of ballot %llu begins while %s can still read under "
-                    "ballot %llu",
-                    LLU(b->b.round), f->host, LLU(p->ballot.round));
+            GROUP_FAIL(grp,
+                       "leases: the session of ballot %llu begins while %s can still read under "
+                       "ballot %llu",
+                       LLU(b->b.round), f->host, LLU(p->ballot.round));
     }
 }
 
-bool ck_any_damaged(const struct checks *ck)
+bool ck_any_damaged(const struct ck_group *grp)
 {
     bool any = false;
-    for (unsigned i = 0; i < ck->n_views; i++)
-        any = any || ck->view[i]->damaged;
+    for (unsigned i = 0; i < grp->n_views; i++)
+        any = any || grp->view[i]->disk->damaged;
     return any;
 }
 
 /* What stood in this slot at those who acknowledged it; 0: it can't be seen any more. */
-static uint64_t acknowledged_value(struct checks *ck, const struct ck_ballot *b, uint64_t n,
+static uint64_t acknowledged_value(struct ck_group *grp, const struct ck_ballot *b, uint64_t n,
                                    uint64_t slot)
 {
     uint64_t hash = 0;
-    for (unsigned i = 0; i < ck->n_views; i++) {
+    for (unsigned i = 0; i < grp->n_views; i++) {
         /* One that answered a higher ballot since may hold something else by now. */
-        const struct ck_view *v = ck->view[i];
+        const struct ck_view *v = grp->view[i];
         uint64_t h = b->acked[i] >= n && ballot_equal(&v->ack, &b->b) ? ck_view_hash(v, slot) : 0;
         if (h && hash && h != hash)
-            CK_FAIL(ck,
-                    "agreement: a quorum acknowledged slot %llu under ballot %llu with different "
-                    "values",
-                    LLU(slot), LLU(b->b.round));
+            GROUP_FAIL(
+                grp,
+                "agreement: a quorum acknowledged slot %llu under ballot %llu with different "
+                "values",
+                LLU(slot), LLU(b->b.round));
         hash = h ? h : hash;
     }
     return hash ? hash : ck_sent(b, slot); /* every replica that had it is damaged */
 }
 
 /* Through n. */
-static void choose_through(struct checks *ck, uint32_t index, uint64_t n)
+static void choose_through(struct ck_group *grp, uint32_t index, uint64_t n)
 {
-    const struct ck_ballot *b = ck->ballot[index];
-    for (unsigned i = 0; i < ck->n_views; i++) {
-        struct ck_view *v = ck->view[i];
-        uint64_t to = n < ck->chosen_through ? n : ck->chosen_through;
+    const struct ck_ballot *b = grp->ballot[index];
+    for (unsigned i = 0; i < grp->n_views; i++) {
+        struct ck_view *v = grp->view[i];
+        uint64_t to = n < grp->chosen_through ? n : grp->chosen_through;
         if (b->acked[i] >= n && ballot_equal(&v->ack, &b->b) && v->agreed < to &&
             !ck_view_agree(v, to, "a quorum acknowledged with it"))
             return;
     }
-    while (ck->chosen_through < n && !ck->cluster->broken) {
-        uint64_t slot = ck->chosen_through + 1, hash = acknowledged_value(ck, b, n, slot);
-        if (!hash && !ck_any_damaged(ck)) {
-            CK_FAIL(ck, "slot %llu is chosen and stands nowhere", LLU(slot));
+    while (grp->chosen_through < n && !grp->cluster->broken) {
+        uint64_t slot = grp->chosen_through + 1, hash = acknowledged_value(grp, b, n, slot);
+        if (!hash && !ck_any_damaged(grp)) {
+            GROUP_FAIL(grp, "slot %llu is chosen and stands nowhere", LLU(slot));
             return;
         }
-        ck_choose(ck, slot, hash ? hash : CK_UNSEEN, index);
+        ck_choose(grp, slot, hash ? hash : CK_UNSEEN, index);
     }
 }
 
 /* A membership that is chosen is in force for what is above it: then it is looked at again. */
-static void became_chosen(struct checks *ck, const struct ballot *ballot)
+static void became_chosen(struct ck_group *grp, const struct ballot *ballot)
 {
-    uint32_t index = ck_ballot_index(ck, ballot);
-    struct ck_ballot *b = ck->ballot[index];
+    uint32_t index = ck_ballot_index(grp, ballot);
+    struct ck_ballot *b = grp->ballot[index];
     unsigned members;
     do {
-        uint64_t n = ck_quorum_acked(ck, b);
+        uint64_t n = ck_quorum_acked(grp, b);
         if (!b->session_slot || n < b->session_slot)
             return;
-        members = ck->n_members;
-        choose_through(ck, index, n);
-        if (ck->cluster->broken)
+        members = grp->n_members;
+        choose_through(grp, index, n);
+        if (grp->cluster->broken)
             return;
         if (!b->session_chosen)
-            session_begins(ck, b);
-    } while (members != ck->n_members);
+            session_begins(grp, b);
+    } while (members != grp->n_members);
 }
 
 /* ---- what a replica says ---- */
@@ -122,7 +116,7 @@ static bool bound(struct ck_view *v, const struct ballot *b, const char *what)
         return false;
     }
     v->answered = *b;
-    if (ballot_compare(&v->promised, b) < 0 && !v->damaged) {
+    if (ballot_compare(&v->promised, b) < 0 && !v->disk->damaged) {
         VIEW_FAIL(
             v, "durability: it sends %s under ballot %llu, and the promise that is durable is %llu",
             what, LLU(b->round), LLU(v->promised.round));
@@ -133,7 +127,7 @@ static bool bound(struct ck_view *v, const struct ballot *b, const char *what)
 
 static void lease_is_durable(struct ck_view *v, uint64_t lease_ns, const char *what)
 {
-    if (lease_ns > v->max_lease_ns && !v->damaged)
+    if (lease_ns > v->max_lease_ns && !v->disk->damaged)
         VIEW_FAIL(v,
                   "durability: its %s grants a lease of %llu ns, and the largest one that is "
                   "durable is %llu",
@@ -142,34 +136,34 @@ static void lease_is_durable(struct ck_view *v, uint64_t lease_ns, const char *w
 
 void ck_committed_is_chosen(struct ck_view *v, uint64_t slot, const char *what)
 {
-    if (slot > v->ck->chosen_through)
+    if (slot > v->group->chosen_through)
         VIEW_FAIL(v, "agreement: its %s says that slot %llu is committed, and %llu are chosen",
-                  what, LLU(slot), LLU(v->ck->chosen_through));
+                  what, LLU(slot), LLU(v->group->chosen_through));
 }
 
 /* Every run of the log that it lists was durable in its log at some time (A1). */
 static void on_promise(struct ck_view *v, const struct wire_header *h, const uint8_t *body)
 {
-    struct checks *ck = v->ck;
+    struct ck_group *grp = v->group;
     struct ballot b = ck_ballot_of(h);
     const struct wire_promise *p = (const void *)body;
     if (h->body_len < sizeof *p || !bound(v, &b, "PROMISE"))
         return;
     ck_says_complete(v, p->needs_resync, "PROMISE");
     if (!p->needs_resync)
-        ck_ballot(ck, &b)->promised |= 1u << v->index;
+        ck_ballot(grp, &b)->promised |= 1u << v->index;
     lease_is_durable(v, p->lease_ns, "PROMISE");
     ck_committed_is_chosen(v, p->commit.slot, "PROMISE");
     const struct run *run = (const void *)(p + 1);
     for (uint32_t i = 0;
          i < p->n_runs && (uint64_t)(i + 1) * sizeof *run <= h->body_len - sizeof *p; i++) {
-        if (run[i].last <= ck->names_floor)
+        if (run[i].last <= grp->names_floor)
             continue;
-        uint32_t e = ck_ballot_index(ck, &run[i].e);
-        const struct ck_name *n = ck_slot(ck, run[i].last)->names;
+        uint32_t e = ck_ballot_index(grp, &run[i].e);
+        const struct ck_name *n = ck_slot(grp, run[i].last)->names;
         while (n && n->ballot != e)
             n = n->next;
-        if (!v->damaged && (!n || !(n->durable >> v->index & 1))) {
+        if (!v->disk->damaged && (!n || !(n->durable >> v->index & 1))) {
             VIEW_FAIL(v,
                       "durability: its PROMISE of ballot %llu lists slot %llu of ballot %llu, "
                       "which was never durable there",
@@ -179,20 +173,14 @@ static void on_promise(struct ck_view *v, const struct wire_header *h, const uin
     }
 }
 
-static const struct replica_group *acceptor_of(const struct ck_view *v)
-{
-    const struct replica *r = v->node->replica;
-    return v->node->reactor && r ? replica_find_group(v->node->replica, SIM_GROUP) : NULL;
-}
-
 /* A connection of which an OPEN of the ballot was never heard to be answered: it may have come
  * late, taken the stream over, and died before the answer was durable. */
-static bool may_have_moved(const struct checks *ck, uint32_t conn, const struct ballot *b)
+static bool may_have_moved(const struct ck_group *grp, uint32_t conn, const struct ballot *b)
 {
     bool found = false;
-    for (unsigned i = 0; i < CK_STREAMS && !found; i++)
-        found = ck->open[i].conn && ck->open[i].conn != conn && !ck->open[i].answered &&
-                ballot_equal(&ck->open[i].b, b);
+    for (unsigned i = 0; i < grp->n_open && !found; i++)
+        found = grp->open[i].conn && grp->open[i].conn != conn && !grp->open[i].answered &&
+                ballot_equal(&grp->open[i].b, b);
     return found;
 }
 
@@ -209,16 +197,16 @@ static void on_nack(struct ck_view *v, uint32_t conn, const struct wire_header *
         return;
     v->stream_conn = 0;
     promised = n->promised;
-    const struct replica_group *g = acceptor_of(v);
+    const struct replica_group *g = peek_member(v->node, v->group->id);
     if (!g || !ballot_equal(&promised, &b) || v->catchups != v->catchups_at_open ||
-        g->acceptor.needs_resync || ck_ballot(v->ck, &b)->released)
+        g->acceptor.needs_resync || ck_ballot(v->group, &b)->released)
         return;
     struct log_pos last = paxos_log_last(&g->acceptor.log);
     if (ballot_compare(&last.e, &b) > 0)
         return; /* caught up before it promised: ballots never fall along a log, and b's proposer
                    cannot win any more */
     if (g->acceptor.match_valid ||
-        (g->acceptor.stream == ACCEPTOR_NO_LINK && may_have_moved(v->ck, conn, &b)))
+        (g->acceptor.stream == ACCEPTOR_NO_LINK && may_have_moved(v->group, conn, &b)))
         return; /* not the stream's connection any more: a late OPEN of an older one had moved it
                    there, and that is gone */
     if (g->acceptor.n_pending + 1 < ACCEPTOR_PENDING_MAX && g->acceptor.log.n < RUNS_MAX)
@@ -233,7 +221,7 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
                       const uint8_t *body)
 {
     struct ballot b = ck_ballot_of(h);
-    struct ck_open *o = &v->ck->open[conn % CK_STREAMS];
+    struct ck_open *o = ck_open_of(v->group, conn);
     if (h->body_len < sizeof(struct wire_opened) || !bound(v, &b, "OPENED") || o->conn != conn ||
         !ballot_equal(&o->b, &b))
         return;
@@ -241,7 +229,7 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
     ck_says_complete(v, ((const struct wire_opened *)body)->needs_resync, "OPENED");
     v->opened = o->at;
     v->opened_ballot = b;
-    const struct replica_group *g = acceptor_of(v);
+    const struct replica_group *g = peek_member(v->node, v->group->id);
     v->stream_conn = g && g->catchup.state == CATCHUP_IDLE ? conn : 0;
     v->catchups_at_open = v->catchups;
     /* It may have waited for its promise to become durable, and peers have told of more meanwhile:
@@ -251,7 +239,7 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
     bool by_reader = o->at.slot < v->commit && ck_reader_came(v, v->commit, o->sent_at);
     MARK_IF(by_reader && !may_be_of_before, "checker: a reader commits while a stream opens");
     may_be_of_before |= by_reader;
-    if (o->at.slot < v->commit && !v->damaged && !may_be_of_before)
+    if (o->at.slot < v->commit && !v->disk->damaged && !may_be_of_before)
         VIEW_FAIL(v,
                   "its stream of ballot %llu is opened at slot %llu, and %llu are committed there",
                   LLU(b.round), LLU(o->at.slot), LLU(v->commit));
@@ -261,8 +249,8 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
  * sent to anybody, and where the stream begins. */
 static void matches_proposer(struct ck_view *v, const struct ballot *b, uint64_t through)
 {
-    struct checks *ck = v->ck;
-    const struct ck_ballot *p = ck_ballot(ck, b);
+    struct ck_group *grp = v->group;
+    const struct ck_ballot *p = ck_ballot(grp, b);
     uint64_t s = v->ack_checked + 1 > p->first ? v->ack_checked + 1 : p->first;
     for (; s <= through && s - p->first < p->n_sent; s++) {
         uint64_t own = ck_view_hash(v, s), sent = p->sent[s - p->first];
@@ -277,12 +265,12 @@ static void matches_proposer(struct ck_view *v, const struct ballot *b, uint64_t
     }
     v->ack_checked = through;
     uint64_t m = v->opened.slot;
-    if (!ballot_equal(&v->opened_ballot, b) || m == 0 || m > through || m <= ck->names_floor ||
+    if (!ballot_equal(&v->opened_ballot, b) || m == 0 || m > through || m <= grp->names_floor ||
         m <= v->agreed)
         return;
     v->opened.slot = 0; /* looked at */
-    uint32_t e = ck_ballot_index(ck, &v->opened.e);
-    for (const struct ck_name *n = ck_slot(ck, m)->names; n; n = n->next)
+    uint32_t e = ck_ballot_index(grp, &v->opened.e);
+    for (const struct ck_name *n = ck_slot(grp, m)->names; n; n = n->next)
         if (n->hash == ck_view_hash(v, m) && n->ballot != e)
             VIEW_FAIL(v,
                       "matching: its stream of ballot %llu was opened at slot %llu, where its log "
@@ -293,16 +281,15 @@ static void matches_proposer(struct ck_view *v, const struct ballot *b, uint64_t
 
 static void on_accepted(struct ck_view *v, const struct wire_header *h, const uint8_t *body)
 {
-    struct checks *ck = v->ck;
+    struct ck_group *grp = v->group;
     struct ballot b = ck_ballot_of(h);
     const struct wire_accepted *a = (const void *)body;
     if (h->body_len < sizeof *a || !bound(v, &b, "ACCEPTED"))
         return;
-    ck->stats.acknowledged++;
     ck_says_complete(v, a->needs_resync, "ACCEPTED");
     if (a->through > v->last)
-        ck_look_at_root(v); /* after a resync start, which must be durable by now */
-    if (a->through > v->last && !v->damaged) {
+        ck_look_at_root(v->disk); /* after a resync start, which must be durable by now */
+    if (a->through > v->last && !v->disk->damaged) {
         VIEW_FAIL(v,
                   "durability: it acknowledges slot %llu under ballot %llu, and its durable log "
                   "ends at %llu",
@@ -311,9 +298,9 @@ static void on_accepted(struct ck_view *v, const struct wire_header *h, const ui
     }
     /* What was chosen under this ballot or a lower one is in every log that this ballot's proposer
      * made. */
-    uint64_t to = a->through < ck->chosen_through ? a->through : ck->chosen_through;
+    uint64_t to = a->through < grp->chosen_through ? a->through : grp->chosen_through;
     while (v->agreed < to &&
-           ballot_compare(&ck->ballot[ck->slot[v->agreed + 1].chosen_ballot]->b, &b) <= 0)
+           ballot_compare(&grp->ballot[grp->slot[v->agreed + 1].chosen_ballot]->b, &b) <= 0)
         if (!ck_view_agree(v, v->agreed + 1, "it acknowledges"))
             return;
     if (!ballot_equal(&v->ack, &b))
@@ -323,10 +310,10 @@ static void on_accepted(struct ck_view *v, const struct wire_header *h, const ui
     /* Of a replica that is not complete nothing counts (docs/internals/resync.md "Counting"). */
     if (a->needs_resync == 0 && a->through > v->ack_through) {
         v->ack_through = a->through;
-        uint64_t *acked = &ck_ballot(ck, &b)->acked[v->index];
+        uint64_t *acked = &ck_ballot(grp, &b)->acked[v->index];
         if (a->through > *acked)
             *acked = a->through;
-        became_chosen(ck, &b);
+        became_chosen(grp, &b);
     }
 }
 
@@ -344,77 +331,26 @@ static void on_beat_ack(struct ck_view *v, const struct wire_header *h, const ui
 static void on_handed_out(struct ck_view *v, const struct wire_header *h, const uint8_t *body,
                           bool committed)
 {
-    struct checks *ck = v->ck;
+    struct ck_group *grp = v->group;
     struct ck_entry e;
     size_t at = h->type == MSG_VALUE ? sizeof(struct wire_value) : 0;
     if (h->body_len <= at || !ck_entry_parse(body + at, h->body_len - at, &e))
         return;
-    ck_seen(ck, &e, v->node->host, "hands out");
+    ck_seen(grp, &e, v->node->host, "hands out");
     if (!committed)
         return;
     ck_committed_is_chosen(v, e.f.slot, "CATCHUP_ENTRY");
-    if (e.f.slot <= ck->chosen_through && ck->slot[e.f.slot].chosen != e.hash &&
-        ck->slot[e.f.slot].chosen != CK_UNSEEN)
+    if (e.f.slot <= grp->chosen_through && grp->slot[e.f.slot].chosen != e.hash &&
+        grp->slot[e.f.slot].chosen != CK_UNSEEN)
         VIEW_FAIL(v, "agreement: it hands out slot %llu as committed, and another value was chosen",
                   LLU(e.f.slot));
 }
 
-/* A disk speaks for itself alone (wrong 18), and of the group only once it was made a part of it.
- */
-static void speaks_for_itself(struct ck_view *v, const struct wire_header *h, const uint8_t *body)
-{
-    if (h->type == MSG_HELLO && h->body_len >= sizeof(struct wire_hello)) {
-        struct uuid said = ((const struct wire_hello *)body)->identity;
-        if (!uuid_equal(&said, &v->node->identity))
-            VIEW_FAIL(v, "identity: it answers under an identity that is not its disk's%s", "");
-    }
-    bool votes = h->type == MSG_PROMISE || h->type == MSG_OPENED || h->type == MSG_ACCEPTED ||
-                 h->type == MSG_BEAT_ACK;
-    if (votes && h->group == SIM_GROUP && !v->created && !v->damaged)
-        VIEW_FAIL(v, "identity: it sends %s, and the group is not durable there",
-                  wire_type_name(h->type));
-}
-
-/* A vote from a replica whose files a restart would not find is not durable. */
-static void votes_with_storage(struct ck_view *v, const struct wire_header *h)
-{
-    uint64_t since = v->node->storage_gone_ns, now = sim_now(v->ck->cluster->world);
-    bool vote = h->type == MSG_PROMISE || h->type == MSG_OPENED || h->type == MSG_ACCEPTED ||
-                h->type == MSG_BEAT_ACK;
-    if (vote && since && now - since > STORAGE_NOTICED_NS)
-        VIEW_FAIL(v, "durability: it sends %s %llu ms after its storage has gone",
-                  wire_type_name(h->type), LLU((now - since) / NS_PER_MS));
-}
-
-static void drop_is_durable(struct ck_view *v, const struct wire_header *h, const uint8_t *body)
-{
-    if (h->type == MSG_DONE && h->group == SIDE_GROUP && h->body_len >= sizeof(struct wire_done) &&
-        ((const struct wire_done *)body)->error == 0 && v->has_side_group && !v->damaged)
-        VIEW_FAIL(v, "durability: it answers a %s that is not durable", "DROP");
-}
-
-static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_header *h,
-                         const uint8_t *body)
+static void from_member(struct ck_view *v, uint32_t conn, const struct wire_header *h,
+                        const uint8_t *body)
 {
     struct ballot b = ck_ballot_of(h);
-    ck_view_alive(v);
-    ck_view_advance(v);
-    if (v->lost && h->type != MSG_HELLO && h->type != MSG_REFUSED)
-        VIEW_FAIL(
-            v,
-            "lost state: it takes part in the protocol (%s) after a loss that its files show: %s",
-            wire_type_name(h->type), v->lost);
-    if (v->ck->cluster->broken || v->gone)
-        return;
-    if (h->type != MSG_HELLO && h->type != MSG_REFUSED)
-        ck_view_started(v, wire_type_name(h->type) ? wire_type_name(h->type) : "a message");
-    speaks_for_itself(v, h, body);
-    votes_with_storage(v, h);
-    drop_is_durable(v, h, body);
-    ck_further_follow(v->ck, v->node);
     ck_answers_read(v, conn, h, body);
-    if (h->group > SIM_GROUP)
-        return;
     switch (h->type) {
     case MSG_PROMISE:
         on_promise(v, h, body);
@@ -427,7 +363,7 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
         break;
     case MSG_CATCHUP:
         v->catchups++;
-        v->caught_up_at = v->ck->stats.messages;
+        v->caught_up_at = v->group->checks->n_messages;
         break;
     case MSG_MISMATCH:
         v->stream_conn = 0;
@@ -445,10 +381,10 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
     case MSG_CATCHUP_ENTRY:
         on_handed_out(v, h, body, true);
         break;
-    case MSG_CREATED:
-        if (h->body_len >= sizeof(struct wire_created) &&
-            ((const struct wire_created *)body)->error == 0 && !v->created)
-            VIEW_FAIL(v, "durability: it says %s, and the group is not durable there", "CREATED");
+    case MSG_DONE:
+        if (v->drop.conn == conn && v->drop.cookie == h->cookie &&
+            ((const struct wire_done *)body)->error == 0 && !v->dropped && !v->disk->damaged)
+            VIEW_FAIL(v, "durability: it answers a %s that is not durable", "DROP");
         break;
     default:
         ck_serves(v, h, body);
@@ -456,16 +392,71 @@ static void from_replica(struct ck_view *v, uint32_t conn, const struct wire_hea
     }
 }
 
-void ck_message(struct checks *ck, const char *host, uint32_t conn, const struct wire_header *h,
-                const uint8_t *body)
+/* A disk votes only for a member that a restart would find. */
+static void check_vote(struct ck_disk *disk, const struct ck_view *v, const struct wire_header *h,
+                       const uint8_t *body)
+{
+    uint64_t since = disk->node->storage_gone_ns, now = sim_now(disk->ck->cluster->world);
+    bool votes = h->type == MSG_PROMISE || h->type == MSG_OPENED || h->type == MSG_ACCEPTED ||
+                 h->type == MSG_BEAT_ACK;
+    bool created = h->type == MSG_CREATED && ((const struct wire_created *)body)->error == 0;
+    if ((votes || created) && (!v || v->dropped) && !disk->damaged)
+        DISK_FAIL(disk, "durability: it sends %s, and group %llu is not durable there",
+                  wire_type_name(h->type), LLU(h->group));
+    if (votes && since && now - since > STORAGE_NOTICED_NS)
+        DISK_FAIL(disk, "durability: it sends %s %llu ms after its storage has gone",
+                  wire_type_name(h->type), LLU((now - since) / NS_PER_MS));
+}
+
+static void from_replica(struct ck_disk *disk, uint32_t conn, const struct wire_header *h,
+                         const uint8_t *body)
+{
+    bool is_handshake = h->type == MSG_HELLO || h->type == MSG_REFUSED;
+    ck_note_process(disk);
+    ck_advance(disk);
+    if (disk->lost && !is_handshake)
+        DISK_FAIL(disk, "lost state: it sends %s after a loss that its files show: %s",
+                  wire_type_name(h->type), disk->lost);
+    if (disk->ck->cluster->broken || disk->gone)
+        return;
+    if (h->type == MSG_HELLO &&
+        !uuid_equal(&((const struct wire_hello *)body)->identity, &disk->node->identity))
+        DISK_FAIL(disk, "identity: its %s does not name its disk (known mistake 18)", "HELLO");
+    if (is_handshake)
+        return;
+    ck_require_start(disk, wire_type_name(h->type));
+    struct ck_view *v = ck_view_of_sender(disk, h->group);
+    check_vote(disk, v, h, body);
+    if (ck_is_followed(v))
+        from_member(v, conn, h, body);
+}
+
+static void to_replica(struct checks *ck, const char *host, const struct ck_stream *s,
+                       const struct wire_header *h, const uint8_t *body)
+{
+    const struct wire_create *create = (const void *)body;
+    struct ck_entry e;
+    if (h->type == MSG_CREATE)
+        ck_note_volume(ck, h->group, &create->membership, create->size_blocks);
+    if (h->type == MSG_ACCEPT && ck_entry_parse(body + sizeof(struct wire_accept),
+                                                h->body_len - sizeof(struct wire_accept), &e))
+        ck_note_crcs(ck, &e);
+    const struct ck_disk *disk =
+        ck->disk[s->node->index][machine_shard_of(s->node, h->group)->index];
+    struct ck_view *to = disk ? ck_view_on(disk, h->group) : NULL;
+    struct ck_group *grp = to ? to->group : ck_find_volume(ck, h->group);
+    if (to ? ck_is_followed(to) : grp && !grp->forked)
+        ck_from_frontend(grp, to, host, s->conn, h, body);
+}
+
+void ck_message(struct checks *ck, const char *host, const struct ck_stream *s,
+                const struct wire_header *h, const uint8_t *body)
 {
     if (ck->cluster->broken)
         return;
-    ck->stats.messages++;
-    for (unsigned i = 0; i < ck->cluster->n_nodes; i++)
-        if (strcmp(ck->cluster->node[i].host, host) == 0) {
-            from_replica(ck_view_of(ck, i), conn, h, body);
-            return;
-        }
-    ck_from_frontend(ck, host, conn, h, body);
+    ck->n_messages++;
+    if (s->sender)
+        from_replica(ck_disk_of(ck, machine_shard_of(s->sender, h->group)), s->conn, h, body);
+    else
+        to_replica(ck, host, s, h, body);
 }

@@ -16,12 +16,12 @@
 struct model *models_add(struct models *all, uint64_t group, const struct membership *first,
                          struct model_snapshot *base)
 {
-    assert(all->n < MODEL_VOLUMES_MAX);
+    assert(all->n < MODELS_MAX);
     struct model *m = all->volume[all->n++] = calloc_must(1, sizeof *m);
     m->all = all;
     m->group = group;
     m->membership = *first;
-    m->block = calloc_must(all->end_block - all->first_block, sizeof *m->block);
+    m->block = calloc_must(all->end_block - all->first_block + 1, sizeof *m->block);
     m->base = base;
     m->pinned_at = m->unpinned_at = MODEL_NOT_YET;
     return m;
@@ -35,17 +35,17 @@ struct model *models_find(const struct models *all, uint64_t group)
     return NULL;
 }
 
-void models_free(struct models *all)
-{
-    for (unsigned i = 0; i < all->n; i++) {
-        for (uint64_t b = 0; b < all->end_block - all->first_block; b++)
-            free(all->volume[i]->block[b].version);
-        free(all->volume[i]->block);
-        free(all->volume[i]);
-    }
-}
-
 /* ---- blocks ---- */
+
+struct model_block *model_block(const struct model *m, uint64_t block)
+{
+    if (model_in_range(m, block))
+        return &m->block[block - m->all->first_block];
+    for (struct model_chunk *c = m->chunks; c; c = c->next)
+        if (block - c->first_block < CHUNK_BLOCKS)
+            return &c->block[block - c->first_block];
+    return NULL;
+}
 
 /* Returns the number of versions that were born at or before the slot. */
 static uint32_t count_versions(const struct model_block *b, uint64_t slot)
@@ -100,6 +100,29 @@ uint64_t model_lowest_birth(const struct model *m, uint64_t block, uint64_t slot
     return v ? v->lowest_birth : 0;
 }
 
+static void add_version(struct model *m, uint64_t block, struct model_version v)
+{
+    if (!model_block(m, block)) {
+        struct model_chunk *c = calloc_must(1, sizeof *c);
+        c->next = m->chunks;
+        c->first_block = block - block % CHUNK_BLOCKS;
+        m->chunks = c;
+    }
+    struct model_block *b = model_block(m, block);
+    if (b->n > 0 && !v.has_data && !b->version[b->n - 1].has_data)
+        v.lowest_birth = b->version[b->n - 1].lowest_birth;
+    else
+        v.lowest_birth = b->n > 0 || v.has_data || m->base ? v.slot : 0;
+    if (b->n == b->cap) {
+        b->cap = b->cap ? 2 * b->cap : 4;
+        b->version = realloc(b->version, b->cap * sizeof *b->version);
+        assert(b->version);
+    }
+    b->version[b->n++] = v;
+    if (m->on_version)
+        m->on_version(m->all->cluster->user, block, v.crc);
+}
+
 static void apply_range(struct model *m, const struct entry_format *f, const uint8_t *crcs)
 {
     const struct models *all = m->all;
@@ -111,24 +134,21 @@ static void apply_range(struct model *m, const struct entry_format *f, const uin
     if (l->job == LABEL_JOB_ROLLBACK && l->rollback_state != ROLLBACK_COPYING)
         MODEL_FAIL(m, "block %llu changes during the check of a rollback",
                    (unsigned long long)f->block);
-    for (uint64_t block = max_u64(f->block, all->first_block);
-         block < f->block + f->nblocks && block < all->end_block; block++) {
-        struct model_block *b = &m->block[block - all->first_block];
-        if (v.has_data)
-            memcpy(&v.crc, crcs + (block - f->block) * sizeof v.crc, sizeof v.crc);
-        if (b->n > 0 && !v.has_data && !b->version[b->n - 1].has_data)
-            v.lowest_birth = b->version[b->n - 1].lowest_birth;
-        else
-            v.lowest_birth = b->n > 0 || v.has_data || m->base ? v.slot : 0;
-        if (b->n == b->cap) {
-            b->cap = b->cap ? 2 * b->cap : 4;
-            b->version = realloc(b->version, b->cap * sizeof *b->version);
-            assert(b->version);
+    if (v.has_data) {
+        for (uint32_t i = 0; i < f->nblocks; i++) {
+            memcpy(&v.crc, crcs + i * sizeof v.crc, sizeof v.crc);
+            add_version(m, f->block + i, v);
         }
-        b->version[b->n++] = v;
-        if (all->on_version)
-            all->on_version(all->cluster->user, block, v.crc);
+        return;
     }
+    /* A trim may cover gigabytes, so only the blocks that can hold data get a version. */
+    for (uint64_t block = max_u64(f->block, all->first_block);
+         block < f->block + f->nblocks && block < all->end_block; block++)
+        add_version(m, block, v);
+    for (const struct model_chunk *c = m->chunks; c; c = c->next)
+        for (unsigned i = 0; i < CHUNK_BLOCKS; i++)
+            if (c->block[i].n > 0 && c->first_block + i - f->block < f->nblocks)
+                add_version(m, c->first_block + i, v);
 }
 
 /* ---- the table ---- */
@@ -255,7 +275,9 @@ static void unpin(struct model *m, struct model *clone)
     if (!clone) /* The order only raises the revision. */
         return;
     const struct label *label = &clone->membership.label;
-    if (label->state != LABEL_DELETED && label->base.group != 0)
+    /* A manager may abandon an unfinished clone. check_n7() fails if that clone becomes live. */
+    bool abandoned = m->all->cluster->sizes.managed && label->state == LABEL_CREATING;
+    if (!abandoned && label->state != LABEL_DELETED && label->base.group != 0)
         MODEL_FAIL(m, "N7: the pin of %s is removed, and that clone needs it", label->name);
     bool was_pinned = is_pinned(clone, m->chosen);
     clone->unpinned_at = min_u64(clone->unpinned_at, m->chosen);

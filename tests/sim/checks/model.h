@@ -1,18 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* What the chosen logs make of the volumes: each version of each block, the snapshots, the pins and
  * the label. The model forgets nothing, so it has an image of every snapshot and clone at any slot.
- * It shares no code with the product's table.
- *
- * The first volume is SIM_GROUP, whose chosen entries the consensus checkers establish. The further
- * volumes follow their members' commits (further.c). Their model may therefore be behind a front
- * end, but never behind anything that a replica has sent or written. */
+ * It shares no code with the product's table. The consensus checkers decide which entries are
+ * chosen. */
 #ifndef QBD_TESTS_SIM_CHECKS_MODEL_H
 #define QBD_TESTS_SIM_CHECKS_MODEL_H
 
 #include "base/proto/format.h"
 #include "tests/sim/cluster.h"
 
-#define MODEL_VOLUMES_MAX 8u     /* In a whole run. */
+#define MODELS_MAX 96u           /* In a whole run. */
 #define MODEL_SNAPSHOTS_MAX 128u /* Of one volume in a whole run. */
 #define MODEL_NOT_YET UINT64_MAX /* The slot of an event that has not happened. */
 
@@ -28,6 +25,13 @@ struct model_version {
 struct model_block {
     uint32_t n, cap;
     struct model_version *version;
+};
+
+/* A chunk with data outside of the clients' range, as catalogs and side groups have. */
+struct model_chunk {
+    struct model_chunk *next;
+    uint64_t first_block;
+    struct model_block block[CHUNK_BLOCKS];
 };
 
 struct model_snapshot {
@@ -47,6 +51,7 @@ struct model {
     struct ballot chosen_e;
     struct membership membership;
     struct model_block *block; /* See model_block(). */
+    struct model_chunk *chunks;
     struct model_snapshot snapshot[MODEL_SNAPSHOTS_MAX];
     unsigned n_snapshots;
     /* For a clone: its base, also after it was flattened, and the slots of its pin in the base's
@@ -58,16 +63,16 @@ struct model {
     uint64_t rollback_slot; /* The slot of the last beginning or end. */
     uint64_t locked_slot;   /* The slot from which rollbacks have kept the clients out. */
     const struct model_snapshot *rollback_to;
+    /* Optional. It is called with the cluster's `user` for each new version of a block. */
+    void (*on_version)(void *user, uint64_t block, uint32_t crc);
 };
 
 struct models {
     struct cluster *cluster;
     uint64_t first_block, end_block; /* No client writes data outside of this range. */
     bool stale;                      /* A chosen value could not be seen, so nothing is known. */
-    struct model *volume[MODEL_VOLUMES_MAX];
+    struct model *volume[MODELS_MAX];
     unsigned n;
-    /* Optional. It is called with the cluster's `user` for each new version of a block. */
-    void (*on_version)(void *user, uint64_t block, uint32_t crc);
 };
 
 /* Adds a volume with its first membership. `base` is NULL unless it is a clone. */
@@ -75,20 +80,20 @@ struct model *models_add(struct models *all, uint64_t group, const struct member
                          struct model_snapshot *base);
 /* Returns NULL if the group has no model. */
 struct model *models_find(const struct models *all, uint64_t group);
-void models_free(struct models *all);
 /* Applies an encoded entry that is chosen. It fails the run if the entry breaks N7, or ends a job
  * that is not finished. */
 void model_apply(struct model *m, const uint8_t *entry);
 
 /* ---- blocks ---- */
 
-/* Returns the versions of a block, or NULL if no client writes data to it. */
-static inline const struct model_block *model_block(const struct model *m, uint64_t block)
+static inline bool model_in_range(const struct model *m, uint64_t block)
 {
-    const struct models *all = m->all;
-    return block >= all->first_block && block < all->end_block ? &m->block[block - all->first_block]
-                                                               : NULL;
+    return block >= m->all->first_block && block < m->all->end_block;
 }
+
+/* Returns the versions of a block. It may return NULL for an unwritten block outside of the
+ * clients' range. */
+struct model_block *model_block(const struct model *m, uint64_t block);
 
 /* Returns the version that the block has at a slot, or NULL if it was never written. */
 const struct model_version *model_version_at(const struct model *m, uint64_t block, uint64_t slot);

@@ -4,44 +4,41 @@
 #include "base/util/bits.h"
 #include "tests/sim/checks/internal.h"
 
-#define READ_FAIL(v, m, fmt, ...) \
-    CK_FAIL((v)->ck, "%s: %s: " fmt, (v)->node->host, (m)->membership.label.name, __VA_ARGS__)
-
 /* A request's place may be taken by another request if there are very many. */
-static struct ck_asked *asked_of(struct checks *ck, uint32_t conn, uint64_t cookie)
+static struct ck_asked *asked_of(struct ck_group *grp, uint32_t conn, uint64_t cookie)
 {
-    return &ck->asked[(conn * UINT64_C(31) + (cookie >> 16) * 7 + cookie) % CK_ASKED];
+    return &grp->checks->asked[(conn * UINT64_C(31) + (cookie >> 16) * 7 + cookie) % CK_ASKED];
 }
 
-void ck_note_read(struct checks *ck, uint32_t conn, const struct wire_header *h,
+void ck_note_read(struct ck_group *grp, uint32_t conn, const struct wire_header *h,
                   const struct wire_read *r)
 {
-    *asked_of(ck, conn ^ 1, h->cookie) = (struct ck_asked){.conn = conn ^ 1,
-                                                           .cookie = h->cookie,
-                                                           .group = h->group,
-                                                           .watermark = r->watermark,
-                                                           .snapshot = r->snapshot.id};
+    *asked_of(grp, conn ^ 1, h->cookie) = (struct ck_asked){.conn = conn ^ 1,
+                                                            .cookie = h->cookie,
+                                                            .group = h->group,
+                                                            .watermark = r->watermark,
+                                                            .snapshot = r->snapshot.id};
 }
 
-void ck_note_reader(struct checks *ck, uint32_t conn, const struct wire_header *h, uint64_t slot)
+void ck_note_reader(struct ck_view *v, uint32_t conn, const struct wire_header *h, uint64_t slot)
 {
-    for (unsigned i = 0; i < ck->model->n_snapshots; i++)
-        if (ck->model->snapshot[i].slot == slot)
-            ck_view_of(ck, ck->stream[conn % CK_STREAMS].node)->reader[i] =
-                (struct ck_reader){.conn = conn ^ 1, .cookie = h->cookie, .open_until = UINT64_MAX};
+    for (unsigned i = 0; v && i < v->group->model->n_snapshots; i++)
+        if (v->group->model->snapshot[i].slot == slot)
+            v->reader[i] = (struct ck_request){
+                .conn = conn ^ 1, .cookie = h->cookie, .open_until = UINT64_MAX};
 }
 
 static void note_reader_answered(struct ck_view *v, uint32_t conn, const struct wire_header *h)
 {
-    for (struct ck_reader *r = v->reader; r < v->reader + v->ck->model->n_snapshots; r++)
+    for (struct ck_request *r = v->reader; r < v->reader + v->group->model->n_snapshots; r++)
         if (r->open_until == UINT64_MAX && r->conn == conn && r->cookie == h->cookie)
-            r->open_until = v->ck->stats.messages;
+            r->open_until = v->group->checks->n_messages;
 }
 
 bool ck_reader_came(const struct ck_view *v, uint64_t slot, uint64_t since)
 {
-    for (unsigned i = 0; i < v->ck->model->n_snapshots; i++)
-        if (v->ck->model->snapshot[i].slot == slot && v->reader[i].open_until > since)
+    for (unsigned i = 0; i < v->group->model->n_snapshots; i++)
+        if (v->group->model->snapshot[i].slot == slot && v->reader[i].open_until > since)
             return true;
     return false;
 }
@@ -51,38 +48,38 @@ static bool judge_reply(struct ck_view *v, struct model *m, uint32_t conn,
                         const struct wire_header *h, uint32_t status, uint64_t applied,
                         uint64_t *ret_slot)
 {
-    const struct ck_asked *asked = asked_of(v->ck, conn, h->cookie);
+    const struct ck_asked *asked = asked_of(v->group, conn, h->cookie);
     bool known = asked->conn == conn && asked->cookie == h->cookie && asked->group == h->group;
-    if (v->ck->models.stale || (status != DATA_OK && status != DATA_GONE))
+    if (v->group->model->all->stale || (status != DATA_OK && status != DATA_GONE))
         return false;
     if (known && !uuid_is_zero(&asked->snapshot)) {
         const struct model_snapshot *s = model_find_id(m, &asked->snapshot);
         bool deleted = m->membership.label.state == LABEL_DELETED;
         if (!s || (status == DATA_GONE && s->deleted_at > m->chosen && !deleted))
-            READ_FAIL(v, m, "reads: it answers with status %u for a snapshot that %s", status,
+            VIEW_FAIL(v, "reads: it answers with status %u for a snapshot that %s", status,
                       s ? "is live" : "was never taken");
         *ret_slot = s ? s->slot : 0;
         return s && status == DATA_OK;
     }
     if (status == DATA_OK && (applied > m->chosen || (known && applied < asked->watermark)))
-        READ_FAIL(v, m, "reads: its %s is as of slot %llu, which is too old or is not chosen",
+        VIEW_FAIL(v, "reads: its %s is as of slot %llu, which is too old or is not chosen",
                   wire_type_name(h->type), LLU(applied));
     *ret_slot = applied;
     return status == DATA_OK && (known || h->ballot_round != 0);
 }
 
 /* A replica that has resynced also lacks the blocks that all of its sources had lost. */
-static bool may_have_bad_blocks(const struct ck_view *v, const struct model *m)
+static bool may_have_bad_blocks(const struct ck_view *v)
 {
-    return v->damaged || v->node->io_failed ||
-           ((v->resync_start > 0 || m->group != SIM_GROUP) && ck_any_damaged(v->ck));
+    return v->disk->damaged || v->node->io_failed ||
+           (v->resync_start > 0 && ck_any_damaged(v->group));
 }
 
 static void judge_never(struct ck_view *v, const struct model *m, uint64_t block, uint64_t slot,
                         bool never)
 {
-    if (model_block(m, block) && never != (m->base && !model_version_at(m, block, slot)))
-        READ_FAIL(v, m, "reads: it says that block %llu %s at slot %llu", LLU(block),
+    if (model_in_range(m, block) && never != (m->base && !model_version_at(m, block, slot)))
+        VIEW_FAIL(v, "reads: it says that block %llu %s at slot %llu", LLU(block),
                   never ? "belongs to the base" : "hides the base", LLU(slot));
 }
 
@@ -91,18 +88,17 @@ static void on_data(struct ck_view *v, struct model *m, uint32_t conn, const str
 {
     const uint32_t *crc = (const void *)(d + 1);
     uint64_t slot;
-    if (d->status == DATA_BAD && !may_have_bad_blocks(v, m))
-        READ_FAIL(v, m,
+    if (d->status == DATA_BAD && !may_have_bad_blocks(v))
+        VIEW_FAIL(v,
                   "false damage: it says that blocks %llu+%u are damaged, and nothing ever "
                   "happened to its disks",
                   LLU(d->block), d->nblocks);
     if (!judge_reply(v, m, conn, h, d->status, d->applied, &slot))
         return;
-    for (uint32_t i = 0; i < d->nblocks && !v->ck->cluster->broken; i++) {
+    for (uint32_t i = 0; i < d->nblocks && !v->group->cluster->broken; i++) {
         uint32_t want = model_own_crc(m, d->block + i, slot);
-        v->ck->stats.data_blocks++;
         if (crc[i] != want)
-            READ_FAIL(v, m,
+            VIEW_FAIL(v,
                       "applied state: block %llu has checksum %08x at slot %llu, and the chosen "
                       "log makes it %08x",
                       LLU(d->block + i), crc[i], LLU(slot), want);
@@ -113,24 +109,24 @@ static void on_data(struct ck_view *v, struct model *m, uint32_t conn, const str
 
 static void on_table(struct ck_view *v, const struct model *m, const struct table_reply *r)
 {
-    const char *wrong = r->status == SOURCE_OK && !v->ck->models.stale
+    const char *wrong = r->status == SOURCE_OK && !v->group->model->all->stale
                             ? model_compare_table(m, r->membership.slot, table_reply_table(r))
                             : NULL;
     if (wrong)
-        READ_FAIL(v, m, "N1: at slot %llu, %s", LLU(r->membership.slot), wrong);
+        VIEW_FAIL(v, "N1: at slot %llu, %s", LLU(r->membership.slot), wrong);
 }
 
 void ck_answers_read(struct ck_view *v, uint32_t conn, const struct wire_header *h,
                      const uint8_t *body)
 {
     const struct wire_block_status_reply *s = (const void *)body;
-    struct model *m = models_find(&v->ck->models, h->group);
+    struct model *m = v->group->model;
     uint64_t slot;
     note_reader_answered(v, conn, h);
-    if (m && h->type == MSG_DATA)
+    if (h->type == MSG_DATA)
         on_data(v, m, conn, h, (const void *)body);
-    else if (m && h->type == MSG_BLOCK_STATUS_REPLY) /* The clients check the extents. */
+    else if (h->type == MSG_BLOCK_STATUS_REPLY) /* The clients check the extents. */
         judge_reply(v, m, conn, h, s->status, s->applied, &slot);
-    else if (m && h->type == MSG_TABLE_REPLY)
+    else if (h->type == MSG_TABLE_REPLY)
         on_table(v, m, (const void *)body);
 }

@@ -10,8 +10,6 @@
 #include "replica/replica_internal.h"
 #include "tests/sim/checks/internal.h"
 
-#define VIEW_FAIL(v, fmt, ...) CK_FAIL((v)->ck, "%s: " fmt, (v)->node->host, __VA_ARGS__)
-
 bool ck_is_incomplete(struct ck_view *v)
 {
     /* A record counts only when it is above what the root has applied, and from when the process
@@ -26,10 +24,10 @@ void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what
         v->told = true;
         return;
     }
-    if (v->damaged || !ck_is_incomplete(v))
+    if (v->disk->damaged || !ck_is_incomplete(v))
         return;
-    ck_look_at_root(v);
-    if (ck_is_incomplete(v) && !v->ck->cluster->broken)
+    ck_look_at_root(v->disk);
+    if (ck_is_incomplete(v) && !v->group->cluster->broken)
         VIEW_FAIL(v, "completeness: its %s counts, and what is durable says that it needs a resync",
                   what);
 }
@@ -38,7 +36,7 @@ void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what
  * later commit. */
 static void lists(struct ck_view *v, const struct wire_regions_reply *r)
 {
-    uint64_t applied = store_applied(v->node->replica->store, SIM_GROUP);
+    uint64_t applied = store_applied(peek_store(v->disk->shard), v->group->id);
     ck_committed_is_chosen(v, r->at.slot, "REGIONS_REPLY");
     if (r->at.slot > applied)
         VIEW_FAIL(v, "resync: it lists its regions as of slot %llu, and has applied %llu",
@@ -51,19 +49,18 @@ static void lists(struct ck_view *v, const struct wire_regions_reply *r)
 static void gives_blocks(struct ck_view *v, const struct wire_header *h,
                          const struct wire_blocks_reply *r)
 {
-    struct checks *ck = v->ck;
+    struct ck_group *grp = v->group;
     const uint32_t *crc = (const void *)((const uint64_t *)(r + 1) + r->nblocks);
     if (r->nblocks > ENTRY_MAX_BLOCKS || h->body_len < WIRE_BLOCKS_REPLY_BYTES(r->nblocks))
         return;
     ck_committed_is_chosen(v, r->at.slot, "BLOCKS_REPLY");
     uint64_t slot = r->snapshot ? r->snapshot : r->at.slot;
-    for (uint32_t i = 0; i < r->nblocks && !ck->cluster->broken; i++) {
+    for (uint32_t i = 0; i < r->nblocks && !grp->cluster->broken; i++) {
         uint32_t want;
         if ((r->bad[i / 64] | r->lost[i / 64]) >> (i % 64) & 1)
             continue;
         uint32_t is = r->zero[i / 64] >> (i % 64) & 1 ? CRC32C_ZERO_BLOCK : crc[i];
-        ck->stats.resync_blocks++;
-        if (ck_block_at(ck, r->block + i, slot, &want) == CK_KNOWN && is != want)
+        if (ck_block_at(grp, r->block + i, slot, &want) == CK_KNOWN && is != want)
             VIEW_FAIL(v,
                       "resync: its data of block %llu has checksum %08x at slot %llu, and the "
                       "chosen log makes it %08x",
@@ -81,7 +78,7 @@ void ck_serves(struct ck_view *v, const struct wire_header *h, const uint8_t *bo
                     : h->type == MSG_BLOCKS_REPLY ? 2
                                                   : 3;
     uint32_t status;
-    if (kind == 3 || h->body_len < least[kind] || v->ck->cluster->broken)
+    if (kind == 3 || h->body_len < least[kind] || v->group->cluster->broken)
         return;
     memcpy(&status, body, sizeof status);
     if (status != SOURCE_OK)

@@ -7,7 +7,7 @@
 #include "replica/replica_internal.h"
 #include "tests/sim/checks/internal.h"
 
-#define VIEW_FAIL(m, n, fmt, ...)                                                            \
+#define VOTER_FAIL(m, n, fmt, ...)                                                           \
     cluster_fail((n)->cluster, "check: %s: %s: " fmt, (n)->host, (m)->membership.label.name, \
                  __VA_ARGS__)
 
@@ -45,14 +45,14 @@ static void read_blocks(const struct model *m, struct machine *n, uint64_t view,
         &(struct store_read){.group = m->group, .view = view, .block = block, .nblocks = nblocks},
         &r);
     if (wrong) {
-        VIEW_FAIL(m, n, "view %llu: %s", LLU(view), wrong);
+        VOTER_FAIL(m, n, "view %llu: %s", LLU(view), wrong);
         return;
     }
     for (uint32_t i = 0; i < nblocks; i++)
         if ((bit_get(r->zero, i) ? CRC32C_ZERO_BLOCK : r->crc[i]) !=
             model_own_crc(m, block + i, view ? view : r->applied))
-            VIEW_FAIL(m, n, "N1: block %llu of view %llu differs from the chosen log",
-                      LLU(block + i), LLU(view));
+            VOTER_FAIL(m, n, "N1: block %llu of view %llu differs from the chosen log",
+                       LLU(block + i), LLU(view));
 }
 
 /* Reads the blocks that the view at slot `next` does not share. It reads one block of each chunk in
@@ -107,7 +107,7 @@ static void on_item(void *user, const struct image_item *item)
     struct search *s = user;
     if (item->level == IMAGE_LEAF && item->until != IMAGE_HEAD &&
         !model_view_within(s->model, item->after + 1, item->until + 1, s->model->chosen) &&
-        image_meta_page(s->node, s->root, item->row->group_page) == s->group)
+        image_meta_page(main_shard(s->node), s->root, item->row->group_page) == s->group)
         s->found = "a member keeps a version that no snapshot sees";
 }
 
@@ -116,7 +116,7 @@ static bool root_is_current(const struct machine *n, const struct root *r)
 {
     struct store_stats stats;
     store_get_stats(n->replica->store, &stats);
-    return r && r->checkpoint >= stats.checkpoint && image_is_whole(n, r);
+    return r && r->checkpoint >= stats.checkpoint && image_is_whole(main_shard(n), r);
 }
 
 static const char *find_garbage_on(const struct model *m, const struct machine *n)
@@ -126,12 +126,13 @@ static const char *find_garbage_on(const struct model *m, const struct machine *
         return NULL;
     if (m->membership.label.state == LABEL_DELETED) {
         for (uint32_t page = 0; page < n->cluster->geometry.group_pages; page++)
-            if (((const struct group_page *)image_meta_page(n, s.root, page))->group == m->group)
+            if (((const struct group_page *)image_meta_page(main_shard(n), s.root, page))->group ==
+                m->group)
                 return "a disk keeps a member of the deleted volume";
     }
-    s.group = voter_on(m, n) ? image_group(n, s.root, m->group) : NULL;
+    s.group = voter_on(m, n) ? image_group(main_shard(n), s.root, m->group) : NULL;
     if (s.group)
-        image_walk(n, s.root, on_item, &s);
+        image_walk(main_shard(n), s.root, on_item, &s);
     return s.found;
 }
 

@@ -11,85 +11,72 @@
 #include "base/util/mark.h"
 #include "replica/store/disk/superblock.h"
 #include "tests/sim/checks/internal.h"
-#include "tests/sim/workload/side_groups.h"
 
 #include <stdlib.h>
 
-#define VIEW_FAIL(v, fmt, ...) CK_FAIL((v)->ck, "%s: " fmt, (v)->node->host, __VA_ARGS__)
-
-void ck_view_init(struct ck_view *v, struct checks *ck, unsigned index, const struct machine *n)
-{
-    *v = (struct ck_view){
-        .ck = ck, .index = index, .node = n, .disk = n->disks, .identity = n->member, .seq = 1};
-    v->wal = sim_dir_find(v->node->dir, "wal");
-    v->meta = sim_dir_find(v->node->dir, "meta");
-    v->wal_bytes = sim_disk_size(v->wal);
-    ck_view_alive(v);
-}
-
 /* ---- the process ---- */
 
-void ck_view_alive(struct ck_view *v)
+void ck_note_process(struct ck_disk *disk)
 {
-    if (v->starts == v->node->starts)
+    if (disk->starts == disk->node->starts)
         return;
     static uint8_t image[SUPERBLOCK_BYTES];
     struct superblock sb;
-    v->starts = v->node->starts;
-    v->want_start = true;
-    sim_disk_peek(sim_dir_find(v->node->dir, "superblock"), 0, image, sizeof image);
+    disk->starts = disk->node->starts;
+    disk->want_start = true;
+    sim_disk_peek(sim_dir_find(disk->node->dir, "superblock"), 0, image, sizeof image);
     if (superblock_pick(image, &sb))
         return;
-    memcpy(v->salt, sb.salt, sizeof v->salt);
-    v->salt[0] ^= (uint8_t)v->node->shard;
-    v->gone = v->gone || !uuid_same_disk(&sb.identity, &v->identity);
-    v->told = true; /* whoever starts has read it */
+    memcpy(disk->salt, sb.salt, sizeof disk->salt);
+    disk->salt[0] ^= (uint8_t)disk->shard->index;
+    ck_for_each_view(v, disk)
+        v->told = true; /* Recovery has read the record. */
 }
 
-static uint32_t batch_crc(const struct ck_view *v, const struct wal_batch *b)
+static uint32_t batch_crc(const struct ck_disk *disk, const struct wal_batch *b)
 {
     static const uint8_t zero[4];
     const uint8_t *p = (const uint8_t *)b;
     size_t at = offsetof(struct wal_batch, crc);
-    uint32_t crc = crc32c_extend(crc32c(v->salt, sizeof v->salt), p, at);
+    uint32_t crc = crc32c_extend(crc32c(disk->salt, sizeof disk->salt), p, at);
     crc = crc32c_extend(crc, zero, 4);
     return crc32c_extend(crc, p + at + 4, (size_t)b->desc_pages * BLOCK_SIZE - at - 4);
 }
 
 /* The batch with all its descriptor pages, if they are durable and what its header says. */
-static const struct wal_batch *whole_batch(const struct ck_view *v, uint64_t off)
+static const struct wal_batch *whole_batch(const struct ck_disk *disk, uint64_t off)
 {
-    const struct wal_batch *b = (const void *)sim_disk_page(v->wal, off, true);
-    if (b->desc_pages == 0 || (uint64_t)b->desc_pages * BLOCK_SIZE > sizeof v->ck->desc ||
-        off + ((uint64_t)b->desc_pages + b->payload_pages) * BLOCK_SIZE > v->wal_bytes ||
+    const struct wal_batch *b = (const void *)sim_disk_page(disk->wal, off, true);
+    if (b->desc_pages == 0 || (uint64_t)b->desc_pages * BLOCK_SIZE > sizeof disk->ck->desc ||
+        off + ((uint64_t)b->desc_pages + b->payload_pages) * BLOCK_SIZE > disk->wal_bytes ||
         b->desc_bytes > b->desc_pages * BLOCK_SIZE)
         return NULL;
     if (b->desc_pages > 1) {
         uint32_t n = b->desc_pages;
         for (uint32_t i = 0; i < n; i++)
-            memcpy(v->ck->desc + i * BLOCK_SIZE, sim_disk_page(v->wal, off + i * BLOCK_SIZE, true),
-                   BLOCK_SIZE);
-        b = (const void *)v->ck->desc;
+            memcpy(disk->ck->desc + i * BLOCK_SIZE,
+                   sim_disk_page(disk->wal, off + i * BLOCK_SIZE, true), BLOCK_SIZE);
+        b = (const void *)disk->ck->desc;
     }
-    return batch_crc(v, b) == b->crc ? b : NULL;
+    return batch_crc(disk, b) == b->crc ? b : NULL;
 }
 
 /*
  * store.md §2 "Recovery" (3): if a later batch confirms a batch as durable, damage to that batch is
  * not a torn tail. Said of a START that stands where such a batch was.
  */
-static void confirmed(struct ck_view *v, const struct wal_batch *start)
+static void check_cut(struct ck_disk *disk, const struct wal_batch *start)
 {
     uint64_t lsn = start->lsn, seq = start->seq;
-    if (lsn >= v->lsn || start->incarnation != v->incarnation + 1)
+    if (lsn >= disk->lsn || start->incarnation != disk->incarnation + 1)
         return;
-    for (uint64_t off = 0; off < v->wal_bytes; off += BLOCK_SIZE) {
-        const struct wal_batch *b = (const void *)sim_disk_page(v->wal, off, true);
-        if (b->magic != WAL_MAGIC || b->lsn <= lsn || b->incarnation != v->incarnation ||
-            b->durable_seq < seq || b->lsn % v->wal_bytes != off)
+    for (uint64_t off = 0; off < disk->wal_bytes; off += BLOCK_SIZE) {
+        const struct wal_batch *b = (const void *)sim_disk_page(disk->wal, off, true);
+        if (b->magic != WAL_MAGIC || b->lsn <= lsn || b->incarnation != disk->incarnation ||
+            b->durable_seq < seq || b->lsn % disk->wal_bytes != off)
             continue;
-        if ((b = whole_batch(v, off))) {
-            VIEW_FAIL(v,
+        if ((b = whole_batch(disk, off))) {
+            DISK_FAIL(disk,
                       "rot is taken for a torn tail: its log is cut at batch %llu, and batch %llu "
                       "says that %llu were "
                       "durable",
@@ -99,33 +86,14 @@ static void confirmed(struct ck_view *v, const struct wal_batch *start)
     }
 }
 
-/*
- * Damage in what was not read yet stops the reader: it goes on at the running incarnation's START.
- * The slots that it skips count as lost.
- */
-static bool resync(struct ck_view *v)
+static void forget_from(struct ck_view *v, uint64_t lsn)
 {
-    uint64_t best = 0, best_lsn = 0;
-    const struct wal_batch *found = NULL;
-    for (uint64_t off = 0; off < v->wal_bytes; off += BLOCK_SIZE) {
-        const struct wal_batch *b = (const void *)sim_disk_page(v->wal, off, true);
-        if (b->magic == WAL_MAGIC && b->flags == WAL_START && b->lsn % v->wal_bytes == off &&
-            b->incarnation > best) {
-            best = b->incarnation;
-            best_lsn = b->lsn;
-            found = b;
-        }
-    }
-    if (!found || (best <= v->incarnation && !v->want_start) || best < v->incarnation)
-        return false;
-    confirmed(v, found);
-    v->ck->stats.resyncs++;
-    while (v->last > 0 && v->slot[v->last].lsn >= best_lsn)
+    while (v->last > 0 && v->slot[v->last].lsn >= lsn)
         v->last--;
     for (uint64_t s = v->last; s > 0 && s + 4096 > v->last; s--)
-        if (v->slot[s].lsn >= best_lsn)
+        if (v->slot[s].lsn >= lsn)
             v->slot[s].hash = 0;
-    if (best_lsn < v->lsn) { /* the newest batches were lost, and with them what they promised */
+    if (lsn < v->disk->lsn) { /* the newest batches were lost, and with them what they promised */
         v->promised = (struct ballot){0};
         v->answered = v->ack = (struct ballot){0};
         v->ack_through = 0;
@@ -133,20 +101,44 @@ static bool resync(struct ck_view *v)
     }
     if (v->agreed > v->last)
         v->agreed = v->last;
-    v->lsn = best_lsn;
-    v->seq = found->seq;
-    v->prev_lsn = found->prev_lsn;
-    v->prev_crc = found->prev_crc;
-    v->incarnation = best - 1;
+}
+
+/*
+ * Damage in what was not read yet stops the reader: it goes on at the running incarnation's START.
+ * The slots that it skips count as lost.
+ */
+static bool skip_damage(struct ck_disk *disk)
+{
+    uint64_t best = 0, best_lsn = 0;
+    const struct wal_batch *found = NULL;
+    for (uint64_t off = 0; off < disk->wal_bytes; off += BLOCK_SIZE) {
+        const struct wal_batch *b = (const void *)sim_disk_page(disk->wal, off, true);
+        if (b->magic == WAL_MAGIC && b->flags == WAL_START && b->lsn % disk->wal_bytes == off &&
+            b->incarnation > best) {
+            best = b->incarnation;
+            best_lsn = b->lsn;
+            found = b;
+        }
+    }
+    if (!found || (best <= disk->incarnation && !disk->want_start) || best < disk->incarnation)
+        return false;
+    check_cut(disk, found);
+    ck_for_each_view(v, disk)
+        forget_from(v, best_lsn);
+    disk->lsn = best_lsn;
+    disk->seq = found->seq;
+    disk->prev_lsn = found->prev_lsn;
+    disk->prev_crc = found->prev_crc;
+    disk->incarnation = best - 1;
     return true;
 }
 
-void ck_view_started(struct ck_view *v, const char *what)
+void ck_require_start(struct ck_disk *disk, const char *what)
 {
-    if (v->want_start && v->damaged && resync(v))
-        ck_view_advance(v);
-    if (v->want_start)
-        VIEW_FAIL(v, "sends %s before the START batch of its recovered WAL is durable", what);
+    if (disk->want_start && disk->damaged && skip_damage(disk))
+        ck_advance(disk);
+    if (disk->want_start)
+        DISK_FAIL(disk, "sends %s before the START batch of its recovered WAL is durable", what);
 }
 
 /* ---- records ---- */
@@ -155,7 +147,7 @@ static void slot_reserve(struct ck_view *v, uint64_t slot)
 {
     if (slot < v->cap_slots)
         return;
-    uint64_t cap = v->cap_slots ? v->cap_slots : 1024;
+    uint64_t cap = v->cap_slots ? v->cap_slots : 64;
     while (cap <= slot)
         cap *= 2;
     v->slot = realloc(v->slot, cap * sizeof *v->slot);
@@ -164,7 +156,7 @@ static void slot_reserve(struct ck_view *v, uint64_t slot)
     v->cap_slots = cap;
 }
 
-static void look_at_root(struct ck_view *v);
+static void look_at_root(struct ck_disk *disk);
 
 static uint32_t slabs_of(const struct ck_entry *e)
 {
@@ -179,12 +171,12 @@ static uint32_t number_at(const uint8_t *p, uint32_t i)
 }
 
 /* The slabs that a WRITE_REF names have their value. */
-static bool slabs_are_durable(const struct ck_view *v, const struct ck_entry *e)
+static bool slabs_are_durable(const struct ck_disk *disk, const struct ck_entry *e)
 {
     const uint8_t *crcs = e->data + sizeof e->f, *slabs = e->data + e->bytes;
     for (uint32_t i = 0; i < e->f.nblocks; i++) {
         uint64_t slab = number_at(slabs, i / SLAB_BLOCKS);
-        const void *page = image_block(v->node, slab * SLAB_BLOCKS + i % SLAB_BLOCKS);
+        const void *page = image_block(disk->shard, slab * SLAB_BLOCKS + i % SLAB_BLOCKS);
         if (!page || crc32c(page, BLOCK_SIZE) != number_at(crcs, i))
             return false;
     }
@@ -193,22 +185,20 @@ static bool slabs_are_durable(const struct ck_view *v, const struct ck_entry *e)
 
 static void take_entry(struct ck_view *v, const struct wal_batch *b, const struct wal_record *r)
 {
-    struct checks *ck = v->ck;
+    struct ck_group *grp = v->group;
     struct ck_entry e;
     if (!ck_entry_parse((const uint8_t *)(r + 1), r->body_bytes, &e)) {
         VIEW_FAIL(v, "an entry in the WAL at LSN %llu is malformed", LLU(b->lsn));
         return;
     }
-    if (e.f.group != SIM_GROUP)
-        return;
     uint64_t slot = e.f.slot;
-    struct ck_name *n = ck_seen(ck, &e, v->node->host, "logs");
+    struct ck_name *n = ck_seen(grp, &e, v->node->host, "logs");
     if (n)
         n->durable |= 1u << v->index;
     bool refill = r->flags & WAL_REFILL;
     if (!refill && slot > v->last + 1)
-        look_at_root(v); /* after a resync start, which must be durable by now */
-    if (!v->damaged &&
+        look_at_root(v->disk); /* after a resync start, which must be durable by now */
+    if (!v->disk->damaged &&
         (refill ? slot > v->last || (v->slot[slot].hash != e.hash && v->slot[slot].hash)
                 : slot != v->last + 1)) {
         VIEW_FAIL(v, "slot %llu is %s in the WAL where the log's last slot is %llu", LLU(slot),
@@ -219,7 +209,8 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
         refill &&
         r->type ==
             WAL_WRITE_REF; /* of slabs that were durable before: newer blocks may stand there */
-    if (r->type == WAL_WRITE_REF && !copied && v->node->io_failed && !slabs_are_durable(v, &e))
+    if (r->type == WAL_WRITE_REF && !copied && v->node->io_failed &&
+        !slabs_are_durable(v->disk, &e))
         e.hash =
             0; /* a slab could not be written: its batch counts, and the value is to come again */
     slot_reserve(v, slot);
@@ -242,10 +233,10 @@ static void take_promise(struct ck_view *v, const struct wal_batch *b, const str
 {
     struct ballot was = v->promised, is = {.round = p->round};
     memcpy(is.proposer.b, p->proposer, 16);
-    if (ballot_compare(&is, &was) < 0 && !v->damaged)
+    if (ballot_compare(&is, &was) < 0 && !v->disk->damaged)
         VIEW_FAIL(v, "its promise regresses from round %llu to %llu in the WAL", LLU(was.round),
                   LLU(is.round));
-    if (p->max_lease_ns < v->max_lease_ns && !v->damaged)
+    if (p->max_lease_ns < v->max_lease_ns && !v->disk->damaged)
         VIEW_FAIL(v, "the largest lease shrinks to %llu ns in the WAL", LLU(p->max_lease_ns));
     v->promised = is;
     v->promised_lsn = b->lsn;
@@ -254,15 +245,15 @@ static void take_promise(struct ck_view *v, const struct wal_batch *b, const str
 
 bool ck_view_agree(struct ck_view *v, uint64_t through, const char *what)
 {
-    struct checks *ck = v->ck;
-    if (through > ck->chosen_through) {
+    struct ck_group *grp = v->group;
+    if (through > grp->chosen_through) {
         VIEW_FAIL(v, "agreement: %s through slot %llu, but only %llu are chosen", what,
-                  LLU(through), LLU(ck->chosen_through));
+                  LLU(through), LLU(grp->chosen_through));
         return false;
     }
     for (uint64_t s = v->agreed + 1; s <= through; s++) {
-        uint64_t own = ck_view_hash(v, s), chosen = ck->slot[s].chosen;
-        if (own != chosen && !(v->damaged && !own) && chosen != CK_UNSEEN) {
+        uint64_t own = ck_view_hash(v, s), chosen = grp->slot[s].chosen;
+        if (own != chosen && !(v->disk->damaged && !own) && chosen != CK_UNSEEN) {
             VIEW_FAIL(v,
                       "agreement: %s through slot %llu, but its log holds another value in slot "
                       "%llu than was chosen",
@@ -274,16 +265,6 @@ bool ck_view_agree(struct ck_view *v, uint64_t through, const char *what)
     return true;
 }
 
-/* A learner needs a resync from the beginning. */
-static void take_creation(struct ck_view *v, const struct wal_batch *b, const struct wal_group *g)
-{
-    if (!v->created)
-        v->created_lsn = b->lsn;
-    v->created = true;
-    for (unsigned i = 0; i < g->membership.n_learners && v->root_applied == 0; i++)
-        v->root_incomplete |= uuid_equal(&g->membership.learner[i], &v->identity);
-}
-
 static void take_needs_resync(struct ck_view *v, const struct wal_needs_resync *n)
 {
     v->record_slot = n->slot;
@@ -291,7 +272,8 @@ static void take_needs_resync(struct ck_view *v, const struct wal_needs_resync *
     v->told = false;
 }
 
-static void take_record(struct ck_view *v, const struct wal_batch *b, const struct wal_record *r)
+static void take_member_record(struct ck_view *v, const struct wal_batch *b,
+                               const struct wal_record *r)
 {
     const void *body = r + 1;
     const struct wal_slot *s = body;
@@ -301,13 +283,12 @@ static void take_record(struct ck_view *v, const struct wal_batch *b, const stru
         take_entry(v, b, r);
         break;
     case WAL_PROMISE:
-        if (((const struct wal_promise *)body)->group == SIM_GROUP)
-            take_promise(v, b, body);
+        take_promise(v, b, body);
         break;
     case WAL_CUT:
-        if (s->group != SIM_GROUP || s->slot > v->last)
+        if (s->slot > v->last)
             break;
-        if (s->slot <= v->commit && !v->damaged)
+        if (s->slot <= v->commit && !v->disk->damaged)
             VIEW_FAIL(v, "slot %llu is cut, and %llu are committed there", LLU(s->slot),
                       LLU(v->commit));
         v->last = s->slot - 1;
@@ -317,28 +298,14 @@ static void take_record(struct ck_view *v, const struct wal_batch *b, const stru
             v->agreed = v->last;
         break;
     case WAL_COMMIT:
-        if (s->group != SIM_GROUP)
-            break;
         if (s->slot > v->last)
-            look_at_root(v); /* after a resync start, which must be durable by now */
+            look_at_root(v->disk); /* after a resync start, which must be durable by now */
         ck_view_agree(v, s->slot, "it commits");
         if (s->slot > v->commit)
             v->commit = s->slot;
         break;
-    case WAL_GROUP:
-        if (((const struct wal_group *)body)->group == SIM_GROUP)
-            take_creation(v, b, body);
-        v->has_side_group |= ((const struct wal_group *)body)->group == SIDE_GROUP;
-        break;
-    case WAL_DROP:
-        v->has_side_group &= s->group != SIDE_GROUP;
-        if (s->group == SIM_GROUP) {
-            v->created = false;
-            v->dropped = true;
-        }
-        break;
     case WAL_NEEDS_RESYNC:
-        if (((const struct wal_needs_resync *)body)->group == SIM_GROUP && !(r->flags & WAL_ECHO))
+        if (!(r->flags & WAL_ECHO))
             take_needs_resync(v, body);
         break;
     default:
@@ -346,20 +313,37 @@ static void take_record(struct ck_view *v, const struct wal_batch *b, const stru
     }
 }
 
+static void take_record(struct ck_disk *disk, const struct wal_batch *b, const struct wal_record *r)
+{
+    const void *body = r + 1;
+    bool is_entry = r->type == WAL_ENTRY || r->type == WAL_WRITE_REF, is_echo = r->flags & WAL_ECHO;
+    /* All other records begin with the group's id. */
+    struct ck_view *v = ck_view_on(disk, is_entry ? ((const struct entry_format *)body)->group
+                                                  : *(const uint64_t *)body);
+    if (r->type == WAL_GROUP && !is_echo)
+        ck_member_created(disk, body, b->lsn);
+    else if (r->type == WAL_DROP && v && !is_echo)
+        v->dropped = true;
+    else if (ck_is_followed(v))
+        take_member_record(v, b, r);
+}
+
 /* ---- batches ---- */
 
 /* The durable batch at v->lsn with all its descriptor pages, or NULL. */
-static const struct wal_batch *next_batch(struct ck_view *v)
+static const struct wal_batch *next_batch(struct ck_disk *disk)
 {
-    uint64_t off = v->lsn % v->wal_bytes;
-    const struct wal_batch *b = (const void *)sim_disk_page(v->wal, off, true);
-    if (b->magic != WAL_MAGIC || b->lsn != v->lsn || b->seq != v->seq ||
-        b->prev_lsn != v->prev_lsn || b->prev_crc != v->prev_crc || b->version != DISK_VERSION)
+    uint64_t off = disk->lsn % disk->wal_bytes;
+    const struct wal_batch *b = (const void *)sim_disk_page(disk->wal, off, true);
+    if (b->magic != WAL_MAGIC || b->lsn != disk->lsn || b->seq != disk->seq ||
+        b->prev_lsn != disk->prev_lsn || b->prev_crc != disk->prev_crc ||
+        b->version != DISK_VERSION)
         return NULL;
-    if (b->flags & WAL_START ? b->incarnation <= v->incarnation
-                             : b->incarnation != v->incarnation || b->start_lsn != v->start_lsn)
+    if (b->flags & WAL_START
+            ? b->incarnation <= disk->incarnation
+            : b->incarnation != disk->incarnation || b->start_lsn != disk->start_lsn)
         return NULL;
-    return whole_batch(v, off);
+    return whole_batch(disk, off);
 }
 
 static const struct wal_record *first_record(const struct wal_batch *b)
@@ -384,12 +368,12 @@ static const struct wal_record *after(const struct wal_record *r)
 
 /* A later batch says that this one was durable; or did, and a restart that believed it has put its
  * START there. */
-static bool is_confirmed(const struct ck_view *v, const struct wal_batch *b)
+static bool is_confirmed(const struct ck_disk *disk, const struct wal_batch *b)
 {
     uint64_t seq = b->seq, lsn = b->lsn, incarnation = b->incarnation;
-    for (uint64_t off = 0; off < v->wal_bytes; off += BLOCK_SIZE) {
-        const struct wal_batch *later = (const void *)sim_disk_page(v->wal, off, true);
-        if (later->magic != WAL_MAGIC || later->lsn <= lsn || later->lsn % v->wal_bytes != off)
+    for (uint64_t off = 0; off < disk->wal_bytes; off += BLOCK_SIZE) {
+        const struct wal_batch *later = (const void *)sim_disk_page(disk->wal, off, true);
+        if (later->magic != WAL_MAGIC || later->lsn <= lsn || later->lsn % disk->wal_bytes != off)
             continue;
         if (later->incarnation == incarnation
                 ? later->durable_seq >= seq
@@ -400,9 +384,9 @@ static bool is_confirmed(const struct ck_view *v, const struct wal_batch *b)
 }
 
 /* Every payload block is on media and is what its record says. */
-static bool payload_is_durable(const struct ck_view *v, const struct wal_batch *b)
+static bool payload_is_durable(const struct ck_disk *disk, const struct wal_batch *b)
 {
-    uint64_t at = v->lsn % v->wal_bytes + (uint64_t)b->desc_pages * BLOCK_SIZE,
+    uint64_t at = disk->lsn % disk->wal_bytes + (uint64_t)b->desc_pages * BLOCK_SIZE,
              end = at + (uint64_t)b->payload_pages * BLOCK_SIZE;
     if (b->flags & WAL_PAD)
         return true;
@@ -412,13 +396,13 @@ static bool payload_is_durable(const struct ck_view *v, const struct wal_batch *
         if ((r->type != WAL_ENTRY && !refers) ||
             !ck_entry_parse((const uint8_t *)(r + 1), r->body_bytes, &e) || e.f.kind != ENTRY_WRITE)
             continue;
-        if (refers && !(r->flags & WAL_REFILL) && !slabs_are_durable(v, &e) &&
-            !(v->node->io_failed && is_confirmed(v, b)))
+        if (refers && !(r->flags & WAL_REFILL) && !slabs_are_durable(disk, &e) &&
+            !(disk->node->io_failed && is_confirmed(disk, b)))
             return false;
         for (uint32_t i = 0; i < e.f.nblocks && !refers; i++) {
             uint32_t crc;
             memcpy(&crc, e.data + sizeof e.f + 4 * (size_t)i, 4);
-            if (at >= end || crc32c(sim_disk_page(v->wal, at, true), BLOCK_SIZE) != crc)
+            if (at >= end || crc32c(sim_disk_page(disk->wal, at, true), BLOCK_SIZE) != crc)
                 return false;
             at += BLOCK_SIZE;
         }
@@ -433,14 +417,14 @@ static void take_values_again(struct ck_view *v)
     for (uint64_t s = v->last; s > v->root_applied && s + 4096 > v->last; s--) {
         uint64_t lsn = v->slot[s].lsn;
         const struct wal_batch *b =
-            v->slot[s].hash == 0 && lsn > 0 ? whole_batch(v, lsn % v->wal_bytes) : NULL;
+            v->slot[s].hash == 0 && lsn > 0 ? whole_batch(v->disk, lsn % v->disk->wal_bytes) : NULL;
         if (!b || b->lsn != lsn || b->flags & WAL_PAD)
             continue;
         for (const struct wal_record *r = first_record(b); (r = next_record(b, r)); r = after(r)) {
             struct ck_entry e;
             if (r->type == WAL_WRITE_REF &&
                 ck_entry_parse((const uint8_t *)(r + 1), r->body_bytes, &e) &&
-                e.f.group == SIM_GROUP && e.f.slot == s && slabs_are_durable(v, &e))
+                e.f.group == v->group->id && e.f.slot == s && slabs_are_durable(v->disk, &e))
                 v->slot[s].hash = e.hash;
         }
     }
@@ -450,12 +434,12 @@ static void take_values_again(struct ck_view *v)
 
 /* Is it the entry that was chosen there? It keeps the ballot under which it was proposed, whichever
  * it was chosen under. */
-static bool was_chosen(const struct checks *ck, const struct log_pos *at)
+static bool was_chosen(const struct ck_group *grp, const struct log_pos *at)
 {
-    const struct ck_slot *s = &ck->slot[at->slot];
+    const struct ck_slot *s = &grp->slot[at->slot];
     for (const struct ck_name *n = s->names; n; n = n->next)
         if (n->hash == s->chosen)
-            return ballot_equal(&ck->ballot[n->ballot]->b, &at->e);
+            return ballot_equal(&grp->ballot[n->ballot]->b, &at->e);
     return true; /* its name is forgotten, or was never seen */
 }
 
@@ -465,29 +449,28 @@ static bool was_chosen(const struct checks *ck, const struct log_pos *at)
  */
 static void take_resync_start(struct ck_view *v, const struct group_page *g)
 {
-    struct checks *ck = v->ck;
+    struct ck_group *grp = v->group;
     if (g->resync_start == v->resync_start)
         return;
-    if (g->resync_start < v->resync_start || g->resync_start > ck->chosen_through ||
+    if (g->resync_start < v->resync_start || g->resync_start > grp->chosen_through ||
         g->applied.slot < g->resync_start) {
         VIEW_FAIL(v, "begins a resync at slot %llu, after one at %llu, and %llu are chosen",
-                  LLU(g->resync_start), LLU(v->resync_start), LLU(ck->chosen_through));
+                  LLU(g->resync_start), LLU(v->resync_start), LLU(grp->chosen_through));
         return;
     }
     MARK_IF(
         g->applied.slot == g->resync_start &&
-            !ballot_equal(&g->applied.e, &ck->ballot[ck->slot[g->resync_start].chosen_ballot]->b),
+            !ballot_equal(&g->applied.e, &grp->ballot[grp->slot[g->resync_start].chosen_ballot]->b),
         "checker: a resync start to an entry that a later ballot chose");
-    if (g->applied.slot == g->resync_start && !was_chosen(ck, &g->applied)) {
+    if (g->applied.slot == g->resync_start && !was_chosen(grp, &g->applied)) {
         VIEW_FAIL(v, "begins a resync at slot %llu of ballot %llu, which is not the chosen entry",
                   LLU(g->resync_start), LLU(g->applied.e.round));
         return;
     }
-    ck->stats.resync_starts++;
     v->resync_start = g->resync_start;
     slot_reserve(v, g->resync_start);
     for (uint64_t s = v->agreed + 1; s <= g->resync_start; s++)
-        v->slot[s] = (struct ck_view_slot){.hash = ck->slot[s].chosen};
+        v->slot[s] = (struct ck_view_slot){.hash = grp->slot[s].chosen};
     if (v->last < g->resync_start)
         v->last = g->resync_start;
     if (v->commit < g->resync_start)
@@ -500,14 +483,12 @@ static void take_resync_start(struct ck_view *v, const struct group_page *g)
  * said. */
 static void root_check(struct ck_view *v, const struct root *r)
 {
-    const struct group_page *g = image_group(v->node, r, SIM_GROUP);
-    v->root_checkpoint = r->checkpoint;
-    v->root_tail_lsn = r->tail_lsn;
-    v->ck->stats.roots++;
-    ck_audit_root(v, r, false);
+    const struct group_page *g = image_group(v->disk->shard, r, v->group->id);
+    if (!ck_view_of_page(v->disk, g))
+        g = NULL;
     /* a write of it went elsewhere, and an older page stands there: no restart would take this
      * checkpoint either */
-    if (v->damaged && !image_is_whole(v->node, r)) {
+    if (v->disk->damaged && !image_is_whole(v->disk->shard, r)) {
         MARK_IF(g && g->resync_start > v->resync_start,
                 "checker: a resync start in a checkpoint with damaged pages");
         if (g && g->resync_start > v->resync_start)
@@ -519,7 +500,7 @@ static void root_check(struct ck_view *v, const struct root *r)
         v->root_incomplete = g->flags & GROUP_FLAG_NEEDS_RESYNC;
         v->root_applied = g->applied.slot;
     }
-    if (!v->created || v->damaged || v->ck->cluster->broken)
+    if (v->dropped || v->disk->damaged || v->group->cluster->broken)
         return;
     if (!g) {
         if (v->promised.round && r->tail_lsn > v->promised_lsn)
@@ -544,64 +525,71 @@ static void root_check(struct ck_view *v, const struct root *r)
         }
 }
 
-static void look_at_root(struct ck_view *v)
+static void look_at_root(struct ck_disk *disk)
 {
-    const struct root *r = image_root(v->meta);
-    if (r && r->checkpoint > v->root_checkpoint)
-        root_check(v, r);
+    const struct root *r = image_root(disk->meta);
+    if (!r || r->checkpoint <= disk->root_checkpoint)
+        return;
+    disk->root_checkpoint = r->checkpoint;
+    disk->root_tail_lsn = r->tail_lsn;
+    ck_audit_root(disk, r, false);
+    ck_for_each_view(v, disk)
+        if (ck_is_followed(v))
+            root_check(v, r);
 }
 
-void ck_view_advance(struct ck_view *v)
+void ck_advance(struct ck_disk *disk)
 {
     const struct wal_batch *b;
     bool any = false;
-    v->gone = v->gone || v->node->absent || v->node->disks != v->disk ||
-              sim_dir_find(v->node->dir, "wal") != v->wal ||
-              sim_dir_find(v->node->dir, "meta") != v->meta;
-    if (v->gone)
+    disk->gone = disk->gone || disk->node->absent || disk->node->disks != disk->number ||
+                 sim_dir_find(disk->shard->dir, "wal") != disk->wal ||
+                 sim_dir_find(disk->shard->dir, "meta") != disk->meta;
+    if (disk->gone)
         return;
-    while ((b = next_batch(v)) && payload_is_durable(v, b)) {
+    while ((b = next_batch(disk)) && payload_is_durable(disk, b)) {
         for (const struct wal_record *r = first_record(b);
              !(b->flags & WAL_PAD) && (r = next_record(b, r)); r = after(r))
-            take_record(v, b, r);
-        v->ck->stats.durable_batches++;
-        v->prev_lsn = b->lsn;
-        v->prev_crc = b->crc;
-        v->seq = b->seq + 1;
-        v->lsn = b->lsn + ((uint64_t)b->desc_pages + b->payload_pages) * BLOCK_SIZE;
-        v->incarnation = b->incarnation;
-        v->start_lsn = b->start_lsn;
+            take_record(disk, b, r);
+        disk->prev_lsn = b->lsn;
+        disk->prev_crc = b->crc;
+        disk->seq = b->seq + 1;
+        disk->lsn = b->lsn + ((uint64_t)b->desc_pages + b->payload_pages) * BLOCK_SIZE;
+        disk->incarnation = b->incarnation;
+        disk->start_lsn = b->start_lsn;
         any = true;
         if (b->flags & WAL_START) {
-            v->want_start = false;
-            take_values_again(v);
+            disk->want_start = false;
+            ck_for_each_view(v, disk)
+                take_values_again(v);
         }
-        if (v->ck->cluster->broken)
+        if (disk->ck->cluster->broken)
             return;
     }
     if (any)
-        look_at_root(v);
+        look_at_root(disk);
 }
 
 /* The root is compared with the whole durable log. */
-void ck_look_at_root(struct ck_view *v)
+void ck_look_at_root(struct ck_disk *disk)
 {
-    ck_view_advance(v);
-    if (!v->gone && !v->ck->cluster->broken)
-        look_at_root(v);
+    ck_advance(disk);
+    if (!disk->gone && !disk->ck->cluster->broken)
+        look_at_root(disk);
 }
 
-void ck_wal_written(struct ck_view *v, const uint8_t *data, uint64_t len)
+void ck_wal_written(struct ck_disk *disk, const uint8_t *data, uint64_t len)
 {
     const struct wal_batch *b = (const void *)data;
     if (len < BLOCK_SIZE || b->magic != WAL_MAGIC)
         return;
     uint64_t end = b->lsn + ((uint64_t)b->desc_pages + b->payload_pages) * BLOCK_SIZE;
-    if (end <= v->root_tail_lsn + v->wal_bytes)
+    if (end <= disk->root_tail_lsn + disk->wal_bytes)
         return;
-    ck_look_at_root(v);
-    if (end > v->root_tail_lsn + v->wal_bytes)
-        VIEW_FAIL(
-            v, "the WAL batch at LSN %llu overwrites what the durable root (tail %llu) still needs",
-            LLU(b->lsn), LLU(v->root_tail_lsn));
+    ck_look_at_root(disk);
+    if (end > disk->root_tail_lsn + disk->wal_bytes)
+        DISK_FAIL(
+            disk,
+            "the WAL batch at LSN %llu overwrites what the durable root (tail %llu) still needs",
+            LLU(b->lsn), LLU(disk->root_tail_lsn));
 }

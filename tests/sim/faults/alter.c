@@ -68,7 +68,7 @@ static bool alter_block(struct altered *a, uint64_t block)
     uint64_t off;
     if (!p || p->state != POINTER_DATA || is_changed_or_bad(a->node, block))
         return false;
-    struct sim_disk *d = image_locate(a->node, p->place, &off);
+    struct sim_disk *d = image_locate(main_shard(a->node), p->place, &off);
     sim_disk_peek(d, off, data, sizeof data);
     if (crc32c(data, sizeof data) != p->crc)
         return false; /* rotten already */

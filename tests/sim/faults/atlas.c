@@ -13,10 +13,21 @@ void atlas_init(struct atlas *a, struct cluster *c, bool beyond, struct fault_rn
         .cluster = c, .beyond = beyond, .victim = (unsigned)fault_draw(g, 0, SIM_REPLICAS - 1)};
 }
 
+struct machine *atlas_damaged_node(const struct atlas *a)
+{
+    return a->damage[a->victim] || a->superblock_copies[a->victim] ? &a->cluster->node[a->victim]
+                                                                   : NULL;
+}
+
 struct machine *atlas_choose(struct atlas *a, struct fault_rng *g)
 {
     unsigned any = (unsigned)fault_draw(g, 0, SIM_REPLICAS - 1);
-    struct machine *n = &a->cluster->node[a->beyond ? any : a->victim];
+    struct cluster *c = a->cluster;
+    if (c->may_damage && !c->may_damage(c->user))
+        return NULL;
+    if (c->sizes.managed && !atlas_damaged_node(a))
+        a->victim = c->focus.replica[any];
+    struct machine *n = &c->node[a->beyond ? any : a->victim];
     return n->formatting || n->replaced || n->absent || a->damage[n->index] & DAMAGE_STATE ? NULL
                                                                                            : n;
 }
@@ -328,7 +339,7 @@ static uint32_t slab_of(const struct sim_disk *d, uint64_t off)
 static struct spot spot_at(const struct machine *n, uint64_t place, uint32_t nblocks)
 {
     struct spot s = {.len = (uint64_t)nblocks * BLOCK_SIZE};
-    s.disk = image_locate(n, place, &s.off);
+    s.disk = image_locate(main_shard(n), place, &s.off);
     return s;
 }
 
@@ -376,7 +387,7 @@ static void find_candidates(struct machine *n, bool of_map, bool in_use, struct 
         return;
     find_stakes(n, &ret->stakes);
     if (in_use)
-        image_walk(n, root, on_pointer, ret);
+        image_walk(main_shard(n), root, on_pointer, ret);
     if (ret->n == 0)
         add_all_written(ret);
 }
@@ -523,5 +534,5 @@ bool atlas_excuses_refusal(const struct atlas *a, const struct machine *n)
 {
     unsigned damage = a->damage[n->index];
     return damage & (DAMAGE_WAL | DAMAGE_META | DAMAGE_SUPERBLOCK | DAMAGE_STATE) ||
-           (damage && image_lacks_table(n));
+           (damage && image_lacks_table(main_shard(n)));
 }

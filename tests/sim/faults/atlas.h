@@ -30,8 +30,8 @@ struct atlas {
     struct cluster *cluster;
     bool beyond;
     unsigned victim;
-    unsigned damage[SIM_NODES];            /* enum damage_kind, for the rest of the run */
-    unsigned superblock_copies[SIM_NODES]; /* bit: damaged */
+    unsigned damage[SIM_NODES_MAX];            /* enum damage_kind, for the rest of the run */
+    unsigned superblock_copies[SIM_NODES_MAX]; /* bit: damaged */
     bool disk_lost;
 };
 
@@ -44,6 +44,8 @@ struct spot {
 void atlas_init(struct atlas *a, struct cluster *c, bool beyond, struct fault_rng *g);
 /* The replica that the next damage hits. NULL: it has no disk to damage just now. */
 struct machine *atlas_choose(struct atlas *a, struct fault_rng *g);
+/* Returns the victim if it has damage, or NULL. */
+struct machine *atlas_damaged_node(const struct atlas *a);
 /* May this replica lose its disk now? */
 bool atlas_may_lose(const struct atlas *a, const struct machine *n);
 /*

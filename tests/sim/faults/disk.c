@@ -29,17 +29,17 @@ struct armed {
 
 struct faults_disk {
     struct atlas atlas;
-    struct armed armed[SIM_NODES];
-    struct armed at_start[SIM_NODES]; /* becomes armed when the process starts */
-    uint32_t starts[SIM_NODES];
-    uint64_t errors[SIM_NODES];  /* operations that failed since the process started */
-    uint64_t refused[SIM_NODES]; /* sim_dir_refused() as counted */
-    uint32_t slow[SIM_NODES];
-    uint32_t worn_ahead[SIM_NODES]; /* free blocks that were worn out just before their use */
-    uint32_t failed_starts[SIM_NODES];
+    struct armed armed[SIM_NODES_MAX];
+    struct armed at_start[SIM_NODES_MAX]; /* becomes armed when the process starts */
+    uint32_t starts[SIM_NODES_MAX];
+    uint64_t errors[SIM_NODES_MAX];  /* operations that failed since the process started */
+    uint64_t refused[SIM_NODES_MAX]; /* sim_dir_refused() as counted */
+    uint32_t slow[SIM_NODES_MAX];
+    uint32_t worn_ahead[SIM_NODES_MAX]; /* free blocks that were worn out just before their use */
+    uint32_t failed_starts[SIM_NODES_MAX];
     uint64_t full_until_ns;
-    uint32_t tears[SIM_NODES]; /* how often it will die in its WAL yet */
-    struct fault_rng tear[SIM_NODES];
+    uint32_t tears[SIM_NODES_MAX]; /* how often it will die in its WAL yet */
+    struct fault_rng tear[SIM_NODES_MAX];
 };
 
 static struct machine *any_node(struct faults *f, struct fault_rng *g)
@@ -301,6 +301,11 @@ static void damage(struct faults *f, struct fault_rng *g, enum fault kind)
 struct machine *faults_victim(struct faults *f, struct fault_rng *g)
 {
     return atlas_choose(&f->disk->atlas, g);
+}
+
+struct machine *faults_damaged_node(const struct faults *f)
+{
+    return atlas_damaged_node(&f->disk->atlas);
 }
 
 void faults_note_lost_state(struct faults *f, struct machine *n)
@@ -700,6 +705,8 @@ void faults_disk_stop(struct faults *f)
 {
     for (unsigned i = 0; i < f->run->cluster->n_nodes; i++) {
         struct machine *n = &f->run->cluster->node[i];
+        f->disk->armed[i].kind = f->disk->at_start[i].kind = FAULT_KINDS;
+        f->disk->slow[i] = f->disk->tears[i] = 0;
         set_speed(f, n, 1, 0);
         note_refused(f, n);
         cluster_reset_room(n);

@@ -140,11 +140,6 @@ uint64_t fault_outage(struct fault_rng *g)
                     : fault_draw(g, 0, x < 19 ? 4 * NS_PER_S : 30 * NS_PER_S);
 }
 
-struct faults *faults_of(struct trial *r)
-{
-    return r->faults;
-}
-
 void fault_count(struct faults *f, enum fault kind)
 {
     f->count[kind]++;
@@ -177,7 +172,7 @@ void fault_tell(struct trial *r, const char *fmt, ...)
 static void run_action(void *user)
 {
     struct fault_action *a = user;
-    if ((a->surely || !a->faults->run->faults_over) && !a->faults->run->cluster->broken)
+    if (a->fn && (a->surely || !a->faults->run->faults_over) && !a->faults->run->cluster->broken)
         a->fn(a);
 }
 
@@ -239,6 +234,18 @@ static void resume_frontend(struct frontend *f)
     f->paused = false;
 }
 
+void faults_revive(struct faults *f, unsigned i)
+{
+    struct cluster *c = f->run->cluster;
+    if (i < c->n_nodes) {
+        resume_node(&c->node[i]);
+        start_node(&c->node[i]);
+    } else {
+        resume_frontend(&c->frontend[i - c->n_nodes]);
+        start_frontend(&c->frontend[i - c->n_nodes]);
+    }
+}
+
 void fault_restart_node(struct fault_action *a)
 {
     start_node(&a->faults->run->cluster->node[a->a]);
@@ -291,14 +298,15 @@ bool faults_crash_frontend(struct faults *f, struct frontend *fe, enum sim_crash
     if (!fe->reactor)
         return false;
     cluster_crash_frontend(fe, how);
-    if (fe->index < SIM_FRONTENDS) /* a tool's session is no service */
+    if (fe->index < f->run->cluster->n_services) /* a tool's session is no service */
         fault_later(f, outage_ns, on_restart_frontend, fe->index, 0, 0);
     return true;
 }
 
 static bool crash_any_frontend(struct faults *f, struct fault_rng *g, enum sim_crash how)
 {
-    struct frontend *fe = &f->run->cluster->frontend[fault_draw(g, 0, SIM_FRONTENDS - 1)];
+    struct frontend *fe =
+        &f->run->cluster->frontend[fault_draw(g, 0, f->run->cluster->n_services - 1)];
     uint64_t ns = fault_outage(g);
     fault_say(f, "%s %s, back in %.3f s", fe->host, how == SIM_POWER ? "loses power" : "is killed",
               (double)ns / 1e9);
@@ -310,7 +318,7 @@ static bool race(struct faults *f, struct fault_rng *g)
     uint64_t ns = fault_outage(g);
     bool any = false;
     fault_say(f, "all front ends are killed, back together in %.3f s", (double)ns / 1e9);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++)
         any |= faults_crash_frontend(f, &f->run->cluster->frontend[i], SIM_KILL,
                                      ns + fault_draw(g, 0, NS_PER_MS));
     return any;
@@ -368,7 +376,7 @@ static bool apply_to_process(struct faults *f, enum fault kind, struct fault_rng
     case FAULT_PAUSE_REPLICA:
         return pause_host(f, g, 0, f->run->cluster->n_nodes);
     case FAULT_PAUSE_FRONTEND:
-        return pause_host(f, g, f->run->cluster->n_nodes, SIM_FRONTENDS);
+        return pause_host(f, g, f->run->cluster->n_nodes, f->run->cluster->n_services);
     case FAULT_DRIFT:
         return drift(f, g);
     case FAULT_FRONTEND_KILL:
@@ -396,6 +404,13 @@ static bool apply_to_process(struct faults *f, enum fault kind, struct fault_rng
     }
 }
 
+void faults_apply(struct faults *f, enum fault kind, struct fault_rng *g)
+{
+    if (!faults_net_apply(f, kind, g) && !faults_disk_apply(f, kind, g) &&
+        apply_to_process(f, kind, g))
+        fault_count(f, kind);
+}
+
 static enum fault choose(const struct faults *f, struct fault_rng *g)
 {
     uint64_t x = fault_draw(g, 0, f->total - 1);
@@ -421,9 +436,7 @@ static void fault_event(void *user)
     enum fault kind = choose(f, &g);
     if (!run_skips(r->options, f->next)) {
         sim_fold(r->world, (uint64_t)kind << 32 | f->next);
-        if (!faults_net_apply(f, kind, &g) && !faults_disk_apply(f, kind, &g) &&
-            apply_to_process(f, kind, &g))
-            fault_count(f, kind);
+        faults_apply(f, kind, &g);
     }
     f->next++;
     plan(f);
@@ -525,6 +538,11 @@ void faults_draw(struct trial *r)
     f->seed = r->options->seed;
     list_init(&f->actions);
     draw_timing(r);
+    if (r->managed) { /* managed/faults.c has its own schedule. */
+        f->scenario_kind = SCENARIO_NONE;
+        faults_storage_draw(f);
+        return;
+    }
     draw_weights(f);
     faults_draw_scenario(f);
     draw_position(f);
@@ -537,7 +555,7 @@ void faults_draw(struct trial *r)
 void faults_start(struct trial *r)
 {
     struct fault_rng g = fault_stream(r->faults, UINT64_MAX - 1);
-    r->faults->n_hosts = r->cluster->n_nodes + SIM_FRONTENDS + r->scale.sizes.spares;
+    r->faults->n_hosts = r->cluster->n_nodes + r->cluster->n_services + r->scale.sizes.spares;
     faults_disk_start(r->faults, &g);
     r->may_be_unreadable = r->options->beyond;
     if (r->faults->total > 0)
@@ -548,24 +566,31 @@ void faults_start(struct trial *r)
     faults_lost_start(r->faults);
 }
 
-void faults_stop(struct trial *r)
+void faults_end_outages(struct trial *r)
 {
     struct cluster *c = r->cluster;
-    r->faults_over = true;
-    fault_say(r->faults, "the faults are over");
-    faults_net_stop(r->faults);
-    faults_disk_stop(r->faults);
+    struct faults *f = r->faults;
+    list_for_each(l, &f->actions) {
+        struct fault_action *a = container_of(l, struct fault_action, link);
+        if (!a->surely)
+            a->fn = NULL;
+    }
+    f->storm = f->scene.on = false;
+    faults_net_stop(f);
+    faults_disk_stop(f);
     members_stop(r);
     resizes_stop(r);
-    for (unsigned i = 0; i < c->n_nodes; i++) {
+    for (unsigned i = 0; i < c->n_nodes; i++)
         cluster_restore_storage(&c->node[i]);
-        resume_node(&c->node[i]);
-        start_node(&c->node[i]);
-    }
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
-        resume_frontend(&c->frontend[i]);
-        start_frontend(&c->frontend[i]);
-    }
+    for (unsigned i = 0; i < c->n_nodes + c->n_services; i++)
+        faults_revive(f, i);
+}
+
+void faults_stop(struct trial *r)
+{
+    r->faults_over = true;
+    fault_say(r->faults, "the faults are over");
+    faults_end_outages(r);
 }
 
 void faults_fill_result(const struct trial *r, struct run_result *ret)

@@ -152,7 +152,7 @@ static uint64_t surplus_bytes(const struct machine *n)
 {
     const struct root *root = image_root(sim_dir_find(n->dir, "meta"));
     const struct bitmap_page *bitmap =
-        image_meta_page(n, root, meta_bitmap_page0(&n->cluster->geometry));
+        image_meta_page(main_shard(n), root, meta_bitmap_page0(&n->cluster->geometry));
     uint64_t bytes = 0;
     for (struct sim_disk *d = NULL; (d = sim_dir_next(n->dir, d));)
         bytes += image_is_extent(d) ? sim_disk_allocated_bytes(d) : 0;

@@ -16,6 +16,7 @@
 #define FRONTENDS (SIM_FRONTENDS + CLIENT_HOSTS)
 #define POLL_NS (5 * NS_PER_MS)
 #define STAGE_NS (2 * NS_PER_S)
+#define HANDOVER_S 20u
 #define RECONNECT_NS 20000u
 #define PROGRESS_NS (60 * NS_PER_S)
 /* The holder starts at most 4 GiB of a trim at a time, in aligned parts. */
@@ -67,7 +68,7 @@ static const char *address_of(const struct guest *g, unsigned frontend)
     if (frontend >= SIM_FRONTENDS)
         return client_host_of(r, frontend)->address;
     const struct frontend *f = &r->cluster->frontend[frontend];
-    return g->is_local ? f->local_address : f->nbd_address;
+    return g->is_local ? f->guests_address : f->nbd_address;
 }
 
 /* C6: a local client stays for the life of its front end, and a remote client for the session. */
@@ -304,7 +305,7 @@ static void poll_scene(struct fault_action *a)
 {
     struct trial *r = a->faults->run;
     struct ticket_scene *s = &r->guests->scene;
-    if (r->faults_over || sim_now(r->world) - s->since_ns > STAGE_NS)
+    if (r->faults_over || sim_now(r->world) - s->since_ns > (r->managed ? 4 * STAGE_NS : STAGE_NS))
         s->stage = NO_SCENE;
     else if (advance_scene(a->faults, s, r->guests->guest))
         enter_stage(r, s->stage == FORWARDED ? NO_SCENE : s->stage + 1);
@@ -371,7 +372,7 @@ void guests_draw(struct faults *f, struct fault_rng *g)
     f->gap_ns = (struct sim_range){NS_PER_MS, s->sizes.lease_ms * NS_PER_MS << fault_draw(g, 0, 1)};
 }
 
-void guests_start(struct trial *r)
+void guests_start(struct trial *r, const char *name, uint64_t first_block)
 {
     static const struct guest_handler handler = {address_of, epoch_of, on_tell, on_fail};
     struct cluster *c = r->cluster;
@@ -380,25 +381,27 @@ void guests_start(struct trial *r)
     struct fault_rng rng = fault_stream(r->faults, UINT64_MAX - 80);
     struct guests *all = r->guests = calloc_must(1, sizeof *all);
     sim_bury(all);
-    checks_models(r->checks)->on_version = on_version;
+    models_find(checks_models(r->checks), c->focus.group)->on_version = on_version;
+    struct export_name attached = {.group = c->focus.group};
+    TEXT_SET(attached.volume, name);
     for (unsigned i = 0; i < CLIENT_HOSTS; i++) {
-        client_host_start(&all->host[i], r->world, c->book, i + 1);
-        client_host_attach(&all->host[i],
-                           &(struct export_name){.volume = "vol0", .group = SIM_GROUP});
+        client_host_start(&all->host[i], r->world, c->frontend->book, i + (r->managed ? 11 : 1));
+        client_host_attach(&all->host[i], &attached);
     }
     /* The barriers of a second guest can hide a barrier that is missing. */
     all->n = fault_chance(&rng, 3) ? (unsigned)fault_draw(&rng, 2, GUESTS_MAX) : 1;
     for (unsigned i = 0; i < all->n; i++) {
         struct guest *g = &all->guest[i];
-        *g = (struct guest){
-            .handler = &handler,
-            .user = r,
-            .export_name = "vol0",
-            .is_local = !fault_chance(&rng, 4),
-            .first_block = c->sizes.unused_bytes / BLOCK_SIZE + (uint64_t)i * GUEST_BLOCKS,
-            .trim_bytes = i == 0 && c->sizes.unused_bytes ? LONG_TRIM_BYTES : BLOCK_SIZE,
-            .lease_ns = c->lease_ms * NS_PER_MS,
-            .rng = fault_stream(r->faults, UINT64_MAX - 81 - i)};
+        *g = (struct guest){.handler = &handler,
+                            .user = r,
+
+                            .is_local = !fault_chance(&rng, 4),
+                            .first_block = first_block + (uint64_t)i * GUEST_BLOCKS,
+                            .trim_bytes =
+                                i == 0 && c->sizes.unused_bytes ? LONG_TRIM_BYTES : BLOCK_SIZE,
+                            .lease_ns = c->lease_ms * NS_PER_MS,
+                            .rng = fault_stream(r->faults, UINT64_MAX - 81 - i)};
+        TEXT_SET(g->export_name, name);
         g->think_ns = g->lease_ns * all->n / 6;
         g->n_frontends = g->is_local ? FRONTENDS : SIM_FRONTENDS;
         snprintf(g->host, sizeof g->host, "guest%u", (i + 1) % 100);
@@ -426,13 +429,35 @@ static bool write_and_verify(struct trial *r)
 {
     uint32_t before = newest_relay_flow(r);
     for_each_guest(g, r)
-        guest_finish(g, 2 * GUEST_BLOCKS);
+        guest_finish(g, r->managed ? 1 : 2 * GUEST_BLOCKS);
     if (!sim_run_until(r->world, have_finished, r, PROGRESS_NS)) {
         const struct guest *g = find_unfinished(r);
         cluster_fail(r->cluster, "liveness: %s at %s makes no progress after the last fault",
                      g->host, address_of(g, g->active->frontend));
     }
     return newest_relay_flow(r) <= before;
+}
+
+static bool holds(const struct cluster *c, unsigned frontend)
+{
+    struct volume *v = peek_volume(&c->frontend[frontend], c->focus.group);
+    return v && volume_has_lease(v);
+}
+
+static void check_holder_follows(struct trial *r, struct guest *g)
+{
+    struct cluster *c = r->cluster;
+    /* The simulated network has no TCP keepalive to end the connections of a dead standby. */
+    sim_reset(r->world, c->frontend[0].host, c->frontend[1].host);
+    write_and_verify(r);
+    unsigned target = holds(c, 0);
+    guest_finish(g, UINT32_MAX);
+    guest_migrate(g, target);
+    for (unsigned i = 0; i < HANDOVER_S && !holds(c, target); i++)
+        sim_run_for(r->world, NS_PER_S);
+    if (!holds(c, target))
+        cluster_fail(c, "the holder does not follow %s to %s", g->host, address_of(g, target));
+    write_and_verify(r);
 }
 
 void guests_finish(struct trial *r)
@@ -446,6 +471,8 @@ void guests_finish(struct trial *r)
     while (!r->cluster->broken && !write_and_verify(r))
         if (sim_now(r->world) > calm_ns + PROGRESS_NS)
             cluster_fail(r->cluster, "liveness: relay connections are replaced without a fault");
+    if (r->managed && r->guests->n == 1 && r->guests->guest->is_local && !r->cluster->broken)
+        check_holder_follows(r, r->guests->guest);
     for_each_guest(g, r)
         guest_stop(g);
 }

@@ -6,9 +6,10 @@
 
 #include "base/util/list.h"
 #include "tests/sim/faults/rng.h"
+#include "tests/sim/peek.h"
 #include "tests/sim/trial.h"
 
-#define FAULT_HOSTS (SIM_NODES + SIM_PROPOSERS) /* at most: replicas, then front ends */
+#define FAULT_HOSTS (SIM_NODES_MAX + SIM_PROPOSERS_MAX) /* at most: replicas, then front ends */
 
 /* How long something is broken: milliseconds, or less than a second, or many seconds. */
 uint64_t fault_outage(struct fault_rng *g);
@@ -52,14 +53,18 @@ struct faults {
     bool storm;               /* one is under way */
     bool storm_rots;          /* ... and WALs rot in it */
     uint64_t rival_until_ns;
-    uint64_t storm_writes[SIM_NODES]; /* of the WAL when somebody began to wait for the next one */
+    uint64_t
+        storm_writes[SIM_NODES_MAX]; /* of the WAL when somebody began to wait for the next one */
     enum scenario_kind scenario_kind;
     struct scene scene;
     bool loses_storage;
     struct fault_rng storage_rng;
 };
 
-struct faults *faults_of(struct trial *r);
+/* Injects a fault of a kind that the schedule can choose. */
+void faults_apply(struct faults *f, enum fault kind, struct fault_rng *g);
+/* Starts or resumes the process of host i, if it can run. */
+void faults_revive(struct faults *f, unsigned i);
 /* Where what concerns number `index` is drawn from; numbers from UINT64_MAX down concern the whole
  * run. */
 struct fault_rng fault_stream(const struct faults *f, uint64_t index);
@@ -128,6 +133,8 @@ void faults_slow_slabs(struct faults *f, struct machine *n, uint64_t late_ns, ui
 void faults_disk_start(struct faults *f, struct fault_rng *g);
 bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g);
 void faults_disk_stop(struct faults *f);
+/* Returns the replica with lasting damage, or NULL. */
+struct machine *faults_damaged_node(const struct faults *f);
 /* The replica that damage may hit, or NULL. */
 struct machine *faults_victim(struct faults *f, struct fault_rng *g);
 /* The replica has lost durable state: it may refuse to start, and gets no further damage that could

@@ -159,8 +159,8 @@ static void try_loss(struct fault_action *a)
     struct faults *f = a->faults;
     struct faults_lost *l = f->lost;
     struct machine *n = faults_victim(f, &l->g);
-    bool needs_resync = l->kind == FAULT_OLDER_WAL || l->kind == FAULT_OLDER_META;
-    if (n && needs_resync && (!l->older || l->older_node != n->index || l->older_disks != n->disks))
+    bool needs_copy = l->kind == FAULT_OLDER_WAL || l->kind == FAULT_OLDER_META;
+    if (n && needs_copy && (!l->older || l->older_node != n->index || l->older_disks != n->disks))
         keep_copy(f, n);
     else if (n && crash_and_lose(f, n))
         return;
@@ -173,7 +173,8 @@ void faults_lost_start(struct faults *f)
     struct fault_rng g = fault_stream(f, UINT64_MAX - 47);
     bool ordinary =
         !o->storms && o->scenario_kind == SCENARIO_DRAWN && f->scenario_kind == SCENARIO_NONE;
-    if (o->beyond || (f->scenario_kind != SCENARIO_LOST && !(ordinary && fault_chance(&g, 16))))
+    if (o->beyond || (f->scenario_kind != SCENARIO_LOST &&
+                      !(ordinary && fault_chance(&g, o->managers ? 8 : 16))))
         return;
     f->lost = calloc(1, sizeof *f->lost);
     assert(f->lost);

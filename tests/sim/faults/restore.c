@@ -42,7 +42,7 @@ struct restore {
     struct machine *keeper;   /* holds the writes that the others lose */
     struct machine *restored; /* acknowledged those writes and forgets them */
     struct machine *absent;   /* never saw them */
-    struct sim_dir *backup[2];
+    struct disk_backup backup;
     bool is_copy;         /* The original starts again after the backup, as the backup will. */
     uint64_t common_last; /* neither the backup nor the absent replica has a slot above this one */
 };
@@ -79,16 +79,6 @@ static bool reports(const struct machine *n, const char *state)
     }
     json_decref(status);
     return found;
-}
-
-static void copy_dir(struct sim_world *w, struct sim_dir *to, struct sim_dir *from)
-{
-    if (!to || !from)
-        return;
-    for (struct sim_disk *d; (d = sim_dir_next(to, NULL));)
-        sim_disk_remove(d);
-    for (struct sim_disk *d = NULL; (d = sim_dir_next(from, d));)
-        sim_disk_copy(sim_disk_new(w, to, sim_disk_name(d), sim_disk_size(d)), d);
 }
 
 static void restart_frontends(struct cluster *c)
@@ -166,8 +156,7 @@ static bool commit_first_log(struct restore *s)
     sim_run_for(r->world, draw(r, 0, 300) * NS_PER_MS);
     if (!AWAIT(r, is_complete(s->keeper) && is_complete(s->restored), "a resync does not end"))
         return false;
-    copy_dir(r->world, s->backup[0], s->restored->dir);
-    copy_dir(r->world, s->backup[1], s->restored->idle_dir);
+    cluster_back_up(s->restored, &s->backup);
     uint64_t in_backup = paxos_log_last(&acceptor_of(s->restored)->log).slot,
              at_absent = paxos_log_last(&acceptor_of(s->absent)->log).slot;
     s->common_last = in_backup > at_absent ? in_backup : at_absent;
@@ -197,8 +186,7 @@ static void go_back(struct restore *s)
     struct trial *r = s->run;
     checks_end(r->checks);
     cluster_crash_node(s->restored, SIM_POWER);
-    copy_dir(r->world, s->restored->dir, s->backup[0]);
-    copy_dir(r->world, s->restored->idle_dir, s->backup[1]);
+    cluster_restore(s->restored, &s->backup);
     fault_count(r->faults, FAULT_RESTORED_DISK);
     fault_tell(r, "%s is restored from a backup", s->restored->host);
 }
@@ -283,9 +271,7 @@ static struct restore draw_roles(struct trial *r)
     return (struct restore){.run = r,
                             .keeper = &c->node[first],
                             .restored = &c->node[(first + 1) % SIM_REPLICAS],
-                            .absent = &c->node[(first + 2) % SIM_REPLICAS],
-                            .backup = {sim_dir_new(r->world, "backup", UINT64_MAX),
-                                       sim_dir_new(r->world, "idle-backup", UINT64_MAX)}};
+                            .absent = &c->node[(first + 2) % SIM_REPLICAS]};
 }
 
 void restore_play(struct trial *r)

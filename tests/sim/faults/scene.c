@@ -22,7 +22,6 @@
  * What follows is drawn from the fault that began the scene. One scene at a time. */
 #include <stdlib.h>
 
-#include "nbdserver/volume/volume_internal.h"
 #include "replica/replica_internal.h"
 #include "tests/sim/faults/internal.h"
 #include "tests/sim/workload/workload_internal.h"
@@ -39,9 +38,9 @@ static uint64_t lease_of(const struct faults *f)
     return f->run->cluster->lease_ms * NS_PER_MS;
 }
 
-static unsigned frontend_host(unsigned frontend)
+static unsigned frontend_host(const struct faults *f, unsigned frontend)
 {
-    return SIM_REPLICAS + frontend; /* a run with a scene has no spares */
+    return f->run->cluster->n_nodes + frontend;
 }
 
 static void end_scene(struct fault_action *a)
@@ -54,11 +53,14 @@ static void end_in(struct faults *f, uint64_t ns)
     fault_later(f, ns, end_scene, 0, 0, 0);
 }
 
-static void cast(struct scene *s, unsigned victim)
+/* `voter` is the victim's index among the replicas in focus. */
+static void assign_roles(struct faults *f, unsigned voter)
 {
-    s->victim = victim;
-    s->other[0] = (victim + 1) % SIM_REPLICAS;
-    s->other[1] = (victim + 2) % SIM_REPLICAS;
+    struct scene *s = &f->scene;
+    const unsigned *replica = f->run->cluster->focus.replica;
+    s->victim = replica[voter];
+    s->other[0] = replica[(voter + 1) % SIM_REPLICAS];
+    s->other[1] = replica[(voter + 2) % SIM_REPLICAS];
     if (fault_chance(&s->g, 2)) {
         unsigned x = s->other[0];
         s->other[0] = s->other[1];
@@ -66,10 +68,23 @@ static void cast(struct scene *s, unsigned victim)
     }
 }
 
+/* Returns false if no replica in focus may be damaged. */
+static bool assign_roles_for_damage(struct faults *f)
+{
+    const struct machine *victim = faults_victim(f, &f->scene.g);
+    for (unsigned i = 0; victim && i < SIM_REPLICAS; i++) {
+        if (f->run->cluster->focus.replica[i] == victim->index) {
+            assign_roles(f, i);
+            return true;
+        }
+    }
+    return false;
+}
+
 static struct replica_group *group_of(const struct faults *f, unsigned replica)
 {
     struct machine *n = &f->run->cluster->node[replica];
-    return n->reactor && n->ready ? replica_find_group(n->replica, SIM_GROUP) : NULL;
+    return n->reactor && n->ready ? peek_member(n, n->cluster->focus.group) : NULL;
 }
 
 /* ---- rot ---- */
@@ -83,7 +98,7 @@ static void rot_crash(struct fault_action *a)
     uint64_t away_ns = fault_chance(&s->g, 6)
                            ? NS_PER_MS
                            : 3 * lease_of(f) + fault_draw_log(&s->g, 20 * NS_PER_MS, NS_PER_S);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) /* they would have the values, too */
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++) /* they would have the values, too */
         if (!fault_chance(&s->g, 8))
             faults_crash_frontend(f, &c->frontend[i], SIM_KILL,
                                   fault_draw_log(&s->g, NS_PER_MS / 10, 20 * NS_PER_MS));
@@ -93,20 +108,19 @@ static void rot_crash(struct fault_action *a)
     faults_crash_node(f, &c->node[s->other[1]], how, away_ns);
     faults_crash_node(f, &c->node[s->victim], how,
                       fault_draw_log(&s->g, NS_PER_MS / 10, 10 * NS_PER_MS));
-    faults_rot_newest(f, &c->node[s->victim], &s->g, (unsigned)fault_draw_log(&s->g, 1, 12));
+    if (!c->may_damage || faults_victim(f, &s->g) == &c->node[s->victim])
+        faults_rot_newest(f, &c->node[s->victim], &s->g, (unsigned)fault_draw_log(&s->g, 1, 12));
     end_in(f, away_ns + fault_draw_log(&s->g, 10 * NS_PER_MS, 200 * NS_PER_MS));
 }
 
 static bool play_rot(struct faults *f)
 {
     struct scene *s = &f->scene;
-    struct machine *victim = faults_victim(f, &s->g);
-    if (!victim)
+    if (!assign_roles_for_damage(f))
         return false;
-    cast(s, victim->index);
     uint64_t build_ns = fault_draw_log(&s->g, 5 * NS_PER_MS, 100 * NS_PER_MS);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
-        faults_late(f, frontend_host(i), s->other[0], build_ns + 50 * NS_PER_MS, 0, build_ns);
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++)
+        faults_late(f, frontend_host(f, i), s->other[0], build_ns + 50 * NS_PER_MS, 0, build_ns);
     fault_later(f, build_ns, rot_crash, 0, 0, 0);
     return true;
 }
@@ -121,14 +135,14 @@ static void stale_replaced(struct faults *f)
     for (unsigned k = 0; k < 2; k++) {
         sim_hold(f->run->world, fault_host(f, s->victim), fault_host(f, s->other[k]), ns);
         if (old)
-            faults_late(f, frontend_host(old->index), s->other[k], 2 * ns, 0, ns + lease_of(f));
+            faults_late(f, frontend_host(f, old->index), s->other[k], 2 * ns, 0, ns + lease_of(f));
     }
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++) {
         bool is_old =
             old &&
             old->index ==
                 i; /* what it sends comes bit by bit: some of it before that answer, some after */
-        faults_late(f, frontend_host(i), s->victim, is_old ? NS_PER_MS / 10 : 2 * ns,
+        faults_late(f, frontend_host(f, i), s->victim, is_old ? NS_PER_MS / 10 : 2 * ns,
                     is_old ? (uint32_t)fault_draw_log(&s->g, 200000, 10 * NS_PER_MS) : 0,
                     is_old ? 2 * ns : ns + lease_of(f));
     }
@@ -151,7 +165,7 @@ static void stale_watch(struct fault_action *a)
 static bool play_stale(struct faults *f)
 {
     struct scene *s = &f->scene;
-    cast(s, (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1));
+    assign_roles(f, (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1));
     uint64_t away_ns = fault_draw_log(&s->g, 20 * NS_PER_MS, 300 * NS_PER_MS),
              slow_ns = fault_draw_log(&s->g, NS_PER_MS, 16 * NS_PER_MS);
     if (!faults_crash_node(f, &f->run->cluster->node[s->victim], SIM_KILL, away_ns))
@@ -168,7 +182,7 @@ static bool play_stale(struct faults *f)
 static const struct proposer *proposer_of(const struct faults *f, unsigned frontend)
 {
     const struct frontend *fe = &f->run->cluster->frontend[frontend];
-    return fe->reactor && fe->volume ? fe->volume->group[0].proposer : NULL;
+    return peek_proposer(fe, fe->cluster->focus.group);
 }
 
 static void answers_arrive(struct fault_action *a)
@@ -177,7 +191,7 @@ static void answers_arrive(struct fault_action *a)
     const struct proposer *p = proposer_of(f, f->scene.frontend);
     if (p && p->ballot.round != f->scene.round)
         fault_count(f, FAULT_LATE_ANSWERS);
-    faults_release(f, f->scene.victim, frontend_host(f->scene.frontend));
+    faults_release(f, f->scene.victim, frontend_host(f, f->scene.frontend));
     end_in(f, 3 * lease_of(f) + fault_draw_log(&f->scene.g, 10 * NS_PER_MS, 200 * NS_PER_MS));
 }
 
@@ -200,7 +214,7 @@ static void answers_watch(struct fault_action *a)
     struct faults *f = a->faults;
     struct frontend *rival = faults_find_rival(f);
     if (!f->scene.held)
-        faults_hold(f, f->scene.victim, frontend_host(f->scene.frontend));
+        faults_hold(f, f->scene.victim, frontend_host(f, f->scene.frontend));
     f->scene.held = true;
     if (rival && rival->index != f->scene.frontend) {
         faults_crash_frontend(f, rival, SIM_KILL, 8 * lease_of(f));
@@ -217,14 +231,14 @@ static bool play_answers(struct faults *f)
 {
     struct scene *s = &f->scene;
     struct frontend *fe = cluster_serving(f->run->cluster, 0);
-    cast(s, (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1));
+    assign_roles(f, (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1));
     const struct proposer *p = fe ? proposer_of(f, fe->index) : NULL;
     if (!p)
         return false;
     s->frontend = fe->index;
     s->round = p->ballot.round;
     s->left = fault_draw(&s->g, 0, 3) > 0;
-    unsigned host = frontend_host(fe->index);
+    unsigned host = frontend_host(f, fe->index);
     uint64_t lease_ns = lease_of(f), ns = 2 * lease_ns + fault_draw(&s->g, 0, 50 * NS_PER_MS),
              slow_ns = fault_draw_log(&s->g, NS_PER_MS, 60 * NS_PER_MS);
     for (unsigned k = 0; k < 2; k++)
@@ -243,7 +257,7 @@ static bool play_answers(struct faults *f)
 
 static struct frontend *find_next(struct faults *f, enum proposer_state state)
 {
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++) {
         const struct proposer *p = proposer_of(f, i);
         if (p && p->ballot.round > f->scene.round && p->state >= state &&
             p->state <= PROPOSER_SERVING)
@@ -254,7 +268,7 @@ static struct frontend *find_next(struct faults *f, enum proposer_state state)
 
 static void kill_frontends(struct faults *f)
 {
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++)
         faults_crash_frontend(f, &f->run->cluster->frontend[i], SIM_KILL,
                               fault_draw_log(&f->scene.g, NS_PER_MS / 10, 8 * NS_PER_MS));
 }
@@ -266,8 +280,8 @@ static void lone_tail_met(struct fault_action *a)
     struct scene *s = &f->scene;
     fault_count(f, FAULT_TAILS);
     kill_frontends(f);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
-        faults_late(f, frontend_host(i), s->victim,
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++)
+        faults_late(f, frontend_host(f, i), s->victim,
                     fault_draw_log(&s->g, NS_PER_MS / 4, 8 * NS_PER_MS), 0, 5 * lease_of(f));
     end_in(f, 5 * lease_of(f) + fault_draw_log(&s->g, 10 * NS_PER_MS, 100 * NS_PER_MS));
 }
@@ -302,10 +316,10 @@ static void play_lone_tail(struct faults *f, unsigned frontend)
     struct scene *s = &f->scene;
     uint64_t ns = 3 * lease_of(f) + 50 * NS_PER_MS;
     for (unsigned k = 0; k < 2; k++)
-        faults_late(f, frontend_host(frontend), s->other[k], ns, 0, ns);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+        faults_late(f, frontend_host(f, frontend), s->other[k], ns, 0, ns);
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++)
         if (i != frontend)
-            faults_late(f, frontend_host(i), s->victim, ns, 0, ns);
+            faults_late(f, frontend_host(f, i), s->victim, ns, 0, ns);
     s->until_ns = now(f) + ns;
     fault_later(f, lease_of(f) / 2, tails_watch, 0, 0, 0);
 }
@@ -318,10 +332,10 @@ static void first_dies(struct fault_action *a)
     struct scene *s = &f->scene;
     uint64_t ns = 3 * lease_of(f) + 50 * NS_PER_MS;
     kill_frontends(f);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++) {
         uint32_t slow = (uint32_t)fault_draw_log(&s->g, NS_PER_MS / 2, 8 * NS_PER_MS);
-        faults_late(f, frontend_host(i), s->other[0], NS_PER_MS / 20, slow, ns);
-        faults_late(f, frontend_host(i), s->victim,
+        faults_late(f, frontend_host(f, i), s->other[0], NS_PER_MS / 20, slow, ns);
+        faults_late(f, frontend_host(f, i), s->victim,
                     fault_draw_log(&s->g, NS_PER_MS / 4, 4 * NS_PER_MS), slow, ns);
     }
     s->until_ns = now(f) + ns;
@@ -333,7 +347,7 @@ static bool play_tails(struct faults *f)
     struct scene *s = &f->scene;
     struct frontend *fe = cluster_serving(f->run->cluster, 0);
     const struct proposer *p = fe ? proposer_of(f, fe->index) : NULL;
-    cast(s, (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1));
+    assign_roles(f, (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1));
     if (!p)
         return false;
     s->round = p->ballot.round;
@@ -347,8 +361,8 @@ static bool play_tails(struct faults *f)
         return true;
     }
     uint64_t build_ns = fault_draw_log(&s->g, 2 * NS_PER_MS, 60 * NS_PER_MS);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
-        faults_late(f, frontend_host(i), s->other[0], build_ns + 50 * NS_PER_MS, 0, build_ns);
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++)
+        faults_late(f, frontend_host(f, i), s->other[0], build_ns + 50 * NS_PER_MS, 0, build_ns);
     fault_later(f, build_ns, first_dies, 0, 0, 0);
     return true;
 }
@@ -361,17 +375,19 @@ static void on_read(struct store_read *r)
     free(r);
 }
 
-/* As a scrub would: front ends read mostly elsewhere. Nobody dies in this scenario, so each read is
- * answered. */
+/* Reads at the damaged replica, because front ends mostly read from the others. */
 static void read_crowded(struct faults *f, struct machine *n)
 {
-    const struct cell_area *area = &f->run->workload->cells.area[0];
+    const struct cell_area *area = f->run->workload ? &f->run->workload->cells.area[0] : NULL;
+    uint64_t group = n->cluster->focus.group;
+    if (!peek_member(n, group) || machine_shard_of(n, group) != main_shard(n))
+        return;
     struct store_read *r = calloc(1, sizeof *r);
     assert(r);
     r->fn = on_read;
-    r->group = SIM_GROUP;
-    r->block = area->block;
-    r->nblocks = f->run->scale.crowded < area->n_blocks ? f->run->scale.crowded : area->n_blocks;
+    r->group = group;
+    r->block = area ? area->block : 0;
+    r->nblocks = area ? (uint32_t)min_u64(f->run->scale.crowded, area->n_blocks) : 16;
     store_read(n->replica->store, r);
 }
 
@@ -397,10 +413,8 @@ static void repair_step(struct fault_action *a)
 static bool play_repair(struct faults *f)
 {
     struct scene *s = &f->scene;
-    struct machine *victim = faults_victim(f, &s->g);
-    if (!victim)
+    if (!assign_roles_for_damage(f))
         return false;
-    cast(s, victim->index);
     s->left = (unsigned)fault_draw_log(&s->g, 20, 160);
     uint64_t late_ns = fault_draw_log(&s->g, 8 * NS_PER_MS, 256 * NS_PER_MS),
              for_ns = s->left * 5 * NS_PER_MS;
@@ -409,12 +423,12 @@ static bool play_repair(struct faults *f)
     for (unsigned k = 0; k < 2; k++) {
         if (!behind)
             faults_late(f, s->other[k], s->victim, late_ns, 0, for_ns);
-        for (unsigned i = 0; i < SIM_FRONTENDS && !behind; i++)
-            faults_late(f, frontend_host(i), s->other[k],
+        for (unsigned i = 0; i < f->run->cluster->n_services && !behind; i++)
+            faults_late(f, frontend_host(f, i), s->other[k],
                         fault_draw_log(&s->g, NS_PER_MS / 4, 4 * NS_PER_MS), 0, for_ns);
     }
-    for (unsigned i = 0; i < SIM_FRONTENDS && behind; i++)
-        faults_late(f, frontend_host(i), s->victim,
+    for (unsigned i = 0; i < f->run->cluster->n_services && behind; i++)
+        faults_late(f, frontend_host(f, i), s->victim,
                     fault_draw_log(&s->g, NS_PER_MS, 30 * NS_PER_MS), 0, for_ns);
     fault_later(f, 0, repair_step, 0, 0, 0);
     return true;
@@ -425,7 +439,7 @@ static bool play_repair(struct faults *f)
 static bool play_torn(struct faults *f)
 {
     struct scene *s = &f->scene;
-    cast(s, (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1));
+    assign_roles(f, (unsigned)fault_draw(&s->g, 0, SIM_REPLICAS - 1));
     faults_tear_log(f, &f->run->cluster->node[s->victim], &s->g,
                     (unsigned)fault_draw(&s->g, 3, 10));
     end_in(f, fault_draw_log(&s->g, 20 * NS_PER_MS, 300 * NS_PER_MS));

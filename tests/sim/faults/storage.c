@@ -42,13 +42,13 @@ static void lose_storage(struct fault_action *a)
         plan(f);
         return;
     }
-    /* Of two shards, the first has the superblock open. Losing a file of the idle shard must stop
+    /* Of two shards, the first has the superblock open. Losing a file of the other shard must stop
      * the other shard too. */
-    bool idle_shard =
+    bool other_shard =
         c->sizes.threads && (strcmp(name, "superblock") == 0 ? n->shard != 0 : fault_chance(g, 2));
     fault_tell(f->run, "%s: storage fault %d at \"%s\"%s for %.3f s", n->host, (int)fault, name,
-               idle_shard ? " of the idle shard" : "", (double)ns / 1e9);
-    sim_dir_set_fault(idle_shard ? n->idle_dir : n->dir, fault, name);
+               other_shard ? " of the other shard" : "", (double)ns / 1e9);
+    sim_dir_set_fault(other_shard ? n->other_dir : n->dir, fault, name);
     n->storage_gone_ns = sim_now(c->world);
     fault_count(f, FAULT_STORAGE_GONE);
     fault_later(f, ns, bring_back, n->index, fault, 0);

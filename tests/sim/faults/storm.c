@@ -15,7 +15,6 @@
  * first has to find out what became of its writes. In some storms the WALs rot, within what the
  * atlas allows. Steps follow from the number of the fault that began the storm. One storm at a
  * time: two would only keep everybody from everything. */
-#include "nbdserver/volume/volume_internal.h"
 #include "tests/sim/faults/internal.h"
 
 #define KILL_WATCH_NS 10000u
@@ -36,7 +35,7 @@ enum phase {
 static struct sim_link *link_to(struct faults *f, unsigned frontend, unsigned replica)
 {
     return sim_link(f->run->world, fault_host(f, f->run->cluster->n_nodes + frontend),
-                    fault_host(f, replica));
+                    fault_host(f, f->run->cluster->focus.replica[replica]));
 }
 
 static void end_late(struct fault_action *a)
@@ -84,8 +83,9 @@ static void kill_writing(struct fault_action *a)
                 g.state);
 }
 
-static void restart(struct faults *f, struct fault_rng *g, unsigned replica)
+static void restart(struct faults *f, struct fault_rng *g, unsigned voter)
 {
+    unsigned replica = f->run->cluster->focus.replica[voter];
     struct sim_disk *wal = sim_dir_find(f->run->cluster->node[replica].dir, "wal");
     if (wal && fault_chance(g, 2)) {
         f->storm_writes[replica] = sim_disk_count(wal, SIM_WRITE);
@@ -126,7 +126,7 @@ static uint64_t random_step(struct faults *f, struct fault_rng *g, uint64_t most
         restart(f, g, (unsigned)fault_draw(g, 0, SIM_REPLICAS - 1));
     if (!fault_chance(g, 3))
         crash_serving(f, g);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++) {
         uint64_t late_ns = fault_draw_log(g, 2 * NS_PER_MS, most_ns);
         make_late(f, i, draw_mask(g), late_ns, fault_draw_log(g, NS_PER_MS, most_ns));
     }
@@ -139,7 +139,7 @@ static uint64_t elude(struct faults *f, struct fault_rng *g, unsigned victim, ui
     uint64_t ns = fault_draw_log(g, 40 * NS_PER_MS, most_ns);
     struct frontend *old = cluster_serving(f->run->cluster, 0);
     bool lives = fault_chance(g, 3);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++)
         make_late(f, i, lives && old && old->index == i ? but(victim) : 1u << victim, most_ns, ns);
     if (!lives)
         crash_serving(f, g);
@@ -167,9 +167,9 @@ static uint64_t rival(struct faults *f, struct fault_rng *g, unsigned victim, ui
 
 struct frontend *faults_find_rival(struct faults *f)
 {
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++) {
         struct frontend *fe = &f->run->cluster->frontend[i];
-        const struct proposer *p = fe->reactor && fe->volume ? fe->volume->group[0].proposer : NULL;
+        const struct proposer *p = peek_proposer(fe, fe->cluster->focus.group);
         if (p && p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_STARTING)
             return fe;
     }
@@ -185,7 +185,7 @@ static uint64_t take_step(struct faults *f, struct fault_rng *g, enum phase phas
     switch (phase) {
     case PHASE_TAIL:
         ns = fault_draw_log(g, 4 * NS_PER_MS, 64 * NS_PER_MS);
-        for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+        for (unsigned i = 0; i < f->run->cluster->n_services; i++)
             make_late(f, i, but(victim), most_ns, ns);
         return ns;
     case PHASE_ELUDE:
@@ -195,7 +195,7 @@ static uint64_t take_step(struct faults *f, struct fault_rng *g, enum phase phas
             restart(f, g, victim);
         crash_serving(f, g);
         ns = fault_draw_log(g, 40 * NS_PER_MS, most_ns);
-        for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+        for (unsigned i = 0; i < f->run->cluster->n_services; i++)
             make_late(f, i, 1u << other, most_ns, ns);
         return ns;
     case PHASE_FORGET:
@@ -250,7 +250,8 @@ static void step(struct fault_action *a)
 
 bool faults_storm(struct faults *f, struct fault_rng *g)
 {
-    unsigned steps = (unsigned)fault_draw(g, 5, 60);
+    /* A step lasts about a lease, which is long in a managed cluster. */
+    unsigned steps = (unsigned)fault_draw(g, 5, f->run->managed ? 10 : 60);
     fault_say(f, "a storm of %u steps%s", steps, f->storm ? "; there is one already" : "");
     if (f->storm)
         return false;

@@ -287,11 +287,10 @@ static void on_message(struct managed *s, const struct msg *m)
 }
 
 /* A frame's header and body are always sent as one segment. */
-static void on_sent(void *user, const char *host, uint32_t conn, const char *address,
-                    const struct segment *segs, unsigned n)
+static void on_sent(void *user, const char *host, const struct segment *segs, unsigned n)
 {
     static _Alignas(8) uint8_t body[WIRE_BODY_MAX];
-    struct managed *s = user;
+    struct managed *s = ((struct trial *)user)->managed;
     struct wire_header h;
     struct msg m;
     if (n != 1 || segs->len < sizeof h)
@@ -316,5 +315,6 @@ static void on_sent(void *user, const char *host, uint32_t conn, const char *add
 
 void checker_start(struct managed *s)
 {
-    sim_set_tap(s->world, &(struct sim_tap){.sent = on_sent, .user = s});
+    s->trial.checks = checks_new(s->cluster);
+    s->cluster->on_sent = on_sent;
 }

@@ -6,7 +6,9 @@
  * connected through long idle times, as a device with a page cache does. The checks:
  * - An acknowledged write is never lost, and a block never has other contents than its write's.
  * - A connection that was fenced gets no write through.
- * - A write that had not landed when its connection was fenced never lands. */
+ * - A write that had not landed when its connection was fenced never lands.
+ *
+ * Bulk requests give the stores work during faults. tests/sim/checks/ verifies their data. */
 #include <inttypes.h>
 #include <stdio.h>
 
@@ -46,10 +48,17 @@ static void fail_block(struct client *c, unsigned block, const char *text)
     managed_fail(c->sim, "client%u, export %s, block %u: %s", c->host, c->export_name, block, text);
 }
 
+static bool is_busy(const struct client *c)
+{
+    return sim_now(c->sim->world) < c->sim->busy_until_ns;
+}
+
 static void think(struct client *c)
 {
     uint64_t ms = fault_chance(&c->rng, 8) ? fault_draw(&c->rng, 2000, 10000)
                                            : fault_draw_log(&c->rng, 1, 1000);
+    if (is_busy(c))
+        ms = fault_draw_log(&c->rng, 4, 200);
     timer_set(c->nbd.reactor, &c->timer, io_now(c->nbd.reactor) + ms * NS_PER_MS);
 }
 
@@ -58,7 +67,7 @@ static void submit(struct client *c, uint16_t type, unsigned first, unsigned n)
     c->io = (struct nbd_io){.type = type,
                             .offset = (uint64_t)first * BLOCK_SIZE,
                             .length = n * BLOCK_SIZE,
-                            .data = c->data[first]};
+                            .data = c->data[first < WRITES_MAX ? first : 0]};
     nbd_client_submit(&c->nbd, &c->io);
 }
 
@@ -81,6 +90,20 @@ static void send_read(struct client *c, unsigned first, unsigned n)
         c->may_land[i] = i >= v->n_writes || checker_may_write(v->group, &v->write[i].admission);
     }
     submit(c, NBD_CMD_READ, first, n);
+}
+
+static void send_bulk(struct client *c)
+{
+    static const uint16_t types[] = {NBD_CMD_WRITE, NBD_CMD_WRITE, NBD_CMD_WRITE, NBD_CMD_WRITE,
+                                     NBD_CMD_READ,  NBD_CMD_READ,  NBD_CMD_TRIM};
+    unsigned n =
+        (unsigned)fault_draw_log(&c->rng, 1, c->sim->trial.scale.request_max_bytes / BLOCK_SIZE);
+    unsigned first = BULK_FIRST_BLOCK + (unsigned)fault_draw(&c->rng, 0, BULK_BLOCKS - n);
+    for (unsigned i = 0; i < n; i++) {
+        uint64_t value = fault_draw(&c->rng, 0, UINT64_MAX - 1);
+        memcpy(memset(c->data[i], 0xff, BLOCK_SIZE), &value, sizeof value);
+    }
+    submit(c, types[fault_draw(&c->rng, 0, ARRAY_LEN(types) - 1)], first, n);
 }
 
 static void note_present(struct client *c, unsigned block)
@@ -112,12 +135,15 @@ static void on_replied(struct nbd_client *nbd, struct nbd_io *io)
     struct client *c = nbd->user;
     unsigned first = (unsigned)(io->offset / BLOCK_SIZE);
     if (io->error) {
-        if (io->error != NBD_ESHUTDOWN && checker_must_survive(c->sim, c->volume->group))
+        bool is_full = io->error == NBD_ENOSPC && c->sim->trial.may_be_full;
+        if (!is_full && io->error != NBD_ESHUTDOWN &&
+            checker_must_survive(c->sim, c->volume->group))
             fail_block(c, first, strerror((int)io->error));
     } else if (io->type == NBD_CMD_WRITE) {
         c->sim->result->writes++;
-        note_present(c, first);
-    } else {
+        if (first < WRITES_MAX)
+            note_present(c, first);
+    } else if (first < WRITES_MAX) {
         c->sim->result->reads++;
         for (unsigned i = 0; i < io->length / BLOCK_SIZE; i++)
             check_block(c, first + i);
@@ -179,8 +205,8 @@ static void connect_to(struct client *c, struct user_volume *v, uint64_t token)
     do
         frontend = &c->sim->daemon[fault_draw(&c->rng, 0, c->sim->n_daemons - 1)];
     while (frontend->node.role != ROLE_FRONTEND);
-    TEXT_SET(c->address,
-             fault_chance(&c->rng, 2) ? frontend->local_address : frontend->node.client_address);
+    TEXT_SET(c->address, fault_chance(&c->rng, 2) ? frontend->frontend->local_address
+                                                  : frontend->node.client_address);
     TEXT_SET(c->export_name, v->group->membership.label.name);
     if (token)
         sprintf(c->export_name + strlen(c->export_name), "+token=%016" PRIx64, token);
@@ -196,6 +222,14 @@ static void connect_to(struct client *c, struct user_volume *v, uint64_t token)
 
 static void connect_somewhere(struct client *c)
 {
+    for (struct user_volume *v = c->sim->volume; is_busy(c) && v < c->sim->volume + VOLUMES_MAX;
+         v++) {
+        if (v->group && v->group->id == c->sim->cluster->focus.group && !v->in_family &&
+            !v->has_guests) {
+            connect_to(c, v, v->group->membership.label.token);
+            return;
+        }
+    }
     for (unsigned tries = 0; tries < c->sim->n_volumes; tries++) {
         struct user_volume *v = &c->sim->volume[fault_draw(&c->rng, 0, c->sim->n_volumes - 1)];
         if (v->group && !v->in_family && !v->has_guests) {
@@ -217,6 +251,8 @@ static void on_timer(struct timer *t)
         return;
     else if (!c->volume->group || fault_chance(&c->rng, 12))
         nbd_client_abort(&c->nbd);
+    else if (is_busy(c) && !fault_chance(&c->rng, 8))
+        send_bulk(c);
     else if (c->volume->n_writes < WRITES_MAX && !fault_chance(&c->rng, 3))
         send_write(c);
     else
@@ -244,6 +280,14 @@ void clients_start(struct managed *s)
         nbd_client_init(&c->nbd, r, &handler, c);
         think(c);
     }
+}
+
+void clients_hurry(struct managed *s, uint64_t ns)
+{
+    s->busy_until_ns = sim_now(s->world) + ns;
+    for (struct client *c = s->clients; c < s->clients + CLIENT_HOSTS; c++)
+        if (c->nbd.n_pending == 0)
+            think(c);
 }
 
 void clients_stop(struct managed *s)

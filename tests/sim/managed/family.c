@@ -130,8 +130,9 @@ static bool transfer(struct family *f, const struct user_volume *v, const struct
     managed_wait(s, NULL, 2 * NS_PER_MS);
     managed_tell(s, "request %u to %s: %s", f->io.type, f->export_name,
                  f->replied ? strerror((int)f->io.error) : "no reply");
-    if (f->replied && f->io.error && f->io.error != NBD_ESHUTDOWN && v->n_deletes == 0 &&
-        !(shot && shot->discarded))
+    bool is_full = f->io.error == NBD_ENOSPC && s->trial.may_be_full;
+    if (f->replied && f->io.error && !is_full && f->io.error != NBD_ESHUTDOWN &&
+        v->n_deletes == 0 && !(shot && shot->discarded))
         managed_fail(s, "export %s: %s", f->export_name, strerror((int)f->io.error));
     return f->replied && !f->io.error;
 }
@@ -139,8 +140,8 @@ static bool transfer(struct family *f, const struct user_volume *v, const struct
 static void write_blocks(struct family *f, const struct user_volume *v)
 {
     struct relative *r = relative_of(f, v);
-    unsigned first = (unsigned)draw(f->sim, 0, BLOCKS - 1);
-    unsigned n = (unsigned)draw(f->sim, 1, BLOCKS - first);
+    unsigned first = (unsigned)pick(f->sim, 0, BLOCKS - 1);
+    unsigned n = (unsigned)pick(f->sim, 1, BLOCKS - first);
     unsigned value = f->n_values + 1 == VALUES_MAX || chance(f->sim, 6) ? 0 : ++f->n_values;
     memset(f->data, (int)value, sizeof f->data);
     f->io = (struct nbd_io){.type = value ? NBD_CMD_WRITE : NBD_CMD_TRIM,
@@ -229,8 +230,8 @@ static void delete_snapshot(struct family *f, struct shot *shot)
 static void crash_managers(struct managed *s)
 {
     for_each_daemon(d, s)
-        if (d->manager)
-            daemon_crash(d, SIM_KILL, draw(s, 1, 3000) * NS_PER_MS);
+        if (d->node.role == ROLE_MANAGER)
+            daemon_crash(d, SIM_KILL, pick(s, 1, 3000) * NS_PER_MS);
 }
 
 /* Takes the disk of one voter away for longer than a change of the leader needs. */
@@ -238,7 +239,7 @@ static void crash_voter(struct managed *s, const struct group *g, unsigned voter
 {
     struct daemon *d = daemon_of_member(s, &g->membership.voter[voter]);
     if (d)
-        daemon_crash(d, SIM_KILL, draw(s, 4000, 12000) * NS_PER_MS);
+        daemon_crash(d, SIM_KILL, pick(s, 4000, 12000) * NS_PER_MS);
 }
 
 /* Sometimes a disk misses the deletion, and the next leader has never heard that disk. */
@@ -259,7 +260,7 @@ static void delete_relative(struct family *f, struct user_volume *v)
  * CREATE, the clone can then neither become live nor commit its deletion. */
 static void abandon_clone(struct managed *s, const struct user_volume *v)
 {
-    daemon_crash(daemon_draw(s, ROLE_REPLICA), SIM_KILL, draw(s, 100, 2000) * NS_PER_MS);
+    daemon_crash(daemon_draw(s, ROLE_REPLICA), SIM_KILL, pick(s, 100, 2000) * NS_PER_MS);
     managed_wait(s, &v->pin_ordered, IO_NS);
     if (!v->pin_ordered)
         return;
@@ -331,7 +332,8 @@ static void interrupt_job(struct managed *s, const struct user_volume *v)
     MARK_IF(v->group->membership.label.job, "family: a job loses its holder and the managers");
     for_each_daemon(d, s)
         if (d->node.role != ROLE_REPLICA)
-            daemon_crash(d, SIM_KILL, (d->manager ? 5000 : draw(s, 1, 500)) * NS_PER_MS);
+            daemon_crash(d, SIM_KILL,
+                         (d->node.role == ROLE_MANAGER ? 5000 : pick(s, 1, 500)) * NS_PER_MS);
 }
 
 static void roll_back(struct family *f, const struct shot *shot)
@@ -371,7 +373,7 @@ static void flatten(struct family *f, struct user_volume *v)
 static struct shot *draw_shot(struct family *f)
 {
     for (unsigned tries = 0; tries < f->n_shots; tries++) {
-        struct shot *shot = &f->shot[draw(f->sim, 0, f->n_shots - 1)];
+        struct shot *shot = &f->shot[pick(f->sim, 0, f->n_shots - 1)];
         if (shot->taken && !shot->discarded && is_usable(shot->volume))
             return shot;
     }
@@ -380,7 +382,7 @@ static struct shot *draw_shot(struct family *f)
 
 static struct user_volume *draw_relative(struct managed *s)
 {
-    unsigned start = (unsigned)draw(s, 0, VOLUMES_MAX * s->n_volumes);
+    unsigned start = (unsigned)pick(s, 0, VOLUMES_MAX * s->n_volumes);
     for (unsigned i = 0; i < s->n_volumes; i++)
         if (is_usable(&s->volume[(start + i) % s->n_volumes]))
             return &s->volume[(start + i) % s->n_volumes];
@@ -392,7 +394,7 @@ static void act_once(struct family *f)
     struct managed *s = f->sim;
     struct user_volume *v = draw_relative(s);
     struct shot *shot = draw_shot(f);
-    uint64_t choice = draw(s, shot ? 0 : 9, 19);
+    uint64_t choice = pick(s, shot ? 0 : 9, 19);
     if (!v)
         create_relative(f, NULL);
     else if (choice < 4)
@@ -417,7 +419,7 @@ static void act_once(struct family *f)
 
 void family_act(struct managed *s)
 {
-    for (uint64_t n = draw(s, 1, 5); n > 0 && !s->result->failed; n--)
+    for (uint64_t n = pick(s, 1, 5); n > 0 && !s->cluster->broken; n--)
         act_once(s->family);
 }
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The faults of a managed cluster. Outages are unlimited. A disk loses its data only after the
- * cluster has healed the previous loss, so every volume must survive. */
+/* The faults of the control plane, and the choice among those of tests/sim/faults/. Outages are
+ * unlimited. Only one disk at a time has damage or loses its data, and only while all groups are
+ * fully replicated, so every volume must survive. */
 #include "tests/sim/managed/managed.h"
 
 #define DELAY_MAX_NS (12 * NS_PER_S)
@@ -14,20 +15,10 @@ static uint64_t draw_outage(struct fault_rng *rng)
 
 static void count(struct managed *s, enum fault kind)
 {
-    s->result->faults[kind]++;
+    fault_count(s->trial.faults, kind);
 }
 
 /* ---- outages ---- */
-
-struct cut {
-    struct daemon *a, *b;
-};
-
-static void on_cut_over(void *user)
-{
-    struct cut *c = user;
-    sim_heal(c->a->sim->world, c->a->host, c->b->host);
-}
 
 static void cut_links(struct daemon *d, struct fault_rng *rng, uint64_t outage_ns)
 {
@@ -37,12 +28,10 @@ static void cut_links(struct daemon *d, struct fault_rng *rng, uint64_t outage_n
     managed_tell(s, "%s is cut from %s daemons for %.3f s", d->host, all ? "all" : "some",
                  (double)outage_ns / 1e9);
     for_each_daemon(other, s) {
-        if (other == d || (!all && fault_chance(rng, 2)))
+        if (other == d || other->destroyed || (!all && fault_chance(rng, 2)))
             continue;
-        struct cut *c = calloc_must(1, sizeof *c);
-        *c = (struct cut){d, other};
-        sim_cut(s->world, d->host, other->host);
-        sim_at(s->world, sim_now(s->world) + outage_ns, on_cut_over, c);
+        faults_cut(s->trial.faults, d->index, other->index, outage_ns);
+        faults_cut(s->trial.faults, other->index, d->index, outage_ns);
     }
 }
 
@@ -54,7 +43,7 @@ static void delay_messages(struct daemon *d, struct fault_rng *rng, uint64_t del
     managed_tell(s, "messages of %s are delayed by %.3f s", d->host, (double)delay_ns / 1e9);
     s->delays_end_ns = max_u64(s->delays_end_ns, sim_now(s->world) + delay_ns);
     for_each_daemon(other, s) {
-        if (other == d || fault_chance(rng, 3))
+        if (other == d || other->destroyed || fault_chance(rng, 3))
             continue;
         sim_hold(s->world, d->host, other->host, delay_ns);
         sim_break(s->world, d->host, other->host);
@@ -69,29 +58,27 @@ static void disturb(struct daemon *d, struct fault_rng *rng)
         daemon_crash(d, choice ? SIM_KILL : SIM_POWER, outage_ns);
     } else if (choice < 3) {
         count(d->sim, FAULT_DAEMON_PAUSE);
-        daemon_pause(d, outage_ns);
+        faults_pause(d->sim->trial.faults, d->index, outage_ns);
     } else if (choice < 5) {
         cut_links(d, rng, outage_ns);
     } else {
         delay_messages(d, rng, outage_ns);
         if (choice == 6)
-            daemon_pause(d, draw_outage(rng));
+            faults_pause(d->sim->trial.faults, d->index, draw_outage(rng));
     }
 }
 
 static void on_trap(void *user)
 {
     struct managed *s = user;
-    if (s->trap.sender)
+    if (s->trap.sender && !s->trap.sender->destroyed)
         disturb(s->trap.sender, &s->trap.rng);
 }
 
 void managed_spring_trap(struct managed *s, const char *sender)
 {
     s->trap.type = 0;
-    for_each_daemon(d, s)
-        if (strcmp(d->host, sender) == 0)
-            s->trap.sender = d;
+    s->trap.sender = daemon_of_host(s, sender);
     count(s, FAULT_DURING_ORDER);
     sim_at(s->world, sim_now(s->world) + 1, on_trap, s);
 }
@@ -100,8 +87,8 @@ static void set_trap(struct managed *s)
 {
     static const uint16_t types[] = {MSG_CREATE, MSG_ORDER, MSG_ORDER, MSG_ORDER_REPLY,
                                      MSG_MEMBER_ORDER};
-    s->trap.type = types[draw(s, 0, ARRAY_LEN(types) - 1)];
-    s->trap.rng.state = draw(s, 0, UINT32_MAX);
+    s->trap.type = types[pick(s, 0, ARRAY_LEN(types) - 1)];
+    s->trap.rng.state = pick(s, 0, UINT32_MAX);
     operator_act(s);
 }
 
@@ -121,7 +108,7 @@ static void power_failure(struct managed *s)
     bool only_managers = chance(s, 2);
     count(s, only_managers ? FAULT_DAEMON_CRASH : FAULT_ALL_POWER);
     for_each_daemon(d, s)
-        if (d->manager || !only_managers)
+        if (d->node.role == ROLE_MANAGER || !only_managers)
             daemon_crash(d, SIM_POWER, draw_outage(&s->rng));
 }
 
@@ -136,18 +123,9 @@ static void new_address(struct managed *s)
 
 /* ---- disks ---- */
 
-static bool has_room_for_a_daemon(const struct managed *s)
-{
-    return s->n_daemons < DAEMONS_MAX;
-}
-
 static void add_disk(struct managed *s)
 {
-    if (!has_room_for_a_daemon(s))
-        return;
-    struct daemon *d = daemon_add(s, ROLE_REPLICA, (unsigned)draw(s, 0, 5));
-    managed_tell(s, "%s is added to %s", d->host, d->node.host);
-    daemon_start(d);
+    daemon_add_disk(s, (unsigned)pick(s, 0, 5));
 }
 
 /* A volume becomes live with a majority, so a listed voter may never have been created. */
@@ -174,67 +152,69 @@ static bool may_be_live(struct managed *s, const struct group *g)
     return state == LABEL_LIVE || (state == LABEL_CREATING && g->first_label_ordered);
 }
 
-static bool may_lose_a_disk(struct managed *s)
+static bool may_damage(void *user)
 {
+    struct managed *s = ((struct trial *)user)->managed;
     for (const struct group *g = s->groups; g; g = g->next)
         if ((checker_must_survive(s, g) || may_be_live(s, g)) && !is_fully_replicated(s, g))
             return false;
-    return has_room_for_a_daemon(s) && !s->catalog_in_doubt;
+    return !s->catalog_in_doubt;
 }
 
-/* A new disk on the same host ensures that healing finds a place. */
+/* No disk may have damage, except for that of n, which may be NULL. */
+static bool may_lose(struct managed *s, const struct machine *n)
+{
+    const struct machine *damaged = faults_damaged_node(s->trial.faults);
+    return (!damaged || damaged == n) && may_damage(&s->trial);
+}
+
 void managed_destroy_disk(struct managed *s, struct daemon *d)
 {
-    if (!may_lose_a_disk(s))
+    if (!may_lose(s, d->machine))
         return;
     count(s, FAULT_DISK_LOST);
-    managed_tell(s, "%s is destroyed", d->host);
-    daemon_crash(d, SIM_POWER, 0);
-    d->destroyed = true;
-    s->lost_disk = s->destroyed_disk = d->node.identity;
-    daemon_start(daemon_add(s, ROLE_REPLICA, d->host_number));
+    daemon_replace_disk(d);
 }
 
 static void destroy_disk(struct managed *s)
 {
-    managed_destroy_disk(s, daemon_draw(s, ROLE_REPLICA));
+    const struct machine *damaged = faults_damaged_node(s->trial.faults);
+    managed_destroy_disk(s,
+                         damaged ? daemon_of_host(s, damaged->host) : daemon_draw(s, ROLE_REPLICA));
 }
 
 /* A restore can be caught only if an observer reaches the disk, so no outage may overlap it. */
 static void wait_for_calm(struct managed *s)
 {
     daemons_end_outages(s);
-    uint64_t now = sim_now(s->world);
-    managed_wait(s, NULL, max_u64(s->delays_end_ns, now) - now + 8 * NS_PER_S);
-}
-
-static void copy_directory(struct managed *s, struct sim_dir *to, struct sim_dir *from)
-{
-    for (struct sim_disk *d; (d = sim_dir_next(to, NULL));)
-        sim_disk_remove(d);
-    for (struct sim_disk *d = NULL; (d = sim_dir_next(from, d));)
-        sim_disk_copy(sim_disk_new_sparse(s->world, to, sim_disk_name(d), sim_disk_size(d)), d);
+    managed_wait(s, NULL, DELAY_MAX_NS + 8 * NS_PER_S);
 }
 
 static void restore_or_copy_disk(struct managed *s)
 {
     struct daemon *d = daemon_draw(s, ROLE_REPLICA), *target = d;
-    struct sim_dir *image = sim_dir_new(s->world, "image", UINT64_MAX);
+    struct disk_backup image;
     struct uuid identity = d->node.identity;
-    if (!may_lose_a_disk(s))
+    if (!may_lose(s, NULL))
         return;
     managed_tell(s, "an image of %s is taken", d->host);
-    copy_directory(s, image, d->dir);
+    cluster_back_up(d->machine, &image);
     operator_act(s);
     wait_for_calm(s);
-    if (!may_lose_a_disk(s) || !uuid_equal(&identity, &d->node.identity))
+    if (!may_lose(s, NULL) || d->destroyed || !uuid_equal(&identity, &d->node.identity))
         return;
     if (chance(s, 3))
-        target = daemon_add(s, ROLE_REPLICA, d->host_number);
+        target = daemon_add_disk(s, d->host_number);
+    if (!target)
+        return;
     count(s, target == d ? FAULT_RESTORED_DISK : FAULT_COPIED_DISK);
     managed_tell(s, "%s starts from that image", target->host);
-    daemon_crash(target, SIM_KILL, draw(s, 10, 1000) * NS_PER_MS);
-    copy_directory(s, target->dir, image);
+    daemon_crash(target, SIM_KILL, pick(s, 10, 1000) * NS_PER_MS);
+    checks_damage(s->trial.checks, target->index);
+    cluster_restore(target->machine, &image);
+    target->machine->disks++;
+    target->machine->io_failed = d->machine->io_failed;
+    checks_restored(s->trial.checks, target->index);
     s->lost_disk = identity;
     s->may_have_orphans = d->has_image = target->has_image = true;
     managed_wait(s, NULL, 8 * NS_PER_S);
@@ -261,10 +241,12 @@ static void on_recovered(void *user, const struct rpc_result *result)
 static void recover_stale_catalog(struct managed *s)
 {
     const struct group *g = checker_catalog(s);
-    struct uuid member = g->membership.voter[draw(s, 0, g->membership.n_voters - 1u)];
+    struct uuid member = g->membership.voter[pick(s, 0, g->membership.n_voters - 1u)];
     struct daemon *d = daemon_of_member(s, &member);
-    if (!d || s->catalog_in_doubt || uuid_same_disk(&member, &s->lost_disk))
+    if (!d || faults_damaged_node(s->trial.faults) || s->catalog_in_doubt ||
+        uuid_same_disk(&member, &s->lost_disk))
         return;
+    s->catalog_in_doubt = true;
     daemon_crash(d, SIM_KILL, DELAY_MAX_NS);
     for (unsigned i = 0; i < 4; i++) {
         operator_act(s);
@@ -286,10 +268,73 @@ static void recover_stale_catalog(struct managed *s)
     bool done = false;
     count(s, FAULT_STALE_CATALOG);
     managed_tell(s, "the catalog is recovered from %s", d->host);
-    s->may_have_orphans = s->catalog_in_doubt = true;
+    s->may_have_orphans = true;
     rpc_call(rpc, &member, &recover, 10 * NS_PER_S, on_recovered, &done);
     managed_wait(s, &done, 11 * NS_PER_S);
     sim_reactor_crash(tool, SIM_KILL);
+}
+
+/* ---- the faults of the data path ---- */
+
+static void draw_focus(struct managed *s)
+{
+    uint32_t n_seen = 0;
+    if (s->trial.faults->storm || s->trial.faults->scene.on)
+        return;
+    for (const struct group *g = s->groups; g; g = g->next) {
+        unsigned replica[SIM_REPLICAS], n = 0;
+        for (unsigned i = 0; i < g->membership.n_voters && n < SIM_REPLICAS; i++) {
+            const struct daemon *d = daemon_of_member(s, &g->membership.voter[i]);
+            if (d)
+                replica[n++] = d->index;
+        }
+        if (n < SIM_REPLICAS || !checker_must_survive(s, g) || (s->guests && g != s->guests) ||
+            !chance(s, ++n_seen))
+            continue;
+        s->cluster->focus.group = g->id;
+        memcpy(s->cluster->focus.replica, replica, sizeof replica);
+    }
+}
+
+/* A disk hangs, or its links pass only small packets, until all outages end. */
+static void lasting_fault(struct managed *s)
+{
+    struct daemon *d = daemon_draw(s, ROLE_REPLICA);
+    uint64_t shape = pick(s, 0, 2);
+    count(s, FAULT_LASTING);
+    managed_tell(s, "%s %s", d->host, shape == 0 ? "hangs" : "has a wrong MTU");
+    if (shape == 0)
+        faults_hang_disk(s->trial.faults, d->machine, DELAY_MAX_NS);
+    for_each_daemon(other, s)
+        if (shape > 0 && other->frontend)
+            faults_pass_only(s->trial.faults, (shape == 1 ? d : other)->index,
+                             (shape == 1 ? other : d)->index, 1400);
+}
+
+void managed_data_faults(struct managed *s)
+{
+    draw_focus(s);
+    clients_hurry(s, pick(s, 200, 1500) * NS_PER_MS);
+    for (uint64_t n = pick(s, 1, 6); n > 0; n--) {
+        enum fault kind = (enum fault)pick(s, 0, FAULT_TAILS);
+        managed_wait(s, NULL, pick(s, 1, 150) * NS_PER_MS);
+        if (s->cluster->broken)
+            return;
+        if (chance(s, 100))
+            lasting_fault(s);
+        else if (kind == FAULT_DISK_LOST)
+            destroy_disk(s);
+        else if (kind != FAULT_FULL_DISK || !s->guests) /* A guest accepts no ENOSPC. */
+            faults_apply(s->trial.faults, kind, &s->rng);
+    }
+}
+
+/* ---- the schedule ---- */
+
+void managed_faults_start(struct managed *s)
+{
+    s->cluster->may_damage = may_damage;
+    faults_start(&s->trial);
 }
 
 void managed_fault(struct managed *s)
@@ -307,7 +352,7 @@ void managed_fault(struct managed *s)
                   {managed_rebuild_catalog, 3},
                   {recover_stale_catalog, 3}};
     unsigned i = 0;
-    for (uint64_t x = draw(s, 0, 99); x >= faults[i].percent; i++)
+    for (uint64_t x = pick(s, 0, 99); x >= faults[i].percent; i++)
         x -= faults[i].percent;
     faults[i].inject(s);
 }

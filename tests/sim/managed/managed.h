@@ -2,8 +2,8 @@
 /* `qbd-sim --managers` simulates a whole managed cluster: managers, disks, front ends, several
  * volumes, an operator who uses the API, and client hosts. See docs/internals/testing.md.
  *
- * The other modes test the data path of one volume in depth. This mode tests the control plane. Its
- * checker reads the messages between the daemons, and shares no logic with the manager. */
+ * The daemons, the faults and the checkers of consensus and disks are those of the other mode. This
+ * folder adds the workload, the faults and the checker of the control plane. */
 #ifndef QBD_TESTS_SIM_MANAGED_MANAGED_H
 #define QBD_TESTS_SIM_MANAGED_MANAGED_H
 
@@ -12,33 +12,28 @@
 #include "base/util/json.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
-#include "tests/sim/faults/rng.h"
-#include "tests/sim/run.h"
-#include "tests/sim/world/simio.h"
+#include "tests/sim/faults/guests.h"
 
-#define DAEMONS_MAX 24u
+#define DAEMONS_MAX 64u /* In a whole run. */
 #define CLIENT_HOSTS 3u
 #define VOLUMES_MAX 32u
 #define WRITES_MAX 64u /* For each volume. Write i goes to block i, so no block is overwritten. */
+#define BULK_FIRST_BLOCK 128u /* From here on, clients overwrite and trim at will. */
+#define BULK_BLOCKS 128u
 
+/* A node of the address book. A later daemon may use the machine of a destroyed disk. */
 struct daemon {
     struct managed *sim;
-    char host[16]; /* Names the process in the simulated network. */
+    struct machine *machine;   /* For a disk that is not destroyed. */
+    struct frontend *frontend; /* For a front end or a manager. */
+    unsigned index;            /* Its host's number for the faults. */
+    const char *host;          /* Names the process in the simulated network. */
     struct node node;
-    char guests_address[32];     /* The socket of its attachment, for a front end. */
-    char local_address[32];      /* The unix socket of a front end. */
-    unsigned host_number;        /* Its failure domain. */
-    struct book *book;           /* It survives a restart, like the state directory. */
-    struct sim_reactor *process; /* NULL while the daemon is down. */
-    struct discovery *discovery; /* NULL until it listens. */
-    uint64_t returns_ns;         /* When it is restarted or resumed. */
-    bool paused, destroyed;
+    unsigned host_number; /* Its failure domain. */
+    struct book *book;    /* It survives a restart, like the state directory. */
+    uint64_t returns_ns;  /* When it is restarted. */
+    bool destroyed;
     bool has_image; /* Its disk was restored or copied, so it may fail the check of a stamp. */
-    unsigned n_starts;
-    struct manager *manager;
-    struct service *service;
-    struct replica *replica;
-    struct sim_dir *dir;
 };
 
 /* A state of a volume's attachment that a manager has ordered. */
@@ -89,7 +84,7 @@ struct user_volume {
     bool deleted;                 /* One of them has succeeded. */
     uint64_t token[CLIENT_HOSTS]; /* What each host has got from its last attach, or 0. */
     bool in_family;               /* family.c writes it and deletes it. */
-    bool has_guests;              /* Only guests.c writes it, and it is never deleted. */
+    bool has_guests;              /* Only the guests write it, and it is never deleted. */
     bool pin_ordered;             /* It is a clone, and a PIN was sent for it. */
     unsigned n_writes;
     struct write {
@@ -99,24 +94,26 @@ struct user_volume {
 };
 
 struct managed {
+    struct trial trial;
     struct sim_world *world;
     const struct run_options *options;
     struct run_result *result;
     struct fault_rng rng; /* Each action starts a new stream, so that actions can be left out. */
-    struct uuid cluster;
+    struct cluster *cluster;
     struct daemon daemon[DAEMONS_MAX];
-    unsigned n_daemons;
+    unsigned n_daemons, n_addresses;
     struct user_volume volume[VOLUMES_MAX];
     unsigned n_volumes;
     struct group *groups;
     struct client *clients;
-    struct family *family;         /* NULL in the half of the runs that take no snapshots. */
-    struct managed_guests *guests; /* NULL in three quarters of the runs. */
-    struct uuid lost_disk;         /* The last disk that has lost its data, or zero. */
-    struct uuid destroyed_disk;    /* The last disk that will never answer again, or zero. */
-    bool may_have_orphans;         /* A member may have outlasted its tombstone. */
+    struct family *family;      /* NULL in the half of the runs that take no snapshots. */
+    struct group *guests;       /* The volume of the guests. NULL in three quarters of the runs. */
+    struct uuid lost_disk;      /* The last disk that has lost its data, or zero. */
+    struct uuid destroyed_disk; /* The last disk that will never answer again, or zero. */
+    bool may_have_orphans;      /* A member may have outlasted its tombstone. */
     bool catalog_in_doubt;  /* The newest catalog may have a single voter that has not reported. */
     uint64_t delays_end_ns; /* When the last delayed message arrives. */
+    uint64_t busy_until_ns; /* The clients send bulk requests without a pause until then. */
     /* The fault hits the sender of the next message of this type. */
     struct trap {
         uint16_t type;
@@ -125,7 +122,7 @@ struct managed {
     } trap;
 };
 
-static inline uint64_t draw(struct managed *s, uint64_t min, uint64_t max)
+static inline uint64_t pick(struct managed *s, uint64_t min, uint64_t max)
 {
     return fault_draw(&s->rng, min, max);
 }
@@ -140,31 +137,33 @@ static inline bool chance(struct managed *s, uint32_t one_in)
 
 /* ---- run.c ---- */
 
-void managed_fail(struct managed *s, const char *format, ...) PRINTF_LIKE(2, 3);
-void managed_tell(struct managed *s, const char *format, ...) PRINTF_LIKE(2, 3); /* For --faults. */
+#define managed_fail(s, ...) cluster_fail((s)->cluster, __VA_ARGS__)
+#define managed_tell(s, ...) fault_tell(&(s)->trial, __VA_ARGS__)
 /* Runs until *flag is set, the time has passed or the run has failed. `flag` may be NULL. */
 void managed_wait(struct managed *s, const bool *flag, uint64_t ns);
-/* Resets the connections between the front ends of `user`, a struct managed. The simulated network
- * has no TCP keepalive, which would end those of a dead standby. */
-void managed_keepalive(void *user);
 /* A former holder needs more than a lease to conclude that it was fenced. Until then it refuses
  * new clients, and then it closes its connections. A final read is repeated after this time. */
 #define FENCE_NOTICE_NS (2 * LEASE_DEFAULT_MS * NS_PER_MS)
 
 /* ---- daemons.c ---- */
 
-/* Adds a daemon on the host with this number, and formats its disk. It is not started. */
-struct daemon *daemon_add(struct managed *s, enum node_role role, unsigned host);
-void daemon_start(struct daemon *d);
+/* Creates the cluster and starts its first daemons. */
+void daemons_start(struct managed *s, bool for_guests);
+/* Adds a disk on the host with this number. Returns NULL if no machine is free. */
+struct daemon *daemon_add_disk(struct managed *s, unsigned host);
+/* Replaces the disk with an empty one on the same host, so that healing finds a place. */
+void daemon_replace_disk(struct daemon *d);
+/* Opens the socket of the guests' volume at a running front end. */
+void daemon_attach_guests(struct daemon *d);
 /* The daemon returns by itself after outage_ns. */
 void daemon_crash(struct daemon *d, enum sim_crash how, uint64_t outage_ns);
-void daemon_pause(struct daemon *d, uint64_t outage_ns);
 void daemon_new_address(struct daemon *d);
 /* Returns a daemon with this role that is not destroyed. */
 struct daemon *daemon_draw(struct managed *s, enum node_role role);
 /* Returns a manager that runs and believes that it leads, or else any manager. */
 struct daemon *daemon_leader(struct managed *s);
 struct daemon *daemon_of_member(struct managed *s, const struct uuid *member); /* May be NULL. */
+struct daemon *daemon_of_host(struct managed *s, const char *host);            /* May be NULL. */
 /* Ends all outages of daemons and links. */
 void daemons_end_outages(struct managed *s);
 
@@ -203,6 +202,8 @@ void operator_clean_up(struct managed *s);
 /* ---- clients.c ---- */
 
 void clients_start(struct managed *s);
+/* Makes the clients work hard on the volume in focus for so long. */
+void clients_hurry(struct managed *s, uint64_t ns);
 void clients_stop(struct managed *s);
 /* Reads the whole volume through a front end, and checks it. */
 void clients_verify(struct managed *s, struct user_volume *v);
@@ -213,15 +214,6 @@ void family_start(struct managed *s);
 void family_act(struct managed *s);
 void family_check_end(struct managed *s);
 
-/* ---- guests.c ---- */
-
-void managed_guests_start(struct managed *s);
-/* Opens the socket of the guests' volume at a front end that has started. */
-void managed_guests_attach(struct daemon *d);
-void managed_guests_fault(struct managed *s);
-/* Each guest must make progress, and the holder must follow the local guest. */
-void managed_guests_finish(struct managed *s);
-
 /* ---- pins.c ---- */
 
 /* It is called after the checker has learned the message's memberships. */
@@ -231,7 +223,11 @@ const char *pins_check_end(const struct managed *s, const struct group *g);
 
 /* ---- faults.c ---- */
 
+void managed_faults_start(struct managed *s);
+/* Injects a fault of the control plane. */
 void managed_fault(struct managed *s);
+/* Injects a few faults of tests/sim/faults/, while the clients are busy. */
+void managed_data_faults(struct managed *s);
 /* Does nothing if a volume that must survive could lose its majority. */
 void managed_destroy_disk(struct managed *s, struct daemon *d);
 void managed_rebuild_catalog(struct managed *s);

@@ -19,7 +19,7 @@ struct call {
     struct timer timer;
     char method[8], path[120];
     bool done;
-    void (*judge)(struct call *c); /* Optional. It is not called if the outcome is unknown. */
+    void (*check)(struct call *c); /* Optional. It is not called if the outcome is unknown. */
     struct user_volume *volume;
     unsigned host;
 };
@@ -35,8 +35,8 @@ static void on_done(struct api_request *rq)
     c->done = true;
     managed_tell(c->sim, "  %s %s: %u %s", c->method, c->path, rq->response.status,
                  json_text_or(json_object_get(rq->response.json, "error"), "message", ""));
-    if (c->judge && rq->response.status != OUTCOME_UNKNOWN)
-        c->judge(c);
+    if (c->check && rq->response.status != OUTCOME_UNKNOWN)
+        c->check(c);
 }
 
 static void on_arrival(struct timer *t)
@@ -60,13 +60,14 @@ static struct call *send_va(struct managed *s, json_t *body, const char *format,
                                  .body = body,
                                  .role = API_OPERATOR,
                                  .done = on_done,
-                                 .user = d->manager};
+                                 .user = d->frontend->manager};
     if (strchr(line, '?'))
         c->rq.query = json_pack("{ss}", strchr(line, '?') + 1, "true");
     managed_tell(s, "%s is asked: %s %s", d->host, line,
                  body && s->options->say_faults ? json_dumps(body, 0) : "");
-    if (d->process)
-        timer_set(sim_reactor_io(d->process), &c->timer, io_now(sim_reactor_io(d->process)));
+    struct sim_reactor *process = d->frontend->reactor;
+    if (process)
+        timer_set(sim_reactor_io(process), &c->timer, io_now(sim_reactor_io(process)));
     return c;
 }
 
@@ -103,7 +104,7 @@ json_t *operator_ask(struct managed *s, json_t *body, const char *format, ...)
 
 static json_t *draw_name(struct managed *s)
 {
-    return json_sprintf("vol%u", (unsigned)draw(s, 0, NAMES - 1));
+    return json_sprintf("vol%u", (unsigned)pick(s, 0, NAMES - 1));
 }
 
 static json_int_t size_of(const struct managed *s, const struct user_volume *v, uint64_t steps)
@@ -116,7 +117,7 @@ static bool is_live(const struct user_volume *v)
     return v->group && v->group->membership.label.state == LABEL_LIVE;
 }
 
-static void judge_create(struct call *c)
+static void check_create(struct call *c)
 {
     c->volume->refused = !succeeded(c);
     if (succeeded(c) != (c->volume->group != NULL))
@@ -138,10 +139,10 @@ void operator_create(struct managed *s)
                                        size_of(s, v, 0), "replicas", replicas),
                              "POST /v1/volumes");
     c->volume = v;
-    c->judge = judge_create;
+    c->check = check_create;
 }
 
-static void judge_delete(struct call *c)
+static void check_delete(struct call *c)
 {
     struct user_volume *v = c->volume;
     v->n_deletes -= !succeeded(c);
@@ -158,12 +159,12 @@ static void delete_volume(struct managed *s, struct user_volume *v)
     struct call *c =
         request(s, NULL, "DELETE /v1/volumes/%" PRIu64 "%s", v->group->id, force ? "?force" : "");
     c->volume = v;
-    c->judge = judge_delete;
+    c->check = check_delete;
     v->n_deletes++;
     v->forced |= force;
 }
 
-static void judge_attach(struct call *c)
+static void check_attach(struct call *c)
 {
     if (!succeeded(c))
         return;
@@ -178,7 +179,7 @@ static void judge_attach(struct call *c)
 
 static void attach(struct managed *s, struct user_volume *v)
 {
-    unsigned host = (unsigned)draw(s, 0, CLIENT_HOSTS - 1);
+    unsigned host = (unsigned)pick(s, 0, CLIENT_HOSTS - 1);
     bool shared = chance(s, 6), force = !chance(s, 3);
     struct call *c = request(s,
                              json_pack("{so sb sb}", "host", json_sprintf("client%u", host),
@@ -186,7 +187,7 @@ static void attach(struct managed *s, struct user_volume *v)
                              "POST /v1/volumes/%" PRIu64 "/attachment", v->group->id);
     c->volume = v;
     c->host = host;
-    c->judge = judge_attach;
+    c->check = check_attach;
 }
 
 static json_t *draw_change(struct managed *s, const struct user_volume *v)
@@ -201,9 +202,9 @@ static json_t *draw_change(struct managed *s, const struct user_volume *v)
 static void act_on_volume(struct managed *s, struct user_volume *v)
 {
     const struct membership *m = &v->group->membership;
-    const struct daemon *from = daemon_of_member(s, &m->voter[draw(s, 0, m->n_voters - 1u)]);
+    const struct daemon *from = daemon_of_member(s, &m->voter[pick(s, 0, m->n_voters - 1u)]);
     bool only_moves = v->in_family || v->has_guests;
-    uint64_t id = v->group->id, choice = draw(s, only_moves ? 9 : 0, 11);
+    uint64_t id = v->group->id, choice = pick(s, only_moves ? 9 : 0, 11);
     if (only_moves && !from)
         return;
     if (choice < 3)
@@ -225,7 +226,7 @@ static void act_on_disk(struct managed *s)
 {
     const struct node *disk = &daemon_draw(s, ROLE_REPLICA)->node;
     char id[37];
-    switch (draw(s, 0, 4)) {
+    switch (pick(s, 0, 4)) {
     case 0:
         request(s, json_pack("{sb}", "maintenance", chance(s, 2)), "PATCH /v1/hosts/%s",
                 disk->host);
@@ -252,7 +253,7 @@ void operator_act(struct managed *s)
         return;
     }
     for (unsigned i = chance(s, 5) ? 0 : s->n_volumes; i > 0; i--) {
-        struct user_volume *v = &s->volume[draw(s, 0, s->n_volumes - 1)];
+        struct user_volume *v = &s->volume[pick(s, 0, s->n_volumes - 1)];
         if (is_live(v)) {
             act_on_volume(s, v);
             return;

@@ -4,39 +4,14 @@
  *
  * Nothing is freed here. The memory of a run is dropped as a whole (tests/sim/memory.h). */
 #include <inttypes.h>
-#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "replica/replica_internal.h"
+#include "base/util/log.h"
 #include "tests/sim/managed/managed.h"
 
 #define KEEPALIVE_NS (60 * NS_PER_S)
 #define RECOVERY_NS (180 * NS_PER_S)
-
-void managed_fail(struct managed *s, const char *format, ...)
-{
-    va_list args;
-    if (s->result->failed)
-        return;
-    s->result->failed = true;
-    va_start(args, format);
-    vsnprintf(s->result->why, sizeof s->result->why, format, args);
-    va_end(args);
-}
-
-void managed_tell(struct managed *s, const char *format, ...)
-{
-    va_list args;
-    if (!s->options->say_faults || s->result->failed)
-        return;
-    printf("%12.6f ", (double)sim_now(s->world) / 1e9);
-    va_start(args, format);
-    vprintf(format, args);
-    va_end(args);
-    putchar('\n');
-    fflush(stdout);
-}
 
 static void print_log(void *user, enum log_level level, const char *text)
 {
@@ -47,59 +22,118 @@ static void print_log(void *user, enum log_level level, const char *text)
 }
 
 struct wait {
-    const bool *flag, *failed;
+    const bool *flag;
+    const struct cluster *cluster;
 };
 
 static bool wait_is_over(void *user)
 {
     const struct wait *w = user;
-    return *w->failed || (w->flag && *w->flag);
+    return w->cluster->broken || (w->flag && *w->flag);
 }
 
 void managed_wait(struct managed *s, const bool *flag, uint64_t ns)
 {
-    sim_run_until(s->world, wait_is_over, &(struct wait){flag, &s->result->failed}, ns);
+    sim_run_until(s->world, wait_is_over, &(struct wait){flag, s->cluster}, ns);
+}
+
+static void draw_scale(struct managed *s)
+{
+    struct scale *scale = &s->trial.scale;
+    struct cluster_sizes *z = &scale->sizes;
+    *z = (struct cluster_sizes){.managed = true,
+                                .forwards = true,
+                                .volume_bytes =
+                                    (BULK_FIRST_BLOCK + BULK_BLOCKS) * (uint64_t)BLOCK_SIZE,
+                                .wal_bytes = 4 * SIM_MIB,
+                                .lease_ms = LEASE_DEFAULT_MS};
+    z->threads = chance(s, 4) || s->options->threads;
+    z->extent_bytes = SIM_MIB << pick(s, 1, 4);
+    z->overlay_bytes = 128 * SIM_KIB << pick(s, 0, 4);
+    z->map_cache_bytes = 4 * SIM_KIB << pick(s, 0, 8);
+    z->checkpoint_idle_ns = pick(s, 500, 5000) * NS_PER_MS;
+    z->retain_bytes = 64 * SIM_KIB << pick(s, 0, 5);
+    if (chance(s, 8)) {
+        z->scrub_bytes_per_s = 16 * SIM_MIB;
+        z->scrub_interval_ns = pick(s, 5, 20) * NS_PER_S;
+    }
+    for (unsigned i = 0; i < SIM_NODES_MAX; i++)
+        z->capacity_bytes[i] = 1024 * SIM_MIB;
+    scale->request_max_bytes = (uint32_t)(z->wal_bytes / 32);
+    scale->fault_ns = 20 * NS_PER_S;
+}
+
+static void start_guests(struct managed *s)
+{
+    struct user_volume *v = &s->volume[s->n_volumes++];
+    v->has_guests = true;
+    managed_wait(s, NULL, 2 * NS_PER_S); /* The manager must have heard of all disks. */
+    if (!operator_ask(s,
+                      json_pack("{ss si}", "name", "guests", "size_bytes",
+                                (int)((256 + (v - s->volume)) * BLOCK_SIZE)),
+                      "POST /v1/volumes")) {
+        managed_fail(s, "the volume of the guests cannot be created");
+        return;
+    }
+    s->guests = v->group;
+    s->cluster->focus.group = v->group->id;
+    for_each_daemon(d, s)
+        if (d->node.role == ROLE_FRONTEND)
+            daemon_attach_guests(d);
+    guests_start(&s->trial, "guests", WRITES_MAX);
 }
 
 static void found_cluster(struct managed *s)
 {
-    for (unsigned i = 0, n = (unsigned)draw(s, 1, 3); i < n; i++)
-        daemon_start(daemon_add(s, ROLE_MANAGER, i));
-    for (unsigned i = 0, n = (unsigned)draw(s, 2, 3); i < n; i++)
-        daemon_start(daemon_add(s, ROLE_FRONTEND, i));
-    for (unsigned i = 0, n = (unsigned)draw(s, 3, 6); i < n; i++)
-        daemon_start(daemon_add(s, ROLE_REPLICA, i));
+    bool has_guests = s->options->seed % 4 == 1;
+    daemons_start(s, has_guests);
     if (!operator_ask(s, json_object(), "POST /v1/catalog"))
         managed_fail(s, "the catalog cannot be founded");
     operator_configure(s);
-    if (s->options->seed % 4 == 1)
-        managed_guests_start(s);
+    if (has_guests)
+        start_guests(s);
     else
         operator_create(s);
     operator_create(s);
-    managed_wait(s, NULL, draw(s, 0, 3000) * NS_PER_MS);
+    managed_wait(s, NULL, pick(s, 0, 3000) * NS_PER_MS);
+}
+
+static void replace_refused_disks(struct managed *s)
+{
+    for_each_daemon(d, s)
+        if (d->machine && d->machine->refused)
+            daemon_replace_disk(d);
 }
 
 static void run_actions(struct managed *s)
 {
     const struct run_options *o = s->options;
-    uint32_t fault_one_in = (uint32_t)draw(s, 2, 5);
+    uint32_t fault_one_in = (uint32_t)pick(s, 2, 5);
+    uint32_t data_one_in = 4u << pick(s, 0, 3);
     uint64_t began = sim_now(s->world);
-    s->result->n_planned = (uint32_t)draw(s, 10, 40);
-    for (uint32_t i = 0; i < s->result->n_planned && !s->result->failed; i++) {
+    uint32_t n_actions = (uint32_t)pick(s, 10, 40);
+    for (uint32_t i = 0; i < n_actions && !s->cluster->broken; i++) {
         s->rng.state = o->seed ^ (i + 1) * UINT64_C(0xd1342543de82ef95);
         managed_wait(s, NULL,
                      fault_draw_log(&s->rng, chance(s, 4) ? 10000 : NS_PER_S / 4, 3 * NS_PER_S));
-        if (run_skips(o, i) || s->result->failed ||
+        if (run_skips(o, i) || s->cluster->broken ||
             (o->fault_ns && sim_now(s->world) - began > o->fault_ns))
             continue;
+        s->trial.faults->next = i;
+        replace_refused_disks(s);
+        if (chance(s, data_one_in))
+            managed_data_faults(s);
         if (chance(s, fault_one_in))
             managed_fault(s);
         else if (s->guests && chance(s, 3))
-            managed_guests_fault(s);
+            faults_apply(s->trial.faults,
+                         chance(s, 2) ? FAULT_DELAYED_FLOW
+                                      : (enum fault)pick(s, FAULT_DELAYED_FLOW, FAULT_STALE_TICKET),
+                         &s->rng);
         else
             operator_act(s);
     }
+    s->trial.faults->next = n_actions;
     s->result->fault_ns = sim_now(s->world) - began;
 }
 
@@ -120,14 +154,14 @@ static const char *check_members(struct managed *s, const struct group *g)
     bool survives = checker_must_survive(s, g);
     unsigned n_voters = 0;
     for_each_daemon(d, s) {
-        if (!d->replica || !is_in_cluster(s, d))
+        if (!d->machine || !is_in_cluster(s, d))
             continue;
-        if (!d->discovery || !list_empty(&d->replica->quarantined))
+        if (!d->machine->ready || peek_has_quarantined(d->machine))
             return "a disk is down or has a quarantined member";
-        const struct replica_group *member = replica_find_group(d->replica, g->id);
-        if (member && (!survives || !membership_has_voter(m, &member->acceptor.identity)))
+        const struct acceptor *member = peek_acceptor(d->machine, g->id);
+        if (member && (!survives || !membership_has_voter(m, &member->identity)))
             return "a member that does not vote takes up space";
-        n_voters += member && !member->acceptor.needs_resync;
+        n_voters += member && !member->needs_resync;
     }
     if (survives && (m->n_learners > 0 || n_voters < 3 || n_voters != m->n_voters))
         return "it is not fully replicated";
@@ -165,12 +199,13 @@ static const char *check_cluster(struct managed *s, char text[400])
     return NULL;
 }
 
-void managed_keepalive(void *user)
+/* The simulated network has no TCP keepalive to end the connections of a dead standby. */
+static void keepalive(void *user)
 {
     struct managed *s = user;
     for_each_daemon(a, s)
         for_each_daemon(b, s)
-            if (a < b && a->service && b->service)
+            if (a < b && a->node.role == ROLE_FRONTEND && b->node.role == ROLE_FRONTEND)
                 sim_reset(s->world, a->host, b->host);
 }
 
@@ -179,14 +214,15 @@ static void finish(struct managed *s)
     uint64_t began = sim_now(s->world);
     const char *wrong = "";
     char text[400];
+    s->trial.faults_over = true;
     daemons_end_outages(s);
     clients_stop(s);
-    sim_at(s->world, began + KEEPALIVE_NS, managed_keepalive, s);
+    sim_at(s->world, began + KEEPALIVE_NS, keepalive, s);
     managed_wait(s, NULL, max_u64(s->delays_end_ns, began) - began);
-    if (s->guests)
-        managed_guests_finish(s);
-    while (wrong && !s->result->failed) {
+    guests_finish(&s->trial);
+    while (wrong && !s->cluster->broken) {
         managed_wait(s, NULL, 2 * NS_PER_S + (sim_now(s->world) - began) / 4);
+        replace_refused_disks(s);
         operator_clean_up(s);
         wrong = check_cluster(s, text);
         managed_tell(s, "the cluster is checked: %s", wrong ? wrong : "healthy");
@@ -195,10 +231,11 @@ static void finish(struct managed *s)
     }
     s->result->longest_wait_ns = sim_now(s->world) - began;
     for (struct user_volume *v = s->volume; v < s->volume + s->n_volumes; v++)
-        if (!s->result->failed && v->group && v->n_deletes == 0)
+        if (!s->cluster->broken && v->group && v->n_deletes == 0)
             clients_verify(s, v);
     if (s->family)
         family_check_end(s);
+    checks_audit(s->trial.checks);
 }
 
 void run_managed_seed(const struct run_options *o, struct run_result *ret)
@@ -208,15 +245,22 @@ void run_managed_seed(const struct run_options *o, struct run_result *ret)
     s->options = o;
     s->result = ret;
     s->rng.state = o->seed;
-    s->cluster.b[0] = 1;
+    s->trial = (struct trial){.world = s->world, .options = o, .managed = s};
     log_set_sink(print_log, s);
-    checker_start(s);
+    draw_scale(s);
+    faults_draw(&s->trial);
     clients_start(s);
     if (o->seed % 2 == 0)
         family_start(s);
     found_cluster(s);
+    managed_faults_start(s);
     run_actions(s);
     finish(s);
+    faults_fill_result(&s->trial, ret);
+    guests_fill_result(&s->trial, ret);
+    ret->failed = s->cluster->broken;
+    TEXT_SET(ret->why, s->cluster->broken_text);
+    ret->restarts = s->cluster->count.restarts;
     ret->hash = sim_hash(s->world);
     ret->simulated_ns = sim_now(s->world);
     sim_world_free(s->world);

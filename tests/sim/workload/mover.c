@@ -83,7 +83,7 @@ static void on_order_reply(void *user, const struct rpc_result *result)
         retry(m, reply ? reply->text : result->why);
         return;
     }
-    checks_voters_know(m->run->checks, &reply->membership);
+    checks_voters_know(m->run->checks, SIM_GROUP, &reply->membership);
     next_step(m, &reply->membership);
 }
 
@@ -130,7 +130,7 @@ static void finish(void *user)
     m->done(m->user);
 }
 
-/* The checkers follow one member of a disk at a time, so the former member must be gone first. */
+/* The former member's space must become free before the disk gets a new member. */
 static void replace_former(struct mover *m)
 {
     struct machine *n = m->goal.target;
@@ -141,7 +141,6 @@ static void replace_former(struct mover *m)
     } else {
         MARK("operator: the disk of a former voter gets a new member");
         cluster_draw_member(n);
-        checks_new_member(m->run->checks, n->index);
         step_after(m, 0);
     }
 }

@@ -52,11 +52,6 @@ struct side_groups {
     struct client client[SIM_NODES];
 };
 
-bool side_groups_wrote(const void *block)
-{
-    return memcmp(block, &(uint64_t){SIDE_MAGIC}, sizeof(uint64_t)) == 0;
-}
-
 static void fill_block(const struct client *c, uint64_t slot, uint64_t block, uint8_t *to)
 {
     uint64_t words[] = {SIDE_MAGIC, c->generation, c->entry[slot].e.round, slot, block};
@@ -352,7 +347,7 @@ static bool has_no_page(const struct machine *n)
 {
     const struct root *root = image_root(sim_dir_find(n->dir, "meta"));
     for (uint32_t page = 0; root && page < n->cluster->geometry.group_pages; page++) {
-        const struct group_page *g = image_meta_page(n, root, page);
+        const struct group_page *g = image_meta_page(main_shard(n), root, page);
         if (g && g->group == SIDE_GROUP)
             return false;
     }

@@ -19,7 +19,5 @@ void side_groups_start(struct trial *r);
 /* Drops the groups for good, and fails the run if their space does not return. */
 void side_groups_finish(struct trial *r);
 void side_groups_free(struct trial *r);
-/* Returns true if this block of data belongs to a side group. */
-bool side_groups_wrote(const void *block);
 
 #endif

@@ -35,6 +35,8 @@ struct tended {
     bool is_unpinned;
 };
 
+#define MODEL_VOLUMES_MAX 8u /* In a whole run. */
+
 struct snapshot_work {
     struct trial *run;
     struct fault_rng g;

@@ -1,0 +1,55 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See peek.h. */
+#include "tests/sim/peek.h"
+
+#include "manager/control/rules.h"
+#include "nbdserver/volume/volume_internal.h"
+#include "replica/replica_internal.h"
+
+struct replica *peek_replica(const struct sim_shard *shard)
+{
+    const struct machine *n = shard->node;
+    return !n->replica || shard == main_shard(n) ? n->replica : n->shards.replica[shard->index];
+}
+
+struct store *peek_store(const struct sim_shard *shard)
+{
+    const struct replica *r = peek_replica(shard);
+    return r ? r->store : NULL;
+}
+
+struct replica_group *peek_member(const struct machine *n, uint64_t group)
+{
+    struct replica *r = peek_replica(machine_shard_of(n, group));
+    return r ? replica_find_group(r, group) : NULL;
+}
+
+const struct acceptor *peek_acceptor(const struct machine *n, uint64_t group)
+{
+    const struct replica_group *g = peek_member(n, group);
+    return g ? &g->acceptor : NULL;
+}
+
+bool peek_has_quarantined(const struct machine *n)
+{
+    for (unsigned i = 0; i < cluster_n_shards(n->cluster); i++)
+        if (!list_empty(&peek_replica(&n->shard_at[i])->quarantined))
+            return true;
+    return false;
+}
+
+struct volume *peek_volume(const struct frontend *f, uint64_t group)
+{
+    if (f->service)
+        return group == SIM_GROUP && f->volume
+                   ? f->volume
+                   : service_find_group(pool_service_of(f->service, group), group);
+    struct volume *catalog = f->manager ? f->manager->term.volume : NULL;
+    return catalog && catalog->group[0].id == group ? catalog : NULL;
+}
+
+const struct proposer *peek_proposer(const struct frontend *f, uint64_t group)
+{
+    const struct volume *v = peek_volume(f, group);
+    return v ? v->group[0].proposer : NULL;
+}
