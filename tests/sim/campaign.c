@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Processes that run seeds one after the other. A run that ends its process (a failed assertion, a
- * signal) is a failed seed; the others go on in a new one.
+/* Each worker process runs one seed after another. If a run ends its process with an assertion
+ * or a signal, its seed has failed, and a new process continues.
  *
- * What always holds: which seeds are run does not depend on the number of processes, nor does what
- * each finds. The clock is asked for what people are told only, and by an interval timer, for a run
- * that does not end. */
+ * The seeds and their results do not depend on the number of processes. The real clock is used
+ * only for progress reports, and to stop a run that does not end. */
 #include "tests/sim/campaign.h"
 
 #include <errno.h>

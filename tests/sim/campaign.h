@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Many runs, in several processes side by side. */
+/* Runs many seeds in parallel processes. */
 #ifndef QBD_TESTS_SIM_CAMPAIGN_H
 #define QBD_TESTS_SIM_CAMPAIGN_H
 

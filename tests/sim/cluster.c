@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* See cluster.h. */
 #include "tests/sim/cluster.h"
 
 #include <errno.h>

@@ -1,14 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/*
- * malloc() for runs: pieces of one region, in size classes, whose freed pieces are used again
- * first.
+/* Implements malloc() for a run, with size classes in one region. A run crashes processes
+ * without shutting them down, so their memory must be freed with the run. Requesting memory from
+ * the kernel each time would also take longer than the run itself.
  *
- * A run crashes processes without shutting them down, so their memory must be freed with the run.
- * Also, requesting memory from the kernel each time takes longer than the run itself.
- *
- * What always holds: outside of begin and end, and for pointers from outside of the region, libc's
- * own functions do the work. One thread.
- */
+ * The functions of libc handle all calls outside of a run, and all pointers outside of the
+ * region. This allocator supports only one thread. */
 #include "tests/sim/memory.h"
 
 #include <assert.h>

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The memory of one run: everything that malloc() gives between begin and end is dropped at the
- * end, also what crashed processes left behind. */
+/* All memory that is allocated after memory_begin() is freed by memory_end(), including the
+ * memory of crashed processes. */
 #ifndef QBD_TESTS_SIM_MEMORY_H
 #define QBD_TESTS_SIM_MEMORY_H
 

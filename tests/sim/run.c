@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The course of one run: set up, faults and requests, then everything must complete, and the
- * checkers judge. */
+/* One run without managers. It sets up the cluster, injects faults while the clients work, waits
+ * for all requests to complete, and runs the final checks. */
 #include "tests/sim/run.h"
 
 #include <stdio.h>

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* One run: a seed draws the cluster's timing, its faults and its clients' requests; the checkers
- * judge what came of it. */
+/* Runs one seed, which determines the cluster's timing, the faults and the clients' requests. */
 #ifndef QBD_TESTS_SIM_RUN_H
 #define QBD_TESTS_SIM_RUN_H
 

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Delta debugging (ddmin, after Zeller and Hildebrandt) over the indices of a failing run's faults;
- * before and after it a shorter run with fewer clients is tried.
+/* Applies delta debugging (ddmin, by Zeller and Hildebrandt) to the faults of a failing run.
+ * Before and after that, it tries a shorter run with fewer clients.
  *
- * What always holds: the kept set fails in the same way as the whole (the same words in front of
- * the first number). Each attempt runs in a process of its own. */
+ * A smaller run must fail in the same way, so its message must be equal up to the first number.
+ * Each attempt runs in a separate process. */
 #include "tests/sim/shrink.h"
 
 #include <stdio.h>

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Sums over all runs, printed for people. */
+/* See stats.h. */
 #include "tests/sim/stats.h"
 
 #include <stdio.h>

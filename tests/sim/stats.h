@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What all runs of a campaign came to: faults by kind, requests, coverage marks. In memory that the
- * processes of a campaign share. */
+/* The totals of a campaign: faults, requests and coverage marks. They are kept in memory that
+ * the campaign's processes share. */
 #ifndef QBD_TESTS_SIM_STATS_H
 #define QBD_TESTS_SIM_STATS_H
 

@@ -1,9 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What is told comes from three places: the simulator's events, messages at the moment when they
- * are handed over, and the states of replicas and front ends, which are compared with what they
- * were before each message and after each event.
- *
- * What always holds: telling changes nothing; the history is the same with and without. */
+/* The trace has three sources: the simulator's events, the sent messages, and the state of the
+ * daemons. That state is examined for changes before each message and after each event. Tracing
+ * does not change the history. */
 #include "tests/sim/trace.h"
 
 #include <stdarg.h>

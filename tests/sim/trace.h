@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A run told to people: who sent what to whom, what became durable and what was chosen, what
- * happened to processes, connections and disks, what clients asked and what they were answered. */
+/* Prints a readable trace of a run. It shows messages, durable and chosen entries, faults, and
+ * the clients' requests and replies. */
 #ifndef QBD_TESTS_SIM_TRACE_H
 #define QBD_TESTS_SIM_TRACE_H
 

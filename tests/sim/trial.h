@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* One run's state, shared by its parts: run.c (the course of a run), workload.c (clients), faults.c
- * (what goes wrong). */
+/* The state of one run, which the workloads, the faults and the checkers share. */
 #ifndef QBD_TESTS_SIM_TRIAL_H
 #define QBD_TESTS_SIM_TRIAL_H
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Two ends of a connection of the io_uring reactor, which send each other patterns in pieces of all
- * kinds and check what comes. */
+/* Two ends of a connection on the io_uring reactor. They send each other patterns in pieces of
+ * various sizes, and verify the received bytes. */
 #ifndef QBD_TESTS_LIB_BASE_CONN_FIXTURE_H
 #define QBD_TESTS_LIB_BASE_CONN_FIXTURE_H
 

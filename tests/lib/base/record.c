@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Frames as tests/fuzz/frames.h has them: without payloads, and `flags` says on which connection,
- * and how long nothing was said before. */
+/* Records frames in the format of tests/fuzz/frames.h. They have no payload, and `flags` holds
+ * the connection and the pause before the frame. */
 #include "tests/lib/base/record.h"
 
 #include <errno.h>

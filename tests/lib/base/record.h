@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What is said in a simulated world, kept as inputs of the fuzzers (docs/internals/testing.md
- * "Fuzzers"): while QBD_RECORD names a directory, each world becomes a file of it. */
+/* Records the messages of a simulated world as inputs for the fuzzers (docs/internals/testing.md
+ * "Fuzzers"). If QBD_RECORD names a directory, each world writes one file there. */
 #ifndef QBD_TESTS_LIB_BASE_RECORD_H
 #define QBD_TESTS_LIB_BASE_RECORD_H
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What tests with TLS share: an authority in the program's directory (uring_fixture.h), and
- * credentials of it. Comes behind cmocka.h. */
+/* Creates a certificate authority and credentials in the temporary directory of uring_fixture.h.
+ * Include it after cmocka.h. */
 #ifndef QBD_TESTS_LIB_BASE_TLS_FIXTURE_H
 #define QBD_TESTS_LIB_BASE_TLS_FIXTURE_H
 

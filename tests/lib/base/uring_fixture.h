@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the tests of the io_uring reactor share: a reactor per test, a temporary directory per
- * program, and a watchdog. */
+/* The fixture for tests of the io_uring reactor. It provides a reactor for each test, a
+ * temporary directory for each program, and a watchdog. */
 #ifndef QBD_TESTS_LIB_BASE_URING_FIXTURE_H
 #define QBD_TESTS_LIB_BASE_URING_FIXTURE_H
 

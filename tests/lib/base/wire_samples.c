@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* See wire_samples.h. */
 #include "tests/lib/base/wire_samples.h"
 
 #include <errno.h>

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* One message or more of every type, with all that can be in it: what the tests of frames are made
- * of. */
+/* Sample messages for the tests of frames. They cover every type and every optional part. */
 #ifndef QBD_TESTS_LIB_BASE_WIRE_SAMPLES_H
 #define QBD_TESTS_LIB_BASE_WIRE_SAMPLES_H
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the tests of the acceptor share: one acceptor, its events by hand, and what came out of the
- * last one. */
+/* The fixture for tests of the acceptor. A test passes events to one acceptor, and inspects the
+ * effects of the last event. */
 #ifndef QBD_TESTS_LIB_CONSENSUS_ACCEPTOR_RIG_H
 #define QBD_TESTS_LIB_CONSENSUS_ACCEPTOR_RIG_H
 

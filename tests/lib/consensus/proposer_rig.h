@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the tests of the proposer share: one proposer, answers by hand, and what came out of the
- * last step. */
+/* The fixture for tests of the proposer. A test supplies the replicas' answers to one proposer,
+ * and inspects the effects of the last step. */
 #ifndef QBD_TESTS_LIB_CONSENSUS_PROPOSER_RIG_H
 #define QBD_TESTS_LIB_CONSENSUS_PROPOSER_RIG_H
 

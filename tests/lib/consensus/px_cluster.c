@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The cluster as a whole: making and ending it, and letting it run until nothing moves. What
- * happens in it: px_node.c, tests/lib/consensus/px_resync.c, px_front.c, px_message.c. */
+/* Creates and frees the cluster of px_cluster.h, and runs it until it is idle. */
 #include "tests/lib/consensus/px_internal.h"
 
 uint64_t px_random(struct px_cluster *c, uint64_t below)

@@ -1,22 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/*
- * A cluster of real acceptors and proposers in one process, without wire, disk or clock of its own.
+/* A cluster of real acceptors and proposers in one process, without a network, disks or a clock.
+ * The test decides when each message arrives and when each record becomes durable.
  *
- * Everything that could happen by itself is a call here: a message leaves a queue when the test
- * says so, a record becomes durable when the test says so. Connections are FIFO queues. A
- * connection that the front end has abandoned keeps its messages in flight, and the acceptor may
- * receive them long after a newer connection is in use. A node that crashes comes back from the
- * records that were durable, or by luck landed.
+ * Connections are FIFO queues. An abandoned connection keeps its messages, and the acceptor may
+ * receive them long after a newer connection is in use. A crashed node restarts from its durable
+ * records, and from those that reached the disk by chance.
  *
- * What is checked all the time (a violation prints seed and step, and aborts): the invariants of
- * both cores; one chosen entry per slot, the same for all; ballots of the chosen log never fall;
- * what is reported as chosen is durable at a majority, and was acknowledged to the front end by a
- * majority (of both memberships while two are in force) of replicas that said with it that they
- * were complete (Invariant V); a replica that needs a resync says so in every answer; promises and
- * leases that were told survive a crash; no write is chosen twice, none is chosen after a write
- * that was submitted only when it was already acknowledged; a lease that allows a read knows of
- * every acknowledged write.
- */
+ * These rules are checked after each step. A violation prints the seed and the step, and aborts.
+ * - The invariants of the acceptor and the proposer hold.
+ * - Each slot has one chosen entry, and ballots never decrease along the chosen log.
+ * - An entry that is reported as chosen is durable at a majority. A majority of complete
+ *   replicas has acknowledged it, in both memberships during a change (Invariant V).
+ * - A replica that needs a resync says so in every answer.
+ * - Promises and leases survive a crash once they were sent.
+ * - No write is chosen twice, or after a write that was submitted after its acknowledgement.
+ * - A read under a lease sees every acknowledged write. */
 #ifndef QBD_TESTS_LIB_CONSENSUS_PX_CLUSTER_H
 #define QBD_TESTS_LIB_CONSENSUS_PX_CLUSTER_H
 

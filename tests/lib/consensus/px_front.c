@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The front ends: a proposer, its links, and the checks of what it takes for chosen. */
+/* The front ends of px_cluster.h. Each has a proposer and its links. This file also checks the
+ * entries that a proposer reports as chosen. */
 #include "tests/lib/consensus/px_internal.h"
 
 #include <errno.h>

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the parts of px_cluster share and its users don't see. */
+/* Private declarations of the files that implement px_cluster.h. */
 #ifndef QBD_TESTS_LIB_CONSENSUS_PX_INTERNAL_H
 #define QBD_TESTS_LIB_CONSENSUS_PX_INTERNAL_H
 

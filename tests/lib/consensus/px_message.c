@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Entries and messages of the cluster. Entries are reference-counted by hand, so that a reference
- * too many or too few shows; a message owns a copy of everything that it points at, since the core
- * that sent it may change it before it arrives. */
+/* The entries and messages of px_cluster.h. It counts the references to entries, to detect leaks
+ * and early releases. A message owns a copy of its data, because the sender may change the
+ * original before the message arrives. */
 #include "tests/lib/consensus/px_internal.h"
 
 /* ---- entries: reference-counted by hand, so that a reference too many or too few shows ---- */

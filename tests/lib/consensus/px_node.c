@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The nodes: an acceptor and its disk, which is the list of records that it handed out; what of
- * them is durable, a crash, a restart from them, rot. */
+/* The nodes of px_cluster.h. Each has an acceptor, and a list of records as its disk. This file
+ * simulates durability, crashes, restarts and damage. */
 #include "base/io/error.h"
 #include "tests/lib/consensus/px_internal.h"
 

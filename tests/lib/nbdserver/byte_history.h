@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What clients did to a range of bytes and saw in it, and whether one copy of it could have given
- * that: linearizability of every byte.
+/* Records the clients' reads and writes of a range, and checks that each byte is linearizable.
  *
- * Each write fills its bytes with a value of its own (unique within a history, not 0); zeroing
- * writes 0. Unique values are checked exactly by their zones (Gibbons and Korach, "Testing shared
- * memories"); a read of 0 must have a zeroing write that no other write covered for certain. */
+ * Each write fills its bytes with a unique value other than 0. These values are checked exactly
+ * by their zones (Gibbons and Korach, "Testing shared memories"). A read of 0 needs a zeroing
+ * write that was not certainly overwritten. */
 #ifndef QBD_TESTS_LIB_NBDSERVER_BYTE_HISTORY_H
 #define QBD_TESTS_LIB_NBDSERVER_BYTE_HISTORY_H
 

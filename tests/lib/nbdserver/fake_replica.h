@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica for tests of the front end: the real acceptor behind the real wire, with a map of
- * blocks in memory instead of a store, and faults at will.
+/* A replica for tests of the front end, in a simulated process. It has the real acceptor and
+ * wire protocol, but keeps its blocks in memory. A test can inject faults.
  *
- * It lives in a process of the simulator. "Durable" is a delay; nothing of it survives the process.
- * Catch-up copies from the other fakes' memory. */
+ * A record counts as durable after a delay, but does not survive the process. Catch-up copies
+ * from the memory of the other fake replicas. */
 #ifndef QBD_TESTS_LIB_NBDSERVER_FAKE_REPLICA_H
 #define QBD_TESTS_LIB_NBDSERVER_FAKE_REPLICA_H
 

@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* See nbd_harness.h. */
 #include "tests/lib/nbdserver/nbd_harness.h"
 
 #include <stdio.h>

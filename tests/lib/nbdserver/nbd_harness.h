@@ -1,9 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the NBD unit tests share: one server on a simulated host, clients on another, and a
- * hand-written client that speaks bytes.
- *
- * The simulator cuts the stream into pieces of 1 to h->chunk bytes; with 1 the server's state
- * machine is driven byte by byte. */
+/* The fixture for the NBD unit tests. It has a server and raw clients on two simulated hosts.
+ * The simulator cuts the stream into pieces of 1 to h->chunk bytes, so a test can drive the
+ * server byte by byte. */
 #ifndef QBD_TESTS_LIB_NBDSERVER_NBD_HARNESS_H
 #define QBD_TESTS_LIB_NBDSERVER_NBD_HARNESS_H
 

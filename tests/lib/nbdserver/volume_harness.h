@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What tests of the volume session share: a world of three fake replicas and up to two front ends,
- * and clients that submit requests and keep what came of them. */
+/* The fixture for tests of a volume's session. It has three fake replicas, up to two front ends,
+ * and clients that record the results of their requests. */
 #ifndef QBD_TESTS_LIB_NBDSERVER_VOLUME_HARNESS_H
 #define QBD_TESTS_LIB_NBDSERVER_VOLUME_HARNESS_H
 

@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* See replica_harness.h. */
 #include "tests/lib/replica/replica_harness.h"
 
 #include <errno.h>

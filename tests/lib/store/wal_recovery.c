@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* See wal_recovery.h. */
 #include "tests/lib/store/wal_recovery.h"
 
 uint8_t *image_copy(const uint8_t *image)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Watching: frames cut out of what connections carry, writes by their disk, and what is checked
- * when a request is answered. The rules are in the other check_*.c. */
+/* Observes the frames on connections and the writes to disks, and passes them to the rules in
+ * the other files. It also checks that an acknowledged write is chosen. */
 #include "tests/sim/checks/checks.h"
 
 #include <stdlib.h>

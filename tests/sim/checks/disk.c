@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What a replica may write to its extents, and what it may return to the host. audit.c notes what
- * the durable root uses each place for, and wal.c notes the slabs that the durable log refers to.
- */
+/* Checks a replica's writes to its extents, and the space that it returns to the host. audit.c
+ * records how the durable root uses each place, and wal.c records the slabs that the durable log
+ * refers to. */
 #include <stdlib.h>
 
 #include "base/io/error.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Rules on what front ends say: what they announce is chosen, what they propose has room, and who
- * reads may. */
+/* Checks the messages of proposers. An announced slot must be chosen, a proposed entry must have
+ * credit, and a read must have a lease. */
 #include <stdio.h>
 
 #include "tests/sim/checks/internal.h"

@@ -1,33 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What clients did and saw, and whether any single copy of the disk could have given it:
- * linearizability per cell.
+/* Records the clients' operations, and checks that each cell is linearizable.
  *
- * A cell is a few bytes inside one block. Every write puts something of its own into each cell that
- * it covers, so a read names the write that it saw. For unique values the check is exact and fast
- * (Gibbons and Korach, "Testing shared memories", 1997): a write and the reads that saw it form a
- * cluster with the zone [earliest response, latest invocation]. The history is linearizable iff no
- * two forward zones overlap, no backward zone lies inside a forward one, and no read ended before
- * its write began.
+ * A cell is a few bytes inside one block. Every write puts a unique value into each of its
+ * cells, so a read identifies the write that it saw. The check is then exact and fast (Gibbons
+ * and Korach, "Testing shared memories", 1997). A write and its reads form a cluster with the
+ * zone [earliest response, latest invocation]. The history is linearizable exactly if no two
+ * forward zones overlap, no backward zone lies inside a forward zone, and no read ended before
+ * its write began. Zeroes are not unique, so a read of zeroes is assigned to a write only if
+ * there is a single candidate.
  *
- * Zeroes (value 0) are not unique: a read of zeroes is assigned to a zeroing write only when just
- * one can have been meant.
+ * A session lasts from the moment when a front end begins to serve until it is fenced or ends.
+ * Its operations take effect before a session with a higher ballot serves, or never. That moment
+ * is therefore a second deadline for each operation. An unanswered write that appears later is a
+ * violation, which is called a ghost. So is a successful operation that began later.
  *
- * Sessions. A session is one attachment of one front end, from its first "serves" to its fencing or
- * end. What it does has its effect before the next session (by ballot) serves, or never: that is
- * protocol.md's one writer, its leases, and "no ghosts". So every operation of a session gets a
- * second bound beside its answer: the moment when a session of a higher ballot began to serve. An
- * unanswered write that appears later is a ghost; an operation that began after that moment and
- * succeeded anyway is one of a front end that did not know that it was over.
- *
- * Whose session a request is, is exact although NBD does not say it. A client's connection enters
- * transmission only while its front end serves, and all of a front end's connections are closed in
- * the very step in which it is fenced (P7), before it may attach again. So a connection lives in
- * one session, and the client takes that from the cluster when the server's last handshake bytes
- * arrive. If the front end was fenced (and even attached again) while they were under way, the
- * server's end of the connection is gone already and nothing that is sent on it is ever read: then
- * the label is too late, but of requests that never run. If a front end did answer such a
- * connection, the client tells (a reply to what was sent after the session's end is a violation).
- */
+ * Each connection belongs to one session, because a front end admits clients only while it
+ * serves, and closes all connections when it is fenced (P7). A client reads the session from the
+ * cluster at the end of its handshake. If the front end was fenced meanwhile, that session may
+ * be too new, but the connection's requests then never run. The client reports any reply to a
+ * request that it sent after the end of its session. */
 #ifndef QBD_TESTS_SIM_CHECKS_HISTORY_H
 #define QBD_TESTS_SIM_CHECKS_HISTORY_H
 

@@ -1,10 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Who votes, by the log that is chosen: quorums are counted here from what the wire and the disks
- * showed, apart from what any proposer believes.
- *
- * What always holds: grp->members are the memberships that are chosen, in order of their slots,
- * each with the ballot under which it was. A ballot whose proposer holds a membership above all
- * that is chosen needs majorities of both (protocol.md "Quorum Q"). */
+/* Counts quorums from the observed messages and the chosen memberships, independently of the
+ * proposers. A proposer whose log has an unchosen membership needs a majority of both the old
+ * and the new voters (protocol.md "Quorum Q"). */
 #include <stdlib.h>
 
 #include "base/util/crc32c.h"

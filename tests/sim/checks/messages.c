@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Rules on what replicas say, each judged at the moment when it is handed over: what must be
- * durable by then, what it may not contradict, and what becomes chosen by it. A slot is chosen when
- * a quorum (tests/sim/checks/members.c) acknowledged, under one ballot, a slot at or above that
+/* Checks each message of a replica when it is sent. The state behind it must be durable, and it
+ * must not contradict earlier messages.
+ *
+ * A slot is chosen when a quorum has acknowledged it under one ballot, together with that
  * ballot's session start (P5). */
 #include <stdio.h>
 

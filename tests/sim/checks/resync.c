@@ -1,12 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/*
- * Checks the preconditions of a resync (docs/internals/resync.md): which replicas are complete
- * according to their disks, and which data the sources serve.
- *
- * What always holds: a replica that is not complete says so with everything that could count
- * (invariant V), and gives nothing to others; what is given is as of a position that was applied,
- * with the front ends' checksums.
- */
+/* Checks the preconditions of a resync (docs/internals/resync.md). An incomplete replica must
+ * say so in every vote (Invariant V), and must not act as a source. A source serves data as of
+ * an applied position, with the front ends' checksums. */
 #include "replica/replica_internal.h"
 #include "tests/sim/checks/internal.h"
 

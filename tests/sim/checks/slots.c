@@ -1,12 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/*
- * What was proposed and what is chosen: names, slots, and the volume's blocks as the chosen log
- * makes them.
+/* Records the proposed and the chosen entries of a group. An entry's name is its slot and its
+ * ballot.
  *
- * Invariants: each of the slots 1..chosen_through has exactly one chosen value. The model has
- * applied them. Names far below what every replica has agreed to are forgotten; the chosen values'
- * hashes stay.
- */
+ * Each slot through chosen_through has exactly one chosen value, which the model has applied.
+ * Names far below the position of every replica are forgotten, but the hashes of chosen values
+ * remain. */
 #include <stdlib.h>
 
 #include "base/io/error.h"

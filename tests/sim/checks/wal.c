@@ -1,12 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica's log as its disk shows it: an own reader of the WAL (docs/internals/formats.md "The
- * write-ahead log"), which follows what is durable batch by batch.
+/* An independent reader of the durable WAL (docs/internals/formats.md "The write-ahead log").
  *
- * What always holds: every batch below v->lsn was durable as a whole when it was read (header,
- * descriptors, every payload block against its checksum), chained to the one before it, of an
- * incarnation that never falls. v->slot and the rest are what replaying them gives, whatever was
- * checkpointed since: checkpoints must not forget anything of it, which root_check() holds against
- * each new root. */
+ * It accepts a batch only if all of its pages are durable and match their checksums, it follows
+ * the previous batch, and its incarnation is not lower. It replays the records into the members'
+ * views. root_check() verifies that no checkpoint forgets any of this state. */
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/store/disk/superblock.h"

@@ -1,11 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/*
- * The end of a run that scrubs: memory of one replica goes bad, so that a block of it changes under
- * a good checksum. No checksum detects this, so the comparison with the peers must
- * (docs/internals/resync.md section 9). The block is marked as divergent and repaired from the
- * peers. Nobody reads meanwhile: whoever read there first would be answered wrongly, which is no
- * bug of a scrub.
- */
+/* At the end of a run with scrubs, one replica's block changes together with its checksum, as
+ * bad memory could cause. The scrub must find it by comparison with the peers, and repair it
+ * (docs/internals/resync.md section 9). No client reads meanwhile, because it could get the
+ * wrong data. */
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/scrub/scrub_internal.h"

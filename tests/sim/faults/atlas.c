@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* See atlas.h. */
 #include "tests/sim/faults/atlas.h"
 
 #include <stdlib.h>

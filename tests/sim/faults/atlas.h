@@ -1,16 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Where damage may go, so that what is damaged stays within what replication must survive.
+/* The atlas chooses the places for damage, so that replication must survive it.
  *
- * What replication must survive: each committed thing keeps a good copy at a majority. The simplest
- * rule that holds that is used: all lasting damage of a run hits one replica, the victim, and
- * counts for the rest of the run; a disk is lost only there, and only when the other two hold
- * everything. Within the victim one kind of damage is out of bounds all the same: the newest WAL
- * batches, and the slabs that they refer to, as long as no durable batch behind them proves that
- * they were durable. Losing one cannot be told from a write that was torn by a crash (store.md §2
- * "Recovery"), so the replica would forget what it acknowledged.
+ * All lasting damage hits one replica, the victim. Only the victim loses its disk, and only when
+ * the other replicas have all data. The newest WAL batches and their slabs are spared until a
+ * later batch confirms them as durable. Recovery cannot tell damage there from a torn write
+ * (store.md §2 "Recovery"), so the replica would forget its acknowledgements.
  *
- * Beyond (run_options.beyond): any replica may be hit. Then answers may be missing or EIO, but none
- * may be wrong. */
+ * With --beyond, any replica may be hit. Requests may then hang or fail with EIO, but must not
+ * return wrong data. */
 #ifndef QBD_TESTS_SIM_FAULTS_ATLAS_H
 #define QBD_TESTS_SIM_FAULTS_ATLAS_H
 

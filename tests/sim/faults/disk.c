@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What goes wrong with disks: operations that fail or take long, a crash at an operation, lasting
- * damage where the atlas allows it, no room. */
+/* The faults of disks: failed and slow operations, crashes during an operation, lasting damage
+ * and full file systems. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The schedule of faults, and what goes wrong with processes.
+/* The schedule of faults, and the faults of processes.
  *
- * A seed weighs the kinds: many are off, some come often. Then faults come at drawn times until the
- * run's fault time is over. Fault number i is drawn from a stream made of the seed and i alone:
- * what it is, whom it concerns, for how long, and when it comes after number i - 1. So any of them
- * can be left out (run_options.skip) and the others stay what they are. */
+ * A seed gives each kind a weight, which is often zero. Faults then occur at random times. The
+ * kind, target, duration and delay of fault i depend only on the seed and on i. A fault can
+ * therefore be skipped (run_options.skip) without changing the others. */
 #include "tests/sim/faults/faults.h"
 
 #include <stdarg.h>

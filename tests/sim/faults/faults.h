@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The kinds of faults, by name. Each is counted when it really happened, not when it was planned.
- */
+/* The kinds of faults and scenarios. A fault is counted when it takes effect. */
 #ifndef QBD_TESTS_SIM_FAULTS_FAULTS_H
 #define QBD_TESTS_SIM_FAULTS_FAULTS_H
 

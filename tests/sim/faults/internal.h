@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the parts of fault injection share: faults.c (the schedule, processes),
- * tests/sim/faults/net.c, tests/sim/faults/disk.c, atlas.c (where damage may go). */
+/* The state and the functions that the files of fault injection share. */
 #ifndef QBD_TESTS_SIM_FAULTS_INTERNAL_H
 #define QBD_TESTS_SIM_FAULTS_INTERNAL_H
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What goes wrong between hosts. Links may be down, late or slow for several reasons at once; each
- * reason ends by itself. */
+/* The faults of the network. Several faults may affect a link at once, and each ends
+ * independently. */
 #include "tests/sim/faults/internal.h"
 
 static struct sim_world *world_of(struct faults *f)

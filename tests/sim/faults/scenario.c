@@ -1,12 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/*
- * Scenarios: a quarter of the small runs concentrate on one kind of trouble. Each kind needs a
- * coincidence that independent faults and the usual requests rarely produce. A scenario replaces
- * the weights of faults, and sets what of timing, sizes and requests it needs.
- *
- * It is drawn from a stream of its own: runs without a scenario are what they would be without this
- * file.
- */
+/* A quarter of the small runs have a scenario, which aims at a coincidence that independent
+ * faults rarely produce. It replaces the weights of the faults, and adjusts the timing, the
+ * sizes and the requests. It uses a separate random stream, so it does not affect other runs. */
 #include "tests/sim/checks/status.h"
 #include "tests/sim/faults/full.h"
 #include "tests/sim/faults/guests.h"

@@ -1,25 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Scenes: sequences of events that independent faults hardly ever bring about. A fault of a
- * scenario begins one, which goes through its steps, some of them as soon as the cluster is in a
- * state that is waited for.
+/* A scene is a scripted sequence of faults. Some of its steps wait for a state of the cluster.
+ * Only one scene runs at a time.
  *
- *  - rot: one replica gets its entries late, then everybody dies. The newest of another's WAL rot,
- * and these two come back without the third, which has the values: what is lost may be chosen, and
- * nobody there can say that it is not (P3, P4, wrong 12).
- *  - stale: a replica that was away catches up from peers and gets its stream again. Its next
- * question to them waits, while its front end loses the others and is replaced behind its back: the
- * answer contradicts what the stream brought meanwhile (A7).
- *  - answers: a front end reaches one replica alone, whose answers wait. A rival that dies makes it
- * prepare again, so they arrive under another ballot (P5), while one of the others is slow.
- *  - repair: data of one replica rots faster than it is repaired, while answers of its peers are
- * slow or its own stream is (ST3, wrong 16).
- *  - tails: front ends begin a stream at a replica whose promise came too late to be heard. Either
- * it alone holds what a front end could send nobody else, and that one's successors have got less
- * far (wrong 2); or it is one of the two that hold something chosen, and the front end and the
- * other one die when the stream has just begun (wrong 5).
- *  - torn log: see tests/sim/faults/disk.c.
- *
- * What follows is drawn from the fault that began the scene. One scene at a time. */
+ * - rot: One replica lags, and then all processes crash. The newest WAL batches of a second
+ *   replica are damaged. These two restart without the third, so they cannot rule out that the
+ *   lost entries were chosen (P3, P4, known mistake 12).
+ * - stale: A replica catches up while it has a stream. The peers' answer is delayed until the
+ *   front end has been replaced, and then contradicts the stream (A7).
+ * - answers: A front end reaches only one replica, whose answers are delayed. A rival prepares
+ *   and crashes, so the answers arrive under another ballot (P5).
+ * - repair: A replica's data is damaged faster than it is repaired, while its peers or its
+ *   stream are slow (ST3, known mistake 16).
+ * - tails: A stream opens at a replica whose promise came too late. Either it alone has an
+ *   unchosen tail (known mistake 2), or it has one of two copies of a chosen entry, and the
+ *   other replica and the front end crash (known mistake 5).
+ * - torn log: A replica crashes repeatedly during WAL writes (disk.c). */
 #include <stdlib.h>
 
 #include "replica/replica_internal.h"

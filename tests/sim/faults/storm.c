@@ -1,20 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A storm of take-overs: what brings logs apart.
+/* A storm is a quick series of takeovers, which makes the replicas' logs differ. Only one storm
+ * runs at a time, and some storms also damage a WAL.
  *
- * Independent faults seldom leave an unchosen tail on one replica, then an attachment that does not
- * see it, then one that does. A storm tries such sequences by the dozen. Most steps are random:
- * what each front end sends to some of the replicas is late by more than a lease, the one that
- * serves dies and comes back at once, replicas die and come back. The others go, with drawn times,
- * along the path that the wrong rules of protocol.md fear: TAIL:  the front end that serves reaches
- * one replica alone, which gets what nobody else has; ELUDE: it dies (or lives on, reaching that
- * replica alone), and for a while its successor goes on without that replica; MEET:  the successor
- * dies too, and the next one reaches that replica and not all of the others; FORGET: one replica
- * does not hear from the front end that serves until its lease there is over; RESTART: then another
- * one restarts, and must remember that it gave a lease; RIVAL: the front end that serves reaches
- * one replica alone; RIVAL_DIES: another one is about to take over, and dies before it did: the
- * first has to find out what became of its writes. In some storms the WALs rot, within what the
- * atlas allows. Steps follow from the number of the fault that began the storm. One storm at a
- * time: two would only keep everybody from everything. */
+ * A random step delays links by more than a lease, and restarts the holder or a replica. The
+ * other steps provoke the known mistakes of protocol.md:
+ * - TAIL: The holder reaches only one replica, which gets an unchosen tail.
+ * - ELUDE: A successor serves without that replica.
+ * - MEET: The successor crashes. The next holder reaches that replica, but not all others.
+ * - FORGET: One replica does not hear from the holder until its lease has expired.
+ * - RESTART: Another replica then restarts, and must remember the lease that it has granted.
+ * - RIVAL: The holder reaches only one replica.
+ * - RIVAL_DIES: A rival crashes during its takeover. The holder must learn the outcome of its
+ *   writes. */
 #include "tests/sim/faults/internal.h"
 
 #define KILL_WATCH_NS 10000u

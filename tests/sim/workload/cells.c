@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* See cells.h. */
 #include "tests/sim/workload/cells.h"
 
 #include <stdlib.h>

@@ -1,16 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Where the cells lie that the history is about, and what is in them.
+/* The positions and contents of the cells of checks/history.h. A cell lies within one block,
+ * because a block is the unit of linearizability. The bytes between cells are ignored. There are
+ * two areas:
+ * - Large cells have 8 or 512 bytes and begin at any offset, so that most requests are
+ *   unaligned. Every 8 bytes hold the number of the write, mixed with the position.
+ * - Byte cells lie in a few blocks that all clients write concurrently. They reveal a byte that
+ *   a read-modify-write loses. Each holds its number of writes, up to 255.
  *
- * A cell never crosses a block's end, because a block is the unit of linearizability: a request
- * over several blocks is several operations. Two areas:
- *   - large cells (512 or 8 bytes) that begin anywhere in a block, odd offsets included, so that
- * nearly every request begins and ends inside a block;
- *   - byte cells, single bytes far apart in a few blocks that all clients write to at the same
- * time: a byte that the others' read-modify-write loses is seen at once. The bytes between cells
- * hold nothing that anybody looks at.
- *
- * A large cell holds its write's number, mixed with its place, in every 8 bytes of it; a byte cell
- * holds its own count of writes (1 to 255, then it is full). Zero bytes: 0. */
+ * A cell of zeroes has the value 0. */
 #ifndef QBD_TESTS_SIM_WORKLOAD_CELLS_H
 #define QBD_TESTS_SIM_WORKLOAD_CELLS_H
 

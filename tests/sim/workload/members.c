@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* See members.h. */
 #include "tests/sim/workload/members.h"
 
 #include <stdio.h>

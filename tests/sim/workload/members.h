@@ -1,13 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/*
- * Changes of who votes: disks are lost for good, and an operator replaces, adds and removes
- * replicas (mover.h), interrupted and repeated; while everything else that a seed draws
- * goes wrong as well.
+/* Changes the voters during the other faults. Disks are lost, and an operator (mover.h)
+ * replaces, adds and removes replicas. The operator is interrupted and starts again.
  *
- * Invariants: only one change runs at a time. A disk is retired only while the other voters of
- * every membership that may be in force have all data (atlas.h). Each change can therefore finish,
- * and it must do so within a bounded time after the faults end.
- */
+ * Only one change runs at a time. A disk is retired only while the other voters of every
+ * membership that may be in force have all data (atlas.h). Each change can therefore finish, and
+ * it must do so within a bounded time after the faults end. */
 #ifndef QBD_TESTS_SIM_WORKLOAD_MEMBERS_H
 #define QBD_TESTS_SIM_WORKLOAD_MEMBERS_H
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* See nbd_client.h. What always holds: a READ's bytes are each received once, and a request leaves
- * `pending` with its last chunk or when the connection ends. */
+/* See nbd_client.h. Each byte of a READ is received once. A request leaves `pending` with its
+ * last chunk, or when the connection ends. */
 #include "tests/sim/workload/nbd_client.h"
 
 #include <stdarg.h>

@@ -1,14 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* An NBD client over base/io/io.h: one connection, from the handshake to its end, with requests in
- * a pipeline.
+/* An NBD client on base/io/io.h, with one connection and pipelined requests.
  *
- * It trusts the server in nothing: magic, cookies, chunk lengths, what was negotiated, errors that
- * the specification does not have, replies that nobody asked for. Whatever is wrong is told to the
- * owner (wrong), and the connection is closed. What the contents of a read mean is the owner's
- * business.
- *
- * Every request that was submitted is given back exactly once: replied, or lost when the connection
- * ends. */
+ * It validates the server's magic numbers, cookies, chunk lengths, negotiated features and error
+ * codes. After a violation it calls `wrong` and closes the connection. The caller checks the
+ * data of reads. Each submitted request is returned exactly once, through `replied` or `lost`. */
 #ifndef QBD_TESTS_SIM_WORKLOAD_NBD_CLIENT_H
 #define QBD_TESTS_SIM_WORKLOAD_NBD_CLIENT_H
 

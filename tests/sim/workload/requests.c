@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What clients ask, and what becomes of the answers: contents and times go into the history, errors
- * must have a reason. */
+/* Draws the clients' requests and checks the replies. Their data and times go into the history,
+ * and each error must be explained by a fault. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>

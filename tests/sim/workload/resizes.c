@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
+/* See resizes.h. */
 #include "tests/sim/workload/resizes.h"
 
 #include <errno.h>

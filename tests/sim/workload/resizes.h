@@ -1,11 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Changes of the volume's size: an operator has it shrink and grow again while clients go on
- * asking, and everything else goes wrong that a seed draws.
+/* An operator shrinks and grows the volume during the clients' requests and the faults.
  *
- * What always holds: it is never larger than sizes.volume_bytes, which is what clients ask for, and
- * after the faults it is as large as that. A size that a front end said to be in force stays so
- * until the next one is asked for. What is cut off is zero when it comes back: for the history a
- * shrink is a zeroing of those cells. */
+ * The size never exceeds sizes.volume_bytes, and returns to that value after the faults. A
+ * confirmed size must stay until the next resize. A truncated range must read as zeroes when the
+ * volume grows again, so the history records a shrink as a zeroing. */
 #ifndef QBD_TESTS_SIM_WORKLOAD_RESIZES_H
 #define QBD_TESTS_SIM_WORKLOAD_RESIZES_H
 

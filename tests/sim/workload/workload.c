@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Clients: their connections, when they ask, and what they may be answered. What they ask is
- * requests.c's. */
+/* Manages the clients' connections and the timing of their requests. requests.c draws the
+ * requests. */
 #include "tests/sim/workload/workload_internal.h"
 
 #include <errno.h>

@@ -1,10 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The clients' side of a run, shared by workload.c (lanes and what they expect), requests.c (what
- * they ask) and operators.c (what people and strangers do).
- *
- *   host       a machine with clients: one process
- *   lane       one NBD connection of it to one front end after another, with a pipeline of requests
- *   request    one of them, from its submission until it was answered or lost */
+/* The clients' state, which workload.c, requests.c and operators.c share.
+ * - A host is a client machine with one process.
+ * - A lane is a series of NBD connections from a host, one at a time, with pipelined requests.
+ * - A request exists from its submission until it is answered or lost. */
 #ifndef QBD_TESTS_SIM_WORKLOAD_WORKLOAD_INTERNAL_H
 #define QBD_TESTS_SIM_WORKLOAD_WORKLOAD_INTERNAL_H
 

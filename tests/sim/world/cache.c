@@ -1,16 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The host's page cache in front of a disk: what dev_read_cached() may answer from.
+/* Simulates the host's page cache for dev_read_cached().
  *
- * A page comes in with a cached read, and a few behind it as the kernel reads ahead. From then on
- * its contents are the cache's: rot, latent errors and misdirected writes of the medium do not show
- * there, and a read that finds all its pages has no part in the disk's faults. A write drops the
- * pages of its range when it begins and when it is over. By chance one stays and is stale from then
- * on: a kernel's cache is right, but nobody may have to believe it. A killed process leaves the
- * cache behind, a power cut does not.
+ * A cached read loads its pages and reads a few ahead. A cached page does not show later damage
+ * of the disk, and a read that hits the cache suffers no disk fault. A write invalidates its
+ * range when it begins and when it ends. Sometimes a stale page remains, because the product
+ * must not depend on the cache. The cache survives a killed process, but not a power cut.
  *
- * Which page stays is a function of the write, and no cached read takes longer or shorter than a
- * direct one, so that the cache costs no chance and no time: a history changes only where its
- * contents matter. */
+ * The cache draws no random numbers and changes no latency, so it changes a history only through
+ * its contents. */
 #include "tests/sim/world/disk.h"
 
 #include <stdlib.h>

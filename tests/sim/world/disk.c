@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Media: images, crash model, faults of contents. */
+/* The contents of disks, their state after a crash, and their damage. See disk.h. */
 #include "tests/sim/world/disk.h"
 
 #include <errno.h>

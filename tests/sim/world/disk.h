@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A disk's media: two images, what is durable and what a read gives, and what becomes of them in a
- * crash (store.md §1). For tests/sim/world/disk.c and tests/sim/world/dev.c.
+/* The contents of a simulated disk, for disk.c and dev.c.
  *
- * All writes are of whole 4 KiB pages. A page has its durable contents and a chain of versions, one
- * per completed write that is not durable, oldest first. A read gives the last version. Contents
- * that are all zero take no memory. */
+ * All writes cover whole 4 KiB pages. A page has its durable contents, and one version for each
+ * completed write that is not durable, oldest first. A read returns the last version. A page of
+ * zeroes takes no memory. */
 #ifndef QBD_TESTS_SIM_WORLD_DISK_H
 #define QBD_TESTS_SIM_WORLD_DISK_H
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the simulator's files share. Tests see simio.h only. */
+/* Private declarations of the simulated world. Tests include only simio.h. */
 #ifndef QBD_TESTS_SIM_WORLD_INTERNAL_H
 #define QBD_TESTS_SIM_WORLD_INTERNAL_H
 

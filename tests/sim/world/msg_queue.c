@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Messages between the reactors of a process: each takes an instant that is drawn, and those of one
- * sender stay in order. */
+/* Delivers messages between the reactors of a process. Each has a random delay, and the messages
+ * of one sender stay in order. */
 #include "tests/sim/world/internal.h"
 
 #include <stdlib.h>

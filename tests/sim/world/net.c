@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What is between processes: links, wires, and their bytes under way.
- *
- * What always holds: the bytes of one direction arrive in order and once, or the connection ends; a
- * link that is down delays them (as TCP repeats what was lost) and loses nothing by itself. */
+/* The links between hosts, and the bytes in transit. In each direction, bytes arrive once and in
+ * order unless the connection ends. A link that is down only delays them, because TCP
+ * retransmits. */
 #include "tests/sim/world/net.h"
 
 #include <errno.h>

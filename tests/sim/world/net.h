@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The network's parts, for tests/sim/world/net.c (what is between processes) and
- * tests/sim/world/conn.c (a process's end).
+/* The types that net.c and conn.c share.
  *
- * A wire is a connection seen from outside: two pipes, one per direction, and up to two ends. An
- * end leaves when its process closes it or dies; what is in the pipe by then still arrives. */
+ * A wire is a connection, with one pipe for each direction and up to two ends. An end is removed
+ * when its process closes it or dies. The bytes in the pipe still arrive after that. */
 #ifndef QBD_TESTS_SIM_WORLD_NET_H
 #define QBD_TESTS_SIM_WORLD_NET_H
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The world: virtual clock, event queue, chance, the hash of the history. */
+/* The virtual clock, the event queue, the random numbers and the hash of the history. */
 #include "tests/sim/world/internal.h"
 
 #include <stdarg.h>
