@@ -79,7 +79,7 @@ static bool is_formatted(void *user)
     return !((struct machine *)user)->formatting;
 }
 
-/* What format says is done is durable. */
+/* The power cut shows that a finished format is durable. */
 static void end_format(void *user)
 {
     struct machine *n = user;
@@ -444,8 +444,7 @@ static bool frontend_free(struct frontend *f)
     return true;
 }
 
-/* The process exits. What it has not given back by then it has leaked (unless its drain was cut
- * short). */
+/* The process exits. Memory that is still in use has leaked, unless the drain was cut short. */
 static void frontend_exit(void *user)
 {
     struct frontend *f = user;
@@ -495,8 +494,8 @@ static void start_forced_out(void *user)
         cluster_start_frontend(f);
 }
 
-/* While a take-over is forced for one front end, no other one may run: the operator has sworn it. A
- * replica that is paused may not have read that yet. */
+/* A forced takeover requires that no other front end runs. A paused replica may not have read the
+ * FORCE yet. */
 static bool is_forced_out(struct frontend *f)
 {
     struct cluster *c = f->cluster;
@@ -557,7 +556,7 @@ static int open_service(struct frontend *f)
         f->first_service = f->service;
     else if (!err)
         pool_init(&f->pool, (struct service *[]){f->first_service, f->service}, 2);
-    if (!err && f->index < c->n_services) /* a tool's session serves nobody */
+    if (!err && f->index < c->n_services) /* A tool has no clients. */
         err = service_listen(f->first_service, f->nbd_address);
     if (!err && c->sizes.forwards)
         err = listen_locally(f);

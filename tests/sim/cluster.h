@@ -16,8 +16,7 @@
 #define SIM_REPLICAS 3 /* found the group */
 #define SIM_NODES 5    /* with spares */
 #define SIM_FRONTENDS 2
-#define SIM_PROPOSERS \
-    3 /* with the one that an operator's tool starts for a volume that nobody has */
+#define SIM_PROPOSERS 3     /* The last one is a tool that opens an unused volume. */
 #define SIM_NODES_MAX 9     /* In a managed cluster. */
 #define SIM_PROPOSERS_MAX 6 /* Front ends and managers. */
 #define SIM_SHARDS 2
@@ -73,11 +72,10 @@ struct machine {
     struct sim_shard shard_at[SIM_SHARDS];
     struct book *book;
     bool ready, paused;
-    bool formatting; /* its reactor makes a data directory anew */
-    bool replaced;  /* its disk is a new one since the group was founded, and nobody has asked it to
-                       take part */
-    bool absent;    /* it has no disk */
-    unsigned disks; /* it has had so many */
+    bool formatting;      /* its reactor makes a data directory anew */
+    bool replaced;        /* It has a new disk, which is not in use yet. */
+    bool absent;          /* it has no disk */
+    unsigned disks;       /* it has had so many */
     struct uuid identity; /* of the one that it has */
     struct uuid member;   /* The identity of that disk's member of the group, present or future. */
     unsigned members;     /* The number of member identities that were drawn. */
@@ -141,7 +139,7 @@ struct cluster {
     struct meta_geometry geometry;
     bool beyond; /* damage may hit more than a minority: replicas may forget what they acknowledged,
                     and then differ */
-    const char *broken; /* what must not happen, happened */
+    const char *broken; /* The first violation, or NULL. */
     char broken_text[512];
     /* of front ends */
     struct {
@@ -149,7 +147,7 @@ struct cluster {
         uint32_t in_flight;
     } limits;
     uint64_t fail_after_ns;  /* without a majority requests fail after this; 0: they wait */
-    struct frontend *forced; /* an operator swears that no other front end runs, until then */
+    struct frontend *forced; /* Only this front end may run until forced_until_ns. */
     uint64_t forced_until_ns;
     /* called when a session of this number begins to serve, ended (fenced, stopped or dead), when a
      * front end that was told to stop has */
@@ -235,7 +233,7 @@ uint64_t cluster_created_bytes(const struct cluster *c);
 struct frontend *cluster_serving(struct cluster *c, uint64_t random);
 /* All replicas up, complete, and applied to the same slot; but for those whose disks are lost. */
 bool cluster_is_level(struct cluster *c);
-/* Where each replica stands, for a message. */
+/* Describes the position of each replica, for a message. */
 void cluster_describe(struct cluster *c, char *to, size_t cap);
 /* Reads blocks of a replica, which repairs them if they are damaged. Returns NULL, or what failed.
  * *ret has their checksums but no data, and is valid until the next call. */

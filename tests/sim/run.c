@@ -60,8 +60,8 @@ static bool is_level(void *user)
     return r->cluster->broken || cluster_is_level(r->cluster);
 }
 
-/* What was answered must be right, whatever else happened. */
-static void judge_history(struct trial *r)
+/* All answers must be correct, whatever the faults were. */
+static void check_history(struct trial *r)
 {
     struct cluster *c = r->cluster;
     checks_audit(r->checks);
@@ -70,7 +70,7 @@ static void judge_history(struct trial *r)
         cluster_fail(c, "not linearizable: %s", wrong);
 }
 
-static void judge_liveness(struct trial *r)
+static void check_liveness(struct trial *r)
 {
     struct cluster *c = r->cluster;
     char how[300];
@@ -137,15 +137,14 @@ static void finish(struct trial *r)
     if (r->options->beyond)
         try_to_read_all(r);
     else
-        judge_liveness(r);
+        check_liveness(r);
     if (r->cluster->broken && !cluster_can_recover(r->cluster) &&
         strncmp(r->cluster->broken, "liveness:", 9) == 0) {
-        /* Damage at more than a minority, or what the last complete one had is lost: nobody can
-         * help. */
+        /* A majority is damaged, or the last complete replica has lost data. */
         r->cluster->broken = NULL;
         r->unavailable = true;
     }
-    judge_history(r);
+    check_history(r);
 }
 
 /* ---- the run ---- */

@@ -78,7 +78,7 @@ bool workload_is_idle(const struct trial *r);
  * large cells, from their block `first` on, and has its answer. Returns 0 or ENOSPC. The request is
  * repeated after other errors. The run fails if there is no answer within two minutes. */
 int workload_run_request(struct trial *r, uint16_t type, uint32_t first, uint32_t n);
-/* After the faults: every cell is read once more, by whoever is free. */
+/* After the faults, the clients read every cell once more. */
 void workload_read_all(struct trial *r);
 bool workload_all_read(const struct trial *r);
 void workload_free(struct trial *r);

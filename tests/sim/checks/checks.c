@@ -51,8 +51,8 @@ static void take_payload(struct checks *ck, const struct ck_stream *s, const uin
         ck_note_block(ck, crc[i], p + (size_t)i * BLOCK_SIZE);
 }
 
-/* Bytes of a connection in order, however they are cut. What does not begin as a frame of ours
- * belongs to another protocol. */
+/* Cuts a connection's bytes into frames. A connection without the magic number has another
+ * protocol. */
 static void stream_feed(struct checks *ck, struct ck_stream *s, const char *host, const uint8_t *p,
                         uint32_t len)
 {

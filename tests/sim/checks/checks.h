@@ -65,8 +65,7 @@ void checks_restored(struct checks *ck, unsigned node);
 /* A holder reports that these voters are in force. A majority of them must know that durably.
  */
 void checks_voters_know(struct checks *ck, uint64_t group, const struct membership *m);
-/* The replicas' disks as they stand, read independently: maps, bitmap, checksums. For the end of a
- * run, while the processes run or after. */
+/* Verifies the maps, bitmaps and checksums on all disks. Call it at the end of a run. */
 void checks_audit(struct checks *ck);
 
 /* Returns the model of all volumes (model.h). */

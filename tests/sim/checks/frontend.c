@@ -48,9 +48,8 @@ static const struct proposer *proposer_at(const struct ck_group *grp, const char
     return NULL;
 }
 
-/* P10: a slot is assigned only within the credits of a quorum. What a replica has not acknowledged
- * may not be counted in its credits. Judged by the credits and acknowledgements that the front end
- * has received by now, at the moment when it first sends the entry. */
+/* P10: a slot is assigned only within the credits of a quorum. Unacknowledged entries count against
+ * those credits. The check uses the front end's knowledge when it first sends the entry. */
 static void within_credits(struct ck_group *grp, const char *host, const struct ballot *ballot,
                            const struct ck_entry *e)
 {
@@ -60,7 +59,7 @@ static void within_credits(struct ck_group *grp, const char *host, const struct 
         return;
     const struct ck_ballot *b = ck_ballot(grp, ballot);
     if (e->f.slot < b->next_at_open)
-        return;        /* what was sent at its assignment went down with a connection */
+        return;        /* The first transmission was lost with a connection. */
     uint32_t have = 0; /* disks */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         const struct proposer_replica *r = &p->replica[i];

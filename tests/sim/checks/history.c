@@ -163,7 +163,7 @@ static void sessions_close(struct history *h)
         over = order[i]->known && order[i]->began < over ? order[i]->began : over;
     }
     free(order);
-    h->session[0].over = NEVER; /* the initial zeroes are there before anybody */
+    h->session[0].over = NEVER; /* The initial zeroes precede all operations. */
 }
 
 static uint64_t bounded(const struct history *h, uint64_t answered, uint32_t session)
@@ -184,7 +184,7 @@ static void deadlines_set(struct history *h)
 struct zone {
     uint64_t low, high;
     uint32_t write;
-    bool read; /* somebody saw it */
+    bool read; /* A read has returned it. */
 };
 
 /* A cell's writes in the order of their answers, each with the latest beginning of those up to it.
@@ -193,7 +193,7 @@ struct answer {
     uint64_t answered, began;
 };
 
-/* What concerns the cell being looked at. */
+/* The operations on the current cell. */
 struct view {
     uint32_t cell;
     const uint32_t *write, *read; /* numbers, ascending */
@@ -220,8 +220,7 @@ static int by_begin(const void *a, const void *b)
     return x->write < y->write ? -1 : x->write > y->write;
 }
 
-/* They stand in the order in which the writes began, and zones begin soon after that: few must move
- * far. */
+/* The zones are nearly sorted already, because they are in the order of the writes. */
 static void zones_sort(struct zone *zone, uint32_t n)
 {
     uint32_t moves = 0;

@@ -19,7 +19,7 @@
 #define CK_MEMBERS 32u       /* Of one group in a whole run. */
 #define CK_UNSEEN UINT64_MAX /* a chosen value that stood in no log that can be read any more */
 
-/* An encoded entry as it stands somewhere. */
+/* An encoded entry in a message or in a WAL. */
 struct ck_entry {
     struct entry_format f;
     struct ballot e;
@@ -28,7 +28,7 @@ struct ck_entry {
     uint64_t hash; /* of all of it */
 };
 
-/* What was proposed once under (slot, e). */
+/* The value that was proposed under the name (slot, e). */
 struct ck_name {
     struct ck_name *next; /* of the same slot */
     uint64_t hash;
@@ -42,7 +42,7 @@ struct ck_slot {
     struct ck_name *names;
     uint64_t chosen;        /* hash; 0: not yet; CK_UNSEEN */
     uint32_t chosen_ballot; /* under which it was first */
-    uint64_t write; /* what the chosen WRITE of several blocks writes, and where: a hash; 0: none */
+    uint64_t write; /* A hash of the range and data of a chosen WRITE of several blocks, or 0. */
 };
 
 struct ck_ballot {
@@ -59,8 +59,7 @@ struct ck_ballot {
      * on; 0: not sent */
     uint64_t first, n_sent, cap_sent;
     uint64_t *sent;
-    uint64_t next_at_open; /* the proposer's next slot when it last opened a stream: what stands
-                              below was assigned for other streams */
+    uint64_t next_at_open; /* The proposer's next slot when it last opened a stream. */
 };
 
 enum ck_known { CK_UNKNOWN, CK_KNOWN };
@@ -280,14 +279,14 @@ bool ck_entry_parse(const uint8_t *p, size_t len, struct ck_entry *ret);
 struct ck_slot *ck_slot(struct ck_group *grp, uint64_t slot);
 uint32_t ck_ballot_index(struct ck_group *grp, const struct ballot *b);
 struct ck_ballot *ck_ballot(struct ck_group *grp, const struct ballot *b);
-/* What this ballot's proposer sent for the slot; 0: nothing yet. */
+/* Returns the hash of the entry that the ballot's proposer has sent for the slot, or 0. */
 uint64_t ck_sent(const struct ck_ballot *b, uint64_t slot);
-/* NULL: nobody proposed it, or it was forgotten (slot <= names_floor). */
+/* Returns NULL if the entry was never proposed, or is forgotten (slot <= names_floor). */
 struct ck_name *ck_name_find(struct ck_group *grp, const struct ck_entry *e);
 /* It is on its way under ballot b: notes it when it is new and b its own; complains when it can't
  * be. */
 void ck_proposed(struct ck_group *grp, const struct ck_entry *e, const struct ballot *b);
-/* Somebody hands it out or keeps it: it was proposed before, and as this. */
+/* Checks that an entry that a replica sends or logs was proposed with these contents. */
 struct ck_name *ck_seen(struct ck_group *grp, const struct ck_entry *e, const char *who,
                         const char *what);
 /* Slot chosen_through + 1 is chosen. */
@@ -321,7 +320,7 @@ void ck_members_kept(struct ck_view *v, const struct group_page *g);
 void ck_session_proposed(struct ck_group *grp, const char *host, const struct ck_ballot *b);
 
 /* ---- resync.c ---- */
-/* What is durable says that it is not complete (docs/internals/resync.md "State"). */
+/* Returns true if the durable state demands a resync (docs/internals/resync.md "State"). */
 bool ck_is_incomplete(struct ck_view *v);
 /* It says of itself whether it is. */
 void ck_says_complete(struct ck_view *v, uint32_t needs_resync, const char *what);
@@ -401,7 +400,7 @@ void ck_extent_discarded(struct ck_disk *disk, const struct sim_disk *d, uint64_
 void ck_sample_memory(struct checks *ck);
 /* WAL space is free to be used again only as far as the durable root says. */
 void ck_sample_tail(struct ck_disk *disk);
-/* What front ends believe of their leases is what replicas granted. */
+/* Checks that the replicas have granted the leases that the front ends rely on. */
 void ck_sample_leases(struct ck_group *grp);
 
 #endif

@@ -85,8 +85,7 @@ void ck_member_sent(struct ck_ballot *b, const struct ck_entry *e)
 }
 
 /* P9: the pipeline is drained, no other change is open, and a majority of the new voters durably
- * holds everything below. Whoever joins is complete (docs/internals/resync.md section 6; wrong 7).
- */
+ * holds all earlier entries. A new voter is complete (known mistake 7). */
 void ck_member_proposed(struct ck_group *grp, const char *host, const struct ck_entry *e)
 {
     struct membership m;
@@ -180,9 +179,8 @@ void ck_member_chosen(struct ck_group *grp, uint64_t slot, const uint8_t *data, 
     check_beyond(grp, slot);
 }
 
-/* P2: a majority of the voters promised, by the newest membership that was chosen under a lower
- * ballot, and by the one that its own log holds above that. What was chosen under a higher ballot
- * it need not know. */
+/* P2: a majority has promised, both of the newest membership that a lower ballot has chosen and of
+ * a later one in the proposer's log. The proposer need not know the choices of higher ballots. */
 void ck_session_proposed(struct ck_group *grp, const char *host, const struct ck_ballot *b)
 {
     const struct membership *m = &members_as_of(grp, &b->b, true)->m;

@@ -214,12 +214,11 @@ static uint64_t true_ns(const struct sim_reactor *r, uint64_t until_ns)
     uint64_t now = io_now(sim_reactor_io((struct sim_reactor *)(uintptr_t)r));
     if (until_ns <= now)
         return 0;
-    return (until_ns - now) * 1000000 / (uint64_t)(1000000 + sim_drift(r)) +
-           1; /* what is left is never nothing */
+    return (until_ns - now) * 1000000 / (uint64_t)(1000000 + sim_drift(r)) + 1; /* Rounds up. */
 }
 
-/* For how long the replica keeps everybody but this proposer from a promise. One that is not there
- * promises nothing. */
+/* Returns how long the replica will refuse promises to other proposers. A replica that is down
+ * never promises. */
 static uint64_t kept_ns(const struct ck_view *v, const struct uuid *proposer)
 {
     const struct machine *n = v->node;

@@ -12,7 +12,7 @@
 
 /* ---- what is chosen ---- */
 
-/* A session begins: from now on nobody else may be able to read by a lease (P8, A8). */
+/* When a session begins, no other front end may still be able to read under a lease (P8, A8). */
 static void session_begins(struct ck_group *grp, struct ck_ballot *b)
 {
     struct cluster *c = grp->cluster;
@@ -27,7 +27,7 @@ static void session_begins(struct ck_group *grp, struct ck_ballot *b)
         uint64_t watermark;
         if (p && p->state == PROPOSER_SERVING && !uuid_equal(&p->ballot.proposer, &b->b.proposer) &&
             ballot_compare(&p->ballot, &b->b) <
-                0 && /* what is chosen late under a lower ballot begins nothing */
+                0 && /* A lower ballot that is chosen late deposes no holder. */
             proposer_can_read(p, io_now(sim_reactor_io(f->reactor)), &watermark))
             GROUP_FAIL(grp,
                        "leases: the session of ballot %llu begins while %s can still read under "
@@ -44,7 +44,7 @@ bool ck_any_damaged(const struct ck_group *grp)
     return any;
 }
 
-/* What stood in this slot at those who acknowledged it; 0: it can't be seen any more. */
+/* Returns the hash of the value that the replicas have acknowledged, or 0 if it is lost. */
 static uint64_t acknowledged_value(struct ck_group *grp, const struct ck_ballot *b, uint64_t n,
                                    uint64_t slot)
 {
@@ -185,9 +185,9 @@ static bool may_have_moved(const struct ck_group *grp, uint32_t conn, const stru
     return found;
 }
 
-/* Wrong 17: an entry that has its slot is never refused for lack of space. What follows the match
- * in an open stream is refused only when catch-up has changed the log under the stream, or one of
- * the acceptor's tables is full. */
+/* An entry with a slot is never refused for lack of space (known mistake 17). The next entry of an
+ * open stream is refused only if catch-up has changed the log, or a table of the acceptor is full.
+ */
 static void on_nack(struct ck_view *v, uint32_t conn, const struct wire_header *h,
                     const uint8_t *body)
 {
@@ -216,8 +216,8 @@ static void on_nack(struct ck_view *v, uint32_t conn, const struct wire_header *
             LLU(b.round), LLU(paxos_log_last(&g->acceptor.log).slot));
 }
 
-/* A stream begins where both logs hold an entry of the same ballot (A3); what stands at or below it
- * is settled when the next acknowledgement says that it is durable. */
+/* A stream begins where both logs have an entry of the same ballot (A3). The next acknowledgement
+ * checks the entries up to there. */
 static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header *h,
                       const uint8_t *body)
 {
@@ -246,8 +246,8 @@ static void on_opened(struct ck_view *v, uint32_t conn, const struct wire_header
                   LLU(b.round), LLU(o->at.slot), LLU(v->commit));
 }
 
-/* The log through the acknowledged slot is the one of the ballot's proposer: as far as that was
- * sent to anybody, and where the stream begins. */
+/* The acknowledged log must equal the proposer's, in each slot that was sent and at the start of
+ * the stream. */
 static void matches_proposer(struct ck_view *v, const struct ballot *b, uint64_t through)
 {
     struct ck_group *grp = v->group;
@@ -297,8 +297,7 @@ static void on_accepted(struct ck_view *v, const struct wire_header *h, const ui
                   LLU(a->through), LLU(b.round), LLU(v->last));
         return;
     }
-    /* What was chosen under this ballot or a lower one is in every log that this ballot's proposer
-     * made. */
+    /* The proposer's log has every entry that its ballot or a lower one has chosen. */
     uint64_t to = a->through < grp->chosen_through ? a->through : grp->chosen_through;
     while (v->agreed < to &&
            ballot_compare(&grp->ballot[grp->slot[v->agreed + 1].chosen_ballot]->b, &b) <= 0)

@@ -44,7 +44,7 @@ bool ck_reader_came(const struct ck_view *v, uint64_t slot, uint64_t since)
 }
 
 /* Returns true if the reply must have the contents at slot *ret_slot. */
-static bool judge_reply(struct ck_view *v, struct model *m, uint32_t conn,
+static bool check_reply(struct ck_view *v, struct model *m, uint32_t conn,
                         const struct wire_header *h, uint32_t status, uint64_t applied,
                         uint64_t *ret_slot)
 {
@@ -75,7 +75,7 @@ static bool may_have_bad_blocks(const struct ck_view *v)
            (v->resync_start > 0 && ck_any_damaged(v->group));
 }
 
-static void judge_never(struct ck_view *v, const struct model *m, uint64_t block, uint64_t slot,
+static void check_never(struct ck_view *v, const struct model *m, uint64_t block, uint64_t slot,
                         bool never)
 {
     if (model_in_range(m, block) && never != (m->base && !model_version_at(m, block, slot)))
@@ -93,7 +93,7 @@ static void on_data(struct ck_view *v, struct model *m, uint32_t conn, const str
                   "false damage: it says that blocks %llu+%u are damaged, and nothing ever "
                   "happened to its disks",
                   LLU(d->block), d->nblocks);
-    if (!judge_reply(v, m, conn, h, d->status, d->applied, &slot))
+    if (!check_reply(v, m, conn, h, d->status, d->applied, &slot))
         return;
     for (uint32_t i = 0; i < d->nblocks && !v->group->cluster->broken; i++) {
         uint32_t want = model_own_crc(m, d->block + i, slot);
@@ -103,7 +103,7 @@ static void on_data(struct ck_view *v, struct model *m, uint32_t conn, const str
                       "log makes it %08x",
                       LLU(d->block + i), crc[i], LLU(slot), want);
         if (m->base && m->membership.label.base.group != 0)
-            judge_never(v, m, d->block + i, slot, bit_get(d->never, i));
+            check_never(v, m, d->block + i, slot, bit_get(d->never, i));
     }
 }
 
@@ -126,7 +126,7 @@ void ck_answers_read(struct ck_view *v, uint32_t conn, const struct wire_header 
     if (h->type == MSG_DATA)
         on_data(v, m, conn, h, (const void *)body);
     else if (h->type == MSG_BLOCK_STATUS_REPLY) /* The clients check the extents. */
-        judge_reply(v, m, conn, h, s->status, s->applied, &slot);
+        check_reply(v, m, conn, h, s->status, s->applied, &slot);
     else if (h->type == MSG_TABLE_REPLY)
         on_table(v, m, (const void *)body);
 }

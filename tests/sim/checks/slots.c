@@ -63,8 +63,8 @@ uint64_t ck_sent(const struct ck_ballot *b, uint64_t slot)
     return slot >= b->first && slot - b->first < b->n_sent ? b->sent[slot - b->first] : 0;
 }
 
-/* One ballot, one log (protocol.md "Ballot"): what was sent once for a slot is sent to everybody.
- * Streams begin at different slots. */
+/* A ballot sends the same value for a slot to all replicas (protocol.md "Ballot"). Its streams may
+ * begin at different slots. */
 static void note_sent(struct ck_group *grp, struct ck_ballot *b, uint64_t slot, uint64_t hash)
 {
     uint64_t was = ck_sent(b, slot);

@@ -35,7 +35,7 @@ enum lasting_fault {
 };
 
 enum view {
-    ALL_DAEMONS, /* What a manager sees. A front end that is paused or down does not answer. */
+    ALL_DAEMONS, /* The view of a manager. A front end that is paused or down does not answer. */
     /* All front ends count as reachable and say nothing, so the reports at the replicas must reveal
      * their faults. */
     REPLICAS_ONLY,
@@ -281,7 +281,7 @@ static void require_said(struct status_check *s, const struct frontend *f, const
 }
 
 /* Returns true if a front end answers that has run for the whole limit. */
-static bool has_witness(const struct cluster *c)
+static bool has_observer(const struct cluster *c)
 {
     for (const struct frontend *f = c->frontend; f < c->frontend + SIM_FRONTENDS; f++)
         if (answers(f) && io_now(f->service->reactor) - f->service->started_ns >= LIMIT_NS)
@@ -289,17 +289,17 @@ static bool has_witness(const struct cluster *c)
     return false;
 }
 
-/* Without a witness, only the replicas can know that the volume is in use. They forget that when
+/* Without an observer, only the replicas can know that the volume is in use. They forget that when
  * they restart, and the volume then looks like one that is closed. */
 static void require_outage(struct status_check *s)
 {
     struct cluster *c = s->run->cluster;
-    bool witnessed = has_witness(c);
-    const struct health *h = ask(s, witnessed ? ALL_DAEMONS : REPLICAS_ONLY);
-    MARK_IF(witnessed && !s->heard && find(h, "frontend_waiting", NULL) &&
+    bool observed = has_observer(c);
+    const struct health *h = ask(s, observed ? ALL_DAEMONS : REPLICAS_ONLY);
+    MARK_IF(observed && !s->heard && find(h, "frontend_waiting", NULL) &&
                 !find(h, "no_majority", NULL) && !find(h, "volume_missing", NULL),
             "status: only a front end knows of an outage");
-    if (h->level != HEALTH_ERROR && (witnessed || s->deserted))
+    if (h->level != HEALTH_ERROR && (observed || s->deserted))
         cluster_fail(c,
                      "status: no front end has served for more than 10 s, and the status says: %s",
                      h->summary);

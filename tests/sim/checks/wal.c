@@ -58,10 +58,8 @@ static const struct wal_batch *whole_batch(const struct ck_disk *disk, uint64_t 
     return batch_crc(disk, b) == b->crc ? b : NULL;
 }
 
-/*
- * store.md §2 "Recovery" (3): if a later batch confirms a batch as durable, damage to that batch is
- * not a torn tail. Said of a START that stands where such a batch was.
- */
+/* Recovery must not put its START in place of a batch that a later batch confirms as durable
+ * (store.md §2 "Recovery"). */
 static void check_cut(struct ck_disk *disk, const struct wal_batch *start)
 {
     uint64_t lsn = start->lsn, seq = start->seq;
@@ -202,18 +200,14 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
                   refill ? "refilled" : "appended", LLU(v->last));
         return;
     }
-    bool copied =
-        refill &&
-        r->type ==
-            WAL_WRITE_REF; /* of slabs that were durable before: newer blocks may stand there */
+    bool copied = refill && r->type == WAL_WRITE_REF; /* Its slabs may hold newer blocks by now. */
     if (r->type == WAL_WRITE_REF && !copied && v->node->io_failed &&
         !slabs_are_durable(v->disk, &e))
         e.hash =
             0; /* a slab could not be written: its batch counts, and the value is to come again */
     slot_reserve(v, slot);
     if (refill && r->type == WAL_ENTRY)
-        ck_refer_no_more(v, slot); /* the value came again, in the log: a slab whose write failed,
-                                      whole or not, is nobody's after a restart */
+        ck_refer_no_more(v, slot); /* The WAL has the value now, so a restart frees the slab. */
     for (uint32_t i = 0; r->type == WAL_WRITE_REF && e.hash && i < slabs_of(&e); i++)
         ck_refer(v, number_at(e.data + e.bytes, i), slot, e.hash,
                  e.f.block + (uint64_t)i * SLAB_BLOCKS);
@@ -476,15 +470,14 @@ static void take_resync_start(struct ck_view *v, const struct group_page *g)
         v->agreed = g->resync_start;
 }
 
-/* What the root lets go is kept elsewhere: a restart would find all that this replica has ever
- * said. */
+/* Checks that a restart from this root would find all that the member has promised and
+ * acknowledged. */
 static void root_check(struct ck_view *v, const struct root *r)
 {
     const struct group_page *g = image_group(v->disk->shard, r, v->group->id);
     if (!ck_view_of_page(v->disk, g))
         g = NULL;
-    /* a write of it went elsewhere, and an older page stands there: no restart would take this
-     * checkpoint either */
+    /* A write of the checkpoint was misdirected, so a restart would not use it either. */
     if (v->disk->damaged && !image_is_whole(v->disk->shard, r)) {
         MARK_IF(g && g->resync_start > v->resync_start,
                 "checker: a resync start in a checkpoint with damaged pages");

@@ -88,8 +88,7 @@ static bool alter_any(struct altered *a)
     return false;
 }
 
-/* What a scrub that is reading took from the leaf before is not what it finds on disk afterwards:
- * its checksums would not be good. */
+/* A scrub that is reading has the old checksum already, and would find ordinary damage. */
 static bool is_not_reading(void *user)
 {
     const struct altered *a = user;
@@ -116,8 +115,7 @@ static const char *await_repair(struct altered *a)
     return wrong;
 }
 
-/* What is damaged there may still have to be repaired: from this replica, too, and then two of
- * three have what was changed. */
+/* A damaged peer might repair its block from this replica, and give the altered data a majority. */
 static bool others_are_damaged(const struct trial *r, const struct machine *n)
 {
     bool damaged = false;
@@ -141,7 +139,7 @@ const char *alter_and_scrub(struct trial *r)
         if (!a.node->ready || a.node->io_failed || !cluster_votes(&c->members, a.node) ||
             others_are_damaged(r, a.node))
             continue;
-        checks_end(r->checks); /* what is wrong now is meant to be */
+        checks_end(r->checks); /* The following damage is intended. */
         if (!sim_run_until(r->world, is_not_reading, &a, HEAL_NS) || c->broken || !a.node->ready ||
             !alter_any(&a))
             continue;

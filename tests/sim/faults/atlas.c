@@ -77,8 +77,7 @@ void atlas_new_disk(struct atlas *a, const struct machine *n)
 {
     a->damage[n->index] = 0;
     a->superblock_copies[n->index] = 0;
-    a->victim = n->index; /* what else is damaged later is damaged there, where replication has
-                             nothing to lose */
+    a->victim = n->index; /* The new disk has no data that the group depends on. */
 }
 
 /*
@@ -256,11 +255,11 @@ unsigned atlas_wal_newest(struct machine *n, unsigned want, struct spot *ret)
  * The slabs of large writes that are not yet confirmed as durable. As in the newest batch, damage
  * there cannot be distinguished from a torn write.
  */
-struct stakes {
+struct unconfirmed {
     uint8_t slab[1 << 13];
 };
 
-static void set_stake(struct stakes *s, uint32_t slab, bool is)
+static void set_unconfirmed(struct unconfirmed *s, uint32_t slab, bool is)
 {
     assert(slab < ARRAY_LEN(s->slab));
     s->slab[slab] = is;
@@ -276,9 +275,8 @@ static const struct wal_batch *peek_batch(struct sim_disk *wal, uint64_t off)
     return b;
 }
 
-/* What was copied forward refers to slabs that were durable before: nobody looks at them for its
- * sake. */
-static void stakes_of_batch(struct sim_disk *wal, uint64_t off, struct stakes *s)
+/* Recovery does not verify the slabs of a record that was copied forward. */
+static void unconfirmed_of_batch(struct sim_disk *wal, uint64_t off, struct unconfirmed *s)
 {
     struct wal_cursor c;
     const struct wal_record *r;
@@ -287,15 +285,16 @@ static void stakes_of_batch(struct sim_disk *wal, uint64_t off, struct stakes *s
         uint32_t n;
         const uint32_t *slab = wal_record_slabs(r, &n);
         for (uint32_t i = 0; i < n && !(r->flags & WAL_REFILL); i++)
-            set_stake(s, slab[i], true);
+            set_unconfirmed(s, slab[i], true);
     }
 }
 
 /* All loose slabs, except those that the log refers to in batches below proven_lsn. */
-static void stakes_in_memory(const struct store *st, uint64_t proven_lsn, struct stakes *s)
+static void unconfirmed_in_memory(const struct store *st, uint64_t proven_lsn,
+                                  struct unconfirmed *s)
 {
     for (uint32_t i = 0; i < st->allocator.n_units * (UNIT_BLOCKS / SLAB_BLOCKS); i++)
-        set_stake(s, i, allocator_is_loose(&st->allocator, (uint64_t)i * SLAB_BLOCKS));
+        set_unconfirmed(s, i, allocator_is_loose(&st->allocator, (uint64_t)i * SLAB_BLOCKS));
     groups_for_each_active(g, &st->groups)
     {
         for (uint64_t slot = g->log.base.slot + 1; slot <= g->log.last; slot++) {
@@ -303,12 +302,12 @@ static void stakes_in_memory(const struct store *st, uint64_t proven_lsn, struct
             bool proven = i->large && !i->large->write && large_is_intact(&st->large, i->large) &&
                           i->place.desc_lsn > 0 && i->place.desc_lsn < proven_lsn;
             for (uint32_t k = 0; proven && k < i->large->n; k++)
-                set_stake(s, i->large->slab[k], false);
+                set_unconfirmed(s, i->large->slab[k], false);
         }
     }
 }
 
-static void find_stakes(struct machine *n, struct stakes *s)
+static void find_unconfirmed(struct machine *n, struct unconfirmed *s)
 {
     struct superblock sb;
     struct batches all = {0};
@@ -325,10 +324,10 @@ static void find_stakes(struct machine *n, struct stakes *s)
         if (all.batch[i].seq <= proven && all.batch[i].lsn + all.batch[i].bytes > proven_lsn)
             proven_lsn = all.batch[i].lsn + all.batch[i].bytes;
     if (st)
-        stakes_in_memory(st, proven_lsn, s);
+        unconfirmed_in_memory(st, proven_lsn, s);
     for (uint32_t i = 0; i < all.n; i++)
         if (all.batch[i].seq > proven)
-            stakes_of_batch(wal, all.batch[i].lsn % sim_disk_size(wal), s);
+            unconfirmed_of_batch(wal, all.batch[i].lsn % sim_disk_size(wal), s);
     free(all.batch);
 }
 
@@ -348,14 +347,14 @@ static struct spot spot_at(const struct machine *n, uint64_t place, uint32_t nbl
 struct candidates {
     const struct machine *node;
     bool of_map;
-    struct stakes stakes;
+    struct unconfirmed unconfirmed;
     uint64_t *place;
     uint32_t n, cap;
 };
 
 static void add_candidate(struct candidates *c, uint64_t place)
 {
-    if (c->stakes.slab[place / SLAB_BLOCKS])
+    if (c->unconfirmed.slab[place / SLAB_BLOCKS])
         return;
     c->place = store_reserve(c->place, &c->cap, c->n + 1, sizeof *c->place);
     c->place[c->n++] = place;
@@ -386,7 +385,7 @@ static void find_candidates(struct machine *n, bool of_map, bool in_use, struct 
     *ret = (struct candidates){.node = n, .of_map = of_map};
     if (!root)
         return;
-    find_stakes(n, &ret->stakes);
+    find_unconfirmed(n, &ret->unconfirmed);
     if (in_use)
         image_walk(main_shard(n), root, on_pointer, ret);
     if (ret->n == 0)
@@ -471,10 +470,10 @@ unsigned atlas_references_of(struct machine *n, const struct spot *batch, struct
 
 bool atlas_may_overwrite(struct machine *n, const struct spot *s)
 {
-    static struct stakes stakes;
-    find_stakes(n, &stakes);
+    static struct unconfirmed unconfirmed;
+    find_unconfirmed(n, &unconfirmed);
     for (uint64_t off = s->off / SLAB_BYTES * SLAB_BYTES; off < s->off + s->len; off += SLAB_BYTES)
-        if (stakes.slab[slab_of(s->disk, off)])
+        if (unconfirmed.slab[slab_of(s->disk, off)])
             return false;
     return true;
 }

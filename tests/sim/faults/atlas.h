@@ -69,7 +69,7 @@ bool atlas_reference(struct machine *n, struct fault_rng *g, struct spot *ret);
 /* Those of one such batch that have their value still; returns how many. */
 unsigned atlas_references_of(struct machine *n, const struct spot *batch, struct spot *ret,
                              unsigned cap);
-/* May something else come to stand there? */
+/* Returns true if the range may be damaged. */
 bool atlas_may_overwrite(struct machine *n, const struct spot *s);
 /* The data blocks of the durable root, the first `cap` of them; returns how many. */
 unsigned atlas_all_data(struct machine *n, struct spot *ret, unsigned cap);

@@ -210,8 +210,8 @@ static void plant_error(struct faults *f, struct fault_rng *g, enum fault kind)
 
 /* ---- lasting damage ---- */
 
-/* Before it is done: from then on nobody may expect of this replica that all that was durable is
- * there. */
+/* Call it before the damage. The checkers then no longer expect all durable data on this replica.
+ */
 static void note_damage(struct faults *f, struct machine *n, enum damage_kind what)
 {
     atlas_damaged(&f->disk->atlas, n, what);
@@ -385,8 +385,7 @@ void faults_tear_log(struct faults *f, struct machine *n, struct fault_rng *g, u
     arm_tear(f, n->index);
 }
 
-/* A batch never came to its place, and stands in another one's: what recovery finds when that is
- * noticed at all, that is, after later batches were durable. */
+/* Moves a confirmed batch to the place of another batch, as a misdirected write would. */
 static void misdirect_wal(struct faults *f, struct fault_rng *g)
 {
     struct machine *n = atlas_choose(&f->disk->atlas, g);
@@ -422,8 +421,7 @@ static bool may_misdirect(void *user, struct sim_disk *d, const struct sim_io_in
            atlas_may_overwrite(user, &(struct spot){.disk = d, .off = to, .len = io->len});
 }
 
-/* What a large write brought never came to its place, where something older stands, and is in
- * another one: noticed, like a misdirected batch, when later ones were durable. */
+/* Swaps the slab of a confirmed large write with another range, as a misdirected write would. */
 static bool misdirect_slab(struct faults *f, struct machine *n, struct fault_rng *g)
 {
     struct spot from, to;

@@ -448,7 +448,7 @@ static void plan(struct faults *f)
     sim_at(f->run->world, sim_now(f->run->world) + gap, fault_event, f);
 }
 
-/* What cannot be scheduled: it follows from other faults. */
+/* Some kinds are only consequences of other faults. */
 static bool is_drawn(unsigned kind)
 {
     return kind != FAULT_RESTART_AFTER_ERROR && kind != FAULT_REFUSED_START;

@@ -47,7 +47,7 @@ enum fault {
     FAULT_MISDIRECTED_WAL,
     FAULT_MISDIRECTED_DATA,
     FAULT_DISK_LOST,
-    /* what follows from them */
+    /* consequences of other faults */
     FAULT_RESTART_AFTER_ERROR, /* a daemon ended by itself because of an error, and came back */
     FAULT_REFUSED_START,       /* a replica found its disk rotten beyond use, and said so */
     /* those of scenarios: whole sequences, each tried time after time in runs that are given to it

@@ -30,7 +30,7 @@ struct scene {
     unsigned victim, other[2]; /* replicas */
     unsigned left;             /* steps */
     bool held;                 /* answers wait */
-    uint64_t until_ns;         /* nobody waits longer for a state */
+    uint64_t until_ns;         /* The deadline for the awaited state. */
     unsigned frontend;
     uint64_t round; /* its ballot's, when the scene began */
     struct fault_rng g;
@@ -52,8 +52,7 @@ struct faults {
     bool storm;               /* one is under way */
     bool storm_rots;          /* ... and WALs rot in it */
     uint64_t rival_until_ns;
-    uint64_t
-        storm_writes[SIM_NODES_MAX]; /* of the WAL when somebody began to wait for the next one */
+    uint64_t storm_writes[SIM_NODES_MAX]; /* The WAL's count of writes when kill_writing() began. */
     enum scenario_kind scenario_kind;
     struct scene scene;
     bool loses_storage;
@@ -86,13 +85,13 @@ bool faults_crash_node(struct faults *f, struct machine *n, enum sim_crash how, 
 /* tests/sim/faults/net.c. False: not a fault of this part. */
 bool faults_net_apply(struct faults *f, enum fault kind, struct fault_rng *g);
 void faults_net_stop(struct faults *f);
-/* What host a sends to host b waits until faults_release(). */
+/* Holds back the bytes from host a to host b until faults_release(). */
 void faults_hold(struct faults *f, unsigned a, unsigned b);
 void faults_release(struct faults *f, unsigned a, unsigned b);
 void faults_cut(struct faults *f, unsigned a, unsigned b, uint64_t ns); /* Both, ns apart. */
 /* From host a to host b only bursts of at most `bytes` pass, until the faults are over. */
 void faults_pass_only(struct faults *f, unsigned a, unsigned b, uint32_t bytes);
-/* What host a sends to host b takes late_ns and ns_per_kib more, for so long. */
+/* Sets the latency and the speed of the link from host a to host b, for for_ns. */
 void faults_late(struct faults *f, unsigned a, unsigned b, uint64_t late_ns, uint32_t ns_per_kib,
                  uint64_t for_ns);
 
@@ -125,7 +124,7 @@ void faults_slow_disk(struct faults *f, struct machine *n, uint64_t factor, uint
 void faults_hang_disk(struct faults *f, struct machine *n, uint64_t ns);
 /* Its file system is full for so long. */
 void faults_fill_disk(struct faults *f, struct machine *n, uint64_t ns);
-/* What large writes write to its extents takes up to late_ns, for so long; its log does not. */
+/* For ns, large writes to the extents take up to late_ns. The WAL keeps its speed. */
 void faults_slow_slabs(struct faults *f, struct machine *n, uint64_t late_ns, uint64_t ns);
 
 /* tests/sim/faults/disk.c. The group was created; hooks and the atlas take effect now. */

@@ -144,8 +144,7 @@ static void break_old(struct fault_action *x)
         fault_count(f, FAULT_OLD_CONNECTION);
 }
 
-/* What one end has sent waits on its way; that end loses the connection and makes a new one; then
- * the old bytes arrive. */
+/* Delays the bytes of a connection until its sender has replaced it with a new one. */
 static void old_connection(struct faults *f, struct fault_rng *g)
 {
     unsigned a, b;

@@ -22,14 +22,14 @@
 #include "tests/sim/faults/internal.h"
 
 #define STEP_NS (5 * NS_PER_MS)
-#define PATIENCE_NS (60 * NS_PER_S)
+#define TIMEOUT_NS (60 * NS_PER_S)
 #define WATCH_NS \
     (2 * CATCHUP_DECIDE_NS) /* long enough for a replica to begin a resync and to finish it */
 
 /* Evaluates to false, and fails the run, if the condition does not become true in time. */
 #define AWAIT(r, condition, what)                                                          \
     ({                                                                                     \
-        uint64_t deadline_ns = sim_now((r)->world) + PATIENCE_NS;                          \
+        uint64_t deadline_ns = sim_now((r)->world) + TIMEOUT_NS;                           \
         while (!(r)->cluster->broken && !(condition) && sim_now((r)->world) < deadline_ns) \
             sim_run_for((r)->world, STEP_NS);                                              \
         if (!(r)->cluster->broken && !(condition))                                         \
@@ -230,7 +230,7 @@ static bool all_report(const struct restore *s)
            reports(s->absent, "up to date");
 }
 
-static void judge_return(struct restore *s)
+static void check_return(struct restore *s)
 {
     static struct store_digest before, after;
     struct trial *r = s->run;
@@ -278,7 +278,7 @@ void restore_play(struct trial *r)
 {
     struct restore s = draw_roles(r);
     if (commit_first_log(&s) && commit_second_log(&s))
-        judge_return(&s);
+        check_return(&s);
 }
 
 /* ---- with an observer ---- */

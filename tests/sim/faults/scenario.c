@@ -49,7 +49,7 @@ static void only(struct faults *f, enum fault kind, uint64_t gap_ns)
     f->gap_ns = (struct sim_range){gap_ns / 4, gap_ns};
 }
 
-/* What is written soon stands on the data disks, and is read from there. */
+/* Written data soon reaches the extents, and is read from there. */
 static void small_overlay(struct faults *f, struct fault_rng *g)
 {
     struct cluster_sizes *z = &f->run->scale.sizes;

@@ -134,9 +134,7 @@ static void stale_replaced(struct faults *f)
     }
     for (unsigned i = 0; i < f->run->cluster->n_services; i++) {
         bool is_old =
-            old &&
-            old->index ==
-                i; /* what it sends comes bit by bit: some of it before that answer, some after */
+            old && old->index == i; /* Its entries arrive both before and after that answer. */
         faults_late(f, frontend_host(f, i), s->victim, is_old ? NS_PER_MS / 10 : 2 * ns,
                     is_old ? (uint32_t)fault_draw_log(&s->g, 200000, 10 * NS_PER_MS) : 0,
                     is_old ? 2 * ns : ns + lease_of(f));
@@ -319,8 +317,8 @@ static void play_lone_tail(struct faults *f, unsigned frontend)
     fault_later(f, lease_of(f) / 2, tails_watch, 0, 0, 0);
 }
 
-/* What is large comes slowly to both that the successor must bring level: it is begun with, no
- * more. */
+/* Large entries reach the two lagging replicas slowly, so the successor's streams make little
+ * progress. */
 static void first_dies(struct fault_action *a)
 {
     struct faults *f = a->faults;
@@ -349,7 +347,7 @@ static bool play_tails(struct faults *f)
     s->left = fault_chance(&s->g, 2);
     struct fault_rng g = s->g;
     uint64_t late_ns = fault_draw_log(&g, 2 * NS_PER_MS, 6 * lease_of(f));
-    if (fault_chance(&g, 2)) /* what is cut there is still being written */
+    if (fault_chance(&g, 2)) /* The truncated entries are then still being written. */
         faults_slow_slabs(f, &f->run->cluster->node[s->victim], late_ns, 8 * lease_of(f));
     if (s->left) {
         play_lone_tail(f, fe->index);

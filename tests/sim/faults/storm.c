@@ -108,8 +108,7 @@ static unsigned but(unsigned replica)
     return ((1u << SIM_REPLICAS) - 1) & ~(1u << replica);
 }
 
-/* Which replicas a front end does not reach in time: most often none or one, so that somebody can
- * go on. */
+/* Draws the replicas that a front end reaches late. Most draws leave it a majority. */
 static unsigned draw_mask(struct fault_rng *g)
 {
     uint64_t x = fault_draw(g, 0, 9);

@@ -16,7 +16,7 @@
 #define SIDE_MAGIC UINT64_C(0x5349444547525550)
 #define SIDE_REGIONS 5u
 #define ENTRIES_MAX 64u
-#define PATIENCE_NS (3 * NS_PER_S)
+#define TIMEOUT_NS (3 * NS_PER_S)
 #define FINISH_NS (120 * NS_PER_S)
 
 /* What the replica's answers have established. */
@@ -311,7 +311,7 @@ static void step(void *user)
     else if (c->peer.conn && c->starts != c->node->starts)
         wire_peer_close(&c->peer);
     if (c->peer.conn && c->greeted && c->starts == c->node->starts && !has_finished(c)) {
-        bool stuck = c->life == PRESENT && sim_now(r->world) - c->asked_ns > PATIENCE_NS;
+        bool stuck = c->life == PRESENT && sim_now(r->world) - c->asked_ns > TIMEOUT_NS;
         if (c->waiting && stuck)
             c->life = DROPPING;
         if (!c->waiting || stuck)

@@ -48,7 +48,7 @@ struct sim_config {
     struct sim_range create_ns;  /* dev_create */
     struct sim_range latency_ns; /* one way, of new links */
     struct sim_range message_ns; /* between the reactors of a process */
-    uint32_t pipe_bytes;         /* what a connection's direction holds: in flight and unread */
+    uint32_t pipe_bytes;         /* The limit for unread bytes in each direction. */
     uint32_t chunk_max;          /* longest piece in which bytes arrive; pieces are cut at random */
     uint64_t connect_timeout_ns;
     bool cuts_spoil; /* a host's power cut leaves a page that was being written unreadable, as some
@@ -70,14 +70,14 @@ bool sim_chance(struct sim_world *w, uint32_t one_in); /* true once in one_in ti
 
 /* Handles the next event. False when there is none (nothing will ever happen again by itself). */
 bool sim_step(struct sim_world *w);
-/* Until done(user) is true, looked at after each event, or max_ns have passed (then the clock
- * stands there), or nothing is left to happen. Returns done(user). done may be NULL. */
+/* Runs until done(user) is true after an event, max_ns have passed, or no event is left. Returns
+ * done(user). `done` may be NULL. */
 bool sim_run_until(struct sim_world *w, bool (*done)(void *user), void *user, uint64_t max_ns);
 void sim_run_for(struct sim_world *w, uint64_t ns);
 /* Calls fn(user) at a virtual time, outside of every reactor: for faults and workloads. */
 void sim_at(struct sim_world *w, uint64_t at_ns, void (*fn)(void *user), void *user);
-/* Watches what processes hand over, at the moment of the call; for checkers. It must change
- * nothing: with and without it a history is the same. NULL: nobody watches. */
+/* Lets the checkers observe sends and writes at the moment of the call. A tap must not change the
+ * history. NULL removes it. */
 struct sim_tap {
     /* conn_send() at one end of a connection: an end keeps its number for life, the other end's is
      * conn ^ 1. address: what was connected to. */
@@ -91,8 +91,8 @@ struct sim_tap {
     void *user;
 };
 void sim_set_tap(struct sim_world *w, const struct sim_tap *tap); /* copied */
-/* For people: a readable line per event (kind: which one, see sim_note()'s calls), and what
- * processes send. It may change nothing either. NULL: nobody reads. */
+/* Reports each event as a readable line, and each send. See the calls of sim_note() for `kind`. A
+ * trace must not change the history. NULL removes it. */
 struct sim_trace {
     void (*event)(void *user, uint64_t now_ns, unsigned kind, const char *text);
     void (*sent)(void *user, const char *from, const char *to, const struct segment *segs,
@@ -106,7 +106,7 @@ void sim_set_trace(struct sim_world *w, const struct sim_trace *trace); /* copie
 /* host: where the process runs, for links; a restarted one has the same. */
 struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host,
                                     uint64_t arena_limit_bytes);
-struct reactor *sim_reactor_io(struct sim_reactor *r); /* what logic gets */
+struct reactor *sim_reactor_io(struct sim_reactor *r); /* For the product's code. */
 /* Returns the host of the reactor whose iteration is running, or "". */
 const char *sim_running_host(const struct sim_world *w);
 /* One more reactor of r's process (a thread of it): it ends when any of them crashes, and is paused
@@ -144,7 +144,7 @@ int32_t sim_drift(const struct sim_reactor *r);
 /* Keeps p reachable for the leak sanitizer: the memory of logic that crashed and can't be taken
  * down in order. */
 void sim_bury(void *p);
-/* What was buried is gone: the memory that it was in has been dropped as a whole. */
+/* Empties that list, after the memory of a run was dropped. */
 void sim_forget_buried(void);
 
 /* ---- disks ---- */
@@ -192,8 +192,8 @@ struct sim_disk_timing {
 };
 struct sim_disk_timing *sim_disk_timing(struct sim_disk *d);
 
-/* Called at each submission and completion. It may call sim_reactor_crash(): then an operation at
- * its submission has not happened, and a completed one is done but nobody heard of it. */
+/* The hook is called at each submission and completion. It may call sim_reactor_crash(). A
+ * submitted operation is then canceled, and a completed one is not reported. */
 void sim_disk_set_hook(struct sim_disk *d,
                        void (*hook)(void *user, struct sim_disk *d, const struct sim_io_info *io),
                        void *user);
@@ -218,9 +218,9 @@ void sim_disk_fail(struct sim_disk *d, enum sim_io kind, uint32_t after, uint32_
 /* Latent errors: reads of these pages fail until they are written, with -EIO, -ENODATA or -EILSEQ,
  * by the number of the page (0, 1, 2, ...). */
 void sim_disk_spoil(struct sim_disk *d, uint64_t off, uint64_t len);
-/* Writes to these pages fail for ever, with -EIO. What stands there can still be read. */
+/* All further writes to these pages fail with -EIO. Reads still succeed. */
 void sim_disk_refuse(struct sim_disk *d, uint64_t off, uint64_t len);
-/* Write number nth goes to to_off instead of its own place, and nobody is told. */
+/* Write number nth silently goes to to_off. */
 void sim_disk_misdirect(struct sim_disk *d, uint64_t nth, uint64_t to_off);
 /* Asked when that write completes. False: not this one, the next that begins. */
 void sim_disk_set_misdirect(struct sim_disk *d,
@@ -229,8 +229,7 @@ void sim_disk_set_misdirect(struct sim_disk *d,
                             void *user);
 /* Rot. */
 void sim_disk_flip(struct sim_disk *d, uint64_t byte_off, unsigned bit);
-/* What a read would give now; what would be left if nothing of what is not durable landed; changing
- * both. Any offset and length. */
+/* Reads the current or the durable contents, at any offset and length. */
 void sim_disk_peek(const struct sim_disk *d, uint64_t off, void *to, size_t len);
 void sim_disk_peek_durable(const struct sim_disk *d, uint64_t off, void *to, size_t len);
 /* The same for the page that begins at off (a multiple of 4 KiB), without a copy: valid until
@@ -244,7 +243,7 @@ void sim_disk_poke(struct sim_disk *d, uint64_t off, const void *from, size_t le
 void sim_disk_copy(struct sim_disk *to, const struct sim_disk *from);
 /* The whole disk is lost: all zeroes again. */
 void sim_disk_wipe(struct sim_disk *d);
-/* It is no longer there, as a deleted file. Nobody has it open. */
+/* Deletes the disk, which must not be open. */
 void sim_disk_remove(struct sim_disk *d);
 
 /* ---- directories ---- */
@@ -268,9 +267,9 @@ void sim_dir_set_hook(struct sim_dir *d,
  * after the last. */
 struct sim_disk *sim_dir_next(struct sim_dir *d, struct sim_disk *after);
 struct sim_disk *sim_dir_find(struct sim_dir *d, const char *name); /* NULL: not there */
-/* The process's handle of it (freed with the process). dev_create() says -EEXIST for a name that is
- * there, unless it is blank and nobody's: then it takes it. After a crash during it the disk is
- * there or not. */
+/* Returns a handle that is freed with the process. dev_create() fails with -EEXIST for an existing
+ * name, unless that disk is blank and not open. After a crash during dev_create(), the disk may or
+ * may not exist. */
 struct dir *sim_dir_open(struct sim_reactor *r, struct sim_dir *d);
 
 /* ---- network ---- */
@@ -305,8 +304,8 @@ void sim_heal(struct sim_world *w, const char *a,
 /* Resets every connection between the two hosts: each end sees -ECONNRESET as soon as its direction
  * lets it. */
 void sim_reset(struct sim_world *w, const char *a, const char *b);
-/* What the connections that exist now carry from `from` to `to`, already under way or sent later,
- * arrives ns from now at the earliest. New connections are not concerned. */
+/* The existing connections deliver no bytes from `from` to `to` for ns. New connections are not
+ * affected. */
 void sim_hold(struct sim_world *w, const char *from, const char *to, uint64_t ns);
 /* `from`'s ends of its connections to `to` fail with -ECONNRESET now, and only they: what was sent
  * goes on arriving. Returns how many of them had bytes under way. */
