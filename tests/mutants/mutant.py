@@ -8,6 +8,7 @@ import re
 HERE = pathlib.Path(__file__).resolve().parent
 SOURCE = HERE.parent.parent
 KEYS = ("bug", "rule", "simulator", "seeds", "known seed", "unit tests", "known test")
+KEYS += ("managed", "known managed seed")
 
 STRING = r'"(?:\\.|[^"\\])*"'
 TOKEN = re.compile(

@@ -63,11 +63,21 @@ static void draw_scale(struct managed *s)
     scale->fault_ns = 20 * NS_PER_S;
 }
 
+/* Waits until the leader has heard of all disks, and has polled them. */
+static void await_disks(struct managed *s)
+{
+    struct node known;
+    for_each_daemon(d, s)
+        for (unsigned i = 0;
+             i < 60 && !book_find(daemon_leader(s)->book, &d->node.identity, &known); i++)
+            managed_wait(s, NULL, NS_PER_S / 2);
+    managed_wait(s, NULL, 2 * NS_PER_S);
+}
+
 static void start_guests(struct managed *s)
 {
     struct user_volume *v = &s->volume[s->n_volumes++];
     v->has_guests = true;
-    managed_wait(s, NULL, 2 * NS_PER_S); /* The manager must have heard of all disks. */
     if (!operator_ask(s,
                       json_pack("{ss si}", "name", "guests", "size_bytes",
                                 (int)((256 + (v - s->volume)) * BLOCK_SIZE)),
@@ -90,6 +100,8 @@ static void found_cluster(struct managed *s)
     if (!operator_ask(s, json_object(), "POST /v1/catalog"))
         managed_fail(s, "the catalog cannot be founded");
     operator_configure(s);
+    if (has_guests || chance(s, 2))
+        await_disks(s);
     if (has_guests)
         start_guests(s);
     else
