@@ -223,6 +223,7 @@ static void on_row(struct managed *s, const struct member_row *row)
     s->may_have_orphans |= !member->reported && g->membership.label.state == LABEL_DELETED &&
                            membership_has_learner(&row->membership, &row->identity);
     member->reported = true;
+    g->was_complete = g->was_complete || checker_count_existing(s, g) == g->membership.n_voters;
     if ((row->flags & MEMBER_COMPLETE) && !membership_is_later(&g->membership, &row->membership))
         g->n_pins = row->n_pins;
     member->quarantined |= (row->flags & MEMBER_QUARANTINED) != 0;

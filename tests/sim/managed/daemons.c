@@ -41,6 +41,7 @@ static void on_went_back(void *user, struct machine *n)
         managed_fail(s, "%s has forgotten nothing, but failed the check of a stamp", d->host);
     if (!d->has_image)
         s->lost_disk = d->node.identity;
+    s->lost_to_damage |= !d->has_image;
     s->may_have_orphans = true;
     d->has_image = false;
     daemon_crash(d, SIM_KILL, NS_PER_MS);
@@ -117,6 +118,7 @@ void daemon_replace_disk(struct daemon *d)
 {
     struct managed *s = d->sim;
     managed_tell(s, "%s is destroyed", d->node.name);
+    s->lost_to_damage |= d->machine->refused;
     checks_damage(s->trial.checks, d->index);
     cluster_lose_disk(d->machine);
     faults_new_disk(s->trial.faults, d->machine);

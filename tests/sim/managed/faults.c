@@ -225,6 +225,8 @@ static void restore_or_copy_disk(struct managed *s)
 /* The old catalog still exists, and its leader may go on for a while. */
 void managed_rebuild_catalog(struct managed *s)
 {
+    if (faults_damaged_node(s->trial.faults))
+        return; /* The new catalog begins with one voter, which might be on that disk. */
     count(s, FAULT_EMPTY_CATALOG);
     s->may_have_orphans = true;
     s->catalog_in_doubt |=

@@ -57,6 +57,7 @@ struct group {
     struct group *next;
     uint64_t id;
     bool reported;                /* A disk has listed a member. */
+    bool was_complete;            /* All of its voters have existed at some time. */
     bool first_label_ordered;     /* An order to replace the label "creating" was sent. */
     struct membership membership; /* The latest committed membership. */
     uint64_t durable_slot;        /* The latest revision that a majority durably knows. */
@@ -110,7 +111,8 @@ struct managed {
     struct group *guests;       /* The volume of the guests. NULL in three quarters of the runs. */
     struct uuid lost_disk;      /* The last disk that has lost its data, or zero. */
     struct uuid destroyed_disk; /* The last disk that will never answer again, or zero. */
-    bool may_have_orphans;      /* A member may have outlasted its tombstone. */
+    bool lost_to_damage;    /* Damage has made a disk refuse to start, or take a new identity. */
+    bool may_have_orphans;  /* A member may have outlasted its tombstone. */
     bool catalog_in_doubt;  /* The newest catalog may have a single voter that has not reported. */
     uint64_t delays_end_ns; /* When the last delayed message arrives. */
     uint64_t busy_until_ns; /* The clients send bulk requests without a pause until then. */

@@ -221,6 +221,17 @@ static void keepalive(void *user)
                 sim_reset(s->world, a->host, b->host);
 }
 
+/* A volume becomes live with a majority. If earlier damage then ends one of those disks before the
+ * other members are created, only `qbd recover` can help. */
+static bool has_lost_a_new_volume(struct managed *s)
+{
+    for (const struct group *g = s->groups; g && s->lost_to_damage; g = g->next)
+        if (checker_must_survive(s, g) && !g->was_complete &&
+            checker_count_existing(s, g) < quorum_size(g->membership.n_voters))
+            return true;
+    return false;
+}
+
 static void finish(struct managed *s)
 {
     uint64_t began = sim_now(s->world);
@@ -238,8 +249,12 @@ static void finish(struct managed *s)
         operator_clean_up(s);
         wrong = check_cluster(s, text);
         managed_tell(s, "the cluster is checked: %s", wrong ? wrong : "healthy");
-        if (wrong && sim_now(s->world) - began > RECOVERY_NS)
-            managed_fail(s, "the cluster does not heal: %s", wrong);
+        if (!wrong || sim_now(s->world) - began <= RECOVERY_NS)
+            continue;
+        s->result->unavailable = has_lost_a_new_volume(s);
+        if (s->result->unavailable)
+            return;
+        managed_fail(s, "the cluster does not heal: %s", wrong);
     }
     s->result->longest_wait_ns = sim_now(s->world) - began;
     for (struct user_volume *v = s->volume; v < s->volume + s->n_volumes; v++)
