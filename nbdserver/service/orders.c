@@ -18,7 +18,7 @@
 #define ORDER_RESERVED_BYTES 256u
 
 struct order_call {
-    struct pool_call call;
+    struct reactor_call call;
     struct reply_to who;
     struct served_volume *volume;
     struct order order;
@@ -37,7 +37,7 @@ static void on_done(void *user, const struct order_reply *reply)
     admission_review(sv);
     served_sweep_soon(sv->service);
     o->reply = *reply;
-    pool_return(&o->call);
+    reactor_return(&o->call);
 }
 
 static bool refuse(struct order_call *o, int error, const char *text)
@@ -65,22 +65,23 @@ static bool find_volume(struct order_call *o, struct service *s)
     return rc == 0 || refuse(o, -rc, "the volume cannot be opened; see the front end's log");
 }
 
-static void execute(struct pool_call *c)
+static void execute(struct reactor_call *c)
 {
     struct order_call *o = container_of(c, struct order_call, call);
-    if (!find_volume(o, c->to)) {
-        pool_return(c);
+    if (!find_volume(o, c->callee)) {
+        reactor_return(c);
         return;
     }
     o->volume->n_orders++;
     volume_order(o->volume->volume, &o->order, on_done, o);
 }
 
-static void answer(struct pool_call *c)
+static void answer(struct reactor_call *c)
 {
     struct order_call *o = container_of(c, struct order_call, call);
     struct msg m = {.type = MSG_ORDER_REPLY, .u.order_reply = &o->reply};
-    struct caller *caller = server_reply(&c->from->server, o->who, m);
+    struct service *s = c->caller;
+    struct caller *caller = server_reply(&s->server, o->who, m);
     if (caller)
         caller_release(caller, ORDER_RESERVED_BYTES);
     free(o);
@@ -129,7 +130,7 @@ static unsigned list_clients(const struct served_volume *sv,
 }
 
 bool orders_evict_clients(void *served_volume, struct volume *v, const struct order *order,
-                          char why[DONE_TEXT_BYTES])
+                          struct why *why)
 {
     struct served_volume *sv = served_volume;
     const struct label *from = &volume_membership(v)->label, *to = &order->membership.label;
@@ -138,8 +139,8 @@ bool orders_evict_clients(void *served_volume, struct volume *v, const struct or
     unsigned n =
         list_clients(sv, ends_service ? is_client : nbd_client_writes, addresses, sizeof addresses);
     if (n > 0 && !(order->flags & ORDER_FORCE)) {
-        snprintf(why, DONE_TEXT_BYTES, "volume %.63s is in use by %u connection%s from %s",
-                 volume_export(v)->name, n, n == 1 ? "" : "s", addresses);
+        because(why, "volume %.63s is in use by %u connection%s from %s", volume_export(v)->name, n,
+                n == 1 ? "" : "s", addresses);
         return false;
     }
     admission_drop_all(sv, rules_starts_rollback(from, to) ? "the volume is being rolled back"
@@ -149,15 +150,15 @@ bool orders_evict_clients(void *served_volume, struct volume *v, const struct or
 }
 
 /* C1: a writer that connects again by name would reach the next volume that gets this name. */
-bool orders_allow_rename(void *served_volume, char why[DONE_TEXT_BYTES])
+bool orders_allow_rename(void *served_volume, struct why *why)
 {
     struct served_volume *sv = served_volume;
     char addresses[64];
     if (list_clients(sv, writes_by_name, addresses, sizeof addresses) == 0)
         return true;
-    snprintf(why, DONE_TEXT_BYTES,
-             "volume %.63s is in use under this name by %s; stop that client first, or let it "
-             "select the volume with +id=",
-             sv->relay.export.name, addresses);
+    because(why,
+            "volume %.63s is in use under this name by %s; stop that client first, or let it "
+            "select the volume with +id=",
+            sv->relay.export.name, addresses);
     return false;
 }

@@ -62,13 +62,14 @@ struct service_callbacks { /* Each callback may be NULL. */
 };
 
 struct thread_pool;
-struct pool_call;
+struct reactor_call;
 
 struct service {
     struct reactor *reactor;
     struct thread_pool *pool; /* NULL if this service is the whole front end. */
     /* The first service's stop command, which returns when this service has stopped. */
-    struct pool_call *stop_call;
+    struct reactor_call *stop_call;
+    uint32_t n_calls; /* The calls of pool_call() that have not returned. */
     struct service_options options;
     struct service_callbacks cb;
     /* Its limits may be changed between service_init() and the first service_listen(). */
@@ -77,10 +78,10 @@ struct service {
     struct server server; /* For other daemons and the qbd command. */
     struct rpc *rpc;
     struct volume_budget budget;
-    struct hash by_group;  /* The open volumes (nbdserver/service/served.h). */
-    struct list volumes;   /* The same volumes. The least recently used is the first. */
-    struct list closing;   /* The volumes that were released and are not freed yet. */
-    struct list seekers;   /* The clients that wait for a lookup or a table of snapshots. */
+    struct hash by_group;        /* The open volumes (nbdserver/service/served.h). */
+    struct list volumes;         /* The same volumes. The least recently used is the first. */
+    struct list closing;         /* The volumes that were released and are not freed yet. */
+    struct list pending_lookups; /* The clients that wait for a lookup or a table of snapshots. */
     struct list snapshots; /* The snapshots that clients read (nbdserver/service/snapshots.c). */
     struct list forwarded; /* The exports of a client host (nbdserver/service/forward.c). */
     struct list sockets;   /* The sockets of attachments (nbdserver/service/sockets.h). */

@@ -4,7 +4,7 @@
  *
  * Invariants:
  * - Each client's name is resolved anew in its handshake. The connection then keeps that snapshot.
- * - The volume's label judges the client then, and again whenever a lookup finds a later label.
+ * - The volume's label checks the client then, and again whenever a lookup finds a later label.
  * - A snapshot is freed when no connection and no request points to it, and its debt is paid.
  * - The snapshots of a volume share one limiter, which has the volume's limit.
  */
@@ -170,11 +170,10 @@ void snapshots_admit(struct service *s, struct admission *a, struct export_answe
     const struct snapshot_row *row = by_id ? table_find_id(r->table, &asked->snapshot_id)
                                            : table_find_name(r->table, asked->snapshot);
     if (!row || row->state != SNAPSHOT_LIVE) {
-        export_answer_set(ret, EXPORT_UNKNOWN,
-                          "no such export: volume %s" NBD_NO_SNAPSHOT_TEXT
-                          "%s%s; see qbd snapshot list",
-                          r->membership.label.name, by_id ? "with the id " : "",
-                          by_id ? snapshot_id_text(&asked->snapshot_id).s : asked->snapshot);
+        export_answer_code(ret, EXPORT_UNKNOWN, NBD_REFUSAL_NO_SNAPSHOT,
+                           "no such export: volume %s has no snapshot %s%s; see qbd snapshot list",
+                           r->membership.label.name, by_id ? "with the id " : "",
+                           by_id ? snapshot_id_text(&asked->snapshot_id).s : asked->snapshot);
         return;
     }
     struct served_snapshot *ss = open_snapshot(s, r, row);
@@ -196,7 +195,7 @@ void snapshots_review(struct service *s)
         list_for_each(k, &ss->admissions) {
             struct admission *a = container_of(k, struct admission, link);
             snapshots_forget_tables(a); /* Only the handshake needs them. */
-            admission_judge_again(s, a->client, label);
+            admission_check_again(s, a->client, label);
         }
         follow_limit(ss);
         snapshot_export_drop_abandoned(&ss->export);

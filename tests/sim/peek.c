@@ -45,11 +45,11 @@ struct volume *peek_volume(const struct frontend *f, uint64_t group)
                    ? f->volume
                    : service_find_group(pool_service_of(f->service, group), group);
     struct volume *catalog = f->manager ? f->manager->term.volume : NULL;
-    return catalog && catalog->group[0].id == group ? catalog : NULL;
+    return catalog && catalog->root->id == group ? catalog : NULL;
 }
 
 const struct proposer *peek_proposer(const struct frontend *f, uint64_t group)
 {
     const struct volume *v = peek_volume(f, group);
-    return v ? v->group[0].proposer : NULL;
+    return v ? v->root->proposer : NULL;
 }

@@ -98,7 +98,7 @@ static void publish_spare(struct test *t, const char *address)
 static bool status_has(struct test *t, const char *what)
 {
     static char json[64 << 10];
-    size_t n = volume_status(volume(t), json, sizeof json - 1);
+    size_t n = status_text(volume(t), json, sizeof json - 1);
     json[n] = 0;
     return strstr(json, what) != NULL;
 }
@@ -176,7 +176,7 @@ static void replace(struct test *t)
 
 /* Two who change the voters at once: the later one has to look again, or it would undo what the
  * earlier one did. */
-static void who_does_not_know_the_voters_changes_none(void **state)
+static void a_change_needs_the_current_membership(void **state)
 {
     struct test *t = *state;
     start(t);
@@ -273,7 +273,7 @@ static void a_disk_may_be_replaced_any_number_of_times(void **state)
 {
     struct test *t = *state;
     start(t);
-    for (unsigned k = 0; k < 2 * VOLUME_LINKS_MAX; k++) {
+    for (unsigned k = 0; k < 2 * SESSION_LINKS_MAX; k++) {
         struct membership m = replacement(t);
         take_learner(t);
         complete(t);
@@ -287,8 +287,8 @@ static void a_disk_may_be_replaced_any_number_of_times(void **state)
         acceptor_set_needs_resync(t->spare.acceptor, true);
     }
     unsigned n = 0;
-    for (uint32_t i = 0; i < volume(t)->n_links; i++)
-        n += volume(t)->link[i].in_use;
+    for (uint32_t i = 0; i < volume(t)->root->n_links; i++)
+        n += volume(t)->root->link[i].in_use;
     assert_int_equal(n, REPLICAS);
 }
 
@@ -418,7 +418,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         T(a_disk_is_replaced_while_the_volume_serves),
-        T(who_does_not_know_the_voters_changes_none),
+        T(a_change_needs_the_current_membership),
         T(a_new_front_end_finds_a_voter_that_its_hint_does_not_name),
         T(a_voter_is_found_when_the_book_has_its_address),
         T(a_failed_change_blocks_writes_only_briefly),
