@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The course of one run: set up, faults and requests, then everything must complete, and the
- * checkers judge. */
+/* One run without managers. It sets up the cluster, injects faults while the clients work, waits
+ * for all requests to complete, and runs the final checks. */
 #include "tests/sim/run.h"
 
 #include <stdio.h>
@@ -60,8 +60,8 @@ static bool is_level(void *user)
     return r->cluster->broken || cluster_is_level(r->cluster);
 }
 
-/* What was answered must be right, whatever else happened. */
-static void judge_history(struct trial *r)
+/* All answers must be correct, whatever the faults were. */
+static void check_history(struct trial *r)
 {
     struct cluster *c = r->cluster;
     checks_audit(r->checks);
@@ -70,7 +70,7 @@ static void judge_history(struct trial *r)
         cluster_fail(c, "not linearizable: %s", wrong);
 }
 
-static void judge_liveness(struct trial *r)
+static void check_liveness(struct trial *r)
 {
     struct cluster *c = r->cluster;
     char how[300];
@@ -137,15 +137,14 @@ static void finish(struct trial *r)
     if (r->options->beyond)
         try_to_read_all(r);
     else
-        judge_liveness(r);
+        check_liveness(r);
     if (r->cluster->broken && !cluster_can_recover(r->cluster) &&
         strncmp(r->cluster->broken, "liveness:", 9) == 0) {
-        /* Damage at more than a minority, or what the last complete one had is lost: nobody can
-         * help. */
+        /* A majority is damaged, or the last complete replica has lost data. */
         r->cluster->broken = NULL;
         r->unavailable = true;
     }
-    judge_history(r);
+    check_history(r);
 }
 
 /* ---- the run ---- */
@@ -273,7 +272,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     if (!r.cluster->broken)
         r.checks = checks_new(r.cluster);
     workload_start(&r);
-    guests_start(&r);
+    guests_start(&r, "vol0", r.scale.sizes.unused_bytes / BLOCK_SIZE);
     faults_start(&r);
     side_groups_start(&r);
     snapshot_work_start(&r);
@@ -295,7 +294,7 @@ void run_seed(const struct run_options *o, struct run_result *ret)
     snapshot_work_free(&r);
     workload_free(&r);
     side_groups_free(&r);
-    checks_free(r.checks);
+    sim_set_tap(r.world, NULL);
     cluster_free(r.cluster);
     sim_world_free(r.world);
     faults_free(&r);

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* One run's state, shared by its parts: run.c (the course of a run), workload.c (clients), faults.c
- * (what goes wrong). */
+/* The state of one run, which the workloads, the faults and the checkers share. */
 #ifndef QBD_TESTS_SIM_TRIAL_H
 #define QBD_TESTS_SIM_TRIAL_H
 
@@ -48,6 +47,7 @@ struct trial {
     struct snapshot_work *snapshots; /* NULL: no snapshot is taken */
     struct guests *guests;           /* NULL in other scenarios than `guests`. */
     struct status_check *status;
+    struct managed *managed; /* NULL without managers. With them, `workload` is NULL. */
     unsigned n_tools;
     uint32_t n_clients; /* connections that ask; may be made smaller between workload_draw() and
                            workload_start() */
@@ -78,7 +78,7 @@ bool workload_is_idle(const struct trial *r);
  * large cells, from their block `first` on, and has its answer. Returns 0 or ENOSPC. The request is
  * repeated after other errors. The run fails if there is no answer within two minutes. */
 int workload_run_request(struct trial *r, uint16_t type, uint32_t first, uint32_t n);
-/* After the faults: every cell is read once more, by whoever is free. */
+/* After the faults, the clients read every cell once more. */
 void workload_read_all(struct trial *r);
 bool workload_all_read(const struct trial *r);
 void workload_free(struct trial *r);
@@ -95,6 +95,8 @@ void fault_tell(struct trial *r, const char *fmt, ...) PRINTF_LIKE(2, 3);
 
 void faults_draw(struct trial *r);
 void faults_start(struct trial *r);
+/* Ends the present faults, except for lasting damage. More faults may follow. */
+void faults_end_outages(struct trial *r);
 /* The last fault is over: links are whole, everything runs. */
 void faults_stop(struct trial *r);
 void faults_fill_result(const struct trial *r, struct run_result *ret);

@@ -1,11 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/*
- * The end of a run that scrubs: memory of one replica goes bad, so that a block of it changes under
- * a good checksum. No checksum detects this, so the comparison with the peers must
- * (docs/internals/resync.md section 9). The block is marked as divergent and repaired from the
- * peers. Nobody reads meanwhile: whoever read there first would be answered wrongly, which is no
- * bug of a scrub.
- */
+/* At the end of a run with scrubs, one replica's block changes together with its checksum, as
+ * bad memory could cause. The scrub must find it by comparison with the peers, and repair it
+ * (docs/internals/resync.md section 9). No client reads meanwhile, because it could get the
+ * wrong data. */
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
 #include "replica/scrub/scrub_internal.h"
@@ -68,7 +65,7 @@ static bool alter_block(struct altered *a, uint64_t block)
     uint64_t off;
     if (!p || p->state != POINTER_DATA || is_changed_or_bad(a->node, block))
         return false;
-    struct sim_disk *d = image_locate(a->node, p->place, &off);
+    struct sim_disk *d = image_locate(main_shard(a->node), p->place, &off);
     sim_disk_peek(d, off, data, sizeof data);
     if (crc32c(data, sizeof data) != p->crc)
         return false; /* rotten already */
@@ -91,8 +88,7 @@ static bool alter_any(struct altered *a)
     return false;
 }
 
-/* What a scrub that is reading took from the leaf before is not what it finds on disk afterwards:
- * its checksums would not be good. */
+/* A scrub that is reading has the old checksum already, and would find ordinary damage. */
 static bool is_not_reading(void *user)
 {
     const struct altered *a = user;
@@ -119,8 +115,7 @@ static const char *await_repair(struct altered *a)
     return wrong;
 }
 
-/* What is damaged there may still have to be repaired: from this replica, too, and then two of
- * three have what was changed. */
+/* A damaged peer might repair its block from this replica, and give the altered data a majority. */
 static bool others_are_damaged(const struct trial *r, const struct machine *n)
 {
     bool damaged = false;
@@ -144,7 +139,7 @@ const char *alter_and_scrub(struct trial *r)
         if (!a.node->ready || a.node->io_failed || !cluster_votes(&c->members, a.node) ||
             others_are_damaged(r, a.node))
             continue;
-        checks_end(r->checks); /* what is wrong now is meant to be */
+        checks_end(r->checks); /* The following damage is intended. */
         if (!sim_run_until(r->world, is_not_reading, &a, HEAL_NS) || c->broken || !a.node->ready ||
             !alter_any(&a))
             continue;

@@ -1,16 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Where damage may go, so that what is damaged stays within what replication must survive.
+/* The atlas chooses the places for damage, so that replication must survive it.
  *
- * What replication must survive: each committed thing keeps a good copy at a majority. The simplest
- * rule that holds that is used: all lasting damage of a run hits one replica, the victim, and
- * counts for the rest of the run; a disk is lost only there, and only when the other two hold
- * everything. Within the victim one kind of damage is out of bounds all the same: the newest WAL
- * batches, and the slabs that they refer to, as long as no durable batch behind them proves that
- * they were durable. Losing one cannot be told from a write that was torn by a crash (store.md §2
- * "Recovery"), so the replica would forget what it acknowledged.
+ * All lasting damage hits one replica, the victim. Only the victim loses its disk, and only when
+ * the other replicas have all data. The newest WAL batches and their slabs are spared until a
+ * later batch confirms them as durable. Recovery cannot tell damage there from a torn write
+ * (store.md §2 "Recovery"), so the replica would forget its acknowledgements.
  *
- * Beyond (run_options.beyond): any replica may be hit. Then answers may be missing or EIO, but none
- * may be wrong. */
+ * With --beyond, any replica may be hit. Requests may then hang or fail with EIO, but must not
+ * return wrong data. */
 #ifndef QBD_TESTS_SIM_FAULTS_ATLAS_H
 #define QBD_TESTS_SIM_FAULTS_ATLAS_H
 
@@ -30,8 +27,8 @@ struct atlas {
     struct cluster *cluster;
     bool beyond;
     unsigned victim;
-    unsigned damage[SIM_NODES];            /* enum damage_kind, for the rest of the run */
-    unsigned superblock_copies[SIM_NODES]; /* bit: damaged */
+    unsigned damage[SIM_NODES_MAX];            /* enum damage_kind, for the rest of the run */
+    unsigned superblock_copies[SIM_NODES_MAX]; /* bit: damaged */
     bool disk_lost;
 };
 
@@ -44,6 +41,8 @@ struct spot {
 void atlas_init(struct atlas *a, struct cluster *c, bool beyond, struct fault_rng *g);
 /* The replica that the next damage hits. NULL: it has no disk to damage just now. */
 struct machine *atlas_choose(struct atlas *a, struct fault_rng *g);
+/* Returns the victim if it has damage, or NULL. */
+struct machine *atlas_damaged_node(const struct atlas *a);
 /* May this replica lose its disk now? */
 bool atlas_may_lose(const struct atlas *a, const struct machine *n);
 /*
@@ -70,7 +69,7 @@ bool atlas_reference(struct machine *n, struct fault_rng *g, struct spot *ret);
 /* Those of one such batch that have their value still; returns how many. */
 unsigned atlas_references_of(struct machine *n, const struct spot *batch, struct spot *ret,
                              unsigned cap);
-/* May something else come to stand there? */
+/* Returns true if the range may be damaged. */
 bool atlas_may_overwrite(struct machine *n, const struct spot *s);
 /* The data blocks of the durable root, the first `cap` of them; returns how many. */
 unsigned atlas_all_data(struct machine *n, struct spot *ret, unsigned cap);

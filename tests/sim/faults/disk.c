@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What goes wrong with disks: operations that fail or take long, a crash at an operation, lasting
- * damage where the atlas allows it, no room. */
+/* The faults of disks: failed and slow operations, crashes during an operation, lasting damage
+ * and full file systems. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -29,17 +29,17 @@ struct armed {
 
 struct faults_disk {
     struct atlas atlas;
-    struct armed armed[SIM_NODES];
-    struct armed at_start[SIM_NODES]; /* becomes armed when the process starts */
-    uint32_t starts[SIM_NODES];
-    uint64_t errors[SIM_NODES];  /* operations that failed since the process started */
-    uint64_t refused[SIM_NODES]; /* sim_dir_refused() as counted */
-    uint32_t slow[SIM_NODES];
-    uint32_t worn_ahead[SIM_NODES]; /* free blocks that were worn out just before their use */
-    uint32_t failed_starts[SIM_NODES];
+    struct armed armed[SIM_NODES_MAX];
+    struct armed at_start[SIM_NODES_MAX]; /* becomes armed when the process starts */
+    uint32_t starts[SIM_NODES_MAX];
+    uint64_t errors[SIM_NODES_MAX];  /* operations that failed since the process started */
+    uint64_t refused[SIM_NODES_MAX]; /* sim_dir_refused() as counted */
+    uint32_t slow[SIM_NODES_MAX];
+    uint32_t worn_ahead[SIM_NODES_MAX]; /* free blocks that were worn out just before their use */
+    uint32_t failed_starts[SIM_NODES_MAX];
     uint64_t full_until_ns;
-    uint32_t tears[SIM_NODES]; /* how often it will die in its WAL yet */
-    struct fault_rng tear[SIM_NODES];
+    uint32_t tears[SIM_NODES_MAX]; /* how often it will die in its WAL yet */
+    struct fault_rng tear[SIM_NODES_MAX];
 };
 
 static struct machine *any_node(struct faults *f, struct fault_rng *g)
@@ -210,8 +210,8 @@ static void plant_error(struct faults *f, struct fault_rng *g, enum fault kind)
 
 /* ---- lasting damage ---- */
 
-/* Before it is done: from then on nobody may expect of this replica that all that was durable is
- * there. */
+/* Call it before the damage. The checkers then no longer expect all durable data on this replica.
+ */
 static void note_damage(struct faults *f, struct machine *n, enum damage_kind what)
 {
     atlas_damaged(&f->disk->atlas, n, what);
@@ -303,6 +303,11 @@ struct machine *faults_victim(struct faults *f, struct fault_rng *g)
     return atlas_choose(&f->disk->atlas, g);
 }
 
+struct machine *faults_damaged_node(const struct faults *f)
+{
+    return atlas_damaged_node(&f->disk->atlas);
+}
+
 void faults_note_lost_state(struct faults *f, struct machine *n)
 {
     atlas_damaged(&f->disk->atlas, n, DAMAGE_STATE);
@@ -380,8 +385,7 @@ void faults_tear_log(struct faults *f, struct machine *n, struct fault_rng *g, u
     arm_tear(f, n->index);
 }
 
-/* A batch never came to its place, and stands in another one's: what recovery finds when that is
- * noticed at all, that is, after later batches were durable. */
+/* Moves a confirmed batch to the place of another batch, as a misdirected write would. */
 static void misdirect_wal(struct faults *f, struct fault_rng *g)
 {
     struct machine *n = atlas_choose(&f->disk->atlas, g);
@@ -417,8 +421,7 @@ static bool may_misdirect(void *user, struct sim_disk *d, const struct sim_io_in
            atlas_may_overwrite(user, &(struct spot){.disk = d, .off = to, .len = io->len});
 }
 
-/* What a large write brought never came to its place, where something older stands, and is in
- * another one: noticed, like a misdirected batch, when later ones were durable. */
+/* Swaps the slab of a confirmed large write with another range, as a misdirected write would. */
 static bool misdirect_slab(struct faults *f, struct machine *n, struct fault_rng *g)
 {
     struct spot from, to;
@@ -700,6 +703,8 @@ void faults_disk_stop(struct faults *f)
 {
     for (unsigned i = 0; i < f->run->cluster->n_nodes; i++) {
         struct machine *n = &f->run->cluster->node[i];
+        f->disk->armed[i].kind = f->disk->at_start[i].kind = FAULT_KINDS;
+        f->disk->slow[i] = f->disk->tears[i] = 0;
         set_speed(f, n, 1, 0);
         note_refused(f, n);
         cluster_reset_room(n);

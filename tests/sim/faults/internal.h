@@ -1,14 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What the parts of fault injection share: faults.c (the schedule, processes),
- * tests/sim/faults/net.c, tests/sim/faults/disk.c, atlas.c (where damage may go). */
+/* The state and the functions that the files of fault injection share. */
 #ifndef QBD_TESTS_SIM_FAULTS_INTERNAL_H
 #define QBD_TESTS_SIM_FAULTS_INTERNAL_H
 
 #include "base/util/list.h"
 #include "tests/sim/faults/rng.h"
+#include "tests/sim/peek.h"
 #include "tests/sim/trial.h"
 
-#define FAULT_HOSTS (SIM_NODES + SIM_PROPOSERS) /* at most: replicas, then front ends */
+#define FAULT_HOSTS (SIM_NODES_MAX + SIM_PROPOSERS_MAX) /* at most: replicas, then front ends */
 
 /* How long something is broken: milliseconds, or less than a second, or many seconds. */
 uint64_t fault_outage(struct fault_rng *g);
@@ -30,7 +30,7 @@ struct scene {
     unsigned victim, other[2]; /* replicas */
     unsigned left;             /* steps */
     bool held;                 /* answers wait */
-    uint64_t until_ns;         /* nobody waits longer for a state */
+    uint64_t until_ns;         /* The deadline for the awaited state. */
     unsigned frontend;
     uint64_t round; /* its ballot's, when the scene began */
     struct fault_rng g;
@@ -52,14 +52,17 @@ struct faults {
     bool storm;               /* one is under way */
     bool storm_rots;          /* ... and WALs rot in it */
     uint64_t rival_until_ns;
-    uint64_t storm_writes[SIM_NODES]; /* of the WAL when somebody began to wait for the next one */
+    uint64_t storm_writes[SIM_NODES_MAX]; /* The WAL's count of writes when kill_writing() began. */
     enum scenario_kind scenario_kind;
     struct scene scene;
     bool loses_storage;
     struct fault_rng storage_rng;
 };
 
-struct faults *faults_of(struct trial *r);
+/* Injects a fault of a kind that the schedule can choose. */
+void faults_apply(struct faults *f, enum fault kind, struct fault_rng *g);
+/* Starts or resumes the process of host i, if it can run. */
+void faults_revive(struct faults *f, unsigned i);
 /* Where what concerns number `index` is drawn from; numbers from UINT64_MAX down concern the whole
  * run. */
 struct fault_rng fault_stream(const struct faults *f, uint64_t index);
@@ -82,13 +85,13 @@ bool faults_crash_node(struct faults *f, struct machine *n, enum sim_crash how, 
 /* tests/sim/faults/net.c. False: not a fault of this part. */
 bool faults_net_apply(struct faults *f, enum fault kind, struct fault_rng *g);
 void faults_net_stop(struct faults *f);
-/* What host a sends to host b waits until faults_release(). */
+/* Holds back the bytes from host a to host b until faults_release(). */
 void faults_hold(struct faults *f, unsigned a, unsigned b);
 void faults_release(struct faults *f, unsigned a, unsigned b);
 void faults_cut(struct faults *f, unsigned a, unsigned b, uint64_t ns); /* Both, ns apart. */
 /* From host a to host b only bursts of at most `bytes` pass, until the faults are over. */
 void faults_pass_only(struct faults *f, unsigned a, unsigned b, uint32_t bytes);
-/* What host a sends to host b takes late_ns and ns_per_kib more, for so long. */
+/* Sets the latency and the speed of the link from host a to host b, for for_ns. */
 void faults_late(struct faults *f, unsigned a, unsigned b, uint64_t late_ns, uint32_t ns_per_kib,
                  uint64_t for_ns);
 
@@ -121,13 +124,15 @@ void faults_slow_disk(struct faults *f, struct machine *n, uint64_t factor, uint
 void faults_hang_disk(struct faults *f, struct machine *n, uint64_t ns);
 /* Its file system is full for so long. */
 void faults_fill_disk(struct faults *f, struct machine *n, uint64_t ns);
-/* What large writes write to its extents takes up to late_ns, for so long; its log does not. */
+/* For ns, large writes to the extents take up to late_ns. The WAL keeps its speed. */
 void faults_slow_slabs(struct faults *f, struct machine *n, uint64_t late_ns, uint64_t ns);
 
 /* tests/sim/faults/disk.c. The group was created; hooks and the atlas take effect now. */
 void faults_disk_start(struct faults *f, struct fault_rng *g);
 bool faults_disk_apply(struct faults *f, enum fault kind, struct fault_rng *g);
 void faults_disk_stop(struct faults *f);
+/* Returns the replica with lasting damage, or NULL. */
+struct machine *faults_damaged_node(const struct faults *f);
 /* The replica that damage may hit, or NULL. */
 struct machine *faults_victim(struct faults *f, struct fault_rng *g);
 /* The replica has lost durable state: it may refuse to start, and gets no further damage that could

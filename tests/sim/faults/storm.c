@@ -1,21 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A storm of take-overs: what brings logs apart.
+/* A storm is a quick series of takeovers, which makes the replicas' logs differ. Only one storm
+ * runs at a time, and some storms also damage a WAL.
  *
- * Independent faults seldom leave an unchosen tail on one replica, then an attachment that does not
- * see it, then one that does. A storm tries such sequences by the dozen. Most steps are random:
- * what each front end sends to some of the replicas is late by more than a lease, the one that
- * serves dies and comes back at once, replicas die and come back. The others go, with drawn times,
- * along the path that the wrong rules of protocol.md fear: TAIL:  the front end that serves reaches
- * one replica alone, which gets what nobody else has; ELUDE: it dies (or lives on, reaching that
- * replica alone), and for a while its successor goes on without that replica; MEET:  the successor
- * dies too, and the next one reaches that replica and not all of the others; FORGET: one replica
- * does not hear from the front end that serves until its lease there is over; RESTART: then another
- * one restarts, and must remember that it gave a lease; RIVAL: the front end that serves reaches
- * one replica alone; RIVAL_DIES: another one is about to take over, and dies before it did: the
- * first has to find out what became of its writes. In some storms the WALs rot, within what the
- * atlas allows. Steps follow from the number of the fault that began the storm. One storm at a
- * time: two would only keep everybody from everything. */
-#include "nbdserver/volume/volume_internal.h"
+ * A random step delays links by more than a lease, and restarts the holder or a replica. The
+ * other steps provoke the known mistakes of protocol.md:
+ * - TAIL: The holder reaches only one replica, which gets an unchosen tail.
+ * - ELUDE: A successor serves without that replica.
+ * - MEET: The successor crashes. The next holder reaches that replica, but not all others.
+ * - FORGET: One replica does not hear from the holder until its lease has expired.
+ * - RESTART: Another replica then restarts, and must remember the lease that it has granted.
+ * - RIVAL: The holder reaches only one replica.
+ * - RIVAL_DIES: A rival crashes during its takeover. The holder must learn the outcome of its
+ *   writes. */
 #include "tests/sim/faults/internal.h"
 
 #define KILL_WATCH_NS 10000u
@@ -36,7 +32,7 @@ enum phase {
 static struct sim_link *link_to(struct faults *f, unsigned frontend, unsigned replica)
 {
     return sim_link(f->run->world, fault_host(f, f->run->cluster->n_nodes + frontend),
-                    fault_host(f, replica));
+                    fault_host(f, f->run->cluster->focus.replica[replica]));
 }
 
 static void end_late(struct fault_action *a)
@@ -84,8 +80,9 @@ static void kill_writing(struct fault_action *a)
                 g.state);
 }
 
-static void restart(struct faults *f, struct fault_rng *g, unsigned replica)
+static void restart(struct faults *f, struct fault_rng *g, unsigned voter)
 {
+    unsigned replica = f->run->cluster->focus.replica[voter];
     struct sim_disk *wal = sim_dir_find(f->run->cluster->node[replica].dir, "wal");
     if (wal && fault_chance(g, 2)) {
         f->storm_writes[replica] = sim_disk_count(wal, SIM_WRITE);
@@ -111,8 +108,7 @@ static unsigned but(unsigned replica)
     return ((1u << SIM_REPLICAS) - 1) & ~(1u << replica);
 }
 
-/* Which replicas a front end does not reach in time: most often none or one, so that somebody can
- * go on. */
+/* Draws the replicas that a front end reaches late. Most draws leave it a majority. */
 static unsigned draw_mask(struct fault_rng *g)
 {
     uint64_t x = fault_draw(g, 0, 9);
@@ -126,7 +122,7 @@ static uint64_t random_step(struct faults *f, struct fault_rng *g, uint64_t most
         restart(f, g, (unsigned)fault_draw(g, 0, SIM_REPLICAS - 1));
     if (!fault_chance(g, 3))
         crash_serving(f, g);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++) {
         uint64_t late_ns = fault_draw_log(g, 2 * NS_PER_MS, most_ns);
         make_late(f, i, draw_mask(g), late_ns, fault_draw_log(g, NS_PER_MS, most_ns));
     }
@@ -139,7 +135,7 @@ static uint64_t elude(struct faults *f, struct fault_rng *g, unsigned victim, ui
     uint64_t ns = fault_draw_log(g, 40 * NS_PER_MS, most_ns);
     struct frontend *old = cluster_serving(f->run->cluster, 0);
     bool lives = fault_chance(g, 3);
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++)
         make_late(f, i, lives && old && old->index == i ? but(victim) : 1u << victim, most_ns, ns);
     if (!lives)
         crash_serving(f, g);
@@ -167,9 +163,9 @@ static uint64_t rival(struct faults *f, struct fault_rng *g, unsigned victim, ui
 
 struct frontend *faults_find_rival(struct faults *f)
 {
-    for (unsigned i = 0; i < SIM_FRONTENDS; i++) {
+    for (unsigned i = 0; i < f->run->cluster->n_services; i++) {
         struct frontend *fe = &f->run->cluster->frontend[i];
-        const struct proposer *p = fe->reactor && fe->volume ? fe->volume->root->proposer : NULL;
+        const struct proposer *p = peek_proposer(fe, fe->cluster->focus.group);
         if (p && p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_STARTING)
             return fe;
     }
@@ -185,7 +181,7 @@ static uint64_t take_step(struct faults *f, struct fault_rng *g, enum phase phas
     switch (phase) {
     case PHASE_TAIL:
         ns = fault_draw_log(g, 4 * NS_PER_MS, 64 * NS_PER_MS);
-        for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+        for (unsigned i = 0; i < f->run->cluster->n_services; i++)
             make_late(f, i, but(victim), most_ns, ns);
         return ns;
     case PHASE_ELUDE:
@@ -195,7 +191,7 @@ static uint64_t take_step(struct faults *f, struct fault_rng *g, enum phase phas
             restart(f, g, victim);
         crash_serving(f, g);
         ns = fault_draw_log(g, 40 * NS_PER_MS, most_ns);
-        for (unsigned i = 0; i < SIM_FRONTENDS; i++)
+        for (unsigned i = 0; i < f->run->cluster->n_services; i++)
             make_late(f, i, 1u << other, most_ns, ns);
         return ns;
     case PHASE_FORGET:
@@ -250,7 +246,8 @@ static void step(struct fault_action *a)
 
 bool faults_storm(struct faults *f, struct fault_rng *g)
 {
-    unsigned steps = (unsigned)fault_draw(g, 5, 60);
+    /* A step lasts about a lease, which is long in a managed cluster. */
+    unsigned steps = (unsigned)fault_draw(g, 5, f->run->managed ? 10 : 60);
     fault_say(f, "a storm of %u steps%s", steps, f->storm ? "; there is one already" : "");
     if (f->storm)
         return false;

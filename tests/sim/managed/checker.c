@@ -223,6 +223,7 @@ static void on_row(struct managed *s, const struct member_row *row)
     s->may_have_orphans |= !member->reported && g->membership.label.state == LABEL_DELETED &&
                            membership_has_learner(&row->membership, &row->identity);
     member->reported = true;
+    g->was_complete = g->was_complete || checker_count_existing(s, g) == g->membership.n_voters;
     if ((row->flags & MEMBER_COMPLETE) && !membership_is_later(&g->membership, &row->membership))
         g->n_pins = row->n_pins;
     member->quarantined |= (row->flags & MEMBER_QUARANTINED) != 0;
@@ -287,11 +288,10 @@ static void on_message(struct managed *s, const struct msg *m)
 }
 
 /* A frame's header and body are always sent as one segment. */
-static void on_sent(void *user, const char *host, uint32_t conn, const char *address,
-                    const struct segment *segs, unsigned n)
+static void on_sent(void *user, const char *host, const struct segment *segs, unsigned n)
 {
     static _Alignas(8) uint8_t body[WIRE_BODY_MAX];
-    struct managed *s = user;
+    struct managed *s = ((struct trial *)user)->managed;
     struct wire_header h;
     struct msg m;
     if (n != 1 || segs->len < sizeof h)
@@ -316,5 +316,6 @@ static void on_sent(void *user, const char *host, uint32_t conn, const char *add
 
 void checker_start(struct managed *s)
 {
-    sim_set_tap(s->world, &(struct sim_tap){.sent = on_sent, .user = s});
+    s->trial.checks = checks_new(s->cluster);
+    s->cluster->on_sent = on_sent;
 }
