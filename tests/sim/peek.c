@@ -33,7 +33,7 @@ const struct acceptor *peek_acceptor(const struct machine *n, uint64_t group)
 bool peek_has_quarantined(const struct machine *n)
 {
     for (unsigned i = 0; i < cluster_n_shards(n->cluster); i++)
-        if (!list_empty(&peek_replica(&n->shard_at[i])->quarantined))
+        if (!list_empty(&peek_replica(&n->shard_at[i])->groups->quarantined))
             return true;
     return false;
 }
