@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The declarations that the scrub's files share (docs/internals/resync.md#9-scrub). scrub.c runs
- * the passes, compare.c compares with the peers, and status.c reports the results.
+ * the passes and reports their results, and compare.c compares with the peers.
  */
 #ifndef QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 #define QBD_REPLICA_SCRUB_SCRUB_INTERNAL_H
 
 #include "base/util/bits.h"
-#include "replica/replica_internal.h"
+#include "replica/scrub/scrub.h"
 
 /* Bytes per second, when an operator requests the full rate. */
 #define SCRUB_RATE_NOW (UINT64_C(1) << 30)
@@ -57,11 +57,10 @@ struct scrub_report {
 };
 
 struct scrub_answer {
-    struct peer *peer;
-    uint64_t cookie; /* 0 if the peer was not asked or cannot answer. */
+    struct scrub *scrub;
+    struct peer_request request; /* It is active while the reply is awaited. */
     bool here;
     uint64_t applied, comparable[REGION_CHUNKS / 64];
-    uint32_t next;
     struct chunk_digest chunk[REGION_CHUNKS];
     uint64_t changed_at; /* This field and those below describe a single chunk. */
     uint32_t nblocks;
@@ -94,7 +93,7 @@ struct scrub {
     bool stalled;
     uint64_t stalled_ns;
     /* The current position. */
-    struct list *cursor; /* The element of replica.groups after which the pass continues. */
+    struct list *cursor; /* The element of groups.live after which the pass continues. */
     uint64_t group;      /* 0 if there is none yet, or it was dropped. */
     uint32_t region, next_region;
     struct store_scrub step;
@@ -119,6 +118,8 @@ struct scrub {
 
 /* scrub.c */
 void scrub_schedule(struct scrub *sc, uint64_t at_ns);
+/* Call it before each request to the store. */
+void scrub_step_begins(struct scrub *sc);
 /*
  * Ends the current step. Call it first in each store callback. Returns false if the replica is
  * closing.
@@ -132,5 +133,12 @@ struct replica_group *scrub_group(struct scrub *sc);
 /* replica/scrub/compare.c */
 void scrub_compare_begin(struct scrub *sc);
 void scrub_compare_run(struct scrub *sc);
+/* Ends the requests to the peers. Later replies are dropped. */
+void scrub_stop_waiting(struct scrub *sc);
+
+static inline uint64_t now_ns(const struct scrub *sc)
+{
+    return io_now(sc->replica->reactor);
+}
 
 #endif

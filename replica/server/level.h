@@ -4,15 +4,9 @@
 #ifndef QBD_REPLICA_SERVER_LEVEL_H
 #define QBD_REPLICA_SERVER_LEVEL_H
 
-#include "replica/store/disk/superblock_writer.h"
+#include "replica/group/group.h"
 
-struct replica;
-struct replica_group;
-
-struct level_note {
-    struct superblock_writer_request request;
-    bool writing;
-};
+void level_init(struct replica *r);
 
 /* Returns true if the superblock durably has this level. Otherwise it starts to write the level,
  * if this build supports it. Data of a level may be stored only after this has returned true. */

@@ -2,7 +2,8 @@
 /* Checks the preconditions of a resync (docs/internals/resync.md). An incomplete replica must
  * say so in every vote (Invariant V), and must not act as a source. A source serves data as of
  * an applied position, with the front ends' checksums. */
-#include "replica/replica_internal.h"
+#include "base/util/crc32c.h"
+#include "replica/group/group.h"
 #include "tests/sim/checks/internal.h"
 
 bool ck_is_incomplete(struct ck_view *v)

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica seen from its connections: who is let in, what is refused and in which words, groups,
- * reads, and what the status says of it all. */
+/* Tests a replica through its connections: admission, refusals, groups, reads and the status. */
 #include "tests/lib/replica/replica_harness.h"
 
 #include <errno.h>
 #include <jansson.h>
+#include "base/util/crc32c.h"
+#include "replica/server/read.h"
 
 static struct rr *begin(uint64_t seed)
 {
@@ -299,7 +300,7 @@ static struct rr_probe *written(struct rr *rr)
 
 /* The volume may have grown, and not all replicas have heard of it: whoever proposes an entry, or
  * asks for blocks, knows where it ends (docs/internals/resize.md S1, S2). */
-static void the_group_has_no_end_for_a_replica(void **state)
+static void a_replica_accepts_blocks_beyond_the_volume_size(void **state)
 {
     static const uint64_t block[] = {RR_BLOCKS - 1, 3 * RR_BLOCKS, GROUP_BLOCKS_MAX - 2};
     struct rr *rr = begin(4);
@@ -358,7 +359,7 @@ static struct rr_got *take_block_status(struct rr_probe *p, uint64_t cookie,
 }
 
 /* Under the same rules as a read: not below the watermark, not for a ballot that is over. */
-static void block_status_are_told_as_reads_are_answered(void **state)
+static void block_status_follows_the_rules_of_reads(void **state)
 {
     static const struct status_extent want[] = {
         {10, STATUS_EXTENT_HOLE | STATUS_EXTENT_ZERO},
@@ -489,7 +490,7 @@ static void reads_wait_for_what_was_chosen_or_are_sent_elsewhere(void **state)
     rr_accept(p, 3, rr_entry(rr, 4, 3, 10, 1, 9), 3);
     say_read(p, 3, 63, 10, 1, 4);
     rr_run(rr, 20 * NS_PER_MS);
-    assert_int_equal(rr_group(rr)->n_waiting_reads, 1);
+    assert_int_equal(rr_group(rr)->waiting_reads->n, 1);
     assert_int_equal(take_data(p, 63, DATA_OK)->data[0], 9);
 
     /* A successor comes while it waits: the answer could mix its entries in. */
@@ -542,7 +543,7 @@ static unsigned count_paused(struct rr *rr)
 {
     unsigned n = 0;
     list_for_each(l, &rr->replica->server.callers)
-        n += container_of(l, struct connection, caller.link)->paused;
+        n += container_of(l, struct connection, caller.link)->backlog.paused;
     return n;
 }
 
@@ -570,7 +571,7 @@ static void a_full_log_delays_only_entries(void **state)
     rr_prepare(other, 3, 600 * NS_PER_S);
     rr_open(other, 3, (struct log_pos){0});
     rr_accept(other, 3, rr_entry(rr, 1, 3, 0, 1, 77), 0);
-    while (rr->replica->backlog_bytes < 256u << 10) {
+    while (rr->replica->backlogs->bytes < 256u << 10) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 4, (uint8_t)slot), slot - 1);
         rr_beat(p, 3, slot - 1);
@@ -629,11 +630,11 @@ static void a_successor_frees_the_log(void **state)
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(33, NS_PER_MS, &p);
     uint64_t slot = 0;
-    while (rr->replica->backlog_bytes == 0) {
+    while (rr->replica->backlogs->bytes == 0) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 4, (uint8_t)slot), 0);
         rr_run(rr, 10 * NS_PER_MS);
-        if (rr->replica->backlog_bytes > 0) /* A checkpoint may pack the entries more tightly. */
+        if (rr->replica->backlogs->bytes > 0) /* A checkpoint may pack the entries more tightly. */
             rr_run(rr, 60 * NS_PER_S);
         assert_true(slot < 1000);
     }
@@ -687,18 +688,18 @@ static void commit_numbers_in_the_backlog_make_room(void **state)
     struct rr_probe *p;
     struct rr *rr = with_slow_checkpoints(33, NS_PER_MS, &p);
     uint64_t slot = 0;
-    while (rr->replica->backlog_bytes == 0) {
+    while (rr->replica->backlogs->bytes == 0) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 64, (uint8_t)slot), 0);
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(slot < 100);
     }
     rr_run(rr, 10 * NS_PER_S);
-    assert_true(rr->replica->backlog_bytes > 0);
+    assert_true(rr->replica->backlogs->bytes > 0);
     rr_accept(p, 3, rr_entry(rr, slot + 1, 3, 0, 1, 9), slot);
     while (rr_take(p, MSG_ACCEPTED)->m.u.accepted.through <= slot)
         ;
-    assert_int_equal(rr->replica->backlog_bytes, 0);
+    assert_int_equal(rr->replica->backlogs->bytes, 0);
     rr_free(rr);
 }
 
@@ -708,18 +709,18 @@ static void the_backlog_is_accepted_in_order_when_there_is_room(void **state)
     struct rr *rr = with_slow_checkpoints(17, 3 * NS_PER_S, &p);
     uint64_t slot = 0;
     for (bool backlogged = false; !backlogged || slot % 20;
-         backlogged |= rr->replica->backlog_bytes > 0) {
+         backlogged |= rr->replica->backlogs->bytes > 0) {
         slot++;
         rr_accept(p, 3, rr_entry(rr, slot, 3, slot % 8 * 64, 64, (uint8_t)slot), slot - 1);
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(slot < 100);
     }
     rr_beat(p, 3, slot);
-    for (unsigned i = 0; i < 100 && rr->replica->backlog_bytes > 0; i++) {
+    for (unsigned i = 0; i < 100 && rr->replica->backlogs->bytes > 0; i++) {
         rr_run(rr, NS_PER_S);
         rr_beat(p, 3, slot);
     }
-    assert_int_equal(rr->replica->backlog_bytes, 0);
+    assert_int_equal(rr->replica->backlogs->bytes, 0);
     rr_applied(rr, slot);
     for (uint64_t k = slot - 7; k <= slot; k++) {
         say_read(p, 3, 100 + k, k % 8 * 64, 1, slot);
@@ -739,16 +740,16 @@ static void unanswered_reads_are_forgotten(void **state)
     for (uint64_t i = 0; i < 5; i++)
         say_read(p, 3, 70 + i, 10, 1, 4);
     rr_run(rr, 20 * NS_PER_MS);
-    assert_int_equal(rr_group(rr)->n_waiting_reads, 5);
+    assert_int_equal(rr_group(rr)->waiting_reads->n, 5);
     wire_peer_close(&p->peer);
     rr_run(rr, 2 * NS_PER_S);
-    assert_int_equal(rr_group(rr)->n_waiting_reads, 0);
+    assert_int_equal(rr_group(rr)->waiting_reads->n, 0);
     p = rr_greet(rr, ROLE_FRONTEND);
     rr_open(p, 3, (struct log_pos){.slot = 4, .e = rr_ballot(3)});
     rr_accept(p, 3, rr_entry(rr, 5, 3, 10, 1, 9), 4);
     say_read(p, 3, 80, 10, 1, 5);
     rr_run(rr, 20 * NS_PER_MS);
-    assert_int_equal(rr_group(rr)->n_waiting_reads, 1);
+    assert_int_equal(rr_group(rr)->waiting_reads->n, 1);
     rr_crash(rr, SIM_KILL);
     rr_start_ok(rr);
     rr_free(rr);
@@ -779,7 +780,7 @@ static void fetch_gives_the_entry_that_was_named_only(void **state)
 
 /* ---- life ---- */
 
-static void one_that_cannot_serve_says_why(void **state)
+static void a_replica_that_cannot_start_reports_the_reason(void **state)
 {
     struct rr *rr = rr_new(11);
     rr->listen = "no address";
@@ -877,12 +878,12 @@ int main(void)
         cmocka_unit_test(pending_connections_must_send_hello_first),
         cmocka_unit_test(a_tool_of_another_cluster_gets_the_status_only),
         cmocka_unit_test(messages_for_another_disk_or_role_end_the_connection),
-        cmocka_unit_test(the_group_has_no_end_for_a_replica),
+        cmocka_unit_test(a_replica_accepts_blocks_beyond_the_volume_size),
         cmocka_unit_test(groups_are_created_once_and_stay),
         cmocka_unit_test(a_learners_membership_says_the_size),
         cmocka_unit_test(the_status_says_who_holds_the_volume_and_how_far_it_is),
         cmocka_unit_test(reads_return_the_blocks_with_their_checksums),
-        cmocka_unit_test(block_status_are_told_as_reads_are_answered),
+        cmocka_unit_test(block_status_follows_the_rules_of_reads),
         cmocka_unit_test(caching_answers_without_data),
         cmocka_unit_test(blocks_are_given_to_other_replicas),
         cmocka_unit_test(a_source_that_becomes_incomplete_during_a_read_gives_no_blocks),
@@ -895,7 +896,7 @@ int main(void)
         cmocka_unit_test(the_backlog_is_accepted_in_order_when_there_is_room),
         cmocka_unit_test(unanswered_reads_are_forgotten),
         cmocka_unit_test(fetch_gives_the_entry_that_was_named_only),
-        cmocka_unit_test(one_that_cannot_serve_says_why),
+        cmocka_unit_test(a_replica_that_cannot_start_reports_the_reason),
         cmocka_unit_test(a_failed_log_ends_the_process_before_anything_is_answered),
         cmocka_unit_test(a_failed_replica_only_reports_its_failure),
     };
