@@ -49,9 +49,10 @@ add_test(NAME sim/status COMMAND qbd-sim --scenario status --seeds ${some} --job
 add_test(NAME sim/threads COMMAND qbd-sim --threads --seeds ${some} --jobs 2)
 add_test(NAME sim/beyond_resync COMMAND qbd-sim --beyond --scenario resync --seeds ${some} --jobs 2)
 add_test(NAME sim/managers COMMAND qbd-sim --managers --seeds ${some} --jobs 2)
+add_test(NAME sim/managers_beyond COMMAND qbd-sim --managers --beyond --seeds ${few} --jobs 2)
 add_test(NAME sim/fresh_managers COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:qbd-sim>
   ${CMAKE_SOURCE_DIR} ${fresh} --managers --jobs 2)
-set_tests_properties(sim/managers sim/fresh_managers
+set_tests_properties(sim/managers sim/managers_beyond sim/fresh_managers
   sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore
   sim/full sim/snapshots sim/status sim/threads sim/beyond_resync sim/stamps sim/guests
   PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)

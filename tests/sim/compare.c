@@ -5,7 +5,7 @@
 
 #include "base/util/crc32c.h"
 #include "replica/resync/catchup.h"
-#include "tests/sim/cluster.h"
+#include "tests/sim/peek.h"
 
 #define COMPARE_TRIES 20u
 
@@ -135,7 +135,7 @@ static const char *read_range(struct machine *n, const struct store_read *what,
     for (unsigned tries = 0; tries < 60; tries++) {
         *im = (struct range_read){.read = *what};
         im->read.fn = on_blocks;
-        store_read(n->replica->store, &im->read);
+        store_read(peek_store(machine_shard_of(n, what->group)), &im->read);
         if (!sim_run_until(c->world, range_is_read, im, 60 * NS_PER_S))
             return "a store did not answer a read within a minute";
         if (im->read.err != -EBADMSG)

@@ -118,7 +118,7 @@ static void check_liveness(struct trial *r)
     if (wrong)
         cluster_fail(c, "replicas differ: %s", wrong);
     checks_audit(r->checks);
-    wrong = c->broken ? NULL : alter_and_scrub(r);
+    wrong = c->broken ? NULL : alter_and_scrub(r, &c->members);
     if (wrong)
         cluster_fail(c, "scrub: %s", wrong);
 }

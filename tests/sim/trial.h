@@ -86,7 +86,7 @@ void workload_free(struct trial *r);
 /* ---- alter.c: at the end of a run ---- */
 
 /* NULL, or what is wrong. */
-const char *alter_and_scrub(struct trial *r);
+const char *alter_and_scrub(struct trial *r, const struct membership *members);
 
 /* ---- faults.c ---- */
 

@@ -260,7 +260,8 @@ void checks_state_lost(struct checks *ck, unsigned node, const char *how)
 bool checks_is_damaged(struct checks *ck, unsigned node)
 {
     const struct machine *n = &ck->cluster->node[node];
-    const struct ck_disk *disk = ck->disk[node][n->shard];
+    const struct ck_disk *disk =
+        ck->disk[node][machine_shard_of(n, ck->cluster->focus.group) - n->shard_at];
     return disk && disk->number == n->disks && disk->damaged;
 }
 

@@ -8,6 +8,7 @@
 #include "replica/scrub/scrub_internal.h"
 #include "replica/store/store_internal.h"
 #include "tests/sim/checks/image.h"
+#include "tests/sim/peek.h"
 #include "tests/sim/trial.h"
 
 #define LOOK_NS (250 * NS_PER_MS)
@@ -17,17 +18,22 @@ struct altered {
     struct trial *run;
     struct machine *node;
     uint64_t block;
-    uint32_t crc; /* the wrong one */
+    uint32_t right_crc, wrong_crc;
 };
+
+static struct replica *replica_of(const struct machine *n)
+{
+    return peek_replica(machine_shard_of(n, n->cluster->focus.group));
+}
 
 static struct store *store_of(const struct machine *n)
 {
-    return n->replica->store;
+    return replica_of(n)->store;
 }
 
 static const struct group *group_of(const struct machine *n)
 {
-    return groups_find(&store_of(n)->groups, SIM_GROUP);
+    return groups_find(&store_of(n)->groups, n->cluster->focus.group);
 }
 
 /* Returns the page that `to` points to if it is in memory and intact, or NULL. */
@@ -65,13 +71,15 @@ static bool alter_block(struct altered *a, uint64_t block)
     uint64_t off;
     if (!p || p->state != POINTER_DATA || is_changed_or_bad(a->node, block))
         return false;
-    struct sim_disk *d = image_locate(main_shard(a->node), p->place, &off);
+    struct sim_disk *d =
+        image_locate(machine_shard_of(a->node, a->run->cluster->focus.group), p->place, &off);
     sim_disk_peek(d, off, data, sizeof data);
     if (crc32c(data, sizeof data) != p->crc)
         return false; /* rotten already */
     data[0] ^= 1;
     sim_disk_poke(d, off, data, sizeof data);
-    a->crc = p->crc = crc32c(data, sizeof data);
+    a->right_crc = p->crc;
+    a->wrong_crc = p->crc = crc32c(data, sizeof data);
     a->block = block;
     return true;
 }
@@ -92,7 +100,7 @@ static bool alter_any(struct altered *a)
 static bool is_not_reading(void *user)
 {
     const struct altered *a = user;
-    return a->run->cluster->broken || !a->node->ready || !a->node->replica->scrub->busy;
+    return a->run->cluster->broken || !a->node->ready || !replica_of(a->node)->scrub->busy;
 }
 
 /* A read returns the altered data as long as its checksum is in the map, so it does not help the
@@ -100,10 +108,11 @@ static bool is_not_reading(void *user)
 static const char *await_repair(struct altered *a)
 {
     struct cluster *c = a->run->cluster;
-    const struct store_read what = {.group = SIM_GROUP, .block = a->block, .nblocks = 1}, *read;
-    uint32_t crc = a->crc;
+    const struct store_read what = {.group = c->focus.group, .block = a->block, .nblocks = 1},
+                            *read;
+    uint32_t crc = a->wrong_crc;
     const char *wrong = NULL;
-    for (uint64_t ns = 0; crc == a->crc && !wrong && !c->broken; ns += LOOK_NS) {
+    for (uint64_t ns = 0; crc == a->wrong_crc && !wrong && !c->broken; ns += LOOK_NS) {
         if (ns > HEAL_NS)
             return "a block was changed under a good checksum, and no scrub finds it";
         sim_run_for(c->world, LOOK_NS);
@@ -112,7 +121,7 @@ static const char *await_repair(struct altered *a)
         wrong = cluster_read(a->node, &what, &read);
         crc = read->crc[0];
     }
-    return wrong;
+    return wrong || c->broken || crc == a->right_crc ? wrong : "the repaired block has other data";
 }
 
 /* A damaged peer might repair its block from this replica, and give the altered data a majority. */
@@ -124,19 +133,25 @@ static bool others_are_damaged(const struct trial *r, const struct machine *n)
     return damaged;
 }
 
-const char *alter_and_scrub(struct trial *r)
+static bool is_running_voter(const struct machine *n, const struct membership *members)
+{
+    const struct acceptor *a = n->ready ? peek_acceptor(n, n->cluster->focus.group) : NULL;
+    return a && membership_has_voter(members, &a->identity);
+}
+
+const char *alter_and_scrub(struct trial *r, const struct membership *members)
 {
     struct cluster *c = r->cluster;
     if (r->scale.sizes.scrub_bytes_per_s == 0 || r->options->beyond || c->broken)
         return NULL;
-    for (unsigned i = 0; i < c->members.n_voters; i++) {
-        const struct machine *n = cluster_node_of(c, &c->members.voter[i]);
-        if (!n || !n->ready)
-            return NULL; /* two of three have no majority against each other */
-    }
+    unsigned n_running = 0;
+    for (unsigned i = 0; i < c->n_nodes; i++)
+        n_running += is_running_voter(&c->node[i], members);
+    if (n_running < members->n_voters)
+        return NULL; /* Two different copies cannot outvote each other. */
     for (unsigned i = 0; i < c->n_nodes; i++) {
         struct altered a = {.run = r, .node = &c->node[i]};
-        if (!a.node->ready || a.node->io_failed || !cluster_votes(&c->members, a.node) ||
+        if (!is_running_voter(a.node, members) || a.node->io_failed ||
             others_are_damaged(r, a.node))
             continue;
         checks_end(r->checks); /* The following damage is intended. */
@@ -145,7 +160,7 @@ const char *alter_and_scrub(struct trial *r)
             continue;
         MARK("operator: a block changes under a good checksum");
         const char *wrong = await_repair(&a);
-        return wrong || c->broken ? wrong : cluster_compare_replicas(c);
+        return wrong || c->broken || r->managed ? wrong : cluster_compare_replicas(c);
     }
     return NULL;
 }

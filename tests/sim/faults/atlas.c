@@ -28,7 +28,7 @@ struct machine *atlas_choose(struct atlas *a, struct fault_rng *g)
         return NULL;
     if (c->sizes.managed && !atlas_damaged_node(a))
         a->victim = c->focus.replica[any];
-    struct machine *n = &c->node[a->beyond ? any : a->victim];
+    struct machine *n = &c->node[a->beyond ? c->focus.replica[any] : a->victim];
     return n->formatting || n->replaced || n->absent || a->damage[n->index] & DAMAGE_STATE ? NULL
                                                                                            : n;
 }

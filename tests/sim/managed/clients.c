@@ -136,7 +136,8 @@ static void on_replied(struct nbd_client *nbd, struct nbd_io *io)
     unsigned first = (unsigned)(io->offset / BLOCK_SIZE);
     if (io->error) {
         bool is_full = io->error == NBD_ENOSPC && c->sim->trial.may_be_full;
-        if (!is_full && io->error != NBD_ESHUTDOWN &&
+        bool is_lost = io->error == NBD_EIO && c->sim->trial.may_be_unreadable;
+        if (!is_full && !is_lost && io->error != NBD_ESHUTDOWN &&
             checker_must_survive(c->sim, c->volume->group))
             fail_block(c, first, strerror((int)io->error));
     } else if (io->type == NBD_CMD_WRITE) {
@@ -311,6 +312,6 @@ void clients_verify(struct managed *s, struct user_volume *v)
         managed_wait(s, &c->verified, 20 * NS_PER_S);
         clients_stop(s);
     }
-    if (!c->verified)
+    if (!c->verified && !s->options->beyond)
         fail_block(c, 0, "the status is ok, but the volume cannot be read");
 }

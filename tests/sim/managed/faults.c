@@ -335,7 +335,8 @@ void managed_data_faults(struct managed *s)
 
 void managed_faults_start(struct managed *s)
 {
-    s->cluster->may_damage = may_damage;
+    s->cluster->beyond = s->options->beyond;
+    s->cluster->may_damage = s->options->beyond ? NULL : may_damage;
     faults_start(&s->trial);
 }
 

@@ -95,7 +95,7 @@ static void start_guests(struct managed *s)
 
 static void found_cluster(struct managed *s)
 {
-    bool has_guests = s->options->seed % 4 == 1;
+    bool has_guests = s->options->seed % 4 == 1 && !s->options->beyond;
     daemons_start(s, has_guests);
     if (!operator_ask(s, json_object(), "POST /v1/catalog"))
         managed_fail(s, "the catalog cannot be founded");
@@ -232,6 +232,26 @@ static bool has_lost_a_new_volume(struct managed *s)
     return false;
 }
 
+static void alter_a_volume(struct managed *s)
+{
+    for (const struct user_volume *v = s->volume; v < s->volume + s->n_volumes; v++) {
+        if (!v->group || v->n_deletes > 0 || !checker_must_survive(s, v->group))
+            continue;
+        s->cluster->focus.group = v->group->id;
+        const char *wrong = alter_and_scrub(&s->trial, &v->group->membership);
+        if (wrong)
+            managed_fail(s, "scrub: %s", wrong);
+        return;
+    }
+}
+
+static void verify_volumes(struct managed *s)
+{
+    for (struct user_volume *v = s->volume; v < s->volume + s->n_volumes; v++)
+        if (!s->cluster->broken && v->group && v->n_deletes == 0)
+            clients_verify(s, v);
+}
+
 static void finish(struct managed *s)
 {
     uint64_t began = sim_now(s->world);
@@ -242,6 +262,10 @@ static void finish(struct managed *s)
     clients_stop(s);
     sim_at(s->world, began + KEEPALIVE_NS, keepalive, s);
     managed_wait(s, NULL, max_u64(s->delays_end_ns, began) - began);
+    if (s->options->beyond) {
+        verify_volumes(s); /* Reads may fail or wait, but must not return wrong data. */
+        return;
+    }
     guests_finish(&s->trial);
     while (wrong && !s->cluster->broken) {
         managed_wait(s, NULL, 2 * NS_PER_S + (sim_now(s->world) - began) / 4);
@@ -257,12 +281,11 @@ static void finish(struct managed *s)
         managed_fail(s, "the cluster does not heal: %s", wrong);
     }
     s->result->longest_wait_ns = sim_now(s->world) - began;
-    for (struct user_volume *v = s->volume; v < s->volume + s->n_volumes; v++)
-        if (!s->cluster->broken && v->group && v->n_deletes == 0)
-            clients_verify(s, v);
+    verify_volumes(s);
     if (s->family)
         family_check_end(s);
     checks_audit(s->trial.checks);
+    alter_a_volume(s);
 }
 
 void run_managed_seed(const struct run_options *o, struct run_result *ret)
@@ -277,7 +300,7 @@ void run_managed_seed(const struct run_options *o, struct run_result *ret)
     draw_scale(s);
     faults_draw(&s->trial);
     clients_start(s);
-    if (o->seed % 2 == 0)
+    if (o->seed % 2 == 0 && !o->beyond)
         family_start(s);
     found_cluster(s);
     managed_faults_start(s);
