@@ -13,7 +13,7 @@
 static struct manager_timing with_defaults(struct manager_timing t)
 {
     return (struct manager_timing){.poll_ns = t.poll_ns ? t.poll_ns : NS_PER_S,
-                                   .order_ns = t.order_ns ? t.order_ns : 10 * NS_PER_S,
+                                   .command_ns = t.command_ns ? t.command_ns : 10 * NS_PER_S,
                                    .request_ns = t.request_ns ? t.request_ns : 20 * NS_PER_S,
                                    .reopen_ns = t.reopen_ns ? t.reopen_ns : 60 * NS_PER_S,
                                    .stamps_ns = t.stamps_ns ? t.stamps_ns : 600 * NS_PER_S};

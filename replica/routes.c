@@ -36,7 +36,7 @@ static bool needs_storage(const struct msg *m)
 {
     return m->type == MSG_CREATE || m->type == MSG_RECOVER || m->type == MSG_PREPARE ||
            m->type == MSG_OPEN || m->type == MSG_ACCEPT || m->type == MSG_BEAT ||
-           m->type == MSG_FORCE || m->type == MSG_MEMBER_ORDER;
+           m->type == MSG_FORCE || m->type == MSG_MEMBER_COMMAND;
 }
 
 static void on_probe(struct caller *c, const struct msg *m)
@@ -172,7 +172,7 @@ static const struct server_route routes[] = {
     [MSG_CRCS] = {FROM_REPLICA, serve_crcs},
     [MSG_HISTORY] = {FROM_REPLICA, on_history},
     [MSG_CREATE] = {FROM_MANAGER, replica_create_group},
-    [MSG_MEMBER_ORDER] = {FROM_MANAGER, drop_on_request},
+    [MSG_MEMBER_COMMAND] = {FROM_MANAGER, drop_on_request},
     [MSG_RECOVER] = {FROM_TOOL, replica_recover_group},
     [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, serve_status},
     [MSG_SCRUB] = {FROM_MANAGER | FROM_TOOL, serve_scrub},

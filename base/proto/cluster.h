@@ -168,39 +168,39 @@ struct find_reply {
     struct found_group found[];
 };
 
-/* ---- ORDER: a manager asks a front end to open the message's group, or to change it ---- */
+/* ---- COMMAND: a manager asks a front end to open the message's group, or to change it ---- */
 
-enum order_verb {
+enum command_verb {
     /* Holds the volume for a while even without clients. `membership` says where its members are.
      * The reply follows when the front end serves, or knows why it cannot. */
-    ORDER_OPEN = 1,
+    COMMAND_OPEN = 1,
     /* A compare-and-swap on a volume that the front end holds. `membership` is the wanted state.
      * Its slot and label.recoveries must be those of the committed membership. */
-    ORDER_CHANGE = 2,
+    COMMAND_CHANGE = 2,
 };
 
-enum order_flag {
-    ORDER_FORCE = 1, /* Change the token although writers are connected. */
+enum command_flag {
+    COMMAND_FORCE = 1, /* Change the token although writers are connected. */
 };
 
-struct order {
-    uint32_t verb;  /* enum order_verb */
-    uint32_t flags; /* enum order_flag */
+struct command {
+    uint32_t verb;  /* enum command_verb */
+    uint32_t flags; /* enum command_flag */
     struct membership membership;
-    /* For ORDER_CHANGE. The holder sets table_version, rollback_from and rollback_state. */
+    /* For COMMAND_CHANGE. The holder sets table_version, rollback_from and rollback_state. */
     struct table_change table_change;
 };
 
-struct order_reply {
+struct command_reply {
     /* 0 or an errno:
-     * - ESTALE: the committed membership is not the one that the order names.
+     * - ESTALE: the committed membership is not the one that the command names.
      * - EREMOTE: the front end `holder` holds the volume.
      * - ENOTCONN: this front end does not serve the volume.
      * - EUSERS: connected clients prevent the change.
      * - EEXIST, ENOENT, EMLINK, EDQUOT: see table_check(). EMLINK also refuses the deletion of a
      *   volume that has pins, and the flattening of a clone that has snapshots.
      * - EINPROGRESS: a flatten or a rollback prevents the change.
-     * - EAGAIN, EBUSY: the order may succeed later.
+     * - EAGAIN, EBUSY: the command may succeed later.
      * - ETIMEDOUT: the outcome is unknown. After every other error, the membership is unchanged. */
     int32_t error;
     /* The progress of the label's job at this holder. A new holder begins at 0, and quickly passes
@@ -214,7 +214,7 @@ struct order_reply {
     struct membership membership;
 };
 
-/* ---- MEMBER_ORDER: a manager asks a disk to remove its member of the message's group ---- */
+/* ---- MEMBER_COMMAND: a manager asks a disk to remove its member of the message's group ---- */
 
 enum member_verb {
     MEMBER_DROP = 1,
@@ -222,9 +222,9 @@ enum member_verb {
     MEMBER_QUARANTINE = 3,
 };
 
-/* The order succeeds without effect if the disk has no member with this identity. It is refused
+/* The command succeeds without effect if the disk has no member with this identity. It is refused
  * with ESTALE if the member's count of recoveries differs. */
-struct member_order {
+struct member_command {
     uint32_t verb; /* enum member_verb */
     uint32_t recoveries;
     struct uuid identity;

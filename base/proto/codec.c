@@ -171,9 +171,9 @@ static const struct codec codecs[] = {
     [MSG_INVENTORY_REPLY] = {"INVENTORY_REPLY", LIST(inventory_reply)},
     [MSG_FIND] = {"FIND", STRUCT(find_request)},
     [MSG_FOUND] = {"FOUND", LIST(find_reply)},
-    [MSG_ORDER] = {"ORDER", STRUCT(order)},
-    [MSG_ORDER_REPLY] = {"ORDER_REPLY", STRUCT(order_reply)},
-    [MSG_MEMBER_ORDER] = {"MEMBER_ORDER", STRUCT(member_order)},
+    [MSG_COMMAND] = {"COMMAND", STRUCT(command)},
+    [MSG_COMMAND_REPLY] = {"COMMAND_REPLY", STRUCT(command_reply)},
+    [MSG_MEMBER_COMMAND] = {"MEMBER_COMMAND", STRUCT(member_command)},
 };
 
 const char *wire_type_name(uint16_t type)

@@ -104,9 +104,9 @@ WIRE_CODEC(inventory_request);
 WIRE_CODEC(inventory_reply);
 WIRE_CODEC(find_request);
 WIRE_CODEC(find_reply);
-WIRE_CODEC(order);
-WIRE_CODEC(order_reply);
-WIRE_CODEC(member_order);
+WIRE_CODEC(command);
+WIRE_CODEC(command_reply);
+WIRE_CODEC(member_command);
 
 /* base/proto/codec_admin.c */
 WIRE_CODEC(recover);

@@ -158,53 +158,54 @@ const char *wire_decode_find_reply(const struct body *b, struct msg *m)
     return NULL;
 }
 
-/* ---- orders ---- */
+/* ---- commands ---- */
 
-size_t wire_encode_order(const struct msg *m, uint8_t *to)
+size_t wire_encode_command(const struct msg *m, uint8_t *to)
 {
-    assert(membership_is_valid(&m->u.order->membership));
-    return put(to, m->u.order, sizeof *m->u.order);
+    assert(membership_is_valid(&m->u.command->membership));
+    return put(to, m->u.command, sizeof *m->u.command);
 }
 
-const char *wire_decode_order(const struct body *b, struct msg *m)
+const char *wire_decode_command(const struct body *b, struct msg *m)
 {
-    const struct order *w = m->u.order = (const void *)b->p;
-    if (w->verb < ORDER_OPEN || w->verb > ORDER_CHANGE || (w->flags & ~(uint32_t)ORDER_FORCE) ||
-        !membership_is_valid(&w->membership) || !table_change_is_valid(&w->table_change))
-        return "an ORDER with an unknown verb, an invalid membership or an invalid change";
+    const struct command *w = m->u.command = (const void *)b->p;
+    if (w->verb < COMMAND_OPEN || w->verb > COMMAND_CHANGE ||
+        (w->flags & ~(uint32_t)COMMAND_FORCE) || !membership_is_valid(&w->membership) ||
+        !table_change_is_valid(&w->table_change))
+        return "a COMMAND with an unknown verb, an invalid membership or an invalid change";
     return NULL;
 }
 
-size_t wire_encode_order_reply(const struct msg *m, uint8_t *to)
+size_t wire_encode_command_reply(const struct msg *m, uint8_t *to)
 {
-    struct order_reply w = *m->u.order_reply;
+    struct command_reply w = *m->u.command_reply;
     TEXT_SET(w.text, w.text);
     TEXT_SET(w.holder, w.holder);
     return put(to, &w, sizeof w);
 }
 
-const char *wire_decode_order_reply(const struct body *b, struct msg *m)
+const char *wire_decode_command_reply(const struct body *b, struct msg *m)
 {
-    const struct order_reply *w = m->u.order_reply = (const void *)b->p;
+    const struct command_reply *w = m->u.command_reply = (const void *)b->p;
     if (w->error < 0 || w->error > 4095 || w->job_error < 0 || w->job_error > 4095 ||
         w->job_done_bytes > w->job_total_bytes || !text_is_canonical(w->text, sizeof w->text) ||
         !TEXT_IS_ASCII(w->holder))
-        return "a malformed ORDER_REPLY";
+        return "a malformed COMMAND_REPLY";
     if (!membership_is_valid(&w->membership) &&
         (w->error == 0 || !bytes_are_zero(&w->membership, sizeof w->membership)))
-        return "an ORDER_REPLY with an invalid membership";
+        return "a COMMAND_REPLY with an invalid membership";
     return NULL;
 }
 
-size_t wire_encode_member_order(const struct msg *m, uint8_t *to)
+size_t wire_encode_member_command(const struct msg *m, uint8_t *to)
 {
-    return put(to, m->u.member_order, sizeof *m->u.member_order);
+    return put(to, m->u.member_command, sizeof *m->u.member_command);
 }
 
-const char *wire_decode_member_order(const struct body *b, struct msg *m)
+const char *wire_decode_member_command(const struct body *b, struct msg *m)
 {
-    const struct member_order *w = m->u.member_order = (const void *)b->p;
+    const struct member_command *w = m->u.member_command = (const void *)b->p;
     if (w->verb < MEMBER_DROP || w->verb > MEMBER_QUARANTINE || uuid_is_zero(&w->identity))
-        return "a malformed MEMBER_ORDER";
+        return "a malformed MEMBER_COMMAND";
     return NULL;
 }

@@ -71,7 +71,7 @@ enum msg_type {
     MSG_CREATED,
     MSG_STATUS, /* with a group other than 0, a replica lists only that group */
     MSG_STATUS_REPLY,
-    MSG_DONE = 86, /* answers SCRUB, RECOVER and MEMBER_ORDER */
+    MSG_DONE = 86, /* answers SCRUB, RECOVER and MEMBER_COMMAND */
     MSG_SCRUB,     /* starts a scrub pass of this group, or of all groups if the group is 0 */
     /* The last resort: makes this replica the only voter and its log the group's log.
      * ballot.proposer is any fresh ID. The reply is DONE. */
@@ -83,9 +83,9 @@ enum msg_type {
     MSG_INVENTORY_REPLY,
     MSG_FIND,
     MSG_FOUND,
-    MSG_ORDER,
-    MSG_ORDER_REPLY,
-    MSG_MEMBER_ORDER, /* the reply is DONE */
+    MSG_COMMAND,
+    MSG_COMMAND_REPLY,
+    MSG_MEMBER_COMMAND, /* the reply is DONE */
 };
 
 #define DONE_TEXT_BYTES 240u
@@ -597,9 +597,9 @@ struct msg {
         const struct inventory_reply *inventory_reply;
         const struct find_request *find;
         const struct find_reply *found;
-        const struct order *order;
-        const struct order_reply *order_reply;
-        const struct member_order *member_order;
+        const struct command *command;
+        const struct command_reply *command_reply;
+        const struct member_command *member_command;
     } u;
 };
 /* Messages are zeroed and copied for each write, so large bodies must be pointers. */

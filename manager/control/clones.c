@@ -112,9 +112,9 @@ bool clones_release_first(struct change *c, const struct snapshot_row *only)
     return false;
 }
 
-/* ---- orders to an origin ---- */
+/* ---- commands to an origin ---- */
 
-/* An origin has at most one of these orders. With TABLE_KEEP, the order deletes the origin. */
+/* An origin has at most one of these commands. With TABLE_KEEP, the command deletes the origin. */
 struct upkeep {
     struct change change;
     struct managed_volume *origin;
@@ -165,8 +165,8 @@ static void on_upkeep_done(struct change *c, int err)
 }
 
 /* The caller, `v`, is checked again, because this is only one attempt and it may have to wait. */
-static void order_origin(struct managed_volume *v, struct managed_volume *origin,
-                         struct table_change wanted)
+static void command_origin(struct managed_volume *v, struct managed_volume *origin,
+                           struct table_change wanted)
 {
     struct manager *m = v->manager;
     managed_wake(v, m->timing.poll_ns);
@@ -188,9 +188,9 @@ static void release_base(struct managed_volume *v, struct managed_volume *origin
     if (origin ? rule_volume_is_deleted(origin) : rule_all_disks_reported(&v->first))
         forget_origin(v);
     else if (origin)
-        order_origin(v, origin, (struct table_change){.verb = TABLE_UNPIN, .clone = v->id});
+        command_origin(v, origin, (struct table_change){.verb = TABLE_UNPIN, .clone = v->id});
     else
-        managed_wake(v, v->manager->timing.order_ns);
+        managed_wake(v, v->manager->timing.command_ns);
 }
 
 static void keep_base(struct managed_volume *v, struct managed_volume *origin)
@@ -198,7 +198,7 @@ static void keep_base(struct managed_volume *v, struct managed_volume *origin)
     const struct clone_base *base = &managed_label(v)->base;
     if (managed_record(v) && managed_recorded_origin(v) != base->group &&
         managed_update_record(v, json_pack("{ss}", "base", group_key(base->group).text)) < 0)
-        managed_wake(v, v->manager->timing.order_ns);
+        managed_wake(v, v->manager->timing.command_ns);
     if (!origin)
         return;
     if (!origin->is_origin)
@@ -208,8 +208,8 @@ static void keep_base(struct managed_volume *v, struct managed_volume *origin)
     if (managed_knows_snapshots(origin) && managed_is_wanted(origin) &&
         !managed_is_hidden(origin) && lacks_pin(v, origin) && row && row->state == SNAPSHOT_LIVE &&
         rule_has_majority(&v->first, 0)) {
-        order_origin(v, origin,
-                     (struct table_change){.verb = TABLE_PIN, .id = row->ref.id, .clone = v->id});
+        command_origin(v, origin,
+                       (struct table_change){.verb = TABLE_PIN, .id = row->ref.id, .clone = v->id});
     }
 }
 
@@ -227,13 +227,13 @@ static void finish_deletion(struct managed_volume *v)
 {
     if (!has_clones(v, NULL)) {
         MARK("manager: a deferred deletion is finished");
-        order_origin(v, v, (struct table_change){.verb = TABLE_KEEP});
+        command_origin(v, v, (struct table_change){.verb = TABLE_KEEP});
         return;
     }
     for (unsigned i = 0; i < table_n_rows(v->snapshots); i++) {
         const struct snapshot_row *row = &v->snapshots->row[i];
         if (row->state == SNAPSHOT_LIVE && !has_clones(v, row)) {
-            order_origin(v, v, (struct table_change){.verb = TABLE_DELETE, .id = row->ref.id});
+            command_origin(v, v, (struct table_change){.verb = TABLE_DELETE, .id = row->ref.id});
             return;
         }
     }
@@ -248,7 +248,7 @@ static void tend_origin(struct managed_volume *v)
     for (unsigned i = 0; i < table_n_pins(v->snapshots); i++) {
         uint64_t clone = table_pins(v->snapshots)[i].clone;
         if (pin_is_spare(managed_peek(v->manager, clone))) {
-            order_origin(v, v, (struct table_change){.verb = TABLE_UNPIN, .clone = clone});
+            command_origin(v, v, (struct table_change){.verb = TABLE_UNPIN, .clone = clone});
             return;
         }
     }

@@ -19,9 +19,9 @@
 #include "base/util/why.h"
 
 #define RETRY_MIN_NS (10 * NS_PER_MS)
-/* These limits keep a returning disk from causing thousands of orders at once. */
+/* These limits keep a returning disk from causing thousands of commands at once. */
 #define BACKGROUND_OPENS_PER_POLL 32u
-#define MEMBER_ORDERS_MAX 64u
+#define MEMBER_COMMANDS_MAX 64u
 
 /* A request for the snapshot table of a volume. The owner sets the first two fields. */
 struct snapshots_query {
@@ -54,10 +54,10 @@ struct managed_group {
     /* When this leader last saw or caused a change that can add members. Only a listing after this
      * time shows that a member is missing. */
     uint64_t settled_ns;
-    uint64_t ordered_ns; /* When a disk last answered an order to remove a member. */
+    uint64_t ordered_ns; /* When a disk last answered a command to remove a member. */
     uint64_t retry_ns;   /* After a failure, background work waits until this time. */
     struct list changes; /* Only the first one is active. */
-    unsigned n_creates, n_member_orders; /* In flight. */
+    unsigned n_creates, n_member_commands; /* In flight. */
     /* The planner's view of a closed, healthy group is reused until this time or any change. */
     uint64_t surveyed_until_ns;
     struct plan_group surveyed;
@@ -75,7 +75,7 @@ struct managed_volume {
     unsigned n_jobs; /* The API requests that work on the volume. */
     struct {
         char name[NAME_MAX_BYTES];
-        uint64_t opened_ns;   /* When it last answered an order, or 0. */
+        uint64_t opened_ns;   /* When it last answered a command, or 0. */
         uint64_t unleased_ns; /* Since when a majority answers and grants no lease, or 0. */
         unsigned n_failures;  /* Selects another front end after each failed attempt to open. */
     } holder;
@@ -85,7 +85,7 @@ struct managed_volume {
     uint32_t snapshots_recoveries;
     struct snapshots_query fetch;
     bool is_origin;               /* It has had a pin or a clone during this term. */
-    bool has_upkeep;              /* An order of clones.c is under way. */
+    bool has_upkeep;              /* A command of clones.c is under way. */
     uint64_t fetch_ns, upkeep_ns; /* After a failure, the next attempt waits until this time. */
     struct {
         uint64_t done_bytes, total_bytes;
@@ -116,7 +116,7 @@ struct term {
     uint32_t n_disks;
     uint64_t book_digest;
     bool nodes_changed;
-    unsigned n_opens, n_member_orders;
+    unsigned n_opens, n_member_commands;
     uint64_t n_learners_created; /* For volumes, and not for the catalog. */
 
     uint64_t planned_ns;
@@ -233,7 +233,7 @@ struct requested_move {
 };
 
 void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id);
-void group_cancel_orders(struct managed_group *g);
+void group_cancel_commands(struct managed_group *g);
 /* Like managed_next(), for the groups of all volumes. */
 struct managed_group *groups_next(const struct manager *m, uint32_t *cursor);
 /* Takes a committed membership, if it is later than the known one. */
@@ -308,7 +308,7 @@ void snapshots_query_start(struct snapshots_query *q, const struct managed_volum
 /* Ends a query without calling `done`. Does nothing unless the query is under way. */
 void snapshots_query_cancel(struct snapshots_query *q);
 
-/* ---- order.c: orders to holders ---- */
+/* ---- command.c: commands to holders ---- */
 
 /* A compare-and-swap of a group's membership. The owner sets the fields up to `user`. */
 struct change {
@@ -319,15 +319,15 @@ struct change {
     void (*done)(struct change *c, int err);
     bool requested; /* An operator or a client asks. The change is tried until it is canceled. */
     bool needs_snapshots; /* `edit` is called only while managed_knows_snapshots() is true. */
-    uint32_t flags;       /* enum order_flag */
+    uint32_t flags;       /* enum command_flag */
     void *user;
 
-    /* `edit` may set these fields, which are zero before each call. After the order of a prelude
+    /* `edit` may set these fields, which are zero before each call. After the command of a prelude
      * has succeeded, `edit` is called again. */
     struct table_change table_change;
     bool is_prelude;
 
-    bool in_doubt; /* An order was sent, and may still take effect. */
+    bool in_doubt; /* A command was sent, and may still take effect. */
     struct why why;
     struct managed_group *group; /* NULL unless the change is under way. */
     /* Private: */
@@ -335,7 +335,7 @@ struct change {
     struct timer timer;
     struct snapshots_query query;
     struct node frontend;
-    enum order_verb verb;
+    enum command_verb verb;
     uint64_t started_ns;
     bool was_in_doubt;
 };
@@ -349,19 +349,19 @@ int change_refuse(struct change *c, int err, const char *format, ...) PRINTF_LIK
  * `wanted` is NULL, it only has the volume opened. */
 void change_in_background(struct managed_group *g, const struct membership *wanted);
 
-/* ---- members.c: orders to disks ---- */
+/* ---- members.c: commands to disks ---- */
 
 uint64_t draw_group_id(struct manager *m);
 uint64_t draw_token(struct manager *m);
 struct uuid draw_member_identity(struct manager *m, const struct uuid *disk);
 void member_send_create(struct manager *m, uint64_t group, const struct membership *membership,
                         const struct uuid *member, rpc_done_fn *done, void *user);
-/* Returns the result of a CREATE or a MEMBER_ORDER, as 0 or -errno. */
+/* Returns the result of a CREATE or a MEMBER_COMMAND, as 0 or -errno. */
 int member_result(const struct rpc_result *result);
 void member_create_learner(struct managed_group *g, const struct membership *committed,
                            const struct uuid *learner);
-void member_order(struct managed_group *g, const struct inventory_member *member,
-                  enum member_verb verb);
+void member_command(struct managed_group *g, const struct inventory_member *member,
+                    enum member_verb verb);
 
 /* ---- reconcile.c ---- */
 

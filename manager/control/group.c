@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The leader's knowledge of one group: its membership, its move and its orders in flight. */
+/* The leader's knowledge of one group: its membership, its move and its commands in flight. */
 #include "manager/control/control.h"
 
 void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id)
@@ -9,14 +9,14 @@ void group_init(struct managed_group *g, struct managed_volume *v, uint64_t id)
     list_init(&g->changes);
 }
 
-void group_cancel_orders(struct managed_group *g)
+void group_cancel_commands(struct managed_group *g)
 {
     while (!list_empty(&g->changes)) {
         struct change *c = container_of(g->changes.next, struct change, link);
         change_cancel(c);
         c->done(c, -ECANCELED);
     }
-    if (g->n_creates || g->n_member_orders)
+    if (g->n_creates || g->n_member_commands)
         rpc_cancel(g->manager->rpc, g);
 }
 
@@ -55,14 +55,14 @@ void group_follow_reports(struct managed_group *g)
     const struct inventory_group *reports = group_reports(g);
     if (!reports || memcmp(&g->membership, &reports->membership, sizeof reports->membership) == 0)
         return;
-    if (!g->confirmed && manager_now(m) - g->settled_ns > m->timing.order_ns)
+    if (!g->confirmed && manager_now(m) - g->settled_ns > m->timing.command_ns)
         g->membership.n_voters = 0;
     group_learn(g, &reports->membership);
 }
 
 bool group_is_busy(const struct managed_group *g)
 {
-    return g->volume->n_jobs || g->n_creates || g->n_member_orders || !list_empty(&g->changes);
+    return g->volume->n_jobs || g->n_creates || g->n_member_commands || !list_empty(&g->changes);
 }
 
 bool group_votes_on(const struct managed_group *g, const struct uuid *disk)

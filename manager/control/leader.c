@@ -171,7 +171,7 @@ static bool term_is_over(const struct manager *m, const struct inventory_group *
         g->membership.label.recoveries > term->recoveries)
         return true;
     return term->catalog && !volume_has_lease(term->volume) &&
-           (volume_holder(term->volume) || manager_now(m) - term->leased_ns > m->timing.order_ns);
+           (volume_holder(term->volume) || manager_now(m) - term->leased_ns > m->timing.command_ns);
 }
 
 static void follow_catalog(struct manager *m)

@@ -54,7 +54,7 @@ struct managed_volume *managed_find(struct manager *m, uint64_t id)
 
 static void destroy(struct managed_volume *v)
 {
-    group_cancel_orders(&v->first);
+    group_cancel_commands(&v->first);
     timer_cancel(v->manager->reactor, &v->timer);
     snapshots_query_cancel(&v->fetch);
     free(v->snapshots);

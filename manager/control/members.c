@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The orders that create and remove members on disks. */
+/* The commands that create and remove members on disks. */
 #include "manager/control/control.h"
 
 uint64_t draw_group_id(struct manager *m)
@@ -37,7 +37,7 @@ void member_send_create(struct manager *m, uint64_t group, const struct membersh
         .type = MSG_CREATE,
         .group = group,
         .u.create = {.size_blocks = membership->size_blocks, .membership = membership}};
-    rpc_call(m->rpc, member, &create, m->timing.order_ns, done, user);
+    rpc_call(m->rpc, member, &create, m->timing.command_ns, done, user);
 }
 
 /* M7: a failed CREATE is not repeated. The planner unlists a learner that does not appear. */
@@ -68,20 +68,20 @@ void member_create_learner(struct managed_group *g, const struct membership *com
     member_send_create(g->manager, g->id, committed, learner, on_learner_created, g);
 }
 
-static void on_member_order_done(void *user, const struct rpc_result *result)
+static void on_member_command_done(void *user, const struct rpc_result *result)
 {
     struct managed_group *g = user;
     struct manager *m = g->manager;
     const struct inventory_group *reports = group_reports(g);
     int err = member_result(result);
-    m->term.n_member_orders--;
+    m->term.n_member_commands--;
     g->ordered_ns = manager_now(m);
     if (err < 0) {
-        log_debug("volume %s: an order to a disk failed: %s", managed_name(g->volume),
+        log_debug("volume %s: a command to a disk failed: %s", managed_name(g->volume),
                   error_text(err));
         g->retry_ns = manager_now(m) + m->timing.poll_ns;
     }
-    if (--g->n_member_orders > 0)
+    if (--g->n_member_commands > 0)
         return;
     for (const struct inventory_member *each = reports ? reports->members : NULL; each;
          each = each->next)
@@ -90,18 +90,18 @@ static void on_member_order_done(void *user, const struct rpc_result *result)
     moves_wake(m);
 }
 
-void member_order(struct managed_group *g, const struct inventory_member *member,
-                  enum member_verb verb)
+void member_command(struct managed_group *g, const struct inventory_member *member,
+                    enum member_verb verb)
 {
     struct manager *m = g->manager;
-    struct member_order order = {.verb = verb,
-                                 .recoveries = member->row.membership.label.recoveries,
-                                 .identity = member->row.identity};
-    struct msg msg = {.type = MSG_MEMBER_ORDER, .group = g->id, .u.member_order = &order};
+    struct member_command command = {.verb = verb,
+                                     .recoveries = member->row.membership.label.recoveries,
+                                     .identity = member->row.identity};
+    struct msg msg = {.type = MSG_MEMBER_COMMAND, .group = g->id, .u.member_command = &command};
     log_info("volume %s: %s its replica on %s", managed_name(g->volume),
              verb == MEMBER_QUARANTINE ? "quarantining" : "removing", member->disk->node.name);
-    g->n_member_orders++;
-    m->term.n_member_orders++;
-    rpc_call(m->rpc, &member->disk->node.identity, &msg, m->timing.order_ns, on_member_order_done,
-             g);
+    g->n_member_commands++;
+    m->term.n_member_commands++;
+    rpc_call(m->rpc, &member->disk->node.identity, &msg, m->timing.command_ns,
+             on_member_command_done, g);
 }

@@ -9,7 +9,7 @@
 
 #include "manager/control/rules.h"
 
-/* A front end keeps a volume open for 10 s after an order. */
+/* A front end keeps a volume open for 10 s after a command. */
 #define KEEP_OPEN_NS (4 * NS_PER_S)
 
 static void check_again(struct managed_volume *v)
@@ -39,7 +39,7 @@ static void update_record(struct managed_volume *v, json_t *changes)
     if (error_filter_admits(&m->errors, manager_now(m), "catalog full"))
         log_warning("the catalog has no room for volume %s; delete unused volumes",
                     managed_name(v));
-    managed_wake(v, m->timing.order_ns);
+    managed_wake(v, m->timing.command_ns);
 }
 
 /* ---- names ---- */
@@ -64,7 +64,7 @@ static bool settle_name(struct managed_volume *v)
     if (!owner || owner == v)
         return true;
     const struct label *other = managed_label(owner);
-    bool waited = manager_now(v->manager) - v->first.settled_ns > v->manager->timing.order_ns;
+    bool waited = manager_now(v->manager) - v->first.settled_ns > v->manager->timing.command_ns;
     if (!group_is_busy(&owner->first) && rule_volume_has_vanished(owner))
         managed_delete_record(owner);
     else if (!group_is_busy(&owner->first) && rule_has_majority(&owner->first, 0) &&
@@ -187,8 +187,8 @@ static void remove_members(struct managed_group *g, const struct inventory_group
     for (const struct inventory_member *member = reports->members; member; member = member->next) {
         unsigned verb = member->shard->up ? rule_member_verdict(g, member) : 0;
         bool current = member->shard->listed_ns >= g->ordered_ns;
-        if (verb && current && m->term.n_member_orders < MEMBER_ORDERS_MAX)
-            member_order(g, member, verb);
+        if (verb && current && m->term.n_member_commands < MEMBER_COMMANDS_MAX)
+            member_command(g, member, verb);
         else if (verb)
             managed_wake(g->volume, 1 + manager_random(m) % m->timing.poll_ns);
     }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Each order that destroys data rests on a fact that stays true. The order is therefore safe even
- * if it arrives late, or comes from a manager that no longer leads. */
+/* Each command that destroys data rests on a fact that stays true. The command is therefore safe
+ * even if it arrives late, or comes from a manager that no longer leads. */
 #include "manager/control/rules.h"
 
 static const struct inventory_member *find_member(const struct managed_group *g,

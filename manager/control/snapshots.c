@@ -63,7 +63,7 @@ static void ask_further(struct snapshots_query *q, const struct managed_volume *
         if (!may_answer(&v->first, voter))
             continue;
         q->n_pending++;
-        rpc_call(m->rpc, voter, &msg, q->wants_space ? m->timing.order_ns / 2 : QUERY_TIMEOUT_NS,
+        rpc_call(m->rpc, voter, &msg, q->wants_space ? m->timing.command_ns / 2 : QUERY_TIMEOUT_NS,
                  on_reply, q);
     }
     if (q->n_pending > 0)

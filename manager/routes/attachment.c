@@ -113,7 +113,7 @@ static struct attachment *start(struct api_request *rq, const char *verb, const 
     a->host = *host || !rq->host ? host : rq->host;
     a->force = force;
     rq->without_event = true; /* Until the attachment changes. */
-    a->job.change.flags = force ? ORDER_FORCE : 0;
+    a->job.change.flags = force ? COMMAND_FORCE : 0;
     if (!may_act_for(rq, a->host, force)) {
         job_fail(&a->job, 403, "forbidden",
                  "a client host may act only for itself, and without --force; run `qbd detach "

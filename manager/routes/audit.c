@@ -189,7 +189,7 @@ void audit_begin(struct api_request *rq)
     TEXT_SET(rq->subject, v ? managed_name(v) : disk ? disk->node.name : rq->argument);
 }
 
-static bool is_order(const struct api_request *rq)
+static bool is_command(const struct api_request *rq)
 {
     unsigned status = rq->response.status;
     return rq->route && strcmp(rq->method, "GET") != 0 && (status / 100 == 2 || status == 504) &&
@@ -242,7 +242,8 @@ static void on_durable(void *user, int err)
     release(user);
 }
 
-/* The order has taken effect, so a catalog that hangs must not keep the caller from knowing it. */
+/* The command has taken effect, so a catalog that hangs must not keep the caller from knowing it.
+ */
 static void on_overdue(struct timer *timer)
 {
     struct api_request *rq = container_of(timer, struct api_request, audit_timer);
@@ -253,7 +254,7 @@ static void on_overdue(struct timer *timer)
 void audit_finish(struct api_request *rq)
 {
     struct manager *m = rq->manager;
-    if (!is_order(rq) || !manager_leads(m)) {
+    if (!is_command(rq) || !manager_leads(m)) {
         rq->done(rq);
         return;
     }

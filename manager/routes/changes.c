@@ -96,7 +96,7 @@ static void begin(struct api_job *job)
     c->since_slot = older->ref.at.slot;
     c->end_block = newer->size_blocks;
     c->reader = snapshot_reader_open(
-        &(struct snapshot_reader_options){m->reactor, m->rpc, m->book, m->timing.order_ns},
+        &(struct snapshot_reader_options){m->reactor, m->rpc, m->book, m->timing.command_ns},
         &(struct clone_base){v->id, newer->ref, newer->size_blocks}, &v->first.membership);
     because(&job->why, "its replicas have not answered in time");
     read_next(c);

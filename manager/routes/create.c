@@ -135,7 +135,7 @@ static void create_members(struct api_job *job)
                            on_member_created, c);
 }
 
-/* If no order to become live can take effect, the tombstone frees the name at once. */
+/* If no command to become live can take effect, the tombstone frees the name at once. */
 static void end_creation(struct api_job *job)
 {
     struct managed_volume *v = job->volume;

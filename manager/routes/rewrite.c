@@ -11,7 +11,7 @@ struct rewrite {
     /* Only for a rollback: */
     const char *snapshot;
     struct uuid id;
-    uint64_t token, token_slot; /* The last order's token or 0, and the revision that it named. */
+    uint64_t token, token_slot; /* The last command's token or 0, and the revision that it named. */
 };
 
 static void reply(struct api_job *job, unsigned status)
@@ -176,7 +176,7 @@ static void on_rollback_begun(struct api_job *job)
 }
 
 /* The free space must reflect the writes that led to the wish for a rollback. */
-static void order_rollback(struct api_job *job)
+static void command_rollback(struct api_job *job)
 {
     job->change.needs_snapshots = true;
     job_change(job, begin_rollback, on_rollback_begun);
@@ -188,7 +188,7 @@ void route_rollback(struct api_request *rq)
     if (!r || !request_unpack(rq, "{ss s?b}", "snapshot", &r->snapshot, "force", &r->force) ||
         !request_check_name(rq, "snapshot", r->snapshot))
         return;
-    job_refresh_members(&r->job, order_rollback);
+    job_refresh_members(&r->job, command_rollback);
 }
 
 /* ---- cancellation ---- */

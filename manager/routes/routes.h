@@ -32,7 +32,7 @@ bool request_has_flag(const struct api_request *rq, const char *key); /* In its 
 
 /* Notes the name of the request's subject, which the handler may change or delete. */
 void audit_begin(struct api_request *rq);
-/* Calls rq->done. For an order, it first records an event and waits until that is durable. */
+/* Calls rq->done. For a command, it first records an event and waits until that is durable. */
 void audit_finish(struct api_request *rq);
 
 /* ---- logins.c ---- */

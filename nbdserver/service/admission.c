@@ -207,7 +207,7 @@ static struct served_volume *offer_to_standby(struct service *s, uint64_t group,
                (volume_has_job(sv->volume) &&
                 volume_membership(sv->volume)->label.job == LABEL_JOB_ROLLBACK)))
         return sv;
-    if (sv && sv->n_orders > 0) {
+    if (sv && sv->n_commands > 0) {
         export_answer_set(ret, EXPORT_WAIT, "it executes an order of the manager");
         return NULL;
     }

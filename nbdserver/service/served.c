@@ -3,7 +3,7 @@
  * The life cycle of the volumes that a service has open.
  *
  * Invariants:
- * - A volume is released only without orders and clients of its own, unless the service stops. A
+ * - A volume is released only without commands and clients of its own, unless the service stops. A
  * job keeps it open too, unless another front end has a client for it.
  * - It is freed when no connection, request or link to a holder points to it.
  * - Its clients are checked by a new label before the relay passes their requests to the session.
@@ -122,7 +122,7 @@ static void on_fenced(void *user, struct volume *v)
             nbd_client_drop(c, "another front end has taken over the volume");
     }
     relay_fenced(&sv->relay);
-    sv->order_until_ns = 0;
+    sv->command_until_ns = 0;
     served_sweep_soon(s);
     if (s->cb.on_fenced)
         s->cb.on_fenced(s->cb.user, v);
@@ -145,8 +145,8 @@ static int open_session(struct served_volume *sv, const struct membership *hint)
     };
     struct volume_callbacks cb = {.on_state = on_state,
                                   .on_fenced = on_fenced,
-                                  .evict_clients = orders_evict_clients,
-                                  .allows_rename = orders_allow_rename,
+                                  .evict_clients = commands_evict_clients,
+                                  .allows_rename = commands_allow_rename,
                                   .user = sv};
     int rc = volume_open(s->reactor, &o, &cb, &sv->volume);
     if (rc < 0)
@@ -299,13 +299,13 @@ bool served_was_yielded(const struct service *s, uint64_t group)
     return false;
 }
 
-/* An order does not keep a standby open, which would fence the holder after a mere pause. */
+/* A command does not keep a standby open, which would fence the holder after a mere pause. */
 static bool lingers(const struct served_volume *sv, uint64_t now)
 {
     if (volume_membership(sv->volume)->label.state == LABEL_DELETED)
         return false;
     return now < sv->client_until_ns || limiter_has_debt(&sv->limiter) ||
-           (now < sv->order_until_ns && !volume_holder(sv->volume));
+           (now < sv->command_until_ns && !volume_holder(sv->volume));
 }
 
 void served_sweep(struct service *s)
@@ -315,7 +315,7 @@ void served_sweep(struct service *s)
     for (struct list *n = s->volumes.prev; n != &s->volumes;) {
         struct served_volume *sv = container_of(n, struct served_volume, link);
         n = n->prev;
-        if (s->stopping || served_is_wanted(sv) || sv->n_orders > 0 ||
+        if (s->stopping || served_is_wanted(sv) || sv->n_commands > 0 ||
             (volume_has_job(sv->volume) && !served_is_missing(sv)))
             continue;
         if (!lingers(sv, now) || ++n_idle > SERVICE_IDLE_VOLUMES_MAX)

@@ -8,7 +8,7 @@
  * - writers.c: the holder's rules that keep abandoned writes from arriving late.
  * - forward.c: the directory of a client host, which replaces admission.c there.
  * - snapshots.c: the exports of snapshots.
- * - orders.c: the managers' orders.
+ * - commands.c: the managers' commands.
  * - status.c: the answer to STATUS.
  */
 #ifndef QBD_NBDSERVER_SERVICE_SERVED_H
@@ -33,16 +33,16 @@ struct served_volume {
     struct limiter limiter; /* For all its clients at this front end. */
     /* The reasons to keep it open. */
     struct list admissions;
-    uint32_t n_clients; /* The admissions, except those of the standbys' watchers. */
-    uint32_t n_orders;  /* The unanswered orders. */
-    uint64_t client_until_ns, order_until_ns;
+    uint32_t n_clients;  /* The admissions, except those of the standbys' watchers. */
+    uint32_t n_commands; /* The unanswered commands. */
+    uint64_t client_until_ns, command_until_ns;
     bool is_kept; /* See service_keep_open(). */
     /* When it was last served, here or through the holder, or when no client wanted it. */
     uint64_t served_ns;
     /* The search for members that have moved. */
     struct lookup lookup;
     uint64_t missed_ns; /* The time when a lookup last found no trace of the volume, or 0. */
-    /* It was released for another front end. No order opens it again before this time. */
+    /* It was released for another front end. No command opens it again before this time. */
     uint64_t yielded_until_ns;
     bool is_closing, is_closed;
     uint32_t clients_at_stop;
@@ -156,13 +156,13 @@ void snapshots_sweep(struct service *s);
 /* Fails all requests, so that the service's RPC client can be freed. */
 void snapshots_close(struct service *s);
 
-/* ---- nbdserver/service/orders.c and nbdserver/service/status.c: callbacks of the admin listener
+/* ---- nbdserver/service/commands.c and nbdserver/service/status.c: callbacks of the admin listener
  * and volumes ----
  */
-void orders_request(struct caller *c, const struct msg *m);
-bool orders_evict_clients(void *served_volume, struct volume *v, const struct order *order,
-                          struct why *why);
-bool orders_allow_rename(void *served_volume, struct why *why);
+void commands_request(struct caller *c, const struct msg *m);
+bool commands_evict_clients(void *served_volume, struct volume *v, const struct command *command,
+                            struct why *why);
+bool commands_allow_rename(void *served_volume, struct why *why);
 void status_request(struct caller *c, const struct msg *m);
 /* Returns the answer to STATUS at once, without the parts of the front end's other services. The
  * caller owns the reference. */

@@ -211,7 +211,7 @@ static void on_book(struct caller *c, const struct msg *m)
 static const struct server_route routes[] = {
     [MSG_STATUS] = {FROM_MANAGER | FROM_TOOL, status_request},
     [MSG_BOOK] = {FROM_ANY, on_book},
-    [MSG_ORDER] = {FROM_MANAGER, orders_request},
+    [MSG_COMMAND] = {FROM_MANAGER, commands_request},
 };
 
 static const struct server_handler server_handler = {
@@ -273,6 +273,6 @@ int service_listen_status(struct service *s, const char *address)
     if (rc < 0)
         log_error("cannot listen on %s: %s", address, error_text_listen(rc));
     else
-        log_info("listening on %s for status requests and orders", s->server.listener->address);
+        log_info("listening on %s for status requests and commands", s->server.listener->address);
     return rc;
 }

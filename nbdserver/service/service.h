@@ -25,10 +25,10 @@
 #define SERVICE_LISTENERS_MAX 16
 #define SERVICE_CALLERS_MAX 512u
 #define SERVICE_DRAIN_TIMEOUT_NS (5 * NS_PER_S)
-/* A volume stays open for this long after its last client, and after its last order. */
+/* A volume stays open for this long after its last client, and after its last command. */
 #define SERVICE_CLIENT_LINGER_NS (2 * NS_PER_S)
-#define SERVICE_ORDER_LINGER_NS (10 * NS_PER_S)
-/* A service keeps at most this many volumes open that have no client and no unanswered order. */
+#define SERVICE_COMMAND_LINGER_NS (10 * NS_PER_S)
+/* A service keeps at most this many volumes open that have no client and no unanswered command. */
 #define SERVICE_IDLE_VOLUMES_MAX 64u
 
 struct service_options {
@@ -105,7 +105,7 @@ struct volume *service_keep_open(struct service *s, uint64_t group, const struct
 struct volume *service_find_group(const struct service *s, uint64_t group);
 /* Listens for NBD clients. Returns 0, or logs the error and returns -errno. */
 MUST_USE int service_listen(struct service *s, const char *address);
-/* Listens for BOOK, ORDER and STATUS. Returns 0, or logs the error and returns -errno. */
+/* Listens for BOOK, COMMAND and STATUS. Returns 0, or logs the error and returns -errno. */
 MUST_USE int service_listen_status(struct service *s, const char *address);
 /*
  * Stops reading requests and lets the requests in flight complete. Then it closes the volumes and

@@ -143,7 +143,7 @@ bool writers_want_handover(struct served_volume *sv)
         TEXT_SET(sv->successor, successor ? successor : "");
         sv->successor_since_ns = now;
     }
-    bool is_due = now - sv->successor_since_ns >= HANDOVER_AFTER_NS && sv->n_orders == 0;
+    bool is_due = now - sv->successor_since_ns >= HANDOVER_AFTER_NS && sv->n_commands == 0;
     MARK_IF(is_due, "writers: the holder follows the writer");
     return is_due;
 }

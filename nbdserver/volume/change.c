@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The volume's part of a change: the rules for snapshots and jobs, the eviction of clients, and the
- * trim before a shrink (docs/internals/resize.md). group/order.c commits the change.
+ * trim before a shrink (docs/internals/resize.md). group/command.c commits the change.
  */
 #include "nbdserver/volume/volume_internal.h"
 
@@ -16,15 +16,16 @@ static int check_rules(struct volume *v, const char **why)
     struct member_change *c = &v->root->change;
     const struct membership *from = &v->root->membership;
     *why = "the volume is attached to a host; detach it first";
-    if (rules_ends_service(&from->label, &c->order.membership.label) && from->label.attached_to[0])
+    if (rules_ends_service(&from->label, &c->command.membership.label) &&
+        from->label.attached_to[0])
         return EUSERS;
-    if (rules_need_table(from, &c->order) && !snapshot_table_fetch(v->root)) {
+    if (rules_need_table(from, &c->command) && !snapshot_table_fetch(v->root)) {
         *why = "no replica has sent the volume's table of snapshots; see qbd status";
         return io_now(v->reactor) - c->since_ns > TABLE_WAIT_NS ? EAGAIN : -EAGAIN;
     }
-    int error = rules_check(from, v->root->snapshot_table.copy, &c->order, why);
+    int error = rules_check(from, v->root->snapshot_table.copy, &c->command, why);
     if (!error)
-        rules_complete(from, &c->order);
+        rules_complete(from, &c->command);
     return error;
 }
 
@@ -35,7 +36,7 @@ static void evict(struct volume *v)
     struct why why = {"clients are connected"};
     v->change.evicted = true;
     v->admitted = false; /* The owner is told when this ends, even if it ends at once. */
-    bool agreed = !v->cb.evict_clients || v->cb.evict_clients(v->cb.user, v, &c->order, &why);
+    bool agreed = !v->cb.evict_clients || v->cb.evict_clients(v->cb.user, v, &c->command, &why);
     if (v->closing)
         return;
     if (agreed)
@@ -44,7 +45,7 @@ static void evict(struct volume *v)
         change_end(v->root, EUSERS, why.text);
 }
 
-/* Returns true if the order changes the name of a volume that stays in service. */
+/* Returns true if the command changes the name of a volume that stays in service. */
 static bool renames(const struct label *from, const struct label *to)
 {
     return strcmp(from->name, to->name) != 0 && !rules_ends_service(from, to);
@@ -53,7 +54,7 @@ static bool renames(const struct label *from, const struct label *to)
 static void change_begin(struct volume *v)
 {
     struct member_change *c = &v->root->change;
-    const struct membership *from = &v->root->membership, *to = &c->order.membership;
+    const struct membership *from = &v->root->membership, *to = &c->command.membership;
     const char *why = NULL;
     struct why users;
     int error = v->change.from_job ? 0 : check_rules(v, &why);
@@ -73,7 +74,8 @@ static void change_begin(struct volume *v)
     c->starts_rollback = rules_starts_rollback(&from->label, &to->label);
     /* A change of the snapshot table or the end of a job waits only for the entries in flight, and
      * so does every later write. */
-    c->may_block_writes = evicts || c->order.table_change.verb != TABLE_KEEP || v->change.from_job;
+    c->may_block_writes =
+        evicts || c->command.table_change.verb != TABLE_KEEP || v->change.from_job;
     v->change.relabels = memcmp(&to->label, &from->label, sizeof to->label) != 0;
     if (evicts)
         evict(v);
@@ -86,7 +88,7 @@ uint64_t change_size_bytes(const struct volume *v)
     const struct member_change *c = &v->root->change;
     uint64_t size = proposer_size_blocks(v->root->proposer);
     if (c->state > CHANGE_RECEIVED)
-        size = min_u64(size, c->order.membership.size_blocks);
+        size = min_u64(size, c->command.membership.size_blocks);
     return size * BLOCK_SIZE;
 }
 
@@ -94,7 +96,7 @@ static void on_trimmed(struct export_request *r)
 {
     struct volume *v = r->user;
     if (v->root->change.state != CHANGE_EMPTYING)
-        return; /* orders_fail() has already ended the change. */
+        return; /* commands_fail() has already ended the change. */
     if (r->error) {
         change_end(v->root, r->error,
                    "trimming the data beyond the new end failed; part of that data may already be "
@@ -114,7 +116,7 @@ static void on_trimmed(struct export_request *r)
 static void empty_the_rest(struct volume *v)
 {
     struct member_change *c = &v->root->change;
-    uint64_t from = (uint64_t)c->order.membership.size_blocks * BLOCK_SIZE,
+    uint64_t from = (uint64_t)c->command.membership.size_blocks * BLOCK_SIZE,
              to = proposer_size_blocks(v->root->proposer) * BLOCK_SIZE;
     if (v->change.trim.done || !v->export.attached || v->export.size_bytes > from)
         return;
@@ -144,7 +146,7 @@ void change_pump(struct volume *v)
     if (g->change.state == CHANGE_WAITING && change_propose(g))
         /* C10: no write of a client that the new list removes may get a slot after this entry. */
         v->client_list_is_new |=
-            strcmp(g->change.order.membership.label.clients, g->membership.label.clients) != 0;
+            strcmp(g->change.command.membership.label.clients, g->membership.label.clients) != 0;
     if (g->change.state == CHANGE_PROPOSED)
         change_confirm(g);
 }
@@ -156,9 +158,9 @@ bool change_has_evicted(const struct volume *v)
 
 void change_advance_job(struct volume *v, const struct membership *next)
 {
-    struct order order = {.verb = ORDER_CHANGE, .membership = *next};
+    struct command command = {.verb = COMMAND_CHANGE, .membership = *next};
     assert(v->root->change.state == CHANGE_NONE);
-    volume_order(v, &order, NULL, NULL);
+    volume_command(v, &command, NULL, NULL);
     v->change.from_job = true;
 }
 
@@ -167,18 +169,19 @@ bool volume_admits(const struct volume *v)
     const struct proposer *p = v->root->proposer;
     if (!v->export.attached || (v->root->change.state != CHANGE_NONE && v->change.relabels))
         return false;
-    /* A label whose order has timed out may still be committed. */
+    /* A label whose command has timed out may still be committed. */
     return !p->has_uncommitted ||
            memcmp(&p->uncommitted.label, &v->root->membership.label, sizeof(struct label)) == 0;
 }
 
-void volume_order(struct volume *v, const struct order *order, order_reply_fn *done, void *user)
+void volume_command(struct volume *v, const struct command *command, command_reply_fn *done,
+                    void *user)
 {
-    if (orders_submit(v->root, order, done, user))
+    if (commands_submit(v->root, command, done, user))
         v->change = (struct volume_change){0};
 }
 
-void volume_order_cancel(struct volume *v, void *user)
+void volume_command_cancel(struct volume *v, void *user)
 {
-    orders_cancel(v->root, user);
+    commands_cancel(v->root, user);
 }

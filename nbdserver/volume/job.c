@@ -85,7 +85,7 @@ struct volume_job {
     struct block_range unreadable; /* A chunk that has failed the check, or empty. */
     struct scan scan;
     struct worker worker[WORKERS_MAX];
-    uint64_t order_at_ns; /* The earliest time to propose the next label. */
+    uint64_t command_at_ns; /* The earliest time to propose the next label. */
     struct timer timer;
     struct error_filter log_filter;
 };
@@ -578,18 +578,18 @@ void job_pump(struct volume *v)
     for (struct worker *w = j->worker; w < j->worker + WORKERS_MAX; w++)
         if (!w->waits)
             worker_step(w, now);
-    if (pass_is_over(j) && v->root->change.state == CHANGE_NONE && now >= j->order_at_ns) {
+    if (pass_is_over(j) && v->root->change.state == CHANGE_NONE && now >= j->command_at_ns) {
         struct membership next = v->root->membership;
         if (j->checks)
             conclude_check(j, &next);
         else
             conclude_copy(j, &next.label);
-        j->order_at_ns = now + RETRY_NS;
+        j->command_at_ns = now + RETRY_NS;
         change_advance_job(v, &next);
     }
 }
 
-void job_progress(const struct volume *v, struct order_reply *reply)
+void job_progress(const struct volume *v, struct command_reply *reply)
 {
     const struct volume_job *j = v->job;
     const struct label *label = &v->root->membership.label;

@@ -31,10 +31,10 @@ bool rules_ends_service(const struct label *from, const struct label *to)
            rules_starts_rollback(from, to);
 }
 
-bool rules_need_table(const struct membership *from, const struct order *order)
+bool rules_need_table(const struct membership *from, const struct command *command)
 {
-    const struct label *to = &order->membership.label;
-    return order->table_change.verb != TABLE_KEEP || to->state == LABEL_DELETED ||
+    const struct label *to = &command->membership.label;
+    return command->table_change.verb != TABLE_KEEP || to->state == LABEL_DELETED ||
            starts_job(&from->label, to);
 }
 
@@ -57,12 +57,12 @@ static int check_label(const struct label *a, const struct label *b,
     return 0;
 }
 
-static int check_running_job(const struct membership *from, const struct order *order,
+static int check_running_job(const struct membership *from, const struct command *command,
                              const char **why)
 {
-    const struct membership *to = &order->membership;
+    const struct membership *to = &command->membership;
     const struct label *a = &from->label, *b = &to->label;
-    bool snapshots = order->table_change.verb == TABLE_SNAPSHOT;
+    bool snapshots = command->table_change.verb == TABLE_SNAPSHOT;
     bool resizes = to->size_blocks != from->size_blocks && !rules_starts_rollback(a, b);
     if (a->job == LABEL_JOB_FLATTEN && (snapshots || to->size_blocks < from->size_blocks))
         return refuse(EINPROGRESS, "the volume is being flattened; wait for that, or cancel it",
@@ -75,13 +75,13 @@ static int check_running_job(const struct membership *from, const struct order *
 }
 
 static int check_new_job(const struct membership *from, const struct group_table *table,
-                         const struct order *order, const char **why)
+                         const struct command *command, const char **why)
 {
-    const struct membership *to = &order->membership;
+    const struct membership *to = &command->membership;
     const struct label *a = &from->label, *b = &to->label;
     if (!is_in_use(a) || !is_in_use(b))
         return refuse(ENOENT, "the volume is being created or deleted", why);
-    if (order->table_change.verb != TABLE_KEEP || to->size_blocks < from->size_blocks)
+    if (command->table_change.verb != TABLE_KEEP || to->size_blocks < from->size_blocks)
         return refuse(EINVAL, "an order that starts a job cannot also change the table or shrink",
                       why);
     if (b->job == LABEL_JOB_FLATTEN && table_count_snapshots(table) > 0)
@@ -97,10 +97,10 @@ static int check_new_job(const struct membership *from, const struct group_table
 }
 
 static int check_table_change(const struct label *a, const struct group_table *table,
-                              const struct order *order, const char **why)
+                              const struct command *command, const char **why)
 {
-    const struct table_change *c = &order->table_change;
-    const struct label *b = &order->membership.label;
+    const struct table_change *c = &command->table_change;
+    const struct label *b = &command->membership.label;
     bool adds = c->verb == TABLE_SNAPSHOT || c->verb == TABLE_PIN;
     if (adds && (!is_in_use(a) || !is_in_use(b)))
         return refuse(ENOENT, "the volume is being created or deleted", why);
@@ -114,20 +114,20 @@ static int check_table_change(const struct label *a, const struct group_table *t
 }
 
 int rules_check(const struct membership *from, const struct group_table *table,
-                const struct order *order, const char **ret_why)
+                const struct command *command, const char **ret_why)
 {
-    const struct label *a = &from->label, *b = &order->membership.label;
-    if (!table_change_is_valid(&order->table_change))
+    const struct label *a = &from->label, *b = &command->membership.label;
+    if (!table_change_is_valid(&command->table_change))
         return refuse(EINVAL, "the requested change of the table is invalid", ret_why);
     int error = check_label(a, b, table, ret_why);
     if (!error)
-        error = check_running_job(from, order, ret_why);
+        error = check_running_job(from, command, ret_why);
     if (!error && starts_job(a, b))
-        error = check_new_job(from, table, order, ret_why);
-    return error ? error : check_table_change(a, table, order, ret_why);
+        error = check_new_job(from, table, command, ret_why);
+    return error ? error : check_table_change(a, table, command, ret_why);
 }
 
-/* An order chooses only the snapshot and the room of a new rollback. The holder derives the state,
+/* A command chooses only the snapshot and the room of a new rollback. The holder derives the state,
  * because only the committed label tells whether blocks may have changed. */
 static void complete_rollback(const struct label *a, struct label *b)
 {
@@ -146,10 +146,10 @@ static void complete_rollback(const struct label *a, struct label *b)
         b->rollback_state = has_copied ? ROLLBACK_PARTIAL : ROLLBACK_CANCELED;
 }
 
-void rules_complete(const struct membership *from, struct order *order)
+void rules_complete(const struct membership *from, struct command *command)
 {
-    struct label *b = &order->membership.label;
-    b->table_version = from->label.table_version + (order->table_change.verb != TABLE_KEEP);
+    struct label *b = &command->membership.label;
+    b->table_version = from->label.table_version + (command->table_change.verb != TABLE_KEEP);
     /* No client will read a hidden volume, and its clones read only its snapshots. */
     if ((b->flags & LABEL_HIDDEN) && b->job != LABEL_JOB_NONE) {
         MARK("job: ends because the volume is hidden");

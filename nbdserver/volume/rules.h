@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The rules for orders that concern snapshots, clones and jobs (P16 in
- * docs/internals/protocol.md#orders). `from` is the committed membership, and `table` is its table.
+ * The rules for commands that concern snapshots, clones and jobs (P16 in
+ * docs/internals/protocol.md#commands). `from` is the committed membership, and `table` is its
+ * table.
  */
 #ifndef QBD_NBDSERVER_VOLUME_RULES_H
 #define QBD_NBDSERVER_VOLUME_RULES_H
@@ -12,12 +13,12 @@
 bool rules_starts_rollback(const struct label *from, const struct label *to);
 /* Returns true if no client may use the volume after the step, not even a reader. */
 bool rules_ends_service(const struct label *from, const struct label *to);
-/* Returns false if rules_check() does not look at the table for this order. */
-bool rules_need_table(const struct membership *from, const struct order *order);
-/* Returns 0, or an errno of struct order_reply with a static sentence in *ret_why. */
+/* Returns false if rules_check() does not look at the table for this command. */
+bool rules_need_table(const struct membership *from, const struct command *command);
+/* Returns 0, or an errno of struct command_reply with a static sentence in *ret_why. */
 MUST_USE int rules_check(const struct membership *from, const struct group_table *table,
-                         const struct order *order, const char **ret_why);
-/* Sets the fields of an allowed order that the holder decides, except a new rollback_from. */
-void rules_complete(const struct membership *from, struct order *order);
+                         const struct command *command, const char **ret_why);
+/* Sets the fields of an allowed command that the holder decides, except a new rollback_from. */
+void rules_complete(const struct membership *from, struct command *command);
 
 #endif

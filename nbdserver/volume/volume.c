@@ -84,10 +84,10 @@ static void pump_root(struct volume *v)
         volume_update_state(v);
     }
     write_chosen(g);
-    orders_answer_opens(g);
+    commands_answer_opens(g);
     change_pump(v);
     job_pump(v);
-    if (!v->client_list_is_new && !orders_block_writes(g)) {
+    if (!v->client_list_is_new && !commands_block_writes(g)) {
         write_granted(v);
         write_pump(g);
     }
@@ -224,7 +224,7 @@ static void on_membership(struct group_session *g)
              uuid_format(book_cluster(v->options.book), cluster), v->env.name);
 }
 
-static void complete_reply(struct group_session *g, struct order_reply *reply)
+static void complete_reply(struct group_session *g, struct command_reply *reply)
 {
     job_progress(volume_of(g), reply);
 }
@@ -348,7 +348,7 @@ void volume_hint(struct volume *v, const struct membership *hint)
 static void on_closed(struct timer *t)
 {
     struct volume *v = container_of(t, struct volume, tick);
-    orders_deliver(v->root);
+    commands_deliver(v->root);
     if (v->close_done)
         v->close_done(v->close_user);
 }
@@ -367,7 +367,7 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
     session_close(v->root);
     volume_update_state(v);
     share_budget(v);
-    orders_deliver(v->root);
+    commands_deliver(v->root);
 }
 
 /*

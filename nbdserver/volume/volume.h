@@ -14,7 +14,7 @@
 #include "base/rpc/rpc.h"
 #include "nbdserver/volume/common/export.h"
 #include "base/util/why.h"
-#include "nbdserver/volume/group/order.h"
+#include "nbdserver/volume/group/command.h"
 
 struct volume;
 
@@ -64,15 +64,16 @@ struct volume_callbacks {
      */
     void (*on_fenced)(void *user, struct volume *v);
     /*
-     * Called once before an order changes the token, or deletes or hides the volume.
+     * Called once before a command changes the token, or deletes or hides the volume.
      * volume_admits() is false from this call until the outcome is known.
      *
-     * To refuse the order, describe the connected clients in `why` and return false. Otherwise,
+     * To refuse the command, describe the connected clients in `why` and return false. Otherwise,
      * close all client connections, submit no further requests of theirs and return true. The
      * volume then fails the requests that have no slot with ESHUTDOWN (P11).
      */
-    bool (*evict_clients)(void *user, struct volume *v, const struct order *order, struct why *why);
-    /* Called before an order renames the volume. It refuses the order like evict_clients(). */
+    bool (*evict_clients)(void *user, struct volume *v, const struct command *command,
+                          struct why *why);
+    /* Called before a command renames the volume. It refuses the command like evict_clients(). */
     bool (*allows_rename)(void *user, struct why *why);
     void *user;
 };
@@ -119,23 +120,24 @@ void volume_hint(struct volume *v, const struct membership *hint);
 void volume_retry(struct volume *v);
 
 /*
- * Executes an order (base/proto/cluster.h). `done` is called once, never from inside this call,
+ * Executes a command (base/proto/cluster.h). `done` is called once, never from inside this call,
  * and at the latest from inside volume_close(). The reply is valid during the callback.
  *
- * ORDER_OPEN takes the membership as a hint. It succeeds when the volume serves and a majority
+ * COMMAND_OPEN takes the membership as a hint. It succeeds when the volume serves and a majority
  * durably knows the committed membership. It fails with EREMOTE if there is another holder, and
- * with ENOTCONN if there is no majority. Any number of these orders may be pending.
+ * with ENOTCONN if there is no majority. Any number of these commands may be pending.
  *
- * Only one ORDER_CHANGE may be pending (EBUSY). Besides the errors of struct order_reply:
+ * Only one COMMAND_CHANGE may be pending (EBUSY). Besides the errors of struct command_reply:
  * - EINVAL: the change is not allowed. For example, a new voter is not a listed learner.
  * - EIDRM: the volume is deleted.
- * - EUSERS: a callback refused, or the order deletes, hides or rolls back a volume that is
+ * - EUSERS: a callback refused, or the command deletes, hides or rolls back a volume that is
  *   attached to a host.
  * - EAGAIN: for example, a new voter does not have all data yet.
  */
-void volume_order(struct volume *v, const struct order *order, order_reply_fn *done, void *user);
-/* Cancels the callbacks of the orders with this `user`. The orders themselves continue. */
-void volume_order_cancel(struct volume *v, void *user);
+void volume_command(struct volume *v, const struct command *command, command_reply_fn *done,
+                    void *user);
+/* Cancels the callbacks of the commands with this `user`. The commands themselves continue. */
+void volume_command_cancel(struct volume *v, void *user);
 
 /* The state of a volume's NBD clients. Times are those of io_now(), and 0 means "none". */
 struct volume_clients {
@@ -155,8 +157,8 @@ void volume_report(struct volume *v, const struct volume_clients *clients);
 const struct report *volume_last_report(const struct volume *v);
 
 /*
- * Fails all requests and orders, and releases the leases. It may be called from any callback. When
- * the release has been sent, `done` is called from a timer, and may call volume_free().
+ * Fails all requests and commands, and releases the leases. It may be called from any callback.
+ * When the release has been sent, `done` is called from a timer, and may call volume_free().
  */
 void volume_close(struct volume *v, void (*done)(void *user), void *user);
 void volume_free(struct volume *v);

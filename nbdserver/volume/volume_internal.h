@@ -78,7 +78,7 @@ static inline struct request_state *request_state(struct export_request *r)
 
 /* The volume's part of the root group's change. It is valid while that change is under way. */
 struct volume_change {
-    bool from_job; /* It is the holder's own order. */
+    bool from_job; /* It is the holder's own command. */
     bool relabels; /* It changes the label. */
     bool evicted;  /* The clients were disconnected for it. */
     /* In CHANGE_EMPTYING, trim.done is set once the TRIM was submitted. */
@@ -206,11 +206,11 @@ bool clone_read_base(struct volume_read *r);
 void clone_cancel_read(struct volume_read *r);
 
 /* ---- job.c ---- */
-/* Begins, continues or stops the label's job. It runs after the orders and before the writes. */
+/* Begins, continues or stops the label's job. It runs after the commands and before the writes. */
 void job_pump(struct volume *v);
 /* Drops the job's reads, and its writes that have no slot. */
 void job_stop(struct volume *v);
 /* Sets the reply's fields that describe the job. */
-void job_progress(const struct volume *v, struct order_reply *reply);
+void job_progress(const struct volume *v, struct command_reply *reply);
 
 #endif

@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Drops or quarantines a member at a manager's request (MEMBER_ORDER). A quarantined member keeps
+ * Drops or quarantines a member at a manager's request (MEMBER_COMMAND). A quarantined member keeps
  * its data for `qbd recover`.
  *
  * Invariants:
  * - The group is unknown from the moment of the request. After a drop, its id may be used again.
- * - No order for that id is answered before its effect is durable.
+ * - No command for that id is answered before its effect is durable.
  * - The struct of a dropped group stays in groups.dropped until the drop is durable and the store
  *   has finished the group's reads. All other work refers to a group by its id, or is ended here.
  */
@@ -92,10 +92,10 @@ bool drop_is_unused(const struct replica_group *g)
            store_next_region(g->replica->store, g->id, 0) == UINT32_MAX;
 }
 
-/* Returns false after it has refused the order. */
-static bool check_order(struct connection *s, const struct replica_group *g, const struct msg *m)
+/* Returns false after it has refused the command. */
+static bool check_command(struct connection *s, const struct replica_group *g, const struct msg *m)
 {
-    const struct member_order *o = m->u.member_order;
+    const struct member_command *o = m->u.member_command;
     if (g && g->acceptor.committed.label.recoveries != o->recoveries)
         connection_send_done(s, m, ESTALE, "the member was recovered in the meantime");
     else if (g && o->verb == MEMBER_DROP_UNUSED && !drop_is_unused(g))
@@ -112,11 +112,11 @@ void drop_on_request(struct caller *c, const struct msg *m)
     struct connection *s = connection_of(c);
     struct replica_group *g = replica_find_member(s->replica, m->group);
     struct msg done = {.type = MSG_DONE, .cookie = m->cookie, .group = m->group};
-    if (g && !uuid_equal(&g->acceptor.identity, &m->u.member_order->identity))
+    if (g && !uuid_equal(&g->acceptor.identity, &m->u.member_command->identity))
         g = NULL;
-    if (!check_order(s, g, m))
+    if (!check_command(s, g, m))
         return;
-    if (g && m->u.member_order->verb == MEMBER_QUARANTINE) {
+    if (g && m->u.member_command->verb == MEMBER_QUARANTINE) {
         if (g->life == GROUP_LIVE) {
             log_warning("%s: quarantined at the request of %s; this replica keeps its data, but no "
                         "longer votes; see qbd status",

@@ -5,7 +5,7 @@
 
 #include "replica/group/group.h"
 
-/* Handles MEMBER_ORDER. */
+/* Handles MEMBER_COMMAND. */
 void drop_on_request(struct caller *c, const struct msg *m);
 /* Returns true if the member has its initial membership and no data. */
 bool drop_is_unused(const struct replica_group *g);

@@ -79,8 +79,8 @@ static enum source_status table_status(const struct replica_group *g, uint64_t s
     const struct acceptor *a = &g->acceptor;
     if (!snapshots_are_served(g))
         return SOURCE_INCOMPLETE;
-    /* The commit has fallen back below the lost entries, perhaps past an order that this member has
-     * confirmed (P14). */
+    /* The commit has fallen back below the lost entries, perhaps past a command that this member
+     * has confirmed (P14). */
     MARK_IF(a->n_lost > 0, "table: a member with lost entries does not answer");
     if (a->n_lost > 0)
         return SOURCE_BEHIND;

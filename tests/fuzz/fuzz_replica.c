@@ -15,7 +15,7 @@ struct world {
     struct talker talker[FRAME_LINKS];
     struct listener *listener[2];
     uint64_t promised; /* the highest round that it said so of, for RR_GROUP */
-    bool dropped;      /* a MEMBER_ORDER for RR_GROUP was sent */
+    bool dropped;      /* a MEMBER_COMMAND for RR_GROUP was sent */
 };
 
 /* Formatted once; each input gets a copy. */
@@ -89,7 +89,7 @@ static void say(struct world *w, struct frame *f)
         return;
     if (link >= 2)
         talker_answer(t, f);
-    w->dropped |= f->header.type == MSG_MEMBER_ORDER && f->header.group == RR_GROUP;
+    w->dropped |= f->header.type == MSG_MEMBER_COMMAND && f->header.group == RR_GROUP;
     talker_say(t, f);
     rr_run(w->rr, 20000);
     MUST(arena_used_bytes(w->rr->r->arena) <= MEMORY_MAX);

@@ -47,7 +47,7 @@ unit_tests(replica replica_peers USES scripted_peers)
 unit_tests(replica replica_resync USES resync_sources)
 unit_tests(replica replica* USES replica_harness)
 
-unit_tests(nbdserver block_lock layout order_rules USES qbd_nbdserver)
+unit_tests(nbdserver block_lock layout command_rules USES qbd_nbdserver)
 unit_tests(nbdserver nbd_* USES nbd_harness)
 unit_tests(nbdserver volume* USES volume_harness PkgConfig::JANSSON)
 unit_tests(nbdserver admission local_clients snapshot_exports limiter

@@ -57,7 +57,7 @@ struct plan_group {
     uint64_t id;
     uint64_t size_bytes, used_bytes;
     bool is_catalog;  /* The planner chooses its number of voters: 1, 3 or 5. */
-    bool busy;        /* An order is under way, or the reports are stale. It gets no step. */
+    bool busy;        /* A command is under way, or the reports are stale. It gets no step. */
     uint8_t n_wanted; /* The number of voters that the operator wants. */
     uint8_t n_voters, n_learners, n_leftovers;
     struct plan_member voter[MEMBERS_MAX], learner[MEMBERS_MAX];

@@ -52,7 +52,7 @@ static void on_effect(struct proposer_sink *sink, const struct proposer_effect *
     case PROPOSER_UNPLACED:
         if (e->entry->kind == ENTRY_MEMBER) {
             entry_unref(e->entry);
-            orders_unplaced(g);
+            commands_unplaced(g);
         } else {
             write_unplaced(g, e->entry);
         }
@@ -116,7 +116,7 @@ bool session_pump(struct group_session *g)
 
 void session_pump_soon(struct group_session *g)
 {
-    timer_set(g->reactor, &g->orders.timer, io_now(g->reactor));
+    timer_set(g->reactor, &g->commands.timer, io_now(g->reactor));
 }
 
 void session_retry(struct group_session *g)
@@ -347,7 +347,7 @@ struct group_session *session_new(struct reactor *r, struct session_env *env, ui
     list_init(&g->writes.unplaced);
     list_init(&g->writes.inflight);
     read_init(g);
-    orders_init(g);
+    commands_init(g);
     members_adopt(g, hint);
     snprintf(g->state.text, sizeof g->state.text, "volume %s is being attached", env->name);
     g->ring_slots = ring_slots_for(g->env->retain_bytes);
@@ -364,7 +364,7 @@ struct group_session *session_new(struct reactor *r, struct session_env *env, ui
 void session_stop(struct group_session *g)
 {
     g->closing = true;
-    orders_fail(g, "the front end has released the volume");
+    commands_fail(g, "the front end has released the volume");
 }
 
 void session_close(struct group_session *g)
@@ -394,7 +394,7 @@ void session_free(struct group_session *g)
     free(g->ring);
     free(g->proposer);
     free(g->reads.attempts);
-    orders_free(g);
+    commands_free(g);
     snapshot_table_forget(g);
     free(g);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * A group session: the front end's proposer for one group, with its membership, links, reads,
- * writes and orders. It knows its owner, a volume, only through struct session_env.
+ * writes and commands. It knows its owner, a volume, only through struct session_env.
  *
  * Invariant: event handlers only record what happened, and the owner's pump acts on it. So no
  * proposer step runs inside another step.
@@ -13,7 +13,7 @@
 
 #include "base/util/log.h"
 #include "nbdserver/volume/group/observer.h"
-#include "nbdserver/volume/group/order.h"
+#include "nbdserver/volume/group/command.h"
 #include "nbdserver/volume/group/replica_link.h"
 #include "nbdserver/volume/group/write.h"
 
@@ -21,8 +21,8 @@ struct session_callbacks {
     /* Asks the owner to call session_pump() and to act on the recorded events. */
     void (*pump)(struct group_session *g);
     void (*on_membership)(struct group_session *g); /* g->membership was set. */
-    /* Lets the owner add to an order's reply while the session serves. */
-    void (*complete_reply)(struct group_session *g, struct order_reply *reply);
+    /* Lets the owner add to a command's reply while the session serves. */
+    void (*complete_reply)(struct group_session *g, struct command_reply *reply);
     /* Called before a write gets a slot. If it returns false, the owner has released the write. */
     bool (*keeps_write)(struct session_write *w);
     /* The write is chosen, or has failed. The owner must call write_release(). */
@@ -129,7 +129,7 @@ struct group_session {
     struct session_writes writes;
     struct session_space space;
     struct write_trace trace;
-    struct session_orders orders;
+    struct session_commands commands;
     struct member_change change;
     struct snapshot_table_cache snapshot_table;
     struct session_health health;
@@ -164,7 +164,7 @@ void session_set_due_timer(struct group_session *g);
 bool session_tick(struct group_session *g, uint64_t awake_ns);
 /* Asks the members for the lease again now. */
 void session_retry(struct group_session *g);
-/* Fails all orders. The owner then ends its reads and writes, and closes the session. */
+/* Fails all commands. The owner then ends its reads and writes, and closes the session. */
 void session_stop(struct group_session *g);
 /* Releases the leases and stops the links. on_closed may be called before it returns. */
 void session_close(struct group_session *g);

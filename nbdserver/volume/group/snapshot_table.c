@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The holder's copy of its group's snapshot table (docs/internals/snapshots.md#orders).
+ * The holder's copy of its group's snapshot table (docs/internals/snapshots.md#commands).
  *
- * Only orders need the table, so it is fetched when the first of them does. A table of the
+ * Only commands need the table, so it is fetched when the first of them does. A table of the
  * committed version is the same on all members, so any member may supply it.
  *
  * Invariant: the copy belongs to the current session. A recovery, which may use a version again,
@@ -54,8 +54,8 @@ bool snapshot_table_fetch(struct group_session *g)
             min_u64(max_u64(2 * t->interval_ns, ASK_INTERVAL_MIN_NS), g->env->lease_ns);
         t->ask_at_ns = now + t->interval_ns;
     }
-    if (!g->orders.timer.heap_index)
-        timer_set(g->reactor, &g->orders.timer, t->ask_at_ns);
+    if (!g->commands.timer.heap_index)
+        timer_set(g->reactor, &g->commands.timer, t->ask_at_ns);
     return false;
 }
 

@@ -11,7 +11,7 @@
  *
  * Only the queue's first write is examined, and it stays in the queue meanwhile. No overlapping
  * write can get ahead of it, so no TRIM frees its blocks between the answer about their status and
- * its slot. An order can get ahead of it, so the question is repeated after each order.
+ * its slot. A command can get ahead of it, so the question is repeated after each command.
  */
 #include "base/util/mark.h"
 #include "nbdserver/volume/group/session.h"
@@ -79,11 +79,11 @@ static void on_status(struct session_read *read, int error)
 static int check_overwrite(struct session_write *w)
 {
     struct group_session *g = w->group;
-    /* An order may take a snapshot, which shares all blocks, or delete one. */
+    /* A command may take a snapshot, which shares all blocks, or delete one. */
     if (g->proposer->has_uncommitted)
         return -EAGAIN;
     if (w->held_at != g->proposer->committed.slot) {
-        MARK_IF(w->n_held > 0 || w->status.active, "volume: an order outdates a block status");
+        MARK_IF(w->n_held > 0 || w->status.active, "volume: a command outdates a block status");
         session_read_cancel(&w->status);
         w->held_at = g->proposer->committed.slot;
         w->n_held = 0;

@@ -199,7 +199,7 @@ void session_fence(struct group_session *g)
               g->env->name, g->state.leased_since_ns ? ", " : "",
               g->state.leased_since_ns ? g->state.holder_name : "");
     g->state.attached = false;
-    orders_fail(g,
-                "another front end has taken over the volume; send the request to that front end");
+    commands_fail(
+        g, "another front end has taken over the volume; send the request to that front end");
     say(g, "volume %s was taken over by another front end", g->env->name);
 }

@@ -4,8 +4,8 @@
  * (docs/internals/snapshots.md#reading-a-snapshot).
  *
  * It asks the voters, and takes the latest table once a majority of them has sent one. A majority
- * durably knows every order that has succeeded (P14). So the result includes all orders that were
- * answered before resolver_start().
+ * durably knows every command that has succeeded (P14). So the result includes all commands that
+ * were answered before resolver_start().
  */
 #ifndef QBD_NBDSERVER_VOLUME_SNAPSHOT_RESOLVER_H
 #define QBD_NBDSERVER_VOLUME_SNAPSHOT_RESOLVER_H

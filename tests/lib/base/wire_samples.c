@@ -630,20 +630,21 @@ static void make_inventory_samples(void)
     sample(MSG_FOUND)->u.found = found;
 }
 
-static void make_order_samples(void)
+static void make_command_samples(void)
 {
-    static struct order order = {
-        .verb = ORDER_CHANGE,
-        .flags = ORDER_FORCE,
+    static struct command command = {
+        .verb = COMMAND_CHANGE,
+        .flags = COMMAND_FORCE,
         .table_change = {.verb = TABLE_SNAPSHOT, .id = {{1}}, .created_at = 2, .name = "daily"}};
-    static struct order_reply done, refused = {.error = EREMOTE, .text = "held", .holder = "a-nbd"};
-    static const struct member_order drop = {
+    static struct command_reply done,
+        refused = {.error = EREMOTE, .text = "held", .holder = "a-nbd"};
+    static const struct member_command drop = {
         .verb = MEMBER_DROP, .recoveries = 1, .identity = {{1}}};
-    order.membership = done.membership = labeled_membership();
-    sample(MSG_ORDER)->u.order = &order;
-    sample(MSG_ORDER_REPLY)->u.order_reply = &done;
-    sample(MSG_ORDER_REPLY)->u.order_reply = &refused;
-    sample(MSG_MEMBER_ORDER)->u.member_order = &drop;
+    command.membership = done.membership = labeled_membership();
+    sample(MSG_COMMAND)->u.command = &command;
+    sample(MSG_COMMAND_REPLY)->u.command_reply = &done;
+    sample(MSG_COMMAND_REPLY)->u.command_reply = &refused;
+    sample(MSG_MEMBER_COMMAND)->u.member_command = &drop;
     static const struct peer_stamps stamps = {.peer[MEMBERS_MAX - 1] = {{{1}}, {2, 3, 4}}};
     sample(MSG_STAMPS)->u.stamps = &stamps;
     sample(MSG_CHECK)->u.check.stamp = (struct stamp){1, 2, 3};
@@ -677,7 +678,7 @@ int samples_setup(void **state)
     make_scrub_samples();
     make_book_samples();
     make_inventory_samples();
-    make_order_samples();
+    make_command_samples();
     make_snapshot_samples();
     record_samples();
     return 0;

@@ -7,9 +7,9 @@
 struct rig *rig;
 struct fake_finder manager;
 struct front front[FRONTS];
-struct order_reply reply;
+struct command_reply reply;
 unsigned n_replies;
-static struct rpc *orders;
+static struct rpc *commands;
 
 void run_s(unsigned seconds)
 {
@@ -21,7 +21,7 @@ int fronts_begin(void **state)
     rig = rig_new(1);
     struct sim_reactor *clients = sim_reactor_new(rig->world, "client", 1u << 28);
     fake_finder_open(&manager, rig->world, rig->book, ROLE_MANAGER, "manager");
-    orders = rpc_new(sim_reactor_io(manager.sim), rig->book, &manager.node, NULL);
+    commands = rpc_new(sim_reactor_io(manager.sim), rig->book, &manager.node, NULL);
     for (unsigned i = 0; i < FRONTS; i++) {
         struct front *f = &front[i];
         struct node *n = &f->node;
@@ -50,7 +50,7 @@ int fronts_begin(void **state)
 /* Each test leaves no client behind, so every volume must be released and freed by itself. */
 int fronts_end(void **state)
 {
-    rpc_free(orders);
+    rpc_free(commands);
     run_s(20);
     for (struct front *f = front; f < front + FRONTS; f++) {
         assert_true(list_empty(&f->service.volumes) && list_empty(&f->service.pending_lookups) &&
@@ -96,15 +96,15 @@ void expect_refusal(unsigned i, const char *name, uint32_t type, const char *tex
 static void on_reply(void *user, const struct rpc_result *r)
 {
     assert_int_equal(r->error, 0);
-    assert_int_equal(r->reply->type, MSG_ORDER_REPLY);
-    reply = *r->reply->u.order_reply;
+    assert_int_equal(r->reply->type, MSG_COMMAND_REPLY);
+    reply = *r->reply->u.command_reply;
     n_replies++;
 }
 
-void send_order(unsigned i, uint64_t group, const struct order *o)
+void send_command(unsigned i, uint64_t group, const struct command *o)
 {
-    struct msg m = {.type = MSG_ORDER, .group = group, .u.order = o};
-    rpc_call(orders, &front[i].node.identity, &m, 60 * NS_PER_S, on_reply, NULL);
+    struct msg m = {.type = MSG_COMMAND, .group = group, .u.command = o};
+    rpc_call(commands, &front[i].node.identity, &m, 60 * NS_PER_S, on_reply, NULL);
 }
 
 static bool has_reply(void *user)
@@ -112,15 +112,15 @@ static bool has_reply(void *user)
     return n_replies > 0;
 }
 
-int run_order(unsigned i, const struct order *o)
+int run_command(unsigned i, const struct command *o)
 {
     n_replies = 0;
-    send_order(i, GROUP, o);
+    send_command(i, GROUP, o);
     assert_true(sim_run_until(rig->world, has_reply, NULL, 60 * NS_PER_S));
     return reply.error;
 }
 
-int order(unsigned i, enum order_verb verb, uint32_t flags, struct membership m)
+int command(unsigned i, enum command_verb verb, uint32_t flags, struct membership m)
 {
-    return run_order(i, &(struct order){.verb = verb, .flags = flags, .membership = m});
+    return run_command(i, &(struct command){.verb = verb, .flags = flags, .membership = m});
 }

@@ -24,7 +24,7 @@ struct front {
 extern struct rig *rig;
 extern struct fake_finder manager;
 extern struct front front[FRONTS];
-extern struct order_reply reply; /* The last reply to an order. */
+extern struct command_reply reply; /* The last reply to a command. */
 extern unsigned n_replies;
 
 int fronts_begin(void **state);
@@ -37,9 +37,9 @@ bool holds(unsigned i);
 uint16_t enter(struct client *c, unsigned i, const char *name);
 uint16_t enter_local(struct client *c, unsigned i, const char *name);
 void expect_refusal(unsigned i, const char *name, uint32_t type, const char *text);
-void send_order(unsigned i, uint64_t group, const struct order *o);
+void send_command(unsigned i, uint64_t group, const struct command *o);
 /* These functions wait for the reply, and return its errno. */
-int run_order(unsigned i, const struct order *o);
-int order(unsigned i, enum order_verb verb, uint32_t flags, struct membership m);
+int run_command(unsigned i, const struct command *o);
+int command(unsigned i, enum command_verb verb, uint32_t flags, struct membership m);
 
 #endif

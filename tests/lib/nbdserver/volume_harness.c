@@ -97,12 +97,13 @@ static void on_fenced(void *user, struct volume *v)
         f->unanswered_at_fence += q->frontend == f && !q->done;
 }
 
-static bool evict_clients(void *user, struct volume *v, const struct order *order, struct why *why)
+static bool evict_clients(void *user, struct volume *v, const struct command *command,
+                          struct why *why)
 {
     struct rig_frontend *f = user;
     assert_false(volume_admits(v));
     because(why, "a writer is connected");
-    if (f->has_writers && !(order->flags & ORDER_FORCE))
+    if (f->has_writers && !(command->flags & COMMAND_FORCE))
         return false;
     f->evictions++;
     return true;
@@ -213,44 +214,44 @@ struct rig *rig_clone(struct rig *origin)
     return rig;
 }
 
-/* ---- orders ---- */
+/* ---- commands ---- */
 
-static void on_order_done(void *user, const struct order_reply *reply)
+static void on_command_done(void *user, const struct command_reply *reply)
 {
-    struct rig_order *o = user;
+    struct rig_command *o = user;
     assert_int_equal(o->answers++, 0);
     o->reply = *reply;
 }
 
-void order_begin(struct rig *rig, const struct order *order, struct rig_order *ret)
+void command_begin(struct rig *rig, const struct command *command, struct rig_command *ret)
 {
-    *ret = (struct rig_order){0};
-    volume_order(rig->frontend[0].volume, order, on_order_done, ret);
+    *ret = (struct rig_command){0};
+    volume_command(rig->frontend[0].volume, command, on_command_done, ret);
     assert_int_equal(ret->answers, 0);
 }
 
-static bool order_is_answered(void *user)
+static bool command_is_answered(void *user)
 {
-    return ((struct rig_order *)user)->answers > 0;
+    return ((struct rig_command *)user)->answers > 0;
 }
 
-int order_await(struct rig *rig, struct rig_order *o)
+int command_await(struct rig *rig, struct rig_command *o)
 {
-    assert_true(sim_run_until(rig->world, order_is_answered, o, 60 * NS_PER_S));
+    assert_true(sim_run_until(rig->world, command_is_answered, o, 60 * NS_PER_S));
     return o->reply.error;
 }
 
-struct order order_draft(struct rig *rig)
+struct command command_draft(struct rig *rig)
 {
-    return (struct order){.verb = ORDER_CHANGE,
-                          .membership = *volume_membership(rig->frontend[0].volume)};
+    return (struct command){.verb = COMMAND_CHANGE,
+                            .membership = *volume_membership(rig->frontend[0].volume)};
 }
 
-int order_run(struct rig *rig, const struct order *order)
+int command_run(struct rig *rig, const struct command *command)
 {
-    struct rig_order o;
-    order_begin(rig, order, &o);
-    return order_await(rig, &o);
+    struct rig_command o;
+    command_begin(rig, command, &o);
+    return command_await(rig, &o);
 }
 
 struct uuid snapshot_id(const char *name)
@@ -260,9 +261,10 @@ struct uuid snapshot_id(const char *name)
     return id;
 }
 
-struct order table_order(struct rig *rig, enum table_verb verb, const char *name, uint64_t clone)
+struct command table_command(struct rig *rig, enum table_verb verb, const char *name,
+                             uint64_t clone)
 {
-    struct order o = order_draft(rig);
+    struct command o = command_draft(rig);
     o.table_change = (struct table_change){.verb = verb, .id = snapshot_id(name), .clone = clone};
     TEXT_SET(o.table_change.name, verb == TABLE_SNAPSHOT ? name : "");
     return o;
@@ -270,8 +272,8 @@ struct order table_order(struct rig *rig, enum table_verb verb, const char *name
 
 int change_table(struct rig *rig, enum table_verb verb, const char *name, uint64_t clone)
 {
-    struct order o = table_order(rig, verb, name, clone);
-    return order_run(rig, &o);
+    struct command o = table_command(rig, verb, name, clone);
+    return command_run(rig, &o);
 }
 
 struct snapshot_row take_snapshot(struct rig *rig, const char *name)

@@ -26,7 +26,7 @@ struct rig_frontend {
     unsigned fenced, states;
     unsigned unanswered_at_fence;
     bool closed;
-    bool has_writers; /* It refuses to evict its clients, unless the order is forced. */
+    bool has_writers; /* It refuses to evict its clients, unless the command is forced. */
     unsigned evictions;
 };
 
@@ -90,21 +90,22 @@ void await_all(struct rig *rig);
 void write_value(struct rig *rig, uint64_t offset, uint32_t length, uint8_t value);
 void check_value(struct rig *rig, uint64_t offset, uint32_t length, uint8_t value);
 
-struct rig_order {
+struct rig_command {
     unsigned answers;
-    struct order_reply reply;
+    struct command_reply reply;
 };
-/* Gives the order to the first front end. *ret receives the reply later. */
-void order_begin(struct rig *rig, const struct order *order, struct rig_order *ret);
-/* Runs until the order is answered, and returns its errno. It fails the test after 60 s. */
-int order_await(struct rig *rig, struct rig_order *o);
-/* Returns an ORDER_CHANGE that repeats the first front end's membership. */
-struct order order_draft(struct rig *rig);
-int order_run(struct rig *rig, const struct order *order);
+/* Gives the command to the first front end. *ret receives the reply later. */
+void command_begin(struct rig *rig, const struct command *command, struct rig_command *ret);
+/* Runs until the command is answered, and returns its errno. It fails the test after 60 s. */
+int command_await(struct rig *rig, struct rig_command *o);
+/* Returns a COMMAND_CHANGE that repeats the first front end's membership. */
+struct command command_draft(struct rig *rig);
+int command_run(struct rig *rig, const struct command *command);
 /* Returns the id that these functions give to the snapshot with this name. */
 struct uuid snapshot_id(const char *name);
-/* Returns an order that changes the table for the snapshot with this name. */
-struct order table_order(struct rig *rig, enum table_verb verb, const char *name, uint64_t clone);
+/* Returns a command that changes the table for the snapshot with this name. */
+struct command table_command(struct rig *rig, enum table_verb verb, const char *name,
+                             uint64_t clone);
 int change_table(struct rig *rig, enum table_verb verb, const char *name, uint64_t clone);
 /* Takes a snapshot, or fails the test. Returns its row. */
 struct snapshot_row take_snapshot(struct rig *rig, const char *name);

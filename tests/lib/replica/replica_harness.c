@@ -600,16 +600,16 @@ void rr_applied(struct rr *rr, uint64_t slot)
                  (int)slot);
 }
 
-void rr_order(struct rr_probe *p, enum member_verb verb)
+void rr_command(struct rr_probe *p, enum member_verb verb)
 {
-    struct member_order order = {.verb = verb, .identity = p->rr->member[0]};
-    rr_say(p, (struct msg){.type = MSG_MEMBER_ORDER, .u.member_order = &order});
+    struct member_command command = {.verb = verb, .identity = p->rr->member[0]};
+    rr_say(p, (struct msg){.type = MSG_MEMBER_COMMAND, .u.member_command = &command});
 }
 
 void rr_drop(struct rr *rr)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
-    rr_order(p, MEMBER_DROP);
+    rr_command(p, MEMBER_DROP);
     assert_int_equal(rr_take(p, MSG_DONE)->m.u.done.error, 0);
     assert_null(rr_group(rr));
 }

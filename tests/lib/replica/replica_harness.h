@@ -129,8 +129,8 @@ void rr_accept(struct rr_probe *p, uint64_t round, struct entry *e,
 void rr_beat(struct rr_probe *p, uint64_t round, uint64_t commit);
 /* Runs until the replica has applied it. */
 void rr_applied(struct rr *rr, uint64_t slot);
-/* Sends an order for the member of RR_GROUP. */
-void rr_order(struct rr_probe *p, enum member_verb verb);
+/* Sends a command for the member of RR_GROUP. */
+void rr_command(struct rr_probe *p, enum member_verb verb);
 /* Drops RR_GROUP as a manager, and waits for the reply. */
 void rr_drop(struct rr *rr);
 /* Lets the background work finish, and checks that the replica has no group and uses no space. */

@@ -299,7 +299,7 @@ void checks_voters_know(struct checks *ck, uint64_t group, const struct membersh
         know += ck_is_gone(v) || v->disk->damaged || v->commit >= m->slot;
     }
     if (know < quorum_size(m->n_voters))
-        GROUP_FAIL(grp, "membership: an order is done, and %u of %u voters durably know slot %llu",
+        GROUP_FAIL(grp, "membership: a command is done, and %u of %u voters durably know slot %llu",
                    know, m->n_voters, LLU(m->slot));
 }
 

@@ -168,9 +168,9 @@ void ck_from_frontend(struct ck_group *grp, struct ck_view *to, const char *host
         ck_note_read(grp, conn, h, (const void *)body);
         on_read(grp, to, host, conn, h, body);
         break;
-    case MSG_MEMBER_ORDER: {
-        const struct member_order *order = (const void *)body;
-        if (to && order->verb == MEMBER_DROP && uuid_equal(&order->identity, &to->identity))
+    case MSG_MEMBER_COMMAND: {
+        const struct member_command *command = (const void *)body;
+        if (to && command->verb == MEMBER_DROP && uuid_equal(&command->identity, &to->identity))
             to->drop = (struct ck_request){.conn = conn ^ 1, .cookie = h->cookie};
         break;
     }

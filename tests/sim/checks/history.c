@@ -255,7 +255,7 @@ static const char *violation(struct history *h, uint32_t cell, const char *what,
     return h->text;
 }
 
-static void order_build(const struct history *h, struct view *v)
+static void command_build(const struct history *h, struct view *v)
 {
     v->ordered = true;
     v->n_zeroing = 0;
@@ -290,7 +290,7 @@ static int64_t zeroing_of(const struct history *h, struct view *v, const struct 
 {
     int64_t found = -1;
     if (!v->ordered)
-        order_build(h, v);
+        command_build(h, v);
     uint64_t overwritten = latest_before(v, r->invoked);
     for (uint32_t i = v->n_zeroing; i-- > 0;) {
         const struct write *z = &h->write[v->zeroing[i]];
@@ -479,7 +479,7 @@ static int by_deadline(const void *a, const void *b)
 }
 
 /* The numbers of all answered writes, in the order of their deadlines. */
-static uint32_t *answers_order(const struct history *h, uint32_t *ret_n)
+static uint32_t *answers_command(const struct history *h, uint32_t *ret_n)
 {
     struct answered *a = must(malloc(h->n_writes * sizeof *a));
     uint32_t n = 0, *order = must(malloc(h->n_writes * sizeof *order));
@@ -517,7 +517,7 @@ const char *history_check(struct history *h)
     uint32_t n_answers;
     sessions_close(h);
     deadlines_set(h);
-    uint32_t *order = answers_order(h, &n_answers);
+    uint32_t *order = answers_command(h, &n_answers);
     index_build(&writes, h, WRITES, NULL, h->n_writes);
     index_build(&reads, h, READS, NULL, h->n_reads);
     index_build(&answers, h, ANSWERS, order, n_answers);

@@ -272,7 +272,7 @@ static void delete_snapshot(struct model *m, struct model_snapshot *s, enum tabl
 
 static void unpin(struct model *m, struct model *clone)
 {
-    if (!clone) /* The order only raises the revision. */
+    if (!clone) /* The command only raises the revision. */
         return;
     const struct label *label = &clone->membership.label;
     /* A manager may abandon an unfinished clone. check_n7() fails if that clone becomes live. */
@@ -298,7 +298,7 @@ static void change_table(struct model *m, const struct table_change *c)
     else if (c->verb != TABLE_PIN)
         delete_snapshot(m, s, c->verb);
     else if (clone->unpinned_at != MODEL_NOT_YET)
-        MODEL_FAIL(m, "a delayed order pins a snapshot for %s", clone->membership.label.name);
+        MODEL_FAIL(m, "a delayed command pins a snapshot for %s", clone->membership.label.name);
     else
         clone->pinned_at = min_u64(clone->pinned_at, m->chosen);
 }

@@ -77,7 +77,7 @@ enum fault {
     /* of a managed cluster (tests/sim/managed/faults.c) */
     FAULT_DAEMON_CRASH,
     FAULT_DAEMON_PAUSE,
-    FAULT_DURING_ORDER,
+    FAULT_DURING_COMMAND,
     FAULT_NEW_ADDRESS,
     FAULT_EMPTY_CATALOG,
     FAULT_STALE_CATALOG,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Reads the messages between managers and daemons, and checks these rules of
  * docs/internals/cluster.md:
- * - No order drops a member that a live volume still needs.
+ * - No command drops a member that a live volume still needs.
  * - A volume is deleted only at the operator's request, and stays deleted.
  * - A member is created once. It votes only after it was listed, and never after it was dropped.
  * - A fencing token never returns.
@@ -154,7 +154,7 @@ static void check_voters(struct managed *s, struct group *g, const struct member
         }
         if (voter->dropped && !voter->quarantined && !membership_has_voter(old, &voter->identity) &&
             checker_must_survive(s, g))
-            fail_group(s, g, "a member has become a voter after the order to drop it");
+            fail_group(s, g, "a member has become a voter after the command to drop it");
     }
 }
 
@@ -234,7 +234,7 @@ static void on_row(struct managed *s, const struct member_row *row)
         fail_group(s, g, "the logs of its members contradict each other");
 }
 
-/* ---- orders ---- */
+/* ---- commands ---- */
 
 static void on_create(struct managed *s, struct group *g, const struct msg *m)
 {
@@ -248,15 +248,16 @@ static void on_create(struct managed *s, struct group *g, const struct msg *m)
 }
 
 /* The leader holds the catalog itself, so it may know more about it than any message has shown. */
-static void on_member_order(struct managed *s, struct group *g, const struct member_order *order)
+static void on_member_command(struct managed *s, struct group *g,
+                              const struct member_command *command)
 {
-    struct member *member = member_of(g, &order->identity);
-    if (order->recoveries < g->membership.label.recoveries)
+    struct member *member = member_of(g, &command->identity);
+    if (command->recoveries < g->membership.label.recoveries)
         return;
     member->dropped = true;
     if (is_catalog(g) || member->quarantined || !checker_must_survive(s, g))
         return;
-    if (membership_lists(&g->membership, &order->identity))
+    if (membership_lists(&g->membership, &command->identity))
         fail_group(s, g, "a listed member of a live volume is dropped");
     else if (g->durable_slot < member->left_slot)
         fail_group(s, g, "a member is dropped before a majority durably knows that it has left");
@@ -273,17 +274,17 @@ static void on_message(struct managed *s, const struct msg *m)
     struct group *g = group_of(s, m->group);
     if (m->type == MSG_CREATE) {
         on_create(s, g, m);
-    } else if (m->type == MSG_MEMBER_ORDER) {
-        on_member_order(s, g, m->u.member_order);
-    } else if (m->type == MSG_ORDER && m->u.order->verb == ORDER_CHANGE) {
-        note_attachment(s, g, &m->u.order->membership);
+    } else if (m->type == MSG_MEMBER_COMMAND) {
+        on_member_command(s, g, m->u.member_command);
+    } else if (m->type == MSG_COMMAND && m->u.command->verb == COMMAND_CHANGE) {
+        note_attachment(s, g, &m->u.command->membership);
         g->first_label_ordered |= g->membership.label.state == LABEL_CREATING;
     } else if (m->type == MSG_TABLE_REPLY) {
         learn(s, g, &m->u.table_reply->membership);
-    } else if (m->type == MSG_ORDER_REPLY) {
-        learn(s, g, &m->u.order_reply->membership);
-        if (m->u.order_reply->error == 0)
-            g->durable_slot = max_u64(g->durable_slot, m->u.order_reply->membership.slot);
+    } else if (m->type == MSG_COMMAND_REPLY) {
+        learn(s, g, &m->u.command_reply->membership);
+        if (m->u.command_reply->error == 0)
+            g->durable_slot = max_u64(g->durable_slot, m->u.command_reply->membership.slot);
     }
 }
 
@@ -298,8 +299,8 @@ static void on_sent(void *user, const char *host, const struct segment *segs, un
         return;
     memcpy(&h, segs->ptr, sizeof h);
     if (h.magic != WIRE_MAGIC || segs->len != sizeof h + h.body_len ||
-        (h.type != MSG_INVENTORY_REPLY && h.type != MSG_CREATE && h.type != MSG_MEMBER_ORDER &&
-         h.type != MSG_ORDER && h.type != MSG_ORDER_REPLY && h.type != MSG_TABLE_REPLY))
+        (h.type != MSG_INVENTORY_REPLY && h.type != MSG_CREATE && h.type != MSG_MEMBER_COMMAND &&
+         h.type != MSG_COMMAND && h.type != MSG_COMMAND_REPLY && h.type != MSG_TABLE_REPLY))
         return;
     memcpy(body, (const uint8_t *)segs->ptr + sizeof h, h.body_len);
     const char *wrong = wire_decode(NULL, &h, body, &m);
@@ -310,7 +311,7 @@ static void on_sent(void *user, const char *host, const struct segment *segs, un
     on_message(s, &m);
     if (s->family)
         pins_on_message(s, &m);
-    if (h.type == s->trap.type && (h.type != MSG_ORDER || m.u.order->verb == ORDER_CHANGE))
+    if (h.type == s->trap.type && (h.type != MSG_COMMAND || m.u.command->verb == COMMAND_CHANGE))
         managed_spring_trap(s, host);
 }
 

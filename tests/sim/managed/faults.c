@@ -79,14 +79,14 @@ void managed_spring_trap(struct managed *s, const char *sender)
 {
     s->trap.type = 0;
     s->trap.sender = daemon_of_host(s, sender);
-    count(s, FAULT_DURING_ORDER);
+    count(s, FAULT_DURING_COMMAND);
     sim_at(s->world, sim_now(s->world) + 1, on_trap, s);
 }
 
 static void set_trap(struct managed *s)
 {
-    static const uint16_t types[] = {MSG_CREATE, MSG_ORDER, MSG_ORDER, MSG_ORDER_REPLY,
-                                     MSG_MEMBER_ORDER};
+    static const uint16_t types[] = {MSG_CREATE, MSG_COMMAND, MSG_COMMAND, MSG_COMMAND_REPLY,
+                                     MSG_MEMBER_COMMAND};
     s->trap.type = types[pick(s, 0, ARRAY_LEN(types) - 1)];
     s->trap.rng.state = pick(s, 0, UINT32_MAX);
     operator_act(s);

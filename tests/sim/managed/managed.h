@@ -43,7 +43,7 @@ struct attachment {
     bool exclusive;
     bool over; /* It has been replaced, or can no longer take effect. */
     uint64_t ordered_ns;
-    uint64_t after_slot; /* The revision that the order was to replace. */
+    uint64_t after_slot; /* The revision that the command was to replace. */
 };
 
 /* What a client presented to a front end, and when it was admitted. */
@@ -58,7 +58,7 @@ struct group {
     uint64_t id;
     bool reported;                /* A disk has listed a member. */
     bool was_complete;            /* All of its voters have existed at some time. */
-    bool first_label_ordered;     /* An order to replace the label "creating" was sent. */
+    bool first_label_ordered;     /* A command to replace the label "creating" was sent. */
     struct membership membership; /* The latest committed membership. */
     uint64_t durable_slot;        /* The latest revision that a majority durably knows. */
     struct member *members;

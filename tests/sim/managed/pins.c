@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Checks N7 (docs/internals/snapshots.md) on the messages of the daemons: a live clone's origin
  * exists, and has its pin and its snapshot. A manager acts only on what a message has told it, so
- * the checker knows every fact that can justify an order. */
+ * the checker knows every fact that can justify a command. */
 #include <inttypes.h>
 
 #include "tests/sim/managed/managed.h"
@@ -34,16 +34,16 @@ static unsigned count_clones(const struct managed *s, const struct group *origin
     return n;
 }
 
-static void on_order(struct managed *s, struct group *g, const struct order *order)
+static void on_command(struct managed *s, struct group *g, const struct command *command)
 {
-    const struct label *wanted = &order->membership.label;
+    const struct label *wanted = &command->membership.label;
     const struct group *origin = find_group(s, wanted->base.group);
-    struct group *clone = find_group(s, order->table_change.clone);
-    if (order->table_change.verb == TABLE_PIN && clone && !clone->pin_revision) {
-        clone->pin_revision = order->membership.slot + 1;
+    struct group *clone = find_group(s, command->table_change.clone);
+    if (command->table_change.verb == TABLE_PIN && clone && !clone->pin_revision) {
+        clone->pin_revision = command->membership.slot + 1;
         checker_volume_of(s, clone)->pin_ordered = true;
     }
-    if (order->table_change.verb == TABLE_UNPIN && clone) {
+    if (command->table_change.verb == TABLE_UNPIN && clone) {
         clone->unpinned = true;
         MARK_IF(!clone->pin_revision, "pins: an UNPIN has no PIN before it");
     }
@@ -71,8 +71,8 @@ static void on_table(struct managed *s, const struct group *origin, const struct
 void pins_on_message(struct managed *s, const struct msg *m)
 {
     struct group *g = find_group(s, m->group);
-    if (g && m->type == MSG_ORDER && m->u.order->verb == ORDER_CHANGE)
-        on_order(s, g, m->u.order);
+    if (g && m->type == MSG_COMMAND && m->u.command->verb == COMMAND_CHANGE)
+        on_command(s, g, m->u.command);
     else if (g && m->type == MSG_TABLE_REPLY)
         on_table(s, g, m->u.table_reply);
     for (g = s->groups; g; g = g->next) {

@@ -103,7 +103,7 @@ static bool is_unanswered(const struct known_block *b, uint32_t crc)
     return false;
 }
 
-void clone_client_note_order(struct clone_client *cc)
+void clone_client_note_command(struct clone_client *cc)
 {
     const struct models *all = cc->volume->all->models;
     follow_rollbacks(cc);

@@ -22,7 +22,7 @@ struct mover {
     struct sim_reactor *reactor; /* NULL when the mover has ended. */
     struct rpc *rpc;
     struct timer timer;
-    unsigned frontend; /* The index of the front end that gets the next order. */
+    unsigned frontend; /* The index of the front end that gets the next command. */
     char error[DONE_TEXT_BYTES];
 };
 
@@ -48,7 +48,7 @@ static void tend_own_frontend(void *user)
     if (!c->frontend[0].kept_down) {
         stop_own_frontend(c);
     } else if (!f->reactor) {
-        MARK("operator: a front end holds the volume only for orders");
+        MARK("operator: a front end holds the volume only for commands");
         f->kept_down = false;
         cluster_start_frontend(f);
     }
@@ -72,11 +72,11 @@ static void retry(struct mover *m, const char *error)
 
 static void next_step(struct mover *m, const struct membership *now);
 
-static void on_order_reply(void *user, const struct rpc_result *result)
+static void on_command_reply(void *user, const struct rpc_result *result)
 {
     struct mover *m = user;
-    assert(result->error || result->reply->type == MSG_ORDER_REPLY);
-    const struct order_reply *reply = result->error ? NULL : result->reply->u.order_reply;
+    assert(result->error || result->reply->type == MSG_COMMAND_REPLY);
+    const struct command_reply *reply = result->error ? NULL : result->reply->u.command_reply;
     if (!reply || reply->error == EREMOTE || reply->error == ENOTCONN)
         m->frontend = (m->frontend + 1) % SIM_PROPOSERS;
     if (!reply || reply->error) {
@@ -87,12 +87,13 @@ static void on_order_reply(void *user, const struct rpc_result *result)
     next_step(m, &reply->membership);
 }
 
-static void give_order(struct mover *m, enum order_verb verb, const struct membership *membership)
+static void give_command(struct mover *m, enum command_verb verb,
+                         const struct membership *membership)
 {
-    struct order order = {.verb = verb, .membership = *membership};
+    struct command command = {.verb = verb, .membership = *membership};
     rpc_call(m->rpc, &m->run->cluster->frontend[m->frontend].identity,
-             &(struct msg){.type = MSG_ORDER, .group = SIM_GROUP, .u.order = &order}, CALL_NS,
-             on_order_reply, m);
+             &(struct msg){.type = MSG_COMMAND, .group = SIM_GROUP, .u.command = &command}, CALL_NS,
+             on_command_reply, m);
 }
 
 /* The next step looks at the disk itself, so the reply does not matter. */
@@ -103,11 +104,12 @@ static void on_disk_reply(void *user, const struct rpc_result *result)
 
 static void drop(struct mover *m, const struct uuid *member)
 {
-    struct member_order order = {.verb = MEMBER_DROP, .identity = *member};
+    struct member_command command = {.verb = MEMBER_DROP, .identity = *member};
     MARK("operator: a former voter is dropped");
-    rpc_call(m->rpc, member,
-             &(struct msg){.type = MSG_MEMBER_ORDER, .group = SIM_GROUP, .u.member_order = &order},
-             CALL_NS, on_disk_reply, m);
+    rpc_call(
+        m->rpc, member,
+        &(struct msg){.type = MSG_MEMBER_COMMAND, .group = SIM_GROUP, .u.member_command = &command},
+        CALL_NS, on_disk_reply, m);
 }
 
 static void create(struct mover *m, const struct membership *now)
@@ -169,12 +171,12 @@ static void next_step(struct mover *m, const struct membership *now)
         want = *now;
         want.n_learners = 1;
         want.learner[0] = n->member;
-        give_order(m, ORDER_CHANGE, &want);
+        give_command(m, COMMAND_CHANGE, &want);
     } else if (n && membership_has_learner(now, &n->member) && n->ready &&
                !replica_find_group(n->replica, SIM_GROUP)) {
         create(m, now);
     } else if (!membership_same_voters(now, &want) || now->n_learners > 0) {
-        give_order(m, ORDER_CHANGE, &want);
+        give_command(m, COMMAND_CHANGE, &want);
     } else if (m->goal.drops && cluster_node_of(m->run->cluster, &m->goal.leaving)) {
         m->goal.drops = false;
         drop(m, &m->goal.leaving);
@@ -191,7 +193,7 @@ static void on_timer(struct timer *t)
     for (unsigned i = 0; i < SIM_PROPOSERS && !c->frontend[m->frontend].reactor; i++)
         m->frontend = (m->frontend + 1) % SIM_PROPOSERS;
     if (c->frontend[m->frontend].reactor)
-        give_order(m, ORDER_OPEN, &c->hint);
+        give_command(m, COMMAND_OPEN, &c->hint);
     else
         retry(m, "no front end runs");
 }

@@ -2,8 +2,8 @@
 /* A scripted operator that changes the volume's voters with a manager's messages.
  *
  * It keeps no state between its steps. Each step opens the volume, compares the committed
- * membership with the goal, and gives one order. A new mover can therefore continue the work of a
- * mover that was killed, whose last order may still be on its way. */
+ * membership with the goal, and gives one command. A new mover can therefore continue the work of a
+ * mover that was killed, whose last command may still be on its way. */
 #ifndef QBD_TESTS_SIM_WORKLOAD_MOVER_H
 #define QBD_TESTS_SIM_WORKLOAD_MOVER_H
 
@@ -20,7 +20,7 @@ struct mover_goal {
 struct mover;
 
 /* Calls `done` when the goal is reached, unless the mover is killed before. While the front ends
- * are kept down, the mover runs the last front end of the cluster for its orders. */
+ * are kept down, the mover runs the last front end of the cluster for its commands. */
 struct mover *mover_start(struct trial *r, const struct mover_goal *goal, void (*done)(void *user),
                           void *user);
 void mover_kill(struct mover *m);

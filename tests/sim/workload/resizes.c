@@ -53,7 +53,7 @@ static void again(struct resizes *z, uint64_t ns)
     fault_surely(z->run->faults, ns, step, 0, 0, 0);
 }
 
-static void on_done(void *user, const struct order_reply *reply)
+static void on_done(void *user, const struct command_reply *reply)
 {
     struct command *o = user;
     struct resizes *z = o->of;
@@ -89,12 +89,12 @@ static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
 {
     bool shrink = bytes / BLOCK_SIZE < volume_membership(f->volume)->size_blocks;
     struct command *o = calloc(1, sizeof *o);
-    struct order order = {.verb = ORDER_CHANGE, .membership = *volume_membership(f->volume)};
-    order.membership.size_blocks = bytes / BLOCK_SIZE;
+    struct command command = {.verb = COMMAND_CHANGE, .membership = *volume_membership(f->volume)};
+    command.membership.size_blocks = bytes / BLOCK_SIZE;
     assert(o);
     sim_bury(o);
     *o = (struct command){.of = z, .bytes = bytes};
-    volume_order(f->volume, &order, on_done, o);
+    volume_command(f->volume, &command, on_done, o);
     sim_wake(f->reactor);
     fault_tell(z->run, "%s is asked to resize to %llu", f->host, (unsigned long long)bytes);
     if (shrink)

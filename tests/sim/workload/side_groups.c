@@ -74,7 +74,7 @@ static void ask(struct client *c, struct msg m)
 {
     m.group = SIDE_GROUP;
     m.target = c->node->identity;
-    if (m.type != MSG_CREATE && m.type != MSG_MEMBER_ORDER)
+    if (m.type != MSG_CREATE && m.type != MSG_MEMBER_COMMAND)
         m.ballot = c->ballot;
     c->waiting = true;
     c->asked = m.type;
@@ -149,8 +149,8 @@ static void ask_next(struct client *c)
         (c->all->over && c->life == PRESENT && c->has_stream))
         c->life = DROPPING;
     if (c->life == DROPPING)
-        ask(c, (struct msg){.type = MSG_MEMBER_ORDER,
-                            .u.member_order = &(struct member_order){
+        ask(c, (struct msg){.type = MSG_MEMBER_COMMAND,
+                            .u.member_command = &(struct member_command){
                                 .verb = MEMBER_DROP, .identity = c->node->identity}});
     else if (!c->has_stream)
         prepare(c);
@@ -223,7 +223,7 @@ static void on_data(struct client *c, const struct msg *m)
 static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
 {
     struct client *c = p->user;
-    bool overtaken = c->asked == MSG_MEMBER_ORDER && m->type != MSG_DONE && m->type != MSG_HELLO;
+    bool overtaken = c->asked == MSG_MEMBER_COMMAND && m->type != MSG_DONE && m->type != MSG_HELLO;
     bool repeated = m->type == MSG_ACCEPTED && c->asked != MSG_ACCEPT;
     if (overtaken || repeated || m->type == MSG_BEAT_ACK)
         return;

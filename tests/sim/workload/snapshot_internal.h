@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The state that snapshot_work.c (the course of a run), snapshot_operator.c (orders),
+/* The state that snapshot_work.c (the course of a run), snapshot_operator.c (commands),
  * snapshot_reader.c (clients of snapshots) and clone_client.c (clients of further volumes) share.
  */
 #ifndef QBD_TESTS_SIM_WORKLOAD_SNAPSHOT_INTERNAL_H
@@ -13,17 +13,17 @@
 
 #define LLU(x) ((unsigned long long)(x))
 
-/* One volume, as the operator sees it. It has at most one order in flight. */
+/* One volume, as the operator sees it. It has at most one command in flight. */
 struct tended {
     struct snapshot_work *all;
     struct model *model;
     struct clone_client *client; /* NULL for the first volume. */
     struct timer timer;
-    unsigned frontend; /* The index of the front end that gets the next order. */
-    bool is_waiting;   /* An order is in flight. */
-    bool is_open;      /* The last order has succeeded. */
-    struct order order;
-    uint64_t ordered_after; /* The model's newest slot when that order was sent. */
+    unsigned frontend; /* The index of the front end that gets the next command. */
+    bool is_waiting;   /* A command is in flight. */
+    bool is_open;      /* The last command has succeeded. */
+    struct command command;
+    uint64_t ordered_after; /* The model's newest slot when that command was sent. */
     uint64_t confirmed;     /* The slot of the newest membership that a reply has confirmed. */
     uint64_t doubt_below;   /* A change has timed out that names a membership below this slot. */
     unsigned n_wishes;      /* The number of changes that the operator is about to try. */
@@ -99,7 +99,7 @@ void clone_client_add_requests(struct clone_client *cc, unsigned n);
 void clone_client_read_all(struct clone_client *cc);
 bool clone_client_is_done(const struct clone_client *cc);
 /* A snapshot is being ordered. It must hold the writes that are answered by now. */
-void clone_client_note_order(struct clone_client *cc);
+void clone_client_note_command(struct clone_client *cc);
 void clone_client_check_snapshot(struct clone_client *cc, const struct model_snapshot *s);
 
 #endif

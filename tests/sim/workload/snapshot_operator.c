@@ -3,7 +3,7 @@
  *
  * Each step compares the committed state of a volume, which it takes from the model, with its
  * duties. If there is none, it tries a random change. Some of those are forbidden, and the model
- * fails the run if the holder accepts one. An order that has timed out may still take effect. */
+ * fails the run if the holder accepts one. A command that has timed out may still take effect. */
 #include <errno.h>
 #include <stdio.h>
 
@@ -50,21 +50,21 @@ static struct tended *find_tended(struct snapshot_work *all, uint64_t group)
     return t;
 }
 
-/* ---- orders ---- */
+/* ---- commands ---- */
 
 static void check_snapshot(struct tended *t, int error)
 {
-    const struct model_snapshot *s = model_find_id(t->model, &t->order.table_change.id);
+    const struct model_snapshot *s = model_find_id(t->model, &t->command.table_change.id);
     if (error ? s && error != ETIMEDOUT : !s || s->slot <= t->ordered_after)
         cluster_fail(cluster_of(t), "snapshot %s: the reply with error %d contradicts the log",
-                     t->order.table_change.name, error);
+                     t->command.table_change.name, error);
     else if (!error && t->client)
         clone_client_check_snapshot(t->client, s);
 }
 
 static void after_change(struct tended *t)
 {
-    const struct table_change *c = &t->order.table_change;
+    const struct table_change *c = &t->command.table_change;
     const struct model_snapshot *s = model_find_id(t->model, &c->id);
     if (c->verb == TABLE_UNPIN && c->clone != NO_CLONE)
         find_tended(t->all, c->clone)->is_unpinned = true;
@@ -79,14 +79,14 @@ static void after_change(struct tended *t)
 static void on_reply(void *user, const struct rpc_result *result)
 {
     struct tended *t = user;
-    const struct order_reply *reply = result->error ? NULL : result->reply->u.order_reply;
+    const struct command_reply *reply = result->error ? NULL : result->reply->u.command_reply;
     int error = reply ? reply->error : ETIMEDOUT;
     const char *text = reply ? reply->text : result->why;
     t->is_waiting = false;
     t->is_open = error == 0;
-    if (error == ETIMEDOUT && t->order.verb == ORDER_CHANGE)
-        t->doubt_below = t->order.membership.slot + 1;
-    if (t->order.table_change.verb == TABLE_SNAPSHOT && !t->all->models->stale)
+    if (error == ETIMEDOUT && t->command.verb == COMMAND_CHANGE)
+        t->doubt_below = t->command.membership.slot + 1;
+    if (t->command.table_change.verb == TABLE_SNAPSHOT && !t->all->models->stale)
         check_snapshot(t, error);
     if (!reply || error == EREMOTE || error == ENOTCONN)
         t->frontend = (t->frontend + 1) % SIM_FRONTENDS;
@@ -99,26 +99,27 @@ static void on_reply(void *user, const struct rpc_result *result)
     }
     t->confirmed = max_u64(t->confirmed, reply->membership.slot);
     step_after(t, 0);
-    if (t->order.verb == ORDER_CHANGE)
+    if (t->command.verb == COMMAND_CHANGE)
         after_change(t);
 }
 
-static void give_order(struct tended *t, const struct order *order)
+static void give_command(struct tended *t, const struct command *command)
 {
-    const struct table_change *c = &order->table_change;
+    const struct table_change *c = &command->table_change;
     struct trial *r = t->all->run;
     uint64_t ns = r->faults_over ? CALL_NS : fault_draw_log(&t->all->g, 50 * NS_PER_MS, CALL_NS);
-    if (order->verb == ORDER_CHANGE)
+    if (command->verb == COMMAND_CHANGE)
         fault_tell(r, "operator: %s at slot %llu: verb %u, snapshot %u %s, state %u, job %u",
-                   order->membership.label.name, LLU(order->membership.slot), c->verb, c->id.b[0],
-                   c->name, order->membership.label.state, order->membership.label.job);
-    t->order = *order;
+                   command->membership.label.name, LLU(command->membership.slot), c->verb,
+                   c->id.b[0], c->name, command->membership.label.state,
+                   command->membership.label.job);
+    t->command = *command;
     t->ordered_after = t->model->chosen;
     t->is_waiting = true;
     if (c->verb == TABLE_SNAPSHOT && t->client)
-        clone_client_note_order(t->client);
+        clone_client_note_command(t->client);
     rpc_call(t->all->rpc, &cluster_of(t)->frontend[t->frontend].identity,
-             &(struct msg){.type = MSG_ORDER, .group = t->model->group, .u.order = order}, ns,
+             &(struct msg){.type = MSG_COMMAND, .group = t->model->group, .u.command = command}, ns,
              on_reply, t);
 }
 
@@ -174,8 +175,8 @@ static bool tend_members(struct tended *t, bool looks_only)
             continue;
         bool exists = n->ready && replica_find_group(n->replica, t->model->group);
         bool wanted = !tended_is_deleted(t) && membership_lists(m, &member);
-        struct member_order drop = {.verb = MEMBER_DROP, .identity = member};
-        struct msg msg = {.type = MSG_MEMBER_ORDER, .u.member_order = &drop};
+        struct member_command drop = {.verb = MEMBER_DROP, .identity = member};
+        struct msg msg = {.type = MSG_MEMBER_COMMAND, .u.member_command = &drop};
         if (n->ready && exists == wanted)
             continue;
         if (wanted && membership_has_voter(m, &member))
@@ -251,7 +252,7 @@ static bool plan_creation(struct tended *t, struct label *l)
 }
 
 /* Deletes the snapshots that are in the way of the operator's plans. */
-static bool plan_clearing(struct tended *t, struct order *o)
+static bool plan_clearing(struct tended *t, struct command *o)
 {
     const struct model *m = t->model;
     struct label *l = &o->membership.label;
@@ -280,16 +281,16 @@ static struct table_change new_snapshot(struct snapshot_work *all)
     return c;
 }
 
-static bool plan_duty(struct tended *t, struct order *o)
+static bool plan_duty(struct tended *t, struct command *o)
 {
-    const struct order none = {
-        .verb = ORDER_CHANGE, .flags = ORDER_FORCE, .membership = t->model->membership};
+    const struct command none = {
+        .verb = COMMAND_CHANGE, .flags = COMMAND_FORCE, .membership = t->model->membership};
     *o = none;
     if (plan_creation(t, &o->membership.label) || plan_pins(t, &o->table_change) ||
         plan_clearing(t, o))
         return true;
     *o = none;
-    /* The final checks need a table that stays. Any newer membership makes a late order fail. */
+    /* The final checks need a table that stays. Any newer membership makes a late command fail. */
     if (t->all->run->faults_over && o->membership.slot < t->doubt_below) {
         o->table_change = (struct table_change){.verb = TABLE_UNPIN, .clone = NO_CLONE};
         return true;
@@ -360,10 +361,10 @@ static void wish_snapshot(struct tended *t, struct table_change *c)
         }
 }
 
-static void wish_rollback(struct tended *t, const struct model_snapshot *s, struct order *o)
+static void wish_rollback(struct tended *t, const struct model_snapshot *s, struct command *o)
 {
     struct label *l = &o->membership.label;
-    o->flags = chance(t, 4) ? 0 : ORDER_FORCE;
+    o->flags = chance(t, 4) ? 0 : COMMAND_FORCE;
     l->job = LABEL_JOB_ROLLBACK;
     l->rollback_to = s->slot;
     /* A rollback that replaces another one would wait for more room forever. */
@@ -373,8 +374,8 @@ static void wish_rollback(struct tended *t, const struct model_snapshot *s, stru
     t->n_wishes += chance(t, 2) ? 3 : 0; /* Further wishes may interrupt the rollback. */
 }
 
-/* Returns true if the wish needs an order. */
-static bool wish_for_further(struct tended *t, const struct model_snapshot *s, struct order *o)
+/* Returns true if the wish needs a command. */
+static bool wish_for_further(struct tended *t, const struct model_snapshot *s, struct command *o)
 {
     struct label *l = &o->membership.label;
     uint64_t x = fault_draw(&t->all->g, 0, 9);
@@ -397,7 +398,7 @@ static bool wish_for_further(struct tended *t, const struct model_snapshot *s, s
     return true;
 }
 
-static bool plan_wish(struct tended *t, struct order *o)
+static bool plan_wish(struct tended *t, struct command *o)
 {
     static const uint32_t deletions[] = {TABLE_DELETE, TABLE_DELETE, TABLE_BOOKMARK, TABLE_HIDE};
     struct snapshot_work *all = t->all;
@@ -405,8 +406,8 @@ static bool plan_wish(struct tended *t, struct order *o)
     unsigned n = 0;
     for (unsigned i = 0; i < t->model->n_snapshots; i++)
         n += model_is_named(&t->model->snapshot[i], t->model->chosen);
-    *o = (struct order){
-        .verb = ORDER_CHANGE, .flags = ORDER_FORCE, .membership = t->model->membership};
+    *o = (struct command){
+        .verb = COMMAND_CHANGE, .flags = COMMAND_FORCE, .membership = t->model->membership};
     if (o->membership.label.job == LABEL_JOB_ROLLBACK && !chance(t, 3)) {
         if (s && chance(t, 2))
             wish_rollback(t, s, o);
@@ -457,28 +458,28 @@ static bool awaits_copy(struct tended *t)
 static void on_timer(struct timer *timer)
 {
     struct tended *t = container_of(timer, struct tended, timer);
-    struct order o;
+    struct command o;
     if (cluster_of(t)->broken || t->all->is_over || t->all->models->stale)
         return;
-    bool members_done = tend_members(t, false), has_order = plan_duty(t, &o);
+    bool members_done = tend_members(t, false), has_command = plan_duty(t, &o);
     bool has_job = t->model->membership.label.job != LABEL_JOB_NONE;
     if (tended_is_deleted(t)) {
-        has_order = has_job = false;
-    } else if (!t->is_open && (has_order || has_job || !members_done || t->n_wishes > 0)) {
-        o = (struct order){.verb = ORDER_OPEN, .membership = t->model->membership};
-        has_order = true;
-    } else if (!has_order && may_wish(t) && awaits_copy(t)) {
+        has_command = has_job = false;
+    } else if (!t->is_open && (has_command || has_job || !members_done || t->n_wishes > 0)) {
+        o = (struct command){.verb = COMMAND_OPEN, .membership = t->model->membership};
+        has_command = true;
+    } else if (!has_command && may_wish(t) && awaits_copy(t)) {
         step_after(t, NS_PER_MS / 2);
         return;
-    } else if (!has_order && may_wish(t)) {
+    } else if (!has_command && may_wish(t)) {
         t->all->wishes_left--;
         t->n_wishes--;
-        has_order = plan_wish(t, &o);
+        has_command = plan_wish(t, &o);
     }
-    if (has_order && o.verb == ORDER_CHANGE && o.membership.n_learners > 0 && t->client)
+    if (has_command && o.verb == COMMAND_CHANGE && o.membership.n_learners > 0 && t->client)
         place_member(t, machine_of(t, &o.membership.learner[0]));
-    if (has_order) {
-        give_order(t, &o);
+    if (has_command) {
+        give_command(t, &o);
     } else if (may_wish(t) && !tended_is_deleted(t)) {
         step_after(t, 0);
     } else {
@@ -490,12 +491,12 @@ static void on_timer(struct timer *timer)
 
 bool operator_is_done(struct tended *t)
 {
-    struct order o;
+    struct command o;
     const struct label *l = &t->model->membership.label;
     return tend_members(t, true) &&
            (tended_is_deleted(t) ||
             (l->state == LABEL_LIVE && l->job == LABEL_JOB_NONE && !plan_duty(t, &o) &&
-             (!t->is_waiting || t->order.verb == ORDER_OPEN)));
+             (!t->is_waiting || t->command.verb == COMMAND_OPEN)));
 }
 
 void operator_tend(struct snapshot_work *all, struct model *m)

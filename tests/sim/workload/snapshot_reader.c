@@ -2,8 +2,8 @@
 /* An NBD client of snapshots. It sends one request at a time.
  *
  * A name may pass from one snapshot to the next while the client connects. The client therefore has
- * a set of candidates: the snapshots that had the name at some slot after the last confirmed order.
- * All replies on a connection must fit one of them. */
+ * a set of candidates: the snapshots that had the name at some slot after the last confirmed
+ * command. All replies on a connection must fit one of them. */
 #include <stdio.h>
 #include <stdlib.h>
 

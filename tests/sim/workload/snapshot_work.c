@@ -165,7 +165,7 @@ static void await(struct snapshot_work *all, const char *(*pending)(struct tende
     }
 }
 
-static const char *pending_order(struct tended *t)
+static const char *pending_command(struct tended *t)
 {
     return operator_is_done(t) ? NULL : "the operator's work is not done";
 }
@@ -195,7 +195,7 @@ void snapshot_work_settle(struct trial *r)
     if (!goes_on(all))
         return;
     if (r->faults->scenario_kind != SCENARIO_FULL) /* There, a job may wait for space. */
-        await(all, pending_order);
+        await(all, pending_command);
     await(all, pending_read);
     for (struct tended *t = all->volume; t < all->volume + all->models->n && goes_on(all); t++) {
         const struct label *l = &t->model->membership.label;
@@ -218,7 +218,7 @@ static void take_or_delete(struct snapshot_work *all, bool takes)
     all->deletes_all = !takes;
     for (unsigned i = 0; i < all->models->n; i++)
         operator_wake(&all->volume[i], false);
-    await(all, pending_order);
+    await(all, pending_command);
 }
 
 void snapshot_work_take_one(struct trial *r)

@@ -72,7 +72,7 @@ static void assert_same(const struct msg *a, const struct msg *b)
         break;
     case MSG_TABLE_REPLY:
     case MSG_STAMPS:
-    case MSG_BOOK ... MSG_MEMBER_ORDER: {
+    case MSG_BOOK ... MSG_MEMBER_COMMAND: {
         /* Each of these messages has a single pointer, to a struct that is its whole body. */
         static uint8_t encoded[FRAME_MAX];
         assert_memory_equal(a->u.book, b->u.book,

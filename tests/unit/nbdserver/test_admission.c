@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Three front ends over fake replicas: volumes that open on demand, lookups, orders and tokens. */
+/* Three front ends over fake replicas: volumes that open on demand, lookups, commands and tokens.
+ */
 #include "tests/lib/nbdserver/fronts.h"
 
 #include <stdio.h>
@@ -12,7 +13,7 @@ static struct client a, b;
 
 static struct membership open_at(unsigned i)
 {
-    assert_int_equal(order(i, ORDER_OPEN, 0, rig->members), 0);
+    assert_int_equal(command(i, COMMAND_OPEN, 0, rig->members), 0);
     return reply.membership;
 }
 
@@ -21,7 +22,7 @@ static int attach(unsigned i, const char *host, uint64_t token, uint32_t flags)
     struct membership m = open_at(i);
     TEXT_SET(m.label.attached_to, host);
     m.label.token = token;
-    return order(i, ORDER_CHANGE, flags, m);
+    return command(i, COMMAND_CHANGE, flags, m);
 }
 
 /* ---- opening and releasing ---- */
@@ -42,11 +43,11 @@ static void a_volume_is_open_while_it_has_clients(void **state)
     client_close(&a);
 }
 
-static void an_order_holds_a_volume_until_a_client_wants_it(void **state)
+static void a_command_holds_a_volume_until_a_client_wants_it(void **state)
 {
-    assert_int_equal(order(0, ORDER_CHANGE, 0, rig->members), ENOTCONN);
+    assert_int_equal(command(0, COMMAND_CHANGE, 0, rig->members), ENOTCONN);
     open_at(0);
-    assert_int_equal(order(2, ORDER_OPEN, 0, rig->members), EREMOTE);
+    assert_int_equal(command(2, COMMAND_OPEN, 0, rig->members), EREMOTE);
     assert_string_equal(reply.holder, "frontend-1");
     run_s(8);
     assert_true(holds(0));
@@ -57,17 +58,17 @@ static void an_order_holds_a_volume_until_a_client_wants_it(void **state)
     uint64_t began_ns = sim_now(rig->world);
     enter(&a, 1, "vol0+holder");
     assert_true(sim_now(rig->world) - began_ns < 500 * NS_PER_MS); /* Less than the lease. */
-    assert_int_equal(order(0, ORDER_OPEN, 0, rig->members), EAGAIN);
+    assert_int_equal(command(0, COMMAND_OPEN, 0, rig->members), EAGAIN);
     expect_refusal(2, "vol0+holder", NBD_REP_ERR_POLICY, "held by frontend-2");
     client_close(&a);
 }
 
-static void many_orders_are_in_flight_at_once(void **state)
+static void many_commands_are_in_flight_at_once(void **state)
 {
     n_replies = 0;
     for (unsigned i = 0; i < 100; i++)
-        send_order(0, GROUP + i % 4,
-                   &(struct order){.verb = ORDER_OPEN, .membership = rig->members});
+        send_command(0, GROUP + i % 4,
+                     &(struct command){.verb = COMMAND_OPEN, .membership = rig->members});
     run_s(20);
     assert_int_equal(n_replies, 100);
 }
@@ -142,10 +143,11 @@ static void the_label_overrules_a_hint(void **state)
     enter(&b, 1, "vol0");
     struct membership m = open_at(0);
     TEXT_SET(m.label.name, "renamed");
-    assert_int_equal(order(0, ORDER_CHANGE, 0, m), EUSERS); /* A writer has selected it by name. */
+    assert_int_equal(command(0, COMMAND_CHANGE, 0, m),
+                     EUSERS); /* A writer has selected it by name. */
     client_close(&b);
     enter(&b, 1, "vol0+ro");
-    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    assert_int_equal(command(0, COMMAND_CHANGE, 0, m), 0);
     for (unsigned i = 0; i < FRONTS; i++)
         expect_refusal(i, "vol0", NBD_REP_ERR_UNKNOWN, "no such export");
     do_write(&a, true, 0, pattern, 4096);
@@ -216,7 +218,7 @@ static void writers_prevent_an_attachment_without_force(void **state)
     assert_non_null(strstr(reply.text, "1 connection from client"));
     do_write(&b, true, 0, pattern, 4096);
     expect_alive(&a, true);
-    assert_int_equal(attach(0, "host-7", 11, ORDER_FORCE), 0);
+    assert_int_equal(attach(0, "host-7", 11, COMMAND_FORCE), 0);
     expect_end(&a);
     expect_end(&b);
     client_close(&a);
@@ -228,7 +230,7 @@ static void a_reader_prevents_only_a_deletion(void **state)
     enter(&a, 0, "vol0+ro");
     struct membership m = open_at(0);
     m.label.state = LABEL_DELETED;
-    assert_int_equal(order(0, ORDER_CHANGE, 0, m), EUSERS);
+    assert_int_equal(command(0, COMMAND_CHANGE, 0, m), EUSERS);
     assert_int_equal(attach(0, "host-7", 11, 0), 0);
     expect_end(&a);
     client_close(&a);
@@ -242,7 +244,7 @@ static void outlast_an_attachment(bool standby_takes_over)
     sim_cut(rig->world, "frontend-1", "frontend-2");
     sim_cut(rig->world, "frontend-2", "frontend-1");
     run_s(8);
-    assert_int_equal(attach(0, "host-7", 11, ORDER_FORCE), 0);
+    assert_int_equal(attach(0, "host-7", 11, COMMAND_FORCE), 0);
     assert_int_equal(attach(0, "", 2, 0), 0);
     client_close(&a);
     enter(&a, 0, "vol0");
@@ -277,14 +279,14 @@ static void connected_clients_obey_a_new_label(void **state)
     enter(&b, 1, "vol0");
     struct membership m = open_at(0);
     m.label.flags = LABEL_READ_ONLY;
-    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    assert_int_equal(command(0, COMMAND_CHANGE, 0, m), 0);
     send_write(&a, 0, 5, 0, pattern, 4096);
     expect_reply(&a, true, NBD_CMD_WRITE, 5, NBD_EPERM);
     send_write(&b, 0, 5, 0, pattern, 4096);
     expect_reply(&b, true, NBD_CMD_WRITE, 5, NBD_EPERM);
     m = reply.membership;
     TEXT_SET(m.label.clients, "a");
-    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    assert_int_equal(command(0, COMMAND_CHANGE, 0, m), 0);
     expect_end(&a);
     expect_end(&b);
     client_close(&a);
@@ -350,8 +352,8 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         SCENARIO(a_volume_is_open_while_it_has_clients),
-        SCENARIO(an_order_holds_a_volume_until_a_client_wants_it),
-        SCENARIO(many_orders_are_in_flight_at_once),
+        SCENARIO(a_command_holds_a_volume_until_a_client_wants_it),
+        SCENARIO(many_commands_are_in_flight_at_once),
         SCENARIO(idle_volumes_are_bounded),
         SCENARIO(bad_names_are_refused_quickly),
         SCENARIO(silent_daemons_delay_a_lookup_only_briefly),

@@ -14,10 +14,10 @@
 
 static struct client a, b;
 
-static struct order draft(unsigned i)
+static struct command draft(unsigned i)
 {
-    assert_int_equal(order(i, ORDER_OPEN, 0, rig->members), 0);
-    return (struct order){.verb = ORDER_CHANGE, .membership = reply.membership};
+    assert_int_equal(command(i, COMMAND_OPEN, 0, rig->members), 0);
+    return (struct command){.verb = COMMAND_CHANGE, .membership = reply.membership};
 }
 
 static struct served_volume *served(unsigned i)
@@ -58,10 +58,10 @@ static void check_reply(uint64_t bytes)
 
 static void set_limit(uint32_t iops, uint32_t kib_per_s)
 {
-    struct order o = draft(0);
+    struct command o = draft(0);
     o.membership.label.limit = (struct rate_limit){iops, kib_per_s};
     checker = (struct checker){0};
-    assert_int_equal(run_order(0, &o), 0);
+    assert_int_equal(run_command(0, &o), 0);
     checker.limit = o.membership.label.limit;
 }
 
@@ -356,10 +356,10 @@ static void a_new_writer_ends_the_throttled_writes_of_a_suspended_standby(void *
 static void snapshots_share_a_limit_of_their_own(void **state)
 {
     for (const char *name = "ab"; *name; name++) {
-        struct order o = draft(0);
+        struct command o = draft(0);
         o.table_change = (struct table_change){
             .verb = TABLE_SNAPSHOT, .id = {{(uint8_t)*name}}, .name = {*name}};
-        assert_int_equal(run_order(0, &o), 0);
+        assert_int_equal(run_command(0, &o), 0);
     }
     set_limit(100, 0);
     checker.limit.iops = 400; /* Each of the two limiters has a burst. */

@@ -49,7 +49,7 @@ static void isolate(unsigned i, bool is_isolated)
 
 static struct membership open_at(unsigned i)
 {
-    assert_int_equal(order(i, ORDER_OPEN, 0, rig->members), 0);
+    assert_int_equal(command(i, COMMAND_OPEN, 0, rig->members), 0);
     return reply.membership;
 }
 
@@ -138,7 +138,7 @@ static void a_client_that_has_hung_up_does_not_block_the_volume(void **state)
     enter_local(&a, 0, "vol0");
     struct membership m = open_at(0);
     m.label.limit.kib_per_s = 1;
-    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    assert_int_equal(command(0, COMMAND_CHANGE, 0, m), 0);
     do_write(&a, true, 0, pattern, 24 << 10);
     send_write(&a, 0, 1, 0, pattern + 1, 4096); /* It would wait for 24 s. */
     run_s(1);
@@ -149,16 +149,17 @@ static void a_client_that_has_hung_up_does_not_block_the_volume(void **state)
     client_close(&b);
 }
 
-/* C10: the operator who has removed a client may start its successor as soon as the order ends. */
+/* C10: the operator who has removed a client may start its successor as soon as the command ends.
+ */
 static void no_write_of_a_removed_client_follows_the_new_list(void **state)
 {
     enter(&a, 0, "vol0");
-    struct order o = {.verb = ORDER_CHANGE, .membership = open_at(0)};
+    struct command o = {.verb = COMMAND_CHANGE, .membership = open_at(0)};
     TEXT_SET(o.membership.label.clients, "another-host");
     for (unsigned i = 0; i < REPLICAS; i++)
         rig->replica[i].durable_ns = (struct sim_range){100 * NS_PER_MS, 100 * NS_PER_MS};
     n_replies = 0;
-    send_order(0, GROUP, &o);
+    send_command(0, GROUP, &o);
     for (unsigned i = 0; n_replies == 0; i++) {
         if (!a.gone)
             send_write(&a, 0, i, 0, pattern, 4096);
@@ -229,7 +230,7 @@ static void a_socket_reaches_one_volume_as_its_host(void **state)
     struct membership m = open_at(0);
     TEXT_SET(m.label.clients, "frontend-1");
     TEXT_SET(m.label.name, "renamed");
-    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    assert_int_equal(command(0, COMMAND_CHANGE, 0, m), 0);
     struct attachment_socket *k = attach_at(&front[0], &vol0);
     client_enter(&a, &attached, "", true);
     do_write(&a, true, 0, pattern, 4096);
@@ -321,11 +322,11 @@ static void a_client_host_learns_a_new_size(void **state)
 {
     struct membership m = open_at(0);
     m.size_blocks /= 2;
-    assert_int_equal(order(0, ORDER_CHANGE, 0, m), 0);
+    assert_int_equal(command(0, COMMAND_CHANGE, 0, m), 0);
     enter_at_client_host();
     m = open_at(holder());
     m.size_blocks *= 2;
-    assert_int_equal(order(holder(), ORDER_CHANGE, 0, m), 0);
+    assert_int_equal(command(holder(), COMMAND_CHANGE, 0, m), 0);
     run_s(1);
     do_write(&a, true, VOLUME_BYTES - 4096, pattern, 4096);
 }
@@ -335,8 +336,8 @@ static void a_new_token_disconnects_the_client_of_a_client_host(void **state)
     enter_at_client_host();
     struct membership m = open_at(holder());
     m.label.token++;
-    assert_int_equal(order(holder(), ORDER_CHANGE, 0, m), EUSERS);
-    assert_int_equal(order(holder(), ORDER_CHANGE, ORDER_FORCE, m), 0);
+    assert_int_equal(command(holder(), COMMAND_CHANGE, 0, m), EUSERS);
+    assert_int_equal(command(holder(), COMMAND_CHANGE, COMMAND_FORCE, m), 0);
     expect_end(&a);
 }
 
@@ -345,17 +346,17 @@ static void a_removed_client_host_is_told_the_reason(void **state)
     enter_at_client_host();
     struct membership m = open_at(holder());
     TEXT_SET(m.label.clients, "another-host");
-    assert_int_equal(order(holder(), ORDER_CHANGE, 0, m), 0);
+    assert_int_equal(command(holder(), COMMAND_CHANGE, 0, m), 0);
     expect_end(&a);
     expect_socket_refusal("", NBD_REP_ERR_POLICY, " is denied for ");
 }
 
 static void a_client_host_reads_a_snapshot_through_another_front_end(void **state)
 {
-    struct order o = {.verb = ORDER_CHANGE, .membership = open_at(0)};
+    struct command o = {.verb = COMMAND_CHANGE, .membership = open_at(0)};
     o.table_change =
         (struct table_change){.verb = TABLE_SNAPSHOT, .id = snapshot_id("s"), .name = "s"};
-    assert_int_equal(run_order(0, &o), 0);
+    assert_int_equal(run_command(0, &o), 0);
     fake_finder_add(&manager, GROUP, "vol0", &rig->members);
     attach_at(&app, &(struct export_name){.group = GROUP, .snapshot_id = snapshot_id("s")});
     client_enter(&a, &attached, "", true);
@@ -425,7 +426,7 @@ static void a_socket_shows_the_code_of_its_last_refusal(void **state)
                 NBD_REP_ERR_UNKNOWN, NBD_REFUSAL_NO_SNAPSHOT);
     struct membership m = open_at(holder());
     TEXT_SET(m.label.clients, "another-host");
-    assert_int_equal(order(holder(), ORDER_CHANGE, 0, m), 0);
+    assert_int_equal(command(holder(), COMMAND_CHANGE, 0, m), 0);
     expect_code(vol0, NBD_REP_ERR_POLICY, NBD_REFUSAL_NOT_LISTED);
 }
 

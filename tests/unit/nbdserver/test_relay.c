@@ -44,7 +44,7 @@ static void a_standby_that_waits_knows_the_size(void **state)
     pair_free(p);
 }
 
-static void on_resized(void *user, const struct order_reply *reply)
+static void on_resized(void *user, const struct command_reply *reply)
 {
     *(int *)user = -reply->error;
 }
@@ -68,9 +68,9 @@ static void a_standby_forgets_an_uncommitted_size(void **state)
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(p->rig, 0, i);
     struct volume *v = p->front[0].served->volume;
-    struct order shrink = {.verb = ORDER_CHANGE, .membership = *volume_membership(v)};
+    struct command shrink = {.verb = COMMAND_CHANGE, .membership = *volume_membership(v)};
     shrink.membership.size_blocks = VOLUME_BYTES / 2 / BLOCK_SIZE;
-    volume_order(v, &shrink, on_resized, &err);
+    volume_command(v, &shrink, on_resized, &err);
     start_front(p, 1);
     assert_true(sim_run_until(p->rig->world, all_serve, p, NS_PER_S));
     assert_int_equal(p->front[1].served->relay.export.size_bytes, VOLUME_BYTES / 2);

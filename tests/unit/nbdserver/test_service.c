@@ -268,17 +268,17 @@ static void the_operators_socket_takes_nothing_else(void **state)
     assert_non_null(strstr(m->u.refused.reason, "protocol version"));
     let_go(&f, &a);
 
-    struct msg order = {.type = MSG_ORDER,
-                        .group = GROUP,
-                        .u.order =
-                            &(struct order){.verb = ORDER_OPEN, .membership = f.rig->members}};
+    struct msg command = {
+        .type = MSG_COMMAND,
+        .group = GROUP,
+        .u.command = &(struct command){.verb = COMMAND_OPEN, .membership = f.rig->members}};
     greet(&f, &a);
     m = ask(&f, &a, (struct msg){.type = MSG_BOOK, .u.book = &(struct book_request){.first = 0}});
     assert_int_equal(m->type, MSG_BOOK_REPLY);
-    m = ask(&f, &a, order);
+    m = ask(&f, &a, command);
     assert_int_equal(m->type, MSG_REFUSED);
     assert_string_equal(m->u.refused.reason,
-                        "frontend-1: a front end does not accept ORDER from the qbd command");
+                        "frontend-1: a front end does not accept COMMAND from the qbd command");
     let_go(&f, &a);
 
     asker_connect(&f, &a); /* of another cluster: it may look, and change nothing */
@@ -288,7 +288,7 @@ static void the_operators_socket_takes_nothing_else(void **state)
                          ->type,
                      MSG_HELLO);
     assert_int_equal(ask(&f, &a, (struct msg){.type = MSG_STATUS})->type, MSG_STATUS_REPLY);
-    m = ask(&f, &a, order);
+    m = ask(&f, &a, command);
     assert_int_equal(m->type, MSG_REFUSED);
     assert_non_null(strstr(m->u.refused.reason, "another cluster"));
     let_go(&f, &a);

@@ -251,7 +251,7 @@ static void a_full_thread_refuses_a_migrating_client(void **state)
 struct asker {
     struct wire_peer peer;
     struct msg last;
-    struct order_reply reply;
+    struct command_reply reply;
     char *json;
     unsigned answers;
 };
@@ -261,8 +261,8 @@ static void asker_msg(struct wire_peer *p, const struct msg *m, struct buf *payl
     struct asker *a = p->user;
     a->last = *m;
     a->answers++;
-    if (m->type == MSG_ORDER_REPLY)
-        a->reply = *m->u.order_reply;
+    if (m->type == MSG_COMMAND_REPLY)
+        a->reply = *m->u.command_reply;
     if (m->type != MSG_STATUS_REPLY)
         return;
     free(a->json);
@@ -422,13 +422,13 @@ static void commands_go_to_the_thread_that_has_the_volume(void **state)
     struct asker a;
     begin(&f, 72);
     greet(&f, &a);
-    struct order order = {.verb = ORDER_OPEN, .membership = f.rig->members};
-    struct msg m = {.type = MSG_ORDER, .cookie = 6, .group = GROUP, .u.order = &order};
-    assert_int_equal(ask(&f, &a, m)->type, MSG_ORDER_REPLY);
+    struct command command = {.verb = COMMAND_OPEN, .membership = f.rig->members};
+    struct msg m = {.type = MSG_COMMAND, .cookie = 6, .group = GROUP, .u.command = &command};
+    assert_int_equal(ask(&f, &a, m)->type, MSG_COMMAND_REPLY);
     assert_int_equal(a.last.cookie, 6);
     assert_int_equal(a.reply.error, 0);
-    order = (struct order){.verb = ORDER_CHANGE, .membership = a.reply.membership};
-    TEXT_SET(order.membership.label.name, "renamed");
+    command = (struct command){.verb = COMMAND_CHANGE, .membership = a.reply.membership};
+    TEXT_SET(command.membership.label.name, "renamed");
     ask(&f, &a, m);
     assert_int_equal(a.reply.error, 0);
     assert_string_equal(volume_export(service_find_group(&f.service[1], GROUP))->name, "renamed");

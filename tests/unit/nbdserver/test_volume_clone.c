@@ -83,31 +83,32 @@ static bool has_no_job(void *rig)
 static void await_job(struct rig *rig)
 {
     assert_true(sim_run_until(rig->world, has_no_job, rig, 60 * NS_PER_S));
-    sim_run_for(rig->world, 20 * NS_PER_MS); /* The holder confirms its own order. */
+    sim_run_for(rig->world, 20 * NS_PER_MS); /* The holder confirms its own command. */
 }
 
 static int set_job(struct rig *rig, enum label_job job, uint64_t rollback_to)
 {
-    struct order o = order_draft(rig);
+    struct command o = command_draft(rig);
     o.membership.label.job = job;
     o.membership.label.rollback_to = rollback_to;
     o.membership.label.rollback_from = 0;
     o.membership.label.token += job == LABEL_JOB_ROLLBACK;
-    return order_run(rig, &o);
+    return command_run(rig, &o);
 }
 
 static int resize(struct rig *rig, uint64_t size_blocks)
 {
-    struct order o = order_draft(rig);
+    struct command o = command_draft(rig);
     o.membership.size_blocks = size_blocks;
-    return order_run(rig, &o);
+    return command_run(rig, &o);
 }
 
-static struct order_reply progress(struct rig *rig)
+static struct command_reply progress(struct rig *rig)
 {
-    struct rig_order answer;
-    order_begin(rig, &(struct order){.verb = ORDER_OPEN, .membership = rig->members}, &answer);
-    assert_int_equal(order_await(rig, &answer), 0);
+    struct rig_command answer;
+    command_begin(rig, &(struct command){.verb = COMMAND_OPEN, .membership = rig->members},
+                  &answer);
+    assert_int_equal(command_await(rig, &answer), 0);
     return answer.reply;
 }
 
@@ -307,13 +308,13 @@ static void flattening_excludes_snapshots_and_waits_for_space(void **state)
     write_value(origin, 2 * MIB, MIB, 1);
     assert_int_equal(set_job(origin, LABEL_JOB_FLATTEN, 0), EINVAL);
     struct rig *clone = rig_clone(origin);
-    struct order o = order_draft(clone);
+    struct command o = command_draft(clone);
     o.membership.label.base = (struct clone_base){0};
-    assert_int_equal(order_run(clone, &o), EINVAL);
+    assert_int_equal(command_run(clone, &o), EINVAL);
     set_credits(clone, 0);
     assert_int_equal(set_job(clone, LABEL_JOB_FLATTEN, 0), 0);
     sim_run_for(clone->world, 3 * NS_PER_S);
-    struct order_reply reply = progress(clone);
+    struct command_reply reply = progress(clone);
     assert_int_equal(reply.job_error, ENOSPC);
     assert_true(reply.job_done_bytes == 2 * MIB && reply.job_total_bytes == VOLUME_BYTES);
     assert_int_equal(change_table(clone, TABLE_SNAPSHOT, "a", 0), EINPROGRESS);
@@ -416,12 +417,12 @@ static void a_rollback_serves_no_client_and_keeps_its_snapshot(void **state)
 
 static void roll_back_within(struct rig *rig, uint64_t slot, uint64_t room_bytes)
 {
-    struct order o = order_draft(rig);
+    struct command o = command_draft(rig);
     o.membership.label.job = LABEL_JOB_ROLLBACK;
     o.membership.label.rollback_to = slot;
     o.membership.label.rollback_room_bytes = room_bytes;
     o.membership.label.token++;
-    assert_int_equal(order_run(rig, &o), 0);
+    assert_int_equal(command_run(rig, &o), 0);
     sim_run_for(rig->world, 3 * NS_PER_S);
 }
 
@@ -448,7 +449,7 @@ static void a_rollback_that_fails_its_check_changes_nothing(void **state)
     roll_back_within(rig, slot, MIB);
     assert_int_equal(label_of(rig)->rollback_state, ROLLBACK_NO_SPACE);
     assert_in_range(label_of(rig)->rollback_need_bytes, MIB + 1, MIB + 16 * KIB);
-    assert_int_equal(order_draft(rig).membership.size_blocks, 2 * CHUNK_BLOCKS);
+    assert_int_equal(command_draft(rig).membership.size_blocks, 2 * CHUNK_BLOCKS);
     check_value(rig, 0, 2 * MIB, 2);
     roll_back_within(rig, slot, label_of(rig)->rollback_need_bytes);
     assert_int_equal(label_of(rig)->rollback_state, ROLLBACK_DONE);

@@ -40,7 +40,7 @@ static void count_down(struct owner *o)
         close_now(o);
 }
 
-static void on_reply(void *user, const struct order_reply *reply)
+static void on_reply(void *user, const struct command_reply *reply)
 {
     count_down(user);
 }
@@ -48,9 +48,9 @@ static void on_reply(void *user, const struct order_reply *reply)
 static void on_request_done(struct export_request *r)
 {
     struct owner *o = r->user;
-    struct order order = {.verb = ORDER_CHANGE, .membership = *volume_membership(o->volume)};
-    order.membership.label.token++;
-    volume_order(o->volume, &order, on_reply, o);
+    struct command command = {.verb = COMMAND_CHANGE, .membership = *volume_membership(o->volume)};
+    command.membership.label.token++;
+    volume_command(o->volume, &command, on_reply, o);
     count_down(o);
 }
 
@@ -65,7 +65,8 @@ static void on_state(void *user, struct volume *v)
     count_down(o);
 }
 
-static bool evict_clients(void *user, struct volume *v, const struct order *order, struct why *why)
+static bool evict_clients(void *user, struct volume *v, const struct command *command,
+                          struct why *why)
 {
     count_down(user);
     return true;

@@ -19,7 +19,7 @@ struct test {
     struct fake_replica spare; /* replica-4, a learner that needs a resync */
     struct uuid spare_id;
     bool spare_open;
-    struct rig_order answer;
+    struct rig_command answer;
 };
 
 static int setup(void **state)
@@ -54,10 +54,10 @@ static struct volume *volume(struct test *t)
 
 static int ask_of(struct test *t, const struct membership *m, uint64_t slot)
 {
-    struct order o = {.verb = ORDER_CHANGE, .membership = *m};
+    struct command o = {.verb = COMMAND_CHANGE, .membership = *m};
     o.membership.slot = slot;
-    order_begin(t->rig, &o, &t->answer);
-    int error = order_await(t->rig, &t->answer);
+    command_begin(t->rig, &o, &t->answer);
+    int error = command_await(t->rig, &t->answer);
     sim_run_for(t->rig->world, 300 * NS_PER_MS);
     return error;
 }
@@ -189,7 +189,7 @@ static void a_change_needs_the_current_membership(void **state)
     uint64_t old = slot_in_force(t);
     assert_int_equal(ask_of(t, &m, old), 0);
     assert_int_equal(ask_of(t, &two, old), ESTALE);
-    /* The sender of a repeated order can see that the first has succeeded. */
+    /* The sender of a repeated command can see that the first has succeeded. */
     assert_int_equal(ask_of(t, &m, old), ESTALE);
     assert_true(membership_same_voters(&t->answer.reply.membership, &m));
     two.voter[0] = t->spare_id;
@@ -237,14 +237,14 @@ static void a_failed_change_blocks_writes_only_briefly(void **state)
     write_value(t->rig, 0, 4096, 60);
     struct membership m = replacement(t);
     m.slot = slot_in_force(t);
-    struct order o = {.verb = ORDER_CHANGE, .membership = m};
+    struct command o = {.verb = COMMAND_CHANGE, .membership = m};
     uint64_t began = sim_now(t->rig->world);
-    order_begin(t->rig, &o, &t->answer);
-    assert_int_equal(order_run(t->rig, &o), EBUSY);
+    command_begin(t->rig, &o, &t->answer);
+    assert_int_equal(command_run(t->rig, &o), EBUSY);
     struct request *w = submit(&t->rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 61, 0);
     assert_int_equal(await(t->rig, w), 0);
     assert_true(sim_now(t->rig->world) - began < 2 * NS_PER_S);
-    assert_int_equal(order_await(t->rig, &t->answer), EAGAIN);
+    assert_int_equal(command_await(t->rig, &t->answer), EAGAIN);
     assert_true(sim_now(t->rig->world) - began > 500 * NS_PER_MS); /* it did wait */
 }
 
@@ -308,7 +308,7 @@ static void impossible_requests_are_refused(void **state)
     m.size_blocks++;
     m.learner[m.n_learners++] = t->rig->members.voter[2];
     assert_int_equal(ask(t, &m), EINVAL);
-    assert_int_equal(order_run(t->rig, &(struct order){.verb = 9}), EINVAL);
+    assert_int_equal(command_run(t->rig, &(struct command){.verb = 9}), EINVAL);
     assert_int_equal(ask(t, &t->rig->members), 0);
 }
 
@@ -344,9 +344,9 @@ static void a_learner_that_was_given_up_never_votes(void **state)
     start(t);
     take_learner(t);
     complete(t);
-    struct order o = {.verb = ORDER_CHANGE, .membership = t->rig->members};
+    struct command o = {.verb = COMMAND_CHANGE, .membership = t->rig->members};
     o.membership.slot = slot_in_force(t);
-    assert_int_equal(order_run(t->rig, &o), 0);
+    assert_int_equal(command_run(t->rig, &o), 0);
     struct membership m = replacement(t);
     assert_int_equal(ask(t, &m), EINVAL);
 }

@@ -16,18 +16,18 @@
 
 #define HALF (VOLUME_BYTES / 2)
 
-static void begin(struct rig *rig, struct rig_order *z, uint64_t bytes)
+static void begin(struct rig *rig, struct rig_command *z, uint64_t bytes)
 {
-    struct order o = order_draft(rig);
+    struct command o = command_draft(rig);
     o.membership.size_blocks = bytes / BLOCK_SIZE;
-    order_begin(rig, &o, z);
+    command_begin(rig, &o, z);
 }
 
 static int resize(struct rig *rig, uint64_t bytes)
 {
-    struct rig_order z;
+    struct rig_command z;
     begin(rig, &z, bytes);
-    return order_await(rig, &z);
+    return command_await(rig, &z);
 }
 
 static int ask(struct rig *rig, enum export_op op, uint64_t offset)
@@ -40,14 +40,14 @@ static void a_removed_range_is_zero_after_growth(void **state)
     struct rig *rig = rig_attached(1);
     struct export *x = rig->frontend[0].export;
     write_value(rig, 0, VOLUME_BYTES, 1);
-    struct order outdated = order_draft(rig);
+    struct command outdated = command_draft(rig);
     assert_int_equal(x->size_bytes, VOLUME_BYTES);
     unsigned states = rig->frontend[0].states;
     assert_int_equal(resize(rig, HALF), 0);
     assert_int_equal(x->size_bytes, HALF);
     assert_true(rig->frontend[0].states > states);
     assert_int_equal(resize(rig, HALF), 0); /* again */
-    assert_int_equal(order_run(rig, &outdated), ESTALE);
+    assert_int_equal(command_run(rig, &outdated), ESTALE);
     /* Who was told of a larger volume. */
     assert_int_equal(ask(rig, EXPORT_WRITE, HALF), ENOSPC);
     assert_int_equal(ask(rig, EXPORT_ZERO, HALF - 2048), ENOSPC);
@@ -56,9 +56,9 @@ static void a_removed_range_is_zero_after_growth(void **state)
     assert_int_equal(ask(rig, EXPORT_FLUSH, 0), 0);
     check_value(rig, 0, HALF, 1);
     /* A change of the voters leaves the size as it is. */
-    struct order two = order_draft(rig);
+    struct command two = command_draft(rig);
     two.membership.voter[--two.membership.n_voters] = (struct uuid){0};
-    assert_int_equal(order_run(rig, &two), 0);
+    assert_int_equal(command_run(rig, &two), 0);
     assert_int_equal(x->size_bytes, HALF);
     assert_int_equal(resize(rig, VOLUME_BYTES - 4096), 0);
     check_value(rig, 0, HALF, 1);
@@ -73,7 +73,7 @@ static void requests_under_way_end_before_the_volume_does(void **state)
 {
     struct rig *rig = rig_attached(2);
     struct request *q[60];
-    struct rig_order z;
+    struct rig_command z;
     for (unsigned i = 0; i < 60; i++)
         q[i] = submit(&rig->frontend[0], EXPORT_WRITE,
                       VOLUME_BYTES - (i + 1) * (VOLUME_BYTES / 61) + 512, 3000, NULL, 7, 0);
@@ -81,7 +81,7 @@ static void requests_under_way_end_before_the_volume_does(void **state)
     assert_int_equal(resize(rig, VOLUME_BYTES), EBUSY);
     for (unsigned i = 0; i < 60; i++)
         assert_int_equal(await(rig, q[i]), 0);
-    assert_int_equal(order_await(rig, &z), 0);
+    assert_int_equal(command_await(rig, &z), 0);
     assert_int_equal(resize(rig, VOLUME_BYTES), 0);
     check_value(rig, HALF, VOLUME_BYTES - HALF, 0);
     rig_free(rig);
@@ -95,7 +95,7 @@ static void a_write_across_the_new_end_is_not_overtaken_by_the_trim(void **state
     const uint64_t end = HALF + 5 * 4096;
     for (unsigned seed = 1; seed <= 8; seed++) {
         struct rig *rig = rig_attached(seed);
-        struct rig_order z;
+        struct rig_command z;
         struct request *part =
             submit(&rig->frontend[0], EXPORT_WRITE, end - 4096 + 512, 512, NULL, 6, 0);
         struct request *across =
@@ -103,7 +103,7 @@ static void a_write_across_the_new_end_is_not_overtaken_by_the_trim(void **state
         begin(rig, &z, end);
         assert_int_equal(await(rig, part), 0);
         assert_int_equal(await(rig, across), 0);
-        assert_int_equal(order_await(rig, &z), 0);
+        assert_int_equal(command_await(rig, &z), 0);
         assert_int_equal(resize(rig, VOLUME_BYTES), 0);
         check_value(rig, end - 4096, 4096, 7);
         check_value(rig, end, VOLUME_BYTES - end, 0);
@@ -119,7 +119,7 @@ static void any_end_of_the_front_end_leaves_one_size_or_the_other(void **state)
     for (uint64_t us = 1; us < 20000; us += us / 4 + 37) {
         bool kill = us % 2;
         struct rig *rig = rig_attached(us);
-        struct rig_order z;
+        struct rig_command z;
         write_value(rig, 0, VOLUME_BYTES, 3);
         begin(rig, &z, HALF);
         struct request *late = submit(&rig->frontend[0], EXPORT_WRITE, HALF, 4096, NULL, 4, 0);
@@ -156,13 +156,13 @@ static bool is_proposed(void *user)
 static void no_other_size_before_the_last_one_is_committed(void **state)
 {
     struct rig *rig = rig_attached(5);
-    struct rig_order z;
+    struct rig_command z;
     write_value(rig, 0, VOLUME_BYTES, 1);
     begin(rig, &z, HALF / 2);
     assert_true(sim_run_until(rig->world, is_proposed, rig, 60 * NS_PER_S));
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(rig, 0, i);
-    assert_int_equal(order_await(rig, &z), ETIMEDOUT);
+    assert_int_equal(command_await(rig, &z), ETIMEDOUT);
     assert_int_equal(resize(rig, HALF), ENOTCONN);
     for (unsigned i = 0; i < REPLICAS; i++)
         heal(rig, 0, i);

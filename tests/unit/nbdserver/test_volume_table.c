@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Orders that change the table of snapshots (docs/internals/snapshots.md#orders). */
+/* Commands that change the table of snapshots (docs/internals/snapshots.md#commands). */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -19,23 +19,23 @@ static void reopen(struct rig *rig)
 
 static int relabel(struct rig *rig, enum label_state state, uint8_t flags)
 {
-    struct order o = order_draft(rig);
+    struct command o = command_draft(rig);
     o.membership.label.state = state;
     o.membership.label.flags = flags;
-    return order_run(rig, &o);
+    return command_run(rig, &o);
 }
 
-static void the_table_is_fetched_once_and_only_for_an_order(void **state)
+static void the_table_is_fetched_once_and_only_for_a_command(void **state)
 {
     struct rig *rig = rig_attached(1);
     take_snapshot(rig, "a");
     take_snapshot(rig, "b");
     assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "a", 0), EEXIST);
     reopen(rig);
-    struct order o = order_draft(rig);
+    struct command o = command_draft(rig);
     o.membership.label.table_version = 77;
-    assert_int_equal(order_run(rig, &o), 0);
-    assert_int_equal(order_draft(rig).membership.label.table_version, 2);
+    assert_int_equal(command_run(rig, &o), 0);
+    assert_int_equal(command_draft(rig).membership.label.table_version, 2);
     assert_int_equal(rig->replica[0].n_tables, 0);
 
     assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "b", 0), EEXIST);
@@ -95,11 +95,11 @@ static void pins_keep_the_snapshot_and_the_volume(void **state)
 static void a_snapshot_delays_writes_by_about_one_round(void **state)
 {
     struct rig *rig = rig_attached(4);
-    struct order o = table_order(rig, TABLE_SNAPSHOT, "a", 0);
-    struct rig_order answer;
+    struct command o = table_command(rig, TABLE_SNAPSHOT, "a", 0);
+    struct rig_command answer;
     for (unsigned i = 0; i < 200; i++) {
         if (i == 100)
-            order_begin(rig, &o, &answer);
+            command_begin(rig, &o, &answer);
         submit(&rig->frontend[0], EXPORT_WRITE, (uint64_t)i * BLOCK_SIZE, BLOCK_SIZE, NULL, 1, 0);
         sim_run_for(rig->world, 100000);
     }
@@ -149,7 +149,7 @@ static void a_full_volume_does_not_overwrite_what_a_snapshot_holds(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_table_is_fetched_once_and_only_for_an_order),
+        cmocka_unit_test(the_table_is_fetched_once_and_only_for_a_command),
         cmocka_unit_test(an_outdated_table_is_not_used),
         cmocka_unit_test(pins_keep_the_snapshot_and_the_volume),
         cmocka_unit_test(a_snapshot_delays_writes_by_about_one_round),

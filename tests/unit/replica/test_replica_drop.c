@@ -61,8 +61,8 @@ static void a_dropped_group_is_unknown_and_its_space_is_free(void **state)
     struct rr_probe *p;
     struct rr *rr = begin(1, &p);
     assert_true(stats_of(rr).free_bytes + ENTRY_MAX_BYTES < stats_of(rr).provisioned_bytes);
-    rr_order(p, MEMBER_DROP);
-    rr_refused(p, "does not accept MEMBER_ORDER from a front end");
+    rr_command(p, MEMBER_DROP);
+    rr_refused(p, "does not accept MEMBER_COMMAND from a front end");
     p = rr_greet(rr, ROLE_FRONTEND);
     assert_non_null(rr_group(rr));
 
@@ -82,7 +82,7 @@ static void the_reply_means_that_the_drop_is_durable(void **state)
         struct rr *rr = begin(seed, &p);
         sim_disk_timing(rr->wal)->write_ns = (struct sim_range){NS_PER_S, NS_PER_S};
         if (seed % 2)
-            rr_order(rr_greet(rr, ROLE_MANAGER), MEMBER_DROP);
+            rr_command(rr_greet(rr, ROLE_MANAGER), MEMBER_DROP);
         rr_drop(rr);
         rr_crash(rr, SIM_POWER);
         rr_start_ok(rr);
@@ -96,7 +96,7 @@ static void the_id_can_be_used_again_at_once(void **state)
     struct rr_probe *p;
     struct rr *rr = begin(2, &p);
     struct rr_probe *tool = rr_greet(rr, ROLE_MANAGER);
-    rr_order(tool, MEMBER_DROP);
+    rr_command(tool, MEMBER_DROP);
     rr_create(rr, tool);
     for (unsigned life = 0; life < 2; life++) {
         assert_int_equal(rr_group(rr)->acceptor.promised.round, life);
@@ -266,7 +266,7 @@ static void the_replica_may_stop_during_a_drop(void **state)
     struct rr_probe *p;
     struct rr *rr = begin(7, &p);
     slow_down(rr->wal);
-    rr_order(rr_greet(rr, ROLE_MANAGER), MEMBER_DROP);
+    rr_command(rr_greet(rr, ROLE_MANAGER), MEMBER_DROP);
     rr_run(rr, 10 * NS_PER_MS);
     assert_false(list_empty(&rr->replica->groups->dropped));
     rr_stop(rr);

@@ -27,7 +27,7 @@ static void create(uint64_t group, struct label label)
 static void order(uint64_t group, enum member_verb verb)
 {
     manager->group = group;
-    rr_order(manager, verb);
+    rr_command(manager, verb);
     assert_int_equal(rr_take(manager, MSG_DONE)->m.u.done.error, 0);
 }
 

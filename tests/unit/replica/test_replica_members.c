@@ -28,10 +28,10 @@ static void restart(struct rr *rr, unsigned life)
     rr_start_ok(rr);
 }
 
-static int order(struct rr *rr, enum member_verb verb)
+static int command(struct rr *rr, enum member_verb verb)
 {
     struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
-    rr_order(p, verb);
+    rr_command(p, verb);
     return rr_take(p, MSG_DONE)->m.u.done.error;
 }
 
@@ -76,8 +76,8 @@ static void another_member_of_the_same_disk_is_unknown(void **state)
         expect_unknown(rr, rr->member[0]);
         expect_unknown(rr, rr->disk[0].identity);
         assert_int_equal(create(rr, ROLE_MANAGER), EEXIST);
-        assert_int_equal(order(rr, MEMBER_DROP), 0);
-        assert_int_equal(order(rr, MEMBER_QUARANTINE), 0);
+        assert_int_equal(command(rr, MEMBER_DROP), 0);
+        assert_int_equal(command(rr, MEMBER_QUARANTINE), 0);
         assert_non_null(rr_group(rr));
         assert_true(uuid_equal(&rr_group(rr)->acceptor.identity, &own));
         assert_string_equal(rr_group(rr)->label, "volume vol0");
@@ -97,10 +97,11 @@ static void each_request_needs_its_role(void **state)
 {
     struct rr *rr = begin(2);
     struct membership m = rr_founders(rr);
-    struct member_order drop = {.verb = MEMBER_DROP, .identity = rr->member[0]};
+    struct member_command drop = {.verb = MEMBER_DROP, .identity = rr->member[0]};
     for (enum node_role role = ROLE_FRONTEND; role <= ROLE_TOOL; role++) {
         expect_refused(rr, role, (struct msg){.type = MSG_CREATE, .u.create = {RR_BLOCKS, &m}});
-        expect_refused(rr, role, (struct msg){.type = MSG_MEMBER_ORDER, .u.member_order = &drop});
+        expect_refused(rr, role,
+                       (struct msg){.type = MSG_MEMBER_COMMAND, .u.member_command = &drop});
     }
     expect_refused(rr, ROLE_MANAGER, (struct msg){.type = MSG_RECOVER, .ballot = rr_ballot(1)});
     expect_refused(
@@ -114,10 +115,10 @@ static void each_request_needs_its_role(void **state)
 static void a_member_with_an_uncommitted_write_is_not_unused(void **state)
 {
     struct rr *rr = begin(3);
-    assert_int_equal(order(rr, MEMBER_DROP_UNUSED), ENOTEMPTY);
+    assert_int_equal(command(rr, MEMBER_DROP_UNUSED), ENOTEMPTY);
     rr_drop(rr);
     assert_int_equal(create(rr, ROLE_MANAGER), 0);
-    assert_int_equal(order(rr, MEMBER_DROP_UNUSED), 0);
+    assert_int_equal(command(rr, MEMBER_DROP_UNUSED), 0);
     assert_null(rr_group(rr));
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_create(rr, p);
@@ -125,7 +126,7 @@ static void a_member_with_an_uncommitted_write_is_not_unused(void **state)
     rr_accept(p, 3, rr_entry(rr, 1, 3, 0, 1, 1), 0);
     rr_take(p, MSG_ACCEPTED);
     for (unsigned life = 0; life < 3; life++) {
-        assert_int_equal(order(rr, MEMBER_DROP_UNUSED), ENOTEMPTY);
+        assert_int_equal(command(rr, MEMBER_DROP_UNUSED), ENOTEMPTY);
         restart(rr, life);
     }
     rr_free(rr);
@@ -134,13 +135,13 @@ static void a_member_with_an_uncommitted_write_is_not_unused(void **state)
 static void a_quarantine_lasts_until_the_drop(void **state)
 {
     struct rr *rr = begin(4);
-    assert_int_equal(order(rr, MEMBER_QUARANTINE), 0);
+    assert_int_equal(command(rr, MEMBER_QUARANTINE), 0);
     for (unsigned life = 0; life < 3; life++) {
         restart(rr, life);
         expect_unknown(rr, rr->member[0]);
         assert_int_equal(create(rr, ROLE_MANAGER), EEXIST);
     }
-    assert_int_equal(order(rr, MEMBER_QUARANTINE), 0);
+    assert_int_equal(command(rr, MEMBER_QUARANTINE), 0);
     rr_drop(rr);
     rr_expect_nothing_left(rr);
     rr_free(rr);
@@ -163,13 +164,13 @@ static void expect_recovered(struct rr *rr, uint32_t recoveries)
     assert_int_equal(rr_take(p, MSG_DATA)->data[0], 0xab);
 }
 
-static void a_recovery_voids_earlier_orders(void **state)
+static void a_recovery_voids_earlier_commands(void **state)
 {
     struct rr *rr = begin(5);
     assert_int_equal(recover(rr, ROLE_TOOL, 0), EPERM);
     assert_int_equal(recover(rr, ROLE_TOOL, 4), 0);
-    assert_int_equal(order(rr, MEMBER_DROP), ESTALE);
-    assert_int_equal(order(rr, MEMBER_QUARANTINE), ESTALE);
+    assert_int_equal(command(rr, MEMBER_DROP), ESTALE);
+    assert_int_equal(command(rr, MEMBER_QUARANTINE), ESTALE);
     expect_recovered(rr, 4);
     rr_free(rr);
 }
@@ -178,14 +179,14 @@ static void a_quarantined_member_is_revived_under_a_new_identity(void **state)
 {
     for (unsigned variant = 0; variant < 3; variant++) {
         struct rr *rr = begin(6);
-        assert_int_equal(order(rr, MEMBER_QUARANTINE), 0);
+        assert_int_equal(command(rr, MEMBER_QUARANTINE), 0);
         if (variant > 0)
             restart(rr, variant);
         assert_int_equal(recover(rr, ROLE_TOOL, 1), 0);
         rr_run(rr, 100 * NS_PER_MS);
         for (unsigned life = 0; life < 3; life++) {
             expect_unknown(rr, rr->member[0]);
-            assert_int_equal(order(rr, MEMBER_DROP), 0);
+            assert_int_equal(command(rr, MEMBER_DROP), 0);
             expect_recovered(rr, 1);
             restart(rr, life);
         }
@@ -329,7 +330,7 @@ int main(void)
         cmocka_unit_test(each_request_needs_its_role),
         cmocka_unit_test(a_member_with_an_uncommitted_write_is_not_unused),
         cmocka_unit_test(a_quarantine_lasts_until_the_drop),
-        cmocka_unit_test(a_recovery_voids_earlier_orders),
+        cmocka_unit_test(a_recovery_voids_earlier_commands),
         cmocka_unit_test(a_quarantined_member_is_revived_under_a_new_identity),
         cmocka_unit_test(a_learner_never_returns_to_an_older_membership),
         cmocka_unit_test(the_catchup_of_a_learner_obeys_the_current_ceiling),

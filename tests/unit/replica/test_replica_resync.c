@@ -572,8 +572,8 @@ static void a_group_can_be_dropped_in_every_phase(void **state)
         tell_target(rr);
         assert_true(sim_run_until(rr->world, is_in_awaited_phase, rr, 60 * NS_PER_S));
         rr_run(rr, i / ARRAY_LEN(phases) % 10 * 300000);
-        struct member_order order = {.verb = verb, .identity = rr->member[0]};
-        drop_on_request(&s->caller, &(struct msg){.group = RR_GROUP, .u.member_order = &order});
+        struct member_command command = {.verb = verb, .identity = rr->member[0]};
+        drop_on_request(&s->caller, &(struct msg){.group = RR_GROUP, .u.member_command = &command});
         rr_say(tool, (struct msg){.type = MSG_QUERY}); /* It makes the replica's loop run. */
         assert_int_equal(rr_take(tool, MSG_DONE)->m.u.done.error, 0);
         if (verb == MEMBER_QUARANTINE) {

@@ -173,7 +173,7 @@ static void an_incomplete_or_quarantined_member_serves_nothing(void **state)
     expect_refusal(ref, DATA_BEHIND);
     assert_int_equal(ask_table(ref.at, true)->status, SOURCE_INCOMPLETE);
     struct rr_probe *p = rr_greet(rr, ROLE_MANAGER);
-    rr_order(p, MEMBER_QUARANTINE);
+    rr_command(p, MEMBER_QUARANTINE);
     rr_take(p, MSG_DONE);
     rr_say(p, (struct msg){.type = MSG_READ, .u.read = {.nblocks = 1, .snapshot = ref}});
     assert_true(rr_take(p, MSG_NACK)->m.u.holder.unknown);

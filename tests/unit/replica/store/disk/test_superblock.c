@@ -227,7 +227,7 @@ struct order {
     unsigned n, copy[SUPERBLOCK_COPIES];
 };
 
-static void note_order(void *user, struct sim_disk *d, const struct sim_io_info *io)
+static void note_command(void *user, struct sim_disk *d, const struct sim_io_info *io)
 {
     struct order *o = user;
     if (io->complete || io->kind != SIM_WRITE)
@@ -248,7 +248,7 @@ static void no_torn_write_loses_what_is_in_force(void **state)
     struct order order[2] = {{0}, {0}};
     for (unsigned parity = 0; parity < 2; parity++) {
         struct superblock s = make(10 + parity);
-        sim_disk_set_hook(d, note_order, &order[parity]);
+        sim_disk_set_hook(d, note_command, &order[parity]);
         assert_int_equal(write_it(w, dev, &s), 0);
         assert_int_equal(order[parity].n, SUPERBLOCK_COPIES);
     }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Orders: changes of the voters, the learners, the size, the label and the table (P12 to P16 in
- * docs/internals/protocol.md#orders).
+ * Commands: changes of the voters, the learners, the size, the label and the table (P12 to P16 in
+ * docs/internals/protocol.md#commands).
  *
  * Invariants:
  * - At most one change is under way. It is checked against the committed membership, under a lease.
@@ -20,30 +20,30 @@
 #include "base/util/version.h"
 
 #define CHANGE_BLOCKS_WRITES_NS (1000 * NS_PER_MS)
-/* An order waits this long for a session, in addition to two lease periods. */
+/* A command waits this long for a session, in addition to two lease periods. */
 #define SESSION_WAIT_NS (4 * NS_PER_S)
-/* An order waits this long for connections to a majority. */
+/* A command waits this long for connections to a majority. */
 #define MAJORITY_WAIT_NS DIALER_CONNECT_TIMEOUT_NS
 #define ASK_INTERVAL_MIN_NS NS_PER_MS
 #define LEARNER_INTERVAL_MIN_NS (5 * NS_PER_MS)
 #define LEARNER_INTERVAL_MAX_NS (500 * NS_PER_MS)
 
-struct pending_order {
+struct pending_command {
     struct list link; /* In `opening` or `answered`, unless it is the change under way. */
     uint64_t since_ns;
-    order_reply_fn *done; /* NULL after orders_cancel(). */
+    command_reply_fn *done; /* NULL after commands_cancel(). */
     void *user;
-    struct order_reply reply;
+    struct command_reply reply;
 };
 
-static struct pending_order *order_of(struct list *link)
+static struct pending_command *command_of(struct list *link)
 {
-    return container_of(link, struct pending_order, link);
+    return container_of(link, struct pending_command, link);
 }
 
 /* ---- replies ---- */
 
-static void answer(struct group_session *g, struct pending_order *o, int error, const char *text)
+static void answer(struct group_session *g, struct pending_command *o, int error, const char *text)
 {
     const char *holder = g->state.attached  ? g->env->frontend_name
                          : g->state.refused ? g->state.holder_name
@@ -56,14 +56,14 @@ static void answer(struct group_session *g, struct pending_order *o, int error, 
         g->env->cb->complete_reply(g, &o->reply);
     }
     list_remove(&o->link);
-    list_push_back(&g->orders.answered, &o->link);
-    timer_set(g->reactor, &g->orders.timer, io_now(g->reactor));
+    list_push_back(&g->commands.answered, &o->link);
+    timer_set(g->reactor, &g->commands.timer, io_now(g->reactor));
 }
 
-void orders_deliver(struct group_session *g)
+void commands_deliver(struct group_session *g)
 {
-    while (!list_empty(&g->orders.answered)) {
-        struct pending_order *o = order_of(list_pop_front(&g->orders.answered));
+    while (!list_empty(&g->commands.answered)) {
+        struct pending_command *o = command_of(list_pop_front(&g->commands.answered));
         if (o->done)
             o->done(o->user, &o->reply);
         free(o);
@@ -74,22 +74,23 @@ void change_end(struct group_session *g, int error, const char *text)
 {
     struct member_change *c = &g->change;
     assert(c->state != CHANGE_NONE);
-    if (error && c->state != CHANGE_RECEIVED) /* A refused order has had no effect. */
-        log_info("volume %s: an order has failed: %s", g->env->name, text);
+    if (error && c->state != CHANGE_RECEIVED) /* A refused command has had no effect. */
+        log_info("volume %s: a command has failed: %s", g->env->name, text);
     c->state = CHANGE_NONE;
     answer(g, c->pending, error, text);
     c->pending = NULL;
     if (!error && g->membership.n_learners > 0) {
-        g->orders.learner_interval_ns = LEARNER_INTERVAL_MIN_NS;
-        timer_set(g->reactor, &g->orders.learner_timer, io_now(g->reactor));
+        g->commands.learner_interval_ns = LEARNER_INTERVAL_MIN_NS;
+        timer_set(g->reactor, &g->commands.learner_timer, io_now(g->reactor));
     }
     g->env->pump_again = true;
 }
 
 /* ---- waiting for a session and for durable knowledge ---- */
 
-/* Returns an errno if the order should no longer wait for the session to serve, and otherwise 0. */
-static int session_error(const struct group_session *g, const struct pending_order *o)
+/* Returns an errno if the command should no longer wait for the session to serve, and otherwise 0.
+ */
+static int session_error(const struct group_session *g, const struct pending_command *o)
 {
     uint64_t waited_ns = io_now(g->reactor) - o->since_ns;
     if (g->state.refused && g->proposer->state == PROPOSER_WAITING)
@@ -101,10 +102,10 @@ static int session_error(const struct group_session *g, const struct pending_ord
     return waited_ns > SESSION_WAIT_NS + 2 * g->env->lease_ns ? ENOTCONN : 0;
 }
 
-/* Sends additional beats at growing intervals, so that no order waits for a regular beat. */
+/* Sends additional beats at growing intervals, so that no command waits for a regular beat. */
 static void ask_voters(struct group_session *g)
 {
-    struct session_orders *os = &g->orders;
+    struct session_commands *os = &g->commands;
     uint64_t now = io_now(g->reactor);
     if (os->asked_slot != g->membership.slot) {
         os->asked_slot = g->membership.slot;
@@ -132,12 +133,12 @@ static void ask_learners(struct group_session *g)
 /* A learner is created just after it is listed. The regular retries would delay every move. */
 static void on_learner_timer(struct timer *t)
 {
-    struct group_session *g = container_of(t, struct group_session, orders.learner_timer);
-    if (g->membership.n_learners == 0 || g->orders.learner_interval_ns > LEARNER_INTERVAL_MAX_NS)
+    struct group_session *g = container_of(t, struct group_session, commands.learner_timer);
+    if (g->membership.n_learners == 0 || g->commands.learner_interval_ns > LEARNER_INTERVAL_MAX_NS)
         return;
     ask_learners(g);
-    timer_set(g->reactor, t, io_now(g->reactor) + g->orders.learner_interval_ns);
-    g->orders.learner_interval_ns += g->orders.learner_interval_ns / 2;
+    timer_set(g->reactor, t, io_now(g->reactor) + g->commands.learner_interval_ns);
+    g->commands.learner_interval_ns += g->commands.learner_interval_ns / 2;
 }
 
 /*
@@ -161,15 +162,15 @@ static bool confirm_membership(struct group_session *g)
     return false;
 }
 
-void orders_answer_opens(struct group_session *g)
+void commands_answer_opens(struct group_session *g)
 {
-    bool confirmed = !list_empty(&g->orders.opening) && confirm_membership(g);
-    list_for_each_safe(l, &g->orders.opening) {
-        int error = confirmed ? 0 : session_error(g, order_of(l));
+    bool confirmed = !list_empty(&g->commands.opening) && confirm_membership(g);
+    list_for_each_safe(l, &g->commands.opening) {
+        int error = confirmed ? 0 : session_error(g, command_of(l));
         if (error && session_has_lease(g))
-            answer(g, order_of(l), EAGAIN, "the voters have not recorded the last change yet");
+            answer(g, command_of(l), EAGAIN, "the voters have not recorded the last change yet");
         else if (error || confirmed)
-            answer(g, order_of(l), error, g->state.text);
+            answer(g, command_of(l), error, g->state.text);
     }
 }
 
@@ -210,7 +211,7 @@ static int check_step(const struct group_session *g, const struct membership *to
         return EBUSY;
     *why = "the volume has changed since the order was made; try again";
     if (to->slot != from->slot || to->label.recoveries != from->label.recoveries) {
-        MARK("volume: an order names an outdated membership");
+        MARK("volume: a command names an outdated membership");
         return ESTALE;
     }
     *why = "the volume is deleted";
@@ -225,7 +226,7 @@ static int check_step(const struct group_session *g, const struct membership *to
 
 bool change_check(struct group_session *g)
 {
-    struct membership *to = &g->change.order.membership;
+    struct membership *to = &g->change.command.membership;
     const char *why = g->state.text;
     bool serves = session_has_lease(g);
     if (serves)
@@ -254,14 +255,14 @@ static const char *subject_of(const struct membership *from, const struct member
 static int propose(struct group_session *g)
 {
     struct member_change *c = &g->change;
-    int rc = proposer_may_change(g->proposer, &c->order.membership, &c->why);
+    int rc = proposer_may_change(g->proposer, &c->command.membership, &c->why);
     if (rc != 0)
         return rc;
     struct entry *e = entry_new(g->reactor->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
     if (c->starts_rollback)
-        c->order.membership.label.rollback_from = g->proposer->next - 1;
-    e->u[0].membership = c->order.membership;
-    e->u[0].table_change = c->order.table_change;
+        c->command.membership.label.rollback_from = g->proposer->next - 1;
+    e->u[0].membership = c->command.membership;
+    e->u[0].table_change = c->command.table_change;
     if (session_propose(g, e) != 0) {
         entry_unref(e);
         c->why = "no majority of the replicas has room in its log";
@@ -270,10 +271,10 @@ static int propose(struct group_session *g)
     c->state = CHANGE_PROPOSED;
     c->at = (struct log_pos){e->slot, e->e};
     /* From now on, reads also need the leases of the new voters. */
-    if (!membership_same_voters(&g->membership, &c->order.membership))
+    if (!membership_same_voters(&g->membership, &c->command.membership))
         session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
     log_info("volume %s: a change of its %s is proposed (slot %llu)", g->env->name,
-             subject_of(&g->membership, &c->order.membership), (unsigned long long)e->slot);
+             subject_of(&g->membership, &c->command.membership), (unsigned long long)e->slot);
     return 0;
 }
 
@@ -297,7 +298,7 @@ bool change_propose(struct group_session *g)
 
 void change_confirm(struct group_session *g)
 {
-    snapshot_table_apply(g, &g->change.order.table_change, &g->change.at);
+    snapshot_table_apply(g, &g->change.command.table_change, &g->change.at);
     if (confirm_membership(g))
         change_end(g, 0, "the change is committed");
     else if (io_now(g->reactor) - g->change.since_ns > CHANGE_TIMEOUT_NS)
@@ -306,14 +307,14 @@ void change_confirm(struct group_session *g)
                    "voters answers; it may still take effect");
 }
 
-/* ---- the list of orders ---- */
+/* ---- the list of commands ---- */
 
-bool orders_block_writes(const struct group_session *g)
+bool commands_block_writes(const struct group_session *g)
 {
     return g->change.state == CHANGE_WAITING && g->change.blocking_since_ns != 0;
 }
 
-void orders_unplaced(struct group_session *g)
+void commands_unplaced(struct group_session *g)
 {
     if (g->change.state == CHANGE_PROPOSED)
         change_end(g, EAGAIN,
@@ -321,53 +322,53 @@ void orders_unplaced(struct group_session *g)
                    "was changed");
 }
 
-void orders_fail(struct group_session *g, const char *text)
+void commands_fail(struct group_session *g, const char *text)
 {
     if (g->change.state != CHANGE_NONE)
         change_end(g, g->change.state == CHANGE_PROPOSED ? ETIMEDOUT : ENOTCONN, text);
-    while (g->closing && !list_empty(&g->orders.opening))
-        answer(g, order_of(g->orders.opening.next), ENOTCONN, text);
+    while (g->closing && !list_empty(&g->commands.opening))
+        answer(g, command_of(g->commands.opening.next), ENOTCONN, text);
 }
 
 static void on_timer(struct timer *t)
 {
-    struct group_session *g = container_of(t, struct group_session, orders.timer);
+    struct group_session *g = container_of(t, struct group_session, commands.timer);
     g->env->cb->pump(g);
-    orders_deliver(g);
+    commands_deliver(g);
 }
 
-void orders_init(struct group_session *g)
+void commands_init(struct group_session *g)
 {
-    list_init(&g->orders.opening);
-    list_init(&g->orders.answered);
-    g->orders.timer.fn = on_timer;
-    g->orders.learner_timer.fn = on_learner_timer;
+    list_init(&g->commands.opening);
+    list_init(&g->commands.answered);
+    g->commands.timer.fn = on_timer;
+    g->commands.learner_timer.fn = on_learner_timer;
 }
 
-void orders_free(struct group_session *g)
+void commands_free(struct group_session *g)
 {
-    timer_cancel(g->reactor, &g->orders.timer);
-    timer_cancel(g->reactor, &g->orders.learner_timer);
+    timer_cancel(g->reactor, &g->commands.timer);
+    timer_cancel(g->reactor, &g->commands.learner_timer);
     free(g->change.pending);
-    while (!list_empty(&g->orders.opening))
-        free(order_of(list_pop_front(&g->orders.opening)));
-    while (!list_empty(&g->orders.answered))
-        free(order_of(list_pop_front(&g->orders.answered)));
+    while (!list_empty(&g->commands.opening))
+        free(command_of(list_pop_front(&g->commands.opening)));
+    while (!list_empty(&g->commands.answered))
+        free(command_of(list_pop_front(&g->commands.answered)));
 }
 
-bool orders_submit(struct group_session *g, const struct order *order, order_reply_fn *done,
-                   void *user)
+bool commands_submit(struct group_session *g, const struct command *command, command_reply_fn *done,
+                     void *user)
 {
-    struct pending_order *o = calloc_must(1, sizeof *o);
-    *o = (struct pending_order){.since_ns = io_now(g->reactor), .done = done, .user = user};
+    struct pending_command *o = calloc_must(1, sizeof *o);
+    *o = (struct pending_command){.since_ns = io_now(g->reactor), .done = done, .user = user};
     list_init(&o->link);
     if (g->closing) {
         answer(g, o, ENOTCONN, g->state.text);
-    } else if (order->verb == ORDER_OPEN) {
-        list_push_back(&g->orders.opening, &o->link);
-        members_take_hint(g, &order->membership);
+    } else if (command->verb == COMMAND_OPEN) {
+        list_push_back(&g->commands.opening, &o->link);
+        members_take_hint(g, &command->membership);
         session_retry(g);
-    } else if (order->verb != ORDER_CHANGE) {
+    } else if (command->verb != COMMAND_CHANGE) {
         answer(g, o, EINVAL, "this front end does not know the order");
     } else if (g->change.state != CHANGE_NONE || g->env->fencing) {
         answer(g, o, EBUSY,
@@ -376,7 +377,7 @@ bool orders_submit(struct group_session *g, const struct order *order, order_rep
                    : "another change is in progress");
     } else {
         g->change = (struct member_change){.state = CHANGE_RECEIVED,
-                                           .order = *order,
+                                           .command = *command,
                                            .pending = o,
                                            .since_ns = o->since_ns,
                                            .why = ""};
@@ -385,13 +386,13 @@ bool orders_submit(struct group_session *g, const struct order *order, order_rep
     return g->change.pending == o;
 }
 
-void orders_cancel(struct group_session *g, void *user)
+void commands_cancel(struct group_session *g, void *user)
 {
-    struct list *const lists[] = {&g->orders.opening, &g->orders.answered};
+    struct list *const lists[] = {&g->commands.opening, &g->commands.answered};
     for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
         list_for_each(l, lists[i])
-            if (order_of(l)->user == user)
-                order_of(l)->done = NULL;
+            if (command_of(l)->user == user)
+                command_of(l)->done = NULL;
     if (g->change.pending && g->change.pending->user == user)
         g->change.pending->done = NULL;
 }

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Carries a manager's order to its volume, which may be on another thread, and decides whether
+ * Carries a manager's command to its volume, which may be on another thread, and decides whether
  * connected clients prevent it (docs/internals/cluster.md).
  *
- * Invariant: each order is answered once, and its volume stays open until then.
+ * Invariant: each command is answered once, and its volume stays open until then.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -13,34 +13,34 @@
 #include "nbdserver/service/threads.h"
 #include "nbdserver/volume/rules.h"
 
-/* An order may take long, so its caller may send others meanwhile. Each counts as an unsent reply
+/* A command may take long, so its caller may send others meanwhile. Each counts as an unsent reply
  * of this size, which limits their number. */
-#define ORDER_RESERVED_BYTES 256u
+#define COMMAND_RESERVED_BYTES 256u
 
-struct order_call {
+struct command_call {
     struct reactor_call call;
     struct reply_to who;
     struct served_volume *volume;
-    struct order order;
-    struct order_reply reply;
+    struct command command;
+    struct command_reply reply;
 };
 
-static void on_done(void *user, const struct order_reply *reply)
+static void on_done(void *user, const struct command_reply *reply)
 {
-    struct order_call *o = user;
+    struct command_call *o = user;
     struct served_volume *sv = o->volume;
-    sv->n_orders--;
+    sv->n_commands--;
     /* A volume that does not serve must not take the lease later, when no manager wants that. */
-    sv->order_until_ns = volume_export(sv->volume)->attached
-                             ? io_now(sv->service->reactor) + SERVICE_ORDER_LINGER_NS
-                             : 0;
+    sv->command_until_ns = volume_export(sv->volume)->attached
+                               ? io_now(sv->service->reactor) + SERVICE_COMMAND_LINGER_NS
+                               : 0;
     admission_review(sv);
     served_sweep_soon(sv->service);
     o->reply = *reply;
     reactor_return(&o->call);
 }
 
-static bool refuse(struct order_call *o, int error, const char *text)
+static bool refuse(struct command_call *o, int error, const char *text)
 {
     o->reply.error = error;
     TEXT_SET(o->reply.text, text);
@@ -48,15 +48,15 @@ static bool refuse(struct order_call *o, int error, const char *text)
 }
 
 /* Sets o->volume, or returns false with a refusal in o->reply. */
-static bool find_volume(struct order_call *o, struct service *s)
+static bool find_volume(struct command_call *o, struct service *s)
 {
-    const struct membership *hint = &o->order.membership;
+    const struct membership *hint = &o->command.membership;
     struct volume *open = service_find_group(s, o->who.group);
     if (s->stopping)
         return refuse(o, ENOTCONN, "this front end is stopping");
     if (hint->label.flags & LABEL_CATALOG)
         return refuse(o, EINVAL, "a front end does not open the catalog");
-    if (!open && o->order.verb != ORDER_OPEN)
+    if (!open && o->command.verb != COMMAND_OPEN)
         return refuse(o, ENOTCONN, "this front end does not have the volume open");
     if (!open && served_was_yielded(s, o->who.group))
         return refuse(o, EAGAIN, "another front end is about to open the volume for a client");
@@ -67,33 +67,33 @@ static bool find_volume(struct order_call *o, struct service *s)
 
 static void execute(struct reactor_call *c)
 {
-    struct order_call *o = container_of(c, struct order_call, call);
+    struct command_call *o = container_of(c, struct command_call, call);
     if (!find_volume(o, c->callee)) {
         reactor_return(c);
         return;
     }
-    o->volume->n_orders++;
-    volume_order(o->volume->volume, &o->order, on_done, o);
+    o->volume->n_commands++;
+    volume_command(o->volume->volume, &o->command, on_done, o);
 }
 
 static void answer(struct reactor_call *c)
 {
-    struct order_call *o = container_of(c, struct order_call, call);
-    struct msg m = {.type = MSG_ORDER_REPLY, .u.order_reply = &o->reply};
+    struct command_call *o = container_of(c, struct command_call, call);
+    struct msg m = {.type = MSG_COMMAND_REPLY, .u.command_reply = &o->reply};
     struct service *s = c->caller;
     struct caller *caller = server_reply(&s->server, o->who, m);
     if (caller)
-        caller_release(caller, ORDER_RESERVED_BYTES);
+        caller_release(caller, COMMAND_RESERVED_BYTES);
     free(o);
 }
 
-void orders_request(struct caller *c, const struct msg *m)
+void commands_request(struct caller *c, const struct msg *m)
 {
     struct service *service = container_of(c->server, struct service, server);
-    struct order_call *o = calloc_must(1, sizeof *o);
+    struct command_call *o = calloc_must(1, sizeof *o);
     o->who = caller_defer(c, m);
-    o->order = *m->u.order;
-    caller_reserve(c, ORDER_RESERVED_BYTES);
+    o->command = *m->u.command;
+    caller_reserve(c, COMMAND_RESERVED_BYTES);
     pool_call(&o->call, service, pool_service_of(service, m->group), execute, answer);
 }
 
@@ -129,16 +129,16 @@ static unsigned list_clients(const struct served_volume *sv,
     return count;
 }
 
-bool orders_evict_clients(void *served_volume, struct volume *v, const struct order *order,
-                          struct why *why)
+bool commands_evict_clients(void *served_volume, struct volume *v, const struct command *command,
+                            struct why *why)
 {
     struct served_volume *sv = served_volume;
-    const struct label *from = &volume_membership(v)->label, *to = &order->membership.label;
+    const struct label *from = &volume_membership(v)->label, *to = &command->membership.label;
     bool ends_service = rules_ends_service(from, to);
     char addresses[120];
     unsigned n =
         list_clients(sv, ends_service ? is_client : nbd_client_writes, addresses, sizeof addresses);
-    if (n > 0 && !(order->flags & ORDER_FORCE)) {
+    if (n > 0 && !(command->flags & COMMAND_FORCE)) {
         because(why, "volume %.63s is in use by %u connection%s from %s", volume_export(v)->name, n,
                 n == 1 ? "" : "s", addresses);
         return false;
@@ -150,7 +150,7 @@ bool orders_evict_clients(void *served_volume, struct volume *v, const struct or
 }
 
 /* C1: a writer that connects again by name would reach the next volume that gets this name. */
-bool orders_allow_rename(void *served_volume, struct why *why)
+bool commands_allow_rename(void *served_volume, struct why *why)
 {
     struct served_volume *sv = served_volume;
     char addresses[64];

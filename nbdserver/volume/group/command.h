@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The orders of a group session. The owner takes a change through its states with the change_*()
+ * The commands of a group session. The owner takes a change through its states with the change_*()
  * functions, and adds its own rules and preparations between them.
  */
-#ifndef QBD_NBDSERVER_VOLUME_GROUP_ORDER_H
-#define QBD_NBDSERVER_VOLUME_GROUP_ORDER_H
+#ifndef QBD_NBDSERVER_VOLUME_GROUP_COMMAND_H
+#define QBD_NBDSERVER_VOLUME_GROUP_COMMAND_H
 
 #include "base/io/io.h"
 #include "base/proto/cluster.h"
@@ -12,9 +12,9 @@
 #define CHANGE_TIMEOUT_NS (30 * NS_PER_S)
 
 struct group_session;
-typedef void order_reply_fn(void *user, const struct order_reply *reply);
+typedef void command_reply_fn(void *user, const struct command_reply *reply);
 
-/* The ORDER_CHANGE that is under way. */
+/* The COMMAND_CHANGE that is under way. */
 struct member_change {
     enum {
         CHANGE_NONE,
@@ -23,8 +23,8 @@ struct member_change {
         CHANGE_WAITING,  /* It waits for the conditions of P9. */
         CHANGE_PROPOSED,
     } state;
-    struct order order;
-    struct pending_order *pending;
+    struct command command;
+    struct pending_command *pending;
     bool may_block_writes; /* Writes may wait for it until CHANGE_TIMEOUT_NS. */
     bool starts_rollback;  /* The label gets the end of the log as its rollback_from. */
     struct log_pos at;     /* In CHANGE_PROPOSED: the position of its entry. */
@@ -33,30 +33,30 @@ struct member_change {
     const char *why; /* In CHANGE_WAITING: the reason for waiting. */
 };
 
-struct session_orders {
-    struct list opening, answered; /* struct pending_order */
+struct session_commands {
+    struct list opening, answered; /* struct pending_command */
     struct timer timer;            /* Runs the pump and delivers the replies. */
     /* The schedule of the additional beats that ask about the membership at asked_slot. */
     uint64_t asked_slot, ask_at_ns, ask_interval_ns;
-    struct timer learner_timer; /* Runs for a short time after an order has listed a learner. */
+    struct timer learner_timer; /* Runs for a short time after a command has listed a learner. */
     uint64_t learner_interval_ns;
 };
 
-void orders_init(struct group_session *g);
-void orders_free(struct group_session *g);
-/* Returns true if the order has become the change under way. */
-bool orders_submit(struct group_session *g, const struct order *order, order_reply_fn *done,
-                   void *user);
-void orders_cancel(struct group_session *g, void *user);
-void orders_answer_opens(struct group_session *g);
-/* Calls the callbacks of the answered orders. */
-void orders_deliver(struct group_session *g);
+void commands_init(struct group_session *g);
+void commands_free(struct group_session *g);
+/* Returns true if the command has become the change under way. */
+bool commands_submit(struct group_session *g, const struct command *command, command_reply_fn *done,
+                     void *user);
+void commands_cancel(struct group_session *g, void *user);
+void commands_answer_opens(struct group_session *g);
+/* Calls the callbacks of the answered commands. */
+void commands_deliver(struct group_session *g);
 /* Returns true while a change keeps writes from getting slots. */
-bool orders_block_writes(const struct group_session *g);
+bool commands_block_writes(const struct group_session *g);
 /* P7: the change that this session proposed is not in the log of its new ballot. */
-void orders_unplaced(struct group_session *g);
-/* Fails the change under way. If the session is closing, it fails all orders. */
-void orders_fail(struct group_session *g, const char *text);
+void commands_unplaced(struct group_session *g);
+/* Fails the change under way. If the session is closing, it fails all commands. */
+void commands_fail(struct group_session *g, const char *text);
 
 /* P12: returns true if the received change is allowed. Otherwise it has ended, or must wait. */
 bool change_check(struct group_session *g);

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Orders that open a volume or change its label (docs/internals/protocol.md#orders). */
+/* Commands that open a volume or change its label (docs/internals/protocol.md#commands). */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -11,42 +11,42 @@
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
-static struct order attachment(struct rig *rig, const char *host)
+static struct command attachment(struct rig *rig, const char *host)
 {
-    struct order o = order_draft(rig);
+    struct command o = command_draft(rig);
     TEXT_SET(o.membership.label.attached_to, host);
     o.membership.label.token++;
     return o;
 }
 
-static struct order deletion(struct rig *rig)
+static struct command deletion(struct rig *rig)
 {
-    struct order o = order_draft(rig);
+    struct command o = command_draft(rig);
     o.membership.label.state = LABEL_DELETED;
     return o;
 }
 
-static int run(struct rig *rig, struct order o)
+static int run(struct rig *rig, struct command o)
 {
-    return order_run(rig, &o);
+    return command_run(rig, &o);
 }
 
-static struct order opening(struct rig *rig)
+static struct command opening(struct rig *rig)
 {
-    return (struct order){.verb = ORDER_OPEN, .membership = rig->members};
+    return (struct command){.verb = COMMAND_OPEN, .membership = rig->members};
 }
 
-static void orders_wait_for_no_regular_beat(void **state)
+static void commands_wait_for_no_regular_beat(void **state)
 {
     struct rig *rig = rig_new(1);
     uint64_t began = sim_now(rig->world);
     rig_start_frontend(rig, 0, 0);
     assert_int_equal(run(rig, opening(rig)), 0);
-    struct order o = order_draft(rig);
-    struct rig_order answer;
+    struct command o = command_draft(rig);
+    struct rig_command answer;
     TEXT_SET(o.membership.label.name, "renamed");
-    order_begin(rig, &o, &answer);
-    assert_int_equal(order_await(rig, &answer), 0);
+    command_begin(rig, &o, &answer);
+    assert_int_equal(command_await(rig, &answer), 0);
     assert_true(sim_now(rig->world) - began < 20 * NS_PER_MS);
     assert_string_equal(answer.reply.membership.label.name, "renamed");
     assert_string_equal(rig->frontend[0].export->name, "renamed");
@@ -61,15 +61,15 @@ static void orders_wait_for_no_regular_beat(void **state)
 static void an_open_says_why_it_fails(void **state)
 {
     struct rig *rig = rig_new(2);
-    struct order o = opening(rig);
-    struct rig_order answer;
+    struct command o = opening(rig);
+    struct rig_command answer;
     rig->replica[2].absent = true; /* A disk without its member must not delay the answer. */
     rig_start_frontend(rig, 1, 0);
     rig_attach(rig, 1);
     rig_start_frontend(rig, 0, 0);
     uint64_t began = sim_now(rig->world);
-    order_begin(rig, &o, &answer);
-    assert_int_equal(order_await(rig, &answer), EREMOTE);
+    command_begin(rig, &o, &answer);
+    assert_int_equal(command_await(rig, &answer), EREMOTE);
     assert_true(sim_now(rig->world) - began < 20 * NS_PER_MS);
     assert_string_equal(answer.reply.holder, "frontend-2");
     assert_int_equal(run(rig, deletion(rig)), EREMOTE);
@@ -89,9 +89,9 @@ static void an_open_says_why_it_fails(void **state)
 static void illegal_labels_are_refused(void **state)
 {
     struct rig *rig = rig_attached(3);
-    struct order o[7];
+    struct command o[7];
     for (unsigned i = 0; i < ARRAY_LEN(o); i++)
-        o[i] = order_draft(rig);
+        o[i] = command_draft(rig);
     o[0].membership.label.recoveries++;
     o[1].membership.label.state = LABEL_CREATING;
     o[2].membership.label.generation++;
@@ -101,7 +101,7 @@ static void illegal_labels_are_refused(void **state)
     TEXT_SET(o[6].membership.label.attached_to, "without-new-token");
     for (unsigned i = 0; i < ARRAY_LEN(o); i++)
         assert_int_equal(run(rig, o[i]), i == 0 ? ESTALE : EINVAL);
-    assert_int_equal(order_draft(rig).membership.slot, 0);
+    assert_int_equal(command_draft(rig).membership.slot, 0);
     rig_free(rig);
 }
 
@@ -121,7 +121,7 @@ static void deletion_needs_an_unused_volume_and_is_final(void **state)
     rig_stop_frontend(rig, 0);
     rig_start_frontend(rig, 0, 0);
     rig_attach(rig, 0);
-    struct order o = order_draft(rig);
+    struct command o = command_draft(rig);
     o.membership.label.state = LABEL_LIVE;
     assert_int_equal(run(rig, o), EIDRM);
     assert_int_equal(await(rig, submit(f, EXPORT_WRITE, 0, 4096, NULL, 2, 0)), ESHUTDOWN);
@@ -141,13 +141,13 @@ static void a_label_passes_waiting_writes_and_a_new_token_drops_them(void **stat
     set_credits(rig, 0);
     struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 1, 0);
     rig->frontend[0].has_writers = true;
-    struct order o = order_draft(rig);
+    struct command o = command_draft(rig);
     TEXT_SET(o.membership.label.clients, "host-7");
     assert_int_equal(run(rig, o), 0);
     o = attachment(rig, "host-7");
     assert_int_equal(run(rig, o), EUSERS);
     assert_false(w->done);
-    o.flags = ORDER_FORCE;
+    o.flags = COMMAND_FORCE;
     assert_int_equal(run(rig, o), 0);
     set_credits(rig, 10000);
     assert_int_equal(await(rig, w), ESHUTDOWN);
@@ -189,18 +189,18 @@ static void the_reply_is_true_whenever_the_volume_closes(void **state)
     unsigned n_open = 0, n_done = 0;
     for (uint64_t us = 0; us < 30000; us += us / 4 + 20) {
         struct rig *rig = rig_new(us);
-        struct rig_order answer, cancelled;
+        struct rig_command answer, cancelled;
         rig_start_frontend(rig, 0, 0);
-        struct order o = deletion(rig), open = opening(rig);
-        order_begin(rig, &o, &answer);
-        order_begin(rig, &open, &cancelled);
-        volume_order_cancel(rig->frontend[0].volume, &cancelled);
+        struct command o = deletion(rig), open = opening(rig);
+        command_begin(rig, &o, &answer);
+        command_begin(rig, &open, &cancelled);
+        volume_command_cancel(rig->frontend[0].volume, &cancelled);
         sim_run_for(rig->world, us * 1000);
         rig_stop_frontend(rig, 0);
         assert_true(answer.answers == 1 && cancelled.answers == 0);
         rig_start_frontend(rig, 0, 0);
         rig_attach(rig, 0);
-        bool deleted = order_draft(rig).membership.label.state == LABEL_DELETED;
+        bool deleted = command_draft(rig).membership.label.state == LABEL_DELETED;
         assert_true(answer.reply.error == ETIMEDOUT || deleted == (answer.reply.error == 0));
         n_open += answer.reply.error == ETIMEDOUT;
         n_done += answer.reply.error == 0;
@@ -212,7 +212,7 @@ static void the_reply_is_true_whenever_the_volume_closes(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(orders_wait_for_no_regular_beat),
+        cmocka_unit_test(commands_wait_for_no_regular_beat),
         cmocka_unit_test(an_open_says_why_it_fails),
         cmocka_unit_test(illegal_labels_are_refused),
         cmocka_unit_test(deletion_needs_an_unused_volume_and_is_final),

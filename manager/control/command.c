@@ -43,7 +43,7 @@ void change_cancel(struct change *c)
     rpc_cancel(m->rpc, c);
     snapshots_query_cancel(&c->query);
     if (g->id == m->term.group)
-        volume_order_cancel(m->term.volume, c);
+        volume_command_cancel(m->term.volume, c);
     if (was_active && !list_empty(&g->changes))
         activate_first(g);
     managed_wake(g->volume, 0);
@@ -70,7 +70,7 @@ static void end_attempt(struct change *c, int err)
 }
 
 /* M3: the lease is checked after the revision was read. The first change by a later leader
- * therefore makes this order fail, however long it is delayed. */
+ * therefore makes this command fail, however long it is delayed. */
 static int check_lease(struct change *c)
 {
     if (manager_leads(c->group->manager))
@@ -78,7 +78,8 @@ static int check_lease(struct change *c)
     return change_refuse(c, -EAGAIN, "this manager has lost its lease on the catalog");
 }
 
-static void send_order(struct change *c, enum order_verb verb, const struct membership *membership);
+static void send_command(struct change *c, enum command_verb verb,
+                         const struct membership *membership);
 
 static void attempt_again(struct change *c)
 {
@@ -123,11 +124,11 @@ static void propose(struct change *c, const struct membership *committed)
     c->in_doubt |= !c->is_prelude;
     /* A shrink discards the data beyond the new end first, even if it fails afterwards. */
     c->was_in_doubt |= shrinks;
-    send_order(c, ORDER_CHANGE, &wanted);
+    send_command(c, COMMAND_CHANGE, &wanted);
 }
 
 /* Notes what a reply says about the group and its holder. Returns 0 or -errno. */
-static int read_reply(struct change *c, const struct order_reply *reply)
+static int read_reply(struct change *c, const struct command_reply *reply)
 {
     struct managed_group *g = c->group;
     struct managed_volume *v = g->volume;
@@ -137,7 +138,7 @@ static int read_reply(struct change *c, const struct order_reply *reply)
         TEXT_SET(v->holder.name, reply->error ? reply->holder : c->frontend.name);
         v->holder.opened_ns = manager_now(g->manager);
     }
-    if (c->verb == ORDER_OPEN)
+    if (c->verb == COMMAND_OPEN)
         v->holder.n_failures = v->holder.opened_ns ? 0 : v->holder.n_failures + 1;
     if (reply->error)
         return change_refuse(c, -reply->error, "%s",
@@ -150,21 +151,21 @@ static int read_reply(struct change *c, const struct order_reply *reply)
     bool current =
         reply->membership.n_voters && !membership_is_later(&g->membership, &reply->membership);
     g->confirmed |= current;
-    if (c->verb == ORDER_OPEN && !current)
+    if (c->verb == COMMAND_OPEN && !current)
         return change_refuse(c, -ESTALE, "%s has an outdated membership", c->frontend.name);
     return 0;
 }
 
-static void on_reply(void *user, const struct order_reply *reply)
+static void on_reply(void *user, const struct command_reply *reply)
 {
     struct change *c = user;
     int err = read_reply(c, reply);
-    if (c->verb == ORDER_CHANGE) {
-        MARK_IF(err == -ETIMEDOUT, "manager: an order has an unknown outcome");
+    if (c->verb == COMMAND_CHANGE) {
+        MARK_IF(err == -ETIMEDOUT, "manager: a command has an unknown outcome");
         c->in_doubt = c->was_in_doubt || (err == -ETIMEDOUT && !c->is_prelude);
         collector_poll_members(c->group->manager->collector, &c->group->membership);
     }
-    if (c->verb == ORDER_OPEN && err == 0)
+    if (c->verb == COMMAND_OPEN && err == 0)
         propose(c, &reply->membership);
     else if (c->is_prelude && err == 0)
         attempt_again(c);
@@ -175,29 +176,30 @@ static void on_reply(void *user, const struct order_reply *reply)
 static void on_rpc_done(void *user, const struct rpc_result *result)
 {
     struct change *c = user;
-    if (!result->error && result->reply->type == MSG_ORDER_REPLY) {
-        on_reply(c, result->reply->u.order_reply);
+    if (!result->error && result->reply->type == MSG_COMMAND_REPLY) {
+        on_reply(c, result->reply->u.command_reply);
         return;
     }
-    struct order_reply failure = {.error = result->error && !result->sent ? ENOTCONN : ETIMEDOUT};
+    struct command_reply failure = {.error = result->error && !result->sent ? ENOTCONN : ETIMEDOUT};
     snprintf(failure.text, sizeof failure.text, "the front end %s does not answer (%s)",
              c->frontend.name, result->error ? result->why : "it sent an unexpected message");
     collector_poll(c->group->manager->collector, &c->frontend.identity);
     on_reply(c, &failure);
 }
 
-static void send_order(struct change *c, enum order_verb verb, const struct membership *membership)
+static void send_command(struct change *c, enum command_verb verb,
+                         const struct membership *membership)
 {
     struct manager *m = c->group->manager;
-    struct order order = {.verb = verb, .flags = c->flags, .membership = *membership};
-    struct msg msg = {.type = MSG_ORDER, .group = c->group->id, .u.order = &order};
+    struct command command = {.verb = verb, .flags = c->flags, .membership = *membership};
+    struct msg msg = {.type = MSG_COMMAND, .group = c->group->id, .u.command = &command};
     c->verb = verb;
-    if (verb == ORDER_CHANGE)
-        order.table_change = c->table_change;
+    if (verb == COMMAND_CHANGE)
+        command.table_change = c->table_change;
     if (c->group->id == m->term.group)
-        volume_order(m->term.volume, &order, on_reply, c);
+        volume_command(m->term.volume, &command, on_reply, c);
     else
-        rpc_call(m->rpc, &c->frontend.identity, &msg, m->timing.order_ns, on_rpc_done, c);
+        rpc_call(m->rpc, &c->frontend.identity, &msg, m->timing.command_ns, on_rpc_done, c);
 }
 
 /* Prefers the front end on this host, and tries the others in turn after failures. */
@@ -258,7 +260,7 @@ static void on_attempt(struct timer *timer)
     if (err < 0)
         end_attempt(c, err);
     else
-        send_order(c, ORDER_OPEN, &g->membership);
+        send_command(c, COMMAND_OPEN, &g->membership);
 }
 
 void change_start(struct change *c, struct managed_group *g)
