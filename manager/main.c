@@ -25,7 +25,7 @@ struct daemon {
     struct manager *manager;
     struct join join;
     struct http_server *http;
-    struct http_server *loopback; /* NULL unless the API is on a unix socket. */
+    struct http_server *loopback; /* NULL unless the configuration asks for it. */
     char loopback_page[PAGE_URL_BYTES];
     bool stopping;
 };
@@ -130,11 +130,6 @@ static void load_authority(struct daemon *d)
     pki_text_free(text);
 }
 
-static bool has_unix_api(const struct daemon *d)
-{
-    return strncmp(d->node.client_listen, "unix:", 5) == 0;
-}
-
 static int open_servers(struct daemon *d, struct why *why)
 {
     struct http_options o = {.manager = d->manager,
@@ -144,7 +139,7 @@ static int open_servers(struct daemon *d, struct why *why)
                              .tls_dir = d->node.config.tls};
     if (http_server_open(d->reactor, &o, &d->http, why) < 0)
         return -1;
-    if (!has_unix_api(d))
+    if (!d->node.config.loopback_page)
         return 0;
     o.address = NULL;
     o.loopback_fd = page_listen(d->state, d->loopback_page, why);
@@ -175,13 +170,13 @@ static int start(struct daemon *d, struct why *why)
                                  .listen = n->listen,
                                  .timing = d->timing,
                                  .launcher = &d->launcher.launcher,
-                                 .loopback_page = has_unix_api(d) ? d->loopback_page : NULL};
+                                 .loopback_page =
+                                     d->node.config.loopback_page ? d->loopback_page : NULL};
     err = manager_open(d->reactor, &mo, &d->manager);
     if (err)
         return because(why, "cannot listen on %s: %s", n->listen, error_text_listen(err));
     d->join = (struct join){.reactor = d->reactor, .book = n->book};
-    if (n->tls.tls)
-        load_authority(d);
+    load_authority(d);
     join_add_routes(d->manager, &d->join);
     return open_servers(d, why);
 }

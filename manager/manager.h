@@ -30,7 +30,7 @@ struct manager_options {
     struct manager_timing timing;
     /* It runs backups, and must outlive the manager. If it is NULL, all backup jobs fail. */
     struct launcher *launcher;
-    /* The URL of the web page if the API is on a unix socket, or NULL. It is not copied. */
+    /* The URL of the web page if it is on a loopback port, or NULL. It is not copied. */
     const char *loopback_page;
 };
 

@@ -94,16 +94,16 @@ static bool is_record(const char *file)
 static void read_record(const struct attachments *a, const char *file, struct request *rq)
 {
     struct record *r = &rq->record;
-    char why[NODE_WHY_MAX];
+    struct why why;
     json_t *json = NULL;
     *rq = (struct request){0};
     TEXT_SET(r->file, file);
-    int err = json_file_load(a->record_dir, file, &json, why);
+    int err = json_file_load(a->record_dir, file, &json, &why);
     const char *name = json_text_or(json, "socket", "");
     TEXT_SET(r->export, json_text_or(json, "export", ""));
     r->owner = (uid_t)json_number_or(json, "owner", 0);
     if (err && err != -ENOENT)
-        because(&rq->why, "%s", why);
+        because(&rq->why, "%s", why.text);
     else if (name[0] && (strchr(name, '/') || !format_address(a, name, r->address)))
         because(&rq->why, "%s/%s is not a valid path for a socket", a->socket_dir, name);
     else

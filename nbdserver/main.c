@@ -90,9 +90,7 @@ static const struct argp_option options[] = {
      "the data to read (default: wait indefinitely)",
      0},
     {"tls", OPT_TLS, "MODE", 0,
-     "Set the TLS mode for NBD clients: off, on (TLS is optional) or required (default: on if the "
-     "cluster has TLS, otherwise off)",
-     0},
+     "Set the TLS mode for NBD clients: off, on (TLS is optional) or required (default: on)", 0},
     {"tls-certificates", OPT_CERTIFICATES, "DIR", 0,
      "Use ca-cert.pem, server-cert.pem and server-key.pem in DIR for NBD clients (default: this "
      "host's credentials)",
@@ -200,13 +198,9 @@ static int open_client_tls(struct frontend *f)
         .certificates = a->certificates, .psk_file = a->psk, .any_client = a->any_client};
     if (!a->tls)
         return 0;
-    f->client_tls_is_cluster = !o.certificates && f->node.config.tls[0];
+    f->client_tls_is_cluster = !o.certificates;
     if (f->client_tls_is_cluster)
         o.certificates = f->node.config.tls;
-    if (!o.certificates && !o.psk_file) {
-        log_error("--tls needs --tls-certificates or --tls-psk, because the cluster has no TLS");
-        return -EINVAL;
-    }
     f->client_tls.what = "the NBD listener's";
     int err = tls_new(&o, &f->client_tls.tls, why);
     if (err)
@@ -249,7 +243,7 @@ static int frontend_load(struct frontend *f, struct frontend_arguments *a)
         return -EINVAL;
     }
     if (!a->tls_said && !f->only_forwards)
-        a->tls = c->tls[0];
+        a->tls = true;
     return open_client_tls(f);
 }
 
@@ -386,7 +380,7 @@ static int run(struct frontend_arguments *a)
     }
     if (frontend_start(&frontend) < 0)
         return 1;
-    daemon_finish_setup(uring_pool_reactor(frontend.threads, 0), frontend.n, &frontend.node.tls);
+    daemon_finish_setup(uring_pool_reactor(frontend.threads, 0), frontend.n);
     signal(SIGPIPE, SIG_IGN); /* the log's reader may exit before this daemon */
     daemon_tell_ready();
     rc = uring_pool_run(frontend.threads);
@@ -394,9 +388,9 @@ static int run(struct frontend_arguments *a)
         log_error("the event loop failed: %s", strerror(-rc));
         return 1;
     }
-    char problem[NODE_WHY_MAX];
-    if (book_save(a->state, frontend.node.book, problem) < 0)
-        log_warning("%s", problem);
+    struct why problem;
+    if (book_save(a->state, frontend.node.book, &problem) < 0)
+        log_warning("%s", problem.text);
     log_info("stopped");
     return 0;
 }

@@ -582,9 +582,9 @@ static int make_threads(struct daemon *d)
 /* The book may have changed since the node last saved it. */
 static void save_book(const struct daemon *d)
 {
-    char why[NODE_WHY_MAX];
-    if (book_save(d->node.dir, d->node.book, why) < 0)
-        log_warning("%s; after a restart, this daemon may begin with outdated addresses", why);
+    struct why why;
+    if (book_save(d->node.dir, d->node.book, &why) < 0)
+        log_warning("%s; after a restart, this daemon may begin with outdated addresses", why.text);
 }
 
 /* Returns only if it fails. The process keeps its ID, so a supervisor notices nothing. */
@@ -611,7 +611,7 @@ static int run_daemon(struct arguments *a, char **argv)
     log_open(a->name, a->log_level);
     if (log_start_writer() < 0 || make_threads(&d) < 0 || open_data(&d) < 0 || serve(&d) < 0)
         return 1;
-    daemon_finish_setup(d.reactor[0], d.n, &d.node.tls);
+    daemon_finish_setup(d.reactor[0], d.n);
     int err = uring_pool_run(d.pool);
     if (err < 0) {
         log_error("the event loop failed: %s", strerror(-err));

@@ -1,10 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 pkg_check_modules(SMARTCOLS REQUIRED IMPORTED_TARGET smartcols)
-pkg_check_modules(MICROHTTPD IMPORTED_TARGET libmicrohttpd>=0.9.71)
-if(NOT MICROHTTPD_FOUND)
-  message(FATAL_ERROR "qbd metrics needs libmicrohttpd 0.9.71 or newer, which is missing. "
-    "Run 'tools/install-packages build' (Debian package: libmicrohttpd-dev).")
-endif()
 if(NOT LIBNBD_FOUND)
   message(FATAL_ERROR "qbd bench needs libnbd, which is missing. "
     "Run 'tools/install-packages build' (Debian package: libnbd-dev).")
@@ -20,7 +15,7 @@ pkg_check_modules(EXPAT REQUIRED IMPORTED_TARGET expat)
 find_package(Threads REQUIRED)
 
 library(qbd_tools qbd/*/* qbd/* qbd USES qbd_view PkgConfig::SMARTCOLS
-  PkgConfig::MICROHTTPD PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL PkgConfig::ZSTD
+  PkgConfig::LIBNBD PkgConfig::MNL PkgConfig::CURL PkgConfig::ZSTD
   PkgConfig::EXPAT Threads::Threads m)
 add_executable(qbd qbd/main.c)
 target_link_libraries(qbd PRIVATE qbd_tools)

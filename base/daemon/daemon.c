@@ -205,15 +205,14 @@ static const char *protection_text(int err, const char *needs, char text[80])
     return text;
 }
 
-void daemon_finish_setup(struct reactor *r, unsigned n_threads,
-                         const struct daemon_tls *cluster_tls)
+void daemon_finish_setup(struct reactor *r, unsigned n_threads)
 {
     char reactor[200], locking[80], flusher[80];
     uint64_t buffer_bytes = n_threads * arena_limit_bytes(r->arena);
     int lock_error = daemon_lock_memory();
     uring_describe(r, reactor, sizeof reactor);
-    log_info("running with %u thread%s, %s, cluster TLS %s, memory locking %s, I/O flusher mode %s",
-             n_threads, n_threads == 1 ? "" : "s", reactor, cluster_tls->tls ? "on" : "off",
+    log_info("running with %u thread%s, %s, memory locking %s, I/O flusher mode %s", n_threads,
+             n_threads == 1 ? "" : "s", reactor,
              protection_text(lock_error, "needs LimitMEMLOCK=infinity", locking),
              protection_text(-io_flusher_error, "needs CAP_SYS_RESOURCE", flusher));
     warn_of_memory_limit(RLIMIT_AS, "ulimit -v, LimitAS= in the unit", buffer_bytes);

@@ -51,8 +51,7 @@ MUST_USE int daemon_become(const char *user);
 int daemon_lock_memory(void);
 /* Locks the memory and logs the daemon's effective settings. r is the first of its n_threads
  * reactors. */
-void daemon_finish_setup(struct reactor *r, unsigned n_threads,
-                         const struct daemon_tls *cluster_tls);
+void daemon_finish_setup(struct reactor *r, unsigned n_threads);
 
 /* Tells the service manager (systemd's Type=notify) that the daemon is ready, without waiting for
  * it. Does nothing if there is no service manager. */

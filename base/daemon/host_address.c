@@ -5,10 +5,9 @@
 #include <arpa/inet.h>
 #include <ifaddrs.h>
 #include <net/if.h>
-#include <stdio.h>
 #include <unistd.h>
 
-#include "base/util/text.h"
+#include "base/util/parse.h"
 
 union ip {
     struct sockaddr any;
@@ -24,23 +23,22 @@ static bool is_v4(const union ip *ip)
 /* Returns false for a host name or a unix socket. */
 static bool parse_ip(const char *address, union ip *ret)
 {
-    char host[INET6_ADDRSTRLEN];
-    *ret = (union ip){.v6.sin6_family = address[0] == '[' ? AF_INET6 : AF_INET};
-    if (is_v4(ret))
-        return sscanf(address, "%45[^:]", host) == 1 && inet_pton(AF_INET, host, &ret->v4.sin_addr);
-    return sscanf(address, "[%45[^]]", host) == 1 && inet_pton(AF_INET6, host, &ret->v6.sin6_addr);
+    struct host_port parts;
+    if (parse_host_port(address, &parts) < 0)
+        return false;
+    *ret = (union ip){.v6.sin6_family = parts.is_v6 ? AF_INET6 : AF_INET};
+    return parts.is_v6 ? inet_pton(AF_INET6, parts.host, &ret->v6.sin6_addr)
+                       : inet_pton(AF_INET, parts.host, &ret->v4.sin_addr);
 }
 
 static void set_ip(char address[ADDRESS_MAX_BYTES], const union ip *ip)
 {
-    char host[INET6_ADDRSTRLEN], text[ADDRESS_MAX_BYTES];
-    const char *port = strrchr(address, ':');
-    if (!port || strncmp(address, "unix:", 5) == 0)
+    struct host_port parts;
+    if (parse_host_port(address, &parts) < 0)
         return;
     inet_ntop(ip->any.sa_family, is_v4(ip) ? (const void *)&ip->v4.sin_addr : &ip->v6.sin6_addr,
-              host, sizeof host);
-    snprintf(text, sizeof text, is_v4(ip) ? "%s%.6s" : "[%s]%.6s", host, port);
-    text_set(address, text, ADDRESS_MAX_BYTES);
+              parts.host, sizeof parts.host);
+    format_host_port(address, parts.host, parts.port);
 }
 
 void host_address_to_wildcard(char address[ADDRESS_MAX_BYTES])

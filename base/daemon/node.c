@@ -49,26 +49,28 @@ static bool credentials_have_changed(struct node_watch *w)
 
 static void merge_host_books(struct node_watch *w)
 {
-    char dir[PATH_MAX], why[NODE_WHY_MAX];
+    struct why why;
+    char dir[PATH_MAX];
     for (size_t i = 0; i < ARRAY_LEN(host_books); i++) {
         snprintf(dir, sizeof dir, "%s/%s", w->node->dir, host_books[i]);
         if (directory_has_changed(dir, &w->book_changed[i]) &&
-            book_load(dir, w->node->book, why) < 0)
+            book_load(dir, w->node->book, &why) < 0)
             w->book_changed[i] = (struct timespec){0};
     }
 }
 
 static void save_book(struct node_watch *w)
 {
-    char why[NODE_WHY_MAX];
+    struct why why;
     uint64_t digest = book_digest(w->node->book);
     if (digest == w->saved_digest)
         return;
-    int err = book_save(w->node->dir, w->node->book, why);
+    int err = book_save(w->node->dir, w->node->book, &why);
     if (!err)
         w->saved_digest = digest;
     else if (!w->save_failed)
-        log_warning("%s; after a restart, this daemon will begin with outdated addresses", why);
+        log_warning("%s; after a restart, this daemon will begin with outdated addresses",
+                    why.text);
     w->save_failed = err != 0;
 }
 
@@ -119,21 +121,18 @@ static void on_inspected(void *arg)
 static void on_timer(struct timer *t)
 {
     struct node_watch *w = container_of(t, struct node_watch, timer);
-    const struct daemon_node *n = w->node;
-    bool has_work = n->config.follow_address || node_only_forwards(&w->configured) || n->tls.tls ||
-                    book_digest(n->book) != w->saved_digest;
-    if (!has_work || uring_run_blocking(w->reactor, inspect_host, on_inspected, w) < 0)
+    if (uring_run_blocking(w->reactor, inspect_host, on_inspected, w) < 0)
         schedule(w);
 }
 
 static int load_config(struct daemon_node *n, enum node_role role)
 {
-    char why[NODE_WHY_MAX];
-    int err = node_config_load(n->dir, &n->config, why);
+    struct why why;
+    int err = node_config_load(n->dir, &n->config, &why);
     if (err) {
         log_error("%s; --state must name a directory that qbd cluster init, qbd cluster join or "
                   "qbd local has created",
-                  why);
+                  why.text);
         return err;
     }
     if (n->config.node.role != role) {
@@ -153,32 +152,29 @@ static int load_credentials(struct daemon_node *n)
                                   .cluster = true,
                                   .connects_alone = node_only_forwards(&n->config.node)};
     n->tls.what = "the cluster's";
-    if (!n->config.tls[0])
-        return 0;
     credentials_have_changed(n->watch);
     int err = tls_new(&options, &n->tls.tls, why);
     if (err == -EACCES)
         log_error("%s; make %s readable for the user that runs %s", why, n->config.tls,
                   n->config.node.name);
     else if (err)
-        log_error(
-            "%s; the cluster uses TLS, so %s needs this host's credentials (see docs/guide/tls.md)",
-            why, n->config.node.name);
+        log_error("%s; %s needs this host's credentials (see docs/guide/tls.md)", why,
+                  n->config.node.name);
     return err;
 }
 
 int daemon_node_open(struct daemon_node *n, const char *dir, enum node_role role)
 {
-    char why[NODE_WHY_MAX];
+    struct why why;
     n->dir = dir;
     int err = load_config(n, role);
     if (err)
         return err;
     n->book = book_new(&n->config.cluster);
     /* The book has settings such as require-tls, so a daemon must not run without it. */
-    err = book_load(dir, n->book, why);
+    err = book_load(dir, n->book, &why);
     if (err) {
-        log_error("%s; replace it with the book.json of any other daemon of the cluster", why);
+        log_error("%s; replace it with the book.json of any other daemon of the cluster", why.text);
         daemon_node_close(n);
         return err;
     }

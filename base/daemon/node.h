@@ -16,7 +16,7 @@ struct daemon_node {
     const char *dir;
     struct node_config config;
     struct book *book;
-    struct daemon_tls tls; /* tls.tls is NULL in a cluster without TLS. */
+    struct daemon_tls tls;
     /* Where the daemon must listen for config.node.address and config.node.client_address. */
     char listen[ADDRESS_MAX_BYTES], client_listen[ADDRESS_MAX_BYTES];
     /* Optional. Called in the first reactor's loop when the files in config.tls have changed. */

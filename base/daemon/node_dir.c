@@ -5,37 +5,35 @@
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/stat.h>
-#include <unistd.h>
 
-#include "base/rpc/book_json.h"
 #include "base/io/error.h"
 #include "base/io/io.h"
+#include "base/rpc/book_json.h"
+#include "base/util/file.h"
 #include "base/util/log.h"
 
 #define SHORT_PATH_MAX 48u
 
-static int fail(char why[NODE_WHY_MAX], int err, const char *verb, const char *dir,
-                const char *name, const char *cause)
+static int fail(struct why *why, int err, const char *verb, const char *dir, const char *name,
+                const char *cause)
 {
-    snprintf(why, NODE_WHY_MAX, "cannot %s %.220s/%.64s: %.200s", verb, dir, name,
-             cause ? cause : error_text(err));
+    because(why, "cannot %s %.600s/%s: %s", verb, dir, name, cause ? cause : error_text(err));
     return err;
 }
 
-static bool join_path(char path[PATH_MAX], const char *dir, const char *name, const char *suffix)
+static bool join_path(char path[PATH_MAX], const char *dir, const char *name)
 {
-    if (snprintf(path, PATH_MAX, "%s/%s%s", dir, name, suffix) < PATH_MAX)
+    if (snprintf(path, PATH_MAX, "%s/%s", dir, name) < PATH_MAX)
         return true;
     errno = ENAMETOOLONG;
     return false;
 }
 
-int json_file_load(const char *dir, const char *name, json_t **ret, char why[NODE_WHY_MAX])
+int json_file_load(const char *dir, const char *name, json_t **ret, struct why *why)
 {
     char path[PATH_MAX];
     json_error_t error;
-    FILE *f = join_path(path, dir, name, "") ? fopen(path, "re") : NULL;
+    FILE *f = join_path(path, dir, name) ? fopen(path, "re") : NULL;
     if (!f)
         return fail(why, -errno, "read", dir, name, NULL);
     json_t *json = json_loadf(f, 0, &error);
@@ -49,60 +47,30 @@ int json_file_load(const char *dir, const char *name, json_t **ret, char why[NOD
     return 0;
 }
 
-static int write_durably(int fd, const json_t *value)
+int json_file_save(const char *dir, const char *name, const json_t *value, struct why *why)
 {
     char *text = json_dumps(value, JSON_INDENT(2));
-    if (!text)
-        return -EINVAL;
-    int err = dprintf(fd, "%s\n", text) < 0 || fchmod(fd, 0644) < 0 || fsync(fd) < 0 ? -errno : 0;
+    int err = text ? file_replace(dir, name, 0644, "%s\n", text) : -EINVAL;
     free(text);
-    return err;
-}
-
-static int sync_directory(const char *dir)
-{
-    int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (fd < 0)
-        return -errno;
-    int err = fsync(fd) < 0 ? -errno : 0;
-    close(fd);
-    return err;
-}
-
-int json_file_save(const char *dir, const char *name, const json_t *value, char why[NODE_WHY_MAX])
-{
-    char path[PATH_MAX], temporary[PATH_MAX];
-    bool fits = join_path(path, dir, name, "") && join_path(temporary, dir, name, ".XXXXXX");
-    int fd = fits ? mkostemp(temporary, O_CLOEXEC) : -1;
-    if (fd < 0)
-        return fail(why, -errno, "write", dir, name, NULL);
-    int err = write_durably(fd, value);
-    close(fd);
-    if (!err && rename(temporary, path) < 0)
-        err = -errno;
-    if (err)
-        unlink(temporary);
-    else
-        err = sync_directory(dir);
     return err ? fail(why, err, "write", dir, name, NULL) : 0;
 }
 
 static bool resolve_path(char ret[PATH_MAX], const char *dir, const char *path)
 {
     if (path[0] && path[0] != '/')
-        return join_path(ret, dir, path, "");
+        return join_path(ret, dir, path);
     return snprintf(ret, PATH_MAX, "%s", path) < PATH_MAX;
 }
 
 static const char *config_from_json(json_t *json, const char *dir, struct node_config *c)
 {
-    const char *cluster, *tls = "", *data = "", *sockets = "";
+    const char *cluster, *tls, *data = "", *sockets = "";
     json_t *node;
     json_int_t threads = 0;
-    int follow = 0;
-    if (json_unpack(json, "{s:s, s:o, s?b, s?I, s?s, s?s, s?s}", "cluster", &cluster, "node", &node,
-                    "follow_address", &follow, "threads", &threads, "tls", &tls, "data", &data,
-                    "sockets", &sockets) < 0 ||
+    int follow = 0, page = 0;
+    if (json_unpack(json, "{s:s, s:o, s?b, s?b, s?I, s:s, s?s, s?s}", "cluster", &cluster, "node",
+                    &node, "follow_address", &follow, "loopback_page", &page, "threads", &threads,
+                    "tls", &tls, "data", &data, "sockets", &sockets) < 0 ||
         uuid_parse(cluster, &c->cluster) < 0 || threads < 0 || threads > REACTORS_MAX ||
         !resolve_path(c->tls, dir, tls) || !resolve_path(c->data, dir, data) ||
         !resolve_path(c->sockets, dir, sockets))
@@ -112,11 +80,12 @@ static const char *config_from_json(json_t *json, const char *dir, struct node_c
     if (sockets[0] == '.' && realpath(c->sockets, real))
         memcpy(c->sockets, real, strlen(real) + 1);
     c->follow_address = follow;
+    c->loopback_page = page;
     c->threads = (uint32_t)threads;
     return node_from_json(node, &c->node);
 }
 
-int node_config_load(const char *dir, struct node_config *ret, char why[NODE_WHY_MAX])
+int node_config_load(const char *dir, struct node_config *ret, struct why *why)
 {
     struct node_config c = {0};
     json_t *json = NULL;
@@ -131,13 +100,14 @@ int node_config_load(const char *dir, struct node_config *ret, char why[NODE_WHY
     return 0;
 }
 
-int node_config_save(const char *dir, const struct node_config *c, char why[NODE_WHY_MAX])
+int node_config_save(const char *dir, const struct node_config *c, struct why *why)
 {
     char id[37];
     json_t *json =
-        json_pack("{s:s, s:o, s:b, s:i, s:s, s:s, s:s}", "cluster", uuid_format(&c->cluster, id),
-                  "node", node_to_json(&c->node), "follow_address", c->follow_address, "threads",
-                  (int)c->threads, "tls", c->tls, "data", c->data, "sockets", c->sockets);
+        json_pack("{s:s, s:o, s:b, s:b, s:i, s:s, s:s, s:s}", "cluster",
+                  uuid_format(&c->cluster, id), "node", node_to_json(&c->node), "follow_address",
+                  c->follow_address, "loopback_page", c->loopback_page, "threads", (int)c->threads,
+                  "tls", c->tls, "data", c->data, "sockets", c->sockets);
     if (!json)
         return fail(why, -EINVAL, "write", dir, "node.json", "a path is not valid UTF-8");
     int err = json_file_save(dir, "node.json", json, why);
@@ -154,7 +124,7 @@ void node_short_path(const char *dir, char ret[PATH_MAX])
         snprintf(ret, PATH_MAX, "%s", dir);
 }
 
-int book_load(const char *dir, struct book *b, char why[NODE_WHY_MAX])
+int book_load(const char *dir, struct book *b, struct why *why)
 {
     json_t *json = NULL;
     int err = json_file_load(dir, "book.json", &json, why);
@@ -165,7 +135,7 @@ int book_load(const char *dir, struct book *b, char why[NODE_WHY_MAX])
     return wrong ? fail(why, -EBADMSG, "use", dir, "book.json", wrong) : 0;
 }
 
-int book_save(const char *dir, const struct book *b, char why[NODE_WHY_MAX])
+int book_save(const char *dir, const struct book *b, struct why *why)
 {
     json_t *json = book_to_json(b);
     int err = json_file_save(dir, "book.json", json, why);

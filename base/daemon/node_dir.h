@@ -12,8 +12,7 @@
 #include <limits.h>
 
 #include "base/rpc/book.h"
-
-#define NODE_WHY_MAX 512
+#include "base/util/why.h"
 
 struct node_config {
     struct uuid cluster;
@@ -23,8 +22,9 @@ struct node_config {
     /* If set, the daemon listens on all addresses of the host, and publishes another address when
      * the host loses the one in `node`. Otherwise it uses exactly the addresses in `node`. */
     bool follow_address;
+    bool loopback_page;     /* A manager also serves its web page over HTTP on a loopback port. */
     uint32_t threads;       /* 0 selects the daemon's default. */
-    char tls[PATH_MAX];     /* The directory with the host's credentials, or "" for plain text. */
+    char tls[PATH_MAX];     /* The directory with the host's credentials. */
     char data[PATH_MAX];    /* A replica's data directory, or "". */
     char sockets[PATH_MAX]; /* A front end's directory for the sockets of attachments, or "". */
 };
@@ -44,17 +44,16 @@ static inline bool node_only_forwards(const struct node *n)
 }
 
 /* Relative paths in the file are resolved against `dir`. */
-MUST_USE int node_config_load(const char *dir, struct node_config *ret, char why[NODE_WHY_MAX]);
-MUST_USE int node_config_save(const char *dir, const struct node_config *c, char why[NODE_WHY_MAX]);
+MUST_USE int node_config_load(const char *dir, struct node_config *ret, struct why *why);
+MUST_USE int node_config_save(const char *dir, const struct node_config *c, struct why *why);
 /* Merges dir/book.json into the book. Returns -ENOENT if the file is missing. */
-MUST_USE int book_load(const char *dir, struct book *b, char why[NODE_WHY_MAX]);
-MUST_USE int book_save(const char *dir, const struct book *b, char why[NODE_WHY_MAX]);
+MUST_USE int book_load(const char *dir, struct book *b, struct why *why);
+MUST_USE int book_save(const char *dir, const struct book *b, struct why *why);
 
 /* Reads dir/name. The caller owns *ret. */
-MUST_USE int json_file_load(const char *dir, const char *name, json_t **ret,
-                            char why[NODE_WHY_MAX]);
+MUST_USE int json_file_load(const char *dir, const char *name, json_t **ret, struct why *why);
 /* Replaces dir/name atomically and durably. All users may read the file. */
 MUST_USE int json_file_save(const char *dir, const char *name, const json_t *value,
-                            char why[NODE_WHY_MAX]);
+                            struct why *why);
 
 #endif

@@ -7,12 +7,13 @@
 #include "base/tls/pki.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
+
+#include "base/util/file.h"
 
 struct pem_path {
     /* A path that is too long is still too long after truncation, so the kernel refuses it. */
@@ -42,35 +43,12 @@ char *pki_read(const char *dir, const char *name, struct why *why)
     return text;
 }
 
-/* Writes and closes the file. It gives the file to the owner of its directory, because root may
- * renew credentials that a daemon's user must read. Returns 0 or -errno. */
-static int fill_file(int fd, int dir_fd, const char *text, mode_t mode)
-{
-    struct stat st;
-    bool good =
-        (geteuid() != 0 || (fstat(dir_fd, &st) == 0 && fchown(fd, st.st_uid, st.st_gid) == 0)) &&
-        fchmod(fd, mode) == 0 && dprintf(fd, "%s", text) >= 0 && fsync(fd) == 0;
-    int err = good ? 0 : -errno;
-    close(fd);
-    return err;
-}
-
 int pki_write(const char *dir, const char *name, const char *text, struct why *why)
 {
-    struct pem_path path = pem_path(dir, name), new = path;
-    strcat(new.s, ".XXXXXX");
+    struct pem_path path = pem_path(dir, name);
     if (mkdir(dir, 0700) < 0 && errno != EEXIST)
         return because(why, "cannot create %s: %s", dir, strerror(errno));
-    int dir_fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (dir_fd < 0)
-        return because(why, "cannot open %s: %s", dir, strerror(errno));
-    int fd = mkostemp(new.s, O_CLOEXEC);
-    int err = fd < 0 ? -errno : fill_file(fd, dir_fd, text, strstr(name, "-key") ? 0600 : 0644);
-    if (!err && (rename(new.s, path.s) < 0 || fsync(dir_fd) < 0))
-        err = -errno;
-    if (err && fd >= 0)
-        unlink(new.s);
-    close(dir_fd);
+    int err = file_replace(dir, basename(path.s), strstr(name, "-key") ? 0600 : 0644, "%s", text);
     return err ? because(why, "cannot write %s: %s", path.s, strerror(-err)) : 0;
 }
 

@@ -11,6 +11,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/util/parse.h"
+
 static int parse_unix(const char *path, struct addresses *ret)
 {
     size_t n = strlen(path);
@@ -23,35 +25,6 @@ static int parse_unix(const char *path, struct addresses *ret)
     memcpy(ret->a[0].un.sun_path, path, n + 1);
     ret->len[0] = sizeof ret->a[0].un;
     ret->n = 1;
-    return 0;
-}
-
-/* Splits "HOST:PORT". An IPv6 address is in brackets, because it contains colons. */
-static int split(const char *s, enum address_use use, char host[256], char port[6])
-{
-    const char *colon = strrchr(s, ':');
-    if (!colon)
-        return -EINVAL;
-    size_t host_len = (size_t)(colon - s);
-    if (s[0] == '[') {
-        if (host_len < 3 || colon[-1] != ']')
-            return -EINVAL;
-        s++;
-        host_len -= 2;
-    } else if (memchr(s, ':', host_len)) {
-        return -EINVAL;
-    }
-    if (host_len == 0 || host_len >= 256)
-        return -EINVAL;
-    size_t port_len = strlen(colon + 1);
-    if (port_len == 0 || port_len > 5 || strspn(colon + 1, "0123456789") != port_len)
-        return -EINVAL;
-    unsigned long number = strtoul(colon + 1, NULL, 10);
-    if (number > 65535 || (number == 0 && use != ADDRESS_LISTEN))
-        return -EINVAL;
-    memcpy(host, s, host_len);
-    host[host_len] = 0;
-    memcpy(port, colon + 1, port_len + 1);
     return 0;
 }
 
@@ -78,26 +51,27 @@ bool address_is_unusable(int err)
 /* The errors are those of io_listen(). */
 int address_parse(const char *s, enum address_use use, struct addresses *ret)
 {
-    if (strncmp(s, "unix:", 5) == 0)
-        return parse_unix(s + 5, ret);
-    char host[256], port[6];
-    int r = split(s, use, host, port);
-    if (r < 0)
-        return r;
+    const char *path = address_unix_path(s);
+    struct host_port parts;
+    char port[8];
+    if (path)
+        return parse_unix(path, ret);
+    if (parse_host_port(s, &parts) < 0 || (parts.port == 0 && use != ADDRESS_LISTEN))
+        return -EINVAL;
+    snprintf(port, sizeof port, "%u", parts.port);
     /* Try a numeric address first. A name lookup waits for a name server, which should happen
      * only if the operator wrote a name. */
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
                              .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV |
                                          (use == ADDRESS_LISTEN ? AI_PASSIVE : 0)};
     struct addrinfo *found;
-    r = getaddrinfo(host, port, &hints, &found);
-    bool is_number = s[0] == '['; /* brackets are for v6 addresses, not for names */
-    if (r == EAI_NONAME && !is_number) {
+    int r = getaddrinfo(parts.host, port, &hints, &found);
+    if (r == EAI_NONAME && !parts.is_v6) {
         if (use == ADDRESS_AT_ONCE)
             return -EAGAIN;
         hints.ai_flags &= ~AI_NUMERICHOST;
         errno = 0;
-        r = getaddrinfo(host, port, &hints, &found);
+        r = getaddrinfo(parts.host, port, &hints, &found);
         if (r != 0)
             return lookup_error(r, errno);
     }

@@ -3,6 +3,7 @@
 #include "base/util/parse.h"
 
 #include <errno.h>
+#include <stdio.h>
 
 bool name_is_valid(const char *name)
 {
@@ -36,6 +37,16 @@ static int parse_with_unit(const char *s, const struct unit *units, size_t n_uni
     return -EINVAL;
 }
 
+int parse_decimal(const char *s, uint64_t min, uint64_t max, uint64_t *ret)
+{
+    uint64_t n;
+    int err = parse_with_unit(s, &(struct unit){"", 1}, 1, &n);
+    if (err || n < min || n > max)
+        return err ? err : -ERANGE;
+    *ret = n;
+    return 0;
+}
+
 int parse_size(const char *s, uint64_t *ret_bytes)
 {
     static const struct unit units[] = {{"", 1},           {"K", 1ull << 10}, {"M", 1ull << 20},
@@ -64,4 +75,28 @@ bool parse_snapshot_name(const char *text, char volume[NAME_MAX_BYTES],
     volume[len] = '\0';
     memcpy(snapshot, text + len + 1, strlen(text + len + 1) + 1);
     return name_is_valid(volume);
+}
+
+const char *address_unix_path(const char *address)
+{
+    return strncmp(address, "unix:", 5) == 0 ? address + 5 : NULL;
+}
+
+int parse_host_port(const char *s, struct host_port *ret)
+{
+    bool is_v6 = s[0] == '[';
+    const char *host = s + is_v6, *separator = is_v6 ? "]:" : ":", *end = strstr(host, separator);
+    uint64_t port = 0;
+    if (address_unix_path(s) || !end || end == host || (size_t)(end - host) >= sizeof ret->host ||
+        parse_decimal(end + strlen(separator), 0, UINT16_MAX, &port) < 0)
+        return -EINVAL;
+    *ret = (struct host_port){.port = (uint16_t)port, .is_v6 = is_v6};
+    memcpy(ret->host, host, (size_t)(end - host));
+    return 0;
+}
+
+void format_host_port(char ret[ADDRESS_MAX_BYTES], const char *host, unsigned port)
+{
+    memset(ret, 0, ADDRESS_MAX_BYTES);
+    snprintf(ret, ADDRESS_MAX_BYTES, strchr(host, ':') ? "[%s]:%u" : "%s:%u", host, port);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Parsers for the names, sizes and durations that users type. */
+/* Parsers for the names, numbers and addresses that users type. */
 #ifndef QBD_BASE_UTIL_PARSE_H
 #define QBD_BASE_UTIL_PARSE_H
 
@@ -16,9 +16,22 @@ MUST_USE bool parse_snapshot_name(const char *text, char volume[NAME_MAX_BYTES],
 
 /* These functions return 0, -EINVAL for malformed text, or -ERANGE. */
 
+/* Parses a decimal number from `min` to `max`. */
+MUST_USE int parse_decimal(const char *s, uint64_t min, uint64_t max, uint64_t *ret);
 /* Parses a size such as "512", "64K", "1G" or "2T". The suffixes are powers of 1024. */
 MUST_USE int parse_size(const char *s, uint64_t *ret_bytes);
 /* Parses a duration such as "500ms", "30s", "15m", "2h" or "7d". The unit is required. */
 MUST_USE int parse_duration(const char *s, uint64_t *ret_ns);
+
+struct host_port {
+    char host[256]; /* Without brackets. */
+    uint16_t port;
+    bool is_v6;
+};
+/* Splits "HOST:PORT" or "[V6]:PORT". */
+MUST_USE int parse_host_port(const char *s, struct host_port *ret);
+void format_host_port(char ret[ADDRESS_MAX_BYTES], const char *host, unsigned port);
+/* Returns the path in "unix:PATH", or NULL for another address. */
+const char *address_unix_path(const char *address);
 
 #endif

@@ -40,9 +40,9 @@ const struct page_file *page_find(const char *path)
 /* Returns 0 if no port is noted. */
 static uint16_t noted_port(const char *state_dir)
 {
-    char ignored[NODE_WHY_MAX];
+    struct why ignored;
     json_t *note;
-    if (json_file_load(state_dir, PORT_FILE, &note, ignored) < 0)
+    if (json_file_load(state_dir, PORT_FILE, &note, &ignored) < 0)
         return 0;
     uint16_t port = (uint16_t)json_number_or(note, "port", 0);
     json_decref(note);
@@ -77,7 +77,7 @@ int page_listen(const char *state_dir, char ret_url[PAGE_URL_BYTES], struct why 
     uint16_t port = ntohs(bound.sin_port);
     if (!err && port != noted) {
         json_t *note = json_pack("{si}", "port", port);
-        err = json_file_save(state_dir, PORT_FILE, note, why->text);
+        err = json_file_save(state_dir, PORT_FILE, note, why);
         json_decref(note);
     }
     if (err) {

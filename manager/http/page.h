@@ -17,7 +17,7 @@ struct page_file {
 /* Returns the file with this path, or NULL. */
 const struct page_file *page_find(const char *path);
 
-/* Browsers cannot use a unix socket, so a manager with such an API also listens on a loopback port.
+/* Browsers do not trust the CA of a local cluster, so its managers also listen on a loopback port.
  * It notes the port in its state directory, and keeps that port for as long as it is free. */
 
 /* Returns the listening socket, or -1. */

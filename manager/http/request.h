@@ -11,7 +11,6 @@
 #define HTTP_BEARER_MAX_BYTES 128u
 
 enum http_kind {
-    HTTP_UNIX,     /* Plain text on a unix socket, which no browser can reach. */
     HTTP_LOOPBACK, /* Plain text on a loopback port. */
     HTTP_TLS,
 };

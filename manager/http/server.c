@@ -133,15 +133,6 @@ static void on_connection(void *user, struct MHD_Connection *connection, void **
 
 /* ---- authentication ---- */
 
-static void check_local_user(struct client *c)
-{
-    struct ucred peer;
-    socklen_t len = sizeof peer;
-    if (getsockopt(c->fd, SOL_SOCKET, SO_PEERCRED, &peer, &len) == 0 &&
-        (peer.uid == 0 || peer.uid == geteuid()))
-        c->request.api.role = API_OPERATOR;
-}
-
 /* Only the leader knows the tokens, so another manager answers with its redirection. */
 static void check_bearer(struct http_server *s, struct http_request *r)
 {
@@ -185,9 +176,7 @@ static void authenticate(struct http_server *s, struct client *c)
 {
     if (c->request.api.session)
         return;
-    if (s->site.kind == HTTP_UNIX)
-        check_local_user(c);
-    else if (s->site.kind == HTTP_TLS)
+    if (s->site.kind == HTTP_TLS)
         check_certificate(s, c);
 }
 
@@ -366,9 +355,6 @@ static struct MHD_Daemon *start_daemon(struct http_server *s, int fd)
 static int start(struct http_server *s, struct why *why)
 {
     const char *address = s->options.address ? s->options.address : "a loopback port";
-    if (s->site.kind == HTTP_TLS && !s->options.tls_dir[0])
-        return because(why, "cannot serve the API on %s: without TLS, it needs a unix socket",
-                       address);
     int fd = http_queue_init(&s->queue, s->reactor, s->options.manager);
     if (fd == 0)
         fd = s->options.address ? uring_listen_socket(address) : s->options.loopback_fd;
@@ -385,9 +371,7 @@ static int start(struct http_server *s, struct why *why)
 static struct http_site site_of(const struct http_options *o)
 {
     char cluster[37];
-    struct http_site site = {.kind = !o->address                            ? HTTP_LOOPBACK
-                                     : strncmp(o->address, "unix:", 5) == 0 ? HTTP_UNIX
-                                                                            : HTTP_TLS};
+    struct http_site site = {.kind = o->address ? HTTP_TLS : HTTP_LOOPBACK};
     snprintf(site.cookie_name, sizeof site.cookie_name, "%sqbd-%.8s",
              site.kind == HTTP_TLS ? "__Host-" : "", uuid_format(book_cluster(o->book), cluster));
     return site;
@@ -424,8 +408,6 @@ void http_server_free(struct http_server *s)
 {
     if (!s)
         return;
-    if (s->site.kind == HTTP_UNIX)
-        unlink(s->options.address + strlen("unix:"));
     MHD_stop_daemon(s->daemon);
     free(s);
 }

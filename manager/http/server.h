@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Serves the manager's API and the web page over HTTPS, or over HTTP on a unix socket or on a
- * loopback port.
+/* Serves the manager's API and the web page over HTTPS, or over HTTP on a loopback port.
  *
  * Each connection has a thread that does TLS, parses the request and formats the response, so no
  * client can delay the reactor. */
@@ -16,12 +15,11 @@ struct http_server;
 struct http_options {
     struct manager *manager;
     const struct book *book;
-    /* A unix socket is open only to the daemon's user and to root, who are operators. */
     const char *address;
     /* If `address` is NULL, the server takes this socket from page_listen(). */
     int loopback_fd;
     const char *state_dir;
-    const char *tls_dir; /* The host's credentials, or "". A TCP address requires them. */
+    const char *tls_dir; /* The host's credentials. */
 };
 
 /* Returns 0 or -1. After a failure, the reactor must not run. */

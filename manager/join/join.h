@@ -23,7 +23,7 @@
 struct join {
     struct reactor *reactor;
     struct book *book;
-    struct pki_authority authority; /* Its texts are NULL in a cluster without TLS. */
+    struct pki_authority authority; /* Its texts are NULL if it could not be read. */
     int64_t certificate_life_s;
 };
 

@@ -78,7 +78,7 @@ static bool draw_token(const struct join *j, struct join_token *t)
     t->authority = pki_digest(j->authority.certificate, strlen(j->authority.certificate));
     io_random(j->reactor, t->secret, sizeof t->secret);
     for (uint32_t cursor = 0; book_next(j->book, ROLE_MANAGER, &cursor, &n);)
-        if (t->n_managers < JOIN_MANAGERS_MAX && strncmp(n.client_address, "unix:", 5) != 0)
+        if (t->n_managers < JOIN_MANAGERS_MAX)
             text_set(t->manager[t->n_managers++], n.client_address, ADDRESS_MAX_BYTES);
     return t->n_managers > 0;
 }
@@ -90,8 +90,8 @@ static void add_token(struct api_request *rq, const char *role, int64_t life_s)
     struct join_token t = {.storage = strcmp(role, "storage") == 0};
     if (!draw_token(j, &t)) {
         api_fail(rq, 409, "refused",
-                 "this cluster does not serve its API over HTTPS, so it has no tokens; create a "
-                 "cluster of several hosts with qbd cluster init");
+                 "the leading manager could not read the certificate authority, so it cannot "
+                 "create tokens; see its log");
         return;
     }
     join_token_secret(&t, secret);

@@ -22,6 +22,7 @@ import re
 import shutil
 import signal
 import socket
+import ssl
 import struct
 import subprocess
 import sys
@@ -147,6 +148,20 @@ def fio(uri, name, *args):
     return ["fio", f"--name={name}", "--thread", "--ioengine=nbd", f"--uri={uri}", *args]
 
 
+def connect_tcp(address):
+    s = socket.create_connection(tuple(address.rsplit(":", 1)), 60 * SCALE)
+    s.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return s
+
+
+def connect_tls(root, address):
+    """Connects to a daemon with the credentials of the host or local cluster in `root`."""
+    context = ssl.create_default_context(cafile=f"{root}/tls/ca-cert.pem")
+    context.check_hostname = False
+    context.load_cert_chain(f"{root}/tls/client-cert.pem", f"{root}/tls/client-key.pem")
+    return context.wrap_socket(connect_tcp(address))
+
+
 class Cluster:
     def __init__(self, base, name="cluster"):
         self.dir = os.path.join(base, name)
@@ -195,11 +210,9 @@ class Cluster:
     def call(self, method, path, body=None):
         """Sends a request to the leader's API. Returns the status and the text of the reply."""
         connection = http.client.HTTPConnection("qbd")
-        connection.sock = socket.socket(socket.AF_UNIX)
-        connection.sock.settimeout(60 * SCALE)
-        address = self.read("nodes", self.leader(), "node.json")["node"]["client_address"]
-        connection.sock.connect(address.removeprefix("unix:"))
-        connection.request(method, path, body and json.dumps(body))
+        connection.sock = connect_tls(self.dir, self.node(self.leader())["client_address"])
+        headers = {"Content-Type": "application/json"}
+        connection.request(method, path, None if body is None else json.dumps(body), headers)
         with connection.getresponse() as response:
             return response.status, response.read().decode()
 
@@ -288,6 +301,19 @@ class Cluster:
         """Returns the contents of a JSON file in the cluster's directory."""
         with open(os.path.join(self.dir, *path)) as f:
             return json.load(f)
+
+    def node(self, name):
+        return self.read("nodes", name, "node.json")["node"]
+
+    def copy_root(self, root, change=lambda nodes: nodes):
+        """Writes a root directory for commands. `change` edits the nodes of its address book."""
+        shutil.copytree(f"{self.dir}/tls", f"{root}/tls", dirs_exist_ok=True)
+        host, book = self.read("host.json"), self.read("nodes", "manager-1", "book.json")
+        del host["directory"]
+        for name, value in ("host", host), ("book", book | {"nodes": change(book["nodes"])}):
+            with open(f"{root}/{name}.json", "w") as f:
+                json.dump(value, f)
+        return root
 
     def state_dir(self, name):
         return os.path.join(self.dir, "nodes", name)
@@ -392,9 +418,7 @@ class FrontEnd:
         for volume in volumes:
             c.tool("volume", "create", volume, "64M")
         self.name = c.qbd("add", "nbdserver").stdout.strip()
-        node = c.read("nodes", self.name, "node.json")["node"]
-        self.sock = node["client_address"].removeprefix("unix:")
-        self.status_sock = node["address"].removeprefix("unix:")
+        self.sock = c.node(self.name)["client_address"].removeprefix("unix:")
         self.argv = [*c.take(self.name), "--threads", "2"]
         self.process = None
 

@@ -126,7 +126,7 @@ def write_state(t, role, name, identity, **addresses):
     node = {"id": identity, "role": role, "name": name, "host": "h", **addresses}
     os.mkdir(t.path(name))
     with open(t.path(f"{name}/node.json"), "w") as f:
-        json.dump({"cluster": CLUSTER, "node": node, "data": "../data"}, f)
+        json.dump({"cluster": CLUSTER, "node": node, "data": "../data", "tls": "../cluster/tls"}, f)
     with open(t.path(f"{name}/book.json"), "w") as f:
         json.dump({**t.clusters[0].read("book.json"), "cluster": CLUSTER, "nodes": []}, f)
 
@@ -176,7 +176,6 @@ def check_link_problems(t):
         silent.listen()
         closed.bind(("127.0.0.1", 0))
         for address, words in [
-            ("unix:/nonexistent/socket", "the socket does not exist"),
             (f"127.0.0.1:{closed.getsockname()[1]}", "Connection refused"),
             (f"127.0.0.1:{silent.getsockname()[1]}", "accepts the connection but does not answer"),
         ]:
@@ -195,7 +194,6 @@ def check_running_replica(t, c):
         "--threads 4: using only 1",
         "running with 1 thread,",
         "polling off",
-        "cluster TLS off",
         "ready, listening on",
     ):
         replica.expect(words)

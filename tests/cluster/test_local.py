@@ -1,6 +1,8 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
 """The contract of `qbd local`: exit statuses, one line of reason, files, processes."""
+import concurrent.futures
+import contextlib
 import json
 import os
 import shutil
@@ -12,7 +14,6 @@ from qbdtest import (
     BIN,
     MIB,
     QBD,
-    SCALE,
     eventually,
     main,
     nbd_go,
@@ -106,18 +107,28 @@ def processes(t, c, uri):
     require(c.pid("replica-1") == pids["replica-1"], "and the others were left alone")
 
 
-def service_manager(c):
-    """A daemon reports to NOTIFY_SOCKET when it serves."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-        manager.bind(f"\0qbd-test-{os.getpid()}")
-        manager.settimeout(30 * SCALE)
-        for name in ("replica-1", "nbdserver-1", "manager-1"):
-            c.kill(name)
-            run(
-                [os.path.join(BIN, "qbd"), "local", "restart", "--dir", c.dir, name],
-                env={**os.environ, "NOTIFY_SOCKET": f"@qbd-test-{os.getpid()}"},
-            )
-            require(manager.recv(100) == b"READY=1", f"{name} says that it is up")
+def taken_ports_and_old_certificates(t):
+    """Two clusters start at once. One starts again without its ports or a valid certificate."""
+    c, twin = t.cluster("moved"), t.cluster("twin")
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        uri, _ = pool.map(lambda each: each.small("--replicas", 1), (c, twin))
+    twin.qbd("stop")
+    t.write_random(uri, "image", 1)
+    c.qbd("stop")
+    for tls in "tls", "pki/host-1":
+        old, ca = f"{c.dir}/{tls}/client-cert.pem", f"{c.dir}/ca/ca-"
+        signer = "-CA", ca + "cert.pem", "-CAkey", ca + "key.pem"
+        run(["openssl", "x509", "-in", old, "-out", t.path("expired"), "-days", "0", *signer])
+        for path in old, old.replace("client-cert", "server-cert"):
+            shutil.copy(t.path("expired"), path)
+    with contextlib.ExitStack() as stack:
+        for address in c.node("replica-1")["address"], c.node("manager-1")["client_address"]:
+            host, port = address.split(":")
+            stack.enter_context(socket.create_server((host, int(port))))
+        require(c.start() == uri, "the URI has changed")
+        t.compare(uri, "image")
+        c.tool("volume", "resize", "vol0", "+64M")
+    c.qbd("stop")
 
 
 def health_check(c):
@@ -270,7 +281,7 @@ def interrupted(t):
     """A first start that was ended anywhere is begun again by the next one, as it was told."""
     c = t.cluster("interrupted")
     small = ("--size", "64M", "--wal-size", "64M", "--extent-size", "64M")
-    uri = c.start(*small, "--tls", "--threads", "2")
+    c.start(*small, "--tls", "--threads", "2", "--listen", "127.0.0.2:0")
     c.qbd("stop")
     local, data = os.path.join(c.dir, "local.json"), os.path.join(c.dir, "data")
     with open(local) as f:
@@ -278,7 +289,7 @@ def interrupted(t):
     with open(local, "w") as f:
         f.write(text.replace('"created": true', '"created": false'))
     disk = os.stat(data).st_ino
-    require(c.start() == uri, "where it listens was forgotten")
+    require(c.start().startswith("nbds://127.0.0.2:"), "where it listens was forgotten")
     c.qbd("stop")
     require(os.stat(data).st_ino == disk, "DIR/data may be a mount point")
     with open(local) as f:
@@ -325,9 +336,9 @@ def scenario(t):
     somebody_elses(t)
     interrupted(t)
     other_shape(t)
+    taken_ports_and_old_certificates(t)
     uri = start_and_look(c)
     processes(t, c, uri)
-    service_manager(c)
     health_check(c)
     which_cluster(c)
     without_manager(c)

@@ -1,15 +1,12 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Tests qbd metrics over HTTP with real daemons.
+"""Tests qbd metrics with real daemons.
 
 It checks the metrics of a healthy cluster, and of replicas that are killed, frozen, wiped, rebuilt
-or corrupted. Every page must be valid, and no daemon may block the exporter.
+or corrupted. Every page must be valid, and no daemon may block the command.
 """
-import http.client
-import json
 import os
 import re
-import signal
 import socket
 import subprocess
 import threading
@@ -111,104 +108,18 @@ class Page:
 
 
 class Exporter:
-    def __init__(self, t, *args):
-        self.process = t.popen(
-            [QBD, "metrics", "--listen", "127.0.0.1:0", *args], stdout=subprocess.PIPE, text=True
-        )
-        line = self.process.stdout.readline()
-        m = re.fullmatch(r"serving http://127\.0\.0\.1:(\d+)/metrics\n", line)
-        require(m, f"it begins with {line!r}")
-        self.port = int(m.group(1))
-
-    def request(self, path="/metrics", method="GET", body=None):
-        c = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30 * SCALE)
-        try:
-            c.request(method, path, body)
-            r = c.getresponse()
-            return r.status, r.headers, r.read().decode()
-        finally:
-            c.close()
+    def __init__(self, *args):
+        self.argv = [QBD, "metrics", "--once", *args]
 
     def page(self):
         times = []
         while len(times) < TRIES:
             began = time.monotonic()
-            status, headers, text = self.request()
+            text = run(self.argv).stdout
             times.append(time.monotonic() - began)
-            require(
-                status == 200
-                and headers["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8",
-                f"{status} {headers}",
-            )
             if times[-1] < LIMIT:
                 return Page(text)
         raise Failure(f"a page takes {min(times):.1f} s or more")
-
-    def resources(self):
-        """Memory in bytes, descriptors, threads."""
-        with open(f"/proc/{self.process.pid}/status") as f:
-            s = dict(line.split(":", 1) for line in f)
-        return (
-            int(s["VmRSS"].split()[0]) * 1024,
-            len(os.listdir(f"/proc/{self.process.pid}/fd")),
-            int(s["Threads"]),
-        )
-
-    def end(self, how):
-        began = time.monotonic()
-        self.process.send_signal(how)
-        status = self.process.wait(30 * SCALE)
-        require(status == 0, f"exit status {status} after {signal.Signals(how).name}")
-        say(f"{signal.Signals(how).name} ends it in {time.monotonic() - began:.1f} s")
-
-
-def refused(words, *args, status=1):
-    r = run([QBD, "metrics", *args], check=False)
-    require(
-        r.returncode == status
-        and words in r.stderr
-        and len(r.stderr.strip().splitlines()) == 1
-        and not r.stdout,
-        f"{args}: {r.returncode} {r.stderr}",
-    )
-
-
-def wrong_usage(words, *args):
-    refused(words, *args, status=2)
-
-
-def wrong_command_lines(c, e):
-    refused("contains no local cluster", "--dir", c.dir + "/missing")
-    wrong_usage("--once or --listen, not both", "--dir", c.dir, "--once", "--listen", "127.0.0.1:0")
-    refused("Address already in use", "--dir", c.dir, "--listen", f"127.0.0.1:{e.port}")
-    for address in (
-        "nonsense",
-        "127.0.0.1",
-        "127.0.0.1:",
-        "127.0.0.1:http",
-        "127.0.0.1:65536",
-        "127.0.0.1:-1",
-        "::1:80",
-    ):
-        wrong_usage(f'or :PORT, not "{address}"', "--dir", c.dir, "--listen", address)
-    refused("cannot listen on 192.0.2.1:0", "--dir", c.dir, "--listen", "192.0.2.1:0")
-
-
-def the_server(e):
-    status, headers, text = e.request("/metrics", "HEAD")
-    require(status == 200 and text == "" and int(headers["Content-Length"]) > 1000, "HEAD")
-    require(e.request("/")[0] == 200 and "/metrics" in e.request("/")[2], "the index")
-    require(e.request("/metrics?x=1")[0] == 200, "a query is nothing to it")
-    require(e.request("/else")[0] == 404 and e.request("/metrics/")[0] == 404, "what is not there")
-    require(e.request("/metrics", "POST", "x" * 100000)[0] == 405, "POST")
-    with socket.create_connection(
-        ("127.0.0.1", e.port)
-    ) as s:  # a silent client delays no other client
-        s.sendall(b"GET /metr")
-        e.page()
-    with socket.create_connection(("127.0.0.1", e.port)) as s:
-        s.sendall(b"\0\xff nonsense\r\n\r\n" * 50)
-        e.page()
 
 
 def healthy_page(c, e):
@@ -273,11 +184,11 @@ def all_is_well(c, e, load):
         f"rose: {rose}",
     )
 
-    def once_has_the_same_series():
-        once = Page(run([QBD, "metrics", "--dir", c.dir, "--once"]).stdout)
-        require(set(once.series) == set(e.page().series), "--once has other series")
+    def manager_has_the_same_series():
+        served = Page(c.call("GET", "/metrics")[1])
+        require(set(served.series) == set(e.page().series), "--once has other series")
 
-    eventually(once_has_the_same_series)
+    eventually(manager_has_the_same_series)
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "w") as nobody_reads, open("/dev/full", "w") as full:
@@ -348,19 +259,13 @@ class Tormentor(threading.Thread):
 
 def copy_root(t, c, name, frontends):
     """Returns a root whose address book has further front ends, and no manager."""
-    root = t.path(name)
-    os.mkdir(root)
-    with open(os.path.join(root, "host.json"), "w") as f:
-        json.dump({key: c.read("host.json")[key] for key in ("cluster", "host", "role")}, f)
-    with open(os.path.join(c.dir, "nodes", "manager-1", "book.json")) as f:
-        book = json.load(f)
-    book["nodes"] = [n for n in book["nodes"] if n["role"] != "manager"] + [
+    more = [
         {"id": str(uuid.uuid4()), "role": "frontend", "name": n, "host": n, "address": address}
         for n, address in frontends.items()
     ]
-    with open(os.path.join(root, "book.json"), "w") as f:
-        json.dump(book, f)
-    return root
+    return c.copy_root(
+        t.path(name), lambda nodes: [n for n in nodes if n["role"] != "manager"] + more
+    )
 
 
 def frozen(t, c):
@@ -369,7 +274,7 @@ def frozen(t, c):
     Front ends also send slowly, send too much, or refuse connections.
     """
     silent = socket.create_server(("127.0.0.1", 0))
-    greeting = bytes.fromhex("31444251") + bytes(28)
+    greeting = bytes.fromhex("1603031000") + bytes(28)  # The start of a long TLS record.
     torments = {
         "trickle": Tormentor([bytes([b]) for b in greeting * 100], 0.1),
         "spew": Tormentor([os.urandom(65536)] * 1000, 0),
@@ -378,7 +283,7 @@ def frozen(t, c):
     frontends = {name: w.address for name, w in torments.items()}
     frontends.update(mute=f"127.0.0.1:{silent.getsockname()[1]}", absent="127.0.0.1:1")
     c.qbd("pause", "replica-3")
-    e = Exporter(t, "--root", copy_root(t, c, "tormented", frontends))
+    e = Exporter("--root", copy_root(t, c, "tormented", frontends))
     page = e.page()
     only_up(page, "replica-3")
     require(
@@ -395,44 +300,9 @@ def frozen(t, c):
         and page.get("qbd_frontend_peer_up", frontend="nbdserver-1", peer="replica-1") == 1,
         "the one that is",
     )
-    pages, failures = [], []
-
-    def scrape():
-        try:
-            pages.append(e.page())
-        except (Failure, OSError, http.client.HTTPException) as x:
-            failures.append(str(x))
-
-    began = time.monotonic()
-    threads = [threading.Thread(target=scrape) for _ in range(40)]
-    for th in threads:
-        th.start()
-    for th in threads:
-        th.join()
-    require(len(pages) == 40, f"{len(pages)} of 40 scrapes at once: {failures[:3]}")
-    say(
-        "40 scrapes at once of a cluster that does not answer took "
-        f"{time.monotonic() - began:.1f} s"
-    )
-    # Ended while a round is under way: the one who waits gets its page.
-    th = threading.Thread(target=scrape)
-    th.start()
-    time.sleep(0.3)
-    e.end(signal.SIGINT)
-    th.join()
     c.qbd("resume", "replica-3")
     c.wait_up_to_date()
     silent.close()
-
-
-def address_book_breaks(t, c):
-    root = copy_root(t, c, "broken", {})
-    e = Exporter(t, "--root", root)
-    with open(os.path.join(root, "book.json"), "a") as f:
-        f.write("nonsense")
-    wait_until("the known addresses are used", lambda: e.page().get("qbd_volume_redundancy") == 1)
-    leaks_nothing(e)
-    e.end(signal.SIGTERM)
 
 
 def wiped_and_rebuilt(t, c, e):
@@ -503,30 +373,6 @@ def rotten(c, e, data):
         )
 
 
-def leaks_nothing(e):
-    scrapes = 200
-    for _ in range(50):
-        e.request()
-    before = e.resources()
-    for _ in range(scrapes):
-        e.request()
-    after = wait_until(
-        "threads end",
-        lambda: (lambda r: r if r[1] <= before[1] and r[2] <= before[2] + 1 else None)(
-            e.resources()
-        ),
-        15,
-        0.1,
-    )
-    say(
-        f"{scrapes} scrapes: memory {before[0] // 1024} to {after[0] // 1024} KiB, descriptors "
-        f"{before[1]} to {after[1]}"
-    )
-    if SCALE == 1:  # a sanitizer keeps what is freed for a while
-        grown = after[0] - before[0]
-        require(grown < scrapes * 8192, f"memory grew from {before[0]} to {after[0]}")
-
-
 def scenario(t):
     c = t.cluster()
     uri = c.small("--nbdservers", 2)
@@ -536,14 +382,10 @@ def scenario(t):
     run(["nbdcopy", t.path("bulk"), uri])
     load = t.load(uri, "--depth", 2, "--rate", 100, "--offset", 128 * MIB, "--size", 8 * MIB)
     load.wait_progress(20)
-    e = Exporter(t, "--dir", c.dir)
-    wrong_command_lines(c, e)
-    the_server(e)
+    e = Exporter("--dir", c.dir)
     all_is_well(c, e, load)
-    leaks_nothing(e)
     killed(c, e)
     frozen(t, c)
-    address_book_breaks(t, c)
     wiped_and_rebuilt(t, c, e)
     load.finish()
     rotten(c, e, data)
@@ -560,7 +402,6 @@ def scenario(t):
         and page.get("qbd_exporter_scrape_errors") == 6,
         "nobody answers",
     )
-    e.end(signal.SIGTERM)
 
 
 main(scenario)

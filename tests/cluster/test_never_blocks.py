@@ -7,7 +7,7 @@ import re
 import signal
 import socket
 
-from qbdtest import main, require, wait_until
+from qbdtest import connect_tcp, main, require, wait_until
 
 FLOOD = 300  # connections, each of which costs the replica a debug line in the log
 
@@ -58,8 +58,7 @@ def dropped(c, name):
 
 def flood(c):
     for _ in range(FLOOD):
-        with socket.socket(socket.AF_UNIX) as s:
-            s.connect(f"/proc/self/fd/{c.run_fd}/replica-1.sock")
+        with connect_tcp(c.node("replica-1")["address"]) as s:
             s.sendall(b"this is no TLS handshake" * 4)
             try:
                 s.recv(100)
@@ -70,7 +69,6 @@ def flood(c):
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", "16M", "--wal-size", "64M", "--extent-size", "64M", "--tls")
-    c.run_fd = os.open(c.dir + "/run", os.O_RDONLY)
     manager = full_datagram_socket(f"\0qbd-test-{os.getpid()}")
     env = {"NOTIFY_SOCKET": f"@qbd-test-{os.getpid()}"}
     replica, frontend = StalledDaemon(t, c, "replica-1", env), StalledDaemon(

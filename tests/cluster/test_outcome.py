@@ -9,11 +9,12 @@ import select
 import shlex
 import signal
 import socket
+import ssl
 import subprocess
 import tempfile
 import uuid
 
-from qbdtest import BIN, MIB, SCALE, main, require, run, say, wait_until
+from qbdtest import BIN, MIB, SCALE, connect_tls, main, require, run, say, wait_until
 
 QBD = os.path.join(BIN, "qbd")
 
@@ -60,29 +61,26 @@ def resize_without_majority(c):
     require(int(size) == 64 * MIB, "the refused resize took effect")
 
 
-def address_of(c, name, key):
-    with open(os.path.join(c.dir, "nodes", name, "book.json")) as f:
-        node = next(n for n in json.load(f)["nodes"] if n["name"] == name)
-    return node[key].removeprefix("unix:")
-
-
 @contextlib.contextmanager
-def impostor(path):
-    """Listens in place of a daemon, whose socket is at PATH.x meanwhile."""
-    os.rename(path, path + ".x")
-    try:
-        with socket.create_server(path, family=socket.AF_UNIX) as server:
-            server.settimeout(30 * SCALE)
-            yield server
-    finally:
-        os.rename(path + ".x", path)
+def impostor(t, c, name, key):
+    """Yields a listener, and a directory whose address book has it in place of a daemon."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(30 * SCALE)
+        wrong = {key: f"127.0.0.1:{server.getsockname()[1]}", "version": 1000}
+        yield server, c.copy_root(
+            t.path("it's a copy"),
+            lambda nodes: [n | wrong if n["name"] == name else n for n in nodes],
+        )
+    c.copy_root(t.path("it's a copy"))
 
 
-def relay_unless_patch(client, path):
+def relay_unless_patch(c, plain):
     """Relays one connection. Returns False after it has dropped the reply to a PATCH."""
-    request = b""
-    with client, socket.socket(socket.AF_UNIX) as manager:
-        manager.connect(path)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(f"{c.dir}/tls/server-cert.pem", f"{c.dir}/tls/server-key.pem")
+    manager, request = connect_tls(c.dir, c.node("manager-1")["client_address"]), b""
+    # On a slow machine, the command may abandon a connection and try again.
+    with contextlib.suppress(OSError), manager, context.wrap_socket(plain, True) as client:
         while True:
             source = select.select([client, manager], [], [])[0][0]
             data = source.recv(65536)
@@ -90,18 +88,18 @@ def relay_unless_patch(client, path):
                 return not data
             request = request or data
             (manager if source is client else client).sendall(data)
+    return True
 
 
 def resize_with_late_failure(t, c):
     """The resize succeeds, and the manager's reply is lost."""
-    path = address_of(c, "manager-1", "client_address")
-    with impostor(path) as server:
+    with impostor(t, c, "manager-1", "client_address") as (server, root):
         command = t.popen(
-            [QBD, "volume", "resize", "vol0", "+64M", "--dir", c.dir],
+            [QBD, "volume", "resize", "vol0", "+64M", "--dir", root],
             stderr=subprocess.PIPE,
             text=True,
         )
-        while relay_unless_patch(server.accept()[0], path + ".x"):
+        while relay_unless_patch(c, server.accept()[0]):
             pass
     stderr = command.communicate(timeout=30 * SCALE)[1]
     message = fails(
@@ -181,19 +179,11 @@ def add_that_fails(t, c):
     )
 
 
-def accept_from(server, pid):
-    while True:
-        connection = server.accept()[0]
-        if connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED) == pid:
-            return connection
-        connection.close()
-
-
 def interrupted_scrub(t, c):
     """The signal arrives while the command waits for a daemon that has accepted its connection."""
-    with impostor(address_of(c, "replica-1", "address")) as server:
-        command = t.popen([QBD, "scrub", "--dir", c.dir], stderr=subprocess.PIPE, text=True)
-        with accept_from(server, command.pid):
+    with impostor(t, c, "replica-1", "address") as (server, root):
+        command = t.popen([QBD, "scrub", "--dir", root], stderr=subprocess.PIPE, text=True)
+        with server.accept()[0]:
             command.send_signal(signal.SIGTERM)
             message = command.communicate(timeout=30 * SCALE)[1]
     require(

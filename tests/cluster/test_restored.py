@@ -97,7 +97,7 @@ def a_copy_beside_the_original(t, c):
     shutil.copytree(c.state_dir(DISK), t.path("state"))
     config = c.read("nodes", DISK, "node.json")
     config["data"] = t.path("image")
-    config["node"]["address"] = config["node"]["address"].replace(DISK, "copy")
+    config["node"]["address"] = config["node"]["address"].split(":")[0] + ":9999"
     with open(t.path("state/node.json"), "w") as f:
         json.dump(config, f)
     with open(os.path.join(c.dir, "logs", "copy.log"), "w") as log:

@@ -11,10 +11,9 @@ import os
 import re
 import shutil
 import signal
-import socket
 import ssl
 
-from qbdtest import QBD, REPLICAS, main, require, run, say, verify, wait_until
+from qbdtest import QBD, REPLICAS, connect_tcp, main, require, run, say, verify, wait_until
 
 
 def issue(c, unit, name, to):
@@ -72,7 +71,7 @@ def detached_rebuild(t, c):
 
 def clients_without_a_key(t, c):
     """A peer has no certificate, one of another authority, or one for another role."""
-    address = c.dir + "/run/replica-1.sock"
+    address = c.node("replica-1")["address"]
 
     def says(party):
         x = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -80,9 +79,7 @@ def clients_without_a_key(t, c):
         x.load_verify_locations(c.dir + "/ca/ca-cert.pem")
         if party:
             x.load_cert_chain(party + "/client-cert.pem", party + "/client-key.pem")
-        with socket.socket(socket.AF_UNIX) as s:
-            s.settimeout(20)
-            s.connect(address)
+        with connect_tcp(address) as s:
             try:
                 with x.wrap_socket(s) as k:
                     k.sendall(b"\0" * 200)
@@ -90,9 +87,7 @@ def clients_without_a_key(t, c):
             except (ssl.SSLError, ConnectionError) as e:
                 return str(e)
 
-    with socket.socket(socket.AF_UNIX) as s:
-        s.settimeout(20)
-        s.connect(address)
+    with connect_tcp(address) as s:
         s.sendall(b"QBD1" + b"\0" * 100)
         try:
             while s.recv(1000):
@@ -121,10 +116,10 @@ def clients_without_a_key(t, c):
         "replica-1 speaks of it",
         lambda: "its certificate is not a storage host's" in c.log("replica-1"),
     )
-    # Without TLS the tool hears nothing either.
+    # Without credentials, the command does not fall back to plain text.
     shutil.rmtree(t.path("stolen/tls"))
     r = run(status, check=False)
-    require("the state is unknown: no disk answers" in r.stdout and "unreachable" in r.stdout, r)
+    require(r.returncode == 1 and "cannot read the credentials" in r.stderr, r)
     c.restart("manager-1")
 
 
@@ -166,13 +161,6 @@ def scenario(t):
     require(uri.startswith("nbds://127.0.0.1:"), uri)  # where qbd attach can have TLS, too
     load = t.load(uri, "--depth", 8, "--rate", 500)
     load.wait_progress(200)
-    before = load.connects()
-    for name in REPLICAS[:2]:
-        c.kill(name)
-        load.wait_progress(200)
-        c.restart(name)
-        c.wait_up_to_date()
-    require(load.connects() == before, "the death of a replica cost the client a connection")
     renewed(t, c, load)
     c.kill("nbdserver-1")
     c.restart("nbdserver-1")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A small client of the replicas' protocol (docs/internals/formats.md#wire), without TLS.
+"""A small client of the replicas' protocol (docs/internals/formats.md#wire).
 
 It acts as a manager and as a front end, to create thousands of used volumes within seconds.
 """
@@ -8,9 +8,10 @@ import glob
 import json
 import os
 import re
-import socket
 import struct
 import uuid
+
+from qbdtest import connect_tls
 
 with open(os.path.join(os.path.dirname(__file__), "..", "..", "base", "util", "version.h")) as f:
     VERSION = int(re.search(r"#define WIRE_VERSION (\d+)", f.read())[1])
@@ -49,7 +50,7 @@ def replicas_of(root):
         with open(path) as f:
             config = json.load(f)
         cluster, node = uuid.UUID(config["cluster"]).bytes, config["node"]
-        replicas.append(Replica(cluster, uuid.UUID(node["id"]).bytes, node["address"]))
+        replicas.append(Replica(cluster, uuid.UUID(node["id"]).bytes, node["address"], root))
     return replicas
 
 
@@ -61,7 +62,8 @@ def groups_of(root, name):
 class Replica:
     """A replica with one shard. Every method uses its own connection."""
 
-    def __init__(self, cluster, identity, address):
+    def __init__(self, cluster, identity, address, root=None):
+        self.root = root
         self.cluster, self.identity, self.address = cluster, identity, address
 
     def frame(self, kind, group=0, body=b"", payload=b""):
@@ -70,11 +72,7 @@ class Replica:
         return HEADER.pack(b"QBD1", crc, *fields) + body + payload
 
     def connect(self):
-        if self.address.startswith("unix:"):
-            s = socket.socket(socket.AF_UNIX)
-            s.connect(self.address.removeprefix("unix:"))
-        else:
-            s = socket.create_connection(self.address.rsplit(":", 1))
+        s = connect_tls(self.root, self.address)
         s.settimeout(120)
         with s:
             stream = s.makefile("rwb")

@@ -84,7 +84,6 @@ static void parse(enum http_kind kind, const uint8_t *data, size_t size)
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    parse(HTTP_UNIX, data, size);
     parse(HTTP_LOOPBACK, data, size);
     parse(HTTP_TLS, data, size);
     return 0;

@@ -60,24 +60,12 @@ static const struct argp_option attach_options[] = {
     {0},
 };
 
-static uint32_t parse_number(struct argp_state *state, const char *option, const char *arg,
-                             uint32_t min, uint32_t max)
-{
-    char *end;
-    errno = 0;
-    unsigned long v = strtoul(arg, &end, 10);
-    if (errno || end == arg || *end || *arg == '-' || v < min || v > max)
-        usage_error(state, "--%s must be a number from %u to %u, not \"%s\"", option, (unsigned)min,
-                    (unsigned)max, arg);
-    return (uint32_t)v;
-}
-
 static uid_t parse_owner(struct argp_state *state, const char *name)
 {
     const struct passwd *user = getpwnam(name);
     if (!user && name[strspn(name, "0123456789")])
         usage_error(state, "--owner: this host has no user '%s'", name);
-    return user ? user->pw_uid : parse_number(state, "owner", name, 0, UINT32_MAX - 1);
+    return user ? user->pw_uid : (uint32_t)option_number(state, "--owner", name, 0, UINT32_MAX - 1);
 }
 
 static uint32_t parse_device(struct argp_state *state, const char *device)
@@ -140,7 +128,7 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
         return 0;
     case OPTION_FAIL_AFTER:
         a->has_fail_after = true;
-        a->fail_after_s = parse_number(state, "fail-after", arg, 0, UINT32_MAX);
+        a->fail_after_s = (uint32_t)option_number(state, "--fail-after", arg, 0, UINT32_MAX);
         return 0;
     case ARGP_KEY_ARG:
         if (state->arg_num > 1)

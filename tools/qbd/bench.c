@@ -128,18 +128,6 @@ static const struct argp_option options[] = {
     {0},
 };
 
-static uint64_t parse_number(struct argp_state *state, const char *option, const char *arg,
-                             uint64_t min, uint64_t max)
-{
-    char *end;
-    errno = 0;
-    unsigned long long v = strtoull(arg, &end, 10);
-    if (errno || end == arg || *end || *arg == '-' || v < min || v > max)
-        usage_error(state, "%s must be a number from %" PRIu64 " to %" PRIu64 ", not \"%s\"",
-                    option, min, max, arg);
-    return v;
-}
-
 static double parse_seconds(struct argp_state *state, const char *option, const char *arg,
                             double max)
 {
@@ -191,7 +179,7 @@ static bool parse_load(struct bench_arguments *a, int key, char *arg, struct arg
         take_workload(a, state, arg);
         break;
     case OPT_PERCENT:
-        o->read_percent = (unsigned)parse_number(state, "--read-percent", arg, 1, 99);
+        o->read_percent = (unsigned)option_number(state, "--read-percent", arg, 1, 99);
         a->have_percent = true;
         break;
     case OPT_BLOCK:
@@ -201,19 +189,19 @@ static bool parse_load(struct bench_arguments *a, int key, char *arg, struct arg
             usage_error(state, "--block-size must be from 1 byte to 32M");
         break;
     case OPT_DEPTH:
-        o->depth = (unsigned)parse_number(state, "--depth", arg, 1, BENCH_DEPTH_MAX);
+        o->depth = (unsigned)option_number(state, "--depth", arg, 1, BENCH_DEPTH_MAX);
         a->have_depth = true;
         break;
     case OPT_CONNECTIONS:
         o->connections =
-            (unsigned)parse_number(state, "--connections", arg, 1, BENCH_CONNECTIONS_MAX);
+            (unsigned)option_number(state, "--connections", arg, 1, BENCH_CONNECTIONS_MAX);
         break;
     case OPT_RUNTIME:
         o->seconds = parse_seconds(state, "--runtime", arg, 1e7);
         a->have_seconds = true;
         break;
     case OPT_OPS:
-        o->ops = parse_number(state, "--ops", arg, 1, UINT64_MAX);
+        o->ops = option_number(state, "--ops", arg, 1, UINT64_MAX);
         break;
     case OPT_RATE:
         o->rate = parse_seconds(state, "--rate", arg, 1e8);
@@ -233,7 +221,7 @@ static bool parse_load(struct bench_arguments *a, int key, char *arg, struct arg
         o->hangup_s = parse_seconds(state, "--hangup", arg, 1e7);
         break;
     case OPT_SEED:
-        o->seed = parse_number(state, "--seed", arg, 0, UINT64_MAX);
+        o->seed = option_number(state, "--seed", arg, 0, UINT64_MAX);
         break;
     default:
         return false;

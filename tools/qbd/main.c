@@ -36,7 +36,7 @@ static const struct subcommand subcommands[] = {
     {"trace", command_trace, "Show where writes spend their time, and which replica is slow"},
     {"doctor", command_doctor, "Check this host and its paths to the other hosts"},
     {"support-bundle", command_support_bundle, "Pack the status and the logs, without secrets"},
-    {"metrics", command_metrics, "Serve or print the cluster's metrics for Prometheus"},
+    {"metrics", command_metrics, "Print the cluster's metrics for Prometheus"},
     {"bench", command_bench, "Measure throughput and latency, and verify written data"},
     {"recover", command_recover,
      "Recover a volume that lost a majority of its disks (last resort)"},

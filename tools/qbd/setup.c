@@ -115,17 +115,17 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
         a->host.systemd = false;
         return 0;
     case OPT_WAL:
-        take_size(state, arg, &a->disks.wal_bytes);
+        take_size(state, arg, &a->disks.format.wal_bytes);
         return 0;
     case OPT_EXTENT:
-        take_size(state, arg, &a->disks.extent_bytes);
+        take_size(state, arg, &a->disks.format.extent_bytes);
         return 0;
     case OPT_CAPACITY:
-        take_size(state, arg, &a->disks.capacity_bytes);
+        take_size(state, arg, &a->disks.format.capacity_bytes);
         return 0;
     case OPT_SHARDS:
-        if (parse_size(arg, &a->disks.shards) < 0 || a->disks.shards < 1 ||
-            a->disks.shards > REACTORS_MAX)
+        if (parse_size(arg, &a->disks.format.shards) < 0 || a->disks.format.shards < 1 ||
+            a->disks.format.shards > REACTORS_MAX)
             usage_error(state, "--shards: '%s' is not a number from 1 to %u", arg, REACTORS_MAX);
         return 0;
     case OPT_LIFE:

@@ -95,7 +95,7 @@ static int delete_snapshot(struct invocation *in)
 {
     struct snapshot_name name = snapshot_argument(in, in->argument[0]);
     bool deferred = in->option[VERB_DEFERRED];
-    json_t *snapshot = snapshot_find(in, &name, !in->option[VERB_YES]);
+    json_t *snapshot = snapshot_get(in, &name, !in->option[VERB_YES]);
     if (!snapshot)
         return -1;
     char frees[64] = "";
@@ -158,8 +158,8 @@ static int diff_snapshots(struct invocation *in)
     if (strcmp(from.volume, to.volume) != 0)
         verb_misused(in, "both snapshots must belong to the same volume");
     /* The ids keep their meaning if a name is given to another snapshot meanwhile. */
-    json_t *older = snapshot_find(in, &from, false);
-    json_t *newer = older ? snapshot_find(in, &to, false) : NULL;
+    json_t *older = snapshot_get(in, &from, false);
+    json_t *newer = older ? snapshot_get(in, &to, false) : NULL;
     for (int64_t offset = 0; newer && offset >= 0;) {
         json_t *page = cluster_call(&in->cluster, "GET", NULL, &in->why,
                                     "/v1/volumes/%s/snapshots/%s/changes?since=%s&offset=%" PRId64,

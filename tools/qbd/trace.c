@@ -236,17 +236,6 @@ static uint32_t report(struct tracing *t)
     return n;
 }
 
-static uint32_t parse_count(const struct argp_state *state, const char *what, const char *arg,
-                            uint32_t max)
-{
-    char *end;
-    errno = 0;
-    unsigned long n = strtoul(arg, &end, 10);
-    if (errno || *end || end == arg || arg[0] == '-' || n < 1 || n > max)
-        usage_error(state, "%s must be a number from 1 to %" PRIu32 ", not \"%s\"", what, max, arg);
-    return (uint32_t)n;
-}
-
 enum { OPTION_JSON = 256, OPTION_INTERVAL, OPTION_COUNT };
 
 static const struct argp_option options[] = {
@@ -266,10 +255,10 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         a->json = true;
         return 0;
     case OPTION_INTERVAL:
-        a->interval_ms = parse_count(state, "--interval", arg, 3600000);
+        a->interval_ms = (uint32_t)option_number(state, "--interval", arg, 1, 3600000);
         return 0;
     case OPTION_COUNT:
-        a->count = parse_count(state, "--count", arg, 1000000);
+        a->count = (uint32_t)option_number(state, "--count", arg, 1, 1000000);
         return 0;
     case ARGP_KEY_ARG:
         if (a->volume)

@@ -411,7 +411,7 @@ static int roll_back_volume(struct invocation *in)
     if (in->option[VERB_CANCEL])
         return cancel_rollback(in);
     struct snapshot_name name = snapshot_argument(in, in->argument[0]);
-    json_t *snapshot = snapshot_find(in, &name, false);
+    json_t *snapshot = snapshot_get(in, &name, false);
     const char *id = json_text_or(snapshot, "volume_id", "");
     if (!snapshot ||
         verb_confirm(in, "discards all changes of %s since %s, unless a newer snapshot has them",

@@ -44,7 +44,7 @@ int managers_start(struct managers *m, struct why *why)
 {
     static const char *const files[] = {"ca-cert.pem", "user", "password"};
     struct credential unused;
-    for (size_t i = 0; m->credentials && i < ARRAY_LEN(files); i++)
+    for (size_t i = 0; i < ARRAY_LEN(files); i++)
         if (read_credential(m, files[i], &unused, why) < 0)
             return -1;
     if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK)
@@ -135,8 +135,7 @@ static json_t *send_with_session(struct managers *m, struct api_client *api, con
         api->wait_ms = (unsigned)(until_ms - min_u64(now_ms(), until_ms));
         json_t *reply = api_client_call(api, method, path, json_incref(body), why);
         publish_session(m, api, false);
-        if (strcmp(api->code, "login_required") != 0 || !m->credentials ||
-            (attempt > 0 && now_ms() >= until_ms))
+        if (strcmp(api->code, "login_required") != 0 || (attempt > 0 && now_ms() >= until_ms))
             return reply;
         if (renew_session(m, api, why))
             continue;
@@ -202,11 +201,11 @@ static struct answer ask(struct grpc_call *call, CURL *curl, const char *method,
         grpc_fail(call, GRPC_ABORTED, "the call was canceled before it was finished; repeat it");
         return answer;
     }
-    if (m->credentials && read_credential(m, "ca-cert.pem", &authority, &why) < 0) {
+    if (read_credential(m, "ca-cert.pem", &authority, &why) < 0) {
         grpc_fail(call, GRPC_UNAVAILABLE, "%s", why.text);
         return answer;
     }
-    api.authority = m->credentials ? authority.text : NULL;
+    api.authority = authority.text;
     answer.json = controller_keep(call, send_with_session(m, &api, method, path, body, &why));
     TEXT_SET(answer.code, api.code);
     if (!answer.json)

@@ -4,30 +4,24 @@
 
 #include <stdlib.h>
 
+#include "base/util/parse.h"
 #include "base/util/text.h"
 
 enum { OPTION_MANAGERS = 0x100, OPTION_CREDENTIALS };
 
 static const struct argp_option options[] = {
     {"managers", OPTION_MANAGERS, "LIST", 0,
-     "The addresses of the managers' API, as HOST:PORT or unix:PATH, separated by commas", 0},
+     "The addresses of the managers' API, as HOST:PORT, separated by commas", 0},
     {"credentials", OPTION_CREDENTIALS, "DIR", 0,
-     "The directory with the files ca-cert.pem, user and password (not needed for unix sockets)",
-     0},
+     "The directory with the files ca-cert.pem, user and password", 0},
     {0},
 };
 
-static bool is_unix(const char *address)
-{
-    return strncmp(address, "unix:", 5) == 0;
-}
-
 static bool is_address(const char *text)
 {
-    const char *colon = strrchr(text, ':');
-    if (!colon || colon == text || !colon[1] || strlen(text) >= ADDRESS_MAX_BYTES)
-        return false;
-    return is_unix(text) || (!strpbrk(text, "/ ") && !colon[1 + strspn(colon + 1, "0123456789")]);
+    struct host_port parts;
+    return strlen(text) < ADDRESS_MAX_BYTES && !strpbrk(text, "/ ") &&
+           parse_host_port(text, &parts) == 0;
 }
 
 static void add_managers(struct argp_state *state, struct managers *m, const char *list)
@@ -49,12 +43,10 @@ static void add_managers(struct argp_state *state, struct managers *m, const cha
 
 static void check_options(struct argp_state *state, const struct managers *m)
 {
-    struct node n;
     if (!m->book)
         usage_error(state, "--managers is required");
-    for (uint32_t cursor = 0; book_next(m->book, ROLE_MANAGER, &cursor, &n);)
-        if (!m->credentials && !is_unix(n.client_address))
-            usage_error(state, "the manager at %s needs --credentials", n.client_address);
+    if (!m->credentials)
+        usage_error(state, "the controller needs --credentials");
 }
 
 static error_t parse_option(int key, char *arg, struct argp_state *state)

@@ -78,21 +78,16 @@ static void set_tls(CURL *curl, const struct api_client *c)
 static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
 {
     char url[2048], route[ADDRESS_MAX_BYTES + 2], error[CURL_ERROR_SIZE] = "";
-    bool is_unix = strncmp(c->leader, "unix:", 5) == 0;
-    snprintf(url, sizeof url, "%s://" PKI_MANAGER_NAME "%s", is_unix ? "http" : "https", x->path);
+    snprintf(url, sizeof url, "https://" PKI_MANAGER_NAME "%s", x->path);
     snprintf(route, sizeof route, "::%s", c->leader);
     struct curl_slist routes = {.data = route},
                       origin = {.data = (char *)"Origin: https://" PKI_MANAGER_NAME},
                       headers = {.data = (char *)"Content-Type: application/json"};
     /* If it is NULL, all of the following calls fail. */
     CURL *curl = c->curl ? c->curl : curl_easy_init();
-    if (is_unix) {
-        curl_easy_setopt(curl, CURLOPT_UNIX_SOCKET_PATH, c->leader + 5);
-    } else {
-        curl_easy_setopt(curl, CURLOPT_CONNECT_TO, &routes);
-        set_tls(curl, c);
-    }
-    if (c->cookie[0] && !is_unix) {
+    curl_easy_setopt(curl, CURLOPT_CONNECT_TO, &routes);
+    set_tls(curl, c);
+    if (c->cookie[0]) {
         curl_easy_setopt(curl, CURLOPT_COOKIE, c->cookie);
         headers.next = &origin; /* A manager accepts no change with a cookie alone. */
     }
@@ -167,7 +162,7 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
     TEXT_SET(c->code, x->reply ? "" : c->status == 307 ? "no_leader" : code);
     if (!x->reply)
         TEXT_SET(why->text, message);
-    /* An unverified server must not steer later requests, for example to a socket without TLS. */
+    /* An unverified server must not steer later requests. */
     if (leader && !c->unverified)
         TEXT_SET(c->leader, leader);
     json_decref(json);

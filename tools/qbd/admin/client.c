@@ -10,14 +10,12 @@
 #include "base/rpc/hello.h"
 #include "base/util/log.h"
 #include "base/tls/tls.h"
+#include "base/proto/nbd.h"
 #include "base/proto/report.h"
 #include "base/proto/wire.h"
 
-#include <endian.h>
 #include <errno.h>
 #include <limits.h>
-#include <netdb.h>
-#include <netinet/in.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/socket.h>
@@ -62,7 +60,7 @@ int client_greet(struct client *c, const char *address, const struct uuid *clust
     const struct uuid *target = &c->target;
     struct tls_identity who;
     char id[37];
-    if (stream_has_tls() && stream_secure(&c->stream, c->until_ms, &who, why) < 0) {
+    if (stream_secure(&c->stream, c->until_ms, &who, why) < 0) {
         stream_close(&c->stream);
         return -1;
     }
@@ -77,7 +75,7 @@ int client_greet(struct client *c, const char *address, const struct uuid *clust
         err = client_recv(c, &answer, why);
     if (!err && answer.type != MSG_HELLO)
         err = because(why, "the daemon did not reply with HELLO");
-    const char *wrong = err ? NULL : hello_check(book, stream_has_tls() ? &who : NULL, &answer);
+    const char *wrong = err ? NULL : hello_check(book, &who, &answer);
     book_free(book);
     if (wrong)
         err = because(why, "cannot use the daemon at %s: %s", address, wrong);
@@ -155,20 +153,8 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
     return status;
 }
 
-/* NBD: the fixed newstyle handshake (all integers are big-endian). */
-#define NBD_MAGIC UINT64_C(0x4e42444d41474943)
-#define NBD_OPT_MAGIC UINT64_C(0x49484156454f5054)
-#define NBD_REPLY_MAGIC UINT64_C(0x0003e889045565a9)
-#define NBD_OPT_ABORT 2u
-#define NBD_OPT_STARTTLS 5u
-#define NBD_OPT_GO 7u
-#define NBD_REP_ACK 1u
-#define NBD_OPT_INFO 6u
-#define NBD_REP_INFO 3u
-#define NBD_INFO_EXPORT 0u
-#define NBD_INFO_QBD_LIMIT 0x7163u
-#define NBD_INFO_QBD_SECTOR 0x7164u
-#define NBD_REP_ERROR 0x80000000u
+/* ---- NBD ---- */
+
 /*
  * With this suffix on a volume's name, only the volume's holder serves the export
  * (docs/guide/nbd.md#export-names).
@@ -176,36 +162,11 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 #define NBD_HOLDER "+holder"
 /* The socket of a device admits only this name. The other sockets of attachments accept it too. */
 #define NBD_DEVICE "+device"
-#define NBD_FLAG_FIXED_NEWSTYLE 1u
-
-struct nbd_reply {
-    uint64_t magic;
-    uint32_t option, type, len;
-} __attribute__((packed));
-
-struct nbd_info_limit {
-    uint16_t type;
-    uint32_t iops, kib_per_s;
-} __attribute__((packed));
-
-struct nbd_info_sector {
-    uint16_t type;
-    uint32_t sector_bytes;
-} __attribute__((packed));
-
-struct nbd_info_export {
-    uint16_t type;
-    uint64_t size_bytes;
-    uint16_t flags;
-} __attribute__((packed));
 
 static int send_option(struct stream *s, uint32_t option, const void *data, uint32_t len,
                        uint64_t until_ms, struct why *why)
 {
-    struct {
-        uint64_t magic;
-        uint32_t option, len;
-    } __attribute__((packed)) head = {htobe64(NBD_OPT_MAGIC), htobe32(option), htobe32(len)};
+    struct nbd_option_header head = {htobe64(NBD_OPTION_MAGIC), htobe32(option), htobe32(len)};
     return stream_send(s, &head, sizeof head, until_ms, why) < 0
                ? -1
                : stream_send(s, data, len, until_ms, why);
@@ -239,11 +200,11 @@ static void take_info(const char *text, uint32_t len, struct nbd_export *ret)
 static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret, struct why *why)
 {
     for (;;) {
-        struct nbd_reply r;
-        char text[4097];
+        struct nbd_option_reply r;
+        char text[NBD_STRING_MAX + 1];
         if (stream_recv(s, &r, sizeof r, until_ms, why) < 0)
             return -1;
-        uint32_t type = be32toh(r.type), len = be32toh(r.len);
+        uint32_t type = be32toh(r.type), len = be32toh(r.length);
         if (be64toh(r.magic) != NBD_REPLY_MAGIC || len >= sizeof text)
             return because(why, "the NBD server's reply is malformed");
         if (stream_recv(s, text, len, until_ms, why) < 0)
@@ -253,22 +214,20 @@ static int take_ack(struct stream *s, uint64_t until_ms, struct nbd_export *ret,
             take_info(text, len, ret);
         if (type == NBD_REP_ACK)
             return 0;
-        if (type & NBD_REP_ERROR && len)
+        if (type & NBD_REP_ERR(0) && len)
             return because(why, "%s", text);
-        if (type & NBD_REP_ERROR)
+        if (type & NBD_REP_ERR(0))
             return because(why, "the NBD server refused access to the volume (error 0x%x)", type);
     }
 }
 
 static int nbd_begin(struct stream *s, uint64_t until_ms, struct why *why)
 {
-    struct {
-        uint64_t magic, option_magic;
-        uint16_t flags;
-    } __attribute__((packed)) greeting;
+    struct nbd_greeting greeting;
     if (stream_recv(s, &greeting, sizeof greeting, until_ms, why) < 0)
         return -1;
-    if (be64toh(greeting.magic) != NBD_MAGIC || be64toh(greeting.option_magic) != NBD_OPT_MAGIC ||
+    if (be64toh(greeting.magic) != NBD_MAGIC ||
+        be64toh(greeting.option_magic) != NBD_OPTION_MAGIC ||
         !(be16toh(greeting.flags) & NBD_FLAG_FIXED_NEWSTYLE))
         return because(
             why, "the server does not use the NBD fixed newstyle handshake; check the address");
@@ -354,19 +313,16 @@ int nbd_ask(struct stream *s, const char *address, unsigned timeout_ms, struct n
 }
 
 /* The disconnect request. It tells the server that the client closes the connection on purpose. */
-static const struct {
-    uint32_t magic;
-    uint16_t flags, type;
-    uint64_t cookie, offset;
-    uint32_t len;
-} __attribute__((packed))
-nbd_goodbye = {.magic = 0x13956025, .type = 0x0200}; /* NBD_CMD_DISC, big-endian */
-static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "as written down here");
+static struct nbd_request_header disconnect_request(void)
+{
+    return (struct nbd_request_header){.magic = htobe32(NBD_REQUEST_MAGIC),
+                                       .type = htobe16(NBD_CMD_DISC)};
+}
 
 void nbd_leave(int fd)
 {
-    ssize_t ignored = send(fd, &nbd_goodbye, sizeof nbd_goodbye, MSG_NOSIGNAL | MSG_DONTWAIT);
-    (void)ignored;
+    struct nbd_request_header request = disconnect_request();
+    (void)!send(fd, &request, sizeof request, MSG_NOSIGNAL | MSG_DONTWAIT);
     close(fd);
 }
 
@@ -375,9 +331,10 @@ int nbd_probe(const char *address, const char *volume, unsigned timeout_ms, stru
     struct nbd_export ignored;
     struct stream s;
     struct why unsaid;
-    if (nbd_connect(&s, address, volume, stream_has_tls(), timeout_ms, &ignored, why) < 0)
+    if (nbd_connect(&s, address, volume, true, timeout_ms, &ignored, why) < 0)
         return -1;
-    (void)!stream_send(&s, &nbd_goodbye, sizeof nbd_goodbye, now_ms() + timeout_ms, &unsaid);
+    struct nbd_request_header request = disconnect_request();
+    (void)!stream_send(&s, &request, sizeof request, now_ms() + timeout_ms, &unsaid);
     stream_close(&s);
     return 0;
 }
@@ -423,45 +380,4 @@ void nbd_uri(const char *address, const char *export, const char *certificates, 
         snprintf(buf, cap, "nbd%s://%s/%s%s%s%s", tls, address, name, certificates ? "?" : "",
                  query, dir);
     }
-}
-
-/*
- * These ports are below the ephemeral range, which starts at 32768. No outgoing connection can
- * therefore take the port while the front end is down. A client that keeps retrying also cannot get
- * this port as its source port and connect to itself.
- */
-#define PORT_FIRST 10809
-#define PORTS 20000
-#define PORT_TRIES 100u
-
-int nbd_choose_port(char *address, size_t cap, struct why *why)
-{
-    char host[256];
-    const char *colon = strrchr(address, ':');
-    if (strncmp(address, "unix:", 5) == 0 || !colon || strtoul(colon + 1, NULL, 10) != 0)
-        return 0;
-    bool v6 = *address == '[';
-    int n = (int)(colon - address);
-    snprintf(host, sizeof host, "%.*s", v6 ? n - 2 : n, address + v6);
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE}, *found;
-    int gai = getaddrinfo(host, "0", &hints, &found);
-    if (gai)
-        return because(why, "cannot resolve %s: %s", address, stream_resolve_error(gai));
-    /* An IPv6 address has the port at the same offset. */
-    struct sockaddr_in *a = (struct sockaddr_in *)found->ai_addr;
-    int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0), err = -1;
-    for (unsigned i = 0; fd >= 0 && i < PORT_TRIES && err < 0; i++) {
-        struct uuid random;
-        random_uuid(&random);
-        a->sin_port = htons((uint16_t)(PORT_FIRST + (random.b[0] << 8 | random.b[1]) % PORTS));
-        err = bind(fd, found->ai_addr, found->ai_addrlen);
-    }
-    if (err < 0)
-        because(why, "cannot listen on %s: %s", address, strerror(errno));
-    else
-        snprintf(address + n, cap - (size_t)n, ":%u", ntohs(a->sin_port));
-    if (fd >= 0)
-        close(fd);
-    freeaddrinfo(found);
-    return err;
 }

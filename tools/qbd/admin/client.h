@@ -84,8 +84,8 @@ MUST_USE int nbd_ask(struct stream *s, const char *address, unsigned timeout_ms,
 /* Sends NBD_CMD_DISC and closes the socket. */
 void nbd_leave(int fd);
 /*
- * Tests whether the holder of the volume accepts an NBD connection at `address`. Uses TLS if the
- * command has credentials. Returns 0 or -1.
+ * Tests whether the holder of the volume accepts an NBD connection at `address`. Uses TLS.
+ * Returns 0 or -1.
  */
 MUST_USE int nbd_probe(const char *address, const char *volume, unsigned timeout_ms,
                        struct why *why);
@@ -98,11 +98,5 @@ MUST_USE int nbd_send_padding(struct stream *s, uint64_t until_ms, struct why *w
  */
 void nbd_uri(const char *address, const char *export, const char *certificates, char *buf,
              size_t cap);
-
-/*
- * Replaces port 0 in `address` with a free port, because clients need to know the port. Leaves
- * other addresses unchanged. Returns 0 or -1.
- */
-MUST_USE int nbd_choose_port(char *address, size_t cap, struct why *why);
 
 #endif

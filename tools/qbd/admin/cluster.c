@@ -96,15 +96,14 @@ static int check_place(const char *root, const char *original, struct why *why)
 
 static int load_host(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
 {
-    char text[NODE_WHY_MAX];
     struct uuid id;
     json_t *json = NULL;
     if (!realpath(o->root, c->root))
         return errno == ENOENT ? no_cluster(o, why)
                                : because(why, "cannot access %s: %s", o->root, strerror(errno));
-    int load_err = json_file_load(c->root, "host.json", &json, text);
+    int load_err = json_file_load(c->root, "host.json", &json, why);
     if (load_err)
-        return load_err == -ENOENT ? no_cluster(o, why) : because(why, "%s", text);
+        return load_err == -ENOENT ? no_cluster(o, why) : -1;
     TEXT_SET(c->host, json_text_or(json, "host", ""));
     TEXT_SET(c->role, json_text_or(json, "role", ""));
     int err = check_place(c->root, json_text_or(json, "directory", c->root), why);
@@ -119,17 +118,18 @@ static int load_host(struct cluster_handle *c, const struct cluster_option *o, s
 /* One readable book is enough, because the books are copies of each other. */
 static int load_books(struct cluster_handle *c, struct why *why)
 {
-    char text[NODE_WHY_MAX], ignored[NODE_WHY_MAX], path[PATH_MAX + NAME_MAX + 16];
-    bool loaded = book_load(c->root, c->book, text) == 0;
+    struct why ignored;
+    char path[PATH_MAX + NAME_MAX + 16];
+    bool loaded = book_load(c->root, c->book, why) == 0;
     snprintf(path, sizeof path, "%s/nodes", c->root);
     DIR *dir = opendir(path);
     for (const struct dirent *e; dir && (e = readdir(dir));) {
         snprintf(path, sizeof path, "%s/nodes/%s", c->root, e->d_name);
-        loaded |= e->d_name[0] != '.' && book_load(path, c->book, ignored) == 0;
+        loaded |= e->d_name[0] != '.' && book_load(path, c->book, &ignored) == 0;
     }
     if (dir)
         closedir(dir);
-    return loaded ? 0 : because(why, "%s", text);
+    return loaded ? 0 : -1;
 }
 
 int cluster_open(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
@@ -143,11 +143,8 @@ int cluster_open(struct cluster_handle *c, const struct cluster_option *o, struc
         snprintf(c->option, sizeof c->option, " --%s %.1000s", o->local ? "dir" : "root",
                  shell_word(c->root).s);
     snprintf(c->tls, sizeof c->tls, "%s/tls", c->root);
-    if (access(c->tls, F_OK) < 0 && errno == ENOENT)
-        c->tls[0] = '\0';
     stream_use_tls(c->tls);
-    c->api = (struct api_client){
-        .book = c->book, .tls_dir = c->tls[0] ? c->tls : NULL, .wait_ms = API_CLIENT_WAIT_MS};
+    c->api = (struct api_client){.book = c->book, .tls_dir = c->tls, .wait_ms = API_CLIENT_WAIT_MS};
     return 0;
 }
 
@@ -168,7 +165,7 @@ void cluster_refresh(struct cluster_handle *c)
     load_books(c, &ignored);
     json_t *json = api_client_call(&once, "GET", "/v1/book", NULL, &ignored);
     if (json && !book_merge_json(c->book, json) && book_digest(c->book) != before)
-        (void)!book_save(c->root, c->book, ignored.text);
+        (void)!book_save(c->root, c->book, &ignored);
     json_decref(json);
 }
 

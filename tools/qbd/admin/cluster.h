@@ -3,7 +3,7 @@
  *
  *   host.json    the cluster's id, and the name and role of this host
  *   book.json    the address book of the qbd command
- *   tls/         the host's credentials; missing in a cluster without TLS
+ *   tls/         the host's credentials
  *   nodes/NAME/  the state of each daemon on this host (base/daemon/node_dir.h)
  *
  * The directory of a local cluster has the same layout. A function that takes `why` and returns int
@@ -33,7 +33,7 @@ error_t cluster_option_parse(int key, const char *arg, struct argp_state *state,
 /* It must not be moved or copied while it is open. */
 struct cluster_handle {
     char root[PATH_MAX];    /* Absolute. */
-    char tls[PATH_MAX + 8]; /* The directory with the credentials, or "". */
+    char tls[PATH_MAX + 8]; /* The directory with the credentials. */
     char host[NAME_MAX_BYTES], role[NAME_MAX_BYTES];
     char option[WHY_MAX]; /* " --dir DIR", " --root DIR" or "", to append to suggested commands. */
     bool local;

@@ -22,6 +22,8 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "base/util/parse.h"
+
 /* ---- sockets ---- */
 
 static volatile sig_atomic_t interrupted;
@@ -43,11 +45,6 @@ static void limit_connect(int fd, uint64_t until_ms)
     unsigned ms = left_ms(until_ms);
     struct timeval t = {.tv_sec = ms / 1000, .tv_usec = ms ? (ms % 1000) * 1000 : 1000};
     setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &t, sizeof t);
-}
-
-const char *stream_resolve_error(int gai_error)
-{
-    return gai_error == EAI_SYSTEM ? strerror(errno) : gai_strerror(gai_error);
 }
 
 static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
@@ -80,22 +77,16 @@ static int limit_packets(int fd, int family, unsigned mtu)
 
 static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, struct why *why)
 {
-    char host[256];
-    const char *colon = strrchr(address, ':');
-    if (!colon || (size_t)(colon - address) >= sizeof host)
+    struct host_port parts;
+    char port[8];
+    if (parse_host_port(address, &parts) < 0)
         return because(why, "%s is not a valid address; expected unix:PATH or HOST:PORT", address);
-    const char *from = address;
-    size_t len = (size_t)(colon - address);
-    if (len >= 2 && from[0] == '[' && from[len - 1] == ']') {
-        from++;
-        len -= 2;
-    }
-    memcpy(host, from, len);
-    host[len] = '\0';
+    snprintf(port, sizeof port, "%u", parts.port);
     struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM}, *found = NULL;
-    int err = getaddrinfo(host, colon + 1, &hints, &found);
+    int err = getaddrinfo(parts.host, port, &hints, &found);
     if (err)
-        return because(why, "cannot resolve %s: %s", address, stream_resolve_error(err));
+        return because(why, "cannot resolve %s: %s", address,
+                       err == EAI_SYSTEM ? strerror(errno) : gai_strerror(err));
     int fd = -1, last = 0;
     for (struct addrinfo *ai = found; ai && fd < 0; ai = ai->ai_next) {
         fd = socket(ai->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -104,6 +95,7 @@ static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, str
             continue;
         }
         limit_connect(fd, until_ms);
+        setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
         if (limit_packets(fd, ai->ai_family, mtu) < 0 ||
             connect(fd, ai->ai_addr, ai->ai_addrlen) < 0) {
             last = errno;
@@ -155,11 +147,6 @@ void stream_use_tls(const char *dir)
     pthread_mutex_unlock(&credentials_lock);
 }
 
-bool stream_has_tls(void)
-{
-    return credentials_dir[0];
-}
-
 static int read_credentials(struct tls **ret, char text[TLS_WHY_MAX])
 {
     return tls_new(&(struct tls_options){.certificates = credentials_dir,
@@ -193,9 +180,9 @@ int stream_load_tls(struct why *why)
 int stream_open_with_mtu(struct stream *s, const char *address, unsigned mtu, uint64_t until_ms,
                          struct why *why)
 {
-    bool is_unix = strncmp(address, "unix:", 5) == 0;
-    *s = (struct stream){.fd = is_unix ? connect_unix(address + 5, until_ms, why)
-                                       : connect_tcp(address, mtu, until_ms, why)};
+    const char *path = address_unix_path(address);
+    *s = (struct stream){.fd = path ? connect_unix(path, until_ms, why)
+                                    : connect_tcp(address, mtu, until_ms, why)};
     return s->fd < 0 ? -1 : 0;
 }
 

@@ -15,17 +15,10 @@ struct stream {
     struct ssl_st *ssl; /* NULL for plain text */
 };
 
-/*
- * Selects the directory with the command's credentials. An empty string turns TLS off. The files
- * are read on first use.
- */
+/* Selects the directory with the command's credentials. The files are read on first use. */
 void stream_use_tls(const char *dir);
-bool stream_has_tls(void);
 /* Reads the credentials now. Returns 0 or -1. */
 MUST_USE int stream_load_tls(struct why *why);
-
-/* Returns the text for an error of getaddrinfo. Call it at once, because it may need errno. */
-const char *stream_resolve_error(int gai_error);
 
 /*
  * Connects to `address`, which is unix:PATH or HOST:PORT. This function and the next four return 0,

@@ -80,7 +80,7 @@ int survey_take(struct survey *s, const struct book *book, const char *tls_dir,
     struct tls *tls = NULL;
     char text[TLS_WHY_MAX];
     *s = (struct survey){0};
-    if (*tls_dir && tls_new(&options, &tls, text) < 0)
+    if (tls_new(&options, &tls, text) < 0)
         return because(why, "cannot read the credentials in %s: %s", tls_dir, text);
     allow_many_files();
     s->inventory = inventory_new(book);

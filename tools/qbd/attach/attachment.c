@@ -123,7 +123,7 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
             json, json_pack("{ss sb}", "staged_at", a->staged_at, "raw", a->is_raw)) < 0)
         err = because(why, "the staging path of %s is not valid UTF-8", a->volume);
     if (!err)
-        err = json_file_save(directory(c).s, file_name(a).s, json, why->text);
+        err = json_file_save(directory(c).s, file_name(a).s, json, why);
     json_decref(json);
     return err ? -1 : 0;
 }
@@ -132,7 +132,7 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
 static int load(const char *dir, const char *name, struct attachment *ret, struct why *why)
 {
     json_t *json;
-    int err = json_file_load(dir, name, &json, why->text);
+    int err = json_file_load(dir, name, &json, why);
     if (err)
         return err == -ENOENT ? 0 : -1;
     bool is_valid = attachment_from_json(json, ret);

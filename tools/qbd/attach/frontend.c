@@ -26,8 +26,8 @@ int frontend_find(const struct cluster_handle *c, struct host_frontend *ret, str
     DIR *dir = opendir(path);
     for (const struct dirent *e; dir && !found && (e = readdir(dir));) {
         snprintf(path, sizeof path, "%s/nodes/%s", c->root, e->d_name);
-        found = node_config_load(path, &config, why->text) == 0 && config.sockets[0] &&
-                stat(path, &st) == 0;
+        found =
+            node_config_load(path, &config, why) == 0 && config.sockets[0] && stat(path, &st) == 0;
     }
     if (dir)
         closedir(dir);

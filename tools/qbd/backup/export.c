@@ -83,8 +83,7 @@ static int handshake(struct export_link *l, const struct node *frontend, struct 
     const struct export_spec *s = l->spec;
     char name[4 * NAME_MAX_BYTES], uri[4 * PATH_MAX];
     format_export_name(s, name, sizeof name);
-    nbd_uri(frontend->client_address, name, s->cluster->tls[0] ? s->cluster->tls : NULL, uri,
-            sizeof uri);
+    nbd_uri(frontend->client_address, name, s->cluster->tls, uri, sizeof uri);
     l->nbd = nbd_create();
     if (!l->nbd || nbd_set_uri_allow_local_file(l->nbd, true) < 0 ||
         nbd_set_pread_initialize(l->nbd, false) < 0 ||

@@ -6,14 +6,15 @@
 #include "tools/qbd/common/cli.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <ftw.h>
-#include <limits.h>
+#include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/random.h>
 #include <unistd.h>
+
+#include "base/util/parse.h"
 
 int usage_exit_status = 2;
 
@@ -43,6 +44,16 @@ void usage_error(const struct argp_state *state, const char *fmt, ...)
     exit(usage_exit_status);
 }
 
+uint64_t option_number(const struct argp_state *state, const char *option, const char *arg,
+                       uint64_t min, uint64_t max)
+{
+    uint64_t n;
+    if (parse_decimal(arg, min, max, &n) < 0)
+        usage_error(state, "%s must be a number from %" PRIu64 " to %" PRIu64 ", not \"%s\"",
+                    option, min, max, arg);
+    return n;
+}
+
 int command_end(const char *name, int err, const struct why *why)
 {
     if (err)
@@ -63,55 +74,6 @@ void random_uuid(struct uuid *ret)
             exit(1);
         }
     }
-}
-
-int file_sync_dir(const char *path)
-{
-    int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (fd < 0)
-        return -errno;
-    int err = fsync(fd) < 0 ? -errno : 0;
-    close(fd);
-    return err;
-}
-
-static int write_all(int fd, const char *p, size_t n)
-{
-    while (n) {
-        ssize_t w = write(fd, p, n);
-        if (w < 0 && errno == EINTR)
-            continue;
-        if (w < 0)
-            return -errno;
-        p += w;
-        n -= (size_t)w;
-    }
-    return 0;
-}
-
-int file_replace(const char *path, const char *text)
-{
-    char new[PATH_MAX], parent[PATH_MAX];
-    if (snprintf(new, sizeof new, "%s.new", path) >= (int)sizeof new)
-        return -ENAMETOOLONG;
-    int fd = open(new, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0644);
-    if (fd < 0)
-        return -errno;
-    int err = write_all(fd, text, strlen(text));
-    if (!err && fsync(fd) < 0)
-        err = -errno;
-    close(fd);
-    if (!err && rename(new, path) < 0)
-        err = -errno;
-    if (err) {
-        unlink(new);
-        return err;
-    }
-    snprintf(parent, sizeof parent, "%s", path);
-    char *slash = strrchr(parent, '/');
-    if (slash)
-        *slash = '\0';
-    return file_sync_dir(slash && slash != parent ? parent : slash ? "/" : ".");
 }
 
 static int remove_one(const char *path, const struct stat *st, int type, struct FTW *ftw)

@@ -3,6 +3,7 @@
 #ifndef QBD_TOOLS_QBD_COMMON_CLI_H
 #define QBD_TOOLS_QBD_COMMON_CLI_H
 
+#include "base/util/file.h"
 #include "base/util/why.h"
 
 #include <argp.h>
@@ -19,6 +20,9 @@ void parse_arguments(const struct argp *argp, int argc, char **argv, void *input
 void arguments_quiet(struct argp_state *state);
 void usage_error(const struct argp_state *state, const char *fmt, ...)
     __attribute__((format(printf, 2, 3), noreturn));
+/* Returns the value of a numeric option, or exits with a usage error. */
+uint64_t option_number(const struct argp_state *state, const char *option, const char *arg,
+                       uint64_t min, uint64_t max);
 
 /*
  * Returns a command's exit status: 0 if `err` is 0. Otherwise prints "NAME: WHY" to stderr and
@@ -30,18 +34,8 @@ uint64_t now_ms(void); /* CLOCK_MONOTONIC */
 void sleep_ms(unsigned ms);
 void random_uuid(struct uuid *ret);
 
-/*
- * Replaces the file's contents with `text`, atomically and durably: writes PATH.new, syncs it and
- * renames it. Returns 0 or -errno.
- */
-MUST_USE int file_replace(const char *path, const char *text);
 /* Removes `path` recursively. A missing path is not an error. Returns 0 or -errno. */
 MUST_USE int file_remove_tree(const char *path);
-/*
- * Syncs a directory, which makes the creation and renaming of its entries durable. Returns 0 or
- * -errno.
- */
-MUST_USE int file_sync_dir(const char *path);
 
 int command_attach(int argc, char **argv);
 int command_backup(int argc, char **argv);

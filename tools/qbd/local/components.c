@@ -1,19 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The components of a local cluster: their list in local.json, and their state directories. */
+/* The components of a local cluster: their list in local.json, and their processes. */
 #include "tools/qbd/local/dir.h"
 
 #include <errno.h>
+#include <signal.h>
 #include <stdio.h>
-#include <sys/stat.h>
-#include <unistd.h>
 
 #include "base/daemon/node_dir.h"
 #include "base/util/json.h"
-#include "base/util/log.h"
 #include "base/util/text.h"
-#include "base/util/version.h"
 
-#define LOCAL_FORMAT 2
+#define LOCAL_FORMAT 3
+#define KILL_TIMEOUT_MS 10000
 #define ASK_TIMEOUT_MS 2000
 
 const struct local_kind local_replica = {"replica", ROLE_REPLICA, LOCAL_REPLICAS_MAX},
@@ -43,113 +41,97 @@ struct local_component *local_find(struct local_dir *d, const char *name, struct
         if (strcmp(c->node.name, name) == 0)
             return c;
     because(why, "there is no component %s in %s; qbd local status lists the components", name,
-            d->dir);
+            d->host.root);
     return NULL;
 }
 
-static void socket_address(const struct local_dir *d, const char *name, const char *suffix,
-                           char ret[ADDRESS_MAX_BYTES])
+struct local_component *local_first_frontend(struct local_dir *d)
 {
-    char text[PATH_MAX];
-    snprintf(text, sizeof text, "unix:%s/%s.%s", d->run, name, suffix);
-    text_set(ret, text, ADDRESS_MAX_BYTES);
-}
-
-static struct local_component *append(struct local_dir *d, const struct local_kind *kind)
-{
-    unsigned number = local_count(d, kind) + 1;
-    if (number > kind->max)
-        return NULL;
-    struct local_component *c = &d->component[d->n++];
-    struct node *n = &c->node;
-    c->kind = kind;
-    *n = (struct node){.role = (uint16_t)kind->role,
-                       .level_min = LEVEL_MIN,
-                       .level_max = LEVEL_MAX,
-                       .host = LOCAL_HOST};
-    snprintf(n->name, sizeof n->name, "%s-%u", kind->name, number);
-    socket_address(d, n->name, kind == &local_frontend ? "status" : "sock", n->address);
-    if (kind == &local_replica)
-        snprintf(n->host, sizeof n->host, "host-%u", number);
-    else
-        socket_address(d, n->name, kind == &local_frontend ? "nbd" : "api", n->client_address);
-    return c;
+    struct why unused;
+    return local_find(d, "nbdserver-1", &unused);
 }
 
 struct local_component *local_append(struct local_dir *d, const struct local_kind *kind,
                                      struct why *why)
 {
-    struct local_component *c = append(d, kind);
-    if (!c)
+    unsigned number = local_count(d, kind) + 1;
+    if (number > kind->max) {
         because(why, "a local cluster can have at most %u %ss", kind->max, kind->name);
-    if (!c || kind == &local_replica || !d->tls)
-        return c;
-    /* Clients check a certificate against a TCP address, and the API uses TLS only over TCP. */
-    TEXT_SET(c->node.client_address, "127.0.0.1:0");
-    return nbd_choose_port(c->node.client_address, ADDRESS_MAX_BYTES, why) < 0 ? NULL : c;
+        return NULL;
+    }
+    struct local_component *c = &d->component[d->n++];
+    *c = (struct local_component){.kind = kind,
+                                  .node = {.role = (uint16_t)kind->role, .host = LOCAL_HOST}};
+    snprintf(c->node.name, sizeof c->node.name, "%s-%u", kind->name, number);
+    if (kind == &local_replica)
+        snprintf(c->node.host, sizeof c->node.host, "host-%u", number);
+    return c;
 }
 
 /* ---- local.json ---- */
 
 static bool from_json(struct local_dir *d, json_t *o)
 {
+    struct why unused;
     json_t *item;
     size_t i;
     TEXT_SET(d->run, json_text_or(o, "run", ""));
     TEXT_SET(d->volume, json_text_or(o, "volume", ""));
+    TEXT_SET(d->listen, json_text_or(o, "listen", ""));
     d->group = (uint64_t)json_number_or(o, "group", 0);
     d->shape = (struct local_shape){
         .size_bytes = (uint64_t)json_number_or(o, "size", 0),
-        .wal_size_bytes = (uint64_t)json_number_or(o, "wal_size", 0),
-        .extent_size_bytes = (uint64_t)json_number_or(o, "extent_size", 0),
-        .capacity_bytes = (uint64_t)json_number_or(o, "capacity", 0),
-        .threads = (uint64_t)json_number_or(o, "threads", 1),
         .lease_ms = (uint64_t)json_number_or(o, "lease_ms", LEASE_DEFAULT_MS),
+        .disk.wal_bytes = (uint64_t)json_number_or(o, "wal_size", 0),
+        .disk.extent_bytes = (uint64_t)json_number_or(o, "extent_size", 0),
+        .disk.capacity_bytes = (uint64_t)json_number_or(o, "capacity", 0),
+        .disk.shards = (uint64_t)json_number_or(o, "threads", 1),
     };
     d->tls = json_is_true(json_object_get(o, "tls"));
     /* A cluster that was not created is discarded, so a missing key must not mean that. */
     d->created = !json_is_false(json_object_get(o, "created"));
     json_array_foreach(json_object_get(o, "components"), i, item) {
         const struct local_kind *kind = local_find_kind(json_text_or(item, "kind", ""));
-        struct local_component *c = kind ? append(d, kind) : NULL;
-        if (!c)
+        if (!kind || !local_append(d, kind, &unused))
             return false;
-        TEXT_SET(c->node.client_address, json_text_or(item, "listen", ""));
     }
     return json_number_or(o, "format", 0) == LOCAL_FORMAT && d->run[0] &&
            local_count(d, &local_frontend) > 0;
 }
 
-static int open_cluster(struct local_dir *d, struct why *why)
+/* A damaged state directory must not prevent a stop. A start of that daemon reports the damage. */
+static int load_component(const struct local_dir *d, struct local_component *c, struct why *why)
 {
-    struct cluster_option option = {.root = d->dir, .local = true, .given = true};
-    return cluster_open(&d->cluster, &option, why);
+    struct node_config config;
+    struct process p;
+    int result = node_config_load(host_path(&d->host, "nodes/%s", c->node.name).s, &config, why);
+    c->has_state = result != -ENOENT;
+    if (result == 0)
+        c->node = config.node;
+    return service_find_process(&d->host, &c->node, &p, why);
 }
 
 int local_dir_load(struct local_dir *d, struct why *why)
 {
+    struct cluster_option option = {.root = d->host.root, .local = true, .given = true};
     json_t *o = NULL;
-    int err = json_file_load(d->dir, "local.json", &o, why->text);
+    int err = json_file_load(d->host.root, "local.json", &o, why);
     if (err == -ENOENT)
-        because(why, "%s contains no local cluster; create one with qbd local start", d->dir);
+        because(why, "%s contains no local cluster; create one with qbd local start", d->host.root);
     if (err)
         return -1;
+    d->n = 0;
     bool good = from_json(d, o);
     json_decref(o);
     if (!good)
         return because(why, "%s/local.json is damaged or was written by another version of qbd",
-                       d->dir);
-    return open_cluster(d, why);
-}
-
-/* Takes the reference to `json`. */
-static int save(const struct local_dir *d, const char *name, json_t *json, struct why *why)
-{
-    if (!json)
-        return because(why, "the path %s is not valid UTF-8; use another --dir", d->dir);
-    int err = json_file_save(d->dir, name, json, why->text);
-    json_decref(json);
-    return err ? -1 : 0;
+                       d->host.root);
+    if (cluster_open(&d->cluster, &option, why) < 0 || host_load(&d->host, why) < 0)
+        return -1;
+    local_for_each(c, d)
+        if (load_component(d, c, why) < 0)
+            return -1;
+    return 0;
 }
 
 int local_dir_save(const struct local_dir *d, struct why *why)
@@ -157,113 +139,50 @@ int local_dir_save(const struct local_dir *d, struct why *why)
     const struct local_shape *s = &d->shape;
     json_t *components = json_array();
     local_for_each(c, d)
-        json_array_append_new(components, json_pack("{s:s, s:o}", "kind", c->kind->name, "listen",
-                                                    json_lossy_string(c->node.client_address)));
-    json_t *o =
-        json_pack("{s:i, s:s, s:s, s:I, s:I, s:I, s:I, s:I, s:i, s:i, s:b, s:b, s:o}", "format",
-                  LOCAL_FORMAT, "run", d->run, "volume", d->volume, "group", (json_int_t)d->group,
-                  "size", (json_int_t)s->size_bytes, "wal_size", (json_int_t)s->wal_size_bytes,
-                  "extent_size", (json_int_t)s->extent_size_bytes, "capacity",
-                  (json_int_t)s->capacity_bytes, "threads", (int)s->threads, "lease_ms",
-                  (int)s->lease_ms, "tls", d->tls, "created", d->created, "components", components);
-    return save(d, "local.json", o, why);
-}
-
-/* ---- the root directory and the state directories ---- */
-
-int local_dir_found(struct local_dir *d, struct why *why)
-{
-    struct uuid id;
-    char text[37];
-    random_uuid(&id);
-    struct book *book = book_new(&id);
-    struct cluster_settings settings = book_settings(book);
-    settings.version++;
-    settings.lease_ms = (uint32_t)d->shape.lease_ms;
-    settings.require_tls = d->tls;
-    book_merge_settings(book, &settings);
-    int err = book_save(d->dir, book, why->text);
-    book_free(book);
-    if (err || local_tls_found(d, why) < 0)
-        return -1;
-    json_t *host = json_pack("{s:s, s:s, s:s, s:s}", "cluster", uuid_format(&id, text), "host",
-                             LOCAL_HOST, "role", "manager", "directory", d->dir);
-    return save(d, "host.json", host, why) < 0 ? -1 : open_cluster(d, why);
-}
-
-static bool has_state(const struct local_dir *d, const struct local_component *c)
-{
-    return access(local_path(d, "nodes", c->node.name, "/node.json").s, F_OK) == 0 ||
-           errno != ENOENT;
-}
-
-int local_ensure_state(struct local_dir *d, struct local_component *c, struct why *why)
-{
-    struct local_path dir = local_path(d, "nodes", c->node.name, "");
-    struct book *book = d->cluster.book;
-    if (has_state(d, c))
-        return 0;
-    if (mkdir(dir.s, 0755) < 0 && errno != EEXIST)
-        return because(why, "cannot create %s: %s", dir.s, strerror(errno));
-    if (uuid_is_zero(&c->node.identity))
-        random_uuid(&c->node.identity);
-    struct node_config config = {.cluster = *book_cluster(book),
-                                 .node = c->node,
-                                 .threads = (uint32_t)d->shape.threads,
-                                 .tls = "../../tls"};
-    if (strcmp(c->node.name, LOCAL_ATTACHING_FRONTEND) == 0)
-        snprintf(config.sockets, sizeof config.sockets, "%s/volumes", d->run);
-    if (c->kind == &local_replica) {
-        TEXT_SET(config.data, local_path(d, "data", c->node.name, "").s);
-        TEXT_SET(config.tls, local_path(d, "pki", c->node.host, "").s);
-        if (local_tls_issue_storage(d, c->node.host, why) < 0)
-            return -1;
-    } else {
-        book_publish(book, &c->node);
-    }
-    if (!d->tls)
-        config.tls[0] = '\0';
-    if (book_save(dir.s, book, why->text) < 0 || node_config_save(dir.s, &config, why->text) < 0)
-        return -1;
-    return 0;
-}
-
-int local_set_listen(struct local_dir *d, struct local_component *c, const char *address,
-                     struct why *why)
-{
-    struct local_path dir = local_path(d, "nodes", c->node.name, "");
-    struct node_config config;
-    TEXT_SET(c->node.client_address, address);
-    if (nbd_choose_port(c->node.client_address, ADDRESS_MAX_BYTES, why) < 0)
-        return -1;
-    if (!d->created)
-        return 0;
-    /* Clients check the host name in the front end's certificate. */
-    if (local_tls_issue_own(d, why) < 0 || node_config_load(dir.s, &config, why->text) < 0)
-        return -1;
-    TEXT_SET(config.node.client_address, c->node.client_address);
-    return node_config_save(dir.s, &config, why->text) < 0 ? -1 : 0;
+        json_array_append_new(components, json_pack("{s:s}", "kind", c->kind->name));
+    json_t *o = json_pack(
+        "{s:i, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:I, s:i, s:i, s:b, s:b, s:o}", "format",
+        LOCAL_FORMAT, "run", d->run, "listen", d->listen, "volume", d->volume, "group",
+        (json_int_t)d->group, "size", (json_int_t)s->size_bytes, "wal_size",
+        (json_int_t)s->disk.wal_bytes, "extent_size", (json_int_t)s->disk.extent_bytes, "capacity",
+        (json_int_t)s->disk.capacity_bytes, "threads", (int)s->disk.shards, "lease_ms",
+        (int)s->lease_ms, "tls", d->tls, "created", d->created, "components", components);
+    int err = json_file_save(d->host.root, "local.json", o, why);
+    json_decref(o);
+    return err ? -1 : 0;
 }
 
 /* ---- the processes ---- */
 
-struct process local_process(const struct local_dir *d, const char *component)
+struct process local_process(const struct local_dir *d, const struct local_component *c)
 {
-    return process_find(local_path(d, "run", component, ".pid").s);
+    struct process p;
+    struct why ignored;
+    (void)!service_find_process(&d->host, &c->node, &p, &ignored);
+    return p;
 }
 
-int local_check_processes(const struct local_dir *d, struct why *why)
+int local_kill(const struct local_dir *d, const struct local_component *only, struct why *why)
 {
-    local_for_each(c, d) {
-        const char *name = c->node.name;
-        int error = local_process(d, name).error;
-        if (error)
-            return because(
-                why,
-                "cannot determine whether %s is running, because %s or /proc cannot be read: %s",
-                name, local_path(d, "run", name, ".pid").s, strerror(error));
+    const struct local_component *c = only ? only : d->component;
+    struct process p[LOCAL_COMPONENTS_MAX];
+    uint32_t n = only ? 1 : d->n;
+    int err = 0;
+    for (uint32_t i = 0; i < n; i++)
+        p[i] = local_process(d, &c[i]);
+    for (uint32_t i = 0; i < n; i++) {
+        int e = process_signal(&p[i], SIGKILL);
+        if (e && e != -ESRCH)
+            err = because(why, "cannot kill %s (pid %d): %s", c[i].node.name, (int)p[i].pid,
+                          strerror(-e));
     }
-    return 0;
+    for (uint32_t i = 0; i < n && !err; i++)
+        if (!process_wait_gone(&p[i], KILL_TIMEOUT_MS))
+            err = because(
+                why,
+                "%s (pid %d) was sent SIGKILL and has not ended yet; it may be waiting for a disk",
+                c[i].node.name, (int)p[i].pid);
+    return err;
 }
 
 json_t *local_ask(const struct local_dir *d, const struct local_component *c, struct why *why)

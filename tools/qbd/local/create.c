@@ -1,32 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The first start of a local cluster. Until its volume is created, the cluster has no user data.
  * After a failure or an interruption before that point, the creation begins again from nothing. */
-#include <errno.h>
-#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/tls/pki.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
-#include "tools/qbd/local/launch.h"
+#include "tools/qbd/local/local.h"
 
+#define RETRY_MS 20
 #define VOLUME_REPLICAS 3
 #define SMALL_CAPACITY_EXTENTS 16u
-
-static int kill_daemons(const struct local_dir *d, struct why *why)
-{
-    local_for_each(c, d) {
-        struct process p = local_process(d, c->node.name);
-        int e = process_signal(&p, SIGKILL);
-        if (e && e != -ESRCH)
-            return because(why, "cannot kill %s (pid %d) of an interrupted start: %s", c->node.name,
-                           (int)p.pid, strerror(-e));
-        if (!process_wait_gone(&p, LAUNCH_KILL_TIMEOUT_MS))
-            return because(why, "cannot stop %s (pid %d), which an interrupted start left running",
-                           c->node.name, (int)p.pid);
-    }
-    return 0;
-}
 
 /*
  * Keeps the logs, which explain the failure, and DIR/data itself, because a disk may be mounted
@@ -34,20 +19,21 @@ static int kill_daemons(const struct local_dir *d, struct why *why)
  */
 static int discard(struct local_dir *d, struct why *why)
 {
-    static const char *const suffix[] = {".new", ".wiped", ""};
-    static const char *const files[] = {"local.json", "host.json", "book.json", "nodes",
-                                        "ca",         "tls",       "pki"};
+    static const char *const suffix[] = {".wiped", ""};
+    static const char *const files[] = {"new-disk",  "new-daemon", "local.json",
+                                        "host.json", "book.json",  "nodes",
+                                        "ca",        "tls",        "pki"};
     int err = 0;
-    if (kill_daemons(d, why) < 0)
+    if (local_kill(d, NULL, why) < 0)
         return -1;
     local_for_each(c, d)
         for (size_t i = 0; i < ARRAY_LEN(suffix) && !err; i++)
-            err = file_remove_tree(local_path(d, "data", c->node.name, suffix[i]).s);
+            err = file_remove_tree(host_path(&d->host, "data/%s%s", c->node.name, suffix[i]).s);
     for (size_t i = 0; i < ARRAY_LEN(files) && !err; i++)
-        err = file_remove_tree(local_path(d, "", files[i], "").s);
+        err = file_remove_tree(host_path(&d->host, "%s", files[i]).s);
     if (err)
         return because(why, "cannot remove the files that an interrupted start left in %s: %s",
-                       d->dir, strerror(-err));
+                       d->host.root, strerror(-err));
     local_dir_unlink_run(d);
     cluster_close(&d->cluster);
     d->n = 0;
@@ -55,7 +41,7 @@ static int discard(struct local_dir *d, struct why *why)
 }
 
 /* Takes the options of an interrupted first start as defaults for this start. */
-static void take_over(struct local_args *a, struct local_dir *d, char listen[ADDRESS_MAX_BYTES])
+static void take_over(struct local_args *a, struct local_dir *d)
 {
     struct local_number numbers[LOCAL_NUMBERS];
     local_numbers(d, a, numbers);
@@ -68,9 +54,6 @@ static void take_over(struct local_args *a, struct local_dir *d, char listen[ADD
         a->shape.lease_ms = d->shape.lease_ms;
     if (d->tls)
         a->given |= GIVEN_TLS;
-    text_set(listen, local_first_frontend(d)->node.client_address, ADDRESS_MAX_BYTES);
-    if (!a->listen && !strstr(listen, d->run))
-        a->listen = listen;
 }
 
 static int append_many(struct local_dir *d, const struct local_kind *kind, uint64_t n,
@@ -82,40 +65,62 @@ static int append_many(struct local_dir *d, const struct local_kind *kind, uint6
     return 0;
 }
 
+/* Each local cluster has a random loopback address, so clusters do not compete for ports. */
+static int found_host(struct local_dir *d, struct why *why)
+{
+    struct host *h = &d->host;
+    random_uuid(&h->cluster);
+    TEXT_SET(h->name, LOCAL_HOST);
+    TEXT_SET(h->role, "manager");
+    const uint8_t *random = h->cluster.b;
+    snprintf(h->ip, sizeof h->ip, "127.%d.%d.%d", 1 + random[0] % 254, random[1], random[2]);
+    h->fixed_address = true;
+    struct book *book = book_new(&h->cluster);
+    struct cluster_settings settings = book_settings(book);
+    settings.version++;
+    settings.lease_ms = (uint32_t)d->shape.lease_ms;
+    settings.require_tls = d->tls;
+    book_merge_settings(book, &settings);
+    int err = book_save(h->root, book, why);
+    book_free(book);
+    if (err || pki_init(host_path(h, "ca").s, PKI_CA_DAYS, why) < 0 ||
+        local_ensure_credentials(d, why) < 0)
+        return -1;
+    return host_save(h, why);
+}
+
 static int write_files(struct local_dir *d, const struct local_args *a, struct why *why)
 {
     struct local_shape *s = &d->shape;
     *s = a->shape;
     d->tls = a->given & GIVEN_TLS;
     TEXT_SET(d->volume, a->volume);
+    if (a->listen)
+        TEXT_SET(d->listen, a->listen);
     /* A disk uses its capacity in whole extents. */
-    if (!(a->given & GIVEN_EXTENT_SIZE) && s->capacity_bytes &&
-        s->capacity_bytes < SMALL_CAPACITY_EXTENTS * s->threads * s->extent_size_bytes)
-        s->extent_size_bytes = LOCAL_FILE_SIZE_MIN;
+    if (!(a->given & GIVEN_EXTENT_SIZE) && s->disk.capacity_bytes &&
+        s->disk.capacity_bytes < SMALL_CAPACITY_EXTENTS * s->disk.shards * s->disk.extent_bytes)
+        s->disk.extent_bytes = LOCAL_FILE_SIZE_MIN;
     if (local_dir_prepare(d, why) < 0 || append_many(d, &local_replica, a->n_replicas, why) < 0 ||
         append_many(d, &local_frontend, a->n_nbdservers, why) < 0 ||
-        append_many(d, &local_manager, a->n_managers, why) < 0 ||
-        (a->listen && local_set_listen(d, local_first_frontend(d), a->listen, why) < 0))
+        append_many(d, &local_manager, a->n_managers, why) < 0 || found_host(d, why) < 0 ||
+        local_dir_save(d, why) < 0)
         return -1;
-    return local_dir_found(d, why) < 0 ? -1 : local_dir_save(d, why);
+    return local_dir_load(d, why);
 }
 
 /* Starts the replicas, one front end and one manager. These become the holder and the leader. */
-static int start_founders(struct launch *l, struct why *why)
+static int start_founders(struct local_dir *d, struct why *why)
 {
-    struct local_dir *d = l->d;
-    if (launch_format(l, d->component, d->n, why) < 0)
-        return -1;
-    local_for_each(c, d) {
-        bool first_of_kind = c == d->component || c[-1].kind != c->kind;
-        if (first_of_kind)
-            for (const struct local_component *earlier = d->component; earlier < c; earlier++)
-                if (launch_wait(l, earlier, why) < 0)
-                    return -1;
-        if ((first_of_kind || c->kind == &local_replica) && launch_start(l, c, why) < 0)
+    local_for_each(c, d)
+        if (c->kind == &local_replica && local_provision(d, c, why) < 0)
             return -1;
-    }
-    return launch_wait(l, local_find(d, "manager-1", why), why);
+    if (local_share_book(d, why) < 0)
+        return -1;
+    local_for_each(c, d)
+        if ((c->kind == &local_replica || c[-1].kind != c->kind) && local_launch(d, c, why) < 0)
+            return -1;
+    return 0;
 }
 
 static bool is_temporary(const struct api_client *api)
@@ -126,28 +131,28 @@ static bool is_temporary(const struct api_client *api)
 
 /* Repeats a request while the manager is still finding the daemons. Takes the reference to `body`.
  */
-static json_t *post(struct launch *l, const char *path, json_t *body, struct why *why)
+static json_t *post(struct local_dir *d, const char *path, json_t *body, struct why *why)
 {
-    struct api_client api = l->d->cluster.api;
+    struct api_client api = d->cluster.api;
     json_t *reply;
+    uint64_t until_ms = now_ms() + d->host.launch.timeout_ms;
     api.wait_ms = 0;
     while (!(reply = api_client_call(&api, "POST", path, json_incref(body), why)) &&
-           is_temporary(&api) && launch_check_alive(l, why) == 0 && now_ms() < l->until_ms)
-        sleep_ms(LAUNCH_POLL_MS);
+           is_temporary(&api) && now_ms() < until_ms)
+        sleep_ms(RETRY_MS);
     json_decref(body);
     return !reply && strcmp(api.code, "catalog_exists") == 0 ? json_object() : reply;
 }
 
-static int create_volume(struct launch *l, struct why *why)
+static int create_volume(struct local_dir *d, struct why *why)
 {
-    struct local_dir *d = l->d;
     struct why cause;
     uint32_t n_disks = local_count(d, &local_replica);
-    json_t *reply = post(l, "/v1/catalog", json_object(), &cause);
+    json_t *reply = post(d, "/v1/catalog", json_object(), &cause);
     if (!reply)
         return because(why, "cannot create the catalog: %s", cause.text);
     json_decref(reply);
-    reply = post(l, "/v1/volumes",
+    reply = post(d, "/v1/volumes",
                  json_pack("{s:s, s:I, s:i}", "name", d->volume, "size_bytes",
                            (json_int_t)d->shape.size_bytes, "replicas",
                            n_disks < VOLUME_REPLICAS ? 1 : VOLUME_REPLICAS),
@@ -163,18 +168,16 @@ static int create_volume(struct launch *l, struct why *why)
     return local_dir_save(d, why);
 }
 
-int local_create(struct launch *l, struct why *why)
+int local_create(struct local_dir *d, const struct local_args *given, struct why *why)
 {
-    struct local_args a = *l->a;
-    char listen[ADDRESS_MAX_BYTES];
+    struct local_args a = *given;
     struct why cleanup;
-    if (l->d->n > 0)
-        take_over(&a, l->d, listen);
-    if (discard(l->d, why) < 0)
+    if (d->n > 0)
+        take_over(&a, d);
+    if (discard(d, why) < 0)
         return -1;
-    if (write_files(l->d, &a, why) == 0 && start_founders(l, why) == 0 &&
-        create_volume(l, why) == 0)
+    if (write_files(d, &a, why) == 0 && start_founders(d, why) == 0 && create_volume(d, why) == 0)
         return 0;
     return why_append(why, "%s",
-                      discard(l->d, &cleanup) < 0 ? cleanup.text : "the cluster was not created");
+                      discard(d, &cleanup) < 0 ? cleanup.text : "the cluster was not created");
 }

@@ -14,39 +14,19 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define SOCKET_NAME_ROOM sizeof "unix:/nbdserver-16.status"
+#define SOCKET_NAME_ROOM 26u /* For "unix:" and the name of a socket below DIR/run. */
 #define LOCK_WAIT_MS 60000
-
-struct local_path local_path(const struct local_dir *d, const char *folder, const char *name,
-                             const char *suffix)
-{
-    struct local_path p;
-    snprintf(p.s, sizeof p.s, "%s%s%s%s%s%s", d->dir, *folder ? "/" : "", folder, *name ? "/" : "",
-             name, suffix);
-    return p;
-}
 
 int local_dir_locate(struct local_dir *d, const char *dir, bool *ret_exists, struct why *why)
 {
-    char cwd[PATH_MAX];
-    memset(d, 0, sizeof *d);
-    if (realpath(dir, d->dir)) {
-        struct local_path local = local_path(d, "", "local.json", "");
-        *ret_exists = access(local.s, F_OK) == 0;
-        return *ret_exists || errno == ENOENT
-                   ? 0
-                   : because(why, "cannot access %s: %s", local.s, strerror(errno));
-    }
-    if (errno != ENOENT)
-        return because(why, "%s: %s", dir, strerror(errno));
-    *ret_exists = false;
-    if (!getcwd(cwd, sizeof cwd))
-        return because(why, "cannot determine the current directory: %s", strerror(errno));
-    int n = *dir == '/' ? snprintf(d->dir, sizeof d->dir, "%s", dir)
-                        : snprintf(d->dir, sizeof d->dir, "%s/%s", cwd, dir);
-    if (n >= (int)sizeof d->dir - 64)
-        return because(why, "the path %.100s... is too long", dir);
-    return 0;
+    *d = (struct local_dir){.host.local = true};
+    if (host_set_root(&d->host, dir, why) < 0)
+        return -1;
+    struct host_path file = host_path(&d->host, "local.json");
+    *ret_exists = access(file.s, F_OK) == 0;
+    return *ret_exists || errno == ENOENT
+               ? 0
+               : because(why, "cannot access %s: %s", file.s, strerror(errno));
 }
 
 /* A socket's path must fit into an address, and scripts must be able to use it without quotes. */
@@ -66,8 +46,8 @@ static void run_link_name(const struct local_dir *d, char *buf, size_t cap)
     const char *base = getenv("XDG_RUNTIME_DIR");
     if (!base || *base != '/' || strlen(base) > 40 || access(base, W_OK) < 0)
         base = "/tmp";
-    uint32_t a = crc32c(d->dir, strlen(d->dir));
-    uint32_t b = crc32c_extend(a ^ 0x9e3779b9u, d->dir, strlen(d->dir));
+    uint32_t a = crc32c(d->host.root, strlen(d->host.root));
+    uint32_t b = crc32c_extend(a ^ 0x9e3779b9u, d->host.root, strlen(d->host.root));
     snprintf(buf, cap, "%s/qbd-%u-%08x%08x", base, (unsigned)getuid(), a, b);
 }
 
@@ -96,39 +76,27 @@ static int make_run_link(const struct local_dir *d, const char *to, struct why *
 int local_dir_check_owner(const struct local_dir *d, struct why *why)
 {
     struct stat st;
-    if (stat(d->dir, &st) < 0)
-        return errno == ENOENT ? 0 : because(why, "%s: %s", d->dir, strerror(errno));
+    if (stat(d->host.root, &st) < 0)
+        return errno == ENOENT ? 0 : because(why, "%s: %s", d->host.root, strerror(errno));
     if (st.st_uid != 0 && st.st_uid != geteuid())
         return because(why,
                        "%s belongs to another user (uid %u); run the command as that user, use "
                        "another --dir, or chown the directory if you trust its contents",
-                       d->dir, (unsigned)st.st_uid);
+                       d->host.root, (unsigned)st.st_uid);
     if (st.st_mode & S_IWOTH || (st.st_mode & S_IWGRP && st.st_gid != getegid()))
-        return because(
-            why, "other users can write to %s; run chmod go-w on it, or use another --dir", d->dir);
+        return because(why,
+                       "other users can write to %s; run chmod go-w on it, or use another --dir",
+                       d->host.root);
     return 0;
 }
 
 int local_dir_prepare(struct local_dir *d, struct why *why)
 {
-    static const char *const folders[] = {"", "run", "logs", "nodes", "data"};
-    /*
-     * Do not create data/ again for an existing cluster: the missing data may still exist
-     * elsewhere.
-     */
-    for (size_t i = 0; i < ARRAY_LEN(folders) - d->created; i++) {
-        struct local_path p = local_path(d, folders[i], "", "");
-        if (mkdir(p.s, 0755) < 0 && errno != EEXIST)
-            return because(why, "cannot create %s: %s", p.s, strerror(errno));
-    }
-    char real[PATH_MAX];
-    if (!realpath(d->dir, real))
-        return because(why, "%s: %s", d->dir, strerror(errno));
-    memcpy(d->dir, real, strlen(real) + 1);
+    struct host_path run = host_path(&d->host, "run");
     /* Another user may have created the directory a moment ago. */
-    if (local_dir_check_owner(d, why) < 0)
+    if (host_make_dir(d->host.root, 0755, why) < 0 || local_dir_check_owner(d, why) < 0 ||
+        host_make_dir(run.s, 0755, why) < 0)
         return -1;
-    struct local_path run = local_path(d, "run", "", "");
     if (!*d->run) {
         if (run_path_is_plain(run.s))
             /* run_path_is_plain has checked that the path fits. */
@@ -162,41 +130,43 @@ static bool is_ours(const struct local_dir *d, const char *name)
                                          "host.json*", "local.json.*"};
     static const char *const folders[] = {"run", "logs", "nodes", "data"};
     for (size_t i = 0; i < ARRAY_LEN(folders); i++)
-        if (strcmp(name, folders[i]) == 0 && is_empty_folder(local_path(d, folders[i], "", "").s))
+        if (strcmp(name, folders[i]) == 0 &&
+            is_empty_folder(host_path(&d->host, "%s", folders[i]).s))
             return true;
     for (size_t i = 0; i < ARRAY_LEN(locked); i++)
         if (fnmatch(locked[i], name, 0) == 0)
-            return access(local_path(d, "", "lock", "").s, F_OK) == 0;
+            return access(host_path(&d->host, "lock").s, F_OK) == 0;
     return false;
 }
 
 int local_dir_check_vacant(const struct local_dir *d, struct why *why)
 {
-    DIR *dir = opendir(d->dir);
+    DIR *dir = opendir(d->host.root);
     if (!dir)
-        return errno == ENOENT ? 0 : because(why, "%s: %s", d->dir, strerror(errno));
+        return errno == ENOENT ? 0 : because(why, "%s: %s", d->host.root, strerror(errno));
     bool vacant = true;
     for (const struct dirent *e = readdir(dir); e && vacant; e = readdir(dir))
         vacant =
             strcmp(e->d_name, ".") == 0 || strcmp(e->d_name, "..") == 0 || is_ours(d, e->d_name);
     closedir(dir);
     /* A concurrent `qbd local start` may be creating the cluster right now. */
-    if (vacant || access(local_path(d, "", "local.json", "").s, F_OK) == 0)
+    if (vacant || access(host_path(&d->host, "local.json").s, F_OK) == 0)
         return 0;
-    return because(why, "%s is not empty and contains no local cluster; use another --dir", d->dir);
+    return because(why, "%s is not empty and contains no local cluster; use another --dir",
+                   d->host.root);
 }
 
 void local_dir_unlink_run(const struct local_dir *d)
 {
     struct stat st;
-    if (strcmp(d->run, local_path(d, "run", "", "").s) != 0 && lstat(d->run, &st) == 0 &&
+    if (strcmp(d->run, host_path(&d->host, "run").s) != 0 && lstat(d->run, &st) == 0 &&
         S_ISLNK(st.st_mode))
         unlink(d->run);
 }
 
 int local_dir_lock(const struct local_dir *d, struct why *why)
 {
-    struct local_path p = local_path(d, "", "lock", "");
+    struct host_path p = host_path(&d->host, "lock");
     int fd = open(p.s, O_RDWR | O_CREAT | O_CLOEXEC, 0644);
     if (fd < 0)
         return because(why, "cannot open %s: %s", p.s, strerror(errno));
@@ -221,12 +191,12 @@ bool local_replica_formatted(const struct local_dir *d, const char *replica)
 {
     struct stat st;
     /* A mount point cannot be removed, so qbd local wipe leaves it empty. */
-    if (access(local_path(d, "data", replica, ".wiped").s, F_OK) == 0 &&
-        is_empty_folder(local_path(d, "data", replica, "").s))
+    if (access(host_path(&d->host, "data/%s.wiped", replica).s, F_OK) == 0 &&
+        is_empty_folder(host_path(&d->host, "data/%s", replica).s))
         return false;
     /* A link to a disk that is not mounted, or a path that cannot be examined, is not a lost disk.
      * The daemon reports the error. */
-    return lstat(local_path(d, "data", replica, "").s, &st) == 0 || errno != ENOENT;
+    return lstat(host_path(&d->host, "data/%s", replica).s, &st) == 0 || errno != ENOENT;
 }
 
 int local_check_data(const struct local_dir *d, struct why *why)
@@ -234,11 +204,11 @@ int local_check_data(const struct local_dir *d, struct why *why)
     uint32_t missing = 0, n = local_count(d, &local_replica);
     local_for_each(c, d)
         missing += c->kind == &local_replica && !local_replica_formatted(d, c->node.name) &&
-                   access(local_path(d, "data", c->node.name, ".wiped").s, F_OK) < 0;
+                   access(host_path(&d->host, "data/%s.wiped", c->node.name).s, F_OK) < 0;
     if (n - missing > n / 2)
         return 0;
     return because(why,
                    "%u of %u replicas have no data; check that %s/data is mounted. If the "
                    "data is permanently lost, run qbd local wipe NAME for each of them",
-                   missing, n, d->dir);
+                   missing, n, d->host.root);
 }

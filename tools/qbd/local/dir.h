@@ -3,10 +3,9 @@
  * The directory of a local cluster. It is a host's root directory (tools/qbd/admin/cluster.h) with
  * these additions:
  *
- *   DIR/local.json       the components, and the options of the first start
- *   DIR/run/             sockets and pid files
- *   DIR/logs/NAME.log    a component's log
- *   DIR/ca/, DIR/pki/    with TLS: the CA, and the credentials of the disks' hosts and of a client
+ *   DIR/local.json       the number of components, and the options of the first start
+ *   DIR/run/NAME.nbd     a front end's socket for NBD clients
+ *   DIR/pki/             the credentials of the disks' hosts and of a client
  *   DIR/data/NAME/       a replica's data; missing if it is lost or not formatted yet
  *   DIR/data/NAME.wiped  the data is missing because qbd local wipe removed it
  *
@@ -19,7 +18,8 @@
 #define QBD_TOOLS_QBD_LOCAL_DIR_H
 
 #include "tools/qbd/admin/cluster.h"
-#include "tools/qbd/common/process.h"
+#include "tools/qbd/setup/nodes.h"
+#include "tools/qbd/setup/service.h"
 
 #define LOCAL_REPLICAS_MAX 64u
 #define LOCAL_FRONTENDS_MAX 16u
@@ -28,10 +28,10 @@
 #define LOCAL_THREADS_MAX 16u
 /* The host of the front ends, the managers and the qbd command. replica-N is on host-N. */
 #define LOCAL_HOST "local"
-#define LOCAL_ATTACHING_FRONTEND "nbdserver-1" /* It has the sockets of qbd attach. */
+#define LOCAL_CLIENT_TLS "pki/client"
 
 struct local_kind {
-    const char *name; /* The components are NAME-N, and their program is qbd-NAME. */
+    const char *name; /* The components are NAME-N. */
     enum node_role role;
     uint32_t max;
 };
@@ -40,28 +40,29 @@ const struct local_kind *local_find_kind(const char *name); /* Returns NULL for 
 
 struct local_component {
     const struct local_kind *kind;
-    struct node node; /* Its identity is zero unless this command has chosen it. */
+    struct node node; /* Without a state directory, it has no identity and no address. */
+    bool has_state;
 };
 
 /* The options with which a cluster is created. */
 struct local_shape {
-    uint64_t size_bytes, wal_size_bytes, extent_size_bytes, capacity_bytes;
-    uint64_t threads; /* Threads per daemon, and shards per replica. */
-    uint64_t lease_ms;
+    uint64_t size_bytes, lease_ms;
+    struct disk_format disk; /* Each daemon has as many threads as a disk has shards. */
 };
 
 struct local_dir {
-    char dir[PATH_MAX]; /* absolute */
+    struct host host;
     /*
      * A path to DIR/run that is short enough for a socket address: DIR/run itself, or a symbolic
      * link to it.
      */
     char run[ADDRESS_MAX_BYTES];
     struct local_shape shape;
-    bool tls;
-    char volume[NAME_MAX_BYTES]; /* The first volume. A user may have deleted or renamed it. */
-    uint64_t group;              /* Its id. */
-    bool created;                /* The first start has created that volume. */
+    bool tls;                       /* NBD clients and browsers need TLS too. */
+    char listen[ADDRESS_MAX_BYTES]; /* The value of --listen, or "". */
+    char volume[NAME_MAX_BYTES];    /* The first volume. A user may have deleted or renamed it. */
+    uint64_t group;                 /* Its id. */
+    bool created;                   /* The first start has created that volume. */
     uint32_t n;
     struct local_component component[LOCAL_COMPONENTS_MAX];
     struct cluster_handle cluster; /* local_dir_load() opens it, and the caller closes it. */
@@ -83,7 +84,7 @@ MUST_USE int local_dir_locate(struct local_dir *d, const char *dir, bool *ret_ex
  * caller overwrite any file or kill any process. A missing directory passes.
  */
 MUST_USE int local_dir_check_owner(const struct local_dir *d, struct why *why);
-/* Creates DIR and its subdirectories, and ensures that d->run leads to DIR/run. */
+/* Creates DIR and DIR/run, and ensures that d->run leads to DIR/run. */
 MUST_USE int local_dir_prepare(struct local_dir *d, struct why *why);
 /*
  * Fails if the directory contains unrelated files. It may be missing, empty, or left over from a
@@ -98,11 +99,7 @@ void local_dir_unlink_run(const struct local_dir *d);
  */
 int local_dir_lock(const struct local_dir *d, struct why *why);
 
-struct local_path {
-    char s[PATH_MAX + 128];
-};
-struct local_path local_path(const struct local_dir *d, const char *folder, const char *name,
-                             const char *suffix);
+/* Returns false if the data directory is missing or was wiped. */
 bool local_replica_formatted(const struct local_dir *d, const char *replica);
 /*
  * Fails if the data of so many replicas is missing, without having been wiped, that the rest is no
@@ -116,8 +113,6 @@ MUST_USE int local_check_data(const struct local_dir *d, struct why *why);
 /* Reads local.json and opens d->cluster. Refuses a copy of another cluster's directory. */
 MUST_USE int local_dir_load(struct local_dir *d, struct why *why);
 MUST_USE int local_dir_save(const struct local_dir *d, struct why *why);
-/* Writes the files of a host's root directory for a new cluster, and opens d->cluster. */
-MUST_USE int local_dir_found(struct local_dir *d, struct why *why);
 
 uint32_t local_count(const struct local_dir *d, const struct local_kind *kind);
 /* These two functions return a pointer into *d, or NULL. */
@@ -125,30 +120,28 @@ struct local_component *local_find(struct local_dir *d, const char *name, struct
 /* Adds a component with the next free name, in memory only. */
 struct local_component *local_append(struct local_dir *d, const struct local_kind *kind,
                                      struct why *why);
-/* Creates the credentials and the state directory of a component, unless the directory exists. */
-MUST_USE int local_ensure_state(struct local_dir *d, struct local_component *c, struct why *why);
-/* Changes the NBD address of a stopped front end. The caller must save the directory. */
-MUST_USE int local_set_listen(struct local_dir *d, struct local_component *c, const char *address,
-                              struct why *why);
+/* This front end takes --listen, and has the sockets of qbd attach. */
+struct local_component *local_first_frontend(struct local_dir *d);
 
-struct process local_process(const struct local_dir *d, const char *component);
-/*
- * Fails if the state of a component's process cannot be determined. local_process reports such a
- * component as gone.
- */
-MUST_USE int local_check_processes(const struct local_dir *d, struct why *why);
+/* local_dir_load() has checked that the state of each process can be determined. */
+struct process local_process(const struct local_dir *d, const struct local_component *c);
+/* Kills one daemon, or all daemons at the same time if `only` is NULL, and waits for their end. */
+MUST_USE int local_kill(const struct local_dir *d, const struct local_component *only,
+                        struct why *why);
 /* Returns the STATUS of a component, which the caller owns, or NULL. A replica lists only its
  * member of the first volume. */
 json_t *local_ask(const struct local_dir *d, const struct local_component *c, struct why *why);
 
-/* ---- the credentials (tls.c); without TLS, these functions do nothing ---- */
+/* ---- starting components with tools/qbd/setup/ (launch.c) ---- */
 
-/* Creates the CA, and the credentials of LOCAL_HOST and of a client. */
-MUST_USE int local_tls_found(const struct local_dir *d, struct why *why);
-/* Issues the credentials of LOCAL_HOST for the present addresses of the front ends. */
-MUST_USE int local_tls_issue_own(const struct local_dir *d, struct why *why);
-MUST_USE int local_tls_issue_storage(const struct local_dir *d, const char *host, struct why *why);
-/* Returns the directory of the client's credentials, stored in *ret, or NULL without TLS. */
-const char *local_tls_client(const struct local_dir *d, struct local_path *ret);
+/* Issues the certificates that are missing or old. */
+MUST_USE int local_ensure_credentials(const struct local_dir *d, struct why *why);
+/* Makes a stopped component ready to start. It creates a missing state directory or disk, and
+ * replaces the ports that other programs have taken. */
+MUST_USE int local_provision(struct local_dir *d, struct local_component *c, struct why *why);
+/* Gives the address book of this command to all stopped daemons. */
+MUST_USE int local_share_book(const struct local_dir *d, struct why *why);
+/* Provisions and starts a stopped component, and waits until it is ready. */
+MUST_USE int local_launch(struct local_dir *d, struct local_component *c, struct why *why);
 
 #endif

@@ -13,13 +13,11 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define STOP_TIMEOUT_MS 30000
-#define KILL_TIMEOUT_MS 10000
+#define SIGNAL_TIMEOUT_MS 10000
 #define LEASE_MS_MIN 100u
 #define LEASE_MS_MAX 600000u
 #define FILE_SIZE_MAX (UINT64_C(64) << 30)
 #define FILE_SIZE_UNIT (UINT64_C(1) << 20)
-#define SOCKET_PATH_MAX 107 /* the size of sun_path without its terminating NUL */
 
 struct command {
     const char *name;
@@ -29,67 +27,19 @@ struct command {
     int (*run)(struct local_dir *d, const struct local_args *a, struct why *why);
 };
 
-/* Lists the daemons of one kind, or all daemons if `kind` is NULL. Returns their number. */
-static uint32_t component_names(const struct local_dir *d, const struct local_kind *kind,
-                                const char *names[LOCAL_COMPONENTS_MAX])
-{
-    uint32_t n = 0;
-    local_for_each(c, d)
-        if (!kind || c->kind == kind)
-            names[n++] = c->node.name;
-    return n;
-}
-
-/* Sends SIGTERM to the named daemons and waits for all of them. A daemon that does not exit in time
- * is killed, which counts as an error. */
-static int stop_some(const struct local_dir *d, const char *const names[], uint32_t n,
-                     struct why *why)
-{
-    struct process p[LOCAL_COMPONENTS_MAX];
-    int err = 0;
-    for (uint32_t i = 0; i < n; i++) {
-        p[i] = local_process(d, names[i]);
-        int e = process_signal(&p[i], SIGTERM);
-        if (!e && p[i].state == PROCESS_PAUSED)
-            e = process_signal(&p[i], SIGCONT);
-        if (e && e != -ESRCH)
-            err = because(why, "cannot signal %s (pid %d): %s", names[i], (int)p[i].pid,
-                          strerror(-e));
-    }
-    uint64_t until = now_ms() + STOP_TIMEOUT_MS;
-    for (uint32_t i = 0; i < n; i++) {
-        uint64_t now = now_ms();
-        if (process_wait_gone(&p[i], now < until ? (unsigned)(until - now) : 0))
-            continue;
-        int e = process_signal(&p[i], SIGKILL);
-        if (e == -ESRCH)
-            continue;
-        if (e)
-            err =
-                because(why, "cannot kill %s (pid %d): %s", names[i], (int)p[i].pid, strerror(-e));
-        else if (process_wait_gone(&p[i], KILL_TIMEOUT_MS))
-            err = because(why, "%s (pid %d) did not stop within %d s and was killed", names[i],
-                          (int)p[i].pid, STOP_TIMEOUT_MS / 1000);
-        else
-            err = because(why,
-                          "%s (pid %d) was sent SIGKILL and has not ended yet; it may be waiting "
-                          "for a disk. It is safe to run the same command again",
-                          names[i], (int)p[i].pid);
-    }
-    return err;
-}
-
 static int local_stop(struct local_dir *d, const struct local_args *a, struct why *why)
 {
-    const char *names[LOCAL_COMPONENTS_MAX];
-    /* Managers and front ends need the replicas to release their volumes. */
+    /* Managers and front ends need the replicas to release their volumes. The first of a kind stops
+     * last, because it is usually the leader or the holder. */
     const struct local_kind *order[] = {&local_manager, &local_frontend, &local_replica};
     outcome_if_interrupted(
         "some daemons may be stopped or stopping. Run the same command again to stop the rest");
     int err = 0;
     for (size_t i = 0; i < ARRAY_LEN(order); i++)
-        if (stop_some(d, names, component_names(d, order[i], names), why) < 0)
-            err = -1;
+        for (uint32_t k = d->n; k-- > 0;)
+            if (d->component[k].kind == order[i] &&
+                service_stop_node(&d->host, &d->component[k].node, false, why) < 0)
+                err = -1;
     if (!err)
         local_dir_unlink_run(d);
     return err;
@@ -97,9 +47,10 @@ static int local_stop(struct local_dir *d, const struct local_args *a, struct wh
 
 static int local_pid(struct local_dir *d, const struct local_args *a, struct why *why)
 {
-    if (!local_find(d, a->name, why))
+    const struct local_component *c = local_find(d, a->name, why);
+    if (!c)
         return -1;
-    struct process p = local_process(d, a->name);
+    struct process p = local_process(d, c);
     if (p.state == PROCESS_GONE)
         return because(why, "%s is not running", a->name);
     printf("%d\n", (int)p.pid);
@@ -115,55 +66,33 @@ static int print_uri(struct local_dir *d, const struct local_args *a, struct why
     return 0;
 }
 
-/* Kills one daemon or all daemons. Every signal is sent before the first wait, so that the daemons
- * die at the same time. */
-static int local_kill(struct local_dir *d, const struct local_args *a, struct why *why)
+static int kill_named(struct local_dir *d, const struct local_args *a, struct why *why)
 {
-    const char *names[LOCAL_COMPONENTS_MAX];
-    struct process p[ARRAY_LEN(names)];
-    uint32_t n = 0, running = 0;
-    if (strcmp(a->name, "all") == 0)
-        n = component_names(d, NULL, names);
-    else if (local_find(d, a->name, why))
-        names[n++] = a->name;
-    else
+    bool all = strcmp(a->name, "all") == 0;
+    const struct local_component *only = all ? NULL : local_find(d, a->name, why);
+    if (!all && !only)
         return -1;
-    for (uint32_t i = 0; i < n; i++) {
-        p[i] = local_process(d, names[i]);
-        running += p[i].state != PROCESS_GONE;
-    }
-    if (!running)
-        return because(why, n == 1 ? "%s is not running" : "no daemon of %s is running",
-                       n == 1 ? names[0] : d->dir);
-    int err = 0;
-    for (uint32_t i = 0; i < n; i++) {
-        int e = process_signal(&p[i], SIGKILL);
-        if (e && e != -ESRCH)
-            err =
-                because(why, "cannot kill %s (pid %d): %s", names[i], (int)p[i].pid, strerror(-e));
-    }
-    for (uint32_t i = 0; i < n && !err; i++)
-        if (!process_wait_gone(&p[i], KILL_TIMEOUT_MS))
-            err = because(
-                why,
-                "%s (pid %d) was sent SIGKILL and has not ended yet; it may be waiting for a disk",
-                names[i], (int)p[i].pid);
-    return err;
+    local_for_each(c, d)
+        if ((all || c == only) && local_process(d, c).state != PROCESS_GONE)
+            return local_kill(d, only, why);
+    return all ? because(why, "no daemon of %s is running", d->host.root)
+               : because(why, "%s is not running", a->name);
 }
 
 static int signal_one(struct local_dir *d, const char *name, int signal, enum process_state want,
                       struct why *why)
 {
-    if (!local_find(d, name, why))
+    const struct local_component *c = local_find(d, name, why);
+    if (!c)
         return -1;
-    struct process p = local_process(d, name);
+    struct process p = local_process(d, c);
     int e = process_signal(&p, signal);
     if (e)
         return e == -ESRCH
                    ? because(why, "%s is not running", name)
                    : because(why, "cannot signal %s (pid %d): %s", name, (int)p.pid, strerror(-e));
     /* Each thread receives the signal at a different time, so wait for the new state. */
-    for (uint64_t until = now_ms() + KILL_TIMEOUT_MS; local_process(d, name).state != want;
+    for (uint64_t until = now_ms() + SIGNAL_TIMEOUT_MS; local_process(d, c).state != want;
          sleep_ms(1))
         if (now_ms() > until)
             return because(why, "%s (pid %d) has not reacted to the signal yet; it may still do so",
@@ -205,14 +134,14 @@ static int local_wipe(struct local_dir *d, const struct local_args *a, struct wh
         return -1;
     if (c->kind != &local_replica)
         return because(why, "%s is not a replica, so it has no data to wipe", a->name);
-    struct process p = local_process(d, a->name);
+    struct process p = local_process(d, c);
     if (p.state != PROCESS_GONE)
         return because(why, "%s is running (pid %d); stop it first", a->name, (int)p.pid);
     warn_of_majority(d, a->name);
     /* Rename the directory first, so that a replica never starts on a partly removed directory. An
      * empty ".wiped" directory remains to record that the data was removed on purpose. */
-    struct local_path data = local_path(d, "data", a->name, ""),
-                      wiped = local_path(d, "data", a->name, ".wiped");
+    struct host_path data = host_path(&d->host, "data/%s", a->name),
+                     wiped = host_path(&d->host, "data/%s.wiped", a->name);
     static const char unfinished[] =
         "some or all of the replica's data may be deleted. Run the same command again to finish";
     outcome_if_interrupted("%s", unfinished);
@@ -246,7 +175,7 @@ static const struct command commands[] = {
     {"status", GIVEN_JSON, false, false, local_status},
     {"pid", 0, true, false, local_pid},
     {"uri", GIVEN_VOLUME, false, false, print_uri},
-    {"kill", 0, true, false, local_kill},
+    {"kill", 0, true, false, kill_named},
     {"pause", 0, true, false, local_pause},
     {"resume", 0, true, false, local_resume},
     {"restart", RUN_OPTIONS, true, true, local_restart},
@@ -301,7 +230,9 @@ static const struct argp_option options[] = {
      "default: 2000)",
      0},
     {"tls", OPTION_KEY(GIVEN_TLS), NULL, 0,
-     "Use TLS on all connections, with the cluster's own certificate authority (for start)", 0},
+     "Require TLS from NBD clients and browsers too. The daemons always use it among themselves "
+     "(for start)",
+     0},
     {"timeout", OPTION_KEY(GIVEN_TIMEOUT), "SECONDS", 0,
      "Wait up to SECONDS for the daemons to become ready (for start, restart and add; default: 60)",
      0},
@@ -325,18 +256,6 @@ static const char args_doc[] =
 static const char doc[] = "Run a complete cluster on this machine. It uses the real daemons and "
                           "keeps its files in one directory.";
 
-static uint32_t parse_number(struct argp_state *state, const char *what, const char *arg,
-                             uint32_t min, uint32_t max)
-{
-    char *end;
-    errno = 0;
-    unsigned long v = strtoul(arg, &end, 10);
-    if (errno || end == arg || *end || *arg == '-' || v < min || v > max)
-        usage_error(state, "%s must be a number from %u to %u, not \"%s\"", what, (unsigned)min,
-                    (unsigned)max, arg);
-    return (uint32_t)v;
-}
-
 static uint64_t parse_bytes(struct argp_state *state, const char *what, const char *arg)
 {
     uint64_t v = 0;
@@ -359,22 +278,11 @@ static void check_listen(struct argp_state *state, const char *arg)
     if (strlen(arg) >= ADDRESS_MAX_BYTES)
         usage_error(state, "--listen %.40s... is too long (up to %d bytes)", arg,
                     (int)ADDRESS_MAX_BYTES - 1);
-    if (strncmp(arg, "unix:", 5) == 0) {
-        if (arg[5] != '/')
-            usage_error(state, "the path in --listen %s must be absolute", arg);
-        if (strlen(arg + 5) > SOCKET_PATH_MAX)
-            usage_error(state, "the path in --listen %s is too long (up to %d bytes)", arg,
-                        SOCKET_PATH_MAX);
-        return;
-    }
-    const char *colon = strrchr(arg, ':'), *port = colon ? colon + 1 : "", *host_end = colon;
-    bool good =
-        colon && colon > arg && *port && strlen(port) <= 5 && !port[strspn(port, "0123456789")];
-    if (good && *arg == '[')
-        good = host_end - arg > 2 && host_end[-1] == ']';
-    else if (good)
-        good = !memchr(arg, ':', (size_t)(host_end - arg));
-    if (!good || strtoul(port, NULL, 10) > 65535)
+    const char *path = address_unix_path(arg);
+    struct host_port parts;
+    if (path && path[0] != '/')
+        usage_error(state, "the path in --listen %s must be absolute", arg);
+    if (!path && parse_host_port(arg, &parts) < 0)
         usage_error(state,
                     "--listen must be unix:PATH, HOST:PORT or [V6]:PORT with a port up to 65535, "
                     "not \"%s\"",
@@ -398,16 +306,16 @@ static void parse_option(struct local_args *a, int key, char *arg, struct argp_s
         a->dir = arg;
         break;
     case GIVEN_REPLICAS:
-        a->n_replicas = parse_number(state, "--replicas", arg, 1, LOCAL_REPLICAS_MAX);
+        a->n_replicas = option_number(state, "--replicas", arg, 1, LOCAL_REPLICAS_MAX);
         break;
     case GIVEN_MANAGERS:
-        a->n_managers = parse_number(state, "--managers", arg, 1, LOCAL_MANAGERS_MAX);
+        a->n_managers = option_number(state, "--managers", arg, 1, LOCAL_MANAGERS_MAX);
         break;
     case GIVEN_CAPACITY:
-        a->shape.capacity_bytes = parse_bytes(state, "--capacity", arg);
+        a->shape.disk.capacity_bytes = parse_bytes(state, "--capacity", arg);
         break;
     case GIVEN_NBDSERVERS:
-        a->n_nbdservers = parse_number(state, "--nbdservers", arg, 1, LOCAL_FRONTENDS_MAX);
+        a->n_nbdservers = option_number(state, "--nbdservers", arg, 1, LOCAL_FRONTENDS_MAX);
         break;
     case GIVEN_VOLUME:
         a->volume = arg;
@@ -422,26 +330,30 @@ static void parse_option(struct local_args *a, int key, char *arg, struct argp_s
         a->listen = arg;
         break;
     case GIVEN_WAL_SIZE:
-        a->shape.wal_size_bytes = parse_file_size(state, "--wal-size", arg);
+        a->shape.disk.wal_bytes = parse_file_size(state, "--wal-size", arg);
         break;
     case GIVEN_EXTENT_SIZE:
-        a->shape.extent_size_bytes = parse_file_size(state, "--extent-size", arg);
+        a->shape.disk.extent_bytes = parse_file_size(state, "--extent-size", arg);
         break;
     case GIVEN_THREADS:
-        a->shape.threads = parse_number(state, "--threads", arg, 1, LOCAL_THREADS_MAX);
+        a->shape.disk.shards = option_number(state, "--threads", arg, 1, LOCAL_THREADS_MAX);
         break;
     case GIVEN_LEASE:
-        a->shape.lease_ms = parse_number(state, "--lease-ms", arg, LEASE_MS_MIN, LEASE_MS_MAX);
+        a->shape.lease_ms = option_number(state, "--lease-ms", arg, LEASE_MS_MIN, LEASE_MS_MAX);
         break;
     case GIVEN_TIMEOUT:
-        a->timeout_ms = 1000 * parse_number(state, "--timeout", arg, 0, 86400);
+        a->launch.timeout_ms =
+            (uint32_t)max_u64(1000 * option_number(state, "--timeout", arg, 0, 86400), 1);
+        break;
+    case GIVEN_NO_POLLING:
+        a->launch.no_polling = true;
         break;
     case GIVEN_LOG_LEVEL:
         check_log_level(state, arg);
-        a->log_level = arg;
+        a->launch.log_level = arg;
         break;
     case GIVEN_BIN_DIR:
-        a->bin_dir = arg;
+        a->launch.bin_dir = arg;
         break;
     }
 }
@@ -504,6 +416,7 @@ static int run(struct local_dir *d, const struct local_parse *p, struct why *why
     bool exists;
     if (local_dir_locate(d, p->a.dir, &exists, why) < 0 || local_dir_check_owner(d, why) < 0)
         return -1;
+    d->host.launch = p->a.launch;
     if (!p->command->run)
         return local_start(d, exists, &p->a, why);
     if (!exists)
@@ -515,8 +428,6 @@ static int run(struct local_dir *d, const struct local_parse *p, struct why *why
     if (p->command->changes && (lock = local_dir_lock(d, why)) < 0)
         return -1;
     int err = local_dir_load(d, why);
-    if (!err)
-        err = local_check_processes(d, why);
     if (!err)
         err = p->command->run(d, &p->a, why);
     if (lock >= 0)
@@ -533,11 +444,11 @@ int command_local(int argc, char **argv)
                                   .n_replicas = 3,
                                   .n_nbdservers = 1,
                                   .n_managers = 1,
-                                  .timeout_ms = 60000,
+                                  .launch.timeout_ms = 60000,
                                   .shape = {.size_bytes = UINT64_C(1) << 30,
-                                            .wal_size_bytes = UINT64_C(512) << 20,
-                                            .extent_size_bytes = UINT64_C(256) << 20,
-                                            .threads = 1,
+                                            .disk.wal_bytes = UINT64_C(512) << 20,
+                                            .disk.extent_bytes = UINT64_C(256) << 20,
+                                            .disk.shards = 1,
                                             .lease_ms = LEASE_DEFAULT_MS}}};
     struct why why = {""};
     parse_arguments(&argp, argc, argv, &p);

@@ -31,10 +31,10 @@ enum local_option {
 
 struct local_args {
     unsigned given;
-    const char *dir, *volume, *listen, *log_level, *bin_dir;
+    const char *dir, *volume, *listen;
     const char *name; /* the argument after the command, or NULL */
     uint64_t n_replicas, n_nbdservers, n_managers;
-    uint32_t timeout_ms;
+    struct host_launch launch;
     struct local_shape shape;
 };
 
@@ -49,7 +49,6 @@ struct local_number {
 #define LOCAL_NUMBERS 8
 void local_numbers(const struct local_dir *d, struct local_args *a,
                    struct local_number ret[LOCAL_NUMBERS]);
-struct local_component *local_first_frontend(struct local_dir *d);
 
 /* The subcommands start, restart and add (tools/qbd/local/start.c). They return 0 or -1. */
 MUST_USE int local_start(struct local_dir *d, bool exists, const struct local_args *a,
@@ -61,8 +60,7 @@ MUST_USE int local_uri(struct local_dir *d, const char *export, char uri[LOCAL_U
                        struct why *why);
 
 /* Creates the cluster and its first volume (tools/qbd/local/create.c). Returns 0 or -1. */
-struct launch;
-MUST_USE int local_create(struct launch *l, struct why *why);
+MUST_USE int local_create(struct local_dir *d, const struct local_args *given, struct why *why);
 
 /* The subcommand status (tools/qbd/local/status.c). */
 MUST_USE int local_status(struct local_dir *d, const struct local_args *a, struct why *why);

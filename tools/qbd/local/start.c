@@ -7,17 +7,12 @@
 #include <unistd.h>
 
 #include "base/util/json.h"
+#include "base/util/text.h"
 #include "tools/qbd/common/outcome.h"
-#include "tools/qbd/local/launch.h"
+#include "tools/qbd/local/local.h"
 
 #define PROBE_TIMEOUT_MS 2000
 #define PROBE_INTERVAL_MS 50
-
-struct local_component *local_first_frontend(struct local_dir *d)
-{
-    struct why unused;
-    return local_find(d, "nbdserver-1", &unused);
-}
 
 /* ---- the options for an existing cluster ---- */
 
@@ -36,10 +31,10 @@ void local_numbers(const struct local_dir *d, struct local_args *a,
          "use qbd local add nbdserver to add one"},
         {GIVEN_MANAGERS, "managers", &a->n_managers, local_count(d, &local_manager),
          "use qbd local add manager to add one"},
-        {GIVEN_WAL_SIZE, "wal-size", &s->wal_size_bytes, has->wal_size_bytes, omit},
-        {GIVEN_EXTENT_SIZE, "extent-size", &s->extent_size_bytes, has->extent_size_bytes, omit},
-        {GIVEN_CAPACITY, "capacity", &s->capacity_bytes, has->capacity_bytes, omit},
-        {GIVEN_THREADS, "threads", &s->threads, has->threads, omit},
+        {GIVEN_WAL_SIZE, "wal-size", &s->disk.wal_bytes, has->disk.wal_bytes, omit},
+        {GIVEN_EXTENT_SIZE, "extent-size", &s->disk.extent_bytes, has->disk.extent_bytes, omit},
+        {GIVEN_CAPACITY, "capacity", &s->disk.capacity_bytes, has->disk.capacity_bytes, omit},
+        {GIVEN_THREADS, "threads", &s->disk.shards, has->disk.shards, omit},
     };
     memcpy(ret, numbers, sizeof numbers);
 }
@@ -50,30 +45,33 @@ static int check_same(const struct local_dir *d, struct local_args a, struct why
     struct local_number numbers[LOCAL_NUMBERS];
     if (a.given & GIVEN_TLS && !d->tls)
         return because(
-            why, "%s already contains a cluster without TLS; omit --tls, or use another --dir",
-            d->dir);
+            why,
+            "%s already contains a cluster without --tls; omit the option, or use another --dir",
+            d->host.root);
     if (a.given & GIVEN_VOLUME && strcmp(a.volume, d->volume) != 0)
         return because(why,
                        "%s already contains a cluster with the volume %s; omit --volume, and use "
                        "qbd volume create to add a volume",
-                       d->dir, d->volume);
+                       d->host.root, d->volume);
     local_numbers(d, &a, numbers);
     for (const struct local_number *n = numbers; n < numbers + LOCAL_NUMBERS; n++)
         if (a.given & n->bit && *n->wanted != n->present)
-            return because(why, "%s already contains a cluster with --%s %" PRIu64 "; %s", d->dir,
-                           n->option, n->present, n->advice);
+            return because(why, "%s already contains a cluster with --%s %" PRIu64 "; %s",
+                           d->host.root, n->option, n->present, n->advice);
     return 0;
 }
 
 static int change_listen(struct local_dir *d, const struct local_args *a, struct why *why)
 {
     struct local_component *c = local_first_frontend(d);
-    if (!a->listen || strcmp(a->listen, c->node.client_address) == 0)
+    if (!a->listen || strcmp(a->listen, d->listen) == 0 ||
+        strcmp(a->listen, c->node.client_address) == 0)
         return 0;
-    if (local_process(d, c->node.name).state != PROCESS_GONE)
+    if (local_process(d, c).state != PROCESS_GONE)
         return because(why, "%s is running and listens on %s; stop it before you change --listen",
                        c->node.name, c->node.client_address);
-    return local_set_listen(d, c, a->listen, why) < 0 ? -1 : local_dir_save(d, why);
+    TEXT_SET(d->listen, a->listen);
+    return local_dir_save(d, why);
 }
 
 static int change_lease(struct local_dir *d, const struct local_args *a, struct why *why)
@@ -114,7 +112,7 @@ static bool needs_start(const struct local_dir *d, const struct local_component 
 {
     const char *name = c->node.name;
     struct why why;
-    enum process_state state = local_process(d, name).state;
+    enum process_state state = local_process(d, c).state;
     if (state == PROCESS_PAUSED)
         fprintf(stderr, "qbd: %s is paused: run `qbd local resume %s%s`\n", name, name,
                 d->cluster.option);
@@ -127,45 +125,38 @@ static bool needs_start(const struct local_dir *d, const struct local_component 
 
 /* Starts the stopped daemons of one kind, and continues if one fails. `why` has the first failure.
  */
-static int start_kind(struct launch *l, const struct local_kind *kind, struct why *why)
+static int start_kind(struct local_dir *d, const struct local_kind *kind, struct why *why)
 {
     struct why cause;
     int err = 0;
-    l->until_ms = now_ms() + l->a->timeout_ms;
-    local_for_each(c, l->d)
-        if (c->kind == kind && needs_start(l->d, c) &&
-            (launch_format(l, c, 1, &cause) < 0 || launch_start(l, c, &cause) < 0) && !err)
-            err = because(why, "%s", cause.text);
-    local_for_each(c, l->d)
-        if (c->kind == kind && launch_wait(l, c, &cause) < 0 && !err)
+    local_for_each(c, d)
+        if (c->kind == kind && needs_start(d, c) && local_launch(d, c, &cause) < 0 && !err)
             err = because(why, "%s", cause.text);
     return err;
 }
 
 /* The volumes may serve without a replica or a manager, so such a failure only sets `trouble`. */
-static int start_stopped(struct launch *l, struct why *trouble, struct why *why)
+static int start_stopped(struct local_dir *d, struct why *trouble, struct why *why)
 {
     struct why cause;
-    if (start_kind(l, &local_replica, &cause) < 0)
+    if (start_kind(d, &local_replica, &cause) < 0)
         because(trouble, "not all of its replicas have started: %s", cause.text);
-    int err = start_kind(l, &local_frontend, why);
-    if (start_kind(l, &local_manager, &cause) < 0 && !trouble->text[0])
+    int err = start_kind(d, &local_frontend, why);
+    if (start_kind(d, &local_manager, &cause) < 0 && !trouble->text[0])
         because(trouble, "not all managers have started: %s", cause.text);
     return err;
 }
 
-static int load_or_create(struct launch *l, struct why *why)
+static int load_or_create(struct local_dir *d, const struct local_args *a, struct why *why)
 {
-    struct local_dir *d = l->d;
-    bool exists = access(local_path(d, "", "local.json", "").s, F_OK) == 0 || errno != ENOENT;
-    if (exists && (local_dir_load(d, why) < 0 || local_check_processes(d, why) < 0))
+    bool exists = access(host_path(&d->host, "local.json").s, F_OK) == 0 || errno != ENOENT;
+    if (exists && local_dir_load(d, why) < 0)
         return -1;
     if (!d->created)
-        return local_create(l, why);
-    if (check_same(d, *l->a, why) < 0 || local_check_data(d, why) < 0 ||
-        local_dir_prepare(d, why) < 0)
+        return local_create(d, a, why);
+    if (check_same(d, *a, why) < 0 || local_check_data(d, why) < 0 || local_dir_prepare(d, why) < 0)
         return -1;
-    return change_listen(d, l->a, why);
+    return change_listen(d, a, why) < 0 ? -1 : local_ensure_credentials(d, why);
 }
 
 /* ---- waiting for the volume ---- */
@@ -179,7 +170,7 @@ static const struct local_component *find_holder(const struct local_dir *d, cons
     snprintf(export, sizeof export, "%s+ro", volume);
     because(why, "no front end is running");
     local_for_each(c, d)
-        if (c->kind == &local_frontend && local_process(d, c->node.name).state == PROCESS_RUNNING &&
+        if (c->kind == &local_frontend && local_process(d, c).state == PROCESS_RUNNING &&
             nbd_probe(c->node.client_address, export, PROBE_TIMEOUT_MS, why) == 0)
             return c;
     return NULL;
@@ -188,13 +179,12 @@ static const struct local_component *find_holder(const struct local_dir *d, cons
 static void format_uri(struct local_dir *d, const struct local_component *frontend,
                        const char *export, char uri[LOCAL_URI_MAX])
 {
-    struct local_path client;
+    struct host_path client = host_path(&d->host, LOCAL_CLIENT_TLS);
     local_for_each(c, d)
-        if (!frontend && c->kind == &local_frontend &&
-            local_process(d, c->node.name).state == PROCESS_RUNNING)
+        if (!frontend && c->kind == &local_frontend && local_process(d, c).state == PROCESS_RUNNING)
             frontend = c;
     nbd_uri((frontend ? frontend : local_first_frontend(d))->node.client_address, export,
-            local_tls_client(d, &client), uri, LOCAL_URI_MAX);
+            d->tls ? client.s : NULL, uri, LOCAL_URI_MAX);
 }
 
 int local_uri(struct local_dir *d, const char *export, char uri[LOCAL_URI_MAX], struct why *why)
@@ -215,8 +205,7 @@ static json_t *ask_leader(struct local_dir *d, unsigned wait_ms, struct why *why
 {
     bool running = false;
     local_for_each(c, d)
-        running |=
-            c->kind == &local_manager && local_process(d, c->node.name).state == PROCESS_RUNNING;
+        running |= c->kind == &local_manager && local_process(d, c).state == PROCESS_RUNNING;
     because(why, "no manager is running");
     d->cluster.api.wait_ms = wait_ms;
     return running ? cluster_call(&d->cluster, "GET", NULL, why, "/v1/volumes?name=%s", d->volume)
@@ -239,23 +228,22 @@ static bool cannot_be_probed(struct local_dir *d)
     return gone;
 }
 
-static int wait_ready(struct launch *l, char uri[LOCAL_URI_MAX], struct why *why)
+static int wait_ready(struct local_dir *d, char uri[LOCAL_URI_MAX], struct why *why)
 {
-    struct local_dir *d = l->d;
     const struct local_component *holder;
     struct why last;
+    uint64_t until_ms = now_ms() + d->host.launch.timeout_ms;
     while (!(holder = find_holder(d, d->volume, &last)) && !cannot_be_probed(d)) {
-        if (launch_check_alive(l, why) < 0)
-            return -1;
-        if (now_ms() > l->until_ms)
+        if (now_ms() > until_ms)
             return because(why,
                            "%s did not become available within %" PRIu32
                            " s: %s; the daemons keep running, so it may still become available. It "
                            "is safe to run the same command again",
-                           d->volume, l->a->timeout_ms / 1000, last.text);
+                           d->volume, d->host.launch.timeout_ms / 1000, last.text);
         sleep_ms(PROBE_INTERVAL_MS);
     }
-    json_t *list = ask_leader(d, (unsigned)min_u64(API_CLIENT_WAIT_MS, l->a->timeout_ms), &last);
+    json_t *list =
+        ask_leader(d, (unsigned)min_u64(API_CLIENT_WAIT_MS, d->host.launch.timeout_ms), &last);
     if (!list)
         fprintf(stderr, "qbd: warning: volumes cannot be changed at the moment: %s\n", last.text);
     json_decref(list);
@@ -278,13 +266,10 @@ static void print_page(struct local_dir *d)
 
 int local_start(struct local_dir *d, bool exists, const struct local_args *a, struct why *why)
 {
-    static const char *const programs[] = {"qbd-replica", "qbd-nbdserver", "qbd-manager"};
-    struct launch l = {.d = d, .a = a, .until_ms = now_ms() + a->timeout_ms};
-    char program[PATH_MAX], uri[LOCAL_URI_MAX];
+    char uri[LOCAL_URI_MAX];
     struct why trouble = {""};
-    for (size_t i = 0; i < ARRAY_LEN(programs); i++)
-        if (find_program(a->bin_dir, programs[i], program, why) < 0)
-            return -1;
+    if (service_prepare(&d->host, why) < 0)
+        return -1;
     outcome_if_interrupted("daemons that were started keep running. Run the same command again to "
                            "finish, or use qbd local stop");
     if (!exists && (local_dir_check_vacant(d, why) < 0 || local_dir_prepare(d, why) < 0))
@@ -292,10 +277,10 @@ int local_start(struct local_dir *d, bool exists, const struct local_args *a, st
     int lock = local_dir_lock(d, why);
     if (lock < 0)
         return -1;
-    int err = load_or_create(&l, why) < 0 ? -1 : start_stopped(&l, &trouble, why);
+    int err = load_or_create(d, a, why) < 0 ? -1 : start_stopped(d, &trouble, why);
     /* The rest only waits, so other commands may kill and restart components meanwhile. */
     close(lock);
-    if (err || change_lease(d, a, why) < 0 || wait_ready(&l, uri, why) < 0) {
+    if (err || change_lease(d, a, why) < 0 || wait_ready(d, uri, why) < 0) {
         struct why consequence = *why;
         return trouble.text[0]
                    ? because(why, "%s: %s; %s", d->volume, trouble.text, consequence.text)
@@ -310,26 +295,23 @@ static int prepare_for(struct local_dir *d, const struct local_kind *kind, struc
 {
     if (!d->created)
         return because(why, "the cluster in %s was never created; run qbd local start first",
-                       d->dir);
+                       d->host.root);
     return kind == &local_replica && local_check_data(d, why) < 0 ? -1 : local_dir_prepare(d, why);
 }
 
 int local_restart(struct local_dir *d, const struct local_args *a, struct why *why)
 {
-    struct launch l = {.d = d, .a = a, .until_ms = now_ms() + a->timeout_ms};
     struct local_component *c = local_find(d, a->name, why);
     if (!c)
         return -1;
-    struct process p = local_process(d, a->name);
+    struct process p = local_process(d, c);
     if (p.state != PROCESS_GONE)
         return because(why, "%s is already running (pid %d)", a->name, (int)p.pid);
     if (check_not_removed(d, c, why) < 0 || prepare_for(d, c->kind, why) < 0)
         return -1;
     outcome_if_interrupted("%s may have been started. It is safe to run the same command again",
                            a->name);
-    if (launch_format(&l, c, 1, why) < 0 || launch_start(&l, c, why) < 0)
-        return -1;
-    return launch_wait(&l, c, why);
+    return local_ensure_credentials(d, why) < 0 ? -1 : local_launch(d, c, why);
 }
 
 /* Takes the component that was added last out of the list again, and appends the outcome to `why`.
@@ -348,7 +330,6 @@ static int undo_add(struct local_dir *d, const char *name, struct why *why)
 
 int local_add(struct local_dir *d, const struct local_args *a, struct why *why)
 {
-    struct launch l = {.d = d, .a = a, .until_ms = now_ms() + a->timeout_ms};
     const struct local_kind *kind = local_find_kind(a->name);
     struct local_component *c = prepare_for(d, kind, why) < 0 ? NULL : local_append(d, kind, why);
     struct why advice;
@@ -361,9 +342,10 @@ int local_add(struct local_dir *d, const struct local_args *a, struct why *why)
             name, d->cluster.option);
     outcome_if_interrupted("%s may have been added (qbd local status shows it), and then %s", name,
                            advice.text);
-    if (local_dir_save(d, why) < 0 || launch_format(&l, c, 1, why) < 0)
+    if (local_dir_save(d, why) < 0 || local_ensure_credentials(d, why) < 0 ||
+        local_provision(d, c, why) < 0)
         return undo_add(d, name, why);
-    if (launch_start(&l, c, why) < 0 || launch_wait(&l, c, why) < 0)
+    if (local_launch(d, c, why) < 0)
         return why_append(why, "%s was added, so %s", name, advice.text);
     printf("%s\n", name);
     return 0;

@@ -45,7 +45,7 @@ static json_t *describe(const struct local_dir *d, const struct local_component 
     static const char *const states[] = {
         [PROCESS_GONE] = "stopped", [PROCESS_RUNNING] = "running", [PROCESS_PAUSED] = "paused"};
     bool is_replica = c->kind == &local_replica;
-    struct process p = local_process(d, c->node.name);
+    struct process p = local_process(d, c);
     struct why why, detail = {"-"};
     json_t *status = p.state == PROCESS_RUNNING ? local_ask(d, c, &why) : NULL;
     if (status && is_replica)
@@ -97,8 +97,8 @@ int local_status(struct local_dir *d, const struct local_args *a, struct why *wh
         local_for_each(c, d)
             if (c->kind == kinds[i])
                 json_array_append_new(components, describe(d, c));
-    json_t *o = json_pack("{s:o, s:s, s:o}", "dir", json_lossy_string(d->dir), "volume", d->volume,
-                          "components", components);
+    json_t *o = json_pack("{s:o, s:s, s:o}", "dir", json_lossy_string(d->host.root), "volume",
+                          d->volume, "components", components);
     if (a->given & GIVEN_JSON) {
         json_dumpf(o, stdout, JSON_INDENT(2));
         putchar('\n');

@@ -87,7 +87,7 @@ json_t *volume_find(struct invocation *in, const char *name, bool fresh)
     return json_array_get(found, 0);
 }
 
-json_t *snapshot_find(struct invocation *in, const struct snapshot_name *name, bool with_space)
+json_t *snapshot_get(struct invocation *in, const struct snapshot_name *name, bool with_space)
 {
     json_t *volume = volume_find(in, name->volume, false);
     return volume ? verb_call(in, "GET", NULL, "/v1/volumes/%s/snapshots/%s%s",

@@ -22,6 +22,6 @@ struct snapshot_name snapshot_argument(struct invocation *in, const char *text);
 /* These functions return a reply that the invocation owns, or NULL. */
 /* Without `fresh`, the manager polls no daemon, and the figures may be a second old. */
 json_t *volume_find(struct invocation *in, const char *name, bool fresh);
-json_t *snapshot_find(struct invocation *in, const struct snapshot_name *name, bool with_space);
+json_t *snapshot_get(struct invocation *in, const struct snapshot_name *name, bool with_space);
 
 #endif

@@ -9,15 +9,19 @@
 
 #include "base/daemon/host_address.h"
 #include "base/io/error.h"
+#include "base/util/parse.h"
 #include "base/util/text.h"
+#include "tools/qbd/common/process.h"
 
+/* The first ports that are tried. All ports are below the ephemeral range, so that no outgoing
+ * connection takes the port of a stopped daemon. */
+enum { PORT_API = 7400, PORT_FRONTEND = 7402, PORT_DISK = 7410, PORT_NBD = 10809 };
+/* A local cluster avoids the ports on which a real host listens with all its addresses. */
+#define PORT_LOCAL_OFFSET 2000u
 #define PORTS_TRIED 1000
-
-static void join_address(char ret[ADDRESS_MAX_BYTES], const char *ip, int port)
-{
-    memset(ret, 0, ADDRESS_MAX_BYTES);
-    snprintf(ret, ADDRESS_MAX_BYTES, strchr(ip, ':') ? "[%.95s]:%d" : "%.95s:%d", ip, port);
-}
+#define PORTS_RANDOM 20000
+/* The kernel closes the sockets of a killed daemon a moment after its process has ended. */
+#define RELEASE_WAIT_MS 2000u
 
 static const char *wildcard(bool v6)
 {
@@ -25,13 +29,13 @@ static const char *wildcard(bool v6)
 }
 
 /* Returns 0 or an error of io_listen(). */
-static int try_bind(const char *ip, int port)
+static int try_bind(const char *ip, unsigned port)
 {
     char service[16];
     struct addrinfo hints = {.ai_family = strchr(ip, ':') ? AF_INET6 : AF_INET,
                              .ai_socktype = SOCK_STREAM},
                     *found;
-    snprintf(service, sizeof service, "%d", port);
+    snprintf(service, sizeof service, "%u", port);
     if (getaddrinfo(ip, service, &hints, &found) != 0)
         return -ENXIO;
     int on = 1, fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -49,12 +53,11 @@ static void follow(const struct host *h, const struct book *book, const char *ip
 {
     struct node configured = {0};
     TEXT_SET(configured.host, h->name);
-    join_address(configured.address, ip, PORT_API);
+    format_host_port(configured.address, ip, PORT_API);
     struct node found = configured;
     host_address_follow(book, &configured, &found);
-    bool v6 = found.address[0] == '[';
-    found.address[strcspn(found.address, v6 ? "]" : ":")] = 0;
-    text_set(ret, found.address + v6, HOST_IP_MAX);
+    struct host_port parts;
+    text_set(ret, parse_host_port(found.address, &parts) == 0 ? parts.host : ip, HOST_IP_MAX);
 }
 
 void address_current_ip(const struct host *h, const struct book *book, char ret[HOST_IP_MAX])
@@ -92,38 +95,76 @@ int address_choose_ip(struct host *h, const char *peer, struct why *why)
 }
 
 /* A daemon of this host keeps its port when the host's address changes. */
-static bool collides(const char *address, const char *other, bool same_host)
+static bool collides(const char *ip, unsigned port, const char *address, bool same_host)
 {
-    const char *port = strrchr(other, ':');
-    return same_host ? port && strcmp(port, strrchr(address, ':')) == 0
-                     : strcmp(address, other) == 0;
+    struct host_port other;
+    return parse_host_port(address, &other) == 0 && other.port == port &&
+           (same_host || strcmp(other.host, ip) == 0);
 }
 
-static bool is_in_book(const struct host *h, const struct book *book, const char *address)
+static bool uses_port(const struct host *h, const struct node *n, const char *ip, unsigned port)
 {
-    struct node n;
-    for (uint32_t i = 0; book_get(book, i, &n); i++) {
-        bool same_host = strcmp(n.host, h->name) == 0;
-        if (!(n.flags & NODE_REMOVED) && (collides(address, n.address, same_host) ||
-                                          collides(address, n.client_address, same_host)))
-            return true;
-    }
-    return false;
+    bool same_host = strcmp(n->host, h->name) == 0;
+    return !(n->flags & NODE_REMOVED) && (collides(ip, port, n->address, same_host) ||
+                                          collides(ip, port, n->client_address, same_host));
 }
 
-int address_choose_port(const struct host *h, const struct book *book, int first,
-                        char ret[ADDRESS_MAX_BYTES], struct why *why)
+static int choose_port(const struct host *h, const struct book *book, const struct node *self,
+                       unsigned first, char ret[ADDRESS_MAX_BYTES], struct why *why)
 {
     char ip[HOST_IP_MAX];
+    struct node n;
     int err = -EADDRINUSE;
     address_current_ip(h, book, ip);
-    for (int port = first; port < first + PORTS_TRIED && err == -EADDRINUSE; port++) {
-        join_address(ret, ip, port);
-        if (!is_in_book(h, book, ret))
+    first += h->local ? PORT_LOCAL_OFFSET : 0;
+    for (unsigned port = first; port < first + PORTS_TRIED && err == -EADDRINUSE; port++) {
+        bool is_used = uses_port(h, self, ip, port);
+        for (uint32_t i = 0; !is_used && book_get(book, i, &n); i++)
+            is_used = uses_port(h, &n, ip, port);
+        if (!is_used)
             err = try_bind(h->fixed_address ? ip : wildcard(strchr(ip, ':')), port);
         if (!err)
-            return port;
+            format_host_port(ret, ip, port);
     }
-    return because(why, "cannot find a free port on %s from %d on: %s", ip, first,
-                   error_text_listen(err));
+    return err ? because(why, "cannot find a free port on %s from %u on: %s", ip, first,
+                         error_text_listen(err))
+               : 0;
+}
+
+/* The lock keeps other commands from choosing the port until this command has ended. */
+static int choose_random_port(const char *ip, char ret[ADDRESS_MAX_BYTES], struct why *why)
+{
+    int err = -EADDRINUSE;
+    for (unsigned i = 0; i < PORTS_TRIED && err == -EADDRINUSE; i++) {
+        unsigned port = PORT_NBD + arc4random_uniform(PORTS_RANDOM);
+        int lock = process_lock("qbd-port-%u", port);
+        err = lock < 0 ? lock : try_bind(ip, port);
+        format_host_port(ret, ip, port);
+    }
+    return err ? because(why, "cannot listen on %s: %s", ip, error_text_listen(err)) : 0;
+}
+
+int address_complete(const struct host *h, const struct book *book, struct node *n, struct why *why)
+{
+    bool is_manager = n->role == ROLE_MANAGER, is_disk = n->role == ROLE_REPLICA;
+    struct host_port client;
+    int err = 0;
+    if (parse_host_port(n->client_address, &client) == 0 && client.port == 0)
+        err = choose_random_port(client.host, n->client_address, why);
+    else if (!is_disk && !n->client_address[0])
+        err = choose_port(h, book, n, is_manager ? PORT_API : PORT_NBD, n->client_address, why);
+    unsigned first = is_manager ? PORT_API : is_disk ? PORT_DISK : PORT_FRONTEND;
+    return err || n->address[0] ? err : choose_port(h, book, n, first, n->address, why);
+}
+
+bool address_is_taken(const char *address)
+{
+    struct host_port parts;
+    if (parse_host_port(address, &parts) < 0)
+        return false;
+    for (uint64_t until_ms = now_ms() + RELEASE_WAIT_MS;
+         try_bind(parts.host, parts.port) == -EADDRINUSE; sleep_ms(5))
+        if (now_ms() > until_ms)
+            return true;
+    return false;
 }

@@ -32,17 +32,23 @@ struct application {
 
 /* The caller closes the application after a failure too. The key is saved before it is used, so
  * that a host can prove that an interrupted join was its own. */
-static int application_open(struct application *a, const struct host *h, struct why *why)
+static int application_open_in(struct application *a, const struct host *h, const char *dir,
+                               struct why *why)
 {
-    *a = (struct application){.host = h, .dir = host_path(h, "tls"), .book = host_book(h)};
+    *a = (struct application){.host = h, .dir = host_path(h, "%s", dir), .book = host_book(h)};
     address_current_ip(h, a->book, a->ip);
-    a->key_is_new = access(host_path(h, "tls/client-key.pem").s, F_OK) < 0 && errno == ENOENT;
+    a->key_is_new = access(host_path(h, "%s/client-key.pem", dir).s, F_OK) < 0 && errno == ENOENT;
     a->key = a->key_is_new ? pki_new_key(why) : pki_read(a->dir.s, "client-key", why);
     if (!a->key || (a->key_is_new && (host_make_daemon_dir(h, a->dir.s, 0700, why) < 0 ||
                                       pki_write(a->dir.s, "client-key", a->key, why) < 0)))
         return -1;
     a->csr = pki_new_csr(a->key, why);
     return a->csr ? 0 : -1;
+}
+
+static int application_open(struct application *a, const struct host *h, struct why *why)
+{
+    return application_open_in(a, h, "tls", why);
 }
 
 static void application_close(struct application *a)
@@ -88,31 +94,58 @@ static int take_book(struct book *book, json_t *json, const char *dir, struct wh
     const char *wrong = book_merge_json(book, json);
     if (wrong)
         return because(why, "the manager has sent an invalid address book: %s", wrong);
-    return book_save(dir, book, why->text) < 0 ? -1 : 0;
+    return book_save(dir, book, why) < 0 ? -1 : 0;
 }
 
 static int note_recorded(const struct application *a, struct why *why)
 {
     json_t *json = json_pack("{s:I}", "generation", (json_int_t)book_settings(a->book).generation);
-    int err = json_file_save(a->dir.s, RECORDED_FILE, json, why->text);
+    int err = json_file_save(a->dir.s, RECORDED_FILE, json, why);
     json_decref(json);
     return err ? -1 : 0;
 }
 
 /* ---- a manager's host signs its own certificate ---- */
 
-static int sign_here(const struct application *a, int64_t life_s, struct why *why)
+static int sign(const struct application *a, const struct pki_request *r, struct why *why)
 {
     struct pki_authority authority = {0};
-    struct pki_request r = request_of(a);
-    r.seconds = life_s;
     int err = pki_authority_load(host_path(a->host, "ca").s, &authority, why);
-    if (!err && !host_has_joined(a->host))
+    if (!err && (a->host->local || !host_has_joined(a->host)))
         err = pki_write(a->dir.s, "ca-cert", authority.certificate, why);
-    char *certificate = err ? NULL : pki_sign(&authority, a->csr, &r, why);
+    char *certificate = err ? NULL : pki_sign(&authority, a->csr, r, why);
     err = certificate ? replace_certificate(a, certificate, why) : -1;
     pki_text_free(certificate);
     pki_authority_free(&authority);
+    return err;
+}
+
+static int sign_here(const struct application *a, int64_t life_s, struct why *why)
+{
+    struct pki_request r = request_of(a);
+    r.seconds = life_s;
+    return sign(a, &r, why);
+}
+
+static bool is_old(const struct pki_certificate *c)
+{
+    return 3 * (c->expires_s - time(NULL)) <= c->expires_s - c->issued_s;
+}
+
+int credentials_ensure(const struct host *h, const char *dir, const struct pki_request *r,
+                       struct why *why)
+{
+    struct application a;
+    struct pki_certificate c;
+    char *text = pki_read(host_path(h, "%s", dir).s, "client-cert", why);
+    bool is_good = text && pki_describe(text, &c, why) == 0 && !is_old(&c);
+    for (unsigned i = 0; is_good && i < r->n_hosts; i++)
+        is_good = pki_covers(text, r->host[i]);
+    pki_text_free(text);
+    if (is_good)
+        return 0;
+    int err = application_open_in(&a, h, dir, why) < 0 ? -1 : sign(&a, r, why);
+    application_close(&a);
     return err;
 }
 
@@ -252,9 +285,9 @@ int credentials_renew(const struct host *h, struct why *why)
 /* A catalog that was rebuilt lacks the host's key and rack until the host renews. */
 static bool is_recorded(const struct application *a)
 {
-    char why[NODE_WHY_MAX];
+    struct why why;
     json_t *json = NULL;
-    bool recorded = json_file_load(a->dir.s, RECORDED_FILE, &json, why) == 0 &&
+    bool recorded = json_file_load(a->dir.s, RECORDED_FILE, &json, &why) == 0 &&
                     (uint64_t)json_integer_value(json_object_get(json, "generation")) >=
                         book_settings(a->book).generation;
     json_decref(json);
@@ -284,7 +317,7 @@ static int renew_if_due(const struct application *a, int64_t *life_s, struct why
     if (err)
         return -1;
     *life_s = c.expires_s - c.issued_s;
-    bool due = moved || 3 * (c.expires_s - time(NULL)) <= *life_s;
+    bool due = moved || is_old(&c);
     if (!due && is_recorded(a))
         return host_is(h, "client") ? refresh_book(a, why) : 0;
     /* No manager can lead while the managers' certificates are expired. */

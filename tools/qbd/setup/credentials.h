@@ -9,6 +9,10 @@
 
 /* Creates the CA unless it exists, and signs the first host's certificate. */
 MUST_USE int credentials_found(const struct host *h, int64_t life_s, struct why *why);
+/* Signs a certificate with this host's CA, unless the one in ROOT/dir covers the request's hosts
+ * and is not due for renewal. */
+MUST_USE int credentials_ensure(const struct host *h, const char *dir, const struct pki_request *r,
+                                struct why *why);
 /* Saves the credentials and the address book that a token gives, and updates h->role. */
 MUST_USE int credentials_join(struct host *h, const struct join_token *t, struct why *why);
 /* Returns true if a manager accepts the host's present certificate. */

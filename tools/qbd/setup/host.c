@@ -135,12 +135,13 @@ static bool host_from_json(struct host *h, json_t *json)
 int host_load(struct host *h, struct why *why)
 {
     json_t *json = NULL;
-    int err = json_file_load(h->root, "host.json", &json, why->text);
+    int err = json_file_load(h->root, "host.json", &json, why);
     if (err == -ENOENT)
         return because(why,
                        "%s belongs to no cluster; run qbd cluster init or qbd cluster join first",
                        h->root);
-    bool is_loaded = !err && host_from_json(h, json);
+    bool is_loaded =
+        !err && h->local == !!json_object_get(json, "directory") && host_from_json(h, json);
     if (!err && !is_loaded)
         because(why,
                 "%s was not set up by qbd cluster init or join; for a local cluster, use qbd local",
@@ -156,7 +157,11 @@ int host_save(const struct host *h, struct why *why)
                              uuid_format(&h->cluster, id), "host", h->name, "role", h->role, "rack",
                              h->rack, "user", h->user, "address", h->ip, "fixed_address",
                              h->fixed_address, "systemd", h->systemd, "founding", h->founding);
-    int err = json_file_save(h->root, "host.json", json, why->text);
+    if (h->local && json_object_set_new(json, "directory", json_string(h->root)) < 0) {
+        json_decref(json);
+        return because(why, "the path %s is not valid UTF-8; use another --dir", h->root);
+    }
+    int err = json_file_save(h->root, "host.json", json, why);
     json_decref(json);
     return err ? -1 : 0;
 }
@@ -176,7 +181,7 @@ int host_each_node(const struct host *h, host_node_fn *fn, void *user, struct wh
                                : because(why, "cannot read %s/nodes: %s", h->root, strerror(errno));
     for (int i = 0; i < n; i++) {
         if (!err)
-            err = node_config_load(host_path(h, "nodes/%s", entries[i]->d_name).s, &c, why->text);
+            err = node_config_load(host_path(h, "nodes/%s", entries[i]->d_name).s, &c, why);
         if (!err)
             err = fn(user, &c, why);
         free(entries[i]);
@@ -187,14 +192,14 @@ int host_each_node(const struct host *h, host_node_fn *fn, void *user, struct wh
 
 struct book *host_book(const struct host *h)
 {
-    char why[NODE_WHY_MAX];
+    struct why why;
     struct book *book = book_new(&h->cluster);
     DIR *nodes = opendir(host_path(h, "nodes").s);
     /* A book holds only hints, so one that cannot be read is left out. */
-    (void)!book_load(h->root, book, why);
+    (void)!book_load(h->root, book, &why);
     for (const struct dirent *e; nodes && (e = readdir(nodes));)
         if (name_is_valid(e->d_name))
-            (void)!book_load(host_path(h, "nodes/%s", e->d_name).s, book, why);
+            (void)!book_load(host_path(h, "nodes/%s", e->d_name).s, book, &why);
     if (nodes)
         closedir(nodes);
     return book;

@@ -19,8 +19,17 @@
 /* The name of the process that renews the certificate. It has a directory in nodes/ as well. */
 #define HOST_RENEWER "renew"
 
+/* How this command starts daemons without systemd. Zero selects the defaults. */
+struct host_launch {
+    const char *bin_dir, *log_level;
+    bool no_polling;
+    uint32_t timeout_ms; /* The default is no limit: a replica may replay its log for minutes. */
+};
+
 struct host {
     char root[HOST_ROOT_MAX]; /* An absolute path. */
+    struct host_launch launch;
+    bool local; /* The root belongs to qbd local. host_load() refuses a root of the other kind. */
     /* The contents of host.json. */
     struct uuid cluster;
     char name[NAME_MAX_BYTES], rack[NAME_MAX_BYTES];

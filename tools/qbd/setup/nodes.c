@@ -26,7 +26,7 @@ static struct host_path staging_dir(const struct host *h, enum node_role role)
     return host_path(h, role == ROLE_REPLICA ? "new-disk" : "new-daemon");
 }
 
-static struct node_config new_config(const struct host *h, enum node_role role, const char *suffix)
+struct node_config nodes_new_config(const struct host *h, enum node_role role)
 {
     struct node_config c = {
         .cluster = h->cluster,
@@ -34,8 +34,14 @@ static struct node_config new_config(const struct host *h, enum node_role role, 
         .follow_address = !h->fixed_address,
         .tls = "../../tls"};
     random_uuid(&c.node.identity);
-    snprintf(c.node.name, sizeof c.node.name, "%.*s-%.8s", HOST_NAME_LEN_MAX, h->name, suffix);
     TEXT_SET(c.node.host, h->name);
+    return c;
+}
+
+static struct node_config new_config(const struct host *h, enum node_role role, const char *suffix)
+{
+    struct node_config c = nodes_new_config(h, role);
+    snprintf(c.node.name, sizeof c.node.name, "%.*s-%.8s", HOST_NAME_LEN_MAX, h->name, suffix);
     return c;
 }
 
@@ -44,22 +50,21 @@ static bool node_exists(const struct host *h, const struct node *n)
     return access(host_path(h, "nodes/%s", n->name).s, F_OK) == 0;
 }
 
-static int stage(const struct host *h, struct book *book, const struct node_config *c,
-                 struct why *why)
+static int stage(const struct host *h, const struct node_config *c, struct why *why)
 {
     struct host_path dir = staging_dir(h, c->node.role);
-    if (!node_only_forwards(&c->node))
-        book_publish(book, &c->node);
-    if (host_make_daemon_dir(h, dir.s, 0755, why) < 0 || book_save(dir.s, book, why->text) < 0 ||
-        node_config_save(dir.s, c, why->text) < 0)
+    if (host_make_daemon_dir(h, dir.s, 0755, why) < 0 || node_config_save(dir.s, c, why) < 0)
         return -1;
     return 0;
 }
 
-static int commit(const struct host *h, const struct node *n, struct why *why)
+static int commit(const struct host *h, struct book *book, const struct node *n, struct why *why)
 {
     struct host_path nodes = host_path(h, "nodes"), to = host_path(h, "nodes/%s", n->name);
-    if (host_make_dir(nodes.s, 0755, why) < 0)
+    if (!node_only_forwards(n))
+        book_publish(book, n);
+    if (book_save(staging_dir(h, n->role).s, book, why) < 0 ||
+        host_make_dir(nodes.s, 0755, why) < 0)
         return -1;
     int err = rename(staging_dir(h, n->role).s, to.s) < 0 ? -errno : file_sync_dir(nodes.s);
     if (!err)
@@ -67,14 +72,14 @@ static int commit(const struct host *h, const struct node *n, struct why *why)
     return err ? because(why, "cannot create %s: %s", to.s, strerror(-err)) : 0;
 }
 
-static int choose_ports(const struct host *h, struct book *book, struct node *n, struct why *why)
+int nodes_create_daemon(const struct host *h, struct book *book, struct node_config *c,
+                        struct why *why)
 {
-    bool manager = n->role == ROLE_MANAGER;
-    int port = address_choose_port(h, book, manager ? PORT_API : PORT_NBD, n->client_address, why);
-    if (port < 0 ||
-        address_choose_port(h, book, manager ? port + 1 : PORT_FRONTEND, n->address, why) < 0)
+    if (host_is(h, "client"))
+        c->follow_address = false;
+    else if (address_complete(h, book, &c->node, why) < 0)
         return -1;
-    return 0;
+    return stage(h, c, why) < 0 ? -1 : commit(h, book, &c->node, why);
 }
 
 static int add_daemon(const struct host *h, struct book *book, enum node_role role, struct why *why)
@@ -85,11 +90,7 @@ static int add_daemon(const struct host *h, struct book *book, enum node_role ro
     if (role == ROLE_FRONTEND)
         TEXT_SET(c.sockets, strcmp(h->root, HOST_DEFAULT_ROOT) == 0 ? HOST_DEFAULT_SOCKETS
                                                                     : "../../run/volumes");
-    if (host_is(h, "client"))
-        c.follow_address = false;
-    else if (choose_ports(h, book, &c.node, why) < 0)
-        return -1;
-    return stage(h, book, &c, why) < 0 ? -1 : commit(h, &c.node, why);
+    return nodes_create_daemon(h, book, &c, why);
 }
 
 int nodes_add_daemons(const struct host *h, struct why *why)
@@ -127,7 +128,7 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
     *d = (struct disk){.empty = true};
     if (host_resolve(path, &d->path, why) < 0 || host_each_node(h, match_path, d, why) < 0)
         return -1;
-    if (node_config_load(staging_dir(h, ROLE_REPLICA).s, &staged, why->text) == 0 &&
+    if (node_config_load(staging_dir(h, ROLE_REPLICA).s, &staged, why) == 0 &&
         strcmp(staged.data, d->path.s) == 0)
         d->interrupted = staged.node;
     DIR *dir = opendir(d->path.s);
@@ -193,7 +194,7 @@ int nodes_check_disks(const struct host *h, const struct new_disks *d, struct wh
     return err;
 }
 
-static int format(const struct host *h, const struct node_config *c, const struct new_disks *d,
+static int format(const struct host *h, const struct node_config *c, const struct disk_format *d,
                   struct why *why)
 {
     struct {
@@ -218,10 +219,11 @@ static int format(const struct host *h, const struct node_config *c, const struc
             argv[argc++] = sizes[i].text;
     }
     argv[argc] = NULL;
-    if (find_program(NULL, "qbd-replica", program, why) < 0 ||
+    if (find_program(h->launch.bin_dir, "qbd-replica", program, why) < 0 ||
         host_make_daemon_dir(h, c->data, 0700, why) < 0)
         return -1;
-    printf("Formatting %s as the disk %s. This can take a minute.\n", c->data, c->node.name);
+    if (!h->local)
+        printf("Formatting %s as the disk %s. This can take a minute.\n", c->data, c->node.name);
     outcome_flush_stdout();
     /* If an interrupted command has completed the format, the refusal names this identity. */
     return service_run(h, "qbd-replica format", argv, why) == 0 || strstr(why->text, identity) ? 0
@@ -242,13 +244,33 @@ static struct node_config new_disk_config(const struct host *h, const struct boo
     }
 }
 
-static int retire(const struct host *h, const struct node *n, struct why *why)
+int nodes_retire(const struct host *h, const struct node *n, struct why *why)
 {
     struct host_path dir = host_path(h, "nodes/%s", n->name), old = host_path(h, "old-%s", n->name);
-    if (service_stop(h, n, true, why) < 0)
+    if (service_stop_node(h, n, true, why) < 0)
         return -1;
-    int err = rename(dir.s, old.s) < 0 ? -errno : file_remove_tree(old.s);
+    int err = file_remove_tree(old.s);
+    if (!err)
+        err = rename(dir.s, old.s) < 0 ? -errno : file_remove_tree(old.s);
     return err ? because(why, "cannot remove %s: %s", dir.s, strerror(-err)) : 0;
+}
+
+int nodes_create_disk(const struct host *h, struct book *book, struct node_config *c,
+                      const char *dir, const struct disk_format *f, struct why *why)
+{
+    struct disk disk;
+    if (inspect(h, dir, &disk, why) < 0 || check_disk(h, book, &disk, false, why) < 0)
+        return -1;
+    TEXT_SET(c->data, disk.path.s);
+    c->threads = (uint32_t)f->shards;
+    if (disk.interrupted.name[0]) {
+        c->node.identity = disk.interrupted.identity;
+        TEXT_SET(c->node.name, disk.interrupted.name);
+    }
+    if (address_complete(h, book, &c->node, why) < 0 || stage(h, c, why) < 0 ||
+        format(h, c, f, why) < 0 || service_allow_data(h, c, why) < 0)
+        return -1;
+    return commit(h, book, &c->node, why);
 }
 
 static int add_disk(const struct host *h, struct book *book, struct new_disks *d, unsigned i,
@@ -261,20 +283,14 @@ static int add_disk(const struct host *h, struct book *book, struct new_disks *d
     if (disk.present.name[0] && !disk.empty)
         return 0;
     struct node_config c = new_disk_config(h, book);
-    TEXT_SET(c.data, disk.path.s);
-    c.threads = (uint32_t)d->shards;
-    if (disk.interrupted.name[0])
-        c.node = disk.interrupted;
-    if ((disk.present.name[0] && retire(h, &disk.present, why) < 0) ||
-        address_choose_port(h, book, PORT_DISK, c.node.address, why) < 0 ||
-        stage(h, book, &c, why) < 0 || format(h, &c, d, why) < 0 ||
-        service_allow_data(h, &c, why) < 0)
+    if ((disk.present.name[0] && nodes_retire(h, &disk.present, why) < 0) ||
+        nodes_create_disk(h, book, &c, d->dir[i], &d->format, why) < 0)
         return -1;
     d->node[i] = c.node;
     if (disk.present.name[0] && !host_node_is_removed(book, disk.present.name))
         printf("To restore the volumes of the old disk now, run: qbd rebuild --lost %s\n",
                disk.present.name);
-    return commit(h, &c.node, why);
+    return 0;
 }
 
 int nodes_add_disks(const struct host *h, struct new_disks *d, struct why *why)

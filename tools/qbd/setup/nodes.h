@@ -8,10 +8,15 @@
 
 #define NEW_DISKS_MAX 128
 
+/* 0 selects the default. */
+struct disk_format {
+    uint64_t wal_bytes, extent_bytes, capacity_bytes, shards;
+};
+
 struct new_disks {
     const char *dir[NEW_DISKS_MAX];
     unsigned n;
-    uint64_t wal_bytes, extent_bytes, capacity_bytes, shards; /* 0 selects the default. */
+    struct disk_format format;
     bool replace; /* An empty directory may replace a disk that the cluster still has. */
     struct node node[NEW_DISKS_MAX]; /* nodes_add_disks() sets them. */
 };
@@ -21,5 +26,17 @@ MUST_USE int nodes_check_disks(const struct host *h, const struct new_disks *d, 
 MUST_USE int nodes_add_disks(const struct host *h, struct new_disks *d, struct why *why);
 /* Creates the directories of the other processes that the host's role needs. */
 MUST_USE int nodes_add_daemons(const struct host *h, struct why *why);
+
+/* The single steps, for a caller that names its nodes itself. */
+
+/* Returns the configuration of a node with a new identity, and without a name or an address. */
+struct node_config nodes_new_config(const struct host *h, enum node_role role);
+/* These two functions complete *c, publish the node in the book, and create its state directory. */
+MUST_USE int nodes_create_daemon(const struct host *h, struct book *book, struct node_config *c,
+                                 struct why *why);
+MUST_USE int nodes_create_disk(const struct host *h, struct book *book, struct node_config *c,
+                               const char *dir, const struct disk_format *f, struct why *why);
+/* Stops a daemon for good, and removes its state directory. */
+MUST_USE int nodes_retire(const struct host *h, const struct node *n, struct why *why);
 
 #endif

@@ -69,7 +69,7 @@ static int restart_daemon(void *user, const struct node_config *c, struct why *w
     }
     printf("restarting %s\n", c->node.name);
     outcome_flush_stdout();
-    return service_restart(r->host, &c->node, why);
+    return service_restart_node(r->host, &c->node, why);
 }
 
 int restart_host(const struct host *h, bool force, struct why *why)

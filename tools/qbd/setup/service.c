@@ -13,7 +13,6 @@
 
 #include "base/util/text.h"
 #include "tools/qbd/attach/frontend.h"
-#include "tools/qbd/common/process.h"
 
 #define STOP_WAIT_MS 60000u
 #define READY_POLL_MS 50
@@ -82,7 +81,8 @@ int service_prepare(const struct host *h, struct why *why)
     char path[PATH_MAX];
     for (size_t i = 0; i < ARRAY_LEN(programs); i++)
         if ((programs[i].role == ROLE_FRONTEND || !host_is(h, "client")) &&
-            find_program(NULL, programs[i].name, path, why) < 0)
+            find_program(programs[i].role == ROLE_TOOL ? NULL : h->launch.bin_dir, programs[i].name,
+                         path, why) < 0)
             return -1;
     if (!h->systemd)
         return 0;
@@ -103,18 +103,16 @@ int service_prepare(const struct host *h, struct why *why)
 
 int service_allow_data(const struct host *h, const struct node_config *c, struct why *why)
 {
-    char dir[256], path[sizeof dir + 16], text[2 * PATH_MAX + 128];
+    char dir[256];
     if (!h->systemd)
         return 0;
     snprintf(dir, sizeof dir, "/etc/systemd/system/qbd-replica@%s.service.d", c->node.name);
-    snprintf(path, sizeof path, "%s/data.conf", dir);
-    snprintf(text, sizeof text,
-             "[Unit]\nRequiresMountsFor=\"%s\"\n\n[Service]\nReadWritePaths=\"%s\"\n", c->data,
-             c->data);
     if (host_make_dir(dir, 0755, why) < 0)
         return -1;
-    int err = file_replace(path, text);
-    return err ? because(why, "cannot write %s: %s", path, strerror(-err)) : 0;
+    int err = file_replace(dir, "data.conf", 0644,
+                           "[Unit]\nRequiresMountsFor=\"%s\"\n\n[Service]\nReadWritePaths=\"%s\"\n",
+                           c->data, c->data);
+    return err ? because(why, "cannot write %s/data.conf: %s", dir, strerror(-err)) : 0;
 }
 
 /* ---- without systemd ---- */
@@ -138,7 +136,6 @@ static int open_notify_socket(struct why *why)
     return -1;
 }
 
-/* There is no time limit, because a replica may replay its log for minutes. */
 static int spawn(const struct host *h, const char *name, const char *const *argv, struct why *why)
 {
     struct host_path log = host_path(h, "logs/%s.log", name),
@@ -155,9 +152,16 @@ static int spawn(const struct host *h, const char *name, const char *const *argv
     pid_t pid = process_start(&s, why);
     unsetenv("NOTIFY_SOCKET");
     int status, err = pid < 0 ? -1 : 0;
-    while (!err && poll(&ready, 1, READY_POLL_MS) <= 0)
-        if (process_reap(pid, 0, &status))
+    uint64_t until_ms = h->launch.timeout_ms ? now_ms() + h->launch.timeout_ms : UINT64_MAX;
+    while (!err && poll(&ready, 1, READY_POLL_MS) <= 0) {
+        if (process_reap(pid, 0, &status)) {
             err = process_explain_exit(name, status, log.s, log_start, why);
+        } else if (now_ms() > until_ms) {
+            because(why, "%s was started, but did not become ready within %u s", name,
+                    h->launch.timeout_ms / 1000);
+            err = process_quote_error(log.s, log_start, why);
+        }
+    }
     close(ready.fd);
     return err;
 }
@@ -173,7 +177,7 @@ static int start_process(const struct host *h, const struct node *n, struct why 
     const struct program *p = program_of(n);
     char path[PATH_MAX], options[PATH_MAX], *rest;
     struct host_path state = host_path(h, "nodes/%s", n->name);
-    if (find_program(NULL, p->name, path, why) < 0)
+    if (find_program(h->launch.bin_dir, p->name, path, why) < 0)
         return -1;
     if (n->role == ROLE_TOOL)
         return spawn(h, n->name,
@@ -181,6 +185,12 @@ static int start_process(const struct host *h, const struct node *n, struct why 
                      why);
     const char *argv[ARGUMENTS_MAX + 1] = {path, "--state", state.s, "--user", h->user};
     unsigned argc = h->user[0] ? 5 : 3;
+    if (h->launch.no_polling && n->role != ROLE_MANAGER)
+        argv[argc++] = "--no-polling";
+    if (h->launch.log_level) {
+        argv[argc++] = "--log-level";
+        argv[argc++] = h->launch.log_level;
+    }
     const char *variable = getenv(p->options_variable);
     TEXT_SET(options, variable ? variable : "");
     for (char *word = strtok_r(options, " ", &rest); word; word = strtok_r(NULL, " ", &rest)) {
@@ -192,13 +202,15 @@ static int start_process(const struct host *h, const struct node *n, struct why 
     return spawn(h, n->name, argv, why);
 }
 
-static int find_process(const struct host *h, const struct node *n, struct process *ret,
-                        struct why *why)
+int service_find_process(const struct host *h, const struct node *n, struct process *ret,
+                         struct why *why)
 {
     *ret = process_find(host_path(h, "run/%s.pid", n->name).s);
-    return ret->error
-               ? because(why, "cannot determine whether %s runs: %s", n->name, strerror(ret->error))
-               : 0;
+    return ret->error ? because(why,
+                                "cannot determine whether %s is running, because %s/run/%s.pid or "
+                                "/proc cannot be read: %s",
+                                n->name, h->root, n->name, strerror(ret->error))
+                      : 0;
 }
 
 static int stop_process(const struct host *h, const struct process *p, const char *name,
@@ -212,7 +224,10 @@ static int stop_process(const struct host *h, const struct process *p, const cha
         if (err && err != -ESRCH)
             return because(why, "cannot stop %s: %s", name, strerror(-err));
         if (process_wait_gone(p, STOP_WAIT_MS))
-            return 0;
+            return signals[i] == SIGKILL && h->local
+                       ? because(why, "%s did not stop within %u s and was killed", name,
+                                 STOP_WAIT_MS / 1000)
+                       : 0;
         if (frontend_is_resizing(socket_dir(h).s))
             return because(why,
                            "%s has not stopped, because the kernel is resizing a device whose "
@@ -224,33 +239,33 @@ static int stop_process(const struct host *h, const struct process *p, const cha
 
 /* ---- both ---- */
 
-int service_start(const struct host *h, const struct node *n, struct why *why)
+int service_start_node(const struct host *h, const struct node *n, struct why *why)
 {
     struct process p;
     if (n->role == ROLE_FRONTEND && host_make_daemon_dir(h, socket_dir(h).s, 0755, why) < 0)
         return -1;
     if (h->systemd)
         return systemctl(h, "enable", n, why) < 0 ? -1 : systemctl(h, "start", n, why);
-    if (find_process(h, n, &p, why) < 0)
+    if (service_find_process(h, n, &p, why) < 0)
         return -1;
     return p.state == PROCESS_GONE ? start_process(h, n, why) : 0;
 }
 
-int service_stop(const struct host *h, const struct node *n, bool for_good, struct why *why)
+int service_stop_node(const struct host *h, const struct node *n, bool for_good, struct why *why)
 {
     struct process p;
     if (h->systemd)
         return for_good && systemctl(h, "disable", n, why) < 0 ? -1 : systemctl(h, "stop", n, why);
-    if (find_process(h, n, &p, why) < 0)
+    if (service_find_process(h, n, &p, why) < 0)
         return -1;
     return p.state == PROCESS_GONE ? 0 : stop_process(h, &p, n->name, why);
 }
 
-int service_restart(const struct host *h, const struct node *n, struct why *why)
+int service_restart_node(const struct host *h, const struct node *n, struct why *why)
 {
     if (h->systemd)
         return systemctl(h, "restart", n, why);
-    return service_stop(h, n, false, why) < 0 ? -1 : service_start(h, n, why);
+    return service_stop_node(h, n, false, why) < 0 ? -1 : service_start_node(h, n, why);
 }
 
 int service_restart_agents(const struct host *h, struct why *why)
@@ -276,9 +291,9 @@ static int visit(void *user, const struct node_config *c, struct why *why)
     if (p->fn)
         p->failed = p->failed || (!removed && p->fn(p->user, c, why) < 0);
     else if (p->start && !removed)
-        p->failed |= service_start(p->host, &c->node, why) < 0;
+        p->failed |= service_start_node(p->host, &c->node, why) < 0;
     else
-        p->failed |= service_stop(p->host, &c->node, removed, why) < 0;
+        p->failed |= service_stop_node(p->host, &c->node, removed, why) < 0;
     return 0;
 }
 

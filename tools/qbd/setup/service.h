@@ -3,19 +3,23 @@
 #ifndef QBD_TOOLS_QBD_SETUP_SERVICE_H
 #define QBD_TOOLS_QBD_SETUP_SERVICE_H
 
+#include "tools/qbd/common/process.h"
 #include "tools/qbd/setup/host.h"
 
 /* Checks that the daemons can be started, and creates their user if the host uses systemd. */
 MUST_USE int service_prepare(const struct host *h, struct why *why);
 /* Lets the unit of a disk write to its data directory, and makes it wait for the mount. */
 MUST_USE int service_allow_data(const struct host *h, const struct node_config *c, struct why *why);
+/* Finds the process of a daemon without systemd. Fails if it cannot tell whether one exists. */
+MUST_USE int service_find_process(const struct host *h, const struct node *n, struct process *ret,
+                                  struct why *why);
 /* Starts a daemon unless it runs, and waits until it is ready. With systemd, it also enables it. */
-MUST_USE int service_start(const struct host *h, const struct node *n, struct why *why);
+MUST_USE int service_start_node(const struct host *h, const struct node *n, struct why *why);
 /* Stops a daemon. `for_good` also disables its unit. */
-MUST_USE int service_stop(const struct host *h, const struct node *n, bool for_good,
-                          struct why *why);
+MUST_USE int service_stop_node(const struct host *h, const struct node *n, bool for_good,
+                               struct why *why);
 /* Stops a daemon, starts it from the installed program, and waits until it is ready. */
-MUST_USE int service_restart(const struct host *h, const struct node *n, struct why *why);
+MUST_USE int service_restart_node(const struct host *h, const struct node *n, struct why *why);
 /* Restarts the running units of qbd attach. Their devices stay attached. */
 MUST_USE int service_restart_agents(const struct host *h, struct why *why);
 /* Calls fn for each process that should run, in the order of stopping, until a call fails. */

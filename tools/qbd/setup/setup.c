@@ -97,7 +97,7 @@ static int bring_up(const struct host *h, struct new_disks *disks, struct why *w
         nodes_add_disks(h, disks, why) < 0)
         return -1;
     struct book *book = host_book(h);
-    int err = book_save(h->root, book, why->text);
+    int err = book_save(h->root, book, why);
     book_free(book);
     return err ? -1 : service_start_all(h, why);
 }
@@ -209,7 +209,7 @@ int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
         return -1;
     int err = nodes_add_disks(h, disks, why);
     for (unsigned i = 0; i < disks->n && !err; i++)
-        err = service_start(h, &disks->node[i], why);
+        err = service_start_node(h, &disks->node[i], why);
     if (err)
         return why_append(why, REPEAT);
     if (wait_for_disks(h, disks, why) < 0)
@@ -249,7 +249,7 @@ int setup_promote(struct host *h, struct why *why)
                        "if the host of one is lost, run qbd host remove first",
                        h->name);
     /* The renewer reads the host's role only when it starts. */
-    if (bring_up(h, &none, why) < 0 || service_restart(h, &renewer, why) < 0)
+    if (bring_up(h, &none, why) < 0 || service_restart_node(h, &renewer, why) < 0)
         return why_append(why, REPEAT);
     printf("%s runs a manager.\n", h->name);
     return 0;

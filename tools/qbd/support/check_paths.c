@@ -97,7 +97,7 @@ static int speak_http(struct attempt *a, struct stream *s, uint64_t until_ms)
     char reply[PROBE_BYTES + 1] = "";
     size_t head = strlen("HTTP/1.1") + strlen(ok);
     time_t asked = time(NULL);
-    int err = a->route_mtu && stream_has_tls() ? stream_secure(s, until_ms, NULL, &a->why) : 0;
+    int err = stream_secure(s, until_ms, NULL, &a->why);
     if (!err)
         err = stream_send(s, request, strlen(request), until_ms, &a->why);
     if (!err)

@@ -94,10 +94,9 @@ static void add_paths(struct doctor *d)
 {
     struct node n;
     struct why why;
-    if (d->cluster.tls[0])
-        add_check(d, "certificates", check_credentials, "");
+    add_check(d, "certificates", check_credentials, "");
     /* Without credentials, every path would fail for the reason that the check above reports. */
-    if (d->cluster.tls[0] && stream_load_tls(&why) < 0) {
+    if (stream_load_tls(&why) < 0) {
         because(&why, "the paths to the daemons were not checked");
         note(d, (struct topic){"path", ""}, LEVEL_WARNING,
              "Solve the problem with the certificates.", &why);
