@@ -16,8 +16,7 @@
 #define ARENA_BYTES (UINT64_C(1) << 30)
 
 struct daemon {
-    const char *state, *user;
-    enum log_level log_level;
+    struct daemon_options common;
     struct manager_timing timing;
     struct reactor *reactor;
     struct daemon_node node;
@@ -30,13 +29,9 @@ struct daemon {
     bool stopping;
 };
 
-enum { OPT_STATE = 256, OPT_LOG, OPT_USER, OPT_POLL, OPT_REOPEN };
+enum { OPT_POLL = 256, OPT_REOPEN };
 
 static const struct argp_option options[] = {
-    {"state", OPT_STATE, "DIR", 0, DAEMON_STATE_HELP, 0},
-    {"log-level", OPT_LOG, "LEVEL", 0,
-     "Set the log level: error, warning, info or debug (default: info)", 0},
-    {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"poll-interval", OPT_POLL, "TIME", 0, "Ask each disk for its changes this often (default: 1s)",
      0},
     {"reopen-after", OPT_REOPEN, "TIME", 0,
@@ -56,15 +51,6 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 {
     struct daemon *d = state->input;
     switch (key) {
-    case OPT_STATE:
-        d->state = arg;
-        return 0;
-    case OPT_LOG:
-        daemon_take_log_level(state, arg, &d->log_level);
-        return 0;
-    case OPT_USER:
-        d->user = arg;
-        return 0;
     case OPT_POLL:
         take_duration(state, arg, &d->timing.poll_ns);
         return 0;
@@ -75,7 +61,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         argp_error(state, "unexpected argument '%s'", arg);
         return 0;
     case ARGP_KEY_END:
-        if (!d->state)
+        if (!d->common.state)
             argp_error(state, "--state is required");
         return 0;
     default:
@@ -120,7 +106,7 @@ static void load_authority(struct daemon *d)
     char dir[PATH_MAX + 16];
     struct why why;
     struct pki_certificate own = {0};
-    snprintf(dir, sizeof dir, "%.*s/../../ca", PATH_MAX, d->state);
+    snprintf(dir, sizeof dir, "%.*s/../../ca", PATH_MAX, d->common.state);
     char *text = pki_read(d->node.config.tls, "server-cert", &why);
     if (!text || pki_describe(text, &own, &why) < 0 ||
         pki_authority_load(dir, &d->join.authority, &why) < 0)
@@ -135,14 +121,14 @@ static int open_servers(struct daemon *d, struct why *why)
     struct http_options o = {.manager = d->manager,
                              .book = d->node.book,
                              .address = d->node.client_listen,
-                             .state_dir = d->state,
+                             .state_dir = d->common.state,
                              .tls_dir = d->node.config.tls};
     if (http_server_open(d->reactor, &o, &d->http, why) < 0)
         return -1;
     if (!d->node.config.loopback_page)
         return 0;
     o.address = NULL;
-    o.loopback_fd = page_listen(d->state, d->loopback_page, why);
+    o.loopback_fd = page_listen(d->common.state, d->loopback_page, why);
     if (o.loopback_fd >= 0)
         return http_server_open(d->reactor, &o, &d->loopback, why);
     log_warning("%s; this manager serves no web page until it is restarted", why->text);
@@ -162,7 +148,7 @@ static int start(struct daemon *d, struct why *why)
     if (err)
         return because(why, "cannot set up signal handling: %s", error_text(err));
     char root[PATH_MAX + 8];
-    snprintf(root, sizeof root, "%.*s/../..", PATH_MAX, d->state);
+    snprintf(root, sizeof root, "%.*s/../..", PATH_MAX, d->common.state);
     process_launcher_init(&d->launcher, root);
     struct manager_options mo = {.book = n->book,
                                  .tls = n->tls.tls,
@@ -209,13 +195,14 @@ static int run(struct daemon *d)
 
 int main(int argc, char **argv)
 {
-    static struct daemon d = {.log_level = LOG_INFO};
-    daemon_arguments(&argp, argc, argv, &d);
-    log_open("qbd-manager", d.log_level);
+    static struct daemon d;
+    daemon_arguments(&argp, argc, argv, &d, &d.common);
+    log_open("qbd-manager", d.common.log_level);
     daemon_prepare();
-    if (daemon_become(d.user) < 0 || daemon_node_open(&d.node, d.state, ROLE_MANAGER) < 0)
+    if (daemon_become(d.common.user) < 0 ||
+        daemon_node_open(&d.node, d.common.state, ROLE_MANAGER) < 0)
         return 1;
-    log_open(d.node.config.node.name, d.log_level);
+    log_open(d.node.config.node.name, d.common.log_level);
     signal(SIGPIPE, SIG_IGN);
     return log_start_writer() < 0 ? 1 : run(&d);
 }

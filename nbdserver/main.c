@@ -34,10 +34,9 @@
 #define RESIZE_POLL_NS (200 * NS_PER_MS)
 
 struct frontend_arguments {
-    const char *state, *user;
     const char *listen[SERVICE_LISTENERS_MAX - 1];
     unsigned n_listen;
-    enum log_level log_level;
+    struct daemon_options common;
     unsigned threads;
     bool no_polling;
     uint64_t payload_limit, fail_after_ms;
@@ -60,25 +59,18 @@ struct frontend {
 };
 
 enum {
-    OPT_STATE = 256,
-    OPT_LOG,
-    OPT_NO_POLLING,
+    OPT_NO_POLLING = 256,
     OPT_PAYLOAD,
     OPT_FAIL,
     OPT_THREADS,
     OPT_TLS,
     OPT_CERTIFICATES,
     OPT_PSK,
-    OPT_ANY_CLIENT,
-    OPT_USER
+    OPT_ANY_CLIENT
 };
 
 static const struct argp_option options[] = {
-    {"state", OPT_STATE, "DIR", 0, DAEMON_STATE_HELP " (required)", 0},
     {"listen", 'l', "ADDR", 0, "Also accept NBD clients on unix:PATH or HOST:PORT (repeatable)", 0},
-    {"log-level", OPT_LOG, "LEVEL", 0,
-     "Set the log level: error, warning, info or debug (default: info)", 0},
-    {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"no-polling", OPT_NO_POLLING, NULL, 0, DAEMON_NO_POLLING_HELP, 0},
     {"threads", OPT_THREADS, "N", 0,
      "Spread the volumes over N threads (default: as in the state directory, or 1)", 0},
@@ -102,18 +94,6 @@ static const struct argp_option options[] = {
     {0},
 };
 
-static uint64_t parse_number(struct argp_state *state, const char *option, const char *arg,
-                             uint64_t max)
-{
-    char *end;
-    errno = 0;
-    unsigned long long n = strtoull(arg, &end, 10);
-    if (errno || end == arg || *end || n > max || arg[0] == '-')
-        argp_error(state, "%s must be a number from 0 to %llu, not '%s'", option,
-                   (unsigned long long)max, arg);
-    return n;
-}
-
 static void take_tls_mode(struct frontend_arguments *a, const char *arg, struct argp_state *state)
 {
     a->tls_said = true;
@@ -127,27 +107,16 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 {
     struct frontend_arguments *a = state->input;
     switch (key) {
-    case OPT_STATE:
-        a->state = arg;
-        return 0;
     case 'l':
         if (a->n_listen == ARRAY_LEN(a->listen))
             argp_error(state, "--listen can be given at most %zu times", ARRAY_LEN(a->listen));
         a->listen[a->n_listen++] = arg;
         return 0;
-    case OPT_USER:
-        a->user = arg;
-        return 0;
-    case OPT_LOG:
-        daemon_take_log_level(state, arg, &a->log_level);
-        return 0;
     case OPT_NO_POLLING:
         a->no_polling = true;
         return 0;
     case OPT_THREADS:
-        a->threads = (unsigned)parse_number(state, "--threads", arg, REACTORS_MAX);
-        if (a->threads == 0)
-            argp_error(state, "--threads must be at least 1");
+        a->threads = (unsigned)daemon_take_number(state, "--threads", arg, 1, REACTORS_MAX);
         return 0;
     case OPT_PAYLOAD:
         if (parse_size(arg, &a->payload_limit) < 0 || a->payload_limit < PAYLOAD_LIMIT_MIN)
@@ -155,7 +124,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
                        (unsigned long long)PAYLOAD_LIMIT_MIN >> 20, arg);
         return 0;
     case OPT_FAIL:
-        a->fail_after_ms = parse_number(state, "--fail-after", arg, UINT32_MAX);
+        a->fail_after_ms = daemon_take_number(state, "--fail-after", arg, 0, UINT32_MAX);
         return 0;
     case OPT_TLS:
         take_tls_mode(a, arg, state);
@@ -170,7 +139,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         a->any_client = true;
         return 0;
     case ARGP_KEY_END:
-        if (!a->state)
+        if (!a->common.state)
             argp_error(state, "--state is required");
         if (!a->tls && (a->certificates || a->psk || a->any_client))
             argp_error(state, "--tls-certificates, --tls-psk and --tls-any-client need --tls on or "
@@ -193,7 +162,7 @@ static const struct argp argp = {
 static int open_client_tls(struct frontend *f)
 {
     const struct frontend_arguments *a = f->arguments;
-    char why[TLS_WHY_MAX];
+    struct why why;
     struct tls_options o = {
         .certificates = a->certificates, .psk_file = a->psk, .any_client = a->any_client};
     if (!a->tls)
@@ -202,9 +171,9 @@ static int open_client_tls(struct frontend *f)
     if (f->client_tls_is_cluster)
         o.certificates = f->node.config.tls;
     f->client_tls.what = "the NBD listener's";
-    int err = tls_new(&o, &f->client_tls.tls, why);
+    int err = tls_new(&o, &f->client_tls.tls, &why);
     if (err)
-        log_error("%s", why);
+        log_error("%s", why.text);
     return err;
 }
 
@@ -230,10 +199,10 @@ static int frontend_load(struct frontend *f, struct frontend_arguments *a)
 {
     const struct node_config *c = &f->node.config;
     f->arguments = a;
-    int err = daemon_node_open(&f->node, a->state, ROLE_FRONTEND);
+    int err = daemon_node_open(&f->node, a->common.state, ROLE_FRONTEND);
     if (err)
         return err;
-    log_open(c->node.name, a->log_level);
+    log_open(c->node.name, a->common.log_level);
     f->node.on_renewed = on_renewed;
     f->n = a->threads ? a->threads : (unsigned)min_u64(max_u64(c->threads, 1), REACTORS_MAX);
     f->only_forwards = node_only_forwards(&c->node);
@@ -364,7 +333,8 @@ static int run(struct frontend_arguments *a)
     static struct frontend frontend; /* Helper threads may use it until the process exits. */
     const char *why;
     daemon_prepare();
-    if (daemon_become(a->user) < 0 || frontend_load(&frontend, a) < 0 || log_start_writer() < 0)
+    if (daemon_become(a->common.user) < 0 || frontend_load(&frontend, a) < 0 ||
+        log_start_writer() < 0)
         return 1;
     struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend),
                               .polling = !a->no_polling};
@@ -389,7 +359,7 @@ static int run(struct frontend_arguments *a)
         return 1;
     }
     struct why problem;
-    if (book_save(a->state, frontend.node.book, &problem) < 0)
+    if (book_save(a->common.state, frontend.node.book, &problem) < 0)
         log_warning("%s", problem.text);
     log_info("stopped");
     return 0;
@@ -400,8 +370,8 @@ int main(int argc, char **argv)
     /* An open volume has large arrays that stay mostly untouched. With glibc's adaptive threshold,
      * they would come from the heap once a volume was freed, and would then be resident. */
     mallopt(M_MMAP_THRESHOLD, 512 << 10);
-    struct frontend_arguments a = {.log_level = LOG_INFO, .payload_limit = PAYLOAD_LIMIT_DEFAULT};
-    daemon_arguments(&argp, argc, argv, &a);
-    log_open("qbd-nbdserver", a.log_level);
+    struct frontend_arguments a = {.payload_limit = PAYLOAD_LIMIT_DEFAULT};
+    daemon_arguments(&argp, argc, argv, &a, &a.common);
+    log_open("qbd-nbdserver", a.common.log_level);
     return run(&a);
 }

@@ -28,25 +28,22 @@
 
 struct arguments {
     bool format;
-    const char *dir, *name, *state;
+    const char *dir, *name;
     struct uuid cluster, identity;
     bool have_cluster, have_identity, direct_reads, keep_space, no_polling;
     struct datadir_geometry geometry;
     unsigned threads;
     uint64_t memory_bytes, overlay_bytes, map_cache_bytes, scrub_bytes_per_s;
     struct dev_slowness wal_slowness; /* for tests */
-    enum log_level log_level;
-    const char *user;
+    struct daemon_options common;
 };
 
 enum {
     OPT_CLUSTER = 256,
-    OPT_STATE,
     OPT_IDENTITY,
     OPT_WAL,
     OPT_EXTENT,
     OPT_CAPACITY,
-    OPT_LOG,
     OPT_MEMORY,
     OPT_OVERLAY,
     OPT_MAP_CACHE,
@@ -56,15 +53,10 @@ enum {
     OPT_INJECT,
     OPT_THREADS,
     OPT_NO_POLLING,
-    OPT_SHARDS,
-    OPT_USER
+    OPT_SHARDS
 };
 
 static const struct argp_option options[] = {
-    {"state", OPT_STATE, "DIR", 0, DAEMON_STATE_HELP, 0},
-    {"log-level", OPT_LOG, "LEVEL", 0,
-     "Set the log level: error, warning, info or debug (default: info)", 0},
-    {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"overlay", OPT_OVERLAY, "SIZE", 0,
      "Keep up to SIZE bytes of applied writes in memory until a checkpoint (default: 256M)", 0},
     {"map-cache", OPT_MAP_CACHE, "SIZE", 0,
@@ -120,17 +112,6 @@ static void take_size(struct argp_state *state, const char *name, const char *ar
         argp_error(state, "%s: '%s' is not a size (use 64M, 1G, ...)", name, arg);
 }
 
-static unsigned parse_count(struct argp_state *state, const char *name, const char *arg,
-                            unsigned max)
-{
-    char *end;
-    errno = 0;
-    unsigned long n = strtoul(arg, &end, 10);
-    if (errno || arg[0] < '0' || arg[0] > '9' || *end || n < 1 || n > max)
-        argp_error(state, "%s: '%s' is not a number from 1 to %u", name, arg, max);
-    return (unsigned)n;
-}
-
 static void parse_fault(struct argp_state *state, const char *arg, struct dev_slowness *ret)
 {
     static const struct {
@@ -165,16 +146,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         a->dir = arg;
         return 0;
     case 'n':
-        daemon_take_name(state, "--name", arg, &a->name);
-        return 0;
-    case OPT_STATE:
-        a->state = arg;
-        return 0;
-    case OPT_USER:
-        a->user = arg;
-        return 0;
-    case OPT_LOG:
-        daemon_take_log_level(state, arg, &a->log_level);
+        if (!name_is_valid(arg))
+            argp_error(state, "--name: '%s' is not a valid name; " NAME_RULE, arg);
+        a->name = arg;
         return 0;
     case OPT_CLUSTER:
     case OPT_IDENTITY: {
@@ -197,10 +171,10 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         a->no_polling = true;
         return 0;
     case OPT_THREADS:
-        a->threads = parse_count(state, "--threads", arg, REACTORS_MAX);
+        a->threads = (unsigned)daemon_take_number(state, "--threads", arg, 1, REACTORS_MAX);
         return 0;
     case OPT_SHARDS:
-        a->geometry.shards = parse_count(state, "--shards", arg, SHARDS_MAX);
+        a->geometry.shards = (unsigned)daemon_take_number(state, "--shards", arg, 1, SHARDS_MAX);
         return 0;
     case OPT_MEMORY:
         take_size(state, "--memory", arg, &a->memory_bytes);
@@ -236,7 +210,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
             argp_error(state, "--dir and --name are required for format");
         if (a->format && !a->have_cluster)
             argp_error(state, "--cluster is required for format");
-        if (!a->format && !a->state)
+        if (!a->format && !a->common.state)
             argp_error(state, "--state is required");
         if (!a->format && (a->dir || a->name))
             argp_error(state,
@@ -602,13 +576,13 @@ static int run_daemon(struct arguments *a, char **argv)
 {
     static struct daemon d; /* too large for the stack */
     d.arguments = a;
-    if (daemon_node_open(&d.node, a->state, ROLE_REPLICA) < 0)
+    if (daemon_node_open(&d.node, a->common.state, ROLE_REPLICA) < 0)
         return 1;
     a->dir = d.node.config.data;
     a->name = d.node.config.node.name;
     if (a->threads == 0)
         a->threads = (unsigned)max_u64(d.node.config.threads, 1);
-    log_open(a->name, a->log_level);
+    log_open(a->name, a->common.log_level);
     if (log_start_writer() < 0 || make_threads(&d) < 0 || open_data(&d) < 0 || serve(&d) < 0)
         return 1;
     daemon_finish_setup(d.reactor[0], d.n);
@@ -659,17 +633,16 @@ static int run_format(struct arguments *a)
 int main(int argc, char **argv)
 {
     struct arguments a = {
-        .log_level = LOG_INFO,
         .geometry = {.wal_bytes = 1ull << 30},
         .memory_bytes = 2ull << 30,
         .overlay_bytes = 256ull << 20,
         .map_cache_bytes = 512ull << 20,
         .scrub_bytes_per_s = 8ull << 20,
     };
-    daemon_arguments(&argp, argc, argv, &a);
-    log_open(a.name ? a.name : "qbd-replica", a.log_level);
+    daemon_arguments(&argp, argc, argv, &a, &a.common);
+    log_open(a.name ? a.name : "qbd-replica", a.common.log_level);
     daemon_prepare();
-    if (daemon_become(a.user) < 0)
+    if (daemon_become(a.common.user) < 0)
         return 1;
     if (a.format)
         return run_format(&a);

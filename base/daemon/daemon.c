@@ -26,39 +26,74 @@
 #define PR_SET_IO_FLUSHER 57
 #endif
 
-void daemon_arguments(const struct argp *argp, int argc, char **argv, void *input)
+bool daemon_parse_log_level(const char *text, enum log_level *ret)
 {
-    argp_err_exit_status = 2;
-    argp_program_version = version_text();
-    argp_parse(argp, argc, argv, 0, NULL, input);
-}
-
-void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret)
-{
-    static const struct {
-        const char *name;
-        enum log_level level;
-    } levels[] = {
-        {"error", LOG_ERROR}, {"warning", LOG_WARNING}, {"info", LOG_INFO}, {"debug", LOG_DEBUG}};
-    for (unsigned i = 0; i < ARRAY_LEN(levels); i++) {
-        if (strcmp(arg, levels[i].name) == 0) {
-            *ret = levels[i].level;
-            return;
+    static const char *const names[] = {[LOG_ERROR] = "error",
+                                        [LOG_WARNING] = "warning",
+                                        [LOG_INFO] = "info",
+                                        [LOG_DEBUG] = "debug"};
+    for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
+        if (names[i] && strcmp(text, names[i]) == 0) {
+            *ret = (enum log_level)i;
+            return true;
         }
     }
-    argp_error(state, "--log-level: '%s' is not valid; expected error, warning, info or debug",
-               arg);
+    return false;
 }
 
-void daemon_take_name(struct argp_state *state, const char *option, const char *arg,
-                      const char **ret)
+enum { OPT_STATE = 0x7000, OPT_LOG, OPT_USER };
+
+static const struct argp_option options[] = {
+    {"state", OPT_STATE, "DIR", 0, "The state directory that qbd cluster join or qbd local created",
+     0},
+    {"log-level", OPT_LOG, "LEVEL", 0,
+     "Set the log level: error, warning, info or debug (default: info)", 0},
+    {"user", OPT_USER, "NAME", 0,
+     "Switch from root to this user before opening any file (default: keep the current user)", 0},
+    {0},
+};
+
+struct parser_inputs {
+    struct daemon_options *common;
+    void *own;
+};
+
+static error_t parse(int key, char *arg, struct argp_state *state)
 {
-    if (!name_is_valid(arg))
-        argp_error(state,
-                   "%s: '%s' is not a valid name; use 1 to %d letters, digits, '-', '_' and '.', "
-                   "and do not begin with '-' or '.'",
-                   option, arg, NAME_MAX_BYTES - 1);
-    *ret = arg;
+    struct parser_inputs *in = state->input;
+    if (key == ARGP_KEY_INIT)
+        state->child_inputs[0] = in->own;
+    else if (key == OPT_STATE)
+        in->common->state = arg;
+    else if (key == OPT_USER)
+        in->common->user = arg;
+    else if (key != OPT_LOG)
+        return ARGP_ERR_UNKNOWN;
+    else if (!daemon_parse_log_level(arg, &in->common->log_level))
+        argp_error(state, "--log-level: '%s' is not valid; expected error, warning, info or debug",
+                   arg);
+    return 0;
+}
+
+void daemon_arguments(const struct argp *own, int argc, char **argv, void *input,
+                      struct daemon_options *ret)
+{
+    const struct argp_child children[] = {{.argp = own}, {0}};
+    const struct argp argp = {.options = options, .parser = parse, .children = children};
+    *ret = (struct daemon_options){.log_level = LOG_INFO};
+    argp_err_exit_status = 2;
+    argp_program_version = version_text();
+    argp_parse(&argp, argc, argv, 0, NULL, &(struct parser_inputs){ret, input});
+}
+
+uint64_t daemon_take_number(struct argp_state *state, const char *option, const char *arg,
+                            uint64_t min, uint64_t max)
+{
+    uint64_t n = min;
+    if (parse_decimal(arg, min, max, &n) < 0)
+        argp_error(state, "%s: '%s' is not a number from %llu to %llu", option, arg,
+                   (unsigned long long)min, (unsigned long long)max);
+    return n;
 }
 
 #define DAY_NS (86400 * NS_PER_S)
@@ -90,7 +125,7 @@ void daemon_tls_watch(struct daemon_tls *d, struct reactor *r)
 static void read_credentials(void *arg)
 {
     struct daemon_tls *d = arg;
-    d->reload_err = tls_reload(d->tls, d->reload_why);
+    d->reload_err = tls_reload(d->tls, &d->reload_why);
 }
 
 static void on_credentials_read(void *arg)
@@ -100,7 +135,7 @@ static void on_credentials_read(void *arg)
     if (d->reload_err) {
         log_error("cannot reload %s TLS credentials: %s; the old credentials stay in use; correct "
                   "the files and send SIGHUP again",
-                  d->what, d->reload_why);
+                  d->what, d->reload_why.text);
     } else {
         log_info("reloaded %s TLS credentials; new connections use them", d->what);
         on_day(&d->timer);

@@ -9,12 +9,19 @@
 #include "base/util/log.h"
 #include "base/tls/tls.h"
 
-/* These functions parse the command line, including --version and the options that all daemons
- * have. On an invalid argument, they print a message and exit with status 2. */
-void daemon_arguments(const struct argp *argp, int argc, char **argv, void *input);
-void daemon_take_log_level(struct argp_state *state, const char *arg, enum log_level *ret);
-void daemon_take_name(struct argp_state *state, const char *option, const char *arg,
-                      const char **ret);
+/* The options that all daemons have. */
+struct daemon_options {
+    const char *state, *user; /* NULL unless they are given. */
+    enum log_level log_level;
+};
+/* Parses the command line, including --version. `own` has the daemon's other options, and its
+ * parser gets `input`. On an invalid argument, it prints a message and exits with status 2. */
+void daemon_arguments(const struct argp *own, int argc, char **argv, void *input,
+                      struct daemon_options *ret);
+uint64_t daemon_take_number(struct argp_state *state, const char *option, const char *arg,
+                            uint64_t min, uint64_t max);
+/* Returns false unless the text is a value of --log-level. */
+MUST_USE bool daemon_parse_log_level(const char *text, enum log_level *ret);
 #define DAEMON_NO_POLLING_HELP                                                                  \
     "Always sleep between requests instead of polling briefly. This saves CPU time and raises " \
     "the latency at low queue depths"
@@ -28,7 +35,7 @@ struct daemon_tls {
     struct timer timer;
     bool reloading, reload_again; /* a thread reads the files; another SIGHUP came meanwhile */
     int reload_err;               /* the thread's result, with its reason */
-    char reload_why[TLS_WHY_MAX];
+    struct why reload_why;
 };
 void daemon_tls_watch(struct daemon_tls *d, struct reactor *r);
 /* Handles SIGHUP: reloads the files in another thread and logs the outcome. Call it in r's loop. */
@@ -44,8 +51,6 @@ void daemon_prepare(void);
 /* Drops root privileges permanently and switches to `user`. Does nothing if user is NULL. Call it
  * after daemon_prepare() and before opening anything. Returns 0, or -errno after logging it. */
 MUST_USE int daemon_become(const char *user);
-#define DAEMON_USER_HELP \
-    "Switch from root to this user before opening any file (default: keep the current user)"
 /* Locks the process's memory, to avoid the same deadlock as daemon_prepare(). Call it when the
  * setup is complete. Returns 0, or -errno if the memory is not locked. */
 int daemon_lock_memory(void);

@@ -147,18 +147,18 @@ static int load_config(struct daemon_node *n, enum node_role role)
 
 static int load_credentials(struct daemon_node *n)
 {
-    char why[TLS_WHY_MAX];
+    struct why why;
     struct tls_options options = {.certificates = n->config.tls,
                                   .cluster = true,
                                   .connects_alone = node_only_forwards(&n->config.node)};
     n->tls.what = "the cluster's";
     credentials_have_changed(n->watch);
-    int err = tls_new(&options, &n->tls.tls, why);
+    int err = tls_new(&options, &n->tls.tls, &why);
     if (err == -EACCES)
-        log_error("%s; make %s readable for the user that runs %s", why, n->config.tls,
+        log_error("%s; make %s readable for the user that runs %s", why.text, n->config.tls,
                   n->config.node.name);
     else if (err)
-        log_error("%s; %s needs this host's credentials (see docs/guide/tls.md)", why,
+        log_error("%s; %s needs this host's credentials (see docs/guide/tls.md)", why.text,
                   n->config.node.name);
     return err;
 }

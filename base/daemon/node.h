@@ -10,8 +10,6 @@
 #include "base/daemon/daemon.h"
 #include "base/daemon/node_dir.h"
 
-#define DAEMON_STATE_HELP "The state directory that qbd cluster join or qbd local created"
-
 struct daemon_node {
     const char *dir;
     struct node_config config;

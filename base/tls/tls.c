@@ -118,7 +118,7 @@ static bool has_psk(const struct psk_list *l, const char *name)
     return false;
 }
 
-static int read_keys(const char *path, struct psk_list **ret, char why[TLS_WHY_MAX])
+static int read_keys(const char *path, struct psk_list **ret, struct why *why)
 {
     char line[TLS_PSK_NAME_MAX + 2 * PSK_KEY_MAX + 4];
     struct psk_list *l = NULL;
@@ -128,7 +128,7 @@ static int read_keys(const char *path, struct psk_list **ret, char why[TLS_WHY_M
     FILE *f = fopen(path, "re");
     if (!f) {
         err = -errno;
-        snprintf(why, TLS_WHY_MAX, "%s: %s", path, strerror(-err));
+        because(why, "%s: %s", path, strerror(-err));
         return err;
     }
     while (!err && fgets(line, sizeof line, f)) {
@@ -138,15 +138,15 @@ static int read_keys(const char *path, struct psk_list **ret, char why[TLS_WHY_M
         if (line[0] == '#' || line[strspn(line, "\r\n")] == 0)
             continue;
         if (!parse_psk(line, &p) || number >= PSK_FILE_MAX)
-            snprintf(why, TLS_WHY_MAX,
-                     "%s:%u: invalid key; expected NAME:HEX with at most %d key bytes, as psktool "
-                     "writes it",
-                     path, number, PSK_KEY_MAX);
+            because(why,
+                    "%s:%u: invalid key; expected NAME:HEX with at most %d key bytes, as psktool "
+                    "writes it",
+                    path, number, PSK_KEY_MAX);
         else if (has_psk(l, p.name))
-            snprintf(why, TLS_WHY_MAX, "%s:%u: duplicate key %s; remove one of the two lines", path,
-                     number, p.name);
+            because(why, "%s:%u: duplicate key %s; remove one of the two lines", path, number,
+                    p.name);
         else if (!(l = add_psk(l, &p)))
-            snprintf(why, TLS_WHY_MAX, "out of memory");
+            because(why, "out of memory");
         else
             continue;
         err = -EINVAL;
@@ -155,7 +155,7 @@ static int read_keys(const char *path, struct psk_list **ret, char why[TLS_WHY_M
     OPENSSL_cleanse(line, sizeof line);
     OPENSSL_cleanse(&p, sizeof p);
     if (!err && !l) {
-        snprintf(why, TLS_WHY_MAX, "%s: the file contains no key", path);
+        because(why, "%s: the file contains no key", path);
         err = -EINVAL;
     }
     if (err)
@@ -186,12 +186,12 @@ static unsigned find_key(SSL *ssl, const char *name, unsigned char *to, unsigned
 
 /* ---- certificates ---- */
 
-static int file_problem(const char *path, char why[TLS_WHY_MAX])
+static int file_problem(const char *path, struct why *why)
 {
     unsigned long e = ERR_peek_error();
     int err = access(path, R_OK) < 0 ? -errno : -EINVAL;
     const char *reason = err != -EINVAL ? strerror(-err) : ERR_reason_error_string(e);
-    snprintf(why, TLS_WHY_MAX, "%s: %s", path, reason ? reason : "cannot parse the file");
+    because(why, "%s: %s", path, reason ? reason : "cannot parse the file");
     ERR_clear_error();
     return err;
 }
@@ -203,7 +203,7 @@ static void file_path(const struct tls *t, const char *end, const char *suffix,
 }
 
 /* Loads this process's certificate and private key. */
-static int take_own(const struct tls *t, SSL_CTX *ctx, const char *end, char why[TLS_WHY_MAX])
+static int take_own(const struct tls *t, SSL_CTX *ctx, const char *end, struct why *why)
 {
     char cert[PATH_BYTES + 32], key[PATH_BYTES + 32];
     file_path(t, end, "-cert.pem", cert);
@@ -216,7 +216,7 @@ static int take_own(const struct tls *t, SSL_CTX *ctx, const char *end, char why
 }
 
 /* Loads the trusted CA and, if present, its revocation list. */
-static int take_authority(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MAX])
+static int take_authority(const struct tls *t, SSL_CTX *ctx, struct why *why)
 {
     char ca[PATH_BYTES + 32], crl[PATH_BYTES + 32];
     file_path(t, "ca", "-cert.pem", ca);
@@ -254,7 +254,7 @@ static SSL_CTX *new_context(const struct tls *t)
     return ctx;
 }
 
-static int fill_server(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MAX])
+static int fill_server(const struct tls *t, SSL_CTX *ctx, struct why *why)
 {
     struct psk_list *keys = NULL;
     char ca[PATH_BYTES + 32];
@@ -280,7 +280,7 @@ static int fill_server(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MAX])
     return err;
 }
 
-static int fill_client(const struct tls *t, SSL_CTX *ctx, char why[TLS_WHY_MAX])
+static int fill_client(const struct tls *t, SSL_CTX *ctx, struct why *why)
 {
     SSL_CTX_set_verify(ctx, SSL_VERIFY_PEER, NULL);
     int err = take_own(t, ctx, "client", why);
@@ -293,13 +293,12 @@ static void drop_contexts(struct contexts *c)
     SSL_CTX_free(c->client);
 }
 
-static int read_all(const struct tls *t, struct contexts *ret, char why[TLS_WHY_MAX])
+static int read_all(const struct tls *t, struct contexts *ret, struct why *why)
 {
     struct contexts c = {t->connects_alone ? NULL : new_context(t),
                          t->cluster ? new_context(t) : NULL};
     int err = -ENOMEM;
-    snprintf(why, TLS_WHY_MAX,
-             "cannot set up TLS: OpenSSL lacks a required protocol version or cipher");
+    because(why, "cannot set up TLS: OpenSSL lacks a required protocol version or cipher");
     if ((c.server || t->connects_alone) && (c.client || !t->cluster))
         err = c.server ? fill_server(t, c.server, why) : 0;
     if (!err && c.client)
@@ -311,12 +310,12 @@ static int read_all(const struct tls *t, struct contexts *ret, char why[TLS_WHY_
     return err;
 }
 
-int tls_new(const struct tls_options *o, struct tls **ret, char why[TLS_WHY_MAX])
+int tls_new(const struct tls_options *o, struct tls **ret, struct why *why)
 {
     pthread_once(&once, begin_once);
     struct tls *t = calloc(1, sizeof *t);
     if (!t) {
-        snprintf(why, TLS_WHY_MAX, "out of memory");
+        because(why, "out of memory");
         return -ENOMEM;
     }
     pthread_mutex_init(&t->lock, NULL);
@@ -328,7 +327,7 @@ int tls_new(const struct tls_options *o, struct tls **ret, char why[TLS_WHY_MAX]
                  o->certificates ? o->certificates : "") >= PATH_BYTES ||
         snprintf(t->psk_file, sizeof t->psk_file, "%s", o->psk_file ? o->psk_file : "") >=
             PATH_BYTES) {
-        snprintf(why, TLS_WHY_MAX, "the path of the TLS credentials is too long");
+        because(why, "the path of the TLS credentials is too long");
         err = -ENAMETOOLONG;
     }
     if (!err)
@@ -341,7 +340,7 @@ int tls_new(const struct tls_options *o, struct tls **ret, char why[TLS_WHY_MAX]
     return 0;
 }
 
-int tls_reload(struct tls *t, char why[TLS_WHY_MAX])
+int tls_reload(struct tls *t, struct why *why)
 {
     struct contexts fresh;
     int err = read_all(t, &fresh, why);

@@ -7,11 +7,10 @@
 #ifndef QBD_BASE_TLS_TLS_H
 #define QBD_BASE_TLS_TLS_H
 
-#include "base/util/types.h"
+#include "base/util/why.h"
 
 #define TLS_SUBJECT_MAX 256
 #define TLS_PSK_NAME_MAX 128
-#define TLS_WHY_MAX 1024
 
 struct tls;
 
@@ -46,10 +45,10 @@ static inline bool tls_is_cluster_host(const struct tls_identity *who)
 
 /* Reads the credential files. Returns 0, or -errno with the file and its problem in `why`. The
  * caller frees *ret with tls_free(). */
-MUST_USE int tls_new(const struct tls_options *o, struct tls **ret, char why[TLS_WHY_MAX]);
+MUST_USE int tls_new(const struct tls_options *o, struct tls **ret, struct why *why);
 /* Reads the files again, for connections that begin from now on. Fails like tls_new(), and keeps
  * the old credentials in that case. */
-MUST_USE int tls_reload(struct tls *t, char why[TLS_WHY_MAX]);
+MUST_USE int tls_reload(struct tls *t, struct why *why);
 void tls_free(struct tls *t); /* Accepts NULL. Connections that use the credentials keep working. */
 enum tls_part { TLS_CERTIFICATE, TLS_AUTHORITY, TLS_REVOCATIONS, TLS_PARTS };
 /* Returns the days until the first loaded item of that kind expires. The result is negative if

@@ -11,10 +11,10 @@ Look at the health as Prometheus sees it:
 qbd metrics --once | grep -e '^qbd_health' -e '^qbd_problem'
 ```
 
-Serve the metrics to a Prometheus on the same host:
+Write the metrics for the textfile collector of node_exporter:
 
 ```
-qbd metrics --listen 127.0.0.1:10909
+qbd metrics --once >qbd.new && mv qbd.new qbd.prom
 ```
 
 # SEE ALSO

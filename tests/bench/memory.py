@@ -143,7 +143,7 @@ def watch(t, c, uri):
     return samples, json.loads(out)
 
 
-def judge(samples, name):
+def check_growth(samples, name):
     rss = [s["daemons"][name]["rss"] / MIB for s in samples]
     quarter = max(1, len(rss) // 4)
     early, late = statistics.median(rss[quarter : 2 * quarter] or rss), statistics.median(
@@ -193,7 +193,7 @@ def scenario(t):
     uri = c.start("--size", SIZE)
     samples, load = watch(t, c, uri)
     names = list(samples[0]["daemons"])
-    figures = {n: judge(samples, n) for n in names}
+    figures = {n: check_growth(samples, n) for n in names}
     for n, f in figures.items():
         say(
             f"{n}: {f['first_mib']:.0f} MiB at first, {f['second_quarter_mib']:.0f} in the second "

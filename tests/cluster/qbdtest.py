@@ -42,7 +42,7 @@ MIB = 1 << 20
 BLOCK = 4096
 REPLICAS = ("replica-1", "replica-2", "replica-3")  # of a cluster that is started as it comes
 SKIPPED = 77
-PATIENCE = 4 * SCALE  # Multiplies the limits of waits. Only a test that fails reaches them.
+WAIT_SCALE = 4 * SCALE  # Multiplies the limits of waits. Only a test that fails reaches them.
 LONGEST_PAUSE_S = 0.4
 # qbd says this about a daemon that has not replied within 1.5 s.
 TIMED_OUT = re.compile("(it|connection but) does not answer")
@@ -70,7 +70,7 @@ def wait_until(what, condition, timeout=30.0, pause=0.02):
     `timeout` is a generous limit for an idle machine. The pause grows during a long wait, because
     many conditions start a program. With pause=0, the condition itself must block.
     """
-    began, limit = time.monotonic(), timeout * PATIENCE
+    began, limit = time.monotonic(), timeout * WAIT_SCALE
     while True:
         got = condition()
         if got:
@@ -82,7 +82,7 @@ def wait_until(what, condition, timeout=30.0, pause=0.02):
 
 def eventually(check, timeout=30.0):
     """Repeats a check of a state that may need time. Returns its result, or its last failure."""
-    until = time.monotonic() + timeout * PATIENCE
+    until = time.monotonic() + timeout * WAIT_SCALE
     while True:
         try:
             return check()
@@ -439,7 +439,7 @@ class FrontEnd:
 
     def end(self, how):
         self.process.send_signal(how)
-        return self.process.wait(60 * PATIENCE)
+        return self.process.wait(60 * WAIT_SCALE)
 
     def check_log(self):
         with open(self.t.path("many.log"), errors="replace") as f:
@@ -468,7 +468,7 @@ class Load:
             "--size": 16 * MIB,
             "--seed": 1,
             "--runtime": seconds,
-            "--reconnect": int(60 * PATIENCE),
+            "--reconnect": int(60 * WAIT_SCALE),
         }
         options.update(zip(args[::2], args[1::2], strict=True))
         if options["--workload"] == "unaligned":
@@ -556,7 +556,7 @@ class Load:
             if not self.drain:
                 self.process.send_signal(signal.SIGINT)  # the second signal ends it at once
         try:
-            self.process.wait(timeout * PATIENCE)
+            self.process.wait(timeout * WAIT_SCALE)
         except subprocess.TimeoutExpired:
             raise Failure("the load does not end") from None
         text = self.output()

@@ -8,7 +8,7 @@ import socket
 
 import nbd
 from hosts import Host, next_token, refused
-from qbdtest import BIN, BLOCK, PATIENCE, Failure, main, require, run, say, verify, wait_until
+from qbdtest import BIN, BLOCK, WAIT_SCALE, Failure, main, require, run, say, verify, wait_until
 
 LOAD = ("--size", "2M", "--connections", 1, "--depth", 4, "--rate", 200)
 OFFSET = 4 << 20  # The load does not write here.
@@ -109,7 +109,7 @@ def stop_waits_for_resize(uri, host):
 def watchdog(t, host):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(f"{host.sockets}/notify")
-        manager.settimeout(30 * PATIENCE)
+        manager.settimeout(30 * WAIT_SCALE)
         variables = {"NOTIFY_SOCKET": manager.getsockname(), "WATCHDOG_USEC": "400000"}
         state = f"{host.dir}/nodes/{host.name}-frontend"
         t.popen(

@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The Helm chart passes helm lint, and installs into a real API server as the guide describes.
 
-The server accepts every object of the chart and of the guide with strict validation, and judges the
+The server accepts every object of the chart and of the guide with strict validation, and checks the
 privileges of the pods. The real driver accepts the chart's arguments, Secret and classes.
 """
 import base64

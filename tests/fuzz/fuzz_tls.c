@@ -80,7 +80,8 @@ static unsigned give_key(SSL *ssl, const char *hint, char *name, unsigned name_m
 static void set_up(void)
 {
     static struct export *exports[] = {&disk.x};
-    char keys[32], text[TLS_WHY_MAX];
+    struct why cause;
+    char keys[32];
     const char *why;
     int fd = memfd_create("keys", 0);
     MUST(dprintf(fd, "fuzz:abababababababababababababababab\n") > 0);
@@ -92,7 +93,7 @@ static void set_up(void)
     static struct memory_directory directory;
     server.directory = memory_directory_init(&directory, exports, 1);
     server.tls_required = true;
-    MUST(tls_new(&(struct tls_options){.psk_file = keys}, &server.tls, text) == 0);
+    MUST(tls_new(&(struct tls_options){.psk_file = keys}, &server.tls, &cause) == 0);
     MUST(io_listen(reactor, "127.0.0.1:0", on_accept, NULL, &listener) == 0);
     context = SSL_CTX_new(TLS_client_method());
     SSL_CTX_set_num_tickets(context, 0);

@@ -19,7 +19,7 @@ import struct
 import subprocess
 import time
 
-from qbdtest import BIN, PATIENCE, SCALE, SKIPPED, Failure, require, say
+from qbdtest import BIN, WAIT_SCALE, SCALE, SKIPPED, Failure, require, say
 
 MODULES = ["virtio_pci", "virtio_net", "virtio_console", "crc32c-intel", "nbd"]
 KERNEL_PARAMETERS = (
@@ -356,7 +356,7 @@ class VM:
         self.control.sendall(text.encode() + b"\n")
 
     def _serve(self, on_request, timeout):
-        until = time.monotonic() + timeout * PATIENCE
+        until = time.monotonic() + timeout * WAIT_SCALE
         while True:
             line = self.request(max(1.0, until - time.monotonic()))
             if line == "done":

@@ -80,13 +80,13 @@ static void make_exports(struct reactor *r, uint64_t size_bytes, uint64_t max_de
 
 static int start_tls(int argc, char **argv)
 {
-    char text[TLS_WHY_MAX];
+    struct why cause;
     struct tls_options o = {.certificates = argv[5], .psk_file = argc > 6 ? argv[6] : NULL};
     directory.label = (struct label){.name = "readonly", .clients = "app-1,psk:backup"};
     server.tls_required = strcmp(argv[4], "required") == 0;
-    int err = tls_new(&o, &server.tls, text);
+    int err = tls_new(&o, &server.tls, &cause);
     if (err)
-        fprintf(stderr, "nbd_memory_server: %s\n", text);
+        fprintf(stderr, "nbd_memory_server: %s\n", cause.text);
     return err;
 }
 

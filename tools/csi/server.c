@@ -127,14 +127,15 @@ static int renew_sockets(struct server *s, struct why *why)
 
 /* ---- calls ---- */
 
-struct job {
+struct grpc_job {
     struct grpc_call *call;
     int finished_fd;
 };
 
 static void *run_job(void *arg)
 {
-    struct job job = *(struct job *)arg; /* The original is freed together with the call. */
+    struct grpc_job job =
+        *(struct grpc_job *)arg; /* The original is freed together with the call. */
     grpc_call_run(job.call);
     if (write(job.finished_fd, &job.call, sizeof job.call) != sizeof job.call)
         abort();
@@ -149,8 +150,8 @@ static int start_call(void *user, struct grpc_call *call)
         return grpc_fail(call, GRPC_UNAVAILABLE, "the driver is stopping; try again");
     if (s->n_calls == GRPC_CALLS_MAX)
         return grpc_fail(call, GRPC_UNAVAILABLE, "%u calls are running; try again", s->n_calls);
-    struct job *job = grpc_alloc(call, sizeof *job);
-    *job = (struct job){call, s->finished[1]};
+    struct grpc_job *job = grpc_alloc(call, sizeof *job);
+    *job = (struct grpc_job){call, s->finished[1]};
     int err = thread_start(run_job, job);
     if (err)
         return grpc_fail(call, GRPC_UNAVAILABLE, "cannot start a thread: %s", strerror(-err));

@@ -399,7 +399,6 @@ static int find_uri(struct bench_arguments *a, struct why *why)
 static int fit_to_export(struct bench_options *o, struct why *why)
 {
     struct bench_export e;
-    char block[32];
     if (bench_look(o, &e, why) < 0)
         return -1;
     if (o->writes && e.read_only)
@@ -421,7 +420,7 @@ static int fit_to_export(struct bench_options *o, struct why *why)
     o->size = o->size ? o->size : e.size - o->offset;
     if (o->size < o->block_bytes)
         return because(why, "the tested range is smaller than one block of %s",
-                       bench_size(o->block_bytes, block));
+                       size_text(o->block_bytes).s);
     uint64_t n = o->size / o->block_bytes, wanted = 2 * (uint64_t)o->connections * o->depth;
     o->size = n * o->block_bytes;
     if (o->unaligned && e.block_min > 1)
@@ -497,7 +496,7 @@ static int load(const struct bench_options *o, struct why *why)
         journal_close(&j);
     if (!err)
         err = bench_report(o, &r, why);
-    return err ? err : r.error[0] ? because(why, "%s", r.error) : 0;
+    return err ? err : r.error.text[0] ? because(why, "%s", r.error.text) : 0;
 }
 
 int command_bench(int argc, char **argv)

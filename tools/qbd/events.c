@@ -2,6 +2,7 @@
 /* The command qbd events prints the cluster's event log (docs/guide/events.md). */
 #include <stdlib.h>
 
+#include "base/util/parse.h"
 #include "tools/qbd/manage/output.h"
 
 #define LIMIT_DEFAULT 50u
@@ -10,11 +11,8 @@
 static uint64_t parse_limit(struct invocation *in)
 {
     const char *text = in->option[VERB_LIMIT];
-    char *end;
-    if (!text)
-        return LIMIT_DEFAULT;
-    uint64_t limit = strtoull(text, &end, 10);
-    if (*end || *text < '1' || *text > '9')
+    uint64_t limit = LIMIT_DEFAULT;
+    if (text && parse_decimal(text, 1, UINT64_MAX, &limit) < 0)
         verb_misused(in, "--limit must be a number of at least 1, not \"%s\"", text);
     return limit;
 }

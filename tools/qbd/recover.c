@@ -98,18 +98,18 @@ int command_recover(int argc, char **argv)
 {
     struct recover_arguments a = {0};
     struct cluster_handle c;
-    struct survey survey = {0};
+    struct cluster_survey survey = {0};
     struct why why = {""};
     parse_arguments(&argp, argc, argv, &a);
     outcome_if_interrupted("nothing was changed by this command");
     int err = cluster_open(&c, &a.cluster, &why);
     if (!err)
-        err = survey_take(&survey, c.book, c.tls, COLLECT_HEALTH, &why);
+        err = cluster_survey_take(&survey, c.book, c.tls, COLLECT_HEALTH, &why);
     if (!err)
         err = recovery_run(survey.inventory, &a.request, &why);
     if (!err)
         print_next_step(&c, &a.request);
-    survey_free(&survey);
+    cluster_survey_free(&survey);
     cluster_close(&c);
     return command_end("qbd recover", err, &why);
 }

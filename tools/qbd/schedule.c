@@ -6,16 +6,12 @@
 
 #include "base/util/parse.h"
 #include "tools/qbd/manage/output.h"
+#include "tools/qbd/manage/snapshot.h"
 
 /* Returns the id of the volume that the first argument names, or NULL. */
 static const char *find_volume_id(struct invocation *in)
 {
-    verb_name(in, in->argument[0]);
-    json_t *found = verb_call(in, "GET", NULL, "/v1/volumes?name=%s", in->argument[0]);
-    if (found && json_array_size(found) == 0)
-        because(&in->why, "there is no volume %s; qbd volume list%s lists the volumes",
-                in->argument[0], in->cluster.option);
-    return json_text_or(json_array_get(found, 0), "id", NULL);
+    return json_text_or(volume_find(in, verb_name(in, in->argument[0]), true), "id", NULL);
 }
 
 /* A manager has another working directory. The path need not exist on this host. */
@@ -42,9 +38,9 @@ static const char *schedule_name(struct invocation *in)
 static json_int_t parse_count(struct invocation *in, const char *option, const char *text)
 {
     uint64_t n;
-    if (text[strspn(text, "0123456789")] || parse_size(text, &n) < 0 || n == 0)
+    if (parse_decimal(text, 1, INT64_MAX, &n) < 0)
         verb_misused(in, "%s needs a number that is at least 1, not \"%s\"", option, text);
-    return (json_int_t)min_u64(n, INT64_MAX);
+    return (json_int_t)n;
 }
 
 static json_t *request_of(struct invocation *in)

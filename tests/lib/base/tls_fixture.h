@@ -32,12 +32,13 @@ __attribute__((unused)) static int make_authority(const char *unit, const char *
 /* What a party of the cluster has. */
 __attribute__((unused)) static struct tls *tls_of(const char *name)
 {
-    char dir[200], why[TLS_WHY_MAX];
+    struct why why;
+    char dir[200];
     struct tls_options o = {.certificates = dir, .cluster = true};
     struct tls *t = NULL;
     snprintf(dir, sizeof dir, "%s/%s", in_dir("pki"), name);
-    if (tls_new(&o, &t, why) < 0)
-        fail_msg("%s", why);
+    if (tls_new(&o, &t, &why) < 0)
+        fail_msg("%s", why.text);
     return t;
 }
 

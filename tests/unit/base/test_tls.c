@@ -204,7 +204,8 @@ static void expect_refusal(struct caller c, const char *text)
 
 static struct tls *nbd_credentials(bool any_client)
 {
-    char dir[200], keys[200], text[TLS_WHY_MAX];
+    struct why cause;
+    char dir[200], keys[200];
     snprintf(dir, sizeof dir, "%s/server", in_dir("pki"));
     snprintf(keys, sizeof keys, "%s", in_dir("keys.psk"));
     FILE *f = fopen(keys, "w");
@@ -213,8 +214,8 @@ static struct tls *nbd_credentials(bool any_client)
     fclose(f);
     struct tls_options o = {.certificates = dir, .psk_file = keys, .any_client = any_client};
     struct tls *t = NULL;
-    if (tls_new(&o, &t, text) < 0)
-        fail_msg("%s", text);
+    if (tls_new(&o, &t, &cause) < 0)
+        fail_msg("%s", cause.text);
     return t;
 }
 
@@ -380,12 +381,12 @@ static void who_takes_nothing_does_not_outlive_a_failure(void **state)
 
 static void new_files_count_for_new_connections(void **state)
 {
-    char text[TLS_WHY_MAX];
+    struct why cause;
     serve(tls_of("renewed"));
     assert_in_range(tls_days_left(credentials, TLS_CERTIFICATE), 2, 3);
     struct caller c = {.party = "pki/replica-1"};
     assert_int_equal(make_party("pki", "storage", "renewed", 9), 0);
-    assert_int_equal(tls_reload(credentials, text), 0);
+    assert_int_equal(tls_reload(credentials, &cause), 0);
     assert_in_range(tls_days_left(credentials, TLS_CERTIFICATE), 8, 9);
     take_call(&c);
     assert_true(c.greeted);
@@ -393,8 +394,8 @@ static void new_files_count_for_new_connections(void **state)
     char path[300];
     snprintf(path, sizeof path, "%s/renewed/server-cert.pem", in_dir("pki"));
     assert_int_equal(truncate(path, 100), 0);
-    assert_true(tls_reload(credentials, text) < 0);
-    assert_non_null(strstr(text, path));
+    assert_true(tls_reload(credentials, &cause) < 0);
+    assert_non_null(strstr(cause.text, path));
     take_call(&c);
     assert_true(c.greeted);
     end();
@@ -415,13 +416,13 @@ static void copy_to_end(const char *from, const char *to)
 /* As docs/guide/tls.md says to do it: for a while both count. */
 static void one_authority_takes_over_from_another(void **state)
 {
-    char text[TLS_WHY_MAX];
+    struct why cause;
     struct caller old = {.party = "pki/replica-1"}, new = {.party = "foreign/replica-1"};
     serve(tls_of("heir"));
     assert_in_range(tls_days_left(credentials, TLS_AUTHORITY), 9, 10);
     expect_refusal(new, "certificate is not accepted");
     copy_to_end("foreign/ca-cert.pem", "pki/heir/ca-cert.pem");
-    assert_int_equal(tls_reload(credentials, text), 0);
+    assert_int_equal(tls_reload(credentials, &cause), 0);
     assert_in_range(tls_days_left(credentials, TLS_AUTHORITY), 4, 5);
     take_call(&old);
     take_call(&new);
@@ -456,7 +457,7 @@ static void make_list(int days)
 
 static void a_list_that_has_ended_lets_nobody_in(void **state)
 {
-    char text[TLS_WHY_MAX];
+    struct why cause;
     struct caller c = {.party = "pki/replica-1"};
     make_list(7);
     serve(tls_of("heir"));
@@ -464,7 +465,7 @@ static void a_list_that_has_ended_lets_nobody_in(void **state)
     take_call(&c);
     assert_true(c.greeted);
     make_list(-1);
-    assert_int_equal(tls_reload(credentials, text), 0);
+    assert_int_equal(tls_reload(credentials, &cause), 0);
     assert_true(tls_days_left(credentials, TLS_REVOCATIONS) < 0);
     expect_refusal(c, "CRL has expired");
     end();
@@ -488,14 +489,15 @@ static void no_certificate_outlives_its_authority(void **state)
 /* Files that are being replaced one by one are missing for a moment. */
 static void who_is_connected_to_keeps_its_certificate(void **state)
 {
-    char text[TLS_WHY_MAX], path[300], away[310], dir[300];
+    struct why cause;
+    char path[300], away[310], dir[300];
     struct caller c = {.party = "pki/replica-1"};
     snprintf(path, sizeof path, "%s/replica-1/server-cert.pem", in_dir("pki"));
     snprintf(away, sizeof away, "%s.old", path);
     serve(tls_of("replica-1"));
     assert_int_equal(rename(path, away), 0);
-    assert_int_equal(tls_reload(credentials, text), -ENOENT);
-    assert_non_null(strstr(text, path));
+    assert_int_equal(tls_reload(credentials, &cause), -ENOENT);
+    assert_non_null(strstr(cause.text, path));
     take_call(&c);
     assert_true(c.greeted);
     end();
@@ -503,9 +505,9 @@ static void who_is_connected_to_keeps_its_certificate(void **state)
     struct tls_options o = {.certificates = dir, .cluster = true};
     struct tls *t = NULL;
     snprintf(dir, sizeof dir, "%s/replica-1", in_dir("pki"));
-    assert_int_equal(tls_new(&o, &t, text), -ENOENT);
+    assert_int_equal(tls_new(&o, &t, &cause), -ENOENT);
     o.connects_alone = true;
-    assert_int_equal(tls_new(&o, &t, text), 0);
+    assert_int_equal(tls_new(&o, &t, &cause), 0);
     tls_free(t);
     assert_int_equal(rename(away, path), 0);
 }
@@ -517,22 +519,23 @@ static void wrong_files_are_named(void **state)
     } keys[] = {{"", "contains no key"}, {"name\n", ":1: invalid key; expected NAME:HEX"},
                 {"a:00\nb:0\n", ":2:"},  {"a:0x12\n", ":1:"},
                 {":00\n", ":1:"},        {"a:00\n\r\nb:00\na:01\n", ":4: duplicate key a"}};
-    char text[TLS_WHY_MAX], path[300];
+    struct why cause;
+    char path[300];
     struct tls *t = NULL;
     snprintf(path, sizeof path, "%s", in_dir("bad.psk"));
     struct tls_options o = {.psk_file = path};
-    assert_int_equal(tls_new(&o, &t, text), -ENOENT);
-    assert_non_null(strstr(text, "bad.psk: No such file"));
+    assert_int_equal(tls_new(&o, &t, &cause), -ENOENT);
+    assert_non_null(strstr(cause.text, "bad.psk: No such file"));
     for (size_t i = 0; i < ARRAY_LEN(keys); i++) {
         FILE *f = fopen(path, "w");
         fputs(keys[i].text, f);
         fclose(f);
-        assert_int_equal(tls_new(&o, &t, text), -EINVAL);
-        assert_non_null(strstr(text, keys[i].says));
+        assert_int_equal(tls_new(&o, &t, &cause), -EINVAL);
+        assert_non_null(strstr(cause.text, keys[i].says));
     }
     struct tls_options missing = {.certificates = "/nowhere"};
-    assert_int_equal(tls_new(&missing, &t, text), -ENOENT);
-    assert_string_equal(text, "/nowhere/server-cert.pem: No such file or directory");
+    assert_int_equal(tls_new(&missing, &t, &cause), -ENOENT);
+    assert_string_equal(cause.text, "/nowhere/server-cert.pem: No such file or directory");
     assert_null(t);
 }
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The journal and the stamps of qbd bench --verify: what a block may look like after which history,
- * and that every kind of wrong content is told. */
+/* Tests the journal and the stamps of qbd bench --verify. They must accept each content that the
+ * history of writes allows, and report every other content. */
 #include "tools/qbd/bench/journal.h"
 
 #include <setjmp.h>

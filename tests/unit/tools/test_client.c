@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* qbd's NBD client (tools/qbd/admin/client.h) against a server that says what it is told to: what
- * the server hears, to the end. */
+/* Tests the NBD client of the qbd command. A server sends scripted replies, and records the bytes
+ * that it receives. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -79,7 +79,7 @@ static void server_heard(struct server *s, const char *text, size_t len)
     assert_memory_equal(s->heard, text, len);
 }
 
-static void the_end_is_said(void **state)
+static void client_sends_abort_or_disc_before_closing(void **state)
 {
     struct server s;
     struct nbd_export x;
@@ -96,16 +96,14 @@ static void the_end_is_said(void **state)
     server_heard(&s, DISC, sizeof DISC - 1);
 }
 
-static void with_credentials_nothing_is_said_in_plain_text(void **state)
+static void probe_does_not_fall_back_to_plain_text(void **state)
 {
     struct server s;
     struct why why;
-    stream_use_tls("none that are needed");
     server_start(&s, STARTTLS_BYTES, NO_TLS, sizeof NO_TLS - 1);
     assert_int_equal(nbd_probe(s.address, "vol0", TIMEOUT_MS, &why), -1);
     assert_string_equal(why.text, "none");
     server_heard(&s, ABORT, sizeof ABORT - 1);
-    stream_use_tls("");
 }
 
 static void on_alarm(int signo)
@@ -114,7 +112,7 @@ static void on_alarm(int signo)
     stream_cancel_all();
 }
 
-/* The last test: nothing is waited for after it. */
+/* This test must run last, because it cancels all later waits. */
 static void a_signal_ends_the_wait(void **state)
 {
     struct server s = {.listener = socket(AF_INET, SOCK_STREAM, 0)};
@@ -132,9 +130,8 @@ static void a_signal_ends_the_wait(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_end_is_said),
-        cmocka_unit_test(with_credentials_nothing_is_said_in_plain_text),
-        cmocka_unit_test(a_signal_ends_the_wait)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(client_sends_abort_or_disc_before_closing),
+                                       cmocka_unit_test(probe_does_not_fall_back_to_plain_text),
+                                       cmocka_unit_test(a_signal_ends_the_wait)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The histogram of durations: its buckets leave out nothing and overlap nowhere, a percentile is
- * what sorting says to within one bucket, and no value is too large. */
+/* Tests the histogram of durations. Its buckets must cover all values without overlap, and a
+ * percentile must be within one bucket of the exact value. */
 #include "tools/qbd/bench/histogram.h"
 
 #include <setjmp.h>
@@ -63,22 +63,17 @@ static void test_small_values_are_exact(void **state)
 
 static void test_empty(void **state)
 {
-    struct histogram *h = calloc(1, sizeof *h), *other = calloc(1, sizeof *other);
+    struct histogram *h = calloc(1, sizeof *h);
     assert_non_null(h);
-    assert_non_null(other);
     assert_int_equal(histogram_percentile(h, 50), 0);
     assert_true(histogram_mean(h) == 0);
     assert_int_equal(histogram_between(h, 0, UINT64_MAX), 0);
-    histogram_add(other, 7);
-    histogram_merge(other, h); /* the empty one's min of 0 is no value */
-    assert_int_equal(other->min, 7);
-    histogram_merge(h, other);
+    histogram_add(h, 7);
     assert_int_equal(h->min, 7);
     assert_int_equal(h->max, 7);
     assert_int_equal(h->n, 1);
     assert_int_equal(histogram_percentile(h, 0), 7);
     free(h);
-    free(other);
 }
 
 static int compare(const void *a, const void *b)
@@ -116,23 +111,6 @@ static void test_percentiles_are_those_of_sorting(void **state)
     free(all);
 }
 
-static void test_merging_is_adding(void **state)
-{
-    struct histogram *one = calloc(1, sizeof *one), *both = calloc(1, sizeof *both),
-                     *part = calloc(1, sizeof *part);
-    assert_true(one && both && part);
-    for (unsigned i = 0; i < 5000; i++) {
-        uint64_t v = rnd() >> (rnd() % 64);
-        histogram_add(one, v);
-        histogram_add(i % 3 ? both : part, v);
-    }
-    histogram_merge(both, part);
-    assert_memory_equal(one, both, sizeof *one);
-    free(one);
-    free(both);
-    free(part);
-}
-
 static void test_ranges_add_up(void **state)
 {
     struct histogram *h = calloc(1, sizeof *h);
@@ -155,7 +133,6 @@ int main(void)
         cmocka_unit_test(test_small_values_are_exact),
         cmocka_unit_test(test_empty),
         cmocka_unit_test(test_percentiles_are_those_of_sorting),
-        cmocka_unit_test(test_merging_is_adding),
         cmocka_unit_test(test_ranges_add_up),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

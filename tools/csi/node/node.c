@@ -303,13 +303,9 @@ static const struct argp_option options[] = {
 static error_t parse(int key, char *arg, struct argp_state *state)
 {
     struct node_service *s = state->input;
-    char *end;
     if (key != OPTION_MAX_VOLUMES)
         return cluster_option_parse(key, arg, state, &s->cluster);
-    s->max_volumes = strtoul(arg, &end, 10);
-    if (*end || s->max_volumes < 1 || s->max_volumes > DEVICES_MAX)
-        usage_error(state, "--max-volumes must be a number from 1 to %u, not \"%s\"", DEVICES_MAX,
-                    arg);
+    s->max_volumes = option_number(state, "--max-volumes", arg, 1, DEVICES_MAX);
     return 0;
 }
 

@@ -115,17 +115,16 @@ static int load_host(struct cluster_handle *c, const struct cluster_option *o, s
     return err;
 }
 
-/* One readable book is enough, because the books are copies of each other. */
-static int load_books(struct cluster_handle *c, struct why *why)
+int cluster_load_books(const char *root, struct book *book, struct why *why)
 {
     struct why ignored;
     char path[PATH_MAX + NAME_MAX + 16];
-    bool loaded = book_load(c->root, c->book, why) == 0;
-    snprintf(path, sizeof path, "%s/nodes", c->root);
+    bool loaded = book_load(root, book, why) == 0;
+    snprintf(path, sizeof path, "%s/nodes", root);
     DIR *dir = opendir(path);
     for (const struct dirent *e; dir && (e = readdir(dir));) {
-        snprintf(path, sizeof path, "%s/nodes/%s", c->root, e->d_name);
-        loaded |= e->d_name[0] != '.' && book_load(path, c->book, &ignored) == 0;
+        snprintf(path, sizeof path, "%s/nodes/%s", root, e->d_name);
+        loaded |= e->d_name[0] != '.' && book_load(path, book, &ignored) == 0;
     }
     if (dir)
         closedir(dir);
@@ -135,7 +134,7 @@ static int load_books(struct cluster_handle *c, struct why *why)
 int cluster_open(struct cluster_handle *c, const struct cluster_option *o, struct why *why)
 {
     *c = (struct cluster_handle){.local = o->local};
-    if (load_host(c, o, why) < 0 || load_books(c, why) < 0) {
+    if (load_host(c, o, why) < 0 || cluster_load_books(c->root, c->book, why) < 0) {
         cluster_close(c);
         return -1;
     }
@@ -162,7 +161,7 @@ void cluster_refresh(struct cluster_handle *c)
     struct why ignored;
     uint64_t before = book_digest(c->book);
     once.wait_ms = 0;
-    load_books(c, &ignored);
+    cluster_load_books(c->root, c->book, &ignored);
     json_t *json = api_client_call(&once, "GET", "/v1/book", NULL, &ignored);
     if (json && !book_merge_json(c->book, json) && book_digest(c->book) != before)
         (void)!book_save(c->root, c->book, &ignored);

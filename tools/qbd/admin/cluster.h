@@ -45,6 +45,9 @@ struct cluster_handle {
 MUST_USE int cluster_open(struct cluster_handle *c, const struct cluster_option *option,
                           struct why *why);
 void cluster_close(struct cluster_handle *c); /* It is safe after a failed cluster_open(). */
+/* Merges the address books below a root. They hold only hints, so it fails only if none is
+ * readable. */
+int cluster_load_books(const char *root, struct book *book, struct why *why);
 /* Updates the book from this host's files and from a manager, and saves it if the user may. */
 void cluster_refresh(struct cluster_handle *c);
 

@@ -15,8 +15,8 @@ static json_t *ask_leader(struct cluster_handle *c, const char *path, struct why
     return api_client_call(&c->api, "GET", path, NULL, why);
 }
 
-static int ask_daemons(struct cluster_handle *c, enum collector_depth depth, struct survey *s,
-                       struct why *why)
+static int ask_daemons(struct cluster_handle *c, enum collector_depth depth,
+                       struct cluster_survey *s, struct why *why)
 {
     /* The disks would refuse these credentials too, and would then look unreachable. */
     if (c->api.status == 401 || c->api.status == 403)
@@ -24,23 +24,23 @@ static int ask_daemons(struct cluster_handle *c, enum collector_depth depth, str
     if (strcmp(c->role, "client") == 0)
         return why_append(why,
                           "a client host cannot ask the disks; run the command on a storage host");
-    return survey_take(s, c->book, c->tls, depth, why);
+    return cluster_survey_take(s, c->book, c->tls, depth, why);
 }
 
 json_t *report_status(struct cluster_handle *c, struct why *why)
 {
-    struct survey s;
+    struct cluster_survey s;
     json_t *status = ask_leader(c, "/v1/status", why);
     if (status || ask_daemons(c, COLLECT_HEALTH, &s, why) < 0)
         return status;
     status = health_status(&s.health);
-    survey_free(&s);
+    cluster_survey_free(&s);
     return status;
 }
 
 char *report_metrics(struct cluster_handle *c, struct why *why)
 {
-    struct survey s;
+    struct cluster_survey s;
     /* Every manager serves /metrics, but the leader knows more. The first request finds it. */
     json_t *settings = ask_leader(c, "/v1/settings", why);
     json_t *page = settings ? ask_leader(c, "/metrics", why) : NULL;
@@ -50,11 +50,11 @@ char *report_metrics(struct cluster_handle *c, struct why *why)
     if (text || ask_daemons(c, COLLECT_METRICS, &s, why) < 0)
         return text;
     text = health_metrics(&s.health);
-    survey_free(&s);
+    cluster_survey_free(&s);
     return text;
 }
 
-static json_t *find_in_survey(const struct survey *s, const char *name, struct why *why)
+static json_t *find_in_survey(const struct cluster_survey *s, const char *name, struct why *why)
 {
     const struct inventory_group *g = NULL, *live = NULL;
     unsigned n = 0;
@@ -73,7 +73,7 @@ static json_t *find_in_survey(const struct survey *s, const char *name, struct w
 
 json_t *report_volume(struct cluster_handle *c, const char *name, struct why *why)
 {
-    struct survey s;
+    struct cluster_survey s;
     char path[2 * NAME_MAX_BYTES];
     snprintf(path, sizeof path, "/v1/volumes?name=%s", name);
     json_t *found = ask_leader(c, path, why);
@@ -88,6 +88,6 @@ json_t *report_volume(struct cluster_handle *c, const char *name, struct why *wh
     if (volume || c->api.status == 404 || ask_daemons(c, COLLECT_METRICS, &s, why) < 0)
         return volume;
     volume = find_in_survey(&s, name, why);
-    survey_free(&s);
+    cluster_survey_free(&s);
     return volume;
 }

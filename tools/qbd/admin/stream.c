@@ -137,34 +137,25 @@ static pthread_mutex_t credentials_lock = PTHREAD_MUTEX_INITIALIZER;
 
 void stream_use_tls(const char *dir)
 {
-    char own[sizeof credentials_dir] = "";
-    snprintf(own, sizeof own, "%s", dir);
     pthread_mutex_lock(&credentials_lock);
-    if (strcmp(own, credentials_dir) != 0)
-        memcpy(credentials_dir, own, sizeof own);
+    snprintf(credentials_dir, sizeof credentials_dir, "%s", dir);
     tls_free(credentials); /* The files may have been renewed. */
     credentials = NULL;
     pthread_mutex_unlock(&credentials_lock);
 }
 
-static int read_credentials(struct tls **ret, char text[TLS_WHY_MAX])
-{
-    return tls_new(&(struct tls_options){.certificates = credentials_dir,
-                                         .cluster = true,
-                                         .connects_alone = true},
-                   ret, text);
-}
-
 static SSL *new_session(struct why *why)
 {
-    char text[TLS_WHY_MAX] = "out of memory";
+    struct tls_options options = {
+        .certificates = credentials_dir, .cluster = true, .connects_alone = true};
+    struct why cause = {"out of memory"};
     pthread_mutex_lock(&credentials_lock);
-    SSL *ssl = credentials || read_credentials(&credentials, text) == 0
+    SSL *ssl = credentials || tls_new(&options, &credentials, &cause) == 0
                    ? tls_session(credentials, false)
                    : NULL;
     pthread_mutex_unlock(&credentials_lock);
     if (!ssl)
-        because(why, "cannot set up TLS for this command: %s", text);
+        because(why, "cannot set up TLS for this command: %s", cause.text);
     return ssl;
 }
 

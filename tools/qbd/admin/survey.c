@@ -54,7 +54,8 @@ static void allow_many_files(void)
     }
 }
 
-static int collect(struct survey *s, struct tls *tls, enum collector_depth depth, struct why *why)
+static int collect(struct cluster_survey *s, struct tls *tls, enum collector_depth depth,
+                   struct why *why)
 {
     struct survey_run run = {.closing.fn = on_closing};
     struct node self = {.role = ROLE_TOOL, .name = "qbd"};
@@ -73,26 +74,26 @@ static int collect(struct survey *s, struct tls *tls, enum collector_depth depth
     return err ? because(why, "cannot ask the daemons: %s", strerror(-err)) : 0;
 }
 
-int survey_take(struct survey *s, const struct book *book, const char *tls_dir,
-                enum collector_depth depth, struct why *why)
+int cluster_survey_take(struct cluster_survey *s, const struct book *book, const char *tls_dir,
+                        enum collector_depth depth, struct why *why)
 {
     struct tls_options options = {.certificates = tls_dir, .cluster = true, .connects_alone = true};
     struct tls *tls = NULL;
-    char text[TLS_WHY_MAX];
-    *s = (struct survey){0};
-    if (tls_new(&options, &tls, text) < 0)
-        return because(why, "cannot read the credentials in %s: %s", tls_dir, text);
+    struct why cause;
+    *s = (struct cluster_survey){0};
+    if (tls_new(&options, &tls, &cause) < 0)
+        return because(why, "cannot read the credentials in %s: %s", tls_dir, cause.text);
     allow_many_files();
     s->inventory = inventory_new(book);
     int err = collect(s, tls, depth, why);
     tls_free(tls);
     if (err)
-        survey_free(s);
+        cluster_survey_free(s);
     return err;
 }
 
-void survey_free(struct survey *s)
+void cluster_survey_free(struct cluster_survey *s)
 {
     inventory_free(s->inventory);
-    *s = (struct survey){0};
+    *s = (struct cluster_survey){0};
 }

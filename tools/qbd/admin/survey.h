@@ -7,7 +7,7 @@
 #include "manager/view/health/health.h"
 #include "manager/view/inventory/collector.h"
 
-struct survey {
+struct cluster_survey {
     struct inventory *inventory;
     struct health_input health; /* The argument for the functions of health.h. */
 };
@@ -15,8 +15,8 @@ struct survey {
 /* Asks all daemons of the book in parallel. It blocks for about 2 s if some of them hang. `tls_dir`
  * has the host's credentials. The book must outlive the survey. Returns 0 even if no
  * daemon answers, or -1. */
-MUST_USE int survey_take(struct survey *s, const struct book *book, const char *tls_dir,
-                         enum collector_depth depth, struct why *why);
-void survey_free(struct survey *s);
+MUST_USE int cluster_survey_take(struct cluster_survey *s, const struct book *book,
+                                 const char *tls_dir, enum collector_depth depth, struct why *why);
+void cluster_survey_free(struct cluster_survey *s);
 
 #endif

@@ -153,7 +153,7 @@ static bool offer_connection(struct agent *a)
 {
     struct nbd_export x;
     int fd = open_connection(
-        a, (unsigned)min_u64(FRONTEND_HANDSHAKE_MS, a->setup.patience_s * 1000), &x);
+        a, (unsigned)min_u64(FRONTEND_HANDSHAKE_MS, a->setup.socket_timeout_s * 1000), &x);
     if (fd < 0)
         return false;
     int rc = nbd_driver_offer(&a->driver, &a->setup, fd);
@@ -265,7 +265,8 @@ static bool round_without_connection(struct agent *a, bool has_socket)
     if (!(has_socket && offer_connection(a)) && !stop_asked) {
         /* The driver never fails a request that it has sent on the dead socket. */
         uint64_t waited_ms = now_ms() - max_u64(a->lost_ms, a->moved_ms);
-        if (a->is_fenced || (a->work.under_way > 0 && waited_ms >= a->setup.patience_s * 1000))
+        if (a->is_fenced ||
+            (a->work.under_way > 0 && waited_ms >= a->setup.socket_timeout_s * 1000))
             return false;
         if (!a->logged_ms || now_ms() >= a->logged_ms + REPEAT_MS) {
             a->logged_ms = now_ms();
@@ -396,7 +397,7 @@ static void configure(struct agent *a)
 {
     const struct attachment *t = a->attachment;
     a->setup.index = a->queue.index = t->index;
-    a->setup.patience_s = t->fail_after_s ? t->fail_after_s : WAIT_FOR_EVER_S;
+    a->setup.socket_timeout_s = t->fail_after_s ? t->fail_after_s : WAIT_FOR_EVER_S;
     attachment_backend(a->cluster, t, a->setup.backend);
     TEXT_SET(a->device, device_path(t).s);
     frontend_address(a->frontend, t->socket, a->address);

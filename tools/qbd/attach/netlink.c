@@ -116,7 +116,7 @@ static struct nlmsghdr *begin_device(struct nbd_driver *d, struct message *m, ui
 /* NBD_ATTR_TIMEOUT is left out. Its default is 0, and sending it would reset queue/io_timeout. */
 static void put_socket(struct nlmsghdr *h, const struct nbd_setup *s, int fd)
 {
-    mnl_attr_put_u64(h, NBD_ATTR_DEAD_CONN_TIMEOUT, s->patience_s);
+    mnl_attr_put_u64(h, NBD_ATTR_DEAD_CONN_TIMEOUT, s->socket_timeout_s);
     mnl_attr_put_strz(h, NBD_ATTR_BACKEND_IDENTIFIER, s->backend);
     struct nlattr *sockets = mnl_attr_nest_start(h, NBD_ATTR_SOCKETS);
     struct nlattr *item = mnl_attr_nest_start(h, NBD_SOCK_ITEM);

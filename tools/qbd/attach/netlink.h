@@ -27,8 +27,8 @@ struct nbd_setup {
     uint32_t index; /* N of /dev/nbdN */
     uint64_t size_bytes;
     uint32_t block_bytes;
-    uint16_t flags;      /* NBD's transmission flags */
-    uint64_t patience_s; /* How long new requests wait for a socket before they fail. */
+    uint16_t flags;            /* NBD's transmission flags */
+    uint64_t socket_timeout_s; /* How long new requests wait for a socket before they fail. */
     /* Identifies the backend. A process that offers sockets later must give the same string. */
     char backend[NBD_BACKEND_BYTES];
 };

@@ -63,7 +63,7 @@ static unsigned choose_frontend(const struct cluster_handle *c, unsigned turn, s
     return n;
 }
 
-static uint64_t patience_ms(const struct export_spec *s)
+static uint64_t retry_timeout_ms(const struct export_spec *s)
 {
     return s->writes ? WRITER_PATIENCE_MS : READER_PATIENCE_MS;
 }
@@ -156,7 +156,7 @@ static int connect_link(struct export_link *l, struct why *why)
             silent_ms = now_ms();
         because(why, "cannot open %s: %s", l->spec->title, cause.text);
         if (answer == ANSWER_REFUSED || now_ms() >= silent_ms + UNKNOWN_PATIENCE_MS ||
-            now_ms() >= began_ms + patience_ms(l->spec))
+            now_ms() >= began_ms + retry_timeout_ms(l->spec))
             return -1;
         if (task_retry_after(PAUSE_MS, began_ms, why->text, why) < 0)
             return -1;
@@ -171,9 +171,9 @@ int export_offers_bitmap(struct export_link *l, struct why *why)
 
 /* ---- requests ---- */
 
-struct job {
+struct export_job {
     const char *verb;
-    int (*run)(struct export_link *l, struct job *j, struct why *why);
+    int (*run)(struct export_link *l, struct export_job *j, struct why *why);
     uint64_t start; /* The offset of the region. */
     int error;      /* The errno of the first request that has failed. */
     /* For reading and writing. */
@@ -186,19 +186,20 @@ struct job {
 
 static int on_done(void *user, int *error)
 {
-    struct job *j = user;
+    struct export_job *j = user;
     if (!j->error)
         j->error = *error;
     return 1;
 }
 
-static nbd_completion_callback completion(struct job *j)
+static nbd_completion_callback completion(struct export_job *j)
 {
     return (nbd_completion_callback){.callback = on_done, .user_data = j};
 }
 
 /* Waits until at most `depth` requests are in flight. `cookie` is that of the latest request. */
-static int drain(struct export_link *l, struct job *j, int64_t cookie, int depth, struct why *why)
+static int drain(struct export_link *l, struct export_job *j, int64_t cookie, int depth,
+                 struct why *why)
 {
     if (cookie < 0)
         return nbd_failed(why);
@@ -210,10 +211,10 @@ static int drain(struct export_link *l, struct job *j, int64_t cookie, int depth
 
 /* Every job is safe to repeat: a snapshot does not change, and a restore gives a block only one
  * value. */
-static int perform(struct export_link *l, struct job *j, struct why *why)
+static int perform(struct export_link *l, struct export_job *j, struct why *why)
 {
     struct why cause;
-    uint64_t until_ms = now_ms() + patience_ms(l->spec);
+    uint64_t until_ms = now_ms() + retry_timeout_ms(l->spec);
     for (unsigned attempt = 1;; attempt++, l->turn++) {
         if (!l->nbd && connect_link(l, why) < 0)
             return -1;
@@ -236,7 +237,7 @@ static int perform(struct export_link *l, struct job *j, struct why *why)
     }
 }
 
-static int run_transfer(struct export_link *l, struct job *j, struct why *why)
+static int run_transfer(struct export_link *l, struct export_job *j, struct why *why)
 {
     const struct pack *p = j->pack;
     for (uint32_t i = 0, n; i < p->n_blocks; i += n ? n : 1) {
@@ -258,7 +259,7 @@ static int run_transfer(struct export_link *l, struct job *j, struct why *why)
 int export_read(struct export_link *l, uint64_t region, const struct pack *pack, uint8_t *data,
                 struct why *why)
 {
-    struct job j = {"read", run_transfer, region * MAP_BYTES, .pack = pack, .data = data};
+    struct export_job j = {"read", run_transfer, region * MAP_BYTES, .pack = pack, .data = data};
     int result = EXPORT_UNREADABLE;
     for (unsigned attempt = 0; attempt < 2 && result == EXPORT_UNREADABLE; attempt++) {
         uint64_t allocated = 0, dirty = 0;
@@ -272,12 +273,12 @@ int export_read(struct export_link *l, uint64_t region, const struct pack *pack,
 int export_write(struct export_link *l, uint64_t region, const struct pack *pack, uint8_t *data,
                  struct why *why)
 {
-    struct job j = {"write to",   run_transfer, region * MAP_BYTES,
-                    .pack = pack, .data = data, .writes = true};
+    struct export_job j = {"write to",   run_transfer, region * MAP_BYTES,
+                           .pack = pack, .data = data, .writes = true};
     return perform(l, &j, why);
 }
 
-static int run_zero(struct export_link *l, struct job *j, struct why *why)
+static int run_zero(struct export_link *l, struct export_job *j, struct why *why)
 {
     return drain(l, j, nbd_aio_zero(l->nbd, j->end - j->start, j->start, completion(j), 0), 0, why);
 }
@@ -286,24 +287,25 @@ int export_zero(struct export_link *l, uint64_t region, uint32_t first, uint32_t
                 struct why *why)
 {
     uint64_t start = region * MAP_BYTES + (uint64_t)first * BLOCK_SIZE;
-    struct job j = {"write to", run_zero, start, .end = start + (uint64_t)n_blocks * BLOCK_SIZE};
+    struct export_job j = {"write to", run_zero, start,
+                           .end = start + (uint64_t)n_blocks * BLOCK_SIZE};
     return perform(l, &j, why);
 }
 
-static int run_flush(struct export_link *l, struct job *j, struct why *why)
+static int run_flush(struct export_link *l, struct export_job *j, struct why *why)
 {
     return drain(l, j, nbd_aio_flush(l->nbd, completion(j), 0), 0, why);
 }
 
 int export_flush(struct export_link *l, struct why *why)
 {
-    return perform(l, &(struct job){.verb = "flush", .run = run_flush}, why);
+    return perform(l, &(struct export_job){.verb = "flush", .run = run_flush}, why);
 }
 
 static int on_extents(void *user, const char *context, uint64_t offset, uint32_t *entries, size_t n,
                       int *error)
 {
-    struct job *j = user;
+    struct export_job *j = user;
     bool is_bitmap = strcmp(context, LIBNBD_CONTEXT_BASE_ALLOCATION) != 0;
     for (size_t i = 0; i + 1 < n && offset < j->end; i += 2) {
         uint64_t end = min_u64(offset + entries[i], j->end);
@@ -318,7 +320,7 @@ static int on_extents(void *user, const char *context, uint64_t offset, uint32_t
 }
 
 /* The replies for the two contexts may have different lengths. */
-static int run_status(struct export_link *l, struct job *j, struct why *why)
+static int run_status(struct export_link *l, struct export_job *j, struct why *why)
 {
     nbd_extent_callback extents = {.callback = on_extents, .user_data = j};
     for (uint64_t at; (at = min_u64(j->known_until[0], j->known_until[1])) < j->end;) {
@@ -335,11 +337,11 @@ int export_status(struct export_link *l, uint64_t region, uint32_t n_blocks, uin
                   uint64_t *dirty, struct why *why)
 {
     uint64_t start = region * MAP_BYTES, end = start + (uint64_t)n_blocks * BLOCK_SIZE;
-    struct job j = {.verb = "get the block status of",
-                    .run = run_status,
-                    .start = start,
-                    .end = end,
-                    .known_until = {start, l->spec->bitmap[0] ? start : end},
-                    .bits = {allocated, dirty}};
+    struct export_job j = {.verb = "get the block status of",
+                           .run = run_status,
+                           .start = start,
+                           .end = end,
+                           .known_until = {start, l->spec->bitmap[0] ? start : end},
+                           .bits = {allocated, dirty}};
     return perform(l, &j, why);
 }

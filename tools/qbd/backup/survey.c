@@ -9,7 +9,7 @@
 #include "tools/qbd/backup/lock.h"
 #include "tools/qbd/backup/io/task.h"
 
-struct survey {
+struct backup_survey {
     const struct lineage *lineage;
     struct verification *v;
     struct object_list listed;
@@ -23,7 +23,7 @@ struct survey {
     struct digest_set bad;
 };
 
-static void survey_clear(struct survey *s)
+static void survey_clear(struct backup_survey *s)
 {
     object_list_clear(&s->listed);
     digest_set_clear(&s->maps);
@@ -31,7 +31,7 @@ static void survey_clear(struct survey *s)
     digest_set_clear(&s->bad);
 }
 
-static bool covers(const struct survey *s, const struct backup *b)
+static bool covers(const struct backup_survey *s, const struct backup *b)
 {
     return b->is_chosen && tag_equal(&b->lineage, &s->lineage->tag);
 }
@@ -44,7 +44,8 @@ static bool parts_have(const struct parts *p, const struct digest *name)
 }
 
 /* Takes the result of reading an object. Returns 0 for damage, because the survey then goes on. */
-static int note_result(struct survey *s, const struct digest *name, int err, const struct why *why)
+static int note_result(struct backup_survey *s, const struct digest *name, int err,
+                       const struct why *why)
 {
     struct why second;
     if (err && !repo_is_damage(err))
@@ -66,7 +67,7 @@ static int note_result(struct survey *s, const struct digest *name, int err, con
 /* Notes the packs of a map. Once packs are known to be bad, it also marks the map. */
 static int read_map(void *user, uint64_t i, unsigned thread, struct why *why)
 {
-    struct survey *s = user;
+    struct backup_survey *s = user;
     const struct digest_slot *slot = &s->maps.slot[i];
     struct region_map map = {0};
     pthread_mutex_lock(&s->lock);
@@ -90,7 +91,7 @@ static int read_map(void *user, uint64_t i, unsigned thread, struct why *why)
     return note_result(s, &slot->key, err, why);
 }
 
-static void find_maps(struct survey *s, const struct backups *list)
+static void find_maps(struct backup_survey *s, const struct backups *list)
 {
     for (size_t i = 0; i < list->n; i++) {
         const struct manifest *m = &list->backup[i].manifest;
@@ -100,12 +101,12 @@ static void find_maps(struct survey *s, const struct backups *list)
     }
 }
 
-static int read_maps(struct survey *s, struct why *why)
+static int read_maps(struct backup_survey *s, struct why *why)
 {
     return task_run(s->maps.n_slots, read_map, s, why);
 }
 
-static void blame_backups(const struct survey *s, struct backups *list)
+static void blame_backups(const struct backup_survey *s, struct backups *list)
 {
     for (size_t i = 0; i < list->n; i++) {
         struct backup *b = &list->backup[i];
@@ -125,7 +126,7 @@ enum { FLAG_RECENT = 1, FLAG_OLD };
 
 static void note_flag(void *user, const struct target_entry *e)
 {
-    struct survey *s = user;
+    struct backup_survey *s = user;
     struct digest name;
     if (hex_parse(e->name, &name, sizeof name) && digest_set_get(&s->maps, &name))
         digest_set_put(&s->listed.flagged, &name,
@@ -133,7 +134,7 @@ static void note_flag(void *user, const struct target_entry *e)
 }
 
 /* A map that is only missing or refused may come back, such as from an archive. */
-static bool has_map_in_doubt(const struct survey *s, const struct manifest *m)
+static bool has_map_in_doubt(const struct backup_survey *s, const struct manifest *m)
 {
     for (size_t k = 0; k < m->n_regions; k++) {
         const struct digest *map = &m->region[k].map;
@@ -145,7 +146,7 @@ static bool has_map_in_doubt(const struct survey *s, const struct manifest *m)
 }
 
 /* Only a newer backup without known damage justifies the loss of a corrupt map's packs. */
-static void give_up_corrupt_maps(const struct survey *s, struct backups *list)
+static void give_up_corrupt_maps(const struct backup_survey *s, struct backups *list)
 {
     bool has_newer = false;
     for (size_t i = list->n; i-- > 0;) {
@@ -161,7 +162,8 @@ int survey_needed(const struct lineage *l, struct backups *list, int64_t now_s,
 {
     struct target *t = l->repo->target;
     struct verification v = {.parts = {1, 1, 1}, .problems = json_array()};
-    struct survey s = {.lineage = l, .v = &v, .lock = PTHREAD_MUTEX_INITIALIZER, .packs = *needed};
+    struct backup_survey s = {
+        .lineage = l, .v = &v, .lock = PTHREAD_MUTEX_INITIALIZER, .packs = *needed};
     s.now_s = now_s;
     find_maps(&s, list);
     int err = t->ops->list(t, repo_key(l, REPO_FLAGS, "").s, note_flag, &s, why) < 0
@@ -183,7 +185,7 @@ int survey_needed(const struct lineage *l, struct backups *list, int64_t now_s,
 
 static int read_pack(void *user, uint64_t i, unsigned thread, struct why *why)
 {
-    struct survey *s = user;
+    struct backup_survey *s = user;
     const struct digest_slot *slot = &s->packs.slot[i];
     struct blob data = {0};
     if (!slot->value)
@@ -198,7 +200,7 @@ static int read_pack(void *user, uint64_t i, unsigned thread, struct why *why)
 
 /* A prune may have run between the reading of the manifests and the lock. If no backup at all is
  * left, it is more likely that the target has lost them. */
-static int leave_out_deleted(const struct survey *s, struct backups *list, struct why *why)
+static int leave_out_deleted(const struct backup_survey *s, struct backups *list, struct why *why)
 {
     struct backups now;
     if (repo_load_backups(s->lineage->repo, &s->lineage->tag, &now, why) < 0)
@@ -214,7 +216,7 @@ static int leave_out_deleted(const struct survey *s, struct backups *list, struc
     return 0;
 }
 
-static int verify(struct survey *s, struct backups *list, struct why *why)
+static int verify(struct backup_survey *s, struct backups *list, struct why *why)
 {
     uint64_t bytes = 0;
     find_maps(s, list);
@@ -235,7 +237,7 @@ static int verify(struct survey *s, struct backups *list, struct why *why)
 int survey_verify(const struct lineage *l, struct backups *list, struct verification *v,
                   struct why *why)
 {
-    struct survey s = {.lineage = l, .v = v, .lock = PTHREAD_MUTEX_INITIALIZER};
+    struct backup_survey s = {.lineage = l, .v = v, .lock = PTHREAD_MUTEX_INITIALIZER};
     struct lock lock = {0};
     int err =
         !v->is_passive && lock_take(&lock, l, LOCK_READER, why) < 0 ? -1 : verify(&s, list, why);

@@ -13,6 +13,7 @@
 #ifndef QBD_TOOLS_QBD_BENCH_BENCH_H
 #define QBD_TOOLS_QBD_BENCH_BENCH_H
 
+#include "base/util/units.h"
 #include "tools/qbd/bench/journal.h"
 #include "tools/qbd/bench/histogram.h"
 
@@ -59,7 +60,7 @@ struct bench_result {
     uint32_t timeline_us[BENCH_TIMELINE_MAX];
     uint64_t verified_reads; /* segments read and compared while the load ran (--verify) */
     bool interrupted;
-    char error[WHY_MAX]; /* the error that ended the run early; empty if there was none */
+    struct why error; /* the error that ended the run early; empty if there was none */
 };
 
 /* The statistics of one second of a run. */
@@ -101,7 +102,5 @@ void bench_show_second(const struct bench_options *o, const struct bench_second 
 void bench_hide_second(const struct bench_options *o);
 MUST_USE int bench_report(const struct bench_options *o, const struct bench_result *r,
                           struct why *why);
-/* Formats a size, such as "4 KiB" or "1.5 GiB", and returns `buf`. */
-const char *bench_size(uint64_t bytes, char buf[32]);
 
 #endif

@@ -44,20 +44,6 @@ void histogram_add(struct histogram *h, uint64_t value)
     h->bucket[histogram_bucket(value)]++;
 }
 
-void histogram_merge(struct histogram *to, const struct histogram *from)
-{
-    if (from->n == 0)
-        return;
-    if (to->n == 0 || from->min < to->min)
-        to->min = from->min;
-    if (from->max > to->max)
-        to->max = from->max;
-    to->n += from->n;
-    to->sum += from->sum;
-    for (uint32_t i = 0; i < HISTOGRAM_BUCKETS; i++)
-        to->bucket[i] += from->bucket[i];
-}
-
 uint64_t histogram_percentile(const struct histogram *h, double percent)
 {
     assert(percent >= 0 && percent <= 100);

@@ -29,7 +29,6 @@ uint64_t histogram_bucket_first(uint32_t bucket);
 uint64_t histogram_bucket_last(uint32_t bucket);
 
 void histogram_add(struct histogram *h, uint64_t value);
-void histogram_merge(struct histogram *to, const struct histogram *from);
 /*
  * Returns the value that `percent` (0 to 100) of all values do not exceed. It is rounded up to the
  * end of its bucket, but not beyond max. Returns 0 for an empty histogram.

@@ -11,19 +11,6 @@
 
 #define BAR_MAX 50u
 
-const char *bench_size(uint64_t bytes, char buf[32])
-{
-    static const char *const unit[] = {"bytes", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"};
-    double v = (double)bytes;
-    unsigned i = 0;
-    while (v >= 1024 && i + 1 < ARRAY_LEN(unit)) {
-        v /= 1024;
-        i++;
-    }
-    snprintf(buf, 32, v == (double)(uint64_t)v ? "%.0f %s" : "%.1f %s", v, unit[i]);
-    return buf;
-}
-
 static double us(uint64_t ns)
 {
     return (double)ns / 1000;
@@ -131,8 +118,8 @@ static int report_json(const struct bench_options *o, const struct bench_result 
                             json_integer((json_int_t)r->verified_reads));
     if (o->journal_path)
         json_object_set_new(out, "journal", json_string(o->journal_path));
-    if (r->error[0])
-        json_object_set_new(out, "error", json_string(r->error));
+    if (r->error.text[0])
+        json_object_set_new(out, "error", json_string(r->error.text));
     int err =
         json_dumpf(out, stdout, JSON_INDENT(1) | JSON_REAL_PRECISION(9)) < 0 || putchar('\n') < 0
             ? -1
@@ -186,7 +173,6 @@ static void print_side(const char *name, const struct bench_side *s, double seco
 
 static void print_what(const struct bench_options *o, const struct bench_result *r)
 {
-    char block[32], size[32];
     printf("%s: %s of %s, %s %s blocks over %s, %u connection%s with %u request%s each",
            o->workload,
            o->reads && o->writes ? "reads and writes"
@@ -196,7 +182,7 @@ static void print_what(const struct bench_options *o, const struct bench_result 
            o->unaligned    ? "random, unaligned, up to"
            : o->sequential ? "sequential"
                            : "random",
-           bench_size(o->block_bytes, block), bench_size(o->size, size), o->connections,
+           size_text(o->block_bytes).s, size_text(o->size).s, o->connections,
            o->connections == 1 ? "" : "s", o->depth, o->depth == 1 ? "" : "s");
     if (o->rate > 0)
         printf(", target rate %.0f /s", o->rate);

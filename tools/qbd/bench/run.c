@@ -68,7 +68,7 @@ struct connection {
     bool ready, lost, hanging_up;
     uint64_t since_ns, retry_ns;
     struct slot *idle;
-    char why[256]; /* the last error */
+    struct why why; /* the last error */
 };
 
 struct bench {
@@ -130,10 +130,10 @@ PRINTF_LIKE(2, 3) static void fail(struct bench *b, const char *fmt, ...)
 {
     va_list ap;
     stop(b);
-    if (b->r->error[0])
+    if (b->r->error.text[0])
         return;
     va_start(ap, fmt);
-    vsnprintf(b->r->error, sizeof b->r->error, fmt, ap);
+    vsnprintf(b->r->error.text, sizeof b->r->error.text, fmt, ap);
     va_end(ap);
 }
 
@@ -397,12 +397,12 @@ static void take_answers(struct bench *b)
 static void note_failure(struct connection *c)
 {
     const char *text = nbd_get_error();
-    snprintf(c->why, sizeof c->why, "%s", text ? text : "");
+    because(&c->why, "%s", text ? text : "");
 }
 
 static void connection_drop(struct bench *b, struct connection *c)
 {
-    const char *why = *c->why ? c->why : "the server closed the connection";
+    const char *why = *c->why.text ? c->why.text : "the server closed the connection";
     c->lost = true;
     if (c->nbd)
         nbd_close(c->nbd);
@@ -428,7 +428,7 @@ static void connection_drop(struct bench *b, struct connection *c)
 static void connection_begin(struct bench *b, struct connection *c)
 {
     c->lost = false;
-    c->why[0] = '\0';
+    c->why.text[0] = '\0';
     c->nbd = nbd_create();
     if (!c->nbd) {
         fail(b, "%s", nbd_get_error());
@@ -463,8 +463,7 @@ static void connection_step(struct bench *b, struct connection *c)
     } else if (!c->ready &&
                now_ns() - c->since_ns > (b->o->reconnect_s > 0 ? (uint64_t)(b->o->reconnect_s * 1e9)
                                                                : CONNECT_LIMIT_NS)) {
-        snprintf(c->why, sizeof c->why,
-                 "the server accepted the connection but did not complete the handshake");
+        because(&c->why, "the server accepted the connection but did not complete the handshake");
         connection_drop(b, c);
     }
 }
@@ -666,7 +665,7 @@ static int connect_all(struct bench *b, struct why *why)
             (b->o->reconnect_s == 0 && now_ns() - begin > CONNECT_LIMIT_NS + NS_PER_S))
             fail(b, asked_to_stop ? "interrupted" : "could not open all connections within 10 s");
     }
-    return b->stopping ? because(why, "%s", b->r->error) : 0;
+    return b->stopping ? because(why, "%s", b->r->error.text) : 0;
 }
 
 static int prepare(struct bench *b, struct why *why)

@@ -108,7 +108,6 @@ int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct 
     int err = nbd && head ? 0 : -1;
     uint64_t len = e.size < HEAD_BYTES ? e.size : HEAD_BYTES;
     const char *found = NULL;
-    char size[32];
     if (!err && nbd_pread(nbd, head, len, 0, 0) < 0)
         err = because(why, "cannot read %s: %s", o->uri, nbd_get_error());
     if (!err)
@@ -120,9 +119,8 @@ int bench_describe(const struct bench_options *o, char *buf, size_t cap, struct 
         used += !all_zero(head, BLOCK_SIZE);
     }
     if (!err) {
-        int n =
-            snprintf(buf, cap, "%s of %.64s, bytes %" PRIu64 " to %" PRIu64,
-                     bench_size(o->size, size), o->volume_name, o->offset, o->offset + o->size - 1);
+        int n = snprintf(buf, cap, "%s of %.64s, bytes %" PRIu64 " to %" PRIu64,
+                         size_text(o->size).s, o->volume_name, o->offset, o->offset + o->size - 1);
         if (asked)
             n += snprintf(buf + n, cap - (size_t)n,
                           "; %u blocks were sampled, and %u of them contain data", asked, used);
@@ -197,9 +195,8 @@ static void report_check(const struct bench_options *o, const struct check *c)
                c->blocks, c->wrong);
         return;
     }
-    char read[32];
     printf("%s: %" PRIu64 " writes were acknowledged; %s read back.\n", c->wrong ? "WRONG" : "good",
-           c->j->h->acked, bench_size(c->blocks * BLOCK_SIZE, read));
+           c->j->h->acked, size_text(c->blocks * BLOCK_SIZE).s);
     if (c->uncertain)
         printf("%" PRIu64 " segments have an unanswered write, and %" PRIu64
                " of them hold its data. Both outcomes are correct.\n",

@@ -2,6 +2,7 @@
 /* The command line of qbd local, and its subcommands that only look up, signal or wipe a daemon. */
 #include "tools/qbd/local/local.h"
 
+#include "base/daemon/daemon.h"
 #include "base/util/parse.h"
 #include "tools/qbd/common/outcome.h"
 
@@ -289,15 +290,6 @@ static void check_listen(struct argp_state *state, const char *arg)
                     arg);
 }
 
-static void check_log_level(struct argp_state *state, const char *arg)
-{
-    static const char *const levels[] = {"error", "warning", "info", "debug"};
-    for (size_t i = 0; i < ARRAY_LEN(levels); i++)
-        if (strcmp(arg, levels[i]) == 0)
-            return;
-    usage_error(state, "--log-level must be error, warning, info or debug, not \"%s\"", arg);
-}
-
 static void parse_option(struct local_args *a, int key, char *arg, struct argp_state *state)
 {
     a->given |= (unsigned)key & ~(unsigned)OPTION_DIR;
@@ -349,7 +341,9 @@ static void parse_option(struct local_args *a, int key, char *arg, struct argp_s
         a->launch.no_polling = true;
         break;
     case GIVEN_LOG_LEVEL:
-        check_log_level(state, arg);
+        if (!daemon_parse_log_level(arg, &(enum log_level){0}))
+            usage_error(state, "--log-level must be error, warning, info or debug, not \"%s\"",
+                        arg);
         a->launch.log_level = arg;
         break;
     case GIVEN_BIN_DIR:

@@ -15,7 +15,7 @@
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "tools/qbd/admin/api_client.h"
+#include "tools/qbd/admin/cluster.h"
 
 struct host_path host_path(const struct host *h, const char *format, ...)
 {
@@ -194,14 +194,7 @@ struct book *host_book(const struct host *h)
 {
     struct why why;
     struct book *book = book_new(&h->cluster);
-    DIR *nodes = opendir(host_path(h, "nodes").s);
-    /* A book holds only hints, so one that cannot be read is left out. */
-    (void)!book_load(h->root, book, &why);
-    for (const struct dirent *e; nodes && (e = readdir(nodes));)
-        if (name_is_valid(e->d_name))
-            (void)!book_load(host_path(h, "nodes/%s", e->d_name).s, book, &why);
-    if (nodes)
-        closedir(nodes);
+    cluster_load_books(h->root, book, &why);
     return book;
 }
 

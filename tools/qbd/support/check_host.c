@@ -211,12 +211,12 @@ void check_credentials(const struct examination *e, const char *subject)
 {
     struct tls_options options = {
         .certificates = e->cluster->tls, .cluster = true, .connects_alone = is_client(e)};
-    char why[TLS_WHY_MAX];
+    struct why why;
     struct tls *tls;
-    if (tls_new(&options, &tls, why) < 0) {
+    if (tls_new(&options, &tls, &why) < 0) {
         found((struct topic){"certificates", ""}, LEVEL_ERROR,
               geteuid() ? "Run the command as root." : "See docs/guide/tls.md for the files.", "%s",
-              why);
+              why.text);
         return;
     }
     for (enum tls_part part = 0; part < TLS_PARTS; part++)
