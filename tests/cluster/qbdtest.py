@@ -45,7 +45,7 @@ SKIPPED = 77
 WAIT_SCALE = 4 * SCALE  # Multiplies the limits of waits. Only a test that fails reaches them.
 LONGEST_PAUSE_S = 0.4
 # qbd says this about a daemon that has not replied within 1.5 s.
-TIMED_OUT = re.compile("(it|connection but) does not answer")
+TIMED_OUT = re.compile("(it|connection but) does not (answer|complete the TLS)")
 
 
 class Failure(Exception):

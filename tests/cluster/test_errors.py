@@ -177,7 +177,7 @@ def check_link_problems(t):
         closed.bind(("127.0.0.1", 0))
         for address, words in [
             (f"127.0.0.1:{closed.getsockname()[1]}", "Connection refused"),
-            (f"127.0.0.1:{silent.getsockname()[1]}", "accepts the connection but does not answer"),
+            (f"127.0.0.1:{silent.getsockname()[1]}", "does not complete the TLS handshake"),
         ]:
             misdirect(c, "replica-3", address)
             frontend = Daemon(t, argv)

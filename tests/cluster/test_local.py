@@ -116,9 +116,8 @@ def taken_ports_and_old_certificates(t):
     t.write_random(uri, "image", 1)
     c.qbd("stop")
     for tls in "tls", "pki/host-1":
-        old, ca = f"{c.dir}/{tls}/client-cert.pem", f"{c.dir}/ca/ca-"
-        signer = "-CA", ca + "cert.pem", "-CAkey", ca + "key.pem"
-        run(["openssl", "x509", "-in", old, "-out", t.path("expired"), "-days", "-1", *signer])
+        old, key = f"{c.dir}/{tls}/client-cert.pem", f"{c.dir}/{tls}/client-key.pem"
+        run(["openssl", "x509", "-in", old, "-out", t.path("expired"), "-days", "0", "-key", key])
         for path in old, old.replace("client-cert", "server-cert"):
             shutil.copy(t.path("expired"), path)
     with contextlib.ExitStack() as stack:
