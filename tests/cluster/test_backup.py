@@ -119,7 +119,8 @@ def damage(r):
     first, second, _ = r.files("backups")
     copy = f"{r.target}/copies/{os.path.basename(first)}"
     with replaced(first, get(second)), replaced(copy, get(second)):
-        refused(r.backup("list", r.target, check=False), "is damaged")
+        listed = r.backup("list", r.target, check=False)  # It reports its progress if it is slow.
+        require(listed.returncode == 1 and "is damaged" in listed.stderr.splitlines()[-1], listed)
         refused(r.backup("prune", r.target, "--keep", 9, "-q", check=False), "is damaged")
 
     with replaced(pack, None):

@@ -343,7 +343,7 @@ int local_add(struct local_dir *d, const struct local_args *a, struct why *why)
     outcome_if_interrupted("%s may have been added (qbd local status shows it), and then %s", name,
                            advice.text);
     if (local_dir_save(d, why) < 0 || local_ensure_credentials(d, why) < 0 ||
-        local_provision(d, c, why) < 0)
+        (local_provision(d, c, why) < 0 && !c->has_state))
         return undo_add(d, name, why);
     if (local_launch(d, c, why) < 0)
         return why_append(why, "%s was added, so %s", name, advice.text);

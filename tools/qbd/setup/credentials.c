@@ -129,7 +129,8 @@ static int sign_here(const struct application *a, int64_t life_s, struct why *wh
 
 static bool is_old(const struct pki_certificate *c)
 {
-    return 3 * (c->expires_s - time(NULL)) <= c->expires_s - c->issued_s;
+    int64_t left_s = c->expires_s - time(NULL);
+    return left_s <= 0 || 3 * left_s <= c->expires_s - c->issued_s;
 }
 
 int credentials_ensure(const struct host *h, const char *dir, const struct pki_request *r,
