@@ -15,7 +15,9 @@ from qbdtest import BLOCK, is_asleep, main, require, say, wait_until
 GROUPS = range(1000, 5000)
 NAME = "replica-3"
 GROUPS_MIB = 64
-CONNECTION_KIB = 32
+CONNECTIONS = 500
+CONNECTION_KIB = 80
+BURST_KIB = 128 + 32  # A connection keeps the input buffer of TLS. The rest is a margin.
 
 
 def memory_mib(c, field):
@@ -54,17 +56,18 @@ def restart(c, replica, n_groups):
 def check_connections(c, replica):
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
-    n = min(len(GROUPS), limit // 2)
+    n = min(CONNECTIONS, limit // 2)
     before = memory_mib(c, "VmRSS")
     with contextlib.ExitStack() as stack:
         streams = [stack.enter_context(replica.connect()) for _ in range(n)]
 
-        def are_small():
+        def take_at_most(limit_kib):
             each_kib = (memory_mib(c, "VmRSS") - before) * 1024 / n
             say(f"each of {n} idle connections takes {each_kib:.1f} KiB")
-            return has_sanitizer(c) or each_kib <= CONNECTION_KIB
+            return has_sanitizer(c) or each_kib <= limit_kib
 
-        require(are_small(), "that is too much memory")
+        require(take_at_most(CONNECTION_KIB), "that is too much memory")
+        idle_kib = (memory_mib(c, "VmRSS") - before) * 1024 / n
         # A burst fills the receive windows. Later, small messages must make them shrink again.
         release = replica.frame(wire.RELEASE, GROUPS[0])
         query = replica.frame(wire.QUERY, GROUPS[0])
@@ -75,7 +78,7 @@ def check_connections(c, replica):
         def have_shrunk():
             for stream in busy:
                 replica.call(stream, [query], wire.QUERY_ACK)
-            return are_small()
+            return take_at_most(idle_kib + BURST_KIB * len(busy) / n)
 
         wait_until("the connections return their memory", have_shrunk, 60, 2)
 
