@@ -158,7 +158,7 @@ static int load_credentials(struct daemon_node *n)
         log_error("%s; make %s readable for the user that runs %s", why.text, n->config.tls,
                   n->config.node.name);
     else if (err)
-        log_error("%s; %s needs this host's credentials (see docs/guide/tls.md)", why.text,
+        log_error("%s; %s needs this host's credentials (see docs/reference/tls.md)", why.text,
                   n->config.node.name);
     return err;
 }

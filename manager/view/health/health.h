@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The health of a cluster, as pure functions of its inventory (docs/guide/health.md).
+/* The health of a cluster, as pure functions of its inventory (docs/reference/health.md).
  *
  * The manager's API, `qbd status` and the metrics all show these results. Call
  * collector_refresh(COLLECT_HEALTH) first, so that they describe the present. The caller owns every
@@ -40,19 +40,19 @@ struct health_input {
     const struct health_missing *missing;
     uint32_t n_missing;
     uint32_t n_orphans, n_orphan_pins;
-    json_t *schedules;       /* An array of SCHEDULE (manager/api.h). */
+    json_t *schedules;       /* An array of SCHEDULE (openapi.json). */
     uint32_t n_ok_schedules; /* Further schedules in the state ok, which the array lacks. */
     /* Returns true for a group that is labeled live but is no volume: it has a tombstone, or it is
      * an orphan. */
     bool (*is_hidden)(void *user, const struct inventory_group *g);
     /* Sets *ret to the last known table of a group, and returns true if that table is current. */
-    bool (*table_of)(void *user, uint64_t group, const struct group_table **ret);
+    bool (*snapshots_of)(void *user, uint64_t group, const struct group_table **ret);
     /* Returns why the job of a group has stalled, or NULL if it has not. */
     const char *(*job_obstacle)(void *user, uint64_t group);
     void *user;
 };
 
-/* Returns a ROLLBACK (manager/api.h), or JSON null if the label records none. */
+/* Returns a ROLLBACK (openapi.json), or JSON null if the label records none. */
 json_t *health_rollback(const struct label *label);
 
 /* Returns the status: `health`, `problems`, `notes`, counts, capacity, rates and progress. Its size
@@ -100,6 +100,8 @@ json_t *health_space_warnings(const struct health_input *in);
 
 /* Returns how full a shard is, in blocks or in regions. It is 0 for a failed disk. */
 double health_shard_fill_percent(const struct shard_summary *s);
+/* Returns the fill of the disk's fullest shard. */
+double disk_fill_percent(const struct inventory_node *disk);
 /* Sorts an array of objects by their names, and returns it. */
 json_t *health_sort(json_t *array);
 

@@ -157,7 +157,7 @@ json_t *client_status(const char *address, const struct uuid *cluster, const str
 
 /*
  * With this suffix on a volume's name, only the volume's holder serves the export
- * (docs/guide/nbd.md#export-names).
+ * (docs/reference/nbd.md#export-names).
  */
 #define NBD_HOLDER "+holder"
 /* The socket of a device admits only this name. The other sockets of attachments accept it too. */
