@@ -6,8 +6,8 @@
  * The callbacks `up` and `down` alternate, starting with `up`. Messages are delivered and sent only
  * between the two.
  */
-#ifndef QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
-#define QBD_NBDSERVER_VOLUME_REPLICA_LINK_H
+#ifndef QBD_NBDSERVER_VOLUME_GROUP_REPLICA_LINK_H
+#define QBD_NBDSERVER_VOLUME_GROUP_REPLICA_LINK_H
 
 #include "base/io/error.h"
 #include "base/rpc/dialer.h"

@@ -1,0 +1,397 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Orders: changes of the voters, the learners, the size, the label and the table (P12 to P16 in
+ * docs/internals/protocol.md#orders).
+ *
+ * Invariants:
+ * - At most one change is under way. It is checked against the committed membership, under a lease.
+ *   Only this change or a fence can alter that membership afterwards.
+ * - While a change waits for the entries in flight to be chosen, no write gets a slot.
+ *   CHANGE_BLOCKS_WRITES_NS limits this wait, unless the owner sets may_block_writes.
+ * - A change that has a slot fails only with ETIMEDOUT, unless it can never be chosen (P7).
+ * - Replies are delivered from the timer, or when the session closes.
+ */
+#include "nbdserver/volume/group/session.h"
+
+#include <stdlib.h>
+
+#include "base/util/mark.h"
+#include "base/util/text.h"
+#include "base/util/version.h"
+
+#define CHANGE_BLOCKS_WRITES_NS (1000 * NS_PER_MS)
+/* An order waits this long for a session, in addition to two lease periods. */
+#define SESSION_WAIT_NS (4 * NS_PER_S)
+/* An order waits this long for connections to a majority. */
+#define MAJORITY_WAIT_NS DIALER_CONNECT_TIMEOUT_NS
+#define ASK_INTERVAL_MIN_NS NS_PER_MS
+#define LEARNER_INTERVAL_MIN_NS (5 * NS_PER_MS)
+#define LEARNER_INTERVAL_MAX_NS (500 * NS_PER_MS)
+
+struct pending_order {
+    struct list link; /* In `opening` or `answered`, unless it is the change under way. */
+    uint64_t since_ns;
+    order_reply_fn *done; /* NULL after orders_cancel(). */
+    void *user;
+    struct order_reply reply;
+};
+
+static struct pending_order *order_of(struct list *link)
+{
+    return container_of(link, struct pending_order, link);
+}
+
+/* ---- replies ---- */
+
+static void answer(struct group_session *g, struct pending_order *o, int error, const char *text)
+{
+    const char *holder = g->state.attached  ? g->env->frontend_name
+                         : g->state.refused ? g->state.holder_name
+                                            : "";
+    o->reply.error = error;
+    TEXT_SET(o->reply.text, text);
+    TEXT_SET(o->reply.holder, holder);
+    if (g->state.attached) {
+        o->reply.membership = g->membership;
+        g->env->cb->complete_reply(g, &o->reply);
+    }
+    list_remove(&o->link);
+    list_push_back(&g->orders.answered, &o->link);
+    timer_set(g->reactor, &g->orders.timer, io_now(g->reactor));
+}
+
+void orders_deliver(struct group_session *g)
+{
+    while (!list_empty(&g->orders.answered)) {
+        struct pending_order *o = order_of(list_pop_front(&g->orders.answered));
+        if (o->done)
+            o->done(o->user, &o->reply);
+        free(o);
+    }
+}
+
+void change_end(struct group_session *g, int error, const char *text)
+{
+    struct member_change *c = &g->change;
+    assert(c->state != CHANGE_NONE);
+    if (error && c->state != CHANGE_RECEIVED) /* A refused order has had no effect. */
+        log_info("volume %s: an order has failed: %s", g->env->name, text);
+    c->state = CHANGE_NONE;
+    answer(g, c->pending, error, text);
+    c->pending = NULL;
+    if (!error && g->membership.n_learners > 0) {
+        g->orders.learner_interval_ns = LEARNER_INTERVAL_MIN_NS;
+        timer_set(g->reactor, &g->orders.learner_timer, io_now(g->reactor));
+    }
+    g->env->pump_again = true;
+}
+
+/* ---- waiting for a session and for durable knowledge ---- */
+
+/* Returns an errno if the order should no longer wait for the session to serve, and otherwise 0. */
+static int session_error(const struct group_session *g, const struct pending_order *o)
+{
+    uint64_t waited_ns = io_now(g->reactor) - o->since_ns;
+    if (g->state.refused && g->proposer->state == PROPOSER_WAITING)
+        return EREMOTE;
+    if (g->state.absent || (g->state.needs_hint && waited_ns > MAJORITY_WAIT_NS))
+        return ENOTCONN;
+    if (g->state.refused && waited_ns > g->env->beat_ns)
+        return EREMOTE;
+    return waited_ns > SESSION_WAIT_NS + 2 * g->env->lease_ns ? ENOTCONN : 0;
+}
+
+/* Sends additional beats at growing intervals, so that no order waits for a regular beat. */
+static void ask_voters(struct group_session *g)
+{
+    struct session_orders *os = &g->orders;
+    uint64_t now = io_now(g->reactor);
+    if (os->asked_slot != g->membership.slot) {
+        os->asked_slot = g->membership.slot;
+        os->ask_interval_ns = ASK_INTERVAL_MIN_NS;
+        os->ask_at_ns = now;
+    }
+    if (now >= os->ask_at_ns) {
+        session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
+        os->ask_at_ns = now + os->ask_interval_ns;
+        os->ask_interval_ns = min_u64(os->ask_interval_ns * 3 / 2, g->env->beat_ns);
+    }
+    if (!os->timer.heap_index)
+        timer_set(g->reactor, &os->timer, os->ask_at_ns);
+}
+
+/* A learner may have been created, or have caught up, since it last answered. */
+static void ask_learners(struct group_session *g)
+{
+    if (!g->state.attached)
+        return;
+    session_step(g, (struct proposer_event){.type = PROPOSER_RETRY});
+    session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
+}
+
+/* A learner is created just after it is listed. The regular retries would delay every move. */
+static void on_learner_timer(struct timer *t)
+{
+    struct group_session *g = container_of(t, struct group_session, orders.learner_timer);
+    if (g->membership.n_learners == 0 || g->orders.learner_interval_ns > LEARNER_INTERVAL_MAX_NS)
+        return;
+    ask_learners(g);
+    timer_set(g->reactor, t, io_now(g->reactor) + g->orders.learner_interval_ns);
+    g->orders.learner_interval_ns += g->orders.learner_interval_ns / 2;
+}
+
+/*
+ * P14: returns true if a majority of the voters durably knows that the membership is committed.
+ * Until then, the old voters may be needed to find that out. Without a lease, this front end may
+ * have been replaced, and the membership may have changed again.
+ */
+static bool confirm_membership(struct group_session *g)
+{
+    const struct proposer *p = g->proposer;
+    if (!session_has_lease(g) || p->has_uncommitted)
+        return false;
+    unsigned n = 0;
+    for (unsigned i = 0; i < p->committed.n_voters; i++) {
+        uint32_t link = members_find_link(g, &p->committed.voter[i]);
+        n += link < SESSION_LINKS_MAX && p->replica[link].beat_commit >= p->committed.slot;
+    }
+    if (membership_has_quorum(&p->committed, n))
+        return true;
+    ask_voters(g);
+    return false;
+}
+
+void orders_answer_opens(struct group_session *g)
+{
+    bool confirmed = !list_empty(&g->orders.opening) && confirm_membership(g);
+    list_for_each_safe(l, &g->orders.opening) {
+        int error = confirmed ? 0 : session_error(g, order_of(l));
+        if (error && session_has_lease(g))
+            answer(g, order_of(l), EAGAIN, "the voters have not recorded the last change yet");
+        else if (error || confirmed)
+            answer(g, order_of(l), error, g->state.text);
+    }
+}
+
+/* ---- checking (P12) ---- */
+
+/* Returns the reason why `to` may not follow `from`, or NULL. */
+static const char *illegal_step(const struct membership *from, const struct membership *to)
+{
+    const struct label *a = &from->label, *b = &to->label;
+    if (!membership_is_valid(to))
+        return "the requested membership is invalid";
+    for (unsigned i = 0; i < to->n_voters; i++)
+        if (!membership_lists(from, &to->voter[i]))
+            return "only a listed learner can become a voter";
+    for (unsigned i = 0; i < to->n_learners; i++)
+        if (membership_has_voter(from, &to->learner[i]))
+            return "a voter cannot become a learner";
+    if (to->size_blocks < from->size_blocks && !membership_same_voters(from, to))
+        return "one order cannot both shrink the volume and change its voters";
+    if (a->state != LABEL_CREATING && b->state == LABEL_CREATING)
+        return "the creation of the volume has already finished";
+    if (a->generation != b->generation || ((a->flags ^ b->flags) & LABEL_CATALOG))
+        return "the kind and the generation of a volume never change";
+    if (b->level < a->level || b->level > LEVEL_MAX)
+        return "the format level cannot fall, or exceed the level that this front end supports";
+    if (strcmp(a->attached_to, b->attached_to) != 0 && a->token == b->token)
+        return "a change of the attachment needs a new token";
+    return NULL;
+}
+
+/* Returns 0, or an errno and its explanation. */
+static int check_step(const struct group_session *g, const struct membership *to, const char **why)
+{
+    const struct membership *from = &g->membership;
+    const struct proposer *p = g->proposer;
+    *why = "another change is proposed and not yet committed";
+    if (p->has_uncommitted)
+        return EBUSY;
+    *why = "the volume has changed since the order was made; try again";
+    if (to->slot != from->slot || to->label.recoveries != from->label.recoveries) {
+        MARK("volume: an order names an outdated membership");
+        return ESTALE;
+    }
+    *why = "the volume is deleted";
+    if (from->label.state == LABEL_DELETED)
+        return EIDRM;
+    *why = illegal_step(from, to);
+    if (*why)
+        return EINVAL;
+    int rc = proposer_may_change(p, to, why);
+    return rc == 0 || rc == -EAGAIN ? 0 : EAGAIN;
+}
+
+bool change_check(struct group_session *g)
+{
+    struct membership *to = &g->change.order.membership;
+    const char *why = g->state.text;
+    bool serves = session_has_lease(g);
+    if (serves)
+        to->size_blocks = membership_size(to, g->membership.size_blocks);
+    int error = serves ? check_step(g, to, &why) : session_error(g, g->change.pending);
+    if (error == EAGAIN)
+        ask_learners(g);
+    if (error)
+        change_end(g, error, why);
+    return serves && !error;
+}
+
+/* ---- proposing ---- */
+
+static const char *subject_of(const struct membership *from, const struct membership *to)
+{
+    if (!membership_same_voters(from, to))
+        return "voters";
+    if (memcmp(from->learner, to->learner, sizeof to->learner) != 0)
+        return "learners";
+    if (from->label.table_version != to->label.table_version)
+        return "snapshots";
+    return from->size_blocks != to->size_blocks ? "size" : "label";
+}
+
+static int propose(struct group_session *g)
+{
+    struct member_change *c = &g->change;
+    int rc = proposer_may_change(g->proposer, &c->order.membership, &c->why);
+    if (rc != 0)
+        return rc;
+    struct entry *e = entry_new(g->reactor->arena, ENTRY_MEMBER, 0, 0, NULL, 0);
+    if (c->starts_rollback)
+        c->order.membership.label.rollback_from = g->proposer->next - 1;
+    e->u[0].membership = c->order.membership;
+    e->u[0].table_change = c->order.table_change;
+    if (session_propose(g, e) != 0) {
+        entry_unref(e);
+        c->why = "no majority of the replicas has room in its log";
+        return -EAGAIN;
+    }
+    c->state = CHANGE_PROPOSED;
+    c->at = (struct log_pos){e->slot, e->e};
+    /* From now on, reads also need the leases of the new voters. */
+    if (!membership_same_voters(&g->membership, &c->order.membership))
+        session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
+    log_info("volume %s: a change of its %s is proposed (slot %llu)", g->env->name,
+             subject_of(&g->membership, &c->order.membership), (unsigned long long)e->slot);
+    return 0;
+}
+
+bool change_propose(struct group_session *g)
+{
+    struct member_change *c = &g->change;
+    uint64_t now = io_now(g->reactor);
+    int rc = propose(g);
+    if (rc == 0)
+        return true;
+    if (c->blocking_since_ns == 0)
+        c->blocking_since_ns = now;
+    MARK_IF(rc == -EAGAIN, "volume: writes wait for a change of the voters");
+    /* The short limit protects clients. It does not apply while they could not write anyway. */
+    bool delays_clients = rc == -EAGAIN && !c->may_block_writes && g->proposer->blocked_slot == 0;
+    if ((rc != -EAGAIN && rc != -ENOTCONN) ||
+        now - c->blocking_since_ns > (delays_clients ? CHANGE_BLOCKS_WRITES_NS : CHANGE_TIMEOUT_NS))
+        change_end(g, EAGAIN, c->why);
+    return false;
+}
+
+void change_confirm(struct group_session *g)
+{
+    snapshot_table_apply(g, &g->change.order.table_change, &g->change.at);
+    if (confirm_membership(g))
+        change_end(g, 0, "the change is committed");
+    else if (io_now(g->reactor) - g->change.since_ns > CHANGE_TIMEOUT_NS)
+        change_end(g, ETIMEDOUT,
+                   "the change is not yet committed, because no majority of the old or of the new "
+                   "voters answers; it may still take effect");
+}
+
+/* ---- the list of orders ---- */
+
+bool orders_block_writes(const struct group_session *g)
+{
+    return g->change.state == CHANGE_WAITING && g->change.blocking_since_ns != 0;
+}
+
+void orders_unplaced(struct group_session *g)
+{
+    if (g->change.state == CHANGE_PROPOSED)
+        change_end(g, EAGAIN,
+                   "the front end had to start a new session, which cancelled the change; nothing "
+                   "was changed");
+}
+
+void orders_fail(struct group_session *g, const char *text)
+{
+    if (g->change.state != CHANGE_NONE)
+        change_end(g, g->change.state == CHANGE_PROPOSED ? ETIMEDOUT : ENOTCONN, text);
+    while (g->closing && !list_empty(&g->orders.opening))
+        answer(g, order_of(g->orders.opening.next), ENOTCONN, text);
+}
+
+static void on_timer(struct timer *t)
+{
+    struct group_session *g = container_of(t, struct group_session, orders.timer);
+    g->env->cb->pump(g);
+    orders_deliver(g);
+}
+
+void orders_init(struct group_session *g)
+{
+    list_init(&g->orders.opening);
+    list_init(&g->orders.answered);
+    g->orders.timer.fn = on_timer;
+    g->orders.learner_timer.fn = on_learner_timer;
+}
+
+void orders_free(struct group_session *g)
+{
+    timer_cancel(g->reactor, &g->orders.timer);
+    timer_cancel(g->reactor, &g->orders.learner_timer);
+    free(g->change.pending);
+    while (!list_empty(&g->orders.opening))
+        free(order_of(list_pop_front(&g->orders.opening)));
+    while (!list_empty(&g->orders.answered))
+        free(order_of(list_pop_front(&g->orders.answered)));
+}
+
+bool orders_submit(struct group_session *g, const struct order *order, order_reply_fn *done,
+                   void *user)
+{
+    struct pending_order *o = calloc_must(1, sizeof *o);
+    *o = (struct pending_order){.since_ns = io_now(g->reactor), .done = done, .user = user};
+    list_init(&o->link);
+    if (g->closing) {
+        answer(g, o, ENOTCONN, g->state.text);
+    } else if (order->verb == ORDER_OPEN) {
+        list_push_back(&g->orders.opening, &o->link);
+        members_take_hint(g, &order->membership);
+        session_retry(g);
+    } else if (order->verb != ORDER_CHANGE) {
+        answer(g, o, EINVAL, "this front end does not know the order");
+    } else if (g->change.state != CHANGE_NONE || g->env->fencing) {
+        answer(g, o, EBUSY,
+               g->change.state == CHANGE_EMPTYING
+                   ? "the volume is shrinking, and the data beyond its new end is being trimmed"
+                   : "another change is in progress");
+    } else {
+        g->change = (struct member_change){.state = CHANGE_RECEIVED,
+                                           .order = *order,
+                                           .pending = o,
+                                           .since_ns = o->since_ns,
+                                           .why = ""};
+    }
+    session_pump_soon(g);
+    return g->change.pending == o;
+}
+
+void orders_cancel(struct group_session *g, void *user)
+{
+    struct list *const lists[] = {&g->orders.opening, &g->orders.answered};
+    for (unsigned i = 0; i < ARRAY_LEN(lists); i++)
+        list_for_each(l, lists[i])
+            if (order_of(l)->user == user)
+                order_of(l)->done = NULL;
+    if (g->change.pending && g->change.pending->user == user)
+        g->change.pending->done = NULL;
+}
