@@ -127,12 +127,13 @@ def scenario(t):
     c.kill("manager-1")
     replica = wire.replicas_of(c.dir)[2]
     alone = restart(c, replica, 2)  # the catalog and vol0
-    wire.create_idle_groups(c.dir, GROUPS)
+    wire.create_idle_groups(c.dir, GROUPS[:1])
+    check_connections(c, replica)  # With many groups, other growth would distort the figures.
+    wire.create_idle_groups(c.dir, GROUPS[1:])
     say("the groups exist")
     more = restart(c, replica, len(GROUPS) + 2) - alone
     require(has_sanitizer(c) or more <= GROUPS_MIB, f"the groups take {more:.0f} MiB")
     wait_until(f"{NAME} sleeps", lambda: is_asleep(NAME, c.pid(NAME)))
-    check_connections(c, replica)
     check_tools(c, replica)
     check_drop(replica)
     replica.create_used_groups(GROUPS, wire.replicas_of(c.dir))
