@@ -8,27 +8,14 @@
 #ifndef QBD_REPLICA_SERVER_STAMPS_H
 #define QBD_REPLICA_SERVER_STAMPS_H
 
-#include "base/proto/cluster.h"
-#include "replica/store/disk/superblock_writer.h"
+#include "replica/server/connection.h"
 
 /* After a start, holders wait at most this long for a manager to check the shard. */
 #define STAMPS_WAIT_NS (5 * NS_PER_S)
 /* The time that the other managers get if the first one has no stamp. */
 #define STAMPS_GRACE_NS (250 * NS_PER_MS)
 
-struct connection;
-struct replica;
-struct replica_group;
-
-struct stamp_checks {
-    uint64_t wait_until_ns; /* 0 if holders do not wait. */
-    struct timer timer;
-    /* Only the first shard has the remaining fields. */
-    atomic_bool failed; /* All shards read and set it. */
-    struct reactor_msg msg;
-    struct superblock_writer_request request;
-    bool writing;
-};
+void stamps_init(struct replica *r);
 
 /* Call stamps_start() when recovery has ended, before the shard gets a connection. */
 void stamps_start(struct replica *r);

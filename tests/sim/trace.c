@@ -1,9 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What is told comes from three places: the simulator's events, messages at the moment when they
- * are handed over, and the states of replicas and front ends, which are compared with what they
- * were before each message and after each event.
- *
- * What always holds: telling changes nothing; the history is the same with and without. */
+/* The trace has three sources: the simulator's events, the sent messages, and the state of the
+ * daemons. That state is examined for changes before each message and after each event. Tracing
+ * does not change the history. */
 #include "tests/sim/trace.h"
 
 #include <stdarg.h>
@@ -12,7 +10,7 @@
 
 #include "base/proto/wire.h"
 #include "nbdserver/volume/volume_internal.h"
-#include "replica/replica_internal.h"
+#include "replica/resync/catchup.h"
 #include "tests/sim/workload/workload_internal.h"
 
 #define LLU(x) ((unsigned long long)(x))
@@ -425,7 +423,7 @@ static void look_at_replica(struct trace *t, unsigned i)
                                .checkpoint = st.checkpoint,
                                .n_lost = a->n_lost,
                                .needs_resync = a->needs_resync,
-                               .catchup = (int)g->catchup.state};
+                               .catchup = (int)g->catchup->state};
     if (!seen->ready)
         say(t, "%s: serves; promised %s, log %llu..%llu, commit %llu, checkpoint %llu", n->host,
             ballot_text(t, &now.promised), LLU(a->log.base.slot + 1), LLU(now.last),

@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The kinds of faults, by name. Each is counted when it really happened, not when it was planned.
- */
+/* The kinds of faults and scenarios. A fault is counted when it takes effect. */
 #ifndef QBD_TESTS_SIM_FAULTS_FAULTS_H
 #define QBD_TESTS_SIM_FAULTS_FAULTS_H
 
@@ -48,7 +47,7 @@ enum fault {
     FAULT_MISDIRECTED_WAL,
     FAULT_MISDIRECTED_DATA,
     FAULT_DISK_LOST,
-    /* what follows from them */
+    /* consequences of other faults */
     FAULT_RESTART_AFTER_ERROR, /* a daemon ended by itself because of an error, and came back */
     FAULT_REFUSED_START,       /* a replica found its disk rotten beyond use, and said so */
     /* those of scenarios: whole sequences, each tried time after time in runs that are given to it

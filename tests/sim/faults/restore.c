@@ -18,18 +18,20 @@
 #include <jansson.h>
 #include <stdio.h>
 
-#include "replica/replica_internal.h"
+#include "replica/admin/status.h"
+#include "replica/resync/catchup.h"
+#include "replica/resync/resync.h"
 #include "tests/sim/faults/internal.h"
 
 #define STEP_NS (5 * NS_PER_MS)
-#define PATIENCE_NS (60 * NS_PER_S)
+#define TIMEOUT_NS (60 * NS_PER_S)
 #define WATCH_NS \
     (2 * CATCHUP_DECIDE_NS) /* long enough for a replica to begin a resync and to finish it */
 
 /* Evaluates to false, and fails the run, if the condition does not become true in time. */
 #define AWAIT(r, condition, what)                                                          \
     ({                                                                                     \
-        uint64_t deadline_ns = sim_now((r)->world) + PATIENCE_NS;                          \
+        uint64_t deadline_ns = sim_now((r)->world) + TIMEOUT_NS;                           \
         while (!(r)->cluster->broken && !(condition) && sim_now((r)->world) < deadline_ns) \
             sim_run_for((r)->world, STEP_NS);                                              \
         if (!(r)->cluster->broken && !(condition))                                         \
@@ -42,7 +44,7 @@ struct restore {
     struct machine *keeper;   /* holds the writes that the others lose */
     struct machine *restored; /* acknowledged those writes and forgets them */
     struct machine *absent;   /* never saw them */
-    struct sim_dir *backup[2];
+    struct disk_backup backup;
     bool is_copy;         /* The original starts again after the backup, as the backup will. */
     uint64_t common_last; /* neither the backup nor the absent replica has a slot above this one */
 };
@@ -68,7 +70,7 @@ static bool reports(const struct machine *n, const char *state)
 {
     if (!n->ready)
         return false;
-    json_t *status = replica_status(n->replica), *group, *problem;
+    json_t *status = replica_status_of(n->replica, 0), *group, *problem;
     size_t i, k;
     bool found = false;
     json_array_foreach(json_object_get(status, "groups"), i, group) {
@@ -79,16 +81,6 @@ static bool reports(const struct machine *n, const char *state)
     }
     json_decref(status);
     return found;
-}
-
-static void copy_dir(struct sim_world *w, struct sim_dir *to, struct sim_dir *from)
-{
-    if (!to || !from)
-        return;
-    for (struct sim_disk *d; (d = sim_dir_next(to, NULL));)
-        sim_disk_remove(d);
-    for (struct sim_disk *d = NULL; (d = sim_dir_next(from, d));)
-        sim_disk_copy(sim_disk_new(w, to, sim_disk_name(d), sim_disk_size(d)), d);
 }
 
 static void restart_frontends(struct cluster *c)
@@ -155,7 +147,7 @@ static bool has_same_data(const struct store_digest *a, const struct store_diges
 
 static bool is_complete(const struct machine *n)
 {
-    return replica_find_group(n->replica, SIM_GROUP)->resync.phase == RESYNC_NONE;
+    return replica_find_group(n->replica, SIM_GROUP)->resync->phase == RESYNC_NONE;
 }
 
 static bool commit_first_log(struct restore *s)
@@ -166,8 +158,7 @@ static bool commit_first_log(struct restore *s)
     sim_run_for(r->world, draw(r, 0, 300) * NS_PER_MS);
     if (!AWAIT(r, is_complete(s->keeper) && is_complete(s->restored), "a resync does not end"))
         return false;
-    copy_dir(r->world, s->backup[0], s->restored->dir);
-    copy_dir(r->world, s->backup[1], s->restored->idle_dir);
+    cluster_back_up(s->restored, &s->backup);
     uint64_t in_backup = paxos_log_last(&acceptor_of(s->restored)->log).slot,
              at_absent = paxos_log_last(&acceptor_of(s->absent)->log).slot;
     s->common_last = in_backup > at_absent ? in_backup : at_absent;
@@ -197,8 +188,7 @@ static void go_back(struct restore *s)
     struct trial *r = s->run;
     checks_end(r->checks);
     cluster_crash_node(s->restored, SIM_POWER);
-    copy_dir(r->world, s->restored->dir, s->backup[0]);
-    copy_dir(r->world, s->restored->idle_dir, s->backup[1]);
+    cluster_restore(s->restored, &s->backup);
     fault_count(r->faults, FAULT_RESTORED_DISK);
     fault_tell(r, "%s is restored from a backup", s->restored->host);
 }
@@ -242,7 +232,7 @@ static bool all_report(const struct restore *s)
            reports(s->absent, "up to date");
 }
 
-static void judge_return(struct restore *s)
+static void check_return(struct restore *s)
 {
     static struct store_digest before, after;
     struct trial *r = s->run;
@@ -283,16 +273,14 @@ static struct restore draw_roles(struct trial *r)
     return (struct restore){.run = r,
                             .keeper = &c->node[first],
                             .restored = &c->node[(first + 1) % SIM_REPLICAS],
-                            .absent = &c->node[(first + 2) % SIM_REPLICAS],
-                            .backup = {sim_dir_new(r->world, "backup", UINT64_MAX),
-                                       sim_dir_new(r->world, "idle-backup", UINT64_MAX)}};
+                            .absent = &c->node[(first + 2) % SIM_REPLICAS]};
 }
 
 void restore_play(struct trial *r)
 {
     struct restore s = draw_roles(r);
     if (commit_first_log(&s) && commit_second_log(&s))
-        judge_return(&s);
+        check_return(&s);
 }
 
 /* ---- with an observer ---- */

@@ -9,14 +9,14 @@
 #include "base/rpc/hello.h"
 #include "base/util/crc32c.h"
 #include "base/util/mark.h"
-#include "replica/replica_internal.h"
+#include "replica/group/group.h"
 #include "tests/sim/checks/image.h"
 #include "tests/sim/faults/internal.h"
 
 #define SIDE_MAGIC UINT64_C(0x5349444547525550)
 #define SIDE_REGIONS 5u
 #define ENTRIES_MAX 64u
-#define PATIENCE_NS (3 * NS_PER_S)
+#define TIMEOUT_NS (3 * NS_PER_S)
 #define FINISH_NS (120 * NS_PER_S)
 
 /* What the replica's answers have established. */
@@ -51,11 +51,6 @@ struct side_groups {
     bool over;
     struct client client[SIM_NODES];
 };
-
-bool side_groups_wrote(const void *block)
-{
-    return memcmp(block, &(uint64_t){SIDE_MAGIC}, sizeof(uint64_t)) == 0;
-}
 
 static void fill_block(const struct client *c, uint64_t slot, uint64_t block, uint8_t *to)
 {
@@ -316,7 +311,7 @@ static void step(void *user)
     else if (c->peer.conn && c->starts != c->node->starts)
         wire_peer_close(&c->peer);
     if (c->peer.conn && c->greeted && c->starts == c->node->starts && !has_finished(c)) {
-        bool stuck = c->life == PRESENT && sim_now(r->world) - c->asked_ns > PATIENCE_NS;
+        bool stuck = c->life == PRESENT && sim_now(r->world) - c->asked_ns > TIMEOUT_NS;
         if (c->waiting && stuck)
             c->life = DROPPING;
         if (!c->waiting || stuck)
@@ -352,7 +347,7 @@ static bool has_no_page(const struct machine *n)
 {
     const struct root *root = image_root(sim_dir_find(n->dir, "meta"));
     for (uint32_t page = 0; root && page < n->cluster->geometry.group_pages; page++) {
-        const struct group_page *g = image_meta_page(n, root, page);
+        const struct group_page *g = image_meta_page(main_shard(n), root, page);
         if (g && g->group == SIDE_GROUP)
             return false;
     }

@@ -1,174 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A replica and its peers, which this test plays: catching up from their logs, giving its own,
- * repairing damaged blocks; and peers that are wrong, slow, gone or lying. */
-#include "tests/lib/replica/replica_harness.h"
+/* Tests catch-up, repair and divergence against scripted peers, which may be slow, absent or wrong.
+ */
+#include "tests/lib/replica/scripted_peers.h"
 
 #include <errno.h>
 #include <jansson.h>
-
-#define BEHIND 20u /* slots that the peers have */
-
-/* The sources' behavior, which each test sets. */
-static struct {
-    unsigned asked;
-    enum {
-        GIVE,
-        GIVE_WRONG_SLOT,
-        GIVE_OTHER_GROUP,
-        END_ELSEWHERE,
-        SAY_TOO_OLD,
-        SAY_UNMATCHED,
-        SAY_UNKNOWN,
-        SAY_NOTHING
-    } how;
-    unsigned wrong_asks; /* so many requests are answered wrongly, then rightly */
-    uint64_t per_piece;
-    uint32_t blocks; /* in each entry */
-    enum {
-        BLOCKS_GOOD,
-        BLOCKS_ROTTEN,
-        BLOCKS_OLD,
-        BLOCKS_AHEAD,
-        BLOCKS_BEHIND,
-        BLOCKS_BAD,
-        BLOCKS_OTHER_RANGE,
-        BLOCKS_NACK,
-        BLOCKS_NONE
-    } blocks_reply;
-    unsigned wrong_blocks, blocks_asked;
-    uint8_t fill;
-    bool zero;
-} source;
-
-static uint8_t fill_of(uint64_t slot)
-{
-    return (uint8_t)(slot * 7 + 1);
-}
-
-static struct entry *served(struct rr *rr, uint64_t slot)
-{
-    return rr_entry(rr, slot, 3, slot * source.blocks * 2, source.blocks, fill_of(slot));
-}
-
-static void end(struct rr_probe *p, const struct msg *m, enum catchup_status status,
-                uint64_t through)
-{
-    struct msg e = {
-        .type = MSG_CATCHUP_END,
-        .cookie = m->cookie,
-        .group = m->group,
-        .u.catchup_end = {.status = status,
-                          .through = {.slot = through, .e = rr_ballot(through ? 3 : 0)}}};
-    e.u.catchup_end.commit = (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)};
-    wire_peer_send(&p->peer, &e);
-}
-
-static void give(struct rr_probe *p, const struct msg *m, bool wrong)
-{
-    uint64_t slot = m->u.catchup.from.slot;
-    for (uint64_t n = 0; n < source.per_piece && slot < BEHIND; n++) {
-        struct entry *e = served(p->rr, ++slot);
-        if (wrong && source.how == GIVE_WRONG_SLOT && n == 1)
-            e->slot++;
-        if (wrong && source.how == GIVE_OTHER_GROUP)
-            e->group++;
-        struct msg c = {.type = MSG_CATCHUP_ENTRY,
-                        .cookie = m->cookie,
-                        .group = e->group,
-                        .u.catchup_entry.entry = e};
-        wire_peer_send(&p->peer, &c);
-        entry_unref(e);
-    }
-    end(p, m, CATCHUP_OK, wrong && source.how == END_ELSEWHERE ? slot - 1 : slot);
-}
-
-static void give_blocks(struct rr_probe *p, const struct msg *m)
-{
-    bool wrong = source.blocks_asked++ < source.wrong_blocks;
-    int blocks_reply = wrong ? (int)source.blocks_reply : BLOCKS_GOOD;
-    if (blocks_reply == BLOCKS_NONE)
-        return;
-    if (blocks_reply == BLOCKS_NACK) {
-        struct msg nack = {
-            .type = MSG_NACK, .cookie = m->cookie, .group = m->group, .u.holder.unknown = 1};
-        wire_peer_send(&p->peer, &nack);
-        return;
-    }
-    uint32_t crc[ENTRY_MAX_BLOCKS], n = m->u.blocks.nblocks;
-    uint64_t zero[ENTRY_MAX_BLOCKS / 64] = {0}, bad[ENTRY_MAX_BLOCKS / 64] = {0};
-    uint64_t none[ENTRY_MAX_BLOCKS / 64] = {0}, birth[ENTRY_MAX_BLOCKS];
-    struct buf *b = buf_alloc_must(sim_reactor_io(p->rr->others)->arena, n * BLOCK_SIZE);
-    memset(b->data, source.fill, n * BLOCK_SIZE);
-    for (uint32_t i = 0; i < n; i++) {
-        birth[i] = blocks_reply != BLOCKS_OLD && blocks_reply != BLOCKS_BAD;
-        crc[i] = source.zero ? CRC32C_ZERO_BLOCK : crc32c(b->data, BLOCK_SIZE);
-        if (source.zero)
-            zero[i / 64] |= UINT64_C(1) << (i % 64);
-    }
-    if (blocks_reply == BLOCKS_ROTTEN)
-        crc[0] ^= 1;
-    uint32_t bytes = n * BLOCK_SIZE;
-    if (blocks_reply == BLOCKS_BAD) { /* damaged there as well, all of it */
-        for (uint32_t i = 0; i < n; i++) {
-            bad[i / 64] |= UINT64_C(1) << (i % 64);
-            crc[i] = 0;
-        }
-        bytes = 0;
-    }
-    struct msg d = {
-        .type = MSG_BLOCKS_REPLY,
-        .cookie = m->cookie,
-        .group = m->group,
-        .u.blocks_reply = {.status = blocks_reply == BLOCKS_BEHIND ? SOURCE_BEHIND : SOURCE_OK,
-                           .nblocks = n,
-                           .block = m->u.blocks.block + (blocks_reply == BLOCKS_OTHER_RANGE),
-                           .at = blocks_reply == BLOCKS_OLD ? (struct log_pos){0}
-                                 : blocks_reply == BLOCKS_AHEAD
-                                     ? (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)}
-                                     : m->u.blocks.at,
-                           .birth = birth,
-                           .crc = crc,
-                           .zero = zero,
-                           .bad = bad,
-                           .lost = none,
-                           .omitted = none,
-                           .payload_len = source.zero ? 0 : bytes}};
-    struct segment seg = {.buf = b, .ptr = b->data, .len = bytes};
-    if (d.u.blocks_reply.status != SOURCE_OK)
-        d.u.blocks_reply.payload_len = 0;
-    wire_send(p->peer.conn, &d, &seg, d.u.blocks_reply.payload_len > 0 ? 1 : 0);
-    buf_unref(b);
-}
-
-static void serve(struct rr_probe *p, const struct msg *m)
-{
-    if (m->type == MSG_BLOCKS) {
-        give_blocks(p, m);
-        return;
-    }
-    if (m->type == MSG_REGIONS) { /* no source for a resync */
-        wire_peer_send(&p->peer, &(struct msg){.type = MSG_REGIONS_REPLY,
-                                               .cookie = m->cookie,
-                                               .group = m->group,
-                                               .u.regions_reply.status = SOURCE_INCOMPLETE});
-        return;
-    }
-    if (m->type == MSG_HISTORY)
-        return;
-    assert_int_equal(m->type, MSG_CATCHUP);
-    bool wrong = source.asked++ < source.wrong_asks;
-    if (!wrong || source.how < SAY_TOO_OLD)
-        give(p, m, wrong);
-    else if (source.how == SAY_TOO_OLD)
-        end(p, m, CATCHUP_TOO_OLD, 0);
-    else if (source.how == SAY_UNMATCHED)
-        end(p, m, CATCHUP_UNMATCHED, 0);
-    else if (source.how == SAY_UNKNOWN)
-        wire_peer_send(&p->peer, &(struct msg){.type = MSG_NACK,
-                                               .cookie = m->cookie,
-                                               .group = m->group,
-                                               .u.holder.unknown = 1});
-}
+#include "base/util/crc32c.h"
+#include "replica/admin/status.h"
+#include "replica/resync/catchup.h"
+#include "replica/resync/resync.h"
+#include "replica/scrub/repair.h"
 
 static struct rr *fresh(uint64_t seed)
 {
@@ -225,12 +66,12 @@ static void check_complete(struct rr *rr)
     rr_run(rr, 3 * NS_PER_S);
     assert_false(says_needs_resync(rr));
     assert_false(rr_group(rr)->acceptor.needs_resync);
-    assert_int_equal(rr_group(rr)->resync.phase, RESYNC_NONE);
+    assert_int_equal(rr_group(rr)->resync->phase, RESYNC_NONE);
 }
 
 /* ---- catching up ---- */
 
-static void it_catches_up_piece_by_piece(void **state)
+static void catchup_fetches_the_log_in_pieces(void **state)
 {
     struct rr *rr = behind(1);
     rr_source(rr, 1, serve);
@@ -239,9 +80,9 @@ static void it_catches_up_piece_by_piece(void **state)
     rr_applied(rr, BEHIND);
     check_content(rr);
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
+    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
     assert_in_range(source.asked, 4, 6); /* three pieces, and that there is no more */
-    assert_int_equal(rr->replica->n_catchup_entries, BEHIND);
+    assert_int_equal(rr->replica->stats.catchup_entries, BEHIND);
 
     /* It is all in the log. */
     rr_crash(rr, SIM_POWER);
@@ -272,7 +113,7 @@ static void wrong_sources_harm_nothing(void **state)
     }
 }
 
-static void when_nobodys_log_reaches_back_it_says_so(void **state)
+static void a_resync_is_needed_when_no_log_reaches_back(void **state)
 {
     struct rr *rr = behind(2);
     source.how = SAY_TOO_OLD;
@@ -310,7 +151,7 @@ static void serve_no_more(struct rr_probe *p, const struct msg *m)
 /* One peer has more, in a log that does not reach back; the other has as much as this one. Once the
  * first is gone, the two that are left are a majority that lacks nothing: this one must not take
  * itself for incomplete, nor go on doing so. */
-static void nobody_waits_for_one_that_is_gone(void **state)
+static void catchup_does_not_wait_for_a_lost_peer(void **state)
 {
     for (unsigned late = 0; late < 2; late++) {
         struct rr *rr = behind(6);
@@ -337,7 +178,7 @@ static void the_stream_may_be_faster(void **state)
     struct rr *rr = behind(3);
     tell_target(rr); /* nobody listens */
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_PAUSING);
+    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_PAUSING);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_open(p, 3, (struct log_pos){0});
     for (uint64_t slot = 1; slot <= BEHIND; slot++)
@@ -345,7 +186,7 @@ static void the_stream_may_be_faster(void **state)
     rr_beat(p, 3, BEHIND);
     rr_applied(rr, BEHIND);
     rr_run(rr, 2 * NS_PER_S);
-    assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
+    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
     rr_source(rr, 1, serve);
     rr_source(rr, 2, serve);
     rr_run(rr, 10 * NS_PER_S);
@@ -385,7 +226,7 @@ static struct rr *behind_with_an_old_membership(uint64_t seed)
 
 /* Its committed membership is an old one, and all of the other voters in it have been replaced
  * since: the address book names one of the new. */
-static void voters_that_are_gone_are_not_all_that_it_asks(void **state)
+static void catchup_asks_other_members_when_the_voters_are_gone(void **state)
 {
     struct rr *rr = behind_with_an_old_membership(6);
     source.how = SAY_UNMATCHED; /* the one voter that is left has nothing, */
@@ -403,15 +244,15 @@ static void voters_that_are_gone_are_not_all_that_it_asks(void **state)
     rr_source(rr, 2, serve); /* this one does not vote, as far as it knows */
     rr_applied(rr, BEHIND);
     check_complete(rr);
-    assert_false(rr_group(rr)->catchup.asks_all_contacts);
-    assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
+    assert_false(rr_group(rr)->contacts.asks_all);
+    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
     assert_true(source.asked > 0);
     rr_free(rr);
 }
 
 /* All others that it knows of have been replaced, and those who vote now may have nobody to ask but
  * this one: it looks for them when it starts, as long as it takes. */
-static void who_knows_none_of_the_voters_looks_around(void **state)
+static void a_member_that_knows_no_voter_searches_the_cluster(void **state)
 {
     struct rr *rr = fresh(8);
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
@@ -427,7 +268,7 @@ static void who_knows_none_of_the_voters_looks_around(void **state)
     rr_source(rr, 2, serve);
     rr_applied(rr, BEHIND);
     check_complete(rr);
-    assert_int_equal(rr_group(rr)->catchup.state, CATCHUP_IDLE);
+    assert_int_equal(rr_group(rr)->catchup->state, CATCHUP_IDLE);
     rr_free(rr);
 }
 
@@ -517,7 +358,7 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
         assert_int_equal(warnings, rows[i].warnings);
         if (rows[i].cut)
             sim_heal(rr->world, "r1", "others");
-        json_t *status = replica_status(rr->replica);
+        json_t *status = replica_status_of(rr->replica, 0);
         json_t *problem = json_array_get(
             json_object_get(json_array_get(json_object_get(status, "groups"), 0), "problems"), 0);
         assert_non_null(problem);
@@ -537,7 +378,7 @@ static void a_stalled_catchup_names_each_peer_and_its_cause(void **state)
     }
 }
 
-static void one_that_ends_lets_go_of_everything(void **state)
+static void a_shutdown_during_catchup_frees_everything(void **state)
 {
     for (unsigned ms = 0; ms < 40; ms += 3) { /* in the middle of whatever it does */
         struct rr *rr = behind(200 + ms);
@@ -600,7 +441,7 @@ static void check_end(struct rr_probe *p, uint64_t cookie, enum catchup_status s
         assert_int_equal(g->m.u.catchup_end.through.slot, through);
 }
 
-static void it_gives_what_is_committed_and_no_more(void **state)
+static void a_source_sends_only_committed_entries(void **state)
 {
     struct rr_probe *unused;
     struct rr *rr = with_log(6, &unused);
@@ -630,7 +471,7 @@ static bool is_trimmed(void *user)
     return rr_group(user)->acceptor.log.base.slot > 3;
 }
 
-static void it_says_when_its_log_does_not_reach_back(void **state)
+static void a_source_reports_that_its_log_does_not_reach_back(void **state)
 {
     struct rr_probe *p;
     struct rr *rr = with_log(7, &p);
@@ -653,7 +494,7 @@ static void it_says_when_its_log_does_not_reach_back(void **state)
  * One value in the log rots after its write is in place. Peers cannot catch up from this log, and
  * are told that they need a resync.
  */
-static void a_value_that_rotted_ends_the_log(void **state)
+static void a_corrupt_entry_ends_the_transfer(void **state)
 {
     struct rr_probe *unused;
     struct rr *rr = with_log(12, &unused);
@@ -674,7 +515,7 @@ static void a_value_that_rotted_ends_the_log(void **state)
  * requester that is gone costs nothing. */
 /* Its log is full of entries of which only the others know that they are chosen: that makes the
  * room that it waits for. */
-static void a_log_full_of_what_is_chosen(void **state)
+static void catchup_commits_a_log_that_is_full_of_chosen_entries(void **state)
 {
     struct rr *rr = rr_new(19);
     memset(&source, 0, sizeof source);
@@ -703,7 +544,7 @@ static void a_log_full_of_what_is_chosen(void **state)
 
 /* All volumes of a replica that returns ask at once, over one connection: none is left without an
  * answer. */
-static void one_piece_at_a_time(void **state)
+static void a_connection_carries_one_piece_at_a_time(void **state)
 {
     struct rr_probe *unused;
     struct rr *rr = with_log(8, &unused);
@@ -766,7 +607,7 @@ static bool is_damaged(struct rr *rr, uint8_t *ret_first)
 
 static bool no_repairs(void *user)
 {
-    return ((struct rr *)user)->replica->n_repairs == 0;
+    return ((struct rr *)user)->replica->repairs->n == 0;
 }
 
 static void check_repaired(struct rr *rr, uint8_t fill)
@@ -774,7 +615,7 @@ static void check_repaired(struct rr *rr, uint8_t fill)
     uint8_t got = 0;
     rr_run(rr, NS_PER_MS);
     if (!sim_run_until(rr->world, no_repairs, rr, 30 * NS_PER_S))
-        fail_msg("%u repairs are still open", rr->replica->n_repairs);
+        fail_msg("%u repairs are still open", rr->replica->repairs->n);
     assert_false(is_damaged(rr, &got));
     assert_int_equal(got, fill);
 }
@@ -795,7 +636,7 @@ static void damaged_blocks_come_back_from_a_peer(void **state)
         rr_source(rr, 2, serve);
         assert_true(is_damaged(rr, &got));
         check_repaired(rr, fill);
-        assert_int_equal(rr->replica->n_repaired, 2);
+        assert_int_equal(rr->replica->stats.repaired, 2);
         assert_true(source.blocks_asked > source.wrong_blocks);
         write_back(rr);
         rr_crash(rr, SIM_POWER); /* and they stay */
@@ -879,13 +720,13 @@ static void blocks_from_a_later_slot_start_a_catch_up(void **state)
     rr_free(rr);
 }
 
-static void a_write_heals_as_well(void **state)
+static void an_overwrite_ends_a_repair(void **state)
 {
     uint8_t fill, got;
     struct rr *rr = rotten(10, &fill);
     assert_true(is_damaged(rr, &got));
     rr_run(rr, NS_PER_S);
-    assert_int_equal(rr->replica->n_repairs, 1); /* nobody listens */
+    assert_int_equal(rr->replica->repairs->n, 1); /* nobody listens */
     struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
     rr_open(p, 3, (struct log_pos){.slot = BEHIND, .e = rr_ballot(3)});
     rr_accept(p, 3, rr_entry(rr, BEHIND + 1, 3, 40, 2, 0x77), BEHIND);
@@ -918,7 +759,7 @@ static void one_volume_does_not_take_all_repairs(void **state)
     rr_create(rr, tool);
     for (uint64_t block = 0; block < RR_BLOCKS; block += 2)
         repair_wanted(replica_find_group(rr->replica, tool->group), 0, block, 1);
-    unsigned others = rr->replica->n_repairs;
+    unsigned others = rr->replica->repairs->n;
     assert_in_range(others, 256, RR_BLOCKS / 2 - 1);
     source.fill = fill;
     rr_source(rr, 1, serve_one_group);
@@ -927,7 +768,7 @@ static void one_volume_does_not_take_all_repairs(void **state)
     rr_run(rr, 2 * NS_PER_S);
     assert_false(is_damaged(rr, &got));
     assert_int_equal(got, fill);
-    assert_int_equal(rr->replica->n_repairs, others);
+    assert_int_equal(rr->replica->repairs->n, others);
     rr_free(rr);
 }
 
@@ -1051,28 +892,28 @@ static void histories_are_compared_once_for_each_change(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(it_catches_up_piece_by_piece),
+        cmocka_unit_test(catchup_fetches_the_log_in_pieces),
         cmocka_unit_test(wrong_sources_harm_nothing),
-        cmocka_unit_test(when_nobodys_log_reaches_back_it_says_so),
-        cmocka_unit_test(nobody_waits_for_one_that_is_gone),
+        cmocka_unit_test(a_resync_is_needed_when_no_log_reaches_back),
+        cmocka_unit_test(catchup_does_not_wait_for_a_lost_peer),
         cmocka_unit_test(the_stream_may_be_faster),
         cmocka_unit_test(a_peer_with_another_identity_is_not_asked),
-        cmocka_unit_test(voters_that_are_gone_are_not_all_that_it_asks),
-        cmocka_unit_test(who_knows_none_of_the_voters_looks_around),
+        cmocka_unit_test(catchup_asks_other_members_when_the_voters_are_gone),
+        cmocka_unit_test(a_member_that_knows_no_voter_searches_the_cluster),
         cmocka_unit_test(a_replica_that_does_not_vote_is_not_asked_without_need),
         cmocka_unit_test(a_peer_that_does_not_answer_is_left_for_the_other),
         cmocka_unit_test(a_stalled_catchup_names_each_peer_and_its_cause),
         cmocka_unit_test(a_stalled_repair_names_each_peer_and_its_cause),
-        cmocka_unit_test(one_that_ends_lets_go_of_everything),
-        cmocka_unit_test(it_gives_what_is_committed_and_no_more),
-        cmocka_unit_test(it_says_when_its_log_does_not_reach_back),
-        cmocka_unit_test(a_value_that_rotted_ends_the_log),
-        cmocka_unit_test(a_log_full_of_what_is_chosen),
-        cmocka_unit_test(one_piece_at_a_time),
+        cmocka_unit_test(a_shutdown_during_catchup_frees_everything),
+        cmocka_unit_test(a_source_sends_only_committed_entries),
+        cmocka_unit_test(a_source_reports_that_its_log_does_not_reach_back),
+        cmocka_unit_test(a_corrupt_entry_ends_the_transfer),
+        cmocka_unit_test(catchup_commits_a_log_that_is_full_of_chosen_entries),
+        cmocka_unit_test(a_connection_carries_one_piece_at_a_time),
         cmocka_unit_test(damaged_blocks_come_back_from_a_peer),
         cmocka_unit_test(a_peer_that_goes_silent_is_not_waited_for),
         cmocka_unit_test(blocks_from_a_later_slot_start_a_catch_up),
-        cmocka_unit_test(a_write_heals_as_well),
+        cmocka_unit_test(an_overwrite_ends_a_repair),
         cmocka_unit_test(one_volume_does_not_take_all_repairs),
         cmocka_unit_test(a_replica_that_both_peers_contradict_stops_voting),
         cmocka_unit_test(one_contradicting_peer_is_reported_and_outvotes_no_replica),
