@@ -17,8 +17,7 @@
 #define ARENA_BYTES (UINT64_C(1) << 30)
 
 struct daemon {
-    const char *state, *user;
-    enum log_level log_level;
+    struct daemon_options common;
     struct manager_timing timing;
     struct reactor *reactor;
     struct daemon_node node;
@@ -26,18 +25,14 @@ struct daemon {
     struct manager *manager;
     struct join join;
     struct http_server *http;
-    struct http_server *loopback; /* NULL unless the API is on a unix socket. */
+    struct http_server *loopback; /* NULL unless the configuration asks for it. */
     char loopback_page[PAGE_URL_BYTES];
     bool stopping;
 };
 
-enum { OPT_STATE = 256, OPT_LOG, OPT_USER, OPT_POLL, OPT_REOPEN };
+enum { OPT_POLL = 256, OPT_REOPEN };
 
 static const struct argp_option options[] = {
-    {"state", OPT_STATE, "DIR", 0, DAEMON_STATE_HELP, 0},
-    {"log-level", OPT_LOG, "LEVEL", 0,
-     "Set the log level: error, warning, info or debug (default: info)", 0},
-    {"user", OPT_USER, "NAME", 0, DAEMON_USER_HELP, 0},
     {"poll-interval", OPT_POLL, "TIME", 0, "Ask each disk for its changes this often (default: 1s)",
      0},
     {"reopen-after", OPT_REOPEN, "TIME", 0,
@@ -57,15 +52,6 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 {
     struct daemon *d = state->input;
     switch (key) {
-    case OPT_STATE:
-        d->state = arg;
-        return 0;
-    case OPT_LOG:
-        daemon_take_log_level(state, arg, &d->log_level);
-        return 0;
-    case OPT_USER:
-        d->user = arg;
-        return 0;
     case OPT_POLL:
         take_duration(state, arg, &d->timing.poll_ns);
         return 0;
@@ -76,7 +62,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         argp_error(state, "unexpected argument '%s'", arg);
         return 0;
     case ARGP_KEY_END:
-        if (!d->state)
+        if (!d->common.state)
             argp_error(state, "--state is required");
         return 0;
     default:
@@ -121,7 +107,7 @@ static void load_authority(struct daemon *d)
     char dir[PATH_MAX + 16];
     struct why why;
     struct pki_certificate own = {0};
-    snprintf(dir, sizeof dir, "%.*s/../../ca", PATH_MAX, d->state);
+    snprintf(dir, sizeof dir, "%.*s/../../ca", PATH_MAX, d->common.state);
     char *text = pki_read(d->node.config.tls, "server-cert", &why);
     if (!text || pki_describe(text, &own, &why) < 0 ||
         pki_authority_load(dir, &d->join.authority, &why) < 0)
@@ -131,24 +117,19 @@ static void load_authority(struct daemon *d)
     pki_text_free(text);
 }
 
-static bool has_unix_api(const struct daemon *d)
-{
-    return strncmp(d->node.client_listen, "unix:", 5) == 0;
-}
-
 static int open_servers(struct daemon *d, struct why *why)
 {
     struct http_options o = {.manager = d->manager,
                              .book = d->node.book,
                              .address = d->node.client_listen,
-                             .state_dir = d->state,
+                             .state_dir = d->common.state,
                              .tls_dir = d->node.config.tls};
     if (http_server_open(d->reactor, &o, &d->http, why) < 0)
         return -1;
-    if (!has_unix_api(d))
+    if (!d->node.config.loopback_page)
         return 0;
     o.address = NULL;
-    o.loopback_fd = page_listen(d->state, d->loopback_page, why);
+    o.loopback_fd = page_listen(d->common.state, d->loopback_page, why);
     if (o.loopback_fd >= 0)
         return http_server_open(d->reactor, &o, &d->loopback, why);
     log_warning("%s; this manager serves no web page until it is restarted", why->text);
@@ -168,7 +149,7 @@ static int start(struct daemon *d, struct why *why)
     if (err)
         return because(why, "cannot set up signal handling: %s", error_text(err));
     char root[PATH_MAX + 8];
-    snprintf(root, sizeof root, "%.*s/../..", PATH_MAX, d->state);
+    snprintf(root, sizeof root, "%.*s/../..", PATH_MAX, d->common.state);
     process_launcher_init(&d->launcher, root);
     struct manager_options mo = {.book = n->book,
                                  .tls = n->tls.tls,
@@ -176,13 +157,13 @@ static int start(struct daemon *d, struct why *why)
                                  .listen = n->listen,
                                  .timing = d->timing,
                                  .launcher = &d->launcher.launcher,
-                                 .loopback_page = has_unix_api(d) ? d->loopback_page : NULL};
+                                 .loopback_page =
+                                     d->node.config.loopback_page ? d->loopback_page : NULL};
     err = manager_open(d->reactor, &mo, &d->manager);
     if (err)
         return because(why, "cannot listen on %s: %s", n->listen, error_text_listen(err));
     d->join = (struct join){.reactor = d->reactor, .book = n->book};
-    if (n->tls.tls)
-        load_authority(d);
+    load_authority(d);
     join_add_routes(d->manager, &d->join);
     return open_servers(d, why);
 }
@@ -215,13 +196,14 @@ static int run(struct daemon *d)
 
 int main(int argc, char **argv)
 {
-    static struct daemon d = {.log_level = LOG_INFO};
-    daemon_arguments(&argp, argc, argv, &d);
-    log_open("qbd-manager", d.log_level);
+    static struct daemon d;
+    daemon_arguments(&argp, argc, argv, &d, &d.common);
+    log_open("qbd-manager", d.common.log_level);
     daemon_prepare();
-    if (daemon_become(d.user) < 0 || daemon_node_open(&d.node, d.state, ROLE_MANAGER) < 0)
+    if (daemon_become(d.common.user) < 0 ||
+        daemon_node_open(&d.node, d.common.state, ROLE_MANAGER) < 0)
         return 1;
-    log_open(d.node.config.node.name, d.log_level);
+    log_open(d.node.config.node.name, d.common.log_level);
     signal(SIGPIPE, SIG_IGN);
     return log_start_writer() < 0 ? 1 : run(&d);
 }
