@@ -260,7 +260,8 @@ void checks_state_lost(struct checks *ck, unsigned node, const char *how)
 bool checks_is_damaged(struct checks *ck, unsigned node)
 {
     const struct machine *n = &ck->cluster->node[node];
-    const struct ck_disk *disk = ck->disk[node][n->shard];
+    const struct ck_disk *disk =
+        ck->disk[node][machine_shard_of(n, ck->cluster->focus.group) - n->shard_at];
     return disk && disk->number == n->disks && disk->damaged;
 }
 
@@ -298,7 +299,7 @@ void checks_voters_know(struct checks *ck, uint64_t group, const struct membersh
         know += ck_is_gone(v) || v->disk->damaged || v->commit >= m->slot;
     }
     if (know < quorum_size(m->n_voters))
-        GROUP_FAIL(grp, "membership: an order is done, and %u of %u voters durably know slot %llu",
+        GROUP_FAIL(grp, "membership: a command is done, and %u of %u voters durably know slot %llu",
                    know, m->n_voters, LLU(m->slot));
 }
 
