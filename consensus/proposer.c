@@ -271,7 +271,7 @@ static void on_tick(struct step *x)
     switch (p->state) {
     case PROPOSER_QUERYING:
         if (late)
-            proposer_judge_query(x, true);
+            proposer_check_query(x, true);
         return;
     case PROPOSER_WAITING:
         if (x->now_ns >= p->retry_at_ns)

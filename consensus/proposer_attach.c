@@ -113,7 +113,7 @@ static bool is_enough(const struct proposer *p, uint32_t mask)
 }
 
 /* P1: send PREPARE only when a majority reports that the group is free. */
-void proposer_judge_query(struct step *x, bool late)
+void proposer_check_query(struct step *x, bool late)
 {
     struct proposer *p = x->p;
     uint32_t free_mask = 0, answered = 0, linked = 0;
@@ -166,7 +166,7 @@ void proposer_on_query_ack(struct step *x, uint32_t i, const struct msg *m)
     struct proposer_replica *r = &x->p->replica[i];
     r->said_unknown = m->u.holder.unknown;
     if (r->said_unknown) {
-        proposer_judge_query(x, false);
+        proposer_check_query(x, false);
         return;
     }
     note_voters(x, i, m);
@@ -174,7 +174,7 @@ void proposer_on_query_ack(struct step *x, uint32_t i, const struct msg *m)
     r->answered_query = true;
     r->said_free = uuid_is_zero(holder) || uuid_equal(holder, &x->p->params.id);
     proposer_note_holder(x, m);
-    proposer_judge_query(x, false);
+    proposer_check_query(x, false);
 }
 
 /* Replica i has granted its lease to another proposer. The other replicas may still form a

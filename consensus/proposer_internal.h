@@ -77,7 +77,7 @@ bool proposer_may_be_chosen(const struct proposer *p, uint32_t holds, uint32_t h
 void proposer_query(struct step *x);
 void proposer_query_replica(struct step *x, uint32_t i);
 void proposer_on_query_ack(struct step *x, uint32_t i, const struct msg *m);
-void proposer_judge_query(struct step *x, bool late);
+void proposer_check_query(struct step *x, bool late);
 void proposer_note_holder(struct step *x, const struct msg *m);
 void proposer_prepare_replica(struct step *x, uint32_t i);
 void proposer_on_refused(struct step *x, uint32_t i, const struct msg *m);

@@ -183,7 +183,7 @@ enum command_flag {
     COMMAND_FORCE = 1, /* Change the token although writers are connected. */
 };
 
-struct command {
+struct group_command {
     uint32_t verb;  /* enum command_verb */
     uint32_t flags; /* enum command_flag */
     struct membership membership;

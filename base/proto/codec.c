@@ -171,7 +171,7 @@ static const struct codec codecs[] = {
     [MSG_INVENTORY_REPLY] = {"INVENTORY_REPLY", LIST(inventory_reply)},
     [MSG_FIND] = {"FIND", STRUCT(find_request)},
     [MSG_FOUND] = {"FOUND", LIST(find_reply)},
-    [MSG_COMMAND] = {"COMMAND", STRUCT(command)},
+    [MSG_COMMAND] = {"COMMAND", STRUCT(group_command)},
     [MSG_COMMAND_REPLY] = {"COMMAND_REPLY", STRUCT(command_reply)},
     [MSG_MEMBER_COMMAND] = {"MEMBER_COMMAND", STRUCT(member_command)},
 };

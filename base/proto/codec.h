@@ -104,7 +104,7 @@ WIRE_CODEC(inventory_request);
 WIRE_CODEC(inventory_reply);
 WIRE_CODEC(find_request);
 WIRE_CODEC(find_reply);
-WIRE_CODEC(command);
+WIRE_CODEC(group_command);
 WIRE_CODEC(command_reply);
 WIRE_CODEC(member_command);
 

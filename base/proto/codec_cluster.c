@@ -160,15 +160,15 @@ const char *wire_decode_find_reply(const struct body *b, struct msg *m)
 
 /* ---- commands ---- */
 
-size_t wire_encode_command(const struct msg *m, uint8_t *to)
+size_t wire_encode_group_command(const struct msg *m, uint8_t *to)
 {
     assert(membership_is_valid(&m->u.command->membership));
     return put(to, m->u.command, sizeof *m->u.command);
 }
 
-const char *wire_decode_command(const struct body *b, struct msg *m)
+const char *wire_decode_group_command(const struct body *b, struct msg *m)
 {
-    const struct command *w = m->u.command = (const void *)b->p;
+    const struct group_command *w = m->u.command = (const void *)b->p;
     if (w->verb < COMMAND_OPEN || w->verb > COMMAND_CHANGE ||
         (w->flags & ~(uint32_t)COMMAND_FORCE) || !membership_is_valid(&w->membership) ||
         !table_change_is_valid(&w->table_change))

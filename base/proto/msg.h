@@ -597,7 +597,7 @@ struct msg {
         const struct inventory_reply *inventory_reply;
         const struct find_request *find;
         const struct find_reply *found;
-        const struct command *command;
+        const struct group_command *command;
         const struct command_reply *command_reply;
         const struct member_command *member_command;
     } u;

@@ -126,7 +126,7 @@ static void on_disk_answer(void *user, const struct rpc_result *r)
     if (--l->n_disks_pending == 0)
         finish(l);
     else if (!l->timer.heap_index && has_match(l))
-        timer_set(l->reactor, &l->timer, io_now(l->reactor) + LOOKUP_PATIENCE_NS);
+        timer_set(l->reactor, &l->timer, io_now(l->reactor) + LOOKUP_STAGE_TIMEOUT_NS);
 }
 
 static void ask_disks(struct lookup *l)
@@ -171,7 +171,7 @@ void lookup_start(struct lookup *l)
     if (l->n_managers_pending == 0)
         ask_disks(l);
     else
-        timer_set(l->reactor, &l->timer, io_now(l->reactor) + LOOKUP_PATIENCE_NS);
+        timer_set(l->reactor, &l->timer, io_now(l->reactor) + LOOKUP_STAGE_TIMEOUT_NS);
 }
 
 void lookup_end(struct lookup *l)

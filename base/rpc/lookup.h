@@ -10,7 +10,7 @@
 
 #define LOOKUP_TIMEOUT_NS (2 * NS_PER_S)
 /* How long to wait for the managers, and for further disks after a disk has found the volume. */
-#define LOOKUP_PATIENCE_NS (200 * NS_PER_MS)
+#define LOOKUP_STAGE_TIMEOUT_NS (200 * NS_PER_MS)
 #define LOOKUP_CLAIMS_MAX 4096u
 
 /* Returns true if clients may use the volume and its snapshots. */

@@ -29,7 +29,7 @@
 
 #define FILL_BYTES (1u << 20)
 
-struct job {
+struct create_job {
     struct list link; /* in uring.jobs, then in uring.jobs_done */
     struct uring *u;
     struct dev_create_op *op;
@@ -52,7 +52,7 @@ static bool is_zero(const uint8_t *p, size_t n)
 
 /* Returns the offset of the first block at or after `off` that may hold data, or the file's size if
  * there is none. */
-static uint64_t skip_hole(const struct job *j, int fd, uint64_t off)
+static uint64_t skip_hole(const struct create_job *j, int fd, uint64_t off)
 {
     off_t data = lseek(fd, (off_t)off, SEEK_DATA);
     if (data < 0)
@@ -62,7 +62,7 @@ static uint64_t skip_hole(const struct job *j, int fd, uint64_t off)
 
 /* Writes zeroes over the whole file. With `check`, reads the file instead and returns -EEXIST if
  * it contains other data. */
-static int zero_fill(struct job *j, int fd, bool check)
+static int zero_fill(struct create_job *j, int fd, bool check)
 {
     void *piece;
     if (posix_memalign(&piece, BLOCK_SIZE, FILL_BYTES))
@@ -132,7 +132,7 @@ static void write_in_place(int fd)
 
 /* Gives the temporary file its size and contents, and makes it durable. The lock is taken first and
  * stays with the descriptor. */
-static int fill(struct job *j, int fd)
+static int fill(struct create_job *j, int fd)
 {
     if (flock(fd, LOCK_EX | LOCK_NB) < 0)
         return -errno;
@@ -152,7 +152,7 @@ static int fill(struct job *j, int fd)
 /* Adopts an extent that a daemon created but did not count before it died. Otherwise the store
  * could never grow again. Returns the locked descriptor, or -ENOENT if there is no such file.
  * Returns -EEXIST if the file is locked, contains data or has another size. */
-static int take(struct job *j, int parent, const char *leaf)
+static int take(struct create_job *j, int parent, const char *leaf)
 {
     struct stat st;
     int fd = openat(parent, leaf, O_RDWR | O_DIRECT | O_CLOEXEC | O_NOFOLLOW);
@@ -176,7 +176,7 @@ static int take(struct job *j, int parent, const char *leaf)
     return fd;
 }
 
-static int make(struct job *j)
+static int make(struct create_job *j)
 {
     const char *leaf;
     char tmp[NAME_MAX_BYTES + 4];
@@ -219,7 +219,7 @@ static int make(struct job *j)
     return fd;
 }
 
-static const char *explain(const struct job *j)
+static const char *explain(const struct create_job *j)
 {
     struct statvfs fs;
     if (j->result == -ENOSPC && fstatvfs(j->dir_fd, &fs) == 0 && fs.f_files > 0 && fs.f_favail == 0)
@@ -232,7 +232,7 @@ static const char *explain(const struct job *j)
 
 static void *job_run(void *arg)
 {
-    struct job *j = arg;
+    struct create_job *j = arg;
     uint64_t one = 1;
     pthread_setname_np(pthread_self(), "qbd-create");
     j->result = make(j);
@@ -248,15 +248,15 @@ static void *job_run(void *arg)
     return NULL;
 }
 
-static struct job *next_done(struct uring *u)
+static struct create_job *next_done(struct uring *u)
 {
     pthread_mutex_lock(&u->jobs_lock);
     struct list *l = list_pop_front(&u->jobs_done);
     pthread_mutex_unlock(&u->jobs_lock);
-    return l ? container_of(l, struct job, link) : NULL;
+    return l ? container_of(l, struct create_job, link) : NULL;
 }
 
-static void job_finish(struct job *j)
+static void job_finish(struct create_job *j)
 {
     struct dev_create_op *op = j->op;
     pthread_join(j->thread, NULL);
@@ -290,7 +290,7 @@ static void jobs_arm(struct uring *u)
 static void on_jobs(struct ureq *q, int res, unsigned flags)
 {
     struct uring *u = container_of(q, struct uring, jobs_req);
-    struct job *j;
+    struct create_job *j;
     if (u->draining)
         return;
     jobs_arm(u);
@@ -298,7 +298,7 @@ static void on_jobs(struct ureq *q, int res, unsigned flags)
         job_finish(j);
 }
 
-static int job_start(struct uring *u, struct job *j)
+static int job_start(struct uring *u, struct create_job *j)
 {
     if (u->jobs_event < 0) {
         u->jobs_event = eventfd(0, EFD_CLOEXEC);
@@ -357,7 +357,7 @@ void uring_dev_create(struct dir *d, const char *name, uint64_t size_bytes,
         fail_later(u, op, -EINVAL);
         return;
     }
-    struct job *j = calloc(1, sizeof *j);
+    struct create_job *j = calloc(1, sizeof *j);
     if (!j) {
         fail_later(u, op, -ENOMEM);
         return;
@@ -381,7 +381,7 @@ void uring_jobs_drain(struct uring *u)
     for (;;) {
         pthread_mutex_lock(&u->jobs_lock);
         struct list *l = !list_empty(&u->jobs) ? u->jobs.next : u->jobs_done.next;
-        struct job *j = l == &u->jobs_done ? NULL : container_of(l, struct job, link);
+        struct create_job *j = l == &u->jobs_done ? NULL : container_of(l, struct create_job, link);
         pthread_mutex_unlock(&u->jobs_lock);
         if (!j)
             return;

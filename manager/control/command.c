@@ -191,7 +191,7 @@ static void send_command(struct change *c, enum command_verb verb,
                          const struct membership *membership)
 {
     struct manager *m = c->group->manager;
-    struct command command = {.verb = verb, .flags = c->flags, .membership = *membership};
+    struct group_command command = {.verb = verb, .flags = c->flags, .membership = *membership};
     struct msg msg = {.type = MSG_COMMAND, .group = c->group->id, .u.command = &command};
     c->verb = verb;
     if (verb == COMMAND_CHANGE)

@@ -15,7 +15,7 @@ void restore_jobs_reconcile(struct scheduler *s, struct catalog *c);
 void restore_jobs_release(struct scheduler *s);
 /* Returns the id of the unfinished job that restores to this name, or NULL. */
 const char *restore_jobs_find(const struct catalog *c, const char *name);
-/* Judges the query of a request. Returns false if it names a run that is not current. Otherwise,
+/* Checks the query of a request. Returns false if it names a run that is not current. Otherwise,
  * it stores the run's checkpoint, which becomes durable before the request's own records. */
 bool restore_jobs_admit(struct scheduler *s, const json_t *query);
 

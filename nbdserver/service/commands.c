@@ -21,7 +21,7 @@ struct command_call {
     struct reactor_call call;
     struct reply_to who;
     struct served_volume *volume;
-    struct command command;
+    struct group_command command;
     struct command_reply reply;
 };
 
@@ -129,8 +129,8 @@ static unsigned list_clients(const struct served_volume *sv,
     return count;
 }
 
-bool commands_evict_clients(void *served_volume, struct volume *v, const struct command *command,
-                            struct why *why)
+bool commands_evict_clients(void *served_volume, struct volume *v,
+                            const struct group_command *command, struct why *why)
 {
     struct served_volume *sv = served_volume;
     const struct label *from = &volume_membership(v)->label, *to = &command->membership.label;

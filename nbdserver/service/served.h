@@ -160,8 +160,8 @@ void snapshots_close(struct service *s);
  * and volumes ----
  */
 void commands_request(struct caller *c, const struct msg *m);
-bool commands_evict_clients(void *served_volume, struct volume *v, const struct command *command,
-                            struct why *why);
+bool commands_evict_clients(void *served_volume, struct volume *v,
+                            const struct group_command *command, struct why *why);
 bool commands_allow_rename(void *served_volume, struct why *why);
 void status_request(struct caller *c, const struct msg *m);
 /* Returns the answer to STATUS at once, without the parts of the front end's other services. The

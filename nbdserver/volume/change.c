@@ -158,7 +158,7 @@ bool change_has_evicted(const struct volume *v)
 
 void change_advance_job(struct volume *v, const struct membership *next)
 {
-    struct command command = {.verb = COMMAND_CHANGE, .membership = *next};
+    struct group_command command = {.verb = COMMAND_CHANGE, .membership = *next};
     assert(v->root->change.state == CHANGE_NONE);
     volume_command(v, &command, NULL, NULL);
     v->change.from_job = true;
@@ -174,7 +174,7 @@ bool volume_admits(const struct volume *v)
            memcmp(&p->uncommitted.label, &v->root->membership.label, sizeof(struct label)) == 0;
 }
 
-void volume_command(struct volume *v, const struct command *command, command_reply_fn *done,
+void volume_command(struct volume *v, const struct group_command *command, command_reply_fn *done,
                     void *user)
 {
     if (commands_submit(v->root, command, done, user))

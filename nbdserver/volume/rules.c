@@ -31,7 +31,7 @@ bool rules_ends_service(const struct label *from, const struct label *to)
            rules_starts_rollback(from, to);
 }
 
-bool rules_need_table(const struct membership *from, const struct command *command)
+bool rules_need_table(const struct membership *from, const struct group_command *command)
 {
     const struct label *to = &command->membership.label;
     return command->table_change.verb != TABLE_KEEP || to->state == LABEL_DELETED ||
@@ -57,7 +57,7 @@ static int check_label(const struct label *a, const struct label *b,
     return 0;
 }
 
-static int check_running_job(const struct membership *from, const struct command *command,
+static int check_running_job(const struct membership *from, const struct group_command *command,
                              const char **why)
 {
     const struct membership *to = &command->membership;
@@ -75,7 +75,7 @@ static int check_running_job(const struct membership *from, const struct command
 }
 
 static int check_new_job(const struct membership *from, const struct group_table *table,
-                         const struct command *command, const char **why)
+                         const struct group_command *command, const char **why)
 {
     const struct membership *to = &command->membership;
     const struct label *a = &from->label, *b = &to->label;
@@ -97,7 +97,7 @@ static int check_new_job(const struct membership *from, const struct group_table
 }
 
 static int check_table_change(const struct label *a, const struct group_table *table,
-                              const struct command *command, const char **why)
+                              const struct group_command *command, const char **why)
 {
     const struct table_change *c = &command->table_change;
     const struct label *b = &command->membership.label;
@@ -114,7 +114,7 @@ static int check_table_change(const struct label *a, const struct group_table *t
 }
 
 int rules_check(const struct membership *from, const struct group_table *table,
-                const struct command *command, const char **ret_why)
+                const struct group_command *command, const char **ret_why)
 {
     const struct label *a = &from->label, *b = &command->membership.label;
     if (!table_change_is_valid(&command->table_change))
@@ -146,7 +146,7 @@ static void complete_rollback(const struct label *a, struct label *b)
         b->rollback_state = has_copied ? ROLLBACK_PARTIAL : ROLLBACK_CANCELED;
 }
 
-void rules_complete(const struct membership *from, struct command *command)
+void rules_complete(const struct membership *from, struct group_command *command)
 {
     struct label *b = &command->membership.label;
     b->table_version = from->label.table_version + (command->table_change.verb != TABLE_KEEP);

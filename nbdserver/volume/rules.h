@@ -14,11 +14,11 @@ bool rules_starts_rollback(const struct label *from, const struct label *to);
 /* Returns true if no client may use the volume after the step, not even a reader. */
 bool rules_ends_service(const struct label *from, const struct label *to);
 /* Returns false if rules_check() does not look at the table for this command. */
-bool rules_need_table(const struct membership *from, const struct command *command);
+bool rules_need_table(const struct membership *from, const struct group_command *command);
 /* Returns 0, or an errno of struct command_reply with a static sentence in *ret_why. */
 MUST_USE int rules_check(const struct membership *from, const struct group_table *table,
-                         const struct command *command, const char **ret_why);
+                         const struct group_command *command, const char **ret_why);
 /* Sets the fields of an allowed command that the holder decides, except a new rollback_from. */
-void rules_complete(const struct membership *from, struct command *command);
+void rules_complete(const struct membership *from, struct group_command *command);
 
 #endif

@@ -71,7 +71,7 @@ struct volume_callbacks {
      * close all client connections, submit no further requests of theirs and return true. The
      * volume then fails the requests that have no slot with ESHUTDOWN (P11).
      */
-    bool (*evict_clients)(void *user, struct volume *v, const struct command *command,
+    bool (*evict_clients)(void *user, struct volume *v, const struct group_command *command,
                           struct why *why);
     /* Called before a command renames the volume. It refuses the command like evict_clients(). */
     bool (*allows_rename)(void *user, struct why *why);
@@ -134,7 +134,7 @@ void volume_retry(struct volume *v);
  *   attached to a host.
  * - EAGAIN: for example, a new voter does not have all data yet.
  */
-void volume_command(struct volume *v, const struct command *command, command_reply_fn *done,
+void volume_command(struct volume *v, const struct group_command *command, command_reply_fn *done,
                     void *user);
 /* Cancels the callbacks of the commands with this `user`. The commands themselves continue. */
 void volume_command_cancel(struct volume *v, void *user);

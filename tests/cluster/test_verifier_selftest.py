@@ -80,7 +80,7 @@ def scenario(t):
         saved = f.read()
 
     def again(content):
-        """A fresh judgement of that content: verifying decides what was ambiguous."""
+        """A fresh verdict of that content: verifying decides what was ambiguous."""
         s.write(content)
         with open(model, "wb") as f:
             f.write(saved)

@@ -41,7 +41,7 @@ struct memory_directory {
     struct export **export;
     uint32_t n;
     const char *default_export;    /* The export that the empty name selects, or NULL. */
-    struct label label;            /* Judges the clients of the export with its name. */
+    struct label label;            /* Checks the clients of the export with its name. */
     struct export_client *waiting; /* The client that last had to wait, or NULL. */
 };
 

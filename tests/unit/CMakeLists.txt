@@ -47,13 +47,13 @@ unit_tests(replica replica_peers USES scripted_peers)
 unit_tests(replica replica_resync USES resync_sources)
 unit_tests(replica replica* USES replica_harness)
 
-unit_tests(nbdserver block_lock layout command_rules USES qbd_nbdserver)
-unit_tests(nbdserver nbd_* USES nbd_harness)
-unit_tests(nbdserver volume* USES volume_harness PkgConfig::JANSSON)
-unit_tests(nbdserver admission local_clients snapshot_exports limiter
+unit_tests(nbdserver/volume block_lock layout command_rules USES qbd_nbdserver)
+unit_tests(nbdserver/nbd nbd_* USES nbd_harness)
+unit_tests(nbdserver/volume volume* USES volume_harness PkgConfig::JANSSON)
+unit_tests(nbdserver/service admission local_clients snapshot_exports limiter
   USES fronts PkgConfig::JANSSON)
-unit_tests(nbdserver relay* USES front_pair)
-unit_tests(nbdserver service threads USES volume_harness nbd_harness PkgConfig::JANSSON)
+unit_tests(nbdserver/service relay* USES front_pair)
+unit_tests(nbdserver/service service threads USES volume_harness nbd_harness PkgConfig::JANSSON)
 
 unit_tests(tools backup bench* histogram client disk_user freeze queue USES qbd_tools)
 set_tests_properties(unit/tools/test_freeze PROPERTIES SKIP_RETURN_CODE 77)

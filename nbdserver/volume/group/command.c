@@ -356,8 +356,8 @@ void commands_free(struct group_session *g)
         free(command_of(list_pop_front(&g->commands.answered)));
 }
 
-bool commands_submit(struct group_session *g, const struct command *command, command_reply_fn *done,
-                     void *user)
+bool commands_submit(struct group_session *g, const struct group_command *command,
+                     command_reply_fn *done, void *user)
 {
     struct pending_command *o = calloc_must(1, sizeof *o);
     *o = (struct pending_command){.since_ns = io_now(g->reactor), .done = done, .user = user};

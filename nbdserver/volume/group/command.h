@@ -23,7 +23,7 @@ struct member_change {
         CHANGE_WAITING,  /* It waits for the conditions of P9. */
         CHANGE_PROPOSED,
     } state;
-    struct command command;
+    struct group_command command;
     struct pending_command *pending;
     bool may_block_writes; /* Writes may wait for it until CHANGE_TIMEOUT_NS. */
     bool starts_rollback;  /* The label gets the end of the log as its rollback_from. */
@@ -45,8 +45,8 @@ struct session_commands {
 void commands_init(struct group_session *g);
 void commands_free(struct group_session *g);
 /* Returns true if the command has become the change under way. */
-bool commands_submit(struct group_session *g, const struct command *command, command_reply_fn *done,
-                     void *user);
+bool commands_submit(struct group_session *g, const struct group_command *command,
+                     command_reply_fn *done, void *user);
 void commands_cancel(struct group_session *g, void *user);
 void commands_answer_opens(struct group_session *g);
 /* Calls the callbacks of the answered commands. */

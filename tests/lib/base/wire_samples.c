@@ -632,7 +632,7 @@ static void make_inventory_samples(void)
 
 static void make_command_samples(void)
 {
-    static struct command command = {
+    static struct group_command command = {
         .verb = COMMAND_CHANGE,
         .flags = COMMAND_FORCE,
         .table_change = {.verb = TABLE_SNAPSHOT, .id = {{1}}, .created_at = 2, .name = "daily"}};

@@ -101,7 +101,7 @@ static void on_reply(void *user, const struct rpc_result *r)
     n_replies++;
 }
 
-void send_command(unsigned i, uint64_t group, const struct command *o)
+void send_command(unsigned i, uint64_t group, const struct group_command *o)
 {
     struct msg m = {.type = MSG_COMMAND, .group = group, .u.command = o};
     rpc_call(commands, &front[i].node.identity, &m, 60 * NS_PER_S, on_reply, NULL);
@@ -112,7 +112,7 @@ static bool has_reply(void *user)
     return n_replies > 0;
 }
 
-int run_command(unsigned i, const struct command *o)
+int run_command(unsigned i, const struct group_command *o)
 {
     n_replies = 0;
     send_command(i, GROUP, o);
@@ -122,5 +122,5 @@ int run_command(unsigned i, const struct command *o)
 
 int command(unsigned i, enum command_verb verb, uint32_t flags, struct membership m)
 {
-    return run_command(i, &(struct command){.verb = verb, .flags = flags, .membership = m});
+    return run_command(i, &(struct group_command){.verb = verb, .flags = flags, .membership = m});
 }

@@ -37,9 +37,9 @@ bool holds(unsigned i);
 uint16_t enter(struct client *c, unsigned i, const char *name);
 uint16_t enter_local(struct client *c, unsigned i, const char *name);
 void expect_refusal(unsigned i, const char *name, uint32_t type, const char *text);
-void send_command(unsigned i, uint64_t group, const struct command *o);
+void send_command(unsigned i, uint64_t group, const struct group_command *o);
 /* These functions wait for the reply, and return its errno. */
-int run_command(unsigned i, const struct command *o);
+int run_command(unsigned i, const struct group_command *o);
 int command(unsigned i, enum command_verb verb, uint32_t flags, struct membership m);
 
 #endif

@@ -7,7 +7,7 @@
 
 #include "base/util/log.h"
 
-#define PATIENCE_NS (20 * NS_PER_S)
+#define TIMEOUT_NS (20 * NS_PER_S)
 
 /* ---- the log ---- */
 
@@ -154,7 +154,7 @@ void client_open(struct client *c, struct harness *h)
                                 h->address ? h->address : "unix:/nbd", &client_handler, c,
                                 &c->conn),
                      0);
-    assert_true(sim_run_until(h->w, is_open, c, PATIENCE_NS));
+    assert_true(sim_run_until(h->w, is_open, c, TIMEOUT_NS));
     assert_true(c->open);
 }
 
@@ -162,7 +162,7 @@ void client_close(struct client *c)
 {
     if (!c->gone) {
         conn_close(c->conn);
-        assert_true(sim_run_until(c->h->w, is_gone, c, PATIENCE_NS));
+        assert_true(sim_run_until(c->h->w, is_gone, c, TIMEOUT_NS));
     }
     free(c->in);
     c->in = NULL;
@@ -206,7 +206,7 @@ static bool has(void *user)
 const uint8_t *take(struct client *c, size_t n)
 {
     struct wanted w = {c, n};
-    sim_run_until(c->h->w, has, &w, PATIENCE_NS);
+    sim_run_until(c->h->w, has, &w, TIMEOUT_NS);
     if (unread(c) < n)
         fail_msg("wanted %zu bytes, got %zu%s; log:\n%s", n, unread(c),
                  c->gone ? " and the end" : "", log_text);
@@ -225,7 +225,7 @@ void expect_nothing(struct client *c)
 
 void expect_end(struct client *c)
 {
-    assert_true(sim_run_until(c->h->w, is_gone, c, PATIENCE_NS));
+    assert_true(sim_run_until(c->h->w, is_gone, c, TIMEOUT_NS));
     assert_int_equal(unread(c), 0);
 }
 

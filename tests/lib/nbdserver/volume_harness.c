@@ -97,7 +97,7 @@ static void on_fenced(void *user, struct volume *v)
         f->unanswered_at_fence += q->frontend == f && !q->done;
 }
 
-static bool evict_clients(void *user, struct volume *v, const struct command *command,
+static bool evict_clients(void *user, struct volume *v, const struct group_command *command,
                           struct why *why)
 {
     struct rig_frontend *f = user;
@@ -223,7 +223,7 @@ static void on_command_done(void *user, const struct command_reply *reply)
     o->reply = *reply;
 }
 
-void command_begin(struct rig *rig, const struct command *command, struct rig_command *ret)
+void command_begin(struct rig *rig, const struct group_command *command, struct rig_command *ret)
 {
     *ret = (struct rig_command){0};
     volume_command(rig->frontend[0].volume, command, on_command_done, ret);
@@ -241,13 +241,13 @@ int command_await(struct rig *rig, struct rig_command *o)
     return o->reply.error;
 }
 
-struct command command_draft(struct rig *rig)
+struct group_command command_draft(struct rig *rig)
 {
-    return (struct command){.verb = COMMAND_CHANGE,
-                            .membership = *volume_membership(rig->frontend[0].volume)};
+    return (struct group_command){.verb = COMMAND_CHANGE,
+                                  .membership = *volume_membership(rig->frontend[0].volume)};
 }
 
-int command_run(struct rig *rig, const struct command *command)
+int command_run(struct rig *rig, const struct group_command *command)
 {
     struct rig_command o;
     command_begin(rig, command, &o);
@@ -261,10 +261,10 @@ struct uuid snapshot_id(const char *name)
     return id;
 }
 
-struct command table_command(struct rig *rig, enum table_verb verb, const char *name,
-                             uint64_t clone)
+struct group_command table_command(struct rig *rig, enum table_verb verb, const char *name,
+                                   uint64_t clone)
 {
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     o.table_change = (struct table_change){.verb = verb, .id = snapshot_id(name), .clone = clone};
     TEXT_SET(o.table_change.name, verb == TABLE_SNAPSHOT ? name : "");
     return o;
@@ -272,7 +272,7 @@ struct command table_command(struct rig *rig, enum table_verb verb, const char *
 
 int change_table(struct rig *rig, enum table_verb verb, const char *name, uint64_t clone)
 {
-    struct command o = table_command(rig, verb, name, clone);
+    struct group_command o = table_command(rig, verb, name, clone);
     return command_run(rig, &o);
 }
 

@@ -95,17 +95,17 @@ struct rig_command {
     struct command_reply reply;
 };
 /* Gives the command to the first front end. *ret receives the reply later. */
-void command_begin(struct rig *rig, const struct command *command, struct rig_command *ret);
+void command_begin(struct rig *rig, const struct group_command *command, struct rig_command *ret);
 /* Runs until the command is answered, and returns its errno. It fails the test after 60 s. */
 int command_await(struct rig *rig, struct rig_command *o);
 /* Returns a COMMAND_CHANGE that repeats the first front end's membership. */
-struct command command_draft(struct rig *rig);
-int command_run(struct rig *rig, const struct command *command);
+struct group_command command_draft(struct rig *rig);
+int command_run(struct rig *rig, const struct group_command *command);
 /* Returns the id that these functions give to the snapshot with this name. */
 struct uuid snapshot_id(const char *name);
 /* Returns a command that changes the table for the snapshot with this name. */
-struct command table_command(struct rig *rig, enum table_verb verb, const char *name,
-                             uint64_t clone);
+struct group_command table_command(struct rig *rig, enum table_verb verb, const char *name,
+                                   uint64_t clone);
 int change_table(struct rig *rig, enum table_verb verb, const char *name, uint64_t clone);
 /* Takes a snapshot, or fails the test. Returns its row. */
 struct snapshot_row take_snapshot(struct rig *rig, const char *name);

@@ -6,7 +6,7 @@
 
 #include "tests/sim/trial.h"
 
-/* Plays the whole run and judges it, after workload_start() and faults_start(). A violation goes to
+/* Plays the whole run and checks it, after workload_start() and faults_start(). A violation goes to
  * cluster_fail(). */
 void restore_play(struct trial *r);
 /* Plays the scenario `stamps`. Returns true if the run may go on to its usual final checks. */

@@ -34,7 +34,7 @@ static unsigned count_clones(const struct managed *s, const struct group *origin
     return n;
 }
 
-static void on_command(struct managed *s, struct group *g, const struct command *command)
+static void on_command(struct managed *s, struct group *g, const struct group_command *command)
 {
     const struct label *wanted = &command->membership.label;
     const struct group *origin = find_group(s, wanted->base.group);

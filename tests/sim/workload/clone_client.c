@@ -11,7 +11,7 @@
 #include "base/util/mark.h"
 #include "tests/sim/workload/snapshot_internal.h"
 
-#define PATIENCE_NS (3 * NS_PER_S)
+#define TIMEOUT_NS (3 * NS_PER_S)
 #define DEPTH 4u
 #define READ_BLOCKS 64u
 #define UNANSWERED_MAX 3u
@@ -230,7 +230,7 @@ static void go_on(struct clone_client *cc)
         make_final_request(cc);
     for (; !cc->reads_all && has_work(cc) && cc->nbd.n_pending < DEPTH; cc->requests_left--)
         make_request(cc);
-    wait_for(cc, cc->nbd.n_pending > 0 ? PATIENCE_NS : NS_PER_S / 2);
+    wait_for(cc, cc->nbd.n_pending > 0 ? TIMEOUT_NS : NS_PER_S / 2);
 }
 
 /* ---- replies ---- */
@@ -339,7 +339,7 @@ static void on_timer(struct timer *t)
         nbd_client_abort(&cc->nbd);
     } else if (has_work(cc)) {
         snapshot_work_connect(cc->volume->all, &cc->nbd, cc->name, NBD_BASE_ALLOCATION, false);
-        wait_for(cc, PATIENCE_NS);
+        wait_for(cc, TIMEOUT_NS);
     }
 }
 

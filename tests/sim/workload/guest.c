@@ -180,7 +180,7 @@ static void step_second(struct guest *g)
 }
 
 /* Returns how long it waits for the next reply, or 0 for no limit. */
-static uint64_t draw_patience(struct guest *g)
+static uint64_t draw_timeout(struct guest *g)
 {
     bool is_ready = g->active->nbd.state == NBD_CLIENT_READY;
     if (g->is_calm || g->is_pinned)
@@ -207,9 +207,9 @@ static void on_timer(struct timer *t)
         begin_requests(g);
         send_requests(g);
     }
-    uint64_t patience = !g->deadline_ns && is_waiting(g) ? draw_patience(g) : 0;
-    if (patience)
-        g->deadline_ns = now + patience;
+    uint64_t timeout = !g->deadline_ns && is_waiting(g) ? draw_timeout(g) : 0;
+    if (timeout)
+        g->deadline_ns = now + timeout;
     timer_set(r, t, g->deadline_ns > now ? min_u64(g->deadline_ns, next) : next);
 }
 

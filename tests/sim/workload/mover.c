@@ -90,7 +90,7 @@ static void on_command_reply(void *user, const struct rpc_result *result)
 static void give_command(struct mover *m, enum command_verb verb,
                          const struct membership *membership)
 {
-    struct command command = {.verb = verb, .membership = *membership};
+    struct group_command command = {.verb = verb, .membership = *membership};
     rpc_call(m->rpc, &m->run->cluster->frontend[m->frontend].identity,
              &(struct msg){.type = MSG_COMMAND, .group = SIM_GROUP, .u.command = &command}, CALL_NS,
              on_command_reply, m);

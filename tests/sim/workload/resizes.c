@@ -13,7 +13,7 @@
 #define AGAIN_NS (50 * NS_PER_MS)
 
 /* What one front end was asked. It may die, or answer late. */
-struct command {
+struct resize_command {
     struct resizes *of;
     uint64_t bytes;
     uint32_t zeroed; /* what it cuts off, in the history; 0: nothing */
@@ -24,7 +24,7 @@ struct resizes {
     struct fault_rng g;
     unsigned shrinks; /* left */
     bool over, full;
-    struct command *command; /* the last one; NULL: it was answered */
+    struct resize_command *command; /* the last one; NULL: it was answered */
     struct frontend *asked;
     unsigned starts, fenced; /* its, then */
     /* The volume may be as small as that from then on. */
@@ -55,7 +55,7 @@ static void again(struct resizes *z, uint64_t ns)
 
 static void on_done(void *user, const struct command_reply *reply)
 {
-    struct command *o = user;
+    struct resize_command *o = user;
     struct resizes *z = o->of;
     struct trial *r = z->run;
     if (z->command != o)
@@ -73,7 +73,7 @@ static void on_done(void *user, const struct command_reply *reply)
 }
 
 /* It is about to be asked: from now on clients may be refused, and cells be zero. */
-static void expect(struct resizes *z, struct command *o, const struct frontend *f)
+static void expect(struct resizes *z, struct resize_command *o, const struct frontend *f)
 {
     struct trial *r = z->run;
     uint32_t first, n = cells_in_whole_blocks(&r->workload->cells, o->bytes,
@@ -88,12 +88,13 @@ static void expect(struct resizes *z, struct command *o, const struct frontend *
 static void ask(struct resizes *z, struct frontend *f, uint64_t bytes)
 {
     bool shrink = bytes / BLOCK_SIZE < volume_membership(f->volume)->size_blocks;
-    struct command *o = calloc(1, sizeof *o);
-    struct command command = {.verb = COMMAND_CHANGE, .membership = *volume_membership(f->volume)};
+    struct resize_command *o = calloc(1, sizeof *o);
+    struct group_command command = {.verb = COMMAND_CHANGE,
+                                    .membership = *volume_membership(f->volume)};
     command.membership.size_blocks = bytes / BLOCK_SIZE;
     assert(o);
     sim_bury(o);
-    *o = (struct command){.of = z, .bytes = bytes};
+    *o = (struct resize_command){.of = z, .bytes = bytes};
     volume_command(f->volume, &command, on_done, o);
     sim_wake(f->reactor);
     fault_tell(z->run, "%s is asked to resize to %llu", f->host, (unsigned long long)bytes);

@@ -22,7 +22,7 @@ struct tended {
     unsigned frontend; /* The index of the front end that gets the next command. */
     bool is_waiting;   /* A command is in flight. */
     bool is_open;      /* The last command has succeeded. */
-    struct command command;
+    struct group_command command;
     uint64_t ordered_after; /* The model's newest slot when that command was sent. */
     uint64_t confirmed;     /* The slot of the newest membership that a reply has confirmed. */
     uint64_t doubt_below;   /* A change has timed out that names a membership below this slot. */

@@ -103,7 +103,7 @@ static void on_reply(void *user, const struct rpc_result *result)
         after_change(t);
 }
 
-static void give_command(struct tended *t, const struct command *command)
+static void give_command(struct tended *t, const struct group_command *command)
 {
     const struct table_change *c = &command->table_change;
     struct trial *r = t->all->run;
@@ -252,7 +252,7 @@ static bool plan_creation(struct tended *t, struct label *l)
 }
 
 /* Deletes the snapshots that are in the way of the operator's plans. */
-static bool plan_clearing(struct tended *t, struct command *o)
+static bool plan_clearing(struct tended *t, struct group_command *o)
 {
     const struct model *m = t->model;
     struct label *l = &o->membership.label;
@@ -281,9 +281,9 @@ static struct table_change new_snapshot(struct snapshot_work *all)
     return c;
 }
 
-static bool plan_duty(struct tended *t, struct command *o)
+static bool plan_duty(struct tended *t, struct group_command *o)
 {
-    const struct command none = {
+    const struct group_command none = {
         .verb = COMMAND_CHANGE, .flags = COMMAND_FORCE, .membership = t->model->membership};
     *o = none;
     if (plan_creation(t, &o->membership.label) || plan_pins(t, &o->table_change) ||
@@ -361,7 +361,7 @@ static void wish_snapshot(struct tended *t, struct table_change *c)
         }
 }
 
-static void wish_rollback(struct tended *t, const struct model_snapshot *s, struct command *o)
+static void wish_rollback(struct tended *t, const struct model_snapshot *s, struct group_command *o)
 {
     struct label *l = &o->membership.label;
     o->flags = chance(t, 4) ? 0 : COMMAND_FORCE;
@@ -375,7 +375,8 @@ static void wish_rollback(struct tended *t, const struct model_snapshot *s, stru
 }
 
 /* Returns true if the wish needs a command. */
-static bool wish_for_further(struct tended *t, const struct model_snapshot *s, struct command *o)
+static bool wish_for_further(struct tended *t, const struct model_snapshot *s,
+                             struct group_command *o)
 {
     struct label *l = &o->membership.label;
     uint64_t x = fault_draw(&t->all->g, 0, 9);
@@ -398,7 +399,7 @@ static bool wish_for_further(struct tended *t, const struct model_snapshot *s, s
     return true;
 }
 
-static bool plan_wish(struct tended *t, struct command *o)
+static bool plan_wish(struct tended *t, struct group_command *o)
 {
     static const uint32_t deletions[] = {TABLE_DELETE, TABLE_DELETE, TABLE_BOOKMARK, TABLE_HIDE};
     struct snapshot_work *all = t->all;
@@ -406,7 +407,7 @@ static bool plan_wish(struct tended *t, struct command *o)
     unsigned n = 0;
     for (unsigned i = 0; i < t->model->n_snapshots; i++)
         n += model_is_named(&t->model->snapshot[i], t->model->chosen);
-    *o = (struct command){
+    *o = (struct group_command){
         .verb = COMMAND_CHANGE, .flags = COMMAND_FORCE, .membership = t->model->membership};
     if (o->membership.label.job == LABEL_JOB_ROLLBACK && !chance(t, 3)) {
         if (s && chance(t, 2))
@@ -458,7 +459,7 @@ static bool awaits_copy(struct tended *t)
 static void on_timer(struct timer *timer)
 {
     struct tended *t = container_of(timer, struct tended, timer);
-    struct command o;
+    struct group_command o;
     if (cluster_of(t)->broken || t->all->is_over || t->all->models->stale)
         return;
     bool members_done = tend_members(t, false), has_command = plan_duty(t, &o);
@@ -466,7 +467,7 @@ static void on_timer(struct timer *timer)
     if (tended_is_deleted(t)) {
         has_command = has_job = false;
     } else if (!t->is_open && (has_command || has_job || !members_done || t->n_wishes > 0)) {
-        o = (struct command){.verb = COMMAND_OPEN, .membership = t->model->membership};
+        o = (struct group_command){.verb = COMMAND_OPEN, .membership = t->model->membership};
         has_command = true;
     } else if (!has_command && may_wish(t) && awaits_copy(t)) {
         step_after(t, NS_PER_MS / 2);
@@ -491,7 +492,7 @@ static void on_timer(struct timer *timer)
 
 bool operator_is_done(struct tended *t)
 {
-    struct command o;
+    struct group_command o;
     const struct label *l = &t->model->membership.label;
     return tend_members(t, true) &&
            (tended_is_deleted(t) ||

@@ -12,7 +12,7 @@
 #include "base/util/mark.h"
 #include "tests/sim/workload/snapshot_internal.h"
 
-#define PATIENCE_NS (3 * NS_PER_S)
+#define TIMEOUT_NS (3 * NS_PER_S)
 #define READ_BLOCKS 64u
 #define DIRTY_BITMAP "qemu:dirty-bitmap:"
 
@@ -69,7 +69,7 @@ static void connect_reader(struct snapshot_reader *rd)
     }
     rd->requests_left = (unsigned)fault_draw(g, 1, 6);
     snapshot_work_connect(rd->all, &rd->nbd, rd->name, rd->context, true);
-    wait_for(rd, PATIENCE_NS);
+    wait_for(rd, TIMEOUT_NS);
 }
 
 static void next_request(struct snapshot_reader *rd);
@@ -229,7 +229,7 @@ static void next_request(struct snapshot_reader *rd)
     }
     rd->requests_left -= rd->requests_left > 0;
     nbd_client_submit(&rd->nbd, io);
-    wait_for(rd, PATIENCE_NS);
+    wait_for(rd, TIMEOUT_NS);
 }
 
 static void on_timer(struct timer *t)

@@ -71,7 +71,7 @@ void snapshot_work_draw(struct faults *f)
     struct fault_rng g = fault_stream(f, UINT64_MAX - 70);
     enum scenario_kind k = f->scenario_kind;
     bool in_scenario = k == SCENARIO_SNAPSHOTS;
-    bool one_volume = k == SCENARIO_STATUS; /* It judges the status by that volume alone. */
+    bool one_volume = k == SCENARIO_STATUS; /* It checks the status by that volume alone. */
     bool ends_checks =
         k == SCENARIO_RESTORE || k == SCENARIO_STAMPS; /* The model ends with them. */
     bool drawn = fault_chance(&g, 3);

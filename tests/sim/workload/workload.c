@@ -295,13 +295,13 @@ static void lane_watch(void *user)
     l->seen_bytes = l->nbd.bytes_received;
     l->heard_ns = quiet ? l->heard_ns : now;
     if (s != NBD_CLIENT_READY) {
-        if (now - l->since_ns > l->patience_ns) {
-            MARK("client: loses patience with a handshake");
+        if (now - l->since_ns > l->timeout_ns) {
+            MARK("client: loses timeout with a handshake");
             nbd_client_abort(&l->nbd);
         }
     } else if (l->nbd.disc_sent) {
         if (now - l->heard_ns >
-            l->patience_ns) /* nothing may be said any more, so nothing is learned */
+            l->timeout_ns) /* nothing may be said any more, so nothing is learned */
             nbd_client_abort(&l->nbd);
     } else if (quiet && l->nbd.n_pending > 0 && now - l->probed_ns > PROBE_NS &&
                l->paused_serial != l->serial) {
@@ -365,7 +365,7 @@ static void draw_lane(struct workload *w, struct lane *l)
     l->structured = draw(r, 0, 1);
     l->export_name = draw(r, 0, 9) == 0;
     l->no_zeroes = draw(r, 0, 1);
-    l->patience_ns = draw(r, 0, 1) ? draw(r, 2, 8) * NS_PER_S : 40 * NS_PER_S;
+    l->timeout_ns = draw(r, 0, 1) ? draw(r, 2, 8) * NS_PER_S : 40 * NS_PER_S;
 }
 
 void workload_draw(struct trial *r)

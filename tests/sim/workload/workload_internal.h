@@ -33,7 +33,7 @@ struct lane {
     uint32_t depth;
     uint32_t drop_one_in, disc_one_in, pause_one_in; /* after an answer; 0: never */
     bool structured, no_zeroes, export_name;
-    uint64_t patience_ns; /* with a handshake */
+    uint64_t timeout_ns; /* with a handshake */
     /* the connection */
     struct frontend *frontend;
     unsigned starts;  /* the front end's process */

@@ -129,7 +129,7 @@ static void step_resync(struct px_cluster *c)
     unsigned complete = 0;
     for (unsigned k = 0; k < c->n_nodes; k++)
         complete += !c->node[k].needs_resync;
-    /* Now and then one that need not: nothing may rest on its judgement. */
+    /* Now and then one that need not: nothing may rest on its verdict. */
     if (!d->needs_resync &&
         (px_is_too_old(c, n) || (complete == c->n_nodes && px_random(c, 12) == 0)))
         px_need_resync(c, n);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Runs the scheduler for a simulated year with faults (docs/internals/testing.md). The test models
- * the targets, and judges ages by the true time. Its arguments are the first and the last seed.
+ * the targets, and checks ages by the true time. Its arguments are the first and the last seed.
  *
  * A backup counts as good until a command could have seen that it is damaged or deleted. */
 #include <stdio.h>

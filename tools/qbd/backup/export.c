@@ -12,9 +12,9 @@
 #define POLL_MS 100
 #define SILENCE_MS 45000u /* Longer than a front end waits for a volume. */
 /* How long to wait for the cluster. A restore outlasts the reboot of a host. */
-#define READER_PATIENCE_MS 60000u
-#define WRITER_PATIENCE_MS 600000u
-#define UNKNOWN_PATIENCE_MS                                              \
+#define READER_TIMEOUT_MS 60000u
+#define WRITER_TIMEOUT_MS 600000u
+#define UNKNOWN_TIMEOUT_MS                                               \
     20000u /* A front end that has just started may not know the volume. \
             */
 #define PAUSE_MS 250u
@@ -65,7 +65,7 @@ static unsigned choose_frontend(const struct cluster_handle *c, unsigned turn, s
 
 static uint64_t retry_timeout_ms(const struct export_spec *s)
 {
-    return s->writes ? WRITER_PATIENCE_MS : READER_PATIENCE_MS;
+    return s->writes ? WRITER_TIMEOUT_MS : READER_TIMEOUT_MS;
 }
 
 static void format_export_name(const struct export_spec *s, char *name, size_t size)
@@ -155,7 +155,7 @@ static int connect_link(struct export_link *l, struct why *why)
         if (answer == ANSWER_NONE)
             silent_ms = now_ms();
         because(why, "cannot open %s: %s", l->spec->title, cause.text);
-        if (answer == ANSWER_REFUSED || now_ms() >= silent_ms + UNKNOWN_PATIENCE_MS ||
+        if (answer == ANSWER_REFUSED || now_ms() >= silent_ms + UNKNOWN_TIMEOUT_MS ||
             now_ms() >= began_ms + retry_timeout_ms(l->spec))
             return -1;
         if (task_retry_after(PAUSE_MS, began_ms, why->text, why) < 0)

@@ -25,7 +25,7 @@
 #include "tools/qbd/backup/io/task.h"
 #include "tools/qbd/common/process.h"
 
-#define PATIENCE_MS 600000u /* It outlasts the reboot of a host. */
+#define RETRY_TIMEOUT_MS 600000u /* It outlasts the reboot of a host. */
 #define PAUSE_MS 500u
 #define PASSES_MAX 5u
 
@@ -63,7 +63,7 @@ static json_t *call(struct restore *r, const char *method, const char *suffix, j
     do {
         reply = cluster_call(r->cluster, method, json_incref(body), why, "/v1/volumes%s%s%s%s",
                              *id ? "/" : "", id, suffix, query);
-    } while (!reply && may_pass(r->cluster->api.code) && now_ms() < began_ms + PATIENCE_MS &&
+    } while (!reply && may_pass(r->cluster->api.code) && now_ms() < began_ms + RETRY_TIMEOUT_MS &&
              task_retry_after(PAUSE_MS, began_ms, why->text, why) == 0);
     json_decref(body);
     return reply;

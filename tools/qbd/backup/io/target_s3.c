@@ -23,8 +23,8 @@
 #define FIRST_PAUSE_MS 100u
 #define LAST_PAUSE_MS 5000u
 /* A server that has never answered is more likely a wrong address than an outage. */
-#define FIRST_PATIENCE_MS 3000u
-#define PATIENCE_MS 120000u
+#define FIRST_TIMEOUT_MS 3000u
+#define RETRY_TIMEOUT_MS 120000u
 
 struct s3 {
     struct target target;
@@ -207,7 +207,7 @@ static int perform(struct s3 *s, struct request *r, struct why *why)
         if (r->status / 100 == 2)
             return 0;
         if (!until_ms)
-            until_ms = now_ms() + (s->has_answered ? PATIENCE_MS : FIRST_PATIENCE_MS);
+            until_ms = now_ms() + (s->has_answered ? RETRY_TIMEOUT_MS : FIRST_TIMEOUT_MS);
         if (!may_pass(r) || now_ms() >= until_ms || task_sleep(pause_ms, why) < 0)
             break;
     }

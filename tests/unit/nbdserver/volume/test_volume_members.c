@@ -54,7 +54,7 @@ static struct volume *volume(struct test *t)
 
 static int ask_of(struct test *t, const struct membership *m, uint64_t slot)
 {
-    struct command o = {.verb = COMMAND_CHANGE, .membership = *m};
+    struct group_command o = {.verb = COMMAND_CHANGE, .membership = *m};
     o.membership.slot = slot;
     command_begin(t->rig, &o, &t->answer);
     int error = command_await(t->rig, &t->answer);
@@ -237,7 +237,7 @@ static void a_failed_change_blocks_writes_only_briefly(void **state)
     write_value(t->rig, 0, 4096, 60);
     struct membership m = replacement(t);
     m.slot = slot_in_force(t);
-    struct command o = {.verb = COMMAND_CHANGE, .membership = m};
+    struct group_command o = {.verb = COMMAND_CHANGE, .membership = m};
     uint64_t began = sim_now(t->rig->world);
     command_begin(t->rig, &o, &t->answer);
     assert_int_equal(command_run(t->rig, &o), EBUSY);
@@ -308,7 +308,7 @@ static void impossible_requests_are_refused(void **state)
     m.size_blocks++;
     m.learner[m.n_learners++] = t->rig->members.voter[2];
     assert_int_equal(ask(t, &m), EINVAL);
-    assert_int_equal(command_run(t->rig, &(struct command){.verb = 9}), EINVAL);
+    assert_int_equal(command_run(t->rig, &(struct group_command){.verb = 9}), EINVAL);
     assert_int_equal(ask(t, &t->rig->members), 0);
 }
 
@@ -344,7 +344,7 @@ static void a_learner_that_was_given_up_never_votes(void **state)
     start(t);
     take_learner(t);
     complete(t);
-    struct command o = {.verb = COMMAND_CHANGE, .membership = t->rig->members};
+    struct group_command o = {.verb = COMMAND_CHANGE, .membership = t->rig->members};
     o.membership.slot = slot_in_force(t);
     assert_int_equal(command_run(t->rig, &o), 0);
     struct membership m = replacement(t);

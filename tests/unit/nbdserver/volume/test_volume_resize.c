@@ -18,7 +18,7 @@
 
 static void begin(struct rig *rig, struct rig_command *z, uint64_t bytes)
 {
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     o.membership.size_blocks = bytes / BLOCK_SIZE;
     command_begin(rig, &o, z);
 }
@@ -40,7 +40,7 @@ static void a_removed_range_is_zero_after_growth(void **state)
     struct rig *rig = rig_attached(1);
     struct export *x = rig->frontend[0].export;
     write_value(rig, 0, VOLUME_BYTES, 1);
-    struct command outdated = command_draft(rig);
+    struct group_command outdated = command_draft(rig);
     assert_int_equal(x->size_bytes, VOLUME_BYTES);
     unsigned states = rig->frontend[0].states;
     assert_int_equal(resize(rig, HALF), 0);
@@ -56,7 +56,7 @@ static void a_removed_range_is_zero_after_growth(void **state)
     assert_int_equal(ask(rig, EXPORT_FLUSH, 0), 0);
     check_value(rig, 0, HALF, 1);
     /* A change of the voters leaves the size as it is. */
-    struct command two = command_draft(rig);
+    struct group_command two = command_draft(rig);
     two.membership.voter[--two.membership.n_voters] = (struct uuid){0};
     assert_int_equal(command_run(rig, &two), 0);
     assert_int_equal(x->size_bytes, HALF);

@@ -19,7 +19,7 @@ static void reopen(struct rig *rig)
 
 static int relabel(struct rig *rig, enum label_state state, uint8_t flags)
 {
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     o.membership.label.state = state;
     o.membership.label.flags = flags;
     return command_run(rig, &o);
@@ -32,7 +32,7 @@ static void the_table_is_fetched_once_and_only_for_a_command(void **state)
     take_snapshot(rig, "b");
     assert_int_equal(change_table(rig, TABLE_SNAPSHOT, "a", 0), EEXIST);
     reopen(rig);
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     o.membership.label.table_version = 77;
     assert_int_equal(command_run(rig, &o), 0);
     assert_int_equal(command_draft(rig).membership.label.table_version, 2);
@@ -95,7 +95,7 @@ static void pins_keep_the_snapshot_and_the_volume(void **state)
 static void a_snapshot_delays_writes_by_about_one_round(void **state)
 {
     struct rig *rig = rig_attached(4);
-    struct command o = table_command(rig, TABLE_SNAPSHOT, "a", 0);
+    struct group_command o = table_command(rig, TABLE_SNAPSHOT, "a", 0);
     struct rig_command answer;
     for (unsigned i = 0; i < 200; i++) {
         if (i == 100)

@@ -422,12 +422,12 @@ static void commands_go_to_the_thread_that_has_the_volume(void **state)
     struct asker a;
     begin(&f, 72);
     greet(&f, &a);
-    struct command command = {.verb = COMMAND_OPEN, .membership = f.rig->members};
+    struct group_command command = {.verb = COMMAND_OPEN, .membership = f.rig->members};
     struct msg m = {.type = MSG_COMMAND, .cookie = 6, .group = GROUP, .u.command = &command};
     assert_int_equal(ask(&f, &a, m)->type, MSG_COMMAND_REPLY);
     assert_int_equal(a.last.cookie, 6);
     assert_int_equal(a.reply.error, 0);
-    command = (struct command){.verb = COMMAND_CHANGE, .membership = a.reply.membership};
+    command = (struct group_command){.verb = COMMAND_CHANGE, .membership = a.reply.membership};
     TEXT_SET(command.membership.label.name, "renamed");
     ask(&f, &a, m);
     assert_int_equal(a.reply.error, 0);

@@ -154,7 +154,7 @@ static void a_client_that_has_hung_up_does_not_block_the_volume(void **state)
 static void no_write_of_a_removed_client_follows_the_new_list(void **state)
 {
     enter(&a, 0, "vol0");
-    struct command o = {.verb = COMMAND_CHANGE, .membership = open_at(0)};
+    struct group_command o = {.verb = COMMAND_CHANGE, .membership = open_at(0)};
     TEXT_SET(o.membership.label.clients, "another-host");
     for (unsigned i = 0; i < REPLICAS; i++)
         rig->replica[i].durable_ns = (struct sim_range){100 * NS_PER_MS, 100 * NS_PER_MS};
@@ -353,7 +353,7 @@ static void a_removed_client_host_is_told_the_reason(void **state)
 
 static void a_client_host_reads_a_snapshot_through_another_front_end(void **state)
 {
-    struct command o = {.verb = COMMAND_CHANGE, .membership = open_at(0)};
+    struct group_command o = {.verb = COMMAND_CHANGE, .membership = open_at(0)};
     o.table_change =
         (struct table_change){.verb = TABLE_SNAPSHOT, .id = snapshot_id("s"), .name = "s"};
     assert_int_equal(run_command(0, &o), 0);

@@ -271,7 +271,7 @@ static void the_operators_socket_takes_nothing_else(void **state)
     struct msg command = {
         .type = MSG_COMMAND,
         .group = GROUP,
-        .u.command = &(struct command){.verb = COMMAND_OPEN, .membership = f.rig->members}};
+        .u.command = &(struct group_command){.verb = COMMAND_OPEN, .membership = f.rig->members}};
     greet(&f, &a);
     m = ask(&f, &a, (struct msg){.type = MSG_BOOK, .u.book = &(struct book_request){.first = 0}});
     assert_int_equal(m->type, MSG_BOOK_REPLY);

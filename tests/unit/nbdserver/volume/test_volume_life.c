@@ -48,7 +48,8 @@ static void on_reply(void *user, const struct command_reply *reply)
 static void on_request_done(struct export_request *r)
 {
     struct owner *o = r->user;
-    struct command command = {.verb = COMMAND_CHANGE, .membership = *volume_membership(o->volume)};
+    struct group_command command = {.verb = COMMAND_CHANGE,
+                                    .membership = *volume_membership(o->volume)};
     command.membership.label.token++;
     volume_command(o->volume, &command, on_reply, o);
     count_down(o);
@@ -65,7 +66,7 @@ static void on_state(void *user, struct volume *v)
     count_down(o);
 }
 
-static bool evict_clients(void *user, struct volume *v, const struct command *command,
+static bool evict_clients(void *user, struct volume *v, const struct group_command *command,
                           struct why *why)
 {
     count_down(user);

@@ -88,7 +88,7 @@ static void await_job(struct rig *rig)
 
 static int set_job(struct rig *rig, enum label_job job, uint64_t rollback_to)
 {
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     o.membership.label.job = job;
     o.membership.label.rollback_to = rollback_to;
     o.membership.label.rollback_from = 0;
@@ -98,7 +98,7 @@ static int set_job(struct rig *rig, enum label_job job, uint64_t rollback_to)
 
 static int resize(struct rig *rig, uint64_t size_blocks)
 {
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     o.membership.size_blocks = size_blocks;
     return command_run(rig, &o);
 }
@@ -106,7 +106,7 @@ static int resize(struct rig *rig, uint64_t size_blocks)
 static struct command_reply progress(struct rig *rig)
 {
     struct rig_command answer;
-    command_begin(rig, &(struct command){.verb = COMMAND_OPEN, .membership = rig->members},
+    command_begin(rig, &(struct group_command){.verb = COMMAND_OPEN, .membership = rig->members},
                   &answer);
     assert_int_equal(command_await(rig, &answer), 0);
     return answer.reply;
@@ -308,7 +308,7 @@ static void flattening_excludes_snapshots_and_waits_for_space(void **state)
     write_value(origin, 2 * MIB, MIB, 1);
     assert_int_equal(set_job(origin, LABEL_JOB_FLATTEN, 0), EINVAL);
     struct rig *clone = rig_clone(origin);
-    struct command o = command_draft(clone);
+    struct group_command o = command_draft(clone);
     o.membership.label.base = (struct clone_base){0};
     assert_int_equal(command_run(clone, &o), EINVAL);
     set_credits(clone, 0);
@@ -417,7 +417,7 @@ static void a_rollback_serves_no_client_and_keeps_its_snapshot(void **state)
 
 static void roll_back_within(struct rig *rig, uint64_t slot, uint64_t room_bytes)
 {
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     o.membership.label.job = LABEL_JOB_ROLLBACK;
     o.membership.label.rollback_to = slot;
     o.membership.label.rollback_room_bytes = room_bytes;

@@ -11,29 +11,29 @@
 #include "nbdserver/volume/volume_internal.h"
 #include "tests/lib/nbdserver/volume_harness.h"
 
-static struct command attachment(struct rig *rig, const char *host)
+static struct group_command attachment(struct rig *rig, const char *host)
 {
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     TEXT_SET(o.membership.label.attached_to, host);
     o.membership.label.token++;
     return o;
 }
 
-static struct command deletion(struct rig *rig)
+static struct group_command deletion(struct rig *rig)
 {
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     o.membership.label.state = LABEL_DELETED;
     return o;
 }
 
-static int run(struct rig *rig, struct command o)
+static int run(struct rig *rig, struct group_command o)
 {
     return command_run(rig, &o);
 }
 
-static struct command opening(struct rig *rig)
+static struct group_command opening(struct rig *rig)
 {
-    return (struct command){.verb = COMMAND_OPEN, .membership = rig->members};
+    return (struct group_command){.verb = COMMAND_OPEN, .membership = rig->members};
 }
 
 static void commands_wait_for_no_regular_beat(void **state)
@@ -42,7 +42,7 @@ static void commands_wait_for_no_regular_beat(void **state)
     uint64_t began = sim_now(rig->world);
     rig_start_frontend(rig, 0, 0);
     assert_int_equal(run(rig, opening(rig)), 0);
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     struct rig_command answer;
     TEXT_SET(o.membership.label.name, "renamed");
     command_begin(rig, &o, &answer);
@@ -61,7 +61,7 @@ static void commands_wait_for_no_regular_beat(void **state)
 static void an_open_says_why_it_fails(void **state)
 {
     struct rig *rig = rig_new(2);
-    struct command o = opening(rig);
+    struct group_command o = opening(rig);
     struct rig_command answer;
     rig->replica[2].absent = true; /* A disk without its member must not delay the answer. */
     rig_start_frontend(rig, 1, 0);
@@ -89,7 +89,7 @@ static void an_open_says_why_it_fails(void **state)
 static void illegal_labels_are_refused(void **state)
 {
     struct rig *rig = rig_attached(3);
-    struct command o[7];
+    struct group_command o[7];
     for (unsigned i = 0; i < ARRAY_LEN(o); i++)
         o[i] = command_draft(rig);
     o[0].membership.label.recoveries++;
@@ -121,7 +121,7 @@ static void deletion_needs_an_unused_volume_and_is_final(void **state)
     rig_stop_frontend(rig, 0);
     rig_start_frontend(rig, 0, 0);
     rig_attach(rig, 0);
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     o.membership.label.state = LABEL_LIVE;
     assert_int_equal(run(rig, o), EIDRM);
     assert_int_equal(await(rig, submit(f, EXPORT_WRITE, 0, 4096, NULL, 2, 0)), ESHUTDOWN);
@@ -141,7 +141,7 @@ static void a_label_passes_waiting_writes_and_a_new_token_drops_them(void **stat
     set_credits(rig, 0);
     struct request *w = submit(&rig->frontend[0], EXPORT_WRITE, 0, 4096, NULL, 1, 0);
     rig->frontend[0].has_writers = true;
-    struct command o = command_draft(rig);
+    struct group_command o = command_draft(rig);
     TEXT_SET(o.membership.label.clients, "host-7");
     assert_int_equal(run(rig, o), 0);
     o = attachment(rig, "host-7");
@@ -191,7 +191,7 @@ static void the_reply_is_true_whenever_the_volume_closes(void **state)
         struct rig *rig = rig_new(us);
         struct rig_command answer, cancelled;
         rig_start_frontend(rig, 0, 0);
-        struct command o = deletion(rig), open = opening(rig);
+        struct group_command o = deletion(rig), open = opening(rig);
         command_begin(rig, &o, &answer);
         command_begin(rig, &open, &cancelled);
         volume_command_cancel(rig->frontend[0].volume, &cancelled);

@@ -14,16 +14,16 @@
 
 static struct client writer, a, b;
 
-static struct command draft(void)
+static struct group_command draft(void)
 {
     assert_int_equal(command(0, COMMAND_OPEN, 0, rig->members), 0);
-    return (struct command){.verb = COMMAND_CHANGE, .membership = reply.membership};
+    return (struct group_command){.verb = COMMAND_CHANGE, .membership = reply.membership};
 }
 
 /* The snapshot gets the id that snapshot_id() derives from `id`. Returns the entry's slot. */
 static uint64_t change(enum table_verb verb, const char *id, const char *name)
 {
-    struct command o = draft();
+    struct group_command o = draft();
     o.table_change = (struct table_change){.verb = verb, .id = snapshot_id(id)};
     TEXT_SET(o.table_change.name, name);
     assert_int_equal(run_command(0, &o), 0);
@@ -43,7 +43,7 @@ static void every_front_end_exports_a_snapshot(void **state)
 {
     write_and_take(100, pattern, 2 * MIB, "a");
     write_and_take(0, pattern + 7, 3 * MIB, "b");
-    struct command o = draft();
+    struct group_command o = draft();
     TEXT_SET(o.membership.label.attached_to, "host-7");
     o.membership.label.token++;
     assert_int_equal(run_command(0, &o), 0);
@@ -183,7 +183,7 @@ static void the_present_client_list_applies(void **state)
     client_greet_structured(&b, &front[1].h);
     assert_string_equal(names_in_replies(&b, NBD_OPT_LIST, NULL, 0), "vol0 vol0@b ");
     enter(&a, 1, "vol0@b");
-    struct command o = draft();
+    struct group_command o = draft();
     TEXT_SET(o.membership.label.name, "renamed");
     assert_int_equal(run_command(0, &o), 0);
     run_s(3);
@@ -326,7 +326,7 @@ static void a_rollback_keeps_the_volume_open_and_clients_out(void **state)
 {
     uint64_t slot = write_and_take(0, pattern, MIB, "a");
     write_and_take(0, pattern + 1, MIB, "b");
-    struct command o = draft();
+    struct group_command o = draft();
     o.membership.label.job = LABEL_JOB_ROLLBACK;
     o.membership.label.rollback_to = slot;
     o.membership.label.token++;

@@ -17,7 +17,7 @@ static struct label during_rollback(uint8_t flags)
                                               .rollback_state = ROLLBACK_COPYING,
                                               .rollback_to = 5,
                                               .rollback_from = 9}};
-    struct command command = {.membership = from};
+    struct group_command command = {.membership = from};
     command.membership.label.flags = flags;
     rules_complete(&from, &command);
     return command.membership.label;

@@ -68,7 +68,7 @@ static void many_commands_are_in_flight_at_once(void **state)
     n_replies = 0;
     for (unsigned i = 0; i < 100; i++)
         send_command(0, GROUP + i % 4,
-                     &(struct command){.verb = COMMAND_OPEN, .membership = rig->members});
+                     &(struct group_command){.verb = COMMAND_OPEN, .membership = rig->members});
     run_s(20);
     assert_int_equal(n_replies, 100);
 }

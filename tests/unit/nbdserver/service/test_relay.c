@@ -68,7 +68,7 @@ static void a_standby_forgets_an_uncommitted_size(void **state)
     for (unsigned i = 0; i < REPLICAS; i++)
         cut(p->rig, 0, i);
     struct volume *v = p->front[0].served->volume;
-    struct command shrink = {.verb = COMMAND_CHANGE, .membership = *volume_membership(v)};
+    struct group_command shrink = {.verb = COMMAND_CHANGE, .membership = *volume_membership(v)};
     shrink.membership.size_blocks = VOLUME_BYTES / 2 / BLOCK_SIZE;
     volume_command(v, &shrink, on_resized, &err);
     start_front(p, 1);

@@ -14,10 +14,10 @@
 
 static struct client a, b;
 
-static struct command draft(unsigned i)
+static struct group_command draft(unsigned i)
 {
     assert_int_equal(command(i, COMMAND_OPEN, 0, rig->members), 0);
-    return (struct command){.verb = COMMAND_CHANGE, .membership = reply.membership};
+    return (struct group_command){.verb = COMMAND_CHANGE, .membership = reply.membership};
 }
 
 static struct served_volume *served(unsigned i)
@@ -58,7 +58,7 @@ static void check_reply(uint64_t bytes)
 
 static void set_limit(uint32_t iops, uint32_t kib_per_s)
 {
-    struct command o = draft(0);
+    struct group_command o = draft(0);
     o.membership.label.limit = (struct rate_limit){iops, kib_per_s};
     checker = (struct checker){0};
     assert_int_equal(run_command(0, &o), 0);
@@ -356,7 +356,7 @@ static void a_new_writer_ends_the_throttled_writes_of_a_suspended_standby(void *
 static void snapshots_share_a_limit_of_their_own(void **state)
 {
     for (const char *name = "ab"; *name; name++) {
-        struct command o = draft(0);
+        struct group_command o = draft(0);
         o.table_change = (struct table_change){
             .verb = TABLE_SNAPSHOT, .id = {{(uint8_t)*name}}, .name = {*name}};
         assert_int_equal(run_command(0, &o), 0);
