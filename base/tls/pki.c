@@ -181,11 +181,13 @@ static bool set_subject(X509 *x, const char *unit, const char *name)
 static X509 *new_certificate(EVP_PKEY *key, const char *unit, const char *name,
                              const X509_NAME *issuer, int64_t life_s)
 {
+    bool is_unlimited = life_s == PKI_UNLIMITED_DAYS * PKI_DAY_S;
     X509 *x = X509_new();
     if (x && X509_set_version(x, X509_VERSION_3) && set_serial(x) && X509_set_pubkey(x, key) &&
         set_subject(x, unit, name) &&
         X509_set_issuer_name(x, issuer ? issuer : X509_get_subject_name(x)) &&
-        X509_gmtime_adj(X509_getm_notBefore(x), life_s < 0 ? 2 * life_s : -SKEW_S) &&
+        X509_time_adj(X509_getm_notBefore(x), life_s < 0 ? 2 * life_s : -SKEW_S,
+                      is_unlimited ? &(time_t){SKEW_S} : NULL) &&
         X509_gmtime_adj(X509_getm_notAfter(x), life_s))
         return x;
     X509_free(x);

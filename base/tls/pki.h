@@ -12,6 +12,8 @@
 #define PKI_CA_DAYS 10958
 #define PKI_DAYS 1826     /* The life of a certificate that does not renew itself. */
 #define PKI_HOST_DAYS 365 /* The life of a host's certificate. */
+/* A certificate with this life is valid from 1970 on, so a wrong clock does not affect it. */
+#define PKI_UNLIMITED_DAYS 40000
 #define PKI_DAY_S INT64_C(86400)
 #define PKI_HOSTS_MAX 32
 /* Only a manager's certificate has this DNS name. A client of the API verifies it instead of the

@@ -6,7 +6,7 @@ loss of the machine. The other commands of *qbd*(8) use it if they get the same 
 Its components are named replica-N, nbdserver-N and manager-N. A daemon that exits stays stopped
 until you restart it. To delete the cluster, stop it and remove its directory.
 
-The daemons use TCP and TLS on a random loopback address. A start renews old certificates, and
+The daemons use TCP and TLS on a random loopback address, so the interface lo must be up. A start
 replaces the ports that other programs have taken, except a port that *--listen* has named.
 
 # COMMANDS

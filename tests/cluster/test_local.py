@@ -115,7 +115,7 @@ def taken_ports_and_old_certificates(t):
     twin.qbd("stop")
     t.write_random(uri, "image", 1)
     c.qbd("stop")
-    for tls in "tls", "pki/host-1":
+    for tls in "tls", "pki/storage":
         old, key = f"{c.dir}/{tls}/client-cert.pem", f"{c.dir}/{tls}/client-key.pem"
         run(["openssl", "x509", "-in", old, "-out", t.path("expired"), "-days", "0", "-key", key])
         for path in old, old.replace("client-cert", "server-cert"):
@@ -127,6 +127,56 @@ def taken_ports_and_old_certificates(t):
         require(c.start() == uri, "the URI has changed")
         t.compare(uri, "image")
         c.tool("volume", "resize", "vol0", "+64M")
+    c.qbd("stop")
+
+
+def private_and_independent_of_the_clock(c):
+    require(os.stat(c.dir).st_mode & 0o077 == 0, "the directory ignores the umask")
+    for tls in "tls", "pki/storage", "pki/client":
+        files = f"{c.dir}/ca/ca-cert.pem", f"{c.dir}/{tls}/client-cert.pem"
+        for at in 60, int(time.time()) + 50 * 365 * 86400:
+            run(["openssl", "verify", "-attime", str(at), "-CAfile", *files])
+
+
+def removed_disk_returns(c):
+    """The only disk of a host is removed, and an empty disk takes its place."""
+
+    def is_up():
+        return any(d["name"] == "replica-2" and d["state"] == "up" for d in c.json("disk", "list"))
+
+    wait_until("the added disk", is_up)
+    c.tool("disk", "drain", "replica-2")
+    eventually(lambda: c.tool("disk", "remove", "replica-2"))
+    c.qbd("kill", "replica-2", check=False)
+    c.qbd("wipe", "replica-2")
+    c.restart("replica-2")
+    wait_until("the empty disk", is_up)
+
+
+def rearranged(t):
+    """The data and the directory move behind links, and a replica loses its state directory."""
+
+    def move(path, to, link):
+        os.rename(path, to)
+        run(["ln", "-sfn", to, link])
+
+    c = t.cluster("linked")
+    mask = os.umask(0o077)
+    uri = c.small("--replicas", 1)
+    os.umask(mask)
+    private_and_independent_of_the_clock(c)
+    t.write_random(uri, "linked-image", 1)
+    c.qbd("kill", "all")
+    data = f"{c.dir}/data"
+    move(data, t.path("first-disk"), data)
+    shutil.rmtree(f"{c.dir}/nodes/replica-1")
+    c.start()
+    c.qbd("add", "replica")
+    removed_disk_returns(c)
+    c.qbd("stop")
+    move(t.path("first-disk"), t.path("second-disk"), data)
+    move(c.dir, t.path("elsewhere"), c.dir)
+    t.compare(c.start(), "linked-image")
     c.qbd("stop")
 
 
@@ -335,6 +385,7 @@ def scenario(t):
     somebody_elses(t)
     interrupted(t)
     other_shape(t)
+    rearranged(t)
     taken_ports_and_old_certificates(t)
     uri = start_and_look(c)
     processes(t, c, uri)

@@ -27,22 +27,21 @@ def renewed(t, c, load):
     """New certificates apply to new connections, and the existing connections go on."""
     before, reloaded = load.connects(), "reloaded the cluster's TLS credentials"
     counts = {name: c.log(name).count(reloaded) for name in c.names()}
-    for i in 1, 2, 3:
-        issue(c, "storage", f"host-{i}", f"pki/host-{i}")
+    issue(c, "storage", "local", "pki/storage")
     issue(c, "manager", "local", "tls")
     for name, count in counts.items():
         wait_until(f"{name} has read them", lambda: c.log(name).count(reloaded) > count)
     load.wait_progress(200)
     require(load.connects() == before, "the client lost its connection")
     # Invalid files are refused, and the old credentials stay.
-    with open(c.dir + "/pki/host-1/server-key.pem", "w") as f:
+    with open(c.dir + "/pki/storage/server-key.pem", "w") as f:
         f.write("nonsense")
     os.kill(c.pid("replica-1"), signal.SIGHUP)
     wait_until("replica-1 says so", lambda: "the old credentials stay in use" in c.log("replica-1"))
     c.kill("manager-1")  # The next status then needs a new connection to the replica.
     c.restart("manager-1")
     c.wait_up_to_date()
-    issue(c, "storage", "host-1", "pki/host-1")
+    issue(c, "storage", "local", "pki/storage")
 
 
 def every_command(t, c, uri):

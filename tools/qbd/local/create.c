@@ -83,7 +83,7 @@ static int found_host(struct local_dir *d, struct why *why)
     book_merge_settings(book, &settings);
     int err = book_save(h->root, book, why);
     book_free(book);
-    if (err || pki_init(host_path(h, "ca").s, PKI_CA_DAYS, why) < 0 ||
+    if (err || pki_init(host_path(h, "ca").s, PKI_UNLIMITED_DAYS, why) < 0 ||
         local_ensure_credentials(d, why) < 0)
         return -1;
     return host_save(h, why);

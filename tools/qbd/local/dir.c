@@ -60,6 +60,8 @@ static int make_run_link(const struct local_dir *d, const char *to, struct why *
     if (errno != EEXIST)
         return because(why, "cannot create the link %s: %s", d->run, strerror(errno));
     ssize_t n = readlink(d->run, now, sizeof now - 1);
+    if (n < 0 && realpath(d->run, now) && strcmp(now, to) == 0)
+        return 0; /* DIR was moved, and a link has taken its place. */
     if (lstat(d->run, &st) < 0 || n < 0)
         return because(why,
                        "%s is in the way: qbd needs this name for a link to %s, which is too long "
@@ -93,8 +95,10 @@ int local_dir_check_owner(const struct local_dir *d, struct why *why)
 int local_dir_prepare(struct local_dir *d, struct why *why)
 {
     struct host_path run = host_path(&d->host, "run");
+    mode_t mask = umask(0);
+    umask(mask);
     /* Another user may have created the directory a moment ago. */
-    if (host_make_dir(d->host.root, 0755, why) < 0 || local_dir_check_owner(d, why) < 0 ||
+    if (host_make_dir(d->host.root, 0755 & ~mask, why) < 0 || local_dir_check_owner(d, why) < 0 ||
         host_make_dir(run.s, 0755, why) < 0)
         return -1;
     if (!*d->run) {

@@ -5,7 +5,7 @@
  *
  *   DIR/local.json       the number of components, and the options of the first start
  *   DIR/run/NAME.nbd     a front end's socket for NBD clients
- *   DIR/pki/             the credentials of the disks' hosts and of a client
+ *   DIR/pki/             the credentials of the replicas and of a client
  *   DIR/data/NAME/       a replica's data; missing if it is lost or not formatted yet
  *   DIR/data/NAME.wiped  the data is missing because qbd local wipe removed it
  *

@@ -12,13 +12,12 @@
 #include "tools/qbd/setup/credentials.h"
 
 #define ASK_INTERVAL_MS 50
+#define STORAGE_TLS "pki/storage"
 
 static int ensure_host(const struct local_dir *d, const char *unit, const char *name,
-                       struct why *why)
+                       const char *dir, struct why *why)
 {
-    struct pki_request r = {.kind = pki_find_kind(unit), .name = name, .days = PKI_DAYS};
-    char dir[2 * NAME_MAX_BYTES];
-    snprintf(dir, sizeof dir, "pki/%s", name);
+    struct pki_request r = {.kind = pki_find_kind(unit), .name = name, .days = PKI_UNLIMITED_DAYS};
     return credentials_ensure(&d->host, dir, &r, why);
 }
 
@@ -29,15 +28,14 @@ int local_ensure_credentials(const struct local_dir *d, struct why *why)
                               .name = LOCAL_HOST,
                               .host = {d->host.ip, "localhost", "127.0.0.1", "::1"},
                               .n_hosts = 4,
-                              .days = PKI_DAYS};
+                              .days = PKI_UNLIMITED_DAYS};
     if (parse_host_port(d->listen, &listen) == 0)
         own.host[own.n_hosts++] = listen.host;
-    local_for_each(c, d)
-        if (c->kind == &local_replica && ensure_host(d, "storage", c->node.host, why) < 0)
-            return -1;
-    return ensure_host(d, "client", "client", why) < 0
-               ? -1
-               : credentials_ensure(&d->host, "tls", &own, why);
+    /* A certificate for host-N would be refused for ever once that host's only disk is removed. */
+    if (ensure_host(d, "storage", LOCAL_HOST, STORAGE_TLS, why) < 0 ||
+        ensure_host(d, "client", "client", LOCAL_CLIENT_TLS, why) < 0)
+        return -1;
+    return credentials_ensure(&d->host, "tls", &own, why);
 }
 
 int local_share_book(const struct local_dir *d, struct why *why)
@@ -65,7 +63,7 @@ static void wanted_client_address(struct local_dir *d, const struct local_compon
     text_set(ret, address, ADDRESS_MAX_BYTES);
 }
 
-/* The disk gets a new identity, because the promises of a lost disk were made under the old one. */
+/* A new disk gets a new identity, because the lost disk made its promises under the old one. */
 static int create_disk(struct local_dir *d, struct local_component *c, struct node_config *config,
                        struct why *why)
 {
@@ -77,9 +75,16 @@ static int create_disk(struct local_dir *d, struct local_component *c, struct no
         return -1;
     c->has_state = false;
     TEXT_SET(config->node.address, c->node.address);
-    TEXT_SET(config->tls, host_path(h, "pki/%s", c->node.host).s);
-    if (nodes_create_disk(h, d->cluster.book, config, host_path(h, "data/%s", name).s,
-                          &d->shape.disk, why) < 0)
+    TEXT_SET(config->tls, host_path(h, STORAGE_TLS).s);
+    struct host_path data = host_path(h, "data/%s", name);
+    /* Unless a format was interrupted, a disk with data has lost only its state directory. */
+    if (replaces && local_replica_formatted(d, name) &&
+        access(host_path(h, "new-disk").s, F_OK) < 0) {
+        config->node = former;
+        TEXT_SET(config->data, data.s);
+        return nodes_create_daemon(h, d->cluster.book, config, why);
+    }
+    if (nodes_create_disk(h, d->cluster.book, config, data.s, &d->shape.disk, why) < 0)
         return -1;
     if (replaces)
         fprintf(stderr,

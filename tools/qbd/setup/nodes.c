@@ -126,7 +126,9 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
 {
     struct node_config staged;
     *d = (struct disk){.empty = true};
-    if (host_resolve(path, &d->path, why) < 0 || host_each_node(h, match_path, d, why) < 0)
+    TEXT_SET(d->path.s, path); /* A local disk follows the links in DIR/data when they change. */
+    if ((!h->local && host_resolve(path, &d->path, why) < 0) ||
+        host_each_node(h, match_path, d, why) < 0)
         return -1;
     if (node_config_load(staging_dir(h, ROLE_REPLICA).s, &staged, why) == 0 &&
         strcmp(staged.data, d->path.s) == 0)
