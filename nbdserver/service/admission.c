@@ -208,7 +208,7 @@ static struct served_volume *offer_to_standby(struct service *s, uint64_t group,
                 volume_membership(sv->volume)->label.job == LABEL_JOB_ROLLBACK)))
         return sv;
     if (sv && sv->n_commands > 0) {
-        export_answer_set(ret, EXPORT_WAIT, "it executes an order of the manager");
+        export_answer_set(ret, EXPORT_WAIT, "it executes a command of the manager");
         return NULL;
     }
     if (sv)

@@ -82,7 +82,7 @@ static int check_new_job(const struct membership *from, const struct group_table
     if (!is_in_use(a) || !is_in_use(b))
         return refuse(ENOENT, "the volume is being created or deleted", why);
     if (command->table_change.verb != TABLE_KEEP || to->size_blocks < from->size_blocks)
-        return refuse(EINVAL, "an order that starts a job cannot also change the table or shrink",
+        return refuse(EINVAL, "a command that starts a job cannot also change the table or shrink",
                       why);
     if (b->job == LABEL_JOB_FLATTEN && table_count_snapshots(table) > 0)
         return refuse(EMLINK, "the snapshots of the clone need its base; delete them first", why);

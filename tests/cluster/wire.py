@@ -142,7 +142,7 @@ class Replica:
         rows, label = self.inventory(), name.encode().ljust(64, b"\0")
         row = rows.index(label) - ROW_LABEL_OFFSET
         group, member = struct.unpack_from("<Q16s", rows, row)
-        # A disk confirms an order for an unknown member, so a wrong offset would go unnoticed.
+        # A disk confirms a command for an unknown member, so a wrong offset would go unnoticed.
         assert [g["name"] for g in self.status(group)["groups"]] == [name], "ROW_LABEL_OFFSET"
         order = struct.pack("<II16s", MEMBER_DROP, 0, member)
         self.for_each([group], (lambda group: self.frame(MEMBER_ORDER, group, order), DONE))

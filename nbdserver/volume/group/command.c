@@ -189,7 +189,7 @@ static const char *illegal_step(const struct membership *from, const struct memb
         if (membership_has_voter(from, &to->learner[i]))
             return "a voter cannot become a learner";
     if (to->size_blocks < from->size_blocks && !membership_same_voters(from, to))
-        return "one order cannot both shrink the volume and change its voters";
+        return "one command cannot both shrink the volume and change its voters";
     if (a->state != LABEL_CREATING && b->state == LABEL_CREATING)
         return "the creation of the volume has already finished";
     if (a->generation != b->generation || ((a->flags ^ b->flags) & LABEL_CATALOG))
@@ -209,7 +209,7 @@ static int check_step(const struct group_session *g, const struct membership *to
     *why = "another change is proposed and not yet committed";
     if (p->has_uncommitted)
         return EBUSY;
-    *why = "the volume has changed since the order was made; try again";
+    *why = "the volume has changed since the command was made; try again";
     if (to->slot != from->slot || to->label.recoveries != from->label.recoveries) {
         MARK("volume: a command names an outdated membership");
         return ESTALE;
@@ -369,7 +369,7 @@ bool commands_submit(struct group_session *g, const struct group_command *comman
         members_take_hint(g, &command->membership);
         session_retry(g);
     } else if (command->verb != COMMAND_CHANGE) {
-        answer(g, o, EINVAL, "this front end does not know the order");
+        answer(g, o, EINVAL, "this front end does not know the command");
     } else if (g->change.state != CHANGE_NONE || g->env->fencing) {
         answer(g, o, EBUSY,
                g->change.state == CHANGE_EMPTYING
