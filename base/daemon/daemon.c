@@ -15,6 +15,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
 #include "base/daemon/checks.h"
 #include "base/io/error.h"
 #include "base/util/parse.h"
@@ -169,14 +170,9 @@ static int io_flusher_error; /* an errno, for daemon_finish_setup() */
 
 void daemon_prepare(void)
 {
-    struct rlimit files;
     signal(SIGXFSZ, SIG_IGN);
     io_flusher_error = prctl(PR_SET_IO_FLUSHER, 1, 0, 0, 0) < 0 ? errno : 0;
-    if (getrlimit(RLIMIT_NOFILE, &files) < 0)
-        return;
-    files.rlim_cur = files.rlim_max;
-    if (setrlimit(RLIMIT_NOFILE, &files) < 0)
-        log_debug("cannot raise the limit of open files: %s", strerror(errno));
+    file_raise_limit();
 }
 
 int daemon_become(const char *user)

@@ -23,8 +23,8 @@ void uconn_gone_if_idle(struct uconn *c)
     if (c->state != CONN_DEAD || c->ops)
         return;
     uconn_drop_queue(c);
-    buf_unref(c->tx);
-    c->tx = NULL;
+    buf_unref(c->out.tx);
+    c->out.tx = NULL;
     if (c->fd >= 0) {
         close(c->fd);
         c->fd = -1;
@@ -46,7 +46,7 @@ void uconn_die(struct uconn *c, int err)
     bool connecting = c->state == CONN_CONNECTING;
     c->state = CONN_DEAD;
     c->err = err;
-    c->unsent = 0;
+    c->out.unsent = 0;
     uring_timer_cancel(c->conn.reactor, &c->linger);
     list_remove(&c->dirty);
     list_remove(&c->ready); /* on_closed must not run in this iteration */
@@ -56,10 +56,10 @@ void uconn_die(struct uconn *c, int err)
             shutdown(c->fd, SHUT_RDWR);
         if (connecting)
             uconn_cancel(c, &c->connect);
-        if (c->recv_armed)
-            uconn_cancel(c, &c->recv);
-        if (c->send_armed)
-            uconn_cancel(c, &c->send);
+        if (c->in.recv_armed)
+            uconn_cancel(c, &c->in.recv);
+        if (c->out.send_armed)
+            uconn_cancel(c, &c->out.send);
     }
     uconn_gone_if_idle(c);
 }
@@ -76,9 +76,9 @@ void uconn_free(struct uconn *c)
     free(c->addresses);
     lookup_unref(c->lookup);
     free(c->carried);
-    free(c->armed);
-    free(c->queue);
-    free(c->window);
+    free(c->out.armed);
+    free(c->out.queue);
+    free(c->in.window);
     free(c);
 }
 
@@ -112,8 +112,8 @@ static struct uconn *conn_new(struct uring *u, int fd)
         return NULL;
     c->conn.reactor = &u->reactor;
     c->fd = fd;
-    c->recv.fn = uconn_on_recv;
-    c->send.fn = uconn_on_sent;
+    c->in.recv.fn = uconn_on_recv;
+    c->out.send.fn = uconn_on_sent;
     c->linger.fn = on_linger;
     list_init(&c->ready);
     list_init(&c->dirty);
@@ -236,7 +236,7 @@ static void on_connected(struct ureq *q, int res, unsigned flags)
     if (c->tls)
         uconn_begin_tls(c);
     uconn_arm_recv(c);
-    if (c->unsent || c->finishing)
+    if (c->out.unsent || c->finishing)
         uconn_send_soon(c);
 }
 
@@ -305,12 +305,12 @@ static void tell(struct uconn *c)
             uconn_leave(c);
         return;
     }
-    if (c->drained_pending) {
-        c->drained_pending = false;
+    if (c->out.drained_pending) {
+        c->out.drained_pending = false;
         if (c->conn.handler->on_drained && !c->finishing)
             c->conn.handler->on_drained(&c->conn);
     }
-    if (c->state == CONN_OPEN && c->present_pending)
+    if (c->state == CONN_OPEN && c->in.present_pending)
         uconn_present(c);
 }
 
@@ -337,8 +337,8 @@ void uring_conns_free(struct uring *u)
     list_for_each_safe(l, &u->conns) {
         struct uconn *c = container_of(l, struct uconn, link);
         uconn_drop_queue(c);
-        buf_unref(c->tx);
-        c->tx = NULL;
+        buf_unref(c->out.tx);
+        c->out.tx = NULL;
         uconn_free(c);
     }
 }

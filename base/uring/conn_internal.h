@@ -40,6 +40,30 @@ struct outgoing {
     struct iovec iov[IOVS_MAX];
 };
 
+struct conn_input {
+    struct ureq recv;
+    bool recv_armed, recv_is_fill, recv_is_sealed, paused, eof, present_pending;
+    bool socket_empty; /* The last receive emptied the socket, so poll before the next receive. */
+    bool short_window; /* WINDOW_AFTER_FILL applies */
+    uint8_t *window;
+    uint32_t w_off, w_len;
+    uint64_t window_busy_ns; /* when a large part of the window was last used, or 0 */
+    uint8_t *into;
+    size_t into_left, into_len;
+    size_t asked;
+};
+
+struct conn_output {
+    struct ureq send;
+    bool send_armed, send_failed, above_mark, drained_pending;
+    struct queued *queue; /* a ring of queue_cap, a power of two */
+    uint32_t q_head, q_tail, queue_cap;
+    size_t unsent, low_water;
+    struct buf *tx;
+    uint32_t tx_off;
+    struct outgoing *armed; /* the message that the ring is sending */
+};
+
 struct uconn {
     struct conn conn;  /* must be first */
     struct list link;  /* in uring.conns */
@@ -52,27 +76,8 @@ struct uconn {
     unsigned ops;    /* the number of operations in flight */
     bool is_unix, finishing, lingering, presenting;
 
-    /* receiving */
-    struct ureq recv;
-    bool recv_armed, recv_is_fill, recv_is_sealed, paused, eof, present_pending;
-    bool socket_empty; /* The last receive emptied the socket, so poll before the next receive. */
-    bool short_window; /* WINDOW_AFTER_FILL applies */
-    uint8_t *window;
-    uint32_t w_off, w_len;
-    uint64_t window_busy_ns; /* when a large part of the window was last used, or 0 */
-    uint8_t *into;
-    size_t into_left, into_len;
-    size_t asked;
-
-    /* sending */
-    struct ureq send;
-    bool send_armed, send_failed, above_mark, drained_pending;
-    struct queued *queue; /* a ring of queue_cap, a power of two */
-    uint32_t q_head, q_tail, queue_cap;
-    size_t unsent, low_water;
-    struct buf *tx;
-    uint32_t tx_off;
-    struct outgoing *armed; /* the message that the ring is sending */
+    struct conn_input in;
+    struct conn_output out;
     struct timer linger; /* While connecting, this timer starts the attempt on the next address. */
 
     struct tls_stream *tls; /* NULL without TLS */
@@ -107,7 +112,7 @@ static inline struct uring *uconn_ring(struct uconn *c)
 /* Returns the i-th queued segment. */
 static inline struct queued *uconn_queued(const struct uconn *c, uint32_t i)
 {
-    return &c->queue[(c->q_head + i) & (c->queue_cap - 1)];
+    return &c->out.queue[(c->out.q_head + i) & (c->out.queue_cap - 1)];
 }
 
 static inline void *uconn_must(void *p)
@@ -135,7 +140,7 @@ static inline int uconn_end_reason(const struct uconn *c)
  * it. */
 static inline bool uconn_shakes_hands(const struct uconn *c)
 {
-    return c->tls && !c->tls->ready && !c->tls->failed && !c->eof;
+    return c->tls && !c->tls->ready && !c->tls->failed && !c->in.eof;
 }
 
 /* base/uring/conn.c */

@@ -14,7 +14,7 @@ static void arrived(struct reactor_msg *m)
     c->conn.handler = NULL;
     if (c->carried_len) {
         uconn_queue_copy(c, c->carried, c->carried_len);
-        c->unsent = c->carried_len;
+        c->out.unsent = c->carried_len;
     }
     if (uring_conn_unsent(&c->conn))
         uconn_send_soon(c);
@@ -30,26 +30,26 @@ static void arrived(struct reactor_msg *m)
         return;
     }
     /* Deliver the received bytes or the end of the stream, then start receiving. */
-    c->present_pending = true;
+    c->in.present_pending = true;
     uconn_schedule(c);
 }
 
 void uconn_leave(struct uconn *c)
 {
     assert(c->ops == 0);
-    if (c->unsent) {
-        c->carried = uconn_must(malloc(c->unsent));
-        for (uint32_t i = c->q_head; i != c->q_tail; i++) {
-            const struct queued *s = &c->queue[i & (c->queue_cap - 1)];
+    if (c->out.unsent) {
+        c->carried = uconn_must(malloc(c->out.unsent));
+        for (uint32_t i = c->out.q_head; i != c->out.q_tail; i++) {
+            const struct queued *s = &c->out.queue[i & (c->out.queue_cap - 1)];
             memcpy(c->carried + c->carried_len, s->ptr, s->len);
             c->carried_len += s->len;
         }
-        assert(c->carried_len == c->unsent);
+        assert(c->carried_len == c->out.unsent);
     }
     uconn_drop_queue(c);
-    buf_unref(c->tx);
-    c->tx = NULL;
-    c->tx_off = 0;
+    buf_unref(c->out.tx);
+    c->out.tx = NULL;
+    c->out.tx_off = 0;
     list_remove(&c->link);
     list_remove(&c->dirty);
     c->move.fn = arrived;
@@ -59,20 +59,20 @@ void uconn_leave(struct uconn *c)
 void uring_conn_move(struct conn *conn, struct reactor *to, void (*fn)(struct conn *c))
 {
     struct uconn *c = uconn_of(conn);
-    assert(c->state == CONN_OPEN && !c->into && !c->finishing && to != conn->reactor);
+    assert(c->state == CONN_OPEN && !c->in.into && !c->finishing && to != conn->reactor);
     c->state = CONN_MOVING;
     c->move_to = to;
     c->moved = fn;
-    c->paused = c->short_window = c->socket_empty = c->present_pending = c->drained_pending =
-        c->above_mark = false;
-    c->low_water = 0;
+    c->in.paused = c->in.short_window = c->in.socket_empty = c->in.present_pending =
+        c->out.drained_pending = c->out.above_mark = false;
+    c->out.low_water = 0;
     uring_timer_cancel(conn->reactor, &c->linger);
     list_remove(&c->dirty);
     list_remove(&c->ready);
-    if (c->recv_armed)
-        uconn_cancel(c, &c->recv);
-    if (c->send_armed)
-        uconn_cancel(c, &c->send);
+    if (c->in.recv_armed)
+        uconn_cancel(c, &c->in.recv);
+    if (c->out.send_armed)
+        uconn_cancel(c, &c->out.send);
     uconn_schedule(c); /* it must not leave from inside its own callback */
 }
 

@@ -20,74 +20,75 @@
 /* Call it when the window is empty. A page of the window takes memory only once it is used. */
 static void shrink_window_if_quiet(struct uconn *c)
 {
-    if (c->window_busy_ns == 0 ||
-        io_iteration_now(c->conn.reactor) < c->window_busy_ns + WINDOW_QUIET_NS)
+    if (c->in.window_busy_ns == 0 ||
+        io_iteration_now(c->conn.reactor) < c->in.window_busy_ns + WINDOW_QUIET_NS)
         return;
-    c->window_busy_ns = 0;
+    c->in.window_busy_ns = 0;
     /* This fails if memory is locked or pages are larger. The window then keeps its memory. */
-    (void)madvise(c->window + WINDOW_QUIET_BYTES, CONN_WINDOW - WINDOW_QUIET_BYTES, MADV_DONTNEED);
+    (void)madvise(c->in.window + WINDOW_QUIET_BYTES, CONN_WINDOW - WINDOW_QUIET_BYTES,
+                  MADV_DONTNEED);
 }
 
 /* Returns the destination of the next bytes: the fill buffer or the window. */
 static uint8_t *destination(struct uconn *c, size_t *ret_len)
 {
-    c->recv_is_fill = c->into && !c->lingering;
-    if (c->recv_is_fill) {
-        assert(c->w_off == c->w_len);
-        *ret_len = c->into_left;
-        return c->into;
+    c->in.recv_is_fill = c->in.into && !c->lingering;
+    if (c->in.recv_is_fill) {
+        assert(c->in.w_off == c->in.w_len);
+        *ret_len = c->in.into_left;
+        return c->in.into;
     }
-    if (!c->window)
-        c->window = uconn_must(aligned_alloc(BLOCK_SIZE, CONN_WINDOW));
-    if (c->w_off == c->w_len || c->lingering) {
-        c->w_off = c->w_len = 0;
+    if (!c->in.window)
+        c->in.window = uconn_must(aligned_alloc(BLOCK_SIZE, CONN_WINDOW));
+    if (c->in.w_off == c->in.w_len || c->lingering) {
+        c->in.w_off = c->in.w_len = 0;
         shrink_window_if_quiet(c);
-    } else if (c->w_off && CONN_WINDOW - c->w_len < CONN_WINDOW / 2) {
-        memmove(c->window, c->window + c->w_off, c->w_len - c->w_off);
-        c->w_len -= c->w_off;
-        c->w_off = 0;
+    } else if (c->in.w_off && CONN_WINDOW - c->in.w_len < CONN_WINDOW / 2) {
+        memmove(c->in.window, c->in.window + c->in.w_off, c->in.w_len - c->in.w_off);
+        c->in.w_len -= c->in.w_off;
+        c->in.w_off = 0;
     }
-    size_t len = CONN_WINDOW - c->w_len;
+    size_t len = CONN_WINDOW - c->in.w_len;
     assert(len > 0);
-    *ret_len = c->short_window && len > WINDOW_AFTER_FILL ? WINDOW_AFTER_FILL : len;
-    return c->window + c->w_len;
+    *ret_len = c->in.short_window && len > WINDOW_AFTER_FILL ? WINDOW_AFTER_FILL : len;
+    return c->in.window + c->in.w_len;
 }
 
 void uconn_arm_recv(struct uconn *c)
 {
-    if (c->recv_armed || c->eof || c->state != CONN_OPEN)
+    if (c->in.recv_armed || c->in.eof || c->state != CONN_OPEN)
         return;
-    if ((c->paused || c->finishing) && !c->lingering && !uconn_shakes_hands(c))
+    if ((c->in.paused || c->finishing) && !c->lingering && !uconn_shakes_hands(c))
         return;
     size_t len;
-    c->recv_is_sealed = c->tls && !c->lingering;
-    uint8_t *to = c->recv_is_sealed ? tls_stream_space(c->tls, &len) : destination(c, &len);
-    c->recv_is_fill = c->recv_is_fill && !c->recv_is_sealed;
-    c->asked = len;
-    c->recv_armed = true;
+    c->in.recv_is_sealed = c->tls && !c->lingering;
+    uint8_t *to = c->in.recv_is_sealed ? tls_stream_space(c->tls, &len) : destination(c, &len);
+    c->in.recv_is_fill = c->in.recv_is_fill && !c->in.recv_is_sealed;
+    c->in.asked = len;
+    c->in.recv_armed = true;
     c->ops++;
-    struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->recv);
-    io_uring_prep_recv(sqe, c->fd, to, len, c->recv_is_fill ? MSG_WAITALL : 0);
-    uring_sqe_set(sqe, &c->recv);
-    if (c->socket_empty)
+    struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->in.recv);
+    io_uring_prep_recv(sqe, c->fd, to, len, c->in.recv_is_fill ? MSG_WAITALL : 0);
+    uring_sqe_set(sqe, &c->in.recv);
+    if (c->in.socket_empty)
         sqe->ioprio |= IORING_RECVSEND_POLL_FIRST;
 }
 
 /* Accounts for n bytes that have arrived at their destination. */
 static void received(struct uconn *c, size_t n, size_t asked)
 {
-    if (c->recv_is_fill) {
-        assert(n <= c->into_left);
-        c->into += n;
-        c->into_left -= n;
+    if (c->in.recv_is_fill) {
+        assert(n <= c->in.into_left);
+        c->in.into += n;
+        c->in.into_left -= n;
         return;
     }
-    c->w_len += (uint32_t)n;
-    assert(c->w_len <= CONN_WINDOW);
-    if (c->w_len > WINDOW_QUIET_BYTES)
-        c->window_busy_ns = io_iteration_now(c->conn.reactor);
-    if (c->short_window && n == asked)
-        c->short_window = false; /* no fill followed, so the messages are small */
+    c->in.w_len += (uint32_t)n;
+    assert(c->in.w_len <= CONN_WINDOW);
+    if (c->in.w_len > WINDOW_QUIET_BYTES)
+        c->in.window_busy_ns = io_iteration_now(c->conn.reactor);
+    if (c->in.short_window && n == asked)
+        c->in.short_window = false; /* no fill followed, so the messages are small */
 }
 
 /* ---- TLS input ---- */
@@ -114,18 +115,18 @@ static int no_tls(struct uconn *c)
 /* Bytes that are left in the window when TLS begins belong to the TLS stream. */
 static void window_to_tls(struct uconn *c)
 {
-    if (!tls_stream_feed(c->tls, c->window + c->w_off, c->w_len - c->w_off)) {
+    if (!tls_stream_feed(c->tls, c->in.window + c->in.w_off, c->in.w_len - c->in.w_off)) {
         snprintf(c->tls->why, sizeof c->tls->why, "it sent too much data before the TLS handshake");
         uconn_tls_failed(c);
     }
-    c->w_off = c->w_len;
+    c->in.w_off = c->in.w_len;
 }
 
 void uconn_begin_tls(struct uconn *c)
 {
     if (tls_stream_open(c->tls) < 0)
         uconn_must(NULL);
-    if (c->w_off != c->w_len)
+    if (c->in.w_off != c->in.w_len)
         window_to_tls(c);
     if (c->tls->server)
         return;
@@ -137,9 +138,9 @@ void uconn_begin_tls(struct uconn *c)
 static bool open_records(struct uconn *c)
 {
     struct tls_stream *t = c->tls;
-    if (c->state != CONN_OPEN || (c->recv_armed && !c->recv_is_sealed))
+    if (c->state != CONN_OPEN || (c->in.recv_armed && !c->in.recv_is_sealed))
         return false;
-    if ((c->paused || c->finishing) && !uconn_shakes_hands(c))
+    if ((c->in.paused || c->finishing) && !uconn_shakes_hands(c))
         return false;
     size_t asked;
     uint8_t *to = destination(c, &asked);
@@ -155,18 +156,18 @@ static bool open_records(struct uconn *c)
     else if (t->failed)
         uconn_tls_failed(c);
     else if (t->ended)
-        c->eof = true;
+        c->in.eof = true;
     return n > 0;
 }
 
 void uring_conn_start_tls(struct conn *conn, struct tls *tls)
 {
     struct uconn *c = uconn_of(conn);
-    assert(!c->tls && !c->into && c->state != CONN_MOVING);
+    assert(!c->tls && !c->in.into && c->state != CONN_MOVING);
     if (c->state == CONN_DEAD || c->finishing)
         return;
     c->tls = uconn_must(tls_stream_new(tls, !c->addresses));
-    c->plain_left = c->unsent;
+    c->plain_left = c->out.unsent;
     if (c->state == CONN_OPEN && !c->presenting)
         uconn_begin_tls(c);
 }
@@ -174,11 +175,11 @@ void uring_conn_start_tls(struct conn *conn, struct tls *tls)
 /* Accounts for a receive that completed with `res` bytes. */
 static void came(struct uconn *c, int res)
 {
-    if (c->recv_is_sealed) {
+    if (c->in.recv_is_sealed) {
         tls_stream_came(c->tls, (size_t)res);
         return;
     }
-    received(c, (size_t)res, c->asked);
+    received(c, (size_t)res, c->in.asked);
     if (c->tls)
         window_to_tls(c);
 }
@@ -186,40 +187,40 @@ static void came(struct uconn *c, int res)
 /* Copies the window's bytes into the fill buffer. Returns true if the fill is complete. */
 static bool fill_from_window(struct uconn *c)
 {
-    size_t n = c->w_len - c->w_off;
-    if (n > c->into_left)
-        n = c->into_left;
-    memcpy(c->into, c->window + c->w_off, n);
-    c->w_off += (uint32_t)n;
-    c->into += n;
-    c->into_left -= n;
-    return c->into_left == 0;
+    size_t n = c->in.w_len - c->in.w_off;
+    if (n > c->in.into_left)
+        n = c->in.into_left;
+    memcpy(c->in.into, c->in.window + c->in.w_off, n);
+    c->in.w_off += (uint32_t)n;
+    c->in.into += n;
+    c->in.into_left -= n;
+    return c->in.into_left == 0;
 }
 
 /* Passes received bytes to the handler until it consumes no more. */
 static void hand_over(struct uconn *c)
 {
-    while (c->state == CONN_OPEN && !c->paused && !c->finishing) {
-        if (c->into) {
-            if (c->w_off != c->w_len)
+    while (c->state == CONN_OPEN && !c->in.paused && !c->finishing) {
+        if (c->in.into) {
+            if (c->in.w_off != c->in.w_len)
                 fill_from_window(c);
-            if (c->into_left)
+            if (c->in.into_left)
                 break;
-            c->short_window = c->into_len >= FILL_LARGE;
-            c->into = NULL;
+            c->in.short_window = c->in.into_len >= FILL_LARGE;
+            c->in.into = NULL;
             c->conn.handler->on_filled(&c->conn);
             continue;
         }
-        size_t len = c->w_len - c->w_off;
+        size_t len = c->in.w_len - c->in.w_off;
         if (len == 0)
             break;
-        size_t used = c->conn.handler->on_data(&c->conn, c->window + c->w_off, len);
+        size_t used = c->conn.handler->on_data(&c->conn, c->in.window + c->in.w_off, len);
         assert(used <= len);
-        c->w_off += (uint32_t)used;
+        c->in.w_off += (uint32_t)used;
         if (c->tls && !c->tls->open && c->state == CONN_OPEN)
             uconn_begin_tls(c);
-        if (used == 0 && !c->into) {
-            if (len == CONN_WINDOW && c->state == CONN_OPEN && !c->paused)
+        if (used == 0 && !c->in.into) {
+            if (len == CONN_WINDOW && c->state == CONN_OPEN && !c->in.paused)
                 uconn_die(c, -EMSGSIZE); /* the handler needs more than the window holds */
             break;
         }
@@ -230,16 +231,16 @@ static void hand_over(struct uconn *c)
  * continues receiving. */
 void uconn_present(struct uconn *c)
 {
-    c->present_pending = false;
+    c->in.present_pending = false;
     c->presenting = true;
     do
         hand_over(c);
     while (c->tls && open_records(c));
     c->presenting = false;
-    if (c->finishing && c->eof)
+    if (c->finishing && c->in.eof)
         uconn_send_soon(c); /* nothing more to wait for */
-    if (c->state == CONN_OPEN && c->eof && !c->paused && !c->finishing)
-        uconn_die(c, c->send_failed ? c->err : c->tls && !c->tls->ready ? no_tls(c) : 0);
+    if (c->state == CONN_OPEN && c->in.eof && !c->in.paused && !c->finishing)
+        uconn_die(c, c->out.send_failed ? c->err : c->tls && !c->tls->ready ? no_tls(c) : 0);
     else
         uconn_arm_recv(c);
 }
@@ -250,7 +251,7 @@ static void received_moving(struct uconn *c, int res)
     if (res > 0)
         came(c, res);
     else if (res == 0)
-        c->eof = true;
+        c->in.eof = true;
     else if (res != -EINTR && res != -EAGAIN && res != -ECANCELED)
         c->err = res;
     uconn_schedule(c);
@@ -258,8 +259,8 @@ static void received_moving(struct uconn *c, int res)
 
 void uconn_on_recv(struct ureq *q, int res, unsigned flags)
 {
-    struct uconn *c = container_of(q, struct uconn, recv);
-    c->recv_armed = false;
+    struct uconn *c = container_of(q, struct uconn, in.recv);
+    c->in.recv_armed = false;
     c->ops--;
     if (c->state != CONN_OPEN) {
         if (c->state == CONN_MOVING)
@@ -268,7 +269,8 @@ void uconn_on_recv(struct ureq *q, int res, unsigned flags)
             uconn_gone_if_idle(c);
         return;
     }
-    c->socket_empty = !(flags & IORING_CQE_F_SOCK_NONEMPTY) && res >= 0 && (size_t)res < c->asked;
+    c->in.socket_empty =
+        !(flags & IORING_CQE_F_SOCK_NONEMPTY) && res >= 0 && (size_t)res < c->in.asked;
     if (res == -EINTR || res == -EAGAIN) {
         uconn_arm_recv(c);
     } else if (res < 0) {
@@ -280,7 +282,7 @@ void uconn_on_recv(struct ureq *q, int res, unsigned flags)
             uconn_arm_recv(c); /* discarded: the handler wants nothing more */
     } else {
         if (res == 0)
-            c->eof = true;
+            c->in.eof = true;
         else
             came(c, res);
         uconn_present(c);
@@ -290,11 +292,11 @@ void uconn_on_recv(struct ureq *q, int res, unsigned flags)
 void uring_conn_recv_into(struct conn *conn, void *ptr, size_t len)
 {
     struct uconn *c = uconn_of(conn);
-    assert(!c->into && len > 0);
-    c->into = ptr;
-    c->into_left = c->into_len = len;
+    assert(!c->in.into && len > 0);
+    c->in.into = ptr;
+    c->in.into_left = c->in.into_len = len;
     if (!c->presenting && c->state == CONN_OPEN) {
-        c->present_pending = true;
+        c->in.present_pending = true;
         uconn_schedule(c);
     }
 }
@@ -302,10 +304,10 @@ void uring_conn_recv_into(struct conn *conn, void *ptr, size_t len)
 void uring_conn_recv_pause(struct conn *conn, bool on)
 {
     struct uconn *c = uconn_of(conn);
-    bool was = c->paused;
-    c->paused = on;
+    bool was = c->in.paused;
+    c->in.paused = on;
     if (was && !on && !c->presenting && c->state == CONN_OPEN) {
-        c->present_pending = true;
+        c->in.present_pending = true;
         uconn_schedule(c);
     }
 }

@@ -14,61 +14,62 @@
 
 static void queue_pop(struct uconn *c)
 {
-    buf_unref(c->queue[c->q_head++ & (c->queue_cap - 1)].buf);
+    buf_unref(c->out.queue[c->out.q_head++ & (c->out.queue_cap - 1)].buf);
 }
 
 void uconn_drop_queue(struct uconn *c)
 {
-    while (c->q_head != c->q_tail)
+    while (c->out.q_head != c->out.q_tail)
         queue_pop(c);
-    c->unsent = 0;
+    c->out.unsent = 0;
 }
 
 void uconn_send_soon(struct uconn *c)
 {
-    if (c->state == CONN_OPEN && !c->send_armed && list_empty(&c->dirty))
+    if (c->state == CONN_OPEN && !c->out.send_armed && list_empty(&c->dirty))
         list_push_back(&uconn_ring(c)->dirty, &c->dirty);
 }
 
 static void queue_push(struct uconn *c, struct buf *buf, const uint8_t *ptr, uint32_t len)
 {
-    if (c->q_head != c->q_tail) {
-        struct queued *last = &c->queue[(c->q_tail - 1) & (c->queue_cap - 1)];
+    if (c->out.q_head != c->out.q_tail) {
+        struct queued *last = &c->out.queue[(c->out.q_tail - 1) & (c->out.queue_cap - 1)];
         if (last->buf == buf && last->ptr + last->len == ptr) {
             last->len += len;
             return;
         }
     }
-    if (c->q_tail - c->q_head == c->queue_cap) {
-        uint32_t cap = c->queue_cap ? 2 * c->queue_cap : 32;
+    if (c->out.q_tail - c->out.q_head == c->out.queue_cap) {
+        uint32_t cap = c->out.queue_cap ? 2 * c->out.queue_cap : 32;
         struct queued *queue = uconn_must(malloc(cap * sizeof *queue));
         uint32_t n = 0;
-        for (; c->q_head != c->q_tail; c->q_head++)
-            queue[n++] = c->queue[c->q_head & (c->queue_cap - 1)];
-        free(c->queue);
-        c->queue = queue;
-        c->queue_cap = cap;
-        c->q_head = 0;
-        c->q_tail = n;
+        for (; c->out.q_head != c->out.q_tail; c->out.q_head++)
+            queue[n++] = c->out.queue[c->out.q_head & (c->out.queue_cap - 1)];
+        free(c->out.queue);
+        c->out.queue = queue;
+        c->out.queue_cap = cap;
+        c->out.q_head = 0;
+        c->out.q_tail = n;
     }
-    c->queue[c->q_tail++ & (c->queue_cap - 1)] = (struct queued){buf_ref(buf), ptr, len};
+    c->out.queue[c->out.q_tail++ & (c->out.queue_cap - 1)] =
+        (struct queued){buf_ref(buf), ptr, len};
 }
 
 void uconn_queue_copy(struct uconn *c, const uint8_t *from, size_t len)
 {
     while (len) {
-        if (!c->tx || c->tx_off == c->tx->cap) {
-            buf_unref(c->tx);
+        if (!c->out.tx || c->out.tx_off == c->out.tx->cap) {
+            buf_unref(c->out.tx);
             size_t want = len < TX_BYTES ? TX_BYTES : len > BUF_MAX_BYTES ? BUF_MAX_BYTES : len;
-            c->tx = buf_alloc_must(c->conn.reactor->arena, want);
-            c->tx_off = 0;
+            c->out.tx = buf_alloc_must(c->conn.reactor->arena, want);
+            c->out.tx_off = 0;
         }
-        size_t n = c->tx->cap - c->tx_off;
+        size_t n = c->out.tx->cap - c->out.tx_off;
         if (n > len)
             n = len;
-        memcpy(c->tx->data + c->tx_off, from, n);
-        queue_push(c, c->tx, c->tx->data + c->tx_off, (uint32_t)n);
-        c->tx_off += (uint32_t)n;
+        memcpy(c->out.tx->data + c->out.tx_off, from, n);
+        queue_push(c, c->out.tx, c->out.tx->data + c->out.tx_off, (uint32_t)n);
+        c->out.tx_off += (uint32_t)n;
         from += n;
         len -= n;
     }
@@ -77,7 +78,7 @@ void uconn_queue_copy(struct uconn *c, const uint8_t *from, size_t len)
 void uring_conn_send(struct conn *conn, const struct segment *segs, unsigned n)
 {
     struct uconn *c = uconn_of(conn);
-    if (c->state == CONN_DEAD || c->finishing || c->send_failed)
+    if (c->state == CONN_DEAD || c->finishing || c->out.send_failed)
         return;
     for (unsigned i = 0; i < n; i++) {
         if (segs[i].len == 0)
@@ -86,18 +87,18 @@ void uring_conn_send(struct conn *conn, const struct segment *segs, unsigned n)
             queue_push(c, segs[i].buf, segs[i].ptr, segs[i].len);
         else
             uconn_queue_copy(c, segs[i].ptr, segs[i].len);
-        c->unsent += segs[i].len;
+        c->out.unsent += segs[i].len;
     }
-    if (c->low_water && uring_conn_unsent(conn) >= c->low_water)
-        c->above_mark = true;
-    if (c->unsent)
+    if (c->out.low_water && uring_conn_unsent(conn) >= c->out.low_water)
+        c->out.above_mark = true;
+    if (c->out.unsent)
         uconn_send_soon(c);
 }
 
 size_t uring_conn_unsent(const struct conn *conn)
 {
     const struct uconn *c = uconn_of(conn);
-    return c->state == CONN_DEAD ? 0 : c->unsent + (c->tls ? tls_stream_unsent(c->tls) : 0);
+    return c->state == CONN_DEAD ? 0 : c->out.unsent + (c->tls ? tls_stream_unsent(c->tls) : 0);
 }
 
 bool uring_conn_has_ended(const struct conn *conn)
@@ -105,21 +106,21 @@ bool uring_conn_has_ended(const struct conn *conn)
     const struct uconn *c = uconn_of(conn);
     struct pollfd p = {.fd = c->fd, .events = POLLRDHUP};
     /* poll() always reports POLLHUP and POLLERR */
-    return c->state != CONN_OPEN || c->eof || poll(&p, 1, 0) > 0;
+    return c->state != CONN_OPEN || c->in.eof || poll(&p, 1, 0) > 0;
 }
 
 void uring_conn_set_low_water(struct conn *conn, size_t bytes)
 {
     struct uconn *c = uconn_of(conn);
-    c->low_water = bytes;
-    c->above_mark = bytes && uring_conn_unsent(conn) >= bytes;
+    c->out.low_water = bytes;
+    c->out.above_mark = bytes && uring_conn_unsent(conn) >= bytes;
 }
 
 static void fell(struct uconn *c)
 {
-    if (c->above_mark && uring_conn_unsent(&c->conn) < c->low_water) {
-        c->above_mark = false;
-        c->drained_pending = true;
+    if (c->out.above_mark && uring_conn_unsent(&c->conn) < c->out.low_water) {
+        c->out.above_mark = false;
+        c->out.drained_pending = true;
         uconn_schedule(c);
     }
 }
@@ -127,11 +128,11 @@ static void fell(struct uconn *c)
 /* Removes n bytes that the kernel or TLS has taken from the queue. */
 static void sent(struct uconn *c, size_t n)
 {
-    assert(n <= c->unsent);
-    c->unsent -= n;
+    assert(n <= c->out.unsent);
+    c->out.unsent -= n;
     c->plain_left -= n < c->plain_left ? n : c->plain_left;
     while (n) {
-        assert(c->q_head != c->q_tail);
+        assert(c->out.q_head != c->out.q_tail);
         struct queued *s = uconn_queued(c, 0);
         if (n < s->len) {
             s->ptr += n;
@@ -141,12 +142,12 @@ static void sent(struct uconn *c, size_t n)
         n -= s->len;
         queue_pop(c);
     }
-    if (c->q_head == c->q_tail && c->tx) {
-        if (c->tx->cap > TX_BYTES) {
-            buf_unref(c->tx);
-            c->tx = NULL;
+    if (c->out.q_head == c->out.q_tail && c->out.tx) {
+        if (c->out.tx->cap > TX_BYTES) {
+            buf_unref(c->out.tx);
+            c->out.tx = NULL;
         }
-        c->tx_off = 0;
+        c->out.tx_off = 0;
     }
     fell(c);
 }
@@ -158,7 +159,7 @@ static void linger(struct uconn *c)
 {
     c->lingering = true;
     c->err = uconn_end_reason(c);
-    if (c->eof) {
+    if (c->in.eof) {
         uconn_die(c, c->err);
         return;
     }
@@ -175,7 +176,7 @@ static void send_failed(struct uconn *c, int err)
         uconn_die(c, c->err ? c->err : err);
         return;
     }
-    c->send_failed = true;
+    c->out.send_failed = true;
     c->err = err;
     uconn_drop_queue(c);
     fell(c);
@@ -187,8 +188,8 @@ static unsigned gather(const struct uconn *c, struct iovec *iov, size_t max, siz
 {
     unsigned n = 0;
     size_t bytes = 0;
-    for (uint32_t i = c->q_head; i != c->q_tail && n < IOVS_MAX && bytes < max; i++) {
-        const struct queued *s = &c->queue[i & (c->queue_cap - 1)];
+    for (uint32_t i = c->out.q_head; i != c->out.q_tail && n < IOVS_MAX && bytes < max; i++) {
+        const struct queued *s = &c->out.queue[i & (c->out.queue_cap - 1)];
         size_t len = s->len < max - bytes ? s->len : max - bytes;
         iov[n++] = (struct iovec){(void *)(uintptr_t)s->ptr, len};
         bytes += len;
@@ -202,7 +203,7 @@ static void encrypt_queued(struct uconn *c, struct iovec *iov)
 {
     struct tls_stream *t = c->tls;
     size_t bytes;
-    if (tls_stream_unsent(t) > 0 || c->unsent == 0)
+    if (tls_stream_unsent(t) > 0 || c->out.unsent == 0)
         return;
     sent(c, tls_stream_write(t, iov, gather(c, iov, TLS_BUFFER_BYTES, &bytes)));
     if (t->failed && !c->finishing)
@@ -240,14 +241,14 @@ static void went(struct uconn *c, size_t n)
 /* The socket is full, so the ring sends the rest. */
 static void arm_send(struct uconn *c)
 {
-    if (!c->armed)
-        c->armed = uconn_must(malloc(sizeof *c->armed));
-    next_bytes(c, c->armed, ARMED_BYTES);
-    struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->send);
-    io_uring_prep_sendmsg(sqe, c->fd, &c->armed->msg, MSG_NOSIGNAL | MSG_WAITALL);
+    if (!c->out.armed)
+        c->out.armed = uconn_must(malloc(sizeof *c->out.armed));
+    next_bytes(c, c->out.armed, ARMED_BYTES);
+    struct io_uring_sqe *sqe = uring_sqe(uconn_ring(c), &c->out.send);
+    io_uring_prep_sendmsg(sqe, c->fd, &c->out.armed->msg, MSG_NOSIGNAL | MSG_WAITALL);
     sqe->ioprio |= IORING_RECVSEND_POLL_FIRST; /* a direct send has just found the socket full */
-    uring_sqe_set(sqe, &c->send);
-    c->send_armed = true;
+    uring_sqe_set(sqe, &c->out.send);
+    c->out.send_armed = true;
     c->ops++;
 }
 
@@ -265,7 +266,7 @@ static ssize_t give(struct uconn *c, const struct msghdr *m)
 static bool try_send(struct uconn *c)
 {
     struct outgoing o;
-    while (c->state == CONN_OPEN && !c->send_armed) {
+    while (c->state == CONN_OPEN && !c->out.send_armed) {
         size_t bytes = next_bytes(c, &o, SIZE_MAX);
         if (bytes == 0)
             return false;
@@ -284,7 +285,7 @@ static bool try_send(struct uconn *c)
 
 static void kick(struct uconn *c)
 {
-    if (try_send(c) || !c->finishing || c->lingering || (c->unsent && uconn_shakes_hands(c)))
+    if (try_send(c) || !c->finishing || c->lingering || (c->out.unsent && uconn_shakes_hands(c)))
         return;
     if (c->tls)
         tls_stream_end(c->tls);
@@ -297,7 +298,8 @@ static void kick(struct uconn *c)
 void uconn_say_end(struct uconn *c)
 {
     struct tls_stream *t = c->tls;
-    if (!t || c->state != CONN_OPEN || c->send_armed || c->send_failed || tls_stream_unsent(t) > 0)
+    if (!t || c->state != CONN_OPEN || c->out.send_armed || c->out.send_failed ||
+        tls_stream_unsent(t) > 0)
         return;
     tls_stream_end(t);
     struct outgoing o;
@@ -316,8 +318,8 @@ static void sent_moving(struct uconn *c, int res)
 
 void uconn_on_sent(struct ureq *q, int res, unsigned flags)
 {
-    struct uconn *c = container_of(q, struct uconn, send);
-    c->send_armed = false;
+    struct uconn *c = container_of(q, struct uconn, out.send);
+    c->out.send_armed = false;
     c->ops--;
     if (c->state != CONN_OPEN) {
         if (c->state == CONN_MOVING)
@@ -341,12 +343,12 @@ void uring_conn_finish(struct conn *conn)
     struct uconn *c = uconn_of(conn);
     if (c->state == CONN_DEAD || c->finishing)
         return;
-    if (c->send_failed) {
+    if (c->out.send_failed) {
         uring_conn_close(conn);
         return;
     }
     c->finishing = true;
-    c->present_pending = false;
+    c->in.present_pending = false;
     uconn_send_soon(c);
 }
 

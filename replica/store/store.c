@@ -129,7 +129,7 @@ static void fill_meta_page(void *user, uint32_t page, void *to)
     struct store *s = user;
     const struct meta_geometry *g = &s->meta.geometry;
     if (page < meta_bitmap_page0(g))
-        memcpy(to, s->groups.by_page[page]->image, BLOCK_SIZE);
+        memcpy(to, s->groups.by_page[page]->checkpoint.image, BLOCK_SIZE);
     else if (page < meta_regions_page0(g))
         allocator_fill_page(&s->allocator, page - meta_bitmap_page0(g), to);
     else if (page < meta_regions_page0(g) + g->region_pages)

@@ -381,7 +381,7 @@ uint64_t store_known_commit(const struct store *s, uint64_t group)
 bool store_is_checkpointed(const struct store *s, uint64_t group)
 {
     const struct group *g = groups_find(&s->groups, group);
-    return !g->dirty && !g->image;
+    return !g->dirty && !g->checkpoint.image;
 }
 
 uint64_t store_unapplied_bytes(const struct store *s, uint64_t group)

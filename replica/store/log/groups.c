@@ -22,7 +22,7 @@ static void group_free(struct groups *all, struct group *g)
         group_clear_slot(all, g, slot);
     slot_index_free(&g->log);
     snapshots_free(&g->snapshots);
-    free(g->image);
+    free(g->checkpoint.image);
     free(g);
 }
 

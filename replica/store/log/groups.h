@@ -88,11 +88,13 @@ struct group {
     uint32_t users; /* Operations in flight. A dropped group is not freed while there are any. */
 
     /* The running checkpoint. */
-    struct group_page *image; /* The group at the freeze, or NULL if it was not dirty. */
-    bool releasing;           /* The checkpoint frees this dropped group's page. */
-    uint64_t frozen_applied, next_floor;
-    uint64_t oldest_lsn; /* No applied entry in the log is before this position in the WAL. */
-    uint64_t copied_first, copied_last; /* The slots that were copied forward, or 0. */
+    struct {
+        struct group_page *image; /* The group at the freeze, or NULL if it was not dirty. */
+        bool releasing;           /* The checkpoint frees this dropped group's page. */
+        uint64_t frozen_applied, next_floor;
+        uint64_t oldest_lsn; /* No applied entry in the log is before this position in the WAL. */
+        uint64_t copied_first, copied_last; /* The slots that were copied forward, or 0. */
+    } checkpoint;
 
     struct group_replay *replay; /* NULL after recovery. */
 };

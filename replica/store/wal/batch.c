@@ -321,9 +321,7 @@ void wal_index_push(struct wal_index *x, const struct wal_position *p, uint32_t 
     assert(x->n == 0 || wal_index_at(x, x->n - 1)->lsn < p->lsn);
     if (x->n == x->cap) {
         uint32_t cap = x->cap ? x->cap * 2 : 1024;
-        struct wal_index_entry *more = malloc(cap * sizeof *more);
-        if (!more)
-            error_out_of_memory();
+        struct wal_index_entry *more = realloc_must(NULL, cap * sizeof *more);
         for (uint32_t i = 0; i < x->n; i++)
             more[i] = *wal_index_at(x, i);
         free(x->entry);

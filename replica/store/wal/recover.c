@@ -821,9 +821,7 @@ static void survey_note(struct wal_recovery *r, const struct wal_batch *b)
 {
     if (r->n_sightings == r->cap_sightings) {
         r->cap_sightings = r->cap_sightings ? r->cap_sightings * 2 : 64;
-        r->sighting = realloc(r->sighting, r->cap_sightings * sizeof r->sighting[0]);
-        if (!r->sighting)
-            error_out_of_memory();
+        r->sighting = realloc_must(r->sighting, r->cap_sightings * sizeof r->sighting[0]);
     }
     r->sighting[r->n_sightings++] = (struct sighting){
         .lsn = b->lsn,
@@ -932,9 +930,7 @@ static void survey(struct wal_recovery *r)
 void wal_recover(struct wal *w, const struct root *root, const struct wal_replay *replay)
 {
     assert(w->state == WAL_NEW);
-    struct wal_recovery *r = calloc(1, sizeof *r);
-    if (!r)
-        error_out_of_memory();
+    struct wal_recovery *r = calloc_must(1, sizeof *r);
     w->state = WAL_RECOVERING;
     w->recovery = r;
     w->redo_lsn = r->root_redo_lsn = root->redo_lsn;

@@ -60,9 +60,8 @@ struct wal *wal_new(struct reactor *r, struct dev *dev, const uint8_t salt[16],
 static struct wal_write *write_get(struct wal *w)
 {
     struct list *n = list_pop_front(&w->spare);
-    struct wal_write *b = n ? container_of(n, struct wal_write, link) : malloc(sizeof *b);
-    if (!b)
-        error_out_of_memory();
+    struct wal_write *b =
+        n ? container_of(n, struct wal_write, link) : realloc_must(NULL, sizeof *b);
     list_init(&b->link);
     b->w = w;
     b->desc = NULL;

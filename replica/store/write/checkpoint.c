@@ -118,8 +118,8 @@ static void erase_dropped_groups(struct checkpoint *c)
         const struct map_group *regions = &c->blocks->map->group[g->page];
         for (uint32_t i = regions->n; i-- > 0 && erased < most;)
             erased += erase_region(c, regions->ref[i].region);
-        g->releasing = regions->n == 0 && g->users == 0;
-        if (g->releasing)
+        g->checkpoint.releasing = regions->n == 0 && g->users == 0;
+        if (g->checkpoint.releasing)
             group_touch(groups_of(c), g);
     }
 }
@@ -138,21 +138,21 @@ static void append_commits(struct checkpoint *c)
 
 static void take_image(struct checkpoint *c, struct group *g)
 {
-    g->frozen_applied = g->applied;
+    g->checkpoint.frozen_applied = g->applied;
     if (!g->dirty)
         return;
     g->dirty = false;
-    g->image = store_calloc(1, sizeof *g->image);
-    if (g->releasing)
+    g->checkpoint.image = store_calloc(1, sizeof *g->checkpoint.image);
+    if (g->checkpoint.releasing)
         return;
     if (g->resync.completing == COMPLETE_WANTED && g->resync.starting == RESYNC_START_NONE) {
         assert(g->resync.needed && c->blocks->map->group[g->page].stale_chunks == 0);
         g->resync.completing = COMPLETE_IN_IMAGE;
     }
-    group_fill_page(g, g->image);
+    group_fill_page(g, g->checkpoint.image);
     /* Only memory knows divergent blocks, so a restart must scrub from the beginning. */
     if (g->scrub.next > 0 && damage_has_divergent(c->blocks->damage, g->page))
-        g->image->scrub_next = 0;
+        g->checkpoint.image->scrub_next = 0;
 }
 
 static void freeze_table(struct checkpoint *c, struct group *g)
@@ -234,26 +234,27 @@ static void begin_root(struct checkpoint *c)
     log_space_fill_root(c->log_space, root);
     groups_for_each_active(g, groups_of(c))
     {
-        g->next_floor = log_space_next_floor(c->log_space, g);
-        if (g->image && !g->dropped)
-            g->image->floor = slot_index_pos(&g->log, g->next_floor);
+        g->checkpoint.next_floor = log_space_next_floor(c->log_space, g);
+        if (g->checkpoint.image && !g->dropped)
+            g->checkpoint.image->floor = slot_index_pos(&g->log, g->checkpoint.next_floor);
         groups_of(c)->reserved_blocks -= g->frozen_table_reserved;
         g->frozen_table_reserved = 0;
-        if (!g->image)
+        if (!g->checkpoint.image)
             continue;
-        memcpy(g->image->table, g->snapshots.stored.first, sizeof g->image->table);
+        memcpy(g->checkpoint.image->table, g->snapshots.stored.first,
+               sizeof g->checkpoint.image->table);
         meta_mark_dirty(c->meta, g->page);
     }
 }
 
 static void finish_group(struct checkpoint *c, struct group *g)
 {
-    free(g->image);
-    g->image = NULL;
+    free(g->checkpoint.image);
+    g->checkpoint.image = NULL;
     log_space_end_copies(g);
-    if (g->next_floor <= g->log.base.slot)
+    if (g->checkpoint.next_floor <= g->log.base.slot)
         return;
-    struct log_pos floor = slot_index_pos(&g->log, g->next_floor);
+    struct log_pos floor = slot_index_pos(&g->log, g->checkpoint.next_floor);
     group_set_floor(groups_of(c), g, &floor);
     c->on_floor(c->user, g);
 }
@@ -271,8 +272,8 @@ static void finish(struct checkpoint *c)
     list_for_each_safe(n, &groups->active) {
         struct group *g = container_of(n, struct group, active_link);
         log_space_note_group(c->log_space, g);
-        MARK_IF(g->releasing, "checkpoint: the page of a dropped group is freed");
-        if (g->releasing)
+        MARK_IF(g->checkpoint.releasing, "checkpoint: the page of a dropped group is freed");
+        if (g->checkpoint.releasing)
             groups_release(groups, g);
         else if (!g->dirty && slot_index_length(&g->log) == 0)
             list_remove(n);

@@ -155,9 +155,9 @@ static void copy_group_forward(struct log_space *l, struct group *g, uint64_t li
         else
             wal_append_entry(l->wal, env_next_token(l->env), i->entry, true);
         i->copied = true; /* The new place cannot be read before it is durable. */
-        if (!g->copied_first)
-            g->copied_first = slot;
-        g->copied_last = slot;
+        if (!g->checkpoint.copied_first)
+            g->checkpoint.copied_first = slot;
+        g->checkpoint.copied_last = slot;
     }
 }
 
@@ -202,8 +202,9 @@ static void copy_forward(struct log_space *l)
 
 void log_space_end_copies(struct group *g)
 {
-    uint64_t slot = max_u64(g->copied_first, g->log.base.slot + 1);
-    for (; g->copied_first && slot <= g->copied_last && slot <= g->log.last; slot++) {
+    uint64_t slot = max_u64(g->checkpoint.copied_first, g->log.base.slot + 1);
+    for (; g->checkpoint.copied_first && slot <= g->checkpoint.copied_last && slot <= g->log.last;
+         slot++) {
         struct slot_info *i = slot_at(&g->log, slot);
         i->copied = false;
         if (slot <= g->applied) {
@@ -211,7 +212,7 @@ void log_space_end_copies(struct group *g)
             i->entry = NULL;
         }
     }
-    g->copied_first = g->copied_last = 0;
+    g->checkpoint.copied_first = g->checkpoint.copied_last = 0;
 }
 
 /* ---- positions ---- */
@@ -316,12 +317,12 @@ void log_space_trim(struct log_space *l)
 static uint64_t floor_by_tail(const struct log_space *l, struct group *g)
 {
     uint64_t floor = g->log.base.slot;
-    g->oldest_lsn = UINT64_MAX;
-    for (uint64_t slot = g->frozen_applied; slot > floor; slot--) {
+    g->checkpoint.oldest_lsn = UINT64_MAX;
+    for (uint64_t slot = g->checkpoint.frozen_applied; slot > floor; slot--) {
         const struct slot_info *i = slot_at(&g->log, slot);
         if (i->state != SLOT_VALUE || i->place.desc_lsn < l->tail.lsn)
             return slot;
-        g->oldest_lsn = min_u64(g->oldest_lsn, i->place.desc_lsn);
+        g->checkpoint.oldest_lsn = min_u64(g->checkpoint.oldest_lsn, i->place.desc_lsn);
     }
     return floor;
 }
@@ -330,7 +331,7 @@ static uint64_t floor_by_tail(const struct log_space *l, struct group *g)
 static uint64_t floor_by_slabs(const struct log_space *l, const struct group *g, uint64_t floor)
 {
     uint64_t bytes = 0;
-    for (uint64_t slot = g->frozen_applied; slot > floor; slot--) {
+    for (uint64_t slot = g->checkpoint.frozen_applied; slot > floor; slot--) {
         const struct large_value *v = slot_at(&g->log, slot)->large;
         bytes += v ? v->n * SLAB_BYTES : 0;
         MARK_IF(bytes > l->ring_bytes / 2, "checkpoint: values in slabs give way");
@@ -344,14 +345,14 @@ static uint64_t floor_by_slabs(const struct log_space *l, const struct group *g,
  * that replay finds the same log. */
 uint64_t log_space_next_floor(const struct log_space *l, struct group *g)
 {
-    if (g->dropped || (!g->image && g->oldest_lsn >= l->tail.lsn))
+    if (g->dropped || (!g->checkpoint.image && g->checkpoint.oldest_lsn >= l->tail.lsn))
         return g->log.base.slot;
     uint64_t floor = floor_by_tail(l, g);
-    if (!g->image)
+    if (!g->checkpoint.image)
         return floor;
     floor = floor_by_slabs(l, g, floor);
     uint64_t wanted = minus_u64(g->log.last, STORE_SLOTS_MAX / 4);
     if (g->log.n_runs > RUNS_MAX / 2)
         wanted = max_u64(wanted, g->log.run[g->log.n_runs - RUNS_MAX / 2].first);
-    return max_u64(floor, min_u64(wanted, g->frozen_applied));
+    return max_u64(floor, min_u64(wanted, g->checkpoint.frozen_applied));
 }

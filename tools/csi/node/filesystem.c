@@ -12,6 +12,7 @@
 #include <unistd.h>
 #include <xfs/xfs.h>
 
+#include "base/util/file.h"
 #include "tools/csi/node/program.h"
 
 #define EXT4_IOC_RESIZE_FS _IOW('f', 16, uint64_t) /* Linux has no header for it before 6.5. */
@@ -71,10 +72,6 @@ bool filesystem_has_errors(uint32_t index, const char *path)
 {
     char counter[64];
     struct stat st;
-    snprintf(counter, sizeof counter, "/sys/fs/ext4/nbd%u/errors_count", (unsigned)index);
-    FILE *f = fopen(counter, "re");
-    int digit = f ? fgetc(f) : '0';
-    if (f)
-        fclose(f);
-    return digit > '0' || (stat(path, &st) < 0 && errno == EIO);
+    file_read_text(counter, sizeof counter, "/sys/fs/ext4/nbd%u/errors_count", (unsigned)index);
+    return counter[0] > '0' || (stat(path, &st) < 0 && errno == EIO);
 }

@@ -2,7 +2,7 @@
 /* Runs the managers' collector for one refresh, in a reactor of its own: see survey.h. */
 #include "tools/qbd/admin/survey.h"
 
-#include <sys/resource.h>
+#include "base/util/file.h"
 
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
@@ -44,16 +44,6 @@ static void on_refreshed(void *user)
     on_closing(&run->closing);
 }
 
-/* Each shard of each disk takes a connection. */
-static void allow_many_files(void)
-{
-    struct rlimit limit;
-    if (getrlimit(RLIMIT_NOFILE, &limit) == 0) {
-        limit.rlim_cur = limit.rlim_max;
-        (void)setrlimit(RLIMIT_NOFILE, &limit);
-    }
-}
-
 static int collect(struct cluster_survey *s, struct tls *tls, enum collector_depth depth,
                    struct why *why)
 {
@@ -83,7 +73,7 @@ int cluster_survey_take(struct cluster_survey *s, const struct book *book, const
     *s = (struct cluster_survey){0};
     if (tls_new(&options, &tls, &cause) < 0)
         return because(why, "cannot read the credentials in %s: %s", tls_dir, cause.text);
-    allow_many_files();
+    file_raise_limit(); /* Each shard of each disk takes a connection. */
     s->inventory = inventory_new(book);
     int err = collect(s, tls, depth, why);
     tls_free(tls);

@@ -11,6 +11,8 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
+
 /*
  * Looks up the device by number, because its node may have any name. For example,
  * /sys/dev/block/43:1 links to .../block/nbd0/nbd0p1.
@@ -45,14 +47,8 @@ static bool has_open(const char *pid, const char *disk)
 
 static void read_name(struct disk_user *u)
 {
-    char path[64];
-    snprintf(path, sizeof path, "/proc/%d/comm", (int)u->pid);
-    FILE *f = fopen(path, "re");
-    if (!f || !fgets(u->name, sizeof u->name, f))
+    if (!file_read_text(u->name, sizeof u->name, "/proc/%d/comm", (int)u->pid))
         snprintf(u->name, sizeof u->name, "a process");
-    u->name[strcspn(u->name, "\n")] = '\0';
-    if (f)
-        fclose(f);
 }
 
 bool disk_user_find(const char *disk, struct disk_user *ret)

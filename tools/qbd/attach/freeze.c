@@ -18,6 +18,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
 #include "base/io/error.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/common/process.h"
@@ -29,14 +30,8 @@
 
 static bool read_attribute(dev_t device, const char *name, char text[PATH_MAX])
 {
-    char path[PATH_MAX];
-    snprintf(path, sizeof path, "/sys/dev/block/%u:%u/%.300s", major(device), minor(device), name);
-    FILE *f = fopen(path, "re");
-    bool has_text = f && fgets(text, PATH_MAX, f);
-    if (f)
-        fclose(f);
-    text[has_text ? strcspn(text, "\n") : 0] = '\0';
-    return has_text;
+    return file_read_text(text, PATH_MAX, "/sys/dev/block/%u:%u/%s", major(device), minor(device),
+                          name);
 }
 
 /* Returns the device whose number is in the attribute, or 0. */

@@ -14,6 +14,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
+
 /* A buffer for one netlink message. */
 struct message {
     _Alignas(struct nlmsghdr) char b[8192];
@@ -197,20 +199,6 @@ bool nbd_device_is_attached(uint32_t index)
     return access(path, F_OK) == 0;
 }
 
-/* Reads a number from the device's sysfs directory. Returns 0 if the file does not exist. */
-static unsigned long long read_number(uint32_t index, const char *what)
-{
-    char path[64];
-    unsigned long long v = 0;
-    snprintf(path, sizeof path, "/sys/block/nbd%u/%s", (unsigned)index, what);
-    FILE *f = fopen(path, "re");
-    if (f && fscanf(f, "%llu", &v) != 1)
-        v = 0;
-    if (f)
-        fclose(f);
-    return v;
-}
-
 bool nbd_device_is_void(uint32_t index)
 {
     return nbd_device_is_attached(index) && nbd_device_size_bytes(index) == 0;
@@ -218,7 +206,9 @@ bool nbd_device_is_void(uint32_t index)
 
 uint64_t nbd_device_size_bytes(uint32_t index)
 {
-    return read_number(index, "size") * 512;
+    char sectors[32];
+    file_read_text(sectors, sizeof sectors, "/sys/block/nbd%u/size", (unsigned)index);
+    return strtoull(sectors, NULL, 10) * 512;
 }
 
 /*
@@ -228,14 +218,11 @@ uint64_t nbd_device_size_bytes(uint32_t index)
  */
 struct nbd_work nbd_device_work(uint32_t index)
 {
-    char path[64];
-    unsigned long long v[15] = {0};
-    snprintf(path, sizeof path, "/sys/block/nbd%u/stat", (unsigned)index);
-    FILE *f = fopen(path, "re");
-    for (unsigned i = 0; f && i < ARRAY_LEN(v) && fscanf(f, "%llu", &v[i]) == 1;)
-        i++;
-    if (f)
-        fclose(f);
+    char text[512], *at = text;
+    unsigned long long v[15];
+    file_read_text(text, sizeof text, "/sys/block/nbd%u/stat", (unsigned)index);
+    for (unsigned i = 0; i < ARRAY_LEN(v); i++)
+        v[i] = strtoull(at, &at, 10);
     return (struct nbd_work){.requests = v[0] + v[4] + v[11], .under_way = v[8]};
 }
 
@@ -252,14 +239,7 @@ void nbd_device_announce(uint32_t index)
 
 void nbd_device_backend(uint32_t index, char ret[NBD_BACKEND_BYTES])
 {
-    char path[64];
-    snprintf(path, sizeof path, "/sys/block/nbd%u/backend", (unsigned)index);
-    FILE *f = fopen(path, "re");
-    if (!f || !fgets(ret, NBD_BACKEND_BYTES, f))
-        ret[0] = '\0';
-    ret[strcspn(ret, "\n")] = '\0';
-    if (f)
-        fclose(f);
+    file_read_text(ret, NBD_BACKEND_BYTES, "/sys/block/nbd%u/backend", (unsigned)index);
 }
 
 int nbd_device_parse(const char *device, uint32_t *ret_index, struct why *why)

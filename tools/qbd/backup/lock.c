@@ -12,6 +12,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
 #include "base/io/error.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/io/task.h"
@@ -44,13 +45,11 @@ static struct hex_text pid_space(void)
         struct uuid random;
     } facts = {0};
     struct stat st;
-    FILE *f = fopen("/proc/sys/kernel/random/boot_id", "re");
-    if (f && fgets(facts.boot_id, sizeof facts.boot_id, f) && stat("/proc/self/ns/pid", &st) == 0)
+    if (file_read_text(facts.boot_id, sizeof facts.boot_id, BOOT_ID_PATH) &&
+        stat("/proc/self/ns/pid", &st) == 0)
         facts.namespace = st.st_ino;
     else
         random_uuid(&facts.random);
-    if (f)
-        fclose(f);
     struct digest d = digest_sha256(&facts, sizeof facts);
     return hex_text(&d, sizeof(struct tag));
 }

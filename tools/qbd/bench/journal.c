@@ -13,6 +13,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
+
 #define MAGIC "qbdbench"
 #define VERSION 2u
 /* How many recent writes are searched to identify wrong data for an error message. */
@@ -28,11 +30,7 @@ static_assert(sizeof(struct journal_header) == 4048 &&
 static void read_boot_id(char buf[40])
 {
     memset(buf, 0, 40);
-    FILE *f = fopen("/proc/sys/kernel/random/boot_id", "re");
-    if (f && fgets(buf, 40, f))
-        buf[strcspn(buf, "\n")] = '\0';
-    if (f)
-        fclose(f);
+    file_read_text(buf, 40, BOOT_ID_PATH);
 }
 
 static int map(struct journal *j, size_t bytes, const char *path, struct why *why)

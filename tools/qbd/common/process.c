@@ -19,30 +19,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* Sets errno when it fails, as read_boot_id and read_stat do. ENODATA means that the content is
- * missing or malformed. */
-static bool read_text(const char *path, char *buf, size_t cap)
-{
-    int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0)
-        return false;
-    ssize_t n = read(fd, buf, cap - 1);
-    int err = n < 0 ? errno : ENODATA;
-    close(fd);
-    errno = err;
-    if (n <= 0)
-        return false;
-    buf[n] = '\0';
-    return true;
-}
-
-static bool read_boot_id(char id[64])
-{
-    if (!read_text("/proc/sys/kernel/random/boot_id", id, 64))
-        return false;
-    id[strcspn(id, "\n")] = '\0';
-    return true;
-}
+#include "base/util/file.h"
 
 /*
  * Reads the state letter and the start time from /proc/PID/stat. The command name in that file may
@@ -50,9 +27,8 @@ static bool read_boot_id(char id[64])
  */
 static bool read_stat(pid_t pid, char *ret_state, uint64_t *ret_start_ticks)
 {
-    char path[64], text[1024];
-    snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
-    if (!read_text(path, text, sizeof text))
+    char text[1024];
+    if (!file_read_text(text, sizeof text, "/proc/%d/stat", (int)pid))
         return false;
     char *p = strrchr(text, ')');
     if (!p || p[1] != ' ')
@@ -85,11 +61,11 @@ struct process process_find(const char *pid_file)
     int pid;
     unsigned long long start;
     uint64_t start_now;
-    if (!read_text(pid_file, text, sizeof text))
+    if (!file_read_text(text, sizeof text, "%s", pid_file))
         return (struct process){.state = PROCESS_GONE, .error = error_unless_gone()};
     if (sscanf(text, "%d %llu %63s", &pid, &start, boot) != 3 || pid <= 0)
         return gone;
-    if (!read_boot_id(now))
+    if (!file_read_text(now, sizeof now, BOOT_ID_PATH))
         return (struct process){.state = PROCESS_GONE, .error = errno};
     if (strcmp(boot, now) != 0)
         return gone;
@@ -153,7 +129,8 @@ static struct start_failure become(const struct process_start *s, pid_t parent)
         return failed_to("redirect output to", s->log);
     char state, boot_id[64];
     uint64_t start_ticks;
-    if (s->pid_file && (!read_stat(getpid(), &state, &start_ticks) || !read_boot_id(boot_id)))
+    if (s->pid_file && (!read_stat(getpid(), &state, &start_ticks) ||
+                        !file_read_text(boot_id, sizeof boot_id, BOOT_ID_PATH)))
         return failed_to("read", "/proc");
     if (s->pid_file && !write_pid_file(s->pid_file, start_ticks, boot_id))
         return failed_to("write", s->pid_file);

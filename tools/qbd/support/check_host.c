@@ -6,6 +6,7 @@
 #include <sys/utsname.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
 #include "base/daemon/checks.h"
 #include "base/daemon/daemon.h"
 #include "base/uring/uring.h"
@@ -172,8 +173,8 @@ void check_clock(const struct examination *e, const char *subject)
     struct topic t = {"clock_source", ""}, time = {"time", ""};
     struct timex state = {0};
     char source[64];
-    if (!read_line("/sys/devices/system/clocksource/clocksource0/current_clocksource", source,
-                   sizeof source))
+    if (!file_read_text(source, sizeof source,
+                        "/sys/devices/system/clocksource/clocksource0/current_clocksource"))
         found(t, LEVEL_WARNING, "Mount /sys, and make sure that it is not kvm-clock.",
               "the clock source is unknown");
     else if (strcmp(source, "kvm-clock") == 0 && !is_client(e))

@@ -11,6 +11,7 @@
 #include <stdlib.h>
 #include <time.h>
 
+#include "base/util/file.h"
 #include "base/io/error.h"
 #include "base/proto/report.h"
 #include "base/util/json.h"
@@ -301,9 +302,9 @@ static void report_time(const struct visit *v, int64_t ahead_s)
 /* In another PID namespace, the number belongs to another process. */
 static bool is_daemon(pid_t pid)
 {
-    char path[64], name[64];
-    snprintf(path, sizeof path, "/proc/%d/comm", (int)pid);
-    return read_line(path, name, sizeof name) && strncmp(name, "qbd-", 4) == 0;
+    char name[64];
+    return file_read_text(name, sizeof name, "/proc/%d/comm", (int)pid) &&
+           strncmp(name, "qbd-", 4) == 0;
 }
 
 static void report_daemon(const struct visit *v, const struct attempt *a)

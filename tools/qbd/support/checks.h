@@ -35,9 +35,6 @@ void found_ok(struct topic t, const char *format, ...) PRINTF_LIKE(2, 3);
 void found(struct topic t, enum level level, const char *advice, const char *format, ...)
     PRINTF_LIKE(4, 5);
 
-/* Reads the first line of a small file, without its newline. Returns false if there is none. */
-bool read_line(const char *path, char *text, size_t size);
-
 /* ---- the checks; `subject` is that of their findings ---- */
 
 typedef void check_fn(const struct examination *e, const char *subject);

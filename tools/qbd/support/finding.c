@@ -54,13 +54,3 @@ void found(struct topic t, enum level level, const char *advice, const char *for
     print_formatted(t, level, advice, format, ap);
     va_end(ap);
 }
-
-bool read_line(const char *path, char *text, size_t size)
-{
-    FILE *f = fopen(path, "re");
-    bool has_text = f && fgets(text, (int)size, f);
-    if (f)
-        fclose(f);
-    text[has_text ? strcspn(text, "\n") : 0] = '\0';
-    return has_text;
-}

@@ -9,11 +9,11 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
-#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
 #include "base/io/error.h"
 #include "base/util/text.h"
 #include "tools/qbd/common/process.h"
@@ -37,18 +37,10 @@ static _Noreturn void run_child(const struct subtask *t, pid_t parent, subtask_f
     _exit(err ? EXIT_FAILURE : EXIT_SUCCESS);
 }
 
-/* Each subtask takes two descriptors, and a large cluster needs one subtask for each host. */
-static void allow_many_files(void)
-{
-    struct rlimit limit;
-    if (getrlimit(RLIMIT_NOFILE, &limit) == 0)
-        (void)setrlimit(RLIMIT_NOFILE, &(struct rlimit){limit.rlim_max, limit.rlim_max});
-}
-
 void subtask_start(struct subtask *t, subtask_fn *fn, const void *argument)
 {
     pid_t parent = getpid();
-    allow_many_files();
+    file_raise_limit();
     signal(SIGCHLD, SIG_DFL); /* If it were ignored, the exit status would be lost. */
     fflush(stdout);
     *t = (struct subtask){.stdout_fd = memfd_create("stdout", MFD_CLOEXEC)};

@@ -61,7 +61,7 @@ static void fill_page(void *user, uint32_t page, void *to)
 {
     const struct meta_geometry *g = &rig.sb.meta;
     if (page < meta_bitmap_page0(g))
-        memcpy(to, s.groups.by_page[page]->image, BLOCK_SIZE);
+        memcpy(to, s.groups.by_page[page]->checkpoint.image, BLOCK_SIZE);
     else if (page < meta_regions_page0(g))
         allocator_fill_page(&rig.allocator, page - meta_bitmap_page0(g), to);
     else
