@@ -60,7 +60,7 @@ static void within_credits(struct ck_group *grp, const char *host, const struct 
     const struct ck_ballot *b = ck_ballot(grp, ballot);
     if (e->f.slot < b->next_at_open)
         return;        /* The first transmission was lost with a connection. */
-    uint32_t have = 0; /* disks */
+    uint64_t have = 0; /* disks */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         const struct proposer_replica *r = &p->replica[i];
         uint64_t need = charge_of(&e->f);
@@ -72,7 +72,7 @@ static void within_credits(struct ck_group *grp, const char *host, const struct 
         bool fits = r->stream == STREAM_OPEN && !r->needs_resync && limit >= need &&
                     r->credits.slot_limit >= e->f.slot;
         for (unsigned k = 0; k < grp->n_views && fits; k++)
-            have |= (uint32_t)uuid_equal(&grp->view[k]->identity, &p->params.identity[i]) << k;
+            have |= (uint64_t)uuid_equal(&grp->view[k]->identity, &p->params.identity[i]) << k;
     }
     if (!ck_is_quorum(grp, b, have))
         GROUP_FAIL(

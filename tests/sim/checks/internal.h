@@ -16,7 +16,7 @@
 
 #define CK_STREAMS 1024u
 #define CK_ASKED 1024u
-#define CK_MEMBERS 32u       /* Of one group in a whole run. */
+#define CK_MEMBERS 64u       /* Of one group in a whole run. */
 #define CK_UNSEEN UINT64_MAX /* a chosen value that stood in no log that can be read any more */
 
 /* An encoded entry in a message or in a WAL. */
@@ -33,7 +33,7 @@ struct ck_name {
     struct ck_name *next; /* of the same slot */
     uint64_t hash;
     uint32_t ballot;  /* index */
-    uint32_t durable; /* replicas, as bits, in whose logs it was ever seen durable */
+    uint64_t durable; /* replicas, as bits, in whose logs it was ever seen durable */
     uint32_t bytes;
     uint8_t data[];
 };
@@ -51,7 +51,7 @@ struct ck_ballot {
     bool session_chosen, released;
     uint64_t acked[CK_MEMBERS]; /* through here, by each disk that was complete; that it answered a
                                  higher ballot since takes nothing back */
-    uint32_t promised;          /* disks, as bits, that were complete when they promised it */
+    uint64_t promised;          /* disks, as bits, that were complete when they promised it */
     uint64_t member_slot; /* the highest membership entry in its proposer's log, as far as that was
                              sent; 0: none */
     struct membership member;
@@ -301,7 +301,7 @@ enum ck_known ck_block_at(const struct ck_group *grp, uint64_t block, uint64_t s
 const struct membership *ck_members(const struct ck_group *grp);
 const struct membership *ck_members_open(const struct ck_group *grp, const struct ck_ballot *b);
 /* Are the disks in `mask` a quorum for this ballot's proposer? */
-bool ck_is_quorum(const struct ck_group *grp, const struct ck_ballot *b, uint32_t mask);
+bool ck_is_quorum(const struct ck_group *grp, const struct ck_ballot *b, uint64_t mask);
 /* The highest slot through which a quorum acknowledged. */
 uint64_t ck_quorum_acked(const struct ck_group *grp, const struct ck_ballot *b);
 /* A membership entry is in the log of b's proposer; it is proposed now (P9); it is chosen. */

@@ -18,7 +18,7 @@ const struct membership *ck_members_open(const struct ck_group *grp, const struc
     return b->member_slot > grp->chosen_through ? &b->member : NULL;
 }
 
-static bool is_majority(const struct ck_group *grp, const struct membership *m, uint32_t mask)
+static bool is_majority(const struct ck_group *grp, const struct membership *m, uint64_t mask)
 {
     unsigned n = 0;
     for (unsigned i = 0; i < grp->n_views; i++)
@@ -37,7 +37,7 @@ static const struct ck_members *members_as_of(const struct ck_group *grp, const 
     return &grp->members[k];
 }
 
-bool ck_is_quorum(const struct ck_group *grp, const struct ck_ballot *b, uint32_t mask)
+bool ck_is_quorum(const struct ck_group *grp, const struct ck_ballot *b, uint64_t mask)
 {
     const struct membership *open = ck_members_open(grp, b);
     return is_majority(grp, &members_as_of(grp, &b->b, false)->m, mask) &&

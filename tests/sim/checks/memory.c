@@ -239,7 +239,7 @@ static void sample_lease(struct ck_group *grp, const struct frontend *f)
     uint64_t now = io_now(sim_reactor_io(f->reactor)), watermark;
     if (!p || p->state != PROPOSER_SERVING || !proposer_can_read(p, now, &watermark))
         return;
-    uint32_t backed = 0; /* disks */
+    uint64_t backed = 0; /* disks */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         if (p->replica[i].needs_resync)
             continue; /* as it has heard, so that what it grants does not count */
@@ -248,7 +248,7 @@ static void sample_lease(struct ck_group *grp, const struct frontend *f)
             if (!uuid_equal(&grp->view[k]->identity, &p->params.identity[i]))
                 continue;
             uint64_t kept = kept_ns(grp->view[k], &p->params.id);
-            backed |= (uint32_t)(believed <= kept || believed - kept <= ROUNDING_NS) << k;
+            backed |= (uint64_t)(believed <= kept || believed - kept <= ROUNDING_NS) << k;
         }
     }
     if (!ck_is_quorum(grp, ck_ballot(grp, &p->ballot), backed))

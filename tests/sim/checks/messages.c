@@ -152,7 +152,7 @@ static void on_promise(struct ck_view *v, const struct wire_header *h, const uin
         return;
     ck_says_complete(v, p->needs_resync, "PROMISE");
     if (!p->needs_resync)
-        ck_ballot(grp, &b)->promised |= 1u << v->index;
+        ck_ballot(grp, &b)->promised |= UINT64_C(1) << v->index;
     lease_is_durable(v, p->lease_ns, "PROMISE");
     ck_committed_is_chosen(v, p->commit.slot, "PROMISE");
     const struct run *run = (const void *)(p + 1);

@@ -189,7 +189,7 @@ static void take_entry(struct ck_view *v, const struct wal_batch *b, const struc
     uint64_t slot = e.f.slot;
     struct ck_name *n = ck_seen(grp, &e, v->node->host, "logs");
     if (n)
-        n->durable |= 1u << v->index;
+        n->durable |= UINT64_C(1) << v->index;
     bool refill = r->flags & WAL_REFILL;
     if (!refill && slot > v->last + 1)
         look_at_root(v->disk); /* after a resync start, which must be durable by now */

@@ -100,6 +100,10 @@ static void test_another_identity_or_group_is_refused(void **state)
     step(r, (struct acceptor_event){.type = ACCEPTOR_MSG, .link = 1, .msg = &m});
     assert_int_equal(sent(r, MSG_NACK)->msg.u.holder.unknown, 1);
     m.target = r->identity;
+    m.target.b[MEMBER_DISK_BYTES] ^= 1; /* An earlier member of the same disk. */
+    step(r, (struct acceptor_event){.type = ACCEPTOR_MSG, .link = 1, .msg = &m});
+    assert_null(sent(r, MSG_PROMISE));
+    m.target = r->identity;
     m.group = GROUP + 1;
     step(r, (struct acceptor_event){.type = ACCEPTOR_MSG, .link = 1, .msg = &m});
     assert_int_equal(sent(r, MSG_NACK)->msg.u.holder.unknown, 1);
