@@ -118,6 +118,8 @@ static const char *await_repair(struct altered *a)
         sim_run_for(c->world, LOOK_NS);
         if (!a->node->ready)
             return "a replica has ended";
+        if (a->run->managed && !peek_member(a->node, what.group))
+            return NULL; /* The manager has moved the member to balance the disks. */
         wrong = cluster_read(a->node, &what, &read);
         crc = read->crc[0];
     }
