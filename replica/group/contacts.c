@@ -129,6 +129,19 @@ void contacts_search(struct replica_group *g)
 void contacts_on_found(struct replica *r, const struct find_reply *reply)
 {
     struct replica_group *g = reply->n == 1 ? replica_find_group(r, reply->found[0].group) : NULL;
-    if (g && reply->found[0].membership.label.recoveries == g->acceptor.committed.label.recoveries)
-        add_members(g, &reply->found[0].membership);
+    if (!g || reply->found[0].membership.label.recoveries != g->acceptor.committed.label.recoveries)
+        return;
+    const struct membership *found = &reply->found[0].membership;
+    add_members(g, found);
+    if (found->slot > g->contacts.found_slot) {
+        g->contacts.found_slot = found->slot;
+        g->contacts.n_found_voters = found->n_voters;
+    }
+}
+
+bool contacts_are_quorum(const struct replica_group *g, unsigned n)
+{
+    return membership_has_quorum(&g->acceptor.committed, n) ||
+           (g->contacts.found_slot > g->acceptor.committed.slot &&
+            has_quorum(g->contacts.n_found_voters, n));
 }

@@ -44,6 +44,9 @@ struct contacts {
     uint32_t search_cursor; /* For book_next(). */
     bool search_repeats;    /* The next step asks the same disks again. */
     uint64_t search_at_ns;
+    /* The latest membership that the search has found. */
+    uint64_t found_slot;
+    unsigned n_found_voters;
 };
 
 #define contacts_for_each(c, g)                     \
@@ -64,5 +67,8 @@ void contacts_on_found(struct replica *r, const struct find_reply *reply);
 unsigned peers_of_group(struct replica_group *g);
 /* Returns the i-th of those peers, or NULL. */
 struct peer *peer_of_group(struct replica_group *g, unsigned i);
+/* Returns true if n members are a quorum of this member's own or of the latest found membership.
+ * The group may have fewer voters than when this member fell behind. */
+bool contacts_are_quorum(const struct replica_group *g, unsigned n);
 
 #endif

@@ -157,7 +157,7 @@ static bool must_resync(struct replica_group *g)
      */
     bool decided = g->resync->phase == RESYNC_WAITING || g->resync->phase == RESYNC_FILLING ||
                    io_now(g->replica->reactor) - c->too_old_ns >= CATCHUP_DECIDE_NS;
-    return decided && membership_has_quorum(&g->acceptor.committed, t.asked + 1);
+    return decided && contacts_are_quorum(g, t.asked + 1);
 }
 
 /*

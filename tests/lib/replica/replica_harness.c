@@ -636,6 +636,7 @@ static void source_find(struct rr_probe *p, const struct msg *m)
     struct find_reply *reply = calloc_must(1, sizeof *reply + sizeof reply->found[0]);
     reply->n = 1;
     reply->found[0] = (struct found_group){m->u.find->group, rr_founders(p->rr)};
+    reply->found[0].membership.slot = 1;
     wire_peer_send(&p->peer, &(struct msg){.type = MSG_FOUND, .u.found = reply});
     free(reply);
 }

@@ -116,7 +116,7 @@ static struct ck_view *new_view(struct ck_disk *disk, struct ck_group *grp,
     }
     while (v->index < grp->n_views && !uuid_equal(&grp->view[v->index]->identity, identity))
         v->index++;
-    assert(v->index < CK_MEMBERS);
+    assert(v->index < CK_MEMBERS && "a group does not get new members without end");
     if (v->index == grp->n_views)
         grp->view[grp->n_views++] = v;
     return *link = v;

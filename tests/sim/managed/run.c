@@ -297,6 +297,7 @@ void run_managed_seed(const struct run_options *o, struct run_result *ret)
     s->rng.state = o->seed;
     s->trial = (struct trial){.world = s->world, .options = o, .managed = s};
     log_set_sink(print_log, s);
+    s->trial.trace = trace_new(&s->trial, o);
     draw_scale(s);
     faults_draw(&s->trial);
     clients_start(s);

@@ -272,7 +272,25 @@ static void a_member_that_knows_no_voter_searches_the_cluster(void **state)
     rr_free(rr);
 }
 
-/* ... but they come first. */
+/* The member knows five voters, but the group now has three, and one of them is lost. */
+static void a_member_that_missed_a_reduction_of_the_voters_resyncs(void **state)
+{
+    struct rr *rr = fresh(9);
+    struct membership five = rr_founders(rr);
+    five.voter[five.n_voters++] = (struct uuid){{4}};
+    five.voter[five.n_voters++] = (struct uuid){{5}};
+    struct rr_probe *p = rr_greet(rr, ROLE_FRONTEND);
+    rr_create_with(p, &five);
+    rr_prepare(p, 3, 0);
+    source.how = SAY_TOO_OLD;
+    source.wrong_asks = UINT32_MAX;
+    rr_source(rr, 1, serve);
+    tell_target(rr);
+    rr_run(rr, 60 * NS_PER_S);
+    assert_true(rr_group(rr)->acceptor.needs_resync);
+    rr_free(rr);
+}
+
 static void a_replica_that_does_not_vote_is_not_asked_without_need(void **state)
 {
     struct rr *rr = behind_with_an_old_membership(7);
@@ -900,6 +918,7 @@ int main(void)
         cmocka_unit_test(a_peer_with_another_identity_is_not_asked),
         cmocka_unit_test(catchup_asks_other_members_when_the_voters_are_gone),
         cmocka_unit_test(a_member_that_knows_no_voter_searches_the_cluster),
+        cmocka_unit_test(a_member_that_missed_a_reduction_of_the_voters_resyncs),
         cmocka_unit_test(a_replica_that_does_not_vote_is_not_asked_without_need),
         cmocka_unit_test(a_peer_that_does_not_answer_is_left_for_the_other),
         cmocka_unit_test(a_stalled_catchup_names_each_peer_and_its_cause),
