@@ -7,6 +7,7 @@
 #include "replica/group/group.h"
 #include "replica/store/store_internal.h"
 #include "replica/store/wal/wal_internal.h"
+#include "tests/sim/world/disk.h"
 
 void atlas_init(struct atlas *a, struct cluster *c, bool beyond, struct fault_rng *g)
 {
@@ -530,9 +531,18 @@ void atlas_damaged(struct atlas *a, const struct machine *n, enum damage_kind wh
     a->damage[n->index] |= what;
 }
 
+/* A power failure during its write can make the one copy unreadable that the atlas has spared. */
+static bool last_superblock_is_unreadable(const struct atlas *a, const struct machine *n)
+{
+    unsigned spared = ~a->superblock_copies[n->index] & ((1u << SUPERBLOCK_COPIES) - 1);
+    const struct sim_disk *d = sim_dir_find(n->dir, "superblock");
+    return d && __builtin_popcount(spared) == 1 &&
+           sim_media_spoiled(d, (uint64_t)__builtin_ctz(spared) * SUPERBLOCK_STRIDE, BLOCK_SIZE);
+}
+
 bool atlas_excuses_refusal(const struct atlas *a, const struct machine *n)
 {
     unsigned damage = a->damage[n->index];
     return damage & (DAMAGE_WAL | DAMAGE_META | DAMAGE_SUPERBLOCK | DAMAGE_STATE) ||
-           (damage && image_lacks_table(main_shard(n)));
+           last_superblock_is_unreadable(a, n) || (damage && image_lacks_table(main_shard(n)));
 }
