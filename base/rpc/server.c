@@ -238,6 +238,8 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
     struct caller *c = p->user;
     if (reason)
         log_failure(c, "lost the connection from", reason);
+    log_debug("the connection from %s has ended (%s)", c->address,
+              err ? error_text(err) : "end of stream");
     leave(c);
     free(c);
 }
