@@ -272,6 +272,13 @@ uint64_t checks_durable_commit(struct checks *ck, unsigned node)
     return first_view(disk) ? first_view(disk)->commit : 0;
 }
 
+bool checks_lacks_group(struct checks *ck, const struct machine *n, uint64_t group)
+{
+    struct ck_disk *disk = ck_disk_of(ck, machine_shard_of(n, group));
+    ck_advance(disk);
+    return !disk->damaged && !ck_view_on(disk, group);
+}
+
 bool checks_member_is_gone(struct checks *ck, unsigned node)
 {
     struct ck_disk *disk = main_disk(ck, node);

@@ -58,6 +58,8 @@ void checks_state_lost(struct checks *ck, unsigned node, const char *how);
 bool checks_is_damaged(struct checks *ck, unsigned node);
 /* How far the log of this replica is committed by what is durable there. */
 uint64_t checks_durable_commit(struct checks *ck, unsigned node);
+/* Returns true if an undamaged disk has no durable record of a member of the group. */
+bool checks_lacks_group(struct checks *ck, const struct machine *n, uint64_t group);
 /* Returns true if the disk has durably dropped its member and freed all of its space. */
 bool checks_member_is_gone(struct checks *ck, unsigned node);
 /* The machine's new disk is an older image of some disk. It counts as damaged. */

@@ -134,6 +134,10 @@ static bool is_fully_replicated(struct managed *s, const struct group *g)
     const struct membership *m = &g->membership;
     if (m->n_voters < 3 || g->durable_slot < m->slot || checker_count_existing(s, g) < m->n_voters)
         return false;
+    /* A hung disk reports a new member that a power failure would still erase. */
+    for (unsigned i = 0; i < m->n_voters; i++)
+        if (checks_lacks_group(s->trial.checks, daemon_of_member(s, &m->voter[i])->machine, g->id))
+            return false;
     for (unsigned i = 0; i < m->n_voters + m->n_learners; i++)
         if (uuid_same_disk(i < m->n_voters ? &m->voter[i] : &m->learner[i - m->n_voters],
                            &s->lost_disk))
