@@ -15,6 +15,15 @@ system such as ext4 or XFS.
 With *--socket*, the command needs neither the driver nor an agent. The socket leads only to this
 volume, needs no TLS, and returns by itself after a reboot.
 
+With *--key-file*, the command opens the volume with cryptsetup. The key is the whole file, and never
+leaves this host. *--format* needs a random key of at least 32 bytes. It writes a header of 2 MiB to
+an empty volume, opens a volume that already has a header, and refuses any other volume.
+
+# EXIT STATUS
+
+0 on success, 1 after a failure, and 2 if the command line is wrong. The status is 3 if the key is
+wrong, or if the volume has no LUKS header and gets none. The unit does not start again after that.
+
 # STATES
 
 *--list* shows one of these states for each attachment:
@@ -39,6 +48,9 @@ volume, needs no TLS, and returns by itself after a reboot.
 *no-agent*, *no-device*
 	The agent has ended, or the host was rebooted or fenced. Run *qbd attach* again.
 
+*locked*
+	The volume is encrypted and not open. Run *qbd attach* with *--key-file* again.
+
 *incomplete*
 	*qbd detach* has not finished. Run it again.
 
@@ -46,6 +58,9 @@ volume, needs no TLS, and returns by itself after a reboot.
 
 _/dev/qbd/VOLUME_
 	A link to the device. udev also names its partitions _/dev/qbd/VOLUME+partN_.
+
+_/dev/mapper/qbd-VOLUME_
+	The decrypted device of *--key-file*. The unit *qbd-encrypted* closes it at shutdown.
 
 _/run/qbd/volumes/VOLUME.sock_
 	The socket. With *--root* or *--dir*, it is in _DIR/run/volumes_.
@@ -80,6 +95,12 @@ To mount it at boot too, add this line to _/etc/fstab_:
 /dev/qbd/db /srv ext4 _netdev,nofail,x-systemd.device-timeout=0 0 2
 ```
 
+Encrypt a new volume:
+
+```
+qbd attach vault --key-file /etc/luks/vault.key --format
+```
+
 Make a socket for qemu:
 
 ```
@@ -94,4 +115,4 @@ qbd attach --force db
 
 # SEE ALSO
 
-*qbd*(8), *qbd-detach*(8), *qbd-volume*(8), *crypttab*(5), *systemd.mount*(5)
+*qbd*(8), *qbd-detach*(8), *qbd-volume*(8), *cryptsetup*(8), *systemd.mount*(5)

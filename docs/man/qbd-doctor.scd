@@ -2,7 +2,8 @@
 
 The checks cover the kernel, io_uring, the modules nbd and tls, the memory, the resource limits, the
 clock, the certificates and the installed programs. On each disk, the command tries the operations
-of a replica on a temporary file that has no name.
+of a replica on a temporary file that has no name. It also reports whether the disks and the
+host's keys are on LUKS.
 
 It sends a request to every port of every daemon, and exchanges large messages with each host. If a
 port does not answer, it tries again with smaller packets. It can therefore tell an MTU black hole

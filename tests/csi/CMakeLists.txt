@@ -21,6 +21,7 @@ endfunction()
 
 csi_vm_test(kubelet 1500)
 csi_vm_test(node 3000)
+csi_vm_test(encrypted 3000)
 csi_test(chart 600)
 csi_test(nomad 600)
 csi_test(grpc 300)

@@ -35,6 +35,7 @@ CHANGED = {
         "fsType": "xfs",
         "reclaimPolicy": "Retain",
         "parameters": {"replicas": "1", "iops-limit": 1000000, "bandwidth-limit": "200M"},
+        "encryptionSecret": "012",
         "mountOptions": [],
     },
     "snapshots": {"className": "789", "deletionPolicy": "Retain"},

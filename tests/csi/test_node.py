@@ -53,18 +53,18 @@ WRITER = """
 
 
 class Rig:
-    def __init__(self, t):
+    def __init__(self, t, programs=(), modules=()):
         self.storage = Host(t, "storage")
         self.storage.init("--capacity", "1T")
         self.api = Api(self.storage, self.storage)
-        self.vm = NodeVm(t, self.storage, ["unshare", *DRIVER_PROGRAMS], modules=["xfs"])
+        programs = ["unshare", *DRIVER_PROGRAMS, *programs]
+        self.vm = NodeVm(t, self.storage, programs, modules=["xfs", *modules])
+        write(self.vm.root, "opt/mkfs.xfs", SMALL_LOG_MKFS, 0o755)
         self.sh, self.holds, self.expect = self.vm.sh, self.vm.holds, self.vm.expect
         self.require_failure = self.vm.require_failure
         self.pool = concurrent.futures.ThreadPoolExecutor(16)
 
-    def boot(self):
-        write(self.vm.root, "opt/mkfs.xfs", SMALL_LOG_MKFS, 0o755)
-        self.vm.boot()
+    def install_driver(self):
         self.sh("mkdir -p /k /csi; mount --bind /k /k; mount --make-shared /k; ln -s k /link")
         self.sh(START_DRIVER)
         self.csi = Client(self.vm.forward(SOCKET))
@@ -480,7 +480,8 @@ def scenario(t):
     for offset in 0, 300 * MIB:
         data = os.urandom(BLOCK)
         unreadable.append((Volume(rig, f"bad{offset}", mount(), "1G").write(offset, data), data))
-    rig.boot()
+    rig.vm.boot()
+    rig.install_driver()
     rig.sh("head -c 262144 /dev/urandom >/tmp/data")
     flags = ["noatime", "discard"]
     ext4 = Volume(rig, "ext4", mount("ext4", flags=flags)).grant()
@@ -503,4 +504,5 @@ def scenario(t):
         step(rig, *args)
 
 
-main(scenario)
+if __name__ == "__main__":
+    main(scenario)

@@ -83,10 +83,16 @@ def check_data(m):
 
 
 def use_encrypted_volume(m):
-    wait_mounted(m, "/dev/mapper/vault", "/srv/vault")
+    wait_mounted(m, "/dev/mapper/qbd-vault", "/srv/vault")
     m.sh("cmp /srv/db/first /srv/vault/first")
-    for heading in "Return free space", "Grow it", "Snapshots and backups", "Close it":
-        follow(m, "encryption", heading)
+    m.sh("systemctl restart qbd-attach@vault qbd-encrypted")
+    follow(m, "encryption", "Grow it, and return free space")
+    m.sh("touch /srv/vault/unsynced")  # Only a freeze brings this file into the snapshot.
+    require("unsynced" in follow(m, "encryption", "Snapshots and backups"), "it was not frozen")
+    follow(m, "encryption", "Close it")
+    m.sh("echo wrong >/etc/luks/vault.key; systemctl start qbd-attach@vault", status=1)
+    m.sh("systemctl is-failed qbd-attach@vault; systemctl reset-failed qbd-attach@vault")
+    require("vault" not in m.sh("qbd attach --list"), "a wrong key has left an attachment")
 
 
 def purge(m, hosts):

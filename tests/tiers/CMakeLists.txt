@@ -89,6 +89,7 @@ set(rows
   "csi/kubelet                  nightly  -        -     240"
   "csi/controller               nightly  -        -     400"
   "csi/node                     nightly  -        -     500"
+  "csi/encrypted                nightly  -        -     200"
   "csi/chart                    full     -        -     50"
   "csi/nomad                    full     -        -     30"
   "csi/*                        full     -        -     60"

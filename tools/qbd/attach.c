@@ -6,13 +6,18 @@
 #include "tools/qbd/attach/link.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/attach_list.h"
+#include "tools/qbd/detach.h"
+#include "tools/qbd/luks.h"
 
+#include "base/daemon/daemon.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
+#include "base/util/thread.h"
 
 #include <errno.h>
 #include <fcntl.h>
 #include <pwd.h>
+#include <signal.h>
 #include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,10 +26,13 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#define KEY_MAX_BYTES 8192u
+#define EXIT_LOCKED 3 /* The unit does not start again after this status. */
+
 struct attach_arguments {
     struct cluster_option cluster;
-    bool shared, force, foreground, socket, list, json, has_owner, has_fail_after;
-    const char *volume;
+    bool shared, force, foreground, socket, list, json, format, has_owner, has_fail_after;
+    const char *volume, *key_file;
     uid_t owner;
     uint32_t index, fail_after_s;
 };
@@ -37,6 +45,8 @@ enum {
     OPTION_FAIL_AFTER,
     OPTION_FORCE,
     OPTION_SHARED,
+    OPTION_KEY_FILE,
+    OPTION_FORMAT,
     OPTION_FOREGROUND
 };
 
@@ -45,6 +55,10 @@ static const struct argp_option attach_options[] = {
      "Leave the volume shared, so that other hosts can also write to it", 0},
     {"force", OPTION_FORCE, NULL, 0,
      "Take the volume from the host or the clients that use it. They get I/O errors", 0},
+    {"key-file", OPTION_KEY_FILE, "FILE", 0,
+     "Open an encrypted volume (LUKS) with the key in FILE, as /dev/mapper/qbd-VOLUME", 0},
+    {"format", OPTION_FORMAT, NULL, 0,
+     "Encrypt the volume with that key if it is empty. This never erases data", 0},
     {"foreground", OPTION_FOREGROUND, NULL, 0,
      "Run until the device is detached, and log to stderr", 0},
     {"socket", OPTION_SOCKET, NULL, 0,
@@ -81,8 +95,12 @@ static void check_arguments(struct attach_arguments *a, struct argp_state *state
 {
     if (a->has_owner && !a->socket)
         usage_error(state, "--owner needs --socket");
-    if (a->list &&
-        (a->volume || a->socket || a->shared || a->force || a->foreground || a->has_fail_after))
+    if (a->format && !a->key_file)
+        usage_error(state, "--format needs --key-file");
+    if (a->key_file && a->socket)
+        usage_error(state, "--key-file needs a device; with --socket, give the key to qemu");
+    if (a->list && (a->volume || a->key_file || a->socket || a->shared || a->force ||
+                    a->foreground || a->has_fail_after))
         usage_error(state, "--list takes no volume, and none of the options for attaching");
     if (a->list)
         return;
@@ -98,6 +116,10 @@ static void check_arguments(struct attach_arguments *a, struct argp_state *state
     if (strchr(a->volume, '@') && a->force)
         usage_error(state, "any host can attach a snapshot, so --force has no meaning here");
     a->shared |= strchr(a->volume, '@') != NULL;
+    if (a->format && a->shared)
+        usage_error(
+            state,
+            "--format needs an exclusive attachment, so it takes neither --shared nor a snapshot");
 }
 
 static error_t parse_attach(int key, char *arg, struct argp_state *state)
@@ -109,6 +131,12 @@ static error_t parse_attach(int key, char *arg, struct argp_state *state)
         return 0;
     case OPTION_FORCE:
         a->force = true;
+        return 0;
+    case OPTION_KEY_FILE:
+        a->key_file = arg;
+        return 0;
+    case OPTION_FORMAT:
+        a->format = true;
         return 0;
     case OPTION_FOREGROUND:
         a->foreground = true;
@@ -166,7 +194,57 @@ struct attach_command {
     struct host_frontend frontend;
     bool is_tentative; /* This command has acquired the attachment, which is not in use yet. */
     int report_fd;     /* The socket to the waiting command, or -1. An empty text means success. */
+    bool had_device, had_mapping; /* They existed before this command. */
+    uint8_t key[KEY_MAX_BYTES + 1];
+    size_t key_bytes;
+    _Atomic enum luks_result unlocking; /* A failure is stored after its reason. */
+    struct why unlock_failure;
 };
+
+/* ---- encryption ---- */
+
+static int read_key(struct attach_command *c, struct why *why)
+{
+    const char *path = c->arguments.key_file;
+    int fd = open(path, O_RDONLY | O_CLOEXEC), err = 0;
+    ssize_t n = -1;
+    while (fd >= 0 && (n = read(fd, c->key + c->key_bytes, sizeof c->key - c->key_bytes)) > 0)
+        c->key_bytes += (size_t)n;
+    if (n < 0)
+        err = because(why, "cannot read the key file %s: %s", path, strerror(errno));
+    else if (c->key_bytes == 0 || c->key_bytes > KEY_MAX_BYTES)
+        err = because(why, "the key file %s must have 1 to %u bytes", path, KEY_MAX_BYTES);
+    if (fd >= 0)
+        close(fd);
+    return err;
+}
+
+static enum luks_result unlock(struct attach_command *c)
+{
+    struct luks_request r = {
+        &c->cluster,
+        &c->attachment,
+        c->key,
+        c->key_bytes,
+        c->arguments.format,
+        "add --format if it is a new volume, or omit --key-file if it is not encrypted"};
+    enum luks_result result = luks_open(&r, &c->unlock_failure);
+    explicit_bzero(c->key, sizeof c->key);
+    return result;
+}
+
+/* Ends the device that this command has connected and could not unlock. Returns -1. */
+static int abandon(struct attach_command *c, struct why *why)
+{
+    struct why second;
+    *why = c->unlock_failure;
+    if (c->had_device || mapping_find(c->attachment.index, NULL))
+        return -1;
+    if (detach_end_device(&c->cluster, &c->attachment, true, &second) < 0)
+        return why_append(why, "%s", second.text);
+    c->is_tentative = true;
+    return -1;
+}
 
 /* ---- the attachment ---- */
 
@@ -216,6 +294,11 @@ static int check_existing(const struct attach_command *c, struct why *why)
     if (args->socket != (a->index == ATTACHMENT_NO_DEVICE))
         return because(why, "this host has attached %s %s --socket; detach it first", args->volume,
                        args->socket ? "without" : "with");
+    if (args->key_file && !a->is_encrypted)
+        return because(why, "this host has attached %s without --key-file; detach it first",
+                       args->volume);
+    if (!args->key_file && a->is_encrypted && !a->staged_at[0] && !c->had_mapping)
+        return because(why, "%s is encrypted; add --key-file, or detach it first", args->volume);
     /* A client never gets a new token, because its cache may be older than that token. */
     if (attachment_has_device(&c->cluster, a) &&
         (args->force || (args->index != ATTACHMENT_NO_DEVICE && args->index != a->index)))
@@ -251,9 +334,15 @@ static int obtain(struct attach_command *c, struct why *why)
     const struct attach_arguments *args = &c->arguments;
     struct attachment *a = &c->attachment;
     int found = attachment_of_volume(&c->cluster, args->volume, a, why);
+    c->had_device = found > 0 && attachment_has_device(&c->cluster, a);
+    c->had_mapping = c->had_device && mapping_find(a->index, NULL);
     if (found < 0 || (found && check_existing(c, why) < 0))
         return -1;
-    if (found && attachment_has_device(&c->cluster, a)) {
+    /* A device that is in use needs its agent, even if the key file is gone. */
+    if (args->key_file && read_key(c, why) < 0 && !(c->had_mapping && args->foreground))
+        return -1;
+    a->is_encrypted |= args->key_file != NULL;
+    if (c->had_device) {
         if (a->socket[0] && !changes_socket(args, a))
             return 0;
         /* The front end will replace the socket, which it must not do during a resize. */
@@ -339,17 +428,60 @@ static void report(struct attach_command *c, const char *text)
     c->report_fd = -1;
 }
 
+static void announce(const struct attach_command *c)
+{
+    daemon_tell_ready();
+    puts(mapping_path(&c->attachment).s);
+    outcome_flush_stdout();
+}
+
+static void end_locked(struct attach_command *c, enum luks_result result)
+{
+    if (c->had_mapping) {
+        log_error("%s stays open, but %s may not open it at the next boot: %s",
+                  c->attachment.volume, c->arguments.key_file, c->unlock_failure.text);
+        return;
+    }
+    c->unlocking = result;
+    kill(getpid(), SIGTERM);
+}
+
+/* This is a thread, because its I/O may need a new connection from the agent. */
+static void *unlock_beside_agent(void *user)
+{
+    struct attach_command *c = user;
+    enum luks_result result = unlock(c);
+    if (result != LUKS_OPEN)
+        end_locked(c, result);
+    else if (!c->had_mapping)
+        announce(c);
+    return NULL;
+}
+
 static void on_attached(struct agent *a)
 {
     struct attach_command *c = container_of(a, struct attach_command, agent);
     c->is_tentative = false;
-    if (c->arguments.foreground) {
-        puts(device_path(&c->attachment).s);
-        outcome_flush_stdout();
-    } else {
+    if (!c->arguments.foreground) {
         setsid(); /* Until now, an interrupt at the terminal has also reached the agent. */
         report(c, "");
+        return;
     }
+    if (!c->arguments.key_file || c->had_mapping)
+        announce(c);
+    if (c->arguments.key_file && thread_start(unlock_beside_agent, c) < 0) {
+        because(&c->unlock_failure, "cannot start the thread that opens %s", c->attachment.volume);
+        end_locked(c, LUKS_FAILED);
+    }
+}
+
+/* Finishes the command while the agent runs in the background. */
+static int publish_device(struct attach_command *c)
+{
+    if (c->arguments.key_file && (c->unlocking = unlock(c)) != LUKS_OPEN)
+        return -1;
+    announce(c);
+    return 0;
 }
 
 static int run_agent(struct attach_command *c, struct why *why)
@@ -390,6 +522,7 @@ static int run_in_background(struct attach_command *c, struct why *why)
     if (child < 0)
         return because(why, "cannot start the agent: %s", strerror(errno));
     if (child == 0) {
+        explicit_bzero(c->key, sizeof c->key);
         c->report_fd = ends[1];
         return leave_caller(c, why) < 0 ? -1 : run_agent(c, why);
     }
@@ -403,8 +536,7 @@ static int run_in_background(struct attach_command *c, struct why *why)
                        c->cluster.root);
     if (why->text[0])
         return -1;
-    puts(device_path(&c->attachment).s);
-    return 0;
+    return publish_device(c);
 }
 
 static int attach(struct attach_command *c, struct why *why)
@@ -427,8 +559,7 @@ static int attach(struct attach_command *c, struct why *why)
         return run_agent(c, why);
     if (agent_of(index) == 0 || !nbd_device_is_attached(index))
         return run_in_background(c, why);
-    puts(device_path(&c->attachment).s);
-    return 0;
+    return publish_device(c);
 }
 
 int command_attach(int argc, char **argv)
@@ -439,11 +570,14 @@ int command_attach(int argc, char **argv)
     struct why why, second;
     parse_arguments(&attach_argp, argc, argv, &c.arguments);
     int err = attach(&c, &why);
+    if (c.unlocking != LUKS_OPEN)
+        err = abandon(&c, &why);
     if (err && c.is_tentative && attachment_release(&c.cluster, &c.attachment, &second) < 0) {
         struct why first = why;
         because(&why, "%s. %s", first.text, second.text);
     }
     if (err)
         report(&c, why.text);
-    return command_end("qbd attach", err, &why);
+    int status = command_end("qbd attach", err, &why);
+    return c.unlocking == LUKS_REFUSED ? EXIT_LOCKED : status;
 }

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 
 #include "tools/qbd/attach/attach.h"
+#include "tools/qbd/attach/mapping.h"
 #include "tools/qbd/manage/output.h"
 
 static const char *state_of_socket(const struct socket_state *socket)
@@ -33,6 +34,8 @@ static const char *state_of(const struct cluster_handle *c, const struct attachm
     /* The agents of qbd-csi may run in a container, where this command cannot see them. */
     if (!a->staged_at[0] && agent_of(a->index) == 0)
         return "no-agent";
+    if (a->is_encrypted && !mapping_find(a->index, NULL))
+        return "locked";
     return socket->clients && !agent_is_waiting(a->index) ? "connected" : "waiting";
 }
 
@@ -41,14 +44,14 @@ static json_t *describe(const struct cluster_handle *c, const struct host_fronte
 {
     bool is_device = a->index != ATTACHMENT_NO_DEVICE;
     const struct passwd *user = getpwuid(a->owner);
-    json_t *path = json_lossy_string(is_device ? device_path(a).s : frontend_path(f, a->socket).s);
+    json_t *path = json_lossy_string(is_device ? mapping_path(a).s : frontend_path(f, a->socket).s);
     json_t *owner =
         user ? json_lossy_string(user->pw_name) : json_sprintf("%u", (unsigned)a->owner);
-    return json_pack("{ss so ss so so sb sI si ss}", "volume", a->volume, "id",
+    return json_pack("{ss so ss so so sb sb sI si ss}", "volume", a->volume, "id",
                      json_sprintf("%" PRIu64, a->id), "type", is_device ? "device" : "socket",
-                     "path", path, "owner", owner, "shared", a->shared, "fail_after_s",
-                     (json_int_t)a->fail_after_s, "clients", (int)socket->clients, "state",
-                     state_of(c, a, socket));
+                     "path", path, "owner", owner, "shared", a->shared, "encrypted",
+                     a->is_encrypted, "fail_after_s", (json_int_t)a->fail_after_s, "clients",
+                     (int)socket->clients, "state", state_of(c, a, socket));
 }
 
 static int by_name(const void *a, const void *b)

@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The command qbd detach. It flushes and disconnects the device, closes the socket, and only then
  * releases the attachment. */
+#include "tools/qbd/detach.h"
+
 #include "tools/qbd/attach/attach.h"
-#include "tools/qbd/attach/attachment.h"
 #include "tools/qbd/attach/disk_user.h"
 #include "tools/qbd/attach/link.h"
+#include "tools/qbd/attach/mapping.h"
 #include "tools/qbd/common/outcome.h"
 
 #include "base/util/json.h"
@@ -53,6 +55,8 @@ static error_t parse_detach(int key, char *arg, struct argp_state *state)
             usage_error(state, "unexpected argument '%s'", arg);
         if (strncmp(arg, LINK_DIR "/", sizeof LINK_DIR) == 0)
             arg += sizeof LINK_DIR;
+        else if (strncmp(arg, MAPPING_DIR MAPPING_PREFIX, strlen(MAPPING_DIR MAPPING_PREFIX)) == 0)
+            arg += strlen(MAPPING_DIR MAPPING_PREFIX);
         if (attachment_name_is_valid(arg))
             a->volume = arg;
         else if (nbd_device_parse(arg, &a->index, &why) < 0)
@@ -77,11 +81,10 @@ static const struct argp detach_argp = {
 
 /* Fails if a process keeps the device open for more than LOOKERS_MS. The wait allows for programs
  * that open it briefly, as udev does after the device was written to. */
-static int check_unused(uint32_t index, const char *device, struct why *why)
+static int check_unused(const char *device, struct why *why)
 {
-    char disk[16];
+    const char *disk = device + strlen("/dev/");
     struct disk_user u;
-    snprintf(disk, sizeof disk, "nbd%u", (unsigned)index);
     for (uint64_t until = now_ms() + LOOKERS_MS; disk_user_find(disk, &u); sleep_ms(20))
         if (now_ms() > until)
             return because(why, "%s is in use: %s (pid %d) has it open; stop that process first",
@@ -118,14 +121,14 @@ static void end_reminder(pid_t child)
 
 /* Opens the device exclusively and flushes its writes to the front end. Returns the descriptor, or
  * -1. The device cannot be mounted until the caller closes the descriptor. */
-static int quiesce(uint32_t index, const char *device, struct why *why)
+static int quiesce(const char *device, struct why *why)
 {
     int fd = open(device, O_RDONLY | O_EXCL | O_CLOEXEC);
     if (fd < 0 && errno == EBUSY)
         return because(why, "%s is in use: unmount it first (see lsblk %s)", device, device);
     if (fd < 0)
         return because(why, "cannot open %s: %s", device, strerror(errno));
-    if (check_unused(index, device, why) == 0) {
+    if (check_unused(device, why) == 0) {
         if (fsync(fd) == 0)
             return fd;
         because(why, "cannot flush %s: %s; use --force to discard the unflushed writes", device,
@@ -135,7 +138,20 @@ static int quiesce(uint32_t index, const char *device, struct why *why)
     return -1;
 }
 
-static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struct why *why)
+static int close_mapping(uint32_t index, struct why *why)
+{
+    struct mapping m;
+    if (!mapping_find(index, &m))
+        return 0;
+    int fd = quiesce(m.device.s, why);
+    if (fd < 0)
+        return -1;
+    close(fd);
+    return mapping_close(index, false, why);
+}
+
+static int detach_device(struct nbd_driver *d, uint32_t index, bool force, bool keeps_mapping,
+                         struct why *why)
 {
     char device[24];
     int fd = -1;
@@ -146,7 +162,7 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
                            device);
     if (!force) {
         pid_t child = start_reminder(index, device);
-        fd = quiesce(index, device, why);
+        fd = close_mapping(index, why) < 0 ? -1 : quiesce(device, why);
         end_reminder(child);
         if (fd < 0)
             return -1;
@@ -173,6 +189,8 @@ static int detach_device(struct nbd_driver *d, uint32_t index, bool force, struc
                        "%s is in use, and the kernel cannot release it (%s); unmount it or stop "
                        "the program that uses it (see lsblk %s)",
                        device, strerror(-rc), device);
+    if (force && !keeps_mapping && mapping_close(index, true, why) < 0)
+        return -1;
     for (uint64_t until = now_ms() + (force ? LOOKERS_MS : DETACH_MS);
          nbd_device_is_attached(index) && now_ms() < until;)
         sleep_ms(10);
@@ -204,12 +222,12 @@ static void warn_of_next_boot(const char *volume)
                 volume, volume);
 }
 
-static int disconnect(uint32_t index, bool force, struct why *why)
+static int disconnect(uint32_t index, bool force, bool keeps_mapping, struct why *why)
 {
     struct nbd_driver d;
     if (nbd_driver_open(&d, why) < 0)
         return -1;
-    int err = detach_device(&d, index, force, why);
+    int err = detach_device(&d, index, force, keeps_mapping, why);
     nbd_driver_close(&d);
     return err;
 }
@@ -246,7 +264,7 @@ static int detach_unknown_device(const struct cluster_handle *c, const struct de
                        "%s/attach has no attachment for /dev/nbd%u; name its cluster with --dir or "
                        "--root, or use --force",
                        c->root, (unsigned)a->index);
-    return disconnect(a->index, a->force, why);
+    return disconnect(a->index, a->force, false, why);
 }
 
 static int check_socket_unused(const struct cluster_handle *c, const struct attachment *t,
@@ -270,7 +288,7 @@ static int check_socket_unused(const struct cluster_handle *c, const struct atta
     }
 }
 
-static int end_device(const struct cluster_handle *c, struct attachment *t, bool force,
+int detach_end_device(const struct cluster_handle *c, struct attachment *t, bool force,
                       struct why *why)
 {
     if (!nbd_device_is_attached(t->index)) {
@@ -284,7 +302,9 @@ static int end_device(const struct cluster_handle *c, struct attachment *t, bool
     if (force &&
         (agent_stop(t->index, device_path(t).s, why) < 0 || attachment_close_socket(c, t, why) < 0))
         return -1;
-    return disconnect(t->index, force, why);
+    /* A pod may have a node with the mapping's number, which no other volume may get. qbd-csi
+     * closes the mapping when that pod is gone. */
+    return disconnect(t->index, force, t->is_raw, why);
 }
 
 static int detach(struct cluster_handle *c, const struct detach_arguments *a, struct why *why)
@@ -292,7 +312,7 @@ static int detach(struct cluster_handle *c, const struct detach_arguments *a, st
     struct attachment t;
     /* A device can outlive the directory of a local cluster. */
     if (cluster_open(c, &a->cluster, why) < 0)
-        return a->force && !a->volume ? disconnect(a->index, true, why) : -1;
+        return a->force && !a->volume ? disconnect(a->index, true, false, why) : -1;
     c->api.command = "qbd detach";
     int found = a->volume ? attachment_of_volume(c, a->volume, &t, why)
                           : attachment_of_device(c, a->index, &t, why);
@@ -304,7 +324,7 @@ static int detach(struct cluster_handle *c, const struct detach_arguments *a, st
         return a->volume ? detach_unrecorded(c, &t, a->force, why)
                          : detach_unknown_device(c, a, why);
     bool is_device = t.index != ATTACHMENT_NO_DEVICE;
-    if (is_device && end_device(c, &t, a->force, why) < 0)
+    if (is_device && detach_end_device(c, &t, a->force, why) < 0)
         return -1;
     if (!is_device && t.socket[0] && !a->force && check_socket_unused(c, &t, why) < 0)
         return -1;

@@ -65,7 +65,11 @@ static inline const char *text_of(json_t *object, const char *key)
 const char *names_hash(struct grpc_call *call, const char *csi_name);
 /* `namespace` and `claim` may be NULL. `request` is any text that describes the wanted volume. */
 const char *names_volume(struct grpc_call *call, const char *csi_name, const char *namespace,
-                         const char *claim, const char *request);
+                         const char *claim, const char *request, bool is_encrypted);
+/* Returns the room that a volume has for a LUKS header. No size in a call includes it. */
+int64_t names_header_bytes(const char *name);
+/* Returns the size of a volume or of one of its snapshots without that room. */
+int64_t names_capacity_bytes(const char *name, json_t *object);
 /* Returns true if names_volume() has made `name` for this hash, with any other arguments. */
 bool names_is_volume(const char *name, const char *hash);
 /* Returns true if two results of names_volume() have the same `csi_name` and `request`. */
@@ -85,7 +89,8 @@ bool names_is_temporary(const char *name);
 #define CONTROLLER_REPLICAS_DEFAULT 3
 #define CONTROLLER_MIB (INT64_C(1) << 20)
 
-/* Adds the parameters of a StorageClass to `settings`, as members of PATCH /v1/volumes/ID. */
+/* Adds the parameters of a StorageClass to `settings`, as members of PATCH /v1/volumes/ID. Only
+ * the boolean "encrypted" is unknown to the managers. */
 #define CONTROLLER_PARSE_SETTINGS(call, request, field, settings) \
     controller_parse_settings(call, (const void *)(request)->field, (request)->n_##field, settings)
 MUST_USE int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *const *map,
@@ -116,7 +121,7 @@ struct volume_view {
     const char *id, *name;
     const char *attached_to; /* A host, or "". */
     const char *origin;      /* The id of the volume that has its base, or NULL. */
-    int64_t size_bytes;      /* It is 0 if no disk reports the volume. */
+    int64_t size_bytes;      /* Without a LUKS header. It is 0 if no disk reports the volume. */
     bool is_current;         /* A majority of its replicas answers. Otherwise it may be outdated. */
     bool is_hidden;          /* It is deleted, and the manager keeps it for its clones. */
     bool is_deleted;         /* It is hidden, or it is kept for its snapshots. */

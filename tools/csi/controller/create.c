@@ -25,6 +25,7 @@ struct creation {
     int64_t replicas, iops_limit, bandwidth_limit_bytes;
     json_t *sector_size; /* NULL selects the sector size of the source, or the default. */
     const char *source_snapshot, *source_volume; /* They are ids, and at least one is "". */
+    bool is_encrypted, is_shared;
 };
 
 /* ---- the request ---- */
@@ -37,6 +38,7 @@ static int parse_capabilities(struct creation *c, const Csi__V1__CreateVolumeReq
         struct csi_access access;
         if (csi_require_access(c->call, request->volume_capabilities[i], &access) < 0)
             return -1;
+        c->is_shared |= access.shared;
         int64_t least_bytes = access.block                         ? BLOCK_SIZE
                               : strcmp(access.fs_type, "xfs") == 0 ? XFS_MIN_BYTES
                                                                    : EXT4_MIN_BYTES;
@@ -75,12 +77,18 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
     c->sector_size = json_object_get(settings, "sector_size_bytes");
     c->iops_limit = json_number_or(settings, "iops_limit", 0);
     c->bandwidth_limit_bytes = json_number_or(settings, "bandwidth_limit_bytes", 0);
+    c->is_encrypted = json_is_true(json_object_get(settings, "encrypted"));
+    if (c->is_encrypted && c->is_shared && !request->volume_content_source)
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                         "an empty encrypted volume cannot be shared, because two nodes might "
+                         "format it at once; use a volume on a single node first, and clone it");
     c->csi_name = request->name;
     c->name = names_volume(
         call, request->name, GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/namespace"),
         GRPC_GET(request, parameters, "csi.storage.k8s.io/pvc/name"),
         grpc_text(call, "%" PRId64 " %" PRId64 " %" PRId64 " %s %s", c->replicas, c->iops_limit,
-                  c->bandwidth_limit_bytes, c->source_snapshot, c->source_volume));
+                  c->bandwidth_limit_bytes, c->source_snapshot, c->source_volume),
+        c->is_encrypted);
     return 0;
 }
 
@@ -121,20 +129,28 @@ static int find_existing(const struct creation *c, struct volume_view *ret)
 static json_t *create(const struct creation *c, json_t *snapshot)
 {
     struct size_range range = c->range;
+    if (!c->is_encrypted && names_header_bytes(text_of(snapshot, "volume"))) {
+        grpc_fail(c->call, GRPC_INVALID_ARGUMENT,
+                  "the source %s is encrypted; use a StorageClass with encrypted: \"true\" and the "
+                  "same key",
+                  text_of(snapshot, "volume"));
+        return NULL;
+    }
     if (!snapshot && range.required_bytes == 0)
         range.required_bytes = (int64_t)min_u64(SIZE_DEFAULT_BYTES, (uint64_t)range.limit_bytes /
                                                                         BLOCK_SIZE * BLOCK_SIZE);
     int64_t size_bytes = controller_choose_size(
-        c->call, range, json_number_or(snapshot, "size_bytes", c->least_bytes),
+        c->call, range, snapshot ? names_capacity_bytes(c->name, snapshot) : c->least_bytes,
         snapshot ? "the contents of the source" : "the smallest volume of this type");
     if (size_bytes < 0)
         return NULL;
     json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", text_of(snapshot, "volume_id"),
                                         "snapshot", text_of(snapshot, "id"))
                             : NULL;
-    json_t *body = json_pack("{ss sI sI sO* so*}", "name", c->name, "size_bytes",
-                             (json_int_t)size_bytes, "replicas", (json_int_t)c->replicas,
-                             "sector_size_bytes", c->sector_size, "from", from);
+    json_t *body =
+        json_pack("{ss sI sI sO* so*}", "name", c->name, "size_bytes",
+                  (json_int_t)size_bytes + names_header_bytes(c->name), "replicas",
+                  (json_int_t)c->replicas, "sector_size_bytes", c->sector_size, "from", from);
     struct answer a = managers_ask(c->call, "POST", body, "/v1/volumes");
     if (answer_is(&a, "refused")) /* The source has reached a limit for its clones. */
         grpc_fail(c->call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(c->call));
@@ -314,6 +330,8 @@ int controller_create_volume(struct grpc_call *call, const Csi__V1__CreateVolume
     Csi__V1__Volume *volume = GRPC_SET(call, response, volume);
     volume->volume_id = grpc_text(call, "%s", v.id);
     volume->capacity_bytes = v.size_bytes;
+    if (c.is_encrypted)
+        GRPC_PUT(call, volume, volume_context, "encrypted", "true");
     volume->content_source = request->volume_content_source;
     return 0;
 }

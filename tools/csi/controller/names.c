@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "tools/csi/controller/controller.h"
+#include "tools/qbd/attach/mapping.h"
 
 #define HASH_DIGITS 16
 #define REQUEST_DIGITS 4
@@ -12,6 +13,7 @@
 #define NAME_CHARS (NAME_MAX_BYTES - 1)
 #define NAMESPACE_MIN_CHARS 10
 #define DELETED_MARK "-csi-deleted-"
+#define ENCRYPTED_PREFIX "LUKS." /* The names of Kubernetes have no capital letters. */
 #define SNAPSHOT_PREFIX "csi-"
 #define TEMPORARY_PREFIX "csi.clone-"
 
@@ -50,17 +52,29 @@ const char *names_hash(struct grpc_call *call, const char *csi_name)
 }
 
 const char *names_volume(struct grpc_call *call, const char *csi_name, const char *namespace,
-                         const char *claim, const char *request)
+                         const char *claim, const char *request, bool is_encrypted)
 {
-    const size_t room = NAME_CHARS - 1 - TAG_DIGITS;
+    const char *prefix = is_encrypted ? ENCRYPTED_PREFIX : "";
+    const size_t room = NAME_CHARS - strlen(prefix) - 1 - TAG_DIGITS;
     const char *title = csi_name;
     if (namespace && *namespace && claim && *claim) {
         /* The namespace is cut first, because the claims of a StatefulSet differ at their ends. */
         size_t left = room - min_u64(strlen(claim) + 1, room - NAMESPACE_MIN_CHARS);
         title = grpc_text(call, "%s-%s", fit(call, namespace, left), claim);
     }
-    return grpc_text(call, "%s-%s%.*s", fit(call, title, room), names_hash(call, csi_name),
-                     REQUEST_DIGITS, names_hash(call, request));
+    return grpc_text(call, "%s%s-%s%.*s", prefix, fit(call, title, room),
+                     names_hash(call, csi_name), REQUEST_DIGITS, names_hash(call, request));
+}
+
+int64_t names_header_bytes(const char *name)
+{
+    return has_prefix(name, ENCRYPTED_PREFIX) ? LUKS_HEADER_BYTES : 0;
+}
+
+int64_t names_capacity_bytes(const char *name, json_t *object)
+{
+    int64_t bytes = json_number_or(object, "size_bytes", 0) - names_header_bytes(name);
+    return bytes > 0 ? bytes : 0;
 }
 
 bool names_is_volume(const char *name, const char *hash)
@@ -72,7 +86,8 @@ bool names_is_volume(const char *name, const char *hash)
 
 bool names_have_same_request(const char *a, const char *b)
 {
-    return strcmp(tail(a, TAG_DIGITS), tail(b, TAG_DIGITS)) == 0;
+    return strcmp(tail(a, TAG_DIGITS), tail(b, TAG_DIGITS)) == 0 &&
+           names_header_bytes(a) == names_header_bytes(b);
 }
 
 const char *names_deleted(struct grpc_call *call, const char *name, const char *id)

@@ -47,12 +47,21 @@ int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *co
         uint64_t value;
         if (controller_is_metadata(map[i]->key))
             continue;
+        if (strcmp(map[i]->key, "encrypted") == 0) {
+            bool is_on = strcmp(map[i]->value, "true") == 0;
+            if (!is_on && strcmp(map[i]->value, "false") != 0)
+                return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                                 "the parameter encrypted is '%.80s', but must be true or false",
+                                 map[i]->value);
+            json_object_set_new(settings, "encrypted", json_boolean(is_on));
+            continue;
+        }
         while (p < end && strcmp(p->name, map[i]->key) != 0)
             p++;
         if (p == end)
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                              "the parameter '%.80s' is unknown; use replicas, sector-size, "
-                             "iops-limit or bandwidth-limit",
+                             "encrypted, iops-limit or bandwidth-limit",
                              map[i]->key);
         if (!parse_value(p, map[i]->value, &value))
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,
@@ -66,9 +75,10 @@ int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *co
 const char *controller_differing_setting(json_t *settings, json_t *volume)
 {
     const char *key;
-    json_t *value;
+    json_t *value, *encrypted = json_boolean(names_header_bytes(text_of(volume, "name")));
     json_object_foreach(settings, key, value)
-        if (!json_equal(value, json_object_get(volume, key)))
+        if (!json_equal(value,
+                        strcmp(key, "encrypted") == 0 ? encrypted : json_object_get(volume, key)))
             return key;
     return NULL;
 }

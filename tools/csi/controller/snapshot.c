@@ -24,7 +24,7 @@ void controller_describe_snapshot(struct grpc_call *call, json_t *snapshot, Csi_
     bool has_time = strptime(text_of(snapshot, "created_at"), "%Y-%m-%dT%H:%M:%SZ", &tm);
     ret->snapshot_id = controller_snapshot_id(call, snapshot);
     ret->source_volume_id = grpc_text(call, "%s", text_of(snapshot, "volume_id"));
-    ret->size_bytes = json_number_or(snapshot, "size_bytes", 0);
+    ret->size_bytes = names_capacity_bytes(text_of(snapshot, "volume"), snapshot);
     GRPC_SET(call, ret, creation_time)->seconds = has_time ? timegm(&tm) : 0;
     ret->ready_to_use = true;
 }

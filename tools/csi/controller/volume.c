@@ -30,7 +30,7 @@ struct volume_view controller_view(json_t *volume)
                             .id = text_of(volume, "id"),
                             .name = text_of(volume, "name"),
                             .attached_to = text_of(volume, "attached_to"),
-                            .size_bytes = json_number_or(volume, "size_bytes", 0),
+                            .size_bytes = names_capacity_bytes(text_of(volume, "name"), volume),
                             .is_hidden = json_is_true(json_object_get(volume, "hidden"))};
     v.origin = json_text_or(json_object_get(volume, "base"), "volume_id", NULL);
     v.is_current = has_quorum(json_number_or(volume, "voters", 0), count_reporting_voters(volume));
@@ -203,7 +203,8 @@ int controller_expand_volume(struct grpc_call *call,
     if (size_bytes < 0)
         return -1;
     if (size_bytes > v.size_bytes) {
-        json_t *body = json_pack("{sI}", "size_bytes", (json_int_t)size_bytes);
+        json_t *body =
+            json_pack("{sI}", "size_bytes", (json_int_t)size_bytes + names_header_bytes(v.name));
         if (!managers_ask(call, "PATCH", body, "/v1/volumes/%s", v.id).json)
             return -1;
         log_info("volume %s was expanded to %s", v.name, size_text((uint64_t)size_bytes).s);
@@ -258,6 +259,9 @@ int controller_modify_volume(struct grpc_call *call,
         return -1;
     if (request->n_mutable_parameters == 0)
         return grpc_fail(call, GRPC_INVALID_ARGUMENT, "mutable_parameters is missing");
+    if (json_object_get(settings, "encrypted"))
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                         "the encryption of a volume cannot change; copy its data to a new volume");
     if (json_object_get(settings, "sector_size_bytes"))
         return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                          "the sector size of a volume cannot change; set sector-size in the "

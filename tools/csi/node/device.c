@@ -15,6 +15,8 @@
 #include <stdlib.h>
 #include <sys/ioctl.h>
 #include <sys/mount.h>
+#include <sys/stat.h>
+#include <sys/sysmacros.h>
 #include <unistd.h>
 
 #include "base/proto/nbd.h"
@@ -23,7 +25,7 @@
 #include "base/util/thread.h"
 #include "tools/qbd/attach/attach.h"
 #include "tools/qbd/common/process.h"
-#include "tools/csi/node/program.h"
+#include "tools/qbd/common/program.h"
 
 #define MANAGER_MS 5000u /* It delays each staging while no manager leads. */
 #define ROUND_MS 1000u
@@ -42,6 +44,31 @@ bool device_is_usable(const struct devices *d, const struct attachment *a)
     bool is_disabled = nbd_driver_is_disabled(&driver, a->index);
     nbd_driver_close(&driver);
     return !is_disabled;
+}
+
+struct mapping device_top(const struct attachment *a)
+{
+    struct mapping m = {0};
+    if (!a->is_encrypted)
+        return (struct mapping){"", device_path(a), nbd_device_size_bytes(a->index)};
+    mapping_find(a->index, &m);
+    return m;
+}
+
+int device_close_leftover(uint64_t volume_id, const struct mounts *mounts, struct why *why)
+{
+    char path[64], disk[16];
+    struct mapping m;
+    struct stat st;
+    snprintf(path, sizeof path, MAPPING_DIR MAPPING_PREFIX "csi-%" PRIu64, volume_id);
+    if (stat(path, &st) < 0)
+        return 0;
+    snprintf(disk, sizeof disk, "dm-%u", minor(st.st_rdev));
+    uint32_t index = mapping_index(disk);
+    if (!mapping_find(index, &m) || strcmp(m.name, basename(path)) != 0 ||
+        mounts_of(mounts, index, NULL))
+        return 0;
+    return mapping_close(index, false, why);
 }
 
 int device_ask_size(struct devices *d, uint64_t volume_id, uint64_t *ret_bytes)
@@ -118,9 +145,8 @@ static int disconnect(struct devices *d, const struct attachment *a, struct why 
     return err;
 }
 
-int device_set_read_only(const struct attachment *a, bool read_only, struct why *why)
+int device_set_read_only(struct device_path path, bool read_only, struct why *why)
 {
-    struct device_path path = device_path(a);
     int fd = open(path.s, O_RDONLY | O_CLOEXEC), value = read_only, err = 0;
     if (fd < 0 || ioctl(fd, BLKROSET, &value) < 0)
         err = because(why, "cannot make %s %s: %s%s", path.s, read_only ? "read-only" : "writable",
@@ -149,7 +175,7 @@ enum device_result device_attach(struct devices *d, struct attachment *a, struct
     snprintf(a->volume, sizeof a->volume, "csi-%" PRIu64, a->id);
     if (reserve(d, a, why) < 0)
         return DEVICE_FAILED;
-    if (start_agent(d, a, why) == 0 && device_set_read_only(a, false, why) == 0)
+    if (start_agent(d, a, why) == 0 && device_set_read_only(device_path(a), false, why) == 0)
         return DEVICE_DONE;
     bool is_denied = was_denied(d, a);
     /* The kernel refuses a free device while a process has it open. The next call takes another. */
@@ -160,9 +186,9 @@ enum device_result device_attach(struct devices *d, struct attachment *a, struct
     return is_denied ? DEVICE_DENIED : DEVICE_FAILED;
 }
 
-static enum device_result flush(const struct attachment *a, struct why *why)
+static enum device_result flush(const struct attachment *a, struct device_path path,
+                                struct why *why)
 {
-    struct device_path path = device_path(a);
     int fd = open(path.s, O_RDONLY | O_EXCL | O_CLOEXEC);
     if (fd < 0 && errno == EBUSY) {
         because(why,
@@ -187,12 +213,16 @@ enum device_result device_detach(struct devices *d, const struct attachment *a, 
 {
     struct why ignored;
     bool has_device = attachment_has_device(&d->cluster, a);
-    enum device_result result = has_device ? flush(a, why) : DEVICE_DONE;
+    struct mapping top = {.device = device_path(a)};
+    bool has_mapping = has_device && mapping_find(a->index, &top);
+    enum device_result result = has_device ? flush(a, top.device, why) : DEVICE_DONE;
     if (result != DEVICE_DONE)
         return result;
+    if (has_mapping && mapping_close(a->index, false, why) < 0)
+        return DEVICE_BUSY;
     /* The kernel would keep the flag for the next user of this number. */
     if (a->is_raw && (has_device || !nbd_device_is_attached(a->index)))
-        (void)!device_set_read_only(a, false, &ignored);
+        (void)!device_set_read_only(device_path(a), false, &ignored);
     return disconnect(d, a, why) < 0 ? DEVICE_FAILED : DEVICE_DONE;
 }
 
@@ -281,6 +311,8 @@ int devices_start(struct devices *d, const struct cluster_option *o, struct why 
     if (cluster_open(&d->cluster, o, why) < 0 || find_program(NULL, "qbd", d->qbd, why) < 0)
         return -1;
     unsetenv("NOTIFY_SOCKET"); /* qbd attach would then wait for a front end without a limit. */
+    /* cryptsetup would wait forever for the host's udev, which is in another IPC namespace. */
+    setenv("DM_DISABLE_UDEV", "1", 1);
     pthread_mutex_init(&d->lock, NULL);
     if (forget_leftovers(d, why) < 0)
         log_warning("%s", why->text);

@@ -9,6 +9,7 @@
 #include <pthread.h>
 
 #include "tools/csi/node/mounts.h"
+#include "tools/qbd/attach/mapping.h"
 
 #define DEVICES_MAX 4096u
 
@@ -35,14 +36,20 @@ enum device_result {
 
 /* Returns false if the device is gone or was disabled, as after a reboot or after fencing. */
 bool device_is_usable(const struct devices *d, const struct attachment *a);
+/* Returns the device that pods use. For an encrypted volume that is the mapping, and never the nbd
+ * device: the path is empty while there is no mapping. */
+struct mapping device_top(const struct attachment *a);
+/* Closes the mapping that qbd detach --force has left of a volume, unless a pod still has it. */
+MUST_USE int device_close_leftover(uint64_t volume_id, const struct mounts *mounts,
+                                   struct why *why);
 /* Asks a manager. Returns 1 with the size, 0 if the volume does not exist, or -1. */
 int device_ask_size(struct devices *d, uint64_t volume_id, uint64_t *ret_bytes);
 
 /* Sets a->volume and a->index, saves the attachment, and connects the device. It leaves nothing
  * behind if it fails. */
 MUST_USE enum device_result device_attach(struct devices *d, struct attachment *a, struct why *why);
-/* Makes the device itself refuse or accept writes. */
-MUST_USE int device_set_read_only(const struct attachment *a, bool read_only, struct why *why);
+/* Makes a device itself refuse or accept writes. */
+MUST_USE int device_set_read_only(struct device_path path, bool read_only, struct why *why);
 /* Flushes and disconnects the device, and removes the attachment's file. */
 MUST_USE enum device_result device_detach(struct devices *d, const struct attachment *a,
                                           struct why *why);

@@ -13,7 +13,7 @@
 #include <xfs/xfs.h>
 
 #include "base/util/file.h"
-#include "tools/csi/node/program.h"
+#include "tools/qbd/common/program.h"
 
 #define EXT4_IOC_RESIZE_FS _IOW('f', 16, uint64_t) /* Linux has no header for it before 6.5. */
 #define FSCK_UNCORRECTED 4                         /* A lower exit status means success. */
@@ -68,10 +68,10 @@ int filesystem_grow(const char *path, const char *type, uint64_t size_bytes, str
 }
 
 /* ext4 counts its errors. XFS shuts down, and then fails even stat(). */
-bool filesystem_has_errors(uint32_t index, const char *path)
+bool filesystem_has_errors(const char *device, const char *path)
 {
     char counter[64];
     struct stat st;
-    file_read_text(counter, sizeof counter, "/sys/fs/ext4/nbd%u/errors_count", (unsigned)index);
+    file_read_text(counter, sizeof counter, "/sys/fs/ext4/%s/errors_count", basename(device));
     return counter[0] > '0' || (stat(path, &st) < 0 && errno == EIO);
 }

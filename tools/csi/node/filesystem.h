@@ -14,6 +14,6 @@ const char *filesystem_options(const char *type);
 MUST_USE int filesystem_grow(const char *path, const char *type, uint64_t size_bytes,
                              struct why *why);
 /* Returns true if the mounted file system of /dev/nbd<index> has met an error that needs repair. */
-bool filesystem_has_errors(uint32_t index, const char *path);
+bool filesystem_has_errors(const char *device, const char *path);
 
 #endif

@@ -2,7 +2,8 @@
 /* See format.h.
  *
  * Invariants:
- * - mkfs runs only if every byte of the device is known to be zero, except for the marker.
+ * - mkfs runs only if every byte of the device is known to be zero, except for the marker. A
+ *   block of an encrypted device also counts as zero if its ciphertext is zero.
  * - The marker is durable before mkfs starts, and its removal is durable before the first mount.
  * - Data is erased only if the device has the marker and no valid superblock. mkfs.ext4 and
  *   mkfs.xfs make the superblock valid last, so such a file system has never been mounted. */
@@ -20,7 +21,7 @@
 #include "base/util/bits.h"
 #include "base/util/text.h"
 #include "tools/qbd/backup/region.h"
-#include "tools/csi/node/program.h"
+#include "tools/qbd/common/program.h"
 
 /* The marker's distance from the end of the device. Both mkfs programs overwrite the last 128 KiB,
  * and leave free space before that. If one overwrites the marker, only the recovery is lost. */
@@ -42,10 +43,11 @@ struct disk {
 
 /* ---- blocks ---- */
 
-static int read_at(const struct disk *d, void *data, size_t len, uint64_t offset, struct why *why)
+static int read_from(const struct disk *d, int fd, void *data, size_t len, uint64_t offset,
+                     struct why *why)
 {
     for (size_t done = 0; done < len;) {
-        ssize_t n = pread(d->fd, (char *)data + done, len - done, (off_t)(offset + done));
+        ssize_t n = pread(fd, (char *)data + done, len - done, (off_t)(offset + done));
         if (n <= 0) {
             because(why,
                     "cannot read %s at byte %" PRIu64 ": %s; it is not formatted while its "
@@ -57,6 +59,32 @@ static int read_at(const struct disk *d, void *data, size_t len, uint64_t offset
         done += (size_t)n;
     }
     return 0;
+}
+
+/* A block that was never written decrypts to random bytes, which this function replaces with
+ * zeroes. It needs O_DIRECT, because writes to the mapping bypass the cache of the ciphertext. */
+static int read_at(const struct disk *d, uint8_t *data, size_t len, uint64_t offset,
+                   struct why *why)
+{
+    const struct format_request *r = d->request;
+    int err = read_from(d, d->fd, data, len, offset, why);
+    if (err || !r->ciphertext)
+        return err;
+    int fd = open(r->ciphertext, O_RDONLY | O_DIRECT | O_CLOEXEC);
+    if (fd < 0) {
+        because(why, "cannot open %s: %s", r->ciphertext, strerror(errno));
+        return -EIO;
+    }
+    uint8_t *stored = aligned_alloc(BLOCK_SIZE, len);
+    if (!stored)
+        error_out_of_memory();
+    err = read_from(d, fd, stored, len, r->header_bytes + offset, why);
+    for (size_t at = 0; !err && at < len; at += BLOCK_SIZE)
+        if (bytes_are_zero(stored + at, BLOCK_SIZE))
+            memset(data + at, 0, BLOCK_SIZE);
+    free(stored);
+    close(fd);
+    return err;
 }
 
 static int cannot_write(const struct disk *d, struct why *why)
@@ -84,8 +112,9 @@ static int probe(struct disk *d, struct why *why)
     const char *found = NULL;
     int rc = -1;
     blkid_probe p = blkid_new_probe();
+    /* The random bytes of an empty encrypted device can look like an Atari partition table. */
     if (p && blkid_probe_set_device(p, d->fd, 0, 0) == 0 &&
-        blkid_probe_enable_partitions(p, true) == 0)
+        blkid_probe_enable_partitions(p, !d->request->ciphertext) == 0)
         rc = blkid_do_safeprobe(p);
     if (rc == -2)
         found = "several signatures";
@@ -163,15 +192,19 @@ static int clear_run(const struct disk *d, uint64_t offset, uint32_t n_blocks, u
 static int clear_region(const struct disk *d, uint64_t region, uint8_t *data, struct why *why)
 {
     uint64_t bits[MAP_BLOCKS / 64] = {0}, start = region * MAP_BYTES;
-    uint32_t n_blocks = (uint32_t)min_u64(MAP_BLOCKS, (d->size_bytes - start) / BLOCK_SIZE);
+    uint64_t header_bytes = d->request->header_bytes;
+    uint32_t n_blocks =
+        (uint32_t)min_u64(MAP_BLOCKS, (header_bytes + d->size_bytes - start) / BLOCK_SIZE);
+    uint32_t first = start < header_bytes ? (uint32_t)((header_bytes - start) / BLOCK_SIZE) : 0;
     int err = d->request->find_data(d->request->user, region, n_blocks, bits, why) < 0 ? -EIO : 0;
     /* The start is read in any case, because nearly all data begins there. */
-    for (uint32_t i = 0; region == 0 && i < RUN_BLOCKS; i++)
+    for (uint32_t i = first; start <= header_bytes && i < min_u64(first + RUN_BLOCKS, n_blocks);
+         i++)
         bit_set(bits, i);
-    for (uint32_t i = 0, n; !err && (i = bits_next(bits, i, MAP_BLOCKS)) < n_blocks; i += n) {
+    for (uint32_t i = first, n; !err && (i = bits_next(bits, i, MAP_BLOCKS)) < n_blocks; i += n) {
         for (n = 1; n < RUN_BLOCKS && i + n < n_blocks && bit_get(bits, i + n);)
             n++;
-        err = clear_run(d, start + (uint64_t)i * BLOCK_SIZE, n, data, why);
+        err = clear_run(d, start + (uint64_t)i * BLOCK_SIZE - header_bytes, n, data, why);
     }
     return err;
 }
@@ -181,7 +214,8 @@ static int clear(const struct disk *d, struct why *why)
 {
     uint8_t *data = calloc_must(RUN_BLOCKS, BLOCK_SIZE);
     int err = 0;
-    for (uint64_t region = 0; !err && region * MAP_BYTES < d->size_bytes; region++)
+    uint64_t start = d->request->header_bytes, end = start + d->size_bytes;
+    for (uint64_t region = start / MAP_BYTES; !err && region * MAP_BYTES < end; region++)
         err = clear_region(d, region, data, why);
     free(data);
     return err;
@@ -190,14 +224,14 @@ static int clear(const struct disk *d, struct why *why)
 /* ---- formatting ---- */
 
 /* Neither program may discard the device, because that would remove the marker. ext4 would
- * otherwise write zeroes to its inode tables, which take space on every replica. */
+ * otherwise write zeroes to its inode tables, which take space on every replica. An encrypted
+ * device needs those zeroes, and mkfs.xfs must not search its random bytes for signatures. */
 static int run_mkfs(const struct format_request *r, struct why *why)
 {
-    const char *xfs[] = {"mkfs.xfs", "-q", "-K", r->device, NULL};
-    const char *ext4[] = {"mkfs.ext4",    "-q",
-                          "-b4096",       "-m0",
-                          "-eremount-ro", "-Enodiscard,assume_storage_prezeroed=1",
-                          r->device,      NULL};
+    const char *extended = r->ciphertext ? "-Enodiscard" : "-Enodiscard,assume_storage_prezeroed=1";
+    const char *xfs[] = {"mkfs.xfs", r->ciphertext ? "-qf" : "-q", "-K", r->device, NULL};
+    const char *ext4[] = {"mkfs.ext4",    "-q",     "-b4096",  "-m0",
+                          "-eremount-ro", extended, r->device, NULL};
     return program_run(strcmp(r->type, "xfs") == 0 ? xfs : ext4, why) == 0 ? 0 : -EIO;
 }
 
@@ -209,6 +243,9 @@ static int create(struct disk *d, struct why *why)
         return -EMEDIUMTYPE;
     }
     int err = clear(d, why);
+    /* mkfs.ext4 clears this block in parts, and must not store random bytes meanwhile. */
+    if (!err && d->request->ciphertext)
+        err = write_block(d, zeroes, 0, why);
     if (!err)
         err = set_marker(d, true, why);
     if (err)
@@ -226,6 +263,13 @@ static int accept_file_system(const struct disk *d, const char **ret_type, struc
     if (d->is_half_made || !d->signature[0]) {
         because(why, "mkfs has left no complete file system on %s", r->device);
         return -EIO;
+    }
+    if (strcmp(d->signature, "crypto_LUKS") == 0) {
+        because(why,
+                "%s is encrypted, so it is neither mounted nor formatted; use a StorageClass with "
+                "encrypted: \"true\" and the volume's key",
+                r->device);
+        return -EMEDIUMTYPE;
     }
     if (strcmp(d->signature, type) != 0 || (r->type[0] && strcmp(r->type, type) != 0)) {
         because(why,

@@ -15,6 +15,11 @@ struct format_request {
     int (*find_data)(void *user, uint64_t region, uint32_t n_blocks, uint64_t *bits,
                      struct why *why);
     void *user;
+    /* If `device` is a dm-crypt mapping, this is the device under it, on which the mapping begins
+     * after `header_bytes`. find_data() then describes that device. Otherwise they are NULL and 0.
+     */
+    const char *ciphertext;
+    uint64_t header_bytes;
 };
 
 /* Makes sure that the device has a complete file system, and stores its type as a static string.

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
+#include "tools/qbd/attach/mapping.h"
 
 /* A call for statistics keeps a mount busy for a moment. */
 #define UNMOUNT_TRIES 20u
@@ -35,8 +36,9 @@ static struct mount_entry entry_of(struct libmnt_fs *fs)
     e.is_raw = mnt_fs_match_fstype(fs, "devtmpfs,tmpfs");
     /* The root of a bound node is "/nbdN". A container runtime may bind nodes into /dev. */
     const char *device = e.is_raw ? mnt_fs_get_root(fs) + 1 : mnt_fs_get_source(fs);
-    if (device && strncmp(e.path, "/dev/nbd", 8) != 0)
-        (void)!nbd_device_parse(device, &e.index, &ignored);
+    if (device && strncmp(e.path, "/dev/nbd", 8) != 0 && strncmp(e.path, "/dev/dm-", 8) != 0 &&
+        nbd_device_parse(device, &e.index, &ignored) < 0)
+        e.index = mapping_index(device);
     return e;
 }
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The mounts of nbd devices in this mount namespace. Looking them up touches no mounted file
- * system, so it works while a device is dead. Functions that return int return 0 or -1. */
+/* The mounts of nbd devices and of their mappings in this mount namespace. Looking them up touches
+ * no mounted file system, so it works while a device is dead. Functions that return int return 0 or
+ * -1. */
 #ifndef QBD_TOOLS_CSI_NODE_MOUNTS_H
 #define QBD_TOOLS_CSI_NODE_MOUNTS_H
 

@@ -175,10 +175,11 @@ static int get_stats(struct grpc_call *call, const Csi__V1__NodeGetVolumeStatsRe
                   st.f_files - st.f_ffree, st.f_favail);
     } else {
         add_usage(call, response, CSI__V1__VOLUME_USAGE__UNIT__BYTES,
-                  nbd_device_size_bytes(v->attachment.index), 0, 0);
+                  device_top(&v->attachment).size_bytes, 0, 0);
     }
     if (m && !problem &&
-        ((m->fs_read_only && !m->read_only) || filesystem_has_errors(m->index, m->path)))
+        ((m->fs_read_only && !m->read_only) ||
+         filesystem_has_errors(device_top(&v->attachment).device.s, m->path)))
         problem = "the file system has met an error and may refuse writes; see dmesg on the node. "
                   "Stop all pods that use it, so that it is mounted again";
     Csi__V1__VolumeCondition *condition = GRPC_SET(call, response, volume_condition);
@@ -192,6 +193,12 @@ static int get_stats(struct grpc_call *call, const Csi__V1__NodeGetVolumeStatsRe
 static int await_size(const struct node_volume *v, uint64_t required_bytes)
 {
     uint64_t volume_bytes, until_ms = now_ms() + GROWTH_MS;
+    /* The LUKS header may or may not count as a part of the required size. */
+    if (v->attachment.is_encrypted) {
+        if (device_ask_size(v->devices, v->id, &volume_bytes) != 1)
+            return node_fail(v, GRPC_UNAVAILABLE, "no manager reports its size; run qbd status");
+        required_bytes = max_u64(required_bytes, volume_bytes);
+    }
     while (now_ms() < until_ms && !grpc_is_cancelled(v->call) &&
            nbd_device_size_bytes(v->attachment.index) < required_bytes)
         sleep_ms(GROWTH_POLL_MS);
@@ -241,7 +248,9 @@ static int expand(struct grpc_call *call, const Csi__V1__NodeExpandVolumeRequest
     if (node_require_usable(v) < 0 ||
         await_size(v, range ? (uint64_t)range->required_bytes : 0) < 0)
         return -1;
-    uint64_t size_bytes = nbd_device_size_bytes(v->attachment.index);
+    if (v->attachment.is_encrypted && mapping_grow(v->attachment.index, NULL, &why) < 0)
+        return node_fail(v, GRPC_INTERNAL, "%s", why.text);
+    uint64_t size_bytes = device_top(&v->attachment).size_bytes;
     if (m && filesystem_grow(m->path, m->type, size_bytes, &why) < 0)
         return node_fail(v, GRPC_INTERNAL, "%s", why.text);
     log_info("volume %" PRIu64 " has %" PRIu64 " MiB on this node", v->id, size_bytes >> 20);

@@ -48,7 +48,7 @@ static int require_source(const struct node_volume *v, const struct target *t)
 static int bind_target(const struct node_volume *v, const struct target *t)
 {
     const struct attachment *a = &v->attachment;
-    struct device_path device = device_path(a);
+    struct device_path device = device_top(a).device;
     struct stat st;
     struct why why;
     int rc = a->is_raw ? mknod(t->path, S_IFREG | 0600, 0) : mkdir(t->path, 0750);
@@ -59,7 +59,7 @@ static int bind_target(const struct node_volume *v, const struct target *t)
         return node_fail(v, GRPC_FAILED_PRECONDITION, "%s exists, and is not a %s", t->path,
                          a->is_raw ? "regular file" : "directory");
     /* A read-only mount of a device's node does not keep a process from writing to the device. */
-    if ((a->is_raw && device_set_read_only(a, t->read_only, &why) < 0) ||
+    if ((a->is_raw && device_set_read_only(device, t->read_only, &why) < 0) ||
         mounts_bind(a->is_raw ? device.s : a->staged_at, t->path, t->read_only, &why) < 0)
         return node_fail(v, GRPC_INTERNAL, "%s", why.text);
     log_info("volume %" PRIu64 " is published at %s%s", v->id, t->path,

@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/util/log.h"
-#include "tools/qbd/backup/export.h"
+#include "tools/qbd/luks.h"
 #include "tools/csi/node/filesystem.h"
 #include "tools/csi/node/format.h"
 
@@ -61,6 +61,14 @@ static int take_down(struct node_volume *v)
     return read_mounts_again(v);
 }
 
+static int close_leftover(const struct node_volume *v)
+{
+    struct why why;
+    if (v->is_attached || device_close_leftover(v->id, &v->mounts, &why) == 0)
+        return 0;
+    return node_fail(v, GRPC_FAILED_PRECONDITION, "%s", why.text);
+}
+
 int node_unstage(struct grpc_call *call, const Csi__V1__NodeUnstageVolumeRequest *request,
                  Csi__V1__NodeUnstageVolumeResponse *response)
 {
@@ -72,7 +80,7 @@ int node_unstage(struct grpc_call *call, const Csi__V1__NodeUnstageVolumeRequest
     if (!v)
         return -1;
     if (!v->is_staged)
-        return node_unmount(v, path);
+        return node_unmount(v, path) < 0 ? -1 : close_leftover(v);
     return strcmp(v->attachment.staged_at, path) == 0 ? take_down(v) : 0;
 }
 
@@ -130,16 +138,63 @@ static int require_device(struct node_volume *v, const struct attachment *wanted
     if (v->is_staged && !device_is_usable(v->devices, a) && take_down(v) < 0)
         return -1;
     if (!v->is_staged)
-        return attach(v, wanted);
+        return close_leftover(v) < 0 ? -1 : attach(v, wanted);
     if (strcmp(a->staged_at, wanted->staged_at) != 0)
         return node_fail(v, GRPC_FAILED_PRECONDITION, "it is already staged at %s", a->staged_at);
-    if (a->is_raw != wanted->is_raw || a->shared != wanted->shared)
-        return node_fail(v, GRPC_ALREADY_EXISTS, "it is staged with another access type or mode");
+    if (a->is_raw != wanted->is_raw || a->shared != wanted->shared ||
+        a->is_encrypted != wanted->is_encrypted)
+        return node_fail(v, GRPC_ALREADY_EXISTS,
+                         "it is staged with another access type, mode or encryption");
     /* If the device's token is the stale one, the agent is about to disable the device. */
     if (a->token != wanted->token)
         return node_fail(v, GRPC_FAILED_PRECONDITION,
                          "it is staged with the token of another ControllerPublishVolume");
     return 0;
+}
+
+/* ---- encryption ---- */
+
+/* *ret is NULL for a volume that is not encrypted. A mistake must never select plain text. */
+static int require_key(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *request,
+                       const char **ret)
+{
+    const char *encrypted = GRPC_GET(request, volume_context, "encrypted");
+    const char *key = GRPC_GET(request, secrets, "key");
+    bool is_encrypted = encrypted && strcmp(encrypted, "false") != 0;
+    if (is_encrypted && !(key && key[0]))
+        return grpc_fail(
+            call, GRPC_INVALID_ARGUMENT,
+            "volume %.100s is encrypted, but the call has no secret with the entry "
+            "\"key\"; check the node-stage and node-publish secrets of its StorageClass",
+            request->volume_id);
+    if (key && !is_encrypted)
+        return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                         "volume %.100s has a key, but is not encrypted; create it with the "
+                         "parameter encrypted: \"true\", or remove the secret",
+                         request->volume_id);
+    *ret = key;
+    return 0;
+}
+
+static int require_mapping(const struct node_volume *v, const char *key, bool read_only)
+{
+    const struct attachment *a = &v->attachment;
+    struct luks_request r = {
+        &v->devices->cluster,
+        a,
+        key,
+        strlen(key),
+        !read_only,
+        "an empty volume gets one when a single node first uses it for writing"};
+    struct why why, second;
+    enum luks_result result = device_top(a).size_bytes ? LUKS_OPEN : luks_open(&r, &why);
+    if (result == LUKS_OPEN)
+        return 0;
+    /* kubelet does not unstage a volume whose staging has failed. */
+    if (device_detach(v->devices, a, &second) != DEVICE_DONE)
+        why_append(&why, "%s", second.text);
+    return node_fail(v, result == LUKS_REFUSED ? GRPC_FAILED_PRECONDITION : GRPC_INTERNAL, "%s",
+                     why.text);
 }
 
 /* ---- the file system ---- */
@@ -154,19 +209,22 @@ static int find_data(void *user, uint64_t region, uint32_t n_blocks, uint64_t *b
 static const char *prepare(const struct node_volume *v, const char *type, bool read_only)
 {
     const struct attachment *a = &v->attachment;
-    struct device_path device = device_path(a);
+    struct device_path device = device_top(a).device, below = device_path(a);
     char identity[NBD_BACKEND_BYTES];
-    struct export_spec spec = {.cluster = &v->devices->cluster,
-                               .title = "the volume",
-                               .size_bytes = nbd_device_size_bytes(a->index)};
+    struct export_spec spec = luks_export(&v->devices->cluster, a);
     struct export_link link = {.spec = &spec};
-    struct format_request request = {device.s, identity, type, read_only, find_data, &link};
+    struct format_request request = {device.s,
+                                     identity,
+                                     type,
+                                     read_only,
+                                     find_data,
+                                     &link,
+                                     .ciphertext = a->is_encrypted ? below.s : NULL};
     struct why why;
     attachment_backend(spec.cluster, a, identity);
-    snprintf(spec.volume, sizeof spec.volume, "%.40s", a->volume);
-    snprintf(spec.volume_id, sizeof spec.volume_id, "%" PRIu64, a->id);
-    snprintf(spec.token, sizeof spec.token, "%" PRIx64, a->token);
-    int rc = format_if_empty(&request, &type, &why);
+    int rc = a->is_encrypted && mapping_grow(a->index, &request.header_bytes, &why) < 0
+                 ? -EIO
+                 : format_if_empty(&request, &type, &why);
     export_close(&link);
     if (rc < 0) {
         node_fail(v, rc == -EIO ? GRPC_INTERNAL : GRPC_FAILED_PRECONDITION, "%s", why.text);
@@ -192,8 +250,8 @@ static const char *mount_new(struct node_volume *v, const char *type, const stru
     /* If a pod still has the file system mounted, it can be neither examined nor checked. */
     const struct mount_entry *other = mounts_of(&v->mounts, a->index, NULL);
     type = other ? other->type : prepare(v, type, o->read_only);
-    if (type && mounts_mount(device_path(a).s, a->staged_at, type, filesystem_options(type), o,
-                             &why) == 0) {
+    if (type && mounts_mount(device_top(a).device.s, a->staged_at, type, filesystem_options(type),
+                             o, &why) == 0) {
         log_info("volume %" PRIu64 " is staged at %s", v->id, a->staged_at);
         return type;
     }
@@ -219,8 +277,7 @@ static int require_mount(struct node_volume *v, const char *type, const struct m
     if (!type)
         return -1;
     /* The volume may be a larger copy of a snapshot. Its data is usable even if growing fails. */
-    if (!o->read_only &&
-        filesystem_grow(a->staged_at, type, nbd_device_size_bytes(a->index), &why) < 0)
+    if (!o->read_only && filesystem_grow(a->staged_at, type, device_top(a).size_bytes, &why) < 0)
         log_warning("volume %" PRIu64 ": %s", v->id, why.text);
     return 0;
 }
@@ -232,20 +289,23 @@ static int stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *
     struct attachment wanted = {0};
     struct csi_access access;
     struct mount_options options;
+    const char *key = NULL;
     if (CSI_REQUIRE(call, request, volume_id) < 0 ||
         NODE_REQUIRE_PATH(call, request, staging_target_path, wanted.staged_at) < 0 ||
         node_require_access(call, request->volume_capability, &access, &options) < 0 ||
-        require_token(call, GRPC_GET(request, publish_context, "token"), &wanted.token) < 0)
+        require_token(call, GRPC_GET(request, publish_context, "token"), &wanted.token) < 0 ||
+        require_key(call, request, &key) < 0)
         return -1;
     const char *shared = GRPC_GET(request, publish_context, "shared");
     wanted.shared = shared && strcmp(shared, "true") == 0;
     wanted.is_raw = access.block;
+    wanted.is_encrypted = key != NULL;
     if (!v && !(v = node_lock_volume(call, request->volume_id)))
         return -1;
     if (wanted.shared && !access.block)
         return node_fail(v, GRPC_FAILED_PRECONDITION,
                          "it is published for several nodes, so no file system can be mounted");
-    if (require_device(v, &wanted) < 0)
+    if (require_device(v, &wanted) < 0 || (key && require_mapping(v, key, options.read_only) < 0))
         return -1;
     return access.block ? 0 : require_mount(v, access.fs_type, &options);
 }
@@ -258,22 +318,27 @@ int node_stage(struct grpc_call *call, const Csi__V1__NodeStageVolumeRequest *re
 
 int node_mend(struct node_volume *v, const Csi__V1__NodePublishVolumeRequest *request)
 {
-    /* Both maps of strings have the same layout. */
+    /* All maps of strings have the same layout. */
     const Csi__V1__NodeStageVolumeRequest again = {
         .volume_id = request->volume_id,
         .n_publish_context = request->n_publish_context,
         .publish_context = (void *)request->publish_context,
+        .n_volume_context = request->n_volume_context,
+        .volume_context = (void *)request->volume_context,
+        .n_secrets = request->n_secrets,
+        .secrets = (void *)request->secrets,
         .staging_target_path = request->staging_target_path,
         .volume_capability = request->volume_capability};
     const struct attachment *a = &v->attachment;
     if (v->is_staged) {
         const struct mount_entry *m = mounts_at(&v->mounts, a->staged_at);
-        bool is_broken = !device_is_usable(v->devices, a) ||
-                         (m && m->index == a->index && !m->read_only &&
-                          (m->fs_read_only || filesystem_has_errors(m->index, m->path)));
+        bool is_broken =
+            !device_is_usable(v->devices, a) ||
+            (m && m->index == a->index && !m->read_only &&
+             (m->fs_read_only || filesystem_has_errors(device_top(a).device.s, m->path)));
         if (is_broken && take_down(v) < 0)
             return -1;
-        if (!is_broken && (m || a->is_raw))
+        if (!is_broken && (m || a->is_raw) && device_top(a).size_bytes)
             return 0;
     }
     if (!GRPC_GET(request, publish_context, "token"))

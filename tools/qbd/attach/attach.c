@@ -17,7 +17,9 @@
 #include "base/daemon/daemon.h"
 #include "base/proto/nbd.h"
 #include "base/util/text.h"
+#include "base/util/thread.h"
 #include "tools/qbd/attach/link.h"
+#include "tools/qbd/attach/mapping.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -189,6 +191,34 @@ static void resize(struct agent *a, uint64_t size_bytes)
     close(lock);
 }
 
+static void *grow_mapping(void *user)
+{
+    struct agent *a = user;
+    struct why why;
+    uint64_t size_bytes = nbd_device_size_bytes(a->setup.index);
+    if (mapping_grow(a->setup.index, NULL, &why) == 0) {
+        a->mapped_bytes = size_bytes;
+    } else {
+        log_warning("%s", why.text);
+        a->grow_after_ms = now_ms() + REPEAT_MS;
+    }
+    a->is_growing = false;
+    return NULL;
+}
+
+/* It uses a thread, because the I/O may need a new connection. qbd-csi grows its own mappings. */
+static void follow_with_mapping(struct agent *a)
+{
+    struct mapping m;
+    if (!a->attachment->is_encrypted || a->attachment->staged_at[0] || a->is_growing ||
+        a->mapped_bytes == nbd_device_size_bytes(a->setup.index) || now_ms() < a->grow_after_ms ||
+        !mapping_find(a->setup.index, &m) || m.size_bytes == 0)
+        return;
+    a->is_growing = true;
+    if (thread_start(grow_mapping, a) < 0)
+        a->is_growing = false;
+}
+
 /* NBD has no message that announces a new size or limit, so the agent asks for them. */
 static void follow_volume(struct agent *a)
 {
@@ -198,6 +228,7 @@ static void follow_volume(struct agent *a)
         return;
     if (x.size_bytes != a->setup.size_bytes)
         resize(a, x.size_bytes);
+    follow_with_mapping(a);
     queue_fit(&a->queue, queue_shape_for(x.limit));
 }
 
@@ -412,7 +443,6 @@ int agent_run(struct agent *a, struct why *why)
         /* Reclaiming dirty pages may depend on the agent's work. */
         daemon_prepare();
         daemon_lock_memory();
-        daemon_tell_ready();
         a->on_attached(a);
         err = watch(a, why);
     }

@@ -29,12 +29,16 @@ struct agent {
     uint64_t logged_ms;   /* When the agent last logged that. */
     struct nbd_work work; /* The device's counters in the last round. */
     uint64_t moved_ms;    /* When a request last completed, or none was in flight. */
+    /* While this flag is set, the thread that grows the mapping owns the two fields below. */
+    _Atomic bool is_growing;
+    uint64_t mapped_bytes;  /* The size of the device that the mapping has followed. */
+    uint64_t grow_after_ms; /* When to try again after a failure. */
 };
 
 /*
  * Attaches the device, or takes over a device that is already attached to this volume. Returns 0
  * when the device is detached, the attachment is lost or a signal stops the agent. Returns -1 on
- * failure.
+ * failure. `a` must stay valid until the process exits.
  */
 MUST_USE int agent_run(struct agent *a, struct why *why);
 

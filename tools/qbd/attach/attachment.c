@@ -90,6 +90,7 @@ bool attachment_from_json(json_t *json, struct attachment *ret)
     TEXT_SET(a.socket, json_text_or(json, "socket", ""));
     snprintf(a.staged_at, sizeof a.staged_at, "%s", json_text_or(json, "staged_at", ""));
     a.is_raw = json_is_true(json_object_get(json, "raw"));
+    a.is_encrypted = json_is_true(json_object_get(json, "encrypted"));
     *ret = a;
     return true;
 }
@@ -118,6 +119,8 @@ int attachment_save(const struct cluster_handle *c, const struct attachment *a, 
         json_object_set_new(json, "device", json_string(device_path(a).s));
     if (!uuid_is_zero(&a->snapshot))
         json_object_set_new(json, "snapshot", json_string(snapshot_id_text(&a->snapshot).s));
+    if (a->is_encrypted)
+        json_object_set_new(json, "encrypted", json_true());
     int err = 0;
     if (a->staged_at[0] &&
         json_object_update_new(

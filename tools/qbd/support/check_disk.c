@@ -4,16 +4,19 @@
 #include <ctype.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <glob.h>
 #include <libgen.h>
 #include <mntent.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
+#include <sys/sysmacros.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
 #include "base/daemon/checks.h"
 #include "base/io/error.h"
+#include "base/util/file.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
 #include "tools/qbd/setup/nodes.h"
@@ -180,6 +183,42 @@ static void check_contents(const struct examination *e, const struct place *p)
     found(p->topic, LEVEL_ERROR, advice.text, "%s", why.text);
 }
 
+/* Returns true if every path from this directory of sysfs down to a drive passes dm-crypt. */
+/* NOLINTNEXTLINE(misc-no-recursion) */
+static bool is_encrypted(const char *device)
+{
+    char text[PATH_MAX];
+    glob_t below = {0};
+    file_read_text(text, sizeof text, "%s/dm/uuid", device);
+    if (strncmp(text, "CRYPT-LUKS", 10) == 0 || strncmp(text, "CRYPT-PLAIN", 11) == 0)
+        return true;
+    bool is_partition = file_read_text(text, sizeof text, "%s/partition", device);
+    snprintf(text, sizeof text, "%s/%sslaves/*", device, is_partition ? "../" : "");
+    bool all = glob(text, 0, NULL, &below) == 0;
+    for (size_t i = 0; all && i < below.gl_pathc; i++)
+        all = is_encrypted(below.gl_pathv[i]);
+    globfree(&below);
+    return all;
+}
+
+/* No result is a warning, because the drives or the volumes may be encrypted instead. */
+void check_encryption(const struct examination *e, const char *subject)
+{
+    struct place p = {.topic = {"encryption", subject}};
+    struct why ignored; /* Another check reports a directory that cannot be used. */
+    char device[64];
+    if (locate(&p, subject, &ignored) < 0)
+        return;
+    snprintf(device, sizeof device, "/sys/dev/block/%u:%u", major(p.st.st_dev), minor(p.st.st_dev));
+    if (access(device, F_OK) < 0)
+        found_ok(p.topic, "%s is on %s, whose encryption is not checked", subject, p.type);
+    else if (is_encrypted(device))
+        found_ok(p.topic, "%s is encrypted with dm-crypt", subject);
+    else
+        found_ok(p.topic, "%s is not on LUKS, which would protect it if the drive is stolen",
+                 subject);
+}
+
 void check_disk(const struct examination *e, const char *subject)
 {
     struct place p = {.topic = {"disk", subject}};
@@ -190,6 +229,7 @@ void check_disk(const struct examination *e, const char *subject)
         return;
     }
     check_space(&p);
+    check_encryption(e, subject);
     check_file_system(&p, e->cluster && e->cluster->local);
     if (access(p.dir.s, R_OK | W_OK | X_OK) < 0 && errno == EACCES) {
         found(p.topic, LEVEL_WARNING, "Run the command as root.", "this user may not test %s",

@@ -44,6 +44,8 @@ check_fn check_kernel, check_modules, check_frontend, check_resources, check_clo
     check_credentials, check_programs;
 /* The subject is a directory. The first finding names the `device` of its file system. */
 check_fn check_disk;
+/* The subject is a directory. check_disk includes this check. */
+check_fn check_encryption;
 /* The subject is a host of the address book. */
 check_fn check_paths;
 

@@ -115,6 +115,7 @@ static void choose_checks(struct doctor *d, const struct doctor_request *rq)
     add_check(d, "nbd", check_modules, "");
     add_check(d, "limits", check_resources, "");
     add_check(d, "clock_source", check_clock, "");
+    add_check(d, "encryption", check_encryption, d->examination.host.root);
     if (d->examination.cluster && host_each_node(&d->examination.host, add_own_disk, d, &why) < 0)
         note(d, (struct topic){"cluster", ""}, LEVEL_ERROR,
              "Run the command as root. If the file is damaged, the daemon cannot start.", &why);

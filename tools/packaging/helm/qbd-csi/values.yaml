@@ -16,13 +16,16 @@ storageClass:
   name: qbd
   # Whether claims that name no class get this one.
   default: false
-  # Kubernetes does not let an upgrade change the next three values. Delete the class first, which
+  # Kubernetes does not let an upgrade change the next four values. Delete the class first, which
   # does not affect existing volumes.
   fsType: ext4
   reclaimPolicy: Delete
   # The keys are replicas, sector-size, iops-limit and bandwidth-limit, as in `qbd volume`.
   parameters:
     replicas: 3
+  # A name makes the class encrypt its volumes (docs/guide/encryption.md#kubernetes). The key is the
+  # entry "key" of the Secret with this name in the namespace of each claim.
+  encryptionSecret: ""
   # Without discard, the space of deleted files stays in use until you run fstrim.
   mountOptions: [discard]
 

@@ -63,7 +63,7 @@ spec:
             # The plugin reads the host's certificate and address book, which the host renews. The
             # agents write their records and logs there too.
             - {name: qbd, mountPath: /var/lib/qbd}
-            # The agents keep their locks here.
+            # The agents and cryptsetup keep their locks here.
             - {name: run, mountPath: /run}
             # The host's front end has a socket here for each attached volume.
             - {name: sockets, mountPath: /run/qbd}

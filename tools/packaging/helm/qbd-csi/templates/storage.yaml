@@ -27,6 +27,13 @@ parameters:
   {{- /* Helm reads numbers as floating point, and would print a million as 1e+06. */}}
   {{ $key }}: {{ kindIs "string" $value | ternary $value (int64 $value) | quote }}
   {{- end }}
+  {{- with .encryptionSecret }}
+  encrypted: "true"
+  csi.storage.k8s.io/node-stage-secret-name: {{ quote . }}
+  csi.storage.k8s.io/node-stage-secret-namespace: ${pvc.namespace}
+  csi.storage.k8s.io/node-publish-secret-name: {{ quote . }}
+  csi.storage.k8s.io/node-publish-secret-namespace: ${pvc.namespace}
+  {{- end }}
 mountOptions: {{ toJson .mountOptions }}
 reclaimPolicy: {{ .reclaimPolicy }}
 allowVolumeExpansion: true

@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Runs other programs for the Node service. Any thread may call these functions. */
-#ifndef QBD_TOOLS_CSI_NODE_PROGRAM_H
-#define QBD_TOOLS_CSI_NODE_PROGRAM_H
+/* Runs other programs. Any thread may call these functions. */
+#ifndef QBD_TOOLS_QBD_COMMON_PROGRAM_H
+#define QBD_TOOLS_QBD_COMMON_PROGRAM_H
 
 #include "base/util/why.h"
 
 /* Runs a program from PATH, and waits for it. Returns its exit status, or -1 if it did not start or
  * was killed. Unless the result is 0, `why` has the reason and the start of the output. */
 MUST_USE int program_run(const char *const argv[], struct why *why);
+/* Does the same with `input` as the program's standard input, which is in no file system. */
+MUST_USE int program_feed(const char *const argv[], const void *input, size_t len, struct why *why);
 
 /* Closes a descriptor. It also waits until no child that is just starting has a copy of it, so that
  * a device that was opened with O_EXCL is free afterwards. */

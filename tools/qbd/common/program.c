@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See program.h. */
-#include "tools/csi/node/program.h"
+#include "tools/qbd/common/program.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -22,7 +22,7 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static struct list children = LIST_INIT(children);
 
 /* Returns 0 or an errno. */
-static int spawn(const char *const argv[], int output, struct child *child)
+static int spawn(const char *const argv[], int input, int output, struct child *child)
 {
     posix_spawn_file_actions_t files;
     posix_spawnattr_t attributes;
@@ -34,9 +34,9 @@ static int spawn(const char *const argv[], int output, struct child *child)
     posix_spawnattr_setsigmask(&attributes, &none);
     posix_spawnattr_setsigdefault(&attributes, &all);
     posix_spawn_file_actions_init(&files);
+    posix_spawn_file_actions_adddup2(&files, input, STDIN_FILENO);
     posix_spawn_file_actions_adddup2(&files, output, STDOUT_FILENO);
     posix_spawn_file_actions_adddup2(&files, output, STDERR_FILENO);
-    posix_spawn_file_actions_addopen(&files, STDIN_FILENO, "/dev/null", O_RDONLY, 0);
     posix_spawn_file_actions_addclosefrom_np(&files, 3);
     pthread_mutex_lock(&lock);
     int err = posix_spawnp(&child->pid, argv[0], &files, &attributes, (char *const *)argv, environ);
@@ -63,14 +63,14 @@ static void read_output(int fd, char *text, size_t cap)
     text[len] = '\0';
 }
 
-int program_run(const char *const argv[], struct why *why)
+static int run(const char *const argv[], int input, struct why *why)
 {
     char output[WHY_MAX - 200];
     struct child child;
     int ends[2], status;
     if (pipe2(ends, O_CLOEXEC) < 0)
         return because(why, "cannot run %s: %s", argv[0], strerror(errno));
-    int err = spawn(argv, ends[1], &child);
+    int err = spawn(argv, input, ends[1], &child);
     close(ends[1]);
     read_output(ends[0], output, sizeof output);
     close(ends[0]);
@@ -86,6 +86,26 @@ int program_run(const char *const argv[], struct why *why)
         return because(why, "%s was killed by signal %d", argv[0], WTERMSIG(status));
     because(why, "%s exited with status %d: %s", argv[0], WEXITSTATUS(status), output);
     return WEXITSTATUS(status);
+}
+
+/* The input is in the pipe before the program starts. Unlike a file, a pipe is never swapped. */
+int program_feed(const char *const argv[], const void *input, size_t len, struct why *why)
+{
+    int ends[2];
+    if (pipe2(ends, O_CLOEXEC) < 0)
+        return because(why, "cannot run %s: %s", argv[0], strerror(errno));
+    bool fits =
+        fcntl(ends[1], F_SETFL, O_NONBLOCK) == 0 && write(ends[1], input, len) == (ssize_t)len;
+    close(ends[1]);
+    int status =
+        fits ? run(argv, ends[0], why) : because(why, "the input for %s is too long", argv[0]);
+    close(ends[0]);
+    return status;
+}
+
+int program_run(const char *const argv[], struct why *why)
+{
+    return program_feed(argv, "", 0, why);
 }
 
 void program_close(int fd)

@@ -1,0 +1,12 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The part of qbd detach with which qbd attach undoes its work. */
+#ifndef QBD_TOOLS_QBD_DETACH_H
+#define QBD_TOOLS_QBD_DETACH_H
+
+#include "tools/qbd/attach/attachment.h"
+
+/* Ends the attachment's agent and device, but does not release it. Returns 0 or -1. */
+MUST_USE int detach_end_device(const struct cluster_handle *c, struct attachment *t, bool force,
+                               struct why *why);
+
+#endif
