@@ -15,8 +15,8 @@ system such as ext4 or XFS.
 With *--socket*, the command needs neither the driver nor an agent. The socket leads only to this
 volume, needs no TLS, and returns by itself after a reboot.
 
-With *--key-file*, the command opens the volume with cryptsetup. The key is the whole file, and never
-leaves this host. *--format* needs a random key of at least 32 bytes. It writes a header of 2 MiB to
+With *--key-file*, the command opens the volume with cryptsetup. The key is the whole file, and
+stays on this host. *--format* needs a random key of at least 32 bytes. It writes a 2 MiB header to
 an empty volume, opens a volume that already has a header, and refuses any other volume.
 
 # EXIT STATUS

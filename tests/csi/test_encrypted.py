@@ -2,9 +2,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Uses encrypted volumes in a guest, through qbd attach and through both services of qbd-csi.
 
-At the end, neither their text nor their keys may be on a disk, in a backup, in a log or in a support
-bundle. The guest keeps its copies in /run, so the search includes the guest's own disk. The text of
-a plain volume must be found, which shows that the search works.
+At the end, neither their text nor their keys may be on a disk, in a backup, in a log or in a
+support bundle. The guest keeps its copies in /run, so the search includes the guest's own disk. The
+text of a plain volume must be found, which shows that the search works.
 """
 import gzip
 import json
@@ -178,6 +178,10 @@ def block_claim(rig):
     v.publish(readonly=True)
     rig.require_failure(put, "not permitted")
     rig.sh(f"dd if={v.target} bs=64k skip={300 * 16 - 1} | cmp - /run/secret")
+    v.grow(301)
+    v.unpublish()
+    v.publish()
+    rig.sh(put)
     # The old pod's device must not lead to the next volume.
     rig.sh(f"qbd detach --force csi-{v.id} && test -e /sys/block/dm-0")
     v.down()

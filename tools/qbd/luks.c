@@ -205,6 +205,7 @@ enum luks_result luks_open(const struct luks_request *r, struct why *why)
                 a->volume);
         return LUKS_REFUSED;
     }
-    because(why, "cannot open the encrypted volume %s: %s", a->volume, cause.text);
+    because(why, "cannot open the encrypted volume %s (see dmesg and dmsetup ls): %s", a->volume,
+            cause.text);
     return LUKS_FAILED;
 }

@@ -50,7 +50,8 @@ struct mapping device_top(const struct attachment *a)
 {
     struct mapping m = {0};
     if (!a->is_encrypted)
-        return (struct mapping){"", device_path(a), nbd_device_size_bytes(a->index)};
+        return (struct mapping){.device = device_path(a),
+                                .size_bytes = nbd_device_size_bytes(a->index)};
     mapping_find(a->index, &m);
     return m;
 }

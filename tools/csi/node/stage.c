@@ -336,6 +336,8 @@ int node_mend(struct node_volume *v, const Csi__V1__NodePublishVolumeRequest *re
             !device_is_usable(v->devices, a) ||
             (m && m->index == a->index && !m->read_only &&
              (m->fs_read_only || filesystem_has_errors(device_top(a).device.s, m->path)));
+        /* A mapping that has grown while it was read-only cannot become writable again. */
+        is_broken |= device_top(a).read_only && !mounts_of(&v->mounts, a->index, NULL);
         if (is_broken && take_down(v) < 0)
             return -1;
         if (!is_broken && (m || a->is_raw) && device_top(a).size_bytes)

@@ -53,6 +53,7 @@ bool mapping_find(uint32_t index, struct mapping *ret)
         return false;
     file_read_text(text, sizeof text, "/sys/block/%s/size", holder);
     m.size_bytes = strtoull(text, NULL, 10) * 512;
+    m.read_only = file_read_text(text, sizeof text, "/sys/block/%s/ro", holder) && text[0] == '1';
     snprintf(m.device.s, sizeof m.device.s, "/dev/%s", holder);
     if (ret)
         *ret = m;

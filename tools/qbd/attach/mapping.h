@@ -15,6 +15,7 @@ struct mapping {
     char name[128];
     struct device_path device; /* /dev/dm-N, which exists even without udev. */
     uint64_t size_bytes;
+    bool read_only;
 };
 
 struct mapping_path {
