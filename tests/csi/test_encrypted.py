@@ -216,7 +216,6 @@ def search(top, *texts):
 
 
 def require_no_trace(t, rig, volume_key):
-    rig.sh("dd if=/run/plain of=$(qbd attach plain) conv=fsync && qbd detach plain")
     os.mkdir(t.path("backups"))
     for volume in rig.storage.json("volume", "list"):
         rig.storage.qbd("backup", "create", volume["name"], t.path("backups"))
@@ -253,6 +252,8 @@ def scenario(t):
     rig.sh("dmsetup remove qbd-vault && qbd attach --list | grep locked")
     rig.sh(f"qbd detach $({ATTACH} vault)")
     rig.vm.finish("agent")
+    # This also resets the device that the snapshot has made read-only.
+    rig.sh("dd if=/run/plain of=$(qbd attach plain /dev/nbd1) conv=fsync && qbd detach plain")
     rig.install_driver()
     for step in file_system_claim, block_claim:
         say(step.__name__.replace("_", " "))
