@@ -200,7 +200,7 @@ int main(int argc, char **argv)
     daemon_arguments(&argp, argc, argv, &d, &d.common);
     log_open("qbd-manager", d.common.log_level);
     daemon_prepare();
-    if (daemon_become(d.common.user) < 0 ||
+    if (daemon_become(d.common.user, d.common.state) < 0 ||
         daemon_node_open(&d.node, d.common.state, ROLE_MANAGER) < 0)
         return 1;
     log_open(d.node.config.node.name, d.common.log_level);

@@ -333,7 +333,7 @@ static int run(struct frontend_arguments *a)
     static struct frontend frontend; /* Helper threads may use it until the process exits. */
     const char *why;
     daemon_prepare();
-    if (daemon_become(a->common.user) < 0 || frontend_load(&frontend, a) < 0 ||
+    if (daemon_become(a->common.user, a->common.state) < 0 || frontend_load(&frontend, a) < 0 ||
         log_start_writer() < 0)
         return 1;
     struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend),

@@ -643,7 +643,7 @@ int main(int argc, char **argv)
     daemon_arguments(&argp, argc, argv, &a, &a.common);
     log_open(a.name ? a.name : "qbd-replica", a.common.log_level);
     daemon_prepare();
-    if (daemon_become(a.common.user) < 0)
+    if (daemon_become(a.common.user, a.format ? a.dir : a.common.state) < 0)
         return 1;
     if (a.format)
         return run_format(&a);

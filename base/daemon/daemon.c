@@ -175,8 +175,14 @@ void daemon_prepare(void)
     file_raise_limit();
 }
 
-int daemon_become(const char *user)
+int daemon_become(const char *user, const char *dir)
 {
+    if (!user && dir && geteuid() == 0 && file_is_foreign(dir)) {
+        log_error(
+            "root does not work in %s, which belongs to another user; name that user with --user",
+            dir);
+        return -EPERM;
+    }
     if (!user)
         return 0;
     errno = 0;

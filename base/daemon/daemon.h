@@ -49,8 +49,9 @@ void daemon_tls_reload(struct daemon_tls *d, struct reactor *r);
  * - It makes a write beyond RLIMIT_FSIZE return an error instead of raising a fatal signal. */
 void daemon_prepare(void);
 /* Drops root privileges permanently and switches to `user`. Does nothing if user is NULL. Call it
- * after daemon_prepare() and before opening anything. Returns 0, or -errno after logging it. */
-MUST_USE int daemon_become(const char *user);
+ * after daemon_prepare() and before opening anything. Returns 0, or -errno after logging it.
+ * Without a user, it refuses to stay root if `dir` belongs to another user. */
+MUST_USE int daemon_become(const char *user, const char *dir);
 /* Locks the process's memory, to avoid the same deadlock as daemon_prepare(). Call it when the
  * setup is complete. Returns 0, or -errno if the memory is not locked. */
 int daemon_lock_memory(void);

@@ -5,6 +5,8 @@
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
 
 #include "base/io/error.h"
 #include "base/io/io.h"
@@ -29,22 +31,30 @@ static bool join_path(char path[PATH_MAX], const char *dir, const char *name)
     return false;
 }
 
-int json_file_load(const char *dir, const char *name, json_t **ret, struct why *why)
+static int load(const char *dir, const char *name, json_t **ret, struct stat *ret_st,
+                struct why *why)
 {
     char path[PATH_MAX];
     json_error_t error;
-    FILE *f = join_path(path, dir, name) ? fopen(path, "re") : NULL;
+    FILE *f = join_path(path, dir, name) ? file_open_stream(path) : NULL;
     if (!f)
         return fail(why, -errno, "read", dir, name, NULL);
     json_t *json = json_loadf(f, 0, &error);
-    int err = ferror(f) ? -errno : 0;
+    int err = ferror(f) || fstat(fileno(f), ret_st) < 0 ? -errno : 0;
     fclose(f);
-    if (!json && err)
+    if (err) {
+        json_decref(json);
         return fail(why, err, "read", dir, name, NULL);
+    }
     if (!json)
         return fail(why, -EBADMSG, "parse", dir, name, error.text);
     *ret = json;
     return 0;
+}
+
+int json_file_load(const char *dir, const char *name, json_t **ret, struct why *why)
+{
+    return load(dir, name, ret, &(struct stat){0}, why);
 }
 
 int json_file_save(const char *dir, const char *name, const json_t *value, struct why *why)
@@ -77,7 +87,8 @@ static const char *config_from_json(json_t *json, const char *dir, struct node_c
         return "a field is missing or invalid";
     /* The path of a socket must be short, so it should not contain "..". */
     char real[PATH_MAX];
-    if (sockets[0] == '.' && realpath(c->sockets, real))
+    FILE_PIN pin = file_pin(sockets[0] == '.' ? c->sockets : "");
+    if (realpath(pin.path, real))
         memcpy(c->sockets, real, strlen(real) + 1);
     c->follow_address = follow;
     c->loopback_page = page;
@@ -85,14 +96,27 @@ static const char *config_from_json(json_t *json, const char *dir, struct node_c
     return node_from_json(node, &c->node);
 }
 
+/* A daemon could replace its node.json, and root acts on the role and the paths in that file. */
+static bool is_from_setup(const char *dir, uid_t writer)
+{
+    char path[PATH_MAX];
+    struct stat nodes;
+    return writer == 0 || writer == geteuid() ||
+           (join_path(path, dir, "..") && stat(path, &nodes) == 0 && writer == nodes.st_uid);
+}
+
 int node_config_load(const char *dir, struct node_config *ret, struct why *why)
 {
     struct node_config c = {0};
     json_t *json = NULL;
-    int err = json_file_load(dir, "node.json", &json, why);
+    struct stat st = {0};
+    int err = load(dir, "node.json", &json, &st, why);
     if (err)
         return err;
-    const char *wrong = config_from_json(json, dir, &c);
+    const char *wrong =
+        is_from_setup(dir, st.st_uid)
+            ? config_from_json(json, dir, &c)
+            : "the daemon's user may have replaced it; check its contents, and give it to root";
     json_decref(json);
     if (wrong)
         return fail(why, -EBADMSG, "use", dir, "node.json", wrong);
@@ -117,7 +141,7 @@ int node_config_save(const char *dir, const struct node_config *c, struct why *w
 
 int node_short_path(const char *dir, char ret[PATH_MAX])
 {
-    int fd = strlen(dir) > SHORT_PATH_MAX ? open(dir, O_PATH | O_DIRECTORY | O_CLOEXEC) : -1;
+    int fd = strlen(dir) > SHORT_PATH_MAX ? file_open(dir, O_PATH | O_DIRECTORY) : -1;
     if (fd >= 0)
         snprintf(ret, PATH_MAX, "/proc/self/fd/%d", fd);
     else

@@ -32,6 +32,9 @@ const char *error_text(int err)
     case EACCES:
         return "Permission denied (check the owner and mode of the file and of the directories "
                "above it)";
+    case EMLINK: /* See file_open(). */
+        return "Refused a link, a special file or a private file of a third user in another user's "
+               "directory (find out who put it there, and remove it)";
     default:
         return strerror(-err);
     }

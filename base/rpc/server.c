@@ -6,16 +6,44 @@
 #include <stdlib.h>
 
 #include "base/tls/tls.h"
+#include "base/util/crc32c.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
 
-/* The address is no part of the cause, because each attempt comes from another port. */
+#define STALLED_NS NS_PER_S
+/* The oldest handshakes never count as stalled, so that some finish on an overloaded host. */
+#define PATIENT_HANDSHAKES 16u
+#define RATE_BURST 64u
+#define HANDSHAKE_INTERVAL_NS (100 * NS_PER_MS)
+#define LOG_INTERVAL_NS (10 * NS_PER_S)
+
+/* A token bucket. *full_ns is the time at which it has RATE_BURST tokens again. */
+static bool take_token(uint64_t *full_ns, uint64_t now, uint64_t interval_ns)
+{
+    if (*full_ns > now + (RATE_BURST - 1) * interval_ns)
+        return false;
+    *full_ns = max_u64(*full_ns, now) + interval_ns;
+    return true;
+}
+
+static bool is_from_member(const struct caller *c)
+{
+    return c->greeted || c->server->sources[c->source % SERVER_SOURCES].member == c->source;
+}
+
+/* The address is no part of the cause, because each attempt comes from another port. A peer can
+ * vary the cause, so the filter alone would not limit the rate. */
 static void log_failure(struct caller *c, const char *what, const char *why)
 {
+    struct server_log *log = is_from_member(c) ? &c->server->member_log : &c->server->stranger_log;
+    uint64_t now = io_now(c->server->self.reactor), lines_ns = log->lines_ns;
     char cause[NAME_MAX_BYTES + 256];
     snprintf(cause, sizeof cause, "%s: %s", c->name, why);
-    if (error_filter_admits(&c->server->log_filter, io_now(c->server->self.reactor), cause))
-        log_warning("%s %s (%s): %s", what, c->name[0] ? c->name : "a peer", c->address, why);
+    if (!take_token(&lines_ns, now, LOG_INTERVAL_NS) ||
+        !error_filter_admits(&log->filter, now, cause))
+        return;
+    log->lines_ns = lines_ns;
+    log_warning("%s %s (%s): %s", what, c->name[0] ? c->name : "a peer", c->address, why);
 }
 
 /* ---- pending connections ---- */
@@ -43,21 +71,52 @@ static void drop(struct caller *c, const char *why)
     end_pending(c);
 }
 
-static bool drop_oldest_pending(struct server *s)
+static void drop_pending(struct caller *c)
 {
-    if (s->n_pending == 0)
-        return false;
-    drop(oldest_pending(s),
+    drop(c,
          "it did not send HELLO or read its refusal in time, or too many connections were pending; "
          "if this repeats, check which program connects to this address");
-    return true;
+}
+
+/* The pending connection with the highest rank is closed first. The number of connections of its
+ * address counts most, then whether that is a stranger's, and then how little work is lost. */
+static unsigned eviction_rank(const struct caller *c, unsigned position)
+{
+    enum { PROGRESSING, IDLE, STALLED, N_STATES } state = PROGRESSING;
+    unsigned share = 0;
+    list_for_each(l, &c->server->pending)
+        share += container_of(l, struct caller, pending_link)->source == c->source;
+    if (!c->handshake_ns || c->peer.closing)
+        state = IDLE;
+    else if (position >= PATIENT_HANDSHAKES &&
+             io_now(c->server->self.reactor) - c->handshake_ns >= STALLED_NS)
+        state = STALLED;
+    return (2 * share + !is_from_member(c)) * N_STATES + state;
+}
+
+static bool evict_pending(struct server *s)
+{
+    struct caller *victim = NULL;
+    unsigned highest = 0, position = 0;
+    list_for_each(l, &s->pending) {
+        struct caller *c = container_of(l, struct caller, pending_link);
+        unsigned rank = eviction_rank(c, position++);
+        /* Among equals, it is the oldest silent connection, or the newest handshake. */
+        if (rank > highest || (rank == highest && c->handshake_ns)) {
+            highest = rank;
+            victim = c;
+        }
+    }
+    if (victim)
+        drop_pending(victim);
+    return victim != NULL;
 }
 
 static void on_pending_timer(struct timer *t)
 {
     struct server *s = container_of(t, struct server, pending_timer);
     while (s->n_pending && oldest_pending(s)->pending_until_ns <= io_now(s->self.reactor))
-        drop_oldest_pending(s);
+        drop_pending(oldest_pending(s));
     if (s->n_pending)
         timer_set(s->self.reactor, t, oldest_pending(s)->pending_until_ns);
 }
@@ -67,13 +126,13 @@ static void begin_pending(struct caller *c)
     struct server *s = c->server;
     if (!list_empty(&c->pending_link))
         return;
-    if (s->n_pending == SERVER_PENDING_MAX)
-        drop_oldest_pending(s);
     c->peer.pending_conn = true;
     c->pending_until_ns = io_now(s->self.reactor) + HELLO_TIMEOUT_NS;
     list_push_back(&s->pending, &c->pending_link);
     if (s->n_pending++ == 0)
         timer_set(s->self.reactor, &s->pending_timer, c->pending_until_ns);
+    if (s->n_pending > SERVER_PENDING_MAX)
+        evict_pending(s);
 }
 
 /* ---- messages ---- */
@@ -120,6 +179,7 @@ static void on_hello(struct caller *c, const struct msg *m)
         caller_refuse(c, error_text(c->accept_error));
     } else if (daemon_admits(c, m)) {
         c->greeted = true;
+        c->server->sources[c->source % SERVER_SOURCES].member = c->source;
         end_pending(c);
         hello_send(self, &c->peer, m->cookie);
     }
@@ -189,7 +249,7 @@ static bool on_header(struct wire_peer *p, const struct wire_header *header)
 
 bool caller_enter(struct caller *c, struct server *s)
 {
-    bool has_room = server_count_callers(s) < s->handler->callers_max || drop_oldest_pending(s);
+    bool has_room = server_count_callers(s) < s->handler->callers_max || evict_pending(s);
     c->server = s;
     do
         c->id = ++s->last_id;
@@ -244,21 +304,50 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
     free(c);
 }
 
+static const struct wire_handler wire_handler = {
+    .on_header = on_header, .on_msg = on_msg, .on_closed = on_closed};
+
+/* TLS starts only now, so that a silent or an abandoned connection costs no handshake. */
+static size_t on_first_bytes(struct conn *conn, const uint8_t *data, size_t len)
+{
+    struct caller *c = container_of(conn->user, struct caller, peer);
+    struct server *s = c->server;
+    c->handshake_ns = io_now(conn->reactor);
+    wire_peer_accept(&c->peer, conn, &wire_handler, c);
+    c->peer.pending_conn = true;
+    if (conn_has_ended(conn))
+        wire_peer_close(&c->peer);
+    else if (is_from_member(c) || take_token(&s->sources[c->source % SERVER_SOURCES].handshakes_ns,
+                                             c->handshake_ns, HANDSHAKE_INTERVAL_NS))
+        conn_start_tls(conn, s->self.tls);
+    else
+        drop(c, "too many of its handshakes have failed; check which program connects from there");
+    return 0;
+}
+
+static void on_closed_silently(struct conn *conn, int err)
+{
+    struct wire_peer *p = conn->user;
+    p->conn = NULL;
+    on_closed(p, err, NULL);
+}
+
 static void on_accept(struct listener *l, struct conn *conn)
 {
-    static const struct wire_handler wire_handler = {
-        .on_header = on_header, .on_msg = on_msg, .on_closed = on_closed};
+    static const struct conn_handler before_tls = {.on_data = on_first_bytes,
+                                                   .on_closed = on_closed_silently};
     struct server *s = l->user;
     struct caller *c = calloc_must(1, max_u64(sizeof *c, s->handler->caller_bytes));
     TEXT_SET(c->address, conn->peer);
+    const char *port = strrchr(c->address, ':');
+    c->source = crc32c(c->address, port ? (size_t)(port - c->address) : 0);
     c->accept_error = l->error;
     c->peer.verify_payload = true;
     wire_peer_accept(&c->peer, conn, &wire_handler, c);
-    if (!caller_enter(c, s))
-        return;
-    begin_pending(c);
     if (s->self.tls)
-        conn_start_tls(conn, s->self.tls);
+        conn->handler = &before_tls;
+    if (caller_enter(c, s))
+        begin_pending(c);
 }
 
 void server_init(struct server *s, const struct endpoint *self, const struct server_handler *h)

@@ -8,8 +8,9 @@
  * - A tool of another cluster may send only STATUS.
  * - A connection is pending until its HELLO, and again after a refusal. It then gets no memory for
  *   messages, and is closed after HELLO_TIMEOUT_NS.
- * - There are at most SERVER_PENDING_MAX pending connections. A further connection replaces the
- *   oldest, so a peer that only opens connections cannot lock others out.
+ * - There are at most SERVER_PENDING_MAX pending connections. The addresses share these places
+ *   fairly, and no new connection ends a handshake of its own address that makes progress.
+ * - Peers that are no storage hosts cause only a limited rate of handshakes and log lines.
  * - A caller that does not read its replies is not read from (backpressure.c). */
 #ifndef QBD_BASE_RPC_SERVER_H
 #define QBD_BASE_RPC_SERVER_H
@@ -19,6 +20,7 @@
 #include "base/util/hash.h"
 
 #define SERVER_PENDING_MAX 64u
+#define SERVER_SOURCES 256u
 
 /* Sets of roles. */
 enum {
@@ -57,6 +59,8 @@ struct caller {
     uint64_t book_digest; /* Of the last book in which its host was not removed. */
     struct list pending_link;
     uint64_t pending_until_ns;
+    uint32_t source;       /* A hash of the address without its port. */
+    uint64_t handshake_ns; /* When its TLS handshake began, or 0. */
     uint32_t n_pauses;
     uint64_t reserved_bytes; /* The replies that are being prepared. */
     struct caller_progress progress;
@@ -100,7 +104,14 @@ struct server {
     struct list monitored;
     struct timer pending_timer, monitor_timer;
     uint64_t n_refused;
-    struct error_filter log_filter;
+    struct {
+        uint32_t member;        /* The last source with this index whose HELLO was accepted. */
+        uint64_t handshakes_ns; /* The rate limit of the other sources with this index. */
+    } sources[SERVER_SOURCES];
+    struct server_log {
+        struct error_filter filter;
+        uint64_t lines_ns;
+    } member_log, stranger_log;
 };
 
 void server_init(struct server *s, const struct endpoint *self, const struct server_handler *h);

@@ -2,7 +2,8 @@
 /* The files of the certificate authority and of credentials. See pki.h.
  *
  * Invariants:
- * - A private key is never readable by any user but its owner, not even briefly.
+ * - A private key is never readable by any user but its owner, not even briefly. The exception
+ *   is the group of a directory with FILE_SHARED_DIR_MODE.
  * - A file is either complete or absent. */
 #include "base/tls/pki.h"
 
@@ -13,6 +14,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/io/error.h"
 #include "base/util/file.h"
 
 struct pem_path {
@@ -32,9 +34,9 @@ char *pki_read(const char *dir, const char *name, struct why *why)
     struct pem_path path = pem_path(dir, name);
     char *text = NULL;
     size_t cap = 0;
-    FILE *f = fopen(path.s, "re");
+    FILE *f = file_open_stream(path.s);
     if (!f || getdelim(&text, &cap, 0, f) < 0) {
-        because(why, "%s: %s", path.s, f && feof(f) ? "the file is empty" : strerror(errno));
+        because(why, "%s: %s", path.s, f && feof(f) ? "the file is empty" : error_text(-errno));
         free(text);
         text = NULL;
     }
@@ -46,10 +48,14 @@ char *pki_read(const char *dir, const char *name, struct why *why)
 int pki_write(const char *dir, const char *name, const char *text, struct why *why)
 {
     struct pem_path path = pem_path(dir, name);
-    if (mkdir(dir, 0700) < 0 && errno != EEXIST)
-        return because(why, "cannot create %s: %s", dir, strerror(errno));
-    int err = file_replace(dir, basename(path.s), strstr(name, "-key") ? 0600 : 0644, "%s", text);
-    return err ? because(why, "cannot write %s: %s", path.s, strerror(-err)) : 0;
+    struct stat st;
+    int err = file_make_dir(dir, 0700);
+    if (err && err != -EEXIST)
+        return because(why, "cannot create %s: %s", dir, error_text(err));
+    bool is_shared = stat(dir, &st) == 0 && (st.st_mode & ALLPERMS) == FILE_SHARED_DIR_MODE;
+    mode_t key_mode = is_shared ? 0640 : 0600;
+    err = file_replace(dir, basename(path.s), strstr(name, "-key") ? key_mode : 0644, "%s", text);
+    return err ? because(why, "cannot write %s: %s", path.s, error_text(err)) : 0;
 }
 
 int pki_authority_load(const char *dir, struct pki_authority *ret, struct why *why)

@@ -5,7 +5,9 @@
  * - Both contexts of a struct tls come from the same reading of its files.
  * - An OpenSSL session keeps the context that it was created from, and so keeps that context's
  *   keys. */
+#include "base/io/error.h"
 #include "base/tls/tls.h"
+#include "base/util/file.h"
 
 #include <errno.h>
 #include <openssl/err.h>
@@ -189,8 +191,9 @@ static unsigned find_key(SSL *ssl, const char *name, unsigned char *to, unsigned
 static int file_problem(const char *path, struct why *why)
 {
     unsigned long e = ERR_peek_error();
-    int err = access(path, R_OK) < 0 ? -errno : -EINVAL;
-    const char *reason = err != -EINVAL ? strerror(-err) : ERR_reason_error_string(e);
+    FILE_PIN pin = file_pin(path);
+    int err = pin.fd < 0 || access(pin.path, R_OK) < 0 ? -errno : -EINVAL;
+    const char *reason = err != -EINVAL ? error_text(err) : ERR_reason_error_string(e);
     because(why, "%s: %s", path, reason ? reason : "cannot parse the file");
     ERR_clear_error();
     return err;
@@ -208,9 +211,11 @@ static int take_own(const struct tls *t, SSL_CTX *ctx, const char *end, struct w
     char cert[PATH_BYTES + 32], key[PATH_BYTES + 32];
     file_path(t, end, "-cert.pem", cert);
     file_path(t, end, "-key.pem", key);
-    if (SSL_CTX_use_certificate_chain_file(ctx, cert) != 1)
+    FILE_PIN cert_pin = file_pin(cert);
+    FILE_PIN key_pin = file_pin(key);
+    if (SSL_CTX_use_certificate_chain_file(ctx, cert_pin.path) != 1)
         return file_problem(cert, why);
-    if (SSL_CTX_use_PrivateKey_file(ctx, key, SSL_FILETYPE_PEM) != 1)
+    if (SSL_CTX_use_PrivateKey_file(ctx, key_pin.path, SSL_FILETYPE_PEM) != 1)
         return file_problem(key, why);
     return 0;
 }
@@ -221,15 +226,17 @@ static int take_authority(const struct tls *t, SSL_CTX *ctx, struct why *why)
     char ca[PATH_BYTES + 32], crl[PATH_BYTES + 32];
     file_path(t, "ca", "-cert.pem", ca);
     file_path(t, "ca", "-crl.pem", crl);
-    if (SSL_CTX_load_verify_file(ctx, ca) != 1)
+    FILE_PIN ca_pin = file_pin(ca);
+    FILE_PIN crl_pin = file_pin(crl);
+    if (SSL_CTX_load_verify_file(ctx, ca_pin.path) != 1)
         return file_problem(ca, why);
     /* Name the CA, so that a client with several certificates presents the right one. */
-    SSL_CTX_set_client_CA_list(ctx, SSL_load_client_CA_file(ca));
+    SSL_CTX_set_client_CA_list(ctx, SSL_load_client_CA_file(ca_pin.path));
     if (access(crl, F_OK) < 0)
         return 0;
     X509_STORE *store = SSL_CTX_get_cert_store(ctx);
     X509_LOOKUP *lookup = X509_STORE_add_lookup(store, X509_LOOKUP_file());
-    if (!lookup || X509_load_crl_file(lookup, crl, X509_FILETYPE_PEM) < 1)
+    if (!lookup || X509_load_crl_file(lookup, crl_pin.path, X509_FILETYPE_PEM) < 1)
         return file_problem(crl, why);
     X509_STORE_set_flags(store, X509_V_FLAG_CRL_CHECK);
     return 0;

@@ -4,22 +4,134 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <libgen.h>
 #include <limits.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/un.h>
 #include <unistd.h>
+
+static void close_keeping_errno(int fd)
+{
+    int saved = errno;
+    if (fd >= 0)
+        close(fd);
+    errno = saved;
+}
+
+static struct file_pin pin_of(int fd)
+{
+    struct file_pin pin = {.fd = fd};
+    if (fd >= 0)
+        snprintf(pin.path, sizeof pin.path, "/proc/self/fd/%d", fd);
+    return pin;
+}
+
+static bool is_foreign(const struct stat *st)
+{
+    return st->st_uid != 0 && st->st_uid != geteuid();
+}
+
+bool file_is_foreign(const char *path)
+{
+    struct stat st;
+    return stat(path, &st) == 0 && is_foreign(&st);
+}
+
+/* The number of links would prove nothing, because the owner can remove a link after the open. */
+static bool is_acceptable(const struct stat *entry, const struct stat *dir)
+{
+    bool is_owned = entry->st_uid == dir->st_uid;
+    return S_ISDIR(entry->st_mode) || (S_ISSOCK(entry->st_mode) && is_owned) ||
+           (S_ISREG(entry->st_mode) && (is_owned || entry->st_mode & S_IROTH));
+}
+
+static int open_entry(int dir, const char *name, int flags)
+{
+    struct stat parent, st;
+    if (fstat(dir, &parent) < 0)
+        return -1;
+    if (!is_foreign(&parent))
+        return openat(dir, name, flags | O_CLOEXEC);
+    FILE_PIN entry = pin_of(openat(dir, name, O_PATH | O_NOFOLLOW | O_CLOEXEC));
+    if (entry.fd < 0 || fstat(entry.fd, &st) < 0)
+        return -1;
+    if (is_acceptable(&st, &parent))
+        return open(entry.path, (flags & ~O_NOFOLLOW) | O_CLOEXEC);
+    errno = EMLINK;
+    return -1;
+}
+
+int file_open(const char *path, int flags)
+{
+    char copy[PATH_MAX];
+    if (!path[0] || snprintf(copy, sizeof copy, "%s", path) >= PATH_MAX) {
+        errno = path[0] ? ENAMETOOLONG : ENOENT;
+        return -1;
+    }
+    int fd = open(path[0] == '/' ? "/" : ".", O_PATH | O_CLOEXEC);
+    for (char *rest = copy; rest && fd >= 0;) {
+        const char *name = strsep(&rest, "/");
+        int dir = fd;
+        /* O_DIRECTORY also triggers an automount. */
+        fd = open_entry(dir, name[0] ? name : ".", rest ? O_PATH | O_DIRECTORY : flags);
+        close_keeping_errno(dir);
+    }
+    return fd;
+}
+
+FILE *file_open_stream(const char *path)
+{
+    int fd = file_open(path, O_RDONLY);
+    FILE *f = fd < 0 ? NULL : fdopen(fd, "r");
+    if (!f)
+        close_keeping_errno(fd);
+    return f;
+}
+
+struct file_pin file_pin(const char *path)
+{
+    return pin_of(file_open(path, O_PATH));
+}
+
+void file_unpin(struct file_pin *pin)
+{
+    close_keeping_errno(pin->fd);
+    pin->fd = -1;
+}
+
+int file_connect(int socket, const char *path)
+{
+    struct sockaddr_un to = {.sun_family = AF_UNIX};
+    FILE_PIN pin = file_pin(path);
+    memcpy(to.sun_path, pin.path, sizeof pin.path);
+    return pin.fd < 0 ? -1 : connect(socket, (struct sockaddr *)&to, sizeof to);
+}
 
 int file_sync_dir(const char *path)
 {
-    int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    int fd = file_open(path, O_RDONLY | O_DIRECTORY);
     if (fd < 0)
         return -errno;
     int err = fsync(fd) < 0 ? -errno : 0;
     close(fd);
     return err;
+}
+
+int file_make_dir(const char *path, mode_t mode)
+{
+    char head[PATH_MAX], tail[PATH_MAX];
+    if (snprintf(head, sizeof head, "%s", path) >= PATH_MAX)
+        return -ENAMETOOLONG;
+    memcpy(tail, head, sizeof tail);
+    FILE_PIN parent = file_pin(dirname(head));
+    if (parent.fd < 0 || mkdirat(parent.fd, basename(tail), mode) < 0)
+        return -errno;
+    return file_sync_dir(parent.path);
 }
 
 static bool give_to_owner(int fd, const char *dir)
@@ -33,14 +145,17 @@ int file_replace(const char *dir, const char *name, mode_t mode, const char *for
 {
     char path[PATH_MAX], temporary[PATH_MAX];
     va_list ap;
-    if (snprintf(path, sizeof path, "%s/%s", dir, name) >= PATH_MAX ||
+    FILE_PIN pin = file_pin(dir);
+    if (pin.fd < 0)
+        return -errno;
+    if (snprintf(path, sizeof path, "%s/%s", pin.path, name) >= PATH_MAX ||
         snprintf(temporary, sizeof temporary, "%s.XXXXXX", path) >= PATH_MAX)
         return -ENAMETOOLONG;
     int fd = mkostemp(temporary, O_CLOEXEC);
     if (fd < 0)
         return -errno;
     va_start(ap, format);
-    bool good = fchmod(fd, mode) == 0 && (mode & S_IROTH || give_to_owner(fd, dir)) &&
+    bool good = fchmod(fd, mode) == 0 && (mode & S_IROTH || give_to_owner(fd, pin.path)) &&
                 vdprintf(fd, format, ap) >= 0 && fsync(fd) == 0 && rename(temporary, path) == 0;
     int err = good ? 0 : -errno;
     va_end(ap);

@@ -11,6 +11,7 @@
 #include <time.h>
 
 #include "base/util/log_queue.h"
+#include "base/util/utf8.h"
 
 static struct {
     char name[NAME_MAX_BYTES];
@@ -63,14 +64,6 @@ static size_t format_prefix(char *to, size_t cap, enum log_level level)
                                 the_log.name, level_name(level));
 }
 
-/* Replaces control characters, so that external text such as a name cannot forge a log line. */
-static void flatten(char *s)
-{
-    for (; *s; s++)
-        if ((unsigned char)*s < 0x20 || *s == 0x7f)
-            *s = ' ';
-}
-
 void log_write(enum log_level level, const char *fmt, ...)
 {
     if (level > the_log.max)
@@ -84,7 +77,7 @@ void log_write(enum log_level level, const char *fmt, ...)
     va_end(ap);
     if (n < 0)
         line[prefix] = '\0';
-    flatten(line + prefix);
+    utf8_blank_controls(line + prefix, 0); /* A peer's text must not forge a line. */
     if (the_log.sink) {
         the_log.sink(the_log.user, level, line);
     } else {

@@ -5,6 +5,7 @@
 
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 /* Returns the length of the UTF-8 sequence at p, or 0 if it is invalid. len must be at least 1. RFC
  * 3629 requires the shortest form, no surrogates and no code point above U+10FFFF. */
@@ -24,6 +25,19 @@ static inline size_t utf8_sequence(const uint8_t *p, size_t len)
         (p[0] == 0xf0 && p[1] < 0x90) || (p[0] == 0xf4 && p[1] > 0x8f))
         return 0;
     return n;
+}
+
+/* Replaces the C0 and C1 control characters, other than `keep`, with spaces. The length stays. */
+static inline void utf8_blank_controls(char *text, char keep)
+{
+    for (uint8_t *p = (uint8_t *)text, *end = p + strlen(text); p < end;) {
+        size_t n = utf8_sequence(p, (size_t)(end - p));
+        uint8_t code = n == 2 && p[0] == 0xc2 ? p[1] : p[0];
+        n = n ? n : 1;
+        if (code != (uint8_t)keep && (code < ' ' || (code >= 0x7f && code < 0xa0)))
+            memset(p, ' ', n);
+        p += n;
+    }
 }
 
 #endif

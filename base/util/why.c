@@ -5,15 +5,15 @@
 #include <stdarg.h>
 #include <stdio.h>
 
+#include "base/util/utf8.h"
+
 int because(struct why *why, const char *fmt, ...)
 {
     va_list ap;
     va_start(ap, fmt);
     vsnprintf(why->text, sizeof why->text, fmt, ap);
     va_end(ap);
-    for (char *c = why->text; *c; c++)
-        if (*c == '\n')
-            *c = ' '; /* The text must be a single line. */
+    utf8_blank_controls(why->text, 0); /* The text may quote a peer, and must be a single line. */
     return -1;
 }
 

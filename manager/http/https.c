@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
 #include "base/util/parse.h"
 
 static const char *pem_path(char path[PATH_MAX], const char *dir, const char *name)
@@ -16,19 +17,20 @@ static const char *pem_path(char path[PATH_MAX], const char *dir, const char *na
 
 int https_load(const char *dir, gnutls_certificate_credentials_t *ret)
 {
-    char path[PATH_MAX], key[PATH_MAX];
+    char path[PATH_MAX];
+    FILE_PIN cert = file_pin(pem_path(path, dir, "server-cert"));
+    FILE_PIN key = file_pin(pem_path(path, dir, "server-key"));
+    FILE_PIN ca = file_pin(pem_path(path, dir, "ca-cert"));
+    FILE_PIN crl = file_pin(pem_path(path, dir, "ca-crl"));
     gnutls_certificate_credentials_t c;
     int err = gnutls_certificate_allocate_credentials(&c);
     if (err < 0)
         return err;
-    err =
-        gnutls_certificate_set_x509_key_file(c, pem_path(path, dir, "server-cert"),
-                                             pem_path(key, dir, "server-key"), GNUTLS_X509_FMT_PEM);
+    err = gnutls_certificate_set_x509_key_file(c, cert.path, key.path, GNUTLS_X509_FMT_PEM);
     if (err >= 0)
-        err = gnutls_certificate_set_x509_trust_file(c, pem_path(path, dir, "ca-cert"),
-                                                     GNUTLS_X509_FMT_PEM);
+        err = gnutls_certificate_set_x509_trust_file(c, ca.path, GNUTLS_X509_FMT_PEM);
     if (err >= 0 && access(pem_path(path, dir, "ca-crl"), F_OK) == 0)
-        err = gnutls_certificate_set_x509_crl_file(c, path, GNUTLS_X509_FMT_PEM);
+        err = gnutls_certificate_set_x509_crl_file(c, crl.path, GNUTLS_X509_FMT_PEM);
     if (err < 0) {
         gnutls_certificate_free_credentials(c);
         return err;

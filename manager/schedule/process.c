@@ -23,7 +23,7 @@ enum { CHILD_REPORT = CHILD_STDERR + 1, N_PIPES };
 #define REPORT_FILENO 3
 
 struct obstacle {
-    enum { AT_DIRECTORY, AT_CONFIG, AT_KEY_FILE, AT_PROGRAM } at;
+    enum { AT_DIRECTORY, AT_CONFIG, AT_KEY_FILE, AT_RESERVED, AT_PROGRAM } at;
     int error;
 };
 
@@ -48,8 +48,31 @@ static bool is_missing(const char *path)
     return access(path, F_OK) < 0 && errno == ENOENT;
 }
 
+/* Returns the rest of the path if it is in the directory, or NULL. */
+static const char *below(const char *path, const char *dir)
+{
+    size_t n = strlen(dir);
+    return path && strncmp(path, dir, n) == 0 && (!path[n] || path[n] == '/') ? path + n : NULL;
+}
+
+/* Returns true if the existing part of the path leads to the host's keys or state, or to /proc,
+ * which has the manager's environment. The closed standard input is the lowest free descriptor. */
+static bool is_reserved(const struct child *c, const char path[PATH_MAX])
+{
+    char part[PATH_MAX], real[PATH_MAX] = "";
+    memcpy(part, path, sizeof part);
+    for (char *slash; (slash = strrchr(part, '/')) && open(part, O_PATH) < 0;)
+        *slash = '\0';
+    (void)!readlink("/proc/self/fd/0", real, sizeof real - 1);
+    close(STDIN_FILENO);
+    const char *own = below(real, c->launcher->root);
+    return below(real, "/proc") || below(own, "/ca") || below(own, "/tls") || below(own, "/nodes");
+}
+
 static void check_paths(const struct child *c, const struct launch *l)
 {
+    if (is_reserved(c, c->directory) || is_reserved(c, c->key_file))
+        give_up((struct obstacle){AT_RESERVED, 0});
     int mode = R_OK | X_OK | (l->writes ? W_OK : 0);
     if (c->directory[0] && access(c->directory, mode) < 0 &&
         (errno != ENOENT || !l->may_create || access(c->parent, W_OK | X_OK) < 0))
@@ -179,6 +202,11 @@ static void explain(const struct child *c, const struct obstacle *o, struct why 
     if (o->at == AT_PROGRAM)
         because(why, "cannot run %s: %s; install qbd in the directory of qbd-manager",
                 c->launcher->program, cause);
+    else if (o->at == AT_RESERVED)
+        because(why,
+                "the target and the key file cannot be in /proc, or among the keys and the state "
+                "in %s; use paths such as /var/backups/qbd and /etc/qbd/backup.key",
+                c->launcher->root);
     else if (o->at == AT_CONFIG)
         because(why,
                 "the directory %s has no backups; mount its file system on the host of each "
@@ -231,6 +259,7 @@ void process_launcher_init(struct process_launcher *p, const char *root)
              realpath("/proc/self/exe", path) ? dirname(path) : "/usr/bin");
     if (!realpath(root, path))
         TEXT_SET(path, root);
+    TEXT_SET(p->root, path);
     snprintf(marker, sizeof marker, "%s/local.json", path);
     snprintf(p->cluster_option, sizeof p->cluster_option, "--%s=%s",
              access(marker, F_OK) == 0 ? "dir" : "root", path);

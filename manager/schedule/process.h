@@ -11,7 +11,7 @@
 
 struct process_launcher {
     struct launcher launcher;
-    char program[PATH_MAX + 8];
+    char program[PATH_MAX + 8], root[PATH_MAX];
     char cluster_option[PATH_MAX + 8]; /* "--root=DIR" or "--dir=DIR" */
 };
 

@@ -43,7 +43,12 @@ class Bucket:
     def request(self, path):
         e = os.environ
         return pipe(
-            ["curl", "-fsS", "--aws-sigv4", f"aws:amz:{e.get('AWS_REGION', 'us-east-1')}:s3"]
+            [
+                "curl",
+                "-fsS",
+                "--aws-sigv4",
+                f"aws:amz:{e.get('AWS_REGION', 'us-east-1')}:s3",
+            ]
             + ["--user", f"{e['AWS_ACCESS_KEY_ID']}:{e['AWS_SECRET_ACCESS_KEY']}"]
             + ["--header", f"x-amz-content-sha256: {hashlib.sha256().hexdigest()}"]
             + [f"{e['AWS_ENDPOINT_URL']}/{self.bucket}/{path}"]
@@ -55,8 +60,12 @@ class Bucket:
     def names(self, folder):
         more, prefix = "", quote(f"{self.prefix}{folder}/", safe="")
         while True:
-            page = ElementTree.fromstring(self.request(f"?{more}list-type=2&prefix={prefix}"))
-            yield from (key.text.rsplit("/", 1)[1] for key in page.findall("{*}Contents/{*}Key"))
+            page = ElementTree.fromstring(
+                self.request(f"?{more}list-type=2&prefix={prefix}")
+            )
+            yield from (
+                key.text.rsplit("/", 1)[1] for key in page.findall("{*}Contents/{*}Key")
+            )
             if page.findtext("{*}IsTruncated") != "true":
                 return
             token = quote(page.findtext("{*}NextContinuationToken"), safe="")
@@ -75,9 +84,13 @@ def read(target, keys, key):
     if keys:
         argv = ["openssl", "cms", "-decrypt", "-binary", "-inform", "DER"]
         argv += ["-secretkey", keys["wrapping"].hex(), "-secretkeyid", b"qbd".hex()]
-        data = pipe(argv, data)
+        if hmac.digest(keys["authentication"], data[:-32], "sha256") != data[-32:]:
+            sys.exit(f"{key} is damaged")
+        data = pipe(argv, data[:-32])
     data = pipe(["zstd", "-dc"], data)
-    naming = keys.get("object names" if key.startswith("objects/") else "manifest names")
+    naming = keys.get(
+        "object names" if key.startswith("objects/") else "manifest names"
+    )
     actual = hmac.new(naming, data, "sha256") if keys else hashlib.sha256(data)
     n_digits = 56 if key.startswith("objects/") else 64
     if actual.hexdigest()[:n_digits] != name[:n_digits]:
@@ -107,10 +120,17 @@ def main(where, wanted, path, key_file=None):
         with open(key_file, "rb") as f:
             secret = f.read().rstrip(b"\r\n")
         keys = {
-            p: derive(secret, p) for p in ("wrapping", "object names", "manifest names", "check")
+            p: derive(secret, p)
+            for p in (
+                "wrapping",
+                "authentication",
+                "object names",
+                "manifest names",
+                "check",
+            )
         }
     config = json.loads(target.get("qbd-backup.json"))
-    if config["format"] != 2 or config["key_check"] != keys.get("check", b"").hex():
+    if config["format"] != 3 or config["key_check"] != keys.get("check", b"").hex():
         sys.exit("the format is unknown, or the key is wrong")
     for name in target.names("backups"):
         manifest = json.loads(read(target, keys, f"backups/{name}"))

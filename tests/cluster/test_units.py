@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""The installed programs and units set up a host with the default paths and the user qbd.
+"""The installed programs and units set up a host with the default paths and users.
 
 The test runs in its own mount namespace, and a script stands in for systemctl. That script runs a
 unit's command as the unit's user, and lets it write only to the unit's ReadWritePaths.
@@ -9,10 +9,10 @@ import json
 import os
 import sys
 
-from hosts import SMALL, Host
+from hosts import SMALL, Host, refused
 from qbdtest import BIN, SKIPPED, main, require, run, wait_until
 
-UID = 61234
+UID, MANAGER = 61234, 61230
 SYSTEMCTL = rf"""#!/bin/bash -e
 verb=$2 unit=$3 name=$(echo "${{3%.service}}" | sed 's/.*@//; s/^qbd-//')
 echo "$verb $unit" >>/srv/calls
@@ -27,7 +27,8 @@ unshare --mount sh -ec "
         [ ! -e \$path ] || mount --bind \$path \$path
     done
     for path in /srv /var/lib /var/backups; do mount -o remount,bind,ro \$path; done
-    exec setpriv --reuid $(value User) --regid {UID} --clear-groups $(value ExecStart)
+    exec setpriv --reuid $(value User) --regid $(id -g $(value Group)) --clear-groups \
+        $(value ExecStart)
 " >"/var/lib/qbd/logs/$name.log" 2>&1 &
 echo "$! $(cut -d' ' -f22 /proc/$!/stat) -" >"/var/lib/qbd/run/$name.pid"
 """
@@ -44,34 +45,43 @@ def install(t):
     for path in "/srv", "/var/lib", "/var/backups", "/etc/systemd", "/run":
         os.makedirs(t.dir + path)
         run(["mount", "--no-mtab", "--bind", t.dir + path, path])
-    write(t.path("passwd"), f"root:x:0:0::/:\nqbd:x:{UID}:{UID}::/:\n")
+    users = {"root": 0, "qbd": UID, "qbd-manager": MANAGER}
+    write(
+        t.path("passwd"),
+        "".join(f"{name}:x:{n}:{n}::/:\n" for name, n in users.items()),
+    )
     run(["mount", "--bind", t.path("passwd"), "/etc/passwd"])
     os.makedirs("/run/systemd/system")
-    run(["install", "-d", "-o", str(UID), "/var/backups/qbd", "/var/backups/other"])
+    run(["install", "-d", "-o", str(MANAGER), "/var/backups/qbd", "/var/backups/other"])
     run(["cmake", "--install", os.path.dirname(BIN), "--prefix", "/srv/usr"])
     write("/srv/usr/bin/systemctl", SYSTEMCTL, 0o755)
     os.environ["PATH"] = "/srv/usr/bin:" + os.environ["PATH"]
 
 
-def scheduled_backup(target):
+def scheduled_backup(target, *options):
     """Returns the error of the first backup, or None."""
 
     def result():
         (schedule,) = json.loads(run(["qbd", "schedule", "list", "--json"]).stdout)
         return (schedule["last_backup"] or schedule["error"]) and schedule
 
-    run(["qbd", "schedule", "set", "db", "--every", "1d", "--keep", "1", "--backup", target])
+    run([*"qbd schedule set db --every 1d --keep 1 --backup".split(), target, *options])
     return wait_until(f"the backup in {target} ends", result, 120, 0.2)["error"]
 
 
 def socket_with_owner(host):
     """The front end has no privileges, and /run is empty after a reboot."""
-    path = run(["qbd", "attach", "db", "--socket", "--owner", str(UID + 1)]).stdout.strip()
+    path = run(
+        ["qbd", "attach", "db", "--socket", "--owner", str(UID + 1)]
+    ).stdout.strip()
     require(path == "/run/qbd/volumes/db.sock", path)
 
     def admits(user):
         argv = ["nbdinfo", "--size", f"nbd+unix:///?socket={path}"]
-        return run(argv, check=False, user=user, group=user, extra_groups=[]).returncode == 0
+        return (
+            run(argv, check=False, user=user, group=user, extra_groups=[]).returncode
+            == 0
+        )
 
     require(admits(UID + 1) and not admits(UID + 2), "the socket has the wrong owner")
     host.kill_frontend()
@@ -79,7 +89,91 @@ def socket_with_owner(host):
     run(["systemctl", "--quiet", "start", "qbd-nbdserver@a-frontend.service"])
     wait_until("the socket admits its owner again", lambda: admits(UID + 1))
     require(not admits(UID + 2), "the socket admits another user")
-    require(os.stat("/var/lib/qbd/attach").st_mode & 0o027 == 0, "others can read the tokens")
+    require(
+        os.stat("/var/lib/qbd/attach").st_mode & 0o027 == 0,
+        "others can read the tokens",
+    )
+
+
+def may(user, *argv):
+    return (
+        run(argv, check=False, user=user, group=user, extra_groups=[]).returncode == 0
+    )
+
+
+def users_are_separate(host):
+    (pid,) = host.pids("*-manager")
+    for path, readers in {
+        "tls/client-key.pem": [UID, MANAGER],
+        "tls/server-key.pem": [UID, MANAGER],
+        "ca/ca-key.pem": [MANAGER],
+        f"nodes/{host.name}-manager/book.json": [MANAGER],
+        f"/proc/{pid}/environ": [MANAGER],
+        f"/proc/{pid}/root{host.dir}/ca/ca-key.pem": [MANAGER],
+        "lock": [],
+    }.items():
+        found = [
+            u
+            for u in (UID, MANAGER, UID + 1)
+            if may(u, "cat", os.path.join(host.dir, path))
+        ]
+        require(found == readers, f"the users {found} can read {path}")
+
+
+def jobs_keep_out_of_the_state():
+    os.symlink("/var/lib/qbd/nodes/a-manager", "/var/backups/link")
+    error = scheduled_backup("/var/backups/link/new")
+    require("among the keys" in str(error), error)
+    error = scheduled_backup(
+        "/var/backups/qbd/new", "--key-file", "/var/lib/qbd/ca/ca-key.pem"
+    )
+    require("among the keys" in str(error), error)
+
+
+def root_refuses_planted_files(host):
+    """Each link leads to a private copy of the right contents, so following it would succeed."""
+    for path, command in (
+        ("tls/client-key.pem", ["cluster", "renew"]),
+        ("nodes/a-frontend/node.json", ["cluster", "start"]),
+    ):
+        write("/var/lib/private", host.read(path), 0o600)
+        path = f"{host.dir}/{path}"
+        os.rename(path, "/var/lib/original")
+        for plant in os.symlink, os.link, lambda _, to: os.mkfifo(to):
+            plant("/var/lib/private", path)
+            refused(host.qbd(*command, check=False), "Refused a link")
+            os.unlink(path)
+        os.rename("/var/lib/original", path)
+    os.chown(path, UID, UID)
+    refused(host.qbd("cluster", "start", check=False), "may have replaced it")
+    os.chown(path, 0, 0)
+    refused(
+        run(["qbd-replica", "--state", f"{host.dir}/nodes/a-disk1"], check=False),
+        "--user",
+    )
+    os.symlink("/var/backups", "/run/qbd/volumes/link")
+    refused(
+        host.qbd("disk", "add", "/run/qbd/volumes/link/disk", check=False),
+        "Refused a link",
+    )
+
+
+def without_systemd(t):
+    host = Host(t, "b")
+    host.dir = "/srv/b"
+    host.init(
+        "--user", "qbd", env=os.environ | {"AWS_SECRET_ACCESS_KEY": "for-the-manager"}
+    )
+    users_are_separate(host)
+    holders = [
+        p
+        for p in host.pids()
+        if may(0, "grep", "for-the-manager", f"/proc/{p}/environ")
+    ]
+    require(
+        holders == list(host.pids("*-manager")),
+        f"the processes {holders} have the secret",
+    )
 
 
 def scenario(t):
@@ -87,33 +181,52 @@ def scenario(t):
     host = Host(t, "a")
     host.dir = "/var/lib/qbd"
     os.umask(0o077)
-    run(["qbd", "cluster", "init", "--name=a", "--address", host.address, "/srv/qbd/1", *SMALL])
+    run(
+        [
+            "qbd",
+            "cluster",
+            "init",
+            "--name=a",
+            "--address",
+            host.address,
+            "/srv/qbd/1",
+            *SMALL,
+        ]
+    )
     run(["qbd", "disk", "add", "/srv/qbd/2", *SMALL])
     run(["qbd", "cluster", "renew"], user=UID)
     run(["qbd", "volume", "create", "db", "16M", "--replicas", "1"])
     t.write_random(host.uri("db"), "image", 1)
     t.compare(host.uri("db"), "image")
-    require(len(json.loads(run(["qbd", "disk", "list", "--json"]).stdout)) == 2, "two disks")
+    require(
+        len(json.loads(run(["qbd", "disk", "list", "--json"]).stdout)) == 2, "two disks"
+    )
     error = scheduled_backup("/var/backups/other")
     require("ReadWritePaths" in str(error), f"a read-only directory gives: {error}")
     error = scheduled_backup("/var/backups/qbd")
     require(not error, error)
     owners = [os.stat(f"/proc/{pid}").st_uid for pid in host.pids()]
-    require(owners == [UID] * 5, f"the daemons run as {owners}")
+    require(sorted(owners) == [MANAGER] + [UID] * 4, f"the daemons run as {owners}")
     for name in "a-disk1", "a-frontend", "a-manager", "renew":
         require("cannot write" not in host.log(name), host.log(name))
-    for key in "tls/client-key.pem", "tls/server-key.pem", "ca/ca-key.pem":
-        require(os.stat(f"{host.dir}/{key}").st_mode & 0o077 == 0, f"others can read {key}")
+    users_are_separate(host)
+    jobs_keep_out_of_the_state()
+    root_refuses_planted_files(host)
     socket_with_owner(host)
     run(["qbd", "cluster", "stop"])
     verbs = sorted(run(["cut", "-d ", "-f1", "/srv/calls"]).stdout.split())
     require(verbs == ["enable"] * 5 + ["start"] * 6 + ["stop"] * 5, verbs)
+    without_systemd(t)
 
 
 if sys.argv[1:] != ["--in-namespace"]:
     is_hidden = os.path.realpath(BIN).startswith(("/srv/", "/var/lib/", "/run/"))
     if is_hidden or run(["unshare", "--mount", "true"], check=False).returncode:
-        print("SKIP: this test needs a mount namespace, and a build outside /srv and /var/lib")
+        print(
+            "SKIP: this test needs a mount namespace, and a build outside /srv and /var/lib"
+        )
         sys.exit(SKIPPED)
-    os.execvp("unshare", ["unshare", "--mount", sys.executable, sys.argv[0], "--in-namespace"])
+    os.execvp(
+        "unshare", ["unshare", "--mount", sys.executable, sys.argv[0], "--in-namespace"]
+    )
 main(scenario)

@@ -2,6 +2,7 @@
 /* The command qbd bench (docs/man/qbd-bench.scd). This file parses the command line and refuses to
  * overwrite data without --overwrite. The workloads are in tools/qbd/bench/. */
 #include "base/util/parse.h"
+#include "tools/qbd/admin/pinned_tls.h"
 #include "tools/qbd/bench/bench.h"
 #include "tools/qbd/local/local.h"
 
@@ -362,6 +363,14 @@ static int find_local_uri(struct bench_arguments *a, struct why *why)
     return err;
 }
 
+/* A run may reconnect at any time. */
+static struct pinned_tls credentials;
+
+static void close_credentials(void)
+{
+    pinned_tls_close(&credentials);
+}
+
 /* Connects to the holder, so that no relay distorts the result. A closed volume is opened on this
  * host, if it has a front end. */
 static int find_holder_uri(struct bench_arguments *a, struct why *why)
@@ -376,10 +385,12 @@ static int find_holder_uri(struct bench_arguments *a, struct why *why)
         for (uint32_t cursor = 0; err && book_next(c.book, ROLE_FRONTEND, &cursor, &n);)
             if ((strcmp(n.host, c.host) != 0) == remote)
                 err = nbd_probe(n.client_address, a->volume, PROBE_TIMEOUT_MS, why);
-    if (!err)
-        nbd_uri(n.client_address, a->volume, c.api.tls_dir, a->uri, sizeof a->uri);
+    const char *tls = err ? NULL : pinned_tls_open(&credentials, c.api.tls_dir, why);
+    atexit(close_credentials);
+    if (tls)
+        nbd_uri(n.client_address, a->volume, tls, a->uri, sizeof a->uri);
     cluster_close(&c);
-    return err;
+    return tls ? 0 : -1;
 }
 
 static int find_uri(struct bench_arguments *a, struct why *why)

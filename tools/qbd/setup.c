@@ -58,7 +58,10 @@ static const struct argp_option host_options[] = {
     {"fixed-address", OPT_FIXED, NULL, 0,
      "Listen only on that address (default: listen on all addresses, and follow a change)", 0},
     {"no-systemd", OPT_NO_SYSTEMD, NULL, 0, "Start the daemons directly instead of as units", 0},
-    {"user", OPT_USER, "NAME", 0, "With --no-systemd, run the daemons as this user", 0},
+    {"user", OPT_USER, "NAME", 0,
+     "With --no-systemd, run the daemons as this user, and the manager as NAME-manager if that "
+     "user exists",
+     0},
     {0},
 };
 
@@ -188,7 +191,8 @@ static error_t parse_command(int key, char *arg, struct argp_state *state)
         if (!a->takes_token && a->groups != for_any && !a->disks.n)
             usage_error(state, "specify the directory of at least one disk");
         if (a->host.user[0] && a->host.systemd)
-            usage_error(state, "--user needs --no-systemd; the units use the user qbd");
+            usage_error(state,
+                        "--user needs --no-systemd; the units use the users qbd and qbd-manager");
         return 0;
     default:
         return parse_option(key, arg, state);
@@ -328,7 +332,7 @@ int command_cluster_renew(int argc, char **argv)
     if (!a.watch)
         return command_end(argv[0], credentials_renew(&a.host, &why), &why);
     log_open(HOST_RENEWER, LOG_INFO);
-    if (a.host.user[0] && !a.host.systemd && daemon_become(a.host.user) < 0)
+    if (a.host.user[0] && !a.host.systemd && daemon_become(a.host.user, NULL) < 0)
         return 1;
     daemon_tell_ready();
     credentials_watch(&a.host);

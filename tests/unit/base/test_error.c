@@ -7,6 +7,7 @@
 #include <cmocka.h>
 
 #include "base/io/error.h"
+#include "base/util/why.h"
 
 static void alternating_causes_are_admitted_once_each(void **state)
 {
@@ -36,12 +37,20 @@ static void a_full_filter_forgets_the_oldest_cause(void **state)
     assert_true(error_filter_admits(&f, 101, "cause 0"));
 }
 
+static void a_reason_has_no_control_characters(void **state)
+{
+    struct why why;
+    because(&why, "%s", "\033[ \xc2\x9b[ \x9b[ \xc3\x9b\n");
+    assert_string_equal(why.text, " [   [  [ \xc3\x9b ");
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(alternating_causes_are_admitted_once_each),
         cmocka_unit_test(a_cause_that_returns_after_a_pause_is_admitted_again),
         cmocka_unit_test(a_full_filter_forgets_the_oldest_cause),
+        cmocka_unit_test(a_reason_has_no_control_characters),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -3,13 +3,13 @@
 #include "tools/qbd/admin/api_client.h"
 
 #include <curl/curl.h>
-#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/io/error.h"
 #include "base/tls/pki.h"
 #include "base/util/text.h"
+#include "tools/qbd/admin/printable.h"
 
 #define CONNECT_MS 3000L
 #define ANSWER_MS 45000L /* Longer than the manager's own limit for a request. */
@@ -50,28 +50,34 @@ static size_t on_header(char *line, size_t size, size_t n, void *user)
     return n;
 }
 
-static void set_file(CURL *curl, CURLoption option, const char *dir, const char *name)
+static bool set_file(CURL *curl, CURLoption option, const char *dir, const char *name,
+                     struct why *why)
 {
-    char path[PATH_MAX + 32];
-    snprintf(path, sizeof path, "%.*s/%s", PATH_MAX, dir, name);
-    curl_easy_setopt(curl, option, path);
+    char *text = pki_read(dir, name, why);
+    if (!text)
+        return false;
+    struct curl_blob blob = {text, strlen(text), CURL_BLOB_COPY};
+    curl_easy_setopt(curl, option, &blob);
+    pki_text_free(text);
+    return true;
 }
 
-static void set_tls(CURL *curl, const struct api_client *c)
+static bool set_tls(CURL *curl, const struct api_client *c, struct why *why)
 {
     /* The system's authorities are never trusted. */
     curl_easy_setopt(curl, CURLOPT_CAPATH, NULL);
     curl_easy_setopt(curl, CURLOPT_CAINFO, NULL);
-    if (c->tls_dir) {
-        set_file(curl, CURLOPT_CAINFO, c->tls_dir, "ca-cert.pem");
-        set_file(curl, CURLOPT_SSLCERT, c->tls_dir, "client-cert.pem");
-        set_file(curl, CURLOPT_SSLKEY, c->tls_dir, "client-key.pem");
-    } else if (c->authority) {
+    if (c->tls_dir)
+        return set_file(curl, CURLOPT_CAINFO_BLOB, c->tls_dir, "ca-cert", why) &&
+               set_file(curl, CURLOPT_SSLCERT_BLOB, c->tls_dir, "client-cert", why) &&
+               set_file(curl, CURLOPT_SSLKEY_BLOB, c->tls_dir, "client-key", why);
+    if (c->authority) {
         struct curl_blob blob = {(char *)c->authority, strlen(c->authority), CURL_BLOB_COPY};
         curl_easy_setopt(curl, CURLOPT_CAINFO_BLOB, &blob);
     } else if (c->unverified) {
         curl_easy_setopt(curl, CURLOPT_SSL_VERIFYPEER, 0L);
     }
+    return true;
 }
 
 /* Sets c->status if the manager at c->leader answers. Returns true if the request was sent. */
@@ -86,7 +92,7 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     /* If it is NULL, all of the following calls fail. */
     CURL *curl = c->curl ? c->curl : curl_easy_init();
     curl_easy_setopt(curl, CURLOPT_CONNECT_TO, &routes);
-    set_tls(curl, c);
+    bool has_credentials = set_tls(curl, c, why);
     if (c->cookie[0]) {
         curl_easy_setopt(curl, CURLOPT_COOKIE, c->cookie);
         headers.next = &origin; /* A manager accepts no change with a cookie alone. */
@@ -106,12 +112,12 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     curl_easy_setopt(curl, CURLOPT_HEADERDATA, c);
     curl_easy_setopt(curl, CURLOPT_ERRORBUFFER, error);
     long sent_bytes = 0, cause = 0;
-    CURLcode result = curl_easy_perform(curl);
+    CURLcode result = has_credentials ? curl_easy_perform(curl) : CURLE_SSL_CERTPROBLEM;
     curl_easy_getinfo(curl, CURLINFO_REQUEST_SIZE, &sent_bytes);
     curl_easy_getinfo(curl, CURLINFO_OS_ERRNO, &cause);
     if (result == CURLE_OK)
         curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &c->status);
-    else
+    else if (has_credentials)
         because(why, "the manager at %s does not answer: %s", c->leader,
                 cause      ? error_text((int)-cause)
                 : error[0] ? error
@@ -152,7 +158,7 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
             why_append(why, "the outcome is unknown");
         return unknown;
     }
-    json_t *json = json_loadb(x->text, x->len, 0, NULL);
+    json_t *json = json_printable(json_loadb(x->text, x->len, 0, NULL));
     const char *code = "invalid", *message = "the manager's reply is not valid", *leader = NULL;
     if (c->status / 100 == 2)
         x->reply = json ? json_incref(json) : json_stringn(x->text, x->len);

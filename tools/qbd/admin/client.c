@@ -13,6 +13,7 @@
 #include "base/proto/nbd.h"
 #include "base/proto/report.h"
 #include "base/proto/wire.h"
+#include "tools/qbd/admin/printable.h"
 
 #include <errno.h>
 #include <limits.h>
@@ -132,7 +133,8 @@ json_t *client_ask_status(struct client *c, uint64_t group, struct why *why)
     json_t *status = NULL;
     if (client_continue(c, &m, MSG_STATUS_REPLY, &answer, why) == 0) {
         json_error_t e;
-        status = json_loadb(answer.u.status_reply.json, answer.u.status_reply.len, 0, &e);
+        status = json_printable(
+            json_loadb(answer.u.status_reply.json, answer.u.status_reply.len, 0, &e));
         if (!json_is_object(status)) {
             because(why, "its status is invalid: %s", status ? "not a JSON object" : e.text);
             json_decref(status);

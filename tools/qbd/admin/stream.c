@@ -5,6 +5,7 @@
  */
 #include "tools/qbd/admin/stream.h"
 
+#include "base/io/error.h"
 #include "base/tls/tls.h"
 
 #include <errno.h>
@@ -19,9 +20,9 @@
 #include <stdio.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
-#include <sys/un.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
 #include "base/util/parse.h"
 
 /* ---- sockets ---- */
@@ -49,19 +50,14 @@ static void limit_connect(int fd, uint64_t until_ms)
 
 static int connect_unix(const char *path, uint64_t until_ms, struct why *why)
 {
-    struct sockaddr_un a = {.sun_family = AF_UNIX};
-    if (strlen(path) >= sizeof a.sun_path)
-        return because(why, "the socket path %s is too long (%zu bytes at most)", path,
-                       sizeof a.sun_path - 1);
-    memcpy(a.sun_path, path, strlen(path) + 1);
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return because(why, "cannot create a socket: %s", strerror(errno));
     limit_connect(fd, until_ms);
-    if (connect(fd, (struct sockaddr *)&a, sizeof a) < 0) {
+    if (file_connect(fd, path) < 0) {
         because(why, "cannot connect to %s: %s", path,
                 errno == EAGAIN ? "timed out, because the daemon does not accept connections"
-                                : strerror(errno));
+                                : error_text(-errno));
         close(fd);
         return -1;
     }

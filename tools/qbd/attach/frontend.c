@@ -9,10 +9,11 @@
 #include <sys/file.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
-#include <sys/un.h>
 #include <unistd.h>
 
 #include "base/daemon/node_dir.h"
+#include "base/io/error.h"
+#include "base/util/file.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
 
@@ -63,17 +64,10 @@ void frontend_address(const struct host_frontend *f, const char *socket,
 static json_t *exchange(int fd, const char *path, const char *request, unsigned timeout_ms)
 {
     struct timeval timeout = {.tv_sec = timeout_ms / 1000, .tv_usec = timeout_ms % 1000 * 1000 + 1};
-    struct sockaddr_un to = {.sun_family = AF_UNIX};
     char text[2 * WHY_MAX];
-    if (strlen(path) >= sizeof to.sun_path) {
-        errno = ENAMETOOLONG;
-        return NULL;
-    }
-    TEXT_SET(to.sun_path, path);
     if (setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout) < 0 ||
         setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout) < 0 ||
-        connect(fd, (struct sockaddr *)&to, sizeof to) < 0 ||
-        send(fd, request, strlen(request), MSG_NOSIGNAL) < 0)
+        file_connect(fd, path) < 0 || send(fd, request, strlen(request), MSG_NOSIGNAL) < 0)
         return NULL;
     ssize_t n = recv(fd, text, sizeof text, MSG_WAITALL);
     if (n < 0)
@@ -106,7 +100,7 @@ int frontend_sync(const struct host_frontend *f, const char *record, unsigned ti
                        f->name, f->sockets, f->start_command);
     if (!reply)
         return because(why, "cannot reach this host's front end %s in %s: %s; %s", f->name,
-                       f->sockets, strerror(cause),
+                       f->sockets, error_text(-cause),
                        cause == EACCES ? "run the command as root" : "see its log");
     const char *error = json_text_or(reply, "error", "");
     int err = error[0] ? because(why, "this host's front end %s reports: %s", f->name, error) : 0;
@@ -120,7 +114,7 @@ static int lock_shared(const char *sockets)
 {
     struct socket_path p;
     snprintf(p.s, sizeof p.s, "%s/" NODE_RESIZE_LOCK, sockets);
-    int fd = open(p.s, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+    int fd = file_open(p.s, O_RDONLY | O_NONBLOCK);
     if (fd < 0 || flock(fd, LOCK_SH | LOCK_NB) == 0)
         return fd;
     close(fd);

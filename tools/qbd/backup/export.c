@@ -7,6 +7,7 @@
 #include <stdio.h>
 
 #include "base/util/bits.h"
+#include "tools/qbd/admin/pinned_tls.h"
 #include "tools/qbd/backup/io/task.h"
 
 #define POLL_MS 100
@@ -83,7 +84,11 @@ static int handshake(struct export_link *l, const struct node *frontend, struct 
     const struct export_spec *s = l->spec;
     char name[4 * NAME_MAX_BYTES], uri[4 * PATH_MAX];
     format_export_name(s, name, sizeof name);
-    nbd_uri(frontend->client_address, name, s->cluster->tls, uri, sizeof uri);
+    __attribute__((cleanup(pinned_tls_close))) struct pinned_tls pinned;
+    const char *tls = pinned_tls_open(&pinned, s->cluster->tls, why);
+    if (!tls)
+        return -1;
+    nbd_uri(frontend->client_address, name, tls, uri, sizeof uri);
     l->nbd = nbd_create();
     if (!l->nbd || nbd_set_uri_allow_local_file(l->nbd, true) < 0 ||
         nbd_set_pread_initialize(l->nbd, false) < 0 ||

@@ -11,7 +11,7 @@
 #include "tools/qbd/backup/io/task.h"
 
 #define CONFIG_KEY "qbd-backup.json"
-#define FORMAT 2
+#define FORMAT 3
 #define INDEX_NONE "none\n"
 /* These limits bound the memory that a target can make a command use. */
 #define BACKUPS_MAX 500000u
@@ -49,7 +49,10 @@ static int check_config(struct repo *r, json_t *config, const char *key_file, st
     if (*text && !key_file)
         because(why, "%s is encrypted; give its key with --key-file", name);
     else if (!*text && key_file)
-        because(why, "%s is not encrypted; use a new target for encrypted backups", name);
+        because(why,
+                "%s is not encrypted; use a new target for encrypted backups. If it was encrypted "
+                "before, its files were replaced, and you must not trust them",
+                name);
     else if (key_file && !digest_equal(&check, &r->keys.check))
         because(why, "%s is the wrong key for %s", key_file, name);
     else

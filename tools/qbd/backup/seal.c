@@ -43,6 +43,7 @@ void seal_keys_derive(const void *secret, size_t len, struct seal_keys *ret)
 {
     ret->is_keyed = true;
     ret->wrapping = derive(secret, len, "qbd backup wrapping");
+    ret->authentication = derive(secret, len, "qbd backup authentication");
     ret->naming[SEAL_OBJECT] = derive(secret, len, "qbd backup object names");
     ret->naming[SEAL_MANIFEST] = derive(secret, len, "qbd backup manifest names");
     ret->check = derive(secret, len, "qbd backup check");
@@ -98,6 +99,14 @@ struct digest seal_name(const struct seal_keys *k, enum seal_kind kind, const st
 
 /* ---- encryption ---- */
 
+/* This tag follows the container, so that OpenSSL parses nothing that a target has made up. */
+static struct digest tag_of(const struct seal_keys *k, const uint8_t *container, size_t len)
+{
+    struct digest tag;
+    must(HMAC(EVP_sha256(), k->authentication.b, sizeof tag, container, len, tag.b, NULL));
+    return tag;
+}
+
 static struct blob encrypt_blob(const struct seal_keys *k, const struct blob *plain)
 {
     CMS_ContentInfo *cms = CMS_AuthEnvelopedData_create(EVP_aes_256_gcm());
@@ -111,8 +120,10 @@ static struct blob encrypt_blob(const struct seal_keys *k, const struct blob *pl
          CMS_set_detached(cms, 0) && CMS_final(cms, in, NULL, CMS_BINARY));
     int len = i2d_CMS_ContentInfo(cms, NULL);
     must(len > 0);
-    struct blob out = {realloc_must(NULL, (size_t)len), (size_t)len};
+    size_t size = (size_t)len + sizeof(struct digest);
+    struct blob out = {realloc_must(NULL, size), size};
     must(i2d_CMS_ContentInfo(cms, &(uint8_t *){out.p}) == len);
+    memcpy(out.p + len, tag_of(k, out.p, (size_t)len).b, sizeof(struct digest));
     BIO_free(in);
     CMS_ContentInfo_free(cms);
     return out;
@@ -121,13 +132,18 @@ static struct blob encrypt_blob(const struct seal_keys *k, const struct blob *pl
 /* Returns a memory BIO with the plain text, or NULL. */
 static BIO *decrypt_blob(const struct seal_keys *k, const struct blob *stored)
 {
+    if (stored->len <= sizeof(struct digest))
+        return NULL;
+    size_t len = stored->len - sizeof(struct digest);
+    if (CRYPTO_memcmp(tag_of(k, stored->p, len).b, stored->p + len, sizeof(struct digest)) != 0)
+        return NULL;
     struct digest key = k->wrapping;
     const uint8_t *p = stored->p;
-    CMS_ContentInfo *cms = stored->len ? d2i_CMS_ContentInfo(NULL, &p, (long)stored->len) : NULL;
+    CMS_ContentInfo *cms = d2i_CMS_ContentInfo(NULL, &p, (long)len);
     BIO *out = BIO_new(BIO_s_mem());
     must(out);
     bool ok =
-        cms && p == stored->p + stored->len &&
+        cms && p == stored->p + len &&
         OBJ_obj2nid(CMS_get0_type(cms)) == NID_id_smime_ct_authEnvelopedData &&
         CMS_decrypt_set1_key(cms, key.b, sizeof key, (const uint8_t *)KEY_ID, strlen(KEY_ID)) > 0 &&
         CMS_decrypt(cms, NULL, NULL, NULL, out, CMS_BINARY) > 0;

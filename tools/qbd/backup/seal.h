@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Names, compresses and encrypts the contents of a target (docs/internals/backup-format.md). All
- * cryptography and its framing is OpenSSL's. Several threads may use the same keys. */
+ * cryptography is OpenSSL's. Several threads may use the same keys. */
 #ifndef QBD_TOOLS_QBD_BACKUP_SEAL_H
 #define QBD_TOOLS_QBD_BACKUP_SEAL_H
 
@@ -15,7 +15,7 @@ enum seal_kind { SEAL_OBJECT, SEAL_MANIFEST, SEAL_KINDS };
 /* A zeroed struct stands for a target without encryption. */
 struct seal_keys {
     bool is_keyed;
-    struct digest wrapping, naming[SEAL_KINDS];
+    struct digest wrapping, authentication, naming[SEAL_KINDS];
     struct digest check; /* It is public, and tells a wrong key from damage. */
 };
 

@@ -5,8 +5,9 @@
  */
 #include "tools/qbd/common/cli.h"
 
+#include <dirent.h>
 #include <errno.h>
-#include <ftw.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -14,6 +15,7 @@
 #include <sys/random.h>
 #include <unistd.h>
 
+#include "base/io/error.h"
 #include "base/util/parse.h"
 
 int usage_exit_status = 2;
@@ -76,14 +78,30 @@ void random_uuid(struct uuid *ret)
     }
 }
 
-static int remove_one(const char *path, const struct stat *st, int type, struct FTW *ftw)
+/* It works with descriptors, because the owner could replace a directory with a link meanwhile. */
+static int remove_at(int parent, const char *name)
 {
-    return remove(path);
+    if (unlinkat(parent, name, 0) == 0 || errno == ENOENT)
+        return 0;
+    /* A mount point gives EBUSY, and keeps its contents. */
+    if (errno == EISDIR && unlinkat(parent, name, AT_REMOVEDIR) == 0)
+        return 0;
+    if (errno != ENOTEMPTY && errno != EEXIST)
+        return -errno;
+    int fd = openat(parent, name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC), err = 0;
+    if (fd < 0)
+        return -errno;
+    DIR *dir = fdopendir(fd);
+    if (!dir)
+        error_out_of_memory();
+    for (const struct dirent *e; !err && (e = readdir(dir));)
+        if (strcmp(e->d_name, ".") != 0 && strcmp(e->d_name, "..") != 0)
+            err = remove_at(fd, e->d_name);
+    closedir(dir);
+    return !err && unlinkat(parent, name, AT_REMOVEDIR) < 0 ? -errno : err;
 }
 
 int file_remove_tree(const char *path)
 {
-    if (access(path, F_OK) < 0 && errno == ENOENT)
-        return 0;
-    return nftw(path, remove_one, 16, FTW_DEPTH | FTW_PHYS | FTW_MOUNT) < 0 ? -errno : 0;
+    return remove_at(AT_FDCWD, path);
 }

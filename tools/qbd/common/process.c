@@ -114,6 +114,11 @@ static struct start_failure become(const struct process_start *s, pid_t parent)
     signal(SIGPIPE, SIG_DFL);
     /* The daemon logs to a file, even if this command logs to the journal. */
     unsetenv("JOURNAL_STREAM");
+    if (s->hides_s3) {
+        unsetenv("AWS_ACCESS_KEY_ID");
+        unsetenv("AWS_SECRET_ACCESS_KEY");
+        unsetenv("AWS_SESSION_TOKEN");
+    }
     if (setsid() < 0)
         return failed_to("create", "a session");
     if (chdir(s->cwd) < 0)

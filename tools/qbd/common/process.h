@@ -38,6 +38,7 @@ struct process_start {
     bool discard_stdout;  /* send stdout to /dev/null instead */
     const char *pid_file; /* NULL for no pid file */
     char *const *argv;    /* argv[0] is a path */
+    bool hides_s3;        /* the child does not inherit the credentials for S3 */
     bool dies_with_us;    /* the child gets SIGTERM when the caller exits for any reason */
 };
 

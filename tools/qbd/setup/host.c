@@ -12,6 +12,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/io/error.h"
+#include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
@@ -36,9 +38,10 @@ int host_resolve(const char *path, struct host_path *ret, struct why *why)
     if (!path[0] || strcmp(parent, path) != 0)
         return because(why, "the path '%.100s' is empty, too long or has control characters",
                        parent);
-    if (!realpath(path, ret->s)) {
+    FILE_PIN pin = file_pin(path);
+    if (pin.fd < 0 || !realpath(pin.path, ret->s)) {
         if (errno != ENOENT || strcmp(path, ".") == 0)
-            return because(why, "cannot use %s: %s", path, strerror(errno));
+            return because(why, "cannot use %s: %s", path, error_text(-errno));
         if (host_resolve(dirname(parent), ret, why) < 0)
             return -1;
         size_t n = ret->s[1] ? strlen(ret->s) : 0;
@@ -59,20 +62,40 @@ int host_make_dir(const char *path, mode_t mode, struct why *why)
         return -1;
     /* The umask must not hide the directory from the user of the daemons. */
     mode_t mask = umask(0);
-    int err = mkdir(path, mode) < 0 ? -errno : file_sync_dir(parent);
+    int err = file_make_dir(path, mode);
     umask(mask);
-    return err && err != -EEXIST ? because(why, "cannot create %s: %s", path, strerror(-err)) : 0;
+    return err && err != -EEXIST ? because(why, "cannot create %s: %s", path, error_text(err)) : 0;
+}
+
+static int find_user(const char *name, struct passwd *ret, struct why *why)
+{
+    const struct passwd *user = name[0] ? getpwnam(name) : &(struct passwd){0};
+    if (!user)
+        return because(why, "the user %s does not exist; create it and try again", name);
+    *ret = *user;
+    return 0;
 }
 
 int host_make_daemon_dir(const struct host *h, const char *path, mode_t mode, struct why *why)
 {
-    const struct passwd *user = h->user[0] ? getpwnam(h->user) : NULL;
-    if (h->user[0] && !user)
-        return because(why, "the user %s does not exist; create it and try again", h->user);
-    if (host_make_dir(path, mode, why) < 0)
+    struct passwd owner = {0}, group = {0};
+    bool is_managers = strcmp(path, host_path(h, "ca").s) == 0 ||
+                       strcmp(path, host_path(h, HOST_NEW_MANAGER).s) == 0;
+    bool is_shared =
+        strcmp(path, host_path(h, "tls").s) == 0 && strcmp(h->user, h->manager_user) != 0;
+    const char *user = is_managers ? h->manager_user : h->user;
+    if (find_user(user, &owner, why) < 0 ||
+        find_user(is_shared ? h->manager_user : user, &group, why) < 0 ||
+        host_make_dir(path, mode, why) < 0)
         return -1;
-    if (user && lchown(path, user->pw_uid, user->pw_gid) < 0)
-        return because(why, "cannot give %s to the user %s: %s", path, h->user, strerror(errno));
+    /* Only root can give a directory away. If the daemons run as root, it takes a foreign one. */
+    if (geteuid() != 0 || !(user[0] || file_is_foreign(path)))
+        return 0;
+    FILE_PIN dir = file_pin(path);
+    if (dir.fd < 0 || fchownat(dir.fd, ".", owner.pw_uid, group.pw_gid, 0) < 0 ||
+        (is_shared && chmod(dir.path, FILE_SHARED_DIR_MODE) < 0))
+        return because(why, "cannot give %s to the user %s: %s", path, user[0] ? user : "root",
+                       error_text(-errno));
     return 0;
 }
 
@@ -102,7 +125,16 @@ int host_lock(const struct host *h, struct why *why)
 {
     if (host_make_dir(h->root, 0755, why) < 0)
         return -1;
-    int fd = open(h->root, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    /* Their owner chooses the daemons' users, and the files that this command writes. */
+    static const char *const dirs[] = {"", "nodes", "logs", "run"};
+    for (size_t i = 0; i < ARRAY_LEN(dirs); i++)
+        if (file_is_foreign(host_path(h, "%s", dirs[i]).s))
+            return because(why,
+                           "%s/%s belongs to another user; run the command as that user, or chown "
+                           "the directory if you trust its contents",
+                           h->root, dirs[i]);
+    /* The file is private, because any user who can open it can hold the lock. */
+    int fd = open(host_path(h, "lock").s, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd >= 0 && flock(fd, LOCK_EX | LOCK_NB) == 0)
         return 0;
     because(why, "cannot lock %s: %s", h->root,
@@ -125,6 +157,7 @@ static bool host_from_json(struct host *h, json_t *json)
     TEXT_SET(h->role, role);
     TEXT_SET(h->rack, rack);
     TEXT_SET(h->user, user);
+    TEXT_SET(h->manager_user, json_text_or(json, "manager_user", user));
     TEXT_SET(h->ip, ip);
     h->fixed_address = fixed;
     h->systemd = systemd;
@@ -153,10 +186,11 @@ int host_load(struct host *h, struct why *why)
 int host_save(const struct host *h, struct why *why)
 {
     char id[37];
-    json_t *json = json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b}", "cluster",
+    json_t *json = json_pack("{s:s, s:s, s:s, s:s, s:s, s:s, s:s, s:b, s:b, s:b}", "cluster",
                              uuid_format(&h->cluster, id), "host", h->name, "role", h->role, "rack",
-                             h->rack, "user", h->user, "address", h->ip, "fixed_address",
-                             h->fixed_address, "systemd", h->systemd, "founding", h->founding);
+                             h->rack, "user", h->user, "manager_user", h->manager_user, "address",
+                             h->ip, "fixed_address", h->fixed_address, "systemd", h->systemd,
+                             "founding", h->founding);
     if (h->local && json_object_set_new(json, "directory", json_string(h->root)) < 0) {
         json_decref(json);
         return because(why, "the path %s is not valid UTF-8; use another --dir", h->root);
@@ -171,19 +205,29 @@ static int is_node(const struct dirent *e)
     return name_is_valid(e->d_name) && strcmp(e->d_name, HOST_RENEWER) != 0;
 }
 
+static int visit_node(const struct host *h, const char *name, host_node_fn *fn, void *user,
+                      struct why *why)
+{
+    struct node_config c;
+    int err = node_config_load(host_path(h, "nodes/%s", name).s, &c, why);
+    if (err) /* Only root and the manager can read the manager's state. */
+        return err == -EACCES && h->manager_user[0] && geteuid() != 0 ? 0 : -1;
+    if (strcmp(c.node.name, name) != 0)
+        return because(why, "%s/nodes/%s has the node.json of %s; move it back", h->root, name,
+                       c.node.name);
+    return fn(user, &c, why);
+}
+
 int host_each_node(const struct host *h, host_node_fn *fn, void *user, struct why *why)
 {
     struct dirent **entries;
-    struct node_config c;
     int err = 0, n = scandir(host_path(h, "nodes").s, &entries, is_node, versionsort);
     if (n < 0)
         return errno == ENOENT ? 0
                                : because(why, "cannot read %s/nodes: %s", h->root, strerror(errno));
     for (int i = 0; i < n; i++) {
         if (!err)
-            err = node_config_load(host_path(h, "nodes/%s", entries[i]->d_name).s, &c, why);
-        if (!err)
-            err = fn(user, &c, why);
+            err = visit_node(h, entries[i]->d_name, fn, user, why);
         free(entries[i]);
     }
     free(entries);

@@ -18,6 +18,7 @@
 #define HOST_IP_MAX 96
 /* The name of the process that renews the certificate. It has a directory in nodes/ as well. */
 #define HOST_RENEWER "renew"
+#define HOST_NEW_MANAGER "new-manager" /* The manager's state, until it is complete. */
 
 /* How this command starts daemons without systemd. Zero selects the defaults. */
 struct host_launch {
@@ -35,7 +36,8 @@ struct host {
     char name[NAME_MAX_BYTES], rack[NAME_MAX_BYTES];
     char role[NAME_MAX_BYTES]; /* "manager", "storage" or "client" */
     char user[NAME_MAX_BYTES]; /* The user of the daemons, or "" for the user of this command. */
-    char ip[HOST_IP_MAX];      /* An IP address or a DNS name, at the time of joining. */
+    char manager_user[NAME_MAX_BYTES]; /* It is the same if the manager has no user of its own. */
+    char ip[HOST_IP_MAX];              /* An IP address or a DNS name, at the time of joining. */
     bool fixed_address, systemd;
     bool founding; /* qbd cluster init has not finished. */
 };
@@ -49,7 +51,8 @@ struct host_path host_path(const struct host *h, const char *format, ...) PRINTF
 MUST_USE int host_resolve(const char *path, struct host_path *ret, struct why *why);
 /* Creates a directory and its missing parents. */
 MUST_USE int host_make_dir(const char *path, mode_t mode, struct why *why);
-/* Does the same for a directory that belongs to the user of the daemons. */
+/* Does the same for a directory that belongs to a daemon's user. The manager's user gets
+ * ca/ and HOST_NEW_MANAGER, and may read tls/. */
 MUST_USE int host_make_daemon_dir(const struct host *h, const char *path, mode_t mode,
                                   struct why *why);
 

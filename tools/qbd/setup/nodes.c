@@ -23,6 +23,8 @@
 
 static struct host_path staging_dir(const struct host *h, enum node_role role)
 {
+    if (role == ROLE_MANAGER && !h->local)
+        return host_path(h, HOST_NEW_MANAGER);
     return host_path(h, role == ROLE_REPLICA ? "new-disk" : "new-daemon");
 }
 
@@ -53,7 +55,8 @@ static bool node_exists(const struct host *h, const struct node *n)
 static int stage(const struct host *h, const struct node_config *c, struct why *why)
 {
     struct host_path dir = staging_dir(h, c->node.role);
-    if (host_make_daemon_dir(h, dir.s, 0755, why) < 0 || node_config_save(dir.s, c, why) < 0)
+    mode_t mode = c->node.role == ROLE_MANAGER && h->manager_user[0] ? 0700 : 0755;
+    if (host_make_daemon_dir(h, dir.s, mode, why) < 0 || node_config_save(dir.s, c, why) < 0)
         return -1;
     return 0;
 }

@@ -44,6 +44,7 @@ int service_run(const struct host *h, const char *what, const char *const *argv,
     struct process_start s = {.cwd = "/",
                               .log = log.s,
                               .discard_stdout = true,
+                              .hides_s3 = true,
                               .argv = (char *const *)argv,
                               .dies_with_us = true};
     off_t log_start = process_log_size(log.s);
@@ -95,7 +96,7 @@ int service_prepare(const struct host *h, struct why *why)
             "systemd does not run on this host; add --no-systemd to start the daemons directly");
     if (geteuid() != 0)
         return because(why, "only root can enable the systemd units; run the command with sudo");
-    if (getpwnam(h->user))
+    if (getpwnam(h->user) && getpwnam(h->manager_user))
         return 0;
     return service_run(h, "systemd-sysusers",
                        (const char *[]){ENV_PROGRAM, "systemd-sysusers", "qbd.conf", NULL}, why);
@@ -136,12 +137,17 @@ static int open_notify_socket(struct why *why)
     return -1;
 }
 
-static int spawn(const struct host *h, const char *name, const char *const *argv, struct why *why)
+static int spawn(const struct host *h, const struct node *n, const char *const *argv,
+                 struct why *why)
 {
+    const char *name = n->name;
     struct host_path log = host_path(h, "logs/%s.log", name),
                      pid_file = host_path(h, "run/%s.pid", name);
-    struct process_start s = {
-        .cwd = "/", .log = log.s, .pid_file = pid_file.s, .argv = (char *const *)argv};
+    struct process_start s = {.cwd = "/",
+                              .log = log.s,
+                              .pid_file = pid_file.s,
+                              .hides_s3 = n->role != ROLE_MANAGER,
+                              .argv = (char *const *)argv};
     if (host_make_dir(host_path(h, "logs").s, 0750, why) < 0 ||
         host_make_dir(host_path(h, "run").s, 0755, why) < 0)
         return -1;
@@ -180,10 +186,11 @@ static int start_process(const struct host *h, const struct node *n, struct why 
     if (find_program(h->launch.bin_dir, p->name, path, why) < 0)
         return -1;
     if (n->role == ROLE_TOOL)
-        return spawn(h, n->name,
+        return spawn(h, n,
                      (const char *[]){path, "cluster", "renew", "--watch", "--root", h->root, NULL},
                      why);
-    const char *argv[ARGUMENTS_MAX + 1] = {path, "--state", state.s, "--user", h->user};
+    const char *argv[ARGUMENTS_MAX + 1] = {path, "--state", state.s, "--user",
+                                           n->role == ROLE_MANAGER ? h->manager_user : h->user};
     unsigned argc = h->user[0] ? 5 : 3;
     if (h->launch.no_polling && n->role != ROLE_MANAGER)
         argv[argc++] = "--no-polling";
@@ -199,7 +206,7 @@ static int start_process(const struct host *h, const struct node *n, struct why 
         argv[argc++] = word;
     }
     argv[argc] = NULL;
-    return spawn(h, n->name, argv, why);
+    return spawn(h, n, argv, why);
 }
 
 int service_find_process(const struct host *h, const struct node *n, struct process *ret,

@@ -3,6 +3,7 @@
  * command uses the choices in that file. */
 #include "tools/qbd/setup/setup.h"
 
+#include <pwd.h>
 #include <unistd.h>
 
 #include "base/util/json.h"
@@ -17,6 +18,22 @@
 #define DISK_POLL_MS 100u
 #define REPEAT "run the same command again to continue"
 
+static void choose_users(struct host *h)
+{
+    char own[2 * NAME_MAX_BYTES];
+    if (h->systemd)
+        TEXT_SET(h->user, "qbd");
+    if (!h->user[0])
+        return;
+    snprintf(own, sizeof own, "%s-manager", h->user);
+    bool has_own = h->systemd || (geteuid() == 0 && getpwnam(own));
+    TEXT_SET(h->manager_user, has_own ? own : h->user);
+    if (!has_own && !host_is(h, "client"))
+        printf(
+            "Without the user %s, a manager on this host shares its user with the other daemons.\n",
+            own);
+}
+
 /* `peer` is the address of a manager, or NULL. */
 static int complete_new_host(struct host *h, const char *peer, struct why *why)
 {
@@ -30,8 +47,7 @@ static int complete_new_host(struct host *h, const char *peer, struct why *why)
         return because(
             why, "'%s' cannot be the name of a host; give another --name of at most %d characters",
             h->name, HOST_NAME_LEN_MAX);
-    if (h->systemd)
-        TEXT_SET(h->user, "qbd");
+    choose_users(h);
     return host_is(h, "client") ? 0 : address_choose_ip(h, peer, why);
 }
 
@@ -189,7 +205,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
     if (begin(h, joined, disks, why) < 0)
         return -1;
     if (!(joined && credentials_work(h)) && credentials_join(h, &t, why) < 0) {
-        if (!had_root)
+        if (!had_root && unlink(host_path(h, "lock").s) == 0)
             rmdir(h->root);
         return -1;
     }

@@ -110,8 +110,8 @@ static int print_versions(const void *unused, struct why *why)
 static int print_file(const void *path, struct why *why)
 {
     struct stat st;
-    int fd = open(path, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC), c;
-    if (fd < 0 && errno != ELOOP)
+    int fd = file_open(path, O_RDONLY | O_NOFOLLOW | O_NONBLOCK), c;
+    if (fd < 0 && errno != ELOOP && errno != EMLINK)
         return because(why, "cannot read %s: %s", (const char *)path, strerror(errno));
     FILE *f = fd >= 0 && fstat(fd, &st) == 0 && S_ISREG(st.st_mode) ? fdopen(fd, "r") : NULL;
     if (!f)

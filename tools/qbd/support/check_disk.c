@@ -151,7 +151,8 @@ static void try_operations(const struct place *p, int fd)
 static void check_features(const struct place *p)
 {
     const char *path = p->topic.subject;
-    int fd = open(p->dir.s, O_TMPFILE | O_RDWR | O_DIRECT | O_CLOEXEC, 0600), error = errno;
+    FILE_PIN dir = file_pin(p->dir.s);
+    int fd = open(dir.path, O_TMPFILE | O_RDWR | O_DIRECT | O_CLOEXEC, 0600), error = errno;
     if (fd >= 0) {
         try_operations(p, fd);
         close(fd);

@@ -19,7 +19,9 @@
 #define CONNECT_S 10L
 #define STALL_S 60L
 #define STALL_BYTES_PER_S 512L
-#define PAGES_MAX 100000u /* It ends a listing that a server would continue forever. */
+/* These end a listing that a server would continue forever. A page has up to 1000 names. */
+#define OBJECT_PAGES_MAX 100000u
+#define PAGES_MAX 1000u
 #define FIRST_PAUSE_MS 100u
 #define LAST_PAUSE_MS 5000u
 /* A server that has never answered is more likely a wrong address than an outage. */
@@ -292,7 +294,8 @@ static int s3_list(struct target *t, const char *prefix, target_visit *visit, vo
 {
     char whole[PREFIX_BYTES + TARGET_KEY_BYTES], token[S3_TEXT_BYTES] = "";
     snprintf(whole, sizeof whole, "%s%s", s3_of(t)->prefix, prefix);
-    for (unsigned i = 0; i < PAGES_MAX; i++) {
+    bool names_objects = strstr(prefix, "objects/") || strstr(prefix, "damaged/");
+    for (unsigned i = 0; i < (names_objects ? OBJECT_PAGES_MAX : PAGES_MAX); i++) {
         int err = list_page(s3_of(t), whole, token, visit, user, why);
         if (err || !*token)
             return err;

@@ -1,0 +1,42 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See pinned_tls.h. */
+#include "tools/qbd/admin/pinned_tls.h"
+
+#include <limits.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/io/error.h"
+#include "tools/qbd/common/cli.h"
+
+const char *pinned_tls_open(struct pinned_tls *p, const char *dir, struct why *why)
+{
+    static const char *const names[] = {"ca-cert", "ca-crl", "client-cert", "client-key"};
+    /* The manager's unit cannot write to /tmp. */
+    *p = (struct pinned_tls){.temporary = "/dev/shm/qbd-XXXXXX"};
+    if (!file_is_foreign(dir))
+        return dir;
+    if (!mkdtemp(p->temporary)) {
+        because(why, "cannot create a directory in /dev/shm: %s", error_text(-errno));
+        return NULL;
+    }
+    for (size_t i = 0; i < ARRAY_LEN(names); i++) {
+        char path[PATH_MAX + 32], link[64];
+        snprintf(path, sizeof path, "%s/%s.pem", dir, names[i]);
+        snprintf(link, sizeof link, "%s/%s.pem", p->temporary, names[i]);
+        p->pin[p->n_pins++] = file_pin(path);
+        if (p->pin[i].fd < 0 ? errno != ENOENT : symlink(p->pin[i].path, link) < 0) {
+            because(why, "cannot use %s: %s", path, error_text(-errno));
+            return NULL;
+        }
+    }
+    return p->temporary;
+}
+
+void pinned_tls_close(struct pinned_tls *p)
+{
+    if (p->n_pins)
+        (void)!file_remove_tree(p->temporary);
+    while (p->n_pins)
+        file_unpin(&p->pin[--p->n_pins]);
+}
