@@ -13,14 +13,14 @@ from hosts import SMALL, Host, refused
 from qbdtest import BIN, SKIPPED, main, require, run, wait_until
 
 UID, MANAGER = 61234, 61230
-SYSTEMCTL = rf"""#!/bin/bash -e
-verb=$2 unit=$3 name=$(echo "${{3%.service}}" | sed 's/.*@//; s/^qbd-//')
+SYSTEMCTL = r"""#!/bin/bash -e
+verb=$2 unit=$3 name=$(echo "${3%.service}" | sed 's/.*@//; s/^qbd-//')
 echo "$verb $unit" >>/srv/calls
 [ "$verb" = start ] || exit 0
-value() {{
-    cat "/srv/usr/lib/systemd/system/${{unit/@*/@.service}}" "/etc/systemd/system/$unit.d/"* \
+value() {
+    cat "/srv/usr/lib/systemd/system/${unit/@*/@.service}" "/etc/systemd/system/$unit.d/"* \
         2>/dev/null | sed -n "s/%i/$name/g; s/\"//g; s/ -\// \//; s/^$1=//p"
-}}
+}
 mkdir -p /var/lib/qbd/run
 unshare --mount sh -ec "
     for path in $(value ReadWritePaths | xargs); do
@@ -134,7 +134,7 @@ def root_refuses_planted_files(host):
     """Each link leads to a private copy of the right contents, so following it would succeed."""
     for path, command in (
         ("tls/client-key.pem", ["cluster", "renew"]),
-        ("nodes/a-frontend/node.json", ["cluster", "start"]),
+        ("nodes/a-frontend/node.json", ["disk", "add", "/srv/qbd/3"]),
     ):
         write("/var/lib/private", host.read(path), 0o600)
         path = f"{host.dir}/{path}"
@@ -145,7 +145,7 @@ def root_refuses_planted_files(host):
             os.unlink(path)
         os.rename("/var/lib/original", path)
     os.chown(path, UID, UID)
-    refused(host.qbd("cluster", "start", check=False), "may have replaced it")
+    refused(host.qbd("disk", "add", "/srv/qbd/3", check=False), "may have replaced it")
     os.chown(path, 0, 0)
     refused(
         run(["qbd-replica", "--state", f"{host.dir}/nodes/a-disk1"], check=False),
