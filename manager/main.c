@@ -101,20 +101,14 @@ static void on_signal(int signo, void *user)
     manager_close(d->manager, on_closed, d);
 }
 
-/* The certificates that a manager issues live as long as its own. */
 static void load_authority(struct daemon *d)
 {
     char dir[PATH_MAX + 16];
     struct why why;
-    struct pki_certificate own = {0};
     snprintf(dir, sizeof dir, "%.*s/../../ca", PATH_MAX, d->common.state);
-    char *text = pki_read(d->node.config.tls, "server-cert", &why);
-    if (!text || pki_describe(text, &own, &why) < 0 ||
-        pki_authority_load(dir, &d->join.authority, &why) < 0)
-        log_warning("%s; while this manager leads, hosts cannot join or renew their certificates",
+    if (pki_authority_load(dir, &d->join.authority, &why) < 0)
+        log_warning("%s; this manager renews no certificate, and no host can join while it leads",
                     why.text);
-    d->join.certificate_life_s = own.expires_s - own.issued_s;
-    pki_text_free(text);
 }
 
 static int open_servers(struct daemon *d, struct why *why)

@@ -9,6 +9,8 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
+#define EXPIRY_WARNING_DAYS 30
+
 /* zram has no fixed device number, so the name in sysfs decides. */
 static bool is_on_ram_disk(const char *path)
 {
@@ -40,16 +42,12 @@ struct expiry check_expiry(struct tls *t, enum tls_part part)
 {
     static const struct {
         const char *name, *remedy;
-        int warn_days; /* short for revocation lists, which are reissued every few days or weeks */
     } parts[TLS_PARTS] = {
-        [TLS_CERTIFICATE] = {"certificate", "renew it (qbd cluster renew)", 30},
+        [TLS_CERTIFICATE] = {"certificate", "renew it (qbd cluster renew)"},
         [TLS_AUTHORITY] =
             {"CA (ca-cert.pem)",
-             "create a new CA and reissue all certificates (see docs/reference/tls.md)", 30},
-        [TLS_REVOCATIONS] = {"list of revoked certificates (ca-crl.pem)",
-                             "replace it with a newer list from the CA", 2},
+             "create a new CA and reissue all certificates (see docs/reference/tls.md)"},
     };
     int64_t days = tls_days_left(t, part);
-    return (struct expiry){parts[part].name, parts[part].remedy, days,
-                           days < parts[part].warn_days};
+    return (struct expiry){parts[part].name, parts[part].remedy, days, days < EXPIRY_WARNING_DAYS};
 }

@@ -14,7 +14,8 @@
 
 #define WATCH_INTERVAL_NS NS_PER_S
 
-/* On a client host, the qbd command and the renewer save the managers' book in these places. */
+/* The qbd command saves the managers' book in the first place. On a client host, which runs no
+ * discovery, the renewer saves it in the second. */
 static const char *const host_books[] = {"../..", "../renew"};
 
 struct node_watch {
@@ -51,7 +52,7 @@ static void merge_host_books(struct node_watch *w)
 {
     struct why why;
     char dir[PATH_MAX];
-    for (size_t i = 0; i < ARRAY_LEN(host_books); i++) {
+    for (size_t i = 0; i < (node_only_forwards(&w->configured) ? 2 : 1); i++) {
         snprintf(dir, sizeof dir, "%s/%s", w->node->dir, host_books[i]);
         if (directory_has_changed(dir, &w->book_changed[i]) &&
             book_load(dir, w->node->book, &why) < 0)
@@ -79,8 +80,7 @@ static void inspect_host(void *arg)
     struct node_watch *w = arg;
     if (w->node->config.follow_address)
         host_address_follow(w->node->book, &w->configured, &w->found);
-    if (node_only_forwards(&w->configured))
-        merge_host_books(w);
+    merge_host_books(w);
     w->renewed = credentials_have_changed(w);
     save_book(w);
 }

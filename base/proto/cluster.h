@@ -22,7 +22,27 @@ enum node_flag {
     NODE_REMOVED = 1, /* The node has left the cluster. This is final. */
 };
 
-/* One daemon. A node with ROLE_TOOL stands for a client host, and has no addresses. */
+enum principal_role {
+    PRINCIPAL_NONE,
+    PRINCIPAL_NBD, /* An NBD client that has not joined. It has no role in the API. */
+    PRINCIPAL_CLIENT,
+    PRINCIPAL_STORAGE,
+    PRINCIPAL_MANAGER,
+};
+
+#define PRINCIPAL_TIME_MAX_S (UINT64_C(1) << 40)
+
+/* The record of a host or of an NBD client (base/rpc/principal.h). */
+struct principal {
+    uint8_t key[32];           /* The SHA-256 hash of its SubjectPublicKeyInfo (RFC 5280). */
+    uint64_t role;             /* enum principal_role. It can only rise. */
+    uint64_t life_s;           /* The life of each new certificate. */
+    uint64_t expires_s;        /* Of the certificate that it uses, since the epoch. */
+    char rack[NAME_MAX_BYTES]; /* The rack with which a host has joined, or "". */
+};
+
+/* One daemon, or with ROLE_TOOL one principal. A principal has no addresses, and its `host` is
+ * empty unless it is a host. */
 struct node {
     struct uuid identity;          /* For a replica, the identity of its disk. */
     uint64_t version;              /* The daemon raises it whenever it changes its entry. */
@@ -34,8 +54,14 @@ struct node {
     char address[ADDRESS_MAX_BYTES]; /* Where it speaks this protocol. */
     /* A front end's NBD address, a manager's API address, or "". */
     char client_address[ADDRESS_MAX_BYTES];
+    struct principal principal; /* All zero for a daemon. */
 };
-static_assert(sizeof(struct node) == 384, "node has no padding");
+static_assert(sizeof(struct node) == 504, "node has no padding");
+
+static inline bool node_is_principal(const struct node *n)
+{
+    return n->role == ROLE_TOOL;
+}
 
 #define NODE_VERSION_MAX ((uint64_t)INT64_MAX)
 void node_make_canonical(struct node *n); /* Pads its texts with NULs. */
@@ -56,12 +82,12 @@ static_assert(sizeof(struct cluster_settings) == 40, "cluster_settings has no pa
 bool cluster_settings_are_valid(const struct cluster_settings *s);
 
 struct book_request {
-    struct node sender; /* All zero from a tool. */
+    struct node sender; /* All zero from a tool. A manager may also announce a principal. */
     uint64_t digest;    /* Of the sender's book. If it is equal, the reply lists no nodes. */
     uint64_t first;     /* The index of the first node to list. */
 };
 
-#define BOOK_REPLY_NODES 256u
+#define BOOK_REPLY_NODES 128u
 struct book_reply {
     struct cluster_settings settings;
     uint32_t n;

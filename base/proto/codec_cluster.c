@@ -26,11 +26,21 @@ void node_make_canonical(struct node *n)
     TEXT_SET(n->host, n->host);
     TEXT_SET(n->address, n->address);
     TEXT_SET(n->client_address, n->client_address);
+    TEXT_SET(n->principal.rack, n->principal.rack);
+}
+
+static bool principal_is_valid(const struct node *n)
+{
+    const struct principal *p = &n->principal;
+    if (!node_is_principal(n))
+        return bytes_are_zero(p, sizeof *p);
+    return p->role >= PRINCIPAL_NBD && p->role <= PRINCIPAL_MANAGER &&
+           (p->life_s | p->expires_s) < PRINCIPAL_TIME_MAX_S && TEXT_IS_ASCII(p->rack);
 }
 
 bool node_is_valid(const struct node *n)
 {
-    return !uuid_is_zero(&n->identity) && n->version <= NODE_VERSION_MAX &&
+    return principal_is_valid(n) && !uuid_is_zero(&n->identity) && n->version <= NODE_VERSION_MAX &&
            n->role >= ROLE_FRONTEND && n->role <= ROLE_MANAGER && n->flags <= NODE_REMOVED &&
            TEXT_IS_ASCII(n->name) && name_is_valid(n->name) && TEXT_IS_ASCII(n->host) &&
            text_is_canonical(n->address, sizeof n->address) &&

@@ -95,6 +95,9 @@ static bool supersedes(const struct node *n, const struct node *old)
 {
     if (is_removed(n) != is_removed(old))
         return is_removed(n);
+    /* Any manager may note a renewal. That must not undo a promotion that it does not know yet. */
+    if (n->principal.role != old->principal.role)
+        return n->principal.role > old->principal.role;
     if (n->version != old->version)
         return n->version > old->version;
     /* Any fixed order will do. If the wrong entry wins, its daemon publishes a higher version. */
@@ -105,6 +108,8 @@ static bool merge(struct book *b, struct node n)
 {
     node_make_canonical(&n);
     struct node *entry = find(b, &n.identity);
+    if (entry && node_is_principal(entry) != node_is_principal(&n))
+        return false;
     if (entry ? !supersedes(&n, entry) : b->n_nodes == BOOK_NODES_MAX)
         return false;
     b->digest += hash_of(&n, sizeof n) - (entry ? hash_of(entry, sizeof *entry) : 0);
@@ -131,7 +136,8 @@ static const struct node *find_name(const struct book *b, const char *name)
     const struct node *best = NULL;
     for (uint32_t i = 0; i < b->n_nodes; i++) {
         const struct node *n = b->nodes[i];
-        if (!is_removed(n) && strcmp(n->name, name) == 0 && (!best || supersedes(n, best)))
+        if (!is_removed(n) && !node_is_principal(n) && strcmp(n->name, name) == 0 &&
+            (!best || supersedes(n, best)))
             best = n;
     }
     return best;
@@ -249,9 +255,10 @@ void book_merge_settings(struct book *b, const struct cluster_settings *s)
     unlock(b);
 }
 
-void book_merge_reply(struct book *b, const struct book_reply *reply)
+void book_merge_reply(struct book *b, const struct book_reply *reply, bool with_principals)
 {
     book_merge_settings(b, &reply->settings);
     for (uint32_t i = 0; i < reply->n; i++)
-        book_merge(b, &reply->node[i]);
+        if (with_principals || !node_is_principal(&reply->node[i]))
+            book_merge(b, &reply->node[i]);
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The address book: the daemons of the cluster and the settings that they share.
+/* The address book: the daemons of the cluster, its principals, and the shared settings.
  *
  * Each process has one book, and all its threads may use it. Lookups therefore copy an entry.
- * Entries are never deleted, so an index stays valid. The book holds only hints: a peer proves its
+ * Entries are never deleted, so an index stays valid. An address is only a hint: a peer proves its
  * identity in HELLO, and the log of a group decides who its members are. */
 #ifndef QBD_BASE_RPC_BOOK_H
 #define QBD_BASE_RPC_BOOK_H
@@ -34,7 +34,7 @@ void book_remove(struct book *b, const struct uuid *identity);
 
 /* Finds a node by its identity, or a disk by the identity of one of its members. */
 bool book_find(const struct book *b, const struct uuid *identity, struct node *ret);
-/* Finds the node with this name and the highest version that is not removed. */
+/* Finds the daemon with this name and the highest version that is not removed. */
 bool book_find_name(const struct book *b, const char *name, struct node *ret);
 /* Iterates over the nodes with this role that are not removed. Start with *cursor = 0. */
 bool book_next(const struct book *b, enum node_role role, uint32_t *cursor, struct node *ret);
@@ -48,6 +48,6 @@ struct cluster_settings book_settings(const struct book *b);
 /* Takes the settings if they are newer. The level never falls. */
 void book_merge_settings(struct book *b, const struct cluster_settings *s);
 /* Merges the settings and the nodes of a BOOK_REPLY. */
-void book_merge_reply(struct book *b, const struct book_reply *reply);
+void book_merge_reply(struct book *b, const struct book_reply *reply, bool with_principals);
 
 #endif

@@ -2,6 +2,7 @@
 /* See book_json.h. */
 #include "base/rpc/book_json.h"
 
+#include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
@@ -10,20 +11,31 @@ const char *node_role_name(enum node_role role)
 {
     static const char *const names[] = {[ROLE_FRONTEND] = "frontend",
                                         [ROLE_REPLICA] = "replica",
-                                        [ROLE_TOOL] = "client",
+                                        [ROLE_TOOL] = "principal",
                                         [ROLE_MANAGER] = "manager"};
     return names[role];
+}
+
+#define PRINCIPAL_FORMAT "{s:s, s:s, s:I, s:I, s:s}"
+
+static json_t *principal_to_json(const struct principal *p)
+{
+    char key[PKI_DIGEST_TEXT_BYTES];
+    return json_pack(PRINCIPAL_FORMAT, "role", principal_role_name((enum principal_role)p->role),
+                     "key_sha256", pki_digest_text((const void *)p->key, key), "life_s",
+                     (json_int_t)p->life_s, "expires_s", (json_int_t)p->expires_s, "rack", p->rack);
 }
 
 json_t *node_to_json(const struct node *n)
 {
     char id[37];
-    return json_pack("{s:s, s:s, s:s, s:s, s:I, s:b, s:i, s:i, s:o, s:o}", "id",
+    return json_pack("{s:s, s:s, s:s, s:s, s:I, s:b, s:i, s:i, s:o, s:o, s:o*}", "id",
                      uuid_format(&n->identity, id), "role", node_role_name(n->role), "name",
                      n->name, "host", n->host, "version", (json_int_t)n->version, "removed",
                      n->flags & NODE_REMOVED, "level_min", n->level_min, "level_max", n->level_max,
                      "address", json_lossy_string(n->address), "client_address",
-                     json_lossy_string(n->client_address));
+                     json_lossy_string(n->client_address), "principal",
+                     node_is_principal(n) ? principal_to_json(&n->principal) : NULL);
 }
 
 /* Returns false if the field cannot hold the text unchanged. */
@@ -31,6 +43,19 @@ static bool take_text(char *field, const char *text, size_t size)
 {
     text_set(field, text, size);
     return strcmp(field, text) == 0;
+}
+
+static bool principal_from_json(json_t *json, struct principal *p)
+{
+    const char *role, *key, *rack;
+    json_int_t life_s, expires_s;
+    if (json_unpack(json, PRINCIPAL_FORMAT, "role", &role, "key_sha256", &key, "life_s", &life_s,
+                    "expires_s", &expires_s, "rack", &rack) < 0)
+        return false;
+    *p = (struct principal){.role = principal_role_of(role),
+                            .life_s = (uint64_t)life_s,
+                            .expires_s = (uint64_t)expires_s};
+    return pki_digest_parse(key, (void *)p->key) && take_text(p->rack, rack, sizeof p->rack);
 }
 
 const char *node_from_json(json_t *json, struct node *ret)
@@ -50,6 +75,9 @@ const char *node_from_json(json_t *json, struct node *ret)
     for (enum node_role r = ROLE_FRONTEND; r <= ROLE_MANAGER; r++)
         if (strcmp(role, node_role_name(r)) == 0)
             n.role = r;
+    if (node_is_principal(&n) &&
+        !principal_from_json(json_object_get(json, "principal"), &n.principal))
+        return "the record of a host or client is not valid";
     if (uuid_parse(id, &n.identity) < 0 || n.level_min != level_min || n.level_max != level_max ||
         !take_text(n.name, name, sizeof n.name) || !take_text(n.host, host, sizeof n.host) ||
         !take_text(n.address, address, sizeof n.address) ||

@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "base/io/error.h"
+#include "base/rpc/principal.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"
 
@@ -70,10 +71,12 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     MARK_IF(m->type == MSG_REFUSED, "dialer: refused");
     if (m->type == MSG_REFUSED)
         fail(d, -EACCES, "refused: ", m->u.refused.reason);
-    else if (d->state == DIALER_UP)
-        d->handler->on_msg(d, m, payload);
-    else
+    else if (d->state != DIALER_UP)
         on_hello(d, m);
+    else if (principal_recheck(d->self->book, p->conn->identity, &d->book_digest))
+        fail(d, -EACCES, "", "its host was removed from the cluster");
+    else
+        d->handler->on_msg(d, m, payload);
 }
 
 static struct buf *payload_buf(struct wire_peer *p, const struct msg *m, uint32_t len)

@@ -48,7 +48,8 @@ struct dialer {
     enum node_role role;
     uint32_t n_shards; /* From its HELLO: 1 to REACTORS_MAX. */
     uint64_t opened_ns;
-    uint64_t heard_ns; /* When its last message arrived. */
+    uint64_t heard_ns;    /* When its last message arrived. */
+    uint64_t book_digest; /* For principal_recheck(). */
     struct timer timer;
 };
 

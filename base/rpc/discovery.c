@@ -5,12 +5,16 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "base/tls/tls.h"
+#include "base/rpc/principal.h"
 
 #define TIMEOUT_NS (3 * NS_PER_S)
 #define QUICK_ROUNDS 4u
 #define ANNOUNCEMENTS_PER_ROUND 64u /* Limits the connections of a daemon in a large cluster. */
 #define ROUNDS_PER_RANDOM_PEER 15u  /* While a manager answers. Otherwise every round has one. */
+/* A daemon that was switched off may not know that its peer was removed, and that peer could invent
+ * principals. So they are taken from other daemons only if no manager has answered for this long.
+ */
+#define MANAGERS_SILENT_NS (8 * NS_PER_S)
 
 struct discovery {
     struct reactor *reactor;
@@ -24,6 +28,7 @@ struct discovery {
     /* The nodes at these indices of the book have not been told this daemon's address yet. */
     uint32_t announce_next, announce_end;
     bool manager_answered; /* In the current round. */
+    uint64_t manager_heard_ns;
 };
 
 /* Fetches the book of one peer, page by page. */
@@ -51,8 +56,13 @@ static void on_reply(void *user, const struct rpc_result *result)
     struct exchange *x = user;
     if (result->error == 0 && result->reply->type == MSG_BOOK_REPLY) {
         const struct book_reply *reply = result->reply->u.book_reply;
-        book_merge_reply(x->discovery->book, reply);
-        x->discovery->manager_answered |= x->with_manager;
+        struct discovery *d = x->discovery;
+        if (x->with_manager)
+            d->manager_heard_ns = io_now(d->reactor);
+        book_merge_reply(d->book, reply,
+                         x->with_manager ||
+                             io_now(d->reactor) - d->manager_heard_ns > MANAGERS_SILENT_NS);
+        d->manager_answered |= x->with_manager;
         x->first += reply->n;
         if (reply->more && x->first < BOOK_NODES_MAX) {
             ask(x);
@@ -146,6 +156,7 @@ struct discovery *discovery_start(struct reactor *r, struct book *book, const st
 {
     struct discovery *d = calloc_must(1, sizeof *d);
     *d = (struct discovery){.reactor = r, .book = book, .tls = tls, .timer.fn = on_round};
+    d->manager_heard_ns = io_now(r);
     list_init(&d->exchanges);
     discovery_update(d, self);
     return d;
@@ -164,8 +175,10 @@ void discovery_answer(struct book *book, struct wire_peer *peer, const struct ms
 {
     const struct book_request *q = request->u.book;
     const struct tls_identity *who = peer->conn->identity;
+    bool may_send =
+        !node_is_principal(&q->sender) || !who || principal_role_of(who->unit) == PRINCIPAL_MANAGER;
     /* A new entry would undo a host's removal. The host still gets the reply, to learn of it. */
-    if (!uuid_is_zero(&q->sender.identity) && !(who && book_host_is_removed(book, who->name)))
+    if (!uuid_is_zero(&q->sender.identity) && may_send && !principal_check(book, who))
         book_merge(book, &q->sender);
     uint32_t size = book_size(book);
     uint32_t first = q->digest == book_digest(book) ? size : (uint32_t)min_u64(q->first, size);

@@ -4,7 +4,7 @@
 
 #include <stdio.h>
 
-#include "base/tls/tls.h"
+#include "base/rpc/principal.h"
 #include "base/util/text.h"
 
 /* The cluster's level never falls, so the levels below it are of no use any more. */
@@ -66,9 +66,9 @@ const char *hello_check(const struct book *book, const struct tls_identity *who,
         return "the first message must be HELLO";
     if (m->u.hello.version != WIRE_VERSION)
         return describe_versions(m);
-    if (who && book_host_is_removed(book, who->name))
-        return "its host was removed from the cluster";
     const char *wrong = wire_check_identity(who, m);
+    if (!wrong)
+        wrong = principal_check(book, who);
     if (wrong)
         return wrong;
     if (m->u.hello.role != ROLE_TOOL && !uuid_equal(&m->u.hello.cluster, book_cluster(book)))

@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "base/tls/tls.h"
+#include "base/rpc/principal.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
 
@@ -128,13 +128,21 @@ static void on_hello(struct caller *c, const struct msg *m)
 /* Without this check, a removed host would keep its leases and its access to all data. */
 static bool host_was_removed(struct caller *c)
 {
-    const struct book *book = c->server->self.book;
-    const struct tls_identity *who = c->peer.conn->identity;
-    uint64_t digest = book_digest(book);
-    if (who && digest != c->book_digest && book_host_is_removed(book, who->name))
-        return true;
-    c->book_digest = digest;
-    return false;
+    return principal_recheck(c->server->self.book, c->peer.conn->identity, &c->book_digest);
+}
+
+/* The idle connections of a removed host end too, after the time for one more BOOK request. */
+static void expire_removed_hosts(struct server *s)
+{
+    uint64_t digest = book_digest(s->self.book);
+    if (digest == s->book_digest)
+        return;
+    s->book_digest = digest;
+    list_for_each(l, &s->callers) {
+        struct caller *c = container_of(l, struct caller, link);
+        if (c->greeted && !c->peer.closing && host_was_removed(c))
+            begin_pending(c);
+    }
 }
 
 static void refuse_type(struct caller *c, const struct msg *m)
@@ -174,6 +182,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         c->server->n_refused++;
         begin_pending(c); /* The caller may never read the refusal. */
     }
+    expire_removed_hosts(c->server);
     backpressure_check(c);
 }
 

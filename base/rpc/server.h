@@ -92,6 +92,7 @@ struct server {
     const struct server_handler *handler;
     struct listener *listener; /* NULL unless it listens. */
     bool closed;
+    uint64_t book_digest; /* Of the book against which all callers were checked. */
     struct list callers;
     struct hash callers_by_id;
     uint32_t last_id;

@@ -9,10 +9,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#define SKEW_S 3600 /* Certificates are backdated by an hour, because clocks differ. */
 #define SERIAL_BITS 127
 
-static const struct pki_kind kinds[] = {{"manager", true}, {"storage", true}, {"client", false}};
+static const struct pki_kind kinds[] = {
+    {"manager", true}, {"storage", true}, {"client", false}, {"nbd", false}};
 
 const struct pki_kind *pki_find_kind(const char *unit)
 {
@@ -44,6 +44,23 @@ const char *pki_digest_text(const struct pki_digest *d, char text[PKI_DIGEST_TEX
     for (size_t i = 0; i < sizeof d->bytes; i++)
         snprintf(text + 2 * i, 3, "%02x", d->bytes[i]);
     return text;
+}
+
+bool pki_digest_parse(const char *text, struct pki_digest *ret)
+{
+    size_t len = 0;
+    bool good = OPENSSL_hexstr2buf_ex(ret->bytes, sizeof ret->bytes, &len, text, '\0');
+    ERR_clear_error();
+    return good && len == sizeof ret->bytes;
+}
+
+struct pki_digest pki_key_digest(const X509 *x)
+{
+    unsigned char *der = NULL;
+    int len = i2d_X509_PUBKEY(X509_get_X509_PUBKEY(x), &der);
+    struct pki_digest d = len > 0 ? pki_digest(der, (size_t)len) : (struct pki_digest){0};
+    OPENSSL_free(der);
+    return d;
 }
 
 /* ---- PEM text ---- */
@@ -179,16 +196,13 @@ static bool set_subject(X509 *x, const char *unit, const char *name)
 
 /* Returns a certificate without extensions and signature, or NULL. */
 static X509 *new_certificate(EVP_PKEY *key, const char *unit, const char *name,
-                             const X509_NAME *issuer, int64_t life_s)
+                             const X509_NAME *issuer, int64_t expires_s)
 {
-    bool is_unlimited = life_s == PKI_UNLIMITED_DAYS * PKI_DAY_S;
     X509 *x = X509_new();
     if (x && X509_set_version(x, X509_VERSION_3) && set_serial(x) && X509_set_pubkey(x, key) &&
         set_subject(x, unit, name) &&
         X509_set_issuer_name(x, issuer ? issuer : X509_get_subject_name(x)) &&
-        X509_time_adj(X509_getm_notBefore(x), life_s < 0 ? 2 * life_s : -SKEW_S,
-                      is_unlimited ? &(time_t){SKEW_S} : NULL) &&
-        X509_gmtime_adj(X509_getm_notAfter(x), life_s))
+        ASN1_TIME_set(X509_getm_notBefore(x), 0) && ASN1_TIME_set(X509_getm_notAfter(x), expires_s))
         return x;
     X509_free(x);
     return NULL;
@@ -200,7 +214,9 @@ int pki_authority_new(int days, struct pki_authority *ret, struct why *why)
     if (!a.key)
         return -1;
     EVP_PKEY *key = parse_key(a.key);
-    X509 *x = key ? new_certificate(key, "authority", "qbd cluster", NULL, days * PKI_DAY_S) : NULL;
+    X509 *x =
+        key ? new_certificate(key, "authority", "qbd cluster", NULL, time(NULL) + days * PKI_DAY_S)
+            : NULL;
     BIO *bio = BIO_new(BIO_s_mem());
     bool good = x && bio &&
                 add_extension(x, x, NID_basic_constraints, "critical,CA:TRUE,pathlen:0") &&
@@ -243,7 +259,7 @@ static int host_names(const struct pki_request *r, char *text, size_t cap, struc
         return because(why, "the name %s is reserved; choose another name", r->name);
     if (strcmp(r->kind->unit, "manager") == 0)
         n = (size_t)snprintf(text, cap, "DNS:%s", PKI_MANAGER_NAME);
-    for (unsigned i = 0; i < r->n_hosts; i++) {
+    for (unsigned i = 0; r->kind->server && i < r->n_hosts; i++) {
         const char *h = r->host[i];
         if (!*h || is_reserved(h) ||
             h[strspn(h, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789.:_-")])
@@ -275,8 +291,9 @@ static char *sign(X509 *ca, EVP_PKEY *ca_key, EVP_PKEY *key, const struct pki_re
                      "create a new authority (see docs/reference/tls.md)");
         return NULL;
     }
+    int64_t expires_s = time(NULL) + r->days * PKI_DAY_S + r->seconds;
     X509 *x = new_certificate(key, r->kind->unit, r->name, X509_get_subject_name(ca),
-                              r->days * PKI_DAY_S + r->seconds);
+                              expires_s > r->earliest_expiry_s ? expires_s : r->earliest_expiry_s);
     BIO *bio = BIO_new(BIO_s_mem());
     bool good = x && bio && end_with(x, ca) &&
                 add_extension(x, ca, NID_basic_constraints, "critical,CA:FALSE") &&
@@ -309,20 +326,41 @@ char *pki_sign(const struct pki_authority *a, const char *csr, const struct pki_
 int pki_describe(const char *certificate, struct pki_certificate *ret, struct why *why)
 {
     struct pki_certificate c = {0};
-    struct tm start, end;
+    struct tm end;
     X509 *x = parse_certificate(certificate);
-    bool good = x && ASN1_TIME_to_tm(X509_get0_notBefore(x), &start) &&
-                ASN1_TIME_to_tm(X509_get0_notAfter(x), &end);
+    bool good = x && ASN1_TIME_to_tm(X509_get0_notAfter(x), &end);
     if (good) {
         X509_NAME *subject = X509_get_subject_name(x);
         X509_NAME_get_text_by_NID(subject, NID_commonName, c.name, sizeof c.name);
         X509_NAME_get_text_by_NID(subject, NID_organizationalUnitName, c.unit, sizeof c.unit);
-        c.issued_s = timegm(&start) + SKEW_S;
+        c.key = pki_key_digest(x);
         c.expires_s = timegm(&end);
         *ret = c;
     }
     X509_free(x);
     return good ? 0 : openssl_because(why, "cannot parse the certificate");
+}
+
+int pki_verify(const char *certificate, const char *trusted, struct why *why)
+{
+    X509 *x = parse_certificate(certificate);
+    X509_STORE *store = X509_STORE_new();
+    X509_STORE_CTX *ctx = X509_STORE_CTX_new();
+    BIO *bio = BIO_new_mem_buf(trusted, -1);
+    int err = 0;
+    for (X509 *ca; store && bio && (ca = PEM_read_bio_X509(bio, NULL, no_password, NULL));
+         X509_free(ca))
+        X509_STORE_add_cert(store, ca);
+    if (!x || !store || !ctx || !X509_STORE_CTX_init(ctx, store, x, NULL))
+        err = openssl_because(why, "cannot parse the certificate");
+    else if (X509_verify_cert(ctx) != 1)
+        err = because(why, "%s", X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
+    BIO_free(bio);
+    X509_STORE_CTX_free(ctx);
+    X509_STORE_free(store);
+    X509_free(x);
+    ERR_clear_error();
+    return err;
 }
 
 bool pki_covers(const char *certificate, const char *host)

@@ -3,17 +3,16 @@
  *
  * Keys, certificates and certificate signing requests (CSRs) are passed as PEM text. A function
  * that returns text returns NULL on failure, and the caller frees the text with pki_text_free(). A
- * function that returns int returns 0 or -1. */
+ * function that returns int returns 0 or -1.
+ *
+ * Every certificate is valid from 1970 on, so no clock can make it "not yet valid". */
 #ifndef QBD_BASE_TLS_PKI_H
 #define QBD_BASE_TLS_PKI_H
 
 #include "base/util/why.h"
 
-#define PKI_CA_DAYS 10958
-#define PKI_DAYS 1826     /* The life of a certificate that does not renew itself. */
-#define PKI_HOST_DAYS 365 /* The life of a host's certificate. */
-/* A certificate with this life is valid from 1970 on, so a wrong clock does not affect it. */
-#define PKI_UNLIMITED_DAYS 40000
+#define PKI_HOST_DAYS 365        /* The life of a host's certificate. */
+#define PKI_UNLIMITED_DAYS 40000 /* The life of a certificate that does not renew itself. */
 #define PKI_DAY_S INT64_C(86400)
 #define PKI_HOSTS_MAX 32
 /* Only a manager's certificate has this DNS name. A client of the API verifies it instead of the
@@ -26,18 +25,20 @@ struct pki_kind {
     const char *unit;
     bool server;
 };
-/* Returns the kind "manager", "storage" or "client", or NULL for another name. */
+/* Returns the kind "manager", "storage", "client" or "nbd", or NULL for another name. */
 const struct pki_kind *pki_find_kind(const char *unit);
 
 struct pki_request {
     const struct pki_kind *kind;
     const char *name;
-    /* The host names and addresses at which NBD clients reach the host. */
+    /* The host names and addresses at which NBD clients reach the host. Only a server gets them,
+     * because stock clients accept any certificate with the right address from a server. */
     const char *host[PKI_HOSTS_MAX];
     unsigned n_hosts;
     /* The sum is the life. Tests use a negative value to get an expired certificate. */
     int days;
     int64_t seconds;
+    int64_t earliest_expiry_s; /* Since the epoch. It extends a life that would end sooner. */
 };
 
 struct pki_digest {
@@ -51,7 +52,8 @@ struct pki_authority {
 
 struct pki_certificate {
     char name[NAME_MAX_BYTES], unit[NAME_MAX_BYTES];
-    int64_t issued_s, expires_s; /* Since the epoch. */
+    struct pki_digest key;
+    int64_t expires_s; /* Since the epoch. */
 };
 
 /* ---- in memory (pki.c); these functions do not block ---- */
@@ -59,6 +61,10 @@ struct pki_certificate {
 void pki_text_free(char *text); /* Erases the text first. Accepts NULL. */
 struct pki_digest pki_digest(const void *data, size_t len);
 const char *pki_digest_text(const struct pki_digest *d, char text[PKI_DIGEST_TEXT_BYTES]);
+MUST_USE bool pki_digest_parse(const char *text, struct pki_digest *ret);
+/* Returns the digest of the public key of an OpenSSL certificate, or zeros. */
+struct x509_st;
+struct pki_digest pki_key_digest(const struct x509_st *x);
 
 char *pki_new_key(struct why *why);
 char *pki_new_csr(const char *key, struct why *why);
@@ -71,6 +77,8 @@ char *pki_sign(const struct pki_authority *a, const char *csr, const struct pki_
                struct why *why);
 /* Describes a certificate without verifying it. */
 MUST_USE int pki_describe(const char *certificate, struct pki_certificate *ret, struct why *why);
+/* Verifies a certificate as a peer would that has this host's clock and trusts these CAs. */
+MUST_USE int pki_verify(const char *certificate, const char *trusted, struct why *why);
 /* Returns true if the certificate is valid for this host name or IP address. */
 bool pki_covers(const char *certificate, const char *host);
 

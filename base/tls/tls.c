@@ -215,6 +215,16 @@ static int take_own(const struct tls *t, SSL_CTX *ctx, const char *end, struct w
     return 0;
 }
 
+/* An outdated revocation list still applies. OpenSSL would refuse every certificate instead. */
+static int ignore_list_dates(int ok, X509_STORE_CTX *ctx)
+{
+    int error = X509_STORE_CTX_get_error(ctx);
+    if (ok || (error != X509_V_ERR_CRL_HAS_EXPIRED && error != X509_V_ERR_CRL_NOT_YET_VALID))
+        return ok;
+    X509_STORE_CTX_set_error(ctx, X509_V_OK);
+    return 1;
+}
+
 /* Loads the trusted CA and, if present, its revocation list. */
 static int take_authority(const struct tls *t, SSL_CTX *ctx, struct why *why)
 {
@@ -232,6 +242,7 @@ static int take_authority(const struct tls *t, SSL_CTX *ctx, struct why *why)
     if (!lookup || X509_load_crl_file(lookup, crl, X509_FILETYPE_PEM) < 1)
         return file_problem(crl, why);
     X509_STORE_set_flags(store, X509_V_FLAG_CRL_CHECK);
+    X509_STORE_set_verify_cb(store, ignore_list_dates);
     return 0;
 }
 
@@ -371,17 +382,6 @@ static int64_t days_until(const ASN1_TIME *end)
     return seconds < 0 && days == 0 ? -1 : days;
 }
 
-/* Returns the object's expiry time, or NULL if the object is of another kind. */
-static const ASN1_TIME *end_of(const X509_OBJECT *o, enum tls_part part)
-{
-    X509_LOOKUP_TYPE type = X509_OBJECT_get_type(o);
-    if (part == TLS_AUTHORITY && type == X509_LU_X509)
-        return X509_get0_notAfter(X509_OBJECT_get0_X509(o));
-    if (part == TLS_REVOCATIONS && type == X509_LU_CRL)
-        return X509_CRL_get0_nextUpdate(X509_OBJECT_get0_X509_CRL(o));
-    return NULL;
-}
-
 static int64_t days_left(SSL_CTX *ctx, enum tls_part part)
 {
     int64_t first = INT64_MAX;
@@ -395,7 +395,8 @@ static int64_t days_left(SSL_CTX *ctx, enum tls_part part)
     X509_STORE_lock(store); /* concurrent handshakes sort the store */
     const STACK_OF(X509_OBJECT) *all = X509_STORE_get0_objects(store);
     for (int i = 0; i < sk_X509_OBJECT_num(all); i++) {
-        int64_t days = days_until(end_of(sk_X509_OBJECT_value(all, i), part));
+        const X509 *ca = X509_OBJECT_get0_X509(sk_X509_OBJECT_value(all, i));
+        int64_t days = days_until(ca ? X509_get0_notAfter(ca) : NULL);
         first = days < first ? days : first;
     }
     X509_STORE_unlock(store);
@@ -455,6 +456,7 @@ static void take_certificate(const X509 *x, struct tls_identity *ret)
     BIO_free(text);
     take_part(subject, NID_commonName, ret->name);
     take_part(subject, NID_organizationalUnitName, ret->unit);
+    ret->key = pki_key_digest(x);
 }
 
 /* A pre-shared key was used if TLS 1.3 resumed a session (no other resumption is enabled), or if

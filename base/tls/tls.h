@@ -7,7 +7,7 @@
 #ifndef QBD_BASE_TLS_TLS_H
 #define QBD_BASE_TLS_TLS_H
 
-#include "base/util/why.h"
+#include "base/tls/pki.h"
 
 #define TLS_SUBJECT_MAX 256
 #define TLS_PSK_NAME_MAX 128
@@ -32,6 +32,7 @@ struct tls_identity {
     /* The subject's CN and OU. Each is empty unless the subject has exactly one such value. */
     char name[NAME_MAX_BYTES];
     char unit[NAME_MAX_BYTES];
+    struct pki_digest key;      /* of the certificate's public key */
     char psk[TLS_PSK_NAME_MAX]; /* the name of the pre-shared key */
     /* The version and cipher for the log, such as "TLSv1.3, TLS_AES_128_GCM_SHA256". */
     char how[128];
@@ -50,7 +51,7 @@ MUST_USE int tls_new(const struct tls_options *o, struct tls **ret, struct why *
  * the old credentials in that case. */
 MUST_USE int tls_reload(struct tls *t, struct why *why);
 void tls_free(struct tls *t); /* Accepts NULL. Connections that use the credentials keep working. */
-enum tls_part { TLS_CERTIFICATE, TLS_AUTHORITY, TLS_REVOCATIONS, TLS_PARTS };
+enum tls_part { TLS_CERTIFICATE, TLS_AUTHORITY, TLS_PARTS };
 /* Returns the days until the first loaded item of that kind expires. The result is negative if
  * it has expired, and INT64_MAX if there is no such item. */
 int64_t tls_days_left(struct tls *t, enum tls_part part);

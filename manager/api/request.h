@@ -45,7 +45,8 @@ struct api_request {
     json_t *body;     /* NULL if there is none. */
     enum api_role role;
     const char *host; /* The verified name of the caller's host, or NULL without TLS. */
-    const char *unit; /* The OU of its certificate, if `host` comes from a certificate. */
+    /* The certificate that the caller has shown to this manager, or NULL. Its key is recorded. */
+    const struct pki_certificate *certificate;
     /* The token of a session, or NULL. If it is set, its user determines the role. */
     const char *session;
     char address[48]; /* The caller's network address without its port, or "". */

@@ -210,6 +210,7 @@ void settings_publish(struct manager *m);
 /* ---- nodes.c ---- */
 
 /* Gives the catalog's nodes to the address book, and its stamps to the collector. */
+void nodes_register(struct manager *m); /* Copies the book to the catalog. */
 void nodes_load(struct manager *m);
 /* Registers new nodes, saves stamps, and notices disks that are gone, restored or copied. */
 void nodes_check(struct manager *m);

@@ -16,19 +16,36 @@ int node_update(struct manager *m, const struct uuid *identity, json_t *changes)
     return catalog_update(m->term.catalog, "node", uuid_format(identity, key), changes);
 }
 
-static void save(struct manager *m, const struct node *n, json_t *changes)
+static void warn_full(struct manager *m, const struct node *n)
 {
-    if (node_update(m, &n->identity, changes) < 0 &&
-        error_filter_admits(&m->errors, manager_now(m), "catalog full"))
+    if (error_filter_admits(&m->errors, manager_now(m), "catalog full"))
         log_warning("the catalog has no room for %s; delete unused volumes", n->name);
 }
 
-static void register_nodes(struct manager *m)
+static void save(struct manager *m, const struct node *n, json_t *changes)
+{
+    if (node_update(m, &n->identity, changes) < 0)
+        warn_full(m, n);
+}
+
+/* The rack of the join applies until an operator sets another one, and again in a new catalog. */
+static void take_rack(struct manager *m, const struct node *n)
+{
+    if (n->principal.rack[0] &&
+        !json_object_get(catalog_get(m->term.catalog, "host", n->host), "rack") &&
+        catalog_update(m->term.catalog, "host", n->host,
+                       json_pack("{ss}", "rack", n->principal.rack)) < 0)
+        warn_full(m, n);
+}
+
+void nodes_register(struct manager *m)
 {
     struct node n;
     m->term.book_digest = book_digest(m->book);
     for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
-        if (!node_record(m, &n.identity) && !(n.flags & NODE_REMOVED))
+        if (node_is_principal(&n))
+            take_rack(m, &n);
+        else if (!node_record(m, &n.identity) && !(n.flags & NODE_REMOVED))
             log_info("%s on host %s has joined the cluster", n.name, n.host);
         save(m, &n, json_pack("{so}", "node", node_to_json(&n)));
     }
@@ -37,7 +54,7 @@ static void register_nodes(struct manager *m)
 void node_remove(struct manager *m, const struct uuid *identity)
 {
     book_remove(m->book, identity);
-    register_nodes(m);
+    nodes_register(m);
     /* The planner reads the inventory, and must not choose a disk that has just been removed. */
     collector_read_book(m->collector);
 }
@@ -193,7 +210,7 @@ void nodes_check(struct manager *m)
     struct term *term = &m->term;
     const struct inventory_nodes *disks = &m->inventory->disks;
     if (term->book_digest != book_digest(m->book))
-        register_nodes(m);
+        nodes_register(m);
     if (term->n_disks < disks->n)
         term->disks = realloc_must(term->disks, disks->n * sizeof *term->disks);
     while (term->n_disks < disks->n)

@@ -47,33 +47,35 @@ static bool take_part(gnutls_x509_crt_t x, const char *oid, char to[NAME_MAX_BYT
                GNUTLS_E_REQUESTED_DATA_NOT_AVAILABLE;
 }
 
-static int verify(gnutls_session_t session, struct why *why)
+/* The caller judges the dates. */
+static bool is_signed(gnutls_session_t session)
 {
     unsigned status = 0;
     gnutls_typed_vdata_st purpose = {.type = GNUTLS_DT_KEY_PURPOSE_OID,
                                      .data = (unsigned char *)GNUTLS_KP_TLS_WWW_CLIENT};
-    if (gnutls_certificate_verify_peers(session, &purpose, 1, &status) == 0 && status == 0)
-        return 0;
-    if (status & (GNUTLS_CERT_EXPIRED | GNUTLS_CERT_NOT_ACTIVATED))
-        return because(why, "the client's certificate has expired or is not valid yet; check the "
-                            "clocks, or run qbd cluster join again with a new token");
-    return because(why, "the client's certificate was revoked or does not belong to this cluster; "
-                        "use the credentials of a host that has joined it");
+    gnutls_session_set_verify_cert2(session, NULL, 0, GNUTLS_VERIFY_DISABLE_TIME_CHECKS);
+    return gnutls_certificate_verify_peers(session, &purpose, 1, &status) == 0 && status == 0;
 }
 
-int https_identify(gnutls_session_t session, struct tls_identity *ret, struct why *why)
+int https_identify(gnutls_session_t session, struct pki_certificate *ret, struct why *why)
 {
-    struct tls_identity who = {0};
+    struct pki_certificate who = {0};
     unsigned n = 0;
     const gnutls_datum_t *chain = gnutls_certificate_get_peers(session, &n);
     if (chain && n > 0) {
         gnutls_x509_crt_t x = NULL;
-        if (verify(session, why) < 0)
-            return -1;
-        bool good = gnutls_x509_crt_init(&x) == 0 &&
-                    gnutls_x509_crt_import(x, &chain[0], GNUTLS_X509_FMT_DER) == 0 &&
-                    take_part(x, GNUTLS_OID_X520_COMMON_NAME, who.name) &&
-                    take_part(x, GNUTLS_OID_X520_ORGANIZATIONAL_UNIT_NAME, who.unit);
+        size_t len = sizeof who.key.bytes;
+        if (!is_signed(session))
+            return because(
+                why, "the client's certificate was revoked or does not belong to this cluster; "
+                     "use the credentials of a host that has joined it");
+        bool good =
+            gnutls_x509_crt_init(&x) == 0 &&
+            gnutls_x509_crt_import(x, &chain[0], GNUTLS_X509_FMT_DER) == 0 &&
+            take_part(x, GNUTLS_OID_X520_COMMON_NAME, who.name) &&
+            take_part(x, GNUTLS_OID_X520_ORGANIZATIONAL_UNIT_NAME, who.unit) &&
+            gnutls_x509_crt_get_key_id(x, GNUTLS_KEYID_USE_SHA256, who.key.bytes, &len) == 0;
+        who.expires_s = good ? gnutls_x509_crt_get_expiration_time(x) : 0;
         gnutls_x509_crt_deinit(x);
         if (!good)
             return because(why, "the client's certificate does not name one host and one role");

@@ -10,8 +10,8 @@
 
 /* Reads the host's credentials. Returns 0 or a GnuTLS error. */
 MUST_USE int https_load(const char *dir, gnutls_certificate_credentials_t *ret);
-/* Verifies the client's certificate, and sets the name and the unit of *ret. They are empty if the
- * client has sent no certificate. Returns 0, or -1 if the certificate is not accepted. */
-MUST_USE int https_identify(gnutls_session_t session, struct tls_identity *ret, struct why *why);
+/* Verifies the client's certificate except for its dates, and describes it. The name is empty if
+ * the client has sent no certificate. Returns 0, or -1 if the certificate is not accepted. */
+MUST_USE int https_identify(gnutls_session_t session, struct pki_certificate *ret, struct why *why);
 
 #endif

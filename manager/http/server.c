@@ -11,6 +11,7 @@
 #include <time.h>
 
 #include "base/io/error.h"
+#include "base/rpc/principal.h"
 #include "base/uring/uring.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
@@ -48,7 +49,7 @@ struct client {
     _Atomic int64_t deadline_s;
     gnutls_session_t session;
     gnutls_certificate_credentials_t credentials;
-    struct tls_identity identity;
+    struct pki_certificate certificate;
     struct http_request request;
 };
 
@@ -150,21 +151,48 @@ static void check_bearer(struct http_server *s, struct http_request *r)
     http_request_clear(&check);
 }
 
+/* Returns NULL, or the code of the refusal. */
+static const char *judge_certificate(const struct book *book, const struct pki_certificate *c,
+                                     const char *path, struct why *why)
+{
+    struct tls_identity who = {.key = c->key};
+    TEXT_SET(who.name, c->name);
+    TEXT_SET(who.unit, c->unit);
+    const char *wrong = principal_check(book, &who);
+    if (wrong && book_host_is_removed(book, c->name)) {
+        because(why, "the host %s was removed from the cluster; join again under another name",
+                c->name);
+        return "host_removed";
+    }
+    if (wrong)
+        because(why, "%s is refused: %s", c->name, wrong);
+    else if (principal_role_of(c->unit) == PRINCIPAL_NBD)
+        because(why, "the certificate of %s is valid only for NBD; use a login or a token",
+                c->name);
+    else if (c->expires_s < time(NULL) && strcmp(path, JOIN_RENEWAL_PATH) != 0)
+        because(why,
+                "the certificate of %s has expired; check the clocks, and run qbd cluster renew on "
+                "that host",
+                c->name);
+    else
+        return NULL;
+    return "forbidden";
+}
+
 static void check_certificate(struct http_server *s, struct client *c)
 {
     struct http_request *r = &c->request;
-    struct tls_identity *who = &c->identity;
+    struct pki_certificate *who = &c->certificate;
     struct why why;
-    if (https_identify(c->session, who, &why) < 0) {
-        http_request_fail(r, 403, "forbidden", why.text);
-    } else if (who->name[0] && book_host_is_removed(s->options.book, who->name)) {
-        because(&why, "the host %s was removed from the cluster; join again under another name",
-                who->name);
-        http_request_fail(r, 403, "host_removed", why.text);
-    } else if (pki_find_kind(who->unit)) {
-        r->api.role = tls_is_cluster_host(who) ? API_OPERATOR : API_CLIENT;
+    const char *refusal = https_identify(c->session, who, &why) < 0 ? "forbidden" : NULL;
+    if (!refusal && who->name[0])
+        refusal = judge_certificate(s->options.book, who, r->api.path, &why);
+    if (refusal) {
+        http_request_fail(r, 403, refusal, why.text);
+    } else if (who->name[0]) {
+        r->api.role = principal_role_of(who->unit) >= PRINCIPAL_STORAGE ? API_OPERATOR : API_CLIENT;
         r->api.host = who->name;
-        r->api.unit = who->unit;
+        r->api.certificate = who;
     } else if (r->bearer[0]) {
         check_bearer(s, r);
     }

@@ -1,23 +1,27 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Signs the keys of hosts. See join.h.
+/* Signs the keys of hosts and NBD clients. See join.h.
  *
  * Invariants:
  * - A request that is refused changes nothing, and its token stays unused.
- * - A certificate leaves the manager only after the use of its token is durable. */
+ * - A certificate leaves the manager only after the use of its token is durable.
+ * - A renewal changes neither the name, the role nor the key, and never shortens the validity. */
 #include "manager/join/join.h"
+
+#include <arpa/inet.h>
 
 #include "base/rpc/book_json.h"
 #include "base/rpc/join_token.h"
+#include "base/rpc/principal.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
-#include "base/util/version.h"
 #include "manager/join/tokens.h"
 
-/* A host that asks for a certificate. */
+/* A host or client that asks for a certificate. */
 struct applicant {
     struct pki_request request;
     const char *csr, *rack; /* `rack` may be NULL. */
+    struct pki_digest key;
     char public_key[PKI_DIGEST_TEXT_BYTES];
 };
 
@@ -33,12 +37,19 @@ static bool has_authority(struct api_request *rq)
     return j->authority.key != NULL;
 }
 
+/* Any other name could be that of a web site, whose visitors may trust the cluster's CA. */
+static bool may_claim(const struct applicant *a, const char *address)
+{
+    struct in6_addr ip;
+    return inet_pton(strchr(address, ':') ? AF_INET6 : AF_INET, address, &ip) == 1 ||
+           strcmp(address, "localhost") == 0 || strcmp(address, a->request.name) == 0;
+}
+
 static int parse_applicant(json_t *body, struct applicant *a, struct why *why)
 {
     json_t *addresses = NULL;
-    struct pki_digest key;
     if (!name_is_valid(a->request.name))
-        return because(why, "the name of the host is not valid; " NAME_RULE);
+        return because(why, "the name is not valid; " NAME_RULE);
     if (json_unpack(body, "{s:s, s?s, s?o}", "csr", &a->csr, "rack", &a->rack, "addresses",
                     &addresses) < 0)
         return because(why, "csr is required, and csr and rack must be strings");
@@ -48,108 +59,112 @@ static int parse_applicant(json_t *body, struct applicant *a, struct why *why)
         return because(why, "addresses must be an array of at most %d strings", PKI_HOSTS_MAX);
     for (size_t i = 0; i < json_array_size(addresses); i++) {
         const char *address = json_string_value(json_array_get(addresses, i));
-        if (!address)
-            return because(why, "each address must be a string");
+        if (!address || !may_claim(a, address))
+            return because(why, "each address must be an IP address, localhost or the host's name");
         a->request.host[a->request.n_hosts++] = address;
     }
-    if (pki_check_csr(a->csr, &key, why) < 0)
+    if (pki_check_csr(a->csr, &a->key, why) < 0)
         return -1;
-    pki_digest_text(&key, a->public_key);
+    pki_digest_text(&a->key, a->public_key);
     return 0;
 }
 
-static bool take_applicant(struct api_request *rq, const char *host, struct applicant *a)
+static bool take_applicant(struct api_request *rq, const char *name, struct applicant *a)
 {
-    const struct join *j = rq->route_user;
     struct why why;
-    *a = (struct applicant){.request = {.name = host, .seconds = j->certificate_life_s}};
-    if (parse_applicant(rq->body, a, &why) < 0)
-        api_fail(rq, 400, "invalid", "%s", why.text);
-    else if (book_host_is_removed(j->book, host) ||
-             json_is_true(json_object_get(catalog_get(rq->catalog, "host", host), "removed")))
-        api_fail(rq, 409, "name_taken",
-                 "the host %s was removed from the cluster, and its name cannot be used again; "
-                 "join with another --name",
-                 host);
-    else
+    *a = (struct applicant){.request.name = name};
+    if (parse_applicant(rq->body, a, &why) == 0)
         return has_authority(rq);
+    api_fail(rq, 400, "invalid", "%s", why.text);
     return false;
 }
 
-static bool book_has_host(const struct book *book, const char *host)
-{
-    struct node n;
-    for (uint32_t i = 0; book_get(book, i, &n); i++)
-        if (strcmp(n.host, host) == 0)
-            return true;
-    return false;
-}
-
-/* A host that is joining is only in the catalog. After a loss of the catalog, a host may be only in
- * the book. */
-static unsigned count_managers(const struct catalog *c, const struct book *book)
-{
-    unsigned count = 0;
-    struct node n;
-    const char *name;
-    json_t *record, *hosts = catalog_all(c, "host");
-    json_object_foreach(hosts, name, record) {
-        count += record_has(record, "role", "manager") &&
-                 !json_is_true(json_object_get(record, "removed"));
-    }
-    for (uint32_t cursor = 0; book_next(book, ROLE_MANAGER, &cursor, &n);)
-        count += !record_has(catalog_get(c, "host", n.host), "role", "manager");
-    return count;
-}
-
-/* A client host has no daemon. It needs an entry in the book so that it can be removed. */
-static void add_client(const struct join *j, const char *host)
-{
-    struct node n = {.role = ROLE_TOOL, .level_min = LEVEL_MIN, .level_max = LEVEL_MAX};
-    io_random(j->reactor, &n.identity, sizeof n.identity);
-    TEXT_SET(n.name, host);
-    TEXT_SET(n.host, host);
-    book_publish(j->book, &n);
-}
-
-/* The token comes first, so that no crash leaves it unused beside the host's record. */
-static int record_host(struct catalog *c, const struct applicant *a, const char *token_id)
-{
-    const char *host = a->request.name;
-    bool has_rack = json_object_get(catalog_get(c, "host", host), "rack");
-    if (token_id &&
-        catalog_update(c, "token", token_id,
-                       json_pack("{s:s, s:s}", "used_by", host, "public_key", a->public_key)) < 0)
-        return -ENOSPC;
-    return catalog_update(c, "host", host,
-                          json_pack("{s:s, s:s, s:s*}", "role", a->request.kind->unit, "public_key",
-                                    a->public_key, "rack", has_rack ? NULL : a->rack));
-}
-
-/* `token_id` is NULL for a renewal. */
-static void issue(struct api_request *rq, const struct applicant *a, const char *token_id)
+/* Returns the certificate, or fails the request. It updates the expiry in *entry. */
+static json_t *sign(struct api_request *rq, struct applicant *a, struct node *entry)
 {
     const struct join *j = rq->route_user;
-    const char *host = a->request.name, *role = a->request.kind->unit;
+    struct principal *p = &entry->principal;
+    struct pki_certificate c;
     struct why why;
-    char *certificate = pki_sign(&j->authority, a->csr, &a->request, &why);
-    if (!certificate) {
-        api_fail(rq, 400, "invalid", "%s", why.text);
-    } else if (record_host(rq->catalog, a, token_id) < 0) {
-        api_fail(rq, 507, "no_space",
-                 "the catalog has no room for the host %s; delete a volume and try again", host);
+    json_t *json = NULL;
+    a->request.kind = pki_find_kind(principal_role_name((enum principal_role)p->role));
+    a->request.seconds = (int64_t)p->life_s;
+    a->request.earliest_expiry_s = (int64_t)p->expires_s; /* This manager's clock may be behind. */
+    char *text = pki_sign(&j->authority, a->csr, &a->request, &why);
+    if (text && pki_describe(text, &c, &why) == 0) {
+        json = json_string(text);
+        p->expires_s = (uint64_t)c.expires_s;
     } else {
-        if (!a->request.kind->server && !book_has_host(j->book, host))
-            add_client(j, host);
-        log_info("issued a certificate to the %s host %s%s%s", role, host,
-                 token_id ? ", which joins with the token " : "", token_id ? token_id : "");
-        bool gets_key = token_id && strcmp(role, "manager") == 0;
-        api_reply_when_durable(rq, 200,
-                               json_pack("{s:s, s:s, s:o, s:s*}", "role", role, "certificate",
-                                         certificate, "book", book_to_json(j->book),
-                                         "authority_key", gets_key ? j->authority.key : NULL));
+        api_fail(rq, 400, "invalid", "%s", why.text);
     }
-    pki_text_free(certificate);
+    pki_text_free(text);
+    return json;
+}
+
+/* ---- new hosts and clients ---- */
+
+/* Names are unique among hosts, clients and daemons. Only a removed client leaves its name free. */
+static int check_name(const struct book *book, const char *name, struct why *why)
+{
+    struct node n;
+    if (strcasecmp(name, "all") == 0)
+        return because(why, "in a list of clients, the name all stands for every client");
+    if (book_host_is_removed(book, name))
+        return because(
+            why, "the host %s was removed from the cluster, and its name cannot be used again",
+            name);
+    for (uint32_t i = 0; book_get(book, i, &n); i++) {
+        bool is_host = strcasecmp(n.host, name) == 0;
+        if (!(n.flags & NODE_REMOVED) && (is_host || strcasecmp(n.name, name) == 0))
+            return because(why, "the cluster already has a %s named %s",
+                           is_host                 ? "host"
+                           : node_is_principal(&n) ? "client"
+                                                   : "daemon",
+                           name);
+    }
+    return 0;
+}
+
+/* Gets a new entry, or the next version of the applicant's own entry if it repeats its request. */
+static bool take_entry(struct api_request *rq, const struct applicant *a, enum principal_role role,
+                       struct node *ret)
+{
+    const struct join *j = rq->route_user;
+    struct why why;
+    bool is_known = principal_find(j->book, &a->key, ret);
+    if (is_known && !(ret->flags & NODE_REMOVED) && strcmp(ret->name, a->request.name) == 0 &&
+        min_u64(ret->principal.role, PRINCIPAL_STORAGE) == role) {
+        ret->version++;
+        return true;
+    }
+    if (check_name(j->book, a->request.name, &why) < 0) {
+        api_fail(rq, 409, "name_taken", "%s; %s", why.text,
+                 role == PRINCIPAL_NBD ? "choose another name" : "join with another --name");
+        return false;
+    }
+    if (is_known) {
+        api_fail(rq, 409, "refused", "this key %s %s; use a directory without client-key.pem",
+                 ret->flags & NODE_REMOVED ? "was revoked with the removal of" : "belongs to",
+                 ret->name);
+        return false;
+    }
+    *ret = principal_make(a->request.name, role, &a->key);
+    ret->principal.life_s = PKI_UNLIMITED_DAYS * PKI_DAY_S;
+    return true;
+}
+
+static void add_client(struct api_request *rq)
+{
+    struct applicant a;
+    struct node entry;
+    if (!take_applicant(rq, record_text(rq->body, "name"), &a) ||
+        !take_entry(rq, &a, PRINCIPAL_NBD, &entry))
+        return;
+    json_auto_t *certificate = sign(rq, &a, &entry);
+    if (certificate && api_record_principal(rq, &entry))
+        api_reply_when_announced(rq, entry.name, 201,
+                                 json_pack("{s:s, s:s, s:o}", "name", entry.name, "key_sha256",
+                                           a.public_key, "certificate", json_copy(certificate)));
 }
 
 static bool token_admits(struct api_request *rq, const json_t *token, const struct applicant *a,
@@ -179,50 +194,110 @@ static bool token_admits(struct api_request *rq, const json_t *token, const stru
     return false;
 }
 
-static bool choose_role(struct api_request *rq, struct applicant *a, bool storage)
+/* A host's certificates live as long as those of the managers. A storage host runs a manager if one
+ * is missing. qbd host promote joins again for that reason. */
+static void complete_host(const struct book *book, const struct applicant *a, struct node *entry)
+{
+    unsigned n_managers = 0;
+    struct node n;
+    for (uint32_t cursor = 0; principal_next(book, &cursor, &n);) {
+        if (n.principal.role != PRINCIPAL_MANAGER)
+            continue;
+        n_managers++;
+        entry->principal.life_s = n.principal.life_s;
+        /* This bound protects against a leader whose clock is behind. */
+        entry->principal.expires_s = max_u64(entry->principal.expires_s, n.principal.expires_s);
+    }
+    if (entry->principal.role == PRINCIPAL_STORAGE && n_managers < JOIN_MANAGERS_MAX)
+        entry->principal.role = PRINCIPAL_MANAGER;
+    TEXT_SET(entry->host, entry->name);
+    TEXT_SET(entry->principal.rack, a->rack ? a->rack : "");
+}
+
+static bool use_token(struct api_request *rq, const struct applicant *a, const char *token_id)
+{
+    json_t *use = json_pack("{s:s, s:s}", "used_by", a->request.name, "public_key", a->public_key);
+    if (catalog_update(rq->catalog, "token", token_id, use) == 0)
+        return true;
+    api_fail(rq, 507, "no_space",
+             "the catalog has no room for the host %s; delete a volume and try again",
+             a->request.name);
+    return false;
+}
+
+static void admit_host(struct api_request *rq, struct applicant *a, struct node *entry,
+                       const char *token_id)
 {
     const struct join *j = rq->route_user;
-    json_t *record = catalog_get(rq->catalog, "host", a->request.name);
-    const struct pki_kind *had = pki_find_kind(record_text(record, "role"));
-    bool needs_manager = count_managers(rq->catalog, j->book) < JOIN_MANAGERS_MAX;
-    if (!record && !book_has_host(j->book, a->request.name)) {
-        a->request.kind = pki_find_kind(!storage        ? "client"
-                                        : needs_manager ? "manager"
-                                                        : "storage");
-    } else if (had && had->server == storage && record_has(record, "public_key", a->public_key)) {
-        /* qbd host promote joins again. The token would give a new host the same role. */
-        a->request.kind = storage && needs_manager ? pki_find_kind("manager") : had;
-    } else {
-        api_fail(rq, 409, "name_taken",
-                 "the cluster already has a host named %s; join with another --name",
-                 a->request.name);
-    }
-    return a->request.kind != NULL;
+    complete_host(j->book, a, entry);
+    json_auto_t *certificate = sign(rq, a, entry);
+    /* The token comes first, so that no crash leaves it unused beside the host's record. */
+    if (!certificate || !use_token(rq, a, token_id) || !api_record_principal(rq, entry))
+        return;
+    const char *role = a->request.kind->unit;
+    log_info("issued a certificate to the %s host %s, which joins with the token %s", role,
+             entry->name, token_id);
+    api_reply_when_announced(
+        rq, entry->name, 200,
+        json_pack("{s:s, s:o, s:o, s:s*}", "role", role, "certificate", json_copy(certificate),
+                  "book", book_to_json(j->book), "authority_key",
+                  entry->principal.role == PRINCIPAL_MANAGER ? j->authority.key : NULL));
 }
 
 static void join_host(struct api_request *rq)
 {
     struct applicant a;
+    struct node entry;
     char token_id[NAME_MAX_BYTES];
     bool storage = record_has(rq->body, "role", "storage");
     json_t *token = tokens_find(rq, record_text(rq->body, "secret"));
     TEXT_SET(token_id, record_text(token, "key"));
     if (token && take_applicant(rq, record_text(rq->body, "host"), &a) &&
-        token_admits(rq, token, &a, storage) && choose_role(rq, &a, storage))
-        issue(rq, &a, token_id);
+        token_admits(rq, token, &a, storage) &&
+        take_entry(rq, &a, storage ? PRINCIPAL_STORAGE : PRINCIPAL_CLIENT, &entry))
+        admit_host(rq, &a, &entry, token_id);
 }
 
-/* The name and the role come from the caller's present certificate, never from the request. */
+/* ---- renewal ---- */
+
+/* The status needs the certificate that a host uses, because a host may fail to install a new one.
+ * Every daemon saves each change of the book, so small changes are left out. */
+static void note_expiry(struct book *book, struct node *entry, uint64_t expires_s)
+{
+    struct principal *p = &entry->principal;
+    if (expires_s > p->expires_s + p->life_s / 8) {
+        p->expires_s = expires_s;
+        entry->version++;
+        book_merge(book, entry);
+    }
+}
+
+/* It needs only the book, because the catalog cannot open while certificates are expired. */
 static void renew(struct api_request *rq)
 {
+    const struct join *j = rq->route_user;
+    const struct pki_certificate *present = rq->certificate;
     struct applicant a;
-    const struct pki_kind *kind = rq->unit ? pki_find_kind(rq->unit) : NULL;
-    if (!kind) {
+    struct node entry;
+    rq->without_event = true;
+    if (!present || !principal_find(j->book, &present->key, &entry)) {
         api_fail(rq, 403, "forbidden", "a renewal needs the host's present certificate");
-    } else if (take_applicant(rq, rq->host, &a)) {
-        a.request.kind = kind;
-        issue(rq, &a, NULL);
+        return;
     }
+    if (!take_applicant(rq, present->name, &a))
+        return;
+    if (memcmp(&a.key, &present->key, sizeof a.key) != 0) {
+        api_fail(rq, 403, "forbidden", "%s can renew only the key with which it has joined",
+                 present->name);
+        return;
+    }
+    note_expiry(j->book, &entry, (uint64_t)present->expires_s);
+    entry.principal.expires_s = max_u64(entry.principal.expires_s, (uint64_t)present->expires_s);
+    json_t *certificate = sign(rq, &a, &entry);
+    if (certificate)
+        api_reply(
+            rq, 200,
+            json_pack("{s:s, s:o}", "role", a.request.kind->unit, "certificate", certificate));
 }
 
 static void get_authority(struct api_request *rq)
@@ -241,7 +316,8 @@ void join_add_routes(struct manager *m, struct join *j)
         {"POST", JOIN_TOKEN_CHECK_PATH, API_OPERATOR, false, tokens_check_viewer},
         {"GET", "/v1/authority", API_ANONYMOUS, true, get_authority},
         {"POST", "/v1/join", API_ANONYMOUS, false, join_host},
-        {"POST", "/v1/certificate", API_CLIENT, false, renew},
+        {"POST", "/v1/certificate", API_CLIENT, true, renew},
+        {"POST", "/v1/clients", API_OPERATOR, false, add_client},
     };
     api_add_routes(m, routes, ARRAY_LEN(routes), j);
 }

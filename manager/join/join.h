@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The routes of the API that admit hosts and viewers (docs/guide/security.md).
+/* The routes of the API that admit hosts, NBD clients and viewers (docs/guide/security.md).
  *
  * The catalog stores only the hash of a secret. The record of a host has the hash of its public
  * key, so that a host can repeat its own join, but cannot take the name of another host. */
@@ -10,12 +10,12 @@
 #include "manager/routes/router.h"
 
 #define JOIN_TOKEN_CHECK_PATH "/v1/token-check"
+#define JOIN_RENEWAL_PATH "/v1/certificate"
 
 struct join {
     struct reactor *reactor;
     struct book *book;
     struct pki_authority authority; /* Its texts are NULL if it could not be read. */
-    int64_t certificate_life_s;
 };
 
 /* `j` must outlive the manager. */

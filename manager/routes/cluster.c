@@ -169,7 +169,7 @@ void route_upgrade(struct api_request *rq)
     int previous = book_settings(m->book).level, level = LEVEL_MAX, highest = LEVEL_MAX;
     struct node oldest = m->self, n;
     for (uint32_t i = 0; book_get(m->book, i, &n); i++) {
-        if (n.role == ROLE_TOOL || (n.flags & NODE_REMOVED))
+        if (node_is_principal(&n) || (n.flags & NODE_REMOVED))
             continue;
         highest = n.level_max > highest ? n.level_max : highest;
         if (n.level_max < level) {

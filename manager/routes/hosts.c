@@ -54,16 +54,9 @@ static bool has_manager_elsewhere(const struct manager *m, const char *host)
     return found;
 }
 
-/* Daemons refuse a host by its removed nodes, so a host without any node gets one. */
 static void remove_nodes(struct manager *m, const char *host)
 {
-    struct node n = {.role = ROLE_TOOL};
-    if (!has_nodes(m->book, host) && !book_host_is_removed(m->book, host)) {
-        io_random(m->reactor, &n.identity, sizeof n.identity);
-        TEXT_SET(n.name, host);
-        TEXT_SET(n.host, host);
-        book_merge(m->book, &n);
-    }
+    struct node n;
     for (uint32_t i = 0; next_on_host(m->book, host, &i, &n);)
         node_remove(m, &n.identity);
 }
@@ -87,7 +80,7 @@ static void remove_host(struct api_job *job)
         return;
     log_info("host %s was removed from the cluster", host);
     remove_nodes(m, host);
-    api_reply_when_durable(rq, 200, json_pack("{ss}", "name", host));
+    api_reply_when_announced(rq, host, 200, json_pack("{ss}", "name", host));
 }
 
 void route_remove_host(struct api_request *rq)

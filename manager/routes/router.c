@@ -52,6 +52,8 @@ static const struct api_route builtin[] = {
     {"GET", "/v1/hosts/{}/ok-to-stop", API_VIEWER, false, route_ok_to_stop},
     {"POST", "/v1/hosts/{}/restart", API_OPERATOR, false, route_begin_restart},
     {"DELETE", "/v1/hosts/{}/restart", API_OPERATOR, false, route_end_restart},
+    {"GET", "/v1/clients", API_OPERATOR, false, route_list_clients},
+    {"DELETE", "/v1/clients/{}", API_OPERATOR, false, route_remove_client},
     {"GET", "/v1/schedules", API_VIEWER, false, route_list_schedules},
     {"GET", "/v1/volumes/{}/schedule", API_VIEWER, false, route_get_schedule},
     {"PUT", "/v1/volumes/{}/schedule", API_OPERATOR, false, route_set_schedule},

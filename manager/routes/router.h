@@ -25,7 +25,12 @@ void api_add_routes(struct manager *m, const struct api_route *routes, size_t n,
 void api_reply(struct api_request *rq, unsigned status, json_t *json);
 /* Replies when the handler's changes of the catalog are durable, or with outcome_unknown. */
 void api_reply_when_durable(struct api_request *rq, unsigned status, json_t *json);
+/* Also waits until the daemons that answer know the records of the principal `name`. */
+void api_reply_when_announced(struct api_request *rq, const char *name, unsigned status,
+                              json_t *json);
 void api_fail(struct api_request *rq, unsigned status, const char *code, const char *format, ...)
     PRINTF_LIKE(4, 5);
+/* Adds or updates a principal. It ends the request if it returns false. */
+bool api_record_principal(struct api_request *rq, const struct node *entry);
 
 #endif

@@ -186,5 +186,6 @@ route_fn route_list_events, route_get_history, route_get_trace, route_list_backu
 route_fn route_move, route_get_move, route_cancel_move;
 route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,
     route_cancel_lost, route_remove_disk, route_change_host, route_remove_host;
+route_fn route_list_clients, route_remove_client;
 
 #endif

@@ -45,8 +45,10 @@ static const struct pin_row *next_orphan_pin(const struct managed_volume *v, uns
 void view_take(struct manager *m, struct view *view)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
-    *view = (struct view){
-        .in = {.inventory = m->inventory, .now_ns = manager_now(m), .leader = leader_name(m)}};
+    *view = (struct view){.in = {.inventory = m->inventory,
+                                 .now_ns = manager_now(m),
+                                 .wall_clock_s = io_wall_clock(m->reactor) / NS_PER_S,
+                                 .leader = leader_name(m)}};
     if (!m->term.leading)
         return;
     view->in.disks = view->disks = calloc_must(disks->n, sizeof *view->disks);

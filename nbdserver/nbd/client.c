@@ -15,7 +15,7 @@
 
 #include "base/io/error.h"
 #include "base/util/mark.h"
-#include "base/tls/tls.h"
+#include "base/rpc/principal.h"
 #include "base/proto/nbd.h"
 
 #define REPLY_TEXT_MAX 4096u       /* A front end sends no longer reply to an option. */
@@ -198,8 +198,11 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
 static bool is_secure(struct nbd_link *l)
 {
     const struct tls_identity *who = l->conn->identity;
+    const char *wrong = principal_check(l->book, who);
     if (who && !tls_is_cluster_host(who))
         fail(l, "its certificate is not a front end certificate");
+    else if (wrong)
+        fail(l, "%s", wrong);
     return who && l->state != NBD_LINK_CLOSING;
 }
 

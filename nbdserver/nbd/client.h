@@ -49,7 +49,8 @@ struct nbd_link {
      * selects plain text.
      */
     struct tls *tls;
-    bool only_asks; /* The link sends INFO in place of GO, and no requests. */
+    const struct book *book; /* With `tls`. It must have the record of the server's key. */
+    bool only_asks;          /* The link sends INFO in place of GO, and no requests. */
     uint64_t
         admission_ns; /* The time limit for the answer to GO, or 0 for that of the handshake. */
     /* The link sets the next fields. */

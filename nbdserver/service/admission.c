@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/rpc/principal.h"
 #include "base/util/log.h"
 #include "nbdserver/service/access.h"
 #include "nbdserver/service/served.h"
@@ -37,13 +38,16 @@ static bool check_hosts(const struct service *s, const struct export_client *c,
                         struct export_answer *ret)
 {
     const struct book *book = s->options.book;
+    bool has_certificate = c->peer && s->nbd.tls_is_cluster &&
+                           memcmp(&c->peer->key, &(struct pki_digest){0}, sizeof c->peer->key) != 0;
+    const char *wrong = has_certificate ? principal_check(book, c->peer) : NULL;
     struct node self;
     if (book_find(book, &s->options.identity, &self) && (self.flags & NODE_REMOVED))
         export_answer_code(ret, EXPORT_ELSEWHERE, NBD_REFUSAL_REMOVED,
                            "%s was removed from the cluster; use another front end", self.name);
-    else if (c->peer && s->nbd.tls_is_cluster && book_host_is_removed(book, c->peer->name))
-        export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_REMOVED,
-                           "host %s was removed from the cluster", c->peer->name);
+    else if (wrong)
+        export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_REMOVED, "%s is refused: %s",
+                           c->peer->name, wrong);
     else
         return true;
     return false;

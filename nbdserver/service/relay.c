@@ -347,6 +347,7 @@ static struct relay_client *client_new(struct relay *r, struct export_client *cl
     k->stall_ns = STALL_NS;
     nbd_link_init(&k->to_holder, r->reactor, &link_handler, k);
     k->to_holder.tls = r->tls;
+    k->to_holder.book = r->watcher.book;
     k->to_holder.only_asks = client->only_asks;
     k->to_holder.admission_ns = ADMISSION_NS;
     list_init(&k->queue);

@@ -169,4 +169,5 @@ void watcher_init(struct watcher *s, struct reactor *r, struct tls *tls)
     s->name.watcher = true;
     nbd_link_init(&s->link, r, &handler, s);
     s->link.tls = tls;
+    s->link.book = s->book;
 }

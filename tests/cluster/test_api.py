@@ -76,8 +76,12 @@ def certificates(a, client, viewer_secret):
     require(reply["role"] == "client" and "authority_key" not in reply, reply)
     for body in {}, {"csr": csr[:99]}, {"csr": csr, "rack": "/"}:
         guest.expect(400, "POST", path, body)
-    for addresses in ["qbd-manager"], ["x,DNS:y"], [1], "x", ["x"] * 33:
+    for addresses in ["qbd-manager"], ["x,DNS:y"], ["example.org"], [1], "x", ["x"] * 33:
         guest.expect(400, "POST", path, {"csr": csr, "addresses": addresses})
+    reply = guest.expect(200, "POST", path, {"csr": csr, "addresses": ["localhost"]})
+    require(b"localhost" not in ssl.PEM_cert_to_DER_cert(reply["certificate"]), "it has a name")
+    other = run(["openssl", "req", "-new", "-key", f"{a.dir}/tls/client-key.pem", "-subj", "/CN=a"])
+    guest.expect(403, "POST", path, {"csr": other.stdout})
     body = {"secret": viewer_secret, "host": "x", "role": "client", "csr": csr}
     Api(a).expect(403, "POST", "/v1/join", body)
     Api(a).expect(401, "POST", "/v1/join")

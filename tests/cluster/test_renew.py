@@ -1,11 +1,11 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""Certificates renew themselves on all hosts, and a host with an expired one can return."""
+"""Certificates renew themselves on all hosts, even after the whole cluster was switched off."""
 import ssl
 import time
 
 from hosts import Api, Host, next_token, refused
-from qbdtest import SCALE, main, require, run, wait_until
+from qbdtest import SCALE, main, require, run, say, wait_until
 
 LIFE_S = int(20 * SCALE)
 
@@ -25,6 +25,7 @@ def scenario(t):
         host.join(a.token("--role", "client"))
     a.qbd("cluster", "set", "rebalance", "off")
     a.qbd("volume", "create", "db", "16M")
+    a.qbd("volume", "set", "db", "clients", "client")
     for host in away, c:
         host.qbd("cluster", "stop")
 
@@ -38,22 +39,31 @@ def scenario(t):
     t.write_random(uri, "image", 1)
     t.compare(uri, "image")
 
-    refused(away.qbd("cluster", "renew", check=False), "has expired")
-    away.join(a.token("--role", "client"))
-    away.qbd("cluster", "renew")
-    c.qbd("cluster", "start")
+    problems = {(p["code"], p["subject"]) for p in a.json("status")["problems"]}
+    require({("certificate_expired", name) for name in ("away", "c")} <= problems, problems)
+    require('host="away"} -' in a.qbd("metrics", "--once").stdout, "no metric shows the expiry")
+    refused(away.qbd("volume", "list", check=False), "has expired")
+
+    say("the whole cluster is off until all certificates have expired")
+    for host in *hosts, client:
+        host.kill()
+    last = max(expiry(host) for host in (*hosts, client))
+    wait_until("all certificates have expired", lambda: time.time() > last + 1, pause=0.2)
+    for host in away, client, *reversed(hosts):
+        host.qbd("cluster", "start")
     wait_until(
-        "all disks are back",
-        lambda: all(disk["state"] == "up" for disk in away.json("disk", "list")),
-        pause=0.3,
+        "the cluster is healthy",
+        lambda: a.qbd("status", "--check", check=False).returncode == 0,
+        pause=0.5,
     )
+    t.compare(uri, "image")
 
     for host in b, c:
         host.kill("*-disk1")
     wait_until("the catalog has no majority", lambda: not a.json("status")["leader"], pause=0.3)
     a.qbd("cluster", "rebuild-catalog", "--force", "--yes")
     wait_until(
-        "the hosts have told the new catalog their racks",
+        "the new catalog has the racks of the hosts",
         lambda: {"b", "c", "d"} <= {host["rack"] for host in a.json("host", "list")},
         pause=0.3,
     )

@@ -16,19 +16,19 @@ import ssl
 from qbdtest import QBD, REPLICAS, connect_tcp, main, require, run, say, verify, wait_until
 
 
-def issue(c, unit, name, to):
-    """Replaces the credentials in the directory `to` as a renewal does, but with a new key."""
-    run([QBD, "pki", "issue", "--pki", f"{c.dir}/ca", unit, name, "--host", "127.0.0.1"])
-    for file in os.listdir(f"{c.dir}/ca/{name}"):
-        os.renames(f"{c.dir}/ca/{name}/{file}", f"{c.dir}/{to}/{file}")
+def replace(c, directory, *names):
+    """Replaces these files by those of the client's side, as a renewal replaces files."""
+    for name in names:
+        shutil.copy(f"{c.dir}/{directory}/client-{name}.pem", f"{c.dir}/{directory}/new")
+        os.rename(f"{c.dir}/{directory}/new", f"{c.dir}/{directory}/server-{name}.pem")
 
 
 def renewed(t, c, load):
     """New certificates apply to new connections, and the existing connections go on."""
     before, reloaded = load.connects(), "reloaded the cluster's TLS credentials"
     counts = {name: c.log(name).count(reloaded) for name in c.names()}
-    issue(c, "storage", "local", "pki/storage")
-    issue(c, "manager", "local", "tls")
+    replace(c, "pki/storage", "cert")
+    replace(c, "tls", "cert")
     for name, count in counts.items():
         wait_until(f"{name} has read them", lambda: c.log(name).count(reloaded) > count)
     load.wait_progress(200)
@@ -41,7 +41,7 @@ def renewed(t, c, load):
     c.kill("manager-1")  # The next status then needs a new connection to the replica.
     c.restart("manager-1")
     c.wait_up_to_date()
-    issue(c, "storage", "local", "pki/storage")
+    replace(c, "pki/storage", "key")
 
 
 def every_command(t, c, uri):
@@ -134,7 +134,7 @@ def passed_on(t, c, uri):
         for i in range(2)
     ]
     standby = uri.replace(address[0], address[1])
-    issue(c, "client", "other", "pki/other")
+    c.tool("client", "add", "other", f"{c.dir}/pki/other")
     c.tool("volume", "set", "vol0", "clients", "client")
     c.hold()
     run(["nbdinfo", "--size", standby])

@@ -11,7 +11,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct why why;
     struct pki_digest key;
     struct pki_certificate c;
-    MUST(authority.key || pki_authority_new(PKI_CA_DAYS, &authority, &why) == 0);
+    MUST(authority.key || pki_authority_new(PKI_UNLIMITED_DAYS, &authority, &why) == 0);
     input_take(&(struct input){data, size}, text, sizeof text - 1);
     struct pki_request r = {.kind = pki_find_kind("storage"),
                             .name = "host",

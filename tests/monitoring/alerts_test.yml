@@ -257,3 +257,20 @@ tests:
             exp_annotations:
               summary: Volume always has been at its limit for an hour.
               description: If its clients need more, raise the limit with qbd volume set.
+
+  - name: a certificate that is not renewed fires, and another problem does not
+    interval: 1m
+    input_series:
+      - series: 'qbd_problem{cluster="c",code="certificate_expiring",subject="h1"}'
+        values: 1x10
+      - series: 'qbd_problem{cluster="c",code="disk_down",subject="d1"}'
+        values: 1x10
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QbdCertificateExpires, exp_alerts: []}
+      - eval_time: 6m
+        alertname: QbdCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: c, subject: h1}
+            exp_annotations:
+              summary: Host h1 does not renew its certificate.
+              description: Run qbd cluster renew on that host, which shows the cause.

@@ -31,6 +31,7 @@ static const struct subcommand subcommands[] = {
     {"disk", command_disk, "Add, list, drain and remove disks"},
     {"rebuild", command_rebuild, "Rebuild the replicas of a lost disk on other disks"},
     {"host", command_host, "List hosts, and prepare their maintenance or removal"},
+    {"client", command_client, "Add, list and remove NBD clients that use TLS"},
     {"user", command_user, "Add, list and delete the users of the web page"},
     {"scrub", command_scrub, "Verify and compare the replicas' data, and repair damage"},
     {"trace", command_trace, "Show where writes spend their time, and which replica is slow"},
@@ -41,7 +42,7 @@ static const struct subcommand subcommands[] = {
     {"recover", command_recover,
      "Recover a volume that lost a majority of its disks (last resort)"},
     {"orphan", command_orphan, "List and delete replicas that belong to no known volume"},
-    {"pki", command_pki, "Create a certificate authority and issue TLS certificates"},
+    {"pki", command_pki, "Create a separate certificate authority (rarely needed)"},
 };
 
 static void usage(FILE *f)

@@ -23,17 +23,18 @@ static const struct argp_option options[] = {
     {"host", OPT_HOST, "HOST", 0,
      "Add a host name or IP address that clients connect to (for issue; repeatable)", 0},
     {"days", OPT_DAYS, "N", 0,
-     "Make the certificate valid for N days (default: 30 years for init, 5 years for issue). An "
+     "Make the certificate valid for N days (default: more than 100 years). An "
      "issued certificate cannot outlast the authority",
      0},
     {0},
 };
 
 static const char args_doc[] = "init\nissue manager|storage|client NAME";
-static const char doc[] = "Create TLS certificates for a cluster's daemons, operators and clients. "
-                          "`init` creates the certificate authority. `issue` writes the "
-                          "credentials of NAME to DIR/NAME; copy that directory to the machine "
-                          "that needs it. Do not distribute the authority's key, DIR/ca-key.pem.";
+static const char doc[] =
+    "Create a certificate authority, to replace that of a cluster or for qbd-nbdserver "
+    "--tls-certificates. "
+    "`issue` writes the credentials of NAME to DIR/NAME. A cluster does not accept them, because "
+    "it has no record of their key. For its clients, use qbd client add.";
 
 static void take_word(struct arguments *a, const char *arg, struct argp_state *state)
 {
@@ -106,20 +107,17 @@ static const struct argp argp = {
 
 int command_pki(int argc, char **argv)
 {
-    struct arguments a = {0};
+    struct arguments a = {.request.days = PKI_UNLIMITED_DAYS};
     struct why why;
     parse_arguments(&argp, argc, argv, &a);
     if (strcmp(a.command, "init") == 0) {
         outcome_if_interrupted("the certificate authority may have been created. It is safe to run "
                                "the same command again, which never replaces an authority");
-        return command_end(
-            argv[0], pki_init(a.pki, a.request.days ? a.request.days : PKI_CA_DAYS, &why), &why);
+        return command_end(argv[0], pki_init(a.pki, a.request.days, &why), &why);
     }
     outcome_if_interrupted("the keys and certificates of %s may not match now. Run the same "
                            "command again before you use them",
                            a.request.name);
-    if (!a.request.days)
-        a.request.days = PKI_DAYS;
     int err = pki_issue(a.pki, &a.request, &why);
     if (!err)
         printf("%s/%s\n", a.pki, a.request.name);

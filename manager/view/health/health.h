@@ -28,6 +28,7 @@ struct health_missing {
 struct health_input {
     const struct inventory *inventory;
     uint64_t now_ns;
+    uint64_t wall_clock_s; /* Since the epoch. */
 
     /* The remaining fields are optional. They are zero if no manager leads. */
     const char *leader;              /* The name of the leading manager. */

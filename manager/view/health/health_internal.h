@@ -60,4 +60,8 @@ const char *volume_health_name(enum health_level level);
 /* Adds a number to the integer at this key. A missing key counts as 0. */
 void health_count(json_t *o, const char *key, uint64_t n);
 
+/* ---- hosts.c ---- */
+
+void health_check_certificates(const struct health_input *in, struct problems *p);
+
 #endif

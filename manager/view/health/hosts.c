@@ -2,6 +2,8 @@
 /* Describes hosts, and decides whether a host may be stopped. */
 #include "manager/view/health/health_internal.h"
 
+#include "base/rpc/principal.h"
+
 static void set_text(json_t *o, const char *key, const char *text)
 {
     json_object_set_new(o, key, json_string(text));
@@ -39,7 +41,7 @@ static json_t *hosts_by_name(const struct health_input *in)
     json_t *hosts = json_object();
     struct node node;
     for (uint32_t i = 0; book_get(in->inventory->book, i, &node); i++) {
-        if (node.flags & NODE_REMOVED)
+        if ((node.flags & NODE_REMOVED) || !node.host[0])
             continue;
         if (!json_object_get(hosts, node.host))
             json_object_set_new(hosts, node.host,
@@ -48,8 +50,11 @@ static json_t *hosts_by_name(const struct health_input *in)
                                           "maintenance", false, "disks", 0, "capacity_bytes", 0,
                                           "used_bytes", 0));
         const struct inventory_node *n = inventory_find_node(in->inventory, &node.identity);
+        json_t *host = json_object_get(hosts, node.host);
         if (n)
-            add_daemon(json_object_get(hosts, node.host), in, n);
+            add_daemon(host, in, n);
+        else if (node.principal.role >= PRINCIPAL_STORAGE && !json_object_get(host, "daemons"))
+            set_text(host, "role", "storage");
     }
     return hosts;
 }
@@ -69,6 +74,29 @@ json_t *health_hosts(const struct health_input *in)
         json_array_append(array, host);
     json_decref(hosts);
     return health_sort(array);
+}
+
+/* A host renews its certificate when two thirds of the life are left. */
+void health_check_certificates(const struct health_input *in, struct problems *p)
+{
+    struct node n;
+    for (uint32_t cursor = 0; principal_next(in->inventory->book, &cursor, &n);) {
+        int64_t left_s = (int64_t)n.principal.expires_s - (int64_t)in->wall_clock_s;
+        if (!n.host[0] || left_s > (int64_t)n.principal.life_s / 3)
+            continue;
+        struct advice advice =
+            advice_format("Run `qbd cluster renew` on %s, and check its service qbd-renew and the "
+                          "clocks. If the host is gone, run `qbd host remove %s`.",
+                          n.host, n.host);
+        if (left_s < 0)
+            problems_add(p, HEALTH_WARNING, "certificate_expired", n.host, advice.s,
+                         "its certificate has expired, so its new connections are refused");
+        else
+            problems_add(p, HEALTH_WARNING, "certificate_expiring", n.host, advice.s,
+                         "its certificate was not renewed in time, and expires within %" PRId64
+                         " day%s",
+                         left_s / PKI_DAY_S + 1, left_s < PKI_DAY_S ? "" : "s");
+    }
 }
 
 /* A group that has no majority even now needs each of its remaining members to come back. */

@@ -312,6 +312,7 @@ json_t *health_status(const struct health_input *in)
     struct totals t = {0};
     char id[37];
     check_management(in, &p);
+    health_check_certificates(in, &p);
     check_daemons(in, &p);
     health_check_space(in, &p);
     check_volumes(in, &p, &t);

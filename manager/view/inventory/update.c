@@ -90,7 +90,7 @@ bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
     inv->book_digest = digest;
     struct node node;
     for (uint32_t i = 0; book_get(inv->book, i, &node); i++) {
-        if (node.role == ROLE_TOOL)
+        if (node_is_principal(&node))
             continue;
         struct inventory_node *n = inventory_find_node(inv, &node.identity);
         if (!n) {

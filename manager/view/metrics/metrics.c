@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
+#include "base/rpc/principal.h"
 #include "base/util/log.h"
 #include "base/util/version.h"
 #include "manager/view/health/verdict.h"
@@ -70,6 +71,15 @@ static void put_cluster(struct page *p)
     }
     put_table(p, METRICS_CLUSTER, &p->cluster, status);
     json_decref(status);
+}
+
+static void put_certificates(struct page *p)
+{
+    struct node n;
+    for (uint32_t cursor = 0; principal_next(p->in->inventory->book, &cursor, &n);)
+        if (n.host[0])
+            put_with(p, METRIC_CERTIFICATE_LEFT, &p->cluster, "host", n.host,
+                     (double)n.principal.expires_s - (double)p->in->wall_clock_s);
 }
 
 /* ---- volumes ---- */
@@ -303,6 +313,7 @@ char *health_metrics(const struct health_input *in)
     char id[37];
     p.cluster = metrics_label(&p.cluster, "cluster", uuid_format(book_cluster(inv->book), id));
     put_cluster(&p);
+    put_certificates(&p);
     put_volumes(&p);
     uint32_t n_schedules = 0;
     put_schedules(&p, false, &n_schedules);

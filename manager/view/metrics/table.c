@@ -433,6 +433,9 @@ const struct metric_family metrics_computed[METRICS_COMPUTED] = {
                            "1 if the manager answered during this scrape."},
     [METRIC_MANAGER_LEADS] = {"qbd_manager_leads", "gauge",
                               "1 for the leading manager, and 0 for the others."},
+    [METRIC_CERTIFICATE_LEFT] =
+        {"qbd_host_certificate_left_seconds", "gauge",
+         "Time until the certificate of the host expires. It is negative afterward."},
     [METRIC_EXPORTER_INFO] = {"qbd_exporter_info", "gauge",
                               "Always 1. The labels give the exporter's version."},
     [METRIC_EXPORTER_SCRAPE_ERRORS] = {"qbd_exporter_scrape_errors", "gauge",

@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include "base/rpc/discovery.h"
+#include "base/rpc/principal.h"
 #include "base/io/error.h"
 #include "tests/sim/world/simio.h"
 
@@ -159,6 +160,53 @@ static void a_removal_is_final(void **state)
     }
 }
 
+static void a_certificate_needs_the_recorded_name_role_and_key(void **state)
+{
+    struct book *book = daemons[0].book;
+    struct tls_identity who = {.name = "node-1", .unit = "storage", .key = {{9}}};
+    struct tls_identity wrong[] = {who, who, who};
+    struct node n = principal_make(who.name, PRINCIPAL_STORAGE, &who.key), found;
+    assert_non_null(principal_check(book, &who));
+    n.version = 7;
+    book_merge(book, &n);
+    assert_null(principal_check(book, &who));
+    assert_true(book_find_name(book, "node-1", &found) && found.role == ROLE_REPLICA);
+    strcpy(wrong[0].unit, "manager");
+    strcpy(wrong[1].name, "other");
+    wrong[2].key.bytes[31] = 1;
+    for (size_t i = 0; i < ARRAY_LEN(wrong); i++)
+        assert_non_null(principal_check(book, &wrong[i]));
+
+    struct node promoted = principal_make(who.name, PRINCIPAL_MANAGER, &who.key);
+    assert_true(book_merge(book, &promoted));
+    assert_false(book_merge(book, &n));
+    assert_null(principal_check(book, &wrong[0]));
+    uint64_t digest = 0;
+    assert_null(principal_recheck(book, &who, &digest));
+    book_remove(book, &n.identity);
+    assert_non_null(principal_recheck(book, &who, &digest));
+}
+
+static void principals_come_from_other_daemons_only_without_a_manager(void **state)
+{
+    struct node n = principal_make("app", PRINCIPAL_NBD, &(struct pki_digest){{9}}), found;
+    struct node second = daemons[1].self;
+    second.role = ROLE_MANAGER;
+    daemons[1].self = second;
+    discovery_update(daemons[1].discovery, &second);
+    sim_run_for(world, 4 * DISCOVERY_INTERVAL_NS);
+    book_merge(daemons[2].book, &n);
+    sim_run_for(world, 600 * NS_PER_S);
+    for (unsigned i = 0; i < DAEMONS; i++)
+        assert_int_equal(book_find(daemons[i].book, &n.identity, &found), i == 2);
+    for (unsigned i = 0; i < 2; i++)
+        sim_pause(daemons[i].process);
+    sim_run_for(world, 60 * NS_PER_S);
+    assert_true(book_find(daemons[3].book, &n.identity, &found));
+    for (unsigned i = 0; i < 2; i++)
+        sim_resume(daemons[i].process);
+}
+
 static void on_result(void *user, const struct rpc_result *result)
 {
     *(struct rpc_result *)user = *result;
@@ -206,6 +254,8 @@ int main(void)
         TEST(one_unchanged_address_is_enough_without_a_manager),
         TEST(a_daemon_corrects_an_outdated_entry_with_a_higher_version),
         TEST(a_removal_is_final),
+        TEST(a_certificate_needs_the_recorded_name_role_and_key),
+        TEST(principals_come_from_other_daemons_only_without_a_manager),
         TEST(an_unanswered_request_is_not_repeated),
         TEST(a_request_never_reaches_another_daemon_at_the_same_address),
     };

@@ -455,21 +455,37 @@ static void make_list(int days)
     fclose(to);
 }
 
-static void a_list_that_has_ended_lets_nobody_in(void **state)
+static void an_outdated_revocation_list_causes_no_outage(void **state)
 {
     struct why cause;
     struct caller c = {.party = "pki/replica-1"};
     make_list(7);
     serve(tls_of("heir"));
-    assert_in_range(tls_days_left(credentials, TLS_REVOCATIONS), 6, 7);
     take_call(&c);
     assert_true(c.greeted);
     make_list(-1);
     assert_int_equal(tls_reload(credentials, &cause), 0);
-    assert_true(tls_days_left(credentials, TLS_REVOCATIONS) < 0);
-    expect_refusal(c, "CRL has expired");
+    c = (struct caller){.party = "pki/replica-1"};
+    take_call(&c);
+    assert_true(c.greeted);
     end();
     assert_int_equal(unlink(in_dir("pki/heir/ca-crl.pem")), 0);
+}
+
+static void a_late_clock_does_not_shorten_a_certificate(void **state)
+{
+    struct why cause;
+    struct pki_request r = {.kind = pki_find_kind("storage"), .name = "late", .days = -100};
+    char *trusted = pki_read(in_dir("pki"), "ca-cert", &cause);
+    for (int expected = -1; expected <= 0; expected++) {
+        assert_int_equal(pki_issue(in_dir("pki"), &r, &cause), 0);
+        char *text = pki_read(in_dir("pki/late"), "client-cert", &cause);
+        assert_int_equal(pki_verify(text, trusted, &cause), expected);
+        assert_int_equal(pki_verify(text, "", &cause), -1);
+        pki_text_free(text);
+        r.earliest_expiry_s = time(NULL) + PKI_DAY_S;
+    }
+    pki_text_free(trusted);
 }
 
 static void no_certificate_outlives_its_authority(void **state)
@@ -477,7 +493,6 @@ static void no_certificate_outlives_its_authority(void **state)
     assert_int_equal(make_party("pki", "storage", "late", 1000), 0);
     struct tls *t = tls_of("late");
     assert_in_range(tls_days_left(t, TLS_CERTIFICATE), 9, 10);
-    assert_int_equal(tls_days_left(t, TLS_REVOCATIONS), INT64_MAX);
     tls_free(t);
     struct why text;
     struct pki_request r = {.kind = pki_find_kind("storage"), .name = "late", .days = 5};
@@ -580,8 +595,9 @@ int main(void)
         TEST(who_takes_nothing_does_not_outlive_a_failure),
         TEST(new_files_count_for_new_connections),
         TEST(one_authority_takes_over_from_another),
-        TEST(a_list_that_has_ended_lets_nobody_in),
+        TEST(an_outdated_revocation_list_causes_no_outage),
         TEST(no_certificate_outlives_its_authority),
+        TEST(a_late_clock_does_not_shorten_a_certificate),
         TEST(who_is_connected_to_keeps_its_certificate),
         TEST(wrong_files_are_named),
     };

@@ -4,6 +4,7 @@
 
 #include <regex.h>
 
+#include "base/rpc/principal.h"
 #include "base/util/text.h"
 #include "manager/view/metrics/table.h"
 
@@ -435,6 +436,9 @@ static void the_reference_has_the_generated_tables(void **state)
 {
     static char old[1 << 18];
     struct sheet s;
+    struct node host = principal_make("host-1", PRINCIPAL_STORAGE, &(struct pki_digest){{9}});
+    TEXT_SET(host.host, host.name);
+    book_merge(rig.book, &host);
     FILE *f = fopen(REFERENCE, "r");
     assert_non_null(f);
     assert_true(fread(old, 1, sizeof old - 1, f) > 0 && feof(f));

@@ -31,6 +31,16 @@ groups:
           summary: "The cluster has a problem: {{ $labels.code }} {{ $labels.subject }}"
           description: qbd status shows the cause and the next step.
 
+      # The problem begins when a third of the certificate's life is left.
+      - alert: QbdCertificateExpires
+        expr: >
+          max by (cluster, subject) (qbd_problem{code=~"certificate_expiring|certificate_expired"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Host {{ $labels.subject }} does not renew its certificate.
+          description: Run qbd cluster renew on that host, which shows the cause.
+
       # A volume with one replica never has redundancy.
       - alert: QbdRedundancyLost
         expr: >

@@ -4,11 +4,12 @@
 
 #include <curl/curl.h>
 #include <limits.h>
+#include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "base/tls/pki.h"
+#include "base/rpc/principal.h"
 #include "base/util/text.h"
 
 #define CONNECT_MS 3000L
@@ -16,6 +17,7 @@
 #define PROBE_MS 1500L
 #define RETRY_MS 100u
 #define ANNOUNCE_MS 1000u
+#define PINS_BYTES 1024
 #define REPLY_MAX_BYTES ((size_t)256 << 20)
 
 struct exchange {
@@ -57,11 +59,31 @@ static void set_file(CURL *curl, CURLoption option, const char *dir, const char 
     curl_easy_setopt(curl, option, path);
 }
 
+/* A removed manager still has a valid certificate, and the key of the CA. Returns false if the book
+ * has no records, as before a join. */
+static bool pin_managers(CURL *curl, const struct book *book)
+{
+    char pins[PINS_BYTES], base64[48];
+    size_t len = 0;
+    struct node n;
+    for (uint32_t cursor = 0;
+         len + 2 * sizeof base64 < sizeof pins && principal_next(book, &cursor, &n);) {
+        if (n.principal.role != PRINCIPAL_MANAGER)
+            continue;
+        EVP_EncodeBlock((unsigned char *)base64, n.principal.key, sizeof n.principal.key);
+        len +=
+            (size_t)snprintf(pins + len, sizeof pins - len, "%ssha256//%s", len ? ";" : "", base64);
+    }
+    return len > 0 && curl_easy_setopt(curl, CURLOPT_PINNEDPUBLICKEY, pins) == CURLE_OK;
+}
+
 static void set_tls(CURL *curl, const struct api_client *c)
 {
     /* The system's authorities are never trusted. */
     curl_easy_setopt(curl, CURLOPT_CAPATH, NULL);
     curl_easy_setopt(curl, CURLOPT_CAINFO, NULL);
+    if (pin_managers(curl, c->book) && c->renews)
+        curl_easy_setopt(curl, CURLOPT_SSL_VERIFYPEER, 0L);
     if (c->tls_dir) {
         set_file(curl, CURLOPT_CAINFO, c->tls_dir, "ca-cert.pem");
         set_file(curl, CURLOPT_SSLCERT, c->tls_dir, "client-cert.pem");
@@ -140,13 +162,13 @@ static bool responds(struct api_client *c, long extra_ms, struct why *why)
 /* Asks c->leader, and replaces it if it redirects. Returns true if the result is final. */
 static bool ask(struct api_client *c, struct exchange *x, struct why *why)
 {
-    if (!responds(c, x->extra_ms, why))
+    if (!c->renews && !responds(c, x->extra_ms, why))
         return false;
     c->status = 0;
     x->len = 0;
     bool sent = transfer(c, x, why);
     if (!c->status) {
-        bool unknown = sent && strcmp(x->method, "GET") != 0;
+        bool unknown = sent && !c->renews && strcmp(x->method, "GET") != 0;
         TEXT_SET(c->code, unknown ? "outcome_unknown" : "no_leader");
         if (unknown)
             why_append(why, "the outcome is unknown");
@@ -179,7 +201,7 @@ static bool ask_all(struct api_client *c, struct exchange *x, struct why *why)
     struct node n;
     if (c->leader[0] && ask_and_follow(c, x, why))
         return true;
-    for (uint32_t cursor = 0; book_next(c->book, ROLE_MANAGER, &cursor, &n);) {
+    for (uint32_t cursor = 0; !c->renews && book_next(c->book, ROLE_MANAGER, &cursor, &n);) {
         TEXT_SET(c->leader, n.client_address);
         if (ask_and_follow(c, x, why))
             return true;

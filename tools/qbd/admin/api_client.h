@@ -17,8 +17,11 @@ struct api_client {
     const char *tls_dir;   /* The host's credentials. */
     const char *authority; /* The CA's certificate as PEM text, for any other caller. */
     bool unverified;       /* The caller sends no secret, and verifies the reply itself. */
-    unsigned wait_ms;      /* How long to look for a leader. With 0, each manager is asked once. */
-    unsigned answer_ms;    /* How long a manager may work on a request. 0 selects the default. */
+    /* Only the manager at `leader` is asked. Its recorded key suffices, because its certificate may
+     * have expired too. */
+    bool renews;
+    unsigned wait_ms;   /* How long to look for a leader. With 0, each manager is asked once. */
+    unsigned answer_ms; /* How long a manager may work on a request. 0 selects the default. */
     /* If it is set, a long wait for a leader is announced on stderr under this name. */
     const char *command;
     /* If it is set, this handle from curl_easy_init() keeps the connections between calls. Every

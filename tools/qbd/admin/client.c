@@ -55,7 +55,7 @@ static int client_recv(struct client *c, struct msg *ret, struct why *why)
     return 0;
 }
 
-int client_greet(struct client *c, const char *address, const struct uuid *cluster, struct why *why)
+int client_greet(struct client *c, const char *address, const struct book *book, struct why *why)
 {
     const struct uuid *target = &c->target;
     struct tls_identity who;
@@ -66,7 +66,6 @@ int client_greet(struct client *c, const char *address, const struct uuid *clust
     }
     c->arena = arena_new(CLIENT_ARENA_BYTES);
     c->body = malloc(WIRE_BODY_MAX);
-    struct book *book = book_new(cluster);
     struct uuid self;
     random_uuid(&self);
     struct msg hello = hello_make(book, ROLE_TOOL, &self, "qbd"), answer;
@@ -76,7 +75,6 @@ int client_greet(struct client *c, const char *address, const struct uuid *clust
     if (!err && answer.type != MSG_HELLO)
         err = because(why, "the daemon did not reply with HELLO");
     const char *wrong = err ? NULL : hello_check(book, &who, &answer);
-    book_free(book);
     if (wrong)
         err = because(why, "cannot use the daemon at %s: %s", address, wrong);
     if (!err && !uuid_is_zero(target) && !uuid_equal(&answer.u.hello.identity, target))
@@ -89,14 +87,14 @@ int client_greet(struct client *c, const char *address, const struct uuid *clust
     return err;
 }
 
-int client_open(struct client *c, const char *address, const struct uuid *cluster,
+int client_open(struct client *c, const char *address, const struct book *book,
                 const struct uuid *target, unsigned timeout_ms, struct why *why)
 {
     *c = (struct client){
         .target = *target, .timeout_ms = timeout_ms, .until_ms = now_ms() + timeout_ms};
     if (stream_open(&c->stream, address, c->until_ms, why) < 0)
         return -1;
-    return client_greet(c, address, cluster, why);
+    return client_greet(c, address, book, why);
 }
 
 int client_continue(struct client *c, const struct msg *m, enum msg_type answer, struct msg *ret,
@@ -142,11 +140,11 @@ json_t *client_ask_status(struct client *c, uint64_t group, struct why *why)
     return status;
 }
 
-json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
+json_t *client_status(const char *address, const struct book *book, const struct uuid *target,
                       uint64_t group, unsigned timeout_ms, struct why *why)
 {
     struct client c;
-    if (client_open(&c, address, cluster, target, timeout_ms, why) < 0)
+    if (client_open(&c, address, book, target, timeout_ms, why) < 0)
         return NULL;
     json_t *status = client_ask_status(&c, group, why);
     client_close(&c);

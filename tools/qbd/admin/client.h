@@ -10,6 +10,7 @@
 #define QBD_TOOLS_QBD_ADMIN_CLIENT_H
 
 #include "base/proto/msg.h"
+#include "base/rpc/book.h"
 #include "tools/qbd/admin/stream.h"
 
 #include <jansson.h>
@@ -33,7 +34,7 @@ struct client {
  * replica's identity, or zero for a front end. Returns 0 or -1. After success, the caller must call
  * client_close.
  */
-MUST_USE int client_open(struct client *c, const char *address, const struct uuid *cluster,
+MUST_USE int client_open(struct client *c, const char *address, const struct book *book,
                          const struct uuid *target, unsigned timeout_ms, struct why *why);
 /*
  * Sends `m` and waits for the reply that has the type `answer` and the same cookie, within the
@@ -45,7 +46,7 @@ void client_close(struct client *c);
 
 /* The single steps, for a caller that opens c->stream and sets c->target and c->until_ms itself.
  * All steps share that deadline. client_greet() closes the stream if it fails. */
-MUST_USE int client_greet(struct client *c, const char *address, const struct uuid *cluster,
+MUST_USE int client_greet(struct client *c, const char *address, const struct book *book,
                           struct why *why);
 MUST_USE int client_continue(struct client *c, const struct msg *m, enum msg_type answer,
                              struct msg *ret, struct why *why);
@@ -56,7 +57,7 @@ json_t *client_ask_status(struct client *c, uint64_t group, struct why *why);
  * reference. Takes at most timeout_ms in total, plus the time to resolve a host name. If `group`
  * is not 0, a replica lists only that group.
  */
-json_t *client_status(const char *address, const struct uuid *cluster, const struct uuid *target,
+json_t *client_status(const char *address, const struct book *book, const struct uuid *target,
                       uint64_t group, unsigned timeout_ms, struct why *why);
 
 #define NBD_EXPORT_BYTES 256u /* The limit for a volume's name with its options. */

@@ -182,13 +182,13 @@ json_t *cluster_call(struct cluster_handle *c, const char *method, json_t *body,
 int cluster_connect(const struct cluster_handle *c, const struct node *n, unsigned timeout_ms,
                     struct client *ret, struct why *why)
 {
-    return client_open(ret, n->address, book_cluster(c->book), &n->identity, timeout_ms, why);
+    return client_open(ret, n->address, c->book, &n->identity, timeout_ms, why);
 }
 
 json_t *cluster_node_status(const struct cluster_handle *c, const struct node *n, uint64_t group,
                             unsigned timeout_ms, struct why *why)
 {
-    return client_status(n->address, book_cluster(c->book), &n->identity, group, timeout_ms, why);
+    return client_status(n->address, c->book, &n->identity, group, timeout_ms, why);
 }
 
 /* ---- finding a volume ---- */

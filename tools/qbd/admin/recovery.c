@@ -35,8 +35,8 @@ static json_t *ask_member(const struct recovery *r, const struct inventory_membe
 {
     const struct node *disk = &m->disk->node;
     struct why cause = {"its status does not list the volume"};
-    json_t *status = client_status(disk->address, book_cluster(r->inv->book), &disk->identity,
-                                   r->group->id, ANSWER_TIMEOUT_MS, &cause);
+    json_t *status = client_status(disk->address, r->inv->book, &disk->identity, r->group->id,
+                                   ANSWER_TIMEOUT_MS, &cause);
     json_t *member = json_incref(json_array_get(json_object_get(status, "groups"), 0));
     json_decref(status);
     if (!member)
@@ -235,8 +235,8 @@ static int perform(const struct recovery *r, struct why *why)
     struct why cause;
     int err;
     random_uuid(&m.ballot.proposer);
-    if (client_open(&c, disk->address, book_cluster(r->inv->book), &disk->identity,
-                    ANSWER_TIMEOUT_MS, &cause) < 0)
+    if (client_open(&c, disk->address, r->inv->book, &disk->identity, ANSWER_TIMEOUT_MS, &cause) <
+        0)
         return because(why, "%s cannot recover %s: %s; nothing was changed", disk->name, r->name,
                        cause.text);
     outcome_if_interrupted("%s", outcome_unknown);

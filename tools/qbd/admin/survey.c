@@ -59,7 +59,9 @@ static int collect(struct cluster_survey *s, struct tls *tls, enum collector_dep
     collector_refresh(run.collector, depth, on_refreshed, &run);
     int err = uring_reactor_run(run.reactor);
     stop_collecting(&run);
-    s->health = (struct health_input){.inventory = s->inventory, .now_ns = io_now(run.reactor)};
+    s->health = (struct health_input){.inventory = s->inventory,
+                                      .now_ns = io_now(run.reactor),
+                                      .wall_clock_s = io_wall_clock(run.reactor) / NS_PER_S};
     uring_reactor_free(run.reactor);
     return err ? because(why, "cannot ask the daemons: %s", strerror(-err)) : 0;
 }

@@ -43,6 +43,7 @@ int command_bench(int argc, char **argv);
 int command_cluster(int argc, char **argv);
 int command_disk(int argc, char **argv);
 int command_events(int argc, char **argv);
+int command_client(int argc, char **argv);
 int command_user(int argc, char **argv);
 int command_doctor(int argc, char **argv);
 int command_host(int argc, char **argv);

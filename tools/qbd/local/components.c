@@ -187,6 +187,6 @@ int local_kill(const struct local_dir *d, const struct local_component *only, st
 
 json_t *local_ask(const struct local_dir *d, const struct local_component *c, struct why *why)
 {
-    return client_status(c->node.address, book_cluster(d->cluster.book), &(struct uuid){0},
+    return client_status(c->node.address, d->cluster.book, &(struct uuid){0},
                          c->kind == &local_replica ? d->group : 0, ASK_TIMEOUT_MS, why);
 }

@@ -31,7 +31,7 @@ int local_ensure_credentials(const struct local_dir *d, struct why *why)
                               .days = PKI_UNLIMITED_DAYS};
     if (parse_host_port(d->listen, &listen) == 0)
         own.host[own.n_hosts++] = listen.host;
-    /* A certificate for host-N would be refused for ever once that host's only disk is removed. */
+    /* All daemons share these keys, so removing one of the hosts host-N revokes none. */
     if (ensure_host(d, "storage", LOCAL_HOST, STORAGE_TLS, why) < 0 ||
         ensure_host(d, "client", "client", LOCAL_CLIENT_TLS, why) < 0)
         return -1;

@@ -98,7 +98,7 @@ static int check_not_removed(const struct local_dir *d, const struct local_compo
         book_find_name(d->cluster.book, name, &n))
         return 0;
     for (uint32_t i = 0; book_get(d->cluster.book, i, &n); i++)
-        if (strcmp(n.name, name) == 0)
+        if (!node_is_principal(&n) && strcmp(n.name, name) == 0)
             return because(why,
                            "%s was not started, because its disk was removed from the cluster. To "
                            "erase the disk and use it again, run `qbd local wipe %s%s`, then `qbd "

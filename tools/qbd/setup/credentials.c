@@ -6,19 +6,21 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/io/error.h"
 #include "base/rpc/book_json.h"
+#include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/api_client.h"
 #include "tools/qbd/setup/address.h"
 
-#define CHECK_INTERVAL_MAX_MS 60000u
-#define BOOK_INTERVAL_MS 10000u /* It replaces that maximum on a client host. */
+#define CHECK_INTERVAL_MAX_MS \
+    10000u /* For the certificate, the address and a client host's book. */
 #define CHECK_INTERVAL_MIN_MS 200u
 #define CHECKS_IN_LIFE 30
-/* It notes the generation of the catalog that has this host's record. */
-#define RECORDED_FILE "recorded.json"
+#define CHECKS_PER_REQUEST 6 /* While the certificate is good by this host's clock. */
+#define RENEWAL_ANSWER_MS 10000u
 
 /* What this host asks a CA to sign. */
 struct application {
@@ -80,11 +82,11 @@ static json_t *body_of(const struct application *a)
                      a->host->rack[0] ? a->host->rack : NULL, "addresses", addresses);
 }
 
-static int replace_certificate(const struct application *a, const char *certificate,
-                               struct why *why)
+/* Returns 0 if this host would accept the certificate from a peer. */
+static int verify(const char *dir, const char *certificate, struct why *why)
 {
-    char *trusted = pki_read(a->dir.s, "ca-cert", why);
-    int err = trusted ? pki_credentials_save(a->dir.s, trusted, a->key, certificate, why) : -1;
+    char *trusted = pki_read(dir, "ca-cert", why);
+    int err = trusted ? pki_verify(certificate, trusted, why) : -1;
     pki_text_free(trusted);
     return err;
 }
@@ -97,49 +99,43 @@ static int take_book(struct book *book, json_t *json, const char *dir, struct wh
     return book_save(dir, book, why) < 0 ? -1 : 0;
 }
 
-static int note_recorded(const struct application *a, struct why *why)
-{
-    json_t *json = json_pack("{s:I}", "generation", (json_int_t)book_settings(a->book).generation);
-    int err = json_file_save(a->dir.s, RECORDED_FILE, json, why);
-    json_decref(json);
-    return err ? -1 : 0;
-}
+/* ---- the first host signs and records its own key ---- */
 
-/* ---- a manager's host signs its own certificate ---- */
+static int record(const struct application *a, const struct pki_request *r, const char *certificate,
+                  struct why *why)
+{
+    struct pki_certificate c;
+    if (pki_describe(certificate, &c, why) < 0)
+        return -1;
+    struct node n = principal_make(c.name, principal_role_of(c.unit), &c.key);
+    n.principal.life_s = (uint64_t)(r->days * PKI_DAY_S + r->seconds);
+    n.principal.expires_s = (uint64_t)c.expires_s;
+    TEXT_SET(n.principal.rack, a->host->rack);
+    TEXT_SET(n.host, a->host->local ? "" : c.name);
+    book_publish(a->book, &n);
+    return book_save(a->host->root, a->book, why) < 0 ? -1 : 0;
+}
 
 static int sign(const struct application *a, const struct pki_request *r, struct why *why)
 {
     struct pki_authority authority = {0};
     int err = pki_authority_load(host_path(a->host, "ca").s, &authority, why);
-    if (!err && (a->host->local || !host_has_joined(a->host)))
-        err = pki_write(a->dir.s, "ca-cert", authority.certificate, why);
     char *certificate = err ? NULL : pki_sign(&authority, a->csr, r, why);
-    err = certificate ? replace_certificate(a, certificate, why) : -1;
+    err = certificate && record(a, r, certificate, why) == 0
+              ? pki_credentials_save(a->dir.s, authority.certificate, a->key, certificate, why)
+              : -1;
     pki_text_free(certificate);
     pki_authority_free(&authority);
     return err;
-}
-
-static int sign_here(const struct application *a, int64_t life_s, struct why *why)
-{
-    struct pki_request r = request_of(a);
-    r.seconds = life_s;
-    return sign(a, &r, why);
-}
-
-static bool is_old(const struct pki_certificate *c)
-{
-    int64_t left_s = c->expires_s - time(NULL);
-    return left_s <= 0 || 3 * left_s <= c->expires_s - c->issued_s;
 }
 
 int credentials_ensure(const struct host *h, const char *dir, const struct pki_request *r,
                        struct why *why)
 {
     struct application a;
-    struct pki_certificate c;
-    char *text = pki_read(host_path(h, "%s", dir).s, "client-cert", why);
-    bool is_good = text && pki_describe(text, &c, why) == 0 && !is_old(&c);
+    struct host_path path = host_path(h, "%s", dir);
+    char *text = pki_read(path.s, "client-cert", why);
+    bool is_good = text && verify(path.s, text, why) == 0;
     for (unsigned i = 0; is_good && i < r->n_hosts; i++)
         is_good = pki_covers(text, r->host[i]);
     pki_text_free(text);
@@ -155,11 +151,14 @@ int credentials_found(const struct host *h, int64_t life_s, struct why *why)
     struct application a;
     struct host_path ca = host_path(h, "ca");
     if (access(host_path(h, "ca/ca-key.pem").s, F_OK) < 0 &&
-        (host_make_daemon_dir(h, ca.s, 0700, why) < 0 || pki_init(ca.s, PKI_CA_DAYS, why) < 0))
+        (host_make_daemon_dir(h, ca.s, 0700, why) < 0 ||
+         pki_init(ca.s, PKI_UNLIMITED_DAYS, why) < 0))
         return -1;
-    int err = application_open(&a, h, why) < 0 ? -1 : sign_here(&a, life_s, why);
+    int err = application_open(&a, h, why);
+    struct pki_request r = request_of(&a);
+    r.seconds = life_s;
     if (!err)
-        err = note_recorded(&a, why);
+        err = sign(&a, &r, why);
     application_close(&a);
     return err;
 }
@@ -215,8 +214,7 @@ static int save_admission(struct host *h, const struct application *a, const cha
         return because(why, "the manager has sent an unknown role; install the same build of qbd");
     if ((authority.key && (host_make_daemon_dir(h, ca.s, 0700, why) < 0 ||
                            pki_authority_save(ca.s, &authority, why) < 0)) ||
-        take_book(a->book, json_object_get(reply, "book"), h->root, why) < 0 ||
-        note_recorded(a, why) < 0)
+        take_book(a->book, json_object_get(reply, "book"), h->root, why) < 0)
         return -1;
     return pki_credentials_save(a->dir.s, trusted, a->key, json_text_or(reply, "certificate", ""),
                                 why);
@@ -265,40 +263,76 @@ bool credentials_work(const struct host *h)
     return accepted;
 }
 
-static int ask_leader(const struct application *a, struct why *why)
+/* The certificate with the latest expiry that the managers have offered. */
+struct offer {
+    json_t *reply; /* NULL if there is none. */
+    int64_t expires_s;
+};
+
+static void ask_manager(const struct application *a, const struct node *manager, struct offer *best,
+                        struct why *why)
 {
-    json_t *reply = host_call(a->host, "POST", "/v1/certificate", body_of(a), why);
-    bool good = reply && replace_certificate(a, json_text_or(reply, "certificate", ""), why) == 0 &&
-                take_book(a->book, json_object_get(reply, "book"),
-                          host_path(a->host, "nodes/" HOST_RENEWER).s, why) == 0;
-    json_decref(reply);
-    return good ? note_recorded(a, why) : -1;
+    struct api_client api = {
+        .book = a->book, .tls_dir = a->dir.s, .renews = true, .answer_ms = RENEWAL_ANSWER_MS};
+    struct pki_certificate c;
+    struct why cause;
+    TEXT_SET(api.leader, manager->client_address);
+    json_auto_t *reply = api_client_call(&api, "POST", "/v1/certificate", body_of(a), why);
+    const char *text = json_text_or(reply, "certificate", "");
+    if (!reply)
+        return;
+    if (verify(a->dir.s, text, &cause) < 0 || pki_describe(text, &c, &cause) < 0) {
+        because(why,
+                "the new certificate from %s is not valid on this host (%s); compare the clocks "
+                "and tls/ca-cert.pem of the two hosts",
+                manager->name, cause.text);
+    } else if (c.expires_s > best->expires_s) {
+        json_decref(best->reply);
+        *best = (struct offer){json_incref(reply), c.expires_s};
+    }
+}
+
+/* All managers are asked, so that the certificate is valid even by the clock that is furthest
+ * ahead. They also learn from the request which certificate this host uses. */
+static struct offer collect_offers(const struct application *a, struct why *why)
+{
+    struct offer best = {0};
+    struct node n;
+    because(why, "this host knows no manager");
+    for (uint32_t cursor = 0; book_next(a->book, ROLE_MANAGER, &cursor, &n);)
+        ask_manager(a, &n, &best, why);
+    return best;
+}
+
+/* Installs a new certificate if it is valid until `wanted_s`. Returns 1 if it has, 0 or -1. */
+static int renew(const struct application *a, int64_t wanted_s, struct why *why)
+{
+    struct offer best = collect_offers(a, why);
+    json_auto_t *reply = best.reply;
+    if (!reply || best.expires_s < wanted_s)
+        return reply ? 0 : -1;
+    const char *text = json_text_or(reply, "certificate", "");
+    /* The client's file is last, because it decides whether the renewal is repeated. */
+    if ((!host_is(a->host, "client") && pki_write(a->dir.s, "server-cert", text, why) < 0) ||
+        pki_write(a->dir.s, "client-cert", text, why) < 0)
+        return -1;
+    json_decref(collect_offers(a, why).reply);
+    return 1;
 }
 
 int credentials_renew(const struct host *h, struct why *why)
 {
     struct application a;
-    int err = application_open(&a, h, why) < 0 ? -1 : ask_leader(&a, why);
+    int result = application_open(&a, h, why) < 0 ? -1 : renew(&a, 0, why);
     application_close(&a);
-    return err;
-}
-
-/* A catalog that was rebuilt lacks the host's key and rack until the host renews. */
-static bool is_recorded(const struct application *a)
-{
-    struct why why;
-    json_t *json = NULL;
-    bool recorded = json_file_load(a->dir.s, RECORDED_FILE, &json, &why) == 0 &&
-                    (uint64_t)json_integer_value(json_object_get(json, "generation")) >=
-                        book_settings(a->book).generation;
-    json_decref(json);
-    return recorded;
+    return result < 0 ? -1 : 0;
 }
 
 /* The front end of a client host runs no discovery, and reads this book instead. */
 static int refresh_book(const struct application *a, struct why *why)
 {
-    json_t *reply = host_call(a->host, "GET", "/v1/book", NULL, why);
+    struct api_client api = {.book = a->book, .tls_dir = a->dir.s};
+    json_t *reply = api_client_call(&api, "GET", "/v1/book", NULL, why);
     uint64_t known = book_digest(a->book);
     int err = reply ? 0 : -1;
     if (reply && (book_merge_json(a->book, reply) || book_digest(a->book) != known))
@@ -307,40 +341,56 @@ static int refresh_book(const struct application *a, struct why *why)
     return err;
 }
 
-static int renew_if_due(const struct application *a, int64_t *life_s, struct why *why)
+/* Returns the expiry of a certificate that this host can go on using, or 0. */
+static int64_t usable_until(const struct application *a, const char *file, int64_t *life_s)
 {
-    const struct host *h = a->host;
     struct pki_certificate c = {0};
-    char *text = pki_read(a->dir.s, "client-cert", why);
-    int err = text ? pki_describe(text, &c, why) : -1;
-    bool moved = !err && !host_is(h, "client") && !pki_covers(text, a->ip);
+    struct node entry;
+    struct why ignored;
+    char *text = pki_read(a->dir.s, file, &ignored);
+    if (text && pki_describe(text, &c, &ignored) == 0 && principal_find(a->book, &c.key, &entry))
+        *life_s = (int64_t)entry.principal.life_s;
+    bool good = text && verify(a->dir.s, text, &ignored) == 0 &&
+                (host_is(a->host, "client") || pki_covers(text, a->ip));
     pki_text_free(text);
-    if (err)
-        return -1;
-    *life_s = c.expires_s - c.issued_s;
-    bool due = moved || is_old(&c);
-    if (!due && is_recorded(a))
-        return host_is(h, "client") ? refresh_book(a, why) : 0;
-    /* No manager can lead while the managers' certificates are expired. */
-    err = due && host_is(h, "manager") ? sign_here(a, *life_s, why) : ask_leader(a, why);
-    if (!err)
-        log_info("renewed the certificate of %s", h->name);
-    return err;
+    return good ? c.expires_s : 0;
+}
+
+/* A certificate is replaced when a new one would last a third of the life longer. */
+static int renew_if_due(const struct application *a, bool always_ask, int64_t *life_s,
+                        struct why *why)
+{
+    int64_t until_s = usable_until(a, "client-cert", life_s);
+    if (!host_is(a->host, "client") && usable_until(a, "server-cert", life_s) != until_s)
+        until_s = 0;
+    int64_t wanted_s = until_s ? until_s + *life_s / 3 : 0;
+    bool is_due = time(NULL) + *life_s >= wanted_s;
+    int result = is_due || always_ask ? renew(a, wanted_s, why) : 0;
+    if (result > 0)
+        log_info("renewed the certificate of %s", a->host->name);
+    return result < 0 && is_due ? -1 : 0;
 }
 
 void credentials_watch(const struct host *h)
 {
+    struct error_filter filter = {0};
     int64_t life_s = PKI_HOST_DAYS * PKI_DAY_S;
-    for (;;) {
+    uint64_t retry_ms = CHECK_INTERVAL_MIN_MS;
+    for (uint64_t round = 1;; round++) {
         struct application a;
         struct why why;
-        if (application_open(&a, h, &why) < 0 || renew_if_due(&a, &life_s, &why) < 0)
+        bool failed = application_open(&a, h, &why) < 0 ||
+                      renew_if_due(&a, round % CHECKS_PER_REQUEST == 0, &life_s, &why) < 0 ||
+                      (host_is(h, "client") && refresh_book(&a, &why) < 0);
+        application_close(&a);
+        if (failed && error_filter_admits(&filter, now_ms() * NS_PER_MS, why.text))
             log_warning("cannot keep the certificate of %s up to date, and will try again: %s",
                         h->name, why.text);
-        application_close(&a);
         uint64_t interval_ms =
-            max_u64((uint64_t)life_s * 1000 / CHECKS_IN_LIFE, CHECK_INTERVAL_MIN_MS);
-        sleep_ms((unsigned)min_u64(interval_ms, host_is(h, "client") ? BOOK_INTERVAL_MS
-                                                                     : CHECK_INTERVAL_MAX_MS));
+            min_u64(max_u64((uint64_t)life_s * 1000 / CHECKS_IN_LIFE, CHECK_INTERVAL_MIN_MS),
+                    CHECK_INTERVAL_MAX_MS);
+        /* After a long power-off, no volume serves until the renewals have succeeded. */
+        retry_ms = failed ? min_u64(2 * retry_ms, interval_ms) : CHECK_INTERVAL_MIN_MS;
+        sleep_ms((unsigned)(failed ? retry_ms : interval_ms));
     }
 }

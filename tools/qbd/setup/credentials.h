@@ -7,17 +7,17 @@
 #include "base/rpc/join_token.h"
 #include "tools/qbd/setup/host.h"
 
-/* Creates the CA unless it exists, and signs the first host's certificate. */
+/* Creates the CA unless it exists, and signs and records the first host's key. */
 MUST_USE int credentials_found(const struct host *h, int64_t life_s, struct why *why);
-/* Signs a certificate with this host's CA, unless the one in ROOT/dir covers the request's hosts
- * and is not due for renewal. */
+/* For a local cluster: signs and records a key, unless the certificate in ROOT/dir is valid and
+ * covers the request's hosts. */
 MUST_USE int credentials_ensure(const struct host *h, const char *dir, const struct pki_request *r,
                                 struct why *why);
 /* Saves the credentials and the address book that a token gives, and updates h->role. */
 MUST_USE int credentials_join(struct host *h, const struct join_token *t, struct why *why);
 /* Returns true if a manager accepts the host's present certificate. */
 bool credentials_work(const struct host *h);
-/* Gets a new certificate from the leader, which also records the host in the catalog. */
+/* Gets a new certificate from the managers. It needs no leader, and the old one may be expired. */
 MUST_USE int credentials_renew(const struct host *h, struct why *why);
 /* Renews the certificate whenever that is due, and logs failures. */
 __attribute__((noreturn)) void credentials_watch(const struct host *h);

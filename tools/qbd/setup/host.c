@@ -202,7 +202,7 @@ bool host_node_is_removed(const struct book *book, const char *name)
 {
     struct node n;
     for (uint32_t i = 0; book_get(book, i, &n); i++)
-        if (strcmp(n.name, name) == 0)
+        if (!node_is_principal(&n) && strcmp(n.name, name) == 0)
             return !book_find_name(book, name, &n);
     return false;
 }

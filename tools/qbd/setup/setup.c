@@ -152,8 +152,7 @@ int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life
     if (begin(h, joined, disks, why) < 0)
         return -1;
     if (credentials_found(h, certificate_life_s, why) < 0 || bring_up(h, disks, why) < 0 ||
-        found_catalog(h, why) < 0 || credentials_renew(h, why) < 0 ||
-        wait_for_disks(h, disks, why) < 0)
+        found_catalog(h, why) < 0 || wait_for_disks(h, disks, why) < 0)
         return why_append(why, REPEAT);
     h->founding = false;
     if (host_save(h, why) < 0)

@@ -61,7 +61,7 @@ static int speak_wire(struct attempt *a, struct stream *s, uint64_t until_ms)
     const struct node *n = &a->port->node;
     struct client c = {.stream = *s, .target = n->identity, .until_ms = until_ms};
     struct msg probe = {.type = MSG_PROBE, .cookie = 2, .target = n->identity}, ack;
-    if (client_greet(&c, n->address, &a->port->examination->host.cluster, &a->why) < 0)
+    if (client_greet(&c, n->address, a->port->examination->cluster->book, &a->why) < 0)
         return -1;
     json_t *status = client_ask_status(&c, 0, &a->why);
     int err = status ? 0 : -1;

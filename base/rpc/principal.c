@@ -1,0 +1,81 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See principal.h. */
+#include "base/rpc/principal.h"
+
+#include "base/util/text.h"
+
+static const char *const role_names[] = {[PRINCIPAL_NONE] = "",
+                                         [PRINCIPAL_NBD] = "nbd",
+                                         [PRINCIPAL_CLIENT] = "client",
+                                         [PRINCIPAL_STORAGE] = "storage",
+                                         [PRINCIPAL_MANAGER] = "manager"};
+
+enum principal_role principal_role_of(const char *unit)
+{
+    enum principal_role role = PRINCIPAL_MANAGER;
+    while (role != PRINCIPAL_NONE && strcmp(role_names[role], unit) != 0)
+        role--;
+    return role;
+}
+
+const char *principal_role_name(enum principal_role role)
+{
+    return role_names[role];
+}
+
+static struct uuid identity_of(const struct pki_digest *key)
+{
+    struct uuid identity;
+    memcpy(identity.b, key->bytes, sizeof identity.b);
+    return identity;
+}
+
+struct node principal_make(const char *name, enum principal_role role, const struct pki_digest *key)
+{
+    struct node n = {.identity = identity_of(key), .role = ROLE_TOOL, .principal.role = role};
+    TEXT_SET(n.name, name);
+    memcpy(n.principal.key, key->bytes, sizeof key->bytes);
+    return n;
+}
+
+bool principal_find(const struct book *b, const struct pki_digest *key, struct node *ret)
+{
+    struct uuid identity = identity_of(key);
+    return book_find(b, &identity, ret) && node_is_principal(ret) &&
+           memcmp(ret->principal.key, key->bytes, sizeof key->bytes) == 0;
+}
+
+bool principal_next(const struct book *b, uint32_t *cursor, struct node *ret)
+{
+    return book_next(b, ROLE_TOOL, cursor, ret);
+}
+
+/* The daemons of a host that has become a manager's host still use their old certificate. */
+static bool role_matches(enum principal_role claimed, uint64_t recorded)
+{
+    return claimed == recorded || (claimed == PRINCIPAL_STORAGE && recorded == PRINCIPAL_MANAGER);
+}
+
+const char *principal_check(const struct book *b, const struct tls_identity *who)
+{
+    struct node n;
+    if (!who)
+        return NULL;
+    if (!principal_find(b, &who->key, &n) || strcmp(n.name, who->name) != 0 ||
+        !role_matches(principal_role_of(who->unit), n.principal.role))
+        return "the cluster has no record of its certificate, which must come from qbd cluster "
+               "join or qbd client add";
+    if (!(n.flags & NODE_REMOVED))
+        return NULL;
+    return n.host[0] ? "its host was removed from the cluster" : "it was removed from the cluster";
+}
+
+const char *principal_recheck(const struct book *b, const struct tls_identity *who,
+                              uint64_t *digest)
+{
+    uint64_t now = book_digest(b);
+    const char *wrong = now == *digest ? NULL : principal_check(b, who);
+    if (!wrong)
+        *digest = now;
+    return wrong;
+}

@@ -1,0 +1,32 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The recorded hosts and NBD clients of a cluster (docs/reference/tls.md#recorded-keys).
+ *
+ * The CA's signature alone admits nobody. The address book must also have an entry with the
+ * certificate's name, role and key. Removing that entry therefore revokes the certificate. */
+#ifndef QBD_BASE_RPC_PRINCIPAL_H
+#define QBD_BASE_RPC_PRINCIPAL_H
+
+#include "base/rpc/book.h"
+#include "base/tls/tls.h"
+
+/* Returns the role whose certificates have this organizational unit (OU), or PRINCIPAL_NONE. */
+enum principal_role principal_role_of(const char *unit);
+const char *principal_role_name(enum principal_role role); /* That OU, or "". */
+
+/* Returns an entry without a host and without dates. The key determines its identity. */
+struct node principal_make(const char *name, enum principal_role role,
+                           const struct pki_digest *key);
+/* Finds the entry of a key, even a removed one. */
+bool principal_find(const struct book *b, const struct pki_digest *key, struct node *ret);
+/* Iterates over the entries that are not removed. Start with *cursor = 0. */
+bool principal_next(const struct book *b, uint32_t *cursor, struct node *ret);
+
+/* Returns NULL if the book admits the certificate, and otherwise a static phrase about its holder.
+ * It does not look at dates. `who` is NULL in the simulator, which has no TLS. */
+MUST_USE const char *principal_check(const struct book *b, const struct tls_identity *who);
+/* The same for an open connection. It is cheap enough for every message, because *digest remembers
+ * the last book that has admitted the certificate. */
+MUST_USE const char *principal_recheck(const struct book *b, const struct tls_identity *who,
+                                       uint64_t *digest);
+
+#endif

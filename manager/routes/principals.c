@@ -1,0 +1,116 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Records and removes the keys of hosts and NBD clients (base/rpc/principal.h).
+ *
+ * The daemons would learn of a change through discovery within seconds. The leader also sends it to
+ * them before it replies, so that the caller's next command finds the change in effect. */
+#include "base/rpc/book_json.h"
+#include "base/rpc/principal.h"
+#include "manager/routes/routes.h"
+
+#define ANNOUNCE_TIMEOUT_NS (3 * NS_PER_S)
+
+struct announcement {
+    struct api_job job;
+    char name[NAME_MAX_BYTES];
+    unsigned n_waiting;
+};
+
+static void on_announced(void *user, const struct rpc_result *result)
+{
+    struct announcement *a = user;
+    if (--a->n_waiting == 0)
+        api_reply(a->job.rq, a->job.status, json_incref(a->job.result));
+}
+
+static void send_to_all(struct announcement *a, const struct node *entry)
+{
+    struct manager *m = a->job.manager;
+    const struct inventory *inv = m->inventory;
+    const struct inventory_nodes *roles[] = {&inv->disks, &inv->frontends, &inv->managers};
+    struct book_request request = {.sender = *entry, .first = BOOK_NODES_MAX};
+    for (size_t i = 0; i < ARRAY_LEN(roles); i++) {
+        for (uint32_t k = 0; k < roles[i]->n; k++) {
+            const struct inventory_node *to = roles[i]->at[k];
+            if (inventory_is_removed(to) || (to->polled && !to->up))
+                continue;
+            a->n_waiting++;
+            rpc_call(m->rpc, &to->node.identity,
+                     &(struct msg){.type = MSG_BOOK, .u.book = &request}, ANNOUNCE_TIMEOUT_NS,
+                     on_announced, a);
+        }
+    }
+}
+
+static void announce(struct api_job *job)
+{
+    struct announcement *a = container_of(job, struct announcement, job);
+    struct node n;
+    collector_read_book(job->manager->collector);
+    a->n_waiting = 1;
+    for (uint32_t i = 0; book_get(job->manager->book, i, &n); i++)
+        if (node_is_principal(&n) && strcmp(n.name, a->name) == 0)
+            send_to_all(a, &n);
+    on_announced(a, NULL);
+}
+
+void api_reply_when_announced(struct api_request *rq, const char *name, unsigned status,
+                              json_t *json)
+{
+    if (rq->job)
+        job_end(rq->job);
+    struct announcement *a = job_start(rq, sizeof *a, "%s %s", rq->method, rq->path);
+    TEXT_SET(a->name, name);
+    a->job.changed = true;
+    a->job.status = status;
+    a->job.result = json;
+    job_sync(&a->job, announce);
+}
+
+bool api_record_principal(struct api_request *rq, const struct node *entry)
+{
+    struct manager *m = rq->manager;
+    json_t *changes = json_pack("{so}", "node", node_to_json(entry));
+    if (!request_check_stored(rq, node_update(m, &entry->identity, changes)))
+        return false;
+    book_merge(m->book, entry);
+    nodes_register(m);
+    return true;
+}
+
+static bool next_client(const struct book *book, uint32_t *cursor, struct node *ret)
+{
+    while (principal_next(book, cursor, ret))
+        if (ret->principal.role == PRINCIPAL_NBD)
+            return true;
+    return false;
+}
+
+void route_list_clients(struct api_request *rq)
+{
+    char key[PKI_DIGEST_TEXT_BYTES];
+    json_t *list = json_array();
+    struct node n;
+    for (uint32_t cursor = 0; next_client(rq->manager->book, &cursor, &n);)
+        json_array_append_new(list, json_pack("{ss ss}", "name", n.name, "key_sha256",
+                                              pki_digest_text((const void *)n.principal.key, key)));
+    api_reply(rq, 200, list);
+}
+
+void route_remove_client(struct api_request *rq)
+{
+    bool found = false;
+    struct node n;
+    for (uint32_t cursor = 0; next_client(rq->manager->book, &cursor, &n);) {
+        if (strcmp(n.name, rq->argument) == 0) {
+            node_remove(rq->manager, &n.identity);
+            found = true;
+        }
+    }
+    if (found)
+        api_reply_when_announced(rq, rq->argument, 200, json_pack("{ss}", "name", rq->argument));
+    else
+        api_fail(rq, 404, "not_found",
+                 "there is no client %s; see `qbd client list`, or `qbd host remove` for a host "
+                 "that has joined",
+                 rq->argument);
+}

@@ -1,0 +1,105 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The command qbd client, for NBD clients that do not join the cluster (docs/guide/security.md). */
+#include <errno.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/tls/pki.h"
+#include "base/util/parse.h"
+#include "tools/qbd/manage/output.h"
+
+/* The key is saved before the cluster records it, so that the command can be repeated. */
+static char *obtain_key(const char *dir, const char *key_path, bool *is_new, struct why *why)
+{
+    *is_new = access(key_path, F_OK) < 0 && errno == ENOENT;
+    char *key = *is_new ? pki_new_key(why) : pki_read(dir, "client-key", why);
+    if (key && *is_new && pki_write(dir, "client-key", key, why) < 0) {
+        pki_text_free(key);
+        return NULL;
+    }
+    return key;
+}
+
+static int print_usage(struct invocation *in, json_t *reply)
+{
+    const char *name = in->argument[0];
+    struct host_port server = {.host = "HOST", .port = 10809};
+    char address[ADDRESS_MAX_BYTES] = "HOST", dir[PATH_MAX];
+    struct node n;
+    if (book_next(in->cluster.book, ROLE_FRONTEND, &(uint32_t){0}, &n) &&
+        !address_unix_path(n.client_address) && parse_host_port(n.client_address, &server) == 0)
+        memcpy(address, n.client_address, sizeof address);
+    if (!realpath(in->argument[1], dir))
+        snprintf(dir, sizeof dir, "%s", in->argument[1]);
+    return output_result(
+        in, reply,
+        "added the client %s. Move %s to its machine, and let the client's user read it.\n"
+        "To admit it to a volume, run: qbd volume set%s VOLUME clients +%s\n\n"
+        "libnbd, fio  nbds://%s/VOLUME?tls-certificates=%s\n"
+        "nbd-client   %s %u /dev/nbd0 -N VOLUME -cacertfile %s/ca-cert.pem -certfile "
+        "%s/client-cert.pem -keyfile %s/client-key.pem\n"
+        "qemu         -object tls-creds-x509,id=qbd,endpoint=client,dir=%s -drive "
+        "driver=nbd,host=%s,port=%u,export=VOLUME,tls-creds=qbd\n"
+        "libvirt      nbd_tls_x509_cert_dir = \"%s\" in qemu.conf, and tls='yes' in the disk's "
+        "<source>",
+        name, dir, in->cluster.option, name, address, dir, server.host, server.port, dir, dir, dir,
+        dir, server.host, server.port, dir);
+}
+
+static int add_client(struct invocation *in)
+{
+    const char *name = in->argument[0], *dir = in->argument[1];
+    char key_path[PATH_MAX + 16];
+    bool is_new = false;
+    /* This opens the cluster, and finds a missing right before any file is written. */
+    if (!verb_call(in, "GET", NULL, "/v1/clients"))
+        return -1;
+    snprintf(key_path, sizeof key_path, "%.*s/client-key.pem", PATH_MAX, dir);
+    char *trusted = pki_read(in->cluster.tls, "ca-cert", &in->why);
+    char *key = trusted ? obtain_key(dir, key_path, &is_new, &in->why) : NULL;
+    char *csr = key ? pki_new_csr(key, &in->why) : NULL;
+    json_t *reply = csr ? verb_call(in, "POST", json_pack("{s:s, s:s}", "name", name, "csr", csr),
+                                    "/v1/clients")
+                        : NULL;
+    if (!reply && is_new && !verb_outcome_is_unknown(in))
+        unlink(key_path);
+    int err = reply ? pki_credentials_save(dir, trusted, key,
+                                           json_text_or(reply, "certificate", ""), &in->why)
+                    : -1;
+    pki_text_free(trusted);
+    pki_text_free(key);
+    pki_text_free(csr);
+    return err ? -1 : print_usage(in, reply);
+}
+
+static int list_clients(struct invocation *in)
+{
+    static const struct column columns[] = {{"NAME", "name"}, {"KEY (SHA-256)", "key_sha256"}, {0}};
+    return output_list(in, "/v1/clients", columns);
+}
+
+static int remove_client(struct invocation *in)
+{
+    const char *name = in->argument[0];
+    return output_result(in, verb_call(in, "DELETE", NULL, "/v1/clients/%s", name),
+                         "removed the client %s; its connections end, and its certificate is no "
+                         "longer accepted",
+                         name);
+}
+
+int command_client(int argc, char **argv)
+{
+    static const struct verb verbs[] = {
+        {"add", "NAME DIR", "Write the TLS credentials of a new NBD client to DIR", add_client,
+         .options = TAKES(JSON),
+         .details = "The certificate is valid until you remove the client. If DIR already has the "
+                    "client's key, the command only writes a new certificate."},
+        {"list", "", "List the NBD clients that have credentials", list_clients,
+         .options = TAKES(JSON)},
+        {"remove", "NAME", "Revoke the credentials of a client, and end its connections",
+         remove_client, .options = TAKES(JSON),
+         .details = "The name stays in the volumes' lists of clients. To replace a key, remove the "
+                    "client and add it again with an empty DIR."},
+    };
+    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+}
