@@ -438,12 +438,12 @@ static void the_reference_has_the_generated_tables(void **state)
     struct sheet s;
     struct node host = principal_make("host-1", PRINCIPAL_STORAGE, &(struct pki_digest){{9}});
     TEXT_SET(host.host, host.name);
-    book_merge(rig.book, &host);
     FILE *f = fopen(REFERENCE, "r");
     assert_non_null(f);
     assert_true(fread(old, 1, sizeof old - 1, f) > 0 && feof(f));
     fclose(f);
     sheet_make(&s, usual, full_frontend);
+    book_merge(rig.book, &host);
     rig.in.schedules = json_pack("[{ss ss si si si}]", "volume", "vol7", "state", "failed",
                                  "every_s", 60, "snapshot_age_s", 1, "backup_age_s", 2);
     sheet_write(&s);

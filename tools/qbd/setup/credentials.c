@@ -267,6 +267,7 @@ bool credentials_work(const struct host *h)
 struct offer {
     json_t *reply; /* NULL if there is none. */
     int64_t expires_s;
+    bool has_answer; /* A refusal explains more than the silence of another manager. */
 };
 
 static void ask_manager(const struct application *a, const struct node *manager, struct offer *best,
@@ -277,8 +278,11 @@ static void ask_manager(const struct application *a, const struct node *manager,
     struct pki_certificate c;
     struct why cause;
     TEXT_SET(api.leader, manager->client_address);
-    json_auto_t *reply = api_client_call(&api, "POST", "/v1/certificate", body_of(a), why);
+    json_auto_t *reply = api_client_call(&api, "POST", "/v1/certificate", body_of(a), &cause);
     const char *text = json_text_or(reply, "certificate", "");
+    if (!reply && (api.status || !best->has_answer))
+        *why = cause;
+    best->has_answer |= api.status != 0;
     if (!reply)
         return;
     if (verify(a->dir.s, text, &cause) < 0 || pki_describe(text, &c, &cause) < 0) {
@@ -288,7 +292,7 @@ static void ask_manager(const struct application *a, const struct node *manager,
                 manager->name, cause.text);
     } else if (c.expires_s > best->expires_s) {
         json_decref(best->reply);
-        *best = (struct offer){json_incref(reply), c.expires_s};
+        *best = (struct offer){json_incref(reply), c.expires_s, true};
     }
 }
 
