@@ -61,8 +61,10 @@ static int add_client(struct invocation *in)
     json_t *reply = csr ? verb_call(in, "POST", json_pack("{s:s, s:s}", "name", name, "csr", csr),
                                     "/v1/clients")
                         : NULL;
-    if (!reply && is_new && !verb_outcome_is_unknown(in))
-        unlink(key_path);
+    if (!reply && is_new && !verb_outcome_is_unknown(in)) {
+        FILE_PIN pin = file_pin(dir);
+        unlinkat(pin.fd, "client-key.pem", 0);
+    }
     int err = reply ? pki_credentials_save(dir, trusted, key,
                                            json_text_or(reply, "certificate", ""), &in->why)
                     : -1;
