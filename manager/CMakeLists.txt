@@ -5,12 +5,12 @@ add_compile_options(${QBD_COVERAGE_OPTIONS})
 library(qbd_view view/* USES qbd_base m)
 library(qbd_manager catalog history login control schedule routes . USES qbd_view qbd_volume)
 
-pkg_check_modules(HTTPS IMPORTED_TARGET libmicrohttpd>=0.9.71 gnutls libcrypt)
+pkg_check_modules(HTTPS IMPORTED_TARGET libmicrohttpd>=0.9.71 gnutls libcrypt libcurl>=7.84)
 find_file(QBD_CHART_JS chart.min.js PATHS /usr/share/javascript/chart.js)
 if(NOT HTTPS_FOUND OR NOT QBD_CHART_JS)
-  message(FATAL_ERROR "qbd-manager needs libmicrohttpd 0.9.71 or newer, GnuTLS, libcrypt and "
-    "Chart.js. Run 'tools/install-packages build' (Debian packages: libmicrohttpd-dev, "
-    "libgnutls28-dev, libcrypt-dev, libjs-chart.js).")
+  message(FATAL_ERROR "qbd-manager needs libmicrohttpd 0.9.71 or newer, GnuTLS, libcrypt, libcurl "
+    "7.84 or newer and Chart.js. Run 'tools/install-packages build' (Debian packages: "
+    "libmicrohttpd-dev, libgnutls28-dev, libcrypt-dev, libcurl4-openssl-dev, libjs-chart.js).")
 endif()
 library(qbd_http join http USES qbd_manager PkgConfig::HTTPS)
 

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* qbd-manager. This file handles only the process: its command line, signals and exit. */
+#include <curl/curl.h>
 #include <signal.h>
 #include <stdio.h>
 #include <unistd.h>
@@ -24,13 +25,15 @@ struct daemon {
     struct process_launcher launcher;
     struct manager *manager;
     struct join join;
-    struct http_server *http;
-    struct http_server *loopback; /* NULL unless the configuration asks for it. */
+    struct http_options http;
+    struct https_web web;
+    const char *web_listen;
+    struct http_server *servers[3]; /* For the API's address, --web-listen and the loopback port. */
     char loopback_page[PAGE_URL_BYTES];
     bool stopping;
 };
 
-enum { OPT_POLL = 256, OPT_REOPEN };
+enum { OPT_POLL = 256, OPT_REOPEN, OPT_LISTEN, OPT_CERTIFICATE, OPT_KEY, OPT_PROXY };
 
 static const struct argp_option options[] = {
     {"poll-interval", OPT_POLL, "TIME", 0, "Ask each disk for its changes this often (default: 1s)",
@@ -39,6 +42,13 @@ static const struct argp_option options[] = {
      "Wait this long for a front end that has not released a volume, before another front end "
      "opens the volume for healing (default: 60s)",
      0},
+    {"web-listen", OPT_LISTEN, "IP:PORT", 0, "Serve the web page and the API at this address too",
+     0},
+    {"web-certificate", OPT_CERTIFICATE, "FILE", 0,
+     "Present this PEM certificate chain to callers that ask for one of its names", 0},
+    {"web-key", OPT_KEY, "FILE", 0, "Read the key of that certificate from this PEM file", 0},
+    {"web-proxy", OPT_PROXY, "IP", 0,
+     "Believe the header X-Forwarded-For of this reverse proxy (may be repeated)", 0},
     {0},
 };
 
@@ -58,12 +68,30 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case OPT_REOPEN:
         take_duration(state, arg, &d->timing.reopen_ns);
         return 0;
+    case OPT_LISTEN:
+        d->web_listen = arg;
+        return 0;
+    case OPT_CERTIFICATE:
+        d->web.certificate = arg;
+        d->http.web = &d->web;
+        return 0;
+    case OPT_KEY:
+        d->web.key = arg;
+        return 0;
+    case OPT_PROXY:
+        if (d->http.n_proxies == HTTP_PROXIES_MAX ||
+            !http_address_parse(arg, &d->http.proxies[d->http.n_proxies++]))
+            argp_error(state, "--web-proxy takes one IP address, and may be given %u times",
+                       HTTP_PROXIES_MAX);
+        return 0;
     case ARGP_KEY_ARG:
         argp_error(state, "unexpected argument '%s'", arg);
         return 0;
     case ARGP_KEY_END:
         if (!d->common.state)
             argp_error(state, "--state is required");
+        if (!d->web.certificate != !d->web.key)
+            argp_error(state, "--web-certificate and --web-key must be given together");
         return 0;
     default:
         return ARGP_ERR_UNKNOWN;
@@ -96,8 +124,8 @@ static void on_signal(int signo, void *user)
     }
     d->stopping = true;
     daemon_node_stop(&d->node);
-    http_server_stop(d->http);
-    http_server_stop(d->loopback);
+    for (size_t i = 0; i < ARRAY_LEN(d->servers); i++)
+        http_server_stop(d->servers[i]);
     manager_close(d->manager, on_closed, d);
 }
 
@@ -117,21 +145,38 @@ static void load_authority(struct daemon *d)
     pki_text_free(text);
 }
 
+/* The cluster needs its manager even while the management network is down. */
+static int open_web_server(struct daemon *d, struct why *why)
+{
+    int fd = uring_listen_socket(d->web_listen);
+    if (fd >= 0)
+        return http_server_open(d->reactor, &d->http, HTTP_TLS, fd, &d->servers[1], why);
+    log_warning("cannot listen on %s for --web-listen: %s; correct that and restart this manager",
+                d->web_listen, error_text_listen(fd));
+    return 0;
+}
+
 static int open_servers(struct daemon *d, struct why *why)
 {
-    struct http_options o = {.manager = d->manager,
-                             .book = d->node.book,
-                             .address = d->node.client_listen,
-                             .state_dir = d->common.state,
-                             .tls_dir = d->node.config.tls};
-    if (http_server_open(d->reactor, &o, &d->http, why) < 0)
+    d->http.manager = d->manager;
+    d->http.book = d->node.book;
+    d->http.tls_dir = d->node.config.tls;
+    if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK)
+        return because(why, "libcurl cannot be initialized");
+    if (d->http.web)
+        https_load_web(d->http.web, d->http.tls_dir, NULL);
+    int fd = uring_listen_socket(d->node.client_listen);
+    if (fd < 0)
+        return because(why, "cannot listen on %s for the API: %s", d->node.client_listen,
+                       error_text_listen(fd));
+    if (http_server_open(d->reactor, &d->http, HTTP_TLS, fd, &d->servers[0], why) < 0 ||
+        (d->web_listen && open_web_server(d, why) < 0))
         return -1;
     if (!d->node.config.loopback_page)
         return 0;
-    o.address = NULL;
-    o.loopback_fd = page_listen(d->common.state, d->loopback_page, why);
-    if (o.loopback_fd >= 0)
-        return http_server_open(d->reactor, &o, &d->loopback, why);
+    fd = page_listen(d->common.state, d->loopback_page, why);
+    if (fd >= 0)
+        return http_server_open(d->reactor, &d->http, HTTP_LOOPBACK, fd, &d->servers[2], why);
     log_warning("%s; this manager serves no web page until it is restarted", why->text);
     return 0;
 }
@@ -184,8 +229,8 @@ static int run(struct daemon *d)
         log_error("the event loop failed: %s", strerror(-err));
         return 1;
     }
-    http_server_free(d->http);
-    http_server_free(d->loopback);
+    for (size_t i = 0; i < ARRAY_LEN(d->servers); i++)
+        http_server_free(d->servers[i]);
     manager_free(d->manager);
     uring_reactor_free(d->reactor);
     pki_authority_free(&d->join.authority);

@@ -7,6 +7,9 @@ the API on TCP port 7400, and accepts other daemons on port 7401.
 One manager leads, and another takes over when it fails. The managers keep their records in the
 *catalog*, which is replicated on the cluster's disks like a volume.
 
+Every manager serves the web page, and a standby forwards API requests to the leader. The files of
+*--web-certificate* and *--web-key* are read for each connection, so a renewal needs no restart.
+
 A manager is not on the data path. While all managers are down, I/O, failover and resyncs go on.
 Healing and schedules wait, and commands that change the cluster fail.
 

@@ -20,7 +20,7 @@ struct api_response {
     unsigned status; /* An HTTP status code. */
     json_t *json;    /* The body, unless `text` is set. No other reference to any part exists. */
     char *text;      /* A plain-text body from malloc(), or NULL. */
-    char leader[ADDRESS_MAX_BYTES]; /* With status 307, the API address of the leader. */
+    char leader[NAME_MAX_BYTES]; /* The manager to which the request must be forwarded, or "". */
     bool has_total;
     uint32_t total; /* With has_total, the length of the whole list that the body is a part of. */
     bool sets_session; /* The client must keep `session`, or forget its own if that is empty. */
@@ -35,6 +35,7 @@ struct api_password {
     const char *text;  /* It belongs to the body. */
     char setting[128]; /* A hash whose method and salt are to be used. "" asks for a new salt. */
     char hash[128];    /* Padded with NULs. */
+    bool from_reserve; /* The attempt to log in was taken from the reserve of its address. */
 };
 
 /* The caller owns the request and all that it points to, and keeps them until `done`. */

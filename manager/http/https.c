@@ -4,9 +4,11 @@
 
 #include <gnutls/x509.h>
 #include <limits.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <unistd.h>
 
+#include "base/util/log.h"
 #include "base/util/parse.h"
 
 static const char *pem_path(char path[PATH_MAX], const char *dir, const char *name)
@@ -14,16 +16,15 @@ static const char *pem_path(char path[PATH_MAX], const char *dir, const char *na
     return snprintf(path, PATH_MAX, "%s/%s.pem", dir, name) < PATH_MAX ? path : "";
 }
 
-int https_load(const char *dir, gnutls_certificate_credentials_t *ret)
+static int load(const char *dir, const char *certificate, const char *key,
+                gnutls_certificate_credentials_t *ret)
 {
-    char path[PATH_MAX], key[PATH_MAX];
+    char path[PATH_MAX];
     gnutls_certificate_credentials_t c;
     int err = gnutls_certificate_allocate_credentials(&c);
     if (err < 0)
         return err;
-    err =
-        gnutls_certificate_set_x509_key_file(c, pem_path(path, dir, "server-cert"),
-                                             pem_path(key, dir, "server-key"), GNUTLS_X509_FMT_PEM);
+    err = gnutls_certificate_set_x509_key_file(c, certificate, key, GNUTLS_X509_FMT_PEM);
     if (err >= 0)
         err = gnutls_certificate_set_x509_trust_file(c, pem_path(path, dir, "ca-cert"),
                                                      GNUTLS_X509_FMT_PEM);
@@ -35,6 +36,37 @@ int https_load(const char *dir, gnutls_certificate_credentials_t *ret)
     }
     *ret = c;
     return 0;
+}
+
+int https_load(const char *dir, gnutls_certificate_credentials_t *ret)
+{
+    char certificate[PATH_MAX], key[PATH_MAX];
+    return load(dir, pem_path(certificate, dir, "server-cert"), pem_path(key, dir, "server-key"),
+                ret);
+}
+
+/* An expired certificate is still presented, because the browser then names the real problem. */
+gnutls_certificate_credentials_t https_load_web(struct https_web *web, const char *dir,
+                                                const char *name)
+{
+    gnutls_certificate_credentials_t c = NULL;
+    gnutls_x509_crt_t x = NULL;
+    gnutls_datum_t der;
+    int err = load(dir, web->certificate, web->key, &c);
+    bool parsed = !err && gnutls_certificate_get_crt_raw(c, 0, 0, &der) == 0 &&
+                  gnutls_x509_crt_init(&x) == 0 &&
+                  gnutls_x509_crt_import(x, &der, GNUTLS_X509_FMT_DER) == 0;
+    bool covers = parsed && name && gnutls_x509_crt_check_hostname(x, name);
+    if (parsed && gnutls_x509_crt_get_expiration_time(x) < time(NULL))
+        err = GNUTLS_E_EXPIRED;
+    if (atomic_exchange(&web->error, err) != err && err)
+        log_warning("browsers will warn about the web page until %s and %s are repaired: %s",
+                    web->certificate, web->key,
+                    parsed ? "the certificate has expired" : gnutls_strerror(err));
+    gnutls_x509_crt_deinit(x);
+    if (c && !covers)
+        gnutls_certificate_free_credentials(c);
+    return covers ? c : NULL;
 }
 
 /* Returns true if the subject has exactly one value of this kind, and it is a valid name. */

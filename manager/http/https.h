@@ -8,6 +8,16 @@
 #include "base/tls/tls.h"
 #include "base/util/why.h"
 
+/* The administrator's certificate for the web page. */
+struct https_web {
+    const char *certificate, *key; /* Paths of PEM files. */
+    _Atomic int error;             /* The last result, so that a problem is logged only once. */
+};
+
+/* Returns credentials with that certificate and the CA in `dir`. Returns NULL if the files are not
+ * usable, or do not cover the host name or address `name`. With NULL as `name`, it only logs. */
+gnutls_certificate_credentials_t https_load_web(struct https_web *web, const char *dir,
+                                                const char *name);
 /* Reads the host's credentials. Returns 0 or a GnuTLS error. */
 MUST_USE int https_load(const char *dir, gnutls_certificate_credentials_t *ret);
 /* Verifies the client's certificate, and sets the name and the unit of *ret. They are empty if the

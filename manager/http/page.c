@@ -49,11 +49,6 @@ static uint16_t noted_port(const char *state_dir)
     return port;
 }
 
-static void format_url(char url[PAGE_URL_BYTES], uint16_t port)
-{
-    snprintf(url, PAGE_URL_BYTES, "http://" LOOPBACK ":%u/", port);
-}
-
 static int listen_on(uint16_t port)
 {
     char address[ADDRESS_MAX_BYTES];
@@ -84,16 +79,6 @@ int page_listen(const char *state_dir, char ret_url[PAGE_URL_BYTES], struct why 
         close(fd);
         return -1;
     }
-    format_url(ret_url, port);
+    snprintf(ret_url, PAGE_URL_BYTES, "http://" LOOPBACK ":%u/", port);
     return fd;
-}
-
-bool page_of_sibling(const char *state_dir, const char *name, char ret_url[PAGE_URL_BYTES])
-{
-    char dir[PATH_MAX + 2 * NAME_MAX_BYTES];
-    snprintf(dir, sizeof dir, "%.*s/../%.63s", PATH_MAX, state_dir, name);
-    uint16_t port = noted_port(dir);
-    if (port)
-        format_url(ret_url, port);
-    return port != 0;
 }

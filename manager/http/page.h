@@ -22,8 +22,5 @@ const struct page_file *page_find(const char *path);
 
 /* Returns the listening socket, or -1. */
 MUST_USE int page_listen(const char *state_dir, char ret_url[PAGE_URL_BYTES], struct why *why);
-/* Finds the URL of another manager of the same local cluster. Returns false if it is unknown. */
-MUST_USE bool page_of_sibling(const char *state_dir, const char *name,
-                              char ret_url[PAGE_URL_BYTES]);
 
 #endif

@@ -12,7 +12,7 @@ struct http_queue {
     int wakeup_fd;
     pthread_mutex_t lock; /* Protects the following fields. It is never held during I/O. */
     struct list calls;
-    bool closed;
+    _Atomic bool closed;
 };
 
 /* Returns 0 or -errno. The queue must stay valid while the reactor runs. */

@@ -178,6 +178,7 @@ bool http_request_finish(struct http_request *r)
 
 void http_request_clear(struct http_request *r)
 {
+    json_decref(r->forwarded);
     json_decref(r->api.query);
     json_decref(r->api.body);
     json_decref(r->api.response.json);

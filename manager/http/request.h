@@ -35,10 +35,11 @@ struct http_request {
     struct session_token session;       /* From the cookie. */
     char *body;
     size_t body_len;
+    json_t *forwarded; /* The caller as a standby has described it, or NULL. */
 
     /* These fields complete api.response. */
-    const struct page_file *file;    /* The body, or NULL. */
-    char leader_url[PAGE_URL_BYTES]; /* The URL of the leader's page, or "". */
+    const struct page_file *file; /* The body, or NULL. */
+    bool text_is_json;
 };
 
 void http_request_set_target(struct http_request *r, const char *target);

@@ -19,7 +19,7 @@ static const char *const fixed_headers[][2] = {
 
 PRINTF_LIKE(3, 4) static bool add(struct MHD_Response *to, const char *name, const char *fmt, ...)
 {
-    char value[PAGE_URL_BYTES + HTTP_TARGET_MAX_BYTES];
+    char value[512];
     va_list args;
     va_start(args, fmt);
     vsnprintf(value, sizeof value, fmt, args);
@@ -38,12 +38,11 @@ static bool add_headers(struct MHD_Response *to, const struct http_site *site,
                         const struct http_request *r)
 {
     const struct api_response *a = &r->api.response;
-    const char *type = a->text ? "text/plain; version=0.0.4; charset=utf-8" : "application/json";
+    const char *type = a->text && !r->text_is_json ? "text/plain; version=0.0.4; charset=utf-8"
+                                                   : "application/json";
     bool good = add(to, "Content-Type", "%s", r->file ? r->file->type : type);
     for (size_t i = 0; i < ARRAY_LEN(fixed_headers); i++)
         good &= add(to, fixed_headers[i][0], "%s", fixed_headers[i][1]);
-    if (r->leader_url[0])
-        good &= add(to, "Location", "%s%s", r->leader_url, r->target + 1);
     if (a->status == MHD_HTTP_UNAUTHORIZED)
         good &= add(to, "WWW-Authenticate", "Bearer");
     if (a->has_total)
@@ -53,27 +52,27 @@ static bool add_headers(struct MHD_Response *to, const struct http_site *site,
     return good;
 }
 
-static struct MHD_Response *create(const struct http_request *r)
+static struct MHD_Response *create(const struct http_request *r, size_t *ret_bytes)
 {
     const struct api_response *a = &r->api.response;
     if (r->file)
         return MHD_create_response_from_buffer((size_t)(r->file->end - r->file->start),
                                                (void *)(uintptr_t)r->file->start,
                                                MHD_RESPMEM_PERSISTENT);
-    if (a->leader[0])
-        json_object_set_new(a->json, "leader", json_string(a->leader));
     char *body = a->text ? strdup(a->text) : json_dumps(a->json, JSON_COMPACT);
+    *ret_bytes = body ? strlen(body) : 0;
     struct MHD_Response *response =
-        body ? MHD_create_response_from_buffer(strlen(body), body, MHD_RESPMEM_MUST_FREE) : NULL;
+        body ? MHD_create_response_from_buffer(*ret_bytes, body, MHD_RESPMEM_MUST_FREE) : NULL;
     if (!response)
         free(body);
     return response;
 }
 
 enum MHD_Result http_response_send(struct MHD_Connection *connection, const struct http_site *site,
-                                   const struct http_request *r)
+                                   const struct http_request *r, size_t *ret_bytes)
 {
-    struct MHD_Response *response = create(r);
+    *ret_bytes = 0;
+    struct MHD_Response *response = create(r, ret_bytes);
     if (!response)
         return MHD_NO;
     enum MHD_Result result = add_headers(response, site, r)

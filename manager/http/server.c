@@ -2,26 +2,27 @@
 /* See server.h. */
 #include "manager/http/server.h"
 
-#include <arpa/inet.h>
 #include <gnutls/abstract.h>
 #include <microhttpd.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 #include <time.h>
 
 #include "base/io/error.h"
-#include "base/uring/uring.h"
+#include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
-#include "manager/http/https.h"
+#include "manager/http/forward.h"
 #include "manager/http/password.h"
-#include "manager/http/queue.h"
+#include "manager/http/quota.h"
 #include "manager/http/response.h"
 #include "manager/join/join.h"
 
-#define CONNECTIONS_MAX 512u
-#define CONNECTIONS_PER_ADDRESS_MAX 64u
+/* A dropped connection keeps its thread for a moment. */
+#define THREADS_MAX (QUOTA_CONNECTIONS_MAX + 512u)
+#define WAIT_S 10
 #define HEADERS_MAX_BYTES ((size_t)32 << 10)
 /* These times limit a whole transfer, so a client cannot extend them by sending single bytes. */
 #define RECEIVE_S 10
@@ -36,16 +37,16 @@ struct http_server {
     struct MHD_Daemon *daemon;
     struct http_queue queue;
     struct timer sweep;
-    pthread_mutex_t lock; /* Protects the list. */
-    struct list clients;
-    bool load_failed; /* Only the thread that accepts connections uses it. */
+    struct quota quota;
+    _Atomic bool load_failed;
 };
 
 /* One connection. */
 struct client {
-    struct list link;
-    int fd;
-    _Atomic int64_t deadline_s;
+    struct http_server *server;
+    struct quota_connection quota;
+    struct in6_addr peer;
+    bool answered; /* The response to the present request is queued. */
     gnutls_session_t session;
     gnutls_certificate_credentials_t credentials;
     struct tls_identity identity;
@@ -64,33 +65,55 @@ static int64_t now_s(void)
 static void on_sweep(struct timer *t)
 {
     struct http_server *s = container_of(t, struct http_server, sweep);
-    pthread_mutex_lock(&s->lock);
-    list_for_each(link, &s->clients) {
-        struct client *c = container_of(link, struct client, link);
-        if (c->deadline_s < now_s())
-            shutdown(c->fd, SHUT_RDWR);
-    }
-    pthread_mutex_unlock(&s->lock);
+    quota_expire(&s->quota, now_s());
     /* The sweeps coincide with the collector's polls, so that an idle process wakes rarely. */
     timer_set(s->reactor, t, (io_now(s->reactor) / SWEEP_INTERVAL_NS + 1) * SWEEP_INTERVAL_NS);
 }
 
-/* Each connection reads the files, so a renewed certificate takes effect at once. */
-static void begin_tls(struct http_server *s, struct client *c, struct MHD_Connection *connection)
+/* Hosts ask for PKI_MANAGER_NAME, so they never depend on the administrator's certificate. */
+static int load_credentials(struct http_server *s, struct client *c)
+{
+    char name[256];
+    size_t len = sizeof name;
+    unsigned type;
+    if (gnutls_server_name_get(c->session, name, &len, &type, 0) < 0)
+        http_address_format(http_address_of(c->quota.fd, false), name);
+    if (s->options.web && strcasecmp(name, PKI_MANAGER_NAME) != 0)
+        c->credentials = https_load_web(s->options.web, s->options.tls_dir, name);
+    if (c->credentials)
+        return 0;
+    int err = https_load(s->options.tls_dir, &c->credentials);
+    if (!atomic_exchange(&s->load_failed, err != 0) && err)
+        log_error("the API refuses connections until the credentials in %s are repaired: %s",
+                  s->options.tls_dir, gnutls_strerror(err));
+    return err;
+}
+
+/* Each handshake reads the files, so a renewed certificate takes effect at once. Only a few do that
+ * at a time, which limits the rate of handshakes. */
+static int on_client_hello(gnutls_session_t session)
+{
+    struct client *c = gnutls_db_get_ptr(session);
+    struct http_server *s = c->server;
+    if (c->credentials)
+        return 0; /* The client has repeated its hello with another key share. */
+    if (!quota_acquire(&s->quota, &c->quota, QUOTA_HANDSHAKES, WAIT_S))
+        return GNUTLS_E_TIMEDOUT;
+    int err = load_credentials(s, c);
+    quota_release(&s->quota, &c->quota, QUOTA_HANDSHAKES);
+    return err ? err : gnutls_credentials_set(session, GNUTLS_CRD_CERTIFICATE, c->credentials);
+}
+
+static void begin_tls(struct client *c, struct MHD_Connection *connection)
 {
     c->session =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)->tls_session;
     gnutls_certificate_server_set_request(c->session, GNUTLS_CERT_REQUEST);
-    int err = https_load(s->options.tls_dir, &c->credentials);
-    if (!err)
-        err = gnutls_credentials_set(c->session, GNUTLS_CRD_CERTIFICATE, c->credentials);
-    if (err && !s->load_failed)
-        log_error("the API refuses connections until the credentials in %s are repaired: %s",
-                  s->options.tls_dir, gnutls_strerror(err));
-    s->load_failed = err != 0;
+    gnutls_db_set_ptr(c->session, c); /* libmicrohttpd uses the session's other pointer. */
+    gnutls_handshake_set_post_client_hello_function(c->session, on_client_hello);
 }
 
-/* libmicrohttpd needs credentials of its own. It uses them only if begin_tls() has failed. */
+/* libmicrohttpd needs credentials of its own, although on_client_hello() replaces them. */
 static int refuse_handshake(gnutls_session_t session, const gnutls_datum_t *issuers, int n_issuers,
                             const gnutls_pk_algorithm_t *algorithms, int n_algorithms,
                             gnutls_pcert_st **chain, unsigned *chain_len, gnutls_privkey_t *key)
@@ -101,21 +124,22 @@ static int refuse_handshake(gnutls_session_t session, const gnutls_datum_t *issu
 static struct client *client_new(struct http_server *s, struct MHD_Connection *connection)
 {
     struct client *c = calloc_must(1, sizeof *c);
-    c->fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
-    c->deadline_s = now_s() + RECEIVE_S;
+    char address[INET6_ADDRSTRLEN];
+    c->server = s;
+    c->quota.fd =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
+    c->quota.deadline_s = now_s() + RECEIVE_S;
     if (s->site.kind == HTTP_TLS)
-        begin_tls(s, c, connection);
-    pthread_mutex_lock(&s->lock);
-    list_push_back(&s->clients, &c->link);
-    pthread_mutex_unlock(&s->lock);
+        begin_tls(c, connection);
+    c->peer = http_address_of(c->quota.fd, true);
+    http_address_format_caller(c->peer, address);
+    quota_add(&s->quota, &c->quota, address);
     return c;
 }
 
 static void client_free(struct http_server *s, struct client *c)
 {
-    pthread_mutex_lock(&s->lock);
-    list_remove(&c->link);
-    pthread_mutex_unlock(&s->lock);
+    quota_remove(&s->quota, &c->quota);
     if (c->credentials)
         gnutls_certificate_free_credentials(c->credentials);
     http_request_clear(&c->request);
@@ -133,8 +157,13 @@ static void on_connection(void *user, struct MHD_Connection *connection, void **
 
 /* ---- authentication ---- */
 
-/* Only the leader knows the tokens, so another manager answers with its redirection. */
-static void check_bearer(struct http_server *s, struct http_request *r)
+static const char *header(struct MHD_Connection *connection, const char *name)
+{
+    return MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
+}
+
+/* Only the leader knows the tokens, so the response of a standby names the leader. */
+static void check_bearer(struct http_server *s, struct http_request *r, struct why *identity)
 {
     struct http_request check = {.api = {.method = "POST",
                                          .path = JOIN_TOKEN_CHECK_PATH,
@@ -143,6 +172,7 @@ static void check_bearer(struct http_server *s, struct http_request *r)
     http_queue_call(&s->queue, &check);
     if (check.api.response.status == MHD_HTTP_OK) {
         r->api.role = API_VIEWER;
+        because(identity, "token %s", json_text_or(check.api.response.json, "id", ""));
     } else {
         r->api.response = check.api.response;
         check.api.response = (struct api_response){0};
@@ -165,81 +195,78 @@ static void check_certificate(struct http_server *s, struct client *c)
         r->api.role = tls_is_cluster_host(who) ? API_OPERATOR : API_CLIENT;
         r->api.host = who->name;
         r->api.unit = who->unit;
-    } else if (r->bearer[0]) {
-        check_bearer(s, r);
     }
+}
+
+static void find_user(struct http_server *s, const char *session, struct why *identity)
+{
+    struct http_request probe = {
+        .api = {.method = "GET", .path = "/v1/session", .session = session}};
+    http_queue_call(&s->queue, &probe);
+    if (probe.api.user_name[0])
+        because(identity, "user %s", probe.api.user_name);
+    http_request_clear(&probe);
 }
 
 /* Sets the role of the request, or its response. A session overrides all other credentials, so a
  * read-only user gains nothing from a certificate in the browser. The leader checks the session. */
-static void authenticate(struct http_server *s, struct client *c)
+static void authenticate(struct http_server *s, struct client *c, struct MHD_Connection *connection)
 {
-    if (c->request.api.session)
-        return;
-    if (s->site.kind == HTTP_TLS)
+    struct http_request *r = &c->request;
+    struct why identity = {""};
+    if (s->site.kind != HTTP_TLS)
+        r->bearer[0] = '\0';
+    else if (!r->api.session)
         check_certificate(s, c);
+    if (strcmp(r->api.method, FORWARD_METHOD) == 0)
+        forward_accept(r, header(connection, FORWARD_HEADER));
+    if (r->api.response.status)
+        return;
+    if (r->api.session)
+        find_user(s, r->api.session, &identity);
+    else if (r->api.host)
+        because(&identity, "host %s", r->api.host);
+    else if (r->bearer[0])
+        check_bearer(s, r, &identity);
+    quota_identify(&s->quota, &c->quota, identity.text, r->api.address);
 }
 
-/* One IPv6 host can use all addresses of its network, so only that network identifies it. */
-static void note_address(struct client *c)
+/* A proxy appends an element or a further header. All before that comes from its client. */
+static enum MHD_Result find_last_hop(void *user, enum MHD_ValueKind kind, const char *name,
+                                     const char *value)
 {
-    struct sockaddr_storage peer = {0};
-    socklen_t len = sizeof peer;
-    struct api_request *rq = &c->request.api;
-    (void)getpeername(c->fd, (struct sockaddr *)&peer, &len);
-    TEXT_SET(rq->address, "a unix socket");
-    if (peer.ss_family == AF_INET) {
-        inet_ntop(AF_INET, &((struct sockaddr_in *)&peer)->sin_addr, rq->address,
-                  sizeof rq->address);
-    } else if (peer.ss_family == AF_INET6) {
-        struct in6_addr v6 = ((struct sockaddr_in6 *)&peer)->sin6_addr;
-        bool mapped = IN6_IS_ADDR_V4MAPPED(&v6);
-        if (!mapped)
-            memset(v6.s6_addr + 8, 0, 8);
-        inet_ntop(mapped ? AF_INET : AF_INET6, v6.s6_addr + (mapped ? 12 : 0), rq->address,
-                  sizeof rq->address);
+    if (value && strcasecmp(name, "X-Forwarded-For") == 0) {
+        const char *comma = strrchr(value, ',');
+        *(const char **)user = comma ? comma + strspn(comma, ", \t") : value;
     }
+    return MHD_YES;
+}
+
+static void note_address(struct http_server *s, struct client *c, struct MHD_Connection *connection)
+{
+    const char *hop = "";
+    struct in6_addr behind;
+    for (unsigned i = 0; i < s->options.n_proxies; i++)
+        if (IN6_ARE_ADDR_EQUAL(&c->peer, &s->options.proxies[i]))
+            MHD_get_connection_values(connection, MHD_HEADER_KIND, find_last_hop, &hop);
+    http_address_format_caller(http_address_parse(hop, &behind) ? behind : c->peer,
+                               c->request.api.address);
 }
 
 /* ---- requests ---- */
 
-static void find_leader_url(const struct http_server *s, struct http_request *r)
-{
-    const char *address = r->api.response.leader;
-    struct node n;
-    if (s->site.kind == HTTP_TLS)
-        snprintf(r->leader_url, sizeof r->leader_url, "https://%s/", address);
-    for (uint32_t cursor = 0;
-         s->site.kind == HTTP_LOOPBACK && book_next(s->options.book, ROLE_MANAGER, &cursor, &n);)
-        if (strcmp(n.client_address, address) == 0 &&
-            page_of_sibling(s->options.state_dir, n.name, r->leader_url))
-            return;
-}
-
+/* A slow reader keeps only the text of its reply. */
 static enum MHD_Result respond(struct http_server *s, struct client *c,
                                struct MHD_Connection *connection)
 {
-    c->deadline_s = now_s() + SEND_S;
-    if (c->request.api.response.leader[0])
-        find_leader_url(s, &c->request);
-    return http_response_send(connection, &s->site, &c->request);
-}
-
-/* Files need no login. Only the leader can serve the page's requests, so the page is loaded there.
- * Without a leader, any manager serves it, and the page then shows why its requests fail. */
-static void serve_file(struct http_server *s, struct http_request *r, const struct page_file *file)
-{
-    struct http_request probe = {.api = {.method = "GET", .path = "/v1/session"}};
-    if (strcmp(file->path, "/") == 0)
-        http_queue_call(&s->queue, &probe);
-    if (probe.api.response.leader[0]) {
-        r->api.response = probe.api.response;
-        probe.api.response = (struct api_response){0};
-    } else {
-        r->api.response.status = MHD_HTTP_OK;
-        r->file = file;
-    }
-    http_request_clear(&probe);
+    size_t size_bytes;
+    enum MHD_Result result = http_response_send(connection, &s->site, &c->request, &size_bytes);
+    http_request_clear(&c->request);
+    c->answered = true;
+    c->quota.deadline_s = now_s() + SEND_S;
+    quota_release(&s->quota, &c->quota, QUOTA_REQUESTS);
+    quota_hold_reply(&s->quota, &c->quota, size_bytes);
+    return result;
 }
 
 static void call_manager(struct http_server *s, struct http_request *r)
@@ -258,25 +285,28 @@ static void call_manager(struct http_server *s, struct http_request *r)
     }
 }
 
-static void serve(struct http_server *s, struct client *c)
+static void serve(struct http_server *s, struct client *c, struct MHD_Connection *connection)
 {
     struct http_request *r = &c->request;
-    c->deadline_s = INT64_MAX; /* The manager limits its own time. */
-    if (!http_request_finish(r))
-        return;
-    const struct page_file *file =
-        strcmp(r->api.method, "GET") == 0 ? page_find(r->api.path) : NULL;
-    if (file)
-        serve_file(s, r, file);
+    struct api_response *response = &r->api.response;
+    c->quota.deadline_s = INT64_MAX; /* Each of the following steps limits its own time. */
+    r->file = strcmp(r->api.method, "GET") == 0 ? page_find(r->api.path) : NULL;
+    if (r->file)
+        response->status = MHD_HTTP_OK; /* Files need no login. */
     else
-        authenticate(s, c);
-    if (!r->api.response.status)
+        authenticate(s, c, connection);
+    if (response->status && !response->leader[0])
+        return;
+    if (!quota_acquire(&s->quota, &c->quota, QUOTA_REQUESTS, WAIT_S)) {
+        http_request_fail(r, 503, "unavailable",
+                          "the manager is working on too many requests; send fewer at a time");
+        return;
+    }
+    /* A parsed body can be far larger than its text, so it is not parsed before this point. */
+    if (http_request_finish(r))
         call_manager(s, r);
-}
-
-static const char *header(struct MHD_Connection *connection, const char *name)
-{
-    return MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
+    if (response->leader[0])
+        forward_send(r, &s->queue, s->options.book, s->options.tls_dir);
 }
 
 /* This callback begins a request. It is the only one that sees the target before decoding. */
@@ -285,6 +315,7 @@ static void *on_target(void *user, const char *target, struct MHD_Connection *co
     struct client *c =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
     http_request_clear(&c->request);
+    c->answered = false;
     http_request_set_target(&c->request, target ? target : "");
     return c;
 }
@@ -297,6 +328,8 @@ static enum MHD_Result on_request(void *user, struct MHD_Connection *connection,
     struct http_server *s = user;
     struct client *c = *context;
     struct http_request *r = &c->request;
+    if (c->answered)
+        return MHD_NO; /* A server that stops may discard the response and call again. */
     if (!r->api.method) {
         struct http_headers headers = {.authorization = header(connection, "Authorization"),
                                        .content_length = header(connection, "Content-Length"),
@@ -304,7 +337,7 @@ static enum MHD_Result on_request(void *user, struct MHD_Connection *connection,
                                        .origin = header(connection, "Origin"),
                                        .cookie = header(connection, "Cookie")};
         r->api.method = strcmp(method, "HEAD") == 0 ? "GET" : method;
-        note_address(c);
+        note_address(s, c, connection);
         http_request_set_headers(r, &s->site, &headers);
         return r->api.response.status ? respond(s, c, connection) : MHD_YES;
     }
@@ -313,7 +346,8 @@ static enum MHD_Result on_request(void *user, struct MHD_Connection *connection,
         *len = 0;
         return MHD_YES;
     }
-    serve(s, c);
+    if (!r->api.response.status)
+        serve(s, c, connection);
     return respond(s, c, connection);
 }
 
@@ -321,8 +355,10 @@ static void on_completed(void *user, struct MHD_Connection *connection, void **c
                          enum MHD_RequestTerminationCode code)
 {
     struct client *c = *context;
-    if (c)
-        c->deadline_s = now_s() + RECEIVE_S;
+    if (!c)
+        return;
+    c->quota.deadline_s = now_s() + RECEIVE_S;
+    quota_hold_reply(&c->server->quota, &c->quota, 0);
 }
 
 /* ---- the server ---- */
@@ -333,12 +369,11 @@ static struct MHD_Daemon *start_daemon(struct http_server *s, int fd)
     struct MHD_OptionItem secure[] = {
         {MHD_OPTION_HTTPS_CERT_CALLBACK, 0, (void *)refuse_handshake},
         {MHD_OPTION_HTTPS_PRIORITIES, 0, (void *)TLS_PRIORITIES},
-        {MHD_OPTION_PER_IP_CONNECTION_LIMIT, CONNECTIONS_PER_ADDRESS_MAX, NULL},
         {MHD_OPTION_END, 0, NULL},
     };
     struct MHD_OptionItem common[] = {
         {MHD_OPTION_LISTEN_SOCKET, fd, NULL},
-        {MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX, NULL},
+        {MHD_OPTION_CONNECTION_LIMIT, THREADS_MAX, NULL},
         {MHD_OPTION_CONNECTION_MEMORY_LIMIT, HEADERS_MAX_BYTES, NULL},
         {MHD_OPTION_NOTIFY_CONNECTION, (intptr_t)on_connection, s},
         {MHD_OPTION_URI_LOG_CALLBACK, (intptr_t)on_target, s},
@@ -352,42 +387,34 @@ static struct MHD_Daemon *start_daemon(struct http_server *s, int fd)
                             MHD_OPTION_END);
 }
 
-static int start(struct http_server *s, struct why *why)
+static int start(struct http_server *s, int fd, struct why *why)
 {
-    const char *address = s->options.address ? s->options.address : "a loopback port";
-    int fd = http_queue_init(&s->queue, s->reactor, s->options.manager);
-    if (fd == 0)
-        fd = s->options.address ? uring_listen_socket(address) : s->options.loopback_fd;
-    if (fd < 0)
-        return because(why, "cannot listen on %s for the API: %s", address, error_text_listen(fd));
-    s->daemon = start_daemon(s, fd);
+    int err = http_queue_init(&s->queue, s->reactor, s->options.manager);
+    s->daemon = err ? NULL : start_daemon(s, fd);
     return s->daemon
                ? 0
-               : because(why, "cannot start the HTTP server on %s: %s", address, strerror(errno));
+               : because(why, "cannot start the HTTP server: %s", strerror(err ? -err : errno));
 }
 
 /* Browsers share cookies among the ports of a host, so the name tells the clusters apart. Its
  * prefix makes a browser refuse such a cookie from other hosts and from plain HTTP. */
-static struct http_site site_of(const struct http_options *o)
+static struct http_site site_of(const struct http_options *o, enum http_kind kind)
 {
     char cluster[37];
-    struct http_site site = {.kind = o->address ? HTTP_TLS : HTTP_LOOPBACK};
+    struct http_site site = {.kind = kind};
     snprintf(site.cookie_name, sizeof site.cookie_name, "%sqbd-%.8s",
              site.kind == HTTP_TLS ? "__Host-" : "", uuid_format(book_cluster(o->book), cluster));
     return site;
 }
 
-int http_server_open(struct reactor *r, const struct http_options *o, struct http_server **ret,
-                     struct why *why)
+int http_server_open(struct reactor *r, const struct http_options *o, enum http_kind kind, int fd,
+                     struct http_server **ret, struct why *why)
 {
     struct http_server *s = calloc_must(1, sizeof *s);
-    *s = (struct http_server){.reactor = r,
-                              .options = *o,
-                              .site = site_of(o),
-                              .sweep.fn = on_sweep,
-                              .lock = PTHREAD_MUTEX_INITIALIZER};
-    list_init(&s->clients);
-    if (start(s, why) < 0) {
+    *s = (struct http_server){
+        .reactor = r, .options = *o, .site = site_of(o, kind), .sweep.fn = on_sweep};
+    quota_init(&s->quota);
+    if (start(s, fd, why) < 0) {
         free(s);
         return -1;
     }

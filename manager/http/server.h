@@ -7,7 +7,11 @@
 #define QBD_MANAGER_HTTP_SERVER_H
 
 #include "base/util/why.h"
-#include "manager/routes/router.h"
+#include "manager/http/address.h"
+#include "manager/http/https.h"
+#include "manager/http/request.h"
+
+#define HTTP_PROXIES_MAX 16u
 
 struct http_server;
 
@@ -15,16 +19,16 @@ struct http_server;
 struct http_options {
     struct manager *manager;
     const struct book *book;
-    const char *address;
-    /* If `address` is NULL, the server takes this socket from page_listen(). */
-    int loopback_fd;
-    const char *state_dir;
-    const char *tls_dir; /* The host's credentials. */
+    const char *tls_dir;   /* The host's credentials. */
+    struct https_web *web; /* NULL if there is none. */
+    /* The reverse proxies whose header X-Forwarded-For is believed. */
+    struct in6_addr proxies[HTTP_PROXIES_MAX];
+    unsigned n_proxies;
 };
 
-/* Returns 0 or -1. After a failure, the reactor must not run. */
-MUST_USE int http_server_open(struct reactor *r, const struct http_options *o,
-                              struct http_server **ret, struct why *why);
+/* Takes the listening socket. Returns 0 or -1. After a failure, the reactor must not run. */
+MUST_USE int http_server_open(struct reactor *r, const struct http_options *o, enum http_kind kind,
+                              int fd, struct http_server **ret, struct why *why);
 
 /* The following functions accept NULL. */
 

@@ -20,8 +20,9 @@
 
 struct logins {
     struct sessions sessions;
-    /* One address cannot use up the attempts of a name, so it cannot lock a user out. */
-    struct throttle by_address, by_name;
+    /* An attempt counts for its address. It also takes from the reserve of that address, or else
+     * from the attempts that all share. Other addresses therefore cannot lock a user out. */
+    struct throttle by_address, reserve, shared;
     /* Without these limits, any client could push all other events out of the log. */
     struct throttle success_events, failure_events;
     uint64_t n_unrecorded_failures;
@@ -31,7 +32,8 @@ struct logins *logins_new(void)
 {
     struct logins *l = calloc_must(1, sizeof *l);
     *l = (struct logins){.by_address = {.burst = 10, .interval_ns = 10 * NS_PER_S},
-                         .by_name = {.burst = 30, .interval_ns = 3 * NS_PER_S},
+                         .reserve = {.burst = 5, .interval_ns = 10 * MINUTE_NS},
+                         .shared = {.burst = 30, .interval_ns = 3 * NS_PER_S},
                          .success_events = {.burst = 10, .interval_ns = 30 * MINUTE_NS},
                          .failure_events = {.burst = 5, .interval_ns = 30 * MINUTE_NS}};
     return l;
@@ -89,13 +91,20 @@ static json_t *describe_session(const struct api_request *rq, const char *name)
                      describe_managers(rq->manager));
 }
 
+/* Any user of a manager's host can send from millions of loopback addresses. */
+static const char *reserve_key(const struct api_request *rq)
+{
+    return strncmp(rq->address, "127.", strlen("127.")) == 0 ? "127." : rq->address;
+}
+
 /* An attempt counts before it is hashed, so that concurrent attempts cannot exceed the limits. */
-static bool admit_attempt(struct api_request *rq, const char *name)
+static bool admit_attempt(struct api_request *rq)
 {
     struct logins *l = rq->manager->logins;
     uint64_t now_ns = manager_now(rq->manager);
     uint64_t wait_ns = max_u64(throttle_wait_ns(&l->by_address, rq->address, now_ns),
-                               throttle_wait_ns(&l->by_name, name, now_ns));
+                               min_u64(throttle_wait_ns(&l->reserve, reserve_key(rq), now_ns),
+                                       throttle_wait_ns(&l->shared, "", now_ns)));
     if (wait_ns > 0) {
         api_fail(rq, 429, "too_many_logins",
                  "too many logins have failed; wait %" PRIu64 " s and try again",
@@ -103,7 +112,9 @@ static bool admit_attempt(struct api_request *rq, const char *name)
         return false;
     }
     throttle_take(&l->by_address, rq->address, now_ns);
-    throttle_take(&l->by_name, name, now_ns);
+    rq->password.from_reserve = throttle_take(&l->reserve, reserve_key(rq), now_ns);
+    if (!rq->password.from_reserve)
+        throttle_take(&l->shared, "", now_ns);
     return true;
 }
 
@@ -134,7 +145,10 @@ static void accept_login(struct api_request *rq, const char *name)
     struct manager *m = rq->manager;
     struct logins *l = m->logins;
     throttle_refund(&l->by_address, rq->address);
-    throttle_refund(&l->by_name, name);
+    if (rq->password.from_reserve)
+        throttle_refund(&l->reserve, reserve_key(rq));
+    else
+        throttle_refund(&l->shared, "");
     if (rq->session)
         sessions_end(&l->sessions, rq->session);
     rq->response.sets_session = true;
@@ -148,7 +162,7 @@ void route_log_in(struct api_request *rq)
 {
     const char *name, *password;
     if (!request_unpack(rq, "{ss ss}", "name", &name, "password", &password) ||
-        (!rq->password.hash[0] && !admit_attempt(rq, name)))
+        (!rq->password.hash[0] && !admit_attempt(rq)))
         return;
     const json_t *user = catalog_get(rq->catalog, USER_KIND, name);
     char expected[sizeof rq->password.hash];

@@ -125,10 +125,10 @@ static bool path_matches(const char *pattern, struct api_request *rq)
 static void refer_to_leader(struct manager *m, struct api_request *rq)
 {
     const char *name = leader_name(m);
-    struct node leader;
-    if (name && book_find_name(m->book, name, &leader)) {
-        TEXT_SET(rq->response.leader, leader.client_address);
-        api_fail(rq, 307, "not_leader", "%s leads the cluster; send the request there", name);
+    if (name) {
+        TEXT_SET(rq->response.leader, name);
+        api_fail(rq, 503, "no_leader", "the request has not reached the leader %s; try again",
+                 name);
     } else {
         api_fail(rq, 503, "no_leader", "no manager leads the cluster, because %s; see `qbd status`",
                  m->term.volume ? "the catalog is not open yet or has no majority"

@@ -4,7 +4,7 @@
 const READ_TIMEOUT_MS = 30000;
 const CHANGE_TIMEOUT_MS = 120000;
 
-/* The code is that of the API, or "no_answer", or "not_leader". The status is 0 for these two. */
+/* The code is that of the API, or "no_answer" with the status 0. */
 export class ApiError extends Error {
     constructor(status, code, message) {
         super(message);
@@ -29,6 +29,12 @@ export function query(parameters) {
     return text && `?${text}`;
 }
 
+function noAnswer(method, url) {
+    const isChange = method !== "GET" && url !== "/v1/session";
+    return new ApiError(0, "no_answer", !isChange ? "The manager does not answer."
+        : "The manager did not answer, so the change may or may not have taken effect.");
+}
+
 async function send(method, url, body, signal) {
     const timeout = AbortSignal.timeout(method === "GET" ? READ_TIMEOUT_MS : CHANGE_TIMEOUT_MS);
     try {
@@ -37,15 +43,11 @@ async function send(method, url, body, signal) {
             body: body && JSON.stringify(body),
             headers: body && { "Content-Type": "application/json" },
             cache: "no-store",
-            /* A redirect names another manager, which does not know this session. */
-            redirect: "manual",
             signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
         });
         return [response, await response.text()];
     } catch {
-        const isChange = method !== "GET" && url !== "/v1/session";
-        throw new ApiError(0, "no_answer", !isChange ? "The manager does not answer."
-            : "The manager did not answer, so the change may or may not have taken effect.");
+        throw noAnswer(method, url);
     }
 }
 
@@ -61,13 +63,14 @@ function parse(text) {
 export async function request(method, url, body, signal) {
     const [response, text] = await send(method, url, body, signal);
     const reply = { status: response.status, headers: response.headers, body: parse(text) };
-    if (response.type === "opaqueredirect")
-        throw new ApiError(0, "not_leader", "Another manager leads the cluster now.");
     if (response.ok && (reply.body || method !== "GET"))
         return reply;
     if (reply.status === 401 && url !== "/v1/session")
         onSessionEnd();
     const error = reply.body?.error;
+    /* A reverse proxy answers like this when it has lost the manager. */
+    if (!error && [502, 503, 504].includes(reply.status))
+        throw noAnswer(method, url);
     throw new ApiError(reply.status, error?.code ?? "unknown",
         error?.message ?? `The reply with status ${reply.status} is not one of the qbd API.`);
 }

@@ -103,13 +103,13 @@ function topBar() {
         h("button.small", { type: "button", onclick: logOut }, "Log out")));
 }
 
-/* A manager that does not lead redirects the request for the page to the leader. */
-function waysOut(error) {
-    if (error?.code === "not_leader")
-        return h("button.small", { type: "button", onclick: () => location.reload() },
-            "Open the leading manager");
-    const others = (state.session.managers ?? []).filter(({ url }) =>
-        /^https?:/.test(url) && !url.startsWith(location.origin));
+/* The links lead to the storage network, so they serve only a browser that already uses it. */
+function waysOut() {
+    const managers = state.session.managers ?? [];
+    const isOwn = ({ url }) => url === `${location.origin}/`;
+    if (!managers.some(isOwn))
+        return [];
+    const others = managers.filter((manager) => /^https?:/.test(manager.url) && !isOwn(manager));
     return others.map(({ name, url }) =>
         h("a.button.small", { href: url + location.hash }, `Try ${name}`));
 }
@@ -123,7 +123,7 @@ function staleBanner() {
             : "The state is unknown. "),
         prose(format.sentence(error?.message ?? "The manager does not answer.")),
         " The page keeps trying. Volumes need no manager to serve their clients."),
-        h("div.actions", waysOut(error))));
+        h("div.actions", waysOut())));
 }
 
 function draw() {

@@ -37,8 +37,7 @@ export function openLogin(reason, onLogin) {
             field("Name", { name: "name", autocomplete: "username" }),
             field("Password",
                 { name: "password", type: "password", autocomplete: "current-password" }),
-            error && notice("error", prose(error.message),
-                error.code === "not_leader" && " Reload this page to open it."),
+            error && notice("error", prose(error.message)),
             h("button.primary", { "aria-disabled": isBusy && "true" },
                 isBusy ? "Logging in…" : "Log in")),
         h("p.muted", prose("To get a login, run `qbd user add NAME` on a storage host.")));

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 # SPDX-License-Identifier: Apache-2.0
-"""The API over HTTPS: roles, redirection, and malformed, huge and slow requests."""
+"""The API over HTTPS: roles, and malformed, huge and slow requests."""
 import concurrent.futures
 import re
 import socket
@@ -8,7 +8,7 @@ import ssl
 import time
 
 from hosts import Api, Host, next_token
-from qbdtest import QBD, SCALE, main, require, run, wait_until
+from qbdtest import QBD, SCALE, main, require, run
 from sessions import Browser
 
 PUBLIC = ("/v1/openapi.json", "/v1/authority", "/v1/join", "/v1/session")
@@ -223,9 +223,10 @@ def trickle(api):
 
 
 def flood(api):
-    """More connections from one address than the manager accepts in total do not block others."""
+    """More idle connections than the manager keeps do not block a caller, even at their address."""
     host, port = api.address.split(":")
-    sockets = [socket.create_connection((host, port), 60, (host, 0)) for _ in range(600)]
+    sources = [(f"127.0.0.{1 + i % 9}", 0) for i in range(900)]
+    sockets = [socket.create_connection((host, port), 60, source) for source in sources]
     api.expect(200, "GET", "/v1/status")
     for s in sockets:
         s.close()
@@ -249,14 +250,6 @@ def logins(a, operator):
     require((actors["host_joined"], actors["user_added"]) == ("b", "a"), actors)
 
 
-def redirection(a, b):
-    api, path = Api(b, b), "/v1/volumes?name=d%62"
-    wait_until("b redirects", lambda: api.call("GET", path)[0].status == 307, pause=0.1)
-    location = api.call("GET", path)[0].getheader("Location")
-    require(location == f"https://{Api(a).address}{path}", location)
-    Api(b, bearer=b.token("--role", "viewer")).expect(307, "GET", "/v1/status")
-
-
 def scenario(t):
     a, b, client = (Host(t, name) for name in ("a", "b", "client"))
     token = next_token(a.init())
@@ -271,7 +264,6 @@ def scenario(t):
         logins(a, operator)
         malformed(operator)
         flood(operator)
-        redirection(a, b)
         require(slow.result(), "a slow request keeps its connection")
     require([v["name"] for v in a.json("volume", "list")] == ["db"], "the volumes have changed")
     with operator.connect().sock:

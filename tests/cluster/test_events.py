@@ -89,13 +89,11 @@ def scenario(t):
     require(c.json("events", "v-01")[-1]["message"] == "changed volume v-01: size 2 MiB", after)
     require(c.leader() in wait_event(c, "leader_changed")[-1]["message"], after)
     c.restart(old)
-    new_page = c.json("status")["page"]
     wait_until(
-        "the former leader redirects from its former port",
-        lambda: viewer.call("GET", "/")[0].getheader("Location") == c.json("status")["page"],
+        "the former leader forwards from its former port",
+        lambda: viewer.call("GET", "/v1/status")[0].status == 401,
     )
-    viewer.expect(307, "GET", "/v1/status")
-    history = Browser(new_page).log_in("bob", PASSWORD).expect(200, "GET", "/v1/history")
+    history = viewer.log_in("bob", PASSWORD).expect(200, "GET", "/v1/history")
     require(history["capacity"]["samples"][0] == capacity["samples"][0], history["capacity"])
 
     c.set("heal-after", "1s")

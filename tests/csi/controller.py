@@ -59,7 +59,7 @@ class Proxy(http.server.ThreadingHTTPServer):
     """Poses as the leading manager, so that a test can disturb single requests.
 
     `hook(method, path, body, forward)` returns a status and a reply, or None to end the connection.
-    `forward(sent=None)` asks the real leader, and calls `sent` before it reads the reply.
+    `forward(sent=None)` asks a real manager, and calls `sent` before it reads the reply.
     """
 
     def __init__(self, hosts):
@@ -109,7 +109,7 @@ class Relay(http.server.BaseHTTPRequestHandler):
             return self.ask(self.server.managers[0], sent)
         for address in list(self.server.managers):
             answer = self.ask(address, None)
-            if answer and answer[0] != 307:
+            if answer and not (answer[0] == 503 and answer[1]["error"]["code"] == "no_leader"):
                 self.server.managers = sorted(self.server.managers, key=address.__ne__)
                 return answer
         time.sleep(0.1)

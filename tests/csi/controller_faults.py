@@ -156,7 +156,9 @@ def dying_manager(lab):
         if method == "GET" or (method == "POST" and "attachment" in path):
             return forward()
         lab.proxy.hook = None
-        leader = next(h for h in lab.storage if api_address(h) == lab.proxy.managers[0])
+        name = lab.get("status")["leader"]
+        leader = next(h for h in lab.storage if h.node("manager")["name"] == name)
+        lab.proxy.managers.sort(key=api_address(leader).__ne__)
         killed.append(leader)
         forward(lambda: leader.kill("*-manager"))
         return None

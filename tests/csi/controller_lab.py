@@ -124,24 +124,22 @@ class Lab:
             token = next_token(host.join(token, host.disk()))
         for name in "n1", "n2":
             self.hosts[name].join(a.token("--role", "client"))
-        self.leader = a
         wait_until("the catalog has three replicas", lambda: self.get("catalog")["voters"] == 3, 90)
         self.csi = Controller(start_controller(t, *self.storage))
         self.proxy = Proxy(self.storage)
         self.proxied = Controller(start_controller(t, a, addresses=[self.proxy.address]))
 
     def api(self, method, path, body=None):
-        """Sends a request to the leader with a host's certificate, and requires success."""
+        """Sends a request with a host's certificate, and requires success."""
 
         def attempt():
-            for host in sorted(self.storage, key=lambda host: host != self.leader):
+            for host in self.storage:
                 try:
                     response, reply = Api(host, host).call(method, f"/v1/{path}", body)
                 except OSError:
                     continue
-                if response.status not in (307, 503):
+                if response.status != 503:
                     require(response.status < 300, f"{method} {path}: {reply}")
-                    self.leader = host
                     return [reply]
             return None
 

@@ -72,7 +72,7 @@ json_t *controller_keep(struct grpc_call *call, json_t *json)
 static void take_session(struct managers *m, struct api_client *api)
 {
     pthread_mutex_lock(&m->lock);
-    TEXT_SET(api->leader, m->leader);
+    TEXT_SET(api->manager, m->manager);
     TEXT_SET(api->cookie, m->cookie);
     pthread_mutex_unlock(&m->lock);
 }
@@ -80,7 +80,7 @@ static void take_session(struct managers *m, struct api_client *api)
 static void publish_session(struct managers *m, const struct api_client *api, bool is_new)
 {
     pthread_mutex_lock(&m->lock);
-    TEXT_SET(m->leader, api->leader);
+    TEXT_SET(m->manager, api->manager);
     if (is_new)
         TEXT_SET(m->cookie, api->cookie);
     pthread_mutex_unlock(&m->lock);
@@ -103,7 +103,7 @@ static bool send_login(struct managers *m, struct api_client *api, struct why *w
         because(why, "cannot log in with the credentials in %s: %s", m->credentials, cause.text);
         return false;
     }
-    log_info("logged in as %s at the manager at %s", text_of(reply, "name"), api->leader);
+    log_info("logged in as %s at the manager at %s", text_of(reply, "name"), api->manager);
     publish_session(m, api, true);
     json_decref(reply);
     return true;

@@ -15,7 +15,7 @@
 
 /* ---- api.c: requests to the managers ---- */
 
-#define MANAGERS_REQUESTS_MAX 32 /* A manager accepts 64 connections from one address. */
+#define MANAGERS_REQUESTS_MAX 32 /* A manager works on 64 requests of one caller. */
 
 /* The state of the service. */
 struct managers {
@@ -24,7 +24,7 @@ struct managers {
     sem_t free_requests;
     pthread_mutex_t login_lock;
     pthread_mutex_t lock; /* It protects the fields below, and is never held for a request. */
-    char leader[ADDRESS_MAX_BYTES], cookie[API_COOKIE_BYTES];
+    char manager[ADDRESS_MAX_BYTES], cookie[API_COOKIE_BYTES];
     /* Handles of libcurl, which keep their connections. The last one was used most recently. */
     void *idle[MANAGERS_REQUESTS_MAX];
     unsigned n_idle;
@@ -38,7 +38,7 @@ struct answer {
     char code[NAME_MAX_BYTES]; /* The API's code for the failure, or "". */
 };
 
-/* Sends a request to the leader, and logs in if necessary. It takes the reference to `body`, which
+/* Sends a request to a manager, and logs in if necessary. It takes the reference to `body`, which
  * may be NULL. */
 struct answer managers_ask(struct grpc_call *call, const char *method, json_t *body,
                            const char *path_format, ...) PRINTF_LIKE(4, 5);

@@ -74,12 +74,12 @@ static void set_tls(CURL *curl, const struct api_client *c)
     }
 }
 
-/* Sets c->status if the manager at c->leader answers. Returns true if the request was sent. */
+/* Sets c->status if the manager at c->manager answers. Returns true if the request was sent. */
 static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
 {
     char url[2048], route[ADDRESS_MAX_BYTES + 2], error[CURL_ERROR_SIZE] = "";
     snprintf(url, sizeof url, "https://" PKI_MANAGER_NAME "%s", x->path);
-    snprintf(route, sizeof route, "::%s", c->leader);
+    snprintf(route, sizeof route, "::%s", c->manager);
     struct curl_slist routes = {.data = route},
                       origin = {.data = (char *)"Origin: https://" PKI_MANAGER_NAME},
                       headers = {.data = (char *)"Content-Type: application/json"};
@@ -112,7 +112,7 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     if (result == CURLE_OK)
         curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &c->status);
     else
-        because(why, "the manager at %s does not answer: %s", c->leader,
+        because(why, "the manager at %s does not answer: %s", c->manager,
                 cause      ? error_text((int)-cause)
                 : error[0] ? error
                            : curl_easy_strerror(result));
@@ -137,7 +137,7 @@ static bool responds(struct api_client *c, long extra_ms, struct why *why)
     return c->status != 0;
 }
 
-/* Asks c->leader, and replaces it if it redirects. Returns true if the result is final. */
+/* Asks c->manager. Returns true if the result is final. */
 static bool ask(struct api_client *c, struct exchange *x, struct why *why)
 {
     if (!responds(c, x->extra_ms, why))
@@ -153,38 +153,29 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
         return unknown;
     }
     json_t *json = json_loadb(x->text, x->len, 0, NULL);
-    const char *code = "invalid", *message = "the manager's reply is not valid", *leader = NULL;
+    const char *code = "invalid", *message = "the manager's reply is not valid";
     if (c->status / 100 == 2)
         x->reply = json ? json_incref(json) : json_stringn(x->text, x->len);
     else
-        json_unpack(json, "{s?{s:s, s:s}, s?s}", "error", "code", &code, "message", &message,
-                    "leader", &leader);
-    TEXT_SET(c->code, x->reply ? "" : c->status == 307 ? "no_leader" : code);
+        json_unpack(json, "{s{ss ss}}", "error", "code", &code, "message", &message);
+    TEXT_SET(c->code, x->reply ? "" : code);
     if (!x->reply)
         TEXT_SET(why->text, message);
-    /* An unverified server must not steer later requests. */
-    if (leader && !c->unverified)
-        TEXT_SET(c->leader, leader);
     json_decref(json);
     return strcmp(c->code, "no_leader") != 0;
-}
-
-static bool ask_and_follow(struct api_client *c, struct exchange *x, struct why *why)
-{
-    return ask(c, x, why) || (c->status == 307 && ask(c, x, why));
 }
 
 static bool ask_all(struct api_client *c, struct exchange *x, struct why *why)
 {
     struct node n;
-    if (c->leader[0] && ask_and_follow(c, x, why))
+    if (c->manager[0] && ask(c, x, why))
         return true;
     for (uint32_t cursor = 0; book_next(c->book, ROLE_MANAGER, &cursor, &n);) {
-        TEXT_SET(c->leader, n.client_address);
-        if (ask_and_follow(c, x, why))
+        TEXT_SET(c->manager, n.client_address);
+        if (ask(c, x, why))
             return true;
     }
-    c->leader[0] = 0;
+    c->manager[0] = 0;
     return false;
 }
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A blocking client of the managers' API (openapi.json), over HTTPS or a unix socket. */
+/* A blocking client of the managers' API (openapi.json). */
 #ifndef QBD_TOOLS_QBD_ADMIN_API_CLIENT_H
 #define QBD_TOOLS_QBD_ADMIN_API_CLIENT_H
 
@@ -26,7 +26,7 @@ struct api_client {
      */
     void *curl;
 
-    char leader[ADDRESS_MAX_BYTES]; /* The manager that is asked first. Each call updates it. */
+    char manager[ADDRESS_MAX_BYTES]; /* The manager that is asked first. Each call updates it. */
     /* The session of a user as NAME=VALUE, or "". A call of POST /v1/session sets it. */
     char cookie[API_COOKIE_BYTES];
     /* The result of the last call. The status is 0 if no manager has answered. The code is then
@@ -35,7 +35,7 @@ struct api_client {
     char code[NAME_MAX_BYTES];
 };
 
-/* Sends a request to the leader, and takes the reference to `body`, which may be NULL. Without
+/* Sends a request to any manager, and takes the reference to `body`, which may be NULL. Without
  * `curl`, it never repeats a change that may have arrived. Returns the reply, which the caller
  * owns, or NULL. A reply in plain text becomes a JSON string. */
 json_t *api_client_call(struct api_client *c, const char *method, const char *path, json_t *body,

@@ -199,7 +199,7 @@ static json_t *fetch_authority(struct api_client *api, const struct join_token *
     because(why,
             "the server at %s does not have the certificate authority of the token, so the token "
             "was not sent; create a new token on a host of the cluster",
-            api->leader);
+            api->manager);
     json_decref(reply);
     return NULL;
 }

@@ -1,0 +1,229 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See forward.h. */
+#include "manager/http/forward.h"
+
+#include <curl/curl.h>
+#include <limits.h>
+#include <openssl/ssl.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/tls/pki.h"
+#include "base/tls/tls.h"
+#include "base/util/json.h"
+#include "base/util/text.h"
+
+#define CONNECT_S 5L
+#define ANSWER_S 35L /* Longer than the leader lets a request wait and run. */
+/* This status tells a refusal of the standby from a refusal of its caller. */
+#define FORWARD_REFUSED 421u
+
+struct forward {
+    struct http_request *request;
+    struct http_queue *queue;
+    const struct book *book;
+    struct node leader;
+    CURL *curl;
+    time_t checked_s;
+    bool in_doubt;     /* The leader may have received a change. */
+    const char *cause; /* Why a callback has ended the transfer, or NULL. */
+};
+
+/* ---- the caller ---- */
+
+/* Returns the header from malloc(), or NULL. The leader checks a session or a token itself. */
+static char *describe_caller(const struct http_request *r)
+{
+    const struct api_request *a = &r->api;
+    json_t *caller =
+        json_pack("{so ss ss si ss* ss* ss*}", "method", json_lossy_string(a->method), "address",
+                  a->address, "bearer", r->bearer, "role", a->host ? a->role : API_ANONYMOUS,
+                  "host", a->host, "unit", a->unit, "session", a->session);
+    char *text = json_dumps(caller, JSON_COMPACT | JSON_ENSURE_ASCII), *header;
+    if (!text || asprintf(&header, FORWARD_HEADER ": %s", text) < 0)
+        header = NULL;
+    free(text);
+    json_decref(caller);
+    return header;
+}
+
+void forward_accept(struct http_request *r, const char *header)
+{
+    struct api_request *a = &r->api;
+    bool from_manager = !a->response.status && a->role == API_OPERATOR && a->unit &&
+                        strcmp(a->unit, "manager") == 0;
+    const char *address, *bearer;
+    int role;
+    a->host = a->unit = a->session = NULL;
+    r->forwarded = from_manager && header ? json_loads(header, 0, NULL) : NULL;
+    if (json_unpack(r->forwarded, "{ss ss ss si s?s s?s s?s}", "method", &a->method, "address",
+                    &address, "bearer", &bearer, "role", &role, "host", &a->host, "unit", &a->unit,
+                    "session", &a->session) < 0 ||
+        role < API_ANONYMOUS || role > API_OPERATOR) {
+        http_request_fail(r, 403, "forbidden", "only a manager may forward a request");
+        a->response.status = FORWARD_REFUSED;
+        return;
+    }
+    a->role = (enum api_role)role;
+    TEXT_SET(a->address, address);
+    TEXT_SET(r->bearer, bearer);
+}
+
+/* ---- the transfer ---- */
+
+/* libcurl has verified a manager's certificate, but a removed manager still has one. */
+static bool is_leader(const struct forward *f, const SSL *ssl)
+{
+    char name[NAME_MAX_BYTES];
+    return X509_NAME_get_text_by_NID(X509_get_subject_name(SSL_get0_peer_certificate(ssl)),
+                                     NID_commonName, name, sizeof name) > 0 &&
+           strcmp(name, f->leader.host) == 0 && !book_host_is_removed(f->book, name);
+}
+
+/* NOLINTNEXTLINE(readability-non-const-parameter): libcurl defines the type. */
+static int on_connected(void *user, char *peer_ip, char *own_ip, int peer_port, int own_port)
+{
+    struct forward *f = user;
+    struct curl_tlssessioninfo *tls;
+    if (curl_easy_getinfo(f->curl, CURLINFO_TLS_SSL_PTR, &tls) != CURLE_OK ||
+        tls->backend != CURLSSLBACKEND_OPENSSL || !is_leader(f, tls->internals)) {
+        f->cause = "the server at its address has the certificate of another host";
+        return CURL_PREREQFUNC_ABORT;
+    }
+    f->in_doubt = strcmp(f->request->api.method, "GET") != 0;
+    return CURL_PREREQFUNC_OK;
+}
+
+/* A hung leader loses its lease long before the request times out. */
+static int on_progress(void *user, curl_off_t to_receive, curl_off_t received, curl_off_t to_send,
+                       curl_off_t sent)
+{
+    struct forward *f = user;
+    if (f->checked_s == time(NULL))
+        return 0;
+    f->checked_s = time(NULL);
+    struct http_request probe = {.api = {.method = "GET", .path = "/v1/session"}};
+    const struct api_response *answer = &probe.api.response;
+    http_queue_call(f->queue, &probe);
+    if (f->queue->closed)
+        f->cause = "the forwarding manager is stopping";
+    else if (answer->leader[0] ? strcmp(answer->leader, f->leader.name) != 0
+                               : answer->status != 503)
+        f->cause = "another manager has taken over";
+    http_request_clear(&probe);
+    return f->cause != NULL;
+}
+
+static void set_tls(CURL *curl, const char *dir)
+{
+    static const struct {
+        CURLoption option;
+        const char *name;
+    } files[] = {{CURLOPT_CAINFO, "ca-cert"},
+                 {CURLOPT_SSLCERT, "client-cert"},
+                 {CURLOPT_SSLKEY, "client-key"},
+                 {CURLOPT_CRLFILE, "ca-crl"}};
+    curl_easy_setopt(curl, CURLOPT_CAPATH, NULL);
+    for (size_t i = 0; i < ARRAY_LEN(files); i++) {
+        char path[PATH_MAX + 32];
+        snprintf(path, sizeof path, "%.*s/%s.pem", PATH_MAX, dir, files[i].name);
+        if (files[i].option != CURLOPT_CRLFILE || access(path, F_OK) == 0)
+            curl_easy_setopt(curl, files[i].option, path);
+    }
+}
+
+static CURLcode transfer(struct forward *f, FILE *reply)
+{
+    const struct http_request *r = f->request;
+    char route[ADDRESS_MAX_BYTES + 2];
+    snprintf(route, sizeof route, "::%s", f->leader.client_address);
+    struct curl_slist routes = {.data = route}, closing = {.data = (char *)"Connection: close"},
+                      headers = {.data = describe_caller(r), .next = &closing};
+    CURL *curl = f->curl;
+    curl_easy_setopt(curl, CURLOPT_URL, "https://" PKI_MANAGER_NAME);
+    curl_easy_setopt(curl, CURLOPT_CONNECT_TO, &routes);
+    curl_easy_setopt(curl, CURLOPT_PROXY, "");
+    curl_easy_setopt(curl, CURLOPT_NOSIGNAL, 1L);
+    curl_easy_setopt(curl, CURLOPT_CUSTOMREQUEST, FORWARD_METHOD);
+    curl_easy_setopt(curl, CURLOPT_REQUEST_TARGET, r->target);
+    curl_easy_setopt(curl, CURLOPT_HTTPHEADER, &headers);
+    curl_easy_setopt(curl, CURLOPT_POSTFIELDS, r->body ? r->body : "");
+    curl_easy_setopt(curl, CURLOPT_POSTFIELDSIZE, (long)r->body_len);
+    curl_easy_setopt(curl, CURLOPT_CONNECTTIMEOUT, CONNECT_S);
+    curl_easy_setopt(curl, CURLOPT_TIMEOUT, ANSWER_S);
+    curl_easy_setopt(curl, CURLOPT_PREREQFUNCTION, on_connected);
+    curl_easy_setopt(curl, CURLOPT_PREREQDATA, f);
+    curl_easy_setopt(curl, CURLOPT_XFERINFOFUNCTION, on_progress);
+    curl_easy_setopt(curl, CURLOPT_XFERINFODATA, f);
+    curl_easy_setopt(curl, CURLOPT_NOPROGRESS, 0L);
+    curl_easy_setopt(curl, CURLOPT_WRITEDATA, reply);
+    CURLcode result = headers.data ? curl_easy_perform(curl) : CURLE_OUT_OF_MEMORY;
+    free(headers.data);
+    return result;
+}
+
+static const char *reply_header(CURL *curl, const char *name)
+{
+    struct curl_header *h;
+    return curl_easy_header(curl, name, 0, CURLH_HEADER, -1, &h) == CURLHE_OK ? h->value : "";
+}
+
+/* The cookie is made again, because its name and its attributes depend on the caller's port. */
+static void take_headers(struct http_request *r, CURL *curl, long status)
+{
+    struct api_response *a = &r->api.response;
+    const char *total = reply_header(curl, "X-Total-Count"),
+               *cookie = strchr(reply_header(curl, "Set-Cookie"), '=');
+    a->status = (unsigned)status;
+    a->has_total = *total;
+    a->total = (uint32_t)strtoul(total, NULL, 10);
+    a->sets_session = cookie;
+    if (cookie)
+        snprintf(a->session.text, sizeof a->session.text, "%.*s", (int)strcspn(cookie + 1, ";"),
+                 cookie + 1);
+    r->text_is_json = strcmp(reply_header(curl, "Content-Type"), "application/json") == 0;
+}
+
+static void fail(const struct forward *f, const char *cause)
+{
+    struct why why;
+    because(&why, "the request was for the leader %s at %s, which has not answered it: %s; %s",
+            f->leader.name, f->leader.client_address, cause,
+            f->in_doubt ? "the outcome is unknown" : "try again, or ask another manager");
+    http_request_fail(f->request, f->in_doubt ? 504 : 503,
+                      f->in_doubt ? "outcome_unknown" : "no_leader", why.text);
+}
+
+void forward_send(struct http_request *r, struct http_queue *queue, const struct book *book,
+                  const char *tls_dir)
+{
+    struct forward f = {.request = r, .queue = queue, .book = book, .checked_s = time(NULL)};
+    char *text = NULL;
+    size_t len;
+    long status = 0;
+    /* Two managers may each take the other for the leader, so a request is forwarded only once. */
+    if (r->forwarded || !book_find_name(book, r->api.response.leader, &f.leader))
+        return;
+    json_decref(r->api.response.json);
+    r->api.response = (struct api_response){0};
+    f.curl = curl_easy_init(); /* If it is NULL, all calls with it fail. */
+    set_tls(f.curl, tls_dir);
+    FILE *reply = open_memstream(&text, &len);
+    CURLcode result = reply ? transfer(&f, reply) : CURLE_OUT_OF_MEMORY;
+    if (reply && fclose(reply) != 0)
+        result = CURLE_OUT_OF_MEMORY;
+    curl_easy_getinfo(f.curl, CURLINFO_RESPONSE_CODE, &status);
+    if (status == FORWARD_REFUSED) {
+        f.in_doubt = false;
+        fail(&f, "it refuses the certificate of the forwarding manager");
+    } else if (result != CURLE_OK) {
+        fail(&f, f.cause ? f.cause : curl_easy_strerror(result));
+    } else {
+        take_headers(r, f.curl, status);
+        r->api.response.text = text;
+        text = NULL;
+    }
+    free(text);
+    curl_easy_cleanup(f.curl);
+}
