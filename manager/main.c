@@ -174,9 +174,9 @@ static int open_servers(struct daemon *d, struct why *why)
         return -1;
     if (!d->node.config.loopback_page)
         return 0;
-    fd = page_listen(d->common.state, d->loopback_page, why);
-    if (fd >= 0)
-        return http_server_open(d->reactor, &d->http, HTTP_LOOPBACK, fd, &d->servers[2], why);
+    int page_fd = page_listen(d->common.state, d->loopback_page, why);
+    if (page_fd >= 0)
+        return http_server_open(d->reactor, &d->http, HTTP_LOOPBACK, page_fd, &d->servers[2], why);
     log_warning("%s; this manager serves no web page until it is restarted", why->text);
     return 0;
 }

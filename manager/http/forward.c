@@ -188,7 +188,7 @@ static void take_headers(struct http_request *r, CURL *curl, long status)
 static void fail(const struct forward *f, const char *cause)
 {
     struct why why;
-    because(&why, "the request was for the leader %s at %s, which has not answered it: %s; %s",
+    because(&why, "forwarding the request to the leader %s at %s has failed: %s; %s",
             f->leader.name, f->leader.client_address, cause,
             f->in_doubt ? "the outcome is unknown" : "try again, or ask another manager");
     http_request_fail(f->request, f->in_doubt ? 504 : 503,
@@ -216,7 +216,7 @@ void forward_send(struct http_request *r, struct http_queue *queue, const struct
     curl_easy_getinfo(f.curl, CURLINFO_RESPONSE_CODE, &status);
     if (status == FORWARD_REFUSED) {
         f.in_doubt = false;
-        fail(&f, "it refuses the certificate of the forwarding manager");
+        fail(&f, "the leader refuses the certificate of the forwarding manager");
     } else if (result != CURLE_OK) {
         fail(&f, f.cause ? f.cause : curl_easy_strerror(result));
     } else {

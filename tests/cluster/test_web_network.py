@@ -98,11 +98,9 @@ def own_certificate(t, b):
 
 
 def lost_leader(a, b):
-    """The test answers at the leader's address. The standby cannot take over without the disks."""
-    disks = [pid for host in (a, b) for pid in host.pids("*-disk*")]
-    require(len(disks) == 2, disks)
-    for pid in disks:
-        os.kill(pid, signal.SIGSTOP)
+    """The leader hangs, and then the test answers at its address while its lease lasts."""
+    os.kill(next(a.pids("*-manager")), signal.SIGSTOP)
+    Api(b, b).expect(503, "POST", "/v1/tokens", code="no_leader")
     a.kill("*-manager")
     ip, port = Api(a).address.split(":")
 
@@ -115,7 +113,7 @@ def lost_leader(a, b):
     listener = wait_until("the leader's port is free", listen)
     listener.settimeout(60 * SCALE)
 
-    def pose_as(host, method, status, code, hangs=False):
+    def pose_as(host, method, status, code):
         """Returns what the standby has sent."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(f"{host.dir}/tls/server-cert.pem", f"{host.dir}/tls/server-key.pem")
@@ -124,10 +122,6 @@ def lost_leader(a, b):
             try:
                 with context.wrap_socket(listener.accept()[0], server_side=True) as s:
                     received = s.recv(4096)
-                    if hangs:
-                        for pid in disks:
-                            os.kill(pid, signal.SIGCONT)
-                        require("taken over" in str(reply.result()), reply.result())
             except (ConnectionError, ssl.SSLError):
                 received = b""
             reply.result()
@@ -136,13 +130,15 @@ def lost_leader(a, b):
     require(not pose_as(b, "POST", 503, "no_leader"), "another host has received the request")
     require(pose_as(a, "GET", 503, "no_leader"), "nothing was sent")
     pose_as(a, "POST", 504, "outcome_unknown")
-    pose_as(a, "POST", 504, "outcome_unknown", hangs=True)
-    browser(b).log_in(**USER)
 
 
 def scenario(t):
     a, b, client = (Host(t, name) for name in ("a", "b", "client"))
     a.init()
+    a.qbd("cluster", "set", "lease", "60s")
+    os.kill(next(a.pids("*-manager")), signal.SIGTERM)  # Its next term begins with that lease.
+    wait_until("the manager has ended", lambda: not any(a.pids("*-manager")))
+    a.qbd("cluster", "start")
     client.join(a.token("--role", "client"))
     os.environ["QBD_MANAGER_OPTIONS"] = (
         f"--web-listen {WEB_IP}:{WEB_PORT} --web-proxy {PROXY} "

@@ -48,7 +48,7 @@ set(rows
   "cluster/two_frontends        full     nightly  -     25"
   "cluster/api                  full     nightly  -     15"
   "cluster/logins               quick    nightly  -     8"
-  "cluster/web_network          full     nightly  -     10"
+  "cluster/web_network          full     nightly  -     12"
   "cluster/events               full     nightly  -     30"
   "cluster/browser              nightly  -        -     35"
   "cluster/four_hosts           full     -        -     70"
