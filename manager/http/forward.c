@@ -4,13 +4,12 @@
 
 #include <curl/curl.h>
 #include <limits.h>
-#include <openssl/ssl.h>
+#include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <unistd.h>
+#include <time.h>
 
-#include "base/tls/pki.h"
-#include "base/tls/tls.h"
+#include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
 
@@ -22,12 +21,11 @@
 struct forward {
     struct http_request *request;
     struct http_queue *queue;
-    const struct book *book;
     struct node leader;
     CURL *curl;
     time_t checked_s;
     bool in_doubt;     /* The leader may have received a change. */
-    const char *cause; /* Why a callback has ended the transfer, or NULL. */
+    const char *cause; /* Why this manager has ended the transfer, or NULL. */
 };
 
 /* ---- the caller ---- */
@@ -37,9 +35,9 @@ static char *describe_caller(const struct http_request *r)
 {
     const struct api_request *a = &r->api;
     json_t *caller =
-        json_pack("{so ss ss si ss* ss* ss*}", "method", json_lossy_string(a->method), "address",
+        json_pack("{so ss ss si ss* ss*}", "method", json_lossy_string(a->method), "address",
                   a->address, "bearer", r->bearer, "role", a->host ? a->role : API_ANONYMOUS,
-                  "host", a->host, "unit", a->unit, "session", a->session);
+                  "host", a->host, "session", a->session);
     char *text = json_dumps(caller, JSON_COMPACT | JSON_ENSURE_ASCII), *header;
     if (!text || asprintf(&header, FORWARD_HEADER ": %s", text) < 0)
         header = NULL;
@@ -51,15 +49,17 @@ static char *describe_caller(const struct http_request *r)
 void forward_accept(struct http_request *r, const char *header)
 {
     struct api_request *a = &r->api;
-    bool from_manager = !a->response.status && a->role == API_OPERATOR && a->unit &&
-                        strcmp(a->unit, "manager") == 0;
+    /* The dates of a certificate were not checked if the path is that of a renewal. */
+    bool from_manager = a->certificate && a->certificate->expires_s >= time(NULL) &&
+                        principal_role_of(a->certificate->unit) == PRINCIPAL_MANAGER;
     const char *address, *bearer;
     int role;
-    a->host = a->unit = a->session = NULL;
+    a->certificate = NULL;
+    a->host = a->session = NULL;
     r->forwarded = from_manager && header ? json_loads(header, 0, NULL) : NULL;
-    if (json_unpack(r->forwarded, "{ss ss ss si s?s s?s s?s}", "method", &a->method, "address",
-                    &address, "bearer", &bearer, "role", &role, "host", &a->host, "unit", &a->unit,
-                    "session", &a->session) < 0 ||
+    if (json_unpack(r->forwarded, "{ss ss ss si s?s s?s}", "method", &a->method, "address",
+                    &address, "bearer", &bearer, "role", &role, "host", &a->host, "session",
+                    &a->session) < 0 ||
         role < API_ANONYMOUS || role > API_OPERATOR) {
         http_request_fail(r, 403, "forbidden", "only a manager may forward a request");
         a->response.status = FORWARD_REFUSED;
@@ -72,25 +72,26 @@ void forward_accept(struct http_request *r, const char *header)
 
 /* ---- the transfer ---- */
 
-/* libcurl has verified a manager's certificate, but a removed manager still has one. */
-static bool is_leader(const struct forward *f, const SSL *ssl)
+/* A removed manager still has a valid certificate, so only the leader's recorded key is accepted.
+ */
+static bool pin_leader(const struct forward *f, const struct book *book)
 {
-    char name[NAME_MAX_BYTES];
-    return X509_NAME_get_text_by_NID(X509_get_subject_name(SSL_get0_peer_certificate(ssl)),
-                                     NID_commonName, name, sizeof name) > 0 &&
-           strcmp(name, f->leader.host) == 0 && !book_host_is_removed(f->book, name);
+    char pin[64] = "sha256//";
+    struct node n;
+    for (uint32_t cursor = 0; principal_next(book, &cursor, &n);) {
+        if (n.principal.role != PRINCIPAL_MANAGER || strcmp(n.name, f->leader.host) != 0)
+            continue;
+        EVP_EncodeBlock((unsigned char *)pin + strlen(pin), n.principal.key,
+                        sizeof n.principal.key);
+        return curl_easy_setopt(f->curl, CURLOPT_PINNEDPUBLICKEY, pin) == CURLE_OK;
+    }
+    return false;
 }
 
 /* NOLINTNEXTLINE(readability-non-const-parameter): libcurl defines the type. */
 static int on_connected(void *user, char *peer_ip, char *own_ip, int peer_port, int own_port)
 {
     struct forward *f = user;
-    struct curl_tlssessioninfo *tls;
-    if (curl_easy_getinfo(f->curl, CURLINFO_TLS_SSL_PTR, &tls) != CURLE_OK ||
-        tls->backend != CURLSSLBACKEND_OPENSSL || !is_leader(f, tls->internals)) {
-        f->cause = "the server at its address has the certificate of another host";
-        return CURL_PREREQFUNC_ABORT;
-    }
     f->in_doubt = strcmp(f->request->api.method, "GET") != 0;
     return CURL_PREREQFUNC_OK;
 }
@@ -122,14 +123,12 @@ static void set_tls(CURL *curl, const char *dir)
         const char *name;
     } files[] = {{CURLOPT_CAINFO, "ca-cert"},
                  {CURLOPT_SSLCERT, "client-cert"},
-                 {CURLOPT_SSLKEY, "client-key"},
-                 {CURLOPT_CRLFILE, "ca-crl"}};
+                 {CURLOPT_SSLKEY, "client-key"}};
     curl_easy_setopt(curl, CURLOPT_CAPATH, NULL);
     for (size_t i = 0; i < ARRAY_LEN(files); i++) {
         char path[PATH_MAX + 32];
         snprintf(path, sizeof path, "%.*s/%s.pem", PATH_MAX, dir, files[i].name);
-        if (files[i].option != CURLOPT_CRLFILE || access(path, F_OK) == 0)
-            curl_easy_setopt(curl, files[i].option, path);
+        curl_easy_setopt(curl, files[i].option, path);
     }
 }
 
@@ -198,7 +197,7 @@ static void fail(const struct forward *f, const char *cause)
 void forward_send(struct http_request *r, struct http_queue *queue, const struct book *book,
                   const char *tls_dir)
 {
-    struct forward f = {.request = r, .queue = queue, .book = book, .checked_s = time(NULL)};
+    struct forward f = {.request = r, .queue = queue, .checked_s = time(NULL)};
     char *text = NULL;
     size_t len;
     long status = 0;
@@ -210,7 +209,11 @@ void forward_send(struct http_request *r, struct http_queue *queue, const struct
     f.curl = curl_easy_init(); /* If it is NULL, all calls with it fail. */
     set_tls(f.curl, tls_dir);
     FILE *reply = open_memstream(&text, &len);
-    CURLcode result = reply ? transfer(&f, reply) : CURLE_OUT_OF_MEMORY;
+    CURLcode result = CURLE_OUT_OF_MEMORY;
+    if (!pin_leader(&f, book))
+        f.cause = "its key is not recorded as that of a manager";
+    else if (reply)
+        result = transfer(&f, reply);
     if (reply && fclose(reply) != 0)
         result = CURLE_OUT_OF_MEMORY;
     curl_easy_getinfo(f.curl, CURLINFO_RESPONSE_CODE, &status);
