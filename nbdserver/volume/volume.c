@@ -18,6 +18,7 @@
 #include "base/util/text.h"
 
 #define RETAIN_DEFAULT_BYTES (UINT64_C(64) << 20)
+#define BEATS_PER_LEASE 5u
 #define TICK_BUSY_NS (20 * NS_PER_MS) /* The tick interval while the volume does not serve. */
 
 /* ---- sessions and fencing (P7) ---- */
@@ -154,7 +155,9 @@ static void follow_book(struct volume *v)
 {
     v->book_digest = book_digest(v->options.book);
     v->env.lease_ns = book_settings(v->options.book).lease_ms * NS_PER_MS;
-    v->env.beat_ns = v->env.lease_ns / 5;
+    /* The present grants still have the old length, so the beats may slow down only gradually. */
+    uint64_t slowest_ns = v->env.beat_ns ? v->env.beat_ns + v->env.beat_ns / 8 : UINT64_MAX;
+    v->env.beat_ns = min_u64(v->env.lease_ns / BEATS_PER_LEASE, slowest_ns);
     struct node self;
     bool moved = false;
     if (book_find_name(v->options.book, v->env.frontend_name, &self)) {
@@ -190,7 +193,8 @@ static void on_tick(struct timer *t)
     v->ticked_ns = now;
     bool serving = session_tick(v->root, v->awake_ns);
     requests_expire(v);
-    if (book_digest(v->options.book) != v->book_digest)
+    if (book_digest(v->options.book) != v->book_digest ||
+        v->env.beat_ns < v->env.lease_ns / BEATS_PER_LEASE)
         follow_book(v);
     v->root->state_changed = true;   /* This refreshes the holder's remaining lease time. */
     v->root->links_are_stale = true; /* A former member may no longer need its link. */

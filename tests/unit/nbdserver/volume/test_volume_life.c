@@ -146,6 +146,13 @@ static void a_volume_follows_the_book(void **state)
     sim_run_for(rig->world, 2 * NS_PER_S);
     assert_false(replica_link_is_up(&link[2]));
     assert_int_equal(rig->replica[0].acceptor->max_lease_ns, 3 * NS_PER_S);
+    /* The old lease must not run out before the first beat asks for the longer one. */
+    book_merge_settings(rig->book,
+                        &(struct cluster_settings){.version = 3, .level = 1, .lease_ms = 600000});
+    for (unsigned i = 0; i < 100; i++) {
+        sim_run_for(rig->world, 200 * NS_PER_MS);
+        assert_true(volume_has_lease(rig->frontend[0].volume));
+    }
     write_value(rig, 0, 4096, 1);
     assert_int_equal(rig->frontend[0].fenced, 0);
     rig_free(rig);
