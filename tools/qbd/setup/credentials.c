@@ -198,7 +198,7 @@ static json_t *fetch_authority(struct api_client *api, const struct join_token *
     because(why,
             "the server at %s does not have the certificate authority of the token, so the token "
             "was not sent; create a new token on a host of the cluster",
-            api->leader);
+            api->manager);
     json_decref(reply);
     return NULL;
 }
@@ -277,7 +277,7 @@ static void ask_manager(const struct application *a, const struct node *manager,
         .book = a->book, .tls_dir = a->dir.s, .renews = true, .answer_ms = RENEWAL_ANSWER_MS};
     struct pki_certificate c;
     struct why cause;
-    TEXT_SET(api.leader, manager->client_address);
+    TEXT_SET(api.manager, manager->client_address);
     json_auto_t *reply = api_client_call(&api, "POST", "/v1/certificate", body_of(a), &cause);
     const char *text = json_text_or(reply, "certificate", "");
     if (!reply && (api.status || !best->has_answer))
