@@ -5,7 +5,9 @@
  * - Both contexts of a struct tls come from the same reading of its files.
  * - An OpenSSL session keeps the context that it was created from, and so keeps that context's
  *   keys. */
+#include "base/io/error.h"
 #include "base/tls/tls.h"
+#include "base/util/file.h"
 
 #include <errno.h>
 #include <openssl/err.h>
@@ -189,8 +191,9 @@ static unsigned find_key(SSL *ssl, const char *name, unsigned char *to, unsigned
 static int file_problem(const char *path, struct why *why)
 {
     unsigned long e = ERR_peek_error();
-    int err = access(path, R_OK) < 0 ? -errno : -EINVAL;
-    const char *reason = err != -EINVAL ? strerror(-err) : ERR_reason_error_string(e);
+    FILE_PIN pin = file_pin(path);
+    int err = pin.fd < 0 || access(pin.path, R_OK) < 0 ? -errno : -EINVAL;
+    const char *reason = err != -EINVAL ? error_text(err) : ERR_reason_error_string(e);
     because(why, "%s: %s", path, reason ? reason : "cannot parse the file");
     ERR_clear_error();
     return err;
@@ -208,11 +211,23 @@ static int take_own(const struct tls *t, SSL_CTX *ctx, const char *end, struct w
     char cert[PATH_BYTES + 32], key[PATH_BYTES + 32];
     file_path(t, end, "-cert.pem", cert);
     file_path(t, end, "-key.pem", key);
-    if (SSL_CTX_use_certificate_chain_file(ctx, cert) != 1)
+    FILE_PIN cert_pin = file_pin(cert);
+    FILE_PIN key_pin = file_pin(key);
+    if (SSL_CTX_use_certificate_chain_file(ctx, cert_pin.path) != 1)
         return file_problem(cert, why);
-    if (SSL_CTX_use_PrivateKey_file(ctx, key, SSL_FILETYPE_PEM) != 1)
+    if (SSL_CTX_use_PrivateKey_file(ctx, key_pin.path, SSL_FILETYPE_PEM) != 1)
         return file_problem(key, why);
     return 0;
+}
+
+/* An outdated revocation list still applies. OpenSSL would refuse every certificate instead. */
+static int ignore_list_dates(int ok, X509_STORE_CTX *ctx)
+{
+    int error = X509_STORE_CTX_get_error(ctx);
+    if (ok || (error != X509_V_ERR_CRL_HAS_EXPIRED && error != X509_V_ERR_CRL_NOT_YET_VALID))
+        return ok;
+    X509_STORE_CTX_set_error(ctx, X509_V_OK);
+    return 1;
 }
 
 /* Loads the trusted CA and, if present, its revocation list. */
@@ -221,17 +236,20 @@ static int take_authority(const struct tls *t, SSL_CTX *ctx, struct why *why)
     char ca[PATH_BYTES + 32], crl[PATH_BYTES + 32];
     file_path(t, "ca", "-cert.pem", ca);
     file_path(t, "ca", "-crl.pem", crl);
-    if (SSL_CTX_load_verify_file(ctx, ca) != 1)
+    FILE_PIN ca_pin = file_pin(ca);
+    FILE_PIN crl_pin = file_pin(crl);
+    if (SSL_CTX_load_verify_file(ctx, ca_pin.path) != 1)
         return file_problem(ca, why);
     /* Name the CA, so that a client with several certificates presents the right one. */
-    SSL_CTX_set_client_CA_list(ctx, SSL_load_client_CA_file(ca));
+    SSL_CTX_set_client_CA_list(ctx, SSL_load_client_CA_file(ca_pin.path));
     if (access(crl, F_OK) < 0)
         return 0;
     X509_STORE *store = SSL_CTX_get_cert_store(ctx);
     X509_LOOKUP *lookup = X509_STORE_add_lookup(store, X509_LOOKUP_file());
-    if (!lookup || X509_load_crl_file(lookup, crl, X509_FILETYPE_PEM) < 1)
+    if (!lookup || X509_load_crl_file(lookup, crl_pin.path, X509_FILETYPE_PEM) < 1)
         return file_problem(crl, why);
     X509_STORE_set_flags(store, X509_V_FLAG_CRL_CHECK);
+    X509_STORE_set_verify_cb(store, ignore_list_dates);
     return 0;
 }
 
@@ -371,17 +389,6 @@ static int64_t days_until(const ASN1_TIME *end)
     return seconds < 0 && days == 0 ? -1 : days;
 }
 
-/* Returns the object's expiry time, or NULL if the object is of another kind. */
-static const ASN1_TIME *end_of(const X509_OBJECT *o, enum tls_part part)
-{
-    X509_LOOKUP_TYPE type = X509_OBJECT_get_type(o);
-    if (part == TLS_AUTHORITY && type == X509_LU_X509)
-        return X509_get0_notAfter(X509_OBJECT_get0_X509(o));
-    if (part == TLS_REVOCATIONS && type == X509_LU_CRL)
-        return X509_CRL_get0_nextUpdate(X509_OBJECT_get0_X509_CRL(o));
-    return NULL;
-}
-
 static int64_t days_left(SSL_CTX *ctx, enum tls_part part)
 {
     int64_t first = INT64_MAX;
@@ -395,7 +402,8 @@ static int64_t days_left(SSL_CTX *ctx, enum tls_part part)
     X509_STORE_lock(store); /* concurrent handshakes sort the store */
     const STACK_OF(X509_OBJECT) *all = X509_STORE_get0_objects(store);
     for (int i = 0; i < sk_X509_OBJECT_num(all); i++) {
-        int64_t days = days_until(end_of(sk_X509_OBJECT_value(all, i), part));
+        const X509 *ca = X509_OBJECT_get0_X509(sk_X509_OBJECT_value(all, i));
+        int64_t days = days_until(ca ? X509_get0_notAfter(ca) : NULL);
         first = days < first ? days : first;
     }
     X509_STORE_unlock(store);
@@ -455,6 +463,7 @@ static void take_certificate(const X509 *x, struct tls_identity *ret)
     BIO_free(text);
     take_part(subject, NID_commonName, ret->name);
     take_part(subject, NID_organizationalUnitName, ret->unit);
+    ret->key = pki_key_digest(x);
 }
 
 /* A pre-shared key was used if TLS 1.3 resumed a session (no other resumption is enabled), or if

@@ -4,9 +4,12 @@
 
 #include <gnutls/x509.h>
 #include <limits.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <unistd.h>
 
+#include "base/util/file.h"
+#include "base/util/log.h"
 #include "base/util/parse.h"
 
 static const char *pem_path(char path[PATH_MAX], const char *dir, const char *name)
@@ -14,27 +17,59 @@ static const char *pem_path(char path[PATH_MAX], const char *dir, const char *na
     return snprintf(path, PATH_MAX, "%s/%s.pem", dir, name) < PATH_MAX ? path : "";
 }
 
-int https_load(const char *dir, gnutls_certificate_credentials_t *ret)
+static int load(const char *dir, const char *certificate, const char *key,
+                gnutls_certificate_credentials_t *ret)
 {
-    char path[PATH_MAX], key[PATH_MAX];
+    char path[PATH_MAX];
+    FILE_PIN ca = file_pin(pem_path(path, dir, "ca-cert"));
+    FILE_PIN crl = file_pin(pem_path(path, dir, "ca-crl"));
     gnutls_certificate_credentials_t c;
     int err = gnutls_certificate_allocate_credentials(&c);
     if (err < 0)
         return err;
-    err =
-        gnutls_certificate_set_x509_key_file(c, pem_path(path, dir, "server-cert"),
-                                             pem_path(key, dir, "server-key"), GNUTLS_X509_FMT_PEM);
+    err = gnutls_certificate_set_x509_key_file(c, certificate, key, GNUTLS_X509_FMT_PEM);
     if (err >= 0)
-        err = gnutls_certificate_set_x509_trust_file(c, pem_path(path, dir, "ca-cert"),
-                                                     GNUTLS_X509_FMT_PEM);
+        err = gnutls_certificate_set_x509_trust_file(c, ca.path, GNUTLS_X509_FMT_PEM);
     if (err >= 0 && access(pem_path(path, dir, "ca-crl"), F_OK) == 0)
-        err = gnutls_certificate_set_x509_crl_file(c, path, GNUTLS_X509_FMT_PEM);
+        err = gnutls_certificate_set_x509_crl_file(c, crl.path, GNUTLS_X509_FMT_PEM);
     if (err < 0) {
         gnutls_certificate_free_credentials(c);
         return err;
     }
     *ret = c;
     return 0;
+}
+
+int https_load(const char *dir, gnutls_certificate_credentials_t *ret)
+{
+    char path[PATH_MAX];
+    FILE_PIN certificate = file_pin(pem_path(path, dir, "server-cert"));
+    FILE_PIN key = file_pin(pem_path(path, dir, "server-key"));
+    return load(dir, certificate.path, key.path, ret);
+}
+
+/* An expired certificate is still presented, because the browser then names the real problem. */
+gnutls_certificate_credentials_t https_load_web(struct https_web *web, const char *dir,
+                                                const char *name)
+{
+    gnutls_certificate_credentials_t c = NULL;
+    gnutls_x509_crt_t x = NULL;
+    gnutls_datum_t der;
+    int err = load(dir, web->certificate, web->key, &c);
+    bool parsed = !err && gnutls_certificate_get_crt_raw(c, 0, 0, &der) == 0 &&
+                  gnutls_x509_crt_init(&x) == 0 &&
+                  gnutls_x509_crt_import(x, &der, GNUTLS_X509_FMT_DER) == 0;
+    bool covers = parsed && name && gnutls_x509_crt_check_hostname(x, name);
+    if (parsed && gnutls_x509_crt_get_expiration_time(x) < time(NULL))
+        err = GNUTLS_E_EXPIRED;
+    if (atomic_exchange(&web->error, err) != err && err)
+        log_warning("browsers will warn about the web page until %s and %s are repaired: %s",
+                    web->certificate, web->key,
+                    parsed ? "the certificate has expired" : gnutls_strerror(err));
+    gnutls_x509_crt_deinit(x);
+    if (c && !covers)
+        gnutls_certificate_free_credentials(c);
+    return covers ? c : NULL;
 }
 
 /* Returns true if the subject has exactly one value of this kind, and it is a valid name. */
@@ -47,33 +82,35 @@ static bool take_part(gnutls_x509_crt_t x, const char *oid, char to[NAME_MAX_BYT
                GNUTLS_E_REQUESTED_DATA_NOT_AVAILABLE;
 }
 
-static int verify(gnutls_session_t session, struct why *why)
+/* The caller judges the dates. */
+static bool is_signed(gnutls_session_t session)
 {
     unsigned status = 0;
     gnutls_typed_vdata_st purpose = {.type = GNUTLS_DT_KEY_PURPOSE_OID,
                                      .data = (unsigned char *)GNUTLS_KP_TLS_WWW_CLIENT};
-    if (gnutls_certificate_verify_peers(session, &purpose, 1, &status) == 0 && status == 0)
-        return 0;
-    if (status & (GNUTLS_CERT_EXPIRED | GNUTLS_CERT_NOT_ACTIVATED))
-        return because(why, "the client's certificate has expired or is not valid yet; check the "
-                            "clocks, or run qbd cluster join again with a new token");
-    return because(why, "the client's certificate was revoked or does not belong to this cluster; "
-                        "use the credentials of a host that has joined it");
+    gnutls_session_set_verify_cert2(session, NULL, 0, GNUTLS_VERIFY_DISABLE_TIME_CHECKS);
+    return gnutls_certificate_verify_peers(session, &purpose, 1, &status) == 0 && status == 0;
 }
 
-int https_identify(gnutls_session_t session, struct tls_identity *ret, struct why *why)
+int https_identify(gnutls_session_t session, struct pki_certificate *ret, struct why *why)
 {
-    struct tls_identity who = {0};
+    struct pki_certificate who = {0};
     unsigned n = 0;
     const gnutls_datum_t *chain = gnutls_certificate_get_peers(session, &n);
     if (chain && n > 0) {
         gnutls_x509_crt_t x = NULL;
-        if (verify(session, why) < 0)
-            return -1;
-        bool good = gnutls_x509_crt_init(&x) == 0 &&
-                    gnutls_x509_crt_import(x, &chain[0], GNUTLS_X509_FMT_DER) == 0 &&
-                    take_part(x, GNUTLS_OID_X520_COMMON_NAME, who.name) &&
-                    take_part(x, GNUTLS_OID_X520_ORGANIZATIONAL_UNIT_NAME, who.unit);
+        size_t len = sizeof who.key.bytes;
+        if (!is_signed(session))
+            return because(
+                why, "the client's certificate was revoked or does not belong to this cluster; "
+                     "use the credentials of a host that has joined it");
+        bool good =
+            gnutls_x509_crt_init(&x) == 0 &&
+            gnutls_x509_crt_import(x, &chain[0], GNUTLS_X509_FMT_DER) == 0 &&
+            take_part(x, GNUTLS_OID_X520_COMMON_NAME, who.name) &&
+            take_part(x, GNUTLS_OID_X520_ORGANIZATIONAL_UNIT_NAME, who.unit) &&
+            gnutls_x509_crt_get_key_id(x, GNUTLS_KEYID_USE_SHA256, who.key.bytes, &len) == 0;
+        who.expires_s = good ? gnutls_x509_crt_get_expiration_time(x) : 0;
         gnutls_x509_crt_deinit(x);
         if (!good)
             return because(why, "the client's certificate does not name one host and one role");
