@@ -56,7 +56,7 @@ static int new_image(void **state)
         close(image);
     shell("rm -f image mkfs.*");
     image = open("image", O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-    request = (struct format_request){"image", "volume 1", "", false, find_data, NULL};
+    request = (struct format_request){"image", "volume 1", "", false, .find_data = find_data};
     map = MAP_TRUE;
     return ftruncate(image, SIZE_BYTES);
 }
