@@ -53,8 +53,11 @@ static void on_find(struct caller *c, const struct msg *request)
     else if (find->name[0])
         add_found(reply, name_user(m, find->name), find->name);
     else
-        for (uint32_t i = 0; reply->n < most && (v = managed_next(m, &i));)
+        for (uint32_t i = 0, skipped = 0; reply->n < most && (v = managed_next(m, &i));) {
             add_found(reply, v, "");
+            if (reply->n > 0 && skipped++ < find->first)
+                reply->n = 0;
+        }
     reply->unsure |= find->group && reply->n == 0;
     caller_reply(c, request, (struct msg){.type = MSG_FOUND, .u.found = reply});
     free(reply);

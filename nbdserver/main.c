@@ -28,7 +28,7 @@
 #define PAYLOAD_LIMIT_MIN (UINT64_C(34) << 20) /* one request of 32 MiB at any offset must fit */
 #define RETAIN_BYTES (UINT64_C(64) << 20)
 #define RETAIN_TOTAL_BYTES (4 * RETAIN_BYTES) /* for all volumes of one thread */
-#define FILES_PER_CONNECTION 4u /* The others are for its relay and its attachment's socket. */
+#define FILES_PER_CONNECTION 8u /* One in each stage, their relays, and an attachment's socket. */
 #define CONNECTIONS_MIN 256u
 #define CONNECTIONS_MAX 16384u
 #define RESIZE_POLL_NS (200 * NS_PER_MS)
@@ -224,11 +224,11 @@ static void stop_now(void *user)
     uring_pool_reactor(f->threads, 0)->stopping = true; /* the other reactors stop with it */
 }
 
-static uint32_t connections_max(void)
+static uint32_t connections_max(unsigned n_threads)
 {
     struct rlimit files = {0};
     getrlimit(RLIMIT_NOFILE, &files);
-    return (uint32_t)min_u64(max_u64(files.rlim_cur / FILES_PER_CONNECTION, CONNECTIONS_MIN),
+    return (uint32_t)min_u64(max_u64(files.rlim_cur / FILES_PER_CONNECTION / n_threads, CONNECTIONS_MIN),
                              CONNECTIONS_MAX);
 }
 
@@ -243,7 +243,8 @@ static int open_service(void *user, unsigned thread)
         .identity = f->node.config.node.identity,
         .host = f->node.config.node.host,
         .only_forwards = f->only_forwards,
-        .connections_max = connections_max(),
+        .connections_max = connections_max(f->n),
+        .admits_local = f->node.config.admits_local,
         .pid = (int)getpid(),
         .payload_limit_bytes = payload_share(f),
         .retain_bytes = RETAIN_BYTES,

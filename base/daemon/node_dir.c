@@ -67,9 +67,9 @@ static const char *config_from_json(json_t *json, const char *dir, struct node_c
     const char *cluster, *tls, *data = "", *sockets = "";
     json_t *node;
     json_int_t threads = 0;
-    int follow = 0, page = 0;
-    if (json_unpack(json, "{s:s, s:o, s?b, s?b, s?I, s:s, s?s, s?s}", "cluster", &cluster, "node",
-                    &node, "follow_address", &follow, "loopback_page", &page, "threads", &threads,
+    int follow = 0, page = 0, local = 0;
+    if (json_unpack(json, "{s:s, s:o, s?b, s?b, s?b, s?I, s:s, s?s, s?s}", "cluster", &cluster, "node",
+                    &node, "follow_address", &follow, "loopback_page", &page, "admits_local", &local, "threads", &threads,
                     "tls", &tls, "data", &data, "sockets", &sockets) < 0 ||
         uuid_parse(cluster, &c->cluster) < 0 || threads < 0 || threads > REACTORS_MAX ||
         !resolve_path(c->tls, dir, tls) || !resolve_path(c->data, dir, data) ||
@@ -81,6 +81,7 @@ static const char *config_from_json(json_t *json, const char *dir, struct node_c
         memcpy(c->sockets, real, strlen(real) + 1);
     c->follow_address = follow;
     c->loopback_page = page;
+    c->admits_local = local;
     c->threads = (uint32_t)threads;
     return node_from_json(node, &c->node);
 }
@@ -104,9 +105,9 @@ int node_config_save(const char *dir, const struct node_config *c, struct why *w
 {
     char id[37];
     json_t *json =
-        json_pack("{s:s, s:o, s:b, s:b, s:i, s:s, s:s, s:s}", "cluster",
+        json_pack("{s:s, s:o, s:b, s:b, s:b, s:i, s:s, s:s, s:s}", "cluster",
                   uuid_format(&c->cluster, id), "node", node_to_json(&c->node), "follow_address",
-                  c->follow_address, "loopback_page", c->loopback_page, "threads", (int)c->threads,
+                  c->follow_address, "loopback_page", c->loopback_page, "admits_local", c->admits_local, "threads", (int)c->threads,
                   "tls", c->tls, "data", c->data, "sockets", c->sockets);
     if (!json)
         return fail(why, -EINVAL, "write", dir, "node.json", "a path is not valid UTF-8");

@@ -137,7 +137,7 @@ struct shard_summary {
     uint64_t resynced_bytes; /* Since the replica started. */
 };
 
-#define ROWS_PER_MESSAGE 128u
+#define ROWS_PER_MESSAGE 44u
 /* Lists the rows that changed after the request's cursor. If the epoch differs from the request's,
  * the listing starts again, and the requester forgets the rows that the new listing lacks. */
 struct inventory_reply {
@@ -154,6 +154,7 @@ struct inventory_reply {
 struct find_request {
     uint64_t group;            /* The group to find, or 0 to find by name. */
     char name[NAME_MAX_BYTES]; /* With neither a group nor a name, any live volumes are listed. */
+    uint64_t first; /* In such a listing, the number of volumes to skip. Only a manager does so. */
 };
 
 struct found_group {

@@ -48,7 +48,7 @@ struct wire_holder {
     char name[NAME_MAX_BYTES];
     struct membership membership;
 };
-static_assert(sizeof(struct wire_holder) == 880, "wire_holder has no padding");
+static_assert(sizeof(struct wire_holder) == 2928, "wire_holder has no padding");
 
 struct wire_prepare {
     uint64_t lease_ns;
@@ -242,7 +242,7 @@ struct wire_regions_reply {
     struct log_pos at;
     struct membership membership;
 };
-static_assert(sizeof(struct wire_regions_reply) == 800, "wire_regions_reply has no padding");
+static_assert(sizeof(struct wire_regions_reply) == 2848, "wire_regions_reply has no padding");
 static_assert(sizeof(struct wire_regions_reply) +
                       REGIONS_PER_MESSAGE * sizeof(struct listed_region) <=
                   WIRE_BODY_MAX,
@@ -355,7 +355,7 @@ struct wire_create {
     uint64_t size_blocks;
     struct membership membership;
 };
-static_assert(sizeof(struct wire_create) == 760, "wire_create has no padding");
+static_assert(sizeof(struct wire_create) == 2808, "wire_create has no padding");
 
 struct wire_created {
     int32_t error;
@@ -371,8 +371,8 @@ struct wire_done {
 static_assert(sizeof(struct wire_done) == 248, "wire_done has no padding");
 
 #define WIRE_ENTRY_MIN sizeof(struct entry_format)
-#define WIRE_ENTRY_MAX (sizeof(struct entry_format) + ENTRY_MAX_BLOCKS * sizeof(uint32_t))
-static_assert(WIRE_ENTRY_MAX >= sizeof(struct entry_format) + MEMBER_ENTRY_TAIL_BYTES,
-              "no entry is larger than a WRITE");
+#define WIRE_ENTRY_MAX (sizeof(struct entry_format) + MEMBER_ENTRY_TAIL_BYTES)
+static_assert(MEMBER_ENTRY_TAIL_BYTES >= ENTRY_MAX_BLOCKS * sizeof(uint32_t),
+              "a MEMBER entry has the longest tail");
 
 #endif

@@ -71,6 +71,8 @@ enum label_flag {
     /* Devices have sectors of SMALL_SECTOR_BYTES instead of BLOCK_SIZE. The flag never changes,
      * because partition tables and file systems depend on it. */
     LABEL_SMALL_SECTORS = 16,
+    /* An operator has made the attachment, so its host needs no element in the list of clients. */
+    LABEL_ADMITS_ATTACHED = 32,
 };
 
 /* Identifies a snapshot. All zeroes mean "none". */
@@ -116,7 +118,7 @@ struct rate_limit {
     uint32_t kib_per_s;
 };
 
-#define LABEL_CLIENTS_BYTES 168
+#define LABEL_CLIENTS_BYTES 2216
 
 /* A group's description of itself (docs/internals/cluster.md). Texts are padded with NULs. */
 struct label {
@@ -130,9 +132,6 @@ struct label {
     uint8_t flags;       /* enum label_flag */
     uint8_t n_replicas;  /* The number of voters that the operator wants. */
     uint8_t level;       /* The format level that a daemon needs to use the group. */
-    /* The clients that may use the volume, separated by commas, or "" to admit all clients. An
-     * element is the common name of a certificate, or "psk:" and the name of a pre-shared key. */
-    char clients[LABEL_CLIENTS_BYTES];
     struct clone_base base;
     /* The slot of the snapshot of the current or last rollback, and the last slot before it. */
     uint64_t rollback_to, rollback_from;
@@ -148,8 +147,10 @@ struct label {
     /* For a layout, a width, 11 allocations of 7 bytes each, and the volume's id. */
     uint8_t reserved_wide[88];
     struct rate_limit limit;
+    /* See base/proto/client_list.h. It is the last field, because a disk stores its end apart. */
+    char clients[LABEL_CLIENTS_BYTES];
 };
-static_assert(sizeof(struct label) == 512, "label has no padding");
+static_assert(sizeof(struct label) == 2560, "label has no padding");
 
 static inline uint32_t label_sector_bytes(const struct label *l)
 {

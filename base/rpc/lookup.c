@@ -52,6 +52,8 @@ static bool is_outvoted(const struct lookup *l, const struct claim *c)
 static bool matches(const struct lookup *l, const struct claim *c)
 {
     const struct label *label = &c->found.membership.label;
+    if (l->accepts && !l->accepts(l, label))
+        return false;
     if (l->request.group != 0)
         return c->found.group == l->request.group;
     return label_is_exported(label) && !is_outvoted(l, c) &&
@@ -144,6 +146,15 @@ static void on_manager_answer(void *user, const struct rpc_result *r)
     struct question *q = user;
     struct lookup *l = q->lookup;
     l->manager_answered |= take_answer(q, r, false);
+    if (!l->asks_disks && !r->error && r->reply->type == MSG_FOUND &&
+        r->reply->u.found->n == ROWS_PER_MESSAGE && l->request.first < LOOKUP_CLAIMS_MAX) {
+        l->request.first += ROWS_PER_MESSAGE;
+        q->is_pending = true;
+        timer_set(l->reactor, &l->timer, io_now(l->reactor) + LOOKUP_TIMEOUT_NS);
+        rpc_call(l->rpc, &q->to, &(struct msg){.type = MSG_FIND, .u.find = &l->request},
+                 LOOKUP_TIMEOUT_NS, on_manager_answer, q);
+        return;
+    }
     l->n_managers_pending--;
     if (l->asks_disks)
         return;

@@ -11,7 +11,7 @@
 #define LOOKUP_TIMEOUT_NS (2 * NS_PER_S)
 /* How long to wait for the managers, and for further disks after a disk has found the volume. */
 #define LOOKUP_STAGE_TIMEOUT_NS (200 * NS_PER_MS)
-#define LOOKUP_CLAIMS_MAX 4096u
+#define LOOKUP_CLAIMS_MAX 1024u
 
 /* Returns true if clients may use the volume and its snapshots. */
 static inline bool label_is_exported(const struct label *label)
@@ -31,6 +31,8 @@ struct lookup {
     const struct book *book;
     struct find_request request;
     bool skips_managers;
+    /* Optional. The lookup treats a volume that this function rejects as if it did not exist. */
+    bool (*accepts)(const struct lookup *l, const struct label *label);
     void (*done)(struct lookup *l); /* Never called from inside lookup_start(). */
     /* The result. A lookup without a group finds only live volumes that may be exported. */
     bool is_done;

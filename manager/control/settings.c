@@ -6,12 +6,14 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/parse.h"
 #include "manager/control/control.h"
 
 enum setting_id { HEAL_AFTER, REBALANCE, FLOOR, CEILING, REQUIRE_TLS, LEASE, N_SETTINGS };
 
 #define HEAL_AFTER_DEFAULT_NS (15 * 60 * NS_PER_S)
+#define DEFAULT_CLIENTS "default-clients" /* The only setting that is not a number. */
 #define RATE_RULE "bytes per second, such as 50M, or \"default\""
 
 static const struct setting {
@@ -80,6 +82,32 @@ bool settings_rebalance(const struct manager *m)
     return value_of(m, REBALANCE);
 }
 
+const char *settings_default_clients(const struct manager *m)
+{
+    return field_text(record_of(m), DEFAULT_CLIENTS);
+}
+
+int settings_check_clients(json_t *clients, bool require_tls, char list[LABEL_CLIENTS_BYTES], struct why *why)
+{
+    if (client_list_add(list, clients, why) < 0)
+        return -1;
+    if (require_tls && client_list_count(list, CLIENT_PLAIN) > 0)
+        return because(why, "the setting require-tls forbids plain clients; give the client a certificate with `qbd client add`");
+    return 0;
+}
+
+/* Also removes repeated elements from the value. */
+static int check_default_clients(const struct manager *m, json_t *value, struct why *why)
+{
+    char list[LABEL_CLIENTS_BYTES] = "";
+    if (!json_is_string(value))
+        return because(why, "the value of " DEFAULT_CLIENTS " must be a string");
+    json_t *clients = client_list_split(json_string_value(value));
+    int err = settings_check_clients(clients, value_of(m, REQUIRE_TLS), list, why);
+    json_decref(clients);
+    return err ? err : json_string_set(value, list);
+}
+
 json_t *settings_to_json(const struct manager *m)
 {
     json_t *all = json_object();
@@ -88,6 +116,7 @@ json_t *settings_to_json(const struct manager *m)
         json_object_set_new(all, settings[id].name,
                             *text ? json_string(text) : format(&settings[id], value_of(m, id)));
     }
+    json_object_set_new(all, DEFAULT_CLIENTS, json_string(settings_default_clients(m)));
     return all;
 }
 
@@ -97,6 +126,11 @@ int settings_check(const struct manager *m, json_t *changes, struct why *why)
     const char *key;
     json_t *value;
     json_object_foreach(changes, key, value) {
+        if (strcmp(key, DEFAULT_CLIENTS) == 0) {
+            if (check_default_clients(m, value, why) < 0)
+                return -EINVAL;
+            continue;
+        }
         enum setting_id id = 0;
         while (id < N_SETTINGS && strcmp(settings[id].name, key) != 0)
             id++;

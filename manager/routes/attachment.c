@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
 #include "manager/routes/routes.h"
 
@@ -36,19 +37,9 @@ static void reply(struct api_job *job)
 static void set_attachment(struct attachment *a, struct label *label, const char *host)
 {
     TEXT_SET(label->attached_to, host);
+    label->flags &= ~LABEL_ADMITS_ATTACHED;
     label->token = draw_token(a->job.manager);
     a->job.rq->without_event = false;
-}
-
-static bool admits_host(const struct label *label, const char *host)
-{
-    for (const char *p = label->clients; *p; p += *p == ',') {
-        size_t len = strcspn(p, ",");
-        if (len == strlen(host) && memcmp(p, host, len) == 0)
-            return true;
-        p += len;
-    }
-    return !label->clients[0];
 }
 
 static int attach(struct change *c, struct membership *m)
@@ -58,8 +49,8 @@ static int attach(struct change *c, struct membership *m)
     bool differs = strcmp(present, wanted) != 0;
     if (!label_is_visible(&m->label))
         return -EIDRM;
-    if (a->job.rq->role < API_OPERATOR && !admits_host(&m->label, a->host))
-        return change_refuse(c, -EACCES, "its client list does not admit %s", a->host);
+    if (a->job.rq->role < API_OPERATOR && !label_admits_name(&m->label, a->host))
+        return change_refuse(c, -EACCES, "its client list does not admit %s; run `qbd volume allow %s %s` on a host with disks", a->host, m->label.name, a->host);
     if (name_is_draft(m->label.name) && !a->restores)
         return change_refuse(c, -EPERM, "only a restore may write to it; " DRAFT_ADVICE);
     if (a->restores && a->force) { /* It fences earlier runs, but no user of a finished volume. */
@@ -74,6 +65,8 @@ static int attach(struct change *c, struct membership *m)
                              present);
     if (differs || (a->force && !a->shared))
         set_attachment(a, &m->label, wanted);
+    if (!a->shared && a->job.rq->role > API_CLIENT)
+        m->label.flags |= LABEL_ADMITS_ATTACHED;
     a->label = m->label;
     return 0;
 }

@@ -258,7 +258,8 @@ static void inherit(struct creation *c, const struct managed_volume *origin,
     struct label *label = &c->first.label;
     label->flags = LABEL_CLONE | (from->flags & LABEL_SMALL_SECTORS);
     label->base = (struct clone_base){origin->id, row->ref, row->size_blocks};
-    TEXT_SET(label->clients, from->clients);
+    if (!json_object_get(c->job.rq->body, "clients"))
+        TEXT_SET(label->clients, from->clients);
     label->limit = from->limit;
     if (c->first.size_blocks == 0)
         c->first.size_blocks = row->size_blocks;
@@ -327,14 +328,14 @@ static bool check_sector_size(struct api_request *rq, json_int_t bytes)
 void route_create_volume(struct api_request *rq)
 {
     const char *name;
-    json_t *from = json_object_get(rq->body, "from");
+    json_t *clients = NULL, *from = json_object_get(rq->body, "from");
     bool has_size = !from || json_object_get(rq->body, "size_bytes");
     bool has_replicas = !from || json_object_get(rq->body, "replicas");
     bool has_sector_size = json_object_get(rq->body, "sector_size_bytes");
     json_int_t size_bytes = 0, sector_bytes = 0, replicas = from ? 0 : REPLICAS_DEFAULT;
-    if (!request_unpack(rq, from ? "{ss s?I s?I s?I so}" : "{ss sI s?I s?I s?o}", "name", &name,
+    if (!request_unpack(rq, from ? "{ss s?I s?I s?I so s?o}" : "{ss sI s?I s?I s?o s?o}", "name", &name,
                         "size_bytes", &size_bytes, "replicas", &replicas, "sector_size_bytes",
-                        &sector_bytes, "from", &from) ||
+                        &sector_bytes, "from", &from, "clients", &clients) ||
         !request_check_name(rq, "volume", name) ||
         (has_size && !request_check_size(rq, size_bytes)) ||
         (has_sector_size && !check_sector_size(rq, sector_bytes)) ||
@@ -350,6 +351,10 @@ void route_create_volume(struct api_request *rq)
     TEXT_SET(c->first.label.name, name);
     c->first.label.flags = sector_bytes == SMALL_SECTOR_BYTES ? LABEL_SMALL_SECTORS : 0;
     c->asked_sector_bytes = (uint32_t)sector_bytes;
+    if (!clients)
+        TEXT_SET(c->first.label.clients, settings_default_clients(rq->manager));
+    if (!job_take_clients(&c->job, clients, c->first.label.clients))
+        return;
     if (from)
         start_clone(c, from);
     else

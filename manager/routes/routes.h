@@ -143,6 +143,8 @@ void observer_end(struct manager *m); /* Does nothing unless observer_begin() wa
 struct managed_volume *request_volume(struct api_request *rq);
 bool request_check_size(struct api_request *rq, json_int_t size_bytes);
 bool request_check_replicas(struct api_request *rq, json_int_t n);
+/* Adds the elements of the array to the list. `clients` may be NULL. */
+bool job_take_clients(struct api_job *job, json_t *clients, char list[LABEL_CLIENTS_BYTES]);
 /* Finds a disk by its id or name. Of two disks with one name, `older` selects the replaced one. */
 struct inventory_node *request_disk(struct api_request *rq, const char *text, bool older);
 bool request_check_unused(struct api_request *rq, const struct inventory_node *disk);

@@ -3,6 +3,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
@@ -40,6 +41,15 @@ bool request_check_replicas(struct api_request *rq, json_int_t n)
     return false;
 }
 
+bool job_take_clients(struct api_job *job, json_t *clients, char list[LABEL_CLIENTS_BYTES])
+{
+    struct why why;
+    if (!clients || settings_check_clients(clients, book_settings(job->manager->book).require_tls, list, &why) == 0)
+        return true;
+    job_fail(job, 400, "invalid", "%s", why.text);
+    return false;
+}
+
 /* ---- changing ---- */
 
 /* Below these limits, even the smallest queue of a block device would cause timeouts. */
@@ -53,7 +63,7 @@ struct alteration {
     const char *name;
     json_int_t size_bytes, replicas, iops_limit, bandwidth_limit_bytes;
     int shrink, read_only;
-    json_t *clients;
+    json_t *clients, *add_clients, *remove_clients;
     char client_list[LABEL_CLIENTS_BYTES];
 };
 
@@ -85,6 +95,10 @@ static int alter(struct change *c, struct membership *m)
         m->label.n_replicas = (uint8_t)a->replicas;
     if (a->clients)
         TEXT_SET(m->label.clients, a->client_list);
+    client_list_remove(m->label.clients, a->remove_clients);
+    struct why why;
+    if (a->add_clients && client_list_add(m->label.clients, a->add_clients, &why) < 0)
+        return change_refuse(c, -EINVAL, "%s", why.text);
     if (asks_for(a, "read_only"))
         m->label.flags = (m->label.flags & ~LABEL_READ_ONLY) | (a->read_only ? LABEL_READ_ONLY : 0);
     if (asks_for(a, "iops_limit"))
@@ -131,30 +145,15 @@ static void reserve_name(struct alteration *a)
         job_sync(&a->job, send_alteration);
 }
 
-static bool client_is_valid(const char *client)
+static bool check_clients(struct alteration *a)
 {
-    size_t n = 0;
-    while (client && client[n] >= ' ' && client[n] <= '~' && client[n] != ',')
-        n++;
-    return n > 0 && !client[n];
-}
-
-static bool join_clients(struct alteration *a)
-{
-    size_t len = 0, n = json_array_size(a->clients);
-    bool valid = json_is_array(a->clients);
-    for (size_t i = 0; valid && i < n; i++) {
-        const char *client = json_string_value(json_array_get(a->clients, i));
-        if (client_is_valid(client))
-            len += (size_t)snprintf(a->client_list + len, sizeof a->client_list - len, "%s%s",
-                                    i ? "," : "", client);
-        valid = client_is_valid(client) && len < sizeof a->client_list;
+    char removed[LABEL_CLIENTS_BYTES] = "";
+    struct why why;
+    if (a->remove_clients && client_list_add(removed, a->remove_clients, &why) < 0) {
+        job_fail(&a->job, 400, "invalid", "%s", why.text);
+        return false;
     }
-    if (!valid)
-        job_fail(&a->job, 400, "invalid",
-                 "the clients must be a list of ASCII names with at most %d characters in all",
-                 LABEL_CLIENTS_BYTES - 1);
-    return valid;
+    return job_take_clients(&a->job, a->clients, a->client_list) && job_take_clients(&a->job, a->add_clients, a->client_list);
 }
 
 static bool check_limits(struct alteration *a)
@@ -196,14 +195,14 @@ void route_change_volume(struct api_request *rq)
         return;
     struct alteration *a = job_start(rq, sizeof *a, "change volume %s", managed_name(v));
     job_claim(&a->job, v);
-    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?b s?I s?I}", "name", &a->name, "size_bytes",
+    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I}", "name", &a->name, "size_bytes",
                         &a->size_bytes, "shrink", &a->shrink, "replicas", &a->replicas, "clients",
-                        &a->clients, "read_only", &a->read_only, "iops_limit", &a->iops_limit,
+                        &a->clients, "add_clients", &a->add_clients, "remove_clients", &a->remove_clients, "read_only", &a->read_only, "iops_limit", &a->iops_limit,
                         "bandwidth_limit_bytes", &a->bandwidth_limit_bytes) ||
         (a->name && !request_check_name(rq, "volume", a->name)) ||
         (asks_for(a, "size_bytes") && !request_check_size(rq, a->size_bytes)) ||
         (asks_for(a, "replicas") && !request_check_replicas(rq, a->replicas)) ||
-        (a->clients && !join_clients(a)) || !check_limits(a) || !check_hosts(a))
+        !check_clients(a) || !check_limits(a) || !check_hosts(a))
         return;
     if (a->name)
         reserve_name(a);

@@ -7,6 +7,7 @@
 
 #include <jansson.h>
 
+#include "base/proto/membership.h"
 #include "base/io/io.h"
 #include "manager/schedule/launcher.h"
 
@@ -104,6 +105,7 @@ static inline bool backup_job_is_stalled(const struct backup_jobs *jobs,
 struct backup_command {
     struct launch launch;
     char key_file[320], keep[32], rate[32], replicas[32], part[40];
+    char clients[sizeof "--clients=" + LABEL_CLIENTS_BYTES];
 };
 /* The request must have passed backup_request_check(). */
 void backup_request_to_command(json_t *request, unsigned flags, struct backup_command *ret);

@@ -3,6 +3,7 @@
  * become an option, because texts follow "--" or an option's "=". */
 #include <stdio.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/parse.h"
 #include "manager/catalog/record.h"
 #include "manager/schedule/backup_job.h"
@@ -21,7 +22,8 @@ enum member {
     FULL = 16,
     REPLICAS = 32,
     PART = 64,
-    SALVAGE = 128
+    SALVAGE = 128,
+    CLIENTS = 256
 };
 
 static const struct action {
@@ -29,7 +31,7 @@ static const struct action {
     unsigned required, optional;
 } actions[] = {
     {"create", BACKUP, RATE | FULL | SALVAGE},
-    {"restore", BACKUP | NAME, RATE | REPLICAS | SALVAGE},
+    {"restore", BACKUP | NAME, RATE | REPLICAS | SALVAGE | CLIENTS},
     {"verify", 0, BACKUP | RATE | PART},
     {"prune", 0, BACKUP | KEEP | RATE | PART},
     {"list", 0, BACKUP},
@@ -38,7 +40,7 @@ static const struct action {
 static int check_members(json_t *request, const struct action *a, struct why *why)
 {
     static const char *const names[] = {"backup", "name",     "keep", "rate_bytes",
-                                        "full",   "replicas", "part", "salvage"};
+                                        "full",   "replicas", "part", "salvage", "clients"};
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
         bool given = json_object_get(request, names[i]);
         if (!given && a->required >> i & 1)
@@ -85,16 +87,18 @@ static int check_values(json_t *request, struct why *why)
     for (unsigned i = 0; i < ARRAY_LEN(numbers); i++)
         if (json_object_get(request, numbers[i]) && field_number(request, numbers[i]) == 0)
             return because(why, "the member %s must be at least 1", numbers[i]);
-    return 0;
+    char list[LABEL_CLIENTS_BYTES] = "";
+    json_t *clients = json_object_get(request, "clients");
+    return clients ? client_list_add(list, clients, why) : 0;
 }
 
 int backup_request_check(json_t *request, struct why *why)
 {
     json_error_t error;
     if (json_unpack_ex(request, &error, JSON_STRICT | JSON_VALIDATE_ONLY,
-                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b}", "action", "target",
+                       "{ss ss s?s s?s s?s s?I s?I s?b s?I s?s s?b s?o}", "action", "target",
                        "key_file", "backup", "name", "keep", "rate_bytes", "full", "replicas",
-                       "part", "salvage") < 0)
+                       "part", "salvage", "clients") < 0)
         return because(why, "the request is not valid (%s); see /v1/openapi.json", error.text);
     for (const struct action *a = actions; a < actions + ARRAY_LEN(actions); a++)
         if (strcmp(a->name, field_text(request, "action")) == 0)
@@ -138,6 +142,9 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
         snprintf(c->part, sizeof c->part, "--part=%s", field_text(request, "part"));
         add(l, c->part);
     }
+    struct why absent;
+    if (client_list_add(stpcpy(c->clients, "--clients="), json_object_get(request, "clients"), &absent) == 0)
+        add(l, c->clients);
     add(l, field_flag(request, "salvage") ? "--salvage" : "");
     add(l, field_flag(request, "full") ? "--full" : "");
     /* The result must not depend on whether the volume is mounted on the leader's host. */

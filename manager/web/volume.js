@@ -41,7 +41,7 @@ function figures(volume) {
         ["Held by snapshots", format.size(volume.snapshot_bytes),
             format.plural(volume.snapshots, "snapshot")],
         ["Attached to", volume.attached_to ?? "No host",
-            volume.clients ? `Admits ${volume.clients}` : volume.attached_to && "Exclusively"],
+            `Admits ${volume.clients?.replaceAll(",", ", ") || "storage hosts"}`],
         limits(volume));
 }
 

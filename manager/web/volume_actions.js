@@ -33,6 +33,13 @@ function sectorField() {
         h("option", { value: 512 }, "512 bytes (for images of other disks)"))));
 }
 
+function clientsField(fallback) {
+    return field("Clients", { name: "clients", required: false, placeholder: fallback },
+        "Hosts, clients, all or plain:NETWORK/BITS, separated by commas.");
+}
+
+const splitClients = (text) => text.match(/[^,\s]+/g) ?? undefined;
+
 export function createVolume() {
     ask({
         title: "Create a volume",
@@ -42,9 +49,11 @@ export function createVolume() {
             field("Size", { name: "size", placeholder: "100G" }, SIZE_HINT),
             replicasField(),
             sectorField(),
+            clientsField("The setting default-clients"),
         ],
-        submit: ({ name, size, replicas, sector }) => createAndOpen({
+        submit: ({ name, size, replicas, sector, clients }) => createAndOpen({
             name,
+            clients: splitClients(clients),
             size_bytes: format.parseSize(size),
             replicas: Number(replicas),
             sector_size_bytes: Number(sector),
@@ -61,8 +70,10 @@ export function cloneSnapshot(snapshot) {
             h("p", "The clone is a writable volume that begins with the snapshot's contents. ",
                 "It stores only what it writes."),
             field("Name of the clone", { name: "name" }, NAME_HINT),
+            clientsField(`Those of ${snapshot.volume}`),
         ],
-        submit: ({ name }) => createAndOpen({ name, from }),
+        submit: ({ name, clients }) =>
+            createAndOpen({ name, from, clients: splitClients(clients) }),
     });
 }
 

@@ -67,7 +67,7 @@ struct nbd_link {
     uint64_t n_received;         /* Counts the arrivals of data. */
     uint32_t refusal;            /* The type of the error reply to the last GO, or 0. */
     uint16_t refusal_code;       /* Its enum nbd_refusal. */
-    char problem[256];           /* The reason why the link was last closed, or "". */
+    char problem[384];           /* The reason why the link was last closed, or "". */
     /* The remaining fields are private. */
     const char *export;
     struct conn *conn;

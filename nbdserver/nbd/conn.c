@@ -55,6 +55,9 @@ void nbd_request_charge(struct nbd_request *r, struct export *volume, uint64_t b
     r->server->payload_bytes += bytes;
     volume->payload_bytes += bytes;
     volume->n_requests++;
+    r->party = r->conn->party;
+    r->party->payload_bytes += bytes;
+    r->party->refs++;
 }
 
 void nbd_request_put(struct nbd_request *r)
@@ -67,6 +70,8 @@ void nbd_request_put(struct nbd_request *r)
     if (r->volume) {
         r->volume->payload_bytes -= r->charge;
         r->volume->n_requests--;
+        r->party->payload_bytes -= r->charge;
+        nbd_party_unref(r->party);
     }
     s->requests_out--;
     /* Reuse the request that is warm in the cache first. */
@@ -110,6 +115,8 @@ static void count_unsent(struct nbd_conn *c)
     c->server->payload_bytes += unsent - c->unsent_charge;
     if (c->export)
         nbd_volume_of(c->export)->payload_bytes += unsent - c->unsent_charge;
+    if (c->export && c->party)
+        c->party->payload_bytes += unsent - c->unsent_charge;
     c->unsent_charge = unsent;
 }
 
@@ -196,7 +203,7 @@ static uint64_t progress_of(const struct nbd_conn *c)
 
 /*
  * Closes connections that hold memory but neither send their announced payload nor read their
- * replies. They must not starve the volume's other clients forever ("if a server believes a
+ * replies. They must not starve other clients forever ("if a server believes a
  * client's behaviour constitutes a denial of service, it MAY initiate a hard disconnect"). There is
  * no time limit while no other client waits.
  */
@@ -209,7 +216,7 @@ static void on_stall_timer(struct timer *t)
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (c->state == NBD_CLOSED)
             continue;
-        if (!waited_for || !c->export || !nbd_volume_of(c->export)->waits_for_memory) {
+        if (!waited_for || !c->export || (!nbd_volume_of(c->export)->waits_for_memory && c->party->payload_bytes <= s->payload_limit_bytes)) {
             c->stall_mark = 0;
             continue;
         }
@@ -287,6 +294,7 @@ static void detach(struct nbd_conn *c)
     nbd_orphan_requests(c);
     c->state = NBD_CLOSED;
     count_unsent(c);
+    nbd_party_leave(c);
     if (!c->export)
         return;
     nbd_volume_of(c->export)->n_connections--;
@@ -296,7 +304,7 @@ static void detach(struct nbd_conn *c)
         c->export->client_gone(c->export, &c->client);
 }
 
-static void nbd_conn_close(struct nbd_conn *c)
+void nbd_conn_close(struct nbd_conn *c)
 {
     if (c->state == NBD_CLOSED)
         return;
@@ -313,7 +321,7 @@ void nbd_fail(struct nbd_conn *c, const char *fmt, ...)
     va_start(ap, fmt);
     vsnprintf(why, sizeof why, fmt, ap);
     va_end(ap);
-    log_warning("NBD client %s: %s; connection closed", c->conn->peer, why);
+    nbd_client_log(&c->client, LOG_WARNING, ": %s; connection closed", why);
     nbd_conn_close(c);
 }
 
@@ -341,7 +349,7 @@ void nbd_finish(struct nbd_conn *c)
 
 void nbd_abandon(struct nbd_conn *c, const char *why)
 {
-    log_warning("NBD client %s: %s; connection closed", c->conn->peer, why);
+    nbd_client_log(&c->client, LOG_WARNING, ": %s; connection closed", why);
     nbd_orphan_requests(c);
     nbd_finish(c);
 }
@@ -405,12 +413,12 @@ static void on_closed(struct conn *conn, int err)
     struct nbd_server *s = c->server;
     if (c->state != NBD_CLOSED) {
         if (conn->why)
-            log_warning("NBD client %s: %s; connection closed", conn->peer, conn->why);
+            nbd_client_log(&c->client, LOG_WARNING, ": %s; connection closed", conn->why);
         else if (c->in_flight > 0 && !c->said_disc)
-            log_info("NBD client %s disconnected with %u requests in flight", conn->peer,
+            nbd_client_log(&c->client, LOG_INFO, " disconnected with %u requests in flight",
                      c->in_flight);
         else if (nbd_in_transmission(c))
-            log_info("NBD client %s disconnected from %s", conn->peer, c->export->name);
+            nbd_client_log(&c->client, LOG_INFO, " disconnected from %s", c->export->name);
         else
             log_debug("NBD client %s disconnected during the handshake", conn->peer);
         detach(c);
@@ -443,59 +451,17 @@ static void refused_on_closed(struct conn *conn, int err)
 static const struct conn_handler refused_handler = {.on_data = refused_on_data,
                                                     .on_closed = refused_on_closed};
 
-static void refuse(struct conn *conn, const char *why)
+static void refuse(struct conn *conn)
 {
-    log_warning("NBD client %s: refused: %s", conn->peer, why);
     conn->handler = &refused_handler;
     conn->user = NULL;
     conn_close(conn);
 }
 
-/*
- * Returns true if the client has sent DISC and hung up, so that its requests can continue without
- * the connection. The number of such clients is limited, because their requests use memory too.
- */
-static bool has_left(const struct nbd_conn *c)
-{
-    const struct nbd_server *s = c->server;
-    return c->state == NBD_DISC_SEEN && c->said_disc && conn_has_ended(c->conn) &&
-           s->requests_out < s->connections_max * s->in_flight_max;
-}
-
-/*
- * Closes the oldest connection that has left, or that neither uses nor waits for an export. A
- * client that only opens connections therefore cannot lock other clients out.
- */
-static bool make_room(struct nbd_server *s)
-{
-    list_for_each(n, &s->connections) {
-        struct nbd_conn *c = container_of(n, struct nbd_conn, link);
-        if (has_left(c)) {
-            nbd_conn_close(c);
-            return true;
-        }
-        if (!nbd_in_transmission(c) && c->state != NBD_ATTACHING && c->state != NBD_CLOSED) {
-            nbd_fail(c, "there are too many connections, and it has not selected an export");
-            return true;
-        }
-    }
-    return false;
-}
-
-static const char *note_refusal(struct nbd_server *s, int error, const char *why)
+void nbd_note_refusal(struct nbd_server *s, int error)
 {
     s->refused_ns = io_now(s->reactor);
     s->refused_error = error;
-    return why;
-}
-
-static const char *why_refused(struct nbd_server *s)
-{
-    if (s->shutting_down)
-        return "the server is shutting down";
-    return s->n_connections < s->connections_max || make_room(s)
-               ? NULL
-               : note_refusal(s, EUSERS, "too many connections");
 }
 
 static void take_over(struct nbd_server *s, struct nbd_conn *c)
@@ -505,16 +471,18 @@ static void take_over(struct nbd_server *s, struct nbd_conn *c)
     c->server = s;
     list_push_back(&s->connections, &c->link);
     s->n_connections++;
+    nbd_party_join(c, NULL);
     timer_set(s->reactor, &c->timer, c->handshake_deadline_ns);
 }
 
 static void accept_client(struct nbd_server *s, struct conn *conn, bool is_unix,
                           struct nbd_binding *binding)
 {
-    const char *why = why_refused(s);
-    struct nbd_conn *c = why ? NULL : calloc(1, sizeof *c);
+    struct nbd_conn *c = s->shutting_down ? NULL : calloc(1, sizeof *c);
     if (!c) {
-        refuse(conn, why ? why : note_refusal(s, ENOMEM, "out of memory"));
+        if (!s->shutting_down)
+            nbd_note_refusal(s, ENOMEM);
+        refuse(conn);
         return;
     }
     c->conn = conn;
@@ -553,13 +521,12 @@ static void on_moved(struct conn *conn)
 {
     struct nbd_conn *c = conn->user;
     struct nbd_server *s = c->server;
-    const char *why = why_refused(s);
     atomic_fetch_sub(&s->n_arriving, 1);
-    if (why) {
+    if (s->shutting_down) {
         nbd_leave_directory(c);
         nbd_binding_unref(c->client.binding);
         free(c);
-        refuse(conn, why);
+        refuse(conn);
         return;
     }
     take_over(s, c);
@@ -578,6 +545,7 @@ void nbd_conn_move(struct nbd_conn *c, struct nbd_server *to)
     timer_cancel(from->reactor, &c->timer);
     list_remove(&c->link);
     from->n_connections--;
+    nbd_party_leave(c);
     assert(from->payload_bytes >= c->unsent_charge);
     from->payload_bytes -= c->unsent_charge;
     c->unsent_charge = 0;
@@ -638,6 +606,7 @@ void nbd_server_init(struct nbd_server *s, struct reactor *r)
     list_init(&s->connections);
     list_init(&s->memory_waiters);
     list_init(&s->orphans);
+    list_init(&s->parties);
     list_init(&s->free_requests);
     reactor_add_hook(r, &s->hook);
 }

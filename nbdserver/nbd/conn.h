@@ -40,6 +40,18 @@ struct nbd_binding {
 /* Drops a reference, and calls free() after the last one. Accepts NULL. */
 void nbd_binding_unref(struct nbd_binding *b);
 
+/* Each stage has its own limits for connections and for lines in the log. */
+enum nbd_stage {
+    NBD_STAGE_FOREIGN,  /* A handshake of any peer. */
+    NBD_STAGE_OWN,      /* A handshake of a storage host, or on an attachment's socket. */
+    NBD_STAGE_ADMITTED, /* The transmission phase. */
+    NBD_STAGES
+};
+
+struct nbd_log_quota {
+    uint64_t until_ns, n_lines;
+};
+
 struct nbd_server {
     struct reactor *reactor;
     struct export_directory *directory;
@@ -57,7 +69,7 @@ struct nbd_server {
      * the arena's limit is safe.
      */
     uint64_t payload_limit_bytes;
-    uint32_t connections_max;
+    uint32_t connections_max; /* For each stage. */
     uint64_t handshake_timeout_ns;
     uint64_t attach_wait_ns;   /* How long a client waits for its export to be attached. */
     uint64_t unsent_max_bytes; /* A connection with more unsent bytes than this is not read. */
@@ -68,7 +80,9 @@ struct nbd_server {
     uint32_t in_flight_max;
     /* State. */
     struct list connections;
-    uint32_t n_connections;
+    uint32_t n_connections, n_in_stage[NBD_STAGES];
+    struct list parties;
+    struct nbd_log_quota log_quota[NBD_STAGES][2]; /* For warnings, and for other lines. */
     atomic_uint n_arriving; /* The connections that are migrating to this server. */
     uint64_t refused_ns;    /* The time when a client was last refused for lack of room. */
     int refused_error;      /* EUSERS or ENOMEM, or 0 if no client was ever refused. */
@@ -98,7 +112,7 @@ void nbd_server_init(struct nbd_server *s, struct reactor *r);
  * request is left.
  */
 void nbd_server_free(struct nbd_server *s);
-/* Takes ownership of an accepted connection. A refused connection is logged and closed. */
+/* Takes ownership of an accepted connection. A refused connection is closed. */
 void nbd_server_accept(struct nbd_server *s, struct conn *c);
 /* Does the same for a connection on a unix socket. `binding` may be NULL. */
 void nbd_server_accept_local(struct nbd_server *s, struct conn *c, struct nbd_binding *binding);

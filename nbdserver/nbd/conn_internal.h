@@ -10,6 +10,7 @@
  * - tls.c: TLS requirements and access control.
  * - transmit.c: request checks, admission, payloads and submission to the export.
  * - fairness.c: each connection's share of an export.
+ * - party.c: each party's share of the connections and of the log.
  * - limit.c: the volume's limits on IOPS and bandwidth.
  * - reply.c: replies.
  *
@@ -56,6 +57,7 @@ enum nbd_pause {
 /* Reading resumes below this many unsent bytes, which keep any link busy in the meantime. */
 #define NBD_LOW_WATER_BYTES (16u << 20)
 #define NBD_HANDSHAKE_UNSENT_MAX (1u << 20)
+#define NBD_OPTION_UNSENT_MAX (64u << 10) /* The same limit when the next option arrives. */
 /*
  * A payload piece up to this size is collected in the receive window and copied. Larger pieces are
  * received in place.
@@ -98,12 +100,23 @@ struct nbd_header {
     uint32_t contexts; /* BLOCK_STATUS: the contexts that are not answered yet, lowest first. */
 };
 
+/* The connections of one client, as far as the server can tell clients apart. */
+#define NBD_PARTY_BYTES (8 + NAME_MAX_BYTES + TLS_PSK_NAME_MAX)
+struct nbd_party {
+    struct list link; /* server->parties */
+    char name[NBD_PARTY_BYTES];
+    uint32_t refs; /* Its connections and their charged requests. */
+    uint32_t n_in_stage[NBD_STAGES];
+    uint64_t payload_bytes;
+};
+
 struct nbd_request {
     struct export_request x;
     struct list link; /* In the connection's `requests`, in `orphans`, or in the pool. */
     struct nbd_server *server;
     struct nbd_conn *conn; /* NULL if the connection is gone. No reply is sent then. */
     struct export *volume; /* The export whose payload_bytes also counts the charge. */
+    struct nbd_party *party; /* Likewise. It is valid if `volume` is set. */
     struct nbd_header header;
     uint64_t submitted_ns;
     uint64_t charge; /* The bytes counted in server->payload_bytes. */
@@ -146,6 +159,8 @@ struct nbd_conn {
     struct conn *conn;
     struct list link;        /* server->connections */
     struct list memory_link; /* server->memory_waiters */
+    struct nbd_party *party; /* NULL while it migrates, and in NBD_CLOSED. */
+    enum nbd_stage stage;
     enum nbd_state state;
     uint32_t paused; /* Bits of enum nbd_pause. */
     bool is_unix;
@@ -218,6 +233,8 @@ static inline bool nbd_has_chunks(const struct nbd_conn *c)
 }
 
 /* ---- nbdserver/nbd/conn.c ---- */
+void nbd_conn_close(struct nbd_conn *c);
+void nbd_note_refusal(struct nbd_server *s, int error); /* For the status. */
 /* Logs the peer and the reason, and closes the connection at once. */
 void nbd_fail(struct nbd_conn *c, const char *fmt, ...) PRINTF_LIKE(2, 3);
 void nbd_finish(struct nbd_conn *c); /* Sends the queued replies, then closes. */
@@ -270,8 +287,8 @@ bool nbd_needs_tls(const struct nbd_conn *c);
 void nbd_tls_is_up(struct nbd_conn *c);
 /* Sets the identity of c->client, whose export name is known. */
 void nbd_identify(struct nbd_conn *c);
-/* Returns the type of the error reply for EXPORT_DENIED. It may change the reason. */
-uint32_t nbd_deny(struct nbd_conn *c, struct why *why);
+/* Returns the type of the error reply for EXPORT_DENIED. */
+uint32_t nbd_deny(struct nbd_conn *c, const struct why *why);
 
 /* ---- nbdserver/nbd/transmit.c ---- */
 void nbd_payload_filled(struct nbd_conn *c);
@@ -287,6 +304,15 @@ bool nbd_admit(struct nbd_conn *c);
 void nbd_share_take(struct nbd_conn *c, const struct nbd_header *h);
 void nbd_share_give(struct nbd_conn *c, const struct nbd_header *h);
 void nbd_share_go_on(struct nbd_conn *c);
+
+/* ---- nbdserver/nbd/party.c ---- */
+/*
+ * Counts the connection as admitted to x, or as a handshake if x is NULL. It may close another
+ * connection. Returns false if there is no room, which is never so for a handshake.
+ */
+bool nbd_party_join(struct nbd_conn *c, const struct export *x);
+void nbd_party_leave(struct nbd_conn *c);
+void nbd_party_unref(struct nbd_party *p);
 
 /* ---- nbdserver/nbd/limit.c ---- */
 /*

@@ -9,8 +9,11 @@
 #define QBD_NBDSERVER_NBD_DIRECTORY_H
 
 #include "base/proto/nbd.h"
+#include "base/util/log.h"
 #include "base/util/why.h"
 #include "nbdserver/volume/common/export.h"
+
+#define NBD_TLS_ADVICE "to create a certificate, run: qbd client add NAME DIR"
 
 struct nbd_server;
 
@@ -59,6 +62,8 @@ void export_answer_code(struct export_answer *a, enum export_verdict verdict, en
 
 /* Makes the server repeat its question in the next iteration, if the client still waits. */
 void nbd_client_wake(struct export_client *client);
+/* Logs "NBD client ADDRESS" and the text, unless clients like this one have caused many lines. */
+void nbd_client_log(struct export_client *client, enum log_level level, const char *fmt, ...) PRINTF_LIKE(3, 4);
 /* Adds an export to the reply to LIST. `description` may be NULL. */
 void nbd_client_list(struct export_client *client, const char *name, const char *description);
 /* Returns true if the client is in the transmission phase and its connection has not ended. */

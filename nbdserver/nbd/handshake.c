@@ -228,6 +228,10 @@ static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
                  (unsigned long long)be64toh(h.magic));
         return sizeof h;
     }
+    if (conn_unsent(c->conn) > NBD_OPTION_UNSENT_MAX) {
+        nbd_fail(c, "it sends options without reading the replies");
+        return sizeof h;
+    }
     uint32_t number = be32toh(h.option), length = be32toh(h.length);
     const struct option *o = find_option(number);
     if (nbd_needs_tls(c) && number != NBD_OPT_STARTTLS && number != NBD_OPT_ABORT) {
@@ -236,7 +240,7 @@ static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
         if (number == NBD_OPT_EXPORT_NAME || !c->fixed_newstyle)
             nbd_fail(c, "TLS is required, but the client did not start with STARTTLS");
         else
-            skip_option(c, number, length, NBD_REP_ERR_TLS_REQD, "this server requires TLS");
+            skip_option(c, number, length, NBD_REP_ERR_TLS_REQD, "this server requires TLS; " NBD_TLS_ADVICE);
         return sizeof h;
     }
     /* It "replaces all previously-set metadata contexts (including when this command fails)". */

@@ -53,12 +53,13 @@ static void enter_transmission(struct nbd_conn *c)
     timer_cancel(c->server->reactor, &c->timer);
     c->export = c->go.export;
     nbd_volume_of(c->export)->payload_bytes += c->unsent_charge;
+    c->party->payload_bytes += c->unsent_charge;
     c->contexts = selected_contexts(c, c->export);
     nbd_volume_of(c->export)->n_connections++;
     if (c->client.binding)
         atomic_fetch_add(&c->client.binding->n_clients, 1);
     c->state = NBD_REQUEST;
-    log_info("NBD client %s uses %s (%s%s)", c->conn->peer, c->export->name,
+    nbd_client_log(&c->client, LOG_INFO, " uses %s (%s%s)", c->export->name,
              c->agreed.extended_headers     ? "extended headers"
              : c->agreed.structured_replies ? "structured replies"
                                             : "simple replies",
@@ -231,6 +232,10 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
                           "dirty bitmaps were selected; connect again",
                           a->export->name);
     }
+    if (a->verdict == EXPORT_ADMIT && !c->client.only_asks && !nbd_party_join(c, a->export)) {
+        export_answer_set(a, EXPORT_ELSEWHERE, "too many connections, and no other client has more; close some, or use another front end");
+        nbd_client_log(&c->client, LOG_WARNING, ": refused: %s", a->why.text);
+    }
     if ((a->holder || a->code) && c->go.want_token)
         explain_to_relay(c, a);
     if (c->state == NBD_CLOSED)
@@ -329,6 +334,7 @@ void go_start(struct nbd_conn *c, const struct nbd_go *go, struct bytes name)
     k->read_only = k->asked.read_only || k->asked.watcher || export_name_has_snapshot(&k->asked);
     k->only_asks = go->option != NBD_OPT_GO && go->option != NBD_OPT_EXPORT_NAME;
     nbd_identify(c);
+    nbd_party_join(c, NULL);
     c->go = *go;
     c->go.want_token &= k->asked.relay;
     c->go.since_ns = now;

@@ -25,7 +25,7 @@ bool nbd_needs_tls(const struct nbd_conn *c)
 void nbd_tls_is_up(struct nbd_conn *c)
 {
     char who[TLS_SUBJECT_MAX];
-    log_info("NBD client %s authenticated as %s (%s)", c->conn->peer,
+    nbd_client_log(&c->client, LOG_INFO, " authenticated as %s (%s)",
              tls_identity_text(c->conn->identity, who), c->conn->identity->how);
 }
 
@@ -45,22 +45,17 @@ void nbd_identify(struct nbd_conn *c)
         memcpy(k->who.host, k->peer->name, sizeof k->who.host);
         memcpy(k->who.psk, k->peer->psk, sizeof k->who.psk);
     }
-    /* The address grants no access, so any standby may supply it. */
-    const char *address = k->asked.client.address[0] ? k->asked.client.address : c->conn->peer;
-    memcpy(k->who.address, address, sizeof k->who.address);
+    /* The address can grant access. Without TLS, the server cannot tell a standby from a client. */
+    bool is_believed = k->asked.client.address[0] && (k->peer_is_cluster_host || !c->server->tls);
+    memcpy(k->who.address, is_believed ? k->asked.client.address : c->conn->peer, sizeof k->who.address);
 }
 
-uint32_t nbd_deny(struct nbd_conn *c, struct why *why)
+uint32_t nbd_deny(struct nbd_conn *c, const struct why *why)
 {
-    const struct export_name *asked = &c->client.asked;
-    if (asked->standby)
+    if (c->client.asked.standby)
         return NBD_REP_ERR_TLS_REQD; /* The standby knows whether its client can start TLS. */
-    if (c->conn->identity || !nbd_offers_tls(c)) {
-        if (!c->said_forbidden)
-            log_warning("NBD client %s: %s", c->conn->peer, why->text);
-        c->said_forbidden = true;
-        return NBD_REP_ERR_POLICY;
-    }
-    because(why, "%s%s requires TLS", asked->volume[0] ? "volume " : "the volume", asked->volume);
-    return NBD_REP_ERR_TLS_REQD;
+    if (!c->said_forbidden)
+        nbd_client_log(&c->client, LOG_WARNING, ": %s", why->text);
+    c->said_forbidden = true;
+    return c->conn->identity || !nbd_offers_tls(c) ? NBD_REP_ERR_POLICY : NBD_REP_ERR_TLS_REQD;
 }

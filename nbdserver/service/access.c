@@ -2,31 +2,72 @@
 /* The client list, the attachment and the fencing token: see access.h. */
 #include "nbdserver/service/access.h"
 
+#include <arpa/inet.h>
+#include <stdio.h>
+
+#include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
 #include "base/proto/nbd.h"
 
-static bool element_is(const char *element, size_t len, const char *name)
-{
-    return len > 0 && strlen(name) == len && memcmp(element, name, len) == 0;
-}
+struct element {
+    char text[sizeof CLIENT_PSK + NAME_MAX_BYTES + TLS_PSK_NAME_MAX];
+};
 
-static bool list_admits(const struct label *label, const struct client_identity *who)
+/* Returns the element of a list that admits only this client. */
+static struct element element_of(const struct client_identity *who)
 {
-    if (!label->clients[0])
-        return true;
-    for (const char *at = label->clients; *at;) {
-        size_t len = strcspn(at, ",");
-        if (strncmp(at, "psk:", 4) == 0 ? element_is(at + 4, len - 4, who->psk)
-                                        : element_is(at, len, who->host))
-            return true;
-        at += len + (at[len] == ',');
+    struct element e = {CLIENT_PLAIN "NETWORK/BITS"};
+    struct in6_addr a;
+    char ip[INET6_ADDRSTRLEN];
+    if (who->host[0]) {
+        snprintf(e.text, sizeof e.text, "%s", who->host);
+    } else if (who->psk[0]) {
+        snprintf(e.text, sizeof e.text, CLIENT_PSK "%s", who->psk);
+    } else if (client_address_parse(who->address, &a)) {
+        bool is_v4 = IN6_IS_ADDR_V4MAPPED(&a);
+        inet_ntop(is_v4 ? AF_INET : AF_INET6, a.s6_addr + (is_v4 ? 12 : 0), ip, sizeof ip);
+        snprintf(e.text, sizeof e.text, CLIENT_PLAIN "%s/%d", ip, is_v4 ? 32 : 128);
     }
-    return false;
+    return e;
 }
 
-bool access_is_listed(const struct label *label, const struct client_identity *who)
+static bool is_in_networks(const char *list, const struct client_identity *who)
 {
-    return who->is_operator || list_admits(label, who);
+    struct in6_addr address;
+    return client_address_parse(who->address, &address) && client_list_has_address(list, &address);
+}
+
+static bool is_local(const struct client_identity *who, const struct access_policy *p)
+{
+    return !p->has_tls || (p->admits_local && is_in_networks("plain:127.0.0.0/8,plain:::1/128", who));
+}
+
+static bool has_names(const char *list)
+{
+    return client_list_count(list, "") > client_list_count(list, CLIENT_PLAIN) + client_list_has(list, CLIENT_ALL);
+}
+
+static bool list_admits(const struct label *l, const struct client_identity *who, const struct access_policy *p)
+{
+    if (is_local(who, p) && !has_names(l->clients))
+        return true;
+    if (who->host[0])
+        return label_admits_name(l, who->host);
+    if (who->psk[0])
+        return client_list_has(l->clients, CLIENT_ALL) || client_list_has(l->clients, element_of(who).text);
+    return is_in_networks(l->clients, who) && !book_settings(p->book).require_tls;
+}
+
+bool access_is_listed(const struct label *label, const struct client_identity *who, const struct access_policy *p)
+{
+    return who->is_operator || list_admits(label, who, p);
+}
+
+/* A client host can list the volumes in the API, and its front end acts on the exact refusal. */
+bool access_sees_all(const struct export_client *c, const struct access_policy *p)
+{
+    return c->who.is_operator || is_local(&c->who, p) ||
+           (c->asked.relay && c->peer && strcmp(c->peer->unit, "client") == 0);
 }
 
 static const char *describe(const struct export_client *c, char text[TLS_SUBJECT_MAX])
@@ -37,6 +78,15 @@ static const char *describe(const struct export_client *c, char text[TLS_SUBJECT
     if (c->who.host[0])
         return c->who.host;
     return c->who.psk[0] ? c->who.psk : tls_identity_text(&anonymous, text);
+}
+
+void access_deny(const char *volume, const struct export_client *c, struct export_answer *ret)
+{
+    char text[TLS_SUBJECT_MAX];
+    export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
+                       "access to %s%s is denied for %.80s; if the volume exists, admit the client with: qbd volume allow %s %s",
+                       *volume ? "volume " : "the volume", volume, describe(c, text),
+                       *volume ? volume : "VOLUME", element_of(&c->who).text);
 }
 
 static void check_exclusive(const struct label *l, const struct export_client *c, bool has_tls,
@@ -56,39 +106,48 @@ static void check_exclusive(const struct label *l, const struct export_client *c
 
 /*
  * The writers of a shared volume have no token of their own, so only the list can fence one of
- * them. It must therefore hold for a storage host too.
+ * them. A list that chooses among the storage hosts must therefore hold for them too.
  */
-static void check_writer(const struct label *l, const struct export_client *c, bool has_tls,
+static bool limits_storage_hosts(const char *list, const struct book *book)
+{
+    struct node n;
+    bool limits = client_list_count(list, CLIENT_CSI) > 0;
+    for (uint32_t cursor = 0; *list && !limits && book_next(book, ROLE_FRONTEND, &cursor, &n);)
+        limits = client_list_has(list, n.host);
+    return limits;
+}
+
+static void check_writer(const struct label *l, const struct export_client *c, const struct access_policy *p,
                          struct export_answer *ret)
 {
-    char text[TLS_SUBJECT_MAX];
     if (l->attached_to[0])
-        check_exclusive(l, c, has_tls, ret);
+        check_exclusive(l, c, p->has_tls, ret);
     else if (name_is_draft(l->name) && !c->asked.has_token)
         export_answer_set(ret, EXPORT_FORBIDDEN, "only a restore may write to %s; " DRAFT_ADVICE,
                           l->name);
-    else if (!list_admits(l, &c->who))
+    else if (!name_is_draft(l->name) && !list_admits(l, &c->who, p) && limits_storage_hosts(l->clients, p->book))
         export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
                            "writing to volume %s is denied for %s, which is not in its list of "
-                           "clients; see qbd volume set --help",
-                           l->name, describe(c, text));
+                           "clients; admit it with: qbd volume allow %s %s", l->name, c->who.host, l->name, c->who.host);
 }
 
-void access_check(const struct label *l, const struct export_client *c, bool has_tls,
-                  struct export_answer *ret)
+void access_check(const struct label *l, const struct export_client *c, const struct access_policy *p, struct export_answer *ret)
 {
     const struct export_name *n = &c->asked;
-    char text[TLS_SUBJECT_MAX];
+    bool is_listed = access_is_listed(l, &c->who, p);
+    bool is_stale = (n->has_token && n->token != l->token) || (n->is_bound && n->bound_token != l->token);
     bool by_name = export_name_selects_by_name(n) && !n->is_bound;
     bool renamed = by_name && strcmp(n->volume, l->name) != 0;
     ret->verdict = EXPORT_ADMIT;
-    if (!label_is_exported(l) || renamed)
+    if (!is_listed && !access_sees_all(c, p))
+        access_deny(n->volume, c, ret);
+    else if (!label_is_exported(l) || renamed)
         export_answer_set(ret, EXPORT_UNKNOWN,
                           "no such export: volume %s was deleted or renamed; see qbd volume list",
                           n->volume[0] ? n->volume : l->name);
-    else if (!access_is_listed(l, &c->who))
-        export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
-                           "access to volume %s is denied for %s", l->name, describe(c, text));
+    /* A host that only its attachment has admitted must learn that the attachment has ended. */
+    else if (!is_listed && (!is_stale || export_name_has_snapshot(n)))
+        access_deny(l->name, c, ret);
     else if (export_name_has_snapshot(n))
         return;
     else if (l->job == LABEL_JOB_ROLLBACK && !n->watcher)
@@ -96,12 +155,12 @@ void access_check(const struct label *l, const struct export_client *c, bool has
                           "%s is being rolled back to a snapshot; connect again when that has "
                           "finished (see qbd volume show %s)",
                           l->name, l->name);
-    else if ((n->has_token && n->token != l->token) || (n->is_bound && n->bound_token != l->token))
+    else if (is_stale)
         export_answer_code(
             ret, EXPORT_FORBIDDEN, NBD_REFUSAL_STALE_TOKEN,
             "stale token: the attachment of %s has changed, and it is now %s%s; detach the device "
             "and attach the volume again",
             l->name, l->attached_to[0] ? "attached exclusively to " : "shared", l->attached_to);
     else if (!n->read_only && !n->watcher)
-        check_writer(l, c, has_tls, ret);
+        check_writer(l, c, p, ret);
 }

@@ -6,14 +6,22 @@
 #include "base/rpc/lookup.h"
 #include "nbdserver/nbd/directory.h"
 
-/* Returns true if the client may read the volume: it is in the list, or it is a storage host. */
-bool access_is_listed(const struct label *label, const struct client_identity *who);
-/*
- * Sets ret->verdict to EXPORT_ADMIT, or to a refusal with its reason. The host of an exclusive
- * attachment is verified only if the cluster has TLS. A snapshot needs only the client list. A
- * storage host that is not in the list may write only through an exclusive attachment.
- */
-void access_check(const struct label *label, const struct export_client *client, bool has_tls,
-                  struct export_answer *ret);
+struct access_policy {
+    const struct book *book;
+    /* It is false only in simulations. No client has an identity then, so an empty list is open. */
+    bool has_tls;
+    bool admits_local; /* As in struct service_options. */
+};
+
+/* Returns true if the client may read the volume and its snapshots. */
+bool access_is_listed(const struct label *label, const struct client_identity *who,
+                      const struct access_policy *p);
+/* Returns true if the client may learn about volumes that do not admit it. */
+bool access_sees_all(const struct export_client *client, const struct access_policy *p);
+/* Refuses a client. The answer does not tell whether the volume exists. `volume` may be "". */
+void access_deny(const char *volume, const struct export_client *client, struct export_answer *ret);
+/* Sets ret->verdict to EXPORT_ADMIT, or to a refusal with its reason. */
+void access_check(const struct label *label, const struct export_client *client,
+                  const struct access_policy *p, struct export_answer *ret);
 
 #endif

@@ -8,6 +8,7 @@
  *   the voters admits it to a snapshot. A lookup only says which group to ask.
  * - An admitted client is bound to the label's token, and every later label checks it again.
  * - A standby's connection never opens a volume.
+ * - A stranger opens no volume, and gets the same answer whether or not the volume exists.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,6 +19,7 @@
 #include "nbdserver/service/threads.h"
 
 #define LOOKUP_RETRY_NS (400 * NS_PER_MS)
+#define LISTINGS_MAX 8u
 
 static struct admission *admission_of(struct service *s, struct export_client *client)
 {
@@ -25,6 +27,7 @@ static struct admission *admission_of(struct service *s, struct export_client *c
         struct admission *a = client->admission = calloc_must(1, sizeof *a);
         list_init(&a->link);
         a->client = client;
+        a->policy = &s->policy;
         a->since_ns = io_now(s->reactor);
         a->found.group = client->asked.standby ? client->asked.group : 0;
         snprintf(a->cause, sizeof a->cause, "the managers and disks have not answered yet");
@@ -56,7 +59,7 @@ static bool check_peer(const struct service *s, const struct export_client *c,
     if (!c->peer && !c->binding && book_settings(s->options.book).require_tls)
         export_answer_set(
             ret, EXPORT_DENIED,
-            "the cluster's setting require-tls is on, and this connection has no TLS");
+            "the cluster's setting require-tls is on, and this connection has no TLS; " NBD_TLS_ADVICE);
     else if (!check_hosts(s, c, ret))
         return false;
     else if (c->asked.standby && s->options.cluster_tls && !c->peer_is_cluster_host)
@@ -92,6 +95,32 @@ static bool proves_absence(const struct lookup *l)
     return lookup_is_conclusive(l) && (l->request.group == 0 || l->n_disks_answered == l->n_disks);
 }
 
+static bool may_see(const struct access_policy *p, const struct export_client *c, const struct label *label)
+{
+    return access_sees_all(c, p) || access_is_listed(label, &c->who, p);
+}
+
+static bool may_see_claim(const struct lookup *l, const struct label *label)
+{
+    const struct admission *a = container_of(l, struct admission, lookup);
+    return may_see(a->policy, a->client, label);
+}
+
+/* A lookup of all volumes can take megabytes. */
+static bool may_start_lookup(const struct service *s, const struct export_client *c)
+{
+    unsigned n_listings = 0;
+    if (c->asked.volume[0] || c->asked.group != 0 || c->who.is_operator)
+        return true;
+    list_for_each(n, &s->pending_lookups) {
+        const struct admission *a = container_of(n, struct admission, link);
+        const struct lookup *l = &a->lookup;
+        n_listings += l->reactor && !l->request.name[0] && l->request.group == 0 &&
+                      strcmp(a->client->who.host, c->who.host) == 0;
+    }
+    return n_listings < LISTINGS_MAX;
+}
+
 /* Returns true when a->lookup has a result. It repeats a lookup that too few daemons answer. */
 static bool look_up(struct service *s, struct admission *a, struct export_answer *ret)
 {
@@ -104,17 +133,18 @@ static bool look_up(struct service *s, struct admission *a, struct export_answer
         snprintf(a->cause, sizeof a->cause, "no manager %s, and only %u of %u disks answer",
                  group != 0 ? "has found it" : "leads", l->n_disks_answered, l->n_disks);
         if (a->next_lookup_ns == 0 && l->failure[0])
-            log_warning("NBD client %s waits: %s; %s", a->client->who.address, a->cause,
+            nbd_client_log(a->client, LOG_WARNING, " waits: %s; %s", a->cause,
                         l->failure);
         a->next_lookup_ns = now + LOOKUP_RETRY_NS;
         lookup_end(l);
     }
-    if (!l->reactor && now >= a->next_lookup_ns) {
+    if (!l->reactor && now >= a->next_lookup_ns && may_start_lookup(s, a->client)) {
         *l = (struct lookup){.reactor = s->reactor,
                              .rpc = s->rpc,
                              .book = s->options.book,
                              .skips_managers = a->was_misled,
-                             .done = on_lookup};
+                             .accepts = may_see_claim,
+.done = on_lookup};
         l->request.group = group;
         if (group == 0)
             memcpy(l->request.name, name, sizeof l->request.name);
@@ -166,7 +196,7 @@ static bool find_open(struct service *s, struct admission *a)
             (asked->group != 0 ? sv->group != asked->group
                                : strcmp(label->name, asked->volume) != 0))
             continue;
-        if (match)
+        if (match || !may_see(a->policy, a->client, label))
             return false;
         match = sv;
     }
@@ -180,6 +210,10 @@ static bool find(struct service *s, struct admission *a, struct export_answer *r
     if (a->was_misled || !find_open(s, a)) {
         if (!look_up(s, a, ret))
             return false;
+        if (a->lookup.n_claims == 0 && !access_sees_all(a->client, a->policy)) {
+            access_deny(a->client->asked.volume, a->client, ret);
+            return false;
+        }
         if (a->lookup.n_claims != 1 ||
             !label_is_exported(&a->lookup.claim[0].found.membership.label)) {
             refuse_name(&a->lookup, ret);
@@ -265,7 +299,7 @@ static void part(struct admission *a)
 static void check_label(const struct served_volume *sv, const struct export_client *c,
                         struct export_answer *ret)
 {
-    access_check(&volume_membership(sv->volume)->label, c, sv->service->options.cluster_tls, ret);
+    access_check(&volume_membership(sv->volume)->label, c, &sv->service->policy, ret);
 }
 
 /* Leaves *ret unchanged if the client must wait. */
@@ -342,7 +376,7 @@ static void select_snapshot(struct service *s, struct admission *a, struct expor
         look_up_again(s, a, ret);
         return;
     }
-    access_check(&a->resolver->membership.label, a->client, s->options.cluster_tls, ret);
+    access_check(&a->resolver->membership.label, a->client, &s->policy, ret);
     if (ret->verdict == EXPORT_ADMIT)
         snapshots_admit(s, a, ret);
     else if (ret->verdict == EXPORT_UNKNOWN && !a->was_misled)
@@ -389,10 +423,10 @@ static void on_list(struct export_directory *d, struct export_client *c, struct 
     }
     for (uint32_t i = 0; i < a->lookup.n_claims; i++) {
         const struct label *label = &a->lookup.claim[i].found.membership.label;
-        if (access_is_listed(label, &c->who))
+        if (access_is_listed(label, &c->who, &s->policy))
             nbd_client_list(c, label->name, NULL);
     }
-    snapshots_list(a);
+    snapshots_list(s, a);
     ret->verdict = EXPORT_ADMIT;
 }
 
@@ -417,8 +451,8 @@ void admission_check_again(const struct service *s, struct export_client *c,
     struct export_answer answer;
     if (!nbd_client_is_active(c))
         return;
-    if (check_hosts(s, c, &answer))
-        access_check(label, c, s->options.cluster_tls, &answer);
+    if (check_peer(s, c, &answer))
+        access_check(label, c, &s->policy, &answer);
     if (answer.verdict != EXPORT_ADMIT)
         nbd_client_drop(c, answer.why.text);
 }
@@ -446,7 +480,9 @@ void admission_drop_removed(struct served_volume *sv)
     list_for_each(n, &sv->admissions) {
         struct export_client *c = admission_client(n);
         struct export_answer answer;
-        if (nbd_client_is_active(c) && !check_hosts(sv->service, c, &answer))
+        if (volume_admits(sv->volume))
+            admission_check_again(sv->service, c, &volume_membership(sv->volume)->label);
+        else if (nbd_client_is_active(c) && !check_peer(sv->service, c, &answer))
             nbd_client_drop(c, answer.why.text);
     }
 }

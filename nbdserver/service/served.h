@@ -62,6 +62,7 @@ struct admission {
      */
     struct list link;
     struct export_client *client;
+    const struct access_policy *policy;
     uint64_t since_ns;
     struct lookup lookup;
     uint64_t next_lookup_ns;
@@ -116,7 +117,7 @@ void served_free(struct served_volume *sv);
 extern const struct export_directory admission_directory;
 /* Wakes the waiting clients, and disconnects those that the label no longer admits. */
 void admission_review(struct served_volume *sv);
-/* Disconnects the clients of removed hosts, or all clients if this front end was removed. */
+/* Disconnects the clients that the hosts and the settings in the book no longer admit. */
 void admission_drop_removed(struct served_volume *sv);
 /* Disconnects the clients that are in the transmission phase. */
 void admission_drop_all(struct served_volume *sv, const char *why);
@@ -146,7 +147,7 @@ bool snapshots_resolve(struct service *s, struct admission *a);
 bool snapshots_resolve_listed(struct service *s, struct admission *a);
 void snapshots_forget_tables(struct admission *a);
 /* Adds the snapshots of the resolved tables to the reply to LIST. */
-void snapshots_list(struct admission *a);
+void snapshots_list(const struct service *s, struct admission *a);
 /* Admits the client to its snapshot in the resolved table, or answers that there is none. */
 void snapshots_admit(struct service *s, struct admission *a, struct export_answer *ret);
 /* Follows the volumes' labels. Call it about once a second. */

@@ -20,6 +20,7 @@
 #include "base/rpc/server.h"
 #include "base/util/hash.h"
 #include "nbdserver/nbd/conn.h"
+#include "nbdserver/service/access.h"
 #include "nbdserver/volume/volume.h"
 
 #define SERVICE_LISTENERS_MAX 16
@@ -39,6 +40,8 @@ struct service_options {
     const char *host;
     /* This is a client host. It has only attachment sockets, and forwards all their requests. */
     bool only_forwards;
+    /* This is a local cluster. A list without names admits the clients of this machine. */
+    bool admits_local;
     uint32_t connections_max;     /* The limit for NBD connections. 0 selects the default. */
     struct uuid identity;         /* The identity of this front end in the book. */
     int pid;                      /* The process ID to show in the status. */
@@ -72,6 +75,7 @@ struct service {
     uint32_t n_calls; /* The calls of pool_call() that have not returned. */
     struct service_options options;
     struct service_callbacks cb;
+    struct access_policy policy;
     /* Its limits may be changed between service_init() and the first service_listen(). */
     struct nbd_server nbd;
     struct export_directory directory;

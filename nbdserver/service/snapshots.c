@@ -83,7 +83,7 @@ bool snapshots_resolve_listed(struct service *s, struct admission *a)
         for (uint32_t i = 0; i < a->lookup.n_claims && a->n_resolvers < LISTED_VOLUMES_MAX; i++) {
             const struct found_group *found = &a->lookup.claim[i].found;
             const struct label *label = &found->membership.label;
-            if (label->table_version != 0 && access_is_listed(label, &a->client->who))
+            if (label->table_version != 0 && access_is_listed(label, &a->client->who, &s->policy))
                 start_resolver(s, a, found);
         }
     }
@@ -93,12 +93,12 @@ bool snapshots_resolve_listed(struct service *s, struct admission *a)
     return true;
 }
 
-void snapshots_list(struct admission *a)
+void snapshots_list(const struct service *s, struct admission *a)
 {
     unsigned n = 0;
     for (const struct resolver *r = a->resolver; r < a->resolver + a->n_resolvers; r++) {
         const struct label *label = &r->membership.label;
-        if (!label_is_exported(label) || !access_is_listed(label, &a->client->who))
+        if (!label_is_exported(label) || !access_is_listed(label, &a->client->who, &s->policy))
             continue;
         for (unsigned i = 0; i < table_n_rows(r->table) && n < LISTED_SNAPSHOTS_MAX; i++) {
             char name[2 * NAME_MAX_BYTES];

@@ -45,9 +45,12 @@ const char *opening_load_page(void *user, uint32_t page, const void *bytes)
                    ? NULL
                    : "uses extent files that the superblock does not count, so the superblock is "
                      "older than meta";
-    if (page < meta_regions_page0(g) + g->region_pages)
+    if (page < meta_clients_page0(g))
         return load_regions(s, page - meta_regions_page0(g), bytes);
-    return "is not used by this version";
+    if (page >= meta_clients_page0(g) + g->group_pages)
+        return "is not used by this version";
+    struct group *owner = s->groups.by_page[page - meta_clients_page0(g)];
+    return owner && replay_seed_clients(owner, bytes) ? NULL : "has invalid values";
 }
 
 static void load_tables(struct store *s);

@@ -126,10 +126,18 @@ void replay_seed(struct store *s, struct group *g, const struct group_page *p)
 {
     g->replay = store_calloc(1, sizeof *g->replay + p->n_tail * sizeof p->tail[0]);
     g->replay->applied = p->applied;
-    g->replay->uncommitted = p->uncommitted;
+    g->replay->uncommitted = membership_from_head(&p->uncommitted);
     g->replay->n_tail = (uint32_t)p->n_tail;
     memcpy(g->replay->tail, p->tail, p->n_tail * sizeof p->tail[0]);
     seed_tail(s, g, 0);
+}
+
+bool replay_seed_clients(struct group *g, const struct clients_page *p)
+{
+    memcpy(membership_end(&g->committed), p->committed, sizeof p->committed);
+    if (g->replay)
+        memcpy(membership_end(&g->replay->uncommitted), p->uncommitted, sizeof p->uncommitted);
+    return membership_is_valid(&g->committed) && p->uncommitted[CLIENTS_END_BYTES - 1] == '\0';
 }
 
 /* The slots that the checkpoint names survive an older cut, because they replaced the entries that

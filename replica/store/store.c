@@ -132,8 +132,10 @@ static void fill_meta_page(void *user, uint32_t page, void *to)
         memcpy(to, s->groups.by_page[page]->checkpoint.image, BLOCK_SIZE);
     else if (page < meta_regions_page0(g))
         allocator_fill_page(&s->allocator, page - meta_bitmap_page0(g), to);
-    else if (page < meta_regions_page0(g) + g->region_pages)
+    else if (page < meta_clients_page0(g))
         map_fill_page(&s->map, page - meta_regions_page0(g), to);
+    else if (s->groups.by_page[page - meta_clients_page0(g)]->checkpoint.clients)
+        memcpy(to, s->groups.by_page[page - meta_clients_page0(g)]->checkpoint.clients, BLOCK_SIZE);
 }
 
 static void on_floor(void *user, struct group *g)

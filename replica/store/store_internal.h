@@ -97,6 +97,8 @@ void opening_note_start(struct store *s);
 /* replay.c */
 /* Prepares the replay of a group that has a page in meta. */
 void replay_seed(struct store *s, struct group *g, const struct group_page *p);
+/* Completes the client lists of a loaded group. Returns false if they are invalid. */
+bool replay_seed_clients(struct group *g, const struct clients_page *p);
 void replay_begin(struct store *s);
 /* Reports the groups and calls on_ready. */
 void replay_finish(struct store *s);

@@ -590,7 +590,7 @@ static int restore_chosen(struct invocation *in, struct choice *c)
     const char *name = in->argument[2], *replicas = in->option[VERB_REPLICAS];
     const struct backup *b = check_one_cluster(in, c) < 0 ? NULL : the_only_one(in, c);
     struct restore_request rq = {&c->repo, b, name, verb_replicas(in, replicas),
-                                 in->option[VERB_SALVAGE]};
+                                 in->option[VERB_SALVAGE], in->option[VERB_CLIENTS]};
     struct ranges lost;
     json_t *volume;
     if (!b)
@@ -647,7 +647,7 @@ int command_backup(int argc, char **argv)
          "Without it, PATTERN names one backup to delete. --force also frees the data of a volume "
          "whose manifests have all disappeared."},
         {"restore", "TARGET VOLUME@NAME NEW", "Create the volume NEW from a backup", restore,
-         .options = COPYING | TAKES(REPLICAS) | TAKES(SALVAGE),
+         .options = COPYING | TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(SALVAGE),
          .details = TARGET_HELP "The id of a backup may take the place of VOLUME@NAME."},
     };
     int status = verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);

@@ -106,6 +106,7 @@ int command_cluster(int argc, char **argv)
                     "  rebalance        Even out the fill of the disks: on or off\n"
                     "  resync-floor     A resync's lowest rate per second, such as 50M\n"
                     "  resync-ceiling   A resync's highest rate per second\n"
+                    "  default-clients  The client list of new volumes, such as all\n"
                     "  require-tls      Refuse NBD clients without TLS: on or off\n"
                     "  lease            The length of a front end's lease, such as 2s"},
         {"upgrade", "", "Raise the format level after a software upgrade", upgrade,

@@ -2,6 +2,7 @@
 /* The commands qbd volume and qbd orphan (docs/guide/volumes.md). */
 #include <inttypes.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/parse.h"
 #include "tools/qbd/admin/report.h"
 #include "tools/qbd/manage/output.h"
@@ -50,6 +51,13 @@ static int sector_size_option(struct invocation *in)
     return (int)bytes;
 }
 
+static json_t *post_volume(struct invocation *in, json_t *body)
+{
+    if (in->option[VERB_CLIENTS])
+        json_object_set_new(body, "clients", client_list_split(in->option[VERB_CLIENTS]));
+    return verb_call(in, "POST",  body, "/v1/volumes");
+}
+
 static int create_volume(struct invocation *in)
 {
     const char *name = in->argument[0];
@@ -57,7 +65,7 @@ static int create_volume(struct invocation *in)
     int n = verb_replicas(in, in->option[VERB_REPLICAS]);
     json_t *body = json_pack("{s:s, s:I, s:i, s:i}", "name", name, "size_bytes", (json_int_t)bytes,
                              "replicas", n, "sector_size_bytes", sector_size_option(in));
-    json_t *volume = verb_call(in, "POST", body, "/v1/volumes");
+    json_t *volume = post_volume(in, body);
     if (!volume && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
     /* A user who expects an empty volume must not be given one that has data. */
@@ -220,16 +228,6 @@ static int rename_volume(struct invocation *in)
     return output_result(in, volume, "renamed %s to %s", in->argument[0], in->argument[1]);
 }
 
-static json_t *split_clients(const char *text)
-{
-    json_t *clients = json_array();
-    for (size_t n; *text; text += n + (text[n] == ',')) {
-        n = strcspn(text, ",");
-        json_array_append_new(clients, json_stringn(text, n));
-    }
-    return clients;
-}
-
 /* Returns 0 for "none". The manager checks the range. */
 static json_int_t limit_argument(struct invocation *in, const char *text, bool is_size)
 {
@@ -251,7 +249,7 @@ static int set_property(struct invocation *in)
     if (strcmp(key, "replicas") == 0)
         change = json_pack("{s:i}", "replicas", verb_replicas(in, value));
     else if (strcmp(key, "clients") == 0)
-        change = json_pack("{s:o}", "clients", split_clients(value));
+        change = json_pack("{s:o}", "clients", client_list_split(value));
     else if (strcmp(key, "read-only") == 0)
         change = json_pack("{s:b}", "read_only", verb_switch(in, value));
     else if (strcmp(key, "iops-limit") == 0)
@@ -265,6 +263,28 @@ static int set_property(struct invocation *in)
                      key);
     return output_result(in, patch(in, find_volume(in), change), "%s: %s is set to \"%s\"",
                          in->argument[0], key, value);
+}
+
+static int change_clients(struct invocation *in, json_t *volume, const char *key)
+{
+    volume = patch(in, volume, json_pack("{s:o}", key, client_list_split(in->argument[1])));
+    const char *list = json_text_or(volume, "clients", "");
+    return output_result(in, volume, "%s admits %s", in->argument[0], *list ? list : "only storage hosts");
+}
+
+static int allow_clients(struct invocation *in)
+{
+    return change_clients(in, find_volume(in), "add_clients");
+}
+
+/* A misspelled element must not look like a client that has lost its access. */
+static int disallow_client(struct invocation *in)
+{
+    json_t *volume = find_volume(in);
+    const char *list = json_text_or(volume, "clients", "");
+    if (volume && !client_list_has(list, in->argument[1]))
+        return because(&in->why, "the client list of %s has no element %s, so nothing was changed; the list is \"%s\"", in->argument[0], in->argument[1], list);
+    return change_clients(in, volume, "remove_clients");
 }
 
 static int move_volume(struct invocation *in)
@@ -350,7 +370,7 @@ static int clone_volume(struct invocation *in)
     json_t *body =
         json_pack("{ss s{ss ss} so*}", "name", name, "from", "volume_id", id_of(origin), "snapshot",
                   base.snapshot, "replicas", replicas ? json_integer(n) : NULL);
-    json_t *clone = verb_call(in, "POST", body, "/v1/volumes");
+    json_t *clone = post_volume(in, body);
     if (!clone && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
     /* A user who expects the snapshot's data must not be given a clone that was written to. */
@@ -435,7 +455,7 @@ int command_volume(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"create", "NAME SIZE", "Create a thin volume", create_volume,
-         .options = TAKES(REPLICAS) | TAKES(SECTOR_SIZE) | TAKES(JSON),
+         .options = TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(SECTOR_SIZE) | TAKES(JSON),
          .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host."},
         {"list", "", "List the volumes", list_volumes, .options = TAKES(ALL) | TAKES(JSON),
          .details = "USED is the present data, and THEY HOLD is the data that only snapshots have. "
@@ -452,15 +472,22 @@ int command_volume(int argc, char **argv)
          .options = TAKES(JSON),
          .details = "Keys:\n"
                     "  replicas         1, 3 or 5\n"
-                    "  clients          Names separated by commas, or \"\" to admit all clients\n"
+                    "  clients          The whole list (see qbd volume allow --help)\n"
                     "  read-only        on or off\n"
                     "  iops-limit       Requests per second, at least 10, or none\n"
                     "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
+        {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients, .options = TAKES(JSON),
+         .details = "An empty list admits only storage hosts. Commas separate the elements:\n"
+                    "  NAME                A host, or a client of qbd client add\n"
+                    "  all                 Every client with a certificate or a pre-shared key\n"
+                    "  plain:NETWORK/BITS  Clients without TLS, such as plain:192.0.2.0/24\n"
+                    "  psk:NAME            A pre-shared key"},
+        {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client, .options = TAKES(JSON),
+         .details = "The clients that the list no longer admits are disconnected."},
         {"clone", "VOLUME@NAME NEW", "Create a writable volume from a snapshot", clone_volume,
-         .options = TAKES(REPLICAS) | TAKES(JSON),
+         .options = TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(JSON),
          .details = "The clone reads what it has not written from the snapshot. It begins with the "
-                    "origin's client list and limits and, without --replicas, with its number of "
-                    "replicas."},
+                    "origin's limits and, by default, with its clients and its number of replicas."},
         {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
          .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
          .details =

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The status of the whole cluster: see health_status(). */
+#include "base/proto/client_list.h"
 #include "manager/view/health/health_internal.h"
 
 #include <stdlib.h>
 
 /* Sums over all volumes. */
 struct totals {
-    uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_unrestricted;
+    uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_plain;
     uint64_t size_bytes, provisioned_bytes;
     uint64_t n_snapshots, n_clones, n_hidden, n_rollbacks;
     uint64_t snapshot_bytes, hidden_bytes; /* On all disks that answer. */
@@ -37,7 +38,7 @@ static void count_volume(struct totals *t, const struct verdict *v)
     t->by_level[v->level]++;
     count_snapshots(t, v->group);
     t->n_in_use += v->leased;
-    t->n_unrestricted += !m->label.clients[0];
+    t->n_plain += client_list_count(m->label.clients, CLIENT_PLAIN) > 0;
     t->size_bytes += size_bytes;
     t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas);
     for (unsigned i = 0; i < v->n_copies; i++) {
@@ -272,11 +273,11 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
 {
     json_t *notes = json_array(), *disks = json_object_get(status, "disks");
     int64_t capacity = json_number_or(json_object_get(status, "capacity"), "capacity_bytes", 0);
-    if (t->n_unrestricted > 0 && !book_settings(in->inventory->book).require_tls)
-        add_note(notes, "open_access",
-                 json_sprintf("%" PRIu64 " %s any client that reaches a front end",
-                              t->n_unrestricted,
-                              t->n_unrestricted == 1 ? "volume admits" : "volumes admit"));
+    if (t->n_plain > 0 && !book_settings(in->inventory->book).require_tls)
+        add_note(notes, "plain_access",
+                 json_sprintf("%" PRIu64 " %s clients without TLS",
+                              t->n_plain,
+                              t->n_plain == 1 ? "volume admits" : "volumes admit"));
     if (capacity > 0 && t->provisioned_bytes > (uint64_t)capacity)
         add_note(notes, "overcommitted",
                  json_sprintf("the cluster is overcommitted: full volumes would need %.1f times "

@@ -104,8 +104,8 @@ static_assert(sizeof(struct superblock) == BLOCK_SIZE, "superblock is one page")
  * Three pages follow that are never written, for the disk probe. After them, each index page and
  * then each logical page has two adjacent places. A current page is never overwritten.
  *
- * The logical pages are the group pages, the bitmap, the region table and META_SPARE_PAGES unused
- * pages, in this order. The file ends with the two copies of the list of starts. */
+ * The logical pages are the group pages, the bitmap, the region table, one client page for each
+ * group page and META_SPARE_PAGES unused pages, in this order. The file ends with the two copies of the list of starts. */
 
 #define META_PROBE_PAGE 2u
 #define META_PROBE_PAGES 3u
@@ -137,9 +137,14 @@ static inline uint32_t meta_regions_page0(const struct meta_geometry *g)
     return g->group_pages + g->bitmap_pages;
 }
 
+static inline uint32_t meta_clients_page0(const struct meta_geometry *g)
+{
+    return meta_regions_page0(g) + g->region_pages;
+}
+
 static inline uint32_t meta_pages(const struct meta_geometry *g)
 {
-    return meta_regions_page0(g) + g->region_pages + META_SPARE_PAGES;
+    return meta_clients_page0(g) + g->group_pages + META_SPARE_PAGES;
 }
 
 static inline uint32_t meta_index_pages(const struct meta_geometry *g)
@@ -389,6 +394,37 @@ enum group_flags {
     GROUP_FLAG_QUARANTINED = 16, /* The member keeps its data, but takes no part in the group. */
 };
 
+/* The ends of the client lists of a group page's memberships. The page is all zero, and therefore
+ * absent, unless a list is long. */
+#define CLIENTS_END_BYTES (BLOCK_SIZE / 2)
+struct clients_page {
+    char committed[CLIENTS_END_BYTES], uncommitted[CLIENTS_END_BYTES];
+};
+
+/* A membership without that end. */
+struct membership_head {
+    uint8_t bytes[sizeof(struct membership) - CLIENTS_END_BYTES];
+};
+
+static inline struct membership_head membership_to_head(const struct membership *m)
+{
+    struct membership_head head;
+    memcpy(&head, m, sizeof head);
+    return head;
+}
+
+static inline struct membership membership_from_head(const struct membership_head *head)
+{
+    struct membership m = {0};
+    memcpy(&m, head, sizeof *head);
+    return m;
+}
+
+static inline char *membership_end(struct membership *m)
+{
+    return m->label.clients + LABEL_CLIENTS_BYTES - CLIENTS_END_BYTES;
+}
+
 /* A group as of the current checkpoint, which may be later than the checkpoint that wrote the page.
  * It holds all state of ST1 that is not in the WAL from the redo position on. */
 struct group_page {
@@ -404,8 +440,8 @@ struct group_page {
     /* The WAL holds no usable entry at or below this position. It may lack later entries too,
      * because the page is not rewritten when the WAL's tail passes them. */
     struct log_pos floor;
-    struct membership committed;
-    struct membership uncommitted; /* n_voters is 0 if there is none. */
+    struct membership_head committed;
+    struct membership_head uncommitted; /* n_voters is 0 if there is none. */
     /* The slots above `applied` at the checkpoint, with their ballots. If the WAL from its tail on
      * lacks one of them, that slot has lost its value. If there are more runs than fit here, the
      * WAL from the redo position on names the rest. */

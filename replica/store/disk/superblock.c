@@ -57,7 +57,7 @@ bool superblock_geometry_is_valid(const struct superblock *s)
     const struct meta_geometry *g = &s->meta;
     if (g->group_pages < 1 || g->group_pages > GROUPS_MAX || g->bitmap_pages < 1 ||
         g->region_pages < 1 ||
-        (uint64_t)g->group_pages + g->bitmap_pages + g->region_pages + META_SPARE_PAGES >
+        2 * (uint64_t)g->group_pages + g->bitmap_pages + g->region_pages + META_SPARE_PAGES >
             META_PAGES_MAX)
         return false;
     if (s->wal_bytes < BLOCK_SIZE || s->wal_bytes % BLOCK_SIZE != 0 ||

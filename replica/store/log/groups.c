@@ -23,6 +23,7 @@ static void group_free(struct groups *all, struct group *g)
     slot_index_free(&g->log);
     snapshots_free(&g->snapshots);
     free(g->checkpoint.image);
+    free(g->checkpoint.clients);
     free(g);
 }
 
@@ -82,7 +83,8 @@ static void note_reclaiming(struct groups *all, struct group *g)
 
 static bool page_is_valid(const struct group_page *p)
 {
-    return p->group != 0 && p->committed.n_voters >= 1 && membership_is_valid(&p->committed) &&
+    struct membership committed = membership_from_head(&p->committed);
+    return p->group != 0 && membership_is_valid(&committed) &&
            p->applied.slot <= BIRTH_MAX && p->floor.slot <= p->applied.slot &&
            p->resync_start <= p->applied.slot && p->n_tail <= GROUP_TAIL_RUNS &&
            log_history_is_valid(&p->history) && p->divergence.n_peers <= MEMBERS_MAX;
@@ -100,7 +102,7 @@ struct group *groups_load(struct groups *all, uint32_t page, const struct group_
     g->max_lease_ns = p->max_lease_ns;
     g->log = (struct slot_index){.base = p->floor, .last = p->floor.slot};
     g->applied = p->applied.slot;
-    g->committed = p->committed;
+    g->committed = membership_from_head(&p->committed);
     g->retired = p->flags & GROUP_FLAG_RETIRED;
     g->quarantined = p->flags & GROUP_FLAG_QUARANTINED;
     g->identity = p->identity;
@@ -261,8 +263,8 @@ void group_fill_page(const struct group *g, struct group_page *ret)
     ret->max_lease_ns = g->max_lease_ns;
     ret->applied = slot_index_pos(&g->log, g->applied);
     ret->floor = g->log.base;
-    ret->committed = g->committed;
-    ret->uncommitted = g->uncommitted;
+    ret->committed = membership_to_head(&g->committed);
+    ret->uncommitted = membership_to_head(&g->uncommitted);
     name_tail(g, ret);
     ret->history = g->history;
     ret->divergence = g->divergence;

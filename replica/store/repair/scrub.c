@@ -337,10 +337,13 @@ static void rewrite_meta_page(struct meta_scrub *s)
     struct groups *groups = c->blocks->groups;
     MARK("scrub: meta page written anew");
     s->request->n_bad = 1;
-    if (s->page.page >= groups->n_pages)
+    uint32_t page = s->page.page, clients_page0 = meta_clients_page0(&c->meta->geometry);
+    if (page >= clients_page0)
+        page -= clients_page0;
+    if (page >= groups->n_pages)
         meta_rewrite(c->meta, &s->page);
-    else if (groups->by_page[s->page.page]) /* A group's page is written from its image. */
-        group_touch(groups, groups->by_page[s->page.page]);
+    else if (groups->by_page[page]) /* A group's pages are written from its image. */
+        group_touch(groups, groups->by_page[page]);
     env_note_change(c->env);
     env_request_checkpoint(c->env);
 }

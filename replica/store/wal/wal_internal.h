@@ -20,10 +20,11 @@
 /* One iovec for the descriptors and one for each entry. */
 #define WAL_BATCH_IOV_MAX (1u + WAL_BATCH_ENTRIES_MAX)
 #define WAL_FRONT_SUMMARIES_MAX (WAL_FRONT_MAX_BYTES / (uint32_t)sizeof(struct wal_summary))
-#define WAL_RECORD_MAX_BYTES                                                                     \
-    ((uint32_t)(sizeof(struct wal_record) + sizeof(struct entry_format) + ENTRY_MAX_BLOCKS * 4 + \
-                REF_SLABS_MAX * 4))
+#define WAL_RECORD_MAX_BYTES \
+    ((uint32_t)(sizeof(struct wal_record) + sizeof(struct entry_format) + MEMBER_ENTRY_TAIL_BYTES))
 
+static_assert(MEMBER_ENTRY_TAIL_BYTES >= (ENTRY_MAX_BLOCKS + REF_SLABS_MAX) * sizeof(uint32_t),
+              "a MEMBER entry has the longest record");
 static_assert(WAL_BATCH_IOV_MAX <= IO_IOV_MAX, "a batch is one write");
 static_assert(WAL_DESC_MAX_BYTES / BLOCK_SIZE + 1 <= WAL_DESC_PAGES_MAX,
               "descriptors fit with the page that closing may add");

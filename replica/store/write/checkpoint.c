@@ -150,6 +150,11 @@ static void take_image(struct checkpoint *c, struct group *g)
         g->resync.completing = COMPLETE_IN_IMAGE;
     }
     group_fill_page(g, g->checkpoint.image);
+    if (*membership_end(&g->committed) || *membership_end(&g->uncommitted)) {
+        struct clients_page *p = g->checkpoint.clients = store_calloc(1, sizeof *p);
+        memcpy(p->committed, membership_end(&g->committed), sizeof p->committed);
+        memcpy(p->uncommitted, membership_end(&g->uncommitted), sizeof p->uncommitted);
+    }
     /* Only memory knows divergent blocks, so a restart must scrub from the beginning. */
     if (g->scrub.next > 0 && damage_has_divergent(c->blocks->damage, g->page))
         g->checkpoint.image->scrub_next = 0;
@@ -244,13 +249,16 @@ static void begin_root(struct checkpoint *c)
         memcpy(g->checkpoint.image->table, g->snapshots.stored.first,
                sizeof g->checkpoint.image->table);
         meta_mark_dirty(c->meta, g->page);
+        meta_mark_dirty(c->meta, meta_clients_page0(&c->meta->geometry) + g->page);
     }
 }
 
 static void finish_group(struct checkpoint *c, struct group *g)
 {
     free(g->checkpoint.image);
+    free(g->checkpoint.clients);
     g->checkpoint.image = NULL;
+    g->checkpoint.clients = NULL;
     log_space_end_copies(g);
     if (g->checkpoint.next_floor <= g->log.base.slot)
         return;

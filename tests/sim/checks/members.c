@@ -205,7 +205,8 @@ void ck_members_kept(struct ck_view *v, const struct group_page *g)
     unsigned k = grp->n_members - 1;
     while (k > 0 && grp->members[k].m.slot > g->applied.slot)
         k--;
-    const struct membership *want = &grp->members[k].m, *is = &g->committed;
+    const struct membership stored = membership_from_head(&g->committed);
+    const struct membership *want = &grp->members[k].m, *is = &stored;
     bool same = is->slot != want->slot ||
                 (is->n_voters == want->n_voters && size_blocks(grp, is) == size_blocks(grp, want));
     for (unsigned i = 0; i < want->n_voters && same && is->slot == want->slot; i++)

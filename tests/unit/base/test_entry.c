@@ -11,7 +11,7 @@
 #include "base/util/crc32c.h"
 #include "base/proto/entry.h"
 
-#define MAX_ENCODED (sizeof(struct entry_format) + ENTRY_MAX_BLOCKS * sizeof(uint32_t))
+#define MAX_ENCODED (sizeof(struct entry_format) + MEMBER_ENTRY_TAIL_BYTES)
 
 static struct arena *arena;
 

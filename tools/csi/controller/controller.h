@@ -138,8 +138,6 @@ MUST_USE int controller_finish_deletion(struct grpc_call *call, const char *id);
 
 /* Returns an array with the names of the nodes to which a volume is published. */
 json_t *controller_published_nodes(struct grpc_call *call, const struct volume_view *v);
-/* Returns true if a clone has got its client list from a published origin. */
-bool controller_has_inherited_nodes(const struct volume_view *v);
 
 /* ---- snapshot.c ---- */
 

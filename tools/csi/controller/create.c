@@ -132,9 +132,9 @@ static json_t *create(const struct creation *c, json_t *snapshot)
     json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", text_of(snapshot, "volume_id"),
                                         "snapshot", text_of(snapshot, "id"))
                             : NULL;
-    json_t *body = json_pack("{ss sI sI sO* so*}", "name", c->name, "size_bytes",
+    json_t *body = json_pack("{ss sI sI sO* so* s[]}", "name", c->name, "size_bytes",
                              (json_int_t)size_bytes, "replicas", (json_int_t)c->replicas,
-                             "sector_size_bytes", c->sector_size, "from", from);
+                             "sector_size_bytes", c->sector_size, "from", from, "clients");
     struct answer a = managers_ask(c->call, "POST", body, "/v1/volumes");
     if (answer_is(&a, "refused")) /* The source has reached a limit for its clones. */
         grpc_fail(c->call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(c->call));
@@ -194,14 +194,12 @@ static json_t *create_from_source(const struct creation *c)
 
 /* ---- finishing ---- */
 
-/* A clone begins with the limits and the client list of its origin. */
+/* A clone begins with the limits of its origin. */
 static int apply_settings(const struct creation *c, const struct volume_view *v)
 {
     json_t *changes = controller_keep(
         c->call, json_pack("{sI sI}", "iops_limit", (json_int_t)c->iops_limit,
                            "bandwidth_limit_bytes", (json_int_t)c->bandwidth_limit_bytes));
-    if (controller_has_inherited_nodes(v))
-        json_object_set_new(changes, "clients", json_array());
     if (!controller_differing_setting(changes, v->json))
         return 0;
     return managers_ask(c->call, "PATCH", json_incref(changes), "/v1/volumes/%s", v->id).json ? 0

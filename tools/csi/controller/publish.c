@@ -7,27 +7,21 @@
  *
  * The manager handles the changes of a volume in their order. A request for the attachment thus
  * also waits for the changes of abandoned calls, and the client list is read again after it. */
+#include "base/proto/client_list.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "tools/csi/controller/controller.h"
-
-#define LIST_MARK "csi:"
 
 enum list_kind { LIST_EMPTY, LIST_OF_NODES, LIST_INHERITED, LIST_FOREIGN };
 
 static enum list_kind kind_of_list(const struct volume_view *v)
 {
     const char *list = text_of(v->json, "clients");
-    if (strncmp(list, LIST_MARK, strlen(LIST_MARK)) != 0)
+    if (strncmp(list, CLIENT_CSI, strlen(CLIENT_CSI)) != 0)
         return *list ? LIST_FOREIGN : LIST_EMPTY;
-    const char *id = list + strlen(LIST_MARK);
+    const char *id = list + strlen(CLIENT_CSI);
     bool is_own = strcspn(id, ",") == strlen(v->id) && strncmp(id, v->id, strlen(v->id)) == 0;
     return is_own ? LIST_OF_NODES : LIST_INHERITED;
-}
-
-bool controller_has_inherited_nodes(const struct volume_view *v)
-{
-    return kind_of_list(v) == LIST_INHERITED;
 }
 
 static json_t *shared_nodes(struct grpc_call *call, const struct volume_view *v)
@@ -74,7 +68,7 @@ static int store_nodes(struct grpc_call *call, const struct volume_view *v, json
 {
     json_t *list = json_array();
     if (json_array_size(nodes) > 0)
-        json_array_append_new(list, json_sprintf(LIST_MARK "%s", v->id));
+        json_array_append_new(list, json_sprintf(CLIENT_CSI "%s", v->id));
     json_array_extend(list, nodes);
     json_t *body = json_pack("{so}", "clients", list);
     return managers_ask(call, "PATCH", body, "/v1/volumes/%s", v->id).json ? 0 : -1;
@@ -199,7 +193,7 @@ static int detach(struct grpc_call *call, const struct volume_view *v, const cha
     return a.json || answer_is(&a, "attached") || answer_is(&a, "not_found") ? 0 : -1;
 }
 
-/* An empty list admits every host, so the last nodes must lose their token first. Only a change of
+/* An empty list admits every storage host, so the last nodes must lose their token first. Only a change of
  * the attachment draws a new one. */
 static int remove_all_nodes(struct grpc_call *call, const struct volume_view *v, const char *node)
 {

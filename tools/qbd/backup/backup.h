@@ -33,6 +33,7 @@ struct restore_request {
     const char *name;
     int n_replicas;
     bool salvage;
+    const char *clients; /* NULL selects the setting default-clients. */
 };
 
 /* Creates the volume with the data of the backup. The volume has another name until it is whole.

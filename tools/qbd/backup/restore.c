@@ -16,6 +16,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
@@ -81,6 +82,14 @@ static int check_name(struct restore *r, struct why *why)
     return list ? 0 : -1;
 }
 
+/* The rename repeats the list, because an earlier command may have created the draft. */
+static json_t *with_clients(const struct restore *r, json_t *body)
+{
+    if (r->rq->clients)
+        json_object_set_new(body, "clients", client_list_split(r->rq->clients));
+    return body;
+}
+
 /* The manager answers with an existing volume if that has the same properties. */
 static int open_draft(struct restore *r, struct why *why)
 {
@@ -88,7 +97,7 @@ static int open_draft(struct restore *r, struct why *why)
         json_pack("{s:s, s:I, s:I, s:i}", "name", r->draft.volume, "size_bytes",
                   (json_int_t)r->draft.size_bytes, "sector_size_bytes",
                   (json_int_t)r->rq->backup->manifest.sector_bytes, "replicas", r->rq->n_replicas);
-    json_t *volume = call(r, "POST", "", body, why);
+    json_t *volume = call(r, "POST", "", with_clients(r, body), why);
     if (!volume && strcmp(r->cluster->api.code, "name_taken") == 0)
         return why_append(
             why,
@@ -123,7 +132,7 @@ static int rename_to(struct restore *r, const char *name, struct why *why)
 {
     json_decref(r->volume);
     r->may_be_renamed = true;
-    r->volume = call(r, "PATCH", "", json_pack("{s:s}", "name", name), why);
+    r->volume = call(r, "PATCH", "", with_clients(r, json_pack("{s:s}", "name", name)), why);
     return r->volume ? 0 : -1;
 }
 

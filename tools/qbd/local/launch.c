@@ -104,6 +104,7 @@ static int create_node(struct local_dir *d, struct local_component *c, struct wh
     wanted_client_address(d, c, config.node.client_address);
     config.threads = (uint32_t)d->shape.disk.shards;
     config.loopback_page = c->kind == &local_manager && !d->tls;
+    config.admits_local = c->kind == &local_frontend;
     if (c == local_first_frontend(d))
         snprintf(config.sockets, sizeof config.sockets, "%s/volumes", d->run);
     if ((c->kind == &local_replica

@@ -14,6 +14,7 @@ enum verb_option {
     VERB_YES,
     VERB_FORCE,
     VERB_REPLICAS,
+    VERB_CLIENTS,
     VERB_SECTOR_SIZE,
     VERB_SHRINK,
     VERB_FROM,

@@ -182,7 +182,7 @@ static void a_failed_write_or_flush_keeps_the_old_root(void **state)
 
 static void the_largest_geometry_costs_only_its_used_pages(void **state)
 {
-    begin(1, META_PAGES_MAX - 8 - 1 - META_SPARE_PAGES);
+    begin(1, META_PAGES_MAX - 2 * 8 - 1 - META_SPARE_PAGES);
     assert_int_equal(meta_pages(&meta.geometry), META_PAGES_MAX);
     assert_int_equal(writes_of_commit(), 1);
     change(5, 0);

@@ -182,7 +182,7 @@ static struct group_page sample_page(void)
         .max_lease_ns = 13,
         .applied = applied,
         .floor = applied,
-        .committed = {.slot = 14, .n_voters = 1, .voter = {other}},
+        .committed = membership_to_head(&(struct membership){.slot = 14, .n_voters = 1, .voter = {other}}),
         .divergence = {.slot = 15, .n_peers = 1, .peer = {other}},
         .since = 16,
         .resync_start = 17,
@@ -228,8 +228,8 @@ static void invalid_pages_are_refused(void **state)
     for (unsigned i = 0; i < ARRAY_LEN(p); i++)
         p[i] = sample_page();
     p[0].group = 0;
-    p[1].committed = (struct membership){0};
-    p[2].committed.n_learners = MEMBERS_MAX + 1;
+    p[1].committed = (struct membership_head){0};
+    p[2].committed.bytes[offsetof(struct membership, n_learners)] = MEMBERS_MAX + 1;
     p[3].applied.slot = BIRTH_MAX + 1;
     p[4].floor.slot++;
     p[5].resync_start = p[5].applied.slot + 1;

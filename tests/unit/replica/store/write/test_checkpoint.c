@@ -64,7 +64,7 @@ static void fill_page(void *user, uint32_t page, void *to)
         memcpy(to, s.groups.by_page[page]->checkpoint.image, BLOCK_SIZE);
     else if (page < meta_regions_page0(g))
         allocator_fill_page(&rig.allocator, page - meta_bitmap_page0(g), to);
-    else
+    else if (page < meta_clients_page0(g))
         map_fill_page(&s.map, page - meta_regions_page0(g), to);
 }
 
