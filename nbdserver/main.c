@@ -228,8 +228,9 @@ static uint32_t connections_max(unsigned n_threads)
 {
     struct rlimit files = {0};
     getrlimit(RLIMIT_NOFILE, &files);
-    return (uint32_t)min_u64(max_u64(files.rlim_cur / FILES_PER_CONNECTION / n_threads, CONNECTIONS_MIN),
-                             CONNECTIONS_MAX);
+    return (uint32_t)min_u64(
+        max_u64(files.rlim_cur / FILES_PER_CONNECTION / n_threads, CONNECTIONS_MIN),
+        CONNECTIONS_MAX);
 }
 
 /* Opens the service of one thread. Runs in that thread's context. */

@@ -68,9 +68,10 @@ static const char *config_from_json(json_t *json, const char *dir, struct node_c
     json_t *node;
     json_int_t threads = 0;
     int follow = 0, page = 0, local = 0;
-    if (json_unpack(json, "{s:s, s:o, s?b, s?b, s?b, s?I, s:s, s?s, s?s}", "cluster", &cluster, "node",
-                    &node, "follow_address", &follow, "loopback_page", &page, "admits_local", &local, "threads", &threads,
-                    "tls", &tls, "data", &data, "sockets", &sockets) < 0 ||
+    if (json_unpack(json, "{s:s, s:o, s?b, s?b, s?b, s?I, s:s, s?s, s?s}", "cluster", &cluster,
+                    "node", &node, "follow_address", &follow, "loopback_page", &page,
+                    "admits_local", &local, "threads", &threads, "tls", &tls, "data", &data,
+                    "sockets", &sockets) < 0 ||
         uuid_parse(cluster, &c->cluster) < 0 || threads < 0 || threads > REACTORS_MAX ||
         !resolve_path(c->tls, dir, tls) || !resolve_path(c->data, dir, data) ||
         !resolve_path(c->sockets, dir, sockets))
@@ -104,11 +105,11 @@ int node_config_load(const char *dir, struct node_config *ret, struct why *why)
 int node_config_save(const char *dir, const struct node_config *c, struct why *why)
 {
     char id[37];
-    json_t *json =
-        json_pack("{s:s, s:o, s:b, s:b, s:b, s:i, s:s, s:s, s:s}", "cluster",
-                  uuid_format(&c->cluster, id), "node", node_to_json(&c->node), "follow_address",
-                  c->follow_address, "loopback_page", c->loopback_page, "admits_local", c->admits_local, "threads", (int)c->threads,
-                  "tls", c->tls, "data", c->data, "sockets", c->sockets);
+    json_t *json = json_pack("{s:s, s:o, s:b, s:b, s:b, s:i, s:s, s:s, s:s}", "cluster",
+                             uuid_format(&c->cluster, id), "node", node_to_json(&c->node),
+                             "follow_address", c->follow_address, "loopback_page", c->loopback_page,
+                             "admits_local", c->admits_local, "threads", (int)c->threads, "tls",
+                             c->tls, "data", c->data, "sockets", c->sockets);
     if (!json)
         return fail(why, -EINVAL, "write", dir, "node.json", "a path is not valid UTF-8");
     int err = json_file_save(dir, "node.json", json, why);

@@ -23,7 +23,7 @@ struct node_config {
      * the host loses the one in `node`. Otherwise it uses exactly the addresses in `node`. */
     bool follow_address;
     bool loopback_page;     /* A manager also serves its web page over HTTP on a loopback port. */
-    bool admits_local; /* See struct service_options in nbdserver/service/service.h. */
+    bool admits_local;      /* See struct service_options in nbdserver/service/service.h. */
     uint32_t threads;       /* 0 selects the daemon's default. */
     char tls[PATH_MAX];     /* The directory with the host's credentials. */
     char data[PATH_MAX];    /* A replica's data directory, or "". */

@@ -72,7 +72,7 @@ enum label_flag {
      * because partition tables and file systems depend on it. */
     LABEL_SMALL_SECTORS = 16,
     /* An operator has made the attachment, so its host needs no element in the list of clients. */
-    LABEL_ADMITS_ATTACHED = 32,
+    LABEL_ADMITS_ATTACHED = 64,
 };
 
 /* Identifies a snapshot. All zeroes mean "none". */

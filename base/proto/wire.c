@@ -59,7 +59,8 @@ size_t wire_frame_bound(const struct msg *m)
 
 static_assert(sizeof(struct wire_value) + WIRE_ENTRY_MAX <= BODY_SCRATCH,
               "an entry's body is a small one");
-static_assert(sizeof(struct command_reply) <= BODY_SCRATCH && sizeof(struct wire_holder) <= BODY_SCRATCH,
+static_assert(sizeof(struct command_reply) <= BODY_SCRATCH &&
+                  sizeof(struct wire_holder) <= BODY_SCRATCH,
               "a body with one membership is a small one");
 static_assert(sizeof(struct wire_history) <= BODY_SCRATCH, "a HISTORY's body is a small one");
 static_assert(sizeof(struct wire_data) + ENTRY_MAX_BLOCKS * sizeof(uint32_t) <= BODY_SCRATCH,

@@ -9,8 +9,7 @@ A front end stores no data, and every front end serves every volume. The first o
 client for a volume becomes the volume's *holder*. The others forward their clients' requests to it,
 and take over when it fails.
 
-*Any host that reaches port 10809 can use the volumes* until you run *qbd cluster set require-tls
-on*.
+A volume admits only storage hosts and the clients that *qbd volume allow* has named.
 
 # EXPORT NAMES
 

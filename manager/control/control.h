@@ -201,7 +201,8 @@ uint64_t settings_heal_after_ns(const struct manager *m);
 bool settings_rebalance(const struct manager *m);
 const char *settings_default_clients(const struct manager *m);
 /* Like client_list_add(), but it also applies require-tls. */
-MUST_USE int settings_check_clients(json_t *clients, bool require_tls, char list[LABEL_CLIENTS_BYTES], struct why *why);
+MUST_USE int settings_check_clients(json_t *clients, bool require_tls,
+                                    char list[LABEL_CLIENTS_BYTES], struct why *why);
 json_t *settings_to_json(const struct manager *m);
 /* Checks an operator's changes. Returns 0, or -EINVAL with a sentence in `why`. */
 MUST_USE int settings_check(const struct manager *m, json_t *changes, struct why *why);

@@ -87,12 +87,14 @@ const char *settings_default_clients(const struct manager *m)
     return field_text(record_of(m), DEFAULT_CLIENTS);
 }
 
-int settings_check_clients(json_t *clients, bool require_tls, char list[LABEL_CLIENTS_BYTES], struct why *why)
+int settings_check_clients(json_t *clients, bool require_tls, char list[LABEL_CLIENTS_BYTES],
+                           struct why *why)
 {
     if (client_list_add(list, clients, why) < 0)
         return -1;
     if (require_tls && client_list_count(list, CLIENT_PLAIN) > 0)
-        return because(why, "the setting require-tls forbids plain clients; give the client a certificate with `qbd client add`");
+        return because(why, "the setting require-tls forbids plain clients; give the client a "
+                            "certificate with `qbd client add`");
     return 0;
 }
 

@@ -50,7 +50,10 @@ static int attach(struct change *c, struct membership *m)
     if (!label_is_visible(&m->label))
         return -EIDRM;
     if (a->job.rq->role < API_OPERATOR && !label_admits_name(&m->label, a->host))
-        return change_refuse(c, -EACCES, "its client list does not admit %s; run `qbd volume allow %s %s` on a host with disks", a->host, m->label.name, a->host);
+        return change_refuse(
+            c, -EACCES,
+            "its client list does not admit %s; run `qbd volume allow %s %s` on a host with disks",
+            a->host, m->label.name, a->host);
     if (name_is_draft(m->label.name) && !a->restores)
         return change_refuse(c, -EPERM, "only a restore may write to it; " DRAFT_ADVICE);
     if (a->restores && a->force) { /* It fences earlier runs, but no user of a finished volume. */

@@ -333,9 +333,9 @@ void route_create_volume(struct api_request *rq)
     bool has_replicas = !from || json_object_get(rq->body, "replicas");
     bool has_sector_size = json_object_get(rq->body, "sector_size_bytes");
     json_int_t size_bytes = 0, sector_bytes = 0, replicas = from ? 0 : REPLICAS_DEFAULT;
-    if (!request_unpack(rq, from ? "{ss s?I s?I s?I so s?o}" : "{ss sI s?I s?I s?o s?o}", "name", &name,
-                        "size_bytes", &size_bytes, "replicas", &replicas, "sector_size_bytes",
-                        &sector_bytes, "from", &from, "clients", &clients) ||
+    if (!request_unpack(rq, from ? "{ss s?I s?I s?I so s?o}" : "{ss sI s?I s?I s?o s?o}", "name",
+                        &name, "size_bytes", &size_bytes, "replicas", &replicas,
+                        "sector_size_bytes", &sector_bytes, "from", &from, "clients", &clients) ||
         !request_check_name(rq, "volume", name) ||
         (has_size && !request_check_size(rq, size_bytes)) ||
         (has_sector_size && !check_sector_size(rq, sector_bytes)) ||

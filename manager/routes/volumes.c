@@ -44,7 +44,8 @@ bool request_check_replicas(struct api_request *rq, json_int_t n)
 bool job_take_clients(struct api_job *job, json_t *clients, char list[LABEL_CLIENTS_BYTES])
 {
     struct why why;
-    if (!clients || settings_check_clients(clients, book_settings(job->manager->book).require_tls, list, &why) == 0)
+    if (!clients || settings_check_clients(clients, book_settings(job->manager->book).require_tls,
+                                           list, &why) == 0)
         return true;
     job_fail(job, 400, "invalid", "%s", why.text);
     return false;
@@ -153,7 +154,8 @@ static bool check_clients(struct alteration *a)
         job_fail(&a->job, 400, "invalid", "%s", why.text);
         return false;
     }
-    return job_take_clients(&a->job, a->clients, a->client_list) && job_take_clients(&a->job, a->add_clients, a->client_list);
+    return job_take_clients(&a->job, a->clients, a->client_list) &&
+           job_take_clients(&a->job, a->add_clients, a->client_list);
 }
 
 static bool check_limits(struct alteration *a)
@@ -195,10 +197,12 @@ void route_change_volume(struct api_request *rq)
         return;
     struct alteration *a = job_start(rq, sizeof *a, "change volume %s", managed_name(v));
     job_claim(&a->job, v);
-    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I}", "name", &a->name, "size_bytes",
-                        &a->size_bytes, "shrink", &a->shrink, "replicas", &a->replicas, "clients",
-                        &a->clients, "add_clients", &a->add_clients, "remove_clients", &a->remove_clients, "read_only", &a->read_only, "iops_limit", &a->iops_limit,
-                        "bandwidth_limit_bytes", &a->bandwidth_limit_bytes) ||
+    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I}", "name", &a->name,
+                        "size_bytes", &a->size_bytes, "shrink", &a->shrink, "replicas",
+                        &a->replicas, "clients", &a->clients, "add_clients", &a->add_clients,
+                        "remove_clients", &a->remove_clients, "read_only", &a->read_only,
+                        "iops_limit", &a->iops_limit, "bandwidth_limit_bytes",
+                        &a->bandwidth_limit_bytes) ||
         (a->name && !request_check_name(rq, "volume", a->name)) ||
         (asks_for(a, "size_bytes") && !request_check_size(rq, a->size_bytes)) ||
         (asks_for(a, "replicas") && !request_check_replicas(rq, a->replicas)) ||

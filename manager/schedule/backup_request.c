@@ -39,8 +39,8 @@ static const struct action {
 
 static int check_members(json_t *request, const struct action *a, struct why *why)
 {
-    static const char *const names[] = {"backup", "name",     "keep", "rate_bytes",
-                                        "full",   "replicas", "part", "salvage", "clients"};
+    static const char *const names[] = {"backup",   "name", "keep",    "rate_bytes", "full",
+                                        "replicas", "part", "salvage", "clients"};
     for (unsigned i = 0; i < ARRAY_LEN(names); i++) {
         bool given = json_object_get(request, names[i]);
         if (!given && a->required >> i & 1)
@@ -143,7 +143,8 @@ void backup_request_to_command(json_t *request, unsigned flags, struct backup_co
         add(l, c->part);
     }
     struct why absent;
-    if (client_list_add(stpcpy(c->clients, "--clients="), json_object_get(request, "clients"), &absent) == 0)
+    if (client_list_add(stpcpy(c->clients, "--clients="), json_object_get(request, "clients"),
+                        &absent) == 0)
         add(l, c->clients);
     add(l, field_flag(request, "salvage") ? "--salvage" : "");
     add(l, field_flag(request, "full") ? "--full" : "");

@@ -216,7 +216,9 @@ static void on_stall_timer(struct timer *t)
         struct nbd_conn *c = container_of(n, struct nbd_conn, link);
         if (c->state == NBD_CLOSED)
             continue;
-        if (!waited_for || !c->export || (!nbd_volume_of(c->export)->waits_for_memory && c->party->payload_bytes <= s->payload_limit_bytes)) {
+        if (!waited_for || !c->export ||
+            (!nbd_volume_of(c->export)->waits_for_memory &&
+             c->party->payload_bytes <= s->payload_limit_bytes)) {
             c->stall_mark = 0;
             continue;
         }
@@ -416,7 +418,7 @@ static void on_closed(struct conn *conn, int err)
             nbd_client_log(&c->client, LOG_WARNING, ": %s; connection closed", conn->why);
         else if (c->in_flight > 0 && !c->said_disc)
             nbd_client_log(&c->client, LOG_INFO, " disconnected with %u requests in flight",
-                     c->in_flight);
+                           c->in_flight);
         else if (nbd_in_transmission(c))
             nbd_client_log(&c->client, LOG_INFO, " disconnected from %s", c->export->name);
         else

@@ -114,8 +114,8 @@ struct nbd_request {
     struct export_request x;
     struct list link; /* In the connection's `requests`, in `orphans`, or in the pool. */
     struct nbd_server *server;
-    struct nbd_conn *conn; /* NULL if the connection is gone. No reply is sent then. */
-    struct export *volume; /* The export whose payload_bytes also counts the charge. */
+    struct nbd_conn *conn;   /* NULL if the connection is gone. No reply is sent then. */
+    struct export *volume;   /* The export whose payload_bytes also counts the charge. */
     struct nbd_party *party; /* Likewise. It is valid if `volume` is set. */
     struct nbd_header header;
     uint64_t submitted_ns;

@@ -63,7 +63,8 @@ void export_answer_code(struct export_answer *a, enum export_verdict verdict, en
 /* Makes the server repeat its question in the next iteration, if the client still waits. */
 void nbd_client_wake(struct export_client *client);
 /* Logs "NBD client ADDRESS" and the text, unless clients like this one have caused many lines. */
-void nbd_client_log(struct export_client *client, enum log_level level, const char *fmt, ...) PRINTF_LIKE(3, 4);
+void nbd_client_log(struct export_client *client, enum log_level level, const char *fmt, ...)
+    PRINTF_LIKE(3, 4);
 /* Adds an export to the reply to LIST. `description` may be NULL. */
 void nbd_client_list(struct export_client *client, const char *name, const char *description);
 /* Returns true if the client is in the transmission phase and its connection has not ended. */

@@ -240,7 +240,8 @@ static size_t on_option(struct nbd_conn *c, const uint8_t *data, size_t len)
         if (number == NBD_OPT_EXPORT_NAME || !c->fixed_newstyle)
             nbd_fail(c, "TLS is required, but the client did not start with STARTTLS");
         else
-            skip_option(c, number, length, NBD_REP_ERR_TLS_REQD, "this server requires TLS; " NBD_TLS_ADVICE);
+            skip_option(c, number, length, NBD_REP_ERR_TLS_REQD,
+                        "this server requires TLS; " NBD_TLS_ADVICE);
         return sizeof h;
     }
     /* It "replaces all previously-set metadata contexts (including when this command fails)". */

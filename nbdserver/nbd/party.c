@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Shares the connections and the log among the parties that use them (docs/reference/nbd.md#limits).
+ * Shares the connections and the log among the parties that use them
+ * (docs/reference/nbd.md#limits).
  *
  * Invariants:
  * - Each open connection counts for one party, in one stage.
@@ -147,5 +148,6 @@ void nbd_client_log(struct export_client *client, enum log_level level, const ch
     va_end(ap);
     q->n_lines++;
     log_write(q->n_lines > LOG_LINES_MAX ? LOG_DEBUG : level, "NBD client %s%s%s", c->conn->peer,
-              text, q->n_lines == LOG_LINES_MAX ? "; such lines are omitted for up to a minute" : "");
+              text,
+              q->n_lines == LOG_LINES_MAX ? "; such lines are omitted for up to a minute" : "");
 }

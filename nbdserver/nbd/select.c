@@ -60,10 +60,10 @@ static void enter_transmission(struct nbd_conn *c)
         atomic_fetch_add(&c->client.binding->n_clients, 1);
     c->state = NBD_REQUEST;
     nbd_client_log(&c->client, LOG_INFO, " uses %s (%s%s)", c->export->name,
-             c->agreed.extended_headers     ? "extended headers"
-             : c->agreed.structured_replies ? "structured replies"
-                                            : "simple replies",
-             nbd_is_read_only(c, c->export) ? ", read-only" : "");
+                   c->agreed.extended_headers     ? "extended headers"
+                   : c->agreed.structured_replies ? "structured replies"
+                                                  : "simple replies",
+                   nbd_is_read_only(c, c->export) ? ", read-only" : "");
 }
 
 static void send_infos(struct nbd_conn *c)
@@ -233,7 +233,9 @@ static void end_wait(struct nbd_conn *c, struct export_answer *a)
                           a->export->name);
     }
     if (a->verdict == EXPORT_ADMIT && !c->client.only_asks && !nbd_party_join(c, a->export)) {
-        export_answer_set(a, EXPORT_ELSEWHERE, "too many connections, and no other client has more; close some, or use another front end");
+        export_answer_set(a, EXPORT_ELSEWHERE,
+                          "too many connections, and no other client has more; close some, or use "
+                          "another front end");
         nbd_client_log(&c->client, LOG_WARNING, ": refused: %s", a->why.text);
     }
     if ((a->holder || a->code) && c->go.want_token)

@@ -26,7 +26,7 @@ void nbd_tls_is_up(struct nbd_conn *c)
 {
     char who[TLS_SUBJECT_MAX];
     nbd_client_log(&c->client, LOG_INFO, " authenticated as %s (%s)",
-             tls_identity_text(c->conn->identity, who), c->conn->identity->how);
+                   tls_identity_text(c->conn->identity, who), c->conn->identity->how);
 }
 
 /* Only a host of the cluster may speak for a client (docs/reference/failover.md#access-control). */
@@ -47,7 +47,8 @@ void nbd_identify(struct nbd_conn *c)
     }
     /* The address can grant access. Without TLS, the server cannot tell a standby from a client. */
     bool is_believed = k->asked.client.address[0] && (k->peer_is_cluster_host || !c->server->tls);
-    memcpy(k->who.address, is_believed ? k->asked.client.address : c->conn->peer, sizeof k->who.address);
+    memcpy(k->who.address, is_believed ? k->asked.client.address : c->conn->peer,
+           sizeof k->who.address);
 }
 
 uint32_t nbd_deny(struct nbd_conn *c, const struct why *why)

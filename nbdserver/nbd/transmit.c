@@ -287,7 +287,8 @@ static bool has_room(const struct nbd_conn *c, const struct export *volume, uint
 {
     const struct nbd_server *s = c->server;
     /* With many connections or snapshots, these exceptions would let one party fill the arena. */
-    if (c->party->payload_bytes > max_u64(s->payload_limit_bytes, arena_limit_bytes(s->reactor->arena) / 3))
+    if (c->party->payload_bytes >
+        max_u64(s->payload_limit_bytes, arena_limit_bytes(s->reactor->arena) / 3))
         return false;
     if (c->in_flight == 0 && c->unsent_charge == 0 && bytes <= nbd_own_bytes(s))
         return true;

@@ -39,26 +39,31 @@ static bool is_in_networks(const char *list, const struct client_identity *who)
 
 static bool is_local(const struct client_identity *who, const struct access_policy *p)
 {
-    return !p->has_tls || (p->admits_local && is_in_networks("plain:127.0.0.0/8,plain:::1/128", who));
+    return !p->has_tls ||
+           (p->admits_local && is_in_networks("plain:127.0.0.0/8,plain:::1/128", who));
 }
 
 static bool has_names(const char *list)
 {
-    return client_list_count(list, "") > client_list_count(list, CLIENT_PLAIN) + client_list_has(list, CLIENT_ALL);
+    return client_list_count(list, "") >
+           client_list_count(list, CLIENT_PLAIN) + client_list_has(list, CLIENT_ALL);
 }
 
-static bool list_admits(const struct label *l, const struct client_identity *who, const struct access_policy *p)
+static bool list_admits(const struct label *l, const struct client_identity *who,
+                        const struct access_policy *p)
 {
     if (is_local(who, p) && !has_names(l->clients))
         return true;
     if (who->host[0])
         return label_admits_name(l, who->host);
     if (who->psk[0])
-        return client_list_has(l->clients, CLIENT_ALL) || client_list_has(l->clients, element_of(who).text);
+        return client_list_has(l->clients, CLIENT_ALL) ||
+               client_list_has(l->clients, element_of(who).text);
     return is_in_networks(l->clients, who) && !book_settings(p->book).require_tls;
 }
 
-bool access_is_listed(const struct label *label, const struct client_identity *who, const struct access_policy *p)
+bool access_is_listed(const struct label *label, const struct client_identity *who,
+                      const struct access_policy *p)
 {
     return who->is_operator || list_admits(label, who, p);
 }
@@ -84,7 +89,8 @@ void access_deny(const char *volume, const struct export_client *c, struct expor
 {
     char text[TLS_SUBJECT_MAX];
     export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
-                       "access to %s%s is denied for %.80s; if the volume exists, admit the client with: qbd volume allow %s %s",
+                       "access to %s%s is denied for %.80s; if the volume exists, admit the client "
+                       "with: qbd volume allow %s %s",
                        *volume ? "volume " : "the volume", volume, describe(c, text),
                        *volume ? volume : "VOLUME", element_of(&c->who).text);
 }
@@ -117,25 +123,29 @@ static bool limits_storage_hosts(const char *list, const struct book *book)
     return limits;
 }
 
-static void check_writer(const struct label *l, const struct export_client *c, const struct access_policy *p,
-                         struct export_answer *ret)
+static void check_writer(const struct label *l, const struct export_client *c,
+                         const struct access_policy *p, struct export_answer *ret)
 {
     if (l->attached_to[0])
         check_exclusive(l, c, p->has_tls, ret);
     else if (name_is_draft(l->name) && !c->asked.has_token)
         export_answer_set(ret, EXPORT_FORBIDDEN, "only a restore may write to %s; " DRAFT_ADVICE,
                           l->name);
-    else if (!name_is_draft(l->name) && !list_admits(l, &c->who, p) && limits_storage_hosts(l->clients, p->book))
+    else if (!name_is_draft(l->name) && !list_admits(l, &c->who, p) &&
+             limits_storage_hosts(l->clients, p->book))
         export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
                            "writing to volume %s is denied for %s, which is not in its list of "
-                           "clients; admit it with: qbd volume allow %s %s", l->name, c->who.host, l->name, c->who.host);
+                           "clients; admit it with: qbd volume allow %s %s",
+                           l->name, c->who.host, l->name, c->who.host);
 }
 
-void access_check(const struct label *l, const struct export_client *c, const struct access_policy *p, struct export_answer *ret)
+void access_check(const struct label *l, const struct export_client *c,
+                  const struct access_policy *p, struct export_answer *ret)
 {
     const struct export_name *n = &c->asked;
     bool is_listed = access_is_listed(l, &c->who, p);
-    bool is_stale = (n->has_token && n->token != l->token) || (n->is_bound && n->bound_token != l->token);
+    bool is_stale =
+        (n->has_token && n->token != l->token) || (n->is_bound && n->bound_token != l->token);
     bool by_name = export_name_selects_by_name(n) && !n->is_bound;
     bool renamed = by_name && strcmp(n->volume, l->name) != 0;
     ret->verdict = EXPORT_ADMIT;

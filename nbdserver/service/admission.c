@@ -57,9 +57,9 @@ static bool check_peer(const struct service *s, const struct export_client *c,
                        struct export_answer *ret)
 {
     if (!c->peer && !c->binding && book_settings(s->options.book).require_tls)
-        export_answer_set(
-            ret, EXPORT_DENIED,
-            "the cluster's setting require-tls is on, and this connection has no TLS; " NBD_TLS_ADVICE);
+        export_answer_set(ret, EXPORT_DENIED,
+                          "the cluster's setting require-tls is on, and this connection has no "
+                          "TLS; " NBD_TLS_ADVICE);
     else if (!check_hosts(s, c, ret))
         return false;
     else if (c->asked.standby && s->options.cluster_tls && !c->peer_is_cluster_host)
@@ -95,7 +95,8 @@ static bool proves_absence(const struct lookup *l)
     return lookup_is_conclusive(l) && (l->request.group == 0 || l->n_disks_answered == l->n_disks);
 }
 
-static bool may_see(const struct access_policy *p, const struct export_client *c, const struct label *label)
+static bool may_see(const struct access_policy *p, const struct export_client *c,
+                    const struct label *label)
 {
     return access_sees_all(c, p) || access_is_listed(label, &c->who, p);
 }
@@ -133,8 +134,7 @@ static bool look_up(struct service *s, struct admission *a, struct export_answer
         snprintf(a->cause, sizeof a->cause, "no manager %s, and only %u of %u disks answer",
                  group != 0 ? "has found it" : "leads", l->n_disks_answered, l->n_disks);
         if (a->next_lookup_ns == 0 && l->failure[0])
-            nbd_client_log(a->client, LOG_WARNING, " waits: %s; %s", a->cause,
-                        l->failure);
+            nbd_client_log(a->client, LOG_WARNING, " waits: %s; %s", a->cause, l->failure);
         a->next_lookup_ns = now + LOOKUP_RETRY_NS;
         lookup_end(l);
     }
@@ -144,7 +144,7 @@ static bool look_up(struct service *s, struct admission *a, struct export_answer
                              .book = s->options.book,
                              .skips_managers = a->was_misled,
                              .accepts = may_see_claim,
-.done = on_lookup};
+                             .done = on_lookup};
         l->request.group = group;
         if (group == 0)
             memcpy(l->request.name, name, sizeof l->request.name);

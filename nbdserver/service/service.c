@@ -223,7 +223,8 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     memset(s, 0, sizeof *s);
     s->reactor = r;
     s->options = *o;
-    s->policy = (struct access_policy){.book = o->book, .has_tls = o->cluster_tls, .admits_local = o->admits_local};
+    s->policy = (struct access_policy){
+        .book = o->book, .has_tls = o->cluster_tls, .admits_local = o->admits_local};
     if (cb)
         s->cb = *cb;
     s->started_ns = io_now(r);

@@ -68,8 +68,12 @@ class Host:
     def options(self):
         return ["--no-systemd", "--name", self.name, "--address", self.address, *SMALL]
 
-    def init(self, *args, **kw):
-        return self.qbd("cluster", "init", *self.options(), self.disk(), *args, **kw)
+    def init(self, *args, clients="all,plain:0.0.0.0/0", **kw):
+        """`clients` becomes the setting default-clients. With "", the cluster stays closed."""
+        result = self.qbd("cluster", "init", *self.options(), self.disk(), *args, **kw)
+        if clients and result.returncode == 0:
+            self.qbd("cluster", "set", "default-clients", clients)
+        return result
 
     def join(self, token, *args, **kw):
         return self.qbd("cluster", "join", *self.options(), token, *args, **kw)

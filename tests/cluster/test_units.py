@@ -91,6 +91,7 @@ def scenario(t):
     run(["qbd", "disk", "add", "/srv/qbd/2", *SMALL])
     run(["qbd", "cluster", "renew"], user=UID)
     run(["qbd", "volume", "create", "db", "16M", "--replicas", "1"])
+    run(["qbd", "volume", "allow", "db", "plain:127.0.0.0/8"])
     t.write_random(host.uri("db"), "image", 1)
     t.compare(host.uri("db"), "image")
     require(len(json.loads(run(["qbd", "disk", "list", "--json"]).stdout)) == 2, "two disks")

@@ -118,7 +118,7 @@ class Lab:
     def __init__(self, t):
         self.t, self.hosts = t, {name: Host(t, name) for name in ("a", "b", "c", "n1", "n2")}
         self.storage = a, b, c = [self.hosts[name] for name in "abc"]
-        token = next_token(a.init())
+        token = next_token(a.init(clients=""))
         a.qbd("cluster", "set", "rebalance", "off")
         for host in b, c:
             token = next_token(host.join(token, host.disk()))

@@ -29,7 +29,7 @@ def shell(t, script, **environment):
 def host_with_login(t):
     """Returns a cluster of one host, and its manager's address. It also creates qbd-login."""
     host = Host(t, "host1")
-    host.init()
+    host.init(clients="")
     (script,) = blocks("Create a login")
     shell(t, replace(script, "/var/lib/qbd", host.dir), QBD_ROOT=host.dir)
     return host, host.node("manager")["client_address"]

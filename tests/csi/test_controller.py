@@ -218,7 +218,8 @@ def sectors(lab):
 def fencing(lab):
     csi = lab.csi
     v = csi.create("v")
-    plain = lab.connect("n2", v)
+    lab.require_refused("n2", v, None)
+    plain = lab.connect("a", v)
     csi.refuses("FAILED_PRECONDITION", "ControllerPublishVolume", **publication(v, "n1"))
     csi.refuses("FAILED_PRECONDITION", "DeleteVolume", volume_id=v)
     plain.shutdown()

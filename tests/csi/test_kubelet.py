@@ -79,7 +79,7 @@ def pod_of(name, script):
 class Scenario:
     def __init__(self, t):
         self.storage = Host(t, "host1")
-        self.storage.init()
+        self.storage.init(clients="")
         self.k = kube.ControlPlane(t)
         self.k.start_controllers(*CONTROLLERS)
         self.sidecars = Sidecars(self.k, start_controller(t, self.storage))

@@ -234,6 +234,8 @@ void memory_export_free(struct memory_export *m)
 
 /* ---- the directory ---- */
 
+static const struct access_policy policy = {.has_tls = true};
+
 static void on_select(struct export_directory *d, struct export_client *c,
                       struct export_answer *ret)
 {
@@ -256,7 +258,7 @@ static void on_select(struct export_directory *d, struct export_client *c,
         if (ret->verdict == EXPORT_WAIT)
             m->waiting = c;
         if (x->attached && strcmp(m->label.name, name) == 0)
-            access_check(&m->label, c, true, ret);
+            access_check(&m->label, c, &policy, ret);
     }
 }
 
@@ -265,7 +267,7 @@ static void on_list(struct export_directory *d, struct export_client *c, struct 
     struct memory_directory *m = container_of(d, struct memory_directory, directory);
     for (uint32_t i = 0; i < m->n; i++) {
         const struct export *x = m->export[i];
-        if (strcmp(m->label.name, x->name) != 0 || access_is_listed(&m->label, &c->who))
+        if (strcmp(m->label.name, x->name) != 0 || access_is_listed(&m->label, &c->who, &policy))
             nbd_client_list(c, x->name, x->description);
     }
     ret->verdict = EXPORT_ADMIT;

@@ -589,8 +589,12 @@ static int restore_chosen(struct invocation *in, struct choice *c)
 {
     const char *name = in->argument[2], *replicas = in->option[VERB_REPLICAS];
     const struct backup *b = check_one_cluster(in, c) < 0 ? NULL : the_only_one(in, c);
-    struct restore_request rq = {&c->repo, b, name, verb_replicas(in, replicas),
-                                 in->option[VERB_SALVAGE], in->option[VERB_CLIENTS]};
+    struct restore_request rq = {&c->repo,
+                                 b,
+                                 name,
+                                 verb_replicas(in, replicas),
+                                 in->option[VERB_SALVAGE],
+                                 in->option[VERB_CLIENTS]};
     struct ranges lost;
     json_t *volume;
     if (!b)

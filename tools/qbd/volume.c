@@ -55,7 +55,7 @@ static json_t *post_volume(struct invocation *in, json_t *body)
 {
     if (in->option[VERB_CLIENTS])
         json_object_set_new(body, "clients", client_list_split(in->option[VERB_CLIENTS]));
-    return verb_call(in, "POST",  body, "/v1/volumes");
+    return verb_call(in, "POST", body, "/v1/volumes");
 }
 
 static int create_volume(struct invocation *in)
@@ -269,12 +269,26 @@ static int change_clients(struct invocation *in, json_t *volume, const char *key
 {
     volume = patch(in, volume, json_pack("{s:o}", key, client_list_split(in->argument[1])));
     const char *list = json_text_or(volume, "clients", "");
-    return output_result(in, volume, "%s admits %s", in->argument[0], *list ? list : "only storage hosts");
+    return output_result(in, volume, "%s admits %s", in->argument[0],
+                         *list ? list : "only storage hosts");
 }
 
 static int allow_clients(struct invocation *in)
 {
     return change_clients(in, find_volume(in), "add_clients");
+}
+
+static bool is_last_storage_host(const struct book *book, const char *list, const char *element)
+{
+    struct node n;
+    bool is_storage = false;
+    for (uint32_t cursor = 0; book_next(book, ROLE_FRONTEND, &cursor, &n);) {
+        if (strcmp(n.host, element) == 0)
+            is_storage = true;
+        else if (client_list_has(list, n.host))
+            return false;
+    }
+    return is_storage;
 }
 
 /* A misspelled element must not look like a client that has lost its access. */
@@ -283,7 +297,12 @@ static int disallow_client(struct invocation *in)
     json_t *volume = find_volume(in);
     const char *list = json_text_or(volume, "clients", "");
     if (volume && !client_list_has(list, in->argument[1]))
-        return because(&in->why, "the client list of %s has no element %s, so nothing was changed; the list is \"%s\"", in->argument[0], in->argument[1], list);
+        return because(
+            &in->why,
+            "the client list of %s has no element %s, so nothing was changed; the list is \"%s\"",
+            in->argument[0], in->argument[1], list);
+    if (volume && is_last_storage_host(in->cluster.book, list, in->argument[1]))
+        return because(&in->why, "a list without storage hosts admits all of them, so %s would keep its access; allow another storage host first, or use qbd volume set", in->argument[1]);
     return change_clients(in, volume, "remove_clients");
 }
 
@@ -476,18 +495,21 @@ int command_volume(int argc, char **argv)
                     "  read-only        on or off\n"
                     "  iops-limit       Requests per second, at least 10, or none\n"
                     "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
-        {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients, .options = TAKES(JSON),
+        {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients,
+         .options = TAKES(JSON),
          .details = "An empty list admits only storage hosts. Commas separate the elements:\n"
                     "  NAME                A host, or a client of qbd client add\n"
                     "  all                 Every client with a certificate or a pre-shared key\n"
                     "  plain:NETWORK/BITS  Clients without TLS, such as plain:192.0.2.0/24\n"
                     "  psk:NAME            A pre-shared key"},
-        {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client, .options = TAKES(JSON),
+        {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client,
+         .options = TAKES(JSON),
          .details = "The clients that the list no longer admits are disconnected."},
         {"clone", "VOLUME@NAME NEW", "Create a writable volume from a snapshot", clone_volume,
          .options = TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(JSON),
-         .details = "The clone reads what it has not written from the snapshot. It begins with the "
-                    "origin's limits and, by default, with its clients and its number of replicas."},
+         .details =
+             "The clone reads what it has not written from the snapshot. It begins with the "
+             "origin's limits and, by default, with its clients and its number of replicas."},
         {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
          .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
          .details =

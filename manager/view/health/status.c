@@ -275,8 +275,7 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
     int64_t capacity = json_number_or(json_object_get(status, "capacity"), "capacity_bytes", 0);
     if (t->n_plain > 0 && !book_settings(in->inventory->book).require_tls)
         add_note(notes, "plain_access",
-                 json_sprintf("%" PRIu64 " %s clients without TLS",
-                              t->n_plain,
+                 json_sprintf("%" PRIu64 " %s clients without TLS", t->n_plain,
                               t->n_plain == 1 ? "volume admits" : "volumes admit"));
     if (capacity > 0 && t->provisioned_bytes > (uint64_t)capacity)
         add_note(notes, "overcommitted",

@@ -105,7 +105,8 @@ static_assert(sizeof(struct superblock) == BLOCK_SIZE, "superblock is one page")
  * then each logical page has two adjacent places. A current page is never overwritten.
  *
  * The logical pages are the group pages, the bitmap, the region table, one client page for each
- * group page and META_SPARE_PAGES unused pages, in this order. The file ends with the two copies of the list of starts. */
+ * group page and META_SPARE_PAGES unused pages, in this order. The file ends with the two copies of
+ * the list of starts. */
 
 #define META_PROBE_PAGE 2u
 #define META_PROBE_PAGES 3u

@@ -84,10 +84,10 @@ static void note_reclaiming(struct groups *all, struct group *g)
 static bool page_is_valid(const struct group_page *p)
 {
     struct membership committed = membership_from_head(&p->committed);
-    return p->group != 0 && membership_is_valid(&committed) &&
-           p->applied.slot <= BIRTH_MAX && p->floor.slot <= p->applied.slot &&
-           p->resync_start <= p->applied.slot && p->n_tail <= GROUP_TAIL_RUNS &&
-           log_history_is_valid(&p->history) && p->divergence.n_peers <= MEMBERS_MAX;
+    return p->group != 0 && membership_is_valid(&committed) && p->applied.slot <= BIRTH_MAX &&
+           p->floor.slot <= p->applied.slot && p->resync_start <= p->applied.slot &&
+           p->n_tail <= GROUP_TAIL_RUNS && log_history_is_valid(&p->history) &&
+           p->divergence.n_peers <= MEMBERS_MAX;
 }
 
 struct group *groups_load(struct groups *all, uint32_t page, const struct group_page *p)

@@ -89,9 +89,9 @@ struct group {
 
     /* The running checkpoint. */
     struct {
-        struct group_page *image; /* The group at the freeze, or NULL if it was not dirty. */
+        struct group_page *image;     /* The group at the freeze, or NULL if it was not dirty. */
         struct clients_page *clients; /* It belongs to the image. NULL stands for zeroes. */
-        bool releasing;           /* The checkpoint frees this dropped group's page. */
+        bool releasing;               /* The checkpoint frees this dropped group's page. */
         uint64_t frozen_applied, next_floor;
         uint64_t oldest_lsn; /* No applied entry in the log is before this position in the WAL. */
         uint64_t copied_first, copied_last; /* The slots that were copied forward, or 0. */

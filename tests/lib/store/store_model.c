@@ -68,6 +68,8 @@ struct entry *t_make_entry(struct store_test *t, const struct t_group *g, const 
     }
     if (s->kind == ENTRY_MEMBER)
         make_member(e, g, s);
+    if (s->kind == ENTRY_MEMBER && s->slot % 2 == 1) /* Such a list needs a client page. */
+        memset(e->u[0].membership.label.clients, 'c', LABEL_CLIENTS_BYTES - 1);
     return e;
 }
 

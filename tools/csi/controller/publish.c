@@ -193,8 +193,8 @@ static int detach(struct grpc_call *call, const struct volume_view *v, const cha
     return a.json || answer_is(&a, "attached") || answer_is(&a, "not_found") ? 0 : -1;
 }
 
-/* An empty list admits every storage host, so the last nodes must lose their token first. Only a change of
- * the attachment draws a new one. */
+/* An empty list admits every storage host, so the last nodes must lose their token first. Only a
+ * change of the attachment draws a new one. */
 static int remove_all_nodes(struct grpc_call *call, const struct volume_view *v, const char *node)
 {
     bool is_shared = !*v->attached_to;

@@ -20,7 +20,9 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_REPLICAS] = {.name = "replicas",
                        .arg = "N",
                        .doc = "Keep 1, 3 or 5 replicas (default: 3)"},
-    [VERB_CLIENTS] = {.name = "clients", .arg = "LIST", .doc = "Admit these clients (see qbd volume allow --help)"},
+    [VERB_CLIENTS] = {.name = "clients",
+                      .arg = "LIST",
+                      .doc = "Admit these clients (see qbd volume allow --help)"},
     [VERB_SECTOR_SIZE] =
         {.name = "sector-size",
          .arg = "BYTES",

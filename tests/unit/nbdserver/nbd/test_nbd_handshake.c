@@ -638,12 +638,17 @@ static void test_connection_limit(void **state)
     h.server.connections_max = 3;
     for (int i = 0; i < 3; i++)
         client_enter(&k[i], &h, "disk", false);
-    client_open(&k[3], &h);
-    expect_end(&k[3]); /* no greeting */
+    client_greet(&k[3], &h, 3);
+    send_go(&k[3], NBD_OPT_GO, "disk");
+    expect_option_error(&k[3], NBD_OPT_GO, NBD_REP_ERR_POLICY, "too many connections");
     client_close(&k[3]);
     assert_true(logged("refused: too many connections"));
     client_close(&k[1]);
-    client_enter(&k[1], &h, "disk", false);
+    client_enter(&k[3], &h, "disk", false);
+    /* Another party displaces the newest connection of the party that has the most. */
+    client_enter(&k[1], &h, "big", false);
+    expect_end(&k[3]);
+    client_close(&k[3]);
     for (int i = 0; i < 3; i++) {
         expect_alive(&k[i], false);
         client_close(&k[i]);

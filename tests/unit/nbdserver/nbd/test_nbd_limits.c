@@ -565,7 +565,7 @@ static void test_reads_after_a_hangup_are_bounded(void **state)
 static void test_pending_connections_keep_no_client_out(void **state)
 {
     struct client silent[8], other;
-    h.server.connections_max = 8;
+    h.server.connections_max = 7;
     client_enter(&other, &h, "disk", false);
     for (uint32_t i = 0; i < 8; i++) {
         client_open(&silent[i], &h);
@@ -582,6 +582,16 @@ static void test_pending_connections_keep_no_client_out(void **state)
     expect_alive(&other, false);
     client_close(&other);
     client_close(&c);
+}
+
+static void test_bad_handshakes_do_not_fill_the_log(void **state)
+{
+    for (unsigned i = 0; i < 300; i++) {
+        client_greet(&c, &h, 0xff);
+        run_ms(&h, 10);
+        client_close(&c);
+    }
+    assert_int_equal(log_warning_count(), 100);
 }
 
 /* Their volume does not answer, and they said DISC and left. What they had written is done all the

@@ -91,9 +91,9 @@ static void selective_tls_is_needed_where_clients_are_named(void **state)
     open_harness(false);
     client_greet(&c, &h, 3);
     send_go(&c, NBD_OPT_INFO, "big");
-    expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_TLS_REQD, "big requires TLS");
+    expect_option_error(&c, NBD_OPT_INFO, NBD_REP_ERR_TLS_REQD, "qbd volume allow big plain:");
     send_go(&c, NBD_OPT_GO, "big");
-    expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_TLS_REQD, "big requires TLS");
+    expect_option_error(&c, NBD_OPT_GO, NBD_REP_ERR_TLS_REQD, "qbd volume allow big plain:");
     /* No other option is ever answered so, whatever it names. */
     send_option(&c, NBD_OPT_STRUCTURED_REPLY, NULL, 0);
     assert_int_equal(take_option_reply(&c, NBD_OPT_STRUCTURED_REPLY).type, NBD_REP_ACK);

@@ -314,38 +314,83 @@ static void tls_identifies_hosts_and_keys(void **state)
         {{.host = "host"}, false, false},  {{.host = "psk:key"}, false, false},
         {{.psk = "host-7"}, false, false}, {{.host = ""}, false, false},
     };
+    struct access_policy policy = {.has_tls = true};
     struct label l = {
         .name = "v", .attached_to = "host-7", .token = 9, .clients = "host-7,psk:key,b"};
     for (size_t i = 0; i < ARRAY_LEN(cases); i++) {
         struct export_client c = {.who = cases[i].who, .asked = {.has_token = true, .token = 9}};
         struct export_answer answer;
-        access_check(&l, &c, true, &answer);
+        access_check(&l, &c, &policy, &answer);
         assert_int_equal(answer.verdict, cases[i].writes ? EXPORT_ADMIT : EXPORT_DENIED);
         c.asked.read_only = true;
-        access_check(&l, &c, true, &answer);
+        access_check(&l, &c, &policy, &answer);
         assert_int_equal(answer.verdict, cases[i].reads ? EXPORT_ADMIT : EXPORT_DENIED);
     }
 }
 
 static void the_list_fences_a_storage_host_from_a_shared_volume(void **state)
 {
+    struct access_policy policy = {.book = rig->book, .has_tls = true};
     struct label l = {.name = "v", .clients = "a,b"};
+    struct node a_frontend = {.identity.b = {0xa},
+                              .version = 1,
+                              .role = ROLE_FRONTEND,
+                              .level_min = 1,
+                              .level_max = 1,
+                              .name = "a-frontend",
+                              .host = "a",
+                              .address = "a:1"};
+    book_merge(rig->book, &a_frontend);
     struct export_client c = {.who = {.host = "b", .is_operator = true}};
     struct export_answer answer;
-    access_check(&l, &c, true, &answer);
+    access_check(&l, &c, &policy, &answer);
     assert_int_equal(answer.verdict, EXPORT_ADMIT);
 
+    strcpy(l.clients, "app");
+    access_check(&l, &c, &policy, &answer);
+    assert_int_equal(answer.verdict, EXPORT_ADMIT);
+    strcpy(l.clients, "csi:1,app");
+    access_check(&l, &c, &policy, &answer);
+    assert_int_equal(answer.verdict, EXPORT_DENIED);
     strcpy(l.clients, "a");
-    access_check(&l, &c, true, &answer);
+    access_check(&l, &c, &policy, &answer);
     assert_int_equal(answer.verdict, EXPORT_DENIED);
     c.asked.read_only = true;
-    access_check(&l, &c, true, &answer);
+    access_check(&l, &c, &policy, &answer);
     assert_int_equal(answer.verdict, EXPORT_ADMIT);
 
     strcpy(l.attached_to, "b");
     c.asked = (struct export_name){.has_token = true};
-    access_check(&l, &c, true, &answer);
+    access_check(&l, &c, &policy, &answer);
     assert_int_equal(answer.verdict, EXPORT_ADMIT);
+}
+
+static void networks_admit_clients_without_credentials(void **state)
+{
+    static const struct {
+        const char *list, *address;
+        bool admits, admits_locally;
+    } cases[] = {
+        {"", "192.0.2.1:9", false, false},
+        {"", "[::1]:9", false, true},
+        {"all", "unix:/a (pid 1)", false, true},
+        {"a", "127.0.0.1:9", false, false},
+        {"a,plain:127.0.0.1/32", "unix:/a (pid 1)", true, true},
+        {"plain:192.0.2.0/25,a", "[::ffff:192.0.2.127]:9", true, true},
+        {"plain:192.0.2.0/25", "192.0.2.128:9", false, false},
+        {"plain:2001:db8::/33", "[2001:db8:7fff::1]:9", true, true},
+        {"plain:2001:db8::/33,plain:0.0.0.0/0", "[2001:db8:8000::1]:9", false, false},
+    };
+    for (size_t i = 0; i < ARRAY_LEN(cases); i++) {
+        struct access_policy policy = {.book = rig->book, .has_tls = true};
+        struct client_identity who = {0};
+        struct label l = {0};
+        TEXT_SET(l.clients, cases[i].list);
+        TEXT_SET(who.address, cases[i].address);
+        assert_int_equal(access_is_listed(&l, &who, &policy), cases[i].admits);
+        policy.admits_local = true;
+        assert_int_equal(access_is_listed(&l, &who, &policy), cases[i].admits_locally);
+    }
 }
 
 int main(void)
@@ -369,7 +414,8 @@ int main(void)
         SCENARIO(connected_clients_obey_a_new_label),
         SCENARIO(the_cluster_can_require_tls),
         cmocka_unit_test(tls_identifies_hosts_and_keys),
-        cmocka_unit_test(the_list_fences_a_storage_host_from_a_shared_volume),
+        SCENARIO(networks_admit_clients_without_credentials),
+        SCENARIO(the_list_fences_a_storage_host_from_a_shared_volume),
     };
     return cmocka_run_group_tests(tests, harness_buffers_make, harness_buffers_free);
 }

@@ -238,7 +238,7 @@ static void a_full_thread_refuses_a_migrating_client(void **state)
     client_enter(&c[1], &f.h, "vol0", true);
     client_greet(&c[2], &f.h, NBD_FLAG_C_FIXED_NEWSTYLE | NBD_FLAG_C_NO_ZEROES);
     send_go(&c[2], NBD_OPT_GO, "vol0");
-    expect_end(&c[2]);
+    expect_option_error(&c[2], NBD_OPT_GO, NBD_REP_ERR_POLICY, "too many connections");
     expect_alive(&c[0], true);
     for (unsigned i = 0; i < 3; i++)
         client_close(&c[i]);

@@ -899,6 +899,7 @@ static void test_membership(void **state)
         assert_int_equal(g->committed.slot, 1);
         assert_int_equal(g->uncommitted.slot, 2);
         assert_int_equal(g->uncommitted.n_voters, 1);
+        assert_int_equal(strlen(g->committed.label.clients), LABEL_CLIENTS_BYTES - 1);
         if (i == 0) {
             t_checkpoint(&t);
             t_crash(&t, SIM_POWER);

@@ -182,7 +182,8 @@ static struct group_page sample_page(void)
         .max_lease_ns = 13,
         .applied = applied,
         .floor = applied,
-        .committed = membership_to_head(&(struct membership){.slot = 14, .n_voters = 1, .voter = {other}}),
+        .committed =
+            membership_to_head(&(struct membership){.slot = 14, .n_voters = 1, .voter = {other}}),
         .divergence = {.slot = 15, .n_peers = 1, .peer = {other}},
         .since = 16,
         .resync_start = 17,
