@@ -10,7 +10,7 @@
 #include "base/rpc/book.h"
 #include "base/proto/wire.h"
 
-#define RPC_BODY_MAX 2048u /* The limit for a request. A reply may be larger. */
+#define RPC_BODY_MAX 3584u /* The limit for a request. A reply may be larger. */
 
 struct rpc;
 

@@ -764,6 +764,7 @@ int main(void)
         WITH(set_up, test_throttled_client_disconnects),
         WITH(set_up, test_reads_after_a_hangup_are_bounded),
         WITH(set_up, test_pending_connections_keep_no_client_out),
+        WITH(set_up, test_bad_handshakes_do_not_fill_the_log),
         WITH(set_up, test_ended_connections_keep_no_client_out),
         WITH(set_up, test_drop),
         WITH(set_up, test_drop_inside_submit),
