@@ -11,7 +11,7 @@ On a storage host, create the credentials of the client app-1, and admit it to a
 
 ```
 qbd client add app-1 /etc/pki/app-1
-qbd volume set db clients +app-1
+qbd volume allow db app-1
 ```
 
 Move the directory to the client's machine, and connect from there:

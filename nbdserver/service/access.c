@@ -126,6 +126,7 @@ static bool limits_storage_hosts(const char *list, const struct book *book)
 static void check_writer(const struct label *l, const struct export_client *c,
                          const struct access_policy *p, struct export_answer *ret)
 {
+    char text[TLS_SUBJECT_MAX];
     if (l->attached_to[0])
         check_exclusive(l, c, p->has_tls, ret);
     else if (name_is_draft(l->name) && !c->asked.has_token)
@@ -134,9 +135,9 @@ static void check_writer(const struct label *l, const struct export_client *c,
     else if (!name_is_draft(l->name) && !list_admits(l, &c->who, p) &&
              limits_storage_hosts(l->clients, p->book))
         export_answer_code(ret, EXPORT_DENIED, NBD_REFUSAL_NOT_LISTED,
-                           "writing to volume %s is denied for %s, which is not in its list of "
+                           "writing to volume %s is denied for %.80s, which is not in its list of "
                            "clients; admit it with: qbd volume allow %s %s",
-                           l->name, c->who.host, l->name, c->who.host);
+                           l->name, describe(c, text), l->name, c->who.host);
 }
 
 void access_check(const struct label *l, const struct export_client *c,

@@ -34,7 +34,7 @@ static int print_usage(struct invocation *in, json_t *reply)
     return output_result(
         in, reply,
         "added the client %s. Move %s to its machine, and let the client's user read it.\n"
-        "To admit it to a volume, run: qbd volume set%s VOLUME clients +%s\n\n"
+        "To admit it to a volume, run: qbd volume allow%s VOLUME %s\n\n"
         "libnbd, fio  nbds://%s/VOLUME?tls-certificates=%s\n"
         "nbd-client   %s %u /dev/nbd0 -N VOLUME -cacertfile %s/ca-cert.pem -certfile "
         "%s/client-cert.pem -keyfile %s/client-key.pem\n"

@@ -302,7 +302,10 @@ static int disallow_client(struct invocation *in)
             "the client list of %s has no element %s, so nothing was changed; the list is \"%s\"",
             in->argument[0], in->argument[1], list);
     if (volume && is_last_storage_host(in->cluster.book, list, in->argument[1]))
-        return because(&in->why, "a list without storage hosts admits all of them, so %s would keep its access; allow another storage host first, or use qbd volume set", in->argument[1]);
+        return because(&in->why,
+                       "a list without storage hosts admits all of them, so %s would keep its "
+                       "access; allow another storage host first, or use qbd volume set",
+                       in->argument[1]);
     return change_clients(in, volume, "remove_clients");
 }
 

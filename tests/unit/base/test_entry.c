@@ -168,7 +168,7 @@ static void test_decode_takes_only_its_own_bytes(void **state)
     struct entry *d;
     size_t used;
     assert_int_equal(entry_decode(arena, bytes, sizeof bytes, &d, &used), 0);
-    assert_int_equal(used, MAX_ENCODED);
+    assert_int_equal(used, sizeof(struct entry_format) + ENTRY_MAX_BLOCKS * sizeof(uint32_t));
     assert_memory_equal(entry_crcs(d), entry_crcs(e), ENTRY_MAX_BLOCKS * sizeof(uint32_t));
     /* With the payload set, it is the same entry. */
     d->payload = buf_ref(e->payload);

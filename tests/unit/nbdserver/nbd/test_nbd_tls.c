@@ -16,7 +16,7 @@ static void open_harness(bool required)
     harness_open(&h, 7, 1, 0);
     h.server.tls = (struct tls *)&h; /* none that could be used: TLS never begins here */
     h.server.tls_required = required;
-    h.exports.label = (struct label){.name = "big", .clients = "app-1"};
+    h.exports.label = (struct label){.name = "big", .clients = "csi:1,app-1"};
 }
 
 /* How often LIST tells that name. */
