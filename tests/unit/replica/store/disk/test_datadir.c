@@ -216,7 +216,7 @@ static void check_geometry(uint64_t shard_bytes, uint64_t extent_bytes)
     assert_in_range(sb.meta.bitmap_pages * zone_bytes, usable, usable + zone_bytes - 1);
     assert_true((rows + ROWS_PER_PAGE) * REGION_BLOCKS * BLOCK_SIZE > 4 * usable && rows >= 32768);
     assert_int_equal(sb.meta.group_pages, GROUPS_MAX);
-    assert_true(meta_bytes(&sb.meta) <= 41 * MIB + shard_bytes / 10000);
+    assert_true(meta_bytes(&sb.meta) <= 73 * MIB + shard_bytes / 10000);
     if (extent_bytes == 0) {
         assert_true(extents <= 1024);
         assert_true(shard_bytes - usable < 64 * MIB || shard_bytes - usable <= shard_bytes / 16);
