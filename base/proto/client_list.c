@@ -144,7 +144,7 @@ int client_list_add(char list[LABEL_CLIENTS_BYTES], json_t *elements, struct why
             return because(why,
                            "a list of clients has at most %d characters; remove some, or use all",
                            LABEL_CLIENTS_BYTES - 1);
-        snprintf(list + len, LABEL_CLIENTS_BYTES - len, "%s%s", len ? "," : "", element);
+        stpcpy(stpcpy(list + len, len ? "," : ""), element);
     }
     return 0;
 }

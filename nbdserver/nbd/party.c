@@ -124,7 +124,10 @@ bool nbd_party_join(struct nbd_conn *c, const struct export *x)
         nbd_conn_close(victim);
         return true;
     }
-    if (x)
+    /* A client that has filled the table by itself does not make other volumes unavailable. */
+    const struct nbd_conn *loser = victim ? victim : c;
+    if (x && (loser->client.who.is_operator ||
+              loser->party->n_in_stage[c->stage] <= s->connections_max / 2))
         nbd_note_refusal(s, EUSERS);
     if (victim)
         nbd_client_drop(&victim->client,

@@ -121,7 +121,7 @@ def with_small_disks(t, name, replicas, size):
 
 
 def one_small_disk_one_dead(t):
-    c, uri = with_small_disks(t, "dead", ["replica-2"], 300 * MIB)
+    c, uri = with_small_disks(t, "dead", ["replica-2"], 335 * MIB)
     c.kill("replica-3")
     at = fill(uri, 1024 * MIB)
     require(at < 1024 * MIB, "replica-2 has no room for that")
@@ -131,7 +131,7 @@ def one_small_disk_one_dead(t):
 
 
 def one_small_disk(t):
-    c, uri = with_small_disks(t, "behind", ["replica-2"], 300 * MIB)
+    c, uri = with_small_disks(t, "behind", ["replica-2"], 335 * MIB)
     require(
         fill(uri, 400 * MIB) == 400 * MIB,
         "replica-1 and replica-3 have room for all, and are a majority",
@@ -173,7 +173,7 @@ def write_small_beside_overwrites(client, end):
 
 
 def all_small(t):
-    c, uri = with_small_disks(t, "all", ["replica-1", "replica-2", "replica-3"], 300 * MIB)
+    c, uri = with_small_disks(t, "all", ["replica-1", "replica-2", "replica-3"], 335 * MIB)
     client = Client(uri)
     end = client.fill(0, 300 * MIB)
     more = client.fill(end, end + 8 * MIB, BLOCK) - end
@@ -204,7 +204,7 @@ def all_small(t):
 
 def one_shared_disk(t):
     """The replicas compete for the space of one file system, so they are not equally full."""
-    c = t.cluster(os.path.join(os.path.basename(t.mount("disk", 800 * MIB)), "cluster"))
+    c = t.cluster(os.path.join(os.path.basename(t.mount("disk", 896 * MIB)), "cluster"))
     client = Client(c.start("--size", "1G", "--wal-size", "64M", "--extent-size", "64M"))
     end = client.fill(0, 900 * MIB)
     require(end < 900 * MIB, "three copies of that have no room")
@@ -222,7 +222,7 @@ def one_shared_disk(t):
 
 def outdated_credits(t):
     """A front end spends its credits after another volume has taken the space."""
-    c, uri = with_small_disks(t, "outdated", REPLICAS, 300 * MIB)
+    c, uri = with_small_disks(t, "outdated", REPLICAS, 335 * MIB)
     front = FrontEnd(t, c, ["a", "b"])
     front.start()
     clients, other = [Client(front.uri(name)) for name in front.volumes], Client(uri)
@@ -256,7 +256,7 @@ def outdated_credits(t):
 
 def space_is_gone_after_a_restart(t):
     """Write-back needs blocks that were provisioned, but another program has them now."""
-    c, uri = with_small_disks(t, "gone", REPLICAS, 300 * MIB)
+    c, uri = with_small_disks(t, "gone", REPLICAS, 335 * MIB)
     client = Client(uri)
     require(client.fill(0, 8 * MIB, 2 * BLOCK) == 8 * MIB, "the disk is full too early")
     c.qbd("kill", "all")

@@ -186,7 +186,7 @@ static void live(struct wal_test *t)
             t_trim(t, (uint32_t)(sim_rand(t->world) % (cut + 1)));
             continue;
         }
-        t_random(t, 6);
+        t_random(t, wal_reserve(t->wal) < RING / 4 ? 4 : 6); /* An entry must fit into a batch. */
         switch (sim_rand(t->world) % 8) {
         case 0:
             t_settle(t);
