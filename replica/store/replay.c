@@ -28,7 +28,7 @@ struct group_replay {
     uint32_t n_ballots, cap_ballots;
     /* From the group's page. */
     struct log_pos applied;
-    struct membership uncommitted;
+    struct membership *uncommitted; /* NULL if there is none. */
     uint32_t n_tail;
     struct run tail[];
 };
@@ -45,8 +45,10 @@ void replay_refuse(struct store *s, int err, const char *fmt, ...)
 
 static void end_group_replay(struct group *g)
 {
-    if (g->replay)
-        free(g->replay->ballot);
+    if (!g->replay)
+        return;
+    free(g->replay->ballot);
+    free(g->replay->uncommitted);
     free(g->replay);
     g->replay = NULL;
 }
@@ -126,7 +128,9 @@ void replay_seed(struct store *s, struct group *g, const struct group_page *p)
 {
     g->replay = store_calloc(1, sizeof *g->replay + p->n_tail * sizeof p->tail[0]);
     g->replay->applied = p->applied;
-    g->replay->uncommitted = membership_from_head(&p->uncommitted);
+    struct membership m = membership_from_head(&p->uncommitted);
+    if (m.n_voters > 0)
+        g->replay->uncommitted = memcpy(store_calloc(1, sizeof m), &m, sizeof m);
     g->replay->n_tail = (uint32_t)p->n_tail;
     memcpy(g->replay->tail, p->tail, p->n_tail * sizeof p->tail[0]);
     seed_tail(s, g, 0);
@@ -135,8 +139,8 @@ void replay_seed(struct store *s, struct group *g, const struct group_page *p)
 bool replay_seed_clients(struct group *g, const struct clients_page *p)
 {
     memcpy(membership_end(&g->committed), p->committed, sizeof p->committed);
-    if (g->replay)
-        memcpy(membership_end(&g->replay->uncommitted), p->uncommitted, sizeof p->uncommitted);
+    if (g->replay && g->replay->uncommitted)
+        memcpy(membership_end(g->replay->uncommitted), p->uncommitted, sizeof p->uncommitted);
     return membership_is_valid(&g->committed) && p->uncommitted[CLIENTS_END_BYTES - 1] == '\0';
 }
 
@@ -357,14 +361,13 @@ static const char *settle_log(struct group *g)
         slot_index_add_ballot(&g->log, slot, &g->replay->ballot[i->ballot]);
         if (slot <= g->applied || !i->entry || i->entry->kind != ENTRY_MEMBER)
             continue;
-        g->uncommitted = i->entry->u[0].membership;
-        g->uncommitted.slot = slot;
+        group_set_uncommitted(g, &i->entry->u[0].membership, slot);
     }
     /* The checkpoint may have a membership whose entry has lost its value. */
-    const struct membership *m = &g->replay->uncommitted;
-    if (m->n_voters && !g->uncommitted.n_voters && m->slot > g->applied && m->slot <= g->log.last &&
+    const struct membership *m = g->replay->uncommitted;
+    if (m && !g->uncommitted && m->slot > g->applied && m->slot <= g->log.last &&
         slot_at(&g->log, m->slot)->state == SLOT_LOST)
-        g->uncommitted = *m;
+        group_set_uncommitted(g, m, m->slot);
     if (g->n_lost > LOST_MAX)
         return "has too many lost entries";
     return g->log.last < g->applied ? "ends before the last applied slot" : NULL;
@@ -424,7 +427,7 @@ static void settle(struct store *s)
 static void derive_memberships(const struct group *g, struct store_group_state *st)
 {
     const struct uuid *self = &g->identity;
-    for (uint64_t slot = g->applied + 1; slot < g->uncommitted.slot; slot++) {
+    for (uint64_t slot = g->applied + 1; g->uncommitted && slot < g->uncommitted->slot; slot++) {
         const struct entry *e = slot_at(&g->log, slot)->entry;
         if (!e || e->kind != ENTRY_MEMBER ||
             membership_is_later(&st->committed, &e->u[0].membership))
@@ -450,7 +453,7 @@ static void report_group(struct store *s, const struct group *g, uint64_t lost[L
         .log = &log,
         .lost = lost,
         .committed = g->committed,
-        .uncommitted = g->uncommitted,
+        .uncommitted = g->uncommitted ? *g->uncommitted : (struct membership){0},
         .commit = g->applied,
         .needs_resync = g->resync.needed,
         .retired = g->retired,

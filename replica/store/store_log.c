@@ -219,10 +219,8 @@ static struct slot_info *set_value(struct group *g, struct entry *e)
     assert(g->resync.starting == RESYNC_START_NONE && e->slot <= BIRTH_MAX);
     struct slot_info *i = slot_at(&g->log, e->slot);
     *i = (struct slot_info){.state = SLOT_VALUE, .entry = entry_ref(e)};
-    if (e->kind == ENTRY_MEMBER) {
-        g->uncommitted = e->u[0].membership;
-        g->uncommitted.slot = e->slot;
-    }
+    if (e->kind == ENTRY_MEMBER)
+        group_set_uncommitted(g, &e->u[0].membership, e->slot);
     return i;
 }
 
@@ -313,8 +311,8 @@ static void apply_membership(struct store *s, struct group *g, const struct entr
         group_set_table(&s->groups, g,
                         table_apply(table, change, &m, &(struct log_pos){e->slot, e->e}));
     group_set_committed(g, &m);
-    if (g->uncommitted.slot <= e->slot)
-        memset(&g->uncommitted, 0, sizeof g->uncommitted);
+    if (g->uncommitted && g->uncommitted->slot <= e->slot)
+        group_set_uncommitted(g, NULL, 0);
 }
 
 /* A6: applies entries in slot order. The overlay takes over each entry's reservation. */

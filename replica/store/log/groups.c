@@ -22,6 +22,7 @@ static void group_free(struct groups *all, struct group *g)
         group_clear_slot(all, g, slot);
     slot_index_free(&g->log);
     snapshots_free(&g->snapshots);
+    free(g->uncommitted);
     free(g->checkpoint.image);
     free(g->checkpoint.clients);
     free(g);
@@ -224,8 +225,8 @@ void group_cut(struct groups *all, struct group *g, uint64_t slot)
     slot_index_cut(&g->log, slot);
     /* A cut goes below the commit only when a lost entry is discarded. */
     g->replayed_commit = min_u64(g->replayed_commit, slot - 1);
-    if (g->uncommitted.slot >= slot)
-        memset(&g->uncommitted, 0, sizeof g->uncommitted);
+    if (g->uncommitted && g->uncommitted->slot >= slot)
+        group_set_uncommitted(g, NULL, 0);
 }
 
 void group_set_floor(struct groups *all, struct group *g, const struct log_pos *base)
@@ -248,6 +249,17 @@ static void name_tail(const struct group *g, struct group_page *p)
     }
 }
 
+void group_set_uncommitted(struct group *g, const struct membership *m, uint64_t slot)
+{
+    free(g->uncommitted);
+    g->uncommitted = NULL;
+    if (!m)
+        return;
+    g->uncommitted = store_calloc(1, sizeof *m);
+    *g->uncommitted = *m;
+    g->uncommitted->slot = slot;
+}
+
 void group_fill_page(const struct group *g, struct group_page *ret)
 {
     bool resyncing = g->resync.needed && g->resync.completing != COMPLETE_IN_IMAGE;
@@ -264,7 +276,8 @@ void group_fill_page(const struct group *g, struct group_page *ret)
     ret->applied = slot_index_pos(&g->log, g->applied);
     ret->floor = g->log.base;
     ret->committed = membership_to_head(&g->committed);
-    ret->uncommitted = membership_to_head(&g->uncommitted);
+    if (g->uncommitted)
+        ret->uncommitted = membership_to_head(g->uncommitted);
     name_tail(g, ret);
     ret->history = g->history;
     ret->divergence = g->divergence;

@@ -61,8 +61,9 @@ struct group {
     /* The commit that replay found. It is above `applied` if an earlier entry is lost. */
     uint64_t replayed_commit;
     uint64_t logged_commit; /* The slot of the last COMMIT record among the appends. */
-    struct membership committed, uncommitted; /* uncommitted.n_voters is 0 if there is none. */
-    uint64_t membership_token;                /* Of the COMMIT record that covers `committed`. */
+    struct membership committed;
+    struct membership *uncommitted; /* NULL if there is none. */
+    uint64_t membership_token;      /* Of the COMMIT record that covers `committed`. */
     bool retired, quarantined;
     struct log_history history; /* It ends at `applied`. */
     struct divergence_record divergence;
@@ -166,6 +167,8 @@ void group_reclaim(struct groups *all, struct group *g, uint64_t slot);
 /* Ignores a membership that is older than the current one. A learner meets such memberships in the
  * log that it fetches. */
 void group_set_committed(struct group *g, const struct membership *m);
+/* Copies m and gives it this slot. NULL removes the uncommitted membership. */
+void group_set_uncommitted(struct group *g, const struct membership *m, uint64_t slot);
 void group_set_needs_resync(struct groups *all, struct group *g, bool needed);
 /* Sets the number of blocks that are reserved for a slot's entry. */
 void group_reserve(struct groups *all, struct slot_info *i, uint32_t blocks);

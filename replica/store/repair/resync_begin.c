@@ -182,8 +182,8 @@ static void move_log(struct resyncs *r, struct group *g, const struct store_resy
         group_cut(groups, g, g->log.base.slot + 1);
     }
     group_set_floor(groups, g, &j->to);
-    if (g->uncommitted.slot <= j->to.slot)
-        memset(&g->uncommitted, 0, sizeof g->uncommitted);
+    if (g->uncommitted && g->uncommitted->slot <= j->to.slot)
+        group_set_uncommitted(g, NULL, 0);
     group_set_committed(g, &j->membership);
 }
 

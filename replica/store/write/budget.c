@@ -83,7 +83,7 @@ static bool table_will_change(const struct group *g)
 {
     uint32_t version = table_version(g->snapshots.table);
     return g->committed.label.table_version != version ||
-           (g->uncommitted.n_voters > 0 && g->uncommitted.label.table_version != version);
+           (g->uncommitted && g->uncommitted->label.table_version != version);
 }
 
 /* Only the first and the last chunk of a TRIM can need a new leaf. A table grows by at most one

@@ -150,10 +150,11 @@ static void take_image(struct checkpoint *c, struct group *g)
         g->resync.completing = COMPLETE_IN_IMAGE;
     }
     group_fill_page(g, g->checkpoint.image);
-    if (*membership_end(&g->committed) || *membership_end(&g->uncommitted)) {
+    if (*membership_end(&g->committed) || g->uncommitted) {
         struct clients_page *p = g->checkpoint.clients = store_calloc(1, sizeof *p);
         memcpy(p->committed, membership_end(&g->committed), sizeof p->committed);
-        memcpy(p->uncommitted, membership_end(&g->uncommitted), sizeof p->uncommitted);
+        if (g->uncommitted)
+            memcpy(p->uncommitted, membership_end(g->uncommitted), sizeof p->uncommitted);
     }
     /* Only memory knows divergent blocks, so a restart must scrub from the beginning. */
     if (g->scrub.next > 0 && damage_has_divergent(c->blocks->damage, g->page))

@@ -897,8 +897,8 @@ static void test_membership(void **state)
     for (unsigned i = 0; i < 2; i++) {
         struct group *g = t_store_group(&t, 0);
         assert_int_equal(g->committed.slot, 1);
-        assert_int_equal(g->uncommitted.slot, 2);
-        assert_int_equal(g->uncommitted.n_voters, 1);
+        assert_int_equal(g->uncommitted->slot, 2);
+        assert_int_equal(g->uncommitted->n_voters, 1);
         assert_int_equal(strlen(g->committed.label.clients), LABEL_CLIENTS_BYTES - 1);
         if (i == 0) {
             t_checkpoint(&t);
@@ -907,7 +907,7 @@ static void test_membership(void **state)
         }
     }
     t_cut(&t, 0, 2);
-    assert_int_equal(t_store_group(&t, 0)->uncommitted.n_voters, 0);
+    assert_null(t_store_group(&t, 0)->uncommitted);
     continue_and_audit(&t);
     t_free(&t);
 }

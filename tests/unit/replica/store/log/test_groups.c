@@ -135,15 +135,16 @@ static void removed_slots_release_what_they_have(void **state)
     slot_at(&g->log, 8)->state = SLOT_LOST;
     g->n_lost = 1;
     g->applied = 4;
-    g->replayed_commit = g->uncommitted.slot = 8;
+    g->replayed_commit = 8;
+    group_set_uncommitted(g, &g->committed, 8);
     assert_int_equal(groups.reserved_blocks, 90);
 
     group_cut(&groups, g, 9);
     assert_null(allocator_owner(&rig.allocator, 3));
     assert_true(large.active.n == 1 && large.active.slab[0].slab == 3);
-    assert_true(g->n_lost == 1 && g->uncommitted.slot == 8 && group_commit(g) == 8);
+    assert_true(g->n_lost == 1 && g->uncommitted->slot == 8 && group_commit(g) == 8);
     group_cut(&groups, g, 8);
-    assert_true(g->n_lost == 0 && g->uncommitted.slot == 0 && group_commit(g) == 7);
+    assert_true(g->n_lost == 0 && !g->uncommitted && group_commit(g) == 7);
     group_set_floor(&groups, g, &(struct log_pos){.slot = 3});
     assert_int_equal(groups.reserved_blocks, 40);
 
