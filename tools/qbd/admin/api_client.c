@@ -3,7 +3,6 @@
 #include "tools/qbd/admin/api_client.h"
 
 #include <curl/curl.h>
-#include <limits.h>
 #include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,6 +10,7 @@
 #include "base/io/error.h"
 #include "base/rpc/principal.h"
 #include "base/util/text.h"
+#include "tools/qbd/admin/printable.h"
 
 #define CONNECT_MS 3000L
 #define ANSWER_MS 45000L /* Longer than the manager's own limit for a request. */
@@ -52,11 +52,16 @@ static size_t on_header(char *line, size_t size, size_t n, void *user)
     return n;
 }
 
-static void set_file(CURL *curl, CURLoption option, const char *dir, const char *name)
+static bool set_file(CURL *curl, CURLoption option, const char *dir, const char *name,
+                     struct why *why)
 {
-    char path[PATH_MAX + 32];
-    snprintf(path, sizeof path, "%.*s/%s", PATH_MAX, dir, name);
-    curl_easy_setopt(curl, option, path);
+    char *text = pki_read(dir, name, why);
+    if (!text)
+        return false;
+    struct curl_blob blob = {text, strlen(text), CURL_BLOB_COPY};
+    curl_easy_setopt(curl, option, &blob);
+    pki_text_free(text);
+    return true;
 }
 
 /* A removed manager still has a valid certificate, and the key of the CA. Returns false if the book
@@ -77,38 +82,39 @@ static bool pin_managers(CURL *curl, const struct book *book)
     return len > 0 && curl_easy_setopt(curl, CURLOPT_PINNEDPUBLICKEY, pins) == CURLE_OK;
 }
 
-static void set_tls(CURL *curl, const struct api_client *c)
+static bool set_tls(CURL *curl, const struct api_client *c, struct why *why)
 {
     /* The system's authorities are never trusted. */
     curl_easy_setopt(curl, CURLOPT_CAPATH, NULL);
     curl_easy_setopt(curl, CURLOPT_CAINFO, NULL);
     if (pin_managers(curl, c->book) && c->renews)
         curl_easy_setopt(curl, CURLOPT_SSL_VERIFYPEER, 0L);
-    if (c->tls_dir) {
-        set_file(curl, CURLOPT_CAINFO, c->tls_dir, "ca-cert.pem");
-        set_file(curl, CURLOPT_SSLCERT, c->tls_dir, "client-cert.pem");
-        set_file(curl, CURLOPT_SSLKEY, c->tls_dir, "client-key.pem");
-    } else if (c->authority) {
+    if (c->tls_dir)
+        return set_file(curl, CURLOPT_CAINFO_BLOB, c->tls_dir, "ca-cert", why) &&
+               set_file(curl, CURLOPT_SSLCERT_BLOB, c->tls_dir, "client-cert", why) &&
+               set_file(curl, CURLOPT_SSLKEY_BLOB, c->tls_dir, "client-key", why);
+    if (c->authority) {
         struct curl_blob blob = {(char *)c->authority, strlen(c->authority), CURL_BLOB_COPY};
         curl_easy_setopt(curl, CURLOPT_CAINFO_BLOB, &blob);
     } else if (c->unverified) {
         curl_easy_setopt(curl, CURLOPT_SSL_VERIFYPEER, 0L);
     }
+    return true;
 }
 
-/* Sets c->status if the manager at c->leader answers. Returns true if the request was sent. */
+/* Sets c->status if the manager at c->manager answers. Returns true if the request was sent. */
 static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
 {
     char url[2048], route[ADDRESS_MAX_BYTES + 2], error[CURL_ERROR_SIZE] = "";
     snprintf(url, sizeof url, "https://" PKI_MANAGER_NAME "%s", x->path);
-    snprintf(route, sizeof route, "::%s", c->leader);
+    snprintf(route, sizeof route, "::%s", c->manager);
     struct curl_slist routes = {.data = route},
                       origin = {.data = (char *)"Origin: https://" PKI_MANAGER_NAME},
                       headers = {.data = (char *)"Content-Type: application/json"};
     /* If it is NULL, all of the following calls fail. */
     CURL *curl = c->curl ? c->curl : curl_easy_init();
     curl_easy_setopt(curl, CURLOPT_CONNECT_TO, &routes);
-    set_tls(curl, c);
+    bool has_credentials = set_tls(curl, c, why);
     if (c->cookie[0]) {
         curl_easy_setopt(curl, CURLOPT_COOKIE, c->cookie);
         headers.next = &origin; /* A manager accepts no change with a cookie alone. */
@@ -128,13 +134,13 @@ static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
     curl_easy_setopt(curl, CURLOPT_HEADERDATA, c);
     curl_easy_setopt(curl, CURLOPT_ERRORBUFFER, error);
     long sent_bytes = 0, cause = 0;
-    CURLcode result = curl_easy_perform(curl);
+    CURLcode result = has_credentials ? curl_easy_perform(curl) : CURLE_SSL_CERTPROBLEM;
     curl_easy_getinfo(curl, CURLINFO_REQUEST_SIZE, &sent_bytes);
     curl_easy_getinfo(curl, CURLINFO_OS_ERRNO, &cause);
     if (result == CURLE_OK)
         curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &c->status);
-    else
-        because(why, "the manager at %s does not answer: %s", c->leader,
+    else if (has_credentials)
+        because(why, "the manager at %s does not answer: %s", c->manager,
                 cause      ? error_text((int)-cause)
                 : error[0] ? error
                            : curl_easy_strerror(result));
@@ -159,7 +165,7 @@ static bool responds(struct api_client *c, long extra_ms, struct why *why)
     return c->status != 0;
 }
 
-/* Asks c->leader, and replaces it if it redirects. Returns true if the result is final. */
+/* Asks c->manager. Returns true if the result is final. */
 static bool ask(struct api_client *c, struct exchange *x, struct why *why)
 {
     if (!c->renews && !responds(c, x->extra_ms, why))
@@ -174,39 +180,30 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
             why_append(why, "the outcome is unknown");
         return unknown;
     }
-    json_t *json = json_loadb(x->text, x->len, 0, NULL);
-    const char *code = "invalid", *message = "the manager's reply is not valid", *leader = NULL;
+    json_t *json = json_printable(json_loadb(x->text, x->len, 0, NULL));
+    const char *code = "invalid", *message = "the manager's reply is not valid";
     if (c->status / 100 == 2)
         x->reply = json ? json_incref(json) : json_stringn(x->text, x->len);
     else
-        json_unpack(json, "{s?{s:s, s:s}, s?s}", "error", "code", &code, "message", &message,
-                    "leader", &leader);
-    TEXT_SET(c->code, x->reply ? "" : c->status == 307 ? "no_leader" : code);
+        json_unpack(json, "{s{ss ss}}", "error", "code", &code, "message", &message);
+    TEXT_SET(c->code, x->reply ? "" : code);
     if (!x->reply)
         TEXT_SET(why->text, message);
-    /* An unverified server must not steer later requests. */
-    if (leader && !c->unverified)
-        TEXT_SET(c->leader, leader);
     json_decref(json);
     return strcmp(c->code, "no_leader") != 0;
-}
-
-static bool ask_and_follow(struct api_client *c, struct exchange *x, struct why *why)
-{
-    return ask(c, x, why) || (c->status == 307 && ask(c, x, why));
 }
 
 static bool ask_all(struct api_client *c, struct exchange *x, struct why *why)
 {
     struct node n;
-    if (c->leader[0] && ask_and_follow(c, x, why))
+    if (c->manager[0] && ask(c, x, why))
         return true;
     for (uint32_t cursor = 0; !c->renews && book_next(c->book, ROLE_MANAGER, &cursor, &n);) {
-        TEXT_SET(c->leader, n.client_address);
-        if (ask_and_follow(c, x, why))
+        TEXT_SET(c->manager, n.client_address);
+        if (ask(c, x, why))
             return true;
     }
-    c->leader[0] = 0;
+    c->manager[0] = 0;
     return false;
 }
 
