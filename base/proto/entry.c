@@ -73,8 +73,8 @@ static bool label_is_valid(const struct label *l)
     if (!TEXT_IS_ASCII(l->name) || !TEXT_IS_ASCII(l->attached_to) || !TEXT_IS_ASCII(l->clients) ||
         l->state > LABEL_DELETED || l->n_replicas > MEMBERS_MAX)
         return false;
-    unsigned known_flags =
-        LABEL_READ_ONLY | LABEL_CATALOG | LABEL_CLONE | LABEL_HIDDEN | LABEL_SMALL_SECTORS;
+    unsigned known_flags = LABEL_READ_ONLY | LABEL_CATALOG | LABEL_CLONE | LABEL_HIDDEN |
+                           LABEL_SMALL_SECTORS | LABEL_CSI;
     return l->level > LEVEL_MIN ||
            ((l->flags & ~known_flags) == 0 && base_is_valid(l) && job_is_valid(l) &&
             bytes_are_zero(l->reserved, sizeof l->reserved) &&

@@ -71,6 +71,7 @@ enum label_flag {
     /* Devices have sectors of SMALL_SECTOR_BYTES instead of BLOCK_SIZE. The flag never changes,
      * because partition tables and file systems depend on it. */
     LABEL_SMALL_SECTORS = 16,
+    LABEL_CSI = 32, /* A login with the role csi may change the volume. */
 };
 
 /* Identifies a snapshot. All zeroes mean "none". */

@@ -110,7 +110,7 @@ static bool row_is_valid(const struct snapshot_row *row)
 {
     return !uuid_is_zero(&row->ref.id) && row->ref.at.slot > 0 && row->size_blocks > 0 &&
            row->size_blocks <= GROUP_BLOCKS_MAX && row->created_at <= INT64_MAX &&
-           row->state >= SNAPSHOT_LIVE && row->state <= SNAPSHOT_BOOKMARK && row->reserved == 0 &&
+           row->state >= SNAPSHOT_LIVE && row->state <= SNAPSHOT_BOOKMARK &&
            name_field_is_valid(row->name, row->state == SNAPSHOT_LIVE);
 }
 
@@ -139,9 +139,9 @@ bool table_change_is_valid(const struct table_change *c)
     bool has_id = c->verb != TABLE_KEEP && c->verb != TABLE_UNPIN;
     bool has_clone = c->verb == TABLE_PIN || c->verb == TABLE_UNPIN;
     bool has_name = c->verb == TABLE_SNAPSHOT;
-    return c->verb <= TABLE_UNPIN && c->reserved == 0 && uuid_is_zero(&c->id) != has_id &&
-           (c->clone != 0) == has_clone && c->created_at <= (has_name ? INT64_MAX : 0) &&
-           name_field_is_valid(c->name, has_name);
+    return c->verb <= TABLE_UNPIN && (has_name || c->owner == 0) &&
+           uuid_is_zero(&c->id) != has_id && (c->clone != 0) == has_clone &&
+           c->created_at <= (has_name ? INT64_MAX : 0) && name_field_is_valid(c->name, has_name);
 }
 
 /* ---- changes ---- */
@@ -198,17 +198,33 @@ static uint32_t next_state(const struct group_table *t, const struct table_chang
     return table_count_pins(t, slot) > 0 ? SNAPSHOT_HIDDEN : 0;
 }
 
+/* One owner cannot displace the few bookmarks of another. */
+static const struct snapshot_row *bookmark_to_evict(const struct group_table *t)
+{
+    const struct snapshot_row *victim = NULL, *end = t->row + t->n_rows;
+    unsigned most = 0;
+    for (const struct snapshot_row *row = t->row; row < end; row++) {
+        unsigned n = 0;
+        for (const struct snapshot_row *r = row; r < end && !snapshot_has_data(row); r++)
+            n += !snapshot_has_data(r) && r->owner == row->owner;
+        if (n > most) {
+            most = n;
+            victim = row;
+        }
+    }
+    return victim;
+}
+
 static void copy_rows(struct group_table *to, const struct group_table *t,
                       const struct table_change *c)
 {
     bool evict =
         c->verb == TABLE_BOOKMARK && table_n_rows(t) - table_count_snapshots(t) == BOOKMARKS_MAX;
+    const struct snapshot_row *victim = evict ? bookmark_to_evict(t) : NULL;
     for (unsigned i = 0; i < table_n_rows(t); i++) {
         struct snapshot_row row = t->row[i];
-        if (evict && row.state == SNAPSHOT_BOOKMARK) {
-            evict = false;
+        if (&t->row[i] == victim)
             continue;
-        }
         row.state = next_state(t, c, &t->row[i]);
         if (row.state != SNAPSHOT_LIVE)
             TEXT_SET(row.name, "");
@@ -248,7 +264,8 @@ struct group_table *table_apply(const struct group_table *t, const struct table_
         *row = (struct snapshot_row){.ref = {c->id, *at},
                                      .size_blocks = m->size_blocks,
                                      .created_at = c->created_at,
-                                     .state = SNAPSHOT_LIVE};
+                                     .state = SNAPSHOT_LIVE,
+                                     .owner = c->owner};
         TEXT_SET(row->name, c->name);
     }
     copy_pins(to, t, c);

@@ -12,7 +12,7 @@
 #include "base/proto/membership.h"
 
 #define SNAPSHOTS_MAX 256u /* This includes the hidden snapshots. */
-#define BOOKMARKS_MAX 32u  /* A further bookmark replaces the oldest one. */
+#define BOOKMARKS_MAX 32u  /* A further one replaces the oldest of the owner with the most. */
 #define TABLE_ROWS_MAX (SNAPSHOTS_MAX + BOOKMARKS_MAX)
 #define PINS_MAX 1024u
 
@@ -29,7 +29,7 @@ struct snapshot_row {
     uint64_t size_blocks; /* The volume's size when the snapshot was taken. */
     uint64_t created_at;  /* Seconds since 1970, for information only. */
     uint32_t state;       /* enum snapshot_state */
-    uint32_t reserved;
+    uint32_t owner;       /* A hash of the party that has taken it, or 0 for an operator. */
     char name[NAME_MAX_BYTES];
 };
 static_assert(sizeof(struct snapshot_row) == 136, "snapshot_row has no padding");
@@ -60,7 +60,7 @@ static_assert(TABLE_MAX_BYTES <= (64u << 10), "a table has at most 16 pages");
 
 enum table_verb {
     TABLE_KEEP = 0,     /* The table stays as it is. All other fields are zero. */
-    TABLE_SNAPSHOT = 1, /* Adds a snapshot at the entry's position: id, name and created_at. */
+    TABLE_SNAPSHOT = 1, /* Adds a snapshot at the entry's position: all but `clone`. */
     TABLE_DELETE = 2,   /* Removes the bookmark or the snapshot `id`, which has no pin. */
     TABLE_BOOKMARK = 3, /* Like TABLE_DELETE, but leaves a bookmark. */
     TABLE_HIDE = 4,     /* Like TABLE_DELETE, but only hides a snapshot that has pins. */
@@ -73,7 +73,7 @@ enum table_verb {
 /* The fields that a verb does not name are zero. */
 struct table_change {
     uint32_t verb; /* enum table_verb */
-    uint32_t reserved;
+    uint32_t owner;
     struct uuid id;
     uint64_t clone;
     uint64_t created_at;

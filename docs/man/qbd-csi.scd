@@ -35,7 +35,8 @@ If kubelet refuses the driver, the driver logs the reason and asks again every 3
 
 # EXAMPLES
 
-Run the controller. The directory has the files _ca-cert.pem_, _user_ and _password_.
+Run the controller. The directory has the files _ca-cert.pem_, _user_ and _password_. Create that
+user with *qbd user add* _NAME_ *--csi*.
 
 ```
 qbd-csi controller --endpoint unix:///run/qbd-csi/csi.sock \\

@@ -4,7 +4,8 @@ The managers serve a web page, whose address *qbd-status*(8) prints. A *user* ca
 the cluster, and take the daily actions, such as creating and deleting volumes. A read-only user can
 change nothing. A new cluster has no users.
 
-Users exist only for the page. The command *qbd* uses the certificate of its host instead. Run these
+Users exist only for the page and for *qbd-csi*(8). Deleting a user also revokes the tokens that it
+has created. The command *qbd* uses the certificate of its host instead. Run these
 commands as root on a storage host.
 
 # EXAMPLES

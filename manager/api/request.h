@@ -13,6 +13,7 @@ enum api_role {
     API_ANONYMOUS,
     API_VIEWER, /* It may read the status, the metrics and the lists. */
     API_CLIENT, /* It may also attach and detach its own host, and snapshot what it has attached. */
+    API_CSI,    /* It may also create volumes, and manage those with LABEL_CSI. */
     API_OPERATOR, /* It may do everything. */
 };
 

@@ -16,7 +16,7 @@
  *   token     any       defined by the routes that join hosts
  *   user      name      see manager/login/sessions.h
  *
- * manager/history/ defines the kinds events, condition and capacity. */
+ * manager/history/ defines the kinds events, client-events, condition and capacity. */
 #ifndef QBD_MANAGER_CATALOG_CATALOG_H
 #define QBD_MANAGER_CATALOG_CATALOG_H
 

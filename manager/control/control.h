@@ -155,6 +155,7 @@ struct manager {
     struct list jobs;
     bool founding;
     struct route_table *routes;
+    json_t *client_changes; /* A client host -> when it has regained its whole burst of changes */
     struct server server;
     struct timer close_timer;
     void (*on_closed)(void *user); /* Set while the manager closes. */

@@ -229,6 +229,18 @@ static void keep_open(struct managed_volume *v)
     change_in_background(&v->first, NULL);
 }
 
+/* A removed host can never detach its volumes itself. */
+static void release_from_removed_host(struct managed_volume *v)
+{
+    const char *host = managed_label(v)->attached_to;
+    if (!*host || !book_host_is_removed(v->manager->book, host) || group_is_busy(&v->first))
+        return;
+    struct membership wanted = v->first.membership;
+    TEXT_SET(wanted.label.attached_to, "");
+    wanted.label.token = draw_token(v->manager);
+    change_in_background(&v->first, &wanted);
+}
+
 static void watch_lease(struct managed_volume *v, const struct inventory_group *reports)
 {
     bool leased = true;
@@ -269,6 +281,7 @@ void reconcile(struct managed_volume *v)
     if (!managed_is_wanted(v) || label->state != LABEL_LIVE || !rule_has_majority(&v->first, 0))
         return;
     watch_learners(&v->first);
+    release_from_removed_host(v);
     if (v->id != m->term.group && (label->job || needs_holder(&v->first, reports)))
         keep_open(v);
 }

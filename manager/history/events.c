@@ -9,13 +9,13 @@
 #include "base/util/text.h"
 #include "manager/catalog/record.h"
 
-enum { AT_TIME, AT_SEVERITY, AT_CODE, AT_MESSAGE, AT_USER, AT_HOST, AT_VOLUME };
+enum { AT_TIME, AT_SEVERITY, AT_CODE, AT_MESSAGE, AT_USER, AT_HOST, AT_VOLUME, AT_SEQUENCE };
 
 /* Returns the highest first sequence number of any page that is below `before`, or 0. */
-static uint64_t page_before(const struct catalog *c, uint64_t before)
+static uint64_t page_before(const struct catalog *c, const char *kind, uint64_t before)
 {
     const char *key;
-    json_t *page, *pages = catalog_all(c, EVENTS_KIND);
+    json_t *page, *pages = catalog_all(c, kind);
     uint64_t best = 0;
     json_object_foreach(pages, key, page) {
         uint64_t first = group_key_parse(key);
@@ -24,57 +24,72 @@ static uint64_t page_before(const struct catalog *c, uint64_t before)
     return best;
 }
 
-static json_t *list_of(const struct catalog *c, uint64_t first)
+static json_t *list_of(const struct catalog *c, const char *kind, uint64_t first)
 {
-    return json_object_get(catalog_get(c, EVENTS_KIND, group_key(first).text), "list");
+    return json_object_get(catalog_get(c, kind, group_key(first).text), "list");
 }
 
-static void drop_oldest_page(struct catalog *c)
+static void drop_oldest_page(struct catalog *c, const char *kind)
 {
     const char *key;
-    json_t *page, *pages = catalog_all(c, EVENTS_KIND);
+    json_t *page, *pages = catalog_all(c, kind);
     uint64_t oldest = UINT64_MAX;
     json_object_foreach(pages, key, page) {
         uint64_t first = group_key_parse(key);
         oldest = first ? min_u64(oldest, first) : oldest;
     }
-    catalog_delete(c, EVENTS_KIND, group_key(oldest).text);
+    catalog_delete(c, kind, group_key(oldest).text);
 }
 
 /* Makes a page consist of the events of `earlier`, which may be NULL, and of one more. */
-static int store(struct catalog *c, uint64_t first, json_t *earlier, json_t *event)
+static int store(struct catalog *c, const char *kind, uint64_t first, json_t *earlier,
+                 json_t *event)
 {
     json_t *list = json_array();
     json_array_extend(list, earlier);
     json_array_append(list, event);
-    return catalog_update(c, EVENTS_KIND, group_key(first).text, json_pack("{so}", "list", list));
+    return catalog_update(c, kind, group_key(first).text, json_pack("{so}", "list", list));
 }
 
-static int begin_page(struct catalog *c, uint64_t first, json_t *event)
+static int begin_page(struct catalog *c, const char *kind, uint64_t first, json_t *event)
 {
-    bool has_room = json_object_size(catalog_all(c, EVENTS_KIND)) < EVENT_PAGES_MAX;
-    int err = has_room ? store(c, first, NULL, event) : -ENOSPC;
+    bool has_room = json_object_size(catalog_all(c, kind)) < EVENT_PAGES_MAX;
+    int err = has_room ? store(c, kind, first, NULL, event) : -ENOSPC;
     if (err != -ENOSPC)
         return err;
-    drop_oldest_page(c);
-    return store(c, first, NULL, event);
+    drop_oldest_page(c, kind);
+    return store(c, kind, first, NULL, event);
+}
+
+static uint64_t sequence_of(const json_t *event)
+{
+    return (uint64_t)json_integer_value(json_array_get(event, AT_SEQUENCE));
+}
+
+static uint64_t last_sequence(const struct catalog *c, const char *kind)
+{
+    uint64_t first = page_before(c, kind, UINT64_MAX);
+    const json_t *list = list_of(c, kind, first);
+    return max_u64(first, sequence_of(json_array_get(list, json_array_size(list) - 1)));
 }
 
 void events_add(struct reactor *r, struct catalog *c, const struct event *e)
 {
     char message[EVENT_MESSAGE_BYTES];
     const char *actor = e->user ? e->user : e->host;
+    const char *kind = e->by_client ? CLIENT_EVENTS_KIND : EVENTS_KIND;
+    uint64_t sequence =
+        max_u64(last_sequence(c, EVENTS_KIND), last_sequence(c, CLIENT_EVENTS_KIND)) + 1;
     TEXT_SET(message, e->message);
     json_t *event =
-        json_pack("[I s s o s s s]", (json_int_t)wall_clock_s(r), e->severity, e->code,
+        json_pack("[I s s o s s s I]", (json_int_t)wall_clock_s(r), e->severity, e->code,
                   json_lossy_string(message), e->user ? e->user : "", e->host ? e->host : "",
-                  e->volume_id ? group_key(e->volume_id).text : "");
-    uint64_t first = page_before(c, UINT64_MAX);
-    json_t *list = list_of(c, first);
-    uint64_t sequence = max_u64(first, 1) + json_array_size(list);
-    int err = first ? store(c, first, list, event) : -ENOENT;
+                  e->volume_id ? group_key(e->volume_id).text : "", (json_int_t)sequence);
+    uint64_t first = page_before(c, kind, UINT64_MAX);
+    json_t *list = list_of(c, kind, first);
+    int err = first ? store(c, kind, first, list, event) : -ENOENT;
     if (err < 0)
-        err = begin_page(c, sequence, event);
+        err = begin_page(c, kind, sequence, event);
     json_decref(event);
     log_info("event %" PRIu64 "%s%s%s: %s", sequence, actor ? " by " : "", actor ? actor : "",
              err ? " (not stored, because the catalog is full)" : "", message);
@@ -87,31 +102,54 @@ static const char *text_at(const json_t *event, size_t at)
     return text && *text ? text : NULL;
 }
 
-static json_t *describe(const json_t *event, uint64_t sequence)
+static json_t *describe(const json_t *event, bool is_public)
 {
     const char *user = text_at(event, AT_USER), *host = text_at(event, AT_HOST);
-    return json_pack("{sI so ss? ss? ss? ss? ss? ss?}", "sequence", (json_int_t)sequence, "time",
-                     time_to_json((uint64_t)json_integer_value(json_array_get(event, AT_TIME))),
-                     "severity", text_at(event, AT_SEVERITY), "code", text_at(event, AT_CODE),
-                     "message", text_at(event, AT_MESSAGE), "actor", user ? user : host,
-                     "actor_type", user ? "user" : (host ? "host" : NULL), "volume_id",
-                     text_at(event, AT_VOLUME));
+    return json_pack(
+        "{sI so ss? ss? ss? ss? ss? ss?}", "sequence", (json_int_t)sequence_of(event), "time",
+        time_to_json((uint64_t)json_integer_value(json_array_get(event, AT_TIME))), "severity",
+        text_at(event, AT_SEVERITY), "code", text_at(event, AT_CODE), "message",
+        text_at(event, AT_MESSAGE), "actor", user && !is_public ? user : host, "actor_type",
+        user ? "user" : (host ? "host" : NULL), "volume_id", text_at(event, AT_VOLUME));
+}
+
+static bool matches(const json_t *event, const struct event_filter *filter)
+{
+    static const char *const hidden[] = {"login", "user_", "password_", "token_", "backup_job_"};
+    const char *id = text_at(event, AT_VOLUME), *code = text_at(event, AT_CODE);
+    for (size_t i = 0; filter->is_public && code && i < ARRAY_LEN(hidden); i++)
+        if (strncmp(code, hidden[i], strlen(hidden[i])) == 0)
+            return false;
+    return sequence_of(event) > 0 && (!filter->before || sequence_of(event) < filter->before) &&
+           (!filter->volume_id || (id && group_key_parse(id) == filter->volume_id));
+}
+
+/* Returns the newest stored events of one kind that match, and at least `limit` if they exist. */
+static json_t *select_events(const struct catalog *c, const char *kind,
+                             const struct event_filter *filter)
+{
+    json_t *found = json_array();
+    uint64_t first = filter->before ? filter->before : UINT64_MAX;
+    while (json_array_size(found) < filter->limit && (first = page_before(c, kind, first))) {
+        const json_t *list = list_of(c, kind, first);
+        for (size_t i = json_array_size(list); i-- > 0;)
+            if (matches(json_array_get(list, i), filter))
+                json_array_append(found, json_array_get(list, i));
+    }
+    return found;
 }
 
 json_t *events_list(const struct catalog *c, const struct event_filter *filter)
 {
-    json_t *found = json_array();
-    struct group_key volume = group_key(filter->volume_id);
-    uint64_t before = filter->before ? filter->before : UINT64_MAX, first = before;
-    while (json_array_size(found) < filter->limit && (first = page_before(c, first))) {
-        const json_t *list = list_of(c, first);
-        for (uint64_t i = min_u64(json_array_size(list), before - first);
-             i-- > 0 && json_array_size(found) < filter->limit;) {
-            const json_t *event = json_array_get(list, i);
-            const char *id = text_at(event, AT_VOLUME);
-            if (!filter->volume_id || (id && strcmp(id, volume.text) == 0))
-                json_array_append_new(found, describe(event, first + i));
-        }
+    json_t *found = json_array(), *a = select_events(c, EVENTS_KIND, filter);
+    json_t *b = select_events(c, CLIENT_EVENTS_KIND, filter);
+    size_t n = min_u64(json_array_size(a) + json_array_size(b), filter->limit);
+    for (size_t i = 0, k = 0; i + k < n;) {
+        bool a_is_newer = sequence_of(json_array_get(a, i)) > sequence_of(json_array_get(b, k));
+        const json_t *event = a_is_newer ? json_array_get(a, i++) : json_array_get(b, k++);
+        json_array_append_new(found, describe(event, filter->is_public));
     }
+    json_decref(a);
+    json_decref(b);
     return found;
 }

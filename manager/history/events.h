@@ -2,14 +2,16 @@
 /* The event log: what has happened to the cluster, and who has ordered it (docs/guide/events.md).
  *
  * The log consists only of records in the catalog, so a new leader needs nothing else. Each record
- * is a page of consecutive events, and its key is the sequence number of the first. */
+ * is a page of events, and its key is the sequence number of the first. The orders of client hosts
+ * and of the CSI driver have pages of their own kind, so that they cannot displace other events. */
 #ifndef QBD_MANAGER_HISTORY_EVENTS_H
 #define QBD_MANAGER_HISTORY_EVENTS_H
 
 #include "manager/catalog/catalog.h"
 
 #define EVENTS_KIND "events"
-/* A page holds about 40 events. A further page replaces the oldest one. */
+#define CLIENT_EVENTS_KIND "client-events"
+/* A page holds about 40 events. A further page replaces the oldest one of its kind. */
 #define EVENT_PAGES_MAX 256u
 #define EVENT_MESSAGE_BYTES 512u
 
@@ -20,6 +22,7 @@ struct event {
     /* The names of the user or of the host that has ordered it. At most one is not NULL. */
     const char *user, *host;
     uint64_t volume_id; /* 0 unless it concerns exactly one volume. */
+    bool by_client;     /* It belongs to CLIENT_EVENTS_KIND. */
 };
 
 /* Appends an event with the reactor's wall clock, and logs it. The event becomes durable like any
@@ -30,6 +33,7 @@ struct event_filter {
     uint64_t before;    /* Selects lower sequence numbers, unless it is 0. */
     uint64_t volume_id; /* Selects the events of one volume, unless it is 0. */
     uint64_t limit;
+    bool is_public; /* Leaves out users, tokens and backup jobs. */
 };
 
 /* Returns an array of EVENT (openapi.json), with the newest first. */

@@ -117,13 +117,19 @@ static int record_host(struct catalog *c, const struct applicant *a, const char 
 {
     const char *host = a->request.name;
     bool has_rack = json_object_get(catalog_get(c, "host", host), "rack");
+    const json_t *source = catalog_get(c, "host", host);
+    struct party creator;
+    TEXT_SET(creator.text,
+             record_text(source || !token_id ? source : catalog_get(c, "token", token_id),
+                         "created_by"));
     if (token_id &&
         catalog_update(c, "token", token_id,
                        json_pack("{s:s, s:s}", "used_by", host, "public_key", a->public_key)) < 0)
         return -ENOSPC;
     return catalog_update(c, "host", host,
-                          json_pack("{s:s, s:s, s:s*}", "role", a->request.kind->unit, "public_key",
-                                    a->public_key, "rack", has_rack ? NULL : a->rack));
+                          json_pack("{s:s, s:s, s:s, s:s*}", "created_by", creator.text, "role",
+                                    a->request.kind->unit, "public_key", a->public_key, "rack",
+                                    has_rack ? NULL : a->rack));
 }
 
 /* `token_id` is NULL for a renewal. */
@@ -158,6 +164,9 @@ static bool token_admits(struct api_request *rq, const json_t *token, const stru
     const struct join *j = rq->route_user;
     bool repeats = record_has(token, "used_by", a->request.name) &&
                    record_has(token, "public_key", a->public_key);
+    const char *name = a->request.name, *only = record_text(token, "name");
+    bool is_new = !catalog_get(rq->catalog, "host", name) && !book_has_host(j->book, name);
+    rq->without_event = repeats;
     if (!storage && !record_has(rq->body, "role", "client"))
         api_fail(rq, 400, "invalid", "the role of a host must be storage or client");
     else if (!record_has(token, "role", "storage") &&
@@ -165,10 +174,15 @@ static bool token_admits(struct api_request *rq, const json_t *token, const stru
         api_fail(rq, 403, "forbidden",
                  "this is a token for a %s; create one with qbd cluster token --role %s",
                  record_text(token, "role"), record_text(rq->body, "role"));
-    else if (book_host_is_removed(j->book, record_text(token, "created_by")))
-        api_fail(rq, 401, "token_unknown",
-                 "the token is from the removed host %s; create a new one with qbd cluster token",
-                 record_text(token, "created_by"));
+    else if (*only && strcmp(only, name) != 0)
+        api_fail(rq, 403, "forbidden", "this token is for the host %s; join with --name %s", only,
+                 only);
+    else if (!*only && is_new &&
+             name_is_promised(rq->manager, name, record_has(token, "role", "client")))
+        api_fail(rq, 403, "forbidden",
+                 "the name %s may give access to a volume, so it needs a token of its own; create "
+                 "one with qbd cluster token --role %s --name %s",
+                 name, record_text(rq->body, "role"), name);
     else if (json_object_get(token, "used_by") && !repeats)
         api_fail(
             rq, 401, "token_used",

@@ -5,6 +5,7 @@
 #include <time.h>
 
 #include "base/rpc/join_token.h"
+#include "base/util/parse.h"
 #include "base/util/text.h"
 
 #define TOKENS_MAX 1024u
@@ -44,9 +45,11 @@ static json_t *describe(const json_t *record)
     struct tm tm;
     time_t at = json_integer_value(json_object_get(record, "expires_s"));
     bool ends = at && gmtime_r(&at, &tm) && strftime(expires, sizeof expires, "%FT%TZ", &tm);
-    return json_pack("{s:s, s:s, s:s?, s:s?}", "id", record_text(record, "key"), "role",
+    return json_pack("{s:s, s:s, s:s?, s:s?, s:s?, s:s}", "id", record_text(record, "key"), "role",
                      record_text(record, "role"), "expires", ends ? expires : NULL, "used_by",
-                     json_string_value(json_object_get(record, "used_by")));
+                     json_string_value(json_object_get(record, "used_by")), "name",
+                     json_string_value(json_object_get(record, "name")), "created_by",
+                     record_text(record, "created_by"));
 }
 
 static bool is_full(const struct catalog *c)
@@ -83,7 +86,7 @@ static bool draw_token(const struct join *j, struct join_token *t)
     return t->n_managers > 0;
 }
 
-static void add_token(struct api_request *rq, const char *role, int64_t life_s)
+static void add_token(struct api_request *rq, const char *role, const char *name, int64_t life_s)
 {
     const struct join *j = rq->route_user;
     char secret[JOIN_SECRET_TEXT_BYTES], text[JOIN_TOKEN_TEXT_MAX];
@@ -101,8 +104,9 @@ static void add_token(struct api_request *rq, const char *role, int64_t life_s)
     forget_expired(rq->catalog, now_s(j));
     if (is_full(rq->catalog) ||
         catalog_update(rq->catalog, "token", hash.id,
-                       json_pack("{s:s*, s:s, s:s, s:I}", "created_by", rq->host, "hash", hash.text,
-                                 "role", role, "expires_s", expires_s)) < 0) {
+                       json_pack("{s:s, s:s*, s:s, s:s, s:I}", "created_by", request_party(rq).text,
+                                 "name", name, "hash", hash.text, "role", role, "expires_s",
+                                 expires_s)) < 0) {
         api_fail(rq, 507, "no_space",
                  "the catalog has no room for another token; remove one with qbd cluster token "
                  "--revoke");
@@ -115,17 +119,20 @@ static void add_token(struct api_request *rq, const char *role, int64_t life_s)
 
 void tokens_create(struct api_request *rq)
 {
-    const char *role = "storage";
+    const char *role = "storage", *name = NULL;
     json_int_t life_s = 0;
-    if ((rq->body &&
-         json_unpack(rq->body, "{s?s, s?I !}", "role", &role, "life_seconds", &life_s) < 0) ||
+    if ((rq->body && json_unpack(rq->body, "{s?s, s?s, s?I !}", "role", &role, "name", &name,
+                                 "life_seconds", &life_s) < 0) ||
         life_s < 0 || life_s > LIFE_MAX_S)
-        api_fail(rq, 400, "invalid",
-                 "a token takes only a role and life_seconds, which must not exceed 10 years");
+        api_fail(
+            rq, 400, "invalid",
+            "a token takes only a role, a name and life_seconds, which must not exceed 10 years");
+    else if (name && (!name_is_valid(name) || strcmp(role, "viewer") == 0))
+        api_fail(rq, 400, "invalid", "only a token for a host can have a name; " NAME_RULE);
     else if (strcmp(role, "viewer") == 0)
-        add_token(rq, role, life_s);
+        add_token(rq, role, name, life_s);
     else if (strcmp(role, "storage") == 0 || strcmp(role, "client") == 0)
-        add_token(rq, role, life_s ? life_s : JOIN_LIFE_S);
+        add_token(rq, role, name, life_s ? life_s : JOIN_LIFE_S);
     else
         api_fail(rq, 400, "invalid", "the role of a token must be storage, client or viewer");
 }
@@ -152,15 +159,23 @@ void tokens_revoke(struct api_request *rq)
     api_reply_when_durable(rq, 200, json_pack("{s:s}", "id", rq->argument));
 }
 
+/* The address book may have spread a removal whose changes of the catalog were lost in a crash. */
+static bool is_from_removed_host(const struct join *j, const json_t *record)
+{
+    const char *creator = record_text(record, "created_by");
+    size_t len = strlen("host ");
+    return strncmp(creator, "host ", len) == 0 && book_host_is_removed(j->book, creator + len);
+}
+
 json_t *tokens_find(struct api_request *rq, const char *secret)
 {
     /* The time of the comparison depends only on the hash, which does not reveal the secret. */
     struct secret_hash hash = hash_secret(secret);
     json_t *record = catalog_get(rq->catalog, "token", hash.id);
-    if (!record_has(record, "hash", hash.text))
+    if (!record_has(record, "hash", hash.text) || is_from_removed_host(rq->route_user, record))
         api_fail(rq, 401, "token_unknown",
-                 "the cluster does not know this token, or it was revoked; create a new one with "
-                 "qbd cluster token");
+                 "the cluster does not know this token, or it was revoked, or its creator was "
+                 "removed; create a new one with qbd cluster token");
     else if (is_expired(record, now_s(rq->route_user)))
         api_fail(rq, 401, "token_expired",
                  "the token has expired; create a new one with qbd cluster token");

@@ -9,7 +9,8 @@
 
 #include "manager/catalog/catalog.h"
 
-/* The record of a user has its name as the key, and the members role, hash and created_s. */
+/* The record of a user has its name as the key, and the members role, hash, created_s,
+ * created_by and password_by. */
 #define USER_KIND "user"
 #define SESSION_TOKEN_DIGITS 64u
 #define SESSION_LIFE_S (12 * 3600u)

@@ -26,10 +26,12 @@ static void reply(struct api_job *job)
     const struct attachment *a = container_of(job, struct attachment, job);
     const char *host = a->label.attached_to;
     char token[TOKEN_TEXT_BYTES];
+    bool attaches = job->rq->route->handle == route_attach;
     api_reply(job->rq, 200,
-              json_pack("{ss ss ss? ss ss}", "id", group_key(job->volume->id).text, "name",
+              json_pack("{ss ss ss? ss* ss}", "id", group_key(job->volume->id).text, "name",
                         a->label.name, "attached_to", *host ? host : NULL, "token",
-                        token_text(a->label.token, token), "holder", job->volume->holder.name));
+                        attaches ? token_text(a->label.token, token) : NULL, "holder",
+                        job->volume->holder.name));
 }
 
 /* Every change of the attachment has a new token, which ends the connections of the old one. */
@@ -40,17 +42,6 @@ static void set_attachment(struct attachment *a, struct label *label, const char
     a->job.rq->without_event = false;
 }
 
-static bool admits_host(const struct label *label, const char *host)
-{
-    for (const char *p = label->clients; *p; p += *p == ',') {
-        size_t len = strcspn(p, ",");
-        if (len == strlen(host) && memcmp(p, host, len) == 0)
-            return true;
-        p += len;
-    }
-    return !label->clients[0];
-}
-
 static int attach(struct change *c, struct membership *m)
 {
     struct attachment *a = c->user;
@@ -58,7 +49,7 @@ static int attach(struct change *c, struct membership *m)
     bool differs = strcmp(present, wanted) != 0;
     if (!label_is_visible(&m->label))
         return -EIDRM;
-    if (a->job.rq->role < API_OPERATOR && !admits_host(&m->label, a->host))
+    if (a->job.rq->role < API_CSI && !rights_admit_host(&m->label, a->host))
         return change_refuse(c, -EACCES, "its client list does not admit %s", a->host);
     if (name_is_draft(m->label.name) && !a->restores)
         return change_refuse(c, -EPERM, "only a restore may write to it; " DRAFT_ADVICE);
@@ -68,7 +59,7 @@ static int attach(struct change *c, struct membership *m)
         a->label = m->label;
         return 0;
     }
-    if (*present && differs && !a->force)
+    if (*present && differs && !a->force && !book_host_is_removed(a->job.manager->book, present))
         return change_refuse(c, -EPERM,
                              "it is attached exclusively to %s; detach it there, or use --force",
                              present);
@@ -83,7 +74,7 @@ static int detach(struct change *c, struct membership *m)
     struct attachment *a = c->user;
     const char *present = m->label.attached_to, *token = field_text(a->job.rq->query, "token");
     char current[TOKEN_TEXT_BYTES];
-    if (!*present && name_is_draft(m->label.name)) /* The reply would reveal the token. */
+    if (!*present && name_is_draft(m->label.name))
         return change_refuse(c, -EPERM, "it is an incomplete restore, and is not attached");
     if (*present && !a->force && strcmp(present, a->host) != 0)
         return change_refuse(c, -EPERM,
@@ -99,7 +90,7 @@ static int detach(struct change *c, struct membership *m)
 
 static bool may_act_for(const struct api_request *rq, const char *host, bool force)
 {
-    return rq->role == API_OPERATOR || (!force && rq->host && strcmp(rq->host, host) == 0);
+    return rq->role >= API_CSI || (!force && rq->host && strcmp(rq->host, host) == 0);
 }
 
 /* Returns NULL after it has ended the request. */

@@ -61,7 +61,7 @@ static const struct wording {
     {"DELETE", "/v1/backup-jobs/{}", "backup_job_canceled", "canceled backup job {subject}"},
     {"DELETE", "/v1/orphans/{}", "orphan_deleted", "deleted the orphan {subject}"},
     {"POST", "/v1/tokens", "token_created",
-     "created a token[ with the id {id}][ for the role {role}]"},
+     "created a token[ with the id {id}][ for the role {role}][ and the host {name}]"},
     {"DELETE", "/v1/tokens/{}", "token_revoked", "revoked the token {subject}"},
     {"POST", "/v1/join", "host_joined", "host {host} has joined the cluster from {address}"},
     {"POST", "/v1/certificate", "certificate_renewed", "renewed its certificate"},
@@ -226,6 +226,7 @@ static void record(const struct api_request *rq)
                                .message = message.text,
                                .user = rq->user_name[0] ? rq->user_name : NULL,
                                .host = rq->user_name[0] ? NULL : host_of(rq),
+                               .by_client = rq->role == API_CLIENT || rq->role == API_CSI,
                                .volume_id = is_below(rq, "/v1/volumes") ? group_key_parse(id) : 0});
 }
 

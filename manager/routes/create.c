@@ -188,7 +188,8 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
     else if (ms->n_voters == 0)
         job_fail(&c->job, 409, "name_taken",
                  "a volume with this name exists, but no disk reports it; see `qbd status`");
-    else if (memcmp(&ms->label.base, &c->first.label.base, sizeof ms->label.base) != 0)
+    else if (memcmp(&ms->label.base, &c->first.label.base, sizeof ms->label.base) != 0 ||
+             ((ms->label.flags ^ c->first.label.flags) & LABEL_CSI))
         job_fail(&c->job, 409, "name_taken",
                  "a volume with this name already exists; choose another name");
     else if (ms->size_blocks == c->first.size_blocks && ms->label.n_replicas == c->first.n_voters &&
@@ -256,7 +257,7 @@ static void inherit(struct creation *c, const struct managed_volume *origin,
 {
     const struct label *from = managed_label(origin);
     struct label *label = &c->first.label;
-    label->flags = LABEL_CLONE | (from->flags & LABEL_SMALL_SECTORS);
+    label->flags = LABEL_CLONE | (label->flags & LABEL_CSI) | (from->flags & LABEL_SMALL_SECTORS);
     label->base = (struct clone_base){origin->id, row->ref, row->size_blocks};
     TEXT_SET(label->clients, from->clients);
     label->limit = from->limit;
@@ -349,6 +350,7 @@ void route_create_volume(struct api_request *rq)
                                              .level = LEVEL_MIN}};
     TEXT_SET(c->first.label.name, name);
     c->first.label.flags = sector_bytes == SMALL_SECTOR_BYTES ? LABEL_SMALL_SECTORS : 0;
+    c->first.label.flags |= rq->role == API_CSI ? LABEL_CSI : 0;
     c->asked_sector_bytes = (uint32_t)sector_bytes;
     if (from)
         start_clone(c, from);

@@ -82,12 +82,23 @@ static void remove_host(struct api_job *job)
         job_fail(job, 409, "refused", "no other host runs a manager; start or join one first");
         return;
     }
+    /* The tokens come first, so that no crash leaves them valid after the removal. */
+    json_t *removal = party_revoke(m->term.catalog, "host", host);
+    const char *role = field_text(catalog_get(m->term.catalog, "host", host), "role");
+    bool has_key = strcmp(role, "manager") == 0;
+    struct node n;
+    for (uint32_t i = 0; next_on_host(m->book, host, &i, &n);)
+        has_key |= n.role == ROLE_MANAGER;
+    json_object_set_new(removal, "has_authority_key", json_boolean(has_key));
     json_t *changes = json_pack("{sb}", "removed", true);
-    if (!request_check_stored(rq, catalog_update(m->term.catalog, "host", host, changes)))
+    if (!request_check_stored(rq, catalog_update(m->term.catalog, "host", host, changes))) {
+        json_decref(removal);
         return;
+    }
     log_info("host %s was removed from the cluster", host);
     remove_nodes(m, host);
-    api_reply_when_durable(rq, 200, json_pack("{ss}", "name", host));
+    managed_wake_all(m);
+    api_reply_when_durable(rq, 200, removal);
 }
 
 void route_remove_host(struct api_request *rq)

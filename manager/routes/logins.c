@@ -43,16 +43,21 @@ void logins_free(struct logins *l)
     free(l);
 }
 
-static bool is_operator(const json_t *user)
+/* Returns API_ANONYMOUS unless a user can have this role. */
+static enum api_role parse_role(const char *role)
 {
-    return strcmp(field_text(user, "role"), "operator") == 0;
+    if (strcmp(role, "operator") == 0)
+        return API_OPERATOR;
+    if (strcmp(role, "csi") == 0)
+        return API_CSI;
+    return strcmp(role, "viewer") == 0 ? API_VIEWER : API_ANONYMOUS;
 }
 
 void logins_identify(struct api_request *rq)
 {
     struct manager *m = rq->manager;
     const json_t *user = sessions_find(&m->logins->sessions, m->reactor, rq->catalog, rq->session);
-    rq->role = !user ? API_ANONYMOUS : is_operator(user) ? API_OPERATOR : API_VIEWER;
+    rq->role = parse_role(field_text(user, "role"));
     TEXT_SET(rq->user_name, field_text(user, "key"));
 }
 
@@ -84,8 +89,8 @@ static json_t *describe_session(const struct api_request *rq, const char *name)
 {
     char cluster[37];
     return json_pack("{ss ss ss so}", "name", name, "role",
-                     is_operator(catalog_get(rq->catalog, USER_KIND, name)) ? "operator" : "viewer",
-                     "cluster", uuid_format(book_cluster(rq->manager->book), cluster), "managers",
+                     field_text(catalog_get(rq->catalog, USER_KIND, name), "role"), "cluster",
+                     uuid_format(book_cluster(rq->manager->book), cluster), "managers",
                      describe_managers(rq->manager));
 }
 
@@ -188,9 +193,9 @@ void route_log_out(struct api_request *rq)
 
 static json_t *describe_user(const json_t *user)
 {
-    return json_pack("{ss ss so}", "name", field_text(user, "key"), "role",
-                     is_operator(user) ? "operator" : "viewer", "created_at",
-                     time_to_json(field_number(user, "created_s")));
+    return json_pack("{ss ss ss so}", "name", field_text(user, "key"), "role",
+                     field_text(user, "role"), "created_by", field_text(user, "created_by"),
+                     "created_at", time_to_json(field_number(user, "created_s")));
 }
 
 void route_list_users(struct api_request *rq)
@@ -225,8 +230,8 @@ void route_add_user(struct api_request *rq)
     if (!request_unpack(rq, "{ss ss ss}", "name", &name, "password", &password, "role", &role) ||
         !request_check_name(rq, "user", name))
         return;
-    if (strcmp(role, "operator") != 0 && strcmp(role, "viewer") != 0)
-        api_fail(rq, 400, "invalid", "the role of a user must be operator or viewer");
+    if (parse_role(role) == API_ANONYMOUS)
+        api_fail(rq, 400, "invalid", "the role of a user must be operator, csi or viewer");
     else if (catalog_get(rq->catalog, USER_KIND, name))
         api_fail(rq, 409, "name_taken",
                  "the user %s exists; `qbd user password %s` sets another password", name, name);
@@ -235,8 +240,8 @@ void route_add_user(struct api_request *rq)
                  USERS_MAX);
     else
         store_user(rq, 201, name, password,
-                   json_pack("{ss sI}", "role", role, "created_s",
-                             (json_int_t)wall_clock_s(rq->manager->reactor)));
+                   json_pack("{ss ss sI}", "role", role, "created_by", request_party(rq).text,
+                             "created_s", (json_int_t)wall_clock_s(rq->manager->reactor)));
 }
 
 static bool request_check_user(struct api_request *rq)
@@ -251,13 +256,12 @@ void route_change_user(struct api_request *rq)
 {
     const char *password;
     if (request_check_user(rq) && request_unpack(rq, "{ss}", "password", &password))
-        store_user(rq, 200, rq->argument, password, json_object());
+        store_user(rq, 200, rq->argument, password,
+                   json_pack("{ss}", "password_by", request_party(rq).text));
 }
 
 void route_delete_user(struct api_request *rq)
 {
-    if (!request_check_user(rq))
-        return;
-    catalog_delete(rq->catalog, USER_KIND, rq->argument);
-    api_reply_when_durable(rq, 200, json_pack("{ss}", "name", rq->argument));
+    if (request_check_user(rq))
+        api_reply_when_durable(rq, 200, party_revoke(rq->catalog, "user", rq->argument));
 }

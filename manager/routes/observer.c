@@ -215,7 +215,7 @@ void observer_end(struct manager *m)
 
 void route_list_events(struct api_request *rq)
 {
-    struct event_filter filter = {.limit = EVENTS_DEFAULT};
+    struct event_filter filter = {.limit = EVENTS_DEFAULT, .is_public = rq->role < API_OPERATOR};
     if (request_number(rq, "before", 0, UINT64_MAX, &filter.before) &&
         request_number(rq, "volume_id", 1, UINT64_MAX, &filter.volume_id) &&
         request_number(rq, "limit", 1, EVENTS_PER_REPLY_MAX, &filter.limit))

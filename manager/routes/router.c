@@ -15,17 +15,17 @@ static const struct api_route builtin[] = {
     {"PATCH", "/v1/settings", API_OPERATOR, false, route_set_settings},
     {"POST", "/v1/upgrade", API_OPERATOR, false, route_upgrade},
     {"GET", "/v1/volumes", API_VIEWER, false, route_list_volumes},
-    {"POST", "/v1/volumes", API_OPERATOR, false, route_create_volume},
+    {"POST", "/v1/volumes", API_CSI, false, route_create_volume},
     {"GET", "/v1/volumes/{}", API_VIEWER, false, route_get_volume},
-    {"PATCH", "/v1/volumes/{}", API_OPERATOR, false, route_change_volume},
-    {"DELETE", "/v1/volumes/{}", API_OPERATOR, false, route_delete_volume},
+    {"PATCH", "/v1/volumes/{}", API_CSI, false, route_change_volume},
+    {"DELETE", "/v1/volumes/{}", API_CSI, false, route_delete_volume},
     {"GET", "/v1/volumes/{}/move", API_VIEWER, false, route_get_move},
     {"POST", "/v1/volumes/{}/move", API_OPERATOR, false, route_move},
     {"DELETE", "/v1/volumes/{}/move", API_OPERATOR, false, route_cancel_move},
     {"POST", "/v1/volumes/{}/attachment", API_CLIENT, false, route_attach},
     {"DELETE", "/v1/volumes/{}/attachment", API_CLIENT, false, route_detach},
     {"GET", "/v1/volumes/{}/flatten", API_VIEWER, false, route_get_flatten},
-    {"POST", "/v1/volumes/{}/flatten", API_OPERATOR, false, route_flatten},
+    {"POST", "/v1/volumes/{}/flatten", API_CSI, false, route_flatten},
     {"DELETE", "/v1/volumes/{}/flatten", API_OPERATOR, false, route_cancel_flatten},
     {"GET", "/v1/volumes/{}/rollback", API_VIEWER, false, route_get_rollback},
     {"POST", "/v1/volumes/{}/rollback", API_OPERATOR, false, route_rollback},
@@ -55,7 +55,7 @@ static const struct api_route builtin[] = {
     {"GET", "/v1/schedules", API_VIEWER, false, route_list_schedules},
     {"GET", "/v1/volumes/{}/schedule", API_VIEWER, false, route_get_schedule},
     {"PUT", "/v1/volumes/{}/schedule", API_OPERATOR, false, route_set_schedule},
-    {"DELETE", "/v1/volumes/{}/schedule", API_OPERATOR, false, route_delete_schedule},
+    {"DELETE", "/v1/volumes/{}/schedule", API_CSI, false, route_delete_schedule},
     {"GET", "/v1/backup-jobs", API_OPERATOR, false, route_list_backup_jobs},
     {"POST", "/v1/backup-jobs", API_OPERATOR, false, route_start_backup_job},
     {"GET", "/v1/backup-jobs/{}", API_OPERATOR, false, route_get_backup_job},
@@ -91,6 +91,7 @@ void api_add_routes(struct manager *m, const struct api_route *routes, size_t n,
 
 void routes_init(struct manager *m)
 {
+    m->client_changes = json_object();
     api_add_routes(m, builtin, ARRAY_LEN(builtin), NULL);
 }
 
@@ -98,6 +99,7 @@ void routes_free(struct manager *m)
 {
     for (struct route_table *table; (table = m->routes); free(table))
         m->routes = table->next;
+    json_decref(m->client_changes);
 }
 
 /* ---- dispatch ---- */
@@ -144,8 +146,8 @@ static void refuse_role(struct api_request *rq)
                              : "this request needs a login, a token or the certificate of a host; "
                                "run the qbd command as root or as the user of the daemons");
     else if (rq->user_name[0])
-        api_fail(rq, 403, "forbidden", "the user %s is read-only, and is not allowed to %s %s",
-                 rq->user_name, rq->method, rq->path);
+        api_fail(rq, 403, "forbidden", "the user %s %s, and is not allowed to %s %s", rq->user_name,
+                 rq->role == API_CSI ? "has the role csi" : "is read-only", rq->method, rq->path);
     else
         api_fail(rq, 403, "forbidden",
                  "this caller is not allowed to %s %s; run the command on a host with disks",
@@ -178,7 +180,8 @@ static void dispatch(struct manager *m, struct api_request *rq, const struct api
     } else {
         rq->route = route;
         audit_begin(rq);
-        route->handle(rq);
+        if (request_check_rights(rq))
+            route->handle(rq);
     }
 }
 

@@ -28,4 +28,15 @@ void api_reply_when_durable(struct api_request *rq, unsigned status, json_t *jso
 void api_fail(struct api_request *rq, unsigned status, const char *code, const char *format, ...)
     PRINTF_LIKE(4, 5);
 
+/* ---- rights.c ---- */
+
+/* "host NAME" or "user NAME". Records store it as created_by. */
+struct party {
+    char text[sizeof "host " + NAME_MAX_BYTES];
+};
+struct party request_party(const struct api_request *rq);
+/* Returns true if a client list, an attachment or default-clients has this name. A volume that no
+ * disk reports counts as `if_unknown`. */
+bool name_is_promised(const struct manager *m, const char *name, bool if_unknown);
+
 #endif

@@ -12,6 +12,15 @@
 void routes_init(struct manager *m);
 void routes_free(struct manager *m);
 
+/* ---- rights.c ---- */
+
+/* Applies the limits of the caller's role to rq->route. It ends the request if it returns false. */
+bool request_check_rights(struct api_request *rq);
+bool rights_admit_host(const struct label *label, const char *host);
+/* Deletes the tokens of a "host" or "user", and then a user's record. Returns a REMOVAL
+ * (openapi.json). */
+json_t *party_revoke(struct catalog *c, const char *noun, const char *name);
+
 /* ---- request.c ---- */
 
 /* The following functions end the request if they return false. */

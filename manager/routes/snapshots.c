@@ -4,9 +4,14 @@
 #include <stdlib.h>
 #include <time.h>
 
+#include "base/util/crc32c.h"
 #include "base/util/parse.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/schedule.h"
+
+/* These limits leave room in a volume's table for operators, schedules and backups. */
+#define SNAPSHOTS_PER_CLIENT_MAX 32u
+#define OWNED_SNAPSHOTS_MAX (SNAPSHOTS_MAX - 64u)
 
 static bool has_prefix(const char *name, const char *prefix)
 {
@@ -98,7 +103,35 @@ static int check_fill(struct change *c)
 
 static bool may_snapshot(const struct api_request *rq, const struct label *label)
 {
-    return rq->role >= API_OPERATOR || (rq->host && strcmp(label->attached_to, rq->host) == 0);
+    return rq->role >= API_CSI ||
+           (strcmp(label->attached_to, rq->host) == 0 && rights_admit_host(label, rq->host));
+}
+
+static uint32_t owner_of(const struct api_request *rq)
+{
+    struct party p = request_party(rq);
+    return rq->role == API_OPERATOR ? 0 : crc32c(p.text, strlen(p.text)) | 1;
+}
+
+static int check_share(struct change *c, const struct api_request *rq)
+{
+    const struct group_table *t = c->group->volume->snapshots;
+    unsigned n_own = 0, n_owned = 0;
+    for (unsigned i = 0; i < table_n_rows(t); i++) {
+        n_own += snapshot_has_data(&t->row[i]) && t->row[i].owner == c->table_change.owner;
+        n_owned += snapshot_has_data(&t->row[i]) && t->row[i].owner != 0;
+    }
+    if (rq->role == API_CLIENT && n_own >= SNAPSHOTS_PER_CLIENT_MAX)
+        return change_refuse(c, -EDQUOT,
+                             "a client host may keep %u snapshots of a volume; run `qbd snapshot "
+                             "delete` on a host with disks",
+                             SNAPSHOTS_PER_CLIENT_MAX);
+    if (n_owned >= OWNED_SNAPSHOTS_MAX)
+        return change_refuse(
+            c, -EDQUOT,
+            "the CSI driver and client hosts may keep %u snapshots of a volume; delete one first",
+            OWNED_SNAPSHOTS_MAX);
+    return check_fill(c);
 }
 
 static int take(struct change *c, struct membership *m)
@@ -109,9 +142,10 @@ static int take(struct change *c, struct membership *m)
     if (!label_is_visible(&m->label))
         return -EIDRM;
     if (!may_snapshot(rq, &m->label))
-        return change_refuse(c, -EACCES,
-                             "a client host may take a snapshot only of a volume that is attached "
-                             "exclusively to it; run the command on a host with disks");
+        return change_refuse(
+            c, -EACCES,
+            "a client host may take a snapshot only of a volume that is attached "
+            "exclusively to it and admits it; run the command on a host with disks");
     /* Retention would count these snapshots, and delete the real ones in their place. */
     if (rq->role < API_OPERATOR && has_prefix(s->wanted.name, SCHEDULE_PREFIX))
         return change_refuse(c, -EACCES,
@@ -132,7 +166,9 @@ static int take(struct change *c, struct membership *m)
                                    .state = SNAPSHOT_LIVE};
     TEXT_SET(s->row.name, s->wanted.name);
     c->table_change = s->wanted;
-    return s->force && rq->role >= API_OPERATOR ? 0 : check_fill(c);
+    if (rq->role < API_OPERATOR)
+        return check_share(c, rq);
+    return s->force ? 0 : check_fill(c);
 }
 
 static void on_taken(struct api_job *job)
@@ -156,6 +192,7 @@ void route_create_snapshot(struct api_request *rq)
     struct taking *s = job_start(rq, sizeof *s, "take snapshot %s@%s", managed_name(v), name);
     s->force = force;
     s->wanted.verb = TABLE_SNAPSHOT;
+    s->wanted.owner = owner_of(rq);
     TEXT_SET(s->wanted.name, name);
     io_random(rq->manager->reactor, &s->wanted.id, sizeof s->wanted.id);
     if (snapshot_id_parse(name, &ambiguous)) {
@@ -201,10 +238,12 @@ static int delete_row(struct change *c, struct membership *m)
     name_deletion(d, row);
     bool is_of_backup =
         row->state == SNAPSHOT_BOOKMARK || has_prefix(row->name, BACKUP_SNAPSHOT_PREFIX);
-    if (rq->role < API_OPERATOR && !(is_of_backup && may_snapshot(rq, &m->label)))
-        return change_refuse(c, -EACCES,
-                             "a client host may delete only the snapshots that qbd backup takes of "
-                             "its attached volumes; run the command on a host with disks");
+    if (rq->role < API_CSI &&
+        !(is_of_backup && row->owner == owner_of(rq) && may_snapshot(rq, &m->label)))
+        return change_refuse(
+            c, -EACCES,
+            "a client host may delete only the snapshots that its qbd backup takes of "
+            "its attached volumes; run the command on a host with disks");
     if ((row->state == SNAPSHOT_BOOKMARK && bookmark) || clones_release_first(c, row))
         return 0;
     err = clones_refuse(c, row);

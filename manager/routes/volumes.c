@@ -52,7 +52,7 @@ struct alteration {
     struct api_job job;
     const char *name;
     json_int_t size_bytes, replicas, iops_limit, bandwidth_limit_bytes;
-    int shrink, read_only;
+    int shrink, read_only, csi;
     json_t *clients;
     char client_list[LABEL_CLIENTS_BYTES];
 };
@@ -87,6 +87,8 @@ static int alter(struct change *c, struct membership *m)
         TEXT_SET(m->label.clients, a->client_list);
     if (asks_for(a, "read_only"))
         m->label.flags = (m->label.flags & ~LABEL_READ_ONLY) | (a->read_only ? LABEL_READ_ONLY : 0);
+    if (asks_for(a, "csi"))
+        m->label.flags = (m->label.flags & ~LABEL_CSI) | (a->csi ? LABEL_CSI : 0);
     if (asks_for(a, "iops_limit"))
         m->label.limit.iops = (uint32_t)a->iops_limit;
     if (asks_for(a, "bandwidth_limit_bytes"))
@@ -196,10 +198,10 @@ void route_change_volume(struct api_request *rq)
         return;
     struct alteration *a = job_start(rq, sizeof *a, "change volume %s", managed_name(v));
     job_claim(&a->job, v);
-    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?b s?I s?I}", "name", &a->name, "size_bytes",
+    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?b s?I s?I s?b}", "name", &a->name, "size_bytes",
                         &a->size_bytes, "shrink", &a->shrink, "replicas", &a->replicas, "clients",
                         &a->clients, "read_only", &a->read_only, "iops_limit", &a->iops_limit,
-                        "bandwidth_limit_bytes", &a->bandwidth_limit_bytes) ||
+                        "bandwidth_limit_bytes", &a->bandwidth_limit_bytes, "csi", &a->csi) ||
         (a->name && !request_check_name(rq, "volume", a->name)) ||
         (asks_for(a, "size_bytes") && !request_check_size(rq, a->size_bytes)) ||
         (asks_for(a, "replicas") && !request_check_replicas(rq, a->replicas)) ||

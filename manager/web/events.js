@@ -18,7 +18,8 @@ const COLUMNS = [
     { title: "Time", kind: "moment", cell: (event) => time(event.time) },
     { title: "Severity", kind: "severity", cell: (event) => badge(event.severity, event.severity) },
     { title: "What happened", kind: "text", cell: message },
-    { title: "Ordered by", cell: (event) => event.actor ?? muted("the cluster") },
+    { title: "Ordered by",
+        cell: (event) => event.actor ?? muted(event.actor_type ? "a user" : "the cluster") },
 ];
 
 function noEvents() {

@@ -160,7 +160,7 @@ def expect_finding(checks, check, level, text, subject=None):
 
 
 def next_token(result):
-    """The token of the command that init or join has printed."""
+    """The token of the command that init has printed."""
     say(result.stdout.split("To add a host")[0].strip().splitlines()[-1])
     return result.stdout.split("qbd cluster join ")[1].split()[0]
 

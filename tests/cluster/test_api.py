@@ -50,7 +50,14 @@ def roles(t, a, client):
     made = client.json("backup", "create", "db", f"{client.dir}-backups")
     require(made["warnings"] == [], f"a client cannot clean up after its backup: {made}")
     guest.expect(201, "POST", snapshots, {"name": "backup-1"})
-    guest.expect(200, "DELETE", attachment)
+    for n in range(31):
+        guest.expect(201 if n < 30 else 409, "POST", snapshots, {"name": f"s{n}"})
+    a.qbd("snapshot", "create", "db@backup-2")
+    guest.expect(403, "DELETE", f"{snapshots}/backup-2")
+    a.qbd("volume", "set", "db", "clients", "other")
+    guest.expect(403, "DELETE", f"{snapshots}/backup-1")
+    require("token" not in guest.expect(200, "DELETE", attachment), "a detach reveals the token")
+    a.qbd("volume", "set", "db", "clients", "client")
     guest.expect(403, "DELETE", f"{snapshots}/backup-1")
 
     found = run(["grep", "-rlF", token["token"], a.dir, f"{a.disk()}/wal"], check=False).stdout
@@ -245,8 +252,10 @@ def logins(a, operator):
     with_certificate.expect(200, "POST", "/v1/upgrade")
     for headers in viewer.headers, {"Origin": "https://example.org"}:
         with_certificate.but(**headers).expect(403, "POST", "/v1/upgrade")
-    actors = {e["code"]: e["actor"] for e in viewer.expect(200, "GET", "/v1/events?limit=1000")}
+    actors = {e["code"]: e["actor"] for e in operator.expect(200, "GET", "/v1/events?limit=1000")}
     require((actors["host_joined"], actors["user_added"]) == ("b", "a"), actors)
+    public = str(viewer.expect(200, "GET", "/v1/events?limit=1000"))
+    require("host_joined" in public and not re.search("bob|token", public), public)
 
 
 def redirection(a, b):

@@ -21,7 +21,8 @@ def set_up(t):
     token = next_token(hosts[0].init())
     for h in hosts[1:]:
         options = ("--no-systemd", "--name", h.name, *SMALL)
-        token = next_token(h.qbd("cluster", "join", token, h.disk(), *options))
+        h.qbd("cluster", "join", token, h.disk(), *options)
+        token = h.token()
     for name in VOLUMES:
         hosts[3].qbd("volume", "create", name, "16M")
     return hosts

@@ -80,9 +80,9 @@ def interrupted_join(t, b, token):
     refused(b.join(*args, "--wal-size", "1T", check=False), "run the same command again")
     b.join(*args)
     pids = sorted(b.pids())
-    result = b.join(*args)
+    b.join(*args)
     require(sorted(b.pids()) == pids, "a repeated join has started a daemon")
-    return next_token(result)
+    return b.token()
 
 
 def disks(d):
@@ -146,10 +146,10 @@ def scenario(t):
     a.qbd("cluster", "set", "rebalance", "off")
     bad_input(t, a, token)
     token = interrupted_join(t, b, token)
-    token = next_token(c.join(token, c.disk()))
+    c.join(token, c.disk())
     c.qbd("volume", "create", "db", "16M")
     t.write_random(c.uri("db"), "image", 2)
-    d.join(token, d.disk())
+    d.join(c.token(), d.disk())
     argv = client.argv("cluster", "join", "-", *client.options())
     run(["sh", "-c", 'echo "$0" | "$@"', d.token("--role", "client"), *argv])
     roles = [role(host) for host in (a, b, c, d, client)]

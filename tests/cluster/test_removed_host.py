@@ -12,8 +12,10 @@ import nbd
 import wire
 from hosts import Api, Host, next_token, refused
 from qbdtest import main, require, run, wait_until
+from sessions import Browser
 
 BOOK, BOOK_REPLY, ROLE_TOOL = 96, 97, 3
+ANN = {"name": "ann", "password": "correct horse"}
 
 
 def connect(uri):
@@ -49,20 +51,37 @@ class Announcer:
         self.peer.call(self.stream, [self.peer.frame(BOOK, 0, request)], BOOK_REPLY)
 
 
+def tokens_of_a_user(t, a, guest):
+    ann = Browser(a.json("status")["page"], Api(a).context).log_in(**ANN)
+    unnamed, named = (ann.expect(201, "POST", "/v1/tokens", b) for b in ({}, {"name": "guest"}))
+    require(named["created_by"] == "user ann", named)
+    refused(guest.join(unnamed["token"], check=False), "--name guest")
+    refused(Host(t, "x").join(named["token"], check=False), "for the host guest")
+    guest.join(named["token"])
+    require(a.json("user", "delete", "ann")["hosts"] == ["guest"], "the host is not named")
+    Api(a, a).expect(201, "POST", "/v1/users", ANN | {"role": "operator"})
+    refused(Host(t, "x").join(unnamed["token"], check=False), "creator was removed")
+
+
 def scenario(t):
     a, b, guest = (Host(t, name) for name in ("a", "b", "guest"))
     token = next_token(a.init())
     a.qbd("cluster", "set", "rebalance", "off")
     a.qbd("volume", "create", "db", "16M", "--replicas", 1)
-    token_of_b = next_token(b.join(token, b.disk()))
+    b.join(token, b.disk())
+    require(all(row["used_by"] for row in a.json("cluster", "token", "--list")), "an unused token")
+    token_of_b, viewer = b.token(), Api(a, bearer=b.token("--role", "viewer"))
+    Api(a, b).expect(201, "POST", "/v1/users", ANN | {"role": "operator"})
     client, announcer = connect(b.uri("db")), Announcer(a, b)
     t.write_random(b.uri("db"), "data", 1)
 
-    a.qbd("host", "remove", "b")
+    text = a.qbd("host", "remove", "b").stdout
+    require("log in: ann" in text and "key of the CA" in text, text)
+    viewer.expect(401, "GET", "/v1/status")
     announcer.announce()
     Api(a, b).expect(403, "GET", "/v1/status")
     guest.shorten_sockets()
-    refused(guest.join(token_of_b, check=False), "removed host b")
+    refused(guest.join(token_of_b, check=False), "creator was removed")
     wait_until("the removed front end ends its connections", lambda: is_disconnected(client))
     wait_until(
         "another front end serves the volume",
@@ -71,16 +90,16 @@ def scenario(t):
     )
     t.compare(a.uri("db"), "data")
 
-    guest.join(a.token("--role", "client"))
     a.qbd("volume", "create", "own", "16M", "--replicas", "1")
     a.qbd("volume", "set", "own", "clients", "guest")
+    tokens_of_a_user(t, a, guest)
     guest.attach_socket("own")
     client = connect(f"{a.uri('db').replace('nbd:', 'nbds:')}?tls-certificates={guest.dir}/tls")
     a.qbd("host", "remove", "guest")
     wait_until("the removed client is disconnected", lambda: is_disconnected(client))
-    refused(guest.qbd("detach", "own", check=False), "qbd detach --force own on a storage host")
+    guest.qbd("detach", "own")
     require(not guest.json("attach", "--list"), "the removed host has kept its attachment")
-    a.qbd("detach", "--force", "own")
+    wait_until("it is released", lambda: not a.json("volume", "show", "own")["attached_to"])
 
 
 main(scenario)

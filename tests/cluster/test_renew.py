@@ -4,7 +4,7 @@
 import ssl
 import time
 
-from hosts import Api, Host, next_token, refused
+from hosts import Api, Host, refused
 from qbdtest import SCALE, main, require, run, wait_until
 
 LIFE_S = int(20 * SCALE)
@@ -18,9 +18,9 @@ def expiry(host):
 def scenario(t):
     hosts = a, b, c, storage = [Host(t, name) for name in "abcd"]
     client, away = Host(t, "client"), Host(t, "away")
-    token = next_token(a.init("--certificate-life", f"{LIFE_S}s"))
+    a.init("--certificate-life", f"{LIFE_S}s")
     for host in hosts[1:]:
-        token = next_token(host.join(token, host.disk(), "--rack", host.name))
+        host.join(a.token(), host.disk(), "--rack", host.name)
     for host in client, away:
         host.join(a.token("--role", "client"))
     a.qbd("cluster", "set", "rebalance", "off")

@@ -19,7 +19,7 @@ USER = "kubernetes"
 
 
 def set_password(host, password, verb="password"):
-    argv = host.argv("user", verb, USER)
+    argv = host.argv("user", verb, USER, *(["--csi"] if verb == "add" else []))
     r = subprocess.run(argv, input=password + "\n", capture_output=True, text=True)
     require(r.returncode == 0, r.stderr)
 

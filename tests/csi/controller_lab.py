@@ -7,7 +7,7 @@ import os
 import nbd
 from controller import Proxy, start_controller
 from csitest import CallError, block
-from hosts import Api, Host, next_token
+from hosts import Api, Host
 from qbdtest import MIB, require, wait_until
 
 SIZE = 4 * MIB
@@ -118,10 +118,10 @@ class Lab:
     def __init__(self, t):
         self.t, self.hosts = t, {name: Host(t, name) for name in ("a", "b", "c", "n1", "n2")}
         self.storage = a, b, c = [self.hosts[name] for name in "abc"]
-        token = next_token(a.init())
+        a.init()
         a.qbd("cluster", "set", "rebalance", "off")
         for host in b, c:
-            token = next_token(host.join(token, host.disk()))
+            host.join(a.token(), host.disk())
         for name in "n1", "n2":
             self.hosts[name].join(a.token("--role", "client"))
         self.leader = a

@@ -188,6 +188,9 @@ def volumes(lab):
     csi.delete(v, v, f"{ids[1]}@{UNKNOWN_SNAPSHOT}")
     again = csi.CreateVolume(**request).volume.volume_id
     require(csi.volumes() == sorted([again, *ids]) and again != v, csi.volumes())
+    for i in ids:
+        require("csi on" in csi.refuses("PERMISSION_DENIED", "DeleteVolume", volume_id=i), "advice")
+        lab.api("PATCH", f"volumes/{i}", {"csi": True})
     csi.delete(again, *ids)
 
     say("capacity")

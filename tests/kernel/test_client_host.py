@@ -11,7 +11,7 @@ import time
 
 from node_vm import NodeVm
 
-from hosts import Host, next_token
+from hosts import Host
 from qbdtest import BIN, main, require, say, wait_until
 
 MEMORY_MIB, FILE_MIB = 128, 132
@@ -80,9 +80,9 @@ def majority_lost_after_resize(vm, hosts):
 
 def scenario(t):
     hosts = [Host(t, name) for name in "abc"]
-    token = next_token(hosts[0].init("--fixed-address"))
+    hosts[0].init("--fixed-address")
     for host in hosts[1:]:
-        token = next_token(host.join(token, "--fixed-address", host.disk()))
+        host.join(hosts[0].token(), "--fixed-address", host.disk())
     hosts[0].qbd("cluster", "set", "require-tls", "on")
     hosts[0].qbd("volume", "create", "db", "256M")
     vm = NodeVm(t, hosts[0], PROGRAMS, ["sch_htb", "cls_u32"], f"{MEMORY_MIB}M")

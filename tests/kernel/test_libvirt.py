@@ -15,7 +15,7 @@ sys.path.insert(0, os.path.join(HERE, "..", "cluster"))
 
 import disk_image  # noqa: E402
 from guide import guide  # noqa: E402
-from hosts import Host, next_token  # noqa: E402
+from hosts import Host  # noqa: E402
 from hypervisor import Hypervisor  # noqa: E402
 from qbdtest import SKIPPED, main, require, run, say, wait_until  # noqa: E402
 from vm import Kernel, skip_without  # noqa: E402
@@ -85,9 +85,9 @@ def start_cluster(t):
     require(ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0, "cannot create a network namespace")
     run(["ip", "link", "set", "lo", "up"])
     hosts = [Host(t, f"host-{i}", f"127.0.1.{i}").shorten_sockets() for i in (1, 2, 3)]
-    token = next_token(hosts[0].init("--fixed-address"))
+    hosts[0].init("--fixed-address")
     for host in hosts[1:]:
-        token = next_token(host.join(token, "--fixed-address", host.disk()))
+        host.join(hosts[0].token(), "--fixed-address", host.disk())
     hosts[0].qbd("cluster", "set", "require-tls", "on")
     return hosts
 

@@ -10,7 +10,7 @@ import shlex
 
 import deb
 from guide import guide
-from hosts import Host, next_token
+from hosts import Host
 from machine import Machine
 from qbdtest import SCALE, main, require, wait_until
 
@@ -56,7 +56,8 @@ def deploy(t, m):
     hosts = [Host(t, f"host-{2 + i}", address) for i, address in enumerate(NEIGHBORS)]
     for host in hosts:
         words = shlex.split(join.replace("TOKEN", token).replace("/srv/qbd/", f"{host.dir}-"))
-        token = next_token(host.qbd(*words[1:], *host.options(), "--fixed-address", timeout=600))
+        host.qbd(*words[1:], *host.options(), "--fixed-address", timeout=600)
+        token = host.token()
     m.sh(create)
     return hosts
 

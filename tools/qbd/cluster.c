@@ -52,20 +52,25 @@ static int create_token(struct invocation *in)
         verb_misused(in, "--role must be storage, client or viewer");
     if (life && (parse_duration(life, &life_ns) < 0 || life_ns < NS_PER_S))
         verb_misused(in, "--life must be a duration of at least 1s, such as 30m or 7d");
-    json_t *body =
-        json_pack("{s:s*, s:I}", "role", role, "life_seconds", (json_int_t)(life_ns / NS_PER_S));
+    json_t *body = json_pack("{s:s*, s:s*, s:I}", "role", role, "name", in->option[VERB_HOST],
+                             "life_seconds", (json_int_t)(life_ns / NS_PER_S));
     json_t *reply = verb_call(in, "POST", body, "/v1/tokens");
     return output_result(in, reply, "%s", json_text_or(reply, "token", ""));
 }
 
 static int manage_tokens(struct invocation *in)
 {
-    static const struct column columns[] = {
-        {"ID", "id"}, {"ROLE", "role"}, {"EXPIRES", "expires"}, {"USED BY", "used_by"}, {0}};
+    static const struct column columns[] = {{"ID", "id"},
+                                            {"ROLE", "role"},
+                                            {"NAME", "name"},
+                                            {"CREATED BY", "created_by"},
+                                            {"EXPIRES", "expires"},
+                                            {"USED BY", "used_by"},
+                                            {0}};
     const char *id = in->option[VERB_REVOKE], *list = in->option[VERB_LIST];
     if (!id && !list)
         return create_token(in);
-    if ((id && list) || in->option[VERB_ROLE] || in->option[VERB_LIFE])
+    if ((id && list) || in->option[VERB_ROLE] || in->option[VERB_LIFE] || in->option[VERB_HOST])
         verb_misused(in, "use only one of --list, --revoke and the options for a new token");
     if (list)
         return output_list(in, "/v1/tokens", columns);
@@ -94,9 +99,11 @@ int command_cluster(int argc, char **argv)
         {"init", "DIR...", "Create a cluster on this host", .command = command_cluster_init},
         {"join", "TOKEN [DIR...]", "Add this host to a cluster", .command = command_cluster_join},
         {"token", "", "Print a token with which a host can join", manage_tokens,
-         .options = TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(LIST) | TAKES(REVOKE),
+         .options =
+             TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(HOST) | TAKES(LIST) | TAKES(REVOKE),
          .details = "A token admits one host, and expires after an hour. A viewer's token lets a "
-                    "program read the status and the metrics, and does not expire."},
+                    "program read the status and the metrics, and does not expire. A host whose "
+                    "name is in a client list needs a token with --name."},
         {"start", "", "Start the daemons of this host", .command = command_cluster_start},
         {"stop", "", "Stop the daemons of this host", .command = command_cluster_stop},
         {"get", "[KEY]", "Show the settings", get_settings, .options = TAKES(JSON)},

@@ -69,10 +69,13 @@ static int remove_host(struct invocation *in)
                              ? "\nthe cluster has fewer than three managers; run qbd host promote "
                                "on a storage host that has none"
                              : "";
-    return output_result(in, reply,
-                         "removed the host %s, and the cluster no longer accepts its certificate; "
-                         "if it still runs, run qbd cluster stop there%s",
-                         host, advice);
+    int err =
+        output_result(in, reply,
+                      "removed the host %s, and the cluster no longer accepts its certificate; "
+                      "if it still runs, run qbd cluster stop there%s",
+                      host, advice);
+    output_removal(in, reply);
+    return err;
 }
 
 int command_host(int argc, char **argv)

@@ -45,19 +45,29 @@ static json_t *read_password(struct invocation *in)
 static int add_user(struct invocation *in)
 {
     const char *name = in->argument[0], *role = in->option[VERB_READ_ONLY] ? "viewer" : "operator";
+    if (in->option[VERB_CSI] && in->option[VERB_READ_ONLY])
+        verb_misused(in, "use only one of --csi and --read-only");
+    if (in->option[VERB_CSI])
+        role = "csi";
     json_t *password = read_password(in);
     if (!password)
         return -1;
     json_t *body = json_pack("{s:s, s:s, s:o}", "name", name, "role", role, "password", password);
-    return output_result(in, verb_call(in, "POST", body, "/v1/users"),
+    json_t *reply = verb_call(in, "POST", body, "/v1/users");
+    if (in->option[VERB_CSI])
+        return output_result(in, reply, "added the user %s for the CSI driver", name);
+    return output_result(in, reply,
                          "added the %s %s; qbd status%s shows the address of the web page", role,
                          name, in->cluster.option);
 }
 
 static int list_users(struct invocation *in)
 {
-    static const struct column columns[] = {
-        {"NAME", "name"}, {"ROLE", "role"}, {"CREATED", "created_at"}, {0}};
+    static const struct column columns[] = {{"NAME", "name"},
+                                            {"ROLE", "role"},
+                                            {"CREATED", "created_at"},
+                                            {"CREATED BY", "created_by"},
+                                            {0}};
     return output_list(in, "/v1/users", columns);
 }
 
@@ -75,15 +85,18 @@ static int set_password(struct invocation *in)
 static int delete_user(struct invocation *in)
 {
     const char *name = in->argument[0];
-    return output_result(in, verb_call(in, "DELETE", NULL, "/v1/users/%s", name),
-                         "deleted the user %s, and ended the sessions of this user", name);
+    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/users/%s", name);
+    int err =
+        output_result(in, reply, "deleted the user %s, and ended the sessions of this user", name);
+    output_removal(in, reply);
+    return err;
 }
 
 int command_user(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"add", "NAME", "Add a user who can log in to the web page", add_user,
-         .options = TAKES(JSON) | TAKES(READ_ONLY), .details = PASSWORD_DETAILS},
+         .options = TAKES(JSON) | TAKES(READ_ONLY) | TAKES(CSI), .details = PASSWORD_DETAILS},
         {"list", "", "List the users", list_users, .options = TAKES(JSON)},
         {"password", "NAME", "Set the password of a user", set_password, .options = TAKES(JSON),
          .details = PASSWORD_DETAILS},

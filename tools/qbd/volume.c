@@ -146,6 +146,7 @@ static int show_volume(struct invocation *in)
                                            {"connections:", "connections"},
                                            {"client list:", "clients"},
                                            {"read-only:", "read_only"},
+                                           {"csi:", "csi"},
                                            {"IOPS:", "iops_text"},
                                            {"bandwidth:", "bandwidth_text"},
                                            {0}};
@@ -254,15 +255,18 @@ static int set_property(struct invocation *in)
         change = json_pack("{s:o}", "clients", split_clients(value));
     else if (strcmp(key, "read-only") == 0)
         change = json_pack("{s:b}", "read_only", verb_switch(in, value));
+    else if (strcmp(key, "csi") == 0)
+        change = json_pack("{s:b}", "csi", verb_switch(in, value));
     else if (strcmp(key, "iops-limit") == 0)
         change = json_pack("{s:I}", "iops_limit", limit_argument(in, value, false));
     else if (strcmp(key, "bandwidth-limit") == 0)
         change = json_pack("{s:I}", "bandwidth_limit_bytes", limit_argument(in, value, true));
     else
-        verb_misused(in,
-                     "unknown key \"%s\"; expected replicas, clients, read-only, iops-limit or "
-                     "bandwidth-limit",
-                     key);
+        verb_misused(
+            in,
+            "unknown key \"%s\"; expected replicas, clients, read-only, csi, iops-limit or "
+            "bandwidth-limit",
+            key);
     return output_result(in, patch(in, find_volume(in), change), "%s: %s is set to \"%s\"",
                          in->argument[0], key, value);
 }
@@ -454,6 +458,7 @@ int command_volume(int argc, char **argv)
                     "  replicas         1, 3 or 5\n"
                     "  clients          Names separated by commas, or \"\" to admit all clients\n"
                     "  read-only        on or off\n"
+                    "  csi              Let the CSI driver manage it: on or off\n"
                     "  iops-limit       Requests per second, at least 10, or none\n"
                     "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
         {"clone", "VOLUME@NAME NEW", "Create a writable volume from a snapshot", clone_volume,

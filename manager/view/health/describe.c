@@ -88,6 +88,7 @@ static void add_details(json_t *o, const struct verdict *v)
         json_array_append_new(members,
                               member_json(v, &v->copy[i], i < v->n_voters ? "voter" : "learner"));
     json_object_set_new(o, "read_only", json_boolean(label->flags & LABEL_READ_ONLY));
+    json_object_set_new(o, "csi", json_boolean(label->flags & LABEL_CSI));
     json_object_set_new(o, "clients", json_lossy_string(label->clients));
     health_count(o, "connections", v->n_clients);
     health_count(o, "voters", v->n_voters);

@@ -153,6 +153,18 @@ static void a_hidden_snapshot_goes_with_its_last_pin(void **state)
     assert_int_equal(table_find_pin(table, 6)->slot, row_of(2)->ref.at.slot);
 }
 
+static void an_owner_with_many_bookmarks_replaces_its_own(void **state)
+{
+    for (unsigned n = 1; n <= 2 * BOOKMARKS_MAX; n++) {
+        struct table_change c = {
+            .verb = TABLE_SNAPSHOT, .owner = n > 1, .id = id_of(n), .name = "s"};
+        assert_int_equal(apply(&c), 0);
+        assert_int_equal(change(TABLE_BOOKMARK, n), 0);
+    }
+    assert_non_null(row_of(1));
+    assert_null(row_of(2));
+}
+
 static void a_full_table_refuses_snapshots_and_pins_but_replaces_bookmarks(void **state)
 {
     for (unsigned n = 1; n <= BOOKMARKS_MAX; n++)
@@ -189,6 +201,7 @@ int main(void)
         TEST(a_name_is_free_again_when_its_snapshot_is_not_live),
         TEST(a_pin_keeps_its_snapshot),
         TEST(a_hidden_snapshot_goes_with_its_last_pin),
+        TEST(an_owner_with_many_bookmarks_replaces_its_own),
         TEST(a_full_table_refuses_snapshots_and_pins_but_replaces_bookmarks),
         TEST(a_table_of_another_length_is_invalid),
     };

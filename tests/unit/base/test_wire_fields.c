@@ -116,7 +116,6 @@ static const struct bad_field bad_fields[] = {
     BAD_TABLE(ROW_AT(1), snapshot_row, created_at, UINT64_MAX),
     BAD_TABLE(ROW_AT(1), snapshot_row, state, 0),
     BAD_TABLE(ROW_AT(1), snapshot_row, state, SNAPSHOT_HIDDEN), /* it has a name */
-    BAD_TABLE(ROW_AT(1), snapshot_row, reserved, 1),
     BAD_TABLE(ROW_AT(1), snapshot_row, name[1], '@'),
     BAD_TABLE(ROW_AT(2), pin_row, clone, 0),
     BAD_TABLE(ROW_AT(2), pin_row, clone, 2), /* as the next one */

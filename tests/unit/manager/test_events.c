@@ -54,6 +54,22 @@ static void a_full_catalog_keeps_the_newest_events(void **state)
     assert_true(expect_newest(201) > 1);
 }
 
+static void clients_do_not_displace_other_events(void **state)
+{
+    char longest[EVENT_MESSAGE_BYTES] = "";
+    memset(longest, '"', sizeof longest - 1);
+    add("first", 7);
+    for (unsigned i = 1; i <= 4 * EVENT_PAGES_MAX; i++) {
+        events_add(t.reactor, t.catalog,
+                   &(struct event){"info", "test", longest, .by_client = i != 5});
+        if (i == 9)
+            assert_int_equal(expect_newest(10), 1);
+    }
+    json_t *found = events_list(t.catalog, &(struct event_filter){.volume_id = 7, .limit = 9});
+    assert_int_equal(json_array_size(found), 1);
+    json_decref(found);
+}
+
 static void a_filter_crosses_pages(void **state)
 {
     for (unsigned i = 1; i <= 300; i++)
@@ -184,6 +200,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(the_log_is_bounded_and_survives_its_leader),
         TEST(a_full_catalog_keeps_the_newest_events),
+        TEST(clients_do_not_displace_other_events),
         TEST(a_filter_crosses_pages),
         TEST(a_condition_must_last_and_has_two_events_across_leaders),
         TEST(many_conditions_at_once_are_one_event),

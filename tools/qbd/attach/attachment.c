@@ -363,9 +363,12 @@ static int make_shared(struct cluster_handle *c, const struct attachment *a, str
         json_t *reply = cluster_call(c, "DELETE", NULL, why,
                                      "/v1/volumes/%" PRIu64 "/attachment?host=%s&token=%016" PRIx64,
                                      a->id, c->host, a->token);
-        /* There is nothing to release if the volume was deleted or has another attachment. */
-        bool is_over =
-            reply || strcmp(c->api.code, "not_found") == 0 || strcmp(c->api.code, "attached") == 0;
+        /* There is nothing to release if the volume was deleted or is no longer attached here. The
+         * manager releases the volumes of a removed host itself. */
+        bool is_over = reply || strcmp(c->api.code, "not_found") == 0 ||
+                       strcmp(c->api.code, "attached") == 0 ||
+                       strcmp(c->api.code, "not_admitted") == 0 ||
+                       strcmp(c->api.code, "host_removed") == 0;
         json_decref(reply);
         if (is_over)
             return 0;
@@ -380,20 +383,13 @@ int attachment_release(struct cluster_handle *c, struct attachment *a, struct wh
     struct why cause;
     if (attachment_close_socket(c, a, why) < 0)
         return -1;
-    bool stays_exclusive = !a->shared && !a->staged_at[0] && make_shared(c, a, &cause) < 0;
-    /* A removed host can never release the volume, so it must not keep the record for that. */
-    if (stays_exclusive && strcmp(c->api.code, "host_removed") != 0)
+    if (!a->shared && !a->staged_at[0] && make_shared(c, a, &cause) < 0)
         return because(why,
                        "%s is detached here, but may still be exclusive to this host: %s. Run "
                        "qbd detach %s%s later",
                        a->volume, cause.text, a->volume, c->option);
     snprintf(file.s, sizeof file.s, "%s/attach/%s", c->root, file_name(a).s);
     int err = unlink(file.s) < 0 && errno != ENOENT ? -errno : file_sync_dir(directory(c).s);
-    if (!err && stays_exclusive)
-        return because(why,
-                       "%s is detached here, but this host was removed from the cluster and cannot "
-                       "release it; run qbd detach --force %s on a storage host",
-                       a->volume, a->volume);
     return err ? because(why, "%s is detached, but %s cannot be removed: %s", a->volume, file.s,
                          strerror(-err))
                : 0;

@@ -52,6 +52,7 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_ALL] = {.name = "all", .doc = "Also list deleted volumes that clones still need"},
     [VERB_ROLE] = {.name = "role", .arg = "ROLE", .doc = "storage (default), client or viewer"},
     [VERB_LIFE] = {.name = "life", .arg = "TIME", .doc = "Let the token expire after TIME"},
+    [VERB_HOST] = {.name = "name", .arg = "HOST", .doc = "Admit only a host with this name"},
     [VERB_EVERY] = {.name = "every",
                     .arg = "TIME",
                     .doc = "Take a snapshot this often, such as 15m, 1h or 7d"},
@@ -68,6 +69,7 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_LIST] = {.name = "list", .doc = "List the tokens instead"},
     [VERB_REVOKE] = {.name = "revoke", .arg = "ID", .doc = "Revoke this token instead"},
     [VERB_READ_ONLY] = {.name = "read-only", .doc = "Let the user see all, and change nothing"},
+    [VERB_CSI] = {.name = "csi", .doc = "Give the user only the rights of the CSI driver"},
     [VERB_LIMIT] = {.name = "limit", .arg = "N", .doc = "Show the newest N events (default: 50)"},
 };
 

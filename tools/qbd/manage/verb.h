@@ -34,6 +34,7 @@ enum verb_option {
     VERB_ALL,
     VERB_ROLE,
     VERB_LIFE,
+    VERB_HOST,
     VERB_EVERY,
     VERB_AT,
     VERB_SCHEDULE,
@@ -42,6 +43,7 @@ enum verb_option {
     VERB_LIST,
     VERB_REVOKE,
     VERB_READ_ONLY,
+    VERB_CSI,
     VERB_LIMIT,
     VERB_OPTIONS
 };

@@ -199,7 +199,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
            host_is(h, "client") ? "client" : "storage",
            host_is(h, "manager") ? ", and runs a manager" : "");
     if (!host_is(h, "client"))
-        print_next_command(h);
+        printf("To add a host, create a token with qbd cluster token.\n");
     return 0;
 }
 

@@ -9,6 +9,7 @@ imagePullSecrets: []
 # The API addresses of all qbd managers, such as 192.0.2.11:7400.
 managers: []
 # The Secret in the release's namespace that has the keys ca-cert.pem, user and password.
+# Create that user with `qbd user add NAME --csi`.
 credentialsSecret: qbd-csi
 
 storageClass:

@@ -1,0 +1,179 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* What a caller may do beyond the role of a route, and what ends when the caller is removed
+ * (docs/guide/security.md#trust-model). */
+#include <stdio.h>
+
+#include "base/rpc/draft.h"
+#include "manager/routes/routes.h"
+
+/* A change keeps the control loop and other requests away from its volume. The burst lets a host
+ * attach all its volumes when it boots. */
+#define CLIENT_CHANGES_BURST 1000u
+#define CLIENT_CHANGE_INTERVAL_NS (200 * NS_PER_MS)
+#define CLIENT_JOBS_PER_VOLUME_MAX 4u
+#define CSI_VOLUMES_MAX (CATALOG_BLOCKS / 2)
+
+/* ---- creators ---- */
+
+static struct party party_named(const char *noun, const char *name)
+{
+    struct party p;
+    snprintf(p.text, sizeof p.text, "%s %s", noun, name);
+    return p;
+}
+
+struct party request_party(const struct api_request *rq)
+{
+    return rq->user_name[0] ? party_named("user", rq->user_name)
+                            : party_named("host", rq->host ? rq->host : rq->manager->self.host);
+}
+
+static json_t *keys_from(const struct catalog *c, const char *kind, const struct party *p)
+{
+    const char *key;
+    json_t *record, *keys = json_array(), *all = catalog_all(c, kind);
+    json_object_foreach(all, key, record) {
+        if (!field_flag(record, "removed") &&
+            (strcmp(field_text(record, "created_by"), p->text) == 0 ||
+             strcmp(field_text(record, "password_by"), p->text) == 0))
+            json_array_append_new(keys, json_string(key));
+    }
+    return keys;
+}
+
+json_t *party_revoke(struct catalog *c, const char *noun, const char *name)
+{
+    struct party p = party_named(noun, name);
+    json_t *id, *tokens = keys_from(c, "token", &p);
+    size_t i;
+    json_array_foreach(tokens, i, id)
+        catalog_delete(c, "token", json_string_value(id));
+    if (strcmp(noun, "user") == 0)
+        catalog_delete(c, USER_KIND, name);
+    return json_pack("{ss so so so}", "name", name, "revoked_tokens", tokens, "users",
+                     keys_from(c, USER_KIND, &p), "hosts", keys_from(c, "host", &p));
+}
+
+/* ---- client lists ---- */
+
+static bool list_has(const char *list, const char *name)
+{
+    for (const char *p = list; *p; p += *p == ',') {
+        size_t len = strcspn(p, ",");
+        if (len == strlen(name) && memcmp(p, name, len) == 0)
+            return true;
+        p += len;
+    }
+    return false;
+}
+
+bool rights_admit_host(const struct label *label, const char *host)
+{
+    return !label->clients[0] || list_has(label->clients, host);
+}
+
+bool name_is_promised(const struct manager *m, const char *name, bool if_unknown)
+{
+    json_t *settings = settings_to_json(m);
+    bool found = list_has(field_text(settings, "default-clients"), name);
+    const struct managed_volume *v;
+    json_decref(settings);
+    for (uint32_t i = 0; !found && (v = managed_next(m, &i));)
+        found = managed_is_missing(v)
+                    ? if_unknown
+                    : managed_is_wanted(v) && (list_has(managed_label(v)->clients, name) ||
+                                               strcmp(managed_label(v)->attached_to, name) == 0);
+    return found;
+}
+
+/* ---- client hosts ---- */
+
+static bool take_change(struct manager *m, const char *host)
+{
+    uint64_t now_ns = manager_now(m);
+    uint64_t full_ns = max_u64(field_number(m->client_changes, host), now_ns);
+    if (full_ns >= now_ns + CLIENT_CHANGES_BURST * CLIENT_CHANGE_INTERVAL_NS)
+        return false;
+    json_object_set_new(m->client_changes, host,
+                        json_integer((json_int_t)(full_ns + CLIENT_CHANGE_INTERVAL_NS)));
+    return true;
+}
+
+static unsigned count_jobs(const struct managed_volume *v, const char *host)
+{
+    unsigned n = 0;
+    list_for_each(p, &v->manager->jobs) {
+        const struct api_job *job = container_of(p, struct api_job, link);
+        n += job->volume == v && job->rq->host && strcmp(job->rq->host, host) == 0;
+    }
+    return n;
+}
+
+/* The handlers check the committed label. This check keeps a foreign volume from being opened. */
+static bool check_client(struct api_request *rq, const struct managed_volume *v)
+{
+    if (v && managed_has_label(v) && !rights_admit_host(managed_label(v), rq->host) &&
+        strcmp(managed_label(v)->attached_to, rq->host) != 0)
+        api_fail(rq, 403, "not_admitted", "the client list of volume %s does not admit %s",
+                 managed_name(v), rq->host);
+    else if ((v && count_jobs(v, rq->host) >= CLIENT_JOBS_PER_VOLUME_MAX) ||
+             !take_change(rq->manager, rq->host))
+        api_fail(rq, 429, "too_many_requests",
+                 "the host %s has asked for too many changes; wait a second and try again",
+                 rq->host);
+    else
+        return true;
+    return false;
+}
+
+/* ---- the CSI driver ---- */
+
+/* A restore would write into a volume that has the name of its draft. */
+static bool csi_exceeds_role(const struct api_request *rq)
+{
+    bool fences = rq->route->handle == route_attach || rq->route->handle == route_detach;
+    return (!fences && (request_has_flag(rq, "force") || field_flag(rq->body, "force"))) ||
+           json_object_get(rq->body, "csi") || json_object_get(rq->body, "read_only") ||
+           field_flag(rq->body, "shrink") || name_is_draft(field_text(rq->body, "name"));
+}
+
+static bool check_csi(struct api_request *rq, const struct managed_volume *v)
+{
+    if (csi_exceeds_role(rq))
+        api_fail(rq, 403, "forbidden",
+                 "a login with the role csi may not use force, shrink, read_only, csi or the name "
+                 "of an incomplete restore; run the command on a host with disks");
+    else if (v && !managed_has_label(v))
+        api_fail(rq, 503, "unavailable", "no disk reports volume %s; see `qbd status`",
+                 managed_name(v));
+    else if (v && !(managed_label(v)->flags & LABEL_CSI))
+        api_fail(rq, 403, "forbidden",
+                 "volume %s does not belong to the CSI driver; to hand it over, run `qbd volume "
+                 "set %s csi on`",
+                 managed_name(v), managed_name(v));
+    else if (rq->route->handle == route_create_volume &&
+             json_object_size(catalog_all(rq->catalog, "volume")) >= CSI_VOLUMES_MAX)
+        api_fail(rq, 507, "no_space",
+                 "the cluster has %u volumes, and the CSI driver may create no more; delete some",
+                 CSI_VOLUMES_MAX);
+    else
+        return true;
+    return false;
+}
+
+/* Returns the live volume that the request changes or clones, or NULL. */
+static const struct managed_volume *find_subject(const struct api_request *rq)
+{
+    const char *id =
+        rq->argument[0] ? rq->argument : field_text(json_object_get(rq->body, "from"), "volume_id");
+    const struct managed_volume *v =
+        rq->catalog ? managed_find(rq->manager, group_key_parse(id)) : NULL;
+    return v && v->record_state == RECORD_LIVE ? v : NULL;
+}
+
+bool request_check_rights(struct api_request *rq)
+{
+    if (rq->role == API_OPERATOR || rq->route->role < API_CLIENT || strcmp(rq->method, "GET") == 0)
+        return true;
+    return (rq->role == API_CSI ? check_csi : check_client)(rq, find_subject(rq));
+}
