@@ -54,16 +54,9 @@ static bool has_manager_elsewhere(const struct manager *m, const char *host)
     return found;
 }
 
-/* Daemons refuse a host by its removed nodes, so a host without any node gets one. */
 static void remove_nodes(struct manager *m, const char *host)
 {
-    struct node n = {.role = ROLE_TOOL};
-    if (!has_nodes(m->book, host) && !book_host_is_removed(m->book, host)) {
-        io_random(m->reactor, &n.identity, sizeof n.identity);
-        TEXT_SET(n.name, host);
-        TEXT_SET(n.host, host);
-        book_merge(m->book, &n);
-    }
+    struct node n;
     for (uint32_t i = 0; next_on_host(m->book, host, &i, &n);)
         node_remove(m, &n.identity);
 }
@@ -84,11 +77,10 @@ static void remove_host(struct api_job *job)
     }
     /* The tokens come first, so that no crash leaves them valid after the removal. */
     json_t *removal = party_revoke(m->term.catalog, "host", host);
-    const char *role = field_text(catalog_get(m->term.catalog, "host", host), "role");
-    bool has_key = strcmp(role, "manager") == 0;
+    bool has_key = false;
     struct node n;
     for (uint32_t i = 0; next_on_host(m->book, host, &i, &n);)
-        has_key |= n.role == ROLE_MANAGER;
+        has_key |= node_is_principal(&n) && n.principal.role == PRINCIPAL_MANAGER;
     json_object_set_new(removal, "has_authority_key", json_boolean(has_key));
     json_t *changes = json_pack("{sb}", "removed", true);
     if (!request_check_stored(rq, catalog_update(m->term.catalog, "host", host, changes))) {
@@ -98,7 +90,7 @@ static void remove_host(struct api_job *job)
     log_info("host %s was removed from the cluster", host);
     remove_nodes(m, host);
     managed_wake_all(m);
-    api_reply_when_durable(rq, 200, removal);
+    api_reply_when_announced(rq, host, 200, removal);
 }
 
 void route_remove_host(struct api_request *rq)

@@ -28,30 +28,31 @@ struct party request_party(const struct api_request *rq)
                             : party_named("host", rq->host ? rq->host : rq->manager->self.host);
 }
 
-static json_t *keys_from(const struct catalog *c, const char *kind, const struct party *p)
+static json_t *made_by(const struct catalog *c, const char *kind, const struct party *p)
 {
     const char *key;
-    json_t *record, *keys = json_array(), *all = catalog_all(c, kind);
+    json_t *record, *names = json_array(), *all = catalog_all(c, kind);
     json_object_foreach(all, key, record) {
-        if (!field_flag(record, "removed") &&
+        const json_t *node = json_object_get(record, "node");
+        if (!field_flag(node, "removed") &&
             (strcmp(field_text(record, "created_by"), p->text) == 0 ||
              strcmp(field_text(record, "password_by"), p->text) == 0))
-            json_array_append_new(keys, json_string(key));
+            json_array_append_new(names, json_string(node ? field_text(node, "name") : key));
     }
-    return keys;
+    return names;
 }
 
 json_t *party_revoke(struct catalog *c, const char *noun, const char *name)
 {
     struct party p = party_named(noun, name);
-    json_t *id, *tokens = keys_from(c, "token", &p);
+    json_t *id, *tokens = made_by(c, "token", &p);
     size_t i;
     json_array_foreach(tokens, i, id)
         catalog_delete(c, "token", json_string_value(id));
     if (strcmp(noun, "user") == 0)
         catalog_delete(c, USER_KIND, name);
     return json_pack("{ss so so so}", "name", name, "revoked_tokens", tokens, "users",
-                     keys_from(c, USER_KIND, &p), "hosts", keys_from(c, "host", &p));
+                     made_by(c, USER_KIND, &p), "admitted", made_by(c, "node", &p));
 }
 
 /* ---- client lists ---- */
@@ -88,12 +89,20 @@ bool name_is_promised(const struct manager *m, const char *name, bool if_unknown
 
 /* ---- client hosts ---- */
 
-static bool take_change(struct manager *m, const char *host)
+static bool refuse_excess(struct api_request *rq, const char *host)
 {
+    api_fail(rq, 429, "too_many_requests",
+             "the host %s has asked for too many changes; wait a second and try again", host);
+    return false;
+}
+
+bool request_check_rate(struct api_request *rq, const char *host)
+{
+    struct manager *m = rq->manager;
     uint64_t now_ns = manager_now(m);
     uint64_t full_ns = max_u64(field_number(m->client_changes, host), now_ns);
     if (full_ns >= now_ns + CLIENT_CHANGES_BURST * CLIENT_CHANGE_INTERVAL_NS)
-        return false;
+        return refuse_excess(rq, host);
     json_object_set_new(m->client_changes, host,
                         json_integer((json_int_t)(full_ns + CLIENT_CHANGE_INTERVAL_NS)));
     return true;
@@ -113,17 +122,14 @@ static unsigned count_jobs(const struct managed_volume *v, const char *host)
 static bool check_client(struct api_request *rq, const struct managed_volume *v)
 {
     if (v && managed_has_label(v) && !rights_admit_host(managed_label(v), rq->host) &&
-        strcmp(managed_label(v)->attached_to, rq->host) != 0)
+        strcmp(managed_label(v)->attached_to, rq->host) != 0) {
         api_fail(rq, 403, "not_admitted", "the client list of volume %s does not admit %s",
                  managed_name(v), rq->host);
-    else if ((v && count_jobs(v, rq->host) >= CLIENT_JOBS_PER_VOLUME_MAX) ||
-             !take_change(rq->manager, rq->host))
-        api_fail(rq, 429, "too_many_requests",
-                 "the host %s has asked for too many changes; wait a second and try again",
-                 rq->host);
-    else
-        return true;
-    return false;
+        return false;
+    }
+    if (v && count_jobs(v, rq->host) >= CLIENT_JOBS_PER_VOLUME_MAX)
+        return refuse_excess(rq, rq->host);
+    return request_check_rate(rq, rq->host);
 }
 
 /* ---- the CSI driver ---- */

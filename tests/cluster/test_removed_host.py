@@ -58,7 +58,7 @@ def tokens_of_a_user(t, a, guest):
     refused(guest.join(unnamed["token"], check=False), "--name guest")
     refused(Host(t, "x").join(named["token"], check=False), "for the host guest")
     guest.join(named["token"])
-    require(a.json("user", "delete", "ann")["hosts"] == ["guest"], "the host is not named")
+    require(a.json("user", "delete", "ann")["admitted"] == ["guest"], "the host is not named")
     Api(a, a).expect(201, "POST", "/v1/users", ANN | {"role": "operator"})
     refused(Host(t, "x").join(unnamed["token"], check=False), "creator was removed")
 

@@ -108,7 +108,7 @@ void output_removal(const struct invocation *in, json_t *reply)
     static const struct column lines[] = {
         {"these tokens, which it had created, are revoked:", "revoked_tokens"},
         {"it has added these users or set their passwords, and they can still log in:", "users"},
-        {"it has admitted these hosts, which stay in the cluster:", "hosts"}};
+        {"it has admitted these hosts and clients, which keep their access:", "admitted"}};
     if (in->option[VERB_JSON])
         return;
     for (const struct column *l = lines; l < lines + ARRAY_LEN(lines); l++) {
