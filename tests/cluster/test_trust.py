@@ -16,6 +16,8 @@ import struct
 import time
 import uuid
 
+import nbd
+
 import wire
 from hosts import Api, Host
 from qbdtest import QBD, SCALE, main, require, run, say, wait_until
@@ -34,7 +36,9 @@ ATTACHERS = PROVISIONERS | {"client host"}
 READERS = ATTACHERS | {"viewer", "read-only user"}
 USERS = {"operator", "CSI login", "read-only user"}
 PUBLIC = READERS | {"stranger"}  # The API refuses a bad certificate even where it needs none.
-BAD = {"foreign certificate", "unrecorded certificate", "expired certificate", "removed host"}
+WITHOUT_CERTIFICATE = PUBLIC - HOSTS
+REFUSED_BY_TLS = {"foreign certificate", "expired certificate"}
+BAD = REFUSED_BY_TLS | {"unrecorded certificate", "removed host"}
 EVERYONE = PUBLIC | LISTED | BAD | {"unlisted NBD client"}
 
 # A row has methods, and paths below /v1/ in which V is a volume that admits the party. Only
@@ -87,23 +91,22 @@ MESSAGES = [
 ]
 
 # Every party knows the ids and the fencing token. A standby claims to act for the listed client.
-STANDBY = "+standby+watch+host=" + b"listed".hex()
+STANDBY = "+id={id}+standby+watch+host=" + b"listed".hex()
 EXPORTS = [
     (LISTED, "db db@s db+ro db+single db+device db+fail-after=9 db+holder"),
     (LISTED, "x+id={id} db+token={token} db+snapshot={snapshot}"),
     (LISTED, "db+relay+watch db+relay+watch+local db+relay+watch+bound={token}"),
     (LISTED, "db+relay+watch+session=1+serial=1"),
-    (STORAGE, f"db{STANDBY} db{STANDBY}+candidate db{STANDBY}+via=62+psk=62+from=62"),
-    (STORAGE, "db+standby+watch+operator other other+ro other@s"),
+    (STORAGE, f"db{STANDBY} db{STANDBY}+via=62+psk=62+from=62"),
+    (STORAGE, "db+id={id}+standby+watch+operator other other+ro other@s"),
+    (STORAGE, f"db{STANDBY}+candidate"),  # The holder may change after it.
     (NOBODY, ".catalog"),
 ]
-# The parties for which an option succeeds, with the volume db if it concerns one.
+# The parties for which an option succeeds, with the snapshot db@s if it takes a name.
 NBD_OPTIONS = [
     (LISTED, "EXPORT_NAME INFO GO LIST LIST_META_CONTEXT SET_META_CONTEXT"),
-    (EVERYONE - {"foreign certificate", "expired certificate"}, "ABORT"),
-    (EVERYONE - {"foreign certificate", "expired certificate"}, "STRUCTURED_REPLY"),
-    (EVERYONE - {"foreign certificate", "expired certificate"}, "EXTENDED_HEADERS"),
-    (PUBLIC - HOSTS, "STARTTLS"),  # The other parties already use TLS.
+    (EVERYONE - REFUSED_BY_TLS, "ABORT STRUCTURED_REPLY EXTENDED_HEADERS"),
+    (WITHOUT_CERTIFICATE, "STARTTLS"),  # The other parties already use TLS.
     (NOBODY, "PEEK_EXPORT"),
 ]
 
@@ -330,7 +333,7 @@ OPTIONS = enumerators("base/proto/nbd.h", "NBD_OPT_")
 def negotiate(s, option, export=""):
     """Returns whether the option succeeds, or reveals anything about a volume."""
     name = struct.pack(">I", len(export)) + export.encode()
-    query = name + struct.pack(">II", 1, 15) + b"base:allocation"
+    query = name + struct.pack(">II", 1, 21) + b"qemu:dirty-bitmap:old"
     data = {"EXPORT_NAME": export.encode(), "INFO": name + bytes(2), "GO": name + bytes(2)}
     data = query if "META" in option else data.get(option, b"")
     s.sendall(b"IHAVEOPT" + struct.pack(">II", OPTIONS[option], len(data)) + data)
@@ -338,7 +341,7 @@ def negotiate(s, option, export=""):
         return bool(receive(s, 10))
     kind, length = struct.unpack(">12xII", receive(s, 20))
     receive(s, length)
-    return kind < 1 << 31 and (option != "LIST" or length > 0)
+    return kind < 1 << 31 and (length > 0 or not re.search("LIST|META", option))
 
 
 def nbd_admits(party, api, host, option, export):
@@ -346,7 +349,7 @@ def nbd_admits(party, api, host, option, export):
     try:
         receive(s, 18)
         s.sendall(struct.pack(">I", 3))
-        if party not in PUBLIC - HOSTS:
+        if party not in WITHOUT_CERTIFICATE:
             require(negotiate(s, "STARTTLS"), "the front end offers no TLS")
             s = api.context.wrap_socket(s, server_hostname=host.address)
         if "META" in option:
@@ -365,7 +368,10 @@ def try_nbd(parties, hosts, facts):
     keys = re.findall(r'strcmp\(key, "(.*?)"\)', source("nbdserver/volume/common/name.c"))
     require_rows("export option", keys, re.findall(r"\+([a-z-]+)", " ".join(exports)))
     require_rows("NBD option", OPTIONS, options)
-    cases = [("GO", *row) for row in exports.items()] + [(o, "db", w) for o, w in options.items()]
+    cases = [("GO", *row) for row in exports.items()] + [(o, "db@s", w) for o, w in options.items()]
+    user = nbd.NBD()  # A standby is admitted only while the volume is open.
+    user.set_uri_allow_local_file(True)
+    user.connect_uri(f"nbds{hosts[0].uri('db')[3:]}?tls-certificates={hosts[0].dir}/tls")
     for option, export, admitted in cases:
         for party, api in parties.items():
             result = any(nbd_admits(party, api, host, option, export) for host in hosts)
@@ -396,11 +402,12 @@ def scenario(t):
     a.qbd("volume", "set", "db", "csi", "on")
     a.qbd("volume", "set", "other", "clients", "a,d")
     a.qbd("snapshot", "create", "other@s")
+    a.qbd("snapshot", "create", "db@old")
     facts = Api(a, a).expect(200, "POST", f"/v1/volumes/{own}/attachment", {"shared": True})
     facts["snapshot"] = a.json("snapshot", "create", "db@s")["id"]
     limits_of_csi(parties["CSI login"], own, other)
     judge("the API", try_routes(parties, own, other))
-    judge("NBD", try_nbd(parties, (b, a), facts))
+    judge("NBD", try_nbd(parties, (a, b), facts))
     for daemon in "disk1", "frontend", "manager":
         judge(f"the port of the {daemon}", try_messages(parties, a, daemon))
 
