@@ -8,32 +8,13 @@ import ssl
 import time
 
 from hosts import Api, Host, next_token
-from qbdtest import QBD, SCALE, main, require, run, wait_until
+from qbdtest import SCALE, main, require, run, wait_until
 from sessions import Browser
 
-PUBLIC = ("/v1/openapi.json", "/v1/authority", "/v1/join", "/v1/session")
-FOR_CLIENTS = ("/attachment", "/certificate", "/snapshots", "/snapshots/1024")
 
-
-def operations(api):
-    for path, item in api.expect(200, "GET", "/v1/openapi.json")["paths"].items():
-        for method in {"get", "post", "patch", "put", "delete"} & set(item):
-            yield method.upper(), re.sub("{[^}]*}", "1024", path)
-
-
-def roles(t, a, client):
+def roles(a, client):
     token = a.json("cluster", "token", "--role", "viewer")
-    anonymous, viewer, guest = Api(a), Api(a, bearer=token["token"]), Api(a, client)
-    described = list(operations(anonymous))
-    require(len(described) > 30, described)
-    for method, path in described:
-        if path in PUBLIC:
-            continue
-        anonymous.expect(401, method, path, code="login_required")
-        if method != "GET" or path.startswith(("/v1/tokens", "/v1/backup-jobs", "/v1/users")):
-            viewer.expect(403, method, path)
-            if not path.endswith(FOR_CLIENTS):
-                guest.expect(403, method, path)
+    viewer, guest = Api(a, bearer=token["token"]), Api(a, client)
     require("health" in viewer.expect(200, "GET", "/v1/status"), "the status has no health")
     require("qbd_" in viewer.expect(200, "GET", "/metrics"), "the metrics are empty")
     attachment = f"/v1/volumes/{a.json('volume', 'show', 'db')['id']}/attachment"
@@ -65,12 +46,6 @@ def roles(t, a, client):
     certificates(a, client, token["token"])
     a.qbd("cluster", "token", "--revoke", token["id"])
     viewer.expect(401, "GET", "/v1/status", code="token_unknown")
-    stranger = Host(t, "stranger")
-    run([QBD, "pki", "init", "--pki", stranger.dir])
-    run([QBD, "pki", "issue", "--pki", stranger.dir, "manager", "tls"])
-    Api(a, stranger).expect(403, "GET", "/v1/status")
-    a.qbd("host", "remove", "client")
-    guest.expect(403, "GET", "/v1/status")
 
 
 def certificates(a, client, viewer_secret):
@@ -279,7 +254,7 @@ def scenario(t):
         b.join(token, b.disk())
         client.join(a.token("--role", "client"))
         a.qbd("volume", "create", "db", "16M", "--replicas", 1)
-        roles(t, a, client)
+        roles(a, client)
         schemas(operator)
         logins(a, operator)
         malformed(operator)

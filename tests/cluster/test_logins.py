@@ -86,8 +86,6 @@ def refusals(page, operator, viewer, arguments):
         caller.expect(403, "GET", "/v1/status")
     require((state(operator), orders_of(operator)) == before, "a refused request had an effect")
     Browser(page).expect(401, "GET", "/v1/status", code="login_required")
-    for path in "/v1/users", "/v1/tokens", "/v1/backup-jobs", "/v1/book":
-        viewer.expect(403, "GET", path)
     operator.but(Host="localhost:1", Origin="http://localhost:1").expect(200, "GET", "/v1/status")
 
 

@@ -6,6 +6,7 @@ kind of daemon, each option of an export name and each NBD option.
 The guide and the source supply only the names. The tables here say who is admitted, and the test
 fails if a name has no row."""
 import base64
+import copy
 import json
 import os
 import pathlib
@@ -229,7 +230,7 @@ def api_admits(connection, api, method, path):
     return response.status != 403 and '"login_required"' not in text
 
 
-def try_routes(parties, own, other):
+def try_routes(parties, own, other, standby):
     rows = {
         (method, os.path.join("/v1", path.replace("V", "volumes/{}"))): admitted
         for admitted, methods, paths in ROUTES
@@ -241,6 +242,12 @@ def try_routes(parties, own, other):
         text = text.replace(name, value)
     require_rows("route", re.findall(r'\{"([A-Z]+)",\s+"?([^",]*)"?,\s+API_', text), rows)
     for party, api in parties.items():
+        forwarded = copy.copy(api)
+        forwarded.address = Api(standby).address
+        forwarded.headers = {k: v for k, v in api.headers.items() if k != "Origin"}
+        for path in "/v1/settings", "/v1/book", "/v1/users":
+            result = api_admits(forwarded.connect(), forwarded, "GET", path)
+            yield party, f"GET {path} at a standby", party in rows["GET", path], result
         connection = api.connect()
         for (method, route), admitted in rows.items():
             cases = [(own, admitted)]
@@ -277,8 +284,8 @@ def sample_frames(peer):
         header = wire.HEADER.pack(magic, wire.crc32c(wire.HEADER.pack(magic, 0, *fields)), *fields)
         frames.setdefault(fields[0], header + frame[len(header) :])
     # A random stamp would tell the disk that it went back in time.
-    check = TYPES["CHECK"]
-    frames[check] = peer.frame(check, 1, bytes(len(frames[check]) - wire.HEADER.size))
+    for kind in TYPES["CHECK"], TYPES["INVENTORY"]:
+        frames[kind] = peer.frame(kind, 0, bytes(len(frames[kind]) - wire.HEADER.size))
     return {name: frames[number] for name, number in TYPES.items()}
 
 
@@ -313,11 +320,13 @@ def try_messages(parties, a, daemon):
                 yield party, f"any message to the {daemon} as a {role}", False, answered
                 continue
             for name, (daemons, roles, _) in rows.items():
+                expected = daemon in daemons.split() and role in roles.split()
+                if party in MANAGER and role != "manager" and not expected:
+                    continue  # Each refusal costs a handshake, and the storage host tries this one.
                 # Some messages have no reply, so a message follows that is always refused.
                 last = "DONE" if name != "DONE" else "CREATED"
                 greeted, why = exchange(api, peer.address, hello + frames[name] + frames[last])
                 require(greeted, f"the {daemon} refuses the {party} as a {role}: {why}")
-                expected = daemon in daemons.split() and role in roles.split()
                 accepted = bool(why) and f"does not accept {name} " not in why
                 yield party, f"{name} to the {daemon} as a {role} ({why})", expected, accepted
     for name in rows.keys() - {"HELLO"}:
@@ -406,7 +415,7 @@ def scenario(t):
     facts = Api(a, a).expect(200, "POST", f"/v1/volumes/{own}/attachment", {"shared": True})
     facts["snapshot"] = a.json("snapshot", "create", "db@s")["id"]
     limits_of_csi(parties["CSI login"], own, other)
-    judge("the API", try_routes(parties, own, other))
+    judge("the API", try_routes(parties, own, other, b))
     judge("NBD", try_nbd(parties, (a, b), facts))
     for daemon in "disk1", "frontend", "manager":
         judge(f"the port of the {daemon}", try_messages(parties, a, daemon))
