@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A blocking client of the managers' API (openapi.json), over HTTPS or a unix socket. */
+/* A blocking client of the managers' API (openapi.json). */
 #ifndef QBD_TOOLS_QBD_ADMIN_API_CLIENT_H
 #define QBD_TOOLS_QBD_ADMIN_API_CLIENT_H
 
@@ -17,7 +17,7 @@ struct api_client {
     const char *tls_dir;   /* The host's credentials. */
     const char *authority; /* The CA's certificate as PEM text, for any other caller. */
     bool unverified;       /* The caller sends no secret, and verifies the reply itself. */
-    /* Only the manager at `leader` is asked. Its recorded key suffices, because its certificate may
+    /* Only `manager` is asked. Its recorded key suffices, because its certificate may
      * have expired too. */
     bool renews;
     unsigned wait_ms;   /* How long to look for a leader. With 0, each manager is asked once. */
@@ -29,7 +29,7 @@ struct api_client {
      */
     void *curl;
 
-    char leader[ADDRESS_MAX_BYTES]; /* The manager that is asked first. Each call updates it. */
+    char manager[ADDRESS_MAX_BYTES]; /* The manager that is asked first. Each call updates it. */
     /* The session of a user as NAME=VALUE, or "". A call of POST /v1/session sets it. */
     char cookie[API_COOKIE_BYTES];
     /* The result of the last call. The status is 0 if no manager has answered. The code is then
@@ -38,7 +38,7 @@ struct api_client {
     char code[NAME_MAX_BYTES];
 };
 
-/* Sends a request to the leader, and takes the reference to `body`, which may be NULL. Without
+/* Sends a request to any manager, and takes the reference to `body`, which may be NULL. Without
  * `curl`, it never repeats a change that may have arrived. Returns the reply, which the caller
  * owns, or NULL. A reply in plain text becomes a JSON string. */
 json_t *api_client_call(struct api_client *c, const char *method, const char *path, json_t *body,
