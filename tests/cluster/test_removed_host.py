@@ -14,7 +14,7 @@ from hosts import Api, Host, next_token, refused
 from qbdtest import main, require, run, wait_until
 from sessions import Browser
 
-BOOK, BOOK_REPLY, ROLE_TOOL = 96, 97, 3
+BOOK, BOOK_REPLY, ROLE_FRONTEND, ROLE_TOOL = 96, 97, 1, 3
 ANN = {"name": "ann", "password": "correct horse"}
 
 
@@ -46,8 +46,8 @@ class Announcer:
         self.peer.call(self.stream, [self.peer.frame(wire.HELLO, 0, hello)], wire.HELLO)
 
     def announce(self):
-        fields = os.urandom(16), 1, ROLE_TOOL, 0, wire.LEVEL, wire.LEVEL, b"again", self.host
-        request = struct.pack("<16sQ4H64s64s240x", *fields)
+        fields = os.urandom(16), 1, ROLE_FRONTEND, 0, wire.LEVEL, wire.LEVEL, b"again", self.host
+        request = struct.pack("<16sQ4H64s64s360x", *fields)
         self.peer.call(self.stream, [self.peer.frame(BOOK, 0, request)], BOOK_REPLY)
 
 
