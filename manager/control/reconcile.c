@@ -237,6 +237,7 @@ static void release_from_removed_host(struct managed_volume *v)
         return;
     struct membership wanted = v->first.membership;
     TEXT_SET(wanted.label.attached_to, "");
+    wanted.label.flags &= ~LABEL_ADMITS_ATTACHED;
     wanted.label.token = draw_token(v->manager);
     change_in_background(&v->first, &wanted);
 }

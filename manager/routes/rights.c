@@ -3,6 +3,7 @@
  * (docs/guide/security.md#trust-model). */
 #include <stdio.h>
 
+#include "base/proto/client_list.h"
 #include "base/rpc/draft.h"
 #include "manager/routes/routes.h"
 
@@ -57,32 +58,14 @@ json_t *party_revoke(struct catalog *c, const char *noun, const char *name)
 
 /* ---- client lists ---- */
 
-static bool list_has(const char *list, const char *name)
-{
-    for (const char *p = list; *p; p += *p == ',') {
-        size_t len = strcspn(p, ",");
-        if (len == strlen(name) && memcmp(p, name, len) == 0)
-            return true;
-        p += len;
-    }
-    return false;
-}
-
-bool rights_admit_host(const struct label *label, const char *host)
-{
-    return !label->clients[0] || list_has(label->clients, host);
-}
-
 bool name_is_promised(const struct manager *m, const char *name, bool if_unknown)
 {
-    json_t *settings = settings_to_json(m);
-    bool found = list_has(field_text(settings, "default-clients"), name);
+    bool found = client_list_has(settings_default_clients(m), name);
     const struct managed_volume *v;
-    json_decref(settings);
     for (uint32_t i = 0; !found && (v = managed_next(m, &i));)
         found = managed_is_missing(v)
                     ? if_unknown
-                    : managed_is_wanted(v) && (list_has(managed_label(v)->clients, name) ||
+                    : managed_is_wanted(v) && (client_list_has(managed_label(v)->clients, name) ||
                                                strcmp(managed_label(v)->attached_to, name) == 0);
     return found;
 }
@@ -121,10 +104,12 @@ static unsigned count_jobs(const struct managed_volume *v, const char *host)
 /* The handlers check the committed label. This check keeps a foreign volume from being opened. */
 static bool check_client(struct api_request *rq, const struct managed_volume *v)
 {
-    if (v && managed_has_label(v) && !rights_admit_host(managed_label(v), rq->host) &&
+    if (v && managed_has_label(v) && !label_admits_name(managed_label(v), rq->host) &&
         strcmp(managed_label(v)->attached_to, rq->host) != 0) {
-        api_fail(rq, 403, "not_admitted", "the client list of volume %s does not admit %s",
-                 managed_name(v), rq->host);
+        api_fail(rq, 403, "not_admitted",
+                 "the client list of volume %s does not admit %s; run `qbd volume allow %s %s` on "
+                 "a host with disks",
+                 managed_name(v), rq->host, managed_name(v), rq->host);
         return false;
     }
     if (v && count_jobs(v, rq->host) >= CLIENT_JOBS_PER_VOLUME_MAX)

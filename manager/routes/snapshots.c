@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <time.h>
 
+#include "base/proto/client_list.h"
 #include "base/util/crc32c.h"
 #include "base/util/parse.h"
 #include "manager/routes/routes.h"
@@ -104,7 +105,7 @@ static int check_fill(struct change *c)
 static bool may_snapshot(const struct api_request *rq, const struct label *label)
 {
     return rq->role >= API_CSI ||
-           (strcmp(label->attached_to, rq->host) == 0 && rights_admit_host(label, rq->host));
+           (strcmp(label->attached_to, rq->host) == 0 && label_admits_name(label, rq->host));
 }
 
 static uint32_t owner_of(const struct api_request *rq)

@@ -400,16 +400,15 @@ def judge(subject, attempts):
 
 def scenario(t):
     a, b = Host(t, "a"), Host(t, "b")
-    a.init()
+    a.init(clients="")
     b.join(a.token(), b.disk())
     a.qbd("cluster", "set", "rebalance", "off")
     parties = make_parties(t, a)
     own, other = (
         a.json("volume", "create", v, "1M", "--replicas", 1)["id"] for v in ("db", "other")
     )
-    a.qbd("volume", "set", "db", "clients", "a,d,guest,listed")
+    a.qbd("volume", "set", "db", "clients", "c,guest,listed")
     a.qbd("volume", "set", "db", "csi", "on")
-    a.qbd("volume", "set", "other", "clients", "a,d")
     a.qbd("snapshot", "create", "other@s")
     a.qbd("snapshot", "create", "db@old")
     facts = Api(a, a).expect(200, "POST", f"/v1/volumes/{own}/attachment", {"shared": True})

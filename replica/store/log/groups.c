@@ -22,7 +22,9 @@ static void group_free(struct groups *all, struct group *g)
         group_clear_slot(all, g, slot);
     slot_index_free(&g->log);
     snapshots_free(&g->snapshots);
+    free(g->uncommitted);
     free(g->checkpoint.image);
+    free(g->checkpoint.clients);
     free(g);
 }
 
@@ -82,10 +84,11 @@ static void note_reclaiming(struct groups *all, struct group *g)
 
 static bool page_is_valid(const struct group_page *p)
 {
-    return p->group != 0 && p->committed.n_voters >= 1 && membership_is_valid(&p->committed) &&
-           p->applied.slot <= BIRTH_MAX && p->floor.slot <= p->applied.slot &&
-           p->resync_start <= p->applied.slot && p->n_tail <= GROUP_TAIL_RUNS &&
-           log_history_is_valid(&p->history) && p->divergence.n_peers <= MEMBERS_MAX;
+    struct membership committed = membership_from_head(&p->committed);
+    return p->group != 0 && membership_is_valid(&committed) && p->applied.slot <= BIRTH_MAX &&
+           p->floor.slot <= p->applied.slot && p->resync_start <= p->applied.slot &&
+           p->n_tail <= GROUP_TAIL_RUNS && log_history_is_valid(&p->history) &&
+           p->divergence.n_peers <= MEMBERS_MAX;
 }
 
 struct group *groups_load(struct groups *all, uint32_t page, const struct group_page *p)
@@ -100,7 +103,7 @@ struct group *groups_load(struct groups *all, uint32_t page, const struct group_
     g->max_lease_ns = p->max_lease_ns;
     g->log = (struct slot_index){.base = p->floor, .last = p->floor.slot};
     g->applied = p->applied.slot;
-    g->committed = p->committed;
+    g->committed = membership_from_head(&p->committed);
     g->retired = p->flags & GROUP_FLAG_RETIRED;
     g->quarantined = p->flags & GROUP_FLAG_QUARANTINED;
     g->identity = p->identity;
@@ -222,8 +225,8 @@ void group_cut(struct groups *all, struct group *g, uint64_t slot)
     slot_index_cut(&g->log, slot);
     /* A cut goes below the commit only when a lost entry is discarded. */
     g->replayed_commit = min_u64(g->replayed_commit, slot - 1);
-    if (g->uncommitted.slot >= slot)
-        memset(&g->uncommitted, 0, sizeof g->uncommitted);
+    if (g->uncommitted && g->uncommitted->slot >= slot)
+        group_set_uncommitted(g, NULL, 0);
 }
 
 void group_set_floor(struct groups *all, struct group *g, const struct log_pos *base)
@@ -246,6 +249,17 @@ static void name_tail(const struct group *g, struct group_page *p)
     }
 }
 
+void group_set_uncommitted(struct group *g, const struct membership *m, uint64_t slot)
+{
+    free(g->uncommitted);
+    g->uncommitted = NULL;
+    if (!m)
+        return;
+    g->uncommitted = store_calloc(1, sizeof *m);
+    *g->uncommitted = *m;
+    g->uncommitted->slot = slot;
+}
+
 void group_fill_page(const struct group *g, struct group_page *ret)
 {
     bool resyncing = g->resync.needed && g->resync.completing != COMPLETE_IN_IMAGE;
@@ -261,8 +275,9 @@ void group_fill_page(const struct group *g, struct group_page *ret)
     ret->max_lease_ns = g->max_lease_ns;
     ret->applied = slot_index_pos(&g->log, g->applied);
     ret->floor = g->log.base;
-    ret->committed = g->committed;
-    ret->uncommitted = g->uncommitted;
+    ret->committed = membership_to_head(&g->committed);
+    if (g->uncommitted)
+        ret->uncommitted = membership_to_head(g->uncommitted);
     name_tail(g, ret);
     ret->history = g->history;
     ret->divergence = g->divergence;
