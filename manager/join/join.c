@@ -161,7 +161,7 @@ static void add_client(struct api_request *rq)
         !take_entry(rq, &a, PRINCIPAL_NBD, &entry))
         return;
     json_auto_t *certificate = sign(rq, &a, &entry);
-    if (certificate && api_record_principal(rq, &entry))
+    if (certificate && api_record_principal(rq, &entry, request_party(rq).text))
         api_reply_when_announced(rq, entry.name, 201,
                                  json_pack("{s:s, s:s, s:o}", "name", entry.name, "key_sha256",
                                            a.public_key, "certificate", json_copy(certificate)));
@@ -173,6 +173,10 @@ static bool token_admits(struct api_request *rq, const json_t *token, const stru
     const struct join *j = rq->route_user;
     bool repeats = record_has(token, "used_by", a->request.name) &&
                    record_has(token, "public_key", a->public_key);
+    const char *name = a->request.name, *only = record_text(token, "name");
+    /* take_entry() refuses a known key under any name but its own. */
+    bool is_new = !principal_find(j->book, &a->key, &(struct node){0});
+    rq->without_event = repeats;
     if (!storage && !record_has(rq->body, "role", "client"))
         api_fail(rq, 400, "invalid", "the role of a host must be storage or client");
     else if (!record_has(token, "role", "storage") &&
@@ -180,17 +184,22 @@ static bool token_admits(struct api_request *rq, const json_t *token, const stru
         api_fail(rq, 403, "forbidden",
                  "this is a token for a %s; create one with qbd cluster token --role %s",
                  record_text(token, "role"), record_text(rq->body, "role"));
-    else if (book_host_is_removed(j->book, record_text(token, "created_by")))
-        api_fail(rq, 401, "token_unknown",
-                 "the token is from the removed host %s; create a new one with qbd cluster token",
-                 record_text(token, "created_by"));
     else if (json_object_get(token, "used_by") && !repeats)
         api_fail(
             rq, 401, "token_used",
             "the token was already used by the host %s; create a new one with qbd cluster token",
             record_text(token, "used_by"));
+    else if (*only && strcmp(only, name) != 0)
+        api_fail(rq, 403, "forbidden", "this token is for the host %s; join with --name %s", only,
+                 only);
+    else if (!*only && is_new &&
+             name_is_promised(rq->manager, name, record_has(token, "role", "client")))
+        api_fail(rq, 403, "forbidden",
+                 "the name %s may give access to a volume, so it needs a token of its own; create "
+                 "one with qbd cluster token --role %s --name %s",
+                 name, record_text(rq->body, "role"), name);
     else
-        return true;
+        return !repeats || request_check_rate(rq, name);
     return false;
 }
 
@@ -232,7 +241,9 @@ static void admit_host(struct api_request *rq, struct applicant *a, struct node 
     complete_host(j->book, a, entry);
     json_auto_t *certificate = sign(rq, a, entry);
     /* The token comes first, so that no crash leaves it unused beside the host's record. */
-    if (!certificate || !use_token(rq, a, token_id) || !api_record_principal(rq, entry))
+    if (!certificate || !use_token(rq, a, token_id) ||
+        !api_record_principal(
+            rq, entry, record_text(catalog_get(rq->catalog, "token", token_id), "created_by")))
         return;
     const char *role = a->request.kind->unit;
     log_info("issued a certificate to the %s host %s, which joins with the token %s", role,

@@ -66,10 +66,12 @@ void api_reply_when_announced(struct api_request *rq, const char *name, unsigned
     job_sync(&a->job, announce);
 }
 
-bool api_record_principal(struct api_request *rq, const struct node *entry)
+bool api_record_principal(struct api_request *rq, const struct node *entry, const char *created_by)
 {
     struct manager *m = rq->manager;
-    json_t *changes = json_pack("{so}", "node", node_to_json(entry));
+    bool is_new = !book_find(m->book, &entry->identity, &(struct node){0});
+    json_t *changes = json_pack("{so ss*}", "node", node_to_json(entry), "created_by",
+                                is_new ? created_by : NULL);
     if (!request_check_stored(rq, node_update(m, &entry->identity, changes)))
         return false;
     book_merge(m->book, entry);

@@ -101,6 +101,9 @@ cluster_test(storage_lost 60)
 cluster_test(schedule 120)
 cluster_test(snapshot_postgres 300)
 cluster_test(snapshot_space 400)
+cluster_test(trust 120)
+add_executable(sample-frames sample_frames.c)
+target_link_libraries(sample-frames PRIVATE wire_samples)
 
 # These tests write the most data, so only one of them runs at a time.
 set_tests_properties(cluster/full cluster/fio_verify cluster/snapshot_space

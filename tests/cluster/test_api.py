@@ -8,32 +8,13 @@ import ssl
 import time
 
 from hosts import Api, Host, next_token
-from qbdtest import QBD, SCALE, main, require, run
+from qbdtest import SCALE, main, require, run
 from sessions import Browser
 
-PUBLIC = ("/v1/openapi.json", "/v1/authority", "/v1/join", "/v1/session")
-FOR_CLIENTS = ("/attachment", "/certificate", "/snapshots", "/snapshots/1024")
 
-
-def operations(api):
-    for path, item in api.expect(200, "GET", "/v1/openapi.json")["paths"].items():
-        for method in {"get", "post", "patch", "put", "delete"} & set(item):
-            yield method.upper(), re.sub("{[^}]*}", "1024", path)
-
-
-def roles(t, a, client):
+def roles(a, client):
     token = a.json("cluster", "token", "--role", "viewer")
-    anonymous, viewer, guest = Api(a), Api(a, bearer=token["token"]), Api(a, client)
-    described = list(operations(anonymous))
-    require(len(described) > 30, described)
-    for method, path in described:
-        if path in PUBLIC:
-            continue
-        anonymous.expect(401, method, path, code="login_required")
-        if method != "GET" or path.startswith(("/v1/tokens", "/v1/backup-jobs", "/v1/users")):
-            viewer.expect(403, method, path)
-            if not path.endswith(FOR_CLIENTS):
-                guest.expect(403, method, path)
+    viewer, guest = Api(a, bearer=token["token"]), Api(a, client)
     require("health" in viewer.expect(200, "GET", "/v1/status"), "the status has no health")
     require("qbd_" in viewer.expect(200, "GET", "/metrics"), "the metrics are empty")
     attachment = f"/v1/volumes/{a.json('volume', 'show', 'db')['id']}/attachment"
@@ -50,7 +31,14 @@ def roles(t, a, client):
     made = client.json("backup", "create", "db", f"{client.dir}-backups")
     require(made["warnings"] == [], f"a client cannot clean up after its backup: {made}")
     guest.expect(201, "POST", snapshots, {"name": "backup-1"})
-    guest.expect(200, "DELETE", attachment)
+    for n in range(31):
+        guest.expect(201 if n < 30 else 409, "POST", snapshots, {"name": f"s{n}"})
+    a.qbd("snapshot", "create", "db@backup-2")
+    guest.expect(403, "DELETE", f"{snapshots}/backup-2")
+    a.qbd("volume", "set", "db", "clients", "other")
+    guest.expect(403, "DELETE", f"{snapshots}/backup-1")
+    require("token" not in guest.expect(200, "DELETE", attachment), "a detach reveals the token")
+    a.qbd("volume", "set", "db", "clients", "client")
     guest.expect(403, "DELETE", f"{snapshots}/backup-1")
 
     found = run(["grep", "-rlF", token["token"], a.dir, f"{a.disk()}/wal"], check=False).stdout
@@ -58,12 +46,6 @@ def roles(t, a, client):
     certificates(a, client, token["token"])
     a.qbd("cluster", "token", "--revoke", token["id"])
     viewer.expect(401, "GET", "/v1/status", code="token_unknown")
-    stranger = Host(t, "stranger")
-    run([QBD, "pki", "init", "--pki", stranger.dir])
-    run([QBD, "pki", "issue", "--pki", stranger.dir, "manager", "tls"])
-    Api(a, stranger).expect(403, "GET", "/v1/status")
-    a.qbd("host", "remove", "client")
-    guest.expect(403, "GET", "/v1/status")
 
 
 def certificates(a, client, viewer_secret):
@@ -250,8 +232,10 @@ def logins(a, operator):
     with_certificate.expect(200, "POST", "/v1/upgrade")
     for headers in viewer.headers, {"Origin": "https://example.org"}:
         with_certificate.but(**headers).expect(403, "POST", "/v1/upgrade")
-    actors = {e["code"]: e["actor"] for e in viewer.expect(200, "GET", "/v1/events?limit=1000")}
+    actors = {e["code"]: e["actor"] for e in operator.expect(200, "GET", "/v1/events?limit=1000")}
     require((actors["host_joined"], actors["user_added"]) == ("b", "a"), actors)
+    public = str(viewer.expect(200, "GET", "/v1/events?limit=1000"))
+    require("host_joined" in public and not re.search("bob|token", public), public)
 
 
 def scenario(t):
@@ -263,7 +247,7 @@ def scenario(t):
         b.join(token, b.disk())
         client.join(a.token("--role", "client"))
         a.qbd("volume", "create", "db", "16M", "--replicas", 1)
-        roles(t, a, client)
+        roles(a, client)
         schemas(operator)
         logins(a, operator)
         malformed(operator)
