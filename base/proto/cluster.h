@@ -156,6 +156,9 @@ struct shard_summary {
     struct uuid former_identity;
     /* The space for volumes, as limited by --capacity and the file system, and its used part. */
     uint64_t capacity_bytes, used_bytes;
+    /* The capacity counts only the shard's share of the file system's free space. This counts all.
+     */
+    uint64_t limit_bytes;
     uint32_t regions, regions_max;
     uint32_t groups, groups_max;
     uint32_t flags; /* enum shard_flag */

@@ -51,6 +51,10 @@ struct managed_group {
     struct membership membership;
     bool confirmed; /* A holder has said that a majority durably knows this membership. */
     bool unplaced;  /* It needs a member that no disk can take. */
+    struct plan_obstacle obstacle; /* Why it is unplaced. */
+    struct plan_memory memory;
+    uint64_t copied_bytes,
+        copied_ns; /* The progress of its learners, and when that last changed. */
     /* When this leader last saw or caused a change that can add members. Only a listing after this
      * time shows that a member is missing. */
     uint64_t settled_ns;

@@ -8,6 +8,7 @@
 #define PLAN_PAUSE_PER_GROUP_NS 20000u
 /* Changes of the disks' fill cause no event, so the planner also runs after this many polls. */
 #define PLAN_IDLE_POLLS 10u
+#define MOVE_DEADLINE_POLLS 180u /* For a move that copies nothing. */
 #define SURVEY_REUSE_POLLS 60u
 
 /* Gives equal names equal numbers, counting from 0. */
@@ -31,15 +32,8 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         d->draining = facts.draining;
         d->maintenance = facts.maintenance;
         d->n_shards = disk->n_shards;
-        for (uint32_t k = 0; k < disk->n_shards; k++) {
-            const struct shard_summary *shard = &disk->shard[k].summary;
-            d->shard[k] = (struct plan_shard){.capacity_bytes = shard->capacity_bytes,
-                                              .used_bytes = shard->used_bytes,
-                                              .regions = shard->regions,
-                                              .regions_max = shard->regions_max,
-                                              .groups = shard->groups,
-                                              .groups_max = shard->groups_max};
-        }
+        for (uint32_t k = 0; k < disk->n_shards; k++)
+            d->shard[k] = health_shard_space(disk, &disk->shard[k]);
     }
     json_decref(hosts);
     json_decref(racks);
@@ -128,6 +122,29 @@ static bool is_at_rest(const struct managed_group *g, const struct plan_group *p
     return at_rest;
 }
 
+/* A move's time runs only while its disks, a holder and a majority are up. heal-after covers the
+ * other cases.
+ */
+static void check_deadline(const struct move_survey *s, struct managed_group *g, uint64_t now_ns)
+{
+    const struct manager *m = g->manager;
+    const struct inventory_group *reports = group_reports(g);
+    bool runs = reports && !g->volume->holder.unleased_ns && rule_has_majority(g, MEMBER_COMPLETE);
+    uint64_t bytes = 0;
+    for (unsigned i = 0; runs && i < g->surveyed.n_learners; i++) {
+        const struct inventory_member *learner =
+            inventory_find_member(reports, &g->membership.learner[i]);
+        uint32_t disk = g->surveyed.learner[i].disk;
+        runs = disk != PLAN_NONE && s->disks[disk].state == PLAN_DISK_UP;
+        bytes += learner ? learner->row.resync_done_bytes : 0;
+    }
+    if (!runs || !g->copied_ns || bytes != g->copied_bytes)
+        g->copied_ns = now_ns;
+    g->copied_bytes = bytes;
+    g->memory.is_stalled = now_ns - g->copied_ns > MOVE_DEADLINE_POLLS * m->timing.poll_ns;
+    MARK_IF(g->memory.is_stalled, "manager: a move has passed its deadline");
+}
+
 static void add_group(struct move_survey *s, struct managed_group *g, uint64_t now_ns)
 {
     if (now_ns >= g->surveyed_until_ns || g->manager->term.nodes_changed || group_is_busy(g)) {
@@ -138,6 +155,12 @@ static void add_group(struct move_survey *s, struct managed_group *g, uint64_t n
         if (is_at_rest(g, &g->surveyed))
             g->surveyed_until_ns = now_ns + SURVEY_REUSE_POLLS * g->manager->timing.poll_ns;
     }
+    if (g->surveyed.n_learners > 0)
+        check_deadline(s, g, now_ns);
+    else
+        g->copied_ns = 0;
+    g->memory.frees_disk &= g->surveyed.n_learners > 0 || group_is_busy(g);
+    g->surveyed.memory = g->memory;
     s->managed[s->input.n_groups] = g;
     s->groups[s->input.n_groups++] = g->surveyed;
 }
@@ -225,13 +248,15 @@ void moves_on_timer(struct timer *timer)
     for (uint32_t i = 0; (g = groups_next(m, &i));)
         g->unplaced = false;
     for (uint32_t i = 0; i < out.n_unplaced; i++) {
-        g = s.managed[out.unplaced[i]];
+        g = s.managed[out.unplaced[i].group];
         g->unplaced = true;
-        if (s.groups[out.unplaced[i]].n_leftovers)
+        g->obstacle = out.unplaced[i].obstacle;
+        if (s.groups[out.unplaced[i].group].n_leftovers)
             managed_wake(g->volume, 0);
     }
     for (uint32_t i = 0; i < out.n_steps; i++) {
         g = s.managed[out.steps[i].group];
+        g->memory = plan_remember(&g->surveyed, &out.steps[i]);
         struct membership wanted = apply_step(g, &out.steps[i]);
         change_in_background(g, &wanted);
     }

@@ -94,13 +94,29 @@ bool rule_may_have_last_copy(const struct managed_group *g, const struct invento
            (g->volume->orphan || (managed_is_wanted(g->volume) && !rule_has_majority(g, 0)));
 }
 
+/* The moves of `qbd rebuild --lost` are an operator's request, like those of the API. */
+static bool is_being_rebuilt(const struct managed_group *g)
+{
+    for (unsigned i = 0; i < g->membership.n_voters; i++) {
+        const struct inventory_node *disk =
+            inventory_find_node(g->manager->inventory, &g->membership.voter[i]);
+        if (disk && disk_facts(g->manager, disk).lost)
+            return true;
+    }
+    return false;
+}
+
 bool rule_may_open_elsewhere(const struct managed_volume *v)
 {
     const struct manager *m = v->manager;
     /* A volume that is being rolled back has no clients to fence. */
     if (managed_label(v)->job == LABEL_JOB_ROLLBACK)
         return true;
-    return v->holder.unleased_ns && manager_now(m) - v->holder.unleased_ns >= m->timing.reopen_ns;
+    uint64_t wait_ns = m->timing.reopen_ns;
+    /* A holder that lives gets two leases to come back. */
+    if (is_being_rebuilt(&v->first))
+        wait_ns = min_u64(wait_ns, 2 * NS_PER_MS * book_settings(m->book).lease_ms);
+    return v->holder.unleased_ns && manager_now(m) - v->holder.unleased_ns >= wait_ns;
 }
 
 bool rule_creation_has_failed(const struct managed_group *g)

@@ -14,6 +14,7 @@
 struct creation {
     struct api_job job;
     struct membership first;
+    bool is_skipped[MEMBERS_MAX]; /* The voter's disk takes no data now. Healing replaces it. */
     unsigned n_pending, n_created;
     int error;
     bool has_polled; /* All disks have reported since the request began. */
@@ -129,10 +130,14 @@ static void create_members(struct api_job *job)
 {
     struct creation *c = container_of(job, struct creation, job);
     because(&job->why, "its disks have not answered in time");
-    c->n_pending = c->first.n_voters;
-    for (unsigned i = 0; i < c->first.n_voters; i++)
+    for (unsigned i = 0; i < c->first.n_voters; i++) {
+        MARK_IF(c->is_skipped[i], "manager: a volume starts degraded");
+        if (c->is_skipped[i])
+            continue;
+        c->n_pending++;
         member_send_create(job->manager, job->volume->id, &c->first, &c->first.voter[i],
                            on_member_created, c);
+    }
 }
 
 /* If no command to become live can take effect, the tombstone frees the name at once. */
@@ -219,15 +224,22 @@ static void begin(struct api_job *job)
     struct move_survey s;
     move_survey_take(m, &s);
     int err = plan_place(&s.input, &g, disks);
+    bool is_degraded = false;
+    for (unsigned i = 0; err == 0 && i < g.n_wanted; i++) {
+        const struct plan_disk *d = &s.disks[disks[i]];
+        c->is_skipped[i] = d->state != PLAN_DISK_UP || d->condition != PLAN_DISK_SOUND;
+        is_degraded |= c->is_skipped[i];
+    }
     move_survey_free(&s);
 
-    if (err < 0 && !c->has_polled)
+    if ((err < 0 || is_degraded) && !c->has_polled)
         poll_and_begin(c);
     else if (err == -ENODEV)
-        job_fail(job, 409, "too_few_hosts",
-                 "it needs a usable disk on each of %u hosts, and there are too few hosts; add or "
-                 "start hosts, or choose fewer --replicas",
-                 g.n_wanted);
+        job_fail(
+            job, 409, "too_few_hosts",
+            "it needs disks on %u hosts, most of them usable, and there are too few hosts; add or "
+            "start hosts, or choose fewer --replicas",
+            g.n_wanted);
     else if (err < 0)
         job_fail(job, 507, "no_space",
                  "too few disks have room (a disk takes no new volume when it is %u %% full); add "

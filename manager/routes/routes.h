@@ -121,7 +121,7 @@ MUST_USE int change_find_snapshot(struct change *c, const char *text, struct uui
 struct view {
     struct health_input in;
     struct health_disk *disks;
-    uint64_t *unplaced;
+    struct health_unplaced *unplaced;
     struct health_missing *missing;
 };
 void view_take(struct manager *m, struct view *ret);

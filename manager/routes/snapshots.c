@@ -85,7 +85,7 @@ static int check_fill(struct change *c)
         if (!inventory_member_works(m) ||
             !membership_stores_data(&c->group->membership, &m->row.identity))
             continue;
-        double percent = health_shard_fill_percent(&m->shard->summary);
+        double percent = health_shard_fill_percent(m->disk, m->shard);
         if (percent >= FILL_NO_VOLUMES_PERCENT)
             return change_refuse(
                 c, -ENOSPC,

@@ -69,7 +69,8 @@ void view_take(struct manager *m, struct view *view)
         for (unsigned k = 0; next_orphan_pin(v, &k);)
             view->in.n_orphan_pins++;
         if (v->first.unplaced)
-            view->unplaced[view->in.n_unplaced++] = v->id;
+            view->unplaced[view->in.n_unplaced++] =
+                (struct health_unplaced){v->id, v->first.obstacle};
         if (!v->n_jobs && managed_is_missing(v))
             view->missing[view->in.n_missing++] = (struct health_missing){v->id, managed_name(v)};
     }

@@ -103,14 +103,16 @@ static struct shard_summary summarize_shard(const struct replica *r)
     struct store_stats st;
     store_get_stats(r->store, &st);
     uint32_t n_shards = r->shards ? r->shards->n : 1;
-    uint64_t growth = min_u64(minus_u64(st.capacity_bytes, st.provisioned_bytes),
-                              r->storage->free_bytes / n_shards);
+    uint64_t most =
+        min_u64(minus_u64(st.capacity_bytes, st.provisioned_bytes), r->storage->free_bytes);
+    uint64_t growth = min_u64(most, r->storage->free_bytes / n_shards);
     uint64_t used = st.provisioned_bytes - st.free_bytes + st.reserved_bytes;
     uint64_t capacity = minus_u64(st.provisioned_bytes + growth, st.held_back_bytes);
     bool abandoned = r->inventory->abandoned_bytes >= r->superblock.wal_bytes / 4;
     return (struct shard_summary){
         .capacity_bytes = capacity,
         .used_bytes = min_u64(used, capacity),
+        .limit_bytes = minus_u64(st.provisioned_bytes + most, st.held_back_bytes),
         .regions = st.regions,
         .regions_max = st.regions_max,
         .groups = st.groups + st.dropped_groups,

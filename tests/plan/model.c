@@ -146,6 +146,7 @@ static void apply(struct model *m, const struct plan_step *s)
 {
     struct plan_group *g = &m->groups[s->group];
     assert(!g->busy && 2 * count_complete(g) > g->n_voters);
+    g->memory = plan_remember(g, s);
     if (s->n_add == 0) {
         change_voters(m, g, s);
         return;
@@ -153,7 +154,7 @@ static void apply(struct model *m, const struct plan_step *s)
     assert(g->n_learners == 0 && !s->retire);
     for (unsigned i = 0; i < s->n_add; i++) {
         const struct plan_disk *d = &m->disks[s->add[i]];
-        assert(d->state == PLAN_DISK_UP && !d->draining && !d->maintenance);
+        assert(d->state == PLAN_DISK_UP && !d->draining && !d->maintenance && !d->condition);
         g->learner[g->n_learners++] = (struct plan_member){s->add[i], PLAN_MEMBER_INCOMPLETE};
         m->moved_bytes[s->reason] += g->used_bytes;
     }
@@ -203,6 +204,8 @@ bool model_step(struct model *m)
         apply(m, &out.steps[i]);
     m->in.rebalancing = out.rebalancing;
     m->n_unplaced = out.n_unplaced;
+    if (out.n_unplaced > 0)
+        m->obstacle = out.unplaced[0].obstacle;
     m->guard = out.guard;
     m->now_s += m->interval_s;
     bool active = run_resyncs(m) || out.n_steps > 0;

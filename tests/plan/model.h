@@ -19,6 +19,7 @@ struct model {
     uint64_t interval_s; /* The time between two calls of the planner. */
     /* The newest output. */
     uint32_t n_unplaced;
+    struct plan_obstacle obstacle;
     enum plan_guard guard;
     /* Totals. */
     uint64_t moved_bytes[PLAN_REBALANCE + 1];

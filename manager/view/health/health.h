@@ -25,6 +25,12 @@ struct health_missing {
     const char *name;
 };
 
+/* A group that has no legal place for a member. */
+struct health_unplaced {
+    uint64_t id;
+    struct plan_obstacle obstacle; /* Its disk is an index into inventory.disks. */
+};
+
 struct health_input {
     const struct inventory *inventory;
     uint64_t now_ns;
@@ -36,7 +42,7 @@ struct health_input {
     const char *restarting;          /* The host that has the turn to restart its daemons. */
     uint64_t heal_after_ns;
     enum plan_guard guard;
-    const uint64_t *unplaced; /* The ids of the groups that have no legal place for a member. */
+    const struct health_unplaced *unplaced;
     uint32_t n_unplaced;
     const struct health_missing *missing;
     uint32_t n_missing;
@@ -99,8 +105,11 @@ json_t *health_host_lag(const struct health_input *in, const char *host);
 /* Returns only the problems that warn of a cluster that fills up. It visits no volume. */
 json_t *health_space_warnings(const struct health_input *in);
 
+struct plan_shard health_shard_space(const struct inventory_node *disk,
+                                     const struct inventory_shard *shard);
 /* Returns how full a shard is, in blocks or in regions. It is 0 for a failed disk. */
-double health_shard_fill_percent(const struct shard_summary *s);
+double health_shard_fill_percent(const struct inventory_node *disk,
+                                 const struct inventory_shard *shard);
 /* Returns the fill of the disk's fullest shard. */
 double disk_fill_percent(const struct inventory_node *disk);
 /* Sorts an array of objects by their names, and returns it. */

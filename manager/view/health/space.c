@@ -10,20 +10,34 @@
 static const char make_room[] =
     "Add a disk with `qbd disk add DIR`, or delete snapshots, or delete or trim volumes.";
 
-double health_shard_fill_percent(const struct shard_summary *s)
+struct plan_shard health_shard_space(const struct inventory_node *disk,
+                                     const struct inventory_shard *shard)
 {
-    struct plan_shard shard = {.capacity_bytes = s->capacity_bytes,
+    const struct shard_summary *s = &shard->summary;
+    struct shard_summary all = inventory_disk_summary(disk);
+    return (struct plan_shard){.capacity_bytes = s->capacity_bytes,
                                .used_bytes = s->used_bytes,
+                               .limit_bytes = s->limit_bytes,
+                               .others_capacity_bytes = all.capacity_bytes - s->capacity_bytes,
+                               .others_used_bytes = all.used_bytes - s->used_bytes,
                                .regions = s->regions,
-                               .regions_max = s->regions_max};
-    return s->capacity_bytes > 0 ? plan_fill_percent(&shard) : 0;
+                               .regions_max = s->regions_max,
+                               .groups = s->groups,
+                               .groups_max = s->groups_max};
+}
+
+double health_shard_fill_percent(const struct inventory_node *disk,
+                                 const struct inventory_shard *shard)
+{
+    struct plan_shard space = health_shard_space(disk, shard);
+    return space.capacity_bytes > 0 ? plan_fill_percent(&space) : 0;
 }
 
 double disk_fill_percent(const struct inventory_node *disk)
 {
     double most = 0;
     for (uint32_t i = 0; i < disk->n_shards; i++) {
-        double percent = health_shard_fill_percent(&disk->shard[i].summary);
+        double percent = health_shard_fill_percent(disk, &disk->shard[i]);
         most = percent > most ? percent : most;
     }
     return most;

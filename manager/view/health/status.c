@@ -119,6 +119,31 @@ static const char *advice_for_leader(const struct inventory *inv)
            "managers' logs.";
 }
 
+static void add_obstacle(const struct health_input *in, struct plan_obstacle o, struct problems *p)
+{
+    static const struct {
+        const char *cause, *remedy;
+    } texts[] = {
+        [FIT_SAME_RACK] = {"its rack would then have a majority of the replicas",
+                           "Add a disk in a rack that has no replica of the volume."},
+        [FIT_DOWN] = {"it is down", "Bring that disk back, or add another one."},
+        [FIT_SUSPECT] = {"it is slow or unreliable",
+                         "Add another disk on its host or on a new one."},
+        [FIT_MAINTENANCE] = {"its host is under maintenance",
+                             "Run `qbd host maintenance HOST off` for its host."},
+        [FIT_NO_ROOM] = {"it has too little room, and its other replicas fit nowhere else",
+                         "Free space there, or add a disk on its host or on a new one."},
+    };
+    if (o.fit < FIT_SAME_RACK || o.fit > FIT_NO_ROOM)
+        problems_add(p, HEALTH_WARNING, "no_placement", "",
+                     "Add a disk on a host that has no working replica of the volume.",
+                     "a new replica is needed, but every host with a usable disk already has one");
+    else
+        problems_add(p, HEALTH_WARNING, "no_placement", in->inventory->disks.at[o.disk]->node.name,
+                     texts[o.fit].remedy, "this disk is needed for a new replica, but %s",
+                     texts[o.fit].cause);
+}
+
 static void check_management(const struct health_input *in, struct problems *p)
 {
     if (!in->leader)
@@ -133,13 +158,11 @@ static void check_management(const struct health_input *in, struct problems *p)
                      in->guard == PLAN_GUARD_RACK_AWAY ? "a whole rack is unreachable"
                                                        : "many disks are unreachable at once");
     for (uint32_t i = 0; i < in->n_unplaced; i++) {
-        const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i]);
+        const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i].id);
         if (!g)
             continue;
         problems_select(p, g->id, health_is_volume(in, g) ? g->membership.label.name : NULL);
-        problems_add(p, HEALTH_WARNING, "no_placement", "",
-                     "Add a disk on a host that has no replica of the volume, or free space there.",
-                     "a new replica is needed, but no other host has a disk with room for it");
+        add_obstacle(in, in->unplaced[i].obstacle, p);
     }
     problems_select(p, 0, NULL);
     if (in->n_orphans > 0)

@@ -10,13 +10,19 @@
 #define RANDOM_PROBES 8u
 #define RACKS_NEEDED 3u /* With fewer racks, one of them must have a majority. */
 
+static double at_least(double percent, uint64_t used, uint64_t capacity)
+{
+    double other = used >= capacity ? 100 : 100.0 * (double)used / (double)capacity;
+    return other > percent ? other : percent;
+}
+
 double plan_fill_percent(const struct plan_shard *s)
 {
-    if (s->used_bytes >= s->capacity_bytes)
-        return 100;
-    double blocks = 100.0 * (double)s->used_bytes / (double)s->capacity_bytes;
-    double rows = s->regions_max ? 100.0 * s->regions / s->regions_max : 0;
-    return blocks > rows ? blocks : rows;
+    double percent = at_least(0, s->used_bytes, max_u64(s->capacity_bytes, s->limit_bytes));
+    if (s->limit_bytes > s->capacity_bytes)
+        percent = at_least(percent, s->used_bytes + s->others_used_bytes,
+                           s->capacity_bytes + s->others_capacity_bytes);
+    return s->regions_max ? at_least(percent, s->regions, s->regions_max) : percent;
 }
 
 struct disk_set place_members(const struct plan_group *g, unsigned without)
@@ -28,6 +34,15 @@ struct disk_set place_members(const struct plan_group *g, unsigned without)
     for (unsigned i = 0; i < g->n_learners; i++)
         set.disk[set.n++] = g->learner[i].disk;
     return set;
+}
+
+struct search place_successor(const struct plan_group *g, unsigned voter, unsigned fill_max_percent)
+{
+    return (struct search){.group = g,
+                           .kept = place_members(g, 1u << voter),
+                           .n_voters = g->n_voters,
+                           .fill_max_percent = fill_max_percent,
+                           .resyncs = true};
 }
 
 enum domain { DOMAIN_HOST, DOMAIN_RACK };
@@ -86,45 +101,68 @@ static bool has_member(const struct plan_group *g, uint32_t disk)
     return has;
 }
 
-static bool has_room(const struct search *s, struct plan_shard shard, const struct shard_load *load)
+bool place_has_room(const struct search *s, struct plan_shard shard)
 {
-    shard.used_bytes += load->arriving_bytes + s->group->used_bytes;
-    return shard.groups + load->arriving_groups < shard.groups_max &&
-           plan_fill_percent(&shard) < s->fill_max_percent;
+    shard.used_bytes += s->group->used_bytes;
+    return shard.groups < shard.groups_max && plan_fill_percent(&shard) < s->fill_max_percent;
+}
+
+static enum fit fit_of_space(const struct planner *p, const struct search *s, uint32_t disk)
+{
+    struct plan_shard shard = *planner_shard(p, s->group, disk);
+    const struct shard_load *own = planner_load(p, s->group, disk), *all = p->load[disk].shard;
+    if (!place_has_room(s, shard))
+        return FIT_NO_ROOM;
+    for (const struct shard_load *l = all; l < all + p->in->disks[disk].n_shards; l++)
+        *(l == own ? &shard.used_bytes : &shard.others_used_bytes) += l->arriving_bytes;
+    shard.groups += own->arriving_groups;
+    bool at_limit = s->resyncs && p->load[disk].moves_into >= PLAN_MOVES_INTO_DISK;
+    return at_limit || !place_has_room(s, shard) ? FIT_BUSY : FIT_OK;
+}
+
+static enum fit fit_of_state(const struct planner *p, const struct search *s, uint32_t disk)
+{
+    bool is_suspect = p->in->disks[disk].condition != PLAN_DISK_SOUND;
+    for (unsigned i = 0; i < s->n_avoided; i++)
+        is_suspect |= s->group->memory.avoided[i] == disk;
+    if (!planner_is_up(p, disk))
+        return FIT_DOWN;
+    return is_suspect ? FIT_SUSPECT : p->in->disks[disk].maintenance ? FIT_MAINTENANCE : FIT_OK;
 }
 
 enum fit place_fit(const struct planner *p, const struct search *s, uint32_t disk)
 {
-    if (!planner_is_target(p, disk))
-        return FIT_UNUSABLE;
+    const struct plan_disk *d = &p->in->disks[disk];
+    if (d->state == PLAN_DISK_LOST || d->draining)
+        return FIT_LEAVING;
     if (has_member(s->group, disk))
         return FIT_HAS_MEMBER;
     if (neighbors(p, DOMAIN_HOST, disk, s->kept.disk, s->kept.n) > 0)
         return FIT_SAME_HOST;
     if (neighbors(p, DOMAIN_RACK, disk, s->kept.disk, s->kept.n) >= voters_per_rack(p, s->n_voters))
         return FIT_SAME_RACK;
-    const struct plan_shard *shard = planner_shard(p, s->group, disk);
-    if (!has_room(s, *shard, &(struct shard_load){0}))
-        return FIT_NO_ROOM;
-    if (!has_room(s, *shard, planner_load(p, s->group, disk)) ||
-        (s->resyncs && p->load[disk].moves_into >= PLAN_MOVES_INTO_DISK))
-        return FIT_BUSY;
-    return FIT_OK;
+    enum fit fit = fit_of_state(p, s, disk);
+    if (fit < (s->tolerated ? s->tolerated : FIT_OK))
+        return fit;
+    return fit == FIT_DOWN ? FIT_OK : fit_of_space(p, s, disk);
 }
 
-/* Finds a random legal disk other than `except`. If a few probes fail, it looks at every disk. */
+/* Finds a random legal disk other than `except`. If a few probes fail, it looks at every disk.
+ * If there is none, *ret is the disk that comes closest. */
 static enum fit find_candidate(struct planner *p, const struct search *s, uint32_t except,
                                uint32_t *ret)
 {
-    enum fit best = FIT_UNUSABLE;
+    enum fit best = FIT_LEAVING;
     uint32_t n = p->in->n_disks, disk = 0;
     for (uint32_t i = 0; n > 0 && i < RANDOM_PROBES + n && best != FIT_OK; i++) {
         disk = i < RANDOM_PROBES ? planner_random(p, n) : (disk + 1) % n;
-        if (disk != except)
-            best = (enum fit)max_u64(best, place_fit(p, s, disk));
+        enum fit fit = disk == except ? FIT_LEAVING : place_fit(p, s, disk);
+        /* The lowest index wins a tie, so that the status keeps naming the same disk. */
+        if (fit > best || (fit == best && disk < *ret)) {
+            best = fit;
+            *ret = disk;
+        }
     }
-    if (best == FIT_OK)
-        *ret = disk;
     return best;
 }
 
@@ -141,9 +179,11 @@ enum fit place_choose(struct planner *p, struct search *s, struct plan_step *ste
     while (s->kept.n < s->n_voters) {
         uint32_t first = PLAN_NONE, second = PLAN_NONE;
         enum fit fit = find_candidate(p, s, PLAN_NONE, &first);
+        if (fit != FIT_OK && s->n_avoided == 0 && fit > p->obstacle.fit)
+            p->obstacle = (struct plan_obstacle){fit, first};
         if (fit != FIT_OK)
             return fit;
-        if (find_candidate(p, s, first, &second) == FIT_OK &&
+        if (!s->tolerated && find_candidate(p, s, first, &second) == FIT_OK &&
             expected_fill(p, s->group, second) < expected_fill(p, s->group, first))
             first = second;
         s->kept.disk[s->kept.n++] = step->add[step->n_add++] = first;
@@ -167,6 +207,11 @@ int plan_place(const struct plan_input *in, const struct plan_group *g,
     assert(g->n_wanted <= MEMBERS_MAX);
     planner_init(&p, in);
     enum fit fit = place_choose(&p, &s, &step);
+    /* The group starts degraded, and heals when those disks are back. */
+    bool has_majority = has_quorum(g->n_wanted, step.n_add);
+    for (s.tolerated = FIT_MAINTENANCE; has_majority && fit != FIT_OK && s.tolerated >= FIT_DOWN;
+         s.tolerated--)
+        fit = place_choose(&p, &s, &step);
     planner_free(&p);
     if (fit != FIT_OK)
         return fit >= FIT_NO_ROOM ? -ENOSPC : -ENODEV;

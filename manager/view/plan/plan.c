@@ -14,7 +14,7 @@
 #define LEARNER_FILL_MAX_PERCENT 97u /* A resync must leave space for the clients of its shard. */
 
 /* How strongly a voter should leave. From LEAVE_DRAINING on, it needs a successor. */
-enum leave { LEAVE_NO, LEAVE_INCOMPLETE, LEAVE_DRAINING, LEAVE_MOVED, LEAVE_DEAD };
+enum leave { LEAVE_NO, LEAVE_FOR_ROOM, LEAVE_INCOMPLETE, LEAVE_DRAINING, LEAVE_MOVED, LEAVE_DEAD };
 
 static bool is_dead(const struct planner *p, const struct plan_member *m)
 {
@@ -25,6 +25,13 @@ static bool is_dead(const struct planner *p, const struct plan_member *m)
            (d->state == PLAN_DISK_GONE && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
 }
 
+static bool is_emptied(const struct planner *p, uint32_t disk)
+{
+    const struct plan_disk *d = &p->in->disks[disk];
+    return d->draining || (d->condition == PLAN_DISK_FAILING && !d->maintenance &&
+                           p->out.guard == PLAN_GUARD_NONE);
+}
+
 static enum leave leave_of(const struct planner *p, const struct plan_group *g, unsigned voter)
 {
     const struct plan_member *m = &g->voter[voter];
@@ -32,9 +39,12 @@ static enum leave leave_of(const struct planner *p, const struct plan_group *g, 
         return LEAVE_DEAD;
     if (g->has_move && g->move_from == m->disk)
         return LEAVE_MOVED;
-    if (p->in->disks[m->disk].draining)
+    if (is_emptied(p, m->disk))
         return LEAVE_DRAINING;
-    return m->state == PLAN_MEMBER_COMPLETE ? LEAVE_NO : LEAVE_INCOMPLETE;
+    if (m->state != PLAN_MEMBER_COMPLETE)
+        return LEAVE_INCOMPLETE;
+    return g->n_learners && g->memory.frees_disk && g->memory.freed_disk == m->disk ? LEAVE_FOR_ROOM
+                                                                                    : LEAVE_NO;
 }
 
 static unsigned count_complete(const struct plan_member *members, unsigned n, unsigned without)
@@ -108,6 +118,8 @@ static enum plan_reason reason_for_leaving(const struct planner *p, const struct
         return PLAN_MOVE;
     case LEAVE_DRAINING:
         return PLAN_DRAIN;
+    case LEAVE_FOR_ROOM:
+        return PLAN_ROOM;
     default:
         return conflicts(p, g, 1u << voter) < conflicts(p, g, 0) ? PLAN_SPREAD : PLAN_REBALANCE;
     }
@@ -116,11 +128,11 @@ static enum plan_reason reason_for_leaving(const struct planner *p, const struct
 static bool learner_cannot_finish(const struct planner *p, const struct plan_group *g,
                                   const struct plan_member *m)
 {
-    if (is_dead(p, m) || p->in->disks[m->disk].state == PLAN_DISK_GONE ||
-        p->in->disks[m->disk].draining)
+    if (is_dead(p, m) || p->in->disks[m->disk].state == PLAN_DISK_GONE || is_emptied(p, m->disk))
         return true;
     return m->state != PLAN_MEMBER_COMPLETE && planner_is_up(p, m->disk) &&
-           plan_fill_percent(planner_shard(p, g, m->disk)) >= LEARNER_FILL_MAX_PERCENT;
+           (g->memory.is_stalled ||
+            plan_fill_percent(planner_shard(p, g, m->disk)) >= LEARNER_FILL_MAX_PERCENT);
 }
 
 /* One learner replaces a voter, and several learners enlarge the group. Returns the move's reason.
@@ -152,6 +164,16 @@ static enum plan_reason continue_move(struct planner *p, const struct plan_group
 
 /* ---- starting a move ---- */
 
+/* The targets of failed moves come last, the oldest failure first. */
+static enum fit choose_learners(struct planner *p, struct search *s, struct plan_step *step)
+{
+    enum fit fit;
+    s->n_avoided = s->group->memory.n_avoided;
+    while ((fit = place_choose(p, s, step)) < FIT_BUSY && s->n_avoided > 0)
+        s->n_avoided--;
+    return fit == FIT_NO_ROOM && room_make(p, s) ? FIT_BUSY : fit;
+}
+
 static enum fit find_learners(struct planner *p, const struct plan_group *g, unsigned without,
                               unsigned n_voters, struct plan_step *step)
 {
@@ -161,9 +183,10 @@ static enum fit find_learners(struct planner *p, const struct plan_group *g, uns
                        .fill_max_percent = FILL_NO_HEALING_PERCENT,
                        .resyncs = true};
     if (step->reason != PLAN_MOVE || g->move_to == PLAN_NONE)
-        return place_choose(p, &s, step);
+        return choose_learners(p, &s, step);
     step->add[step->n_add++] = g->move_to;
-    return place_fit(p, &s, g->move_to);
+    p->obstacle = (struct plan_obstacle){place_fit(p, &s, g->move_to), g->move_to};
+    return p->obstacle.fit;
 }
 
 /* Returns true if the move starts, or only waits for other moves to end. */
@@ -220,21 +243,31 @@ static unsigned voters_wanted(const struct plan_group *g)
     return g->is_catalog || g->n_wanted == 0 ? g->n_voters : g->n_wanted;
 }
 
+/* Three voters are better than one, if there is no place for five. */
+static bool grow(struct planner *p, const struct plan_group *g, unsigned wanted)
+{
+    for (int n = (int)wanted; n > g->n_voters; n -= 2)
+        if (start_move(p, g, 0, (unsigned)n, PLAN_GROW))
+            return true;
+    return false;
+}
+
 /* Returns true if the group has work that rebalancing must wait for. */
 static bool plan_group(struct planner *p, const struct plan_group *g)
 {
     unsigned wanted = voters_wanted(g);
     if (g->n_learners > 0)
-        return continue_move(p, g) != PLAN_REBALANCE;
-    if (g->busy)
+        return continue_move(p, g) < PLAN_ROOM;
+    p->obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
+    if (g->busy || p->has_step[g - p->in->groups])
         return needs_successor(p, g);
     if (wanted < g->n_voters)
         return shrink(p, g, wanted);
-    if (replace_a_voter(p, g) || (g->is_catalog && resize_catalog(p, g)) ||
-        (wanted > g->n_voters && start_move(p, g, 0, wanted, PLAN_GROW)))
+    if (replace_a_voter(p, g) || (g->is_catalog && resize_catalog(p, g)) || grow(p, g, wanted))
         return true;
     if (wanted > g->n_voters || needs_successor(p, g))
-        p->out.unplaced[p->out.n_unplaced++] = (uint32_t)(g - p->in->groups);
+        p->out.unplaced[p->out.n_unplaced++] =
+            (struct plan_unplaced){(uint32_t)(g - p->in->groups), p->obstacle};
     return false;
 }
 
@@ -280,8 +313,11 @@ void plan(const struct plan_input *in, struct plan_output *ret)
         healing |= plan_group(&p, g);
         moving |= g->n_learners > 0;
     }
+    /* Optional moves could take the room that a degraded group needs. */
+    bool waits = healing || p.out.guard;
+    room_relieve(&p, in->rebalance && !waits ? FILL_WARNING_PERCENT : FILL_NO_HEALING_PERCENT);
     if (in->rebalance)
-        p.out.rebalancing = healing || p.out.guard ? in->rebalancing : rebalance(&p, moving);
+        p.out.rebalancing = waits ? in->rebalancing : rebalance(&p, moving);
     *ret = p.out;
     free(queue);
     planner_free(&p);
@@ -294,14 +330,44 @@ void plan_output_free(struct plan_output *out)
     *out = (struct plan_output){0};
 }
 
+struct plan_memory plan_remember(const struct plan_group *g, const struct plan_step *step)
+{
+    struct plan_memory m = g->memory;
+    if (step->n_add > 0) {
+        m.is_stalled = false;
+        m.frees_disk = step->reason == PLAN_ROOM;
+        m.freed_disk = step->from;
+    }
+    if (step->promote)
+        m.n_avoided = 0;
+    for (const struct plan_member *l = g->learner; step->unlist && l < g->learner + g->n_learners;
+         l++) {
+        if (l->state == PLAN_MEMBER_COMPLETE || (m.n_avoided > 0 && m.avoided[0] == l->disk))
+            continue;
+        memmove(m.avoided + 1, m.avoided, sizeof m.avoided - sizeof m.avoided[0]);
+        m.avoided[0] = l->disk;
+        m.n_avoided = (uint8_t)min_u64(m.n_avoided + 1u, PLAN_AVOIDED_MAX);
+    }
+    return m;
+}
+
 const char *plan_check_move(const struct plan_input *in, const struct plan_group *g)
 {
-    static const char *const reasons[FIT_OK + 1] = {
-        [FIT_UNUSABLE] = "the target disk is down, draining or under maintenance",
-        [FIT_HAS_MEMBER] = "the target disk already has a replica of the volume",
-        [FIT_SAME_HOST] = "two replicas would be on the same host",
-        [FIT_SAME_RACK] = "a majority of the replicas would be in the same rack",
-        [FIT_NO_ROOM] = "the target disk would be too full",
+    static const char no_host[] =
+        "no other disk is on a suitable host or rack; add a disk or a host";
+    static const struct {
+        const char *of_target, *of_any;
+    } reasons[FIT_OK + 1] = {
+        [FIT_LEAVING] = {"the target disk is lost or draining", no_host},
+        [FIT_HAS_MEMBER] = {"the target disk already has a replica of the volume", no_host},
+        [FIT_SAME_HOST] = {"two replicas would be on the same host", no_host},
+        [FIT_SAME_RACK] = {"a majority of the replicas would be in the same rack", no_host},
+        [FIT_DOWN] = {"the target disk is down", "the disks that could take it are down"},
+        [FIT_SUSPECT] = {"the target disk is slow or unreliable",
+                         "the disks that could take it are slow or unreliable"},
+        [FIT_MAINTENANCE] = {"the target disk is under maintenance",
+                             "the disks that could take it are under maintenance"},
+        [FIT_NO_ROOM] = {"the target disk would be too full", "no other disk has enough room"},
     };
     struct plan_group settled = *g;
     struct planner p;
@@ -316,10 +382,7 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
     planner_init(&p, in);
     enum fit fit = find_learners(&p, &settled, 1u << voter, g->n_voters,
                                  &(struct plan_step){.reason = PLAN_MOVE});
+    plan_output_free(&p.out);
     planner_free(&p);
-    if (reasons[fit] && g->move_to == PLAN_NONE)
-        return fit == FIT_NO_ROOM
-                   ? "no other disk has enough room"
-                   : "no other disk is on a suitable host or rack; add a disk or a host";
-    return reasons[fit];
+    return g->move_to == PLAN_NONE ? reasons[fit].of_any : reasons[fit].of_target;
 }

@@ -25,8 +25,19 @@ enum plan_disk_state {
     PLAN_DISK_LOST, /* An operator or the disk itself has said that its data is lost. */
 };
 
+/* The judgment of a disk that is up. */
+enum plan_disk_condition {
+    PLAN_DISK_SOUND,
+    PLAN_DISK_SUSPECT, /* It gets no new member. */
+    PLAN_DISK_FAILING, /* It is also emptied. The guards against mass failure apply. */
+};
+
 struct plan_shard {
     uint64_t capacity_bytes, used_bytes;
+    /* If it is above the capacity, the shard can grow to this size with the free space of the
+     * disk's other shards. The next two fields are the sums of those shards. */
+    uint64_t limit_bytes;
+    uint64_t others_capacity_bytes, others_used_bytes;
     uint32_t regions, regions_max;
     uint32_t groups, groups_max;
 };
@@ -35,6 +46,7 @@ struct plan_disk {
     uint32_t host; /* A number below plan_input.n_disks. */
     uint32_t rack; /* Likewise, or PLAN_NONE if the host has no rack. */
     enum plan_disk_state state;
+    enum plan_disk_condition condition;
     bool draining;
     bool maintenance;  /* Its host is under maintenance. */
     uint32_t n_shards; /* May be 0 unless the disk is up. */
@@ -53,6 +65,17 @@ struct plan_member {
     enum plan_member_state state;
 };
 
+#define PLAN_AVOIDED_MAX 4u
+
+/* What the leader remembers of a group's moves. If it is lost, at most one move is wasted. */
+struct plan_memory {
+    bool is_stalled; /* The present move has passed its deadline. */
+    bool frees_disk; /* The present move has the reason PLAN_ROOM, and leaves `freed_disk`. */
+    uint8_t n_avoided;
+    uint32_t freed_disk;
+    uint32_t avoided[PLAN_AVOIDED_MAX]; /* The targets of failed moves, the newest first. */
+};
+
 struct plan_group {
     uint64_t id;
     uint64_t size_bytes, used_bytes;
@@ -66,6 +89,7 @@ struct plan_group {
     /* An operator's move, if has_move is set. move_to may be PLAN_NONE. */
     bool has_move;
     uint32_t move_from, move_to;
+    struct plan_memory memory;
     bool is_new_clone; /* Only for plan_place(). */
 };
 
@@ -85,6 +109,7 @@ enum plan_reason {
     PLAN_DRAIN,
     PLAN_MOVE,
     PLAN_SPREAD,
+    PLAN_ROOM,
     PLAN_REBALANCE
 };
 
@@ -97,6 +122,32 @@ struct plan_step {
     uint8_t promote; /* These learners become voters. */
     uint8_t unlist;  /* These learners leave. */
     uint8_t retire;  /* These voters leave. */
+    uint32_t from;   /* With PLAN_ROOM and a new learner: the disk that needs the room. */
+};
+
+/* Why a disk cannot take a member. A later value is closer to success. */
+enum fit {
+    FIT_LEAVING, /* It is lost or draining. */
+    FIT_HAS_MEMBER,
+    FIT_SAME_HOST,
+    FIT_SAME_RACK,
+    FIT_DOWN,
+    FIT_SUSPECT,
+    FIT_MAINTENANCE,
+    FIT_NO_ROOM,
+    FIT_BUSY, /* It can take the member after other moves. */
+    FIT_OK
+};
+
+/* The disk that comes closest to taking a member. */
+struct plan_obstacle {
+    enum fit fit;
+    uint32_t disk; /* It is valid from FIT_SAME_RACK on. */
+};
+
+struct plan_unplaced {
+    uint32_t group; /* An index into the groups. */
+    struct plan_obstacle obstacle;
 };
 
 /* The guard that keeps disks in the state GONE from being healed. */
@@ -105,7 +156,7 @@ enum plan_guard { PLAN_GUARD_NONE, PLAN_GUARD_RACK_AWAY, PLAN_GUARD_MANY_DISKS }
 struct plan_output {
     struct plan_step *steps; /* The most urgent step is first. */
     uint32_t n_steps;
-    uint32_t *unplaced; /* The groups that need a new member and have no legal place for it. */
+    struct plan_unplaced *unplaced; /* The groups that need a member and have no place for it. */
     uint32_t n_unplaced;
     enum plan_guard guard;
     bool rebalancing;
@@ -114,8 +165,11 @@ struct plan_output {
 /* Computes the next steps. Release *ret with plan_output_free(). */
 void plan(const struct plan_input *in, struct plan_output *ret);
 void plan_output_free(struct plan_output *out);
+/* Returns the memory of a group after this step. */
+struct plan_memory plan_remember(const struct plan_group *g, const struct plan_step *step);
 
-/* Chooses the disks of a new group, from its id, size_bytes and n_wanted. Returns 0, or:
+/* Chooses the disks of a new group, from its id, size_bytes and n_wanted. If there is no other
+ * choice, a minority of them is down, suspect or under maintenance. Returns 0, or:
  * - -ENODEV: too few hosts or racks have a disk that is up.
  * - -ENOSPC: too few of those disks have room. */
 MUST_USE int plan_place(const struct plan_input *in, const struct plan_group *g,

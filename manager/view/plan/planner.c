@@ -25,7 +25,7 @@ bool planner_is_up(const struct planner *p, uint32_t disk)
 bool planner_is_target(const struct planner *p, uint32_t disk)
 {
     return planner_is_up(p, disk) && !p->in->disks[disk].draining &&
-           !p->in->disks[disk].maintenance;
+           !p->in->disks[disk].maintenance && p->in->disks[disk].condition == PLAN_DISK_SOUND;
 }
 
 const struct plan_shard *planner_shard(const struct planner *p, const struct plan_group *g,
@@ -80,8 +80,13 @@ bool planner_has_majority(const struct plan_group *g)
 
 static void count_group(struct planner *p, const struct plan_group *g)
 {
-    for (unsigned i = 0; i < g->n_voters; i++)
+    for (unsigned i = 0; i < g->n_voters; i++) {
         count_member(p, g, g->voter[i].disk);
+        if (g->voter[i].disk != PLAN_NONE)
+            p->load[g->voter[i].disk].has_voters = true;
+    }
+    p->makes_room |=
+        g->memory.frees_disk && (g->n_learners > 0 || g->busy) && planner_has_majority(g);
     for (unsigned i = 0; i < g->n_learners; i++) {
         const struct plan_member *m = &g->learner[i];
         count_member(p, g, m->disk);
@@ -102,6 +107,8 @@ void planner_add_step(struct planner *p, const struct plan_group *g, struct plan
         p->out.steps = realloc_must(p->out.steps, p->steps_cap * sizeof step);
     }
     step.group = (uint32_t)(g - p->in->groups);
+    assert(!p->has_step[step.group]);
+    p->has_step[step.group] = true;
     p->out.steps[p->out.n_steps++] = step;
     for (unsigned i = 0; i < step.n_add; i++) {
         count_member(p, g, step.add[i]);
@@ -109,19 +116,31 @@ void planner_add_step(struct planner *p, const struct plan_group *g, struct plan
     }
 }
 
-static bool is_unexpectedly_away(const struct plan_disk *d)
+void planner_add_move(struct planner *p, const struct plan_group *g, enum plan_reason reason,
+                      uint32_t from, uint32_t to)
 {
-    return (d->state == PLAN_DISK_AWAY || d->state == PLAN_DISK_GONE) && !d->maintenance;
+    planner_add_step(p, g,
+                     (struct plan_step){.reason = reason, .n_add = 1, .add = {to}, .from = from});
+    planner_load(p, g, from)->leaving_bytes += g->used_bytes;
+}
+
+/* A dead disk whose replicas were all replaced is no part of a later failure. */
+static bool is_unexpectedly_away(const struct planner *p, const struct plan_disk *d)
+{
+    bool has_voters = p->load[d - p->in->disks].has_voters;
+    return (d->state == PLAN_DISK_AWAY || (d->state == PLAN_DISK_GONE && has_voters)) &&
+           !d->maintenance;
 }
 
 /* Many silent disks point to a failed switch or power supply. Their data is most likely intact, and
  * copying it would fill and load the rest of the cluster. */
-static bool many_disks_are_away(const struct plan_input *in)
+static bool many_disks_are_away(const struct planner *p)
 {
+    const struct plan_input *in = p->in;
     uint32_t n_away = 0, first_host = PLAN_NONE;
     bool several_hosts = false;
     for (const struct plan_disk *d = in->disks; d < in->disks + in->n_disks; d++) {
-        if (!is_unexpectedly_away(d))
+        if (!is_unexpectedly_away(p, d))
             continue;
         if (n_away++ == 0)
             first_host = d->host;
@@ -141,7 +160,7 @@ static void survey_racks(struct planner *p)
             continue;
         racks[d->rack].stays |= d->state != PLAN_DISK_LOST && !d->draining;
         racks[d->rack].has_up |= d->state == PLAN_DISK_UP;
-        racks[d->rack].has_away |= is_unexpectedly_away(d);
+        racks[d->rack].has_away |= is_unexpectedly_away(p, d);
     }
     for (uint32_t i = 0; i < in->n_disks; i++) {
         p->n_racks += racks[i].stays;
@@ -155,14 +174,16 @@ void planner_init(struct planner *p, const struct plan_input *in)
 {
     *p = (struct planner){
         .in = in, .load = calloc_must(in->n_disks, sizeof *p->load), .random = in->seed};
-    if (many_disks_are_away(in))
-        p->out.guard = PLAN_GUARD_MANY_DISKS;
-    survey_racks(p);
+    p->has_step = calloc_must(in->n_groups, sizeof *p->has_step);
     for (uint32_t i = 0; i < in->n_groups; i++)
         count_group(p, &in->groups[i]);
+    if (many_disks_are_away(p))
+        p->out.guard = PLAN_GUARD_MANY_DISKS;
+    survey_racks(p);
 }
 
 void planner_free(struct planner *p)
 {
     free(p->load);
+    free(p->has_step);
 }

@@ -16,6 +16,7 @@ struct shard_load {
 
 struct disk_load {
     uint32_t moves_into, moves_from;
+    bool has_voters;
     struct shard_load shard[PLAN_SHARDS_MAX];
 };
 
@@ -26,6 +27,10 @@ struct planner {
     uint32_t n_racks; /* Racks with a disk that stays in the cluster. */
     struct plan_output out;
     uint32_t steps_cap;
+    bool *has_step;                /* One for each group. */
+    struct plan_obstacle obstacle; /* The closest miss of the searches for the present group. */
+    bool makes_room;               /* A move with the reason PLAN_ROOM is under way. */
+    uint64_t n_visits;
 };
 
 /* The disks of a group's voters after a change. */
@@ -53,28 +58,26 @@ uint32_t planner_source(const struct planner *p, const struct plan_group *g);
 bool planner_has_majority(const struct plan_group *g);
 /* Appends the step, and counts its new learners against the limits. */
 void planner_add_step(struct planner *p, const struct plan_group *g, struct plan_step step);
+/* Appends a step with one learner, whose purpose is to free space on `from`. */
+void planner_add_move(struct planner *p, const struct plan_group *g, enum plan_reason reason,
+                      uint32_t from, uint32_t to);
 
 /* ---- place.c ---- */
-
-/* Why a disk cannot take a member. A later value is closer to success. */
-enum fit {
-    FIT_UNUSABLE,
-    FIT_HAS_MEMBER,
-    FIT_SAME_HOST,
-    FIT_SAME_RACK,
-    FIT_NO_ROOM,
-    FIT_BUSY,
-    FIT_OK
-};
 
 struct search {
     const struct plan_group *group;
     struct disk_set kept; /* The new member must not share a failure domain with these. */
     unsigned n_voters;    /* After the change. */
     unsigned fill_max_percent;
-    bool resyncs; /* The limit of moves into a disk applies. */
+    bool resyncs;       /* The limit of moves into a disk applies. */
+    unsigned n_avoided; /* This many of the group's avoided disks are passed over. */
+    enum fit tolerated; /* If it is not 0, a disk with this obstacle or a later one is accepted. */
 };
 
+/* Returns the search for the successor of a voter. */
+struct search place_successor(const struct plan_group *g, unsigned voter,
+                              unsigned fill_max_percent);
+bool place_has_room(const struct search *s, struct plan_shard shard);
 /* Returns the disks of the voters that are not in `without`, and those of the learners. */
 struct disk_set place_members(const struct plan_group *g, unsigned without);
 /* These functions count the disks that break a rule for a group of n_voters. */
@@ -85,6 +88,16 @@ enum fit place_fit(const struct planner *p, const struct search *s, uint32_t dis
 /* Chooses disks until s->kept has s->n_voters, and stores them in step->add. Returns FIT_OK, or the
  * best fit of any disk for the member that found no place. */
 enum fit place_choose(struct planner *p, struct search *s, struct plan_step *step);
+
+/* ---- room.c ---- */
+
+/* Adds moves of other groups, after which a disk has room for the search. Returns true if the
+ * caller should wait for such moves. */
+bool room_make(struct planner *p, const struct search *s);
+/* Adds moves from shards above one of the fill thresholds to shards that stay below it. */
+void room_relieve(struct planner *p, unsigned lowest_threshold);
+/* Returns the lowest threshold above this fill, or the highest threshold. */
+unsigned room_next_threshold(double fill_percent);
 
 /* ---- rebalance.c ---- */
 

@@ -93,19 +93,14 @@ static bool move_voter(struct balance *b, const struct plan_group *g, unsigned v
     if (future_fill(source, planner_load(p, g, from)) <= b->mean ||
         g->used_bytes <= source->used_bytes / 4 / (source->groups + 1))
         return false;
-    struct search s = {.group = g,
-                       .kept = place_members(g, 1u << voter),
-                       .n_voters = g->n_voters,
-                       .fill_max_percent = FILL_NO_HEALING_PERCENT,
-                       .resyncs = true};
+    /* Above this threshold, room_relieve() would move the member back. */
+    struct search s = place_successor(g, voter, room_next_threshold(plan_fill_percent(source)));
     uint32_t first = planner_random(p, b->n_targets);
     for (uint32_t i = 0; i < min_u64(b->n_targets, TARGETS_PER_MEMBER); i++) {
         uint32_t *to = &b->targets[(first + i) % b->n_targets];
         if (!move_pays(b, g, from, *to) || place_fit(p, &s, *to) != FIT_OK)
             continue;
-        planner_add_step(p, g,
-                         (struct plan_step){.reason = PLAN_REBALANCE, .n_add = 1, .add = {*to}});
-        planner_load(p, g, from)->leaving_bytes += g->used_bytes;
+        planner_add_move(p, g, PLAN_REBALANCE, from, *to);
         if (p->load[*to].moves_into == PLAN_MOVES_INTO_DISK)
             *to = b->targets[--b->n_targets];
         return true;
@@ -115,7 +110,8 @@ static bool move_voter(struct balance *b, const struct plan_group *g, unsigned v
 
 static bool may_move(const struct planner *p, const struct plan_group *g)
 {
-    if (g->busy || g->is_catalog || g->has_move || g->n_learners > 0)
+    if (g->busy || g->is_catalog || g->has_move || g->n_learners > 0 ||
+        p->has_step[g - p->in->groups])
         return false;
     for (unsigned i = 0; i < g->n_voters; i++)
         if (g->voter[i].state != PLAN_MEMBER_COMPLETE || !planner_is_target(p, g->voter[i].disk))

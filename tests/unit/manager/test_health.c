@@ -387,7 +387,7 @@ static void the_manager_adds_its_knowledge(void **state)
     rig_fail(0);
     rig.marks[0].gone = true;
     rig.in.guard = PLAN_GUARD_RACK_AWAY;
-    rig.in.unplaced = &(uint64_t){RIG_GROUP};
+    rig.in.unplaced = &(struct health_unplaced){.id = RIG_GROUP};
     rig.in.missing = &(struct health_missing){9, "away"};
     rig.in.n_unplaced = rig.in.n_orphans = rig.in.n_missing = 1;
     expect("error", -1, "volume_missing healing_paused no_placement orphans disk_gone");

@@ -215,6 +215,154 @@ static void rebalancing_rests_although_the_hosts_prevent_an_even_fill(void **sta
     assert_true(model_is_whole(&m, false));
 }
 
+static void set_capacity(uint32_t disk, uint64_t gib)
+{
+    m.disks[disk].shard->capacity_bytes = gib * GIB;
+}
+
+static void a_full_disk_gives_its_only_volume_to_a_larger_disk(void **state)
+{
+    start(3, 0, 1);
+    m.in.rebalance = false;
+    for (uint32_t i = 0; i < 3; i++) {
+        set_capacity(i, 20);
+        set_capacity(model_add_disk(&m, i, PLAN_NONE), 200);
+    }
+    model_settle(&m);
+    for (uint32_t i = 0; i < 3; i++)
+        assert_int_equal(m.disks[i].shard->groups, 0);
+}
+
+static void other_volumes_make_room_for_a_degraded_one(void **state)
+{
+    start(1, 0, 0);
+    for (unsigned i = 0; i < 6; i++)
+        assert_int_equal(model_add_group(&m, 1, 10 * GIB), 0);
+    set_capacity(0, 100);
+    m.disks[0].maintenance = true;
+    for (uint32_t i = 1; i <= 3; i++)
+        set_capacity(model_add_disk(&m, i, PLAN_NONE), 100);
+    assert_int_equal(model_add_group(&m, 3, 65 * GIB), 0);
+    model_set_state(&m, 3, PLAN_DISK_LOST);
+    m.in.rebalance = false;
+    assert_false(model_step(&m));
+    assert_true(m.obstacle.fit == FIT_MAINTENANCE && m.obstacle.disk == 0);
+    m.disks[0].maintenance = false;
+    set_capacity(1, 90);
+    assert_false(model_step(&m));
+    assert_true(m.obstacle.fit == FIT_NO_ROOM && m.obstacle.disk == 0);
+    set_capacity(1, 100);
+    model_settle(&m);
+    assert_true(model_is_whole(&m, false));
+}
+
+static void a_shard_may_use_the_free_space_of_the_others(void **state)
+{
+    struct plan_shard s = {
+        .capacity_bytes = 25, .used_bytes = 40, .limit_bytes = 100, .others_capacity_bytes = 75};
+    start(0, 0, 0);
+    assert_int_equal((int)plan_fill_percent(&s), 40);
+    s.others_used_bytes = 50;
+    assert_int_equal((int)plan_fill_percent(&s), 90);
+}
+
+static void a_failing_disk_is_emptied_and_a_suspect_one_gets_nothing(void **state)
+{
+    start(3, 0, 5);
+    m.disks[0].condition = PLAN_DISK_FAILING;
+    m.disks[model_add_disk(&m, 3, PLAN_NONE)].condition = PLAN_DISK_SUSPECT;
+    assert_false(model_step(&m));
+    assert_true(m.obstacle.fit == FIT_SUSPECT && m.obstacle.disk == 3);
+    model_add_disk(&m, 4, PLAN_NONE);
+    model_settle(&m);
+    assert_int_equal(m.disks[4].shard->groups, 5);
+    assert_int_equal(m.disks[0].shard->groups, 0);
+}
+
+static void a_stalled_move_tries_each_other_disk_in_turn(void **state)
+{
+    uint32_t tried[4];
+    start(6, 0, 1);
+    model_set_state(&m, m.groups->voter[0].disk, PLAN_DISK_LOST);
+    for (size_t i = 0; i < ARRAY_LEN(tried); i++) {
+        assert_true(model_step(&m) && m.groups->n_learners == 1);
+        tried[i] = m.groups->learner[0].disk;
+        m.groups->memory.is_stalled = true;
+        assert_true(model_step(&m) && m.groups->n_learners == 0);
+    }
+    assert_true(tried[0] != tried[1] && tried[0] != tried[2] && tried[1] != tried[2]);
+    assert_int_equal(tried[3], tried[0]);
+}
+
+static void a_healed_disk_does_not_count_toward_a_mass_failure(void **state)
+{
+    start(5, 0, 20);
+    for (uint32_t disk = 0; disk < 2; disk++) {
+        model_set_state(&m, disk, PLAN_DISK_GONE);
+        model_settle(&m);
+        assert_true(model_is_whole(&m, false));
+    }
+}
+
+static void a_new_volume_needs_only_a_majority_of_its_disks(void **state)
+{
+    start(3, 0, 0);
+    model_set_state(&m, 0, PLAN_DISK_AWAY);
+    assert_int_equal(model_add_group(&m, 3, GIB), 0);
+    m.disks[1].maintenance = true;
+    assert_int_equal(model_add_group(&m, 3, GIB), -ENODEV);
+}
+
+/* Returns true if a disk could take this voter and stay below 90 %. */
+static bool has_place(const struct plan_group *g, unsigned voter)
+{
+    for (const struct plan_disk *d = m.disks; d < m.disks + m.in.n_disks; d++) {
+        bool fits = d->state == PLAN_DISK_UP && d != &m.disks[g->voter[voter].disk] &&
+                    10 * (d->shard->used_bytes + g->used_bytes) < 9 * d->shard->capacity_bytes;
+        for (unsigned i = 0; i < g->n_voters; i++)
+            fits &= i == voter || m.disks[g->voter[i].disk].host != d->host;
+        if (fits)
+            return true;
+    }
+    return false;
+}
+
+static void start_crowded_cluster(uint64_t seed)
+{
+    start(0, 0, 0);
+    m.in.seed = seed * UINT64_C(0x9e3779b97f4a7c15);
+    m.in.rebalance = seed % 2;
+    for (uint32_t i = 0, n = 4 + (uint32_t)model_random(&m, 6); i < n; i++)
+        model_add_disk(&m, i < 3 ? i : (uint32_t)model_random(&m, i + 1), PLAN_NONE);
+    for (uint64_t n = 1 + model_random(&m, 20); n > 0; n--)
+        assert_int_equal(
+            model_add_group(&m, model_random(&m, 3) ? 3 : 1, GIB << model_random(&m, 7)), 0);
+    for (uint32_t i = 0; i < m.in.n_disks; i++)
+        set_capacity(i, m.disks[i].shard->used_bytes / GIB + (1u << model_random(&m, 10)));
+}
+
+static void a_crowded_cluster_rests_only_when_no_move_would_help(void **state)
+{
+    for (uint64_t seed = 1; seed <= 5000; seed++) {
+        if (seed > 1)
+            model_free(&m);
+        start_crowded_cluster(seed);
+        model_set_state(&m, 0, PLAN_DISK_LOST);
+        model_settle(&m);
+        for (const struct plan_group *g = m.groups; g < m.groups + m.in.n_groups; g++) {
+            for (unsigned i = 0; i < g->n_voters; i++) {
+                const struct plan_shard *s = m.disks[g->voter[i].disk].shard;
+                bool must_leave = g->voter[i].disk == 0
+                                      ? g->n_voters > 1
+                                      : 10 * s->used_bytes >= 9 * s->capacity_bytes;
+                if (must_leave && has_place(g, i))
+                    fail_msg("with the seed %u, a replica stays although it has a place",
+                             (unsigned)seed);
+            }
+        }
+    }
+}
+
 #define TEST(f) cmocka_unit_test_teardown(f, teardown)
 
 int main(void)
@@ -235,6 +383,14 @@ int main(void)
         TEST(a_move_cannot_end_on_its_source),
         TEST(a_third_rack_takes_a_voter_of_every_group),
         TEST(rebalancing_rests_although_the_hosts_prevent_an_even_fill),
+        TEST(a_full_disk_gives_its_only_volume_to_a_larger_disk),
+        TEST(other_volumes_make_room_for_a_degraded_one),
+        TEST(a_shard_may_use_the_free_space_of_the_others),
+        TEST(a_failing_disk_is_emptied_and_a_suspect_one_gets_nothing),
+        TEST(a_stalled_move_tries_each_other_disk_in_turn),
+        TEST(a_healed_disk_does_not_count_toward_a_mass_failure),
+        TEST(a_new_volume_needs_only_a_majority_of_its_disks),
+        TEST(a_crowded_cluster_rests_only_when_no_move_would_help),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
