@@ -51,6 +51,10 @@ struct managed_group {
     struct membership membership;
     bool confirmed; /* A holder has said that a majority durably knows this membership. */
     bool unplaced;  /* It needs a member that no disk can take. */
+    struct plan_obstacle obstacle; /* Why it is unplaced. */
+    struct plan_memory memory;
+    uint64_t copied_bytes,
+        copied_ns; /* The progress of its learners, and when that last changed. */
     /* When this leader last saw or caused a change that can add members. Only a listing after this
      * time shows that a member is missing. */
     uint64_t settled_ns;
@@ -155,6 +159,7 @@ struct manager {
     struct list jobs;
     bool founding;
     struct route_table *routes;
+    json_t *client_changes; /* A client host -> when it has regained its whole burst of changes */
     struct server server;
     struct timer close_timer;
     void (*on_closed)(void *user); /* Set while the manager closes. */
@@ -199,6 +204,10 @@ const char *leader_name(const struct manager *m);
 
 uint64_t settings_heal_after_ns(const struct manager *m);
 bool settings_rebalance(const struct manager *m);
+const char *settings_default_clients(const struct manager *m);
+/* Like client_list_add(), but it also applies require-tls. */
+MUST_USE int settings_check_clients(json_t *clients, bool require_tls,
+                                    char list[LABEL_CLIENTS_BYTES], struct why *why);
 json_t *settings_to_json(const struct manager *m);
 /* Checks an operator's changes. Returns 0, or -EINVAL with a sentence in `why`. */
 MUST_USE int settings_check(const struct manager *m, json_t *changes, struct why *why);

@@ -14,6 +14,7 @@
 struct creation {
     struct api_job job;
     struct membership first;
+    bool is_skipped[MEMBERS_MAX]; /* The voter's disk takes no data now. Healing replaces it. */
     unsigned n_pending, n_created;
     int error;
     bool has_polled; /* All disks have reported since the request began. */
@@ -129,10 +130,14 @@ static void create_members(struct api_job *job)
 {
     struct creation *c = container_of(job, struct creation, job);
     because(&job->why, "its disks have not answered in time");
-    c->n_pending = c->first.n_voters;
-    for (unsigned i = 0; i < c->first.n_voters; i++)
+    for (unsigned i = 0; i < c->first.n_voters; i++) {
+        MARK_IF(c->is_skipped[i], "manager: a volume starts degraded");
+        if (c->is_skipped[i])
+            continue;
+        c->n_pending++;
         member_send_create(job->manager, job->volume->id, &c->first, &c->first.voter[i],
                            on_member_created, c);
+    }
 }
 
 /* If no command to become live can take effect, the tombstone frees the name at once. */
@@ -188,7 +193,8 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
     else if (ms->n_voters == 0)
         job_fail(&c->job, 409, "name_taken",
                  "a volume with this name exists, but no disk reports it; see `qbd status`");
-    else if (memcmp(&ms->label.base, &c->first.label.base, sizeof ms->label.base) != 0)
+    else if (memcmp(&ms->label.base, &c->first.label.base, sizeof ms->label.base) != 0 ||
+             ((ms->label.flags ^ c->first.label.flags) & LABEL_CSI))
         job_fail(&c->job, 409, "name_taken",
                  "a volume with this name already exists; choose another name");
     else if (ms->size_blocks == c->first.size_blocks && ms->label.n_replicas == c->first.n_voters &&
@@ -219,15 +225,22 @@ static void begin(struct api_job *job)
     struct move_survey s;
     move_survey_take(m, &s);
     int err = plan_place(&s.input, &g, disks);
+    bool is_degraded = false;
+    for (unsigned i = 0; err == 0 && i < g.n_wanted; i++) {
+        const struct plan_disk *d = &s.disks[disks[i]];
+        c->is_skipped[i] = d->state != PLAN_DISK_UP || d->condition != PLAN_DISK_SOUND;
+        is_degraded |= c->is_skipped[i];
+    }
     move_survey_free(&s);
 
-    if (err < 0 && !c->has_polled)
+    if ((err < 0 || is_degraded) && !c->has_polled)
         poll_and_begin(c);
     else if (err == -ENODEV)
-        job_fail(job, 409, "too_few_hosts",
-                 "it needs a usable disk on each of %u hosts, and there are too few hosts; add or "
-                 "start hosts, or choose fewer --replicas",
-                 g.n_wanted);
+        job_fail(
+            job, 409, "too_few_hosts",
+            "it needs disks on %u hosts, most of them usable, and there are too few hosts; add or "
+            "start hosts, or choose fewer --replicas",
+            g.n_wanted);
     else if (err < 0)
         job_fail(job, 507, "no_space",
                  "too few disks have room (a disk takes no new volume when it is %u %% full); add "
@@ -256,9 +269,10 @@ static void inherit(struct creation *c, const struct managed_volume *origin,
 {
     const struct label *from = managed_label(origin);
     struct label *label = &c->first.label;
-    label->flags = LABEL_CLONE | (from->flags & LABEL_SMALL_SECTORS);
+    label->flags = LABEL_CLONE | (label->flags & LABEL_CSI) | (from->flags & LABEL_SMALL_SECTORS);
     label->base = (struct clone_base){origin->id, row->ref, row->size_blocks};
-    TEXT_SET(label->clients, from->clients);
+    if (!json_object_get(c->job.rq->body, "clients"))
+        TEXT_SET(label->clients, from->clients);
     label->limit = from->limit;
     if (c->first.size_blocks == 0)
         c->first.size_blocks = row->size_blocks;
@@ -327,14 +341,14 @@ static bool check_sector_size(struct api_request *rq, json_int_t bytes)
 void route_create_volume(struct api_request *rq)
 {
     const char *name;
-    json_t *from = json_object_get(rq->body, "from");
+    json_t *clients = NULL, *from = json_object_get(rq->body, "from");
     bool has_size = !from || json_object_get(rq->body, "size_bytes");
     bool has_replicas = !from || json_object_get(rq->body, "replicas");
     bool has_sector_size = json_object_get(rq->body, "sector_size_bytes");
     json_int_t size_bytes = 0, sector_bytes = 0, replicas = from ? 0 : REPLICAS_DEFAULT;
-    if (!request_unpack(rq, from ? "{ss s?I s?I s?I so}" : "{ss sI s?I s?I s?o}", "name", &name,
-                        "size_bytes", &size_bytes, "replicas", &replicas, "sector_size_bytes",
-                        &sector_bytes, "from", &from) ||
+    if (!request_unpack(rq, from ? "{ss s?I s?I s?I so s?o}" : "{ss sI s?I s?I s?o s?o}", "name",
+                        &name, "size_bytes", &size_bytes, "replicas", &replicas,
+                        "sector_size_bytes", &sector_bytes, "from", &from, "clients", &clients) ||
         !request_check_name(rq, "volume", name) ||
         (has_size && !request_check_size(rq, size_bytes)) ||
         (has_sector_size && !check_sector_size(rq, sector_bytes)) ||
@@ -349,7 +363,12 @@ void route_create_volume(struct api_request *rq)
                                              .level = LEVEL_MIN}};
     TEXT_SET(c->first.label.name, name);
     c->first.label.flags = sector_bytes == SMALL_SECTOR_BYTES ? LABEL_SMALL_SECTORS : 0;
+    c->first.label.flags |= rq->role == API_CSI ? LABEL_CSI : 0;
     c->asked_sector_bytes = (uint32_t)sector_bytes;
+    if (!clients)
+        TEXT_SET(c->first.label.clients, settings_default_clients(rq->manager));
+    if (!job_take_clients(&c->job, clients, c->first.label.clients))
+        return;
     if (from)
         start_clone(c, from);
     else

@@ -31,6 +31,19 @@ void api_reply_when_announced(struct api_request *rq, const char *name, unsigned
 void api_fail(struct api_request *rq, unsigned status, const char *code, const char *format, ...)
     PRINTF_LIKE(4, 5);
 /* Adds or updates a principal. It ends the request if it returns false. */
-bool api_record_principal(struct api_request *rq, const struct node *entry);
+bool api_record_principal(struct api_request *rq, const struct node *entry, const char *created_by);
+
+/* ---- rights.c ---- */
+
+/* "host NAME" or "user NAME". Records store it as created_by. */
+struct party {
+    char text[sizeof "host " + NAME_MAX_BYTES];
+};
+struct party request_party(const struct api_request *rq);
+/* Returns true if a client list, an attachment or default-clients has this name. A volume that no
+ * disk reports counts as `if_unknown`. */
+bool name_is_promised(const struct manager *m, const char *name, bool if_unknown);
+/* Counts a change against the rate of a host. It ends the request if it returns false. */
+bool request_check_rate(struct api_request *rq, const char *host);
 
 #endif

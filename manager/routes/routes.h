@@ -12,6 +12,14 @@
 void routes_init(struct manager *m);
 void routes_free(struct manager *m);
 
+/* ---- rights.c ---- */
+
+/* Applies the limits of the caller's role to rq->route. It ends the request if it returns false. */
+bool request_check_rights(struct api_request *rq);
+/* Deletes the tokens of a "host" or "user", and then a user's record. Returns a REMOVAL
+ * (openapi.json). */
+json_t *party_revoke(struct catalog *c, const char *noun, const char *name);
+
 /* ---- request.c ---- */
 
 /* The following functions end the request if they return false. */
@@ -121,7 +129,7 @@ MUST_USE int change_find_snapshot(struct change *c, const char *text, struct uui
 struct view {
     struct health_input in;
     struct health_disk *disks;
-    uint64_t *unplaced;
+    struct health_unplaced *unplaced;
     struct health_missing *missing;
 };
 void view_take(struct manager *m, struct view *ret);
@@ -143,6 +151,8 @@ void observer_end(struct manager *m); /* Does nothing unless observer_begin() wa
 struct managed_volume *request_volume(struct api_request *rq);
 bool request_check_size(struct api_request *rq, json_int_t size_bytes);
 bool request_check_replicas(struct api_request *rq, json_int_t n);
+/* Adds the elements of the array to the list. `clients` may be NULL. */
+bool job_take_clients(struct api_job *job, json_t *clients, char list[LABEL_CLIENTS_BYTES]);
 /* Finds a disk by its id or name. Of two disks with one name, `older` selects the replaced one. */
 struct inventory_node *request_disk(struct api_request *rq, const char *text, bool older);
 bool request_check_unused(struct api_request *rq, const struct inventory_node *disk);

@@ -57,6 +57,7 @@ cluster_test(backup_s3 120)
 cluster_test(snapshots_recover 120)
 cluster_test(heal 180)
 cluster_test(last_copy 180)
+cluster_test(closed 180)
 cluster_test(removed_host 180)
 cluster_test(recover_twice 180)
 cluster_test(no_manager 180)
@@ -100,6 +101,9 @@ cluster_test(storage_lost 60)
 cluster_test(schedule 120)
 cluster_test(snapshot_postgres 300)
 cluster_test(snapshot_space 400)
+cluster_test(trust 120)
+add_executable(sample-frames sample_frames.c)
+target_link_libraries(sample-frames PRIVATE wire_samples)
 
 # These tests write the most data, so only one of them runs at a time.
 set_tests_properties(cluster/full cluster/fio_verify cluster/snapshot_space

@@ -188,6 +188,9 @@ def volumes(lab):
     csi.delete(v, v, f"{ids[1]}@{UNKNOWN_SNAPSHOT}")
     again = csi.CreateVolume(**request).volume.volume_id
     require(csi.volumes() == sorted([again, *ids]) and again != v, csi.volumes())
+    for i in ids:
+        require("csi on" in csi.refuses("PERMISSION_DENIED", "DeleteVolume", volume_id=i), "advice")
+        lab.api("PATCH", f"volumes/{i}", {"csi": True})
     csi.delete(again, *ids)
 
     say("capacity")
@@ -218,7 +221,8 @@ def sectors(lab):
 def fencing(lab):
     csi = lab.csi
     v = csi.create("v")
-    plain = lab.connect("n2", v)
+    lab.require_refused("n2", v, None)
+    plain = lab.connect("a", v)
     csi.refuses("FAILED_PRECONDITION", "ControllerPublishVolume", **publication(v, "n1"))
     csi.refuses("FAILED_PRECONDITION", "DeleteVolume", volume_id=v)
     plain.shutdown()

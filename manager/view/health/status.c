@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The status of the whole cluster: see health_status(). */
+#include "base/proto/client_list.h"
 #include "manager/view/health/health_internal.h"
 
 #include <stdlib.h>
 
 /* Sums over all volumes. */
 struct totals {
-    uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_unrestricted;
+    uint64_t n_volumes, by_level[HEALTH_ERROR + 1], n_in_use, n_plain;
     uint64_t size_bytes, provisioned_bytes;
     uint64_t n_snapshots, n_clones, n_hidden, n_rollbacks;
     uint64_t snapshot_bytes, hidden_bytes; /* On all disks that answer. */
@@ -37,7 +38,7 @@ static void count_volume(struct totals *t, const struct verdict *v)
     t->by_level[v->level]++;
     count_snapshots(t, v->group);
     t->n_in_use += v->leased;
-    t->n_unrestricted += !m->label.clients[0];
+    t->n_plain += client_list_count(m->label.clients, CLIENT_PLAIN) > 0;
     t->size_bytes += size_bytes;
     t->provisioned_bytes += size_bytes * max_u64(membership_count_copies(m), m->label.n_replicas);
     for (unsigned i = 0; i < v->n_copies; i++) {
@@ -119,6 +120,31 @@ static const char *advice_for_leader(const struct inventory *inv)
            "managers' logs.";
 }
 
+static void add_obstacle(const struct health_input *in, struct plan_obstacle o, struct problems *p)
+{
+    static const struct {
+        const char *cause, *remedy;
+    } texts[] = {
+        [FIT_SAME_RACK] = {"its rack would then have a majority of the replicas",
+                           "Add a disk in a rack that has no replica of the volume."},
+        [FIT_DOWN] = {"it is down", "Bring that disk back, or add another one."},
+        [FIT_SUSPECT] = {"it is slow or unreliable",
+                         "Add another disk on its host or on a new one."},
+        [FIT_MAINTENANCE] = {"its host is under maintenance",
+                             "Run `qbd host maintenance HOST off` for its host."},
+        [FIT_NO_ROOM] = {"it has too little room, and its other replicas fit nowhere else",
+                         "Free space there, or add a disk on its host or on a new one."},
+    };
+    if (o.fit < FIT_SAME_RACK || o.fit > FIT_NO_ROOM)
+        problems_add(p, HEALTH_WARNING, "no_placement", "",
+                     "Add a disk on a host that has no working replica of the volume.",
+                     "a new replica is needed, but every host with a usable disk already has one");
+    else
+        problems_add(p, HEALTH_WARNING, "no_placement", in->inventory->disks.at[o.disk]->node.name,
+                     texts[o.fit].remedy, "this disk is needed for a new replica, but %s",
+                     texts[o.fit].cause);
+}
+
 static void check_management(const struct health_input *in, struct problems *p)
 {
     if (!in->leader)
@@ -133,13 +159,11 @@ static void check_management(const struct health_input *in, struct problems *p)
                      in->guard == PLAN_GUARD_RACK_AWAY ? "a whole rack is unreachable"
                                                        : "many disks are unreachable at once");
     for (uint32_t i = 0; i < in->n_unplaced; i++) {
-        const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i]);
+        const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i].id);
         if (!g)
             continue;
         problems_select(p, g->id, health_is_volume(in, g) ? g->membership.label.name : NULL);
-        problems_add(p, HEALTH_WARNING, "no_placement", "",
-                     "Add a disk on a host that has no replica of the volume, or free space there.",
-                     "a new replica is needed, but no other host has a disk with room for it");
+        add_obstacle(in, in->unplaced[i].obstacle, p);
     }
     problems_select(p, 0, NULL);
     if (in->n_orphans > 0)
@@ -272,11 +296,10 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
 {
     json_t *notes = json_array(), *disks = json_object_get(status, "disks");
     int64_t capacity = json_number_or(json_object_get(status, "capacity"), "capacity_bytes", 0);
-    if (t->n_unrestricted > 0 && !book_settings(in->inventory->book).require_tls)
-        add_note(notes, "open_access",
-                 json_sprintf("%" PRIu64 " %s any client that reaches a front end",
-                              t->n_unrestricted,
-                              t->n_unrestricted == 1 ? "volume admits" : "volumes admit"));
+    if (t->n_plain > 0 && !book_settings(in->inventory->book).require_tls)
+        add_note(notes, "plain_access",
+                 json_sprintf("%" PRIu64 " %s clients without TLS", t->n_plain,
+                              t->n_plain == 1 ? "volume admits" : "volumes admit"));
     if (capacity > 0 && t->provisioned_bytes > (uint64_t)capacity)
         add_note(notes, "overcommitted",
                  json_sprintf("the cluster is overcommitted: full volumes would need %.1f times "

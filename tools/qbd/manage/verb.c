@@ -20,6 +20,9 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_REPLICAS] = {.name = "replicas",
                        .arg = "N",
                        .doc = "Keep 1, 3 or 5 replicas (default: 3)"},
+    [VERB_CLIENTS] = {.name = "clients",
+                      .arg = "LIST",
+                      .doc = "Admit these clients (see qbd volume allow --help)"},
     [VERB_SECTOR_SIZE] =
         {.name = "sector-size",
          .arg = "BYTES",
@@ -52,6 +55,7 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_ALL] = {.name = "all", .doc = "Also list deleted volumes that clones still need"},
     [VERB_ROLE] = {.name = "role", .arg = "ROLE", .doc = "storage (default), client or viewer"},
     [VERB_LIFE] = {.name = "life", .arg = "TIME", .doc = "Let the token expire after TIME"},
+    [VERB_HOST] = {.name = "name", .arg = "HOST", .doc = "Admit only a host with this name"},
     [VERB_EVERY] = {.name = "every",
                     .arg = "TIME",
                     .doc = "Take a snapshot this often, such as 15m, 1h or 7d"},
@@ -68,6 +72,7 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_LIST] = {.name = "list", .doc = "List the tokens instead"},
     [VERB_REVOKE] = {.name = "revoke", .arg = "ID", .doc = "Revoke this token instead"},
     [VERB_READ_ONLY] = {.name = "read-only", .doc = "Let the user see all, and change nothing"},
+    [VERB_CSI] = {.name = "csi", .doc = "Give the user only the rights of the CSI driver"},
     [VERB_LIMIT] = {.name = "limit", .arg = "N", .doc = "Show the newest N events (default: 50)"},
 };
 

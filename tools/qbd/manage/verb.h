@@ -14,6 +14,7 @@ enum verb_option {
     VERB_YES,
     VERB_FORCE,
     VERB_REPLICAS,
+    VERB_CLIENTS,
     VERB_SECTOR_SIZE,
     VERB_SHRINK,
     VERB_FROM,
@@ -34,6 +35,7 @@ enum verb_option {
     VERB_ALL,
     VERB_ROLE,
     VERB_LIFE,
+    VERB_HOST,
     VERB_EVERY,
     VERB_AT,
     VERB_SCHEDULE,
@@ -42,6 +44,7 @@ enum verb_option {
     VERB_LIST,
     VERB_REVOKE,
     VERB_READ_ONLY,
+    VERB_CSI,
     VERB_LIMIT,
     VERB_OPTIONS
 };

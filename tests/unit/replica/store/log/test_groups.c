@@ -135,15 +135,16 @@ static void removed_slots_release_what_they_have(void **state)
     slot_at(&g->log, 8)->state = SLOT_LOST;
     g->n_lost = 1;
     g->applied = 4;
-    g->replayed_commit = g->uncommitted.slot = 8;
+    g->replayed_commit = 8;
+    group_set_uncommitted(g, &g->committed, 8);
     assert_int_equal(groups.reserved_blocks, 90);
 
     group_cut(&groups, g, 9);
     assert_null(allocator_owner(&rig.allocator, 3));
     assert_true(large.active.n == 1 && large.active.slab[0].slab == 3);
-    assert_true(g->n_lost == 1 && g->uncommitted.slot == 8 && group_commit(g) == 8);
+    assert_true(g->n_lost == 1 && g->uncommitted->slot == 8 && group_commit(g) == 8);
     group_cut(&groups, g, 8);
-    assert_true(g->n_lost == 0 && g->uncommitted.slot == 0 && group_commit(g) == 7);
+    assert_true(g->n_lost == 0 && !g->uncommitted && group_commit(g) == 7);
     group_set_floor(&groups, g, &(struct log_pos){.slot = 3});
     assert_int_equal(groups.reserved_blocks, 40);
 
@@ -182,7 +183,8 @@ static struct group_page sample_page(void)
         .max_lease_ns = 13,
         .applied = applied,
         .floor = applied,
-        .committed = {.slot = 14, .n_voters = 1, .voter = {other}},
+        .committed =
+            membership_to_head(&(struct membership){.slot = 14, .n_voters = 1, .voter = {other}}),
         .divergence = {.slot = 15, .n_peers = 1, .peer = {other}},
         .since = 16,
         .resync_start = 17,
@@ -228,8 +230,8 @@ static void invalid_pages_are_refused(void **state)
     for (unsigned i = 0; i < ARRAY_LEN(p); i++)
         p[i] = sample_page();
     p[0].group = 0;
-    p[1].committed = (struct membership){0};
-    p[2].committed.n_learners = MEMBERS_MAX + 1;
+    p[1].committed = (struct membership_head){0};
+    p[2].committed.bytes[offsetof(struct membership, n_learners)] = MEMBERS_MAX + 1;
     p[3].applied.slot = BIRTH_MAX + 1;
     p[4].floor.slot++;
     p[5].resync_start = p[5].applied.slot + 1;
