@@ -478,7 +478,8 @@ static void on_attached(struct agent *a)
 /* Finishes the command while the agent runs in the background. */
 static int publish_device(struct attach_command *c)
 {
-    if (c->arguments.key_file && (c->unlocking = unlock(c)) != LUKS_OPEN)
+    c->unlocking = c->arguments.key_file ? unlock(c) : LUKS_OPEN;
+    if (c->unlocking != LUKS_OPEN)
         return -1;
     announce(c);
     return 0;
