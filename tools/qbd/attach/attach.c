@@ -432,6 +432,11 @@ int agent_run(struct agent *a, struct why *why)
     sigaction(SIGTERM, &act, NULL);
     sigaction(SIGINT, &act, NULL);
     signal(SIGHUP, SIG_IGN);
+    /* The end of another thread's cryptsetup would interrupt a request to the front end. */
+    sigset_t child;
+    sigemptyset(&child);
+    sigaddset(&child, SIGCHLD);
+    pthread_sigmask(SIG_BLOCK, &child, NULL);
     configure(a);
     a->lock = lock_device(a, why);
     if (a->lock < 0 || nbd_driver_open(&a->driver, why) < 0)
