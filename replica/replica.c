@@ -206,7 +206,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     catchups_init(r);
     repair_init(r);
     scrub_init(r, o->scrub_bytes_per_s, o->scrub_interval_ns);
-    storage_watch_init(r, o->devices.dir);
+    storage_watch_init(r, o->devices.dir, o->devices.meta);
     stamps_init(r);
     level_init(r);
     r->spare_reads = read_list_new();

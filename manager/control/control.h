@@ -58,7 +58,7 @@ struct managed_group {
     /* When this leader last saw or caused a change that can add members. Only a listing after this
      * time shows that a member is missing. */
     uint64_t settled_ns;
-    uint64_t ordered_ns; /* When a disk last answered a command to remove a member. */
+    uint64_t ordered_ns; /* A command to remove a member needs a listing after this time. */
     uint64_t retry_ns;   /* After a failure, background work waits until this time. */
     struct list changes; /* Only the first one is active. */
     unsigned n_creates, n_member_commands; /* In flight. */
@@ -100,7 +100,10 @@ struct managed_volume {
 
 /* What the leader knows about a disk. */
 struct managed_disk {
-    enum plan_disk_state state;
+    struct judgment judgment;                /* At the last check. */
+    uint64_t impaired_since_ns, impaired_ns; /* When it was first and last seen impaired, or 0. */
+    uint64_t incarnation;                    /* Of its process, when it last answered. */
+    bool was_cut_off; /* Since then, no manager or holder has heard it for some seconds. */
     uint64_t stamps_saved_ns;
     uint64_t former_seen_ns; /* When it first reported a former identity that is not checked yet. */
 };
@@ -118,6 +121,7 @@ struct term {
     json_t *names;       /* A volume's name -> the id of the record that owns it */
     struct managed_disk *disks;
     uint32_t n_disks;
+    uint32_t usual_incidents; /* The median of all disks. */
     uint64_t book_digest;
     bool nodes_changed;
     unsigned n_opens, n_member_commands;
@@ -226,7 +230,7 @@ void nodes_check(struct manager *m);
 /* Like catalog_update() for a node's record. */
 MUST_USE int node_update(struct manager *m, const struct uuid *identity, json_t *changes);
 void node_remove(struct manager *m, const struct uuid *identity);
-enum plan_disk_state disk_state(const struct manager *m, const struct inventory_node *disk);
+struct judgment disk_judgment(const struct manager *m, const struct inventory_node *disk);
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk);
 /* Returns the number of groups that still need a member on the disk. */
 uint32_t disk_count_groups(struct manager *m, const struct uuid *disk);

@@ -18,6 +18,8 @@ void group_cancel_commands(struct managed_group *g)
     }
     if (g->n_creates || g->n_member_commands)
         rpc_cancel(g->manager->rpc, g);
+    g->manager->term.n_member_commands -= g->n_member_commands;
+    g->n_member_commands = 0;
 }
 
 struct managed_group *groups_next(const struct manager *m, uint32_t *cursor)
@@ -60,9 +62,10 @@ void group_follow_reports(struct managed_group *g)
     group_learn(g, &reports->membership);
 }
 
+/* The removal of a member does not count. It is safe at any time, and a bad disk may delay it. */
 bool group_is_busy(const struct managed_group *g)
 {
-    return g->volume->n_jobs || g->n_creates || g->n_member_commands || !list_empty(&g->changes);
+    return g->volume->n_jobs || g->n_creates || !list_empty(&g->changes);
 }
 
 bool group_votes_on(const struct managed_group *g, const struct uuid *disk)

@@ -75,12 +75,10 @@ static void on_member_command_done(void *user, const struct rpc_result *result)
     const struct inventory_group *reports = group_reports(g);
     int err = member_result(result);
     m->term.n_member_commands--;
-    g->ordered_ns = manager_now(m);
-    if (err < 0) {
+    g->ordered_ns = max_u64(g->ordered_ns, manager_now(m) + (err < 0 ? m->timing.poll_ns : 0));
+    if (err < 0)
         log_debug("volume %s: a command to a disk failed: %s", managed_name(g->volume),
                   error_text(err));
-        g->retry_ns = manager_now(m) + m->timing.poll_ns;
-    }
     if (--g->n_member_commands > 0)
         return;
     for (const struct inventory_member *each = reports ? reports->members : NULL; each;

@@ -28,7 +28,9 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         struct plan_disk *d = &s->disks[i];
         d->host = number_of(hosts, disk->node.host);
         d->rack = facts.rack ? number_of(racks, facts.rack) : PLAN_NONE;
-        d->state = disk_state(m, disk);
+        struct judgment judgment = judge_disk(m->inventory, disk, facts, wall_clock_s(m->reactor));
+        d->state = judgment.plan;
+        d->condition = judgment.condition;
         d->draining = facts.draining;
         d->maintenance = facts.maintenance;
         d->n_shards = disk->n_shards;
@@ -63,7 +65,7 @@ static struct plan_member survey_member(struct move_survey *s, const struct mana
     bool up = p.disk != PLAN_NONE && s->disks[p.disk].state == PLAN_DISK_UP;
     if (inventory_member_works(member)) {
         uint32_t needed = MEMBER_COMPLETE | (votes ? 0 : MEMBER_IN_STREAM);
-        if ((member->row.flags & needed) == needed)
+        if ((member->row.flags & needed) == needed && !inventory_disk_hangs(member->disk))
             p.state = PLAN_MEMBER_COMPLETE;
     } else if (up && votes && member && awaits_operator(g, member)) {
         MARK("manager: a diverged voter is kept");

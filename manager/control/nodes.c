@@ -1,8 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The leader's records of nodes and hosts, and the states of disks. */
+#include <stdlib.h>
+
 #include "base/rpc/book_json.h"
 #include "base/rpc/discovery.h"
 #include "manager/control/rules.h"
+
+/* A shorter recovery does not restart heal-after. */
+#define RELAPSE_NS (60 * NS_PER_S)
 
 static json_t *node_record(const struct manager *m, const struct uuid *identity)
 {
@@ -92,18 +97,20 @@ static struct inventory_node *unchecked_former(const struct manager *m,
 static bool disk_is_gone(const struct manager *m, const struct inventory_node *disk)
 {
     uint64_t since_ns = max_u64(inventory_silent_since_ns(disk), m->term.started_ns);
-    return disk->polled && manager_now(m) - since_ns >= settings_heal_after_ns(m);
+    return disk->polled && !disk->up && manager_now(m) - since_ns >= settings_heal_after_ns(m);
 }
 
-enum plan_disk_state disk_state(const struct manager *m, const struct inventory_node *disk)
+static bool disk_is_overdue(const struct manager *m, const struct inventory_node *disk)
 {
-    uint32_t flags = inventory_disk_summary(disk).flags;
-    if (inventory_is_removed(disk) || field_flag(node_record(m, &disk->node.identity), "lost") ||
-        (disk->up && (flags & SHARD_STORAGE_LOST)))
-        return PLAN_DISK_LOST;
-    if (!disk->up)
-        return disk_is_gone(m, disk) ? PLAN_DISK_GONE : PLAN_DISK_AWAY;
-    return unchecked_former(m, disk) ? PLAN_DISK_AWAY : PLAN_DISK_UP;
+    uint64_t since_ns =
+        disk->index < m->term.n_disks ? m->term.disks[disk->index].impaired_since_ns : 0;
+    return since_ns && manager_now(m) - since_ns >= settings_heal_after_ns(m);
+}
+
+static struct incidents incidents_of(const json_t *record)
+{
+    return (struct incidents){(uint32_t)field_number(record, "incidents"),
+                              field_number(record, "incident_s")};
 }
 
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk)
@@ -111,12 +118,22 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
     json_t *record = node_record(m, &disk->node.identity);
     json_t *host = catalog_get(m->term.catalog, "host", disk->node.host);
     const char *rack = field_text(host, "rack");
-    return (struct health_disk){.draining = field_flag(record, "draining"),
-                                .lost = field_flag(record, "lost"),
-                                .gone = disk_state(m, disk) == PLAN_DISK_GONE,
-                                .maintenance = field_flag(host, "maintenance") ||
-                                               field_flag(host, "restarting"),
-                                .rack = *rack && !inventory_is_removed(disk) ? rack : NULL};
+    return (struct health_disk){
+        .draining = field_flag(record, "draining"),
+        .lost = field_flag(record, "lost"),
+        .gone = disk_is_gone(m, disk),
+        .overdue = disk_is_overdue(m, disk),
+        .unchecked = unchecked_former(m, disk) != NULL,
+        .n_incidents = incidents_count(incidents_of(record), wall_clock_s(m->reactor)),
+        .usual_incidents = m->term.usual_incidents,
+        .incident = field_text(record, "incident"),
+        .maintenance = field_flag(host, "maintenance") || field_flag(host, "restarting"),
+        .rack = *rack && !inventory_is_removed(disk) ? rack : NULL};
+}
+
+struct judgment disk_judgment(const struct manager *m, const struct inventory_node *disk)
+{
+    return judge_disk(m->inventory, disk, disk_facts(m, disk), wall_clock_s(m->reactor));
 }
 
 uint32_t disk_count_groups(struct manager *m, const struct uuid *disk)
@@ -185,6 +202,71 @@ static void check_former(struct manager *m, const struct inventory_node *disk,
     save(m, &disk->node, json_pack("{sb}", "former", true));
 }
 
+/* Returns a phrase or NULL. An outage that ends with an orderly restart is no incident. */
+static const char *find_incident(const struct inventory_node *disk, const struct managed_disk *d)
+{
+    uint32_t symptoms = inventory_symptoms(disk);
+    if (symptoms & SYMPTOM_CRASHED)
+        return "its daemon crashed or lost power";
+    if (symptoms & SYMPTOM_DAMAGED)
+        return "more of its blocks were damaged";
+    if (d->judgment.state == DISK_HANGS && !(symptoms & SYMPTOM_HUNG))
+        return "it hung";
+    if (d->was_cut_off && d->incarnation == disk->shard[0].summary.stamp.incarnation)
+        return "it was unreachable while its daemon ran";
+    return NULL;
+}
+
+/* The incidents are in the catalog, so that the next leader comes to the same judgment. */
+static void check_incidents(struct manager *m, const struct inventory_node *disk,
+                            struct managed_disk *d)
+{
+    if (!disk->up) {
+        d->was_cut_off |= manager_now(m) - inventory_silent_since_ns(disk) >= REPORT_STALL_NS;
+        return;
+    }
+    const char *incident = find_incident(disk, d);
+    /* A new process reports a crash from its second answer on, and may not run for long. */
+    if (d->incarnation != disk->shard[0].summary.stamp.incarnation)
+        collector_poll(m->collector, &disk->node.identity);
+    d->incarnation = disk->shard[0].summary.stamp.incarnation;
+    d->was_cut_off = false;
+    if (!incident || disk_facts(m, disk).maintenance)
+        return;
+    struct incidents past = incidents_of(node_record(m, &disk->node.identity));
+    struct incidents all = incidents_add(past, wall_clock_s(m->reactor));
+    if (all.n != past.n || all.last_s != past.last_s)
+        save(m, &disk->node,
+             json_pack("{sI sI ss}", "incidents", (json_int_t)all.n, "incident_s",
+                       (json_int_t)all.last_s, "incident", incident));
+}
+
+static void follow_judgment(struct manager *m, const struct inventory_node *disk,
+                            struct managed_disk *d)
+{
+    struct judgment j = disk_judgment(m, disk), was = d->judgment;
+    uint64_t now = manager_now(m);
+    d->judgment = j;
+    if (j.is_impaired)
+        d->impaired_ns = now;
+    if (j.is_impaired && !d->impaired_since_ns)
+        d->impaired_since_ns = now;
+    else if (now - d->impaired_ns >= RELAPSE_NS)
+        d->impaired_since_ns = 0;
+    if (j.plan == was.plan && j.condition == was.condition)
+        return;
+    MARK_IF(j.state == DISK_HANGS, "manager: a disk hangs");
+    MARK_IF(j.state == DISK_SLOW, "manager: a disk is slow");
+    MARK_IF(j.state == DISK_UNRELIABLE, "manager: a disk is unreliable");
+    if (j.plan == PLAN_DISK_GONE && !disk->up)
+        log_warning("disk %s has not answered within heal-after, and counts as gone",
+                    disk->node.name);
+    else if (j.condition == PLAN_DISK_FAILING && was.condition != j.condition)
+        log_warning("disk %s (%s) has not recovered within heal-after; see `qbd status`",
+                    disk->node.name, j.name);
+    moves_wake(m);
+}
+
 static void check_disk(struct manager *m, const struct inventory_node *disk, struct managed_disk *d)
 {
     const struct uuid *identity = &disk->node.identity;
@@ -195,14 +277,29 @@ static void check_disk(struct manager *m, const struct inventory_node *disk, str
                disk_count_groups(m, identity) == 0 && !disk_find_last_copy(m, disk)) {
         node_remove(m, identity);
     }
-    enum plan_disk_state state = disk_state(m, disk);
-    if (state == d->state)
-        return;
-    if (state == PLAN_DISK_GONE)
-        log_warning("disk %s has not answered within heal-after, and counts as gone",
-                    disk->node.name);
-    d->state = state;
-    moves_wake(m);
+    check_incidents(m, disk, d);
+    follow_judgment(m, disk, d);
+}
+
+static int compare_counts(const void *a, const void *b)
+{
+    uint32_t x = *(const uint32_t *)a, y = *(const uint32_t *)b;
+    return (x > y) - (x < y);
+}
+
+static uint32_t median_of_incidents(const struct manager *m)
+{
+    const struct inventory_nodes *disks = &m->inventory->disks;
+    uint32_t *counts = calloc_must(disks->n + 1, sizeof *counts), n = 0;
+    for (uint32_t i = 0; i < disks->n; i++)
+        if (!inventory_is_removed(disks->at[i]))
+            counts[n++] =
+                incidents_count(incidents_of(node_record(m, &disks->at[i]->node.identity)),
+                                wall_clock_s(m->reactor));
+    qsort(counts, n, sizeof *counts, compare_counts);
+    uint32_t median = counts[n / 2];
+    free(counts);
+    return median;
 }
 
 void nodes_check(struct manager *m)
@@ -215,6 +312,7 @@ void nodes_check(struct manager *m)
         term->disks = realloc_must(term->disks, disks->n * sizeof *term->disks);
     while (term->n_disks < disks->n)
         term->disks[term->n_disks++] = (struct managed_disk){0};
+    term->usual_incidents = median_of_incidents(m);
     for (uint32_t i = 0; i < term->n_disks; i++)
         if (!inventory_is_removed(disks->at[i]))
             check_disk(m, disks->at[i], &term->disks[i]);

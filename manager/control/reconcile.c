@@ -184,8 +184,11 @@ static void watch_learners(struct managed_group *g)
 static void remove_members(struct managed_group *g, const struct inventory_group *reports)
 {
     struct manager *m = g->manager;
+    if (g->n_member_commands > 0)
+        return;
     for (const struct inventory_member *member = reports->members; member; member = member->next) {
-        unsigned verb = member->shard->up ? rule_member_verdict(g, member) : 0;
+        bool obeys = member->shard->up && !inventory_disk_hangs(member->disk);
+        unsigned verb = obeys ? rule_member_verdict(g, member) : 0;
         bool current = member->shard->listed_ns >= g->ordered_ns;
         if (verb && current && m->term.n_member_commands < MEMBER_COMMANDS_MAX)
             member_command(g, member, verb);

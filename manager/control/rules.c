@@ -10,14 +10,20 @@ static const struct inventory_member *find_member(const struct managed_group *g,
     return reports ? inventory_find_member(reports, id) : NULL;
 }
 
+/* A hung disk answers from memory, and its data may never be readable again. */
+static bool is_usable(const struct inventory_member *m, uint32_t flags)
+{
+    return inventory_member_works(m) && !inventory_disk_hangs(m->disk) &&
+           (m->row.flags & flags) == flags;
+}
+
 static unsigned count_voters(const struct managed_group *g, uint32_t flags,
                              const struct uuid *except)
 {
     unsigned n = 0;
     for (unsigned i = 0; i < g->membership.n_voters; i++) {
         const struct inventory_member *voter = find_member(g, &g->membership.voter[i]);
-        n += inventory_member_works(voter) && (voter->row.flags & flags) == flags &&
-             !(except && uuid_equal(except, &voter->row.identity));
+        n += is_usable(voter, flags) && !(except && uuid_equal(except, &voter->row.identity));
     }
     return n;
 }
@@ -27,7 +33,7 @@ static unsigned count_complete_copies(const struct managed_group *g)
     unsigned n = 0;
     for (const struct inventory_member *m = group_reports(g)->members; m; m = m->next)
         n += membership_stores_data(&g->membership, &m->row.identity) &&
-             inventory_member_works(m) && (m->row.flags & MEMBER_COMPLETE);
+             is_usable(m, MEMBER_COMPLETE);
     return n;
 }
 

@@ -50,11 +50,20 @@ static bool is_lost(struct api_job *job)
     return container_of(job, struct emptying, job)->lost;
 }
 
+static bool is_sound(const struct manager *m, const struct inventory_node *disk)
+{
+    struct judgment j = disk_judgment(m, disk);
+    return j.plan == PLAN_DISK_UP && !j.is_impaired;
+}
+
 static void set_mark(struct api_job *job, const struct inventory_node *disk, bool on)
 {
     struct manager *m = job->manager;
     const char *mark = is_lost(job) ? "lost" : "draining";
-    int err = node_update(m, &disk->node.identity, json_pack("{sb}", mark, on));
+    json_t *changes = json_pack("{sb}", mark, on);
+    if (!on) /* Otherwise the manager would go on emptying an unreliable disk. */
+        json_object_set_new(changes, "incidents", json_null());
+    int err = node_update(m, &disk->node.identity, changes);
     if (!request_check_stored(job->rq, err))
         return;
     log_info("disk %s is %s marked as %s", disk->node.name, on ? "now" : "no longer", mark);
@@ -69,7 +78,7 @@ static void mark(struct api_job *job)
     if (!disk || !request_unpack(rq, "{s?b}", "dry_run", &dry_run))
         return;
     rq->without_event = dry_run;
-    if (is_lost(job) && disk_state(job->manager, disk) == PLAN_DISK_UP)
+    if (is_lost(job) && is_sound(job->manager, disk))
         job_fail(job, 409, "refused",
                  "it is running and has its data; use `qbd disk drain %s` to empty it",
                  disk->node.name);
@@ -128,7 +137,7 @@ bool request_check_unused(struct api_request *rq, const struct inventory_node *d
     const char *name = disk->node.name;
     uint32_t n = disk_count_groups(rq->manager, &disk->node.identity);
     const struct managed_group *last = disk_find_last_copy(rq->manager, disk);
-    bool works = disk_state(rq->manager, disk) == PLAN_DISK_UP;
+    bool works = is_sound(rq->manager, disk);
     if (inventory_is_removed(disk) || request_has_flag(rq, "force"))
         return true;
     if (last)

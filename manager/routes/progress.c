@@ -11,15 +11,16 @@ struct progress {
     json_int_t n_left, n_blocked, left_bytes;
 };
 
-/* A member that was voted out still counts, until its disk has dropped it. */
-static bool is_on_disk(const struct managed_group *g, const struct inventory_node *disk)
+/* A member that was voted out still counts, until a disk that works has dropped it. */
+static bool is_on_disk(const struct progress *p, const struct managed_group *g)
 {
+    const struct inventory_node *disk = p->disk;
     const struct inventory_group *reports = group_reports(g);
     if (group_lists_disk(g, &disk->node.identity))
         return true;
     for (const struct inventory_member *m = reports ? reports->members : NULL; m; m = m->next)
         if (m->disk == disk && inventory_member_works(m))
-            return true;
+            return p->survey.disks[disk->index].state == PLAN_DISK_UP;
     return false;
 }
 
@@ -75,9 +76,8 @@ json_t *progress_of(struct manager *m, const struct inventory_node *disk,
     const struct managed_group *g;
     move_survey_take(m, &p.survey);
     for (uint32_t i = 0; disk && (g = groups_next(m, &i));)
-        if ((!only || g->volume == only) &&
-            ((is_on_disk(g, disk) && managed_is_wanted(g->volume)) ||
-             rule_may_have_last_copy(g, disk)))
+        if ((!only || g->volume == only) && ((is_on_disk(&p, g) && managed_is_wanted(g->volume)) ||
+                                             rule_may_have_last_copy(g, disk)))
             add_group(&p, g);
     move_survey_free(&p.survey);
     return json_pack(

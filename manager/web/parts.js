@@ -13,7 +13,7 @@ const FILL_WARNING = 0.85;
 const TONES = {
     ok: ["ok", "healthy", "up", "up to date"],
     busy: ["behind", "resyncing", "draining"],
-    warning: ["degraded", "needs resync", "stalled", "maintenance"],
+    warning: ["degraded", "needs resync", "stalled", "maintenance", "slow", "unreliable"],
     unknown: ["drained", "joined"],
 };
 

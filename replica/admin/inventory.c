@@ -27,7 +27,9 @@ static uint32_t flags_of(struct replica_group *g)
 {
     const struct acceptor *a = &g->acceptor;
     group_note_state(g);
-    return (!a->needs_resync ? MEMBER_COMPLETE : 0) |
+    /* A power failure would still erase a new member whose first record is not durable. */
+    bool is_volatile = a->seq > 0 && a->durable_seq == 0 && a->commit == 0;
+    return (!a->needs_resync && !is_volatile ? MEMBER_COMPLETE : 0) |
            (g->state == GROUP_BEHIND ? MEMBER_BEHIND : 0) |
            (a->stream != ACCEPTOR_NO_LINK ? MEMBER_IN_STREAM : 0) |
            (a->has_uncommitted ? MEMBER_CHANGING : 0) |
@@ -119,7 +121,8 @@ static struct shard_summary summarize_shard(const struct replica *r)
         .groups_max = st.groups_max,
         .flags = (store_is_full(r->store) ? SHARD_FULL : 0) |
                  (status_shard_has_problem(r) ? SHARD_HAS_PROBLEM : 0) |
-                 (r->storage_lost ? SHARD_STORAGE_LOST : 0) | (abandoned ? SHARD_LOG_ABANDONED : 0),
+                 (r->storage_lost ? SHARD_STORAGE_LOST : 0) |
+                 (abandoned ? SHARD_LOG_ABANDONED : 0) | symptoms_flags(r->storage->symptoms),
         .n_shards = n_shards,
         .resynced_bytes = r->stats.bytes_resynced,
     };
@@ -169,6 +172,7 @@ void serve_inventory(struct caller *c, const struct msg *m)
     if (!stamps_on_inventory(s, m))
         return;
     level_note(r, book_settings(r->book).level);
+    symptoms_probe(r->storage->symptoms);
     while (all->epoch == 0)
         io_random(r->reactor, &all->epoch, sizeof all->epoch);
     /* If each page found new changes, a busy shard would never reach the last page. */

@@ -180,19 +180,20 @@ static json_t *replica_problems(const struct replica *r)
                     "cannot open new connections to it.",
                     "cannot accept connections on %s: %s", r->server.listener->address,
                     error_text(r->server.listener->error));
-    uint64_t wait_ns = store_disk_wait_ns(r->store);
+    uint64_t wait_ns = symptoms_wait_ns(r->storage->symptoms);
     if (storage_watch_wait_ns(r) >= REPORT_STALL_NS)
-        problem_add(problems, "disk_hung",
-                    "If the file system is frozen, thaw it (fsfreeze -u). Otherwise check the "
-                    "kernel log on its host.",
-                    "the file system of %s has not responded for %llu s", r->storage->dir->path,
-                    (unsigned long long)(storage_watch_wait_ns(r) / NS_PER_S));
-    else if (wait_ns >= REPORT_STALL_NS)
         problem_add(
             problems, "disk_hung",
-            "Check the kernel log on its host, and replace the disk if it does not recover.",
-            "its disk has not completed an operation for %llu s",
-            (unsigned long long)(wait_ns / NS_PER_S));
+            "If the file system is frozen, thaw it (fsfreeze -u). Otherwise check the "
+            "kernel log on its host. If it does not recover, run `qbd rebuild --lost DISK`.",
+            "the file system of %s has not responded for %llu s", r->storage->dir->path,
+            (unsigned long long)(storage_watch_wait_ns(r) / NS_PER_S));
+    else if (wait_ns >= REPORT_STALL_NS)
+        problem_add(problems, "disk_hung",
+                    "Check the kernel log on its host. If it does not recover, run `qbd rebuild "
+                    "--lost DISK`.",
+                    "its disk has not completed an operation for %llu s",
+                    (unsigned long long)(wait_ns / NS_PER_S));
     return problems;
 }
 

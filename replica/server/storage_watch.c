@@ -182,16 +182,18 @@ uint64_t storage_watch_wait_ns(const struct replica *r)
     return r->storage->checking ? io_now(r->reactor) - r->storage->started_ns : 0;
 }
 
-void storage_watch_init(struct replica *r, struct dir *dir)
+void storage_watch_init(struct replica *r, struct dir *dir, struct dev *meta)
 {
     r->storage = calloc_must(1, sizeof *r->storage);
     *r->storage = (struct storage_watch){
         .replica = r, .dir = dir, .timer.fn = on_timer, .free_bytes = UINT64_MAX};
+    r->storage->symptoms = symptoms_new(r, meta);
 }
 
 void storage_watch_free(struct replica *r)
 {
     free(r->storage->check.devs);
+    symptoms_free(r->storage->symptoms);
     free(r->storage);
 }
 
@@ -204,4 +206,5 @@ void storage_watch_start(struct replica *r)
 void storage_watch_stop(struct replica *r)
 {
     timer_cancel(r->reactor, &r->storage->timer);
+    symptoms_stop(r->storage->symptoms);
 }

@@ -9,7 +9,7 @@
 #ifndef QBD_REPLICA_SERVER_STORAGE_WATCH_H
 #define QBD_REPLICA_SERVER_STORAGE_WATCH_H
 
-#include "base/io/io.h"
+#include "replica/server/symptoms.h"
 
 /* The time from the end of one check to the start of the next. */
 #define STORAGE_CHECK_NS NS_PER_S
@@ -20,6 +20,7 @@ struct json_t;
 struct storage_watch {
     struct replica *replica;
     struct dir *dir;
+    struct symptoms *symptoms;
     struct timer timer;
     struct dir_check_op check;
     uint64_t free_bytes; /* Of the file system at the last check, or UINT64_MAX. */
@@ -29,7 +30,7 @@ struct storage_watch {
     struct dir_finding finding; /* The finding about the files of this shard. */
 };
 
-void storage_watch_init(struct replica *r, struct dir *dir);
+void storage_watch_init(struct replica *r, struct dir *dir, struct dev *meta);
 void storage_watch_free(struct replica *r);
 void storage_watch_start(struct replica *r);
 /* A check that is under way still completes, and delays the close. */

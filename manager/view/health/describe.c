@@ -226,8 +226,8 @@ static json_t *disk_json(const struct health_input *in, const struct inventory_n
     char id[37];
     json_t *o = json_pack("{s:s, s:s, s:s, s:s?, s:s, s:o}", "name", disk->node.name, "id",
                           uuid_format(&disk->node.identity, id), "host", disk->node.host, "rack",
-                          disk_marks(in, disk).rack, "state", disk_state_name(in, disk), "address",
-                          json_lossy_string(disk->node.address));
+                          disk_marks(in, disk).rack, "state", health_judge(in, disk).name,
+                          "address", json_lossy_string(disk->node.address));
     health_count(o, "capacity_bytes", sum.capacity_bytes);
     health_count(o, "used_bytes", sum.used_bytes);
     health_count(o, "fill_percent", (uint64_t)disk_fill_percent(disk));

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Finds the state and the problems of one disk. */
+/* Finds the problems of one disk. */
 #include "manager/view/health/health_internal.h"
 
 struct health_disk disk_marks(const struct health_input *in, const struct inventory_node *disk)
@@ -8,21 +8,9 @@ struct health_disk disk_marks(const struct health_input *in, const struct invent
     return known ? in->disks[disk->index] : (struct health_disk){0};
 }
 
-/* Returns the disk that runs under the name and on the host of one that does not answer. */
-static const struct inventory_node *successor_of(const struct health_input *in,
-                                                 const struct inventory_node *disk)
+struct judgment health_judge(const struct health_input *in, const struct inventory_node *disk)
 {
-    const struct inventory_nodes *all = &in->inventory->disks;
-    for (uint32_t i = 0; !disk->up && i < all->n; i++)
-        if (all->at[i]->up && strcmp(all->at[i]->node.name, disk->node.name) == 0 &&
-            strcmp(all->at[i]->node.host, disk->node.host) == 0)
-            return all->at[i];
-    return NULL;
-}
-
-bool disk_is_lost(const struct health_input *in, const struct inventory_node *disk)
-{
-    return disk_marks(in, disk).lost || successor_of(in, disk);
+    return judge_disk(in->inventory, disk, disk_marks(in, disk), in->wall_clock_s);
 }
 
 /* A status is out of date if the shards no longer flag anything. */
@@ -31,34 +19,9 @@ static bool is_flagged(const struct inventory_node *disk)
     return inventory_disk_summary(disk).flags != 0;
 }
 
-bool disk_has_problem(const struct inventory_node *disk, const char *code)
-{
-    for (size_t i = 0; i < disk->status.n_problems; i++)
-        if (strcmp(disk->status.problems[i].code, code) == 0)
-            return is_flagged(disk);
-    return false;
-}
-
 const char *disk_failure(const struct inventory_node *disk)
 {
     return disk->status.failure && is_flagged(disk) ? disk->status.failure : NULL;
-}
-
-const char *disk_state_name(const struct health_input *in, const struct inventory_node *disk)
-{
-    struct health_disk marks = disk_marks(in, disk);
-    if (inventory_is_removed(disk))
-        return "removed";
-    if (disk_is_lost(in, disk))
-        return "lost";
-    if (disk_failure(disk) ||
-        (disk->up && (inventory_disk_summary(disk).flags & SHARD_STORAGE_LOST)))
-        return "failed";
-    if (!disk->up)
-        return marks.gone ? "gone" : "down";
-    if (marks.draining)
-        return disk->n_members > 0 ? "draining" : "drained";
-    return "up";
 }
 
 static struct advice advice_for_silence(const struct health_input *in,
@@ -113,6 +76,33 @@ static void check_flags(const struct inventory_node *disk, struct problems *p)
                      "it has a problem, but has not described it");
 }
 
+/* A hung disk describes its problem itself, and an expired certificate is that of the host. */
+static void check_impairment(const struct health_input *in, const struct inventory_node *disk,
+                             enum disk_state state, struct problems *p)
+{
+    const char *name = disk->node.name;
+    struct health_disk marks = disk_marks(in, disk);
+    if (state == DISK_SLOW)
+        problems_add(p, HEALTH_WARNING, "disk_slow", name,
+                     advice_format("Check the drive, and what else uses it. If it stays slow, "
+                                   "replace it with `qbd rebuild --lost %s`.",
+                                   name)
+                         .s,
+                     "this disk is much slower than the others (over %u ms for a write), so it "
+                     "gets no new replicas",
+                     SYMPTOM_SLOW_MS / 2);
+    else if (state == DISK_UNRELIABLE)
+        problems_add(
+            p, HEALTH_WARNING, "disk_unreliable", name,
+            advice_format(
+                "Read its log and the kernel log. If you have removed the cause, run `qbd disk "
+                "drain %s --cancel`. Otherwise replace it with `qbd rebuild --lost %s`.",
+                name, name)
+                .s,
+            "this disk has failed %" PRIu32 " times, so it gets no new replicas; the last time, %s",
+            marks.n_incidents, marks.incident);
+}
+
 /* A rebuild needs a leading manager. */
 static bool catalog_has_majority(const struct health_input *in)
 {
@@ -125,14 +115,14 @@ void health_check_disk(const struct health_input *in, const struct inventory_nod
                        struct problems *p)
 {
     const char *name = disk->node.name, *failure = disk_failure(disk);
-    if (disk_is_lost(in, disk))
+    struct judgment j = health_judge(in, disk);
+    if (j.state == DISK_LOST)
         problems_add(p, HEALTH_WARNING, "disk_lost", name,
                      advice_format("Run `qbd rebuild --lost %s` to replace its replicas and to "
                                    "remove it.",
                                    name)
                          .s,
-                     "this disk is lost%s",
-                     successor_of(in, disk) ? ", and a new disk has its name" : "");
+                     "this disk is lost%s", j.has_successor ? ", and a new disk has its name" : "");
     else if (failure && !catalog_has_majority(in))
         problems_add(p, HEALTH_WARNING, "replica_failed", name,
                      "It does not recover automatically. Read its log. It can be replaced only "
@@ -149,6 +139,7 @@ void health_check_disk(const struct health_input *in, const struct inventory_nod
         check_silence(in, disk, p);
     else
         check_flags(disk, p);
+    check_impairment(in, disk, j.state, p);
 }
 
 void health_check_full(const struct inventory_node *disk, const struct inventory_shard *s,

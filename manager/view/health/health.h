@@ -10,14 +10,7 @@
 #define QBD_MANAGER_VIEW_HEALTH_HEALTH_H
 
 #include "base/proto/table.h"
-#include "manager/view/inventory/inventory.h"
-#include "manager/view/plan/plan.h"
-
-/* What only the leading manager knows about a disk. */
-struct health_disk {
-    bool draining, lost, gone, maintenance;
-    const char *rack; /* May be NULL. */
-};
+#include "manager/view/health/judgment.h"
 
 /* A live volume of the catalog that no disk reports. */
 struct health_missing {

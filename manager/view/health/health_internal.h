@@ -34,12 +34,9 @@ void health_check_outages(const struct health_input *in, struct problems *p);
 /* ---- disks.c ---- */
 
 struct health_disk disk_marks(const struct health_input *in, const struct inventory_node *disk);
-/* Returns true if the disk is marked as lost, or if another disk runs in its place. */
-bool disk_is_lost(const struct health_input *in, const struct inventory_node *disk);
-bool disk_has_problem(const struct inventory_node *disk, const char *code);
+struct judgment health_judge(const struct health_input *in, const struct inventory_node *disk);
 /* Returns why the daemon runs only to report its failure, or NULL. */
 const char *disk_failure(const struct inventory_node *disk);
-const char *disk_state_name(const struct health_input *in, const struct inventory_node *disk);
 /* Adds the problems that affect all volumes of the disk. */
 void health_check_disk(const struct health_input *in, const struct inventory_node *disk,
                        struct problems *p);

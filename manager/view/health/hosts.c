@@ -120,7 +120,8 @@ static json_t *stop_message(const char *host, json_t *names, uint32_t count, boo
     const char *advice = has_only_copy
                              ? "the host has the only replica of a volume, so add replicas, or "
                                "accept a pause with `qbd host restart --force`"
-                             : "bring the other replicas up to date first (see `qbd status`)";
+                             : "bring the other replicas up to date first, on disks without a "
+                               "problem (see `qbd status`)";
     const char *first = json_string_value(json_array_get(names, 0));
     if (count > 1)
         return json_sprintf("%s must not stop: %" PRIu32 " volumes, such as %s, would have no "
@@ -170,7 +171,7 @@ static const struct inventory_node *find_down(const struct health_input *in,
     for (uint32_t i = 0; i < all->n; i++) {
         const struct inventory_node *n = all->at[i];
         if (!n->up && !inventory_is_removed(n) && strcmp(n->node.host, host) == 0 &&
-            !(n->node.role == ROLE_REPLICA && disk_is_lost(in, n)))
+            !(n->node.role == ROLE_REPLICA && health_judge(in, n).state == DISK_LOST))
             return n;
     }
     return NULL;

@@ -15,7 +15,7 @@ struct plan_shard health_shard_space(const struct inventory_node *disk,
 {
     const struct shard_summary *s = &shard->summary;
     struct shard_summary all = inventory_disk_summary(disk);
-    return (struct plan_shard){.capacity_bytes = s->capacity_bytes,
+    struct plan_shard space = {.capacity_bytes = s->capacity_bytes,
                                .used_bytes = s->used_bytes,
                                .limit_bytes = s->limit_bytes,
                                .others_capacity_bytes = all.capacity_bytes - s->capacity_bytes,
@@ -24,6 +24,10 @@ struct plan_shard health_shard_space(const struct inventory_node *disk,
                                .regions_max = s->regions_max,
                                .groups = s->groups,
                                .groups_max = s->groups_max};
+    /* Under a quota, the file system reports free space that the shard cannot get. */
+    if (s->flags & SHARD_FULL)
+        space.capacity_bytes = space.limit_bytes = space.used_bytes;
+    return space;
 }
 
 double health_shard_fill_percent(const struct inventory_node *disk,

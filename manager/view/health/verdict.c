@@ -40,7 +40,7 @@ static enum copy_state state_of_row(const struct verdict *v, const struct copy *
         return COPY_STORAGE_LOST;
     if (!inventory_member_works(c->member))
         return COPY_QUARANTINED;
-    if (disk_has_problem(c->member->disk, "disk_hung"))
+    if (inventory_disk_hangs(c->member->disk))
         return COPY_DISK_HANGS;
     if (!(row->flags & MEMBER_COMPLETE))
         return row->resync_left_bytes || row->resync_done_bytes ? COPY_RESYNCING
@@ -58,14 +58,13 @@ static enum copy_state state_of_row(const struct verdict *v, const struct copy *
     return !others_stream && row->last >= v->commit ? COPY_UP_TO_DATE : COPY_BEHIND;
 }
 
-static enum copy_state state_of(const struct health_input *in, const struct verdict *v,
-                                const struct copy *c)
+static enum copy_state state_of_copy(const struct verdict *v, const struct copy *c)
 {
     if (c->member)
         return state_of_row(v, c);
     if (!c->disk)
         return COPY_UNREACHABLE;
-    if (inventory_is_removed(c->disk) || disk_is_lost(in, c->disk))
+    if (c->judgment.state <= DISK_LOST)
         return COPY_LOST;
     if (disk_failure(c->disk))
         return COPY_FAILED;
@@ -86,34 +85,47 @@ static bool has_lost_its_data(const struct copy *c)
     return c->state == COPY_QUARANTINED || c->state == COPY_MISSING || c->state == COPY_LOST;
 }
 
-static bool takes_writes(const struct copy *c, const char *stopped_host)
+/* The disks that are assumed to fail. */
+struct absence {
+    const char *host; /* May be NULL. */
+    bool impaired;
+};
+
+static bool takes_writes(const struct copy *c, struct absence away)
 {
     return c->state == COPY_UP_TO_DATE && !is_full(c) &&
-           !(stopped_host && strcmp(c->member->disk->node.host, stopped_host) == 0);
+           !(away.impaired && c->judgment.is_impaired) &&
+           !(away.host && strcmp(c->member->disk->node.host, away.host) == 0);
 }
 
-static int margin_of(const struct verdict *v, const struct uuid *voters, size_t n, const char *host)
+static int margin_of(const struct verdict *v, const struct uuid *voters, size_t n,
+                     struct absence away)
 {
     unsigned n_working = 0;
     for (size_t i = 0; i < n; i++)
         for (const struct copy *c = v->copy; c < v->copy + v->n_copies; c++)
-            n_working += uuid_equal(&voters[i], c->identity) && takes_writes(c, host);
+            n_working += uuid_equal(&voters[i], c->identity) && takes_writes(c, away);
     return failures_tolerated(n, n_working);
 }
 
-int verdict_margin(const struct verdict *v, const char *host)
+static int margin_without(const struct verdict *v, struct absence away)
 {
     const struct membership *m = &v->group->membership;
-    int margin = margin_of(v, m->voter, m->n_voters, host);
+    int margin = margin_of(v, m->voter, m->n_voters, away);
     /* While the voters change, a write needs a majority of the new voters too (P9). */
     for (unsigned i = 0; i < v->n_voters; i++) {
         const struct member_detail *d = v->copy[i].detail;
         if (d->n_uncommitted_voters && v->copy[i].member->row.membership.slot == m->slot) {
-            int other = margin_of(v, d->uncommitted_voters, d->n_uncommitted_voters, host);
+            int other = margin_of(v, d->uncommitted_voters, d->n_uncommitted_voters, away);
             margin = other < margin ? other : margin;
         }
     }
     return margin;
+}
+
+int verdict_margin(const struct verdict *v, const char *host)
+{
+    return margin_without(v, (struct absence){host, true});
 }
 
 static void add_copy(const struct health_input *in, struct verdict *v, const struct uuid *identity)
@@ -127,6 +139,8 @@ static void add_copy(const struct health_input *in, struct verdict *v, const str
     c->detail =
         c->member && (m->row.flags & INVENTORY_DETAIL_FLAGS) && m->detail ? m->detail : &none;
     c->disk = m ? m->disk : inventory_find_node(in->inventory, identity);
+    if (c->disk)
+        c->judgment = health_judge(in, c->disk);
     c->name = c->disk ? c->disk->node.name : "unknown";
     if (v->n_copies > v->n_voters || !m || !inventory_member_works(m))
         return;
@@ -146,7 +160,7 @@ void verdict_take(const struct health_input *in, const struct inventory_group *g
     v->holder = inventory_holder(g, &v->leased);
     verdict_take_reports(v);
     for (unsigned i = 0; i < v->n_copies; i++)
-        v->copy[i].state = state_of(in, v, &v->copy[i]);
+        v->copy[i].state = state_of_copy(v, &v->copy[i]);
     for (unsigned i = 0; i < v->n_voters; i++) {
         const struct copy *c = &v->copy[i];
         v->n_answering += c->member || (c->disk && c->disk->up);
@@ -155,4 +169,8 @@ void verdict_take(const struct health_input *in, const struct inventory_group *g
         v->n_full += is_full(c);
     }
     v->may_fail = verdict_margin(v, NULL);
+    if (v->may_fail < 0) { /* An impaired disk may still complete a majority. */
+        int present = margin_without(v, (struct absence){0});
+        v->may_fail = present < 0 ? present : 0;
+    }
 }

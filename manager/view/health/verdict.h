@@ -33,6 +33,7 @@ struct copy {
     const struct inventory_member *member; /* NULL without a fresh row. */
     const struct member_detail *detail;    /* Empty unless its row says that the detail matters. */
     const char *name;                      /* That of the disk. */
+    struct judgment judgment;              /* Of the disk, if there is one. */
     enum copy_state state;
     bool stores_data;
 };
@@ -63,7 +64,8 @@ const char *copy_state_name(enum copy_state state);
 /* Fills in all but the level. */
 void verdict_take(const struct health_input *in, const struct inventory_group *g,
                   struct verdict *v);
-/* Returns what may_fail would be without the disks of this host. `host` may be NULL. */
+/* Returns how many more disks may fail without those of this host, and without impaired disks.
+ * `host` may be NULL. */
 int verdict_margin(const struct verdict *v, const char *host);
 /* Takes the verdict of a volume or of the catalog, and adds its problems. */
 void health_check_volume(const struct health_input *in, const struct inventory_group *g,

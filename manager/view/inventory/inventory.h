@@ -8,6 +8,7 @@
 #ifndef QBD_MANAGER_VIEW_INVENTORY_INVENTORY_H
 #define QBD_MANAGER_VIEW_INVENTORY_INVENTORY_H
 
+#include "base/proto/symptom.h"
 #include "base/rpc/book.h"
 #include "base/util/hash.h"
 #include "base/util/list.h"
@@ -27,6 +28,7 @@ struct inventory_rate {
 
 struct inventory_shard {
     struct shard_summary summary; /* The last one received, or zero. */
+    uint32_t symptoms;            /* enum symptom. They are taken out of the summary's flags. */
     struct stamp stamp;           /* The newest stamp of a disk that has passed all checks. */
     bool up;                      /* The last poll succeeded, and a listing is complete. */
     /* When the request that completed the last listing was SENT. The rows are at least as new. */
@@ -53,7 +55,8 @@ struct inventory_node {
     uint64_t status_ns;          /* When that reply arrived. */
 
     /* Only for a disk: */
-    uint32_t n_shards; /* 0 until it has answered. */
+    uint32_t n_shards;  /* 0 until it has answered. */
+    uint64_t expires_s; /* Of its host's certificate, since the epoch, or 0. */
     uint32_t n_members;
     uint32_t n_flagged; /* The members that have one of INVENTORY_DETAIL_FLAGS. */
     /* When a report last said that a holder hears it. This is updated only while it is not up. */
@@ -143,6 +146,13 @@ uint64_t inventory_listed_ns(const struct inventory_node *disk);
 uint64_t inventory_silent_since_ns(const struct inventory_node *disk);
 /* Returns the sums and the combined flags of a disk's shards, and its former identity. */
 struct shard_summary inventory_disk_summary(const struct inventory_node *disk);
+/* Returns the combined symptoms of a disk's shards that answer. */
+uint32_t inventory_symptoms(const struct inventory_node *disk);
+
+static inline bool inventory_disk_hangs(const struct inventory_node *disk)
+{
+    return inventory_symptoms(disk) & SYMPTOM_HUNG;
+}
 
 /* Returns true if the member's row is fresh, and the member is not quarantined, diverged, without
  * its storage, or from before a recovery. Accepts NULL. */

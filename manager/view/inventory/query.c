@@ -34,6 +34,14 @@ struct shard_summary inventory_disk_summary(const struct inventory_node *disk)
     return sum;
 }
 
+uint32_t inventory_symptoms(const struct inventory_node *disk)
+{
+    uint32_t symptoms = 0;
+    for (uint32_t i = 0; i < disk->n_shards; i++)
+        symptoms |= disk->shard[i].up ? disk->shard[i].symptoms : 0;
+    return symptoms;
+}
+
 struct inventory_member *inventory_find_member(const struct inventory_group *g,
                                                const struct uuid *identity)
 {

@@ -6,6 +6,7 @@
  */
 #include "manager/view/inventory/update.h"
 
+#include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
 #include "manager/view/inventory/inventory_internal.h"
@@ -82,6 +83,20 @@ static void forget_node(struct inventory *inv, struct inventory_node *n)
     set_up(inv, n, false);
 }
 
+static void take_certificates(struct inventory *inv)
+{
+    json_t *by_host = json_object();
+    struct node n;
+    for (uint32_t cursor = 0; principal_next(inv->book, &cursor, &n);)
+        if (n.host[0] && (int64_t)n.principal.expires_s > json_number_or(by_host, n.host, 0))
+            json_object_set_new(by_host, n.host, json_integer((json_int_t)n.principal.expires_s));
+    for (uint32_t i = 0; i < inv->disks.n; i++) {
+        struct inventory_node *disk = inv->disks.at[i];
+        disk->expires_s = (uint64_t)json_number_or(by_host, disk->node.host, 0);
+    }
+    json_decref(by_host);
+}
+
 bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
 {
     uint64_t digest = book_digest(inv->book);
@@ -103,6 +118,7 @@ bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
         if (inventory_is_removed(n))
             forget_node(inv, n);
     }
+    take_certificates(inv);
     inventory_note_change(inv, 0);
     return true;
 }
@@ -120,12 +136,16 @@ void inventory_take_answer(struct inventory *inv, struct inventory_node *n, uint
 static void take_summary(struct inventory *inv, struct inventory_shard *s,
                          const struct shard_summary *summary, uint64_t now_ns)
 {
-    bool changed = summary->flags != s->summary.flags ||
+    /* The other symptoms change often, and affect no member. */
+    uint32_t watched = ~SYMPTOM_MASK | SYMPTOM_HUNG | SYMPTOM_CRASHED;
+    bool changed = ((summary->flags ^ (s->summary.flags | s->symptoms)) & watched) ||
                    summary->stamp.incarnation != s->summary.stamp.incarnation;
     /* A resync fills a disk, but it is no growth of the cluster's data. */
     if (summary->resynced_bytes > s->summary.resynced_bytes)
         s->growth.value += summary->resynced_bytes - s->summary.resynced_bytes;
     s->summary = *summary;
+    s->summary.flags &= ~SYMPTOM_MASK;
+    s->symptoms = summary->flags & SYMPTOM_MASK;
     sample(&s->resync, summary->resynced_bytes, now_ns, RATE_WINDOW_NS);
     sample(&s->growth, summary->used_bytes, now_ns, GROWTH_WINDOW_NS);
     if (changed)

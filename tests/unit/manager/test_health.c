@@ -2,6 +2,7 @@
 /* The health of a cluster in states that are hard to provoke with daemons. */
 #include "tests/lib/manager/health_rig.h"
 
+#include "base/rpc/principal.h"
 #include "base/util/text.h"
 
 #define ID(n) "'6400000" #n "-0000-0000-0000-000000000000'"
@@ -95,6 +96,8 @@ static void full_disks(void **state)
     rig_add_volume(8, 0);
     set_used(0, 100, SHARD_FULL);
     expect("warning", 0, "disk_full");
+    set_used(0, 10, SHARD_FULL);
+    assert_true(disk_fill_percent(rig_disk(0)) == 100);
     set_used(1, 100, SHARD_FULL);
     expect("error", -1, "no_space disk_full disk_full");
 }
@@ -183,9 +186,67 @@ static void a_disk_describes_its_own_fault(void **state)
 {
     start_with_reports(REPORT("fe-1", "serving", LIVE ",'stalled':[{'replica':" ID(1) "}]"));
     expect("warning", 0, "replica_stalled");
-    set_used(1, 0, SHARD_HAS_PROBLEM);
+    set_used(1, 0, SHARD_HAS_PROBLEM | SYMPTOM_HUNG);
     rig_status(rig_disk(1), "{'problems':[{'code':'disk_hung'},{'code':'disk_hung'}]}");
     expect("warning", 0, "disk_hung");
+}
+
+static void expect_plan(unsigned disk, enum plan_disk_state state,
+                        enum plan_disk_condition condition)
+{
+    struct judgment j =
+        judge_disk(rig.inventory, rig_disk(disk), rig.marks[disk], rig.in.wall_clock_s);
+    assert_int_equal(j.plan, state);
+    assert_int_equal(j.condition, condition);
+}
+
+static void a_disk_is_slow_only_among_fast_ones(void **state)
+{
+    rig_start(3);
+    set_used(0, 0, SYMPTOM_DELAYED);
+    expect("ok", 1, "");
+    set_used(0, 0, SYMPTOM_DELAYED | SYMPTOM_SLOW);
+    expect("warning", 0, "disk_slow");
+    assert_true(may_stop("host-0") && !may_stop("host-1"));
+    expect_plan(0, PLAN_DISK_UP, PLAN_DISK_SUSPECT);
+    rig.marks[0].overdue = true;
+    expect_plan(0, PLAN_DISK_UP, PLAN_DISK_FAILING);
+    rig_fail(1);
+    expect("warning", 0, "disk_slow disk_down");
+    set_used(1, 0, SYMPTOM_DELAYED);
+    expect("ok", 1, "");
+    expect_plan(0, PLAN_DISK_UP, PLAN_DISK_SOUND);
+}
+
+static void a_disk_is_unreliable_after_more_incidents_than_the_others(void **state)
+{
+    struct incidents past = {0};
+    for (uint64_t now_s = 0; now_s <= 240; now_s++)
+        past = incidents_add(past, now_s);
+    assert_int_equal(incidents_count(past, 86400), INCIDENTS_UNRELIABLE);
+    assert_int_equal(incidents_add(past, 240 + 86400).n, 1);
+    rig_start(3);
+    rig.marks[0] = (struct health_disk){.n_incidents = past.n - 1, .incident = "it hung"};
+    expect("ok", 1, "");
+    rig.marks[0].n_incidents++;
+    expect("warning", 0, "disk_unreliable");
+    rig.marks[0].usual_incidents = 3;
+    expect("ok", 1, "");
+}
+
+static void a_disk_with_an_expired_certificate_does_not_count(void **state)
+{
+    struct node host = principal_make("host-0", PRINCIPAL_STORAGE, &(struct pki_digest){{1}});
+    rig_start(3);
+    TEXT_SET(host.host, "host-0");
+    host.principal.life_s = host.principal.expires_s = 1000;
+    assert_true(book_merge(rig.book, &host));
+    inventory_take_book(rig.inventory, rig.in.now_ns);
+    expect("ok", 1, "");
+    rig.in.wall_clock_s = 1001;
+    expect("warning", 0, "certificate_expired");
+    assert_false(may_stop("host-1"));
+    expect_plan(0, PLAN_DISK_AWAY, PLAN_DISK_SUSPECT);
 }
 
 static void a_change_of_voters_needs_both_majorities(void **state)
@@ -438,6 +499,9 @@ int main(void)
         cmocka_unit_test(members_that_do_not_count),
         cmocka_unit_test(a_member_of_a_closed_volume_may_be_behind_without_knowing_it),
         cmocka_unit_test(a_disk_describes_its_own_fault),
+        cmocka_unit_test(a_disk_is_slow_only_among_fast_ones),
+        cmocka_unit_test(a_disk_is_unreliable_after_more_incidents_than_the_others),
+        cmocka_unit_test(a_disk_with_an_expired_certificate_does_not_count),
         cmocka_unit_test(a_change_of_voters_needs_both_majorities),
         cmocka_unit_test(a_host_may_stop_if_all_majorities_remain),
         cmocka_unit_test(only_the_restarting_host_may_stop),
