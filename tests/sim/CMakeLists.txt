@@ -15,7 +15,7 @@ add_executable(qbd-sim main.c
   faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
   faults/storm.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
-  managed/family.c managed/pins.c managed/run.c
+  managed/family.c managed/lasting.c managed/pins.c managed/run.c
   workload/cells.c workload/clone_client.c workload/members.c workload/nbd_client.c
   workload/operators.c workload/mover.c workload/requests.c workload/resizes.c
   workload/side_groups.c workload/snapshot_operator.c workload/snapshot_reader.c

@@ -30,7 +30,8 @@ struct client {
     struct user_volume *volume;
     struct admission admission;
     bool stopped, verified;
-    struct nbd_io io; /* One request is in flight at a time. */
+    unsigned fill_blocks; /* The goal of clients_fill(), which sets `verified` when it ends. */
+    struct nbd_io io;     /* One request is in flight at a time. */
     /* For a read: the state of each write, and whether it could still land, when it was sent. */
     enum write_state state[WRITES_MAX];
     bool may_land[WRITES_MAX];
@@ -106,6 +107,15 @@ static void send_bulk(struct client *c)
     submit(c, types[fault_draw(&c->rng, 0, ARRAY_LEN(types) - 1)], first, n);
 }
 
+static void continue_filling(struct client *c)
+{
+    unsigned n = c->sim->trial.scale.request_max_bytes / BLOCK_SIZE;
+    c->verified = c->volume->n_filled >= c->fill_blocks;
+    memset(c->data, 0xff, (size_t)n * BLOCK_SIZE);
+    if (!c->verified)
+        submit(c, NBD_CMD_WRITE, BULK_FIRST_BLOCK + BULK_BLOCKS + c->volume->n_filled, n);
+}
+
 static void note_present(struct client *c, unsigned block)
 {
     if (c->volume->write[block].state == WRITE_FENCED)
@@ -135,11 +145,15 @@ static void on_replied(struct nbd_client *nbd, struct nbd_io *io)
     struct client *c = nbd->user;
     unsigned first = (unsigned)(io->offset / BLOCK_SIZE);
     if (io->error) {
-        bool is_full = io->error == NBD_ENOSPC && c->sim->trial.may_be_full;
+        bool is_full = io->error == NBD_ENOSPC && (c->sim->trial.may_be_full || c->fill_blocks);
         bool is_lost = io->error == NBD_EIO && c->sim->trial.may_be_unreadable;
         if (!is_full && !is_lost && io->error != NBD_ESHUTDOWN &&
             checker_must_survive(c->sim, c->volume->group))
             fail_block(c, first, strerror((int)io->error));
+        c->verified |= c->fill_blocks > 0;
+    } else if (c->fill_blocks) {
+        c->volume->n_filled += io->length / BLOCK_SIZE;
+        continue_filling(c);
     } else if (io->type == NBD_CMD_WRITE) {
         c->sim->result->writes++;
         if (first < WRITES_MAX)
@@ -162,7 +176,9 @@ static void on_ready(struct nbd_client *nbd)
     c->volume = found;
     c->admission.admitted_ns = sim_now(c->sim->world);
     c->sim->result->attached++;
-    if (c->host == CLIENT_HOSTS && found->group)
+    if (c->fill_blocks)
+        continue_filling(c);
+    else if (c->host == CLIENT_HOSTS && found->group)
         send_read(c, 0, (unsigned)max_u64(found->n_writes, 1));
     else
         think(c);
@@ -299,6 +315,26 @@ void clients_stop(struct managed *s)
             nbd_client_abort(&c->nbd);
     }
     managed_wait(s, NULL, 10 * NS_PER_MS);
+}
+
+void clients_resume(struct managed *s)
+{
+    for (struct client *c = s->clients; c < s->clients + CLIENT_HOSTS; c++) {
+        c->stopped = false;
+        think(c);
+    }
+}
+
+bool clients_fill(struct managed *s, struct user_volume *v, unsigned n_blocks)
+{
+    struct client *c = &s->clients[CLIENT_HOSTS];
+    c->verified = false;
+    c->fill_blocks = n_blocks;
+    connect_to(c, v, 0);
+    managed_wait(s, &c->verified, 60 * NS_PER_S);
+    clients_stop(s);
+    c->fill_blocks = 0;
+    return v->n_filled >= n_blocks;
 }
 
 void clients_verify(struct managed *s, struct user_volume *v)

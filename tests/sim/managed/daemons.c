@@ -202,6 +202,13 @@ struct daemon *daemon_of_host(struct managed *s, const char *host)
     return NULL;
 }
 
+bool daemon_is_in_cluster(const struct daemon *d)
+{
+    struct node n;
+    return !d->destroyed &&
+           !(book_find(d->sim->daemon->book, &d->node.identity, &n) && (n.flags & NODE_REMOVED));
+}
+
 void daemons_end_outages(struct managed *s)
 {
     managed_tell(s, "all outages end");

@@ -302,7 +302,7 @@ static void draw_focus(struct managed *s)
     }
 }
 
-/* A disk hangs, or its links pass only small packets, until all outages end. */
+/* A disk hangs or crawls, or its links pass only small packets, until all outages end. */
 static void lasting_fault(struct managed *s)
 {
     struct daemon *d = daemon_draw(s, ROLE_REPLICA);
@@ -310,7 +310,7 @@ static void lasting_fault(struct managed *s)
     count(s, FAULT_LASTING);
     managed_tell(s, "%s %s", d->host, shape == 0 ? "hangs" : "has a wrong MTU");
     if (shape == 0)
-        faults_hang_disk(s->trial.faults, d->machine, DELAY_MAX_NS);
+        faults_hang_disk(s->trial.faults, d->machine, chance(s, 2) ? DELAY_MAX_NS : NS_PER_S / 4);
     for_each_daemon(other, s)
         if (shape > 0 && other->frontend)
             faults_pass_only(s->trial.faults, (shape == 1 ? d : other)->index,
@@ -349,15 +349,11 @@ void managed_fault(struct managed *s)
     static const struct {
         void (*inject)(struct managed *s);
         unsigned percent;
-    } faults[] = {{disturb_one, 42},
-                  {set_trap, 30},
-                  {power_failure, 3},
-                  {new_address, 5},
-                  {add_disk, 3},
-                  {destroy_disk, 7},
-                  {restore_or_copy_disk, 4},
-                  {managed_rebuild_catalog, 3},
-                  {recover_stale_catalog, 3}};
+    } faults[] = {
+        {disturb_one, 39},         {lasting_fault, 3},        {set_trap, 30},
+        {power_failure, 3},        {new_address, 5},          {add_disk, 3},
+        {destroy_disk, 7},         {restore_or_copy_disk, 4}, {managed_rebuild_catalog, 3},
+        {recover_stale_catalog, 3}};
     unsigned i = 0;
     for (uint64_t x = pick(s, 0, 99); x >= faults[i].percent; i++)
         x -= faults[i].percent;

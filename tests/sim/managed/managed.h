@@ -20,6 +20,20 @@
 #define WRITES_MAX 64u /* For each volume. Write i goes to block i, so no block is overwritten. */
 #define BULK_FIRST_BLOCK 128u /* From here on, clients overwrite and trim at will. */
 #define BULK_BLOCKS 128u
+#define FILLED_BLOCKS 3072u /* These follow, in a run that fills disks. */
+
+/* The faults of lasting.c. */
+enum lasting {
+    LASTING_NONE,
+    LASTING_HANG,
+    LASTING_WRITE_HANG,
+    LASTING_CRAWL,
+    LASTING_CRASHES,
+    LASTING_FLAPS,
+    LASTING_AWAY,
+    LASTING_CUT,
+    LASTING_FULL,
+};
 
 /* A node of the address book. A later daemon may use the machine of a destroyed disk. */
 struct daemon {
@@ -32,6 +46,7 @@ struct daemon {
     unsigned host_number; /* Its failure domain. */
     struct book *book;    /* It survives a restart, like the state directory. */
     uint64_t returns_ns;  /* When it is restarted. */
+    enum lasting lasting;
     bool destroyed;
     bool has_image; /* Its disk was restored or copied, so it may fail the check of a stamp. */
 };
@@ -80,6 +95,7 @@ enum write_state {
 struct user_volume {
     struct group *group;          /* NULL until it is live. */
     bool refused;                 /* The API has said that it was not created. */
+    bool lacked_hosts;            /* It was refused because of the hosts or of its name. */
     unsigned n_deletes;           /* The requests to delete it that were not refused. */
     bool forced;                  /* One of them used force. */
     bool deleted;                 /* One of them has succeeded. */
@@ -87,6 +103,7 @@ struct user_volume {
     bool in_family;               /* family.c writes it and deletes it. */
     bool has_guests;              /* Only the guests write it, and it is never deleted. */
     bool pin_ordered;             /* It is a clone, and a PIN was sent for it. */
+    unsigned n_filled;            /* The blocks that clients_fill() has written. */
     unsigned n_writes;
     struct write {
         enum write_state state;
@@ -111,6 +128,7 @@ struct managed {
     struct group *guests;       /* The volume of the guests. NULL in three quarters of the runs. */
     struct uuid lost_disk;      /* The last disk that has lost its data, or zero. */
     struct uuid destroyed_disk; /* The last disk that will never answer again, or zero. */
+    bool has_lasting_faults, fills_disks; /* See lasting.c. */
     bool lost_to_damage;    /* Damage has made a disk refuse to start, or take a new identity. */
     bool may_have_orphans;  /* A member may have outlasted its tombstone. */
     bool catalog_in_doubt;  /* The newest catalog may have a single voter that has not reported. */
@@ -166,6 +184,7 @@ struct daemon *daemon_draw(struct managed *s, enum node_role role);
 struct daemon *daemon_leader(struct managed *s);
 struct daemon *daemon_of_member(struct managed *s, const struct uuid *member); /* May be NULL. */
 struct daemon *daemon_of_host(struct managed *s, const char *host);            /* May be NULL. */
+bool daemon_is_in_cluster(const struct daemon *d);
 /* Ends all outages of daemons and links. */
 void daemons_end_outages(struct managed *s);
 
@@ -196,6 +215,9 @@ struct operator_call operator_send(struct managed *s, json_t *body, const char *
 /* Each function sends one request and does not wait. */
 void operator_create(struct managed *s);
 void operator_act(struct managed *s);
+/* Asks for a volume with a new name, and waits. It has room for clients_fill() with so many blocks.
+ * Returns NULL if the run has too many volumes. */
+struct user_volume *operator_create_now(struct managed *s, unsigned filled_blocks);
 /* Sets the settings of the simulation. Returns false if the request failed. */
 bool operator_configure(struct managed *s);
 /* Does what the status advises: removes lost disks and orphans, and ends drains and maintenance. */
@@ -207,6 +229,9 @@ void clients_start(struct managed *s);
 /* Makes the clients work hard on the volume in focus for so long. */
 void clients_hurry(struct managed *s, uint64_t ns);
 void clients_stop(struct managed *s);
+void clients_resume(struct managed *s);
+/* Writes new blocks after the bulk blocks, until there are so many. Returns false if that fails. */
+bool clients_fill(struct managed *s, struct user_volume *v, unsigned n_blocks);
 /* Reads the whole volume through a front end, and checks it. */
 void clients_verify(struct managed *s, struct user_volume *v);
 
@@ -215,6 +240,11 @@ void clients_verify(struct managed *s, struct user_volume *v);
 void family_start(struct managed *s);
 void family_act(struct managed *s);
 void family_check_end(struct managed *s);
+
+/* ---- lasting.c ---- */
+
+/* Injects faults that never end into a healthy cluster, and waits until it has healed. */
+void lasting_play(struct managed *s);
 
 /* ---- pins.c ---- */
 

@@ -120,6 +120,7 @@ static bool is_live(const struct user_volume *v)
 static void check_create(struct call *c)
 {
     c->volume->refused = !succeeded(c);
+    c->volume->lacked_hosts = c->rq.response.status == 409;
     if (succeeded(c) != (c->volume->group != NULL))
         managed_fail(c->sim, "a creation was answered with %u, but the volume says otherwise",
                      c->rq.response.status);
@@ -140,6 +141,21 @@ void operator_create(struct managed *s)
                              "POST /v1/volumes");
     c->volume = v;
     c->check = check_create;
+}
+
+struct user_volume *operator_create_now(struct managed *s, unsigned filled_blocks)
+{
+    if (s->n_volumes == VOLUMES_MAX)
+        return NULL;
+    struct user_volume *v = &s->volume[s->n_volumes++];
+    struct call *c = request(s,
+                             json_pack("{so sI}", "name", json_sprintf("late%u", s->n_volumes),
+                                       "size_bytes", size_of(s, v, filled_blocks / VOLUMES_MAX)),
+                             "POST /v1/volumes");
+    c->volume = v;
+    c->check = check_create;
+    managed_wait(s, &c->done, 30 * NS_PER_S);
+    return v;
 }
 
 static void check_delete(struct call *c)

@@ -57,8 +57,12 @@ static void draw_scale(struct managed *s)
         z->scrub_bytes_per_s = 16 * SIM_MIB;
         z->scrub_interval_ns = pick(s, 5, 20) * NS_PER_S;
     }
+    bool is_uneven = z->extent_bytes == 2 * SIM_MIB;
+    s->has_lasting_faults = s->options->seed % 3 == 0;
+    s->fills_disks = is_uneven && s->options->seed % 6 == 3;
+    z->volume_bytes += s->fills_disks ? FILLED_BLOCKS * BLOCK_SIZE : 0;
     for (unsigned i = 0; i < SIM_NODES_MAX; i++)
-        z->capacity_bytes[i] = 1024 * SIM_MIB;
+        z->capacity_bytes[i] = is_uneven ? 24 * SIM_MIB << pick(s, 0, 5) : 1024 * SIM_MIB;
     scale->request_max_bytes = (uint32_t)(z->wal_bytes / 32);
     scale->fault_ns = 20 * NS_PER_S;
 }
@@ -151,13 +155,6 @@ static void run_actions(struct managed *s)
 
 /* ---- the end ---- */
 
-static bool is_in_cluster(struct managed *s, const struct daemon *d)
-{
-    struct node n;
-    return !d->destroyed &&
-           !(book_find(s->daemon->book, &d->node.identity, &n) && (n.flags & NODE_REMOVED));
-}
-
 /* Each of these functions returns NULL, or says what is still wrong. */
 
 static const char *check_members(struct managed *s, const struct group *g)
@@ -166,7 +163,7 @@ static const char *check_members(struct managed *s, const struct group *g)
     bool survives = checker_must_survive(s, g);
     unsigned n_voters = 0;
     for_each_daemon(d, s) {
-        if (!d->machine || !is_in_cluster(s, d))
+        if (!d->machine || !daemon_is_in_cluster(d))
             continue;
         if (!d->machine->ready || peek_has_quarantined(d->machine))
             return "a disk is down or has a quarantined member";
@@ -285,7 +282,12 @@ static void finish(struct managed *s)
     if (s->family)
         family_check_end(s);
     checks_audit(s->trial.checks);
-    alter_a_volume(s);
+    if (s->has_lasting_faults && !s->cluster->broken) {
+        lasting_play(s);
+        verify_volumes(s);
+    } else {
+        alter_a_volume(s);
+    }
 }
 
 void run_managed_seed(const struct run_options *o, struct run_result *ret)

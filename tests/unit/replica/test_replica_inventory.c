@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The answers to INVENTORY, FIND and BOOK, and the catalog on a full disk. */
 #include "tests/lib/replica/replica_harness.h"
+#include "base/proto/symptom.h"
 #include "replica/server/accept_backlog.h"
 
 static struct rr *rr;
@@ -205,6 +206,64 @@ static void the_catalog_is_written_and_volumes_are_dropped_on_a_full_disk(void *
     rr_free(rr);
 }
 
+/* Polls like a manager while each write of meta takes so long, and returns the last symptoms. */
+static uint32_t symptoms_after(unsigned seconds, uint64_t write_ms)
+{
+    sim_disk_timing(rr->meta)->write_ns =
+        (struct sim_range){write_ms * NS_PER_MS, write_ms * NS_PER_MS};
+    for (; seconds > 0; seconds--) {
+        changes();
+        rr_run(rr, NS_PER_S);
+    }
+    return changes()->shard.flags & SYMPTOM_MASK;
+}
+
+static void an_idle_disk_reports_slow_and_hung_writes(void **state)
+{
+    begin(7);
+    assert_int_equal(symptoms_after(40, 30), 0);
+    assert_int_equal(symptoms_after(30, 150), SYMPTOM_DELAYED);
+    assert_int_equal(symptoms_after(10, 900), SYMPTOM_DELAYED);
+    assert_int_equal(symptoms_after(10, 900), SYMPTOM_DELAYED | SYMPTOM_SLOW);
+    assert_int_equal(symptoms_after(30, 150), SYMPTOM_DELAYED | SYMPTOM_SLOW);
+    assert_int_equal(symptoms_after(30, 1), 0);
+    rr->replica->reactor->queue_depth = 64; /* A busy hard disk. */
+    assert_int_equal(symptoms_after(40, 700), 0);
+    assert_int_equal(symptoms_after(10, 12000), SYMPTOM_HUNG);
+    symptoms_after(10, 1);
+    rr_free(rr);
+}
+
+static void only_a_crash_is_reported_after_a_restart(void **state)
+{
+    begin(8);
+    assert_int_equal(symptoms_after(1, 1), 0);
+    for (unsigned crashes = 0; crashes < 2; crashes++) {
+        if (crashes)
+            rr_crash(rr, SIM_KILL);
+        else
+            rr_stop(rr);
+        rr_start_ok(rr);
+        manager = rr_greet(rr, ROLE_MANAGER);
+        assert_int_equal(symptoms_after(1, 1), crashes ? SYMPTOM_CRASHED : 0);
+    }
+    assert_int_equal(symptoms_after(10, 1), 0);
+    rr_free(rr);
+}
+
+static void a_new_member_is_complete_only_when_it_is_durable(void **state)
+{
+    begin(9);
+    struct membership m = rr_founders(rr);
+    sim_disk_timing(rr->wal)->write_ns = (struct sim_range){NS_PER_S, NS_PER_S};
+    rr_say(manager, (struct msg){.type = MSG_CREATE,
+                                 .u.create = {.size_blocks = RR_BLOCKS, .membership = &m}});
+    assert_false(only_change()->flags & MEMBER_COMPLETE);
+    rr_take(manager, MSG_CREATED);
+    assert_true(only_change()->flags & MEMBER_COMPLETE);
+    rr_free(rr);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -213,6 +272,9 @@ int main(void)
         cmocka_unit_test(a_row_summarizes_the_reports_of_front_ends),
         cmocka_unit_test(uncommitted_entries_without_a_holder_are_reported),
         cmocka_unit_test(names_find_only_live_volumes),
+        cmocka_unit_test(an_idle_disk_reports_slow_and_hung_writes),
+        cmocka_unit_test(only_a_crash_is_reported_after_a_restart),
+        cmocka_unit_test(a_new_member_is_complete_only_when_it_is_durable),
         cmocka_unit_test(the_catalog_is_written_and_volumes_are_dropped_on_a_full_disk),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

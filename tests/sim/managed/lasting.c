@@ -1,0 +1,382 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Faults that never end. The cluster must replace each affected voter for which a simple search
+ * finds another disk. That search reads the simulated daemons, and uses no code of the manager.
+ *
+ * Advice: disk_hung, disk_slow, disk_unreliable */
+#include "tests/sim/managed/managed.h"
+
+#define FOREVER_NS (NS_PER_S * 86400)
+#define HEALING_NS (900 * NS_PER_S)
+#define ROUNDS 2u
+
+static const struct {
+    const char *text;
+    const char *state; /* The disk must get this state, unless it is NULL. */
+    unsigned percent;
+} kinds[] = {
+    [LASTING_HANG] = {"hangs", "hung", 16},
+    [LASTING_WRITE_HANG] = {"hangs on writes", "hung", 16},
+    [LASTING_CRAWL] = {"crawls", "slow", 20},
+    [LASTING_CRASHES] = {"crashes repeatedly", "unreliable", 7},
+    [LASTING_FLAPS] = {"loses its network repeatedly", "unreliable", 4},
+    [LASTING_AWAY] = {"is away", "gone", 15},
+    [LASTING_CUT] = {"is on a host that is cut from another one", NULL, 22},
+    [LASTING_FULL] = {"gets no more space", NULL, 0},
+};
+
+static bool is_disk(const struct daemon *d)
+{
+    return d->machine && daemon_is_in_cluster(d);
+}
+
+/* ---- the faults ---- */
+
+static void delay_dir(struct sim_dir *dir, uint64_t read_ns, uint64_t write_ns)
+{
+    for (struct sim_disk *d = NULL; (d = sim_dir_next(dir, d));) {
+        struct sim_disk_timing *t = sim_disk_timing(d);
+        t->write_ns = t->flush_ns = (struct sim_range){write_ns, write_ns + write_ns / 2};
+        t->read_ns = (struct sim_range){read_ns, read_ns + read_ns / 2};
+    }
+}
+
+static void set_links(struct daemon *d, bool up)
+{
+    for_each_daemon(other, d->sim) {
+        if (other->index != d->index && !other->destroyed)
+            (up ? sim_heal : sim_cut)(d->sim->world, d->host, other->host);
+    }
+}
+
+static void reconnect(void *user)
+{
+    set_links(user, true);
+}
+
+static void fail_again(void *user)
+{
+    struct daemon *d = user;
+    struct managed *s = d->sim;
+    uint64_t now = sim_now(s->world);
+    if (d->lasting == LASTING_CRASHES) {
+        daemon_crash(d, SIM_KILL, fault_draw_log(&s->rng, NS_PER_MS, 8 * NS_PER_S));
+    } else if (d->lasting == LASTING_FLAPS) {
+        set_links(d, false);
+        sim_at(s->world, now + pick(s, 12, 16) * NS_PER_S, reconnect, d);
+    } else {
+        return;
+    }
+    sim_at(s->world, now + pick(s, 30, 35) * NS_PER_S, fail_again, d);
+}
+
+static void afflict(struct daemon *d, enum lasting kind)
+{
+    struct managed *s = d->sim;
+    uint64_t ns = kind == LASTING_CRAWL ? pick(s, 250, 2000) * NS_PER_MS : FOREVER_NS;
+    d->lasting = kind;
+    fault_count(s->trial.faults, FAULT_LASTING);
+    managed_tell(s, "from now on, %s %s", d->host, kinds[kind].text);
+    for (unsigned i = 0; i < cluster_n_shards(s->cluster); i++) {
+        struct sim_dir *dir = d->machine->shard_at[i].dir;
+        if (kind <= LASTING_CRAWL)
+            delay_dir(dir, kind == LASTING_WRITE_HANG ? NS_PER_MS : ns, ns);
+        else if (kind == LASTING_FULL)
+            sim_dir_set_capacity(dir, sim_dir_used(dir));
+    }
+    if (kind == LASTING_AWAY)
+        daemon_crash(d, SIM_POWER, FOREVER_NS);
+    fail_again(d);
+}
+
+static void cut_hosts(struct managed *s, unsigned a, unsigned b)
+{
+    for_each_daemon(x, s)
+        for_each_daemon(y, s)
+            if (x->host_number == a && y->host_number == b && !x->destroyed && !y->destroyed)
+                sim_cut(s->world, x->host, y->host);
+    for_each_daemon(d, s)
+        if (is_disk(d) && !d->lasting && (d->host_number == a || d->host_number == b))
+            afflict(d, LASTING_CUT);
+}
+
+static struct daemon *draw_sound_disk(struct managed *s)
+{
+    struct daemon *d;
+    do
+        d = daemon_draw(s, ROLE_REPLICA);
+    while (d->lasting || !daemon_is_in_cluster(d));
+    return d;
+}
+
+/* ---- the search ---- */
+
+static struct store *store_of(const struct daemon *d, const struct group *g)
+{
+    return d && d->machine->ready ? peek_store(machine_shard_of(d->machine, g->id)) : NULL;
+}
+
+static bool voter_works(struct managed *s, const struct group *g, unsigned voter)
+{
+    const struct uuid *id = &g->membership.voter[voter];
+    const struct daemon *d = daemon_of_member(s, id);
+    if (!store_of(d, g) || kinds[d->lasting].state)
+        return false;
+    const struct acceptor *a = peek_acceptor(d->machine, g->id);
+    /* The catalog's room is reserved. */
+    return a && uuid_equal(&a->identity, id) && !a->needs_resync &&
+           a->committed.slot >= g->membership.slot &&
+           (g == checker_catalog(s) || !store_is_full(store_of(d, g)));
+}
+
+static uint64_t bytes_of(struct managed *s, const struct group *g)
+{
+    uint64_t most = 0;
+    for_each_daemon(d, s)
+        if (is_disk(d) && store_of(d, g) && peek_member(d->machine, g->id))
+            most = max_u64(most, store_used_bytes(store_of(d, g), g->id) +
+                                     store_snapshot_bytes(store_of(d, g), g->id));
+    return most;
+}
+
+static bool can_take(struct daemon *d, const struct group *g, unsigned voter)
+{
+    struct store_stats st;
+    if (d->lasting || !store_of(d, g))
+        return false;
+    for (unsigned i = 0; i < g->membership.n_voters; i++) {
+        const struct daemon *other = daemon_of_member(d->sim, &g->membership.voter[i]);
+        if (i != voter && other && other->host_number == d->host_number)
+            return false;
+    }
+    store_get_stats(store_of(d, g), &st);
+    uint64_t used = st.provisioned_bytes - st.free_bytes + st.reserved_bytes;
+    return used + bytes_of(d->sim, g) < (st.capacity_bytes - st.held_back_bytes) / 100 * 85;
+}
+
+/* Counts the voters that do not work. Sets *ret_placeable to a group that could replace one. */
+static unsigned count_bad_voters(struct managed *s, const struct group **ret_placeable)
+{
+    unsigned n = 0;
+    *ret_placeable = NULL;
+    for (const struct group *g = s->groups; g; g = g->next) {
+        for (unsigned i = 0; checker_must_survive(s, g) && i < g->membership.n_voters; i++) {
+            if (voter_works(s, g, i))
+                continue;
+            n++;
+            for_each_daemon(d, s)
+                if (is_disk(d) && can_take(d, g, i))
+                    *ret_placeable = g;
+        }
+    }
+    return n;
+}
+
+/* ---- the demands ---- */
+
+static bool has_state(struct daemon *d, const char *state)
+{
+    json_t *disks = operator_ask(d->sim, NULL, "GET /v1/disks"), *disk;
+    char id[37];
+    size_t i;
+    json_array_foreach(disks, i, disk)
+        if (strcmp(json_text_or(disk, "id", ""), uuid_format(&d->node.identity, id)) == 0)
+            return strcmp(json_text_or(disk, "state", ""), state) == 0;
+    return false;
+}
+
+/* Returns true if the status has a problem with this code or subject, or no manager answers. */
+static bool has_problem(struct managed *s, const char *key, const char *value)
+{
+    json_t *status = operator_ask(s, NULL, "GET /v1/status"), *problem;
+    size_t i;
+    json_array_foreach(json_object_get(status, "problems"), i, problem)
+        if (strcmp(json_text_or(problem, key, ""), value) == 0)
+            return true;
+    return !status;
+}
+
+/* Each demand returns NULL, or says what is still wrong. */
+static void await(struct daemon *d, const char *(*demand)(struct daemon *d))
+{
+    struct managed *s = d->sim;
+    uint64_t began = sim_now(s->world);
+    for (const char *wrong; !s->cluster->broken && (wrong = demand(d));) {
+        uint64_t waited_ns = sim_now(s->world) - began;
+        managed_tell(s, "the cluster is checked: %s", wrong);
+        if (waited_ns > HEALING_NS)
+            managed_fail(s, "lasting fault: %s %s, and %s", d->host,
+                         d->lasting ? kinds[d->lasting].text : "is repaired", wrong);
+        managed_wait(s, NULL, NS_PER_S + min_u64(waited_ns / 4, 10 * NS_PER_S));
+    }
+}
+
+static const char *is_healed(struct daemon *d)
+{
+    const char *state = kinds[d->lasting].state;
+    const struct group *placeable;
+    if (state && !has_state(d, state))
+        return "its state does not say so";
+    unsigned n_bad = count_bad_voters(d->sim, &placeable);
+    if (placeable) {
+        managed_tell(d->sim, "%s could heal", placeable->membership.label.name);
+        return "a volume stays degraded although a disk could take its replica";
+    }
+    if (state && n_bad > 0 && !has_problem(d->sim, "code", "no_placement"))
+        return "the status does not say why a volume stays degraded";
+    return NULL;
+}
+
+static const char *is_removed(struct daemon *d)
+{
+    struct managed *s = d->sim;
+    const char *verb = s->options->seed & 16 ? "lost" : "drain";
+    char id[37];
+    uuid_format(&d->node.identity, id);
+    if (!json_is_true(
+            json_object_get(operator_ask(s, NULL, "POST /v1/disks/%s/%s", id, verb), "done")))
+        return "the command that empties it does not end";
+    if (!operator_ask(s, NULL, "DELETE /v1/disks/%s", id))
+        return "it cannot be removed";
+    return has_problem(s, "subject", d->node.name) ? "its problem outlasts its removal" : NULL;
+}
+
+static const char *is_still_unreliable(struct daemon *d)
+{
+    return has_state(d, "unreliable") ? NULL : "a new leader has forgotten its past";
+}
+
+static const char *is_trusted_again(struct daemon *d)
+{
+    operator_ask(d->sim, NULL, "DELETE /v1/disks/%s/drain", d->node.name);
+    return has_problem(d->sim, "subject", d->node.name) ? "its problem stays" : is_healed(d);
+}
+
+/* ---- the rounds ---- */
+
+/* Volumes are created and leaders change while the fault is found and healed. */
+static void work_meanwhile(struct managed *s)
+{
+    if (chance(s, 4))
+        return;
+    clients_resume(s);
+    for (uint64_t n = pick(s, 1, 3); n > 0; n--) {
+        managed_wait(s, NULL, pick(s, 0, 6000) * NS_PER_MS);
+        if (chance(s, 4))
+            daemon_crash(daemon_leader(s), SIM_KILL, pick(s, 1, 4000) * NS_PER_MS);
+        else
+            operator_create_now(s, 0);
+    }
+    clients_stop(s);
+}
+
+static void create_without(struct daemon *d)
+{
+    struct managed *s = d->sim;
+    if (s->n_volumes == VOLUMES_MAX || s->cluster->broken)
+        return;
+    const struct user_volume *v = operator_create_now(s, 0);
+    if (v->lacked_hosts)
+        managed_fail(s, "lasting fault: %s %s, and no volume can be created", d->host,
+                     kinds[d->lasting].text);
+    else if (v->group && d->machine->ready && peek_member(d->machine, v->group->id))
+        managed_fail(s, "lasting fault: %s %s, and gets a new volume", d->host,
+                     kinds[d->lasting].text);
+}
+
+/* Returns true if no voter is left on a bad disk, so that all volumes survive a further fault. */
+static bool play_bad_disk(struct daemon *d, enum lasting kind)
+{
+    struct managed *s = d->sim;
+    const struct group *placeable;
+    afflict(d, kind);
+    work_meanwhile(s);
+    await(d, is_healed);
+    create_without(d);
+    if (strcmp(kinds[kind].state, "unreliable") == 0 && chance(s, 2)) {
+        d->lasting = LASTING_NONE;
+        daemon_crash(daemon_leader(s), SIM_KILL, NS_PER_S);
+        await(d, is_still_unreliable);
+        await(d, is_trusted_again);
+        return false;
+    }
+    if (count_bad_voters(s, &placeable) > 0 && chance(s, 2))
+        daemon_add_disk(s, d->host_number);
+    await(d, is_healed);
+    if (count_bad_voters(s, &placeable) > 0)
+        return false;
+    MARK("lasting: all replicas have left a bad disk");
+    if (chance(s, 2))
+        await(d, is_removed);
+    return true;
+}
+
+static void play_partition(struct daemon *d)
+{
+    struct managed *s = d->sim;
+    unsigned other = daemon_leader(s)->host_number;
+    while (other == d->host_number || chance(s, 3))
+        other = draw_sound_disk(s)->host_number;
+    cut_hosts(s, d->host_number, other);
+    work_meanwhile(s);
+    managed_wait(s, NULL, 15 * NS_PER_S);
+    await(d, is_healed);
+}
+
+static const char *has_space_again(struct daemon *d)
+{
+    struct managed *s = d->sim;
+    struct user_volume *v = &s->volume[s->n_volumes - 1];
+    bool is_written = clients_fill(s, v, FILLED_BLOCKS);
+    unsigned n_working = 0;
+    MARK_IF(!is_written, "lasting: a volume has outgrown its disks");
+    for (unsigned i = 0; i < v->group->membership.n_voters; i++)
+        n_working += voter_works(s, v->group, i);
+    return !is_written && n_working >= 2 ? "writes fail although there is space" : is_healed(d);
+}
+
+/* A volume outgrows some of its disks, and further disks are added. */
+static void play_full_disks(struct managed *s)
+{
+    const struct user_volume *v = operator_create_now(s, FILLED_BLOCKS);
+    struct daemon *full[3];
+    unsigned n = (unsigned)pick(s, 1, ARRAY_LEN(full));
+    if (!v || !v->group)
+        return;
+    for (unsigned i = 0; i < n; i++) {
+        full[i] = daemon_of_member(s, &v->group->membership.voter[i]);
+        afflict(full[i], LASTING_FULL);
+    }
+    for (unsigned i = 0; i < n; i++) {
+        await(full[i], has_space_again);
+        daemon_add_disk(s, full[i]->host_number);
+        managed_wait(s, NULL, NS_PER_S);
+    }
+    await(full[0], has_space_again);
+}
+
+void lasting_play(struct managed *s)
+{
+    if (s->fills_disks) {
+        play_full_disks(s);
+        return;
+    }
+    for (unsigned round = 0; round < ROUNDS && !s->cluster->broken; round++) {
+        struct daemon *d = draw_sound_disk(s);
+        enum lasting kind = LASTING_HANG;
+        for (uint64_t x = pick(s, 0, 99); x >= kinds[kind].percent; kind++)
+            x -= kinds[kind].percent;
+        if (kind == LASTING_CUT) {
+            play_partition(d);
+            return;
+        }
+        /* A new replica may then reach only one of its sources. */
+        const struct daemon *a = draw_sound_disk(s), *b = draw_sound_disk(s);
+        if (round == 0 && a != b && chance(s, 4)) {
+            managed_tell(s, "from now on, %s is cut from %s", a->host, b->host);
+            sim_cut(s->world, a->host, b->host);
+            round++;
+        }
+        if (!play_bad_disk(d, kind) || chance(s, 2))
+            return;
+    }
+}
