@@ -5,7 +5,8 @@
 #include <stdlib.h>
 
 #include "base/rpc/discovery.h"
-#include "manager/control/control.h"
+#include "manager/routes/routes.h"
+#include "manager/view/inventory/reach.h"
 
 #define CALLERS_MAX 8192u
 
@@ -66,14 +67,19 @@ static void on_find(struct caller *c, const struct msg *request)
 static void on_status(struct caller *c, const struct msg *request)
 {
     struct manager *m = container_of(c->server, struct manager, server);
-    char text[1024];
     json_t *status =
-        json_pack("{ss ss ss sb ss?}", "role", "manager", "name", m->self.name, "version",
-                  QBD_VERSION, "leads", manager_leads(m), "leader", leader_name(m));
-    size_t len = min_u64(json_dumpb(status, text, sizeof text, JSON_COMPACT), sizeof text);
+        json_pack("{ss ss ss sb sb ss? sO*}", "role", "manager", "name", m->self.name, "version",
+                  QBD_VERSION, "leads", manager_leads(m), "can_lead", leader_is_eligible(m),
+                  "leader", leader_name(m), "outage", outage_account(m->outages));
+    reach_describe(m->inventory, manager_now(m), status);
+    char *text = json_dumps(status, JSON_COMPACT);
+    if (!text)
+        error_out_of_memory();
     json_decref(status);
-    caller_reply(c, request,
-                 (struct msg){.type = MSG_STATUS_REPLY, .u.status_reply = {text, (uint32_t)len}});
+    caller_reply(
+        c, request,
+        (struct msg){.type = MSG_STATUS_REPLY, .u.status_reply = {text, (uint32_t)strlen(text)}});
+    free(text);
 }
 
 static const struct server_route routes[] = {

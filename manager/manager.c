@@ -21,6 +21,9 @@ static struct manager_timing with_defaults(struct manager_timing t)
 
 static void on_tick(struct manager *m)
 {
+    outage_watch_tick(m->outages);
+    if (!manager_leads(m))
+        return;
     scheduler_tick(m->scheduler);
     observer_tick(m);
 }
@@ -54,6 +57,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
     m->inventory = inventory_new(m->book);
     m->collector = collector_start(r, m->rpc, m->inventory);
     m->scheduler = schedules_open(m, o->launcher);
+    m->outages = outage_watch_new(m);
     m->logins = logins_new();
     routes_init(m);
     leader_start(m);
@@ -96,6 +100,7 @@ void manager_free(struct manager *m)
         return;
     assert(!m->rpc);
     routes_free(m);
+    outage_watch_free(m->outages);
     logins_free(m->logins);
     inventory_free(m->inventory);
     free(m);

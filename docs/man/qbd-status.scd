@@ -15,10 +15,13 @@ With *--check*:
 	There is no problem.
 
 *1*
-	Requests wait or fail, the cluster cannot be found, or the command line is wrong.
+	Requests are served, and something needs attention.
 
 *2*
-	Requests are served, and something needs attention.
+	Requests wait or fail.
+
+*3*
+	The cluster cannot be found, or the command line is wrong.
 
 # EXAMPLES
 

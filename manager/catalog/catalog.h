@@ -14,6 +14,7 @@
  *   schedule  id/name   see manager/schedule/schedule.h
  *   restore   job id    see manager/schedule/restore_job.h
  *   token     any       defined by the routes that join hosts
+ *   watch     cluster   led_s, outage_s (manager/routes/outage.c)
  *   user      name      see manager/login/sessions.h
  *
  * manager/history/ defines the kinds events, client-events, condition and capacity. */

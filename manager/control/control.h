@@ -144,16 +144,24 @@ struct manager {
         uint64_t group, complete_since_ns;
         uint32_t recoveries;
     } last_catalog;
+    /* M1: while another manager reaches more daemons, this one leaves the catalog closed. */
+    struct {
+        const struct inventory_node *to; /* That manager, or NULL. */
+        uint64_t equal_ns;               /* When there was last no better manager. */
+        uint64_t led_ns;                 /* When it began to give way, or last knew of a leader. */
+        uint64_t not_before_ns;
+    } giving_way;
     struct timer timer, plan_timer;
     uint64_t ticked_ns;
     struct error_filter errors;
 
     /* The layers above the control loop own the remaining fields. */
     void (*on_term_begin)(struct manager *m); /* Called when term.leading has become true. */
-    void (*on_tick)(struct manager *m); /* Called once in each poll_ns while the manager leads. */
+    void (*on_tick)(struct manager *m);       /* Called once in each poll_ns. */
     void (*on_term_end)(struct manager *m);
     struct scheduler *scheduler;
     struct cluster_observer *observer; /* NULL unless term.leading is true. */
+    struct outage_watch *outages;
     struct logins *logins;
     const char *loopback_page;
     struct list jobs;
@@ -199,6 +207,8 @@ void leader_resign(struct manager *m);
 void leader_free(struct manager *m);
 /* Returns the name of the manager that holds the catalog, or NULL. */
 const char *leader_name(const struct manager *m);
+/* Returns true if this manager reaches a majority of a catalog that it can use. */
+bool leader_is_eligible(const struct manager *m);
 
 /* ---- settings.c ---- */
 

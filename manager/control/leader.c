@@ -7,9 +7,17 @@
 #include <stdlib.h>
 
 #include "manager/control/rules.h"
+#include "manager/view/inventory/reach.h"
 #include "nbdserver/volume/volume.h"
 
 #define CATALOG_RETAIN_BYTES (4u << 20)
+/* The leader gives way later than the standbys, so that one that is also cut off does not follow.
+ */
+#define GIVE_WAY_DELAY_NS (3 * NS_PER_S)
+/* If no other manager leads within this time and a lease, a manager that has given way competes
+ * again. It then does not give way for a while. */
+#define TAKEOVER_NS (10 * NS_PER_S)
+#define GIVE_WAY_RETRY_NS (600 * NS_PER_S)
 
 static void wake(struct manager *m)
 {
@@ -26,6 +34,8 @@ const char *leader_name(const struct manager *m)
     if (manager_leads(m))
         return m->self.name;
     const char *holder = m->term.volume && !m->term.ending ? volume_holder(m->term.volume) : NULL;
+    if (m->giving_way.to)
+        holder = m->giving_way.to->status.leader;
     /* The lease of this manager's previous process may still be running. */
     return holder && strcmp(holder, m->self.name) != 0 ? holder : NULL;
 }
@@ -164,6 +174,30 @@ static const struct inventory_group *current_catalog(const struct manager *m)
     return usable ? g : NULL;
 }
 
+bool leader_is_eligible(const struct manager *m)
+{
+    const struct inventory_group *g = current_catalog(m);
+    return g && !m->on_closed && membership_has_quorum(&g->membership, inventory_working_voters(g));
+}
+
+static void consider_giving_way(struct manager *m)
+{
+    const struct inventory_node *better = reach_find_better(m->inventory, &m->self.identity);
+    uint64_t now_ns = manager_now(m), lease_ns = book_settings(m->book).lease_ms * NS_PER_MS;
+    if (!m->giving_way.to || leader_name(m))
+        m->giving_way.led_ns = now_ns;
+    if (now_ns - m->giving_way.led_ns > TAKEOVER_NS + lease_ns)
+        m->giving_way.not_before_ns = now_ns + GIVE_WAY_RETRY_NS;
+    if (!better)
+        m->giving_way.equal_ns = now_ns;
+    if (now_ns < m->giving_way.not_before_ns ||
+        (m->term.leading && now_ns - m->giving_way.equal_ns < GIVE_WAY_DELAY_NS))
+        better = NULL;
+    if (better && m->term.leading)
+        log_warning("this manager gives way to %s, which reaches more daemons", better->node.name);
+    m->giving_way.to = better;
+}
+
 static bool term_is_over(const struct manager *m, const struct inventory_group *g)
 {
     const struct term *term = &m->term;
@@ -179,7 +213,9 @@ static void follow_catalog(struct manager *m)
     struct term *term = &m->term;
     struct node self;
     bool removed = book_find(m->book, &m->self.identity, &self) && (self.flags & NODE_REMOVED);
-    const struct inventory_group *g = removed && list_empty(&m->jobs) ? NULL : current_catalog(m);
+    consider_giving_way(m);
+    bool competes = !m->giving_way.to && !(removed && list_empty(&m->jobs));
+    const struct inventory_group *g = competes ? current_catalog(m) : NULL;
     if (term->closed)
         free_term(m);
     if (!term->volume) {
@@ -213,8 +249,7 @@ static void on_timer(struct timer *timer)
         if (term->catalog && !term->ending)
             volume_report(term->volume,
                           &(struct volume_clients){.export = volume_export(term->volume)});
-        if (manager_leads(m))
-            m->on_tick(m);
+        m->on_tick(m);
     }
     manager_wake(m, timer, m->ticked_ns + m->timing.poll_ns);
     if (!manager_leads(m))

@@ -36,6 +36,14 @@ static void reply(struct api_job *job, const struct managed_volume *v, unsigned 
     json_array_foreach(warnings, i, warning)
         json_array_append_new(texts, json_sprintf("%s; %s", field_text(warning, "message"),
                                                   field_text(warning, "advice")));
+    uint64_t n_voters = v->first.membership.n_voters;
+    unsigned n_created = status == 201 ? container_of(job, struct creation, job)->n_created : 0;
+    if (n_created > 0 && n_created < n_voters)
+        json_array_append_new(
+            texts, json_sprintf(
+                       "the volume starts degraded, with %u of %" PRIu64
+                       " replicas; it gets the others when a disk can take them; see `qbd status`",
+                       n_created, n_voters));
     json_object_set_new(volume, "warnings", texts);
     json_decref(warnings);
     view_free(&view);

@@ -13,6 +13,7 @@
 #include "manager/history/conditions.h"
 #include "manager/history/load.h"
 #include "manager/routes/routes.h"
+#include "manager/view/inventory/reach.h"
 
 /* Some problems, such as a failed schedule, do not change the inventory's version. */
 #define LOOK_INTERVAL_NS (10 * NS_PER_S)
@@ -31,36 +32,54 @@ struct cluster_observer {
 
 /* ---- conditions ---- */
 
-static void note_daemons(struct cluster_observer *o, const struct inventory_nodes *nodes,
-                         const char *noun, const char *down_code, const char *up_code)
+static void note_silence(struct cluster_observer *o, const char *subject, const char *name,
+                         const struct inventory_node *n, const char *down_code, const char *up_code)
 {
+    struct why down, up;
+    because(&down, "%s is unreachable: %s", name, n->why.text);
+    because(&up, "%s answers again", name);
+    conditions_note(&o->conditions,
+                    &(struct condition){
+                        .subject = subject,
+                        .begin = {.severity = "warning", .code = down_code, .message = down.text},
+                        .end_code = up_code,
+                        .end_message = up.text});
+}
+
+static void note_daemons(struct cluster_observer *o, const struct health_input *in,
+                         const struct inventory_nodes *nodes, const char *noun,
+                         const char *down_code, const char *up_code)
+{
+    struct catalog *catalog = o->manager->term.catalog;
     for (uint32_t i = 0; i < nodes->n; i++) {
         const struct inventory_node *n = nodes->at[i];
-        struct why down, up;
+        const char *host = n->node.host;
+        struct why name;
         char id[37];
-        uuid_format(&n->node.identity, id);
-        if (inventory_is_removed(n))
-            conditions_drop(o->manager->term.catalog, down_code, id);
-        if (n->up || !n->polled || inventory_is_removed(n))
+        if (n->up || !n->polled)
             continue;
-        because(&down, "%s %s on host %s does not answer: %s", noun, n->node.name, n->node.host,
-                n->why.text);
-        because(&up, "%s %s on host %s answers again", noun, n->node.name, n->node.host);
-        conditions_note(&o->conditions, &(struct condition){.subject = id,
-                                                            .urgent = true,
-                                                            .begin = {.severity = "warning",
-                                                                      .code = down_code,
-                                                                      .message = down.text},
-                                                            .end_code = up_code,
-                                                            .end_message = up.text});
+        uuid_format(&n->node.identity, id);
+        bool is_silent =
+            !inventory_is_removed(n) && !reach_is_cut_off(in->inventory, n, in->now_ns);
+        if (is_silent && !health_host_is_down(in, host)) {
+            because(&name, "%s %s on host %s", noun, n->node.name, host);
+            note_silence(o, id, name.text, n, down_code, up_code);
+            continue;
+        }
+        conditions_drop(catalog, down_code, id);
+        because(&name, "host %s", host);
+        if (is_silent)
+            note_silence(o, host, name.text, n, "host_down", "host_up");
+        else if (book_host_is_removed(o->manager->book, host))
+            conditions_drop(catalog, "host_down", host);
     }
 }
 
 static void note_problem(struct cluster_observer *o, const json_t *problem)
 {
     /* The events of the daemons and of the volumes' health say the same. */
-    static const char *const repeated[] = {"disk_down", "manager_down", "frontend_silent",
-                                           "replica_not_up_to_date"};
+    static const char *const repeated[] = {"host_down", "disk_down", "manager_down",
+                                           "frontend_silent", "replica_not_up_to_date"};
     const char *code = field_text(problem, "code"), *message = field_text(problem, "message");
     const json_t *volumes = json_object_get(problem, "volumes");
     const struct managed_volume *v =
@@ -136,10 +155,10 @@ static void look(void *user)
         return;
     view_take(m, &v);
     json_t *status = view_status(m, &v);
+    note_daemons(o, &v.in, &inv->disks, "disk", "disk_down", "disk_up");
+    note_daemons(o, &v.in, &inv->frontends, "front end", "frontend_down", "frontend_up");
+    note_daemons(o, &v.in, &inv->managers, "manager", "manager_down", "manager_up");
     view_free(&v);
-    note_daemons(o, &inv->disks, "disk", "disk_down", "disk_up");
-    note_daemons(o, &inv->frontends, "front end", "frontend_down", "frontend_up");
-    note_daemons(o, &inv->managers, "manager", "manager_down", "manager_up");
     json_array_foreach(json_object_get(status, "problems"), i, problem)
         note_problem(o, problem);
     note_volumes(o, json_object_get(status, "volumes"));

@@ -129,14 +129,23 @@ static bool path_matches(const char *pattern, struct api_request *rq)
 static void refer_to_leader(struct manager *m, struct api_request *rq)
 {
     const char *name = leader_name(m);
-    if (name) {
+    uint64_t since_s = outage_since_s(m->outages);
+    /* No manager can check a login now, so the message names no volume and no host. */
+    if (since_s) {
+        api_reply(rq, 503,
+                  json_pack("{s{ss ss so}}", "error", "code", "no_leader", "message",
+                            "volumes are unavailable, and no manager leads the cluster; run `qbd "
+                            "status` on a storage host to see the cause",
+                            "outage_since", time_to_json(since_s)));
+    } else if (name) {
         TEXT_SET(rq->response.leader, name);
         api_fail(rq, 503, "no_leader", "the request has not reached the leader %s; try again",
                  name);
     } else {
         api_fail(rq, 503, "no_leader", "no manager leads the cluster, because %s; see `qbd status`",
-                 m->term.volume ? "the catalog is not open yet or has no majority"
-                                : "no disk reports the catalog");
+                 m->term.volume || m->giving_way.to
+                     ? "the catalog is not open yet or has no majority"
+                     : "no disk reports the catalog");
     }
 }
 

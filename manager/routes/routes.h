@@ -129,6 +129,7 @@ MUST_USE int change_find_snapshot(struct change *c, const char *text, struct uui
 struct view {
     struct health_input in;
     struct health_disk *disks;
+    struct plan_outlook *outlooks;
     struct health_unplaced *unplaced;
     struct health_missing *missing;
 };
@@ -138,6 +139,16 @@ json_t *view_volume(const struct view *view, const struct managed_volume *v);
 json_t *view_status(const struct manager *m, const struct view *v); /* Only during a term. */
 /* Returns the URL of a manager's web page, or NULL if it is unknown. */
 json_t *view_page(const struct manager *m, const struct uuid *manager);
+
+/* ---- outage.c ---- */
+
+struct outage_watch *outage_watch_new(struct manager *m);
+void outage_watch_free(struct outage_watch *w); /* Free the collector first. */
+void outage_watch_tick(struct outage_watch *w);
+/* Returns what this manager has seen of the last outage, or NULL. The watch owns it. */
+json_t *outage_account(const struct outage_watch *w);
+/* Returns since when volumes are unavailable while no manager leads, or 0. */
+uint64_t outage_since_s(const struct outage_watch *w);
 
 /* ---- observer.c: the events and the charts of the cluster, during a term of leadership ---- */
 

@@ -42,6 +42,21 @@ static const struct pin_row *next_orphan_pin(const struct managed_volume *v, uns
     return NULL;
 }
 
+static void take_outlooks(struct manager *m, struct view *view)
+{
+    const struct inventory_nodes *disks = &m->inventory->disks;
+    struct move_survey s;
+    bool all_answer = true;
+    for (uint32_t i = 0; i < disks->n; i++)
+        all_answer &= disks->at[i]->up || inventory_is_removed(disks->at[i]);
+    if (all_answer)
+        return;
+    view->in.outlooks = view->outlooks = calloc_must(disks->n, sizeof *view->outlooks);
+    move_survey_take(m, &s);
+    view->in.guard = plan_foresee(&s.input, view->outlooks);
+    move_survey_free(&s);
+}
+
 void view_take(struct manager *m, struct view *view)
 {
     const struct inventory_nodes *disks = &m->inventory->disks;
@@ -61,6 +76,8 @@ void view_take(struct manager *m, struct view *view)
     view->in.snapshots_of = snapshots_of;
     view->in.job_obstacle = job_obstacle;
     view->in.user = m;
+    view->in.leading_since_ns = m->term.started_ns;
+    take_outlooks(m, view);
     for (uint32_t i = 0; i < disks->n; i++)
         view->disks[i] = disk_facts(m, disks->at[i]);
     const struct managed_volume *v;
@@ -79,6 +96,7 @@ void view_take(struct manager *m, struct view *view)
 void view_free(struct view *v)
 {
     free(v->disks);
+    free(v->outlooks);
     free(v->unplaced);
     free(v->missing);
 }

@@ -6,9 +6,9 @@ const CHANGE_TIMEOUT_MS = 120000;
 
 /* The code is that of the API, or "no_answer" with the status 0. */
 export class ApiError extends Error {
-    constructor(status, code, message) {
+    constructor(status, code, message, outageSince) {
         super(message);
-        Object.assign(this, { status, code });
+        Object.assign(this, { status, code, outageSince });
     }
 }
 
@@ -72,7 +72,8 @@ export async function request(method, url, body, signal) {
     if (!error && [502, 503, 504].includes(reply.status))
         throw noAnswer(method, url);
     throw new ApiError(reply.status, error?.code ?? "unknown",
-        error?.message ?? `The reply with status ${reply.status} is not one of the qbd API.`);
+        error?.message ?? `The reply with status ${reply.status} is not one of the qbd API.`,
+        error?.outage_since);
 }
 
 export async function get(url, signal) {

@@ -12,7 +12,7 @@ import { openHosts } from "./hosts.js";
 import { icon } from "./icons.js";
 import { openLogin } from "./login.js";
 import { openOverview } from "./overview.js";
-import { badge, empty, heading, loading, notice, prose } from "./parts.js";
+import { badge, empty, heading, loading, notice, outageSince, prose } from "./parts.js";
 import { Source, drawWith, redraw, state, stopSources } from "./state.js";
 import { openVolume } from "./volume.js";
 import { openVolumes } from "./volumes.js";
@@ -80,7 +80,9 @@ async function logOut() {
 }
 
 function health() {
-    const { value, isStale } = state.status;
+    const { value, isStale, error } = state.status;
+    if (error?.outageSince)
+        return { text: "outage", tone: "error" };
     if (!value || isStale)
         return { text: "unknown", tone: "unknown" };
     const text = value.health === "ok" ? "healthy"
@@ -118,11 +120,12 @@ function staleBanner() {
     const { error, answeredAt, isStale } = state.status;
     if (!isStale && !error)
         return null;
-    return h("div.banner.width", { id: "stale", role: "alert" }, notice("warning",
-        h("p", h("strong", isStale ? `This is the state of ${format.moment(answeredAt)}. `
+    const tone = error?.outageSince ? "error" : "warning";
+    return h("div.banner.width", { id: "stale", role: "alert" }, notice(tone,
+        h("p", outageSince(error), h("strong", isStale ? `This is the state of ${format.moment(answeredAt)}. `
             : "The state is unknown. "),
         prose(format.sentence(error?.message ?? "The manager does not answer.")),
-        " The page keeps trying. Volumes need no manager to serve their clients."),
+        " The page keeps trying."),
         h("div.actions", waysOut())));
 }
 
@@ -138,10 +141,11 @@ function draw() {
 }
 
 drawWith(draw);
-whenSessionEnds(() => state.session && endSession("Your session has ended. Log in again."));
+whenSessionEnds(() => state.session &&
+    endSession(new Error("Your session has ended. Log in again.")));
 addEventListener("hashchange", navigate);
 /* Data also becomes outdated while no answer arrives. */
 setInterval(() => state.session && redraw(), 1000);
 draw();
 get("/v1/session").then(beginSession,
-    (error) => endSession(error.status === 401 ? null : error.message));
+    (error) => endSession(error.status === 401 ? null : error));

@@ -3,10 +3,10 @@
 import { request } from "./api.js";
 import { field } from "./dialog.js";
 import { h } from "./dom.js";
-import { notice, prose } from "./parts.js";
+import { notice, outageSince, prose } from "./parts.js";
 import { redraw } from "./state.js";
 
-/* `reason` says why the user must log in, or is null. `onLogin` gets the new session. */
+/* `reason` is the error that requires the login, or null. `onLogin` gets the new session. */
 export function openLogin(reason, onLogin) {
     let error = null;
     let isBusy = false;
@@ -33,11 +33,12 @@ export function openLogin(reason, onLogin) {
         h("form.card", { onsubmit: submit, method: "post" },
             h("img", { src: "/assets/icon.svg", alt: "", width: 40, height: 40 }),
             h("div", h("h1", "Log in to qbd"), h("p.muted", location.host)),
-            reason && notice("info", reason),
+            reason && notice(reason.outageSince ? "error" : "info", outageSince(reason),
+                prose(reason.message)),
             field("Name", { name: "name", autocomplete: "username" }),
             field("Password",
                 { name: "password", type: "password", autocomplete: "current-password" }),
-            error && notice("error", prose(error.message)),
+            error && notice("error", outageSince(error), prose(error.message)),
             h("button.primary", { "aria-disabled": isBusy && "true" },
                 isBusy ? "Logging in…" : "Log in")),
         h("p.muted", prose("To get a login, run `qbd user add NAME` on a storage host.")));

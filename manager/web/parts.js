@@ -141,3 +141,9 @@ export function problems(all) {
         more.length > 0 && h("details", h("summary", format.plural(more.length, "more problem")),
             h("ul", more.map(problem))));
 }
+
+/* Begins the message of an ApiError that reports unavailable volumes. */
+export function outageSince(error) {
+    return error?.outageSince &&
+        h("strong", `Outage since ${format.moment(Date.parse(error.outageSince))}. `);
+}

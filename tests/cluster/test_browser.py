@@ -268,6 +268,16 @@ def test_read_only(c, b, page):
     b.require_quiet_console("/v1/volumes .* 403|/v1/.* 401")  # A poll may meet the logout.
 
 
+def test_outage(c, b):
+    for name in "replica-1", "replica-2":
+        c.kill(name)
+    b.see("Outage since", "#stale")
+    b.see("Outage", "#health")
+    for name in "replica-1", "replica-2":
+        c.restart(name)
+    b.see("Healthy", "#health")
+
+
 def test_lost_manager(c, b):
     c.kill("manager-1")
     b.see("This is the state of", "#stale")
@@ -299,6 +309,7 @@ def scenario(t):
         test_other_origin(c, b, page)
         test_read_only(c, b, page)
         say("another origin and a read-only login change nothing")
+        test_outage(c, b)
         test_lost_manager(c, b)
 
 

@@ -65,7 +65,7 @@ WRONG_USAGE = [
     ).split()
 ]
 
-# For qbd status --check, 2 means a warning. A check that cannot run must report an error instead.
+# For qbd status --check, 1 and 2 describe the cluster. A check that cannot run exits with 3.
 WRONG_CHECKS = [
     ("qbd status --check --root missing", "not in a cluster"),
     ("qbd status --nonsense --dir missing --check", "--nonsense"),
@@ -259,7 +259,7 @@ def scenario(t):
     write_state(t, "frontend", "fe", str(uuid.uuid4()), address="unix:s", client_address="unix:nbd")
     check_failures(t, COMMANDS)
     check_failures(t, WRONG_USAGE, status=2)
-    check_failures(t, WRONG_CHECKS)
+    check_failures(t, WRONG_CHECKS, status=3)
     check_file_systems(t)
     check_running_replica(t, c)
     check_link_problems(t)

@@ -14,6 +14,8 @@ import subprocess
 
 from qbdtest import main, require, socket_path, wait_until
 
+WARNING, ERROR = 1, 2
+
 
 def problems(c):
     return {
@@ -63,7 +65,7 @@ def check_refused_clients(c, uri):
         pid, resource.RLIMIT_NOFILE, (len(os.listdir(f"/proc/{pid}/fd")) + 2, limits[1])
     )
     clients = connect(20)
-    message = expect(c, 1, "clients_refused", "nbdserver-1")
+    message = expect(c, ERROR, "clients_refused", "nbdserver-1")
     require("Too many open files" in message, message)
     for client in clients:
         client.close()
@@ -102,7 +104,7 @@ def check_freshness(c):
     require(list(found) == [("disk_down", "replica-2")], f"one dead disk causes {list(found)}")
     problem = found["disk_down", "replica-2"]
     require(problem["volume_count"] == 9, f"not all volumes are counted: {problem}")
-    expect(c, 2, "disk_down", "replica-2")
+    expect(c, WARNING, "disk_down", "replica-2")
     c.follow("`".join(problem["advice"].split("`")[:3]))
     require(("disk_down", "replica-2") not in problems(c), "the disk still counts as down")
     expect_ok(c)
@@ -114,7 +116,7 @@ def check_without_manager(c):
         r = c.tool("status", "--json", "--check", check=False, timeout=20)
         status = json.loads(r.stdout)
         codes = [p["code"] for p in status["problems"]]
-        require(r.returncode == 2 and codes == ["no_manager", "manager_down"], f"{stop}: {r}")
+        require(r.returncode == WARNING and codes == ["no_manager", "manager_down"], f"{stop}: {r}")
         require(status["volumes"]["healthy"] == 9, f"{stop}: {status}")
         require(c.status()["up_to_date"] == 3, f"{stop}: qbd volume show needs a manager")
         c.follow(status["problems"][1]["advice"])
@@ -134,7 +136,7 @@ def scenario(t):
     c.qbd("pause", "replica-1")
     c.qbd("pause", "replica-2")
     client.send_signal(signal.SIGUSR1)
-    message = expect(c, 1, "requests_wait", "nbdserver-1")
+    message = expect(c, ERROR, "requests_wait", "nbdserver-1")
     require("no majority" in message, message)
     c.qbd("resume", "replica-1")
     c.qbd("resume", "replica-2")
@@ -146,7 +148,7 @@ def scenario(t):
     # All replicas are well, and the front end is not.
     client = c.hold()
     c.qbd("pause", "nbdserver-1")
-    expect(c, 1, "no_frontend", "")
+    expect(c, ERROR, "no_frontend", "")
     c.qbd("resume", "nbdserver-1")
     expect_ok(c)
 

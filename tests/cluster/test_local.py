@@ -192,9 +192,9 @@ def health_check(c):
 
     eventually(lambda: check(0, "any 1 disk may fail"))
     c.kill("replica-3")
-    check(2, "the failure of a disk can stop a volume")
+    check(1, "the failure of a disk can stop a volume")
     c.kill("replica-2")
-    check(1, "requests wait")
+    check(2, "requests wait")
     c.restart("replica-2")
     c.restart("replica-3")
     c.wait_up_to_date()

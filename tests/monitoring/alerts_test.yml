@@ -85,10 +85,10 @@ tests:
       - eval_time: 3m
         alertname: QbdRedundancyLost
         exp_alerts:
-          - exp_labels: {severity: critical, cluster: c, volume: db}
+          - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
-              summary: Volume db has no redundancy left.
-              description: The next failure stops it. qbd volume show lists its replicas.
+              summary: "Volumes without redundancy: 1"
+              description: The next failure stops them. qbd status shows the cause.
 
   - name: a lost replica fires until it is replaced
     interval: 1m
@@ -140,21 +140,6 @@ tests:
             exp_annotations:
               summary: Disk fast will be full within a day.
               description: Add a disk or free space.
-
-  - name: a restart of a disk does not fire
-    interval: 1m
-    input_series:
-      - {series: 'qbd_replica_up{cluster="c",replica="d1"}', values: 1 0x9}
-      - {series: 'qbd_replica_up{cluster="c",replica="d2"}', values: 1 0 0 1x7}
-    alert_rule_test:
-      - {eval_time: 5m, alertname: QbdDiskDown, exp_alerts: []}
-      - eval_time: 6m
-        alertname: QbdDiskDown
-        exp_alerts:
-          - exp_labels: {severity: warning, cluster: c, replica: d1}
-            exp_annotations:
-              summary: Disk d1 does not answer.
-              description: Check qbd-replica on its host, and the network.
 
   - name: a replica is behind although its state changes
     interval: 1m

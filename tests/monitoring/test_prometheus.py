@@ -130,11 +130,11 @@ def await_data(prometheus, panels, variables):
 def check_rules(prometheus, disk):
     def active():
         return {
-            (a["labels"]["alertname"], a["labels"].get("replica") or a["labels"].get("volume"))
+            (a["labels"]["alertname"], a["labels"].get("subject"))
             for a in prometheus.get("alerts")["alerts"]
         }
 
-    expected = {("QbdDiskDown", disk), ("QbdRedundancyLost", "db"), ("QbdProblem", None)}
+    expected = {("QbdRedundancyLost", None), ("QbdProblem", disk)}
     wait_until(f"these alerts are pending: {expected}", lambda: expected <= active(), 120, 0.5)
     require(("QbdMetricsMissing", None) not in active(), "the metrics count as missing")
     for rule in prometheus.get("rules")["groups"][0]["rules"]:

@@ -11,12 +11,13 @@ struct status_arguments {
 };
 
 enum { OPTION_JSON = 256, OPTION_CHECK, OPTION_ALL };
+enum { CHECK_OK, CHECK_WARNING, CHECK_CRITICAL, CHECK_UNKNOWN };
 
 static const struct argp_option options[] = {
     {"json", OPTION_JSON, NULL, 0, "Print the status as JSON", 0},
     {"check", OPTION_CHECK, NULL, 0,
-     "Print one line. Exit with 1 if requests wait or fail, and with 2 if there is any other "
-     "problem",
+     "Print one line. Exit like a Nagios plugin: with 0 for ok, 1 for a warning, 2 if requests "
+     "wait or fail, and 3 if the check cannot run",
      0},
     {"all", OPTION_ALL, NULL, 0, "List all problems, even if they do not fit on one screen", 0},
     {0},
@@ -89,7 +90,9 @@ static void adapt_advice(const struct cluster_handle *c, json_t *problem)
 static int check_result(json_t *status)
 {
     const char *health = json_text_or(status, "health", "");
-    return strcmp(health, "ok") == 0 ? 0 : strcmp(health, "warning") == 0 ? 2 : 1;
+    return strcmp(health, "ok") == 0        ? CHECK_OK
+           : strcmp(health, "warning") == 0 ? CHECK_WARNING
+                                            : CHECK_CRITICAL;
 }
 
 int command_status(int argc, char **argv)
@@ -107,15 +110,17 @@ int command_status(int argc, char **argv)
     json_t *status = NULL, *problem;
     size_t i;
     if (asks_for_check(argc, argv))
-        usage_exit_status = 1; /* A monitoring system would take 2 for a mere warning. */
+        usage_exit_status = CHECK_UNKNOWN;
     parse_arguments(&argp, argc, argv, &a);
     if (cluster_open(&c, &a.where, &why) == 0)
         status = report_status(&c, &why);
     json_array_foreach(json_object_get(status, "problems"), i, problem)
         adapt_advice(&c, problem);
     cluster_close(&c);
-    if (!status)
-        return command_end("qbd status", -1, &why);
+    if (!status) {
+        int failure = command_end("qbd status", -1, &why);
+        return a.check ? CHECK_UNKNOWN : failure;
+    }
     if (a.json)
         output_json(status);
     else if (a.check)

@@ -31,13 +31,18 @@ json_t *describe_base(const struct health_input *in, const struct clone_base *ba
 }
 
 /* Any complete member serves a snapshot, even without a majority. */
-static int count_sources(const struct inventory_group *g)
+static int count_sources(const struct health_input *in, const struct inventory_group *g)
 {
     int n = 0;
-    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next)
-        n += inventory_member_works(m) && (m->row.flags & MEMBER_COMPLETE) &&
-             membership_has_voter(&g->membership, &m->row.identity);
-    return n;
+    bool is_cut_off = false;
+    for (const struct inventory_member *m = g ? g->members : NULL; m; m = m->next) {
+        if (!(m->row.flags & MEMBER_COMPLETE) ||
+            !membership_has_voter(&g->membership, &m->row.identity))
+            continue;
+        n += inventory_member_works(m);
+        is_cut_off |= reach_is_cut_off(in->inventory, m->disk, in->now_ns);
+    }
+    return n > 0 ? n : is_cut_off;
 }
 
 void health_check_bases(const struct health_input *in, struct verdict *v, struct problems *p)
@@ -48,7 +53,7 @@ void health_check_bases(const struct health_input *in, struct verdict *v, struct
         const char *name = g ? g->membership.label.name : "";
         bool gone;
         find_row(in, base, &gone);
-        int may_fail = gone ? -1 : count_sources(g) - 1;
+        int may_fail = gone ? -1 : count_sources(in, g) - 1;
         v->may_fail = may_fail < v->may_fail ? may_fail : v->may_fail;
         if (gone)
             problems_add(p, HEALTH_ERROR, "base_gone", name,

@@ -61,42 +61,6 @@ const char *disk_state_name(const struct health_input *in, const struct inventor
     return "up";
 }
 
-static struct advice advice_for_silence(const struct health_input *in,
-                                        const struct inventory_node *disk)
-{
-    uint64_t silent_ns = in->now_ns - inventory_silent_since_ns(disk);
-    struct advice healing = {""};
-    if (disk_marks(in, disk).maintenance)
-        return advice_format("Its host is under maintenance, so its replicas are not replaced. "
-                             "Afterward, run `qbd host maintenance %s off`.",
-                             disk->node.host);
-    if (in->heal_after_ns > silent_ns)
-        healing = advice_format(" Healing begins in %s, if another disk can take the replicas.",
-                                duration_text(in->heal_after_ns - silent_ns).s);
-    return advice_format(
-        "Check qbd-replica on %s, and the network. If the disk is lost, replace it and run "
-        "`qbd rebuild --lost %s`.%s",
-        disk->node.host, disk->node.name, healing.s);
-}
-
-static void check_silence(const struct health_input *in, const struct inventory_node *disk,
-                          struct problems *p)
-{
-    const char *name = disk->node.name;
-    struct advice advice = advice_for_silence(in, disk);
-    struct unit_text silence = duration_text(in->now_ns - disk->heard_ns);
-    if (disk_marks(in, disk).gone)
-        problems_add(p, HEALTH_WARNING, "disk_gone", name, advice.s,
-                     "this disk has been gone for %s, and is not removed yet: %s", silence.s,
-                     disk->why.text);
-    else if (disk->n_shards > 0)
-        problems_add(p, HEALTH_WARNING, "disk_down", name, advice.s,
-                     "this disk has been unreachable for %s: %s", silence.s, disk->why.text);
-    else
-        problems_add(p, HEALTH_WARNING, "disk_down", name, advice.s, "this disk is unreachable: %s",
-                     disk->why.text);
-}
-
 static void check_flags(const struct inventory_node *disk, struct problems *p)
 {
     uint32_t flags = inventory_disk_summary(disk).flags;
@@ -109,7 +73,9 @@ static void check_flags(const struct inventory_node *disk, struct problems *p)
         problems_add(p, HEALTH_WARNING, "storage_lost", disk->node.name,
                      "Read its log before you restart it.", "its files are gone or unusable");
     else if (flags & SHARD_HAS_PROBLEM)
-        problems_add(p, HEALTH_WARNING, "disk_problem", disk->node.name, "Read its log.",
+        problems_add(p, HEALTH_WARNING, "status_unreadable", disk->node.name,
+                     "Ask again. If this stays, run `qbd doctor`, which tests the network with "
+                     "large packets.",
                      "it has a problem, but has not described it");
 }
 
@@ -146,7 +112,7 @@ void health_check_disk(const struct health_input *in, const struct inventory_nod
                          .s,
                      "%s", failure);
     else if (!disk->up)
-        check_silence(in, disk, p);
+        health_check_silence(in, disk, p);
     else
         check_flags(disk, p);
 }

@@ -66,6 +66,22 @@ void verdict_take_reports(struct verdict *v)
             v->serving = v->report[i];
 }
 
+/* Without a problem, no report is fetched. The rows then say whom a serving holder hears. */
+static uint32_t voters_heard(const struct verdict *v)
+{
+    uint32_t heard = 0;
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
+        if (inventory_member_works(c->member) && c->member->row.leased &&
+            c->member->row.membership.slot == v->group->membership.slot)
+            heard |= c->member->row.voters_heard;
+    return heard;
+}
+
+bool verdict_holder_hears(const struct verdict *v, const struct copy *c)
+{
+    return v->serving ? !report_stall(v->serving, c) : voters_heard(v) >> (c - v->copy) & 1;
+}
+
 /* ---- problems ---- */
 
 static void check_accepting(const char *name, int error, struct problems *p)
@@ -84,12 +100,6 @@ static void check_accepting(const char *name, int error, struct problems *p)
 void health_check_frontend(const struct inventory_node *n, struct problems *p)
 {
     const struct reported_outage *lookups = n->status.lookups;
-    if (!n->up) {
-        problems_add(p, HEALTH_WARNING, "frontend_silent", n->node.name,
-                     advice_format("Check qbd-nbdserver on %s, and the network.", n->node.host).s,
-                     "this front end is unreachable: %s", n->why.text);
-        return;
-    }
     check_accepting(n->node.name, n->status.accept_error, p);
     problems_add_bad_key(p, n->node.name, n->status.bad_key);
     for (size_t i = 0; i < n->status.n_lookups; i++)
@@ -101,7 +111,8 @@ void health_check_frontend(const struct inventory_node *n, struct problems *p)
 
 static bool is_served(const struct verdict *v)
 {
-    return v->serving || membership_has_quorum(&v->group->membership, v->n_leases);
+    return v->serving || voters_heard(v) ||
+           membership_has_quorum(&v->group->membership, v->n_leases);
 }
 
 static void check_live(const struct verdict *v, const struct relayed_report *report,
@@ -116,12 +127,12 @@ static void check_live(const struct verdict *v, const struct relayed_report *rep
         problems_add(p, HEALTH_ERROR, "requests_fail", name, fix_others, "requests fail (%s): %s",
                      strerror(report->error), cause);
     else if (report->role == REPORT_WAITING)
-        problems_add(p, v->serving ? HEALTH_WARNING : HEALTH_ERROR, "frontend_waiting", name,
-                     fix_others, "it cannot serve: %s", cause);
+        problems_add(p, v->serving || voters_heard(v) ? HEALTH_WARNING : HEALTH_ERROR,
+                     "frontend_waiting", name, fix_others, "it cannot serve: %s", cause);
     check_accepting(name, report->accept_error, p);
 }
 
-static const struct inventory_node *find_frontend(const struct health_input *in, const char *name)
+const struct inventory_node *health_find_frontend(const struct health_input *in, const char *name)
 {
     const struct inventory_nodes *all = &in->inventory->frontends;
     const struct inventory_node *found = NULL;
@@ -153,7 +164,7 @@ bool report_is_obsolete(const struct health_input *in, const struct relayed_repo
 {
     if (is_live(report))
         return false;
-    const struct inventory_node *n = find_frontend(in, report->name);
+    const struct inventory_node *n = health_find_frontend(in, report->name);
     if (report->age_ms > (int64_t)(REPORT_FORGET_NS / NS_PER_MS) || (n && inventory_is_removed(n)))
         return true;
     if (report->role == REPORT_STOPPED)
@@ -171,14 +182,15 @@ static bool is_abandoned(const struct health_input *in, const struct verdict *v)
             last = v->report[i];
     if (last)
         return !report_is_obsolete(in, last);
-    const struct inventory_node *n = *v->holder ? find_frontend(in, v->holder) : NULL;
-    return n && !n->up && !inventory_is_removed(n) && in->now_ns - n->heard_ns < REPORT_FORGET_NS;
+    const struct inventory_node *n = *v->holder ? health_find_frontend(in, v->holder) : NULL;
+    return n && !n->up && !inventory_is_removed(n) && in->now_ns - n->heard_ns < REPORT_FORGET_NS &&
+           !reach_is_cut_off(in->inventory, n, in->now_ns);
 }
 
-/* health_check_frontend() reports such a front end once. Its former volumes may well be healthy. */
+/* health_check_silence() reports such a front end once. Its former volumes may well be healthy. */
 static bool is_down(const struct health_input *in, const char *name)
 {
-    const struct inventory_node *n = find_frontend(in, name);
+    const struct inventory_node *n = health_find_frontend(in, name);
     return n && n->polled && !n->up;
 }
 
@@ -191,7 +203,7 @@ void health_check_reports(const struct health_input *in, const struct verdict *v
             check_live(v, report, p);
         else if (report->role != REPORT_STOPPED && !report_is_obsolete(in, report) &&
                  !is_down(in, report->name) &&
-                 !(is_served(v) && has_status(find_frontend(in, report->name))))
+                 !(is_served(v) && has_status(health_find_frontend(in, report->name))))
             problems_add(p, HEALTH_WARNING, "frontend_silent", report->name,
                          "Check its daemon and its network to the disks.",
                          "this front end has been silent or disconnected for %" PRId64
@@ -213,8 +225,9 @@ static bool is_held_by_another(const struct health_input *in, const struct inven
     const struct inventory_group *g = inventory_find_group(in->inventory, outage->group);
     bool leased = false;
     const struct inventory_node *holder =
-        g ? find_frontend(in, inventory_holder(g, &leased)) : NULL;
-    return leased && holder && holder != n && holder->up;
+        g ? health_find_frontend(in, inventory_holder(g, &leased)) : NULL;
+    return leased && holder && holder != n &&
+           (holder->up || reach_is_cut_off(in->inventory, holder, in->now_ns));
 }
 
 static void check_outage(const struct health_input *in, const struct inventory_node *n,

@@ -40,7 +40,8 @@ struct health_input {
     const char *leader;              /* The name of the leading manager. */
     const struct health_disk *disks; /* One for each of inventory->disks. */
     const char *restarting;          /* The host that has the turn to restart its daemons. */
-    uint64_t heal_after_ns;
+    uint64_t heal_after_ns, leading_since_ns;
+    const struct plan_outlook *outlooks; /* One for each disk. NULL if no disk needs healing. */
     enum plan_guard guard;
     const struct health_unplaced *unplaced;
     uint32_t n_unplaced;
@@ -97,6 +98,8 @@ json_t *health_hosts(const struct health_input *in);
  * is restarting. The result has `host`, `ok`, `message`, `volume_count`, and some of those volumes'
  * names in `volumes`. */
 json_t *health_ok_to_stop(const struct health_input *in, const char *host);
+/* Returns true if no daemon of a storage host is known to run. */
+bool health_host_is_down(const struct health_input *in, const char *host);
 /* Returns true if another host is restarting. */
 bool health_awaits_turn(const struct health_input *in, const char *host);
 /* Returns a string that names a daemon of the host that is not up, or counts its members that are

@@ -9,6 +9,7 @@
 #include "base/util/log.h"
 #include "base/util/units.h"
 #include "manager/view/health/verdict.h"
+#include "manager/view/inventory/reach.h"
 
 /* ---- clones.c ---- */
 
@@ -19,6 +20,10 @@ void health_check_bases(const struct health_input *in, struct verdict *v, struct
 /* ---- frontends.c ---- */
 
 void verdict_take_reports(struct verdict *v);
+/* Returns true if the front end that serves the volume gets answers from this voter. */
+bool verdict_holder_hears(const struct verdict *v, const struct copy *c);
+/* Returns the front end with this name, or NULL. */
+const struct inventory_node *health_find_frontend(const struct health_input *in, const char *name);
 /* Returns true for the last report of a front end that no longer affects any client. */
 bool report_is_obsolete(const struct health_input *in, const struct relayed_report *report);
 /* Returns the part of a report that says that this copy makes no progress, or NULL. */
@@ -49,6 +54,23 @@ void health_check_full(const struct inventory_node *disk, const struct inventory
                        const char *users, struct problems *p);
 /* Adds the findings of the disk's last scrub in this group, or in all groups if it is 0. */
 void health_check_scrub(const struct inventory_node *disk, uint64_t group, struct problems *p);
+
+/* ---- silence.c ---- */
+
+/* Adds the problem of a daemon that does not answer this inventory or a manager. */
+void health_check_silence(const struct health_input *in, const struct inventory_node *n,
+                          struct problems *p);
+/* Adds the broken paths to a daemon, and returns true if there are any. `from_host` may be NULL. */
+bool health_check_paths(const struct health_input *in, const struct inventory_node *n,
+                        const char *from_host, struct problems *p);
+/* These return true if the problem of a host that is down already says why healing waits. */
+bool health_host_explains_guard(const struct health_input *in);
+bool health_host_explains_obstacle(const struct health_input *in, const struct inventory_group *g);
+struct obstacle_text {
+    const char *cause, *remedy;
+};
+struct obstacle_text health_obstacle_text(enum fit fit);
+const char *health_guard_text(enum plan_guard guard);
 
 /* ---- space.c ---- */
 

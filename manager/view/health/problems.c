@@ -46,13 +46,13 @@ static void add_volume(const struct problems *p, json_t *problem)
 void problems_add(struct problems *p, enum health_level level, const char *code,
                   const char *subject, const char *advice, const char *fmt, ...)
 {
-    char key[2 * NAME_MAX_BYTES], message[MESSAGE_BYTES];
-    snprintf(key, sizeof key, "%.63s %.63s", code, subject);
+    char key[4 * NAME_MAX_BYTES], message[MESSAGE_BYTES];
+    snprintf(key, sizeof key, "%.63s %.131s", code, subject);
     if (!p->by_key)
         p->by_key = json_object();
     json_t *problem = json_object_get(p->by_key, key);
     if (!problem) {
-        int used = snprintf(message, sizeof message, "%.63s%s", subject, *subject ? ": " : "");
+        int used = snprintf(message, sizeof message, "%.131s%s", subject, *subject ? ": " : "");
         va_list ap;
         va_start(ap, fmt);
         vsnprintf(message + used, sizeof message - (size_t)used, fmt, ap);

@@ -42,7 +42,7 @@ void problems_add_bad_key(struct problems *p, const char *subject, const char *b
 json_t *problems_finish(struct problems *p);
 
 struct advice {
-    char s[512];
+    char s[768];
 };
 struct advice advice_format(const char *fmt, ...) PRINTF_LIKE(1, 2);
 

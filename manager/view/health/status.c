@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The status of the whole cluster: see health_status(). */
 #include "base/proto/client_list.h"
+#include "base/rpc/draft.h"
 #include "manager/view/health/health_internal.h"
 
 #include <stdlib.h>
@@ -13,6 +14,8 @@ struct totals {
     uint64_t snapshot_bytes, hidden_bytes; /* On all disks that answer. */
     uint64_t n_resyncs, resync_done_bytes, resync_left_bytes;
     int may_fail;
+    uint64_t n_drafts, n_unconnected;
+    const struct label *draft, *unconnected; /* One example of each. */
 };
 
 static void count_snapshots(struct totals *t, const struct inventory_group *g)
@@ -37,6 +40,13 @@ static void count_volume(struct totals *t, const struct verdict *v)
         t->may_fail = v->may_fail;
     t->by_level[v->level]++;
     count_snapshots(t, v->group);
+    if (name_is_draft(m->label.name)) {
+        t->n_drafts++;
+        t->draft = &m->label;
+    } else if (m->label.attached_to[0] && !v->leased && v->level < HEALTH_ERROR) {
+        t->n_unconnected++;
+        t->unconnected = &m->label;
+    }
     t->n_in_use += v->leased;
     t->n_plain += client_list_count(m->label.clients, CLIENT_PLAIN) > 0;
     t->size_bytes += size_bytes;
@@ -94,19 +104,19 @@ static void check_daemons(const struct health_input *in, struct problems *p)
     for (uint32_t i = 0; i < inv->disks.n; i++) {
         if (!inventory_is_removed(inv->disks.at[i])) {
             health_check_disk(in, inv->disks.at[i], p);
+            health_check_paths(in, inv->disks.at[i], NULL, p);
             health_check_scrub(inv->disks.at[i], 0, p);
         }
     }
-    for (uint32_t i = 0; i < inv->frontends.n; i++)
-        if (!inventory_is_removed(inv->frontends.at[i]))
+    for (uint32_t i = 0; i < inv->frontends.n; i++) {
+        if (!inventory_is_removed(inv->frontends.at[i])) {
+            health_check_silence(in, inv->frontends.at[i], p);
             health_check_frontend(inv->frontends.at[i], p);
-    for (uint32_t i = 0; i < inv->managers.n; i++) {
-        const struct inventory_node *n = inv->managers.at[i];
-        if (!n->up && !inventory_is_removed(n))
-            problems_add(p, HEALTH_WARNING, "manager_down", n->node.name,
-                         advice_format("Check qbd-manager on %s, and the network.", n->node.host).s,
-                         "this manager is unreachable: %s", n->why.text);
+        }
     }
+    for (uint32_t i = 0; i < inv->managers.n; i++)
+        if (!inventory_is_removed(inv->managers.at[i]))
+            health_check_silence(in, inv->managers.at[i], p);
 }
 
 static const char *advice_for_leader(const struct inventory *inv)
@@ -122,27 +132,13 @@ static const char *advice_for_leader(const struct inventory *inv)
 
 static void add_obstacle(const struct health_input *in, struct plan_obstacle o, struct problems *p)
 {
-    static const struct {
-        const char *cause, *remedy;
-    } texts[] = {
-        [FIT_SAME_RACK] = {"its rack would then have a majority of the replicas",
-                           "Add a disk in a rack that has no replica of the volume."},
-        [FIT_DOWN] = {"it is down", "Bring that disk back, or add another one."},
-        [FIT_SUSPECT] = {"it is slow or unreliable",
-                         "Add another disk on its host or on a new one."},
-        [FIT_MAINTENANCE] = {"its host is under maintenance",
-                             "Run `qbd host maintenance HOST off` for its host."},
-        [FIT_NO_ROOM] = {"it has too little room, and its other replicas fit nowhere else",
-                         "Free space there, or add a disk on its host or on a new one."},
-    };
+    struct obstacle_text text = health_obstacle_text(o.fit);
     if (o.fit < FIT_SAME_RACK || o.fit > FIT_NO_ROOM)
-        problems_add(p, HEALTH_WARNING, "no_placement", "",
-                     "Add a disk on a host that has no working replica of the volume.",
-                     "a new replica is needed, but every host with a usable disk already has one");
+        problems_add(p, HEALTH_WARNING, "no_placement", "", text.remedy,
+                     "a new replica is needed, but %s", text.cause);
     else
         problems_add(p, HEALTH_WARNING, "no_placement", in->inventory->disks.at[o.disk]->node.name,
-                     texts[o.fit].remedy, "this disk is needed for a new replica, but %s",
-                     texts[o.fit].cause);
+                     text.remedy, "this disk is needed for a new replica, but %s", text.cause);
 }
 
 static void check_management(const struct health_input *in, struct problems *p)
@@ -151,16 +147,14 @@ static void check_management(const struct health_input *in, struct problems *p)
         problems_add(p, HEALTH_WARNING, "no_manager", "", advice_for_leader(in->inventory),
                      "no leading manager answers, so healing and changes of volumes wait; I/O "
                      "does not need a manager");
-    if (in->guard != PLAN_GUARD_NONE)
+    if (in->guard != PLAN_GUARD_NONE && !health_host_explains_guard(in))
         problems_add(p, HEALTH_WARNING, "healing_paused", "",
                      "Check the power and the network. Run `qbd rebuild --lost DISK` for each "
                      "disk that is really lost.",
-                     "automatic healing is paused, because %s",
-                     in->guard == PLAN_GUARD_RACK_AWAY ? "a whole rack is unreachable"
-                                                       : "many disks are unreachable at once");
+                     "automatic healing is paused, because %s", health_guard_text(in->guard));
     for (uint32_t i = 0; i < in->n_unplaced; i++) {
         const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i].id);
-        if (!g)
+        if (!g || health_host_explains_obstacle(in, g))
             continue;
         problems_select(p, g->id, health_is_volume(in, g) ? g->membership.label.name : NULL);
         add_obstacle(in, in->unplaced[i].obstacle, p);
@@ -321,6 +315,17 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                  json_sprintf("%" PRIu64 " %s no client until a rollback has finished",
                               t->n_rollbacks,
                               t->n_rollbacks == 1 ? "volume admits" : "volumes admit"));
+    if (t->draft)
+        add_note(notes, "incomplete_restores",
+                 json_sprintf("volumes of unfinished restores: %" PRIu64
+                              ", such as %s; unless its restore is running, repeat the restore or "
+                              "delete the volume",
+                              t->n_drafts, t->draft->name));
+    if (t->unconnected)
+        add_note(notes, "host_not_connected",
+                 json_sprintf("volumes that are attached to a host that is not connected: %" PRIu64
+                              ", such as %s on %s; that host may be down or cut off",
+                              t->n_unconnected, t->unconnected->name, t->unconnected->attached_to));
     if (!in->leader && json_number_or(disks, "up", 0) < json_number_or(disks, "total", 0))
         add_note(notes, "incomplete",
                  json_string("without a manager, a volume is known only if one of its disks "

@@ -3,6 +3,8 @@
  * each cause appears once. */
 #include "manager/view/health/health_internal.h"
 
+#include <errno.h>
+
 static bool is_catalog(const struct verdict *v)
 {
     return v->group->membership.label.flags & LABEL_CATALOG;
@@ -24,7 +26,22 @@ static struct advice advice_to_recover(const struct verdict *v)
                          best->name, v->group->membership.label.name);
 }
 
-static void check_majority(const struct verdict *v, struct problems *p)
+/* Counts the voters that do not answer this inventory, but that a front end can use. A daemon that
+ * has just begun to refuse connections has died, even if no report says so yet. */
+static unsigned count_hidden_voters(const struct health_input *in, const struct verdict *v)
+{
+    unsigned n = 0;
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++) {
+        if (c->state != COPY_UNREACHABLE || !c->disk || report_stall(v->serving, c))
+            continue;
+        bool may_run = c->disk->error == -ETIMEDOUT || reach_is_steady(c->disk, in->now_ns);
+        n += (may_run && verdict_holder_hears(v, c)) ||
+             reach_is_cut_off(in->inventory, c->disk, in->now_ns);
+    }
+    return n;
+}
+
+static void check_majority(const struct health_input *in, struct verdict *v, struct problems *p)
 {
     static const char bring_back[] = "Bring back the disks that the other problems name.";
     bool has_majority = membership_has_quorum(&v->group->membership, v->n_up_to_date);
@@ -36,6 +53,9 @@ static void check_majority(const struct verdict *v, struct problems *p)
             "no space: writes fail with ENOSPC");
     else if (has_majority)
         return;
+    else if (membership_has_quorum(&v->group->membership,
+                                   v->n_up_to_date + count_hidden_voters(in, v)))
+        v->may_fail = 0;
     else if (is_catalog(v))
         problems_add(p, HEALTH_WARNING, "catalog_unavailable", "",
                      lost ? advice_to_recover(v).s : bring_back,
@@ -63,6 +83,9 @@ static void check_stalls(const struct health_input *in, const struct verdict *v,
         if (!stall || (v->serving ? report != v->serving : report->role == REPORT_STANDBY) ||
             report->role == REPORT_STOPPED || report_is_obsolete(in, report))
             continue;
+        const struct inventory_node *frontend = health_find_frontend(in, report->name);
+        if (frontend && health_check_paths(in, c->member->disk, frontend->node.host, p))
+            continue;
         problems_add(p, HEALTH_WARNING, "replica_stalled", c->name,
                      "Check the disk, and test the network from the front end with large packets "
                      "(ping -M do -s SIZE).",
@@ -75,7 +98,7 @@ static void check_state(const struct copy *c, struct problems *p)
 {
     static const char replaced[] = "The manager replaces it if the other replicas are a majority.";
     if (!c->disk)
-        problems_add(p, HEALTH_WARNING, "disk_unknown", "",
+        problems_add(p, HEALTH_WARNING, "disk_down", "",
                      "Start all disks. A running disk announces itself.",
                      "a replica is on a disk that is not in the address book");
     else if (c->state == COPY_BEHIND || c->state == COPY_NEEDS_RESYNC || c->state == COPY_RESYNCING)
@@ -119,7 +142,7 @@ static void check_undescribed(const struct verdict *v, struct problems *p)
         problems_add(p, HEALTH_ERROR, "requests_wait", "", advice,
                      "a front end reports that requests wait or fail");
     else if ((v->flags & MEMBER_HAS_PROBLEM) && p->volume_level == HEALTH_OK)
-        problems_add(p, HEALTH_WARNING, "volume_problem", "", advice,
+        problems_add(p, HEALTH_WARNING, "status_unreadable", "", advice,
                      "a replica or a front end reports a problem");
 }
 
@@ -171,7 +194,7 @@ void health_check_volume(const struct health_input *in, const struct inventory_g
 {
     verdict_take(in, g, v);
     problems_select(p, g->id, is_catalog(v) ? NULL : g->membership.label.name);
-    check_majority(v, p);
+    check_majority(in, v, p);
     for (unsigned i = 0; i < v->n_copies; i++)
         check_copy(in, v, &v->copy[i], i < v->n_voters, p);
     if (!is_catalog(v)) {

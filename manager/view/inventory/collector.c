@@ -75,12 +75,10 @@ static bool take_reply(struct poller *p, const struct rpc_result *result, uint64
     struct inventory *inv = p->collector->inventory;
     if (p->node->node.role == ROLE_REPLICA)
         return take_rows(p, result->reply, now);
-    if (p->node->node.role == ROLE_FRONTEND) {
-        json_t *status = collector_parse_status(result);
-        if (!status)
-            return false;
-        inventory_take_status(inv, p->node, status, now);
-    }
+    json_t *status = collector_parse_status(result);
+    if (!status)
+        return false;
+    inventory_take_status(inv, p->node, status, now);
     inventory_take_answer(inv, p->node, now);
     p->ended = p->sent;
     return true;
@@ -106,6 +104,7 @@ static void on_reply(void *user, const struct rpc_result *result)
     p->hangs = result->error == -ETIMEDOUT;
     if (!poller_is_needed(p))
         return;
+    bool was_polled = p->node->polled, was_up = p->node->up;
     if (!result->error && take_reply(p, result, now)) {
         p->n_failures = 0;
     } else {
@@ -115,6 +114,8 @@ static void on_reply(void *user, const struct rpc_result *result)
                                result->error ? result->error : -EPROTO,
                                result->error ? result->why : "its reply is not valid");
     }
+    if (!was_polled || was_up != p->node->up)
+        p->node->changed_ns = now;
     timer_set(c->reactor, &p->timer, next_poll_ns(p, now));
 }
 
@@ -128,13 +129,10 @@ static void on_poll_timer(struct timer *t)
         return;
     const struct inventory_shard *s = &p->node->shard[p->shard];
     struct inventory_request rows = {.epoch = s->epoch, .cursor = s->cursor, .stamp = s->stamp};
-    struct book_request book = {.digest = book_digest(c->inventory->book)};
     /* Describing its volumes takes a front end's time from its clients. Only metrics need that. */
     struct msg m = {.type = MSG_STATUS, .group = refresh_wants_metrics(c) ? 0 : NO_SUCH_GROUP};
     if (p->node->node.role == ROLE_REPLICA)
         m = (struct msg){.type = MSG_INVENTORY, .group = p->shard, .u.inventory = &rows};
-    else if (p->node->node.role == ROLE_MANAGER)
-        m = (struct msg){.type = MSG_BOOK, .u.book = &book};
     p->busy = true;
     p->again = false;
     p->sent = ++c->n_requests;

@@ -47,6 +47,7 @@ struct inventory_node {
     bool up;          /* It answered the last poll. For a disk, all its shards are up. */
     /* When it was last up, or else when the inventory learned of it. */
     uint64_t heard_ns;
+    uint64_t changed_ns;         /* When a poll last changed `up`. */
     int error;                   /* Unless it is up: -errno, or 0 before the first poll ends. */
     struct why why;              /* Unless it is up: a phrase with the reason. */
     struct daemon_status status; /* Its reply to STATUS. A healthy disk is not asked. */

@@ -97,10 +97,10 @@ static void decode_failed_read(struct reader r, void *item)
     *b = (struct unreadable_block){number_at(r, "offset"), json_text_or(r.json, "snapshot", "")};
 }
 
-static void decode_voter(struct reader r, void *item)
+static void decode_identity(struct reader r, void *item)
 {
     if (!json_is_string(r.json) || uuid_parse(json_string_value(r.json), item) < 0)
-        *r.bad_key = "uncommitted_voters";
+        *r.bad_key = "identity";
 }
 
 struct member_detail *status_decode_member(json_t *json)
@@ -114,7 +114,7 @@ struct member_detail *status_decode_member(json_t *json)
         list_at(r, "frontends", OPTIONAL, decode_report, sizeof *d->reports, &d->n_reports);
     d->failed_reads = list_at(r, "failed_reads", OPTIONAL, decode_failed_read,
                               sizeof *d->failed_reads, &d->n_failed_reads);
-    d->uncommitted_voters = list_at(r, "uncommitted_voters", OPTIONAL, decode_voter,
+    d->uncommitted_voters = list_at(r, "uncommitted_voters", OPTIONAL, decode_identity,
                                     sizeof *d->uncommitted_voters, &d->n_uncommitted_voters);
     return d;
 }
@@ -194,6 +194,21 @@ struct daemon_status status_decode_frontend(json_t *json)
     return s;
 }
 
+struct daemon_status status_decode_manager(json_t *json)
+{
+    struct daemon_status s = {.json = json};
+    struct reader r = {json, &s.bad_key};
+    s.leads = json_is_true(json_object_get(json, "leads"));
+    s.can_lead = json_is_true(json_object_get(json, "can_lead"));
+    s.leader = json_text_or(json, "leader", NULL);
+    s.book_digest = (uint64_t)json_integer_value(json_object_get(json, "book"));
+    s.unreached =
+        list_at(r, "unreached", OPTIONAL, decode_identity, sizeof *s.unreached, &s.n_unreached);
+    s.unsteady =
+        list_at(r, "unsteady", OPTIONAL, decode_identity, sizeof *s.unsteady, &s.n_unsteady);
+    return s;
+}
+
 void daemon_status_clear(struct daemon_status *s)
 {
     free(s->problems);
@@ -201,6 +216,8 @@ void daemon_status_clear(struct daemon_status *s)
     free(s->undecided.groups);
     free(s->lookups);
     free(s->outages);
+    free(s->unreached);
+    free(s->unsteady);
     json_decref(s->json);
     *s = (struct daemon_status){0};
 }

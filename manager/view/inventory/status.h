@@ -75,11 +75,19 @@ struct daemon_status {
     int64_t uptime_ms, n_clients, n_volumes_open;
     struct reported_outage *lookups, *outages;
     size_t n_lookups, n_outages, n_missing_threads;
+
+    /* Only for a manager (reach.h): */
+    bool leads, can_lead;
+    const char *leader; /* The manager that it takes for the leader, or NULL. */
+    uint64_t book_digest;
+    struct uuid *unreached, *unsteady;
+    size_t n_unreached, n_unsteady;
 };
 
 /* These functions take the reference to `json`. */
 struct daemon_status status_decode_disk(json_t *json);
 struct daemon_status status_decode_frontend(json_t *json);
+struct daemon_status status_decode_manager(json_t *json);
 struct member_detail *status_decode_member(json_t *json);
 
 void daemon_status_clear(struct daemon_status *s);

@@ -238,6 +238,10 @@ void inventory_take_status(struct inventory *inv, struct inventory_node *n, json
         inventory_take_details(inv, n, status, now_ns);
         return;
     }
+    if (n->node.role == ROLE_MANAGER) {
+        n->status = status_decode_manager(status);
+        return;
+    }
     n->status = status_decode_frontend(status);
     sample_counter(&n->reads, n, "reads");
     sample_counter(&n->writes, n, "writes");

@@ -351,6 +351,39 @@ struct plan_memory plan_remember(const struct plan_group *g, const struct plan_s
     return m;
 }
 
+static void foresee_voter(struct planner *p, const struct plan_group *g, unsigned voter,
+                          struct plan_outlook *o)
+{
+    struct plan_step step = {.reason = PLAN_HEAL};
+    p->obstacle = (struct plan_obstacle){FIT_LEAVING, PLAN_NONE};
+    if (!planner_has_majority(g)) {
+        o->n_without_majority++;
+    } else if (g->n_learners > 0 || (g->is_catalog && g->n_voters > 3) ||
+               find_learners(p, g, 1u << voter, g->n_voters, &step) >= FIT_BUSY) {
+        o->n_placeable += !g->is_catalog;
+    } else {
+        o->n_unplaced++;
+        o->obstacle = p->obstacle;
+    }
+}
+
+enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *ret)
+{
+    struct planner p;
+    planner_init(&p, in);
+    enum plan_guard guard = p.out.guard;
+    for (const struct plan_group *g = in->groups; g < in->groups + in->n_groups; g++) {
+        for (unsigned i = 0; i < g->n_voters; i++) {
+            uint32_t disk = g->voter[i].disk;
+            if (disk != PLAN_NONE && !planner_is_target(&p, disk))
+                foresee_voter(&p, g, i, &ret[disk]);
+        }
+    }
+    plan_output_free(&p.out);
+    planner_free(&p);
+    return guard;
+}
+
 const char *plan_check_move(const struct plan_input *in, const struct plan_group *g)
 {
     static const char no_host[] =

@@ -177,6 +177,15 @@ MUST_USE int plan_place(const struct plan_input *in, const struct plan_group *g,
 /* Checks the operator's move in g. Returns NULL, or a static phrase that says what prevents it. */
 const char *plan_check_move(const struct plan_input *in, const struct plan_group *g);
 
+/* Counts the voters of a disk by whether healing could replace them. */
+struct plan_outlook {
+    uint32_t n_placeable, n_unplaced, n_without_majority;
+    struct plan_obstacle obstacle; /* That of one unplaced voter. */
+};
+/* Fills in the outlook of each disk that is not up and sound. `ret` has a zeroed element for every
+ * disk. Returns the guard that applies. */
+enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *ret);
+
 /* Returns how full a shard is, from 0 to 100, in blocks or in region rows. */
 double plan_fill_percent(const struct plan_shard *s);
 /* Returns the fill from which plan_place() passes over a disk. */

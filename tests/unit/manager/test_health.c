@@ -338,7 +338,7 @@ static void a_problem_is_reported_even_without_its_detail(void **state)
 {
     rig_start(3);
     set_flags(0, MEMBER_COMPLETE | MEMBER_HAS_PROBLEM);
-    expect("warning", 1, "volume_problem");
+    expect("warning", 1, "status_unreadable");
     set_flags(0, MEMBER_COMPLETE | MEMBER_HAS_PROBLEM | MEMBER_CLIENTS_WAIT);
     expect("error", 1, "requests_wait");
 }

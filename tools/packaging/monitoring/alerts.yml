@@ -44,13 +44,15 @@ groups:
       # A volume with one replica never has redundancy.
       - alert: QbdRedundancyLost
         expr: >
-          max by (cluster, volume) (qbd_volume_redundancy) <= 0
-          and max by (cluster, volume) (qbd_volume_voters) > 1
+          count by (cluster) (
+            max by (cluster, volume) (qbd_volume_redundancy) <= 0
+            and max by (cluster, volume) (qbd_volume_voters) > 1
+          )
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Volume {{ $labels.volume }} has no redundancy left.
-          description: The next failure stops it. qbd volume show lists its replicas.
+          summary: "Volumes without redundancy: {{ $value }}"
+          description: The next failure stops them. qbd status shows the cause.
 
       # The manager normally replaces such a replica by itself.
       - alert: QbdReplicaLost
@@ -81,14 +83,6 @@ groups:
         annotations:
           summary: Disk {{ $labels.replica }} will be full within a day.
           description: Add a disk or free space.
-
-      - alert: QbdDiskDown
-        expr: max by (cluster, replica) (qbd_replica_up) == 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: Disk {{ $labels.replica }} does not answer.
-          description: Check qbd-replica on its host, and the network.
 
       # The replica's disk answers, but the replica does not count toward the majority.
       - alert: QbdReplicaBehind

@@ -1,0 +1,223 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Explains why a daemon does not answer: a path is broken, its host is down, or only the daemon is.
+ * The advice says what will become of the replicas. */
+#include "manager/view/health/health_internal.h"
+
+/* ---- healing ---- */
+
+struct obstacle_text health_obstacle_text(enum fit fit)
+{
+    static const struct obstacle_text texts[] = {
+        [FIT_SAME_HOST] = {"every host with a usable disk already has a replica of the volume",
+                           "Add a disk on a host that has no working replica of the volume."},
+        [FIT_SAME_RACK] = {"its rack would then have a majority of the replicas",
+                           "Add a disk in a rack that has no replica of the volume."},
+        [FIT_DOWN] = {"it is down", "Bring that disk back, or add another one."},
+        [FIT_SUSPECT] = {"it is slow or unreliable",
+                         "Add another disk on its host or on a new one."},
+        [FIT_MAINTENANCE] = {"its host is under maintenance",
+                             "Run `qbd host maintenance HOST off` for its host."},
+        [FIT_NO_ROOM] = {"it has too little room, and its other replicas fit nowhere else",
+                         "Free space there, or add a disk on its host or on a new one."},
+    };
+    return texts[fit < FIT_SAME_HOST || fit > FIT_NO_ROOM ? FIT_SAME_HOST : fit];
+}
+
+const char *health_guard_text(enum plan_guard guard)
+{
+    return guard == PLAN_GUARD_RACK_AWAY ? "a whole rack is unreachable"
+                                         : "many disks are unreachable at once";
+}
+
+static struct advice describe_obstacle(const struct health_input *in, struct plan_obstacle o,
+                                       const char *host)
+{
+    const struct node *disk =
+        o.fit >= FIT_SAME_RACK ? &in->inventory->disks.at[o.disk]->node : NULL;
+    if (!disk || (o.fit == FIT_DOWN && strcmp(disk->host, host) == 0))
+        return advice_format("no other host can take them. Add a host, or a disk on %s.", host);
+    struct obstacle_text text = health_obstacle_text(o.fit);
+    return advice_format("they need %s, but %s. %s", disk->name, text.cause, text.remedy);
+}
+
+static struct advice describe_healing(const struct health_input *in, struct plan_outlook o,
+                                      const char *host, uint64_t wait_ns)
+{
+    struct advice start = {""};
+    if (o.n_placeable > 0 && in->guard != PLAN_GUARD_NONE)
+        start = advice_format(" Automatic healing is paused, because %s.",
+                              health_guard_text(in->guard));
+    else if (o.n_placeable > 0 && wait_ns > 0)
+        start = advice_format(" Healing begins in %s.", duration_text(wait_ns).s);
+    else if (o.n_placeable > 0)
+        start = advice_format(" Healing has begun.");
+    if (o.n_unplaced + o.n_without_majority == 0)
+        return start;
+    return advice_format("%s %s replicas cannot be replaced, because %s", start.s,
+                         o.n_placeable > 0 ? "Some of its" : "Its",
+                         o.n_unplaced > 0 ? describe_obstacle(in, o.obstacle, host).s
+                                          : "their volumes have no majority.");
+}
+
+static struct plan_outlook outlook_of(const struct health_input *in,
+                                      const struct inventory_node *disk)
+{
+    return in->outlooks ? in->outlooks[disk->index] : (struct plan_outlook){0};
+}
+
+static uint64_t time_to_healing_ns(const struct health_input *in, const struct inventory_node *disk)
+{
+    uint64_t since_ns = max_u64(inventory_silent_since_ns(disk), in->leading_since_ns);
+    return in->heal_after_ns - min_u64(in->heal_after_ns, in->now_ns - since_ns);
+}
+
+static struct advice advice_for_maintenance(const char *host)
+{
+    return advice_format("The host is under maintenance, so its replicas are not replaced. "
+                         "Afterward, run `qbd host maintenance %s off`.",
+                         host);
+}
+
+/* ---- paths ---- */
+
+bool health_check_paths(const struct health_input *in, const struct inventory_node *n,
+                        const char *from_host, struct problems *p)
+{
+    uint64_t before = p->n_added;
+    for (uint32_t i = 0; i < in->inventory->managers.n; i++) {
+        const struct inventory_node *manager = in->inventory->managers.at[i];
+        const char *a = manager->node.host, *b = n->node.host;
+        if ((from_host && strcmp(a, from_host) != 0) ||
+            !reach_is_broken(in->inventory, manager, n, in->now_ns))
+            continue;
+        bool in_order = strcmp(a, b) < 0;
+        problems_add(p, HEALTH_WARNING, "path_broken",
+                     advice_format("%s and %s", in_order ? a : b, in_order ? b : a).s,
+                     advice_format("Repair the network or the firewall between them. `qbd doctor` "
+                                   "on %s tests each path.",
+                                   a)
+                         .s,
+                     "the path between these hosts is broken: %s cannot reach %s at %s, although "
+                     "other daemons can",
+                     manager->node.name, n->node.name, n->node.address);
+    }
+    return p->n_added > before;
+}
+
+/* ---- hosts ---- */
+
+/* A single daemon says nothing about its host, and neither do those of `qbd local`. */
+bool health_host_is_down(const struct health_input *in, const char *host)
+{
+    const struct inventory *inv = in->inventory;
+    const struct inventory_nodes *roles[] = {&inv->frontends, &inv->managers, &inv->disks};
+    bool has_disk = false, has_other = false;
+    for (size_t r = 0; r < ARRAY_LEN(roles); r++) {
+        for (uint32_t i = 0; i < roles[r]->n; i++) {
+            const struct inventory_node *n = roles[r]->at[i];
+            if (strcmp(n->node.host, host) != 0)
+                continue;
+            if (n->up || reach_is_cut_off(inv, n, in->now_ns))
+                return false;
+            has_disk |= n->node.role == ROLE_REPLICA;
+            has_other |= n->node.role != ROLE_REPLICA && !inventory_is_removed(n);
+        }
+    }
+    return has_disk && has_other;
+}
+
+static struct advice advice_for_host(const struct health_input *in, const char *host)
+{
+    const struct inventory_node *disk = NULL;
+    struct plan_outlook sum = {0};
+    struct advice rebuild = {""};
+    for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
+        const struct inventory_node *n = in->inventory->disks.at[i];
+        if (inventory_is_removed(n) || strcmp(n->node.host, host) != 0)
+            continue;
+        struct plan_outlook o = outlook_of(in, n);
+        sum.n_placeable += o.n_placeable;
+        sum.n_unplaced += o.n_unplaced;
+        sum.n_without_majority += o.n_without_majority;
+        sum.obstacle = o.obstacle.fit > sum.obstacle.fit ? o.obstacle : sum.obstacle;
+        rebuild = advice_format("`qbd rebuild --lost %s`%s and ", n->node.name,
+                                disk ? ", the same for its other disks," : "");
+        disk = n;
+    }
+    if (disk && disk_marks(in, disk).maintenance)
+        return advice_for_maintenance(host);
+    return advice_format(
+        "Check its power, its network and its daemons. If it is lost, run %s`qbd "
+        "host remove %s`.%s",
+        rebuild.s, host,
+        describe_healing(in, sum, host, disk ? time_to_healing_ns(in, disk) : 0).s);
+}
+
+/* ---- daemons ---- */
+
+static struct advice advice_for_disk(const struct health_input *in,
+                                     const struct inventory_node *disk)
+{
+    const char *host = disk->node.host;
+    if (disk_marks(in, disk).maintenance)
+        return advice_for_maintenance(host);
+    return advice_format(
+        "Check qbd-replica on %s, and the network. If the disk is lost, replace it and run "
+        "`qbd rebuild --lost %s`.%s",
+        host, disk->node.name,
+        describe_healing(in, outlook_of(in, disk), host, time_to_healing_ns(in, disk)).s);
+}
+
+void health_check_silence(const struct health_input *in, const struct inventory_node *n,
+                          struct problems *p)
+{
+    const char *name = n->node.name, *host = n->node.host, *why = n->why.text;
+    struct unit_text silence = duration_text(in->now_ns - n->heard_ns);
+    struct advice state = n->n_shards > 0 ? advice_format("has been unreachable for %s", silence.s)
+                                          : advice_format("is unreachable");
+    if (health_check_paths(in, n, NULL, p) || n->up)
+        return;
+    if (health_host_is_down(in, host))
+        problems_add(p, HEALTH_WARNING, "host_down", host, advice_for_host(in, host).s,
+                     "this host %s: %s", state.s, why);
+    else if (n->node.role == ROLE_FRONTEND)
+        problems_add(p, HEALTH_WARNING, "frontend_silent", name,
+                     advice_format("Check qbd-nbdserver on %s, and the network.", host).s,
+                     "this front end %s: %s", state.s, why);
+    else if (n->node.role == ROLE_MANAGER)
+        problems_add(p, HEALTH_WARNING, "manager_down", name,
+                     advice_format("Check qbd-manager on %s, and the network.", host).s,
+                     "this manager %s: %s", state.s, why);
+    else if (disk_marks(in, n).gone)
+        problems_add(p, HEALTH_WARNING, "disk_gone", name, advice_for_disk(in, n).s,
+                     "this disk has been gone for %s, and is not removed yet: %s", silence.s, why);
+    else
+        problems_add(p, HEALTH_WARNING, "disk_down", name, advice_for_disk(in, n).s,
+                     "this disk %s: %s", state.s, why);
+}
+
+bool health_host_explains_guard(const struct health_input *in)
+{
+    const char *host = NULL;
+    for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
+        const struct inventory_node *n = in->inventory->disks.at[i];
+        if (n->up || inventory_is_removed(n))
+            continue;
+        if (host && strcmp(host, n->node.host) != 0)
+            return false;
+        host = n->node.host;
+    }
+    return host && health_host_is_down(in, host);
+}
+
+bool health_host_explains_obstacle(const struct health_input *in, const struct inventory_group *g)
+{
+    for (unsigned i = 0; i < g->membership.n_voters; i++) {
+        const struct inventory_node *n =
+            inventory_find_node(in->inventory, &g->membership.voter[i]);
+        if (n && disk_marks(in, n).gone && !disk_marks(in, n).maintenance &&
+            outlook_of(in, n).n_unplaced > 0 && health_host_is_down(in, n->node.host))
+            return true;
+    }
+    return false;
+}

@@ -1,0 +1,94 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See reach.h. A status lists only the daemons that are not steadily reached, so it is valid only
+ * for a reader with the same address book. */
+#include "manager/view/inventory/reach.h"
+
+#include "base/util/log.h"
+
+#define LISTED_MAX 2048u /* The status must fit into one message. */
+/* A holder's reports name a dead disk as stalled well within this time. */
+#define HOLDER_NOTICE_NS (3 * REPORT_STALL_NS)
+
+void reach_describe(const struct inventory *inv, uint64_t now_ns, json_t *status)
+{
+    const struct inventory_nodes *roles[] = {&inv->disks, &inv->frontends, &inv->managers};
+    json_t *unreached = json_array(), *unsteady = json_array();
+    for (size_t r = 0; r < ARRAY_LEN(roles); r++) {
+        for (uint32_t i = 0; i < roles[r]->n; i++) {
+            const struct inventory_node *n = roles[r]->at[i];
+            bool steady = reach_is_steady(n, now_ns);
+            char id[37];
+            if (!inventory_is_removed(n) && !(steady && n->up))
+                json_array_append_new(steady ? unreached : unsteady,
+                                      json_string(uuid_format(&n->node.identity, id)));
+        }
+    }
+    if (json_array_size(unreached) + json_array_size(unsteady) <= LISTED_MAX)
+        json_object_update_new(status, json_pack("{sI sO sO}", "book", (json_int_t)inv->book_digest,
+                                                 "unreached", unreached, "unsteady", unsteady));
+    json_decref(unreached);
+    json_decref(unsteady);
+}
+
+/* The last answer is old if this process was paused. */
+bool reach_is_steady(const struct inventory_node *n, uint64_t now_ns)
+{
+    return n->polled && now_ns - n->changed_ns >= REACH_STEADY_NS &&
+           (!n->up || now_ns - n->heard_ns < REACH_STEADY_NS);
+}
+
+static bool has_told(const struct inventory *inv, const struct inventory_node *manager)
+{
+    return manager && manager->status.json && manager->status.book_digest == inv->book_digest;
+}
+
+static bool lists(const struct uuid *list, size_t count, const struct inventory_node *n)
+{
+    for (size_t i = 0; i < count; i++)
+        if (uuid_equal(&list[i], &n->node.identity))
+            return true;
+    return false;
+}
+
+static bool is_known_to_run(const struct inventory *inv, const struct inventory_node *n,
+                            uint64_t now_ns)
+{
+    for (uint32_t i = 0; i < inv->managers.n; i++) {
+        const struct daemon_status *s = &inv->managers.at[i]->status;
+        if (has_told(inv, inv->managers.at[i]) && !lists(s->unreached, s->n_unreached, n) &&
+            !lists(s->unsteady, s->n_unsteady, n))
+            return true;
+    }
+    return n->holder_heard_ns > n->heard_ns + HOLDER_NOTICE_NS &&
+           now_ns - n->holder_heard_ns < REPORT_FRESH_NS;
+}
+
+bool reach_is_broken(const struct inventory *inv, const struct inventory_node *manager,
+                     const struct inventory_node *n, uint64_t now_ns)
+{
+    return has_told(inv, manager) &&
+           lists(manager->status.unreached, manager->status.n_unreached, n) &&
+           is_known_to_run(inv, n, now_ns);
+}
+
+bool reach_is_cut_off(const struct inventory *inv, const struct inventory_node *n, uint64_t now_ns)
+{
+    for (uint32_t i = 0; !n->up && i < inv->managers.n; i++)
+        if (reach_is_broken(inv, inv->managers.at[i], n, now_ns))
+            return true;
+    return false;
+}
+
+/* The order is strict, so managers that are equally cut off never give way to each other. */
+const struct inventory_node *reach_find_better(const struct inventory *inv,
+                                               const struct uuid *manager)
+{
+    const struct inventory_node *own = inventory_find_node(inv, manager);
+    for (uint32_t i = 0; has_told(inv, own) && i < inv->managers.n; i++) {
+        const struct inventory_node *other = inv->managers.at[i];
+        if (other != own && has_told(inv, other) && other->status.can_lead &&
+            other->status.n_unreached + other->status.n_unsteady < own->status.n_unreached)
+            return other;
+    }
+    return NULL;
+}
