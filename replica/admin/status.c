@@ -173,10 +173,12 @@ static json_t *replica_problems(const struct replica *r)
     const char *grow_error = store_grow_error(r->store);
     if (grow_error)
         problem_add(problems, "cannot_grow",
-                    "Remove the cause. The replica tries again every 5 seconds.", "%s", grow_error);
+                    "Remove the cause, for example free space on its file system. The replica "
+                    "tries again every 5 seconds.",
+                    "%s", grow_error);
     if (r->server.listener && r->server.listener->error)
         problem_add(problems, "cannot_accept",
-                    "Raise the limit and restart the replica. Until then, front ends and peers "
+                    "Raise the limit, for example with prlimit. Until then, front ends and peers "
                     "cannot open new connections to it.",
                     "cannot accept connections on %s: %s", r->server.listener->address,
                     error_text(r->server.listener->error));

@@ -121,6 +121,7 @@ def keep_the_outvoted_replica(t):
     say("the outvoted replica was kept, with the writes that the others had lost")
 
 
+# Advice: log_diverged
 def scenario(t):
     keep_the_majority(t)
     keep_the_outvoted_replica(t)

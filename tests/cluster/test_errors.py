@@ -187,6 +187,7 @@ def check_link_problems(t):
             frontend.end()
 
 
+# Advice: cannot_accept
 def check_running_replica(t, c):
     frontend_argv = c.take("nbdserver-1")
     replica = Daemon(t, [*c.take("replica-1"), "--threads", "4", "--no-polling"])

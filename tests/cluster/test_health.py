@@ -52,6 +52,7 @@ def expect_ok(c):
     )
 
 
+# Advice: clients_refused
 def check_refused_clients(c, uri):
     def connect(n):
         clients = [socket.socket(socket.AF_UNIX) for _ in range(n)]

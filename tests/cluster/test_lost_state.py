@@ -37,6 +37,7 @@ def require_lost(c, evidence):
             require(words in text, f"{where} does not say '{words}': {text}")
 
 
+# Advice: replica_failed, majority_lost
 def scenario(t):
     c = t.cluster()
     uri = c.start("--size", "64M", "--wal-size", "64M", "--extent-size", "64M")
@@ -68,6 +69,8 @@ def scenario(t):
     c.restart("replica-2")
     c.follow(advice)
     c.wait_up_to_date()
+    left = {p["code"] for p in c.json("status")["problems"]}
+    require(not left & {"replica_failed", "majority_lost"}, left)
     verify(uri, t.path("model"))
 
     c.qbd("stop")
@@ -91,6 +94,8 @@ def scenario(t):
         c.qbd("wipe", name)
     c.follow(next_step)
     c.wait_up_to_date()
+    left = {p["code"] for p in c.json("status")["problems"]}
+    require(not left & {"replica_failed", "majority_lost"}, left)
     verify(uri, t.path("model"))
 
 

@@ -48,6 +48,7 @@ def work_without_managers(t, c):
     verify(c.uri, t.path("model"))
 
 
+# Advice: orphans
 def scenario(t):
     c = t.cluster()
     c.small("--managers", 2, "--nbdservers", 2)
@@ -82,6 +83,7 @@ def scenario(t):
     taken = c.tool("volume", "create", "renamed", "1M", check=False)
     require(taken.returncode == 1 and "exists" in taken.stderr, taken.stderr)
     require([o["id"] for o in c.json("orphan", "list")] == [orphan], "the orphan is not listed")
+    require("qbd orphan delete" in c.advice("orphans"), "the advice lacks the command")
     c.tool("orphan", "delete", orphan, "--yes")
     c.create("broken", "1M")
     c.tool("volume", "delete", "single", "--yes")

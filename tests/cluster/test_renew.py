@@ -15,6 +15,7 @@ def expiry(host):
     return ssl.cert_time_to_seconds(text.stdout.strip().split("=")[1])
 
 
+# Advice: certificate_expired
 def scenario(t):
     hosts = a, b, c, storage = [Host(t, name) for name in "abcd"]
     client, away = Host(t, "client"), Host(t, "away")

@@ -48,6 +48,7 @@ def expect_healed(c):
     )
 
 
+# Advice: went_back
 def caught_by_the_holder(t, c):
     take_image(t, c)
     client, data = c.hold(), os.urandom(MIB)

@@ -43,6 +43,7 @@ def refused_rollback(c, snapshot, text):
     require(r.returncode == 1 and text in r.stderr and "qbd volume clone" in r.stderr, r.stderr)
 
 
+# Advice: data_unreadable
 def damaged_snapshots(c):
     for i in range(VERSIONS):
         c.tool("snapshot", "create", f"vol0@s{i}")
@@ -76,6 +77,7 @@ def damaged_snapshots(c):
     wait_until("the error ends", lambda: not error(c, "data_unreadable"))
 
 
+# Advice: job_stalled
 def full_disks(c):
     say("the check for room counts a trim that has just happened")
     for i in range(9):

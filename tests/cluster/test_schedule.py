@@ -118,6 +118,7 @@ def schedule(t, c, where):
     for name in "clone", "restored":
         t.compare(c.uri_of(name), "image")
 
+    # Advice: schedule_failed
     say("a failure shows in the status and the metrics, also under the next leader")
     os.rename(where["target"], t.path("away"))
     os.mkdir(where["target"])  # This is what an unmounted file system leaves.
@@ -133,6 +134,7 @@ def schedule(t, c, where):
     require([m[-2:] for m in metrics if m.startswith("qbd_schedule_ok{")] == [" 0"], "no metric")
     os.rename(t.path("away"), where["target"])
     wait_until("it recovers", lambda: set_schedule("1d") or state()["state"] == "ok", 120, 0.5)
+    require("schedule_failed" not in c.tool("status", "--json").stdout, "the problem stays")
 
     say("a second schedule needs a name, and leaves the first one alone")
     hourly = ["schedule", "set", "db", "--every", "1h", "--at", "00:15", "--keep", 1]

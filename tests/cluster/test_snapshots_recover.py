@@ -33,6 +33,7 @@ def has_whole_log(c, name):
     return logs[name]["durable"] == max(log["last"] for log in logs.values())
 
 
+# Advice: base_gone
 def scenario(t):
     c = t.cluster()
     c.small("--size", "16M")

@@ -569,6 +569,7 @@ static int open_manager(struct frontend *f)
 {
     struct manager_options o = {.book = f->book,
                                 .self = *f->manager_node,
+                                .launcher = f->cluster->launcher,
                                 .timing = {.command_ns = 3 * NS_PER_S,
                                            .request_ns = 8 * NS_PER_S,
                                            .reopen_ns = 5 * NS_PER_S,

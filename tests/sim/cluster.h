@@ -137,6 +137,7 @@ struct cluster {
     uint32_t n_sessions;
     struct cluster_sizes sizes;
     struct meta_geometry geometry;
+    struct launcher *launcher; /* For the backups of managers. It may be NULL. */
     bool beyond; /* damage may hit more than a minority: replicas may forget what they acknowledged,
                     and then differ */
     const char *broken; /* The first violation, or NULL. */

@@ -57,7 +57,8 @@ void health_check_bases(const struct health_input *in, struct verdict *v, struct
         v->may_fail = may_fail < v->may_fail ? may_fail : v->may_fail;
         if (gone)
             problems_add(p, HEALTH_ERROR, "base_gone", name,
-                         "Copy what the clones have written, and restore the rest from a backup.",
+                         "Copy what the clones have written, restore the rest from a backup, and "
+                         "then delete the clones.",
                          "a snapshot that is the base of clones no longer exists, so they cannot "
                          "read the blocks that they have not written");
         else if (may_fail < 0)

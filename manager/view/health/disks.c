@@ -146,7 +146,8 @@ static bool affects(const struct scrub_findings *f, uint64_t group)
 
 void health_check_scrub(const struct inventory_node *disk, uint64_t group, struct problems *p)
 {
-    static const char advice[] = "Start all disks and run `qbd scrub --now`. It lists the blocks.";
+    static const char advice[] = "Start all disks and run `qbd scrub --now`. Overwrite the blocks "
+                                 "that it still lists with data from a backup, and scrub again.";
     if (affects(&disk->status.unrepaired, group))
         problems_add(p, HEALTH_WARNING, "blocks_damaged", disk->node.name, advice,
                      "%" PRId64 " damaged blocks could not be repaired",

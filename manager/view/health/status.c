@@ -162,11 +162,13 @@ static void check_management(const struct health_input *in, struct problems *p)
     problems_select(p, 0, NULL);
     if (in->n_orphans > 0)
         problems_add(p, HEALTH_WARNING, "orphans", "",
-                     "Run `qbd orphan list` to see them. They are never deleted automatically.",
+                     "Run `qbd orphan list` to see them. Start the missing disks of those that you "
+                     "need, and remove the others with `qbd orphan delete ID`.",
                      "replicas that belong to no known volume take space: %" PRIu32, in->n_orphans);
     if (in->n_orphan_pins > 0)
         problems_add(p, HEALTH_WARNING, "orphan_pins", "",
-                     "Start all disks. If the clones are gone for good, see `qbd orphan list`.",
+                     "Start all disks. If the clones are gone for good, see `qbd orphan list` and "
+                     "run `qbd orphan delete ID`.",
                      "snapshots are kept for clones that no disk reports: %" PRIu32,
                      in->n_orphan_pins);
 }

@@ -47,10 +47,10 @@ static void check_majority(const struct health_input *in, struct verdict *v, str
     bool has_majority = membership_has_quorum(&v->group->membership, v->n_up_to_date);
     bool lost = !membership_has_quorum_without(&v->group->membership, v->n_lost);
     if (has_majority && v->may_fail < 0 && v->n_full > 0)
-        problems_add(
-            p, HEALTH_ERROR, "no_space", "",
-            "Delete snapshots, delete or trim volumes, or add a disk with `qbd disk add DIR`.",
-            "no space: writes fail with ENOSPC");
+        problems_add(p, HEALTH_ERROR, "no_space", "",
+                     "Make room on the disks that the other problems name, or add a disk with `qbd "
+                     "disk add DIR`.",
+                     "no space: writes fail with ENOSPC");
     else if (has_majority)
         return;
     else if (membership_has_quorum(&v->group->membership,

@@ -125,6 +125,13 @@ static void take_summary(struct inventory *inv, struct inventory_shard *s,
     /* A resync fills a disk, but it is no growth of the cluster's data. */
     if (summary->resynced_bytes > s->summary.resynced_bytes)
         s->growth.value += summary->resynced_bytes - s->summary.resynced_bytes;
+    /* Space that was freed lowers the trend at once, and not only after the present window. */
+    if (s->growth.known && summary->used_bytes < min_u64(s->growth.value, s->summary.used_bytes)) {
+        uint64_t freed = min_u64(s->growth.value, s->summary.used_bytes) - summary->used_bytes;
+        double less = (double)freed * NS_PER_S / GROWTH_WINDOW_NS;
+        s->growth.per_s = s->growth.per_s > less ? s->growth.per_s - less : 0;
+        s->growth.value -= freed;
+    }
     s->summary = *summary;
     sample(&s->resync, summary->resynced_bytes, now_ns, RATE_WINDOW_NS);
     sample(&s->growth, summary->used_bytes, now_ns, GROWTH_WINDOW_NS);

@@ -482,6 +482,11 @@ struct dir *sim_dir_open(struct sim_reactor *r, struct sim_dir *d)
     return &h->dir;
 }
 
+void sim_dir_fail_checks(struct sim_dir *d, int err)
+{
+    d->check_err = err;
+}
+
 void sim_dir_set_fault(struct sim_dir *d, enum dir_fault fault, const char *name)
 {
     assert(strlen(name) < sizeof d->finding.name);
@@ -508,7 +513,7 @@ int sim_dir_check(struct dir *dir, struct dir_check_op *op)
     bool found = planted->name[0] == 0;
     for (uint32_t i = 0; i < op->n_devs; i++)
         found = found || strcmp(op->devs[i]->name, planted->name) == 0;
-    op->op.result = 0;
+    op->op.result = -h->sim_dir->check_err;
     op->finding = found ? *planted : (struct dir_finding){.fault = DIR_INTACT};
     h->check = op;
     h->checked.fn = check_tell;

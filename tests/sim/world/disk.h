@@ -108,6 +108,7 @@ struct sim_dir {
     char path[256];
     uint64_t capacity_bytes, refused, creates;
     struct dir_finding finding; /* planted for dir_check() */
+    int check_err;
     void (*hook)(void *user, struct sim_disk *d, const struct sim_io_info *io);
     void *hook_user;
 };

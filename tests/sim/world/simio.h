@@ -258,6 +258,8 @@ uint64_t sim_dir_refused(const struct sim_dir *d); /* how often it has caused -E
 /* From now on dir_check() finds this fault: of the device `name` if the check includes it, or of
  * the directory for "". Open devices keep working, as open files do. DIR_INTACT ends it. */
 void sim_dir_set_fault(struct sim_dir *d, enum dir_fault fault, const char *name);
+/* From now on dir_check() fails with this errno. 0 ends that. */
+void sim_dir_fail_checks(struct sim_dir *d, int err);
 /* sim_disk_set_hook() of all its disks, also of those that are made later; and it hears of
  * dev_create() (SIM_CREATE: the disk is NULL at submission, and at a completion with an error). */
 void sim_dir_set_hook(struct sim_dir *d,

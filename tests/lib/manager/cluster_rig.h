@@ -1,0 +1,71 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* A managed cluster of the product's daemons on the simulated world, for scripted scenarios.
+ *
+ * The hosts h1 to h3 each have a disk, a front end and a manager, such as d1, fe1 and m1. Functions
+ * that take `names` accept a list of daemons and hosts, such as "d1 h2". All times are virtual. */
+#ifndef QBD_TESTS_LIB_MANAGER_CLUSTER_RIG_H
+#define QBD_TESTS_LIB_MANAGER_CLUSTER_RIG_H
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "base/util/json.h"
+#include "tests/sim/peek.h"
+
+#define RIG_DISK_BYTES (64 * SIM_MIB)
+
+struct rig_daemon {
+    struct node node;
+    struct book *book;
+    struct machine *machine;   /* For a disk. */
+    struct frontend *frontend; /* For a front end or a manager. */
+};
+
+extern struct cluster *cluster;
+extern uint64_t db; /* The id of the volume "db", which is on d1, d2 and d3. */
+
+/* m1 leads, and rebalancing is off. */
+int rig_setup(void **state);
+int rig_teardown(void **state);
+#define TEST(f) cmocka_unit_test_setup_teardown(f, rig_setup, rig_teardown)
+
+void pass_s(unsigned seconds);
+struct rig_daemon *daemon_named(const char *name);
+const char *leader(void); /* Returns "" if no manager leads. */
+/* The disks are named d4, d5 and so on. */
+void add_disk(const char *host, uint64_t capacity_bytes);
+void power_off(const char *names);
+void start(const char *names);
+void cut(const char *names, const char *other_names);
+/* Lets only small packets pass in one direction. */
+void lower_mtu(const char *from_names, const char *to_names);
+void repair_network(void);
+
+/* Sends a request such as "POST /v1/volumes {'name':'a'}" to a manager, and returns its reply. */
+json_t *ask_manager(const char *manager, const char *request);
+/* Sends a request to the leader. It must succeed. */
+json_t *ask(const char *format, ...) PRINTF_LIKE(1, 2);
+uint64_t id_of(const json_t *volume);
+/* These functions do what the commands `qbd status`, `qbd rebuild --lost` and `qbd scrub` do. */
+json_t *status(void);
+void rebuild(const char *disk);
+void scrub(const char *names);
+
+/* Waits for a problem whose advice has these words, and returns it. */
+json_t *expect_problem(const char *code, const char *subject, const char *advice);
+/* Waits until these are the codes of all problems, in their order. */
+void expect_only(const char *codes);
+void expect_healthy(void);
+/* Returns the messages of the events with this code. */
+json_t *events(const char *code);
+
+/* There is one client. It closes its earlier connection. */
+void connect_client(const char *frontend, const char *volume);
+/* Writes the byte 'x'. Returns 0, an NBD error, or -1 if a request has waited for three seconds. */
+int write_bytes(uint64_t offset, uint64_t length);
+
+#endif

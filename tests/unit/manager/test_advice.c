@@ -1,0 +1,408 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Each test provokes problems, does what their advice says, and sees them go.
+ * tests/lint/check_advice demands such a test for every problem. */
+#include "tests/lib/manager/cluster_rig.h"
+
+#include <errno.h>
+#include <inttypes.h>
+
+#include "base/proto/nbd.h"
+#include "base/rpc/principal.h"
+#include "base/rpc/server.h"
+#include "base/util/crc32c.h"
+#include "base/util/text.h"
+#include "manager/schedule/launcher.h"
+#include "replica/store/store_internal.h"
+
+static struct sim_dir *dir_of(const char *disk)
+{
+    return daemon_named(disk)->machine->dir;
+}
+
+static void fill(const char *volume, uint64_t bytes)
+{
+    connect_client("fe1", volume);
+    assert_int_equal(write_bytes(0, bytes), 0);
+    pass_s(5);
+}
+
+static const char *disk_of(json_t *volume)
+{
+    return json_string_value(json_array_get(json_object_get(volume, "disks"), 0));
+}
+
+static void restart_managers(void)
+{
+    power_off("m1 m2 m3");
+    start("m1 m2 m3");
+}
+
+/* ---- daemons that are down ---- */
+
+/* Advice: no_majority, catalog_unavailable, no_manager, frontend_waiting, requests_wait */
+/* Advice: no_answer, disk_down, manager_down */
+static void daemons_are_started_again(void **state)
+{
+    connect_client("fe1", "db");
+    power_off("d2 d3");
+    expect_problem("no_majority", "", "Bring back the disks");
+    expect_problem("catalog_unavailable", "", "Bring back the disks");
+    expect_problem("frontend_waiting", "fe1", "Fix the other problems");
+    assert_int_equal(write_bytes(0, BLOCK_SIZE), -1);
+    expect_problem("requests_wait", "fe1", "Fix the other problems");
+    power_off("d1 m1 m2 m3");
+    expect_problem("no_answer", "", "Check the disks' daemons");
+    expect_problem("disk_down", "d1", "Check qbd-replica on h1");
+    expect_problem("manager_down", "m2", "Check qbd-manager on h2");
+    expect_problem("no_manager", "", "Start a manager");
+    start("d1 d2 d3 m1 m2 m3");
+    expect_healthy();
+}
+
+/* Advice: no_frontend, frontend_silent */
+static void clients_move_to_another_front_end(void **state)
+{
+    fill("db", BLOCK_SIZE);
+    power_off("fe1");
+    expect_problem("no_frontend", "", "connect the clients to another front end");
+    connect_client("fe2", "db");
+    expect_only("frontend_silent");
+    expect_problem("frontend_silent", "fe1", "Check qbd-nbdserver on h1");
+    start("fe1");
+    expect_healthy();
+}
+
+/* Advice: disk_gone, no_placement, disk_lost */
+static void a_dead_disk_is_replaced(void **state)
+{
+    ask("PATCH /v1/settings {'heal-after':'5s'}");
+    power_off("d3");
+    expect_problem("no_placement", "", "Add a disk on a host that has no working replica");
+    add_disk("h3", RIG_DISK_BYTES);
+    expect_only("disk_gone");
+    expect_problem("disk_gone", "d3", "`qbd rebuild --lost d3`");
+    ask("POST /v1/disks/d3/lost"); /* The command is interrupted after its first step. */
+    expect_problem("disk_lost", "d3", "`qbd rebuild --lost d3`");
+    rebuild("d3");
+    expect_healthy();
+}
+
+/* Advice: healing_paused */
+static void disks_that_are_really_lost_are_rebuilt(void **state)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    add_disk("h5", RIG_DISK_BYTES);
+    pass_s(10);
+    power_off("d3 d4");
+    expect_problem("healing_paused", "", "`qbd rebuild --lost DISK` for each");
+    expect_problem("disk_down", "d3", "healing is paused");
+    rebuild("d3");
+    rebuild("d4");
+    expect_healthy();
+}
+
+/* Advice: replica_lost, too_few_replicas */
+static void the_manager_adds_replicas_when_it_gets_a_disk(void **state)
+{
+    uint64_t id = id_of(ask("POST /v1/volumes {'name':'a','size_bytes':1048576,'replicas':1}"));
+    const char *disk = strcmp(disk_of(ask("GET /v1/volumes/%" PRIu64, id)), "d3") ? "d3" : "d2";
+    ask("PATCH /v1/volumes/%" PRIu64 " {'replicas':3}", id);
+    power_off(disk);
+    ask("DELETE /v1/disks/%s?force", disk);
+    expect_problem("replica_lost", disk, "The manager replaces it");
+    expect_problem("too_few_replicas", "", "if enough hosts have a disk");
+    add_disk("h4", RIG_DISK_BYTES);
+    expect_healthy();
+}
+
+/* Advice: volume_missing, base_unavailable */
+static void the_disk_of_an_origin_is_brought_back(void **state)
+{
+    json_t *origin = ask("POST /v1/volumes {'name':'a','size_bytes':1048576,'replicas':1}");
+    ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'s'}", id_of(origin));
+    ask("POST /v1/volumes {'name':'b','replicas':3,'from':{'volume_id':'%" PRIu64
+        "','snapshot':'s'}}",
+        id_of(origin));
+    power_off(disk_of(origin));
+    expect_problem("base_unavailable", "a", "Bring back the disks of the origin");
+    restart_managers();
+    expect_problem("volume_missing", "", "Bring back its disks");
+    start(disk_of(origin));
+    expect_healthy();
+}
+
+/* Advice: orphan_pins */
+static void the_pin_of_a_lost_clone_is_deleted(void **state)
+{
+    ask("POST /v1/volumes/%" PRIu64 "/snapshots {'name':'s'}", db);
+    json_t *clone = ask("POST /v1/volumes {'name':'b','replicas':1,'from':{'volume_id':'%" PRIu64
+                        "','snapshot':'s'}}",
+                        db);
+    power_off(disk_of(clone));
+    ask("DELETE /v1/disks/%s?force", disk_of(clone));
+    add_disk("h4", RIG_DISK_BYTES);
+    ask("POST /v1/catalog {'rebuild':true,'force':true}");
+    expect_problem("orphan_pins", "", "`qbd orphan delete ID`");
+    ask("DELETE /v1/orphans/%" PRIu64, id_of(json_array_get(ask("GET /v1/orphans"), 0)));
+    expect_healthy();
+}
+
+/* Advice: certificate_expiring, certificate_expired */
+static void a_host_that_no_longer_renews_is_removed(void **state)
+{
+    struct rig_daemon *m = daemon_named("m1");
+    struct node host = principal_make("old", PRINCIPAL_CLIENT, &(struct pki_digest){{1}});
+    TEXT_SET(host.host, "old");
+    host.principal.life_s = 30;
+    host.principal.expires_s = io_wall_clock(sim_reactor_io(m->frontend->reactor)) / NS_PER_S + 30;
+    book_publish(m->book, &host);
+    expect_problem("certificate_expiring", "old", "`qbd host remove old`");
+    expect_problem("certificate_expired", "old", "`qbd host remove old`");
+    ask("DELETE /v1/hosts/old");
+    expect_healthy();
+}
+
+/* ---- the network ---- */
+
+/* Advice: replica_stalled */
+static void a_wrong_mtu_is_corrected(void **state)
+{
+    connect_client("fe1", "db");
+    lower_mtu("fe1", "d3");
+    expect_problem("replica_stalled", "d3", "large packets");
+    repair_network();
+    expect_healthy();
+}
+
+static void let_d3_miss(uint64_t bytes)
+{
+    power_off("d3");
+    fill("db", bytes);
+    start("d3");
+}
+
+/* Advice: catchup_stalled, resync_stalled, replica_not_up_to_date */
+static void replicas_are_connected_to_each_other(void **state)
+{
+    cut("d3", "d1 d2");
+    let_d3_miss(SIM_MIB);
+    expect_problem("catchup_stalled", "d3", "connect to each other");
+    repair_network();
+    expect_healthy();
+
+    ask("PATCH /v1/settings {'resync-floor':'1M','resync-ceiling':'1M'}");
+    let_d3_miss(12 * SIM_MIB);
+    pass_s(5);
+    cut("d3", "d1 d2");
+    expect_problem("resync_stalled", "d3", "connect to each other");
+    repair_network();
+    expect_problem("replica_not_up_to_date", "d3", "Wait");
+    expect_healthy();
+}
+
+static void answer_nothing(struct caller *c, const struct msg *request)
+{
+    caller_reply(c, request, (struct msg){.type = MSG_STATUS_REPLY, .u.status_reply = {"{}", 2}});
+}
+
+/* Advice: status_unreadable */
+static void a_daemon_of_another_version_is_replaced(void **state)
+{
+    static const struct server_route routes[] = {[MSG_STATUS] = {FROM_ANY, answer_nothing}};
+    static const struct server_handler handler = {.routes = routes,
+                                                  .n_routes = ARRAY_LEN(routes),
+                                                  .caller_bytes = sizeof(struct caller),
+                                                  .callers_max = 64};
+    static struct server server;
+    struct rig_daemon *d = daemon_named("fe3");
+    power_off("fe3");
+    struct sim_reactor *other = sim_reactor_new(cluster->world, "fe3", 16 * SIM_MIB);
+    struct endpoint self = endpoint_of(sim_reactor_io(other), d->book, &d->node, NULL);
+    server_init(&server, &self, &handler);
+    assert_int_equal(server_listen(&server, d->node.address), 0);
+    expect_problem("status_unreadable", "fe3", "the same version");
+    sim_reactor_crash(other, SIM_KILL);
+    start("fe3");
+    expect_healthy();
+}
+
+/* ---- space ---- */
+
+/* Advice: cannot_grow, disk_full, no_space, requests_fail */
+static void space_is_freed_on_full_file_systems(void **state)
+{
+    for (unsigned i = 0; i < 3; i++)
+        sim_dir_set_capacity(cluster->node[i].dir, sim_dir_used(cluster->node[i].dir));
+    connect_client("fe1", "db");
+    assert_int_equal(write_bytes(0, RIG_DISK_BYTES), NBD_ENOSPC);
+    expect_problem("requests_fail", "fe1", "Fix the other problems");
+    expect_problem("no_space", "", "Make room on the disks");
+    expect_problem("disk_full", "d1", "Free space on its file system");
+    expect_problem("cannot_grow", "d1", "free space on its file system");
+    for (unsigned i = 0; i < 3; i++)
+        cluster_reset_room(&cluster->node[i]);
+    expect_healthy();
+    assert_int_equal(write_bytes(RIG_DISK_BYTES, SIM_MIB), 0);
+}
+
+/* Advice: space_low, no_room_to_heal */
+static void disks_are_added_to_a_cluster_that_fills_up(void **state)
+{
+    fill("db", RIG_DISK_BYTES * 7 / 10);
+    add_disk("h4", RIG_DISK_BYTES / 4);
+    ask("PATCH /v1/settings {'rebalance':'on'}");
+    expect_problem("space_low", "", "Add a disk");
+    expect_problem("no_room_to_heal", "", "Add a disk");
+    add_disk("h1", 4 * RIG_DISK_BYTES);
+    add_disk("h2", 4 * RIG_DISK_BYTES);
+    add_disk("h3", 4 * RIG_DISK_BYTES);
+    expect_healthy();
+}
+
+/* Advice: full_soon */
+static void a_volume_that_grows_fast_is_deleted(void **state)
+{
+    struct sim_reactor *manager = daemon_named("m1")->frontend->reactor;
+    fill("db", 8 * SIM_MIB);
+    /* The hours pass much faster while no daemon runs. */
+    power_off("d1 fe1 h2 h3");
+    sim_pause(manager);
+    sim_run_for(cluster->world, NS_PER_S * 6 * 3600);
+    sim_resume(manager);
+    start("d1 d2 d3 fe1 fe2 fe3");
+    expect_problem("full_soon", "", "delete or trim volumes");
+    start("m2 m3");
+    ask("DELETE /v1/volumes/%" PRIu64, db);
+    expect_healthy();
+}
+
+/* Advice: resync_refused */
+static void a_replica_leaves_a_disk_whose_region_table_is_too_small(void **state)
+{
+    struct meta_geometry usual = cluster->geometry;
+    cluster->geometry.region_pages = 1;
+    add_disk("h3", RIG_DISK_BYTES);
+    cluster->geometry = usual;
+    ask("POST /v1/volumes/%" PRIu64 "/move {'from':'d3','to':'d4'}", db);
+    pass_s(10);
+    power_off("d4");
+    fill("db", 12 * SIM_MIB);
+    for (uint64_t i = 1; i < 2 * (uint64_t)ROWS_PER_PAGE; i++)
+        assert_int_equal(write_bytes(i * (uint64_t)REGION_BLOCKS * BLOCK_SIZE, BLOCK_SIZE), 0);
+    pass_s(5);
+    start("d4");
+    expect_problem("resync_refused", "d4", "qbd volume move");
+    ask("POST /v1/volumes/%" PRIu64 "/move {'from':'d4'}", db);
+    expect_healthy();
+}
+
+/* ---- files and blocks ---- */
+
+/* Advice: storage_lost, storage_unchecked */
+static void a_data_directory_is_made_accessible_again(void **state)
+{
+    sim_dir_fail_checks(dir_of("d3"), EACCES);
+    expect_problem("storage_unchecked", "d3", "Check the permissions");
+    sim_dir_fail_checks(dir_of("d3"), 0);
+    expect_healthy();
+    sim_dir_set_fault(dir_of("d3"), DIR_MOVED, "");
+    expect_problem("storage_lost", "d3", "Undo the rename");
+    sim_dir_set_fault(dir_of("d3"), DIR_INTACT, "");
+    expect_healthy();
+}
+
+/* Changes the first block of db. Bad memory could also change its checksum in the map. */
+static void alter_block(const char *disk, bool with_checksum)
+{
+    struct store *s = peek_store(main_shard(daemon_named(disk)->machine));
+    const struct region *r = map_find_region(&s->map, groups_find(&s->groups, db)->page, 0);
+    struct pointer *p = page_cache_find(&s->map.cache, r->row.heads.place)->page->pointer;
+    p = page_cache_find(&s->map.cache, p->place)->page->pointer;
+    uint64_t at = (uint64_t)p->place * BLOCK_SIZE, extent_bytes = cluster->sizes.extent_bytes;
+    char name[32], data[BLOCK_SIZE] = "other data";
+    snprintf(name, sizeof name, "extents/%05u", (unsigned)(at / extent_bytes));
+    sim_disk_poke(sim_dir_find(dir_of(disk), name), at % extent_bytes, data, sizeof data);
+    if (with_checksum)
+        p->crc = crc32c(data, sizeof data);
+}
+
+/* Advice: blocks_damaged, repair_stalled, blocks_differ */
+static void all_disks_are_started_and_scrubbed(void **state)
+{
+    fill("db", BLOCK_SIZE);
+    scrub("d3");
+    alter_block("d3", false);
+    power_off("d1 d2");
+    scrub("d3");
+    expect_problem("repair_stalled", "d3", "Start the named replicas");
+    expect_problem("blocks_damaged", "d3", "Start all disks and run `qbd scrub --now`");
+    start("d1 d2");
+    pass_s(10);
+    scrub("d1 d2 d3");
+    expect_healthy();
+
+    power_off("d1");
+    alter_block("d3", true);
+    scrub("d3");
+    expect_problem("blocks_differ", "d3", "Start all disks and run `qbd scrub --now`");
+    start("d1");
+    pass_s(10);
+    scrub("d1 d2 d3");
+    expect_healthy();
+}
+
+/* ---- schedules ---- */
+
+static struct child *start_backup(struct launcher *self, const struct launch *l, struct why *why)
+{
+    return (struct child *)self;
+}
+
+static enum child_state keep_running(struct child *c, struct why *why)
+{
+    return CHILD_RUNNING;
+}
+
+static size_t read_nothing(struct child *c, enum child_stream stream, char *data, size_t size)
+{
+    return 0;
+}
+
+/* Advice: schedule_overdue */
+static void a_slow_backup_gets_a_longer_interval(void **state)
+{
+    static struct launcher slow = {
+        .start = start_backup, .check = keep_running, .read = read_nothing};
+    cluster->launcher = &slow;
+    restart_managers();
+    ask("PUT /v1/volumes/%" PRIu64 "/schedule {'every':'5s','keep':1,'target':'/b'}", db);
+    expect_problem("schedule_overdue", "", "longer interval");
+    ask("PUT /v1/volumes/%" PRIu64 "/schedule {'every':'1h','keep':1,'target':'/b'}", db);
+    expect_healthy();
+}
+
+int main(int argc, char **argv)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(daemons_are_started_again),
+        TEST(clients_move_to_another_front_end),
+        TEST(a_dead_disk_is_replaced),
+        TEST(disks_that_are_really_lost_are_rebuilt),
+        TEST(the_manager_adds_replicas_when_it_gets_a_disk),
+        TEST(the_disk_of_an_origin_is_brought_back),
+        TEST(the_pin_of_a_lost_clone_is_deleted),
+        TEST(a_host_that_no_longer_renews_is_removed),
+        TEST(a_wrong_mtu_is_corrected),
+        TEST(replicas_are_connected_to_each_other),
+        TEST(a_daemon_of_another_version_is_replaced),
+        TEST(space_is_freed_on_full_file_systems),
+        TEST(disks_are_added_to_a_cluster_that_fills_up),
+        TEST(a_volume_that_grows_fast_is_deleted),
+        TEST(a_replica_leaves_a_disk_whose_region_table_is_too_small),
+        TEST(a_data_directory_is_made_accessible_again),
+        TEST(all_disks_are_started_and_scrubbed),
+        TEST(a_slow_backup_gets_a_longer_interval),
+    };
+    cmocka_set_test_filter(argv[1]);
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
