@@ -26,8 +26,11 @@
 #define FAILURES_MAX 3
 #define FAILURES_WINDOW_S 600
 
+enum verb { VERB_RUN, VERB_FORMAT, VERB_INSPECT, VERB_GROW, VERB_QUARANTINE, VERBS };
+static const char *const verb_names[VERBS] = {"", "format", "inspect", "grow", "quarantine"};
+
 struct arguments {
-    bool format;
+    enum verb verb;
     const char *dir, *name;
     struct uuid cluster, identity;
     bool have_cluster, have_identity, direct_reads, keep_space, no_polling;
@@ -82,7 +85,7 @@ static const struct argp_option options[] = {
      "Spread the shards over N threads, at most one thread per shard (default: as in the state "
      "directory, or 1)",
      0},
-    {"dir", 'd', "DIR", 0, "Create the data directory DIR (for format; required)", 1},
+    {"dir", 'd', "DIR", 0, "Use the data directory DIR (required with a verb)", 1},
     {"name", 'n', "NAME", 0, "Set the disk's name (for format; required)", 1},
     {"cluster", OPT_CLUSTER, "UUID", 0,
      "Set the ID of the cluster that the disk belongs to (for format; required)", 1},
@@ -101,7 +104,7 @@ static const struct argp_option options[] = {
      1},
     {"capacity", OPT_CAPACITY, "SIZE", 0,
      "Limit the extent files to SIZE bytes in total. With 0, they grow until the file system is "
-     "full, up to twice its present size and 64T per shard (for format; default: 0)",
+     "full, up to twice its present size and 64T per shard (for format and grow; default: 0)",
      1},
     {0},
 };
@@ -201,18 +204,22 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         parse_fault(state, arg, &a->wal_slowness);
         return 0;
     case ARGP_KEY_ARG:
-        if (state->arg_num > 0 || strcmp(arg, "format") != 0)
+        for (enum verb v = VERB_FORMAT; v < VERBS; v++)
+            if (strcmp(arg, verb_names[v]) == 0)
+                a->verb = v;
+        if (state->arg_num > 0 || a->verb == VERB_RUN)
             argp_error(state, "unexpected argument '%s'", arg);
-        a->format = true;
         return 0;
     case ARGP_KEY_END:
-        if (a->format && (!a->dir || !a->name))
+        if (a->verb == VERB_FORMAT && (!a->dir || !a->name))
             argp_error(state, "--dir and --name are required for format");
-        if (a->format && !a->have_cluster)
+        if (a->verb == VERB_FORMAT && !a->have_cluster)
             argp_error(state, "--cluster is required for format");
-        if (!a->format && !a->common.state)
+        if (a->verb != VERB_RUN && !a->dir)
+            argp_error(state, "--dir is required for %s", verb_names[a->verb]);
+        if (a->verb == VERB_RUN && !a->common.state)
             argp_error(state, "--state is required");
-        if (!a->format && (a->dir || a->name))
+        if (a->verb == VERB_RUN && (a->dir || a->name))
             argp_error(state,
                        "--dir and --name are only for format; the daemon takes them from --state");
         return 0;
@@ -224,9 +231,11 @@ static error_t parse(int key, char *arg, struct argp_state *state)
 static const struct argp argp = {
     .options = options,
     .parser = parse,
-    .args_doc = "[format]",
+    .args_doc = "[format|inspect|grow|quarantine]",
     .doc = "Run a qbd replica, which stores volumes on one disk. With `format`, create the data "
-           "directory and print its identity.",
+           "directory and print its identity. The other verbs are steps of qbd disk adopt and qbd "
+           "disk grow: `inspect` describes the directory, `grow` raises its capacity, and "
+           "`quarantine` gives it a new identity.",
 };
 
 /* ---- preventing a restart loop after repeated failures ---- */
@@ -598,17 +607,12 @@ static int run_daemon(struct arguments *a, char **argv)
     return d.exit_status;
 }
 
-static int run_format(struct arguments *a)
+/* ---- the verbs ---- */
+
+static int run_format(struct arguments *a, struct reactor *r)
 {
     struct why why;
     char id[37];
-    const char *uring_why;
-    struct reactor *r;
-    struct uring_options uo = {.arena_limit_bytes = a->memory_bytes};
-    if (uring_reactor_new(&uo, &r, &uring_why) < 0) {
-        fprintf(stderr, "qbd-replica: %s\n", uring_why);
-        return 1;
-    }
     if (!a->have_identity) {
         io_random(r, a->identity.b, sizeof a->identity.b);
         a->identity.b[6] = (uint8_t)((a->identity.b[6] & 0x0f) | 0x40); /* RFC 4122, version 4 */
@@ -631,6 +635,48 @@ static int run_format(struct arguments *a)
     return 0;
 }
 
+static int print_superblock(const struct superblock *sb)
+{
+    char cluster[37], identity[37];
+    json_auto_t *json =
+        json_pack("{ss ss ss si sI sI}", "cluster", uuid_format(&sb->cluster, cluster), "identity",
+                  uuid_format(&sb->identity, identity), "name", sb->name, "shards",
+                  (int)sb->shard_count, "capacity_bytes", (json_int_t)sb->capacity_bytes,
+                  "limit_bytes", (json_int_t)datadir_limit_bytes(sb));
+    return json_dumpf(json, stdout, 0) < 0 || puts("") < 0 || fflush(stdout) != 0;
+}
+
+static int run_verb(struct arguments *a)
+{
+    struct datadir d;
+    struct superblock sb;
+    struct why why;
+    const char *uring_why;
+    struct reactor *r;
+    struct uring_options uo = {.arena_limit_bytes = a->memory_bytes};
+    if (a->verb != VERB_FORMAT && !datadir_peek(a->dir, &sb)) {
+        fprintf(stderr, "qbd-replica: %s has no usable superblock; check the mount\n", a->dir);
+        return 1;
+    }
+    if (a->verb == VERB_INSPECT)
+        return print_superblock(&sb);
+    if (uring_reactor_new(&uo, &r, &uring_why) < 0) {
+        fprintf(stderr, "qbd-replica: %s\n", uring_why);
+        return 1;
+    }
+    if (a->verb == VERB_FORMAT)
+        return run_format(a, r);
+    int err = datadir_open(&r, 1, a->dir, &sb.cluster, sb.name, &d, &why);
+    if (!err) {
+        err = a->verb == VERB_GROW ? datadir_grow(&d, a->dir, a->geometry.capacity_bytes, &why)
+                                   : datadir_quarantine(&d, a->dir, &why);
+        datadir_close(&d);
+    }
+    if (err)
+        fprintf(stderr, "qbd-replica: %s\n", why.text);
+    return err != 0;
+}
+
 int main(int argc, char **argv)
 {
     struct arguments a = {
@@ -643,10 +689,10 @@ int main(int argc, char **argv)
     daemon_arguments(&argp, argc, argv, &a, &a.common);
     log_open(a.name ? a.name : "qbd-replica", a.common.log_level);
     daemon_prepare();
-    if (daemon_become(a.common.user, a.format ? a.dir : a.common.state) < 0)
+    if (a.verb != VERB_INSPECT && daemon_become(a.common.user, a.dir ? a.dir : a.common.state) < 0)
         return 1;
-    if (a.format)
-        return run_format(&a);
+    if (a.verb != VERB_RUN)
+        return run_verb(&a);
     signal(SIGPIPE, SIG_IGN);
     return run_daemon(&a, argv);
 }

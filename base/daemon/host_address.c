@@ -116,3 +116,28 @@ void host_address_follow(const struct book *book, const struct node *configured,
     }
     freeifaddrs(interfaces);
 }
+
+void host_address_set(struct node *n, const char *ip)
+{
+    struct host_port parts;
+    if (parse_host_port(n->address, &parts) == 0)
+        format_host_port(n->address, ip, parts.port);
+    if (parse_host_port(n->client_address, &parts) == 0)
+        format_host_port(n->client_address, ip, parts.port);
+}
+
+void host_address_move_others(struct book *book, const struct node *self)
+{
+    struct host_port from, to, other;
+    struct node n;
+    if (!book_find(book, &self->identity, &n) || parse_host_port(n.address, &from) < 0 ||
+        parse_host_port(self->address, &to) < 0 || strcmp(from.host, to.host) == 0)
+        return;
+    for (uint32_t i = 0; book_get(book, i, &n); i++) {
+        if (!(n.flags & NODE_REMOVED) && strcmp(n.host, self->host) == 0 &&
+            parse_host_port(n.address, &other) == 0 && strcmp(other.host, from.host) == 0) {
+            host_address_set(&n, to.host);
+            book_publish(book, &n);
+        }
+    }
+}

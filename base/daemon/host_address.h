@@ -14,5 +14,10 @@ void host_address_to_wildcard(char address[ADDRESS_MAX_BYTES]);
  * book, the address in *self, and any address except a loopback or link-local one. It never
  * replaces a host name. It may block briefly. */
 void host_address_follow(const struct book *book, const struct node *configured, struct node *self);
+/* Replaces the host in the TCP addresses of a daemon, and keeps their ports. */
+void host_address_set(struct node *n, const char *ip);
+/* If the book has `self` at another IP address, this moves the host's other daemons from there too.
+ * They could not find each other otherwise. Call it before `self` is published. */
+void host_address_move_others(struct book *book, const struct node *self);
 
 #endif

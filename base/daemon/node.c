@@ -108,8 +108,10 @@ static void on_inspected(void *arg)
     struct daemon_node *n = w->node;
     if (!w->is_started)
         return;
-    if (take_addresses(w))
+    if (take_addresses(w)) {
+        host_address_move_others(n->book, &n->config.node);
         discovery_update(w->discovery, &n->config.node);
+    }
     if (w->renewed) {
         daemon_tls_reload(&n->tls, w->reactor);
         if (n->on_renewed)
@@ -210,6 +212,7 @@ void daemon_node_start(struct daemon_node *n, struct reactor *r)
 {
     n->watch->reactor = r;
     n->watch->is_started = true;
+    host_address_move_others(n->book, &n->config.node);
     if (!node_only_forwards(&n->config.node))
         n->watch->discovery = discovery_start(r, n->book, &n->config.node, n->tls.tls);
     daemon_tls_watch(&n->tls, r);

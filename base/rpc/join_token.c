@@ -14,7 +14,8 @@
 
 struct header {
     uint32_t crc; /* Of all following bytes. It detects mistakes in copying. */
-    uint16_t storage, n_managers;
+    uint8_t storage, reinstalls;
+    uint16_t n_managers;
     struct uuid cluster;
     struct pki_digest authority;
     uint8_t secret[JOIN_SECRET_BYTES];
@@ -43,6 +44,7 @@ static void translate(char *text, const char *from, const char *to)
 void join_token_format(const struct join_token *t, char text[JOIN_TOKEN_TEXT_MAX])
 {
     struct encoded e = {.header = {.storage = t->storage,
+                                   .reinstalls = t->reinstalls,
                                    .n_managers = (uint16_t)t->n_managers,
                                    .cluster = t->cluster,
                                    .authority = t->authority}};
@@ -78,8 +80,10 @@ const char *join_token_parse(const char *text, struct join_token *ret)
     struct join_token t = {.cluster = e.header.cluster,
                            .authority = e.header.authority,
                            .storage = e.header.storage,
+                           .reinstalls = e.header.reinstalls,
                            .n_managers = e.header.n_managers};
-    if (e.header.storage > 1 || t.n_managers < 1 || t.n_managers > JOIN_MANAGERS_MAX)
+    if (e.header.storage > 1 || e.header.reinstalls > e.header.storage || t.n_managers < 1 ||
+        t.n_managers > JOIN_MANAGERS_MAX)
         return "its role or its number of managers is invalid";
     memcpy(t.secret, e.header.secret, sizeof t.secret);
     const char *address = e.addresses;

@@ -15,7 +15,8 @@ struct join_token {
     struct uuid cluster;
     struct pki_digest authority; /* The digest of the whole file ca-cert.pem. */
     uint8_t secret[JOIN_SECRET_BYTES];
-    bool storage; /* If it is false, the token admits only a client host. */
+    bool storage;    /* If it is false, the token admits only a client host. */
+    bool reinstalls; /* It is for a former storage host, which stays one even without a disk. */
     unsigned n_managers;
     char manager[JOIN_MANAGERS_MAX][ADDRESS_MAX_BYTES]; /* The addresses of the API. */
 };

@@ -50,6 +50,28 @@ bool principal_next(const struct book *b, uint32_t *cursor, struct node *ret)
     return book_next(b, ROLE_TOOL, cursor, ret);
 }
 
+bool principal_runs_manager(const struct book *b, const struct node *host)
+{
+    struct node n;
+    bool had_one = false;
+    if (host->principal.role != PRINCIPAL_MANAGER)
+        return false;
+    for (uint32_t i = 0; book_get(b, i, &n); i++) {
+        if (n.role != ROLE_MANAGER || strcmp(n.host, host->name) != 0)
+            continue;
+        if (!(n.flags & NODE_REMOVED))
+            return true;
+        had_one = true;
+    }
+    return !had_one;
+}
+
+bool principal_owns_daemon(const struct node *host, const struct node *n)
+{
+    return (n->role == ROLE_MANAGER || n->role == ROLE_FRONTEND) &&
+           strcmp(n->host, host->name) == 0;
+}
+
 /* The daemons of a host that has become a manager's host still use their old certificate. */
 static bool role_matches(enum principal_role claimed, uint64_t recorded)
 {
@@ -67,7 +89,8 @@ const char *principal_check(const struct book *b, const struct tls_identity *who
                "join or qbd client add";
     if (!(n.flags & NODE_REMOVED))
         return NULL;
-    return n.host[0] ? "its host was removed from the cluster" : "it was removed from the cluster";
+    return n.host[0] ? "its host was removed from the cluster, or has a new key"
+                     : "it was removed from the cluster";
 }
 
 const char *principal_recheck(const struct book *b, const struct tls_identity *who,

@@ -20,6 +20,11 @@ struct node principal_make(const char *name, enum principal_role role,
 bool principal_find(const struct book *b, const struct pki_digest *key, struct node *ret);
 /* Iterates over the entries that are not removed. Start with *cursor = 0. */
 bool principal_next(const struct book *b, uint32_t *cursor, struct node *ret);
+/* Returns true if the host runs a manager, or is about to start its first. A demoted host keeps the
+ * role of its entry. */
+bool principal_runs_manager(const struct book *b, const struct node *host);
+/* Returns true for the daemons that end with the host's key. Its disks outlive it. */
+bool principal_owns_daemon(const struct node *host, const struct node *n);
 
 /* Returns NULL if the book admits the certificate, and otherwise a static phrase about its holder.
  * It does not look at dates. `who` is NULL in the simulator, which has no TLS. */

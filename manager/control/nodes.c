@@ -3,6 +3,7 @@
 #include "base/rpc/book_json.h"
 #include "base/rpc/discovery.h"
 #include "manager/control/rules.h"
+#include "manager/history/events.h"
 
 static json_t *node_record(const struct manager *m, const struct uuid *identity)
 {
@@ -178,8 +179,14 @@ static void check_former(struct manager *m, const struct inventory_node *disk,
         save(m, &old->node, json_pack("{sb sb}", "lost", true, "replaced", true));
     } else if (disk_count_groups(m, &disk->node.identity) == 0) {
         MARK("manager: a copied disk is refused");
-        log_warning("refused the disk at %s, because it is a copy of %s; format it to use it",
-                    disk->node.address, old->node.name);
+        struct why text;
+        because(&text,
+                "refused the disk at %s, because it is a copy of %s at %s; if that one is lost, "
+                "qbd disk adopt makes the copy's data available to qbd recover",
+                disk->node.address, old->node.name, old->node.address);
+        events_add(
+            m->reactor, m->term.catalog,
+            &(struct event){.severity = "warning", .code = "copy_refused", .message = text.text});
         node_remove(m, &disk->node.identity);
     }
     save(m, &disk->node, json_pack("{sb}", "former", true));

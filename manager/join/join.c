@@ -15,6 +15,7 @@
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "manager/control/control.h"
 #include "manager/join/tokens.h"
 
 /* A host or client that asks for a certificate. */
@@ -23,6 +24,7 @@ struct applicant {
     const char *csr, *rack; /* `rack` may be NULL. */
     struct pki_digest key;
     char public_key[PKI_DIGEST_TEXT_BYTES];
+    bool replaces; /* It is a reinstalled host, whose new key takes the place of the old one. */
 };
 
 /* The functions that take a request and return bool fail the request if they return false. */
@@ -137,9 +139,11 @@ static bool take_entry(struct api_request *rq, const struct applicant *a, enum p
         ret->version++;
         return true;
     }
-    if (check_name(j->book, a->request.name, &why) < 0) {
+    if (!a->replaces && check_name(j->book, a->request.name, &why) < 0) {
         api_fail(rq, 409, "name_taken", "%s; %s", why.text,
-                 role == PRINCIPAL_NBD ? "choose another name" : "join with another --name");
+                 role == PRINCIPAL_NBD ? "choose another name"
+                                       : "join with another --name, or create the token with "
+                                         "--name if this host was reinstalled");
         return false;
     }
     if (is_known) {
@@ -203,24 +207,96 @@ static bool token_admits(struct api_request *rq, const json_t *token, const stru
     return false;
 }
 
-/* A host's certificates live as long as those of the managers. A storage host runs a manager if one
- * is missing. qbd host promote joins again for that reason. */
+static bool any_answers(const struct inventory_nodes *nodes, const char *host)
+{
+    for (uint32_t i = 0; i < nodes->n; i++)
+        if (nodes->at[i]->up && strcmp(nodes->at[i]->node.host, host) == 0)
+            return true;
+    return false;
+}
+
+/* Sets a->replaces. Only a token that was created for the present key's host can replace it. */
+static bool check_reinstallation(struct api_request *rq, const json_t *token, struct applicant *a,
+                                 bool storage)
+{
+    const struct manager *m = rq->manager;
+    const char *name = a->request.name;
+    struct host_history host = tokens_host_history(m->book, name);
+    a->replaces = host.exists && record_has(token, "name", name) &&
+                  field_number(token, "n_keys") == host.n_keys &&
+                  !principal_find(m->book, &a->key, &(struct node){0});
+    if (a->replaces && host.is_storage && !storage)
+        api_fail(rq, 403, "forbidden",
+                 "%s is a storage host; create its token with qbd cluster token --name %s", name,
+                 name);
+    else if (a->replaces && (any_answers(&m->inventory->disks, name) ||
+                             any_answers(&m->inventory->frontends, name) ||
+                             any_answers(&m->inventory->managers, name)))
+        api_fail(rq, 409, "name_taken",
+                 "the cluster already has a host named %s, which still runs; run qbd cluster stop "
+                 "there, or use another name",
+                 name);
+    else
+        return true;
+    return false;
+}
+
+static const char *rack_of(const struct api_request *rq, const struct node *host)
+{
+    const json_t *record = catalog_get(rq->catalog, "host", host->name);
+    return json_object_get(record, "rack") ? record_text(record, "rack") : host->principal.rack;
+}
+
+/* A storage host runs a manager if one is missing, or if all others are in one other rack. qbd host
+ * promote joins again for that reason. */
+static bool needs_manager(const struct api_request *rq, const struct node *host)
+{
+    const struct book *book = rq->manager->book;
+    char shared[NAME_MAX_BYTES] = "";
+    unsigned n_others = 0;
+    struct node n;
+    for (uint32_t cursor = 0; principal_next(book, &cursor, &n);) {
+        if (!principal_runs_manager(book, &n))
+            continue;
+        if (strcmp(n.name, host->name) == 0)
+            return true;
+        if (n_others++ == 0)
+            TEXT_SET(shared, rack_of(rq, &n));
+        else if (strcmp(shared, rack_of(rq, &n)) != 0)
+            shared[0] = '\0';
+    }
+    const char *own = rack_of(rq, host);
+    return n_others < JOIN_MANAGERS_MAX || (*shared && *own && strcmp(shared, own) != 0);
+}
+
+/* A host's certificates live as long as those of the managers. */
 static void complete_host(const struct book *book, const struct applicant *a, struct node *entry)
 {
-    unsigned n_managers = 0;
     struct node n;
     for (uint32_t cursor = 0; principal_next(book, &cursor, &n);) {
         if (n.principal.role != PRINCIPAL_MANAGER)
             continue;
-        n_managers++;
         entry->principal.life_s = n.principal.life_s;
         /* This bound protects against a leader whose clock is behind. */
         entry->principal.expires_s = max_u64(entry->principal.expires_s, n.principal.expires_s);
     }
-    if (entry->principal.role == PRINCIPAL_STORAGE && n_managers < JOIN_MANAGERS_MAX)
-        entry->principal.role = PRINCIPAL_MANAGER;
     TEXT_SET(entry->host, entry->name);
     TEXT_SET(entry->principal.rack, a->rack ? a->rack : "");
+}
+
+/* The old key is revoked last, so that a repeated join completes the work after a crash. The host
+ * has no new daemons before it gets its reply. */
+static void revoke_former_self(struct manager *m, const struct node *entry)
+{
+    struct node old, n;
+    for (uint32_t cursor = 0; principal_next(m->book, &cursor, &old);) {
+        if (strcmp(old.host, entry->host) != 0 || uuid_equal(&old.identity, &entry->identity))
+            continue;
+        for (uint32_t i = 0; book_get(m->book, i, &n); i++)
+            if (principal_owns_daemon(&old, &n))
+                node_remove(m, &n.identity);
+        node_remove(m, &old.identity);
+    }
 }
 
 static bool use_token(struct api_request *rq, const struct applicant *a, const char *token_id)
@@ -239,20 +315,25 @@ static void admit_host(struct api_request *rq, struct applicant *a, struct node 
 {
     const struct join *j = rq->route_user;
     complete_host(j->book, a, entry);
+    bool manages = entry->principal.role >= PRINCIPAL_STORAGE && needs_manager(rq, entry);
+    if (manages)
+        entry->principal.role = PRINCIPAL_MANAGER;
     json_auto_t *certificate = sign(rq, a, entry);
     /* The token comes first, so that no crash leaves it unused beside the host's record. */
     if (!certificate || !use_token(rq, a, token_id) ||
         !api_record_principal(
             rq, entry, record_text(catalog_get(rq->catalog, "token", token_id), "created_by")))
         return;
-    const char *role = a->request.kind->unit;
+    if (record_has(catalog_get(rq->catalog, "token", token_id), "name", entry->name))
+        revoke_former_self(rq->manager, entry);
+    const char *role = manages ? "manager" : record_text(rq->body, "role");
     log_info("issued a certificate to the %s host %s, which joins with the token %s", role,
              entry->name, token_id);
-    api_reply_when_announced(
-        rq, entry->name, 200,
-        json_pack("{s:s, s:o, s:o, s:s*}", "role", role, "certificate", json_copy(certificate),
-                  "book", book_to_json(j->book), "authority_key",
-                  entry->principal.role == PRINCIPAL_MANAGER ? j->authority.key : NULL));
+    api_reply_when_announced(rq, entry->name, 200,
+                             json_pack("{s:s, s:o, s:o, s:s*, s:s*}", "role", role, "certificate",
+                                       json_copy(certificate), "book", book_to_json(j->book),
+                                       "authority_key", manages ? j->authority.key : NULL,
+                                       "former_key", a->replaces ? "revoked" : NULL));
 }
 
 static void join_host(struct api_request *rq)
@@ -264,7 +345,7 @@ static void join_host(struct api_request *rq)
     json_t *token = tokens_find(rq, record_text(rq->body, "secret"));
     TEXT_SET(token_id, record_text(token, "key"));
     if (token && take_applicant(rq, record_text(rq->body, "host"), &a) &&
-        token_admits(rq, token, &a, storage) &&
+        token_admits(rq, token, &a, storage) && check_reinstallation(rq, token, &a, storage) &&
         take_entry(rq, &a, storage ? PRINCIPAL_STORAGE : PRINCIPAL_CLIENT, &entry))
         admit_host(rq, &a, &entry, token_id);
 }
@@ -305,10 +386,12 @@ static void renew(struct api_request *rq)
     note_expiry(j->book, &entry, (uint64_t)present->expires_s);
     entry.principal.expires_s = max_u64(entry.principal.expires_s, (uint64_t)present->expires_s);
     json_t *certificate = sign(rq, &a, &entry);
+    bool reconnects = field_flag(rq->body, "reconnect");
     if (certificate)
-        api_reply(
-            rq, 200,
-            json_pack("{s:s, s:o}", "role", a.request.kind->unit, "certificate", certificate));
+        api_reply(rq, 200,
+                  json_pack("{s:s, s:o, s:o*, s:s*}", "role", a.request.kind->unit, "certificate",
+                            certificate, "book", reconnects ? book_to_json(j->book) : NULL,
+                            "authority", reconnects ? j->authority.certificate : NULL));
 }
 
 static void get_authority(struct api_request *rq)

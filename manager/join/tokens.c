@@ -7,6 +7,7 @@
 #include "base/rpc/join_token.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "manager/control/control.h"
 
 #define TOKENS_MAX 1024u
 #define ID_BYTES 17
@@ -71,8 +72,22 @@ static void forget_expired(struct catalog *c, int64_t at_s)
     }
 }
 
+struct host_history tokens_host_history(const struct book *book, const char *name)
+{
+    struct host_history h = {0};
+    struct node n;
+    for (uint32_t i = 0; name && book_get(book, i, &n); i++) {
+        if (strcmp(n.host, name) != 0)
+            continue;
+        h.exists |= !(n.flags & NODE_REMOVED);
+        h.is_storage |= n.principal.role != PRINCIPAL_CLIENT;
+        h.n_keys += node_is_principal(&n);
+    }
+    return h;
+}
+
 /* Returns false if other hosts cannot reach the API. */
-static bool draw_token(const struct join *j, struct join_token *t)
+static bool draw_join_token(const struct join *j, const struct node *leader, struct join_token *t)
 {
     struct node n;
     if (!j->authority.key)
@@ -80,8 +95,10 @@ static bool draw_token(const struct join *j, struct join_token *t)
     t->cluster = *book_cluster(j->book);
     t->authority = pki_digest(j->authority.certificate, strlen(j->authority.certificate));
     io_random(j->reactor, t->secret, sizeof t->secret);
+    if (book_find(j->book, &leader->identity, &n))
+        text_set(t->manager[t->n_managers++], n.client_address, ADDRESS_MAX_BYTES);
     for (uint32_t cursor = 0; book_next(j->book, ROLE_MANAGER, &cursor, &n);)
-        if (t->n_managers < JOIN_MANAGERS_MAX)
+        if (t->n_managers < JOIN_MANAGERS_MAX && !uuid_equal(&n.identity, &leader->identity))
             text_set(t->manager[t->n_managers++], n.client_address, ADDRESS_MAX_BYTES);
     return t->n_managers > 0;
 }
@@ -91,7 +108,9 @@ static void add_token(struct api_request *rq, const char *role, const char *name
     const struct join *j = rq->route_user;
     char secret[JOIN_SECRET_TEXT_BYTES], text[JOIN_TOKEN_TEXT_MAX];
     struct join_token t = {.storage = strcmp(role, "storage") == 0};
-    if (!draw_token(j, &t)) {
+    struct host_history host = tokens_host_history(j->book, name);
+    t.reinstalls = t.storage && host.exists && host.is_storage;
+    if (!draw_join_token(j, &rq->manager->self, &t)) {
         api_fail(rq, 409, "refused",
                  "the leading manager could not read the certificate authority, so it cannot "
                  "create tokens; see its log");
@@ -104,9 +123,9 @@ static void add_token(struct api_request *rq, const char *role, const char *name
     forget_expired(rq->catalog, now_s(j));
     if (is_full(rq->catalog) ||
         catalog_update(rq->catalog, "token", hash.id,
-                       json_pack("{s:s, s:s*, s:s, s:s, s:I}", "created_by", request_party(rq).text,
-                                 "name", name, "hash", hash.text, "role", role, "expires_s",
-                                 expires_s)) < 0) {
+                       json_pack("{s:s, s:s*, s:s, s:s, s:I, s:i}", "created_by",
+                                 request_party(rq).text, "name", name, "hash", hash.text, "role",
+                                 role, "expires_s", expires_s, "n_keys", (int)host.n_keys)) < 0) {
         api_fail(rq, 507, "no_space",
                  "the catalog has no room for another token; remove one with qbd cluster token "
                  "--revoke");

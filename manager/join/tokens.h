@@ -13,6 +13,14 @@ void tokens_check_viewer(struct api_request *rq);
 /* Returns the record of the unexpired token with this secret, or fails the request. */
 json_t *tokens_find(struct api_request *rq, const char *secret);
 
+/* What the book has under the name of a host. */
+struct host_history {
+    bool exists, is_storage;
+    /* Includes revoked keys. A token may replace a host only while this number is unchanged. */
+    unsigned n_keys;
+};
+struct host_history tokens_host_history(const struct book *book, const char *name);
+
 /* Returns a string of a record, or "". Accepts NULL. */
 static inline const char *record_text(const json_t *record, const char *member)
 {

@@ -150,8 +150,7 @@ static json_t *group_problems(const struct replica_group *g)
     json_t *problems = member_problems(g);
     if (store_is_out_of_regions(g->replica->store))
         problem_add(
-            problems, "disk_full",
-            "Replace this replica with one that has a larger --capacity. Trims do not help.",
+            problems, "disk_full", "Run qbd disk grow with a larger --capacity. Trims do not help.",
             "its region table is full, because its volumes were written in too many places");
     else if (store_is_full(g->replica->store))
         problem_add(problems, "disk_full", "Free space on its file system, or trim the volume.",
@@ -297,6 +296,7 @@ static json_t *store_json(struct replica *r)
         uint64_t value;
     } numbers[] = {
         {"capacity_bytes", st.capacity_bytes},
+        {"shards_at_capacity", st.provisioned_bytes >= st.capacity_bytes},
         {"provisioned_bytes", st.provisioned_bytes},
         {"used_bytes", st.provisioned_bytes - st.free_bytes},
         {"reserved_bytes", st.reserved_bytes},

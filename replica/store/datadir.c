@@ -14,7 +14,10 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
+#include "base/util/file.h"
 #include "base/util/log.h"
+#include "base/util/units.h"
+#include "replica/store/disk/meta_grow.h"
 #include "replica/store/disk/salvage.h"
 #include "replica/store/disk/superblock.h"
 
@@ -469,6 +472,136 @@ int datadir_format(struct reactor *r, const char *path, const struct uuid *clust
     return err;
 }
 
+/* ---- changes without a daemon (docs/internals/store.md#growing-a-disk) ---- */
+
+struct writing {
+    struct reactor *reactor;
+    int err;
+};
+
+static void on_written(void *user, int err)
+{
+    struct writing *w = user;
+    w->err = err;
+    w->reactor->stopping = true;
+}
+
+static int save_superblock(struct datadir *d, const char *path, struct why *why)
+{
+    struct writing w = {.reactor = d->shard[0].dir->reactor};
+    d->superblock.generation++;
+    superblock_seal(&d->superblock);
+    superblock_write(d->shard[0].superblock, &d->superblock, on_written, &w);
+    int err = uring_reactor_run(w.reactor);
+    w.reactor->stopping = false;
+    if (err || w.err)
+        return because(why, "cannot write %s/superblock: %s", path, error_text(err ? err : w.err));
+    return 0;
+}
+
+int datadir_quarantine(struct datadir *d, const char *path, struct why *why)
+{
+    superblock_draw_identity(d->shard[0].dir->reactor, &d->superblock);
+    return save_superblock(d, path, why);
+}
+
+struct meta_paths {
+    char current[PATH_MAX], grown[PATH_MAX];
+};
+
+static struct meta_paths meta_paths(const struct superblock *sb, const char *path, unsigned shard)
+{
+    struct meta_paths p;
+    char name[24];
+    shard_name("meta", shard, sb->shard_count, name);
+    snprintf(p.current, sizeof p.current, "%s/%s", path, name);
+    snprintf(p.grown, sizeof p.grown, "%s/%s.grown", path, name);
+    return p;
+}
+
+/* A killed process may have left a superblock that is not durable yet. */
+static int sync_superblock(const char *path)
+{
+    char file[PATH_MAX];
+    snprintf(file, sizeof file, "%s/superblock", path);
+    int fd = open(file, O_RDONLY | O_CLOEXEC), err = fd < 0 || fsync(fd) < 0 ? -errno : 0;
+    if (fd >= 0)
+        close(fd);
+    return err;
+}
+
+/* Puts the grown files in place if the superblock has their geometry, and else removes them. */
+static int settle_growth(const struct superblock *sb, const char *path, struct why *why)
+{
+    int err = 0;
+    for (unsigned i = 0; i < sb->shard_count && !err; i++) {
+        struct meta_paths p = meta_paths(sb, path, i);
+        struct stat st;
+        if (access(p.grown, F_OK) < 0 || stat(p.current, &st) < 0)
+            continue;
+        bool is_committed = (uint64_t)st.st_size < meta_bytes(&sb->meta);
+        err = is_committed ? sync_superblock(path) : 0;
+        if (!err)
+            err = (is_committed ? rename(p.grown, p.current) : unlink(p.grown)) < 0
+                      ? -errno
+                      : file_sync_dir(path);
+    }
+    if (err)
+        because(why, "cannot finish the growth of %s: %s", path, error_text(err));
+    return err;
+}
+
+static int grow_shard(const struct superblock *old, const struct superblock *next, const char *path,
+                      unsigned shard)
+{
+    struct meta_paths p = meta_paths(old, path, shard);
+    struct meta_file from = {open(p.current, O_RDONLY | O_CLOEXEC), old->meta};
+    if (from.fd < 0)
+        return -errno;
+    struct meta_file to = {open(p.grown, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600),
+                           next->meta};
+    int err = to.fd < 0 ? -errno : meta_grow(&from, &to);
+    if (to.fd >= 0)
+        close(to.fd);
+    close(from.fd);
+    return err ? err : file_sync_dir(path);
+}
+
+uint64_t datadir_limit_bytes(const struct superblock *sb)
+{
+    uint64_t bytes = (uint64_t)sb->meta.bitmap_pages * ZONE_BLOCKS * BLOCK_SIZE;
+    if (sb->capacity_bytes)
+        bytes = min_u64(bytes, sb->capacity_bytes / sb->shard_count);
+    return bytes / sb->extent_bytes * sb->extent_bytes * sb->shard_count;
+}
+
+int datadir_grow(struct datadir *d, const char *path, uint64_t capacity_bytes, struct why *why)
+{
+    const struct superblock old = d->superblock;
+    struct superblock *next = &d->superblock;
+    uint64_t most = min_u64(SHARD_BYTES_MAX, EXTENTS_MAX * old.extent_bytes) * old.shard_count;
+    if (capacity_bytes && (capacity_bytes < datadir_limit_bytes(&old) || capacity_bytes > most))
+        return because(why, "the --capacity of %s must be between its present %s and %s", old.name,
+                       size_text(datadir_limit_bytes(&old)).s, size_text(most).s);
+    next->capacity_bytes = capacity_bytes;
+    datadir_choose_geometry(next, shard_limit(path, next));
+    next->meta = (struct meta_geometry){
+        old.meta.group_pages, (uint32_t)max_u64(next->meta.bitmap_pages, old.meta.bitmap_pages),
+        (uint32_t)max_u64(next->meta.region_pages, old.meta.region_pages)};
+    assert(superblock_geometry_is_valid(next));
+    int err = sync_superblock(path);
+    bool moves_pages = meta_bytes(&next->meta) > meta_bytes(&old.meta);
+    for (unsigned i = 0; moves_pages && i < old.shard_count && !err; i++)
+        err = grow_shard(&old, next, path, i);
+    if (err) {
+        settle_growth(&old, path, why);
+        return because(why, "cannot copy the metadata of %s, which needs %s: %s; it is unchanged",
+                       old.name, size_text(old.shard_count * meta_bytes(&next->meta)).s,
+                       error_text(err));
+    }
+    return save_superblock(d, path, why) < 0 || settle_growth(next, path, why) < 0 ? -1 : 0;
+}
+
 /* ---- open ---- */
 
 static int open_dev(struct dir *d, const char *path, const char *name, struct dev **ret,
@@ -636,6 +769,8 @@ int datadir_open(struct reactor *const *reactors, unsigned n, const char *path,
         err = check_owner(&d.superblock, path, cluster, name, why);
     if (!err)
         err = check_file_size_limit(&d.superblock, path, why);
+    if (!err)
+        err = settle_growth(&d.superblock, path, why);
     for (unsigned i = 1; i < d.superblock.shard_count && !err; i++)
         err = open_dir(&d, i, reactors[i % n], path, why);
     for (unsigned i = 0; i < d.superblock.shard_count && !err; i++)
@@ -654,7 +789,7 @@ bool datadir_peek(const char *path, struct superblock *ret)
     char file[512];
     snprintf(file, sizeof file, "%s/superblock", path);
     uint8_t *image = calloc(1, SUPERBLOCK_BYTES);
-    int fd = open(file, O_RDONLY | O_CLOEXEC);
+    int fd = file_open(file, O_RDONLY | O_CLOEXEC);
     /* An unreadable copy stays blank. */
     for (off_t at = 0; image && fd >= 0 && at < SUPERBLOCK_BYTES; at += SUPERBLOCK_STRIDE)
         (void)!pread(fd, image + at, sizeof *ret, at);

@@ -50,4 +50,13 @@ MUST_USE int datadir_open(struct reactor *const *reactors, unsigned n, const cha
                           struct why *why);
 void datadir_close(struct datadir *d);
 
+/* Returns the most bytes that the extents of all shards can have. */
+uint64_t datadir_limit_bytes(const struct superblock *sb);
+/* These functions change a directory that is open with one reactor and has no store. The caller
+ * must close it afterwards. A crash leaves the old or the new state. They return 0 or -1. */
+/* Raises the capacity. With 0, it becomes what a format would choose for the file system. */
+MUST_USE int datadir_grow(struct datadir *d, const char *path, uint64_t capacity_bytes,
+                          struct why *why);
+MUST_USE int datadir_quarantine(struct datadir *d, const char *path, struct why *why);
+
 #endif

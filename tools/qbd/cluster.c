@@ -103,7 +103,8 @@ int command_cluster(int argc, char **argv)
              TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(HOST) | TAKES(LIST) | TAKES(REVOKE),
          .details = "A token admits one host, and expires after an hour. A viewer's token lets a "
                     "program read the status and the metrics, and does not expire. A host whose "
-                    "name is in a client list needs a token with --name."},
+                    "name is in a client list needs a token with --name. So does a reinstalled "
+                    "host, whose join then revokes its old key."},
         {"start", "", "Start the daemons of this host", .command = command_cluster_start},
         {"stop", "", "Stop the daemons of this host", .command = command_cluster_stop},
         {"get", "[KEY]", "Show the settings", get_settings, .options = TAKES(JSON)},
@@ -120,6 +121,10 @@ int command_cluster(int argc, char **argv)
          .options = TAKES(JSON),
          .details = "All daemons must support the new level. It cannot be lowered again."},
         {"renew", "", "Renew the certificate of this host", .command = command_cluster_renew},
+        {"reconnect", "ADDRESS", "Find the cluster at a new address",
+         .command = command_cluster_reconnect},
+        {"recover-manager", "", "Replace the managers after all are lost",
+         .command = command_cluster_recover_manager},
         {"rebuild-catalog", "", "Replace a lost catalog", rebuild_catalog,
          .options = TAKES(JSON) | TAKES(FORCE) | TAKES(YES),
          .details = "Start all disks first. The command refuses while a disk may still have the "

@@ -69,13 +69,15 @@ static int remove_disk(struct invocation *in)
         return -1;
     return output_result(
         in, verb_call(in, "DELETE", NULL, "/v1/disks/%s%s", disk, force ? "?force=true" : ""),
-        "removed the disk %s; it must be erased before it can join again", disk);
+        "removed the disk %s; qbd disk adopt can bring it back", disk);
 }
 
 int command_disk(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"add", "DIR", "Format a directory of this host and start it", .command = command_disk_add},
+        {"adopt", "DIR", "Run a disk of the cluster on this host", .command = command_disk_adopt},
+        {"grow", "DISK", "Raise the capacity of a disk of this host", .command = command_disk_grow},
         {"list", "", "List the disks", list_disks, .options = TAKES(JSON)},
         {"drain", "DISK", "Move all replicas off a disk", drain_disk,
          .options = TAKES(DRY_RUN) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},

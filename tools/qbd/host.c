@@ -90,6 +90,7 @@ int command_host(int argc, char **argv)
         {"restart", "", "Restart the daemons of this host when that is safe",
          .command = command_host_restart},
         {"promote", "", "Run a manager on this storage host", .command = command_host_promote},
+        {"demote", "", "Remove the manager of this host", .command = command_host_demote},
         {"remove", "HOST", "Remove a host whose disks are drained", remove_host,
          .options = TAKES(JSON)},
     };

@@ -8,6 +8,7 @@
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/qbd/setup/credentials.h"
+#include "tools/qbd/setup/managers.h"
 #include "tools/qbd/setup/restart.h"
 #include "tools/qbd/setup/service.h"
 #include "tools/qbd/setup/setup.h"
@@ -16,12 +17,14 @@
 
 struct arguments {
     const struct argp_child *groups; /* The shared options that the command takes. */
-    bool takes_token;
-    const char *root, *token;
+    const char *needs; /* Describes the argument that comes before any DIR, or is NULL. */
+    enum { DIRS_NONE, DIRS_OPTIONAL, DIRS_REQUIRED } dirs;
+    const char *root, *first;
     struct host host;
     struct new_disks disks;
     uint64_t certificate_life_ns;
-    bool watch, force;
+    struct pki_digest key;
+    bool has_key, watch, force, yes;
 };
 
 enum {
@@ -40,6 +43,7 @@ enum {
     OPT_LIFE,
     OPT_REPLACE,
     OPT_WATCH,
+    OPT_KEY,
     OPT_FORCE
 };
 
@@ -139,6 +143,15 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
     case OPT_REPLACE:
         a->disks.replace = true;
         return 0;
+    case OPT_KEY:
+        a->has_key = pki_digest_parse(arg, &a->key);
+        if (!a->has_key)
+            usage_error(state,
+                        "--manager-key needs the 64 digits from qbd cluster recover-manager");
+        return 0;
+    case 'y':
+        a->yes = true;
+        return 0;
     case OPT_WATCH:
         a->watch = true;
         return 0;
@@ -174,9 +187,9 @@ static error_t parse_command(int key, char *arg, struct argp_state *state)
             state->child_inputs[i] = a;
         return 0;
     case ARGP_KEY_ARG:
-        if (a->takes_token && !a->token)
-            a->token = arg;
-        else if (a->groups != for_any && a->disks.n < NEW_DISKS_MAX)
+        if (a->needs && !a->first)
+            a->first = arg;
+        else if (a->dirs != DIRS_NONE && a->disks.n < NEW_DISKS_MAX)
             a->disks.dir[a->disks.n++] = arg;
         else
             usage_error(state, "unexpected argument '%s'", arg);
@@ -186,9 +199,9 @@ static error_t parse_command(int key, char *arg, struct argp_state *state)
         if (is_set("QBD_DIR") && !a->root)
             usage_error(state, "QBD_DIR names a local cluster; use qbd local to start, stop or "
                                "extend it, or unset QBD_DIR to change this host");
-        if (a->takes_token && !a->token)
-            usage_error(state, "specify a token from qbd cluster token");
-        if (!a->takes_token && a->groups != for_any && !a->disks.n)
+        if (a->needs && !a->first)
+            usage_error(state, "specify %s", a->needs);
+        if (a->dirs == DIRS_REQUIRED && !a->disks.n)
             usage_error(state, "specify the directory of at least one disk");
         if (a->host.user[0] && a->host.systemd)
             usage_error(state,
@@ -219,6 +232,7 @@ int command_cluster_init(int argc, char **argv)
                         .args_doc = "DIR...",
                         .doc = "Create a cluster on this host, with a new disk in each DIR."};
     struct arguments a = {.groups = for_host,
+                          .dirs = DIRS_REQUIRED,
                           .certificate_life_ns = PKI_HOST_DAYS * PKI_DAY_S * NS_PER_S};
     struct why why;
     int err = parse(argp, argc, argv, &a, &why);
@@ -229,19 +243,23 @@ int command_cluster_init(int argc, char **argv)
 
 int command_cluster_join(int argc, char **argv)
 {
-    struct argp argp = {
-        .args_doc = "TOKEN [DIR...]",
-        .doc = "Add this host to a cluster, with a new disk in each DIR. Without a DIR, it becomes "
-               "a client host. If TOKEN is -, it is read from standard input."};
-    struct arguments a = {.groups = for_host, .takes_token = true};
+    struct argp argp = {.args_doc = "TOKEN [DIR...]",
+                        .doc =
+                            "Add this host to a cluster, with a disk in each DIR. A DIR that holds "
+                            "a disk of the cluster is adopted. Without a DIR, a new host becomes "
+                            "a client host. If TOKEN is -, it is read from standard input."};
+    struct arguments a = {.groups = for_host,
+                          .needs = "a token from qbd cluster token",
+                          .dirs = DIRS_OPTIONAL,
+                          .disks.use = DISKS_FORMAT_OR_ADOPT};
     struct why why;
     char line[JOIN_TOKEN_TEXT_MAX];
     int err = parse(argp, argc, argv, &a, &why);
-    if (!err && strcmp(a.token, "-") == 0 && fgets(line, sizeof line, stdin)) {
+    if (!err && strcmp(a.first, "-") == 0 && fgets(line, sizeof line, stdin)) {
         line[strcspn(line, "\r\n")] = 0;
-        a.token = line;
+        a.first = line;
     }
-    return command_end(argv[0], err ? err : setup_join(&a.host, a.token, &a.disks, &why), &why);
+    return command_end(argv[0], err ? err : setup_join(&a.host, a.first, &a.disks, &why), &why);
 }
 
 int command_disk_add(int argc, char **argv)
@@ -254,10 +272,98 @@ int command_disk_add(int argc, char **argv)
                         .args_doc = "DIR...",
                         .doc =
                             "Format each DIR as a new disk of this host, and start its replica."};
-    struct arguments a = {.groups = for_disks};
+    struct arguments a = {.groups = for_disks, .dirs = DIRS_REQUIRED};
     struct why why;
     int err = parse(argp, argc, argv, &a, &why);
     return command_end(argv[0], err ? err : setup_add_disks(&a.host, &a.disks, &why), &why);
+}
+
+int command_disk_adopt(int argc, char **argv)
+{
+    struct argp argp = {
+        .args_doc = "DIR...",
+        .doc = "Run the disk in each DIR on this host, with its data and its name.\v"
+               "Use it after a reinstallation, or for a disk from another host of the cluster. The "
+               "replicas of a removed disk are quarantined, and qbd recover can use them."};
+    struct arguments a = {.groups = for_any, .dirs = DIRS_REQUIRED, .disks.use = DISKS_ADOPT};
+    struct why why;
+    int err = parse(argp, argc, argv, &a, &why);
+    return command_end(argv[0], err ? err : setup_add_disks(&a.host, &a.disks, &why), &why);
+}
+
+int command_disk_grow(int argc, char **argv)
+{
+    static const struct argp_option options[] = {
+        {"capacity", OPT_CAPACITY, "SIZE", 0,
+         "Limit the disk's data to SIZE bytes (default: its whole file system)", 0},
+        {"force", OPT_FORCE, NULL, 0,
+         "Continue even if a volume has no majority without this host. Such a volume pauses", 0},
+        {0},
+    };
+    struct argp argp = {.options = options,
+                        .args_doc = "DISK",
+                        .doc =
+                            "Raise the capacity of a disk of this host, and restart its replica."};
+    struct arguments a = {.groups = for_any, .needs = "the name of the disk"};
+    struct why why;
+    int err = parse(argp, argc, argv, &a, &why);
+    if (!err)
+        err = setup_grow_disk(&a.host, a.first, a.disks.format.capacity_bytes, a.force, &why);
+    return command_end(argv[0], err, &why);
+}
+
+int command_cluster_reconnect(int argc, char **argv)
+{
+    static const struct argp_option options[] = {
+        {"address", OPT_ADDRESS, "ADDRESS", 0,
+         "Also change the address of this host, and restart its daemons", 0},
+        {"manager-key", OPT_KEY, "SHA256", 0,
+         "Trust the manager with this key, and accept its certificate authority", 0},
+        {0},
+    };
+    struct argp argp = {
+        .options = options,
+        .args_doc = "ADDRESS",
+        .doc = "Find the cluster again through the manager at ADDRESS.\v"
+               "ADDRESS is the IP address or DNS name of its host, with a port unless that is "
+               "7400. The command needs no leader, and the certificates may have expired."};
+    struct arguments a = {.groups = for_any, .needs = "the address of a host that runs a manager"};
+    struct why why;
+    int err = parse(argp, argc, argv, &a, &why);
+    if (!err)
+        err = managers_reconnect(&a.host, a.first, a.has_key ? &a.key : NULL, &why);
+    return command_end(argv[0], err, &why);
+}
+
+int command_cluster_recover_manager(int argc, char **argv)
+{
+    static const struct argp_child groups[] = {{.argp = &root_argp}, {.argp = &host_argp}, {0}};
+    static const struct argp_option options[] = {
+        {"yes", 'y', NULL, 0, "Do not ask for confirmation", 0},
+        {0},
+    };
+    struct argp argp = {
+        .options = options,
+        .args_doc = "[DIR...]",
+        .doc =
+            "Run a first manager on this storage host after the hosts of all managers are lost.\v"
+            "The command revokes those hosts and creates a new certificate authority. Run it on "
+            "one host only. If no storage host is left, give the disks of the cluster as DIR. Only "
+            "then do the options for a new host apply."};
+    struct arguments a = {.groups = groups, .dirs = DIRS_OPTIONAL, .disks.use = DISKS_ADOPT};
+    struct why why;
+    int err = parse(argp, argc, argv, &a, &why);
+    return command_end(argv[0], err ? err : managers_recover(&a.host, &a.disks, a.yes, &why), &why);
+}
+
+int command_host_demote(int argc, char **argv)
+{
+    struct argp argp = {
+        .doc = "Remove the manager and the key of the certificate authority from this host."};
+    struct arguments a = {.groups = for_any};
+    struct why why;
+    int err = parse(argp, argc, argv, &a, &why);
+    return command_end(argv[0], err ? err : managers_demote(&a.host, &why), &why);
 }
 
 static int control(int argc, char **argv, const char *doc,
@@ -286,10 +392,10 @@ int command_cluster_stop(int argc, char **argv)
 
 int command_host_promote(int argc, char **argv)
 {
-    struct argp argp = {
-        .doc = "Run a manager on this storage host.\v"
-               "Use it after you have removed a host that ran a manager. A cluster has at most "
-               "three managers. The host receives the key of the cluster's certificate authority."};
+    struct argp argp = {.doc = "Run a manager on this storage host.\v"
+                               "Use it after you have removed a host that ran a manager. A cluster "
+                               "has three managers, or a fourth if those are in one rack. The host "
+                               "receives the key of the cluster's certificate authority."};
     struct arguments a = {.groups = for_any};
     struct why why;
     bool good = parse(argp, argc, argv, &a, &why) == 0;

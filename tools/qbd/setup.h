@@ -11,6 +11,11 @@ int command_cluster_start(int argc, char **argv);
 int command_cluster_stop(int argc, char **argv);
 int command_cluster_renew(int argc, char **argv);
 int command_disk_add(int argc, char **argv);
+int command_disk_adopt(int argc, char **argv);
+int command_disk_grow(int argc, char **argv);
+int command_cluster_reconnect(int argc, char **argv);
+int command_cluster_recover_manager(int argc, char **argv);
+int command_host_demote(int argc, char **argv);
 int command_host_promote(int argc, char **argv);
 int command_host_restart(int argc, char **argv);
 

@@ -161,6 +161,14 @@ void health_check_full(const struct inventory_node *disk, const struct inventory
                      "Delete volumes, or add a disk with `qbd disk add DIR`. Trims do not help.",
                      "its region table is full, because its volumes were written in too many "
                      "places");
+    else if (json_number_or(json_object_get(disk->status.json, "store"), "shards_at_capacity", 0))
+        problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
+                     advice_format("%sIf its file system has room, run `qbd disk grow %s` on %s. "
+                                   "Otherwise delete snapshots, delete or "
+                                   "trim volumes, or add a disk with `qbd disk add DIR`.",
+                                   users, disk->node.name, disk->node.host)
+                         .s,
+                     "this disk has no space for new writes, because it has reached its capacity");
     else
         problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
                      advice_format("%sFree space on its file system, delete snapshots, delete or "

@@ -50,6 +50,12 @@ void health_check_full(const struct inventory_node *disk, const struct inventory
 /* Adds the findings of the disk's last scrub in this group, or in all groups if it is 0. */
 void health_check_scrub(const struct inventory_node *disk, uint64_t group, struct problems *p);
 
+/* ---- layout.c ---- */
+
+void health_check_layout(const struct health_input *in, struct problems *p);
+/* Returns sentences to append to the advice while no manager leads, or "". */
+struct advice advice_for_silent_managers(const struct inventory *inv);
+
 /* ---- space.c ---- */
 
 void health_check_space(const struct health_input *in, struct problems *p);

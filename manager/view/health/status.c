@@ -148,7 +148,10 @@ static void add_obstacle(const struct health_input *in, struct plan_obstacle o, 
 static void check_management(const struct health_input *in, struct problems *p)
 {
     if (!in->leader)
-        problems_add(p, HEALTH_WARNING, "no_manager", "", advice_for_leader(in->inventory),
+        problems_add(p, HEALTH_WARNING, "no_manager", "",
+                     advice_format("%s%s", advice_for_leader(in->inventory),
+                                   advice_for_silent_managers(in->inventory).s)
+                         .s,
                      "no leading manager answers, so healing and changes of volumes wait; I/O "
                      "does not need a manager");
     if (in->guard != PLAN_GUARD_NONE)
@@ -336,6 +339,7 @@ json_t *health_status(const struct health_input *in)
     char id[37];
     check_management(in, &p);
     health_check_certificates(in, &p);
+    health_check_layout(in, &p);
     check_daemons(in, &p);
     health_check_space(in, &p);
     check_volumes(in, &p, &t);

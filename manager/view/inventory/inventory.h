@@ -15,6 +15,7 @@
 #include "manager/view/inventory/status.h"
 
 #define INVENTORY_SHARDS_MAX 16u
+#define INVENTORY_RETURN_NS (20 * NS_PER_S) /* See inventory_node.n_returns. */
 /* The health of a member with one of these flags depends on its detail. */
 #define INVENTORY_DETAIL_FLAGS (MEMBER_HAS_PROBLEM | MEMBER_CHANGING | MEMBER_FRONTEND_SILENT)
 
@@ -51,6 +52,11 @@ struct inventory_node {
     struct why why;              /* Unless it is up: a phrase with the reason. */
     struct daemon_status status; /* Its reply to STATUS. A healthy disk is not asked. */
     uint64_t status_ns;          /* When that reply arrived. */
+
+    /* Its previous address, when it left it, and how often in a row it has quickly gone back. */
+    char former_address[ADDRESS_MAX_BYTES];
+    uint64_t moved_ns;
+    uint32_t n_returns;
 
     /* Only for a disk: */
     uint32_t n_shards; /* 0 until it has answered. */

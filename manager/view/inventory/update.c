@@ -82,6 +82,16 @@ static void forget_node(struct inventory *inv, struct inventory_node *n)
     set_up(inv, n, false);
 }
 
+static void note_address(struct inventory_node *n, const char *address, uint64_t now_ns)
+{
+    if (strcmp(address, n->node.address) == 0)
+        return;
+    bool is_quick = now_ns < n->moved_ns + INVENTORY_RETURN_NS;
+    n->n_returns = is_quick ? n->n_returns + (strcmp(address, n->former_address) == 0) : 0;
+    n->moved_ns = now_ns;
+    TEXT_SET(n->former_address, n->node.address);
+}
+
 bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
 {
     uint64_t digest = book_digest(inv->book);
@@ -98,6 +108,7 @@ bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
             n->heard_ns = now_ns;
             TEXT_SET(n->why.text, "it has not answered yet");
         }
+        note_address(n, node.address, now_ns);
         if (node.role == n->node.role)
             n->node = node;
         if (inventory_is_removed(n))

@@ -59,7 +59,7 @@ static inline uint64_t features_of_level(unsigned level)
     return level <= 1 ? 0 : (UINT64_C(1) << (level - 1)) - 1;
 }
 
-/* The number of logical pages of each kind in a shard's meta. It is fixed by format. */
+/* The number of logical pages of each kind in a shard's meta. See also meta_grow.h. */
 struct meta_geometry {
     uint32_t group_pages; /* 1..GROUPS_MAX */
     uint32_t bitmap_pages;

@@ -190,6 +190,17 @@ static bool root_is_intact(const struct root *r, unsigned place)
            (r->checkpoint & 1) == place;
 }
 
+const struct root *root_pick(const struct root *roots)
+{
+    const struct root *best = NULL;
+    for (unsigned place = 0; place < 2; place++) {
+        const struct root *r = &roots[place];
+        if (root_is_intact(r, place) && (!best || r->checkpoint > best->checkpoint))
+            best = r;
+    }
+    return best;
+}
+
 static const char *root_problem(const struct meta *m, const struct root *r)
 {
     if (r->version != DISK_VERSION)
@@ -211,12 +222,7 @@ static void on_roots(struct salvage *v)
         refuse(m, v->err, "meta: cannot read the checkpoint roots: %s", strerror(-v->err));
         return;
     }
-    const struct root *best = NULL;
-    for (unsigned place = 0; place < 2; place++) {
-        const struct root *r = (const void *)(m->window + place * BLOCK_SIZE);
-        if (root_is_intact(r, place) && (!best || r->checkpoint > best->checkpoint))
-            best = r;
-    }
+    const struct root *best = root_pick((const void *)m->window);
     const char *why = best ? root_problem(m, best) : "both checkpoint roots are damaged";
     if (why) {
         refuse(m, -EBADMSG, "meta: no usable checkpoint (%s)", why);

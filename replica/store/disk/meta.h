@@ -66,6 +66,8 @@ struct meta {
 
 /* Sets the root's magic, version and CRC. */
 void root_seal(struct root *r);
+/* Returns the current one of the two roots that begin the file, or NULL if both are damaged. */
+const struct root *root_pick(const struct root *roots);
 
 /* `sb` is the shard's view of the superblock. */
 void meta_init(struct meta *m, struct store_env *env, struct dev *dev, const struct superblock *sb,

@@ -33,6 +33,14 @@ void superblock_seal(struct superblock *s)
     s->crc = superblock_crc(s);
 }
 
+void superblock_draw_identity(struct reactor *r, struct superblock *s)
+{
+    if (uuid_is_zero(&s->formatted_identity))
+        s->formatted_identity = s->identity;
+    s->former_identity = s->identity;
+    io_random(r, s->identity.b, sizeof s->identity.b);
+}
+
 void superblock_of_shard(const struct superblock *s, unsigned shard, struct superblock *ret)
 {
     assert(shard < s->shard_count);

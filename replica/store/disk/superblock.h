@@ -7,6 +7,8 @@
 #include "replica/store/disk/format.h"
 
 void superblock_seal(struct superblock *s); /* Sets the magic, the version and the CRC. */
+/* Gives the disk a new identity, under which its members are quarantined. */
+void superblock_draw_identity(struct reactor *r, struct superblock *s);
 /* Returns a pointer to the shard's extent count. */
 static inline uint32_t *superblock_extents(struct superblock *s, unsigned shard)
 {

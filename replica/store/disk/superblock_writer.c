@@ -85,14 +85,6 @@ static void write_generation(struct superblock_writer *k)
     write_next(k);
 }
 
-static void draw_identity(struct reactor *r, struct superblock *s)
-{
-    if (uuid_is_zero(&s->formatted_identity))
-        s->formatted_identity = s->identity;
-    s->former_identity = s->identity;
-    io_random(r, s->identity.b, sizeof s->identity.b);
-}
-
 static void begin(struct superblock_writer *k)
 {
     switch (first(k)->op) {
@@ -107,7 +99,7 @@ static void begin(struct superblock_writer *k)
         return;
     case SUPERBLOCK_WRITER_NEW_IDENTITY:
         k->next = k->now;
-        draw_identity(k->dev->reactor, &k->next);
+        superblock_draw_identity(k->dev->reactor, &k->next);
         write_generation(k);
         return;
     case SUPERBLOCK_WRITER_LEVEL:

@@ -340,7 +340,9 @@ int recovery_run(const struct inventory *inv, const struct recovery_request *req
         return because(why, "the cluster has no disk %s; qbd status lists the disks",
                        request->from);
     if (!r.disk->up)
-        return because(why, "%s does not answer (%s); start it, because the recovery uses its data",
+        return because(why,
+                       "%s does not answer (%s); start it, because the recovery uses its data. If "
+                       "it was removed or has lost its host, run qbd disk adopt DIR",
                        request->from, r.disk->why.text);
     return request->volume ? recover_one(&r, why) : recover_all(&r, why);
 }

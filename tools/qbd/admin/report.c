@@ -23,7 +23,8 @@ static int ask_daemons(struct cluster_handle *c, enum collector_depth depth,
         return -1;
     if (strcmp(c->role, "client") == 0)
         return why_append(why,
-                          "a client host cannot ask the disks; run the command on a storage host");
+                          "a client host cannot ask the disks; run the command on a storage host, "
+                          "or qbd cluster reconnect ADDRESS if the managers have new addresses");
     return cluster_survey_take(s, c->book, c->tls, depth, why);
 }
 

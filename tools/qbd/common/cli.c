@@ -105,3 +105,15 @@ int file_remove_tree(const char *path)
 {
     return remove_at(AT_FDCWD, path);
 }
+
+int confirm(const char *text, struct why *why)
+{
+    char answer[16];
+    if (!isatty(STDIN_FILENO))
+        return because(why, "this %s; add --yes to confirm; nothing was changed", text);
+    fprintf(stderr, "This %s. Continue? [y/N] ", text);
+    if (fgets(answer, sizeof answer, stdin) &&
+        (strcasecmp(answer, "y\n") == 0 || strcasecmp(answer, "yes\n") == 0))
+        return 0;
+    return because(why, "not confirmed; nothing was changed");
+}

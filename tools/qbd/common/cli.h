@@ -29,6 +29,8 @@ uint64_t option_number(const struct argp_state *state, const char *option, const
  * returns 1.
  */
 int command_end(const char *name, int err, const struct why *why);
+/* Asks on a terminal whether to continue, and fails without one. `text` follows the word "This". */
+MUST_USE int confirm(const char *text, struct why *why);
 
 uint64_t now_ms(void); /* CLOCK_MONOTONIC */
 void sleep_ms(unsigned ms);

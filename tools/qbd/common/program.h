@@ -6,7 +6,7 @@
 #include "base/util/why.h"
 
 /* Runs a program from PATH, and waits for it. Returns its exit status, or -1 if it did not start or
- * was killed. Unless the result is 0, `why` has the reason and the start of the output. */
+ * was killed. `why` always has the outcome and the start of the output. */
 MUST_USE int program_run(const char *const argv[], struct why *why);
 /* Does the same with `input` as the program's standard input, which is in no file system. */
 MUST_USE int program_feed(const char *const argv[], const void *input, size_t len, struct why *why);

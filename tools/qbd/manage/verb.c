@@ -314,18 +314,12 @@ json_t *verb_call(struct invocation *in, const char *method, json_t *body, const
 
 int verb_confirm(struct invocation *in, const char *loss, ...)
 {
-    char text[WHY_MAX], answer[16];
+    char text[WHY_MAX];
     va_list ap;
     if (in->option[VERB_YES])
         return 0;
     va_start(ap, loss);
     vsnprintf(text, sizeof text, loss, ap);
     va_end(ap);
-    if (!isatty(STDIN_FILENO))
-        return because(&in->why, "this %s; add --yes to confirm; nothing was changed", text);
-    fprintf(stderr, "This %s. Continue? [y/N] ", text);
-    if (fgets(answer, sizeof answer, stdin) &&
-        (strcasecmp(answer, "y\n") == 0 || strcasecmp(answer, "yes\n") == 0))
-        return 0;
-    return because(&in->why, "not confirmed; nothing was changed");
+    return confirm(text, &in->why);
 }

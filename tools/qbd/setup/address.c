@@ -15,7 +15,7 @@
 
 /* The first ports that are tried. All ports are below the ephemeral range, so that no outgoing
  * connection takes the port of a stopped daemon. */
-enum { PORT_API = 7400, PORT_FRONTEND = 7402, PORT_DISK = 7410, PORT_NBD = 10809 };
+enum { PORT_API = ADDRESS_PORT_API, PORT_FRONTEND = 7402, PORT_DISK = 7410, PORT_NBD = 10809 };
 /* A local cluster avoids the ports on which a real host listens with all its addresses. */
 #define PORT_LOCAL_OFFSET 2000u
 #define PORTS_TRIED 1000
@@ -68,6 +68,23 @@ void address_current_ip(const struct host *h, const struct book *book, char ret[
         follow(h, book, h->ip, ret);
 }
 
+static bool is_loopback(const char *ip)
+{
+    return strncmp(ip, "127.", 4) == 0 || strcmp(ip, "::1") == 0 || strcmp(ip, "localhost") == 0;
+}
+
+/* Debian gives a host's own name the address 127.0.1.1. */
+static bool resolves_to_loopback(const char *name)
+{
+    char ip[HOST_IP_MAX] = "";
+    struct addrinfo *found;
+    if (getaddrinfo(name, NULL, &(struct addrinfo){.ai_family = AF_INET}, &found) != 0)
+        return false;
+    getnameinfo(found->ai_addr, found->ai_addrlen, ip, sizeof ip, NULL, 0, NI_NUMERICHOST);
+    freeaddrinfo(found);
+    return is_loopback(ip);
+}
+
 int address_choose_ip(struct host *h, const char *peer, struct why *why)
 {
     if (!h->ip[0]) {
@@ -87,24 +104,33 @@ int address_choose_ip(struct host *h, const char *peer, struct why *why)
                        "cannot use the address %s: %s; --address must be an address of this host, "
                        "without a port",
                        h->ip, error_text_listen(err));
+    struct host_port other;
+    if (is_loopback(h->ip)
+            ? peer && parse_host_port(peer, &other) == 0 && try_bind(other.host, 0) < 0
+            : h->fixed_address && resolves_to_loopback(h->ip))
+        return because(why,
+                       "%s is a loopback address on this host, so the other hosts could not reach "
+                       "its daemons; give its IP address in the network with --address",
+                       h->ip);
     /* A cluster on loopback addresses must not be reachable from the network. */
-    if (strncmp(h->ip, "127.", 4) == 0 || strcmp(h->ip, "::1") == 0 ||
-        strcmp(h->ip, "localhost") == 0)
-        h->fixed_address = true;
+    h->fixed_address |= is_loopback(h->ip);
+    if (is_loopback(h->ip) && !peer && !h->local)
+        printf("Warning: %s is a loopback address, so no other machine can join.\n", h->ip);
     return 0;
 }
 
-/* A daemon of this host keeps its port when the host's address changes. */
+/* A daemon of this host keeps its port when the host's address changes. Hosts share an IP
+ * address only on loopback. Elsewhere, another host with this address is a lost predecessor. */
 static bool collides(const char *ip, unsigned port, const char *address, bool same_host)
 {
     struct host_port other;
     return parse_host_port(address, &other) == 0 && other.port == port &&
-           (same_host || strcmp(other.host, ip) == 0);
+           (same_host || (is_loopback(ip) && strcmp(other.host, ip) == 0));
 }
 
 static bool uses_port(const struct host *h, const struct node *n, const char *ip, unsigned port)
 {
-    bool same_host = strcmp(n->host, h->name) == 0;
+    bool same_host = h->local || strcmp(n->host, h->name) == 0;
     return !(n->flags & NODE_REMOVED) && (collides(ip, port, n->address, same_host) ||
                                           collides(ip, port, n->client_address, same_host));
 }
@@ -120,11 +146,15 @@ static int choose_port(const struct host *h, const struct book *book, const stru
     for (unsigned port = first; port < first + PORTS_TRIED && err == -EADDRINUSE; port++) {
         bool is_used = uses_port(h, self, ip, port);
         for (uint32_t i = 0; !is_used && book_get(book, i, &n); i++)
-            is_used = uses_port(h, &n, ip, port);
+            is_used = !uuid_equal(&n.identity, &self->identity) && uses_port(h, &n, ip, port);
         if (!is_used)
             err = try_bind(h->fixed_address ? ip : wildcard(strchr(ip, ':')), port);
         if (!err)
             format_host_port(ret, ip, port);
+        if (!err && port != first && self->role != ROLE_REPLICA && !h->local)
+            printf("Warning: port %u is in use, so %s listens on port %u. Adapt firewalls and "
+                   "clients.\n",
+                   first, self->name, port);
     }
     return err ? because(why, "cannot find a free port on %s from %u on: %s", ip, first,
                          error_text_listen(err))
@@ -153,7 +183,7 @@ int address_complete(const struct host *h, const struct book *book, struct node 
         err = choose_random_port(client.host, n->client_address, why);
     else if (!is_disk && !n->client_address[0])
         err = choose_port(h, book, n, is_manager ? PORT_API : PORT_NBD, n->client_address, why);
-    unsigned first = is_manager ? PORT_API : is_disk ? PORT_DISK : PORT_FRONTEND;
+    unsigned first = is_manager ? PORT_API + 1 : is_disk ? PORT_DISK : PORT_FRONTEND;
     return err || n->address[0] ? err : choose_port(h, book, n, first, n->address, why);
 }
 

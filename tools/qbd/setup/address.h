@@ -5,6 +5,8 @@
 
 #include "tools/qbd/setup/host.h"
 
+#define ADDRESS_PORT_API 7400
+
 /* Checks h->ip. If it is empty, sets it to the address from which the host reaches `peer`
  * (HOST:PORT), or to any address of the host if `peer` is NULL. */
 MUST_USE int address_choose_ip(struct host *h, const char *peer, struct why *why);

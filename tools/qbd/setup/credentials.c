@@ -3,6 +3,7 @@
 #include "tools/qbd/setup/credentials.h"
 
 #include <errno.h>
+#include <stdlib.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -91,14 +92,6 @@ static int verify(const char *dir, const char *certificate, struct why *why)
     return err;
 }
 
-static int take_book(struct book *book, json_t *json, const char *dir, struct why *why)
-{
-    const char *wrong = book_merge_json(book, json);
-    if (wrong)
-        return because(why, "the manager has sent an invalid address book: %s", wrong);
-    return book_save(dir, book, why) < 0 ? -1 : 0;
-}
-
 /* ---- the first host signs and records its own key ---- */
 
 static int record(const struct application *a, const struct pki_request *r, const char *certificate,
@@ -163,6 +156,42 @@ int credentials_found(const struct host *h, int64_t life_s, struct why *why)
     return err;
 }
 
+/* The new CA's file ends with the old CAs, so that each host that gets it trusts them all. */
+static int replace_authority(const struct application *a, struct why *why)
+{
+    struct host_path ca = host_path(a->host, "ca");
+    struct pki_authority fresh;
+    char *both;
+    if (access(host_path(a->host, "ca/ca-key.pem").s, F_OK) == 0)
+        return 0;
+    if (host_make_daemon_dir(a->host, ca.s, 0700, why) < 0 ||
+        pki_authority_new(PKI_UNLIMITED_DAYS, &fresh, why) < 0)
+        return -1;
+    char *old = pki_read(a->dir.s, "ca-cert", why);
+    if (asprintf(&both, "%s%s", fresh.certificate, old ? old : "") < 0)
+        abort();
+    int err = !old && host_has_joined(a->host)
+                  ? -1
+                  : pki_authority_save(ca.s, &(struct pki_authority){fresh.key, both}, why);
+    free(both);
+    pki_text_free(old);
+    pki_authority_free(&fresh);
+    return err;
+}
+
+int credentials_refound(const struct host *h, struct pki_digest *ret_key, struct why *why)
+{
+    struct application a;
+    struct node own = {.principal.life_s = PKI_HOST_DAYS * PKI_DAY_S};
+    int err = application_open(&a, h, why) < 0 ? -1 : pki_check_csr(a.csr, ret_key, why);
+    if (!err && principal_find(a.book, ret_key, &own) && (own.flags & NODE_REMOVED))
+        err = because(why, "the key of %s was revoked; use another host", h->name);
+    if (!err)
+        err = replace_authority(&a, why);
+    application_close(&a);
+    return err ? -1 : credentials_found(h, (int64_t)own.principal.life_s, why);
+}
+
 /* ---- joining ---- */
 
 /* A busy manager gets several attempts, and a wrong address is still reported soon. */
@@ -214,7 +243,7 @@ static int save_admission(struct host *h, const struct application *a, const cha
         return because(why, "the manager has sent an unknown role; install the same build of qbd");
     if ((authority.key && (host_make_daemon_dir(h, ca.s, 0700, why) < 0 ||
                            pki_authority_save(ca.s, &authority, why) < 0)) ||
-        take_book(a->book, json_object_get(reply, "book"), h->root, why) < 0)
+        host_take_book(a->book, json_object_get(reply, "book"), h->root, why) < 0)
         return -1;
     return pki_credentials_save(a->dir.s, trusted, a->key, json_text_or(reply, "certificate", ""),
                                 why);
@@ -228,7 +257,13 @@ static int send_token(struct host *h, const struct application *a, struct api_cl
     json_t *body = body_of(a);
     json_object_update_new(body, json_pack("{s:s, s:s, s:s}", "secret", secret, "host", h->name,
                                            "role", host_is(h, "client") ? "client" : "storage"));
-    json_t *reply = api_client_call(api, "POST", "/v1/join", body, why);
+    json_t *reply;
+    /* The leader needs a few seconds to notice that the host's old daemons are gone. */
+    for (uint64_t until = now_ms() + FIRST_CONTACT_MS;
+         !(reply = api_client_call(api, "POST", "/v1/join", json_incref(body), why)) &&
+         t->reinstalls && strcmp(api->code, "name_taken") == 0 && now_ms() < until;)
+        sleep_ms(CHECK_INTERVAL_MIN_MS);
+    json_decref(body);
     int err = reply ? save_admission(h, a, api->authority, reply, why) : -1;
     json_decref(reply);
     bool refused = api->status / 100 == 4;
@@ -288,7 +323,8 @@ static void ask_manager(const struct application *a, const struct node *manager,
     if (verify(a->dir.s, text, &cause) < 0 || pki_describe(text, &c, &cause) < 0) {
         because(why,
                 "the new certificate from %s is not valid on this host (%s); compare the clocks "
-                "and tls/ca-cert.pem of the two hosts",
+                "and tls/ca-cert.pem of the two hosts. After qbd cluster recover-manager, run the "
+                "command that it has printed",
                 manager->name, cause.text);
     } else if (c.expires_s > best->expires_s) {
         json_decref(best->reply);
@@ -308,6 +344,14 @@ static struct offer collect_offers(const struct application *a, struct why *why)
     return best;
 }
 
+/* The client's file is last, because it decides whether the renewal is repeated. */
+static int install(const struct application *a, const char *text, struct why *why)
+{
+    if (!host_is(a->host, "client") && pki_write(a->dir.s, "server-cert", text, why) < 0)
+        return -1;
+    return pki_write(a->dir.s, "client-cert", text, why);
+}
+
 /* Installs a new certificate if it is valid until `wanted_s`. Returns 1 if it has, 0 or -1. */
 static int renew(const struct application *a, int64_t wanted_s, struct why *why)
 {
@@ -315,10 +359,7 @@ static int renew(const struct application *a, int64_t wanted_s, struct why *why)
     json_auto_t *reply = best.reply;
     if (!reply || best.expires_s < wanted_s)
         return reply ? 0 : -1;
-    const char *text = json_text_or(reply, "certificate", "");
-    /* The client's file is last, because it decides whether the renewal is repeated. */
-    if ((!host_is(a->host, "client") && pki_write(a->dir.s, "server-cert", text, why) < 0) ||
-        pki_write(a->dir.s, "client-cert", text, why) < 0)
+    if (install(a, json_text_or(reply, "certificate", ""), why) < 0)
         return -1;
     json_decref(collect_offers(a, why).reply);
     return 1;
@@ -340,7 +381,7 @@ static int refresh_book(const struct application *a, struct why *why)
     uint64_t known = book_digest(a->book);
     int err = reply ? 0 : -1;
     if (reply && (book_merge_json(a->book, reply) || book_digest(a->book) != known))
-        err = take_book(a->book, reply, host_path(a->host, "nodes/" HOST_RENEWER).s, why);
+        err = host_take_book(a->book, reply, host_path(a->host, "nodes/" HOST_RENEWER).s, why);
     json_decref(reply);
     return err;
 }
@@ -358,6 +399,47 @@ static int64_t usable_until(const struct application *a, const char *file, int64
                 (host_is(a->host, "client") || pki_covers(text, a->ip));
     pki_text_free(text);
     return good ? c.expires_s : 0;
+}
+
+/* A usable certificate stays, because other hosts and clients may not have a new CA yet. */
+static int take_reconnection(const struct application *a, json_t *reply, bool accepts_authority,
+                             struct why *why)
+{
+    const char *text = json_text_or(reply, "certificate", ""),
+               *authority = json_text_or(reply, "authority", "");
+    if (accepts_authority ? pki_verify(text, authority, why) : verify(a->dir.s, text, why))
+        return why_append(why, "this host does not accept the manager's certificates. Compare the "
+                               "clocks. After qbd cluster recover-manager, add --manager-key");
+    if ((accepts_authority && pki_write(a->dir.s, "ca-cert", authority, why) < 0) ||
+        host_take_book(a->book, json_object_get(reply, "book"), a->host->root, why) < 0)
+        return -1;
+    return usable_until(a, "client-cert", &(int64_t){0}) ? 0 : install(a, text, why);
+}
+
+int credentials_reconnect(const struct host *h, const char *manager, const struct pki_digest *key,
+                          struct why *why)
+{
+    struct application a;
+    struct book *pinned = book_new(&h->cluster);
+    int err = application_open(&a, h, why);
+    struct api_client api = {.book = key ? pinned : a.book, .tls_dir = a.dir.s, .renews = true};
+    TEXT_SET(api.manager, manager);
+    if (key) {
+        struct node n = principal_make(PKI_MANAGER_NAME, PRINCIPAL_MANAGER, key);
+        book_merge(pinned, &n);
+    }
+    if (!err) {
+        json_t *body = body_of(&a);
+        json_object_set_new(body, "reconnect", json_true());
+        json_auto_t *reply = api_client_call(&api, "POST", "/v1/certificate", body, why);
+        err = reply ? take_reconnection(&a, reply, key, why) : -1;
+        if (!api.status)
+            why_append(why, "give the address of a host that runs a manager. If this host does not "
+                            "know that manager, add its --manager-key (see docs/guide/rescue.md)");
+    }
+    book_free(pinned);
+    application_close(&a);
+    return err;
 }
 
 /* A certificate is replaced when a new one would last a third of the life longer. */

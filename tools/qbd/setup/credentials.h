@@ -9,6 +9,13 @@
 
 /* Creates the CA unless it exists, and signs and records the first host's key. */
 MUST_USE int credentials_found(const struct host *h, int64_t life_s, struct why *why);
+/* Does the same after the CA was lost, and gets the digest of the host's key. The certificates of
+ * the old CA stay valid. */
+MUST_USE int credentials_refound(const struct host *h, struct pki_digest *ret_key, struct why *why);
+/* Gets the address book from the manager at HOST:PORT, and a certificate if the present one is
+ * unusable. With `key`, it trusts that manager instead of the recorded ones, and accepts its CA. */
+MUST_USE int credentials_reconnect(const struct host *h, const char *manager,
+                                   const struct pki_digest *key, struct why *why);
 /* For a local cluster: signs and records a key, unless the certificate in ROOT/dir is valid and
  * covers the request's hosts. */
 MUST_USE int credentials_ensure(const struct host *h, const char *dir, const struct pki_request *r,

@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
+#include "base/rpc/book_json.h"
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
@@ -249,6 +250,32 @@ bool host_node_is_removed(const struct book *book, const char *name)
         if (!node_is_principal(&n) && strcmp(n.name, name) == 0)
             return !book_find_name(book, name, &n);
     return false;
+}
+
+bool host_node_has_left(const struct book *book, const struct node *own)
+{
+    struct node n;
+    return book_find_name(book, own->name, &n) ? strcmp(n.host, own->host) != 0
+                                               : host_node_is_removed(book, own->name);
+}
+
+int host_take_book(struct book *book, json_t *json, const char *dir, struct why *why)
+{
+    const char *wrong = book_merge_json(book, json);
+    if (wrong)
+        return because(why, "the manager has sent an invalid address book: %s", wrong);
+    return book_save(dir, book, why) < 0 ? -1 : 0;
+}
+
+int host_refresh_book(const struct host *h, struct why *why)
+{
+    struct host_path tls = host_path(h, "tls");
+    struct book *book = host_book(h);
+    struct api_client api = {.book = book, .tls_dir = tls.s};
+    json_auto_t *reply = api_client_call(&api, "GET", "/v1/book", NULL, why);
+    int err = reply ? host_take_book(book, reply, h->root, why) : -1;
+    book_free(book);
+    return err;
 }
 
 json_t *host_call(const struct host *h, const char *method, const char *path, json_t *body,

@@ -75,5 +75,11 @@ json_t *host_call(const struct host *h, const char *method, const char *path, js
                   struct why *why);
 /* Returns true if the book has this name only for removed nodes. */
 bool host_node_is_removed(const struct book *book, const char *name);
+/* Returns true if a daemon of this host was removed, or if another host has adopted its disk. */
+bool host_node_has_left(const struct book *book, const struct node *own);
+/* Merges a reply of the API into the book, and saves the book in `dir`. */
+MUST_USE int host_take_book(struct book *book, json_t *json, const char *dir, struct why *why);
+/* Merges the book of a manager into this host's book.json. It asks each manager once. */
+int host_refresh_book(const struct host *h, struct why *why);
 
 #endif

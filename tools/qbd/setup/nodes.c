@@ -14,10 +14,16 @@
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
+#include "tools/qbd/admin/client.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/common/process.h"
 #include "tools/qbd/setup/address.h"
+#include "tools/qbd/setup/data_dir.h"
 #include "tools/qbd/setup/service.h"
+
+#define ANSWER_MS 3000u
+/* This version in node.json marks an adopted disk, whose identity no format may take over. */
+#define VERSION_ADOPTED 1u
 
 /* ---- any node ---- */
 
@@ -113,7 +119,8 @@ int nodes_add_daemons(const struct host *h, struct why *why)
 struct disk {
     struct host_path path;
     bool empty, formatted;
-    struct node present;     /* The disk that the host has at this path, or zeroes. */
+    struct data_dir_label label; /* Its name is empty if there is no usable superblock. */
+    struct node present;         /* The disk that the host has at this path, or zeroes. */
     struct node interrupted; /* The disk that an earlier command began to format here, or zeroes. */
 };
 
@@ -134,7 +141,7 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
         host_each_node(h, match_path, d, why) < 0)
         return -1;
     if (node_config_load(staging_dir(h, ROLE_REPLICA).s, &staged, why) == 0 &&
-        strcmp(staged.data, d->path.s) == 0)
+        strcmp(staged.data, d->path.s) == 0 && staged.node.version != VERSION_ADOPTED)
         d->interrupted = staged.node;
     DIR *dir = opendir(d->path.s);
     if (!dir)
@@ -148,14 +155,56 @@ static int inspect(const struct host *h, const char *path, struct disk *d, struc
         d->empty &= !e->d_name[strspn(e->d_name, ".")] || strcmp(e->d_name, "lost+found") == 0;
     }
     closedir(dir);
+    if (d->formatted && data_dir_read(h, d->path.s, &d->label, why) < 0)
+        d->label.name[0] = '\0';
+    return 0;
+}
+
+static bool is_removed(const struct book *book, const struct uuid *identity)
+{
+    struct node n;
+    return book_find(book, identity, &n) && (n.flags & NODE_REMOVED);
+}
+
+/* Returns true for a formatted disk that this host does not run at this path. */
+static bool needs_adoption(const struct book *book, const struct disk *d)
+{
+    return d->label.name[0] && !uuid_equal(&d->label.identity, &d->interrupted.identity) &&
+           (strcmp(d->label.name, d->present.name) != 0 || is_removed(book, &d->label.identity) ||
+            host_node_has_left(book, &d->present));
+}
+
+static int check_adoption(const struct host *h, const struct book *book, const struct disk *d,
+                          enum disk_use use, struct why *why)
+{
+    const char *path = d->path.s, *name = d->label.name;
+    if (!uuid_equal(&d->label.cluster, &h->cluster))
+        return because(
+            why,
+            "%s holds %s, a disk of another cluster; to use its data, join that cluster or run qbd "
+            "disk adopt there, or run qbd cluster recover-manager %s if it has no host left",
+            path, name, path);
+    if (d->present.name[0] && strcmp(name, d->present.name) != 0 &&
+        !host_node_has_left(book, &d->present))
+        return because(why,
+                       "%s holds the disk %s, but it should hold %s; correct the mounts, or mount "
+                       "it elsewhere and run qbd disk adopt",
+                       path, name, d->present.name);
+    if (use == DISKS_FORMAT)
+        return because(
+            why, "%s holds the disk %s%s; to use it here with its data, run qbd disk adopt %s",
+            path, name,
+            is_removed(book, &d->label.identity) ? ", which was removed from the cluster"
+                                                 : " of this cluster",
+            path);
     return 0;
 }
 
 static int check_disk(const struct host *h, const struct book *book, const struct disk *d,
-                      bool replace, struct why *why)
+                      enum disk_use use, bool replace, struct why *why)
 {
     const char *path = d->path.s, *name = d->present.name;
-    bool removed = name[0] && host_node_is_removed(book, name);
+    bool removed = name[0] && host_node_has_left(book, &d->present);
     if (strcmp(path, h->root) == 0)
         return because(
             why, "%s is the root directory of this host; give the disk a directory of its own",
@@ -167,23 +216,23 @@ static int check_disk(const struct host *h, const struct book *book, const struc
                        "the systemd unit cannot use %s, which is a home or temporary directory or "
                        "has special characters; use a path such as /srv/qbd/disk1",
                        path);
+    if (d->empty && !h->local && data_dir_check_mounted(path, why) < 0)
+        return -1;
+    if (needs_adoption(book, d))
+        return check_adoption(h, book, d, use, why);
+    if (use == DISKS_ADOPT && !d->formatted)
+        return because(
+            why, "%s holds no disk; mount the disk there, or run qbd disk add to format a new one",
+            path);
     if (name[0] && d->empty && !removed && !replace)
         return because(why,
                        "%s is empty, but it should hold the disk %s; mount that disk, or run qbd "
                        "disk add --replace if it is lost",
                        path, name);
-    if (removed && !d->empty)
-        return because(why,
-                       "%s holds the disk %s, which was removed from the cluster; empty the "
-                       "directory to use it again",
-                       path, name);
-    if (d->empty || name[0] || d->interrupted.name[0])
+    if (d->empty || (name[0] && !removed) || d->interrupted.name[0])
         return 0;
-    if (d->formatted)
-        return because(why,
-                       "%s holds a disk of another cluster or host; to destroy its data and use it "
-                       "here, empty the directory",
-                       path);
+    if (d->formatted && data_dir_read(h, path, &(struct data_dir_label){0}, why) < 0)
+        return -1;
     return because(why, "%s is not empty; give the disk an empty or a new directory", path);
 }
 
@@ -193,8 +242,9 @@ int nodes_check_disks(const struct host *h, const struct new_disks *d, struct wh
     struct disk disk;
     int err = 0;
     for (unsigned i = 0; i < d->n && !err; i++)
-        err = inspect(h, d->dir[i], &disk, why) < 0 ? -1
-                                                    : check_disk(h, book, &disk, d->replace, why);
+        err = inspect(h, d->dir[i], &disk, why) < 0
+                  ? -1
+                  : check_disk(h, book, &disk, d->use, d->replace, why);
     book_free(book);
     return err;
 }
@@ -264,7 +314,7 @@ int nodes_create_disk(const struct host *h, struct book *book, struct node_confi
                       const char *dir, const struct disk_format *f, struct why *why)
 {
     struct disk disk;
-    if (inspect(h, dir, &disk, why) < 0 || check_disk(h, book, &disk, false, why) < 0)
+    if (inspect(h, dir, &disk, why) < 0 || check_disk(h, book, &disk, DISKS_FORMAT, false, why) < 0)
         return -1;
     TEXT_SET(c->data, disk.path.s);
     c->threads = (uint32_t)f->shards;
@@ -278,12 +328,68 @@ int nodes_create_disk(const struct host *h, struct book *book, struct node_confi
     return commit(h, book, &c->node, why);
 }
 
+/* Of two running copies, each could fail the stamps of the other. */
+static int check_not_running(const struct host *h, const struct book *book, const struct disk *d,
+                             struct why *why)
+{
+    static struct host_path tls;
+    struct client client;
+    struct node n;
+    tls = host_path(h, "tls");
+    stream_use_tls(tls.s);
+    for (uint32_t cursor = 0; book_next(book, ROLE_REPLICA, &cursor, &n);) {
+        if (strcmp(n.name, d->label.name) != 0 ||
+            client_open(&client, n.address, book, &n.identity, ANSWER_MS, why) < 0)
+            continue;
+        client_close(&client);
+        return because(why,
+                       "%s is running at %s, so %s may be a copy; to adopt it all the same, stop "
+                       "that daemon first",
+                       n.name, n.address, d->path.s);
+    }
+    return 0;
+}
+
+/* The disk keeps its name and its identity, so the observers check its stamps as after any start.
+ * A removal is final, so a removed disk gets a new identity, which quarantines its replicas. */
+static int adopt_disk(const struct host *h, struct book *book, struct disk *d, struct node *ret,
+                      struct why *why)
+{
+    struct node_config c = nodes_new_config(h, ROLE_REPLICA);
+    bool removed = is_removed(book, &d->label.identity);
+    TEXT_SET(c.node.name, d->label.name);
+    TEXT_SET(c.data, d->path.s);
+    c.threads = d->label.shards;
+    c.node.version = VERSION_ADOPTED;
+    if (check_not_running(h, book, d, why) < 0 ||
+        (d->present.name[0] && nodes_retire(h, &d->present, why) < 0) ||
+        (node_exists(h, &c.node) && nodes_retire(h, &c.node, why) < 0) ||
+        data_dir_take_over(h, c.data, why) < 0 ||
+        (removed && (data_dir_change(h, c.data, "quarantine", 0, why) < 0 ||
+                     data_dir_read(h, c.data, &d->label, why) < 0)))
+        return -1;
+    c.node.identity = d->label.identity;
+    if (address_complete(h, book, &c.node, why) < 0 || stage(h, &c, why) < 0 ||
+        service_allow_data(h, &c, why) < 0 || commit(h, book, &c.node, why) < 0)
+        return -1;
+    *ret = c.node;
+    printf("Adopted %s as the disk %s.\n", c.data, c.node.name);
+    if (removed)
+        printf("It was removed, so its replicas are quarantined. If a volume has no majority, run: "
+               "qbd recover --from %s --all\n",
+               c.node.name);
+    return 0;
+}
+
 static int add_disk(const struct host *h, struct book *book, struct new_disks *d, unsigned i,
                     struct why *why)
 {
     struct disk disk;
-    if (inspect(h, d->dir[i], &disk, why) < 0 || check_disk(h, book, &disk, d->replace, why) < 0)
+    if (inspect(h, d->dir[i], &disk, why) < 0 ||
+        check_disk(h, book, &disk, d->use, d->replace, why) < 0)
         return -1;
+    if (needs_adoption(book, &disk))
+        return adopt_disk(h, book, &disk, &d->node[i], why);
     d->node[i] = disk.present;
     if (disk.present.name[0] && !disk.empty)
         return 0;
@@ -292,7 +398,7 @@ static int add_disk(const struct host *h, struct book *book, struct new_disks *d
         nodes_create_disk(h, book, &c, d->dir[i], &d->format, why) < 0)
         return -1;
     d->node[i] = c.node;
-    if (disk.present.name[0] && !host_node_is_removed(book, disk.present.name))
+    if (disk.present.name[0] && !host_node_has_left(book, &disk.present))
         printf("To restore the volumes of the old disk now, run: qbd rebuild --lost %s\n",
                disk.present.name);
     return 0;
@@ -304,6 +410,8 @@ int nodes_add_disks(const struct host *h, struct new_disks *d, struct why *why)
     int err = 0;
     for (unsigned i = 0; i < d->n && !err; i++)
         err = add_disk(h, book, d, i, why);
+    for (unsigned i = 0; i < d->n && !err; i++)
+        data_dir_warn_of_sharing(h, d->dir[i]);
     book_free(book);
     return err;
 }

@@ -13,7 +13,11 @@ struct disk_format {
     uint64_t wal_bytes, extent_bytes, capacity_bytes, shards;
 };
 
+/* What a command does with a directory that is not a disk of this host yet. */
+enum disk_use { DISKS_FORMAT, DISKS_ADOPT, DISKS_FORMAT_OR_ADOPT };
+
 struct new_disks {
+    enum disk_use use;
     const char *dir[NEW_DISKS_MAX];
     unsigned n;
     struct disk_format format;
@@ -21,7 +25,7 @@ struct new_disks {
     struct node node[NEW_DISKS_MAX]; /* nodes_add_disks() sets them. */
 };
 
-/* Checks that each directory is empty, missing or already a disk of this host. Changes nothing. */
+/* Checks that each directory suits d->use, or is already a disk of this host. Changes nothing. */
 MUST_USE int nodes_check_disks(const struct host *h, const struct new_disks *d, struct why *why);
 MUST_USE int nodes_add_disks(const struct host *h, struct new_disks *d, struct why *why);
 /* Creates the directories of the other processes that the host's role needs. */

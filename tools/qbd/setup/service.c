@@ -294,7 +294,7 @@ static int visit(void *user, const struct node_config *c, struct why *why)
     struct pass *p = user;
     if (c->node.role != p->role)
         return 0;
-    bool removed = c->node.address[0] && host_node_is_removed(p->book, c->node.name);
+    bool removed = c->node.address[0] && host_node_has_left(p->book, &c->node);
     if (p->fn)
         p->failed = p->failed || (!removed && p->fn(p->user, c, why) < 0);
     else if (p->start && !removed)

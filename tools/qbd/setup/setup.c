@@ -9,14 +9,15 @@
 #include "base/util/json.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
+#include "base/util/units.h"
 #include "tools/qbd/common/outcome.h"
 #include "tools/qbd/setup/address.h"
 #include "tools/qbd/setup/credentials.h"
+#include "tools/qbd/setup/data_dir.h"
 #include "tools/qbd/setup/service.h"
 
 #define DISK_WAIT_MS 60000u
 #define DISK_POLL_MS 100u
-#define REPEAT "run the same command again to continue"
 
 static void choose_users(struct host *h)
 {
@@ -34,8 +35,7 @@ static void choose_users(struct host *h)
             own);
 }
 
-/* `peer` is the address of a manager, or NULL. */
-static int complete_new_host(struct host *h, const char *peer, struct why *why)
+int setup_complete_host(struct host *h, const char *peer, struct why *why)
 {
     char name[256] = "";
     if (!h->name[0] && gethostname(name, sizeof name - 1) == 0) {
@@ -63,7 +63,7 @@ static int load_earlier_host(struct host *h, struct why *why)
     return 0;
 }
 
-static int begin(const struct host *h, bool joined, const struct new_disks *disks, struct why *why)
+int setup_begin(const struct host *h, bool joined, const struct new_disks *disks, struct why *why)
 {
     if (disks->n && host_is(h, "client"))
         return because(why,
@@ -76,7 +76,7 @@ static int begin(const struct host *h, bool joined, const struct new_disks *disk
     if (host_has_joined(h) != joined)
         return because(why, "another qbd command has changed %s meanwhile; run this command again",
                        h->root);
-    outcome_if_interrupted(REPEAT);
+    outcome_if_interrupted(SETUP_REPEAT);
     return 0;
 }
 
@@ -87,7 +87,13 @@ static int wait_for_disk(const struct host *h, const struct node *disk, struct w
     snprintf(path, sizeof path, "/v1/disks/%s", disk->name);
     for (uint64_t until = now_ms() + DISK_WAIT_MS; now_ms() < until; sleep_ms(DISK_POLL_MS)) {
         json_t *reply = host_call(h, "GET", path, NULL, why);
-        bool reached = json_integer_value(json_object_get(reply, "capacity_bytes")) > 0;
+        const char *state = json_text_or(reply, "state", "");
+        bool reached = json_number_or(reply, "capacity_bytes", 0) > 0 &&
+                       strcmp(json_text_or(reply, "host", ""), h->name) == 0 &&
+                       strcmp(state, "down") != 0 && strcmp(state, "gone") != 0;
+        if (reached && strcmp(state, "lost") == 0)
+            printf("%s was declared lost. To keep it, run: qbd rebuild --lost %s --cancel\n",
+                   disk->name, disk->name);
         if (reply)
             because(why, "the leading manager cannot reach %s", disk->address);
         json_decref(reply);
@@ -107,7 +113,7 @@ static int wait_for_disks(const struct host *h, const struct new_disks *disks, s
     return 0;
 }
 
-static int bring_up(const struct host *h, struct new_disks *disks, struct why *why)
+int setup_bring_up(const struct host *h, struct new_disks *disks, struct why *why)
 {
     if (host_save(h, why) < 0 || nodes_add_daemons(h, why) < 0 ||
         nodes_add_disks(h, disks, why) < 0)
@@ -160,19 +166,19 @@ int setup_init(struct host *h, struct new_disks *disks, int64_t certificate_life
     h->founding = true;
     TEXT_SET(h->role, "manager");
     random_uuid(&h->cluster);
-    if ((joined ? load_earlier_host(h, why) : complete_new_host(h, NULL, why)) < 0)
+    if ((joined ? load_earlier_host(h, why) : setup_complete_host(h, NULL, why)) < 0)
         return -1;
     if (!h->founding)
         return because(why, "%s already belongs to a cluster; to add a disk, run qbd disk add",
                        h->root);
-    if (begin(h, joined, disks, why) < 0)
+    if (setup_begin(h, joined, disks, why) < 0)
         return -1;
-    if (credentials_found(h, certificate_life_s, why) < 0 || bring_up(h, disks, why) < 0 ||
+    if (credentials_found(h, certificate_life_s, why) < 0 || setup_bring_up(h, disks, why) < 0 ||
         found_catalog(h, why) < 0 || wait_for_disks(h, disks, why) < 0)
-        return why_append(why, REPEAT);
+        return why_append(why, SETUP_REPEAT);
     h->founding = false;
     if (host_save(h, why) < 0)
-        return why_append(why, REPEAT);
+        return why_append(why, SETUP_REPEAT);
     outcome_if_interrupted(
         "the cluster is ready; qbd cluster token creates a token for the next host");
     printf("Created a cluster with the host %s at %s.\n", h->name, h->ip);
@@ -192,45 +198,88 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
         return because(why, "this is a token for a client, which has no disks; create one with qbd "
                             "cluster token --role storage");
     bool joined = host_has_joined(h), had_root = access(h->root, F_OK) == 0;
-    TEXT_SET(h->role, disks->n ? "storage" : "client");
+    TEXT_SET(h->role, disks->n || t.reinstalls ? "storage" : "client");
     h->cluster = t.cluster;
-    if ((joined ? load_earlier_host(h, why) : complete_new_host(h, t.manager[0], why)) < 0)
+    if ((joined ? load_earlier_host(h, why) : setup_complete_host(h, t.manager[0], why)) < 0)
         return -1;
     if (!uuid_equal(&h->cluster, &t.cluster))
         return because(why,
                        "%s already belongs to another cluster; to leave that cluster, see "
                        "docs/guide/deploy.md",
                        h->root);
-    if (begin(h, joined, disks, why) < 0)
+    if (setup_begin(h, joined, disks, why) < 0)
         return -1;
     if (!(joined && credentials_work(h)) && credentials_join(h, &t, why) < 0) {
         if (!had_root && unlink(host_path(h, "lock").s) == 0)
             rmdir(h->root);
         return -1;
     }
-    if (bring_up(h, disks, why) < 0 || wait_for_disks(h, disks, why) < 0)
-        return why_append(why, REPEAT);
+    if (setup_bring_up(h, disks, why) < 0 || wait_for_disks(h, disks, why) < 0)
+        return why_append(why, SETUP_REPEAT);
     printf("%s has joined the cluster as a %s host%s.\n", h->name,
            host_is(h, "client") ? "client" : "storage",
            host_is(h, "manager") ? ", and runs a manager" : "");
-    if (!host_is(h, "client"))
+    if (t.reinstalls && !disks->n)
+        printf("To use its disks again, run qbd disk adopt DIR for each.\n");
+    else if (!host_is(h, "client"))
         printf("To add a host, create a token with qbd cluster token.\n");
     return 0;
 }
 
 int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
 {
-    if (host_load(h, why) < 0 || begin(h, true, disks, why) < 0)
+    if (host_load(h, why) < 0 || setup_begin(h, true, disks, why) < 0)
         return -1;
+    if (disks->use == DISKS_ADOPT) /* A disk must also return while no manager answers. */
+        host_refresh_book(h, why);
     int err = nodes_add_disks(h, disks, why);
     for (unsigned i = 0; i < disks->n && !err; i++)
         err = service_start_node(h, &disks->node[i], why);
     if (err)
-        return why_append(why, REPEAT);
+        return why_append(why, SETUP_REPEAT);
     if (wait_for_disks(h, disks, why) < 0)
         return -1;
     for (unsigned i = 0; i < disks->n; i++)
         printf("The disk %s is in the cluster.\n", disks->node[i].name);
+    return 0;
+}
+
+static int check_may_stop(const struct host *h, struct why *why)
+{
+    char path[2 * NAME_MAX_BYTES];
+    snprintf(path, sizeof path, "/v1/hosts/%s/ok-to-stop", h->name);
+    json_auto_t *reply = host_call(h, "GET", path, NULL, why);
+    if (json_is_true(json_object_get(reply, "ok")))
+        return 0;
+    const char *message = json_text_or(reply, "message", "");
+    if (reply)
+        because(why, "%.*s", (int)strcspn(message, ";"), message);
+    return why_append(why, "the disk stops while it grows, so add --force to accept a pause");
+}
+
+int setup_grow_disk(struct host *h, const char *name, uint64_t capacity_bytes, bool force,
+                    struct why *why)
+{
+    struct node_config c;
+    struct data_dir_label label;
+    struct why cause;
+    if (host_load(h, why) < 0 || setup_begin(h, true, &(struct new_disks){0}, why) < 0)
+        return -1;
+    if (!name_is_valid(name) || node_config_load(host_path(h, "nodes/%s", name).s, &c, why) < 0 ||
+        c.node.role != ROLE_REPLICA)
+        return because(why,
+                       "%s has no disk %.64s; run the command on the host that qbd disk list shows",
+                       h->name, name);
+    /* A daemon whose files were deleted has their only copy, and must not stop. */
+    if (data_dir_read(h, c.data, &label, why) < 0 || (!force && check_may_stop(h, why) < 0) ||
+        service_stop_node(h, &c.node, false, why) < 0)
+        return -1;
+    int err = data_dir_change(h, c.data, "grow", capacity_bytes, why);
+    if (service_start_node(h, &c.node, err ? &cause : why) < 0 || err ||
+        data_dir_read(h, c.data, &label, why) < 0)
+        return -1;
+    printf("%s can now use up to %s, as far as its file system has room.\n", name,
+           size_text(label.limit_bytes).s);
     return 0;
 }
 
@@ -256,16 +305,17 @@ int setup_promote(struct host *h, struct why *why)
     if (host_is(h, "client"))
         return because(why, "%s is a client host, and only a storage host can run a manager",
                        h->name);
-    if (begin(h, true, &none, why) < 0 || (!host_is(h, "manager") && join_again(h, why) < 0))
+    if (setup_begin(h, true, &none, why) < 0 || (!host_is(h, "manager") && join_again(h, why) < 0))
         return -1;
     if (!host_is(h, "manager"))
         return because(why,
                        "%s stays a storage host, because the cluster already has three managers; "
-                       "if the host of one is lost, run qbd host remove first",
+                       "if the host of one is lost, run qbd host remove first, or else run qbd "
+                       "host demote there",
                        h->name);
     /* The renewer reads the host's role only when it starts. */
-    if (bring_up(h, &none, why) < 0 || service_restart_node(h, &renewer, why) < 0)
-        return why_append(why, REPEAT);
+    if (setup_bring_up(h, &none, why) < 0 || service_restart_node(h, &renewer, why) < 0)
+        return why_append(why, SETUP_REPEAT);
     printf("%s runs a manager.\n", h->name);
     return 0;
 }

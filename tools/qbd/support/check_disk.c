@@ -19,6 +19,7 @@
 #include "base/util/file.h"
 #include "base/util/text.h"
 #include "base/util/units.h"
+#include "tools/qbd/setup/data_dir.h"
 #include "tools/qbd/setup/nodes.h"
 #include "tools/qbd/support/checks.h"
 
@@ -170,6 +171,21 @@ static void check_features(const struct place *p)
 }
 
 /* This is the check of qbd disk add. Its reasons have the form "CAUSE; REMEDY". */
+static void check_capacity(const struct examination *e, const struct place *p)
+{
+    uint64_t total = (uint64_t)p->space.f_blocks * p->space.f_frsize;
+    struct data_dir_label label;
+    struct why advice;
+    if (!p->is_formatted || data_dir_read(&e->host, p->dir.s, &label, &advice) < 0 ||
+        label.limit_bytes >= total)
+        return;
+    because(&advice, "Run qbd disk grow %s.", label.name);
+    found(p->topic, label.has_capacity ? LEVEL_OK : LEVEL_WARNING,
+          label.has_capacity ? "" : advice.text,
+          "%s is limited by its capacity of %s, on a file system of %s", p->topic.subject,
+          size_text(label.limit_bytes).s, size_text(total).s);
+}
+
 static void check_contents(const struct examination *e, const struct place *p)
 {
     struct new_disks disk = {.dir = {p->topic.subject}, .n = 1};
@@ -238,5 +254,6 @@ void check_disk(const struct examination *e, const char *subject)
         return;
     }
     check_contents(e, &p);
+    check_capacity(e, &p);
     check_features(&p);
 }

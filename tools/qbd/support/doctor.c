@@ -85,7 +85,7 @@ static void identify_host(struct doctor *d, const struct cluster_option *where)
 static int add_own_disk(void *user, const struct node_config *c, struct why *why)
 {
     struct doctor *d = user;
-    if (c->node.role == ROLE_REPLICA && !host_node_is_removed(d->cluster.book, c->node.name))
+    if (c->node.role == ROLE_REPLICA && !host_node_has_left(d->cluster.book, &c->node))
         add_check(d, "disk", check_disk, c->data);
     return 0;
 }

@@ -1,0 +1,102 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Finds the problems of where the managers and the hosts run (docs/guide/rescue.md). */
+#include "manager/view/health/health_internal.h"
+
+#include "base/rpc/principal.h"
+
+#define CLONE_RETURNS_MIN 2u
+
+/* Prefers a disk that answers. Returns NULL if the host has none. */
+static const struct inventory_node *find_disk(const struct inventory *inv, const char *host)
+{
+    const struct inventory_node *found = NULL;
+    for (uint32_t i = 0; i < inv->disks.n && !(found && found->up); i++)
+        if (!inventory_is_removed(inv->disks.at[i]) &&
+            strcmp(inv->disks.at[i]->node.host, host) == 0)
+            found = inv->disks.at[i];
+    return found;
+}
+
+static const char *rack_of(const struct health_input *in, const struct node *host)
+{
+    const struct inventory_node *disk = find_disk(in->inventory, host->host);
+    const char *rack = disk ? disk_marks(in, disk).rack : host->principal.rack;
+    return rack ? rack : "";
+}
+
+/* The advice relies on needs_manager() in manager/join/join.c. */
+static void check_spread(const struct health_input *in, struct problems *p)
+{
+    const struct book *book = in->inventory->book;
+    struct node n, first = {0};
+    unsigned n_managers = 0;
+    for (uint32_t cursor = 0; principal_next(book, &cursor, &n);) {
+        if (!principal_runs_manager(book, &n))
+            continue;
+        if (n_managers++ == 0)
+            first = n;
+        else if (!*rack_of(in, &n) || strcmp(rack_of(in, &n), rack_of(in, &first)) != 0)
+            return;
+    }
+    const char *rack = rack_of(in, &first);
+    for (uint32_t cursor = 0; n_managers && principal_next(book, &cursor, &n);) {
+        const struct inventory_node *disk = find_disk(in->inventory, n.host);
+        if (!disk || !disk->up || principal_runs_manager(book, &n) ||
+            (n_managers > 1 && (!*rack_of(in, &n) || strcmp(rack_of(in, &n), rack) == 0)))
+            continue;
+        problems_add(p, HEALTH_WARNING, "managers_not_spread", "",
+                     advice_format("Run `qbd host promote` on %s.", n.host).s,
+                     "the loss of the %s %s would leave no manager and no key of the CA",
+                     n_managers > 1 ? "rack" : "host", n_managers > 1 ? rack : first.host);
+        return;
+    }
+}
+
+/* Each of two daemons with the same identity keeps replacing the address of the other. */
+static void check_clone(const struct health_input *in, const struct inventory_node *n,
+                        struct problems *p)
+{
+    if (inventory_is_removed(n) || n->n_returns < CLONE_RETURNS_MIN ||
+        in->now_ns >= n->moved_ns + INVENTORY_RETURN_NS)
+        return;
+    const struct inventory_node *disk = find_disk(in->inventory, n->node.host);
+    const char *a = n->node.address, *b = n->former_address;
+    problems_add(p, HEALTH_WARNING, "host_cloned", n->node.host,
+                 advice_format("Keep the machine whose disks are in use (%s), and run `qbd cluster "
+                               "stop` on the other one. Never clone a host that has joined.",
+                               disk && disk->up ? disk->node.address : "see `qbd events`")
+                     .s,
+                 "this host was cloned: two machines run under its name, at %s and at %s",
+                 strcmp(a, b) < 0 ? a : b, strcmp(a, b) < 0 ? b : a);
+}
+
+void health_check_layout(const struct health_input *in, struct problems *p)
+{
+    if (in->leader) /* Only the leader knows the racks. */
+        check_spread(in, p);
+    for (uint32_t i = 0; i < in->inventory->frontends.n; i++)
+        check_clone(in, in->inventory->frontends.at[i], p);
+}
+
+struct advice advice_for_silent_managers(const struct inventory *inv)
+{
+    struct advice tried = {""};
+    struct node n;
+    bool any_up = false, has_hosts = false;
+    for (uint32_t cursor = 0; !has_hosts && principal_next(inv->book, &cursor, &n);)
+        has_hosts = n.host[0]; /* A local cluster has none. */
+    for (uint32_t i = 0; has_hosts && i < inv->managers.n; i++) {
+        const struct inventory_node *m = inv->managers.at[i];
+        any_up |= m->up;
+        if (!m->up && !inventory_is_removed(m))
+            tried = advice_format("%s%s%s", tried.s, tried.s[0] ? ", " : "", m->node.address);
+    }
+    if (!tried.s[0])
+        return tried;
+    return advice_format(" No manager answers at %.200s. If the addresses have changed, run `qbd "
+                         "cluster reconnect ADDRESS`.%s",
+                         tried.s,
+                         any_up ? ""
+                                : " If all these hosts are lost, run `qbd cluster "
+                                  "recover-manager`.");
+}

@@ -1,0 +1,111 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See meta_grow.h. The logical pages keep their contents, and only their numbers change. Each page
+ * goes to the first of its two places. */
+#include "replica/store/disk/meta_grow.h"
+
+#include <errno.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+#include "base/util/crc32c.h"
+#include "replica/store/disk/meta.h"
+
+static int get(const struct meta_file *f, void *to, size_t len, uint64_t offset)
+{
+    ssize_t n = pread(f->fd, to, len, (off_t)offset);
+    return n == (ssize_t)len ? 0 : n < 0 ? -errno : -EBADMSG;
+}
+
+static int put(const struct meta_file *f, const void *from, size_t len, uint64_t offset)
+{
+    ssize_t n = pwrite(f->fd, from, len, (off_t)offset);
+    return n == (ssize_t)len ? 0 : n < 0 ? -errno : -ENOSPC;
+}
+
+/* Reads the page of entry i. `offset` is the first of its two places. */
+static int get_page(const struct meta_file *f, const struct page_index *index, uint32_t i,
+                    uint64_t offset, void *to)
+{
+    memset(to, 0, BLOCK_SIZE);
+    if (!bit_get(index->present, i))
+        return 0;
+    int err = get(f, to, BLOCK_SIZE, offset + bit_get(index->place, i) * BLOCK_SIZE);
+    return err || crc32c(to, BLOCK_SIZE) == index->crc[i] ? err : -EBADMSG;
+}
+
+static int put_page(const struct meta_file *f, struct page_index *index, uint32_t i,
+                    uint64_t offset, const void *from)
+{
+    if (bytes_are_zero(from, BLOCK_SIZE))
+        return 0;
+    bit_set(index->present, i);
+    index->crc[i] = crc32c(from, BLOCK_SIZE);
+    return put(f, from, BLOCK_SIZE, offset);
+}
+
+static uint32_t renumber(const struct meta_geometry *from, const struct meta_geometry *to,
+                         uint32_t page)
+{
+    if (page >= meta_clients_page0(from))
+        return page - meta_clients_page0(from) + meta_clients_page0(to);
+    if (page >= meta_regions_page0(from))
+        return page - meta_regions_page0(from) + meta_regions_page0(to);
+    return page;
+}
+
+/* Replaces the root's index with that of the new file. */
+static int copy_pages(const struct meta_file *from, const struct meta_file *to, struct root *root)
+{
+    struct index_page old, *index = store_calloc(meta_index_pages(&to->geometry), sizeof *index);
+    uint8_t bytes[BLOCK_SIZE];
+    int err = 0;
+    for (uint32_t page = 0; !err && page < meta_pages(&from->geometry); page++) {
+        uint32_t i = page / INDEX_ENTRIES, target = renumber(&from->geometry, &to->geometry, page);
+        if (page % INDEX_ENTRIES == 0)
+            err = get_page(from, &root->index, i, meta_index_offset(i, false), &old);
+        if (!err)
+            err = get_page(from, &old.index, page % INDEX_ENTRIES,
+                           meta_page_offset(&from->geometry, page, false), bytes);
+        if (!err)
+            err = put_page(to, &index[target / INDEX_ENTRIES].index, target % INDEX_ENTRIES,
+                           meta_page_offset(&to->geometry, target, false), bytes);
+    }
+    root->index = (struct page_index){0};
+    for (uint32_t i = 0; !err && i < meta_index_pages(&to->geometry); i++)
+        err = put_page(to, &root->index, i, meta_index_offset(i, false), &index[i]);
+    free(index);
+    return err;
+}
+
+/* A checkpoint must never need space from the file system. */
+static int fill(const struct meta_file *f)
+{
+    void *zeroes = store_calloc(1, UNIT_BYTES);
+    uint64_t size = meta_bytes(&f->geometry);
+    int err = 0;
+    for (uint64_t at = 0; !err && at < size; at += UNIT_BYTES)
+        err = put(f, zeroes, min_u64(UNIT_BYTES, size - at), at);
+    free(zeroes);
+    return err;
+}
+
+int meta_grow(const struct meta_file *from, const struct meta_file *to)
+{
+    struct root roots[2];
+    struct starts_page starts[STARTS_COPIES];
+    assert(from->geometry.group_pages == to->geometry.group_pages &&
+           from->geometry.bitmap_pages <= to->geometry.bitmap_pages &&
+           from->geometry.region_pages <= to->geometry.region_pages);
+    int err = get(from, roots, sizeof roots, 0);
+    const struct root *current = err ? NULL : root_pick(roots);
+    if (!current)
+        return err ? err : -EBADMSG;
+    struct root root = *current;
+    if ((err = get(from, starts, sizeof starts, meta_starts_offset(&from->geometry))) ||
+        (err = fill(to)) || (err = copy_pages(from, to, &root)) ||
+        (err = put(to, starts, sizeof starts, meta_starts_offset(&to->geometry))))
+        return err;
+    root_seal(&root);
+    err = put(to, &root, sizeof root, meta_root_offset(root.checkpoint));
+    return !err && fsync(to->fd) < 0 ? -errno : err;
+}

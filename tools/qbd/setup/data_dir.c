@@ -1,0 +1,143 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See data_dir.h. */
+#include "tools/qbd/setup/data_dir.h"
+
+#include <dirent.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <mntent.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/io/error.h"
+#include "base/util/json.h"
+#include "base/util/log.h"
+#include "base/util/parse.h"
+#include "base/util/text.h"
+#include "tools/qbd/common/program.h"
+#include "tools/qbd/setup/service.h"
+
+int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *ret,
+                  struct why *why)
+{
+    char program[PATH_MAX];
+    struct why output;
+    if (find_program(h->launch.bin_dir, "qbd-replica", program, why) < 0)
+        return -1;
+    bool ran = program_run((const char *[]){program, "inspect", "--dir", dir, NULL}, &output) == 0;
+    json_auto_t *json = ran ? json_loads(strrchr(output.text, '{'), 0, NULL) : NULL;
+    *ret = (struct data_dir_label){.shards = (uint32_t)json_number_or(json, "shards", 1),
+                                   .limit_bytes = (uint64_t)json_number_or(json, "limit_bytes", 0),
+                                   .has_capacity = json_number_or(json, "capacity_bytes", 0) > 0};
+    TEXT_SET(ret->name, json_text_or(json, "name", ""));
+    if (!name_is_valid(ret->name) ||
+        uuid_parse(json_text_or(json, "cluster", ""), &ret->cluster) < 0 ||
+        uuid_parse(json_text_or(json, "identity", ""), &ret->identity) < 0)
+        return because(why,
+                       "%s has no superblock that this version of qbd can read; check that the "
+                       "right file system is mounted, and which version has written it",
+                       dir);
+    return 0;
+}
+
+int data_dir_change(const struct host *h, const char *dir, const char *verb,
+                    uint64_t capacity_bytes, struct why *why)
+{
+    char program[PATH_MAX], capacity[48];
+    snprintf(capacity, sizeof capacity, "--capacity=%" PRIu64, capacity_bytes);
+    const char *argv[] = {program, verb, "--dir", dir, capacity, h->user[0] ? "--user" : NULL,
+                          h->user, NULL};
+    if (find_program(h->launch.bin_dir, "qbd-replica", program, why) < 0)
+        return -1;
+    return service_run(h, "qbd-replica", argv, why);
+}
+
+/* The former owner may have planted links, so it leaves out symbolic and hard links. */
+/* NOLINTNEXTLINE(misc-no-recursion) */
+static int give_entries(int dir_fd, const struct stat *owner, bool descends)
+{
+    int err = 0, list_fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    DIR *dir = list_fd < 0 ? NULL : fdopendir(list_fd);
+    if (!dir)
+        return -errno;
+    for (const struct dirent *e; !err && (e = readdir(dir));) {
+        struct stat st;
+        if (e->d_name[0] == '.' || strcmp(e->d_name, "lost+found") == 0)
+            continue;
+        int fd = openat(dir_fd, e->d_name, O_PATH | O_NOFOLLOW | O_CLOEXEC);
+        if (fd < 0 || fstat(fd, &st) < 0 ||
+            ((S_ISDIR(st.st_mode) || (S_ISREG(st.st_mode) && st.st_nlink == 1)) &&
+             fchownat(fd, "", owner->st_uid, owner->st_gid, AT_EMPTY_PATH) < 0))
+            err = -errno;
+        else if (S_ISDIR(st.st_mode) && descends)
+            err = give_entries(fd, owner, false);
+        if (fd >= 0)
+            close(fd);
+    }
+    closedir(dir);
+    return err;
+}
+
+int data_dir_take_over(const struct host *h, const char *dir, struct why *why)
+{
+    struct stat owner = {0};
+    if (geteuid() != 0)
+        return 0;
+    /* Root owns the directory meanwhile, so that it can read the files after an interruption. */
+    FILE_PIN pin = file_pin(dir);
+    if (host_make_daemon_dir(h, dir, 0700, why) < 0)
+        return -1;
+    int err = fstat(pin.fd, &owner) < 0 || chown(pin.path, 0, 0) < 0
+                  ? -errno
+                  : give_entries(pin.fd, &owner, true);
+    return err ? because(why, "cannot change the owner of the files in %s: %s", dir,
+                         error_text(err))
+               : host_make_daemon_dir(h, dir, 0700, why);
+}
+
+/* Gets the longest mount point of a table that contains the path. */
+static struct host_path find_mount_point(const char *table, const char *path)
+{
+    struct host_path best = {"/"};
+    FILE *f = setmntent(table, "re");
+    for (const struct mntent *m; f && (m = getmntent(f));) {
+        size_t n = strlen(m->mnt_dir);
+        n -= n > 1 && m->mnt_dir[n - 1] == '/';
+        if (n > strlen(best.s) && strncmp(m->mnt_dir, path, n) == 0 && (path[n] == '/' || !path[n]))
+            snprintf(best.s, sizeof best.s, "%.*s", (int)n, path);
+    }
+    if (f)
+        endmntent(f);
+    return best;
+}
+
+int data_dir_check_mounted(const char *dir, struct why *why)
+{
+    struct host_path wanted = find_mount_point("/etc/fstab", dir);
+    if (strlen(wanted.s) > strlen(find_mount_point("/proc/self/mounts", dir).s))
+        return because(why,
+                       "/etc/fstab has a file system for %s, which is not mounted; run mount %s",
+                       dir, wanted.s);
+    return 0;
+}
+
+static int check_apart(void *user, const struct node_config *c, struct why *why)
+{
+    const struct stat *own = user;
+    struct stat st;
+    if (stat(c->data, &st) == 0 && st.st_dev == own->st_dev && st.st_ino != own->st_ino)
+        return because(why,
+                       "it shares its file system with %s, so their free space counts twice and "
+                       "they fail together",
+                       c->node.name);
+    return 0;
+}
+
+void data_dir_warn_of_sharing(const struct host *h, const char *dir)
+{
+    struct why why = {"it is on the root file system, which a growing disk can fill"};
+    struct stat own, root;
+    if (stat(dir, &own) == 0 && (host_each_node(h, check_apart, &own, &why) < 0 ||
+                                 (stat("/", &root) == 0 && root.st_dev == own.st_dev)))
+        printf("Warning: %s: %s. Mount a file system of its own for each disk.\n", dir, why.text);
+}

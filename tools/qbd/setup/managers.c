@@ -1,0 +1,275 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See managers.h. The daemons of a host merge its book.json, and so spread what a command writes
+ * there. */
+#include "tools/qbd/setup/managers.h"
+
+#include <unistd.h>
+
+#include "base/daemon/host_address.h"
+#include "base/rpc/book_json.h"
+#include "base/rpc/principal.h"
+#include "base/util/json.h"
+#include "base/util/parse.h"
+#include "base/util/text.h"
+#include "tools/qbd/admin/api_client.h"
+#include "tools/qbd/setup/address.h"
+#include "tools/qbd/setup/credentials.h"
+#include "tools/qbd/setup/data_dir.h"
+#include "tools/qbd/setup/service.h"
+#include "tools/qbd/setup/setup.h"
+
+#define SPREAD_WAIT_MS 60000u
+#define POLL_MS 200u
+#define PROBE_MS 5000u
+/* This file exists while a recovery is incomplete. It is not empty if the host had not joined. */
+#define RECOVERY_FILE "recovering"
+
+/* ---- qbd host demote ---- */
+
+/* It changes nothing unless another manager answers and has the CA. */
+static int remove_from_book(const struct host *h, struct why *why)
+{
+    struct why cause;
+    struct node n;
+    struct host_path tls = host_path(h, "tls");
+    struct book *book = host_book(h);
+    for (uint32_t cursor = 0; book_next(book, ROLE_MANAGER, &cursor, &n);)
+        if (strcmp(n.host, h->name) == 0)
+            book_remove(book, &n.identity);
+    struct api_client api = {.book = book, .tls_dir = tls.s, .wait_ms = PROBE_MS};
+    json_auto_t *reply = api_client_call(&api, "GET", "/v1/authority", NULL, &cause);
+    int err = reply ? book_save(h->root, book, why)
+                    : because(why,
+                              "no other manager can take over from %s (%s); start one, or run qbd "
+                              "host promote on another host first",
+                              h->name, cause.text);
+    book_free(book);
+    return err ? -1 : 0;
+}
+
+static bool removal_has_spread(const struct host *h, const struct node *manager, struct why *why)
+{
+    struct node n;
+    struct book *theirs = book_new(&h->cluster);
+    json_auto_t *reply = host_call(h, "GET", "/v1/book", NULL, why);
+    bool known = !book_merge_json(theirs, reply) && book_find(theirs, &manager->identity, &n) &&
+                 (n.flags & NODE_REMOVED);
+    book_free(theirs);
+    return known;
+}
+
+/* The manager itself tells the others of its removal. The other daemons do so only now and then. */
+static int retire_manager(void *user, const struct node_config *c, struct why *why)
+{
+    const struct host *h = user;
+    if (c->node.role != ROLE_MANAGER)
+        return 0;
+    for (uint64_t until = now_ms() + SPREAD_WAIT_MS;
+         now_ms() < until && !removal_has_spread(h, &c->node, why);)
+        sleep_ms(POLL_MS);
+    return nodes_retire(h, &c->node, why);
+}
+
+int managers_demote(struct host *h, struct why *why)
+{
+    if (host_load(h, why) < 0 || setup_begin(h, true, &(struct new_disks){0}, why) < 0)
+        return -1;
+    if (host_is(h, "manager")) {
+        if (remove_from_book(h, why) < 0)
+            return -1;
+        if (host_each_node(h, retire_manager, h, why) < 0)
+            return why_append(why, SETUP_REPEAT);
+        int err = file_remove_tree(host_path(h, "ca").s);
+        if (err)
+            return because(why, "cannot remove %s/ca: %s; " SETUP_REPEAT, h->root, strerror(-err));
+        TEXT_SET(h->role, "storage");
+        if (host_save(h, why) < 0)
+            return why_append(why, SETUP_REPEAT);
+    }
+    printf("%s runs no manager. To run one elsewhere, use qbd host promote there.\n", h->name);
+    return 0;
+}
+
+/* ---- qbd cluster reconnect ---- */
+
+/* It edits the JSON, because struct node_config has lost the relative paths. */
+static int move_node(void *user, const struct node_config *c, struct why *why)
+{
+    const struct host *h = user;
+    struct host_path dir = host_path(h, "nodes/%s", c->node.name);
+    struct node n = c->node;
+    json_auto_t *json = NULL;
+    host_address_set(&n, h->ip);
+    if (json_file_load(dir.s, "node.json", &json, why) < 0)
+        return -1;
+    json_object_set_new(json, "node", node_to_json(&n));
+    return json_file_save(dir.s, "node.json", json, why);
+}
+
+static int change_address(struct host *h, const char *ip, struct why *why)
+{
+    TEXT_SET(h->ip, ip);
+    if (address_choose_ip(h, NULL, why) < 0)
+        return -1;
+    if (service_stop_all(h, why) < 0 || host_each_node(h, move_node, h, why) < 0 ||
+        host_save(h, why) < 0 || service_start_all(h, why) < 0)
+        return why_append(why, SETUP_REPEAT);
+    return 0;
+}
+
+int managers_reconnect(struct host *h, const char *address, const struct pki_digest *key,
+                       struct why *why)
+{
+    struct host wanted = *h;
+    char manager[ADDRESS_MAX_BYTES];
+    if (parse_host_port(address, &(struct host_port){0}) == 0)
+        TEXT_SET(manager, address);
+    else
+        format_host_port(manager, address, ADDRESS_PORT_API);
+    if (host_load(h, why) < 0 || host_lock(h, why) < 0 ||
+        (wanted.ip[0] && change_address(h, wanted.ip, why) < 0) ||
+        credentials_reconnect(h, manager, key, why) < 0)
+        return -1;
+    printf("%s has the cluster's addresses%s from %s. Its daemons connect within seconds.\n",
+           h->name, key ? " and its new certificate authority" : "", manager);
+    return 0;
+}
+
+/* ---- qbd cluster recover-manager ---- */
+
+/* Any answer counts, because this host's certificate may have expired. */
+static int check_all_lost(const struct host *h, struct why *why)
+{
+    struct book *book = host_book(h);
+    struct node n;
+    int err = 0;
+    for (uint32_t cursor = 0; !err && book_next(book, ROLE_MANAGER, &cursor, &n);) {
+        struct api_client api = {
+            .book = book, .unverified = true, .renews = true, .answer_ms = PROBE_MS};
+        if (strcmp(n.host, h->name) == 0)
+            continue;
+        TEXT_SET(api.manager, n.client_address);
+        json_decref(api_client_call(&api, "GET", "/v1/authority", NULL, why));
+        if (api.status)
+            err = because(why,
+                          "the manager at %s answers, so nothing was changed; see qbd status, and "
+                          "use qbd host promote to add a manager",
+                          n.client_address);
+        else
+            printf("%s: %s\n", n.host, why->text);
+    }
+    book_free(book);
+    return err;
+}
+
+static bool is_own_daemon(const struct host *h, const struct node *n)
+{
+    struct node_config c;
+    struct why ignored;
+    return node_config_load(host_path(h, "nodes/%s", n->name).s, &c, &ignored) == 0 &&
+           uuid_equal(&c.node.identity, &n->identity);
+}
+
+/* The disks stay, so that they can be adopted. A lost host may have had the name of this one. */
+static int revoke_lost(const struct host *h, const struct pki_digest *own, struct why *why)
+{
+    struct book *book = host_book(h);
+    struct node lost, n;
+    for (uint32_t cursor = 0; principal_next(book, &cursor, &lost);) {
+        if (memcmp(lost.principal.key, own, sizeof *own) == 0 ||
+            (!principal_runs_manager(book, &lost) && strcmp(lost.name, h->name) != 0))
+            continue;
+        printf("Revoked the key of the lost host %s.\n", lost.name);
+        book_remove(book, &lost.identity);
+        for (uint32_t i = 0; book_get(book, i, &n); i++)
+            if (principal_owns_daemon(&lost, &n) && !is_own_daemon(h, &n))
+                book_remove(book, &n.identity);
+    }
+    int err = book_save(h->root, book, why);
+    book_free(book);
+    return err ? -1 : 0;
+}
+
+/* A host that had no address book learns of the lost hosts only from the catalog. */
+static int revoke_from_catalog(const struct host *h, const struct pki_digest *own, struct why *why)
+{
+    json_auto_t *settings = host_call(h, "GET", "/v1/settings", NULL, why);
+    if (!settings)
+        return why_append(why, "adopt further disks with qbd disk adopt, or follow its advice");
+    if (host_refresh_book(h, why) < 0 || check_all_lost(h, why) < 0)
+        return -1;
+    return revoke_lost(h, own, why);
+}
+
+static int take_host(struct host *h, const struct new_disks *disks, struct why *why)
+{
+    struct data_dir_label label;
+    if (host_has_joined(h))
+        return host_load(h, why);
+    if (!disks->n)
+        return because(why, "this host is in no cluster; run the command on a storage host, or "
+                            "give the directories of the disks if no such host is left");
+    if (data_dir_read(h, disks->dir[0], &label, why) < 0)
+        return -1;
+    h->cluster = label.cluster;
+    return setup_complete_host(h, NULL, why);
+}
+
+static int begin_recovery(const struct host *h, bool confirmed, struct why *why)
+{
+    if (host_is(h, "client"))
+        return because(why, "%s is a client host; run the command on a storage host", h->name);
+    if (host_is(h, "manager") && access(host_path(h, "ca/ca-key.pem").s, F_OK) == 0)
+        return because(why, "%s has a manager and the key of the CA; run qbd cluster start",
+                       h->name);
+    if (check_all_lost(h, why) < 0 ||
+        (!confirmed &&
+         confirm("revokes the hosts of all other managers for good, and creates a certificate "
+                 "authority that every host and NBD client must accept",
+                 why) < 0))
+        return -1;
+    int err = file_replace(h->root, RECOVERY_FILE, 0644, "%s", host_has_joined(h) ? "" : "new\n");
+    return err ? because(why, "cannot write to %s: %s", h->root, strerror(-err)) : 0;
+}
+
+/* A manager that has run without the CA reads it only when it starts. */
+static int stop_manager(void *user, const struct node_config *c, struct why *why)
+{
+    return c->node.role == ROLE_MANAGER ? service_stop_node(user, &c->node, false, why) : 0;
+}
+
+static void print_next_steps(const struct host *h, const struct pki_digest *key)
+{
+    char name[2 * NAME_MAX_BYTES], text[PKI_DIGEST_TEXT_BYTES];
+    struct node manager = {0};
+    struct book *book = host_book(h);
+    snprintf(name, sizeof name, "%s-manager", h->name);
+    book_find_name(book, name, &manager);
+    book_free(book);
+    printf("%s runs a manager. Now run this command as root on every other host:\n\n"
+           "  qbd cluster reconnect %s --manager-key %s\n\n"
+           "Then copy %s/tls/ca-cert.pem to each NBD client that has not joined, and follow qbd "
+           "status.\n",
+           h->name, manager.client_address, pki_digest_text(key, text), h->root);
+}
+
+int managers_recover(struct host *h, struct new_disks *disks, bool confirmed, struct why *why)
+{
+    struct host_path marker = host_path(h, RECOVERY_FILE);
+    struct pki_digest key;
+    char text[8];
+    bool joined = host_has_joined(h);
+    if (take_host(h, disks, why) < 0 || setup_begin(h, joined, disks, why) < 0 ||
+        (access(marker.s, F_OK) == 0 ? check_all_lost(h, why) : begin_recovery(h, confirmed, why)) <
+            0)
+        return -1;
+    TEXT_SET(h->role, "manager");
+    if (host_each_node(h, stop_manager, h, why) < 0 || credentials_refound(h, &key, why) < 0 ||
+        revoke_lost(h, &key, why) < 0 || setup_bring_up(h, disks, why) < 0 ||
+        (file_read_text(text, sizeof text, "%s", marker.s) &&
+         revoke_from_catalog(h, &key, why) < 0))
+        return why_append(why, SETUP_REPEAT);
+    print_next_steps(h, &key);
+    unlink(marker.s);
+    return 0;
+}
