@@ -11,6 +11,10 @@ end, and a replica for each disk. The first three also run a manager.
 A host that joins without a directory is a *client host*. It can attach volumes and see the status,
 but it cannot change the cluster.
 
+A reinstalled host keeps its name with a token from *token --name*. *reconnect* finds the cluster
+after all addresses have changed. *recover-manager* creates a manager and a certificate authority
+after the hosts of all managers are lost.
+
 A token for a storage host gives access to all data. Protect it like a root password until it is
 used.
 

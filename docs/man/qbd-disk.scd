@@ -6,6 +6,9 @@ as host-1-disk2. After you add a disk, the manager moves volumes to it by itself
 A drain copies each replica before it removes the original, so the redundancy never falls. For a
 disk that no longer works, use *qbd-rebuild*(8) instead.
 
+*adopt* takes over an intact disk of the cluster after a reinstallation, from another host, or after
+its removal. *grow* raises the capacity after you have enlarged the file system.
+
 *Never copy a disk's directory, and never restore it from a backup or an image.* Such a disk has
 forgotten writes that it acknowledged.
 

@@ -13,7 +13,8 @@ After *remove*, the cluster refuses the host's certificate, and its name can nev
 add a host, see *qbd-cluster*(8).
 
 *promote* starts a manager on the storage host on which it runs, unless the cluster already has
-three. Use it after you have removed a host that ran a manager. If it is interrupted, run it again.
+three. It allows a fourth if those are all in one other rack. *demote* removes the manager of the
+host on which it runs. If one of them is interrupted, run it again.
 
 # EXAMPLES
 

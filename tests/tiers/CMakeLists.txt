@@ -75,6 +75,8 @@ set(rows
   "cluster/local                full     -        -     60"
   "cluster/health               full     -        -     45"
   "cluster/wiped                full     -        -     35"
+  "cluster/adopt                nightly  -        -     40"
+  "cluster/lost_managers        nightly  -        -     50"
   "cluster/join                 full     -        -     40"
   "cluster/renew                full     -        -     45"
   "cluster/recover              full     -        -     35"

@@ -409,6 +409,23 @@ static void expect_selection(struct volume_selection s, const char *first, unsig
     json_decref(list);
 }
 
+/* Advice: host_cloned */
+static void a_cloned_host_is_named_until_one_machine_stops(void **state)
+{
+    rig_start(3);
+    struct node twin = rig.frontend->node;
+    for (unsigned i = 0; i < 4; i++) {
+        expect("ok", 1, "");
+        TEXT_SET(twin.address, i % 2 ? "192.0.2.1:7402" : "192.0.2.2:7402");
+        book_publish(rig.book, &twin);
+        inventory_take_book(rig.inventory, rig.in.now_ns);
+    }
+    expect("warning", 1, "host_cloned");
+    assert_non_null(strstr(message, "at 192.0.2.1:7402 and at 192.0.2.2:7402"));
+    rig.in.now_ns += INVENTORY_RETURN_NS;
+    expect("ok", 1, "");
+}
+
 static void a_list_has_the_selected_volumes(void **state)
 {
     rig_start(6);
@@ -453,6 +470,7 @@ int main(void)
         cmocka_unit_test(a_status_that_lacks_a_key_is_not_healthy),
         cmocka_unit_test(a_shortened_status_still_shows_damaged_blocks),
         cmocka_unit_test(the_manager_adds_its_knowledge),
+        cmocka_unit_test(a_cloned_host_is_named_until_one_machine_stops),
         cmocka_unit_test(a_list_has_the_selected_volumes),
     };
     return cmocka_run_group_tests(tests, NULL, rig_teardown);

@@ -1,0 +1,92 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The only replica of a volume survives a reinstallation, a move to another host, the removal of
+its disk, and the loss of every host. An old copy of the disk is not used."""
+import os
+
+from hosts import Api, Host, refused
+from qbdtest import main, require, run, wait_until
+
+
+def codes(host):
+    return {p["code"] for p in host.json("status")["problems"]}
+
+
+def intact(t, host):
+    uri = host.uri("single")
+    wait_until("it serves", lambda: not run(["nbdinfo", "--size", uri], check=False).returncode, 60)
+    t.compare(uri, "image")
+
+
+def wipe(t, host):
+    """Returns a host that has the old credentials."""
+    old = Host(t, f"old-{host.name}")
+    host.end()
+    os.rename(host.dir, old.dir)
+    return old
+
+
+def reinstall(t, a, b, early):
+    token, ports = a.token("--name", "b"), [b.node(n)["address"] for n in ("frontend", "disk1")]
+    refused(Host(t, "x").join(token, "--name", "b", check=False), "still runs")
+    old = wipe(t, b)
+    for wrong in early, a.token():
+        refused(b.join(wrong, b.disk(), check=False), "with --name if this host was reinstalled")
+    refused(b.join(a.token("--role", "client", "--name", "b"), check=False), "is a storage host")
+    if os.geteuid() == 0:
+        run(["chown", "-R", "54321", b.disk()])
+    require("runs a manager" in b.join(token).stdout, "the host has lost its role")
+    Api(a, old).expect(403, "GET", "/v1/book")
+    refused(b.qbd("disk", "add", b.disk(), check=False), "run qbd disk adopt")
+    refused(b.qbd("disk", "adopt", b.disk(2), check=False), "holds no disk")
+    for _ in range(2):
+        b.qbd("disk", "adopt", b.disk())
+    require(os.stat(f"{b.disk()}/extents/00000").st_uid == os.geteuid(), "the owner is wrong")
+    require([b.node(n)["address"] for n in ("frontend", "disk1")] == ports, "other ports")
+    intact(t, b)
+    wait_until("the cluster is healthy", lambda: not codes(a), 60, 0.2)
+
+
+def stop_disk(host):
+    host.kill("b-disk1")
+    wait_until("the disk has ended", lambda: not any(host.pids("b-disk1")))
+
+
+def scenario(t):
+    a, b = Host(t, "a"), Host(t, "b")
+    a.init()
+    a.qbd("cluster", "set", "rebalance", "off")
+    a.qbd("volume", "create", "single", "16M", "--replicas", 1)
+    early = a.token("--name", "b")
+    b.join(a.token(), b.disk())
+    a.qbd("volume", "move", "single", "--from", "a-disk1", "--to", "b-disk1")
+    t.write_random(a.uri("single"), "image", 2)
+    reinstall(t, a, b, early)
+
+    refused(a.qbd("disk", "adopt", b.disk(), check=False), "is running at")
+    stop_disk(b)
+    run(["cp", "-a", "--sparse=always", b.disk(), b.disk(2)])
+    require("shares its file system" in a.qbd("disk", "adopt", b.disk()).stdout, "no warning")
+    t.write_random(a.uri("single"), "image", 2)
+
+    stop_disk(a)
+    b.qbd("disk", "adopt", b.disk(2), check=False)
+    wait_until("the old copy is noticed", lambda: "went_back" in codes(a), 60, 0.2)
+    stop_disk(b)
+    for disk in a.json("disk", "list"):
+        if disk["name"] == "b-disk1":
+            a.qbd("disk", "remove", disk["id"], "--force", "--yes")
+    require("qbd recover" in a.qbd("disk", "adopt", b.disk()).stdout, "no next step")
+    a.qbd("recover", "--from", "b-disk1", "--all", "--i-accept-data-loss")
+    intact(t, a)
+
+    b.end()
+    wipe(t, a)
+    refused(a.init(check=False), "recover-manager")
+    options = "--no-systemd", "--name", "a", "--address", a.address, "--yes"
+    a.qbd("cluster", "recover-manager", a.disk(), b.disk(), *options)
+    intact(t, a)
+    wait_until("the cluster is healthy", lambda: not codes(a), 60, 0.2)
+
+
+main(scenario)
