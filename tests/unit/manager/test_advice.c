@@ -7,6 +7,7 @@
 #include <inttypes.h>
 
 #include "base/proto/nbd.h"
+#include "base/rpc/discovery.h"
 #include "base/rpc/principal.h"
 #include "base/rpc/server.h"
 #include "base/util/crc32c.h"
@@ -159,6 +160,22 @@ static void a_host_that_no_longer_renews_is_removed(void **state)
     expect_problem("certificate_expiring", "old", "`qbd host remove old`");
     expect_problem("certificate_expired", "old", "`qbd host remove old`");
     ask("DELETE /v1/hosts/old");
+    expect_healthy();
+}
+
+/* Advice: host_cloned */
+static void the_clone_of_a_host_is_stopped(void **state)
+{
+    struct rig_daemon *d = daemon_named("fe3");
+    struct sim_reactor *clone = sim_reactor_new(cluster->world, "clone", 16 * SIM_MIB);
+    struct book *book = book_new(&cluster->id);
+    struct node self = d->node, known;
+    for (uint32_t i = 0; book_get(d->book, i, &known); i++)
+        book_merge(book, &known);
+    TEXT_SET(self.address, "clone:7001");
+    discovery_start(sim_reactor_io(clone), book, &self, NULL);
+    expect_problem("host_cloned", "h3", "`qbd cluster stop` on the other one");
+    sim_reactor_crash(clone, SIM_KILL);
     expect_healthy();
 }
 
@@ -392,6 +409,7 @@ int main(int argc, char **argv)
         TEST(the_disk_of_an_origin_is_brought_back),
         TEST(the_pin_of_a_lost_clone_is_deleted),
         TEST(a_host_that_no_longer_renews_is_removed),
+        TEST(the_clone_of_a_host_is_stopped),
         TEST(a_wrong_mtu_is_corrected),
         TEST(replicas_are_connected_to_each_other),
         TEST(a_daemon_of_another_version_is_replaced),

@@ -470,7 +470,6 @@ static void expect_selection(struct volume_selection s, const char *first, unsig
     json_decref(list);
 }
 
-/* Advice: host_cloned */
 static void a_cloned_host_is_named_until_one_machine_stops(void **state)
 {
     rig_start(3);
