@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/util/text.h"
 #include "base/util/crc32c.h"
 #include "replica/store/disk/meta.h"
 
