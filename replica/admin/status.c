@@ -150,8 +150,7 @@ static json_t *group_problems(const struct replica_group *g)
     json_t *problems = member_problems(g);
     if (store_is_out_of_regions(g->replica->store))
         problem_add(
-            problems, "disk_full",
-            "Replace this replica with one that has a larger --capacity. Trims do not help.",
+            problems, "disk_full", "Run qbd disk grow with a larger --capacity. Trims do not help.",
             "its region table is full, because its volumes were written in too many places");
     else if (store_is_full(g->replica->store))
         problem_add(problems, "disk_full", "Free space on its file system, or trim the volume.",
@@ -173,10 +172,12 @@ static json_t *replica_problems(const struct replica *r)
     const char *grow_error = store_grow_error(r->store);
     if (grow_error)
         problem_add(problems, "cannot_grow",
-                    "Remove the cause. The replica tries again every 5 seconds.", "%s", grow_error);
+                    "Remove the cause, for example free space on its file system. The replica "
+                    "tries again every 5 seconds.",
+                    "%s", grow_error);
     if (r->server.listener && r->server.listener->error)
         problem_add(problems, "cannot_accept",
-                    "Raise the limit and restart the replica. Until then, front ends and peers "
+                    "Raise the limit, for example with prlimit. Until then, front ends and peers "
                     "cannot open new connections to it.",
                     "cannot accept connections on %s: %s", r->server.listener->address,
                     error_text(r->server.listener->error));
@@ -298,6 +299,7 @@ static json_t *store_json(struct replica *r)
         uint64_t value;
     } numbers[] = {
         {"capacity_bytes", st.capacity_bytes},
+        {"shards_at_capacity", st.provisioned_bytes >= st.capacity_bytes},
         {"provisioned_bytes", st.provisioned_bytes},
         {"used_bytes", st.provisioned_bytes - st.free_bytes},
         {"reserved_bytes", st.reserved_bytes},

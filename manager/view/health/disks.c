@@ -24,42 +24,6 @@ const char *disk_failure(const struct inventory_node *disk)
     return disk->status.failure && is_flagged(disk) ? disk->status.failure : NULL;
 }
 
-static struct advice advice_for_silence(const struct health_input *in,
-                                        const struct inventory_node *disk)
-{
-    uint64_t silent_ns = in->now_ns - inventory_silent_since_ns(disk);
-    struct advice healing = {""};
-    if (disk_marks(in, disk).maintenance)
-        return advice_format("Its host is under maintenance, so its replicas are not replaced. "
-                             "Afterward, run `qbd host maintenance %s off`.",
-                             disk->node.host);
-    if (in->heal_after_ns > silent_ns)
-        healing = advice_format(" Healing begins in %s, if another disk can take the replicas.",
-                                duration_text(in->heal_after_ns - silent_ns).s);
-    return advice_format(
-        "Check qbd-replica on %s, and the network. If the disk is lost, replace it and run "
-        "`qbd rebuild --lost %s`.%s",
-        disk->node.host, disk->node.name, healing.s);
-}
-
-static void check_silence(const struct health_input *in, const struct inventory_node *disk,
-                          struct problems *p)
-{
-    const char *name = disk->node.name;
-    struct advice advice = advice_for_silence(in, disk);
-    struct unit_text silence = duration_text(in->now_ns - disk->heard_ns);
-    if (disk_marks(in, disk).gone)
-        problems_add(p, HEALTH_WARNING, "disk_gone", name, advice.s,
-                     "this disk has been gone for %s, and is not removed yet: %s", silence.s,
-                     disk->why.text);
-    else if (disk->n_shards > 0)
-        problems_add(p, HEALTH_WARNING, "disk_down", name, advice.s,
-                     "this disk has been unreachable for %s: %s", silence.s, disk->why.text);
-    else
-        problems_add(p, HEALTH_WARNING, "disk_down", name, advice.s, "this disk is unreachable: %s",
-                     disk->why.text);
-}
-
 static void check_flags(const struct inventory_node *disk, struct problems *p)
 {
     uint32_t flags = inventory_disk_summary(disk).flags;
@@ -72,7 +36,9 @@ static void check_flags(const struct inventory_node *disk, struct problems *p)
         problems_add(p, HEALTH_WARNING, "storage_lost", disk->node.name,
                      "Read its log before you restart it.", "its files are gone or unusable");
     else if (flags & SHARD_HAS_PROBLEM)
-        problems_add(p, HEALTH_WARNING, "disk_problem", disk->node.name, "Read its log.",
+        problems_add(p, HEALTH_WARNING, "status_unreadable", disk->node.name,
+                     "Ask again. If this stays, run `qbd doctor`, which tests the network with "
+                     "large packets.",
                      "it has a problem, but has not described it");
 }
 
@@ -136,7 +102,7 @@ void health_check_disk(const struct health_input *in, const struct inventory_nod
                          .s,
                      "%s", failure);
     else if (!disk->up)
-        check_silence(in, disk, p);
+        health_check_silence(in, disk, p);
     else
         check_flags(disk, p);
     check_impairment(in, disk, j.state, p);
@@ -152,6 +118,14 @@ void health_check_full(const struct inventory_node *disk, const struct inventory
                      "Delete volumes, or add a disk with `qbd disk add DIR`. Trims do not help.",
                      "its region table is full, because its volumes were written in too many "
                      "places");
+    else if (json_number_or(json_object_get(disk->status.json, "store"), "shards_at_capacity", 0))
+        problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
+                     advice_format("%sIf its file system has room, run `qbd disk grow %s` on %s. "
+                                   "Otherwise delete snapshots, delete or "
+                                   "trim volumes, or add a disk with `qbd disk add DIR`.",
+                                   users, disk->node.name, disk->node.host)
+                         .s,
+                     "this disk has no space for new writes, because it has reached its capacity");
     else
         problems_add(p, HEALTH_WARNING, "disk_full", disk->node.name,
                      advice_format("%sFree space on its file system, delete snapshots, delete or "
@@ -171,7 +145,8 @@ static bool affects(const struct scrub_findings *f, uint64_t group)
 
 void health_check_scrub(const struct inventory_node *disk, uint64_t group, struct problems *p)
 {
-    static const char advice[] = "Start all disks and run `qbd scrub --now`. It lists the blocks.";
+    static const char advice[] = "Start all disks and run `qbd scrub --now`. Overwrite the blocks "
+                                 "that it still lists with data from a backup, and scrub again.";
     if (affects(&disk->status.unrepaired, group))
         problems_add(p, HEALTH_WARNING, "blocks_damaged", disk->node.name, advice,
                      "%" PRId64 " damaged blocks could not be repaired",

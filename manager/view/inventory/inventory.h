@@ -16,6 +16,7 @@
 #include "manager/view/inventory/status.h"
 
 #define INVENTORY_SHARDS_MAX 16u
+#define INVENTORY_RETURN_NS (20 * NS_PER_S) /* See inventory_node.n_returns. */
 /* The health of a member with one of these flags depends on its detail. */
 #define INVENTORY_DETAIL_FLAGS (MEMBER_HAS_PROBLEM | MEMBER_CHANGING | MEMBER_FRONTEND_SILENT)
 
@@ -49,10 +50,16 @@ struct inventory_node {
     bool up;          /* It answered the last poll. For a disk, all its shards are up. */
     /* When it was last up, or else when the inventory learned of it. */
     uint64_t heard_ns;
+    uint64_t changed_ns;         /* When a poll last changed `up`. */
     int error;                   /* Unless it is up: -errno, or 0 before the first poll ends. */
     struct why why;              /* Unless it is up: a phrase with the reason. */
     struct daemon_status status; /* Its reply to STATUS. A healthy disk is not asked. */
     uint64_t status_ns;          /* When that reply arrived. */
+
+    /* Its previous address, when it left it, and how often in a row it has quickly gone back. */
+    char former_address[ADDRESS_MAX_BYTES];
+    uint64_t moved_ns;
+    uint32_t n_returns;
 
     /* Only for a disk: */
     uint32_t n_shards;  /* 0 until it has answered. */

@@ -97,6 +97,16 @@ static void take_certificates(struct inventory *inv)
     json_decref(by_host);
 }
 
+static void note_address(struct inventory_node *n, const char *address, uint64_t now_ns)
+{
+    if (strcmp(address, n->node.address) == 0)
+        return;
+    bool is_quick = now_ns < n->moved_ns + INVENTORY_RETURN_NS;
+    n->n_returns = is_quick ? n->n_returns + (strcmp(address, n->former_address) == 0) : 0;
+    n->moved_ns = now_ns;
+    TEXT_SET(n->former_address, n->node.address);
+}
+
 bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
 {
     uint64_t digest = book_digest(inv->book);
@@ -113,6 +123,7 @@ bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
             n->heard_ns = now_ns;
             TEXT_SET(n->why.text, "it has not answered yet");
         }
+        note_address(n, node.address, now_ns);
         if (node.role == n->node.role)
             n->node = node;
         if (inventory_is_removed(n))
@@ -143,6 +154,13 @@ static void take_summary(struct inventory *inv, struct inventory_shard *s,
     /* A resync fills a disk, but it is no growth of the cluster's data. */
     if (summary->resynced_bytes > s->summary.resynced_bytes)
         s->growth.value += summary->resynced_bytes - s->summary.resynced_bytes;
+    /* Space that was freed lowers the trend at once, and not only after the present window. */
+    if (s->growth.known && summary->used_bytes < min_u64(s->growth.value, s->summary.used_bytes)) {
+        uint64_t freed = min_u64(s->growth.value, s->summary.used_bytes) - summary->used_bytes;
+        double less = (double)freed * NS_PER_S / GROWTH_WINDOW_NS;
+        s->growth.per_s = s->growth.per_s > less ? s->growth.per_s - less : 0;
+        s->growth.value -= freed;
+    }
     s->summary = *summary;
     s->summary.flags &= ~SYMPTOM_MASK;
     s->symptoms = summary->flags & SYMPTOM_MASK;
@@ -256,6 +274,10 @@ void inventory_take_status(struct inventory *inv, struct inventory_node *n, json
     if (n->node.role == ROLE_REPLICA) {
         n->status = status_decode_disk(status);
         inventory_take_details(inv, n, status, now_ns);
+        return;
+    }
+    if (n->node.role == ROLE_MANAGER) {
+        n->status = status_decode_manager(status);
         return;
     }
     n->status = status_decode_frontend(status);
