@@ -211,7 +211,7 @@ void leader_resign(struct manager *m);
 void leader_free(struct manager *m);
 /* Returns the name of the manager that holds the catalog, or NULL. */
 const char *leader_name(const struct manager *m);
-/* Returns true if this manager reaches a majority of a catalog that it can use. */
+/* Returns true if this manager competes for the catalog, and reaches its majority. */
 bool leader_is_eligible(const struct manager *m);
 
 /* ---- settings.c ---- */

@@ -174,10 +174,10 @@ static const struct inventory_group *current_catalog(const struct manager *m)
     return usable ? g : NULL;
 }
 
+/* The probes of a report are large, so a manager behind a wrong MTU is not eligible. */
 bool leader_is_eligible(const struct manager *m)
 {
-    const struct inventory_group *g = current_catalog(m);
-    return g && !m->on_closed && membership_has_quorum(&g->membership, inventory_working_voters(g));
+    return m->term.volume && !m->term.ending && volume_reaches_majority(m->term.volume);
 }
 
 static void consider_giving_way(struct manager *m)
@@ -246,7 +246,7 @@ static void on_timer(struct timer *timer)
     if (manager_now(m) >= m->ticked_ns + m->timing.poll_ns) {
         m->ticked_ns = manager_now(m);
         term->n_opens = 0;
-        if (term->catalog && !term->ending)
+        if (term->volume && !term->ending)
             volume_report(term->volume,
                           &(struct volume_clients){.export = volume_export(term->volume)});
         m->on_tick(m);

@@ -9,6 +9,7 @@
 
 #include "manager/history/conditions.h"
 #include "manager/routes/routes.h"
+#include "manager/view/inventory/reach.h"
 
 #define WATCH_KIND "watch"
 #define ACCOUNT_KEPT_NS (20 * NS_PER_S) /* After a manager has begun to lead. */
@@ -39,9 +40,13 @@ void outage_watch_free(struct outage_watch *w)
     free(w);
 }
 
-json_t *outage_account(const struct outage_watch *w)
+void outage_describe(const struct outage_watch *w, json_t *status)
 {
-    return w->account;
+    if (w->account)
+        json_object_set(status, "outage", w->account);
+    if (manager_leads(w->manager))
+        json_put_count(status, "leading_ms",
+                       (manager_now(w->manager) - w->leaderless_ns) / NS_PER_MS);
 }
 
 /* ---- without a leader ---- */
@@ -170,6 +175,17 @@ static void record(struct outage_watch *w, uint64_t now_s)
               since_s, until_s);
 }
 
+/* If a leader was at work while this manager saw none, this manager was cut off. */
+static bool was_cut_off(const struct outage_watch *w, uint64_t now_ns)
+{
+    const struct inventory_nodes *managers = &w->manager->inventory->managers;
+    for (uint32_t i = 0; i < managers->n; i++)
+        if (field_number(managers->at[i]->status.json, "leading_ms") * NS_PER_MS >
+            now_ns - w->leaderless_ns + REACH_STEADY_NS)
+            return true;
+    return false;
+}
+
 void outage_watch_tick(struct outage_watch *w)
 {
     struct manager *m = w->manager;
@@ -191,7 +207,7 @@ void outage_watch_tick(struct outage_watch *w)
     w->is_over = true;
     if (manager_leads(m))
         record(w, now_s);
-    if (now_ns - w->leaderless_ns >= ACCOUNT_KEPT_NS) {
+    if (now_ns - w->leaderless_ns >= ACCOUNT_KEPT_NS || was_cut_off(w, now_ns)) {
         json_decref(w->account);
         w->account = NULL;
     }

@@ -145,8 +145,8 @@ json_t *view_page(const struct manager *m, const struct uuid *manager);
 struct outage_watch *outage_watch_new(struct manager *m);
 void outage_watch_free(struct outage_watch *w); /* Free the collector first. */
 void outage_watch_tick(struct outage_watch *w);
-/* Returns what this manager has seen of the last outage, or NULL. The watch owns it. */
-json_t *outage_account(const struct outage_watch *w);
+/* Adds what this manager has seen of the last outage to its status. */
+void outage_describe(const struct outage_watch *w, json_t *status);
 /* Returns since when volumes are unavailable while no manager leads, or 0. */
 uint64_t outage_since_s(const struct outage_watch *w);
 

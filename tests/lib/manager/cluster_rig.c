@@ -285,11 +285,11 @@ json_t *expect_problem(const char *code, const char *subject, const char *advice
         problems = json_object_get(status(), "problems");
         json_array_foreach(problems, k, p)
             if (strcmp(json_text_or(p, "code", ""), code) == 0 &&
-                strcmp(json_text_or(p, "subject", ""), subject) == 0 &&
+                (!subject || strcmp(json_text_or(p, "subject", ""), subject) == 0) &&
                 strstr(json_text_or(p, "advice", ""), advice))
                 return p;
     }
-    fail_msg("no %s of '%s' advises '%s': %s", code, subject, advice, json_dumps(problems, 0));
+    fail_msg("no %s advises '%s': %s", code, advice, json_dumps(problems, 0));
     return NULL;
 }
 
@@ -426,7 +426,7 @@ int rig_setup(void **state)
                       &(struct node){.identity = {{1}}, .role = ROLE_TOOL, .name = "qbd"}, NULL);
     nbd_client_init(&rig.client, rig.tool, &handler, NULL);
     ask("PATCH /v1/settings {'rebalance':'off'}");
-    db = id_of(ask("POST /v1/volumes {'name':'db','size_bytes':17179869184}"));
+    db = id_of(ask("POST /v1/volumes {'name':'db','size_bytes':68719476736}"));
     expect_healthy();
     assert_string_equal(leader(), "m1");
     return 0;

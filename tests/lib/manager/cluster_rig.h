@@ -55,7 +55,7 @@ json_t *status(void);
 void rebuild(const char *disk);
 void scrub(const char *names);
 
-/* Waits for a problem whose advice has these words, and returns it. */
+/* Waits for a problem whose advice has these words, and returns it. `subject` may be NULL. */
 json_t *expect_problem(const char *code, const char *subject, const char *advice);
 /* Waits until these are the codes of all problems, in their order. */
 void expect_only(const char *codes);

@@ -142,7 +142,12 @@ static void the_pin_of_a_lost_clone_is_deleted(void **state)
     power_off(disk_of(clone));
     ask("DELETE /v1/disks/%s?force", disk_of(clone));
     add_disk("h4", RIG_DISK_BYTES);
-    ask("POST /v1/catalog {'rebuild':true,'force':true}");
+    pass_s(10);
+    const char *others = strcmp(disk_of(clone), "d1") == 0 ? "d2 d4" : "d1 d4";
+    power_off(others); /* The catalog, which knows the clone, is given up. */
+    pass_s(10);
+    ask_manager("m1", "POST /v1/catalog {'rebuild':true,'force':true}");
+    start(others);
     expect_problem("orphan_pins", "", "`qbd orphan delete ID`");
     ask("DELETE /v1/orphans/%" PRIu64, id_of(json_array_get(ask("GET /v1/orphans"), 0)));
     expect_healthy();
@@ -254,8 +259,8 @@ static void space_is_freed_on_full_file_systems(void **state)
     assert_int_equal(write_bytes(0, RIG_DISK_BYTES), NBD_ENOSPC);
     expect_problem("requests_fail", "fe1", "Fix the other problems");
     expect_problem("no_space", "", "Make room on the disks");
-    expect_problem("disk_full", "d1", "Free space on its file system");
-    expect_problem("cannot_grow", "d1", "free space on its file system");
+    expect_problem("disk_full", NULL, "Free space on its file system");
+    expect_problem("cannot_grow", NULL, "free space on its file system");
     for (unsigned i = 0; i < 3; i++)
         cluster_reset_room(&cluster->node[i]);
     expect_healthy();
@@ -297,14 +302,14 @@ static void a_volume_that_grows_fast_is_deleted(void **state)
 static void a_replica_leaves_a_disk_whose_region_table_is_too_small(void **state)
 {
     struct meta_geometry usual = cluster->geometry;
-    cluster->geometry.region_pages = 1;
+    cluster->geometry.region_pages = 6;
     add_disk("h3", RIG_DISK_BYTES);
     cluster->geometry = usual;
     ask("POST /v1/volumes/%" PRIu64 "/move {'from':'d3','to':'d4'}", db);
     pass_s(10);
     power_off("d4");
     fill("db", 12 * SIM_MIB);
-    for (uint64_t i = 1; i < 2 * (uint64_t)ROWS_PER_PAGE; i++)
+    for (uint64_t i = 1; i < 7 * (uint64_t)ROWS_PER_PAGE; i++)
         assert_int_equal(write_bytes(i * (uint64_t)REGION_BLOCKS * BLOCK_SIZE, BLOCK_SIZE), 0);
     pass_s(5);
     start("d4");

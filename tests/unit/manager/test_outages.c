@@ -56,12 +56,11 @@ static void managers_that_are_equally_cut_off_keep_their_leader(void **state)
     expect_only("path_broken path_broken path_broken");
 }
 
-static void a_leader_returns_if_the_better_manager_cannot_lead(void **state)
+static void a_leader_stays_if_the_better_manager_cannot_lead(void **state)
 {
     power_off("m3");
     cut("m1", "fe3");
     lower_mtu("m2", "d1 d2 d3");
-    pass_s(60);
     for (unsigned i = 0; i < 60; i++, pass_s(1))
         assert_string_equal(leader(), "m1");
 }
@@ -78,11 +77,11 @@ static void a_volume_that_the_only_manager_hardly_reaches_is_available(void **st
 
 static void a_volume_whose_requests_are_forwarded_is_available(void **state)
 {
-    connect_client("fe2", "db");
     connect_client("fe3", "db");
     expect_service_for(12);
     cut("h1", "h3");
     cut("fe3", "d2");
+    pass_s(20); /* Another front end takes the volume. */
     expect_service_for(40);
 }
 
@@ -187,7 +186,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         TEST(a_leader_that_is_cut_off_gives_way),
         TEST(managers_that_are_equally_cut_off_keep_their_leader),
-        TEST(a_leader_returns_if_the_better_manager_cannot_lead),
+        TEST(a_leader_stays_if_the_better_manager_cannot_lead),
         TEST(a_volume_that_the_only_manager_hardly_reaches_is_available),
         TEST(a_volume_whose_requests_are_forwarded_is_available),
         TEST(a_dead_host_is_one_problem),
