@@ -152,8 +152,6 @@ struct manager {
     struct {
         const struct inventory_node *to; /* That manager, or NULL. */
         uint64_t equal_ns;               /* When there was last no better manager. */
-        uint64_t led_ns;                 /* When it began to give way, or last knew of a leader. */
-        uint64_t not_before_ns;
     } giving_way;
     struct timer timer, plan_timer;
     uint64_t ticked_ns;

@@ -14,10 +14,6 @@
 /* The leader gives way later than the standbys, so that one that is also cut off does not follow.
  */
 #define GIVE_WAY_DELAY_NS (3 * NS_PER_S)
-/* If no other manager leads within this time and a lease, a manager that has given way competes
- * again. It then does not give way for a while. */
-#define TAKEOVER_NS (10 * NS_PER_S)
-#define GIVE_WAY_RETRY_NS (600 * NS_PER_S)
 
 static void wake(struct manager *m)
 {
@@ -183,17 +179,11 @@ bool leader_is_eligible(const struct manager *m)
 static void consider_giving_way(struct manager *m)
 {
     const struct inventory_node *better = reach_find_better(m->inventory, &m->self.identity);
-    uint64_t now_ns = manager_now(m), lease_ns = book_settings(m->book).lease_ms * NS_PER_MS;
-    if (!m->giving_way.to || leader_name(m))
-        m->giving_way.led_ns = now_ns;
-    if (now_ns - m->giving_way.led_ns > TAKEOVER_NS + lease_ns)
-        m->giving_way.not_before_ns = now_ns + GIVE_WAY_RETRY_NS;
     if (!better)
-        m->giving_way.equal_ns = now_ns;
-    if (now_ns < m->giving_way.not_before_ns ||
-        (m->term.leading && now_ns - m->giving_way.equal_ns < GIVE_WAY_DELAY_NS))
+        m->giving_way.equal_ns = manager_now(m);
+    else if (m->term.leading && manager_now(m) - m->giving_way.equal_ns < GIVE_WAY_DELAY_NS)
         better = NULL;
-    if (better && m->term.leading)
+    else if (m->term.leading)
         log_warning("this manager gives way to %s, which reaches more daemons", better->node.name);
     m->giving_way.to = better;
 }

@@ -70,7 +70,7 @@ static void note_daemons(struct cluster_observer *o, const struct health_input *
         because(&name, "host %s", host);
         if (is_silent)
             note_silence(o, host, name.text, n, "host_down", "host_up");
-        else if (book_host_is_removed(o->manager->book, host))
+        else if (!inventory_is_removed(n) || book_host_is_removed(o->manager->book, host))
             conditions_drop(catalog, "host_down", host);
     }
 }

@@ -177,14 +177,18 @@ bool report_is_obsolete(const struct health_input *in, const struct relayed_repo
 static bool is_abandoned(const struct health_input *in, const struct verdict *v)
 {
     const struct relayed_report *last = NULL;
+    unsigned n_unseen = 0; /* These voters may grant a lease. */
+    for (const struct copy *c = v->copy; c < v->copy + v->n_voters; c++)
+        n_unseen += c->disk && reach_is_cut_off(in->inventory, c->disk, in->now_ns);
+    if (membership_has_quorum(&v->group->membership, v->n_leases + n_unseen))
+        return false;
     for (unsigned i = 0; i < v->n_reports; i++)
         if (is_later(v->report[i], last))
             last = v->report[i];
     if (last)
         return !report_is_obsolete(in, last);
     const struct inventory_node *n = *v->holder ? health_find_frontend(in, v->holder) : NULL;
-    return n && !n->up && !inventory_is_removed(n) && in->now_ns - n->heard_ns < REPORT_FORGET_NS &&
-           !reach_is_cut_off(in->inventory, n, in->now_ns);
+    return n && !n->up && !inventory_is_removed(n) && in->now_ns - n->heard_ns < REPORT_FORGET_NS;
 }
 
 /* health_check_silence() reports such a front end once. Its former volumes may well be healthy. */

@@ -13,6 +13,7 @@
 #include "manager/routes/router.h"
 #include "manager/view/health/health.h"
 #include "manager/view/inventory/collector.h"
+#include "nbdserver/service/sockets.h"
 #include "tests/sim/workload/nbd_client.h"
 
 #define HOSTS 3u
@@ -356,17 +357,30 @@ static void on_wrong(struct nbd_client *c, const char *what)
     fail_msg("%s", what);
 }
 
-void connect_client(const char *frontend, const char *volume)
+static void connect_to(const char *address, const char *volume)
 {
     if (rig.is_connected)
         nbd_client_abort(&rig.client);
     pass_s(1);
-    nbd_client_connect(&rig.client, &(struct nbd_client_options){
-                                        .address = daemon_named(frontend)->frontend->local_address,
-                                        .export_name = volume,
-                                        .option = {NBD_OPT_GO},
-                                        .n_options = 1});
+    nbd_client_connect(&rig.client, &(struct nbd_client_options){.address = address,
+                                                                 .export_name = volume,
+                                                                 .option = {NBD_OPT_GO},
+                                                                 .n_options = 1});
     assert_true(await(&rig.is_connected, PATIENCE_S));
+}
+
+void connect_client(const char *frontend, const char *volume)
+{
+    connect_to(daemon_named(frontend)->frontend->local_address, volume);
+}
+
+void attach_client(const char *frontend)
+{
+    struct frontend *f = daemon_named(frontend)->frontend;
+    struct export_name name = {.volume = "db", .group = db};
+    struct attachment_socket *socket;
+    assert_int_equal(attachment_socket_open(f->service, f->guests_address, &name, &socket), 0);
+    connect_to(f->guests_address, "");
 }
 
 int write_bytes(uint64_t offset, uint64_t length)

@@ -65,6 +65,7 @@ json_t *events(const char *code);
 
 /* There is one client. It closes its earlier connection. */
 void connect_client(const char *frontend, const char *volume);
+void attach_client(const char *frontend); /* Connects to db, as `qbd attach` does. */
 /* Writes the byte 'x'. Returns 0, an NBD error, or -1 if a request has waited for three seconds. */
 int write_bytes(uint64_t offset, uint64_t length);
 

@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Faults that never end. The cluster must replace each affected voter for which a simple search
- * finds another disk. That search reads the simulated daemons, and uses no code of the manager.
- *
- * Advice: disk_hung, disk_slow, disk_unreliable */
+ * finds another disk. That search reads the simulated daemons, and uses no code of the manager. */
 #include "tests/sim/managed/managed.h"
 
 #define FOREVER_NS (NS_PER_S * 86400)

@@ -373,6 +373,46 @@ static void all_disks_are_started_and_scrubbed(void **state)
     expect_healthy();
 }
 
+/* ---- impaired disks ---- */
+
+static void delay_writes(const char *disk, uint64_t ns)
+{
+    for (struct sim_disk *d = NULL; (d = sim_dir_next(dir_of(disk), d));)
+        sim_disk_timing(d)->write_ns = (struct sim_range){ns, ns};
+}
+
+/* Advice: disk_hung, disk_slow */
+static void hung_and_slow_disks_are_rebuilt(void **state)
+{
+    add_disk("h3", RIG_DISK_BYTES);
+    delay_writes("d3", 3600 * NS_PER_S);
+    fill("db", BLOCK_SIZE);
+    expect_problem("disk_hung", "d3", "`qbd rebuild --lost");
+    rebuild("d3");
+    expect_healthy();
+
+    add_disk("h2", RIG_DISK_BYTES);
+    delay_writes("d2", 900 * NS_PER_MS);
+    for (unsigned i = 0; i < 30; i++, pass_s(1))
+        assert_int_equal(write_bytes(0, BLOCK_SIZE), 0);
+    expect_problem("disk_slow", "d2", "`qbd rebuild --lost d2`");
+    rebuild("d2");
+    expect_healthy();
+}
+
+/* Advice: disk_unreliable */
+static void a_disk_that_no_longer_crashes_is_trusted_again(void **state)
+{
+    for (unsigned i = 0; i < 5; i++, pass_s(65)) {
+        fill("db", BLOCK_SIZE);
+        power_off("d3");
+        start("d3");
+    }
+    expect_problem("disk_unreliable", "d3", "`qbd disk drain d3 --cancel`");
+    ask("DELETE /v1/disks/d3/drain");
+    expect_healthy();
+}
+
 /* ---- schedules ---- */
 
 static struct child *start_backup(struct launcher *self, const struct launch *l, struct why *why)
@@ -424,6 +464,8 @@ int main(int argc, char **argv)
         TEST(a_replica_leaves_a_disk_whose_region_table_is_too_small),
         TEST(a_data_directory_is_made_accessible_again),
         TEST(all_disks_are_started_and_scrubbed),
+        TEST(hung_and_slow_disks_are_rebuilt),
+        TEST(a_disk_that_no_longer_crashes_is_trusted_again),
         TEST(a_slow_backup_gets_a_longer_interval),
     };
     cmocka_set_test_filter(argv[1]);

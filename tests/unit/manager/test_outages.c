@@ -77,7 +77,7 @@ static void a_volume_that_the_only_manager_hardly_reaches_is_available(void **st
 
 static void a_volume_whose_requests_are_forwarded_is_available(void **state)
 {
-    connect_client("fe3", "db");
+    attach_client("fe3");
     expect_service_for(12);
     cut("h1", "h3");
     cut("fe3", "d2");
