@@ -4,7 +4,8 @@ A *disk* is a directory on a file system of its own, with one *qbd-replica*(8). 
 as host-1-disk2. After you add a disk, the manager moves volumes to it by itself.
 
 A drain copies each replica before it removes the original, so the redundancy never falls. For a
-disk that no longer works, use *qbd-rebuild*(8) instead.
+disk that no longer works, use *qbd-rebuild*(8) instead. *qbd disk drain --cancel* also makes the
+manager trust an unreliable disk again.
 
 *adopt* takes over an intact disk of the cluster after a reinstallation, from another host, or after
 its removal. *grow* raises the capacity after you have enlarged the file system.

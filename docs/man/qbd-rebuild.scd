@@ -8,7 +8,8 @@ Each volume needs a running majority, and a disk with room on a host that has no
 replicas. In a cluster of three hosts, that is another disk of the same host. If all remaining
 volumes are blocked for 10 seconds, the command fails and names the cause.
 
-The command refuses a disk that is running and has its data. Drain such a disk with *qbd-disk*(8).
+The command refuses a disk that is running and has its data, unless it is hung, slow, unreliable or
+expired. Drain a sound disk with *qbd-disk*(8).
 
 # EXAMPLES
 
