@@ -320,6 +320,8 @@ static void play_partition(struct daemon *d)
     work_meanwhile(s);
     managed_wait(s, NULL, 15 * NS_PER_S);
     await(d, is_healed);
+    /* The final reads use any front end, which has to reach the holder. */
+    faults_net_stop(s->trial.faults);
 }
 
 static const char *has_space_again(struct daemon *d)
