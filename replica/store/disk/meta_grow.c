@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/util/crc32c.h"
+#include "base/util/text.h"
 #include "replica/store/disk/meta.h"
 
 static int get(const struct meta_file *f, void *to, size_t len, uint64_t offset)
