@@ -59,13 +59,10 @@ static void check_clone(const struct health_input *in, const struct inventory_no
     if (inventory_is_removed(n) || n->n_returns < CLONE_RETURNS_MIN ||
         in->now_ns >= n->moved_ns + INVENTORY_RETURN_NS)
         return;
-    const struct inventory_node *disk = find_disk(in->inventory, n->node.host);
     const char *a = n->node.address, *b = n->former_address;
     problems_add(p, HEALTH_WARNING, "host_cloned", n->node.host,
-                 advice_format("Keep the machine whose disks are in use (%s), and run `qbd cluster "
-                               "stop` on the other one. Never clone a host that has joined.",
-                               disk && disk->up ? disk->node.address : "see `qbd events`")
-                     .s,
+                 "Keep the machine that has run longer, because it has the newest data. Run `qbd "
+                 "cluster stop` on the other one, and disable its units.",
                  "this host was cloned: two machines run under its name, at %s and at %s",
                  strcmp(a, b) < 0 ? a : b, strcmp(a, b) < 0 ? b : a);
 }
