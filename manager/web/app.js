@@ -122,10 +122,11 @@ function staleBanner() {
         return null;
     const tone = error?.outageSince ? "error" : "warning";
     return h("div.banner.width", { id: "stale", role: "alert" }, notice(tone,
-        h("p", outageSince(error), h("strong", isStale ? `This is the state of ${format.moment(answeredAt)}. `
-            : "The state is unknown. "),
-        prose(format.sentence(error?.message ?? "The manager does not answer.")),
-        " The page keeps trying."),
+        h("p", outageSince(error),
+            h("strong", isStale ? `This is the state of ${format.moment(answeredAt)}. `
+                : "The state is unknown. "),
+            prose(format.sentence(error?.message ?? "The manager does not answer.")),
+            " The page keeps trying."),
         h("div.actions", waysOut())));
 }
 
