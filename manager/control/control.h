@@ -98,12 +98,18 @@ struct managed_volume {
     } progress;            /* Of the label's job, from the holder's last answer. */
 };
 
+/* The size at which a shard was full although it reported free space, as it does under a quota. */
+struct hidden_limit {
+    uint64_t bytes, until_ns, period_ns;
+};
+
 /* What the leader knows about a disk. */
 struct managed_disk {
     struct judgment judgment;                /* At the last check. */
     uint64_t impaired_since_ns, impaired_ns; /* When it was first and last seen impaired, or 0. */
     uint64_t incarnation;                    /* Of its process, when it last answered. */
     bool was_cut_off; /* Since then, no manager or holder has heard it for some seconds. */
+    struct hidden_limit limit[INVENTORY_SHARDS_MAX];
     uint64_t stamps_saved_ns;
     uint64_t former_seen_ns; /* When it first reported a former identity that is not checked yet. */
 };

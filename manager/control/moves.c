@@ -19,6 +19,17 @@ static uint32_t number_of(json_t *numbers, const char *name)
     return (uint32_t)field_number(numbers, name);
 }
 
+static struct plan_shard survey_shard(const struct manager *m, const struct inventory_node *disk,
+                                      uint32_t shard)
+{
+    struct plan_shard space = health_shard_space(disk, &disk->shard[shard]);
+    const struct hidden_limit *limit =
+        disk->index < m->term.n_disks ? &m->term.disks[disk->index].limit[shard] : NULL;
+    if (limit && manager_now(m) < limit->until_ns)
+        space.capacity_bytes = space.limit_bytes = min_u64(space.capacity_bytes, limit->bytes);
+    return space;
+}
+
 static void survey_disks(struct manager *m, struct move_survey *s)
 {
     json_t *hosts = json_object(), *racks = json_object();
@@ -35,7 +46,7 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         d->maintenance = facts.maintenance;
         d->n_shards = disk->n_shards;
         for (uint32_t k = 0; k < disk->n_shards; k++)
-            d->shard[k] = health_shard_space(disk, &disk->shard[k]);
+            d->shard[k] = survey_shard(m, disk, k);
     }
     json_decref(hosts);
     json_decref(racks);

@@ -9,6 +9,8 @@
 
 /* A shorter recovery does not restart heal-after. */
 #define RELAPSE_NS (60 * NS_PER_S)
+#define LIMIT_MIN_NS (60 * NS_PER_S)
+#define LIMIT_MAX_NS (3600 * NS_PER_S)
 
 static json_t *node_record(const struct manager *m, const struct uuid *identity)
 {
@@ -274,12 +276,33 @@ static void follow_judgment(struct manager *m, const struct inventory_node *disk
     moves_wake(m);
 }
 
+/* Without this memory, the planner would fill the shard again as soon as it had relieved it. Only a
+ * further attempt can show that the limit was raised, so the memory expires. */
+static void note_limit(const struct shard_summary *s, uint64_t now_ns, struct hidden_limit *limit)
+{
+    if (!(s->flags & SHARD_FULL))
+        return;
+    if (s->used_bytes >= s->capacity_bytes / 100 * FILL_NO_HEALING_PERCENT ||
+        s->regions >= s->regions_max) {
+        *limit = (struct hidden_limit){0};
+        return;
+    }
+    if (now_ns >= limit->until_ns)
+        limit->period_ns = min_u64(max_u64(2 * limit->period_ns, LIMIT_MIN_NS), LIMIT_MAX_NS);
+    limit->bytes = max_u64(s->used_bytes, 1);
+    limit->until_ns = now_ns + limit->period_ns;
+}
+
 static void check_disk(struct manager *m, const struct inventory_node *disk, struct managed_disk *d)
 {
     const struct uuid *identity = &disk->node.identity;
     if (disk->up) {
         check_former(m, disk, d);
         save_stamps(m, disk, d);
+        if (d->incarnation != disk->shard[0].summary.stamp.incarnation)
+            memset(d->limit, 0, sizeof d->limit);
+        for (uint32_t i = 0; i < disk->n_shards; i++)
+            note_limit(&disk->shard[i].summary, manager_now(m), &d->limit[i]);
     } else if (field_flag(node_record(m, identity), "replaced") &&
                disk_count_groups(m, identity) == 0 && !disk_find_last_copy(m, disk)) {
         node_remove(m, identity);

@@ -95,6 +95,7 @@ static bool move_voter(struct balance *b, const struct plan_group *g, unsigned v
         return false;
     /* Above this threshold, room_relieve() would move the member back. */
     struct search s = place_successor(g, voter, room_next_threshold(plan_fill_percent(source)));
+    s.n_avoided = g->memory.n_avoided;
     uint32_t first = planner_random(p, b->n_targets);
     for (uint32_t i = 0; i < min_u64(b->n_targets, TARGETS_PER_MEMBER); i++) {
         uint32_t *to = &b->targets[(first + i) % b->n_targets];

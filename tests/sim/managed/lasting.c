@@ -8,6 +8,7 @@
 #define FOREVER_NS (NS_PER_S * 86400)
 #define HEALING_NS (900 * NS_PER_S)
 #define ROUNDS 2u
+#define RESTLESS_SLOTS 200u /* Filling a volume takes half as many entries. */
 
 static const struct {
     const char *text;
@@ -269,6 +270,14 @@ static void work_meanwhile(struct managed *s)
     clients_stop(s);
 }
 
+/* The search passes over a disk that has not started yet. */
+static void add_disk_beside(const struct daemon *d)
+{
+    const struct daemon *added = daemon_add_disk(d->sim, d->host_number);
+    if (added)
+        managed_wait(d->sim, &added->machine->ready, HEALING_NS);
+}
+
 static void create_without(struct daemon *d)
 {
     struct managed *s = d->sim;
@@ -300,7 +309,7 @@ static bool play_bad_disk(struct daemon *d, enum lasting kind)
         return false;
     }
     if (count_bad_voters(s, &placeable) > 0 && chance(s, 2))
-        daemon_add_disk(s, d->host_number);
+        add_disk_beside(d);
     await(d, is_healed);
     if (count_bad_voters(s, &placeable) > 0)
         return false;
@@ -318,6 +327,11 @@ static void play_partition(struct daemon *d)
         other = draw_sound_disk(s)->host_number;
     cut_hosts(s, d->host_number, other);
     work_meanwhile(s);
+    /* TCP keepalive would end the connections of a standby that is cut off. */
+    for_each_daemon(a, s)
+        for_each_daemon(b, s)
+            if (a != b && a->node.role == ROLE_FRONTEND && b->node.role == ROLE_FRONTEND)
+                sim_break(s->world, a->host, b->host);
     managed_wait(s, NULL, 15 * NS_PER_S);
     await(d, is_healed);
     /* The final reads use any front end, which has to reach the holder. */
@@ -350,10 +364,13 @@ static void play_full_disks(struct managed *s)
     }
     for (unsigned i = 0; i < n; i++) {
         await(full[i], has_space_again);
-        daemon_add_disk(s, full[i]->host_number);
-        managed_wait(s, NULL, NS_PER_S);
+        add_disk_beside(full[i]);
     }
     await(full[0], has_space_again);
+    uint64_t slot = v->group->membership.slot;
+    managed_wait(s, NULL, 10 * NS_PER_S);
+    if (v->group->membership.slot > slot + RESTLESS_SLOTS)
+        managed_fail(s, "lasting fault: a volume is moved to full disks again and again");
 }
 
 void lasting_play(struct managed *s)
