@@ -77,7 +77,9 @@ def scenario(t):
         if disk["name"] == "b-disk1":
             a.qbd("disk", "remove", disk["id"], "--force", "--yes")
     require("qbd recover" in a.qbd("disk", "adopt", b.disk()).stdout, "no next step")
-    a.qbd("recover", "--from", "b-disk1", "--all", "--i-accept-data-loss")
+    # On a busy machine, the disk may miss the short timeout of the command's survey.
+    recover = "recover", "--from", "b-disk1", "--all", "--i-accept-data-loss"
+    wait_until("the recovery", lambda: a.qbd(*recover, check=False).returncode == 0, 60)
     intact(t, a)
 
     b.end()

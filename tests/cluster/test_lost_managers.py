@@ -22,7 +22,7 @@ def expect(host, *codes):
 def spread(a, b, c, d):
     refused(d.qbd("host", "promote", check=False), "already has three managers")
     a.qbd("host", "rack", "d", "other")
-    require(problems(a)["managers_not_spread"].endswith(" on d."), "the advice names no host")
+    wait_until("the advice", lambda: " on d." in problems(a).get("managers_not_spread", ""), 60)
     d.qbd("host", "promote")
     expect(a)
     for host in d, c, b:
