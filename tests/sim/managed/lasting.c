@@ -14,12 +14,13 @@ static const struct {
     const char *text;
     const char *state; /* The disk must get this state, unless it is NULL. */
     unsigned percent;
+    const char *code; /* The status must have this problem, unless it is NULL. */
 } kinds[] = {
-    [LASTING_HANG] = {"hangs", "hung", 16},
-    [LASTING_WRITE_HANG] = {"hangs on writes", "hung", 16},
-    [LASTING_CRAWL] = {"crawls", "slow", 20},
-    [LASTING_CRASHES] = {"crashes repeatedly", "unreliable", 7},
-    [LASTING_FLAPS] = {"loses its network repeatedly", "unreliable", 4},
+    [LASTING_HANG] = {"hangs", "hung", 16, "disk_hung"},
+    [LASTING_WRITE_HANG] = {"hangs on writes", "hung", 16, "disk_hung"},
+    [LASTING_CRAWL] = {"crawls", "slow", 20, "disk_slow"},
+    [LASTING_CRASHES] = {"crashes repeatedly", "unreliable", 7, "disk_unreliable"},
+    [LASTING_FLAPS] = {"loses its network repeatedly", "unreliable", 4, "disk_unreliable"},
     [LASTING_AWAY] = {"is away", "gone", 15},
     [LASTING_CUT] = {"is on a host that is cut from another one", NULL, 22},
     [LASTING_FULL] = {"gets no more space", NULL, 0},
@@ -217,6 +218,8 @@ static const char *is_healed(struct daemon *d)
     const struct group *placeable;
     if (state && !has_state(d, state))
         return "its state does not say so";
+    if (kinds[d->lasting].code && !has_problem(d->sim, "code", kinds[d->lasting].code))
+        return "the status has no problem for it";
     unsigned n_bad = count_bad_voters(d->sim, &placeable);
     if (placeable) {
         managed_tell(d->sim, "%s could heal", placeable->membership.label.name);
