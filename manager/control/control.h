@@ -58,7 +58,7 @@ struct managed_group {
     /* When this leader last saw or caused a change that can add members. Only a listing after this
      * time shows that a member is missing. */
     uint64_t settled_ns;
-    uint64_t ordered_ns; /* When a disk last answered a command to remove a member. */
+    uint64_t ordered_ns; /* A command to remove a member needs a listing after this time. */
     uint64_t retry_ns;   /* After a failure, background work waits until this time. */
     struct list changes; /* Only the first one is active. */
     unsigned n_creates, n_member_commands; /* In flight. */
@@ -98,9 +98,18 @@ struct managed_volume {
     } progress;            /* Of the label's job, from the holder's last answer. */
 };
 
+/* The size at which a shard was full although it reported free space, as it does under a quota. */
+struct hidden_limit {
+    uint64_t bytes, until_ns, period_ns;
+};
+
 /* What the leader knows about a disk. */
 struct managed_disk {
-    enum plan_disk_state state;
+    struct judgment judgment;                /* At the last check. */
+    uint64_t impaired_since_ns, impaired_ns; /* When it was first and last seen impaired, or 0. */
+    uint64_t incarnation;                    /* Of its process, when it last answered. */
+    bool was_cut_off; /* Since then, no manager or holder has heard it for some seconds. */
+    struct hidden_limit limit[INVENTORY_SHARDS_MAX];
     uint64_t stamps_saved_ns;
     uint64_t former_seen_ns; /* When it first reported a former identity that is not checked yet. */
 };
@@ -118,6 +127,7 @@ struct term {
     json_t *names;       /* A volume's name -> the id of the record that owns it */
     struct managed_disk *disks;
     uint32_t n_disks;
+    uint32_t usual_incidents; /* The median of all disks. */
     uint64_t book_digest;
     bool nodes_changed;
     unsigned n_opens, n_member_commands;
@@ -144,16 +154,22 @@ struct manager {
         uint64_t group, complete_since_ns;
         uint32_t recoveries;
     } last_catalog;
+    /* M1: while another manager reaches more daemons, this one leaves the catalog closed. */
+    struct {
+        const struct inventory_node *to; /* That manager, or NULL. */
+        uint64_t equal_ns;               /* When there was last no better manager. */
+    } giving_way;
     struct timer timer, plan_timer;
     uint64_t ticked_ns;
     struct error_filter errors;
 
     /* The layers above the control loop own the remaining fields. */
     void (*on_term_begin)(struct manager *m); /* Called when term.leading has become true. */
-    void (*on_tick)(struct manager *m); /* Called once in each poll_ns while the manager leads. */
+    void (*on_tick)(struct manager *m);       /* Called once in each poll_ns. */
     void (*on_term_end)(struct manager *m);
     struct scheduler *scheduler;
     struct cluster_observer *observer; /* NULL unless term.leading is true. */
+    struct outage_watch *outages;
     struct logins *logins;
     const char *loopback_page;
     struct list jobs;
@@ -199,6 +215,8 @@ void leader_resign(struct manager *m);
 void leader_free(struct manager *m);
 /* Returns the name of the manager that holds the catalog, or NULL. */
 const char *leader_name(const struct manager *m);
+/* Returns true if this manager competes for the catalog, and reaches its majority. */
+bool leader_is_eligible(const struct manager *m);
 
 /* ---- settings.c ---- */
 
@@ -226,7 +244,7 @@ void nodes_check(struct manager *m);
 /* Like catalog_update() for a node's record. */
 MUST_USE int node_update(struct manager *m, const struct uuid *identity, json_t *changes);
 void node_remove(struct manager *m, const struct uuid *identity);
-enum plan_disk_state disk_state(const struct manager *m, const struct inventory_node *disk);
+struct judgment disk_judgment(const struct manager *m, const struct inventory_node *disk);
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk);
 /* Returns the number of groups that still need a member on the disk. */
 uint32_t disk_count_groups(struct manager *m, const struct uuid *disk);

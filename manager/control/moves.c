@@ -19,6 +19,17 @@ static uint32_t number_of(json_t *numbers, const char *name)
     return (uint32_t)field_number(numbers, name);
 }
 
+static struct plan_shard survey_shard(const struct manager *m, const struct inventory_node *disk,
+                                      uint32_t shard)
+{
+    struct plan_shard space = health_shard_space(disk, &disk->shard[shard]);
+    const struct hidden_limit *limit =
+        disk->index < m->term.n_disks ? &m->term.disks[disk->index].limit[shard] : NULL;
+    if (limit && manager_now(m) < limit->until_ns)
+        space.capacity_bytes = space.limit_bytes = min_u64(space.capacity_bytes, limit->bytes);
+    return space;
+}
+
 static void survey_disks(struct manager *m, struct move_survey *s)
 {
     json_t *hosts = json_object(), *racks = json_object();
@@ -28,12 +39,14 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         struct plan_disk *d = &s->disks[i];
         d->host = number_of(hosts, disk->node.host);
         d->rack = facts.rack ? number_of(racks, facts.rack) : PLAN_NONE;
-        d->state = disk_state(m, disk);
+        struct judgment judgment = judge_disk(m->inventory, disk, facts, wall_clock_s(m->reactor));
+        d->state = judgment.plan;
+        d->condition = judgment.condition;
         d->draining = facts.draining;
         d->maintenance = facts.maintenance;
         d->n_shards = disk->n_shards;
         for (uint32_t k = 0; k < disk->n_shards; k++)
-            d->shard[k] = health_shard_space(disk, &disk->shard[k]);
+            d->shard[k] = survey_shard(m, disk, k);
     }
     json_decref(hosts);
     json_decref(racks);
@@ -63,7 +76,7 @@ static struct plan_member survey_member(struct move_survey *s, const struct mana
     bool up = p.disk != PLAN_NONE && s->disks[p.disk].state == PLAN_DISK_UP;
     if (inventory_member_works(member)) {
         uint32_t needed = MEMBER_COMPLETE | (votes ? 0 : MEMBER_IN_STREAM);
-        if ((member->row.flags & needed) == needed)
+        if ((member->row.flags & needed) == needed && !inventory_disk_hangs(member->disk))
             p.state = PLAN_MEMBER_COMPLETE;
     } else if (up && votes && member && awaits_operator(g, member)) {
         MARK("manager: a diverged voter is kept");

@@ -13,7 +13,7 @@ const FILL_WARNING = 0.85;
 const TONES = {
     ok: ["ok", "healthy", "up", "up to date"],
     busy: ["behind", "resyncing", "draining"],
-    warning: ["degraded", "needs resync", "stalled", "maintenance"],
+    warning: ["degraded", "needs resync", "stalled", "maintenance", "slow", "unreliable"],
     unknown: ["drained", "joined"],
 };
 
@@ -140,4 +140,10 @@ export function problems(all) {
         h("ul", all.slice(0, PROBLEMS_SHOWN).map(problem)),
         more.length > 0 && h("details", h("summary", format.plural(more.length, "more problem")),
             h("ul", more.map(problem))));
+}
+
+/* Begins the message of an ApiError that reports unavailable volumes. */
+export function outageSince(error) {
+    return error?.outageSince &&
+        h("strong", `Outage since ${format.moment(Date.parse(error.outageSince))}. `);
 }

@@ -8,6 +8,7 @@
 #ifndef QBD_MANAGER_VIEW_INVENTORY_INVENTORY_H
 #define QBD_MANAGER_VIEW_INVENTORY_INVENTORY_H
 
+#include "base/proto/symptom.h"
 #include "base/rpc/book.h"
 #include "base/util/hash.h"
 #include "base/util/list.h"
@@ -15,6 +16,7 @@
 #include "manager/view/inventory/status.h"
 
 #define INVENTORY_SHARDS_MAX 16u
+#define INVENTORY_RETURN_NS (20 * NS_PER_S) /* See inventory_node.n_returns. */
 /* The health of a member with one of these flags depends on its detail. */
 #define INVENTORY_DETAIL_FLAGS (MEMBER_HAS_PROBLEM | MEMBER_CHANGING | MEMBER_FRONTEND_SILENT)
 
@@ -27,6 +29,7 @@ struct inventory_rate {
 
 struct inventory_shard {
     struct shard_summary summary; /* The last one received, or zero. */
+    uint32_t symptoms;            /* enum symptom. They are taken out of the summary's flags. */
     struct stamp stamp;           /* The newest stamp of a disk that has passed all checks. */
     bool up;                      /* The last poll succeeded, and a listing is complete. */
     /* When the request that completed the last listing was SENT. The rows are at least as new. */
@@ -47,13 +50,20 @@ struct inventory_node {
     bool up;          /* It answered the last poll. For a disk, all its shards are up. */
     /* When it was last up, or else when the inventory learned of it. */
     uint64_t heard_ns;
+    uint64_t changed_ns;         /* When a poll last changed `up`. */
     int error;                   /* Unless it is up: -errno, or 0 before the first poll ends. */
     struct why why;              /* Unless it is up: a phrase with the reason. */
     struct daemon_status status; /* Its reply to STATUS. A healthy disk is not asked. */
     uint64_t status_ns;          /* When that reply arrived. */
 
+    /* Its previous address, when it left it, and how often in a row it has quickly gone back. */
+    char former_address[ADDRESS_MAX_BYTES];
+    uint64_t moved_ns;
+    uint32_t n_returns;
+
     /* Only for a disk: */
-    uint32_t n_shards; /* 0 until it has answered. */
+    uint32_t n_shards;  /* 0 until it has answered. */
+    uint64_t expires_s; /* Of its host's certificate, since the epoch, or 0. */
     uint32_t n_members;
     uint32_t n_flagged; /* The members that have one of INVENTORY_DETAIL_FLAGS. */
     /* When a report last said that a holder hears it. This is updated only while it is not up. */
@@ -143,6 +153,13 @@ uint64_t inventory_listed_ns(const struct inventory_node *disk);
 uint64_t inventory_silent_since_ns(const struct inventory_node *disk);
 /* Returns the sums and the combined flags of a disk's shards, and its former identity. */
 struct shard_summary inventory_disk_summary(const struct inventory_node *disk);
+/* Returns the combined symptoms of a disk's shards that answer. */
+uint32_t inventory_symptoms(const struct inventory_node *disk);
+
+static inline bool inventory_disk_hangs(const struct inventory_node *disk)
+{
+    return inventory_symptoms(disk) & SYMPTOM_HUNG;
+}
 
 /* Returns true if the member's row is fresh, and the member is not quarantined, diverged, without
  * its storage, or from before a recovery. Accepts NULL. */

@@ -6,6 +6,7 @@
  */
 #include "manager/view/inventory/update.h"
 
+#include "base/rpc/principal.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
 #include "manager/view/inventory/inventory_internal.h"
@@ -82,6 +83,30 @@ static void forget_node(struct inventory *inv, struct inventory_node *n)
     set_up(inv, n, false);
 }
 
+static void take_certificates(struct inventory *inv)
+{
+    json_t *by_host = json_object();
+    struct node n;
+    for (uint32_t cursor = 0; principal_next(inv->book, &cursor, &n);)
+        if (n.host[0] && (int64_t)n.principal.expires_s > json_number_or(by_host, n.host, 0))
+            json_object_set_new(by_host, n.host, json_integer((json_int_t)n.principal.expires_s));
+    for (uint32_t i = 0; i < inv->disks.n; i++) {
+        struct inventory_node *disk = inv->disks.at[i];
+        disk->expires_s = (uint64_t)json_number_or(by_host, disk->node.host, 0);
+    }
+    json_decref(by_host);
+}
+
+static void note_address(struct inventory_node *n, const char *address, uint64_t now_ns)
+{
+    if (strcmp(address, n->node.address) == 0)
+        return;
+    bool is_quick = now_ns < n->moved_ns + INVENTORY_RETURN_NS;
+    n->n_returns = is_quick ? n->n_returns + (strcmp(address, n->former_address) == 0) : 0;
+    n->moved_ns = now_ns;
+    TEXT_SET(n->former_address, n->node.address);
+}
+
 bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
 {
     uint64_t digest = book_digest(inv->book);
@@ -98,11 +123,13 @@ bool inventory_take_book(struct inventory *inv, uint64_t now_ns)
             n->heard_ns = now_ns;
             TEXT_SET(n->why.text, "it has not answered yet");
         }
+        note_address(n, node.address, now_ns);
         if (node.role == n->node.role)
             n->node = node;
         if (inventory_is_removed(n))
             forget_node(inv, n);
     }
+    take_certificates(inv);
     inventory_note_change(inv, 0);
     return true;
 }
@@ -120,12 +147,23 @@ void inventory_take_answer(struct inventory *inv, struct inventory_node *n, uint
 static void take_summary(struct inventory *inv, struct inventory_shard *s,
                          const struct shard_summary *summary, uint64_t now_ns)
 {
-    bool changed = summary->flags != s->summary.flags ||
+    /* The other symptoms change often, and affect no member. */
+    uint32_t watched = ~SYMPTOM_MASK | SYMPTOM_HUNG | SYMPTOM_CRASHED;
+    bool changed = ((summary->flags ^ (s->summary.flags | s->symptoms)) & watched) ||
                    summary->stamp.incarnation != s->summary.stamp.incarnation;
     /* A resync fills a disk, but it is no growth of the cluster's data. */
     if (summary->resynced_bytes > s->summary.resynced_bytes)
         s->growth.value += summary->resynced_bytes - s->summary.resynced_bytes;
+    /* Space that was freed lowers the trend at once, and not only after the present window. */
+    if (s->growth.known && summary->used_bytes < min_u64(s->growth.value, s->summary.used_bytes)) {
+        uint64_t freed = min_u64(s->growth.value, s->summary.used_bytes) - summary->used_bytes;
+        double less = (double)freed * NS_PER_S / GROWTH_WINDOW_NS;
+        s->growth.per_s = s->growth.per_s > less ? s->growth.per_s - less : 0;
+        s->growth.value -= freed;
+    }
     s->summary = *summary;
+    s->summary.flags &= ~SYMPTOM_MASK;
+    s->symptoms = summary->flags & SYMPTOM_MASK;
     sample(&s->resync, summary->resynced_bytes, now_ns, RATE_WINDOW_NS);
     sample(&s->growth, summary->used_bytes, now_ns, GROWTH_WINDOW_NS);
     if (changed)
@@ -236,6 +274,10 @@ void inventory_take_status(struct inventory *inv, struct inventory_node *n, json
     if (n->node.role == ROLE_REPLICA) {
         n->status = status_decode_disk(status);
         inventory_take_details(inv, n, status, now_ns);
+        return;
+    }
+    if (n->node.role == ROLE_MANAGER) {
+        n->status = status_decode_manager(status);
         return;
     }
     n->status = status_decode_frontend(status);
