@@ -129,12 +129,12 @@ def ip(command, prefix=()):
     run([*prefix, "ip", *command.split()])
 
 
-def make_host(t, number):
+def make_host(t, number, kind=Host):
     name, address = f"host{number}", f"192.0.2.{10 + number}"
     pid = t.popen(["unshare", "--net", "sleep", "infinity"]).pid
     namespace = f"/proc/{pid}/ns/net"
     wait_until("a namespace", lambda: not os.path.samefile(namespace, "/proc/self/ns/net"))
-    host = Host(t, name, address, ["nsenter", f"--net={namespace}"])
+    host = kind(t, name, address, ["nsenter", f"--net={namespace}"])
     ip(f"link add name {name} type veth peer name eth0 netns {pid}")
     ip(f"link set dev {name} master switch up")
     for command in "link set lo up", f"address add {address}/24 dev eth0", "link set eth0 up":

@@ -83,6 +83,8 @@ set(rows
   "cluster/rolling_restart      full     -        -     35"
   "cluster/pause                full     -        -     35"
   "cluster/*                    full     -        -     25"
+  "chaos/short                  full     -        -     150"
+  "chaos/hour                   nightly  -        -     3600"
   "kernel/ext4                  full     -        -     120"
   "kernel/client_host_6.12      full     -        -     120"
   "kernel/exclusive             nightly  -        -     60"

@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The check that the advice suffices: an operator who does only what the status says."""
+import re
+import time
+
+from lab import note
+from watcher import text_of
+
+# These commands give up data, which the faults of this test never make necessary.
+FORBIDDEN = re.compile(r"qbd (recover|volume delete|host remove|cluster (rebuild-|recover-))")
+PLACEHOLDER = re.compile(r"\b[A-Z]{3,}\b")
+REPEAT_S = 5
+
+
+class Operator:
+    def __init__(self, lab, watcher):
+        self.lab, self.watcher = lab, watcher
+        self.jobs = {}  # Work runs in threads, because one repair may have to wait for another.
+
+    def start(self, key, function, *args):
+        if key not in self.busy():
+            self.jobs[key] = self.lab.spawn(function, *args)
+
+    def busy(self):
+        return [key for key, thread in self.jobs.items() if thread.is_alive()]
+
+    def end_fault(self, fault, reason):
+        def end():
+            if fault in self.lab.faults:
+                note(f"END {fault}: {reason}")
+                fault.end()
+                self.lab.faults.remove(fault)
+
+        self.start(f"ending {fault}", end)
+
+    def commands(self, problem):
+        """Yields the complete commands whose condition holds, each with the host that runs it."""
+        for sentence in problem["advice"].split(". "):
+            named = [host for host in self.lab.hosts if re.search(f"[Oo]n {host.name}", sentence)]
+            for command in re.findall(r"`(qbd [^`]*)`", sentence):
+                if FORBIDDEN.match(command) or PLACEHOLDER.search(command):
+                    continue
+                words = command.split()[1:]
+                if not sentence.startswith("If ") or words[-1] in self.lab.lost_disks:
+                    yield (named or [self.lab.desk])[0], words
+
+    def run_command(self, host, words):
+        if host.command(*words).returncode:
+            time.sleep(REPEAT_S)
+
+    def follow(self, problem):
+        causes = [fault for fault in list(self.lab.faults) if fault.is_pointed_at(problem)]
+        for fault in causes:
+            self.end_fault(fault, f"{problem['code']} {text_of(problem)}")
+        if not causes:
+            for host, words in self.commands(problem):
+                self.start(f"{host.name}: {' '.join(words)}", self.run_command, host, words)
+
+    def heal(self):
+        """Follows the advice until the health is ok, all work is done, and all clients write."""
+        seen_at, acked = time.monotonic(), [client.acked for client in self.lab.clients]
+        was_done = False
+
+        def is_healthy():
+            nonlocal seen_at, was_done
+            if self.watcher.asked_at < seen_at:
+                return False
+            seen_at, status = time.monotonic(), self.watcher.status
+            if was_done and status["health"] == "ok":
+                return True
+            for problem in status["problems"]:
+                self.follow(problem)
+            was_done = (
+                not self.busy()
+                and not any(fault.must_show for fault in list(self.lab.faults))
+                and all(c.acked > n and c.served_s() for c, n in zip(self.lab.clients, acked))
+            )
+            return False
+
+        self.lab.wait("the advice makes the cluster healthy", is_healthy)

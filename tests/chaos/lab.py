@@ -1,0 +1,166 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Five hosts, each with its own network namespace, wall clock, system disk and data disk."""
+import contextlib
+import glob
+import json
+import os
+import signal
+import threading
+import time
+
+import sandbox
+from hosts import Host, make_host, make_switch
+from qbdtest import MIB, Failure, require, run, say, wait_until
+
+FAKETIME = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+FORMAT = ["--wal-size", "64M", "--extent-size", "64M"]
+VOLUME_BYTES = 32 * MIB
+
+
+def note(text):
+    """The time of day helps to find the event in the daemons' logs."""
+    say(f"{time.strftime('%T', time.gmtime())} {text}")
+
+
+class Machine(Host):
+    def install(self, disk_bytes):
+        self.disk_bytes, self.clock = disk_bytes, f"{self.dir}-clock"
+        self.set_clock("+0")
+        self.network = self.prefix
+        self.prefix = [
+            *self.network,
+            "env",
+            f"LD_PRELOAD={FAKETIME[0]}",
+            f"FAKETIME_TIMESTAMP_FILE={self.clock}",
+            "FAKETIME_CACHE_DURATION=1",
+            "FAKETIME_DONT_FAKE_MONOTONIC=1",
+            "FAKETIME_FORCE_MONOTONIC_FIX=0",
+            "NO_FAKE_STAT=1",
+            "QBD_REPLICA_OPTIONS=--no-polling",
+            "QBD_NBDSERVER_OPTIONS=--no-polling",
+        ]
+        os.mkdir(f"{self.dir}-logs")
+        self.new_system()
+        self.new_disk()
+
+    def options(self):
+        return ["--no-systemd", "--name", self.name, "--address", self.address, *FORMAT]
+
+    def set_clock(self, offset):
+        with open(f"{self.clock}.new", "w") as f:
+            print(offset, file=f)
+        os.replace(f.name, self.clock)
+
+    def new_system(self):
+        """The logs are outside of it, so that they survive a reinstallation and the test."""
+        unmount(self.dir)
+        run(["mount", "--mkdir", "-t", "tmpfs", "-o", "size=16M,mode=755", "tmpfs", self.dir])
+        run(["mount", "--mkdir", "--bind", f"{self.dir}-logs", f"{self.dir}/logs"])
+
+    def new_disk(self):
+        """The image is in memory, so that other tests cannot make the disk slow."""
+        unmount(self.disk())
+        image = f"/dev/shm/{self.name}.img"
+        run(["mkfs.ext4", "-q", "-b4096", "-m0", image, f"{self.disk_bytes // MIB}M"])
+        run(["mount", "--mkdir", "-o", "loop", image, self.disk()])
+        os.remove(image)
+
+    def signal(self, number, pattern="*"):
+        for pid in self.pids(pattern):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    def crash(self, pattern="*"):
+        self.signal(signal.SIGKILL, pattern)
+        wait_until(f"the daemons of {self.name} end", lambda: not any(self.pids(pattern)))
+
+    def command(self, *args):
+        """Runs and logs a command that may fail. Returns its result."""
+        result = self.qbd(*args, check=False, timeout=3600)
+        words = " ".join(os.path.basename(str(word))[:40] for word in args)
+        error = result.stderr.strip().rpartition("\n")[2]
+        note(f"{self.name}: qbd {words}: {error if result.returncode else 'done'}")
+        if result.returncode < 0 or result.returncode == 2:
+            raise Failure(f"qbd {words} has ended with {result.returncode}: {result.stderr}")
+        return result
+
+    def insist(self, *args, unless=None):
+        """Repeats a command until it succeeds, or until its error has the text `unless`."""
+        while (result := self.command(*args)).returncode:
+            if unless and unless in result.stderr:
+                break
+            time.sleep(2)
+        return result.stdout.strip()
+
+    def end(self):
+        self.signal(signal.SIGKILL)
+        unmount(self.disk())
+        unmount(self.dir)
+
+
+def unmount(path):
+    if os.path.ismount(path):
+        sandbox.thaw(path)
+        run(["umount", "--lazy", path])
+
+
+class Lab:
+    def __init__(self, t, n_volumes):
+        self.t, self.clients, self.errors = t, [], []
+        self.faults = []  # These have begun, and have not ended.
+        self.is_copying = False  # A backup, a restore or a comparison is a client too.
+        self.lost_disks = set()
+        make_switch()
+        self.hosts = [make_host(t, number, Machine) for number in range(1, 6)]
+        self.desk = self.hosts[0]  # The operator works on this host, which has no fault.
+        for host in self.hosts:
+            host.install(640 * MIB + 3 * n_volumes * VOLUME_BYTES)
+
+    def set_up(self):
+        self.desk.init(clients="all")
+        for host in self.hosts[1:]:
+            host.insist("cluster", "join", *host.options(), self.token(host), host.disk())
+        self.desk.insist("client", "add", "app", self.t.path("app"))
+
+    def token(self, host):
+        return self.desk.insist("cluster", "token", "--name", host.name)
+
+    def disks(self, host):
+        """Returns the names of the host's disks."""
+        while (result := self.desk.qbd("disk", "list", "--json", check=False)).returncode:
+            time.sleep(1)
+        return [d["name"] for d in json.loads(result.stdout) if d["host"] == host.name]
+
+    def uri(self, host, export):
+        return f"nbds://{host.address}/{export}?tls-certificates={self.t.path('app')}"
+
+    def spawn(self, function, *args):
+        """Runs a function in a thread. check() raises its exception."""
+
+        def guarded():
+            try:
+                function(*args)
+            except Exception as e:
+                self.errors.append(e)
+
+        thread = threading.Thread(target=guarded, daemon=True)
+        thread.start()
+        return thread
+
+    def check(self):
+        if self.errors:
+            raise self.errors[0]
+        require(not sandbox.crashes(), f"a daemon has crashed: {sandbox.crashes()}")
+
+    def wait(self, what, condition, timeout=75):
+        wait_until(what, lambda: self.check() or condition(), timeout, 0.2)
+        self.check()
+
+    def sleep(self, seconds):
+        until = time.monotonic() + seconds
+        self.wait("the time passes", lambda: time.monotonic() >= until, seconds + 60)
+
+    def finish(self, what, function, *args):
+        """Runs a function with a time limit."""
+        thread = self.spawn(function, *args)
+        self.wait(what, lambda: not thread.is_alive())

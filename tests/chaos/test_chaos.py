@@ -1,0 +1,141 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""Five hosts with real daemons go through random faults, under verifying clients and backups.
+
+The seed determines the faults and actions of each round, but not how the daemons interleave. See
+docs/internals/testing.md#the-chaos-test.
+"""
+import argparse
+import json
+import os
+import random
+import sys
+import time
+
+sys.path.insert(1, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "cluster"))
+import qbdtest
+import sandbox
+from actions import ACTIONS, back_up
+from advice import Operator
+from clients import Client
+from faults import FAULTS
+from lab import FAKETIME, FORMAT, VOLUME_BYTES, Lab, note
+from watcher import Watcher
+
+WRITES_PER_S = 16  # All clients together.
+PROBE = """unshare --net --mount --pid --fork --mount-proc sh -ec '
+ip link add type veth; ip link add type bridge
+nft "add table t; add chain t c { type filter hook input priority 0; }"
+mount -t tmpfs tmpfs /dev/shm; cd /dev/shm; mkfs.ext4 -q image 8M; mount --mkdir -o loop image at'"""
+
+
+def draw_faults(lab, hosts, rng):
+    """Only the first fault may destroy something, because the redundancy is still complete."""
+    faults = []
+    for host in hosts[: rng.choice((1, 2, 2, 3, 3))]:
+        kinds = [kind for kind in FAULTS if not (faults and kind.destroys)]
+        (kind,) = rng.choices(kinds, [kind.weight for kind in kinds])
+        faults.append(kind(lab, host, rng))
+    return faults
+
+
+def replace_removed_disks(lab):
+    for host in lab.hosts:
+        if not lab.disks(host):
+            host.crash("*-disk*")
+            host.new_disk()
+            host.insist("disk", "add", "--replace", host.disk(), *FORMAT)
+
+
+def play_round(lab, operator, number):
+    def begin(fault):
+        note(f"BEGIN {fault}")
+        lab.faults.append(fault)
+        lab.finish(f"{fault} begins", fault.begin)
+
+    def act(name, action, *args):
+        note(f"BEGIN {name}")
+        operator.start(name, action, lab, *args)
+
+    rng = random.Random(f"{options.seed} {number}")
+    lab.desk, serviced, *others = rng.sample(lab.hosts, len(lab.hosts))
+    note(f"ROUND {number}")
+    heal_after = rng.choice(("10s", "10s", "15m"))
+    lab.finish("a setting changes", lab.desk.insist, "cluster", "set", "heal-after", heal_after)
+    length_s, faults = rng.choice((8, 15, 25, 40)), draw_faults(lab, others, rng)
+    client, action = rng.choice(lab.clients), rng.choice([None, *ACTIONS])
+    steps = [(rng.uniform(0, 8), act, f"backup of {client.volume}", back_up, client, number)]
+    if action:
+        name = f"{action.__name__} of {serviced.name}"
+        steps.append((rng.uniform(0, 8), act, name, action, serviced))
+    for fault in faults:
+        at_s = 0 if fault.destroys else rng.uniform(0, 8)
+        steps.append((at_s, begin, fault))
+        if not fault.destroys and rng.random() < 0.25:
+            steps.append((rng.uniform(at_s, length_s), operator.end_fault, fault, "by itself"))
+    now_s = 0
+    for at_s, function, *args in sorted(steps, key=lambda step: step[0]):
+        lab.sleep(at_s - now_s)
+        now_s = at_s
+        function(*args)
+    lab.sleep(length_s - now_s)
+
+    if len(faults) == 1 and not action:
+        for c, acked in [(c, c.acked) for c in lab.clients]:
+            lab.wait(f"{c.volume} serves despite a single fault", lambda: c.acked > acked)
+    operator.heal()
+    for fault in list(lab.faults):
+        operator.end_fault(fault, "the cluster is healthy despite it")
+    lab.wait("the remaining faults end", lambda: not lab.faults)
+    operator.start("replacing removed disks", replace_removed_disks, lab)
+    operator.heal()
+
+
+def report(lab, operator):
+    print(f"--- the last status\n{json.dumps(operator.watcher.status, indent=1)}")
+    print(f"faults that last: {', '.join(map(str, lab.faults)) or 'none'}")
+    print(f"unfinished work: {', '.join(operator.busy()) or 'none'}")
+    print(f"logs: {lab.t.path('host*-logs')}; earlier statuses: {lab.t.path('statuses')}")
+    arguments = " ".join(f"--{k.replace('_', '-')} {v}" for k, v in vars(options).items())
+    print(f"The actions are listed above. To repeat them: {sys.argv[0]} {arguments}", flush=True)
+
+
+def scenario(t):
+    lab = Lab(t, options.volumes)
+    lab.finish("the hosts join", lab.set_up)
+    operator = Operator(lab, Watcher(lab))
+    t.on_failure.append(lambda: report(lab, operator))
+    for volume in (f"vol{i}" for i in range(options.volumes)):
+        lab.finish(
+            f"{volume} is created",
+            lambda: lab.desk.insist("volume", "create", volume, VOLUME_BYTES, unless="already"),
+        )
+        lab.clients.append(Client(lab, volume, options.seed, options.volumes / WRITES_PER_S))
+    operator.heal()
+
+    number, until = options.first_round, time.monotonic() + 60 * options.minutes
+    while time.monotonic() < until:
+        play_round(lab, operator, number)
+        number += 1
+
+    for client in lab.clients:
+        client.stopping = True
+        lab.wait(f"all of {client.volume} is verified", lambda: not client.thread.is_alive())
+    note(
+        f"{number - options.first_round} rounds, {sum(c.acked for c in lab.clients)} writes, "
+        f"{operator.watcher.n_statuses} statuses, {operator.watcher.n_outages} checks of an outage"
+    )
+
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("--seed", type=int, default=qbdtest.SEED, help="default: a new one")
+parser.add_argument("--minutes", type=float, default=2, help="begin rounds for this long")
+parser.add_argument("--volumes", type=int, default=4, help="each has one client")
+parser.add_argument("--first-round", type=int, default=1, help="skip the rounds before this one")
+options = parser.parse_args()
+if not FAKETIME or qbdtest.run(["sh", "-c", PROBE], check=False).returncode:
+    print("SKIP: this needs root, namespaces, veth, bridges, loop devices, nftables and faketime")
+    sys.exit(qbdtest.SKIPPED)
+qbdtest.SEED, os.environ["QBD_KEEP"] = options.seed, "1"
+sandbox.enter()
+qbdtest.main(scenario)
