@@ -147,9 +147,10 @@ static void fail(struct tls_stream *t)
     } else if (alert >= 0) {
         /* In TLS 1.3 a client completes its handshake before the server checks its certificate. */
         bool refused = !t->server && !t->received_data;
-        snprintf(t->why, sizeof t->why, "%s: %s",
+        snprintf(t->why, sizeof t->why, "%s: %s%s",
                  refused ? "it refused the TLS handshake" : "it ended the TLS session",
-                 SSL_alert_desc_string_long(alert));
+                 SSL_alert_desc_string_long(alert),
+                 alert == SSL_AD_CERTIFICATE_EXPIRED ? " (check the clocks)" : "");
     } else if (t->bio_reads > BIO_READS_MAX) {
         snprintf(t->why, sizeof t->why,
                  "TLS failed: it sent more than %u records in a row without data",

@@ -502,13 +502,17 @@ void tls_session_why(SSL *ssl, char *why, size_t cap)
     long verify = SSL_get_verify_result(ssl);
     int reason = ERR_GET_REASON(e);
     const char *text = ERR_reason_error_string(e);
+    bool expired =
+        verify == X509_V_ERR_CERT_HAS_EXPIRED || reason == SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED;
+    const char *hint = expired ? " (check the clocks)" : "";
     if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason == SSL_R_CERTIFICATE_VERIFY_FAILED)
-        snprintf(why, cap, "its certificate is not accepted: %s",
-                 X509_verify_cert_error_string(verify));
+        snprintf(why, cap, "its certificate is not accepted: %s%s",
+                 X509_verify_cert_error_string(verify), hint);
     else if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason == SSL_R_PEER_DID_NOT_RETURN_A_CERTIFICATE)
         snprintf(why, cap, "it presented neither a certificate nor a known key");
     else if (ERR_GET_LIB(e) == ERR_LIB_SSL && reason >= SSL_AD_REASON_OFFSET)
-        snprintf(why, cap, "it refused the TLS handshake: %s", text ? text : "no reason given");
+        snprintf(why, cap, "it refused the TLS handshake: %s%s", text ? text : "no reason given",
+                 hint);
     else if (ERR_GET_LIB(e) == ERR_LIB_SSL &&
              (reason == SSL_R_WRONG_VERSION_NUMBER || reason == SSL_R_HTTP_REQUEST))
         snprintf(why, cap, "it does not use TLS");

@@ -173,7 +173,9 @@ static json_t *replica_problems(const struct replica *r)
     const char *grow_error = store_grow_error(r->store);
     if (grow_error)
         problem_add(problems, "cannot_grow",
-                    "Remove the cause. The replica tries again every 5 seconds.", "%s", grow_error);
+                    "Free space on its file system, or remove the other cause that is given. The "
+                    "replica tries again every 5 seconds.",
+                    "%s", grow_error);
     if (r->server.listener && r->server.listener->error)
         problem_add(problems, "cannot_accept",
                     "Raise the limit and restart the replica. Until then, front ends and peers "

@@ -33,6 +33,11 @@ class Operator:
 
         self.start(f"ending {fault}", end)
 
+    def applies(self, sentence, words):
+        if sentence.startswith("If you have removed the cause"):
+            return not any(fault.must_show for fault in list(self.lab.faults))
+        return not re.match("If |Otherwise |`", sentence) or words[-1] in self.lab.lost_disks
+
     def commands(self, problem):
         """Yields the complete commands whose condition holds, each with the host that runs it."""
         for sentence in problem["advice"].split(". "):
@@ -41,7 +46,7 @@ class Operator:
                 if FORBIDDEN.match(command) or PLACEHOLDER.search(command):
                     continue
                 words = command.split()[1:]
-                if not sentence.startswith("If ") or words[-1] in self.lab.lost_disks:
+                if self.applies(sentence, words):
                     yield (named or [self.lab.desk])[0], words
 
     def run_command(self, host, words):

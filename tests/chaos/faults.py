@@ -131,7 +131,6 @@ class PartialPartition(Partition):
 
 
 class WrongClock(Fault):
-    remedy = r"clock"
     must_show = False
     variants = ("-400d", "-3h", "+3h", "+400d", "+1000d")  # A certificate lasts 730 days.
 
@@ -140,6 +139,10 @@ class WrongClock(Fault):
 
     def end(self):
         self.host.set_clock("+0")
+
+    def is_pointed_at(self, problem):
+        """A host cannot know which of two clocks is wrong, so the operator checks all."""
+        return "the clocks" in text_of(problem)
 
     def hides(self, host):
         return self.variant == "+1000d"

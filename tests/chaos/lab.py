@@ -15,10 +15,13 @@ from qbdtest import MIB, Failure, require, run, say, wait_until
 FAKETIME = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
 FORMAT = ["--wal-size", "64M", "--extent-size", "64M"]
 VOLUME_BYTES = 32 * MIB
+ended = threading.Event()
 
 
 def note(text):
     """The time of day helps to find the event in the daemons' logs."""
+    if ended.is_set():
+        raise SystemExit  # This ends the calling thread, so that the report comes last.
     say(f"{time.strftime('%T', time.gmtime())} {text}")
 
 

@@ -9,6 +9,7 @@ import argparse
 import json
 import os
 import random
+import signal
 import sys
 import time
 
@@ -19,7 +20,7 @@ from actions import ACTIONS, back_up
 from advice import Operator
 from clients import Client
 from faults import FAULTS
-from lab import FAKETIME, FORMAT, VOLUME_BYTES, Lab, note
+from lab import FAKETIME, FORMAT, VOLUME_BYTES, Lab, ended, note
 from watcher import Watcher
 
 WRITES_PER_S = 16  # All clients together.
@@ -100,11 +101,10 @@ def report(lab, operator):
     print(f"The actions are listed above. To repeat them: {sys.argv[0]} {arguments}", flush=True)
 
 
-def scenario(t):
-    lab = Lab(t, options.volumes)
+def play(lab):
     lab.finish("the hosts join", lab.set_up)
     operator = Operator(lab, Watcher(lab))
-    t.on_failure.append(lambda: report(lab, operator))
+    lab.t.on_failure.append(lambda: report(lab, operator))
     for volume in (f"vol{i}" for i in range(options.volumes)):
         lab.finish(
             f"{volume} is created",
@@ -125,6 +125,15 @@ def scenario(t):
         f"{number - options.first_round} rounds, {sum(c.acked for c in lab.clients)} writes, "
         f"{operator.watcher.n_statuses} statuses, {operator.watcher.n_outages} checks of an outage"
     )
+
+
+def scenario(t):
+    lab = Lab(t, options.volumes)
+    signal.signal(signal.SIGTERM, lambda *_: lab.errors.append(qbdtest.Failure("terminated")))
+    try:
+        play(lab)
+    finally:
+        ended.set()
 
 
 parser = argparse.ArgumentParser(description=__doc__)
