@@ -36,11 +36,11 @@ class Operator:
     def applies(self, sentence, words):
         if sentence.startswith("If you have removed the cause"):
             return not any(fault.must_show for fault in list(self.lab.faults))
-        return not re.match("If |Otherwise |`", sentence) or words[-1] in self.lab.lost_disks
+        return not re.match("If |Otherwise |Afterward|`", sentence) or words[-1] in self.lab.lost_disks
 
     def commands(self, problem):
         """Yields the complete commands whose condition holds, each with the host that runs it."""
-        for sentence in problem["advice"].split(". "):
+        for sentence in re.sub(r" --root [^ `]+", "", problem["advice"]).split(". "):
             named = [host for host in self.lab.hosts if re.search(f"[Oo]n {host.name}", sentence)]
             for command in re.findall(r"`(qbd [^`]*)`", sentence):
                 if FORBIDDEN.match(command) or PLACEHOLDER.search(command):
