@@ -69,6 +69,12 @@ struct obstacle_text {
 struct obstacle_text health_obstacle_text(enum fit fit);
 const char *health_guard_text(enum plan_guard guard);
 
+/* ---- layout.c ---- */
+
+void health_check_layout(const struct health_input *in, struct problems *p);
+/* Returns sentences to append to the advice while no manager leads, or "". */
+struct advice advice_for_silent_managers(const struct inventory *inv);
+
 /* ---- space.c ---- */
 
 void health_check_space(const struct health_input *in, struct problems *p);
