@@ -120,7 +120,7 @@ static void note_holder(struct acceptor *a, const char *name)
 {
     if (!uuid_equal(&a->holder, &a->promised.proposer)) {
         a->holder = a->promised.proposer;
-        a->lease_until_ns = 0;
+        a->lease_until_ns = a->in_use_until_ns = 0;
         a->holder_name[0] = 0;
     }
     if (name && name[0]) {
@@ -141,6 +141,7 @@ static uint64_t grant(struct acceptor *a, struct acceptor_effects *fx, uint64_t 
     note_holder(a, name);
     if (now_ns + lease_ns > a->lease_until_ns)
         a->lease_until_ns = now_ns + lease_ns;
+    a->in_use_until_ns = a->lease_until_ns;
     if (lease_ns > a->max_lease_ns) {
         /* A restart must wait this long, so the value must be durable before the lease is
          * reported. */
@@ -169,7 +170,7 @@ static void raise_promised(struct acceptor *a, const struct ballot *b)
     if (!uuid_equal(&a->holder, &b->proposer)) {
         memset(&a->holder, 0, sizeof a->holder);
         a->holder_name[0] = 0;
-        a->lease_until_ns = 0;
+        a->lease_until_ns = a->in_use_until_ns = 0;
     }
     if (!uuid_equal(&a->promised.proposer, &b->proposer))
         a->restart_until_ns = 0;
@@ -365,6 +366,8 @@ static void on_beat(struct acceptor *a, struct acceptor_effects *fx,
         return;
     }
     uint64_t lease_ns = grant(a, fx, ev->now_ns, m->u.beat.lease_ns, NULL, false);
+    if (lease_ns == 0)
+        a->in_use_until_ns = ev->now_ns + a->max_lease_ns;
     const struct log_pos *target = &m->u.beat.commit;
     announced(a, target->slot);
     /* An open stream will deliver the missing entries. Without a stream, the peers must supply
@@ -399,7 +402,7 @@ static void on_release(struct acceptor *a, const struct msg *m)
     a->restart_until_ns = 0;
     if (uuid_equal(&a->holder, &m->ballot.proposer)) {
         memset(&a->holder, 0, sizeof a->holder);
-        a->lease_until_ns = 0;
+        a->lease_until_ns = a->in_use_until_ns = 0;
         a->holder_name[0] = 0;
     }
 }
@@ -591,7 +594,7 @@ const char *acceptor_may_recover(const struct acceptor *a, uint64_t now_ns)
         return "it was voted out of the group";
     if (acceptor_is_voter(a) && a->committed.n_voters == 1 && !a->has_uncommitted)
         return "it is the group's only voter already";
-    if (current_lease(a, now_ns).holder)
+    if (current_lease(a, now_ns).holder || now_ns < a->in_use_until_ns)
         return "a front end or a manager holds a lease of it: stop that daemon, and try again when "
                "the lease has run out";
     if (a->log.n == RUNS_MAX || !acceptor_has_room(a))

@@ -80,6 +80,8 @@ struct acceptor {
     bool tell_complete; /* The resync is complete, and the proposer has not been told yet. */
     struct uuid holder; /* the proposer that has the lease; zero if there is none */
     uint64_t lease_until_ns;
+    /* Like lease_until_ns, but the holder's beats without a lease prolong it too (P8). */
+    uint64_t in_use_until_ns;
     bool released; /* The promised ballot was released and gets no more leases. */
     char holder_name[NAME_MAX_BYTES];
     /* A8: until this time, only the proposer of `promised` gets a promise. */

@@ -48,6 +48,14 @@ void proposer_disconnect(struct step *x, uint32_t i, const char *why)
 
 /* ---- beats and leases ---- */
 
+static bool reaches_quorum(const struct proposer *p)
+{
+    uint32_t linked = 0;
+    for (uint32_t i = 0; i < p->params.n_replicas; i++)
+        linked |= (uint32_t)proposer_linked(p, i) << i;
+    return proposer_is_quorum(p, linked);
+}
+
 void proposer_beat(struct step *x)
 {
     struct proposer *p = x->p;
@@ -61,13 +69,15 @@ void proposer_beat(struct step *x)
         assert(known);
         (void)known;
     }
+    /* P8: the leases of a minority are useless, and may keep another proposer from its quorum. */
+    uint64_t lease_ns = reaches_quorum(p) ? p->params.lease_ns : 0;
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         struct proposer_replica *r = &p->replica[i];
         if (!proposer_linked(p, i) || (p->state == PROPOSER_RECOVERING && !r->has_promised))
             continue;
         struct proposer_effect e = proposer_message(p, i, MSG_BEAT);
         e.msg.u.beat.t_ns = x->now_ns;
-        e.msg.u.beat.lease_ns = p->params.lease_ns;
+        e.msg.u.beat.lease_ns = lease_ns;
         e.msg.u.beat.commit = commit;
         r->beat_sent_ns = x->now_ns;
         proposer_send(x, &e);
@@ -264,9 +274,6 @@ static void on_link_down(struct step *x, uint32_t i)
 static void on_tick(struct step *x)
 {
     struct proposer *p = x->p;
-    uint32_t linked = 0;
-    for (uint32_t i = 0; i < p->params.n_replicas; i++)
-        linked |= (uint32_t)proposer_linked(p, i) << i;
     bool late = x->now_ns >= p->attempt_deadline_ns;
     switch (p->state) {
     case PROPOSER_QUERYING:
@@ -293,7 +300,7 @@ static void on_tick(struct step *x)
     case PROPOSER_STARTING:
         /* A quorum is connected but makes no progress. The ring may no longer have the entries
          * that the replicas need. A new ballot examines their logs again. */
-        if (late && proposer_is_quorum(p, linked)) {
+        if (late && reaches_quorum(p)) {
             MARK("proposer: start stuck with a quorum connected");
             proposer_abandon(x, x->now_ns + proposer_backoff(x));
             return;

@@ -63,7 +63,7 @@ static bool fill_row(struct replica_group *g, uint64_t now_ns, struct member_row
         .snapshot_bytes = store_snapshot_bytes(store, g->id),
         .n_snapshots = table_count_snapshots(store_table(store, g->id)),
         .n_pins = table_n_pins(store_table(store, g->id)),
-        .leased = now_ns < a->lease_until_ns,
+        .leased = now_ns < a->in_use_until_ns,
         .voters_heard = reports.voters_heard,
     };
     TEXT_SET(row->holder, a->holder_name);

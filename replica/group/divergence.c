@@ -260,7 +260,7 @@ static void on_timer(struct timer *t)
 {
     struct replica_group *g = container_of(t, struct replica_group, divergence.timer);
     struct divergence_record d = current_record(g, NULL);
-    if (g->acceptor.lease_until_ns <= io_now(g->replica->reactor))
+    if (g->acceptor.in_use_until_ns <= io_now(g->replica->reactor))
         g->divergence.frontend_slot = 0; /* That front end has gone. */
     if (save_record(g, &d) && d.n_peers == 0)
         log_info("%s: no voter contradicts this replica's log any more; no action needed",

@@ -242,6 +242,11 @@ static void test_not_while_somebody_may_hold_a_lease(void **state)
     assert_true(refused_for(r, "lease"));
     r->now++;
     assert_null(acceptor_may_recover(&r->a, r->now));
+    /* A holder without a quorum asks for no lease, but its clients still use the volume. */
+    beat(r, A(2), 0, (struct log_pos){0});
+    assert_true(refused_for(r, "lease"));
+    r->now += LEASE;
+    assert_null(acceptor_may_recover(&r->a, r->now));
     /* After a restart, the acceptor does not know whether the lease still runs. */
     survivor(r, (struct acceptor_state){.max_lease_ns = LEASE});
     assert_true(refused_for(r, "lease"));

@@ -269,6 +269,19 @@ static void test_no_reads_without_serving(void **state)
     assert_false(proposer_can_read(&r->p, r->now, &watermark));
 }
 
+static void test_no_lease_is_renewed_without_links_to_a_quorum(void **state)
+{
+    struct rig *r = *state;
+    serving(r);
+    down(r, 1);
+    down(r, 2);
+    tick(r, BEAT);
+    assert_int_equal(sent(r, 0, MSG_BEAT)->msg.u.beat.lease_ns, 0);
+    up(r, 2);
+    tick(r, BEAT);
+    assert_int_equal(sent(r, 0, MSG_BEAT)->msg.u.beat.lease_ns, LEASE);
+}
+
 static void test_leases_off(void **state)
 {
     struct rig *r = *state;
@@ -331,6 +344,7 @@ int main(void)
         T(test_fenced_by_a_foreign_base),
         T(test_leases_count_from_the_send_time),
         T(test_no_reads_without_serving),
+        T(test_no_lease_is_renewed_without_links_to_a_quorum),
         T(test_leases_off),
         T(test_detach),
         T(test_a_start_that_gets_stuck_is_tried_anew),
