@@ -194,15 +194,17 @@ static const char *judge_certificate(const struct book *book, const struct pki_c
                 c->name);
         return "host_removed";
     }
+    if (!wrong && c->expires_s < time(NULL) && strcmp(path, JOIN_RENEWAL_PATH) != 0) {
+        because(why,
+                "the certificate of %s has expired; check the clocks, and run qbd cluster renew on "
+                "that host",
+                c->name);
+        return "certificate_expired";
+    }
     if (wrong)
         because(why, "%s is refused: %s", c->name, wrong);
     else if (principal_role_of(c->unit) == PRINCIPAL_NBD)
         because(why, "the certificate of %s is valid only for NBD; use a login or a token",
-                c->name);
-    else if (c->expires_s < time(NULL) && strcmp(path, JOIN_RENEWAL_PATH) != 0)
-        because(why,
-                "the certificate of %s has expired; check the clocks, and run qbd cluster renew on "
-                "that host",
                 c->name);
     else
         return NULL;

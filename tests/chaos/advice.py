@@ -36,7 +36,9 @@ class Operator:
     def applies(self, sentence, words):
         if sentence.startswith("If you have removed the cause"):
             return not any(fault.must_show for fault in list(self.lab.faults))
-        return not re.match("If |Otherwise |Afterward|`", sentence) or words[-1] in self.lab.lost_disks
+        return (
+            not re.match("If |Otherwise |Afterward|`", sentence) or words[-1] in self.lab.lost_disks
+        )
 
     def commands(self, problem):
         """Yields the complete commands whose condition holds, each with the host that runs it."""

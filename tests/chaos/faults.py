@@ -183,4 +183,14 @@ class DestroyDisk(Fault):
         self.host.insist("disk", "add", "--replace", self.host.disk(), *FORMAT)
 
 
-FAULTS = [Kill, Pause, Freeze, Fill, Partition, PartialPartition, WrongClock, Reinstall, DestroyDisk]
+FAULTS = [
+    Kill,
+    Pause,
+    Freeze,
+    Fill,
+    Partition,
+    PartialPartition,
+    WrongClock,
+    Reinstall,
+    DestroyDisk,
+]

@@ -104,7 +104,7 @@ def report(lab, operator):
 def play(lab):
     lab.finish("the hosts join", lab.set_up)
     operator = Operator(lab, Watcher(lab))
-    lab.t.on_failure.append(lambda: report(lab, operator))
+    lab.t.show_logs = lambda: report(lab, operator)
     for volume in (f"vol{i}" for i in range(options.volumes)):
         lab.finish(
             f"{volume} is created",

@@ -173,14 +173,23 @@ static enum grpc_code code_for(const char *api_code)
         const char *name;
         enum grpc_code code;
     } codes[] = {
-        {"no_leader", GRPC_UNAVAILABLE},       {"unavailable", GRPC_UNAVAILABLE},
-        {"outcome_unknown", GRPC_UNAVAILABLE}, {"login_required", GRPC_UNAVAILABLE},
-        {"too_many_logins", GRPC_UNAVAILABLE}, {"login_failed", GRPC_UNAUTHENTICATED},
-        {"forbidden", GRPC_PERMISSION_DENIED}, {"not_found", GRPC_NOT_FOUND},
-        {"name_taken", GRPC_ABORTED},          {"attached", GRPC_FAILED_PRECONDITION},
-        {"in_use", GRPC_FAILED_PRECONDITION},  {"has_clones", GRPC_FAILED_PRECONDITION},
-        {"refused", GRPC_FAILED_PRECONDITION}, {"too_few_hosts", GRPC_RESOURCE_EXHAUSTED},
-        {"no_space", GRPC_RESOURCE_EXHAUSTED}, {"host_removed", GRPC_PERMISSION_DENIED},
+        {"no_leader", GRPC_UNAVAILABLE},
+        {"unavailable", GRPC_UNAVAILABLE},
+        {"outcome_unknown", GRPC_UNAVAILABLE},
+        {"login_required", GRPC_UNAVAILABLE},
+        {"too_many_logins", GRPC_UNAVAILABLE},
+        {"login_failed", GRPC_UNAUTHENTICATED},
+        {"certificate_expired", GRPC_PERMISSION_DENIED},
+        {"forbidden", GRPC_PERMISSION_DENIED},
+        {"not_found", GRPC_NOT_FOUND},
+        {"name_taken", GRPC_ABORTED},
+        {"attached", GRPC_FAILED_PRECONDITION},
+        {"in_use", GRPC_FAILED_PRECONDITION},
+        {"has_clones", GRPC_FAILED_PRECONDITION},
+        {"refused", GRPC_FAILED_PRECONDITION},
+        {"too_few_hosts", GRPC_RESOURCE_EXHAUSTED},
+        {"no_space", GRPC_RESOURCE_EXHAUSTED},
+        {"host_removed", GRPC_PERMISSION_DENIED},
     };
     for (size_t i = 0; i < ARRAY_LEN(codes); i++)
         if (strcmp(codes[i].name, api_code) == 0)

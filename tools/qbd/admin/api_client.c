@@ -193,18 +193,28 @@ static bool ask(struct api_client *c, struct exchange *x, struct why *why)
     return strcmp(c->code, "no_leader") != 0;
 }
 
+/* The manager's own clock may be wrong, so another manager may admit the request. */
+static bool is_expired(const struct api_client *c)
+{
+    return strcmp(c->code, "certificate_expired") == 0;
+}
+
 static bool ask_all(struct api_client *c, struct exchange *x, struct why *why)
 {
     struct node n;
-    if (c->manager[0] && ask(c, x, why))
+    char refuser[ADDRESS_MAX_BYTES] = "";
+    if (c->manager[0] && ask(c, x, why) && (c->renews || !is_expired(c)))
         return true;
     for (uint32_t cursor = 0; !c->renews && book_next(c->book, ROLE_MANAGER, &cursor, &n);) {
         TEXT_SET(c->manager, n.client_address);
-        if (ask(c, x, why))
+        if (!ask(c, x, why))
+            continue;
+        if (!is_expired(c))
             return true;
+        TEXT_SET(refuser, c->manager);
     }
-    c->manager[0] = 0;
-    return false;
+    TEXT_SET(c->manager, refuser);
+    return refuser[0] && ask(c, x, why);
 }
 
 json_t *api_client_call(struct api_client *c, const char *method, const char *path, json_t *body,

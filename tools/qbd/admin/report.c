@@ -18,8 +18,10 @@ static json_t *ask_leader(struct cluster_handle *c, const char *path, struct why
 static int ask_daemons(struct cluster_handle *c, enum collector_depth depth,
                        struct cluster_survey *s, struct why *why)
 {
-    /* The disks would refuse these credentials too, and would then look unreachable. */
-    if (c->api.status == 401 || c->api.status == 403)
+    /* The disks would refuse these credentials too, and would then look unreachable. An expiry may
+     * be due to the leader's clock, though. */
+    if (c->api.status == 401 ||
+        (c->api.status == 403 && strcmp(c->api.code, "certificate_expired") != 0))
         return -1;
     if (strcmp(c->role, "client") == 0)
         return why_append(why,
