@@ -6,9 +6,9 @@ from qbdtest import require
 
 
 def drain(lab, host):
-    for disk in lab.disks(host):
-        lab.desk.insist("disk", "drain", disk, unless="no disk")
-        lab.desk.insist("disk", "remove", disk, unless="no disk")
+    while disks := lab.disks(host):
+        lab.desk.insist("disk", "drain", disks[0], unless="there is no disk")
+        lab.desk.command("disk", "remove", disks[0])
 
 
 def restart(lab, host):
@@ -23,8 +23,8 @@ def back_up(lab, client, number):
     desk.insist("snapshot", "create", snapshot, unless="already")
     most = len(client.writes)
     lab.is_copying = True
-    desk.insist("backup", "create", snapshot, target, unless="already")
-    desk.insist("backup", "restore", target, snapshot, copy)
+    desk.insist("backup", "create", snapshot, target)
+    desk.insist("backup", "restore", target, snapshot, copy, unless="already exists")
     data = read_export(lab, snapshot)
     client.verify_snapshot(snapshot, data, least, most)
     require(read_export(lab, copy) == data, f"wrong data: {copy} differs from {snapshot}")

@@ -10,11 +10,12 @@ from watcher import text_of
 FORBIDDEN = re.compile(r"qbd (recover|volume delete|host remove|cluster (rebuild-|recover-))")
 PLACEHOLDER = re.compile(r"\b[A-Z]{3,}\b")
 REPEAT_S = 5
+PATIENCE_S = 120
 
 
 class Operator:
     def __init__(self, lab, watcher):
-        self.lab, self.watcher = lab, watcher
+        self.lab, self.watcher, self.began = lab, watcher, 0
         self.jobs = {}  # Work runs in threads, because one repair may have to wait for another.
 
     def start(self, key, function, *args):
@@ -34,6 +35,8 @@ class Operator:
         self.start(f"ending {fault}", end)
 
     def applies(self, sentence, words):
+        if sentence.startswith("If it stays"):
+            return not self.lab.faults and time.monotonic() > self.began + PATIENCE_S
         if sentence.startswith("If you have removed the cause"):
             return not any(fault.must_show for fault in list(self.lab.faults))
         return (
@@ -66,7 +69,7 @@ class Operator:
     def heal(self):
         """Follows the advice until the health is ok, all work is done, and all clients write."""
         seen_at, acked = time.monotonic(), [client.acked for client in self.lab.clients]
-        was_done = False
+        self.began, was_done = seen_at, False
 
         def is_healthy():
             nonlocal seen_at, was_done
@@ -84,4 +87,4 @@ class Operator:
             )
             return False
 
-        self.lab.wait("the advice makes the cluster healthy", is_healthy)
+        self.lab.wait("the advice makes the cluster healthy", is_healthy, 150)

@@ -91,6 +91,9 @@ class Fill(Fault):
     def end(self):
         run(["rm", "-f", self.path])
 
+    def is_pointed_at(self, problem):
+        return super().is_pointed_at(problem) or "file systems of the disks" in problem["advice"]
+
 
 class Partition(Fault):
     """The host loses the packets of all other hosts. Its clients still reach it."""

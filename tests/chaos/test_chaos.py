@@ -27,7 +27,8 @@ WRITES_PER_S = 16  # All clients together.
 PROBE = """unshare --net --mount --pid --fork --mount-proc sh -ec '
 ip link add type veth; ip link add type bridge
 nft "add table t; add chain t c { type filter hook input priority 0; }"
-mount -t tmpfs tmpfs /dev/shm; cd /dev/shm; mkfs.ext4 -q image 8M; mount --mkdir -o loop image at'"""
+mount -t tmpfs tmpfs /dev/shm; cd /dev/shm; mkfs.ext4 -q image 8M
+mount --mkdir -o loop image at'"""
 
 
 def draw_faults(lab, hosts, rng):

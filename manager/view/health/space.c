@@ -8,7 +8,8 @@
 #define HOSTS_WITHOUT_SPARE 3u
 
 static const char make_room[] =
-    "Add a disk with `qbd disk add DIR`, or delete snapshots, or delete or trim volumes.";
+    "Add a disk with `qbd disk add DIR`, or delete snapshots, or delete or trim volumes. If "
+    "other files fill the file systems of the disks, free space there.";
 
 struct plan_shard health_shard_space(const struct inventory_node *disk,
                                      const struct inventory_shard *shard)
