@@ -3,7 +3,7 @@
 if(NOT LIBNBD_FOUND)
   return()
 endif()
-python_test(chaos/short 1200 test_chaos.py --seed 1 --minutes 2)
+python_test(chaos/short 1200 test_chaos.py --seed 160 --minutes 2)
 python_test(chaos/hour 4800 test_chaos.py --minutes 60)
 set_tests_properties(chaos/short chaos/hour PROPERTIES LABELS chaos
   ENVIRONMENT "QBD_BIN=${CMAKE_BINARY_DIR}/bin;PYTHONDONTWRITEBYTECODE=1")

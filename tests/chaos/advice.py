@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The check that the advice suffices: an operator who does only what the status says."""
+"""The check that the advice suffices: an operator who does only what qbd says."""
 import re
 import time
 
@@ -58,11 +58,20 @@ class Operator:
         if host.command(*words).returncode:
             time.sleep(REPEAT_S)
 
-    def follow(self, problem):
+    def remove_causes(self, problem):
         causes = [fault for fault in list(self.lab.faults) if fault.is_pointed_at(problem)]
         for fault in causes:
             self.end_fault(fault, f"{problem['code']} {text_of(problem)}")
-        if not causes:
+        return causes
+
+    def read_complaints(self):
+        for host in self.lab.hosts:
+            while host.complaints:
+                problem = {"code": "command", "subject": host.name, "message": "it has failed"}
+                self.remove_causes(problem | {"advice": host.complaints.pop()})
+
+    def follow(self, problem):
+        if not self.remove_causes(problem):
             for host, words in self.commands(problem):
                 self.start(f"{host.name}: {' '.join(words)}", self.run_command, host, words)
 
@@ -80,6 +89,7 @@ class Operator:
                 return True
             for problem in status["problems"]:
                 self.follow(problem)
+            self.read_complaints()
             was_done = (
                 not self.busy()
                 and not any(fault.must_show for fault in list(self.lab.faults))

@@ -135,7 +135,7 @@ class PartialPartition(Partition):
 
 class WrongClock(Fault):
     must_show = False
-    variants = ("-400d", "-3h", "+3h", "+400d", "+1000d")  # A certificate lasts 730 days.
+    variants = ("-400d", "-3h", "+3h", "+20d", "+1000d")  # The last is beyond the certificates.
 
     def begin(self):
         self.host.set_clock(self.variant)

@@ -28,6 +28,7 @@ def note(text):
 class Machine(Host):
     def install(self, disk_bytes):
         self.disk_bytes, self.clock = disk_bytes, f"{self.dir}-clock"
+        self.complaints = []  # The errors of commands, until the operator has read them.
         self.set_clock("+0")
         self.network = self.prefix
         self.prefix = [
@@ -85,6 +86,8 @@ class Machine(Host):
         note(f"{self.name}: qbd {words}: {error if result.returncode else 'done'}")
         if result.returncode < 0 or result.returncode == 2:
             raise Failure(f"qbd {words} has ended with {result.returncode}: {result.stderr}")
+        if result.returncode:
+            self.complaints.append(error)
         return result
 
     def insist(self, *args, unless=None):

@@ -4,7 +4,7 @@ import json
 import time
 
 from lab import note
-from qbdtest import require
+from qbdtest import require, run
 
 PROMISE_S = 10  # See docs/reference/health.md.
 # A contradiction must be in this many statuses in a row. Unlike a time, a count does not run out
@@ -62,7 +62,8 @@ class Watcher:
     def run(self):
         while True:
             began = time.monotonic()
-            result = self.lab.desk.qbd("status", "--json", check=False)
+            # Without a leader, the command gives all daemons 1.5 s, even if it gets no CPU time.
+            result = run(["nice", "-n-10", *self.lab.desk.argv("status", "--json")], check=False)
             if result.stdout:
                 found, self.asked_at = self.take(json.loads(result.stdout)), began
             else:
