@@ -134,8 +134,9 @@ static void refer_to_leader(struct manager *m, struct api_request *rq)
     if (since_s) {
         api_reply(rq, 503,
                   json_pack("{s{ss ss so}}", "error", "code", "no_leader", "message",
-                            "volumes are unavailable, and no manager leads the cluster; run `qbd "
-                            "status` on a storage host to see the cause",
+                            "volumes are unavailable, and no manager leads the cluster, which "
+                            "needs a majority of the catalog's replicas; run `qbd status` on a "
+                            "storage host to see the cause",
                             "outage_since", time_to_json(since_s)));
     } else if (name) {
         TEXT_SET(rq->response.leader, name);
