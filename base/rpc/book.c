@@ -255,10 +255,15 @@ void book_merge_settings(struct book *b, const struct cluster_settings *s)
     unlock(b);
 }
 
-void book_merge_reply(struct book *b, const struct book_reply *reply, bool with_principals)
+bool book_entry_needs_manager(const struct node *n)
+{
+    return node_is_principal(n) || is_removed(n);
+}
+
+void book_merge_reply(struct book *b, const struct book_reply *reply, bool is_trusted)
 {
     book_merge_settings(b, &reply->settings);
     for (uint32_t i = 0; i < reply->n; i++)
-        if (with_principals || !node_is_principal(&reply->node[i]))
+        if (is_trusted || !book_entry_needs_manager(&reply->node[i]))
             book_merge(b, &reply->node[i]);
 }

@@ -48,6 +48,8 @@ struct cluster_settings book_settings(const struct book *b);
 /* Takes the settings if they are newer. The level never falls. */
 void book_merge_settings(struct book *b, const struct cluster_settings *s);
 /* Merges the settings and the nodes of a BOOK_REPLY. */
-void book_merge_reply(struct book *b, const struct book_reply *reply, bool with_principals);
+void book_merge_reply(struct book *b, const struct book_reply *reply, bool is_trusted);
+/* Only managers record keys and remove nodes. Neither can be undone. */
+bool book_entry_needs_manager(const struct node *n);
 
 #endif

@@ -12,8 +12,8 @@
 #define ANNOUNCEMENTS_PER_ROUND 64u /* Limits the connections of a daemon in a large cluster. */
 #define ROUNDS_PER_RANDOM_PEER 15u  /* While a manager answers. Otherwise every round has one. */
 /* A daemon that was switched off may not know that its peer was removed, and that peer could invent
- * principals. So they are taken from other daemons only if no manager has answered for this long.
- */
+ * principals and removals. So they are taken from other daemons only if no manager has answered for
+ * this long. */
 #define MANAGERS_SILENT_NS (8 * NS_PER_S)
 
 struct discovery {
@@ -175,8 +175,8 @@ void discovery_answer(struct book *book, struct wire_peer *peer, const struct ms
 {
     const struct book_request *q = request->u.book;
     const struct tls_identity *who = peer->conn->identity;
-    bool may_send =
-        !node_is_principal(&q->sender) || !who || principal_role_of(who->unit) == PRINCIPAL_MANAGER;
+    bool may_send = !book_entry_needs_manager(&q->sender) || !who ||
+                    principal_role_of(who->unit) == PRINCIPAL_MANAGER;
     /* A new entry would undo a host's removal. The host still gets the reply, to learn of it. */
     if (!uuid_is_zero(&q->sender.identity) && may_send && !principal_check(book, who))
         book_merge(book, &q->sender);

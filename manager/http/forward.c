@@ -3,7 +3,6 @@
 #include "manager/http/forward.h"
 
 #include <curl/curl.h>
-#include <limits.h>
 #include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -46,7 +45,7 @@ static char *describe_caller(const struct http_request *r)
     return header;
 }
 
-void forward_accept(struct http_request *r, const char *header)
+void forward_accept(struct http_request *r, const struct book *book, const char *header)
 {
     struct api_request *a = &r->api;
     /* The dates of a certificate were not checked if the path is that of a renewal. */
@@ -63,6 +62,12 @@ void forward_accept(struct http_request *r, const char *header)
         role < API_ANONYMOUS || role > API_OPERATOR) {
         http_request_fail(r, 403, "forbidden", "only a manager may forward a request");
         a->response.status = FORWARD_REFUSED;
+        return;
+    }
+    /* The standby may not have learned of the removal yet. */
+    if (a->host && book_host_is_removed(book, a->host)) {
+        http_request_fail(r, 403, "host_removed",
+                          "this host was removed from the cluster; join again under another name");
         return;
     }
     a->role = (enum api_role)role;
@@ -116,20 +121,26 @@ static int on_progress(void *user, curl_off_t to_receive, curl_off_t received, c
     return f->cause != NULL;
 }
 
-static void set_tls(CURL *curl, const char *dir)
+/* The directory belongs to the other daemons' user, and libcurl would follow links. */
+static bool set_tls(CURL *curl, const char *dir, struct why *why)
 {
     static const struct {
         CURLoption option;
         const char *name;
-    } files[] = {{CURLOPT_CAINFO, "ca-cert"},
-                 {CURLOPT_SSLCERT, "client-cert"},
-                 {CURLOPT_SSLKEY, "client-key"}};
+    } files[] = {{CURLOPT_CAINFO_BLOB, "ca-cert"},
+                 {CURLOPT_SSLCERT_BLOB, "client-cert"},
+                 {CURLOPT_SSLKEY_BLOB, "client-key"}};
     curl_easy_setopt(curl, CURLOPT_CAPATH, NULL);
+    curl_easy_setopt(curl, CURLOPT_CAINFO, NULL);
     for (size_t i = 0; i < ARRAY_LEN(files); i++) {
-        char path[PATH_MAX + 32];
-        snprintf(path, sizeof path, "%.*s/%s.pem", PATH_MAX, dir, files[i].name);
-        curl_easy_setopt(curl, files[i].option, path);
+        char *text = pki_read(dir, files[i].name, why);
+        if (!text)
+            return false;
+        struct curl_blob blob = {text, strlen(text), CURL_BLOB_COPY};
+        curl_easy_setopt(curl, files[i].option, &blob);
+        pki_text_free(text);
     }
+    return true;
 }
 
 static CURLcode transfer(struct forward *f, FILE *reply)
@@ -201,17 +212,19 @@ void forward_send(struct http_request *r, struct http_queue *queue, const struct
     char *text = NULL;
     size_t len;
     long status = 0;
+    struct why why;
     /* Two managers may each take the other for the leader, so a request is forwarded only once. */
     if (r->forwarded || !book_find_name(book, r->api.response.leader, &f.leader))
         return;
     json_decref(r->api.response.json);
     r->api.response = (struct api_response){0};
     f.curl = curl_easy_init(); /* If it is NULL, all calls with it fail. */
-    set_tls(f.curl, tls_dir);
     FILE *reply = open_memstream(&text, &len);
     CURLcode result = CURLE_OUT_OF_MEMORY;
     if (!pin_leader(&f, book))
         f.cause = "its key is not recorded as that of a manager";
+    else if (!set_tls(f.curl, tls_dir, &why))
+        f.cause = why.text;
     else if (reply)
         result = transfer(&f, reply);
     if (reply && fclose(reply) != 0)

@@ -17,6 +17,6 @@ void forward_send(struct http_request *r, struct http_queue *queue, const struct
                   const char *tls_dir);
 /* Replaces the authenticated sender of a FORWARD_METHOD request with the caller that `header`
  * describes, or fails the request. `header` may be NULL. */
-void forward_accept(struct http_request *r, const char *header);
+void forward_accept(struct http_request *r, const struct book *book, const char *header);
 
 #endif

@@ -247,7 +247,7 @@ static void authenticate(struct http_server *s, struct client *c, struct MHD_Con
     else if (!r->api.session)
         check_certificate(s, c);
     if (strcmp(r->api.method, FORWARD_METHOD) == 0)
-        forward_accept(r, header(connection, FORWARD_HEADER));
+        forward_accept(r, s->options.book, header(connection, FORWARD_HEADER));
     if (r->api.response.status)
         return;
     if (r->api.session)

@@ -385,7 +385,7 @@ static int find_holder_uri(struct bench_arguments *a, struct why *why)
         for (uint32_t cursor = 0; err && book_next(c.book, ROLE_FRONTEND, &cursor, &n);)
             if ((strcmp(n.host, c.host) != 0) == remote)
                 err = nbd_probe(n.client_address, a->volume, PROBE_TIMEOUT_MS, why);
-    const char *tls = err ? NULL : pinned_tls_open(&credentials, c.api.tls_dir, why);
+    const char *tls = err ? NULL : pinned_tls_open(&credentials, c.api.tls_dir, NULL, why);
     atexit(close_credentials);
     if (tls)
         nbd_uri(n.client_address, a->volume, tls, a->uri, sizeof a->uri);

@@ -35,15 +35,17 @@ static int print_usage(struct invocation *in, json_t *reply)
         in, reply,
         "added the client %s. Move %s to its machine, and let the client's user read it.\n"
         "To admit it to a volume, run: qbd volume allow%s VOLUME %s\n\n"
-        "libnbd, fio  nbds://%s/VOLUME?tls-certificates=%s\n"
+        "libnbd       nbds://%s/VOLUME?tls-certificates=%s\n"
+        "fio          --ioengine=nbd --uri=nbds://%s/VOLUME, with the files in /etc/pki/libnbd for "
+        "root, or else in ~/.pki/libnbd\n"
         "nbd-client   %s %u /dev/nbd0 -N VOLUME -cacertfile %s/ca-cert.pem -certfile "
         "%s/client-cert.pem -keyfile %s/client-key.pem\n"
         "qemu         -object tls-creds-x509,id=qbd,endpoint=client,dir=%s -drive "
         "driver=nbd,host=%s,port=%u,export=VOLUME,tls-creds=qbd\n"
         "libvirt      nbd_tls_x509_cert_dir = \"%s\" in qemu.conf, and tls='yes' in the disk's "
         "<source>",
-        name, dir, in->cluster.option, name, address, dir, server.host, server.port, dir, dir, dir,
-        dir, server.host, server.port, dir);
+        name, dir, in->cluster.option, name, address, dir, address, server.host, server.port, dir,
+        dir, dir, dir, server.host, server.port, dir);
 }
 
 static int add_client(struct invocation *in)

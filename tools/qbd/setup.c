@@ -270,10 +270,14 @@ static int control(int argc, char **argv, const char *doc,
     return command_end(argv[0], good ? action(&a.host, &why) : -1, &why);
 }
 
+static int repair_and_start(const struct host *h, struct why *why)
+{
+    return credentials_repair(h, why) < 0 ? -1 : service_start_all(h, why);
+}
+
 int command_cluster_start(int argc, char **argv)
 {
-    return control(argc, argv, "Start the daemons of this host that do not run.",
-                   service_start_all);
+    return control(argc, argv, "Start the daemons of this host that do not run.", repair_and_start);
 }
 
 int command_cluster_stop(int argc, char **argv)

@@ -187,7 +187,7 @@ static void a_certificate_needs_the_recorded_name_role_and_key(void **state)
     assert_non_null(principal_recheck(book, &who, &digest));
 }
 
-static void principals_come_from_other_daemons_only_without_a_manager(void **state)
+static void principals_and_removals_come_from_other_daemons_only_without_a_manager(void **state)
 {
     struct node n = principal_make("app", PRINCIPAL_NBD, &(struct pki_digest){{9}}), found;
     struct node second = daemons[1].self;
@@ -196,13 +196,17 @@ static void principals_come_from_other_daemons_only_without_a_manager(void **sta
     discovery_update(daemons[1].discovery, &second);
     sim_run_for(world, 4 * DISCOVERY_INTERVAL_NS);
     book_merge(daemons[2].book, &n);
+    book_remove(daemons[2].book, &daemons[4].self.identity);
     sim_run_for(world, 600 * NS_PER_S);
-    for (unsigned i = 0; i < DAEMONS; i++)
+    for (unsigned i = 0; i < DAEMONS; i++) {
         assert_int_equal(book_find(daemons[i].book, &n.identity, &found), i == 2);
+        assert_int_equal(book_host_is_removed(daemons[i].book, "host-4"), i == 2);
+    }
     for (unsigned i = 0; i < 2; i++)
         sim_pause(daemons[i].process);
     sim_run_for(world, 60 * NS_PER_S);
     assert_true(book_find(daemons[3].book, &n.identity, &found));
+    assert_true(book_host_is_removed(daemons[3].book, "host-4"));
     for (unsigned i = 0; i < 2; i++)
         sim_resume(daemons[i].process);
 }
@@ -255,7 +259,7 @@ int main(void)
         TEST(a_daemon_corrects_an_outdated_entry_with_a_higher_version),
         TEST(a_removal_is_final),
         TEST(a_certificate_needs_the_recorded_name_role_and_key),
-        TEST(principals_come_from_other_daemons_only_without_a_manager),
+        TEST(principals_and_removals_come_from_other_daemons_only_without_a_manager),
         TEST(an_unanswered_request_is_not_repeated),
         TEST(a_request_never_reaches_another_daemon_at_the_same_address),
     };

@@ -8,6 +8,7 @@
 #include "tools/qbd/admin/client.h"
 
 #include "base/rpc/hello.h"
+#include "base/rpc/principal.h"
 #include "base/util/log.h"
 #include "base/tls/tls.h"
 #include "base/proto/nbd.h"
@@ -288,6 +289,26 @@ static int nbd_connect(struct stream *s, const char *address, const char *volume
     if (err)
         stream_close(s);
     return err;
+}
+
+char *nbd_fetch_certificate(struct stream *s, const struct book *book, uint64_t until_ms,
+                            struct why *why)
+{
+    struct nbd_export ignored;
+    struct tls_identity who;
+    struct why unsaid;
+    if (nbd_begin(s, until_ms, why) < 0 ||
+        nbd_agree(s, NBD_OPT_STARTTLS, NULL, 0, until_ms, &ignored, why) < 0 ||
+        stream_secure(s, until_ms, &who, why) < 0)
+        return NULL;
+    if (send_option(s, NBD_OPT_ABORT, NULL, 0, until_ms, &unsaid) == 0)
+        (void)!take_ack(s, until_ms, &ignored, &unsaid);
+    const char *wrong =
+        tls_is_cluster_host(&who) ? principal_check(book, &who) : "it is no storage host";
+    char *text = wrong ? NULL : stream_peer_certificate(s);
+    if (!text)
+        because(why, "the server at its address is refused: %s", wrong ? wrong : "out of memory");
+    return text;
 }
 
 int nbd_open(const char *address, unsigned timeout_ms, struct nbd_export *ret, struct why *why)

@@ -90,6 +90,10 @@ void nbd_leave(int fd);
  */
 MUST_USE int nbd_probe(const char *address, const char *volume, unsigned timeout_ms,
                        struct why *why);
+/* Returns the certificate of the NBD server on a new stream, for pki_text_free(). Returns NULL
+ * unless the book records its key as that of a storage host. */
+char *nbd_fetch_certificate(struct stream *s, const struct book *book, uint64_t until_ms,
+                            struct why *why);
 /* Tests whether an NBD server receives PROBE_BYTES over a new stream. It opens no volume, and ends
  * the handshake. Returns 0 or -1. */
 MUST_USE int nbd_send_padding(struct stream *s, uint64_t until_ms, struct why *why);

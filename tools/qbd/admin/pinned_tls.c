@@ -7,17 +7,22 @@
 #include <unistd.h>
 
 #include "base/io/error.h"
+#include "base/tls/pki.h"
+#include "base/util/text.h"
 #include "tools/qbd/common/cli.h"
 
-const char *pinned_tls_open(struct pinned_tls *p, const char *dir, struct why *why)
+const char *pinned_tls_open(struct pinned_tls *p, const char *dir, const char *server,
+                            struct why *why)
 {
     static const char *const names[] = {"ca-cert", "ca-crl", "client-cert", "client-key"};
     /* The manager's unit cannot write to /tmp. */
     *p = (struct pinned_tls){.temporary = "/dev/shm/qbd-XXXXXX"};
-    if (!file_is_foreign(dir))
+    if (!server && !file_is_foreign(dir))
         return dir;
+    if (access("/dev/shm", W_OK) < 0)
+        TEXT_SET(p->temporary, "/tmp/qbd-XXXXXX");
     if (!mkdtemp(p->temporary)) {
-        because(why, "cannot create a directory in /dev/shm: %s", error_text(-errno));
+        because(why, "cannot create the directory %s: %s", p->temporary, error_text(-errno));
         return NULL;
     }
     for (size_t i = 0; i < ARRAY_LEN(names); i++) {
@@ -30,7 +35,7 @@ const char *pinned_tls_open(struct pinned_tls *p, const char *dir, struct why *w
             return NULL;
         }
     }
-    return p->temporary;
+    return server && pki_write(p->temporary, "ca-cert", server, why) < 0 ? NULL : p->temporary;
 }
 
 void pinned_tls_close(struct pinned_tls *p)

@@ -25,6 +25,8 @@
 #include "base/util/file.h"
 #include "base/util/parse.h"
 
+#define CHECK_MS 100u
+
 /* ---- sockets ---- */
 
 static volatile sig_atomic_t interrupted;
@@ -106,17 +108,18 @@ static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, str
 }
 
 /* Returns 0 when the socket is ready, or -1 when the deadline has passed or poll fails. */
-static int wait_ready(int fd, short events, uint64_t until_ms, struct why *why)
+static int wait_ready(const struct stream *s, short events, uint64_t until_ms, struct why *why)
 {
-    struct pollfd p = {.fd = fd, .events = events};
-    int n = -1;
-    errno = EINTR;
-    for (unsigned ms = left_ms(until_ms); ms && n < 0 && errno == EINTR; ms = left_ms(until_ms))
-        n = poll(&p, 1, (int)ms);
-    if (n > 0)
-        return 0;
-    if (n < 0 && errno != EINTR)
-        return because(why, "cannot wait for the daemon: %s", strerror(errno));
+    struct pollfd p = {.fd = s->fd, .events = events};
+    for (unsigned ms; (ms = left_ms(until_ms));) {
+        if (s->check && s->check(why) < 0)
+            return -1;
+        int n = poll(&p, 1, (int)(s->check ? min_u64(ms, CHECK_MS) : ms));
+        if (n > 0)
+            return 0;
+        if (n < 0 && errno != EINTR)
+            return because(why, "cannot wait for the daemon: %s", strerror(errno));
+    }
     /* The deadline applies even if more data is available, because a peer may send forever. */
     return because(why, "%s",
                    interrupted        ? "interrupted"
@@ -195,7 +198,7 @@ static int wait_for_tls(struct stream *s, int r, uint64_t until_ms, struct why *
     char text[WHY_MAX - 64];
     int socket_errno = errno, what = SSL_get_error(s->ssl, r);
     if (what == SSL_ERROR_WANT_READ || what == SSL_ERROR_WANT_WRITE)
-        return wait_ready(s->fd, what == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT, until_ms, why);
+        return wait_ready(s, what == SSL_ERROR_WANT_READ ? POLLIN : POLLOUT, until_ms, why);
     if (what == SSL_ERROR_SYSCALL && socket_errno != 0) {
         bool closed = socket_errno == ECONNRESET || socket_errno == EPIPE;
         return because(why, "%s%s: %s",
@@ -233,6 +236,18 @@ int stream_secure(struct stream *s, uint64_t until_ms, struct tls_identity *who,
     return 0;
 }
 
+char *stream_peer_certificate(const struct stream *s)
+{
+    char *data, *text = NULL;
+    BIO *bio = BIO_new(BIO_s_mem());
+    if (bio && PEM_write_bio_X509(bio, SSL_get0_peer_certificate(s->ssl))) {
+        size_t len = (size_t)BIO_get_mem_data(bio, &data);
+        text = strndup(data, len);
+    }
+    BIO_free(bio);
+    return text;
+}
+
 static int send_sealed(struct stream *s, const char *p, size_t n, uint64_t until_ms,
                        struct why *why)
 {
@@ -262,7 +277,7 @@ int stream_send(struct stream *s, const void *p, size_t n, uint64_t until_ms, st
     if (s->ssl)
         return send_sealed(s, p, n, until_ms, why);
     for (const char *c = p; n;) {
-        if (wait_ready(s->fd, POLLOUT, until_ms, why) < 0)
+        if (wait_ready(s, POLLOUT, until_ms, why) < 0)
             return -1;
         ssize_t w = send(s->fd, c, n, MSG_NOSIGNAL | MSG_DONTWAIT);
         if (w < 0 && (errno == EINTR || errno == EAGAIN))
@@ -280,7 +295,7 @@ int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct w
     if (s->ssl)
         return recv_sealed(s, p, n, until_ms, why);
     for (char *c = p; n;) {
-        if (wait_ready(s->fd, POLLIN, until_ms, why) < 0)
+        if (wait_ready(s, POLLIN, until_ms, why) < 0)
             return -1;
         ssize_t r = recv(s->fd, c, n, MSG_DONTWAIT);
         if (r < 0 && (errno == EINTR || errno == EAGAIN))

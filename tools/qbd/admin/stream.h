@@ -12,7 +12,8 @@ struct tls_identity;
 
 struct stream {
     int fd;
-    struct ssl_st *ssl; /* NULL for plain text */
+    struct ssl_st *ssl;            /* NULL for plain text */
+    int (*check)(struct why *why); /* If it is set, a wait calls it often, and fails with it. */
 };
 
 /* Selects the directory with the command's credentials. The files are read on first use. */
@@ -34,6 +35,8 @@ MUST_USE int stream_secure(struct stream *s, uint64_t until_ms, struct tls_ident
 MUST_USE int stream_send(struct stream *s, const void *p, size_t n, uint64_t until_ms,
                          struct why *why);
 MUST_USE int stream_recv(struct stream *s, void *p, size_t n, uint64_t until_ms, struct why *why);
+/* Returns the certificate of a secured peer, for pki_text_free(), or NULL. */
+char *stream_peer_certificate(const struct stream *s);
 void stream_close(struct stream *s);
 /* Makes all current and future waits of streams fail at once. Safe in a signal handler. */
 void stream_cancel_all(void);

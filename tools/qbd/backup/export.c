@@ -6,11 +6,14 @@
 #include <libnbd.h>
 #include <stdio.h>
 
+#include "base/tls/pki.h"
 #include "base/util/bits.h"
+#include "tools/qbd/admin/client.h"
 #include "tools/qbd/admin/pinned_tls.h"
 #include "tools/qbd/backup/io/task.h"
 
 #define POLL_MS 100
+#define CONNECT_MS 5000u
 #define SILENCE_MS 45000u /* Longer than a front end waits for a volume. */
 /* How long to wait for the cluster. A restore outlasts the reboot of a host. */
 #define READER_TIMEOUT_MS 60000u
@@ -79,13 +82,31 @@ static void format_export_name(const struct export_spec *s, char *name, size_t s
                  HEX(s->snapshot_id).s);
 }
 
+/* A removed host still has a valid certificate, which may name any address. */
+static char *fetch_certificate(const struct cluster_handle *c, const struct node *frontend,
+                               struct why *why)
+{
+    struct stream s;
+    if (stream_open(&s, frontend->client_address, now_ms() + CONNECT_MS, why) < 0)
+        return NULL;
+    s.check = task_check;
+    stream_use_tls(c->tls); /* The certificate of this host may have been renewed. */
+    char *text = nbd_fetch_certificate(&s, c->book, now_ms() + SILENCE_MS, why);
+    stream_close(&s);
+    return text;
+}
+
 static int handshake(struct export_link *l, const struct node *frontend, struct why *why)
 {
     const struct export_spec *s = l->spec;
     char name[4 * NAME_MAX_BYTES], uri[4 * PATH_MAX];
     format_export_name(s, name, sizeof name);
+    char *server = fetch_certificate(s->cluster, frontend, why);
+    if (!server)
+        return -1;
     __attribute__((cleanup(pinned_tls_close))) struct pinned_tls pinned;
-    const char *tls = pinned_tls_open(&pinned, s->cluster->tls, why);
+    const char *tls = pinned_tls_open(&pinned, s->cluster->tls, server, why);
+    pki_text_free(server);
     if (!tls)
         return -1;
     nbd_uri(frontend->client_address, name, tls, uri, sizeof uri);

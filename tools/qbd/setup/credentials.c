@@ -252,6 +252,113 @@ int credentials_join(struct host *h, const struct join_token *t, struct why *why
     return err;
 }
 
+/* ---- repairing ---- */
+
+/* Returns the text of a key or a certificate if it belongs to the recorded key, or NULL. */
+static char *read_intact(const char *dir, const char *file, const struct node *entry)
+{
+    struct pki_certificate c;
+    struct why ignored;
+    char *text = pki_read(dir, file, &ignored);
+    bool is_key = strstr(file, "-key");
+    char *csr = text && is_key ? pki_new_csr(text, &ignored) : NULL;
+    bool parsed = is_key ? csr && pki_check_csr(csr, &c.key, &ignored) == 0
+                         : text && pki_describe(text, &c, &ignored) == 0;
+    pki_text_free(csr);
+    if (parsed && memcmp(&c.key, entry->principal.key, sizeof c.key) == 0)
+        return text;
+    pki_text_free(text);
+    return NULL;
+}
+
+static int restore(const char *dir, const char *file, const char *text, struct why *why)
+{
+    if (pki_write(dir, file, text, why) < 0)
+        return -1;
+    log_warning("restored %s/%s.pem, which was missing or damaged", dir, file);
+    return 0;
+}
+
+/* On a storage host, the client's file and the server's file are equal. Returns 1 if they are
+ * intact now, 0 if both are lost, or -1. */
+static int repair_pair(const struct host *h, const struct node *entry, const char *client_file,
+                       const char *server_file, struct why *why)
+{
+    struct host_path dir = host_path(h, "tls");
+    char *client = read_intact(dir.s, client_file, entry);
+    char *server = read_intact(dir.s, server_file, entry);
+    int result = client || server;
+    if ((server && !client && restore(dir.s, client_file, server, why) < 0) ||
+        (client && !server && !host_is(h, "client") &&
+         restore(dir.s, server_file, client, why) < 0))
+        result = -1;
+    pki_text_free(client);
+    pki_text_free(server);
+    return result;
+}
+
+static int sign_again(const struct host *h, const struct node *entry,
+                      const struct pki_authority *authority, struct why *why)
+{
+    struct application a;
+    int err = application_open(&a, h, why);
+    struct pki_request r = request_of(&a);
+    r.seconds = (int64_t)entry->principal.life_s;
+    r.earliest_expiry_s = (int64_t)entry->principal.expires_s;
+    char *text = err ? NULL : pki_sign(authority, a.csr, &r, why);
+    err = text && restore(a.dir.s, "server-cert", text, why) == 0
+              ? restore(a.dir.s, "client-cert", text, why)
+              : -1;
+    pki_text_free(text);
+    application_close(&a);
+    return err;
+}
+
+/* The only manager of a cluster cannot issue a token without its certificates, so a user who can
+ * read the CA needs none. */
+static int repair_certificates(const struct host *h, const struct node *entry, struct why *why)
+{
+    struct host_path dir = host_path(h, "tls");
+    struct pki_authority authority;
+    int intact = repair_pair(h, entry, "client-cert", "server-cert", why);
+    if (intact < 0)
+        return -1;
+    char *trusted = pki_read(dir.s, "ca-cert", why);
+    bool has_ca = trusted && pki_describe(trusted, &(struct pki_certificate){0}, why) == 0;
+    pki_text_free(trusted);
+    if (intact && has_ca)
+        return 0;
+    if (pki_authority_load(host_path(h, "ca").s, &authority, why) < 0)
+        return because(why, "%s/%s-cert.pem is missing, unreadable or damaged; run %s", dir.s,
+                       has_ca ? "client" : "ca",
+                       host_is(h, "manager") ? "qbd cluster renew as root"
+                                             : "qbd cluster join with a new token");
+    int err = has_ca ? 0 : restore(dir.s, "ca-cert", authority.certificate, why);
+    if (!err && !intact)
+        err = sign_again(h, entry, &authority, why);
+    pki_authority_free(&authority);
+    return err;
+}
+
+int credentials_repair(const struct host *h, struct why *why)
+{
+    struct book *book = host_book(h);
+    struct node entry;
+    bool found = false;
+    for (uint32_t cursor = 0; !found && principal_next(book, &cursor, &entry);)
+        found = strcmp(entry.host, h->name) == 0;
+    book_free(book);
+    if (!found)
+        return 0;
+    int intact = repair_pair(h, &entry, "client-key", "server-key", why);
+    if (intact == 0)
+        return because(why,
+                       "%s/tls/client-key.pem is missing, unreadable or damaged; restore it, or "
+                       "run qbd host remove %s on another host and join under a new name",
+                       h->root, h->name);
+    return intact < 0 ? -1 : repair_certificates(h, &entry, why);
+}
+
 /* ---- renewing ---- */
 
 bool credentials_work(const struct host *h)
@@ -327,6 +434,8 @@ static int renew(const struct application *a, int64_t wanted_s, struct why *why)
 int credentials_renew(const struct host *h, struct why *why)
 {
     struct application a;
+    if (credentials_repair(h, why) < 0)
+        return -1;
     int result = application_open(&a, h, why) < 0 ? -1 : renew(&a, 0, why);
     application_close(&a);
     return result < 0 ? -1 : 0;
@@ -381,9 +490,9 @@ void credentials_watch(const struct host *h)
     int64_t life_s = PKI_HOST_DAYS * PKI_DAY_S;
     uint64_t retry_ms = CHECK_INTERVAL_MIN_MS;
     for (uint64_t round = 1;; round++) {
-        struct application a;
+        struct application a = {0};
         struct why why;
-        bool failed = application_open(&a, h, &why) < 0 ||
+        bool failed = credentials_repair(h, &why) < 0 || application_open(&a, h, &why) < 0 ||
                       renew_if_due(&a, round % CHECKS_PER_REQUEST == 0, &life_s, &why) < 0 ||
                       (host_is(h, "client") && refresh_book(&a, &why) < 0);
         application_close(&a);

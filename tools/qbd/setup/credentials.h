@@ -17,6 +17,9 @@ MUST_USE int credentials_ensure(const struct host *h, const char *dir, const str
 MUST_USE int credentials_join(struct host *h, const struct join_token *t, struct why *why);
 /* Returns true if a manager accepts the host's present certificate. */
 bool credentials_work(const struct host *h);
+/* Restores missing or damaged files from their copies on this host, or with the CA if this user can
+ * read it. It needs no daemon. */
+MUST_USE int credentials_repair(const struct host *h, struct why *why);
 /* Gets a new certificate from the managers. It needs no leader, and the old one may be expired. */
 MUST_USE int credentials_renew(const struct host *h, struct why *why);
 /* Renews the certificate whenever that is due, and logs failures. */

@@ -1,0 +1,76 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""A host repairs its credentials, and a restore refuses a server whose key is not recorded."""
+import os
+import subprocess
+from pathlib import Path
+
+from hosts import Host, refused
+from qbdtest import QBD, main, require, run
+
+
+def damaged_files(t, a):
+    tls, key = Path(a.dir, "tls"), a.read("tls/client-key.pem")
+    for pattern in "client-*", "server-*", "*-cert.pem":
+        a.kill()
+        for path in list(tls.glob(pattern)):
+            if "key" in path.name:
+                path.unlink()
+            else:
+                path.write_text(path.read_text()[:100])
+        a.qbd("cluster", "start")
+        a.qbd("cluster", "renew")
+        require(
+            a.read("tls/client-key.pem") == a.read("tls/server-key.pem") == key,
+            "another key",
+        )
+    t.compare(a.uri("db"), "data")
+
+
+def impostor(t, a):
+    a.qbd("snapshot", "create", "db@s")
+    a.qbd("backup", "create", "db@s", t.path("backups"))
+    run(
+        [
+            QBD,
+            "pki",
+            "issue",
+            "--pki",
+            f"{a.dir}/ca",
+            "storage",
+            "a",
+            "--host",
+            a.address,
+        ]
+    )
+    a.kill("*-frontend")
+    options = (
+        f"{os.environ.get('QBD_NBDSERVER_OPTIONS', '')} --tls-certificates {a.dir}/ca/a"
+    )
+    run(["env", f"QBD_NBDSERVER_OPTIONS={options}", *a.argv("cluster", "start")])
+    argv = a.argv("backup", "restore", t.path("backups"), "db@s", "copy")
+    with subprocess.Popen(argv, stderr=subprocess.PIPE, text=True) as restore:
+        is_refused = any(
+            "no record of its certificate" in line for line in restore.stderr
+        )
+        restore.kill()
+    require(is_refused, "the restore has not refused the server")
+
+
+def scenario(t):
+    a = Host(t, "a")
+    a.init()
+    a.qbd("volume", "create", "db", "16M", "--replicas", "1")
+    t.write_random(a.uri("db"), "data", 1)
+    damaged_files(t, a)
+    impostor(t, a)
+    a.kill()
+    for end in "client", "server":
+        os.remove(f"{a.dir}/tls/{end}-key.pem")
+    refused(a.qbd("cluster", "renew", check=False), "client-key.pem is missing")
+    require(
+        not os.path.exists(f"{a.dir}/tls/client-key.pem"), "a renewal has created a key"
+    )
+
+
+main(scenario)
