@@ -44,7 +44,7 @@ def impostor(t, a):
         ]
     )
     a.kill("*-frontend")
-    options = (
+    options = f"--no-polling --tls on --tls-certificates {a.dir}/ca/a"
         f"{os.environ.get('QBD_NBDSERVER_OPTIONS', '')} --tls-certificates {a.dir}/ca/a"
     )
     run(["env", f"QBD_NBDSERVER_OPTIONS={options}", *a.argv("cluster", "start")])
