@@ -39,44 +39,26 @@ class Announcer:
     def __init__(self, server, host):
         cluster = uuid.UUID(json.loads(host.read("host.json"))["cluster"]).bytes
         self.host, self.peer = host.name.encode(), wire.Replica(cluster, b"", "")
-        plain = socket.create_connection(
-            server.node("manager")["address"].rsplit(":", 1)
-        )
-        secure = Api(server, host).context.wrap_socket(
-            plain, server_hostname=server.address
-        )
+        plain = socket.create_connection(server.node("manager")["address"].rsplit(":", 1))
+        secure = Api(server, host).context.wrap_socket(plain, server_hostname=server.address)
         self.stream = secure.makefile("rwb")
         hello = struct.pack("<II8x16s16x64s", wire.VERSION, ROLE_TOOL, cluster, b"test")
         self.peer.call(self.stream, [self.peer.frame(wire.HELLO, 0, hello)], wire.HELLO)
 
     def announce(self):
-        fields = (
-            os.urandom(16),
-            1,
-            ROLE_FRONTEND,
-            0,
-            wire.LEVEL,
-            wire.LEVEL,
-            b"again",
-            self.host,
-        )
+        fields = os.urandom(16), 1, ROLE_FRONTEND, 0, wire.LEVEL, wire.LEVEL, b"again", self.host
         request = struct.pack("<16sQ4H64s64s360x", *fields)
         self.peer.call(self.stream, [self.peer.frame(BOOK, 0, request)], BOOK_REPLY)
 
 
 def tokens_of_a_user(t, a, guest):
     ann = Browser(a.json("status")["page"], Api(a).context).log_in(**ANN)
-    unnamed, named = (
-        ann.expect(201, "POST", "/v1/tokens", b) for b in ({}, {"name": "guest"})
-    )
+    unnamed, named = (ann.expect(201, "POST", "/v1/tokens", b) for b in ({}, {"name": "guest"}))
     require(named["created_by"] == "user ann", named)
     refused(guest.join(unnamed["token"], check=False), "--name guest")
     refused(Host(t, "x").join(named["token"], check=False), "for the host guest")
     guest.join(named["token"])
-    require(
-        a.json("user", "delete", "ann")["admitted"] == ["guest"],
-        "the host is not named",
-    )
+    require(a.json("user", "delete", "ann")["admitted"] == ["guest"], "the host is not named")
     Api(a, a).expect(201, "POST", "/v1/users", ANN | {"role": "operator"})
     refused(Host(t, "x").join(unnamed["token"], check=False), "creator was removed")
 
@@ -87,10 +69,7 @@ def scenario(t):
     a.qbd("cluster", "set", "rebalance", "off")
     a.qbd("volume", "create", "db", "16M", "--replicas", 1)
     b.join(token, b.disk())
-    require(
-        all(row["used_by"] for row in a.json("cluster", "token", "--list")),
-        "an unused token",
-    )
+    require(all(row["used_by"] for row in a.json("cluster", "token", "--list")), "an unused token")
     token_of_b, viewer = b.token(), Api(a, bearer=b.token("--role", "viewer"))
     Api(a, b).expect(201, "POST", "/v1/users", ANN | {"role": "operator"})
     client, announcer = connect(b.uri("db")), Announcer(a, b)
@@ -102,20 +81,12 @@ def scenario(t):
     announcer.announce()
     Api(a, b).expect(403, "GET", "/v1/status")
     standby = Api(a, a)
-    claim = {
-        "method": "GET",
-        "address": b.address,
-        "bearer": "",
-        "role": 1,
-        "host": "b",
-    }
+    claim = {"method": "GET", "address": b.address, "bearer": "", "role": 1, "host": "b"}
     standby.headers["Qbd-Caller"] = json.dumps(claim)
     standby.expect(403, "FORWARD", "/v1/status", code="host_removed")
     guest.shorten_sockets()
     refused(guest.join(token_of_b, check=False), "creator was removed")
-    wait_until(
-        "the removed front end ends its connections", lambda: is_disconnected(client)
-    )
+    wait_until("the removed front end ends its connections", lambda: is_disconnected(client))
     wait_until(
         "another front end serves the volume",
         lambda: run(["nbdinfo", "--size", a.uri("db")], check=False).returncode == 0,
@@ -127,18 +98,12 @@ def scenario(t):
     a.qbd("volume", "set", "own", "clients", "guest")
     tokens_of_a_user(t, a, guest)
     guest.attach_socket("own")
-    client = connect(
-        f"{a.uri('db').replace('nbd:', 'nbds:')}?tls-certificates={guest.dir}/tls"
-    )
+    client = connect(f"{a.uri('db').replace('nbd:', 'nbds:')}?tls-certificates={guest.dir}/tls")
     a.qbd("host", "remove", "guest")
     wait_until("the removed client is disconnected", lambda: is_disconnected(client))
     guest.qbd("detach", "own")
-    require(
-        not guest.json("attach", "--list"), "the removed host has kept its attachment"
-    )
-    wait_until(
-        "it is released", lambda: not a.json("volume", "show", "own")["attached_to"]
-    )
+    require(not guest.json("attach", "--list"), "the removed host has kept its attachment")
+    wait_until("it is released", lambda: not a.json("volume", "show", "own")["attached_to"])
 
 
 main(scenario)
