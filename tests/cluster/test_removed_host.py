@@ -80,6 +80,10 @@ def scenario(t):
     viewer.expect(401, "GET", "/v1/status")
     announcer.announce()
     Api(a, b).expect(403, "GET", "/v1/status")
+    standby = Api(a, a)
+    claim = {"method": "GET", "address": b.address, "bearer": "", "role": 1, "host": "b"}
+    standby.headers["Qbd-Caller"] = json.dumps(claim)
+    standby.expect(403, "FORWARD", "/v1/status", code="host_removed")
     guest.shorten_sockets()
     refused(guest.join(token_of_b, check=False), "creator was removed")
     wait_until("the removed front end ends its connections", lambda: is_disconnected(client))
