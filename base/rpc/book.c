@@ -15,7 +15,8 @@
 struct book {
     struct uuid cluster;
     _Atomic uint64_t digest; /* The sum of the hashes of the settings and of all nodes. */
-    pthread_mutex_t lock;    /* Protects the fields below. It is never held during I/O. */
+    _Atomic bool outdated;
+    pthread_mutex_t lock; /* Protects the fields below. It is never held during I/O. */
     struct cluster_settings settings;
     struct node **nodes;
     uint32_t n_nodes;
@@ -231,6 +232,16 @@ bool book_host_is_removed(const struct book *b, const char *host)
     return n_nodes > 0 && n_removed == n_nodes;
 }
 
+void book_set_outdated(struct book *b, bool outdated)
+{
+    b->outdated = outdated;
+}
+
+bool book_is_outdated(const struct book *b)
+{
+    return b->outdated;
+}
+
 struct cluster_settings book_settings(const struct book *b)
 {
     lock(b);
@@ -262,8 +273,9 @@ bool book_entry_needs_manager(const struct node *n)
 
 void book_merge_reply(struct book *b, const struct book_reply *reply, bool is_trusted)
 {
-    book_merge_settings(b, &reply->settings);
+    if (!b->outdated)
+        book_merge_settings(b, &reply->settings);
     for (uint32_t i = 0; i < reply->n; i++)
-        if (is_trusted || !book_entry_needs_manager(&reply->node[i]))
+        if ((is_trusted && !b->outdated) || !book_entry_needs_manager(&reply->node[i]))
             book_merge(b, &reply->node[i]);
 }

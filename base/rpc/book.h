@@ -44,6 +44,10 @@ uint32_t book_size(const struct book *b);
 /* Returns true if the host has nodes, and all of them are removed. */
 bool book_host_is_removed(const struct book *b, const char *host);
 
+/* Discovery marks the book while it may lack the removal of a host (book_review.h). */
+void book_set_outdated(struct book *b, bool outdated);
+bool book_is_outdated(const struct book *b);
+
 struct cluster_settings book_settings(const struct book *b);
 /* Takes the settings if they are newer. The level never falls. */
 void book_merge_settings(struct book *b, const struct cluster_settings *s);

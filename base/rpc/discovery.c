@@ -5,7 +5,9 @@
 #include <stdlib.h>
 
 #include "base/io/error.h"
+#include "base/rpc/book_review.h"
 #include "base/rpc/principal.h"
+#include "base/util/log.h"
 
 #define TIMEOUT_NS (3 * NS_PER_S)
 #define QUICK_ROUNDS 4u
@@ -15,6 +17,7 @@
  * principals and removals. So they are taken from other daemons only if no manager has answered for
  * this long. */
 #define MANAGERS_SILENT_NS (8 * NS_PER_S)
+#define OUTDATED_NS (60 * NS_PER_S) /* Without an answer from any other host. */
 
 struct discovery {
     struct reactor *reactor;
@@ -28,7 +31,10 @@ struct discovery {
     /* The nodes at these indices of the book have not been told this daemon's address yet. */
     uint32_t announce_next, announce_end;
     bool manager_answered; /* In the current round. */
-    uint64_t manager_heard_ns;
+    uint64_t manager_heard_ns, other_host_heard_ns;
+    struct book_review review;
+    uint64_t review_began_ns;
+    struct error_filter log_filter;
 };
 
 /* Fetches the book of one peer, page by page. */
@@ -38,6 +44,7 @@ struct exchange {
     struct uuid peer;
     bool with_manager;
     uint64_t first;
+    struct book *received; /* Only while the own book is outdated. */
 };
 
 static void ask(struct exchange *x);
@@ -49,6 +56,58 @@ static void hasten_first_rounds(struct discovery *d)
         return;
     uint64_t at_ns = io_now(d->reactor) + (DISCOVERY_INTERVAL_NS >> (QUICK_ROUNDS + 1 - d->round));
     timer_set(d->reactor, &d->timer, min_u64(at_ns, d->timer.at_ns));
+}
+
+static void announce_again(struct discovery *d)
+{
+    d->announce_next = 0;
+    d->announce_end = book_size(d->book);
+}
+
+/* Nobody could contradict a single other host. */
+static void begin_review(struct discovery *d)
+{
+    book_set_outdated(d->book, book_review_count_hosts(d->book, d->self.host) > 1);
+    d->review_began_ns = d->other_host_heard_ns = io_now(d->reactor);
+    if (book_is_outdated(d->book))
+        announce_again(d);
+}
+
+static void finish_review(struct discovery *d)
+{
+    bool has_answers = d->review.n > 1;
+    if (book_review_finish(&d->review, d->book))
+        book_set_outdated(d->book, false);
+    else if (has_answers && error_filter_admits(&d->log_filter, io_now(d->reactor), "review"))
+        log_warning("other hosts list each other as removed, so this daemon takes no new keys or "
+                    "settings; switch the removed host off");
+    if (book_is_outdated(d->book))
+        begin_review(d);
+}
+
+static void exchange_free(struct exchange *x)
+{
+    list_remove(&x->link);
+    book_free(x->received);
+    free(x);
+}
+
+/* `host` is NULL without TLS. The book's entry then names the host. */
+static void note_answer(struct exchange *x, const char *host)
+{
+    struct discovery *d = x->discovery;
+    struct node peer = {0};
+    book_find(d->book, &x->peer, &peer);
+    host = host ? host : peer.host;
+    if (strcmp(host, d->self.host) == 0)
+        return;
+    d->other_host_heard_ns = io_now(d->reactor);
+    if (!x->received || !book_is_outdated(d->book))
+        return;
+    book_review_add(&d->review, d->book, host, x->received);
+    x->received = NULL;
+    if (d->review.n >= book_review_count_hosts(d->book, d->self.host))
+        finish_review(d);
 }
 
 static void on_reply(void *user, const struct rpc_result *result)
@@ -63,16 +122,18 @@ static void on_reply(void *user, const struct rpc_result *result)
                          x->with_manager ||
                              io_now(d->reactor) - d->manager_heard_ns > MANAGERS_SILENT_NS);
         d->manager_answered |= x->with_manager;
+        if (x->received)
+            book_merge_reply(x->received, reply, true);
         x->first += reply->n;
         if (reply->more && x->first < BOOK_NODES_MAX) {
             ask(x);
             return;
         }
+        note_answer(x, result->host);
     }
     if (result->error && x->with_manager)
         hasten_first_rounds(x->discovery);
-    list_remove(&x->link);
-    free(x);
+    exchange_free(x);
 }
 
 static void ask(struct exchange *x)
@@ -95,6 +156,8 @@ static bool exchange_with(struct discovery *d, const struct node *n)
     struct exchange *x = calloc_must(1, sizeof *x);
     *x = (struct exchange){
         .discovery = d, .peer = n->identity, .with_manager = n->role == ROLE_MANAGER};
+    if (book_is_outdated(d->book))
+        x->received = book_new(book_cluster(d->book));
     list_push_back(&d->exchanges, &x->link);
     ask(x);
     return true;
@@ -110,16 +173,14 @@ static void exchange_with_random_peer(struct discovery *d)
             return;
 }
 
-static void announce_again(struct discovery *d)
-{
-    d->announce_next = 0;
-    d->announce_end = book_size(d->book);
-}
-
 static void on_round(struct timer *t)
 {
     struct discovery *d = container_of(t, struct discovery, timer);
     struct node n;
+    if (book_is_outdated(d->book) && io_now(d->reactor) - d->review_began_ns > TIMEOUT_NS)
+        finish_review(d);
+    else if (io_now(d->reactor) - d->other_host_heard_ns > OUTDATED_NS)
+        begin_review(d);
     /* A peer may have returned an outdated entry of this daemon with a higher version. */
     if (book_publish(d->book, &d->self))
         announce_again(d);
@@ -136,8 +197,8 @@ static void on_round(struct timer *t)
 static void cancel_exchanges(struct discovery *d)
 {
     rpc_free(d->rpc);
-    for (struct list *l; (l = list_pop_front(&d->exchanges));)
-        free(container_of(l, struct exchange, link));
+    list_for_each_safe(l, &d->exchanges)
+        exchange_free(container_of(l, struct exchange, link));
 }
 
 void discovery_update(struct discovery *d, const struct node *self)
@@ -159,6 +220,7 @@ struct discovery *discovery_start(struct reactor *r, struct book *book, const st
     d->manager_heard_ns = io_now(r);
     list_init(&d->exchanges);
     discovery_update(d, self);
+    begin_review(d);
     return d;
 }
 
@@ -168,6 +230,7 @@ void discovery_free(struct discovery *d)
         return;
     timer_cancel(d->reactor, &d->timer);
     cancel_exchanges(d);
+    book_review_clear(&d->review);
     free(d);
 }
 
@@ -175,8 +238,9 @@ void discovery_answer(struct book *book, struct wire_peer *peer, const struct ms
 {
     const struct book_request *q = request->u.book;
     const struct tls_identity *who = peer->conn->identity;
-    bool may_send = !book_entry_needs_manager(&q->sender) || !who ||
-                    principal_role_of(who->unit) == PRINCIPAL_MANAGER;
+    bool from_manager = !who || principal_role_of(who->unit) == PRINCIPAL_MANAGER;
+    bool may_send =
+        !book_entry_needs_manager(&q->sender) || (from_manager && !book_is_outdated(book));
     /* A new entry would undo a host's removal. The host still gets the reply, to learn of it. */
     if (!uuid_is_zero(&q->sender.identity) && may_send && !principal_check(book, who))
         book_merge(book, &q->sender);

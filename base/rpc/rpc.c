@@ -13,6 +13,7 @@
 
 #include "base/rpc/dialer.h"
 #include "base/io/error.h"
+#include "base/tls/tls.h"
 #include "base/util/crc32c.h"
 #include "base/util/hash.h"
 #include "base/util/text.h"
@@ -133,6 +134,7 @@ static void on_reply(struct dialer *d, const struct msg *m, struct buf *payload)
         if (c->frame->cookie == m->cookie) {
             c->result.reply = m;
             c->result.payload = payload;
+            c->result.host = d->wire.conn->identity ? d->wire.conn->identity->name : NULL;
             call_finish(c);
             return;
         }

@@ -84,8 +84,9 @@ def arguments(d):
 
 
 def sizes_and_texts(d):
-    for text in [" 100% %41 größer\t€ ", "a"]:
+    for text in [" 100% %41 größer € ", "a"]:
         require(d.refuses("NOT_FOUND", FAIL, name=text) == text, f"'{text}' has changed")
+    require(d.refuses("NOT_FOUND", FAIL, name="a\tb") == "a b", "a control character has stayed")
     cut = d.refuses("NOT_FOUND", FAIL, name="a" + "€" * 1000)
     require(cut.rstrip("?") == "a" + "€" * 340, f"a long message becomes {cut}")
     large = "ü" * (REQUEST_MAX // 2 - 50)

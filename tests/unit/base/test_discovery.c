@@ -211,6 +211,44 @@ static void principals_and_removals_come_from_other_daemons_only_without_a_manag
         sim_resume(daemons[i].process);
 }
 
+static void a_daemon_that_was_off_does_not_believe_a_removed_manager(void **state)
+{
+    struct node host[DAEMONS], found;
+    struct node invented = principal_make("thief", PRINCIPAL_STORAGE, &(struct pki_digest){{99}});
+    struct daemon *thief = &daemons[0], *late = &daemons[1];
+    for (uint8_t i = 0; i < DAEMONS; i++) {
+        host[i] =
+            principal_make(daemons[i].self.host, PRINCIPAL_MANAGER, &(struct pki_digest){{9, i}});
+        memcpy(host[i].host, host[i].name, sizeof host[i].host);
+        for (unsigned k = 0; k < DAEMONS; k++)
+            book_merge(daemons[k].book, &host[i]);
+        discovery_free(daemons[i].discovery);
+        daemons[i].discovery = NULL;
+    }
+    book_merge(thief->book, &invented);
+    book_merge_settings(thief->book, &(struct cluster_settings){.version = 9, .lease_ms = 1});
+    for (unsigned i = 2; i < DAEMONS; i++) {
+        book_remove(thief->book, &host[i].identity);
+        book_remove(daemons[i].book, &host[0].identity);
+        book_remove(daemons[i].book, &thief->self.identity);
+    }
+    /* At first, only one host contradicts the thief. */
+    for (unsigned i = 3; i < DAEMONS; i++)
+        sim_pause(daemons[i].process);
+    late->discovery = discovery_start(late->reactor, late->book, &late->self, NULL);
+    sim_run_for(world, 31 * NS_PER_S);
+    assert_true(book_is_outdated(late->book));
+    for (unsigned i = 3; i < DAEMONS; i++)
+        sim_resume(daemons[i].process);
+    sim_run_for(world, 30 * NS_PER_S);
+    assert_false(book_is_outdated(late->book) || book_find(late->book, &invented.identity, &found));
+    assert_int_equal(book_settings(late->book).lease_ms, LEASE_DEFAULT_MS);
+    for (unsigned i = 0; i < DAEMONS; i++) {
+        assert_true(book_find(late->book, &host[i].identity, &found));
+        assert_int_equal(found.flags, i == 0 ? NODE_REMOVED : 0);
+    }
+}
+
 static void on_result(void *user, const struct rpc_result *result)
 {
     *(struct rpc_result *)user = *result;
@@ -258,6 +296,7 @@ int main(void)
         TEST(one_unchanged_address_is_enough_without_a_manager),
         TEST(a_daemon_corrects_an_outdated_entry_with_a_higher_version),
         TEST(a_removal_is_final),
+        TEST(a_daemon_that_was_off_does_not_believe_a_removed_manager),
         TEST(a_certificate_needs_the_recorded_name_role_and_key),
         TEST(principals_and_removals_come_from_other_daemons_only_without_a_manager),
         TEST(an_unanswered_request_is_not_repeated),

@@ -365,8 +365,8 @@ static void a_violation_ends_the_connection_with_its_reason(void **state)
     violation_at(sizeof(struct wire_header) + body, s, "payload");
     violation_at(sizeof(struct wire_header) + body + 3 * BLOCK_SIZE - 1, s, "payload");
     s = nth_sample(MSG_ACCEPT, 6); /* 1 MiB: straight to its buffer */
-    violation_at(sizeof(struct wire_header) + sizeof(struct wire_accept) + WIRE_ENTRY_MAX +
-                     ENTRY_MAX_BYTES - 1,
+    violation_at(sizeof(struct wire_header) + sizeof(struct wire_accept) + WIRE_ENTRY_MIN +
+                     ENTRY_MAX_BLOCKS * sizeof(uint32_t) + ENTRY_MAX_BYTES - 1,
                  s, "payload");
 }
 
