@@ -53,6 +53,7 @@ struct managed_group {
     bool unplaced;  /* It needs a member that no disk can take. */
     struct plan_obstacle obstacle; /* Why it is unplaced. */
     struct plan_memory memory;
+    uint64_t cut_off_ns; /* Since when the holder has not reached all voters that answer, or 0. */
     uint64_t copied_bytes,
         copied_ns; /* The progress of its learners, and when that last changed. */
     /* When this leader last saw or caused a change that can add members. Only a listing after this

@@ -126,6 +126,34 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
     }
 }
 
+/* Each beat renews a lease, so a voter without one misses the writes of the majority's holder. */
+static void find_cut_off_voters(const struct move_survey *s, struct managed_group *g,
+                                uint64_t now_ns)
+{
+    const struct inventory_group *reports = group_reports(g);
+    struct plan_group *p = &g->surveyed;
+    unsigned n_leases = 0, cut_off = 0;
+    for (unsigned i = 0; reports && i < p->n_voters; i++) {
+        const struct inventory_member *m = inventory_find_member(reports, &g->membership.voter[i]);
+        if (!inventory_member_works(m) || p->voter[i].disk == PLAN_NONE)
+            continue;
+        n_leases += m->row.leased;
+        cut_off |= (unsigned)(!m->row.leased && s->disks[p->voter[i].disk].state == PLAN_DISK_UP)
+                   << i;
+    }
+    if (!cut_off || !membership_has_quorum(&g->membership, n_leases)) {
+        g->cut_off_ns = 0;
+        return;
+    }
+    g->cut_off_ns = g->cut_off_ns ? g->cut_off_ns : now_ns;
+    bool is_overdue =
+        now_ns - g->cut_off_ns >= HELLO_TIMEOUT_NS + settings_heal_after_ns(g->manager);
+    MARK_IF(is_overdue, "manager: a voter is cut off from its holder");
+    for (unsigned i = 0; i < p->n_voters; i++)
+        if (cut_off >> i & 1)
+            p->voter[i].state = is_overdue ? PLAN_MEMBER_CUT_OFF : PLAN_MEMBER_INCOMPLETE;
+}
+
 static bool is_at_rest(const struct managed_group *g, const struct plan_group *p)
 {
     bool at_rest =
@@ -165,6 +193,7 @@ static void add_group(struct move_survey *s, struct managed_group *g, uint64_t n
         if (!managed_is_wanted(g->volume))
             return;
         survey_group(s, g, &g->surveyed);
+        find_cut_off_voters(s, g, now_ns);
         if (is_at_rest(g, &g->surveyed))
             g->surveyed_until_ns = now_ns + SURVEY_REUSE_POLLS * g->manager->timing.poll_ns;
     }

@@ -25,11 +25,11 @@ static bool is_dead(const struct planner *p, const struct plan_member *m)
            (d->state == PLAN_DISK_GONE && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
 }
 
-static bool is_emptied(const struct planner *p, uint32_t disk)
+static bool must_leave_disk(const struct planner *p, const struct plan_member *m)
 {
-    const struct plan_disk *d = &p->in->disks[disk];
-    return d->draining || (d->condition == PLAN_DISK_FAILING && !d->maintenance &&
-                           p->out.guard == PLAN_GUARD_NONE);
+    const struct plan_disk *d = &p->in->disks[m->disk];
+    bool is_unusable = m->state == PLAN_MEMBER_CUT_OFF || d->condition == PLAN_DISK_FAILING;
+    return d->draining || (is_unusable && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
 }
 
 static enum leave leave_of(const struct planner *p, const struct plan_group *g, unsigned voter)
@@ -39,7 +39,7 @@ static enum leave leave_of(const struct planner *p, const struct plan_group *g, 
         return LEAVE_DEAD;
     if (g->has_move && g->move_from == m->disk)
         return LEAVE_MOVED;
-    if (is_emptied(p, m->disk))
+    if (must_leave_disk(p, m))
         return LEAVE_DRAINING;
     if (m->state != PLAN_MEMBER_COMPLETE)
         return LEAVE_INCOMPLETE;
@@ -128,7 +128,7 @@ static enum plan_reason reason_for_leaving(const struct planner *p, const struct
 static bool learner_cannot_finish(const struct planner *p, const struct plan_group *g,
                                   const struct plan_member *m)
 {
-    if (is_dead(p, m) || p->in->disks[m->disk].state == PLAN_DISK_GONE || is_emptied(p, m->disk))
+    if (is_dead(p, m) || p->in->disks[m->disk].state == PLAN_DISK_GONE || must_leave_disk(p, m))
         return true;
     return m->state != PLAN_MEMBER_COMPLETE && planner_is_up(p, m->disk) &&
            (g->memory.is_stalled ||

@@ -56,8 +56,9 @@ struct plan_disk {
 enum plan_member_state {
     PLAN_MEMBER_COMPLETE,   /* A fresh report says that it has all data. */
     PLAN_MEMBER_INCOMPLETE, /* It resyncs, is being created, or has no fresh report. */
-    PLAN_MEMBER_PROTECTED,  /* It does not vote, but only an operator may give up its data. */
-    PLAN_MEMBER_FAILED,     /* Its disk answers, but it is missing, quarantined or diverged. */
+    PLAN_MEMBER_CUT_OFF,   /* Its disk answers, but the holder has not reached it for heal-after. */
+    PLAN_MEMBER_PROTECTED, /* It does not vote, but only an operator may give up its data. */
+    PLAN_MEMBER_FAILED,    /* Its disk answers, but it is missing, quarantined or diverged. */
 };
 
 struct plan_member {

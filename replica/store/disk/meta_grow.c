@@ -7,7 +7,6 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "base/util/text.h"
 #include "base/util/crc32c.h"
 #include "base/util/text.h"
 #include "replica/store/disk/meta.h"

@@ -389,7 +389,8 @@ int credentials_repair(const struct host *h, struct why *why)
     if (intact == 0)
         return because(why,
                        "%s/tls/client-key.pem is missing, unreadable or damaged; restore it, or "
-                       "run qbd host remove %s on another host and join under a new name",
+                       "set the host up again with a token from qbd cluster token --name %s (see "
+                       "docs/guide/rescue.md)",
                        h->root, h->name);
     return intact < 0 ? -1 : repair_certificates(h, &entry, why);
 }
