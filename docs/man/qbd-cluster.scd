@@ -49,7 +49,8 @@ qbd cluster join TOKEN /srv/qbd/disk1 /srv/qbd/disk2
 Let the host app-1 join as a client, and keep the token out of its process list:
 
 ```
-qbd cluster token --role client --name app | ssh app qbd cluster join -
+qbd cluster token --role client --name app-1 |
+    ssh app-1 qbd cluster join -
 ```
 
 Refuse NBD clients without TLS, and replace a missing disk only after an hour:

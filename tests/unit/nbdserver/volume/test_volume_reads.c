@@ -263,9 +263,11 @@ static void test_home_changes_only_after_many_slow_answers(void **state)
     unsigned home = home_of(rig, 0), hiccups = 0;
     for (; hiccups < 20 && asked_for(rig, 0) == 1u << home; hiccups++) {
         reads_take(rig, home, 50 * NS_PER_MS);
+        /* A pause after the slow answer would give the next fast one more weight. */
+        uint64_t answered_ns = sim_now(rig->world) + 51 * NS_PER_MS;
         asked_for(rig, 0);
         reads_take(rig, home, USUAL_NS);
-        sim_run_for(rig->world, 50 * NS_PER_MS);
+        sim_run_for(rig->world, answered_ns - min_u64(answered_ns, sim_now(rig->world)));
     }
     assert_in_range(hiccups, 2, 8);
     rig_free(rig);
