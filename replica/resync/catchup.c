@@ -302,11 +302,25 @@ static void make_resyncs_yield(struct replica_group *g, uint64_t waited_ns)
     set_timer(g, CATCHUP_TIMEOUT_NS - waited_ns);
 }
 
+/* A front end may have announced a position of the other side of diverged logs. Ballots never fall
+ * along a log, so this log cannot reach that position any more. */
+static void forget_foreign_target(struct replica_group *g)
+{
+    struct log_pos own = acceptor_commit_pos(&g->acceptor), *target = &g->catchup->target;
+    if (target->slot <= own.slot || store_divergence(g->replica->store, g->id)->n_peers == 0 ||
+        ballot_compare(&target->e, &own.e) >= 0)
+        return;
+    MARK("catchup: its target belongs to a diverged log");
+    *target = own;
+    g->chosen = own.slot;
+}
+
 static void on_timer(struct timer *t)
 {
     struct replica_group *g = container_of(t, struct catchup, timer)->group;
     struct catchup *c = g->catchup;
     uint64_t waited_ns = io_now(g->replica->reactor) - c->heard_ns;
+    forget_foreign_target(g);
     if (c->state == CATCHUP_PAUSING && c->target.slot <= g->acceptor.commit &&
         g->resync->phase == RESYNC_NONE && !looks_around(g))
         become_idle(g); /* The replica has rejoined the stream by itself. */
