@@ -60,12 +60,8 @@ class Bucket:
     def names(self, folder):
         more, prefix = "", quote(f"{self.prefix}{folder}/", safe="")
         while True:
-            page = ElementTree.fromstring(
-                self.request(f"?{more}list-type=2&prefix={prefix}")
-            )
-            yield from (
-                key.text.rsplit("/", 1)[1] for key in page.findall("{*}Contents/{*}Key")
-            )
+            page = ElementTree.fromstring(self.request(f"?{more}list-type=2&prefix={prefix}"))
+            yield from (key.text.rsplit("/", 1)[1] for key in page.findall("{*}Contents/{*}Key"))
             if page.findtext("{*}IsTruncated") != "true":
                 return
             token = quote(page.findtext("{*}NextContinuationToken"), safe="")
@@ -88,9 +84,7 @@ def read(target, keys, key):
             sys.exit(f"{key} is damaged")
         data = pipe(argv, data[:-32])
     data = pipe(["zstd", "-dc"], data)
-    naming = keys.get(
-        "object names" if key.startswith("objects/") else "manifest names"
-    )
+    naming = keys.get("object names" if key.startswith("objects/") else "manifest names")
     actual = hmac.new(naming, data, "sha256") if keys else hashlib.sha256(data)
     n_digits = 56 if key.startswith("objects/") else 64
     if actual.hexdigest()[:n_digits] != name[:n_digits]:

@@ -16,9 +16,7 @@ def begin_handshake(address, source):
     s, outgoing = connect(address, source), ssl.MemoryBIO()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     with contextlib.suppress(ssl.SSLWantReadError):
-        context.wrap_bio(
-            ssl.MemoryBIO(), outgoing, server_hostname="any"
-        ).do_handshake()
+        context.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="any").do_handshake()
     with contextlib.suppress(ConnectionError):
         s.sendall(outgoing.read())
         return s if s.recv(1) else None

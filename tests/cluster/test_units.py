@@ -71,17 +71,12 @@ def scheduled_backup(target, *options):
 
 def socket_with_owner(host):
     """The front end has no privileges, and /run is empty after a reboot."""
-    path = run(
-        ["qbd", "attach", "db", "--socket", "--owner", str(UID + 1)]
-    ).stdout.strip()
+    path = run(["qbd", "attach", "db", "--socket", "--owner", str(UID + 1)]).stdout.strip()
     require(path == "/run/qbd/volumes/db.sock", path)
 
     def admits(user):
         argv = ["nbdinfo", "--size", f"nbd+unix:///?socket={path}"]
-        return (
-            run(argv, check=False, user=user, group=user, extra_groups=[]).returncode
-            == 0
-        )
+        return run(argv, check=False, user=user, group=user, extra_groups=[]).returncode == 0
 
     require(admits(UID + 1) and not admits(UID + 2), "the socket has the wrong owner")
     host.kill_frontend()
@@ -96,9 +91,7 @@ def socket_with_owner(host):
 
 
 def may(user, *argv):
-    return (
-        run(argv, check=False, user=user, group=user, extra_groups=[]).returncode == 0
-    )
+    return run(argv, check=False, user=user, group=user, extra_groups=[]).returncode == 0
 
 
 def users_are_separate(host):
@@ -112,11 +105,7 @@ def users_are_separate(host):
         f"/proc/{pid}/root{host.dir}/ca/ca-key.pem": [MANAGER],
         "lock": [],
     }.items():
-        found = [
-            u
-            for u in (UID, MANAGER, UID + 1)
-            if may(u, "cat", os.path.join(host.dir, path))
-        ]
+        found = [u for u in (UID, MANAGER, UID + 1) if may(u, "cat", os.path.join(host.dir, path))]
         require(found == readers, f"the users {found} can read {path}")
 
 
@@ -124,26 +113,28 @@ def jobs_keep_out_of_the_state():
     os.symlink("/var/lib/qbd/nodes/a-manager", "/var/backups/link")
     error = scheduled_backup("/var/backups/link/new")
     require("among the keys" in str(error), error)
-    error = scheduled_backup(
-        "/var/backups/qbd/new", "--key-file", "/var/lib/qbd/ca/ca-key.pem"
-    )
+    error = scheduled_backup("/var/backups/qbd/new", "--key-file", "/var/lib/qbd/ca/ca-key.pem")
     require("among the keys" in str(error), error)
 
 
 def root_refuses_planted_files(host):
     """Each link leads to a private copy of the right contents, so following it would succeed."""
-    for path, command in (
-        ("tls/client-key.pem", ["cluster", "renew"]),
-        ("nodes/a-frontend/node.json", ["disk", "add", "/srv/qbd/3"]),
-    ):
-        write("/var/lib/private", host.read(path), 0o600)
-        path = f"{host.dir}/{path}"
-        os.rename(path, "/var/lib/original")
-        for plant in os.symlink, os.link, lambda _, to: os.mkfifo(to):
-            plant("/var/lib/private", path)
-            refused(host.qbd(*command, check=False), "Refused a link")
-            os.unlink(path)
-        os.rename("/var/lib/original", path)
+    plants = os.symlink, os.link, lambda _, to: os.mkfifo(to)
+    key, path = host.read("tls/client-key.pem"), f"{host.dir}/tls/client-key.pem"
+    write("/var/lib/private", key + "only for root", 0o600)
+    for plant in plants:
+        plant("/var/lib/private", path + ".new")
+        os.rename(path + ".new", path)
+        host.qbd("cluster", "renew")  # It restores the key from its second copy.
+        require(os.path.isfile(path) and host.read("tls/client-key.pem") == key, "it was followed")
+    write("/var/lib/private", host.read("nodes/a-frontend/node.json"), 0o600)
+    path = f"{host.dir}/nodes/a-frontend/node.json"
+    os.rename(path, "/var/lib/original")
+    for plant in plants:
+        plant("/var/lib/private", path)
+        refused(host.qbd("disk", "add", "/srv/qbd/3", check=False), "Refused a link")
+        os.unlink(path)
+    os.rename("/var/lib/original", path)
     os.chown(path, UID, UID)
     refused(host.qbd("disk", "add", "/srv/qbd/3", check=False), "may have replaced it")
     os.chown(path, 0, 0)
@@ -161,15 +152,9 @@ def root_refuses_planted_files(host):
 def without_systemd(t):
     host = Host(t, "b")
     host.dir = "/srv/b"
-    host.init(
-        "--user", "qbd", env=os.environ | {"AWS_SECRET_ACCESS_KEY": "for-the-manager"}
-    )
+    host.init("--user", "qbd", env=os.environ | {"AWS_SECRET_ACCESS_KEY": "for-the-manager"})
     users_are_separate(host)
-    holders = [
-        p
-        for p in host.pids()
-        if may(0, "grep", "for-the-manager", f"/proc/{p}/environ")
-    ]
+    holders = [p for p in host.pids() if may(0, "grep", "for-the-manager", f"/proc/{p}/environ")]
     require(
         holders == list(host.pids("*-manager")),
         f"the processes {holders} have the secret",
@@ -199,9 +184,7 @@ def scenario(t):
     run(["qbd", "volume", "allow", "db", "plain:127.0.0.0/8"])
     t.write_random(host.uri("db"), "image", 1)
     t.compare(host.uri("db"), "image")
-    require(
-        len(json.loads(run(["qbd", "disk", "list", "--json"]).stdout)) == 2, "two disks"
-    )
+    require(len(json.loads(run(["qbd", "disk", "list", "--json"]).stdout)) == 2, "two disks")
     error = scheduled_backup("/var/backups/other")
     require("ReadWritePaths" in str(error), f"a read-only directory gives: {error}")
     error = scheduled_backup("/var/backups/qbd")
@@ -223,11 +206,7 @@ def scenario(t):
 if sys.argv[1:] != ["--in-namespace"]:
     is_hidden = os.path.realpath(BIN).startswith(("/srv/", "/var/lib/", "/run/"))
     if is_hidden or run(["unshare", "--mount", "true"], check=False).returncode:
-        print(
-            "SKIP: this test needs a mount namespace, and a build outside /srv and /var/lib"
-        )
+        print("SKIP: this test needs a mount namespace, and a build outside /srv and /var/lib")
         sys.exit(SKIPPED)
-    os.execvp(
-        "unshare", ["unshare", "--mount", sys.executable, sys.argv[0], "--in-namespace"]
-    )
+    os.execvp("unshare", ["unshare", "--mount", sys.executable, sys.argv[0], "--in-namespace"])
 main(scenario)

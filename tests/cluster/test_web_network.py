@@ -148,6 +148,8 @@ def scenario(t):
     callers(a, b, client)
     guessing(a, b)
     own_certificate(t, b)
+    for host in a, b, client:
+        host.kill("renew")  # Only the standby may connect to the leader's address.
     lost_leader(a, b)
 
 
