@@ -81,8 +81,9 @@ static int open_connection(struct agent *a, unsigned timeout_ms, struct nbd_expo
         a->missing_ms = now_ms();
     if (fd >= 0)
         return fd;
-    /* The CSI controller fences a node of a shared volume by removing it from the list. */
-    bool is_fenced_by_list = a->attachment->shared && a->attachment->staged_at[0];
+    /* A CSI node is admitted only while the volume is published to it. A client host that is no
+     * longer admitted is refused before it can show its token. */
+    bool is_fenced_by_list = a->attachment->staged_at[0];
     a->is_fenced = code == NBD_REFUSAL_STALE_TOKEN || code == NBD_REFUSAL_NO_SNAPSHOT ||
                    code == NBD_REFUSAL_REMOVED ||
                    (a->missing_ms && now_ms() - a->missing_ms >= MISSING_MS) ||
