@@ -64,7 +64,7 @@ static void announce_again(struct discovery *d)
     d->announce_end = book_size(d->book);
 }
 
-/* Nobody could contradict a single other host. */
+/* A review compares the books of other hosts, so it needs at least two such hosts. */
 static void begin_review(struct discovery *d)
 {
     book_set_outdated(d->book, book_review_count_hosts(d->book, d->self.host) > 1);

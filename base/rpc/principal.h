@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The recorded hosts and NBD clients of a cluster (docs/reference/tls.md#recorded-keys).
  *
- * The CA's signature alone admits nobody. The address book must also have an entry with the
+ * The CA's signature alone admits no peer. The address book must also have an entry with the
  * certificate's name, role and key. Removing that entry therefore revokes the certificate. */
 #ifndef QBD_BASE_RPC_PRINCIPAL_H
 #define QBD_BASE_RPC_PRINCIPAL_H
