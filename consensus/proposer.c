@@ -79,7 +79,7 @@ void proposer_beat(struct step *x)
         e.msg.u.beat.t_ns = x->now_ns;
         e.msg.u.beat.lease_ns = lease_ns;
         e.msg.u.beat.commit = commit;
-        r->beat_sent_ns = x->now_ns;
+        e.is_periodic = x->is_tick;
         proposer_send(x, &e);
     }
 }
@@ -230,6 +230,8 @@ static void on_msg(struct step *x, uint32_t i, const struct msg *m)
     default:
         break;
     }
+    if (p->replica[i].waits_for_window)
+        proposer_resume(p, i, x->sink);
 }
 
 static void on_link_up(struct step *x, uint32_t i)
@@ -277,8 +279,8 @@ static void on_tick(struct step *x)
     bool late = x->now_ns >= p->attempt_deadline_ns;
     switch (p->state) {
     case PROPOSER_QUERYING:
-        if (late)
-            proposer_check_query(x, true);
+        if (late || p->waits_to_prepare)
+            proposer_check_query(x, late);
         return;
     case PROPOSER_WAITING:
         if (x->now_ns >= p->retry_at_ns)
@@ -321,7 +323,8 @@ static void on_tick(struct step *x)
     }
     if (p->waiting_slot != 0 && x->now_ns >= proposer_due_ns(p))
         proposer_send_deferred(x);
-    if (x->now_ns >= p->next_beat_ns)
+    /* A driver with evenly spaced ticks would otherwise miss the time by its jitter. */
+    if (x->now_ns + p->params.beat_ns / 8 >= p->next_beat_ns)
         proposer_beat(x);
     proposer_retry_streams(x);
 }
@@ -418,7 +421,12 @@ void proposer_want_links(struct step *x, const struct membership *m)
 
 void proposer_step(struct proposer *p, const struct proposer_event *ev, struct proposer_sink *sink)
 {
-    struct step x = {.p = p, .sink = sink, .now_ns = ev->now_ns, .random = ev->random};
+    struct step x = {.p = p,
+                     .sink = sink,
+                     .now_ns = ev->now_ns,
+                     .random = ev->random,
+                     .is_tick = ev->type == PROPOSER_TICK,
+                     .start_must_wait = ev->start_must_wait};
     switch (ev->type) {
     case PROPOSER_ATTACH:
         p->want_attach = true;
@@ -552,8 +560,7 @@ void proposer_check(const struct proposer *p)
         for (uint32_t i = 0; i < p->params.n_replicas; i++) {
             const struct proposer_replica *r = &p->replica[i];
             assert(r->acked < p->next && (!r->needs_resync || r->acked == 0));
-            assert(r->stream != STREAM_OPEN || r->next == proposer_send_end(p) ||
-                   (p->waiting_slot != 0 && r->next >= p->waiting_slot));
+            assert(r->stream != STREAM_OPEN || r->next > p->floor);
         }
     }
     if (p->state == PROPOSER_SERVING) {

@@ -74,7 +74,7 @@ struct proposer_replica {
     /* Counted from the send time of the request that obtained the lease, minus the drift
      * allowance. */
     uint64_t lease_until_ns;
-    uint64_t beat_sent_ns;
+    bool waits_for_window; /* An entry is due, and credits_window_bytes() keeps it back. */
     bool has_credits;
     struct credits credits;
     struct log_pos opened; /* the position m of the last OPEN */
@@ -185,6 +185,7 @@ struct proposer {
     uint32_t unchecked; /* see PROPOSER_UNCHECKED */
     uint32_t attempts;
     bool want_attach, want_session_entry;
+    bool waits_to_prepare;       /* In QUERYING: the group is free, and start_must_wait was set. */
     bool want_links;             /* A membership names a voter that has no link. */
     struct entry *session_entry; /* supplied by the driver and not used yet */
     /* The proposer that has the lease, if that is the reason for WAITING. */
@@ -232,12 +233,14 @@ struct proposer_event {
     struct uuid identity; /* for ADD_LINK */
     bool learner;
     uint32_t links; /* for UNCHECKED: a mask */
+    /* The driver has too many sessions that are starting, so this step sends no first PREPARE. */
+    bool start_must_wait;
 };
 
 enum proposer_effect_type {
     PROPOSER_SEND, /* Send `msg` to `link`. Encode the message now. */
-    /* Close the link, because its queue of unsent entries is too long or the replica violated
-     * the protocol. The driver then reports LINK_DOWN. */
+    /* Reset the link, because the replica is too far behind or has violated the protocol. The
+       driver then reports LINK_DOWN. */
     PROPOSER_DISCONNECT,
     PROPOSER_CHOSEN, /* All slots <= `slot` are chosen. */
     PROPOSER_STATE,  /* proposer.state has changed. */
@@ -256,7 +259,8 @@ enum proposer_effect_type {
 struct proposer_effect {
     enum proposer_effect_type type;
     uint32_t link;
-    const char *why; /* for DISCONNECT: a static sentence for the operator */
+    bool is_periodic; /* for SEND: the driver may skip the message, because another one follows */
+    const char *why;  /* for DISCONNECT: a static sentence for the operator */
     uint64_t slot;
     struct entry *entry;
     struct uuid identity;
@@ -268,9 +272,14 @@ struct proposer_effect {
 struct proposer_sink {
     /* must not step the proposer */
     void (*fn)(struct proposer_sink *sink, const struct proposer_effect *e);
+    /* Asked before each ACCEPT, unless it is NULL. After false, the entry stays in the ring, and
+     * the driver calls proposer_resume() when the link has room. */
+    bool (*may_send)(struct proposer_sink *sink, uint32_t link, const struct entry *entry);
 };
 
 void proposer_step(struct proposer *p, const struct proposer_event *ev, struct proposer_sink *sink);
+/* Sends the link's waiting entries, as far as may_send and the replica's window allow. */
+void proposer_resume(struct proposer *p, uint32_t link, struct proposer_sink *sink);
 
 /* The ways to pay for a write (P10). */
 enum proposer_credit {

@@ -21,6 +21,7 @@ void proposer_query_replica(struct step *x, uint32_t i)
 {
     struct proposer_effect e = proposer_message(x->p, i, MSG_QUERY);
     e.msg.ballot = (struct ballot){.proposer = x->p->params.id};
+    e.is_periodic = x->is_tick;
     proposer_send(x, &e);
 }
 
@@ -123,10 +124,13 @@ void proposer_check_query(struct step *x, bool late)
         answered |= (uint32_t)r->answered_query << i;
         linked |= (uint32_t)(proposer_linked(p, i) && !r->said_unknown) << i;
     }
-    if (is_enough(p, free_mask)) {
+    bool is_free = is_enough(p, free_mask);
+    p->waits_to_prepare = is_free && x->start_must_wait;
+    MARK_IF(p->waits_to_prepare, "proposer: a session start waits for its turn");
+    if (is_free && !x->start_must_wait)
         prepare(x);
+    if (is_free)
         return;
-    }
     if (!late && (linked & ~answered))
         return;
     bool leased = (answered & ~free_mask) != 0;

@@ -7,9 +7,12 @@
  * which should affect clients as little as possible.
  *
  * Invariants:
- * - A replica that counts is sent an entry as soon as the entry has a slot.
+ * - A replica that counts is sent an entry as soon as the entry has a slot, and the window
+ *   and the link have room.
  * - No entry is deferred for longer than DEFER_NS. */
 #include "consensus/proposer_internal.h"
+
+#include "base/util/mark.h"
 
 #define DEFER_NS (2 * NS_PER_MS)
 #define DEFER_BYTES (UINT64_C(256) << 10) /* a larger batch is sent at once */
@@ -23,8 +26,23 @@ void proposer_send_rest(struct step *x, uint32_t i)
 {
     struct proposer *p = x->p;
     struct proposer_replica *r = &p->replica[i];
-    for (uint64_t end = proposer_send_end(p); r->next < end; r->next++)
+    for (uint64_t end = proposer_send_end(p); r->next < end; r->next++) {
+        uint64_t unacked =
+            proposer_bytes_from(p, r->received + 1) - proposer_bytes_from(p, r->next);
+        r->waits_for_window = unacked >= credits_window_bytes(&r->credits);
+        MARK_IF(r->waits_for_window, "proposer: an entry waits for the window");
+        if (r->waits_for_window ||
+            (x->sink->may_send &&
+             !x->sink->may_send(x->sink, i, proposer_slot_of(p, r->next)->entry)))
+            return;
         proposer_send_accept(x, i, r->next);
+    }
+}
+
+void proposer_resume(struct proposer *p, uint32_t link, struct proposer_sink *sink)
+{
+    if (p->replica[link].stream == STREAM_OPEN)
+        proposer_send_rest(&(struct step){.p = p, .sink = sink}, link);
 }
 
 void proposer_send_deferred(struct step *x)

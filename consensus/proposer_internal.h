@@ -12,6 +12,7 @@ struct step {
     struct proposer *p;
     struct proposer_sink *sink;
     uint64_t now_ns, random;
+    bool is_tick, start_must_wait;
 };
 
 #define PROPOSER_FETCH_MAX 32u /* the most values that are requested at a time */
@@ -129,7 +130,8 @@ bool proposer_copy_log(struct proposer_replica *r, const struct log_pos *base, u
 /* ---- proposer_defer.c ---- */
 /* Sends the newest entry to the replicas that count, and defers it for the others. */
 void proposer_send_newest(struct step *x);
-/* Sends replica i all entries below proposer_send_end() that it has not been sent. */
+/* Sends replica i the entries below proposer_send_end() that it has not been sent, as far as its
+ * window and the driver allow. */
 void proposer_send_rest(struct step *x, uint32_t i);
 static inline uint64_t proposer_send_end(const struct proposer *p)
 {

@@ -2,8 +2,8 @@
 /* Phase 2: streams, and choosing, forgetting and submitting entries (P4, P5, P9, P10).
  *
  * Invariants:
- * - An OPEN stream has been sent all entries below its `next`. An entry is sent when it gets its
- *   slot, or shortly afterwards (proposer_defer.c).
+ * - An OPEN stream has been sent all entries below its `next`. The others wait in the ring
+ *   (proposer_defer.c). No slot waits for a window or a socket.
  * - Under one ballot, a replica's `acked` only grows, and only by that replica's ACCEPTED. The
  *   exception is a replica that reports that it needs a resync: its `acked` returns to 0.
  * - Slot n is chosen when a quorum has acked >= n, and n >= the session start.
@@ -258,8 +258,8 @@ static bool is_tight(const struct proposer *p, uint64_t bytes, uint64_t slots)
 }
 
 /* Drops the chosen entries that no replica needs. Entries that a replica may still need are kept
- * within limits. A replica whose unacknowledged entries exceed the limits is disconnected,
- * because its connection's queue references the same bytes. It then catches up from its peers. */
+ * within limits. A replica whose unacknowledged entries exceed the limits loses its link.
+ * It then catches up from its peers. */
 static void forget(struct step *x)
 {
     struct proposer *p = x->p;

@@ -54,6 +54,7 @@ int manager_open(struct reactor *r, const struct manager_options *o, struct mana
         return err;
     }
     m->rpc = rpc_new(r, m->book, &m->self, m->tls);
+    m->connections = connection_pool_new(r, m->book, m->self.name, m->tls);
     m->inventory = inventory_new(m->book);
     m->collector = collector_start(r, m->rpc, m->inventory);
     m->scheduler = schedules_open(m, o->launcher);
@@ -77,6 +78,7 @@ static void on_close_timer(struct timer *timer)
         scheduler_free(m->scheduler);
         leader_free(m);
         collector_free(m->collector);
+        connection_pool_free(m->connections);
         rpc_free(m->rpc);
         m->rpc = NULL;
     }

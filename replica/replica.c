@@ -120,6 +120,8 @@ static void on_store_durable(void *user, uint64_t group, uint64_t seq)
         trace_durable(g, heard_ns);
     if (!had_room)
         backlog_release(r);
+    else
+        backlog_continue(r);
 }
 
 static void on_store_applied(void *user, uint64_t group, uint64_t slot)
@@ -199,8 +201,8 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     strncpy(r->listen_address, o->listen_address, sizeof r->listen_address - 1);
     connections_init(r, o->tls);
     serve_log_init(r);
-    backlog_init(r);
     credits_init(r);
+    backlog_init(r);
     members_init(r);
     shard_inventory_init(r);
     catchups_init(r);
@@ -209,7 +211,7 @@ int replica_open(struct reactor *reactor, const struct replica_options *o,
     storage_watch_init(r, o->devices.dir, o->devices.meta);
     stamps_init(r);
     level_init(r);
-    r->spare_reads = read_list_new();
+    reads_init(r);
     replica_take_settings(r, book_settings(r->book));
     struct store_callbacks scb = {
         .on_group = on_store_group,
@@ -248,6 +250,7 @@ void replica_close(struct replica *r, void (*done)(void *user), void *user)
     r->closed_user = user;
     repair_stop(r);
     backlog_stop(r);
+    reads_stop(r);
     serve_log_stop(r);
     scrub_stop(r);
     storage_watch_stop(r);
@@ -265,7 +268,7 @@ void replica_free(struct replica *r)
     peers_free(&r->peers);
     shard_inventory_free(r);
     shard_groups_free(r);
-    read_list_free(r->spare_reads);
+    reads_free(r);
     if (r->store)
         store_free(r->store);
     repair_forget_all(r);

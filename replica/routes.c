@@ -55,9 +55,9 @@ static void on_report(struct caller *c, const struct msg *m)
     struct connection *s = connection_of(c);
     struct replica_group *g = connection_find_member(s, m);
     struct report_sender from = {.name = s->caller.name,
-                                 .identity = &s->caller.identity,
+                                 .identity = &m->ballot.proposer,
                                  .connection = s->caller.id,
-                                 .not_before_ns = s->not_before_ns};
+                                 .not_before_ns = connection_of(c->connection)->not_before_ns};
     if (g) {
         hash_put(&s->groups, g->id, s);
         inventory_watch(g);
@@ -190,6 +190,7 @@ void connections_init(struct replica *r, struct tls *tls)
                                                   .serves_blocks = true,
                                                   .on_enter = connection_enter,
                                                   .on_leave = connection_leave,
+                                                  .on_uncongested = serve_parked_reads,
                                                   .admits = admits,
                                                   .on_header = on_header};
     struct endpoint self = {r->reactor,

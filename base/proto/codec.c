@@ -89,6 +89,7 @@ static const char *wire_decode_refused(const struct body *b, struct msg *m)
 static const struct codec codecs[] = {
     [MSG_HELLO] = {"HELLO", FIXED(hello)},
     [MSG_REFUSED] = {"REFUSED", FIXED(refused)},
+    [MSG_RESET] = {"RESET", EMPTY},
     [MSG_QUERY] = {"QUERY", EMPTY},
     [MSG_QUERY_ACK] = {"QUERY_ACK", FIXED(holder)},
     [MSG_PREPARE] = {"PREPARE", FIXED(prepare)},
@@ -217,6 +218,7 @@ size_t wire_encode(const struct msg *m, uint32_t payload_len, uint8_t *to)
     struct wire_header h = {
         .magic = WIRE_MAGIC,
         .type = m->type,
+        .link = m->link,
         .body_len = (uint32_t)body_len,
         .payload_len = payload_len,
         .body_crc = crc32c(to + sizeof h, body_len),
@@ -237,8 +239,10 @@ const char *wire_check_header(const struct wire_header *h)
         return "data that is not a qbd protocol frame";
     if (h->header_crc != header_crc(h))
         return "a frame whose header has a wrong checksum";
-    if (!wire_type_name(h->type) || h->flags != 0)
+    if (!wire_type_name(h->type))
         return "a frame of an unknown type";
+    if (h->link != 0 && (h->type == MSG_HELLO || h->type > MSG_REPORT))
+        return "a frame of a type that no link carries";
     const struct codec *c = &codecs[h->type];
     if (h->body_len < c->body_min || h->body_len > c->body_max)
         return "a frame with an invalid body length for its type";
@@ -259,6 +263,7 @@ const char *wire_decode(struct arena *a, const struct wire_header *h, const uint
                      .payload_len = h->payload_len,
                      .group = h->group};
     ret->type = h->type;
+    ret->link = h->link;
     ret->cookie = h->cookie;
     ret->group = h->group;
     ret->ballot.round = h->ballot_round;

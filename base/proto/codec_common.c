@@ -48,7 +48,8 @@ struct credits wire_encode_credits(const struct credits *c)
 const char *wire_check_credits(const struct credits *c)
 {
     static const struct credits zero;
-    if (c->growing > 1 || memcmp(c->reserved, zero.reserved, sizeof c->reserved) != 0)
+    if (c->growing > 1 || c->window_shift > WINDOW_CLOSED ||
+        memcmp(c->reserved, zero.reserved, sizeof c->reserved) != 0)
         return "malformed credits";
     return NULL;
 }

@@ -15,7 +15,8 @@
 enum msg_type {
     /* connection setup */
     MSG_HELLO = 1, /* the first message of each side */
-    MSG_REFUSED,   /* gives the reason why the sender closes the connection */
+    MSG_REFUSED,   /* gives the reason why the sender closes the connection, or ignores the link */
+    MSG_RESET,     /* ends a link; the replica answers with RESET, and the number is free then */
     /* consensus: proposer -> acceptor, and the answers */
     MSG_QUERY = 16,
     MSG_QUERY_ACK,
@@ -160,9 +161,19 @@ struct credits {
     uint32_t emergency_blocks;
     /* 1 if more space is about to come. Writes then wait instead of failing with ENOSPC. */
     uint8_t growing;
-    uint8_t reserved[3];
+    uint8_t window_shift; /* See credits_window_bytes(). At most WINDOW_CLOSED. */
+    uint8_t reserved[2];
 };
 static_assert(sizeof(struct credits) == 24, "credits has no padding");
+
+#define WINDOW_MAX_BYTES (16u << 20)
+#define WINDOW_CLOSED 25u
+
+/* A front end sends an entry only while fewer bytes than this are unacknowledged. */
+static inline uint32_t credits_window_bytes(const struct credits *c)
+{
+    return WINDOW_MAX_BYTES >> c->window_shift;
+}
 
 enum data_status {
     DATA_OK = 0,
@@ -266,6 +277,7 @@ static inline unsigned shard_of_group(uint64_t group, unsigned n_shards)
 
 struct msg {
     uint16_t type;
+    uint16_t link;   /* see struct wire_header */
     uint64_t cookie; /* a reply echoes the request's cookie */
     uint64_t group;
     /* The identity of the intended receiver. A receiver with another identity refuses the

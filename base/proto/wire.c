@@ -20,6 +20,8 @@
 /* An unaligned body of up to this many bytes is copied to the stack. Only a few bodies are larger,
  * such as long promises and status texts. */
 #define BODY_SCRATCH 3584
+#define UNSENT_MAX_BYTES (128u << 10)
+#define DAMAGED_PAYLOAD "a payload that does not match its checksums"
 
 /* ---- sending ---- */
 
@@ -87,7 +89,7 @@ void wire_send(struct conn *c, const struct msg *m, const struct segment *data_p
     struct segment entry_payload;
     uint32_t payload_len = 0;
     const struct entry *e = m->type == MSG_VALUE && !m->u.value.found ? NULL : wire_msg_entry(m);
-    assert(carries_blocks(m->type) || n_data_payload == 0);
+    assert(carries_blocks(m->type) || e || n_data_payload == 0);
     if (e && entry_payload_bytes(e)) {
         payload_len = entry_payload_bytes(e);
         entry_payload =
@@ -136,8 +138,14 @@ static void deliver(struct wire_peer *p)
         e->payload_off = 0;
         p->payload = NULL;
         if (p->verify_payload && entry_verify(e) >= 0) {
-            violated(p, "a payload that does not match its checksums");
-            return;
+            if (p->msg.link == 0) {
+                violated(p, DAMAGED_PAYLOAD);
+                return;
+            }
+            /* The framing is intact, so the other links can go on. */
+            entry_unref(e);
+            p->msg.type = MSG_REFUSED;
+            strcpy(p->msg.u.refused.reason, "it sent " DAMAGED_PAYLOAD);
         }
     }
     p->handler->on_msg(p, &p->msg, p->payload);
@@ -242,6 +250,13 @@ static void peer_on_filled(struct conn *c)
         deliver(p);
 }
 
+static void peer_on_drained(struct conn *c)
+{
+    struct wire_peer *p = c->user;
+    if (!p->closing && p->handler->on_room)
+        p->handler->on_room(p);
+}
+
 static void peer_on_open(struct conn *c)
 {
     struct wire_peer *p = c->user;
@@ -261,6 +276,7 @@ static const struct conn_handler peer_handler = {
     .on_open = peer_on_open,
     .on_data = peer_on_data,
     .on_filled = peer_on_filled,
+    .on_drained = peer_on_drained,
     .on_closed = peer_on_closed,
 };
 
@@ -308,6 +324,14 @@ void wire_peer_send(struct wire_peer *p, const struct msg *m)
 {
     if (p->conn && !p->closing)
         wire_send(p->conn, m, NULL, 0);
+}
+
+bool wire_peer_has_room(struct wire_peer *p)
+{
+    if (conn_unsent(p->conn) < UNSENT_MAX_BYTES)
+        return true;
+    conn_set_low_water(p->conn, UNSENT_MAX_BYTES);
+    return false;
 }
 
 void wire_peer_pause(struct wire_peer *p, bool on)

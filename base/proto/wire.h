@@ -15,12 +15,15 @@
 #define WIRE_MAGIC 0x31444251u /* "QBD1" */
 #define WIRE_BODY_MAX (128u << 10)
 #define WIRE_PAYLOAD_MAX ENTRY_MAX_BYTES
+#define WIRE_LINKS_MAX 16384u /* on one connection */
 
 struct wire_header {
     uint32_t magic;
     uint32_t header_crc; /* computed over this header with header_crc = 0 */
     uint16_t type;
-    uint16_t flags; /* 0 */
+    /* The number of a link, or 0 for the connection itself. A link is a virtual connection for one
+     * group (docs/internals/load.md). */
+    uint16_t link;
     uint32_t body_len;
     uint32_t payload_len;
     uint32_t body_crc;
@@ -32,8 +35,8 @@ struct wire_header {
 };
 static_assert(sizeof(struct wire_header) == 80, "wire_header has no padding");
 
-/* Queues a message on c. The payload is that of the message's entry, or data_payload for DATA and
- * BLOCKS_REPLY. It is shared by reference, not copied. */
+/* Queues a message on c. The payload is that of the message's entry if it has one, and otherwise
+ * data_payload. It is shared by reference, not copied. */
 void wire_send(struct conn *c, const struct msg *m, const struct segment *data_payload,
                unsigned n_data_payload);
 
@@ -53,12 +56,14 @@ struct wire_handler {
     /* Called for each validated message. To keep the entry of an ACCEPT, VALUE or CATCHUP_ENTRY,
      * call entry_ref(). If verify_payload is set, the entry's payload has been verified against its
      * CRCs. `payload` has the blocks of a DATA or BLOCKS_REPLY, and is NULL otherwise. To keep it,
-     * call buf_ref(). */
+     * call buf_ref(). On a link, a REFUSED takes the place of a message with a damaged payload. */
     void (*on_msg)(struct wire_peer *p, const struct msg *m, struct buf *payload);
     /* Supplies the buffer for the len payload bytes of a DATA or BLOCKS_REPLY. Returns a buffer
      * with cap >= len and hands over one reference, or returns NULL to have a buffer allocated. May
      * be NULL. */
     struct buf *(*payload_buf)(struct wire_peer *p, const struct msg *m, uint32_t len);
+    /* Called when wire_peer_has_room() has become true. May be NULL. */
+    void (*on_room)(struct wire_peer *p);
     /* Called when the connection has closed. If the peer violated the protocol, `reason` describes
      * the violation. Otherwise `reason` is conn.why, usually NULL, and err is as in conn_handler.
      * p->conn is NULL from now on. */
@@ -89,6 +94,9 @@ MUST_USE int wire_peer_connect(struct wire_peer *p, struct reactor *r, const cha
                                const struct wire_handler *h, void *user);
 /* Queues a message. Does nothing if the connection is closed. */
 void wire_peer_send(struct wire_peer *p, const struct msg *m);
+/* Returns true if few bytes are unsent. Queued bytes cannot be overtaken, so a sender of blocks
+ * should otherwise wait for on_room. */
+bool wire_peer_has_room(struct wire_peer *p);
 /* Moves the connection and p to another reactor, as conn_move() does. Call it from on_header. p
  * must not be used until fn(p) is called, once, in the loop of `to`. */
 void wire_peer_move(struct wire_peer *p, struct reactor *to, void (*fn)(struct wire_peer *p));

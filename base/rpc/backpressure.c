@@ -27,7 +27,7 @@ static uint64_t high_watermark_bytes(const struct server *s)
 
 static uint64_t backlog_bytes(const struct caller *c)
 {
-    return c->reserved_bytes + conn_unsent(c->peer.conn);
+    return c->reserved_bytes + c->replies.all_bytes + conn_unsent(c->peer.conn);
 }
 
 /* The result can decrease, because TLS adds to the unsent bytes. */
@@ -168,6 +168,7 @@ void backpressure_init(struct server *s)
 
 void caller_pause(struct caller *c)
 {
+    assert(c == c->connection);
     c->n_pauses++;
     update_pause(c);
 }
@@ -182,10 +183,14 @@ void caller_resume(struct caller *c)
 void caller_reserve(struct caller *c, uint64_t bytes)
 {
     c->reserved_bytes += bytes;
+    if (c != c->connection)
+        caller_reserve(c->connection, bytes);
 }
 
 void caller_release(struct caller *c, uint64_t bytes)
 {
     assert(c->reserved_bytes >= bytes);
     c->reserved_bytes -= bytes;
+    if (c != c->connection)
+        caller_release(c->connection, bytes);
 }

@@ -69,7 +69,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     struct dialer *d = p->user;
     d->heard_ns = io_iteration_now(d->self->reactor);
     MARK_IF(m->type == MSG_REFUSED, "dialer: refused");
-    if (m->type == MSG_REFUSED)
+    if (m->type == MSG_REFUSED && m->link == 0)
         fail(d, -EACCES, "refused: ", m->u.refused.reason);
     else if (d->state != DIALER_UP)
         on_hello(d, m);
@@ -83,6 +83,13 @@ static struct buf *payload_buf(struct wire_peer *p, const struct msg *m, uint32_
 {
     struct dialer *d = p->user;
     return d->handler->payload_buf ? d->handler->payload_buf(d, m, len) : NULL;
+}
+
+static void on_room(struct wire_peer *p)
+{
+    struct dialer *d = p->user;
+    if (d->handler->on_room)
+        d->handler->on_room(d);
 }
 
 static void explain_closing(struct dialer *d, int err, const char *reason)
@@ -119,7 +126,7 @@ const char *dialer_describe_wait(const struct dialer *d)
 static void on_timer(struct timer *t)
 {
     struct dialer *d = container_of(t, struct dialer, timer);
-    uint64_t deadline_ns = d->opened_ns + HELLO_TIMEOUT_NS;
+    uint64_t deadline_ns = d->opened_ns + (d->wire.conn->identity ? 2 : 1) * HELLO_TIMEOUT_NS;
     MARK("dialer: no answer in time");
     if (d->state == DIALER_GREETING && io_now(d->self->reactor) < deadline_ns) {
         timer_set(d->self->reactor, t, deadline_ns);
@@ -132,8 +139,11 @@ static void on_timer(struct timer *t)
 bool dialer_open(struct dialer *d, const struct endpoint *self, const struct node *to,
                  const struct dialer_handler *handler)
 {
-    static const struct wire_handler wire_handler = {
-        .on_open = on_open, .on_msg = on_msg, .payload_buf = payload_buf, .on_closed = on_closed};
+    static const struct wire_handler wire_handler = {.on_open = on_open,
+                                                     .on_msg = on_msg,
+                                                     .payload_buf = payload_buf,
+                                                     .on_room = on_room,
+                                                     .on_closed = on_closed};
     assert(d->state == DIALER_CLOSED);
     *d = (struct dialer){.handler = handler,
                          .self = self,

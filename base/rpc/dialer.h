@@ -12,9 +12,9 @@
 
 #include "base/rpc/hello.h"
 
-/* An attempt is reported as a problem after this time, and ends unless TCP has connected. It then
- * gets HELLO_TIMEOUT_NS in all. On an overloaded host, new handshakes would only add to the load,
- * and none of them would finish. */
+/* An attempt is reported as a problem after this time, and ends unless TCP has connected. The peer
+ * then gets HELLO_TIMEOUT_NS for TLS, and as much for its HELLO. On an overloaded host, new
+ * handshakes would only add to the load, and none of them would finish. */
 #define DIALER_CONNECT_TIMEOUT_NS (2 * NS_PER_S)
 
 struct dialer;
@@ -34,6 +34,7 @@ struct dialer_handler {
     struct buf *(*payload_buf)(struct dialer *d, const struct msg *m, uint32_t len);
     void (*on_problem)(struct dialer *d, const struct dialer_problem *problem);
     void (*on_closed)(struct dialer *d); /* The owner may free or open the dialer again. */
+    void (*on_room)(struct dialer *d);   /* See struct wire_handler. It may be NULL. */
 };
 
 enum dialer_state { DIALER_CLOSED, DIALER_CONNECTING, DIALER_GREETING, DIALER_UP, DIALER_CLOSING };

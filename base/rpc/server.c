@@ -135,13 +135,66 @@ static void begin_pending(struct caller *c)
         evict_pending(s);
 }
 
+/* ---- callers and their links ---- */
+
+static void add_caller(struct server *s, struct caller *c)
+{
+    c->server = s;
+    do
+        c->id = ++s->last_id;
+    while (c->id == 0 || c->id == UINT32_MAX || server_find(s, c->id));
+    /* Replies that another server is still preparing will not find this caller. */
+    c->reserved_bytes = 0;
+    list_init(&c->replies.waiting);
+    list_push_back(c->number ? &c->connection->links : &s->callers, &c->link);
+    hash_put(&s->callers_by_id, c->id, c);
+    if (s->handler->on_enter)
+        s->handler->on_enter(c);
+}
+
+static void remove_caller(struct caller *c)
+{
+    hash_remove(&c->server->callers_by_id, c->id);
+    list_remove(&c->link);
+    send_queue_drop(c);
+    if (c->server->handler->on_leave)
+        c->server->handler->on_leave(c);
+}
+
+static struct caller *caller_new(const struct server *s)
+{
+    return calloc_must(1, max_u64(sizeof(struct caller), s->handler->caller_bytes));
+}
+
+static struct caller *begin_link(struct caller *c, const struct msg *m)
+{
+    struct caller *link = caller_new(c->server);
+    *link = (struct caller){
+        .connection = c, .number = m->link, .group = m->group, .greeted = true, .role = c->role};
+    TEXT_SET(link->name, c->name);
+    TEXT_SET(link->address, c->address);
+    hash_put(&c->links_by_number, link->number, link);
+    c->server->n_links++;
+    add_caller(c->server, link);
+    return link;
+}
+
+static void end_link(struct caller *link)
+{
+    hash_remove(&link->connection->links_by_number, link->number);
+    caller_release(link, link->reserved_bytes);
+    link->server->n_links--;
+    remove_caller(link);
+    free(link);
+}
+
 /* ---- messages ---- */
 
 void caller_reply(struct caller *c, const struct msg *request, struct msg reply)
 {
     reply.cookie = request->cookie;
     reply.group = request->group;
-    wire_peer_send(&c->peer, &reply);
+    caller_send(c, &reply);
 }
 
 struct caller *server_reply(struct server *s, struct reply_to to, struct msg reply)
@@ -155,7 +208,15 @@ struct caller *server_reply(struct server *s, struct reply_to to, struct msg rep
 void caller_refuse(struct caller *c, const char *why)
 {
     log_failure(c, "refused", why);
-    wire_peer_refuse(&c->peer, "%s: %s", c->server->self.name, why);
+    if (c == c->connection) {
+        wire_peer_refuse(&c->peer, "%s: %s", c->server->self.name, why);
+        return;
+    }
+    struct msg m = {.type = MSG_REFUSED, .group = c->group};
+    snprintf(m.u.refused.reason, sizeof m.u.refused.reason, "refused: %.200s", why);
+    caller_send(c, &m);
+    c->is_refused = true;
+    c->server->n_refused++;
 }
 
 static bool daemon_admits(struct caller *c, const struct msg *m)
@@ -217,17 +278,44 @@ static void refuse_type(struct caller *c, const struct msg *m)
     caller_refuse(c, why);
 }
 
+/* `link` is NULL if the connection has no link with the message's number. */
+static void on_link_request(struct caller *c, struct caller *link, const struct msg *m)
+{
+    if (!link && m->type == MSG_CHECK && c->links_by_number.n < WIRE_LINKS_MAX)
+        link = begin_link(c, m);
+    if (!link || m->group != link->group)
+        caller_refuse(c, "it sent a message on a link that it has not opened for that group");
+    else if (!link->is_refused)
+        c->server->handler->routes[m->type].handle(link, m);
+}
+
+static void on_reset(struct caller *c, struct caller *link)
+{
+    struct msg reply = {.type = MSG_RESET, .link = link->number, .group = link->group};
+    end_link(link);
+    wire_peer_send(&c->peer, &reply);
+}
+
 static void on_request(struct caller *c, const struct msg *m)
 {
     const struct server_handler *h = c->server->handler;
+    struct caller *link = hash_get(&c->links_by_number, m->link);
     /* A removed host may still ask for the book, from which it learns of its removal. */
     if (m->type != MSG_BOOK && host_was_removed(c))
         caller_refuse(c, "its host was removed from the cluster");
     else if (c->foreign && m->type != MSG_STATUS)
         caller_refuse(c, "it belongs to another cluster");
+    else if (link && m->type == MSG_RESET)
+        on_reset(c, link);
+    else if (link && m->type == MSG_REFUSED)
+        caller_refuse(link, m->u.refused.reason);
     else if (m->type >= h->n_routes || !(h->routes[m->type].roles & (1u << c->role)))
         (h->refuse ? h->refuse : refuse_type)(c, m);
-    else if (daemon_admits(c, m))
+    else if (!daemon_admits(c, m))
+        return;
+    else if (m->link != 0)
+        on_link_request(c, link, m);
+    else
         h->routes[m->type].handle(c, m);
 }
 
@@ -259,18 +347,9 @@ static bool on_header(struct wire_peer *p, const struct wire_header *header)
 bool caller_enter(struct caller *c, struct server *s)
 {
     bool has_room = server_count_callers(s) < s->handler->callers_max || evict_pending(s);
-    c->server = s;
-    do
-        c->id = ++s->last_id;
-    while (c->id == 0 || server_find(s, c->id));
-    /* Replies that another server is still preparing will not find this caller. */
-    c->reserved_bytes = 0;
     list_init(&c->progress.link);
     list_init(&c->pending_link);
-    list_push_back(&s->callers, &c->link);
-    hash_put(&s->callers_by_id, c->id, c);
-    if (s->handler->on_enter)
-        s->handler->on_enter(c);
+    add_caller(s, c);
     if (s->closed)
         wire_peer_close(&c->peer);
     else if (!has_room)
@@ -281,10 +360,10 @@ bool caller_enter(struct caller *c, struct server *s)
 static void leave(struct caller *c)
 {
     struct server *s = c->server;
-    hash_remove(&s->callers_by_id, c->id);
-    list_remove(&c->link);
-    if (s->handler->on_leave)
-        s->handler->on_leave(c);
+    list_for_each_safe(l, &c->links)
+        end_link(container_of(l, struct caller, link));
+    hash_free(&c->links_by_number);
+    remove_caller(c);
     end_pending(c);
     list_remove(&c->progress.link);
     if (server_count_callers(s) == 0) {
@@ -296,6 +375,10 @@ static void leave(struct caller *c)
 bool caller_leave(struct caller *c)
 {
     assert(c->n_pauses == 0);
+    if (!list_empty(&c->links)) {
+        drop(c, "it sent a message for another shard on a connection with links");
+        return false;
+    }
     if (backpressure_delays_move(c))
         return false;
     leave(c);
@@ -314,7 +397,7 @@ static void on_closed(struct wire_peer *p, int err, const char *reason)
 }
 
 static const struct wire_handler wire_handler = {
-    .on_header = on_header, .on_msg = on_msg, .on_closed = on_closed};
+    .on_header = on_header, .on_msg = on_msg, .on_room = send_queue_run, .on_closed = on_closed};
 
 /* TLS starts only now, so that a silent or an abandoned connection costs no handshake. */
 static size_t on_first_bytes(struct conn *conn, const uint8_t *data, size_t len)
@@ -346,7 +429,10 @@ static void on_accept(struct listener *l, struct conn *conn)
     static const struct conn_handler before_tls = {.on_data = on_first_bytes,
                                                    .on_closed = on_closed_silently};
     struct server *s = l->user;
-    struct caller *c = calloc_must(1, max_u64(sizeof *c, s->handler->caller_bytes));
+    struct caller *c = caller_new(s);
+    c->connection = c;
+    list_init(&c->links);
+    fair_init(&c->replies.queue);
     TEXT_SET(c->address, conn->peer);
     const char *port = strrchr(c->address, ':');
     c->source = crc32c(c->address, port ? (size_t)(port - c->address) : 0);

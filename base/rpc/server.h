@@ -11,13 +11,15 @@
  * - There are at most SERVER_PENDING_MAX pending connections. The addresses share these places
  *   fairly, and no new connection ends a handshake of its own address that makes progress.
  * - Peers that are no storage hosts cause only a limited rate of handshakes and log lines.
- * - A caller that does not read its replies is not read from (backpressure.c). */
+ * - A caller that does not read its replies is not read from (backpressure.c).
+ * - Each link of a connection is a caller with its own id. It begins with CHECK, belongs to one
+ *   group, and ends with RESET or with the connection. A connection with links does not move. */
 #ifndef QBD_BASE_RPC_SERVER_H
 #define QBD_BASE_RPC_SERVER_H
 
 #include "base/io/error.h"
 #include "base/rpc/hello.h"
-#include "base/util/hash.h"
+#include "base/util/fair_queue.h"
 
 #define SERVER_PENDING_MAX 64u
 #define SERVER_SOURCES 256u
@@ -42,9 +44,25 @@ struct caller_progress {
     bool is_moving;       /* It must read its replies before it moves to another server. */
 };
 
-/* An accepted connection. The daemon may read all fields, and sends on `peer`. */
+/* The replies with blocks that wait for the socket (send_queue.c). */
+struct caller_replies {
+    struct list waiting;
+    uint64_t own_bytes;
+    /* Only for a connection: its own replies and those of its links. */
+    struct fair_queue queue;
+    uint64_t all_bytes;
+};
+
+/* An accepted connection, or one of its links. The daemon may read all fields. A link has no
+ * `peer`, and none of the fields after `address`. */
 struct caller {
-    struct list link; /* In server.callers. */
+    struct list link;          /* In server.callers, or in the `links` of its connection. */
+    struct caller *connection; /* A connection points to itself. */
+    uint16_t number;           /* That of a link, or 0. */
+    uint64_t group;            /* That of a link. */
+    bool is_refused;           /* The link's messages are ignored until its RESET. */
+    uint64_t reserved_bytes;   /* The replies that are being prepared. */
+    struct caller_replies replies;
     struct wire_peer peer;
     struct server *server;
     uint32_t id; /* It is not 0, and the server does not use it again. */
@@ -54,6 +72,8 @@ struct caller {
     struct uuid identity;
     char name[NAME_MAX_BYTES];
     char address[ADDRESS_MAX_BYTES];
+    struct list links;
+    struct hash links_by_number;
     /* If it is set, the connection has the descriptor that is reserved for tools and managers. */
     int accept_error;
     uint64_t book_digest; /* Of the last book in which its host was not removed. */
@@ -62,7 +82,6 @@ struct caller {
     uint32_t source;       /* A hash of the address without its port. */
     uint64_t handshake_ns; /* When its TLS handshake began, or 0. */
     uint32_t n_pauses;
-    uint64_t reserved_bytes; /* The replies that are being prepared. */
     struct caller_progress progress;
 };
 
@@ -81,6 +100,8 @@ struct server_handler {
     /* Called when a caller joins or leaves this server. The daemon's part is zeroed at first. */
     void (*on_enter)(struct caller *c);
     void (*on_leave)(struct caller *c);
+    /* Called when a waiting reply was sent, unless caller_is_congested(). */
+    void (*on_uncongested)(struct caller *c);
     /* Called for a HELLO or request that has passed the server's checks. Returns false if the
      * daemon has refused or answered the message instead. */
     bool (*admits)(struct caller *c, const struct msg *m);
@@ -98,7 +119,8 @@ struct server {
     bool closed;
     uint64_t book_digest; /* Of the book against which all callers were checked. */
     struct list callers;
-    struct hash callers_by_id;
+    struct hash callers_by_id; /* It includes the links. */
+    uint32_t n_links;
     uint32_t last_id;
     struct list pending; /* The oldest comes first. */
     uint32_t n_pending;
@@ -128,9 +150,10 @@ static inline struct caller *server_find(const struct server *s, uint32_t id)
     return hash_get(&s->callers_by_id, id);
 }
 
+/* It does not count links. */
 static inline uint32_t server_count_callers(const struct server *s)
 {
-    return s->callers_by_id.n;
+    return s->callers_by_id.n - s->n_links;
 }
 
 /* Identifies a request whose reply comes later, when its caller may have left. */
@@ -144,13 +167,21 @@ static inline struct reply_to caller_defer(const struct caller *c, const struct 
     return (struct reply_to){c->id, request->cookie, request->group};
 }
 
+void caller_send(struct caller *c, const struct msg *m);
+/* Sends a message whose payload is `blocks`, and takes its own references to their buffers. Later
+ * messages may arrive before it. */
+void caller_send_blocks(struct caller *c, const struct msg *m, const struct segment *blocks,
+                        unsigned n);
+/* Returns true if so many blocks wait for the socket that no more should be read for this caller.
+ */
+bool caller_is_congested(const struct caller *c);
 /* Sends a deferred reply and returns its caller, or returns NULL if that has left. */
 struct caller *server_reply(struct server *s, struct reply_to to, struct msg reply);
 /* Sends `reply` with the cookie and the group of `request`. */
 void caller_reply(struct caller *c, const struct msg *request, struct msg reply);
-/* Logs the phrase `why`, sends it to the caller, and ends the connection. */
+/* Logs the phrase `why`, sends it to the caller, and ends the connection or only the link. */
 void caller_refuse(struct caller *c, const char *why);
-/* No message is delivered until each caller_pause() has had its caller_resume(). */
+/* The connection delivers no message until each caller_pause() has had its caller_resume(). */
 void caller_pause(struct caller *c);
 void caller_resume(struct caller *c);
 /* Counts a reply that is being prepared as unsent, until it is released. */

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* What backpressure.c offers to server.c. */
+/* What backpressure.c and send_queue.c offer to server.c. */
 #ifndef QBD_BASE_RPC_SERVER_INTERNAL_H
 #define QBD_BASE_RPC_SERVER_INTERNAL_H
 
@@ -11,5 +11,10 @@ void backpressure_check(struct caller *c);
 /* Pauses the caller and returns true if it has unsent replies. A move would restart their timeout,
  * and copy them to the other reactor. */
 bool backpressure_delays_move(struct caller *c);
+
+/* Sends waiting replies while the socket has room. */
+void send_queue_run(struct wire_peer *peer);
+/* Discards the caller's waiting replies. */
+void send_queue_drop(struct caller *c);
 
 #endif

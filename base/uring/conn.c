@@ -14,6 +14,7 @@
 /* Try a host's next address after this time without a reply. Callers wait 2 s for all
  * addresses together. */
 #define NEXT_ADDRESS_NS (NS_PER_S / 2)
+#define KERNEL_UNSENT_BYTES (128 << 10)
 #define UNIX_BUFFER_BYTES (4 << 20) /* unix sockets don't tune their buffers themselves */
 
 /* ---- closing ---- */
@@ -138,6 +139,9 @@ static void tune(struct uconn *c, int family)
     c->is_unix = family == AF_UNIX;
     if (!c->is_unix) {
         (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
+        /* Bytes in the kernel cannot be overtaken. This does not limit the bytes in flight. */
+        (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &(int){KERNEL_UNSENT_BYTES},
+                         sizeof(int));
         keep_alive(fd);
         return;
     }

@@ -146,6 +146,7 @@ struct manager {
     struct node self;
     struct manager_timing timing;
     struct rpc *rpc;
+    struct connection_pool *connections; /* For the catalog. */
     struct inventory *inventory;
     struct collector *collector;
     struct term term;

@@ -145,7 +145,7 @@ static void open_catalog(struct manager *m, const struct inventory_group *g)
                                      .hint = &g->membership,
                                      .frontend_name = m->self.name,
                                      .retain_bytes = CATALOG_RETAIN_BYTES,
-                                     .tls = m->tls};
+                                     .pool = m->connections};
     struct volume_callbacks cb = {.on_state = on_volume_state, .on_fenced = on_fenced, .user = m};
     int err = volume_open(m->reactor, &options, &cb, &m->term.volume);
     if (err < 0 && error_filter_admits(&m->errors, manager_now(m), error_text(err)))

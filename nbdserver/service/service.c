@@ -112,6 +112,7 @@ void service_check_stopped(struct service *s)
         if (!container_of(n, struct served_volume, link)->is_closed)
             return;
     s->stopped = true;
+    connection_pool_free(s->connections);
     if (s->pool)
         pool_service_stopped(s);
     else if (s->cb.on_stopped)
@@ -231,6 +232,7 @@ void service_init(struct service *s, struct reactor *r, const struct service_opt
     struct node self = {.identity = o->identity, .role = ROLE_FRONTEND};
     TEXT_SET(self.name, o->name);
     s->rpc = rpc_new(r, o->book, &self, o->cluster_tls);
+    s->connections = connection_pool_new(r, o->book, o->name, o->cluster_tls);
     struct endpoint endpoint = endpoint_of(r, o->book, &self, o->cluster_tls);
     server_init(&s->server, &endpoint, &server_handler);
     s->budget.limit_bytes = o->retain_total_bytes;

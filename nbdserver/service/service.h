@@ -81,6 +81,7 @@ struct service {
     struct export_directory directory;
     struct server server; /* For other daemons and the qbd command. */
     struct rpc *rpc;
+    struct connection_pool *connections; /* To the replicas, until the service has stopped. */
     struct volume_budget budget;
     struct hash by_group;        /* The open volumes (nbdserver/service/served.h). */
     struct list volumes;         /* The same volumes. The least recently used is the first. */

@@ -320,7 +320,8 @@ static void worker_write(struct worker *w)
 {
     struct volume *v = w->job->volume;
     /* Several entries must fit into the limit for the bytes in flight. */
-    uint64_t most = v->root->proposer->params.inflight_bytes / 8 / BLOCK_SIZE;
+    uint64_t most =
+        min_u64(v->root->proposer->params.inflight_bytes / 8 / BLOCK_SIZE, EXPORT_PIECE_BLOCKS);
     w->state = WORKER_WRITING;
     w->waits = true;
     w->write = (struct export_request){.op = EXPORT_WRITE,

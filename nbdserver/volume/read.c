@@ -54,7 +54,7 @@ void read_submit(struct volume *v, struct export_request *r)
     struct block_cursor rest = export_blocks(r);
     r->n_pieces = export_cut(r->offset, (uint32_t)r->length, r->data_off, r->data_len);
     for (uint32_t i = 0; i < r->n_pieces; i++) {
-        struct block_range piece = layout_cut(&rest, ENTRY_MAX_BLOCKS);
+        struct block_range piece = layout_cut(&rest, EXPORT_PIECE_BLOCKS);
         struct read_query q = {.ask = MSG_READ, .block = piece.block, .nblocks = piece.nblocks};
         struct volume_op *op = op_new(v, r);
         op->piece = i;

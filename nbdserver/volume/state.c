@@ -74,7 +74,8 @@ static const char *failure_cause(int error)
     }
 }
 
-static const char *wait_cause(const struct volume *v, const struct volume_clients *c)
+static const char *wait_cause(const struct volume *v, const struct volume_clients *c,
+                              struct why *room)
 {
     const struct group_session *g = v->root;
     if (list_empty(&v->requests))
@@ -84,9 +85,13 @@ static const char *wait_cause(const struct volume *v, const struct volume_client
     if (request_read_is_stalled(oldest))
         return "no reachable replica has an intact copy of a requested block";
     if (!export_op_writes(oldest->op))
-        return "the replicas do not answer reads";
+        return io_now(v->reactor) < g->reads.answered_ns + REPORT_INTERVAL_NS
+                   ? "reads proceed, but the network or the disks are saturated"
+                   : "the replicas do not answer reads";
     if (!list_empty(&g->writes.inflight))
-        return "no majority of the replicas acknowledges writes";
+        return report_names_bottleneck(g, room->text, sizeof room->text)
+                   ? room->text
+                   : "no majority of the replicas acknowledges writes";
     return list_empty(&g->writes.queue) ? "the replicas do not answer reads"
                                         : "no majority of the replicas has room for new writes";
 }
@@ -102,6 +107,7 @@ static void describe_clients(const struct volume *v, const struct volume_clients
                              struct report *ret)
 {
     const char *cause = "";
+    struct why room;
     ret->n_clients = c->n_connected;
     ret->waiting_ns = c->oldest_ns != 0 && now > c->oldest_ns ? now - c->oldest_ns : 0;
     ret->error =
@@ -112,7 +118,7 @@ static void describe_clients(const struct volume *v, const struct volume_clients
     if (ret->role != REPORT_SERVING)
         cause = v->export.attached ? v->export.state : c->export->state;
     else if (ret->waiting_ns >= REPORT_STALL_NS)
-        cause = wait_cause(v, c);
+        cause = wait_cause(v, c, &room);
     else if (ret->error)
         cause = failure_cause(c->error);
     snprintf(ret->cause, sizeof ret->cause, "%.*s", (int)sizeof ret->cause - 1, cause);

@@ -101,7 +101,8 @@ static void put_counters(json_t *j, const struct group_session *g, uint32_t i)
         j, "lag",
         current && g->proposer->chosen > pr->received ? g->proposer->chosen - pr->received : 0);
     json_put_count(j, "credit_bytes", pr->credits.blocks * BLOCK_SIZE);
-    json_put_count(j, "unsent_bytes", replica_link_is_up(l) ? conn_unsent(l->dialer.wire.conn) : 0);
+    json_put_count(j, "unsent_bytes",
+                   replica_link_is_up(l) ? conn_unsent(l->connection->dialer.wire.conn) : 0);
     json_put_count(j, "connects", l->connects);
     json_put_count(j, "reads", rr->answers);
     json_put_count(j, "reads_outstanding", rr->n_outstanding);
@@ -119,7 +120,7 @@ static json_t *describe_replica(const struct group_session *g, uint32_t i, enum 
     char identity[37];
     json_t *j = json_object();
     json_put_text(j, "name", l->name);
-    json_put_text(j, "address", l->address);
+    json_put_text(j, "address", l->connection ? l->connection->disk.address : "");
     json_put_text(j, "identity", uuid_format(&l->member, identity));
     json_put_text(j, "link", replica_link_state_name(l));
     json_put_text(j, "problem", l->problem);

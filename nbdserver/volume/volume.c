@@ -102,7 +102,7 @@ static void share_budget(struct volume *v)
     struct group_session *g = v->root;
     if (!b)
         return;
-    uint64_t bytes = g->proposer->retained_bytes, share = v->env.retain_bytes;
+    uint64_t bytes = v->closing ? 0 : g->proposer->retained_bytes, share = v->env.retain_bytes;
     b->used_bytes = b->used_bytes - v->budget_bytes + bytes;
     b->n_users = b->n_users - (v->budget_bytes > 0) + (bytes > 0);
     v->budget_bytes = bytes;
@@ -158,21 +158,16 @@ static void follow_book(struct volume *v)
     /* The present grants still have the old length, so the beats may slow down only gradually. */
     uint64_t slowest_ns = v->env.beat_ns ? v->env.beat_ns + v->env.beat_ns / 8 : UINT64_MAX;
     v->env.beat_ns = min_u64(v->env.lease_ns / BEATS_PER_LEASE, slowest_ns);
-    struct node self;
-    bool moved = false;
-    if (book_find_name(v->options.book, v->env.frontend_name, &self)) {
-        moved = v->own_address[0] && strcmp(v->own_address, self.address) != 0;
-        TEXT_SET(v->own_address, self.address);
-    }
-    members_follow_book(v->root, moved);
 }
 
-/* A standby spends most of its time waiting for the end of a lease, and can sleep until then. */
+/* All volumes tick at the same moments, so that their beats share a send. A standby spends most of
+ * its time waiting for the end of a lease, and can sleep until then. */
 static uint64_t next_tick_ns(const struct volume *v, bool serving)
 {
     const struct proposer *p = v->root->proposer;
-    uint64_t now = io_now(v->reactor), latest = now + v->env.beat_ns / 2;
-    if (serving)
+    uint64_t now = io_now(v->reactor), interval = v->env.beat_ns / 2;
+    uint64_t latest = now - now % interval + interval;
+    if (serving || (p->state == PROPOSER_QUERYING && !p->waits_to_prepare))
         return latest;
     uint64_t needed = p->state == PROPOSER_WAITING ? p->retry_at_ns : 0;
     return min_u64(latest, max_u64(needed, now + TICK_BUSY_NS));
@@ -185,13 +180,13 @@ static void on_tick(struct timer *t)
     if (now - v->ticked_ns > v->env.lease_ns) {
         MARK("volume: it slept");
         /*
-         * The messages that arrived meanwhile are still unread. So this time counts neither as a
-         * replica's silence nor against a request's time limit.
+         * The messages that arrived meanwhile are still unread. So this time does not count against
+         * a request's time limit.
          */
         v->awake_ns = now;
     }
     v->ticked_ns = now;
-    bool serving = session_tick(v->root, v->awake_ns);
+    bool serving = session_tick(v->root);
     requests_expire(v);
     if (book_digest(v->options.book) != v->book_digest ||
         v->env.beat_ns < v->env.lease_ns / BEATS_PER_LEASE)
@@ -259,8 +254,8 @@ static void volume_init(struct volume *v, struct reactor *r, const struct volume
     v->options.hint = NULL;
     v->layout = (struct layout){.root = o->group};
     v->env = (struct session_env){.cb = &session_callbacks,
-                                  .book = o->book,
-                                  .tls = o->tls,
+                                  .pool = o->pool,
+                                  .volume = o->group,
                                   .retain_bytes =
                                       o->retain_bytes ? o->retain_bytes : RETAIN_DEFAULT_BYTES,
                                   .inflight_bytes = o->inflight_bytes};
@@ -374,11 +369,6 @@ void volume_close(struct volume *v, void (*done)(void *user), void *user)
     commands_deliver(v->root);
 }
 
-/*
- * Call this after volume_close() is done, or when the reactor is dead and will never call back (a
- * simulated crash). In the second case, the requests in flight are forgotten, and their buffers are
- * freed with the reactor's arena.
- */
 void volume_free(struct volume *v)
 {
     if (!v)

@@ -15,6 +15,7 @@
 #include "nbdserver/volume/common/export.h"
 #include "base/util/why.h"
 #include "nbdserver/volume/group/command.h"
+#include "nbdserver/volume/group/connection_pool.h"
 
 struct volume;
 
@@ -31,6 +32,7 @@ struct volume_options {
     const struct book *book; /* Gives addresses and the lease. It must outlive the volume. */
     /* For a clone's base and for jobs, until volume_close(). The catalog needs none. */
     struct rpc *rpc;
+    struct connection_pool *pool; /* It must outlive the volume. */
     uint64_t group;
     /*
      * Any committed membership of the group, with its size. It is copied. It says whom to ask
@@ -42,7 +44,6 @@ struct volume_options {
     uint64_t retain_bytes;
     struct volume_budget *budget; /* Optional. It must outlive the volume. */
     uint64_t inflight_bytes;      /* See struct proposer_params, also for the meaning of 0. */
-    struct tls *tls;              /* The credentials for the replicas. NULL selects plain text. */
     /*
      * A request fails with EIO after waiting this long for a majority or for an intact block. With
      * 0, it waits forever.
@@ -97,7 +98,7 @@ bool volume_has_lease(const struct volume *v);
 void volume_end_session(struct volume *v);
 /* Returns true while the requests of a lost session are failed, just before on_fenced. */
 bool volume_is_fencing(const struct volume *v);
-/* Returns true if a majority of the voters answers the probes of volume_report(). */
+/* Returns true if a majority of the voters answers large messages. */
 bool volume_reaches_majority(const struct volume *v);
 /*
  * Returns true if the owner may check a new client by the label. Otherwise the client must wait:
@@ -150,7 +151,7 @@ struct volume_clients {
     int error;          /* The errno of that failure. */
     int accept_error;   /* See struct report. */
 };
-/* Probes the replicas and sends them a health report (base/proto/report.h). Call it every
+/* Sends the replicas a health report (base/proto/report.h). Call it every
  * REPORT_INTERVAL_NS, and after on_state. */
 void volume_report(struct volume *v, const struct volume_clients *clients);
 /* Returns the newest report, whether or not it has reached a replica. */

@@ -100,7 +100,6 @@ struct volume {
     bool has_successor; /* See volume_end_session(). */
     bool admitted;      /* As the owner was last told. */
     uint64_t book_digest;
-    char own_address[ADDRESS_MAX_BYTES];
     uint64_t budget_bytes;               /* This volume's part of options.budget->used_bytes. */
     struct clone_base base;              /* The base that the reads under way were started with. */
     struct snapshot_reader *base_reader; /* NULL if there is no base. */

@@ -55,6 +55,12 @@ void credits_before_step(struct replica_group *g, const struct acceptor_event *e
     if (type == MSG_OPEN) /* The reply already carries the share of the new stream. */
         set_streaming(g, true);
     store_credits(g->replica->store, g->id, &g->acceptor.credits);
+    /* A new session may be what frees the space that the backlogs wait for. */
+    const struct streams *all = g->replica->streams;
+    if (type == MSG_PREPARE || !all->memory_is_short)
+        g->window_opens_ns = 0;
+    g->acceptor.credits.window_shift =
+        ev->now_ns < g->window_opens_ns ? WINDOW_CLOSED : all->window_shift;
 }
 
 static bool suffice(const struct replica_group *g, const struct credits *c)

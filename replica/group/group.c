@@ -67,7 +67,10 @@ void replica_defer(struct replica_group *g, uint32_t connection, const struct ms
                    uint64_t after)
 {
     struct replica *r = g->replica;
-    size_t n = wire_encode(m, 0, r->groups->scratch);
+    const struct caller *c = server_find(&r->server, connection);
+    struct msg on_link = *m;
+    on_link.link = c ? c->number : 0;
+    size_t n = wire_encode(&on_link, 0, r->groups->scratch);
     struct deferred *d = calloc_must(1, sizeof *d);
     d->after = after;
     d->connection = connection;
@@ -83,7 +86,7 @@ static void send_or_defer(struct replica_group *g, const struct acceptor_effect 
     if (e->after <= g->acceptor.durable_seq && list_empty(&g->deferred)) {
         struct caller *c = server_find(&r->server, e->link);
         if (c)
-            wire_peer_send(&c->peer, &e->msg);
+            caller_send(c, &e->msg);
         return;
     }
     /*
@@ -119,11 +122,11 @@ void replica_send_deferred(struct replica_group *g, uint64_t through)
             break;
         list_remove(&d->link);
         struct caller *c = server_find(&g->replica->server, d->connection);
-        if (c && c->peer.conn) {
+        if (c && c->connection->peer.conn) {
             /* The stamp must cover the record that the reply has waited for. */
             stamp_frame(d->frame->data, store_stamp(g->replica->store));
             struct segment seg = {.buf = d->frame, .ptr = d->frame->data, .len = d->frame_len};
-            conn_send(c->peer.conn, &seg, 1);
+            conn_send(c->connection->peer.conn, &seg, 1);
         }
         deferred_free(d);
     }

@@ -38,6 +38,7 @@ struct replica_group {
     struct acceptor acceptor;
     bool streaming;           /* The group counts in streams.n. */
     struct list starved_link; /* In streams.starved, or linked to itself. */
+    uint64_t window_opens_ns; /* Until then the window is closed, while memory is short. */
     uint64_t chosen;          /* The highest slot that a front end has announced as chosen. */
     struct list deferred;     /* struct deferred, in order of `after` */
     uint32_t n_store_reads;   /* The front ends' requests that the store is working on. */
@@ -57,6 +58,12 @@ struct replica_group {
     struct failed_reads *failed_reads; /* NULL if there are none. */
     uint32_t n_repairs;                /* This group's share of replica.repairs. */
 };
+
+/* Returns the group's flow in the shard's fair queues. */
+static inline uint64_t group_flow(const struct replica_group *g)
+{
+    return g->acceptor.committed.label.flags & LABEL_CATALOG ? FAIR_URGENT : g->id;
+}
 
 /* The events of a group that concern the modules above. */
 struct groups_handler {

@@ -1,17 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The accept backlog keeps ACCEPTs in memory, in order, while there is no space for their entries.
- * Beats, reads and promises on the same connection can thus continue.
+ * The accept backlog keeps ACCEPTs in memory while the store is busy or has no space for them
+ * (F10 to F12 in docs/internals/load.md). Beats, reads and promises pass them.
  *
  * Invariants:
- * - A connection's ACCEPTs are processed in order of arrival. Once an ACCEPT is in the backlog, all
- *   later ACCEPTs join it.
- * - A new OPEN drops the connection's backlog for that group, because the proposer resends every
- *   entry above the match.
+ * - A link's ACCEPTs are processed in order of arrival. The volumes take turns by cost, and a link
+ *   whose entry has no space is skipped.
+ * - A new OPEN drops the link's backlog, because the proposer resends every entry above the match.
  * - The commit in a queued ACCEPT takes effect at once, because the log may be full of the very
  *   entries that it commits.
- * - As a last resort, reading stops on a connection whose backlog is too large. An empty backlog
- *   never stops reading.
+ * - The backlog never stops the reading of a connection. Windows limit its size. If they do not
+ *   suffice, the longest backlog is dropped, and its proposer sends the entries again later.
  * - An entry that the other replicas have chosen waits only FULL_WAIT_NS on a full disk. The trims
  *   that would free space are queued behind it, so the stream ends and catch-up takes over.
  */
@@ -23,8 +22,9 @@
 #include "replica/resync/catchup.h"
 #include "replica/server/connection.h"
 
-/* One and a half times the data that a front end may have in flight for one volume. */
-#define CONNECTION_BACKLOG_MAX (UINT64_C(24) << 20)
+#define WINDOW_MIN_BYTES (64u << 10)
+/* The memory may belong to groups that are blocked for a long time, so a window opens anyway. */
+#define WINDOW_CLOSED_NS (5 * NS_PER_S)
 #define BACKLOG_POLL_NS NS_PER_S
 #define PAUSED_SAY_NS (10 * NS_PER_S)
 
@@ -39,6 +39,22 @@ static uint64_t bytes_of(const struct msg *m)
     return sizeof(struct backlog_entry) + entry_payload_bytes(m->u.accept.entry);
 }
 
+static uint64_t memory_bytes(const struct replica *r)
+{
+    return arena_limit_bytes(r->reactor->arena) / 8;
+}
+
+/* The other half of the memory is for links that have not learned their smaller window yet. */
+static void update_window(struct replica *r)
+{
+    uint64_t share = memory_bytes(r) / 2 / max_u64(r->backlogs->n_connections, 1);
+    uint8_t shift = 0;
+    while (WINDOW_MAX_BYTES >> shift > max_u64(share, WINDOW_MIN_BYTES))
+        shift++;
+    r->streams->window_shift = shift;
+    r->streams->memory_is_short = r->backlogs->bytes > memory_bytes(r) / 2;
+}
+
 static void forget(struct connection *s, struct backlog_entry *h)
 {
     uint64_t bytes = bytes_of(&h->msg);
@@ -48,32 +64,41 @@ static void forget(struct connection *s, struct backlog_entry *h)
     s->replica->backlogs->bytes -= bytes;
     entry_unref(h->msg.u.accept.entry);
     free(h);
-    if (list_empty(&s->backlog.entries))
+    if (list_empty(&s->backlog.entries)) {
         list_remove(&s->backlog.link);
+        fair_remove(&s->replica->backlogs->queue, &s->backlog.item);
+        s->replica->backlogs->n_connections--;
+    }
+    update_window(s->replica);
 }
 
-/*
- * All backlogs share an eighth of the memory, and a connection may use as much as it leaves free.
- * Connections with little traffic can thus continue next to busy connections.
- */
-static bool backlog_is_full(const struct connection *s)
+static struct backlog_entry *oldest(const struct connection *s)
 {
-    uint64_t most = arena_limit_bytes(s->replica->reactor->arena) / 8;
-    return s->backlog.bytes > 0 && (s->backlog.bytes >= CONNECTION_BACKLOG_MAX ||
-                                    s->backlog.bytes + s->replica->backlogs->bytes >= most);
+    assert(!list_empty(&s->backlog.entries));
+    return container_of(s->backlog.entries.next, struct backlog_entry, link);
 }
 
-static void update_pause(struct connection *s)
+static struct replica_group *group_of(const struct connection *s)
 {
-    bool pause = backlog_is_full(s);
-    if (pause == s->backlog.paused)
-        return;
-    MARK_IF(pause, "replica: a front end is paused because its backlog is full");
-    s->backlog.paused = pause;
-    if (pause)
-        caller_pause(&s->caller);
-    else
-        caller_resume(&s->caller);
+    return replica_find_group(s->replica, oldest(s)->msg.group);
+}
+
+static bool is_of_a_start(const struct msg *m)
+{
+    const struct entry *e = m->u.accept.entry;
+    return e->nblocks == 0 || !ballot_equal(&e->e, &m->ballot);
+}
+
+static uint64_t flow_of(const struct replica_group *g, const struct msg *m)
+{
+    return is_of_a_start(m) ? FAIR_URGENT : group_flow(g);
+}
+
+/* Returns true if the acceptor will refuse the entry or has it already. */
+static bool needs_no_space(const struct connection *s, const struct replica_group *g,
+                           const struct msg *m)
+{
+    return g->acceptor.stream != s->caller.id || acceptor_holds(&g->acceptor, m->u.accept.entry);
 }
 
 /* The rate is limited, because a WAL that is slightly too small fills many times a second. */
@@ -103,7 +128,7 @@ static void log_waiting(struct replica *r)
 }
 
 /*
- * Returns true if the ACCEPT can be processed now. Otherwise backlog_release() is called when that
+ * Returns true if there is space for the ACCEPT. Otherwise backlog_release() is called when that
  * may have changed.
  *
  * Checkpoints may be waiting for a takeover. So the entries of a takeover use the log's reserve
@@ -114,41 +139,104 @@ static bool goes_on(const struct connection *s, const struct replica_group *g, c
 {
     struct entry *e = m->u.accept.entry;
     struct store *store = s->replica->store;
-    /* The acceptor will refuse the entry or has it already, so the entry needs no space. */
-    if (g->acceptor.stream != s->caller.id || acceptor_holds(&g->acceptor, e))
+    if (needs_no_space(s, g, m))
         return true;
-    bool of_a_start = e->nblocks == 0 || !ballot_equal(&e->e, &m->ballot);
-    bool urgent = of_a_start || (g->acceptor.committed.label.flags & LABEL_CATALOG);
+    bool urgent = flow_of(g, m) == FAIR_URGENT;
     /* The volume can do without this replica if the entry is known to be chosen. */
-    bool needed = of_a_start && e->slot > m->u.accept.commit;
+    bool needed = is_of_a_start(m) && e->slot > m->u.accept.commit;
     return acceptor_has_room(&g->acceptor) &&
            (needed ? store_can_take_recovered(store, e) : store_can_take(store, &e, 1) == 1) &&
            (store_has_room(store) || (urgent && store_has_reserve(store, e)));
 }
 
-bool backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m)
+static bool store_is_busy(const struct replica *r)
+{
+    const struct fair_queue *q = &r->backlogs->queue;
+    return sharing_is_shared(r, q) && store_charged_bytes(r->store) >= sharing_limit_bytes(r, q);
+}
+
+/* Entries that need not wait are not charged. Otherwise many of them could starve the queue. */
+static void process(struct connection *s, struct replica_group *g, const struct msg *m,
+                    bool is_charged)
+{
+    const struct entry *e = m->u.accept.entry;
+    replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_MSG, .link = s->caller.id, .msg = m});
+    if (is_charged)
+        store_charge(s->replica->store, (uint32_t)max_u64(entry_payload_bytes(e), BLOCK_SIZE));
+    if (e->slot % TRACE_EVERY == 0)
+        trace_accept(g, e->slot);
+}
+
+static void line_up(struct connection *s)
+{
+    if (list_empty(&s->backlog.entries) || s->backlog.item.flow)
+        return;
+    const struct msg *m = &oldest(s)->msg;
+    fair_push(&s->replica->backlogs->queue, &s->backlog.item, flow_of(group_of(s), m),
+              fair_cost(entry_payload_bytes(m->u.accept.entry)));
+}
+
+/* The proposer learns of it from the NACK to its next ACCEPT or BEAT. */
+static void end_stream(struct connection *s, struct replica_group *g)
+{
+    backlog_drop(s, g);
+    replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = s->caller.id});
+}
+
+static void drop_longest(struct connection *longest)
+{
+    MARK("replica: the longest backlog is dropped");
+    list_for_each(l, &longest->replica->backlogs->connections) {
+        struct connection *s = container_of(l, struct connection, backlog.link);
+        if (s->backlog.bytes > longest->backlog.bytes)
+            longest = s;
+    }
+    struct replica_group *g = group_of(longest);
+    g->window_opens_ns = io_now(g->replica->reactor) + WINDOW_CLOSED_NS;
+    end_stream(longest, g);
+}
+
+static void keep(struct connection *s, struct replica_group *g, const struct msg *m)
 {
     struct replica *r = s->replica;
-    if (list_empty(&s->backlog.entries) && goes_on(s, g, m))
-        return false;
-    struct backlog_entry *h = calloc_must(1, sizeof *h);
+    struct backlog_entry *h = realloc_must(NULL, sizeof *h);
     MARK("replica: an entry is in the backlog until there is room");
-    h->since_ns = io_now(r->reactor);
+    h->since_ns = io_iteration_now(r->reactor);
     h->msg = *m;
     entry_ref(m->u.accept.entry);
-    if (list_empty(&r->backlogs->connections))
+    if (!r->backlogs->timer.heap_index)
         timer_set(r->reactor, &r->backlogs->timer, h->since_ns + BACKLOG_POLL_NS);
-    if (list_empty(&s->backlog.entries))
+    list_push_back(&s->backlog.entries, &h->link);
+    if (s->backlog.bytes == 0) {
         list_push_back(&r->backlogs->connections, &s->backlog.link);
+        r->backlogs->n_connections++;
+        line_up(s);
+    }
     s->backlog.bytes += bytes_of(m);
     r->backlogs->bytes += bytes_of(m);
-    list_push_back(&s->backlog.entries, &h->link);
+    update_window(r);
     g->chosen = max_u64(g->chosen, m->u.accept.commit);
     struct acceptor_event ev = {.type = ACCEPTOR_BACKLOGGED, .link = s->caller.id, .msg = m};
     replica_step(g, &ev);
-    log_waiting(r);
-    update_pause(s);
-    return true;
+    if (r->backlogs->bytes > memory_bytes(r))
+        drop_longest(s);
+}
+
+void backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m)
+{
+    struct replica *r = s->replica;
+    sharing_note(r, flow_of(g, m));
+    /* A volume with nothing in the store may always start a small write. */
+    bool is_exempt =
+        needs_no_space(s, g, m) || flow_of(g, m) == FAIR_URGENT ||
+        (g->acceptor.n_pending == 0 && entry_payload_bytes(m->u.accept.entry) <= FAIR_SMALL_BYTES);
+    bool has_turn = is_exempt || (fair_is_empty(&r->backlogs->queue) && !store_is_busy(r));
+    if (list_empty(&s->backlog.entries) && has_turn && goes_on(s, g, m)) {
+        process(s, g, m, !is_exempt);
+    } else {
+        keep(s, g, m);
+        backlog_continue(r);
+    }
 }
 
 void backlog_drop(struct connection *s, const struct replica_group *g)
@@ -158,7 +246,6 @@ void backlog_drop(struct connection *s, const struct replica_group *g)
         if (!g || h->msg.group == g->id)
             forget(s, h);
     }
-    update_pause(s);
 }
 
 void backlog_drop_group(const struct replica_group *g)
@@ -167,46 +254,49 @@ void backlog_drop_group(const struct replica_group *g)
         backlog_drop(container_of(l, struct connection, backlog.link), g);
 }
 
-static struct backlog_entry *oldest(const struct connection *s)
-{
-    assert(!list_empty(&s->backlog.entries));
-    return container_of(s->backlog.entries.next, struct backlog_entry, link);
-}
-
-/* Processes one entry. Returns false if there is no space for it. */
-static bool release_one(struct connection *s)
-{
-    struct backlog_entry *h = oldest(s);
-    struct replica_group *g = replica_find_group(s->replica, h->msg.group);
-    if (!goes_on(s, g, &h->msg))
-        return false;
-    struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->caller.id, .msg = &h->msg};
-    replica_step(g, &ev);
-    forget(s, h);
-    return true;
-}
-
 /*
- * Admits entries round-robin. If replicas favored different volumes, each would wait for the
- * commits of the other's volume, and only commits free space.
+ * Equal turns also keep the log from filling for ever. If replicas favored different volumes, each
+ * would wait for the commits of the other's volume, and only commits free space.
  */
+void backlog_continue(struct replica *r)
+{
+    struct fair_queue *q = &r->backlogs->queue;
+    for (struct fair_item *item; (item = fair_first(q));) {
+        struct connection *s = container_of(item, struct connection, backlog.item);
+        struct backlog_entry *h = oldest(s);
+        struct replica_group *g = group_of(s);
+        bool is_urgent = flow_of(g, &h->msg) == FAIR_URGENT;
+        if (!is_urgent && store_is_busy(r))
+            return;
+        if (!goes_on(s, g, &h->msg)) {
+            log_waiting(r);
+            /* A full log stops all links, and they keep their turns. */
+            if (!is_urgent && !store_has_room(r->store))
+                return;
+            fair_remove(q, item);
+            continue;
+        }
+        fair_take(q, item);
+        r->latency.queue_ns = io_iteration_now(r->reactor) - h->since_ns;
+        process(s, g, &h->msg, !is_urgent);
+        forget(s, h);
+        line_up(s);
+    }
+    r->latency.queue_ns = 0;
+}
+
 void backlog_release(struct replica *r)
 {
-    struct list refused;
-    list_init(&refused);
-    for (struct list *l; (l = list_pop_front(&r->backlogs->connections));) {
+    list_for_each_safe(l, &r->backlogs->connections) {
         struct connection *s = container_of(l, struct connection, backlog.link);
-        if (!release_one(s))
-            list_push_back(&refused, l);
-        else if (!list_empty(&s->backlog.entries))
-            list_push_back(&r->backlogs->connections, l);
-        else
-            update_pause(s);
+        while (s->backlog.bytes > 0 && needs_no_space(s, group_of(s), &oldest(s)->msg)) {
+            fair_remove(&r->backlogs->queue, &s->backlog.item);
+            process(s, group_of(s), &oldest(s)->msg, false);
+            forget(s, oldest(s));
+        }
+        line_up(s);
     }
-    for (struct list *l; (l = list_pop_front(&refused));) {
-        list_push_back(&r->backlogs->connections, l);
-        update_pause(container_of(l, struct connection, backlog.link));
-    }
+    backlog_continue(r);
 }
 
 /* An entry that is not chosen keeps waiting: the volume may need this replica for its quorum. */
@@ -221,8 +311,7 @@ static void end_stream_if_disk_is_full(struct connection *s, uint64_t now_ns)
         store_can_take(s->replica->store, &e, 1) == 1)
         return;
     MARK("replica: a stream ends because the disk is full");
-    backlog_drop(s, g);
-    replica_step(g, &(struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = s->caller.id});
+    end_stream(s, g);
     catchup_disk_is_full(g, &pos, since_ns);
 }
 
@@ -234,7 +323,6 @@ static void on_timer(struct timer *t)
     if (list_empty(&r->backlogs->connections))
         return;
     timer_set(r->reactor, t, now + BACKLOG_POLL_NS);
-    log_waiting(r);
     if (!store_is_full(r->store))
         return;
     list_for_each_safe(l, &r->backlogs->connections)
@@ -246,10 +334,14 @@ void backlog_init(struct replica *r)
     r->backlogs = calloc_must(1, sizeof *r->backlogs);
     r->backlogs->replica = r;
     list_init(&r->backlogs->connections);
+    fair_init(&r->backlogs->queue);
     r->backlogs->timer.fn = on_timer;
+    update_window(r);
 }
 
 void backlog_stop(struct replica *r)
 {
     timer_cancel(r->reactor, &r->backlogs->timer);
+    list_for_each_safe(l, &r->backlogs->connections)
+        backlog_drop(container_of(l, struct connection, backlog.link), NULL);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Keeps ACCEPTs in memory while there is no space for their entries. */
+/* The shard's fair queue of ACCEPTs, which wait for their turn or for space. */
 #ifndef QBD_REPLICA_SERVER_ACCEPT_BACKLOG_H
 #define QBD_REPLICA_SERVER_ACCEPT_BACKLOG_H
 
@@ -7,17 +7,19 @@
 
 struct connection;
 
-/* The backlog of one connection. */
+/* The backlog of one link. */
 struct backlog {
     struct list entries;
     uint64_t bytes;
-    struct list link; /* In backlogs.connections while it has entries. */
-    bool paused;      /* Reading is paused because the backlog is full. */
+    struct list link;      /* In backlogs.connections while it has entries. */
+    struct fair_item item; /* In backlogs.queue, unless its first entry has found no space. */
 };
 
 struct backlogs {
     struct replica *replica;
     struct list connections;
+    uint32_t n_connections;
+    struct fair_queue queue;
     uint64_t bytes;
     struct timer timer;
     uint64_t said_paused_ns, said_full_ns; /* When each of these two conditions was last logged. */
@@ -25,13 +27,15 @@ struct backlogs {
 
 void backlog_stop(struct replica *r);
 void backlog_init(struct replica *r);
-/* Returns true if the ACCEPT was added to the backlog. */
-bool backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m);
+/* Gives the ACCEPT to the acceptor, now or later. */
+void backlog_accept(struct connection *s, struct replica_group *g, const struct msg *m);
 /* Drops the backlog entries of group g, or of all groups if g is NULL. */
 void backlog_drop(struct connection *s, const struct replica_group *g);
 /* Drops the group's entries from the backlogs of all connections. */
 void backlog_drop_group(const struct replica_group *g);
-/* Processes the backlog entries for which there is space, or which need none. */
+/* Processes entries while the store takes them. Call it when records have become durable. */
+void backlog_continue(struct replica *r);
+/* The same, but it also tries the entries that have found no space. */
 void backlog_release(struct replica *r);
 
 #endif

@@ -4,6 +4,8 @@
 
 #include <stdio.h>
 
+#include "replica/server/read.h"
+
 struct connection *replica_find_connection(struct replica *r, uint32_t id)
 {
     return (struct connection *)server_find(&r->server, id);
@@ -13,10 +15,11 @@ void connection_enter(struct caller *c)
 {
     struct connection *s = connection_of(c);
     s->replica = container_of(c->server, struct replica, server);
-    assert(s->backlog.bytes == 0 && !s->backlog.paused);
+    assert(s->backlog.bytes == 0);
     s->transfers.sending = false;
     list_init(&s->backlog.entries);
     list_init(&s->backlog.link);
+    list_init(&s->parked_reads);
     list_init(&s->transfers.waiting);
     list_init(&s->transfers.link);
 }
@@ -29,6 +32,7 @@ void connection_leave(struct caller *c)
     uint32_t id = s->caller.id;
     backlog_drop(s, NULL);
     serve_log_leave(s);
+    serve_parked_reads(c);
     for (uint32_t i = 0; i < s->groups.cap && !r->closing; i++) {
         const struct hash_slot *slot = &s->groups.slot[i];
         struct replica_group *g = slot->value ? replica_find_group(r, slot->key) : NULL;
@@ -48,6 +52,8 @@ void connection_close_frontends(struct replica *r)
         if (!s->caller.greeted || s->caller.role != ROLE_FRONTEND)
             continue;
         backlog_drop(s, NULL);
+        list_for_each(l, &s->caller.links)
+            backlog_drop(container_of(l, struct connection, caller.link), NULL);
         wire_peer_close(&s->caller.peer);
     }
 }

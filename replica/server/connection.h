@@ -6,9 +6,10 @@
 #include "replica/server/accept_backlog.h"
 #include "replica/server/catchup_source.h"
 
-#define REPLICA_CONNECTIONS_MAX 8192u /* A front end has one connection for each volume. */
+#define REPLICA_CONNECTIONS_MAX 8192u
 
-/* An incoming connection from a front end, a peer or a tool. */
+/* An incoming connection from a front end, a peer or a tool, or one link of a front end's
+ * connection. */
 struct connection {
     struct caller caller; /* Its id is the acceptor's `link`. */
     struct replica *replica;
@@ -17,6 +18,7 @@ struct connection {
     /* The ids of the groups that must be told when it ends. The values mean nothing. */
     struct hash groups;
     struct backlog backlog;
+    struct list parked_reads; /* They wait while the caller is congested (read.c). */
     struct transfer_queue transfers;
     bool inventory_continues; /* Its last INVENTORY_REPLY did not have all rows. */
     bool checked;             /* It has sent a CHECK. */

@@ -6,6 +6,9 @@
  * - BLOCK_STATUS reports which ranges are allocated and which are zero, or which have changed.
  *
  * A request for a snapshot has no ballot, and the snapshot's slot takes the place of the watermark.
+ *
+ * A request waits for its watermark, and then in the shard's fair queue (F10 in
+ * docs/internals/load.md). It is parked while earlier replies to its caller wait for the socket.
  */
 #include "replica/server/read.h"
 
@@ -19,10 +22,23 @@
 #define READS_WAITING_MAX 4096u
 #define SPARE_READS_MAX 64u
 #define UNSENT_LITTLE (64u << 10)
+#define ALONE_COST_MAX (8u << 20) /* In the store, for a volume that has the shard to itself. */
+
+struct shard_reads {
+    struct replica *replica;
+    struct fair_queue queue;
+    uint64_t cost_in_store;
+    struct timer timer; /* Serves the queue, so that no store callback starts a read. */
+    struct list spare;
+    uint32_t n_spare;
+};
 
 /* A READ, CACHE or BLOCK_STATUS that waits for its watermark to be applied, or for the store. */
 struct pending_read {
     struct list link;
+    struct fair_item item;
+    struct list parked; /* In its connection's parked_reads, or linked to itself. */
+    uint32_t charge;    /* Its part of cost_in_store. */
     struct replica_group *group;
     struct reply_to to;
     uint16_t type;
@@ -56,8 +72,8 @@ static void answer_status(struct connection *s, const struct pending_read *p,
 static unsigned keep_little(const struct connection *s, struct store_read *r, struct segment *segs,
                             unsigned n, uint32_t bytes)
 {
-    if (bytes == 0 || bytes > r->buf->cap / 2 || !s->caller.peer.conn ||
-        conn_unsent(s->caller.peer.conn) < UNSENT_LITTLE)
+    if (bytes == 0 || bytes > r->buf->cap / 2 || !s->caller.connection->peer.conn ||
+        conn_unsent(s->caller.connection->peer.conn) < UNSENT_LITTLE)
         return n;
     struct buf *b = buf_alloc_must(s->replica->reactor->arena, bytes);
     uint32_t at = 0;
@@ -104,8 +120,7 @@ static void answer_data(struct connection *s, struct pending_read *p)
                                .zero = r->zero,
                                .never = r->never,
                                .payload_len = bytes}};
-    if (s->caller.peer.conn)
-        wire_send(s->caller.peer.conn, &m, segs, n);
+    caller_send_blocks(&s->caller, &m, segs, n);
 }
 
 /*
@@ -131,26 +146,40 @@ static enum data_status status_of_failure(const struct pending_read *p, int err)
     return err == -ESTALE && !is_superseded(p) ? DATA_GONE : DATA_BEHIND;
 }
 
-/* Returns the buffer memory that the request needs, in blocks. BLOCK_STATUS needs none. */
-static uint32_t cost(const struct pending_read *p)
+/* Returns the buffer memory that the request needs. BLOCK_STATUS needs none. */
+static uint32_t bytes_of(const struct pending_read *p)
 {
-    return p->type == MSG_BLOCK_STATUS ? 0 : p->read.nblocks;
+    return p->type == MSG_BLOCK_STATUS ? 0 : p->read.nblocks * BLOCK_SIZE;
+}
+
+/* A volume's snapshots have their own share, so that a backup does not delay its clients. */
+static uint64_t flow_of(const struct pending_read *p)
+{
+    return p->read.view ? ~p->group->id : group_flow(p->group);
+}
+
+static void serve_queue_soon(struct replica *r)
+{
+    if (!fair_is_empty(&r->reads->queue) && !r->reads->timer.heap_index)
+        timer_set(r->reactor, &r->reads->timer, io_iteration_now(r->reactor));
 }
 
 /* Keeps some requests for reuse, because malloc is slow for objects of this size. */
 static void pending_put(struct replica *r, struct pending_read *p)
 {
-    if (r->spare_reads->n == SPARE_READS_MAX) {
+    if (r->reads->n_spare == SPARE_READS_MAX) {
         free(p);
         return;
     }
-    r->spare_reads->n++;
-    list_push_front(&r->spare_reads->list, &p->link);
+    r->reads->n_spare++;
+    list_push_front(&r->reads->spare, &p->link);
 }
 
 static void end_store_read(struct pending_read *p)
 {
     struct replica_group *g = p->group;
+    g->replica->reads->cost_in_store -= p->charge;
+    serve_queue_soon(g->replica);
     pending_put(g->replica, p);
     assert(g->n_store_reads > 0);
     g->n_store_reads--;
@@ -245,14 +274,12 @@ static void refuse_pending(struct pending_read *p, enum data_status status)
 {
     struct replica *r = p->group->replica;
     struct connection *s = replica_find_connection(r, p->to.caller);
-    if (s) {
-        caller_release(&s->caller, (uint64_t)cost(p) * BLOCK_SIZE);
+    if (s)
         answer_status(s, p, status);
-    }
     pending_put(r, p);
 }
 
-static void start(struct pending_read *p)
+static void start(struct connection *s, struct pending_read *p, bool is_charged)
 {
     enum data_status status = p->read.view ? snapshot_check_data(p->group, &p->snapshot) : DATA_OK;
     if (status != DATA_OK) {
@@ -261,6 +288,9 @@ static void start(struct pending_read *p)
         return;
     }
     store_note_client(p->group->replica->store);
+    caller_reserve(&s->caller, bytes_of(p));
+    p->charge = is_charged ? fair_cost(bytes_of(p)) : 0;
+    s->replica->reads->cost_in_store += p->charge;
     p->group->n_store_reads++;
     if (p->type == MSG_BLOCK_STATUS) {
         start_block_status(p);
@@ -274,16 +304,92 @@ static void start(struct pending_read *p)
     store_read(p->group->replica->store, &p->read);
 }
 
+/* ---- the fair queue ---- */
+
+/* Each read is a request to the disk, so the limit applies to the cost and not to the bytes. */
+static bool store_is_busy(const struct replica *r)
+{
+    const struct fair_queue *q = &r->reads->queue;
+    return r->reads->cost_in_store >=
+           (sharing_is_shared(r, q) ? 2 * sharing_limit_bytes(r, q) : ALONE_COST_MAX);
+}
+
+static void line_up(struct pending_read *p)
+{
+    struct replica *r = p->group->replica;
+    fair_push(&r->reads->queue, &p->item, flow_of(p), fair_cost(bytes_of(p)));
+    serve_queue_soon(r);
+}
+
+static void stop_waiting(struct pending_read *p)
+{
+    assert(p->group->waiting_reads->n > 0);
+    p->group->waiting_reads->n--;
+    list_remove(&p->link);
+    list_remove(&p->parked);
+    fair_remove(&p->group->replica->reads->queue, &p->item);
+}
+
+/* Call it when the request's watermark is applied. */
+static void start_in_turn(struct connection *s, struct pending_read *p)
+{
+    struct replica *r = s->replica;
+    struct read_list *waiting = p->group->waiting_reads;
+    sharing_note(r, flow_of(p));
+    /* A volume with nothing in the store may always start a small read. It is not charged, because
+     * many of them could then starve the queue. */
+    bool is_exempt = p->group->n_store_reads == 0 && list_empty(&waiting->queued) &&
+                     bytes_of(p) <= FAIR_SMALL_BYTES;
+    if (!caller_is_congested(&s->caller) && list_empty(&s->parked_reads) &&
+        (is_exempt || (fair_is_empty(&r->reads->queue) && !store_is_busy(r)))) {
+        start(s, p, !is_exempt);
+        return;
+    }
+    MARK("read: waits for its turn");
+    list_push_back(&waiting->queued, &p->link);
+    waiting->n++;
+    line_up(p);
+}
+
+static void serve_queue(struct timer *t)
+{
+    struct replica *r = container_of(t, struct shard_reads, timer)->replica;
+    struct fair_queue *q = &r->reads->queue;
+    for (struct fair_item *item; (item = fair_first(q)) && !store_is_busy(r);) {
+        struct pending_read *p = container_of(item, struct pending_read, item);
+        struct connection *s = replica_find_connection(r, p->to.caller);
+        if (s && (caller_is_congested(&s->caller) || !list_empty(&s->parked_reads))) {
+            fair_remove(q, item);
+            list_push_back(&s->parked_reads, &p->parked);
+            continue;
+        }
+        fair_take(q, item);
+        stop_waiting(p);
+        if (!s || is_superseded(p) || p->group->acceptor.needs_resync)
+            refuse_pending(p, DATA_BEHIND);
+        else
+            start(s, p, true);
+    }
+}
+
+void serve_parked_reads(struct caller *c)
+{
+    for (struct list *l; (l = list_pop_front(&connection_of(c)->parked_reads));)
+        line_up(container_of(l, struct pending_read, parked));
+}
+
+/* ---- new requests ---- */
+
 static struct pending_read *pending_new(struct connection *s, struct replica_group *g,
                                         const struct msg *m)
 {
     struct replica *r = g->replica;
-    struct list *spare = list_pop_front(&r->spare_reads->list);
+    struct list *spare = list_pop_front(&r->reads->spare);
     struct pending_read *p =
         spare ? container_of(spare, struct pending_read, link) : malloc(sizeof *p);
     if (!p)
         return NULL;
-    r->spare_reads->n -= spare != NULL;
+    r->reads->n_spare -= spare != NULL;
     /* The store fills the remaining fields. */
     memset(p, 0, offsetof(struct pending_read, read.crc));
     p->group = g;
@@ -299,6 +405,7 @@ static struct pending_read *pending_new(struct connection *s, struct replica_gro
     p->read.block = m->u.read.block;
     p->read.nblocks = m->u.read.nblocks;
     list_init(&p->link);
+    list_init(&p->parked);
     return p;
 }
 
@@ -350,9 +457,8 @@ void serve_read(struct caller *c, const struct msg *m)
         refuse_status(s, g, m, DATA_BEHIND);
         return;
     }
-    caller_reserve(&s->caller, (uint64_t)cost(p) * BLOCK_SIZE);
     if (store_applied(r->store, g->id) >= p->watermark) {
-        start(p);
+        start_in_turn(s, p);
         return;
     }
     MARK("read: waits until applied");
@@ -360,11 +466,19 @@ void serve_read(struct caller *c, const struct msg *m)
     g->waiting_reads->n++;
 }
 
+static void refuse_all(struct list *reads)
+{
+    list_for_each_safe(l, reads) {
+        struct pending_read *p = container_of(l, struct pending_read, link);
+        stop_waiting(p);
+        refuse_pending(p, DATA_BEHIND);
+    }
+}
+
 void serve_refuse_reads(struct replica_group *g)
 {
-    for (struct list *l; (l = list_pop_front(&g->waiting_reads->list));)
-        refuse_pending(container_of(l, struct pending_read, link), DATA_BEHIND);
-    g->waiting_reads->n = 0;
+    refuse_all(&g->waiting_reads->list);
+    refuse_all(&g->waiting_reads->queued);
 }
 
 void serve_waiting_reads(struct replica_group *g)
@@ -374,11 +488,10 @@ void serve_waiting_reads(struct replica_group *g)
         struct pending_read *p = container_of(l, struct pending_read, link);
         if (p->watermark > applied)
             continue;
-        list_remove(l);
-        assert(g->waiting_reads->n > 0);
-        g->waiting_reads->n--;
-        if (!is_superseded(p)) {
-            start(p);
+        struct connection *s = replica_find_connection(g->replica, p->to.caller);
+        stop_waiting(p);
+        if (s && !is_superseded(p)) {
+            start_in_turn(s, p);
             continue;
         }
         MARK("read: superseded while it waited");
@@ -390,12 +503,41 @@ struct read_list *read_list_new(void)
 {
     struct read_list *reads = calloc_must(1, sizeof *reads);
     list_init(&reads->list);
+    list_init(&reads->queued);
     return reads;
+}
+
+static void free_all(struct list *reads)
+{
+    for (struct list *l; (l = list_pop_front(reads));)
+        free(container_of(l, struct pending_read, link));
 }
 
 void read_list_free(struct read_list *reads)
 {
-    for (struct list *l; (l = list_pop_front(&reads->list));)
-        free(container_of(l, struct pending_read, link));
+    free_all(&reads->list);
+    free_all(&reads->queued);
     free(reads);
+}
+
+void reads_init(struct replica *r)
+{
+    r->reads = calloc_must(1, sizeof *r->reads);
+    r->reads->replica = r;
+    r->reads->timer.fn = serve_queue;
+    fair_init(&r->reads->queue);
+    list_init(&r->reads->spare);
+}
+
+void reads_stop(struct replica *r)
+{
+    list_for_each(l, &r->groups->live)
+        serve_refuse_reads(container_of(l, struct replica_group, link));
+    timer_cancel(r->reactor, &r->reads->timer);
+}
+
+void reads_free(struct replica *r)
+{
+    free_all(&r->reads->spare);
+    free(r->reads);
 }

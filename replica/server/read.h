@@ -5,18 +5,24 @@
 
 #include "replica/server/connection.h"
 
-/* The reads of a group that wait for their watermark, or a shard's unused read requests. */
+/* The reads of a group that the store does not have yet. */
 struct read_list {
-    struct list list;
-    uint32_t n;
+    struct list list;   /* They wait for their watermark. */
+    struct list queued; /* They wait for their turn. */
+    uint32_t n;         /* In both lists. */
 };
 
+void reads_init(struct replica *r);
+void reads_stop(struct replica *r);
+void reads_free(struct replica *r);
 struct read_list *read_list_new(void);
 /* The reads get no reply. */
 void read_list_free(struct read_list *reads);
 void serve_read(struct caller *c, const struct msg *m);
 void serve_waiting_reads(struct replica_group *g);
-/* Answers the reads that wait for their watermark with DATA_BEHIND. */
+/* Call it when the caller is no longer congested, or has left. */
+void serve_parked_reads(struct caller *c);
+/* Answers the reads that wait with DATA_BEHIND. */
 void serve_refuse_reads(struct replica_group *g);
 /*
  * Fills `segs` with slices of r->buf for the blocks that are not in the bitmap `skip`. Adjacent

@@ -81,7 +81,7 @@ static bool passes(struct connection *s, const struct stamp *stamp)
     if (store_check_stamp(s->replica->store, stamp))
         return true;
     fail(s, stamp);
-    wire_peer_refuse(&s->caller.peer,
+    wire_peer_refuse(&s->caller.connection->peer,
                      "%s went back in time and gives up its replicas; see qbd status",
                      s->replica->superblock.name);
     return false;
@@ -176,8 +176,8 @@ void stamps_on_check(struct connection *s, const struct replica_group *g, const 
                         .u.checked = {m->u.check.stamp, *store_stamp(r->store)}};
     caller_reply(&s->caller, m, reply);
     if (r->stamps->wait_until_ns != 0) {
-        s->awaits_manager = true;
-        caller_pause(&s->caller);
+        connection_of(s->caller.connection)->awaits_manager = true;
+        caller_pause(s->caller.connection);
     }
 }
 
@@ -227,8 +227,8 @@ void stamps_send(struct connection *s, const struct replica_group *g)
     static const struct peer_stamps none;
     const struct peer_stamps *saved = store_peer_stamps(g->replica->store, g->id);
     if (memcmp(saved, &none, sizeof none) != 0)
-        wire_peer_send(&s->caller.peer,
-                       &(struct msg){.type = MSG_STAMPS, .group = g->id, .u.stamps = saved});
+        caller_send(&s->caller,
+                    &(struct msg){.type = MSG_STAMPS, .group = g->id, .u.stamps = saved});
 }
 
 void stamps_init(struct replica *r)

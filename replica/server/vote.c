@@ -13,7 +13,7 @@
 
 struct fetch {
     struct replica *replica;
-    struct reply_to to;
+    uint32_t caller;
     struct msg answer;
 };
 
@@ -28,7 +28,12 @@ static void on_fetched(void *user, struct entry *e, int err)
         e && e->slot == f->answer.u.value.at.slot && ballot_equal(&e->e, &f->answer.u.value.at.e);
     f->answer.u.value.found = found;
     f->answer.u.value.entry = found ? e : NULL;
-    server_reply(&f->replica->server, f->to, f->answer);
+    struct caller *c = server_find(&f->replica->server, f->caller);
+    struct segment blocks = {0};
+    if (found && entry_payload_bytes(e) > 0)
+        blocks = (struct segment){e->payload, entry_block_data(e, 0), entry_payload_bytes(e)};
+    if (c)
+        caller_send_blocks(c, &f->answer, &blocks, blocks.len > 0);
     entry_unref(e);
     free(f);
 }
@@ -40,8 +45,12 @@ void serve_fetch(struct caller *c, const struct msg *m)
         return;
     struct fetch *f = calloc_must(1, sizeof *f);
     f->replica = g->replica;
-    f->to = caller_defer(c, m);
-    f->answer = (struct msg){.type = MSG_VALUE, .ballot = m->ballot, .u.value.at = m->u.fetch.at};
+    f->caller = c->id;
+    f->answer = (struct msg){.type = MSG_VALUE,
+                             .cookie = m->cookie,
+                             .group = m->group,
+                             .ballot = m->ballot,
+                             .u.value.at = m->u.fetch.at};
     store_value(g->replica->store, g->id, m->u.fetch.at.slot, on_fetched, f);
 }
 
@@ -106,12 +115,12 @@ void serve_consensus(struct caller *c, const struct msg *m)
         return;
     if (m->type == MSG_OPEN)
         backlog_drop(s, g);
-    if (m->type == MSG_ACCEPT && backlog_accept(s, g, m))
+    if (m->type == MSG_ACCEPT) {
+        backlog_accept(s, g, m);
         return;
+    }
     if (m->type == MSG_BEAT)
         g->chosen = max_u64(g->chosen, m->u.beat.commit.slot);
     struct acceptor_event ev = {.type = ACCEPTOR_MSG, .link = s->caller.id, .msg = m};
     replica_step(g, &ev);
-    if (m->type == MSG_ACCEPT && m->u.accept.entry->slot % TRACE_EVERY == 0)
-        trace_accept(g, m->u.accept.entry->slot);
 }

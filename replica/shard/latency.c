@@ -32,7 +32,7 @@ uint64_t latency_now(struct replica *r)
     if (l->quiet_ns == 0 || l->ns < l->quiet_ns)
         l->quiet_ns = l->ns;
     assert(l->quiet_ns <= l->ns);
-    return store_has_clients(r->store) ? l->ns : l->quiet_ns;
+    return store_has_clients(r->store) ? l->ns + l->queue_ns : l->quiet_ns;
 }
 
 uint64_t latency_of_clients(struct replica *r)

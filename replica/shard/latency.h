@@ -9,12 +9,13 @@ struct replica;
 
 struct latency {
     uint64_t ns, quiet_ns;
+    uint64_t queue_ns; /* How long the newest entry has waited before the store. */
     uint64_t batches, risen_ns;
 };
 
 /*
- * Returns the current write time of a WAL batch in nanoseconds, and updates
- * r->latency.quiet_ns. While there are no clients, it returns quiet_ns.
+ * Returns the current write time of a WAL batch in nanoseconds, plus the wait before it, and
+ * updates r->latency.quiet_ns. While there are no clients, it returns quiet_ns.
  */
 uint64_t latency_now(struct replica *r);
 /* Like latency_now(), but returns 0 while there are no clients. */

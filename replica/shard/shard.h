@@ -13,6 +13,7 @@
 #include "base/util/why.h"
 #include "replica/peer/peer.h"
 #include "replica/shard/latency.h"
+#include "replica/shard/sharing.h"
 #include "replica/shard/throttle.h"
 #include "replica/store/store.h"
 
@@ -87,6 +88,7 @@ struct replica {
     struct server server;
     struct peers peers;
     struct latency latency;
+    struct sharing sharing;
     struct pace pace;
     struct replica_stats stats;
     bool storage_lost; /* The files of this shard or of another shard are gone. */
@@ -104,7 +106,7 @@ struct replica {
     struct shard_repairs *repairs;
     struct scrub *scrub;
     struct backlogs *backlogs;
-    struct read_list *spare_reads;
+    struct shard_reads *reads;
     struct transfers *transfers;
     struct storage_watch *storage;
     struct stamp_checks *stamps;

@@ -374,6 +374,11 @@ bool store_is_checkpointed(const struct store *s, uint64_t group);
 /* Returns the payload of the group's entries that are in the WAL and not applied. The group must
  * exist. The call takes time for each such entry. */
 uint64_t store_unapplied_bytes(const struct store *s, uint64_t group);
+/* Adds to store_charged_bytes() until the newest record is durable. */
+void store_charge(struct store *s, uint32_t bytes);
+uint64_t store_charged_bytes(const struct store *s);
+/* Returns the shortest time that a durable write to the WAL has taken since the start. */
+uint64_t store_shortest_write_ns(const struct store *s);
 /* Returns the applied slot of a group, or 0 for an unknown group. */
 uint64_t store_applied(const struct store *s, uint64_t group);
 /* The newest runs of the log that this replica has applied. The group must exist. The pointer is

@@ -17,6 +17,7 @@ struct awaited_record {
     uint64_t token;
     uint64_t seq; /* The acceptor's sequence number, or 0 for NEEDS_RESYNC and DROP. */
     struct group *group;
+    uint32_t charged_bytes;
 };
 
 /* The state of recovery. */
@@ -63,6 +64,7 @@ struct store {
     struct {
         struct awaited_record *record; /* A ring. Its capacity is a power of two. */
         uint64_t head, tail, cap;
+        uint64_t charged_bytes;
     } awaited;
     struct opening opening;
     struct iteration_hook hook;

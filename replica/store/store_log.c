@@ -40,8 +40,28 @@ static uint64_t await_record(struct store *s, struct group *g, uint64_t seq)
         s->awaited.cap = cap;
     }
     uint64_t token = env_next_token(&s->env);
-    *awaited_at(s, s->awaited.tail++) = (struct awaited_record){token, seq, g};
+    *awaited_at(s, s->awaited.tail++) = (struct awaited_record){token, seq, g, 0};
     return token;
+}
+
+void store_charge(struct store *s, uint32_t bytes)
+{
+    if (s->awaited.head == s->awaited.tail)
+        return;
+    awaited_at(s, s->awaited.tail - 1)->charged_bytes += bytes;
+    s->awaited.charged_bytes += bytes;
+}
+
+uint64_t store_charged_bytes(const struct store *s)
+{
+    return s->awaited.charged_bytes;
+}
+
+uint64_t store_shortest_write_ns(const struct store *s)
+{
+    struct wal_stats stats;
+    wal_get_stats(s->wal, &stats);
+    return stats.write_ns_min;
 }
 
 static void call_once(struct callback *c)
@@ -74,6 +94,7 @@ void store_on_wal_durable(void *user, uint64_t token)
     env_note_room(&s->env);
     while (s->awaited.head < s->awaited.tail && awaited_at(s, s->awaited.head)->token <= token) {
         const struct awaited_record *r = awaited_at(s, s->awaited.head++);
+        s->awaited.charged_bytes -= r->charged_bytes;
         if (r->seq > 0)
             r->group->durable_seq = r->seq;
         if (list_empty(&r->group->durable_link))

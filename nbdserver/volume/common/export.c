@@ -4,7 +4,7 @@
 
 #include "base/proto/nbd.h"
 
-#define PIECE_BYTES ENTRY_MAX_BYTES /* Pieces end at multiples of this volume offset. */
+#define PIECE_BYTES (EXPORT_PIECE_BLOCKS * BLOCK_SIZE)
 
 static_assert(EXPORT_PIECES_MAX >= (32u << 20) / PIECE_BYTES + 1,
               "32 MiB at any offset touch one piece more than at an aligned one");

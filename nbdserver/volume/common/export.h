@@ -39,6 +39,9 @@ static inline bool export_op_writes(enum export_op op)
 /* Caching more than this would evict the start of the range from a replica's memory. */
 #define EXPORT_CACHE_MAX_BLOCKS ((UINT64_C(1) << 30) / BLOCK_SIZE)
 
+/* Reads and writes are cut at multiples of 256 KiB, because no request can overtake a frame. */
+#define EXPORT_PIECE_BLOCKS 64u
+
 #define EXPORT_FUA 1u     /* Has no effect, because every acknowledged write is durable. */
 #define EXPORT_NO_HOLE 2u /* For ZERO: keep the space allocated. */
 
@@ -96,7 +99,7 @@ struct export_request {
      * WRITE: the pieces are cut so that log entries can share them.
      * - The byte for a 4 KiB-aligned volume offset lies at a 4 KiB-aligned buffer address, so
      *   data_off is the offset within the first block.
-     * - No piece crosses a 1 MiB boundary of the volume.
+     * - No piece crosses a multiple of EXPORT_PIECE_BLOCKS in the volume.
      * - Each buffer has room for all whole blocks that its piece touches, so that a partial block
      *   can be completed in place.
      *
@@ -104,7 +107,7 @@ struct export_request {
      * rules. For a piece that is all zero, data[i] is NULL and data_len[i] may have any value.
      * After an error, the owner drops the references in data[0..n_pieces) without reading the data.
      */
-#define EXPORT_PIECES_MAX 34 /* Enough for 32 MiB at any offset. */
+#define EXPORT_PIECES_MAX 130 /* Enough for 32 MiB at any offset. */
     uint32_t n_pieces;
     struct buf *data[EXPORT_PIECES_MAX];
     uint32_t data_off[EXPORT_PIECES_MAX];

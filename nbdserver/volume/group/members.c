@@ -5,7 +5,7 @@
  *
  * Invariants:
  * - Link i of the session is link i of the proposer. A link that is being removed is in `removing`
- *   until its connection is gone. The proposer does not know it during that time.
+ *   until it has stopped. The proposer does not know it during that time.
  * - A hint only adds links. The proposer learns its quorums from the members themselves.
  * - A session belongs to one count of recoveries. Its proposer sees no query reply and no promise
  *   with another count, because the slots of such logs are not comparable.
@@ -98,10 +98,14 @@ static bool make_link(struct group_session *g, const struct uuid *member)
     g->n_links += i == g->n_links;
     g->health.link[i] = (struct link_progress){0};
     read_forget_replica(g, i);
-    replica_link_init(&g->link[i], g->reactor, g->env->book, member, &session_link_handler, g, i);
-    g->link[i].volume = g->env->name;
-    g->link[i].self.tls = g->env->tls;
-    replica_link_start(&g->link[i], &g->env->proposer_id, g->env->frontend_name);
+    g->link[i] = (struct replica_link){.handler = &session_link_handler,
+                                       .user = g,
+                                       .index = i,
+                                       .in_use = true,
+                                       .group = g->id,
+                                       .member = *member,
+                                       .volume = g->env->name};
+    replica_link_start(&g->link[i], g->env->pool);
     return true;
 }
 
@@ -207,21 +211,4 @@ void members_begin(struct group_session *g)
     g->wanted.n = 0;
     for (uint32_t k = 0; k < g->hint.n_voters; k++)
         make_link(g, &g->hint.voter[k]);
-}
-
-/* ---- addresses ---- */
-
-void members_follow_book(struct group_session *g, bool self_has_moved)
-{
-    g->proposer->params.lease_ns = g->env->lease_ns;
-    g->proposer->params.beat_ns = g->env->beat_ns;
-    for (uint32_t i = 0; i < g->n_links && !g->closing; i++) {
-        if (!members_has_link(g, i))
-            continue;
-        /* A connection from the old address would only stay silent until its time limit. */
-        if (self_has_moved)
-            replica_link_reconnect(&g->link[i], "the address of this front end has changed");
-        else
-            replica_link_follow_book(&g->link[i]);
-    }
 }

@@ -412,7 +412,7 @@ const char *read_answer(struct group_session *g, uint32_t replica, const struct 
 {
     struct read_attempt *a = attempt_find(g, replica, m->cookie);
     if (!a)
-        return NULL; /* The answer belongs to an earlier connection. */
+        return NULL; /* The answer belongs to an attempt that has ended. */
     uint64_t now = io_now(g->reactor);
     struct session_read *r = a->read;
     bool refused = m->type == MSG_NACK;
@@ -426,6 +426,7 @@ const char *read_answer(struct group_session *g, uint32_t replica, const struct 
             return wrong; /* The caller drops the link, which fails the attempt. */
         route_sample(&g->reads.replica[replica].latency[a->class], now, now - a->sent_ns);
         g->reads.replica[replica].answers++;
+        g->reads.answered_ns = now;
     }
     attempt_free(g, a);
     if (!r) {

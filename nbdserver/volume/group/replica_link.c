@@ -1,198 +1,275 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The front end's connection to one replica: see replica_link.h. */
+/* See replica_link.h. */
 #include "nbdserver/volume/group/replica_link.h"
 
 #include "base/util/log.h"
 #include "base/util/mark.h"
 #include "base/util/text.h"
 
-/* Records why the link is down. A repeated reason is logged once, not at every attempt. */
-static void link_problem(struct replica_link *l, const char *why)
+/* Stands in links_by_number for a link whose RESET is not answered yet. */
+static char was_reset;
+
+static struct reactor *reactor_of(const struct replica_link *l)
 {
-    TEXT_SET(l->problem, why);
-    if (error_filter_admits(&l->log_filter, io_now(l->self.reactor), l->problem))
-        log_warning("volume %s: %s (%s): %s", l->volume, l->name, l->address, l->problem);
+    return l->connection->pool->self.reactor;
 }
 
-static void link_retry_later(struct replica_link *l)
+static struct replica_link *link_at(struct list *n)
 {
-    uint64_t random;
-    io_random(l->self.reactor, &random, sizeof random);
-    uint64_t half = l->backoff_ns / 2;
-    timer_set(l->self.reactor, &l->timer, io_now(l->self.reactor) + half + random % (half + 1));
-    l->backoff_ns = min_u64(2 * l->backoff_ns, LINK_BACKOFF_MAX_NS);
+    return container_of(n, struct replica_link, on_connection);
 }
 
-static void link_stopped(struct replica_link *l)
+static struct replica_link *find(const struct shard_connection *c, const struct msg *m)
 {
-    timer_cancel(l->self.reactor, &l->timer);
-    l->handler->stopped(l);
+    void *value = hash_get(&c->links_by_number, m->link);
+    return value == &was_reset ? NULL : value;
 }
 
-static void link_down(struct replica_link *l)
+static void act_soon(struct replica_link *l)
 {
-    bool was_up = l->is_up;
-    l->is_up = false;
-    if (was_up && !l->stopping)
-        l->handler->down(l);
+    timer_set(reactor_of(l), &l->timer, io_now(reactor_of(l)));
 }
 
-static void on_up(struct dialer *d)
+/* ---- opening ---- */
+
+/* A link may have to move once, when the first HELLO has told the number of shards. */
+static void join_connection(struct replica_link *l, struct connection_pool *pool)
 {
-    struct replica_link *l = container_of(d, struct replica_link, dialer);
+    struct shard_connection *c = connection_pool_get(pool, &l->member, l->group);
+    if (c == l->connection)
+        return;
+    l->connection = c;
+    TEXT_SET(l->name, c->disk.name);
+    list_remove(&l->on_connection);
+    list_push_back(&c->links, &l->on_connection);
+    shard_connection_wake(c);
+}
+
+/* Returns 0 if all numbers are in use. */
+static uint16_t free_number(struct shard_connection *c)
+{
+    if (c->links_by_number.n >= WIRE_LINKS_MAX)
+        return 0;
+    do
+        c->last_number++;
+    while (c->last_number == 0 || hash_get(&c->links_by_number, c->last_number));
+    return c->last_number;
+}
+
+static void open_link(struct replica_link *l)
+{
+    assert(!l->is_up && l->number == 0);
+    join_connection(l, l->connection->pool);
+    if (!dialer_is_up(&l->connection->dialer))
+        return;
+    l->number = free_number(l->connection);
+    if (l->number == 0) {
+        back_off(reactor_of(l), &l->timer, &l->backoff_ns, BACKOFF_MAX_NS);
+        return;
+    }
+    hash_put(&l->connection->links_by_number, l->number, l);
     l->is_up = true;
-    l->backoff_ns = LINK_BACKOFF_MIN_NS;
+    l->up_ns = io_now(reactor_of(l));
+    l->asked_ns = l->n_beats = l->n_queries = 0;
     l->connects++;
     l->problem[0] = 0;
-    l->log_filter = (struct error_filter){0};
-    log_info("volume %s: connected to %s (%s)", l->volume, l->name, d->wire.conn->peer);
     l->handler->up(l);
 }
 
-static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
+/* ---- ending ---- */
+
+static void send_reset(struct replica_link *l)
 {
-    struct replica_link *l = container_of(d, struct replica_link, dialer);
-    if (!l->stopping)
-        l->handler->msg(l, m, payload);
+    replica_link_send(l, &(struct msg){.type = MSG_RESET, .group = l->group, .target = l->member});
+    fair_remove(&l->connection->queue, &l->item);
+    l->is_up = false;
 }
 
-static struct buf *on_payload_buf(struct dialer *d, const struct msg *m, uint32_t len)
+static void give_up_number(struct replica_link *l)
 {
-    struct replica_link *l = container_of(d, struct replica_link, dialer);
-    return l->stopping ? NULL : l->handler->payload_buf(l, m, len);
+    if (l->number != 0)
+        hash_put(&l->connection->links_by_number, l->number, &was_reset);
+    l->number = 0;
 }
 
-static void on_problem(struct dialer *d, const struct dialer_problem *problem)
+static void finish(struct replica_link *l)
 {
-    struct replica_link *l = container_of(d, struct replica_link, dialer);
-    if (!l->stopping)
-        link_problem(l, problem->text);
-    link_down(l);
+    give_up_number(l);
+    timer_cancel(reactor_of(l), &l->timer);
+    list_remove(&l->on_connection);
+    l->connection = NULL;
+    l->handler->stopped(l);
 }
 
-static void on_closed(struct dialer *d)
+void replica_link_reset(struct replica_link *l, const char *why)
 {
-    struct replica_link *l = container_of(d, struct replica_link, dialer);
-    assert(!l->is_up);
-    if (l->stopping)
-        link_stopped(l);
-    else
-        link_retry_later(l);
-}
-
-/* Copies the disk's name and address from the book. Returns true if the address has changed. */
-static bool link_look_up(struct replica_link *l, struct node *ret_disk)
-{
-    if (!book_find(l->self.book, &l->member, ret_disk))
-        return false;
-    const char *address = ret_disk->flags & NODE_REMOVED ? "" : ret_disk->address;
-    bool changed = strcmp(l->address, address) != 0;
-    TEXT_SET(l->name, ret_disk->name);
-    TEXT_SET(l->address, address);
-    return changed;
-}
-
-static void link_connect(struct replica_link *l)
-{
-    static const struct dialer_handler handler = {on_up, on_msg, on_payload_buf, on_problem,
-                                                  on_closed};
-    struct node disk = {0};
-    link_look_up(l, &disk);
-    if (!l->address[0] || disk.role != ROLE_REPLICA)
-        link_problem(l, "its disk was removed, or is not in the address book yet");
-    else if (dialer_open(&l->dialer, &l->self, &disk, &handler))
+    if (!l->is_up)
         return;
-    link_retry_later(l);
+    MARK("link: reset");
+    uint64_t now = io_now(reactor_of(l));
+    send_reset(l);
+    give_up_number(l);
+    if (now - l->up_ns > BACKOFF_MAX_NS)
+        l->backoff_ns = BACKOFF_MIN_NS;
+    if (why) {
+        TEXT_SET(l->problem, why);
+        if (error_filter_admits(&l->log_filter, now, why))
+            log_warning("volume %s: %s (%s): %s", l->volume, l->name, l->connection->disk.address,
+                        why);
+        back_off(reactor_of(l), &l->timer, &l->backoff_ns, BACKOFF_MAX_NS);
+    } else {
+        act_soon(l);
+    }
+    l->handler->down(l);
+}
+
+void replica_link_stop(struct replica_link *l)
+{
+    l->stopping = true;
+    send_reset(l);
+    if (l->number == 0)
+        finish(l);
+    else
+        timer_set(reactor_of(l), &l->timer, io_now(reactor_of(l)) + LINK_FINISH_TIMEOUT_NS);
 }
 
 static void on_timer(struct timer *t)
 {
     struct replica_link *l = container_of(t, struct replica_link, timer);
     if (l->stopping)
-        replica_link_drop(l, NULL);
+        finish(l);
     else
-        link_connect(l);
+        open_link(l);
 }
 
-void replica_link_init(struct replica_link *l, struct reactor *r, const struct book *book,
-                       const struct uuid *member, const struct replica_link_handler *handler,
-                       void *user, uint32_t index)
+void replica_link_start(struct replica_link *l, struct connection_pool *pool)
 {
-    memset(l, 0, sizeof *l);
-    l->self = (struct endpoint){.reactor = r, .book = book, .role = ROLE_FRONTEND};
-    l->handler = handler;
-    l->user = user;
-    l->index = index;
-    l->in_use = true;
-    l->member = *member;
-    uuid_format(member, l->name);
-    l->volume = "?";
     l->timer.fn = on_timer;
-    l->backoff_ns = LINK_BACKOFF_MIN_NS;
+    l->backoff_ns = BACKOFF_MIN_NS;
+    list_init(&l->on_connection);
+    join_connection(l, pool);
+    act_soon(l);
 }
 
-void replica_link_start(struct replica_link *l, const struct uuid *self, const char *self_name)
-{
-    l->self.identity = *self;
-    TEXT_SET(l->self.name, self_name);
-    l->stopping = false;
-    link_connect(l);
-}
+/* ---- sending ---- */
 
 void replica_link_send(struct replica_link *l, const struct msg *m)
 {
-    dialer_send(&l->dialer, m);
-}
-
-void replica_link_drop(struct replica_link *l, const char *why)
-{
-    if (l->dialer.state == DIALER_CLOSED || l->dialer.state == DIALER_CLOSING)
+    if (!l->is_up || l->number == 0)
         return;
-    if (why)
-        link_problem(l, why);
-    dialer_close(&l->dialer);
-    link_down(l);
-}
-
-void replica_link_reconnect(struct replica_link *l, const char *why)
-{
-    l->backoff_ns = LINK_BACKOFF_MIN_NS;
-    if (l->dialer.state == DIALER_CLOSED && !l->stopping)
-        timer_set(l->self.reactor, &l->timer, io_now(l->self.reactor));
-    else
-        replica_link_drop(l, why);
-}
-
-void replica_link_follow_book(struct replica_link *l)
-{
-    struct node disk;
-    if (!link_look_up(l, &disk))
+    struct shard_connection *c = l->connection;
+    struct msg on_link = *m;
+    on_link.link = l->number;
+    dialer_send(&c->dialer, &on_link);
+    if (m->type != MSG_BEAT && m->type != MSG_QUERY)
         return;
-    MARK("link: the disk has a new address");
-    replica_link_reconnect(l, "its address has changed");
+    ++*(m->type == MSG_BEAT ? &l->n_beats : &l->n_queries);
+    if (l->asked_ns == 0)
+        l->asked_ns = io_iteration_now(reactor_of(l));
+    if (c->asked_ns == 0)
+        c->asked_ns = io_iteration_now(reactor_of(l));
 }
 
-void replica_link_rename(struct replica_link *l, const struct uuid *self)
+bool replica_link_may_send(struct replica_link *l, uint64_t flow, uint32_t payload_bytes)
 {
-    l->self.identity = *self;
-    replica_link_reconnect(l, NULL);
-}
-
-void replica_link_stop(struct replica_link *l)
-{
-    l->stopping = true;
-    if (l->dialer.state == DIALER_CLOSED) {
-        link_stopped(l);
-    } else if (l->is_up) {
-        conn_finish(l->dialer.wire.conn);
-        timer_set(l->self.reactor, &l->timer, io_now(l->self.reactor) + LINK_FINISH_TIMEOUT_NS);
-    } else {
-        dialer_close(&l->dialer);
+    struct shard_connection *c = l->connection;
+    if (!l->is_up || l->number == 0)
+        return false;
+    if (c->turn == l) {
+        c->turn = NULL;
+        return true;
     }
+    if (fair_is_empty(&c->queue) && wire_peer_has_room(&c->dialer.wire))
+        return true;
+    MARK("link: an entry waits for the socket");
+    if (!l->item.flow)
+        fair_push(&c->queue, &l->item, flow, fair_cost(payload_bytes));
+    return false;
+}
+
+void links_on_room(struct shard_connection *c)
+{
+    for (struct fair_item *item;
+         (item = fair_first(&c->queue)) && wire_peer_has_room(&c->dialer.wire);) {
+        fair_take(&c->queue, item);
+        c->turn = container_of(item, struct replica_link, item);
+        c->turn->handler->turn(c->turn);
+        c->turn = NULL;
+    }
+}
+
+/* ---- the other events of a connection ---- */
+
+void links_on_up(struct shard_connection *c)
+{
+    list_for_each(n, &c->links)
+        if (!link_at(n)->timer.heap_index)
+            act_soon(link_at(n));
+}
+
+void links_on_down(struct shard_connection *c, const char *why)
+{
+    struct list untold = LIST_INIT(untold), *n;
+    hash_free(&c->links_by_number);
+    while ((n = list_pop_front(&c->links))) {
+        list_push_back(&untold, n);
+        link_at(n)->number = 0;
+        fair_remove(&c->queue, &link_at(n)->item);
+    }
+    /* A callback may start and stop other links. */
+    while ((n = list_pop_front(&untold))) {
+        struct replica_link *l = link_at(n);
+        bool was_up = l->is_up;
+        list_push_back(&c->links, n);
+        TEXT_SET(l->problem, why);
+        l->is_up = false;
+        if (l->stopping)
+            finish(l);
+        else if (was_up)
+            l->handler->down(l);
+    }
+}
+
+/* A NACK does not say which request it answers. */
+static void count_answer(struct replica_link *l, const struct msg *m)
+{
+    l->asked_ns = 0;
+    l->n_beats -= l->n_beats > 0 && (m->type == MSG_BEAT_ACK || m->type == MSG_NACK);
+    l->n_queries -= l->n_queries > 0 && (m->type == MSG_QUERY_ACK || m->type == MSG_NACK);
+    if (l->n_beats > 0 || l->n_queries > 0)
+        l->asked_ns = io_iteration_now(reactor_of(l));
+}
+
+void links_on_msg(struct shard_connection *c, const struct msg *m, struct buf *payload)
+{
+    struct replica_link *l = find(c, m);
+    MARK_IF(!l && m->type == MSG_DATA, "link: data arrives for a link that was reset");
+    if (m->type == MSG_RESET && (!l || l->stopping)) {
+        if (l)
+            finish(l);
+        hash_remove(&c->links_by_number, m->link);
+    } else if (l && m->type == MSG_REFUSED) {
+        replica_link_reset(l, m->u.refused.reason);
+    } else if (l && l->is_up) {
+        count_answer(l, m);
+        l->handler->msg(l, m, payload);
+    }
+}
+
+struct buf *links_payload_buf(struct shard_connection *c, const struct msg *m, uint32_t len)
+{
+    struct replica_link *l = find(c, m);
+    return l && l->is_up ? l->handler->payload_buf(l, m, len) : NULL;
+}
+
+void links_copy_name(struct shard_connection *c)
+{
+    list_for_each(n, &c->links)
+        TEXT_SET(link_at(n)->name, c->disk.name);
 }
 
 const char *replica_link_state_name(const struct replica_link *l)
 {
-    static const char *const name[] = {"waiting", "connecting", "hello", "up", "closing"};
-    return l->stopping && l->dialer.state == DIALER_CLOSED ? "stopped" : name[l->dialer.state];
+    static const char *const name[] = {"waiting", "connecting", "hello", "waiting", "closing"};
+    return l->is_up ? "up" : l->stopping ? "stopped" : name[l->connection->dialer.state];
 }

@@ -2,8 +2,7 @@
 /* The health report of a group session, which names stalled replicas (docs/reference/health.md).
  *
  * A replica makes progress if it acknowledges each entry, and answers each probe, within
- * REPORT_STALL_NS. Probes are large messages. They find a broken path while the volume is idle,
- * before a write depends on that path. Nothing here changes what the session does; it only
+ * REPORT_STALL_NS. Nothing here changes what the session does; it only
  * observes. */
 #include "nbdserver/volume/group/session.h"
 
@@ -11,38 +10,11 @@
 
 #include "base/util/mark.h"
 
-#define PROBE_INTERVAL_NS (2 * NS_PER_S)
-
-/* ---- probes ---- */
-
-static void probe(struct group_session *g, uint32_t i, uint64_t now)
-{
-    struct link_progress *p = &g->health.link[i];
-    struct msg m = {.type = MSG_PROBE, .group = g->id, .target = g->link[i].member};
-    replica_link_send(&g->link[i], &m);
-    p->probed_ns = now;
-    p->connection_is_new = false;
-    if (p->unanswered_since_ns == 0)
-        p->unanswered_since_ns = now;
-    p->probes_unanswered++;
-}
-
-void report_heard(struct group_session *g, uint32_t i, const struct msg *m)
-{
-    struct link_progress *p = &g->health.link[i];
-    if (m->type == MSG_PROBE_ACK) {
-        p->answered_ns = io_now(g->reactor);
-        p->probes_unanswered = 0;
-        p->unanswered_since_ns = 0;
-    } else if (p->connection_is_new) {
-        probe(g, i, io_now(g->reactor));
-    }
-}
-
 /* ---- progress ---- */
 
-/* Returns the newest slot that was proposed REPORT_STALL_NS ago or earlier. */
-static uint64_t overdue_slot(struct session_health *h, const struct proposer *p, uint64_t now)
+/* Returns the state of the log REPORT_STALL_NS ago or earlier. */
+static struct slot_mark overdue_slots(struct session_health *h, const struct proposer *p,
+                                      uint64_t now)
 {
     if (!ballot_equal(&h->ballot, &p->ballot) || p->state != PROPOSER_SERVING) {
         h->ballot = p->ballot; /* acknowledgements are counted anew under each ballot */
@@ -50,28 +22,48 @@ static uint64_t overdue_slot(struct session_health *h, const struct proposer *p,
     }
     if (h->n_marks == 0 || now - h->mark[0].at_ns >= REPORT_INTERVAL_NS) {
         memmove(h->mark + 1, h->mark, sizeof h->mark - sizeof h->mark[0]);
-        h->mark[0] = (struct slot_mark){.at_ns = now, .slot = p->next - 1};
+        h->mark[0] = (struct slot_mark){.at_ns = now, .slot = p->next - 1, .chosen = p->chosen};
         h->n_marks += h->n_marks < ARRAY_LEN(h->mark);
     }
     for (unsigned k = 0; k < h->n_marks; k++)
         if (now - h->mark[k].at_ns >= REPORT_STALL_NS)
-            return h->mark[k].slot;
-    return 0;
+            return h->mark[k];
+    return (struct slot_mark){0};
 }
 
-static void watch_link(struct group_session *g, uint32_t i, uint64_t overdue, uint64_t now)
+/* A replica whose next entry has not left this host is not at fault, as long as it answers. */
+static void note_progress(struct group_session *g, uint32_t i, uint64_t now)
 {
     struct link_progress *p = &g->health.link[i];
-    bool up = replica_link_is_up(&g->link[i]);
-    bool due = p->connection_is_new ||
-               (p->probes_unanswered == 0 && now - p->probed_ns >= PROBE_INTERVAL_NS);
-    if (p->unanswered_since_ns == 0 && !up)
-        p->unanswered_since_ns = now;
-    if (up && due)
-        probe(g, i, now);
-    /* A replica that catches up from its peers says so itself. */
     const struct proposer_replica *r = &g->proposer->replica[i];
-    if (r->acked >= overdue || r->needs_resync || r->stream == STREAM_BEHIND)
+    bool awaits_turn = replica_link_waits_for_network(&g->link[i]) && r->received + 1 == r->next &&
+                       g->link[i].n_beats == 0;
+    if (r->received > p->received || awaits_turn)
+        p->advanced_ns = now;
+    p->received = r->received;
+}
+
+static bool advances(const struct group_session *g, uint32_t i, uint64_t now)
+{
+    /* A volume that stands still has waited for longer when it is reported. */
+    return now < g->health.link[i].advanced_ns + REPORT_STALL_NS - 2 * REPORT_INTERVAL_NS;
+}
+
+static void watch_link(struct group_session *g, uint32_t i, struct slot_mark overdue, uint64_t now)
+{
+    struct link_progress *p = &g->health.link[i];
+    const struct replica_link *l = &g->link[i];
+    /* A link that is refused again and again is up for a moment each time. */
+    if (replica_link_is_up(l) && now - l->up_ns >= REPORT_INTERVAL_NS / 2)
+        p->down_since_ns = 0;
+    else if (p->down_since_ns == 0)
+        p->down_since_ns = now;
+    note_progress(g, i, now);
+    /* Under overload all replicas are late, so one that advances is compared with the majority. A
+     * replica that catches up from its peers says so itself. */
+    const struct proposer_replica *r = &g->proposer->replica[i];
+    if (r->acked >= (advances(g, i, now) ? overdue.chosen : overdue.slot) || r->needs_resync ||
+        r->stream == STREAM_BEHIND)
         p->lagging_since_ns = 0;
     else if (p->lagging_since_ns == 0)
         p->lagging_since_ns = now - REPORT_STALL_NS;
@@ -83,19 +75,26 @@ static bool describe_stall(const struct group_session *g, uint32_t i, uint64_t n
 {
     const struct replica_link *l = &g->link[i];
     const struct link_progress *p = &g->health.link[i];
-    bool silent = p->unanswered_since_ns != 0 && now - p->unanswered_since_ns >= REPORT_STALL_NS;
+    const struct probes *probes = &l->connection->probes;
+    uint64_t silent_ns = probes->unanswered_since_ns;
+    if (silent_ns == 0 && !replica_link_is_up(l))
+        silent_ns = p->down_since_ns;
+    bool silent = silent_ns != 0 && now >= silent_ns + REPORT_STALL_NS;
     if (!silent && p->lagging_since_ns == 0)
         return false;
     const char *reason = "it does not acknowledge writes";
     if (silent &&
-        p->probes_unanswered > 1) /* the HELLO of a new connection came through in between */
+        probes->n_unanswered > 1) /* the HELLO of a new connection came through in between */
         reason = "small messages get through and large ones do not, which points to a wrong MTU";
     else if (!replica_link_is_up(l))
         reason = l->problem[0] ? l->problem : "it is not connected";
     else if (silent)
         reason = "it is connected but does not answer";
+    else if (advances(g, i, now))
+        reason = replica_link_waits_for_network(l) ? "the network to it is saturated"
+                                                   : "its disk is slower than the writes";
     ret->replica = l->member;
-    ret->for_ns = now - (silent ? p->unanswered_since_ns : p->lagging_since_ns);
+    ret->for_ns = now - (silent ? silent_ns : p->lagging_since_ns);
     snprintf(ret->reason, sizeof ret->reason, "%.*s", (int)sizeof ret->reason - 1, reason);
     MARK("report: a replica makes no progress");
     return true;
@@ -116,25 +115,58 @@ bool report_reaches_majority(const struct group_session *g)
     uint32_t voters = members_voter_links(g) & ~g->unknown_at;
     unsigned n = 0;
     for (uint32_t i = 0; i < g->n_links; i++) {
-        uint64_t answered_ns = g->health.link[i].answered_ns;
-        n += (voters >> i & 1) && replica_link_is_up(&g->link[i]) && answered_ns != 0 &&
-             io_now(g->reactor) - answered_ns < 2 * PROBE_INTERVAL_NS;
+        if (!(voters >> i & 1) || !replica_link_is_up(&g->link[i]) || !g->observer.link[i].greeted)
+            continue;
+        uint64_t answered_ns = g->link[i].connection->probes.answered_ns;
+        n += answered_ns != 0 && io_now(g->reactor) - answered_ns < 2 * PROBE_INTERVAL_NS;
     }
     return membership_has_quorum(&g->membership, n);
+}
+
+bool report_names_bottleneck(const struct group_session *g, char *text, size_t cap)
+{
+    const struct proposer *p = g->proposer;
+    uint32_t voters = members_voter_links(g), n_working = 0, next = SESSION_LINKS_MAX;
+    for (uint32_t i = 0; i < g->n_links; i++) {
+        bool is_ahead = p->replica[i].acked > p->chosen;
+        if (!(voters >> i & 1) || !(is_ahead || advances(g, i, io_now(g->reactor))))
+            continue;
+        n_working++;
+        if (!is_ahead &&
+            (next == SESSION_LINKS_MAX || p->replica[i].acked > p->replica[next].acked))
+            next = i;
+    }
+    if (next == SESSION_LINKS_MAX || !membership_has_quorum(&g->membership, n_working))
+        return false;
+    snprintf(text, cap, "writes proceed, but the %s %s is saturated",
+             replica_link_waits_for_network(&g->link[next]) ? "network to" : "disk",
+             g->link[next].name);
+    return true;
 }
 
 /* ---- sending ---- */
 
 static void send_report(struct group_session *g, uint32_t i)
 {
+    struct link_progress *p = &g->health.link[i];
+    if (g->link[i].number == 0)
+        return;
+    const struct conn *conn = g->link[i].connection->dialer.wire.conn;
+    uint64_t now = io_now(g->reactor);
+    /* A report that follows another at once has news. A periodic one would only fill the queue. */
+    if (conn->queued_bytes < p->report_end + conn_unsent(conn) && p->report_end != 0 &&
+        now - p->reported_ns > REPORT_INTERVAL_NS / 2 && g->health.report.role != REPORT_STOPPED)
+        return;
     struct msg m = {
         .type = MSG_REPORT,
         .group = g->id,
         .target = g->link[i].member,
-        .ballot = g->proposer->ballot,
+        .ballot = {.round = g->proposer->ballot.round, .proposer = g->env->proposer_id},
         .u.report = &g->health.report,
     };
     replica_link_send(&g->link[i], &m);
+    p->reported_ns = now;
+    p->report_end = conn->queued_bytes;
 }
 
 static void send_to_all(struct group_session *g)
@@ -146,19 +178,16 @@ static void send_to_all(struct group_session *g)
 
 void report_link_up(struct group_session *g, uint32_t i)
 {
-    if (g->health.report.role == 0)
-        return; /* the owner of this session does not report */
-    /* The probe follows the replica's first answer. Sent now, it would share a large packet with
-     * the report, and a path with a wrong MTU would drop both. Sent later, it would wait behind the
-     * entries that the replica has missed. */
-    send_report(g, i);
-    g->health.link[i].connection_is_new = true;
+    g->health.link[i].report_end = 0;
+    if (g->health.report.role != 0) /* Some owners do not report. */
+        send_report(g, i);
 }
 
 void report_send(struct group_session *g, const struct report *report)
 {
     struct report *r = &g->health.report;
-    uint64_t now = report->t_ns, overdue = overdue_slot(&g->health, g->proposer, now);
+    uint64_t now = report->t_ns;
+    struct slot_mark overdue = overdue_slots(&g->health, g->proposer, now);
     *r = *report;
     for (uint32_t i = 0; i < g->n_links; i++) {
         if (!members_has_link(g, i))

@@ -9,9 +9,10 @@
 
 #define RING_SLOTS_MIN 1024u
 #define RING_SLOTS_MAX 65536u
-#define LINK_SILENT_LEASES 5u
-/* The limit while the volume is not served, when replicas are asked only every second or two. */
-#define LINK_SILENT_STANDBY_NS (10 * NS_PER_S)
+/* With more, each start would take longer than its timeout on an overloaded host. */
+#define STARTS_MAX 64u
+/* A periodic message is skipped while this many of its kind are unanswered. */
+#define UNANSWERED_MAX 2u
 #define ATTACH_TIMEOUT_NS (2000 * NS_PER_MS)
 
 /* SplitMix64 is good enough for jitter and avoids a system call per message. */
@@ -22,13 +23,32 @@ uint64_t session_random(struct group_session *g)
 
 /* ---- the proposer ---- */
 
+static void send_message(struct group_session *g, const struct proposer_effect *e)
+{
+    struct replica_link *l = &g->link[e->link];
+    if (e->is_periodic && (e->msg.type == MSG_BEAT ? l->n_beats : l->n_queries) >= UNANSWERED_MAX) {
+        MARK("volume: a periodic message is skipped");
+        return;
+    }
+    observer_before_send(g, e->link, &e->msg);
+    replica_link_send(l, &e->msg);
+}
+
+static bool may_send(struct proposer_sink *sink, uint32_t link, const struct entry *e)
+{
+    struct group_session *g = container_of(sink, struct group_session, sink);
+    bool is_urgent =
+        g->proposer->state == PROPOSER_STARTING || (g->membership.label.flags & LABEL_CATALOG);
+    return replica_link_may_send(&g->link[link], is_urgent ? FAIR_URGENT : g->env->volume,
+                                 entry_payload_bytes(e));
+}
+
 static void on_effect(struct proposer_sink *sink, const struct proposer_effect *e)
 {
     struct group_session *g = container_of(sink, struct group_session, sink);
     switch (e->type) {
     case PROPOSER_SEND:
-        observer_before_send(g, e->link, &e->msg);
-        replica_link_send(&g->link[e->link], &e->msg);
+        send_message(g, e);
         break;
     case PROPOSER_DISCONNECT:
         g->disconnect |= 1u << e->link;
@@ -70,7 +90,15 @@ void session_step(struct group_session *g, struct proposer_event ev)
 {
     ev.now_ns = io_now(g->reactor);
     ev.random = session_random(g);
+    /* Groups whose starts keep failing must leave places for the others. */
+    const struct proposer *p = g->proposer;
+    uint32_t *n_starting = &g->env->pool->n_starting;
+    ev.start_must_wait = *n_starting >= (p->attempts > 0 ? STARTS_MAX / 2 : STARTS_MAX);
     proposer_step(g->proposer, &ev, &g->sink);
+    *n_starting -= g->is_starting;
+    g->is_starting = p->state >= PROPOSER_PREPARING && p->state <= PROPOSER_STARTING &&
+                     ev.now_ns < p->attempt_deadline_ns;
+    *n_starting += g->is_starting;
 }
 
 int session_propose(struct group_session *g, struct entry *e)
@@ -104,7 +132,7 @@ bool session_pump(struct group_session *g)
 {
     for (uint32_t i = 0; g->disconnect != 0; i++, g->disconnect &= ~(1u << (i - 1)))
         if (g->disconnect >> i & 1)
-            replica_link_drop(&g->link[i], g->disconnect_why[i]);
+            replica_link_reset(&g->link[i], g->disconnect_why[i]);
     if (g->want_session)
         give_session_entry(g);
     /* A slot that was chosen after the fence may hold another proposer's entry. */
@@ -129,6 +157,60 @@ void session_retry(struct group_session *g)
     session_pump_soon(g);
 }
 
+/* ---- closing ---- */
+
+/* A member that has left its beats unanswered is not worth the wait. */
+static bool a_member_lacks_entries(const struct group_session *g)
+{
+    const struct proposer *p = g->proposer;
+    for (uint32_t i = 0; i < g->n_links && p->state == PROPOSER_SERVING; i++)
+        if (p->replica[i].stream == STREAM_OPEN && p->replica[i].received < p->chosen &&
+            g->link[i].n_beats < UNANSWERED_MAX)
+            return true;
+    return false;
+}
+
+static void release(struct timer *t)
+{
+    struct group_session *g = container_of(t, struct group_session, due_timer);
+    g->is_draining = false;
+    /* Without this beat, the last entries would stay uncommitted in the members' logs. */
+    session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
+    session_step(g, (struct proposer_event){.type = PROPOSER_DETACH});
+    report_stopped(g);
+    for (uint32_t i = 0; i < g->n_links; i++)
+        g->links_open += g->link[i].in_use;
+    if (g->links_open == 0)
+        g->env->cb->on_closed(g);
+    for (uint32_t i = 0; i < g->n_links; i++)
+        if (members_has_link(g, i))
+            replica_link_stop(&g->link[i]);
+}
+
+static void release_if_drained(struct group_session *g)
+{
+    if (g->is_draining && !a_member_lacks_entries(g))
+        timer_set(g->reactor, &g->due_timer, io_now(g->reactor));
+}
+
+/* RELEASE passes the entries that wait, and no beat tells a member of a closed group that it is
+ * behind. */
+void session_close(struct group_session *g)
+{
+    timer_cancel(g->reactor, &g->reads.timer);
+    timer_cancel(g->reactor, &g->due_timer);
+    g->due_timer.fn = release;
+    g->is_draining = a_member_lacks_entries(g);
+    if (!g->is_draining) {
+        release(&g->due_timer);
+        return;
+    }
+    MARK("volume: closing waits for a member");
+    for (uint32_t i = 0; i < g->n_links; i++)
+        proposer_resume(g->proposer, i, &g->sink);
+    timer_set(g->reactor, &g->due_timer, io_now(g->reactor) + LINK_FINISH_TIMEOUT_NS);
+}
+
 /* ---- links ---- */
 
 static void link_up(struct replica_link *l)
@@ -147,6 +229,7 @@ static void link_down(struct replica_link *l)
     if (!g->env->fencing)
         session_step(g, (struct proposer_event){.type = PROPOSER_LINK_DOWN, .link = l->index});
     read_link_down(g, l->index);
+    release_if_drained(g);
     g->env->cb->pump(g);
 }
 
@@ -166,20 +249,17 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
     struct group_session *g = l->user;
     const char *wrong = NULL;
     if (m->group != g->id) {
-        replica_link_drop(l, "it sent a message for a group that does not belong to this volume");
+        replica_link_reset(l, "it sent a message for a group that does not belong to this volume");
         return;
     }
     if (level_of(m) > LEVEL_MAX) {
-        replica_link_drop(l, "the volume needs a higher format level; upgrade qbd on this host");
+        replica_link_reset(l, "the volume needs a higher format level; upgrade qbd on this host");
         return;
     }
     if (observer_on_msg(g, l->index, m) || snapshot_table_on_msg(g, m)) {
         g->env->cb->pump(g);
         return;
     }
-    report_heard(g, l->index, m);
-    if (m->type == MSG_PROBE_ACK)
-        return;
     if (m->type == MSG_NACK && m->u.holder.unknown)
         g->unknown_at |= 1u << l->index;
     else
@@ -205,6 +285,7 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
     case MSG_ACCEPTED:
         trace_acked(g, l->index, m->u.accepted.through);
         session_step(g, received);
+        release_if_drained(g);
         break;
     case MSG_QUERY_ACK:
     case MSG_PROMISE:
@@ -218,7 +299,7 @@ static void link_msg(struct replica_link *l, const struct msg *m, struct buf *pa
         wrong = "it sent a message type that a front end does not accept";
     }
     if (wrong)
-        replica_link_drop(l, wrong);
+        replica_link_reset(l, wrong);
     g->env->cb->pump(g);
 }
 
@@ -228,10 +309,16 @@ static struct buf *link_payload_buf(struct replica_link *l, const struct msg *m,
     return m->group == g->id ? read_payload_buf(g, l->index, m, len) : NULL;
 }
 
+static void link_turn(struct replica_link *l)
+{
+    struct group_session *g = l->user;
+    proposer_resume(g->proposer, l->index, &g->sink);
+}
+
 static void link_stopped(struct replica_link *l)
 {
     struct group_session *g = l->user;
-    if (!g->closing) {
+    if (!g->closing || g->is_draining) {
         members_link_removed(g, l->index);
         return;
     }
@@ -245,34 +332,27 @@ const struct replica_link_handler session_link_handler = {
     .down = link_down,
     .msg = link_msg,
     .payload_buf = link_payload_buf,
+    .turn = link_turn,
     .stopped = link_stopped,
 };
 
-/*
- * Every replica answers heartbeats, or queries about the holder. A replica that is silent for this
- * long may be gone: a power cut leaves a half-open connection. Reconnecting detects that, and
- * releases the old connection's unsent bytes and unanswered reads.
- */
-static void drop_silent_links(struct group_session *g, bool serving, uint64_t awake_ns)
+/* A link counts as silent only if its shard has answered later probes. Otherwise the connection is
+ * slow, and a reset would add to its load. */
+static void reset_silent_links(struct group_session *g)
 {
-    uint64_t now = io_now(g->reactor), most = LINK_SILENT_LEASES * g->env->lease_ns;
-    if (!serving && most < LINK_SILENT_STANDBY_NS)
-        most = LINK_SILENT_STANDBY_NS;
-    for (uint32_t i = 0; i < g->n_links && now - awake_ns > most; i++)
-        if (!g->closing && members_has_link(g, i) && replica_link_is_up(&g->link[i]) &&
-            now - g->link[i].dialer.heard_ns > most) {
-            MARK("volume: silent link dropped");
-            replica_link_drop(
-                &g->link[i],
-                "it stopped answering (its host or daemon hangs, or the network drops packets)");
-        }
+    for (struct replica_link *l = g->link; l < g->link + g->n_links && !g->closing; l++)
+        if (replica_link_is_up(l) && l->asked_ns != 0 &&
+            l->connection->probes.handled_ns > l->asked_ns + SILENT_LEASES * g->env->lease_ns)
+            replica_link_reset(l, "it stopped answering for this volume (its disk may hang)");
 }
 
-bool session_tick(struct group_session *g, uint64_t awake_ns)
+bool session_tick(struct group_session *g)
 {
+    g->proposer->params.lease_ns = g->env->lease_ns;
+    g->proposer->params.beat_ns = g->env->beat_ns;
     session_step(g, (struct proposer_event){.type = PROPOSER_TICK});
     bool serving = g->proposer->state == PROPOSER_SERVING;
-    drop_silent_links(g, serving, awake_ns);
+    reset_silent_links(g);
     return serving;
 }
 
@@ -314,10 +394,9 @@ void session_begin(struct group_session *g)
     g->sessions++;
     g->state.served = g->state.has_majority = false;
     g->state.majority_lost_ns = g->state.leased_since_ns = g->state.leased_until_ns = 0;
-    /* The links send the proposer ID in their HELLO, so they reconnect. */
+    /* No reply to the previous session may reach this one. */
     for (uint32_t i = 0; i < g->n_links; i++)
-        if (members_has_link(g, i))
-            replica_link_rename(&g->link[i], &g->env->proposer_id);
+        replica_link_reset(&g->link[i], NULL);
     snapshot_table_forget(g);
     members_begin(g);
     start_proposer(g);
@@ -341,7 +420,7 @@ struct group_session *session_new(struct reactor *r, struct session_env *env, ui
     g->env = env;
     g->id = id;
     g->hint = *hint;
-    g->sink.fn = on_effect;
+    g->sink = (struct proposer_sink){.fn = on_effect, .may_send = may_send};
     g->due_timer.fn = on_due;
     list_init(&g->writes.queue);
     list_init(&g->writes.unplaced);
@@ -367,28 +446,8 @@ void session_stop(struct group_session *g)
     commands_fail(g, "the front end has released the volume");
 }
 
-void session_close(struct group_session *g)
-{
-    timer_cancel(g->reactor, &g->reads.timer);
-    timer_cancel(g->reactor, &g->due_timer);
-    /* Without this beat, the last entries would stay uncommitted in the members' logs. */
-    session_step(g, (struct proposer_event){.type = PROPOSER_BEAT});
-    session_step(g, (struct proposer_event){.type = PROPOSER_DETACH});
-    report_stopped(g);
-    for (uint32_t i = 0; i < g->n_links; i++)
-        g->links_open += g->link[i].in_use;
-    if (g->links_open == 0)
-        g->env->cb->on_closed(g);
-    for (uint32_t i = 0; i < g->n_links; i++)
-        if (members_has_link(g, i))
-            replica_link_stop(&g->link[i]);
-}
-
 void session_free(struct group_session *g)
 {
-    for (uint32_t i = 0; i < g->n_links; i++)
-        if (g->link[i].in_use)
-            timer_cancel(g->reactor, &g->link[i].timer);
     timer_cancel(g->reactor, &g->reads.timer);
     timer_cancel(g->reactor, &g->due_timer);
     free(g->ring);

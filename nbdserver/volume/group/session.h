@@ -33,8 +33,8 @@ struct session_callbacks {
 /* The sessions of one owner share this struct. They change only its last two fields. */
 struct session_env {
     const struct session_callbacks *cb;
-    const struct book *book;
-    struct tls *tls;
+    struct connection_pool *pool;
+    uint64_t volume;           /* Its id, which names its flow in the fair queues. */
     char name[NAME_MAX_BYTES]; /* The volume's name, for messages. */
     char frontend_name[NAME_MAX_BYTES];
     struct uuid proposer_id;
@@ -56,13 +56,12 @@ struct member_set {
 
 /* The progress of one replica. Times are 0 while the condition does not hold. */
 struct link_progress {
-    uint64_t answered_ns; /* The time when a probe was last answered, or 0. */
-    uint64_t probed_ns;
-    bool connection_is_new; /* No probe was sent on this connection yet. */
-    /* A probe is unanswered, or there is no connection to send a probe on. */
-    uint64_t unanswered_since_ns;
-    uint32_t probes_unanswered; /* Each connection adds at most one. */
-    uint64_t lagging_since_ns;  /* The replica has not acknowledged an entry in time. */
+    uint64_t down_since_ns;
+    uint64_t lagging_since_ns; /* The replica has not acknowledged an entry in time. */
+    uint64_t received;         /* See struct proposer_replica. */
+    uint64_t advanced_ns;      /* When the replica was last seen to make progress. */
+    /* The last report, by its time and by the connection's queued_bytes behind it. */
+    uint64_t reported_ns, report_end;
 };
 
 struct session_health {
@@ -70,7 +69,7 @@ struct session_health {
     struct ballot ballot; /* The ballot that the marks belong to. */
     /* The end of the log at each interval, newest first. */
     struct slot_mark {
-        uint64_t at_ns, slot;
+        uint64_t at_ns, slot, chosen;
     } mark[REPORT_STALL_NS / REPORT_INTERVAL_NS + 1];
     unsigned n_marks;
     struct link_progress link[SESSION_LINKS_MAX];
@@ -110,6 +109,8 @@ struct group_session {
     struct timer due_timer; /* Runs while the proposer has entries that wait to be sent. */
     uint64_t sessions;      /* The number of calls of session_begin(). */
     bool closing;
+    bool is_starting; /* It counts in the pool's n_starting. */
+    bool is_draining; /* It is closing, and waits for acknowledgements until due_timer fires. */
     /* The committed membership while the session serves, and otherwise the latest known one. */
     struct membership membership;
     /* The latest membership from any source. It is later than `membership` if the session has
@@ -160,13 +161,14 @@ bool session_pump(struct group_session *g);
 void session_pump_soon(struct group_session *g);
 /* Schedules the sending of delayed entries. Call it when the pump has no more work. */
 void session_set_due_timer(struct group_session *g);
-/* Returns true if the proposer serves. Silence before awake_ns does not count against a link. */
-bool session_tick(struct group_session *g, uint64_t awake_ns);
+/* Returns true if the proposer serves. */
+bool session_tick(struct group_session *g);
 /* Asks the members for the lease again now. */
 void session_retry(struct group_session *g);
 /* Fails all commands. The owner then ends its reads and writes, and closes the session. */
 void session_stop(struct group_session *g);
-/* Releases the leases and stops the links. on_closed may be called before it returns. */
+/* Waits briefly until the members have all chosen entries, then releases the leases and stops the
+ * links. on_closed may be called before it returns. */
 void session_close(struct group_session *g);
 void session_free(struct group_session *g);
 uint64_t session_random(struct group_session *g);
@@ -208,8 +210,6 @@ void members_wanted(struct group_session *g, const struct uuid *identity);
 void members_update_links(struct group_session *g);
 /* Prepares the membership and the first links for a new session. */
 void members_begin(struct group_session *g);
-/* Takes the lease from g->env, and reconnects the links that have a new address at either end. */
-void members_follow_book(struct group_session *g, bool self_has_moved);
 
 /* ---- snapshot_table.c ---- */
 /*
@@ -226,12 +226,13 @@ void snapshot_table_forget(struct group_session *g);
 
 /* ---- report.c ---- */
 void report_link_up(struct group_session *g, uint32_t link);
-/* A message has arrived on the link. */
-void report_heard(struct group_session *g, uint32_t link, const struct msg *m);
 /* Sends the last report, if any was sent before. */
 void report_stopped(struct group_session *g);
-/* Probes the replicas, adds their stalls to the report, and sends it to them. */
+/* Adds the stalls of the replicas to the report, and sends it to them. */
 void report_send(struct group_session *g, const struct report *report);
 bool report_reaches_majority(const struct group_session *g);
+/* If the voters make progress, writes a phrase about the network or the disk whose queue delays the
+ * writes, and returns true. */
+bool report_names_bottleneck(const struct group_session *g, char *text, size_t cap);
 
 #endif

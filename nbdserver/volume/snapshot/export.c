@@ -93,7 +93,7 @@ static void start_reads(struct export_request *r)
         cache_next(r);
     } else {
         for (uint32_t i = 0; i < r->n_pieces; i++) {
-            struct block_range piece = layout_cut(&s->rest, ENTRY_MAX_BLOCKS);
+            struct block_range piece = layout_cut(&s->rest, EXPORT_PIECE_BLOCKS);
             r->data[i] = NULL;
             start(r, i, contents_new(MSG_READ, piece.block, piece.nblocks, 0));
         }

@@ -325,6 +325,7 @@ static void wal_die(struct wal *w, int err)
 static void note_latency(struct wal *w, const struct wal_write *b)
 {
     uint64_t ns = io_now(w->reactor) - b->submitted_ns;
+    w->stats.write_ns_min = w->stats.write_ns_min ? min_u64(w->stats.write_ns_min, ns) : ns;
     w->stats.write_ns_ewma = w->stats.write_ns_ewma ? (w->stats.write_ns_ewma * 7 + ns) / 8 : ns;
 }
 

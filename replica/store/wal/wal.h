@@ -79,7 +79,8 @@ struct wal_stats {
     uint64_t recovered_seq;
     uint64_t batches, bytes, records;
     uint64_t torn_batches, rotten_batches, lost_slots; /* Found by the last recovery. */
-    uint64_t write_ns_ewma;                            /* The average latency of a batch write. */
+    uint64_t write_ns_min;
+    uint64_t write_ns_ewma;        /* The average latency of a batch write. */
     uint64_t durable_submitted_ns; /* When the write of the newest durable batch began. */
     unsigned in_flight;
 };

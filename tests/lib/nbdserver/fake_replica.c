@@ -12,14 +12,6 @@
 #include "base/proto/stamp.h"
 #include "base/util/crc32c.h"
 
-struct fake_connection {
-    struct list link;
-    struct wire_peer peer;
-    struct fake_replica *fake;
-    uint32_t id;
-    bool greeted;
-};
-
 /* An answer that waits for its record. */
 struct held_send {
     struct list link;
@@ -38,21 +30,11 @@ struct fake_read {
     struct msg msg;
 };
 
-static struct fake_connection *find_connection(struct fake_replica *f, uint32_t id)
-{
-    list_for_each(p, &f->connections) {
-        struct fake_connection *s = container_of(p, struct fake_connection, link);
-        if (s->id == id)
-            return s;
-    }
-    return NULL;
-}
-
 static void send_to(struct fake_replica *f, uint32_t id, const struct msg *m)
 {
-    struct fake_connection *s = find_connection(f, id);
+    struct caller *s = server_find(&f->server, id);
     if (s)
-        wire_peer_send(&s->peer, m);
+        caller_send(s, m);
 }
 
 /* ---- answers that wait ---- */
@@ -313,7 +295,7 @@ static void on_catchup(struct timer *t)
 
 /* ---- reads ---- */
 
-static void send_status(struct fake_replica *f, struct fake_connection *s, const struct msg *read,
+static void send_status(struct fake_replica *f, struct caller *s, const struct msg *read,
                         enum data_status status)
 {
     if (read->type == MSG_BLOCK_STATUS) {
@@ -321,18 +303,18 @@ static void send_status(struct fake_replica *f, struct fake_connection *s, const
             .type = MSG_BLOCK_STATUS_REPLY, .cookie = read->cookie, .group = read->group};
         behind.u.block_status.status = status;
         behind.u.block_status.block = read->u.read.block;
-        wire_peer_send(&s->peer, &behind);
+        caller_send(s, &behind);
         return;
     }
     struct msg m = {.type = MSG_DATA, .cookie = read->cookie, .group = read->group};
     m.u.data.status = status;
     m.u.data.block = read->u.read.block;
     m.u.data.nblocks = read->u.read.nblocks;
-    wire_peer_send(&s->peer, &m);
+    caller_send(s, &m);
 }
 
 /* Never more than three at a time, so that clients have to ask on. */
-static void answer_block_status(struct fake_replica *f, struct fake_connection *s,
+static void answer_block_status(struct fake_replica *f, struct caller *s,
                                 const struct fake_view *view, const struct msg *read)
 {
     struct status_extent extent[3];
@@ -349,11 +331,11 @@ static void answer_block_status(struct fake_replica *f, struct fake_connection *
         }
         extent[m.u.block_status.n - 1].nblocks++;
     }
-    wire_peer_send(&s->peer, &m);
+    caller_send(s, &m);
     f->n_status_extents++;
 }
 
-static void answer_read(struct fake_replica *f, struct fake_connection *s, const struct msg *read)
+static void answer_read(struct fake_replica *f, struct caller *s, const struct msg *read)
 {
     const struct fake_view *view = find_view(f, &read->u.read.snapshot.id);
     if (!view) {
@@ -400,8 +382,7 @@ static void answer_read(struct fake_replica *f, struct fake_connection *s, const
     m.u.data.never = never;
     m.u.data.payload_len = packed * BLOCK_SIZE;
     struct segment seg = {.buf = b, .ptr = b->data, .len = packed * BLOCK_SIZE};
-    if (s->peer.conn)
-        wire_send(s->peer.conn, &m, &seg, packed ? 1 : 0);
+    caller_send_blocks(s, &m, &seg, packed ? 1 : 0);
     buf_unref(b);
     f->n_data++;
 }
@@ -416,7 +397,7 @@ static void serve_reads(struct fake_replica *f)
                 next = r->due_ns;
             continue;
         }
-        struct fake_connection *s = find_connection(f, r->connection);
+        struct caller *s = server_find(&f->server, r->connection);
         if (s && uuid_is_zero(&r->msg.u.read.snapshot.id) &&
             ballot_compare(&r->msg.ballot, &f->acceptor->promised) < 0)
             send_status(f, s, &r->msg, DATA_BEHIND);
@@ -434,7 +415,7 @@ static void on_read_timer(struct timer *t)
     serve_reads(container_of(t, struct fake_replica, read_timer));
 }
 
-static void on_read(struct fake_replica *f, struct fake_connection *s, const struct msg *m)
+static void on_read(struct fake_replica *f, struct caller *s, const struct msg *m)
 {
     f->n_reads++;
     assert(m->u.read.block + m->u.read.nblocks <= FAKE_BLOCKS);
@@ -462,7 +443,7 @@ static void on_read(struct fake_replica *f, struct fake_connection *s, const str
     serve_reads(f);
 }
 
-static void on_table(struct fake_replica *f, struct fake_connection *s, const struct msg *m)
+static void on_table(struct fake_replica *f, struct caller *s, const struct msg *m)
 {
     f->n_tables++;
     if (f->mute_reads)
@@ -472,16 +453,16 @@ static void on_table(struct fake_replica *f, struct fake_connection *s, const st
     r->status = f->applied < r->membership.slot ? SOURCE_BEHIND : SOURCE_OK;
     if (f->table)
         memcpy(r + 1, f->table, table_bytes(f->table));
-    wire_peer_send(&s->peer, &(struct msg){.type = MSG_TABLE_REPLY,
-                                           .cookie = m->cookie,
-                                           .group = m->group,
-                                           .u.table_reply = r});
+    caller_send(s, &(struct msg){.type = MSG_TABLE_REPLY,
+                                 .cookie = m->cookie,
+                                 .group = m->group,
+                                 .u.table_reply = r});
     free(r);
 }
 
 /* ---- connections ---- */
 
-static void on_fetch(struct fake_replica *f, struct fake_connection *s, const struct msg *m)
+static void on_fetch(struct fake_replica *f, struct caller *s, const struct msg *m)
 {
     struct msg answer = {
         .type = MSG_VALUE, .cookie = m->cookie, .group = m->group, .ballot = m->ballot};
@@ -489,52 +470,48 @@ static void on_fetch(struct fake_replica *f, struct fake_connection *s, const st
     answer.u.value.at = m->u.fetch.at;
     answer.u.value.found = e && ballot_equal(&e->e, &m->u.fetch.at.e);
     answer.u.value.entry = answer.u.value.found ? e : NULL;
-    wire_peer_send(&s->peer, &answer);
+    caller_send(s, &answer);
 }
 
-static void on_check(struct fake_replica *f, struct fake_connection *s, const struct msg *m)
+static void on_check(struct fake_replica *f, struct caller *s, const struct msg *m)
 {
     struct msg reply = {
         .type = MSG_CHECKED, .group = m->group, .u.checked = {m->u.check.stamp, f->stamp}};
     if (stamp_is_none(&m->u.check.stamp) || stamp_covers(&f->stamp, &m->u.check.stamp))
-        wire_peer_send(&s->peer, &reply);
+        caller_send(s, &reply);
     else
-        wire_peer_refuse(&s->peer, "it went back in time");
+        wire_peer_refuse(&s->connection->peer, "it went back in time");
 }
 
-static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload)
+static struct fake_replica *fake_of(const struct caller *s)
 {
-    struct fake_connection *s = p->user;
-    struct fake_replica *f = s->fake;
-    if (!s->greeted) {
-        assert(m->type == MSG_HELLO);
-        if (f->refuses) {
-            wire_peer_refuse(p, "%s", f->refuses);
-            return;
-        }
-        s->greeted = true;
-        struct msg hello = {.type = MSG_HELLO};
-        hello.u.hello.version = WIRE_VERSION;
-        hello.u.hello.role = ROLE_REPLICA;
-        hello.u.hello.cluster = f->cluster;
-        hello.u.hello.identity = f->identity;
-        snprintf(hello.u.hello.name, sizeof hello.u.hello.name, "%s", f->name);
-        wire_peer_send(p, &hello);
-        return;
-    }
+    return container_of(s->server, struct fake_replica, server);
+}
+
+static bool admits(struct caller *s, const struct msg *m)
+{
+    s->server->self.identity = fake_of(s)->identity;
+    if (m->type == MSG_HELLO && fake_of(s)->refuses)
+        wire_peer_refuse(&s->peer, "%s", fake_of(s)->refuses);
+    return !s->peer.refusing;
+}
+
+static void on_msg(struct caller *s, const struct msg *m)
+{
+    struct fake_replica *f = fake_of(s);
     if (m->type == MSG_FIND) {
         struct found_group known = {f->acceptor->group, f->acceptor->committed};
-        fake_answer_find(p, m, &known, !f->absent);
+        fake_answer_find(&s->peer, m, &known, !f->absent);
         return;
     }
     assert(uuid_same_disk(&m->target, &f->identity));
-    if (m->group != f->acceptor->group || f->absent) {
+    if (m->type != MSG_PROBE && (m->group != f->acceptor->group || f->absent)) {
         struct msg nack = {.type = MSG_NACK,
                            .cookie = m->cookie,
                            .group = m->group,
                            .ballot = m->ballot,
                            .u.holder.unknown = 1};
-        wire_peer_send(p, &nack);
+        caller_send(s, &nack);
         return;
     }
     switch (m->type) {
@@ -550,7 +527,7 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         on_fetch(f, s, m);
         break;
     case MSG_PROBE:
-        wire_peer_send(&s->peer, &(struct msg){.type = MSG_PROBE_ACK, .group = m->group});
+        caller_send(s, &(struct msg){.type = MSG_PROBE_ACK, .group = m->group});
         break;
     case MSG_CHECK:
         on_check(f, s, m);
@@ -560,9 +537,8 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
         break;
     case MSG_PREPARE:
         if (!stamp_is_none(&f->saved.peer[0].stamp))
-            wire_peer_send(
-                &s->peer,
-                &(struct msg){.type = MSG_STAMPS, .group = m->group, .u.stamps = &f->saved});
+            caller_send(
+                s, &(struct msg){.type = MSG_STAMPS, .group = m->group, .u.stamps = &f->saved});
         step(f, (struct acceptor_event){.type = ACCEPTOR_MSG, .link = s->id, .msg = m});
         break;
     case MSG_REPORT:
@@ -572,29 +548,19 @@ static void on_msg(struct wire_peer *p, const struct msg *m, struct buf *payload
     }
 }
 
-static void on_closed(struct wire_peer *p, int err, const char *reason)
+static void on_leave(struct caller *s)
 {
-    struct fake_connection *s = p->user;
-    struct fake_replica *f = s->fake;
-    assert(!reason); /* the front end keeps to the protocol */
-    list_remove(&s->link);
-    step(f, (struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = s->id});
-    free(s);
+    assert(!s->peer.violation); /* The front end keeps to the protocol. */
+    step(fake_of(s), (struct acceptor_event){.type = ACCEPTOR_LINK_DOWN, .link = s->id});
 }
 
-static const struct wire_handler fake_wire = {.on_msg = on_msg, .on_closed = on_closed};
-
-static void on_accept(struct listener *l, struct conn *c)
-{
-    struct fake_replica *f = l->user;
-    struct fake_connection *s = calloc(1, sizeof *s);
-    assert(s);
-    s->fake = f;
-    s->id = f->next_link++;
-    s->peer.verify_payload = true;
-    list_push_back(&f->connections, &s->link);
-    wire_peer_accept(&s->peer, c, &fake_wire, s);
-}
+static const struct server_route routes[] = {[MSG_QUERY... MSG_FIND] = {FROM_ANY, on_msg}};
+static const struct server_handler handler = {.routes = routes,
+                                              .n_routes = ARRAY_LEN(routes),
+                                              .callers_max = UINT32_MAX,
+                                              .serves_blocks = true,
+                                              .on_leave = on_leave,
+                                              .admits = admits};
 
 void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *host,
                        const struct uuid *cluster, const struct uuid *identity,
@@ -607,7 +573,6 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
     f->world = w;
     f->sim = sim_reactor_new(w, host, 1u << 30);
     f->reactor = sim_reactor_io(f->sim);
-    f->cluster = *cluster;
     f->identity = *identity;
     snprintf(f->name, sizeof f->name, "%s", host);
     f->acceptor = calloc(1, sizeof *f->acceptor);
@@ -619,7 +584,6 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
         f->head.zero[i] = true;
         f->head.crc[i] = CRC32C_ZERO_BLOCK;
     }
-    list_init(&f->connections);
     list_init(&f->held);
     list_init(&f->reads);
     f->durable_timer.fn = on_durable;
@@ -637,7 +601,11 @@ void fake_replica_open(struct fake_replica *f, struct sim_world *w, const char *
     acceptor_init(f->acceptor, &st, realloc_must, io_now(f->reactor));
     fake_replica_set_credits(f, 1u << 20, false);
     snprintf(address, sizeof address, "%s:7000", host);
-    int rc = io_listen(f->reactor, address, on_accept, f, &f->listener);
+    f->book = book_new(cluster);
+    struct endpoint self = {f->reactor, f->book, NULL, ROLE_REPLICA, *identity, "", 1};
+    memcpy(self.name, f->name, sizeof self.name);
+    server_init(&f->server, &self, &handler);
+    int rc = server_listen(&f->server, address);
     assert(rc == 0);
 }
 
@@ -649,8 +617,19 @@ void fake_replica_set_credits(struct fake_replica *f, uint64_t blocks, bool grow
 
 void fake_replica_drop_connections(struct fake_replica *f)
 {
-    list_for_each(p, &f->connections)
-        wire_peer_close(&container_of(p, struct fake_connection, link)->peer);
+    list_for_each(p, &f->server.callers)
+        wire_peer_close(&container_of(p, struct caller, link)->peer);
+}
+
+static void free_callers(struct list *callers)
+{
+    for (struct list *l; (l = list_pop_front(callers));) {
+        struct caller *c = container_of(l, struct caller, link);
+        if (c->number == 0)
+            free_callers(&c->links);
+        hash_free(&c->links_by_number);
+        free(c);
+    }
 }
 
 void fake_replica_close(struct fake_replica *f)
@@ -661,13 +640,10 @@ void fake_replica_close(struct fake_replica *f)
         held_free(container_of(f->held.next, struct held_send, link));
     for (struct list *l; (l = list_pop_front(&f->reads));)
         free(container_of(l, struct fake_read, link));
-    struct list gone;
-    list_init(&gone);
-    for (struct list *l; (l = list_pop_front(&f->connections));)
-        list_push_back(&gone, l);
     sim_reactor_crash(f->sim, SIM_KILL);
-    for (struct list *l; (l = list_pop_front(&gone));)
-        free(container_of(l, struct fake_connection, link));
+    free_callers(&f->server.callers);
+    hash_free(&f->server.callers_by_id);
+    book_free(f->book);
     acceptor_free(f->acceptor);
     free(f->acceptor);
     free(f->effects.effect);

@@ -7,7 +7,7 @@
 #ifndef QBD_TESTS_LIB_NBDSERVER_FAKE_REPLICA_H
 #define QBD_TESTS_LIB_NBDSERVER_FAKE_REPLICA_H
 
-#include "base/proto/wire.h"
+#include "base/rpc/server.h"
 #include "consensus/acceptor.h"
 #include "tests/sim/world/simio.h"
 
@@ -29,8 +29,9 @@ struct fake_replica {
     struct sim_world *world;
     struct sim_reactor *sim;
     struct reactor *reactor;
-    struct listener *listener;
-    struct uuid cluster, identity; /* as HELLO says them */
+    struct book *book;
+    struct server server;
+    struct uuid identity; /* as HELLO says them */
     char name[NAME_MAX_BYTES];
     struct acceptor *acceptor;
     struct acceptor_effects effects;
@@ -38,8 +39,7 @@ struct fake_replica {
     uint64_t applied;
     struct fake_view head; /* its `older` starts the list of all snapshots that were ever taken */
     struct group_table *table;
-    struct list connections, held, reads;
-    uint32_t next_link;
+    struct list held, reads;
     uint64_t seq, durable_target;
     struct timer durable_timer, read_timer, catchup_timer;
     bool durable_pending, catchup_pending;

@@ -117,7 +117,9 @@ void rig_start_frontend(struct rig *rig, unsigned i, uint64_t fail_after_ns)
     *f = (struct rig_frontend){.rig = rig, .sim = sim_reactor_new(rig->world, host, 1u << 30)};
     f->reactor = sim_reactor_io(f->sim);
     f->rpc = rpc_new(f->reactor, rig->book, &(struct node){.role = ROLE_FRONTEND}, NULL);
-    struct volume_options o = {.book = rig->book,
+    f->pool = connection_pool_new(f->reactor, rig->book, host, NULL);
+    struct volume_options o = {.pool = f->pool,
+                               .book = rig->book,
                                .rpc = f->rpc,
                                .group = rig->group,
                                .hint = &rig->members,
@@ -148,6 +150,7 @@ void rig_stop_frontend(struct rig *rig, unsigned i)
     volume_close(f->volume, on_closed, f);
     rpc_free(f->rpc);
     assert_true(sim_run_until(rig->world, is_closed, f, 5 * NS_PER_S));
+    connection_pool_free(f->pool);
     sim_run_for(rig->world, NS_PER_MS);
     volume_free(f->volume);
     f->volume = NULL;

@@ -20,6 +20,7 @@ struct rig_frontend {
     struct rig *rig;
     struct sim_reactor *sim;
     struct reactor *reactor;
+    struct connection_pool *pool;
     struct rpc *rpc;
     struct volume *volume;
     struct export *export;

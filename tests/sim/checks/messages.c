@@ -411,7 +411,7 @@ static void check_vote(struct ck_disk *disk, const struct ck_view *v, const stru
 static void from_replica(struct ck_disk *disk, uint32_t conn, const struct wire_header *h,
                          const uint8_t *body)
 {
-    bool is_handshake = h->type == MSG_HELLO || h->type == MSG_REFUSED;
+    bool is_handshake = h->type == MSG_HELLO || h->type == MSG_REFUSED || h->type == MSG_RESET;
     ck_note_process(disk);
     ck_advance(disk);
     if (disk->lost && !is_handshake)
@@ -431,6 +431,12 @@ static void from_replica(struct ck_disk *disk, uint32_t conn, const struct wire_
         from_member(v, conn, h, body);
 }
 
+/* To the checkers, each link is a connection of its own. */
+static uint32_t conn_of(const struct ck_stream *s, const struct wire_header *h)
+{
+    return s->conn + ((uint32_t)h->link << 18);
+}
+
 static void to_replica(struct checks *ck, const char *host, const struct ck_stream *s,
                        const struct wire_header *h, const uint8_t *body)
 {
@@ -446,7 +452,7 @@ static void to_replica(struct checks *ck, const char *host, const struct ck_stre
     struct ck_view *to = disk ? ck_view_on(disk, h->group) : NULL;
     struct ck_group *grp = to ? to->group : ck_find_volume(ck, h->group);
     if (to ? ck_is_followed(to) : grp && !grp->forked)
-        ck_from_frontend(grp, to, host, s->conn, h, body);
+        ck_from_frontend(grp, to, host, conn_of(s, h), h, body);
 }
 
 void ck_message(struct checks *ck, const char *host, const struct ck_stream *s,
@@ -456,7 +462,7 @@ void ck_message(struct checks *ck, const char *host, const struct ck_stream *s,
         return;
     ck->n_messages++;
     if (s->sender)
-        from_replica(ck_disk_of(ck, machine_shard_of(s->sender, h->group)), s->conn, h, body);
+        from_replica(ck_disk_of(ck, machine_shard_of(s->sender, h->group)), conn_of(s, h), h, body);
     else
         to_replica(ck, host, s, h, body);
 }

@@ -539,14 +539,6 @@ static struct rr *with_slow_checkpoints(uint64_t seed, uint64_t ns, struct rr_pr
     return rr;
 }
 
-static unsigned count_paused(struct rr *rr)
-{
-    unsigned n = 0;
-    list_for_each(l, &rr->replica->server.callers)
-        n += container_of(l, struct connection, caller.link)->backlog.paused;
-    return n;
-}
-
 static void accept_session(struct rr *rr, struct rr_probe *p, uint64_t slot, uint64_t round)
 {
     struct entry *e = entry_new(sim_reactor_io(rr->others)->arena, ENTRY_SESSION, 0, 0, NULL, 0);
@@ -578,7 +570,7 @@ static void a_full_log_delays_only_entries(void **state)
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(slot < 1000);
     }
-    assert_true(!store_has_room(rr->replica->store) && count_paused(rr) == 0);
+    assert_true(!store_has_room(rr->replica->store));
     uint64_t applied = store_applied(rr->replica->store, RR_GROUP),
              backlogged = rr_group(rr)->acceptor.match + 1;
     assert_true(applied > 4 && backlogged < slot);
@@ -586,10 +578,10 @@ static void a_full_log_delays_only_entries(void **state)
     assert_int_equal(take_data(p, 70, DATA_OK)->data[0], (uint8_t)applied);
 
     /*
-     * The replica stops reading from a connection whose backlog is full. The other volume has its
+     * The replica ends the stream of a front end that ignores its window. The other volume has its
      * lease and its reads.
      */
-    for (uint64_t i = 1; count_paused(rr) == 0; i++) {
+    for (uint64_t i = 1; rr_group(rr)->streaming; i++) {
         rr_accept(p, 3, rr_entry(rr, slot + i, 3, 0, 256, 1), slot);
         rr_run(rr, 10 * NS_PER_MS);
         assert_true(i < 100);
@@ -601,7 +593,7 @@ static void a_full_log_delays_only_entries(void **state)
     rr_accept(other, 3, rr_entry(rr, 2, 3, 0, 1, 78), 1); /* in the backlog: */
     rr_beat(other, 3, 1);
     rr_take(other, MSG_BEAT_ACK);
-    assert_int_equal(count_paused(rr), 1);
+    assert_in_range(rr->replica->backlogs->bytes, BLOCK_SIZE, 2 * BLOCK_SIZE);
 
     /* Another one takes over: what the first one's connection brought is of no use any more. */
     rr_run(rr, 2 * NS_PER_S);

@@ -408,8 +408,10 @@ static void test_wrong_identity_is_not_used(void **state)
 static void test_wrong_cluster_is_not_used(void **state)
 {
     struct rig *rig = rig_new(171);
-    for (unsigned i = 0; i < 2; i++)
-        rig->replica[i].cluster.b[0] ^= 1;
+    for (unsigned i = 0; i < 2; i++) {
+        book_free(rig->replica[i].book);
+        rig->replica[i].server.self.book = rig->replica[i].book = book_new(&(struct uuid){{1}});
+    }
     rig_start_frontend(rig, 0, 0);
     sim_run_for(rig->world, 5 * NS_PER_S);
     assert_false(rig->frontend[0].export->attached || rig->frontend[0].export->refused);

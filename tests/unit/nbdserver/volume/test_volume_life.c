@@ -79,6 +79,7 @@ static void a_volume_may_close_in_any_callback(void **state)
     struct sim_reactor *sim = sim_reactor_new(rig->world, "owner", 16 * MIB);
     struct volume_options options = {
         .book = rig->book, .group = GROUP, .hint = &rig->members, .frontend_name = "owner"};
+    options.pool = connection_pool_new(sim_reactor_io(sim), rig->book, "owner", NULL);
     for (unsigned i = 0; i < 220; i++) {
         struct owner o = {.countdown = i % 11};
         o.request = (struct export_request){.op = i % 2 ? EXPORT_READ : EXPORT_TRIM,
@@ -96,6 +97,8 @@ static void a_volume_may_close_in_any_callback(void **state)
         sim_run_for(rig->world, 50 * NS_PER_MS);
         assert_null(o.volume);
     }
+    connection_pool_free(options.pool);
+    sim_run_for(rig->world, NS_PER_MS);
     sim_reactor_free(sim);
     rig_free(rig);
 }
@@ -134,11 +137,11 @@ static void a_volume_follows_the_book(void **state)
     sim_run_for(rig->world, 10 * NS_PER_S);
     assert_false(replica_link_is_up(&link[0]));
     book_publish(rig->book, &rig->disk[0]);
-    sim_run_for(rig->world, 150 * NS_PER_MS);
+    sim_run_for(rig->world, 250 * NS_PER_MS);
     assert_true(replica_link_is_up(&link[0]) && link[1].connects == 1);
     TEXT_SET(self.address, "new:1");
     book_publish(rig->book, &self);
-    sim_run_for(rig->world, 150 * NS_PER_MS);
+    sim_run_for(rig->world, 250 * NS_PER_MS);
     assert_int_equal(link[1].connects, 2);
     book_remove(rig->book, &rig->disk[2].identity);
     book_merge_settings(rig->book,

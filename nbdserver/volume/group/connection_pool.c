@@ -1,0 +1,341 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See connection_pool.h. */
+#include "nbdserver/volume/group/connection_pool.h"
+
+#include <stdlib.h>
+
+#include "base/util/log.h"
+#include "base/util/mark.h"
+#include "base/util/text.h"
+#include "nbdserver/volume/group/replica_link.h"
+
+#define TICK_NS (200 * NS_PER_MS)
+#define IDLE_NS (10 * NS_PER_S)
+/* For a peer that has accepted a connection and not finished the handshake. It is overloaded. */
+#define BACKOFF_OVERLOADED_NS (8 * NS_PER_S)
+
+static struct shard_connection *connection_of(struct dialer *d)
+{
+    return container_of(d, struct shard_connection, dialer);
+}
+
+static struct shard_connection *connection_at(struct list *l)
+{
+    return container_of(l, struct shard_connection, link);
+}
+
+static uint64_t now_of(const struct shard_connection *c)
+{
+    return io_now(c->pool->self.reactor);
+}
+
+void back_off(struct reactor *r, struct timer *t, uint64_t *backoff_ns, uint64_t max_ns)
+{
+    uint64_t random, half = min_u64(*backoff_ns, max_ns) / 2;
+    io_random(r, &random, sizeof random);
+    timer_set(r, t, io_now(r) + half + random % (half + 1));
+    *backoff_ns = min_u64(4 * half, max_ns);
+}
+
+/* ---- failures ---- */
+
+/* The links of a daemon's other shards wait for the same handshake, so they get the reason too. */
+static void note_problem(struct shard_connection *c, const char *why)
+{
+    if (!list_empty(&c->links) && error_filter_admits(&c->log_filter, now_of(c), why))
+        log_warning("%s (%s): %s", c->disk.name, c->disk.address, why);
+    if (c->probes.unanswered_since_ns == 0)
+        c->probes.unanswered_since_ns = now_of(c);
+    links_on_down(c, why);
+    list_for_each(l, &c->pool->connections) {
+        struct shard_connection *o = connection_at(l);
+        if (o->waits_for_handshake && uuid_same_disk(&o->disk.identity, &c->disk.identity))
+            links_on_down(o, why);
+    }
+}
+
+static void reconnect(struct shard_connection *c, const char *why)
+{
+    c->backoff_ns = BACKOFF_MIN_NS;
+    if (c->dialer.state == DIALER_CLOSED) {
+        shard_connection_wake(c);
+    } else {
+        dialer_close(&c->dialer);
+        note_problem(c, why);
+    }
+}
+
+static void retry_later(struct shard_connection *c, uint64_t max_ns)
+{
+    c->failed_ns = now_of(c);
+    back_off(c->pool->self.reactor, &c->retry, &c->backoff_ns, max_ns);
+}
+
+/* ---- probes ---- */
+
+static void probe(struct shard_connection *c)
+{
+    struct probes *p = &c->probes;
+    assert(shard_of_group(c->shard, c->n_shards) == c->shard);
+    dialer_send(&c->dialer,
+                &(struct msg){.type = MSG_PROBE, .group = c->shard, .target = c->disk.identity});
+    p->sent_ns = now_of(c);
+    p->n_unanswered++;
+    if (p->unanswered_since_ns == 0)
+        p->unanswered_since_ns = p->sent_ns;
+    if (c->asked_ns == 0)
+        c->asked_ns = p->sent_ns;
+}
+
+/* ---- the dialer's events ---- */
+
+static void end_handshake(struct connection_pool *pool, const struct shard_connection *c)
+{
+    list_for_each(l, &pool->connections) {
+        struct shard_connection *o = connection_at(l);
+        if (!uuid_same_disk(&o->disk.identity, &c->disk.identity))
+            continue;
+        o->n_shards = (uint32_t)max_u64(o->n_shards, c->dialer.n_shards);
+        if (o->waits_for_handshake)
+            timer_set(pool->self.reactor, &o->retry, now_of(o));
+    }
+}
+
+static void on_up(struct dialer *d)
+{
+    struct shard_connection *c = connection_of(d);
+    c->backoff_ns = BACKOFF_MIN_NS;
+    c->asked_ns = c->probes.sent_ns = 0;
+    c->log_filter = (struct error_filter){0};
+    log_info("connected to %s (%s)", c->disk.name, d->wire.conn->peer);
+    end_handshake(c->pool, c);
+    links_on_up(c);
+}
+
+static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
+{
+    struct shard_connection *c = connection_of(d);
+    uint64_t sent_ns = c->probes.sent_ns;
+    c->asked_ns = 0;
+    /* The first probe follows the replica's first answer. Sent earlier, it would share a large
+     * packet with the first reports, and a path with a wrong MTU would drop them too. */
+    if (sent_ns == 0)
+        probe(c);
+    if (m->type == MSG_PROBE_ACK)
+        c->probes =
+            (struct probes){.sent_ns = sent_ns, .answered_ns = now_of(c), .handled_ns = sent_ns};
+    else
+        links_on_msg(c, m, payload);
+}
+
+static struct buf *payload_buf(struct dialer *d, const struct msg *m, uint32_t len)
+{
+    return links_payload_buf(connection_of(d), m, len);
+}
+
+static void on_room(struct dialer *d)
+{
+    links_on_room(connection_of(d));
+}
+
+static void on_problem(struct dialer *d, const struct dialer_problem *problem)
+{
+    note_problem(connection_of(d), problem->text);
+}
+
+static void on_closed(struct dialer *d)
+{
+    struct shard_connection *c = connection_of(d);
+    if (!c->pool) {
+        free(c);
+        return;
+    }
+    bool is_overloaded = d->n_shards == 0 && now_of(c) - d->opened_ns >= HELLO_TIMEOUT_NS;
+    retry_later(c, is_overloaded ? BACKOFF_OVERLOADED_NS : BACKOFF_MAX_NS);
+    end_handshake(c->pool, c);
+}
+
+/* ---- connecting ---- */
+
+/* Returns true if the disk's address has changed. */
+static bool look_up(struct shard_connection *c)
+{
+    struct node disk;
+    if (!book_find(c->pool->self.book, &c->disk.identity, &disk))
+        return false;
+    if (disk.flags & NODE_REMOVED || disk.role != ROLE_REPLICA)
+        disk.address[0] = 0;
+    bool has_changed = strcmp(c->disk.address, disk.address) != 0;
+    c->disk = disk;
+    links_copy_name(c);
+    return has_changed;
+}
+
+static bool daemon_is_in_handshake(const struct shard_connection *c)
+{
+    list_for_each(l, &c->pool->connections) {
+        const struct shard_connection *o = connection_at(l);
+        if (uuid_same_disk(&o->disk.identity, &c->disk.identity) &&
+            (o->dialer.state == DIALER_CONNECTING || o->dialer.state == DIALER_GREETING))
+            return true;
+    }
+    return false;
+}
+
+static void on_retry(struct timer *t)
+{
+    static const struct dialer_handler handler = {.on_up = on_up,
+                                                  .on_msg = on_msg,
+                                                  .payload_buf = payload_buf,
+                                                  .on_room = on_room,
+                                                  .on_problem = on_problem,
+                                                  .on_closed = on_closed};
+    struct shard_connection *c = container_of(t, struct shard_connection, retry);
+    c->waits_for_handshake = daemon_is_in_handshake(c);
+    if (list_empty(&c->links) || c->waits_for_handshake)
+        return;
+    look_up(c);
+    if (!c->disk.address[0])
+        note_problem(c, "its disk was removed, or is not in the address book yet");
+    else if (dialer_open(&c->dialer, &c->pool->self, &c->disk, &handler))
+        return;
+    retry_later(c, BACKOFF_MAX_NS);
+}
+
+void shard_connection_wake(struct shard_connection *c)
+{
+    bool spares_peer = c->retry.heap_index && c->backoff_ns > BACKOFF_MAX_NS;
+    if (c->dialer.state == DIALER_CLOSED && !spares_peer)
+        timer_set(c->pool->self.reactor, &c->retry,
+                  c->failed_ns ? c->failed_ns + BACKOFF_MIN_NS : now_of(c));
+}
+
+/* ---- time ---- */
+
+static void retire(struct shard_connection *c)
+{
+    assert(list_empty(&c->links));
+    timer_cancel(c->pool->self.reactor, &c->retry);
+    list_remove(&c->link);
+    end_handshake(c->pool, c);
+    hash_free(&c->links_by_number);
+    c->pool = NULL;
+    if (c->dialer.state == DIALER_CLOSED)
+        free(c);
+    else
+        dialer_close(&c->dialer);
+}
+
+static void follow_book(struct connection_pool *pool)
+{
+    struct node self;
+    bool self_has_moved = false;
+    pool->book_digest = book_digest(pool->self.book);
+    if (book_find_name(pool->self.book, pool->self.name, &self)) {
+        self_has_moved = pool->own_address[0] && strcmp(pool->own_address, self.address) != 0;
+        TEXT_SET(pool->own_address, self.address);
+    }
+    list_for_each(l, &pool->connections) {
+        if (look_up(connection_at(l))) {
+            MARK("link: the disk has a new address");
+            reconnect(connection_at(l), "its address has changed");
+        } else if (self_has_moved) {
+            /* A connection from the old address would only stay silent until its time limit. */
+            reconnect(connection_at(l), "the address of this front end has changed");
+        }
+    }
+}
+
+/* A power cut leaves a half-open connection. Reconnecting detects that, and releases the unsent
+ * bytes and the unanswered reads. */
+static void watch(struct shard_connection *c, uint64_t now, uint64_t lease_ns)
+{
+    const struct probes *p = &c->probes;
+    if (c->asked_ns != 0 && now > c->asked_ns + SILENT_LEASES * lease_ns) {
+        MARK("volume: silent link dropped");
+        reconnect(c,
+                  "it stopped answering (its host or daemon hangs, or the network drops packets)");
+    } else if (p->sent_ns == 0 ? now > c->dialer.heard_ns + REPORT_INTERVAL_NS
+                               : p->n_unanswered == 0 && now >= p->sent_ns + PROBE_INTERVAL_NS) {
+        probe(c);
+    }
+}
+
+static void on_tick(struct timer *t)
+{
+    struct connection_pool *pool = container_of(t, struct connection_pool, tick);
+    uint64_t now = io_now(pool->self.reactor);
+    uint64_t lease_ns = book_settings(pool->self.book).lease_ms * NS_PER_MS;
+    bool has_slept = now - pool->ticked_ns > TICK_NS + lease_ns;
+    pool->ticked_ns = now;
+    if (book_digest(pool->self.book) != pool->book_digest)
+        follow_book(pool);
+    list_for_each_safe(l, &pool->connections) {
+        struct shard_connection *c = connection_at(l);
+        if (has_slept && c->asked_ns != 0)
+            c->asked_ns = now; /* The answers that arrived meanwhile are still unread. */
+        if (!list_empty(&c->links))
+            c->used_ns = now;
+        if (now >= c->used_ns + IDLE_NS)
+            retire(c);
+        else if (dialer_is_up(&c->dialer))
+            watch(c, now, lease_ns);
+    }
+    if (!list_empty(&pool->connections))
+        timer_set(pool->self.reactor, t, now + TICK_NS);
+}
+
+/* ---- the pool ---- */
+
+struct shard_connection *connection_pool_get(struct connection_pool *pool,
+                                             const struct uuid *member, uint64_t group)
+{
+    uint32_t n_shards = 1;
+    list_for_each(l, &pool->connections) {
+        struct shard_connection *c = connection_at(l);
+        if (!uuid_same_disk(&c->disk.identity, member))
+            continue;
+        n_shards = c->n_shards;
+        if (c->shard == shard_of_group(group, n_shards))
+            return c;
+    }
+    uint64_t now = io_now(pool->self.reactor);
+    if (list_empty(&pool->connections)) {
+        follow_book(pool);
+        timer_set(pool->self.reactor, &pool->tick, now + TICK_NS);
+    }
+    struct shard_connection *c = realloc_must(NULL, sizeof *c);
+    *c = (struct shard_connection){.pool = pool,
+                                   .disk.identity = *member,
+                                   .shard = shard_of_group(group, n_shards),
+                                   .n_shards = n_shards,
+                                   .retry.fn = on_retry,
+                                   .backoff_ns = BACKOFF_MIN_NS,
+                                   .used_ns = now,
+                                   .probes.unanswered_since_ns = now,
+                                   .links = LIST_INIT(c->links)};
+    uuid_format(member, c->disk.name);
+    fair_init(&c->queue);
+    look_up(c);
+    list_push_back(&pool->connections, &c->link);
+    return c;
+}
+
+struct connection_pool *connection_pool_new(struct reactor *r, const struct book *book,
+                                            const char *name, struct tls *tls)
+{
+    struct connection_pool *pool = calloc_must(1, sizeof *pool);
+    pool->self = (struct endpoint){.reactor = r, .book = book, .tls = tls, .role = ROLE_FRONTEND};
+    TEXT_SET(pool->self.name, name);
+    pool->tick.fn = on_tick;
+    list_init(&pool->connections);
+    return pool;
+}
+
+void connection_pool_free(struct connection_pool *pool)
+{
+    list_for_each_safe(l, &pool->connections)
+        retire(connection_at(l));
+    timer_cancel(pool->self.reactor, &pool->tick);
+    free(pool);
+}

@@ -1,0 +1,80 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * The connections of one thread to the replicas: one for each shard that its groups use. They carry
+ * the links of all these groups (replica_link.h, docs/internals/load.md).
+ *
+ * Invariants:
+ * - A connection with links reconnects by itself, with jittered backoff.
+ * - The thread has one handshake at a time with each daemon.
+ * - Only a fault of the whole peer ends a connection. The fault of a group resets its link.
+ */
+#ifndef QBD_NBDSERVER_VOLUME_GROUP_CONNECTION_POOL_H
+#define QBD_NBDSERVER_VOLUME_GROUP_CONNECTION_POOL_H
+
+#include "base/io/error.h"
+#include "base/rpc/dialer.h"
+#include "base/util/fair_queue.h"
+
+#define BACKOFF_MIN_NS (20 * NS_PER_MS)
+#define BACKOFF_MAX_NS (1000 * NS_PER_MS)
+#define PROBE_INTERVAL_NS (2 * NS_PER_S)
+/* A connection or link is given up when a question has had no answer for this many leases. */
+#define SILENT_LEASES 5u
+
+struct replica_link;
+
+struct connection_pool {
+    struct endpoint self;
+    struct list connections;
+    struct timer tick;
+    uint64_t ticked_ns, book_digest;
+    char own_address[ADDRESS_MAX_BYTES];
+    uint32_t n_starting; /* The sessions of this thread that are starting (session.c). */
+};
+
+/* Probes are large messages. They find a broken path before a write depends on it. */
+struct probes {
+    uint64_t sent_ns;     /* 0 before the first probe of the present TCP connection. */
+    uint64_t answered_ns; /* 0 before the first answer. */
+    /* The peer has handled all messages that were sent before this time, except for entries. */
+    uint64_t handled_ns;
+    /* Since then a probe is unanswered, or there is no connection to send one on. Otherwise 0. */
+    uint64_t unanswered_since_ns;
+    uint32_t n_unanswered; /* Each TCP connection adds at most one. */
+};
+
+struct shard_connection {
+    struct list link;
+    struct connection_pool *pool; /* NULL while it waits to be freed. */
+    struct node disk;             /* As the book last described it. */
+    uint32_t shard, n_shards;     /* n_shards is 1 until a HELLO says more. */
+    struct dialer dialer;
+    struct timer retry;
+    uint64_t backoff_ns, failed_ns;
+    bool waits_for_handshake; /* Another connection to the same daemon is in its handshake. */
+    struct error_filter log_filter;
+    uint64_t used_ns;  /* When it last had a link. */
+    uint64_t asked_ns; /* When the first question since the peer's last message was sent, or 0. */
+    struct probes probes;
+    /* The remaining fields belong to replica_link.c. */
+    struct list links;
+    struct hash links_by_number;
+    uint16_t last_number;
+    struct fair_queue queue;   /* The links that have an entry to send. */
+    struct replica_link *turn; /* This link may send one entry. */
+};
+
+/* `name` is that of this daemon. The book and `tls`, which may be NULL, must outlive the pool. */
+struct connection_pool *connection_pool_new(struct reactor *r, const struct book *book,
+                                            const char *name, struct tls *tls);
+/* All links must have stopped. Open connections free themselves in a later iteration. */
+void connection_pool_free(struct connection_pool *pool);
+/* Returns the connection to the shard that has this member, as far as the shards are known. */
+struct shard_connection *connection_pool_get(struct connection_pool *pool,
+                                             const struct uuid *member, uint64_t group);
+/* Makes a closed connection try soon, because it has a new link. */
+void shard_connection_wake(struct shard_connection *c);
+/* Sets the timer to between half of *backoff_ns and all of it, and doubles it up to max_ns. */
+void back_off(struct reactor *r, struct timer *t, uint64_t *backoff_ns, uint64_t max_ns);
+
+#endif
