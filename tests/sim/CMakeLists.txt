@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 # The simulated implementation of the I/O boundary. Unit tests use it too.
 add_library(qbd_sim STATIC
-  world/cache.c world/conn.c world/dev.c world/disk.c world/msg_queue.c world/net.c
-  world/reactor.c world/space.c world/world.c)
+  world/cache.c world/capacity.c world/conn.c world/dev.c world/disk.c world/msg_queue.c
+  world/net.c world/reactor.c world/space.c world/world.c)
 target_link_libraries(qbd_sim PUBLIC qbd_base)
 
 # qbd-sim runs a whole cluster. It includes the logic of `qbd status`.
@@ -14,6 +14,7 @@ add_executable(qbd-sim main.c
   faults/alter.c faults/atlas.c faults/disk.c faults/faults.c faults/full.c faults/guests.c
   faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
   faults/storm.c
+  load/clients.c load/daemons.c load/isolation.c load/run.c load/shares.c load/storms.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
   managed/family.c managed/lasting.c managed/pins.c managed/run.c
   workload/cells.c workload/clone_client.c workload/members.c workload/nbd_client.c

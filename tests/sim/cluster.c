@@ -769,6 +769,7 @@ static void init_machine(struct cluster *c, unsigned i)
         char other[sizeof n->host + 8];
         snprintf(other, sizeof other, "%s.other", n->host);
         n->other_dir = sim_dir_new(c->world, other, ROOM_BYTES);
+        sim_dir_share_drive(n->other_dir, n->dir);
     }
     for (unsigned k = 0; k < SIM_SHARDS; k++)
         n->shard_at[k] = (struct sim_shard){c, n, k, k == n->shard ? n->dir : n->other_dir};

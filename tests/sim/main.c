@@ -31,6 +31,7 @@ enum {
     KEY_CLIENTS,
     KEY_BEYOND,
     KEY_MANAGERS,
+    KEY_LOAD,
     KEY_STORMS,
     KEY_SCENARIO,
     KEY_THREADS,
@@ -80,6 +81,11 @@ static const struct argp_option options[] = {
      "No faults but storms of take-overs, as a quarter of all seeds has it", 3},
     {"managers", KEY_MANAGERS, NULL, 0,
      "Simulate managers, several volumes and an operator instead of one volume's data path", 3},
+    {"load", KEY_LOAD, "SCENE", OPTION_ARG_OPTIONAL,
+     "Simulate many volumes on limited networks, disks and CPUs. The scenes are saturated, shares, "
+     "read-shares, neighbor, connections, no-majority, no-space, lagging, damaged, reopen, "
+     "restored, pause, storm and peer-storm (default: by the seed, except for the storms)",
+     3},
     {"threads", KEY_THREADS, NULL, 0,
      "Front ends have two threads, and clients' connections go from one to the other", 3},
     {"snapshots", KEY_SNAPSHOTS, NULL, 0, "Every run has snapshots, instead of a third of the runs",
@@ -158,7 +164,7 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     struct run_options *run = &a->campaign.run;
     switch (key) {
     case 's':
-        a->one = true;
+        a->one = run->figures = true;
         run->seed = parse_number(arg, 0, UINT64_MAX, "--seed", state);
         return 0;
     case 'S':
@@ -219,6 +225,11 @@ static error_t parse(int key, char *arg, struct argp_state *state)
     case KEY_MANAGERS:
         run->managers = true;
         return 0;
+    case KEY_LOAD:
+        if (arg && !load_has_scene(arg))
+            argp_error(state, "there is no scene %s", arg);
+        run->load = arg ? arg : "";
+        return 0;
     case KEY_STORMS:
         run->storms = true;
         return 0;
@@ -240,6 +251,8 @@ static error_t parse(int key, char *arg, struct argp_state *state)
             argp_error(state, "one of --seed, --seeds and --commit is needed");
         if (a->campaign.n_reach > 0 && a->one)
             argp_error(state, "--reach needs a range of seeds; use --seeds N..N for a single seed");
+        if (a->shrink && run->load)
+            argp_error(state, "--load has no schedule of faults to shrink");
         if (a->shrink && !a->one)
             argp_error(state, "--shrink needs --seed");
         return 0;
@@ -263,7 +276,7 @@ static int run_one(const struct arguments *a)
         stats_add(s, a->campaign.run.seed, &r);
         stats_print(s);
     }
-    if (a->campaign.run.managers) {
+    if (a->campaign.run.managers || a->campaign.run.load) {
         /* Such a run does not free its memory, so the leak sanitizer must not run at the exit. */
         fflush(stdout);
         _exit(r.failed);

@@ -247,6 +247,10 @@ static void draw_scale(struct trial *r)
 void run_seed(const struct run_options *o, struct run_result *ret)
 {
     memset(ret, 0, sizeof *ret);
+    if (o->load) {
+        run_load_seed(o, ret);
+        return;
+    }
     if (o->managers) {
         run_managed_seed(o, ret);
         return;

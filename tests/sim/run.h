@@ -16,10 +16,12 @@ struct run_options {
     bool say_faults;                  /* a line per fault on stdout: its index, when, what */
     bool storms;                      /* no faults but storms of take-overs */
     enum scenario_kind scenario_kind; /* of every run; SCENARIO_DRAWN: as drawn */
-    bool threads;   /* front ends of two reactors (docs/internals/threads.md): each client's
-                       connection goes from one to the other */
-    bool snapshots; /* every run has them (tests/sim/workload/snapshot_work.h) */
-    bool managers;  /* a managed cluster (tests/sim/managed/managed.h) */
+    bool threads;     /* front ends of two reactors (docs/internals/threads.md): each client's
+                         connection goes from one to the other */
+    bool snapshots;   /* every run has them (tests/sim/workload/snapshot_work.h) */
+    bool managers;    /* a managed cluster (tests/sim/managed/managed.h) */
+    const char *load; /* a scene of tests/sim/load/load.h, "" for one by the seed, or NULL */
+    bool figures;     /* that scene prints its measurements */
     bool beyond; /* more damage than replication can survive: a clean refusal is demanded, silence
                     is not, and no liveness */
     /* Faults have indices in the order of their times; what each one is and when depends on the
@@ -52,5 +54,8 @@ struct run_result {
 void run_seed(const struct run_options *o, struct run_result *ret);
 /* run_seed() calls this if o->managers is set. */
 void run_managed_seed(const struct run_options *o, struct run_result *ret);
+/* run_seed() calls this if o->load is set. */
+void run_load_seed(const struct run_options *o, struct run_result *ret);
+bool load_has_scene(const char *name);
 
 #endif

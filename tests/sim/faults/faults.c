@@ -528,6 +528,19 @@ static void draw_position(struct faults *f)
     z->volume_bytes += z->unused_bytes;
 }
 
+/* The limits are moderate, because the checks expect a lease of 20 ms to hold without faults. */
+static void draw_capacities(struct trial *r)
+{
+    struct sim_config *cfg = sim_config(r->world);
+    if (r->options->seed % 7 != 6)
+        return;
+    cfg->port.bytes_per_s = draw(r, 100, 1200) * SIM_MIB;
+    cfg->port.queue_ns = draw(r, 0, NS_PER_MS);
+    cfg->drive = sim_drive_draw(r->world, (enum sim_drive_kind)draw(r, SIM_SATA_SSD, SIM_NVME));
+    cfg->cpu = SIM_CPU_TYPICAL;
+    cfg->listen_backlog = 512;
+}
+
 void faults_draw(struct trial *r)
 {
     struct faults *f = calloc(1, sizeof *f);
@@ -537,6 +550,7 @@ void faults_draw(struct trial *r)
     f->seed = r->options->seed;
     list_init(&f->actions);
     draw_timing(r);
+    draw_capacities(r);
     if (r->managed) { /* managed/faults.c has its own schedule. */
         f->scenario_kind = SCENARIO_NONE;
         faults_storage_draw(f);

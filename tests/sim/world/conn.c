@@ -59,11 +59,57 @@ void sim_sock_fail(struct sim_sock *s, int err)
     sim_sock_wake(s);
 }
 
+/* ---- the TLS handshake, in which each of the three flights is one byte ---- */
+
+struct tls *sim_tls(struct sim_world *w)
+{
+    return (struct tls *)w;
+}
+
+uint64_t sim_handshakes(const struct sim_world *w)
+{
+    return w->net->n_handshakes;
+}
+
+void sim_net_start_tls(struct conn *c, struct tls *tls)
+{
+    struct sim_sock *s = sock_of(c);
+    assert(tls == sim_tls(s->reactor->world) && c->queued_bytes == 0);
+    s->handshake = s->outgoing ? TLS_SENDS_HELLO : TLS_AWAITS_HELLO;
+}
+
+static void send_flight(struct sim_sock *s)
+{
+    struct sim_piece *piece = calloc(1, sizeof *piece + 1);
+    assert(piece);
+    piece->len = 1;
+    piece->at_ns = sim_cpu_done_ns(s->reactor);
+    sim_pipe_put(pipe_out(s), PIECE_DATA, piece);
+}
+
+static void sock_want_kick(struct sim_sock *s);
+
+static void receive_flight(struct sim_sock *s)
+{
+    bool is_hello = s->handshake == TLS_AWAITS_HELLO;
+    sim_pipe_consume(pipe_in(s), 1);
+    if (is_hello) {
+        s->reactor->world->net->n_handshakes += !s->outgoing;
+        s->reactor->work_ns += sim_cpu(s->reactor)->handshake_ns;
+        send_flight(s);
+    }
+    s->handshake = is_hello && !s->outgoing ? TLS_AWAITS_FINISHED : TLS_NOT_WAITING;
+    s->fresh = true;
+    sock_want_kick(s);
+}
+
 /* ---- sending ---- */
 
 /* Arbitrary lengths, so that parsers meet every cut: often long, sometimes a few bytes. */
 static uint32_t draw_piece(struct sim_world *w, size_t max)
 {
+    if (w->config.whole_chunks)
+        return (uint32_t)min_u64(max, w->config.chunk_max);
     uint64_t mode = sim_rand(w) % 8;
     uint64_t limit = mode == 0 ? 16 : mode <= 2 ? 1500 : w->config.chunk_max;
     if (limit > w->config.chunk_max)
@@ -96,12 +142,22 @@ static void sock_pump(struct sim_sock *s)
 {
     if (!s->wire || !s->established || s->failed || s->closed || s->moving)
         return;
+    if (s->handshake == TLS_SENDS_HELLO) {
+        send_flight(s);
+        s->handshake = TLS_AWAITS_HELLO;
+    }
+    if (s->handshake != TLS_NOT_WAITING)
+        return;
     struct sim_pipe *p = pipe_out(s);
     bool above = s->unsent >= s->low_water;
+    if (s->unsent && sim_pipe_room(p))
+        s->reactor->work_ns += sim_cpu(s->reactor)->send_ns;
     for (size_t room; s->unsent && (room = sim_pipe_room(p)) > 0;) {
         uint32_t len = draw_piece(s->reactor->world, room < s->unsent ? room : s->unsent);
         struct sim_piece *piece = malloc(sizeof *piece + len);
         assert(piece);
+        sim_cpu_charge_bytes(s->reactor, len);
+        piece->at_ns = sim_cpu_done_ns(s->reactor);
         piece->len = len;
         piece->burst_bytes = s->unsent;
         out_take(s, piece->data, len);
@@ -205,6 +261,8 @@ static bool may_receive(const struct sim_sock *s)
  * beyond it or later is seen. */
 static size_t present(struct sim_sock *s, const uint8_t *data, size_t len)
 {
+    if (s->reactor->world->config.whole_chunks)
+        return s->c.handler->on_data(&s->c, data, len);
     uint8_t *copy = malloc(len);
     assert(copy);
     memcpy(copy, data, len);
@@ -221,6 +279,7 @@ static void fill(struct sim_sock *s)
         memcpy(s->into, p->rx + p->rx_head, n);
     s->into += n;
     s->into_left -= n;
+    sim_cpu_charge_bytes(s->reactor, n);
     sim_pipe_consume(p, n);
 }
 
@@ -228,6 +287,10 @@ static void sock_deliver(struct sim_sock *s)
 {
     while (may_receive(s)) {
         struct sim_pipe *p = pipe_in(s);
+        if (s->handshake != TLS_NOT_WAITING && p->rx_n) {
+            receive_flight(s);
+            continue;
+        }
         if (s->into) {
             fill(s);
             if (s->into_left)
@@ -245,6 +308,7 @@ static void sock_deliver(struct sim_sock *s)
         assert(used <= len && "more was consumed than there is");
         if (!s->wire)
             return;
+        sim_cpu_charge_bytes(s->reactor, used);
         sim_pipe_consume(p, used);
         assert((used > 0 || len < CONN_WINDOW || !may_receive(s) || s->into) &&
                "what must be seen whole does not fit the window");

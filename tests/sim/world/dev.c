@@ -283,8 +283,8 @@ static struct sim_op *submit_op(struct sim_dev *dev, struct sim_io_info info,
              "%s: %s %llu: %llu + %llu%s", d->name, io_names[info.kind],
              (unsigned long long)info.nth, (unsigned long long)info.off,
              (unsigned long long)info.len, info.flags & IO_DURABLE ? " durable" : "");
-    sim_event_set(r->world, &o->event,
-                  r->world->now_ns + draw_latency(r->world, &d->timing, &info));
+    uint64_t served_ns = hit ? r->world->now_ns : sim_drive_enqueue(d, &info);
+    sim_event_set(r->world, &o->event, served_ns + draw_latency(r->world, &d->timing, &info));
     return o;
 }
 

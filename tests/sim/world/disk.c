@@ -544,6 +544,8 @@ struct sim_dir *sim_dir_new(struct sim_world *w, const char *path, uint64_t capa
     struct sim_dir *d = calloc(1, sizeof *d);
     assert(d && strlen(path) < sizeof d->path);
     d->world = w;
+    d->own_queue.drive = w->config.drive;
+    d->queue = &d->own_queue;
     strcpy(d->path, path);
     d->capacity_bytes = capacity_bytes;
     list_init(&d->disks);

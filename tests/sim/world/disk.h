@@ -101,7 +101,15 @@ struct sim_disk {
     void *landed_user;
 };
 
+struct sim_drive_queue {
+    struct sim_drive drive;
+    uint64_t busy_until_ns, flush_begins_ns, flush_ends_ns;
+    uint32_t last_disk;
+    uint64_t last_end;
+};
+
 struct sim_dir {
+    struct sim_drive_queue own_queue, *queue;
     struct sim_world *world;
     struct list node;
     struct list disks;

@@ -37,6 +37,8 @@ struct sim_host {
     uint64_t clock_world_ns,
         clock_local_ns; /* they were equal in time when the drift was last set */
     int32_t drift_ppm;
+    struct sim_port port[2]; /* by enum sim_direction */
+    uint64_t port_busy_until_ns[2];
     bool silent; /* without power: nobody answers */
 };
 
@@ -70,7 +72,10 @@ struct sim_reactor {
     struct sim_event iteration;
     struct sim_event reap;
     uint64_t busy_until_ns;
-    bool wake; /* an iteration is wanted although nothing is ready */
+    uint64_t work_ns;        /* the CPU time of this iteration so far */
+    struct sim_cpu cpu;      /* the first's counts */
+    uint64_t quota_until_ns; /* the first's: the process has used its quota up to this time */
+    bool wake;               /* an iteration is wanted although nothing is ready */
     bool paused;
     bool startled; /* it was stopped while asleep, so its next iteration runs before the kernel
                       delivers anything */
@@ -110,6 +115,19 @@ static inline struct sim_reactor *sim_reactor_of(struct reactor *r)
 void sim_reactor_arm(struct sim_reactor *r);
 void sim_ready_add(struct sim_reactor *r, struct sim_ready *s);
 
+/* tests/sim/world/capacity.c */
+void sim_cpu_charge_bytes(struct sim_reactor *r, size_t bytes);
+uint64_t sim_cpu_done_ns(const struct sim_reactor *r); /* when the work so far is done */
+void sim_cpu_end_iteration(struct sim_reactor *r);
+struct sim_passage {
+    uint64_t done_ns; /* when the bytes have passed both ports */
+    uint64_t room_ns; /* when both queues have room behind them */
+};
+struct sim_passage sim_ports_enqueue(struct sim_world *w, struct sim_host *from,
+                                     struct sim_host *to, uint32_t bytes);
+/* Returns when the drive has served the operation. */
+uint64_t sim_drive_enqueue(struct sim_disk *d, const struct sim_io_info *io);
+
 /* tests/sim/world/msg_queue.c: messages between the reactors of a process */
 void sim_msg_queue_post(struct reactor *from, struct reactor *to, struct reactor_msg *m);
 void sim_msg_queue_reap(struct sim_reactor *r);
@@ -146,6 +164,7 @@ bool sim_net_has_ended(const struct conn *c);
 void sim_net_set_low_water(struct conn *c, size_t bytes);
 void sim_net_close(struct conn *c);
 void sim_net_finish(struct conn *c);
+void sim_net_start_tls(struct conn *c, struct tls *tls);
 void sim_net_move(struct conn *c, struct reactor *to, void (*fn)(struct conn *c));
 void sim_net_kick(struct sim_reactor *r); /* sends the queued data at an iteration's end */
 void sim_net_crash(struct sim_reactor *r, enum sim_crash how);

@@ -99,9 +99,44 @@ static void pipe_arm(struct sim_pipe *p)
         sim_event_set(w, &p->arrival, container_of(p->pieces.next, struct sim_piece, node)->at_ns);
 }
 
+/* Sends unsent pieces until a turn ends at a full queue. */
+static void pipe_transmit(struct sim_pipe *p)
+{
+    struct sim_wire *wire = p->wire;
+    struct sim_world *w = wire->world;
+    struct sim_host *from = wire->host[p - wire->pipe], *to = wire->host[1 - (p - wire->pipe)];
+    for (struct list *l; !p->next_turn.index && (l = list_pop_front(&p->unsent));) {
+        struct sim_piece *piece = container_of(l, struct sim_piece, node);
+        struct sim_passage passage = {.done_ns = w->now_ns};
+        if (!wire->is_unix && from != to)
+            passage = sim_ports_enqueue(w, from, to, piece->len);
+        uint64_t at = max_u64(passage.done_ns, piece->at_ns) + link_delay(w, p->link, piece->len);
+        piece->at_ns = p->last_at_ns = max_u64(at, p->last_at_ns);
+        list_push_back(&p->pieces, l);
+        p->unsent_bytes -= piece->len;
+        p->turn_bytes += piece->len;
+        if (p->turn_bytes < w->config.chunk_max)
+            continue;
+        p->turn_bytes -= w->config.chunk_max;
+        if (passage.room_ns > w->now_ns)
+            sim_event_set(w, &p->next_turn, passage.room_ns);
+    }
+    pipe_arm(p);
+}
+
+/* Linux wakes the sender at half of TCP_NOTSENT_LOWAT. */
+static void pipe_next_turn(struct sim_event *e)
+{
+    struct sim_pipe *p = container_of(e, struct sim_pipe, next_turn);
+    struct sim_sock *sender = p->wire->end[p - p->wire->pipe];
+    pipe_transmit(p);
+    if (sender && sender->blocked &&
+        p->unsent_bytes <= p->wire->world->config.notsent_lowat_bytes / 2)
+        sim_sock_wake(sender);
+}
+
 void sim_pipe_put(struct sim_pipe *p, enum piece_kind kind, struct sim_piece *piece)
 {
-    struct sim_world *w = p->wire->world;
     if (p->rst_queued) {
         free(piece); /* nothing follows a reset */
         return;
@@ -112,16 +147,17 @@ void sim_pipe_put(struct sim_pipe *p, enum piece_kind kind, struct sim_piece *pi
         assert(piece);
     }
     piece->kind = kind;
-    uint64_t at = w->now_ns + link_delay(w, p->link, piece->len);
-    piece->at_ns = p->last_at_ns = at > p->last_at_ns ? at : p->last_at_ns;
     p->held += piece->len;
-    list_push_back(&p->pieces, &piece->node);
-    pipe_arm(p);
+    p->unsent_bytes += piece->len;
+    list_push_back(&p->unsent, &piece->node);
+    pipe_transmit(p);
 }
 
 size_t sim_pipe_room(const struct sim_pipe *p)
 {
     size_t cap = p->wire->world->config.pipe_bytes;
+    if (p->unsent_bytes >= p->wire->world->config.notsent_lowat_bytes)
+        return 0;
     return p->held < cap ? cap - p->held : 0;
 }
 
@@ -148,7 +184,8 @@ void sim_pipe_consume(struct sim_pipe *p, size_t n)
 
 void sim_pipe_purge(struct sim_pipe *p)
 {
-    for (struct list *l; (l = list_pop_front(&p->pieces));) {
+    p->unsent_bytes = 0;
+    for (struct list *l; (l = list_pop_front(&p->pieces)) || (l = list_pop_front(&p->unsent));) {
         struct sim_piece *piece = container_of(l, struct sim_piece, node);
         p->held -= piece->len;
         free(piece);
@@ -288,6 +325,7 @@ static void wire_free(struct sim_wire *w)
     for (unsigned i = 0; i < 2; i++) {
         sim_pipe_purge(&w->pipe[i]);
         sim_event_cancel(w->world, &w->pipe[i].space);
+        sim_event_cancel(w->world, &w->pipe[i].next_turn);
         free(w->pipe[i].rx);
     }
     list_remove(&w->node);
@@ -470,7 +508,10 @@ static void syn_arrives(struct sim_event *e)
     struct sim_listener *listener = listener_find(world->net, w->address);
     if (listener)
         wire_set_target(w, listener->reactor->host);
-    if (w->pipe[0].link->down || w->pipe[1].link->down || (w->host[1]->silent && !w->is_unix)) {
+    bool is_full = listener && world->config.listen_backlog &&
+                   listener->n_backlog >= world->config.listen_backlog;
+    if (is_full || w->pipe[0].link->down || w->pipe[1].link->down ||
+        (w->host[1]->silent && !w->is_unix)) {
         if (world->now_ns >= w->syn_deadline_ns) {
             sim_sock_fail(w->end[0], ETIMEDOUT);
             return;
@@ -488,6 +529,7 @@ static void syn_arrives(struct sim_event *e)
     s->established = true;
     snprintf(s->c.peer, sizeof s->c.peer, "%s:%u", w->host[0]->name, w->id);
     list_push_back(&listener->backlog, &s->backlog_node);
+    listener->n_backlog++;
     sim_ready_add(listener->reactor, &listener->ready);
     sim_pipe_put(&w->pipe[1], PIECE_OPEN, NULL);
 }
@@ -503,6 +545,8 @@ struct sim_wire *sim_wire_new(struct sim_sock *from, const char *address)
     w->end[0] = from;
     for (unsigned i = 0; i < 2; i++) {
         list_init(&w->pipe[i].pieces);
+        list_init(&w->pipe[i].unsent);
+        w->pipe[i].next_turn.fn = pipe_next_turn;
         w->pipe[i].wire = w;
         w->pipe[i].arrival.fn = pipe_arrival;
         w->pipe[i].space.fn = pipe_space;
@@ -568,11 +612,16 @@ static void backlog_accept(struct sim_ready *ready)
     }
     for (struct list *n; !r->gone && !l->closed && (n = list_pop_front(&l->backlog));) {
         struct sim_sock *s = container_of(n, struct sim_sock, backlog_node);
+        l->n_backlog--;
         s->told = true;
         sim_note(r->world, r, 80, s->id, "accepts %s", s->c.peer);
         l->l.on_accept(&l->l, &s->c);
         assert((r->gone || s->c.handler) && "on_accept must set the handler");
         sim_sock_wake(s);
+        if (r->world->config.listen_backlog && l->n_backlog > 0) {
+            sim_ready_add(r, ready);
+            return;
+        }
     }
 }
 

@@ -14,7 +14,7 @@ enum piece_kind { PIECE_DATA, PIECE_OPEN, PIECE_FIN, PIECE_RST };
 struct sim_piece {
     struct list node;
     enum piece_kind kind;
-    uint64_t at_ns;
+    uint64_t at_ns; /* When it arrives. While it is unsent: when the sender has produced it. */
     uint64_t burst_bytes; /* the sender had so many to send at once */
     uint32_t len;
     uint8_t data[];
@@ -23,12 +23,16 @@ struct sim_piece {
 struct sim_pipe {
     struct sim_wire *wire;
     struct sim_link *link;
-    struct list pieces;
+    struct list unsent; /* The pieces that wait in the sender's kernel. */
+    size_t unsent_bytes;
+    size_t turn_bytes; /* sent in this turn */
+    struct sim_event next_turn;
+    struct list pieces;       /* in flight */
     struct sim_event arrival; /* of the first piece */
     struct sim_event space;   /* the sender hears that there is room again */
     uint64_t last_at_ns;
     uint64_t retry_ns; /* how long the next attempt waits while the link is down */
-    size_t held;       /* bytes in flight or unread */
+    size_t held;       /* bytes that are unsent, in flight or unread */
     uint8_t *rx;       /* arrived and unread: up to config.pipe_bytes */
     size_t rx_cap;
     size_t rx_head, rx_n;
@@ -90,6 +94,7 @@ struct sim_sock {
     size_t unsent, low_water;
     uint8_t *into;
     size_t into_left;
+    enum { TLS_NOT_WAITING, TLS_SENDS_HELLO, TLS_AWAITS_HELLO, TLS_AWAITS_FINISHED } handshake;
 };
 
 struct sim_listener {
@@ -98,6 +103,7 @@ struct sim_listener {
     struct list node;     /* in sim_reactor.listeners */
     struct list net_node; /* in sim_net.listeners */
     struct list backlog;  /* sim_sock, established, not yet accepted */
+    uint32_t n_backlog;
     struct sim_ready ready;
     bool closed;
 };
@@ -119,6 +125,7 @@ struct sim_net {
     struct list wires, listeners, places;
     struct sim_link unix_link; /* It carries all unix sockets, and has no faults. */
     uint32_t n_wires, n_socks, next_port;
+    uint64_t n_handshakes;
 };
 
 /* tests/sim/world/net.c */

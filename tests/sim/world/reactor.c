@@ -165,7 +165,7 @@ static void iteration(struct sim_event *e)
         reap(r);
         return;
     }
-    r->busy_until_ns = r->world->now_ns + sim_draw(r->world, r->world->config.iteration_ns);
+    sim_cpu_end_iteration(r);
     sim_reactor_arm(r);
 }
 
@@ -341,6 +341,7 @@ static const struct io_vtable sim_vtable = {
     .conn_set_low_water = sim_net_set_low_water,
     .conn_close = sim_net_close,
     .conn_finish = sim_net_finish,
+    .conn_start_tls = sim_net_start_tls,
     .conn_move = sim_net_move,
     .post = sim_msg_queue_post,
 };
@@ -372,6 +373,7 @@ struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host,
     list_init(&r->kick);
     list_init(&r->msg_queue);
     r->first = r;
+    r->cpu = w->config.cpu;
     list_push_back(&w->reactors, &r->node);
     sim_note(w, r, 5, 0, "started");
     sim_wake(r);

@@ -15,8 +15,9 @@
  *
  * Time passes only between iterations. A reactor's iteration follows io.h: completions and arrivals
  * in the order in which they happened, then due timers, hooks and sends. The reactor is then busy
- * for a random time (iteration_ns). Its next iteration handles all events of that time together.
- * Devices and network go on while a process is busy or paused.
+ * for a random time (iteration_ns) plus the cost of its work (struct sim_cpu). Its next iteration
+ * handles all events of that time together. Devices and network go on while a process is busy or
+ * paused.
  *
  * Tests may call logic directly between two runs, as if from a callback. sim_run_*() first gives
  * every reactor an iteration, so that hooks see the change.
@@ -36,6 +37,34 @@ struct sim_range {
     uint64_t min, max;
 };
 
+/* ---- capacities: in each struct, zero means no cost or no limit ---- */
+
+/* One direction of a host's network interface, which all its TCP connections share. While the queue
+ * is full, they take turns, and their other bytes stay unsent in the sender's kernel. */
+struct sim_port {
+    uint64_t bytes_per_s;
+    uint64_t queue_ns; /* The queue holds this much, plus one turn of each connection. */
+};
+
+/* The drive under a directory. It serves the requests of all files in their order. The latencies of
+ * struct sim_disk_timing are added, and overlap. */
+struct sim_drive {
+    uint64_t bytes_per_s, request_ns;
+    uint64_t seek_ns;  /* For a request that does not continue the previous one. */
+    uint64_t flush_ns; /* One flush runs at a time. A durable write needs one too. */
+};
+enum sim_drive_kind { SIM_HARD_DISK, SIM_SATA_SSD, SIM_NVME, SIM_DRIVE_KINDS };
+struct sim_drive sim_drive_draw(struct sim_world *w, enum sim_drive_kind kind);
+
+struct sim_cpu {
+    uint64_t mib_ns; /* For each MiB that is sent or received. */
+    uint64_t send_ns;
+    uint64_t handshake_ns;   /* For each side of a TLS handshake, even if the other has left. */
+    uint32_t quota_permille; /* Of one core, for all reactors of the process together. */
+};
+#define SIM_CPU_TYPICAL \
+    ((struct sim_cpu){.mib_ns = NS_PER_MS, .send_ns = 10000, .handshake_ns = 3 * NS_PER_MS})
+
 /* ---- the world ---- */
 
 struct sim_config {
@@ -50,6 +79,14 @@ struct sim_config {
     struct sim_range message_ns; /* between the reactors of a process */
     uint32_t pipe_bytes;         /* The limit for unread bytes in each direction. */
     uint32_t chunk_max;          /* longest piece in which bytes arrive; pieces are cut at random */
+    bool whole_chunks; /* For speed, pieces are as long as possible, and on_data gets no copy. */
+    /* TCP_NOTSENT_LOWAT: the kernel takes bytes only while it has fewer unsent ones. */
+    uint32_t notsent_lowat_bytes;
+    /* Unless it is 0, a listener queues so many connections, and accepts one in an iteration. */
+    uint32_t listen_backlog;
+    struct sim_port port;   /* of new hosts */
+    struct sim_drive drive; /* of new directories */
+    struct sim_cpu cpu;     /* of new processes */
     uint64_t connect_timeout_ns;
     bool cuts_spoil; /* a host's power cut leaves a page that was being written unreadable, as some
                         drives do */
@@ -112,6 +149,8 @@ const char *sim_running_host(const struct sim_world *w);
 /* One more reactor of r's process (a thread of it): it ends when any of them crashes, and is paused
  * and resumed with them. r is the process's first. */
 struct sim_reactor *sim_reactor_another(struct sim_reactor *r, uint64_t arena_limit_bytes);
+
+struct sim_cpu *sim_cpu(struct sim_reactor *r); /* of its process */
 
 enum sim_crash {
     SIM_KILL,  /* kill -9: what devices completed stays readable, but what was not durable still is
@@ -251,6 +290,9 @@ void sim_disk_remove(struct sim_disk *d);
 /* capacity_bytes limits the sum of its disks' allocated bytes. Beyond it, dev_create() and
  * dev_allocate() fail with -ENOSPC. */
 struct sim_dir *sim_dir_new(struct sim_world *w, const char *path, uint64_t capacity_bytes);
+struct sim_drive *sim_dir_drive(struct sim_dir *d);
+/* Puts d on the drive of `other`. */
+void sim_dir_share_drive(struct sim_dir *d, struct sim_dir *other);
 /* The capacity may be less than the bytes in use. */
 void sim_dir_set_capacity(struct sim_dir *d, uint64_t capacity_bytes);
 uint64_t sim_dir_used(const struct sim_dir *d);    /* the sum of its disks' allocated bytes */
@@ -281,6 +323,14 @@ struct dir *sim_dir_open(struct sim_reactor *r, struct sim_dir *d);
  * fault affects it. When one end closes or dies, conn_has_ended() is true at the other end at once,
  * however many bytes are still to be read. The peer of an accepted connection is "HOST:NUMBER".
  */
+
+enum sim_direction { SIM_OUT, SIM_IN };
+struct sim_port *sim_port(struct sim_world *w, const char *host, enum sim_direction direction);
+
+/* Credentials for conn_start_tls() on a new connection. The handshake has the messages and the CPU
+ * cost of TLS 1.3, but it encrypts nothing, and conn.identity stays NULL. */
+struct tls *sim_tls(struct sim_world *w);
+uint64_t sim_handshakes(const struct sim_world *w); /* How many the listening sides have begun. */
 
 /* One direction between two hosts; made at the first mention. While it is down, bytes wait (as TCP
  * repeats them); new connections time out. */

@@ -234,6 +234,7 @@ struct sim_host *sim_host_get(struct sim_world *w, const char *name)
     h->clock_world_ns = w->now_ns;
     /* Machines were not booted at the same time: a clock means nothing to another host. */
     h->clock_local_ns = NS_PER_S + sim_rand(w) % (1000000 * NS_PER_S);
+    h->port[SIM_OUT] = h->port[SIM_IN] = w->config.port;
     list_init(&h->links);
     list_push_back(&w->hosts, &h->node);
     return h;
@@ -261,6 +262,7 @@ struct sim_world *sim_world_new(uint64_t seed)
         .message_ns = {200, 200000},
         .pipe_bytes = 512u << 10,
         .chunk_max = 64u << 10,
+        .notsent_lowat_bytes = 128u << 10,
         .connect_timeout_ns = 20 * NS_PER_S,
     };
     w->net = sim_net_new(w);

@@ -1,0 +1,259 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The disks and front ends of the load mode. Each has its own host and the daemon's default
+ * options. They share one address book, and no manager runs. */
+#include <stdio.h>
+
+#include "nbdserver/service/sockets.h"
+#include "replica/store/disk/superblock.h"
+#include "tests/sim/load/load.h"
+
+#define ARENA_BYTES (768 * MIB)
+#define CREATIONS_MAX 96u
+
+static struct node publish(struct load *l, enum node_role role, const char *prefix, unsigned index)
+{
+    struct node n = {.identity = {{(uint8_t)(index + 1), (uint8_t)role}},
+                     .role = role,
+                     .level_min = LEVEL_MIN,
+                     .level_max = LEVEL_MIN};
+    snprintf(n.name, sizeof n.name, "%s%u", prefix, index);
+    snprintf(n.address, sizeof n.address, "%s%u:7000", prefix, index);
+    TEXT_SET(n.host, n.name);
+    book_publish(l->book, &n);
+    return n;
+}
+
+void load_await_pending(struct load *l)
+{
+    if (!LOAD_AWAIT(l, l->n_pending == 0, PATIENCE_NS))
+        load_fail(l, "a disk does not start, or does not create a volume");
+}
+
+/* ---- disks ---- */
+
+static struct dev *open_file(struct sim_reactor *r, struct sim_dir *dir, const char *name)
+{
+    struct dev *dev;
+    int err = sim_dev_open(r, sim_dir_find(dir, name), &dev);
+    assert(err == 0);
+    return dev;
+}
+
+static struct store_devices open_shard(struct load_disk *d, struct sim_reactor *r, unsigned shard,
+                                       const struct superblock *all)
+{
+    struct sim_dir *dir = d->dir[shard];
+    struct superblock sb;
+    superblock_of_shard(all, shard, &sb);
+    struct dev **extents = calloc_must(sb.n_extents, sizeof(struct dev *));
+    for (uint32_t i = 0; i < sb.n_extents; i++) {
+        char name[32];
+        snprintf(name, sizeof name, "extents/%05u", i);
+        extents[i] = open_file(r, dir, name);
+    }
+    struct store_devices devices = {
+        .shard = shard, .dir = sim_dir_open(r, dir), .extents = extents, .n_extents = sb.n_extents};
+    devices.superblock = shard == 0 ? open_file(r, dir, "superblock") : NULL;
+    devices.wal = open_file(r, dir, "wal");
+    devices.meta = open_file(r, dir, "meta");
+    return devices;
+}
+
+static void on_fatal(void *user, int err, const char *what)
+{
+    struct load_disk *d = user;
+    load_fail(d->load, "%s has failed: %s: %s", d->node.name, what, error_text(err));
+}
+
+static void on_ready(void *user, int err, const char *why)
+{
+    struct load_disk *d = user;
+    d->load->n_pending--;
+    if (err)
+        on_fatal(d, err, why);
+}
+
+static void on_formatted(void *user, int err)
+{
+    on_ready(user, err, "it cannot be formatted");
+}
+
+static void on_went_back(void *user)
+{
+    struct load_disk *d = user;
+    d->went_back = true;
+    if (!d->is_restored)
+        load_fail(d->load, "%s has lost nothing, but failed the check of a stamp", d->node.name);
+}
+
+static void format_disk(struct load *l, struct load_disk *d)
+{
+    struct superblock sb = {
+        .cluster = *book_cluster(l->book),
+        .identity = d->node.identity,
+        .generation = 1,
+        .shard_count = l->n_shards,
+        .n_extents = 1,
+        .wal_bytes = l->wal_bytes,
+        .extent_bytes = d->capacity_bytes ? 4 * MIB : 1024 * MIB,
+        .capacity_bytes = d->capacity_bytes,
+        .meta = {.group_pages = 1024 / l->n_shards, .bitmap_pages = 64, .region_pages = 64}};
+    TEXT_SET(sb.name, d->node.name);
+    io_random(l->clients, sb.salt, sizeof sb.salt);
+    for (unsigned i = 1; i < l->n_shards; i++)
+        sb.more_extents[i - 1] = 1;
+    d->process = sim_reactor_new(l->world, d->node.host, ARENA_BYTES);
+    for (unsigned i = 0; i < l->n_shards; i++) {
+        struct sim_dir *dir = d->dir[i] = sim_dir_new(l->world, d->node.name, UINT64_MAX);
+        sim_dir_share_drive(dir, d->dir[0]);
+        if (i == 0)
+            sim_disk_new(l->world, dir, "superblock", SUPERBLOCK_BYTES);
+        sim_disk_new(l->world, dir, "wal", sb.wal_bytes);
+        sim_disk_new(l->world, dir, "meta", meta_bytes(&sb.meta));
+        sim_disk_new_sparse(l->world, dir, "extents/00000", sb.extent_bytes);
+        struct store_devices devices = open_shard(d, d->process, i, &sb);
+        l->n_pending++;
+        store_format(sim_reactor_io(d->process), &devices, &sb, on_formatted, d);
+    }
+}
+
+void load_start_disk(struct load_disk *d)
+{
+    static uint8_t image[SUPERBLOCK_BYTES];
+    struct load *l = d->load;
+    struct superblock sb;
+    d->process = sim_reactor_new(l->world, d->node.host, ARENA_BYTES);
+    sim_dev_close(open_file(d->process, d->dir[0], "superblock")); /* Late writes land now. */
+    sim_disk_peek(sim_dir_find(d->dir[0], "superblock"), 0, image, sizeof image);
+    const char *wrong = superblock_pick(image, &sb);
+    assert(!wrong);
+    struct replica_options o = {.book = l->book,
+                                .superblock = &sb,
+                                .listen_address = d->node.address,
+                                .tls = sim_tls(l->world),
+                                .store = {.wal_small_in_flight = 2, .direct_reads = true}};
+    struct replica_callbacks cb = {
+        .on_ready = on_ready, .on_fatal = on_fatal, .on_went_back = on_went_back, .user = d};
+    l->n_pending++;
+    shards_init(&d->shards, l->n_shards, &cb);
+    for (unsigned i = 0; i < l->n_shards; i++) {
+        struct sim_reactor *r = i == 0 ? d->process : sim_reactor_another(d->process, ARENA_BYTES);
+        o.devices = open_shard(d, r, i, &sb);
+        int err = shards_open_one(&d->shards, sim_reactor_io(r), &o);
+        assert(err == 0);
+    }
+}
+
+void load_kill_disk(struct load_disk *d)
+{
+    sim_reactor_crash(d->process, SIM_KILL);
+    d->process = NULL;
+}
+
+/* ---- front ends ---- */
+
+static void start_frontend(struct load *l, struct load_frontend *f)
+{
+    struct service_options o = {.book = l->book,
+                                .identity = f->node.identity,
+                                .name = f->node.name,
+                                .host = f->node.host,
+                                .payload_limit_bytes = 128 * MIB / l->n_threads,
+                                .retain_bytes = l->retain_bytes,
+                                .retain_total_bytes = 4 * l->retain_bytes,
+                                .cluster_tls = sim_tls(l->world)};
+    f->process = sim_reactor_new(l->world, f->node.host, ARENA_BYTES);
+    for (unsigned i = 0; i < l->n_threads; i++) {
+        struct sim_reactor *r = i == 0 ? f->process : sim_reactor_another(f->process, ARENA_BYTES);
+        f->service[i] = calloc_must(1, sizeof *f->service[i]);
+        service_init(f->service[i], sim_reactor_io(r), &o, &(struct service_callbacks){0});
+    }
+    pool_init(&f->pool, f->service, l->n_threads);
+}
+
+struct volume *load_find_open(const struct load_volume *v)
+{
+    return service_find_group(pool_service_of(v->frontend->service[0], v->group), v->group);
+}
+
+void load_start(struct load *l)
+{
+    const struct sim_drive *drive = &sim_config(l->world)->drive;
+    load_print(l,
+               "front ends: %u with %u threads; disks: %u with %u shards, %u MiB/s, seek %.1f ms, "
+               "flush %.2f ms",
+               l->n_frontends, l->n_threads, l->n_disks, l->n_shards,
+               (unsigned)(drive->bytes_per_s / MIB), (double)drive->seek_ns / 1e6,
+               (double)drive->flush_ns / 1e6);
+    struct sim_reactor *clients = sim_reactor_new(l->world, "clients", ARENA_BYTES);
+    struct node creator = {.identity = {{1}}, .role = ROLE_MANAGER, .name = "creator"};
+    *sim_cpu(clients) = (struct sim_cpu){0};
+    l->clients = sim_reactor_io(clients);
+    l->book = book_new(&(struct uuid){{0xc1}});
+    l->rpc = rpc_new(l->clients, l->book, &creator, sim_tls(l->world));
+    for (unsigned i = 0; i < l->n_disks; i++) {
+        l->disk[i].load = l;
+        l->disk[i].node = publish(l, ROLE_REPLICA, "disk", i);
+        format_disk(l, &l->disk[i]);
+    }
+    load_await_pending(l);
+    for (unsigned i = 0; i < l->n_disks; i++) {
+        load_kill_disk(&l->disk[i]);
+        load_start_disk(&l->disk[i]);
+    }
+    load_await_pending(l);
+    for (unsigned i = 0; i < l->n_frontends; i++) {
+        l->frontend[i].node = publish(l, ROLE_FRONTEND, "fe", i);
+        start_frontend(l, &l->frontend[i]);
+    }
+}
+
+/* ---- volumes ---- */
+
+static void on_created(void *user, const struct rpc_result *r)
+{
+    struct load_volume *v = user;
+    v->load->n_pending--;
+    if (r->error || r->reply->u.created.error)
+        load_fail(v->load, "%s cannot be created: %s", v->name,
+                  r->error ? r->why : strerror((int)r->reply->u.created.error));
+}
+
+static void create_members(struct load_volume *v, uint32_t disks)
+{
+    struct load *l = v->load;
+    struct membership m = {.size_blocks = LOAD_VOLUME_BYTES / BLOCK_SIZE,
+                           .label = {.token = 1, .level = LEVEL_MIN}};
+    struct msg create = {.type = MSG_CREATE,
+                         .group = v->group,
+                         .u.create = {.size_blocks = m.size_blocks, .membership = &m}};
+    TEXT_SET(m.label.name, v->name);
+    for (unsigned i = 0; i < l->n_disks; i++)
+        if (disks >> i & 1)
+            m.voter[m.n_voters++] = l->disk[i].node.identity;
+    m.label.n_replicas = (uint8_t)m.n_voters;
+    l->n_pending += m.n_voters;
+    for (unsigned i = 0; i < m.n_voters; i++)
+        rpc_call(l->rpc, &m.voter[i], &create, PATIENCE_NS, on_created, v);
+    if (l->n_pending >= CREATIONS_MAX)
+        load_await_pending(l);
+}
+
+struct load_volume *load_add_volume(struct load *l, unsigned frontend, uint32_t disks)
+{
+    assert(l->n_volumes < LOAD_VOLUMES_MAX);
+    unsigned index = l->n_volumes++;
+    struct load_volume *v = &l->volume[index];
+    *v = (struct load_volume){.load = l,
+                              .frontend = &l->frontend[frontend % l->n_frontends],
+                              .group = (uint64_t)l->n_volumes * GROUPS_PER_ALLOCATION};
+    snprintf(v->name, sizeof v->name, "v%u", index);
+    snprintf(v->address, sizeof v->address, "unix:v%u", index);
+    create_members(v, disks);
+    struct attachment_socket *socket;
+    struct export_name name = {.group = v->group};
+    TEXT_SET(name.volume, v->name);
+    int err = attachment_socket_open(v->frontend->service[0], v->address, &name, &socket);
+    assert(err == 0);
+    return v;
+}
