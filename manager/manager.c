@@ -7,6 +7,7 @@
 #include "manager/listener.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
+#include "nbdserver/volume/volume.h"
 
 #define CLOSE_POLL_NS (2 * NS_PER_MS)
 

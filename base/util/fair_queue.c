@@ -5,6 +5,8 @@
 
 #include <stdlib.h>
 
+#include "base/util/buf.h"
+
 #define QUANTUM ((int64_t)fair_cost(FAIR_SMALL_BYTES))
 
 struct fair_flow {

@@ -53,3 +53,9 @@ const struct proposer *peek_proposer(const struct frontend *f, uint64_t group)
     const struct volume *v = peek_volume(f, group);
     return v ? v->root->proposer : NULL;
 }
+
+bool peek_is_assigning_slots(const struct frontend *f, uint64_t group)
+{
+    const struct volume *v = peek_volume(f, group);
+    return v && v->pumping;
+}

@@ -16,5 +16,6 @@ struct volume *peek_volume(const struct frontend *f, uint64_t group);
 const struct proposer *peek_proposer(const struct frontend *f, uint64_t group);
 /* The replica must be ready. */
 bool peek_has_quarantined(const struct machine *n);
+bool peek_is_assigning_slots(const struct frontend *f, uint64_t group);
 
 #endif

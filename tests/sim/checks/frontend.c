@@ -38,14 +38,18 @@ static uint64_t charge_sent(struct ck_group *grp, const struct ck_ballot *b, uin
     return charge_of(&f);
 }
 
+static const struct frontend *frontend_at(const struct ck_group *grp, const char *host)
+{
+    for (unsigned i = 0; i < grp->cluster->n_frontends; i++)
+        if (strcmp(grp->cluster->frontend[i].host, host) == 0)
+            return &grp->cluster->frontend[i];
+    return NULL;
+}
+
 static const struct proposer *proposer_at(const struct ck_group *grp, const char *host)
 {
-    for (unsigned i = 0; i < grp->cluster->n_frontends; i++) {
-        const struct frontend *f = &grp->cluster->frontend[i];
-        if (strcmp(f->host, host) == 0)
-            return peek_proposer(f, grp->id);
-    }
-    return NULL;
+    const struct frontend *f = frontend_at(grp, host);
+    return f ? peek_proposer(f, grp->id) : NULL;
 }
 
 /* P10: a slot is assigned only within the credits of a quorum. Unacknowledged entries count against
@@ -57,6 +61,8 @@ static void within_credits(struct ck_group *grp, const char *host, const struct 
     if (!p || p->state != PROPOSER_SERVING || !ballot_equal(&p->ballot, ballot) ||
         p->next != e->f.slot + 1)
         return;
+    if (!peek_is_assigning_slots(frontend_at(grp, host), grp->id))
+        return; /* The entry has waited for the socket, and the credits have changed. */
     const struct ck_ballot *b = ck_ballot(grp, ballot);
     if (e->f.slot < b->next_at_open)
         return;        /* The first transmission was lost with a connection. */
