@@ -3,9 +3,8 @@
  * has come. Otherwise a flow that sends one item at a time would always go first. */
 #include "base/util/fair_queue.h"
 
+#include <stdio.h>
 #include <stdlib.h>
-
-#include "base/util/buf.h"
 
 #define QUANTUM ((int64_t)fair_cost(FAIR_SMALL_BYTES))
 
@@ -26,7 +25,11 @@ void fair_push(struct fair_queue *q, struct fair_item *item, uint64_t flow, uint
     assert(!item->flow);
     struct fair_flow *f = hash_get(&q->flows, flow);
     if (!f) {
-        f = realloc_must(NULL, sizeof *f);
+        f = malloc(sizeof *f);
+        if (!f) {
+            fputs("out of memory for a queue\n", stderr);
+            abort();
+        }
         *f = (struct fair_flow){.items = LIST_INIT(f->items), .key = flow, .deficit = QUANTUM};
         list_push_back(&q->fresh, &f->link);
         hash_put(&q->flows, flow, f);

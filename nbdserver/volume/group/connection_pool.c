@@ -10,7 +10,7 @@
 #include "nbdserver/volume/group/replica_link.h"
 
 #define TICK_NS (200 * NS_PER_MS)
-#define IDLE_NS (10 * NS_PER_S)
+#define IDLE_NS (5 * NS_PER_S)
 /* For a peer that has accepted a connection and not finished the handshake. It is overloaded. */
 #define BACKOFF_OVERLOADED_NS (8 * NS_PER_S)
 
