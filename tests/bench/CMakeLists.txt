@@ -9,7 +9,8 @@ python_test(bench/kill_pause 600 kill_pause.py)
 set(environment
   QBD_BIN=${CMAKE_BINARY_DIR}/bin QBD_SCALE=${QBD_TEST_SCALE} PYTHONDONTWRITEBYTECODE=1)
 set_tests_properties(bench/kill_pause PROPERTIES ENVIRONMENT "${environment}")
-python_test(bench/compare_runs 600 compare --smoke
+python_test(bench/compare_runs 600 compare --smoke --seconds 1 --rounds 1
+  --systems qbd qemu-nbd --chart ${CMAKE_CURRENT_BINARY_DIR}/compare.svg
   --bin ${CMAKE_BINARY_DIR}/bin --dir ${CMAKE_CURRENT_BINARY_DIR})
 python_test(bench/snapshots_runs 600 snapshots --smoke
   --bin ${CMAKE_BINARY_DIR}/bin --dir ${CMAKE_CURRENT_BINARY_DIR})

@@ -111,7 +111,3 @@ class Postgres:
         self.server.send_signal(signal.SIGINT)
         wait_until("PostgreSQL shuts down", lambda: self.server.poll() is not None, 300)
         require(self.server.returncode == 0, self.log()[-3000:])
-
-    def transactions_per_s(self, clients, seconds):
-        report = self.run("pgbench", "-n", "-c", clients, "-T", seconds).stdout
-        return float(report.split("tps = ")[1].split()[0])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The servers that tests/bench/compare and tests/bench/snapshots measure.
+"""Helpers of tests/bench/compare and tests/bench/snapshots, and the local cluster of the latter.
 
 Every function or class that starts something takes an ExitStack, and registers its cleanup there.
 """
@@ -28,26 +28,12 @@ def temporary_dir(stack, parent=None):
     return stack.enter_context(tempfile.TemporaryDirectory(prefix="qbd-bench.", dir=parent))
 
 
-def start(stack, ready_file, *argv):
-    """Starts a process, and waits until it has created ready_file.
-
-    The process has its own session, so that Ctrl-C does not end it before its users.
-    """
-    process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, start_new_session=True)
-    stack.callback(process.wait)
-    stack.callback(process.kill)
-    while not os.path.exists(ready_file):
-        if process.poll() is not None:
-            raise SystemExit(f"{' '.join(argv)}: exit status {process.returncode}")
-        time.sleep(0.02)
-
-
 def files_in(folder):
     return [os.path.join(at, name) for at, _, names in os.walk(folder) for name in names]
 
 
 class Server:
-    """A server with one new, thin volume at `uri`. `disks` has one directory for each copy."""
+    """`disks` lists the directories whose files the server may read through the page cache."""
 
     def running(self):
         """Returns a context in which the server answers requests."""
@@ -61,28 +47,6 @@ class Server:
             with open(path, "rb") as f:
                 os.posix_fadvise(f.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
-    def used_mib(self):
-        """Returns the space that the largest copy takes in the host's file system."""
-        blocks = max(sum(os.stat(path).st_blocks for path in files_in(d)) for d in self.disks)
-        return blocks * 512 / MIB
-
-
-class QemuNbd(Server):
-    """One unreplicated sparse file, with direct I/O."""
-
-    needs_flush = True
-
-    def __init__(self, stack, parent, size_mib):
-        self.disks = [temporary_dir(stack, parent)]
-        image = os.path.join(self.disks[0], "image")
-        with open(image, "wb") as f:
-            f.truncate(size_mib * MIB)
-        run_dir = temporary_dir(stack)  # The path of a socket must be short.
-        options = "--format=raw --cache=none --aio=io_uring --discard=unmap --shared=32 -t".split()
-        sock, pid_file = f"{run_dir}/socket", f"{run_dir}/pid"
-        start(stack, pid_file, "qemu-nbd", *options, "-k", sock, "--pid-file", pid_file, image)
-        self.uri = f"nbd+unix:///?socket={sock}"
-
 
 class Qbd(Server):
     """A front end, a manager and three replicas with the default settings.
@@ -90,8 +54,6 @@ class Qbd(Server):
     The daemons are stopped with SIGSTOP outside of running(). So their deferred work, such as
     write-back, counts toward their own next round and does not slow down another server.
     """
-
-    needs_flush = False
 
     def __init__(self, stack, parent, size_mib, program):
         self.program, self.dir = program, os.path.join(temporary_dir(stack, parent), "cluster")
