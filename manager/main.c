@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "base/daemon/node.h"
+#include "base/daemon/sizing.h"
 #include "base/io/error.h"
 #include "base/uring/uring.h"
 #include "base/util/parse.h"
@@ -14,8 +15,6 @@
 #include "manager/http/server.h"
 #include "manager/join/join.h"
 #include "manager/schedule/process.h"
-
-#define ARENA_BYTES (UINT64_C(1) << 30)
 
 struct daemon {
     struct daemon_options common;
@@ -180,8 +179,9 @@ static int start(struct daemon *d, struct why *why)
     static const int signals[] = {SIGTERM, SIGINT, SIGHUP};
     struct daemon_node *n = &d->node;
     const char *cause;
-    if (uring_reactor_new(&(struct uring_options){.arena_limit_bytes = ARENA_BYTES}, &d->reactor,
-                          &cause) < 0)
+    struct sizing_host host = sizing_examine(NULL);
+    struct uring_options uo = {.arena_limit_bytes = sizing_manager_bytes(&host)};
+    if (uring_reactor_new(&uo, &d->reactor, &cause) < 0)
         return because(why, "%s", cause);
     /* The threads of the HTTP server inherit the blocked signals. */
     int err = uring_on_signals(d->reactor, signals, ARRAY_LEN(signals), on_signal, d);

@@ -16,18 +16,17 @@
 #include <unistd.h>
 
 #include "base/daemon/node.h"
+#include "base/daemon/sizing.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
+#include "base/util/units.h"
 #include "base/tls/tls.h"
 #include "base/uring/uring.h"
 #include "nbdserver/attachments.h"
 #include "nbdserver/service/threads.h"
 
-#define PAYLOAD_LIMIT_DEFAULT (UINT64_C(128) << 20)
-#define PAYLOAD_LIMIT_MIN (UINT64_C(34) << 20) /* one request of 32 MiB at any offset must fit */
 #define RETAIN_BYTES (UINT64_C(64) << 20)
-#define RETAIN_TOTAL_BYTES (4 * RETAIN_BYTES) /* for all volumes of one thread */
 #define FILES_PER_CONNECTION 8u /* One in each stage, their relays, and an attachment's socket. */
 #define CONNECTIONS_MIN 256u
 #define CONNECTIONS_MAX 16384u
@@ -47,7 +46,7 @@ struct frontend_arguments {
 struct frontend {
     struct frontend_arguments *arguments;
     struct uring_pool *threads;
-    unsigned n; /* the number of services, each of which has its own thread */
+    struct frontend_size size; /* Each thread runs one service. */
     struct daemon_node node;
     struct daemon_tls client_tls;
     bool client_tls_is_cluster;
@@ -73,9 +72,12 @@ static const struct argp_option options[] = {
     {"listen", 'l', "ADDR", 0, "Also accept NBD clients on unix:PATH or HOST:PORT (repeatable)", 0},
     {"no-polling", OPT_NO_POLLING, NULL, 0, DAEMON_NO_POLLING_HELP, 0},
     {"threads", OPT_THREADS, "N", 0,
-     "Spread the volumes over N threads (default: as in the state directory, or 1)", 0},
+     "Spread the volumes over N threads (default: as in the state directory, or by the host's "
+     "cores)",
+     0},
     {"payload-limit", OPT_PAYLOAD, "SIZE", 0,
-     "Keep up to SIZE bytes of client data in memory, but at least 34M per thread (default: 128M)",
+     "Keep up to SIZE bytes of client data in memory, but at least 34M per thread (default: up to "
+     "128M per thread, by the host's memory and disks)",
      0},
     {"fail-after", OPT_FAIL, "MS", 0,
      "Fail requests with EIO after MS milliseconds without a quorum, or without an intact copy of "
@@ -119,9 +121,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         a->threads = (unsigned)daemon_take_number(state, "--threads", arg, 1, REACTORS_MAX);
         return 0;
     case OPT_PAYLOAD:
-        if (parse_size(arg, &a->payload_limit) < 0 || a->payload_limit < PAYLOAD_LIMIT_MIN)
+        if (parse_size(arg, &a->payload_limit) < 0 || a->payload_limit < SIZING_PAYLOAD_MIN_BYTES)
             argp_error(state, "--payload-limit must be a size of at least %lluM, not '%s'",
-                       (unsigned long long)PAYLOAD_LIMIT_MIN >> 20, arg);
+                       (unsigned long long)SIZING_PAYLOAD_MIN_BYTES >> 20, arg);
         return 0;
     case OPT_FAIL:
         a->fail_after_ms = daemon_take_number(state, "--fail-after", arg, 0, UINT32_MAX);
@@ -177,16 +179,16 @@ static int open_client_tls(struct frontend *f)
     return err;
 }
 
-/* Returns each thread's share of --payload-limit in bytes, which is at least PAYLOAD_LIMIT_MIN. */
-static uint64_t payload_share(const struct frontend *f)
+static void choose_size(struct frontend *f)
 {
-    uint64_t share = f->arguments->payload_limit / f->n;
-    return share < PAYLOAD_LIMIT_MIN ? PAYLOAD_LIMIT_MIN : share;
-}
-
-static uint64_t frontend_arena_bytes(const struct frontend *f)
-{
-    return 4 * payload_share(f) + RETAIN_TOTAL_BYTES;
+    struct sizing_host host = sizing_examine(f->node.dir);
+    unsigned threads = f->arguments->threads;
+    if (!threads)
+        threads = f->only_forwards ? 1 : f->node.config.threads;
+    f->size = sizing_frontend(&host, threads, f->arguments->payload_limit);
+    sizing_log(&host);
+    log_info("each thread may keep %s of client data, and %s for replicas that lag",
+             size_text(f->size.payload_bytes).s, size_text(f->size.retain_bytes).s);
 }
 
 static void on_renewed(struct daemon_node *n)
@@ -204,9 +206,8 @@ static int frontend_load(struct frontend *f, struct frontend_arguments *a)
         return err;
     log_open(c->node.name, a->common.log_level);
     f->node.on_renewed = on_renewed;
-    f->n = a->threads ? a->threads : (unsigned)min_u64(max_u64(c->threads, 1), REACTORS_MAX);
     f->only_forwards = node_only_forwards(&c->node);
-    if (f->only_forwards && (a->n_listen || a->tls || f->n > 1)) {
+    if (f->only_forwards && (a->n_listen || a->tls || a->threads > 1)) {
         log_error("the front end of a client host serves only the sockets of qbd attach, in one "
                   "thread; remove --listen, --tls and --threads");
         return -EINVAL;
@@ -244,12 +245,12 @@ static int open_service(void *user, unsigned thread)
         .identity = f->node.config.node.identity,
         .host = f->node.config.node.host,
         .only_forwards = f->only_forwards,
-        .connections_max = connections_max(f->n),
+        .connections_max = connections_max(f->size.threads),
         .admits_local = f->node.config.admits_local,
         .pid = (int)getpid(),
-        .payload_limit_bytes = payload_share(f),
+        .payload_limit_bytes = f->size.payload_bytes,
         .retain_bytes = RETAIN_BYTES,
-        .retain_total_bytes = RETAIN_TOTAL_BYTES,
+        .retain_total_bytes = f->size.retain_bytes,
         .fail_after_ns = a->fail_after_ms * NS_PER_MS,
         .cluster_tls = f->node.tls.tls,
         .client_tls = f->client_tls.tls,
@@ -276,9 +277,9 @@ static int frontend_start(struct frontend *f)
     struct service *services[REACTORS_MAX];
     if (uring_pool_each(f->threads, open_service, f) < 0)
         return -1;
-    for (unsigned i = 0; i < f->n; i++)
+    for (unsigned i = 0; i < f->size.threads; i++)
         services[i] = &f->service[i];
-    pool_init(&f->pool, services, f->n);
+    pool_init(&f->pool, services, f->size.threads);
     int err = f->only_forwards ? 0 : open_listeners(f);
     if (err < 0)
         return -1;
@@ -338,9 +339,10 @@ static int run(struct frontend_arguments *a)
     if (daemon_become(a->common.user, a->common.state) < 0 || frontend_load(&frontend, a) < 0 ||
         log_start_writer() < 0)
         return 1;
-    struct uring_options o = {.arena_limit_bytes = frontend_arena_bytes(&frontend),
+    choose_size(&frontend);
+    struct uring_options o = {.arena_limit_bytes = frontend.size.memory_bytes,
                               .polling = !a->no_polling};
-    if (uring_pool_new(frontend.n, &o, &frontend.threads, &why) < 0) {
+    if (uring_pool_new(frontend.size.threads, &o, &frontend.threads, &why) < 0) {
         log_error("%s", why);
         return 1;
     }
@@ -352,7 +354,7 @@ static int run(struct frontend_arguments *a)
     }
     if (frontend_start(&frontend) < 0)
         return 1;
-    daemon_finish_setup(uring_pool_reactor(frontend.threads, 0), frontend.n);
+    daemon_finish_setup(uring_pool_reactor(frontend.threads, 0), frontend.size.threads);
     signal(SIGPIPE, SIG_IGN); /* the log's reader may exit before this daemon */
     daemon_tell_ready();
     rc = uring_pool_run(frontend.threads);
@@ -372,7 +374,7 @@ int main(int argc, char **argv)
     /* An open volume has large arrays that stay mostly untouched. With glibc's adaptive threshold,
      * they would come from the heap once a volume was freed, and would then be resident. */
     mallopt(M_MMAP_THRESHOLD, 512 << 10);
-    struct frontend_arguments a = {.payload_limit = PAYLOAD_LIMIT_DEFAULT};
+    struct frontend_arguments a = {0};
     daemon_arguments(&argp, argc, argv, &a, &a.common);
     log_open("qbd-nbdserver", a.common.log_level);
     return run(&a);

@@ -13,14 +13,15 @@
 
 #include "base/daemon/checks.h"
 #include "base/daemon/node.h"
+#include "base/daemon/sizing.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
 #include "base/util/parse.h"
 #include "base/util/thread.h"
+#include "base/util/units.h"
 #include "replica/store/datadir.h"
 #include "replica/shards.h"
 
-#define MEMORY_MIN (UINT64_C(256) << 20)
 #define SCRUB_INTERVAL_NS (86400 * NS_PER_S)
 #define FAILURE_RECORD_WAIT_MS 2000u
 #define FAILURES_MAX 3
@@ -35,8 +36,8 @@ struct arguments {
     struct uuid cluster, identity;
     bool have_cluster, have_identity, direct_reads, keep_space, no_polling;
     struct datadir_geometry geometry;
-    unsigned threads;
-    uint64_t memory_bytes, overlay_bytes, map_cache_bytes, scrub_bytes_per_s;
+    struct replica_size size; /* A field is 0 unless its option was given. */
+    uint64_t scrub_bytes_per_s;
     struct dev_slowness wal_slowness; /* for tests */
     struct daemon_options common;
 };
@@ -61,9 +62,11 @@ enum {
 
 static const struct argp_option options[] = {
     {"overlay", OPT_OVERLAY, "SIZE", 0,
-     "Keep up to SIZE bytes of applied writes in memory until a checkpoint (default: 256M)", 0},
+     "Keep up to SIZE bytes of applied writes in memory until a checkpoint (default: an eighth of "
+     "--memory, up to 256M for each shard)",
+     0},
     {"map-cache", OPT_MAP_CACHE, "SIZE", 0,
-     "Cache up to SIZE bytes of the block map (default: 512M)", 0},
+     "Cache up to SIZE bytes of the block map (default: a quarter of --memory)", 0},
     {"scrub-rate", OPT_SCRUB, "SIZE", 0,
      "Scrub SIZE bytes per second in the background, or faster if a pass would take more than a "
      "week. 0 disables background scrubs (default: 8M)",
@@ -78,12 +81,13 @@ static const struct argp_option options[] = {
      "fault off and on",
      0},
     {"memory", OPT_MEMORY, "SIZE", 0,
-     "Limit all buffers to SIZE bytes in total, but give each thread at least 256M (default: 2G)",
+     "Limit all buffers to SIZE bytes in total, but give each thread at least 256M (default: 256M "
+     "to 8G, by the host's memory and disks)",
      0},
     {"no-polling", OPT_NO_POLLING, NULL, 0, DAEMON_NO_POLLING_HELP, 0},
     {"threads", OPT_THREADS, "N", 0,
      "Spread the shards over N threads, at most one thread per shard (default: as in the state "
-     "directory, or 1)",
+     "directory, or by the host's cores and disks)",
      0},
     {"dir", 'd', "DIR", 0, "Use the data directory DIR (required with a verb)", 1},
     {"name", 'n', "NAME", 0, "Set the disk's name (for format; required)", 1},
@@ -174,22 +178,22 @@ static error_t parse(int key, char *arg, struct argp_state *state)
         a->no_polling = true;
         return 0;
     case OPT_THREADS:
-        a->threads = (unsigned)daemon_take_number(state, "--threads", arg, 1, REACTORS_MAX);
+        a->size.threads = (unsigned)daemon_take_number(state, "--threads", arg, 1, REACTORS_MAX);
         return 0;
     case OPT_SHARDS:
         a->geometry.shards = (unsigned)daemon_take_number(state, "--shards", arg, 1, SHARDS_MAX);
         return 0;
     case OPT_MEMORY:
-        take_size(state, "--memory", arg, &a->memory_bytes);
-        if (a->memory_bytes < MEMORY_MIN)
+        take_size(state, "--memory", arg, &a->size.memory_bytes);
+        if (a->size.memory_bytes < SIZING_REPLICA_MIN_BYTES)
             argp_error(state, "--memory: '%s' is too small; the daemon needs at least %lluM", arg,
-                       (unsigned long long)MEMORY_MIN >> 20);
+                       (unsigned long long)SIZING_REPLICA_MIN_BYTES >> 20);
         return 0;
     case OPT_OVERLAY:
-        take_size(state, "--overlay", arg, &a->overlay_bytes);
+        take_size(state, "--overlay", arg, &a->size.overlay_bytes);
         return 0;
     case OPT_MAP_CACHE:
-        take_size(state, "--map-cache", arg, &a->map_cache_bytes);
+        take_size(state, "--map-cache", arg, &a->size.map_cache_bytes);
         return 0;
     case OPT_SCRUB:
         take_size(state, "--scrub-rate", arg, &a->scrub_bytes_per_s);
@@ -311,7 +315,7 @@ struct daemon {
     struct arguments *arguments;
     struct uring_pool *pool;
     struct reactor *reactor[REACTORS_MAX];
-    unsigned n; /* the number of threads */
+    struct replica_size size;
     struct daemon_node node;
     struct datadir data;
     struct shards shards;
@@ -470,15 +474,15 @@ static int open_shards(void *user, unsigned thread)
         .pid = getpid(),
         .scrub_bytes_per_s = a->scrub_bytes_per_s,
         .scrub_interval_ns = SCRUB_INTERVAL_NS,
-        .store = {.overlay_bytes = a->overlay_bytes,
-                  .map_cache_bytes = a->map_cache_bytes,
+        .store = {.overlay_bytes = d->size.overlay_bytes,
+                  .map_cache_bytes = d->size.map_cache_bytes,
                   .checkpoint_idle_ns = 5 * NS_PER_S,
                   .write_back_depth = 16,
                   .wal_small_in_flight = 2,
                   .keep_space = a->keep_space,
                   .direct_reads = a->direct_reads},
     };
-    for (unsigned i = thread; i < d->shards.n; i += d->n) {
+    for (unsigned i = thread; i < d->shards.n; i += d->size.threads) {
         o.devices = d->data.shard[i];
         int err = shards_open_one(&d->shards, d->reactor[thread], &o);
         if (err)
@@ -491,8 +495,8 @@ static int open_data(struct daemon *d)
 {
     const struct arguments *a = d->arguments;
     struct why why;
-    int err =
-        datadir_open(d->reactor, d->n, a->dir, &d->node.config.cluster, a->name, &d->data, &why);
+    int err = datadir_open(d->reactor, d->size.threads, a->dir, &d->node.config.cluster, a->name,
+                           &d->data, &why);
     if ((err == -ENOENT || err == -EBADMSG) && datadir_peek(a->dir, &d->data.superblock)) {
         note_lost_state(d, why.text);
         return 0;
@@ -504,10 +508,10 @@ static int open_data(struct daemon *d)
     const char *warning = check_volatile_dir(a->dir);
     if (warning)
         log_warning("%s %s", a->dir, warning);
-    if (d->n < a->threads)
+    if (d->size.threads < a->size.threads)
         log_warning("--threads %u: using only %u, because a shard is served by one thread (see "
                     "--shards of qbd disk add)",
-                    a->threads, d->n);
+                    a->size.threads, d->size.threads);
     err = make_slow(d);
     if (err)
         log_error("cannot set up signal handling: %s", error_text(err));
@@ -536,25 +540,30 @@ static int serve(struct daemon *d)
     return err;
 }
 
-/* Creates the thread pool and installs the signal handler. Each thread gets an equal share of
- * --memory, but at least MEMORY_MIN. */
+static void choose_size(struct daemon *d)
+{
+    struct sizing_host host = sizing_examine(d->node.dir);
+    d->size = sizing_replica(&host, datadir_count_shards(d->arguments->dir), d->arguments->size);
+    sizing_log(&host);
+    log_info("the buffers may take %s, of which the map cache may take %s and the overlay %s",
+             size_text(d->size.memory_bytes).s, size_text(d->size.map_cache_bytes).s,
+             size_text(d->size.overlay_bytes).s);
+}
+
+/* Creates the thread pool and installs the signal handler. */
 static int make_threads(struct daemon *d)
 {
     static const int signals[] = {SIGTERM, SIGINT, SIGHUP};
     struct arguments *a = d->arguments;
-    unsigned shards = datadir_count_shards(a->dir);
     const char *why;
-    d->n = a->threads < shards ? a->threads : shards;
-    struct uring_options uo = {.arena_limit_bytes = a->memory_bytes / d->n < MEMORY_MIN
-                                                        ? MEMORY_MIN
-                                                        : a->memory_bytes / d->n,
+    struct uring_options uo = {.arena_limit_bytes = d->size.memory_bytes / d->size.threads,
                                .polling = !a->no_polling};
-    int err = uring_pool_new(d->n, &uo, &d->pool, &why);
+    int err = uring_pool_new(d->size.threads, &uo, &d->pool, &why);
     if (err < 0) {
         log_error("%s", why);
         return err;
     }
-    for (unsigned i = 0; i < d->n; i++)
+    for (unsigned i = 0; i < d->size.threads; i++)
         d->reactor[i] = uring_pool_reactor(d->pool, i);
     err = uring_on_signals(d->reactor[0], signals, ARRAY_LEN(signals), on_signal, d);
     if (err < 0)
@@ -589,12 +598,13 @@ static int run_daemon(struct arguments *a, char **argv)
         return 1;
     a->dir = d.node.config.data;
     a->name = d.node.config.node.name;
-    if (a->threads == 0)
-        a->threads = (unsigned)max_u64(d.node.config.threads, 1);
+    if (a->size.threads == 0)
+        a->size.threads = d.node.config.threads;
     log_open(a->name, a->common.log_level);
+    choose_size(&d);
     if (log_start_writer() < 0 || make_threads(&d) < 0 || open_data(&d) < 0 || serve(&d) < 0)
         return 1;
-    daemon_finish_setup(d.reactor[0], d.n);
+    daemon_finish_setup(d.reactor[0], d.size.threads);
     int err = uring_pool_run(d.pool);
     if (err < 0) {
         log_error("the event loop failed: %s", strerror(-err));
@@ -653,7 +663,7 @@ static int run_verb(struct arguments *a)
     struct why why;
     const char *uring_why;
     struct reactor *r;
-    struct uring_options uo = {.arena_limit_bytes = a->memory_bytes};
+    struct uring_options uo = {.arena_limit_bytes = SIZING_REPLICA_MIN_BYTES};
     if (a->verb != VERB_FORMAT && !datadir_peek(a->dir, &sb)) {
         fprintf(stderr, "qbd-replica: %s has no usable superblock; check the mount\n", a->dir);
         return 1;
@@ -681,9 +691,6 @@ int main(int argc, char **argv)
 {
     struct arguments a = {
         .geometry = {.wal_bytes = 1ull << 30},
-        .memory_bytes = 2ull << 30,
-        .overlay_bytes = 256ull << 20,
-        .map_cache_bytes = 512ull << 20,
         .scrub_bytes_per_s = 8ull << 20,
     };
     daemon_arguments(&argp, argc, argv, &a, &a.common);

@@ -75,7 +75,8 @@ static const struct argp_option format_options[] = {
     {"wal-size", OPT_WAL, "SIZE", 0, "Set the size of each write-ahead log (default: 1G)", 0},
     {"extent-size", OPT_EXTENT, "SIZE", 0,
      "Set the size of each extent file (default: 64M to 64G, by the capacity)", 0},
-    {"shards", OPT_SHARDS, "N", 0, "Give each new disk N shards and threads (default: 1)", 0},
+    {"shards", OPT_SHARDS, "N", 0,
+     "Give each new disk N shards and threads (default: 1 to 4, by the host and the disk)", 0},
     {0},
 };
 

@@ -26,8 +26,7 @@ int data_dir_read(const struct host *h, const char *dir, struct data_dir_label *
         return -1;
     bool ran = program_run((const char *[]){program, "inspect", "--dir", dir, NULL}, &output) == 0;
     json_auto_t *json = ran ? json_loads(strrchr(output.text, '{'), 0, NULL) : NULL;
-    *ret = (struct data_dir_label){.shards = (uint32_t)json_number_or(json, "shards", 1),
-                                   .limit_bytes = (uint64_t)json_number_or(json, "limit_bytes", 0),
+    *ret = (struct data_dir_label){.limit_bytes = (uint64_t)json_number_or(json, "limit_bytes", 0),
                                    .has_capacity = json_number_or(json, "capacity_bytes", 0) > 0};
     TEXT_SET(ret->name, json_text_or(json, "name", ""));
     if (!name_is_valid(ret->name) ||

@@ -8,7 +8,6 @@
 struct data_dir_label {
     struct uuid cluster, identity;
     char name[NAME_MAX_BYTES];
-    uint32_t shards;
     uint64_t limit_bytes; /* The most data that the disk can hold, on any file system. */
     bool has_capacity;    /* An operator has chosen that limit. */
 };

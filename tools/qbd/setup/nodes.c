@@ -9,8 +9,12 @@
 #include <dirent.h>
 #include <errno.h>
 #include <inttypes.h>
+#include <sys/stat.h>
+#include <sys/statvfs.h>
+#include <sys/sysmacros.h>
 #include <unistd.h>
 
+#include "base/daemon/sizing.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
 #include "base/util/version.h"
@@ -249,9 +253,37 @@ int nodes_check_disks(const struct host *h, const struct new_disks *d, struct wh
     return err;
 }
 
+/* A partition has no queue of its own. */
+static bool is_solid_state(dev_t dev)
+{
+    char dir[64], text[8];
+    snprintf(dir, sizeof dir, "/sys/dev/block/%u:%u", major(dev), minor(dev));
+    return (file_read_text(text, sizeof text, "%s/queue/rotational", dir) ||
+            file_read_text(text, sizeof text, "%s/../queue/rotational", dir)) &&
+           text[0] == '0';
+}
+
+/* Shards divide a capacity, which would limit the size of a volume. A hard disk would seek between
+ * their WALs. */
+static unsigned default_shards(const struct host *h, const char *dir, const struct disk_format *d)
+{
+    struct stat st;
+    struct statvfs fs;
+    if (d->capacity_bytes || stat(dir, &st) < 0 || !is_solid_state(st.st_dev) ||
+        statvfs(dir, &fs) < 0)
+        return 1;
+    struct sizing_host host = sizing_examine(host_path(h, "nodes/" HOST_RENEWER).s);
+    host.n_disks += 1 + d->n_following;
+    return sizing_shards(&host, (uint64_t)fs.f_bavail * fs.f_frsize);
+}
+
 static int format(const struct host *h, const struct node_config *c, const struct disk_format *d,
                   struct why *why)
 {
+    char program[PATH_MAX], cluster[37], identity[37];
+    if (find_program(h->launch.bin_dir, "qbd-replica", program, why) < 0 ||
+        host_make_daemon_dir(h, c->data, 0700, why) < 0)
+        return -1;
     struct {
         const char *option;
         uint64_t value;
@@ -259,8 +291,7 @@ static int format(const struct host *h, const struct node_config *c, const struc
     } sizes[] = {{"wal-size", d->wal_bytes, ""},
                  {"extent-size", d->extent_bytes, ""},
                  {"capacity", d->capacity_bytes, ""},
-                 {"shards", d->shards, ""}};
-    char program[PATH_MAX], cluster[37], identity[37];
+                 {"shards", d->shards ? d->shards : default_shards(h, c->data, d), ""}};
     uuid_format(&c->cluster, cluster);
     uuid_format(&c->node.identity, identity);
     const char *argv[13 + ARRAY_LEN(sizes)] = {program,      "format",     "--dir",     c->data,
@@ -274,9 +305,6 @@ static int format(const struct host *h, const struct node_config *c, const struc
             argv[argc++] = sizes[i].text;
     }
     argv[argc] = NULL;
-    if (find_program(h->launch.bin_dir, "qbd-replica", program, why) < 0 ||
-        host_make_daemon_dir(h, c->data, 0700, why) < 0)
-        return -1;
     if (!h->local)
         printf("Formatting %s as the disk %s. This can take a minute.\n", c->data, c->node.name);
     outcome_flush_stdout();
@@ -359,7 +387,6 @@ static int adopt_disk(const struct host *h, struct book *book, struct disk *d, s
     bool removed = is_removed(book, &d->label.identity);
     TEXT_SET(c.node.name, d->label.name);
     TEXT_SET(c.data, d->path.s);
-    c.threads = d->label.shards;
     c.node.version = VERSION_ADOPTED;
     if (check_not_running(h, book, d, why) < 0 ||
         (d->present.name[0] && nodes_retire(h, &d->present, why) < 0) ||
@@ -394,6 +421,7 @@ static int add_disk(const struct host *h, struct book *book, struct new_disks *d
     if (disk.present.name[0] && !disk.empty)
         return 0;
     struct node_config c = new_disk_config(h, book);
+    d->format.n_following = d->n - i - 1;
     if ((disk.present.name[0] && nodes_retire(h, &disk.present, why) < 0) ||
         nodes_create_disk(h, book, &c, d->dir[i], &d->format, why) < 0)
         return -1;

@@ -9,6 +9,7 @@
 #include "base/util/file.h"
 #include "base/daemon/checks.h"
 #include "base/daemon/daemon.h"
+#include "base/daemon/sizing.h"
 #include "base/uring/uring.h"
 #include "base/util/units.h"
 #include "base/util/version.h"
@@ -18,8 +19,6 @@
 #include "tools/qbd/support/subtask.h"
 
 #define MIB (UINT64_C(1) << 20)
-/* These figures are from docs/reference/limits.md. */
-#define DISK_MEMORY_BYTES (1024 * MIB)
 #define BUFFER_BYTES (2048 * MIB)
 #define OPEN_FILES 16384u /* It leaves room for thousands of extent files and connections. */
 
@@ -152,13 +151,14 @@ static void check_inherited_limits(void)
 void check_resources(const struct examination *e, const char *subject)
 {
     struct topic t = {"memory", ""};
-    uint64_t bytes = (uint64_t)sysconf(_SC_PHYS_PAGES) * (uint64_t)sysconf(_SC_PAGESIZE);
-    if (bytes >= e->n_disks * DISK_MEMORY_BYTES)
+    uint64_t bytes = sizing_examine(NULL).shared.memory_bytes;
+    uint64_t needed_bytes = sizing_host_min_bytes(e->n_disks);
+    if (bytes >= needed_bytes)
         found_ok(t, "the host has %s of memory", size_text(bytes).s);
     else
-        found(t, LEVEL_WARNING, "Add memory, or lower --map-cache and --overlay of the replicas.",
-              "the host has %s of memory, but each of its %u disks can need %s", size_text(bytes).s,
-              e->n_disks, size_text(DISK_MEMORY_BYTES).s);
+        found(t, LEVEL_WARNING, "Add memory, or move disks to other hosts.",
+              "the host has %s of memory, but its daemons can need %s", size_text(bytes).s,
+              size_text(needed_bytes).s);
     if (e->host.systemd)
         found_ok((struct topic){"limits", ""}, "the systemd units set the limits of the daemons");
     else
