@@ -2,6 +2,7 @@
 /* Tests the default threads, shards and memory budgets, and the reading of cgroup limits. */
 #include "base/daemon/sizing.h"
 
+#include <ftw.h>
 #include <limits.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -11,7 +12,6 @@
 
 #include <cmocka.h>
 
-#include "base/util/file.h"
 #include "base/util/types.h"
 
 #define MIB (UINT64_C(1) << 20)
@@ -72,6 +72,11 @@ static void the_defaults_adapt_to_chosen_values(void **state)
     assert_int_equal(sizing_frontend(&h, 16, 0).payload_bytes, SIZING_PAYLOAD_MIN_BYTES);
 }
 
+static int remove_entry(const char *path, const struct stat *st, int type, struct FTW *at)
+{
+    return remove(path);
+}
+
 /* Returns a host of 64 cores and 256 GiB under these cgroups. `files` has pairs of path and text.
  */
 static struct sizing_host limited_by(const char *const files[][2], size_t n)
@@ -89,7 +94,7 @@ static struct sizing_host limited_by(const char *const files[][2], size_t n)
     }
     struct sizing_host h = host(64, 256, 3);
     sizing_apply_cgroups(&h, root);
-    assert_int_equal(file_remove_tree(root), 0);
+    assert_int_equal(nftw(root, remove_entry, 8, FTW_DEPTH | FTW_PHYS), 0);
     return h;
 }
 
