@@ -72,7 +72,7 @@ static void check_soon(struct server *s)
         timer_set(s->self.reactor, &s->monitor_timer, io_now(s->self.reactor) + CHECK_INTERVAL_NS);
 }
 
-static void monitor(struct caller *c)
+void backpressure_monitor(struct caller *c)
 {
     if (!list_empty(&c->progress.link))
         return;
@@ -90,7 +90,7 @@ void backpressure_check(struct caller *c)
         check_soon(s);
     if (backlog_bytes(c) <= high_watermark_bytes(s))
         return;
-    monitor(c);
+    backpressure_monitor(c);
     pause_if_slow(c, share_bytes(s));
 }
 
@@ -100,7 +100,7 @@ bool backpressure_delays_move(struct caller *c)
     if (!c->progress.is_moving)
         return false;
     MARK("backpressure: a caller reads its replies before it moves");
-    monitor(c);
+    backpressure_monitor(c);
     pause_if_slow(c, LOW_WATERMARK_BYTES);
     return true;
 }
@@ -129,7 +129,7 @@ static void monitor_small_backlogs(struct server *s)
     list_for_each(l, &s->callers) {
         struct caller *c = container_of(l, struct caller, link);
         if (backlog_bytes(c) > LOW_WATERMARK_BYTES || wire_peer_awaits_payload(&c->peer))
-            monitor(c);
+            backpressure_monitor(c);
     }
 }
 
@@ -153,7 +153,8 @@ static void on_timer(struct timer *t)
             continue;
         }
         pause_if_slow(c, share);
-        if (!is_short && !c->progress.is_slow && backlog_bytes(c) <= high_watermark_bytes(s) / 2)
+        if (!is_short && !c->progress.is_slow && c->replies.all_bytes == 0 &&
+            backlog_bytes(c) <= high_watermark_bytes(s) / 2)
             list_remove(l);
     }
     if (is_short || !list_empty(&s->monitored))

@@ -42,6 +42,7 @@ static void enqueue(struct caller *c, const struct msg *m, const struct segment 
     list_push_back(&c->replies.waiting, &q->link);
     c->replies.own_bytes += q->payload_bytes;
     c->connection->replies.all_bytes += q->payload_bytes;
+    backpressure_monitor(c->connection);
     /* A takeover waits for each VALUE. */
     fair_push(&c->connection->replies.queue, &q->item,
               m->type == MSG_VALUE ? FAIR_URGENT : m->group, fair_cost(q->payload_bytes));

@@ -6,6 +6,8 @@
 #include "base/rpc/server.h"
 
 void backpressure_init(struct server *s);
+/* Closes the connection if it stops reading its replies. */
+void backpressure_monitor(struct caller *c);
 /* Pauses the caller if it has too many unsent replies. Call it after each message. */
 void backpressure_check(struct caller *c);
 /* Pauses the caller and returns true if it has unsent replies. A move would restart their timeout,

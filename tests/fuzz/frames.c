@@ -69,10 +69,10 @@ bool frame_next(struct input *in, struct frame *ret)
         h->body_len = (uint32_t)in->left;
     if (h->body_len > sizeof body)
         h->body_len = sizeof body;
-    ret->flags = h->flags;
+    ret->flags = h->link;
     ret->body = body;
     if (!(ret->flags & FRAME_FLAGS))
-        h->flags = 0;
+        h->link = 0;
     input_take(in, body, h->body_len);
     frame_seal(ret);
     return true;

@@ -19,7 +19,7 @@ enum frame_flag {
     FRAME_OLD_CRCS = 8, /* those of the blocks stay, and so does the version in a HELLO */
     FRAME_CUT_OFF = 16, /* the connection ends within the frame */
     FRAME_UNASKED = 32, /* talker_answer() leaves it as it is */
-    FRAME_FLAGS = 64,   /* the field is sent, too */
+    FRAME_FLAGS = 64,   /* the field is sent as the number of a link */
     FRAME_WAIT =
         0xff00, /* how long nothing is said before it: 0, or 2^n times 100 us, at most 200 ms */
 };

@@ -68,7 +68,7 @@ static void keep(struct recording *r, const struct segment *s, unsigned link)
     if (h.magic != WIRE_MAGIC || s->len != sizeof h + h.body_len ||
         r->written + s->len > FILE_MAX_BYTES)
         return; /* a payload; or enough */
-    h.flags = (uint16_t)(link | wait_of(r) << 8);
+    h.link = (uint16_t)(link | wait_of(r) << 8);
     fwrite(&h, sizeof h, 1, r->file);
     fwrite((const uint8_t *)s->ptr + sizeof h, h.body_len, 1, r->file);
     r->written += s->len;

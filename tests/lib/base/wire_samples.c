@@ -147,6 +147,7 @@ static void make_session_samples(void)
     }
     sample(MSG_QUERY);
     sample(MSG_RELEASE);
+    sample(MSG_RESET)->link = 7;
     sample(MSG_STATUS);
     m = sample(MSG_STATUS_REPLY);
     m->u.status_reply.json = json;

@@ -253,9 +253,9 @@ static void headers_out_of_bounds_are_refused(void **state)
             assert_non_null(wire_check_header(&h));
         }
         h = good;
-        h.flags = 1;
+        h.link = 1;
         seal(&h, frame + sizeof h);
-        assert_non_null(wire_check_header(&h));
+        assert_int_equal(wire_check_header(&h) != NULL, h.type == MSG_HELLO || h.type > MSG_REPORT);
     }
     struct wire_header h;
     wire_encode(&samples[0].m, 0, frame);

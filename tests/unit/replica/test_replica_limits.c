@@ -209,9 +209,9 @@ static void a_slow_disk_does_not_close_a_connection(void **state)
         (struct sim_range){40 * NS_PER_S, 40 * NS_PER_S};
     ask_for_data(p, 20);
     rr_run(rr, 39 * NS_PER_S);
-    assert_int_equal(rr->replica->stats.reads, 20);
+    assert_int_equal(rr->replica->stats.reads, 8); /* The others wait for their turn. */
     assert_false(p->closed);
-    rr_run(rr, 2 * NS_PER_S);
+    rr_run(rr, 82 * NS_PER_S);
     take_data(p, 20);
     rr_free(rr);
 }

@@ -328,7 +328,7 @@ static void chunks_that_do_not_make_up_the_read(void **state)
     for (size_t i = 0; i < ARRAY_LEN(wrong); i++) {
         struct stage *s = stage_new();
         accept_go(s);
-        send_read(s, 100);
+        send_read(s, wrong[i].times > 1 ? 2 * EXPORT_PIECES_MAX : 100);
         data_follows(s, 5000, 5, false);
         say(s, "hello", 5);
         for (uint32_t k = 0; k < wrong[i].times; k++)

@@ -66,9 +66,9 @@ static void test_cut(void **state)
             for (uint32_t k = 0; k < n; k++) {
                 assert_int_equal(off[k] % BLOCK_SIZE, at % BLOCK_SIZE);
                 assert_true(off[k] < BLOCK_SIZE && len[k] > 0 && off[k] + len[k] <= MIB);
-                assert_true(at / MIB == (at + len[k] - 1) / MIB);
+                assert_true(at / (MIB / 4) == (at + len[k] - 1) / (MIB / 4));
                 at += len[k];
-                assert_true(k == n - 1 || at % MIB == 0); /* no piece more than needed */
+                assert_true(k == n - 1 || at % (MIB / 4) == 0); /* no piece more than needed */
             }
             assert_true(at == offsets[i] + lengths[j]);
         }

@@ -27,8 +27,9 @@ static void test_second_front_end_is_told_who_holds_it(void **state)
     /* an orderly end releases the lease: the second one has it at once */
     uint64_t t = sim_now(rig->world);
     rig_stop_frontend(rig, 0);
+    volume_retry(second->volume);
     rig_attach(rig, 1);
-    assert_true(sim_now(rig->world) - t < 900 * NS_PER_MS); /* less than the lease */
+    assert_true(sim_now(rig->world) - t < 100 * NS_PER_MS); /* less than the lease */
     struct request *q = submit(second, EXPORT_READ, 0, 4096, NULL, 0, 0);
     assert_int_equal(await(rig, q), 0);
     assert_int_equal(q->data[0], 1);

@@ -198,11 +198,11 @@ static void test_overwrites_go_on(void **state)
 static void test_one_block_without_data_makes_a_write_fail(void **state)
 {
     struct rig *rig = rig_full(148, 0);
-    assert_int_equal(await(rig, start(rig, EXPORT_TRIM, 512 * KIB, 4 * KIB)), 0);
-    assert_int_equal(try_write(rig, 0, 516 * KIB), ENOSPC);
-    assert_int_equal(try_write(rig, 512 * KIB, 8 * KIB), ENOSPC);
-    check_value(rig, 0, 512 * KIB, 1);
-    assert_int_equal(try_write(rig, 0, 512 * KIB), 0);
+    assert_int_equal(await(rig, start(rig, EXPORT_TRIM, 128 * KIB, 4 * KIB)), 0);
+    assert_int_equal(try_write(rig, 0, 132 * KIB), ENOSPC);
+    assert_int_equal(try_write(rig, 128 * KIB, 8 * KIB), ENOSPC);
+    check_value(rig, 0, 128 * KIB, 1);
+    assert_int_equal(try_write(rig, 0, 128 * KIB), 0);
     rig_free(rig);
 }
 
