@@ -19,6 +19,9 @@
 #include "base/util/text.h"
 
 #define IDLE_NS (5 * NS_PER_S) /* Longer than the intervals of all regular polls. */
+/* A peer that is behind still gets a request this often, because it may never answer the late one.
+ */
+#define PROBE_INTERVAL_NS (250 * NS_PER_MS)
 
 struct rpc {
     struct endpoint self;
@@ -43,6 +46,10 @@ struct channel {
     char address[ADDRESS_MAX_BYTES];
     unsigned shard;
     struct list calls;
+    /* The highest cookies that have got a reply, and that were sent and have timed out. */
+    uint64_t answered_cookie, late_cookie;
+    uint64_t sent_ns;
+    uint64_t silent_since_ns; /* When the first request after the last reply was sent, or 0. */
     struct timer idle;
 };
 
@@ -53,7 +60,6 @@ struct call {
     struct timer timer;
     rpc_done_fn *done;
     void *user;
-    uint64_t began_ns;
     struct rpc_result result;
     char why[300];
     size_t frame_len;
@@ -112,6 +118,33 @@ static void on_idle(struct timer *t)
         channel_note_use(ch);
 }
 
+static bool is_behind(const struct channel *ch)
+{
+    return ch->answered_cookie < ch->late_cookie;
+}
+
+static void send_call(struct channel *ch, struct call *c)
+{
+    struct segment frame = {.ptr = (const uint8_t *)c->frame, .len = (uint32_t)c->frame_len};
+    conn_send(ch->dialer.wire.conn, &frame, 1);
+    c->result.sent = true;
+    ch->sent_ns = io_now(c->rpc->self.reactor);
+    if (ch->silent_since_ns == 0)
+        ch->silent_since_ns = ch->sent_ns;
+}
+
+static void send_waiting(struct channel *ch)
+{
+    uint64_t now = io_now(ch->remote->rpc->self.reactor);
+    list_for_each(l, &ch->calls) {
+        struct call *c = container_of(l, struct call, channel_link);
+        if (is_behind(ch) && now < ch->sent_ns + PROBE_INTERVAL_NS)
+            return;
+        if (!c->result.sent)
+            send_call(ch, c);
+    }
+}
+
 static void route(struct remote *remote, struct call *c);
 
 static void on_up(struct dialer *d)
@@ -129,7 +162,13 @@ static void on_up(struct dialer *d)
 
 static void on_reply(struct dialer *d, const struct msg *m, struct buf *payload)
 {
-    list_for_each(l, &container_of(d, struct channel, dialer)->calls) {
+    struct channel *ch = container_of(d, struct channel, dialer);
+    bool was_behind = is_behind(ch);
+    ch->answered_cookie = max_u64(ch->answered_cookie, m->cookie);
+    ch->silent_since_ns = 0;
+    if (was_behind)
+        send_waiting(ch);
+    list_for_each(l, &ch->calls) {
         struct call *c = container_of(l, struct call, channel_link);
         if (c->frame->cookie == m->cookie) {
             c->result.reply = m;
@@ -181,9 +220,10 @@ static void route(struct remote *remote, struct call *c)
     list_push_back(&ch->calls, &c->channel_link);
     channel_note_use(ch);
     if (dialer_is_up(&ch->dialer) && !ch->dialer.wire.closing) {
-        struct segment frame = {.ptr = (const uint8_t *)c->frame, .len = (uint32_t)c->frame_len};
-        conn_send(ch->dialer.wire.conn, &frame, 1);
-        c->result.sent = true;
+        if (is_behind(ch))
+            send_waiting(ch);
+        else
+            send_call(ch, c);
     } else if (ch->dialer.state == DIALER_CLOSED &&
                !dialer_open(&ch->dialer, &remote->rpc->self, &node, &handler)) {
         free(ch);
@@ -196,9 +236,13 @@ static void on_call_timer(struct timer *t)
     struct channel *ch = c->channel;
     if (ch) {
         call_fail(c, -ETIMEDOUT, dialer_describe_wait(&ch->dialer));
+        if (c->result.sent)
+            ch->late_cookie = max_u64(ch->late_cookie, c->frame->cookie);
         /* The connection may be half-open after a power failure or a change of address. A handshake
-         * has its own, longer timeout. */
-        if (ch->dialer.heard_ns <= c->began_ns && ch->dialer.state != DIALER_GREETING)
+         * has its own timeout. */
+        if (ch->dialer.state == DIALER_CONNECTING ||
+            (ch->silent_since_ns != 0 &&
+             io_now(c->rpc->self.reactor) - ch->silent_since_ns >= RPC_SILENT_NS))
             channel_close(ch, -ETIMEDOUT, c->why);
     }
     call_finish(c);
@@ -235,13 +279,12 @@ void rpc_call(struct rpc *rpc, const struct uuid *to, const struct msg *m, uint6
                        .timer.fn = on_call_timer,
                        .done = done,
                        .user = user,
-                       .began_ns = io_now(rpc->self.reactor),
                        .result.why = c->why,
                        .frame_len = len};
     memcpy(c->frame, frame, len);
     list_init(&c->channel_link);
     list_push_back(&rpc->calls, &c->link);
-    timer_set(rpc->self.reactor, &c->timer, c->began_ns + timeout_ns);
+    timer_set(rpc->self.reactor, &c->timer, io_now(rpc->self.reactor) + timeout_ns);
     route(remote_of(rpc, to), c);
 }
 

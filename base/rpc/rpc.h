@@ -3,7 +3,11 @@
  *
  * The client connects on demand, exchanges HELLO, verifies the peer's identity and closes idle
  * connections. It keeps one connection to each shard of a replica. It sends a request at most
- * once, and never repeats it. A timeout closes the connection if the peer was silent meanwhile. */
+ * once, and never repeats it.
+ *
+ * A timeout must not add to the load of a slow peer. The connection stays open unless the peer has
+ * been silent for RPC_SILENT_NS. Until the peer has answered the late request or a later one, most
+ * new requests wait in the client, and may time out without being sent. */
 #ifndef QBD_BASE_RPC_RPC_H
 #define QBD_BASE_RPC_RPC_H
 
@@ -11,6 +15,7 @@
 #include "base/proto/wire.h"
 
 #define RPC_BODY_MAX 3584u /* The limit for a request. A reply may be larger. */
+#define RPC_SILENT_NS (10 * NS_PER_S)
 
 struct rpc;
 

@@ -187,6 +187,7 @@ static void on_option_reply(struct nbd_link *l, uint32_t type, const uint8_t *da
         timer_cancel(l->reactor, &l->timer);
         l->state = NBD_LINK_UP;
         l->answer_ns = NBD_LINK_ANSWER_NS;
+        l->n_handshakes = 0;
         l->problem[0] = '\0';
         l->handler->up(l);
     } else if (type == NBD_REP_ACK) {
@@ -410,6 +411,7 @@ static size_t on_reply(struct nbd_link *l, const uint8_t *data, size_t len)
 static void on_open(struct conn *c)
 {
     struct nbd_link *l = c->user;
+    l->n_handshakes++;
     if (l->state == NBD_LINK_CONNECTING)
         l->state = NBD_LINK_GREETING;
 }

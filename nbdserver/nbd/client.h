@@ -79,6 +79,7 @@ struct nbd_link {
     uint32_t piece;                 /* The index of its piece that is being received. */
     bool finishing;
     uint64_t answer_ns;
+    uint32_t n_handshakes; /* Begun since the link was last up. */
 };
 
 void nbd_link_init(struct nbd_link *l, struct reactor *r, const struct nbd_link_handler *handler,

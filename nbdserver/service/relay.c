@@ -157,7 +157,7 @@ static void client_connect(struct relay_client *k)
     uint64_t now = io_now(r->reactor);
     if (k->refusal || !watcher_is_up(&r->watcher) || now < k->next_open_ns)
         return;
-    k->next_open_ns = now + WATCHER_POLL_NS; /* The holder may have no room for more clients. */
+    k->next_open_ns = now + watcher_retry_ns(&k->to_holder);
     export_name_format(&k->name, k->name_text);
     if (!nbd_link_open(&k->to_holder, holder->client_address, k->name_text) &&
         error_filter_admits(&r->log_filter, now, k->to_holder.problem))

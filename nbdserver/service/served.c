@@ -19,6 +19,8 @@
  * The holder can, and reports the stalls. The standby reports only the waiting beyond this time.
  */
 #define LIMIT_WAIT_NS (60 * NS_PER_S)
+/* An outage makes all volumes search for their members, and each lookup may ask every disk. */
+#define LOOKUPS_PER_S 64u
 
 struct nbd_waiters served_waiters(const struct served_volume *sv)
 {
@@ -210,8 +212,10 @@ bool served_is_missing(const struct served_volume *sv)
 static void look_again(struct served_volume *sv)
 {
     struct service *s = sv->service;
-    if (sv->lookup.reactor || !volume_needs_hint(sv->volume))
+    if (sv->lookup.reactor || !volume_needs_hint(sv->volume) ||
+        io_now(s->reactor) < sv->next_lookup_ns)
         return;
+    sv->next_lookup_ns = io_now(s->reactor) + s->by_group.n * NS_PER_S / LOOKUPS_PER_S;
     sv->lookup = (struct lookup){.reactor = s->reactor,
                                  .rpc = s->rpc,
                                  .book = s->options.book,

@@ -41,6 +41,7 @@ struct served_volume {
     uint64_t served_ns;
     /* The search for members that have moved. */
     struct lookup lookup;
+    uint64_t next_lookup_ns;
     uint64_t missed_ns; /* The time when a lookup last found no trace of the volume, or 0. */
     /* It was released for another front end. No command opens it again before this time. */
     uint64_t yielded_until_ns;

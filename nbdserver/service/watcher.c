@@ -120,7 +120,7 @@ static void open_link(struct watcher *s, uint64_t now)
         try_next_frontend(s);
     if (!s->holder.name[0])
         return;
-    s->next_open_ns = now + WATCHER_POLL_NS; /* The server may refuse each attempt at once. */
+    s->next_open_ns = now + watcher_retry_ns(&s->link);
     s->pinged_ns = s->next_ping_ns = 0;
     export_name_format(&s->name, s->name_text);
     if (!nbd_link_open(&s->link, s->holder.client_address, s->name_text))

@@ -16,7 +16,7 @@
 #include "nbdserver/nbd/client.h"
 #include "nbdserver/volume/volume.h"
 
-/* The interval for watcher_poll(), and between two attempts to open a relay connection. */
+/* The interval for watcher_poll(). */
 #define WATCHER_POLL_NS (100 * NS_PER_MS)
 
 struct watcher {
@@ -53,6 +53,14 @@ void watcher_set_searching(struct watcher *s, bool searches);
 void watcher_set_candidate(struct watcher *s, bool is_candidate);
 /* Forgets the holder and closes the link. The watcher may be freed when the link is closed. */
 void watcher_stop(struct watcher *s);
+
+/* Returns the time between two attempts to open a link. The attempts are quick for as long as a
+ * failover takes. They then slow down to one a second, because each costs a TLS handshake. */
+static inline uint64_t watcher_retry_ns(const struct nbd_link *l)
+{
+    const uint32_t quick = 50;
+    return WATCHER_POLL_NS * min_u64(1 + max_u64(l->n_handshakes, quick) - quick, 10);
+}
 
 static inline bool watcher_searches(const struct watcher *s)
 {

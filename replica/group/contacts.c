@@ -102,10 +102,10 @@ static void ask_disk(struct replica_group *g, const struct uuid *disk)
 {
     struct peer *p = peer_of_disk(&g->replica->peers, disk);
     struct find_request find = {.group = g->id};
-    if (peer_is_up(p))
-        dialer_send(&p->dialer, &(struct msg){.type = MSG_FIND, .target = *disk, .u.find = &find});
-    else
+    if (!peer_is_up(p))
         peer_want(p);
+    else if (!peer_is_congested(p))
+        dialer_send(&p->dialer, &(struct msg){.type = MSG_FIND, .target = *disk, .u.find = &find});
 }
 
 /* Each step is made twice, because the first may only open the connections. */

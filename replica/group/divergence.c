@@ -270,16 +270,17 @@ static void on_timer(struct timer *t)
     g->divergence.compared = g->acceptor.commit;
     contacts_update(g);
     contacts_for_each(c, g) {
+        bool is_repeated = c->owes_history;
         c->owes_history =
             (ask_all || c->owes_history) && acceptor_is_voter(&g->acceptor) && contact_votes(g, c);
         if (!c->owes_history)
             continue;
         struct peer *p = peer_at(c->first, g->id);
         unanswered = true;
-        if (peer_is_up(p))
-            divergence_ask(g, p);
-        else
+        if (!peer_is_up(p))
             peer_want(p);
+        else if (!is_repeated || !peer_is_congested(p))
+            divergence_ask(g, p);
     }
     if (divergence_is_unresolved(g) || g->divergence.frontend_slot != 0)
         compare_in(g, COMPARE_UNRESOLVED_NS);

@@ -14,13 +14,15 @@
 #include "base/util/log.h"
 #include "base/util/mark.h"
 
-/* A timeout closes a connection on which no message has arrived for this long. */
+/* A timeout closes a connection that has been silent for this long since an earlier timeout. */
 #define PEER_SILENT_NS (4 * NS_PER_S)
 #define PEER_UNRESPONSIVE_TEXT                                                                \
     "it is connected but does not answer requests (its disk or daemon hangs, or the network " \
     "drops large packets)"
 
 #define PEER_RETRY_NS (200 * NS_PER_MS)
+#define PEER_BACKOFF_MAX_NS (8 * NS_PER_S)
+#define PEER_CONGESTED_BYTES (64u << 10)
 
 /* ---- problems ---- */
 
@@ -42,7 +44,10 @@ void peer_timed_out(struct peer *p)
     p->unresponsive = true;
     set_problem(p, PEER_UNRESPONSIVE_TEXT);
     /* If its host has lost power, TCP would notice that only after many minutes. */
-    if (io_now(p->peers->self->reactor) - p->dialer.heard_ns >= PEER_SILENT_NS)
+    uint64_t now = io_now(p->peers->self->reactor);
+    if (p->dialer.heard_ns >= p->timed_out_ns)
+        p->timed_out_ns = now;
+    else if (now - p->timed_out_ns >= PEER_SILENT_NS)
         dialer_close(&p->dialer);
 }
 
@@ -86,8 +91,21 @@ void peer_request_send(struct peer_request *q, struct peer *p, struct msg *m)
     assert(!peer_is_connecting(p));
     peer_request_wait(q, p, m->group);
     q->cookie = m->cookie = p->peers->next_cookie++;
+    q->sent_ns = io_now(p->peers->self->reactor);
     hash_put(&p->peers->requests_by_cookie, q->cookie, q);
     dialer_send(&p->dialer, m);
+}
+
+bool peer_request_is_overdue(const struct peer_request *q)
+{
+    const struct peer *p = q->peer;
+    uint64_t progress_ns = max_u64(q->sent_ns, p->reply_cookie <= q->cookie ? p->reply_ns : 0);
+    return io_now(p->peers->self->reactor) - progress_ns >= PEER_ANSWER_NS;
+}
+
+bool peer_is_congested(const struct peer *p)
+{
+    return conn_unsent(p->dialer.wire.conn) > PEER_CONGESTED_BYTES;
 }
 
 static void fail_request(struct peer_request *q)
@@ -136,6 +154,7 @@ static void on_up(struct dialer *d)
         MARK("peer: a connection for each shard");
         p->n_shards = d->n_shards;
     }
+    p->backoff_ns = 0;
     p->peers->handler->on_up(p);
     for_each_request(p, resume_request);
 }
@@ -145,6 +164,10 @@ static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
     struct peer *p = container_of(d, struct peer, dialer);
     if (m->type != MSG_FOUND) /* This reply does not need the peer's disk. */
         clear_problem(p);
+    if (m->cookie != 0) {
+        p->reply_cookie = m->cookie;
+        p->reply_ns = d->heard_ns;
+    }
     bool admitted = p->peers->handler->admits(p, m);
     struct peer_request *q = hash_get(&p->peers->requests_by_cookie, m->cookie);
     if (q && q->peer == p && q->group == m->group)
@@ -153,13 +176,30 @@ static void on_msg(struct dialer *d, const struct msg *m, struct buf *payload)
 
 static void on_problem(struct dialer *d, const struct dialer_problem *problem)
 {
-    set_problem(container_of(d, struct peer, dialer), problem->text);
+    struct peer *p = container_of(d, struct peer, dialer);
+    /* An overloaded peer is late with a handshake, or closes the connection during it. */
+    p->is_overloaded |=
+        d->heard_ns == 0 && (d->state == DIALER_GREETING || problem->error == -ECONNRESET ||
+                             problem->error == -EPIPE || problem->error == -EPROTO);
+    set_problem(p, problem->text);
+}
+
+/* An attempt that ends before TCP has connected costs the peer nothing. */
+static uint64_t draw_pause_ns(struct peer *p)
+{
+    uint64_t random;
+    if (!p->is_overloaded)
+        return PEER_RETRY_NS;
+    p->is_overloaded = false;
+    p->backoff_ns = min_u64(2 * max_u64(p->backoff_ns, PEER_RETRY_NS), PEER_BACKOFF_MAX_NS);
+    io_random(p->peers->self->reactor, &random, sizeof random);
+    return p->backoff_ns / 2 + random % (p->backoff_ns / 2);
 }
 
 static void on_closed(struct dialer *d)
 {
     struct peer *p = container_of(d, struct peer, dialer);
-    p->retry_at_ns = io_now(p->peers->self->reactor) + PEER_RETRY_NS;
+    p->retry_at_ns = io_now(p->peers->self->reactor) + draw_pause_ns(p);
     for_each_request(p, p->peers->closed ? peer_request_end : fail_request);
 }
 

@@ -14,6 +14,7 @@
 #include "replica/store/disk/format.h"
 
 #define PEER_PROBLEM_BYTES 256u
+#define PEER_ANSWER_NS (5 * NS_PER_S)
 
 /* An outgoing connection to one shard of another replica, opened on demand. */
 struct peer {
@@ -33,8 +34,11 @@ struct peer {
     uint64_t gave_log_ns; /* When the peer last sent a catch-up entry, for any group. */
     /* From the address book. The address is "" if the disk is unknown or removed. */
     struct node node;
-    uint64_t retry_at_ns;
-    bool unresponsive; /* A request has timed out, and none was answered since. */
+    uint64_t retry_at_ns, backoff_ns;
+    bool is_overloaded; /* The handshake of this attempt was late, or the peer has ended it. */
+    uint64_t reply_cookie, reply_ns; /* Of the last reply to a request. */
+    uint64_t timed_out_ns;           /* The first timeout after the last message. */
+    bool unresponsive;               /* A request has timed out, and none was answered since. */
     /* Why the last attempt or request failed. It is empty once the peer answers. */
     char problem[PEER_PROBLEM_BYTES];
     struct error_filter log_filter;
@@ -68,6 +72,7 @@ struct peer_request {
     bool active;
     uint64_t group;
     uint64_t cookie; /* 0 unless a reply is expected. */
+    uint64_t sent_ns;
 };
 
 /* Waits for a peer that is connecting. If the peer has the group in another shard, q->peer changes
@@ -77,6 +82,11 @@ void peer_request_wait(struct peer_request *q, struct peer *p, uint64_t group);
 void peer_request_send(struct peer_request *q, struct peer *p, struct msg *m);
 /* Does nothing unless the request is active. */
 void peer_request_end(struct peer_request *q);
+/* Returns true if a sent request has waited for PEER_ANSWER_NS. The time in which the peer answers
+ * earlier requests does not count, because a repetition would only lengthen the peer's queue. */
+bool peer_request_is_overdue(const struct peer_request *q);
+/* Returns true if a peer that is up does not take its messages. Periodic ones are then skipped. */
+bool peer_is_congested(const struct peer *p);
 
 static inline bool peer_is_up(const struct peer *p)
 {
@@ -104,7 +114,7 @@ void peer_want(struct peer *p);
 void peers_free(struct peers *all);
 /* Like peer_at(), but it changes nothing. Returns NULL if that connection was never needed. */
 const struct peer *peer_find(const struct peer *first, uint64_t group);
-/* Records that a request got no reply in time, and closes the connection if it is silent. */
+/* Records that a request got no reply in time, and closes the connection if it stays silent. */
 void peer_timed_out(struct peer *p);
 
 #endif

@@ -20,7 +20,7 @@
 
 /* How long to wait for the return of a peer that may have the block. */
 #define EXHAUSTED_NS (5 * NS_PER_S)
-static_assert(RESYNC_UNAVAILABLE_NS >= EXHAUSTED_NS + RESYNC_ANSWER_NS,
+static_assert(RESYNC_UNAVAILABLE_NS >= EXHAUSTED_NS + PEER_ANSWER_NS,
               "a failed source must stay excluded until blocks are declared unrecoverable");
 
 /* ---- beginning and ending ---- */

@@ -118,7 +118,6 @@ static void ask_delta(struct resync_fill *f)
     if (!p)
         return; /* The timer tries again. */
     f->delta.state = DELTA_ASKED;
-    f->delta.asked_ns = io_now(g->replica->reactor);
     struct msg m = {.type = MSG_CHUNKS,
                     .group = g->id,
                     .target = contact_of(g, p)->member,
@@ -323,7 +322,7 @@ static void count(struct resync_fill *f, uint64_t now)
 static void tick_request(struct resync_request *rq, uint64_t now)
 {
     struct replica_group *g = rq->fill->group;
-    if (rq->state == RESYNC_ASKED && now - rq->asked_ns >= RESYNC_ANSWER_NS) {
+    if (rq->state == RESYNC_ASKED && peer_request_is_overdue(&rq->request)) {
         MARK("resync: a source did not answer in time");
         peer_timed_out(rq->request.peer);
         resync_source(rq->fill, rq->request.peer)->unavailable_until_ns =
@@ -371,7 +370,7 @@ void resync_fill_tick(struct replica_group *g)
     f->blocked = false;
     list_for_each_safe(l, &f->requests)
         tick_request(container_of(l, struct resync_request, link), now);
-    if (f->delta.state == DELTA_ASKED && now - f->delta.asked_ns >= RESYNC_ANSWER_NS) {
+    if (f->delta.state == DELTA_ASKED && peer_request_is_overdue(&f->delta.request)) {
         peer_timed_out(f->delta.request.peer);
         delta_failed(f, RESYNC_INCOMPLETE_NS);
     } else if (f->delta.state == DELTA_TO_ASK) {

@@ -62,7 +62,6 @@ struct resync_fill {
     struct {
         enum { DELTA_NONE, DELTA_TO_ASK, DELTA_ASKED } state;
         struct peer_request request;
-        uint64_t asked_ns;
         struct store_chunks chunks;
     } delta;
     /* A full disk. */

@@ -37,7 +37,7 @@ static void ask(struct replica_group *g)
                     .target = contact_of(g, c->request.peer)->member,
                     .u.regions.at = acceptor_commit_pos(&g->acceptor)};
     peer_request_send(&c->request, c->request.peer, &m);
-    resync_set_timer(g, RESYNC_ANSWER_NS);
+    resync_set_timer(g, PEER_ANSWER_NS);
 }
 
 static void try_next(struct replica_group *g)
@@ -65,9 +65,14 @@ static void try_next(struct replica_group *g)
 
 void resync_list_timeout(struct replica_group *g)
 {
+    const struct peer_request *q = &g->resync->listing->request;
+    if (q->cookie && !peer_request_is_overdue(q)) {
+        resync_set_timer(g, NS_PER_S);
+        return;
+    }
     MARK("resync: a source did not list in time");
-    if (g->resync->listing->request.cookie)
-        peer_timed_out(g->resync->listing->request.peer);
+    if (q->cookie)
+        peer_timed_out(q->peer);
     try_next(g);
 }
 
@@ -153,7 +158,7 @@ static void on_reply(struct peer_request *q, const struct msg *m, struct buf *pa
         return;
     }
     if (m->u.regions_reply.more)
-        resync_set_timer(g, RESYNC_ANSWER_NS);
+        resync_set_timer(g, PEER_ANSWER_NS);
     else
         listed(g, m);
 }

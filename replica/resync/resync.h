@@ -14,7 +14,6 @@
 
 #include "replica/group/group.h"
 
-#define RESYNC_ANSWER_NS (5 * NS_PER_S) /* The timeout for a source's reply. */
 /* The delay before a refused start of a resync is tried again. */
 #define RESYNC_REFUSED_NS (30 * NS_PER_S)
 

@@ -23,7 +23,6 @@
 /* A peer must report damage this often, so that a transient read error loses no block. */
 #define REPAIR_DENIALS 3u
 #define REPAIR_TRIES_MAX 64u
-#define REPAIR_TIMEOUT_NS (5 * NS_PER_S)
 
 static void on_up(struct peer_request *q);
 static void on_reply(struct peer_request *q, const struct msg *m, struct buf *payload);
@@ -121,8 +120,6 @@ bool repair_divergent_snapshot(struct replica_group *g, uint64_t view, uint64_t 
 
 static void ask(struct repair *rp, struct peer *p)
 {
-    struct replica *r = rp->group->replica;
-    rp->asked_ns = io_now(r->reactor);
     struct msg m = {
         .type = MSG_BLOCKS,
         .group = rp->group->id,
@@ -157,7 +154,7 @@ static void on_timer(struct timer *t)
     list_for_each(l, &r->repairs->list) {
         struct repair *rp = container_of(l, struct repair, link);
         unsigned n = peers_of_group(rp->group);
-        if (rp->request.cookie && io_now(r->reactor) - rp->asked_ns >= REPAIR_TIMEOUT_NS) {
+        if (rp->request.cookie && peer_request_is_overdue(&rp->request)) {
             peer_timed_out(rp->request.peer);
             peer_request_end(&rp->request); /* The peer hangs. A late reply is dropped. */
         }

@@ -29,7 +29,7 @@ struct repair {
     /* A snapshot's single block differs from the majority, whose checksum is right_crc. */
     bool divergent;
     uint32_t right_crc;
-    uint64_t since_ns, asked_ns;
+    uint64_t since_ns;
     struct peer_request request;
     unsigned tries;
     uint32_t open;     /* The number of blocks passed to the store and not yet installed. */

@@ -53,7 +53,12 @@ add_test(NAME sim/managers COMMAND qbd-sim --managers --seeds ${some} --jobs 2)
 add_test(NAME sim/managers_beyond COMMAND qbd-sim --managers --beyond --seeds ${few} --jobs 2)
 add_test(NAME sim/fresh_managers COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:qbd-sim>
   ${CMAKE_SOURCE_DIR} ${fresh} --managers --jobs 2)
-set_tests_properties(sim/managers sim/managers_beyond sim/fresh_managers
+add_test(NAME sim/load COMMAND qbd-sim --load --seeds 12..23 --jobs 2)
+add_test(NAME sim/load_variants COMMAND qbd-sim --load --seeds 24..131 --jobs 2)
+add_test(NAME sim/load_storm COMMAND qbd-sim --load=storm --seeds 1..3 --jobs 2)
+add_test(NAME sim/load_peer_storm COMMAND qbd-sim --load=peer-storm --seeds 1..2 --jobs 2)
+set_tests_properties(sim/load sim/load_variants sim/load_storm sim/load_peer_storm
+  sim/managers sim/managers_beyond sim/fresh_managers
   sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore
   sim/full sim/snapshots sim/status sim/threads sim/beyond_resync sim/stamps sim/guests
   PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)

@@ -26,6 +26,8 @@ set(rows
   "sim/regression/*             quick    nightly  -     1"
   "sim/managers                 quick    full     -     20"
   "sim/fresh*                   nightly  nightly  -     300"
+  "sim/load                     full     nightly  -     10"
+  "sim/load_*                   nightly  -        -     60"
   "sim/*                        full     full     -     20"
   "plan/years_100               quick    -        -     2"
   "plan/years_1000              nightly  -        -     90"

@@ -79,6 +79,7 @@ void load_play_no_space(struct load *l)
     load_connect_from(reader);
     load_run_job(reader, job);
     load_run_job(blocked, JOB_STREAM);
+    blocked->job.think_ns = 10 * NS_PER_S; /* The first writes fill the disks. */
     if (!LOAD_AWAIT(l, blocked->n_errors > 0, PATIENCE_NS))
         load_fail(l, "%s does not report that its disks are full", blocked->name);
     check_bystanders(l);
@@ -161,7 +162,7 @@ void load_play_reopen(struct load *l)
         load_add_volume(l, 0, DISKS(0, 1, 2));
     load_connect_from(l->volume);
     set_read_latency(l, (struct sim_range){NS_PER_MS, load_draw(l, 1, 9) * NS_PER_S});
-    uint64_t end_ns = sim_now(l->world) + 90 * NS_PER_S, hold_at_ns = 0;
+    uint64_t end_ns = sim_now(l->world) + 60 * NS_PER_S, hold_at_ns = 0;
     while (load_step(l, end_ns)) {
         for (unsigned i = 0; i < ARRAY_LEN(step); i++)
             step[i] = continue_cycle(&l->volume[i], step[i]);

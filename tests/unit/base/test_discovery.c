@@ -275,6 +275,34 @@ static void an_unanswered_request_is_not_repeated(void **state)
     assert_int_equal(daemons[1].n_status, 1);
 }
 
+static void a_late_peer_keeps_its_connection_and_gets_few_requests(void **state)
+{
+    struct daemon *late = &daemons[1];
+    struct rpc *rpc = rpc_new(daemons[0].reactor, daemons[0].book, &daemons[0].self, NULL);
+    struct msg status = {.type = MSG_STATUS};
+    struct rpc_result result;
+    rpc_call(rpc, &late->self.identity, &status, NS_PER_S, on_result, &result);
+    sim_run_for(world, 2 * NS_PER_S);
+    listener_close(late->listener); /* A new connection would be refused. */
+    for (unsigned i = 0; i < 100; i++)
+        rpc_call(rpc, &late->self.identity, &status, NS_PER_S, on_result, &result);
+    sim_run_for(world, 2 * NS_PER_S);
+    assert_true(result.error == -ETIMEDOUT && !result.sent);
+    assert_int_equal(late->n_status, 2);
+
+    /* The reply to a later request releases the waiting ones. Only a long silence then closes. */
+    struct msg book = {.type = MSG_BOOK, .u.book = &(struct book_request){0}};
+    for (unsigned i = 0; i <= 100; i++)
+        rpc_call(rpc, &late->self.identity, i ? &status : &book, RPC_SILENT_NS + NS_PER_S,
+                 on_result, &result);
+    sim_run_for(world, RPC_SILENT_NS + 2 * NS_PER_S);
+    assert_int_equal(late->n_status, 102);
+    rpc_call(rpc, &late->self.identity, &status, NS_PER_S, on_result, &result);
+    sim_run_for(world, 2 * NS_PER_S);
+    assert_int_equal(result.error, -ECONNREFUSED);
+    rpc_free(rpc);
+}
+
 static void a_request_never_reaches_another_daemon_at_the_same_address(void **state)
 {
     struct node predecessor = daemons[1].self;
@@ -300,6 +328,7 @@ int main(void)
         TEST(a_certificate_needs_the_recorded_name_role_and_key),
         TEST(principals_and_removals_come_from_other_daemons_only_without_a_manager),
         TEST(an_unanswered_request_is_not_repeated),
+        TEST(a_late_peer_keeps_its_connection_and_gets_few_requests),
         TEST(a_request_never_reaches_another_daemon_at_the_same_address),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -553,6 +553,38 @@ static void test_speed(void **state)
     net_free(n);
 }
 
+static void test_port(void **state)
+{
+    for (enum sim_direction d = SIM_OUT; d <= SIM_IN; d++) {
+        struct net *n = net_new(11);
+        const struct sim_config *c = sim_config(n->w);
+        *sim_port(n->w, d == SIM_OUT ? "a" : "b", d) = (struct sim_port){MIB, NS_PER_MS};
+        uint64_t start = sim_now(n->w);
+        conn_set_low_water(n->client.conn, 1);
+        send_stream(&n->client, sim_reactor_io(n->a)->arena, MIB);
+        sim_run_for(n->w, NS_PER_MS);
+        assert_in_range(MIB - conn_unsent(n->client.conn), c->notsent_lowat_bytes,
+                        c->notsent_lowat_bytes + 3 * c->chunk_max);
+        assert_false(n->client.drained);
+        assert_true(sim_run_until(n->w, server_has_all, n, 10 * NS_PER_S));
+        assert_in_range(sim_now(n->w) - start, 999 * NS_PER_MS, 1010 * NS_PER_MS);
+        assert_true(n->client.drained);
+        net_free(n);
+    }
+}
+
+static void test_cpu_quota(void **state)
+{
+    struct net *n = net_new(12);
+    *sim_cpu(n->a) = SIM_CPU_TYPICAL;
+    sim_cpu(n->a)->quota_permille = 10;
+    uint64_t start = sim_now(n->w);
+    send_stream(&n->client, sim_reactor_io(n->a)->arena, MIB);
+    assert_true(sim_run_until(n->w, server_has_all, n, 10 * NS_PER_S));
+    assert_in_range(sim_now(n->w) - start, 100 * NS_PER_MS, 120 * NS_PER_MS);
+    net_free(n);
+}
+
 /* ---- chaos: processes that talk, die inside their own callbacks, and return ---- */
 
 #define PARTIES 3
@@ -768,6 +800,8 @@ int main(void)
         cmocka_unit_test(test_second_reset_leaves_no_gap),
         cmocka_unit_test(test_unix_socket_shows_its_close_at_once),
         cmocka_unit_test(test_speed),
+        cmocka_unit_test(test_port),
+        cmocka_unit_test(test_cpu_quota),
         cmocka_unit_test(test_chaos),
         cmocka_unit_test(test_one_seed_one_history),
     };
