@@ -158,6 +158,7 @@ static void start_frontend(struct load *l, struct load_frontend *f)
                                 .identity = f->node.identity,
                                 .name = f->node.name,
                                 .host = f->node.host,
+                                .connections_max = LOAD_VOLUMES_MAX,
                                 .payload_limit_bytes = 128 * MIB / l->n_threads,
                                 .retain_bytes = l->retain_bytes,
                                 .retain_total_bytes = 4 * l->retain_bytes,
