@@ -33,7 +33,7 @@ unit_tests(base discovery parse USES qbd_sim)
 unit_tests(base wire* USES wire_samples)
 
 unit_tests(consensus paxos acceptor* proposer* USES qbd_consensus qbd_base)
-unit_tests(consensus explore histories USES px_cluster)
+unit_tests(consensus explore histories* USES px_cluster)
 
 unit_tests(replica/store store* write_pace USES store_harness)
 unit_tests(replica/store/repair resync* USES resync_harness)
