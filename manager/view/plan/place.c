@@ -144,7 +144,9 @@ enum fit place_fit(const struct planner *p, const struct search *s, uint32_t dis
     enum fit fit = fit_of_state(p, s, disk);
     if (fit < (s->tolerated ? s->tolerated : FIT_OK))
         return fit;
-    return fit == FIT_DOWN ? FIT_OK : fit_of_space(p, s, disk);
+    if (fit == FIT_DOWN)
+        return p->load[disk].has_voters || s->tolerates_emptied ? FIT_OK : FIT_DOWN;
+    return fit_of_space(p, s, disk);
 }
 
 /* Finds a random legal disk other than `except`. If a few probes fail, it looks at every disk.
@@ -211,6 +213,11 @@ int plan_place(const struct plan_input *in, const struct plan_group *g,
     bool has_majority = has_quorum(g->n_wanted, step.n_add);
     for (s.tolerated = FIT_MAINTENANCE; has_majority && fit != FIT_OK && s.tolerated >= FIT_DOWN;
          s.tolerated--)
+        fit = place_choose(&p, &s, &step);
+    /* A dead disk that was emptied comes last, because a voter makes it count for the guards. */
+    s.tolerated = FIT_DOWN;
+    s.tolerates_emptied = true;
+    if (has_majority && fit != FIT_OK)
         fit = place_choose(&p, &s, &step);
     planner_free(&p);
     if (fit != FIT_OK)

@@ -72,6 +72,7 @@ struct search {
     bool resyncs;       /* The limit of moves into a disk applies. */
     unsigned n_avoided; /* This many of the group's avoided disks are passed over. */
     enum fit tolerated; /* If it is not 0, a disk with this obstacle or a later one is accepted. */
+    bool tolerates_emptied; /* This also holds for a disk that is down and has no voter. */
 };
 
 /* Returns the search for the successor of a voter. */

@@ -313,6 +313,20 @@ static void a_new_volume_needs_only_a_majority_of_its_disks(void **state)
     assert_int_equal(model_add_group(&m, 3, GIB), -ENODEV);
 }
 
+static void a_new_volume_avoids_a_dead_disk_without_replicas(void **state)
+{
+    start(4, 0, 4);
+    for (uint32_t disk = 0; disk < 2; disk++) {
+        model_set_state(&m, disk, PLAN_DISK_GONE);
+        model_settle(&m);
+    }
+    for (m.in.seed = 0; m.in.seed < 20; m.in.seed++) {
+        uint32_t disk[MEMBERS_MAX];
+        assert_int_equal(plan_place(&m.in, &(struct plan_group){.n_wanted = 3}, disk), 0);
+        assert_int_equal(disk[2], 1);
+    }
+}
+
 /* Returns true if a disk could take this voter and stay below 90 %. */
 static bool has_place(const struct plan_group *g, unsigned voter)
 {
@@ -390,6 +404,7 @@ int main(void)
         TEST(a_stalled_move_tries_each_other_disk_in_turn),
         TEST(a_healed_disk_does_not_count_toward_a_mass_failure),
         TEST(a_new_volume_needs_only_a_majority_of_its_disks),
+        TEST(a_new_volume_avoids_a_dead_disk_without_replicas),
         TEST(a_crowded_cluster_rests_only_when_no_move_would_help),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
