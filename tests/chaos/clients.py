@@ -36,12 +36,12 @@ class Connection:
         self.wait(lambda: self.nbd.aio_command_completed(cookie))
 
     def read(self, offset, length):
-        buffer = nbd.Buffer(length)
+        buffer = bytearray(length)  # With nbd.Buffer, libnbd 1.14 leaks the data of each request.
         self.complete(self.nbd.aio_pread(buffer, offset))
-        return buffer.to_bytearray()
+        return buffer
 
     def write(self, offset, data):
-        self.complete(self.nbd.aio_pwrite(nbd.Buffer.from_bytearray(bytearray(data)), offset))
+        self.complete(self.nbd.aio_pwrite(data, offset))
 
     def zero(self, offset, length):
         self.complete(self.nbd.aio_zero(length, offset))
