@@ -89,6 +89,7 @@ MESSAGES = [
     ("", "", "CHECKED DATA BLOCK_STATUS_REPLY TABLE_REPLY PROBE_ACK CATCHUP_ENTRY CATCHUP_END"),
     ("", "", "REGIONS_REPLY CHUNKS_REPLY BLOCKS_REPLY DIGESTS_REPLY CRCS_REPLY CREATED DONE"),
     ("", "", "STATUS_REPLY BOOK_REPLY INVENTORY_REPLY FOUND COMMAND_REPLY"),
+    ("", "", "RESET"),  # It needs a link, which only a CHECK opens.
 ]
 
 # Every party knows the ids and the fencing token. A standby claims to act for the listed client.

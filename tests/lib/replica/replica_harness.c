@@ -429,6 +429,7 @@ void rr_say(struct rr_probe *p, struct msg m)
         m.target = p->rr->member[0];
     if (m.group == 0 && m.type != MSG_STATUS && m.type != MSG_INVENTORY)
         m.group = p->group ? p->group : RR_GROUP;
+    m.link = p->link;
     wire_peer_send(&p->peer, &m);
 }
 

@@ -44,6 +44,7 @@ struct rr_probe {
     bool open, closed;
     enum node_role role;
     int err;
+    uint16_t link;    /* rr_say() sends on this link. */
     uint64_t group;   /* what it talks about; 0: RR_GROUP */
     char reason[256]; /* of the end, when the replica broke the protocol */
     struct rr_got *got;

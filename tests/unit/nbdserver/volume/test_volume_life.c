@@ -122,6 +122,24 @@ static void an_idle_volume_returns_memory_to_the_budget(void **state)
     assert_true(budget.used_bytes == 6 * MIB && budget.n_users == 3);
 }
 
+static void a_closing_volume_waits_for_a_member_with_a_small_window(void **state)
+{
+    struct rig *rig = rig_new(4);
+    struct fake_replica *slow = &rig->replica[2];
+    slow->acceptor->credits.window_shift = 8;
+    slow->durable_ns = (struct sim_range){50 * NS_PER_MS, 50 * NS_PER_MS};
+    slow->n_peers = 0;
+    rig_start_frontend(rig, 0, 0);
+    sim_run_for(rig->world, NS_PER_S);
+    uint64_t before = slow->acceptor->match;
+    write_value(rig, 0, MIB, 1);
+    sim_run_for(rig->world, 10 * NS_PER_MS);
+    assert_int_equal(slow->acceptor->match, before + 1);
+    rig_stop_frontend(rig, 0);
+    assert_int_equal(slow->applied, before + 4);
+    rig_free(rig);
+}
+
 static void a_volume_follows_the_book(void **state)
 {
     struct rig *rig = rig_new(3);
@@ -194,6 +212,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_volume_may_close_in_any_callback),
         cmocka_unit_test(an_idle_volume_returns_memory_to_the_budget),
+        cmocka_unit_test(a_closing_volume_waits_for_a_member_with_a_small_window),
         cmocka_unit_test(a_volume_follows_the_book),
         cmocka_unit_test(no_request_fails_before_its_time_limit),
     };
