@@ -42,6 +42,7 @@ struct credits wire_encode_credits(const struct credits *c)
     return (struct credits){.blocks = c->blocks,
                             .slot_limit = c->slot_limit,
                             .emergency_blocks = c->emergency_blocks,
+                            .window_shift = c->window_shift,
                             .growing = c->growing ? 1 : 0};
 }
 

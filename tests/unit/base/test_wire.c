@@ -188,7 +188,7 @@ static void every_type_has_a_sample(void **state)
         if (!found)
             fail_msg("no sample of %s", wire_type_name((uint16_t)t));
     }
-    assert_int_equal(types, 61);
+    assert_int_equal(types, 62);
 }
 
 static void every_message_comes_back_as_it_was(void **state)

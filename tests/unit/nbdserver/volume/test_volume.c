@@ -21,7 +21,7 @@ static void test_unwritten_reads_as_zero_pieces(void **state)
         submit(&rig->frontend[0], EXPORT_READ, 0, (uint32_t)VOLUME_BYTES, NULL, 0, 0);
     assert_int_equal(await(rig, q), 0);
     assert_true(q->all_zero_pieces);
-    assert_int_equal(q->r.n_pieces, VOLUME_BYTES / (256 * KIB));
+    assert_int_equal(q->r.n_pieces, VOLUME_BYTES / (MIB / 4));
     rig_free(rig);
 }
 
