@@ -291,7 +291,7 @@ static void a_late_peer_keeps_its_connection_and_gets_few_requests(void **state)
     assert_int_equal(late->n_status, 2);
 
     /* The reply to a later request releases the waiting ones. Only a long silence then closes. */
-    struct msg book = {.type = MSG_BOOK, .u.book = &(struct book_request){0}};
+    struct msg book = {.type = MSG_BOOK, .u.book = &(struct book_request){.first = 0}};
     for (unsigned i = 0; i <= 100; i++)
         rpc_call(rpc, &late->self.identity, i ? &status : &book, RPC_SILENT_NS + NS_PER_S,
                  on_result, &result);
