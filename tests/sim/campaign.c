@@ -67,7 +67,7 @@ static uint64_t mix(uint64_t x)
 
 uint64_t campaign_seed(const struct campaign *h, uint64_t i)
 {
-    return h->fresh ? mix(h->commit + mix(i + 1)) : h->first + i;
+    return h->fresh ? mix(h->commit + mix(i + 1)) : h->first + i * h->step;
 }
 
 void campaign_print_result(uint64_t seed, const struct run_result *r)

@@ -11,7 +11,8 @@
 struct campaign {
     struct run_options run;
     uint64_t n;     /* runs */
-    uint64_t first; /* seeds first, first + 1, ...; ignored when fresh */
+    uint64_t first; /* seeds first, first + step, ...; ignored when fresh */
+    uint64_t step;
     bool fresh;     /* n seeds that follow from `commit` */
     uint64_t commit;
     unsigned jobs;

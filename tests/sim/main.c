@@ -59,7 +59,7 @@ static const struct argp_option options[] = {
     {"fault-ms", KEY_FAULT_MS, "MS", 0, "Faults and requests last so long, instead of as drawn", 1},
     {"clients", KEY_CLIENTS, "N", 0, "At most so many clients", 1},
     {NULL, 0, NULL, 0, "Many runs:", 2},
-    {"seeds", 'S', "A..B", 0, "Run all of these", 2},
+    {"seeds", 'S', "A..B[/STEP]", 0, "Run all of these, or only A, A + STEP and so on", 2},
     {"commit", KEY_COMMIT, "HASH", 0, "Run seeds that follow from a commit's hash", 2},
     {"fresh", KEY_FRESH, "N", 0, "So many (default 2000)", 2},
     {"jobs", 'j', "J", 0, "Processes side by side (default 1)", 2},
@@ -101,11 +101,12 @@ static void parse_range(struct arguments *a, const char *arg, struct argp_state 
     if (good) {
         const char *from = end + 2;
         last = strtoull(from, &end, 0);
-        good = end != from && !*end && last >= a->campaign.first;
+        good = end != from && last >= a->campaign.first;
     }
-    if (!good)
-        argp_error(state, "--seeds takes A..B");
-    a->campaign.n = last - a->campaign.first + 1;
+    a->campaign.step = *end == '/' ? strtoull(end + 1, &end, 0) : 1;
+    if (!good || *end || a->campaign.step == 0)
+        argp_error(state, "--seeds takes A..B or A..B/STEP");
+    a->campaign.n = (last - a->campaign.first) / a->campaign.step + 1;
     a->many = true;
 }
 
