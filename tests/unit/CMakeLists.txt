@@ -28,12 +28,12 @@ function(unit_tests folder)
 endfunction()
 
 unit_tests(base uring_conn uring_threads tls* USES qbd_base)
-unit_tests(base buf crc32c entry error hash log sizing spin table timer uring* USES qbd_base)
+unit_tests(base buf crc32c entry error fair_queue hash log sizing spin table timer uring* USES qbd_base)
 unit_tests(base discovery parse USES qbd_sim)
 unit_tests(base wire* USES wire_samples)
 
 unit_tests(consensus paxos acceptor* proposer* USES qbd_consensus qbd_base)
-unit_tests(consensus explore histories USES px_cluster)
+unit_tests(consensus explore histories* USES px_cluster)
 
 unit_tests(replica/store store* write_pace USES store_harness)
 unit_tests(replica/store/repair resync* USES resync_harness)

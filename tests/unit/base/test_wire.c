@@ -188,7 +188,7 @@ static void every_type_has_a_sample(void **state)
         if (!found)
             fail_msg("no sample of %s", wire_type_name((uint16_t)t));
     }
-    assert_int_equal(types, 61);
+    assert_int_equal(types, 62);
 }
 
 static void every_message_comes_back_as_it_was(void **state)
@@ -253,9 +253,9 @@ static void headers_out_of_bounds_are_refused(void **state)
             assert_non_null(wire_check_header(&h));
         }
         h = good;
-        h.flags = 1;
+        h.link = 1;
         seal(&h, frame + sizeof h);
-        assert_non_null(wire_check_header(&h));
+        assert_int_equal(wire_check_header(&h) != NULL, h.type == MSG_HELLO || h.type > MSG_REPORT);
     }
     struct wire_header h;
     wire_encode(&samples[0].m, 0, frame);
