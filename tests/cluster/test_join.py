@@ -90,6 +90,7 @@ def disks(d):
         return d.qbd("disk", "add", d.disk(2), *SMALL, *args, **kw)
 
     add()
+    wait_until("the replica counts the disks", lambda: "the host has 2 disks" in d.log("d-disk2"))
     identity = d.node("disk2")["id"]
     # This is the state after an interruption at the end of the format.
     d.qbd("cluster", "stop")
