@@ -27,8 +27,8 @@ function(unit_tests folder)
   set(unlisted ${unlisted} PARENT_SCOPE)
 endfunction()
 
-unit_tests(base uring_conn uring_threads tls* USES qbd_base)
-unit_tests(base buf crc32c entry error fair_queue hash log sizing spin table timer uring* USES qbd_base)
+unit_tests(base sizing uring_conn uring_threads tls* USES qbd_base)
+unit_tests(base buf crc32c entry error fair_queue hash log spin table timer uring* USES qbd_base)
 unit_tests(base discovery parse USES qbd_sim)
 unit_tests(base wire* USES wire_samples)
 
