@@ -10,6 +10,8 @@ import time
 import uuid
 from pathlib import Path
 
+import nbd
+
 from servers import MIB, Server, call, temporary_dir
 
 START_S = 300
@@ -68,7 +70,7 @@ class Qbd(System):
 
     def __init__(self, stack, parent, bin_dir, disk_options):
         super().__init__(stack, parent)
-        self.program = f"{bin_dir}/qbd"
+        self.program, self.connections = f"{bin_dir}/qbd", []
         os.makedirs(f"{self.dir}/host1/run")
         os.symlink(self.run_dir, f"{self.dir}/host1/run/volumes")
         for host in "host1", "host2", "host3":
@@ -79,6 +81,7 @@ class Qbd(System):
             stop = [self.program, "cluster", "stop", "--root", f"{self.dir}/{host}"]
             stack.callback(subprocess.run, stop, capture_output=True)
             self.qbd("cluster", *verb, *options, self.disks[-1], host=host)
+        stack.callback(self.connections.clear)
         for path in glob.glob(f"{glob.escape(self.dir)}/host?/run/*.pid"):
             self.pids.append(int(Path(path).read_text().split()[0]))
 
@@ -88,6 +91,9 @@ class Qbd(System):
     def create(self, name, size_mib):
         self.qbd("volume", "create", name, f"{size_mib}M", "--replicas", 3)
         socket = self.qbd("attach", name, "--socket")
+        idle = nbd.NBD()  # Like a device, this connection keeps the volume open between the rounds.
+        idle.connect_unix(socket)
+        self.connections.append(idle)
         return {"ioengine": "nbd", "uri": f"nbd+unix:///?socket={socket}"}
 
 

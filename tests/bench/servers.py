@@ -20,7 +20,7 @@ def call(*argv, **kw):
     argv = [str(word) for word in argv]
     r = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, **kw)
     if r.returncode:
-        raise SystemExit(f"{' '.join(argv)}: exit status {r.returncode}: {r.stderr[-2000:]}")
+        raise SystemExit(f"{' '.join(argv):.500}: exit status {r.returncode}: {r.stderr[-2000:]}")
     return r.stdout
 
 
