@@ -9,6 +9,9 @@
 
 static const char fix_others[] =
     "Fix the other problems first. If there are none, read the front end's log.";
+static const char fix_or_limit[] =
+    "Fix the other problems first. If a network or a disk is saturated, limit the busiest volumes "
+    "with qbd volume set NAME bandwidth-limit RATE. Otherwise read the front end's log.";
 
 /* ---- reports ---- */
 
@@ -120,7 +123,7 @@ static void check_live(const struct verdict *v, const struct relayed_report *rep
 {
     const char *name = report->name, *cause = report->cause;
     if (report->waiting_ms >= STALL_MS)
-        problems_add(p, HEALTH_ERROR, "requests_wait", name, fix_others,
+        problems_add(p, HEALTH_ERROR, "requests_wait", name, fix_or_limit,
                      "requests have waited for %" PRId64 " s: %s", report->waiting_ms / 1000,
                      cause);
     else if (report->error)
@@ -241,7 +244,7 @@ static void check_outage(const struct health_input *in, const struct inventory_n
     const char *cause = outage->cause;
     bool held = is_held_by_another(in, n, outage);
     if (outage->waiting_ms >= STALL_MS)
-        problems_add(p, HEALTH_ERROR, "requests_wait", name, fix_others,
+        problems_add(p, HEALTH_ERROR, "requests_wait", name, fix_or_limit,
                      "requests for %s have waited for %" PRId64 " s: %s", volume,
                      outage->waiting_ms / 1000, cause);
     else if (outage->error)

@@ -63,7 +63,8 @@ static struct credits some_credits(void)
     return (struct credits){.blocks = next_random(),
                             .emergency_blocks = (uint32_t)next_random(),
                             .slot_limit = next_random(),
-                            .growing = next_random() & 1};
+                            .growing = next_random() & 1,
+                            .window_shift = 3};
 }
 
 /* Returns a copy that belongs to the newest sample. */
