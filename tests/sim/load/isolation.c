@@ -161,7 +161,7 @@ void load_play_reopen(struct load *l)
          i++) /* The last volume keeps the connections open. */
         load_add_volume(l, 0, DISKS(0, 1, 2));
     load_connect_from(l->volume);
-    set_read_latency(l, (struct sim_range){NS_PER_MS, load_draw(l, 1, 9) * NS_PER_S});
+    set_read_latency(l, (struct sim_range){NS_PER_MS, load_draw(l, 5, 9) * NS_PER_S});
     uint64_t end_ns = sim_now(l->world) + 60 * NS_PER_S, hold_at_ns = 0;
     while (load_step(l, end_ns)) {
         for (unsigned i = 0; i < ARRAY_LEN(step); i++)
