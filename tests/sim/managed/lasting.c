@@ -125,6 +125,7 @@ static bool voter_works(struct managed *s, const struct group *g, unsigned voter
     /* The catalog's room is reserved. */
     return a && uuid_equal(&a->identity, id) && !a->needs_resync &&
            a->committed.slot >= g->membership.slot &&
+           paxos_log_last(&a->log).slot >= g->demanded_slot &&
            (g == checker_catalog(s) || !store_is_full(store_of(d, g)));
 }
 
@@ -320,6 +321,18 @@ static bool play_bad_disk(struct daemon *d, enum lasting kind)
     return true;
 }
 
+/* A voter that its holder cannot reach looks sound, but it lacks the latest writes. */
+static void demand_committed_slots(struct managed *s)
+{
+    for (struct group *g = s->groups; g; g = g->next) {
+        for (unsigned i = 0; i < g->membership.n_voters; i++) {
+            const struct daemon *d = daemon_of_member(s, &g->membership.voter[i]);
+            const struct acceptor *a = store_of(d, g) ? peek_acceptor(d->machine, g->id) : NULL;
+            g->demanded_slot = max_u64(g->demanded_slot, a ? a->commit : 0);
+        }
+    }
+}
+
 static void play_partition(struct daemon *d)
 {
     struct managed *s = d->sim;
@@ -334,6 +347,7 @@ static void play_partition(struct daemon *d)
             if (a != b && a->node.role == ROLE_FRONTEND && b->node.role == ROLE_FRONTEND)
                 sim_break(s->world, a->host, b->host);
     managed_wait(s, NULL, 15 * NS_PER_S);
+    demand_committed_slots(s);
     await(d, is_healed);
     /* The final reads use any front end, which has to reach the holder. */
     faults_net_stop(s->trial.faults);

@@ -76,6 +76,7 @@ struct group {
     bool first_label_ordered;     /* A command to replace the label "creating" was sent. */
     struct membership membership; /* The latest committed membership. */
     uint64_t durable_slot;        /* The latest revision that a majority durably knows. */
+    uint64_t demanded_slot;       /* A voter without this slot counts as cut off. */
     struct member *members;
     struct attachment *attachments;
 
