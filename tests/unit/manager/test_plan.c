@@ -103,6 +103,14 @@ static void a_group_without_a_majority_gets_no_step(void **state)
     assert_false(model_step(&m));
 }
 
+static void a_cut_off_voter_is_replaced(void **state)
+{
+    start(4, 0, 1);
+    m.groups->voter[0].state = PLAN_MEMBER_CUT_OFF;
+    model_settle(&m);
+    assert_true(model_is_whole(&m, false));
+}
+
 static void a_lost_learner_is_replaced(void **state)
 {
     start(5, 0, 1);
@@ -388,6 +396,7 @@ int main(void)
         TEST(a_mass_failure_heals_only_disks_marked_as_lost),
         TEST(a_group_without_a_place_stays_degraded),
         TEST(a_group_without_a_majority_gets_no_step),
+        TEST(a_cut_off_voter_is_replaced),
         TEST(a_lost_learner_is_replaced),
         TEST(the_catalog_follows_the_number_of_hosts),
         TEST(the_catalog_heals_first_and_sources_are_limited),
