@@ -3,8 +3,8 @@
  *
  * Invariant: at every moment of superblock_write(), even if a sector is torn, there is an intact
  * copy of the newest superblock of which any earlier write completed a copy. The copies are written
- * one after the other, and odd and even generations begin at opposite ends. So the copy that a
- * generation overwrites first is never the only copy of the previous generation. */
+ * one after the other, and the newest intact copy is overwritten last. A copy may have been damaged
+ * since it was written, so each write begins by reading all copies. */
 #include "replica/store/disk/superblock.h"
 
 #include <errno.h>
@@ -24,6 +24,11 @@ static uint32_t superblock_crc(const struct superblock *s)
     uint32_t crc = crc32c(p, at);
     crc = crc32c_extend(crc, zero, sizeof zero);
     return crc32c_extend(crc, p + after, sizeof *s - after);
+}
+
+static bool is_intact(const struct superblock *s)
+{
+    return s->magic == SUPERBLOCK_MAGIC && s->crc == superblock_crc(s);
 }
 
 void superblock_seal(struct superblock *s)
@@ -120,7 +125,7 @@ const char *superblock_pick(const void *image, struct superblock *ret)
     for (uint32_t i = 0; i < SUPERBLOCK_COPIES; i++) {
         memcpy(&s, (const uint8_t *)image + (size_t)i * SUPERBLOCK_STRIDE, sizeof s);
         any_magic |= s.magic == SUPERBLOCK_MAGIC;
-        if (s.magic != SUPERBLOCK_MAGIC || s.crc != superblock_crc(&s))
+        if (!is_intact(&s))
             continue;
         if (!found || s.generation > best.generation)
             best = s;
@@ -138,9 +143,12 @@ bool superblock_copy_is_older(const void *copy, const struct superblock *s)
 {
     struct superblock c;
     memcpy(&c, copy, sizeof c);
-    return c.magic == SUPERBLOCK_MAGIC && c.crc == superblock_crc(&c) &&
-           c.generation < s->generation;
+    return is_intact(&c) && c.generation < s->generation;
 }
+
+/* An unreadable copy may be intact. The rank of an intact copy grows with its generation. */
+enum { RANK_DAMAGED, RANK_UNREADABLE, RANK_INTACT };
+#define RANK_WRITTEN UINT64_MAX
 
 /* This struct is stored in its own buffer, `state`. */
 struct superblock_writing {
@@ -149,8 +157,9 @@ struct superblock_writing {
     struct dev *dev;
     struct buf *page;
     struct iovec iov;
-    uint32_t n; /* copies written */
-    bool backward;
+    struct buf *old;
+    uint32_t n;                       /* The copies that were read, and then those written. */
+    uint64_t rank[SUPERBLOCK_COPIES]; /* The copy with the lowest rank is written next. */
     void (*done)(void *user, int err);
     void *user;
 };
@@ -175,9 +184,37 @@ static void copy_written(struct io_op *op)
 
 static void write_copy(struct superblock_writing *w)
 {
-    uint32_t copy = w->backward ? SUPERBLOCK_COPIES - 1 - w->n : w->n;
+    uint32_t copy = 0;
+    for (uint32_t i = 1; i < SUPERBLOCK_COPIES; i++)
+        if (w->rank[i] <= w->rank[copy]) /* Of equal copies, superblock_pick() uses the first. */
+            copy = i;
+    w->rank[copy] = RANK_WRITTEN;
     w->op.fn = copy_written;
     dev_write(w->dev, &w->iov, 1, (uint64_t)copy * SUPERBLOCK_STRIDE, IO_DURABLE, &w->op);
+}
+
+static void read_copy(struct superblock_writing *w)
+{
+    dev_read(w->dev, &w->iov, 1, (uint64_t)w->n * SUPERBLOCK_STRIDE, &w->op);
+}
+
+static void copy_read(struct io_op *op)
+{
+    struct superblock_writing *w = container_of(op, struct superblock_writing, op);
+    const struct superblock *old = w->iov.iov_base;
+    if (op->result != (int64_t)sizeof *old)
+        w->rank[w->n] = RANK_UNREADABLE;
+    else
+        w->rank[w->n] =
+            is_intact(old) ? RANK_INTACT + min_u64(old->generation, INT64_MAX) : RANK_DAMAGED;
+    if (++w->n < SUPERBLOCK_COPIES) {
+        read_copy(w);
+        return;
+    }
+    buf_unref(w->old);
+    w->n = 0;
+    w->iov.iov_base = w->page->data;
+    write_copy(w);
 }
 
 void superblock_write(struct dev *dev, const struct superblock *s,
@@ -189,9 +226,10 @@ void superblock_write(struct dev *dev, const struct superblock *s,
     *w = (struct superblock_writing){.state = state, .dev = dev};
     w->page = buf_alloc_must(dev->reactor->arena, sizeof *s);
     memcpy(w->page->data, s, sizeof *s);
-    w->iov = (struct iovec){w->page->data, sizeof *s};
-    w->backward = s->generation & 1;
+    w->old = buf_alloc_must(dev->reactor->arena, sizeof *s);
+    w->iov = (struct iovec){w->old->data, sizeof *s};
+    w->op.fn = copy_read;
     w->done = done;
     w->user = user;
-    write_copy(w);
+    read_copy(w);
 }

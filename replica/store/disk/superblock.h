@@ -28,8 +28,7 @@ const char *superblock_pick(const void *image, struct superblock *ret);
  * leaves such copies behind. */
 bool superblock_copy_is_older(const void *copy, const struct superblock *s);
 /* Durably writes all copies of a sealed superblock to the superblock device, one after the other,
- * and then calls done. Changed content must have the generation after the current generation,
- * because the parity decides which copy is written first. */
+ * and then calls done. Changed content must have a higher generation. */
 void superblock_write(struct dev *dev, const struct superblock *s,
                       void (*done)(void *user, int err), void *user);
 

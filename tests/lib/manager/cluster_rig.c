@@ -140,6 +140,12 @@ void add_disk(const char *host, uint64_t capacity_bytes)
     cluster_new_disk(n);
     d->node.identity = n->identity;
     pass_s(3);
+    struct node known;
+    for (unsigned i = 0;
+         *leader() && !book_find(daemon_named(leader())->book, &n->identity, &known); i++) {
+        assert_true(i < 10);
+        pass_s(1);
+    }
 }
 
 void power_off(const char *names)

@@ -236,23 +236,45 @@ static void note_command(void *user, struct sim_disk *d, const struct sim_io_inf
     o->copy[o->n++] = (unsigned)(io->off / SUPERBLOCK_STRIDE);
 }
 
-/* Power cuts in two writes, one after the other, each torn at every sector of every copy: what was
- * in force stays in force or gives way to the next, and never comes back. */
-static void no_torn_write_loses_what_is_in_force(void **state)
+/* Returns the order in which `s` is written to a disk with these contents. */
+static struct order order_over(const uint8_t *image, const struct superblock *s)
 {
     struct sim_world *w = sim_world_new(2);
     struct sim_disk *d = sim_disk_new(w, NULL, "superblock", SUPERBLOCK_BYTES);
     struct sim_reactor *r = sim_reactor_new(w, "host", 1u << 20);
+    struct order order = {0};
     struct dev *dev;
+    sim_disk_poke(d, 0, image, SUPERBLOCK_BYTES);
     assert_int_equal(sim_dev_open(r, d, &dev), 0);
-    struct order order[2] = {{0}, {0}};
-    for (unsigned parity = 0; parity < 2; parity++) {
-        struct superblock s = make(10 + parity);
-        sim_disk_set_hook(d, note_command, &order[parity]);
-        assert_int_equal(write_it(w, dev, &s), 0);
-        assert_int_equal(order[parity].n, SUPERBLOCK_COPIES);
+    sim_disk_set_hook(d, note_command, &order);
+    assert_int_equal(write_it(w, dev, s), 0);
+    assert_int_equal(order.n, SUPERBLOCK_COPIES);
+    sim_dev_close(dev);
+    sim_reactor_free(r);
+    sim_world_free(w);
+    return order;
+}
+
+/* A scrub writes the same generation again. */
+static void the_only_current_copy_is_overwritten_last(void **state)
+{
+    struct superblock current = make(8), others[] = {make(7), make(8)}, next = make(9);
+    others[1].crc++;
+    for (unsigned good = 0; good < SUPERBLOCK_COPIES; good++) {
+        for (const struct superblock *o = others; o < others + ARRAY_LEN(others); o++) {
+            uint8_t *image = image_of(o, o, o, o);
+            memcpy(image + good * SUPERBLOCK_STRIDE, &current, sizeof current);
+            assert_int_equal(order_over(image, &current).copy[SUPERBLOCK_COPIES - 1], good);
+            assert_int_equal(order_over(image, &next).copy[SUPERBLOCK_COPIES - 1], good);
+            free(image);
+        }
     }
-    sim_disk_set_hook(d, NULL, NULL);
+}
+
+/* Power cuts in two writes, one after the other, each torn at every sector of every copy: what was
+ * in force stays in force or gives way to the next, and never comes back. */
+static void no_torn_write_loses_what_is_in_force(void **state)
+{
     for (unsigned parity = 0; parity < 2; parity++) {
         uint64_t g = 20 + parity;
         struct superblock s0 = make(g), s1 = make(g + 1), got;
@@ -263,12 +285,12 @@ static void no_torn_write_loses_what_is_in_force(void **state)
             uint8_t *image = image_of(&s0, &s0, &s0, &s0);
             memcpy(one, image, SUPERBLOCK_BYTES);
             free(image);
+            struct order order = order_over(one, &s1);
             unsigned copies = cut1 / 2 / SECTORS, sectors = cut1 / 2 % SECTORS;
             for (unsigned i = 0; i <= copies; i++) {
                 unsigned bytes = i < copies ? BLOCK_SIZE : sectors * SECTOR,
                          off = cut1 & 1 ? BLOCK_SIZE - bytes : 0;
-                memcpy(one + order[s1.generation & 1].copy[i] * SUPERBLOCK_STRIDE + off,
-                       (uint8_t *)&s1 + off, bytes);
+                memcpy(one + order.copy[i] * SUPERBLOCK_STRIDE + off, (uint8_t *)&s1 + off, bytes);
             }
             assert_null(superblock_pick(one, &got));
             assert_int_equal(got.generation, copies > 0 ? g + 1 : g);
@@ -278,11 +300,11 @@ static void no_torn_write_loses_what_is_in_force(void **state)
                 s2.pad[i] ^= 0x80;
             superblock_seal(&s2);
             uint64_t in_force = got.generation;
+            order = order_over(one, &s2);
             for (unsigned cut2 = 0; cut2 < 2 * SECTORS; cut2++) { /* the next write's first copy */
                 memcpy(two, one, SUPERBLOCK_BYTES);
                 unsigned bytes = cut2 / 2 * SECTOR, off = cut2 & 1 ? BLOCK_SIZE - bytes : 0;
-                memcpy(two + order[s2.generation & 1].copy[0] * SUPERBLOCK_STRIDE + off,
-                       (uint8_t *)&s2 + off, bytes);
+                memcpy(two + order.copy[0] * SUPERBLOCK_STRIDE + off, (uint8_t *)&s2 + off, bytes);
                 assert_null(superblock_pick(two, &got));
                 assert_int_equal(got.generation, in_force);
             }
@@ -290,9 +312,6 @@ static void no_torn_write_loses_what_is_in_force(void **state)
         free(one);
         free(two);
     }
-    sim_dev_close(dev);
-    sim_reactor_free(r);
-    sim_world_free(w);
 }
 
 /* The same with the simulator's power cuts, many generations long. */
@@ -336,6 +355,7 @@ int main(void)
         cmocka_unit_test(each_shard_has_its_own_salt_extents_and_share),
         cmocka_unit_test(an_unknown_version_is_named),
         cmocka_unit_test(all_copies_are_written_durably),
+        cmocka_unit_test(the_only_current_copy_is_overwritten_last),
         cmocka_unit_test(no_torn_write_loses_what_is_in_force),
         cmocka_unit_test(power_cuts_never_turn_it_back),
     };
