@@ -213,6 +213,15 @@ static int connect_next(struct uconn *c)
     return c->connect_err;
 }
 
+/* A link-local address is not valid without an interface. */
+static bool address_is_routable(const struct sockaddr *sa)
+{
+    const struct sockaddr_in6 *v6 = (const void *)sa;
+    return sa->sa_family == AF_INET ||
+           (sa->sa_family == AF_INET6 &&
+            (!IN6_IS_ADDR_LINKLOCAL(&v6->sin6_addr) || v6->sin6_scope_id));
+}
+
 static void on_connected(struct ureq *q, int res, unsigned flags)
 {
     struct uconn *c = container_of(q, struct uconn, connect);
@@ -222,6 +231,8 @@ static void on_connected(struct ureq *q, int res, unsigned flags)
         return;
     }
     uring_timer_cancel(c->conn.reactor, &c->linger);
+    if (res == -EINVAL && address_is_routable(&c->addresses->a[c->next_address - 1].sa))
+        res = -EHOSTUNREACH; /* The route is a blackhole route. */
     if (res < 0) {
         note_connect_error(c, res == -ECANCELED ? -ETIMEDOUT : res);
         if (connect_next(c) < 0)

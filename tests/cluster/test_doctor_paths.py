@@ -85,6 +85,12 @@ def failures(one, two):
     expect_finding(checks, "limits", "warning", "900 for open files", "host1-disk1")
     require(not any(c["subject"] == "host2-frontend" for c in checks), checks)
 
+    say("a blackhole route")
+    ip(f"route add blackhole {two.address}", one.prefix)
+    for report in one.json("status"), doctor(one):
+        require("No route to host" in json.dumps(report), report)
+    ip(f"route del blackhole {two.address}", one.prefix)
+
     say("a host is cut off, and a disk is not mounted")
     ip("link set dev host2 down")
     os.rename(one.disk(), one.disk(2))

@@ -96,7 +96,7 @@ static int connect_tcp(const char *address, unsigned mtu, uint64_t until_ms, str
         setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
         if (limit_packets(fd, ai->ai_family, mtu) < 0 ||
             connect(fd, ai->ai_addr, ai->ai_addrlen) < 0) {
-            last = errno;
+            last = errno == EINVAL ? EHOSTUNREACH : errno; /* A blackhole route gives EINVAL. */
             close(fd);
             fd = -1;
         }
