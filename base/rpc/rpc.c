@@ -256,6 +256,19 @@ void rpc_cancel(struct rpc *rpc, void *user)
     }
 }
 
+void rpc_postpone(struct rpc *rpc, uint64_t by_ns)
+{
+    list_for_each(l, &rpc->calls) {
+        struct call *c = container_of(l, struct call, link);
+        if (!c->channel)
+            continue;
+        timer_set(rpc->self.reactor, &c->timer, c->timer.at_ns + by_ns);
+        struct dialer *d = &c->channel->dialer;
+        if (d->state == DIALER_CONNECTING)
+            timer_set(rpc->self.reactor, &d->timer, max_u64(d->timer.at_ns, c->timer.at_ns));
+    }
+}
+
 struct rpc *rpc_new(struct reactor *r, const struct book *book, const struct node *self,
                     struct tls *tls)
 {

@@ -38,5 +38,7 @@ void rpc_call(struct rpc *rpc, const struct uuid *to, const struct msg *m, uint6
               rpc_done_fn *done, void *user);
 /* Cancels the requests with this `user` without calling their callbacks. */
 void rpc_cancel(struct rpc *rpc, void *user);
+/* Gives all requests and connection attempts in flight more time. */
+void rpc_postpone(struct rpc *rpc, uint64_t by_ns);
 
 #endif

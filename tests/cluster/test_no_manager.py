@@ -5,7 +5,13 @@
 With all managers dead, I/O goes on, a front end fails over, and a replica catches up. With the
 catalog destroyed, `qbd cluster rebuild-catalog` finds every volume.
 """
+import contextlib
+import glob
+import json
+import os
+import signal
 import subprocess
+import time
 
 import wire
 from qbdtest import MIB, QBD, main, require, say, verify, wait_until
@@ -18,11 +24,30 @@ def volumes(c):
     return {v["name"]: [v[key] for key in keys] for v in c.json("volume", "list")}
 
 
+def asks_daemons(pid):
+    with contextlib.suppress(OSError):
+        files = " ".join(map(os.readlink, glob.glob(f"/proc/{pid}/fd/*")))
+        return "io_uring" in files and "socket" in files
+
+
+def status_without_cpu_time(t, c):
+    """The command does not run for longer than the timeout of its requests."""
+    status = t.popen([QBD, "status", "--json", "--dir", c.dir], stdout=subprocess.PIPE)
+    while status.poll() is None and not asks_daemons(status.pid):
+        time.sleep(0.001)
+    status.send_signal(signal.SIGSTOP)
+    time.sleep(2)
+    status.send_signal(signal.SIGCONT)
+    report = json.loads(status.communicate()[0])
+    require(report["disks"]["up"] == 3, report)
+
+
 def work_without_managers(t, c):
     listing = t.popen([QBD, "volume", "list", "--dir", c.dir], stderr=subprocess.PIPE, text=True)
     said = listing.stderr.readline()
     require("waiting up to 15 s for a leading manager" in said, f"the first line is: {said}")
     listing.kill()
+    status_without_cpu_time(t, c)
 
     c.hold()
     wait_until("nbdserver-1 holds the volume", lambda: c.status()["holder"] == "nbdserver-1")
