@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/daemon/checks.h"
+#include "base/daemon/host_address.h"
 #include "base/daemon/node.h"
 #include "base/io/error.h"
 #include "base/util/log.h"
@@ -517,8 +518,11 @@ static int open_data(struct daemon *d)
 static int serve(struct daemon *d)
 {
     struct arguments *a = d->arguments;
-    struct replica_callbacks cb = {
-        .on_ready = on_ready, .on_fatal = on_fatal, .on_went_back = on_went_back, .user = d};
+    struct replica_callbacks cb = {.on_ready = on_ready,
+                                   .on_fatal = on_fatal,
+                                   .on_went_back = on_went_back,
+                                   .is_other_machine = host_address_is_foreign,
+                                   .user = d};
     if (d->lost[0])
         return stay_up_failed(d, d->lost);
     char *failed = failed_too_often(a);

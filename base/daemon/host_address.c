@@ -68,6 +68,17 @@ static bool host_has(const struct ifaddrs *interfaces, const union ip *ip)
     return false;
 }
 
+bool host_address_is_foreign(const char *address)
+{
+    struct ifaddrs *interfaces;
+    union ip ip;
+    if (!parse_ip(address, &ip) || getifaddrs(&interfaces) < 0)
+        return false;
+    bool is_own = host_has(interfaces, &ip);
+    freeifaddrs(interfaces);
+    return !is_own;
+}
+
 /* Connecting a UDP socket selects a route and sends nothing. */
 static bool source_of_route(const union ip *to, union ip *ret)
 {

@@ -6,6 +6,8 @@
 
 #include "base/rpc/book.h"
 
+/* Returns true for a numeric TCP address that no interface of this machine has. */
+bool host_address_is_foreign(const char *address);
 /* Replaces the host of a TCP address with the wildcard of its family. */
 void host_address_to_wildcard(char address[ADDRESS_MAX_BYTES]);
 

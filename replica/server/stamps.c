@@ -76,9 +76,22 @@ static void fail(struct connection *s, const struct stamp *stamp)
     reactor_post(r->reactor, first->reactor, &first->stamps->msg);
 }
 
+static bool is_on_clone_of_this_host(const struct connection *s)
+{
+    const struct replica *r = s->replica;
+    struct node self, caller;
+    return book_find(r->book, &r->superblock.identity, &self) &&
+           book_find_name(r->book, s->caller.name, &caller) &&
+           strcmp(self.host, caller.host) == 0 && r->cb.is_other_machine &&
+           r->cb.is_other_machine(s->caller.peer.conn->peer);
+}
+
 static bool passes(struct connection *s, const struct stamp *stamp)
 {
     if (store_check_stamp(s->replica->store, stamp))
+        return true;
+    /* Such a daemon has seen the clone's copy of this disk, which has acknowledged nothing. */
+    if (stamp->batch == 0 && is_on_clone_of_this_host(s))
         return true;
     fail(s, stamp);
     wire_peer_refuse(&s->caller.peer,

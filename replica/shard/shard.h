@@ -33,6 +33,8 @@ struct replica_callbacks {
      * requests until it is opened again. Called in the first shard's loop. It may be NULL.
      */
     void (*on_went_back)(void *user);
+    /* Returns true if a peer's address certainly belongs to another machine. It may be NULL. */
+    bool (*is_other_machine)(const char *address);
     void *user;
 };
 

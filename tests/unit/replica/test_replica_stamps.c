@@ -5,6 +5,7 @@
 #include <errno.h>
 
 #include "base/rpc/hello.h"
+#include "base/util/text.h"
 #include "replica/server/stamps.h"
 
 static struct rr *rr;
@@ -91,6 +92,37 @@ static void a_failed_check_silences_all_shards_and_quarantines_the_members(void 
         assert_true(uuid_equal(&reply->shard.former_identity, &former));
         assert_true(reply->shard.flags & SHARD_WENT_BACK);
         assert_true(reply->n == 1 && (reply->row[0].flags & MEMBER_QUARANTINED));
+        end();
+    }
+}
+
+static bool is_remote;
+
+static bool is_other_machine(const char *address)
+{
+    return is_remote;
+}
+
+static void only_the_unused_start_of_a_cloned_host_is_ignored(void **state)
+{
+    enum { UNUSED_CLONE, USED_CLONE, THIS_MACHINE, OTHER_HOST };
+    for (int source = UNUSED_CLONE; source <= OTHER_HOST; source++) {
+        struct stamp stamp = check(begin(1), (struct stamp){0});
+        struct node manager = rr->disk[0];
+        book_merge(rr->book, &rr->disk[0]);
+        manager.role = ROLE_MANAGER;
+        manager.identity = (struct uuid){{0xee}};
+        TEXT_SET(manager.name, "probe");
+        if (source == OTHER_HOST)
+            TEXT_SET(manager.host, "other");
+        assert_true(book_merge(rr->book, &manager));
+        rr->replica->cb.is_other_machine = is_other_machine;
+        is_remote = source != THIS_MACHINE;
+        stamp.nonce++;
+        stamp.batch = source == USED_CLONE;
+        ask_inventory(ROLE_MANAGER, stamp);
+        rr_run(rr, NS_PER_S);
+        assert_int_equal(stamps_have_failed(rr->replica), source != UNUSED_CLONE);
         end();
     }
 }
@@ -195,6 +227,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_stamp_of_a_reply_covers_its_record),
         cmocka_unit_test(a_failed_check_silences_all_shards_and_quarantines_the_members),
+        cmocka_unit_test(only_the_unused_start_of_a_cloned_host_is_ignored),
         cmocka_unit_test(a_member_saves_the_newest_stamps_of_the_current_holder),
         cmocka_unit_test(holders_wait_for_the_check_of_a_manager),
         cmocka_unit_test(peers_and_labels_above_the_level_of_the_build_are_refused),
