@@ -101,6 +101,19 @@ def faulty_disks(t, good):
         expect_finding(checks, "disk", level, text, path)
 
 
+def unmounted_disks(t, good):
+    os.makedirs(t.path("mnt/linked"))
+    os.symlink("mnt", t.path("link"))
+    points = [f"{t.dir}/{p}" for p in ("mnt/plain", "link/linked", "link/absent", "mnt//slashes/")]
+    with open(t.path("fstab"), "w") as f:
+        f.writelines(f"/dev/none {p} ext4 defaults 0 2\n" for p in [*points, good])
+    run(["mount", "--bind", t.path("fstab"), "/etc/fstab"])
+    disks = [f"{os.path.realpath(p)}/disk" for p in points]
+    checks = doctor(t, *disks, f"{good}/new")
+    run(["umount", "/etc/fstab"])
+    require({c["subject"] for c in checks if "not mounted" in str(c)} == set(disks), checks)
+
+
 def hung_disk(t, good):
     """The thaw comes from a process of its own, so that it also follows a killed test."""
     script = 'fsfreeze --freeze "$0" && echo && read -r _; fsfreeze --unfreeze "$0"'
@@ -118,6 +131,8 @@ def scenario(t):
     faulty_host(t)
     say("faults of disks")
     faulty_disks(t, good)
+    if os.path.exists("/etc/fstab"):
+        unmounted_disks(t, good)
     hung_disk(t, good)
 
 

@@ -63,6 +63,18 @@ def tokens_of_a_user(t, a, guest):
     refused(Host(t, "x").join(unnamed["token"], check=False), "creator was removed")
 
 
+def removed_host_returns(t, a, b):
+    require(
+        "a refuses this host" in b.qbd("doctor", "--timeout", "60s", check=False).stdout,
+        "the doctor blames a",
+    )
+    rename = "cluster", "join", a.token(), "--no-systemd", "--name", "new", b.disk()
+    for command in ("disk", "adopt", b.disk()), rename:
+        refused(b.qbd(*command, check=False), "run qbd cluster stop, move")
+    b.qbd("cluster", "stop")
+    Host(t, "new").join(a.token(), b.disk())
+
+
 def scenario(t):
     a, b, guest = (Host(t, name) for name in ("a", "b", "guest"))
     token = next_token(a.init())
@@ -104,6 +116,7 @@ def scenario(t):
     guest.qbd("detach", "own")
     require(not guest.json("attach", "--list"), "the removed host has kept its attachment")
     wait_until("it is released", lambda: not a.json("volume", "show", "own")["attached_to"])
+    removed_host_returns(t, a, b)
 
 
 main(scenario)

@@ -95,15 +95,36 @@ int data_dir_take_over(const struct host *h, const char *dir, struct why *why)
                : host_make_daemon_dir(h, dir, 0700, why);
 }
 
+/* Resolves a mount point of fstab as mount does. It need not exist. */
+static struct host_path resolve_mount_point(const char *dir)
+{
+    struct host_path resolved;
+    char *real = realpath(dir, NULL);
+    struct why ignored;
+    if (real || host_resolve(dir, &resolved, &ignored) < 0)
+        snprintf(resolved.s, sizeof resolved.s, "%s", real ? real : dir);
+    free(real);
+    return resolved;
+}
+
 /* Gets the longest mount point of a table that contains the path. */
-static struct host_path find_mount_point(const char *table, const char *path)
+static struct host_path find_mount_point(const char *table, bool resolve, const char *path)
 {
     struct host_path best = {"/"};
     FILE *f = setmntent(table, "re");
     for (const struct mntent *m; f && (m = getmntent(f));) {
-        size_t n = strlen(m->mnt_dir);
-        n -= n > 1 && m->mnt_dir[n - 1] == '/';
-        if (n > strlen(best.s) && strncmp(m->mnt_dir, path, n) == 0 && (path[n] == '/' || !path[n]))
+        if (m->mnt_dir[0] != '/')
+            continue;
+        /* A look at the mount point of a network file system can hang. */
+        bool is_local = !strstr(m->mnt_fsname, ":/") && strncmp(m->mnt_fsname, "//", 2) != 0;
+        struct host_path point;
+        if (resolve && is_local)
+            point = resolve_mount_point(m->mnt_dir);
+        else
+            snprintf(point.s, sizeof point.s, "%s", m->mnt_dir);
+        size_t n = strlen(point.s);
+        n -= n > 1 && point.s[n - 1] == '/';
+        if (n > strlen(best.s) && strncmp(point.s, path, n) == 0 && (path[n] == '/' || !path[n]))
             snprintf(best.s, sizeof best.s, "%.*s", (int)n, path);
     }
     if (f)
@@ -113,8 +134,8 @@ static struct host_path find_mount_point(const char *table, const char *path)
 
 int data_dir_check_mounted(const char *dir, struct why *why)
 {
-    struct host_path wanted = find_mount_point("/etc/fstab", dir);
-    if (strlen(wanted.s) > strlen(find_mount_point("/proc/self/mounts", dir).s))
+    struct host_path wanted = find_mount_point("/etc/fstab", true, dir);
+    if (strlen(wanted.s) > strlen(find_mount_point("/proc/self/mounts", false, dir).s))
         return because(why,
                        "/etc/fstab has a file system for %s, which is not mounted; run mount %s",
                        dir, wanted.s);

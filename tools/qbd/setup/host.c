@@ -278,6 +278,21 @@ int host_refresh_book(const struct host *h, struct why *why)
     return err;
 }
 
+int host_check_membership(const struct host *h, struct why *why)
+{
+    struct host_path tls = host_path(h, "tls");
+    struct book *book = host_book(h);
+    struct api_client api = {.book = book, .tls_dir = tls.s};
+    json_decref(api_client_call(&api, "GET", "/v1/book", NULL, why));
+    book_free(book);
+    if (strcmp(api.code, "host_removed") != 0)
+        return 0;
+    return because(why,
+                   "the host %s was removed from the cluster; run qbd cluster stop, move %s away, "
+                   "and join with a new --name and the same disks (docs/guide/maintenance.md)",
+                   h->name, h->root);
+}
+
 json_t *host_call(const struct host *h, const char *method, const char *path, json_t *body,
                   struct why *why)
 {

@@ -73,6 +73,8 @@ struct book *host_book(const struct host *h);
 /* Calls the API with the credentials of this host, as api_client_call() does. */
 json_t *host_call(const struct host *h, const char *method, const char *path, json_t *body,
                   struct why *why);
+/* Fails if a manager answers that this host was removed. It does not wait for a leader. */
+MUST_USE int host_check_membership(const struct host *h, struct why *why);
 /* Returns true if the book has this name only for removed nodes. */
 bool host_node_is_removed(const struct book *book, const char *name);
 /* Returns true if a daemon of this host was removed, or if another host has adopted its disk. */

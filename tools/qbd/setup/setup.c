@@ -56,11 +56,13 @@ static int load_earlier_host(struct host *h, struct why *why)
     struct host wanted = *h;
     if (host_load(h, why) < 0)
         return -1;
-    if (wanted.name[0] && strcmp(wanted.name, h->name) != 0)
-        return because(why,
-                       "%s already belongs to the host %s; leave out --name, or use another --root",
-                       h->root, h->name);
-    return 0;
+    if (!wanted.name[0] || strcmp(wanted.name, h->name) == 0)
+        return 0;
+    if (host_check_membership(h, why) < 0)
+        return -1;
+    return because(why,
+                   "%s already belongs to the host %s; leave out --name, or use another --root",
+                   h->root, h->name);
 }
 
 int setup_begin(const struct host *h, bool joined, const struct new_disks *disks, struct why *why)
@@ -205,7 +207,7 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
     if (!uuid_equal(&h->cluster, &t.cluster))
         return because(why,
                        "%s already belongs to another cluster; to leave that cluster, see "
-                       "docs/guide/deploy.md",
+                       "docs/guide/maintenance.md#remove-a-host",
                        h->root);
     if (setup_begin(h, joined, disks, why) < 0)
         return -1;
@@ -228,7 +230,8 @@ int setup_join(struct host *h, const char *token, struct new_disks *disks, struc
 
 int setup_add_disks(struct host *h, struct new_disks *disks, struct why *why)
 {
-    if (host_load(h, why) < 0 || setup_begin(h, true, disks, why) < 0)
+    if (host_load(h, why) < 0 || setup_begin(h, true, disks, why) < 0 ||
+        host_check_membership(h, why) < 0)
         return -1;
     if (disks->use == DISKS_ADOPT) /* A disk must also return while no manager answers. */
         host_refresh_book(h, why);

@@ -259,6 +259,13 @@ static void report_failures(const struct visit *v)
               "%s is unreachable on all %zu ports: %s", v->host, v->n, v->first->why.text);
         return;
     }
+    if (v->first->outcome == FAILED && strstr(v->first->why.text, "refused: ") &&
+        strstr(v->first->why.text, "its host was removed")) {
+        found((struct topic){"path", v->host}, LEVEL_ERROR,
+              "Join the cluster again (docs/guide/maintenance.md#remove-a-host).",
+              "%s refuses this host, which was removed from the cluster or replaced", v->host);
+        return;
+    }
     for (const struct attempt *a = v->first; a < v->first + v->n; a++) {
         unsigned mtu = working_mtu(v, a);
         if (mtu && mtu != UINT_MAX) {
