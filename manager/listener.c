@@ -67,9 +67,10 @@ static void on_find(struct caller *c, const struct msg *request)
 static void on_status(struct caller *c, const struct msg *request)
 {
     struct manager *m = container_of(c->server, struct manager, server);
-    json_t *status = json_pack("{ss ss ss sb sb ss?}", "role", "manager", "name", m->self.name,
-                               "version", QBD_VERSION, "leads", manager_leads(m), "can_lead",
-                               leader_is_eligible(m), "leader", leader_name(m));
+    json_t *status =
+        json_pack("{ss ss ss sb sb ss? sI}", "role", "manager", "name", m->self.name, "version",
+                  QBD_VERSION, "leads", manager_leads(m), "can_lead", leader_is_eligible(m),
+                  "leader", leader_name(m), "time_s", (json_int_t)wall_clock_s(m->reactor));
     outage_describe(m->outages, status);
     reach_describe(m->inventory, manager_now(m), status);
     char *text = json_dumps(status, JSON_COMPACT);

@@ -54,6 +54,7 @@ struct managed_group {
     struct plan_obstacle obstacle; /* Why it is unplaced. */
     struct plan_memory memory;
     uint64_t cut_off_ns; /* Since when the holder has not reached all voters that answer, or 0. */
+    uint64_t unheld_ns;  /* Since when no holder has had the leases of a majority, or 0. */
     uint64_t copied_bytes,
         copied_ns; /* The progress of its learners, and when that last changed. */
     /* When this leader last saw or caused a change that can add members. Only a listing after this

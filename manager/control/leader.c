@@ -184,7 +184,9 @@ static void consider_giving_way(struct manager *m)
     else if (m->term.leading && manager_now(m) - m->giving_way.equal_ns < GIVE_WAY_DELAY_NS)
         better = NULL;
     else if (m->term.leading)
-        log_warning("this manager gives way to %s, which reaches more daemons", better->node.name);
+        log_warning(
+            "this manager gives way to %s, which reaches more daemons or has a better clock",
+            better->node.name);
     m->giving_way.to = better;
 }
 

@@ -9,6 +9,7 @@
 /* Changes of the disks' fill cause no event, so the planner also runs after this many polls. */
 #define PLAN_IDLE_POLLS 10u
 #define MOVE_DEADLINE_POLLS 180u /* For a move that copies nothing. */
+#define REOPEN_NS (10 * NS_PER_S)
 #define SURVEY_REUSE_POLLS 60u
 
 /* Gives equal names equal numbers, counting from 0. */
@@ -141,10 +142,17 @@ static void find_cut_off_voters(const struct move_survey *s, struct managed_grou
         cut_off |= (unsigned)(!m->row.leased && s->disks[p->voter[i].disk].state == PLAN_DISK_UP)
                    << i;
     }
-    if (!cut_off || !membership_has_quorum(&g->membership, n_leases)) {
-        g->cut_off_ns = 0;
+    if (!membership_has_quorum(&g->membership, n_leases)) {
+        g->unheld_ns = g->unheld_ns ? g->unheld_ns : now_ns;
         return;
     }
+    /* A holder keeps releasing an idle volume, and the manager opens it again for a voter that is
+     * behind. Such a short pause does not restart heal-after. */
+    if (!cut_off || (g->unheld_ns && now_ns - g->unheld_ns > REOPEN_NS))
+        g->cut_off_ns = 0;
+    g->unheld_ns = 0;
+    if (!cut_off)
+        return;
     g->cut_off_ns = g->cut_off_ns ? g->cut_off_ns : now_ns;
     bool is_overdue =
         now_ns - g->cut_off_ns >= HELLO_TIMEOUT_NS + settings_heal_after_ns(g->manager);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* An operator's move of one volume, and the progress of all moves away from a disk. */
 #include "manager/routes/routes.h"
+#include "manager/view/inventory/reach.h"
 
 #define LISTED_VOLUMES_MAX 100u
 
@@ -24,12 +25,27 @@ static bool is_on_disk(const struct progress *p, const struct managed_group *g)
     return false;
 }
 
+static bool has_silent_learner(const struct managed_group *g)
+{
+    for (unsigned i = 0; i < g->membership.n_learners; i++) {
+        const struct inventory_node *disk =
+            inventory_find_node(g->manager->inventory, &g->membership.learner[i]);
+        if (disk && disk_judgment(g->manager, disk).state == DISK_DOWN &&
+            reach_is_steady(disk, manager_now(g->manager)))
+            return true;
+    }
+    return false;
+}
+
 static const char *find_obstacle(const struct progress *p, const struct managed_group *g)
 {
     if (g->volume->orphan)
         return "it is an orphan; see `qbd orphan list`";
     if (!rule_has_majority(g, 0))
         return "a majority of its replicas does not answer";
+    if (has_silent_learner(g))
+        return "its new disk does not answer; start that disk, wait for heal-after, or run `qbd "
+               "rebuild --lost` for it";
     if (g->membership.n_learners || !group_votes_on(g, &p->disk->node.identity))
         return NULL;
     if (json_array_size(p->volumes) >= LISTED_VOLUMES_MAX)

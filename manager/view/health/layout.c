@@ -3,6 +3,7 @@
 #include "manager/view/health/health_internal.h"
 
 #include "base/rpc/principal.h"
+#include "manager/view/inventory/reach.h"
 
 #define CLONE_RETURNS_MIN 2u
 
@@ -67,12 +68,25 @@ static void check_clone(const struct health_input *in, const struct inventory_no
                  strcmp(a, b) < 0 ? a : b, strcmp(a, b) < 0 ? b : a);
 }
 
+static void check_clock(const struct health_input *in, const struct inventory_node *manager,
+                        struct problems *p)
+{
+    if (reach_has_wrong_clock(in->inventory, manager))
+        problems_add(
+            p, HEALTH_WARNING, "clock_differs", manager->node.host,
+            "Compare the clocks of the hosts with `qbd doctor`, and run a time service on each.",
+            "its clock differs from that of other managers by more than an hour; certificates, "
+            "tokens and schedules depend on it");
+}
+
 void health_check_layout(const struct health_input *in, struct problems *p)
 {
     if (in->leader) /* Only the leader knows the racks. */
         check_spread(in, p);
     for (uint32_t i = 0; i < in->inventory->frontends.n; i++)
         check_clone(in, in->inventory->frontends.at[i], p);
+    for (uint32_t i = 0; i < in->inventory->managers.n; i++)
+        check_clock(in, in->inventory->managers.at[i], p);
 }
 
 struct advice advice_for_silent_managers(const struct inventory *inv)

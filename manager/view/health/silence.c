@@ -12,6 +12,8 @@ struct obstacle_text health_obstacle_text(enum fit fit)
                            "Add a disk on a host that has no working replica of the volume."},
         [FIT_SAME_RACK] = {"its rack would then have a majority of the replicas",
                            "Add a disk in a rack that has no replica of the volume."},
+        [FIT_DRAINING] = {"it is drained",
+                          "Run `qbd disk drain DISK --cancel` for it, or add another disk."},
         [FIT_DOWN] = {"it is down", "Bring that disk back, or add another one."},
         [FIT_SUSPECT] = {"it is slow or unreliable",
                          "Add another disk on its host or on a new one."},

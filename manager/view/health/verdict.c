@@ -49,8 +49,9 @@ static enum copy_state state_of_row(const struct verdict *v, const struct copy *
         return COPY_BEHIND;
     if (report_stall(v->serving, c))
         return COPY_STALLED;
-    /* The rows were taken at different moments, so the positions in a stream are not comparable. */
-    if (row->flags & MEMBER_IN_STREAM)
+    /* The rows were taken at different moments, so the positions in a stream are not comparable.
+     * Without a lease, the stream may be a half-open connection of an earlier session. */
+    if ((row->flags & MEMBER_IN_STREAM) && (row->leased || row->last >= v->commit))
         return COPY_UP_TO_DATE;
     /* A member that a holder has not reached yet cannot stand in for another one. */
     bool others_stream =

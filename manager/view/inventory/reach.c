@@ -8,6 +8,7 @@
 #define LISTED_MAX 2048u /* The status must fit into one message. */
 /* A holder's reports name a dead disk as stalled well within this time. */
 #define HOLDER_NOTICE_NS (3 * REPORT_STALL_NS)
+#define CLOCK_TOLERANCE_S 3600
 
 void reach_describe(const struct inventory *inv, uint64_t now_ns, json_t *status)
 {
@@ -79,15 +80,45 @@ bool reach_is_cut_off(const struct inventory *inv, const struct inventory_node *
     return false;
 }
 
+static bool has_clock(const struct inventory_node *manager)
+{
+    return manager && manager->up && manager->status.wall_clock_s;
+}
+
+static uint64_t clock_origin_s(const struct inventory_node *manager)
+{
+    return manager->status.wall_clock_s - manager->status_ns / NS_PER_S;
+}
+
+bool reach_has_wrong_clock(const struct inventory *inv, const struct inventory_node *manager)
+{
+    unsigned n = 0, n_earlier = 0, n_later = 0;
+    if (!has_clock(manager))
+        return false;
+    for (uint32_t i = 0; i < inv->managers.n; i++) {
+        if (!has_clock(inv->managers.at[i]))
+            continue;
+        int64_t ahead_s = (int64_t)(clock_origin_s(manager) - clock_origin_s(inv->managers.at[i]));
+        n++;
+        n_earlier += ahead_s > CLOCK_TOLERANCE_S;
+        n_later += ahead_s < -CLOCK_TOLERANCE_S;
+    }
+    return 2 * n_earlier >= n || 2 * n_later > n;
+}
+
 /* The order is strict, so managers that are equally cut off never give way to each other. */
 const struct inventory_node *reach_find_better(const struct inventory *inv,
                                                const struct uuid *manager)
 {
     const struct inventory_node *own = inventory_find_node(inv, manager);
-    for (uint32_t i = 0; has_told(inv, own) && i < inv->managers.n; i++) {
+    bool has_wrong_clock = reach_has_wrong_clock(inv, own);
+    for (uint32_t i = 0; i < inv->managers.n; i++) {
         const struct inventory_node *other = inv->managers.at[i];
-        if (other != own && has_told(inv, other) && other->status.can_lead &&
-            other->status.n_unreached + other->status.n_unsteady < own->status.n_unreached)
+        bool reaches_more =
+            has_told(inv, own) && has_told(inv, other) &&
+            other->status.n_unreached + other->status.n_unsteady < own->status.n_unreached;
+        if (other != own && other->status.can_lead && !reach_has_wrong_clock(inv, other) &&
+            (has_wrong_clock || reaches_more))
             return other;
     }
     return NULL;

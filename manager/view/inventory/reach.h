@@ -19,7 +19,11 @@ bool reach_is_broken(const struct inventory *inv, const struct inventory_node *m
                      const struct inventory_node *n, uint64_t now_ns);
 /* Returns true if the daemon does not answer here, and the cause is a broken path. */
 bool reach_is_cut_off(const struct inventory *inv, const struct inventory_node *n, uint64_t now_ns);
-/* Returns a manager that can lead, and steadily reaches more daemons than this one, or NULL. */
+/* Returns true if the manager's wall clock is more than an hour from the median of the managers'
+ * clocks. Of two clocks the earlier one counts, because a late date expires all certificates. */
+bool reach_has_wrong_clock(const struct inventory *inv, const struct inventory_node *manager);
+/* Returns a manager that can lead and is better than this one, or NULL. A right clock counts first,
+ * and then the number of daemons that it steadily reaches. */
 const struct inventory_node *reach_find_better(const struct inventory *inv,
                                                const struct uuid *manager);
 

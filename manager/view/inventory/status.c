@@ -202,6 +202,7 @@ struct daemon_status status_decode_manager(json_t *json)
     s.can_lead = json_is_true(json_object_get(json, "can_lead"));
     s.leader = json_text_or(json, "leader", NULL);
     s.book_digest = (uint64_t)json_integer_value(json_object_get(json, "book"));
+    s.wall_clock_s = (uint64_t)json_integer_value(json_object_get(json, "time_s"));
     s.unreached =
         list_at(r, "unreached", OPTIONAL, decode_identity, sizeof *s.unreached, &s.n_unreached);
     s.unsteady =

@@ -80,6 +80,7 @@ struct daemon_status {
     bool leads, can_lead;
     const char *leader; /* The manager that it takes for the leader, or NULL. */
     uint64_t book_digest;
+    uint64_t wall_clock_s; /* At inventory_node.status_ns, or 0. */
     struct uuid *unreached, *unsteady;
     size_t n_unreached, n_unsteady;
 };

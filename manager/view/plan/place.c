@@ -130,10 +130,9 @@ static enum fit fit_of_state(const struct planner *p, const struct search *s, ui
     return is_suspect ? FIT_SUSPECT : p->in->disks[disk].maintenance ? FIT_MAINTENANCE : FIT_OK;
 }
 
-enum fit place_fit(const struct planner *p, const struct search *s, uint32_t disk)
+static enum fit fit_without_drain(const struct planner *p, const struct search *s, uint32_t disk)
 {
-    const struct plan_disk *d = &p->in->disks[disk];
-    if (d->state == PLAN_DISK_LOST || d->draining)
+    if (p->in->disks[disk].state == PLAN_DISK_LOST)
         return FIT_LEAVING;
     if (has_member(s->group, disk))
         return FIT_HAS_MEMBER;
@@ -145,6 +144,14 @@ enum fit place_fit(const struct planner *p, const struct search *s, uint32_t dis
     if (fit < (s->tolerated ? s->tolerated : FIT_OK))
         return fit;
     return fit == FIT_DOWN ? FIT_OK : fit_of_space(p, s, disk);
+}
+
+enum fit place_fit(const struct planner *p, const struct search *s, uint32_t disk)
+{
+    enum fit fit = fit_without_drain(p, s, disk);
+    if (!p->in->disks[disk].draining)
+        return fit;
+    return fit >= FIT_BUSY ? FIT_DRAINING : FIT_LEAVING;
 }
 
 /* Finds a random legal disk other than `except`. If a few probes fail, it looks at every disk.

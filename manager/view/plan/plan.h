@@ -128,10 +128,11 @@ struct plan_step {
 
 /* Why a disk cannot take a member. A later value is closer to success. */
 enum fit {
-    FIT_LEAVING, /* It is lost or draining. */
+    FIT_LEAVING, /* It is lost, or it is draining and would not fit anyway. */
     FIT_HAS_MEMBER,
     FIT_SAME_HOST,
     FIT_SAME_RACK,
+    FIT_DRAINING,
     FIT_DOWN,
     FIT_SUSPECT,
     FIT_MAINTENANCE,

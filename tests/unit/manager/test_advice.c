@@ -88,6 +88,35 @@ static void a_dead_disk_is_replaced(void **state)
     expect_healthy();
 }
 
+static void a_drained_disk_is_named_as_the_obstacle(void **state)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    pass_s(5);
+    ask("POST /v1/disks/d4/drain");
+    ask("PATCH /v1/settings {'heal-after':'5s'}");
+    power_off("d3");
+    expect_problem("no_placement", "d4", "`qbd disk drain DISK --cancel`");
+    ask("DELETE /v1/disks/d4/drain");
+    expect_only("disk_gone");
+}
+
+static void a_drain_names_a_new_disk_that_has_died(void **state)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    pass_s(5);
+    cut("d4", "d1 d2 d3 fe1 fe2 fe3");
+    ask("POST /v1/disks/d3/drain");
+    pass_s(5);
+    power_off("d4");
+    add_disk("h5", RIG_DISK_BYTES);
+    pass_s(10);
+    assert_non_null(
+        strstr(json_dumps(ask("POST /v1/disks/d3/drain"), 0), "new disk does not answer"));
+    rebuild("d4");
+    pass_s(20);
+    assert_true(json_is_true(json_object_get(ask("POST /v1/disks/d3/drain"), "done")));
+}
+
 /* Advice: healing_paused */
 static void disks_that_are_really_lost_are_rebuilt(void **state)
 {
@@ -449,6 +478,8 @@ int main(int argc, char **argv)
         TEST(daemons_are_started_again),
         TEST(clients_move_to_another_front_end),
         TEST(a_dead_disk_is_replaced),
+        TEST(a_drained_disk_is_named_as_the_obstacle),
+        TEST(a_drain_names_a_new_disk_that_has_died),
         TEST(disks_that_are_really_lost_are_rebuilt),
         TEST(the_manager_adds_replicas_when_it_gets_a_disk),
         TEST(the_disk_of_an_origin_is_brought_back),

@@ -178,7 +178,11 @@ static void a_member_of_a_closed_volume_may_be_behind_without_knowing_it(void **
     row.last = row.commit = 999;
     rig_report(1, &row);
     expect("warning", 0, "replica_not_up_to_date");
-    set_flags(1, MEMBER_COMPLETE | MEMBER_IN_STREAM);
+    row.flags |= MEMBER_IN_STREAM;
+    rig_report(1, &row);
+    expect("warning", 0, "replica_not_up_to_date");
+    row.leased = 1;
+    rig_report(1, &row);
     expect("ok", 1, "");
 }
 

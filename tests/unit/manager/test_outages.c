@@ -65,6 +65,49 @@ static void a_leader_stays_if_the_better_manager_cannot_lead(void **state)
         assert_string_equal(leader(), "m1");
 }
 
+static uint64_t clock_in_the_future(struct reactor *r)
+{
+    return UINT64_C(4000000000) * NS_PER_S + io_now(r);
+}
+
+/* Advice: clock_differs */
+static void a_leader_with_a_wrong_clock_gives_way(void **state)
+{
+    struct reactor *r = sim_reactor_io(daemon_named("m1")->frontend->reactor);
+    const struct io_vtable *right = r->io;
+    static struct io_vtable wrong;
+    wrong = *right;
+    wrong.wall_clock = clock_in_the_future;
+    r->io = &wrong;
+    pass_s(15);
+    assert_true(*leader() && strcmp(leader(), "m1") != 0);
+    expect_only("clock_differs");
+    expect_problem("clock_differs", "h1", "time service");
+    power_off("m2 m3");
+    pass_s(15);
+    assert_string_equal(leader(), "m1");
+    start("m2 m3");
+    r->io = right;
+    expect_healthy();
+}
+
+/* The manager keeps opening the idle volume for the replica, and the holder keeps releasing it. */
+static void a_replica_that_no_holder_reaches_never_counts_and_is_replaced(void **state)
+{
+    ask("POST /v1/volumes {'name':'other','size_bytes':1048576,'replicas':1}");
+    connect_client("fe1", "db");
+    expect_service_for(2);
+    cut("fe1 fe2 fe3 d1 d2", "d3");
+    expect_service_for(8);
+    connect_client("fe1", "other");
+    for (unsigned i = 0; i < 30; i++, pass_s(1))
+        assert_int_equal(json_number_or(ask("GET /v1/volumes/%" PRIu64, db), "may_fail", -1), 0);
+    ask("PATCH /v1/settings {'heal-after':'30s'}");
+    add_disk("h4", RIG_DISK_BYTES);
+    pass_s(60);
+    assert_true(mentions(json_object_get(ask("GET /v1/volumes/%" PRIu64, db), "disks"), "d4"));
+}
+
 static void a_volume_that_the_only_manager_hardly_reaches_is_available(void **state)
 {
     power_off("m2 m3");
@@ -187,6 +230,8 @@ int main(int argc, char **argv)
         TEST(a_leader_that_is_cut_off_gives_way),
         TEST(managers_that_are_equally_cut_off_keep_their_leader),
         TEST(a_leader_stays_if_the_better_manager_cannot_lead),
+        TEST(a_leader_with_a_wrong_clock_gives_way),
+        TEST(a_replica_that_no_holder_reaches_never_counts_and_is_replaced),
         TEST(a_volume_that_the_only_manager_hardly_reaches_is_available),
         TEST(a_volume_whose_requests_are_forwarded_is_available),
         TEST(a_dead_host_is_one_problem),
