@@ -83,7 +83,7 @@ static bool is_on_clone_of_this_host(const struct connection *s)
     return book_find(r->book, &r->superblock.identity, &self) &&
            book_find_name(r->book, s->caller.name, &caller) &&
            strcmp(self.host, caller.host) == 0 && r->cb.is_other_machine &&
-           r->cb.is_other_machine(s->caller.peer.conn->peer);
+           r->cb.is_other_machine(s->caller.address);
 }
 
 static bool passes(struct connection *s, const struct stamp *stamp)
