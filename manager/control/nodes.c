@@ -327,7 +327,8 @@ static uint32_t median_of_incidents(const struct manager *m)
                 incidents_count(incidents_of(node_record(m, &disks->at[i]->node.identity)),
                                 wall_clock_s(m->reactor));
     qsort(counts, n, sizeof *counts, compare_counts);
-    uint32_t median = counts[n / 2];
+    /* The lower median keeps two bad disks out of four from excusing each other. */
+    uint32_t median = counts[n > 0 ? (n - 1) / 2 : 0];
     free(counts);
     return median;
 }

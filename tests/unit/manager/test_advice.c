@@ -413,6 +413,18 @@ static void a_disk_that_no_longer_crashes_is_trusted_again(void **state)
     expect_healthy();
 }
 
+static void half_of_the_disks_can_be_unreliable(void **state)
+{
+    add_disk("h3", RIG_DISK_BYTES);
+    for (unsigned i = 0; i < 5; i++) {
+        pass_s(65);
+        power_off("d3 d4");
+        start("d3 d4");
+    }
+    expect_problem("disk_unreliable", "d3", "`qbd disk drain d3 --cancel`");
+    expect_problem("disk_unreliable", "d4", "`qbd disk drain d4 --cancel`");
+}
+
 /* ---- schedules ---- */
 
 static struct child *start_backup(struct launcher *self, const struct launch *l, struct why *why)
@@ -466,6 +478,7 @@ int main(int argc, char **argv)
         TEST(all_disks_are_started_and_scrubbed),
         TEST(hung_and_slow_disks_are_rebuilt),
         TEST(a_disk_that_no_longer_crashes_is_trusted_again),
+        TEST(half_of_the_disks_can_be_unreliable),
         TEST(a_slow_backup_gets_a_longer_interval),
     };
     cmocka_set_test_filter(argv[1]);
