@@ -329,8 +329,6 @@ static uint32_t median_of_incidents(const struct manager *m)
     qsort(counts, n, sizeof *counts, compare_counts);
     /* The lower median keeps two bad disks out of four from excusing each other. */
     uint32_t median = counts[n > 0 ? (n - 1) / 2 : 0];
-    MARK_IF(counts[n / 2] >= INCIDENTS_UNRELIABLE && counts[n / 2] > 2 * median,
-            "manager: half of the disks are unreliable");
     free(counts);
     return median;
 }
