@@ -7,6 +7,7 @@
 #define QBD_BASE_PROTO_CLUSTER_H
 
 #include "base/proto/msg.h"
+#include "base/proto/traffic.h"
 
 /* Returns the shard that handles a request. The first shard handles those about the whole disk. */
 static inline unsigned shard_of_message(uint16_t type, uint64_t group, unsigned n_shards)
@@ -166,12 +167,22 @@ struct shard_summary {
     uint64_t resynced_bytes; /* Since the replica started. */
 };
 
+/* Tells an operator where a disk is. A text is empty if it is unknown. */
+struct drive {
+    char directory[176];
+    char device[32];
+    char serial[80];
+    char disk_class[DISK_CLASS_BYTES]; /* The catalog may override it. */
+};
+
 #define ROWS_PER_MESSAGE 44u
 /* Lists the rows that changed after the request's cursor. If the epoch differs from the request's,
  * the listing starts again, and the requester forgets the rows that the new listing lacks. */
 struct inventory_reply {
     uint64_t epoch, cursor;
     struct shard_summary shard;
+    struct drive drive;
+    struct traffic traffic; /* Of the shard, since the replica started. */
     uint32_t n;
     uint32_t more; /* 1 if further rows have changed. */
     struct member_row row[];

@@ -122,11 +122,18 @@ static bool row_is_valid(const struct member_row *row)
            (!uuid_is_zero(&row->identity) && membership_is_valid(&row->membership));
 }
 
+static bool drive_is_valid(const struct drive *d)
+{
+    return text_is_canonical(d->directory, sizeof d->directory) &&
+           text_is_canonical(d->device, sizeof d->device) &&
+           text_is_canonical(d->serial, sizeof d->serial) && TEXT_IS_ASCII(d->disk_class);
+}
+
 const char *wire_decode_inventory_reply(const struct body *b, struct msg *m)
 {
     const struct inventory_reply *w = m->u.inventory_reply = (const void *)b->p;
     if (w->n > ROWS_PER_MESSAGE || b->len != sizeof *w + w->n * sizeof w->row[0] || w->more > 1 ||
-        w->shard.n_shards > REACTORS_MAX)
+        w->shard.n_shards > REACTORS_MAX || !drive_is_valid(&w->drive))
         return "a malformed INVENTORY_REPLY";
     for (uint32_t i = 0; i < w->n; i++)
         if (!row_is_valid(&w->row[i]))

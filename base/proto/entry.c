@@ -71,7 +71,9 @@ static bool job_is_valid(const struct label *l)
 static bool label_is_valid(const struct label *l)
 {
     if (!TEXT_IS_ASCII(l->name) || !TEXT_IS_ASCII(l->attached_to) || !TEXT_IS_ASCII(l->clients) ||
-        l->state > LABEL_DELETED || l->n_replicas > MEMBERS_MAX)
+        !TEXT_IS_ASCII(l->trash.name) || !TEXT_IS_ASCII(l->disk_class) ||
+        (l->trash.keep_s && !(l->flags & LABEL_HIDDEN)) || l->state > LABEL_DELETED ||
+        l->n_replicas > MEMBERS_MAX)
         return false;
     unsigned known_flags = LABEL_READ_ONLY | LABEL_CATALOG | LABEL_CLONE | LABEL_HIDDEN |
                            LABEL_SMALL_SECTORS | LABEL_CSI | LABEL_ADMITS_ATTACHED;

@@ -66,7 +66,7 @@ enum label_flag {
     /* The volume was created as a clone, so its members tell blocks that were never written from
      * zeroes. The flag stays when the clone is flattened. */
     LABEL_CLONE = 4,
-    /* The volume's deletion was deferred. It admits no client, and only serves its clones. */
+    /* The volume is in the trash, or its deletion was deferred. It only serves its clones. */
     LABEL_HIDDEN = 8,
     /* Devices have sectors of SMALL_SECTOR_BYTES instead of BLOCK_SIZE. The flag never changes,
      * because partition tables and file systems depend on it. */
@@ -119,7 +119,15 @@ struct rate_limit {
     uint32_t kib_per_s;
 };
 
-#define LABEL_CLIENTS_BYTES 2216
+/* Describes a hidden volume that can still be undeleted. It is all zero for any other volume. */
+struct trash_entry {
+    uint32_t keep_s;           /* How long the volume stays in the trash. */
+    uint32_t deleted_s;        /* Since the epoch. The expiry does not depend on it. */
+    char name[NAME_MAX_BYTES]; /* The name that the volume had. */
+};
+
+#define DISK_CLASS_BYTES 16
+#define LABEL_CLIENTS_BYTES 2128
 
 /* A group's description of itself (docs/internals/cluster.md). Texts are padded with NULs. */
 struct label {
@@ -148,10 +156,17 @@ struct label {
     /* For a layout, a width, 11 allocations of 7 bytes each, and the volume's id. */
     uint8_t reserved_wide[88];
     struct rate_limit limit;
+    struct trash_entry trash;
+    char disk_class[DISK_CLASS_BYTES]; /* The class of the disks that it may use, or "" for all. */
     /* See base/proto/client_list.h. It is the last field, because a disk stores its end apart. */
     char clients[LABEL_CLIENTS_BYTES];
 };
 static_assert(sizeof(struct label) == 2560, "label has no padding");
+
+static inline bool label_is_in_trash(const struct label *l)
+{
+    return l->trash.keep_s > 0 && l->state == LABEL_LIVE;
+}
 
 static inline uint32_t label_sector_bytes(const struct label *l)
 {
