@@ -18,6 +18,7 @@ struct failed {
     uint64_t epoch;
     const char *why;
     int pid;
+    struct drive drive;
 };
 
 static struct failed *failed_of(const struct caller *c)
@@ -47,6 +48,7 @@ static void on_inventory(struct caller *c, const struct msg *m)
 {
     struct inventory_reply reply = {
         .epoch = failed_of(c)->epoch,
+        .drive = failed_of(c)->drive,
         .shard = {.flags = SHARD_HAS_PROBLEM | SHARD_STORAGE_LOST, .n_shards = 1}};
     caller_reply(c, m, (struct msg){.type = MSG_INVENTORY_REPLY, .u.inventory_reply = &reply});
 }
@@ -88,7 +90,7 @@ int replica_open_failed(struct reactor *r, const struct replica_options *o, cons
     struct failed *f = (void *)b->data;
     struct endpoint self = {r, o->book, o->tls, ROLE_REPLICA, o->superblock->identity, "", 1};
     TEXT_SET(self.name, o->superblock->name);
-    *f = (struct failed){.book = o->book, .why = why, .pid = o->pid};
+    *f = (struct failed){.book = o->book, .why = why, .pid = o->pid, .drive = o->drive};
     io_random(r, &f->epoch, sizeof f->epoch);
     server_init(&f->server, &self, &handler);
     int err = server_listen(&f->server, o->listen_address);

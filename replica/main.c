@@ -314,6 +314,7 @@ struct daemon {
     unsigned n; /* the number of threads */
     struct daemon_node node;
     struct datadir data;
+    struct drive drive;
     struct shards shards;
     bool open, stopping;
     bool restarting; /* The process executes its program again after it has stopped. */
@@ -344,6 +345,7 @@ static int stay_up_failed(struct daemon *d, const char *reason)
                                 .superblock = &d->data.superblock,
                                 .listen_address = d->node.listen,
                                 .tls = d->node.tls.tls,
+                                .drive = d->drive,
                                 .pid = getpid()};
     int err = replica_open_failed(d->reactor[0], &o, reason);
     if (err) {
@@ -467,6 +469,7 @@ static int open_shards(void *user, unsigned thread)
         .superblock = &d->data.superblock,
         .listen_address = d->node.listen,
         .tls = d->node.tls.tls,
+        .drive = d->drive,
         .pid = getpid(),
         .scrub_bytes_per_s = a->scrub_bytes_per_s,
         .scrub_interval_ns = SCRUB_INTERVAL_NS,
@@ -588,6 +591,7 @@ static int run_daemon(struct arguments *a, char **argv)
     if (daemon_node_open(&d.node, a->common.state, ROLE_REPLICA) < 0)
         return 1;
     a->dir = d.node.config.data;
+    d.drive = check_drive(a->dir, d.node.config.disk_class);
     a->name = d.node.config.node.name;
     if (a->threads == 0)
         a->threads = (unsigned)max_u64(d.node.config.threads, 1);

@@ -24,6 +24,7 @@ struct replica_options {
     const char *listen_address;
     struct tls *tls; /* Used for all connections. NULL means plain text. */
     int pid;         /* The process ID that the status reports. */
+    struct drive drive;
     struct store_devices devices;
     struct shards *shards; /* Set by shards_open_one(). */
     struct store_options store;

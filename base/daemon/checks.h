@@ -3,6 +3,7 @@
 #ifndef QBD_BASE_DAEMON_CHECKS_H
 #define QBD_BASE_DAEMON_CHECKS_H
 
+#include "base/proto/cluster.h"
 #include "base/tls/tls.h"
 
 /* Returns NULL, or a warning that the directory's file system does not keep its data, as tmpfs does
@@ -15,5 +16,8 @@ struct expiry {
     bool is_near;              /* The operator should act now. It is also set after the expiry. */
 };
 struct expiry check_expiry(struct tls *t, enum tls_part part);
+
+/* Describes the drive that holds a directory. An empty `disk_class` is detected. */
+struct drive check_drive(const char *path, const char *disk_class);
 
 #endif

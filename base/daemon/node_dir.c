@@ -10,9 +10,11 @@
 
 #include "base/io/error.h"
 #include "base/io/io.h"
+#include "base/proto/disk_class.h"
 #include "base/rpc/book_json.h"
 #include "base/util/file.h"
 #include "base/util/log.h"
+#include "base/util/text.h"
 
 #define SHORT_PATH_MAX 48u
 
@@ -74,23 +76,24 @@ static bool resolve_path(char ret[PATH_MAX], const char *dir, const char *path)
 
 static const char *config_from_json(json_t *json, const char *dir, struct node_config *c)
 {
-    const char *cluster, *tls, *data = "", *sockets = "";
+    const char *cluster, *tls, *data = "", *sockets = "", *disk_class = "";
     json_t *node;
     json_int_t threads = 0;
     int follow = 0, page = 0, local = 0;
-    if (json_unpack(json, "{s:s, s:o, s?b, s?b, s?b, s?I, s:s, s?s, s?s}", "cluster", &cluster,
+    if (json_unpack(json, "{s:s, s:o, s?b, s?b, s?b, s?I, s:s, s?s, s?s, s?s}", "cluster", &cluster,
                     "node", &node, "follow_address", &follow, "loopback_page", &page,
                     "admits_local", &local, "threads", &threads, "tls", &tls, "data", &data,
-                    "sockets", &sockets) < 0 ||
-        uuid_parse(cluster, &c->cluster) < 0 || threads < 0 || threads > REACTORS_MAX ||
-        !resolve_path(c->tls, dir, tls) || !resolve_path(c->data, dir, data) ||
-        !resolve_path(c->sockets, dir, sockets))
+                    "sockets", &sockets, "class", &disk_class) < 0 ||
+        !class_is_valid(disk_class) || uuid_parse(cluster, &c->cluster) < 0 || threads < 0 ||
+        threads > REACTORS_MAX || !resolve_path(c->tls, dir, tls) ||
+        !resolve_path(c->data, dir, data) || !resolve_path(c->sockets, dir, sockets))
         return "a field is missing or invalid";
     /* The path of a socket must be short, so it should not contain "..". */
     char real[PATH_MAX];
     FILE_PIN pin = file_pin(sockets[0] == '.' ? c->sockets : "");
     if (realpath(pin.path, real))
         memcpy(c->sockets, real, strlen(real) + 1);
+    TEXT_SET(c->disk_class, disk_class);
     c->follow_address = follow;
     c->loopback_page = page;
     c->admits_local = local;
@@ -129,11 +132,12 @@ int node_config_load(const char *dir, struct node_config *ret, struct why *why)
 int node_config_save(const char *dir, const struct node_config *c, struct why *why)
 {
     char id[37];
-    json_t *json = json_pack("{s:s, s:o, s:b, s:b, s:b, s:i, s:s, s:s, s:s}", "cluster",
-                             uuid_format(&c->cluster, id), "node", node_to_json(&c->node),
-                             "follow_address", c->follow_address, "loopback_page", c->loopback_page,
-                             "admits_local", c->admits_local, "threads", (int)c->threads, "tls",
-                             c->tls, "data", c->data, "sockets", c->sockets);
+    json_t *json =
+        json_pack("{s:s, s:o, s:b, s:b, s:b, s:i, s:s, s:s, s:s, s:s}", "cluster",
+                  uuid_format(&c->cluster, id), "node", node_to_json(&c->node), "follow_address",
+                  c->follow_address, "loopback_page", c->loopback_page, "admits_local",
+                  c->admits_local, "threads", (int)c->threads, "tls", c->tls, "data", c->data,
+                  "sockets", c->sockets, "class", c->disk_class);
     if (!json)
         return fail(why, -EINVAL, "write", dir, "node.json", "a path is not valid UTF-8");
     int err = json_file_save(dir, "node.json", json, why);

@@ -34,6 +34,17 @@ static inline void json_put_count(json_t *o, const char *key, uint64_t n)
     json_object_set_new(o, key, json_integer((json_int_t)n));
 }
 
+/* Appends the value unless the array has an equal one, and takes the reference to it. */
+static inline void json_add_unique(json_t *array, json_t *value)
+{
+    size_t i = 0;
+    while (i < json_array_size(array) && !json_equal(json_array_get(array, i), value))
+        i++;
+    if (i == json_array_size(array))
+        json_array_append(array, value);
+    json_decref(value);
+}
+
 /* The following functions accept NULL, and a value of the wrong type counts as missing. */
 
 static inline int64_t json_number_or(json_t *o, const char *key, int64_t otherwise)

@@ -116,6 +116,13 @@ static struct incidents incidents_of(const json_t *record)
                               field_number(record, "incident_s")};
 }
 
+static const char *class_of(json_t *record, const struct inventory_node *disk)
+{
+    const char *saved = json_text_or(json_object_get(record, "drive"), "class", NULL);
+    return json_text_or(record, "class",
+                        disk->drive.disk_class[0] ? disk->drive.disk_class : saved);
+}
+
 struct health_disk disk_facts(const struct manager *m, const struct inventory_node *disk)
 {
     json_t *record = node_record(m, &disk->node.identity);
@@ -131,6 +138,8 @@ struct health_disk disk_facts(const struct manager *m, const struct inventory_no
         .usual_incidents = m->term.usual_incidents,
         .incident = field_text(record, "incident"),
         .maintenance = field_flag(host, "maintenance") || field_flag(host, "restarting"),
+        .drive = json_object_get(record, "drive"),
+        .disk_class = class_of(record, disk),
         .rack = *rack && !inventory_is_removed(disk) ? rack : NULL};
 }
 
@@ -174,6 +183,21 @@ static void save_stamps(struct manager *m, const struct inventory_node *disk,
         json_array_append_new(stamps, catalog_stamp_encode(&disk->shard[i].stamp));
     save(m, &disk->node, json_pack("{so}", "stamps", stamps));
     d->stamps_saved_ns = manager_now(m);
+}
+
+/* An operator needs this most when the disk no longer answers, or its drive has disappeared. */
+static void save_drive(struct manager *m, const struct inventory_node *disk)
+{
+    const struct drive *d = &disk->drive;
+    json_t *saved = json_object_get(node_record(m, &disk->node.identity), "drive");
+    if (!d->directory[0] || (saved && (inventory_disk_summary(disk).flags & SHARD_STORAGE_LOST)))
+        return;
+    json_t *drive = json_pack("{so so so ss}", "directory", json_lossy_string(d->directory),
+                              "device", json_lossy_string(d->device), "serial",
+                              json_lossy_string(d->serial), "class", d->disk_class);
+    if (!json_equal(drive, saved))
+        save(m, &disk->node, json_pack("{sO}", "drive", drive));
+    json_decref(drive);
 }
 
 /* M18: a disk that went back in time replaces its former self, unless that one still answers. */
@@ -299,6 +323,7 @@ static void check_disk(struct manager *m, const struct inventory_node *disk, str
     if (disk->up) {
         check_former(m, disk, d);
         save_stamps(m, disk, d);
+        save_drive(m, disk);
         if (d->incarnation != disk->shard[0].summary.stamp.incarnation)
             memset(d->limit, 0, sizeof d->limit);
         for (uint32_t i = 0; i < disk->n_shards; i++)

@@ -193,7 +193,13 @@ static json_t *render_all_volumes(struct api_request *rq, const struct view *v)
                                  .resyncing = request_has_flag(rq, "resyncing"),
                                  .hidden = request_has_flag(rq, "hidden"),
                                  .detailed = request_has_flag(rq, "detailed"),
+                                 .sort = field_text(rq->query, "sort"),
                                  .limit = UINT32_MAX};
+    if (!health_can_sort(s.sort)) {
+        api_fail(rq, 400, "invalid", "volumes cannot be sorted by %.64s; see /v1/openapi.json",
+                 s.sort);
+        return NULL;
+    }
     if (*s.health && strcmp(s.health, "healthy") != 0 && strcmp(s.health, "degraded") != 0 &&
         strcmp(s.health, "unavailable") != 0) {
         api_fail(rq, 400, "invalid",

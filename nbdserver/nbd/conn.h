@@ -15,12 +15,6 @@
 #include "base/io/io.h"
 #include "nbdserver/nbd/directory.h"
 
-/* The successful requests of clients. A forwarded request counts only at the standby. */
-struct nbd_counters {
-    uint64_t reads, writes, read_bytes, written_bytes;
-    uint64_t read_us, write_us; /* The sums of the times from their submission to their replies. */
-};
-
 /*
  * Restricts the clients of an attachment's socket to one export, and gives them an identity without
  * TLS (C1 in docs/internals/failover.md). The threads of a front end share it.
@@ -90,7 +84,7 @@ struct nbd_server {
     uint64_t busy_counted_ns; /* The time when the exports' n_busy was last counted. */
     bool shutting_down;
     uint64_t requests, errors; /* Counters for the status. */
-    struct nbd_counters counters;
+    struct traffic traffic;    /* A forwarded request counts only at the standby. */
     void (*drained)(struct nbd_server *s);
     struct list memory_waiters; /* The connections that wait for memory, oldest first. */
     /* Once per iteration, gives memory to waiting connections and advances a shutdown. */

@@ -114,18 +114,12 @@ static void note_failure(const struct nbd_conn *c, const struct nbd_request *r)
 
 static void count_success(struct nbd_server *s, const struct nbd_request *r)
 {
-    struct nbd_counters *n = &s->counters;
     const struct export_request *x = &r->x;
-    uint64_t took_us = (io_iteration_now(s->reactor) - r->submitted_ns + 500) / 1000;
-    if (x->op == EXPORT_READ) {
-        n->reads++;
-        n->read_bytes += x->length;
-        n->read_us += took_us;
-    } else if (x->op == EXPORT_WRITE) {
-        n->writes++;
-        n->written_bytes += x->length;
-        n->write_us += took_us;
-    }
+    uint64_t took_ns = io_iteration_now(s->reactor) - r->submitted_ns;
+    if (x->op != EXPORT_READ && x->op != EXPORT_WRITE)
+        return;
+    traffic_add(&s->traffic, x->op == EXPORT_WRITE, x->length, took_ns);
+    traffic_add(&r->conn->export->traffic, x->op == EXPORT_WRITE, x->length, took_ns);
 }
 
 static void pass_to_export(struct nbd_conn *c, struct nbd_request *r)

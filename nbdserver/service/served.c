@@ -222,6 +222,7 @@ static void look_again(struct served_volume *sv)
 
 void served_review(struct served_volume *sv)
 {
+    status_measure(sv);
     admission_drop_removed(sv);
     relay_update(&sv->relay);
     served_report(sv);

@@ -51,6 +51,9 @@ struct served_volume {
     struct label label;
     uint64_t size_bytes;
     uint64_t n_tickets;
+    /* The requests in the last interval, its length, and the time at which it ended. */
+    struct traffic traffic;
+    uint64_t interval_ns, measured_ns;
     /* The standby that should hold the volume, or "", and the time since which that is so. */
     char successor[NAME_MAX_BYTES];
     uint64_t successor_since_ns;
@@ -164,6 +167,8 @@ void commands_request(struct caller *c, const struct msg *m);
 bool commands_evict_clients(void *served_volume, struct volume *v,
                             const struct group_command *command, struct why *why);
 bool commands_allow_rename(void *served_volume, struct why *why);
+/* Measures the traffic that the status reports. Call it about once a second. */
+void status_measure(struct served_volume *sv);
 void status_request(struct caller *c, const struct msg *m);
 /* Returns the answer to STATUS at once, without the parts of the front end's other services. The
  * caller owns the reference. */

@@ -4,11 +4,14 @@
  *
  * Invariant: the answer fits into one message, however many volumes and clients there are.
  */
+#include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/mark.h"
+#include "base/util/parse.h"
 #include "nbdserver/service/served.h"
 #include "nbdserver/service/threads.h"
 
@@ -16,6 +19,7 @@
 #define LISTED_MAX 16u
 #define LISTED_VOLUME_BYTES 4096u
 #define VOLUMES_BYTES (LISTED_MAX * LISTED_VOLUME_BYTES)
+#define USAGE_BYTES (WIRE_BODY_MAX / 4)
 static_assert(VOLUMES_BYTES <= WIRE_BODY_MAX / 2, "the other half is plenty for the rest");
 
 /* One service's part of the status. */
@@ -107,6 +111,85 @@ static json_t *list_outages(const struct service *s)
     return list;
 }
 
+void status_measure(struct served_volume *sv)
+{
+    struct traffic *relayed = &sv->relay.export.traffic, *own = &volume_export(sv->volume)->traffic;
+    uint64_t now = io_now(sv->service->reactor);
+    if (sv->measured_ns && now - sv->measured_ns < REPORT_INTERVAL_NS / 2)
+        return;
+    for (unsigned i = 0; i < TRAFFIC_COUNTERS; i++)
+        sv->traffic.count[i] = relayed->count[i] + own->count[i];
+    *relayed = *own = (struct traffic){0};
+    sv->interval_ns = sv->measured_ns ? now - sv->measured_ns : REPORT_INTERVAL_NS;
+    sv->measured_ns = now;
+}
+
+/* Returns NAME@ADDRESS, or the part of it that the client has. */
+static struct why name_client(const struct client_identity *who)
+{
+    const char *name = who->host[0] ? who->host : who->psk;
+    struct host_port from;
+    struct why text;
+    if (parse_host_port(who->address, &from) == 0)
+        because(&text, "%.63s%s%.63s", name, *name ? "@" : "", from.host);
+    else
+        because(&text, "%.63s", *name ? name : "local");
+    return text;
+}
+
+/* Returns [interval in milliseconds, the counters of struct traffic, the names of the clients]. */
+static json_t *describe_usage(const struct served_volume *sv)
+{
+    json_t *counts = json_array(), *names = json_array();
+    for (unsigned i = 0; i < TRAFFIC_COUNTERS; i++)
+        json_array_append_new(counts, json_integer((json_int_t)sv->traffic.count[i]));
+    list_for_each(n, &sv->admissions) {
+        const struct export_client *c = admission_client(n);
+        if (nbd_client_is_active(c) && !c->asked.standby && !c->asked.watcher &&
+            json_array_size(names) < LISTED_MAX)
+            json_add_unique(names, json_lossy_string(name_client(&c->who).text));
+    }
+    return json_pack("[I o o]", (json_int_t)(sv->interval_ns / NS_PER_MS), counts, names);
+}
+
+struct ranked_volume {
+    uint64_t rank;
+    const struct served_volume *volume;
+};
+
+static int compare_ranks(const void *a, const void *b)
+{
+    const struct ranked_volume *x = a, *y = b;
+    return (x->rank < y->rank) - (x->rank > y->rank);
+}
+
+/* Describes the volume of the group, and then as many as fit, beginning with the busiest. */
+static json_t *list_usage(const struct service *s, uint64_t group)
+{
+    struct ranked_volume *all = calloc_must(s->by_group.n + 1, sizeof *all);
+    size_t n = 0, room = USAGE_BYTES / max_u64(s->pool ? s->pool->n : 1, 2);
+    json_t *by_group = json_object();
+    list_for_each(l, &s->volumes) {
+        const struct served_volume *sv = container_of(l, struct served_volume, link);
+        uint64_t bytes =
+            sv->traffic.count[TRAFFIC_READ_BYTES] + sv->traffic.count[TRAFFIC_WRITTEN_BYTES];
+        if ((sv->n_clients > 0 || bytes > 0) && n < s->by_group.n)
+            all[n++] = (struct ranked_volume){sv->group == group ? UINT64_MAX : bytes, sv};
+    }
+    qsort(all, n, sizeof *all, compare_ranks);
+    for (size_t i = 0; i < n && room > 0; i++) {
+        char key[24];
+        json_t *usage = describe_usage(all[i].volume);
+        snprintf(key, sizeof key, "%" PRIu64, all[i].volume->group);
+        room -= min_u64(room, sizeof key + json_dumpb(usage, NULL, 0, JSON_COMPACT));
+        if (room > 0)
+            json_object_set(by_group, key, usage);
+        json_decref(usage);
+    }
+    free(all);
+    return by_group;
+}
+
 static json_t *describe_service(const struct service *s, uint64_t group)
 {
     json_t *o = json_object(), *counters = json_object();
@@ -116,17 +199,18 @@ static json_t *describe_service(const struct service *s, uint64_t group)
     json_put_count(o, "payload_bytes", s->nbd.payload_bytes);
     json_put_count(o, "memory_bytes", arena_used_bytes(s->reactor->arena));
     json_put_count(o, "memory_reserved_bytes", arena_reserved_bytes(s->reactor->arena));
-    json_put_count(counters, "reads", s->nbd.counters.reads);
-    json_put_count(counters, "writes", s->nbd.counters.writes);
-    json_put_count(counters, "read_bytes", s->nbd.counters.read_bytes);
-    json_put_count(counters, "written_bytes", s->nbd.counters.written_bytes);
-    json_put_count(counters, "read_us", s->nbd.counters.read_us);
-    json_put_count(counters, "write_us", s->nbd.counters.write_us);
+    json_put_count(counters, "reads", s->nbd.traffic.count[TRAFFIC_READS]);
+    json_put_count(counters, "writes", s->nbd.traffic.count[TRAFFIC_WRITES]);
+    json_put_count(counters, "read_bytes", s->nbd.traffic.count[TRAFFIC_READ_BYTES]);
+    json_put_count(counters, "written_bytes", s->nbd.traffic.count[TRAFFIC_WRITTEN_BYTES]);
+    json_put_count(counters, "read_us", s->nbd.traffic.count[TRAFFIC_READ_US]);
+    json_put_count(counters, "write_us", s->nbd.traffic.count[TRAFFIC_WRITE_US]);
     json_object_set_new(o, "counters", counters);
     add_lookups(s, o);
     json_put_count(o, "volumes_open", s->by_group.n);
     json_object_set_new(o, "volumes", list_volumes(s, group));
     json_object_set_new(o, "outages", list_outages(s));
+    json_object_set_new(o, "usage", list_usage(s, group));
     return o;
 }
 

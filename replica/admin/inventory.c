@@ -128,6 +128,18 @@ static struct shard_summary summarize_shard(const struct replica *r)
     };
 }
 
+/* Writes share the batches of the WAL, so each counts with the recent time of a batch. */
+static struct traffic measure_traffic(struct replica *r)
+{
+    struct store_stats st;
+    uint64_t *count = r->stats.traffic.count;
+    store_get_stats(r->store, &st);
+    count[TRAFFIC_WRITE_US] +=
+        (count[TRAFFIC_WRITES] - r->stats.timed_writes) * st.wal.write_ns_ewma / 1000;
+    r->stats.timed_writes = count[TRAFFIC_WRITES];
+    return r->stats.traffic;
+}
+
 struct shard_summary inventory_peek(struct replica *r, uint64_t group, struct member_row *ret)
 {
     struct replica_group *g = replica_find_member(r, group);
@@ -180,7 +192,10 @@ void serve_inventory(struct caller *c, const struct msg *m)
         examine_members(all, now);
     struct buf *b = buf_alloc_must(r->reactor->arena, WIRE_BODY_MAX);
     struct inventory_reply *reply = (void *)b->data;
-    *reply = (struct inventory_reply){.epoch = all->epoch, .shard = summarize_shard(r)};
+    *reply = (struct inventory_reply){.epoch = all->epoch,
+                                      .shard = summarize_shard(r),
+                                      .drive = r->drive,
+                                      .traffic = measure_traffic(r)};
     stamps_summarize(r, &reply->shard);
     if (m->u.inventory->epoch == all->epoch)
         reply->cursor = m->u.inventory->cursor;

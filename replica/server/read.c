@@ -31,6 +31,7 @@ struct pending_read {
     struct ballot ballot;
     struct snapshot_ref snapshot; /* All zero for the volume itself. */
     uint64_t born_after, born_through;
+    uint64_t started_ns;
     struct store_read read;
 };
 
@@ -179,6 +180,9 @@ static void on_read(struct store_read *r)
         else
             answer_data(s, p);
     }
+    if (!r->err)
+        traffic_add(&p->group->replica->stats.traffic, false, (uint64_t)r->nblocks * BLOCK_SIZE,
+                    io_iteration_now(p->group->replica->reactor) - p->started_ns);
     buf_unref(r->buf);
     end_store_read(p);
 }
@@ -271,6 +275,7 @@ static void start(struct pending_read *p)
     p->read.for_client = true;
     p->read.to_cache = p->type == MSG_CACHE;
     p->group->replica->stats.reads++;
+    p->started_ns = io_iteration_now(p->group->replica->reactor);
     store_read(p->group->replica->store, &p->read);
 }
 

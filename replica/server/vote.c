@@ -93,6 +93,8 @@ void serve_consensus(struct caller *c, const struct msg *m)
             return;
         }
         s->replica->stats.accepts++;
+        if (e->kind == ENTRY_WRITE)
+            traffic_add(&s->replica->stats.traffic, true, entry_payload_bytes(e), 0);
         if (e->nblocks > 0)
             store_note_client(s->replica->store);
     }

@@ -66,8 +66,10 @@ struct shards {
 struct replica_stats {
     uint64_t accepts, reads, catchup_entries, served_entries, repaired, blocks_served, lost_blocks;
     uint64_t bytes_resynced; /* The bytes of data blocks that resyncs have received. */
-    unsigned space_queries;  /* The running queries for the space of snapshots. */
-    struct why last_error;   /* The last disk error. */
+    struct traffic traffic;
+    uint64_t timed_writes;  /* The writes that TRAFFIC_WRITE_US includes. */
+    unsigned space_queries; /* The running queries for the space of snapshots. */
+    struct why last_error;  /* The last disk error. */
     uint64_t last_error_ns;
 };
 
@@ -82,6 +84,7 @@ struct replica {
     char listen_address[ADDRESS_MAX_BYTES];
     uint64_t started_ns;
     int pid;
+    struct drive drive;
     struct replica_callbacks cb;
     struct store *store;
     struct server server;

@@ -63,9 +63,9 @@ static int manage_tokens(struct invocation *in)
     static const struct column columns[] = {{"ID", "id"},
                                             {"ROLE", "role"},
                                             {"NAME", "name"},
-                                            {"CREATED BY", "created_by"},
+                                            {"CREATED_BY", "created_by"},
                                             {"EXPIRES", "expires"},
-                                            {"USED BY", "used_by"},
+                                            {"USED_BY", "used_by"},
                                             {0}};
     const char *id = in->option[VERB_REVOKE], *list = in->option[VERB_LIST];
     if (!id && !list)

@@ -7,16 +7,42 @@
 
 static int list_disks(struct invocation *in)
 {
-    static const struct column columns[] = {{"NAME", "name"},
-                                            {"HOST", "host"},
-                                            {"STATE", "state"},
-                                            {"CAPACITY", "capacity_bytes"},
-                                            {"USED", "used_bytes"},
-                                            {"FILL", "fill_percent"},
-                                            {"VOLUMES", "volumes"},
-                                            {"ID", "id"},
-                                            {0}};
+    static const struct column columns[] = {{"NAME", "name"},       {"HOST", "host"},
+                                            {"STATE", "state"},     {"CAPACITY", "capacity_bytes"},
+                                            {"USED", "used_bytes"}, {"FILL", "fill_percent"},
+                                            {"VOLUMES", "volumes"}, {"CLASS", "class"},
+                                            {"DEVICE", "device"},   {"DIRECTORY", "directory"},
+                                            {"ID", "id"},           {0}};
     return output_list(in, "/v1/disks", columns);
+}
+
+static int show_disk(struct invocation *in)
+{
+    static const struct column fields[] = {{"name:", "name"},
+                                           {"id:", "id"},
+                                           {"host:", "host"},
+                                           {"address:", "address"},
+                                           {"directory:", "directory"},
+                                           {"device:", "device"},
+                                           {"serial:", "serial"},
+                                           {"class:", "class"},
+                                           {"state:", "state"},
+                                           {"error:", "error"},
+                                           {"capacity:", "capacity_bytes"},
+                                           {"used:", "used_bytes"},
+                                           {"fill:", "fill_percent"},
+                                           {0}};
+    static const struct column columns[] = {{"VOLUME", "name"},
+                                            {"USED", "used_bytes"},
+                                            {"SNAPSHOT_USED", "snapshot_bytes"},
+                                            {"HEALTH", "health"},
+                                            {0}};
+    json_t *disk = verb_call(in, "GET", NULL, "/v1/disks/%s", in->argument[0]);
+    json_t *volumes = disk
+                          ? verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false&disk=%s",
+                                      json_text_or(disk, "name", ""))
+                          : NULL;
+    return output_details(in, disk, fields, volumes, columns);
 }
 
 static json_t *request(struct invocation *in, const char *disk, const char *action, bool dry_run)
@@ -79,6 +105,8 @@ int command_disk(int argc, char **argv)
         {"adopt", "DIR", "Run a disk of the cluster on this host", .command = command_disk_adopt},
         {"grow", "DISK", "Raise the capacity of a disk of this host", .command = command_disk_grow},
         {"list", "", "List the disks", list_disks, .options = TAKES(JSON)},
+        {"show", "DISK", "Show a disk, its drive and its volumes", show_disk,
+         .options = TAKES(JSON)},
         {"drain", "DISK", "Move all replicas off a disk", drain_disk,
          .options = TAKES(DRY_RUN) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
         {"remove", "DISK", "Remove a drained disk from the cluster", remove_disk,

@@ -14,8 +14,32 @@ static int list_hosts(struct invocation *in)
                                             {"DISKS", "disks"},
                                             {"CAPACITY", "capacity_bytes"},
                                             {"USED", "used_bytes"},
+                                            {"ADDRESS", "address"},
                                             {0}};
     return output_list(in, "/v1/hosts", columns);
+}
+
+static int show_host(struct invocation *in)
+{
+    static const struct column fields[] = {{"name:", "name"},
+                                           {"address:", "address"},
+                                           {"role:", "role"},
+                                           {"rack:", "rack"},
+                                           {"state:", "state"},
+                                           {"maintenance:", "maintenance"},
+                                           {"capacity:", "capacity_bytes"},
+                                           {"used:", "used_bytes"},
+                                           {0}};
+    static const struct column columns[] = {{"DISK", "name"},         {"STATE", "state"},
+                                            {"FILL", "fill_percent"}, {"CLASS", "class"},
+                                            {"DEVICE", "device"},     {"DIRECTORY", "directory"},
+                                            {"SERIAL", "serial"},     {0}};
+    json_t *host = verb_call(in, "GET", NULL, "/v1/hosts/%s", in->argument[0]);
+    json_t *disks = host ? verb_call(in, "GET", NULL, "/v1/disks") : NULL;
+    for (size_t i = json_array_size(disks); i-- > 0;)
+        if (strcmp(json_text_or(json_array_get(disks, i), "host", ""), in->argument[0]) != 0)
+            json_array_remove(disks, i);
+    return output_details(in, host, fields, disks, columns);
 }
 
 static int set_maintenance(struct invocation *in)
@@ -82,6 +106,7 @@ int command_host(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"list", "", "List the hosts", list_hosts, .options = TAKES(JSON)},
+        {"show", "HOST", "Show a host and its disks", show_host, .options = TAKES(JSON)},
         {"maintenance", "HOST on|off", "Pause or resume the healing of a host's disks",
          set_maintenance, .options = TAKES(JSON)},
         {"rack", "HOST RACK", "Change the rack of a host", set_rack, .options = TAKES(JSON)},

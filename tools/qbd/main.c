@@ -21,6 +21,7 @@ static const struct subcommand subcommands[] = {
     {"cluster", command_cluster, "Create or join a cluster, and change its settings"},
     {"local", command_local, "Run a complete cluster on this machine"},
     {"status", command_status, "Show the cluster's health, problems, space and load"},
+    {"top", command_top, "Show the IOPS, throughput and latency of each volume and disk"},
     {"events", command_events, "Show what has happened to the cluster, and who has ordered it"},
     {"volume", command_volume, "Create, clone, list, change and delete volumes"},
     {"snapshot", command_snapshot, "Take, list, compare and delete snapshots"},

@@ -124,8 +124,8 @@ static int list_schedules(struct invocation *in)
                                             {"KEEP", "keep"},
                                             {"BACKUPS", "keep_backups"},
                                             {"STATE", "state"},
-                                            {"LAST SNAPSHOT", "last_snapshot_at"},
-                                            {"LAST BACKUP", "last_backup_at"},
+                                            {"LAST_SNAPSHOT", "last_snapshot_at"},
+                                            {"LAST_BACKUP", "last_backup_at"},
                                             {"NEXT", "next_at"},
                                             {"TARGET", "target"},
                                             {0}};

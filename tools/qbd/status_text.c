@@ -64,13 +64,30 @@ static void print_daemons(FILE *f, json_t *status)
                 number(disks, "draining"), number(disks, "maintenance"));
 }
 
+static void print_available(FILE *f, json_t *o)
+{
+    fprintf(f, "%s left for data with %" PRIu64 " replica%s\n",
+            size_text(number(o, "available_bytes")).s, number(o, "replicas"),
+            plural(number(o, "replicas")));
+}
+
 static void print_space(FILE *f, json_t *o)
 {
     uint64_t used = number(o, "used_bytes"), capacity = number(o, "capacity_bytes");
-    if (capacity > 0)
-        fprintf(f, "space:     %s of %s used (%.0f %%); full volumes would use %s\n",
-                size_text(used).s, size_text(capacity).s, 100.0 * (double)used / (double)capacity,
-                size_text(number(o, "provisioned_bytes")).s);
+    json_t *classes = json_object_get(o, "classes"), *one;
+    size_t i;
+    if (capacity == 0)
+        return;
+    fputs("space:     ", f);
+    print_available(f, o);
+    json_array_foreach(json_array_size(classes) > 1 ? classes : NULL, i, one) {
+        fprintf(f, "class:     %s has %" PRIu64 " disk%s and ", json_text_or(one, "name", ""),
+                number(one, "disks"), plural(number(one, "disks")));
+        print_available(f, one);
+    }
+    fprintf(f, "raw space: %s of %s used (%u %%); full volumes would use %s\n", size_text(used).s,
+            size_text(capacity).s, (unsigned)(100.0 * (double)used / (double)capacity),
+            size_text(number(o, "provisioned_bytes")).s);
 }
 
 static void print_snapshots(FILE *f, json_t *status)

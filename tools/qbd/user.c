@@ -66,7 +66,7 @@ static int list_users(struct invocation *in)
     static const struct column columns[] = {{"NAME", "name"},
                                             {"ROLE", "role"},
                                             {"CREATED", "created_at"},
-                                            {"CREATED BY", "created_by"},
+                                            {"CREATED_BY", "created_by"},
                                             {0}};
     return output_list(in, "/v1/users", columns);
 }

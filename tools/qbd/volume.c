@@ -86,6 +86,10 @@ static void add_texts(json_t *volume)
     const char *job = json_text_or(volume, "job", NULL);
     json_object_set(volume, "rollback_text",
                     json_object_get(json_object_get(volume, "rollback"), "message"));
+    int64_t n_connections = json_number_or(volume, "connections", 0);
+    /* A front end with very many volumes names only the clients of the busiest ones. */
+    if (n_connections > 0 && json_array_size(json_object_get(volume, "connected")) == 0)
+        json_put_count(volume, "connected", (uint64_t)n_connections);
     if (json_is_object(base))
         json_object_set_new(
             volume, "base_text",
@@ -102,9 +106,10 @@ static int list_volumes(struct invocation *in)
                                             {"SIZE", "size_bytes"},
                                             {"USED", "used_bytes"},
                                             {"SNAPSHOTS", "snapshots"},
-                                            {"THEY HOLD", "snapshot_bytes"},
+                                            {"SNAPSHOT_USED", "snapshot_bytes"},
                                             {"HEALTH", "health_text"},
-                                            {"ATTACHED TO", "attached_to"},
+                                            {"ATTACHED_TO", "attached_to"},
+                                            {"CLIENTS", "connected"},
                                             {"BASE", "base_text"},
                                             {"DISKS", "disks"},
                                             {0}};
@@ -143,7 +148,7 @@ static int show_volume(struct invocation *in)
                                            {"sector size:", "sector_size_bytes"},
                                            {"used:", "used_bytes"},
                                            {"snapshots:", "snapshots"},
-                                           {"they hold:", "snapshot_bytes"},
+                                           {"in snapshots:", "snapshot_bytes"},
                                            {"base:", "base_text"},
                                            {"job:", "job"},
                                            {"rollback:", "rollback_text"},
@@ -152,6 +157,7 @@ static int show_volume(struct invocation *in)
                                            {"attached to:", "attached_to"},
                                            {"holder:", "holder"},
                                            {"connections:", "connections"},
+                                           {"connected:", "connected"},
                                            {"client list:", "clients"},
                                            {"read-only:", "read_only"},
                                            {"csi:", "csi"},
@@ -163,8 +169,8 @@ static int show_volume(struct invocation *in)
                                             {"ROLE", "role"},
                                             {"STATE", "state"},
                                             {"POSITION", "position"},
-                                            {"BEHIND BY", "behind"},
-                                            {"TO COPY", "resync_left_bytes"},
+                                            {"BEHIND_BY", "behind"},
+                                            {"TO_COPY", "resync_left_bytes"},
                                             {0}};
     size_t i;
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
@@ -484,8 +490,9 @@ int command_volume(int argc, char **argv)
          .options = TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(SECTOR_SIZE) | TAKES(JSON),
          .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host."},
         {"list", "", "List the volumes", list_volumes, .options = TAKES(ALL) | TAKES(JSON),
-         .details = "USED is the present data, and THEY HOLD is the data that only snapshots have. "
-                    "Each replica takes their sum. Both may lack the most recent writes."},
+         .details =
+             "USED is the present data, and SNAPSHOT_USED is the data that only snapshots have. "
+             "Each replica takes their sum. Both may lack the most recent writes."},
         {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
          .options = TAKES(JSON)},
         {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,

@@ -90,7 +90,6 @@ static void add_details(json_t *o, const struct verdict *v)
     json_object_set_new(o, "read_only", json_boolean(label->flags & LABEL_READ_ONLY));
     json_object_set_new(o, "csi", json_boolean(label->flags & LABEL_CSI));
     json_object_set_new(o, "clients", json_string(label->clients));
-    health_count(o, "connections", v->n_clients);
     health_count(o, "voters", v->n_voters);
     health_count(o, "up_to_date", v->n_up_to_date);
     health_count(o, "answering", v->n_answering);
@@ -180,6 +179,10 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     health_count(o, "sector_size_bytes", label_sector_bytes(label));
     health_count(o, "iops_limit", label->limit.iops);
     health_count(o, "bandwidth_limit_bytes", (uint64_t)label->limit.kib_per_s << 10);
+    json_t *connected = json_array();
+    json_object_set_new(o, "load", health_load(health_volume_usage(in, g->id, connected)));
+    json_object_set_new(o, "connected", connected);
+    health_count(o, "connections", v.n_clients);
     if (detailed) {
         add_details(o, &v);
         json_object_set_new(o, "rollback", health_rollback(label));
@@ -232,7 +235,14 @@ static json_t *disk_json(const struct health_input *in, const struct inventory_n
     health_count(o, "used_bytes", sum.used_bytes);
     health_count(o, "fill_percent", (uint64_t)disk_fill_percent(disk));
     health_count(o, "volumes", n_volumes);
-    if (!disk->up) {
+    static const char *const keys[] = {"directory", "device", "serial"};
+    struct health_disk marks = disk_marks(in, disk);
+    for (size_t i = 0; i < ARRAY_LEN(keys); i++)
+        json_object_set_new(o, keys[i], text_or_null(json_text_or(marks.drive, keys[i], "")));
+    json_object_set_new(o, "class", text_or_null(marks.disk_class ? marks.disk_class : ""));
+    if (disk->up) {
+        json_object_set_new(o, "load", health_load(health_disk_usage(disk)));
+    } else {
         health_count(o, "silent_s", (in->now_ns - disk->heard_ns) / NS_PER_S);
         json_object_set_new(o, "error", json_lossy_string(disk->why.text));
     }

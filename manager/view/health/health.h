@@ -11,6 +11,7 @@
 
 #include "base/proto/table.h"
 #include "manager/view/health/judgment.h"
+#include "manager/view/health/problems.h"
 
 /* A live volume of the catalog that no disk reports. */
 struct health_missing {
@@ -77,8 +78,16 @@ struct volume_selection {
     bool resyncing;
     bool hidden; /* Also selects deleted volumes that clones still need. */
     bool detailed;
+    const char *sort;       /* NULL, or see health_can_sort(). A leading "-" reverses the order. */
     uint64_t offset, limit; /* The part of the list to return. */
 };
+
+/* Accepts "", "name", "health", "size_bytes", "used_bytes", "snapshots", "iops", "throughput" and
+ * the members of a LOAD (openapi.json). */
+bool health_can_sort(const char *key);
+enum health_level health_volume_level(const struct health_input *in,
+                                      const struct inventory_group *g);
+const char *volume_health_name(enum health_level level);
 
 /* These functions return arrays that are sorted by name. They leave out removed nodes, the
  * catalog, and groups that are hidden or not live. */
@@ -101,6 +110,9 @@ json_t *health_host_lag(const struct health_input *in, const char *host);
 /* Returns only the problems that warn of a cluster that fills up. It visits no volume. */
 json_t *health_space_warnings(const struct health_input *in);
 
+/* Returns how much data fits if each replica needs its own failure domain. `rooms` maps the name of
+ * each domain to its free bytes. */
+uint64_t health_usable_bytes(json_t *rooms, uint64_t n_replicas);
 struct plan_shard health_shard_space(const struct inventory_node *disk,
                                      const struct inventory_shard *shard);
 /* Returns how full a shard is, in blocks or in regions. It is 0 for a failed disk. */

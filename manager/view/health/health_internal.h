@@ -79,9 +79,24 @@ struct advice advice_for_silent_managers(const struct inventory *inv);
 
 void health_check_space(const struct health_input *in, struct problems *p);
 
+/* Sets `available_bytes`, `replicas` and `classes` in the capacity of the status. */
+void health_add_available(const struct health_input *in, json_t *capacity);
+
+/* ---- usage.c ---- */
+
+struct traffic_rates {
+    double per_s[TRAFFIC_COUNTERS];
+};
+/* Also adds the names of the clients to an array, unless that is NULL. */
+struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t id,
+                                         json_t *clients);
+struct traffic_rates health_disk_usage(const struct inventory_node *disk);
+json_t *health_load(struct traffic_rates r); /* Returns a LOAD (openapi.json). */
+/* Computes a member of a LOAD, "iops" or "throughput". Returns false for any other name. */
+bool health_load_figure(struct traffic_rates r, const char *name, double *ret);
+
 /* ---- describe.c ---- */
 
-const char *volume_health_name(enum health_level level);
 /* Adds a number to the integer at this key. A missing key counts as 0. */
 void health_count(json_t *o, const char *key, uint64_t n);
 

@@ -3,6 +3,7 @@
 #include "manager/view/health/health_internal.h"
 
 #include "base/rpc/principal.h"
+#include "base/util/parse.h"
 
 static void set_text(json_t *o, const char *key, const char *text)
 {
@@ -11,6 +12,10 @@ static void set_text(json_t *o, const char *key, const char *text)
 
 static void add_daemon(json_t *host, const struct health_input *in, const struct inventory_node *n)
 {
+    struct host_port address;
+    if ((n->up || !json_object_get(host, "address")) &&
+        parse_host_port(n->node.address, &address) == 0)
+        json_put_text(host, "address", address.host);
     health_count(host, "daemons", 1);
     health_count(host, "daemons_up", n->up);
     int64_t n_up = json_number_or(host, "daemons_up", 0);

@@ -18,6 +18,8 @@ struct health_disk {
     uint32_t n_incidents, usual_incidents; /* Its own, and the median of all disks. */
     const char *incident;                  /* A phrase about the last one. */
     const char *rack;                      /* May be NULL. */
+    json_t *drive;          /* Its last known directory, device and serial, or NULL. */
+    const char *disk_class; /* NULL if it is unknown. */
 };
 
 /* The first state that applies is the disk's state (docs/reference/health.md#disk-states). */

@@ -9,13 +9,60 @@ struct match {
     const char *name;
     uint64_t id;
     const struct inventory_group *group; /* NULL for a missing volume. */
+    double rank;
 };
 
 static int compare_matches(const void *a, const void *b)
 {
     const struct match *x = a, *y = b;
-    int order = strcmp(x->name, y->name);
+    int order = x->rank != y->rank ? (x->rank > y->rank ? 1 : -1) : strcmp(x->name, y->name);
     return order ? order : (x->id > y->id) - (x->id < y->id);
+}
+
+enum health_level health_volume_level(const struct health_input *in,
+                                      const struct inventory_group *g)
+{
+    struct problems scratch = {0};
+    struct verdict v;
+    health_check_volume(in, g, &scratch, &v);
+    json_decref(problems_finish(&scratch));
+    return v.level;
+}
+
+static bool find_rank(const struct health_input *in, const char *key, struct match *m)
+{
+    const struct inventory_group *g = m->group;
+    if (strcmp(key, "health") == 0)
+        m->rank = g ? health_volume_level(in, g) : HEALTH_ERROR;
+    else if (strcmp(key, "size_bytes") == 0)
+        m->rank = g ? (double)g->membership.size_blocks : 0;
+    else if (strcmp(key, "used_bytes") == 0)
+        m->rank = g ? (double)inventory_space(g).used_bytes : 0;
+    else if (strcmp(key, "snapshots") == 0)
+        m->rank = g ? inventory_space(g).n_snapshots : 0;
+    else if (strcmp(key, "name") != 0)
+        return health_load_figure(
+            g ? health_volume_usage(in, g->id, NULL) : (struct traffic_rates){0}, key, &m->rank);
+    return true;
+}
+
+bool health_can_sort(const char *key)
+{
+    return !*key || find_rank(NULL, key + (*key == '-'), &(struct match){0});
+}
+
+static void sort_matches(const struct health_input *in, const char *key, struct match *all,
+                         uint32_t n)
+{
+    qsort(all, n, sizeof *all, compare_matches);
+    if (!*key)
+        return;
+    for (uint32_t i = 0; i < n; i++) {
+        all[i].rank = i; /* It stays if the key is the name. */
+        find_rank(in, key + (*key == '-'), &all[i]);
+        all[i].rank *= *key == '-' ? -1 : 1;
+    }
+    qsort(all, n, sizeof *all, compare_matches);
 }
 
 static bool matches_verdict(const struct volume_selection *s, const struct verdict *v)
@@ -59,13 +106,13 @@ json_t *health_volumes(const struct health_input *in, const struct volume_select
     for (uint32_t i = 0; i < inv->n_groups; i++) {
         const struct inventory_group *g = inv->groups[i];
         if (matches_group(in, s, g, &scratch))
-            all[n++] = (struct match){g->membership.label.name, g->id, g};
+            all[n++] = (struct match){g->membership.label.name, g->id, g, 0};
     }
     json_decref(problems_finish(&scratch));
     for (uint32_t i = 0; i < in->n_missing; i++)
         if (matches_missing(s, &in->missing[i]))
-            all[n++] = (struct match){in->missing[i].name, in->missing[i].id, NULL};
-    qsort(all, n, sizeof *all, compare_matches);
+            all[n++] = (struct match){in->missing[i].name, in->missing[i].id, NULL, 0};
+    sort_matches(in, s->sort ? s->sort : "", all, n);
     json_t *array = json_array();
     for (uint64_t i = s->offset; i < n && i - s->offset < s->limit; i++)
         json_array_append_new(array, all[i].group ? health_volume(in, all[i].group, s->detailed)

@@ -158,3 +158,72 @@ json_t *health_space_warnings(const struct health_input *in)
     health_check_space(in, &p);
     return problems_finish(&p);
 }
+
+/* ---- the space that is left for data ---- */
+
+uint64_t health_usable_bytes(json_t *rooms, uint64_t n_replicas)
+{
+    uint64_t usable = 0;
+    for (uint64_t step = UINT64_C(1) << 60; step >= BLOCK_SIZE; step /= 2) {
+        const char *name;
+        json_t *room;
+        uint64_t sum = 0;
+        json_object_foreach(rooms, name, room) /* A domain can take each byte only once. */
+            sum += min_u64((uint64_t)json_integer_value(room), usable + step);
+        usable += sum / n_replicas >= usable + step ? step : 0;
+    }
+    return usable;
+}
+
+/* While a host is away, the volumes go on with the replicas on the other hosts. */
+static void set_available(const struct health_input *in, const char *disk_class, json_t *o)
+{
+    json_t *hosts = json_object(), *racks = json_object();
+    json_t *by_host = json_object(), *by_rack = json_object();
+    for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
+        const struct inventory_node *disk = in->inventory->disks.at[i];
+        struct health_disk marks = disk_marks(in, disk);
+        struct shard_summary s = inventory_disk_summary(disk);
+        if (inventory_is_removed(disk) ||
+            (disk_class && (!marks.disk_class || strcmp(marks.disk_class, disk_class) != 0)))
+            continue;
+        health_count(hosts, disk->node.host, 1);
+        if (marks.rack)
+            health_count(racks, marks.rack, 1);
+        if (!disk->up || marks.draining || marks.lost || (s.flags & SHARD_STORAGE_LOST))
+            continue;
+        uint64_t room =
+            s.flags & SHARD_FULL ? 0 : s.capacity_bytes - min_u64(s.capacity_bytes, s.used_bytes);
+        health_count(by_host, disk->node.host, room);
+        health_count(by_rack, marks.rack ? marks.rack : disk->node.host, room);
+    }
+    json_t *rooms = json_object_size(racks) >= 3 ? by_rack : by_host;
+    uint64_t n_replicas = json_object_size(hosts) >= 3 ? 3 : 1;
+    health_count(o, "replicas", n_replicas);
+    health_count(
+        o, "available_bytes",
+        health_usable_bytes(rooms, min_u64(n_replicas, max_u64(json_object_size(rooms), 2))));
+    json_decref(hosts);
+    json_decref(racks);
+    json_decref(by_host);
+    json_decref(by_rack);
+}
+
+void health_add_available(const struct health_input *in, json_t *capacity)
+{
+    json_t *counts = json_object(), *classes = json_array(), *n_disks;
+    const char *name;
+    for (uint32_t i = 0; i < in->inventory->disks.n; i++) {
+        name = disk_marks(in, in->inventory->disks.at[i]).disk_class;
+        if (name && !inventory_is_removed(in->inventory->disks.at[i]))
+            health_count(counts, name, 1);
+    }
+    json_object_foreach(counts, name, n_disks) {
+        json_t *one = json_pack("{ss sO}", "name", name, "disks", n_disks);
+        set_available(in, name, one);
+        json_array_append_new(classes, one);
+    }
+    json_decref(counts);
+    set_available(in, NULL, capacity);
+    json_object_set_new(capacity, "classes", health_sort(classes));
+}

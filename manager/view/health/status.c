@@ -281,6 +281,7 @@ static void add_disks(json_t *status, const struct health_input *in, const struc
             count_rate(resync, "bytes_per_s", &disk->shard[k].resync);
         }
     }
+    health_add_available(in, capacity);
     json_object_set_new(status, "disks", disks);
     json_object_set_new(status, "capacity", capacity);
     json_object_set_new(status, "resync", resync);

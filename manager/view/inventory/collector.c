@@ -12,7 +12,6 @@
 /* A daemon that has only just begun to refuse connections is probably starting. */
 #define RETRY_NS (100 * NS_PER_MS)
 #define QUICK_RETRIES 20u
-#define NO_SUCH_GROUP UINT64_MAX
 
 static_assert(INVENTORY_SHARDS_MAX == REACTORS_MAX, "each shard has a reactor");
 
@@ -129,8 +128,7 @@ static void on_poll_timer(struct timer *t)
         return;
     const struct inventory_shard *s = &p->node->shard[p->shard];
     struct inventory_request rows = {.epoch = s->epoch, .cursor = s->cursor, .stamp = s->stamp};
-    /* Describing its volumes takes a front end's time from its clients. Only metrics need that. */
-    struct msg m = {.type = MSG_STATUS, .group = refresh_wants_metrics(c) ? 0 : NO_SUCH_GROUP};
+    struct msg m = {.type = MSG_STATUS, .group = refresh_status_group(c)};
     if (p->node->node.role == ROLE_REPLICA)
         m = (struct msg){.type = MSG_INVENTORY, .group = p->shard, .u.inventory = &rows};
     p->busy = true;

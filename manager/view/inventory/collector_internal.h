@@ -44,7 +44,8 @@ bool poller_is_needed(const struct poller *p);
 
 /* Makes the refreshes check whether they can go on. */
 void refresh_wake_all(struct collector *c);
-bool refresh_wants_metrics(const struct collector *c);
+/* Returns the group for the STATUS of a front end. With 0, it describes many volumes. */
+uint64_t refresh_status_group(const struct collector *c);
 void refresh_free_all(struct collector *c);
 
 #endif

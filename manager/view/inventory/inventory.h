@@ -36,10 +36,11 @@ struct inventory_shard {
     uint64_t listed_ns;
     struct inventory_rate resync; /* Bytes, over seconds. */
     struct inventory_rate growth; /* Used bytes, over hours. */
-    uint64_t epoch, cursor;       /* Those of the last reply. */
-    uint64_t listing;             /* Counts the listings that started from the beginning. */
-    bool relisting;               /* Such a listing is incomplete. */
-    struct list members;          /* Linked by inventory_member.shard_link. */
+    struct inventory_rate traffic[TRAFFIC_COUNTERS];
+    uint64_t epoch, cursor; /* Those of the last reply. */
+    uint64_t listing;       /* Counts the listings that started from the beginning. */
+    bool relisting;         /* Such a listing is incomplete. */
+    struct list members;    /* Linked by inventory_member.shard_link. */
 };
 
 /* A disk, a front end or a manager. */
@@ -64,6 +65,7 @@ struct inventory_node {
     /* Only for a disk: */
     uint32_t n_shards;  /* 0 until it has answered. */
     uint64_t expires_s; /* Of its host's certificate, since the epoch, or 0. */
+    struct drive drive;
     uint32_t n_members;
     uint32_t n_flagged; /* The members that have one of INVENTORY_DETAIL_FLAGS. */
     /* When a report last said that a holder hears it. This is updated only while it is not up. */

@@ -7,6 +7,7 @@
 
 #include <stdlib.h>
 
+#define NO_SUCH_GROUP UINT64_MAX
 #define DETAILS_MAX 256u
 /* This many members of each disk go first, so that one disk's fault cannot hide another's. */
 #define DETAILS_PER_DISK 4u
@@ -51,12 +52,17 @@ void refresh_wake_all(struct collector *c)
         wake(container_of(l, struct refresh, link));
 }
 
-bool refresh_wants_metrics(const struct collector *c)
+/* Describing volumes takes a front end's time from its clients, so it happens only on request. */
+uint64_t refresh_status_group(const struct collector *c)
 {
-    list_for_each(l, &c->refreshes)
-        if (container_of(l, struct refresh, link)->depth == COLLECT_METRICS)
-            return true;
-    return false;
+    uint64_t group = NO_SUCH_GROUP;
+    list_for_each(l, &c->refreshes) {
+        const struct refresh *f = container_of(l, struct refresh, link);
+        if (f->depth == COLLECT_METRICS)
+            return 0;
+        group = f->group ? f->group : group;
+    }
+    return group;
 }
 
 static void refresh_free(struct refresh *f)

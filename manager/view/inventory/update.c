@@ -178,7 +178,10 @@ void inventory_take_rows(struct inventory *inv, struct inventory_node *disk, uin
     /* A daemon that cannot open its disk reports a single empty shard. */
     forget_shards(inv, disk, reply->shard.n_shards);
     disk->n_shards = reply->shard.n_shards;
+    disk->drive = reply->drive;
     take_summary(inv, s, &reply->shard, now_ns);
+    for (unsigned i = 0; i < TRAFFIC_COUNTERS; i++)
+        sample(&s->traffic[i], reply->traffic.count[i], now_ns, RATE_WINDOW_NS);
     if (reply->epoch != s->epoch) {
         s->listing++;
         s->relisting = true;

@@ -11,6 +11,7 @@
 #ifndef QBD_NBDSERVER_VOLUME_COMMON_EXPORT_H
 #define QBD_NBDSERVER_VOLUME_COMMON_EXPORT_H
 
+#include "base/proto/traffic.h"
 #include "base/util/buf.h"
 #include "base/util/list.h"
 #include "base/proto/msg.h"
@@ -168,6 +169,7 @@ struct export
     uint32_t n_busy;        /* The number of connections that are busy with this export. */
     uint64_t payload_bytes; /* This export's part of the server's payload_bytes. */
     bool waits_for_memory;  /* Some of its clients wait for memory, or did in the last iteration. */
+    struct traffic traffic; /* The owner may reset it. */
     uint64_t failed_ns;     /* The time when a valid request last failed, or 0. */
     int failed_error;       /* The errno of that failure. */
     /*

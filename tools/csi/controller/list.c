@@ -3,7 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "manager/view/plan/plan.h"
+#include "manager/view/health/health.h"
 #include "tools/csi/controller/controller.h"
 
 /* A token names the last id of its page, so a deletion does not shift the later pages. */
@@ -234,17 +234,6 @@ static json_t *room_by_host(struct grpc_call *call, json_t *disks)
     return hosts;
 }
 
-/* Each replica needs its own host, so a host can take each byte only once. */
-static bool fits(json_t *hosts, int64_t bytes, int64_t replicas)
-{
-    const char *name;
-    json_t *room;
-    int64_t sum = 0;
-    json_object_foreach(hosts, name, room)
-        sum += json_integer_value(room) < bytes ? json_integer_value(room) : bytes;
-    return sum / replicas >= bytes;
-}
-
 int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRequest *request,
                             Csi__V1__GetCapacityResponse *response)
 {
@@ -262,8 +251,6 @@ int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRe
         return -1;
     json_t *hosts = room_by_host(call, disks);
     int64_t replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
-    for (int64_t step = INT64_C(1) << 60; step >= BLOCK_SIZE; step /= 2)
-        if (fits(hosts, response->available_capacity + step, replicas))
-            response->available_capacity += step;
+    response->available_capacity = (int64_t)health_usable_bytes(hosts, (uint64_t)replicas);
     return 0;
 }

@@ -59,6 +59,7 @@ int command_scrub(int argc, char **argv);
 int command_snapshot(int argc, char **argv);
 int command_status(int argc, char **argv);
 int command_support_bundle(int argc, char **argv);
+int command_top(int argc, char **argv);
 int command_trace(int argc, char **argv);
 int command_volume(int argc, char **argv);
 int command_rebuild(int argc, char **argv);

@@ -25,6 +25,8 @@ static const char *format_cell(json_t *o, const char *key, char text[CELL_BYTES]
         return json_is_true(value) ? "yes" : "no";
     if (json_is_integer(value) && strstr(key, "_bytes"))
         snprintf(text, CELL_BYTES, "%s", output_size(o, key).s);
+    else if (json_is_integer(value) && strstr(key, "_latency_us"))
+        snprintf(text, CELL_BYTES, "%.2f ms", json_number_value(value) / 1000);
     else if (json_is_integer(value))
         snprintf(text, CELL_BYTES, "%lld%s", json_integer_value(value),
                  strstr(key, "_percent") ? " %" : "");
@@ -35,6 +37,18 @@ static const char *format_cell(json_t *o, const char *key, char text[CELL_BYTES]
             used += (size_t)snprintf(text + used, CELL_BYTES - used, "%s%s", i ? "," : "",
                                      json_string_value(item));
     return *text ? text : "-";
+}
+
+/* A number and its unit are one word in a table, so that awk finds the columns. */
+static const char *format_word(json_t *o, const char *key, char text[CELL_BYTES])
+{
+    const char *cell = format_cell(o, key, text);
+    char *space = json_is_integer(json_object_get(o, key)) ? strchr(text, ' ') : NULL;
+    if (space && strcmp(space, " bytes") == 0)
+        strcpy(space, "B");
+    else if (space)
+        memmove(space, space + 1, strlen(space));
+    return cell;
 }
 
 void output_table(json_t *rows, const struct column *columns)
@@ -49,7 +63,7 @@ void output_table(json_t *rows, const struct column *columns)
     size_t n_cells = json_array_size(rows) * n;
     char **cells = calloc_must(n_cells + 1, sizeof *cells);
     for (size_t i = 0; i < n_cells; i++)
-        cells[i] = strdup(format_cell(json_array_get(rows, i / n), columns[i % n].key, text));
+        cells[i] = strdup(format_word(json_array_get(rows, i / n), columns[i % n].key, text));
     print_table(headings, n, cells, (unsigned)json_array_size(rows));
     /* A table without rows prints nothing, which would look like a failure. */
     for (unsigned i = 0; n_cells == 0 && i < n; i++)
@@ -64,6 +78,19 @@ void output_fields(json_t *o, const struct column *columns)
     char text[CELL_BYTES];
     for (const struct column *c = columns; c->key; c++)
         printf("%-13s %s\n", c->heading, format_cell(o, c->key, text));
+}
+
+int output_details(const struct invocation *in, json_t *o, const struct column *fields,
+                   json_t *rows, const struct column *columns)
+{
+    if (rows && in->option[VERB_JSON]) {
+        output_json(o);
+    } else if (rows) {
+        output_fields(o, fields);
+        putchar('\n');
+        output_table(rows, columns);
+    }
+    return rows ? 0 : -1;
 }
 
 int output_list(struct invocation *in, const char *path, const struct column *columns)

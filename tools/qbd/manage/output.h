@@ -15,6 +15,9 @@ void output_json(json_t *value);
 void output_table(json_t *rows, const struct column *columns);
 /* Prints one line for each column. */
 void output_fields(json_t *o, const struct column *columns);
+/* Prints the fields and then a table, or with --json only `o`. Returns -1 if `rows` is NULL. */
+int output_details(const struct invocation *in, json_t *o, const struct column *fields,
+                   json_t *rows, const struct column *columns);
 /* Gets a list from the API, and prints it as a table or, with --json, as JSON. Returns 0 or -1. */
 int output_list(struct invocation *in, const char *path, const struct column *columns);
 /* Prints a line, or the reply if --json was given. Returns 0, or -1 if `reply` is NULL. */

@@ -35,9 +35,9 @@ struct meter {
 void progress_print_plan(json_t *progress)
 {
     static const struct column columns[] = {{"VOLUME", "name"},
-                                            {"TO COPY", "left_bytes"},
-                                            {"NEW DISK", "to"},
-                                            {"BLOCKED BY", "blocked"},
+                                            {"TO_COPY", "left_bytes"},
+                                            {"NEW_DISK", "to"},
+                                            {"BLOCKED_BY", "blocked"},
                                             {0}};
     json_t *volumes = json_object_get(progress, "volumes");
     int64_t n = json_number_or(progress, "volumes_left", 0);

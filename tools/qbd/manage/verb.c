@@ -74,6 +74,10 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_READ_ONLY] = {.name = "read-only", .doc = "Let the user see all, and change nothing"},
     [VERB_CSI] = {.name = "csi", .doc = "Give the user only the rights of the CSI driver"},
     [VERB_LIMIT] = {.name = "limit", .arg = "N", .doc = "Show the newest N events (default: 50)"},
+    [VERB_SORT] = {.name = "sort",
+                   .arg = "iops|throughput|latency",
+                   .doc = "Sort the volumes by this figure (default: iops)"},
+    [VERB_ONCE] = {.name = "once", .doc = "Print the tables once, also on a terminal"},
 };
 
 static int key_of(unsigned option)

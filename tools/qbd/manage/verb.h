@@ -46,6 +46,8 @@ enum verb_option {
     VERB_READ_ONLY,
     VERB_CSI,
     VERB_LIMIT,
+    VERB_SORT,
+    VERB_ONCE,
     VERB_OPTIONS
 };
 #define TAKES(option) (UINT64_C(1) << VERB_##option)

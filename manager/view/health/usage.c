@@ -1,0 +1,85 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The present load of volumes and disks, and the clients of a volume. Each front end reports the
+ * clients that are connected to it, whichever front end holds the volume. */
+#include "manager/view/health/health_internal.h"
+
+enum { AT_INTERVAL_MS, AT_COUNTERS, AT_CLIENTS }; /* See nbdserver/service/status.c. */
+
+struct traffic_rates health_volume_usage(const struct health_input *in, uint64_t id,
+                                         json_t *clients)
+{
+    const struct inventory_nodes *all = &in->inventory->frontends;
+    struct traffic_rates sum = {0};
+    char key[24];
+    snprintf(key, sizeof key, "%" PRIu64, id);
+    for (uint32_t i = 0; i < all->n; i++) {
+        json_t *usage = json_object_get(json_object_get(all->at[i]->status.json, "usage"), key);
+        if (!usage || !all->at[i]->up)
+            continue;
+        json_t *counters = json_array_get(usage, AT_COUNTERS), *name;
+        double interval_s = json_number_value(json_array_get(usage, AT_INTERVAL_MS)) / 1000;
+        size_t k;
+        for (k = 0; interval_s > 0 && k < TRAFFIC_COUNTERS; k++)
+            sum.per_s[k] += json_number_value(json_array_get(counters, k)) / interval_s;
+        json_array_foreach(json_array_get(usage, AT_CLIENTS), k, name)
+            if (clients && json_is_string(name))
+                json_add_unique(clients, json_copy(name));
+    }
+    return sum;
+}
+
+struct traffic_rates health_disk_usage(const struct inventory_node *disk)
+{
+    struct traffic_rates sum = {0};
+    for (uint32_t i = 0; i < disk->n_shards; i++)
+        for (unsigned k = 0; k < TRAFFIC_COUNTERS; k++)
+            sum.per_s[k] += disk->shard[i].traffic[k].per_s;
+    return sum;
+}
+
+static const struct figure {
+    const char *name;
+    enum traffic_counter sum, divisor; /* A rate has the divisor TRAFFIC_COUNTERS. */
+} figures[] = {
+    {"read_iops", TRAFFIC_READS, TRAFFIC_COUNTERS},
+    {"write_iops", TRAFFIC_WRITES, TRAFFIC_COUNTERS},
+    {"read_bytes_per_second", TRAFFIC_READ_BYTES, TRAFFIC_COUNTERS},
+    {"write_bytes_per_second", TRAFFIC_WRITTEN_BYTES, TRAFFIC_COUNTERS},
+    {"read_latency_us", TRAFFIC_READ_US, TRAFFIC_READS},
+    {"write_latency_us", TRAFFIC_WRITE_US, TRAFFIC_WRITES},
+};
+
+/* Returns a negative value for a latency without requests. */
+static double value_of(const struct traffic_rates *r, const struct figure *f)
+{
+    double divisor = f->divisor == TRAFFIC_COUNTERS ? 1 : r->per_s[f->divisor];
+    return divisor > 0 ? r->per_s[f->sum] / divisor : -1;
+}
+
+bool health_load_figure(struct traffic_rates r, const char *name, double *ret)
+{
+    const struct figure *f = figures, *end = figures + ARRAY_LEN(figures);
+    while (f < end && strcmp(f->name, name) != 0)
+        f++;
+    if (f < end)
+        *ret = value_of(&r, f);
+    else if (strcmp(name, "iops") == 0)
+        *ret = r.per_s[TRAFFIC_READS] + r.per_s[TRAFFIC_WRITES];
+    else if (strcmp(name, "throughput") == 0)
+        *ret = r.per_s[TRAFFIC_READ_BYTES] + r.per_s[TRAFFIC_WRITTEN_BYTES];
+    else
+        return false;
+    return true;
+}
+
+json_t *health_load(struct traffic_rates r)
+{
+    json_t *o = json_object();
+    for (const struct figure *f = figures; f < figures + ARRAY_LEN(figures); f++) {
+        double value = value_of(&r, f);
+        json_object_set_new(o, f->name,
+                            value >= 0 && value < 1e18 ? json_integer((json_int_t)(value + 0.5))
+                                                       : json_null());
+    }
+    return o;
+}
