@@ -26,6 +26,7 @@ static void on_tick(struct manager *m)
         return;
     scheduler_tick(m->scheduler);
     observer_tick(m);
+    trash_tick(m);
 }
 
 static void on_term_end(struct manager *m)

@@ -7,10 +7,11 @@
  *
  *   kind      key       other members
  *   settings  cluster   version, level, and each setting that was changed
- *   node      identity  node (base/rpc/book_json.h), draining, lost, replaced, former, stamps
+ *   node      identity  node (base/rpc/book_json.h), draining, lost, replaced, former, stamps,
+ *                       drive, class
  *   host      name      rack, role, maintenance, restarting, removed
  *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
- *                       base
+ *                       base, trash_age_s, health
  *   schedule  id/name   see manager/schedule/schedule.h
  *   restore   job id    see manager/schedule/restore_job.h
  *   token     any       defined by the routes that join hosts

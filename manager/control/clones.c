@@ -78,6 +78,19 @@ json_t *clones_list(const struct managed_volume *origin, const struct snapshot_r
     return names;
 }
 
+bool clones_are_in_trash(const struct managed_volume *origin, const struct snapshot_row *only)
+{
+    json_t *names = clones_list(origin, only), *name;
+    bool all = true;
+    size_t i;
+    json_array_foreach(names, i, name) {
+        const struct managed_volume *v = name_owner(origin->manager, json_string_value(name));
+        all &= v && label_is_in_trash(managed_label(v));
+    }
+    json_decref(names);
+    return all;
+}
+
 int clones_refuse(struct change *c, const struct snapshot_row *only)
 {
     json_t *names = clones_list(c->group->volume, only);
@@ -252,7 +265,7 @@ static void tend_origin(struct managed_volume *v)
             return;
         }
     }
-    if (managed_is_hidden(v))
+    if (managed_is_hidden(v) && !label_is_in_trash(managed_label(v)))
         finish_deletion(v);
 }
 

@@ -97,6 +97,11 @@ struct managed_volume {
         int error;
         uint64_t moved_ns; /* When the job was first seen or last advanced. */
     } progress;            /* Of the label's job, from the holder's last answer. */
+    struct {
+        uint64_t token;           /* Of the label. It identifies one stay in the trash. */
+        uint64_t seen_ns, age_ns; /* When this leader first saw that stay, and its age then. */
+        uint64_t announced;       /* The token of the stay whose end has an event. */
+    } trash;
 };
 
 /* The size at which a shard was full although it reported free space, as it does under a quota. */
@@ -137,6 +142,8 @@ struct term {
     uint64_t planned_ns;
     enum plan_guard guard;
     bool rebalancing;
+    bool may_have_trash;
+    uint64_t trash_saved_ns, trash_freed_ns;
 };
 
 struct manager {
@@ -222,6 +229,7 @@ bool leader_is_eligible(const struct manager *m);
 /* ---- settings.c ---- */
 
 uint64_t settings_heal_after_ns(const struct manager *m);
+uint32_t settings_keep_trash_s(const struct manager *m);
 bool settings_rebalance(const struct manager *m);
 const char *settings_default_clients(const struct manager *m);
 /* Like client_list_add(), but it also applies require-tls. */
@@ -309,7 +317,7 @@ void managed_wake(struct managed_volume *v, uint64_t delay_ns);
 bool managed_is_wanted(const struct managed_volume *v);
 /* Returns true for a live volume of the catalog that no disk reports. */
 bool managed_is_missing(const struct managed_volume *v);
-/* Returns true for a volume whose deletion was deferred. */
+/* Returns true for a volume that is in the trash, or whose deletion was deferred. */
 bool managed_is_hidden(const struct managed_volume *v);
 const char *managed_name(const struct managed_volume *v);
 /* Returns why the label's job makes no progress, or NULL if no reason is known. */
@@ -411,6 +419,16 @@ json_t *clones_list(const struct managed_volume *origin, const struct snapshot_r
 MUST_USE int clones_refuse(struct change *c, const struct snapshot_row *only);
 /* For an `edit`. Returns true if it has set a prelude that removes the pin of a former clone. */
 bool clones_release_first(struct change *c, const struct snapshot_row *only);
+/* Returns true if all of them are in the trash. They then prevent no deletion, but defer it. */
+bool clones_are_in_trash(const struct managed_volume *origin, const struct snapshot_row *only);
+
+/* ---- trash.c ---- */
+
+void trash_notice(struct managed_volume *v); /* Call it when the label may have changed. */
+void trash_tick(struct manager *m);
+uint64_t trash_left_ns(const struct managed_volume *v);
+/* Returns a nearly full disk on which the volume takes space, or NULL. */
+const struct inventory_node *trash_find_full_disk(const struct managed_volume *v);
 
 /* ---- moves.c ---- */
 

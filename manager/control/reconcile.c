@@ -263,6 +263,7 @@ void reconcile(struct managed_volume *v)
     const struct label *label = managed_label(v);
     uint64_t now = manager_now(m);
     watch_lease(v, reports);
+    trash_notice(v);
     if (group_is_busy(&v->first) || label->level > LEVEL_MAX || v->record_state == RECORD_UNKNOWN)
         return;
     if (!manager_leads(m) || now < v->first.retry_ns) {

@@ -10,9 +10,19 @@
 #include "base/util/parse.h"
 #include "manager/control/control.h"
 
-enum setting_id { HEAL_AFTER, REBALANCE, FLOOR, CEILING, REQUIRE_TLS, LEASE, N_SETTINGS };
+enum setting_id {
+    HEAL_AFTER,
+    REBALANCE,
+    FLOOR,
+    CEILING,
+    REQUIRE_TLS,
+    LEASE,
+    KEEP_TRASH,
+    N_SETTINGS
+};
 
 #define HEAL_AFTER_DEFAULT_NS (15 * 60 * NS_PER_S)
+#define DAY_NS (86400 * NS_PER_S)
 #define DEFAULT_CLIENTS "default-clients" /* The only setting that is not a number. */
 #define RATE_RULE "bytes per second, such as 50M, or \"default\""
 
@@ -29,6 +39,7 @@ static const struct setting {
     [CEILING] = {"resync-ceiling", RATE, 0, UINT64_C(1) << 40, RATE_RULE},
     [REQUIRE_TLS] = {"require-tls", SWITCH, 0, 1, "on or off"},
     [LEASE] = {"lease", DURATION, 100 * NS_PER_MS, 600 * NS_PER_S, "from 100ms to 10m"},
+    [KEEP_TRASH] = {"keep-trash", DURATION, 0, 366 * DAY_NS, "from 0s to 366d"},
 };
 
 static bool parse(const struct setting *s, const char *text, uint64_t *ret)
@@ -51,6 +62,8 @@ static json_t *format(const struct setting *s, uint64_t value)
         return value ? json_sprintf("%" PRIu64, value) : json_string("default");
     if (value % NS_PER_S)
         return json_sprintf("%" PRIu64 "ms", value / NS_PER_MS);
+    if (value % DAY_NS == 0)
+        return json_sprintf("%" PRIu64 "d", value / DAY_NS);
     value /= NS_PER_S;
     return value % 60 ? json_sprintf("%" PRIu64 "s", value)
                       : json_sprintf("%" PRIu64 "m", value / 60);
@@ -64,10 +77,13 @@ static json_t *record_of(const struct manager *m)
 static uint64_t value_of(const struct manager *m, enum setting_id id)
 {
     struct cluster_settings shared = book_settings(m->book);
-    uint64_t values[N_SETTINGS] = {
-        [HEAL_AFTER] = HEAL_AFTER_DEFAULT_NS,      [REBALANCE] = 1,
-        [FLOOR] = shared.resync_floor_bytes_per_s, [CEILING] = shared.resync_ceiling_bytes_per_s,
-        [REQUIRE_TLS] = shared.require_tls,        [LEASE] = shared.lease_ms * NS_PER_MS};
+    uint64_t values[N_SETTINGS] = {[HEAL_AFTER] = HEAL_AFTER_DEFAULT_NS,
+                                   [REBALANCE] = 1,
+                                   [FLOOR] = shared.resync_floor_bytes_per_s,
+                                   [CEILING] = shared.resync_ceiling_bytes_per_s,
+                                   [REQUIRE_TLS] = shared.require_tls,
+                                   [LEASE] = shared.lease_ms * NS_PER_MS,
+                                   [KEEP_TRASH] = DAY_NS};
     parse(&settings[id], field_text(record_of(m), settings[id].name), &values[id]);
     return values[id];
 }
@@ -75,6 +91,11 @@ static uint64_t value_of(const struct manager *m, enum setting_id id)
 uint64_t settings_heal_after_ns(const struct manager *m)
 {
     return value_of(m, HEAL_AFTER);
+}
+
+uint32_t settings_keep_trash_s(const struct manager *m)
+{
+    return (uint32_t)(value_of(m, KEEP_TRASH) / NS_PER_S);
 }
 
 bool settings_rebalance(const struct manager *m)

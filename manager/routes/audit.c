@@ -26,7 +26,10 @@ static const struct wording {
     {"POST", "/v1/volumes", "volume_created",
      "created volume {name}[ of {size_bytes}][ as a clone of {origin}]"},
     {"PATCH", "/v1/volumes/{}", "volume_changed", "changed volume {subject}: {body}"},
-    {"DELETE", "/v1/volumes/{}", "volume_deleted", "deleted volume {subject}"},
+    {"DELETE", "/v1/volumes/{}", "volume_deleted",
+     "deleted volume {subject}[, which the trash keeps for {trash_seconds}]"},
+    {"POST", "/v1/volumes/{}/undelete", "volume_undeleted",
+     "brought volume {name} back from the trash"},
     {"POST", "/v1/volumes/{}/move", "move_ordered",
      "ordered a move of volume {subject} from disk {from}[ to {to}]"},
     {"DELETE", "/v1/volumes/{}/move", "move_canceled", "canceled the move of volume {subject}"},
@@ -97,6 +100,8 @@ static void put_value(struct message *to, const char *key, const json_t *value)
         put(to, "%s", json_is_true(value) ? "on" : "off");
     } else if (json_is_integer(value) && strstr(key, "_bytes")) {
         put(to, "%s", size_text((uint64_t)json_integer_value(value)).s);
+    } else if (json_is_integer(value) && strstr(key, "_seconds")) {
+        put(to, "%s", duration_text((uint64_t)json_integer_value(value) * NS_PER_S).s);
     } else if (value && !json_is_null(value)) {
         char *text = json_dumps(value, JSON_COMPACT | JSON_ENCODE_ANY);
         put(to, "%s", text ? text : "");

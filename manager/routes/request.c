@@ -57,7 +57,8 @@ bool request_check_stored(struct api_request *rq, int err)
 {
     if (err < 0)
         api_fail(rq, 507, "no_space",
-                 "the catalog is full (%u records); delete unused volumes, and remove the disks "
+                 "the catalog is full (%u records); delete unused volumes with --now, and remove "
+                 "the disks "
                  "that are gone",
                  CATALOG_BLOCKS);
     return err == 0;

@@ -19,6 +19,7 @@ static const struct api_route builtin[] = {
     {"GET", "/v1/volumes/{}", API_VIEWER, false, route_get_volume},
     {"PATCH", "/v1/volumes/{}", API_CSI, false, route_change_volume},
     {"DELETE", "/v1/volumes/{}", API_CSI, false, route_delete_volume},
+    {"POST", "/v1/volumes/{}/undelete", API_OPERATOR, false, route_undelete_volume},
     {"GET", "/v1/volumes/{}/move", API_VIEWER, false, route_get_move},
     {"POST", "/v1/volumes/{}/move", API_OPERATOR, false, route_move},
     {"DELETE", "/v1/volumes/{}/move", API_OPERATOR, false, route_cancel_move},

@@ -191,7 +191,8 @@ route_fn route_status, route_metrics, route_list_volumes, route_get_volume, rout
     route_get_disk, route_list_hosts, route_get_host, route_ok_to_stop, route_list_orphans;
 route_fn route_book, route_get_catalog, route_found_catalog, route_get_settings, route_set_settings,
     route_upgrade;
-route_fn route_create_volume, route_change_volume, route_delete_volume, route_delete_orphan;
+route_fn route_create_volume, route_change_volume, route_delete_volume, route_undelete_volume,
+    route_delete_orphan;
 route_fn route_list_schedules, route_get_schedule, route_set_schedule, route_delete_schedule;
 route_fn route_list_backup_jobs, route_start_backup_job, route_get_backup_job,
     route_cancel_backup_job;

@@ -24,6 +24,12 @@ static const char *host_volume_name(void *user, const char *key)
     return managed_name(v);
 }
 
+static bool host_is_in_trash(void *user, const char *key)
+{
+    const struct managed_volume *v = managed_peek(user, group_key_parse(key));
+    return v && v->record_state != RECORD_DELETED && label_is_in_trash(managed_label(v));
+}
+
 static void host_submit(void *user, struct api_request *rq)
 {
     api_submit(user, rq);
@@ -31,8 +37,8 @@ static void host_submit(void *user, struct api_request *rq)
 
 struct scheduler *schedules_open(struct manager *m, struct launcher *launcher)
 {
-    struct scheduler_host host = {host_catalog, host_volume_name, host_submit, m,
-                                  *book_cluster(m->book)};
+    struct scheduler_host host = {host_catalog,           host_volume_name, host_submit, m,
+                                  *book_cluster(m->book), host_is_in_trash};
     return scheduler_new(m->reactor, &host, launcher, m->self.name);
 }
 

@@ -248,9 +248,10 @@ static int delete_row(struct change *c, struct membership *m)
     if ((row->state == SNAPSHOT_BOOKMARK && bookmark) || clones_release_first(c, row))
         return 0;
     err = clones_refuse(c, row);
+    bool may_defer = request_has_flag(rq, "deferred") || clones_are_in_trash(c->group->volume, row);
     /* A snapshot that is hidden before all its pins are back would be removed too early. */
-    if (err < 0 && (!request_has_flag(rq, "deferred") ||
-                    table_count_pins(c->group->volume->snapshots, row->ref.at.slot) == 0))
+    if (err < 0 &&
+        (!may_defer || table_count_pins(c->group->volume->snapshots, row->ref.at.slot) == 0))
         return err;
     d->deferred = err < 0;
     if (row->state != SNAPSHOT_HIDDEN)
@@ -380,7 +381,8 @@ void route_list_snapshots(struct api_request *rq)
     l->volumes = json_array();
     l->rows = json_array();
     for (uint32_t i = 0; (v = managed_next(rq->manager, &i));)
-        if (managed_label(v)->table_version && v->record_state == RECORD_LIVE)
+        if (managed_label(v)->table_version && v->record_state == RECORD_LIVE &&
+            !label_is_in_trash(managed_label(v)))
             json_array_append_new(l->volumes,
                                   json_pack("{ss sI}", "name", managed_name(v), "id", v->id));
     health_sort(l->volumes);

@@ -30,6 +30,16 @@ static const char *job_obstacle(void *user, uint64_t group)
     return managed_job_obstacle(v);
 }
 
+static json_t *describe_trash_entry(void *user, const struct inventory_group *g)
+{
+    const struct manager *m = user;
+    const struct managed_volume *v = managed_peek(m, g->id);
+    const struct trash_entry *e = &g->membership.label.trash;
+    uint64_t left_s = v ? trash_left_ns(v) / NS_PER_S : e->keep_s;
+    return json_pack("{ss so so}", "name", e->name, "deleted_at", time_to_json(e->deleted_s),
+                     "expires_at", time_to_json(wall_clock_s(m->reactor) + left_s));
+}
+
 /* Iterates over a volume's orphan pins. Start with *cursor = 0. */
 static const struct pin_row *next_orphan_pin(const struct managed_volume *v, unsigned *cursor)
 {
@@ -75,6 +85,7 @@ void view_take(struct manager *m, struct view *view)
     view->in.is_hidden = is_hidden;
     view->in.snapshots_of = snapshots_of;
     view->in.job_obstacle = job_obstacle;
+    view->in.trash_entry = describe_trash_entry;
     view->in.user = m;
     view->in.leading_since_ns = m->term.started_ns;
     take_outlooks(m, view);
@@ -192,6 +203,7 @@ static json_t *render_all_volumes(struct api_request *rq, const struct view *v)
                                  .disk = field_text(rq->query, "disk"),
                                  .resyncing = request_has_flag(rq, "resyncing"),
                                  .hidden = request_has_flag(rq, "hidden"),
+                                 .trash = request_has_flag(rq, "trash"),
                                  .detailed = request_has_flag(rq, "detailed"),
                                  .sort = field_text(rq->query, "sort"),
                                  .limit = UINT32_MAX};

@@ -65,6 +65,7 @@ struct alteration {
     json_int_t size_bytes, replicas, iops_limit, bandwidth_limit_bytes;
     int shrink, read_only, csi;
     json_t *clients, *add_clients, *remove_clients;
+    char former_name[NAME_MAX_BYTES];
     char client_list[LABEL_CLIENTS_BYTES];
 };
 
@@ -111,6 +112,20 @@ static int alter(struct change *c, struct membership *m)
     return 0;
 }
 
+static int undelete(struct change *c, struct membership *m)
+{
+    const struct alteration *a = c->user;
+    if (label_is_visible(&m->label) && strcmp(m->label.name, a->name) == 0)
+        return 0;
+    if (!label_is_in_trash(&m->label))
+        return change_refuse(c, -ENOENT, "it is not in the trash; see `qbd events`");
+    MARK("manager: a volume is undeleted");
+    TEXT_SET(m->label.name, a->name);
+    m->label.flags &= ~LABEL_HIDDEN;
+    m->label.trash = (struct trash_entry){0};
+    return 0;
+}
+
 static void reply_altered(struct api_job *job)
 {
     struct view v;
@@ -131,7 +146,7 @@ static void on_altered(struct api_job *job)
 
 static void send_alteration(struct api_job *job)
 {
-    job_change(job, alter, on_altered);
+    job_change(job, job->rq->route->handle == route_undelete_volume ? undelete : alter, on_altered);
 }
 
 /* The record owns both names until the label has changed, so a new leader gives away neither. */
@@ -140,7 +155,8 @@ static void reserve_name(struct alteration *a)
     struct managed_volume *v = a->job.volume, *user = name_user(v->manager, a->name);
     const char *pending = field_text(managed_record(v), "new_name");
     if (user && user != v)
-        job_fail(&a->job, 409, "name_taken", "a volume named %s already exists", a->name);
+        job_fail(&a->job, 409, "name_taken",
+                 "a volume named %s already exists; choose another name", a->name);
     else if (*pending && strcmp(pending, a->name) != 0)
         job_fail(&a->job, 409, "refused", "it is being renamed to %s; try again later", pending);
     else if (request_check_stored(a->job.rq,
@@ -216,7 +232,27 @@ void route_change_volume(struct api_request *rq)
         send_alteration(&a->job);
 }
 
+void route_undelete_volume(struct api_request *rq)
+{
+    struct managed_volume *v = request_volume(rq);
+    if (!v)
+        return;
+    const char *name =
+        label_is_in_trash(managed_label(v)) ? managed_label(v)->trash.name : managed_name(v);
+    struct alteration *a = job_start(rq, sizeof *a, "undelete volume %s", name);
+    job_claim(&a->job, v);
+    TEXT_SET(a->former_name, name);
+    a->name = a->former_name;
+    if (request_unpack(rq, "{s?s}", "name", &a->name) && request_check_name(rq, "volume", a->name))
+        reserve_name(a);
+}
+
 /* ---- deleting ---- */
+
+struct deletion {
+    struct api_job job;
+    bool hides; /* The last command has left the label live. */
+};
 
 static void reply_deleted(struct api_request *rq, struct managed_volume *v)
 {
@@ -230,15 +266,28 @@ static void reply_deleted(struct api_request *rq, struct managed_volume *v)
 static void on_deleted(struct api_job *job)
 {
     struct managed_volume *v = job->volume;
-    if (managed_label(v)->state == LABEL_DELETED || !managed_is_hidden(v)) {
+    if (managed_label(v)->state == LABEL_DELETED ||
+        !container_of(job, struct deletion, job)->hides) {
         reply_deleted(job->rq, v);
         return;
     }
     json_t *changes = json_pack("{ss sn}", "name", managed_name(v), "new_name");
     if (!request_check_stored(job->rq, managed_update_record(v, changes)))
         return;
-    log_info("volume %s is hidden until its last clone is gone", managed_name(v));
-    api_reply(job->rq, 200, json_pack("{ss sb}", "id", group_key(v->id).text, "deferred", true));
+    const struct label *label = managed_label(v);
+    const struct inventory_node *full = trash_find_full_disk(v);
+    json_t *reply =
+        json_pack("{ss sb}", "id", group_key(v->id).text, "deferred", !label_is_in_trash(label));
+    if (label_is_in_trash(label))
+        json_put_count(reply, "trash_seconds", label->trash.keep_s);
+    if (label_is_in_trash(label) && full)
+        json_object_set_new(
+            reply, "warnings",
+            json_pack("[o]",
+                      json_sprintf(
+                          "disk %s is nearly full, so the trash may lose the volume within seconds",
+                          full->node.name)));
+    api_reply(job->rq, 200, reply);
 }
 
 /* The new name frees the old one, and lets an operator still address the volume. */
@@ -252,20 +301,45 @@ static void hide(struct label *label, uint64_t id)
     label->flags |= LABEL_HIDDEN;
 }
 
+/* The new token keeps the former clients out after the volume is undeleted. */
+static int move_to_trash(struct change *c, struct label *label)
+{
+    struct manager *m = c->group->manager;
+    if (label->job == LABEL_JOB_ROLLBACK)
+        return change_refuse(c, -EINPROGRESS,
+                             "it is being rolled back; wait for that, cancel it, or use --now");
+    label->trash.keep_s = settings_keep_trash_s(m);
+    label->trash.deleted_s = (uint32_t)wall_clock_s(m->reactor);
+    TEXT_SET(label->trash.name, label->name);
+    label->token = draw_token(m);
+    hide(label, c->group->id);
+    return 0;
+}
+
 static int mark_deleted(struct change *c, struct membership *m)
 {
+    struct deletion *d = c->user;
+    bool now = request_has_flag(d->job.rq, "now") || name_is_draft(m->label.name);
+    d->hides = true;
+    if (label_is_in_trash(&m->label) && !now)
+        return 0;
     if (m->label.attached_to[0])
         return change_refuse(c, -EPERM, "it is attached to %s; run `qbd detach %s` there first",
                              m->label.attached_to, m->label.name);
     if (clones_release_first(c, NULL))
         return 0;
     int err = clones_refuse(c, NULL);
-    if (err == 0)
-        m->label.state = LABEL_DELETED;
-    else if (request_has_flag(((struct api_job *)c->user)->rq, "deferred"))
+    if (err < 0 && !request_has_flag(d->job.rq, "deferred") && !label_is_in_trash(&m->label) &&
+        !clones_are_in_trash(c->group->volume, NULL))
+        return err;
+    if (!now && label_is_visible(&m->label) && settings_keep_trash_s(d->job.manager) > 0)
+        return move_to_trash(c, &m->label);
+    m->label.trash = (struct trash_entry){0};
+    d->hides = err < 0;
+    if (d->hides)
         hide(&m->label, c->group->id);
     else
-        return err;
+        m->label.state = LABEL_DELETED;
     return 0;
 }
 
@@ -287,7 +361,8 @@ void route_delete_volume(struct api_request *rq)
     if (v && v->record_state == RECORD_DELETED) {
         reply_deleted(rq, v);
     } else if (request_volume(rq)) {
-        struct api_job *job = job_start(rq, sizeof *job, "delete volume %s", managed_name(v));
+        struct api_job *job =
+            job_start(rq, sizeof(struct deletion), "delete volume %s", managed_name(v));
         job_claim(job, v);
         job_refresh(job, COLLECT_ROWS, delete_volume);
     }

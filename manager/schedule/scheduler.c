@@ -100,6 +100,8 @@ static void survey(struct scheduler *s, uint64_t back_s, struct shortlist *snaps
     void *next;
     json_object_foreach_safe(catalog_all(s->catalog, SCHEDULE_KIND), next, key, record)
     {
+        if (s->host.is_in_trash && s->host.is_in_trash(s->host.user, schedule_key_volume(key).text))
+            continue;
         if (!s->host.volume_name(s->host.user, schedule_key_volume(key).text))
             catalog_delete(s->catalog, SCHEDULE_KIND, key);
         else if (schedule_read(record, &c) && follow_clock(s, &c, now_s, back_s))

@@ -30,6 +30,8 @@ struct scheduler_host {
     void (*submit)(void *user, struct api_request *rq);
     void *user;
     struct uuid cluster;
+    /* Optional. Returns true for a deleted volume whose schedules must wait for its return. */
+    bool (*is_in_trash)(void *user, const char *key);
 };
 
 /* Identifies a schedule. The tag tells it from a later schedule with the same key. */

@@ -50,7 +50,8 @@ static int check_label(const struct label *a, const struct label *b,
         return refuse(EINVAL, "the base of a clone changes only when its flattening ends", why);
     if (label_sector_bytes(a) != label_sector_bytes(b))
         return refuse(EINVAL, "the sector size of a volume cannot change", why);
-    if (a->flags & ~b->flags & LABEL_HIDDEN)
+    if ((a->flags & LABEL_HIDDEN) && !label_is_in_trash(a) &&
+        (!(b->flags & LABEL_HIDDEN) || label_is_in_trash(b)))
         return refuse(EINVAL, "the deletion of the volume was deferred and cannot be undone", why);
     if (b->state == LABEL_DELETED && table_n_pins(table) > 0)
         return refuse(EMLINK, "clones need the volume; flatten or delete them first", why);

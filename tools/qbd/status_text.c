@@ -100,6 +100,14 @@ static void print_snapshots(FILE *f, json_t *status)
                 plural(number(volumes, "clones")));
 }
 
+static void print_trash(FILE *f, json_t *status)
+{
+    uint64_t n = number(json_object_get(status, "volumes"), "trash");
+    if (n > 0)
+        fprintf(f, "trash:     %" PRIu64 " volume%s, holding %s of the used space\n", n, plural(n),
+                size_text(number(json_object_get(status, "capacity"), "trash_bytes")).s);
+}
+
 static void print_clients(FILE *f, json_t *o)
 {
     fprintf(f, "clients:   %" PRIu64 " connection%s", number(o, "connections"),
@@ -153,6 +161,7 @@ void status_print(FILE *f, json_t *status, bool all)
     print_daemons(f, status);
     print_space(f, json_object_get(status, "capacity"));
     print_snapshots(f, status);
+    print_trash(f, status);
     print_clients(f, json_object_get(status, "clients"));
     print_resync(f, json_object_get(status, "resync"));
     if (json_object_get(status, "page"))

@@ -8,6 +8,7 @@
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
 #include "tools/qbd/manage/snapshot.h"
+#include "tools/qbd/manage/trash.h"
 
 static uint64_t size_argument(struct invocation *in, const char *text)
 {
@@ -113,6 +114,8 @@ static int list_volumes(struct invocation *in)
                                             {"BASE", "base_text"},
                                             {"DISKS", "disks"},
                                             {0}};
+    if (in->option[VERB_TRASH])
+        return trash_list(in);
     json_t *volume, *all = verb_call(in, "GET", NULL, "/v1/volumes%s",
                                      in->option[VERB_ALL] ? "?hidden=true" : "");
     size_t i;
@@ -342,53 +345,6 @@ static int move_volume(struct invocation *in)
     return 0;
 }
 
-/* Counts the clones that would lose their base. The manager cannot refuse a forced deletion. */
-static unsigned count_clones(struct invocation *in, json_t *origin, const char **ret_name)
-{
-    json_t *volume, *all = verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false");
-    unsigned n = 0;
-    size_t i;
-    json_array_foreach(all, i, volume) {
-        json_t *base = json_object_get(volume, "base");
-        if (strcmp(json_text_or(base, "volume_id", ""), id_of(origin)) == 0 && n++ == 0)
-            *ret_name = json_text_or(volume, "name", "");
-    }
-    return n;
-}
-
-static int confirm_deletion(struct invocation *in, json_t *volume)
-{
-    char snapshots[96] = "", clones[160] = "";
-    const char *clone = "";
-    int64_t n = json_number_or(volume, "snapshots", 0);
-    unsigned n_clones = in->option[VERB_FORCE] ? count_clones(in, volume, &clone) : 0;
-    if (n > 0)
-        snprintf(snapshots, sizeof snapshots, ", and its %" PRId64 " snapshot%s with %s more", n,
-                 n == 1 ? "" : "s", output_size(volume, "snapshot_bytes").s);
-    if (n_clones > 0)
-        snprintf(clones, sizeof clones, ", and the base of %u clone%s %.63s", n_clones,
-                 n_clones == 1 ? "," : "s, such as", clone);
-    return verb_confirm(in, "destroys the volume %s (%s) and all its data%s%s", in->argument[0],
-                        output_size(volume, "size_bytes").s, snapshots, clones);
-}
-
-static int delete_volume(struct invocation *in)
-{
-    const char *name = in->argument[0];
-    if (in->option[VERB_FORCE] && in->option[VERB_DEFERRED])
-        verb_misused(in, "specify either --force or --deferred");
-    json_t *volume = find_volume(in);
-    if (!volume || confirm_deletion(in, volume) < 0)
-        return -1;
-    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/volumes/%s%s", id_of(volume),
-                              in->option[VERB_FORCE]      ? "?force=true"
-                              : in->option[VERB_DEFERRED] ? "?deferred=true"
-                                                          : "");
-    if (json_is_true(json_object_get(reply, "deferred")))
-        return output_result(in, reply, "hid the volume %s; it is freed with its last clone", name);
-    return output_result(in, reply, "deleted the volume %s", name);
-}
-
 /* ---- clones and rollback ---- */
 
 static int clone_volume(struct invocation *in)
@@ -489,7 +445,8 @@ int command_volume(int argc, char **argv)
         {"create", "NAME SIZE", "Create a thin volume", create_volume,
          .options = TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(SECTOR_SIZE) | TAKES(JSON),
          .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host."},
-        {"list", "", "List the volumes", list_volumes, .options = TAKES(ALL) | TAKES(JSON),
+        {"list", "", "List the volumes", list_volumes,
+         .options = TAKES(ALL) | TAKES(TRASH) | TAKES(JSON),
          .details =
              "USED is the present data, and SNAPSHOT_USED is the data that only snapshots have. "
              "Each replica takes their sum. Both may lack the most recent writes."},
@@ -535,10 +492,16 @@ int command_volume(int argc, char **argv)
              "The volume must be detached, and admits no client until the rollback has finished. "
              "All snapshots stay. The rollback first checks the snapshot's data and, without "
              "--force, the free space. With --cancel, the name of the volume is enough."},
-        {"delete", "NAME", "Delete a volume, its data and its snapshots", delete_volume,
-         .options = TAKES(YES) | TAKES(FORCE) | TAKES(DEFERRED),
-         .details = "A majority of the replicas must confirm that the volume is not in use. With "
-                    "--force, a volume without a majority is deleted anyway."},
+        {"delete", "NAME...", "Move volumes and their snapshots to the trash", trash_delete,
+         .options = TAKES(YES) | TAKES(NOW) | TAKES(FORCE) | TAKES(DEFERRED),
+         .details = "The trash keeps a volume for the time of the setting keep-trash, or until one "
+                    "of its disks is nearly full. "
+                    "A majority of the replicas must confirm that the volume is not in use. With "
+                    "--force, a volume without a majority is destroyed at once."},
+        {"undelete", "NAME [NEW]", "Bring a volume back from the trash", trash_undelete,
+         .options = TAKES(JSON),
+         .details = "NAME is a name or an entry that qbd volume list --trash shows. NEW gives the "
+                    "volume another name."},
     };
     return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
 }

@@ -179,6 +179,8 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
     health_count(o, "sector_size_bytes", label_sector_bytes(label));
     health_count(o, "iops_limit", label->limit.iops);
     health_count(o, "bandwidth_limit_bytes", (uint64_t)label->limit.kib_per_s << 10);
+    if (label_is_in_trash(label) && in->trash_entry)
+        json_object_set_new(o, "trash", in->trash_entry(in->user, g));
     json_t *connected = json_array();
     json_object_set_new(o, "load", health_load(health_volume_usage(in, g->id, connected)));
     json_object_set_new(o, "connected", connected);

@@ -51,6 +51,8 @@ struct health_input {
     bool (*snapshots_of)(void *user, uint64_t group, const struct group_table **ret);
     /* Returns why the job of a group has stalled, or NULL if it has not. */
     const char *(*job_obstacle)(void *user, uint64_t group);
+    /* Returns the member `trash` of a VOLUME (openapi.json). */
+    json_t *(*trash_entry)(void *user, const struct inventory_group *g);
     void *user;
 };
 
@@ -76,7 +78,8 @@ struct volume_selection {
     const char *disk;   /* The name of a disk with a voter or a learner. */
     uint64_t base;      /* The id of the volume from which it was cloned. */
     bool resyncing;
-    bool hidden; /* Also selects deleted volumes that clones still need. */
+    bool hidden; /* Also selects the deleted volumes that still exist. */
+    bool trash;  /* Selects only the volumes in the trash. */
     bool detailed;
     const char *sort;       /* NULL, or see health_can_sort(). A leading "-" reverses the order. */
     uint64_t offset, limit; /* The part of the list to return. */

@@ -111,7 +111,8 @@ static bool needs_host(const struct health_input *in, const struct inventory_gro
     bool is_there = false;
     for (const struct inventory_member *m = g->members; m; m = m->next)
         is_there |= strcmp(m->disk->node.host, host) == 0 &&
-                    membership_lists(&g->membership, &m->row.identity);
+                    membership_lists(&g->membership, &m->row.identity) &&
+                    (m->row.n_pins > 0 || !label_is_in_trash(&g->membership.label));
     if (!is_there)
         return false;
     struct verdict v;

@@ -82,7 +82,8 @@ static bool matches_group(const struct health_input *in, const struct volume_sel
     const struct label *label = &g->membership.label;
     struct verdict v;
     if (!strcasestr(label->name, s->search) || (s->base && label->base.group != s->base) ||
-        (!s->hidden && (label->flags & LABEL_HIDDEN)) || !health_is_volume(in, g))
+        (s->trash ? !label_is_in_trash(label) : !s->hidden && (label->flags & LABEL_HIDDEN)) ||
+        !health_is_volume(in, g))
         return false;
     if (!*s->health && !*s->disk && !s->resyncing)
         return true;
@@ -92,7 +93,7 @@ static bool matches_group(const struct health_input *in, const struct volume_sel
 
 static bool matches_missing(const struct volume_selection *s, const struct health_missing *volume)
 {
-    return strcasestr(volume->name, s->search) && !s->base &&
+    return strcasestr(volume->name, s->search) && !s->base && !s->trash &&
            matches_verdict(s, &(struct verdict){.level = HEALTH_ERROR});
 }
 

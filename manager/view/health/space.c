@@ -7,9 +7,9 @@
 /* With this many hosts or fewer, a lost host's replicas have no other place whatever the space. */
 #define HOSTS_WITHOUT_SPARE 3u
 
-static const char make_room[] =
-    "Add a disk with `qbd disk add DIR`, or delete snapshots, or delete or trim volumes. If "
-    "other files fill the file systems of the disks, free space there.";
+static const char make_room[] = "Add a disk with `qbd disk add DIR`, or delete snapshots, or trim "
+                                "volumes, or delete them with --now. If "
+                                "other files fill the file systems of the disks, free space there.";
 
 struct plan_shard health_shard_space(const struct inventory_node *disk,
                                      const struct inventory_shard *shard)

@@ -12,6 +12,7 @@ struct totals {
     uint64_t size_bytes, provisioned_bytes;
     uint64_t n_snapshots, n_clones, n_hidden, n_rollbacks;
     uint64_t snapshot_bytes, hidden_bytes; /* On all disks that answer. */
+    uint64_t n_trashed, trash_bytes;
     uint64_t n_resyncs, resync_done_bytes, resync_left_bytes;
     int may_fail;
     uint64_t n_drafts, n_unconnected;
@@ -61,13 +62,25 @@ static void count_volume(struct totals *t, const struct verdict *v)
     }
 }
 
+/* No client waits for such a volume. Its clones report the problems that affect them. */
+static void count_trash(struct totals *t, const struct inventory_group *g)
+{
+    t->n_trashed++;
+    for (const struct inventory_member *m = g->members; m; m = m->next)
+        t->trash_bytes += m->disk->up ? m->row.used_bytes + m->row.snapshot_bytes : 0;
+}
+
 static void check_volumes(const struct health_input *in, struct problems *p, struct totals *t)
 {
     const struct inventory *inv = in->inventory;
     const struct inventory_group *catalog = inventory_find_catalog(inv);
     struct verdict v;
     for (uint32_t i = 0; i < inv->n_groups; i++) {
-        if (health_is_volume(in, inv->groups[i])) {
+        if (!health_is_volume(in, inv->groups[i]))
+            continue;
+        if (label_is_in_trash(&inv->groups[i]->membership.label)) {
+            count_trash(t, inv->groups[i]);
+        } else {
             health_check_volume(in, inv->groups[i], p, &v);
             count_volume(t, &v);
         }
@@ -157,7 +170,7 @@ static void check_management(const struct health_input *in, struct problems *p)
                      "automatic healing is paused, because %s", health_guard_text(in->guard));
     for (uint32_t i = 0; i < in->n_unplaced; i++) {
         const struct inventory_group *g = inventory_find_group(in->inventory, in->unplaced[i].id);
-        if (!g || health_host_explains_obstacle(in, g))
+        if (!g || label_is_in_trash(&g->membership.label) || health_host_explains_obstacle(in, g))
             continue;
         problems_select(p, g->id, health_is_volume(in, g) ? g->membership.label.name : NULL);
         add_obstacle(in, in->unplaced[i].obstacle, p);
@@ -232,6 +245,7 @@ static json_t *volumes_json(const struct totals *t)
     health_count(o, "snapshots", t->n_snapshots);
     health_count(o, "clones", t->n_clones);
     health_count(o, "hidden", t->n_hidden);
+    health_count(o, "trash", t->n_trashed);
     json_object_set_new(o, "may_fail", t->n_volumes ? json_integer(t->may_fail) : json_null());
     return o;
 }
@@ -266,6 +280,7 @@ static void add_disks(json_t *status, const struct health_input *in, const struc
     json_t *capacity = json_pack("{s:i, s:i}", "capacity_bytes", 0, "used_bytes", 0);
     health_count(capacity, "provisioned_bytes", t->provisioned_bytes);
     health_count(capacity, "snapshot_bytes", t->snapshot_bytes);
+    health_count(capacity, "trash_bytes", t->trash_bytes);
     health_count(resync, "replicas", t->n_resyncs);
     health_count(resync, "done_bytes", t->resync_done_bytes);
     health_count(resync, "left_bytes", t->resync_left_bytes);
@@ -306,7 +321,7 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                               "its capacity",
                               (double)t->provisioned_bytes / (double)capacity));
     int64_t used = json_number_or(json_object_get(status, "capacity"), "used_bytes", 0);
-    if (t->provisioned_bytes > 0 && (uint64_t)used > t->provisioned_bytes)
+    if (t->provisioned_bytes > 0 && (uint64_t)used > t->provisioned_bytes + t->trash_bytes)
         add_note(notes, "overhead",
                  json_sprintf("the disks use more than full volumes would, because %sblock maps "
                               "and recently overwritten data also take space",

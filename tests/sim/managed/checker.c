@@ -3,6 +3,7 @@
  * docs/internals/cluster.md:
  * - No command drops a member that a live volume still needs.
  * - A volume is deleted only at the operator's request, and stays deleted.
+ * - A volume stays in the trash for its whole time.
  * - A member is created once. It votes only after it was listed, and never after it was dropped.
  * - A fencing token never returns.
  * - A group has an odd number of voters, all on different hosts. */
@@ -158,10 +159,32 @@ static void check_voters(struct managed *s, struct group *g, const struct member
     }
 }
 
+/* M20. Only the runs with lasting faults fill disks, and they begin with an empty trash. */
+static void check_trash(struct managed *s, struct group *g, const struct label *old)
+{
+    struct user_volume *v = checker_volume_of(s, g);
+    const struct label *label = &g->membership.label;
+    bool is_purged = !label_is_in_trash(label) && (label->flags & LABEL_HIDDEN);
+    uint64_t age_ns = 0;
+    if (label_is_in_trash(label) && !v->trashed)
+        fail_group(s, g, "it is in the trash without the operator's request");
+    if (!is_purged || (!label_is_in_trash(old) && (old->flags & LABEL_HIDDEN)))
+        return;
+    for (const struct attachment *a = g->attachments; a; a = a->next)
+        if (a->token == old->token)
+            age_ns = max_u64(age_ns, sim_now(s->world) - a->ordered_ns);
+    /* The monotonic clock of a manager may run a little fast. */
+    if (label_is_in_trash(old) && age_ns >= old->trash.keep_s * NS_PER_S / 10 * 9)
+        v->n_deletes++;
+    else if (v->n_deletes == 0)
+        fail_group(s, g, "it has left the trash before its time");
+}
+
 static void check_state(struct managed *s, struct group *g, const struct label *old)
 {
     struct user_volume *v = checker_volume_of(s, g);
     uint8_t state = g->membership.label.state;
+    check_trash(s, g, old);
     if (old->state == LABEL_DELETED && state != LABEL_DELETED)
         fail_group(s, g, "a deleted volume has returned");
     if (state == LABEL_DELETED && v->group == g && v->n_deletes == 0)

@@ -249,9 +249,17 @@ static void delete_relative(struct family *f, struct user_volume *v)
     if (is_missed)
         crash_voter(f->sim, v->group, 0);
     v->n_deletes++;
-    struct operator_call call = operator_send(f->sim, NULL, "DELETE /v1/volumes/%" PRIu64 "%s",
-                                              v->group->id, chance(f->sim, 3) ? "" : "?deferred");
+    bool now = !chance(f->sim, 3);
+    v->trashed |= !now;
+    struct operator_call call =
+        operator_send(f->sim, NULL, "DELETE /v1/volumes/%" PRIu64 "?%s%s", v->group->id,
+                      now ? "now" : "", chance(f->sim, 3) ? "" : "&deferred");
     v->n_deletes -= await(f->sim, &call) == REFUSED;
+    if (!now && call.response->status == 200 && chance(f->sim, 2)) {
+        managed_wait(f->sim, NULL, pick(f->sim, 0, 3000) * NS_PER_MS);
+        v->n_deletes -= operator_ask(f->sim, NULL, "POST /v1/volumes/%" PRIu64 "/undelete",
+                                     v->group->id) != NULL;
+    }
     if (is_missed)
         crash_managers(f->sim);
 }

@@ -20,6 +20,7 @@
 #define WRITES_MAX 64u /* For each volume. Write i goes to block i, so no block is overwritten. */
 #define BULK_FIRST_BLOCK 128u /* From here on, clients overwrite and trim at will. */
 #define BULK_BLOCKS 128u
+#define KEEP_TRASH_S 40u
 #define FILLED_BLOCKS 3072u /* These follow, in a run that fills disks. */
 
 /* The faults of lasting.c. */
@@ -96,7 +97,8 @@ struct user_volume {
     struct group *group;          /* NULL until it is live. */
     bool refused;                 /* The API has said that it was not created. */
     bool lacked_hosts;            /* It was refused because of the hosts or of its name. */
-    unsigned n_deletes;           /* The requests to delete it that were not refused. */
+    unsigned n_deletes;           /* The unrefused requests to destroy it, and its expiry. */
+    bool trashed;                 /* A request may have moved it to the trash. */
     bool forced;                  /* One of them used force. */
     bool deleted;                 /* One of them has succeeded. */
     uint64_t token[CLIENT_HOSTS]; /* What each host has got from its last attach, or 0. */

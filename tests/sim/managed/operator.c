@@ -61,8 +61,9 @@ static struct call *send_va(struct managed *s, json_t *body, const char *format,
                                  .role = API_OPERATOR,
                                  .done = on_done,
                                  .user = d->frontend->manager};
-    if (strchr(line, '?'))
-        c->rq.query = json_pack("{ss}", strchr(line, '?') + 1, "true");
+    c->rq.query = json_object();
+    for (const char *flag = strchr(line, '?'); flag; flag = strchr(flag + 1, '&'))
+        json_object_setn_new(c->rq.query, flag + 1, strcspn(flag + 1, "&"), json_string("true"));
     managed_tell(s, "%s is asked: %s %s", d->host, line,
                  body && s->options->say_faults ? json_dumps(body, 0) : "");
     struct sim_reactor *process = d->frontend->reactor;
@@ -172,12 +173,24 @@ static void check_delete(struct call *c)
 static void delete_volume(struct managed *s, struct user_volume *v)
 {
     bool force = chance(s, 4);
-    struct call *c =
-        request(s, NULL, "DELETE /v1/volumes/%" PRIu64 "%s", v->group->id, force ? "?force" : "");
+    struct call *c = request(s, NULL, "DELETE /v1/volumes/%" PRIu64 "%s", v->group->id,
+                             force ? "?now&force" : "?now");
     c->volume = v;
     c->check = check_delete;
     v->n_deletes++;
     v->forced |= force;
+}
+
+static void trash_volume(struct managed *s, struct user_volume *v)
+{
+    struct sim_reactor *leader = daemon_leader(s)->frontend->reactor;
+    v->trashed = true;
+    struct call *c = request(s, NULL, "DELETE /v1/volumes/%" PRIu64, v->group->id);
+    if (!leader || chance(s, 2))
+        return;
+    managed_wait(s, &c->done, NS_PER_S);
+    managed_tell(s, "the date of the leader jumps");
+    sim_set_wall_error(leader, ((int64_t)pick(s, 0, 96) - 48) * 3600 * (int64_t)NS_PER_S);
 }
 
 static void check_attach(struct call *c)
@@ -223,10 +236,15 @@ static void act_on_volume(struct managed *s, struct user_volume *v)
     uint64_t id = v->group->id, choice = pick(s, only_moves ? 9 : 0, 11);
     if (only_moves && !from)
         return;
-    if (choice < 3)
+    if (!only_moves && label_is_in_trash(&m->label) && chance(s, 2))
+        request(s, json_pack("{so*}", "name", chance(s, 2) ? draw_name(s) : NULL),
+                "POST /v1/volumes/%" PRIu64 "/undelete", id);
+    else if (choice < 3)
         attach(s, v);
     else if (choice < 5)
         request(s, NULL, "DELETE /v1/volumes/%" PRIu64 "/attachment?force", id);
+    else if (choice < 7 && chance(s, 2))
+        trash_volume(s, v);
     else if (choice < 7)
         delete_volume(s, v);
     else if (choice < 9 || !from)
@@ -280,10 +298,11 @@ void operator_act(struct managed *s)
 
 bool operator_configure(struct managed *s)
 {
-    return operator_ask(
-        s,
-        json_pack("{so}", "heal-after", json_sprintf("%us", 2 + (unsigned)(s->options->seed % 5))),
-        "PATCH /v1/settings");
+    return operator_ask(s,
+                        json_pack("{so so}", "keep-trash", json_sprintf("%us", KEEP_TRASH_S),
+                                  "heal-after",
+                                  json_sprintf("%us", 2 + (unsigned)(s->options->seed % 5))),
+                        "PATCH /v1/settings");
 }
 
 static void clean_up_disk(struct managed *s, json_t *disk)
@@ -316,6 +335,10 @@ static void clean_up_volume(struct managed *s, const struct group *g)
 {
     const struct label *label = &g->membership.label;
     if (checker_must_survive(s, g)) {
+        /* An entry has the default time if the setting was lost with the catalog. */
+        if (label_is_in_trash(label) && (g->id % 2 || label->trash.keep_s > KEEP_TRASH_S))
+            operator_ask(s, json_pack("{so}", "name", json_sprintf("back%" PRIu64, g->id)),
+                         "POST /v1/volumes/%" PRIu64 "/undelete", g->id);
         /* Fewer than five hosts may be left. */
         if (label->n_replicas > 3)
             operator_ask(s, json_pack("{si}", "replicas", 3), "PATCH /v1/volumes/%" PRIu64, g->id);
@@ -329,7 +352,7 @@ static void clean_up_volume(struct managed *s, const struct group *g)
     if (label->attached_to[0])
         operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64 "/attachment?force", g->id);
     if (!operator_ask(s, NULL, "DELETE /v1/orphans/%" PRIu64, g->id))
-        operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64 "?force", g->id);
+        operator_ask(s, NULL, "DELETE /v1/volumes/%" PRIu64 "?now&force", g->id);
 }
 
 void operator_clean_up(struct managed *s)

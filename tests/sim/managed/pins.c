@@ -92,6 +92,8 @@ const char *pins_check_end(const struct managed *s, const struct group *g)
     unsigned n_clones = count_clones(s, g);
     if (label->state != LABEL_LIVE)
         return NULL;
+    if (label_is_in_trash(label))
+        return "it has not left the trash";
     if (label->job)
         return "its job is not finished";
     if ((label->flags & LABEL_HIDDEN) && n_clones == 0)

@@ -37,6 +37,7 @@ struct sim_host {
     uint64_t clock_world_ns,
         clock_local_ns; /* they were equal in time when the drift was last set */
     int32_t drift_ppm;
+    int64_t wall_error_ns;
     bool silent; /* without power: nobody answers */
 };
 

@@ -62,7 +62,13 @@ static uint64_t reactor_now(struct reactor *io)
 
 static uint64_t reactor_wall_clock(struct reactor *io)
 {
-    return UINT64_C(1767225600) * NS_PER_S + sim_reactor_of(io)->world->now_ns;
+    return UINT64_C(1767225600) * NS_PER_S + sim_reactor_of(io)->world->now_ns +
+           (uint64_t)sim_reactor_of(io)->host->wall_error_ns;
+}
+
+void sim_set_wall_error(struct sim_reactor *r, int64_t error_ns)
+{
+    r->host->wall_error_ns = error_ns;
 }
 
 static void reactor_random(struct reactor *io, void *p, size_t n)

@@ -107,6 +107,8 @@ void sim_set_trace(struct sim_world *w, const struct sim_trace *trace); /* copie
 struct sim_reactor *sim_reactor_new(struct sim_world *w, const char *host,
                                     uint64_t arena_limit_bytes);
 struct reactor *sim_reactor_io(struct sim_reactor *r); /* For the product's code. */
+/* Makes the date on the reactor's host wrong by so much. */
+void sim_set_wall_error(struct sim_reactor *r, int64_t error_ns);
 /* Returns the host of the reactor whose iteration is running, or "". */
 const char *sim_running_host(const struct sim_world *w);
 /* One more reactor of r's process (a thread of it): it ends when any of them crashes, and is paused

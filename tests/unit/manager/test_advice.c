@@ -294,7 +294,7 @@ static void a_volume_that_grows_fast_is_deleted(void **state)
     start("d1 d2 d3 fe1 fe2 fe3");
     expect_problem("full_soon", "", "delete or trim volumes");
     start("m2 m3");
-    ask("DELETE /v1/volumes/%" PRIu64, db);
+    ask("DELETE /v1/volumes/%" PRIu64 "?now", db);
     expect_healthy();
 }
 

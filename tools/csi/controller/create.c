@@ -287,7 +287,8 @@ static int refuse_unflattened(const struct creation *c, const struct volume_view
                               const char *defect)
 {
     const char *cause = grpc_text(c->call, "%s", grpc_message(c->call));
-    bool deleted = is_new && managers_ask(c->call, "DELETE", NULL, "/v1/volumes/%s", v->id).json;
+    bool deleted =
+        is_new && managers_ask(c->call, "DELETE", NULL, "/v1/volumes/%s?now=true", v->id).json;
     return grpc_fail(c->call, deleted ? GRPC_RESOURCE_EXHAUSTED : GRPC_UNAVAILABLE,
                      "volume %s %s, so it needs its own copy of the data: %s", v->name, defect,
                      cause);

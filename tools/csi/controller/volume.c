@@ -110,7 +110,7 @@ static int delete_unless_kept(struct grpc_call *call, const struct volume_view *
         if (keeps_volume(snapshot))
             return 1;
     if (a.json)
-        a = managers_ask(call, "DELETE", NULL, "/v1/volumes/%s?deferred=true", v->id);
+        a = managers_ask(call, "DELETE", NULL, "/v1/volumes/%s?deferred=true&now=true", v->id);
     if (a.json)
         log_info("volume %s (id %s) was deleted", v->name, v->id);
     return a.json || answer_is(&a, "not_found") ? 0 : -1;

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/io/error.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/qbd/common/outcome.h"
@@ -52,7 +53,8 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_NO_FREEZE] = {.name = "no-freeze", .doc = "Do not freeze a mounted file system"},
     [VERB_DEFERRED] = {.name = "deferred",
                        .doc = "If clones need it, hide it now and free it with the last clone"},
-    [VERB_ALL] = {.name = "all", .doc = "Also list deleted volumes that clones still need"},
+    [VERB_ALL] = {.name = "all",
+                  .doc = "Also list the trash, and deleted volumes that clones need"},
     [VERB_ROLE] = {.name = "role", .arg = "ROLE", .doc = "storage (default), client or viewer"},
     [VERB_LIFE] = {.name = "life", .arg = "TIME", .doc = "Let the token expire after TIME"},
     [VERB_HOST] = {.name = "name", .arg = "HOST", .doc = "Admit only a host with this name"},
@@ -78,6 +80,9 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
                    .arg = "iops|throughput|latency",
                    .doc = "Sort the volumes by this figure (default: iops)"},
     [VERB_ONCE] = {.name = "once", .doc = "Print the tables once, also on a terminal"},
+    [VERB_NOW] = {.name = "now",
+                  .doc = "Destroy the data at once, and do not keep it in the trash"},
+    [VERB_TRASH] = {.name = "trash", .doc = "List the deleted volumes that can be undeleted"},
 };
 
 static int key_of(unsigned option)
@@ -89,6 +94,7 @@ static int key_of(unsigned option)
 
 static void finish(struct invocation *in)
 {
+    free(in->argument);
     json_decref(in->replies);
     cluster_close(&in->cluster);
 }
@@ -162,8 +168,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
             return 0;
         }
     }
+    if (key == ARGP_KEY_ARG && strstr(in->verb->arguments, "..."))
+        expected = in->verb->arguments;
     if (key == ARGP_KEY_ARG && *expected) {
-        assert(state->arg_num < VERB_ARGUMENTS_MAX);
         in->argument[state->arg_num] = checked(in, expected, arg);
         return 0;
     }
@@ -180,6 +187,7 @@ int verb_run(const struct verb *verb, int argc, char **argv)
     struct argp_option options[VERB_OPTIONS + 1] = {0}, *next = options;
     struct invocation in = {.verb = verb, .name = argv[0]};
     char doc[2048];
+    in.argument = calloc_must((size_t)argc + strlen(verb->arguments), sizeof *in.argument);
     for (unsigned i = 0; i < VERB_OPTIONS; i++) {
         bool takes = verb->options >> i & 1;
         /* A script may pass --yes to every verb. */

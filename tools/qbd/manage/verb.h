@@ -7,8 +7,6 @@
 #include "base/util/json.h"
 #include "tools/qbd/admin/cluster.h"
 
-#define VERB_ARGUMENTS_MAX 3u
-
 enum verb_option {
     VERB_JSON,
     VERB_YES,
@@ -48,14 +46,16 @@ enum verb_option {
     VERB_LIMIT,
     VERB_SORT,
     VERB_ONCE,
+    VERB_NOW,
+    VERB_TRASH,
     VERB_OPTIONS
 };
 #define TAKES(option) (UINT64_C(1) << VERB_##option)
 
 struct invocation {
     const struct verb *verb;
-    const char *name; /* Such as "qbd volume create". */
-    const char *argument[VERB_ARGUMENTS_MAX];
+    const char *name;      /* Such as "qbd volume create". */
+    const char **argument; /* A missing argument is NULL, and so is the one after the last. */
     const char *option[VERB_OPTIONS]; /* NULL if it was not given, and "" if it has no value. */
     struct cluster_option where;
     struct cluster_handle cluster;
@@ -65,8 +65,8 @@ struct invocation {
 
 struct verb {
     const char *name;
-    /* Such as "NAME SIZE" or "[KEY]". The words NAME, OLD, NEW, DISK, HOST and ID are checked to be
-     * valid names, so they are safe in a path. */
+    /* Such as "NAME SIZE", "NAME..." or "[KEY]". The words NAME, OLD, NEW, DISK, HOST and ID are
+     * checked to be valid names, so they are safe in a path. */
     const char *arguments;
     const char *summary;
     int (*run)(struct invocation *in); /* Returns 0, or -1 with the reason in in->why. */
