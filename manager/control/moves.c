@@ -40,6 +40,7 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         d->host = number_of(hosts, disk->node.host);
         d->rack = facts.rack ? number_of(racks, facts.rack) : PLAN_NONE;
         struct judgment judgment = judge_disk(m->inventory, disk, facts, wall_clock_s(m->reactor));
+        d->class_id = plan_class_id(facts.disk_class);
         d->state = judgment.plan;
         d->condition = judgment.condition;
         d->draining = facts.draining;
@@ -105,6 +106,7 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
         .id = g->id,
         .size_bytes = (uint64_t)ms->size_blocks * BLOCK_SIZE,
         .used_bytes = reports ? inventory_stored_bytes(reports) : 0,
+        .class_id = plan_class_id(ms->label.disk_class),
         .is_catalog = ms->label.flags & LABEL_CATALOG,
         .busy = !may_move(g),
         .n_wanted = ms->label.n_replicas ? ms->label.n_replicas : membership_count_copies(ms),

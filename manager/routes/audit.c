@@ -51,6 +51,7 @@ static const struct wording {
      "in {target}]"},
     {"DELETE", "/v1/volumes/{}/schedule", "schedule_deleted",
      "deleted the schedule {name} of volume {subject}"},
+    {"PATCH", "/v1/disks/{}", "disk_changed", "changed disk {subject}: {body}"},
     {"DELETE", "/v1/disks/{}", "disk_removed", "removed disk {subject}"},
     {"POST", "/v1/disks/{}/drain", "drain_ordered", "began to drain disk {subject}"},
     {"DELETE", "/v1/disks/{}/drain", "drain_canceled", "canceled the drain of disk {subject}"},

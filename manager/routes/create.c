@@ -202,6 +202,7 @@ static void meet_existing(struct creation *c, const struct managed_volume *v)
         job_fail(&c->job, 409, "name_taken",
                  "a volume with this name exists, but no disk reports it; see `qbd status`");
     else if (memcmp(&ms->label.base, &c->first.label.base, sizeof ms->label.base) != 0 ||
+             strcmp(ms->label.disk_class, c->first.label.disk_class) != 0 ||
              ((ms->label.flags ^ c->first.label.flags) & LABEL_CSI))
         job_fail(&c->job, 409, "name_taken",
                  "a volume with this name already exists; choose another name");
@@ -228,6 +229,7 @@ static void begin(struct api_job *job)
     struct plan_group g = {.id = draw_group_id(m),
                            .size_bytes = (uint64_t)c->first.size_blocks * BLOCK_SIZE,
                            .n_wanted = c->first.n_voters,
+                           .class_id = plan_class_id(c->first.label.disk_class),
                            .is_new_clone = c->first.label.flags & LABEL_CLONE};
     uint32_t disks[MEMBERS_MAX];
     struct move_survey s;
@@ -243,6 +245,11 @@ static void begin(struct api_job *job)
 
     if ((err < 0 || is_degraded) && !c->has_polled)
         poll_and_begin(c);
+    else if (err == -ENODEV && g.class_id)
+        job_fail(job, 409, "too_few_hosts",
+                 "too few hosts or racks have a usable disk of the class %s for %u replica%s; see "
+                 "`qbd disk list`",
+                 c->first.label.disk_class, g.n_wanted, g.n_wanted == 1 ? "" : "s");
     else if (err == -ENODEV)
         job_fail(
             job, 409, "too_few_hosts",
@@ -282,6 +289,8 @@ static void inherit(struct creation *c, const struct managed_volume *origin,
     if (!json_object_get(c->job.rq->body, "clients"))
         TEXT_SET(label->clients, from->clients);
     label->limit = from->limit;
+    TEXT_SET(label->disk_class, from->disk_class);
+    request_set_properties(c->job.rq, label);
     if (c->first.size_blocks == 0)
         c->first.size_blocks = row->size_blocks;
     if (c->first.n_voters == 0)
@@ -354,9 +363,12 @@ void route_create_volume(struct api_request *rq)
     bool has_replicas = !from || json_object_get(rq->body, "replicas");
     bool has_sector_size = json_object_get(rq->body, "sector_size_bytes");
     json_int_t size_bytes = 0, sector_bytes = 0, replicas = from ? 0 : REPLICAS_DEFAULT;
-    if (!request_unpack(rq, from ? "{ss s?I s?I s?I so s?o}" : "{ss sI s?I s?I s?o s?o}", "name",
-                        &name, "size_bytes", &size_bytes, "replicas", &replicas,
-                        "sector_size_bytes", &sector_bytes, "from", &from, "clients", &clients) ||
+    if (!request_unpack(
+            rq,
+            from ? "{ss s?I s?I s?I so s?o s?I s?I s?s}" : "{ss sI s?I s?I s?o s?o s?I s?I s?s}",
+            "name", &name, "size_bytes", &size_bytes, "replicas", &replicas, "sector_size_bytes",
+            &sector_bytes, "from", &from, "clients", &clients, "iops_limit", &(json_int_t){0},
+            "bandwidth_limit_bytes", &(json_int_t){0}, "class", &(const char *){0}) ||
         !request_check_name(rq, "volume", name) ||
         (has_size && !request_check_size(rq, size_bytes)) ||
         (has_sector_size && !check_sector_size(rq, sector_bytes)) ||
@@ -375,8 +387,10 @@ void route_create_volume(struct api_request *rq)
     c->asked_sector_bytes = (uint32_t)sector_bytes;
     if (!clients)
         TEXT_SET(c->first.label.clients, settings_default_clients(rq->manager));
-    if (!job_take_clients(&c->job, clients, c->first.label.clients))
+    if (!job_take_clients(&c->job, clients, c->first.label.clients) ||
+        !job_check_properties(&c->job))
         return;
+    request_set_properties(rq, &c->first.label);
     if (from)
         start_clone(c, from);
     else

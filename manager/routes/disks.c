@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The routes that empty and remove disks. They only mark the disk, and the planner does the rest.
- */
+/* The routes that change, empty and remove disks. They mark the disk for the planner. */
+#include "base/proto/disk_class.h"
 #include "manager/routes/routes.h"
 
 static bool replaces(const struct inventory_node *a, const struct inventory_node *b)
@@ -30,6 +30,25 @@ struct inventory_node *request_disk(struct api_request *rq, const char *text, bo
     if (!found)
         api_fail(rq, 404, "not_found", "there is no disk %.64s; see `qbd disk list`", text);
     return found;
+}
+
+void route_change_disk(struct api_request *rq)
+{
+    const struct inventory_node *disk = request_disk(rq, rq->argument, false);
+    const char *name;
+    struct view v;
+    if (!disk || !request_unpack(rq, "{ss}", "class", &name))
+        return;
+    if (!*name || !class_is_valid(name)) {
+        api_fail(rq, 400, "invalid", "cannot change disk %s: " CLASS_RULE, disk->node.name);
+        return;
+    }
+    if (!request_check_stored(
+            rq, node_update(rq->manager, &disk->node.identity, json_pack("{ss}", "class", name))))
+        return;
+    view_take(rq->manager, &v);
+    api_reply_when_durable(rq, 200, health_disk(&v.in, disk));
+    view_free(&v);
 }
 
 struct emptying {

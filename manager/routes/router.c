@@ -39,6 +39,7 @@ static const struct api_route builtin[] = {
     {"GET", "/v1/snapshots", API_VIEWER, false, route_list_snapshots},
     {"GET", "/v1/disks", API_VIEWER, false, route_list_disks},
     {"GET", "/v1/disks/{}", API_VIEWER, false, route_get_disk},
+    {"PATCH", "/v1/disks/{}", API_OPERATOR, false, route_change_disk},
     {"DELETE", "/v1/disks/{}", API_OPERATOR, false, route_remove_disk},
     {"GET", "/v1/disks/{}/drain", API_VIEWER, false, route_get_drain},
     {"POST", "/v1/disks/{}/drain", API_OPERATOR, false, route_drain},

@@ -162,6 +162,9 @@ void observer_end(struct manager *m); /* Does nothing unless observer_begin() wa
 struct managed_volume *request_volume(struct api_request *rq);
 bool request_check_size(struct api_request *rq, json_int_t size_bytes);
 bool request_check_replicas(struct api_request *rq, json_int_t n);
+/* These two functions handle the limits and the class in the body of a request. */
+bool job_check_properties(struct api_job *job);
+void request_set_properties(const struct api_request *rq, struct label *label);
 /* Adds the elements of the array to the list. `clients` may be NULL. */
 bool job_take_clients(struct api_job *job, json_t *clients, char list[LABEL_CLIENTS_BYTES]);
 /* Finds a disk by its id or name. Of two disks with one name, `older` selects the replaced one. */
@@ -207,7 +210,7 @@ route_fn route_log_in, route_get_session, route_log_out, route_list_users, route
 route_fn route_list_events, route_get_history, route_get_trace, route_list_backups;
 route_fn route_move, route_get_move, route_cancel_move;
 route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,
-    route_cancel_lost, route_remove_disk, route_change_host, route_remove_host;
+    route_cancel_lost, route_change_disk, route_remove_disk, route_change_host, route_remove_host;
 route_fn route_list_clients, route_remove_client;
 
 #endif

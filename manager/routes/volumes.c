@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/disk_class.h"
 #include "base/rpc/draft.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
@@ -59,10 +60,37 @@ bool job_take_clients(struct api_job *job, json_t *clients, char list[LABEL_CLIE
 #define BANDWIDTH_LIMIT_MIN_BYTES (INT64_C(1) << 20)
 #define BANDWIDTH_LIMIT_MAX_BYTES (INT64_C(1) << 40)
 
+bool job_check_properties(struct api_job *job)
+{
+    json_int_t iops = json_number_or(job->rq->body, "iops_limit", 0);
+    json_int_t bytes = json_number_or(job->rq->body, "bandwidth_limit_bytes", 0);
+    if (iops != 0 && (iops < IOPS_LIMIT_MIN || iops > IOPS_LIMIT_MAX))
+        job_fail(job, 400, "invalid", "an IOPS limit must be from %d to %d", IOPS_LIMIT_MIN,
+                 IOPS_LIMIT_MAX);
+    else if (bytes != 0 && (bytes < BANDWIDTH_LIMIT_MIN_BYTES ||
+                            bytes > BANDWIDTH_LIMIT_MAX_BYTES || bytes % 1024 != 0))
+        job_fail(job, 400, "invalid",
+                 "a bandwidth limit must be a multiple of 1K, from 1M to 1T bytes per second");
+    else if (!class_is_valid(class_of_volume(field_text(job->rq->body, "class"))))
+        job_fail(job, 400, "invalid", CLASS_RULE);
+    else
+        return true;
+    return false;
+}
+
+void request_set_properties(const struct api_request *rq, struct label *label)
+{
+    label->limit.iops = (uint32_t)json_number_or(rq->body, "iops_limit", label->limit.iops);
+    if (json_object_get(rq->body, "bandwidth_limit_bytes"))
+        label->limit.kib_per_s = (uint32_t)(field_number(rq->body, "bandwidth_limit_bytes") >> 10);
+    TEXT_SET(label->disk_class,
+             class_of_volume(json_text_or(rq->body, "class", label->disk_class)));
+}
+
 struct alteration {
     struct api_job job;
     const char *name;
-    json_int_t size_bytes, replicas, iops_limit, bandwidth_limit_bytes;
+    json_int_t size_bytes, replicas;
     int shrink, read_only, csi;
     json_t *clients, *add_clients, *remove_clients;
     char former_name[NAME_MAX_BYTES];
@@ -105,10 +133,7 @@ static int alter(struct change *c, struct membership *m)
         m->label.flags = (m->label.flags & ~LABEL_READ_ONLY) | (a->read_only ? LABEL_READ_ONLY : 0);
     if (asks_for(a, "csi"))
         m->label.flags = (m->label.flags & ~LABEL_CSI) | (a->csi ? LABEL_CSI : 0);
-    if (asks_for(a, "iops_limit"))
-        m->label.limit.iops = (uint32_t)a->iops_limit;
-    if (asks_for(a, "bandwidth_limit_bytes"))
-        m->label.limit.kib_per_s = (uint32_t)(a->bandwidth_limit_bytes >> 10);
+    request_set_properties(a->job.rq, &m->label);
     return 0;
 }
 
@@ -176,35 +201,25 @@ static bool check_clients(struct alteration *a)
            job_take_clients(&a->job, a->add_clients, a->client_list);
 }
 
-static bool check_limits(struct alteration *a)
-{
-    json_int_t iops = a->iops_limit, bytes = a->bandwidth_limit_bytes;
-    if (iops != 0 && (iops < IOPS_LIMIT_MIN || iops > IOPS_LIMIT_MAX))
-        job_fail(&a->job, 400, "invalid", "an IOPS limit must be from %d to %d", IOPS_LIMIT_MIN,
-                 IOPS_LIMIT_MAX);
-    else if (bytes != 0 && (bytes < BANDWIDTH_LIMIT_MIN_BYTES ||
-                            bytes > BANDWIDTH_LIMIT_MAX_BYTES || bytes % 1024 != 0))
-        job_fail(&a->job, 400, "invalid",
-                 "a bandwidth limit must be a multiple of 1K, from 1M to 1T bytes per second");
-    else
-        return true;
-    return false;
-}
-
 static bool check_hosts(struct alteration *a)
 {
     const struct managed_volume *v = a->job.volume;
-    struct plan_group g = {.id = v->id, .n_wanted = (uint8_t)a->replicas};
+    struct label wanted = *managed_label(v);
+    request_set_properties(a->job.rq, &wanted);
+    struct plan_group g = {.id = v->id,
+                           .n_wanted = a->replicas ? (uint8_t)a->replicas : wanted.n_replicas,
+                           .class_id = plan_class_id(wanted.disk_class)};
     uint32_t disks[MEMBERS_MAX];
     struct move_survey s;
-    if (a->replicas <= managed_label(v)->n_replicas)
+    if (a->replicas <= wanted.n_replicas && !(g.class_id && asks_for(a, "class")))
         return true;
     move_survey_take(v->manager, &s);
     int err = plan_place(&s.input, &g, disks);
     move_survey_free(&s);
     if (err == -ENODEV)
         job_fail(&a->job, 409, "too_few_hosts",
-                 "it needs a usable disk on each of %u hosts; add or start hosts", g.n_wanted);
+                 "it needs a usable disk%s%s on each of %u hosts; add or start hosts",
+                 g.class_id ? " of the class " : "", wanted.disk_class, g.n_wanted);
     return err != -ENODEV;
 }
 
@@ -215,16 +230,16 @@ void route_change_volume(struct api_request *rq)
         return;
     struct alteration *a = job_start(rq, sizeof *a, "change volume %s", managed_name(v));
     job_claim(&a->job, v);
-    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b}", "name", &a->name,
+    if (!request_unpack(rq, "{s?s s?I s?b s?I s?o s?o s?o s?b s?I s?I s?b s?s}", "name", &a->name,
                         "size_bytes", &a->size_bytes, "shrink", &a->shrink, "replicas",
                         &a->replicas, "clients", &a->clients, "add_clients", &a->add_clients,
                         "remove_clients", &a->remove_clients, "read_only", &a->read_only,
-                        "iops_limit", &a->iops_limit, "bandwidth_limit_bytes",
-                        &a->bandwidth_limit_bytes, "csi", &a->csi) ||
+                        "iops_limit", &(json_int_t){0}, "bandwidth_limit_bytes", &(json_int_t){0},
+                        "csi", &a->csi, "class", &(const char *){0}) ||
         (a->name && !request_check_name(rq, "volume", a->name)) ||
         (asks_for(a, "size_bytes") && !request_check_size(rq, a->size_bytes)) ||
         (asks_for(a, "replicas") && !request_check_replicas(rq, a->replicas)) ||
-        !check_clients(a) || !check_limits(a) || !check_hosts(a))
+        !check_clients(a) || !job_check_properties(&a->job) || !check_hosts(a))
         return;
     if (a->name)
         reserve_name(a);

@@ -594,7 +594,8 @@ static int restore_chosen(struct invocation *in, struct choice *c)
                                  name,
                                  verb_replicas(in, replicas),
                                  in->option[VERB_SALVAGE],
-                                 in->option[VERB_CLIENTS]};
+                                 in->option[VERB_CLIENTS],
+                                 in->option[VERB_CLASS]};
     struct ranges lost;
     json_t *volume;
     if (!b)
@@ -651,7 +652,7 @@ int command_backup(int argc, char **argv)
          "Without it, PATTERN names one backup to delete. --force also frees the data of a volume "
          "whose manifests have all disappeared."},
         {"restore", "TARGET VOLUME@NAME NEW", "Create the volume NEW from a backup", restore,
-         .options = COPYING | TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(SALVAGE),
+         .options = COPYING | TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(CLASS) | TAKES(SALVAGE),
          .details = TARGET_HELP "The id of a backup may take the place of VOLUME@NAME."},
     };
     int status = verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);

@@ -45,6 +45,15 @@ static int show_disk(struct invocation *in)
     return output_details(in, disk, fields, volumes, columns);
 }
 
+static int set_property(struct invocation *in)
+{
+    const char *disk = in->argument[0], *value = in->argument[2];
+    if (strcmp(in->argument[1], "class") != 0)
+        verb_misused(in, "unknown key \"%s\"; expected class", in->argument[1]);
+    json_t *reply = verb_call(in, "PATCH", json_pack("{ss}", "class", value), "/v1/disks/%s", disk);
+    return output_result(in, reply, "%s has the class %s", disk, value);
+}
+
 static json_t *request(struct invocation *in, const char *disk, const char *action, bool dry_run)
 {
     return verb_call(in, "POST", json_pack("{s:b}", "dry_run", dry_run), "/v1/disks/%s/%s", disk,
@@ -107,6 +116,10 @@ int command_disk(int argc, char **argv)
         {"list", "", "List the disks", list_disks, .options = TAKES(JSON)},
         {"show", "DISK", "Show a disk, its drive and its volumes", show_disk,
          .options = TAKES(JSON)},
+        {"set", "DISK KEY VALUE", "Change a property of a disk", set_property,
+         .options = TAKES(JSON),
+         .details =
+             "Keys:\n  class  A name such as ssd, hdd or nvme; volumes of another class move away"},
         {"drain", "DISK", "Move all replicas off a disk", drain_disk,
          .options = TAKES(DRY_RUN) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
         {"remove", "DISK", "Remove a drained disk from the cluster", remove_disk,

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/daemon/daemon.h"
+#include "base/proto/disk_class.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/qbd/setup/credentials.h"
@@ -40,6 +41,7 @@ enum {
     OPT_EXTENT,
     OPT_CAPACITY,
     OPT_SHARDS,
+    OPT_CLASS,
     OPT_LIFE,
     OPT_REPLACE,
     OPT_WATCH,
@@ -72,6 +74,8 @@ static const struct argp_option host_options[] = {
 static const struct argp_option format_options[] = {
     {"capacity", OPT_CAPACITY, "SIZE", 0,
      "Limit the data of each new disk to SIZE bytes (default: its whole file system)", 0},
+    {"class", OPT_CLASS, "CLASS", 0, "Set the class of each new disk (default: detect ssd or hdd)",
+     0},
     {"wal-size", OPT_WAL, "SIZE", 0, "Set the size of each write-ahead log (default: 1G)", 0},
     {"extent-size", OPT_EXTENT, "SIZE", 0,
      "Set the size of each extent file (default: 64M to 64G, by the capacity)", 0},
@@ -84,6 +88,13 @@ static void take_name(struct argp_state *state, const char *arg, char to[NAME_MA
     text_set(to, arg, NAME_MAX_BYTES);
     if (!name_is_valid(arg))
         usage_error(state, "'%s' is not a valid name; " NAME_RULE, to);
+}
+
+static void take_class(struct argp_state *state, const char *arg, char to[DISK_CLASS_BYTES])
+{
+    text_set(to, arg, DISK_CLASS_BYTES);
+    if (!class_is_valid(arg))
+        usage_error(state, "--class is not valid; " CLASS_RULE);
 }
 
 static void take_size(struct argp_state *state, const char *arg, uint64_t *ret_bytes)
@@ -134,6 +145,9 @@ static error_t parse_option(int key, char *arg, struct argp_state *state)
         if (parse_size(arg, &a->disks.format.shards) < 0 || a->disks.format.shards < 1 ||
             a->disks.format.shards > REACTORS_MAX)
             usage_error(state, "--shards: '%s' is not a number from 1 to %u", arg, REACTORS_MAX);
+        return 0;
+    case OPT_CLASS:
+        take_class(state, arg, a->disks.format.disk_class);
         return 0;
     case OPT_LIFE:
         if (parse_duration(arg, &a->certificate_life_ns) < 0 ||

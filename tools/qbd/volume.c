@@ -3,6 +3,7 @@
 #include <inttypes.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/table.h"
 #include "base/util/parse.h"
 #include "tools/qbd/admin/report.h"
 #include "tools/qbd/manage/output.h"
@@ -52,10 +53,47 @@ static int sector_size_option(struct invocation *in)
     return (int)bytes;
 }
 
-static json_t *post_volume(struct invocation *in, json_t *body)
+/* Returns 0 for "none". The manager checks the range. */
+static json_int_t limit_argument(struct invocation *in, const char *text, bool is_size)
 {
-    if (in->option[VERB_CLIENTS])
-        json_object_set_new(body, "clients", client_list_split(in->option[VERB_CLIENTS]));
+    uint64_t n = 0;
+    if (strcmp(text, "none") == 0)
+        return 0;
+    if ((!is_size && text[strspn(text, "0123456789")]) || parse_size(text, &n) < 0 || n == 0 ||
+        n > INT64_MAX)
+        verb_misused(in, "\"%s\" is not a valid limit: use %s, or none", text,
+                     is_size ? "the bytes per second with K, M or G, such as 100M"
+                             : "the number of requests per second, such as 5000");
+    return (json_int_t)n;
+}
+
+#define PROPERTIES \
+    (TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(CLASS) | TAKES(IOPS_LIMIT) | TAKES(BANDWIDTH_LIMIT))
+
+/* Returns the members that the options give a new volume. The invocation owns the object. */
+static json_t *properties_of(struct invocation *in)
+{
+    const char *const *option = in->option;
+    json_t *o = json_pack("{ss*}", "class", option[VERB_CLASS]);
+    json_array_append_new(in->replies, o);
+    if (option[VERB_REPLICAS])
+        json_put_count(o, "replicas", (uint64_t)verb_replicas(in, option[VERB_REPLICAS]));
+    if (option[VERB_SECTOR_SIZE])
+        json_put_count(o, "sector_size_bytes", (uint64_t)sector_size_option(in));
+    if (option[VERB_CLIENTS])
+        json_object_set_new(o, "clients", client_list_split(option[VERB_CLIENTS]));
+    if (option[VERB_IOPS_LIMIT])
+        json_put_count(o, "iops_limit",
+                       (uint64_t)limit_argument(in, option[VERB_IOPS_LIMIT], false));
+    if (option[VERB_BANDWIDTH_LIMIT])
+        json_put_count(o, "bandwidth_limit_bytes",
+                       (uint64_t)limit_argument(in, option[VERB_BANDWIDTH_LIMIT], true));
+    return o;
+}
+
+static json_t *post_volume(struct invocation *in, json_t *properties, json_t *body)
+{
+    json_object_update(body, properties);
     return verb_call(in, "POST", body, "/v1/volumes");
 }
 
@@ -64,9 +102,9 @@ static int create_volume(struct invocation *in)
     const char *name = in->argument[0];
     uint64_t bytes = size_argument(in, in->argument[1]);
     int n = verb_replicas(in, in->option[VERB_REPLICAS]);
-    json_t *body = json_pack("{s:s, s:I, s:i, s:i}", "name", name, "size_bytes", (json_int_t)bytes,
-                             "replicas", n, "sector_size_bytes", sector_size_option(in));
-    json_t *volume = post_volume(in, body);
+    json_t *properties = properties_of(in);
+    json_t *volume = post_volume(
+        in, properties, json_pack("{ss sI}", "name", name, "size_bytes", (json_int_t)bytes));
     if (!volume && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
     /* A user who expects an empty volume must not be given one that has data. */
@@ -163,6 +201,7 @@ static int show_volume(struct invocation *in)
                                            {"connected:", "connected"},
                                            {"client list:", "clients"},
                                            {"read-only:", "read_only"},
+                                           {"class:", "class"},
                                            {"csi:", "csi"},
                                            {"IOPS:", "iops_text"},
                                            {"bandwidth:", "bandwidth_text"},
@@ -238,20 +277,6 @@ static int rename_volume(struct invocation *in)
     return output_result(in, volume, "renamed %s to %s", in->argument[0], in->argument[1]);
 }
 
-/* Returns 0 for "none". The manager checks the range. */
-static json_int_t limit_argument(struct invocation *in, const char *text, bool is_size)
-{
-    uint64_t n = 0;
-    if (strcmp(text, "none") == 0)
-        return 0;
-    if ((!is_size && text[strspn(text, "0123456789")]) || parse_size(text, &n) < 0 || n == 0 ||
-        n > INT64_MAX)
-        verb_misused(in, "\"%s\" is not a valid limit: use %s, or none", text,
-                     is_size ? "the bytes per second with K, M or G, such as 100M"
-                             : "the number of requests per second, such as 5000");
-    return (json_int_t)n;
-}
-
 static int set_property(struct invocation *in)
 {
     const char *key = in->argument[1], *value = in->argument[2];
@@ -262,6 +287,8 @@ static int set_property(struct invocation *in)
         change = json_pack("{s:o}", "clients", client_list_split(value));
     else if (strcmp(key, "read-only") == 0)
         change = json_pack("{s:b}", "read_only", verb_switch(in, value));
+    else if (strcmp(key, "class") == 0)
+        change = json_pack("{s:s}", "class", value);
     else if (strcmp(key, "csi") == 0)
         change = json_pack("{s:b}", "csi", verb_switch(in, value));
     else if (strcmp(key, "iops-limit") == 0)
@@ -271,7 +298,7 @@ static int set_property(struct invocation *in)
     else
         verb_misused(
             in,
-            "unknown key \"%s\"; expected replicas, clients, read-only, csi, iops-limit or "
+            "unknown key \"%s\"; expected replicas, clients, read-only, class, csi, iops-limit or "
             "bandwidth-limit",
             key);
     return output_result(in, patch(in, find_volume(in), change), "%s: %s is set to \"%s\"",
@@ -347,18 +374,49 @@ static int move_volume(struct invocation *in)
 
 /* ---- clones and rollback ---- */
 
+static json_t *clone_snapshot(struct invocation *in, json_t *origin, const char *snapshot,
+                              json_t *properties)
+{
+    return post_volume(in, properties,
+                       json_pack("{ss s{ss ss}}", "name", in->argument[1], "from", "volume_id",
+                                 id_of(origin), "snapshot", snapshot));
+}
+
+/* The snapshot is hidden at once, so it is freed with the clone. */
+static json_t *clone_present(struct invocation *in, json_t *origin, json_t *properties)
+{
+    char name[NAME_MAX_BYTES];
+    struct uuid id;
+    struct why why;
+    random_uuid(&id);
+    snprintf(name, sizeof name, "clone-%.40s-%.8s", in->argument[1], snapshot_id_text(&id).s);
+    json_t *snapshot = snapshot_take(&in->cluster, id_of(origin), name, &id,
+                                     !in->option[VERB_NO_FREEZE], &in->why);
+    if (!snapshot)
+        return NULL;
+    json_array_append_new(in->replies, snapshot);
+    output_warnings(in, snapshot);
+    json_t *clone = clone_snapshot(in, origin, name, properties);
+    struct api_client outcome = in->cluster.api;
+    json_t *hidden = cluster_call(&in->cluster, "DELETE", NULL, &why,
+                                  "/v1/volumes/%s/snapshots/%s?deferred=true", id_of(origin), name);
+    if (!hidden)
+        fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", in->name, in->argument[0],
+                name, why.text);
+    json_decref(hidden);
+    in->cluster.api = outcome;
+    return clone;
+}
+
 static int clone_volume(struct invocation *in)
 {
-    struct snapshot_name base = snapshot_argument(in, in->argument[0]);
-    const char *name = in->argument[1], *replicas = in->option[VERB_REPLICAS];
-    int n = verb_replicas(in, replicas);
-    json_t *origin = volume_find(in, base.volume, false);
+    struct snapshot_name base = snapshot_or_volume_argument(in, in->argument[0]);
+    const char *name = in->argument[1];
+    json_t *properties = properties_of(in), *origin = volume_find(in, base.volume, false);
     if (!origin)
         return -1;
-    json_t *body =
-        json_pack("{ss s{ss ss} so*}", "name", name, "from", "volume_id", id_of(origin), "snapshot",
-                  base.snapshot, "replicas", replicas ? json_integer(n) : NULL);
-    json_t *clone = post_volume(in, body);
+    json_t *clone = base.snapshot[0] ? clone_snapshot(in, origin, base.snapshot, properties)
+                                     : clone_present(in, origin, properties);
     if (!clone && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
     /* A user who expects the snapshot's data must not be given a clone that was written to. */
@@ -399,12 +457,8 @@ static int flatten_volume(struct invocation *in)
 /* The argument may still have the @NAME of the command that began the rollback. */
 static int cancel_rollback(struct invocation *in)
 {
-    struct snapshot_name full;
-    const char *name = in->argument[0];
-    if (strchr(name, '@')) {
-        full = snapshot_argument(in, name);
-        name = full.volume;
-    }
+    struct snapshot_name full = snapshot_or_volume_argument(in, in->argument[0]);
+    const char *name = full.volume;
     json_t *volume = volume_find(in, name, false);
     if (!volume)
         return -1;
@@ -443,7 +497,7 @@ int command_volume(int argc, char **argv)
 {
     static const struct verb verbs[] = {
         {"create", "NAME SIZE", "Create a thin volume", create_volume,
-         .options = TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(SECTOR_SIZE) | TAKES(JSON),
+         .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(JSON),
          .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host."},
         {"list", "", "List the volumes", list_volumes,
          .options = TAKES(ALL) | TAKES(TRASH) | TAKES(JSON),
@@ -464,6 +518,7 @@ int command_volume(int argc, char **argv)
                     "  replicas         1, 3 or 5\n"
                     "  clients          The whole list (see qbd volume allow --help)\n"
                     "  read-only        on or off\n"
+                    "  class            The class of its disks, such as ssd, or any\n"
                     "  csi              Let the CSI driver manage it: on or off\n"
                     "  iops-limit       Requests per second, at least 10, or none\n"
                     "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
@@ -477,11 +532,11 @@ int command_volume(int argc, char **argv)
         {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client,
          .options = TAKES(JSON),
          .details = "The clients that the list no longer admits are disconnected."},
-        {"clone", "VOLUME@NAME NEW", "Create a writable volume from a snapshot", clone_volume,
-         .options = TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(JSON),
+        {"clone", "VOLUME[@NAME] NEW", "Create a writable copy of a volume or a snapshot",
+         clone_volume, .options = PROPERTIES | TAKES(NO_FREEZE) | TAKES(JSON),
          .details =
-             "The clone reads what it has not written from the snapshot. It begins with the "
-             "origin's limits and, by default, with its clients and its number of replicas."},
+             "The clone reads what it has not written from the snapshot. Without @NAME, a hidden "
+             "snapshot is taken for it. By default, it has the properties of its origin."},
         {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
          .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
          .details =

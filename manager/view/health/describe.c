@@ -177,6 +177,7 @@ json_t *health_volume(const struct health_input *in, const struct inventory_grou
                                         label->job < ARRAY_LEN(job) ? job[label->job] : NULL,
                                         "hidden", label->flags & LABEL_HIDDEN));
     health_count(o, "sector_size_bytes", label_sector_bytes(label));
+    json_put_text(o, "class", label->disk_class);
     health_count(o, "iops_limit", label->limit.iops);
     health_count(o, "bandwidth_limit_bytes", (uint64_t)label->limit.kib_per_s << 10);
     if (label_is_in_trash(label) && in->trash_entry)

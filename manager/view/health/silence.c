@@ -10,6 +10,8 @@ struct obstacle_text health_obstacle_text(enum fit fit)
     static const struct obstacle_text texts[] = {
         [FIT_SAME_HOST] = {"every host with a usable disk already has a replica of the volume",
                            "Add a disk on a host that has no working replica of the volume."},
+        [FIT_OTHER_CLASS] = {"no other host has a usable disk of the volume's class",
+                             "Add a disk of that class, or run `qbd volume set NAME class any`."},
         [FIT_SAME_RACK] = {"its rack would then have a majority of the replicas",
                            "Add a disk in a rack that has no replica of the volume."},
         [FIT_DOWN] = {"it is down", "Bring that disk back, or add another one."},
@@ -34,6 +36,9 @@ static struct advice describe_obstacle(const struct health_input *in, struct pla
 {
     const struct node *disk =
         o.fit >= FIT_SAME_RACK ? &in->inventory->disks.at[o.disk]->node : NULL;
+    if (o.fit == FIT_OTHER_CLASS)
+        return advice_format("%s. %s", health_obstacle_text(o.fit).cause,
+                             health_obstacle_text(o.fit).remedy);
     if (!disk || (o.fit == FIT_DOWN && strcmp(disk->host, host) == 0))
         return advice_format("no other host can take them. Add a host, or a disk on %s.", host);
     struct obstacle_text text = health_obstacle_text(o.fit);

@@ -5,6 +5,7 @@
  * randomized load balancing"). Always taking the emptiest disk would send every resync to it. */
 #include <errno.h>
 
+#include "base/util/crc32c.h"
 #include "manager/view/plan/planner.h"
 
 #define RANDOM_PROBES 8u
@@ -89,6 +90,18 @@ unsigned place_rack_conflicts(const struct planner *p, const struct disk_set *se
     return n;
 }
 
+uint32_t plan_class_id(const char *name)
+{
+    return name && *name ? crc32c(name, strlen(name)) | 1 : 0;
+}
+
+/* A silent disk of an unknown class must not lose its members before heal-after. */
+bool place_suits_class(const struct planner *p, uint32_t class_id, uint32_t disk)
+{
+    uint32_t own = p->in->disks[disk].class_id;
+    return class_id == 0 || own == 0 || own == class_id;
+}
+
 static bool has_member(const struct plan_group *g, uint32_t disk)
 {
     bool has = false;
@@ -139,6 +152,8 @@ enum fit place_fit(const struct planner *p, const struct search *s, uint32_t dis
         return FIT_HAS_MEMBER;
     if (neighbors(p, DOMAIN_HOST, disk, s->kept.disk, s->kept.n) > 0)
         return FIT_SAME_HOST;
+    if (!place_suits_class(p, s->group->class_id, disk))
+        return FIT_OTHER_CLASS;
     if (neighbors(p, DOMAIN_RACK, disk, s->kept.disk, s->kept.n) >= voters_per_rack(p, s->n_voters))
         return FIT_SAME_RACK;
     enum fit fit = fit_of_state(p, s, disk);

@@ -25,11 +25,13 @@ static bool is_dead(const struct planner *p, const struct plan_member *m)
            (d->state == PLAN_DISK_GONE && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
 }
 
-static bool must_leave_disk(const struct planner *p, const struct plan_member *m)
+static bool must_leave_disk(const struct planner *p, const struct plan_group *g,
+                            const struct plan_member *m)
 {
     const struct plan_disk *d = &p->in->disks[m->disk];
     bool is_unusable = m->state == PLAN_MEMBER_CUT_OFF || d->condition == PLAN_DISK_FAILING;
-    return d->draining || (is_unusable && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
+    return d->draining || !place_suits_class(p, g->class_id, m->disk) ||
+           (is_unusable && !d->maintenance && p->out.guard == PLAN_GUARD_NONE);
 }
 
 static enum leave leave_of(const struct planner *p, const struct plan_group *g, unsigned voter)
@@ -39,7 +41,7 @@ static enum leave leave_of(const struct planner *p, const struct plan_group *g, 
         return LEAVE_DEAD;
     if (g->has_move && g->move_from == m->disk)
         return LEAVE_MOVED;
-    if (must_leave_disk(p, m))
+    if (must_leave_disk(p, g, m))
         return LEAVE_DRAINING;
     if (m->state != PLAN_MEMBER_COMPLETE)
         return LEAVE_INCOMPLETE;
@@ -128,7 +130,7 @@ static enum plan_reason reason_for_leaving(const struct planner *p, const struct
 static bool learner_cannot_finish(const struct planner *p, const struct plan_group *g,
                                   const struct plan_member *m)
 {
-    if (is_dead(p, m) || p->in->disks[m->disk].state == PLAN_DISK_GONE || must_leave_disk(p, m))
+    if (is_dead(p, m) || p->in->disks[m->disk].state == PLAN_DISK_GONE || must_leave_disk(p, g, m))
         return true;
     return m->state != PLAN_MEMBER_COMPLETE && planner_is_up(p, m->disk) &&
            (g->memory.is_stalled ||
@@ -394,6 +396,8 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
         [FIT_LEAVING] = {"the target disk is lost or draining", no_host},
         [FIT_HAS_MEMBER] = {"the target disk already has a replica of the volume", no_host},
         [FIT_SAME_HOST] = {"two replicas would be on the same host", no_host},
+        [FIT_OTHER_CLASS] = {"the target disk is not of the volume's class",
+                             "no other host has a disk of the volume's class"},
         [FIT_SAME_RACK] = {"a majority of the replicas would be in the same rack", no_host},
         [FIT_DOWN] = {"the target disk is down", "the disks that could take it are down"},
         [FIT_SUSPECT] = {"the target disk is slow or unreliable",

@@ -43,8 +43,9 @@ struct plan_shard {
 };
 
 struct plan_disk {
-    uint32_t host; /* A number below plan_input.n_disks. */
-    uint32_t rack; /* Likewise, or PLAN_NONE if the host has no rack. */
+    uint32_t host;     /* A number below plan_input.n_disks. */
+    uint32_t rack;     /* Likewise, or PLAN_NONE if the host has no rack. */
+    uint32_t class_id; /* From plan_class_id(). It is 0 if the class is unknown. */
     enum plan_disk_state state;
     enum plan_disk_condition condition;
     bool draining;
@@ -80,9 +81,10 @@ struct plan_memory {
 struct plan_group {
     uint64_t id;
     uint64_t size_bytes, used_bytes;
-    bool is_catalog;  /* The planner chooses its number of voters: 1, 3 or 5. */
-    bool busy;        /* A command is under way, or the reports are stale. It gets no step. */
-    uint8_t n_wanted; /* The number of voters that the operator wants. */
+    uint32_t class_id; /* The class of the disks that it may use, or 0 for all. */
+    bool is_catalog;   /* The planner chooses its number of voters: 1, 3 or 5. */
+    bool busy;         /* A command is under way, or the reports are stale. It gets no step. */
+    uint8_t n_wanted;  /* The number of voters that the operator wants. */
     uint8_t n_voters, n_learners, n_leftovers;
     struct plan_member voter[MEMBERS_MAX], learner[MEMBERS_MAX];
     /* Disks with a member that is not listed or has failed. They cannot take another member. */
@@ -131,6 +133,7 @@ enum fit {
     FIT_LEAVING, /* It is lost or draining. */
     FIT_HAS_MEMBER,
     FIT_SAME_HOST,
+    FIT_OTHER_CLASS,
     FIT_SAME_RACK,
     FIT_DOWN,
     FIT_SUSPECT,
@@ -187,6 +190,8 @@ struct plan_outlook {
  * disk. Returns the guard that applies. */
 enum plan_guard plan_foresee(const struct plan_input *in, struct plan_outlook *ret);
 
+/* Returns 0 for NULL and for "". */
+uint32_t plan_class_id(const char *name);
 /* Returns how full a shard is, from 0 to 100, in blocks or in region rows. */
 double plan_fill_percent(const struct plan_shard *s);
 /* Returns the fill from which plan_place() passes over a disk. */

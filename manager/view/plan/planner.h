@@ -77,6 +77,7 @@ struct search {
 /* Returns the search for the successor of a voter. */
 struct search place_successor(const struct plan_group *g, unsigned voter,
                               unsigned fill_max_percent);
+bool place_suits_class(const struct planner *p, uint32_t class_id, uint32_t disk);
 bool place_has_room(const struct search *s, struct plan_shard shard);
 /* Returns the disks of the voters that are not in `without`, and those of the learners. */
 struct disk_set place_members(const struct plan_group *g, unsigned without);

@@ -17,6 +17,7 @@
 
 struct balance {
     struct planner *planner;
+    uint32_t class_id; /* Only the groups with this class move, among the disks that suit them. */
     double mean, lowest, highest;
     uint32_t *targets; /* The disks that have a shard below the mean and may start a resync. */
     uint32_t n_targets;
@@ -34,11 +35,17 @@ static double future_fill(const struct plan_shard *s, const struct shard_load *l
     return percent_of(s, bytes - min_u64(bytes, load->leaving_bytes));
 }
 
-static double mean_fill(const struct planner *p)
+static bool takes_part(const struct balance *b, uint32_t disk)
 {
+    return planner_is_target(b->planner, disk) && place_suits_class(b->planner, b->class_id, disk);
+}
+
+static double mean_fill(const struct balance *b)
+{
+    const struct planner *p = b->planner;
     struct plan_shard sum = {0};
     for (uint32_t d = 0; d < p->in->n_disks; d++) {
-        for (uint32_t i = 0; planner_is_target(p, d) && i < p->in->disks[d].n_shards; i++) {
+        for (uint32_t i = 0; takes_part(b, d) && i < p->in->disks[d].n_shards; i++) {
             sum.capacity_bytes += p->in->disks[d].shard[i].capacity_bytes;
             sum.used_bytes += p->in->disks[d].shard[i].used_bytes;
         }
@@ -49,10 +56,10 @@ static double mean_fill(const struct planner *p)
 static void survey(struct balance *b)
 {
     const struct planner *p = b->planner;
-    b->mean = b->lowest = b->highest = mean_fill(p);
+    b->mean = b->lowest = b->highest = mean_fill(b);
     for (uint32_t d = 0; d < p->in->n_disks; d++) {
         bool below_mean = false;
-        for (uint32_t i = 0; planner_is_target(p, d) && i < p->in->disks[d].n_shards; i++) {
+        for (uint32_t i = 0; takes_part(b, d) && i < p->in->disks[d].n_shards; i++) {
             double fill = future_fill(&p->in->disks[d].shard[i], &p->load[d].shard[i]);
             b->lowest = fill < b->lowest ? fill : b->lowest;
             b->highest = fill > b->highest ? fill : b->highest;
@@ -120,18 +127,33 @@ static bool may_move(const struct planner *p, const struct plan_group *g)
     return planner_source(p, g) != PLAN_NONE;
 }
 
-bool rebalance(struct planner *p, bool moves_under_way)
+static void rebalance_class(struct planner *p, uint32_t class_id)
 {
     const struct plan_input *in = p->in;
-    struct balance b = {.planner = p, .targets = calloc_must(in->n_disks, sizeof *b.targets)};
-    uint32_t n_steps = p->out.n_steps, first = planner_random(p, in->n_groups);
+    struct balance b = {
+        .planner = p, .class_id = class_id, .targets = calloc_must(in->n_disks, sizeof *b.targets)};
+    uint32_t first = planner_random(p, in->n_groups);
     survey(&b);
     for (uint32_t i = 0; is_uneven(&b) && i < in->n_groups && b.n_targets > 0; i++) {
         const struct plan_group *g = &in->groups[(first + i) % in->n_groups];
-        bool done = !may_move(p, g);
+        bool done = g->class_id != class_id || !may_move(p, g);
         for (unsigned voter = 0; voter < g->n_voters && !done; voter++)
             done = move_voter(&b, g, voter);
     }
     free(b.targets);
+}
+
+bool rebalance(struct planner *p, bool moves_under_way)
+{
+    const struct plan_input *in = p->in;
+    uint32_t n_steps = p->out.n_steps;
+    rebalance_class(p, 0);
+    for (uint32_t d = 0; d < in->n_disks; d++) {
+        uint32_t first = 0;
+        while (in->disks[first].class_id != in->disks[d].class_id)
+            first++;
+        if (first == d && in->disks[d].class_id)
+            rebalance_class(p, in->disks[d].class_id);
+    }
     return p->out.n_steps > n_steps || (in->rebalancing && moves_under_way);
 }

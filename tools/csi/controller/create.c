@@ -19,7 +19,7 @@
 
 struct creation {
     struct grpc_call *call;
-    const char *csi_name, *name;
+    const char *csi_name, *name, *disk_class;
     struct size_range range;
     int64_t least_bytes; /* The file system of an empty volume needs this size. */
     int64_t replicas, iops_limit, bandwidth_limit_bytes;
@@ -75,6 +75,7 @@ static int parse_request(struct creation *c, const Csi__V1__CreateVolumeRequest 
         return -1;
     c->replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
     c->sector_size = json_object_get(settings, "sector_size_bytes");
+    c->disk_class = json_text_or(settings, "class", "");
     c->iops_limit = json_number_or(settings, "iops_limit", 0);
     c->bandwidth_limit_bytes = json_number_or(settings, "bandwidth_limit_bytes", 0);
     c->is_encrypted = json_is_true(json_object_get(settings, "encrypted"));
@@ -147,10 +148,10 @@ static json_t *create(const struct creation *c, json_t *snapshot)
     json_t *from = snapshot ? json_pack("{ss ss}", "volume_id", text_of(snapshot, "volume_id"),
                                         "snapshot", text_of(snapshot, "id"))
                             : NULL;
-    json_t *body = json_pack("{ss sI sI sO* so* s[]}", "name", c->name, "size_bytes",
+    json_t *body = json_pack("{ss sI sI sO* so* s[] ss}", "name", c->name, "size_bytes",
                              (json_int_t)size_bytes + names_header_bytes(c->name), "replicas",
                              (json_int_t)c->replicas, "sector_size_bytes", c->sector_size, "from",
-                             from, "clients");
+                             from, "clients", "class", c->disk_class);
     struct answer a = managers_ask(c->call, "POST", body, "/v1/volumes");
     if (answer_is(&a, "refused")) /* The source has reached a limit for its clones. */
         grpc_fail(c->call, GRPC_RESOURCE_EXHAUSTED, "%s", grpc_message(c->call));

@@ -220,7 +220,7 @@ int controller_list_snapshots(struct grpc_call *call, const Csi__V1__ListSnapsho
 /* ---- capacity ---- */
 
 /* Returns an object with each host's bytes on the disks that take new volumes. */
-static json_t *room_by_host(struct grpc_call *call, json_t *disks)
+static json_t *room_by_host(struct grpc_call *call, json_t *disks, const char *disk_class)
 {
     json_t *hosts = controller_keep(call, json_object()), *disk;
     size_t i;
@@ -228,7 +228,8 @@ static json_t *room_by_host(struct grpc_call *call, json_t *disks)
         const char *host = text_of(disk, "host");
         int64_t room = json_number_or(disk, "capacity_bytes", 0) / 100 * FILL_NO_VOLUMES_PERCENT -
                        json_number_or(disk, "used_bytes", 0);
-        if (room > 0 && strcmp(text_of(disk, "state"), "up") == 0)
+        if (room > 0 && strcmp(text_of(disk, "state"), "up") == 0 &&
+            (!*disk_class || strcmp(text_of(disk, "class"), disk_class) == 0))
             json_object_set_new(hosts, host, json_integer(json_number_or(hosts, host, 0) + room));
     }
     return hosts;
@@ -249,7 +250,7 @@ int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRe
     json_t *disks = managers_ask(call, "GET", NULL, "/v1/disks").json;
     if (!disks)
         return -1;
-    json_t *hosts = room_by_host(call, disks);
+    json_t *hosts = room_by_host(call, disks, text_of(settings, "class"));
     int64_t replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
     response->available_capacity = (int64_t)health_usable_bytes(hosts, (uint64_t)replicas);
     return 0;

@@ -2,6 +2,7 @@
 /* Checks the parameters and the sizes of a request, before anything is changed. */
 #include <inttypes.h>
 
+#include "base/proto/disk_class.h"
 #include "base/util/parse.h"
 #include "base/util/units.h"
 #include "tools/csi/controller/controller.h"
@@ -56,12 +57,19 @@ int controller_parse_settings(struct grpc_call *call, const struct grpc_pair *co
             json_object_set_new(settings, "encrypted", json_boolean(is_on));
             continue;
         }
+        if (strcmp(map[i]->key, "class") == 0) {
+            if (!class_is_valid(class_of_volume(map[i]->value)))
+                return grpc_fail(call, GRPC_INVALID_ARGUMENT,
+                                 "the parameter class is '%.80s', but " CLASS_RULE, map[i]->value);
+            json_put_text(settings, "class", class_of_volume(map[i]->value));
+            continue;
+        }
         while (p < end && strcmp(p->name, map[i]->key) != 0)
             p++;
         if (p == end)
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,
                              "the parameter '%.80s' is unknown; use replicas, sector-size, "
-                             "encrypted, iops-limit or bandwidth-limit",
+                             "class, encrypted, iops-limit or bandwidth-limit",
                              map[i]->key);
         if (!parse_value(p, map[i]->value, &value))
             return grpc_fail(call, GRPC_INVALID_ARGUMENT,

@@ -33,7 +33,8 @@ struct restore_request {
     const char *name;
     int n_replicas;
     bool salvage;
-    const char *clients; /* NULL selects the setting default-clients. */
+    const char *clients;    /* NULL selects the setting default-clients. */
+    const char *disk_class; /* May be NULL. */
 };
 
 /* Creates the volume with the data of the backup. The volume has another name until it is whole.

@@ -77,6 +77,15 @@ struct snapshot_name snapshot_argument(struct invocation *in, const char *text)
     verb_misused(in, "expected VOLUME@NAME, not \"%.140s\"; in both names, " NAME_RULE, text);
 }
 
+struct snapshot_name snapshot_or_volume_argument(struct invocation *in, const char *text)
+{
+    struct snapshot_name name = {0};
+    if (strchr(text, '@'))
+        return snapshot_argument(in, text);
+    TEXT_SET(name.volume, verb_name(in, text));
+    return name;
+}
+
 json_t *volume_find(struct invocation *in, const char *name, bool fresh)
 {
     json_t *found =

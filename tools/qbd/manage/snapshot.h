@@ -18,6 +18,8 @@ struct snapshot_name {
 };
 /* Parses VOLUME@NAME, and exits if the text is anything else. */
 struct snapshot_name snapshot_argument(struct invocation *in, const char *text);
+/* Also accepts VOLUME, for which `snapshot` is empty. */
+struct snapshot_name snapshot_or_volume_argument(struct invocation *in, const char *text);
 
 /* These functions return a reply that the invocation owns, or NULL. */
 /* Without `fresh`, the manager polls no daemon, and the figures may be a second old. */

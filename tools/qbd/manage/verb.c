@@ -83,6 +83,15 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_NOW] = {.name = "now",
                   .doc = "Destroy the data at once, and do not keep it in the trash"},
     [VERB_TRASH] = {.name = "trash", .doc = "List the deleted volumes that can be undeleted"},
+    [VERB_CLASS] = {.name = "class",
+                    .arg = "CLASS",
+                    .doc = "Use only disks of this class, such as ssd"},
+    [VERB_IOPS_LIMIT] = {.name = "iops-limit",
+                         .arg = "N",
+                         .doc = "Allow at most N requests per second"},
+    [VERB_BANDWIDTH_LIMIT] = {.name = "bandwidth-limit",
+                              .arg = "SIZE",
+                              .doc = "Allow at most SIZE bytes per second"},
 };
 
 static int key_of(unsigned option)

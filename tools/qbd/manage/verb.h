@@ -48,6 +48,9 @@ enum verb_option {
     VERB_ONCE,
     VERB_NOW,
     VERB_TRASH,
+    VERB_CLASS,
+    VERB_IOPS_LIMIT,
+    VERB_BANDWIDTH_LIMIT,
     VERB_OPTIONS
 };
 #define TAKES(option) (UINT64_C(1) << VERB_##option)

@@ -318,6 +318,7 @@ int nodes_create_disk(const struct host *h, struct book *book, struct node_confi
         return -1;
     TEXT_SET(c->data, disk.path.s);
     c->threads = (uint32_t)f->shards;
+    TEXT_SET(c->disk_class, f->disk_class);
     if (disk.interrupted.name[0]) {
         c->node.identity = disk.interrupted.identity;
         TEXT_SET(c->node.name, disk.interrupted.name);

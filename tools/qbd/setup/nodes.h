@@ -11,6 +11,7 @@
 /* 0 selects the default. */
 struct disk_format {
     uint64_t wal_bytes, extent_bytes, capacity_bytes, shards;
+    char disk_class[DISK_CLASS_BYTES];
 };
 
 /* What a command does with a directory that is not a disk of this host yet. */
