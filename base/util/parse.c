@@ -2,8 +2,11 @@
 /* See parse.h. */
 #include "base/util/parse.h"
 
+#include <ctype.h>
 #include <errno.h>
 #include <stdio.h>
+
+#define DIGITS "0123456789"
 
 bool name_is_valid(const char *name)
 {
@@ -47,21 +50,43 @@ int parse_decimal(const char *s, uint64_t min, uint64_t max, uint64_t *ret)
     return 0;
 }
 
+/* Returns 0 for an unknown unit. "GB" is unknown, because it may mean a power of 1000. */
+static uint64_t size_unit(const char *s)
+{
+    static const char letters[] = "KMGTPE";
+    if (!*s || strcmp(s, "B") == 0)
+        return 1;
+    const char *at = strchr(letters, toupper((unsigned char)*s));
+    bool is_known = at && (!s[1] || strcasecmp(s + 1, "i") == 0 || strcasecmp(s + 1, "iB") == 0);
+    return is_known ? UINT64_C(1024) << 10 * (at - letters) : 0;
+}
+
 int parse_size(const char *s, uint64_t *ret_bytes)
 {
-    static const struct unit units[] = {{"", 1},           {"K", 1ull << 10}, {"M", 1ull << 20},
-                                        {"G", 1ull << 30}, {"T", 1ull << 40}, {"P", 1ull << 50},
-                                        {"E", 1ull << 60}};
-    return parse_with_unit(s, units, ARRAY_LEN(units), ret_bytes);
+    const char *point = s + strspn(s, DIGITS);
+    size_t n_decimals = *point == '.' ? strspn(point + 1, DIGITS) : 0;
+    uint64_t unit = size_unit(n_decimals ? point + 1 + n_decimals : point), whole = 0, part = 0;
+    bool is_exact = true;
+    if (unit == 0 || (n_decimals && unit == 1))
+        return -EINVAL;
+    for (size_t i = n_decimals; i > 0; i--, part /= 10) {
+        part += (uint64_t)(point[i] - '0') * unit;
+        is_exact &= part % 10 == 0;
+    }
+    int err = parse_with_unit(s, &(struct unit){point, unit}, 1, &whole);
+    /* A size such as 1.1G is no whole number of bytes, and is rounded up to a whole block. */
+    uint64_t rounding = is_exact ? 0 : BLOCK_SIZE - (whole + part) % BLOCK_SIZE;
+    if (err || __builtin_add_overflow(whole, part + rounding, &whole))
+        return err ? err : -ERANGE;
+    *ret_bytes = whole;
+    return 0;
 }
 
 int parse_duration(const char *s, uint64_t *ret_ns)
 {
-    static const struct unit units[] = {{"ms", NS_PER_MS},
-                                        {"s", NS_PER_S},
-                                        {"m", 60 * NS_PER_S},
-                                        {"h", 3600 * NS_PER_S},
-                                        {"d", 86400 * NS_PER_S}};
+    static const struct unit units[] = {{"ms", NS_PER_MS},       {"s", NS_PER_S},
+                                        {"m", 60 * NS_PER_S},    {"h", 3600 * NS_PER_S},
+                                        {"d", 86400 * NS_PER_S}, {"w", 604800 * NS_PER_S}};
     return parse_with_unit(s, units, ARRAY_LEN(units), ret_ns);
 }
 

@@ -18,7 +18,7 @@
  *   watch     cluster   led_s, outage_s (manager/routes/outage.c)
  *   user      name      see manager/login/sessions.h
  *
- * manager/history/ defines the kinds events, client-events, condition and capacity. */
+ * manager/history/ defines the kinds of events, condition and capacity. */
 #ifndef QBD_MANAGER_CATALOG_CATALOG_H
 #define QBD_MANAGER_CATALOG_CATALOG_H
 

@@ -77,7 +77,8 @@ struct managed_volume {
     struct timer timer;             /* Calls reconcile(). */
     enum record_state record_state; /* A copy, because a search of the catalog is slow. */
     bool orphan;
-    unsigned n_jobs; /* The API requests that work on the volume. */
+    enum health_level health; /* At the last look of manager/routes/observer.c. */
+    unsigned n_jobs;          /* The API requests that work on the volume. */
     struct {
         char name[NAME_MAX_BYTES];
         uint64_t opened_ns;   /* When it last answered a command, or 0. */

@@ -11,6 +11,8 @@
 
 enum { AT_TIME, AT_SEVERITY, AT_CODE, AT_MESSAGE, AT_USER, AT_HOST, AT_VOLUME, AT_SEQUENCE };
 
+static const char *const kinds[] = {EVENTS_KIND, CLIENT_EVENTS_KIND, HEALTH_EVENTS_KIND};
+
 /* Returns the highest first sequence number of any page that is below `before`, or 0. */
 static uint64_t page_before(const struct catalog *c, const char *kind, uint64_t before)
 {
@@ -77,9 +79,12 @@ void events_add(struct reactor *r, struct catalog *c, const struct event *e)
 {
     char message[EVENT_MESSAGE_BYTES];
     const char *actor = e->user ? e->user : e->host;
-    const char *kind = e->by_client ? CLIENT_EVENTS_KIND : EVENTS_KIND;
-    uint64_t sequence =
-        max_u64(last_sequence(c, EVENTS_KIND), last_sequence(c, CLIENT_EVENTS_KIND)) + 1;
+    const char *kind = e->by_client   ? CLIENT_EVENTS_KIND
+                       : e->is_health ? HEALTH_EVENTS_KIND
+                                      : EVENTS_KIND;
+    uint64_t sequence = 0;
+    for (size_t i = 0; i < ARRAY_LEN(kinds); i++)
+        sequence = max_u64(sequence, last_sequence(c, kinds[i]) + 1);
     TEXT_SET(message, e->message);
     json_t *event =
         json_pack("[I s s o s s s I]", (json_int_t)wall_clock_s(r), e->severity, e->code,
@@ -120,7 +125,8 @@ static bool matches(const json_t *event, const struct event_filter *filter)
     for (size_t i = 0; filter->is_public && code && i < ARRAY_LEN(hidden); i++)
         if (strncmp(code, hidden[i], strlen(hidden[i])) == 0)
             return false;
-    return sequence_of(event) > 0 && (!filter->before || sequence_of(event) < filter->before) &&
+    return sequence_of(event) > filter->after &&
+           (!filter->before || sequence_of(event) < filter->before) &&
            (!filter->volume_id || (id && group_key_parse(id) == filter->volume_id));
 }
 
@@ -130,7 +136,8 @@ static json_t *select_events(const struct catalog *c, const char *kind,
 {
     json_t *found = json_array();
     uint64_t first = filter->before ? filter->before : UINT64_MAX;
-    while (json_array_size(found) < filter->limit && (first = page_before(c, kind, first))) {
+    while (json_array_size(found) < filter->limit && first > filter->after &&
+           (first = page_before(c, kind, first))) {
         const json_t *list = list_of(c, kind, first);
         for (size_t i = json_array_size(list); i-- > 0;)
             if (matches(json_array_get(list, i), filter))
@@ -141,15 +148,21 @@ static json_t *select_events(const struct catalog *c, const char *kind,
 
 json_t *events_list(const struct catalog *c, const struct event_filter *filter)
 {
-    json_t *found = json_array(), *a = select_events(c, EVENTS_KIND, filter);
-    json_t *b = select_events(c, CLIENT_EVENTS_KIND, filter);
-    size_t n = min_u64(json_array_size(a) + json_array_size(b), filter->limit);
-    for (size_t i = 0, k = 0; i + k < n;) {
-        bool a_is_newer = sequence_of(json_array_get(a, i)) > sequence_of(json_array_get(b, k));
-        const json_t *event = a_is_newer ? json_array_get(a, i++) : json_array_get(b, k++);
-        json_array_append_new(found, describe(event, filter->is_public));
+    json_t *found = json_array(), *lists[ARRAY_LEN(kinds)];
+    size_t n = ARRAY_LEN(kinds) - (filter->volume_id == 0);
+    for (size_t i = 0; i < n; i++)
+        lists[i] = select_events(c, kinds[i], filter);
+    while (json_array_size(found) < filter->limit) {
+        json_t *newest = NULL;
+        for (size_t i = 0; i < n; i++)
+            if (sequence_of(json_array_get(lists[i], 0)) > sequence_of(json_array_get(newest, 0)))
+                newest = lists[i];
+        if (!newest)
+            break;
+        json_array_append_new(found, describe(json_array_get(newest, 0), filter->is_public));
+        json_array_remove(newest, 0);
     }
-    json_decref(a);
-    json_decref(b);
+    for (size_t i = 0; i < n; i++)
+        json_decref(lists[i]);
     return found;
 }

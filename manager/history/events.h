@@ -11,6 +11,7 @@
 
 #define EVENTS_KIND "events"
 #define CLIENT_EVENTS_KIND "client-events"
+#define HEALTH_EVENTS_KIND "health-events" /* They are listed only for their volume. */
 /* A page holds about 40 events. A further page replaces the oldest one of its kind. */
 #define EVENT_PAGES_MAX 256u
 #define EVENT_MESSAGE_BYTES 512u
@@ -23,6 +24,7 @@ struct event {
     const char *user, *host;
     uint64_t volume_id; /* 0 unless it concerns exactly one volume. */
     bool by_client;     /* It belongs to CLIENT_EVENTS_KIND. */
+    bool is_health;     /* It belongs to HEALTH_EVENTS_KIND. */
 };
 
 /* Appends an event with the reactor's wall clock, and logs it. The event becomes durable like any
@@ -32,6 +34,7 @@ void events_add(struct reactor *r, struct catalog *c, const struct event *e);
 struct event_filter {
     uint64_t before;    /* Selects lower sequence numbers, unless it is 0. */
     uint64_t volume_id; /* Selects the events of one volume, unless it is 0. */
+    uint64_t after;     /* Selects higher sequence numbers. */
     uint64_t limit;
     bool is_public; /* Leaves out users, tokens and backup jobs. */
 };

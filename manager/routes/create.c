@@ -30,7 +30,7 @@ static void reply(struct api_job *job, const struct managed_volume *v, unsigned 
 {
     struct view view;
     view_take(job->manager, &view);
-    json_t *volume = view_volume(&view, v), *texts = json_array();
+    json_t *volume = view_volume(&view, v), *texts = view_warnings(&view, v, job->rq->body);
     json_t *warnings = health_space_warnings(&view.in), *warning;
     size_t i;
     json_array_foreach(warnings, i, warning)

@@ -3,7 +3,7 @@
  * events and of the charts read from there.
  *
  * Events about the cluster follow the status, which gives a cause that affects many volumes as one
- * problem. The number of events therefore does not depend on the number of volumes. */
+ * problem. Their number therefore does not depend on the number of volumes. */
 #include <inttypes.h>
 #include <stdlib.h>
 
@@ -17,6 +17,7 @@
 
 /* Some problems, such as a failed schedule, do not change the inventory's version. */
 #define LOOK_INTERVAL_NS (10 * NS_PER_S)
+#define HEALTH_EVENTS_PER_LOOK 32u
 #define EVENTS_DEFAULT 100u
 #define EVENTS_PER_REPLY_MAX 1000u
 
@@ -28,6 +29,7 @@ struct cluster_observer {
     uint64_t looked_ns, looked_version; /* Of the inventory. */
     uint64_t n_learners_created;        /* At the last look. */
     bool is_looking, must_look_again;
+    bool all_healthy; /* According to the last look and to the records. */
 };
 
 /* ---- conditions ---- */
@@ -120,6 +122,42 @@ static void note_volumes(struct cluster_observer *o, const json_t *volumes)
             .end_message = "all volumes are healthy again"});
 }
 
+/* A health counts when two looks in a row have seen it. Returns true if another look is needed. */
+static bool note_each_volume(struct cluster_observer *o, const struct health_input *in,
+                             const json_t *counts)
+{
+    struct manager *m = o->manager;
+    struct managed_volume *v;
+    bool is_unsettled = false,
+         is_healthy = field_number(counts, "healthy") == field_number(counts, "total");
+    if (o->all_healthy && is_healthy)
+        return false;
+    for (uint32_t i = 0, n = 0; (v = managed_next(m, &i));) {
+        const struct inventory_group *g = group_reports(&v->first);
+        if (v->record_state != RECORD_LIVE || !label_is_visible(managed_label(v)))
+            continue;
+        enum health_level before = v->health;
+        v->health = g ? health_volume_level(in, g) : HEALTH_ERROR;
+        if (v->health == field_number(managed_record(v), "health"))
+            continue;
+        is_unsettled = true;
+        if (v->health != before || n++ >= HEALTH_EVENTS_PER_LOOK ||
+            managed_update_record(v, json_pack("{si}", "health", v->health)) < 0)
+            continue;
+        struct why text;
+        because(&text, "volume %s is %s%s", managed_name(v), volume_health_name(v->health),
+                v->health ? "" : " again");
+        events_add(m->reactor, m->term.catalog,
+                   &(struct event){.severity = v->health ? health_level_name(v->health) : "info",
+                                   .code = "volume_health",
+                                   .message = text.text,
+                                   .volume_id = v->id,
+                                   .is_health = true});
+    }
+    o->all_healthy = is_healthy && !is_unsettled;
+    return is_unsettled;
+}
+
 /* A small replica may be created and complete between two looks. Returns true if any is noted. */
 static bool note_healing(struct cluster_observer *o, const json_t *resync)
 {
@@ -158,13 +196,15 @@ static void look(void *user)
     note_daemons(o, &v.in, &inv->disks, "disk", "disk_down", "disk_up");
     note_daemons(o, &v.in, &inv->frontends, "front end", "frontend_down", "frontend_up");
     note_daemons(o, &v.in, &inv->managers, "manager", "manager_down", "manager_up");
+    bool is_unsettled = note_each_volume(o, &v.in, json_object_get(status, "volumes"));
     view_free(&v);
     json_array_foreach(json_object_get(status, "problems"), i, problem)
         note_problem(o, problem);
     note_volumes(o, json_object_get(status, "volumes"));
     bool heals = note_healing(o, json_object_get(status, "resync"));
     json_decref(status);
-    o->must_look_again = conditions_update(&o->conditions, m->reactor, m->term.catalog) || heals;
+    o->must_look_again =
+        conditions_update(&o->conditions, m->reactor, m->term.catalog) || heals || is_unsettled;
     o->looked_ns = manager_now(m);
     o->looked_version = inv->version;
 }
@@ -236,6 +276,7 @@ void route_list_events(struct api_request *rq)
 {
     struct event_filter filter = {.limit = EVENTS_DEFAULT, .is_public = rq->role < API_OPERATOR};
     if (request_number(rq, "before", 0, UINT64_MAX, &filter.before) &&
+        request_number(rq, "after", 0, UINT64_MAX, &filter.after) &&
         request_number(rq, "volume_id", 1, UINT64_MAX, &filter.volume_id) &&
         request_number(rq, "limit", 1, EVENTS_PER_REPLY_MAX, &filter.limit))
         api_reply(rq, 200, events_list(rq->catalog, &filter));

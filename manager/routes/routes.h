@@ -136,6 +136,8 @@ struct view {
 void view_take(struct manager *m, struct view *ret);
 void view_free(struct view *v);
 json_t *view_volume(const struct view *view, const struct managed_volume *v);
+/* Returns texts about a size or a client in the request that is probably a mistake. */
+json_t *view_warnings(const struct view *view, const struct managed_volume *v, json_t *request);
 json_t *view_status(const struct manager *m, const struct view *v); /* Only during a term. */
 /* Returns the URL of a manager's web page, or NULL if it is unknown. */
 json_t *view_page(const struct manager *m, const struct uuid *manager);

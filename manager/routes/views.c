@@ -2,6 +2,9 @@
 /* The routes that only describe the cluster. Each polls the daemons first. */
 #include <stdlib.h>
 
+#include "base/proto/client_list.h"
+#include "base/rpc/principal.h"
+#include "base/util/units.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
 
@@ -118,6 +121,35 @@ json_t *view_volume(const struct view *view, const struct managed_volume *v)
     if (!reports)
         return health_missing_volume(&(struct health_missing){v->id, managed_name(v)});
     return health_volume(&view->in, reports, true);
+}
+
+static bool is_unknown_client(const struct book *book, const char *element)
+{
+    struct node n;
+    bool is_unknown = !strchr(element, ':') && strcmp(element, CLIENT_ALL) != 0;
+    for (uint32_t cursor = 0; is_unknown && principal_next(book, &cursor, &n);)
+        is_unknown = strcmp(n.name, element) != 0;
+    return is_unknown;
+}
+
+json_t *view_warnings(const struct view *view, const struct managed_volume *v, json_t *request)
+{
+    json_t *texts = json_array(), *clients = json_object_get(request, "clients"), *element;
+    uint64_t most = health_largest_disk_bytes(&view->in, managed_label(v)->disk_class);
+    size_t i;
+    if (field_number(request, "size_bytes") > most)
+        json_array_append_new(
+            texts,
+            json_sprintf(
+                "the volume is larger than every disk, so its writes fail before it has %s of data",
+                size_text(most).s));
+    json_array_foreach(clients ? clients : json_object_get(request, "add_clients"), i, element)
+        if (is_unknown_client(v->manager->book, json_string_value(element)))
+            json_array_append_new(texts,
+                                  json_sprintf("no host or client has the name %s yet; check it "
+                                               "with `qbd host list` and `qbd client list`",
+                                               json_string_value(element)));
+    return texts;
 }
 
 /* Returns the body, or NULL after it has ended the request. */

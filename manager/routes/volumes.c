@@ -155,7 +155,9 @@ static void reply_altered(struct api_job *job)
 {
     struct view v;
     view_take(job->manager, &v);
-    api_reply(job->rq, 200, view_volume(&v, job->volume));
+    json_t *volume = view_volume(&v, job->volume);
+    json_object_set_new(volume, "warnings", view_warnings(&v, job->volume, job->rq->body));
+    api_reply(job->rq, 200, volume);
     view_free(&v);
 }
 

@@ -42,8 +42,8 @@ _qbd_values() {
     for choice in ${1//|/ }; do
         case $choice in
         VOLUME) [[ $cur == *@* ]] || _qbd_volumes "" ;;
-        VOLUME@*) [[ $command == "snapshot create" && $cur == *@* ]] || _qbd_volumes @ ;;
-        VOLUME\[@*) _qbd_volumes "" ;;
+        VOLUME@*) _qbd_volumes @ ;;
+        VOLUME\[@*) [[ $command == "snapshot create" && $cur == *@* ]] || _qbd_volumes "" ;;
         DISK | HOST) _qbd_names "${choice,,}" list ;;
         NAME | OLD | ID)
             case ${arguments[0]} in

@@ -3,10 +3,12 @@
 #include <stdlib.h>
 
 #include "base/util/parse.h"
+#include "tools/qbd/common/outcome.h"
 #include "tools/qbd/manage/output.h"
 
 #define LIMIT_DEFAULT 50u
 #define EVENTS_PER_REQUEST 1000u
+#define FOLLOW_MS 1000u
 
 static uint64_t parse_limit(struct invocation *in)
 {
@@ -30,19 +32,51 @@ static const char *volume_id(struct invocation *in)
     return json_text_or(json_array_get(found, 0), "id", NULL);
 }
 
-/* Appends to `all`, with the newest event first. */
-static int fetch(struct invocation *in, const char *id, uint64_t limit, json_t *all)
+/* Appends the events after a sequence number to `all`, with the newest first. */
+static int fetch(struct invocation *in, const char *id, long long after, uint64_t limit,
+                 json_t *all)
 {
     for (size_t n = 0; n < limit; n = json_array_size(all)) {
         unsigned wanted = (unsigned)min_u64(limit - n, EVENTS_PER_REQUEST);
         long long before = n ? json_number_or(json_array_get(all, n - 1), "sequence", 0) : 0;
-        json_t *part = verb_call(in, "GET", NULL, "/v1/events?limit=%u&before=%lld&volume_id=%s",
-                                 wanted, before, id);
+        json_t *part =
+            verb_call(in, "GET", NULL, "/v1/events?limit=%u&before=%lld&after=%lld&volume_id=%s",
+                      wanted, before, after, id);
         if (!part)
             return -1;
         json_array_extend(all, part);
         if (json_array_size(part) < wanted)
             break;
+    }
+    return 0;
+}
+
+static void print_event(const struct invocation *in, json_t *e)
+{
+    if (in->option[VERB_JSON])
+        json_dumpf(e, stdout, JSON_COMPACT);
+    else
+        printf("%s %-7s %-12s %s", json_text_or(e, "time", "-"), json_text_or(e, "severity", "-"),
+               json_text_or(e, "actor", "-"), json_text_or(e, "message", ""));
+    putchar('\n');
+}
+
+/* It outlasts a time without a leader. */
+static int follow(struct invocation *in, const char *id, uint64_t limit)
+{
+    size_t n_kept = json_array_size(in->replies);
+    for (long long after = 0; outcome_flush_stdout(); sleep_ms(FOLLOW_MS)) {
+        json_t *all = json_array();
+        json_array_append_new(in->replies, all);
+        int err = fetch(in, id, after, after ? UINT64_MAX : limit, all);
+        if (err && strcmp(in->cluster.api.code, "no_leader") != 0)
+            return -1;
+        for (size_t i = err ? 0 : json_array_size(all); i-- > 0; outcome_flush_stdout()) {
+            print_event(in, json_array_get(all, i));
+            after = json_number_or(json_array_get(all, i), "sequence", after);
+        }
+        while (json_array_size(in->replies) > n_kept)
+            json_array_remove(in->replies, n_kept);
     }
     return 0;
 }
@@ -53,8 +87,10 @@ static int list_events(struct invocation *in)
         {"TIME", "time"}, {"SEVERITY", "severity"}, {"BY", "actor"}, {"EVENT", "message"}, {0}};
     uint64_t limit = parse_limit(in);
     const char *id = volume_id(in);
+    if (id && in->option[VERB_FOLLOW])
+        return follow(in, id, limit);
     json_t *newest_first = json_array(), *rows = json_array();
-    int err = id ? fetch(in, id, limit, newest_first) : -1;
+    int err = id ? fetch(in, id, 0, limit, newest_first) : -1;
     for (size_t i = json_array_size(newest_first); i-- > 0;)
         json_array_append(rows, json_array_get(newest_first, i));
     if (!err && in->option[VERB_JSON])
@@ -73,7 +109,7 @@ int command_events(int argc, char **argv)
         "[VOLUME]",
         "Show what has happened to the cluster or to one volume, and who has ordered it",
         list_events,
-        .options = TAKES(JSON) | TAKES(LIMIT),
+        .options = TAKES(JSON) | TAKES(LIMIT) | TAKES(FOLLOW),
         .details =
             "The newest event comes last. The column BY names the user or the host that has "
             "given an order, and has \"-\" for what the cluster has done or noticed itself."};

@@ -68,7 +68,7 @@ int main(int argc, char **argv)
     reserve_standard_descriptors();
     signal(SIGPIPE, SIG_IGN);
     on_exit(outcome_check_stdout, NULL);
-    if (argc >= 2 && strcmp(argv[1], "--version") == 0) {
+    if (argc >= 2 && (strcmp(argv[1], "--version") == 0 || strcmp(argv[1], "version") == 0)) {
         puts(version_text());
         return 0;
     }
@@ -78,6 +78,9 @@ int main(int argc, char **argv)
         memmove(argv + 1, argv + 2, (size_t)(argc - 2) * sizeof *argv);
         argv[argc - 1] = help;
     }
+    for (int i = 2; i < argc && strcmp(argv[i], "--") != 0; i++)
+        if (strcmp(argv[i], "-h") == 0)
+            argv[i] = help;
     if (argc >= 2 && strcmp(argv[1], help) == 0) {
         usage(stdout);
         return 0;

@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <inttypes.h>
 #include <sys/random.h>
+#include <time.h>
 
 #include "base/util/parse.h"
 #include "tools/qbd/common/outcome.h"
@@ -16,8 +17,12 @@ static const char *text_of(json_t *o, const char *key)
 
 static int create_snapshot(struct invocation *in)
 {
-    struct snapshot_name name = snapshot_argument(in, in->argument[0]);
+    struct snapshot_name name = snapshot_or_volume_argument(in, in->argument[0]);
     struct uuid id;
+    struct tm tm;
+    if (!name.snapshot[0])
+        strftime(name.snapshot, sizeof name.snapshot, "manual-%Y%m%d-%H%M%S",
+                 gmtime_r(&(time_t){time(NULL)}, &tm));
     json_t *volume = volume_find(in, name.volume, false);
     if (!volume)
         return -1;
@@ -40,7 +45,7 @@ static int create_snapshot(struct invocation *in)
     size_t i;
     json_array_foreach(in->option[VERB_JSON] ? NULL : frozen, i, path)
         printf("froze and thawed %s\n", json_string_value(path));
-    return output_result(in, snapshot, "created the snapshot %s", in->argument[0]);
+    return output_result(in, snapshot, "created the snapshot %s@%s", name.volume, name.snapshot);
 }
 
 /* The list of all snapshots lacks those of a volume whose replicas do not answer. */
@@ -91,27 +96,34 @@ static int list_snapshots(struct invocation *in)
     return 0;
 }
 
-static int delete_snapshot(struct invocation *in)
+static json_t *confirm_deletion(struct invocation *in, const char *title)
 {
-    struct snapshot_name name = snapshot_argument(in, in->argument[0]);
-    bool deferred = in->option[VERB_DEFERRED];
+    struct snapshot_name name = snapshot_argument(in, title);
     json_t *snapshot = snapshot_get(in, &name, !in->option[VERB_YES]);
-    if (!snapshot)
-        return -1;
     char frees[64] = "";
     if (json_is_integer(json_object_get(snapshot, "frees_bytes")))
         snprintf(frees, sizeof frees, ", with %s that only it holds",
                  output_size(snapshot, "frees_bytes").s);
-    if (verb_confirm(in, "destroys the snapshot %s of %s%s", in->argument[0],
-                     text_of(snapshot, "created_at"), frees) < 0)
-        return -1;
+    if (!snapshot || verb_confirm(in, "destroys the snapshot %s of %s%s", title,
+                                  text_of(snapshot, "created_at"), frees) < 0)
+        return NULL;
+    return snapshot;
+}
+
+static int delete_snapshot(struct invocation *in, const char *title, json_t *snapshot)
+{
     json_t *reply = verb_call(in, "DELETE", NULL, "/v1/volumes/%s/snapshots/%s%s",
                               text_of(snapshot, "volume_id"), text_of(snapshot, "id"),
-                              deferred ? "?deferred=true" : "");
+                              in->option[VERB_DEFERRED] ? "?deferred=true" : "");
     if (json_is_true(json_object_get(reply, "deferred")))
         return output_result(in, reply, "hid the snapshot %s; it is freed with its last clone",
-                             in->argument[0]);
-    return output_result(in, reply, "deleted the snapshot %s", in->argument[0]);
+                             title);
+    return output_result(in, reply, "deleted the snapshot %s", title);
+}
+
+static int delete_snapshots(struct invocation *in)
+{
+    return verb_delete_each(in, confirm_deletion, delete_snapshot);
 }
 
 /* The ranges are printed as they arrive, because there may be millions. */
@@ -185,14 +197,15 @@ static int diff_snapshots(struct invocation *in)
 int command_snapshot(int argc, char **argv)
 {
     static const struct verb verbs[] = {
-        {"create", "VOLUME@NAME", "Take a snapshot", create_snapshot,
+        {"create", "VOLUME[@NAME]", "Take a snapshot", create_snapshot,
          .options = TAKES(NO_FREEZE) | TAKES(JSON),
-         .details = "If the volume is mounted on this host, its file systems are frozen for that "
+         .details = "The default name has the date and the time in UTC. "
+                    "If the volume is mounted on this host, its file systems are frozen for that "
                     "instant. Otherwise the snapshot is like the disk after a power cut."},
         {"list", "[VOLUME]", "List snapshots, oldest first", list_snapshots, .options = TAKES(JSON),
          .details = "FREES is the space that deleting this snapshot alone would free on each "
                     "replica."},
-        {"delete", "VOLUME@NAME", "Delete a snapshot", delete_snapshot,
+        {"delete", "VOLUME@NAME...", "Delete snapshots", delete_snapshots,
          .options = TAKES(YES) | TAKES(DEFERRED) | TAKES(JSON)},
         {"diff", "VOLUME@OLD VOLUME@NEW", "List the ranges that changed between two snapshots",
          diff_snapshots, .options = TAKES(JSON),

@@ -17,7 +17,7 @@ static uint64_t size_argument(struct invocation *in, const char *text)
     if (parse_size(text, &bytes) < 0 || bytes == 0 || bytes % BLOCK_SIZE ||
         bytes / BLOCK_SIZE > GROUP_BLOCKS_MAX)
         verb_misused(in,
-                     "\"%s\" is not a valid size: use a whole number with K, M, G or T, such as "
+                     "\"%s\" is not a valid size: use a number with K, M, G or T, such as "
                      "500G, that is a multiple of 4K and at most %s",
                      text, size_text(GROUP_BLOCKS_MAX * BLOCK_SIZE).s);
     return bytes;
@@ -38,9 +38,10 @@ static json_t *find_volume(struct invocation *in)
 static json_t *patch(struct invocation *in, json_t *volume, json_t *change)
 {
     if (volume)
-        return verb_call(in, "PATCH", change, "/v1/volumes/%s", id_of(volume));
+        volume = verb_call(in, "PATCH", json_incref(change), "/v1/volumes/%s", id_of(volume));
     json_decref(change);
-    return NULL;
+    output_warnings(in, volume);
+    return volume;
 }
 
 static int sector_size_option(struct invocation *in)
@@ -266,7 +267,6 @@ static int resize_volume(struct invocation *in)
                           : shrink ? "the data beyond the new end may be gone already; "
                                    : "",
                           name, bytes, shrink ? " --shrink --yes" : "", in->cluster.option);
-    output_warnings(in, volume);
     return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)", name, size_text(bytes).s,
                          bytes);
 }

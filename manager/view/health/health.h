@@ -113,6 +113,8 @@ json_t *health_host_lag(const struct health_input *in, const char *host);
 /* Returns only the problems that warn of a cluster that fills up. It visits no volume. */
 json_t *health_space_warnings(const struct health_input *in);
 
+/* Returns the capacity of the largest disk of this class, or of all disks for "". */
+uint64_t health_largest_disk_bytes(const struct health_input *in, const char *disk_class);
 /* Returns how much data fits if each replica needs its own failure domain. `rooms` maps the name of
  * each domain to its free bytes. */
 uint64_t health_usable_bytes(json_t *rooms, uint64_t n_replicas);

@@ -175,6 +175,23 @@ uint64_t health_usable_bytes(json_t *rooms, uint64_t n_replicas)
     return usable;
 }
 
+static bool is_of_class(const struct health_input *in, const struct inventory_node *disk,
+                        const char *disk_class)
+{
+    const char *own = disk_marks(in, disk).disk_class;
+    return !inventory_is_removed(disk) && (!*disk_class || (own && strcmp(own, disk_class) == 0));
+}
+
+uint64_t health_largest_disk_bytes(const struct health_input *in, const char *disk_class)
+{
+    const struct inventory_nodes *disks = &in->inventory->disks;
+    uint64_t most = 0;
+    for (uint32_t i = 0; i < disks->n; i++)
+        if (is_of_class(in, disks->at[i], disk_class))
+            most = max_u64(most, inventory_disk_summary(disks->at[i]).capacity_bytes);
+    return most;
+}
+
 /* While a host is away, the volumes go on with the replicas on the other hosts. */
 static void set_available(const struct health_input *in, const char *disk_class, json_t *o)
 {
@@ -184,8 +201,7 @@ static void set_available(const struct health_input *in, const char *disk_class,
         const struct inventory_node *disk = in->inventory->disks.at[i];
         struct health_disk marks = disk_marks(in, disk);
         struct shard_summary s = inventory_disk_summary(disk);
-        if (inventory_is_removed(disk) ||
-            (disk_class && (!marks.disk_class || strcmp(marks.disk_class, disk_class) != 0)))
+        if (!is_of_class(in, disk, disk_class))
             continue;
         health_count(hosts, disk->node.host, 1);
         if (marks.rack)
@@ -224,6 +240,6 @@ void health_add_available(const struct health_input *in, json_t *capacity)
         json_array_append_new(classes, one);
     }
     json_decref(counts);
-    set_available(in, NULL, capacity);
+    set_available(in, "", capacity);
     json_object_set_new(capacity, "classes", health_sort(classes));
 }

@@ -73,9 +73,8 @@ static int confirm_deletion(struct invocation *in, json_t *volume)
                             : ", after the time of the setting keep-trash");
 }
 
-static int delete_one(struct invocation *in, json_t *volume)
+static int delete_one(struct invocation *in, const char *name, json_t *volume)
 {
-    const char *name = text_of(volume, "name");
     json_t *reply = verb_call(in, "DELETE", NULL, "/v1/volumes/%s?now=%s%s", text_of(volume, "id"),
                               in->option[VERB_NOW] ? "true" : "false",
                               in->option[VERB_FORCE]      ? "&force=true"
@@ -93,26 +92,17 @@ static int delete_one(struct invocation *in, json_t *volume)
     return output_result(in, reply, "deleted the volume %s", name);
 }
 
-/* A misspelled name or a refused confirmation leaves all volumes alone. */
+static json_t *find_and_confirm(struct invocation *in, const char *name)
+{
+    json_t *volume = find_deletable(in, name);
+    return volume && confirm_deletion(in, volume) == 0 ? volume : NULL;
+}
+
 int trash_delete(struct invocation *in)
 {
-    json_t *volume, *all = json_array();
-    size_t i;
-    json_array_append_new(in->replies, all);
     if (in->option[VERB_FORCE] && in->option[VERB_DEFERRED])
         verb_misused(in, "specify either --force or --deferred");
-    for (const char **name = in->argument; *name; name++)
-        if (json_array_append(all, find_deletable(in, *name)) < 0)
-            return -1;
-    json_array_foreach(all, i, volume)
-        if (confirm_deletion(in, volume) < 0)
-            return -1;
-    json_array_foreach(all, i, volume)
-        if (delete_one(in, volume) < 0)
-            return i ? why_append(&in->why, "the volumes before %s were deleted, though",
-                                  in->argument[i])
-                     : -1;
-    return 0;
+    return verb_delete_each(in, find_and_confirm, delete_one);
 }
 
 int trash_list(struct invocation *in)

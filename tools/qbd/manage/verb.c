@@ -92,6 +92,9 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_BANDWIDTH_LIMIT] = {.name = "bandwidth-limit",
                               .arg = "SIZE",
                               .doc = "Allow at most SIZE bytes per second"},
+    [VERB_FOLLOW] = {.name = "follow",
+                     .key = 'f',
+                     .doc = "Wait for new events, and print one on each line"},
 };
 
 static int key_of(unsigned option)
@@ -262,12 +265,22 @@ static const char *other_command(const char *noun, const char *verb)
     return NULL;
 }
 
+static bool names_verb(const char *word, const char *verb)
+{
+    static const char *const aliases[][2] = {
+        {"ls", "list"}, {"rm", "delete"}, {"rm", "remove"}, {"info", "show"}};
+    bool found = strcmp(word, verb) == 0;
+    for (size_t i = 0; i < ARRAY_LEN(aliases); i++)
+        found |= strcmp(word, aliases[i][0]) == 0 && strcmp(verb, aliases[i][1]) == 0;
+    return found;
+}
+
 int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv)
 {
     int at = find_verb(argc, argv);
     char name[64];
     for (size_t i = 0; at < argc && i < n; i++) {
-        if (strcmp(argv[at], verbs[i].name) != 0)
+        if (!names_verb(argv[at], verbs[i].name))
             continue;
         snprintf(name, sizeof name, "%s %s", argv[0], verbs[i].name);
         memmove(argv + 2, argv + 1, (size_t)(at - 1) * sizeof *argv);
@@ -343,4 +356,21 @@ int verb_confirm(struct invocation *in, const char *loss, ...)
     vsnprintf(text, sizeof text, loss, ap);
     va_end(ap);
     return confirm(text, &in->why);
+}
+
+int verb_delete_each(struct invocation *in,
+                     json_t *(*find)(struct invocation *in, const char *name),
+                     int (*destroy)(struct invocation *in, const char *name, json_t *found))
+{
+    json_t *found, *all = json_array();
+    size_t i;
+    json_array_append_new(in->replies, all);
+    for (i = 0; in->argument[i]; i++)
+        if (json_array_append(all, find(in, in->argument[i])) < 0)
+            return -1;
+    json_array_foreach(all, i, found)
+        if (destroy(in, in->argument[i], found) < 0)
+            return i ? why_append(&in->why, "those before %s were deleted, though", in->argument[i])
+                     : -1;
+    return 0;
 }

@@ -51,6 +51,7 @@ enum verb_option {
     VERB_CLASS,
     VERB_IOPS_LIMIT,
     VERB_BANDWIDTH_LIMIT,
+    VERB_FOLLOW,
     VERB_OPTIONS
 };
 #define TAKES(option) (UINT64_C(1) << VERB_##option)
@@ -93,6 +94,11 @@ json_t *verb_call(struct invocation *in, const char *method, json_t *body, const
 bool verb_outcome_is_unknown(const struct invocation *in);
 /* Says what would be lost, and asks on a terminal, unless --yes was given. Returns 0 or -1. */
 MUST_USE int verb_confirm(struct invocation *in, const char *loss, ...) PRINTF_LIKE(2, 3);
+/* Calls `find` for all arguments, and then `destroy` for each result. A misspelled name or a
+ * refused confirmation therefore deletes nothing. Returns 0 or -1. */
+int verb_delete_each(struct invocation *in,
+                     json_t *(*find)(struct invocation *in, const char *name),
+                     int (*destroy)(struct invocation *in, const char *name, json_t *found));
 /* Returns the text if it is a valid name, and exits otherwise. */
 const char *verb_name(struct invocation *in, const char *text);
 /* Parses "on" or "off", and exits if the text is anything else. */
