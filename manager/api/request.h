@@ -51,6 +51,7 @@ struct api_request {
     const struct pki_certificate *certificate;
     /* The token of a session, or NULL. If it is set, its user determines the role. */
     const char *session;
+    char token[24];   /* "token:ID" if a token has given the role, or "". */
     char address[48]; /* The caller's network address without its port, or "". */
     /* The event log leaves the request out. A handler sets it if the request has changed nothing.
      */

@@ -172,8 +172,11 @@ static void check_bearer(struct http_server *s, struct http_request *r, struct w
                                          .role = API_OPERATOR}};
     http_queue_call(&s->queue, &check);
     if (check.api.response.status == MHD_HTTP_OK) {
-        r->api.role = API_VIEWER;
-        because(identity, "token %s", json_text_or(check.api.response.json, "id", ""));
+        json_t *token = check.api.response.json;
+        r->api.role =
+            strcmp(json_text_or(token, "role", ""), "operator") == 0 ? API_OPERATOR : API_VIEWER;
+        because(identity, "token:%s", json_text_or(token, "id", ""));
+        TEXT_SET(r->api.token, identity->text);
     } else {
         r->api.response = check.api.response;
         check.api.response = (struct api_response){0};

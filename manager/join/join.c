@@ -407,7 +407,7 @@ void join_add_routes(struct manager *m, struct join *j)
         {"POST", "/v1/tokens", API_OPERATOR, false, tokens_create},
         {"GET", "/v1/tokens", API_OPERATOR, false, tokens_list},
         {"DELETE", "/v1/tokens/{}", API_OPERATOR, false, tokens_revoke},
-        {"POST", JOIN_TOKEN_CHECK_PATH, API_OPERATOR, false, tokens_check_viewer},
+        {"POST", JOIN_TOKEN_CHECK_PATH, API_OPERATOR, false, tokens_check_bearer},
         {"GET", "/v1/authority", API_ANONYMOUS, true, get_authority},
         {"POST", "/v1/join", API_ANONYMOUS, false, join_host},
         {"POST", "/v1/certificate", API_CLIENT, true, renew},

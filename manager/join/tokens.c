@@ -53,6 +53,12 @@ static json_t *describe(const json_t *record)
                      record_text(record, "created_by"));
 }
 
+/* Such a token admits a program to the API, and lets no host join. */
+static bool is_bearer(const char *role)
+{
+    return strcmp(role, "viewer") == 0 || strcmp(role, "operator") == 0;
+}
+
 static bool is_full(const struct catalog *c)
 {
     return json_object_size(catalog_all(c, "token")) >= TOKENS_MAX;
@@ -132,7 +138,7 @@ static void add_token(struct api_request *rq, const char *role, const char *name
         return;
     }
     json_t *reply = describe(catalog_get(rq->catalog, "token", hash.id));
-    json_object_set_new(reply, "token", json_string(strcmp(role, "viewer") == 0 ? secret : text));
+    json_object_set_new(reply, "token", json_string(is_bearer(role) ? secret : text));
     api_reply_when_durable(rq, 201, reply);
 }
 
@@ -146,14 +152,15 @@ void tokens_create(struct api_request *rq)
         api_fail(
             rq, 400, "invalid",
             "a token takes only a role, a name and life_seconds, which must not exceed 10 years");
-    else if (name && (!name_is_valid(name) || strcmp(role, "viewer") == 0))
+    else if (name && (!name_is_valid(name) || is_bearer(role)))
         api_fail(rq, 400, "invalid", "only a token for a host can have a name; " NAME_RULE);
-    else if (strcmp(role, "viewer") == 0)
+    else if (is_bearer(role))
         add_token(rq, role, name, life_s);
     else if (strcmp(role, "storage") == 0 || strcmp(role, "client") == 0)
         add_token(rq, role, name, life_s ? life_s : JOIN_LIFE_S);
     else
-        api_fail(rq, 400, "invalid", "the role of a token must be storage, client or viewer");
+        api_fail(rq, 400, "invalid",
+                 "the role of a token must be storage, client, viewer or operator");
 }
 
 void tokens_list(struct api_request *rq)
@@ -203,11 +210,11 @@ json_t *tokens_find(struct api_request *rq, const char *secret)
     return NULL;
 }
 
-void tokens_check_viewer(struct api_request *rq)
+void tokens_check_bearer(struct api_request *rq)
 {
     rq->without_event = true;
     json_t *record = tokens_find(rq, record_text(rq->body, "token"));
-    if (record_has(record, "role", "viewer"))
+    if (is_bearer(record_text(record, "role")))
         api_reply(rq, 200, describe(record));
     else if (record)
         api_fail(

@@ -8,7 +8,7 @@
 void tokens_create(struct api_request *rq);
 void tokens_list(struct api_request *rq);
 void tokens_revoke(struct api_request *rq);
-void tokens_check_viewer(struct api_request *rq);
+void tokens_check_bearer(struct api_request *rq);
 
 /* Returns the record of the unexpired token with this secret, or fails the request. */
 json_t *tokens_find(struct api_request *rq, const char *secret);

@@ -227,13 +227,14 @@ static void record(const struct api_request *rq)
         put(&message, "sent %s %s", rq->method, rq->path);
     if (request_has_flag(rq, "force") || field_flag(rq->body, "force"))
         put(&message, " by force");
+    const char *user = rq->user_name[0] ? rq->user_name : rq->token;
     const char *id = rq->argument[0] ? rq->argument : field_text(rq->response.json, "id");
     events_add(m->reactor, m->term.catalog,
                &(struct event){.severity = in_doubt ? "warning" : "info",
                                .code = w < end ? w->code : "order",
                                .message = message.text,
-                               .user = rq->user_name[0] ? rq->user_name : NULL,
-                               .host = rq->user_name[0] ? NULL : host_of(rq),
+                               .user = *user ? user : NULL,
+                               .host = *user ? NULL : host_of(rq),
                                .by_client = rq->role == API_CLIENT || rq->role == API_CSI,
                                .volume_id = is_below(rq, "/v1/volumes") ? group_key_parse(id) : 0});
 }

@@ -162,8 +162,24 @@ static const struct managed_volume *find_subject(const struct api_request *rq)
     return v && v->record_state == RECORD_LIVE ? v : NULL;
 }
 
+static bool changes_credentials(const struct api_request *rq)
+{
+    static const char *const paths[] = {"/v1/tokens", "/v1/users", "/v1/clients"};
+    bool found = false;
+    for (size_t i = 0; i < ARRAY_LEN(paths); i++)
+        found |= strncmp(rq->route->path, paths[i], strlen(paths[i])) == 0;
+    return found && strcmp(rq->method, "GET") != 0;
+}
+
 bool request_check_rights(struct api_request *rq)
 {
+    /* Other credentials would outlast the expiry and the revocation of the token. */
+    if (rq->token[0] && changes_credentials(rq)) {
+        api_fail(rq, 403, "forbidden",
+                 "a token may not change tokens, users or clients; run the command on a host with "
+                 "disks");
+        return false;
+    }
     if (rq->role == API_OPERATOR || rq->route->role < API_CLIENT || strcmp(rq->method, "GET") == 0)
         return true;
     return (rq->role == API_CSI ? check_csi : check_client)(rq, find_subject(rq));

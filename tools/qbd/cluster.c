@@ -48,8 +48,8 @@ static int create_token(struct invocation *in)
     const char *role = in->option[VERB_ROLE], *life = in->option[VERB_LIFE];
     uint64_t life_ns = 0;
     if (role && strcmp(role, "storage") != 0 && strcmp(role, "client") != 0 &&
-        strcmp(role, "viewer") != 0)
-        verb_misused(in, "--role must be storage, client or viewer");
+        strcmp(role, "viewer") != 0 && strcmp(role, "operator") != 0)
+        verb_misused(in, "--role must be storage, client, viewer or operator");
     if (life && (parse_duration(life, &life_ns) < 0 || life_ns < NS_PER_S))
         verb_misused(in, "--life must be a duration of at least 1s, such as 30m or 7d");
     json_t *body = json_pack("{s:s*, s:s*, s:I}", "role", role, "name", in->option[VERB_HOST],
@@ -98,13 +98,14 @@ int command_cluster(int argc, char **argv)
     static const struct verb verbs[] = {
         {"init", "DIR...", "Create a cluster on this host", .command = command_cluster_init},
         {"join", "TOKEN [DIR...]", "Add this host to a cluster", .command = command_cluster_join},
-        {"token", "", "Print a token with which a host can join", manage_tokens,
+        {"token", "", "Print a token for a new host, or for a program", manage_tokens,
          .options =
              TAKES(JSON) | TAKES(ROLE) | TAKES(LIFE) | TAKES(HOST) | TAKES(LIST) | TAKES(REVOKE),
-         .details = "A token admits one host, and expires after an hour. A viewer's token lets a "
-                    "program read the status and the metrics, and does not expire. A host whose "
-                    "name is in a client list needs a token with --name. So does a reinstalled "
-                    "host, whose join then revokes its old key."},
+         .details = "A token admits one host, and expires after an hour. A host whose name is in a "
+                    "client list needs a token with --name. So does a reinstalled host, whose join "
+                    "then revokes its old key. A viewer's token lets a program read the status and "
+                    "the metrics. An operator's token also lets it change all but the credentials. "
+                    "These two expire only with --life."},
         {"start", "", "Start the daemons of this host", .command = command_cluster_start},
         {"stop", "", "Stop the daemons of this host", .command = command_cluster_stop},
         {"get", "[KEY]", "Show the settings", get_settings, .options = TAKES(JSON)},
