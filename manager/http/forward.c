@@ -2,13 +2,11 @@
 /* See forward.h. */
 #include "manager/http/forward.h"
 
-#include <curl/curl.h>
-#include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
 
-#include "base/rpc/principal.h"
+#include "base/rpc/manager_curl.h"
 #include "base/util/json.h"
 #include "base/util/text.h"
 
@@ -77,22 +75,6 @@ void forward_accept(struct http_request *r, const struct book *book, const char 
 
 /* ---- the transfer ---- */
 
-/* A removed manager still has a valid certificate, so only the leader's recorded key is accepted.
- */
-static bool pin_leader(const struct forward *f, const struct book *book)
-{
-    char pin[64] = "sha256//";
-    struct node n;
-    for (uint32_t cursor = 0; principal_next(book, &cursor, &n);) {
-        if (n.principal.role != PRINCIPAL_MANAGER || strcmp(n.name, f->leader.host) != 0)
-            continue;
-        EVP_EncodeBlock((unsigned char *)pin + strlen(pin), n.principal.key,
-                        sizeof n.principal.key);
-        return curl_easy_setopt(f->curl, CURLOPT_PINNEDPUBLICKEY, pin) == CURLE_OK;
-    }
-    return false;
-}
-
 /* NOLINTNEXTLINE(readability-non-const-parameter): libcurl defines the type. */
 static int on_connected(void *user, char *peer_ip, char *own_ip, int peer_port, int own_port)
 {
@@ -121,40 +103,15 @@ static int on_progress(void *user, curl_off_t to_receive, curl_off_t received, c
     return f->cause != NULL;
 }
 
-/* The directory belongs to the other daemons' user, and libcurl would follow links. */
-static bool set_tls(CURL *curl, const char *dir, struct why *why)
-{
-    static const struct {
-        CURLoption option;
-        const char *name;
-    } files[] = {{CURLOPT_CAINFO_BLOB, "ca-cert"},
-                 {CURLOPT_SSLCERT_BLOB, "client-cert"},
-                 {CURLOPT_SSLKEY_BLOB, "client-key"}};
-    curl_easy_setopt(curl, CURLOPT_CAPATH, NULL);
-    curl_easy_setopt(curl, CURLOPT_CAINFO, NULL);
-    for (size_t i = 0; i < ARRAY_LEN(files); i++) {
-        char *text = pki_read(dir, files[i].name, why);
-        if (!text)
-            return false;
-        struct curl_blob blob = {text, strlen(text), CURL_BLOB_COPY};
-        curl_easy_setopt(curl, files[i].option, &blob);
-        pki_text_free(text);
-    }
-    return true;
-}
-
 static CURLcode transfer(struct forward *f, FILE *reply)
 {
     const struct http_request *r = f->request;
-    char route[ADDRESS_MAX_BYTES + 2];
-    snprintf(route, sizeof route, "::%s", f->leader.client_address);
-    struct curl_slist routes = {.data = route}, closing = {.data = (char *)"Connection: close"},
+    struct manager_route route;
+    struct curl_slist closing = {.data = (char *)"Connection: close"},
                       headers = {.data = describe_caller(r), .next = &closing};
     CURL *curl = f->curl;
     curl_easy_setopt(curl, CURLOPT_URL, "https://" PKI_MANAGER_NAME);
-    curl_easy_setopt(curl, CURLOPT_CONNECT_TO, &routes);
-    curl_easy_setopt(curl, CURLOPT_PROXY, "");
-    curl_easy_setopt(curl, CURLOPT_NOSIGNAL, 1L);
+    manager_curl_route(curl, f->leader.client_address, &route);
     curl_easy_setopt(curl, CURLOPT_CUSTOMREQUEST, FORWARD_METHOD);
     curl_easy_setopt(curl, CURLOPT_REQUEST_TARGET, r->target);
     curl_easy_setopt(curl, CURLOPT_HTTPHEADER, &headers);
@@ -221,9 +178,9 @@ void forward_send(struct http_request *r, struct http_queue *queue, const struct
     f.curl = curl_easy_init(); /* If it is NULL, all calls with it fail. */
     FILE *reply = open_memstream(&text, &len);
     CURLcode result = CURLE_OUT_OF_MEMORY;
-    if (!pin_leader(&f, book))
+    if (!manager_curl_pin(f.curl, book, f.leader.host))
         f.cause = "its key is not recorded as that of a manager";
-    else if (!set_tls(f.curl, tls_dir, &why))
+    else if (!manager_curl_credentials(f.curl, tls_dir, &why))
         f.cause = why.text;
     else if (reply)
         result = transfer(&f, reply);

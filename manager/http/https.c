@@ -6,6 +6,7 @@
 #include <limits.h>
 #include <stdatomic.h>
 #include <stdio.h>
+#include <sys/socket.h>
 #include <unistd.h>
 
 #include "base/util/file.h"
@@ -117,4 +118,35 @@ int https_identify(gnutls_session_t session, struct pki_certificate *ret, struct
     }
     *ret = who;
     return 0;
+}
+
+/* Only the page is redirected. A program must notice that it sends its token without TLS. */
+static void answer_plain_http(int fd, const char *start, size_t len)
+{
+    char request[8192] = "", host[256] = "", status[320] = "400 Bad Request", reply[512];
+    len = min_u64(len, sizeof request - 1);
+    memcpy(request, start, len);
+    (void)!recv(fd, request + len, sizeof request - 1 - len, MSG_DONTWAIT);
+    const char *header = strcasestr(request, "\r\nHost: ");
+    if (strncmp(request, "GET / ", 6) == 0 && header &&
+        sscanf(header + 8, "%255[][a-zA-Z0-9.:_-]", host) == 1)
+        snprintf(status, sizeof status, "302 Found\r\nLocation: https://%s/", host);
+    snprintf(reply, sizeof reply,
+             "HTTP/1.1 %s\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
+             "This port needs TLS. Use https:// instead of http://.\n",
+             status);
+    send(fd, reply, strlen(reply), MSG_DONTWAIT | MSG_NOSIGNAL);
+    shutdown(fd, SHUT_WR);
+}
+
+ssize_t https_pull(gnutls_transport_ptr_t fd, void *data, size_t size)
+{
+    static _Thread_local bool has_received;
+    const char *text = data;
+    ssize_t n = recv((int)(intptr_t)fd, data, size, 0);
+    bool is_plain = n > 0 && !has_received && text[0] >= 'A' && text[0] <= 'Z';
+    has_received |= n > 0;
+    if (is_plain)
+        answer_plain_http((int)(intptr_t)fd, text, (size_t)n);
+    return is_plain ? 0 : n;
 }

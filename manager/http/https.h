@@ -24,4 +24,7 @@ MUST_USE int https_load(const char *dir, gnutls_certificate_credentials_t *ret);
  * the client has sent no certificate. Returns 0, or -1 if the certificate is not accepted. */
 MUST_USE int https_identify(gnutls_session_t session, struct pki_certificate *ret, struct why *why);
 
+/* Receives for GnuTLS, on a thread that has only this connection. It answers plain HTTP itself. */
+ssize_t https_pull(gnutls_transport_ptr_t fd, void *data, size_t size);
+
 #endif

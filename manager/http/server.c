@@ -110,6 +110,7 @@ static void begin_tls(struct client *c, struct MHD_Connection *connection)
     c->session =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)->tls_session;
     gnutls_certificate_server_set_request(c->session, GNUTLS_CERT_REQUEST);
+    gnutls_transport_set_pull_function(c->session, https_pull);
     gnutls_db_set_ptr(c->session, c); /* libmicrohttpd uses the session's other pointer. */
     gnutls_handshake_set_post_client_hello_function(c->session, on_client_hello);
 }

@@ -2,13 +2,11 @@
 /* See api_client.h. */
 #include "tools/qbd/admin/api_client.h"
 
-#include <curl/curl.h>
-#include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/io/error.h"
-#include "base/rpc/principal.h"
+#include "base/rpc/manager_curl.h"
 #include "base/util/text.h"
 #include "tools/qbd/admin/printable.h"
 
@@ -17,7 +15,6 @@
 #define PROBE_MS 1500L
 #define RETRY_MS 100u
 #define ANNOUNCE_MS 1000u
-#define PINS_BYTES 1024
 #define REPLY_MAX_BYTES ((size_t)256 << 20)
 
 struct exchange {
@@ -52,47 +49,12 @@ static size_t on_header(char *line, size_t size, size_t n, void *user)
     return n;
 }
 
-static bool set_file(CURL *curl, CURLoption option, const char *dir, const char *name,
-                     struct why *why)
-{
-    char *text = pki_read(dir, name, why);
-    if (!text)
-        return false;
-    struct curl_blob blob = {text, strlen(text), CURL_BLOB_COPY};
-    curl_easy_setopt(curl, option, &blob);
-    pki_text_free(text);
-    return true;
-}
-
-/* A removed manager still has a valid certificate, and the key of the CA. Returns false if the book
- * has no records, as before a join. */
-static bool pin_managers(CURL *curl, const struct book *book)
-{
-    char pins[PINS_BYTES], base64[48];
-    size_t len = 0;
-    struct node n;
-    for (uint32_t cursor = 0;
-         len + 2 * sizeof base64 < sizeof pins && principal_next(book, &cursor, &n);) {
-        if (n.principal.role != PRINCIPAL_MANAGER)
-            continue;
-        EVP_EncodeBlock((unsigned char *)base64, n.principal.key, sizeof n.principal.key);
-        len +=
-            (size_t)snprintf(pins + len, sizeof pins - len, "%ssha256//%s", len ? ";" : "", base64);
-    }
-    return len > 0 && curl_easy_setopt(curl, CURLOPT_PINNEDPUBLICKEY, pins) == CURLE_OK;
-}
-
 static bool set_tls(CURL *curl, const struct api_client *c, struct why *why)
 {
-    /* The system's authorities are never trusted. */
-    curl_easy_setopt(curl, CURLOPT_CAPATH, NULL);
-    curl_easy_setopt(curl, CURLOPT_CAINFO, NULL);
-    if (pin_managers(curl, c->book) && c->renews)
+    if (manager_curl_pin(curl, c->book, NULL) && c->renews)
         curl_easy_setopt(curl, CURLOPT_SSL_VERIFYPEER, 0L);
     if (c->tls_dir)
-        return set_file(curl, CURLOPT_CAINFO_BLOB, c->tls_dir, "ca-cert", why) &&
-               set_file(curl, CURLOPT_SSLCERT_BLOB, c->tls_dir, "client-cert", why) &&
-               set_file(curl, CURLOPT_SSLKEY_BLOB, c->tls_dir, "client-key", why);
+        return manager_curl_credentials(curl, c->tls_dir, why);
     if (c->authority) {
         struct curl_blob blob = {(char *)c->authority, strlen(c->authority), CURL_BLOB_COPY};
         curl_easy_setopt(curl, CURLOPT_CAINFO_BLOB, &blob);
@@ -105,23 +67,20 @@ static bool set_tls(CURL *curl, const struct api_client *c, struct why *why)
 /* Sets c->status if the manager at c->manager answers. Returns true if the request was sent. */
 static bool transfer(struct api_client *c, struct exchange *x, struct why *why)
 {
-    char url[2048], route[ADDRESS_MAX_BYTES + 2], error[CURL_ERROR_SIZE] = "";
+    char url[2048], error[CURL_ERROR_SIZE] = "";
     snprintf(url, sizeof url, "https://" PKI_MANAGER_NAME "%s", x->path);
-    snprintf(route, sizeof route, "::%s", c->manager);
-    struct curl_slist routes = {.data = route},
-                      origin = {.data = (char *)"Origin: https://" PKI_MANAGER_NAME},
+    struct manager_route route;
+    struct curl_slist origin = {.data = (char *)"Origin: https://" PKI_MANAGER_NAME},
                       headers = {.data = (char *)"Content-Type: application/json"};
     /* If it is NULL, all of the following calls fail. */
     CURL *curl = c->curl ? c->curl : curl_easy_init();
-    curl_easy_setopt(curl, CURLOPT_CONNECT_TO, &routes);
+    manager_curl_route(curl, c->manager, &route);
     bool has_credentials = set_tls(curl, c, why);
     if (c->cookie[0]) {
         curl_easy_setopt(curl, CURLOPT_COOKIE, c->cookie);
         headers.next = &origin; /* A manager accepts no change with a cookie alone. */
     }
     curl_easy_setopt(curl, CURLOPT_URL, url);
-    curl_easy_setopt(curl, CURLOPT_PROXY, "");
-    curl_easy_setopt(curl, CURLOPT_NOSIGNAL, 1L);
     curl_easy_setopt(curl, CURLOPT_CUSTOMREQUEST, x->method);
     curl_easy_setopt(curl, CURLOPT_HTTPHEADER, &headers);
     if (x->body)

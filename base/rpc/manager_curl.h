@@ -1,0 +1,69 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Sets libcurl up for a request to a manager. The functions are inline, so that only their callers
+ * link libcurl. */
+#ifndef QBD_BASE_RPC_MANAGER_CURL_H
+#define QBD_BASE_RPC_MANAGER_CURL_H
+
+#include <curl/curl.h>
+#include <openssl/evp.h>
+
+#include "base/rpc/principal.h"
+
+/* It must live as long as the transfer. */
+struct manager_route {
+    char text[ADDRESS_MAX_BYTES + 2];
+    struct curl_slist list;
+};
+
+/* Connects directly to the address, and trusts none of the system's authorities. */
+static inline void manager_curl_route(CURL *curl, const char *address, struct manager_route *r)
+{
+    snprintf(r->text, sizeof r->text, "::%s", address);
+    r->list = (struct curl_slist){.data = r->text};
+    curl_easy_setopt(curl, CURLOPT_CONNECT_TO, &r->list);
+    curl_easy_setopt(curl, CURLOPT_PROXY, "");
+    curl_easy_setopt(curl, CURLOPT_NOSIGNAL, 1L);
+    curl_easy_setopt(curl, CURLOPT_CAPATH, NULL);
+    curl_easy_setopt(curl, CURLOPT_CAINFO, NULL);
+}
+
+/* The directory may belong to another user, and libcurl itself would follow links. */
+static inline bool manager_curl_credentials(CURL *curl, const char *dir, struct why *why)
+{
+    static const struct {
+        CURLoption option;
+        const char *name;
+    } files[] = {{CURLOPT_CAINFO_BLOB, "ca-cert"},
+                 {CURLOPT_SSLCERT_BLOB, "client-cert"},
+                 {CURLOPT_SSLKEY_BLOB, "client-key"}};
+    for (size_t i = 0; i < ARRAY_LEN(files); i++) {
+        char *text = pki_read(dir, files[i].name, why);
+        if (!text)
+            return false;
+        struct curl_blob blob = {text, strlen(text), CURL_BLOB_COPY};
+        curl_easy_setopt(curl, files[i].option, &blob);
+        pki_text_free(text);
+    }
+    return true;
+}
+
+/* Accepts only the recorded key of the manager on `host`, or those of all managers for NULL,
+ * because a removed manager still has a valid certificate. Returns false if no such key is
+ * recorded. */
+static inline bool manager_curl_pin(CURL *curl, const struct book *book, const char *host)
+{
+    char pins[1024], base64[48];
+    size_t len = 0;
+    struct node n;
+    for (uint32_t cursor = 0;
+         len + 2 * sizeof base64 < sizeof pins && principal_next(book, &cursor, &n);) {
+        if (n.principal.role != PRINCIPAL_MANAGER || (host && strcmp(n.name, host) != 0))
+            continue;
+        EVP_EncodeBlock((unsigned char *)base64, n.principal.key, sizeof n.principal.key);
+        len +=
+            (size_t)snprintf(pins + len, sizeof pins - len, "%ssha256//%s", len ? ";" : "", base64);
+    }
+    return len > 0 && curl_easy_setopt(curl, CURLOPT_PINNEDPUBLICKEY, pins) == CURLE_OK;
+}
+
+#endif
