@@ -6,6 +6,8 @@
 #include "base/proto/table.h"
 #include "base/util/parse.h"
 #include "tools/qbd/admin/report.h"
+#include "tools/qbd/backup/io/task.h"
+#include "tools/qbd/backup/transfer.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
 #include "tools/qbd/manage/snapshot.h"
@@ -372,6 +374,48 @@ static int move_volume(struct invocation *in)
     return 0;
 }
 
+/* ---- images ---- */
+
+static struct image begin_transfer(struct invocation *in, const char *file)
+{
+    const char *format = in->option[VERB_FORMAT];
+    if (format && !image_format_is_known(format))
+        verb_misused(in, "--format must be raw, qcow2 or vmdk, not \"%s\"", format);
+    task_begin(in->option[VERB_QUIET] ? PROGRESS_NONE : PROGRESS_TEXT, 0);
+    return (struct image){.name = file, .format = format};
+}
+
+static int import_volume(struct invocation *in)
+{
+    json_t *properties = properties_of(in), *volume = NULL;
+    struct image image = begin_transfer(in, in->argument[0]);
+    if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
+        return -1;
+    if (image_open(&image, in->option[VERB_FOLLOW_BACKING], &in->why) < 0)
+        why_append(&in->why, "no volume was created");
+    else
+        volume = transfer_import(&in->cluster, &image, in->argument[1], properties, &in->why);
+    image_close(&image);
+    json_array_append_new(in->replies, volume);
+    output_warnings(in, volume);
+    return output_result(
+        in, volume, "imported the %s image as the volume %s: %s, with sectors of %" PRId64 " bytes",
+        image.format, in->argument[1], output_size(volume, "size_bytes").s,
+        json_number_or(volume, "sector_size_bytes", 0));
+}
+
+static int export_volume(struct invocation *in)
+{
+    struct snapshot_name name = snapshot_or_volume_argument(in, in->argument[0]);
+    struct image image = begin_transfer(in, in->argument[1]);
+    int err = transfer_export(in, &name, &image);
+    if (!err && image.temporary[0]) /* Otherwise the standard output may have the data. */
+        printf("exported %s to %s: %s, in the format %s\n", in->argument[0], image.name,
+               size_text(image.size_bytes).s, image.format);
+    image_close(&image);
+    return err;
+}
+
 /* ---- clones and rollback ---- */
 
 static json_t *clone_snapshot(struct invocation *in, json_t *origin, const char *snapshot,
@@ -493,72 +537,86 @@ static int roll_back_volume(struct invocation *in)
     return 0;
 }
 
+static const struct verb volume_verbs[] = {
+    {"create", "NAME SIZE", "Create a thin volume", create_volume,
+     .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(JSON),
+     .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host. The "
+                "default sector size is 4096."},
+    {"list", "", "List the volumes", list_volumes,
+     .options = TAKES(ALL) | TAKES(TRASH) | TAKES(JSON),
+     .details = "USED is the present data, and SNAPSHOT_USED is the data that only snapshots have. "
+                "Each replica takes their sum. Both may lack the most recent writes."},
+    {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
+     .options = TAKES(JSON)},
+    {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
+     .options = TAKES(SHRINK) | TAKES(YES) | TAKES(JSON),
+     .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
+    {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = TAKES(JSON)},
+    {"move", "NAME", "Move one replica to another disk", move_volume,
+     .options = TAKES(FROM) | TAKES(TO) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
+    {"set", "NAME KEY VALUE", "Change a property of a volume", set_property, .options = TAKES(JSON),
+     .details = "Keys:\n"
+                "  replicas         1, 3 or 5\n"
+                "  clients          The whole list (see qbd volume allow --help)\n"
+                "  read-only        on or off\n"
+                "  class            The class of its disks, such as ssd, or any\n"
+                "  csi              Let the CSI driver manage it: on or off\n"
+                "  iops-limit       Requests per second, at least 10, or none\n"
+                "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
+    {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients,
+     .options = TAKES(JSON),
+     .details = "An empty list admits only storage hosts. Commas separate the elements:\n"
+                "  NAME                A host, or a client of qbd client add\n"
+                "  all                 Every client with a certificate or a pre-shared key\n"
+                "  plain:NETWORK/BITS  Clients without TLS, such as plain:192.0.2.0/24\n"
+                "  psk:NAME            A pre-shared key"},
+    {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client,
+     .options = TAKES(JSON),
+     .details = "The clients that the list no longer admits are disconnected."},
+    {"import", "FILE NAME", "Create a volume from a disk image", import_volume,
+     .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(FORMAT) | TAKES(FOLLOW_BACKING) |
+                TAKES(QUIET) | TAKES(JSON),
+     .details =
+         "With - as FILE, raw data comes from standard input. If the suffix names no format, the "
+         "contents decide. The default sector size is that of the image's GPT, or 512."},
+    {"export", "VOLUME[@NAME] FILE", "Write a volume or a snapshot to a new disk image",
+     export_volume, .options = TAKES(FORMAT) | TAKES(NO_FREEZE) | TAKES(QUIET),
+     .details =
+         "With - as FILE, raw data goes to standard output. If the suffix names no format, the "
+         "image is raw. A volume may stay in use, because a temporary snapshot is exported."},
+    {"clone", "VOLUME[@NAME] NEW", "Create a writable copy of a volume or a snapshot", clone_volume,
+     .options = PROPERTIES | TAKES(NO_FREEZE) | TAKES(JSON),
+     .details =
+         "The clone reads what it has not written from the snapshot. Without @NAME, a hidden "
+         "snapshot is taken for it. By default, it has the properties of its origin."},
+    {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
+     .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
+     .details =
+         "Clients go on meanwhile. With --force, it starts even if the disks may lack room."},
+    {"rollback", "VOLUME@NAME", "Return a volume to a snapshot", roll_back_volume,
+     .options = TAKES(YES) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
+     .details =
+         "The volume must be detached, and admits no client until the rollback has finished. "
+         "All snapshots stay. The rollback first checks the snapshot's data and, without "
+         "--force, the free space. With --cancel, the name of the volume is enough."},
+    {"delete", "NAME...", "Move volumes and their snapshots to the trash", trash_delete,
+     .options = TAKES(YES) | TAKES(NOW) | TAKES(FORCE) | TAKES(DEFERRED),
+     .details = "The trash keeps a volume for the time of the setting keep-trash, or until one "
+                "of its disks is nearly full. "
+                "A majority of the replicas must confirm that the volume is not in use. With "
+                "--force, a volume without a majority is destroyed at once."},
+    {"undelete", "NAME [NEW]", "Bring a volume back from the trash", trash_undelete,
+     .options = TAKES(JSON),
+     .details = "NAME is a name or an entry that qbd volume list --trash shows. NEW gives the "
+                "volume another name."},
+};
+
 int command_volume(int argc, char **argv)
 {
-    static const struct verb verbs[] = {
-        {"create", "NAME SIZE", "Create a thin volume", create_volume,
-         .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(JSON),
-         .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host."},
-        {"list", "", "List the volumes", list_volumes,
-         .options = TAKES(ALL) | TAKES(TRASH) | TAKES(JSON),
-         .details =
-             "USED is the present data, and SNAPSHOT_USED is the data that only snapshots have. "
-             "Each replica takes their sum. Both may lack the most recent writes."},
-        {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
-         .options = TAKES(JSON)},
-        {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
-         .options = TAKES(SHRINK) | TAKES(YES) | TAKES(JSON),
-         .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
-        {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = TAKES(JSON)},
-        {"move", "NAME", "Move one replica to another disk", move_volume,
-         .options = TAKES(FROM) | TAKES(TO) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
-        {"set", "NAME KEY VALUE", "Change a property of a volume", set_property,
-         .options = TAKES(JSON),
-         .details = "Keys:\n"
-                    "  replicas         1, 3 or 5\n"
-                    "  clients          The whole list (see qbd volume allow --help)\n"
-                    "  read-only        on or off\n"
-                    "  class            The class of its disks, such as ssd, or any\n"
-                    "  csi              Let the CSI driver manage it: on or off\n"
-                    "  iops-limit       Requests per second, at least 10, or none\n"
-                    "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
-        {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients,
-         .options = TAKES(JSON),
-         .details = "An empty list admits only storage hosts. Commas separate the elements:\n"
-                    "  NAME                A host, or a client of qbd client add\n"
-                    "  all                 Every client with a certificate or a pre-shared key\n"
-                    "  plain:NETWORK/BITS  Clients without TLS, such as plain:192.0.2.0/24\n"
-                    "  psk:NAME            A pre-shared key"},
-        {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client,
-         .options = TAKES(JSON),
-         .details = "The clients that the list no longer admits are disconnected."},
-        {"clone", "VOLUME[@NAME] NEW", "Create a writable copy of a volume or a snapshot",
-         clone_volume, .options = PROPERTIES | TAKES(NO_FREEZE) | TAKES(JSON),
-         .details =
-             "The clone reads what it has not written from the snapshot. Without @NAME, a hidden "
-             "snapshot is taken for it. By default, it has the properties of its origin."},
-        {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
-         .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
-         .details =
-             "Clients go on meanwhile. With --force, it starts even if the disks may lack room."},
-        {"rollback", "VOLUME@NAME", "Return a volume to a snapshot", roll_back_volume,
-         .options = TAKES(YES) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
-         .details =
-             "The volume must be detached, and admits no client until the rollback has finished. "
-             "All snapshots stay. The rollback first checks the snapshot's data and, without "
-             "--force, the free space. With --cancel, the name of the volume is enough."},
-        {"delete", "NAME...", "Move volumes and their snapshots to the trash", trash_delete,
-         .options = TAKES(YES) | TAKES(NOW) | TAKES(FORCE) | TAKES(DEFERRED),
-         .details = "The trash keeps a volume for the time of the setting keep-trash, or until one "
-                    "of its disks is nearly full. "
-                    "A majority of the replicas must confirm that the volume is not in use. With "
-                    "--force, a volume without a majority is destroyed at once."},
-        {"undelete", "NAME [NEW]", "Bring a volume back from the trash", trash_undelete,
-         .options = TAKES(JSON),
-         .details = "NAME is a name or an entry that qbd volume list --trash shows. NEW gives the "
-                    "volume another name."},
-    };
-    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+    int status = verb_dispatch(volume_verbs, ARRAY_LEN(volume_verbs), argc, argv);
+    if (status != 0)
+        task_end();
+    return status;
 }
 
 /* ---- orphans ---- */

@@ -337,11 +337,12 @@ static json_t *notes_json(json_t *status, const struct health_input *in, const s
                               t->n_rollbacks,
                               t->n_rollbacks == 1 ? "volume admits" : "volumes admit"));
     if (t->draft)
-        add_note(notes, "incomplete_restores",
-                 json_sprintf("volumes of unfinished restores: %" PRIu64
-                              ", such as %s; unless its restore is running, repeat the restore or "
-                              "delete the volume",
-                              t->n_drafts, t->draft->name));
+        add_note(
+            notes, "incomplete_restores",
+            json_sprintf("volumes of unfinished restores: %" PRIu64
+                         ", such as %s; unless its restore or import is running, repeat that or "
+                         "delete the volume",
+                         t->n_drafts, t->draft->name));
     if (t->unconnected)
         add_note(notes, "host_not_connected",
                  json_sprintf("volumes that are attached to a host that is not connected: %" PRIu64

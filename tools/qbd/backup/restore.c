@@ -8,7 +8,7 @@
  *
  * For a job of the manager, the draft belongs to no host, and the leader admits one run to it
  * (docs/internals/backup-format.md#restore-jobs). */
-#include "tools/qbd/backup/backup.h"
+#include "tools/qbd/backup/restore_internal.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -21,7 +21,6 @@
 #include "base/util/json.h"
 #include "base/util/log.h"
 #include "base/util/text.h"
-#include "tools/qbd/backup/copy.h"
 #include "tools/qbd/backup/lock.h"
 #include "tools/qbd/backup/io/task.h"
 #include "tools/qbd/common/process.h"
@@ -29,19 +28,6 @@
 #define RETRY_TIMEOUT_MS 600000u /* It outlasts the reboot of a host. */
 #define PAUSE_MS 500u
 #define PASSES_MAX 5u
-
-struct restore {
-    struct cluster_handle *cluster;
-    const struct restore_request *rq;
-    struct export_spec draft; /* Its id is empty while the volume is not known to exist. */
-    struct export_link link;
-    struct copy_in copy;
-    bool may_be_renamed;
-    json_t *volume;
-    /* Only for a job of the manager: */
-    char run[17];
-    char checkpoint[64]; /* The volume's id. After the copy, "-TOKEN" or "-salvaged" follows. */
-};
 
 /* ---- requests to the manager ---- */
 
@@ -51,9 +37,8 @@ static bool may_pass(const char *code)
            strcmp(code, "unavailable") == 0;
 }
 
-/* Repeats a request for the draft during an outage, so the request must be idempotent. */
-static json_t *call(struct restore *r, const char *method, const char *suffix, json_t *body,
-                    struct why *why)
+json_t *restore_call(struct restore *r, const char *method, const char *suffix, json_t *body,
+                     struct why *why)
 {
     const char *id = r->draft.volume_id;
     uint64_t began_ms = now_ms();
@@ -70,7 +55,7 @@ static json_t *call(struct restore *r, const char *method, const char *suffix, j
     return reply;
 }
 
-static int check_name(struct restore *r, struct why *why)
+int restore_check_name(struct restore *r, struct why *why)
 {
     const char *name = r->rq->name;
     json_t *list =
@@ -97,7 +82,7 @@ static int open_draft(struct restore *r, struct why *why)
                              (json_int_t)r->draft.size_bytes, "sector_size_bytes",
                              (json_int_t)r->rq->backup->manifest.sector_bytes, "replicas",
                              r->rq->n_replicas, "class", r->rq->disk_class);
-    json_t *volume = call(r, "POST", "", with_clients(r, body), why);
+    json_t *volume = restore_call(r, "POST", "", with_clients(r, body), why);
     if (!volume && strcmp(r->cluster->api.code, "name_taken") == 0)
         return why_append(
             why,
@@ -110,12 +95,10 @@ static int open_draft(struct restore *r, struct why *why)
     return volume ? 0 : -1;
 }
 
-/* Returns 1 if the token differs from the last one, and 0 if not. A shared attachment changes
- * nothing. */
-static int update_token(struct restore *r, struct why *why)
+int restore_update_token(struct restore *r, struct why *why)
 {
     json_t *body = json_pack("{s:b, s:b}", "shared", true, "restore", true);
-    json_t *reply = call(r, "POST", "/attachment", body, why);
+    json_t *reply = restore_call(r, "POST", "/attachment", body, why);
     if (!reply)
         return -1;
     bool differs = strcmp(r->draft.token, json_text_or(reply, "token", "")) != 0;
@@ -128,11 +111,12 @@ static int update_token(struct restore *r, struct why *why)
     return differs;
 }
 
-static int rename_to(struct restore *r, const char *name, struct why *why)
+int restore_rename(struct restore *r, const char *name, struct why *why)
 {
     json_decref(r->volume);
     r->may_be_renamed = true;
-    r->volume = call(r, "PATCH", "", with_clients(r, json_pack("{s:s}", "name", name)), why);
+    r->volume =
+        restore_call(r, "PATCH", "", with_clients(r, json_pack("{s:s}", "name", name)), why);
     return r->volume ? 0 : -1;
 }
 
@@ -150,16 +134,17 @@ static enum pass_result run_pass(struct restore *r, struct why *why)
         if (task_check(&second) < 0 || !r->link.was_refused)
             return PASS_FAILED;
         /* The token may be out of date, or the volume may have been unavailable. */
-        return update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
+        return restore_update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
     }
     snprintf(r->checkpoint, sizeof r->checkpoint, "%.20s-%.16s", r->draft.volume_id,
              r->copy.lost.n > 0 ? "salvaged" : r->draft.token);
-    int differs = update_token(r, why);
+    int differs = restore_update_token(r, why);
     if (differs == 0)
-        differs = rename_to(r, r->rq->name, why) < 0 ? -1 : update_token(r, why);
+        differs = restore_rename(r, r->rq->name, why) < 0 ? -1 : restore_update_token(r, why);
     if (differs <= 0)
         return differs == 0 ? PASS_DONE : PASS_FAILED;
-    if (r->may_be_renamed && (rename_to(r, r->draft.volume, why) < 0 || update_token(r, why) < 0))
+    if (r->may_be_renamed &&
+        (restore_rename(r, r->draft.volume, why) < 0 || restore_update_token(r, why) < 0))
         return PASS_FAILED;
     r->may_be_renamed = false;
     because(why, "the volume was recovered or attached during the restore");
@@ -183,7 +168,7 @@ static int fill_draft(struct restore *r, struct why *why)
 {
     char journal[PATH_MAX + 2 * NAME_MAX_BYTES];
     const char *dir = getenv("QBD_JOURNAL_DIR");
-    enum pass_result result = update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
+    enum pass_result result = restore_update_token(r, why) < 0 ? PASS_FAILED : PASS_AGAIN;
     snprintf(journal, sizeof journal, "%s/%s.journal", dir && *dir ? dir : r->cluster->root,
              r->draft.volume);
     r->copy.journal_fd = open_journal(journal);
@@ -237,7 +222,7 @@ static int confirm_finished(struct restore *r, json_t *attachment, struct why *w
                        "all data was written to the volume %s, but it was attached or recovered "
                        "before the job could confirm that; after qbd recover, restore it again",
                        name);
-    r->volume = call(r, "GET", "", NULL, why);
+    r->volume = restore_call(r, "GET", "", NULL, why);
     return r->volume ? 0 : -1;
 }
 
@@ -245,7 +230,7 @@ static int confirm_finished(struct restore *r, json_t *attachment, struct why *w
 static int take_over(struct restore *r, struct why *why)
 {
     json_t *body = json_pack("{s:b, s:b, s:b}", "shared", true, "restore", true, "force", true);
-    json_t *reply = call(r, "POST", "/attachment", body, why);
+    json_t *reply = restore_call(r, "POST", "/attachment", body, why);
     if (!reply)
         return why_append(why, "repeat the job to continue, or run qbd volume delete %s%s",
                           r->draft.volume, r->cluster->option);
@@ -257,27 +242,26 @@ static int take_over(struct restore *r, struct why *why)
 
 /* ---- the command ---- */
 
-static void name_draft(struct restore *r)
+void restore_name_draft(struct restore *r)
 {
     char owner[3 * NAME_MAX_BYTES], cluster[37];
     const char *name = r->rq->name;
-    snprintf(owner, sizeof owner, "%s %.63s %.63s",
+    snprintf(owner, sizeof owner, "%s %.63s %.63s%s",
              uuid_format(book_cluster(r->cluster->book), cluster),
-             r->run[0] ? "" : r->cluster->host, name);
+             r->run[0] ? "" : r->cluster->host, name, r->rq->backup ? "" : " import");
     struct digest hash = digest_sha256(owner, strlen(owner));
     snprintf(r->draft.volume, sizeof r->draft.volume, DRAFT_PREFIX "%.8s-%.32s", HEX(hash).s, name);
     TEXT_SET(r->draft.title, r->draft.volume);
 }
 
-/* Returns the descriptor that holds the lock, or -1. */
-static int lock_draft(struct restore *r, struct why *why)
+int restore_lock(struct restore *r, struct why *why)
 {
     int fd = process_lock("qbd/%s", r->draft.volume);
     if (fd == -EADDRINUSE)
         return because(why,
-                       "another restore to %s is running on this host; wait for it, or choose "
+                       "another %s to %s is running on this host; wait for it, or choose "
                        "another name",
-                       r->rq->name);
+                       r->rq->backup ? "restore" : "import", r->rq->name);
     return fd < 0 ? because(why, "cannot take a lock: %s", strerror(-fd)) : fd;
 }
 
@@ -293,10 +277,10 @@ int backup_restore(struct cluster_handle *c, const struct restore_request *rq, j
         .link.spec = &r.draft,
         .copy = {.lineage = &lineage, .link = &r.link, .salvages = rq->salvage}};
     read_job(&r);
-    name_draft(&r);
+    restore_name_draft(&r);
     bool is_job = r.run[0], has_volume = r.draft.volume_id[0];
-    int fd = is_job ? -1 : lock_draft(&r, why), err;
-    if ((!is_job && fd < 0) || (!has_volume && check_name(&r, why) < 0) ||
+    int fd = is_job ? -1 : restore_lock(&r, why), err;
+    if ((!is_job && fd < 0) || (!has_volume && restore_check_name(&r, why) < 0) ||
         lock_take(&lock, &lineage, LOCK_READER, why) < 0 || task_check(why) < 0 ||
         (!has_volume && open_draft(&r, why) < 0))
         err = why_append(why, "nothing was restored");

@@ -22,7 +22,7 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static struct list children = LIST_INIT(children);
 
 /* Returns 0 or an errno. */
-static int spawn(const char *const argv[], int input, int output, struct child *child)
+static int spawn(const char *const argv[], int input, int output, int errors, struct child *child)
 {
     posix_spawn_file_actions_t files;
     posix_spawnattr_t attributes;
@@ -36,7 +36,7 @@ static int spawn(const char *const argv[], int input, int output, struct child *
     posix_spawn_file_actions_init(&files);
     posix_spawn_file_actions_adddup2(&files, input, STDIN_FILENO);
     posix_spawn_file_actions_adddup2(&files, output, STDOUT_FILENO);
-    posix_spawn_file_actions_adddup2(&files, output, STDERR_FILENO);
+    posix_spawn_file_actions_adddup2(&files, errors, STDERR_FILENO);
     posix_spawn_file_actions_addclosefrom_np(&files, 3);
     pthread_mutex_lock(&lock);
     int err = posix_spawnp(&child->pid, argv[0], &files, &attributes, (char *const *)argv, environ);
@@ -63,14 +63,15 @@ static void read_output(int fd, char *text, size_t cap)
     text[len] = '\0';
 }
 
-static int run(const char *const argv[], int input, struct why *why)
+/* With a negative `out_fd`, the standard output goes to `why` too. */
+static int run(const char *const argv[], int input, int out_fd, struct why *why)
 {
     char output[WHY_MAX - 200];
     struct child child;
     int ends[2], status;
     if (pipe2(ends, O_CLOEXEC) < 0)
         return because(why, "cannot run %s: %s", argv[0], strerror(errno));
-    int err = spawn(argv, input, ends[1], &child);
+    int err = spawn(argv, input, out_fd < 0 ? ends[1] : out_fd, ends[1], &child);
     close(ends[1]);
     read_output(ends[0], output, sizeof output);
     close(ends[0]);
@@ -98,7 +99,7 @@ int program_feed(const char *const argv[], const void *input, size_t len, struct
         fcntl(ends[1], F_SETFL, O_NONBLOCK) == 0 && write(ends[1], input, len) == (ssize_t)len;
     close(ends[1]);
     int status =
-        fits ? run(argv, ends[0], why) : because(why, "the input for %s is too long", argv[0]);
+        fits ? run(argv, ends[0], -1, why) : because(why, "the input for %s is too long", argv[0]);
     close(ends[0]);
     return status;
 }
@@ -106,6 +107,11 @@ int program_feed(const char *const argv[], const void *input, size_t len, struct
 int program_run(const char *const argv[], struct why *why)
 {
     return program_feed(argv, "", 0, why);
+}
+
+int program_capture(const char *const argv[], int output, struct why *why)
+{
+    return run(argv, STDIN_FILENO, output, why);
 }
 
 void program_close(int fd)

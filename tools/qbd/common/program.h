@@ -11,6 +11,8 @@ MUST_USE int program_run(const char *const argv[], struct why *why);
 /* Does the same with `input` as the program's standard input, which is in no file system. */
 MUST_USE int program_feed(const char *const argv[], const void *input, size_t len, struct why *why);
 
+/* Like program_run(), but the program's standard output goes to `output`. */
+MUST_USE int program_capture(const char *const argv[], int output, struct why *why);
 /* Closes a descriptor. It also waits until no child that is just starting has a copy of it, so that
  * a device that was opened with O_EXCL is free afterwards. */
 void program_close(int fd);

@@ -24,10 +24,9 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_CLIENTS] = {.name = "clients",
                       .arg = "LIST",
                       .doc = "Admit these clients (see qbd volume allow --help)"},
-    [VERB_SECTOR_SIZE] =
-        {.name = "sector-size",
-         .arg = "BYTES",
-         .doc = "Give the volume's devices sectors of 512 or 4096 bytes (default: 4096)"},
+    [VERB_SECTOR_SIZE] = {.name = "sector-size",
+                          .arg = "BYTES",
+                          .doc = "Give the volume's devices sectors of 512 or 4096 bytes"},
     [VERB_SHRINK] = {.name = "shrink",
                      .doc = "Allow a smaller size, which discards the data beyond the new end"},
     [VERB_FROM] = {.name = "from", .arg = "DISK", .doc = "Move the replica that is on this disk"},
@@ -97,6 +96,11 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_FOLLOW] = {.name = "follow",
                      .key = 'f',
                      .doc = "Wait for new events, and print one on each line"},
+    [VERB_FORMAT] = {.name = "format",
+                     .arg = "raw|qcow2|vmdk",
+                     .doc = "The format of FILE (default: its suffix)"},
+    [VERB_FOLLOW_BACKING] = {.name = "follow-backing",
+                             .doc = "Also read the other files that the image names"},
 };
 
 static int key_of(unsigned option)

@@ -52,6 +52,8 @@ enum verb_option {
     VERB_IOPS_LIMIT,
     VERB_BANDWIDTH_LIMIT,
     VERB_FOLLOW,
+    VERB_FORMAT,
+    VERB_FOLLOW_BACKING,
     VERB_OPTIONS
 };
 #define TAKES(option) (UINT64_C(1) << VERB_##option)

@@ -138,6 +138,9 @@ static void show_progress(void)
             duration_text(min_u64((meter.total_bytes - done) / rate, UINT32_MAX) * NS_PER_S).s);
     snprintf(text, sizeof text, "%s %s of %s, %s/s%s", meter.verb, size_text(done).s,
              size_text(meter.total_bytes).s, size_text(rate).s, time_left);
+    if (meter.total_bytes == UINT64_MAX)
+        snprintf(text, sizeof text, "%s %s, %s/s", meter.verb, size_text(done).s,
+                 size_text(rate).s);
     if (isatty(STDERR_FILENO)) {
         fprintf(stderr, "\r%-*.*s", LINE_WIDTH, LINE_WIDTH, text);
         meter.needs_erasing = true;

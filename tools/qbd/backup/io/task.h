@@ -34,7 +34,7 @@ typedef int task_step(void *user, uint64_t i, unsigned thread, struct why *why);
 MUST_USE int task_run(uint64_t n, task_step *step, void *user, struct why *why);
 
 /* Makes task_run() show its progress on stderr until these bytes are done. `verb` is a word such as
- * "restored". */
+ * "restored". UINT64_MAX stands for an unknown total. */
 void task_expect(const char *verb, uint64_t total_bytes);
 /* Reports progress, which may be 0 bytes. With PROGRESS_JSON, only this call prints a line, so that
  * the reader can tell a slow command from one that is stuck. */

@@ -1,0 +1,362 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* See image.h. An image may come from a stranger, and can name any file of this host as its
+ * backing file, data file or extent. */
+#include "tools/qbd/backup/image.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <libgen.h>
+#include <libnbd.h>
+#include <poll.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/util/json.h"
+#include "base/util/text.h"
+#include "tools/qbd/backup/io/task.h"
+#include "tools/qbd/common/program.h"
+
+#define POLL_MS 100
+#define STATUS_BYTES (UINT64_C(1) << 30)
+#define CHECK_FOUND_LEAKS 3 /* With this status of qemu-img check, the data is intact. */
+
+static const char *const formats[] = {"raw", "qcow2", "vmdk"};
+
+bool image_format_is_known(const char *format)
+{
+    bool found = false;
+    for (size_t i = 0; i < ARRAY_LEN(formats); i++)
+        found |= strcmp(format, formats[i]) == 0;
+    return found;
+}
+
+/* The suffix comes before the contents: a guest can write any header into a raw image, and an image
+ * with a damaged header looks raw. */
+static void take_suffix(struct image *im)
+{
+    const char *dot = strrchr(im->name, '.');
+    if (!im->format && dot && image_format_is_known(dot + 1))
+        im->format = dot + 1;
+}
+
+static int fail(const struct image *im, const char *verb, int error, struct why *why)
+{
+    return because(why, "cannot %s %s: %s", verb, strcmp(im->name, "-") ? im->name : "the stream",
+                   strerror(error ? error : EIO));
+}
+
+static int start_server(struct image *im, const char *path, bool writes, struct why *why)
+{
+    const char *argv[] = {"qemu-nbd", writes ? "--cache=writeback" : "--read-only",
+                          "--format", im->format,
+                          path,       NULL};
+    im->nbd = nbd_create();
+    if (!im->nbd || nbd_add_meta_context(im->nbd, LIBNBD_CONTEXT_BASE_ALLOCATION) < 0 ||
+        nbd_connect_systemd_socket_activation(im->nbd, (char **)argv) < 0)
+        return because(why, "qemu-nbd cannot open %s: %s", im->name, nbd_get_error());
+    return 0;
+}
+
+/* Returns the exit status, or -1. `why` gets the first line of the errors. */
+static int run_qemu_img(const char *const argv[], json_t **ret, struct why *why)
+{
+    int fd = memfd_create("qemu-img", MFD_CLOEXEC), status = program_capture(argv, fd, why);
+    if (ret)
+        *ret = lseek(fd, 0, SEEK_SET) == 0 ? json_loadfd(fd, 0, NULL) : NULL;
+    close(fd);
+    why->text[strcspn(why->text, "\n")] = '\0';
+    TEXT_SET(why->text, why->text);
+    if (status < 0 && strstr(why->text, "cannot run"))
+        why_append(why, "install qemu-utils, or pass raw data through a pipe with - as the file");
+    return status;
+}
+
+/* A signal does not end a read or a write of a pipe. */
+static int await_stream(const struct image *im, short event, struct why *why)
+{
+    while (task_check(why) == 0)
+        if (poll(&(struct pollfd){.fd = im->fd, .events = event}, 1, POLL_MS) > 0)
+            return 0;
+    return -1;
+}
+
+/* Returns 1 if the image is a stream, and 0 if not. */
+static int open_stream(struct image *im, bool writes, struct why *why)
+{
+    struct stat st;
+    if (strcmp(im->name, "-") == 0)
+        im->fd = writes ? STDOUT_FILENO : STDIN_FILENO;
+    else if (stat(im->name, &st) < 0 || !S_ISFIFO(st.st_mode))
+        return 0;
+    else if ((im->fd = open(im->name, (writes ? O_WRONLY : O_RDONLY) | O_CLOEXEC)) < 0)
+        return fail(im, "open", errno, why);
+    if (isatty(im->fd))
+        return because(why, "a terminal cannot carry an image; use a pipe or a file");
+    if (im->format && strcmp(im->format, "raw") != 0)
+        return because(why, "a pipe can carry only raw data; use a file for %s", im->format);
+    return 1;
+}
+
+/* ---- reading ---- */
+
+static const char *detect_format(const uint8_t *start)
+{
+    static const struct {
+        unsigned offset;
+        const char *magic, *format;
+    } known[] = {
+        {0, "QFI\xfb", "qcow2"},     {0, "KDMV", "vmdk"},    {0, "# Disk Descriptor", "vmdk"},
+        {0, "vhdxfile", "vhdx"},     {0, "conectix", "vpc"}, {64, "\x7f\x10\xda\xbe", "vdi"},
+        {0, "\x1f\x8b\x08", "gzip"}, {0, "\3757zXZ", "xz"},  {0, "\x28\xb5\x2f\xfd", "zstd"},
+        {4, "1AY&SY", "bzip2"},      {0, "PK\3\4", "zip"},   {257, "ustar", "tar"}};
+    for (size_t i = 0; i < ARRAY_LEN(known); i++)
+        if (memcmp(start + known[i].offset, known[i].magic, strlen(known[i].magic)) == 0)
+            return known[i].format;
+    return "raw";
+}
+
+static int refuse_format(const char *format, struct why *why)
+{
+    return because(why,
+                   "the data has the format %s; give a file in the format raw, qcow2 or vmdk, or "
+                   "add --format raw to import these bytes as they are",
+                   format);
+}
+
+static int refuse_reference(const struct image *im, const char *kind, const char *file,
+                            struct why *why)
+{
+    because(why,
+            "%s refers to %s%.200s, whose contents would become part of the volume; if you trust "
+            "the image, add --follow-backing",
+            im->name, kind, file);
+    TEXT_SET(why->text, why->text);
+    return -1;
+}
+
+static int check_references(const struct image *im, const char *path, json_t *info, struct why *why)
+{
+    json_t *data = json_object_get(json_object_get(info, "format-specific"), "data"), *extent;
+    size_t i;
+    if (json_object_get(info, "backing-filename"))
+        return refuse_reference(im, "the backing file ", json_text_or(info, "backing-filename", ""),
+                                why);
+    json_array_foreach(json_object_get(data, "extents"), i, extent)
+        if (strcmp(json_text_or(extent, "filename", ""), path) != 0)
+            return refuse_reference(im, "the file ", json_text_or(extent, "filename", ""), why);
+    return 0;
+}
+
+/* qemu reads the missing end of a truncated image as zeroes. Only its check notices that. */
+static int check_layer(json_t *info, struct why *why)
+{
+    const char *path = json_text_or(info, "filename", ""),
+               *format = json_text_or(info, "format", "");
+    struct why cause;
+    if (json_is_true(json_object_get(info, "encrypted")))
+        return because(why, "%s is encrypted; decrypt it with qemu-img convert", path);
+    if (strcmp(format, "raw") == 0)
+        return 0;
+    int status =
+        run_qemu_img((const char *[]){"qemu-img", "check", "-f", format, path, NULL}, NULL, &cause);
+    if (status == 0 || status == CHECK_FOUND_LEAKS)
+        return 0;
+    return because(why,
+                   "%s is damaged or incomplete (%.200s); get it again, or try qemu-img check -r "
+                   "all on a copy",
+                   path, cause.text);
+}
+
+static int inspect(const struct image *im, const char *path, bool follows, struct why *why)
+{
+    const char *argv[] = {"qemu-img", "info",     "--output=json",
+                          "-f",       im->format, follows ? "--backing-chain" : "--",
+                          path,       NULL};
+    json_t *info, *layer;
+    struct why cause;
+    size_t i;
+    int err = run_qemu_img(argv, &info, &cause);
+    if (err < 0)
+        *why = cause;
+    else if (err || !info)
+        err = because(why, "%s is damaged, in use, or no %s image: %s", im->name, im->format,
+                      cause.text);
+    else if (!follows)
+        err = check_references(im, path, info, why) < 0 ? -1 : check_layer(info, why);
+    json_array_foreach(info, i, layer)
+        err = err ? err : check_layer(layer, why);
+    json_decref(info);
+    return err;
+}
+
+int image_open(struct image *im, bool follows, struct why *why)
+{
+    char path[PATH_MAX]; /* qemu would take a relative path such as nbd:x for a protocol. */
+    uint8_t start[BLOCK_SIZE] = {0};
+    int is_stream = open_stream(im, false, why);
+    im->size_bytes = UINT64_MAX;
+    if (is_stream)
+        return is_stream < 0 ? -1 : 0;
+    if (!realpath(im->name, path) || (im->fd = open(path, O_RDONLY | O_CLOEXEC)) < 0 ||
+        read(im->fd, start, sizeof start) < 0)
+        return fail(im, "read", errno, why);
+    take_suffix(im);
+    im->format = im->format ? im->format : detect_format(start);
+    if (!image_format_is_known(im->format))
+        return refuse_format(im->format, why);
+    /* Even qemu-img info may open a data file (CVE-2024-4467), so its feature bit is read here. */
+    if (!follows && strcmp(im->format, "qcow2") == 0 && memcmp(start, "QFI\xfb\0\0\0\3", 8) == 0 &&
+        (start[79] & 4))
+        return refuse_reference(im, "an external data file", "", why);
+    if (inspect(im, path, follows, why) < 0 || start_server(im, path, false, why) < 0)
+        return -1;
+    im->size_bytes = (uint64_t)nbd_get_size(im->nbd);
+    return 0;
+}
+
+/* NOLINTNEXTLINE(readability-non-const-parameter): libnbd defines the type. */
+static int on_extent(void *user, const char *context, uint64_t offset, uint32_t *entries, size_t n,
+                     int *error)
+{
+    struct image *im = user;
+    if (n >= 2 && (entries[1] & LIBNBD_STATE_ZERO))
+        im->position = offset + entries[0] - entries[0] % BLOCK_SIZE;
+    return 0;
+}
+
+int image_skip_hole(struct image *im, struct why *why)
+{
+    uint64_t len = min_u64(im->size_bytes - im->position, STATUS_BYTES);
+    nbd_extent_callback callback = {.callback = on_extent, .user_data = im};
+    if (im->nbd && len > 0 &&
+        nbd_block_status(im->nbd, len, im->position, callback, LIBNBD_CMD_FLAG_REQ_ONE) < 0)
+        return fail(im, "read the map of", nbd_get_errno(), why);
+    return 0;
+}
+
+static int read_stream(struct image *im, uint8_t *data, size_t len, struct why *why)
+{
+    for (size_t done = 0; done < len && im->size_bytes == UINT64_MAX;) {
+        if (await_stream(im, POLLIN, why) < 0)
+            return -1;
+        ssize_t n = read(im->fd, data + done, len - done);
+        if (n < 0)
+            return fail(im, "read", errno, why);
+        done += (size_t)n;
+        if (n == 0)
+            im->size_bytes = im->position + done;
+    }
+    return task_check(why); /* Ctrl-C also ends the writer, which looks like the end of the data. */
+}
+
+int image_read(struct image *im, uint8_t *data, size_t len, struct why *why)
+{
+    if (!im->nbd && read_stream(im, data, len, why) < 0)
+        return -1;
+    size_t n = min_u64(len, im->size_bytes - im->position);
+    if (im->nbd && n > 0 && nbd_pread(im->nbd, data, n, im->position, 0) < 0)
+        return task_check(why) < 0 ? -1
+                                   : because(why,
+                                             "%s is damaged or unreadable after byte %" PRIu64
+                                             " of its contents (%s); get it again",
+                                             im->name, im->position, strerror(nbd_get_errno()));
+    memset(data + n, 0, len - n);
+    im->position += n;
+    if (im->format)
+        return 0;
+    im->format = detect_format(data);
+    return strcmp(im->format, "raw") == 0 ? 0 : refuse_format(im->format, why);
+}
+
+/* ---- writing ---- */
+
+int image_create(struct image *im, uint64_t size_bytes, struct why *why)
+{
+    char path[PATH_MAX], size[24];
+    struct stat st;
+    int is_stream = open_stream(im, true, why);
+    im->size_bytes = size_bytes;
+    if (is_stream)
+        return is_stream < 0 ? -1 : 0;
+    if (lstat(im->name, &st) == 0)
+        return because(why, "%s already exists; remove it, or choose another name", im->name);
+    take_suffix(im);
+    im->format = im->format ? im->format : "raw";
+    /* A vmdk image contains the name of its file, so only the directory is temporary. */
+    snprintf(path, sizeof path, "%s%s.partial-XXXXXX", im->name[0] == '/' ? "" : "./", im->name);
+    if (!mkdtemp(path))
+        return fail(im, "create", errno, why);
+    const char *slash = strrchr(im->name, '/');
+    if (snprintf(im->temporary, PATH_MAX, "%s/%s", path, slash ? slash + 1 : im->name) >=
+            PATH_MAX ||
+        (im->fd = open(im->temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600)) < 0)
+        return fail(im, "create", errno, why);
+    snprintf(size, sizeof size, "%" PRIu64, size_bytes);
+    if (run_qemu_img(
+            (const char *[]){"qemu-img", "create", "-f", im->format, im->temporary, size, NULL},
+            NULL, why) != 0)
+        return -1;
+    return start_server(im, im->temporary, true, why);
+}
+
+/* With NULL as `data`, it writes zeroes. */
+static int write_stream(struct image *im, const uint8_t *data, uint64_t len, struct why *why)
+{
+    static const uint8_t zeroes[64 << 10];
+    for (uint64_t done = 0; done < len;) {
+        if (await_stream(im, POLLOUT, why) < 0)
+            return -1;
+        ssize_t n = write(im->fd, data ? data + done : zeroes, min_u64(len - done, sizeof zeroes));
+        if (n < 0)
+            return fail(im, "write to", errno, why);
+        done += (uint64_t)n;
+    }
+    im->position += len;
+    return 0;
+}
+
+int image_write(struct image *im, uint64_t offset, const uint8_t *data, size_t len, struct why *why)
+{
+    if (im->nbd)
+        return nbd_pwrite(im->nbd, data, len, offset, 0) < 0
+                   ? fail(im, "write to", nbd_get_errno(), why)
+                   : 0;
+    return write_stream(im, NULL, offset - im->position, why) < 0
+               ? -1
+               : write_stream(im, data, len, why);
+}
+
+static void stop_server(struct image *im)
+{
+    if (im->nbd && nbd_shutdown(im->nbd, 0) < 0)
+        nbd_kill_subprocess(im->nbd, 0);
+    nbd_close(im->nbd); /* It waits for the process. */
+    im->nbd = NULL;
+}
+
+int image_finish(struct image *im, struct why *why)
+{
+    if (!im->nbd)
+        return write_stream(im, NULL, im->size_bytes - im->position, why);
+    if (nbd_flush(im->nbd, 0) < 0)
+        return fail(im, "write to", nbd_get_errno(), why);
+    stop_server(im);
+    /* NFS cannot rename without replacing. */
+    bool is_named = renameat2(AT_FDCWD, im->temporary, AT_FDCWD, im->name, RENAME_NOREPLACE) == 0 ||
+                    (errno == EINVAL && rename(im->temporary, im->name) == 0);
+    return is_named && fsync(im->fd) == 0 ? 0 : fail(im, "create", errno, why);
+}
+
+void image_close(struct image *im)
+{
+    stop_server(im);
+    if (im->fd > STDERR_FILENO)
+        close(im->fd);
+    if (im->temporary[0]) {
+        unlink(im->temporary);
+        rmdir(dirname(im->temporary));
+    }
+}
