@@ -194,6 +194,7 @@ void route_start_backup_job(struct api_request *rq)
     } else if (strcmp(field_text(rq->body, "action"), "restore") == 0) {
         start_restore(rq);
     } else {
+        rq->without_event = strcmp(field_text(rq->body, "action"), "list") == 0;
         api_reply(rq, 202, accept_job(backup_job_add(jobs_of(rq), json_deep_copy(rq->body), 0)));
     }
 }

@@ -4,16 +4,19 @@
  * The fragment of the address selects a screen. A screen's open function starts its sources and
  * returns { title(), describe() }. Each answer from the manager draws the whole page again. */
 import { get, request, whenSessionEnds } from "./api.js";
+import { openBackups } from "./backups.js";
 import { closeDialogs, toast } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { openEvents } from "./events.js";
 import * as format from "./format.js";
 import { openHosts } from "./hosts.js";
 import { icon } from "./icons.js";
+import { openLoad } from "./load.js";
 import { openLogin } from "./login.js";
 import { openOverview } from "./overview.js";
 import { badge, empty, heading, loading, notice, outageSince, prose } from "./parts.js";
 import { Source, drawWith, redraw, state, stopSources } from "./state.js";
+import { openTrash } from "./trash.js";
 import { openVolume } from "./volume.js";
 import { openVolumes } from "./volumes.js";
 
@@ -22,6 +25,9 @@ const SECTIONS = [
     { name: "", label: "Overview", symbol: "overview", open: openOverview },
     { name: "hosts", label: "Hosts", symbol: "host", open: openHosts },
     { name: "volumes", label: "Volumes", symbol: "volume", open: openVolumes, item: openVolume },
+    { name: "load", label: "Load", symbol: "load", open: openLoad },
+    { name: "backups", label: "Backups", symbol: "backup", open: openBackups },
+    { name: "trash", label: "Trash", symbol: "trash", open: openTrash },
     { name: "events", label: "Events", symbol: "events", open: openEvents },
 ];
 

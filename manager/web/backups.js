@@ -1,23 +1,38 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The card with a volume's schedules, and the backups in their targets. */
+/* The card with a volume's schedules and their backups, and the screen of all backups. */
 import { get, path } from "./api.js";
+import { cancelJob, chooseTarget, deleteSchedule, lastPlace } from "./backup_actions.js";
+import { listBackups, restore, setSchedule } from "./backup_actions.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { badge, card, empty, list, muted, notice, prose, show, time } from "./parts.js";
-import { Source } from "./state.js";
+import { action, badge, card, empty, fill, heading, list, muted } from "./parts.js";
+import { notice, prose, show, time, volumeLink } from "./parts.js";
+import { Source, mayChange } from "./state.js";
 
 const BACKUPS_SHOWN = 5;
 
 function name(backup) {
-    return [backup.snapshot ?? backup.name, backup.damage && [" ", badge("damaged"),
+    return [backup.name ?? backup.id, backup.damage && [" ", badge("damaged"),
         h("p.remark", backup.damage)]];
 }
 
+function quietAction(label, onclick, subject) {
+    return action(label, onclick, { kind: "small quiet", subject });
+}
+
 const COLUMNS = [
-    { title: "Backup", kind: "text", cell: name },
-    { title: "Data", kind: "number optional", cell: (b) => format.size(b.data_bytes) },
-    { title: "Taken", kind: "number", cell: (b) => b.created_at && time(b.created_at) },
+    { title: "Backup", kind: "text", sort: "name", cell: name },
+    { title: "Data", kind: "number optional", sort: "data_bytes",
+        cell: (b) => format.size(b.data_bytes) },
+    { title: "Taken", kind: "number", sort: "created_at",
+        cell: (b) => b.created_at && time(b.created_at) },
+    { title: "Actions", kind: "buttons",
+        cell: (b) => !b.damage && quietAction("Restore", () => restore(b), b.name) },
 ];
+
+function backupTable(backups, place) {
+    return list(COLUMNS, backups.map((backup) => ({ ...backup, place })).reverse(), (b) => b.id);
+}
 
 /* Reading a target is slow and may cost money, so it happens only when a schedule reports a new
  * backup. The value is an array of { schedule, listing }, and a listing is a source or null. */
@@ -40,37 +55,121 @@ export function watchBackups(id) {
     }, 5000);
 }
 
-function scheduleText(schedule) {
-    return h("p.lead", h("strong", schedule.name), `: a snapshot every ${schedule.every}`,
+function scheduleText(schedule, volume) {
+    return h("p.lead",
+        h("span.actions", quietAction("Change", () => setSchedule(volume, schedule), schedule.name),
+            quietAction("Delete", () => deleteSchedule(schedule), schedule.name)),
+        h("strong", schedule.name), `: a snapshot every ${schedule.every}`,
         schedule.at && ` at ${schedule.at} UTC`, `. The newest ${schedule.keep} are kept, `,
         schedule.target ? [`and ${schedule.keep_backups} as backups in `,
             h("code", schedule.target)] : "without a backup",
         ".", schedule.next_at && muted("Next run: ", time(schedule.next_at)));
 }
 
-function backupList({ backups }) {
-    const newest = backups.slice(-BACKUPS_SHOWN).reverse();
+function backupList({ backups }, schedule) {
+    const newest = backups.slice(-BACKUPS_SHOWN);
     const older = backups.length - newest.length;
     return backups.length === 0 ? h("p.quiet", "The target has no backup of this volume yet.") : [
-        list(COLUMNS, newest, (backup) => backup.name),
-        older > 0 && h("p.quiet", prose(`\`qbd backup list\` shows ${format.count(older)} more.`)),
+        backupTable(newest, schedule),
+        older > 0 && h("p.quiet", `The target has ${format.count(older)} more.`),
     ];
 }
 
 function contents(watched, volume) {
     if (watched.length === 0)
-        return empty("backup", "No schedule", "Only the backups of a schedule are shown here. ",
-            h("code", `qbd schedule set ${volume.name} --every 1d --keep 7 --backup TARGET`));
+        return empty("backup", "No schedule", "A schedule takes snapshots and backups, and ",
+            "deletes the old ones. ", h("a", { href: "#/backups" }, "Other backups"));
     return watched.map(({ schedule, listing }) => [
-        scheduleText(schedule),
+        scheduleText(schedule, volume),
         schedule.error && notice("warning", prose(schedule.error)),
-        listing && show(listing, backupList),
+        listing && show(listing, (value) => backupList(value, schedule)),
     ]);
 }
 
 export function backupsCard(source, volume) {
     const states = source.value?.map(({ schedule }) => schedule.state) ?? [];
     const state = states.find((s) => s !== "ok") ?? states[0];
-    const label = state === "ok" ? badge("on schedule", "ok") : state && badge(state, "warning");
-    return card("Backups", label, show(source, (value) => contents(value, volume)));
+    const add = action("Add schedule", () => setSchedule(volume), { kind: "small" });
+    return card("Schedules", h("div.actions", state && scheduleBadge(state), !volume.hidden && add),
+        show(source, (value) => contents(value, volume)));
+}
+
+/* ---- the screen ---- */
+
+function scheduleBadge(state) {
+    return state === "ok" ? badge("on schedule", "ok") : badge(state, "warning");
+}
+
+function jobText({ request: { action: verb, backup, name: volume, target }, error }) {
+    const text = verb === "restore" ? `Restore to ${volume}`
+        : `${verb === "create" ? "Back up" : format.capitalize(verb)} ${backup ?? ""}`;
+    return [text, h("p.remark", error ?? target)];
+}
+
+const JOB_COLUMNS = [
+    { title: "Job", kind: "text", cell: jobText },
+    { title: "State", sort: "state", cell: (job) => badge(job.state) },
+    { title: "Progress", kind: "optional plain",
+        cell: (job) => !job.ended_at && fill(job.done_bytes, job.total_bytes) },
+    { title: "Ordered", kind: "number", sort: "created_at", cell: (job) => time(job.created_at) },
+    { title: "Actions", kind: "buttons",
+        cell: (job) => !job.ended_at && quietAction("Stop", () => cancelJob(job), job.id) },
+];
+
+const SCHEDULE_COLUMNS = [
+    { title: "Volume", kind: "text", sort: "volume",
+        cell: (s) => volumeLink(s.volume_id, s.volume) },
+    { title: "Schedule", sort: "name", cell: (s) => [s.name, muted(`, every ${s.every}`)] },
+    { title: "State", sort: "state", cell: (s) => scheduleBadge(s.state) },
+    { title: "Target", kind: "text optional", sort: "target", cell: (s) => muted(s.target) },
+    { title: "Last backup", kind: "number optional", sort: "last_backup_at",
+        cell: (s) => s.last_backup_at && time(s.last_backup_at) },
+];
+
+function listCard(title, source, columns, keyOf, none) {
+    return card(title, null,
+        show(source, (all) => (all.length ? list(columns, all, keyOf) : h("p.quiet", none))));
+}
+
+function targetCard({ place, listing }) {
+    return card("In the target", place?.target && h("code", place.target), !listing
+        ? empty("backup", "No target is open", "Open a target to restore one of its backups.")
+        : show(listing, (all) => (all.length ? backupTable(all, place)
+            : h("p.quiet", "The target has no backup."))));
+}
+
+/* The target is read again only when it changes, or when a backup has ended. */
+function watchJobs(opened) {
+    return new Source(async (signal) => {
+        const jobs = (await get("/v1/backup-jobs", signal))
+            .filter((job) => job.request.action !== "list" && !(job.scheduled && job.ended_at))
+            .sort((a, b) => b.created_at.localeCompare(a.created_at));
+        const place = lastPlace();
+        const own = jobs.filter(({ request: { action: verb, target }, scheduled }) =>
+            verb === "create" && target === place.target && !scheduled);
+        const version = JSON.stringify([place, own.filter((job) => job.ended_at).length]);
+        if (place.target && version !== opened.version) {
+            /* The first backup creates the target. */
+            const failed = (error) => (own.some((j) => !j.ended_at) ? [] : Promise.reject(error));
+            opened.listing?.stop();
+            opened.listing = new Source((stop) => listBackups(place, stop).catch(failed));
+            Object.assign(opened, { place, version });
+        }
+        return jobs;
+    }, 1000);
+}
+
+export function openBackups() {
+    const opened = {};
+    const jobs = mayChange() && watchJobs(opened);
+    const schedules = new Source(() => get("/v1/schedules"), 5000);
+    const describe = () => [
+        heading("Backups", "The page of a volume starts its backups and sets its schedules.",
+            action("Open a target", chooseTarget, { kind: "primary", symbol: "backup" })),
+        jobs && listCard("Jobs", jobs, JOB_COLUMNS, (job) => job.id, "No job has run recently."),
+        jobs && targetCard(opened),
+        listCard("Schedules", schedules, SCHEDULE_COLUMNS, (s) => `${s.volume_id} ${s.name}`,
+            "No volume has a schedule."),
+    ];
+    return { title: () => "Backups", describe };
 }

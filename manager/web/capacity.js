@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* The overview's card with the capacity and its forecast. All sizes count every replica. */
+/* The overview's card with the capacity and its forecast. */
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
@@ -11,19 +11,24 @@ const FULL_SOON_MS = 14 * format.DAY_MS;
 const FORECAST_MAX_MS = 3 * 365 * format.DAY_MS;
 
 function usage({ capacity, disks }) {
-    const { used_bytes: used, capacity_bytes: total } = capacity;
+    const { used_bytes: used, capacity_bytes: total, classes } = capacity;
     const snapshots = Math.min(used, capacity.snapshot_bytes);
+    const trash = Math.min(used - snapshots, capacity.trash_bytes);
+    const data = used - snapshots - trash;
+    const leftFor = ({ replicas }) => ` left for data with ${format.plural(replicas, "replica")}`;
     const entry = (tone, label, bytes) =>
         h("li", swatch(tone), muted(label), format.size(bytes));
     return h("div.usage",
-        h("p", h("span.value", format.size(used)),
-            muted(` of ${format.size(total)} used (${format.percent(used, total)})`,
-                disks.up < disks.total && ", on the disks that answer")),
-        bar(total, [used - snapshots, "data"], [snapshots, "snapshots"]),
+        h("p", h("span.value", format.size(capacity.available_bytes)), muted(leftFor(capacity))),
+        classes.length > 1 && h("ul.legend", classes.map((one) =>
+            h("li", h("strong", one.name), format.size(one.available_bytes), muted(leftFor(one))))),
+        bar(total, [data, "data"], [snapshots, "snapshots"], [trash, "trash"]),
         h("ul.legend",
-            entry("write", "Volumes", used - snapshots),
+            entry("write", "Volumes", data),
             entry("read", "Snapshots", snapshots),
-            entry("track", "Free", Math.max(0, total - used))));
+            entry("stage-1", "Trash", trash),
+            h("li", muted(`${format.percent(used, total)} of ${format.size(total)} raw`,
+                disks.up < disks.total && ", on the disks that answer"))));
 }
 
 function forecast({ samples, growth_bytes_per_day: growth, full_at: fullAt }) {
@@ -65,8 +70,11 @@ function configure(capacity) {
 
 function trend({ capacity }) {
     const version = `${capacity.samples.at(-1)?.time} ${capacity.full_at}`;
-    return h("div.trend", forecast(capacity), capacity.samples.length > 1 &&
-        plot("The used space, its forecast and the capacity", version, () => configure(capacity)));
+    return h("div.trend", forecast(capacity), capacity.samples.length > 2 && [
+        plot("The used space, its forecast and the capacity", version, () => configure(capacity)),
+        h("ul.legend", h("li", swatch("write"), muted("Used, and its forecast (dashed)")),
+            h("li", swatch("muted"), muted("Raw capacity"))),
+    ]);
 }
 
 export function capacityCard(history) {

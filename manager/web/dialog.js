@@ -1,19 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The dialog that precedes each change, and the message that follows it. */
 import { h, render } from "./dom.js";
+import { sentence } from "./format.js";
 import { loading, notice, prose } from "./parts.js";
 import { refreshSources } from "./state.js";
 
 const TOAST_MS = 6000;
 
-/* An error stays until the user closes it. */
+/* A warning or an error stays until the user closes it. */
 export function toast(tone, text) {
     const element = document.createElement("div");
     const close = () => element.remove();
     render(element, notice(tone, prose(text),
-        tone === "error" && h("button.small", { type: "button", onclick: close }, "Close")));
+        tone !== "ok" && h("button.small", { type: "button", onclick: close }, "Close")));
     document.getElementById("toasts").append(element);
-    if (tone !== "error")
+    if (tone === "ok")
         setTimeout(close, TOAST_MS);
 }
 
@@ -25,6 +26,21 @@ export function field(label, attributes, hint) {
             "aria-describedby": hintId, ...attributes,
         })),
         hint && h("p.muted", { id: hintId }, hint));
+}
+
+export function optionalField(label, attributes, hint) {
+    return field(label, { required: false, ...attributes }, hint);
+}
+
+/* Each option is [value, text]. */
+export function choice(label, name, chosen, options) {
+    return h("div.field", h("label", label, h("select", { name }, options.map(([value, text]) =>
+        h("option", { value, selected: value === chosen }, text)))));
+}
+
+/* Shows the warnings in the body of a reply. */
+export function warn({ warnings = [] }) {
+    warnings.forEach((text) => toast("warning", sentence(text)));
 }
 
 class Dialog {

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The screen of hosts, disks and resyncs, with the actions for draining and maintenance. */
 import { get, path, query, request } from "./api.js";
-import { ask } from "./dialog.js";
+import { ask, field, optionalField } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
 import { action, badge, card, fill, heading, muted } from "./parts.js";
-import { notice, prose, row, show, table } from "./parts.js";
+import { notice, prose, row, show, sorted, table } from "./parts.js";
 import { resyncsCard, watchResyncs } from "./resyncs.js";
 import { Source, state } from "./state.js";
 
@@ -83,6 +83,38 @@ function stopDrain(disk) {
     });
 }
 
+function setClass(disk) {
+    ask({
+        title: `Set the class of ${disk.name}`,
+        confirm: "Save",
+        body: () => field("Class", { name: "class", value: disk.class },
+            "Such as ssd, hdd or nvme. Volumes of another class move to other disks."),
+        async submit(values) {
+            await request("PATCH", path`/v1/disks/${disk.id}`, values);
+            return `The disk ${disk.name} has the class ${values.class}.`;
+        },
+    });
+}
+
+function changeSettings() {
+    ask({
+        title: "Settings of the cluster",
+        confirm: "Save",
+        prepare: () => get("/v1/settings"),
+        body: (old) => [
+            h("p", prose("`qbd cluster set --help` explains them.")),
+            h("div.pair",
+                Object.entries(old).map(([name, value]) => optionalField(name, { name, value }))),
+        ],
+        async submit(values, old) {
+            const changes = Object.entries(values).filter(([name, value]) => value !== old[name]);
+            if (changes.length > 0)
+                await request("PATCH", "/v1/settings", Object.fromEntries(changes));
+            return `${format.plural(changes.length, "setting")} changed.`;
+        },
+    });
+}
+
 /* ---- the table ---- */
 
 function used(item) {
@@ -95,7 +127,8 @@ function hostCells(host) {
     return {
         name: h("div.entity", icon(host.role === "client" ? "client" : "host"),
             h("strong", host.name),
-            h("span.muted.optional", ROLES[host.role], host.rack && ` · rack ${host.rack}`)),
+            h("span.muted.optional", ROLES[host.role], host.address && ` · ${host.address}`,
+                host.rack && ` · rack ${host.rack}`)),
         state: [badge(host.state), " ", host.maintenance && badge("maintenance")],
         fill: host.disks > 1 && fill(host.used_bytes, host.capacity_bytes),
         used: host.disks > 1 && used(host),
@@ -118,28 +151,34 @@ function diskCells(disk) {
     const options = { kind: "small quiet", subject: disk.name };
     const remark = diskRemark(disk);
     return {
-        name: h("div.entity", icon("disk"), disk.name),
+        name: h("div",
+            h("div.entity", icon("disk"), disk.name, disk.class && h("span.tag", disk.class)),
+            h("p.remark.drive", [disk.device, disk.serial, disk.directory].filter(Boolean)
+                .join(" · "))),
         state: [badge(disk.state), remark && h("p.remark", remark)],
         fill: fill(disk.used_bytes, disk.capacity_bytes),
         used: used(disk),
         volumes: h("a", { href: `#/volumes${query({ disk: disk.name })}` },
             format.count(disk.volumes)),
-        buttons: ["draining", "drained"].includes(disk.state)
-            ? action("Use again", () => stopDrain(disk), options)
-            : disk.state === "up" && action("Drain", () => startDrain(disk), options),
+        buttons: [action("Class", () => setClass(disk), options),
+            ["draining", "drained"].includes(disk.state)
+                ? action("Use again", () => stopDrain(disk), options)
+                : disk.state === "up" && action("Drain", () => startDrain(disk), options)],
     };
 }
 
 const COLUMNS = [
-    { title: "Host and disk", cell: (cells) => cells.name },
-    { title: "State", cell: (cells) => cells.state },
-    { title: "Fill", cell: (cells) => cells.fill },
-    { title: "Used", kind: "number optional", cell: (cells) => cells.used },
+    { title: "Host and disk", sort: "name", cell: (cells) => cells.name },
+    { title: "State", sort: "state", cell: (cells) => cells.state },
+    { title: "Fill", sort: "share", cell: (cells) => cells.fill },
+    { title: "Used", kind: "number optional", sort: "used_bytes", cell: (cells) => cells.used },
     { title: "Volumes", kind: "number optional", cell: (cells) => cells.volumes },
     { title: "Actions", kind: "buttons", cell: (cells) => cells.buttons },
 ];
 
-function hostTable({ hosts, disks }) {
+function hostTable(cluster) {
+    const [hosts, disks] = [cluster.hosts, cluster.disks].map((all) => sorted(COLUMNS,
+        all.map((item) => ({ ...item, share: item.used_bytes / (item.capacity_bytes || 1) }))));
     return table(COLUMNS, hosts.map((host) => h("tbody", { key: host.name },
         row(COLUMNS, hostCells(host), { class: "host" }),
         disks.filter((disk) => disk.host === host.name).map((disk) =>
@@ -165,7 +204,8 @@ export function openHosts() {
     const cluster = new Source(load, 1500);
     const resyncs = watchResyncs();
     const describe = () => [
-        heading("Hosts", cluster.value ? summary(cluster.value) : "\u00a0"),
+        heading("Hosts", cluster.value ? summary(cluster.value) : "\u00a0",
+            action("Settings", changeSettings)),
         h("div.hosts", card("Hosts and disks", null, show(cluster, hostTable))),
         resyncsCard(resyncs, state.status.value?.resync),
     ];

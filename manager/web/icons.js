@@ -23,6 +23,8 @@ const PATHS = {
     frontend: "M1.5 8H14M5.5 8c3 0 2-4.5 5-4.5H14M5.5 8c3 0 2 4.5 5 4.5H14",
     backup: "M1.5 3h13v3h-13zM2.5 6v7.5h11V6M6.5 8.7h3",
     search: "M7 2a5 5 0 1 0 0 10A5 5 0 0 0 7 2zM10.7 10.7L14 14",
+    load: "M3 13.5V9M8 13.5v-11M13 13.5V6",
+    trash: "M2.5 4h11M6 4V2h4v2M4 4l.7 10h6.6L12 4",
     plus: "M8 3v10M3 8h10",
 };
 

@@ -4,17 +4,17 @@ import { path } from "./api.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
-import { mayChange, state } from "./state.js";
+import { mayChange, redraw, state } from "./state.js";
 
 const PROBLEMS_SHOWN = 5;
 const FILL_WARNING = 0.85;
 
 /* The tones of the states of volumes, replicas, disks and hosts. Any other state is an error. */
 const TONES = {
-    ok: ["ok", "healthy", "up", "up to date"],
-    busy: ["behind", "resyncing", "draining"],
+    ok: ["ok", "healthy", "up", "up to date", "done"],
+    busy: ["behind", "resyncing", "draining", "waiting", "running"],
     warning: ["degraded", "needs resync", "stalled", "maintenance", "slow", "unreliable"],
-    unknown: ["drained", "joined"],
+    unknown: ["drained", "joined", "canceled"],
 };
 
 export function toneOf(name) {
@@ -110,20 +110,52 @@ export function facts(...list) {
         h("div", h("dt", label), h("dd.value", value), h("dd.muted", remark))));
 }
 
-/* Each column is { title, cell(item), kind }. The kinds are CSS classes: "number", "buttons", and
- * "optional" for a column that a narrow screen leaves out. */
-export function table(columns, ...bodies) {
-    const title = (column) => h("th", { scope: "col", class: column.kind },
-        column.kind === "buttons" ? h("span.unseen", column.title) : column.title);
-    return h("div.scroll", h("table", h("thead", h("tr", columns.map(title))), bodies));
+/* An order is { key, change(key) }. The key is the `sort` of a column, with "-" for descending. */
+const orders = new WeakMap();
+
+function orderOf(columns) {
+    const change = (key) => {
+        orders.set(columns, key);
+        redraw();
+    };
+    return { key: orders.get(columns) ?? "", change };
+}
+
+/* Returns the items in the order that the user has chosen for the table with these columns. */
+export function sorted(columns, items) {
+    const { key } = orderOf(columns);
+    const member = key.replace("-", "");
+    const compare = (a, b) => (typeof (a ?? b) === "string"
+        ? (a ?? "").localeCompare(b ?? "", "en", { numeric: true }) : (a ?? -1) - (b ?? -1));
+    return [...items].sort((a, b) => compare(a[member], b[member]) * (key === member ? 1 : -1));
+}
+
+function columnHead({ title, kind, sort }, { key, change }) {
+    const direction = key === sort ? "ascending" : key === `-${sort}` && "descending";
+    const descends = direction ? direction === "ascending" : kind?.includes("number");
+    const button = {
+        type: "button", "aria-label": `Sort by ${title}`, "aria-pressed": String(!!direction),
+        onclick: () => change(descends ? `-${sort}` : sort),
+    };
+    return h("th", { scope: "col", class: kind, "aria-sort": direction },
+        sort ? h("button", button, title) : kind === "buttons" ? h("span.unseen", title) : title);
+}
+
+/* Each column is { title, cell(item), kind, sort }. The kinds are CSS classes: "number", "buttons",
+ * and "optional" for a column that a narrow screen leaves out. `sort` names a member of an item. */
+export function table(columns, bodies, order = orderOf(columns)) {
+    return h("div.scroll", h("table",
+        h("thead", h("tr", columns.map((column) => columnHead(column, order)))), bodies));
 }
 
 export function row(columns, item, attributes) {
     return h("tr", attributes, columns.map((c) => h("td", { class: c.kind }, c.cell(item))));
 }
 
-export function list(columns, items, keyOf) {
-    return table(columns, h("tbody", items.map((i) => row(columns, i, { key: keyOf(i) }))));
+/* With an `order`, the manager has sorted the items. */
+export function list(columns, items, keyOf, order) {
+    const rows = sorted(columns, items).map((item) => row(columns, item, { key: keyOf(item) }));
+    return table(columns, h("tbody", rows), order);
 }
 
 function problem({ level = "warning", code, subject, message, advice }) {

@@ -11,8 +11,9 @@ import { Source } from "./state.js";
 const SLOW_FACTOR = 2;
 /* A replica that completes the majority less often than this hardly delays the volume. */
 const DECIDING_SHARE = 0.1;
-/* Only one write in 64 is sampled, so a measurement of a slow writer is often empty. */
-const KEEP_MS = 60000;
+/* Only one write in 64 is sampled, so the measurements of a slow writer are added up. */
+const SAMPLES_MIN = 10;
+const KEEP_MS = 300000;
 
 /* These add up to the time until a replica's acknowledgement arrives. */
 const STAGES = [
@@ -88,23 +89,43 @@ function picture(trace) {
     ];
 }
 
-/* The value is { trace }, with the newest measurement that has writes, or null. */
+function combine(traces) {
+    const sum = (items, valueOf) => items.reduce((total, item) => total + (valueOf(item) || 0), 0);
+    const replicas = traces[0].replicas.map(({ name, ack_us: newest }) => {
+        const own = traces.flatMap(({ writes, replicas: all }) =>
+            all.filter((r) => r.name === name && r.ack_us > 0).map((r) => ({ ...r, writes })));
+        const mean = (key) => [key, sum(own, (r) => r[key] * r.writes) / sum(own, (r) => r.writes)];
+        const keys = newest > 0 ? ["ack_us", ...STAGES.map(({ key }) => key)] : [];
+        return { name, decided: sum(own, (r) => r.decided), ...Object.fromEntries(keys.map(mean)) };
+    });
+    return { at: traces[0].at, writes: sum(traces, (trace) => trace.writes), replicas };
+}
+
+/* The value is { trace }, with just enough of the newest measurements, or null. */
 export function watchTrace(id) {
-    let trace = null;
+    let traces = [];
     return new Source(async (signal) => {
         const [latest] = (await get(path`/v1/volumes/${id}/trace`, signal)).volumes;
         if (latest?.writes > 0 && latest.replicas.some((replica) => replica.ack_us > 0))
-            trace = { ...latest, at: Date.now() };
-        else if (Date.now() - trace?.at > KEEP_MS)
-            trace = null;
-        return { trace };
+            traces.unshift({ ...latest, at: Date.now() });
+        let n = 0;
+        traces = traces.filter(({ at, writes }) =>
+            n < SAMPLES_MIN && Date.now() - at < KEEP_MS && (n += writes));
+        return { trace: n >= SAMPLES_MIN ? combine(traces) : null };
     }, 1000);
 }
 
-export function traceCard(source) {
+function noPicture(load) {
+    return load?.write_latency_us
+        ? empty("overview", `A write takes ${format.latency(load.write_latency_us)}`,
+            "There are too few samples yet to show which replica the writes wait for.")
+        : empty("overview", "No writes at present",
+            "While a client writes, this shows which replica the writes wait for.");
+}
+
+export function traceCard(source, load) {
     const trace = source.value?.trace;
     const basis = trace && `${format.plural(trace.writes, "sample")} at ${format.second(trace.at)}`;
-    return card("Write latency", basis, show(source, () => (trace ? picture(trace)
-        : empty("overview", "No writes to measure",
-            "While a client writes, this shows which replica the writes wait for."))));
+    return card("Write latency", basis,
+        show(source, () => (trace ? picture(trace) : noPicture(load))));
 }

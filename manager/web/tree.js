@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The card with the tree of a volume's snapshots, their clones, and the snapshots of those. */
 import { get, path, query } from "./api.js";
+import { backUp } from "./backup_actions.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
 import { action, badge, card, muted, show, time, volumeLink } from "./parts.js";
-import { cloneSnapshot, deleteSnapshot } from "./volume_actions.js";
+import { cloneSnapshot, deleteSnapshot, rollBack } from "./volume_actions.js";
 
 /* These bound the requests of one poll. A clone's own screen shows what is left out. */
 const CLONES_EXPANDED_MAX = 8;
@@ -33,8 +34,8 @@ function branch(key, line, ...children) {
 function cloneBranch(clone) {
     const isCut = !clone.tree && clone.snapshots > 0;
     return branch(clone.id, [
-        icon("clone"), volumeLink(clone.id, clone.name),
-        clone.hidden && h("span.tag", "deleted"),
+        icon("clone"), volumeLink(clone.id, clone.trash?.name ?? clone.name),
+        clone.hidden && h("span.tag", clone.trash ? "in the trash" : "deleted"),
         clone.health !== "healthy" && badge(clone.health),
         muted(`${format.size(clone.used_bytes)} of its own`,
             isCut && `, ${format.plural(clone.snapshots, "snapshot")}`),
@@ -47,10 +48,12 @@ function snapshotBranch(snapshot) {
     const unlisted = snapshot.clones.length - snapshot.volumes.length;
     return branch(snapshot.id, [
         icon("snapshot"),
-        isLive ? h("span.name", snapshot.name) : muted("Deleted, but kept for its clones"),
+        snapshot.name ? h("span.name", snapshot.name) : muted("Deleted, but kept for its clones"),
         time(snapshot.created_at),
         isLive && h("span.actions",
             action("Clone", () => cloneSnapshot(snapshot), options),
+            action("Back up", () => backUp(options.subject), options),
+            action("Roll back", () => rollBack(snapshot), options),
             action("Delete", () => deleteSnapshot(snapshot), options)),
     ], snapshot.volumes.map(cloneBranch),
     unlisted > 0 && branch("more", muted(format.plural(unlisted, "more clone"))));

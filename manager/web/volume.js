@@ -1,28 +1,38 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The screen of one volume. */
 import { get, path, query } from "./api.js";
+import { backUp } from "./backup_actions.js";
 import { backupsCard, watchBackups } from "./backups.js";
 import { h } from "./dom.js";
 import { recentEventsCard, watchRecentEvents } from "./events.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
-import { action, badge, card, empty, facts, heading, problems, show, toneOf } from "./parts.js";
+import { action, badge, card, empty, facts, heading, notice } from "./parts.js";
+import { problems, prose, show, toneOf } from "./parts.js";
 import { Source, stopSources, state } from "./state.js";
 import { traceCard, watchTrace } from "./trace.js";
+import { trashActions } from "./trash.js";
 import { loadTree, treeCard } from "./tree.js";
-import { deleteVolume, resizeVolume, takeSnapshot } from "./volume_actions.js";
+import { changeVolume, deleteVolume, flatten, resizeVolume } from "./volume_actions.js";
+import { stopJob, takeSnapshot } from "./volume_actions.js";
 
 function title(volume) {
-    return [volume.name, badge(volume.health), volume.read_only && h("span.tag", "read-only"),
+    return [volume.trash?.name ?? volume.name, badge(volume.health),
+        volume.trash && h("span.tag", "in the trash"), volume.class && h("span.tag", volume.class),
+        volume.read_only && h("span.tag", "read-only"),
         volume.sector_size_bytes === 512 && h("span.tag", "512-byte sectors"),
         volume.job && h("span.tag", `${volume.job} in progress`)];
 }
 
 function actions(volume) {
-    return !volume.hidden && [
+    return volume.trash ? trashActions(volume, "") : !volume.hidden && [
         action("Take snapshot", () => takeSnapshot(volume),
             { kind: "primary", symbol: "snapshot" }),
+        action("Back up", () => backUp(volume.name)),
         action("Resize", () => resizeVolume(volume)),
+        action("Properties", () => changeVolume(volume)),
+        volume.job ? action(`Stop ${volume.job}`, () => stopJob(volume))
+            : volume.base && action("Flatten", () => flatten(volume)),
         action("Delete", () => deleteVolume(volume), { kind: "risky" }),
     ];
 }
@@ -34,12 +44,14 @@ function limits({ iops_limit: iops, bandwidth_limit_bytes: bandwidth }) {
 }
 
 function figures(volume) {
-    const { size_bytes: size, used_bytes: used } = volume;
+    const { size_bytes: size, used_bytes: used, load } = volume;
     return facts(
         ["Size", format.size(size), volume.replicas && format.plural(volume.replicas, "replica")],
         ["Data", format.size(used), `${format.percent(used, size)} of the size`],
         ["Held by snapshots", format.size(volume.snapshot_bytes),
             format.plural(volume.snapshots, "snapshot")],
+        load && ["Load", `${format.compact(load.read_iops + load.write_iops)} IOPS`,
+            format.rate(load.read_bytes_per_second + load.write_bytes_per_second)],
         ["Attached to", volume.attached_to ?? "No host",
             `Admits ${volume.clients?.replaceAll(",", ", ") || "storage hosts"}`],
         limits(volume));
@@ -71,16 +83,37 @@ function replica(member) {
 }
 
 function replicasCard(volume) {
-    const { attached_to: host, connections = 0, holder, members } = volume;
+    const { attached_to: host, connections = 0, connected, holder, members } = volume;
     if (!members)
         return card("Replicas", null, empty("disk", "No disk that answers has a replica"));
     return card("Replicas", null,
         h("p.lead", `${format.capitalize(volume.redundancy)}.`),
         h("div.path",
-            station("client", host ?? (connections ? "Shared" : "No client"),
+            station("client",
+                host ?? (connections ? connected.join(", ") || "Shared" : "No client"),
                 format.plural(connections, "connection"), !host && !connections),
             station("frontend", holder ?? "Not open", "front end", !holder),
             h("ul", members.map(replica))));
+}
+
+function rollbackNotice({ rollback, job }) {
+    return rollback && !["done", "canceled"].includes(rollback.state) &&
+        notice(job ? "busy" : "warning", prose(format.sentence(rollback.message)));
+}
+
+function connectCard({ name, hidden }, hosts) {
+    const address = hosts.value?.find((host) => host.nbd_address)?.nbd_address ?? "HOST";
+    const way = (text, ...commands) => [h("dt", text), commands.map((c) => h("dd", h("code", c)))];
+    const certificates = "tls-certificates=DIR";
+    return !hidden && card("How to connect", null, h("dl.connect",
+        way(`As the device /dev/qbd/${name}, on a host of the cluster:`, `qbd attach ${name}`),
+        way("As a socket for qemu, on a host of the cluster:", `qbd attach ${name} --socket`),
+        way("A host without disks must be admitted first:", `qbd volume allow ${name} HOST`),
+        way("Any other NBD client needs a certificate:",
+            `qbd client add CLIENT DIR && qbd volume allow ${name} CLIENT`,
+            address.startsWith("unix:")
+                ? `nbds+unix:///${name}?socket=${address.slice("unix:".length)}&${certificates}`
+                : `nbds://${address}/${name}?${certificates}`)));
 }
 
 /* ---- the screen ---- */
@@ -90,13 +123,15 @@ export function openVolume({ id }) {
     const trace = watchTrace(id);
     const tree = new Source(() => loadTree(id), 5000);
     const backups = watchBackups(id);
+    const hosts = new Source(() => get("/v1/hosts"));
     const events = watchRecentEvents(id);
 
     const details = (v) => [
+        rollbackNotice(v),
         h("section.card", { "aria-label": "Summary" }, problems(v.problems ?? []), figures(v)),
-        h("div.columns", replicasCard(v), traceCard(trace)),
+        h("div.columns", replicasCard(v), traceCard(trace, v.load)),
         h("div.columns", treeCard(tree, v), backupsCard(backups, v)),
-        recentEventsCard(events, id),
+        h("div.columns", connectCard(v, hosts), recentEventsCard(events, id)),
     ];
 
     function describe() {

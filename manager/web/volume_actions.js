@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The dialogs that create, change and delete volumes and snapshots. */
 import { get, path, query, request } from "./api.js";
-import { ask, field } from "./dialog.js";
+import { ask, choice, field, optionalField, warn } from "./dialog.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { notice, prose } from "./parts.js";
+import { state } from "./state.js";
 
-const NAME_HINT = "Up to 63 letters, digits, hyphens, underscores and dots.";
+export const NAME_HINT = "Up to 63 letters, digits, hyphens, underscores and dots.";
 const SIZE_HINT = "A number with K, M, G or T, which are powers of 1024.";
 
 /* The API accepts the repeated creation of an equal volume. A user must not take that volume,
@@ -16,29 +17,32 @@ async function createAndOpen(body) {
     if (reply.status !== 201)
         throw new Error(`The volume ${body.name} exists already. Nothing was changed.`);
     location.hash = path`#/volumes/${reply.body.id}`;
-    return [`The volume ${body.name} was created.`, ...reply.body.warnings ?? []].join(" ");
+    warn(reply.body);
+    return `The volume ${body.name} was created.`;
 }
 
-function replicasField() {
-    const option = (value, text) => h("option", { value, selected: value === 3 }, text);
-    return h("div.field", h("label", "Replicas", h("select", { name: "replicas" },
-        option(1, "1 (lost if its disk fails)"),
-        option(3, "3 (any 1 disk may fail)"),
-        option(5, "5 (any 2 disks may fail)"))));
+export function replicasField(chosen) {
+    return choice("Replicas", "replicas", chosen, [[1, "1 (lost if its disk fails)"],
+        [3, "3 (any 1 disk may fail)"], [5, "5 (any 2 disks may fail)"]]);
 }
 
 function sectorField() {
-    return h("div.field", h("label", "Sector size", h("select", { name: "sector" },
-        h("option", { value: 4096, selected: true }, "4096 bytes (fastest)"),
-        h("option", { value: 512 }, "512 bytes (for images of other disks)"))));
+    return choice("Sector size", "sector", 4096,
+        [[4096, "4096 bytes (fastest)"], [512, "512 bytes (for images of other disks)"]]);
 }
 
-function clientsField(fallback) {
-    return field("Clients", { name: "clients", required: false, placeholder: fallback },
+function classField(chosen) {
+    const present = state.status.value?.capacity.classes.map(({ name }) => name) ?? [];
+    return choice("Class of disks", "class", chosen,
+        [...new Set(["", chosen, ...present])].map((name) => [name, name || "Any"]));
+}
+
+export function clientsField(attributes) {
+    return optionalField("Clients", { name: "clients", ...attributes },
         "Hosts, clients, all or plain:NETWORK/BITS, separated by commas.");
 }
 
-const splitClients = (text) => text.match(/[^,\s]+/g) ?? undefined;
+export const splitClients = (text) => text.match(/[^,\s]+/g) ?? undefined;
 
 export function createVolume() {
     ask({
@@ -47,12 +51,12 @@ export function createVolume() {
         body: () => [
             field("Name", { name: "name" }, NAME_HINT),
             field("Size", { name: "size", placeholder: "100G" }, SIZE_HINT),
-            replicasField(),
+            h("div.pair", replicasField(3), classField("")),
             sectorField(),
-            clientsField("The setting default-clients"),
+            clientsField({ placeholder: "The setting default-clients" }),
         ],
-        submit: ({ name, size, replicas, sector, clients }) => createAndOpen({
-            name,
+        submit: ({ size, replicas, sector, clients, ...rest }) => createAndOpen({
+            ...rest,
             clients: splitClients(clients),
             size_bytes: format.parseSize(size),
             replicas: Number(replicas),
@@ -70,10 +74,98 @@ export function cloneSnapshot(snapshot) {
             h("p", "The clone is a writable volume that begins with the snapshot's contents. ",
                 "It stores only what it writes."),
             field("Name of the clone", { name: "name" }, NAME_HINT),
-            clientsField(`Those of ${snapshot.volume}`),
+            clientsField({ placeholder: `Those of ${snapshot.volume}` }),
         ],
         submit: ({ name, clients }) =>
             createAndOpen({ name, from, clients: splitClients(clients) }),
+    });
+}
+
+async function patch(volume, changes) {
+    warn((await request("PATCH", path`/v1/volumes/${volume.id}`, changes)).body);
+}
+
+const PROPERTY_PARSERS = {
+    name: String, class: String, replicas: Number, iops_limit: Number, read_only: Boolean,
+    clients: (text) => splitClients(text) ?? [],
+    bandwidth_limit_bytes: (text) => (text ? format.parseSize(text) : 0),
+};
+
+/* Only the edited fields are sent, so the dialog does not undo the change of another user. */
+export function changeVolume(volume) {
+    const { iops_limit: iops, bandwidth_limit_bytes: bandwidth } = volume;
+    const old = {
+        ...volume, iops_limit: iops || "", read_only: volume.read_only ? "on" : "",
+        bandwidth_limit_bytes: bandwidth ? format.size(bandwidth) : "",
+    };
+    const limit = (name, type) => ({ name, type, value: old[name], placeholder: "None" });
+    ask({
+        title: `Properties of ${volume.name}`,
+        confirm: "Save",
+        body: () => [
+            h("div.pair",
+                field("Name", { name: "name", value: old.name }),
+                choice("Access", "read_only", old.read_only,
+                    [["", "Read and write"], ["on", "Read-only"]]),
+                replicasField(old.replicas), classField(old.class),
+                optionalField("IOPS limit", limit("iops_limit", "number")),
+                optionalField("Bandwidth limit", limit("bandwidth_limit_bytes"),
+                    "Per second, such as 100M.")),
+            clientsField({ value: old.clients, placeholder: "Only storage hosts" }),
+        ],
+        async submit(values) {
+            const changes = Object.entries(values).filter(([key, text]) => text !== `${old[key]}`)
+                .map(([key, text]) => [key, PROPERTY_PARSERS[key](text)]);
+            if (changes.length === 0)
+                return "Nothing was changed.";
+            await patch(volume, Object.fromEntries(changes));
+            return `The properties of ${values.name} were saved.`;
+        },
+    });
+}
+
+export function rollBack({ id, name, volume, volume_id: volumeId, created_at: at }) {
+    ask({
+        title: `Roll ${volume} back to ${name}`,
+        confirm: "Roll back",
+        isDestructive: true,
+        prepare: () => get(path`/v1/volumes/${volumeId}`),
+        body: (present) => [
+            h("p", h("strong", `You lose all changes since ${format.dayAndMinute(at)},`),
+                " unless a newer snapshot has them. All snapshots stay. The volume admits no ",
+                "client until the rollback has finished."),
+            usersNotice(present),
+        ],
+        async submit() {
+            await request("POST", path`/v1/volumes/${volumeId}/rollback`, { snapshot: id });
+            return `The rollback of ${volume} has begun.`;
+        },
+    });
+}
+
+export function flatten({ id, name }) {
+    ask({
+        title: `Flatten ${name}`,
+        confirm: "Flatten",
+        body: () => h("p", "The clone copies the data of its base, and stays in use meanwhile."),
+        async submit() {
+            await request("POST", path`/v1/volumes/${id}/flatten`, {});
+            return `The volume ${name} is being flattened.`;
+        },
+    });
+}
+
+export function stopJob({ id, name, job }) {
+    ask({
+        title: `Stop the ${job} of ${name}`,
+        confirm: "Stop",
+        isDestructive: job === "rollback",
+        body: () => h("p", job === "flatten" ? "The clone keeps its base."
+            : "If the copy has begun, the volume is inconsistent until you roll it back again."),
+        async submit() {
+            await request("DELETE", path`/v1/volumes/${id}/${job}`);
+            return `The ${job} of ${name} was stopped.`;
+        },
     });
 }
 
@@ -91,7 +183,7 @@ export function resizeVolume(volume) {
             if (bytes < volume.size_bytes)
                 throw new Error("A smaller size discards data. To do that, run " +
                     `\`qbd volume resize ${volume.name} SIZE --shrink\`.`);
-            await request("PATCH", path`/v1/volumes/${volume.id}`, { size_bytes: bytes });
+            await patch(volume, { size_bytes: bytes });
             return `The volume ${volume.name} now has ${format.size(bytes)}.`;
         },
     });
@@ -160,34 +252,43 @@ function lossText({ name, size_bytes: size, used_bytes: used, snapshots }) {
 
 function usersNotice({ name, attached_to: host, connections }) {
     if (host)
-        return notice("warning", prose(`It is attached to ${host}, so the manager refuses to ` +
-            `delete it. Run \`qbd detach ${name}\` there first.`));
+        return notice("warning", prose(`It is attached to ${host}, so the manager refuses ` +
+            `this. Run \`qbd detach ${name}\` there first.`));
     return connections > 0 && notice("warning",
         `The volume is in use: it has ${format.plural(connections, "client connection")}.`);
 }
 
-export function deleteVolume({ id, name }) {
+/* For a volume in the trash, it destroys the data. */
+export function deleteVolume({ id, name, trash }) {
     const url = path`/v1/volumes/${id}`;
+    name = trash?.name ?? name;
     ask({
-        title: `Delete ${name}`,
-        confirm: "Delete volume",
+        title: `${trash ? "Destroy" : "Delete"} ${name}`,
+        confirm: trash ? "Destroy volume" : "Delete volume",
         isDestructive: true,
         async prepare() {
-            const [volume, snapshots] = await Promise.all([get(url), get(`${url}/snapshots`)]);
-            return { volume, clones: snapshots.flatMap((snapshot) => snapshot.clones) };
+            const [volume, snapshots, { "keep-trash": keep }] =
+                await Promise.all([get(url), get(`${url}/snapshots`), get("/v1/settings")]);
+            if (trash && !volume.trash)
+                throw new Error("The volume is no longer in the trash.");
+            return { volume, keep, clones: snapshots.flatMap((snapshot) => snapshot.clones) };
         },
-        body: ({ volume, clones }) => [
-            lossText(volume),
+        body: ({ volume, keep, clones }) => [
+            trash || !parseInt(keep, 10) ? lossText({ ...volume, name })
+                : h("p", `The trash keeps the volume and its snapshots for ${keep}, or until a `,
+                    "disk is nearly full. Then all its data is lost. Its backups are kept."),
             usersNotice(volume),
             clonesNotice(clones, "volume"),
             field("Type the volume's name to confirm", { name: "name" }),
         ],
-        async submit(values, { volume, clones }) {
-            if (values.name !== volume.name)
-                throw new Error(`That is not the name ${volume.name}. Nothing was deleted.`);
-            await request("DELETE", url + query({ deferred: clones.length > 0 }));
-            location.hash = "#/volumes";
-            return `The volume ${volume.name} was deleted.`;
+        async submit(values, { clones }) {
+            if (values.name !== name)
+                throw new Error(`That is not the name ${name}. Nothing was deleted.`);
+            const { body } =
+                await request("DELETE", url + query({ deferred: clones.length > 0, now: !!trash }));
+            warn(body);
+            location.hash = trash ? "#/trash" : "#/volumes";
+            return `The volume ${name} ${body.trash_seconds ? "is in the trash" : "was deleted"}.`;
         },
     });
 }

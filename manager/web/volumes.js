@@ -14,29 +14,33 @@ const HEALTHS = ["", "healthy", "degraded", "unavailable"];
 
 function name(volume) {
     return [volumeLink(volume.id, volume.name), volume.base && h("span.tag", "clone"),
-        volume.job && h("span.tag", volume.job)];
+        volume.class && h("span.tag", volume.class), volume.job && h("span.tag", volume.job)];
 }
 
 function user(volume) {
-    return volume.attached_to ?? muted(volume.holder ? "shared" : format.UNKNOWN);
+    return volume.attached_to ??
+        (volume.connected?.join(", ") || muted(volume.connections ? "shared" : format.UNKNOWN));
 }
 
 const COLUMNS = [
-    { title: "Name", kind: "text", cell: name },
-    { title: "Health", cell: (v) => badge(v.health) },
-    { title: "Size", kind: "number", cell: (v) => format.size(v.size_bytes) },
-    { title: "Data", kind: "number optional", cell: (v) => format.size(v.used_bytes) },
+    { title: "Name", kind: "text", sort: "name", cell: name },
+    { title: "Health", sort: "health", cell: (v) => badge(v.health) },
+    { title: "Size", kind: "number", sort: "size_bytes", cell: (v) => format.size(v.size_bytes) },
+    { title: "Data", kind: "number optional", sort: "used_bytes",
+        cell: (v) => format.size(v.used_bytes) },
     { title: "Written", kind: "optional plain", cell: (v) => fill(v.used_bytes, v.size_bytes) },
-    { title: "Snapshots", kind: "number optional", cell: (v) => v.snapshots || muted(0) },
-    { title: "Attached to", kind: "optional", cell: user },
+    { title: "Snapshots", kind: "number optional", sort: "snapshots",
+        cell: (v) => v.snapshots || muted(0) },
+    { title: "Clients", kind: "optional", cell: user },
     { title: "Disks", kind: "optional", cell: (v) => muted(v.disks.join(", ")) },
 ];
 
 class VolumeList {
     #typingTimer;
 
-    constructor({ search = "", health = "", disk = "", offset }) {
-        this.filter = { search, health, disk, offset: Math.max(0, parseInt(offset, 10) || 0) };
+    constructor({ search = "", health = "", disk = "", sort = "", offset }) {
+        offset = Math.max(0, parseInt(offset, 10) || 0);
+        this.filter = { search, health, disk, sort, offset };
         this.page = new Source(() => this.load(), 2000);
     }
 
@@ -102,8 +106,9 @@ class VolumeList {
     }
 
     results(page) {
+        const order = { key: page.filter.sort || "name", change: (sort) => this.change({ sort }) };
         if (page.volumes.length > 0)
-            return [list(COLUMNS, page.volumes, (volume) => volume.id), this.pager(page)];
+            return [list(COLUMNS, page.volumes, (volume) => volume.id, order), this.pager(page)];
         if (!query(page.filter))
             return empty("volume", "No volumes yet", "A new volume takes space only for the data ",
                 "that is written to it.");

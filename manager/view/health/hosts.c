@@ -16,6 +16,8 @@ static void add_daemon(json_t *host, const struct health_input *in, const struct
     if ((n->up || !json_object_get(host, "address")) &&
         parse_host_port(n->node.address, &address) == 0)
         json_put_text(host, "address", address.host);
+    if (n->up && n->node.role == ROLE_FRONTEND)
+        json_put_text(host, "nbd_address", n->node.client_address);
     health_count(host, "daemons", 1);
     health_count(host, "daemons_up", n->up);
     int64_t n_up = json_number_or(host, "daemons_up", 0);

@@ -1,0 +1,154 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* The dialogs that make and restore backups, and change schedules.
+ *
+ * A place is { target, key_file }. The browser remembers the last one, as the default. */
+import { get, path, request } from "./api.js";
+import { ask, field, optionalField } from "./dialog.js";
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { NAME_HINT, clientsField, replicasField, splitClients } from "./volume_actions.js";
+
+const JOB_POLL_MS = 300;
+
+export function lastPlace() {
+    return JSON.parse(localStorage.getItem("place")) ?? {};
+}
+
+function placeOf({ target, key_file: keyFile }) {
+    return { target: target || undefined, key_file: keyFile || undefined };
+}
+
+function remember(values) {
+    localStorage.setItem("place", JSON.stringify(placeOf(values)));
+    return placeOf(values);
+}
+
+function placeFields({ target, key_file: keyFile }, required) {
+    return [
+        field("Target", { name: "target", value: target, required },
+            "A directory that all managers can reach, or s3://BUCKET/PREFIX."),
+        optionalField("Key file", { name: "key_file", value: keyFile, placeholder: "None" },
+            "For encrypted backups, its path on the managers' hosts."),
+    ];
+}
+
+async function startJob(body) {
+    return (await request("POST", "/v1/backup-jobs", body)).body;
+}
+
+export async function listBackups(place, signal) {
+    let job = await startJob({ action: "list", ...place });
+    while (!job.ended_at) {
+        await new Promise((resolve) => setTimeout(resolve, JOB_POLL_MS));
+        job = await get(path`/v1/backup-jobs/${job.id}`, signal);
+    }
+    if (job.error)
+        throw new Error(job.error);
+    return job.result;
+}
+
+export function chooseTarget() {
+    ask({
+        title: "Open a target",
+        confirm: "Open",
+        body: () => placeFields(lastPlace(), true),
+        submit: (values) => `The backups in ${remember(values).target} are being listed.`,
+    });
+}
+
+/* `backup` is VOLUME or VOLUME@SNAPSHOT. */
+export function backUp(backup) {
+    ask({
+        title: `Back up ${backup}`,
+        confirm: "Back up",
+        body: () => [
+            h("p", "The volume stays in use. Only the data that the target lacks is copied."),
+            placeFields(lastPlace(), true),
+        ],
+        async submit(values) {
+            await startJob({ action: "create", backup, ...remember(values) });
+            location.hash = "#/backups";
+            return `The backup of ${backup} has begun.`;
+        },
+    });
+}
+
+export function restore(backup) {
+    ask({
+        title: `Restore ${backup.name}`,
+        confirm: "Restore",
+        body: () => [
+            h("p", `This creates a volume of ${format.size(backup.size_bytes)}, which gets its `,
+                "name when it has all data."),
+            field("Name of the new volume", { name: "name", value: `${backup.volume}-restored` },
+                NAME_HINT),
+            replicasField(3),
+            clientsField({ placeholder: "The setting default-clients" }),
+        ],
+        async submit({ name, replicas, clients }) {
+            await startJob({
+                action: "restore", backup: backup.id, name, replicas: Number(replicas),
+                clients: splitClients(clients), ...remember(backup.place),
+            });
+            location.hash = "#/backups";
+            return `The restore to ${name} has begun.`;
+        },
+    });
+}
+
+export function cancelJob(job) {
+    ask({
+        title: "Stop the job",
+        confirm: "Stop job",
+        body: () => h("p", "A repeated job continues with the data that this one has copied."),
+        async submit() {
+            await request("DELETE", path`/v1/backup-jobs/${job.id}`);
+            return "The job was stopped.";
+        },
+    });
+}
+
+/* Without `old`, it adds a schedule. */
+export function setSchedule(volume, old) {
+    const s = old ?? { name: "daily", every: "1d", keep: 7 };
+    const count = (name) => ({ name, value: s[name], type: "number", min: 1 });
+    ask({
+        title: old ? `Change the schedule ${s.name}` : `Add a schedule to ${volume.name}`,
+        confirm: "Save",
+        prepare: () => get(path`/v1/schedules?volume_id=${volume.id}`),
+        body: () => [
+            !old && field("Name", { name: "name", value: s.name }),
+            h("div.pair",
+                field("Interval", { name: "every", value: s.every }, "Such as 15m, 1d or 1w."),
+                optionalField("Time of day", { name: "at", value: s.at }, "HH:MM in UTC."),
+                field("Snapshots to keep", count("keep")),
+                optionalField("Backups to keep", count("keep_backups"), "It needs a target.")),
+            placeFields(s, false),
+        ],
+        async submit({ name = s.name, every, at, keep, keep_backups: backups, ...place }, all) {
+            if (!old && all.some((other) => other.name === name))
+                throw new Error(`The schedule ${name} exists already. Choose another name.`);
+            await request("PUT", path`/v1/volumes/${volume.id}/schedule?name=${name}`, {
+                every, at: at || undefined, keep: Number(keep),
+                ...place.target && {
+                    ...placeOf(place), keep_backups: Number(backups) || undefined,
+                    rate_bytes: s.rate_bytes ?? undefined,
+                },
+            });
+            return `The schedule ${name} was saved.`;
+        },
+    });
+}
+
+export function deleteSchedule({ name, volume_id: id }) {
+    ask({
+        title: `Delete the schedule ${name}`,
+        confirm: "Delete schedule",
+        isDestructive: true,
+        body: () => h("p", "Its snapshots and backups stay, but no new ones are made."),
+        async submit() {
+            await request("DELETE", path`/v1/volumes/${id}/schedule?name=${name}`);
+            return `The schedule ${name} was deleted.`;
+        },
+    });
+}
