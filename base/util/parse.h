@@ -18,7 +18,7 @@ MUST_USE bool parse_snapshot_name(const char *text, char volume[NAME_MAX_BYTES],
 
 /* Parses a decimal number from `min` to `max`. */
 MUST_USE int parse_decimal(const char *s, uint64_t min, uint64_t max, uint64_t *ret);
-/* Parses a size such as "512", "64K", "1G" or "2T". The suffixes are powers of 1024. */
+/* Parses a size such as "512", "64K", "10GiB" or "1.5T". The suffixes are powers of 1024. */
 MUST_USE int parse_size(const char *s, uint64_t *ret_bytes);
 /* Parses a duration such as "500ms", "30s", "15m", "2h" or "7d". The unit is required. */
 MUST_USE int parse_duration(const char *s, uint64_t *ret_ns);

@@ -9,7 +9,8 @@ The sector size is chosen by *create*, and cannot change. Snapshots and clones k
 Run these commands on a storage host. All except *show* need a manager. A move, a flatten and a
 rollback continue if you interrupt the command.
 
-*delete*, *rollback* and *resize --shrink* destroy data, and ask for confirmation.
+*delete*, *rollback* and *resize --shrink* destroy data, and ask for confirmation. Until the setting
+*keep-trash* runs out or a disk is nearly full, *undelete* undoes a deletion without *--now*.
 
 # EXAMPLES
 
@@ -25,6 +26,13 @@ Grow it and its ext4 file system while it is mounted:
 ```
 qbd volume resize db 1T
 resize2fs /dev/qbd/db
+```
+
+Turn an image into a volume on fast disks, and back into an image:
+
+```
+qbd volume import debian.qcow2 vm1 --class ssd
+qbd volume export vm1 vm1.qcow2
 ```
 
 Admit only two hosts, which must use TLS:
