@@ -35,7 +35,7 @@ def back_up(lab, client, number):
         client.verify_snapshot(name, read_export(lab, name), *bounds)
         desk.insist("snapshot", "delete", name, "--yes", unless="no snapshot")
     client.snapshot, lab.is_copying = (snapshot, least, most), False
-    desk.insist("volume", "delete", copy, "--yes", unless="no volume")
+    desk.insist("volume", "delete", copy, "--now", "--yes", unless="no volume")
     desk.insist("backup", "prune", target, "--keep", 2, "--yes")
 
 

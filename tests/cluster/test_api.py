@@ -150,6 +150,8 @@ def schemas(api):
         ("POST", "/v1/volumes/{id}/rollback", {"snapshot": "s"}),
         ("DELETE", "/v1/volumes/{id}/rollback", None),
         ("DELETE", "/v1/volumes/{id}", None),
+        ("POST", "/v1/volumes/{id}/undelete", {}),
+        ("DELETE", "/v1/volumes/{id}", None),
     ]:
         d.call(method, path, body, **arguments)
 

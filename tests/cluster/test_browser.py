@@ -7,6 +7,7 @@ is shown as text. Requests without a login, with a read-only login or from anoth
 nothing. The page says when its data is out of date, and the console stays free of errors.
 """
 import http.server
+import json
 import os
 import signal
 import sys
@@ -14,14 +15,14 @@ import threading
 import time
 
 from chromium import Chromium, why_no_chromium
-from qbdtest import MIB, SKIPPED, Failure, main, require, say, wait_until
+from qbdtest import MIB, QBD, SKIPPED, Failure, main, require, run, say, wait_until
 from sessions import add_user
 
 PASSWORD = "correct horse"
 MARKUP = "<img class=injected src=x onerror=alert(1)>"
 NOTICE_S = 5
 NOTICE_ATTEMPTS = 3
-SECTIONS = ("Overview", "Hosts", "Volumes", "Events")
+SECTIONS = ("Overview", "Hosts", "Volumes", "Trash", "Events")
 
 # Records when the page first shows a text, so that the test's own delays do not count.
 WATCH = """
@@ -148,6 +149,45 @@ def test_search(b):
     require("vol0" not in b.text("tbody"), "the search does not filter")
 
 
+def test_properties(c, b):
+    open_volume(b, "db")
+    b.see("qbd attach db", "main")
+    change(b, "Properties", {"IOPS limit": "9000"}, "Save")
+    require(c.status("db")["iops_limit"] == 9000, "the volume has no limit")
+    change(b, "Roll back: db@monday", {}, "Roll back")
+    wait_until("the rollback ends", lambda: not c.status("db")["job"], 60, 0.1)
+    change(b, "Add schedule", {}, "Save")
+    change(b, "Delete: daily", {}, "Delete schedule")
+    require(not names(c, "schedule"), "the schedule still exists")
+    b.press("Volumes")
+    for first in "db", "vol0":
+        b.press("Sort by Size")
+        b.see(first, "tbody tr:first-child")
+
+
+def test_mishap(t, c, b):
+    """A deleted volume comes back from the trash, and also from its backup."""
+    t.write_random(c.create("mail", "4M"), "data", 4)
+    open_volume(b, "mail")
+    change(b, "Back up", {"Target": t.path("backups")}, "Back up")
+    b.see("Restore", "tbody button")
+    open_volume(b, "mail")
+    change(b, "Delete", {"Type the volume's name to confirm": "mail"}, "Delete volume")
+    require("mail" not in names(c, "volume"), "the volume still exists")
+    b.press("Trash")
+    change(b, "Undelete: mail", {}, "Undelete")
+    b.see("mail", "h1")
+    t.compare(c.uri_of("mail"), "data")
+    b.press("Backups")
+    (backup,) = json.loads(run([QBD, "backup", "list", t.path("backups"), "--json"]).stdout)
+    change(b, f"Restore: {backup['name']}", {"Name of the new volume": "restored"}, "Restore")
+    wait_until("the restore ends", lambda: "restored" in names(c, "volume"), 60, 0.1)
+    t.compare(c.uri_of("restored"), "data")
+    open_volume(b, "db")
+    c.tool("volume", "delete", "mail", "restored", "--yes")
+    b.require_quiet_console()
+
+
 def test_hosts(c, b):
     b.press("Hosts")
     change(b, "Maintenance: host-2", {}, "Start maintenance")
@@ -166,6 +206,9 @@ def test_charts(t, c, b):
     load = t.load(c.uri_of("db"), "--size", 4 * MIB, "--workload", "write", "--rate", 500)
     open_volume(b, "db")
     b.see("decides", ".trace")
+    b.press("Load")
+    b.see("Load", "h1")
+    b.see("db", "tbody tr:first-child")
     b.press("Overview")
     writes = """return Object.values(Chart.instances).filter((chart) => chart.data.datasets.some(
         (series) => series.label === "Write" && series.data.some((point) => point.y > 0))).length"""
@@ -255,7 +298,7 @@ def test_read_only(c, b, page):
     b.press("Log out")
     b.see("Log in to qbd")
     log_in(b, "bob")
-    for section, text in zip(SECTIONS, ("healthy", "replica-3", "vol0", "monday"), strict=True):
+    for section, text in zip(SECTIONS, ("healthy", "replica-3", "vol0", "mail", "restored"), strict=True):
         b.press(section)
         b.see(section, "h1")
         b.see(text, "main")
@@ -301,6 +344,8 @@ def scenario(t):
         test_snapshots(c, b)
         test_search(b)
         test_hosts(c, b)
+        test_properties(c, b)
+        test_mishap(t, c, b)
         say("the daily actions work")
         test_charts(t, c, b)
         test_failure(c, b)

@@ -27,7 +27,7 @@ def delete_while_away(t, c):
     away = c.status("doomed")["disks"][0]
     wait_until("the disk has the data", lambda: disk(c, away)["used_bytes"] >= 32 * MIB, pause=0.1)
     c.kill(away)
-    c.tool("volume", "delete", "doomed", "--yes")
+    c.tool("volume", "delete", "doomed", "--now", "--yes")
     say("the name is free at once, and the tombstone survives the manager")
     t.write_random(c.create("doomed", "1M"), "successor", 1)
     c.kill("manager-1")

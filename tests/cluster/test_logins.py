@@ -27,7 +27,7 @@ ORDERS = [
     ("PATCH", "/v1/hosts/{name}", {"rack": "r1"}, 200),
     ("PATCH", "/v1/settings", {"heal-after": "1h"}, 200),
     ("POST", "/v1/upgrade", None, 200),
-    ("POST", "/v1/backup-jobs", {"action": "list", "target": "/missing"}, 202),
+    ("POST", "/v1/backup-jobs", {"action": "verify", "target": "/missing"}, 202),
     ("POST", "/v1/users", {"name": "host-1", "password": PASSWORD, "role": "operator"}, 201),
     ("PATCH", "/v1/users/{name}", {"password": PASSWORD}, 200),
     ("DELETE", "/v1/users/{name}", None, 200),
@@ -37,7 +37,10 @@ ORDERS = [
     ("DELETE", "/v1/volumes/{id}/move", None, 200),
     ("POST", "/v1/volumes/{id}/rollback", {"snapshot": "s"}, 202),
     ("DELETE", "/v1/volumes/{id}/rollback", None, 200),
+    ("PATCH", "/v1/disks/{disk}", {"class": "fast"}, 200),
     ("DELETE", "/v1/volumes/{id}", None, 200),
+    ("POST", "/v1/volumes/{id}/undelete", {}, 200),
+    ("DELETE", "/v1/volumes/{id}?now=true", None, 200),
 ]
 
 

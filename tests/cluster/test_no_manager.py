@@ -86,7 +86,7 @@ def scenario(t):
     require("qbd orphan delete" in c.advice("orphans"), "the advice lacks the command")
     c.tool("orphan", "delete", orphan, "--yes")
     c.create("broken", "1M")
-    c.tool("volume", "delete", "single", "--yes")
+    c.tool("volume", "delete", "single", "--now", "--yes")
     wait_until("the cluster is healthy", lambda: c.json("status")["health"] == "ok", 60, 0.2)
     t.compare(c.uri_of("renamed"), "data")
     verify(c.uri, t.path("model"))

@@ -119,12 +119,12 @@ def deferred_chain(c):
         c.tool("snapshot", "create", f"{clone}@one")
     refused(c, "a depth of 8", "volume", "clone", "c8@one", "c9")
     for name in chain[:-1]:
-        c.tool("volume", "delete", name, "--deferred", "--yes")
+        c.tool("volume", "delete", name, "--deferred", "--now", "--yes")
     require(names(c, "volume", "list") == ["c8", "copy"], "a hidden volume is listed")
     require(len(names(c, "volume", "list", "--all")) == 10, "a hidden volume is gone")
     c.create("vol0", "4M")
     expect(c, "c8", b"a", b"a")
-    c.tool("volume", "delete", "c8", "--yes")
+    c.tool("volume", "delete", "c8", "--now", "--yes")
     wait_until(
         "the chain is freed",
         lambda: names(c, "volume", "list", "--all") == ["copy", "vol0"],

@@ -43,7 +43,7 @@ def scenario(t):
     c.tool("volume", "clone", "vol0@kept", "deleted")
     wait_until("replica-3 has the pin", lambda: has_whole_log(c, "replica-3"), pause=0.1)
     kill_disk(c, "replica-3")
-    c.tool("volume", "delete", "deleted", "--yes")
+    c.tool("volume", "delete", "deleted", "--now", "--yes")
     c.tool("volume", "clone", "vol0@kept", "unpinned", "--replicas", 1)
     c.tool("snapshot", "create", "vol0@lost")
     c.tool("volume", "clone", "vol0@lost", "baseless", "--replicas", 1)
@@ -63,7 +63,7 @@ def scenario(t):
 
     # The manager reports this only while it has the origin's newest table, which still changes.
     wait_until("the base is missed", lambda: "base_gone" in codes(c.status("baseless")), pause=0.1)
-    c.tool("volume", "delete", "baseless", "--yes")
+    c.tool("volume", "delete", "baseless", "--now", "--yes")
     require("base_gone" not in codes(c.json("status")), "the problem outlasts the clone")
 
 

@@ -28,7 +28,7 @@ def scenario(t):
     c.small()
     front = FrontEnd(t, c, VOLUMES)
     while len({int(c.status(n)["id"]) // 1024 % 2 for n in VOLUMES}) < 2:  # ids are random
-        c.tool("volume", "delete", VOLUMES[0], "--yes")
+        c.tool("volume", "delete", VOLUMES[0], "--now", "--yes")
         c.tool("volume", "create", VOLUMES[0], "64M")
     front.start()
     require(front.threads() >= 2, "it has two threads")

@@ -61,10 +61,10 @@ ROUTES = [
     (PROVISIONERS, "DELETE", "V V/schedule"),
     (OPERATORS, "GET POST", "users tokens clients backup-jobs"),
     (OPERATORS, "GET DELETE", "backup-jobs/{}"),
-    (OPERATORS, "POST", "catalog upgrade token-check"),
+    (OPERATORS, "POST", "catalog upgrade token-check V/undelete"),
     (OPERATORS, "POST DELETE", "V/move V/rollback disks/{}/drain disks/{}/lost hosts/{}/restart"),
     (OPERATORS, "PUT", "V/schedule"),
-    (OPERATORS, "PATCH", "settings hosts/{} users/{}"),
+    (OPERATORS, "PATCH", "settings disks/{} hosts/{} users/{}"),
     (OPERATORS, "DELETE", "V/flatten disks/{} hosts/{} users/{} tokens/{} clients/{} orphans/{}"),
     (USERS, "GET DELETE", "session"),  # It ends the sessions, so it is last.
 ]

@@ -93,7 +93,7 @@ def client_rates(t, c):
 def delete_on_terminal(c, answer):
     master, terminal = pty.openpty()
     os.write(master, answer)
-    command = [os.path.join(BIN, "qbd"), "volume", "delete", "orders", "--dir", c.dir]
+    command = [os.path.join(BIN, "qbd"), "volume", "delete", "orders", "--now", "--dir", c.dir]
     r = run(["sh", "-c", f'exec "$@" <{os.ttyname(terminal)}', "sh", *command], check=False)
     os.close(master)
     os.close(terminal)

@@ -292,7 +292,7 @@ static void a_volume_that_grows_fast_is_deleted(void **state)
     sim_run_for(cluster->world, NS_PER_S * 6 * 3600);
     sim_resume(manager);
     start("d1 d2 d3 fe1 fe2 fe3");
-    expect_problem("full_soon", "", "delete or trim volumes");
+    expect_problem("full_soon", "", "delete them with --now");
     start("m2 m3");
     ask("DELETE /v1/volumes/%" PRIu64 "?now", db);
     expect_healthy();

@@ -183,6 +183,24 @@ static void the_operator_moves_a_member(void **state)
     assert_int_equal(m.disks[3].shard->groups, 1);
 }
 
+static void a_volume_stays_within_its_class(void **state)
+{
+    start(6, 0, 8);
+    for (unsigned i = 0; i < 6; i++)
+        m.disks[i].class_id = plan_class_id(i < 3 ? "hdd" : "ssd");
+    for (unsigned i = 0; i < 8; i++)
+        m.groups[i].class_id = plan_class_id("ssd");
+    model_settle(&m);
+    for (unsigned i = 0; i < 6; i++)
+        assert_int_equal(m.disks[i].shard->groups, i < 3 ? 0 : 8);
+    model_set_state(&m, 5, PLAN_DISK_LOST);
+    assert_false(model_step(&m));
+    assert_int_equal(m.n_unplaced, 8);
+    m.disks[0].class_id = plan_class_id("ssd");
+    model_settle(&m);
+    assert_int_equal(m.disks[0].shard->groups, 8);
+}
+
 static void a_move_cannot_end_on_its_source(void **state)
 {
     start(3, 0, 1);
@@ -380,6 +398,7 @@ int main(void)
         TEST(the_operator_changes_the_number_of_voters),
         TEST(a_protected_voter_outlasts_a_lower_number_of_voters),
         TEST(the_operator_moves_a_member),
+        TEST(a_volume_stays_within_its_class),
         TEST(a_move_cannot_end_on_its_source),
         TEST(a_third_rack_takes_a_voter_of_every_group),
         TEST(rebalancing_rests_although_the_hosts_prevent_an_even_fill),

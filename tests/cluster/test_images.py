@@ -1,0 +1,90 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""Images enter and leave a closed cluster unchanged. A bad image leaves no volume behind."""
+import glob
+import os
+import signal
+
+from gpt_image import make_image
+from hosts import Host, refused
+from qbdtest import BIN, MIB, SCALE, main, require, run, say, wait_until
+
+IMPORT = "qbd volume import --replicas 1"
+
+
+def shell(host, command, **options):
+    env = os.environ | {"PATH": f"{BIN}:{os.environ['PATH']}", "QBD_ROOT": host.dir}
+    return run(["bash", "-eo", "pipefail", "-c", command], env=env, cwd=f"{host.dir}/..", **options)
+
+
+def bad_images(a):
+    shell(a, "head -c 2M disk.qcow2 >short.qcow2; head -c 8M disk.raw >short.raw")
+    shell(a, "tail -c 1M disk.qcow2 >headless.qcow2; gzip <short.raw >disk.gz")
+    shell(a, "qemu-img create -f qcow2 -b disk.raw -F raw overlay.qcow2")
+    shell(a, "qemu-img create -f qcow2 -o data_file=secret split.qcow2 1M")
+    shell(a, "qemu-img create -f vmdk -o subformat=monolithicFlat flat.vmdk 1M")
+    for source, text in (
+        ("short.qcow2", "damaged or incomplete"),
+        ("headless.qcow2", "no qcow2 image"),
+        ("short.raw", "incomplete"),
+        ("- <short.raw", "incomplete"),
+        ("- <disk.qcow2", "has the format qcow2"),
+        ("- </dev/null", "empty"),
+        ("disk.gz", "gzip"),
+        ("overlay.qcow2", "backing file"),
+        ("split.qcow2", "data file"),
+        ("flat.vmdk", "--follow-backing"),
+        ("missing", "No such file"),
+    ):
+        result = shell(a, f"{IMPORT} {source} bad", check=False)
+        say(result.stderr.strip())
+        refused(result, text)
+    require(not a.json("volume", "list") + a.json("volume", "list", "--trash"), "a volume is left")
+
+
+def interruptions(t, a):
+    os.mkfifo(t.path("pipe"))
+    for number, n_left in (signal.SIGTERM, 0), (signal.SIGKILL, 1):
+        command = t.popen(a.argv("volume", "import", t.path("pipe"), "vm", "--replicas", 1))
+        with open(t.path("pipe"), "wb") as pipe:
+            pipe.write(b"x" * 40 * MIB)
+            wait_until("the draft exists", lambda: a.json("volume", "list"))
+            command.send_signal(number)
+            require(command.wait(60 * SCALE) != 0, "an interrupted import has succeeded")
+        names = [v["name"] for v in a.json("volume", "list")]
+        require(len(names) == n_left and "vm" not in names, names)
+
+
+def round_trips(t, a):
+    say(shell(a, f"{IMPORT} disk.qcow2 vm").stdout)
+    (volume,) = a.json("volume", "list")
+    require((volume["size_bytes"], volume["sector_size_bytes"]) == (64 * MIB, 512), volume)
+    for name in "out.raw", "out.qcow2", "out.vmdk":
+        shell(a, f"qbd volume export vm {name}; qemu-img compare -F {name[4:]} disk.raw {name}")
+        require(os.stat(t.path(name)).st_blocks * 512 < 16 * MIB, f"{name} is not sparse")
+    for i, source in enumerate(("out.vmdk", "overlay.qcow2 --follow-backing", "<(cat disk.raw)")):
+        shell(a, f"{IMPORT} {source} v{i}; qbd volume export v{i} - | cmp - disk.raw")
+    refused(shell(a, f"{IMPORT} disk.raw vm", check=False), "exists")
+    refused(shell(a, "qbd volume export vm out.raw", check=False), "exists")
+    refused(shell(a, "qbd volume export vm - | true", check=False), "Broken pipe")
+    require(not a.json("snapshot", "list") + glob.glob(t.path("*.partial-*")), "something is left")
+
+
+def long_stream(a):
+    """The draft must grow, and the data does not end with a whole block."""
+    shell(a, f"echo a >long; truncate -s 1100M long; echo z >>long; {IMPORT} - long <long")
+    shell(a, "qbd snapshot create long@s; qbd volume export long@s copy")
+    shell(a, "qemu-img compare long copy")
+
+
+def scenario(t):
+    a = Host(t, "a")
+    a.init(clients="")
+    make_image(t)
+    bad_images(a)
+    interruptions(t, a)
+    round_trips(t, a)
+    long_stream(a)
+
+
+main(scenario)

@@ -1,0 +1,96 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""The lists say where a volume is, who uses it, how busy it is, and how much more data fits."""
+import http.client
+
+from hosts import SMALL, Api, Host, refused
+from qbdtest import MIB, main, require, say, wait_until
+
+ONE = "--replicas", 1
+
+
+def classes(a):
+    def wait_for_disk(name):
+        wait_until(name, lambda: a.json("volume", "show", "db")["disks"] == [name], 60, 0.2)
+
+    disks = [(d["class"], d["directory"]) for d in a.json("disk", "list")]
+    require(disks == [("slow", a.disk()), ("fast", a.disk(2))], disks)
+    refused(a.qbd("volume", "create", "db", "1g", *ONE, "--class", "tape", check=False), "tape")
+    a.qbd("volume", "create", "db", "0.5GiB", *ONE, "--class", "fast")
+    wait_for_disk("a-disk2")
+    a.qbd("volume", "set", "db", "class", "slow")
+    wait_for_disk("a-disk1")
+    capacity = a.json("status")["capacity"]
+    require([c["name"] for c in capacity["classes"]] == ["fast", "slow"], capacity)
+    for c in capacity["classes"]:
+        require(0 < c["available_bytes"] < capacity["available_bytes"], capacity)
+    a.qbd("disk", "set", "a-disk2", "class", "slow")
+    a.qbd("disk", "set", "a-disk1", "class", "tape")
+    wait_for_disk("a-disk2")
+    a.qbd("volume", "clone", "db", "copy")
+    require(a.json("volume", "show", "copy")["class"] == "slow", "the clone has another class")
+
+
+def top(t, a):
+    def shows_the_load():
+        report = a.json("top")
+        rows = report["volumes"][0], report["disks"][1]
+        return [row["name"] for row in rows if row["load"]["write_iops"]] == ["db", "a-disk2"]
+
+    load = t.load(a.uri("db"), "--size", 4 * MIB, "--workload", "write", "--rate", 200)
+    wait_until("the busy volume comes first, and its disk has load", shows_the_load, 60, 0.2)
+    for command, text in (
+        ("top --once", "db"),
+        ("volume ls", "127.0.0.1"),
+        ("volume show db", "127.0.0.1"),
+        ("disk list", "tape"),
+        ("disk show a-disk2", a.disk(2)),
+        ("host list", a.address),
+        ("host show a", a.address),
+        ("status", "left for data"),
+    ):
+        output = a.qbd(*command.split()).stdout
+        say(f"qbd {command}\n{output}")
+        require(text in output, f"qbd {command} lacks {text}")
+    load.finish()
+
+
+def script_with_token(t, a):
+    with open(t.path("events"), "w") as f:
+        t.popen(a.argv("events", "--follow"), stdout=f)
+    token = a.json("cluster", "token", "--role", "operator")
+    api = Api(a, bearer=token["token"])
+    body = {"name": "huge", "size_bytes": 1 << 40, "replicas": 1, "clients": ["typo"]}
+    warnings = str(api.expect(201, "POST", "/v1/volumes", body)["warnings"])
+    require("larger than every disk" in warnings and "typo" in warnings, warnings)
+    wait_until("the event names the token", lambda: f"token:{token['id']}" in a.read("../events"))
+    (largest,) = api.expect(200, "GET", "/v1/volumes?sort=-size_bytes&limit=1")
+    require(largest["name"] == "huge", largest)
+    api.expect(400, "GET", "/v1/volumes?sort=color")
+    for path in "tokens", "users", "clients":
+        api.expect(403, "POST", f"/v1/{path}", {})
+    require(Host(t, "b").join(token["token"], check=False).returncode, "it is a join token")
+    a.qbd("cluster", "token", "--revoke", token["id"])
+    api.expect(401, "GET", "/v1/status")
+
+
+def plain_http(a):
+    address = Api(a).address
+    for path, expected in ("/", (302, f"https://{address}/")), ("/v1/status", (400, None)):
+        connection = http.client.HTTPConnection(address)
+        connection.request("GET", path)
+        with connection.getresponse() as reply:
+            require((reply.status, reply.getheader("Location")) == expected, reply.headers)
+
+
+def scenario(t):
+    a = Host(t, "a")
+    a.init("--class", "slow")
+    a.qbd("disk", "add", a.disk(2), *SMALL, "--class", "fast")
+    classes(a)
+    top(t, a)
+    script_with_token(t, a)
+    plain_http(a)
+
+
+main(scenario)

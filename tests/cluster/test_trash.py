@@ -1,0 +1,89 @@
+#!/usr/bin/python3
+# SPDX-License-Identifier: Apache-2.0
+"""A deleted volume comes back whole from the trash, until its time ends or a disk needs room."""
+import wire
+from hosts import refused
+from qbdtest import MIB, main, require, run, say, wait_until
+
+
+def trash(c):
+    return sorted(v["trash"]["name"] for v in c.json("volume", "list", "--trash"))
+
+
+def delete(c, *words):
+    say(c.tool("volume", "delete", *words, "--yes").stdout.strip())
+
+
+def wait_until_unused(c, name):
+    wait_until("the client has left", lambda: c.status(name)["connections"] == 0, 60, 0.1)
+
+
+def comes_back_whole(t, c):
+    uri = c.create("db", "4M")
+    t.write_random(uri, "data", 4)
+    c.tool("snapshot", "create", "db@s")
+    c.tool("volume", "clone", "db@s", "copy")
+    c.tool("schedule", "set", "db", "--every", "1d", "--keep", 1)
+    wait_until_unused(c, "db")
+    delete(c, "copy", "db")
+    require(trash(c) == ["copy", "db"] and not c.json("snapshot", "list"), trash(c))
+    say(c.tool("volume", "list", "--trash").stdout)
+    for name in "db", "db@s", *(v["name"] for v in c.json("volume", "list", "--trash")):
+        result = run(["nbdinfo", "--size", uri.replace("/db", f"/{name}")], check=False)
+        require(result.returncode != 0, f"a client can open {name}")
+    c.tool("volume", "undelete", "copy")
+    t.compare(c.uri_of("copy"), "data")
+    c.create("db", "1M")
+    refused(c.tool("volume", "undelete", "db", check=False), "choose another name")
+    c.tool("volume", "undelete", "db", "old")
+    t.compare(uri.replace("/db", "/old@s"), "data")
+    require([s["volume"] for s in c.json("schedule", "list")] == ["old"], "the schedule is lost")
+
+
+def survives_the_catalog(t, c):
+    wait_until_unused(c, "copy")
+    delete(c, "copy")
+    c.kill("manager-1")
+    for replica in wire.replicas_of(c.dir):
+        replica.destroy(".catalog")
+    c.restart("manager-1")
+    c.tool("cluster", "rebuild-catalog", "--yes")
+    wait_until("the trash is found", lambda: trash(c) == ["copy"], 60, 0.1)
+    c.tool("volume", "undelete", "copy")
+    t.compare(c.uri_of("copy"), "data")
+
+
+def expires(c):
+    delete(c, "db")
+    c.set("keep-trash", "1s")
+    delete(c, "vol0")
+    wait_until("only the later entry expires", lambda: trash(c) == ["db"], 60, 0.1)
+    refused(c.tool("volume", "undelete", "vol0", check=False), "trash")
+    delete(c, c.json("volume", "list", "--trash")[0]["name"], "--now")
+    require(not trash(c), "--now has left the volume in the trash")
+    c.set("keep-trash", "1w")
+
+
+def makes_room(t, c):
+    for name, size in ("older", 32), ("newer", 4):
+        t.write_random(c.create(name), name, size)
+        wait_until_unused(c, name)
+        delete(c, name)
+    client = c.hold(c.create("live", "128M"))
+    for i in range(72):
+        client.pwrite(b"x" * MIB, i * MIB)
+    wait_until("the older entry goes", lambda: "older" not in trash(c), 120, 0.2)
+    require("nearly full" in c.tool("events").stdout, "no event explains the loss")
+    c.tool("volume", "undelete", "newer")
+
+
+def scenario(t):
+    c = t.cluster()
+    c.small("--no-polling", "--capacity", "128M")
+    comes_back_whole(t, c)
+    survives_the_catalog(t, c)
+    expires(c)
+    makes_room(t, c)
+
+
+main(scenario)
