@@ -319,6 +319,7 @@ struct daemon {
     struct replica_size size;
     struct daemon_node node;
     struct datadir data;
+    struct drive drive;
     struct shards shards;
     bool open, stopping;
     bool restarting; /* The process executes its program again after it has stopped. */
@@ -349,6 +350,7 @@ static int stay_up_failed(struct daemon *d, const char *reason)
                                 .superblock = &d->data.superblock,
                                 .listen_address = d->node.listen,
                                 .tls = d->node.tls.tls,
+                                .drive = d->drive,
                                 .pid = getpid()};
     int err = replica_open_failed(d->reactor[0], &o, reason);
     if (err) {
@@ -472,6 +474,7 @@ static int open_shards(void *user, unsigned thread)
         .superblock = &d->data.superblock,
         .listen_address = d->node.listen,
         .tls = d->node.tls.tls,
+        .drive = d->drive,
         .pid = getpid(),
         .scrub_bytes_per_s = a->scrub_bytes_per_s,
         .scrub_interval_ns = SCRUB_INTERVAL_NS,
@@ -601,6 +604,7 @@ static int run_daemon(struct arguments *a, char **argv)
     if (daemon_node_open(&d.node, a->common.state, ROLE_REPLICA) < 0)
         return 1;
     a->dir = d.node.config.data;
+    d.drive = check_drive(a->dir, d.node.config.disk_class);
     a->name = d.node.config.node.name;
     if (a->size.threads == 0)
         a->size.threads = d.node.config.threads;

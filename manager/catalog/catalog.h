@@ -7,17 +7,18 @@
  *
  *   kind      key       other members
  *   settings  cluster   version, level, and each setting that was changed
- *   node      identity  node (base/rpc/book_json.h), draining, lost, replaced, former, stamps
+ *   node      identity  node (base/rpc/book_json.h), draining, lost, replaced, former, stamps,
+ *                       drive, class
  *   host      name      rack, role, maintenance, restarting, removed
  *   volume    id        name, new_name, state ("creating", "live" or "deleted"), members, move,
- *                       base
+ *                       base, trash_age_s, health
  *   schedule  id/name   see manager/schedule/schedule.h
  *   restore   job id    see manager/schedule/restore_job.h
  *   token     any       defined by the routes that join hosts
  *   watch     cluster   led_s, outage_s (manager/routes/outage.c)
  *   user      name      see manager/login/sessions.h
  *
- * manager/history/ defines the kinds events, client-events, condition and capacity. */
+ * manager/history/ defines the kinds of events, condition and capacity. */
 #ifndef QBD_MANAGER_CATALOG_CATALOG_H
 #define QBD_MANAGER_CATALOG_CATALOG_H
 

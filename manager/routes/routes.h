@@ -136,6 +136,8 @@ struct view {
 void view_take(struct manager *m, struct view *ret);
 void view_free(struct view *v);
 json_t *view_volume(const struct view *view, const struct managed_volume *v);
+/* Returns texts about a size or a client in the request that is probably a mistake. */
+json_t *view_warnings(const struct view *view, const struct managed_volume *v, json_t *request);
 json_t *view_status(const struct manager *m, const struct view *v); /* Only during a term. */
 /* Returns the URL of a manager's web page, or NULL if it is unknown. */
 json_t *view_page(const struct manager *m, const struct uuid *manager);
@@ -162,6 +164,9 @@ void observer_end(struct manager *m); /* Does nothing unless observer_begin() wa
 struct managed_volume *request_volume(struct api_request *rq);
 bool request_check_size(struct api_request *rq, json_int_t size_bytes);
 bool request_check_replicas(struct api_request *rq, json_int_t n);
+/* These two functions handle the limits and the class in the body of a request. */
+bool job_check_properties(struct api_job *job);
+void request_set_properties(const struct api_request *rq, struct label *label);
 /* Adds the elements of the array to the list. `clients` may be NULL. */
 bool job_take_clients(struct api_job *job, json_t *clients, char list[LABEL_CLIENTS_BYTES]);
 /* Finds a disk by its id or name. Of two disks with one name, `older` selects the replaced one. */
@@ -191,7 +196,8 @@ route_fn route_status, route_metrics, route_list_volumes, route_get_volume, rout
     route_get_disk, route_list_hosts, route_get_host, route_ok_to_stop, route_list_orphans;
 route_fn route_book, route_get_catalog, route_found_catalog, route_get_settings, route_set_settings,
     route_upgrade;
-route_fn route_create_volume, route_change_volume, route_delete_volume, route_delete_orphan;
+route_fn route_create_volume, route_change_volume, route_delete_volume, route_undelete_volume,
+    route_delete_orphan;
 route_fn route_list_schedules, route_get_schedule, route_set_schedule, route_delete_schedule;
 route_fn route_list_backup_jobs, route_start_backup_job, route_get_backup_job,
     route_cancel_backup_job;
@@ -206,7 +212,7 @@ route_fn route_log_in, route_get_session, route_log_out, route_list_users, route
 route_fn route_list_events, route_get_history, route_get_trace, route_list_backups;
 route_fn route_move, route_get_move, route_cancel_move;
 route_fn route_drain, route_get_drain, route_cancel_drain, route_lost, route_get_lost,
-    route_cancel_lost, route_remove_disk, route_change_host, route_remove_host;
+    route_cancel_lost, route_change_disk, route_remove_disk, route_change_host, route_remove_host;
 route_fn route_list_clients, route_remove_client;
 
 #endif

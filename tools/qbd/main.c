@@ -21,6 +21,7 @@ static const struct subcommand subcommands[] = {
     {"cluster", command_cluster, "Create or join a cluster, and change its settings"},
     {"local", command_local, "Run a complete cluster on this machine"},
     {"status", command_status, "Show the cluster's health, problems, space and load"},
+    {"top", command_top, "Show the IOPS, throughput and latency of each volume and disk"},
     {"events", command_events, "Show what has happened to the cluster, and who has ordered it"},
     {"volume", command_volume, "Create, clone, list, change and delete volumes"},
     {"snapshot", command_snapshot, "Take, list, compare and delete snapshots"},
@@ -67,7 +68,7 @@ int main(int argc, char **argv)
     reserve_standard_descriptors();
     signal(SIGPIPE, SIG_IGN);
     on_exit(outcome_check_stdout, NULL);
-    if (argc >= 2 && strcmp(argv[1], "--version") == 0) {
+    if (argc >= 2 && (strcmp(argv[1], "--version") == 0 || strcmp(argv[1], "version") == 0)) {
         puts(version_text());
         return 0;
     }
@@ -77,6 +78,9 @@ int main(int argc, char **argv)
         memmove(argv + 1, argv + 2, (size_t)(argc - 2) * sizeof *argv);
         argv[argc - 1] = help;
     }
+    for (int i = 2; i < argc && strcmp(argv[i], "--") != 0; i++)
+        if (strcmp(argv[i], "-h") == 0)
+            argv[i] = help;
     if (argc >= 2 && strcmp(argv[1], help) == 0) {
         usage(stdout);
         return 0;

@@ -3,11 +3,15 @@
 #include <inttypes.h>
 
 #include "base/proto/client_list.h"
+#include "base/proto/table.h"
 #include "base/util/parse.h"
 #include "tools/qbd/admin/report.h"
+#include "tools/qbd/backup/io/task.h"
+#include "tools/qbd/backup/transfer.h"
 #include "tools/qbd/manage/output.h"
 #include "tools/qbd/manage/progress.h"
 #include "tools/qbd/manage/snapshot.h"
+#include "tools/qbd/manage/trash.h"
 
 static uint64_t size_argument(struct invocation *in, const char *text)
 {
@@ -15,7 +19,7 @@ static uint64_t size_argument(struct invocation *in, const char *text)
     if (parse_size(text, &bytes) < 0 || bytes == 0 || bytes % BLOCK_SIZE ||
         bytes / BLOCK_SIZE > GROUP_BLOCKS_MAX)
         verb_misused(in,
-                     "\"%s\" is not a valid size: use a whole number with K, M, G or T, such as "
+                     "\"%s\" is not a valid size: use a number with K, M, G or T, such as "
                      "500G, that is a multiple of 4K and at most %s",
                      text, size_text(GROUP_BLOCKS_MAX * BLOCK_SIZE).s);
     return bytes;
@@ -36,9 +40,10 @@ static json_t *find_volume(struct invocation *in)
 static json_t *patch(struct invocation *in, json_t *volume, json_t *change)
 {
     if (volume)
-        return verb_call(in, "PATCH", change, "/v1/volumes/%s", id_of(volume));
+        volume = verb_call(in, "PATCH", json_incref(change), "/v1/volumes/%s", id_of(volume));
     json_decref(change);
-    return NULL;
+    output_warnings(in, volume);
+    return volume;
 }
 
 static int sector_size_option(struct invocation *in)
@@ -51,10 +56,47 @@ static int sector_size_option(struct invocation *in)
     return (int)bytes;
 }
 
-static json_t *post_volume(struct invocation *in, json_t *body)
+/* Returns 0 for "none". The manager checks the range. */
+static json_int_t limit_argument(struct invocation *in, const char *text, bool is_size)
 {
-    if (in->option[VERB_CLIENTS])
-        json_object_set_new(body, "clients", client_list_split(in->option[VERB_CLIENTS]));
+    uint64_t n = 0;
+    if (strcmp(text, "none") == 0)
+        return 0;
+    if ((!is_size && text[strspn(text, "0123456789")]) || parse_size(text, &n) < 0 || n == 0 ||
+        n > INT64_MAX)
+        verb_misused(in, "\"%s\" is not a valid limit: use %s, or none", text,
+                     is_size ? "the bytes per second with K, M or G, such as 100M"
+                             : "the number of requests per second, such as 5000");
+    return (json_int_t)n;
+}
+
+#define PROPERTIES \
+    (TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(CLASS) | TAKES(IOPS_LIMIT) | TAKES(BANDWIDTH_LIMIT))
+
+/* Returns the members that the options give a new volume. The invocation owns the object. */
+static json_t *properties_of(struct invocation *in)
+{
+    const char *const *option = in->option;
+    json_t *o = json_pack("{ss*}", "class", option[VERB_CLASS]);
+    json_array_append_new(in->replies, o);
+    if (option[VERB_REPLICAS])
+        json_put_count(o, "replicas", (uint64_t)verb_replicas(in, option[VERB_REPLICAS]));
+    if (option[VERB_SECTOR_SIZE])
+        json_put_count(o, "sector_size_bytes", (uint64_t)sector_size_option(in));
+    if (option[VERB_CLIENTS])
+        json_object_set_new(o, "clients", client_list_split(option[VERB_CLIENTS]));
+    if (option[VERB_IOPS_LIMIT])
+        json_put_count(o, "iops_limit",
+                       (uint64_t)limit_argument(in, option[VERB_IOPS_LIMIT], false));
+    if (option[VERB_BANDWIDTH_LIMIT])
+        json_put_count(o, "bandwidth_limit_bytes",
+                       (uint64_t)limit_argument(in, option[VERB_BANDWIDTH_LIMIT], true));
+    return o;
+}
+
+static json_t *post_volume(struct invocation *in, json_t *properties, json_t *body)
+{
+    json_object_update(body, properties);
     return verb_call(in, "POST", body, "/v1/volumes");
 }
 
@@ -63,9 +105,9 @@ static int create_volume(struct invocation *in)
     const char *name = in->argument[0];
     uint64_t bytes = size_argument(in, in->argument[1]);
     int n = verb_replicas(in, in->option[VERB_REPLICAS]);
-    json_t *body = json_pack("{s:s, s:I, s:i, s:i}", "name", name, "size_bytes", (json_int_t)bytes,
-                             "replicas", n, "sector_size_bytes", sector_size_option(in));
-    json_t *volume = post_volume(in, body);
+    json_t *properties = properties_of(in);
+    json_t *volume = post_volume(
+        in, properties, json_pack("{ss sI}", "name", name, "size_bytes", (json_int_t)bytes));
     if (!volume && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
     /* A user who expects an empty volume must not be given one that has data. */
@@ -86,6 +128,10 @@ static void add_texts(json_t *volume)
     const char *job = json_text_or(volume, "job", NULL);
     json_object_set(volume, "rollback_text",
                     json_object_get(json_object_get(volume, "rollback"), "message"));
+    int64_t n_connections = json_number_or(volume, "connections", 0);
+    /* A front end with very many volumes names only the clients of the busiest ones. */
+    if (n_connections > 0 && json_array_size(json_object_get(volume, "connected")) == 0)
+        json_put_count(volume, "connected", (uint64_t)n_connections);
     if (json_is_object(base))
         json_object_set_new(
             volume, "base_text",
@@ -102,12 +148,15 @@ static int list_volumes(struct invocation *in)
                                             {"SIZE", "size_bytes"},
                                             {"USED", "used_bytes"},
                                             {"SNAPSHOTS", "snapshots"},
-                                            {"THEY HOLD", "snapshot_bytes"},
+                                            {"SNAPSHOT_USED", "snapshot_bytes"},
                                             {"HEALTH", "health_text"},
-                                            {"ATTACHED TO", "attached_to"},
+                                            {"ATTACHED_TO", "attached_to"},
+                                            {"CLIENTS", "connected"},
                                             {"BASE", "base_text"},
                                             {"DISKS", "disks"},
                                             {0}};
+    if (in->option[VERB_TRASH])
+        return trash_list(in);
     json_t *volume, *all = verb_call(in, "GET", NULL, "/v1/volumes%s",
                                      in->option[VERB_ALL] ? "?hidden=true" : "");
     size_t i;
@@ -143,7 +192,7 @@ static int show_volume(struct invocation *in)
                                            {"sector size:", "sector_size_bytes"},
                                            {"used:", "used_bytes"},
                                            {"snapshots:", "snapshots"},
-                                           {"they hold:", "snapshot_bytes"},
+                                           {"in snapshots:", "snapshot_bytes"},
                                            {"base:", "base_text"},
                                            {"job:", "job"},
                                            {"rollback:", "rollback_text"},
@@ -152,8 +201,10 @@ static int show_volume(struct invocation *in)
                                            {"attached to:", "attached_to"},
                                            {"holder:", "holder"},
                                            {"connections:", "connections"},
+                                           {"connected:", "connected"},
                                            {"client list:", "clients"},
                                            {"read-only:", "read_only"},
+                                           {"class:", "class"},
                                            {"csi:", "csi"},
                                            {"IOPS:", "iops_text"},
                                            {"bandwidth:", "bandwidth_text"},
@@ -163,8 +214,8 @@ static int show_volume(struct invocation *in)
                                             {"ROLE", "role"},
                                             {"STATE", "state"},
                                             {"POSITION", "position"},
-                                            {"BEHIND BY", "behind"},
-                                            {"TO COPY", "resync_left_bytes"},
+                                            {"BEHIND_BY", "behind"},
+                                            {"TO_COPY", "resync_left_bytes"},
                                             {0}};
     size_t i;
     if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
@@ -218,7 +269,6 @@ static int resize_volume(struct invocation *in)
                           : shrink ? "the data beyond the new end may be gone already; "
                                    : "",
                           name, bytes, shrink ? " --shrink --yes" : "", in->cluster.option);
-    output_warnings(in, volume);
     return output_result(in, volume, "%s has %s (%" PRIu64 " bytes)", name, size_text(bytes).s,
                          bytes);
 }
@@ -227,20 +277,6 @@ static int rename_volume(struct invocation *in)
 {
     json_t *volume = patch(in, find_volume(in), json_pack("{s:s}", "name", in->argument[1]));
     return output_result(in, volume, "renamed %s to %s", in->argument[0], in->argument[1]);
-}
-
-/* Returns 0 for "none". The manager checks the range. */
-static json_int_t limit_argument(struct invocation *in, const char *text, bool is_size)
-{
-    uint64_t n = 0;
-    if (strcmp(text, "none") == 0)
-        return 0;
-    if ((!is_size && text[strspn(text, "0123456789")]) || parse_size(text, &n) < 0 || n == 0 ||
-        n > INT64_MAX)
-        verb_misused(in, "\"%s\" is not a valid limit: use %s, or none", text,
-                     is_size ? "the bytes per second with K, M or G, such as 100M"
-                             : "the number of requests per second, such as 5000");
-    return (json_int_t)n;
 }
 
 static int set_property(struct invocation *in)
@@ -253,6 +289,8 @@ static int set_property(struct invocation *in)
         change = json_pack("{s:o}", "clients", client_list_split(value));
     else if (strcmp(key, "read-only") == 0)
         change = json_pack("{s:b}", "read_only", verb_switch(in, value));
+    else if (strcmp(key, "class") == 0)
+        change = json_pack("{s:s}", "class", value);
     else if (strcmp(key, "csi") == 0)
         change = json_pack("{s:b}", "csi", verb_switch(in, value));
     else if (strcmp(key, "iops-limit") == 0)
@@ -262,7 +300,7 @@ static int set_property(struct invocation *in)
     else
         verb_misused(
             in,
-            "unknown key \"%s\"; expected replicas, clients, read-only, csi, iops-limit or "
+            "unknown key \"%s\"; expected replicas, clients, read-only, class, csi, iops-limit or "
             "bandwidth-limit",
             key);
     return output_result(in, patch(in, find_volume(in), change), "%s: %s is set to \"%s\"",
@@ -336,67 +374,93 @@ static int move_volume(struct invocation *in)
     return 0;
 }
 
-/* Counts the clones that would lose their base. The manager cannot refuse a forced deletion. */
-static unsigned count_clones(struct invocation *in, json_t *origin, const char **ret_name)
+/* ---- images ---- */
+
+static struct image begin_transfer(struct invocation *in, const char *file)
 {
-    json_t *volume, *all = verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false");
-    unsigned n = 0;
-    size_t i;
-    json_array_foreach(all, i, volume) {
-        json_t *base = json_object_get(volume, "base");
-        if (strcmp(json_text_or(base, "volume_id", ""), id_of(origin)) == 0 && n++ == 0)
-            *ret_name = json_text_or(volume, "name", "");
-    }
-    return n;
+    const char *format = in->option[VERB_FORMAT];
+    if (format && !image_format_is_known(format))
+        verb_misused(in, "--format must be raw, qcow2 or vmdk, not \"%s\"", format);
+    task_begin(in->option[VERB_QUIET] ? PROGRESS_NONE : PROGRESS_TEXT, 0);
+    return (struct image){.name = file, .format = format};
 }
 
-static int confirm_deletion(struct invocation *in, json_t *volume)
+static int import_volume(struct invocation *in)
 {
-    char snapshots[96] = "", clones[160] = "";
-    const char *clone = "";
-    int64_t n = json_number_or(volume, "snapshots", 0);
-    unsigned n_clones = in->option[VERB_FORCE] ? count_clones(in, volume, &clone) : 0;
-    if (n > 0)
-        snprintf(snapshots, sizeof snapshots, ", and its %" PRId64 " snapshot%s with %s more", n,
-                 n == 1 ? "" : "s", output_size(volume, "snapshot_bytes").s);
-    if (n_clones > 0)
-        snprintf(clones, sizeof clones, ", and the base of %u clone%s %.63s", n_clones,
-                 n_clones == 1 ? "," : "s, such as", clone);
-    return verb_confirm(in, "destroys the volume %s (%s) and all its data%s%s", in->argument[0],
-                        output_size(volume, "size_bytes").s, snapshots, clones);
-}
-
-static int delete_volume(struct invocation *in)
-{
-    const char *name = in->argument[0];
-    if (in->option[VERB_FORCE] && in->option[VERB_DEFERRED])
-        verb_misused(in, "specify either --force or --deferred");
-    json_t *volume = find_volume(in);
-    if (!volume || confirm_deletion(in, volume) < 0)
+    json_t *properties = properties_of(in), *volume = NULL;
+    struct image image = begin_transfer(in, in->argument[0]);
+    if (cluster_open(&in->cluster, &in->where, &in->why) < 0)
         return -1;
-    json_t *reply = verb_call(in, "DELETE", NULL, "/v1/volumes/%s%s", id_of(volume),
-                              in->option[VERB_FORCE]      ? "?force=true"
-                              : in->option[VERB_DEFERRED] ? "?deferred=true"
-                                                          : "");
-    if (json_is_true(json_object_get(reply, "deferred")))
-        return output_result(in, reply, "hid the volume %s; it is freed with its last clone", name);
-    return output_result(in, reply, "deleted the volume %s", name);
+    if (image_open(&image, in->option[VERB_FOLLOW_BACKING], &in->why) < 0)
+        why_append(&in->why, "no volume was created");
+    else
+        volume = transfer_import(&in->cluster, &image, in->argument[1], properties, &in->why);
+    image_close(&image);
+    json_array_append_new(in->replies, volume);
+    output_warnings(in, volume);
+    return output_result(
+        in, volume, "imported the %s image as the volume %s: %s, with sectors of %" PRId64 " bytes",
+        image.format, in->argument[1], output_size(volume, "size_bytes").s,
+        json_number_or(volume, "sector_size_bytes", 0));
+}
+
+static int export_volume(struct invocation *in)
+{
+    struct snapshot_name name = snapshot_or_volume_argument(in, in->argument[0]);
+    struct image image = begin_transfer(in, in->argument[1]);
+    int err = transfer_export(in, &name, &image);
+    if (!err && image.temporary[0]) /* Otherwise the standard output may have the data. */
+        printf("exported %s to %s: %s, in the format %s\n", in->argument[0], image.name,
+               size_text(image.size_bytes).s, image.format);
+    image_close(&image);
+    return err;
 }
 
 /* ---- clones and rollback ---- */
 
+static json_t *clone_snapshot(struct invocation *in, json_t *origin, const char *snapshot,
+                              json_t *properties)
+{
+    return post_volume(in, properties,
+                       json_pack("{ss s{ss ss}}", "name", in->argument[1], "from", "volume_id",
+                                 id_of(origin), "snapshot", snapshot));
+}
+
+/* The snapshot is hidden at once, so it is freed with the clone. */
+static json_t *clone_present(struct invocation *in, json_t *origin, json_t *properties)
+{
+    char name[NAME_MAX_BYTES];
+    struct uuid id;
+    struct why why;
+    random_uuid(&id);
+    snprintf(name, sizeof name, "clone-%.40s-%.8s", in->argument[1], snapshot_id_text(&id).s);
+    json_t *snapshot = snapshot_take(&in->cluster, id_of(origin), name, &id,
+                                     !in->option[VERB_NO_FREEZE], &in->why);
+    if (!snapshot)
+        return NULL;
+    json_array_append_new(in->replies, snapshot);
+    output_warnings(in, snapshot);
+    json_t *clone = clone_snapshot(in, origin, name, properties);
+    struct api_client outcome = in->cluster.api;
+    json_t *hidden = cluster_call(&in->cluster, "DELETE", NULL, &why,
+                                  "/v1/volumes/%s/snapshots/%s?deferred=true", id_of(origin), name);
+    if (!hidden)
+        fprintf(stderr, "%s: warning: the snapshot %s@%s is left: %s\n", in->name, in->argument[0],
+                name, why.text);
+    json_decref(hidden);
+    in->cluster.api = outcome;
+    return clone;
+}
+
 static int clone_volume(struct invocation *in)
 {
-    struct snapshot_name base = snapshot_argument(in, in->argument[0]);
-    const char *name = in->argument[1], *replicas = in->option[VERB_REPLICAS];
-    int n = verb_replicas(in, replicas);
-    json_t *origin = volume_find(in, base.volume, false);
+    struct snapshot_name base = snapshot_or_volume_argument(in, in->argument[0]);
+    const char *name = in->argument[1];
+    json_t *properties = properties_of(in), *origin = volume_find(in, base.volume, false);
     if (!origin)
         return -1;
-    json_t *body =
-        json_pack("{ss s{ss ss} so*}", "name", name, "from", "volume_id", id_of(origin), "snapshot",
-                  base.snapshot, "replicas", replicas ? json_integer(n) : NULL);
-    json_t *clone = post_volume(in, body);
+    json_t *clone = base.snapshot[0] ? clone_snapshot(in, origin, base.snapshot, properties)
+                                     : clone_present(in, origin, properties);
     if (!clone && verb_outcome_is_unknown(in))
         return why_append(&in->why, "it is safe to repeat the command");
     /* A user who expects the snapshot's data must not be given a clone that was written to. */
@@ -437,12 +501,8 @@ static int flatten_volume(struct invocation *in)
 /* The argument may still have the @NAME of the command that began the rollback. */
 static int cancel_rollback(struct invocation *in)
 {
-    struct snapshot_name full;
-    const char *name = in->argument[0];
-    if (strchr(name, '@')) {
-        full = snapshot_argument(in, name);
-        name = full.volume;
-    }
+    struct snapshot_name full = snapshot_or_volume_argument(in, in->argument[0]);
+    const char *name = full.volume;
     json_t *volume = volume_find(in, name, false);
     if (!volume)
         return -1;
@@ -477,63 +537,86 @@ static int roll_back_volume(struct invocation *in)
     return 0;
 }
 
+static const struct verb volume_verbs[] = {
+    {"create", "NAME SIZE", "Create a thin volume", create_volume,
+     .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(JSON),
+     .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host. The "
+                "default sector size is 4096."},
+    {"list", "", "List the volumes", list_volumes,
+     .options = TAKES(ALL) | TAKES(TRASH) | TAKES(JSON),
+     .details = "USED is the present data, and SNAPSHOT_USED is the data that only snapshots have. "
+                "Each replica takes their sum. Both may lack the most recent writes."},
+    {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
+     .options = TAKES(JSON)},
+    {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
+     .options = TAKES(SHRINK) | TAKES(YES) | TAKES(JSON),
+     .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
+    {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = TAKES(JSON)},
+    {"move", "NAME", "Move one replica to another disk", move_volume,
+     .options = TAKES(FROM) | TAKES(TO) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
+    {"set", "NAME KEY VALUE", "Change a property of a volume", set_property, .options = TAKES(JSON),
+     .details = "Keys:\n"
+                "  replicas         1, 3 or 5\n"
+                "  clients          The whole list (see qbd volume allow --help)\n"
+                "  read-only        on or off\n"
+                "  class            The class of its disks, such as ssd, or any\n"
+                "  csi              Let the CSI driver manage it: on or off\n"
+                "  iops-limit       Requests per second, at least 10, or none\n"
+                "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
+    {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients,
+     .options = TAKES(JSON),
+     .details = "An empty list admits only storage hosts. Commas separate the elements:\n"
+                "  NAME                A host, or a client of qbd client add\n"
+                "  all                 Every client with a certificate or a pre-shared key\n"
+                "  plain:NETWORK/BITS  Clients without TLS, such as plain:192.0.2.0/24\n"
+                "  psk:NAME            A pre-shared key"},
+    {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client,
+     .options = TAKES(JSON),
+     .details = "The clients that the list no longer admits are disconnected."},
+    {"import", "FILE NAME", "Create a volume from a disk image", import_volume,
+     .options = PROPERTIES | TAKES(SECTOR_SIZE) | TAKES(FORMAT) | TAKES(FOLLOW_BACKING) |
+                TAKES(QUIET) | TAKES(JSON),
+     .details =
+         "With - as FILE, raw data comes from standard input. If the suffix names no format, the "
+         "contents decide. The default sector size is that of the image's GPT, or 512."},
+    {"export", "VOLUME[@NAME] FILE", "Write a volume or a snapshot to a new disk image",
+     export_volume, .options = TAKES(FORMAT) | TAKES(NO_FREEZE) | TAKES(QUIET),
+     .details =
+         "With - as FILE, raw data goes to standard output. If the suffix names no format, the "
+         "image is raw. A volume may stay in use, because a temporary snapshot is exported."},
+    {"clone", "VOLUME[@NAME] NEW", "Create a writable copy of a volume or a snapshot", clone_volume,
+     .options = PROPERTIES | TAKES(NO_FREEZE) | TAKES(JSON),
+     .details =
+         "The clone reads what it has not written from the snapshot. Without @NAME, a hidden "
+         "snapshot is taken for it. By default, it has the properties of its origin."},
+    {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
+     .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
+     .details =
+         "Clients go on meanwhile. With --force, it starts even if the disks may lack room."},
+    {"rollback", "VOLUME@NAME", "Return a volume to a snapshot", roll_back_volume,
+     .options = TAKES(YES) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
+     .details =
+         "The volume must be detached, and admits no client until the rollback has finished. "
+         "All snapshots stay. The rollback first checks the snapshot's data and, without "
+         "--force, the free space. With --cancel, the name of the volume is enough."},
+    {"delete", "NAME...", "Move volumes and their snapshots to the trash", trash_delete,
+     .options = TAKES(YES) | TAKES(NOW) | TAKES(FORCE) | TAKES(DEFERRED),
+     .details = "The trash keeps a volume for the time of the setting keep-trash, or until one "
+                "of its disks is nearly full. "
+                "A majority of the replicas must confirm that the volume is not in use. With "
+                "--force, a volume without a majority is destroyed at once."},
+    {"undelete", "NAME [NEW]", "Bring a volume back from the trash", trash_undelete,
+     .options = TAKES(JSON),
+     .details = "NAME is a name or an entry that qbd volume list --trash shows. NEW gives the "
+                "volume another name."},
+};
+
 int command_volume(int argc, char **argv)
 {
-    static const struct verb verbs[] = {
-        {"create", "NAME SIZE", "Create a thin volume", create_volume,
-         .options = TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(SECTOR_SIZE) | TAKES(JSON),
-         .details = "SIZE is a multiple of 4K, such as 500G. Each replica needs its own host."},
-        {"list", "", "List the volumes", list_volumes, .options = TAKES(ALL) | TAKES(JSON),
-         .details = "USED is the present data, and THEY HOLD is the data that only snapshots have. "
-                    "Each replica takes their sum. Both may lack the most recent writes."},
-        {"show", "NAME", "Show a volume, its replicas and its problems", show_volume,
-         .options = TAKES(JSON)},
-        {"resize", "NAME SIZE", "Change the size of a volume", resize_volume,
-         .options = TAKES(SHRINK) | TAKES(YES) | TAKES(JSON),
-         .details = "SIZE is the new size, such as 2T, or an increase, such as +10G."},
-        {"rename", "OLD NEW", "Rename a volume", rename_volume, .options = TAKES(JSON)},
-        {"move", "NAME", "Move one replica to another disk", move_volume,
-         .options = TAKES(FROM) | TAKES(TO) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
-        {"set", "NAME KEY VALUE", "Change a property of a volume", set_property,
-         .options = TAKES(JSON),
-         .details = "Keys:\n"
-                    "  replicas         1, 3 or 5\n"
-                    "  clients          The whole list (see qbd volume allow --help)\n"
-                    "  read-only        on or off\n"
-                    "  csi              Let the CSI driver manage it: on or off\n"
-                    "  iops-limit       Requests per second, at least 10, or none\n"
-                    "  bandwidth-limit  Bytes per second, such as 100M, at least 1M, or none"},
-        {"allow", "NAME LIST", "Add clients to the list of a volume", allow_clients,
-         .options = TAKES(JSON),
-         .details = "An empty list admits only storage hosts. Commas separate the elements:\n"
-                    "  NAME                A host, or a client of qbd client add\n"
-                    "  all                 Every client with a certificate or a pre-shared key\n"
-                    "  plain:NETWORK/BITS  Clients without TLS, such as plain:192.0.2.0/24\n"
-                    "  psk:NAME            A pre-shared key"},
-        {"disallow", "NAME ELEMENT", "Remove one element from that list", disallow_client,
-         .options = TAKES(JSON),
-         .details = "The clients that the list no longer admits are disconnected."},
-        {"clone", "VOLUME@NAME NEW", "Create a writable volume from a snapshot", clone_volume,
-         .options = TAKES(REPLICAS) | TAKES(CLIENTS) | TAKES(JSON),
-         .details =
-             "The clone reads what it has not written from the snapshot. It begins with the "
-             "origin's limits and, by default, with its clients and its number of replicas."},
-        {"flatten", "NAME", "Copy a clone's base into it, so that it needs no base", flatten_volume,
-         .options = TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
-         .details =
-             "Clients go on meanwhile. With --force, it starts even if the disks may lack room."},
-        {"rollback", "VOLUME@NAME", "Return a volume to a snapshot", roll_back_volume,
-         .options = TAKES(YES) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET) | TAKES(FORCE),
-         .details =
-             "The volume must be detached, and admits no client until the rollback has finished. "
-             "All snapshots stay. The rollback first checks the snapshot's data and, without "
-             "--force, the free space. With --cancel, the name of the volume is enough."},
-        {"delete", "NAME", "Delete a volume, its data and its snapshots", delete_volume,
-         .options = TAKES(YES) | TAKES(FORCE) | TAKES(DEFERRED),
-         .details = "A majority of the replicas must confirm that the volume is not in use. With "
-                    "--force, a volume without a majority is deleted anyway."},
-    };
-    return verb_dispatch(verbs, ARRAY_LEN(verbs), argc, argv);
+    int status = verb_dispatch(volume_verbs, ARRAY_LEN(volume_verbs), argc, argv);
+    if (status != 0)
+        task_end();
+    return status;
 }
 
 /* ---- orphans ---- */

@@ -11,6 +11,7 @@
 
 #include "base/proto/table.h"
 #include "manager/view/health/judgment.h"
+#include "manager/view/health/problems.h"
 
 /* A live volume of the catalog that no disk reports. */
 struct health_missing {
@@ -50,6 +51,8 @@ struct health_input {
     bool (*snapshots_of)(void *user, uint64_t group, const struct group_table **ret);
     /* Returns why the job of a group has stalled, or NULL if it has not. */
     const char *(*job_obstacle)(void *user, uint64_t group);
+    /* Returns the member `trash` of a VOLUME (openapi.json). */
+    json_t *(*trash_entry)(void *user, const struct inventory_group *g);
     void *user;
 };
 
@@ -75,10 +78,19 @@ struct volume_selection {
     const char *disk;   /* The name of a disk with a voter or a learner. */
     uint64_t base;      /* The id of the volume from which it was cloned. */
     bool resyncing;
-    bool hidden; /* Also selects deleted volumes that clones still need. */
+    bool hidden; /* Also selects the deleted volumes that still exist. */
+    bool trash;  /* Selects only the volumes in the trash. */
     bool detailed;
+    const char *sort;       /* NULL, or see health_can_sort(). A leading "-" reverses the order. */
     uint64_t offset, limit; /* The part of the list to return. */
 };
+
+/* Accepts "", "name", "health", "size_bytes", "used_bytes", "snapshots", "iops", "throughput" and
+ * the members of a LOAD (openapi.json). */
+bool health_can_sort(const char *key);
+enum health_level health_volume_level(const struct health_input *in,
+                                      const struct inventory_group *g);
+const char *volume_health_name(enum health_level level);
 
 /* These functions return arrays that are sorted by name. They leave out removed nodes, the
  * catalog, and groups that are hidden or not live. */
@@ -101,6 +113,11 @@ json_t *health_host_lag(const struct health_input *in, const char *host);
 /* Returns only the problems that warn of a cluster that fills up. It visits no volume. */
 json_t *health_space_warnings(const struct health_input *in);
 
+/* Returns the capacity of the largest disk of this class, or of all disks for "". */
+uint64_t health_largest_disk_bytes(const struct health_input *in, const char *disk_class);
+/* Returns how much data fits if each replica needs its own failure domain. `rooms` maps the name of
+ * each domain to its free bytes. */
+uint64_t health_usable_bytes(json_t *rooms, uint64_t n_replicas);
 struct plan_shard health_shard_space(const struct inventory_node *disk,
                                      const struct inventory_shard *shard);
 /* Returns how full a shard is, in blocks or in regions. It is 0 for a failed disk. */

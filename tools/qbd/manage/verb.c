@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "base/io/error.h"
 #include "base/util/parse.h"
 #include "base/util/text.h"
 #include "tools/qbd/common/outcome.h"
@@ -23,10 +24,9 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_CLIENTS] = {.name = "clients",
                       .arg = "LIST",
                       .doc = "Admit these clients (see qbd volume allow --help)"},
-    [VERB_SECTOR_SIZE] =
-        {.name = "sector-size",
-         .arg = "BYTES",
-         .doc = "Give the volume's devices sectors of 512 or 4096 bytes (default: 4096)"},
+    [VERB_SECTOR_SIZE] = {.name = "sector-size",
+                          .arg = "BYTES",
+                          .doc = "Give the volume's devices sectors of 512 or 4096 bytes"},
     [VERB_SHRINK] = {.name = "shrink",
                      .doc = "Allow a smaller size, which discards the data beyond the new end"},
     [VERB_FROM] = {.name = "from", .arg = "DISK", .doc = "Move the replica that is on this disk"},
@@ -52,8 +52,11 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_NO_FREEZE] = {.name = "no-freeze", .doc = "Do not freeze a mounted file system"},
     [VERB_DEFERRED] = {.name = "deferred",
                        .doc = "If clones need it, hide it now and free it with the last clone"},
-    [VERB_ALL] = {.name = "all", .doc = "Also list deleted volumes that clones still need"},
-    [VERB_ROLE] = {.name = "role", .arg = "ROLE", .doc = "storage (default), client or viewer"},
+    [VERB_ALL] = {.name = "all",
+                  .doc = "Also list the trash, and deleted volumes that clones need"},
+    [VERB_ROLE] = {.name = "role",
+                   .arg = "ROLE",
+                   .doc = "storage (default), client, viewer or operator"},
     [VERB_LIFE] = {.name = "life", .arg = "TIME", .doc = "Let the token expire after TIME"},
     [VERB_HOST] = {.name = "name", .arg = "HOST", .doc = "Admit only a host with this name"},
     [VERB_EVERY] = {.name = "every",
@@ -74,6 +77,30 @@ static const struct argp_option all_options[VERB_OPTIONS] = {
     [VERB_READ_ONLY] = {.name = "read-only", .doc = "Let the user see all, and change nothing"},
     [VERB_CSI] = {.name = "csi", .doc = "Give the user only the rights of the CSI driver"},
     [VERB_LIMIT] = {.name = "limit", .arg = "N", .doc = "Show the newest N events (default: 50)"},
+    [VERB_SORT] = {.name = "sort",
+                   .arg = "iops|throughput|latency",
+                   .doc = "Sort the volumes by this figure (default: iops)"},
+    [VERB_ONCE] = {.name = "once", .doc = "Print the tables once, also on a terminal"},
+    [VERB_NOW] = {.name = "now",
+                  .doc = "Destroy the data at once, and do not keep it in the trash"},
+    [VERB_TRASH] = {.name = "trash", .doc = "List the deleted volumes that can be undeleted"},
+    [VERB_CLASS] = {.name = "class",
+                    .arg = "CLASS",
+                    .doc = "Use only disks of this class, such as ssd"},
+    [VERB_IOPS_LIMIT] = {.name = "iops-limit",
+                         .arg = "N",
+                         .doc = "Allow at most N requests per second"},
+    [VERB_BANDWIDTH_LIMIT] = {.name = "bandwidth-limit",
+                              .arg = "SIZE",
+                              .doc = "Allow at most SIZE bytes per second"},
+    [VERB_FOLLOW] = {.name = "follow",
+                     .key = 'f',
+                     .doc = "Wait for new events, and print one on each line"},
+    [VERB_FORMAT] = {.name = "format",
+                     .arg = "raw|qcow2|vmdk",
+                     .doc = "The format of FILE (default: its suffix)"},
+    [VERB_FOLLOW_BACKING] = {.name = "follow-backing",
+                             .doc = "Also read the other files that the image names"},
 };
 
 static int key_of(unsigned option)
@@ -85,6 +112,7 @@ static int key_of(unsigned option)
 
 static void finish(struct invocation *in)
 {
+    free(in->argument);
     json_decref(in->replies);
     cluster_close(&in->cluster);
 }
@@ -158,8 +186,9 @@ static error_t parse(int key, char *arg, struct argp_state *state)
             return 0;
         }
     }
+    if (key == ARGP_KEY_ARG && strstr(in->verb->arguments, "..."))
+        expected = in->verb->arguments;
     if (key == ARGP_KEY_ARG && *expected) {
-        assert(state->arg_num < VERB_ARGUMENTS_MAX);
         in->argument[state->arg_num] = checked(in, expected, arg);
         return 0;
     }
@@ -176,6 +205,7 @@ int verb_run(const struct verb *verb, int argc, char **argv)
     struct argp_option options[VERB_OPTIONS + 1] = {0}, *next = options;
     struct invocation in = {.verb = verb, .name = argv[0]};
     char doc[2048];
+    in.argument = calloc_must((size_t)argc + strlen(verb->arguments), sizeof *in.argument);
     for (unsigned i = 0; i < VERB_OPTIONS; i++) {
         bool takes = verb->options >> i & 1;
         /* A script may pass --yes to every verb. */
@@ -241,12 +271,22 @@ static const char *other_command(const char *noun, const char *verb)
     return NULL;
 }
 
+static bool names_verb(const char *word, const char *verb)
+{
+    static const char *const aliases[][2] = {
+        {"ls", "list"}, {"rm", "delete"}, {"rm", "remove"}, {"info", "show"}};
+    bool found = strcmp(word, verb) == 0;
+    for (size_t i = 0; i < ARRAY_LEN(aliases); i++)
+        found |= strcmp(word, aliases[i][0]) == 0 && strcmp(verb, aliases[i][1]) == 0;
+    return found;
+}
+
 int verb_dispatch(const struct verb *verbs, size_t n, int argc, char **argv)
 {
     int at = find_verb(argc, argv);
     char name[64];
     for (size_t i = 0; at < argc && i < n; i++) {
-        if (strcmp(argv[at], verbs[i].name) != 0)
+        if (!names_verb(argv[at], verbs[i].name))
             continue;
         snprintf(name, sizeof name, "%s %s", argv[0], verbs[i].name);
         memmove(argv + 2, argv + 1, (size_t)(at - 1) * sizeof *argv);
@@ -322,4 +362,21 @@ int verb_confirm(struct invocation *in, const char *loss, ...)
     vsnprintf(text, sizeof text, loss, ap);
     va_end(ap);
     return confirm(text, &in->why);
+}
+
+int verb_delete_each(struct invocation *in,
+                     json_t *(*find)(struct invocation *in, const char *name),
+                     int (*destroy)(struct invocation *in, const char *name, json_t *found))
+{
+    json_t *found, *all = json_array();
+    size_t i;
+    json_array_append_new(in->replies, all);
+    for (i = 0; in->argument[i]; i++)
+        if (json_array_append(all, find(in, in->argument[i])) < 0)
+            return -1;
+    json_array_foreach(all, i, found)
+        if (destroy(in, in->argument[i], found) < 0)
+            return i ? why_append(&in->why, "those before %s were deleted, though", in->argument[i])
+                     : -1;
+    return 0;
 }

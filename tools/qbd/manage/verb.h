@@ -7,8 +7,6 @@
 #include "base/util/json.h"
 #include "tools/qbd/admin/cluster.h"
 
-#define VERB_ARGUMENTS_MAX 3u
-
 enum verb_option {
     VERB_JSON,
     VERB_YES,
@@ -46,14 +44,24 @@ enum verb_option {
     VERB_READ_ONLY,
     VERB_CSI,
     VERB_LIMIT,
+    VERB_SORT,
+    VERB_ONCE,
+    VERB_NOW,
+    VERB_TRASH,
+    VERB_CLASS,
+    VERB_IOPS_LIMIT,
+    VERB_BANDWIDTH_LIMIT,
+    VERB_FOLLOW,
+    VERB_FORMAT,
+    VERB_FOLLOW_BACKING,
     VERB_OPTIONS
 };
 #define TAKES(option) (UINT64_C(1) << VERB_##option)
 
 struct invocation {
     const struct verb *verb;
-    const char *name; /* Such as "qbd volume create". */
-    const char *argument[VERB_ARGUMENTS_MAX];
+    const char *name;      /* Such as "qbd volume create". */
+    const char **argument; /* A missing argument is NULL, and so is the one after the last. */
     const char *option[VERB_OPTIONS]; /* NULL if it was not given, and "" if it has no value. */
     struct cluster_option where;
     struct cluster_handle cluster;
@@ -63,8 +71,8 @@ struct invocation {
 
 struct verb {
     const char *name;
-    /* Such as "NAME SIZE" or "[KEY]". The words NAME, OLD, NEW, DISK, HOST and ID are checked to be
-     * valid names, so they are safe in a path. */
+    /* Such as "NAME SIZE", "NAME..." or "[KEY]". The words NAME, OLD, NEW, DISK, HOST and ID are
+     * checked to be valid names, so they are safe in a path. */
     const char *arguments;
     const char *summary;
     int (*run)(struct invocation *in); /* Returns 0, or -1 with the reason in in->why. */
@@ -88,6 +96,11 @@ json_t *verb_call(struct invocation *in, const char *method, json_t *body, const
 bool verb_outcome_is_unknown(const struct invocation *in);
 /* Says what would be lost, and asks on a terminal, unless --yes was given. Returns 0 or -1. */
 MUST_USE int verb_confirm(struct invocation *in, const char *loss, ...) PRINTF_LIKE(2, 3);
+/* Calls `find` for all arguments, and then `destroy` for each result. A misspelled name or a
+ * refused confirmation therefore deletes nothing. Returns 0 or -1. */
+int verb_delete_each(struct invocation *in,
+                     json_t *(*find)(struct invocation *in, const char *name),
+                     int (*destroy)(struct invocation *in, const char *name, json_t *found));
 /* Returns the text if it is a valid name, and exits otherwise. */
 const char *verb_name(struct invocation *in, const char *text);
 /* Parses "on" or "off", and exits if the text is anything else. */

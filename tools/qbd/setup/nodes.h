@@ -12,6 +12,7 @@
 struct disk_format {
     uint64_t wal_bytes, extent_bytes, capacity_bytes, shards;
     unsigned n_following; /* The same command adds this many further disks. */
+    char disk_class[DISK_CLASS_BYTES];
 };
 
 /* What a command does with a directory that is not a disk of this host yet. */
