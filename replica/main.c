@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/daemon/checks.h"
+#include "base/daemon/host_address.h"
 #include "base/daemon/node.h"
 #include "base/daemon/sizing.h"
 #include "base/io/error.h"
@@ -318,6 +319,7 @@ struct daemon {
     struct replica_size size;
     struct daemon_node node;
     struct datadir data;
+    struct drive drive;
     struct shards shards;
     bool open, stopping;
     bool restarting; /* The process executes its program again after it has stopped. */
@@ -348,6 +350,7 @@ static int stay_up_failed(struct daemon *d, const char *reason)
                                 .superblock = &d->data.superblock,
                                 .listen_address = d->node.listen,
                                 .tls = d->node.tls.tls,
+                                .drive = d->drive,
                                 .pid = getpid()};
     int err = replica_open_failed(d->reactor[0], &o, reason);
     if (err) {
@@ -471,6 +474,7 @@ static int open_shards(void *user, unsigned thread)
         .superblock = &d->data.superblock,
         .listen_address = d->node.listen,
         .tls = d->node.tls.tls,
+        .drive = d->drive,
         .pid = getpid(),
         .scrub_bytes_per_s = a->scrub_bytes_per_s,
         .scrub_interval_ns = SCRUB_INTERVAL_NS,
@@ -521,8 +525,11 @@ static int open_data(struct daemon *d)
 static int serve(struct daemon *d)
 {
     struct arguments *a = d->arguments;
-    struct replica_callbacks cb = {
-        .on_ready = on_ready, .on_fatal = on_fatal, .on_went_back = on_went_back, .user = d};
+    struct replica_callbacks cb = {.on_ready = on_ready,
+                                   .on_fatal = on_fatal,
+                                   .on_went_back = on_went_back,
+                                   .is_other_machine = host_address_is_foreign,
+                                   .user = d};
     if (d->lost[0])
         return stay_up_failed(d, d->lost);
     char *failed = failed_too_often(a);
@@ -597,6 +604,7 @@ static int run_daemon(struct arguments *a, char **argv)
     if (daemon_node_open(&d.node, a->common.state, ROLE_REPLICA) < 0)
         return 1;
     a->dir = d.node.config.data;
+    d.drive = check_drive(a->dir, d.node.config.disk_class);
     a->name = d.node.config.node.name;
     if (a->size.threads == 0)
         a->size.threads = d.node.config.threads;

@@ -9,6 +9,7 @@
 /* Changes of the disks' fill cause no event, so the planner also runs after this many polls. */
 #define PLAN_IDLE_POLLS 10u
 #define MOVE_DEADLINE_POLLS 180u /* For a move that copies nothing. */
+#define REOPEN_NS (10 * NS_PER_S)
 #define SURVEY_REUSE_POLLS 60u
 
 /* Gives equal names equal numbers, counting from 0. */
@@ -40,6 +41,7 @@ static void survey_disks(struct manager *m, struct move_survey *s)
         d->host = number_of(hosts, disk->node.host);
         d->rack = facts.rack ? number_of(racks, facts.rack) : PLAN_NONE;
         struct judgment judgment = judge_disk(m->inventory, disk, facts, wall_clock_s(m->reactor));
+        d->class_id = plan_class_id(facts.disk_class);
         d->state = judgment.plan;
         d->condition = judgment.condition;
         d->draining = facts.draining;
@@ -105,6 +107,7 @@ static void survey_group(struct move_survey *s, const struct managed_group *g, s
         .id = g->id,
         .size_bytes = (uint64_t)ms->size_blocks * BLOCK_SIZE,
         .used_bytes = reports ? inventory_stored_bytes(reports) : 0,
+        .class_id = plan_class_id(ms->label.disk_class),
         .is_catalog = ms->label.flags & LABEL_CATALOG,
         .busy = !may_move(g),
         .n_wanted = ms->label.n_replicas ? ms->label.n_replicas : membership_count_copies(ms),
@@ -141,10 +144,17 @@ static void find_cut_off_voters(const struct move_survey *s, struct managed_grou
         cut_off |= (unsigned)(!m->row.leased && s->disks[p->voter[i].disk].state == PLAN_DISK_UP)
                    << i;
     }
-    if (!cut_off || !membership_has_quorum(&g->membership, n_leases)) {
-        g->cut_off_ns = 0;
+    if (!membership_has_quorum(&g->membership, n_leases)) {
+        g->unheld_ns = g->unheld_ns ? g->unheld_ns : now_ns;
         return;
     }
+    /* A holder keeps releasing an idle volume, and the manager opens it again for a voter that is
+     * behind. Such a short pause does not restart heal-after. */
+    if (!cut_off || (g->unheld_ns && now_ns - g->unheld_ns > REOPEN_NS))
+        g->cut_off_ns = 0;
+    g->unheld_ns = 0;
+    if (!cut_off)
+        return;
     g->cut_off_ns = g->cut_off_ns ? g->cut_off_ns : now_ns;
     bool is_overdue =
         now_ns - g->cut_off_ns >= HELLO_TIMEOUT_NS + settings_heal_after_ns(g->manager);

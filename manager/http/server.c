@@ -110,6 +110,7 @@ static void begin_tls(struct client *c, struct MHD_Connection *connection)
     c->session =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)->tls_session;
     gnutls_certificate_server_set_request(c->session, GNUTLS_CERT_REQUEST);
+    gnutls_transport_set_pull_function(c->session, https_pull);
     gnutls_db_set_ptr(c->session, c); /* libmicrohttpd uses the session's other pointer. */
     gnutls_handshake_set_post_client_hello_function(c->session, on_client_hello);
 }
@@ -172,8 +173,11 @@ static void check_bearer(struct http_server *s, struct http_request *r, struct w
                                          .role = API_OPERATOR}};
     http_queue_call(&s->queue, &check);
     if (check.api.response.status == MHD_HTTP_OK) {
-        r->api.role = API_VIEWER;
-        because(identity, "token %s", json_text_or(check.api.response.json, "id", ""));
+        json_t *token = check.api.response.json;
+        r->api.role =
+            strcmp(json_text_or(token, "role", ""), "operator") == 0 ? API_OPERATOR : API_VIEWER;
+        because(identity, "token:%s", json_text_or(token, "id", ""));
+        TEXT_SET(r->api.token, identity->text);
     } else {
         r->api.response = check.api.response;
         check.api.response = (struct api_response){0};

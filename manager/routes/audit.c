@@ -26,7 +26,10 @@ static const struct wording {
     {"POST", "/v1/volumes", "volume_created",
      "created volume {name}[ of {size_bytes}][ as a clone of {origin}]"},
     {"PATCH", "/v1/volumes/{}", "volume_changed", "changed volume {subject}: {body}"},
-    {"DELETE", "/v1/volumes/{}", "volume_deleted", "deleted volume {subject}"},
+    {"DELETE", "/v1/volumes/{}", "volume_deleted",
+     "deleted volume {subject}[, which the trash keeps for {trash_seconds}]"},
+    {"POST", "/v1/volumes/{}/undelete", "volume_undeleted",
+     "brought volume {name} back from the trash"},
     {"POST", "/v1/volumes/{}/move", "move_ordered",
      "ordered a move of volume {subject} from disk {from}[ to {to}]"},
     {"DELETE", "/v1/volumes/{}/move", "move_canceled", "canceled the move of volume {subject}"},
@@ -48,6 +51,7 @@ static const struct wording {
      "in {target}]"},
     {"DELETE", "/v1/volumes/{}/schedule", "schedule_deleted",
      "deleted the schedule {name} of volume {subject}"},
+    {"PATCH", "/v1/disks/{}", "disk_changed", "changed disk {subject}: {body}"},
     {"DELETE", "/v1/disks/{}", "disk_removed", "removed disk {subject}"},
     {"POST", "/v1/disks/{}/drain", "drain_ordered", "began to drain disk {subject}"},
     {"DELETE", "/v1/disks/{}/drain", "drain_canceled", "canceled the drain of disk {subject}"},
@@ -97,6 +101,8 @@ static void put_value(struct message *to, const char *key, const json_t *value)
         put(to, "%s", json_is_true(value) ? "on" : "off");
     } else if (json_is_integer(value) && strstr(key, "_bytes")) {
         put(to, "%s", size_text((uint64_t)json_integer_value(value)).s);
+    } else if (json_is_integer(value) && strstr(key, "_seconds")) {
+        put(to, "%s", duration_text((uint64_t)json_integer_value(value) * NS_PER_S).s);
     } else if (value && !json_is_null(value)) {
         char *text = json_dumps(value, JSON_COMPACT | JSON_ENCODE_ANY);
         put(to, "%s", text ? text : "");
@@ -221,13 +227,14 @@ static void record(const struct api_request *rq)
         put(&message, "sent %s %s", rq->method, rq->path);
     if (request_has_flag(rq, "force") || field_flag(rq->body, "force"))
         put(&message, " by force");
+    const char *user = rq->user_name[0] ? rq->user_name : rq->token;
     const char *id = rq->argument[0] ? rq->argument : field_text(rq->response.json, "id");
     events_add(m->reactor, m->term.catalog,
                &(struct event){.severity = in_doubt ? "warning" : "info",
                                .code = w < end ? w->code : "order",
                                .message = message.text,
-                               .user = rq->user_name[0] ? rq->user_name : NULL,
-                               .host = rq->user_name[0] ? NULL : host_of(rq),
+                               .user = *user ? user : NULL,
+                               .host = *user ? NULL : host_of(rq),
                                .by_client = rq->role == API_CLIENT || rq->role == API_CSI,
                                .volume_id = is_below(rq, "/v1/volumes") ? group_key_parse(id) : 0});
 }

@@ -2,6 +2,9 @@
 /* The routes that only describe the cluster. Each polls the daemons first. */
 #include <stdlib.h>
 
+#include "base/proto/client_list.h"
+#include "base/rpc/principal.h"
+#include "base/util/units.h"
 #include "manager/routes/routes.h"
 #include "manager/schedule/scheduler.h"
 
@@ -28,6 +31,16 @@ static const char *job_obstacle(void *user, uint64_t group)
     if (!v || !managed_label(v)->job || manager_now(m) - v->progress.moved_ns < 10 * NS_PER_S)
         return NULL;
     return managed_job_obstacle(v);
+}
+
+static json_t *describe_trash_entry(void *user, const struct inventory_group *g)
+{
+    const struct manager *m = user;
+    const struct managed_volume *v = managed_peek(m, g->id);
+    const struct trash_entry *e = &g->membership.label.trash;
+    uint64_t left_s = v ? trash_left_ns(v) / NS_PER_S : e->keep_s;
+    return json_pack("{ss so so}", "name", e->name, "deleted_at", time_to_json(e->deleted_s),
+                     "expires_at", time_to_json(wall_clock_s(m->reactor) + left_s));
 }
 
 /* Iterates over a volume's orphan pins. Start with *cursor = 0. */
@@ -75,6 +88,7 @@ void view_take(struct manager *m, struct view *view)
     view->in.is_hidden = is_hidden;
     view->in.snapshots_of = snapshots_of;
     view->in.job_obstacle = job_obstacle;
+    view->in.trash_entry = describe_trash_entry;
     view->in.user = m;
     view->in.leading_since_ns = m->term.started_ns;
     take_outlooks(m, view);
@@ -107,6 +121,35 @@ json_t *view_volume(const struct view *view, const struct managed_volume *v)
     if (!reports)
         return health_missing_volume(&(struct health_missing){v->id, managed_name(v)});
     return health_volume(&view->in, reports, true);
+}
+
+static bool is_unknown_client(const struct book *book, const char *element)
+{
+    struct node n;
+    bool is_unknown = !strchr(element, ':') && strcmp(element, CLIENT_ALL) != 0;
+    for (uint32_t cursor = 0; is_unknown && principal_next(book, &cursor, &n);)
+        is_unknown = strcmp(n.name, element) != 0;
+    return is_unknown;
+}
+
+json_t *view_warnings(const struct view *view, const struct managed_volume *v, json_t *request)
+{
+    json_t *texts = json_array(), *clients = json_object_get(request, "clients"), *element;
+    uint64_t most = health_largest_disk_bytes(&view->in, managed_label(v)->disk_class);
+    size_t i;
+    if (field_number(request, "size_bytes") > most)
+        json_array_append_new(
+            texts,
+            json_sprintf(
+                "the volume is larger than every disk, so its writes fail before it has %s of data",
+                size_text(most).s));
+    json_array_foreach(clients ? clients : json_object_get(request, "add_clients"), i, element)
+        if (is_unknown_client(v->manager->book, json_string_value(element)))
+            json_array_append_new(texts,
+                                  json_sprintf("no host or client has the name %s yet; check it "
+                                               "with `qbd host list` and `qbd client list`",
+                                               json_string_value(element)));
+    return texts;
 }
 
 /* Returns the body, or NULL after it has ended the request. */
@@ -192,8 +235,15 @@ static json_t *render_all_volumes(struct api_request *rq, const struct view *v)
                                  .disk = field_text(rq->query, "disk"),
                                  .resyncing = request_has_flag(rq, "resyncing"),
                                  .hidden = request_has_flag(rq, "hidden"),
+                                 .trash = request_has_flag(rq, "trash"),
                                  .detailed = request_has_flag(rq, "detailed"),
+                                 .sort = field_text(rq->query, "sort"),
                                  .limit = UINT32_MAX};
+    if (!health_can_sort(s.sort)) {
+        api_fail(rq, 400, "invalid", "volumes cannot be sorted by %.64s; see /v1/openapi.json",
+                 s.sort);
+        return NULL;
+    }
     if (*s.health && strcmp(s.health, "healthy") != 0 && strcmp(s.health, "degraded") != 0 &&
         strcmp(s.health, "unavailable") != 0) {
         api_fail(rq, 400, "invalid",

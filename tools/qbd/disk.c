@@ -7,16 +7,51 @@
 
 static int list_disks(struct invocation *in)
 {
-    static const struct column columns[] = {{"NAME", "name"},
-                                            {"HOST", "host"},
-                                            {"STATE", "state"},
-                                            {"CAPACITY", "capacity_bytes"},
-                                            {"USED", "used_bytes"},
-                                            {"FILL", "fill_percent"},
-                                            {"VOLUMES", "volumes"},
-                                            {"ID", "id"},
-                                            {0}};
+    static const struct column columns[] = {{"NAME", "name"},       {"HOST", "host"},
+                                            {"STATE", "state"},     {"CAPACITY", "capacity_bytes"},
+                                            {"USED", "used_bytes"}, {"FILL", "fill_percent"},
+                                            {"VOLUMES", "volumes"}, {"CLASS", "class"},
+                                            {"DEVICE", "device"},   {"DIRECTORY", "directory"},
+                                            {"ID", "id"},           {0}};
     return output_list(in, "/v1/disks", columns);
+}
+
+static int show_disk(struct invocation *in)
+{
+    static const struct column fields[] = {{"name:", "name"},
+                                           {"id:", "id"},
+                                           {"host:", "host"},
+                                           {"address:", "address"},
+                                           {"directory:", "directory"},
+                                           {"device:", "device"},
+                                           {"serial:", "serial"},
+                                           {"class:", "class"},
+                                           {"state:", "state"},
+                                           {"error:", "error"},
+                                           {"capacity:", "capacity_bytes"},
+                                           {"used:", "used_bytes"},
+                                           {"fill:", "fill_percent"},
+                                           {0}};
+    static const struct column columns[] = {{"VOLUME", "name"},
+                                            {"USED", "used_bytes"},
+                                            {"SNAPSHOT_USED", "snapshot_bytes"},
+                                            {"HEALTH", "health"},
+                                            {0}};
+    json_t *disk = verb_call(in, "GET", NULL, "/v1/disks/%s", in->argument[0]);
+    json_t *volumes = disk
+                          ? verb_call(in, "GET", NULL, "/v1/volumes?hidden=true&poll=false&disk=%s",
+                                      json_text_or(disk, "name", ""))
+                          : NULL;
+    return output_details(in, disk, fields, volumes, columns);
+}
+
+static int set_property(struct invocation *in)
+{
+    const char *disk = in->argument[0], *value = in->argument[2];
+    if (strcmp(in->argument[1], "class") != 0)
+        verb_misused(in, "unknown key \"%s\"; expected class", in->argument[1]);
+    json_t *reply = verb_call(in, "PATCH", json_pack("{ss}", "class", value), "/v1/disks/%s", disk);
+    return output_result(in, reply, "%s has the class %s", disk, value);
 }
 
 static json_t *request(struct invocation *in, const char *disk, const char *action, bool dry_run)
@@ -79,6 +114,12 @@ int command_disk(int argc, char **argv)
         {"adopt", "DIR", "Run a disk of the cluster on this host", .command = command_disk_adopt},
         {"grow", "DISK", "Raise the capacity of a disk of this host", .command = command_disk_grow},
         {"list", "", "List the disks", list_disks, .options = TAKES(JSON)},
+        {"show", "DISK", "Show a disk, its drive and its volumes", show_disk,
+         .options = TAKES(JSON)},
+        {"set", "DISK KEY VALUE", "Change a property of a disk", set_property,
+         .options = TAKES(JSON),
+         .details =
+             "Keys:\n  class  A name such as ssd, hdd or nvme; volumes of another class move away"},
         {"drain", "DISK", "Move all replicas off a disk", drain_disk,
          .options = TAKES(DRY_RUN) | TAKES(NO_WAIT) | TAKES(CANCEL) | TAKES(QUIET)},
         {"remove", "DISK", "Remove a drained disk from the cluster", remove_disk,

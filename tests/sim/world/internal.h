@@ -39,6 +39,7 @@ struct sim_host {
     int32_t drift_ppm;
     struct sim_port port[2]; /* by enum sim_direction */
     uint64_t port_busy_until_ns[2];
+    int64_t wall_error_ns;
     bool silent; /* without power: nobody answers */
 };
 

@@ -88,6 +88,35 @@ static void a_dead_disk_is_replaced(void **state)
     expect_healthy();
 }
 
+static void a_drained_disk_is_named_as_the_obstacle(void **state)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    pass_s(5);
+    ask("POST /v1/disks/d4/drain");
+    ask("PATCH /v1/settings {'heal-after':'5s'}");
+    power_off("d3");
+    expect_problem("no_placement", "d4", "`qbd disk drain DISK --cancel`");
+    ask("DELETE /v1/disks/d4/drain");
+    expect_only("disk_gone");
+}
+
+static void a_drain_names_a_new_disk_that_has_died(void **state)
+{
+    add_disk("h4", RIG_DISK_BYTES);
+    pass_s(5);
+    cut("d4", "d1 d2 d3 fe1 fe2 fe3");
+    ask("POST /v1/disks/d3/drain");
+    pass_s(5);
+    power_off("d4");
+    add_disk("h5", RIG_DISK_BYTES);
+    pass_s(10);
+    assert_non_null(
+        strstr(json_dumps(ask("POST /v1/disks/d3/drain"), 0), "new disk does not answer"));
+    rebuild("d4");
+    pass_s(20);
+    assert_true(json_is_true(json_object_get(ask("POST /v1/disks/d3/drain"), "done")));
+}
+
 /* Advice: healing_paused */
 static void disks_that_are_really_lost_are_rebuilt(void **state)
 {
@@ -292,9 +321,9 @@ static void a_volume_that_grows_fast_is_deleted(void **state)
     sim_run_for(cluster->world, NS_PER_S * 6 * 3600);
     sim_resume(manager);
     start("d1 d2 d3 fe1 fe2 fe3");
-    expect_problem("full_soon", "", "delete or trim volumes");
+    expect_problem("full_soon", "", "delete them with --now");
     start("m2 m3");
-    ask("DELETE /v1/volumes/%" PRIu64, db);
+    ask("DELETE /v1/volumes/%" PRIu64 "?now", db);
     expect_healthy();
 }
 
@@ -413,6 +442,18 @@ static void a_disk_that_no_longer_crashes_is_trusted_again(void **state)
     expect_healthy();
 }
 
+static void half_of_the_disks_can_be_unreliable(void **state)
+{
+    add_disk("h3", RIG_DISK_BYTES);
+    for (unsigned i = 0; i < 5; i++) {
+        pass_s(65);
+        power_off("d3 d4");
+        start("d3 d4");
+    }
+    expect_problem("disk_unreliable", "d3", "`qbd disk drain d3 --cancel`");
+    expect_problem("disk_unreliable", "d4", "`qbd disk drain d4 --cancel`");
+}
+
 /* ---- schedules ---- */
 
 static struct child *start_backup(struct launcher *self, const struct launch *l, struct why *why)
@@ -449,6 +490,8 @@ int main(int argc, char **argv)
         TEST(daemons_are_started_again),
         TEST(clients_move_to_another_front_end),
         TEST(a_dead_disk_is_replaced),
+        TEST(a_drained_disk_is_named_as_the_obstacle),
+        TEST(a_drain_names_a_new_disk_that_has_died),
         TEST(disks_that_are_really_lost_are_rebuilt),
         TEST(the_manager_adds_replicas_when_it_gets_a_disk),
         TEST(the_disk_of_an_origin_is_brought_back),
@@ -466,6 +509,7 @@ int main(int argc, char **argv)
         TEST(all_disks_are_started_and_scrubbed),
         TEST(hung_and_slow_disks_are_rebuilt),
         TEST(a_disk_that_no_longer_crashes_is_trusted_again),
+        TEST(half_of_the_disks_can_be_unreliable),
         TEST(a_slow_backup_gets_a_longer_interval),
     };
     cmocka_set_test_filter(argv[1]);

@@ -103,6 +103,14 @@ static void a_group_without_a_majority_gets_no_step(void **state)
     assert_false(model_step(&m));
 }
 
+static void a_cut_off_voter_is_replaced(void **state)
+{
+    start(4, 0, 1);
+    m.groups->voter[0].state = PLAN_MEMBER_CUT_OFF;
+    model_settle(&m);
+    assert_true(model_is_whole(&m, false));
+}
+
 static void a_lost_learner_is_replaced(void **state)
 {
     start(5, 0, 1);
@@ -181,6 +189,24 @@ static void the_operator_moves_a_member(void **state)
     model_settle(&m);
     assert_int_equal(m.disks[1].shard->groups, 0);
     assert_int_equal(m.disks[3].shard->groups, 1);
+}
+
+static void a_volume_stays_within_its_class(void **state)
+{
+    start(6, 0, 8);
+    for (unsigned i = 0; i < 6; i++)
+        m.disks[i].class_id = plan_class_id(i < 3 ? "hdd" : "ssd");
+    for (unsigned i = 0; i < 8; i++)
+        m.groups[i].class_id = plan_class_id("ssd");
+    model_settle(&m);
+    for (unsigned i = 0; i < 6; i++)
+        assert_int_equal(m.disks[i].shard->groups, i < 3 ? 0 : 8);
+    model_set_state(&m, 5, PLAN_DISK_LOST);
+    assert_false(model_step(&m));
+    assert_int_equal(m.n_unplaced, 8);
+    m.disks[0].class_id = plan_class_id("ssd");
+    model_settle(&m);
+    assert_int_equal(m.disks[0].shard->groups, 8);
 }
 
 static void a_move_cannot_end_on_its_source(void **state)
@@ -388,12 +414,14 @@ int main(void)
         TEST(a_mass_failure_heals_only_disks_marked_as_lost),
         TEST(a_group_without_a_place_stays_degraded),
         TEST(a_group_without_a_majority_gets_no_step),
+        TEST(a_cut_off_voter_is_replaced),
         TEST(a_lost_learner_is_replaced),
         TEST(the_catalog_follows_the_number_of_hosts),
         TEST(the_catalog_heals_first_and_sources_are_limited),
         TEST(the_operator_changes_the_number_of_voters),
         TEST(a_protected_voter_outlasts_a_lower_number_of_voters),
         TEST(the_operator_moves_a_member),
+        TEST(a_volume_stays_within_its_class),
         TEST(a_move_cannot_end_on_its_source),
         TEST(a_third_rack_takes_a_voter_of_every_group),
         TEST(rebalancing_rests_although_the_hosts_prevent_an_even_fill),

@@ -3,7 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "manager/view/plan/plan.h"
+#include "manager/view/health/health.h"
 #include "tools/csi/controller/controller.h"
 
 /* A token names the last id of its page, so a deletion does not shift the later pages. */
@@ -220,7 +220,7 @@ int controller_list_snapshots(struct grpc_call *call, const Csi__V1__ListSnapsho
 /* ---- capacity ---- */
 
 /* Returns an object with each host's bytes on the disks that take new volumes. */
-static json_t *room_by_host(struct grpc_call *call, json_t *disks)
+static json_t *room_by_host(struct grpc_call *call, json_t *disks, const char *disk_class)
 {
     json_t *hosts = controller_keep(call, json_object()), *disk;
     size_t i;
@@ -228,21 +228,11 @@ static json_t *room_by_host(struct grpc_call *call, json_t *disks)
         const char *host = text_of(disk, "host");
         int64_t room = json_number_or(disk, "capacity_bytes", 0) / 100 * FILL_NO_VOLUMES_PERCENT -
                        json_number_or(disk, "used_bytes", 0);
-        if (room > 0 && strcmp(text_of(disk, "state"), "up") == 0)
+        if (room > 0 && strcmp(text_of(disk, "state"), "up") == 0 &&
+            (!*disk_class || strcmp(text_of(disk, "class"), disk_class) == 0))
             json_object_set_new(hosts, host, json_integer(json_number_or(hosts, host, 0) + room));
     }
     return hosts;
-}
-
-/* Each replica needs its own host, so a host can take each byte only once. */
-static bool fits(json_t *hosts, int64_t bytes, int64_t replicas)
-{
-    const char *name;
-    json_t *room;
-    int64_t sum = 0;
-    json_object_foreach(hosts, name, room)
-        sum += json_integer_value(room) < bytes ? json_integer_value(room) : bytes;
-    return sum / replicas >= bytes;
 }
 
 int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRequest *request,
@@ -260,10 +250,8 @@ int controller_get_capacity(struct grpc_call *call, const Csi__V1__GetCapacityRe
     json_t *disks = managers_ask(call, "GET", NULL, "/v1/disks").json;
     if (!disks)
         return -1;
-    json_t *hosts = room_by_host(call, disks);
+    json_t *hosts = room_by_host(call, disks, text_of(settings, "class"));
     int64_t replicas = json_number_or(settings, "replicas", CONTROLLER_REPLICAS_DEFAULT);
-    for (int64_t step = INT64_C(1) << 60; step >= BLOCK_SIZE; step /= 2)
-        if (fits(hosts, response->available_capacity + step, replicas))
-            response->available_capacity += step;
+    response->available_capacity = (int64_t)health_usable_bytes(hosts, (uint64_t)replicas);
     return 0;
 }
