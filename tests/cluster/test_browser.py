@@ -298,7 +298,8 @@ def test_read_only(c, b, page):
     b.press("Log out")
     b.see("Log in to qbd")
     log_in(b, "bob")
-    for section, text in zip(SECTIONS, ("healthy", "replica-3", "vol0", "mail", "restored"), strict=True):
+    texts = "healthy", "replica-3", "vol0", "mail", "restored"
+    for section, text in zip(SECTIONS, texts, strict=True):
         b.press(section)
         b.see(section, "h1")
         b.see(text, "main")

@@ -3,6 +3,7 @@
 """Images enter and leave a closed cluster unchanged. A bad image leaves no volume behind."""
 import glob
 import os
+import re
 import signal
 
 from gpt_image import make_image
@@ -14,7 +15,9 @@ IMPORT = "qbd volume import --replicas 1"
 
 def shell(host, command, **options):
     env = os.environ | {"PATH": f"{BIN}:{os.environ['PATH']}", "QBD_ROOT": host.dir}
-    return run(["bash", "-eo", "pipefail", "-c", command], env=env, cwd=f"{host.dir}/..", **options)
+    r = run(["bash", "-eo", "pipefail", "-c", command], env=env, cwd=f"{host.dir}/..", **options)
+    r.stderr = re.sub(r"(?m)^(im|ex)ported \d.*\n", "", r.stderr)  # A slow machine shows progress.
+    return r
 
 
 def bad_images(a):
