@@ -42,13 +42,15 @@ struct credits wire_encode_credits(const struct credits *c)
     return (struct credits){.blocks = c->blocks,
                             .slot_limit = c->slot_limit,
                             .emergency_blocks = c->emergency_blocks,
+                            .window_shift = c->window_shift,
                             .growing = c->growing ? 1 : 0};
 }
 
 const char *wire_check_credits(const struct credits *c)
 {
     static const struct credits zero;
-    if (c->growing > 1 || memcmp(c->reserved, zero.reserved, sizeof c->reserved) != 0)
+    if (c->growing > 1 || c->window_shift > WINDOW_CLOSED ||
+        memcmp(c->reserved, zero.reserved, sizeof c->reserved) != 0)
         return "malformed credits";
     return NULL;
 }

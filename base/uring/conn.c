@@ -14,6 +14,7 @@
 /* Try a host's next address after this time without a reply. Callers wait 2 s for all
  * addresses together. */
 #define NEXT_ADDRESS_NS (NS_PER_S / 2)
+#define KERNEL_UNSENT_BYTES (128 << 10)
 #define UNIX_BUFFER_BYTES (4 << 20) /* unix sockets don't tune their buffers themselves */
 
 /* ---- closing ---- */
@@ -138,6 +139,9 @@ static void tune(struct uconn *c, int family)
     c->is_unix = family == AF_UNIX;
     if (!c->is_unix) {
         (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
+        /* Bytes in the kernel cannot be overtaken. This does not limit the bytes in flight. */
+        (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &(int){KERNEL_UNSENT_BYTES},
+                         sizeof(int));
         keep_alive(fd);
         return;
     }
@@ -213,6 +217,15 @@ static int connect_next(struct uconn *c)
     return c->connect_err;
 }
 
+/* A link-local address is not valid without an interface. */
+static bool address_is_routable(const struct sockaddr *sa)
+{
+    const struct sockaddr_in6 *v6 = (const void *)sa;
+    return sa->sa_family == AF_INET ||
+           (sa->sa_family == AF_INET6 &&
+            (!IN6_IS_ADDR_LINKLOCAL(&v6->sin6_addr) || v6->sin6_scope_id));
+}
+
 static void on_connected(struct ureq *q, int res, unsigned flags)
 {
     struct uconn *c = container_of(q, struct uconn, connect);
@@ -222,6 +235,8 @@ static void on_connected(struct ureq *q, int res, unsigned flags)
         return;
     }
     uring_timer_cancel(c->conn.reactor, &c->linger);
+    if (res == -EINVAL && address_is_routable(&c->addresses->a[c->next_address - 1].sa))
+        res = -EHOSTUNREACH; /* The route is a blackhole route. */
     if (res < 0) {
         note_connect_error(c, res == -ECANCELED ? -ETIMEDOUT : res);
         if (connect_next(c) < 0)

@@ -145,7 +145,7 @@ static void open_catalog(struct manager *m, const struct inventory_group *g)
                                      .hint = &g->membership,
                                      .frontend_name = m->self.name,
                                      .retain_bytes = CATALOG_RETAIN_BYTES,
-                                     .tls = m->tls};
+                                     .pool = m->connections};
     struct volume_callbacks cb = {.on_state = on_volume_state, .on_fenced = on_fenced, .user = m};
     int err = volume_open(m->reactor, &options, &cb, &m->term.volume);
     if (err < 0 && error_filter_admits(&m->errors, manager_now(m), error_text(err)))
@@ -184,7 +184,9 @@ static void consider_giving_way(struct manager *m)
     else if (m->term.leading && manager_now(m) - m->giving_way.equal_ns < GIVE_WAY_DELAY_NS)
         better = NULL;
     else if (m->term.leading)
-        log_warning("this manager gives way to %s, which reaches more daemons", better->node.name);
+        log_warning(
+            "this manager gives way to %s, which reaches more daemons or has a better clock",
+            better->node.name);
     m->giving_way.to = better;
 }
 

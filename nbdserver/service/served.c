@@ -19,6 +19,8 @@
  * The holder can, and reports the stalls. The standby reports only the waiting beyond this time.
  */
 #define LIMIT_WAIT_NS (60 * NS_PER_S)
+/* An outage makes all volumes search for their members, and each lookup may ask every disk. */
+#define LOOKUPS_PER_S 64u
 
 struct nbd_waiters served_waiters(const struct served_volume *sv)
 {
@@ -141,7 +143,7 @@ static int open_session(struct served_volume *sv, const struct membership *hint)
         .budget = s->budget.limit_bytes ? &s->budget : NULL,
         .inflight_bytes = s->options.inflight_bytes,
         .fail_after_ns = s->options.fail_after_ns,
-        .tls = s->options.cluster_tls,
+        .pool = s->connections,
     };
     struct volume_callbacks cb = {.on_state = on_state,
                                   .on_fenced = on_fenced,
@@ -210,8 +212,10 @@ bool served_is_missing(const struct served_volume *sv)
 static void look_again(struct served_volume *sv)
 {
     struct service *s = sv->service;
-    if (sv->lookup.reactor || !volume_needs_hint(sv->volume))
+    if (sv->lookup.reactor || !volume_needs_hint(sv->volume) ||
+        io_now(s->reactor) < sv->next_lookup_ns)
         return;
+    sv->next_lookup_ns = io_now(s->reactor) + s->by_group.n * NS_PER_S / LOOKUPS_PER_S;
     sv->lookup = (struct lookup){.reactor = s->reactor,
                                  .rpc = s->rpc,
                                  .book = s->options.book,

@@ -76,12 +76,25 @@ static void fail(struct connection *s, const struct stamp *stamp)
     reactor_post(r->reactor, first->reactor, &first->stamps->msg);
 }
 
+static bool is_on_clone_of_this_host(const struct connection *s)
+{
+    const struct replica *r = s->replica;
+    struct node self, caller;
+    return book_find(r->book, &r->superblock.identity, &self) &&
+           book_find_name(r->book, s->caller.name, &caller) &&
+           strcmp(self.host, caller.host) == 0 && r->cb.is_other_machine &&
+           r->cb.is_other_machine(s->caller.address);
+}
+
 static bool passes(struct connection *s, const struct stamp *stamp)
 {
     if (store_check_stamp(s->replica->store, stamp))
         return true;
+    /* Such a daemon has seen the clone's copy of this disk, which has acknowledged nothing. */
+    if (stamp->batch == 0 && is_on_clone_of_this_host(s))
+        return true;
     fail(s, stamp);
-    wire_peer_refuse(&s->caller.peer,
+    wire_peer_refuse(&s->caller.connection->peer,
                      "%s went back in time and gives up its replicas; see qbd status",
                      s->replica->superblock.name);
     return false;
@@ -176,8 +189,8 @@ void stamps_on_check(struct connection *s, const struct replica_group *g, const 
                         .u.checked = {m->u.check.stamp, *store_stamp(r->store)}};
     caller_reply(&s->caller, m, reply);
     if (r->stamps->wait_until_ns != 0) {
-        s->awaits_manager = true;
-        caller_pause(&s->caller);
+        connection_of(s->caller.connection)->awaits_manager = true;
+        caller_pause(s->caller.connection);
     }
 }
 
@@ -227,8 +240,8 @@ void stamps_send(struct connection *s, const struct replica_group *g)
     static const struct peer_stamps none;
     const struct peer_stamps *saved = store_peer_stamps(g->replica->store, g->id);
     if (memcmp(saved, &none, sizeof none) != 0)
-        wire_peer_send(&s->caller.peer,
-                       &(struct msg){.type = MSG_STAMPS, .group = g->id, .u.stamps = saved});
+        caller_send(&s->caller,
+                    &(struct msg){.type = MSG_STAMPS, .group = g->id, .u.stamps = saved});
 }
 
 void stamps_init(struct replica *r)

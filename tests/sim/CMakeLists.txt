@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 # The simulated implementation of the I/O boundary. Unit tests use it too.
 add_library(qbd_sim STATIC
-  world/cache.c world/conn.c world/dev.c world/disk.c world/msg_queue.c world/net.c
-  world/reactor.c world/space.c world/world.c)
+  world/cache.c world/capacity.c world/conn.c world/dev.c world/disk.c world/msg_queue.c
+  world/net.c world/reactor.c world/space.c world/world.c)
 target_link_libraries(qbd_sim PUBLIC qbd_base)
 
 # qbd-sim runs a whole cluster. It includes the logic of `qbd status`.
@@ -14,6 +14,7 @@ add_executable(qbd-sim main.c
   faults/alter.c faults/atlas.c faults/disk.c faults/faults.c faults/full.c faults/guests.c
   faults/lost.c faults/net.c faults/restore.c faults/scenario.c faults/scene.c faults/storage.c
   faults/storm.c
+  load/clients.c load/daemons.c load/isolation.c load/run.c load/shares.c load/storms.c
   managed/checker.c managed/clients.c managed/daemons.c managed/faults.c managed/operator.c
   managed/family.c managed/lasting.c managed/pins.c managed/run.c
   workload/cells.c workload/clone_client.c workload/members.c workload/nbd_client.c
@@ -52,7 +53,12 @@ add_test(NAME sim/managers COMMAND qbd-sim --managers --seeds ${some} --jobs 2)
 add_test(NAME sim/managers_beyond COMMAND qbd-sim --managers --beyond --seeds ${few} --jobs 2)
 add_test(NAME sim/fresh_managers COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/fresh $<TARGET_FILE:qbd-sim>
   ${CMAKE_SOURCE_DIR} ${fresh} --managers --jobs 2)
-set_tests_properties(sim/managers sim/managers_beyond sim/fresh_managers
+add_test(NAME sim/load COMMAND qbd-sim --load --seeds 12..23 --jobs 2)
+add_test(NAME sim/load_variants COMMAND qbd-sim --load --seeds 24..131 --jobs 2)
+add_test(NAME sim/load_storm COMMAND qbd-sim --load=storm --seeds 1..3 --jobs 2)
+add_test(NAME sim/load_peer_storm COMMAND qbd-sim --load=peer-storm --seeds 1..2 --jobs 2)
+set_tests_properties(sim/load sim/load_variants sim/load_storm sim/load_peer_storm
+  sim/managers sim/managers_beyond sim/fresh_managers
   sim/campaign sim/fresh sim/beyond sim/members sim/resize sim/lost sim/restore
   sim/full sim/snapshots sim/status sim/threads sim/beyond_resync sim/stamps sim/guests
   PROPERTIES LABELS sim TIMEOUT 900 PROCESSORS 2)

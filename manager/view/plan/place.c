@@ -143,10 +143,9 @@ static enum fit fit_of_state(const struct planner *p, const struct search *s, ui
     return is_suspect ? FIT_SUSPECT : p->in->disks[disk].maintenance ? FIT_MAINTENANCE : FIT_OK;
 }
 
-enum fit place_fit(const struct planner *p, const struct search *s, uint32_t disk)
+static enum fit fit_without_drain(const struct planner *p, const struct search *s, uint32_t disk)
 {
-    const struct plan_disk *d = &p->in->disks[disk];
-    if (d->state == PLAN_DISK_LOST || d->draining)
+    if (p->in->disks[disk].state == PLAN_DISK_LOST)
         return FIT_LEAVING;
     if (has_member(s->group, disk))
         return FIT_HAS_MEMBER;
@@ -159,7 +158,17 @@ enum fit place_fit(const struct planner *p, const struct search *s, uint32_t dis
     enum fit fit = fit_of_state(p, s, disk);
     if (fit < (s->tolerated ? s->tolerated : FIT_OK))
         return fit;
-    return fit == FIT_DOWN ? FIT_OK : fit_of_space(p, s, disk);
+    if (fit == FIT_DOWN)
+        return p->load[disk].has_voters || s->tolerates_emptied ? FIT_OK : FIT_DOWN;
+    return fit_of_space(p, s, disk);
+}
+
+enum fit place_fit(const struct planner *p, const struct search *s, uint32_t disk)
+{
+    enum fit fit = fit_without_drain(p, s, disk);
+    if (!p->in->disks[disk].draining)
+        return fit;
+    return fit >= FIT_BUSY ? FIT_DRAINING : FIT_LEAVING;
 }
 
 /* Finds a random legal disk other than `except`. If a few probes fail, it looks at every disk.
@@ -226,6 +235,11 @@ int plan_place(const struct plan_input *in, const struct plan_group *g,
     bool has_majority = has_quorum(g->n_wanted, step.n_add);
     for (s.tolerated = FIT_MAINTENANCE; has_majority && fit != FIT_OK && s.tolerated >= FIT_DOWN;
          s.tolerated--)
+        fit = place_choose(&p, &s, &step);
+    /* A dead disk that was emptied comes last, because a voter makes it count for the guards. */
+    s.tolerated = FIT_DOWN;
+    s.tolerates_emptied = true;
+    if (has_majority && fit != FIT_OK)
         fit = place_choose(&p, &s, &step);
     planner_free(&p);
     if (fit != FIT_OK)

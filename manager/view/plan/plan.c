@@ -399,6 +399,9 @@ const char *plan_check_move(const struct plan_input *in, const struct plan_group
         [FIT_OTHER_CLASS] = {"the target disk is not of the volume's class",
                              "no other host has a disk of the volume's class"},
         [FIT_SAME_RACK] = {"a majority of the replicas would be in the same rack", no_host},
+        [FIT_DRAINING] = {"the target disk is draining",
+                          "the disks that could take it are drained; add a disk, or run `qbd disk "
+                          "drain DISK --cancel`"},
         [FIT_DOWN] = {"the target disk is down", "the disks that could take it are down"},
         [FIT_SUSPECT] = {"the target disk is slow or unreliable",
                          "the disks that could take it are slow or unreliable"},

@@ -63,7 +63,8 @@ static struct credits some_credits(void)
     return (struct credits){.blocks = next_random(),
                             .emergency_blocks = (uint32_t)next_random(),
                             .slot_limit = next_random(),
-                            .growing = next_random() & 1};
+                            .growing = next_random() & 1,
+                            .window_shift = 3};
 }
 
 /* Returns a copy that belongs to the newest sample. */
@@ -147,6 +148,7 @@ static void make_session_samples(void)
     }
     sample(MSG_QUERY);
     sample(MSG_RELEASE);
+    sample(MSG_RESET)->link = 7;
     sample(MSG_STATUS);
     m = sample(MSG_STATUS_REPLY);
     m->u.status_reply.json = json;

@@ -103,6 +103,14 @@ static void a_group_without_a_majority_gets_no_step(void **state)
     assert_false(model_step(&m));
 }
 
+static void a_cut_off_voter_is_replaced(void **state)
+{
+    start(4, 0, 1);
+    m.groups->voter[0].state = PLAN_MEMBER_CUT_OFF;
+    model_settle(&m);
+    assert_true(model_is_whole(&m, false));
+}
+
 static void a_lost_learner_is_replaced(void **state)
 {
     start(5, 0, 1);
@@ -331,6 +339,20 @@ static void a_new_volume_needs_only_a_majority_of_its_disks(void **state)
     assert_int_equal(model_add_group(&m, 3, GIB), -ENODEV);
 }
 
+static void a_new_volume_avoids_a_dead_disk_without_replicas(void **state)
+{
+    start(4, 0, 4);
+    for (uint32_t disk = 0; disk < 2; disk++) {
+        model_set_state(&m, disk, PLAN_DISK_GONE);
+        model_settle(&m);
+    }
+    for (m.in.seed = 0; m.in.seed < 20; m.in.seed++) {
+        uint32_t disk[MEMBERS_MAX];
+        assert_int_equal(plan_place(&m.in, &(struct plan_group){.n_wanted = 3}, disk), 0);
+        assert_int_equal(disk[2], 1);
+    }
+}
+
 /* Returns true if a disk could take this voter and stay below 90 %. */
 static bool has_place(const struct plan_group *g, unsigned voter)
 {
@@ -392,6 +414,7 @@ int main(void)
         TEST(a_mass_failure_heals_only_disks_marked_as_lost),
         TEST(a_group_without_a_place_stays_degraded),
         TEST(a_group_without_a_majority_gets_no_step),
+        TEST(a_cut_off_voter_is_replaced),
         TEST(a_lost_learner_is_replaced),
         TEST(the_catalog_follows_the_number_of_hosts),
         TEST(the_catalog_heals_first_and_sources_are_limited),
@@ -409,6 +432,7 @@ int main(void)
         TEST(a_stalled_move_tries_each_other_disk_in_turn),
         TEST(a_healed_disk_does_not_count_toward_a_mass_failure),
         TEST(a_new_volume_needs_only_a_majority_of_its_disks),
+        TEST(a_new_volume_avoids_a_dead_disk_without_replicas),
         TEST(a_crowded_cluster_rests_only_when_no_move_would_help),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -11,6 +11,7 @@
 /* 0 selects the default. */
 struct disk_format {
     uint64_t wal_bytes, extent_bytes, capacity_bytes, shards;
+    unsigned n_following; /* The same command adds this many further disks. */
     char disk_class[DISK_CLASS_BYTES];
 };
 
