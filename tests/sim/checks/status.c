@@ -43,7 +43,7 @@ enum view {
 };
 
 struct health {
-    enum { HEALTH_OK, HEALTH_WARNING, HEALTH_ERROR } level;
+    enum health_level level;
     int may_fail;
     json_t *problems;
     const char *summary; /* The message of the first problem. */
