@@ -12,6 +12,7 @@
 /* A placeholder in braces stands for:
  *   subject   the name that the path's volume or disk had, or else the path's first argument
  *   second    the path's second argument
+ *   goal      the snapshot to which a volume is rolled back
  *   address   the caller's network address
  *   origin    the snapshot from which a volume is cloned
  *   body      all members of the body; never use it for a body that can contain a secret
@@ -40,7 +41,7 @@ static const struct wording {
     {"DELETE", "/v1/volumes/{}/flatten", "flatten_canceled",
      "canceled the flattening of volume {subject}"},
     {"POST", "/v1/volumes/{}/rollback", "rollback_ordered",
-     "began to roll volume {subject} back to its snapshot {snapshot}"},
+     "began to roll volume {subject} back to its snapshot {goal}"},
     {"DELETE", "/v1/volumes/{}/rollback", "rollback_canceled",
      "canceled the rollback of volume {subject}"},
     {"POST", "/v1/volumes/{}/snapshots", "snapshot_created", "took snapshot {subject}@{name}"},
@@ -143,6 +144,8 @@ static void put_placeholder(struct message *to, const struct api_request *rq, co
         put(to, "%s",
             *field_text(rq->response.json, "name") ? field_text(rq->response.json, "name")
                                                    : rq->second_argument);
+    else if (strcmp(key, "goal") == 0)
+        put(to, "%s", rq->second_argument);
     else if (strcmp(key, "address") == 0)
         put(to, "%s", rq->address);
     else if (strcmp(key, "origin") == 0)
@@ -225,7 +228,9 @@ static void record(const struct api_request *rq)
         put_wording(&message, rq, w->text);
     else
         put(&message, "sent %s %s", rq->method, rq->path);
-    if (request_has_flag(rq, "force") || field_flag(rq->body, "force"))
+    /* Every backup forces its snapshot, which only overrides the check for space. */
+    if (request_has_flag(rq, "force") ||
+        (field_flag(rq->body, "force") && !is_below(rq, "/v1/volumes/{}/snapshots")))
         put(&message, " by force");
     const char *user = rq->user_name[0] ? rq->user_name : rq->token;
     const char *id = rq->argument[0] ? rq->argument : field_text(rq->response.json, "id");

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The routes for the two jobs that rewrite a volume: flatten and rollback. A request only puts the
  * job into the label. Every holder of the volume continues it, and removes it when it is done. */
+#include "base/util/text.h"
 #include "base/util/units.h"
 #include "manager/routes/routes.h"
 
@@ -145,6 +146,7 @@ static int begin_rollback(struct change *c, struct membership *m)
     int err = change_find_snapshot(c, r->snapshot, &r->id, &row);
     if (err < 0)
         return err;
+    TEXT_SET(r->job.rq->second_argument, row->name); /* The event names the snapshot. */
     /* A repeated request joins the rollback, unless that needs a new figure for its room. */
     if (label->job == LABEL_JOB_ROLLBACK && label->rollback_to == row->ref.at.slot &&
         c->group->volume->progress.error != EDQUOT)

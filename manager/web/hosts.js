@@ -153,8 +153,8 @@ function diskCells(disk) {
     return {
         name: h("div",
             h("div.entity", icon("disk"), disk.name, disk.class && h("span.tag", disk.class)),
-            h("p.remark.drive", [disk.device, disk.serial, disk.directory].filter(Boolean)
-                .join(" · "))),
+            h("p.remark.drive", disk.directory),
+            h("p.remark.drive", disk.device, disk.serial && ` · serial ${disk.serial}`)),
         state: [badge(disk.state), remark && h("p.remark", remark)],
         fill: fill(disk.used_bytes, disk.capacity_bytes),
         used: used(disk),

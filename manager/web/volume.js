@@ -130,8 +130,9 @@ export function openVolume({ id }) {
         rollbackNotice(v),
         h("section.card", { "aria-label": "Summary" }, problems(v.problems ?? []), figures(v)),
         h("div.columns", replicasCard(v), traceCard(trace, v.load)),
-        h("div.columns", treeCard(tree, v), backupsCard(backups, v)),
-        h("div.columns", connectCard(v, hosts), recentEventsCard(events, id)),
+        treeCard(tree, v),
+        h("div.columns", connectCard(v, hosts), backupsCard(backups, v)),
+        recentEventsCard(events, id),
     ];
 
     function describe() {
