@@ -45,7 +45,7 @@ WRONG_USAGE = [
     ("qbd help nonsense", 'unknown command "nonsense"'),
     ("qbd --dir missing status", "expected a command before --dir"),
     ("qbd snapshot rollback db@a", "use qbd volume rollback"),
-    ("qbd snapshot create db a", "expected qbd snapshot create VOLUME@NAME"),
+    ("qbd snapshot create db a", "expected qbd snapshot create VOLUME[@NAME]"),
     ("qbd volume delete db@a", "'@' names a snapshot"),
     ("qbd backup create /mnt/backups db", "the volume comes before the target"),
     ("qbd cluster stop --dir missing", "use qbd local"),

@@ -27,6 +27,7 @@ def classes(a):
     a.qbd("disk", "set", "a-disk2", "class", "slow")
     a.qbd("disk", "set", "a-disk1", "class", "tape")
     wait_for_disk("a-disk2")
+    require(a.json("snapshot", "create", "db")["name"].startswith("manual-"), "no default name")
     a.qbd("volume", "clone", "db", "copy")
     require(a.json("volume", "show", "copy")["class"] == "slow", "the clone has another class")
 

@@ -71,7 +71,7 @@ def snapshots(c):
     refused(c, "already has a snapshot with this name", "snapshot", "create", "vol0@one")
     refused(c, "there is no volume nothing", "snapshot", "create", "nothing@one")
     refused(c, "mistaken for an id", "snapshot", "create", "vol0@" + "ab" * 16)
-    refused(c, "expected VOLUME@NAME", "snapshot", "create", "vol0", status=2)
+    refused(c, "expected VOLUME@NAME", "snapshot", "delete", "vol0", status=2)
     refused(c, "has no snapshot three", "snapshot", "delete", "vol0@three", "--yes")
     refused(c, "only it holds; add --yes", "snapshot", "delete", "vol0@one")
     refused(c, "name the older snapshot first", "snapshot", "diff", "vol0@two", "vol0@one")
