@@ -49,7 +49,8 @@ static const struct proposer *proposer_at(const struct ck_group *grp, const char
 }
 
 /* P10: a slot is assigned only within the credits of a quorum. Unacknowledged entries count against
- * those credits. The check uses the front end's knowledge when it first sends the entry. */
+ * those credits. The check uses the front end's knowledge when it first sends the entry. The
+ * catalog's blocks are reserved, so only its slots need credit. */
 static void within_credits(struct ck_group *grp, const char *host, const struct ballot *ballot,
                            const struct ck_entry *e)
 {
@@ -63,7 +64,7 @@ static void within_credits(struct ck_group *grp, const char *host, const struct 
     uint64_t have = 0; /* disks */
     for (uint32_t i = 0; i < p->params.n_replicas; i++) {
         const struct proposer_replica *r = &p->replica[i];
-        uint64_t need = charge_of(&e->f);
+        uint64_t need = p->committed.label.flags & LABEL_CATALOG ? 0 : charge_of(&e->f);
         for (uint64_t s = (r->acked > p->floor ? r->acked : p->floor) + 1;
              need > 0 && s < e->f.slot; s++)
             need += charge_sent(grp, b, s);

@@ -58,6 +58,9 @@ static void fail_again(void *user)
     struct daemon *d = user;
     struct managed *s = d->sim;
     uint64_t now = sim_now(s->world);
+    /* Earlier damage to the WAL may keep the daemon from ever starting again. */
+    if (d->lasting == LASTING_CRASHES && d->machine->refused)
+        d->lasting = LASTING_AWAY;
     if (d->lasting == LASTING_CRASHES) {
         daemon_crash(d, SIM_KILL, fault_draw_log(&s->rng, NS_PER_MS, 8 * NS_PER_S));
     } else if (d->lasting == LASTING_FLAPS) {
@@ -303,7 +306,7 @@ static bool play_bad_disk(struct daemon *d, enum lasting kind)
     work_meanwhile(s);
     await(d, is_healed);
     create_without(d);
-    if (strcmp(kinds[kind].state, "unreliable") == 0 && chance(s, 2)) {
+    if (strcmp(kinds[d->lasting].state, "unreliable") == 0 && chance(s, 2)) {
         d->lasting = LASTING_NONE;
         daemon_crash(daemon_leader(s), SIM_KILL, NS_PER_S);
         await(d, is_still_unreliable);
