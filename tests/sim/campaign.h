@@ -13,7 +13,7 @@ struct campaign {
     uint64_t n;     /* runs */
     uint64_t first; /* seeds first, first + step, ...; ignored when fresh */
     uint64_t step;
-    bool fresh;     /* n seeds that follow from `commit` */
+    bool fresh; /* n seeds that follow from `commit` */
     uint64_t commit;
     unsigned jobs;
     bool verbose;    /* a line for each seed */

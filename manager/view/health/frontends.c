@@ -10,8 +10,8 @@
 static const char fix_others[] =
     "Fix the other problems first. If there are none, read the front end's log.";
 static const char fix_or_limit[] =
-    "Fix the other problems first. If a network or a disk is saturated, limit the busiest volumes "
-    "with qbd volume set NAME bandwidth-limit RATE. Otherwise read the front end's log.";
+    "Fix the other problems first. If a network or a disk is saturated, see `qbd top`, and limit a "
+    "volume with `qbd volume set NAME bandwidth-limit RATE`. Otherwise read the front end's log.";
 
 /* ---- reports ---- */
 

@@ -469,6 +469,15 @@ void read_pump(struct group_session *g)
         read_try(g, container_of(again.next, struct session_read, link), now);
 }
 
+/* Returns true if the replica is working through the reads that precede this one. */
+static bool waits_in_queue(const struct group_session *g, const struct read_attempt *a,
+                           uint64_t now)
+{
+    const struct read_replica *rr = &g->reads.replica[a->replica];
+    return rr->outstanding.next != &a->link &&
+           now - rr->latency[a->class].sampled_ns < READ_HEDGE_ALWAYS_NS;
+}
+
 /* Sends a late read to another replica, if the hedge budget allows it. */
 static void read_hedge(struct group_session *g, struct session_read *r, uint64_t now)
 {
@@ -476,9 +485,10 @@ static void read_hedge(struct group_session *g, struct session_read *r, uint64_t
         r->hedge_at_ns = UINT64_MAX; /* All replicas are being asked already. */
         return;
     }
-    bool always = now - r->asked_ns >= READ_HEDGE_ALWAYS_NS;
+    bool is_old = now - r->asked_ns >= READ_HEDGE_ALWAYS_NS;
+    bool always = is_old && !waits_in_queue(g, r->attempt[r->n_attempts - 1], now);
     if (!always && g->reads.hedge_credit < READ_HEDGE_EVERY) {
-        r->hedge_at_ns = r->asked_ns + READ_HEDGE_ALWAYS_NS;
+        r->hedge_at_ns = (is_old ? now : r->asked_ns) + READ_HEDGE_ALWAYS_NS;
         return;
     }
     uint32_t before = r->n_attempts;

@@ -19,7 +19,8 @@
 #define READ_HEDGE_EVERY 16u
 /* This many reads in a row may be hedged, for a replica that has just stopped answering. */
 #define READ_HEDGE_BURST 64u
-#define READ_HEDGE_ALWAYS_NS (25 * NS_PER_MS) /* A read of this age is always hedged. */
+/* A read of this age is hedged beyond that budget, unless it only waits in a queue. */
+#define READ_HEDGE_ALWAYS_NS (25 * NS_PER_MS)
 /* The hedge delay for a replica whose latency is not measured yet. */
 #define READ_HEDGE_UNKNOWN_NS (10 * NS_PER_MS)
 #define READ_RETRY_MIN_NS (2 * NS_PER_MS)
