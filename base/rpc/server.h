@@ -18,8 +18,8 @@
 #define QBD_BASE_RPC_SERVER_H
 
 #include "base/io/error.h"
+#include "base/io/fair_queue.h"
 #include "base/rpc/hello.h"
-#include "base/util/fair_queue.h"
 
 #define SERVER_PENDING_MAX 64u
 #define SERVER_SOURCES 256u

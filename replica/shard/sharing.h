@@ -6,7 +6,7 @@
 #ifndef QBD_REPLICA_SHARD_SHARING_H
 #define QBD_REPLICA_SHARD_SHARING_H
 
-#include "base/util/fair_queue.h"
+#include "base/io/fair_queue.h"
 
 struct replica;
 

@@ -12,8 +12,8 @@
 #define QBD_NBDSERVER_VOLUME_GROUP_CONNECTION_POOL_H
 
 #include "base/io/error.h"
+#include "base/io/fair_queue.h"
 #include "base/rpc/dialer.h"
-#include "base/util/fair_queue.h"
 
 #define BACKOFF_MIN_NS (20 * NS_PER_MS)
 #define BACKOFF_MAX_NS (1000 * NS_PER_MS)

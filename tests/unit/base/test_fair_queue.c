@@ -7,7 +7,7 @@
 
 #include <cmocka.h>
 
-#include "base/util/fair_queue.h"
+#include "base/io/fair_queue.h"
 
 static const uint32_t bytes[] = {4u << 10, 64u << 10, 256u << 10};
 

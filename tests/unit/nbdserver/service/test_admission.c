@@ -39,7 +39,7 @@ static void a_volume_is_open_while_it_has_clients(void **state)
     enter(&a, 1, ""); /* It is the only volume. */
     expect_read(&a, true, 0, 0, 8192, pattern);
     assert_true(holds(1));
-    assert_int_equal(front[0].service.nbd.counters.written_bytes, 8192);
+    assert_int_equal(front[0].service.nbd.traffic.count[TRAFFIC_WRITTEN_BYTES], 8192);
     client_close(&a);
 }
 

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* See fair_queue.h. A flow that has become empty stays until it has paid its debt and its next turn
  * has come. Otherwise a flow that sends one item at a time would always go first. */
-#include "base/util/fair_queue.h"
+#include "base/io/fair_queue.h"
 
-#include <stdio.h>
 #include <stdlib.h>
+
+#include "base/io/error.h"
 
 #define QUANTUM ((int64_t)fair_cost(FAIR_SMALL_BYTES))
 
@@ -25,11 +26,7 @@ void fair_push(struct fair_queue *q, struct fair_item *item, uint64_t flow, uint
     assert(!item->flow);
     struct fair_flow *f = hash_get(&q->flows, flow);
     if (!f) {
-        f = malloc(sizeof *f);
-        if (!f) {
-            fputs("out of memory for a queue\n", stderr);
-            abort();
-        }
+        f = realloc_must(NULL, sizeof *f);
         *f = (struct fair_flow){.items = LIST_INIT(f->items), .key = flow, .deficit = QUANTUM};
         list_push_back(&q->fresh, &f->link);
         hash_put(&q->flows, flow, f);

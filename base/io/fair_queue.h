@@ -3,8 +3,8 @@
  *
  * It is deficit round robin (Shreedhar and Varghese, 1995). As in FQ-CoDel (RFC 8290, section 4.2),
  * a flow that had nothing waiting goes first. The items of one flow keep their order. */
-#ifndef QBD_BASE_UTIL_FAIR_QUEUE_H
-#define QBD_BASE_UTIL_FAIR_QUEUE_H
+#ifndef QBD_BASE_IO_FAIR_QUEUE_H
+#define QBD_BASE_IO_FAIR_QUEUE_H
 
 #include "base/util/hash.h"
 #include "base/util/list.h"
