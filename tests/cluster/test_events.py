@@ -85,8 +85,12 @@ def scenario(t):
     wait_event(c, "manager_down", old)
     after = c.json("events", "--limit", 500)
     require(after[: len(before)] == before, "the log has changed")
-    require([e["sequence"] for e in after] == list(range(1, len(after) + 1)), after)
-    require(c.json("events", "v-01")[-1]["message"] == "changed volume v-01: size 2 MiB", after)
+    own = [e for v in c.json("volume", "list") for e in c.json("events", v["name"])]
+    health = {e["sequence"]: e["message"] for e in own if e["code"] == "volume_health"}
+    require("volume vol0 is degraded" in health.values(), own)
+    numbers = [n for n in range(1, after[-1]["sequence"] + 1) if n not in health]
+    require([e["sequence"] for e in after] == numbers, after)
+    require("changed volume v-01: size 2 MiB" in c.tool("events", "v-01").stdout, after)
     require(c.leader() in wait_event(c, "leader_changed")[-1]["message"], after)
     c.restart(old)
     wait_until(
