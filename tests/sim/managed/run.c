@@ -249,6 +249,13 @@ static void verify_volumes(struct managed *s)
             clients_verify(s, v);
 }
 
+static void correct_clocks(struct managed *s)
+{
+    for_each_daemon(d, s)
+        if (d->node.role == ROLE_MANAGER && d->frontend->reactor)
+            sim_set_wall_error(d->frontend->reactor, 0);
+}
+
 static void finish(struct managed *s)
 {
     uint64_t began = sim_now(s->world);
@@ -265,6 +272,7 @@ static void finish(struct managed *s)
     }
     guests_finish(&s->trial);
     while (wrong && !s->cluster->broken) {
+        correct_clocks(s);
         managed_wait(s, NULL, 2 * NS_PER_S + (sim_now(s->world) - began) / 4);
         replace_refused_disks(s);
         operator_clean_up(s);
