@@ -291,15 +291,14 @@ static int edit_background(struct change *c, struct membership *m)
     return 0;
 }
 
-/* M6: a learner is created only after a committed membership lists it. */
-static void create_listed_learners(const struct background *b)
+/* On slow disks a change may always be committed after its command has timed out. Its learners are
+ * then created when the reports show it. */
+static void expect_learners(const struct background *b)
 {
-    struct managed_group *g = b->group;
-    for (unsigned i = 0; i < b->wanted.n_learners; i++) {
-        const struct uuid *learner = &b->wanted.learner[i];
-        if (!membership_lists(&b->from, learner) && membership_has_learner(&g->membership, learner))
-            member_create_learner(g, &g->membership, learner);
-    }
+    for (unsigned i = 0; i < b->wanted.n_learners; i++)
+        if (!membership_lists(&b->from, &b->wanted.learner[i]))
+            b->group->uncreated[i] = b->wanted.learner[i];
+    member_create_listed(b->group);
 }
 
 static void on_background_done(struct change *c, int err)
@@ -307,9 +306,11 @@ static void on_background_done(struct change *c, int err)
     struct background *b = c->user;
     struct managed_group *g = b->group;
     struct manager *m = g->manager;
-    if (err == 0) {
-        create_listed_learners(b);
-    } else if (err != -ECANCELED) {
+    MARK_IF(err == -ETIMEDOUT && c->in_doubt && b->wanted.n_learners > b->from.n_learners,
+            "manager: the listing of a learner times out");
+    if (err == 0 || (err == -ETIMEDOUT && c->in_doubt))
+        expect_learners(b);
+    if (err != 0 && err != -ECANCELED) {
         g->retry_ns = manager_now(m) + manager_backoff_ns(m, g->settled_ns);
         if (error_filter_admits(&m->errors, manager_now(m), c->why.text))
             log_info("volume %s: a change has to wait: %s", managed_name(g->volume), c->why.text);

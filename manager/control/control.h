@@ -53,6 +53,9 @@ struct managed_group {
     bool unplaced;  /* It needs a member that no disk can take. */
     struct plan_obstacle obstacle; /* Why it is unplaced. */
     struct plan_memory memory;
+    /* The learners that this leader has proposed last, and has sent no CREATE for. Others are zero.
+     */
+    struct uuid uncreated[MEMBERS_MAX];
     uint64_t cut_off_ns; /* Since when the holder has not reached all voters that answer, or 0. */
     uint64_t unheld_ns;  /* Since when no holder has had the leases of a majority, or 0. */
     uint64_t copied_bytes,
@@ -398,8 +401,8 @@ void member_send_create(struct manager *m, uint64_t group, const struct membersh
                         const struct uuid *member, rpc_done_fn *done, void *user);
 /* Returns the result of a CREATE or a MEMBER_COMMAND, as 0 or -errno. */
 int member_result(const struct rpc_result *result);
-void member_create_learner(struct managed_group *g, const struct membership *committed,
-                           const struct uuid *learner);
+/* Creates those of g->uncreated that the membership lists. */
+void member_create_listed(struct managed_group *g);
 void member_command(struct managed_group *g, const struct inventory_member *member,
                     enum member_verb verb);
 

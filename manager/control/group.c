@@ -47,6 +47,7 @@ void group_learn(struct managed_group *g, const struct membership *committed)
     g->confirmed = false;
     g->surveyed_until_ns = 0;
     g->settled_ns = manager_now(g->manager);
+    member_create_listed(g);
 }
 
 /* The inventory withdraws a membership if its only source turns out to have diverged. A reply from

@@ -58,7 +58,7 @@ static void on_learner_created(void *user, const struct rpc_result *result)
     moves_wake(m);
 }
 
-void member_create_learner(struct managed_group *g, const struct membership *committed,
+static void create_learner(struct managed_group *g, const struct membership *committed,
                            const struct uuid *learner)
 {
     const struct inventory_node *disk = inventory_find_node(g->manager->inventory, learner);
@@ -66,6 +66,18 @@ void member_create_learner(struct managed_group *g, const struct membership *com
     g->n_creates++;
     g->manager->term.n_learners_created += g->id != g->manager->term.group;
     member_send_create(g->manager, g->id, committed, learner, on_learner_created, g);
+}
+
+/* M6: a learner is created only after a committed membership lists it. */
+void member_create_listed(struct managed_group *g)
+{
+    for (struct uuid *id = g->uncreated; id < g->uncreated + MEMBERS_MAX; id++) {
+        if (uuid_is_zero(id) || !membership_has_learner(&g->membership, id))
+            continue;
+        if (g->membership.label.state != LABEL_DELETED)
+            create_learner(g, &g->membership, id);
+        *id = (struct uuid){0};
+    }
 }
 
 static void on_member_command_done(void *user, const struct rpc_result *result)

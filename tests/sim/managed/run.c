@@ -101,8 +101,13 @@ static void found_cluster(struct managed *s)
 {
     bool has_guests = s->options->seed % 4 == 1 && !s->options->beyond;
     daemons_start(s, has_guests);
-    if (!operator_ask(s, json_object(), "POST /v1/catalog"))
-        managed_fail(s, "the catalog cannot be founded");
+    /* The request times out if the manager hears of the disks late. It may have taken effect. */
+    if (!operator_ask(s, json_object(), "POST /v1/catalog")) {
+        managed_wait(s, NULL, 5 * NS_PER_S);
+        if (!operator_ask(s, NULL, "GET /v1/settings") &&
+            !operator_ask(s, json_object(), "POST /v1/catalog"))
+            managed_fail(s, "the catalog cannot be founded");
+    }
     operator_configure(s);
     if (has_guests || chance(s, 2))
         await_disks(s);
