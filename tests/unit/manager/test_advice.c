@@ -429,6 +429,17 @@ static void hung_and_slow_disks_are_rebuilt(void **state)
     expect_healthy();
 }
 
+/* Each change of the membership needs the slow disk, and outlasts the manager's command. */
+static void a_disk_is_rebuilt_beside_a_very_slow_disk(void **state)
+{
+    add_disk("h3", RIG_DISK_BYTES);
+    delay_writes("d2", 1800 * NS_PER_MS);
+    power_off("d3");
+    expect_problem("disk_down", "d3", "");
+    rebuild("d3");
+    assert_non_null(peek_member(daemon_named("d4")->machine, db));
+}
+
 /* Advice: disk_unreliable */
 static void a_disk_that_no_longer_crashes_is_trusted_again(void **state)
 {
@@ -508,6 +519,7 @@ int main(int argc, char **argv)
         TEST(a_data_directory_is_made_accessible_again),
         TEST(all_disks_are_started_and_scrubbed),
         TEST(hung_and_slow_disks_are_rebuilt),
+        TEST(a_disk_is_rebuilt_beside_a_very_slow_disk),
         TEST(a_disk_that_no_longer_crashes_is_trusted_again),
         TEST(half_of_the_disks_can_be_unreliable),
         TEST(a_slow_backup_gets_a_longer_interval),
