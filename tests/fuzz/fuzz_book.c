@@ -25,7 +25,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     char *text = strndup(size ? (const char *)data : "", size);
     uint64_t bytes, ns;
-    MUST(parse_size(text, &bytes) < 0 || parse_duration(text, &ns) < 0);
+    /* Only the suffix m is a unit of both. */
+    MUST(parse_size(text, &bytes) < 0 || parse_duration(text, &ns) < 0 || strchr(text, 'm'));
     MUST(!name_is_valid(text) || !strpbrk(text, "/@+ "));
     json_t *input = json_loads(text, 0, NULL);
     check_book(input);

@@ -285,7 +285,11 @@ static void space_is_freed_on_full_file_systems(void **state)
     for (unsigned i = 0; i < 3; i++)
         sim_dir_set_capacity(cluster->node[i].dir, sim_dir_used(cluster->node[i].dir));
     connect_client("fe1", "db");
-    assert_int_equal(write_bytes(0, RIG_DISK_BYTES), NBD_ENOSPC);
+    /* The first failures may come while one disk is full and another one catches up. */
+    for (unsigned i = 2; i < 8; i++) {
+        sim_run_for(cluster->world, 2 * NS_PER_S);
+        assert_int_equal(write_bytes(i * RIG_DISK_BYTES, RIG_DISK_BYTES), NBD_ENOSPC);
+    }
     expect_problem("requests_fail", "fe1", "Fix the other problems");
     expect_problem("no_space", "", "Make room on the disks");
     expect_problem("disk_full", NULL, "Free space on its file system");

@@ -40,7 +40,7 @@ static void the_blocks_of_a_read_match_its_buffers(void **state)
         struct block_cursor rest = export_blocks(&r);
         uint32_t n = export_cut(offset, (uint32_t)r.length, r.data_off, r.data_len);
         for (uint32_t i = 0; i < n; i++)
-            assert_int_equal(layout_cut(&rest, ENTRY_MAX_BLOCKS).nblocks,
+            assert_int_equal(layout_cut(&rest, EXPORT_PIECE_BLOCKS).nblocks,
                              (r.data_off[i] + r.data_len[i] + BLOCK_SIZE - 1) / BLOCK_SIZE);
         assert_int_equal(rest.next, rest.end);
     }

@@ -331,9 +331,11 @@ static void change_blocks(unsigned g)
 static void check_a_chunk(unsigned g)
 {
     uint64_t left = minus_u64(t.crash_at, t.events);
+    if (left == 0) /* The crash is already scheduled. */
+        return;
     t.crash_at = 0;
     t_check_views(&t, g, FIRST_CHUNK + draw(CHUNKS));
-    t.crash_at = left ? t.events + left : 0;
+    t.crash_at = t.events + left;
 }
 
 static void step_at_random(void)
