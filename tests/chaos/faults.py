@@ -6,7 +6,7 @@ import signal
 import time
 
 import sandbox
-from lab import FORMAT
+from lab import FORMAT, note
 from qbdtest import run
 from watcher import text_of
 
@@ -133,6 +133,51 @@ class PartialPartition(Partition):
         return [self.host, self.peer]
 
 
+class SlowLink(Fault):
+    """The host's link has this rate in each direction, also for its clients."""
+
+    remedy = Partition.remedy
+    must_show = False
+    variants = ("10mbit", "50mbit")
+
+    def change(self, verb, *qdisc):
+        for prefix, device in (self.host.network, "eth0"), ([], self.host.name):
+            run([*prefix, "tc", "qdisc", verb, "dev", device, "root", *qdisc])
+
+    def begin(self):
+        self.change("add", "tbf", "rate", self.variant, "burst", "256k", "latency", "50ms")
+
+    def end(self):
+        self.change("delete")
+
+
+class CpuLimit(Fault):
+    """Some daemons of the host share a part of one core. They may seem to be down or slow."""
+
+    remedy = f"CPU|{Kill.remedy}|{Freeze.remedy}"
+    must_show = False
+    variants = ("* 10%", "* 25%", "*-disk* 3%", "*-disk* 10%", "*-frontend 5%", "*-manager 3%")
+    group = None
+
+    def begin(self):
+        pattern, percent = self.variant.rstrip("%").split()
+        try:
+            self.group = sandbox.CpuGroup()
+        except OSError as e:
+            note(f"SKIP {self}: this fault needs the CPU controller of cgroups: {e}")
+            return
+        self.group.limit(int(percent))
+        for pid in self.host.pids(pattern):
+            self.group.add(pid)
+
+    def end(self):
+        if self.group:
+            self.group.lift_limit()
+
+    def hides(self, host):
+        return host is self.host and self.variant.split()[0] in ("*", "*-frontend")
+
+
 class WrongClock(Fault):
     must_show = False
     variants = ("-400d", "-3h", "+3h", "+20d", "+1000d")  # The last is beyond the certificates.
@@ -193,6 +238,8 @@ FAULTS = [
     Fill,
     Partition,
     PartialPartition,
+    SlowLink,
+    CpuLimit,
     WrongClock,
     Reinstall,
     DestroyDisk,

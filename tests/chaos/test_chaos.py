@@ -26,6 +26,7 @@ from watcher import Watcher
 WRITES_PER_S = 16  # All clients together.
 PROBE = """unshare --net --mount --pid --fork --mount-proc sh -ec '
 ip link add type veth; ip link add type bridge
+tc qdisc add dev lo root tbf rate 1mbit burst 256k latency 50ms
 nft "add table t; add chain t c { type filter hook input priority 0; }"
 mount -t tmpfs tmpfs /dev/shm; cd /dev/shm; mkfs.ext4 -q image 8M
 mount --mkdir -o loop image at'"""
@@ -144,7 +145,7 @@ parser.add_argument("--volumes", type=int, default=4, help="each has one client"
 parser.add_argument("--first-round", type=int, default=1, help="skip the rounds before this one")
 options = parser.parse_args()
 if not FAKETIME or qbdtest.run(["sh", "-c", PROBE], check=False).returncode:
-    print("SKIP: this needs root, namespaces, veth, bridges, loop devices, nftables and faketime")
+    print("SKIP: this needs root, namespaces, veth, bridges, tbf, loop devices, nft and faketime")
     sys.exit(qbdtest.SKIPPED)
 qbdtest.SEED, os.environ["QBD_KEEP"] = options.seed, "1"
 sandbox.enter()
