@@ -13,7 +13,6 @@ import nbd
 from lab import VOLUME_BYTES, note
 from qbdtest import BLOCK, MIB, Failure, require
 
-BLOCKS = VOLUME_BYTES // BLOCK
 STAMP = struct.Struct("<16sQQ")  # The volume, the block, and the number of the write.
 SLOW_S = 2
 
@@ -58,11 +57,15 @@ def read_export(lab, export):
 
 
 class Client:
-    def __init__(self, lab, volume, seed, pause_s):
-        self.lab, self.volume, self.pause_s = lab, volume, pause_s
+    size_bytes = VOLUME_BYTES
+    request_blocks = (1, 1, 2, 4, 16, 128)
+    pause_s = 0.25
+
+    def __init__(self, lab, volume, seed):
+        self.lab, self.volume, self.n_blocks = lab, volume, self.size_bytes // BLOCK
         self.random = random.Random(f"{seed} {volume}")
         self.host, self.connection = self.random.choice(lab.hosts), None
-        self.versions = [0] * BLOCKS  # The version 0 is all zeroes.
+        self.versions = [0] * self.n_blocks  # The version 0 is all zeroes.
         self.writes = []  # Each is a range of blocks and its new version.
         self.acked = 0
         self.snapshot = None  # The name and the bounds of the newest snapshot.
@@ -142,8 +145,8 @@ class Client:
             )
 
     def draw_blocks(self):
-        count = self.random.choice((1, 1, 2, 4, 16, 128))
-        first = self.random.randrange(BLOCKS - count + 1)
+        count = self.random.choice(self.request_blocks)
+        first = self.random.randrange(self.n_blocks - count + 1)
         return range(first, first + count)
 
     def run(self):
@@ -152,7 +155,7 @@ class Client:
             recent, _ = self.random.choice(self.writes[-10:])
             self.verify(self.random.choice((recent, self.draw_blocks())))
             time.sleep(self.pause_s)
-        for first in range(0, BLOCKS, 256):
+        for first in range(0, self.n_blocks, 256):
             self.verify(range(first, first + 256))
 
     def verify_snapshot(self, name, data, least, most):
@@ -160,7 +163,7 @@ class Client:
 
         Of the last of these writes, it may have a part unless that write was acknowledged before.
         """
-        found, image = self.decode(name, 0, data), [0] * BLOCKS
+        found, image = self.decode(name, 0, data), [0] * self.n_blocks
         for blocks, version in self.writes[:least]:
             image[blocks.start : blocks.stop] = [version] * len(blocks)
         for blocks, version in self.writes[least:most]:
@@ -171,3 +174,9 @@ class Client:
                 return
             image[blocks.start : blocks.stop] = [version] * len(blocks)
         require(image == found, f"wrong data: {name} is no state from write {least} to {most}")
+
+
+class IdleClient(Client):
+    size_bytes = MIB
+    request_blocks = (1, 1, 2)
+    pause_s = 4  # It must notice an outage before the watcher takes the status for a false alarm.

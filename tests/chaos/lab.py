@@ -111,7 +111,7 @@ def unmount(path):
 
 
 class Lab:
-    def __init__(self, t, n_volumes):
+    def __init__(self, t, volumes_bytes):
         self.t, self.clients, self.errors = t, [], []
         self.faults = []  # These have begun, and have not ended.
         self.is_copying = False  # A backup, a restore or a comparison is a client too.
@@ -120,7 +120,7 @@ class Lab:
         self.hosts = [make_host(t, number, Machine) for number in range(1, 6)]
         self.desk = self.hosts[0]  # The operator works on this host, which has no fault.
         for host in self.hosts:
-            host.install(640 * MIB + 3 * n_volumes * VOLUME_BYTES)
+            host.install(640 * MIB + 3 * volumes_bytes)
 
     def set_up(self):
         self.desk.init(clients="all")

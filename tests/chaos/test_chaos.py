@@ -18,12 +18,12 @@ import qbdtest
 import sandbox
 from actions import ACTIONS, back_up
 from advice import Operator
-from clients import Client
+from clients import Client, IdleClient
 from faults import FAULTS
-from lab import FAKETIME, FORMAT, VOLUME_BYTES, Lab, ended, note
+from lab import FAKETIME, FORMAT, Lab, ended, note
 from watcher import Watcher
 
-WRITES_PER_S = 16  # All clients together.
+BUSY_VOLUMES = 4
 PROBE = """unshare --net --mount --pid --fork --mount-proc sh -ec '
 ip link add type veth; ip link add type bridge
 tc qdisc add dev lo root tbf rate 1mbit burst 256k latency 50ms
@@ -66,7 +66,7 @@ def play_round(lab, operator, number):
     heal_after = rng.choice(("10s", "10s", "15m"))
     lab.finish("a setting changes", lab.desk.insist, "cluster", "set", "heal-after", heal_after)
     length_s, faults = rng.choice((8, 15, 25, 40)), draw_faults(lab, others, rng)
-    client, action = rng.choice(lab.clients), rng.choice([None, *ACTIONS])
+    client, action = rng.choice(lab.clients[:BUSY_VOLUMES]), rng.choice([None, *ACTIONS])
     steps = [(rng.uniform(0, 8), act, f"backup of {client.volume}", back_up, client, number)]
     if action:
         name = f"{action.__name__} of {serviced.name}"
@@ -103,16 +103,21 @@ def report(lab, operator):
     print(f"The actions are listed above. To repeat them: {sys.argv[0]} {arguments}", flush=True)
 
 
+def kinds_of_clients():
+    return [Client if i < BUSY_VOLUMES else IdleClient for i in range(options.volumes)]
+
+
+def add_volume(lab, volume, kind):
+    lab.desk.insist("volume", "create", volume, kind.size_bytes, unless="already")
+    lab.clients.append(kind(lab, volume, options.seed))
+
+
 def play(lab):
     lab.finish("the hosts join", lab.set_up)
     operator = Operator(lab, Watcher(lab))
     lab.t.show_logs = lambda: report(lab, operator)
-    for volume in (f"vol{i}" for i in range(options.volumes)):
-        lab.finish(
-            f"{volume} is created",
-            lambda: lab.desk.insist("volume", "create", volume, VOLUME_BYTES, unless="already"),
-        )
-        lab.clients.append(Client(lab, volume, options.seed, options.volumes / WRITES_PER_S))
+    for i, kind in enumerate(kinds_of_clients()):
+        lab.finish(f"vol{i} is created", add_volume, lab, f"vol{i}", kind)
     operator.heal()
 
     number, until = options.first_round, time.monotonic() + 60 * options.minutes
@@ -122,6 +127,7 @@ def play(lab):
 
     for client in lab.clients:
         client.stopping = True
+    for client in lab.clients:
         lab.wait(f"all of {client.volume} is verified", lambda: not client.thread.is_alive())
     note(
         f"{number - options.first_round} rounds, {sum(c.acked for c in lab.clients)} writes, "
@@ -130,7 +136,7 @@ def play(lab):
 
 
 def scenario(t):
-    lab = Lab(t, options.volumes)
+    lab = Lab(t, sum(kind.size_bytes for kind in kinds_of_clients()))
     signal.signal(signal.SIGTERM, lambda *_: lab.errors.append(qbdtest.Failure("terminated")))
     try:
         play(lab)
@@ -141,7 +147,7 @@ def scenario(t):
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--seed", type=int, default=qbdtest.SEED, help="default: a new one")
 parser.add_argument("--minutes", type=float, default=2, help="begin rounds for this long")
-parser.add_argument("--volumes", type=int, default=4, help="each has one client")
+parser.add_argument("--volumes", type=int, default=BUSY_VOLUMES, help="all but 4 are nearly idle")
 parser.add_argument("--first-round", type=int, default=1, help="skip the rounds before this one")
 options = parser.parse_args()
 if not FAKETIME or qbdtest.run(["sh", "-c", PROBE], check=False).returncode:
