@@ -43,10 +43,12 @@ static bool is_slow(const struct inventory_nodes *all, const struct inventory_no
     uint32_t n_peers = 0, n_fast = 0;
     for (uint32_t i = 1; i < all->n && n_peers < PEERS_COMPARED; i++) {
         const struct inventory_node *peer = all->at[(disk->index + i) % all->n];
-        if (!peer->up || strcmp(peer->node.host, disk->node.host) == 0)
+        bool is_fast = !(inventory_symptoms(peer) & (SYMPTOM_DELAYED | SYMPTOM_HUNG));
+        /* The disks of a slow host must not excuse each other. */
+        if (!peer->up || (!is_fast && strcmp(peer->node.host, disk->node.host) == 0))
             continue;
         n_peers++;
-        n_fast += !(inventory_symptoms(peer) & (SYMPTOM_DELAYED | SYMPTOM_HUNG));
+        n_fast += is_fast;
     }
     return 2 * n_fast > n_peers;
 }

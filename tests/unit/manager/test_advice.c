@@ -433,6 +433,16 @@ static void hung_and_slow_disks_are_rebuilt(void **state)
     expect_healthy();
 }
 
+static void half_of_the_disks_can_be_slow(void **state)
+{
+    add_disk("h3", RIG_DISK_BYTES);
+    delay_writes("d2", 300 * NS_PER_MS);
+    delay_writes("d3", 300 * NS_PER_MS);
+    pass_s(60);
+    expect_problem("disk_slow", "d2", "`qbd rebuild --lost d2`");
+    expect_problem("disk_slow", "d3", "`qbd rebuild --lost d3`");
+}
+
 /* Each change of the membership needs the slow disk, and outlasts the manager's command. */
 static void a_disk_is_rebuilt_beside_a_very_slow_disk(void **state)
 {
@@ -523,6 +533,7 @@ int main(int argc, char **argv)
         TEST(a_data_directory_is_made_accessible_again),
         TEST(all_disks_are_started_and_scrubbed),
         TEST(hung_and_slow_disks_are_rebuilt),
+        TEST(half_of_the_disks_can_be_slow),
         TEST(a_disk_is_rebuilt_beside_a_very_slow_disk),
         TEST(a_disk_that_no_longer_crashes_is_trusted_again),
         TEST(half_of_the_disks_can_be_unreliable),
